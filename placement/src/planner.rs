@@ -12,7 +12,8 @@
 //!
 //! Steps, in the order in which they run:
 //! 1. `own-nothing`: suspected and dead nodes lose their ownership;
-//! 2. `recall`: a replica that was being replaced stays if its replacement is lost;
+//! 2. `recall`: a replica that was being removed stays if its replacement is lost, or if the
+//!    others are no majority;
 //! 3. `adopt`: the winner of an election keeps the shard, if ownership stays as even;
 //! 4. `spread`: ownership is spread evenly over nodes that have caught up, with few changes;
 //! 5. `release`: a leaving node is removed from a group that would have no majority without it, and
@@ -225,7 +226,10 @@ impl Planner<'_> {
         let mut any = false;
         for at in 0..self.map.shards.len() {
             let placement = &self.map.shards[at];
-            let Some(lost) = self.lost_newcomer(placement) else { continue };
+            let Some(lost) = self.lost_newcomer(placement) else {
+                any |= self.recall_for_majority(at);
+                continue;
+            };
             let is_lost = |id: &&NodeId| self.is_lost(placement.shard, **id);
             if placement.replicas.iter().filter(is_lost).count() > 1 {
                 // Only one replica at a time is replaced.
@@ -238,6 +242,22 @@ impl Planner<'_> {
             }
         }
         any
+    }
+
+    /// Brings back a voter that the map has given up, if half of the remaining replicas are lost.
+    /// The group can never match such a map. Returns false if there is no such voter.
+    fn recall_for_majority(&mut self, at: usize) -> bool {
+        let ShardPlacement { shard, replicas, .. } = &self.map.shards[at];
+        let lost = replicas.iter().filter(|node| self.is_lost(*shard, **node)).count();
+        let voters = self.fact(*shard).map_or(&[][..], |fact| &fact.voters);
+        let leaves = |id: &&NodeId| self.is_alive(**id) && !replicas.contains(*id);
+        let stays = voters.iter().filter(leaves).min().filter(|_| lost * 2 == replicas.len());
+        let Some(&stays) = stays else { return false };
+        self.report("recall", format!("{shard} needs its replica on {stays} for a majority"));
+        let replicas = &mut self.map.shards[at].replicas;
+        replicas.push(stays);
+        replicas.sort_unstable();
+        true
     }
 
     /// Whether the group is about to elect a leader: no leader has reported, and no leader other

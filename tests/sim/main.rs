@@ -18,6 +18,7 @@ const ONCE_BROKEN: &[(Profile, u64, &str)] = &[
         "a replica died before it could vote, and its group waited for it for ever",
     ),
     (Profile::Packets, 211, "a table had no room for all datagrams in pieces"),
+    (Profile::Packets, 610, "the map gave up a living replica just after another one had died"),
     (Profile::Registers, 5791, "what a cut way had held came before it was sent"),
 ];
 

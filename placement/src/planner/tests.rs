@@ -182,6 +182,32 @@ fn a_recalled_replica_and_one_that_moves_are_changed_in_two_plans() {
     assert!(moved.shards.iter().any(|shard| shard.replicas.contains(&NodeId(5))), "{moved:?}");
 }
 
+/// Two replicas were wanted, and the map gave up a living one just after another had died unseen.
+#[test]
+fn a_voter_that_the_group_needs_for_its_majority_returns_to_the_map() {
+    let mut map = crate::map::tests::sample();
+    let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
+    let fact = |placement: &ShardPlacement| ShardFact {
+        shard: placement.shard,
+        leader: Some(NodeId(1)),
+        said_by_leader: true,
+        voters: ids(&[1, 2, 3]),
+        lag: vec![],
+        missed: vec![],
+    };
+    let facts: Vec<ShardFact> = map.shards.iter().map(fact).collect();
+    (map.replicas_wanted, map.members[1].state) = (2, MemberState::Dead);
+    for placement in &mut map.shards {
+        (placement.replicas, placement.preferred) = (ids(&[1, 2]), NodeId(1));
+    }
+    for expected in [&[1, 2, 3][..], &[1, 3]] {
+        let next = plan(&map, &facts, &PlanPolicy::default()).next.expect("a change is needed");
+        assert_eq!(check_step(&map, &next), vec![]);
+        assert!(next.shards.iter().all(|shard| shard.replicas == ids(expected)), "{next:?}");
+        map = next;
+    }
+}
+
 /// Replicas were ordered and cancelled again, and the node of a new one died before it could vote.
 /// Its place in the map has to go first: the group would keep another voter for it.
 #[test]
