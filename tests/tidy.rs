@@ -38,6 +38,7 @@ const UNFINISHED: &[&str] =
 /// These are the table's memory, the benchmark's counting allocator, system calls for interfaces
 /// and for the program that hands over their frames, DPDK, and RDMA cards.
 const UNSAFE_FILES: &[&str] = &[
+    "store/src/host/mapping.rs",
     "store/src/host/region.rs",
     "store/src/link/rdma/verbs/memory.rs",
     "benches/packet_path/allocations.rs",

@@ -84,7 +84,7 @@ pub struct Timing {
 impl Default for Timing {
     fn default() -> Self {
         Self {
-            heartbeat_ms: 12,
+            heartbeat_ms: crate::host::clock::BEAT_MS,
             election_min_ms: 250,
             election_max_ms: 400,
             lease_ms: 40,

@@ -88,7 +88,10 @@ impl Node {
         }
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
-        let store = Store::start(config, listener, setups, Arc::new(NoApp)).await.unwrap();
+        // Slots move within one thread on the first node, and between two on the others.
+        let store = Store::start(config.on_threads(id as usize), listener, setups, Arc::new(NoApp))
+            .await
+            .unwrap();
         Self { store, readers, address }
     }
 

@@ -271,12 +271,13 @@ impl FlowMachine {
             group.iter().map(|asked| WantedPort::of(asked, pools)).collect();
         ports.iter().flatten().for_each(WantedPort::prefetch);
         let hasher = self.table.hasher();
-        let hashes = group.iter().zip(&ports).flat_map(|(asked, port)| {
-            let guessed = port.as_ref().and_then(|port| port.predicted_hash(asked, hasher));
-            keys_of(asked).map(|key| hasher.hash(key)).chain(guessed)
-        });
-        let hashes: ArrayVec<u64, { GROUP * KEYS_PREFETCHED }> =
-            hashes.take(GROUP * KEYS_PREFETCHED).collect();
+        let mut hashes = ArrayVec::<u64, { GROUP * KEYS_PREFETCHED }>::new();
+        for (asked, port) in group.iter().zip(&ports) {
+            // Hashes without room only miss their prefetch.
+            let mut add = |hash| hashes.try_push(hash).unwrap_or(());
+            keys_of(asked).for_each(|key| add(hasher.hash(key)));
+            port.iter().filter_map(|port| port.predicted_hash(asked, hasher)).for_each(add);
+        }
         hashes.iter().for_each(|hash| self.table.prefetch_location(*hash));
         hashes.iter().for_each(|hash| self.table.prefetch_entry(*hash));
     }

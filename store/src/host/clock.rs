@@ -2,6 +2,7 @@
 
 use super::world;
 use crate::types::Time;
+use core::time::Duration;
 
 /// Time since boot, by a clock that goes on while the host is suspended (`CLOCK_BOOTTIME`), so that
 /// leases expire during a suspension. Processes of one host can compare it; hosts cannot.
@@ -9,6 +10,20 @@ use crate::types::Time;
 #[inline]
 pub fn boot_now() -> Time {
     world::boot_now()
+}
+
+/// Interval of the default heartbeats, which are sent at its multiples.
+pub(crate) const BEAT_MS: u64 = 12;
+
+/// Shortens the delay of periodic work so that it ends with a heartbeat. An idle node then wakes
+/// once for both.
+#[must_use]
+pub fn on_beat(delay: Duration) -> Duration {
+    if delay < Duration::from_millis(2 * BEAT_MS) {
+        return delay;
+    }
+    let end_ns = u128::from(boot_now().0) + delay.as_nanos();
+    delay - Duration::from_nanos((end_ns % u128::from(BEAT_MS * 1_000_000)) as u64)
 }
 
 /// Milliseconds since 1970 by the wall clock. It may jump, so correctness must not depend on it.

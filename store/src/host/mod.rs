@@ -6,6 +6,7 @@ pub mod doorbell;
 pub mod files;
 pub mod huge_pages;
 pub(crate) mod lock;
+mod mapping;
 pub(crate) mod memory_room;
 pub mod own_files;
 pub mod region;

@@ -3,9 +3,7 @@
 //! A region is anonymous memory or a named file that several processes map. It uses huge pages if
 //! the system has reserved some (a file must then lie on a hugetlbfs, see `huge_pages`), else
 //! transparent huge pages where the kernel allows them, else ordinary pages. The log names the kind
-//! once for each region. On a tmpfs such as /dev/shm transparent huge pages are off, unless
-//! `transparent_hugepage/shmem_enabled` or the mount's `huge=` enables them. Files there have
-//! ordinary pages on most systems.
+//! once for each region.
 //!
 //! All accesses are atomic. A process that writes at the same time, even a hostile one, can
 //! therefore cause wrong values, but no undefined behaviour. Callers must check the values that
@@ -17,6 +15,7 @@
 
 #![allow(unsafe_code)]
 
+use super::mapping::{HUGE_PAGE_BITS, HUGE_PAGE_BYTES, Mapping, allocate_huge_pages};
 use super::own_files;
 use super::region_file::{self, Removal};
 use core::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, Ordering};
@@ -32,9 +31,6 @@ pub use super::memory_room::{require_memory, require_private_memory};
 
 /// The largest region in bytes: 1 TiB.
 pub const REGION_BYTES_MAX: usize = 1 << 40;
-/// Size of huge pages, as a power of two: 2 MiB.
-const HUGE_PAGE_BITS: u8 = 21;
-const HUGE_PAGE_BYTES: usize = 1 << HUGE_PAGE_BITS;
 /// Size of a processor's cache line.
 const LINE_BYTES: usize = 64;
 /// `NEARSTOR`, little-endian.
@@ -127,7 +123,7 @@ pub enum RegionError {
 /// A memory mapping that is accessed as atomic words.
 #[derive(Debug)]
 pub struct Region {
-    map: MmapRaw,
+    map: Mapping,
     backing: Backing,
     writable: bool,
     path: Option<PathBuf>,
@@ -151,7 +147,8 @@ impl Region {
             return Ok(Self::new_logged(map, Backing::HugePages));
         }
         require_memory(bytes as u64)?;
-        let map = MmapRaw::from(MmapOptions::new().len(bytes).map_anon().map_err(io_error)?);
+        let map = MmapOptions::new().len(bytes).map_anon().map_err(io_error)?;
+        let map = Mapping::from(MmapRaw::from(map));
         let joined = request_huge_pages(&map);
         populate_pages(&map);
         let backing = if joined { Backing::Transparent } else { Backing::Ordinary };
@@ -159,7 +156,7 @@ impl Region {
     }
 
     /// Makes a writable region and logs its kind of memory.
-    fn new_logged(map: MmapRaw, backing: Backing) -> Self {
+    fn new_logged(map: Mapping, backing: Backing) -> Self {
         let region = Self::new(map, backing, true);
         tracing::info!(bytes = region.len_bytes(), %backing, "memory for a region");
         region
@@ -188,11 +185,13 @@ impl Region {
         let bytes = if on_huge_pages { bytes.next_multiple_of(HUGE_PAGE_BYTES) } else { bytes };
         // Reserved huge pages do not count as available memory.
         let there = if on_huge_pages { Ok(()) } else { require_memory(bytes as u64) };
+        let is_joined = there.is_ok() && !on_huge_pages && allocate_huge_pages(&file, bytes);
         let reserved = there.and_then(|()| reserve(&file, path, bytes as u64));
         let mapped = reserved.and_then(|()| map_file(&file, path, bytes, true));
         match mapped {
             Ok(map) => {
                 let backing = shared_backing(&map, on_huge_pages);
+                let backing = if is_joined { Backing::SharedTransparent } else { backing };
                 populate_pages(&map);
                 let mut region = Self::new_logged(map, backing);
                 region.path = Some(path.to_owned());
@@ -216,7 +215,7 @@ impl Region {
         check_size(bytes as u64).map_err(io::Error::other)?;
         let mut options = MmapOptions::new();
         let map = options.offset(at).len(bytes).map_raw(descriptor.as_raw_fd())?;
-        Ok(Self::new(map, Backing::Ordinary, true))
+        Ok(Self::new(map.into(), Backing::Ordinary, true))
     }
 
     /// Address of the mapping, for system calls only. It has no meaning in other processes.
@@ -265,7 +264,7 @@ impl Region {
         region_file::remove(path, MAGIC) == Removal::Removed
     }
 
-    fn new(map: MmapRaw, backing: Backing, writable: bool) -> Self {
+    fn new(map: Mapping, backing: Backing, writable: bool) -> Self {
         assert!(map.len() >= 8 && map.as_ptr().cast::<u64>().is_aligned());
         Self { map, backing, writable, path: None, lock: None }
     }
@@ -464,7 +463,7 @@ fn is_on_huge_pages(file: &File) -> bool {
     rustix::fs::fstatfs(file).is_ok_and(|found| found.f_type as u64 == HUGETLBFS_MAGIC)
 }
 
-fn shared_backing(map: &MmapRaw, on_huge_pages: bool) -> Backing {
+fn shared_backing(map: &Mapping, on_huge_pages: bool) -> Backing {
     match on_huge_pages {
         true => Backing::SharedHugePages,
         false if request_huge_pages(map) => Backing::SharedTransparent,
@@ -474,7 +473,7 @@ fn shared_backing(map: &MmapRaw, on_huge_pages: bool) -> Backing {
 
 /// Asks the kernel to join the pages of a mapping into huge ones. Returns whether the system's
 /// settings allow it, because the call itself succeeds in either case.
-fn request_huge_pages(map: &MmapRaw) -> bool {
+fn request_huge_pages(map: &Mapping) -> bool {
     if map.len() < HUGE_PAGE_BYTES || map.advise(Advice::HugePage).is_err() {
         return false;
     }
@@ -499,14 +498,14 @@ fn is_huge_page_eligible(smaps: &str, address: u64) -> bool {
 /// All pages are populated at once. In a container without a right to huge pages, the kernel
 /// accepts the mapping all the same, and would end the process at its first write. Linux before
 /// 5.14 cannot populate pages; regions get other pages there.
-fn map_huge_pages(bytes: usize) -> Option<MmapRaw> {
+fn map_huge_pages(bytes: usize) -> Option<Mapping> {
     // Less than one huge page gains nothing.
     if bytes < HUGE_PAGE_BYTES {
         return None;
     }
     let length = bytes.next_multiple_of(HUGE_PAGE_BYTES);
     let map = MmapOptions::new().len(length).huge(Some(HUGE_PAGE_BITS)).map_anon().ok()?;
-    let map = MmapRaw::from(map);
+    let map = Mapping::from(MmapRaw::from(map));
     let populated = map.advise(Advice::PopulateWrite);
     populated.inspect_err(|error| tracing::debug!(%error, "no huge pages for a region")).ok()?;
     Some(map)
@@ -514,7 +513,7 @@ fn map_huge_pages(bytes: usize) -> Option<MmapRaw> {
 
 /// Populates all pages of a mapping. Otherwise the first write to each page would zero it in the
 /// middle of a commit. The memory is reserved, so a kernel without this feature only costs time.
-fn populate_pages(map: &MmapRaw) {
+fn populate_pages(map: &Mapping) {
     if let Err(error) = map.advise(Advice::PopulateWrite) {
         tracing::debug!(%error, "cannot populate the pages of a region in advance");
     }
@@ -525,10 +524,13 @@ fn map_file(
     path: &Path,
     bytes: usize,
     writable: bool,
-) -> Result<MmapRaw, RegionError> {
-    let mut options = MmapOptions::new();
-    options.len(bytes);
-    let map = if writable { options.map_raw(file) } else { options.map_raw_read_only(file) };
+) -> Result<Mapping, RegionError> {
+    // The kernel aligns the files of a hugetlbfs, and a longer mapping would enlarge them.
+    let map = match (is_on_huge_pages(file), writable) {
+        (true, true) => MmapOptions::new().len(bytes).map_raw(file).map(Mapping::from),
+        (true, false) => MmapOptions::new().len(bytes).map_raw_read_only(file).map(Mapping::from),
+        (false, _) => Mapping::of_file(file, bytes, writable),
+    };
     map.map_err(|source| io_error("map", path, source))
 }
 
@@ -639,6 +641,20 @@ mod tests {
         let path = dir.path().join("large");
         assert!(Region::create_shared(&path, REGION_BYTES_MAX).is_err());
         assert!(!path.exists());
+    }
+
+    #[test]
+    fn large_shared_regions_are_aligned_for_huge_pages_in_every_process() {
+        let directory = tempfile::tempdir_in("/dev/shm").unwrap();
+        let (path, bytes) = (directory.path().join("table"), 2 * HUGE_PAGE_BYTES + 8);
+        let owner = Region::create_shared(&path, bytes).unwrap();
+        let reader = Region::open_read_only(&path).unwrap();
+        assert!(reader.words().iter().all(|word| word.load(Ordering::Relaxed) == 0));
+        owner.words()[bytes / 8 - 1].store(7, Ordering::Relaxed);
+        for region in [&owner, &reader] {
+            assert_eq!((region.address() % HUGE_PAGE_BYTES as u64, region.len_bytes()), (0, bytes));
+            assert_eq!(region.words()[bytes / 8 - 1].load(Ordering::Relaxed), 7);
+        }
     }
 
     #[test]

@@ -7,6 +7,9 @@ use super::{LINK_CAPACITY, LinkCompletion, LinkFull, ReadGrant, Undecided};
 use crate::batch::{TRANSACTION_BYTES_MAX, encode_transaction};
 use crate::host::lock::lock;
 use crate::shard::{Shard, ShardView};
+use crate::table::layout::fold;
+use crate::table::reader::TableReader;
+use crate::table::spot::Spot;
 use crate::tally::Tally;
 use crate::transaction::Transaction;
 use crate::types::{NodeId, ShardId, SlotId, Time};
@@ -153,6 +156,19 @@ impl PipeLink {
     /// counts. For entries that were read in another node's memory. There is no completion.
     pub fn note_seen(&mut self, shard: ShardId, key: &Key, (now, tally): (Time, Tally)) {
         self.recent_flows.note(&self.notes, shard, (key, now, tally));
+    }
+
+    /// Does [`PipeLink::note_seen`] for an unchanged entry in the mapped table of a shard.
+    #[inline]
+    pub fn note_spot(
+        &mut self,
+        (shard, table): (ShardId, &TableReader),
+        spot: Spot,
+        seen: (Time, Tally),
+    ) {
+        let hash = fold(spot.stamp, 0x9e37_79b9_7f4a_7c15);
+        let flow = || Some((shard, table.key_at(spot)?));
+        self.recent_flows.note_by_hash(&self.notes, hash, seen, flow);
     }
 
     /// Returns the number of notes that were lost, because the queue was full or no owner answered

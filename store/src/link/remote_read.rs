@@ -149,10 +149,19 @@ impl MappedTable {
         now: Time,
         spots: &[Spot],
     ) -> Option<(ArrayVec<Key, SPOTS_MAX>, Time)> {
-        let lease_end = self.lease_end(now);
         let keys = spots.iter().map(|spot| self.reader.key_at(*spot)).collect::<Option<_>>()?;
-        let (_, until) = self.check_valid(lease_end, spots.first()?.slot(), Ok(None)).ok()?;
-        Some((keys, until))
+        Some((keys, self.check_spots(now, spots)?))
+    }
+
+    /// Does [`MappedTable::look_again`] without the keys, so that it reads one line of each entry.
+    #[inline]
+    #[must_use]
+    pub fn check_spots(&self, now: Time, spots: &[Spot]) -> Option<Time> {
+        let lease_end = self.lease_end(now)?;
+        let slot = spots.first()?.slot();
+        let stand = spots.iter().all(|spot| self.reader.stands(*spot));
+        (stand && check_slot(self.reader.slot_state(slot), &self.grant).is_ok())
+            .then_some(lease_end)
     }
 
     /// Returns the end of the read lease if it holds at `now`. Must be called before the values are

@@ -10,7 +10,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "sends every now and then")]
 
-use crate::host::clock::boot_now;
+use crate::host::clock::{boot_now, on_beat};
 use crate::key::Key;
 use crate::limits::SEEN_NOTES_MAX;
 use crate::link::LinkContext;
@@ -54,17 +54,28 @@ struct SeenFlow {
 pub(crate) struct NoteQueue {
     notes: ArrayQueue<(ShardId, SeenFlow)>,
     lost: AtomicU64,
+    /// Lost notes that only the packet thread counts, which needs no atomic addition.
+    lost_here: AtomicU64,
 }
 
 impl NoteQueue {
     pub(crate) fn new() -> Self {
-        Self { notes: ArrayQueue::new(SEEN_NOTES_MAX), lost: AtomicU64::new(0) }
+        Self {
+            notes: ArrayQueue::new(SEEN_NOTES_MAX),
+            lost: AtomicU64::new(0),
+            lost_here: AtomicU64::new(0),
+        }
     }
 
     /// Returns the number of notes that were lost, because the queue was full or no owner answered
     /// in time.
     pub(crate) fn lost(&self) -> u64 {
-        self.lost.load(Ordering::Relaxed)
+        self.lost.load(Ordering::Relaxed) + self.lost_here.load(Ordering::Relaxed)
+    }
+
+    #[inline]
+    fn count_lost_here(&self) {
+        self.lost_here.store(self.lost_here.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
     }
 
     fn push(&self, shard: ShardId, flow: SeenFlow) {
@@ -77,7 +88,6 @@ impl NoteQueue {
 /// A flow with a recent note.
 #[derive(Clone, Copy, Debug)]
 struct RecentFlow {
-    hash: u64,
     /// The tick of the last note; 0 means none.
     tick: u64,
     shard: ShardId,
@@ -89,6 +99,8 @@ struct RecentFlow {
 #[derive(Debug)]
 pub(crate) struct RecentFlows {
     places: Box<[RecentFlow]>,
+    /// The hash of the flow in each place. They are apart, so that they stay in the cache.
+    hashes: Box<[u64]>,
     /// The position that is checked next for uncounted packets.
     hand: usize,
 }
@@ -96,8 +108,12 @@ pub(crate) struct RecentFlows {
 impl RecentFlows {
     pub(crate) fn new() -> Self {
         let since = SeenFlow { key: Key([0; 5]), at: Time(0), tally: Tally::ZERO };
-        let none = RecentFlow { hash: 0, tick: 0, shard: ShardId(0), since };
-        Self { places: vec![none; REMEMBERED].into_boxed_slice(), hand: 0 }
+        let none = RecentFlow { tick: 0, shard: ShardId(0), since };
+        Self {
+            places: vec![none; REMEMBERED].into_boxed_slice(),
+            hashes: vec![0; REMEMBERED].into_boxed_slice(),
+            hand: 0,
+        }
     }
 
     /// Records a packet of a flow. If the flow has a recent note, its counts wait for the next
@@ -108,18 +124,38 @@ impl RecentFlows {
             let wide = u128::from(hash ^ word) * 0x9e37_79b9_7f4a_7c15_u128;
             (wide >> 64) as u64 ^ wide as u64
         });
+        self.note_by_hash(queue, hash, (now, tally), || Some((shard, *key)));
+    }
+
+    /// Records a packet of the flow with this hash. Asks for its key only if the flow is new here.
+    #[inline]
+    pub(crate) fn note_by_hash(
+        &mut self,
+        queue: &NoteQueue,
+        hash: u64,
+        seen: (Time, Tally),
+        flow: impl FnOnce() -> Option<(ShardId, Key)>,
+    ) {
+        let (now, tally) = seen;
         let tick = (now.0 >> TICK_BITS) + 1;
+        let at = hash as usize % REMEMBERED;
+        let is_new = self.hashes[at] != hash;
+        if is_new && queue.notes.is_full() {
+            // The note would be lost. The flow in this place keeps its counts instead.
+            return queue.count_lost_here();
+        }
         self.sweep(queue, tick);
-        let place = &mut self.places[hash as usize % REMEMBERED];
-        if place.hash != hash {
+        let place = &mut self.places[at];
+        if is_new {
+            let Some((shard, key)) = flow() else { return queue.count_lost_here() };
             Self::push_remaining(queue, place);
-            (place.hash, place.tick, place.shard, place.since.key) = (hash, 0, shard, *key);
+            (self.hashes[at], place.tick, place.shard, place.since.key) = (hash, 0, shard, key);
         }
         place.since.at = now;
         place.since.tally = place.since.tally.plus(tally);
         if place.tick != tick || place.since.tally.is_large() {
             place.tick = tick;
-            queue.push(shard, place.since);
+            queue.push(place.shard, place.since);
             place.since.tally = Tally::ZERO;
         }
     }
@@ -150,7 +186,7 @@ impl RecentFlows {
 /// Runs the store's side until the thread's side is gone.
 pub(crate) async fn run_note_sender(context: LinkContext, queue: Arc<NoteQueue>) {
     while Arc::strong_count(&queue) > 1 || !queue.notes.is_empty() {
-        sleep(EVERY).await;
+        sleep(on_beat(EVERY)).await;
         let mut groups: BTreeMap<ShardId, Vec<SeenFlow>> = BTreeMap::new();
         let waiting = core::iter::from_fn(|| queue.notes.pop());
         for (shard, flow) in waiting.take(SEEN_NOTES_MAX) {

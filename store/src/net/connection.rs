@@ -9,7 +9,7 @@ use super::frame::{self, Frame, FrameKind};
 use super::messages::{NotServed, Request, Response, WireError};
 use super::refusal_counts::{RefusalCounts, RefusalReason};
 use crate::consensus::CallError;
-use crate::host::clock::boot_now;
+use crate::host::clock::{boot_now, on_beat};
 use crate::host::lock::lock;
 use crate::types::{NodeId, Time};
 use core::any::Any;
@@ -385,7 +385,7 @@ async fn write_loop(connection: &Connection, mut writer: Writer) {
     let mut bytes = Vec::new();
     // One timer for all keepalives: postponing a timer is cheap, creating one wakes the timer
     // thread.
-    let mut keepalive = pin!(sleep_until(Instant::now() + KEEPALIVE_INTERVAL));
+    let mut keepalive = pin!(sleep_until(Instant::now() + on_beat(KEEPALIVE_INTERVAL)));
     while !connection.is_closed() {
         bytes.clear();
         core::mem::swap(&mut bytes, &mut *lock(&connection.queue));
@@ -393,7 +393,7 @@ async fn write_loop(connection: &Connection, mut writer: Writer) {
             if writer.write(&bytes).await.is_err() {
                 return;
             }
-            keepalive.as_mut().reset(Instant::now() + KEEPALIVE_INTERVAL);
+            keepalive.as_mut().reset(Instant::now() + on_beat(KEEPALIVE_INTERVAL));
             continue;
         }
         tokio::select! {
@@ -403,7 +403,7 @@ async fn write_loop(connection: &Connection, mut writer: Writer) {
             // at the same moment. They run first, so that one system call sends all their messages.
             () = connection.wake.notified() => yield_now().await,
             () = &mut keepalive => {
-                keepalive.as_mut().reset(Instant::now() + KEEPALIVE_INTERVAL);
+                keepalive.as_mut().reset(Instant::now() + on_beat(KEEPALIVE_INTERVAL));
                 if matches!(connection.caller, Caller::Node(_)) {
                     // A keepalive: no request has the id 0, so the receiver ignores this response.
                     connection.respond(0, &Response::NotServed(NotServed::Busy));

@@ -487,6 +487,10 @@ fn pick(
         true => !(block.live[class] | block.resting[class]) & wanted,
         false => 0,
     };
+    if let [only] = blocks {
+        let ports = free(only);
+        return Some((0, nth_set(ports, seed.checked_rem(ports.count_ones().into())?)));
+    }
     let counts = blocks.iter().map(|block| u64::from(free(block).count_ones()));
     let mut nth = seed.checked_rem(counts.sum())?;
     blocks.iter().enumerate().find_map(|(at, block)| {
@@ -553,12 +557,20 @@ const fn class_of(protocol: u8) -> Option<usize> {
 }
 
 /// The position of the `nth` set bit, counted from 0. The bit must exist.
-fn nth_set(mut word: u64, nth: u64) -> u32 {
-    for _ in 0..nth {
-        word &= word - 1;
+fn nth_set(word: u64, nth: u64) -> u32 {
+    const BYTES: u64 = u64::from_le_bytes([1; 8]);
+    // Each byte of `sums` counts the set bits up to the end of that byte.
+    let pairs = word - (word >> 1 & (0x55 * BYTES));
+    let nibbles = (pairs & (0x33 * BYTES)) + (pairs >> 2 & (0x33 * BYTES));
+    let sums = ((nibbles + (nibbles >> 4)) & (0x0f * BYTES)).wrapping_mul(BYTES);
+    // The high bit stays set in each byte that ends before the wanted bit.
+    let passed = (nth.wrapping_mul(BYTES) | (0x80 * BYTES)).wrapping_sub(sums);
+    let skipped = (!passed & (0x80 * BYTES)).trailing_zeros() / 8 * 8;
+    let mut rest = word >> skipped;
+    for _ in 0..nth - (sums << 8 >> skipped & 0xff) {
+        rest &= rest - 1;
     }
-    debug_assert!(word != 0);
-    word.trailing_zeros()
+    skipped + rest.trailing_zeros()
 }
 
 #[cfg(test)]

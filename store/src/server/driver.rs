@@ -9,11 +9,14 @@
 #![expect(clippy::disallowed_methods, reason = "starts the tasks of the store")]
 
 use super::serve::Server;
+pub use super::shard_start::StoreStart;
+use super::shard_start::{open_all, start_shards};
+use super::shard_threads::ShardThreads;
 pub use super::start_error::StartError;
 use crate::consensus::{
     CallError, ChangeError, Compaction, PAYLOAD_BYTES_MAX, ProposeError, ShardStatus, Timing,
 };
-use crate::disk::{Counts, DiskCounts, DiskLog, Durability, Opened};
+use crate::disk::{Counts, DiskCounts, Durability, Opened};
 use crate::flow::machine::{Machine, PayloadError, Reply};
 use crate::host::doorbell::Doorbell;
 use crate::host::world::Bound;
@@ -27,11 +30,11 @@ use crate::net::messages::{APP_BYTES_MAX, NotServed, Request, Response};
 use crate::net::refusal_counts::RefusalCounts;
 use crate::net::transport::{Identity, Transport};
 use crate::payload::Payload;
-use crate::raft::{Replica, ReplicaSetup, WriteError};
+use crate::raft::WriteError;
+use crate::shard::Shard;
 use crate::shard::lease::LeaseCell;
 pub use crate::shard::local_reads::{LocalReads, RegionAddress};
 use crate::shard::periodic_work::UpkeepCounts;
-use crate::shard::{Shard, ShardParts};
 use crate::types::{NodeId, ShardId, Time};
 use core::net::SocketAddr;
 use core::time::Duration;
@@ -50,9 +53,9 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay between two attempts to find a shard's owner, if no event ends it earlier.
 const RETRY: Duration = Duration::from_millis(10);
 
-/// Worker threads of [`runtime`]. A commit passes through a dozen tasks. Between threads, each step
-/// costs a system call on one side and a wake-up on the other. With two threads a single commit
-/// took twice the processor time. Long computations run on the runtime's blocking threads.
+/// Worker threads of [`runtime`]. With two, the tasks of a commit change threads and take twice the
+/// processor time. So [`StoreConfig::on_threads`] adds runtimes instead. Long computations run on the
+/// runtime's blocking threads.
 const WORKERS: usize = 1;
 
 /// Returns the runtime that stores are designed for. Nodes and benchmarks use it.
@@ -94,8 +97,18 @@ impl StoreConfig {
         Self { cluster, lineage: 0, node, timing, nonce, durability, compaction, key: None }
     }
 
+    /// Returns a start that spreads the shards over this many threads, including the caller's.
+    #[must_use]
+    pub const fn on_threads(self, threads: usize) -> StoreStart {
+        StoreStart { config: self, threads, on_probation: false }
+    }
+
     /// Opens the files of a shard if the store is durable.
-    fn open(&self, shard: ShardId, counts: &Counts) -> Result<Option<Opened>, StartError> {
+    pub(super) fn open(
+        &self,
+        shard: ShardId,
+        counts: &Counts,
+    ) -> Result<Option<Opened>, StartError> {
         let Durability::Disk(disk) = &self.durability else { return Ok(None) };
         let Self { cluster, lineage, node, nonce: life, .. } = *self;
         let identity = crate::disk::Identity { cluster, lineage, life, node, shard };
@@ -141,6 +154,7 @@ pub struct Store {
     disk: Counts,
     slots: Arc<OnceLock<SlotMap>>,
     pub(crate) cards: Arc<CardRoom>,
+    _threads: ShardThreads,
 }
 
 impl fmt::Debug for Store {
@@ -158,29 +172,30 @@ impl Store {
     /// # Errors
     /// If a setting is invalid or a shard does not start.
     pub fn start(
-        config: StoreConfig,
+        start: impl Into<StoreStart>,
         listener: impl Bound + 'static,
         shards: Vec<ShardSetup>,
         app: Arc<dyn AppHandler>,
     ) -> BoxFuture<'static, Result<Arc<Self>, StartError>> {
-        Self::start_boxed(config, Box::new(listener), (shards, false), app)
+        Self::start_boxed(start.into(), Box::new(listener), shards, app)
     }
 
-    pub(crate) fn start_boxed(
-        config: StoreConfig,
+    fn start_boxed(
+        start: StoreStart,
         listener: Box<dyn Bound>,
-        shards: (Vec<ShardSetup>, bool),
+        shards: Vec<ShardSetup>,
         app: Arc<dyn AppHandler>,
     ) -> BoxFuture<'static, Result<Arc<Self>, StartError>> {
-        Box::pin(Self::start_all(config, listener, shards, app))
+        Box::pin(Self::start_all(start, listener, shards, app))
     }
 
     async fn start_all(
-        config: StoreConfig,
+        start: StoreStart,
         listener: Box<dyn Bound>,
-        (shards, on_probation): (Vec<ShardSetup>, bool),
+        shards: Vec<ShardSetup>,
         app: Arc<dyn AppHandler>,
     ) -> Result<Arc<Self>, StartError> {
+        let config = start.config.clone();
         config.timing.validate()?;
         if config.node.0 == 0 {
             return Err(StartError::NodeId);
@@ -194,10 +209,9 @@ impl Store {
         let transport =
             Transport::new(Identity { cluster, lineage, node, nonce, key: config.key.clone() });
         let disk = Counts::default();
-        let mut tasks = Vec::new();
+        let threads = ShardThreads::start(start.threads.min(given));
         let opened = open_all(&config, shards, &disk).await?;
-        let how = (&config, on_probation);
-        let shards = start_shards(how, opened, &transport, &mut tasks).await?;
+        let (shards, mut tasks) = start_shards(&start, opened, &transport, &threads).await?;
         let shards = Arc::new(shards);
         let cards: Arc<CardRoom> = Arc::default();
         let server = Arc::new(Server { shards: shards.clone(), app, cards: cards.clone() });
@@ -220,8 +234,18 @@ impl Store {
             }
         }
         let tasks = Mutex::new(tasks);
-        let _server = server;
-        Ok(Arc::new(Self { config, transport, shards, _server, tasks, disk, slots, cards }))
+        let (_server, _threads) = (server, threads);
+        Ok(Arc::new(Self {
+            config,
+            transport,
+            shards,
+            _server,
+            tasks,
+            disk,
+            slots,
+            cards,
+            _threads,
+        }))
     }
 
     /// Returns the disk counters of this node. All are zero without a disk.
@@ -505,90 +529,4 @@ fn proposed(answer: Result<Response, CallError>) -> Option<Result<Reply, Propose
         Ok(Response::NotServed(NotServed::DiskFull)) => Some(Err(ProposeError::DiskFull)),
         _ => Some(Err(ProposeError::Unknown)),
     }
-}
-
-type OpenedShard = (ShardSetup, Option<Opened>);
-
-/// Opens the files of all shards before any of them takes part in its group. Then waits until
-/// earlier promises have ended.
-async fn open_all(
-    config: &StoreConfig,
-    shards: Vec<ShardSetup>,
-    counts: &Counts,
-) -> Result<Vec<OpenedShard>, StartError> {
-    let mut opened = Vec::with_capacity(shards.len());
-    for setup in shards {
-        match config.open(setup.id, counts) {
-            Ok(files) => opened.push((setup, files)),
-            Err(error) => {
-                close_all(logs_of(&opened)).await;
-                return Err(error);
-            }
-        }
-    }
-    let old = |(_, files): &OpenedShard| files.as_ref().is_some_and(|f| !f.recovered.fresh);
-    if opened.iter().any(old) {
-        tokio::time::sleep(Duration::from_millis(config.timing.election_max_ms)).await;
-    }
-    Ok(opened)
-}
-
-fn logs_of(opened: &[OpenedShard]) -> Vec<DiskLog> {
-    opened.iter().filter_map(|(_, files)| Some(files.as_ref()?.log.clone())).collect()
-}
-
-async fn close_all(logs: Vec<DiskLog>) {
-    for log in logs {
-        log.close().await;
-    }
-}
-
-async fn start_shards(
-    how: (&StoreConfig, bool),
-    opened: Vec<OpenedShard>,
-    transport: &Arc<Transport>,
-    tasks: &mut Vec<JoinHandle<()>>,
-) -> Result<BTreeMap<ShardId, Arc<Shard>>, StartError> {
-    let logs = logs_of(&opened);
-    let mut started: BTreeMap<ShardId, Arc<Shard>> = BTreeMap::new();
-    for opened in opened {
-        match start_shard(how, opened, transport, tasks).await {
-            Ok(shard) => drop(started.insert(shard.id, shard)),
-            Err(error) => {
-                for shard in started.values() {
-                    shard.replica.stop().await;
-                }
-                close_all(logs).await;
-                return Err(error);
-            }
-        }
-    }
-    Ok(started)
-}
-
-async fn start_shard(
-    (config, on_probation): (&StoreConfig, bool),
-    (setup, files): OpenedShard,
-    transport: &Arc<Transport>,
-    tasks: &mut Vec<JoinHandle<()>>,
-) -> Result<Arc<Shard>, StartError> {
-    let ShardSetup { id, machine, check, reads, region, lease, generation } = setup;
-    let StoreConfig { node, timing, compaction, nonce, .. } = *config;
-    let seed = nonce.rotate_left(id.0.into());
-    let moves = machine.moves();
-    let setup = ReplicaSetup { shard: id, node, timing, seed, compaction, machine, check, files };
-    let replica = Replica::start(setup, transport.clone())
-        .await
-        .map_err(|reason| StartError::Group { shard: id, reason })?;
-    let refusals = transport.refusals().clone();
-    let parts = ShardParts { reads, region, lease, generation, moves, refusals };
-    let (shard, asked) = Shard::new((id, node), replica, parts, timing);
-    if on_probation {
-        shard.set_probation(true);
-    }
-    tasks.push(tokio::spawn(shard.clone().watch_loop()));
-    tasks.push(tokio::spawn(shard.clone().commit_loop(asked)));
-    tasks.push(tokio::spawn(shard.clone().upkeep_loop()));
-    tasks.push(tokio::spawn(shard.clone().failover_loop(transport.clone())));
-    Ok(shard)
 }

@@ -10,6 +10,8 @@ pub mod inspection;
 mod operations;
 pub mod pool_changes;
 pub(crate) mod serve;
+mod shard_start;
+mod shard_threads;
 pub mod slot_mover;
 pub(crate) mod start_error;
 pub mod state_copy;

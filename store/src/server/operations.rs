@@ -9,7 +9,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "starts a task")]
 
-use super::driver::{AppHandler, ShardSetup, StartError, Store, StoreConfig};
+use super::driver::{AppHandler, ShardSetup, StartError, Store, StoreStart};
 use crate::disk::DurableState;
 use crate::host::world::Bound;
 use crate::key::Key;
@@ -37,12 +37,12 @@ impl Store {
     /// # Errors
     /// If a setting is invalid or a shard does not start.
     pub fn start_on_probation(
-        config: StoreConfig,
+        start: impl Into<StoreStart>,
         listener: impl Bound + 'static,
         shards: Vec<ShardSetup>,
         app: Arc<dyn AppHandler>,
     ) -> BoxFuture<'static, Result<Arc<Self>, StartError>> {
-        Self::start_boxed(config, Box::new(listener), (shards, true), app)
+        Self::start(StoreStart { on_probation: true, ..start.into() }, listener, shards, app)
     }
 
     /// Ends a replica's probation, so that it takes part in its group.

@@ -7,7 +7,7 @@
 
 use super::{STATUS_EVERY, Shard};
 use crate::consensus::{Role, Timing};
-use crate::host::clock::boot_now;
+use crate::host::clock::{boot_now, on_beat};
 use crate::raft::{LeaderState, PendingHeartbeat, repeat_period};
 use crate::types::Time;
 use core::time::Duration;
@@ -97,7 +97,7 @@ impl Shard {
         let (status, silence, now) = (self.status(), leader_silence_max(&self.timing), boot_now());
         let hears = status.leader.is_some() && self.replica.has_heard_leader_within(silence, now);
         self.replica.set_library_timer(self.has_part() && needs_library_timer(status.role, hears));
-        until_next(now, silence.min(STATUS_EVERY))
+        on_beat(silence.min(STATUS_EVERY))
     }
 }
 

@@ -14,7 +14,7 @@ use super::heartbeat::until_next;
 use crate::batch::encode_batch;
 use crate::flow::port_warnings::PortWarnings;
 use crate::flow::upkeep::{Expiry, SOFT_STATE_MS, Upkeep, UpkeepClock};
-use crate::host::clock::{boot_now, wall_ms};
+use crate::host::clock::{BEAT_MS, boot_now, wall_ms};
 use crate::key::Key;
 use crate::net::messages::{NotServed, TRANSACTIONS_MAX};
 use crate::payload::Payload;
@@ -28,8 +28,8 @@ use std::sync::{Arc, PoisonError};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-/// Interval of the periodic work, equal to a tick of the machine's timers.
-const EVERY: Duration = Duration::from_millis(64);
+/// Interval of the periodic work: about a tick of the machine's timers, and at a heartbeat.
+const EVERY: Duration = Duration::from_millis(5 * BEAT_MS);
 /// Timeout for a proposal. Afterwards the machine reports entries again that still need work.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// Log target for records of port blocks (see [`crate::pools::block_journal`]).

@@ -127,21 +127,39 @@ pub(crate) fn stamp(beside: &CellMarks) -> u64 {
 
 /// Adds packets to the counts of a cell.
 #[inline]
-pub(crate) fn count(beside: &CellMarks, tally: Tally) {
+fn count(beside: &CellMarks, tally: Tally) {
     if !tally.is_zero() {
         beside[TALLY].fetch_add(tally.to_word(), Ordering::Relaxed);
     }
 }
 
-/// Marks the entry as seen. Returns whether this is the first mark of the tick.
+/// Marks the entry as seen.
 #[inline]
-pub(crate) fn set_mark(beside: &CellMarks, now: Time) -> bool {
+fn set_mark(beside: &CellMarks, now: Time) {
+    if store_mark(beside, now) {
+        // Orders the caller's check for a move after this store.
+        fence(Ordering::SeqCst);
+    }
+}
+
+/// Marks the entry as seen, and counts packets. Returns whether this is the first mark of the tick.
+///
+/// The addition replaces the fence of [`set_mark`]. The writer clears the stamp of a moved entry,
+/// collects its tally, and then moves its mark. If the addition comes first, the writer sees the
+/// mark. Otherwise the caller sees the cleared stamp.
+#[inline(always)]
+pub(crate) fn mark_and_count(beside: &CellMarks, now: Time, tally: Tally) -> bool {
+    let is_new = store_mark(beside, now);
+    beside[TALLY].fetch_add(tally.to_word(), Ordering::AcqRel);
+    is_new
+}
+
+#[inline(always)]
+fn store_mark(beside: &CellMarks, now: Time) -> bool {
     let mark = mark_of(now);
     let is_new = beside[MARK].load(Ordering::Acquire) < mark;
     if is_new {
         beside[MARK].store(mark, Ordering::Relaxed);
-        // Orders the caller's check for a move after this store.
-        fence(Ordering::SeqCst);
     }
     is_new
 }
@@ -184,7 +202,7 @@ impl Marks {
 
     /// Collects the packet counts of a cell and resets them.
     pub(crate) fn take_tally(&self, cell: u32) -> Tally {
-        Tally::from_word(self.words(cell)[TALLY].swap(0, Ordering::Relaxed))
+        Tally::from_word(self.words(cell)[TALLY].swap(0, Ordering::AcqRel))
     }
 
     /// Marks the entry of a cell as seen.

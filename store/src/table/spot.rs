@@ -12,9 +12,10 @@
 //! stamp is therefore as current as a read that still finds the old entry.
 
 use super::cell;
-use super::lifetimes::{CellMarks, count, set_mark, stamp};
+use super::lifetimes::{CellMarks, mark_and_count, stamp};
 use super::reader::TableReader;
 use crate::Entry;
+use crate::host::region::prefetch_word;
 use crate::key::Key;
 use crate::tally::Tally;
 use crate::types::{SlotId, Time};
@@ -63,7 +64,10 @@ impl TableReader {
     pub fn prefetch_spot(&self, spot: Spot) {
         match self.marks() {
             Some(marks) => marks.prefetch(spot.cell),
-            None => self.view().prefetch_lines(spot.cell),
+            None => {
+                let words = self.view().cell_words(spot.cell);
+                words.into_iter().for_each(|words| prefetch_word(&words[cell::META]));
+            }
         }
     }
 
@@ -82,8 +86,8 @@ impl TableReader {
 
     /// Checks entries of a slot again, in the writer's process. If all of them are unchanged and
     /// the shard holds the slot, marks the entries with a bit in `alive` as seen and adds `tally`
-    /// to their packet counts. Otherwise returns `false` and counts nothing. Inlined into each
-    /// caller, because most calls check one entry.
+    /// to their packet counts. Otherwise returns `false`, and counts nothing unless an entry moves
+    /// during the call. Inlined into each caller, because most calls check one entry.
     #[inline(always)]
     #[must_use]
     pub fn look_again(
@@ -100,15 +104,11 @@ impl TableReader {
         if !stand || !self.holds(slot) {
             return false;
         }
-        let kept = || spots.iter().enumerate().filter(|(at, _)| alive >> at & 1 == 1);
-        for (_, spot) in kept() {
-            // The entry may have moved without the mark.
-            if set_mark(&all[spot.cell as usize], now) && !is_unchanged(all, spot) {
-                return false;
-            }
-        }
-        kept().for_each(|(_, spot)| count(&all[spot.cell as usize], tally));
-        true
+        let mut kept = spots.iter().enumerate().filter(|(at, _)| alive >> at & 1 == 1);
+        // The entry may have moved without a new mark.
+        kept.all(|(_, spot)| {
+            !mark_and_count(&all[spot.cell as usize], now, tally) || is_unchanged(all, spot)
+        })
     }
 
     /// The key of an entry that is unchanged and still in its cell.

@@ -145,6 +145,7 @@ async fn an_owner_whose_card_hangs_is_asked_over_tcp_and_read_again_later() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[expect(clippy::disallowed_methods, reason = "no event tells that a read lease has ended")]
 async fn reads_that_outlive_their_read_lease_are_answered_over_tcp() {
     let mut nodes = Nodes::start(true).await;
     nodes.read_until(AnsweredBy::Card).await;
