@@ -343,8 +343,20 @@ pub(crate) async fn map_after(
     address: SocketAddr,
     newer_than: Epoch,
 ) -> Result<Option<Map>, AskError> {
-    let request = Request::GetMap { newer_than, wait_ms: MAP_WAIT_MS };
-    match ask_within(cluster, address, &request, MAP_TIMEOUT).await? {
+    map_over(&connect(cluster, address, MAP_TIMEOUT).await?, address, newer_than).await
+}
+
+/// Does [`map_after`] over an open connection.
+async fn map_over(
+    client: &Client,
+    address: SocketAddr,
+    newer_than: Epoch,
+) -> Result<Option<Map>, AskError> {
+    let no_answer = |why: String| AskError::NoAnswer { address, why };
+    let request = Request::GetMap { newer_than, wait_ms: MAP_WAIT_MS }.encode();
+    let answer =
+        client.call(request, MAP_TIMEOUT).await.map_err(|error| no_answer(error.to_string()))?;
+    match Response::decode(&answer).map_err(|error| no_answer(error.to_string()))? {
         Response::Map(map) if map.epoch > newer_than => Ok(Some(map)),
         Response::Map(_) | Response::NoNewerMap => Ok(None),
         other => Err(AskError::unexpected(address, &other)),
@@ -360,19 +372,28 @@ pub(crate) async fn newer_map<E>(
     known: Epoch,
     mut on_answer: impl FnMut(bool) -> Result<(), E>,
 ) -> Result<Map, E> {
-    let ask_after = |pause, address| async move {
+    // A connection is kept as long as it works, because a new one costs an exchange of keys.
+    let ask = |address, client: Option<Client>, pause| async move {
         tokio::time::sleep(pause).await;
-        (address, map_after(cluster, address, known).await)
+        let asked = async {
+            let client = match client {
+                Some(client) => client,
+                None => connect(cluster, address, MAP_TIMEOUT).await?,
+            };
+            Ok::<_, AskError>((map_over(&client, address, known).await?, client))
+        };
+        (address, asked.await)
     };
-    let asked = members.iter().map(|address| ask_after(Duration::ZERO, *address));
+    let asked = members.iter().map(|address| ask(*address, None, Duration::ZERO));
     let mut asked: FuturesUnordered<_> = asked.collect();
     while let Some((address, answer)) = asked.next().await {
-        if let Ok(Some(map)) = answer {
-            return Ok(map);
-        }
-        on_answer(answer.is_ok())?;
-        let pause = if answer.is_ok() { Duration::ZERO } else { MAP_RETRY_PAUSE };
-        asked.push(ask_after(pause, address));
+        let (client, pause) = match answer {
+            Ok((Some(map), _)) => return Ok(map),
+            Ok((None, client)) => (Some(client), Duration::ZERO),
+            Err(_) => (None, MAP_RETRY_PAUSE),
+        };
+        on_answer(client.is_some())?;
+        asked.push(ask(address, client, pause));
     }
     // Without members no newer map can arrive.
     core::future::pending().await

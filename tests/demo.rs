@@ -24,7 +24,7 @@ fn report(output: &Output) -> Value {
 
 #[test]
 fn a_kill_in_the_middle_loses_no_state_and_no_packet() {
-    for steer in ["owner", "random"] {
+    for steer in ["owner", "random", "owner --pipes 2 --store-threads 2", "random --pipes 3"] {
         let words = format!("--flows 400 --packets 12000 --steer {steer} --kill 40 --json -");
         let report = report(&demo(&words).output().unwrap());
         let count = |key: &str| report[key].as_u64().unwrap();
@@ -54,8 +54,8 @@ fn a_kill_in_the_middle_of_a_nat64_loses_no_state_and_no_packet() {
 
 #[test]
 fn slot_moves_under_load_lose_no_state_and_no_packet() {
-    for (steer, kill) in [("random", "--no-kill"), ("owner", "--no-kill"), ("random", "--kill 60")]
-    {
+    let threads = "random --pipes 2 --store-threads 2";
+    for (steer, kill) in [(threads, "--no-kill"), ("owner", "--no-kill"), ("random", "--kill 60")] {
         // Every slot has flows, and those that move get some hundred packets during the move.
         let words = "--flows 800 --packets 60000 --chain firewall,nat --moves 32";
         let output = demo(&format!("{words} --steer {steer} {kill} --json -")).output().unwrap();

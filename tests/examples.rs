@@ -7,7 +7,7 @@ use nearstate_nf_node::config::host_names::HostNames;
 use nearstate_nf_node::config::node::{
     self, Durability, NodeConfig, PortConfig, SHARDS_MAX, Start, TimingConfig,
 };
-use nearstate_nf_node::config::pipes::Pipes;
+use nearstate_nf_node::config::pipes::{Pipes, StoreThreads};
 use nearstate_nf_node::config::remote::{RemoteConfig, RemoteTransport};
 use nearstate_nf_node::config::router::{RouterConfig, RouterSide};
 use nearstate_nf_node::config::static_mapping::StaticConfig;
@@ -214,6 +214,7 @@ fn all_keys() -> Vec<String> {
             shared_memory_reads: true,
             remote: remote(),
             pipes: Pipes::Number(2),
+            store_threads: StoreThreads(Some(2)),
             end_with_stdin: true,
             steer_seed: 1,
             timing: TimingConfig {

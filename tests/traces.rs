@@ -15,8 +15,11 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 /// The options of the three runs.
-const WAYS: [&str; 3] =
-    ["--nodes 1", "--nodes 3 --steer random --no-kill", "--nodes 3 --steer random --kill 50"];
+const WAYS: [&str; 3] = [
+    "--nodes 1",
+    "--nodes 3 --pipes 2 --steer random --no-kill",
+    "--nodes 3 --steer random --kill 50",
+];
 
 fn run(path: &Path, chain: &str, way: &str) -> Value {
     let output = Command::new(env!("CARGO_BIN_EXE_nearstate"))

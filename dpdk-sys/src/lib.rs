@@ -8,7 +8,7 @@
 use core::ffi::{CStr, c_char, c_int};
 use std::ffi::CString;
 use std::io;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 /// Bytes of a frame and their number, or the size of a buffer for them.
 #[repr(C)]
@@ -27,10 +27,11 @@ pub const BURST_MAX: usize = 64;
 
 unsafe extern "C" {
     fn nearstate_dpdk_start(count: c_int, arguments: *mut *mut c_char) -> c_int;
-    fn nearstate_dpdk_open(name: *const c_char, port: *mut u16, mtu: *mut u16) -> c_int;
+    fn nearstate_dpdk_find(name: *const c_char, port: *mut u16, queues_max: *mut u16) -> c_int;
+    fn nearstate_dpdk_open(port: u16, queues: u16, mtu: *mut u16) -> c_int;
     fn nearstate_dpdk_close(port: u16);
-    fn nearstate_dpdk_receive(port: u16, frames: *mut Frame, count: u16) -> u16;
-    fn nearstate_dpdk_send(port: u16, frames: *const Frame, count: u16) -> u16;
+    fn nearstate_dpdk_receive(port: u16, queue: u16, frames: *mut Frame, count: u16) -> u16;
+    fn nearstate_dpdk_send(port: u16, queue: u16, frames: *const Frame, count: u16) -> u16;
     fn nearstate_dpdk_lost(port: u16) -> u64;
 }
 
@@ -63,26 +64,63 @@ pub fn start(arguments: &[CString]) -> io::Result<()> {
     started.map_err(io::Error::from_raw_os_error)
 }
 
-/// A DPDK port with one receive queue and one send queue.
+fn check(errno: c_int) -> io::Result<()> {
+    if errno == 0 { Ok(()) } else { Err(io::Error::from_raw_os_error(errno)) }
+}
+
+/// A DPDK device that is not started yet.
+#[derive(Debug)]
+pub struct Device {
+    number: u16,
+    /// Largest number of queue pairs.
+    pub queues_max: u16,
+}
+
+impl Device {
+    /// Finds the device of this name. To be called after [`start`].
+    ///
+    /// # Errors
+    /// If the device does not exist.
+    pub fn find(name: &CStr) -> io::Result<Self> {
+        let (mut number, mut queues_max) = (0, 0);
+        // SAFETY: the name is a C string, and both output places are live.
+        check(unsafe { nearstate_dpdk_find(name.as_ptr(), &raw mut number, &raw mut queues_max) })?;
+        Ok(Self { number, queues_max })
+    }
+
+    /// Starts the device, and returns a port for each pair of queues.
+    ///
+    /// # Errors
+    /// If the device cannot be used.
+    pub fn open(self, queues: u16) -> io::Result<Vec<Port>> {
+        let mut mtu = 0;
+        // SAFETY: the output place is live.
+        check(unsafe { nearstate_dpdk_open(self.number, queues, &raw mut mtu) })?;
+        let device = Arc::new(Started(self.number));
+        Ok((0..queues).map(|queue| Port { device: device.clone(), queue, mtu }).collect())
+    }
+}
+
+/// The number of a started device. Dropping it closes the device.
+#[derive(Debug)]
+struct Started(u16);
+
+/// One receive queue and one send queue of a DPDK device.
 #[derive(Debug)]
 pub struct Port {
-    number: u16,
+    device: Arc<Started>,
+    queue: u16,
     /// Longest IP packet that the port takes.
     pub mtu: u16,
 }
 
 impl Port {
-    /// Opens the port of this name. To be called after [`start`].
+    /// Opens the device of this name with one pair of queues. To be called after [`start`].
     ///
     /// # Errors
     /// If the port does not exist or cannot be used.
     pub fn open(name: &CStr) -> io::Result<Self> {
-        let (mut number, mut mtu) = (0, 0);
-        // SAFETY: the name is a C string, and both output places are live.
-        match unsafe { nearstate_dpdk_open(name.as_ptr(), &raw mut number, &raw mut mtu) } {
-            0 => Ok(Self { number, mtu }),
-            errno => Err(io::Error::from_raw_os_error(errno)),
-        }
+        Ok(Device::find(name)?.open(1)?.remove(0))
     }
 
     /// Copies received frames into these buffers. Returns their number, and the length of each.
@@ -99,7 +137,9 @@ impl Port {
         }
         // SAFETY: each of the first `count` frames names a live buffer that only this function
         // uses, and no more bytes than the buffer has.
-        let taken = unsafe { nearstate_dpdk_receive(self.number, frames.as_mut_ptr(), count) };
+        let taken = unsafe {
+            nearstate_dpdk_receive(self.device.0, self.queue, frames.as_mut_ptr(), count)
+        };
         (taken.into(), frames.map(|frame| frame.length))
     }
 
@@ -112,20 +152,23 @@ impl Port {
             count += 1;
         }
         // SAFETY: each of the first `count` frames names live bytes, which the call only reads.
-        unsafe { nearstate_dpdk_send(self.number, frames.as_ptr(), count) }.into()
+        unsafe { nearstate_dpdk_send(self.device.0, self.queue, frames.as_ptr(), count) }.into()
     }
 
-    /// Number of frames that the port has lost so far.
+    /// Number of frames that the device has lost so far. Only its first port reports them.
     #[must_use]
     pub fn lost(&self) -> u64 {
+        if self.queue > 0 {
+            return 0;
+        }
         // SAFETY: the call takes and returns numbers only.
-        unsafe { nearstate_dpdk_lost(self.number) }
+        unsafe { nearstate_dpdk_lost(self.device.0) }
     }
 }
 
-impl Drop for Port {
+impl Drop for Started {
     fn drop(&mut self) {
         // SAFETY: the port was opened, and is closed only here.
-        unsafe { nearstate_dpdk_close(self.number) }
+        unsafe { nearstate_dpdk_close(self.0) }
     }
 }

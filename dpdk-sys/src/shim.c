@@ -2,6 +2,7 @@
  * never leave this file. Most of DPDK's packet calls are inline functions, so they need C. */
 
 #include <errno.h>
+#include <stdio.h>
 #include <string.h>
 
 #include <rte_eal.h>
@@ -12,8 +13,8 @@
 
 #define RING 1024
 #define BURST_MAX 64
-/* Enough buffers for both rings, the frames of a burst, and the caches. */
-#define BUFFERS 8191
+/* Enough buffers for both rings of a queue, the frames of a burst, and the caches. */
+#define BUFFERS_PER_QUEUE 4096
 #define CACHE 250
 
 struct frame {
@@ -21,34 +22,67 @@ struct frame {
 	uint16_t length;
 };
 
-static struct rte_mempool *buffers;
+/* The buffers of each port. */
+static struct rte_mempool *buffers[RTE_MAX_ETHPORTS];
 
 /* Starts DPDK with the arguments of its environment abstraction layer. Returns 0 or an errno. */
 int nearstate_dpdk_start(int argc, char **argv)
 {
 	if (rte_eal_init(argc, argv) < 0)
 		return rte_errno ? rte_errno : EINVAL;
-	buffers = rte_pktmbuf_pool_create("nearstate", BUFFERS, CACHE, 0, RTE_MBUF_DEFAULT_BUF_SIZE,
-					  rte_socket_id());
-	return buffers ? 0 : rte_errno;
+	return 0;
 }
 
-/* Opens the port of this name with one queue each way. Sets its number and MTU. Returns 0 or an
- * errno. */
-int nearstate_dpdk_open(const char *name, uint16_t *port, uint16_t *mtu)
+/* Finds the port of this name. Sets its number and its largest number of queue pairs. Returns 0 or
+ * an errno. */
+int nearstate_dpdk_find(const char *name, uint16_t *port, uint16_t *queues_max)
 {
-	struct rte_eth_conf conf;
+	struct rte_eth_dev_info info;
 	int failed;
 
-	memset(&conf, 0, sizeof(conf));
 	if ((failed = rte_eth_dev_get_port_by_name(name, port)) ||
-	    (failed = rte_eth_dev_configure(*port, 1, 1, &conf)) ||
-	    (failed = rte_eth_rx_queue_setup(*port, 0, RING, rte_eth_dev_socket_id(*port), NULL, buffers)) ||
-	    (failed = rte_eth_tx_queue_setup(*port, 0, RING, rte_eth_dev_socket_id(*port), NULL)) ||
-	    (failed = rte_eth_dev_start(*port)) || (failed = rte_eth_dev_get_mtu(*port, mtu)))
+	    (failed = rte_eth_dev_info_get(*port, &info)))
+		return -failed;
+	*queues_max = RTE_MAX(RTE_MIN(info.max_rx_queues, info.max_tx_queues), 1);
+	return 0;
+}
+
+/* Starts a port with this number of queues each way. Sets its MTU. Returns 0 or an errno. */
+int nearstate_dpdk_open(uint16_t port, uint16_t queues, uint16_t *mtu)
+{
+	int failed, socket = rte_eth_dev_socket_id(port);
+	char name[RTE_MEMPOOL_NAMESIZE];
+	struct rte_eth_dev_info info;
+	struct rte_eth_conf conf;
+	uint16_t queue;
+
+	if ((failed = rte_eth_dev_info_get(port, &info)))
+		return -failed;
+	snprintf(name, sizeof(name), "nearstate-%u", port);
+	if (!buffers[port])
+		buffers[port] = rte_pktmbuf_pool_create(name, queues * BUFFERS_PER_QUEUE - 1, CACHE, 0,
+							RTE_MBUF_DEFAULT_BUF_SIZE, rte_socket_id());
+	if (!buffers[port])
+		return rte_errno;
+	memset(&conf, 0, sizeof(conf));
+	/* Virtual devices offer no hash, and spread the flows by themselves. */
+	conf.rx_adv_conf.rss_conf.rss_hf =
+		info.flow_type_rss_offloads & (RTE_ETH_RSS_IP | RTE_ETH_RSS_TCP | RTE_ETH_RSS_UDP);
+	if (queues > 1 && conf.rx_adv_conf.rss_conf.rss_hf)
+		conf.rxmode.mq_mode = RTE_ETH_MQ_RX_RSS;
+	else
+		conf.rx_adv_conf.rss_conf.rss_hf = 0;
+	if ((failed = rte_eth_dev_configure(port, queues, queues, &conf)))
+		return -failed;
+	for (queue = 0; queue < queues; queue++) {
+		if ((failed = rte_eth_rx_queue_setup(port, queue, RING, socket, NULL, buffers[port])) ||
+		    (failed = rte_eth_tx_queue_setup(port, queue, RING, socket, NULL)))
+			return -failed;
+	}
+	if ((failed = rte_eth_dev_start(port)) || (failed = rte_eth_dev_get_mtu(port, mtu)))
 		return -failed;
 	/* Hosts send to an Ethernet address that is not the port's own. Not all drivers filter by it. */
-	failed = rte_eth_promiscuous_enable(*port);
+	failed = rte_eth_promiscuous_enable(port);
 	return failed == -ENOTSUP ? 0 : -failed;
 }
 
@@ -59,7 +93,7 @@ void nearstate_dpdk_close(uint16_t port)
 }
 
 /* Copies up to `count` received frames. A frame that is longer than its buffer is cut off. */
-uint16_t nearstate_dpdk_receive(uint16_t port, struct frame *frames, uint16_t count)
+uint16_t nearstate_dpdk_receive(uint16_t port, uint16_t queue, struct frame *frames, uint16_t count)
 {
 	struct rte_mbuf *received[BURST_MAX];
 	uint16_t taken, at;
@@ -67,7 +101,7 @@ uint16_t nearstate_dpdk_receive(uint16_t port, struct frame *frames, uint16_t co
 	/* A registered thread has a cache of buffers. Registration fails if DPDK has too many threads. */
 	if (rte_lcore_id() == LCORE_ID_ANY)
 		(void)rte_thread_register();
-	taken = rte_eth_rx_burst(port, 0, received, RTE_MIN(count, BURST_MAX));
+	taken = rte_eth_rx_burst(port, queue, received, RTE_MIN(count, BURST_MAX));
 	for (at = 0; at < taken; at++) {
 		uint32_t length = RTE_MIN(rte_pktmbuf_pkt_len(received[at]), frames[at].length);
 		const void *bytes = rte_pktmbuf_read(received[at], 0, length, frames[at].bytes);
@@ -81,7 +115,7 @@ uint16_t nearstate_dpdk_receive(uint16_t port, struct frame *frames, uint16_t co
 }
 
 /* Sends copies of up to `count` frames. Returns how many the port took. */
-uint16_t nearstate_dpdk_send(uint16_t port, const struct frame *frames, uint16_t count)
+uint16_t nearstate_dpdk_send(uint16_t port, uint16_t queue, const struct frame *frames, uint16_t count)
 {
 	struct rte_mbuf *batch[BURST_MAX];
 	uint16_t made, sent, at;
@@ -89,7 +123,7 @@ uint16_t nearstate_dpdk_send(uint16_t port, const struct frame *frames, uint16_t
 	for (made = 0; made < RTE_MIN(count, BURST_MAX); made++) {
 		void *to = NULL;
 
-		batch[made] = rte_pktmbuf_alloc(buffers);
+		batch[made] = rte_pktmbuf_alloc(buffers[port]);
 		if (batch[made])
 			to = rte_pktmbuf_append(batch[made], frames[made].length);
 		if (!to) {
@@ -98,7 +132,7 @@ uint16_t nearstate_dpdk_send(uint16_t port, const struct frame *frames, uint16_t
 		}
 		memcpy(to, frames[made].bytes, frames[made].length);
 	}
-	sent = rte_eth_tx_burst(port, 0, batch, made);
+	sent = rte_eth_tx_burst(port, queue, batch, made);
 	for (at = sent; at < made; at++)
 		rte_pktmbuf_free(batch[at]);
 	return sent;

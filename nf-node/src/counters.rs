@@ -82,6 +82,18 @@ events! {
     BytesOut = "bytes_out",
     /// Waits of packets for a newer version of the cluster's settings.
     WaitsForSettings = "waits_for_settings",
+    /// Long frames of several segments that passed the chain in one piece.
+    LongFrames = "long_frames",
+    /// Seconds in which a packet thread was never idle.
+    SecondsSaturated = "seconds_saturated",
+    /// Receive queues that an interface got while the node ran.
+    QueuesAdded = "queues_added",
+    /// Added receive queues that no packet thread drains.
+    QueuesUndrained = "queues_undrained",
+    /// Packet threads that the configuration asks for, but that have no queue.
+    PipesWithoutQueue = "pipes_without_queue",
+    /// Packet threads beyond the number of processors.
+    PipesWithoutProcessor = "pipes_without_processor",
 }
 
 const ACCESSES: [(Access, &str); 4] = [

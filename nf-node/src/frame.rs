@@ -4,6 +4,7 @@
 //! through a pipe, out of a port and back to the pool. An empty pool is normal: the port receives
 //! nothing until a frame comes back.
 
+use crate::tail::Tails;
 use arrayvec::ArrayVec;
 use core::fmt;
 use nearstate_placement::Side;
@@ -94,6 +95,8 @@ impl fmt::Debug for Frame {
 pub struct FramePool {
     free: Vec<Frame>,
     capacity: usize,
+    /// The tails of long frames.
+    pub tails: Tails,
 }
 
 impl FramePool {
@@ -102,7 +105,13 @@ impl FramePool {
     pub fn new(capacity: usize) -> Self {
         let mut free = Vec::with_capacity(capacity);
         free.resize_with(capacity, Frame::new);
-        Self { free, capacity }
+        Self { free, capacity, tails: Tails::default() }
+    }
+
+    /// Adds buffers for the tails of long frames.
+    #[must_use]
+    pub fn with_tails(self, count: u16) -> Self {
+        Self { tails: Tails::new(count), ..self }
     }
 
     /// Takes a free frame, if there is one. Its length is 0; its buffer still holds old bytes.
@@ -113,7 +122,11 @@ impl FramePool {
     }
 
     /// Returns a frame to the pool. Frees it if the pool is full, so the pool never grows.
+    #[inline]
     pub fn give(&mut self, frame: Frame) {
+        if self.tails.are_in_use() {
+            self.tails.discard(&frame);
+        }
         if self.free.len() < self.capacity {
             self.free.push(frame);
         }

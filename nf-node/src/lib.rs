@@ -17,6 +17,7 @@ pub mod service;
 pub mod siphash;
 pub mod state;
 pub mod state_access;
+pub mod tail;
 pub mod trace;
 pub mod verdict;
 

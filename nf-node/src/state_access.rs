@@ -140,6 +140,12 @@ pub trait StateAccess {
         None
     }
 
+    /// Returns whether [`StateAccess::reach`] is to be asked for the packets of a burst. If not,
+    /// this node processes all of them.
+    fn looks_at_burst(&mut self, _now: Time, _packets: usize) -> bool {
+        true
+    }
+
     /// Returns how this node can read a slot now.
     fn reach(&mut self, _now: Time, _slot: SlotId) -> Reach {
         Reach::Here

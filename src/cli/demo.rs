@@ -81,6 +81,10 @@ pub(super) struct DemoArgs {
     #[arg(long, value_name = "N", default_value_t = 1)]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=PIPES_MAX as i64))]
     pipes: u16,
+    /// Threads of each node's store, 1 to 16. Each shard stays on one of them
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=PIPES_MAX as i64))]
+    store_threads: u16,
     /// Seed for traffic and steering; the same seed generates the same packets
     #[arg(long, value_name = "N", default_value_t = 1)]
     seed: u64,
@@ -142,6 +146,7 @@ fn plan(args: DemoArgs) -> Result<DemoPlan, DemoError> {
         transport: args.transport,
         slower: args.slower,
         pipes: args.pipes,
+        store_threads: args.store_threads,
         seed: args.seed,
         out: args.out,
         json: args

@@ -445,8 +445,10 @@ mod tests {
             let count = |name: &str, count| (format!("pipe:{thread}:{name}"), count);
             told.counters.extend([count("packets_in", packets), count("port_losses", lost)]);
         }
+        told.counters.push(("pipe:0:seconds_saturated".into(), 12));
         let text = shown(&told);
-        let words = "packets by thread: 12,000, 345, 1; thread 2 was too slow for 7,000";
+        let words = "packets by thread: 12,000, 345, 1; thread 2 was too slow for 7,000; thread 0 \
+                     was saturated for 12 s";
         assert!(text.contains(words), "{text}");
     }
 

@@ -173,7 +173,7 @@ fn down_words(interfaces: u64) -> Option<String> {
 }
 
 /// Lists the packets that each packet thread of a node received, if it has several, and names the
-/// threads that lost some. A single flow can use only one thread.
+/// threads that lost some or were saturated. A single flow can use only one thread.
 fn thread_words(report: &StatusReport) -> Option<String> {
     let count = |thread: usize, name: &str| {
         let name = format!("pipe:{thread}:{name}");
@@ -184,6 +184,12 @@ fn thread_words(report: &StatusReport) -> Option<String> {
         0 => None,
         lost => Some(format!("; thread {thread} was too slow for {}", grouped(lost))),
     });
+    let saturated =
+        (0..received.len()).filter_map(|thread| match count(thread, "seconds_saturated")? {
+            0 => None,
+            seconds => Some(format!("; thread {thread} was saturated for {} s", grouped(seconds))),
+        });
+    let late = late.chain(saturated);
     let words: Vec<_> = received.iter().map(|packets| grouped(*packets)).collect();
     (!words.is_empty())
         .then(|| format!("packets by thread: {}{}", words.join(", "), late.collect::<String>()))

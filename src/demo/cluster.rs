@@ -11,18 +11,20 @@ use super::steerer::{SlotOf, Steerer};
 use super::{SLOTS, rundir};
 use crate::node_request::{CLUSTER_NAME, ClusterName};
 use nearstate_nf_node::chain::Chain;
+use nearstate_nf_node::config::chain::ChainConfig;
 use nearstate_nf_node::config::host_names::HostNames;
 use nearstate_nf_node::config::node::{
     CAPACITY_MAX, Durability, NodeConfig, PortConfig, Start, TimingConfig,
 };
-use nearstate_nf_node::config::pipes::Pipes;
-use nearstate_nf_node::config::remote::RemoteConfig;
+use nearstate_nf_node::config::pipes::{Pipes, StoreThreads};
+use nearstate_nf_node::config::remote::{RemoteConfig, RemoteTransport};
 use nearstate_orchestrator::executor::{NodeLife, NodeTemplate};
 use nearstate_orchestrator::launcher::process::ProcessLauncher;
 use nearstate_orchestrator::plan;
 use nearstate_orchestrator::policy::Policy;
 use nearstate_placement::{FlowTuple, Side};
 use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
 use std::sync::Arc;
 
 /// Number of replicas of each shard, if there are enough nodes.
@@ -45,6 +47,43 @@ pub(crate) fn steer_seed(plan: &DemoPlan) -> u32 {
     Random::new(plan.seed, 3).next() as u32
 }
 
+/// The nodes of a cluster on this host, with ports in shared memory.
+#[derive(Clone, Debug)]
+pub(crate) struct ClusterPlan {
+    pub(crate) nodes: u8,
+    pub(crate) chain: ChainConfig,
+    /// How nodes read the tables of other nodes.
+    pub(crate) transport: RemoteTransport,
+    /// Factor for the times of elections and leases.
+    pub(crate) slower: u8,
+    /// Packet threads and store threads of each node.
+    pub(crate) threads: [u16; 2],
+    pub(crate) table_capacity: u32,
+    pub(crate) steer_seed: u32,
+}
+
+impl ClusterPlan {
+    fn of_demo(plan: &DemoPlan, table_capacity: u32) -> Self {
+        let DemoPlan { nodes, transport, slower, pipes, store_threads, .. } = *plan;
+        let (chain, threads) = (plan.chain.clone(), [pipes, store_threads]);
+        let steer_seed = steer_seed(plan);
+        Self { nodes, chain, transport, slower, threads, table_capacity, steer_seed }
+    }
+}
+
+/// Starts the nodes, with their files in `directory`. They end when the result is dropped.
+pub(crate) fn start(plan: &ClusterPlan, directory: &Path) -> Result<Control, DemoError> {
+    let program = std::env::current_exe().map_err(DemoError::Start)?;
+    let settings = settings(plan);
+    let config = Arc::new(move |life: &NodeLife| configuration(&settings, life));
+    let template = NodeTemplate::of_program(program, directory.to_owned(), config);
+    let mut policy = Policy::of_nodes(plan.nodes.into())
+        .map_err(|error| DemoError::Orchestrator(error.to_string()))?;
+    policy.ready_timeout_ms *= u64::from(plan.slower);
+    let control = Control::start(policy, template, ProcessLauncher::new(), ClusterName::own(None));
+    control.map_err(DemoError::Start)
+}
+
 /// Starts the nodes, sends the script through them, and ends them.
 pub(crate) fn run(
     plan: &DemoPlan,
@@ -54,19 +93,12 @@ pub(crate) fn run(
 ) -> Result<ClusterRun, DemoError> {
     // The directory must outlive the nodes, so it is dropped last.
     let directory = rundir::make().map_err(DemoError::RunDirectory)?;
-    let program = std::env::current_exe().map_err(DemoError::Start)?;
-    let settings = settings(plan, table_capacity(script.flows().len()));
-    let config = Arc::new(move |life: &NodeLife| configuration(&settings, life));
-    let template = NodeTemplate::of_program(program, directory.path().to_owned(), config);
-    let mut policy = Policy::of_nodes(plan.nodes.into())
-        .map_err(|error| DemoError::Orchestrator(error.to_string()))?;
-    policy.ready_timeout_ms *= u64::from(plan.slower);
     let steering = chain.steering(steer_seed(plan));
     let slot_of: SlotOf =
         Box::new(move |side: Side, tuple: &FlowTuple| steering.slot(DEMO_TENANT, side, tuple));
     let steerer = Steerer::new(plan.steer, slot_of, Random::new(plan.seed, 2));
-    let control = Control::start(policy, template, ProcessLauncher::new(), ClusterName::own(None));
-    let control = control.map_err(DemoError::Start)?;
+    let nodes = ClusterPlan::of_demo(plan, table_capacity(script.flows().len()));
+    let control = start(&nodes, directory.path())?;
     let run = Run::new(script, steerer, control, console, plan);
     let ended = run.go(plan);
     if let Some(out) = &plan.out {
@@ -77,7 +109,7 @@ pub(crate) fn run(
 }
 
 /// The settings that all nodes share.
-fn settings(plan: &DemoPlan, table_capacity: u32) -> NodeConfig {
+fn settings(plan: &ClusterPlan) -> NodeConfig {
     NodeConfig {
         cluster: CLUSTER_NAME.to_owned(),
         name: String::new(),
@@ -96,13 +128,14 @@ fn settings(plan: &DemoPlan, table_capacity: u32) -> NodeConfig {
         log_directory: None,
         state_directory: None,
         port: PortConfig::Shm { path: "".into(), ring: RING },
-        pipes: Pipes::Number(plan.pipes),
+        pipes: Pipes::Number(plan.threads[0]),
+        store_threads: StoreThreads(Some(plan.threads[1])),
         router: None,
-        table_capacity,
+        table_capacity: plan.table_capacity,
         shared_memory_reads: true,
         remote: RemoteConfig { transport: plan.transport, ..RemoteConfig::default() },
         end_with_stdin: true,
-        steer_seed: steer_seed(plan),
+        steer_seed: plan.steer_seed,
         timing: timing(plan.slower.into()),
         chain: plan.chain.clone(),
         names: HostNames::default(),
@@ -144,8 +177,6 @@ mod tests {
     use crate::demo::Source;
     use crate::demo::steerer::Steer;
     use crate::demo::traffic::TrafficSpec;
-    use nearstate_nf_node::config::chain::ChainConfig;
-    use nearstate_nf_node::config::remote::RemoteTransport;
 
     #[test]
     fn every_start_of_a_node_gets_a_valid_configuration() {
@@ -159,11 +190,12 @@ mod tests {
             transport: RemoteTransport::Tcp,
             slower: 20,
             pipes: 2,
+            store_threads: 2,
             seed: 1,
             out: None,
             json: None,
         };
-        let settings = settings(&plan, table_capacity(10_000));
+        let settings = settings(&ClusterPlan::of_demo(&plan, table_capacity(10_000)));
         let seeds = vec![SocketAddr::from(([127, 0, 0, 1], 4000))];
         for start in [plan::Start::Form, plan::Start::Join(seeds.clone())] {
             let joins = start != plan::Start::Form;

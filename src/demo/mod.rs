@@ -98,6 +98,8 @@ pub(crate) struct DemoPlan {
     pub(crate) slower: u8,
     /// Number of packet threads of each node.
     pub(crate) pipes: u16,
+    /// Number of threads of each node's store.
+    pub(crate) store_threads: u16,
     /// Seed of all random choices.
     pub(crate) seed: u64,
     /// Directory for the forwarded packets, the report and the logs.

@@ -8,6 +8,7 @@ mod cluster;
 mod gateway;
 mod lab;
 mod offload;
+mod ports;
 mod refusals;
 mod rig;
 mod slots;

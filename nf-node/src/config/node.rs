@@ -5,7 +5,7 @@
 
 use crate::config::chain::{ChainConfig, Remote};
 use crate::config::host_names::HostNames;
-use crate::config::pipes::Pipes;
+use crate::config::pipes::{Pipes, StoreThreads};
 use crate::config::remote::RemoteConfig;
 use crate::config::router::{RouterConfig, RouterConfigError};
 use crate::config::text::{self, CHAIN_TABLES, NODE_TABLES, TextError};
@@ -257,6 +257,9 @@ pub struct NodeConfig {
     /// The number of packet threads.
     #[serde(default, skip_serializing_if = "Pipes::is_default")]
     pub pipes: Pipes,
+    /// The number of threads for the shards.
+    #[serde(default, skip_serializing_if = "StoreThreads::is_default")]
+    pub store_threads: StoreThreads,
     /// The router that the node is for its neighbours. Without it, the node forwards frames with
     /// their Ethernet addresses unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -1,10 +1,10 @@
-//! The number of a node's packet threads.
+//! The numbers of a node's threads: for packets, and for its store.
 
 use serde::{Deserialize, Serialize};
 
-/// Largest number of packet threads in a node.
+/// Largest number of packet threads in a node, and of threads of its store.
 pub const PIPES_MAX: u16 = 16;
-/// Largest number of packet threads that `"auto"` starts.
+/// Largest number of threads that `"auto"` starts.
 const AUTO_MAX: u16 = 8;
 const AUTO: &str = "auto";
 
@@ -28,19 +28,26 @@ enum Written {
     Text(String),
 }
 
+impl Written {
+    /// Returns the number, or `None` for `"auto"`. `key` is the name of the setting.
+    fn number(self, key: &str) -> Result<Option<u16>, String> {
+        let found = match self {
+            Self::Text(text) if text == AUTO => return Ok(None),
+            Self::Text(text) => format!("\"{text}\""),
+            Self::Number(number) => match u16::try_from(number) {
+                Ok(threads @ 1..=PIPES_MAX) => return Ok(Some(threads)),
+                _ => number.to_string(),
+            },
+        };
+        Err(format!("`{key}` is {found}; it must be \"auto\" or a number from 1 to {PIPES_MAX}"))
+    }
+}
+
 impl TryFrom<Written> for Pipes {
     type Error = String;
 
     fn try_from(written: Written) -> Result<Self, String> {
-        let found = match written {
-            Written::Text(text) if text == AUTO => return Ok(Self::Auto),
-            Written::Text(text) => format!("\"{text}\""),
-            Written::Number(number) => match u16::try_from(number) {
-                Ok(pipes @ 1..=PIPES_MAX) => return Ok(Self::Number(pipes)),
-                _ => number.to_string(),
-            },
-        };
-        Err(format!("`pipes` is {found}; it must be \"auto\" or a number from 1 to {PIPES_MAX}"))
+        Ok(written.number("pipes")?.map_or(Self::Auto, Self::Number))
     }
 }
 
@@ -67,6 +74,39 @@ impl Pipes {
             Self::Auto => processors.saturating_sub(1).clamp(1, AUTO_MAX.into()),
             Self::Number(pipes) => pipes.into(),
         }
+    }
+}
+
+/// How many threads the shards of a node have. `None` is `"auto"`: one for two processors.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "Written", into = "Written")]
+pub struct StoreThreads(pub Option<u16>);
+
+impl TryFrom<Written> for StoreThreads {
+    type Error = String;
+
+    fn try_from(written: Written) -> Result<Self, String> {
+        written.number("store-threads").map(Self)
+    }
+}
+
+impl From<StoreThreads> for Written {
+    fn from(threads: StoreThreads) -> Self {
+        threads.0.map_or(Pipes::Auto, Pipes::Number).into()
+    }
+}
+
+impl StoreThreads {
+    /// Whether this is the default, which files leave out.
+    #[must_use]
+    pub const fn is_default(&self) -> bool {
+        self.0.is_none()
+    }
+
+    /// Returns the number of threads on a host with so many processors.
+    #[must_use]
+    pub fn count(self, processors: usize) -> usize {
+        self.0.map_or((processors / 2).clamp(1, AUTO_MAX.into()), usize::from)
     }
 }
 
@@ -101,5 +141,13 @@ mod tests {
         let counts = [1, 2, 4, 64].map(|processors| Pipes::Auto.count(processors));
         assert_eq!(counts, [1, 1, 3, 8]);
         assert_eq!(Pipes::Number(3).count(1), 3);
+    }
+
+    #[test]
+    fn the_store_gets_a_thread_for_two_processors() {
+        let counts = [1, 2, 4, 64].map(|processors| StoreThreads(None).count(processors));
+        assert_eq!((counts, StoreThreads(Some(3)).count(1)), ([1, 1, 2, 8], 3));
+        let error = StoreThreads::try_from(Written::Number(0)).unwrap_err();
+        assert!(error.contains("`store-threads` is 0; it must be"), "{error}");
     }
 }

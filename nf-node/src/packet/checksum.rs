@@ -6,6 +6,9 @@
 
 use crate::packet::integers::get_u16;
 
+/// Number of words from which vector instructions are faster.
+const LONG_WORDS: usize = 16;
+
 /// An unfinished one's complement sum of 64 bits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sum(u64);
@@ -34,7 +37,11 @@ impl Sum {
     #[must_use]
     pub fn bytes(self, bytes: &[u8]) -> Self {
         let (words, rest) = bytes.as_chunks::<8>();
-        let total = words.iter().fold(self, |sum, word| sum.add(u64::from_le_bytes(*word)));
+        let total = if words.len() >= LONG_WORDS {
+            self.plus(Self::of_many(words))
+        } else {
+            words.iter().fold(self, |sum, word| sum.add(u64::from_le_bytes(*word)))
+        };
         match (rest.len(), bytes.last_chunk::<8>()) {
             (0, _) => total,
             // The sum already has some of the last eight bytes. The shift removes them.
@@ -45,11 +52,29 @@ impl Sum {
         }
     }
 
+    /// Sums up many words without a chain of carries, so that the compiler uses vector
+    /// instructions. The sums of the upper and of the lower halves cannot overflow.
+    #[inline(never)]
+    fn of_many(words: &[[u8; 8]]) -> Self {
+        let words = words.iter().map(|word| u64::from_le_bytes(*word));
+        let (all, upper) = words.fold((0_u64, 0_u64), |(all, upper), word| {
+            (all.wrapping_add(word), upper.wrapping_add(word >> 32))
+        });
+        Self(all.wrapping_sub(upper << 32)).add(upper)
+    }
+
     /// Adds a 16-bit word in host order.
     #[inline]
     #[must_use]
     pub const fn word(self, word: u16) -> Self {
         self.add(word.swap_bytes() as u64)
+    }
+
+    /// Adds both 16-bit words of a number in host order.
+    #[inline]
+    pub(crate) const fn number(self, number: u32) -> Self {
+        // In this arithmetic a shift by eight bits exchanges the bytes of each word.
+        self.add((number as u64) << 8)
     }
 
     /// Adds another sum.
@@ -106,7 +131,8 @@ impl Sum {
     #[inline]
     #[must_use]
     pub const fn is_valid(self) -> bool {
-        self.fold() == 0xffff
+        // Folding keeps the remainder by 0xffff, and this test needs only one multiplication.
+        self.0 != 0 && self.0.is_multiple_of(0xffff)
     }
 
     /// Applies the difference in this sum to a checksum: RFC 1624 equation 3, `HC' = ~(~HC + ~m +
@@ -129,7 +155,7 @@ pub fn pseudo_header(source: &[u8], destination: &[u8], protocol: u8, length: us
 /// Sums up the protocol and the length in a pseudo header.
 #[inline]
 pub(crate) const fn pseudo_tail(protocol: u8, length: usize) -> Sum {
-    Sum::ZERO.word(protocol as u16).word((length >> 16) as u16).word(length as u16)
+    Sum::ZERO.number((length as u32).wrapping_add(protocol as u32))
 }
 
 /// Applies a difference to the checksum at `at`.

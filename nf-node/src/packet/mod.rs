@@ -18,6 +18,7 @@ pub mod icmpv6;
 pub(crate) mod integers;
 pub mod ipv4;
 pub mod ipv6;
+pub(crate) mod long_frame;
 pub mod mss;
 pub mod multicast_listener;
 pub mod nat64_prefix;

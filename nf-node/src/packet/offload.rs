@@ -16,10 +16,12 @@ use crate::packet::ethernet;
 use crate::packet::integers::{get_u16, set_u16};
 use crate::packet::ipv4::{self, Ipv4Packet};
 use crate::packet::ipv6::{self, Ipv6Packet};
+use crate::packet::long_frame::{self, TRANSPORT_BYTES_MAX};
 use crate::packet::tcp::{self, TcpSegment, flags};
 use crate::packet::udp::{self, UdpDatagram};
 use crate::packet::{icmp, icmpv6};
 use crate::verdict::DropReason;
+use core::ops::Range;
 
 // The names of earlier releases.
 #[doc(hidden)]
@@ -81,12 +83,12 @@ const TUNNEL_BYTES_MAX: usize = 128;
 /// Position of the transport header in a whole packet.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Transport {
-    is_v4: bool,
+    pub(crate) is_v4: bool,
     ip: usize,
     pub(crate) at: usize,
     /// Offset of the end of the packet, as its IP header says.
     pub(crate) end: usize,
-    protocol: u8,
+    pub(crate) protocol: u8,
 }
 
 impl Transport {
@@ -225,7 +227,7 @@ impl Transport {
 
     /// Writes length, identification and checksum into the IP header of segment `number`. The
     /// segment fills the frame.
-    fn write_ip(&self, frame: &mut [u8], number: usize) {
+    pub(crate) fn write_ip(&self, frame: &mut [u8], number: usize) {
         let (ip, length) = (self.ip, frame.len() - self.ip);
         if self.is_v4 {
             let mut packet = Ipv4Packet::new_unchecked(&mut frame[ip..]);
@@ -315,6 +317,35 @@ impl Segments {
     #[must_use]
     pub const fn is_over(&self) -> bool {
         self.next >= self.end
+    }
+
+    /// Returns the payload bytes that have not been cut yet.
+    pub(crate) const fn payload_left(&self) -> usize {
+        self.end - self.next
+    }
+
+    /// Whether the frame may pass a node as a head with a tail: it has several segments, and no
+    /// VLAN tag or tunnel. Segments that open or reset a connection are decided one by one.
+    pub(crate) fn may_stay_whole(&self, long: &[u8]) -> bool {
+        let Transport { ip, at, protocol, .. } = self.transport;
+        let is_special =
+            || long[at + tcp::field::FLAGS] & (flags::SYN | flags::RST | flags::URG) != 0;
+        self.tunnel.is_none()
+            && ip == ethernet::HEADER_BYTES
+            && self.payload_left() > self.size
+            && self.end - at <= TRANSPORT_BYTES_MAX
+            && !(protocol == tcp::PROTOCOL && is_special())
+    }
+
+    /// Writes the first segment with the TCP flags of all segments. Returns the position of the
+    /// whole payload, and the length of a segment's part.
+    pub(crate) fn cut_head(mut self, long: &[u8], into: &mut Frame) -> (Range<usize>, usize) {
+        self.cut(long, into);
+        let Transport { at, protocol, .. } = self.transport;
+        if protocol == tcp::PROTOCOL {
+            long_frame::add_flags(into.as_mut_slice(), at, long[at + tcp::field::FLAGS]);
+        }
+        (self.headers..self.end, self.size)
     }
 
     /// Writes the next segment of `long`, the frame that was given to [`Segments::of`]. Callers

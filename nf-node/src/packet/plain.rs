@@ -1,23 +1,23 @@
 //! Plain packets: a quick check for the most common packets, before a lookup in the flow cache.
 //!
-//! Most packets are whole IPv4 packets without options, with UDP or with a TCP segment without SYN,
-//! FIN and RST. Network functions decide on such a packet only by its side, protocol, addresses and
-//! ports. So the pipe can reuse the decision for the next packet of the flow ([`crate::pipe`]).
+//! Most packets are whole, have no IP options or extension headers, and carry UDP or a TCP segment
+//! without SYN, FIN and RST. Network functions decide on such a packet only by its side, protocol,
+//! addresses and ports. So the pipe can reuse the decision for the next packet of the flow
+//! ([`crate::pipe`]).
 //!
 //! [`Plain::of`] reads the flow, so that the processor can fetch the cache entry. Meanwhile
 //! [`Plain::is_intact`] checks lengths, checksums, time to live and options. A packet that fails a
 //! check is not plain, and [`parse`](crate::packet::parse) finds the reason. Errors that all
 //! packets of a flow share, such as invalid addresses, are not checked here.
 
+use crate::frame::Frame;
 use crate::packet::checksum::{Sum, pseudo_tail};
-use crate::packet::ethernet;
 use crate::packet::integers::{get_array, get_u16};
 use crate::packet::ipv4::{self, HEADER_BYTES};
-use crate::packet::tcp::Segment;
-use crate::packet::tcp::{self, TcpSegment};
-use crate::packet::udp;
+use crate::packet::tcp::{self, Segment, TcpSegment};
+use crate::packet::{ethernet, ipv6, udp};
 
-/// A packet that is plain if [`Plain::is_intact`] confirms it.
+/// An IPv4 packet that is plain if [`Plain::is_intact`] confirms it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Plain<'a> {
     /// Bytes from the IP header to the end of the frame.
@@ -46,13 +46,16 @@ impl<'a> Plain<'a> {
     #[must_use]
     pub fn of(frame: &'a [u8]) -> Option<Self> {
         let (ether_type, ip) = ethernet::network_header(frame).ok()?;
-        let packet = frame.get(ip..)?;
+        Self::of_packet(frame.get(ip..)?, ip).filter(|_| ether_type == ethernet::TYPE_IPV4)
+    }
+
+    /// Does the same for the bytes of a frame from its IPv4 header at `ip` on.
+    #[inline(always)]
+    pub(crate) fn of_packet(packet: &'a [u8], ip: usize) -> Option<Self> {
         let head: &[u8; HEADER_BYTES + PORTS_BYTES] = packet.first_chunk()?;
         let shape = u64::from_le_bytes(get_array(head, 0)) & SHAPE;
         let protocol = head[ipv4::field::PROTOCOL];
-        let is_plain = ether_type == ethernet::TYPE_IPV4
-            && shape == PLAIN_SHAPE
-            && matches!(protocol, udp::PROTOCOL | tcp::PROTOCOL);
+        let is_plain = shape == PLAIN_SHAPE && matches!(protocol, udp::PROTOCOL | tcp::PROTOCOL);
         is_plain.then(|| Self {
             packet,
             addresses: get_array(head, ipv4::field::SOURCE.start),
@@ -67,39 +70,107 @@ impl<'a> Plain<'a> {
     #[inline(always)]
     #[must_use]
     pub fn is_intact(&self) -> bool {
-        let Some(header) = self.packet.first_chunk::<HEADER_BYTES>() else { return false };
-        let end = usize::from(get_u16(header, ipv4::field::TOTAL_LENGTH));
-        let Some(bytes) = self.packet.get(HEADER_BYTES..end) else { return false };
-        if header[ipv4::field::TTL] == 0 || !Sum::of(header).is_valid() {
-            return false;
-        }
-        let is_right = |covered: &[u8]| {
-            let rest = pseudo_tail(self.protocol, covered.len());
-            Sum::of(&self.addresses).plus(rest).bytes(covered).is_valid()
-        };
-        if self.protocol == tcp::PROTOCOL {
-            return carries_data(bytes) && is_right(bytes);
-        }
-        let Some(header) = bytes.first_chunk::<{ udp::HEADER_BYTES }>() else { return false };
-        match bytes.get(..usize::from(get_u16(header, udp::field::LENGTH))) {
-            // RFC 768: 0 means that there is no checksum.
-            Some(covered) if covered.len() >= udp::HEADER_BYTES => {
-                get_array(header, udp::field::CHECKSUM) == [0; 2] || is_right(covered)
-            }
-            _ => false,
-        }
+        is_intact_v4(self.packet)
     }
 }
 
-/// Returns the sequence number of the sender's next segment. The frame must be plain.
+/// An IPv6 packet that is plain if [`is_intact`] confirms it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PlainV6<'a> {
+    /// Source and destination address.
+    pub(crate) addresses: &'a [u8; 32],
+    /// Source and destination port, in network order.
+    pub(crate) ports: [u8; 4],
+    /// Protocol of the transport: UDP or TCP.
+    pub(crate) protocol: u8,
+}
+
+impl<'a> PlainV6<'a> {
+    /// Reads the flow of a packet. Returns `None` if the packet is not plain.
+    #[inline(always)]
+    pub(crate) fn of_packet(packet: &'a [u8]) -> Option<Self> {
+        let head: &[u8; ipv6::HEADER_BYTES + PORTS_BYTES] = packet.first_chunk()?;
+        let protocol = head[ipv6::field::NEXT_HEADER];
+        let is_plain = head[0] >> 4 == 6 && matches!(protocol, udp::PROTOCOL | tcp::PROTOCOL);
+        let addresses = head[ipv6::field::SOURCE.start..].first_chunk()?;
+        let ports = get_array(head, ipv6::HEADER_BYTES);
+        is_plain.then_some(Self { addresses, ports, protocol })
+    }
+}
+
+/// Does [`Plain::is_intact`] for a frame of either IP version, with its IP header at `ip`.
+#[inline(always)]
+pub(crate) fn is_intact(frame: &Frame, ip: u8, is_v6: bool) -> bool {
+    let Some(packet) = frame.as_slice().get(ip.into()..) else { return false };
+    if is_v6 { is_intact_v6(packet) } else { is_intact_v4(packet) }
+}
+
+#[inline(always)]
+fn is_intact_v4(packet: &[u8]) -> bool {
+    let Some(header) = packet.first_chunk::<HEADER_BYTES>() else { return false };
+    let end = usize::from(get_u16(header, ipv4::field::TOTAL_LENGTH));
+    let Some(bytes) = packet.get(HEADER_BYTES..end) else { return false };
+    let addresses = Sum::of(&header[ipv4::field::SOURCE.start..]);
+    let rest = u32::from_le_bytes(get_array(header, ipv4::field::TTL)) as u64;
+    header[ipv4::field::TTL] != 0
+        && addresses.bytes(&header[..ipv4::field::TTL]).bytes(&rest.to_le_bytes()).is_valid()
+        && is_transport_intact(bytes, header[ipv4::field::PROTOCOL], addresses, true)
+}
+
+#[inline(always)]
+fn is_intact_v6(packet: &[u8]) -> bool {
+    let Some((header, rest)) = packet.split_first_chunk::<{ ipv6::HEADER_BYTES }>() else {
+        return false;
+    };
+    let length = usize::from(get_u16(header, ipv6::field::PAYLOAD_LENGTH));
+    let Some(bytes) = rest.get(..length) else { return false };
+    let addresses = Sum::of(&header[ipv6::field::SOURCE.start..]);
+    header[ipv6::field::HOP_LIMIT] != 0
+        && is_transport_intact(bytes, header[ipv6::field::NEXT_HEADER], addresses, false)
+}
+
+/// Checks a TCP segment or a UDP datagram. `addresses` is the sum of both addresses.
+#[inline(always)]
+fn is_transport_intact(bytes: &[u8], protocol: u8, addresses: Sum, is_v4: bool) -> bool {
+    let covered = if protocol == tcp::PROTOCOL {
+        if !carries_data(bytes) {
+            return false;
+        }
+        bytes
+    } else {
+        let Some(header) = bytes.first_chunk::<{ udp::HEADER_BYTES }>() else { return false };
+        let covered = bytes.get(..usize::from(get_u16(header, udp::field::LENGTH)));
+        let Some(covered) = covered.filter(|covered| covered.len() >= udp::HEADER_BYTES) else {
+            return false;
+        };
+        // RFC 768: 0 means that there is no checksum. RFC 8200 section 8.1 forbids that over IPv6.
+        if get_array(header, udp::field::CHECKSUM) == [0; 2] {
+            return is_v4;
+        }
+        covered
+    };
+    addresses.plus(pseudo_tail(protocol, covered.len())).bytes(covered).is_valid()
+}
+
+/// Returns the sequence number of the sender's next segment. The frame must be plain IPv4.
 #[inline]
 #[must_use]
 pub fn next_number(frame: &[u8], ip: u16) -> u32 {
-    let packet = &frame[usize::from(ip)..];
-    let end = usize::from(get_u16(packet, ipv4::field::TOTAL_LENGTH));
-    let segment = TcpSegment::new_unchecked(&packet[HEADER_BYTES..end]);
-    let bytes = end - HEADER_BYTES - segment.header_len();
-    segment.sequence().wrapping_add(bytes as u32)
+    number_after(frame, ip.into(), false)
+}
+
+/// Does [`next_number`] for a plain frame of either IP version.
+#[inline(always)]
+pub(crate) fn number_after(frame: &[u8], ip: usize, is_v6: bool) -> u32 {
+    let (transport, length) = if is_v6 {
+        (ip + ipv6::HEADER_BYTES, get_u16(frame, ip + ipv6::field::PAYLOAD_LENGTH))
+    } else {
+        let total = get_u16(frame, ip + ipv4::field::TOTAL_LENGTH);
+        (ip + HEADER_BYTES, total.wrapping_sub(HEADER_BYTES as u16))
+    };
+    let segment = TcpSegment::new_unchecked(&frame[transport..]);
+    let bytes = u32::from(length).wrapping_sub(segment.header_len() as u32);
+    segment.sequence().wrapping_add(bytes)
 }
 
 /// Returns whether a segment is valid and has no SYN, FIN or RST.

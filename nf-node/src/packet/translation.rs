@@ -19,6 +19,7 @@
 //! without a counterpart, such as those of protocols without ports, are refused too.
 
 mod icmp_error;
+mod plain;
 #[cfg(test)]
 mod tests;
 
@@ -36,6 +37,7 @@ use core::net::{Ipv4Addr, Ipv6Addr};
 use icmp_error::IcmpError;
 use nearstate_placement::{FlowTuple, steer_hash};
 use nearstate_store::Endpoint;
+pub(crate) use plain::{plain_to_v4, plain_to_v6};
 
 /// Maximum length of an IPv4 packet that may be fragmented. As IPv6 it has the minimum MTU.
 const FRAGMENTABLE_BYTES: usize = MTU_MIN as usize - ipv6::HEADER_BYTES + ipv4::HEADER_BYTES;
@@ -362,11 +364,11 @@ fn write_v6(buffer: &mut [u8], ip: usize, fields: &Fields, ends: (Ipv6Addr, Ipv6
 
 /// Computes an identification from the transport before its translation. The external port must not
 /// count, because each node could choose another one.
+#[inline]
 fn identify(transport: &[u8]) -> u16 {
-    let mut words = [0; IDENT_BYTES / 4];
-    for (word, bytes) in words.iter_mut().zip(transport.chunks_exact(4)) {
-        *word = get_u32(bytes, 0);
-    }
+    let whole = transport.as_chunks().0;
+    let word = |at: usize| whole.get(at).map_or(0, |bytes| u32::from_be_bytes(*bytes));
+    let words: [u32; IDENT_BYTES / 4] = core::array::from_fn(word);
     (steer_hash(transport.len() as u32, &words) >> 16) as u16
 }
 

@@ -23,6 +23,7 @@ use crate::pipe::parking::Arrived;
 use crate::pipe::walk::{Counted, Progress, Start, Stop, walk};
 use crate::pipe::{Output, Pipe, Stages};
 use crate::state_access::{ReadAnswer, StateAccess};
+use crate::tail::TailSize;
 use crate::verdict::DropReason;
 use nearstate_placement::FlowTuple;
 use nearstate_store::{Key, KeyHash, SlotId, Time};
@@ -103,7 +104,7 @@ impl Lanes {
             verdict: Err(DropReason::ShortEthernet),
             translated: None,
         };
-        let lookups = Box::new([Lookup::EMPTY; BURST_MAX]);
+        let lookups = Box::new([Lookup::empty(); BURST_MAX]);
         Self { lookups, lanes: Box::new([empty; BURST_MAX]) }
     }
 }
@@ -124,20 +125,21 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// Processes a burst. `frames` is empty afterwards.
     pub fn on_burst(&mut self, now: Time, frames: &mut Burst, out: &mut impl Output) {
         self.counters.add(Event::PacketsIn, frames.len() as u64);
-        let bytes = frames.iter().map(|frame| u64::from(frame.len)).sum();
+        let bytes = frames.iter().fold(0_u64, |sum, frame| sum.wrapping_add(frame.len.into()));
         self.counters.add(Event::BytesIn, bytes);
         if self.look_up_flows(frames) {
             self.prepare(frames);
         }
         let mut done = 0;
         while !frames.is_empty() {
-            let decided = self.decide(now, frames, done);
+            let decided = self.decide(now, (frames, done), out);
             // The clock matters only if packets leave.
             if decided.count > 0 {
                 let after = out.clock();
                 if after > decided.valid_until {
                     // Only this rare case needs to know which packets are too late.
-                    return self.redo_expired(after, frames, decided, out);
+                    self.redo_expired(after, frames, decided, out);
+                    return self.end_gathering(after, out);
                 }
                 self.send_decided(frames, done, decided.count, out);
                 done += decided.count;
@@ -153,6 +155,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                 self.run_ready(now, out);
             }
         }
+        self.end_gathering(now, out);
     }
 
     /// Pass 1.
@@ -179,16 +182,16 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     }
 
     /// Pass 2, from lane `done`.
-    fn decide(&mut self, now: Time, frames: &Burst, done: usize) -> Decided {
+    fn decide(&mut self, now: Time, (frames, done): (&Burst, usize), out: &impl Output) -> Decided {
         let valid_until = Time(u64::MAX);
         let mut decided = Decided { from: done, count: 0, valid_until, stopped: None };
         loop {
             let (left, at) = (&frames[decided.count..], done + decided.count);
-            let (taken, until) = self.take_fast_path(now, (left, at));
+            let (taken, until) = self.take_fast_path(now, (left, at), out);
             decided.count += taken;
             decided.valid_until = decided.valid_until.min(until);
             let Some(frame) = left.get(taken) else { break };
-            match self.walk_lane(now, at + taken, frame) {
+            match self.walk_lane(now, at + taken, (frame, out.tail_of(frame))) {
                 Progress::Decided { verdict: Err(reason), .. }
                     if !self.settings.allows_drop(self.lanes.lanes[at + taken].slot, reason) =>
                 {
@@ -212,7 +215,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
 
     /// Runs the packet of a lane through the chain.
     #[inline(never)]
-    fn walk_lane(&mut self, now: Time, at: usize, frame: &Frame) -> Progress {
+    fn walk_lane(&mut self, now: Time, at: usize, (frame, tail): (&Frame, TailSize)) -> Progress {
         let Self { access, chain, counters, lanes, changes, parking, flow_order, .. } = self;
         let (lookup, lane) = (&lanes.lookups[at], &mut lanes.lanes[at]);
         match lane.malformed {
@@ -240,7 +243,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             }
             let wanted = (key, hash.take().unwrap_or(KeyHash::UNKNOWN));
             let answer = if purpose.keeps_alive {
-                let seen = (now, counted.tally(purpose, bytes));
+                let seen = (now, counted.tally(purpose, tail.tally(frame)));
                 access.read_seen(seen, (token, *slot), wanted, into)
             } else {
                 access.read(now, (token, *slot), wanted, into)
@@ -265,7 +268,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             *first = found_first;
         }
         if is_cacheable {
-            self.cache_flow(at, bytes, &read_log);
+            self.cache_flow(at, (frame, tail), &read_log);
         }
         progress
     }
@@ -278,15 +281,20 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         count: usize,
         out: &mut impl Output,
     ) {
-        let (sets, mut taken) = (self.flow_cache.sets(), 0);
-        for (lookup, frame) in self.lanes.lookups[done..].iter().zip(&mut frames[..count]) {
+        let (sets, lookups) = (self.flow_cache.sets(), &self.lanes.lookups[done..done + count]);
+        let (mut cached_packets, mut bytes) = (0_u64, 0_u64);
+        for (lookup, frame) in lookups.iter().zip(&mut frames[..count]) {
             if let Some(cached) = sets.get(lookup.line) {
-                cached.apply(frame.as_mut_slice(), lookup.ip);
+                cached.apply(frame, lookup.ip, || sets.addresses(lookup.line));
                 frame.side = frame.side.opposite();
-                taken += 1;
+                cached_packets = cached_packets.wrapping_add(1);
+                bytes = bytes.wrapping_add(frame.len.into());
             }
         }
-        self.counters.add(Event::Shortcuts, taken);
+        self.counters.add(Event::Shortcuts, cached_packets);
+        if cached_packets == count as u64 {
+            return self.send_cached(frames.drain(..count).zip(lookups), bytes, out);
+        }
         for (at, frame) in (done..).zip(frames.drain(..count)) {
             let Lookup { line, valid_until, .. } = self.lanes.lookups[at];
             if line == NO_LINE {
@@ -295,6 +303,26 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                 self.send_or_drop(frame, Ok(valid_until), out);
             }
         }
+    }
+
+    /// Sends rewritten packets of `bytes` in all, and counts them together.
+    #[inline(always)]
+    fn send_cached<'a>(
+        &self,
+        packets: impl ExactSizeIterator<Item = (Frame, &'a Lookup)>,
+        mut bytes: u64,
+        out: &mut impl Output,
+    ) {
+        let mut count = packets.len() as u64;
+        for (frame, lookup) in packets {
+            let len = frame.len;
+            if let Err((frame, reason)) = out.leave(frame, lookup.valid_until) {
+                (count, bytes) = (count - 1, bytes - u64::from(len));
+                self.send_or_drop(frame, Err(reason), out);
+            }
+        }
+        self.counters.add(Event::PacketsOut, count);
+        self.counters.add(Event::BytesOut, bytes);
     }
 
     /// Sends, queues or drops a packet that has passed the chain.

@@ -12,16 +12,18 @@
 //! then. Test: `no_frame_leaves_a_full_port_after_the_end_of_its_lease`.
 
 use crate::counters::{Counters, Event};
-use crate::frame::{BURST_MAX, Burst, Frame, FramePool};
-use crate::pipe::drop_log::{DropLog, DropNotes};
+use crate::frame::{BURST_MAX, Burst, FramePool};
+use crate::pipe::drop_log::DropLog;
+use crate::pipe::load_watch::{Load, LoadWatch};
+use crate::pipe::pipe_output::{FromRouter, Ledger, PipeOutput};
 use crate::pipe::siblings::Sibling;
-use crate::pipe::{Output, Pipe, Stages};
+use crate::pipe::{Pipe, Stages};
 use crate::port::Port;
 use crate::port::interface::InterfaceError;
-use crate::router::{self, Arrival, Router};
+use crate::router::Router;
 use crate::state::forwarding::Forwarding;
 use crate::state_access::StateAccess;
-use crate::verdict::DropReason;
+use crate::tail::TAILS_MAX;
 use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
 use nearstate_store::{Doorbell, Time, clock};
@@ -197,8 +199,9 @@ where
     let drops = Arc::<DropLog>::default();
     let announcer = sibling.announcer().clone();
     let bell = announcer.bell.clone();
+    let tails = if port.carries_tails() { TAILS_MAX } else { 0 };
     let mut driver = Driver {
-        pool: FramePool::new(pipe.places() + FRAMES_MOVING),
+        pool: FramePool::new(pipe.places() + FRAMES_MOVING).with_tails(tails),
         burst: Burst::new(),
         pipe,
         port,
@@ -208,8 +211,10 @@ where
         bell: bell.clone(),
         stop: stop.clone(),
         next_port_check: Time(0),
+        load: LoadWatch::new(),
         announcer: announcer.clone(),
         sibling,
+        counters: counters.clone(),
         drops: drops.clone(),
     };
     let thread = thread::Builder::new().name(name.to_owned()).spawn(move || driver.run())?;
@@ -229,10 +234,12 @@ struct Driver<S, C> {
     stop: Arc<AtomicBool>,
     /// Time of the next read of the port's loss counters.
     next_port_check: Time,
+    load: LoadWatch,
     /// Requests of other threads for the router.
     announcer: Announcer,
     /// The connection to the other packet threads of the node.
     sibling: Sibling,
+    counters: Arc<Counters>,
     drops: Arc<DropLog>,
 }
 
@@ -254,7 +261,7 @@ impl<S: StateAccess, C: Stages> Driver<S, C> {
         }
         self.pipe.on_end();
         self.port.flush();
-        count_refused(&mut *self.port, &self.pipe.counters());
+        count_refused(&mut *self.port, &self.counters);
         self.port.take_failure().map_or(Ok(()), Err)
     }
 
@@ -267,6 +274,7 @@ impl<S: StateAccess, C: Stages> Driver<S, C> {
             return true;
         }
         *idle += 1;
+        self.load.note_idle();
         if *idle < IDLE_ROUNDS {
             core::hint::spin_loop();
         } else {
@@ -296,68 +304,98 @@ impl<S: StateAccess, C: Stages> Driver<S, C> {
         let now = clock::boot_now();
         let received = self.receive();
         let has_heard = self.talk_to_siblings(now);
-        let Self { pipe, port, router, forwarding, pool, burst, announcer, drops, .. } = self;
-        let (announcement, is_standby) =
-            (&announcer.is_requested, announcer.is_standby.load(Ordering::Relaxed));
+        let is_standby = self.announcer.is_standby.load(Ordering::Relaxed);
+        let announcement = &self.announcer.is_requested;
         if !is_standby
             && announcement.load(Ordering::Relaxed)
             && announcement.swap(false, Ordering::Acquire)
         {
-            router.iter_mut().for_each(|router| router.announce(pool));
+            self.router.iter_mut().for_each(|router| router.announce(&mut self.pool));
         }
-        let mut pipe_output = PipeOutput::new((&mut **port, drops), router.as_mut(), pool, now);
+        let has_work = self.process(now, is_standby);
+        if now >= self.next_port_check {
+            self.check_port(now, is_standby);
+            self.check_load();
+        }
+        received > 0 || has_work || has_heard
+    }
+
+    /// Passes the received frames and everything else that is due to the pipe. Returns whether
+    /// there was more than these frames.
+    #[inline]
+    fn process(&mut self, now: Time, is_standby: bool) -> bool {
+        let Self { pipe, port, router, forwarding, pool, burst, counters, drops, .. } = self;
+        let ledger = Ledger { counters, drops };
+        let mut output = PipeOutput::new((&mut **port, router.as_mut()), pool, now, ledger);
         if is_standby {
-            pipe_output.drop_all(burst, &pipe.counters());
-        } else if received > 0 {
-            pipe_output.on_arrivals(burst, &pipe.counters());
+            output.drop_all(burst);
+        } else if !burst.is_empty() {
+            output.on_arrivals(burst);
             if let Some(forwarding) = forwarding {
-                let counters = pipe.counters();
-                forwarding.on_arrivals(
-                    now,
-                    burst,
-                    (pipe.access_mut(), pipe_output.pool),
-                    &counters,
-                );
+                forwarding.on_arrivals(now, burst, (pipe.access_mut(), output.pool), counters);
             }
-            pipe.on_burst(now, burst, &mut pipe_output);
+            output.count_tails(burst);
+            pipe.on_burst(now, burst, &mut output);
         }
         let mut forwarded = 0;
         if let Some(forwarding) = forwarding {
-            forwarding.receive(pipe_output.pool, burst);
+            forwarding.receive(output.pool, burst);
             forwarded = burst.len();
-            pipe.on_burst(now, burst, &mut pipe_output);
+            pipe.on_burst(now, burst, &mut output);
         }
-        let answered = pipe.on_completions(now, &mut pipe_output);
+        let answered = pipe.on_completions(now, &mut output);
         let is_due = pipe.next_deadline().is_some_and(|at| at <= now);
         if is_due {
-            pipe.on_deadline(now, &mut pipe_output);
+            pipe.on_deadline(now, &mut output);
         }
-        while let Some(input) = pipe_output.serve_router(&pipe.counters()) {
+        while let Some(input) = output.serve_router() {
             match input {
                 FromRouter::Packet(frame) => {
                     burst.push(frame);
-                    pipe.on_burst(now, burst, &mut pipe_output);
+                    pipe.on_burst(now, burst, &mut output);
                 }
-                FromRouter::PcpRequest(frame) => pipe.on_pcp_request(now, frame, &mut pipe_output),
+                FromRouter::PcpRequest(frame) => pipe.on_pcp_request(now, frame, &mut output),
             }
         }
-        if pipe_output.sent || pipe_output.port.is_behind() {
-            pipe_output.port.flush();
+        output.flush();
+        forwarded + answered > 0 || is_due
+    }
+
+    /// Reads the port's counters and the state of its interfaces.
+    #[cold]
+    fn check_port(&mut self, now: Time, is_standby: bool) {
+        let Self { port, router, forwarding, pool, counters, announcer, .. } = self;
+        self.next_port_check = now.plus_ms(PORT_CHECK_MS);
+        let lost_between_nodes = forwarding.as_ref().map_or(0, Forwarding::lost);
+        counters.add(Event::PortLosses, port.lost() + lost_between_nodes);
+        counters.add(Event::InterfacesReopened, port.reopened());
+        let queues = port.take_new_queues();
+        counters.add(Event::QueuesAdded, queues.added);
+        counters.add(Event::QueuesUndrained, queues.undrained);
+        count_refused(&mut **port, counters);
+        let down = port.down();
+        counters.note_down(down);
+        let is_passable = down == 0 && !announcer.is_cut_off.load(Ordering::Relaxed);
+        if !is_standby {
+            router.iter_mut().for_each(|router| router.set_passable(is_passable, pool));
         }
-        if now >= self.next_port_check {
-            self.next_port_check = now.plus_ms(PORT_CHECK_MS);
-            let lost_between_nodes = forwarding.as_ref().map_or(0, Forwarding::lost);
-            pipe.counters().add(Event::PortLosses, port.lost() + lost_between_nodes);
-            pipe.counters().add(Event::InterfacesReopened, port.reopened());
-            count_refused(&mut **port, &pipe.counters());
-            let down = port.down();
-            pipe.counters().note_down(down);
-            let is_passable = down == 0 && !announcer.is_cut_off.load(Ordering::Relaxed);
-            if !is_standby {
-                router.iter_mut().for_each(|router| router.set_passable(is_passable, pool));
-            }
+    }
+
+    /// Counts and reports saturation. A capture is always read as fast as possible.
+    #[cold]
+    fn check_load(&mut self) {
+        let load = self.load.check();
+        if load == Load::Bearable || self.port.can_wait() {
+            return;
         }
-        received + forwarded > 0 || answered > 0 || is_due || has_heard
+        self.counters.add(Event::SecondsSaturated, 1);
+        if load == Load::NewlySaturated {
+            tracing::warn!(
+                thread = thread::current().name(),
+                "a packet thread is saturated. If all are, raise `pipes` or add nodes. If only one \
+                 is, it has a very large flow, which only one thread can serve"
+            );
+        }
     }
 
     /// Exchanges messages of neighbours with the other threads. Returns whether any came.
@@ -394,186 +432,16 @@ fn count_refused(port: &mut dyn Port, counters: &Counters) {
     }
 }
 
-/// A frame that the router passes to the pipe.
-enum FromRouter {
-    Packet(Frame),
-    /// A request to the node for a port mapping.
-    PcpRequest(Frame),
-}
-
-/// The pipe's view of port, router and frame pool during one round.
-struct PipeOutput<'a> {
-    port: &'a mut dyn Port,
-    router: Option<&'a mut Router>,
-    pool: &'a mut FramePool,
-    /// Start of the round.
-    now: Time,
-    sent: bool,
-    /// The port stayed full, so this round does not wait for it again.
-    is_full: bool,
-    /// Whether time has passed since the pipe read the clock.
-    waited: bool,
-    notes: DropNotes<'a>,
-}
-
-impl<'a> PipeOutput<'a> {
-    fn new(
-        (port, drops): (&'a mut dyn Port, &'a DropLog),
-        router: Option<&'a mut Router>,
-        pool: &'a mut FramePool,
-        now: Time,
-    ) -> Self {
-        let (sent, is_full, waited, notes) = (false, false, false, DropNotes::new(drops));
-        Self { port, router, pool, now, sent, is_full, waited, notes }
-    }
-
-    /// Drops all received frames before the router can answer them.
-    fn drop_all(&mut self, burst: &mut Burst, counters: &Counters) {
-        // The port must be flushed, because it reports the drops to its user.
-        self.sent |= !burst.is_empty();
-        for frame in burst.drain(..) {
-            counters.add(Event::PacketsIn, 1);
-            counters.add_drop(DropReason::OtherCluster);
-            self.notes.note(self.now, &frame, DropReason::OtherCluster);
-            self.port.report_drop(frame.tag, DropReason::OtherCluster);
-            self.pool.give(frame);
-        }
-    }
-
-    /// Passes received frames to the router. The frames that remain are for the pipe.
-    fn on_arrivals(&mut self, burst: &mut Burst, counters: &Counters) {
-        let Some(router) = &mut self.router else { return };
-        let mut at = 0;
-        while let Some(frame) = burst.get_mut(at) {
-            let arrival = router.on_arrival(self.now, frame);
-            if arrival == Arrival::ForPipe {
-                at += 1;
-                continue;
-            }
-            let frame = burst.remove(at);
-            if arrival == Arrival::Question {
-                // If the router has no room, the request is lost. The host repeats it.
-                router.keep_question(frame).into_iter().for_each(|frame| self.pool.give(frame));
-                continue;
-            }
-            if let Arrival::Dropped(reason) | Arrival::Refused(reason) = arrival {
-                counters.add(Event::PacketsIn, 1);
-                counters.add_drop(reason);
-                self.notes.note(self.now, &frame, reason);
-                self.port.report_drop(frame.tag, reason);
-            } else {
-                counters.add(Event::RouterMessages, 1);
-            }
-            let answer = matches!(arrival, Arrival::Answered | Arrival::Refused(_));
-            self.sent = true;
-            // If the answer cannot be sent, the host repeats its request.
-            let unsent = if answer { self.port.send(frame, self.pool).err() } else { Some(frame) };
-            unsent.into_iter().for_each(|frame| self.pool.give(frame));
-        }
-        // Packets that waited for a neighbour's address leave before new ones.
-        while let Some(waited) = self.router.as_mut().and_then(|router| router.poll_leaving()) {
-            if let Err((frame, reason)) = self.offer_after_wait(waited) {
-                counters.add_drop(reason);
-                self.dropped(frame, reason);
-            }
-        }
-    }
-
-    /// Executes the router's requests. Returns the next frame for the pipe, if there is one.
-    fn serve_router(&mut self, counters: &Counters) -> Option<FromRouter> {
-        let router = self.router.as_mut()?;
-        if router.next_deadline().is_some_and(|at| at <= self.now) {
-            router.on_deadline(self.now, self.pool);
-        }
-        while let Some(output) = self.router.as_mut()?.poll_output() {
-            let dropped = match output {
-                router::Output::ForPipe(frame) => return Some(FromRouter::Packet(frame)),
-                router::Output::Question(frame) => return Some(FromRouter::PcpRequest(frame)),
-                router::Output::Dropped(frame, reason) => Err((frame, reason)),
-                router::Output::Send(frame, valid_until) => {
-                    self.offer_after_wait((frame, valid_until))
-                }
-            };
-            if let Err((frame, reason)) = dropped {
-                counters.add_drop(reason);
-                self.dropped(frame, reason);
-            }
-        }
-        None
-    }
-
-    /// Sends a frame that may have waited for a long time.
-    fn offer_after_wait(
-        &mut self,
-        (frame, valid_until): (Frame, Time),
-    ) -> Result<(), (Frame, DropReason)> {
-        (self.sent, self.waited) = (true, true);
-        self.offer(frame, valid_until)
-    }
-
-    /// Sends a frame to the port unless its lease has ended (P2). The pipe has checked the lease,
-    /// but the port may have waited since then.
-    fn offer(&mut self, frame: Frame, valid_until: Time) -> Result<(), (Frame, DropReason)> {
-        if self.waited && clock::boot_now() > valid_until {
-            return Err((frame, DropReason::LeaseOver));
-        }
-        self.port.send(frame, self.pool).map_err(|frame| (frame, DropReason::OutputFull))
-    }
-}
-
-impl Output for PipeOutput<'_> {
-    fn clock(&mut self) -> Time {
-        self.waited = false;
-        clock::boot_now()
-    }
-
-    fn wall_s(&mut self) -> u64 {
-        clock::wall_ms() / 1000
-    }
-
-    fn leave(&mut self, mut frame: Frame, valid_until: Time) -> Result<(), (Frame, DropReason)> {
-        self.sent = true;
-        if let Some(router) = &mut self.router {
-            match router.on_leaving(self.now, (frame, valid_until), self.pool)? {
-                Some(routed) => frame = routed,
-                None => return Ok(()),
-            }
-        }
-        let mut offered = self.offer(frame, valid_until);
-        for _ in 0..if self.is_full { 0 } else { SEND_TRIES } {
-            let Err((frame, DropReason::OutputFull)) = offered else { return offered };
-            // The port gets room only after it has sent the queued frames.
-            self.port.flush();
-            thread::yield_now();
-            self.waited = true;
-            offered = self.offer(frame, valid_until);
-        }
-        self.is_full |= offered.is_err();
-        offered
-    }
-
-    fn dropped(&mut self, mut frame: Frame, reason: DropReason) {
-        self.sent = true;
-        self.notes.note(self.now, &frame, reason);
-        self.port.report_drop(frame.tag, reason);
-        let mut router = self.router.as_mut();
-        let is_icmp_error =
-            router.as_mut().is_some_and(|router| router.on_dropped(self.now, &mut frame, reason));
-        // If the ICMP error cannot be sent, the host's next packet causes another one.
-        let unsent =
-            if is_icmp_error { self.port.send(frame, self.pool).err() } else { Some(frame) };
-        unsent.into_iter().for_each(|frame| self.pool.give(frame));
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::chain::Chain;
     use crate::config::chain::ChainConfig;
+    use crate::frame::Frame;
     use crate::packet::PacketBuilder;
-    use crate::pipe::{PipeSettings, SteeredChain};
+    use crate::pipe::{Output, PipeSettings, SteeredChain};
     use crate::state::baseline::{Baseline, BaselineConfig};
+    use crate::verdict::DropReason;
     use nearstate_placement::Side;
     use nearstate_store::Endpoint;
     use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
@@ -680,7 +548,8 @@ mod tests {
     fn a_frame_that_waits_for_a_full_port_leaves_under_a_valid_lease() {
         let mut port = SlowPort { full_for: 3, busy_until: Time(0), sent: vec![] };
         let (mut pool, drops) = (FramePool::new(0), DropLog::default());
-        let mut pipe_output = PipeOutput::new((&mut port, &drops), None, &mut pool, Time(0));
+        let ledger = Ledger { counters: &Counters::default(), drops: &drops };
+        let mut pipe_output = PipeOutput::new((&mut port, None), &mut pool, Time(0), ledger);
         let long = pipe_output.clock().plus_ms(3_600_000);
         for tag in 0..2 {
             pipe_output.leave(tagged(tag), long).expect("the port gets room in time");
@@ -693,7 +562,8 @@ mod tests {
         let short = clock::boot_now().plus_ns(1_000_000);
         let mut port = SlowPort { full_for: 3, busy_until: short, sent: vec![] };
         let (mut pool, drops) = (FramePool::new(0), DropLog::default());
-        let mut pipe_output = PipeOutput::new((&mut port, &drops), None, &mut pool, Time(0));
+        let ledger = Ledger { counters: &Counters::default(), drops: &drops };
+        let mut pipe_output = PipeOutput::new((&mut port, None), &mut pool, Time(0), ledger);
         let long = short.plus_ms(3_600_000);
         let reason = |left: Result<(), (Frame, DropReason)>| left.map_err(|(_, reason)| reason);
         assert_eq!(reason(pipe_output.leave(tagged(0), short)), Err(DropReason::LeaseOver));

@@ -1,62 +1,103 @@
 //! The fast path: sends plain packets by their entry in the flow cache, without a run through the
 //! chain. Also creates these entries.
 //!
-//! The lookup has two steps with overlapping memory accesses. The first step prefetches the cache
-//! set of each packet. The second step finds the cache entries and prefetches the state that they
-//! depend on.
+//! The lookup passes over a burst three times, and each pass prefetches what the next one reads:
+//! the tags of the set, the line of the cache entry, and the state that the entry depends on.
+//! Checksums are verified while the lines come from memory.
 
 use crate::counters::Counters;
 use crate::frame::{Burst, Frame};
-use crate::packet::plain::{Plain, next_number};
-use crate::packet::tcp;
-use crate::pipe::flow_cache::{
-    CacheKey, CachedFlow, FlowCache, NO_LINE, NewFlow, Sets, set_next_number,
-};
+use crate::packet::integers::get_u16;
+use crate::packet::plain::{self, Plain, PlainV6};
+use crate::packet::{ethernet, tcp};
+use crate::pipe::cached_flow::{Addresses, CacheKey, CachedFlow, NewFlow, set_next_number};
+use crate::pipe::flow_cache::{FlowCache, Home, NO_LINE, Sets};
 use crate::pipe::walk::Purpose;
-use crate::pipe::{Pipe, Stages};
+use crate::pipe::{Output, Pipe, Stages};
 use crate::state_access::StateAccess;
+use crate::tail::TailSize;
 use arrayvec::ArrayVec;
+use nearstate_store::region::prefetch_bytes;
 use nearstate_store::spot::SPOTS_MAX;
 use nearstate_store::{Key, Spot, Tally, Time};
 
 /// Result of a packet's lookup in the flow cache.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Lookup {
     key: CacheKey,
     /// The earliest end of a lease for its reads. Set when the packet is decided.
     pub(super) valid_until: Time,
-    /// The first cache set of the key.
-    set: u32,
+    home: Home,
     /// The line of the cache entry, or [`NO_LINE`] if the packet must run through the chain.
     pub(super) line: u32,
     /// Offset of the IP header.
-    pub(super) ip: u16,
-    /// Whether the packet is plain. If not, the other fields are unset.
+    pub(super) ip: u8,
+    /// Whether the packet is plain. If not, only `line` is set.
     pub(super) is_plain: bool,
 }
 
 impl Lookup {
-    pub(super) const EMPTY: Self = Self {
-        key: CacheKey::NONE,
-        valid_until: Time(0),
-        set: 0,
-        line: NO_LINE,
-        ip: 0,
-        is_plain: false,
-    };
-
-    /// Computes the cache key of a frame and prefetches its set.
-    #[inline(always)]
-    pub(super) fn begin(&mut self, frame: &Frame, sets: &Sets<'_>) {
-        (self.line, self.is_plain) = (NO_LINE, false);
-        if let Some(plain) = Plain::of(frame.as_slice()) {
-            (self.ip, self.key) = (plain.ip, CacheKey::of(frame.side, &plain));
-            self.set = sets.set_of(self.key);
-            sets.prefetch(self.set);
-            // The checksum is verified while the prefetch runs.
-            self.is_plain = plain.is_intact();
-        }
+    /// A lookup that has found nothing.
+    pub(super) fn empty() -> Self {
+        Self { line: NO_LINE, ..Self::default() }
     }
+
+    /// Computes the cache key of a frame and prefetches the tags of its set.
+    #[inline(always)]
+    fn begin(&mut self, frame: &Frame, sets: &Sets<'_>) {
+        let Some((key, ip)) = key_of(frame, sets.seed) else { return self.is_plain = false };
+        (self.key, self.ip, self.is_plain) = (key, ip, true);
+        self.home = sets.home_of(key);
+        sets.prefetch_tags(self.home);
+    }
+
+    /// Prefetches the probable line, and checks the frame meanwhile.
+    #[inline(always)]
+    fn guess(&mut self, frame: &Frame, sets: &Sets<'_>) {
+        let line = if self.is_plain { sets.guess(self.home) } else { NO_LINE };
+        self.is_plain = self.is_plain && plain::is_intact(frame, self.ip, self.key.is_v6());
+        self.line = if self.is_plain { line } else { NO_LINE };
+    }
+
+    /// Checks the key in the line, and prefetches what the entry needs. Returns whether the key is
+    /// there.
+    #[inline(always)]
+    fn confirm(&mut self, sets: &Sets<'_>, access: &impl StateAccess) -> bool {
+        let Some(cached) = sets.get(self.line).filter(|cached| cached.has_key(self.key)) else {
+            self.line = NO_LINE;
+            return false;
+        };
+        if cached.has_addresses() {
+            prefetch_bytes(&sets.addresses(self.line)[0]);
+        }
+        match cached.only_spot() {
+            Some(spot) => access.prefetch_spot(spot),
+            None => prefetch_all_entries(cached, access),
+        }
+        true
+    }
+}
+
+/// Returns the cache key of a frame that may be plain, and the offset of its IP header.
+#[inline(always)]
+fn key_of(frame: &Frame, seed: u64) -> Option<(CacheKey, u8)> {
+    // Constant offsets make frames without a VLAN tag faster.
+    match get_u16(&*frame.bytes, ethernet::HEADER_BYTES - 2) {
+        ethernet::TYPE_IPV4 => key_at(frame, (ethernet::TYPE_IPV4, ethernet::HEADER_BYTES), seed),
+        ethernet::TYPE_IPV6 => key_at(frame, (ethernet::TYPE_IPV6, ethernet::HEADER_BYTES), seed),
+        _ => key_at(frame, ethernet::network_header(frame.as_slice()).ok()?, seed),
+    }
+}
+
+#[inline(always)]
+fn key_at(frame: &Frame, (ether_type, ip): (u16, usize), seed: u64) -> Option<(CacheKey, u8)> {
+    let packet = frame.as_slice().get(ip..)?;
+    let key = match ether_type {
+        ethernet::TYPE_IPV4 => CacheKey::of(frame.side, &Plain::of_packet(packet, ip)?),
+        ethernet::TYPE_IPV6 => CacheKey::of_v6(frame.side, &PlainV6::of_packet(packet)?, seed),
+        _ => return None,
+    };
+    Some((key, ip as u8))
 }
 
 /// The reads of a packet in the chain, from which a cache entry can be made.
@@ -99,56 +140,39 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         for (lookup, frame) in lookups.iter_mut().zip(frames) {
             lookup.begin(frame, &sets);
         }
+        for (lookup, frame) in lookups.iter_mut().zip(frames) {
+            lookup.guess(frame, &sets);
+        }
         let mut is_any_left = false;
         for lookup in &mut *lookups {
-            if !lookup.is_plain {
+            if !lookup.confirm(&sets, access) {
                 is_any_left = true;
-            } else if let Some((line, cached)) = sets.find(lookup.set, lookup.key) {
-                lookup.line = line;
-                prefetch_entries(&cached, access);
-            } else {
-                is_any_left = true;
-                sets.prefetch(sets.other_set_of(lookup.key));
+                prefetch_other_lines(lookup, &sets);
             }
         }
-        if !is_any_left {
-            return false;
-        }
-        let mut is_any_missing = false;
-        for lookup in lookups.iter_mut().filter(|lookup| lookup.line == NO_LINE) {
-            let found = match lookup.is_plain {
-                true => sets.find(sets.other_set_of(lookup.key), lookup.key),
-                false => None,
-            };
-            match found {
-                Some((line, cached)) => {
-                    lookup.line = line;
-                    prefetch_entries(&cached, access);
-                }
-                None => is_any_missing = true,
-            }
-        }
-        is_any_missing
+        is_any_left && search_other_lines(lookups, &sets, access)
     }
 
     /// Decides packets by their cache entries, from lane `from` up to the first that cannot use
     /// one. Returns their number and the earliest end of their leases.
-    #[inline]
+    #[inline(never)]
     pub(super) fn take_fast_path(
         &mut self,
         now: Time,
         (frames, from): (&[Frame], usize),
+        out: &impl Output,
     ) -> (usize, Time) {
         let Self { access, chain, counters, lanes, flow_order, flow_cache, .. } = self;
-        let lines = flow_cache.lines_mut();
-        let (mut taken, mut all_until) = (0, Time(u64::MAX));
+        let (lines, addresses) = flow_cache.lines_mut();
+        let (mut taken, mut all_until, counters) = (0, Time(u64::MAX), &**counters);
         for (lookup, frame) in lanes.lookups[from..].iter_mut().zip(frames) {
             let Some(line) = lines.get_mut(lookup.line as usize) else { break };
-            let cached = CachedFlow(line);
-            let seen = (now, Tally::packet(frame.len));
-            let until = match flow_order.may_be_claimed(cached.key_group()) {
-                true => None,
-                false => revalidate(&cached, access, counters, seen),
+            let (cached, tail) = (CachedFlow(line), out.tail_of(frame));
+            let may_use = !flow_order.may_be_claimed(cached.key_group())
+                && is_served(cached, addresses, lookup, frame);
+            let until = match may_use {
+                true => revalidate(cached, access, counters, (now, tail.tally(frame))),
+                false => None,
             };
             let Some(until) = until else {
                 // The entry is no longer valid, so the packet is parsed.
@@ -157,23 +181,22 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                 break;
             };
             if cached.is_numbered() {
-                set_next_number(line, next_number(frame.as_slice(), lookup.ip));
+                set_next_number(line, next_number(frame, lookup, tail));
             }
             lookup.valid_until = until;
             all_until = all_until.min(until);
-            taken += 1;
+            taken = taken.wrapping_add(1);
         }
         (taken, all_until)
     }
 
     /// Creates a cache entry from the packet of a lane, which leaves and is not a hairpin.
     #[cold]
-    pub(super) fn cache_flow(&mut self, at: usize, frame: &[u8], read_log: &ReadLog) {
+    pub(super) fn cache_flow(&mut self, at: usize, frame: (&Frame, TailSize), read_log: &ReadLog) {
         let Self { access, lanes, flow_order, flow_cache, .. } = self;
         let (lookup, from) = (&lanes.lookups[at], &lanes.lanes[at].parsed.tuple);
         let to = lanes.lanes[at].translated.as_ref().unwrap_or(from);
-        // Translations to the other IP version are not cached.
-        if !read_log.is_cacheable || to.source.ipv4().is_none() {
+        if !read_log.is_cacheable {
             return;
         }
         let find = |(key, stamp, purpose): &(Key, u64, Purpose)| {
@@ -183,24 +206,50 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             read_log.reads.iter().map(find).collect();
         let Some(entries) = entries else { return };
         let key_group = read_log.reads.first().map_or(0, |(key, ..)| flow_order.group(key));
-        let next_number = (from.protocol == tcp::PROTOCOL).then(|| next_number(frame, lookup.ip));
+        let is_tcp = from.protocol == tcp::PROTOCOL;
+        let next_number = is_tcp.then(|| next_number(frame.0, lookup, frame.1));
         let new_flow = NewFlow { key_group, entries: &entries, from, to, next_number };
-        if let Some(line) = new_flow.encode(lookup.key) {
-            flow_cache.insert_later(line);
+        if let Some(entry) = new_flow.encode(lookup.key) {
+            flow_cache.insert_later(entry);
         }
     }
 }
 
+/// Whether the entry of a packet's key can rewrite it.
 #[inline(always)]
-fn prefetch_entries(cached: &CachedFlow<'_>, access: &impl StateAccess) {
-    match cached.only_spot() {
-        Some(spot) => access.prefetch_spot(spot),
-        None => prefetch_all_entries(cached, access),
-    }
+fn is_served(cached: CachedFlow<'_>, all: &[Addresses], lookup: &Lookup, frame: &Frame) -> bool {
+    !cached.has_addresses() || cached.serves(&all[lookup.line as usize], frame, lookup.ip)
+}
+
+/// Returns the sequence number of the segment after a plain one and its tail.
+#[inline(always)]
+fn next_number(frame: &Frame, lookup: &Lookup, tail: TailSize) -> u32 {
+    let after = plain::number_after(&*frame.bytes, lookup.ip.into(), lookup.key.is_v6());
+    after.wrapping_add(tail.payload_bytes.into())
 }
 
 #[inline(never)]
-fn prefetch_all_entries(cached: &CachedFlow<'_>, access: &impl StateAccess) {
+fn prefetch_other_lines(lookup: &Lookup, sets: &Sets<'_>) {
+    if lookup.is_plain {
+        sets.prefetch_all(lookup.key);
+    }
+}
+
+/// Looks for the packets that were not in their probable line. Returns whether any has no entry.
+#[inline(never)]
+fn search_other_lines(lookups: &mut [Lookup], sets: &Sets<'_>, access: &impl StateAccess) -> bool {
+    let mut is_any_missing = false;
+    for lookup in lookups.iter_mut().filter(|lookup| lookup.line == NO_LINE) {
+        if lookup.is_plain {
+            lookup.line = sets.find(lookup.key).unwrap_or(NO_LINE);
+        }
+        is_any_missing |= !lookup.confirm(sets, access);
+    }
+    is_any_missing
+}
+
+#[inline(never)]
+fn prefetch_all_entries(cached: CachedFlow<'_>, access: &impl StateAccess) {
     cached.spots().iter().for_each(|spot| access.prefetch_spot(*spot));
 }
 
@@ -208,7 +257,7 @@ fn prefetch_all_entries(cached: &CachedFlow<'_>, access: &impl StateAccess) {
 /// depends on and returns the end of its lease.
 #[inline(always)]
 fn revalidate(
-    cached: &CachedFlow<'_>,
+    cached: CachedFlow<'_>,
     access: &mut impl StateAccess,
     counters: &Counters,
     seen: (Time, Tally),
@@ -224,7 +273,7 @@ fn revalidate(
 /// Does the same as [`revalidate`] for a cache entry that depends on several entries or on none.
 #[inline(never)]
 fn revalidate_all(
-    cached: &CachedFlow<'_>,
+    cached: CachedFlow<'_>,
     access: &mut impl StateAccess,
     counters: &Counters,
     seen: (Time, Tally),
@@ -242,10 +291,16 @@ fn revalidate_all(
 /// probably forged.
 #[cold]
 pub(super) fn is_unexpected_reset(frame: &Frame, flow_cache: &FlowCache) -> bool {
-    let bytes = frame.as_slice();
-    let Some(plain) = Plain::of(bytes) else { return false };
-    let (key, sets) = (CacheKey::of(frame.side, &plain), flow_cache.sets());
-    let found = [sets.set_of(key), sets.other_set_of(key)].map(|set| sets.find(set, key));
-    let expected = found.into_iter().flatten().find_map(|(_, cached)| cached.next_number());
-    expected.is_some_and(|expected| expected != next_number(bytes, plain.ip))
+    let sets = flow_cache.sets();
+    let expected = || {
+        let (key, ip) = key_of(frame, sets.seed)?;
+        let lookup = Lookup { key, ip, line: sets.find(key)?, ..Lookup::default() };
+        let cached = sets.get(lookup.line)?;
+        let is_same = !key.is_v6() || cached.serves(sets.addresses(lookup.line), frame, ip);
+        Some(
+            cached.next_number().filter(|_| is_same)?
+                == next_number(frame, &lookup, TailSize::NONE),
+        )
+    };
+    expected() == Some(false)
 }

@@ -181,6 +181,14 @@ impl FlowOrder {
         claim.last_waiter = waiter;
     }
 
+    /// Returns the packets in the queue of a key, in order.
+    pub(super) fn waiters(&self, key: &Key) -> impl Iterator<Item = u32> + use<'_> {
+        let first = self.find(key, self.hash(key)).map(|at| self.claims[at as usize].first_waiter);
+        let existing = |packet: u32| (packet != NONE).then_some(packet);
+        let next = move |packet: &u32| existing(self.next_waiter[*packet as usize]);
+        core::iter::successors(first.and_then(existing), next)
+    }
+
     /// Releases all claims of a packet. The first packet in the queue of each claim takes it over
     /// and is passed to `next_holder`.
     pub(super) fn release(&mut self, holder: u32, mut next_holder: impl FnMut(u32)) {
@@ -295,6 +303,8 @@ mod tests {
                 for number in 0..12 {
                     let is_claimed = model.contains_key(&number);
                     prop_assert_eq!(order.is_claimed(&key(number)), is_claimed);
+                    let waiters = model.get(&number).into_iter().flatten().skip(1).copied();
+                    prop_assert!(order.waiters(&key(number)).eq(waiters));
                     prop_assert!(order.may_be_claimed(order.group(&key(number))) || !is_claimed);
                 }
                 prop_assert_eq!(order.is_empty(), model.is_empty());

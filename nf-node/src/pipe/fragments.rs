@@ -5,7 +5,8 @@
 //! ([`crate::nf::fragments`]), in the record's own slot and under its own leases. It leaves when
 //! that is committed. A later fragment only joins the record. If the first fragment has not passed
 //! any node yet, a later one waits. It then holds no claim and checks the record again: often at
-//! first, then rarely. A first fragment that passes this pipe wakes it.
+//! first, then rarely. A first fragment that passes this pipe wakes it. Fragments of a datagram that
+//! are parked together share one transaction (`joint`).
 //!
 //! **Invariant:** A later fragment never creates state. Test:
 //! `a_fragment_without_its_first_one_is_dropped_and_leaves_no_state`.
@@ -17,6 +18,8 @@
 //! **Invariant:** The holder of a record's claim waits only for the store. So a first fragment may
 //! wait for that claim while it holds claims of its flow. Test:
 //! `random_fragmented_datagrams_arrive_complete_despite_failures`.
+
+mod joint;
 
 use crate::counters::Event;
 use crate::frame::Frame;
@@ -33,6 +36,7 @@ use crate::pipe::walk::{Counted, Progress, Stop};
 use crate::pipe::{COMMIT_GIVE_UP_NS, End, Output, Pipe, Stages};
 use crate::state_access::{ReadAnswer, StateAccess};
 use crate::verdict::DropReason;
+use joint::{Gathering, Promise};
 use nearstate_placement::{FlowTuple, Side};
 use nearstate_store::{Condition, Entry, Fill, Key, KeyHash, Time, Value, Write};
 use std::collections::VecDeque;
@@ -103,7 +107,7 @@ pub(super) struct ParkedFragment {
     /// The translation that the record gets from a first fragment.
     opening: Option<Opening>,
     /// The form in which the fragment leaves if the pending transaction takes effect.
-    after_commit: Option<Departs>,
+    promise: Option<Promise>,
     /// The form in which the fragment leaves, once it is part of the record.
     joined: Option<Departs>,
     /// The form in which the fragment leaves according to the last read.
@@ -115,7 +119,7 @@ pub(super) struct ParkedFragment {
 
 impl ParkedFragment {
     const fn new(info: FragmentInfo) -> Self {
-        Self { info, opening: None, after_commit: None, joined: None, departure: None, checks: 0 }
+        Self { info, opening: None, promise: None, joined: None, departure: None, checks: 0 }
     }
 }
 
@@ -125,12 +129,14 @@ pub(super) struct ParkedFragments {
     fragments: Box<[Option<ParkedFragment>]>,
     count: usize,
     count_max: usize,
+    gathering: Gathering,
 }
 
 impl ParkedFragments {
     pub(super) fn new(places: usize) -> Self {
         let fragments = vec![None; places].into_boxed_slice();
-        Self { fragments, count: 0, count_max: places.div_ceil(FRAGMENT_SHARE) }
+        let count_max = places.div_ceil(FRAGMENT_SHARE);
+        Self { fragments, count: 0, count_max, gathering: Gathering::new(count_max) }
     }
 
     const fn is_full(&self) -> bool {
@@ -187,6 +193,12 @@ impl EarlyFragments {
             .map(|(_, place, _)| place)
     }
 
+    /// Returns the places of all fragments of a datagram, in the order in which they are woken.
+    fn of_datagram(&self, name: u64) -> impl Iterator<Item = u32> + use<'_> {
+        let all = self.checks.iter().flatten();
+        all.filter(move |(.., waited_name)| *waited_name == name).map(|(_, place, _)| *place)
+    }
+
     /// Moves all fragments of a datagram to `ready`.
     fn wake(&mut self, name: u64, ready: &mut VecDeque<u32>) {
         for queue in &mut self.checks {
@@ -225,6 +237,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let slot = self.chain.slot(side, &parsed.tuple);
         let arrived = Arrived { frame, parsed, slot, counted: Counted::default(), work };
         if let Some(place) = self.park_fragment(now, arrived, info, out) {
+            self.parked_fragments.gathering.is_open = true;
             self.resume(now, place, out);
         }
     }
@@ -245,15 +258,6 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let place = self.park(now, arrived, None, out)?;
         self.parked_fragments.put(place, ParkedFragment::new(info));
         Some(place)
-    }
-
-    /// Records the outcome of a fragment's transaction.
-    pub(super) fn note_outcome(&mut self, place: u32, is_committed: bool) {
-        let fragment = self.fragment_mut(place);
-        let after_commit = fragment.after_commit.take();
-        if is_committed {
-            fragment.joined = after_commit;
-        }
     }
 
     /// Prepares a first fragment that has passed the chain to join its record. Returns `false` if
@@ -288,6 +292,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let tuple = self.parking.get_mut(place).arrived.parsed.tuple;
         let FragmentInfo { name, datagram, piece, .. } = &fragment.info;
         let key = fragments::record_key(self.chain.tenant(), name.name);
+        if self.gathers(place, &key) {
+            return (Progress::Stopped(Stop::BurstNotOver), tuple);
+        }
         let (entry, valid_until) = match self.read_record(now, place, &key) {
             Ok(read) => read,
             Err(stop) => return (Progress::Stopped(stop), tuple),
@@ -305,7 +312,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             Decision::Early => return (Progress::Stopped(Stop::FirstFragmentMissing), tuple),
             Decision::Put { value, joins } => (value, joins),
         };
-        self.fragment_mut(place).after_commit = joins;
+        let value = self.join_together((place, &key), value, joins);
         self.changes.clear();
         // A record that is kept alive exists for longer than its list, so the list needs an update
         // too.
@@ -357,6 +364,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             let Some((list, before)) = list.and_then(|list| list.with(name, reuse)) else {
                 continue;
             };
+            let list = list.noting(name, is_over).unwrap_or(list);
             self.put_if_unchanged(key, entry.as_ref(), list.encode(), fragments::LIST_S);
             let before = before.map(|name| Write::Delete(fragments::record_key(tenant, name)));
             self.changes.writes.extend(before);

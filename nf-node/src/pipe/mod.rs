@@ -27,6 +27,7 @@
 //! no clock: its driver ([`crate::pipe::driver`]) passes the time.
 
 mod burst;
+mod cached_flow;
 mod chain_update;
 pub mod driver;
 pub mod drop_log;
@@ -34,8 +35,10 @@ mod fast_path;
 mod flow_cache;
 mod flow_order;
 mod fragments;
+mod load_watch;
 mod parking;
 mod pcp_requests;
+mod pipe_output;
 mod resume;
 mod settings_check;
 pub mod siblings;
@@ -76,6 +79,7 @@ use crate::pipe::settings_check::SettingsCheck;
 use crate::router::ChainAddresses;
 use crate::state::cluster::STORE_PATIENCE_MS;
 use crate::state_access::{Completion, StateAccess};
+use crate::tail::TailSize;
 use crate::verdict::DropReason;
 use arrayvec::ArrayVec;
 use nearstate_placement::{FlowTuple, Side, Steering};
@@ -347,6 +351,12 @@ pub trait Output {
     /// # Errors
     /// Returns the packet with a reason if it cannot leave. The pipe then drops it.
     fn leave(&mut self, frame: Frame, valid_until: Time) -> Result<(), (Frame, DropReason)>;
+
+    /// Returns the size of the segments that travel behind a frame, if it is the head of a long one.
+    #[inline(always)]
+    fn tail_of(&self, _frame: &Frame) -> TailSize {
+        TailSize::NONE
+    }
 
     /// Takes a dropped packet.
     fn dropped(&mut self, frame: Frame, reason: DropReason);

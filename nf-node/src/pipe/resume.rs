@@ -260,7 +260,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// Runs a parked packet through the chain again. Returns `None` if it stays parked.
     fn process(&mut self, mut now: Time, place: u32, out: &mut impl Output) -> Option<End> {
         for _ in 0..LEASES_OVER_MAX {
-            let (progress, tuple) = self.walk_parked(now, place);
+            let (progress, tuple) = self.walk_parked(now, place, out);
             let Progress::Decided { verdict, valid_until } = progress else {
                 return self.wait_or_commit(now, place, progress);
             };
@@ -287,7 +287,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         self.retry_later(now, place)
     }
 
-    fn walk_parked(&mut self, now: Time, place: u32) -> (Progress, FlowTuple) {
+    fn walk_parked(&mut self, now: Time, place: u32, out: &impl Output) -> (Progress, FlowTuple) {
         match self.parking.get_mut(place).arrived.work {
             Work::Packet | Work::FirstFragment => {}
             Work::JoinRecord => return self.join_record(now, place),
@@ -311,7 +311,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                     return Err(Stop::KeyClaimed(*key));
                 }
             }
-            let seen = (now, counted.tally(purpose, frame.as_slice()));
+            let seen = (now, counted.tally(purpose, out.tail_of(frame).tally(frame)));
             if let Some(answer) = Answer::find(answers, now, key) {
                 if purpose.keeps_alive && answer.entry.is_some() && !seen.1.is_zero() {
                     access.saw(seen, slot, key);
@@ -367,6 +367,11 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             Progress::Stopped(Stop::ReadPending(key)) => {
                 self.counters.add(Event::WaitsForRead, 1);
                 self.parking.get_mut(place).phase = Phase::Reading(key);
+                self.claim_first_key(place);
+                None
+            }
+            Progress::Stopped(Stop::BurstNotOver) => {
+                self.parking.get_mut(place).phase = Phase::Waiting;
                 self.claim_first_key(place);
                 None
             }

@@ -42,6 +42,8 @@ pub(super) enum Stop {
     Fragment,
     /// The first fragment of the datagram has not passed yet.
     FirstFragmentMissing,
+    /// More fragments of the datagram may follow in this burst.
+    BurstNotOver,
     /// The packet is to be dropped because of the settings, and its slot may have newer ones.
     SettingsUnchecked,
 }
@@ -64,9 +66,8 @@ const _: () = assert!(STAGES_MAX <= u8::BITS as usize);
 impl Counted {
     /// Returns what a packet adds to the counts of an entry.
     #[inline]
-    pub(super) fn tally(self, purpose: Purpose, frame: &[u8]) -> Tally {
-        let bytes = u16::try_from(frame.len()).unwrap_or(u16::MAX);
-        if self.0 >> purpose.stage & 1 == 0 { Tally::packet(bytes) } else { Tally::ZERO }
+    pub(super) fn tally(self, purpose: Purpose, packet: Tally) -> Tally {
+        if self.0 >> purpose.stage & 1 == 0 { packet } else { Tally::ZERO }
     }
 
     /// Notes that the packet was counted at an entry.

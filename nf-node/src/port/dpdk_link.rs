@@ -9,36 +9,59 @@ use crate::port::batch::Batch;
 use crate::port::interface::InterfaceError;
 use crate::port::link::Link;
 use arrayvec::ArrayVec;
-use nearstate_dpdk_sys::{Port, start};
+use nearstate_dpdk_sys::{Device, Port, start};
 use std::ffi::CString;
+use std::io;
 use std::os::fd::BorrowedFd;
 
 /// Longest IP packet that fits into a DPDK buffer of the default size
 /// (`RTE_MBUF_DEFAULT_BUF_SIZE`).
 const MTU_MAX: usize = 2048 - HEADER_BYTES - VLAN_TAGS_MAX * TAG_BYTES;
 
-/// One DPDK port and its batch of frames to send.
+/// A DPDK device before its queues are set up.
+#[derive(Debug)]
+pub(super) struct DpdkDevice {
+    name: String,
+    device: Device,
+}
+
+fn failed(action: &'static str, name: &str) -> impl FnOnce(io::Error) -> InterfaceError {
+    let name = name.to_owned();
+    move |source| InterfaceError::System { action, name, source }
+}
+
+impl DpdkDevice {
+    /// Finds the device `name`. The first call starts DPDK with `arguments`.
+    pub(super) fn find(arguments: &[String], name: &str) -> Result<Self, InterfaceError> {
+        // Text with a zero byte becomes empty, which names no device.
+        let text = |text: &str| CString::new(text).unwrap_or_default();
+        let arguments: Vec<CString> = arguments.iter().map(|argument| text(argument)).collect();
+        start(&arguments).map_err(failed("start DPDK (see `port.eal`) for", name))?;
+        let device = Device::find(&text(name)).map_err(failed("open the DPDK device", name))?;
+        Ok(Self { name: name.to_owned(), device })
+    }
+
+    pub(super) const fn queues_max(&self) -> usize {
+        self.device.queues_max as usize
+    }
+
+    /// Starts the device with a link for each queue. The card chooses the queue of a packet by its
+    /// flow.
+    pub(super) fn open(self, queues: usize) -> Result<Vec<DpdkLink>, InterfaceError> {
+        let ports = self.device.open(queues as u16);
+        let ports = ports.map_err(failed("open the DPDK device", &self.name))?;
+        tracing::info!(device = self.name, mtu = ports[0].mtu, queues, "DPDK port opened");
+        let link = |port| DpdkLink { port, batch: Batch::new(), lost_before: 0 };
+        Ok(ports.into_iter().map(link).collect())
+    }
+}
+
+/// One queue of a DPDK port and its batch of frames to send.
 #[derive(Debug)]
 pub(super) struct DpdkLink {
     port: Port,
     batch: Batch,
     lost_before: u64,
-}
-
-impl DpdkLink {
-    /// Opens the device `name`. The first call starts DPDK with `arguments`.
-    pub(super) fn open(arguments: &[String], name: &str) -> Result<Self, InterfaceError> {
-        let failed =
-            |action| move |source| InterfaceError::System { action, name: name.to_owned(), source };
-        // Text with a zero byte becomes empty, which names no device.
-        let text = |text: &str| CString::new(text).unwrap_or_default();
-        let arguments: Vec<CString> = arguments.iter().map(|argument| text(argument)).collect();
-        start(&arguments).map_err(failed("start DPDK (see `port.eal`) for"))?;
-        let port = Port::open(&text(name)).map_err(failed("open the DPDK device"))?;
-        let mtu = usize::from(port.mtu);
-        tracing::info!(device = name, mtu, "DPDK port opened");
-        Ok(Self { port, batch: Batch::new(), lost_before: 0 })
-    }
 }
 
 impl Link for DpdkLink {

@@ -9,8 +9,9 @@
 use crate::frame::FRAME_BYTES;
 use crate::packet::ethernet::{HEADER_BYTES, TAG_BYTES, VLAN_TAGS_MAX};
 use crate::port::capture::CaptureError;
+use crate::port::virtio::OFFLOAD_BYTES;
 use crate::port::xdp_link::{MTU_MAX as XDP_MTU_MAX, QUEUES_MAX};
-use core::ffi::{c_int, c_short};
+use core::ffi::{c_int, c_short, c_uint, c_ulong};
 use rustix::net::netdevice::{index_to_name, name_to_index};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with};
 use std::fs::OpenOptions;
@@ -24,6 +25,8 @@ pub const MTU_MAX: usize = FRAME_BYTES - HEADER_BYTES - VLAN_TAGS_MAX * TAG_BYTE
 
 /// Capabilities that a program needs to use interfaces without root, as `setcap` expects them.
 const CAPABILITIES: &str = "cap_net_raw,cap_net_admin,cap_bpf,cap_ipc_lock";
+
+const TUN_DEVICE: &str = "/dev/net/tun";
 
 /// Why an interface cannot be used.
 #[derive(Debug, Error)]
@@ -151,6 +154,24 @@ impl Interface {
         control_socket(&self.name).is_ok_and(|socket| index_to_name(socket, self.index).is_ok())
     }
 
+    /// Returns the name of the interface's driver, if it tells.
+    pub(super) fn driver(&self) -> Option<String> {
+        // `ETHTOOL_GDRVINFO` with `struct ethtool_drvinfo`, which has the name in 32 bytes.
+        let mut words = [0; 49];
+        words[0] = 3;
+        let words = ask_driver(&self.name, words)?;
+        let bytes = words[1..9].iter().flat_map(|word| word.to_ne_bytes());
+        Some(bytes.take_while(|byte| *byte != 0).map(char::from).collect())
+    }
+
+    /// Returns the present number of receive queues, if the driver tells.
+    pub(super) fn receive_queues(&self) -> Option<usize> {
+        // `ETHTOOL_GCHANNELS` with `struct ethtool_channels`.
+        let [.., receiving, _, _, combined] =
+            ask_driver(&self.name, [0x3c, 0, 0, 0, 0, 0, 0, 0, 0])?;
+        Some(receiving as usize + combined as usize)
+    }
+
     /// Describes a failed operation on this interface.
     pub(super) fn error(
         &self,
@@ -265,28 +286,80 @@ pub(super) fn packets_lost(socket: BorrowedFd<'_>) -> u64 {
     counts.map_or(0, |counts| counts.tp_drops.into())
 }
 
-/// Creates a TAP interface, sets it up, and returns it with its descriptor. The kernel removes the
-/// interface when the descriptor is closed.
+/// Creates a TAP interface, sets it up, and returns it with a descriptor for each queue. An
+/// existing interface may have only one queue. The kernel removes a new interface when all
+/// descriptors are closed.
 ///
 /// # Errors
 /// If the name is invalid or taken, or the program lacks the permission.
-pub(super) fn make_tap(name: &str) -> Result<(Interface, OwnedFd), InterfaceError> {
-    let describe_error = |action| move |source| describe_error(action, name, source);
-    let mut request = request(name)?;
-    request.ifr_ifru.ifru_flags = (libc::IFF_TAP | libc::IFF_NO_PI) as c_short;
-    let mut options = OpenOptions::new();
-    let options = options.read(true).write(true).custom_flags(libc::O_NONBLOCK);
-    let wire = options.open("/dev/net/tun").map_err(describe_error("open /dev/net/tun for"))?;
-    // SAFETY: TUNSETIFF reads and writes one `ifreq`, which is live for the call.
-    check_result(unsafe { libc::ioctl(wire.as_raw_fd(), libc::TUNSETIFF, &raw mut request) })
-        .map_err(describe_error("make the TAP interface"))?;
+pub(super) fn make_tap(
+    name: &str,
+    queues: usize,
+) -> Result<(Interface, Vec<OwnedFd>), InterfaceError> {
+    let (is_multiple, mut request) = (queues > 1, request(name)?);
+    let taps = match open_tap(request, is_multiple) {
+        Ok(first) => {
+            let others = (1..queues).map(|_| open_tap(request, true));
+            core::iter::once(Ok(first)).chain(others).collect()
+        }
+        // An existing interface was created for the other kind of use.
+        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {
+            open_tap(request, !is_multiple).map(|only| vec![only])
+        }
+        Err(error) => Err(error),
+    };
+    let taps = taps.map_err(|source| describe_error("make the TAP interface", name, source))?;
     let socket = control_socket(name)?;
-    let flags = read_flags(&socket, name)? | libc::IFF_UP as c_short;
-    request.ifr_ifru.ifru_flags = flags;
+    request.ifr_ifru.ifru_flags = read_flags(&socket, name)? | libc::IFF_UP as c_short;
     // SAFETY: SIOCSIFFLAGS reads one `ifreq`, which is live for the call.
     check_result(unsafe { libc::ioctl(socket.as_raw_fd(), libc::SIOCSIFFLAGS, &raw mut request) })
-        .map_err(describe_error("set up"))?;
-    Ok((Interface::find(name)?, wire.into()))
+        .map_err(|source| describe_error("set up", name, source))?;
+    Ok((Interface::find(name)?, taps))
+}
+
+/// Opens a queue of the TAP interface that the request names, and offers the kernel all offloads.
+fn open_tap(mut request: libc::ifreq, is_multiple: bool) -> io::Result<OwnedFd> {
+    const TCP: c_uint =
+        libc::TUN_F_CSUM | libc::TUN_F_TSO4 | libc::TUN_F_TSO6 | libc::TUN_F_TSO_ECN;
+    const UDP: c_uint = libc::TUN_F_USO4 | libc::TUN_F_USO6;
+    let queues = if is_multiple { libc::IFF_MULTI_QUEUE } else { 0 };
+    request.ifr_ifru.ifru_flags =
+        (libc::IFF_TAP | libc::IFF_NO_PI | libc::IFF_VNET_HDR | queues) as c_short;
+    let mut options = OpenOptions::new();
+    let tap = options.read(true).write(true).custom_flags(libc::O_NONBLOCK).open(TUN_DEVICE);
+    let tap = tap.map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => io::Error::other(format!("{TUN_DEVICE} does not exist")),
+        _ => error,
+    })?;
+    // SAFETY: TUNSETIFF reads and writes one `ifreq`, which is live for the call.
+    check_result(unsafe { libc::ioctl(tap.as_raw_fd(), libc::TUNSETIFF, &raw mut request) })?;
+    // An existing interface keeps the length of the offload header from its last user.
+    let header_bytes = OFFLOAD_BYTES as c_int;
+    // SAFETY: TUNSETVNETHDRSZ reads one `int`, which is live for the call.
+    check_result(unsafe {
+        libc::ioctl(tap.as_raw_fd(), libc::TUNSETVNETHDRSZ, &raw const header_bytes)
+    })?;
+    let offer = |offloads: c_uint| {
+        // SAFETY: TUNSETOFFLOAD takes a number.
+        check_result(unsafe {
+            libc::ioctl(tap.as_raw_fd(), libc::TUNSETOFFLOAD, c_ulong::from(offloads))
+        })
+    };
+    // Linux knows long frames of UDP since version 6.2.
+    offer(TCP | UDP).or_else(|_| offer(TCP))?;
+    Ok(tap.into())
+}
+
+/// Asks the driver of an interface (`ethtool`). `words` begin with the command, and must have the
+/// size of its structure.
+fn ask_driver<const N: usize>(name: &str, mut words: [u32; N]) -> Option<[u32; N]> {
+    let (socket, mut request) = (control_socket(name).ok()?, request(name).ok()?);
+    request.ifr_ifru.ifru_data = words.as_mut_ptr().cast();
+    // SAFETY: SIOCETHTOOL reads one `ifreq`, and reads and writes the structure of the command. Both
+    // are live for the call, and the two callers pass structures of the right size.
+    check_result(unsafe { libc::ioctl(socket.as_raw_fd(), libc::SIOCETHTOOL, &raw mut request) })
+        .ok()?;
+    Some(words)
 }
 
 fn control_socket(name: &str) -> Result<OwnedFd, InterfaceError> {

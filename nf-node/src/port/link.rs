@@ -9,11 +9,10 @@
 //! an error, and the node leaves its cluster in good order.
 
 use crate::frame::{BURST_MAX, Burst, Frame, FramePool};
-use crate::port::Port;
 use crate::port::interface::{Interface, InterfaceError};
-use crate::port::packet_link::PacketLink;
-use crate::port::tap_link::TapLink;
-use crate::port::xdp_link::{QUEUES_MAX, XdpLink};
+use crate::port::open_interface::OpenInterface;
+use crate::port::xdp_link::QUEUES_MAX;
+use crate::port::{NewQueues, Port};
 use crate::verdict::DropReason;
 use arrayvec::ArrayVec;
 use core::time::Duration;
@@ -66,6 +65,14 @@ pub(super) trait Link: Send {
         None
     }
 
+    /// See [`Port::carries_tails`].
+    fn carries_tails(&self) -> bool {
+        false
+    }
+
+    /// Adds the receive queues that the interface got since the last call.
+    fn count_new_queues(&mut self, _: &mut NewQueues) {}
+
     /// See [`Port::reopened`].
     fn reopened(&mut self) -> u64 {
         0
@@ -79,7 +86,7 @@ pub enum LinkKind<'a> {
     Xdp,
     /// Packet sockets.
     Packet,
-    /// XDP sockets if the interface's driver supports them, else packet sockets.
+    /// The kind of socket that is fastest for the interface's driver.
     Best,
     /// A TAP interface that the node creates.
     Tap,
@@ -148,8 +155,8 @@ impl LinkPort {
             return Err(LinkError::OneForBoth);
         }
         let of = |key| move |source| LinkError::Interface { key, source };
-        let inside = OpenInterface::open(kind, inside).map_err(of("port.inside"))?;
-        let outside = OpenInterface::open(kind, outside).map_err(of("port.outside"))?;
+        let inside = OpenInterface::open(kind, inside, pipes).map_err(of("port.inside"))?;
+        let outside = OpenInterface::open(kind, outside, pipes).map_err(of("port.outside"))?;
         let ports = pipes.min(inside.links_max()).min(outside.links_max());
         let inside = inside.deal(ports).map_err(of("port.inside"))?;
         let outside = outside.deal(ports).map_err(of("port.outside"))?;
@@ -178,70 +185,6 @@ impl LinkPort {
 
 fn descriptors(link: &dyn Link) -> impl Iterator<Item = BorrowedFd<'_>> {
     (0..).map_while(|at| link.descriptor(at))
-}
-
-#[cfg(feature = "dpdk")]
-fn open_dpdk(arguments: &[String], name: &str) -> Result<Box<dyn Link>, InterfaceError> {
-    Ok(Box::new(crate::port::dpdk_link::DpdkLink::open(arguments, name)?))
-}
-
-#[cfg(not(feature = "dpdk"))]
-fn open_dpdk(_: &[String], _: &str) -> Result<Box<dyn Link>, InterfaceError> {
-    Err(InterfaceError::NoDpdk)
-}
-
-/// An interface before its links are dealt out to packet threads.
-enum OpenInterface {
-    /// Packet sockets, which are opened last.
-    Packet(Interface),
-    /// XDP sockets of all queues.
-    Xdp(XdpLink),
-    /// A link that only one thread can use.
-    Single(Box<dyn Link>),
-}
-
-impl OpenInterface {
-    fn open(kind: LinkKind<'_>, name: &str) -> Result<Self, InterfaceError> {
-        Ok(match kind {
-            LinkKind::Packet => Self::Packet(Interface::find(name)?),
-            LinkKind::Xdp => Self::Xdp(XdpLink::open(Interface::find(name)?)?.or_warn()),
-            LinkKind::Best => Self::open_best(Interface::find(name)?),
-            LinkKind::Tap => Self::Single(Box::new(TapLink::make(name)?)),
-            LinkKind::Dpdk(arguments) => Self::Single(open_dpdk(arguments, name)?),
-        })
-    }
-
-    fn open_best(interface: Interface) -> Self {
-        let reason = match XdpLink::open(interface.clone()) {
-            Ok(link) if link.is_in_driver() => return Self::Xdp(link),
-            Ok(_) => "the driver cannot run XDP programs".to_owned(),
-            Err(error) => error.to_string(),
-        };
-        let name = &interface.name;
-        tracing::info!(interface = name, reason, "packet sockets replace XDP sockets");
-        Self::Packet(interface)
-    }
-
-    /// Returns the largest number of threads that can share the interface.
-    const fn links_max(&self) -> usize {
-        match self {
-            Self::Packet(_) => usize::MAX,
-            Self::Xdp(link) => link.queues(),
-            Self::Single(_) => 1,
-        }
-    }
-
-    /// Returns this number of links.
-    fn deal(self, links: usize) -> Result<Vec<Box<dyn Link>>, InterfaceError> {
-        fn boxed<L: Link + 'static>(links: Vec<L>) -> Vec<Box<dyn Link>> {
-            links.into_iter().map(|link| Box::new(link) as _).collect()
-        }
-        Ok(match self {
-            Self::Packet(interface) => boxed(PacketLink::open(&interface, links)?),
-            Self::Xdp(link) => boxed(link.deal(links)),
-            Self::Single(link) => vec![link],
-        })
-    }
 }
 
 impl Port for LinkPort {
@@ -320,6 +263,16 @@ impl Port for LinkPort {
 
     fn reopened(&mut self) -> u64 {
         self.links.iter_mut().map(|link| link.reopened()).sum()
+    }
+
+    fn take_new_queues(&mut self) -> NewQueues {
+        let mut queues = NewQueues::default();
+        self.links.iter_mut().for_each(|link| link.count_new_queues(&mut queues));
+        queues
+    }
+
+    fn carries_tails(&self) -> bool {
+        self.links.iter().all(|link| link.carries_tails())
     }
 
     fn down(&self) -> u64 {

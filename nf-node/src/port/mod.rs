@@ -12,12 +12,17 @@ pub mod capture_port;
 mod dpdk_link;
 pub mod interface;
 pub mod link;
+mod long_input;
 pub mod memory;
+mod open_interface;
 mod packet_link;
+mod packet_ring;
+mod queue_watch;
 mod redirect;
 mod ring_watch;
 pub mod shm;
 mod tap_link;
+mod virtio;
 mod xdp_link;
 
 use crate::frame::{Burst, Frame, FramePool};
@@ -29,6 +34,15 @@ use core::time::Duration;
 use nearstate_placement::Side;
 use nearstate_store::Doorbell;
 use std::sync::Arc;
+
+/// Numbers of receive queues that an interface got while the node ran.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct NewQueues {
+    /// All new queues.
+    pub added: u64,
+    /// Those of them that no packet thread drains.
+    pub undrained: u64,
+}
 
 /// A source and sink of frames, owned by one thread.
 pub trait Port: Send {
@@ -81,6 +95,11 @@ pub trait Port: Send {
         0
     }
 
+    /// Returns the receive queues that were added to the interfaces since the last call.
+    fn take_new_queues(&mut self) -> NewQueues {
+        NewQueues::default()
+    }
+
     /// Returns the number of received frames that the port had to drop since the last call, and the
     /// reason. Each call returns one reason.
     fn take_refused(&mut self) -> Option<(DropReason, u64)> {
@@ -90,6 +109,12 @@ pub trait Port: Send {
     /// Returns the number of interfaces that are down.
     fn down(&self) -> u64 {
         0
+    }
+
+    /// Whether the port receives and sends long frames in one piece, if the pool has tails
+    /// ([`crate::tail`]).
+    fn carries_tails(&self) -> bool {
+        false
     }
 
     /// Whether frames that are not received now stay available, as in a capture. The pipe then

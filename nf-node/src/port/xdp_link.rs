@@ -16,8 +16,10 @@
 use crate::frame::{Burst, FRAME_BYTES, Frame, FramePool};
 use crate::packet::ethernet::{HEADER_BYTES, TAG_BYTES, VLAN_TAGS_MAX};
 use crate::packet::offload;
+use crate::port::NewQueues;
 use crate::port::interface::{Interface, InterfaceError};
 use crate::port::link::Link;
+use crate::port::queue_watch::QueueWatch;
 use crate::port::redirect::{Redirect, XdpMode};
 use core::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use nearstate_store::Region;
@@ -60,6 +62,8 @@ pub(super) const MTU_MAX: usize =
 pub(super) struct XdpLink {
     interface: Interface,
     queues: Vec<Queue>,
+    /// Delivers queues that are added later. Only the first link of an interface has it.
+    watch: Option<QueueWatch<Queue>>,
     is_down: bool,
     redirect: Arc<Redirect>,
     /// Keeps the interface promiscuous.
@@ -106,7 +110,7 @@ impl XdpLink {
             "XDP sockets opened"
         );
         let (redirect, _promiscuous) = (Arc::new(redirect), Arc::new(promiscuous));
-        Ok(Self { interface, queues, is_down: false, redirect, _promiscuous })
+        Ok(Self { interface, queues, watch: None, is_down: false, redirect, _promiscuous })
     }
 
     /// Whether the XDP program runs in the interface's driver.
@@ -137,6 +141,7 @@ impl XdpLink {
     /// queue of a packet by its flow.
     pub(super) fn deal(mut self, links: usize) -> Vec<Self> {
         assert!(links <= self.queues.len(), "each link needs a queue");
+        let mut watch = self.watch_queues();
         let mut all: Vec<Vec<Queue>> = (0..links).map(|_| Vec::new()).collect();
         for (at, queue) in self.queues.drain(..).enumerate() {
             all[at % links].push(queue);
@@ -144,11 +149,25 @@ impl XdpLink {
         let link = |queues| Self {
             interface: self.interface.clone(),
             queues,
+            watch: watch.take(),
             is_down: false,
             redirect: self.redirect.clone(),
             _promiscuous: self._promiscuous.clone(),
         };
         all.into_iter().map(link).collect()
+    }
+
+    fn watch_queues(&self) -> Option<QueueWatch<Queue>> {
+        // The program must leave the interface as soon as the links end.
+        let (interface, redirect) = (self.interface.clone(), Arc::downgrade(&self.redirect));
+        QueueWatch::start(self.interface.clone(), self.queues.len(), move |number| {
+            if number as usize >= QUEUES_MAX {
+                return Err(io::Error::other(format!("a node serves {QUEUES_MAX} queues")));
+            }
+            let redirect = redirect.upgrade().ok_or(io::ErrorKind::NotConnected)?;
+            let queue = Queue::open(&interface, number, redirect.mode)?;
+            redirect.set(number, &queue.socket).map(|()| queue)
+        })
     }
 }
 
@@ -196,6 +215,14 @@ impl Link for XdpLink {
 
     fn mtu(&self) -> usize {
         self.interface.mtu
+    }
+
+    fn count_new_queues(&mut self, count: &mut NewQueues) {
+        for queue in self.watch.iter().flat_map(QueueWatch::added) {
+            count.added += 1;
+            count.undrained += u64::from(queue.is_none());
+            self.queues.extend(queue);
+        }
     }
 
     fn lost(&mut self) -> u64 {

@@ -61,6 +61,13 @@ impl Router {
         Ok(Some(frame))
     }
 
+    /// Whether a packet will leave in fragments.
+    #[must_use]
+    pub fn will_fragment(&self, frame: &Frame) -> bool {
+        let (bytes, may_be_cut) = length(frame);
+        may_be_cut && bytes > self.interface(frame.side).longest_for(frame)
+    }
+
     /// Gives an ICMP error the router's address on the side where it leaves (RFC 1812 section
     /// 4.3.2.4). Networks drop packets from private addresses.
     ///

@@ -353,7 +353,12 @@ impl Answers {
         let mut counts = CounterSnapshot::of_node(&pipes).named();
         if pipes.len() > 1 {
             for (number, pipe) in pipes.iter().enumerate() {
-                let events = [Event::PacketsIn, Event::PacketsOut, Event::PortLosses];
+                let events = [
+                    Event::PacketsIn,
+                    Event::PacketsOut,
+                    Event::PortLosses,
+                    Event::SecondsSaturated,
+                ];
                 let events = events.map(|event| (event.name(), pipe.event(event)));
                 let all = events.into_iter().chain([("dropped", pipe.drops_total())]);
                 counts.extend(all.map(|(name, n)| (format!("{PIPE}{number}:{name}"), n)));

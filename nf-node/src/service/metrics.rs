@@ -99,7 +99,13 @@ impl Metrics {
 }
 
 /// Counts that are no counters: they may fall, or are a maximum.
-const GAUGES: [&str; 3] = ["interfaces_down", "parked_most", "files_outdated"];
+const GAUGES: [&str; 5] = [
+    "interfaces_down",
+    "parked_most",
+    "files_outdated",
+    "pipes_without_queue",
+    "pipes_without_processor",
+];
 
 fn add_packets(metrics: &Metrics, status: &StatusReport) -> prometheus::Result<()> {
     let of = |prefix: &'static str| {
@@ -119,6 +125,7 @@ fn add_packets(metrics: &Metrics, status: &StatusReport) -> prometheus::Result<(
         let (pipe, packets) = name.split_once(':')?;
         let outcome = match packets {
             "port_losses" => "lost",
+            "seconds_saturated" => return None,
             other => other.strip_prefix("packets_").unwrap_or(other),
         };
         Some(([pipe.to_owned(), outcome.to_owned()], count))

@@ -346,7 +346,8 @@ impl Node {
         let answers = Answers::new(config, &identity, view.clone(), views, chain.clone())
             .with_first_chain(&config.chain)
             .with_timing(config.timing());
-        let store = store_config(config, &identity, cluster.key.clone());
+        let threads = config.store_threads.count(ports::processors());
+        let store = store_config(config, &identity, cluster.key.clone()).on_threads(threads);
         let answering = (answers, identity.slot_map(shape));
         let listener = server.close().await?;
         let half = StoreHalf::start(store, listener, replicas.setups, answering).await?;

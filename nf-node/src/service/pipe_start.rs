@@ -82,6 +82,9 @@ impl Pipes {
                 shortcuts: shortcuts(config, half) / count as usize,
             };
             let pipe = Pipe::new(stages.clone(), access, settings);
+            if number == 0 {
+                super::ports::report_shortage(config, count as usize, &pipe.counters());
+            }
             updates.push((pipe.updates(), bell));
             let next = router.as_ref().filter(|_| number + 1 < count);
             let next = next.map(|router| router.beside(seed.wrapping_add(number + 1)));

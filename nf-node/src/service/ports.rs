@@ -3,6 +3,7 @@
 use super::{NodeError, join::host_wait};
 use crate::config::node::{NodeConfig, PortConfig};
 use crate::config::pipes::Pipes;
+use crate::counters::{Counters, Event};
 use crate::port::Port;
 use crate::port::capture::{CaptureError, CaptureReader};
 use crate::port::capture_output::CaptureFile;
@@ -58,23 +59,40 @@ fn pipes_wanted(config: &NodeConfig) -> usize {
     if is_file && config.pipes == Pipes::Auto {
         return 1;
     }
-    config.pipes.count(thread::available_parallelism().map_or(1, NonZero::get))
+    config.pipes.count(processors())
+}
+
+/// Returns the number of processors that this process may use.
+pub(super) fn processors() -> usize {
+    thread::available_parallelism().map_or(1, NonZero::get)
 }
 
 /// Opens a port for each packet thread. There may be fewer than the configuration asks for.
 fn open_ports(config: &NodeConfig) -> Result<Vec<Box<dyn Port>>, NodeError> {
-    let pipes = pipes_wanted(config);
-    let ports = open(config, pipes)?;
-    if ports.len() < pipes && config.pipes != Pipes::Auto {
+    open(config, pipes_wanted(config))
+}
+
+/// Reports and counts packet threads that lack a queue or a processor.
+pub(super) fn report_shortage(config: &NodeConfig, pipes: usize, counters: &Counters) {
+    let (wanted, processors) = (pipes_wanted(config), processors());
+    if pipes < wanted && config.pipes != Pipes::Auto {
+        counters.add(Event::PipesWithoutQueue, (wanted - pipes) as u64);
         tracing::warn!(
-            pipes = ports.len(),
-            wanted = pipes,
+            pipes,
+            wanted,
             "the node has fewer packet threads than `pipes` names: each needs a receive queue of \
-             both interfaces (`ethtool -L` sets their number), and a capture, TAP interfaces and \
-             DPDK devices have one"
+             both interfaces (`ethtool -L` sets their number), and a capture has one"
         );
     }
-    Ok(ports)
+    if pipes > processors {
+        counters.add(Event::PipesWithoutProcessor, (pipes - processors) as u64);
+        tracing::warn!(
+            pipes,
+            processors,
+            "the node has more packet threads than processors, so they wait for each other: lower \
+             `pipes`"
+        );
+    }
 }
 
 /// Opens the port of a node with one packet thread.

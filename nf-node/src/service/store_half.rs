@@ -25,7 +25,7 @@ use nearstate_store::client::Wanted;
 use nearstate_store::clock::boot_now;
 use nearstate_store::consensus::{Role, Timing};
 use nearstate_store::disk::Durability;
-use nearstate_store::driver::{AppHandler, ShardSetup, StartError, Store, StoreConfig};
+use nearstate_store::driver::{AppHandler, ShardSetup, StartError, Store, StoreConfig, StoreStart};
 use nearstate_store::world::Bound;
 use nearstate_store::{NodeId, ShardId, SlotMap};
 use std::sync::Arc;
@@ -52,18 +52,19 @@ impl StoreHalf {
     /// # Errors
     /// If a replica does not start.
     pub async fn start(
-        config: StoreConfig,
+        start: impl Into<StoreStart>,
         listener: impl Bound + 'static,
         setups: Vec<ShardSetup>,
         (answers, slots): (Answers, SlotMap),
     ) -> Result<Self, StartError> {
-        let StoreConfig { cluster, lineage, key, durability, .. } = config.clone();
+        let start = start.into();
+        let StoreConfig { cluster, lineage, key, durability, timing, .. } = start.config.clone();
         let mut service = ServiceConfig::default();
         let answers = Arc::new(answers);
         let handler = Arc::new(Handler(answers.clone()));
         let (mut witnesses, mut comes_back) = (None, false);
         // With longer election times, nodes may be silent for longer.
-        let slower = (config.timing.election_max_ms / Timing::default().election_max_ms).max(1);
+        let slower = (timing.election_max_ms / Timing::default().election_max_ms).max(1);
         service.thresholds.suspect_after_ms *= slower;
         service.thresholds.dead_after_ms *= slower;
         if let Durability::Disk(logs) = durability {
@@ -74,9 +75,9 @@ impl StoreHalf {
             comes_back = logs.must_exist;
         }
         let store = if comes_back {
-            Store::start_on_probation(config, listener, setups, handler).await?
+            Store::start_on_probation(start, listener, setups, handler).await?
         } else {
-            Store::start(config, listener, setups, handler).await?
+            Store::start(start, listener, setups, handler).await?
         };
         answers.started_store.get_or_init(|| Arc::downgrade(&store));
         store.follow_slots(slots.clone());

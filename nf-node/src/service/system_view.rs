@@ -8,6 +8,7 @@ use nearstate_placement::settings::Settings;
 use nearstate_placement::system::{Publish, PublishSettings};
 use nearstate_placement::{Map, MemberState};
 use nearstate_store::clock::boot_now;
+use nearstate_store::clock::on_beat;
 use nearstate_store::{Epoch, NodeId, Time};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -203,7 +204,7 @@ impl SystemView {
             biased;
             () = self.stopped() => Wake::Stop,
             _ = changes.wait_for(|count| *count > seen) => Wake::Changed,
-            () = tokio::time::sleep(Duration::from_millis(at_most_ms)) => Wake::Tick,
+            () = tokio::time::sleep(on_beat(Duration::from_millis(at_most_ms))) => Wake::Tick,
         }
     }
 

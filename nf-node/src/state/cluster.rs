@@ -113,9 +113,10 @@ impl ClusterAccess {
         seen: (Time, Tally),
         (spots, alive): (&[Spot], u8),
     ) -> Option<(Access, Time)> {
-        let (keys, until) = self.remote.at_hand(shard)?.look_again(seen.0, spots)?;
-        for (_, key) in keys.iter().enumerate().filter(|(at, _)| alive >> at & 1 == 1) {
-            self.link.note_seen(shard, key, seen);
+        let table = self.remote.at_hand(shard)?;
+        let until = table.check_spots(seen.0, spots)?;
+        for (_, spot) in spots.iter().enumerate().filter(|(at, _)| alive >> at & 1 == 1) {
+            self.link.note_spot((shard, table.reader()), *spot, seen);
         }
         Some((Access::RemoteShm, until))
     }
@@ -240,6 +241,10 @@ impl StateAccess for ClusterAccess {
 
     fn saw(&mut self, seen: (Time, Tally), slot: SlotId, key: &Key) {
         self.link.note_seen(self.shard_of(slot), key, seen);
+    }
+
+    fn looks_at_burst(&mut self, now: Time, packets: usize) -> bool {
+        self.choice.as_mut().is_none_or(|choice| choice.looks_at_burst(now, packets))
     }
 
     fn reach(&mut self, now: Time, slot: SlotId) -> Reach {

@@ -14,6 +14,7 @@
 use crate::config::chain::Remote;
 use crate::counters::{Counters, Event};
 use crate::frame::{Burst, Frame, FramePool};
+use crate::packet::long_frame::Split;
 use crate::packet::{Verify, parse_with};
 use crate::state_access::{Reach, StateAccess};
 use core::sync::atomic::{AtomicU64, Ordering};
@@ -57,13 +58,22 @@ impl Exchange {
 
     /// Adds a copy of a frame. Counts the frame as lost if the queue is full.
     pub fn put_copy(&self, side: Side, bytes: &[u8]) {
+        self.put_tagged((side, 0), bytes);
+    }
+
+    fn put_tagged(&self, (side, tag): (Side, u64), bytes: &[u8]) {
         let Some(mut frame) = self.empty.pop() else { return self.count_lost(1) };
-        (frame.side, frame.tag) = (side, 0);
+        (frame.side, frame.tag) = (side, tag);
         let is_put = frame.copy_from(bytes).is_ok();
         let queue = if is_put { &self.full } else { &self.empty };
         if queue.push(frame).is_err() || !is_put {
             self.count_lost(1);
         }
+    }
+
+    /// Returns the number of frames that can be added.
+    fn room(&self) -> usize {
+        self.empty.len()
     }
 
     /// Takes the oldest frame. The caller must return an empty frame by [`Exchange::give`].
@@ -112,28 +122,43 @@ impl Forwarding {
         (access, pool): (&mut S, &mut FramePool),
         counters: &Counters,
     ) {
-        let mut at = 0;
-        let before = burst.len();
+        if !access.looks_at_burst(now, burst.len()) {
+            return;
+        }
+        let (mut at, mut forwarded) = (0, 0);
         while let Some(frame) = burst.get(at) {
             let Some(shard) = self.shard_of_other_node(now, frame, access) else {
                 at += 1;
                 continue;
             };
-            let mut frame = burst.remove(at);
-            let tag = core::mem::replace(&mut frame.tag, shard.0.into());
-            match self.leaving.put(frame) {
-                Ok(empty) => pool.give(empty),
-                Err(frame) => {
-                    // The queue is full, so this node processes the packet.
-                    burst.insert(at, Frame { tag, ..frame });
-                    at += 1;
-                }
+            let frames = 1 + usize::from(pool.tails.size_of(frame).segments);
+            if frames > self.leaving.room() {
+                // The queue is full, so this node processes the packet.
+                at += 1;
+                continue;
             }
+            self.queue(burst.remove(at), shard, pool);
+            forwarded += frames as u64;
         }
-        if burst.len() < before {
-            counters.add(Event::Forwarded, (before - burst.len()) as u64);
+        if forwarded > 0 {
+            counters.add(Event::Forwarded, forwarded);
             (self.wake)();
         }
+    }
+
+    /// Queues a packet, or all segments of a long frame.
+    fn queue(&self, mut frame: Frame, shard: ShardId, pool: &mut FramePool) {
+        if let Some(mut split) = Split::of(&frame, pool) {
+            while !split.is_at_last() {
+                split.cut(&mut frame);
+                self.leaving.put_tagged((frame.side, shard.0.into()), frame.as_slice());
+            }
+            split.finish(&mut frame, pool);
+        }
+        frame.tag = shard.0.into();
+        // Another packet thread may have taken the room.
+        let empty = self.leaving.put(frame).inspect_err(|_| self.leaving.count_lost(1));
+        pool.give(empty.unwrap_or_else(|frame| frame));
     }
 
     /// Returns the shard of a packet that another node must process. Packets that cannot be parsed

@@ -5,6 +5,9 @@
 //! are reached by messages or by a network card. The delay of both ways is measured under the
 //! present load, and the faster one is used. For one of 64 slots the other way is used, so that
 //! its delay stays known. Every two seconds these are other slots.
+//!
+//! Finding the slot of a packet costs half as much as forwarding it. So while all tables are at
+//! hand, a busy thread looks only at samples of its packets.
 
 use super::slot_arrivals::SlotArrivals;
 use core::sync::atomic::{AtomicU32, Ordering};
@@ -17,6 +20,12 @@ const TRIALS: u16 = 64;
 const TRIAL_MS: u64 = 2_000;
 /// The other way must be faster by this factor, in percent, before it is used.
 const ADVANTAGE_PERCENT: u64 = 125;
+/// Time without a packet for a distant owner after which a busy thread takes samples.
+const NEAR_MS: u64 = 100;
+/// Smallest burst of a busy thread.
+const BUSY_PACKETS: usize = 8;
+/// One of so many bursts is a sample.
+const SAMPLED_BURSTS: u32 = 16;
 /// Delay that stands for a lost message.
 pub const LOST_NS: u64 = 500_000_000;
 
@@ -85,6 +94,12 @@ pub struct RemoteChoice {
     trial: u16,
     /// The read under measurement: its token and shard, and when it began.
     sample: Option<(u64, ShardId, Time)>,
+    /// Time of the last packet for a distant owner.
+    last_distant: Time,
+    /// Bursts that were not looked at since the last sample.
+    bursts_skipped: u32,
+    /// Number of packets for which each packet of this burst stands.
+    weight: u32,
 }
 
 impl RemoteChoice {
@@ -92,17 +107,39 @@ impl RemoteChoice {
     #[must_use]
     pub fn new(delays: Arc<RemoteDelays>, arrivals: Arc<SlotArrivals>) -> Self {
         let ways = vec![None; delays.by_shard.len()];
-        Self { delays, arrivals, ways, next_comparison: Time(0), trial: 0, sample: None }
+        Self {
+            delays,
+            arrivals,
+            ways,
+            next_comparison: Time(0),
+            trial: 0,
+            sample: None,
+            last_distant: Time(0),
+            bursts_skipped: 0,
+            weight: 1,
+        }
+    }
+
+    /// Decides whether the ways of a burst's packets are chosen. If not, all of them stay here.
+    pub fn looks_at_burst(&mut self, now: Time, packets: usize) -> bool {
+        self.weight = 1;
+        if packets < BUSY_PACKETS || now < self.last_distant.plus_ms(NEAR_MS) {
+            return true;
+        }
+        (self.bursts_skipped, self.weight) =
+            ((self.bursts_skipped + 1) % SAMPLED_BURSTS, SAMPLED_BURSTS);
+        self.bursts_skipped == 0
     }
 
     /// Counts a packet that has arrived.
     pub fn count(&self, slot: SlotId) {
-        self.arrivals.count(slot);
+        self.arrivals.count_many(slot, self.weight);
     }
 
     /// Chooses the way of a packet. Until both ways are measured, a card reads, and the other
     /// packets are forwarded: that needs one message instead of two.
     pub fn choose(&mut self, now: Time, (shard, slot): (ShardId, SlotId), has_card: bool) -> Way {
+        self.last_distant = now;
         if now >= self.next_comparison {
             self.next_comparison = now.plus_ms(TRIAL_MS);
             self.trial = (self.trial + 1) % TRIALS;
@@ -179,6 +216,24 @@ mod tests {
         assert_eq!(after([70_000, 50_000]), Way::Forward);
         assert_eq!(after([50_000, 60_000]), Way::Forward);
         assert_eq!(after([50_000, LOST_NS]), Way::Read, "messages are lost");
+    }
+
+    #[test]
+    fn a_busy_thread_takes_samples_until_a_packet_has_a_distant_owner() {
+        let (mut choice, now) = (choice(), Time(0).plus_ms(1_000));
+        let looked_at = |choice: &mut RemoteChoice, now, packets| {
+            let looks = |_: &u32| {
+                let looks = choice.looks_at_burst(now, packets);
+                (0..packets).filter(|_| looks).for_each(|_| choice.count(SlotId(1)));
+                looks
+            };
+            (0..64).filter(looks).count()
+        };
+        assert_eq!([32, 1].map(|packets| looked_at(&mut choice, now, packets)), [4, 64]);
+        assert_eq!(choice.arrivals.take(&mut vec![]), [(SlotId(1), 64 * 33)]);
+        choice.choose(now, (SHARD, SlotId(0)), false);
+        assert_eq!(looked_at(&mut choice, now.plus_ms(NEAR_MS - 1), 32), 64);
+        assert_eq!(looked_at(&mut choice, now.plus_ms(NEAR_MS), 32), 4);
     }
 
     #[test]

@@ -17,8 +17,14 @@ impl SlotArrivals {
     /// Counts a packet. Only one thread may count.
     #[inline]
     pub fn count(&self, slot: SlotId) {
+        self.count_many(slot, 1);
+    }
+
+    /// Counts several packets. Only one thread may count.
+    #[inline]
+    pub fn count_many(&self, slot: SlotId, count: u32) {
         if let Some(packets) = self.0.get(usize::from(slot.0)) {
-            let next = packets.load(Ordering::Relaxed).wrapping_add(1);
+            let next = packets.load(Ordering::Relaxed).wrapping_add(count);
             packets.store(next, Ordering::Relaxed);
         }
     }

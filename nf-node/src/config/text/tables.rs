@@ -23,6 +23,7 @@ pub const NODE_TABLES: &[Table] = &[
             "state-directory",
             "port",
             "pipes",
+            "store-threads",
             "router",
             "table-capacity",
             "shared-memory-reads",

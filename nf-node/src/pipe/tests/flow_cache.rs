@@ -175,15 +175,27 @@ fn pipe(chain: &str, seed: u64, cached_flows: usize) -> RecordingPipe {
     Pipe::new(SteeredChain::new(Arc::new(chain), 9), access, settings)
 }
 
+/// Returns an inside host, an outside host and a service. In IPv6 the outside host may be one that
+/// a NAT64 represents.
+fn ends(dice: &mut Dice) -> [Endpoint; 3] {
+    let (host, far) = (dice.roll(6) as u8 + 1, dice.roll(3) as u8 + 1);
+    let ports = [1000 + dice.roll(4) as u16, 53 + dice.roll(2) as u16, 53];
+    let family = dice.roll(4);
+    let texts = match family {
+        0 | 1 => [format!("10.0.0.{host}"), format!("192.0.2.{far}"), "203.0.113.80".into()],
+        2 => [format!("fd00::{host}"), format!("2001:db8::{far}"), "2001:db8:1::80".into()],
+        _ => [format!("fd00::{host}"), format!("64:ff9b::8.8.8.{far}"), "2001:db8:1::80".into()],
+    };
+    core::array::from_fn(|at| Endpoint::new(texts[at].parse().unwrap(), ports[at]))
+}
+
 /// Returns a random packet of a few flows. Most are plain, and some answer earlier packets.
 fn packet(dice: &mut Dice, seen: &[(Side, FlowTuple)]) -> (Side, Vec<u8>) {
-    let host = Endpoint::v4([10, 0, 0, dice.roll(6) as u8 + 1], 1000 + dice.roll(4) as u16);
-    let far = Endpoint::v4([192, 0, 2, dice.roll(3) as u8 + 1], 53 + dice.roll(2) as u16);
-    let service = Endpoint::v4([203, 0, 113, 80], 53);
+    let [host, far, service] = ends(dice);
     let (side, tuple) = match (dice.roll(8), seen.get(dice.roll(seen.len() as u64 + 1) as usize)) {
         (0..4, Some((side, tuple))) => (*side, tuple.reversed()),
         (4, _) => (Side::Outside, FlowTuple { protocol: 17, source: far, destination: service }),
-        (5, Some((_, tuple))) if tuple.source.ipv4().is_some() => {
+        (5, Some((_, tuple))) if tuple.source.ipv4().is_some() == host.ipv4().is_some() => {
             // A hairpin.
             (Side::Inside, FlowTuple { protocol: 17, source: host, destination: tuple.source })
         }
@@ -207,7 +219,8 @@ fn packet(dice: &mut Dice, seen: &[(Side, FlowTuple)]) -> (Side, Vec<u8>) {
     };
     // Segments are empty, so every reset has the next sequence number. The pipe without a flow
     // cache cannot check it and accepts all resets.
-    let bytes = if protocol == 6 { 0 } else { dice.roll(80) };
+    let longest = [80, 80, 80, 1400][dice.roll(4) as usize];
+    let bytes = if protocol == 6 { 0 } else { dice.roll(longest) };
     let payload = vec![dice.roll(256) as u8; bytes as usize];
     let builder = builder.payload(&payload).ident(dice.roll(1 << 16) as u16);
     let builder = match dice.roll(30) {
@@ -217,12 +230,28 @@ fn packet(dice: &mut Dice, seen: &[(Side, FlowTuple)]) -> (Side, Vec<u8>) {
         3 => builder.padding(9),
         _ => builder,
     };
-    let mut bytes = builder.build();
+    (side, varied(builder.build(), dice))
+}
+
+/// Sets header fields that no function reads but a translation keeps. Sometimes damages a bit.
+fn varied(mut bytes: Vec<u8>, dice: &mut Dice) -> Vec<u8> {
+    match bytes[12..14] {
+        [0x08, 0] => {
+            bytes[15] = dice.roll(256) as u8;
+            bytes[20] = dice.roll(2) as u8 * 0x40;
+            packet::ipv4::Ipv4Packet::new_unchecked(&mut bytes[14..]).fill_checksum();
+        }
+        [0x86, 0xdd] => {
+            let class_and_label = 0x6000_0000 | dice.roll(1 << 28) as u32;
+            bytes[14..18].copy_from_slice(&class_and_label.to_be_bytes());
+        }
+        _ => {}
+    }
     if dice.roll(12) == 0 {
         let at = dice.roll(bytes.len() as u64 - 14) as usize + 14;
         bytes[at] ^= 1 << dice.roll(8);
     }
-    (side, bytes)
+    bytes
 }
 
 fn turn(
@@ -299,19 +328,54 @@ fn the_flow_cache_does_not_change_results() {
         "functions = [\"firewall\"]\n[firewall]".to_owned(),
         "functions = [\"firewall\", \"load-balancer\"]\n[load_balancer]\n\
          [[load_balancer.service]]\nprotocol = \"udp\"\naddress = \"203.0.113.80:53\"\n\
-         backends = [{ endpoint = \"10.0.0.1:1000\" }, { endpoint = \"10.0.0.2:1001\" }]"
+         backends = [{ endpoint = \"10.0.0.1:1000\" }, { endpoint = \"10.0.0.2:1001\" }]\n\
+         [[load_balancer.service]]\nprotocol = \"udp\"\naddress = \"[2001:db8:1::80]:53\"\n\
+         backends = [{ endpoint = \"[fd00::1]:1000\" }, { endpoint = \"[fd00::2]:1001\" }]"
             .to_owned(),
         "functions = [\"nat64\"]\n[nat64]\naddresses = [\"198.19.0.0/28\"]".to_owned(),
+        "functions = [\"firewall\", \"nat64\"]\n[nat64]\naddresses = [\"198.19.0.0/28\"]"
+            .to_owned(),
     ];
     let mut late = 0;
     for (number, chain) in chains.iter().enumerate() {
         let (mut packets, mut cached_flows) = (0, 0);
-        for seed in 1..=4 {
+        for seed in 1..=8 {
             let [sent, taken, leases_over] = compare(chain, seed + 10 * number as u64);
             (packets, cached_flows, late) =
                 (packets + sent, cached_flows + taken, late + leases_over);
         }
-        assert!(cached_flows * 20 > packets, "{chain}: {cached_flows} of {packets}");
+        assert!(cached_flows * 40 > packets, "{chain}: {cached_flows} of {packets}");
     }
     assert!(late > 100, "leases ended under {late} packets");
+}
+
+#[test]
+fn known_flows_of_both_versions_and_of_a_nat64_use_the_flow_cache() {
+    let firewall = "functions = [\"firewall\"]\n[firewall]";
+    let nat64 = "functions = [\"nat64\"]\n[nat64]\naddresses = [\"198.19.0.0/28\"]";
+    for (chain, host, far) in [
+        (firewall, "10.0.0.1", "8.8.8.8"),
+        (firewall, "fd00::1", "2001:db8::1"),
+        (nat64, "fd00::1", "64:ff9b::8.8.8.8"),
+    ] {
+        let [host, far] = [(host, 1000), (far, 53)]
+            .map(|(text, port)| Endpoint::new(text.parse().unwrap(), port));
+        let (mut pipe, mut now) = (pipe(chain, 1, 40), Time(1_000_000_000));
+        let mut send = |side, bytes: Vec<u8>| {
+            let mut ended = turn(&mut pipe, (now, 0), &[(0, side, bytes)]).ended;
+            now = now.plus_ms(5);
+            ended.extend(turn(&mut pipe, (now, 0), &[]).ended);
+            let hits = pipe.counters().snapshot().event(Event::Shortcuts);
+            (ended.pop().map(|(_, end)| end.unwrap().1), hits)
+        };
+        let mut hits = vec![];
+        let mut answer = None;
+        for _ in 0..6 {
+            let (left, _) = send(Side::Inside, PacketBuilder::udp(host, far).build());
+            answer = left.map(|left| packet::parse(&left).unwrap().tuple.reversed()).or(answer);
+            let Some(FlowTuple { source, destination, .. }) = answer else { continue };
+            hits.push(send(Side::Outside, PacketBuilder::udp(source, destination).build()).1);
+        }
+        assert!(matches!(hits[..], [.., before, after] if after == before + 2), "{far}: {hits:?}");
+    }
 }

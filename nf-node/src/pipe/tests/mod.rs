@@ -2,6 +2,7 @@
 
 mod bad_inputs;
 mod flow_cache;
+mod fragment_bursts;
 mod fragment_limits;
 mod fragments;
 mod hairpin;

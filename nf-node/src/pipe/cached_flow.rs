@@ -1,0 +1,410 @@
+//! An entry of the flow cache: the key of a flow, the state that its decision depends on, and the
+//! changes to its frames.
+//!
+//! An entry fills one cache line:
+//!
+//! ```text
+//! word  0          1                         2, 3, 4         5, low half of 6
+//!       addresses  ports, protocol, side,    stamps of the   their cells
+//!                  group of the first key    entries, or 0
+//!
+//!       high half of 6   7
+//!       new address      new port, changes of the checksums, form
+//! ```
+//!
+//! A flow with IPv6 on either side has a second line, its [`Addresses`]. If its packets arrive as
+//! IPv6, word 0 is only a hash, and the second line confirms the key. The high half of word 6 then
+//! holds both new ports.
+//!
+//! For a TCP connection the entry also holds the sequence number of the sender's next segment, in
+//! the place of the third cell. It tells a genuine reset from a forged one. This is soft state of
+//! one pipe: a pipe that has not seen the direction lately accepts any reset. The next segment
+//! corrects the effect of a forged one ([`crate::nf::mapping_life`]).
+
+use crate::frame::{FRAME_BYTES, Frame};
+use crate::packet::checksum::Sum;
+use crate::packet::integers::{get_array, set_u16};
+use crate::packet::plain::{Plain, PlainV6};
+use crate::packet::{ipv4, ipv6, tcp, translation, udp};
+use crate::pipe::STAGES_MAX;
+use crate::pipe::walk::{Counted, Purpose};
+use arrayvec::ArrayVec;
+use nearstate_placement::{FlowTuple, Side};
+use nearstate_store::spot::SPOTS_MAX;
+use nearstate_store::{Endpoint, Spot};
+
+/// Words in a cache line.
+const WORDS: usize = 8;
+
+/// A line of the flow cache.
+pub(super) type Line = [[u8; 8]; WORDS];
+
+/// Source and destination address of a flow with IPv6, before and after its translation. IPv4
+/// addresses fill the first eight bytes of their half.
+pub(super) type Addresses = [[u8; 32]; 2];
+
+/// Identifies a flow and the side that its packets come from.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct CacheKey(pub(super) [u64; 2]);
+
+impl CacheKey {
+    /// The bits of the key in the second word. The other bits hold the key group.
+    const BITS: u64 = (1 << 48) - 1;
+    const IS_OUTSIDE: u32 = 40;
+    const IS_V6: u64 = 1 << 41;
+
+    #[inline(always)]
+    fn new(side: Side, addresses: u64, ports: [u8; 4], protocol: u8) -> Self {
+        let side = u64::from(side == Side::Outside) << Self::IS_OUTSIDE;
+        Self([addresses, u64::from(u32::from_ne_bytes(ports)) | u64::from(protocol) << 32 | side])
+    }
+
+    #[inline(always)]
+    pub(super) fn of(side: Side, plain: &Plain<'_>) -> Self {
+        Self::new(side, u64::from_ne_bytes(plain.addresses), plain.ports, plain.protocol)
+    }
+
+    /// Returns the key of an IPv6 packet. The secret seed prevents senders from choosing flows with
+    /// equal keys, which would replace each other.
+    #[inline(always)]
+    pub(super) fn of_v6(side: Side, plain: &PlainV6<'_>, seed: u64) -> Self {
+        let [a, b, c, d] =
+            [0, 8, 16, 24].map(|at| u64::from_ne_bytes(get_array(plain.addresses, at)));
+        let other = seed.rotate_left(21);
+        let hash = fold(a ^ seed, b ^ other) ^ fold(c ^ other, d ^ seed.rotate_left(42));
+        let Self([hash, rest]) = Self::new(side, hash, plain.ports, plain.protocol);
+        Self([hash, rest | Self::IS_V6])
+    }
+
+    /// Whether the packets arrive as IPv6.
+    #[inline(always)]
+    pub(super) const fn is_v6(self) -> bool {
+        self.0[1] & Self::IS_V6 != 0
+    }
+}
+
+/// Mixes two words.
+#[inline(always)]
+pub(super) const fn fold(a: u64, b: u64) -> u64 {
+    let wide = a as u128 * b as u128;
+    wide as u64 ^ (wide >> 64) as u64
+}
+
+/// The chain's decision for a packet, from which a cache entry is made.
+pub(super) struct NewFlow<'a> {
+    /// The group of the packet's first key in `flow_order`.
+    pub(super) key_group: u16,
+    /// The entries that the packet read, and their purposes.
+    pub(super) entries: &'a [(Spot, Purpose)],
+    /// The flow before the chain.
+    pub(super) from: &'a FlowTuple,
+    /// The flow after the chain.
+    pub(super) to: &'a FlowTuple,
+    /// For TCP: the sequence number after this segment.
+    pub(super) next_number: Option<u32>,
+}
+
+/// An entry that is not in the flow cache yet.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct NewEntry {
+    pub(super) key: CacheKey,
+    pub(super) line: Line,
+    pub(super) addresses: Option<Addresses>,
+}
+
+/// The lowest three bits of the 16-bit form: how frames change. The first three are for IPv4, and
+/// the others have [`Addresses`].
+const SAME: u64 = 0;
+const NEW_SOURCE: u64 = 1;
+const NEW_DESTINATION: u64 = 2;
+const HAS_ADDRESSES: u64 = 4;
+const SAME_V6: u64 = 4;
+const NEW_V6: u64 = 5;
+const TO_V4: u64 = 6;
+const TO_V6: u64 = 7;
+/// The next bits of the form: the entries that packets keep alive, and the stages that read an
+/// entry.
+const ALIVE: u32 = 3;
+const STAGES: u32 = ALIVE + SPOTS_MAX as u32;
+/// The last bit of the form: whether the entry has a sequence number.
+const NUMBERED: u32 = STAGES + STAGES_MAX as u32;
+const _: () = assert!(NUMBERED < 16);
+/// Position of the form in its word.
+const FORM: u32 = 48;
+/// The half of a word that holds an IPv4 source, or a cell.
+const LOW: u64 = u32::MAX as u64;
+
+/// The change of a frame, as an entry holds it.
+struct Change {
+    kind: u64,
+    /// The new IPv4 address, or both new ports.
+    word: u32,
+    /// The new port of an IPv4 flow.
+    port: u16,
+    addresses: Option<Addresses>,
+}
+
+impl Change {
+    /// Returns `None` if the change does not fit into an entry.
+    fn of(from: &FlowTuple, to: &FlowTuple) -> Option<Self> {
+        let is_v4 = |tuple: &FlowTuple| tuple.source.ipv4().is_some();
+        let kind = match (is_v4(from), is_v4(to)) {
+            (true, true) => return Self::of_v4(from, to),
+            (false, false) if from == to => SAME_V6,
+            (false, false) => NEW_V6,
+            (false, true) => TO_V4,
+            (true, false) => TO_V6,
+        };
+        let addresses = Some([addresses_of(from), addresses_of(to)]);
+        Some(Self { kind, word: u32::from_ne_bytes(ports_of(to)), port: 0, addresses })
+    }
+
+    fn of_v4(from: &FlowTuple, to: &FlowTuple) -> Option<Self> {
+        let (kind, end) = match (from.source == to.source, from.destination == to.destination) {
+            (true, true) => (SAME, to.source),
+            (false, true) => (NEW_SOURCE, to.source),
+            (true, false) => (NEW_DESTINATION, to.destination),
+            (false, false) => return None,
+        };
+        let word = u32::from_ne_bytes(end.ipv4()?.octets());
+        Some(Self { kind, word, port: end.port.to_be(), addresses: None })
+    }
+}
+
+/// Returns both addresses as in an IP header, followed by zeros.
+fn addresses_of(tuple: &FlowTuple) -> [u8; 32] {
+    let mut both = [0; 32];
+    let octets = |end: &Endpoint| end.address.octets();
+    if let (Some(source), Some(destination)) = (tuple.source.ipv4(), tuple.destination.ipv4()) {
+        both[..4].copy_from_slice(&source.octets());
+        both[4..8].copy_from_slice(&destination.octets());
+    } else {
+        both[..16].copy_from_slice(&octets(&tuple.source));
+        both[16..].copy_from_slice(&octets(&tuple.destination));
+    }
+    both
+}
+
+/// Returns both ports as in a transport header.
+fn ports_of(tuple: &FlowTuple) -> [u8; 4] {
+    (u32::from(tuple.source.port) << 16 | u32::from(tuple.destination.port)).to_be_bytes()
+}
+
+/// Returns the checksum differences of a translation: for an IPv4 header, and for the transport
+/// header. Both are in the byte order of the frame.
+fn checksum_differences(from: &FlowTuple, to: &FlowTuple) -> (u16, u16) {
+    let addresses = Sum::ZERO.change(&addresses_of(from), &addresses_of(to));
+    let all = addresses.change(&ports_of(from), &ports_of(to));
+    let in_frame_order = |sum: Sum| u16::from_ne_bytes(sum.fold().to_be_bytes());
+    (in_frame_order(addresses), in_frame_order(all))
+}
+
+impl NewFlow<'_> {
+    /// Encodes the cache entry for `key`. Returns `None` if the decision does not fit.
+    pub(super) fn encode(&self, key: CacheKey) -> Option<NewEntry> {
+        let Self { key_group, entries, from, to, next_number } = *self;
+        let mut spots = [Spot::default(); SPOTS_MAX];
+        let (mut alive, mut counted) = (0, Counted::default());
+        for (at, (spot, purpose)) in entries.iter().enumerate() {
+            *spots.get_mut(at)? = *spot;
+            alive |= u64::from(purpose.keeps_alive) << at;
+            counted.note(*purpose);
+        }
+        let Change { kind, word, port, addresses } = Change::of(from, to)?;
+        let (of_header, of_transport) = checksum_differences(from, to);
+        let [a, b, c] = spots;
+        // A third entry takes the place of the sequence number.
+        let number = next_number.filter(|_| c == Spot::default());
+        let form = kind
+            | alive << ALIVE
+            | u64::from(counted.0) << STAGES
+            | u64::from(number.is_some()) << NUMBERED;
+        let line = [
+            key.0[0],
+            key.0[1] | u64::from(key_group) << 48,
+            a.stamp,
+            b.stamp,
+            c.stamp,
+            u64::from(a.cell) | u64::from(b.cell) << 32,
+            u64::from(number.unwrap_or(c.cell)) | u64::from(word) << 32,
+            u64::from(port)
+                | u64::from(of_header) << 16
+                | u64::from(of_transport) << 32
+                | form << FORM,
+        ];
+        Some(NewEntry { key, line: line.map(u64::to_ne_bytes), addresses })
+    }
+}
+
+/// An entry in the flow cache. See the module documentation.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CachedFlow<'a>(pub(super) &'a Line);
+
+impl CachedFlow<'_> {
+    #[inline(always)]
+    const fn word(&self, at: usize) -> u64 {
+        u64::from_ne_bytes(self.0[at])
+    }
+
+    #[inline(always)]
+    const fn kind(&self) -> u64 {
+        self.word(7) >> FORM & 7
+    }
+
+    /// Whether this is the entry of a key. For IPv6, [`CachedFlow::serves`] must confirm it.
+    #[inline(always)]
+    pub(super) const fn has_key(&self, key: CacheKey) -> bool {
+        (self.word(0) ^ key.0[0]) | (self.word(1) ^ key.0[1]) & CacheKey::BITS == 0
+    }
+
+    /// Whether the entry has [`Addresses`].
+    #[inline(always)]
+    pub(super) const fn has_addresses(&self) -> bool {
+        self.kind() & HAS_ADDRESSES != 0
+    }
+
+    /// Whether an entry with these addresses is that of a plain frame, and can rewrite it.
+    #[inline(always)]
+    pub(super) fn serves(&self, addresses: &Addresses, frame: &Frame, ip: u8) -> bool {
+        let ip = usize::from(ip);
+        if self.kind() != TO_V6 {
+            return frame.bytes[ip + ipv6::field::SOURCE.start..][..32] == addresses[0];
+        }
+        // The chain computes a missing checksum, and drops a frame that would get too long.
+        let checksum = get_array(&*frame.bytes, ip + ipv4::HEADER_BYTES + udp::field::CHECKSUM);
+        (self.is_tcp() || checksum != [0; 2])
+            && usize::from(frame.len) <= FRAME_BYTES - ipv6::HEADER_BYTES + ipv4::HEADER_BYTES
+    }
+
+    #[inline(always)]
+    const fn is_tcp(&self) -> bool {
+        (self.word(1) >> 32) as u8 == tcp::PROTOCOL
+    }
+
+    /// Returns the group of the flow's first key in `flow_order`.
+    #[inline]
+    pub(super) const fn key_group(&self) -> u16 {
+        (self.word(1) >> 48) as u16
+    }
+
+    /// Returns the entry that the decision depends on, if there is exactly one. That is the usual
+    /// case.
+    #[inline]
+    pub(super) const fn only_spot(&self) -> Option<Spot> {
+        let is_one = self.word(2) != 0 && self.word(3) == 0;
+        if is_one { Some(Spot { cell: self.word(5) as u32, stamp: self.word(2) }) } else { None }
+    }
+
+    /// Returns the entries that the decision depends on.
+    #[inline]
+    pub(super) fn spots(&self) -> ArrayVec<Spot, SPOTS_MAX> {
+        let [_, _, a, b, c, cells, cell, _] = self.0.map(u64::from_ne_bytes);
+        let all = [(cells, a), (cells >> 32, b), (cell, c)];
+        let mut spots = ArrayVec::from(all.map(|(cell, stamp)| Spot { cell: cell as u32, stamp }));
+        spots.truncate([a, b, c].into_iter().filter(|stamp| *stamp != 0).count());
+        spots
+    }
+
+    /// Whether the cache entry has a sequence number.
+    #[inline]
+    pub(super) const fn is_numbered(&self) -> bool {
+        self.word(7) >> (FORM + NUMBERED) & 1 == 1
+    }
+
+    /// Returns the sequence number of the sender's next segment, if it is known.
+    pub(super) fn next_number(&self) -> Option<u32> {
+        self.is_numbered().then_some(self.word(6) as u32)
+    }
+
+    /// Returns the entries that packets keep alive: bit `n` stands for entry `n`.
+    #[inline]
+    pub(super) const fn alive(&self) -> u8 {
+        (self.word(7) >> (FORM + ALIVE)) as u8 & ((1 << SPOTS_MAX) - 1)
+    }
+
+    /// Returns the stages that count a packet of this flow.
+    #[inline]
+    pub(super) const fn counted(&self) -> Counted {
+        Counted((self.word(7) >> (FORM + STAGES)) as u8 & ((1 << STAGES_MAX) - 1))
+    }
+
+    /// Rewrites a frame of this flow, with its IP header at `ip`. Has the same effect as
+    /// [`crate::chain::Chain::rewrite`]. `addresses` returns those of the entry.
+    #[inline(always)]
+    pub(super) fn apply<'a>(
+        &self,
+        frame: &mut Frame,
+        ip: u8,
+        addresses: impl FnOnce() -> &'a Addresses,
+    ) {
+        let [old, ports, cell, new] = [0, 1, 6, 7].map(|at| self.word(at));
+        let (address, port) = (cell >> 32, u32::from(new as u16));
+        let (both, ports) = if self.kind() == NEW_SOURCE {
+            (old & !LOW | address, ports as u32 & !0xffff | port)
+        } else if self.kind() == NEW_DESTINATION {
+            (old & LOW | address << 32, ports as u32 & 0xffff | port << 16)
+        } else {
+            if self.kind() > SAME_V6 {
+                self.apply_with_v6(frame, ip, &addresses()[1]);
+            }
+            return;
+        };
+        let packet = &mut frame.bytes[usize::from(ip)..];
+        packet[ipv4::field::SOURCE.start..][..8].copy_from_slice(&both.to_ne_bytes());
+        adjust_checksum(packet, ipv4::field::CHECKSUM, (new >> 16) as u16);
+        self.write_ports(&mut packet[ipv4::HEADER_BYTES..], ports);
+    }
+
+    /// Rewrites a frame that arrives or leaves as IPv6. `new` are its new addresses.
+    #[inline(never)]
+    fn apply_with_v6(&self, frame: &mut Frame, ip: u8, new: &[u8; 32]) {
+        let header_bytes = match self.kind() {
+            TO_V4 => {
+                translation::plain_to_v4(frame, ip, get_array(new, 0));
+                ipv4::HEADER_BYTES
+            }
+            TO_V6 => {
+                translation::plain_to_v6(frame, ip, new);
+                ipv6::HEADER_BYTES
+            }
+            _ => {
+                frame.bytes[usize::from(ip) + ipv6::field::SOURCE.start..][..32]
+                    .copy_from_slice(new);
+                ipv6::HEADER_BYTES
+            }
+        };
+        let transport = &mut frame.bytes[usize::from(ip) + header_bytes..];
+        self.write_ports(transport, (self.word(6) >> 32) as u32);
+    }
+
+    /// Writes both ports, and updates the checksum of the transport.
+    #[inline(always)]
+    fn write_ports(&self, transport: &mut [u8], ports: u32) {
+        transport[..4].copy_from_slice(&ports.to_ne_bytes());
+        let difference = (self.word(7) >> 32) as u16;
+        if self.is_tcp() {
+            adjust_checksum(transport, tcp::field::CHECKSUM, difference);
+        } else if get_array(transport, udp::field::CHECKSUM) != [0; 2]
+            && adjust_checksum(transport, udp::field::CHECKSUM, difference) == 0
+        {
+            set_u16(transport, udp::field::CHECKSUM, 0xffff);
+        }
+    }
+}
+
+/// Adds a difference to a checksum (RFC 1624 equation 3) and returns the new checksum. Works on
+/// words in the byte order of the frame, because the sum does not depend on it.
+#[inline(always)]
+fn adjust_checksum(bytes: &mut [u8], at: usize, difference: u16) -> u16 {
+    let (sum, carry) = (!u16::from_ne_bytes(get_array(bytes, at))).overflowing_add(difference);
+    let updated = !sum.wrapping_add(carry.into());
+    bytes[at..at + 2].copy_from_slice(&updated.to_ne_bytes());
+    updated
+}
+
+/// Stores the sequence number of the next segment in an entry.
+#[inline]
+pub(super) fn set_next_number(line: &mut Line, number: u32) {
+    let new = u64::from_ne_bytes(line[6]) & !LOW | u64::from(number);
+    line[6] = new.to_ne_bytes();
+}

@@ -1,0 +1,283 @@
+//! Carries frames between a pipe, its router and its port during one round, and counts the
+//! segments that travel in tails.
+
+use crate::counters::{Counters, Event};
+use crate::frame::{Burst, Frame, FramePool};
+use crate::packet::long_frame::Split;
+use crate::pipe::Output;
+use crate::pipe::driver::SEND_TRIES;
+use crate::pipe::drop_log::{DropLog, DropNotes};
+use crate::port::Port;
+use crate::router::{self, Arrival, Router};
+use crate::tail::TailSize;
+use crate::verdict::DropReason;
+use nearstate_store::{Time, clock};
+use std::thread;
+
+/// A frame that the router passes to the pipe.
+pub(super) enum FromRouter {
+    Packet(Frame),
+    /// A request to the node for a port mapping.
+    PcpRequest(Frame),
+}
+
+/// Where a thread records what happens to packets.
+pub(super) struct Ledger<'a> {
+    pub(super) counters: &'a Counters,
+    pub(super) drops: &'a DropLog,
+}
+
+/// The pipe's view of port, router and frame pool during one round.
+pub(super) struct PipeOutput<'a> {
+    port: &'a mut dyn Port,
+    router: Option<&'a mut Router>,
+    counters: &'a Counters,
+    pub(super) pool: &'a mut FramePool,
+    /// Start of the round.
+    now: Time,
+    sent: bool,
+    /// The port stayed full, so this round does not wait for it again.
+    is_full: bool,
+    /// Whether time has passed since the pipe read the clock.
+    waited: bool,
+    notes: DropNotes<'a>,
+}
+
+impl<'a> PipeOutput<'a> {
+    pub(super) fn new(
+        (port, router): (&'a mut dyn Port, Option<&'a mut Router>),
+        pool: &'a mut FramePool,
+        now: Time,
+        Ledger { counters, drops }: Ledger<'a>,
+    ) -> Self {
+        let (sent, is_full, waited, notes) = (false, false, false, DropNotes::new(drops));
+        Self { port, router, counters, pool, now, sent, is_full, waited, notes }
+    }
+
+    /// Drops all received frames before the router can answer them.
+    pub(super) fn drop_all(&mut self, burst: &mut Burst) {
+        // The port must be flushed, because it reports the drops to its user.
+        self.sent |= !burst.is_empty();
+        for frame in burst.drain(..) {
+            self.counters.add(Event::PacketsIn, 1);
+            self.counters.add_drop(DropReason::OtherCluster);
+            self.drop_arrived_tail(&frame, DropReason::OtherCluster);
+            self.notes.note(self.now, &frame, DropReason::OtherCluster);
+            self.port.report_drop(frame.tag, DropReason::OtherCluster);
+            self.pool.give(frame);
+        }
+    }
+
+    /// Passes received frames to the router. The frames that remain are for the pipe.
+    pub(super) fn on_arrivals(&mut self, burst: &mut Burst) {
+        let mut at = 0;
+        while let (Some(frame), Some(router)) = (burst.get_mut(at), &mut self.router) {
+            let arrival = router.on_arrival(self.now, frame);
+            if arrival == Arrival::ForPipe {
+                at += 1;
+                continue;
+            }
+            self.end_at_router(burst.remove(at), arrival);
+        }
+        // Packets that waited for a neighbour's address leave before new ones.
+        while let Some(waited) = self.router.as_mut().and_then(|router| router.poll_leaving()) {
+            if let Err((frame, reason)) = self.offer_after_wait(waited) {
+                self.counters.add_drop(reason);
+                self.dropped(frame, reason);
+            }
+        }
+    }
+
+    /// Handles a received frame that is not for the pipe.
+    fn end_at_router(&mut self, frame: Frame, arrival: Arrival) {
+        if let Arrival::Dropped(reason) | Arrival::Refused(reason) = arrival {
+            self.counters.add(Event::PacketsIn, 1);
+            self.counters.add_drop(reason);
+            self.drop_arrived_tail(&frame, reason);
+            self.notes.note(self.now, &frame, reason);
+            self.port.report_drop(frame.tag, reason);
+        } else if let (Arrival::Question, Some(router)) = (arrival, &mut self.router) {
+            self.pool.tails.discard(&frame);
+            // If the router has no room, the request is lost. The host repeats it.
+            return router.keep_question(frame).into_iter().for_each(|frame| self.pool.give(frame));
+        } else {
+            self.counters.add(Event::RouterMessages, 1);
+        }
+        let answer = matches!(arrival, Arrival::Answered | Arrival::Refused(_));
+        self.sent = true;
+        // If the answer cannot be sent, the host repeats its request.
+        let unsent = if answer { self.port.send(frame, self.pool).err() } else { Some(frame) };
+        unsent.into_iter().for_each(|frame| self.pool.give(frame));
+    }
+
+    /// Counts the tails of a burst that goes to the pipe, which counts their heads.
+    #[inline]
+    pub(super) fn count_tails(&self, burst: &Burst) {
+        if self.pool.tails.are_in_use() {
+            for frame in burst {
+                let size = self.pool.tails.size_of(frame);
+                self.counters.add(Event::LongFrames, (size.segments > 0).into());
+                self.counters.add(Event::PacketsIn, size.segments.into());
+                self.counters.add(Event::BytesIn, size.frame_bytes(frame));
+            }
+        }
+    }
+
+    /// Drops the tail of a frame that does not reach the pipe.
+    fn drop_arrived_tail(&mut self, head: &Frame, reason: DropReason) {
+        self.counters.add(Event::PacketsIn, self.pool.tails.size_of(head).segments.into());
+        self.drop_tail(head, reason);
+    }
+
+    /// Drops the tail of a frame, before its buffer may become an ICMP error.
+    fn drop_tail(&mut self, head: &Frame, reason: DropReason) {
+        self.counters.add_drops(reason, self.pool.tails.size_of(head).segments.into());
+        self.pool.tails.discard(head);
+    }
+
+    /// Hands the sent frames to the receiver.
+    pub(super) fn flush(&mut self) {
+        if self.sent || self.port.is_behind() {
+            self.port.flush();
+        }
+    }
+
+    /// Executes the router's requests. Returns the next frame for the pipe, if there is one.
+    pub(super) fn serve_router(&mut self) -> Option<FromRouter> {
+        let router = self.router.as_mut()?;
+        if router.next_deadline().is_some_and(|at| at <= self.now) {
+            router.on_deadline(self.now, self.pool);
+        }
+        while let Some(output) = self.router.as_mut()?.poll_output() {
+            let dropped = match output {
+                router::Output::ForPipe(frame) => return Some(FromRouter::Packet(frame)),
+                router::Output::Question(frame) => return Some(FromRouter::PcpRequest(frame)),
+                router::Output::Dropped(frame, reason) => Err((frame, reason)),
+                router::Output::Send(frame, valid_until) => {
+                    self.offer_after_wait((frame, valid_until))
+                }
+            };
+            if let Err((frame, reason)) = dropped {
+                self.counters.add_drop(reason);
+                self.dropped(frame, reason);
+            }
+        }
+        None
+    }
+
+    /// Sends a frame through the router, and waits a little if the port is full.
+    fn route(&mut self, mut frame: Frame, valid_until: Time) -> Result<(), (Frame, DropReason)> {
+        self.sent = true;
+        if let Some(router) = &mut self.router {
+            match router.on_leaving(self.now, (frame, valid_until), self.pool)? {
+                Some(routed) => frame = routed,
+                None => return Ok(()),
+            }
+        }
+        let mut offered = self.offer(frame, valid_until);
+        for _ in 0..if self.is_full { 0 } else { SEND_TRIES } {
+            let Err((frame, DropReason::OutputFull)) = offered else { return offered };
+            // The port gets room only after it has sent the queued frames.
+            self.port.flush();
+            thread::yield_now();
+            self.waited = true;
+            offered = self.offer(frame, valid_until);
+        }
+        self.is_full |= offered.is_err();
+        offered
+    }
+
+    /// Sends a head with its tail. Segments that need fragments leave one by one.
+    #[inline(never)]
+    fn leave_long(
+        &mut self,
+        mut head: Frame,
+        valid_until: Time,
+    ) -> Result<(), (Frame, DropReason)> {
+        let size = self.pool.tails.size_of(&head);
+        let (side, bytes) = (head.side, size.frame_bytes(&head));
+        let must_split = self.router.as_ref().is_some_and(|router| router.will_fragment(&head));
+        let Some(mut split) = must_split.then(|| Split::of(&head, self.pool)).flatten() else {
+            self.route(head, valid_until)?;
+            self.counters.add(Event::PacketsOut, size.segments.into());
+            self.counters.add(Event::BytesOut, bytes);
+            return Ok(());
+        };
+        // The pipe counts the last segment in the place of the head.
+        while !split.is_at_last() {
+            split.cut(&mut head);
+            let sent = self.pool.take().map(|mut segment| {
+                (segment.side, segment.cut_as) = (side, head.cut_as);
+                let _ = segment.copy_from(head.as_slice());
+                self.route(segment, valid_until)
+            });
+            match sent {
+                Some(Ok(())) => self.counters.add(Event::PacketsOut, 1),
+                Some(Err((segment, reason))) => {
+                    self.counters.add_drop(reason);
+                    self.dropped(segment, reason);
+                }
+                None => self.counters.add_drop(DropReason::OutputFull),
+            }
+        }
+        self.counters.add(Event::BytesOut, bytes);
+        split.finish(&mut head, self.pool);
+        self.route(head, valid_until)
+    }
+
+    /// Sends a frame that may have waited for a long time.
+    fn offer_after_wait(
+        &mut self,
+        (frame, valid_until): (Frame, Time),
+    ) -> Result<(), (Frame, DropReason)> {
+        (self.sent, self.waited) = (true, true);
+        self.offer(frame, valid_until)
+    }
+
+    /// Sends a frame to the port unless its lease has ended (P2). The pipe has checked the lease,
+    /// but the port may have waited since then.
+    fn offer(&mut self, frame: Frame, valid_until: Time) -> Result<(), (Frame, DropReason)> {
+        if self.waited && clock::boot_now() > valid_until {
+            return Err((frame, DropReason::LeaseOver));
+        }
+        self.port.send(frame, self.pool).map_err(|frame| (frame, DropReason::OutputFull))
+    }
+}
+
+impl Output for PipeOutput<'_> {
+    fn clock(&mut self) -> Time {
+        self.waited = false;
+        clock::boot_now()
+    }
+
+    fn wall_s(&mut self) -> u64 {
+        clock::wall_ms() / 1000
+    }
+
+    #[inline]
+    fn leave(&mut self, frame: Frame, valid_until: Time) -> Result<(), (Frame, DropReason)> {
+        if self.tail_of(&frame).segments > 0 {
+            return self.leave_long(frame, valid_until);
+        }
+        self.route(frame, valid_until)
+    }
+
+    #[inline(always)]
+    fn tail_of(&self, frame: &Frame) -> TailSize {
+        if self.pool.tails.are_in_use() { self.pool.tails.size_of(frame) } else { TailSize::NONE }
+    }
+
+    fn dropped(&mut self, mut frame: Frame, reason: DropReason) {
+        self.sent = true;
+        self.drop_tail(&frame, reason);
+        self.notes.note(self.now, &frame, reason);
+        self.port.report_drop(frame.tag, reason);
+        let mut router = self.router.as_mut();
+        let is_icmp_error =
+            router.as_mut().is_some_and(|router| router.on_dropped(self.now, &mut frame, reason));
+        // If the ICMP error cannot be sent, the host's next packet causes another one.
+        let unsent =
+            if is_icmp_error { self.port.send(frame, self.pool).err() } else { Some(frame) };
+        unsent.into_iter().for_each(|frame| self.pool.give(frame));
+    }
+}

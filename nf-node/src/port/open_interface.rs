@@ -1,0 +1,98 @@
+//! Opens an interface with the wanted kind of link, and deals its queues out to packet threads.
+
+use crate::port::interface::{Interface, InterfaceError};
+use crate::port::link::{Link, LinkKind};
+use crate::port::packet_link::PacketLink;
+use crate::port::tap_link::TapLink;
+use crate::port::xdp_link::XdpLink;
+
+/// Drivers of interfaces that lead to senders on this host. With an XDP program the kernel cuts each
+/// long frame, and copies each segment once more.
+const VIRTUAL_DRIVERS: [&str; 3] = ["veth", "netkit", "tun"];
+
+/// An interface before its links are dealt out to packet threads.
+pub(super) enum OpenInterface {
+    /// Packet sockets, which are opened last.
+    Packet(Interface),
+    /// XDP sockets of all queues.
+    Xdp(XdpLink),
+    /// Queues of a TAP interface, which the kernel uses while they are open.
+    Tap(Vec<TapLink>),
+    /// A DPDK device, which gets its queues last.
+    #[cfg(feature = "dpdk")]
+    Dpdk(super::dpdk_link::DpdkDevice),
+}
+
+impl OpenInterface {
+    /// Opens an interface for at most `pipes` packet threads.
+    pub(super) fn open(
+        kind: LinkKind<'_>,
+        name: &str,
+        pipes: usize,
+    ) -> Result<Self, InterfaceError> {
+        Ok(match kind {
+            LinkKind::Packet => Self::Packet(Interface::find(name)?),
+            LinkKind::Xdp => Self::Xdp(XdpLink::open(Interface::find(name)?)?.or_warn()),
+            LinkKind::Best => Self::open_best(Interface::find(name)?),
+            LinkKind::Tap => Self::Tap(TapLink::make(name, pipes)?),
+            #[cfg(feature = "dpdk")]
+            LinkKind::Dpdk(eal) => Self::Dpdk(super::dpdk_link::DpdkDevice::find(eal, name)?),
+            #[cfg(not(feature = "dpdk"))]
+            LinkKind::Dpdk(_) => return Err(InterfaceError::NoDpdk),
+        })
+    }
+
+    fn open_best(interface: Interface) -> Self {
+        let (name, driver) = (interface.name.clone(), interface.driver().unwrap_or_default());
+        let xdp = if VIRTUAL_DRIVERS.contains(&driver.as_str()) {
+            Err("they take long frames of senders on this host in one piece".to_owned())
+        } else {
+            match XdpLink::open(interface.clone()) {
+                Ok(link) if link.is_in_driver() => Ok(link),
+                Ok(_) => Err("the driver cannot run XDP programs".to_owned()),
+                Err(error) => Err(error.to_string()),
+            }
+        };
+        match xdp {
+            Ok(link) => {
+                let reason = "the driver runs XDP programs";
+                tracing::info!(interface = name, driver, reason, "XDP sockets are fastest");
+                Self::Xdp(link)
+            }
+            Err(reason) => {
+                tracing::info!(
+                    interface = name,
+                    driver,
+                    reason,
+                    "packet sockets replace XDP sockets"
+                );
+                Self::Packet(interface)
+            }
+        }
+    }
+
+    /// Returns the largest number of threads that can share the interface.
+    pub(super) const fn links_max(&self) -> usize {
+        match self {
+            Self::Packet(_) => usize::MAX,
+            Self::Xdp(link) => link.queues(),
+            Self::Tap(links) => links.len(),
+            #[cfg(feature = "dpdk")]
+            Self::Dpdk(device) => device.queues_max(),
+        }
+    }
+
+    /// Returns this number of links.
+    pub(super) fn deal(self, links: usize) -> Result<Vec<Box<dyn Link>>, InterfaceError> {
+        fn boxed<L: Link + 'static>(all: Vec<L>, links: usize) -> Vec<Box<dyn Link>> {
+            all.into_iter().take(links).map(|link| Box::new(link) as _).collect()
+        }
+        Ok(match self {
+            Self::Packet(interface) => boxed(PacketLink::open(&interface, links)?, links),
+            Self::Xdp(link) => boxed(link.deal(links), links),
+            Self::Tap(all) => boxed(all, links),
+            #[cfg(feature = "dpdk")]
+            Self::Dpdk(device) => boxed(device.open(links)?, links),
+        })
+    }
+}

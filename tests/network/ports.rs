@@ -1,0 +1,121 @@
+//! Long frames and several packet threads at each kind of port, and changes of their queues.
+
+use crate::gateway::downloads_from;
+use crate::rig::{CLIENT, NODES, PROGRAM, Rig, Running, SERVER, can_use};
+use serde_json::Value;
+use std::io::{BufRead, BufReader, Read};
+use std::process::Stdio;
+
+const FORM: &str = "{ form = { slots = 64, shards = 1 } }";
+const SERVERS: [&str; 2] = ["192.0.2.9", "[2001:db8:2::9]"];
+
+fn counters(rig: &Rig) -> Value {
+    let said =
+        rig.run(NODES, &format!("{PROGRAM} status --json --node 127.0.0.1:7001 --cluster network"));
+    serde_json::from_str::<Value>(&said).unwrap()["nodes"][0]["counters"].take()
+}
+
+/// Starts a node, and returns also its log.
+fn with_log(rig: &Rig, command: &str) -> (Running, BufReader<impl Read + use<>>) {
+    let mut node = rig.command(NODES, command);
+    node.env("NEARSTATE_LOG", "info,openraft=off").stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = node.spawn().unwrap();
+    let log = BufReader::new(child.stderr.take().unwrap());
+    (Running::of(child, command), log)
+}
+
+/// Waits for the next line of the log with these words.
+fn line_with(log: &mut impl BufRead, words: &str) -> String {
+    let found = log.lines().map(Result::unwrap).find(|line| line.contains(words));
+    found.unwrap_or_else(|| panic!("the node has ended without saying: {words}"))
+}
+
+/// Downloads over both IP versions, and checks that most segments passed in long frames.
+fn segments_stay_together(rig: &Rig) {
+    downloads_from(rig, &SERVERS);
+    let counters = counters(rig);
+    let count = |name: &str| counters[name].as_u64().unwrap();
+    assert!(count("long_frames") > 10, "{counters:#}");
+    assert!(count("packets_in") > 4 * count("long_frames"), "each segment counts: {counters:#}");
+    assert!(count("bytes_out") > 800 * count("packets_out"), "{counters:#}");
+}
+
+#[test]
+fn virtual_links_get_packet_sockets_that_carry_long_frames() {
+    if !can_use(&["curl", "python3", "sysctl", "ethtool"]) {
+        return;
+    }
+    // The client's link takes long frames, or the kernel has to cut them.
+    for offloads in ["on", "off"] {
+        let rig = Rig::new(1);
+        rig.run(NODES, &format!("ethtool -K in1 tso {offloads} tx {offloads}"));
+        let (_node, mut log) = with_log(&rig, &rig.configure(1, "auto", FORM));
+        let reason = line_with(&mut log, "packet sockets replace XDP sockets");
+        assert!(reason.contains("veth") && reason.contains("in one piece"), "{reason}");
+        segments_stay_together(&rig);
+    }
+}
+
+#[test]
+fn tap_interfaces_carry_long_frames_for_two_threads() {
+    if !can_use(&["curl", "python3", "sysctl"]) {
+        return;
+    }
+    let mut rig = Rig::new(1);
+    rig.pipes = 2;
+    let command = rig.configure(1, "tap", FORM);
+    let path = rig.directory.path().join("n1.toml");
+    let text = std::fs::read_to_string(&path).unwrap();
+    std::fs::write(
+        &path,
+        text.replace("\"in1\"", "\"tap-in1\"").replace("\"out1\"", "\"tap-out1\""),
+    )
+    .unwrap();
+    let _node = rig.start(NODES, &command);
+    for side in ["in1", "out1"] {
+        rig.run(NODES, &format!("ip link add lan-{side} up type bridge"));
+        rig.run(NODES, &format!("ip link set {side} master lan-{side}"));
+        rig.run(NODES, &format!("ip link set tap-{side} up master lan-{side}"));
+    }
+    segments_stay_together(&rig);
+    many_flows_pass(&rig);
+    let counters = counters(&rig);
+    for pipe in 0..2 {
+        assert!(counters[format!("pipe:{pipe}:packets_in")].as_u64() > Some(0), "{counters:#}");
+    }
+}
+
+/// Exchanges a datagram in each of so many flows that every queue gets one.
+fn many_flows_pass(rig: &Rig) {
+    const ECHO: &str = "import socket\ns = socket.socket(type=socket.SOCK_DGRAM)\n\
+        s.bind(('', 7))\nprint('ready', flush=True)\nwhile True: s.sendto(*s.recvfrom(9))";
+    const ASK: &str = "import socket\nfor _ in range(64):\n \
+        s = socket.socket(type=socket.SOCK_DGRAM)\n s.settimeout(20)\n \
+        s.sendto(b'?', ('192.0.2.9', 7))\n s.recv(9)";
+    for (name, text) in [("echo.py", ECHO), ("ask.py", ASK)] {
+        std::fs::write(rig.directory.path().join(name), text).unwrap();
+    }
+    let _server = rig.start(SERVER, "python3 echo.py");
+    rig.run(CLIENT, "python3 ask.py");
+}
+
+#[test]
+fn missing_queues_are_reported_and_a_new_one_is_served() {
+    if !can_use(&["python3", "sysctl", "ethtool"]) {
+        return;
+    }
+    let mut rig = Rig::new(1);
+    rig.pipes = 3;
+    rig.run(CLIENT, "ethtool -L n1 tx 1");
+    rig.run(NODES, "ethtool -L in1 rx 1");
+    let (_node, mut log) = with_log(&rig, &rig.configure(1, "af-xdp", FORM));
+    line_with(&mut log, "fewer packet threads than `pipes` names");
+    assert_eq!(counters(&rig)["pipes_without_queue"], 2);
+
+    rig.run(NODES, "ethtool -L in1 rx 2");
+    rig.run(CLIENT, "ethtool -L n1 tx 2");
+    line_with(&mut log, "the interface has a new receive queue");
+    many_flows_pass(&rig);
+    let counters = counters(&rig);
+    assert_eq!([&counters["queues_added"], &counters["queues_undrained"]], [1, 0]);
+}
