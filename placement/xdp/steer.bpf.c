@@ -2,12 +2,16 @@
  *
  * The program redirects only packets that the kernel would forward towards the nodes. All other
  * packets, and those that it cannot parse, go to the kernel. So without this program, or without a
- * map, packets still reach some node, and any node serves them. */
+ * map, packets still reach some node, and any node serves them.
+ *
+ * `steer` is for XDP. `steer_tc` does the same in the kernel's traffic control, where a packet is
+ * not copied for the program, and a long frame of many segments stays whole. */
 #include <linux/bpf.h>
 #include <linux/if_ether.h>
 #include <linux/in.h>
 #include <linux/ip.h>
 #include <linux/ipv6.h>
+#include <linux/pkt_cls.h>
 #include <bpf/bpf_endian.h>
 #include <bpf/bpf_helpers.h>
 
@@ -19,6 +23,8 @@
 #define AF_INET 2
 #define AF_INET6 10
 #define FRAGMENT_OFFSET 0x1fff
+/* Bytes that the program reads: Ethernet, IPv6, and an ICMP echo up to its identifier. */
+#define HEADERS_BYTES (ETH_HLEN + 40 + 6)
 
 struct settings {
 	struct steering steering;
@@ -146,11 +152,22 @@ static __always_inline void age(struct iphdr *ip)
 	ip->ttl--;
 }
 
-SEC("xdp")
-int steer(struct xdp_md *context)
+/* A packet, as a program gets it. */
+struct packet {
+	void *context;
+	struct ethhdr *ethernet;
+	void *end;
+	__u32 interface;
+	/* Whether the kernel knows the length of its segments. */
+	int has_buffer;
+};
+
+/* Returns the number of the host that gets a packet, or 0 if the packet is left to the kernel.
+ * Writes the Ethernet addresses and the IPv4 time to live of a packet that is steered. */
+static __always_inline __u32 choose(struct packet packet)
 {
-	void *data = (void *)(long)context->data, *end = (void *)(long)context->data_end;
-	struct ethhdr *ethernet = data;
+	struct ethhdr *ethernet = packet.ethernet;
+	void *end = packet.end;
 	struct tuple tuple = {};
 	struct bpf_fib_lookup way = {};
 	struct settings *settings;
@@ -161,33 +178,35 @@ int steer(struct xdp_md *context)
 	int is_v4;
 
 	if ((void *)(ethernet + 1) > end)
-		return XDP_PASS;
+		return 0;
 	is_v4 = ethernet->h_proto == bpf_htons(ETH_P_IP);
 	if (is_v4) {
 		if (read_v4((void *)(ethernet + 1), end, &tuple, &way))
-			return XDP_PASS;
+			return 0;
 		place = bpf_map_lookup_elem(&pool, &tuple.destination.address[3]);
 	} else if (ethernet->h_proto != bpf_htons(ETH_P_IPV6) ||
 		   read_v6((void *)(ethernet + 1), end, &tuple, &way)) {
-		return XDP_PASS;
+		return 0;
 	}
 
 	settings = bpf_map_lookup_elem(&current, &zero);
 	if (!settings || !settings->steering.slots)
-		return XDP_PASS;
+		return 0;
 
 	/* Asks the kernel whether it would send the packet to a node: the kernel keeps packets for itself
 	 * and packets that are too long. The kernel may not have resolved the Ethernet address of the next
 	 * hop that it names here, because it spreads its own packets in another way. */
-	way.ifindex = context->ingress_ifindex;
-	found = bpf_fib_lookup(context, &way, sizeof(way), 0);
+	way.ifindex = packet.interface;
+	if (packet.has_buffer)
+		way.tot_len = 0;
+	found = bpf_fib_lookup(packet.context, &way, sizeof(way), 0);
 	if (found == BPF_FIB_LKUP_RET_NO_NEIGH && settings->has_gateway) {
 		__builtin_memcpy(way.dmac, settings->gateway, ETH_ALEN);
 		found = BPF_FIB_LKUP_RET_SUCCESS;
 	}
 	if (found != BPF_FIB_LKUP_RET_SUCCESS || !bpf_map_lookup_elem(&towards, &way.ifindex)) {
 		count(LEFT_TO_KERNEL);
-		return XDP_PASS;
+		return 0;
 	}
 
 	at = slot_of(&settings->steering, &tuple, place) + settings->half * SLOTS_MAX;
@@ -195,17 +214,76 @@ int steer(struct xdp_md *context)
 	host = owner && *owner ? bpf_map_lookup_elem(&hosts, owner) : 0;
 	if (!host) {
 		count(LEFT_TO_KERNEL);
-		return XDP_PASS;
+		return 0;
 	}
 
 	if (is_v4)
 		age((struct iphdr *)(ethernet + 1));
-	else
-		((struct ipv6hdr *)(ethernet + 1))->hop_limit--;
 	__builtin_memcpy(ethernet->h_dest, way.dmac, ETH_ALEN);
 	__builtin_memcpy(ethernet->h_source, host->source, ETH_ALEN);
 	count(settings->is_old ? STEERED_BY_OLD_MAP : STEERED);
-	return bpf_redirect_map(&cables, *owner, XDP_PASS);
+	return *owner;
+}
+
+/* Returns the IPv6 header of a packet, if it has one. */
+static __always_inline struct ipv6hdr *header_v6(struct packet packet)
+{
+	struct ipv6hdr *ip = (void *)(packet.ethernet + 1);
+
+	if ((void *)(ip + 1) > packet.end || packet.ethernet->h_proto != bpf_htons(ETH_P_IPV6))
+		return 0;
+	return ip;
+}
+
+SEC("xdp")
+int steer(struct xdp_md *context)
+{
+	struct packet packet = { context, (void *)(long)context->data,
+				 (void *)(long)context->data_end, context->ingress_ifindex, 0 };
+	__u32 owner = choose(packet);
+	struct ipv6hdr *ip = header_v6(packet);
+
+	if (!owner)
+		return XDP_PASS;
+	if (ip)
+		ip->hop_limit--;
+	return bpf_redirect_map(&cables, owner, XDP_PASS);
+}
+
+static __always_inline struct packet packet_of(struct __sk_buff *context)
+{
+	return (struct packet){ context, (void *)(long)context->data,
+				(void *)(long)context->data_end, context->ifindex, 1 };
+}
+
+SEC("classifier")
+int steer_tc(struct __sk_buff *context)
+{
+	struct packet packet = packet_of(context);
+	__u32 owner, length = context->len;
+	struct ipv6hdr *ip;
+	struct host *host;
+
+	if (context->vlan_present)
+		return TC_ACT_UNSPEC;
+	/* A driver may leave the headers in pages that the program cannot read. */
+	if ((void *)packet.ethernet + HEADERS_BYTES > packet.end) {
+		bpf_skb_pull_data(context, length < HEADERS_BYTES ? length : HEADERS_BYTES);
+		packet = packet_of(context);
+	}
+	owner = choose(packet);
+	host = bpf_map_lookup_elem(&hosts, &owner);
+	if (!owner || !host)
+		return TC_ACT_UNSPEC;
+	ip = header_v6(packet);
+	if (ip) {
+		/* The kernel may hold a sum of the whole packet, which this call keeps right. */
+		__u8 bytes[2] = { ip->nexthdr, ip->hop_limit - 1 };
+
+		bpf_skb_store_bytes(context, ETH_HLEN + __builtin_offsetof(struct ipv6hdr, nexthdr), bytes,
+				    sizeof(bytes), BPF_F_RECOMPUTE_CSUM);
+	}
+	return bpf_redirect(host->interface, 0);
 }
 
 /* For interfaces to which a driver sends redirected packets. Several drivers send such packets only

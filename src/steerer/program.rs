@@ -1,4 +1,4 @@
-//! Loads the XDP program into the kernel, and updates its tables.
+//! Loads the steering program into the kernel, and updates its tables.
 //!
 //! The table of slot owners has two halves. A new map is written to the unused half, and then one
 //! word switches to it. So no packet sees a mixture of two maps.
@@ -7,8 +7,9 @@ use super::compiler::compile;
 use super::{SteerError, SteererPlan};
 use aya::Ebpf;
 use aya::maps::{Array, DevMap, HashMap, MapData, PerCpuArray};
+use aya::programs::tc::TcAttachOptions;
 use aya::programs::xdp::XdpMode;
-use aya::programs::{ProgramError, Xdp};
+use aya::programs::{LinkOrder, ProgramError, SchedClassifier, TcAttachType, Xdp};
 use nearstate_nf_node::packet::ethernet::MacAddress;
 use nearstate_placement::Side;
 use nearstate_placement::steer::{Affinity, Steering};
@@ -85,25 +86,54 @@ impl Program {
         }
         let mut started = Self { ebpf, settings };
         started.publish()?;
-        let mode = if plan.in_driver { XdpMode::Driver } else { XdpMode::Skb };
-        let program = started.load("steer")?;
         for interface in &plan.from {
             read(interface, "ifindex")?;
-            program.attach(interface, mode)?;
         }
         if plan.in_driver {
-            let program = started.load("pass")?;
-            for interface in plan.to.values().filter(|to| !plan.from.contains(to)) {
-                match program.attach(interface, mode) {
-                    // An interface that already has an XDP program can receive redirected packets.
-                    Err(ProgramError::SyscallError(error)) if has_program(&error.io_error) => {}
-                    attached => {
-                        attached?;
-                    }
+            started.attach_in_drivers(plan)?;
+        } else if let Err(error) = started.attach_to_traffic_control(plan) {
+            eprintln!(
+                "the steerer uses XDP, which copies each packet and leaves long frames to the \
+                 routes. Linux 6.6 and later need neither: {error}"
+            );
+            started.attach_xdp(plan, XdpMode::Skb)?;
+        }
+        Ok(started)
+    }
+
+    /// Attaches the program by a link, which the kernel removes when this process ends.
+    fn attach_to_traffic_control(&mut self, plan: &SteererPlan) -> Result<(), ProgramError> {
+        let program = self.ebpf.program_mut("steer_tc").expect("it is in the object");
+        let program: &mut SchedClassifier = program.try_into()?;
+        program.load()?;
+        for interface in &plan.from {
+            let options = TcAttachOptions::TcxOrder(LinkOrder::default());
+            program.attach_with_options(interface, TcAttachType::Ingress, options)?;
+        }
+        Ok(())
+    }
+
+    fn attach_xdp(&mut self, plan: &SteererPlan, mode: XdpMode) -> Result<(), SteerError> {
+        let program = self.load("steer")?;
+        for interface in &plan.from {
+            program.attach(interface, mode)?;
+        }
+        Ok(())
+    }
+
+    fn attach_in_drivers(&mut self, plan: &SteererPlan) -> Result<(), SteerError> {
+        self.attach_xdp(plan, XdpMode::Driver)?;
+        let program = self.load("pass")?;
+        for interface in plan.to.values().filter(|to| !plan.from.contains(to)) {
+            match program.attach(interface, XdpMode::Driver) {
+                // An interface that already has an XDP program can receive redirected packets.
+                Err(ProgramError::SyscallError(error)) if has_program(&error.io_error) => {}
+                attached => {
+                    attached?;
                 }
             }
         }
-        Ok(started)
+        Ok(())
     }
 
     /// Loads a program of the object file into the kernel.
