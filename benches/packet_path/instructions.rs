@@ -28,8 +28,13 @@ const FLOWS: u32 = 1 << 10;
 const FEW: u32 = 64 * BURST_MAX as u32;
 /// Allowed instructions per packet of each function: the measured number, plus a tenth for other
 /// compilers.
-const EACH_MAX: [(&str, f64); 4] =
-    [("nat44", 590.0), ("nat64", 2740.0), ("firewall", 525.0), ("lb", 590.0)];
+const EACH_MAX: [(&str, f64); 5] = [
+    ("nat44", 590.0),
+    ("nat64", 2740.0),
+    ("firewall", 525.0),
+    ("firewall6", 2000.0),
+    ("lb", 590.0),
+];
 /// Allowed instructions for a new flow through NAT44, including its mapping.
 const NEW_MAX: f64 = 13_500.0;
 
@@ -43,8 +48,12 @@ pub(crate) fn probe(
     shape: Shape,
     [flows, packets]: [u32; 2],
 ) -> Result<(), Box<dyn Error>> {
-    let traffic = function.packets(&shuffled(flows));
-    let (chain, shape) = function.chain(NEW_FLOWS[1][0], shape)?;
+    // All probes build the same packets, so that their construction is not counted.
+    let most = NEW_FLOWS[1][0];
+    let (numbers, flows) = (shuffled(most), flows as usize);
+    let (traffic, _others) =
+        (function.packets(&numbers[..flows]), function.packets(&numbers[flows..]));
+    let (chain, shape) = function.chain(most, shape)?;
     let mut loopback = Loopback::new(&chain, (baseline(&shape)?, shape.capacity), standing_still);
     open(&mut loopback, &traffic, 0, traffic.len());
     push_all(&mut loopback, &traffic, 0, packets as usize);

@@ -6,7 +6,8 @@
 //! and remote-shm use the production access to a cluster, with its leases and grants (`cluster`).
 //!
 //! Each kind of traffic has its own file: 64-byte packets of uniform flows (`uniform`), new flows
-//! (`new_flows`), three packet lengths (`imix`), and a capture (`trace`).
+//! (`new_flows`), three packet lengths (`imix`), IPv6 and fragments (`packet_kinds`), and a capture
+//! (`trace`).
 //!
 //! `cargo bench --bench packet_path [-- --quick] [--only nat44_64k] [--json FILE]`. With
 //! `--instructions` it counts instructions per packet instead, and fails if they exceed their limit
@@ -27,12 +28,14 @@ mod loopback;
 mod measured;
 mod memory;
 mod new_flows;
+mod packet_kinds;
 #[path = "../processes/mod.rs"]
 mod processes;
 mod replica;
 #[path = "../report/mod.rs"]
 mod report;
 mod rows;
+mod store_threads;
 #[path = "../../src/bench/packet_path/tables.rs"]
 mod tables;
 mod trace;
@@ -82,7 +85,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         }
     }
     two_pipes::run(&mut rows)?;
+    packet_kinds::run(&mut rows)?;
     new_flows::run(&mut rows)?;
+    store_threads::run(&mut rows)?;
     imix::run(&mut rows)?;
     trace::run(&mut rows)?;
     uniform::run(&mut rows, NAT44, LARGEST)?;

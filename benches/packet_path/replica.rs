@@ -47,7 +47,7 @@ pub(crate) fn run(mut arguments: impl Iterator<Item = String>) -> Result<(), Fai
     let empty: Shape = shape(directory.path().join(format!("replica-{}", id.0)));
     let (chain, shape) = NAT44.chain(flows, empty)?;
     let runtime = runtime()?;
-    let node = runtime.block_on(Node::start(id, &shape, &[shape.capacity]))?;
+    let node = runtime.block_on(Node::start((id, 1), &shape, &[shape.capacity]))?;
     // No other process maps the region. Without a name its memory is freed when this process is
     // killed.
     directory.close()?;

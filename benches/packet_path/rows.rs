@@ -12,11 +12,17 @@ const AIMS: &[(&str, f64)] = &[
     ("nat44_1m_mpps", 10.0),
     ("nat44_10m_mpps", 8.0),
     ("nat44_two_pipes_of_baseline", 0.95),
+    ("nat64_of_nat44", 0.7),
+    ("firewall6_of_firewall", 0.9),
     ("nat44_new_baseline_mops", 1.5),
     ("nat44_new_3r_kops", 500.0),
 ];
 /// Target for the ratio of each owner-local NAT44 row to its baseline.
-const OF_BASELINE: f64 = 0.85;
+const OF_BASELINE: f64 = 0.95;
+/// Speeds of VPP's NAT44-ED on an AMD EPYC, and the factors by which these rows aim to exceed them
+/// there (docs/packet-path.md). On other machines they are only a rough guide.
+const VPP: [(&str, f64, f64); 3] =
+    [("nat44_1k_mpps", 7.5, 3.0), ("nat44_64k_mpps", 3.3, 4.0), ("nat44_1m_mpps", 3.1, 4.0)];
 
 /// The rows of this benchmark.
 pub(crate) struct Rows {
@@ -43,6 +49,11 @@ impl Rows {
         let aim = aim_of(name);
         let said = aim.map_or(String::new(), |aim| format!("aim {aim}"));
         println!("{name:<28} {value:>10.3} {unit:<9} {said:>9} {beside}");
+        if let Some((_, mpps, factor)) = VPP.iter().find(|(row, ..)| *row == name) {
+            println!(
+                "    VPP on the reference machine: {mpps} Mpps; the aim there is {factor} times that"
+            );
+        }
         self.report.keep_beside(name, (value, unit), aim);
     }
 

@@ -50,11 +50,10 @@ pub(crate) fn run(rows: &mut Rows) -> Result<(), Box<dyn Error>> {
         separate.push(loopback);
     }
     let count = if rows.report.quick() { 1 << 18 } else { 1 << 21 };
-    let mut speeds = [[0.0; CHUNKS]; 2];
-    for chunk in 0..CHUNKS {
-        speeds[0][chunk] = mpps(&mut shared, &traffic, count);
-        speeds[1][chunk] = mpps(&mut separate, &traffic, count);
-    }
+    let chunks: [[f64; 2]; CHUNKS] = core::array::from_fn(|_| {
+        [mpps(&mut shared, &traffic, count), mpps(&mut separate, &traffic, count)]
+    });
+    let speeds = [0, 1].map(|which| chunks.map(|chunk| chunk[which]));
     drop(shared);
     cluster.stop();
     let [shared, separate] = speeds.map(|mut speeds| {
@@ -76,16 +75,16 @@ fn mpps<S: StateAccess + Send>(
     count: usize,
 ) -> f64 {
     let start = Barrier::new(pipes.len());
+    let push = |pipe: &mut Loopback<S>, traffic: &Traffic| {
+        start.wait();
+        let began = Instant::now();
+        push_all(pipe, traffic, 0, count);
+        count as f64 / began.elapsed().as_secs_f64() / 1e6
+    };
     std::thread::scope(|scope| {
-        let push = |(pipe, traffic): (&mut Loopback<S>, &Traffic)| {
-            start.wait();
-            let began = Instant::now();
-            push_all(pipe, traffic, 0, count);
-            count as f64 / began.elapsed().as_secs_f64() / 1e6
-        };
-        let push = &push;
-        let threads = pipes.iter_mut().zip(traffic).map(|pair| scope.spawn(move || push(pair)));
-        let threads: Vec<_> = threads.collect();
+        let pairs = pipes.iter_mut().zip(traffic);
+        let threads: Vec<_> =
+            pairs.map(|(pipe, traffic)| scope.spawn(|| push(pipe, traffic))).collect();
         threads.into_iter().map(|thread| thread.join().expect("it sends all packets")).sum()
     })
 }

@@ -2,7 +2,7 @@
 
 use super::CommandResult;
 use super::signals::clean_up_when_interrupted;
-use crate::bench::locality::plan::parts;
+use crate::bench::locality::plan::{choices, parts};
 use crate::bench::locality::results::Report;
 use crate::bench::locality::sweep::{self, Options};
 use clap::{Args, Subcommand, ValueHint};
@@ -27,7 +27,7 @@ pub(super) enum BenchCommand {
 /// The options of `nearstate bench locality`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-The command needs neither root nor a running cluster: it runs two stores in its own process. End \
+The command needs neither root nor a running cluster: it starts its own stores and nodes. End \
 other programs first, and leave it two processors. A full run writes its page to locality.html.
 
   nearstate bench locality --quick
@@ -39,13 +39,14 @@ pub(super) struct LocalityArgs {
     /// Write all figures as JSON
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     json: Option<PathBuf>,
-    /// Write all figures as CSV
+    /// Write the figures of all points as CSV
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     csv: Option<PathBuf>,
     /// Write a page with plots [default for a full run: locality.html]
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     html: Option<PathBuf>,
-    /// Measure only parts with this text in their names, such as `nat`, `tcp` or `nat 5us 32`
+    /// Measure only parts with this text in their names, such as `nat`, `tcp` or `nat 5us 32`.
+    /// The part `auto` compares the values of the setting `remote`
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     only: String,
     /// Number of flows that send packets
@@ -57,13 +58,13 @@ pub(super) struct LocalityArgs {
 /// Runs the command.
 pub(super) fn run(command: &BenchCommand) -> CommandResult {
     let BenchCommand::Locality(args) = command;
-    let parts = parts(args.quick, &args.only);
-    if parts.is_empty() {
+    let (parts, choices) = (parts(args.quick, &args.only), choices(&args.only));
+    if parts.is_empty() && choices.is_empty() {
         let hint = if args.quick { ", or omit --quick, which leaves out some" } else { "" };
         return Err(format!(
             "no part of the measurement has \"{}\" in its name; names are a function (nat, \
              firewall, balancer, chain), a way to read (shm, tcp, rdma, 2us, 5us, 20us, 100us) and \
-             a burst size (1, 8, 32){hint}",
+             a burst size (1, 8, 32), or auto and a way to read{hint}",
             args.only
         )
         .into());
@@ -80,7 +81,7 @@ pub(super) fn run(command: &BenchCommand) -> CommandResult {
         let _ = std::fs::remove_dir_all(&tables);
     })?;
     let bar = progress_bar();
-    let options = Options { parts, is_quick: args.quick, flows: args.flows };
+    let options = Options { parts, choices, is_quick: args.quick, flows: args.flows };
     let measured = sweep::run(&options, directory.path(), &bar);
     // Before the output, because a closed reader ends the process.
     drop(directory);

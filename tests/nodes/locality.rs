@@ -55,3 +55,21 @@ fn unwritable_files_and_unknown_parts_are_reported_before_the_measurement() {
         assert!(output.stdout.is_empty());
     }
 }
+
+#[test]
+fn each_value_of_remote_is_measured_in_a_cluster_of_its_own() {
+    let scratch = tempfile::tempdir().unwrap();
+    let output = run(&["--only", "auto tcp", "--json", "a.json"], scratch.path());
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let report = std::fs::read_to_string(scratch.path().join("a.json")).unwrap();
+    let report: Value = serde_json::from_str(&report).unwrap();
+    let choices = report["choices"].as_array().unwrap();
+    let shares: Vec<_> = choices.iter().map(|choice| &choice["local_percent"]).collect();
+    assert_eq!(shares, [0, 50, 90], "{report:#}");
+    for (choice, rule) in
+        choices.iter().flat_map(|one| [(one, "read"), (one, "forward"), (one, "auto")])
+    {
+        assert!(choice["packets_per_s"][rule].as_f64().unwrap() > 0.0, "{choice}");
+    }
+    assert!(String::from_utf8(output.stdout).unwrap().contains("auto of the best"));
+}

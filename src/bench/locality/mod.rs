@@ -4,8 +4,10 @@
 //! half of the slots, and the other node owns the rest. [`selection`] mixes packets of known flows,
 //! of which a given share has local state. [`sweep`] measures each share for some functions,
 //! ways to read remote state and burst sizes, and the same functions without a store in turn.
+//! [`choices`] compares reading with forwarding, in clusters of whole nodes.
 //! [`model`] fits a curve to the results. [`results`], [`text`] and [`page`] show them.
 
+mod choices;
 mod distance;
 pub(crate) mod model;
 mod page;

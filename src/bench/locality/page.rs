@@ -2,6 +2,7 @@
 
 use super::plan::{KINDS, Kind};
 use super::results::{Cost, FIGURES, Report, STATELESS_NF, Series};
+use super::text::{CHOICE_COLUMNS, CHOICES_NOTE, CHOICES_TITLE, choice_cells};
 use super::text::{EXAMPLE, WANTED, notes, short, speed};
 use crate::lab::plot::{Line, Plot};
 use std::fmt::Write as _;
@@ -81,8 +82,24 @@ impl Report {
                 text += &section(kind, &series);
             }
         }
+        text += &self.choices();
         let _ = writeln!(text, "<h2>For comparison</h2>\n<p>{}</p>", escaped(STATELESS_NF));
         text + &self.all_points() + "<script>" + SCRIPT + "</script>\n</html>\n"
+    }
+
+    /// Returns the comparison of the values of `remote`, if it was measured.
+    fn choices(&self) -> String {
+        if self.choices.is_empty() {
+            return String::new();
+        }
+        let rows = self.choices.iter().map(|choice| choice_cells(choice).join("<td>"));
+        format!(
+            "<h2>{CHOICES_TITLE}</h2>\n<p>{}</p>\n<div class=\"wide\"><table>\n<tr><th>{}\n\
+             <tr><td>{}\n</table></div>\n",
+            CHOICES_NOTE.replace('`', "&quot;"),
+            CHOICE_COLUMNS.join("<th>"),
+            rows.collect::<Vec<_>>().join("\n<tr><td>")
+        )
     }
 
     /// Returns a table with every figure, which is closed at first.

@@ -50,7 +50,7 @@ pub(crate) type Kind = (&'static str, &'static str, &'static Function);
 pub(crate) const KINDS: [Kind; 4] = [
     ("nat", "NAT", NAT44),
     ("firewall", "Firewall", &FUNCTIONS[2]),
-    ("balancer", "Load balancer", &FUNCTIONS[3]),
+    ("balancer", "Load balancer", &FUNCTIONS[4]),
     ("chain", "Chain of firewall and NAT", &CHAIN),
 ];
 
@@ -86,6 +86,13 @@ pub(crate) fn parts(is_quick: bool, only: &str) -> Vec<Part> {
     found
 }
 
+/// Returns the ways to read for which the values of `remote` are compared. Their names are `auto`
+/// and the way.
+pub(crate) fn choices(only: &str) -> Vec<Remote> {
+    let all = [Remote::Shm, Remote::Tcp, Remote::Rdma].into_iter();
+    all.filter(|via| format!("auto {via}").contains(only)).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -96,7 +103,9 @@ mod tests {
         assert_eq!(parts(true, "").len(), 4 * 4);
         let names: Vec<_> = parts(false, "nat 5us").iter().map(Part::to_string).collect();
         assert_eq!(names, ["nat 5us 1", "nat 5us 8", "nat 5us 32"]);
-        assert!(parts(true, "100us").is_empty());
+        assert!(parts(true, "100us").is_empty() && parts(false, "auto").is_empty());
+        assert_eq!((choices("auto").len(), choices("nat").len()), (3, 0));
+        assert_eq!(choices("tcp"), [Remote::Tcp]);
         assert_eq!(KINDS.map(|(.., function)| function.name), ["nat44", "firewall", "lb", "chain"]);
     }
 }

@@ -1,7 +1,7 @@
 //! The results of a sweep, as JSON and as CSV.
 
 use super::model::Model;
-use super::plan::Part;
+use super::plan::{Part, Remote};
 use serde_json::{Map, Value, json};
 use std::fmt::Write as _;
 
@@ -84,6 +84,33 @@ impl Series {
     }
 }
 
+/// The speeds of a cluster with each value of `remote`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Choice {
+    pub(crate) via: Remote,
+    pub(crate) local_percent: u8,
+    /// Million packets per second with `read`, `forward` and `auto`.
+    pub(crate) mpps: [f64; 3],
+}
+
+impl Choice {
+    /// Returns the speed of `auto` as a share of the better fixed value.
+    pub(crate) fn auto_of_best(&self) -> f64 {
+        let [read, forward, auto] = self.mpps;
+        auto / read.max(forward)
+    }
+
+    fn json(&self) -> Value {
+        let [read, forward, auto] = self.mpps.map(|mpps| mpps * 1e6);
+        json!({
+            "remote": self.via.to_string(),
+            "local_percent": self.local_percent,
+            "packets_per_s": { "read": read, "forward": forward, "auto": auto },
+            "auto_of_best": self.auto_of_best(),
+        })
+    }
+}
+
 /// The results of a sweep.
 #[derive(Clone, Debug)]
 pub(crate) struct Report {
@@ -92,6 +119,7 @@ pub(crate) struct Report {
     /// Number of flows that send packets.
     pub(crate) flows: u32,
     pub(crate) series: Vec<Series>,
+    pub(crate) choices: Vec<Choice>,
     /// What was not measured, and what disturbed the measurement.
     pub(crate) remarks: Vec<String>,
 }
@@ -131,6 +159,7 @@ impl Report {
             "flows": self.flows,
             "points": points.collect::<Vec<_>>(),
             "models": models.collect::<Vec<_>>(),
+            "choices": self.choices.iter().map(Choice::json).collect::<Vec<_>>(),
             "remarks": self.remarks,
             "stateless_nf": STATELESS_NF,
         })
@@ -194,6 +223,7 @@ pub(super) mod tests {
             is_quick: true,
             flows: 64,
             series: series.collect(),
+            choices: vec![Choice { via: Remote::Tcp, local_percent: 50, mpps: [0.5, 0.8, 0.76] }],
             remarks: vec!["no card & co".into()],
         }
     }
@@ -226,6 +256,7 @@ pub(super) mod tests {
             let speed: f64 = fields[4].parse().unwrap();
             assert!((point["packets_per_s"].as_f64().unwrap() - speed).abs() < 1.0);
         }
+        assert!((json["choices"][0]["auto_of_best"].as_f64().unwrap() - 0.95).abs() < 1e-9);
         assert_eq!(json["machine"], report.machine);
     }
 }

@@ -3,6 +3,7 @@
 //! The shares of a part and its function without a store take turns, chunk by chunk, so that
 //! disturbances of the machine affect all of them equally.
 
+use super::choices;
 use super::distance::Distant;
 use super::path::{Flow, Path as MeasuredPath};
 use super::plan::{Kind, Part, Remote, SHARES};
@@ -49,6 +50,8 @@ type Failure = Box<dyn Error>;
 /// Settings of a sweep.
 pub(crate) struct Options {
     pub(crate) parts: Vec<Part>,
+    /// The ways to read for which the values of `remote` are compared.
+    pub(crate) choices: Vec<Remote>,
     pub(crate) is_quick: bool,
     /// Number of flows that send packets.
     pub(crate) flows: u32,
@@ -60,49 +63,40 @@ pub(crate) fn run(
     directory: &Path,
     bar: &ProgressBar,
 ) -> Result<Report, Failure> {
-    let Options { parts, is_quick, flows } = options;
+    let Options { parts, choices, is_quick, flows } = options;
     let mut report = Report {
         machine: machine(),
         is_quick: *is_quick,
         flows: *flows,
         series: vec![],
+        choices: vec![],
         remarks: busy().into_iter().collect(),
     };
-    let wants_card = parts.iter().any(|part| part.remote == Remote::Rdma);
-    let card = if wants_card { open_card() } else { Err(String::new()) };
-    if let Err(reason) = &card
-        && wants_card
-    {
-        report.remarks.push(format!("rdma is not measured: {reason}"));
-    }
-    let parts = parts.iter().filter(|part| part.remote != Remote::Rdma || card.is_ok());
-    let parts: Vec<Part> = parts.copied().collect();
-    bar.set_length((parts.len() * CHUNKS[usize::from(!is_quick)]) as u64);
+    let mut ways = parts.iter().map(|part| &part.remote).chain(choices);
+    let card = ways.any(|via| *via == Remote::Rdma).then(open_card);
+    let card = card.and_then(|card| {
+        card.map_err(|reason| report.remarks.push(format!("rdma is not measured: {reason}"))).ok()
+    });
+    let is_possible = |via: &Remote| *via != Remote::Rdma || card.is_some();
+    let parts: Vec<Part> = parts.iter().filter(|part| is_possible(&part.remote)).copied().collect();
+    let choices: Vec<Remote> = choices.iter().copied().filter(is_possible).collect();
+    let size = usize::from(!is_quick);
+    bar.set_length((parts.len() * CHUNKS[size] + choices.len() * choices::CHUNKS[size]) as u64);
     for parts in parts.chunk_by(|one, other| one.kind.0 == other.kind.0) {
-        let setup = Setup::start(parts[0].kind, *flows, directory);
-        let mut setup = setup.map_err(|error| {
+        let setup = Setup::start(parts[0].kind, *flows, directory).map_err(|error| {
             format!("{error} (this is for --flows {flows}; fewer flows need less memory)")
         })?;
-        if let Ok(card) = &card {
-            setup.cluster.use_card(card);
-        }
-        for parts in parts.chunk_by(|one, other| one.remote == other.remote) {
-            let mut path = setup.path(parts[0].remote)?;
-            if let Err(reason) = settle(&mut *path, &setup.traffic[0], parts[0].remote) {
-                report.remarks.push(reason);
-                continue;
-            }
-            for part in parts {
-                bar.set_message(part.to_string());
-                match setup.measure(*part, &mut *path, *is_quick, bar) {
-                    Ok(series) => report.series.push(series),
-                    Err(error) => report.remarks.push(format!("{part} is not measured: {error}")),
-                }
-            }
-        }
-        setup.cluster.stop();
+        card.iter().for_each(|card| setup.cluster.use_card(card));
+        setup.measure_all(parts, &mut report, bar)?;
     }
-    if report.series.is_empty() {
+    for via in choices {
+        bar.set_message(format!("auto {via}"));
+        match choices::measure(via, (*flows, *is_quick), directory, bar) {
+            Ok(choices) => report.choices.extend(choices),
+            Err(error) => report.remarks.push(format!("auto {via} is not measured: {error}")),
+        }
+    }
+    if report.series.is_empty() && report.choices.is_empty() {
         return Err(report.remarks.join("; ").into());
     }
     Ok(report)
@@ -204,6 +198,31 @@ impl Setup {
         let capacity = self.shape.capacity * u32::from(SHARDS);
         let path = Loopback::new(&self.chain, (access, capacity), clock::boot_now);
         Box::new(path.with_bell(bell).with_window(WINDOW))
+    }
+
+    /// Adds the results of this function's parts to the report, and ends the stores.
+    fn measure_all(
+        mut self,
+        parts: &[Part],
+        report: &mut Report,
+        bar: &ProgressBar,
+    ) -> Result<(), Failure> {
+        for parts in parts.chunk_by(|one, other| one.remote == other.remote) {
+            let mut path = self.path(parts[0].remote)?;
+            if let Err(reason) = settle(&mut *path, &self.traffic[0], parts[0].remote) {
+                report.remarks.push(reason);
+                continue;
+            }
+            for part in parts {
+                bar.set_message(part.to_string());
+                match self.measure(*part, &mut *path, report.is_quick, bar) {
+                    Ok(series) => report.series.push(series),
+                    Err(error) => report.remarks.push(format!("{part} is not measured: {error}")),
+                }
+            }
+        }
+        self.cluster.stop();
+        Ok(())
     }
 
     /// Measures all shares of a part.

@@ -1,7 +1,7 @@
 //! The results as tables for a terminal.
 
 use super::plan::{KINDS, SHARES};
-use super::results::{Report, STATELESS_NF, Series};
+use super::results::{Choice, Report, STATELESS_NF, Series};
 use super::sweep::WINDOW;
 use crate::cli::text_table::{Align, TextTable, wrapped};
 use std::fmt::Write as _;
@@ -16,6 +16,24 @@ pub(super) const WANTED: u8 = 90;
 /// Titles of the columns for [`SHARES`].
 const SHARE_TITLES: [&str; SHARES.len()] =
     ["0 %", "25 %", "50 %", "75 %", "90 %", "95 %", "99 %", "all"];
+
+/// Title of the comparison of the values of `remote`.
+pub(super) const CHOICES_TITLE: &str =
+    "Read, forward or auto: million packets per second through a NAT of two nodes";
+/// Explanation of that comparison.
+pub(super) const CHOICES_NOTE: &str = "\
+Each value of `remote` has a cluster of two node processes, and the clusters take turns. The nodes \
+and the sender share the processors, so compare only within a row. No slot moves here.";
+/// Titles of the columns of [`choice_cells`].
+pub(super) const CHOICE_COLUMNS: [&str; 6] =
+    ["via", "local", "read", "forward", "auto", "auto of the best"];
+
+/// Returns a row of the comparison.
+pub(super) fn choice_cells(choice: &Choice) -> Vec<String> {
+    let name = [choice.via.to_string(), format!("{} %", choice.local_percent)];
+    let share = format!("{:.0} %", choice.auto_of_best() * 100.0);
+    name.into_iter().chain(choice.mpps.map(speed)).chain([share]).collect()
+}
 
 /// Returns a speed with up to three digits.
 pub(super) fn speed(mpps: f64) -> String {
@@ -81,7 +99,16 @@ impl Report {
                 );
             }
         }
-        for note in self.remarks.iter().cloned().chain(notes(self)).chain([STATELESS_NF.into()]) {
+        if !self.choices.is_empty() {
+            let align = |title| (title, if title == "via" { Align::Left } else { Align::Right });
+            let mut table = TextTable::new(&CHOICE_COLUMNS.map(align));
+            self.choices.iter().for_each(|choice| table.row(choice_cells(choice), None));
+            let note = wrapped(CHOICES_NOTE, WIDTH).join("\n");
+            let _ = write!(text, "\n{CHOICES_TITLE}\n\n{}\n{note}\n", table.render(WIDTH));
+        }
+        let notes = notes(self).into_iter().chain([STATELESS_NF.into()]);
+        let notes = notes.filter(|_| !self.series.is_empty());
+        for note in self.remarks.iter().cloned().chain(notes) {
             let _ = write!(text, "\n{}\n", wrapped(&note, WIDTH).join("\n"));
         }
         text
@@ -160,7 +187,8 @@ mod tests {
         for part in parts(true, "") {
             let row = format!("{} ", part.remote);
             let rows = text.lines().filter(|line| line.starts_with(&row)).count();
-            assert_eq!(rows, 2 * KINDS.len(), "{text}");
+            let choices = report.choices.iter().filter(|choice| choice.via == part.remote).count();
+            assert_eq!(rows, 2 * KINDS.len() + choices, "{text}");
         }
         assert!(!text.contains('…'), "{text}");
         report.series.truncate(1);

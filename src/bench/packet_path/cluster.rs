@@ -88,8 +88,8 @@ impl Cluster {
                 (1..=shards).map(of).collect()
             };
             let nodes = [
-                Node::start(NodeId(1), shape, &capacities(1)).await?,
-                Node::start(NodeId(2), shape, &capacities(2)).await?,
+                Node::start((NodeId(1), 1), shape, &capacities(1)).await?,
+                Node::start((NodeId(2), 1), shape, &capacities(2)).await?,
             ];
             nodes[0].store.set_peers(&[(NodeId(2), nodes[1].address)]);
             nodes[1].store.set_peers(&[(NodeId(1), nodes[0].address)]);
@@ -161,7 +161,7 @@ impl Node {
     /// Starts the store of a node, which has no peers yet, with tables of these capacities for the
     /// flow shards.
     pub(crate) async fn start(
-        id: NodeId,
+        (id, threads): (NodeId, usize),
         shape: &Shape,
         capacities: &[u32],
     ) -> Result<Self, Box<dyn Error>> {
@@ -174,7 +174,7 @@ impl Node {
             setups.push(setup);
             tables.push(table);
         }
-        let config = StoreConfig::new(CLUSTER, id, 1000 + id.0);
+        let config = StoreConfig::new(CLUSTER, id, 1000 + id.0).on_threads(threads);
         let store = Store::start(config, listener, setups, Arc::new(NoRequests)).await?;
         let slots =
             SlotMap::new((0..shape.slots as u16).map(|slot| shard_of(SlotId(slot), shards).0));

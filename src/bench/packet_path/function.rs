@@ -43,7 +43,7 @@ pub(crate) struct Function {
 }
 
 /// All measured functions.
-pub(crate) const FUNCTIONS: [Function; 4] = [
+pub(crate) const FUNCTIONS: [Function; 5] = [
     Function {
         name: "nat44",
         chain: "functions = [\"nat\"]\n[nat]\naddresses = [\"POOL\"]\n[timeouts]\nudp_s = 3600",
@@ -64,6 +64,12 @@ pub(crate) const FUNCTIONS: [Function; 4] = [
         entries: 1,
     },
     Function {
+        name: "firewall6",
+        chain: "functions = [\"firewall\"]\n[firewall]",
+        packets: Packets::Inside6,
+        entries: 1,
+    },
+    Function {
         name: "lb",
         chain: "functions = [\"load-balancer\"]\n[load_balancer]\n\
                 [[load_balancer.service]]\nprotocol = \"udp\"\naddress = \"203.0.113.80:53\"\n\
@@ -77,18 +83,23 @@ pub(crate) const FUNCTIONS: [Function; 4] = [
 pub(crate) const NAT44: &Function = &FUNCTIONS[0];
 
 impl Function {
+    /// Returns the configuration of the chain for a number of flows.
+    pub(crate) fn config(&self, flows: u32) -> Result<ChainConfig, Box<dyn Error>> {
+        let text = self.chain.replace(POOL, external_addresses(flows));
+        let mut config: ChainConfig = toml::from_str(&text)?;
+        // The packets go to port 53, where flows otherwise end after half a minute.
+        config.timeouts.udp_s = LIFETIME_S;
+        config.timeouts.dns_s = LIFETIME_S;
+        Ok(config)
+    }
+
     /// Creates the chain and the sizes of a store for a number of flows.
     pub(crate) fn chain(
         &self,
         flows: u32,
         shape: Shape,
     ) -> Result<(SteeredChain, Shape), Box<dyn Error>> {
-        let text = self.chain.replace(POOL, external_addresses(flows));
-        let mut config: ChainConfig = toml::from_str(&text)?;
-        // The packets go to port 53, where flows otherwise end after half a minute.
-        config.timeouts.udp_s = LIFETIME_S;
-        config.timeouts.dns_s = LIFETIME_S;
-        let chain = SteeredChain::new(Arc::new(Chain::new(&config, SLOTS)?), 7);
+        let chain = SteeredChain::new(Arc::new(Chain::new(&self.config(flows)?, SLOTS)?), 7);
         // The table becomes four fifths full.
         let capacity = flows * self.entries / 4 * 5;
         let pools = chain.chain().pools().to_vec();

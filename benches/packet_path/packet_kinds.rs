@@ -1,0 +1,85 @@
+//! Compares IPv6, NAT64 and fragments with whole IPv4 packets. Both sides of a ratio take turns.
+
+use crate::cluster::{Cluster, RemoteWay};
+use crate::function::{FUNCTIONS, Function, NAT44};
+use crate::loopback::{Loopback, open, push_all};
+use crate::measured::{Candidate, assert_open, measure};
+use crate::rows::Rows;
+use crate::tables::{baseline, shape};
+use crate::traffic::{Traffic, shuffled};
+use nearstate_nf_node::packet::cutter::cut;
+use nearstate_nf_node::state::cluster::ClusterAccess;
+use nearstate_nf_node::state_access::Access;
+use nearstate_placement::Side;
+use nearstate_store::clock;
+use std::error::Error;
+
+const FLOWS: u32 = 1 << 16;
+/// The compared functions, by their names.
+const PAIRS: [[&str; 2]; 2] = [["nat64", "nat44"], ["firewall6", "firewall"]];
+const FRAGMENTS: &str = "nat44_fragments";
+/// Starts of the later fragments of a datagram, in units of eight bytes.
+const CUTS: [u16; 3] = [4, 8, 12];
+
+type Failure = Box<dyn Error>;
+
+/// Measures the rows of this file.
+pub(crate) fn run(rows: &mut Rows) -> Result<(), Failure> {
+    for [one, other] in PAIRS {
+        let name = format!("{one}_of_{other}");
+        if rows.report.wants(&name) {
+            let count = if rows.report.quick() { 1 << 18 } else { 1 << 20 };
+            rows.figure(&name, (ratio([one, other], count)?, ""), "owner-local, 64 K flows");
+        }
+    }
+    if rows.report.wants(FRAGMENTS) {
+        fragments(rows)?;
+    }
+    Ok(())
+}
+
+/// Returns a pipe at the owner of a function's open flows, with their packets.
+fn with_flows(function: &Function) -> Result<(Loopback<ClusterAccess>, Traffic, Cluster), Failure> {
+    let directory = Rows::directory()?;
+    let (chain, shape) = function.chain(FLOWS, shape(directory.path().join(function.name)))?;
+    let (cluster, traffic) = (Cluster::start(&shape, 1)?, function.packets(&shuffled(FLOWS)));
+    let access = (cluster.owner_access(RemoteWay::Mapped)?.0, shape.capacity);
+    let mut pipe = Loopback::new(&chain, access, clock::boot_now);
+    open(&mut pipe, &traffic, 0, traffic.len());
+    Ok((pipe, traffic, cluster))
+}
+
+fn ratio(names: [&'static str; 2], count: usize) -> Result<f64, Failure> {
+    let named = |name| FUNCTIONS.iter().find(|function| function.name == name).expect("it exists");
+    let mut both = [with_flows(named(names[0]))?, with_flows(named(names[1]))?];
+    let candidates = both.iter_mut().zip(names);
+    let candidates = candidates
+        .map(|((pipe, traffic, _), name)| Candidate::new(("", name), pipe, traffic, Access::Local));
+    let measured = measure(&mut candidates.collect::<Vec<_>>(), count);
+    assert_open(&measured);
+    for (pipe, _, cluster) in both {
+        drop(pipe);
+        cluster.stop();
+    }
+    Ok(measured[0].mpps() / measured[1].mpps())
+}
+
+/// Measures datagrams of known flows in four fragments, over the baseline.
+fn fragments(rows: &mut Rows) -> Result<(), Failure> {
+    let directory = Rows::directory()?;
+    let (chain, shape) = NAT44.chain(2 * FLOWS, shape(directory.path().join(FRAGMENTS)))?;
+    let mut pipe = Loopback::new(&chain, (baseline(&shape)?, shape.capacity), clock::boot_now);
+    let (flows, mut traffic) = (shuffled(FLOWS), Traffic::default());
+    open(&mut pipe, &NAT44.packets(&flows), 0, flows.len());
+    for flow in flows {
+        let fragments = cut(&NAT44.packet(flow, 160), flow, &CUTS);
+        fragments.iter().for_each(|fragment| traffic.push(Side::Inside, fragment));
+    }
+    push_all(&mut pipe, &traffic, 0, traffic.len());
+    let candidate = Candidate::new(("", "baseline"), &mut pipe, &traffic, Access::Local);
+    let measured = measure(&mut [candidate], traffic.len()).remove(0);
+    rows.access_row(FRAGMENTS, &measured);
+    let commits = measured.commits * (CUTS.len() + 1) as f64;
+    rows.figure(&format!("{FRAGMENTS}_commits"), (commits, "1/datagram"), "of four fragments");
+    Ok(())
+}
