@@ -6,7 +6,6 @@
 
 use crate::dice::Dice;
 use crate::evidence::{self, Contents, History, SHARDS, Violation};
-use crate::fault_targets::Aim;
 use crate::faults::{Counts, HoldUps, Kind, Scenario, draw_rate};
 use crate::log::{self, Line};
 use crate::maps::{self, Maps};
@@ -33,8 +32,6 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) const MS: u64 = 1_000_000;
 /// Interval between two steps of the administrator.
 const STEP_NS: u64 = 20 * MS;
-/// Smallest number of hosts.
-const HOSTS_MIN: u64 = 3;
 /// Time limit for the recovery after the last fault.
 const RECOVERY_NS: u64 = 20_000 * MS;
 /// Duration of the load on the recovered cluster.
@@ -151,6 +148,8 @@ pub(crate) struct Cluster {
     /// Average time between the starts of two flows.
     pub(crate) flow_interval_ns: u64,
     pub(crate) last_steered: HostId,
+    /// The number of commits that pipes were told, by their client number.
+    pub(crate) told_commits: BTreeMap<u64, u64>,
     pub(crate) faults: Counts,
     faulty_ns: u64,
     recovered_ns: u64,
@@ -189,11 +188,7 @@ impl Cluster {
         let (regions, timing) = (regions.to_owned(), scenario.timing);
         let (habits, hold_ups) = (options.habits, HoldUps::NEVER);
         let (topology, packets) = draw_packets(&mut dice, options.profile);
-        // Scenarios with a target get a fourth host, on which clients only read.
-        let hosts = HOSTS_MIN + dice.below(2).max(u64::from(scenario.aim != Aim::Anything));
-        let hosts = if scenario.changes_replicas { replica_counts::HOSTS } else { hosts as u8 };
-        let hosts = options.nodes.unwrap_or(hosts);
-        let hosts: Vec<HostId> = (1..=hosts).map(HostId).collect();
+        let hosts = replica_counts::draw_hosts(&mut dice, &scenario, options.nodes);
         // Software cards read the tables of other hosts in one of three simulations.
         let has_cards = packets.as_ref().is_some_and(|packets| packets.steer_seed % 3 == 0);
         let common = Common {
@@ -241,6 +236,7 @@ impl Cluster {
             flows: TestFlows::new(topology, options.recording.clone(), flow_dice),
             flow_interval_ns: options.faulty_ns / FLOWS,
             last_steered: HostId(0),
+            told_commits: BTreeMap::new(),
             faults: Counts::default(),
             faulty_ns: options.faulty_ns,
             recovered_ns: 0,
@@ -313,6 +309,7 @@ impl Cluster {
         let TestFlows { broken, releases, through, .. } = self.flows;
         self.operators.ended.entry(maps.cluster()).or_default().extend(releases);
         violations.extend(broken);
+        violations.extend(evidence::check_commits(histories.values(), &self.told_commits));
         violations.extend(maps.judge(&histories));
         violations.extend(settings_log.take_violations());
         for (cluster, history) in &histories {

@@ -8,7 +8,7 @@ use nearstate_nf_node::frame::BURST_MAX;
 use nearstate_nf_node::pipe::{ChainUpdates, Output};
 use nearstate_nf_node::state::cluster::ClusterAccess;
 use nearstate_nf_node::state_access::StateAccess as _;
-use nearstate_nf_node::{Burst, DropReason, Frame, Pipe, PipeSettings, SteeredChain};
+use nearstate_nf_node::{Burst, DropReason, Event, Frame, Pipe, PipeSettings, SteeredChain};
 use nearstate_store::{Doorbell, Time, clock};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -35,6 +35,8 @@ pub(crate) type Ended = (Time, u64, u64, PacketOutcome);
 /// The packet half; see the module documentation.
 pub(crate) struct PacketHalf {
     pipe: Pipe<ClusterAccess>,
+    /// The pipe's client number, and its commits that were taken.
+    commits: (u64, u64),
     bell: Arc<Doorbell>,
     /// Whether a task will ring the bell, to look at the network card.
     will_ring: Arc<AtomicBool>,
@@ -82,7 +84,17 @@ impl PacketHalf {
         let pipe = Pipe::new(chain, access, settings);
         let (waiting, ended, looks_at) = (VecDeque::new(), Vec::new(), Time(0));
         let (dice, will_ring) = (Dice::new(seed), Arc::default());
-        Self { pipe, bell, will_ring, seen: 0, waiting, ended, looks_at, dice }
+        Self {
+            pipe,
+            commits: (client, 0),
+            bell,
+            will_ring,
+            seen: 0,
+            waiting,
+            ended,
+            looks_at,
+            dice,
+        }
     }
 
     /// Returns the way to give the pipe new settings, and the bell that wakes it.
@@ -102,7 +114,7 @@ impl PacketHalf {
 
     /// Runs the pipe as a packet thread does. Returns whether there was any work.
     pub(crate) fn turn(&mut self) -> bool {
-        let Self { pipe, bell, will_ring, seen, waiting, ended, looks_at, dice } = self;
+        let Self { pipe, bell, will_ring, seen, waiting, ended, looks_at, dice, .. } = self;
         let (now, count) = (clock::boot_now(), bell.count());
         if now >= *looks_at {
             *looks_at = now.plus_ns(dice.below(LOOKS_NS));
@@ -137,6 +149,13 @@ impl PacketHalf {
             }));
         }
         true
+    }
+
+    /// Returns the client number, and how many commits the pipe was told since the last call.
+    pub(crate) fn take_commits(&mut self) -> (u64, u64) {
+        let (client, before) = self.commits;
+        self.commits.1 = self.pipe.counters().snapshot().event(Event::Commits);
+        (client, self.commits.1 - before)
     }
 
     /// Takes the results since the last call.

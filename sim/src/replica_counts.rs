@@ -1,19 +1,33 @@
 //! Changes the wanted number of replicas during load and faults. The nodes add and remove them.
 
 use crate::cluster::{Cluster, Phase};
+use crate::dice::Dice;
+use crate::fault_targets::Aim;
+use crate::faults::Scenario;
 use crate::log;
+use crate::network::HostId;
 use crate::process::Process;
 use nearstate_placement::presence::Question;
 use nearstate_store::NodeId;
 
 /// Number of hosts of a scenario with such changes.
-pub(crate) const HOSTS: u8 = 5;
+const HOSTS: u8 = 5;
+/// Smallest number of hosts.
+const HOSTS_MIN: u64 = 3;
 /// One of this many administrator steps changes the number.
 const CHANGES_ONE_OF: u64 = 60;
 /// One of this many steps repeats the order while the cluster has another number.
 const REPEATS_ONE_OF: u64 = 10;
 /// Smallest number of replicas of nodes without disks: two do not survive the loss of one.
 const LEAST_IN_MEMORY: u16 = 3;
+
+/// Draws the hosts of the nodes, unless their number is given.
+pub(crate) fn draw_hosts(dice: &mut Dice, scenario: &Scenario, given: Option<u8>) -> Vec<HostId> {
+    // Scenarios with a target get a fourth host, on which clients only read.
+    let hosts = HOSTS_MIN + dice.below(2).max(u64::from(scenario.aim != Aim::Anything));
+    let hosts = if scenario.changes_replicas { HOSTS } else { hosts as u8 };
+    (1..=given.unwrap_or(hosts)).map(HostId).collect()
+}
 
 impl Cluster {
     /// Occasionally wants another number of replicas, and orders it until the map has it.

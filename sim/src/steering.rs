@@ -3,6 +3,7 @@
 use crate::cluster::{Cluster, MS, Order, Phase};
 use crate::log;
 use crate::network::HostId;
+use crate::packet_half::PacketHalf;
 use crate::test_flows::{SentPacket, Turn, name};
 
 /// Longest delay between an end host and a node.
@@ -66,6 +67,10 @@ impl Cluster {
             .collect();
         if outcomes.is_empty() {
             return;
+        }
+        let halves = self.simulation.processes_mut().flat_map(|process| &mut process.packet_halves);
+        for (client, commits) in halves.map(PacketHalf::take_commits) {
+            *self.told_commits.entry(client).or_default() += commits;
         }
         self.flows.versions = self.rule_versions();
         for (at, tag, version, outcome) in outcomes {

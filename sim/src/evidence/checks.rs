@@ -25,6 +25,29 @@ fn violation(property: &'static str, text: String) -> Violation {
     Violation { property, text }
 }
 
+/// C2: a pipe is told no more commits than the logs have of its client number. Otherwise it got the
+/// outcome of another pipe's transaction.
+pub(crate) fn check_commits<'a>(
+    histories: impl Iterator<Item = &'a History>,
+    told: &BTreeMap<u64, u64>,
+) -> Vec<Violation> {
+    let mut logged: BTreeMap<u64, u64> = BTreeMap::new();
+    for history in histories {
+        let decided = history.log.values().flat_map(|entry| &entry.decided);
+        let committed = decided.filter(|(_, outcome)| matches!(outcome, Outcome::Committed(_)));
+        for op in committed.map(|(op, _)| op).collect::<BTreeSet<_>>() {
+            *logged.entry(op.0 >> 32).or_default() += 1;
+        }
+    }
+    let exceeds = |(client, told): (&u64, &u64)| {
+        let logged = logged.get(client).copied().unwrap_or(0);
+        let text =
+            || format!("client {client} was told {told} commits, but the logs have {logged}");
+        (*told > logged).then(|| violation("C2", text()))
+    };
+    told.iter().filter_map(exceeds).collect()
+}
+
 /// C2: a client's answer equals the outcome of its operation's first decision in the log, and no
 /// operation is refused. The replay of the log finds operations that took effect twice.
 pub(crate) fn once(history: &History) -> Vec<Violation> {

@@ -21,6 +21,7 @@ mod releases;
 mod replay;
 
 pub use checks::Violation;
+pub(crate) use checks::check_commits;
 pub use history::History;
 use nearstate_store::{NodeId, ShardId};
 pub use record::{
