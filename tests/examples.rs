@@ -155,24 +155,26 @@ fn starts() -> [Start; 2] {
 /// Returns a table `remote` with all keys.
 fn remote() -> RemoteConfig {
     let (transport, rdma_card) = (RemoteTransport::Rdma, Some("c".into()));
-    RemoteConfig { transport, rdma_card, rdma_despite_key: true }
+    RemoteConfig { transport, rdma_card, rdma_despite_key: true, forward_despite_shm: true }
+}
+
+/// Adds the keys of a value and of all values in it.
+fn add_keys(value: &toml::Value, keys: &mut Vec<String>) {
+    match value {
+        toml::Value::Table(table) => {
+            for (key, value) in table {
+                keys.push(key.clone());
+                add_keys(value, keys);
+            }
+        }
+        toml::Value::Array(values) => values.iter().for_each(|value| add_keys(value, keys)),
+        _ => {}
+    }
 }
 
 /// Returns all keys that a configuration can have. The code uses no `..`, so that a new key cannot
 /// be forgotten here.
 fn all_keys() -> Vec<String> {
-    fn walk(value: &toml::Value, keys: &mut Vec<String>) {
-        match value {
-            toml::Value::Table(table) => {
-                for (key, value) in table {
-                    keys.push(key.clone());
-                    walk(value, keys);
-                }
-            }
-            toml::Value::Array(values) => values.iter().for_each(|value| walk(value, keys)),
-            _ => {}
-        }
-    }
     let names = ["firewall", "nat"];
     let mut chain = ChainConfig::named(&names).unwrap();
     chain.load_balancer = ChainConfig::named(&["load-balancer"]).unwrap().load_balancer;
@@ -228,7 +230,7 @@ fn all_keys() -> Vec<String> {
             names: HostNames::default(),
             restore: None,
         };
-        walk(&toml::Value::try_from(&config).unwrap(), &mut keys);
+        add_keys(&toml::Value::try_from(&config).unwrap(), &mut keys);
     }
     keys
 }

@@ -51,7 +51,7 @@ impl Rows {
         println!("{name:<28} {value:>10.3} {unit:<9} {said:>9} {beside}");
         if let Some((_, mpps, factor)) = VPP.iter().find(|(row, ..)| *row == name) {
             println!(
-                "    VPP on the reference machine: {mpps} Mpps; the aim there is {factor} times that"
+                "    VPP on the reference machine: {mpps} Mpps; aim there: {factor} times that"
             );
         }
         self.report.keep_beside(name, (value, unit), aim);

@@ -1,7 +1,8 @@
 //! Measures how the rate of new flows grows with the threads of a store.
 //!
-//! One node owns two shards without other replicas. Its store has one thread, or one for each shard.
-//! The packet thread needs a processor too, so the gain shows fully from three processors on.
+//! One node owns two shards without other replicas. Its store has one thread, or one for each
+//! shard. The packet thread needs a processor too, so the gain shows fully from three processors
+//! on.
 
 use crate::cluster::{Node, PATIENCE, RemoteWay};
 use crate::function::NAT44;

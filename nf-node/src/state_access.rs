@@ -146,6 +146,9 @@ pub trait StateAccess {
         true
     }
 
+    /// Counts packets of a slot that have arrived at this node, so that the slot can follow them.
+    fn count_arrivals(&mut self, _slot: SlotId, _packets: u32) {}
+
     /// Returns how this node can read a slot now.
     fn reach(&mut self, _now: Time, _slot: SlotId) -> Reach {
         Reach::Here

@@ -36,8 +36,8 @@ pub(super) struct SteerArgs {
     /// Interface that leads to a node; repeat it for each node
     #[arg(long, value_name = "NODE=INTERFACE", required = true, value_parser = parse_link)]
     to: Vec<(String, String)>,
-    /// Run the XDP program in the drivers of the interfaces: faster, but all drivers must support
-    /// redirection
+    /// Steer in the drivers of the interfaces, by XDP: faster for short packets, but all drivers
+    /// must support redirection
     #[arg(long)]
     in_driver: bool,
     /// Program this Open vSwitch bridge instead, named as for `ovs-ofctl`

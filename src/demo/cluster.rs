@@ -11,7 +11,7 @@ use super::steerer::{SlotOf, Steerer};
 use super::{SLOTS, rundir};
 use crate::node_request::{CLUSTER_NAME, ClusterName};
 use nearstate_nf_node::chain::Chain;
-use nearstate_nf_node::config::chain::ChainConfig;
+use nearstate_nf_node::config::chain::{ChainConfig, Remote};
 use nearstate_nf_node::config::host_names::HostNames;
 use nearstate_nf_node::config::node::{
     CAPACITY_MAX, Durability, NodeConfig, PortConfig, Start, TimingConfig,
@@ -133,7 +133,11 @@ fn settings(plan: &ClusterPlan) -> NodeConfig {
         router: None,
         table_capacity: plan.table_capacity,
         shared_memory_reads: true,
-        remote: RemoteConfig { transport: plan.transport, ..RemoteConfig::default() },
+        remote: RemoteConfig {
+            transport: plan.transport,
+            forward_despite_shm: plan.chain.remote != Remote::Read,
+            ..RemoteConfig::default()
+        },
         end_with_stdin: true,
         steer_seed: plan.steer_seed,
         timing: timing(plan.slower.into()),

@@ -1,4 +1,4 @@
-//! Compiles the XDP program on the host that runs it, with `clang` and the headers of libbpf.
+//! Compiles the steering program on the host that runs it, with `clang` and the headers of libbpf.
 //!
 //! So the `nearstate` build needs neither, and the code fits the running kernel.
 
@@ -9,20 +9,20 @@ use thiserror::Error;
 const PROGRAM: (&str, &str) = ("steer.bpf.c", include_str!("../../placement/xdp/steer.bpf.c"));
 const HEADER: (&str, &str) = ("slot.h", include_str!("../../placement/xdp/slot.h"));
 
-/// Why the XDP program was not compiled.
+/// Why the steering program was not compiled.
 #[derive(Debug, Error)]
 pub(crate) enum CompileError {
     /// `clang` cannot be run.
     #[error(
-        "the XDP program is compiled on this host, and `clang` cannot be run ({0}): install \
+        "the steering program is compiled on this host, and `clang` cannot be run ({0}): install \
          clang and libbpf-dev"
     )]
     NoCompiler(io::Error),
     /// `clang` reported an error.
-    #[error("clang failed to compile the XDP program (is libbpf-dev installed?): {0}")]
+    #[error("clang failed to compile the steering program (is libbpf-dev installed?): {0}")]
     Refused(String),
     /// The temporary files cannot be written.
-    #[error("cannot write temporary files for the XDP program: {0}")]
+    #[error("cannot write temporary files for the steering program: {0}")]
     NoPlace(io::Error),
 }
 

@@ -6,7 +6,7 @@
 //! `packets_steered_in_the_driver_come_out_of_the_interface_that_leads_to_the_node`.
 //!
 //! With a steerer, nearly every packet arrives at the node that has its flow state. [`run`] follows
-//! the cluster map and updates the tables of [`program`], an XDP program, or of a [`switch`] that
+//! the cluster map and updates the tables of [`program`], a BPF program, or of a [`switch`] that
 //! speaks OpenFlow. When this process ends, the router routes as before; a switch keeps the last
 //! map.
 
@@ -58,9 +58,9 @@ pub(crate) struct SteererPlan {
     pub(crate) from: Vec<String>,
     /// The interface that leads to each node, by the node's name.
     pub(crate) to: BTreeMap<String, String>,
-    /// OpenFlow switch to program instead of an XDP program.
+    /// OpenFlow switch to program instead of the steering program.
     pub(crate) switch: Option<String>,
-    /// Attaches the XDP program in the interface's driver, which is faster but needs driver
+    /// Attaches the steering program in the interface's driver, which is faster but needs driver
     /// support.
     pub(crate) in_driver: bool,
 }
@@ -80,16 +80,16 @@ pub(crate) enum SteerError {
         source: std::io::Error,
     },
     /// The kernel rejects the program.
-    #[error("the kernel rejects the XDP program (it needs root): {0}")]
+    #[error("the kernel rejects the steering program (it needs root): {0}")]
     Load(#[from] EbpfError),
     /// The program cannot be attached.
-    #[error("the XDP program cannot be attached: {0}")]
+    #[error("the steering program cannot be attached: {0}")]
     Attach(#[from] ProgramError),
     /// A table of the program cannot be read or written.
-    #[error("cannot access a table of the XDP program: {0}")]
+    #[error("cannot access a table of the steering program: {0}")]
     Table(#[from] MapError),
     /// The table of interfaces cannot be written.
-    #[error("cannot access a table of the XDP program: {0}")]
+    #[error("cannot access a table of the steering program: {0}")]
     Cables(#[from] XdpMapError),
     /// The OpenFlow switch failed.
     #[error(transparent)]

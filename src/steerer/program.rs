@@ -19,9 +19,9 @@ use std::{fmt, io};
 /// Number of entries in each half of the owner table.
 const HALF: u32 = nearstate_placement::steer::SLOTS_MAX;
 
-/// Settings in the order of the XDP program: seed, slots, affinity, side, tenant, four words of the
-/// subscriber mask, the active half, whether the map is old, and the nodes' shared Ethernet address
-/// with a flag that the address is set.
+/// Settings in the order of the steering program: seed, slots, affinity, side, tenant, four words
+/// of the subscriber mask, the active half, whether the map is old, and the nodes' shared Ethernet
+/// address with a flag that the address is set.
 type Settings = [u32; 13];
 const HALF_AT: usize = 9;
 const OLD_AT: usize = 10;
@@ -44,7 +44,7 @@ impl fmt::Display for Counts {
     }
 }
 
-/// The running XDP program. Dropping it detaches the program from the interfaces.
+/// The running steering program. Dropping it detaches the program from the interfaces.
 pub(super) struct Program {
     /// Owns the program and its attachments.
     ebpf: Ebpf,

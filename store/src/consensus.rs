@@ -7,6 +7,8 @@ use crate::types::{LogIndex, NodeId, ShardId, Term, Time};
 use core::time::Duration;
 use thiserror::Error;
 
+/// Interval of the default heartbeats, which are sent at its multiples.
+pub(crate) const BEAT_MS: u64 = 12;
 /// Most nodes in one shard's group, voters and learners together.
 pub const GROUP_NODES_MAX: usize = 64;
 /// Largest payload of one log entry.
@@ -84,7 +86,7 @@ pub struct Timing {
 impl Default for Timing {
     fn default() -> Self {
         Self {
-            heartbeat_ms: crate::host::clock::BEAT_MS,
+            heartbeat_ms: BEAT_MS,
             election_min_ms: 250,
             election_max_ms: 400,
             lease_ms: 40,

@@ -107,7 +107,7 @@ fn missing_queues_are_reported_and_a_new_one_is_served() {
     let mut rig = Rig::new(1);
     rig.pipes = 3;
     rig.run(CLIENT, "ethtool -L n1 tx 1");
-    rig.run(NODES, "ethtool -L in1 rx 1");
+    rig.run(NODES, "ethtool -L in1 rx 1 tx 1");
     let (_node, mut log) = with_log(&rig, &rig.configure(1, "af-xdp", FORM));
     line_with(&mut log, "fewer packet threads than `pipes` names");
     assert_eq!(counters(&rig)["pipes_without_queue"], 2);

@@ -92,8 +92,8 @@ impl Rig {
             ] {
                 let (there, here) = (rig.name(host), rig.name(NODES));
                 let cable = format!(
-                    "link add n{node} netns {there} {QUEUES} type veth peer name {side}{node} netns \
-                     {here} {QUEUES}"
+                    "link add n{node} netns {there} {QUEUES} type veth peer name {side}{node} \
+                     netns {here} {QUEUES}"
                 );
                 expect(Command::new("ip").args(cable.split(' ')));
                 rig.run(host, &format!("ip addr add {v4} dev n{node} noprefixroute"));

@@ -400,7 +400,10 @@ impl NodeConfig {
         {
             return Err(range("port.ring", ring, "a power of two from 2 to 65536"));
         }
-        let has_tags = matches!(self.port, PortConfig::Shm { .. } | PortConfig::Pcap { .. });
+        let has_tags = match self.port {
+            PortConfig::Shm { .. } => !self.remote.forward_despite_shm,
+            _ => matches!(self.port, PortConfig::Pcap { .. }),
+        };
         if self.chain.remote != Remote::Read && has_tags {
             return Err(NodeConfigError::Conflict(
                 "`chain.remote` lets packets leave at other nodes, but the program behind a port \

@@ -30,6 +30,9 @@ pub struct RemoteConfig {
     /// Whether RDMA may be used in a cluster with a key. Its reads are neither encrypted nor
     /// authenticated.
     pub rdma_despite_key: bool,
+    /// Whether packets of a shared-memory port may leave at other nodes. The program behind the
+    /// ports must then read those of all nodes.
+    pub forward_despite_shm: bool,
 }
 
 impl RemoteConfig {

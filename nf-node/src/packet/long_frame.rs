@@ -143,8 +143,8 @@ impl Run {
             || next_end - self.transport > TRANSPORT_BYTES_MAX
     }
 
-    /// Adds a frame of `frame_bytes` if it continues the run. `headers` are its first bytes, as many
-    /// as the headers of `head` have. The caller has verified the TCP checksum of both.
+    /// Adds a frame of `frame_bytes` if it continues the run. `headers` are its first bytes, as
+    /// many as the headers of `head` have. The caller has verified the TCP checksum of both.
     pub(crate) fn add(&mut self, head: &mut Frame, headers: &[u8], frame_bytes: usize) -> bool {
         let payload = frame_bytes.saturating_sub(self.header_bytes);
         let mut expected = [0; HEADERS_MAX];

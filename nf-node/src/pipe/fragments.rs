@@ -5,8 +5,8 @@
 //! ([`crate::nf::fragments`]), in the record's own slot and under its own leases. It leaves when
 //! that is committed. A later fragment only joins the record. If the first fragment has not passed
 //! any node yet, a later one waits. It then holds no claim and checks the record again: often at
-//! first, then rarely. A first fragment that passes this pipe wakes it. Fragments of a datagram that
-//! are parked together share one transaction (`joint`).
+//! first, then rarely. A first fragment that passes this pipe wakes it. Fragments of a datagram
+//! that are parked together share one transaction (`joint`).
 //!
 //! **Invariant:** A later fragment never creates state. Test:
 //! `a_fragment_without_its_first_one_is_dropped_and_leaves_no_state`.

@@ -352,7 +352,8 @@ pub trait Output {
     /// Returns the packet with a reason if it cannot leave. The pipe then drops it.
     fn leave(&mut self, frame: Frame, valid_until: Time) -> Result<(), (Frame, DropReason)>;
 
-    /// Returns the size of the segments that travel behind a frame, if it is the head of a long one.
+    /// Returns the size of the segments that travel behind a frame, if it is the head of a long
+    /// one.
     #[inline(always)]
     fn tail_of(&self, _frame: &Frame) -> TailSize {
         TailSize::NONE

@@ -355,8 +355,8 @@ fn open_tap(mut request: libc::ifreq, is_multiple: bool) -> io::Result<OwnedFd> 
 fn ask_driver<const N: usize>(name: &str, mut words: [u32; N]) -> Option<[u32; N]> {
     let (socket, mut request) = (control_socket(name).ok()?, request(name).ok()?);
     request.ifr_ifru.ifru_data = words.as_mut_ptr().cast();
-    // SAFETY: SIOCETHTOOL reads one `ifreq`, and reads and writes the structure of the command. Both
-    // are live for the call, and the two callers pass structures of the right size.
+    // SAFETY: SIOCETHTOOL reads one `ifreq`, and reads and writes the structure of the command.
+    // Both are live for the call, and the two callers pass structures of the right size.
     check_result(unsafe { libc::ioctl(socket.as_raw_fd(), libc::SIOCETHTOOL, &raw mut request) })
         .ok()?;
     Some(words)

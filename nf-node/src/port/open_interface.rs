@@ -6,8 +6,8 @@ use crate::port::packet_link::PacketLink;
 use crate::port::tap_link::TapLink;
 use crate::port::xdp_link::XdpLink;
 
-/// Drivers of interfaces that lead to senders on this host. With an XDP program the kernel cuts each
-/// long frame, and copies each segment once more.
+/// Drivers of interfaces that lead to senders on this host. With an XDP program the kernel cuts
+/// each long frame, and copies each segment once more.
 const VIRTUAL_DRIVERS: [&str; 3] = ["veth", "netkit", "tun"];
 
 /// An interface before its links are dealt out to packet threads.

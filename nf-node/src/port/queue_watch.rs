@@ -31,14 +31,13 @@ impl<Q: Send + 'static> QueueWatch<Q> {
         served: usize,
         mut open: impl FnMut(u32) -> io::Result<Q> + Send + 'static,
     ) -> Option<Self> {
-        // Drivers may count queues that take no socket.
-        let mut known = interface.receive_queues()?;
+        // A queue that only sends takes a socket too, which serves it once it receives.
+        let mut known = interface.receive_queues()?.max(served);
         let ((_is_wanted, is_wanted), (sender, added)) = (channel(), channel());
-        let mut numbers = served as u32..;
         let watch = move || {
             while is_wanted.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 let present = interface.receive_queues().unwrap_or(known).max(known);
-                for number in numbers.by_ref().take(present - known) {
+                for number in known as u32..present as u32 {
                     // The watch may have ended meanwhile.
                     let _ = sender.send(reported(&interface.name, number, open(number)));
                 }

@@ -9,9 +9,9 @@
 //! The kernel receives no frames of the interface while the node runs, so do not use it for a
 //! remote shell. This code completes checksums that senders on this host have left to a card. Long
 //! frames with several segments do not arrive here, if the program runs in the interface's driver.
-//! Otherwise the kernel merges segments before, and they are lost. XDP does not show VLAN tags that a card or a
-//! virtual link stores separately. Turn that off with `rxvlan off` on the interface and `txvlan
-//! off` on its peer.
+//! Otherwise the kernel merges segments before, and they are lost. XDP does not show VLAN tags that
+//! a card or a virtual link stores separately. Turn that off with `rxvlan off` on the interface and
+//! `txvlan off` on its peer.
 
 use crate::frame::{Burst, FRAME_BYTES, Frame, FramePool};
 use crate::packet::ethernet::{HEADER_BYTES, TAG_BYTES, VLAN_TAGS_MAX};

@@ -56,6 +56,7 @@ impl Answers {
 pub(super) fn text(scrape: &Scrape) -> prometheus::Result<String> {
     let metrics = Metrics(Registry::new());
     add_packets(&metrics, &scrape.status)?;
+    add_pipes(&metrics, &scrape.status)?;
     add_shards(&metrics, &scrape.status)?;
     add_cluster(&metrics, scrape)?;
     add_pools(&metrics, &scrape.pools)?;
@@ -107,6 +108,27 @@ const GAUGES: [&str; 5] = [
     "pipes_without_processor",
 ];
 
+fn add_pipes(metrics: &Metrics, status: &StatusReport) -> prometheus::Result<()> {
+    let mut of_pipes = status.counters.iter().filter_map(|(name, count)| {
+        let (pipe, packets) = name.strip_prefix(PIPE)?.split_once(':')?;
+        let outcome = match packets {
+            "port_losses" => "lost",
+            "seconds_saturated" => return None,
+            other => other.strip_prefix("packets_").unwrap_or(other),
+        };
+        Some(([pipe.to_owned(), outcome.to_owned()], *count))
+    });
+    metrics.counter(
+        (
+            "nearstate_pipe_packets_total",
+            "Packets that each packet thread has received (in), sent (out), dropped, and lost at \
+             its port, if there are several.",
+        ),
+        ["pipe", "outcome"],
+        &mut of_pipes,
+    )
+}
+
 fn add_packets(metrics: &Metrics, status: &StatusReport) -> prometheus::Result<()> {
     let of = |prefix: &'static str| {
         let counts = status.counters.iter();
@@ -120,24 +142,6 @@ fn add_packets(metrics: &Metrics, status: &StatusReport) -> prometheus::Result<(
         ("nearstate_packets_total", "Packets that the node has received (in) and sent (out)."),
         ["direction"],
         &mut of("packets_"),
-    )?;
-    let of_pipes = of(PIPE).filter_map(|([name], count)| {
-        let (pipe, packets) = name.split_once(':')?;
-        let outcome = match packets {
-            "port_losses" => "lost",
-            "seconds_saturated" => return None,
-            other => other.strip_prefix("packets_").unwrap_or(other),
-        };
-        Some(([pipe.to_owned(), outcome.to_owned()], count))
-    });
-    metrics.counter(
-        (
-            "nearstate_pipe_packets_total",
-            "Packets that each packet thread has received (in), sent (out), dropped, and lost at its \
-             port, if there are several.",
-        ),
-        ["pipe", "outcome"],
-        &mut { of_pipes },
     )?;
     metrics.counter(
         ("nearstate_bytes_total", "Bytes that the node has received (in) and sent (out)."),

@@ -1,9 +1,9 @@
 //! Sends packets to the nodes that own their state.
 //!
-//! A task takes the packets that the pipes have put out and makes one message for each owner. It does
-//! not wait for one message before it sends the next. A packet goes back to a pipe if its shard
-//! has no owner at the moment, or if this node owns it by now. If a message fails, its packets are
-//! lost, as on any wire, and counted.
+//! A task takes the packets that the pipes have put out and makes one message for each owner. It
+//! does not wait for one message before it sends the next. A packet goes back to a pipe if its
+//! shard has no owner at the moment, or if this node owns it by now. If a message fails, its
+//! packets are lost, as on any wire, and counted.
 
 use super::control_answers::{Answers, refused};
 use super::slot_following::{self, Followed};

@@ -247,12 +247,13 @@ impl StateAccess for ClusterAccess {
         self.choice.as_mut().is_none_or(|choice| choice.looks_at_burst(now, packets))
     }
 
+    fn count_arrivals(&mut self, slot: SlotId, packets: u32) {
+        self.choice.iter().for_each(|choice| choice.count_many(slot, packets));
+    }
+
     fn reach(&mut self, now: Time, slot: SlotId) -> Reach {
         let shard = self.shard_of(slot);
         let local = self.local.get(usize::from(shard.0)).and_then(Option::as_ref);
-        if let Some(choice) = &self.choice {
-            choice.count(slot);
-        }
         if local.is_some_and(|local| now < local.lease.until()) {
             return Reach::Here;
         }

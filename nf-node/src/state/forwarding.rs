@@ -127,11 +127,11 @@ impl Forwarding {
         }
         let (mut at, mut forwarded) = (0, 0);
         while let Some(frame) = burst.get(at) {
-            let Some(shard) = self.shard_of_other_node(now, frame, access) else {
+            let frames = 1 + usize::from(pool.tails.size_of(frame).segments);
+            let Some(shard) = self.shard_of_other_node(now, (frame, frames), access) else {
                 at += 1;
                 continue;
             };
-            let frames = 1 + usize::from(pool.tails.size_of(frame).segments);
             if frames > self.leaving.room() {
                 // The queue is full, so this node processes the packet.
                 at += 1;
@@ -166,11 +166,12 @@ impl Forwarding {
     fn shard_of_other_node<S: StateAccess>(
         &self,
         now: Time,
-        frame: &Frame,
+        (frame, segments): (&Frame, usize),
         access: &mut S,
     ) -> Option<ShardId> {
         let parsed = parse_with(frame.as_slice(), Verify::Headers).ok()?;
         let slot = self.steering.slot(self.tenant, frame.side, &parsed.tuple);
+        access.count_arrivals(slot, segments as u32);
         match access.reach(now, slot) {
             Reach::Far(shard) => Some(shard),
             Reach::Mapped(shard) if self.rule == Remote::Forward => Some(shard),

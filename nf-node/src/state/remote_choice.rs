@@ -133,7 +133,12 @@ impl RemoteChoice {
 
     /// Counts a packet that has arrived.
     pub fn count(&self, slot: SlotId) {
-        self.arrivals.count_many(slot, self.weight);
+        self.count_many(slot, 1);
+    }
+
+    /// Counts packets that have arrived, such as the segments of a long frame.
+    pub fn count_many(&self, slot: SlotId, packets: u32) {
+        self.arrivals.count_many(slot, packets * self.weight);
     }
 
     /// Chooses the way of a packet. Until both ways are measured, a card reads, and the other

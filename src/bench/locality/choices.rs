@@ -152,7 +152,7 @@ impl Nodes {
     fn follow(&mut self, notification: Notification) -> Result<(), Failure> {
         match notification {
             Notification::Map(map) => self.owners = self.table.handle_map(&map),
-            Notification::Event(event @ Event::Died { .. }) => {
+            Notification::Event(event @ (Event::Died { .. } | Event::GivenUp { .. })) => {
                 return Err(event.to_string().into());
             }
             Notification::Failed(why) => return Err(why.into()),

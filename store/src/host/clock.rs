@@ -1,6 +1,7 @@
 //! The two clocks of the host. Only the drivers read them; pure code takes the time as an argument.
 
 use super::world;
+use crate::consensus::BEAT_MS;
 use crate::types::Time;
 use core::time::Duration;
 
@@ -11,9 +12,6 @@ use core::time::Duration;
 pub fn boot_now() -> Time {
     world::boot_now()
 }
-
-/// Interval of the default heartbeats, which are sent at its multiples.
-pub(crate) const BEAT_MS: u64 = 12;
 
 /// Shortens the delay of periodic work so that it ends with a heartbeat. An idle node then wakes
 /// once for both.

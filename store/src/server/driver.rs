@@ -54,8 +54,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_millis(10);
 
 /// Worker threads of [`runtime`]. With two, the tasks of a commit change threads and take twice the
-/// processor time. So [`StoreConfig::on_threads`] adds runtimes instead. Long computations run on the
-/// runtime's blocking threads.
+/// processor time. So [`StoreConfig::on_threads`] adds runtimes instead. Long computations run on
+/// the runtime's blocking threads.
 const WORKERS: usize = 1;
 
 /// Returns the runtime that stores are designed for. Nodes and benchmarks use it.

@@ -12,9 +12,10 @@
 use super::committer::{CommitRequest, Route};
 use super::heartbeat::until_next;
 use crate::batch::encode_batch;
+use crate::consensus::BEAT_MS;
 use crate::flow::port_warnings::PortWarnings;
 use crate::flow::upkeep::{Expiry, SOFT_STATE_MS, Upkeep, UpkeepClock};
-use crate::host::clock::{BEAT_MS, boot_now, wall_ms};
+use crate::host::clock::{boot_now, wall_ms};
 use crate::key::Key;
 use crate::net::messages::{NotServed, TRANSACTIONS_MAX};
 use crate::payload::Payload;

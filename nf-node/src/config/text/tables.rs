@@ -51,7 +51,7 @@ pub const NODE_TABLES: &[Table] = &[
             "eal",
         ],
     ),
-    ("remote", &["transport", "rdma-card", "rdma-despite-key"]),
+    ("remote", &["transport", "rdma-card", "rdma-despite-key", "forward-despite-shm"]),
     ("router", &["inside", "outside", "clamp-mss"]),
     ("router.inside", &["addresses", "routes", "mtu", "mac"]),
     ("router.outside", &["addresses", "routes", "mtu", "mac"]),

@@ -1,3 +1,5 @@
+//! Tests of merging segments into a long frame, and of cutting it again.
+
 use super::*;
 use crate::packet::PacketBuilder;
 use crate::tail::HEADROOM_BYTES;
@@ -88,7 +90,8 @@ proptest! {
         let in_tcp = at.wrapping_sub(run.transport);
         // The caller verifies the checksum, and the last segment may push.
         let checksum = tcp::field::CHECKSUM..tcp::field::CHECKSUM + 2;
-        prop_assume!(!checksum.contains(&in_tcp) && (in_tcp, mask) != (tcp::field::FLAGS, flags::PSH));
+        prop_assume!(!checksum.contains(&in_tcp));
+        prop_assume!((in_tcp, mask) != (tcp::field::FLAGS, flags::PSH));
         sent[2][at] ^= mask;
         prop_assert_eq!(merge(&sent, &mut FramePool::new(1).with_tails(1)).1, 2);
     }

@@ -99,7 +99,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         value
     }
 
-    /// Records the outcome of a fragment's transaction, also for the fragments that were part of it.
+    /// Records the outcome of a fragment's transaction, also for the fragments that were part of
+    /// it.
     pub(in crate::pipe) fn note_outcome(&mut self, place: u32, is_committed: bool) {
         let Self { parked_fragments, early, flow_order, chain, .. } = self;
         let sender = parked_fragments.get_mut(place);

@@ -178,9 +178,9 @@ impl PeerCards {
         }
     }
 
-    /// Returns the next answered read. Without a result, the caller must ask the owner over TCP. This
-    /// includes answers that came after the read lease had ended: the next round of a slow card would
-    /// be too late as well.
+    /// Returns the next answered read. Without a result, the caller must ask the owner over TCP.
+    /// This includes answers that came after the read lease had ended: the next round of a slow
+    /// card would be too late as well.
     pub(crate) fn poll(&mut self) -> Option<(Asked, Option<Found>)> {
         for place in 0..self.connections.len() {
             let State::Open(open) = &mut self.connections[place].1 else { continue };
