@@ -26,17 +26,12 @@ const PACKETS: [[u32; 2]; 2] = [[FLOWS, FEW], [FLOWS, 9 * FEW]];
 const NEW_FLOWS: [[u32; 2]; 2] = [[FLOWS, 0], [9 * FLOWS, 0]];
 const FLOWS: u32 = 1 << 10;
 const FEW: u32 = 64 * BURST_MAX as u32;
-/// Allowed instructions per packet of each function: the measured number, plus a tenth for other
-/// compilers.
-const EACH_MAX: [(&str, f64); 5] = [
-    ("nat44", 590.0),
-    ("nat64", 2740.0),
-    ("firewall", 525.0),
-    ("firewall6", 2000.0),
-    ("lb", 590.0),
-];
+/// Allowed instructions per packet of each function: the measured number, plus up to a tenth for
+/// other compilers.
+const EACH_MAX: [(&str, f64); 5] =
+    [("nat44", 580.0), ("nat64", 840.0), ("firewall", 525.0), ("firewall6", 615.0), ("lb", 580.0)];
 /// Allowed instructions for a new flow through NAT44, including its mapping.
-const NEW_MAX: f64 = 13_500.0;
+const NEW_MAX: f64 = 10_000.0;
 
 fn standing_still() -> Time {
     Time(1_000_000_000)

@@ -10,6 +10,7 @@ use crate::loopback::{Loopback, open};
 use crate::rows::Rows;
 use crate::tables::shape;
 use crate::traffic::shuffled;
+use nearstate_nf_node::pipe::PARKED_MAX;
 use nearstate_store::driver::runtime;
 use nearstate_store::{Doorbell, NodeId, ShardId, clock};
 use std::error::Error;
@@ -54,7 +55,9 @@ fn ns_per_flow(threads: usize, flows: u32) -> Result<f64, Box<dyn Error>> {
     })?;
     let bell = Arc::new(Doorbell::new()?);
     let access = node.access(&runtime, bell.clone(), RemoteWay::Mapped);
-    let mut pipe = Loopback::new(&chain, (access, shape.capacity), clock::boot_now).with_bell(bell);
+    let pipe = Loopback::new(&chain, (access, shape.capacity), clock::boot_now);
+    // A pipe parks no more packets of one shard.
+    let mut pipe = pipe.with_bell(bell).with_window(PARKED_MAX / 2);
     let traffic = NAT44.packets(&shuffled(flows));
     let ns = open(&mut pipe, &traffic, 0, traffic.len());
     drop(pipe);

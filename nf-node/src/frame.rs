@@ -122,11 +122,18 @@ impl FramePool {
     }
 
     /// Returns a frame to the pool. Frees it if the pool is full, so the pool never grows.
-    #[inline]
+    #[inline(always)]
     pub fn give(&mut self, frame: Frame) {
-        if self.tails.are_in_use() {
-            self.tails.discard(&frame);
+        // The compiler sees from this test that the vector does not grow.
+        if self.free.len() != self.free.capacity() && !self.tails.are_in_use() {
+            return self.free.push(frame);
         }
+        self.give_with_care(frame);
+    }
+
+    #[inline(never)]
+    fn give_with_care(&mut self, frame: Frame) {
+        self.tails.discard(&frame);
         if self.free.len() < self.capacity {
             self.free.push(frame);
         }

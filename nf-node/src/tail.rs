@@ -165,7 +165,7 @@ impl Tails {
     }
 
     /// Frees the tail of a frame, if it has one.
-    #[inline(never)]
+    #[inline]
     pub fn discard(&mut self, frame: &Frame) {
         let tail = self.detach(frame);
         self.free.extend(tail);

@@ -1,9 +1,10 @@
 //! The fast path: sends plain packets by their entry in the flow cache, without a run through the
 //! chain. Also creates these entries.
 //!
-//! The lookup passes over a burst three times, and each pass prefetches what the next one reads:
+//! The lookup passes over a burst several times, and each pass prefetches what the next one reads:
 //! the tags of the set, the line of the cache entry, and the state that the entry depends on.
-//! Checksums are verified while the lines come from memory.
+//! Checksums are verified while the lines come from memory. That is a pass of its own: a prefetch
+//! may wait for the page tables, and only prefetches that are close together wait at the same time.
 
 use crate::counters::Counters;
 use crate::frame::{Burst, Frame};
@@ -51,12 +52,12 @@ impl Lookup {
         sets.prefetch_tags(self.home);
     }
 
-    /// Prefetches the probable line, and checks the frame meanwhile.
+    /// Checks the frame. The packet must run through the chain if it is not intact.
     #[inline(always)]
-    fn guess(&mut self, frame: &Frame, sets: &Sets<'_>) {
-        let line = if self.is_plain { sets.guess(self.home) } else { NO_LINE };
-        self.is_plain = self.is_plain && plain::is_intact(frame, self.ip, self.key.is_v6());
-        self.line = if self.is_plain { line } else { NO_LINE };
+    fn check(&mut self, frame: &Frame) {
+        if !(self.is_plain && plain::is_intact(frame, self.ip, self.key.is_v6())) {
+            (self.is_plain, self.line) = (false, NO_LINE);
+        }
     }
 
     /// Checks the key in the line, and prefetches what the entry needs. Returns whether the key is
@@ -140,8 +141,12 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         for (lookup, frame) in lookups.iter_mut().zip(frames) {
             lookup.begin(frame, &sets);
         }
+        for lookup in &mut *lookups {
+            // The home of a packet that is not plain is an earlier one, which does no harm.
+            lookup.line = sets.guess(lookup.home);
+        }
         for (lookup, frame) in lookups.iter_mut().zip(frames) {
-            lookup.guess(frame, &sets);
+            lookup.check(frame);
         }
         let mut is_any_left = false;
         for lookup in &mut *lookups {
