@@ -42,8 +42,8 @@ impl Ports {
 
     /// Returns the packet thread for a frame, as a network card chooses it: by the flow.
     fn pipe_of(&self, frame: &[u8]) -> usize {
-        match parse_with(frame, Verify::Headers) {
-            Ok(parsed) if self.pipes > 1 => {
+        match (self.pipes > 1).then(|| parse_with(frame, Verify::Headers)) {
+            Some(Ok(parsed)) => {
                 let mut hasher = DefaultHasher::new();
                 parsed.tuple.hash(&mut hasher);
                 hasher.finish() as usize % self.pipes

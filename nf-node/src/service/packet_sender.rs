@@ -100,28 +100,29 @@ impl PacketSender {
         }
     }
 
-    /// Gives a packet to the pipe of its slot, so that the packets of a flow keep their order.
+    /// Gives a packet to the pipe of its slot, so that the packets of a flow keep their order. The
+    /// caller must wake the pipes afterwards.
     fn hand_in(&self, side: Side, bytes: &[u8]) {
-        let (tenant, steering) = &self.steering;
-        let pipe = match parse_with(bytes, Verify::Headers) {
-            Ok(parsed) if self.arriving.len() > 1 => {
-                usize::from(steering.slot(*tenant, side, &parsed.tuple).0) % self.arriving.len()
-            }
-            _ => 0,
-        };
-        let (exchange, bell) = &self.arriving[pipe];
-        exchange.put_copy(side, bytes);
-        bell.ring();
+        let ((tenant, steering), pipes) = (&self.steering, self.arriving.len());
+        let parsed = (pipes > 1).then(|| parse_with(bytes, Verify::Headers).ok()).flatten();
+        let slot = parsed.map_or(0, |parsed| steering.slot(*tenant, side, &parsed.tuple).0);
+        self.arriving[usize::from(slot) % pipes].0.put_copy(side, bytes);
+    }
+
+    /// Wakes the pipes for which packets wait.
+    fn wake_pipes(&self) {
+        let waited_for = self.arriving.iter().filter(|(exchange, _)| !exchange.is_empty());
+        waited_for.for_each(|(_, bell)| bell.ring());
     }
 
     /// Takes the packets that the pipes have put out, and groups them by owner.
     fn group_by_owner(&self, store: &Store, me: NodeId) -> Vec<(NodeId, Message)> {
         let mut open: BTreeMap<NodeId, Message> = BTreeMap::new();
-        let mut full = Vec::new();
+        let (mut full, mut owners) = (Vec::new(), BTreeMap::new());
         while let Some(frame) = self.leaving.take() {
             let shard = ShardId(frame.tag as u16);
-            let status = store.status(shard);
-            match status.and_then(|status| status.leader).filter(|owner| *owner != me) {
+            let owner = owners.entry(shard).or_insert_with(|| store.status(shard)?.leader);
+            match owner.filter(|owner| *owner != me) {
                 Some(owner) => {
                     let message = open.entry(owner).or_default();
                     let bytes = frame.as_slice().to_vec();
@@ -135,6 +136,7 @@ impl PacketSender {
             }
             self.leaving.give(frame);
         }
+        self.wake_pipes();
         full.extend(open.into_iter().filter(|(_, message)| !message.packets.is_empty()));
         full
     }
@@ -191,6 +193,7 @@ impl Answers {
         for ForwardedPacket { side, bytes } in packets {
             packet_sender.hand_in(*side, bytes);
         }
+        packet_sender.wake_pipes();
         Response::Taken
     }
 }

@@ -71,6 +71,12 @@ impl Exchange {
         }
     }
 
+    /// Whether no frame waits.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.full.is_empty()
+    }
+
     /// Returns the number of frames that can be added.
     fn room(&self) -> usize {
         self.empty.len()
