@@ -31,8 +31,6 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const FINAL_COUNTERS_TIMEOUT: Duration = Duration::from_millis(300);
 /// Timeout until the cluster is ready for traffic.
 pub(crate) const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Time after which a shard may have another owner than the map prefers.
-const STRICT_SETTLE_TIME: Duration = Duration::from_secs(10);
 /// Pause between two checks, and after a failed request.
 const CHECK_PAUSE: Duration = Duration::from_millis(50);
 
@@ -66,11 +64,26 @@ pub(crate) enum Notification {
     Failed(String),
 }
 
+/// How to wait for a cluster.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Settling {
+    /// The timeout. After half of it, owners and connections need not be the wanted ones.
+    pub(crate) timeout: Duration,
+    /// Connections between RDMA cards that each node should have opened.
+    pub(crate) rdma_connections: u64,
+}
+
+impl Default for Settling {
+    fn default() -> Self {
+        Self { timeout: SETTLE_TIMEOUT, rdma_connections: 0 }
+    }
+}
+
 /// A command of the driver's thread.
 #[derive(Debug)]
 pub(crate) enum Order {
-    /// Report when the cluster is ready for traffic, or after this time what is missing.
-    Settle(Duration),
+    /// Report when the cluster is ready for traffic, or what is missing.
+    Settle(Settling),
     /// Move this many slots back and forth between two shards.
     Move(u32),
     /// Kill the process of this node.
@@ -233,8 +246,8 @@ impl ControlThread {
 
     async fn on_order(&mut self, order: Order, orders: &mpsc::UnboundedReceiver<Order>) {
         match order {
-            Order::Settle(patience) => {
-                let settled = self.settle(orders, patience).await;
+            Order::Settle(settling) => {
+                let settled = self.settle(orders, settling).await;
                 self.notify(Notification::Settled(settled));
             }
             Order::Move(slots) => {
@@ -273,7 +286,7 @@ impl ControlThread {
     async fn settle(
         &self,
         orders: &mpsc::UnboundedReceiver<Order>,
-        patience: Duration,
+        Settling { timeout, rdma_connections }: Settling,
     ) -> Result<(), String> {
         let began = Instant::now();
         loop {
@@ -281,12 +294,14 @@ impl ControlThread {
             for (_, address) in self.ready.values() {
                 reports.extend(status(&self.cluster, *address, ANSWER_TIMEOUT).await);
             }
-            let strictly = began.elapsed() < STRICT_SETTLE_TIME;
+            let strictly = began.elapsed() < timeout / 2;
             let map = self.map.borrow().clone();
-            match readiness::missing_condition(&map, &reports, self.ready.len(), strictly) {
+            let missing = readiness::missing_condition(&map, &reports, self.ready.len(), strictly);
+            let connections = if strictly { rdma_connections } else { 0 };
+            match missing.or_else(|| readiness::missing_connection(&reports, connections)) {
                 None => return Ok(()),
                 Some(_) if orders.is_closed() => return Err("the demo has ended".to_owned()),
-                Some(missing) if began.elapsed() > patience => {
+                Some(missing) if began.elapsed() > timeout => {
                     return Err(missing);
                 }
                 Some(_) => sleep(CHECK_PAUSE).await,

@@ -41,6 +41,18 @@ pub(crate) fn missing_condition(
     lacking.or_else(|| (strictly && !is_even(map)).then(|| "shards are not spread yet".to_owned()))
 }
 
+/// Names a node that has opened fewer connections between RDMA cards than `wanted`. A node that has
+/// fallen back to TCP lacks none.
+pub(crate) fn missing_connection(reports: &[StatusReport], wanted: u64) -> Option<String> {
+    let is_connecting = |report: &&StatusReport| {
+        let counters = || report.counters.iter();
+        let opened = counters().find(|(name, _)| name == "rdma_connections_opened");
+        opened.map_or(0, |(_, count)| *count) < wanted
+            && !counters().any(|(name, _)| name.starts_with("rdma_fallback:"))
+    };
+    reports.iter().find(is_connecting).map(|node| format!("{} connects its card", node.name))
+}
+
 /// Whether the numbers of preferred shards, and of replicas, differ by at most one between live
 /// nodes.
 fn is_even(map: &Map) -> bool {
@@ -141,6 +153,21 @@ mod tests {
         let both = [report(1, &[system]), report(2, &[(1, Owner, 3)])];
         assert_eq!(missing_condition(&map(), &both, 3, true), None);
         assert!(missing_condition(&Map::unformed(), &[], 3, false).is_some());
+    }
+
+    #[test]
+    fn traffic_waits_for_the_connections_of_cards_that_work() {
+        for (counter, count, wanted, waits) in [
+            ("rdma_connections_opened", 1, 2, true),
+            ("rdma_connections_opened", 2, 2, false),
+            ("rdma_fallback:no-card", 1, 2, false),
+            ("commits", 5, 2, true),
+            ("commits", 5, 0, false),
+        ] {
+            let counters = vec![(counter.to_owned(), count)];
+            let reports = [StatusReport { counters, ..report(1, &[]) }];
+            assert_eq!(missing_connection(&reports, wanted).is_some(), waits, "{counter} {count}");
+        }
     }
 
     #[test]

@@ -7,7 +7,7 @@
 use super::DemoError;
 use super::DemoPlan;
 use super::console::Console;
-use super::control::{Control, Notification, Order, SETTLE_TIMEOUT};
+use super::control::{Control, Notification, Order, SETTLE_TIMEOUT, Settling};
 use super::driver::Driver;
 use super::measure::Meter;
 use super::moves::SLOTS_AT_ONCE;
@@ -18,6 +18,7 @@ use super::replay::Replay;
 use super::report::{KillReport, NodeReport};
 use super::script::Script;
 use super::steerer::Steerer;
+use nearstate_nf_node::config::remote::RemoteTransport;
 use nearstate_orchestrator::event::Event;
 use nearstate_orchestrator::inventory::ReadyNode;
 use nearstate_placement::Map;
@@ -75,6 +76,15 @@ struct Progress {
     owned: Vec<(String, usize)>,
 }
 
+/// Returns how to wait for the cluster. Without its connections, the first reads would use TCP.
+fn settling(plan: &DemoPlan) -> Settling {
+    let others = if plan.transport == RemoteTransport::Rdma { plan.nodes - 1 } else { 0 };
+    Settling {
+        timeout: SETTLE_TIMEOUT * plan.slower.into(),
+        rdma_connections: u64::from(others) * u64::from(plan.pipes),
+    }
+}
+
 /// A run in progress.
 pub(crate) struct Run<'a> {
     driver: Driver<'a, Ports>,
@@ -113,7 +123,7 @@ impl<'a> Run<'a> {
         self.wait_until(ready_max_ms, "not all nodes are ready", |run| {
             run.progress.ready >= nodes
         })?;
-        self.control.order(Order::Settle(SETTLE_TIMEOUT * plan.slower.into()));
+        self.control.order(Order::Settle(settling(plan)));
         self.wait_until(ready_max_ms, "the cluster is not ready for traffic", |run| {
             run.progress.settled.is_some()
         })?;

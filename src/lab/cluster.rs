@@ -14,7 +14,7 @@ use super::namespaces::Lab;
 use super::steering::{Middle, Steering};
 use super::switches;
 use super::system_under_test::{Daemon, route_to, until};
-use crate::demo::control::{Control, Notification, Order, SETTLE_TIMEOUT};
+use crate::demo::control::{Control, Notification, Order, Settling};
 use crate::node_request::{CLUSTER_NAME, ClusterName};
 use nearstate_orchestrator::event::Event;
 use nearstate_orchestrator::executor::{NodeLife, NodeTemplate};
@@ -360,7 +360,7 @@ impl Controller {
     /// new nodes while it settles.
     fn settle_if_ready(&self) {
         if !self.settling.is_empty() && self.ready.len() == usize::from(self.wanted) {
-            self.control.order(Order::Settle(SETTLE_TIMEOUT));
+            self.control.order(Order::Settle(Settling::default()));
         }
     }
 

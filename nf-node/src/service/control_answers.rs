@@ -327,6 +327,10 @@ impl Answers {
         let cards = self.store().map(|store| store.card_status().named());
         let cards = cards.into_iter().flatten().filter(|(_, count)| *count > 0);
         counters.extend(cards.map(|(name, count)| (format!("{FALLBACK}{name}"), count)));
+        let opened = self.store().map_or(0, |store| store.card_status().opened());
+        if opened > 0 {
+            counters.push(("rdma_connections_opened".to_owned(), opened));
+        }
         let warnings = self.port_warnings();
         if warnings > 0 {
             counters.push(("port_warnings".to_owned(), warnings));

@@ -9,7 +9,7 @@ use crate::bench::packet_path::function::NAT44;
 use crate::bench::packet_path::traffic::{SHORT, shuffled};
 use crate::demo::SLOTS;
 use crate::demo::cluster::{self, ClusterPlan};
-use crate::demo::control::{Control, Notification, Order, SETTLE_TIMEOUT};
+use crate::demo::control::{Control, Notification, Order, SETTLE_TIMEOUT, Settling};
 use crate::demo::driver::PacketPorts as _;
 use crate::demo::node_table::NodeTable;
 use crate::demo::ports::Ports;
@@ -139,7 +139,7 @@ impl Nodes {
                     nodes.table.handle_ready(&name, node.node);
                     ready += 1;
                     if ready == NODES.len() {
-                        nodes.control.order(Order::Settle(SETTLE_TIMEOUT));
+                        nodes.control.order(Order::Settle(Settling::default()));
                     }
                 }
                 Some(Notification::Settled(settled)) => return Ok(settled.map(|()| nodes)?),

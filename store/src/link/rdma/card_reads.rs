@@ -209,6 +209,12 @@ impl<C: Card> CardReads<C> {
 
     /// Returns the next answer with the read that it is for.
     pub fn take(&mut self) -> Option<(Asked, Result<Found, RemoteError>)> {
+        self.complete_round();
+        self.answers.pop_front()
+    }
+
+    /// Ends the round in flight if the card has completed it. Returns whether no round is left.
+    pub fn complete_round(&mut self) -> bool {
         if !self.sent.is_empty() {
             match self.card.poll() {
                 None => {}
@@ -220,7 +226,7 @@ impl<C: Card> CardReads<C> {
                 }
             }
         }
-        self.answers.pop_front()
+        self.sent.is_empty()
     }
 
     /// Number of reads so far.

@@ -125,4 +125,6 @@ pub trait BegunCard: Send {
 #[cfg(test)]
 mod node_tests;
 #[cfg(test)]
+mod paused_owner_tests;
+#[cfg(test)]
 mod tests;

@@ -1,6 +1,7 @@
 //! Tests of reads by card between stores, with cards in software.
 
 use super::card_status::CardFallback;
+use super::peer_cards::ROUND_TIMEOUT_MS;
 use super::soft_network::{SoftCards, SoftNetwork};
 use crate::consensus::Timing;
 use crate::embedded::{Embedded, EmbeddedConfig, SHARD};
@@ -158,6 +159,27 @@ async fn reads_that_outlive_their_read_lease_are_answered_over_tcp() {
     };
     let (found, ()) = tokio::join!(nodes.read(0..READ_BURST as u64), go_on);
     assert!(found.iter().all(|(entry, by)| entry.is_some() && *by == AnsweredBy::Owner));
+    nodes.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reader_that_was_held_up_keeps_its_connection() {
+    let mut nodes = Nodes::start(true).await;
+    nodes.read_until(AnsweredBy::Card).await;
+    let opened = |nodes: &Nodes| nodes.all[nodes.reader].store().card_status().opened();
+    let before = opened(&nodes);
+    for number in 0..ENTRIES {
+        let (now, wanted) = (boot_now(), (&key(number), KeyHash::UNKNOWN));
+        nodes.reads.post(number, (SHARD, SLOT), wanted, (now, now.plus_ms(10_000))).unwrap();
+        nodes.reads.flush(now);
+        nodes.reads.flush(now.plus_ms(ROUND_TIMEOUT_MS));
+        while nodes.reads.poll_answer().is_none() {
+            tokio::task::yield_now().await;
+            nodes.reads.flush(boot_now());
+        }
+    }
+    nodes.read_until(AnsweredBy::Card).await;
+    assert_eq!(opened(&nodes), before);
     nodes.stop().await;
 }
 

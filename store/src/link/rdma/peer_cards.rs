@@ -138,7 +138,8 @@ impl PeerCards {
         for place in 0..self.connections.len() {
             let State::Open(open) = &mut self.connections[place].1 else { continue };
             if open.reads.is_reading() {
-                if now >= open.sent.plus_ms(ROUND_TIMEOUT_MS) {
+                // This thread may have been held up while the card worked in time.
+                if now >= open.sent.plus_ms(ROUND_TIMEOUT_MS) && !open.reads.complete_round() {
                     self.end(place, Some(CardFallback::TimedOut));
                 }
                 continue;

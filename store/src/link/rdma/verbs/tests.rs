@@ -9,6 +9,7 @@ use super::memory::{register, take_completions, try_to_write};
 use super::message::CardMessage;
 use super::{Cards as _, VerbsCards};
 use crate::host::region::Region;
+use crate::link::rdma::paused_owner_tests::read_beside_a_paused_owner;
 use crate::link::rdma::tests::{BusyWriter, entry_of, filled, key, race, read, reads_with, slot};
 use crate::link::rdma::{AcceptedCard, CardFailure, CardRead, OpenCard};
 use crate::link::remote_read::RemoteError;
@@ -194,6 +195,13 @@ fn a_reader_that_ends_with_reads_in_flight_harms_no_other_reader() {
         drop(card);
         assert_eq!(result(&mut neighbour, &round), Ok(()));
     }
+}
+
+#[test]
+fn the_memory_of_a_paused_owner_is_not_believed_after_its_lease() {
+    let (Some([a, b]), Some([c, _])) = (cards(), cards()) else { return };
+    // An emulated guest needs these longer times.
+    read_beside_a_paused_owner([Arc::new(a), Arc::new(b), Arc::new(c)], 20);
 }
 
 #[test]
