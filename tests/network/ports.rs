@@ -61,25 +61,50 @@ fn tap_interfaces_carry_long_frames_for_two_threads() {
     if !can_use(&["curl", "python3", "sysctl"]) {
         return;
     }
+    let (rig, _node) = behind_taps(r#"kind = "tap", inside = "tap-in1", outside = "tap-out1""#);
+    segments_stay_together(&rig);
+    both_threads_get_packets(&rig);
+}
+
+#[test]
+#[cfg(feature = "dpdk")]
+fn dpdk_devices_get_a_queue_for_each_thread() {
+    if !can_use(&["curl", "python3", "sysctl"]) {
+        return;
+    }
+    let eal = "--no-huge -m 256 --no-pci --no-shconf --no-telemetry \
+               --vdev=net_tap0,iface=tap-in1 --vdev=net_tap1,iface=tap-out1";
+    let eal: Vec<_> = eal.split(' ').collect();
+    let port =
+        format!(r#"kind = "dpdk", eal = {eal:?}, inside = "net_tap0", outside = "net_tap1""#);
+    let (rig, _node) = behind_taps(&port);
+    downloads_from(&rig, &SERVERS);
+    both_threads_get_packets(&rig);
+}
+
+/// Starts a node with two threads, and bridges the TAP interfaces that its port creates.
+fn behind_taps(port: &str) -> (Rig, Running) {
     let mut rig = Rig::new(1);
     rig.pipes = 2;
-    let command = rig.configure(1, "tap", FORM);
+    let command = rig.configure(1, "", FORM);
     let path = rig.directory.path().join("n1.toml");
     let text = std::fs::read_to_string(&path).unwrap();
-    std::fs::write(
-        &path,
-        text.replace("\"in1\"", "\"tap-in1\"").replace("\"out1\"", "\"tap-out1\""),
-    )
-    .unwrap();
-    let _node = rig.start(NODES, &command);
-    for side in ["in1", "out1"] {
+    let text = text.replace(r#"kind = "", inside = "in1", outside = "out1""#, port);
+    std::fs::write(&path, text).unwrap();
+    let node = rig.start(NODES, &command);
+    for (number, side) in ["in1", "out1"].into_iter().enumerate() {
+        // DPDK gives the kernel's end the node's address, and a bridge would keep such frames.
+        rig.run(NODES, &format!("ip link set tap-{side} address 02:00:00:00:99:0{number}"));
         rig.run(NODES, &format!("ip link add lan-{side} up type bridge"));
         rig.run(NODES, &format!("ip link set {side} master lan-{side}"));
         rig.run(NODES, &format!("ip link set tap-{side} up master lan-{side}"));
     }
-    segments_stay_together(&rig);
-    many_flows_pass(&rig);
-    let counters = counters(&rig);
+    (rig, node)
+}
+
+fn both_threads_get_packets(rig: &Rig) {
+    many_flows_pass(rig);
+    let counters = counters(rig);
     for pipe in 0..2 {
         assert!(counters[format!("pipe:{pipe}:packets_in")].as_u64() > Some(0), "{counters:#}");
     }
