@@ -72,10 +72,10 @@ pub(super) struct DemoArgs {
     /// How nodes read the tables of other nodes: auto, rdma, shm or tcp
     #[arg(long, value_name = "WAY", default_value = "auto", value_parser = parse_transport)]
     transport: RemoteTransport,
-    /// For slow or emulated hosts: multiply the times for elections and leases, and divide the
-    /// number of packets in the nodes, 1 to 20
+    /// For slow or emulated hosts: multiply the times for elections and leases, and keep fewer
+    /// packets in the nodes, 1 to 100. Above 20, a kill loses packets
     #[arg(long, value_name = "FACTOR", default_value_t = 1)]
-    #[arg(value_parser = clap::value_parser!(u8).range(1..=20))]
+    #[arg(value_parser = clap::value_parser!(u8).range(1..=100))]
     slower: u8,
     /// Packet threads of each node, 1 to 16. Packets reach them by flow, as from a network card
     #[arg(long, value_name = "N", default_value_t = 1)]

@@ -27,8 +27,8 @@ use nearstate_store::clock::boot_now;
 use std::path::Path;
 use std::time::Duration;
 
-/// Largest number of packets inside one node. Slower hosts get fewer, because packets that wait for
-/// more than two seconds are dropped.
+/// Largest number of packets inside one node. Slower hosts get far fewer: a store that is never
+/// idle renews leases late, and packets that wait for more than two seconds are dropped.
 const WINDOW: usize = 256;
 /// Timeout until all nodes are ready.
 const READY_MAX_MS: u64 = 60_000;
@@ -104,7 +104,8 @@ impl<'a> Run<'a> {
         console: &'a mut Console,
         plan: &DemoPlan,
     ) -> Self {
-        let replay = Replay::new(script, steerer, WINDOW / usize::from(plan.slower));
+        let window = WINDOW.div_ceil(usize::from(plan.slower).pow(2));
+        let replay = Replay::new(script, steerer, window);
         Self {
             driver: Driver::new(replay, Ports::new(plan.pipes.into())),
             node_table: NodeTable::default(),
