@@ -12,8 +12,7 @@
 //!
 //! Steps, in the order in which they run:
 //! 1. `own-nothing`: suspected and dead nodes lose their ownership;
-//! 2. `recall`: a replica that was being removed stays if its replacement is lost, or if the
-//!    others are no majority;
+//! 2. `recall`: a replica that was being removed stays if its replacement is lost;
 //! 3. `adopt`: the winner of an election keeps the shard, if ownership stays as even;
 //! 4. `spread`: ownership is spread evenly over nodes that have caught up, with few changes;
 //! 5. `release`: a leaving node is removed from a group that would have no majority without it, and
@@ -25,7 +24,8 @@
 //!    member;
 //! 9. `level`: when all groups match the map and no other step has changed replicas, one replica
 //!    moves from a node with many replicas to a node with few;
-//! 10. `retire`: dead members that no group counts any more are retired, and left ones departed.
+//! 10. `recall` again: a replica that was being removed stays if the others are no majority;
+//! 11. `retire`: dead members that no group counts any more are retired, and left ones departed.
 
 mod recall;
 mod surplus;
@@ -116,6 +116,12 @@ pub fn plan(map: &Map, facts: &[ShardFact], policy: &PlanPolicy) -> MapPlan {
         planner.plan_fill_up();
         if replicas(&planner.map) == replicas(map) {
             planner.plan_level();
+        }
+        // Comes last: the rules forbid other steps to count on this replica in the same plan.
+        for (at, before) in map.shards.iter().enumerate() {
+            if planner.map.shards[at].replicas == before.replicas {
+                planner.recall_for_majority(at);
+            }
         }
         planner.plan_retire();
     }

@@ -11,10 +11,7 @@ impl Planner<'_> {
         let mut any = false;
         for at in 0..self.map.shards.len() {
             let placement = &self.map.shards[at];
-            let Some(lost) = self.lost_newcomer(placement) else {
-                any |= self.recall_for_majority(at);
-                continue;
-            };
+            let Some(lost) = self.lost_newcomer(placement) else { continue };
             let is_lost = |id: &&NodeId| self.is_lost(placement.shard, **id);
             if placement.replicas.iter().filter(is_lost).count() > 1 {
                 // Only one replica at a time is replaced.
@@ -30,18 +27,17 @@ impl Planner<'_> {
     }
 
     /// Brings back a voter that the map has given up, if half of the remaining replicas are lost.
-    /// The group can never match such a map. Returns false if there is no such voter.
-    fn recall_for_majority(&mut self, at: usize) -> bool {
+    /// The group can never match such a map.
+    pub(super) fn recall_for_majority(&mut self, at: usize) {
         let ShardPlacement { shard, replicas, .. } = &self.map.shards[at];
         let lost = replicas.iter().filter(|node| self.is_lost(*shard, **node)).count();
         let voters = self.fact(*shard).map_or(&[][..], |fact| &fact.voters);
         let leaves = |id: &&NodeId| self.is_alive(**id) && !replicas.contains(*id);
         let stays = voters.iter().filter(leaves).min().filter(|_| lost * 2 == replicas.len());
-        let Some(&stays) = stays else { return false };
+        let Some(&stays) = stays else { return };
         self.report("recall", format!("{shard} needs its replica on {stays} for a majority"));
         let replicas = &mut self.map.shards[at].replicas;
         replicas.push(stays);
         replicas.sort_unstable();
-        true
     }
 }

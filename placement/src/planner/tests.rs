@@ -94,11 +94,14 @@ proptest! {
         let policy = PlanPolicy { level, ..PlanPolicy::default() };
         let Some(next) = plan(&map, &facts, &policy).next else { return Ok(()) };
         prop_assert_eq!(check_step(&map, &next), vec![]);
-        // The steps `shrink` and `level` may have waited for a plan without other changes.
-        if let Some(last) = plan(&next, &facts, &policy).next {
-            prop_assert_eq!(check_step(&next, &last), vec![]);
-            prop_assert_eq!(plan(&last, &facts, &policy).next, None);
+        // Steps may have waited for a recalled replica, and then for a plan without other changes.
+        let mut last = next.clone();
+        for _ in 0..2 {
+            let Some(later) = plan(&last, &facts, &policy).next else { break };
+            prop_assert_eq!(check_step(&last, &later), vec![]);
+            last = later;
         }
+        prop_assert_eq!(plan(&last, &facts, &policy).next, None);
         let takes_packets = |id: &NodeId| map.member(*id).is_some_and(|m| !m.replays_capture());
         let has_host = map.alive().any(|member| takes_packets(&member.id));
         for (before, after) in map.shards.iter().zip(&next.shards) {
