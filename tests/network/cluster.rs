@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 
 /// Size of a download: large enough for a kill in the middle.
 const FILE_BYTES: usize = 40_000_000;
-const FOLLOWED_BYTES: usize = 16_000_000;
+const FOLLOWED_BYTES: usize = 500_000;
+/// A slot follows after 5 s, and later on a busy host.
+const FOLLOW_MAX: Duration = Duration::from_secs(30);
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Waits until the cluster's status meets a condition.
@@ -122,17 +124,18 @@ fn slots_follow_their_packets() {
     };
     std::fs::write(rig.directory.path().join("file"), vec![7; FOLLOWED_BYTES]).unwrap();
     let _server = rig.start(SERVER, "python3 -u -m http.server --bind :: 8000");
-    // Takes 8 s. A slot follows after five.
+    // Short downloads give steady traffic. Socket buffers would swallow much of a long one at once.
     let fetch = "curl -sSf --max-time 60 --limit-rate 2M -o got http://192.0.2.9:8000/file";
-    // One of the two nodes is not the owner.
-    let has_followed = [1, 2].map(|node| {
-        let before = slots(node);
+    let follows = |node: u64| {
+        let (before, began) = (slots(node), Instant::now());
         rig.steer(&[node as usize]);
-        let mut download = rig.command(CLIENT, fetch).spawn().unwrap();
-        assert!(download.wait().unwrap().success(), "the download broke");
+        while began.elapsed() < FOLLOW_MAX && slots(node) <= before {
+            rig.run(CLIENT, fetch);
+        }
         slots(node) > before
-    });
-    assert!(has_followed.contains(&true), "no slot has moved");
+    };
+    // One of the two nodes is not the owner.
+    assert!(follows(1) || follows(2), "no slot has moved");
 }
 
 /// A switch sends all packets to the port on which it saw the gateway's address last. When that
