@@ -71,6 +71,8 @@ pub(super) struct Parked {
     pub(super) tries: u16,
     /// Number of packets parked before the pending read was requested.
     pub(super) parked_before: u64,
+    /// The version of the settings that the slot's marker had before all reads of the packet, or 0.
+    pub(super) marked_version: u64,
 }
 
 /// Completed reads of a packet, so that it does not wait for them again.
@@ -265,6 +267,7 @@ mod tests {
     fn packets_of_one_shard_leave_room_for_other_shards() {
         let mut parking = Parking::new(4);
         let parked = || Parked {
+            marked_version: 0,
             arrived: Arrived {
                 frame: Frame::new(),
                 parsed: Parsed::BLANK,

@@ -14,7 +14,7 @@ use crate::packet::{self, Verify};
 use crate::pipe::flow_order::FIRST_KEYS;
 use crate::pipe::fragments::{self, FragmentInfo, Work};
 use crate::pipe::parking::{Answer, Arrived, Parked, Phase};
-use crate::pipe::settings_check::Look;
+use crate::pipe::settings_check::{DropCheck, Look};
 use crate::pipe::walk::{Counted, Progress, Start, Stop, walk};
 use crate::pipe::{
     ANSWERS_AT_ONCE, End, GIVE_UP_NS, LEASES_OVER_MAX, Output, Pipe, QUICK_TRIES, QUICK_TRY_NS,
@@ -72,6 +72,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         }
         let parked_before = self.parking.parked_total();
         let parked = Parked {
+            marked_version: self.settings.marked_version(arrived.slot),
             arrived,
             first_key,
             hash: KeyHash::UNKNOWN,
@@ -264,11 +265,10 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             let Progress::Decided { verdict, valid_until } = progress else {
                 return self.wait_or_commit(now, place, progress);
             };
-            if let Err(reason) = verdict
-                && !self.settings.allows_drop(self.parking.get_mut(place).arrived.slot, reason)
-                && let Look::Undecided(end) = self.check_settings(now, place)
-            {
-                return end;
+            match verdict.map_err(|reason| self.check_drop(now, place, reason)) {
+                Ok(()) | Err(DropCheck::Allowed) => {}
+                Err(DropCheck::ReadAgain) => return self.process(now, place, out),
+                Err(DropCheck::Undecided(end)) => return end,
             }
             let after = out.clock();
             if after <= valid_until {

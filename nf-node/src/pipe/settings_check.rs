@@ -7,6 +7,9 @@
 //! with a newer version first moves the marker, also before it drops a packet because of the
 //! settings. A pipe that finds a newer marker keeps the packet until it has loaded that version.
 //!
+//! Old settings can open a flow until the marker moves. So a pipe drops a packet only on reads that
+//! began after it saw the marker. Test: `a_flow_that_opens_just_before_the_marker_moves_is_seen`.
+//!
 //! A slot has no marker as long as the cluster has its first settings. Markers cost nothing for
 //! packets of known flows, because these need no transaction.
 //!
@@ -61,9 +64,21 @@ impl SettingsCheck {
     /// Whether a packet of this slot may be dropped for this reason without a look at the marker.
     #[inline]
     pub(super) fn allows_drop(&self, slot: SlotId, reason: DropReason) -> bool {
-        self.version <= FIRST
-            || !depends_on_settings(reason)
-            || !matches!(self.markers.get(usize::from(slot.0)), Some(Marker::Unknown))
+        !self.needs_marker(reason) || self.marked_version(slot) == self.version
+    }
+
+    #[inline]
+    const fn needs_marker(&self, reason: DropReason) -> bool {
+        self.version > FIRST && depends_on_settings(reason)
+    }
+
+    /// Returns the pipe's version if it has seen that version in the slot's marker, and otherwise 0.
+    #[inline]
+    pub(super) fn marked_version(&self, slot: SlotId) -> u64 {
+        match self.markers.get(usize::from(slot.0)) {
+            Some(Marker::Unknown) => 0,
+            _ => self.version,
+        }
     }
 }
 
@@ -88,7 +103,33 @@ pub(super) enum Look {
     Undecided(Option<End>),
 }
 
+/// Whether a parked packet may be dropped.
+pub(super) enum DropCheck {
+    Allowed,
+    /// Its reads may be older than the marker. It must pass the chain again.
+    ReadAgain,
+    /// The packet stays parked, or has ended.
+    Undecided(Option<End>),
+}
+
 impl<S: StateAccess, C: Stages> Pipe<S, C> {
+    /// Looks whether a parked packet may be dropped for this reason.
+    pub(super) fn check_drop(&mut self, now: Time, place: u32, reason: DropReason) -> DropCheck {
+        if !self.settings.needs_marker(reason) {
+            return DropCheck::Allowed;
+        }
+        if let Look::Undecided(end) = self.check_settings(now, place) {
+            return DropCheck::Undecided(end);
+        }
+        let (parked, answers) = self.parking.both_mut(place);
+        if parked.marked_version == self.settings.version {
+            return DropCheck::Allowed;
+        }
+        parked.marked_version = self.settings.version;
+        answers.clear();
+        DropCheck::ReadAgain
+    }
+
     /// Looks whether a parked packet may be judged by the pipe's settings. If the slot has older
     /// ones, requests a new marker instead; the packet is then processed again.
     pub(super) fn check_settings(&mut self, now: Time, place: u32) -> Look {

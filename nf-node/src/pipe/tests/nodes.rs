@@ -58,6 +58,8 @@ enum Asked {
 struct Reach {
     store: Rc<RefCell<Store>>,
     asked: VecDeque<Asked>,
+    /// Number of answers that the node may still get. `None` without a limit.
+    answers_left: Option<usize>,
 }
 
 impl StateAccess for Reach {
@@ -105,6 +107,9 @@ impl StateAccess for Reach {
     }
 
     fn poll(&mut self, now: Time) -> Option<Completion> {
+        if let Some(left) = self.answers_left.as_mut().filter(|_| !self.asked.is_empty()) {
+            *left = left.checked_sub(1)?;
+        }
         let mut store = self.store.borrow_mut();
         let Some(asked) = self.asked.pop_front() else {
             assert!(store.baseline.poll(now).is_none(), "polling only expires entries");
@@ -213,7 +218,7 @@ impl Nodes {
 
     fn start(&mut self) -> Pipe<Reach> {
         self.started += 1;
-        let reach = Reach { store: self.store.clone(), asked: VecDeque::new() };
+        let reach = Reach { store: self.store.clone(), asked: VecDeque::new(), answers_left: None };
         let settings = PipeSettings {
             client: self.started,
             parked_max: self.parked_max,
@@ -276,6 +281,14 @@ impl Nodes {
     pub(super) fn settle(&mut self) {
         let now = self.now();
         while self.pipes.iter_mut().any(|pipe| pipe.on_completions(now, &mut self.ends) > 0) {}
+    }
+
+    /// Delivers the next `count` answers of one node.
+    pub(super) fn answer_next(&mut self, node: usize, count: usize) {
+        let (now, pipe) = (self.now(), &mut self.pipes[node]);
+        pipe.access_mut().answers_left = Some(count);
+        assert_eq!(pipe.on_completions(now, &mut self.ends), count);
+        pipe.access_mut().answers_left = None;
     }
 
     /// Advances the time of all nodes.

@@ -53,6 +53,25 @@ fn open_flows_go_on_at_every_node_after_a_change() {
     }
 }
 
+#[test]
+fn a_flow_that_opens_just_before_the_marker_moves_is_seen() {
+    let mut nodes = nodes(3, 100);
+    [1, 2].into_iter().for_each(|node| nodes.load(node, 2, CLOSED));
+    // Node 1 finds no flow, and asks for the marker.
+    nodes.push(1, 1, (Side::Inside, &packet(1)));
+    nodes.answer_next(1, 1);
+    // Node 2 finds neither flow nor marker, and requests a new marker.
+    nodes.push(2, 2, (Side::Inside, &packet(1)));
+    nodes.answer_next(2, 2);
+    // Node 0 opens the flow by the old settings. Then the marker moves.
+    nodes.set_late(0);
+    nodes.push(0, 3, (Side::Inside, &packet(1)));
+    nodes.answer_next(2, 1);
+    nodes.run_dry();
+    assert_eq!(nodes.counters().event(Event::Commits), 2);
+    assert_eq!((nodes.ends.left.len(), nodes.ends.dropped.len()), (3, 0));
+}
+
 /// Nodes load two changes at random times, while hosts repeat their packets at random nodes.
 #[test]
 fn no_flow_is_judged_by_old_settings_after_new_ones() {
