@@ -124,11 +124,13 @@ struct Made {
     began: Instant,
     /// How long it took until all nodes decided by it.
     took: Duration,
+    /// The part of that time after the commit, for changes of the settings document.
+    after_commit: Option<Duration>,
 }
 
 impl Made {
     fn since(name: &'static str, began: Instant) -> Self {
-        Self { name, began, took: began.elapsed() }
+        Self { name, began, took: began.elapsed(), after_commit: None }
     }
 }
 
@@ -182,8 +184,9 @@ fn make_changes(lab: &Lab, standing: &Standing<'_>) -> Result<Vec<Made>, LabErro
         let began = Instant::now();
         let (version, _) =
             change((&cluster, &node), wanted).map_err(|error| failed(name, &error))?;
+        let committed = Instant::now();
         wait_until_in_force((&cluster, &node), version).map_err(|error| failed(name, &error))?;
-        made.push(Made::since(name, began));
+        made.push(Made { after_commit: Some(committed.elapsed()), ..Made::since(name, began) });
     }
     let command = |name: &str, words: &str| {
         run_command(words, &lab.directory().join(KEY_FILE), (cluster.name(), &address))
@@ -244,14 +247,20 @@ fn report(made: &[Made], files: &[Download], connections: &[Download]) -> Report
     let mut table = TextTable::new(&[
         ("change", Align::Left),
         ("decides on all nodes after ms", Align::Right),
+        ("of these after the commit", Align::Right),
         ("longest gap of a download, ms", Align::Right),
     ]);
     let mut changes = Vec::new();
-    for (at, Made { name, began, took }) in made.iter().enumerate() {
+    for (at, Made { name, began, took, after_commit }) in made.iter().enumerate() {
         let took_ms = took.as_millis() as u64;
         let gap_ms = longest_gap_ms(files, *began, made.get(at + 1).map(|next| next.began));
-        table.row(vec![(*name).to_owned(), took_ms.to_string(), gap_ms.to_string()], None);
-        changes.push(json!({ "change": name, "took_ms": took_ms, "longest_gap_ms": gap_ms }));
+        let after_commit_ms = after_commit.map(|after| after.as_millis() as u64);
+        let after = after_commit_ms.map_or_else(|| "-".to_owned(), |ms| ms.to_string());
+        table.row(vec![(*name).to_owned(), took_ms.to_string(), after, gap_ms.to_string()], None);
+        changes.push(json!({
+            "change": name, "took_ms": took_ms, "after_commit_ms": after_commit_ms,
+            "longest_gap_ms": gap_ms,
+        }));
     }
     let broken = |all: &[Download]| all.iter().filter_map(|one| one.failure.clone()).collect();
     let (failed, cut): (Vec<String>, Vec<String>) = (broken(files), broken(connections));

@@ -22,7 +22,7 @@ const KEY: Key = Key([9, 1, 2, 3, 4]);
 const OLD: Value = Value([1; 8]);
 const NEW: Value = Value([2; 8]);
 
-/// A node whose store has a thread of its own.
+/// A node that runs its store on a separate thread.
 struct Node {
     store: Embedded,
     reads: OwnerReads,
