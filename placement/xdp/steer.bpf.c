@@ -19,12 +19,14 @@
 
 #define SLOTS_MAX 65536
 #define HOSTS_MAX 256
+#define UDP_BYTES 8
+#define TCP_DATA_OFFSET_AT 12
 #define POOL_ADDRESSES_MAX 8192
 #define AF_INET 2
 #define AF_INET6 10
 #define FRAGMENT_OFFSET 0x1fff
 /* Bytes that the program reads: Ethernet, IPv6, and an ICMP echo up to its identifier. */
-#define HEADERS_BYTES (ETH_HLEN + 40 + 6)
+#define HEADERS_BYTES (ETH_HLEN + 40 + TCP_DATA_OFFSET_AT + 1)
 
 struct settings {
 	struct steering steering;
@@ -158,9 +160,20 @@ struct packet {
 	struct ethhdr *ethernet;
 	void *end;
 	__u32 interface;
-	/* Whether the kernel knows the length of its segments. */
-	int has_buffer;
+	/* The payload of each segment of a long frame, in bytes. 0 for other frames. */
+	__u32 segment_payload;
 };
+
+/* Returns the IP length of each segment of a long frame. */
+static __always_inline __u16 segment_length(struct packet packet, int is_v4, __u8 protocol)
+{
+	__u32 ip = is_v4 ? sizeof(struct iphdr) : sizeof(struct ipv6hdr), transport = UDP_BYTES;
+	__u8 *offset = (__u8 *)(packet.ethernet + 1) + ip + TCP_DATA_OFFSET_AT;
+
+	if (protocol == IPPROTO_TCP && (void *)(offset + 1) <= packet.end)
+		transport = (*offset >> 4) * 4;
+	return ip + transport + packet.segment_payload;
+}
 
 /* Returns the number of the host that gets a packet, or 0 if the packet is left to the kernel.
  * Writes the Ethernet addresses and the IPv4 time to live of a packet that is steered. */
@@ -197,8 +210,8 @@ static __always_inline __u32 choose(struct packet packet)
 	 * and packets that are too long. The kernel may not have resolved the Ethernet address of the next
 	 * hop that it names here, because it spreads its own packets in another way. */
 	way.ifindex = packet.interface;
-	if (packet.has_buffer)
-		way.tot_len = 0;
+	if (packet.segment_payload)
+		way.tot_len = segment_length(packet, is_v4, tuple.protocol);
 	found = bpf_fib_lookup(packet.context, &way, sizeof(way), 0);
 	if (found == BPF_FIB_LKUP_RET_NO_NEIGH && settings->has_gateway) {
 		__builtin_memcpy(way.dmac, settings->gateway, ETH_ALEN);
@@ -253,7 +266,8 @@ int steer(struct xdp_md *context)
 static __always_inline struct packet packet_of(struct __sk_buff *context)
 {
 	return (struct packet){ context, (void *)(long)context->data,
-				(void *)(long)context->data_end, context->ifindex, 1 };
+				(void *)(long)context->data_end, context->ifindex,
+				context->gso_size };
 }
 
 SEC("classifier")

@@ -95,7 +95,20 @@ fn a_lab_is_created_once_and_removed_completely() {
 /// Every packet goes to a random node.
 #[test]
 fn third_party_clients_work_through_a_cluster() {
-    let Some(lab) = Lab::up("lab-judges", "steering = \"packets\"") else { return };
+    pass_the_judges("packets");
+}
+
+/// Steerers leave packets that are too long to the kernel, which reports the MTU to their senders.
+#[test]
+fn third_party_clients_work_behind_steerers() {
+    if can_steer() {
+        pass_the_judges("owners");
+    }
+}
+
+fn pass_the_judges(steering: &str) {
+    let config = format!("steering = \"{steering}\"");
+    let Some(lab) = Lab::up(&format!("judges-{steering}"), &config) else { return };
     let systems = if all() { "nftables,wrong,cluster" } else { "cluster" };
     let found = lab.finds("judges", &["--systems", systems]);
     let cases = found["cases"].as_array().unwrap();
@@ -135,13 +148,21 @@ fn a_nat_filters_as_configured() {
 /// Steerers send packets to the owner of their flow while it is alive.
 #[test]
 fn no_download_is_lost_when_the_owner_dies() {
+    if can_steer() {
+        kill_the_owner("owners");
+    }
+}
+
+/// Whether this machine can compile the steering program.
+fn can_steer() -> bool {
     if !can_use(&["clang"]) {
-        return;
+        return false;
     }
-    if !Path::new("/usr/include/bpf/bpf_helpers.h").exists() {
-        return skip(Need::Programs, ".ci/network-programs installs libbpf-dev");
+    let has_headers = Path::new("/usr/include/bpf/bpf_helpers.h").exists();
+    if !has_headers {
+        skip(Need::Programs, ".ci/network-programs installs libbpf-dev");
     }
-    kill_the_owner("owners");
+    has_headers
 }
 
 #[test]
