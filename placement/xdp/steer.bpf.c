@@ -25,7 +25,7 @@
 #define AF_INET 2
 #define AF_INET6 10
 #define FRAGMENT_OFFSET 0x1fff
-/* Bytes that the program reads: Ethernet, IPv6, and an ICMP echo up to its identifier. */
+/* Bytes that the program reads: Ethernet, IPv6, and TCP up to its data offset. */
 #define HEADERS_BYTES (ETH_HLEN + 40 + TCP_DATA_OFFSET_AT + 1)
 
 struct settings {

@@ -107,6 +107,9 @@ fn third_party_clients_work_behind_steerers() {
 }
 
 fn pass_the_judges(steering: &str) {
+    // PPTP clients of all namespaces meet at one socket in /var/run/pptp, so labs take turns.
+    static TURN: std::sync::Mutex<()> = std::sync::Mutex::new(());
+    let _turn = TURN.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     let config = format!("steering = \"{steering}\"");
     let Some(lab) = Lab::up(&format!("judges-{steering}"), &config) else { return };
     let systems = if all() { "nftables,wrong,cluster" } else { "cluster" };

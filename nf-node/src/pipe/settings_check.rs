@@ -72,7 +72,7 @@ impl SettingsCheck {
         self.version > FIRST && depends_on_settings(reason)
     }
 
-    /// Returns the pipe's version if it has seen that version in the slot's marker, and otherwise 0.
+    /// Returns the pipe's version if it has seen it in the slot's marker, and otherwise 0.
     #[inline]
     pub(super) fn marked_version(&self, slot: SlotId) -> u64 {
         match self.markers.get(usize::from(slot.0)) {
