@@ -40,6 +40,8 @@ impl Nodes {
         let (mut all, network) = (Vec::new(), SoftNetwork::default());
         for node in (1..=3).map(NodeId) {
             let mut config = EmbeddedConfig::new(CLUSTER, node, 100);
+            // The nonce is the table's hash key. A fixed one gives each run the same cells.
+            config.store.nonce = 0x9e37_79b9_7f4a_7c15 ^ node.0;
             // After an election on a busy host, the reader might own the shard and use no card.
             let timing = &mut config.store.timing;
             (timing.election_min_ms, timing.election_max_ms) = (8_000, 10_000);
