@@ -31,11 +31,11 @@ pub mod pool_use;
 pub(crate) mod port_warnings;
 pub(crate) mod snapshot;
 pub mod snapshot_format;
+mod state_hash;
 pub mod upkeep;
 
 use crate::Entry;
 use crate::batch::{BatchReader, check_batch};
-use crate::key::{Key, Value};
 use crate::limits::POOLS_MAX;
 use crate::mutant::{self, Mutant};
 use crate::pools::block_journal::{BlockJournal, BlockRecord, BlockShare};
@@ -46,7 +46,6 @@ use crate::pools::{PoolCounts, SlotPool};
 use crate::slot_set::SlotSet;
 use crate::table::Table;
 use crate::table::cell::Content;
-use crate::table::layout::Hasher;
 use crate::table::reader::TableReader;
 use crate::table::stats::TableStats;
 use crate::transaction::{Condition, Outcome, Refusal, Transaction, keys_of};
@@ -63,9 +62,6 @@ use snapshot::SnapshotInProgress;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use upkeep::{Upkeep, UpkeepClock};
-
-/// The hash key of [`Machine::state_hash`], equal on all replicas.
-pub(crate) const STATE_HASH_KEY: u64 = 0x6e65_6172_7374_6174;
 
 /// Transactions that are read and prefetched together, before the first of them is decided.
 pub(crate) const GROUP: usize = 32;
@@ -532,31 +528,8 @@ impl Machine for FlowMachine {
         Some(self)
     }
 
-    /// Scans the entries and sums their hashes, independent of their order. Adds the hash of the
-    /// other state in its snapshot format.
     fn state_hash(&self) -> u64 {
-        let hasher = Hasher::new(STATE_HASH_KEY);
-        let mut sum = 0_u64;
-        for (key, entry, life) in self.table.iter_living() {
-            let Entry { value: Value(v), version, slot } = entry;
-            let meta = version.0 << 16 | u64::from(slot.0);
-            let first = hasher.hash(&Key([v[0], v[1], v[2], v[3], meta]));
-            let second = hasher.hash(&Key([v[4], v[5], v[6], v[7], first]));
-            let third = hasher.hash(&Key([life.to_word(), second, 0, 0, 0]));
-            sum = sum.wrapping_add(hasher.hash(&key) ^ third.rotate_left(1));
-        }
-        let rest = [
-            snapshot_format::write_meta(&self.meta()),
-            self.pools_section(),
-            snapshot_format::write_memory(self.memory.iter()),
-            snapshot_format::write_moves(&self.moving),
-        ];
-        // Replicas of release 0.1 hash the founding pools like this as well.
-        let pools = (self.specs.version() > 0).then(|| pool_change::encode_pools(&self.specs));
-        for bytes in rest.into_iter().chain(pools) {
-            sum = hasher.hash(&Key([sum, u64::from(crc32fast::hash(&bytes)), 0, 0, 0]));
-        }
-        sum
+        self.hash_state()
     }
 }
 

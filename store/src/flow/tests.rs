@@ -7,7 +7,7 @@ use crate::table::cell::VERSION_MAX;
 use crate::table::reader::RegionIdentity;
 use crate::transaction::{Batch, Fill, SeenNote, Take, TransactionId, WRITES_MAX, Wish, Write};
 use crate::types::{ShardId, TenantId};
-use crate::{Endpoint, Region};
+use crate::{Endpoint, Key, Region, Value};
 use arrayvec::ArrayVec;
 use core::net::Ipv4Addr;
 use proptest::prelude::*;
@@ -526,15 +526,15 @@ fn a_damaged_snapshot_is_refused_and_the_state_stays() {
 /// different keys.
 #[test]
 fn a_snapshot_with_keys_of_equal_public_hash_is_accepted() {
-    let mut words = Hasher::secrets_of(STATE_HASH_KEY);
+    let mut words = state_hash::MASKS;
     // The kind of a key is its first byte. The third word makes its product with the fourth one 0.
     words[0] = 1;
     let chosen = [7, 8].map(|fourth| {
         words[3] = fourth;
         Key(words)
     });
-    let hasher = Hasher::new(STATE_HASH_KEY);
-    assert_eq!(hasher.hash(&chosen[0]), hasher.hash(&chosen[1]), "the keys must collide");
+    let [one, other] = chosen.map(|key| state_hash::hash(key.0));
+    assert_eq!(one, other, "the keys must collide");
     let mut source = machine(1);
     let puts =
         chosen.map(|key| Write::Put { key, value: value(1), fill: Fill::default(), ttl_s: 0 });

@@ -53,7 +53,7 @@ use crate::splitmix::splitmix64;
 use crate::types::SlotId;
 
 /// Version of the layout. It rises with every change.
-pub const LAYOUT_VERSION: u64 = 4;
+pub const LAYOUT_VERSION: u64 = 5;
 /// Cells in a neighbourhood: eight cells of 128 bytes are one one-sided read of 1 KiB.
 pub const NEIGHBOURHOOD: u32 = 8;
 /// Cells in one bucket of the overflow area.
@@ -206,7 +206,7 @@ impl Layout {
 ///
 /// The hash key is random for each region, so attackers cannot create colliding keys.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Hasher([u64; 5]);
+pub(crate) struct Hasher([u64; 7]);
 
 /// The hash of a key in one table, computed once and used several times. Other tables compute their
 /// own hash instead, because a wrong hash would make the key seem absent.
@@ -236,22 +236,15 @@ impl Hasher {
         self.0[0] | 1
     }
 
-    /// For tests that choose keys like an attacker.
-    #[cfg(test)]
-    pub(crate) fn secrets_of(hash_key: u64) -> [u64; 5] {
-        Self::new(hash_key).0
-    }
-
     #[inline]
     pub(crate) const fn hash(&self, key: &Key) -> u64 {
         let ([a, b, c, d, e], secret) = (key.0, &self.0);
         let first = fold(a ^ secret[0], b ^ secret[1]);
         let second = fold(c ^ secret[2], d ^ secret[3]);
-        // Both factors depend on all words. With a constant factor, keys that differ in one byte
-        // (the ports of a host) would have evenly spaced hashes, and for some secrets only a few
-        // different ones.
-        let mixed = first ^ e;
-        fold(mixed ^ secret[4], mixed.rotate_left(29) ^ second ^ secret[0].rotate_left(32))
+        let third = fold(e ^ secret[4], secret[5]);
+        // Each word passes two multiplications. After only one, keys that differ in a few bits (the
+        // ports of a host) have evenly spaced hashes. For one secret in fifty these lie in heaps.
+        fold(first ^ third, second ^ secret[6])
     }
 }
 

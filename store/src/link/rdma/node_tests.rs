@@ -20,6 +20,8 @@ use std::time::Duration;
 const CLUSTER: u64 = 0xcad;
 const SLOT: SlotId = SlotId(3);
 const ENTRIES: u64 = 40;
+/// Ends a test that would otherwise never end.
+const PATIENCE_MS: u64 = 120_000;
 
 fn key(number: u64) -> Key {
     Key([9, 1, 2, 3, number])
@@ -108,9 +110,11 @@ impl Nodes {
     }
 
     async fn read_until(&mut self, way: AnsweredBy) {
+        let limit = boot_now().plus_ms(PATIENCE_MS);
         while !self.are_read_by(way).await {
             let is_owner = self.all[self.reader].is_owner();
             assert!(way == AnsweredBy::Owner || !is_owner, "the reader has become the owner");
+            assert!(boot_now() < limit, "not read by {way:?}; fallbacks: {:?}", self.fallbacks());
         }
     }
 
