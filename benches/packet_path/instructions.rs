@@ -31,13 +31,13 @@ const FEW: u32 = 64 * BURST_MAX as u32;
 const EACH_MAX: [(&str, f64); 5] =
     [("nat44", 580.0), ("nat64", 840.0), ("firewall", 525.0), ("firewall6", 615.0), ("lb", 580.0)];
 /// Allowed instructions for a new flow through NAT44, including its mapping.
-const NEW_MAX: f64 = 10_000.0;
+const NEW_MAX: f64 = 6_250.0;
 
 fn standing_still() -> Time {
     Time(1_000_000_000)
 }
 
-/// Opens flows of a function and sends packets of them, for callgrind to count.
+/// Opens flows of a function and sends packets of the first [`FLOWS`], for callgrind to count.
 pub(crate) fn probe(
     function: &Function,
     shape: Shape,
@@ -45,12 +45,13 @@ pub(crate) fn probe(
 ) -> Result<(), Box<dyn Error>> {
     // All probes build the same packets, so that their construction is not counted.
     let most = NEW_FLOWS[1][0];
-    let (numbers, flows) = (shuffled(most), flows as usize);
-    let (traffic, _others) =
-        (function.packets(&numbers[..flows]), function.packets(&numbers[flows..]));
+    let numbers = shuffled(most);
+    let (first, others) = numbers.split_at(FLOWS as usize);
+    let (traffic, others) = (function.packets(first), function.packets(others));
     let (chain, shape) = function.chain(most, shape)?;
     let mut loopback = Loopback::new(&chain, (baseline(&shape)?, shape.capacity), standing_still);
     open(&mut loopback, &traffic, 0, traffic.len());
+    open(&mut loopback, &others, 0, flows.saturating_sub(FLOWS) as usize);
     push_all(&mut loopback, &traffic, 0, packets as usize);
     Ok(())
 }

@@ -116,7 +116,7 @@ impl Steering {
     /// datagram. Later fragments to a NAT address are spread by their sources, because no port
     /// tells which inside host they are for.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn slot(&self, tenant: TenantId, side: Side, tuple: &FlowTuple) -> SlotId {
         let affinity = match self.affinity {
             Affinity::InsideHost if !tuple.has_ports() => Affinity::OutsideEndpoint,
@@ -154,14 +154,15 @@ impl Steering {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn slot_of_host(&self, tenant: TenantId, address: &Address) -> SlotId {
         let ([a, b, c, d], mask) = (words_of(address), &self.subscriber_mask);
-        let [a, b, c, d] = match address.ipv4() {
-            Some(_) => [a, b, c, d],
-            None => [a & mask[0], b & mask[1], c & mask[2], d & mask[3]],
-        };
-        self.mask(steer_hash(self.seed, &[a, b, c, d, u32::from(tenant.0)]))
+        let hash = |[a, b, c, d]: [u32; 4]| steer_hash(self.seed, &[a, b, c, d, tenant.0.into()]);
+        self.mask(match address.ipv4() {
+            // With the constant words of IPv4, the compiler does most of the work.
+            Some(v4) => hash(words_of(&Address::v4(v4.octets()))),
+            None => hash([a & mask[0], b & mask[1], c & mask[2], d & mask[3]]),
+        })
     }
 
     #[inline]

@@ -1,4 +1,4 @@
-//! SplitMix64: a mixing function, and a generator of reproducible random numbers.
+//! Mixing functions for hashes, and SplitMix64, a generator of reproducible random numbers.
 //!
 //! Stored data, simulation traces and test inputs depend on the results, so they never change. The
 //! numbers are predictable: secrets must come from [`crate::host::world::random`].
@@ -25,6 +25,13 @@ pub const fn mix(mut word: u64) -> u64 {
 /// Mixes a word like [`mix`], and maps 0 to another number.
 pub(crate) const fn mixed(word: u64) -> u64 {
     mix(word.wrapping_add(STEP))
+}
+
+/// Multiplies two words, and folds the halves of the product into one word.
+#[inline]
+pub(crate) const fn fold(a: u64, b: u64) -> u64 {
+    let wide = a as u128 * b as u128;
+    wide as u64 ^ (wide >> 64) as u64
 }
 
 #[cfg(test)]

@@ -195,25 +195,3 @@ pub struct Batch {
     /// version.
     pub seen: Vec<SeenNote>,
 }
-
-/// Returns the keys that a transaction reads or writes, each condition's key once. Keys that are
-/// only known after a port is taken are left out.
-pub(crate) fn keys_of(transaction: &Transaction) -> impl Iterator<Item = &Key> {
-    let conditions = transaction.conditions.iter().map(|condition| match condition {
-        Condition::Absent(key)
-        | Condition::Present(key)
-        | Condition::Version(key, _)
-        | Condition::Expired(key, _) => key,
-    });
-    let named = conditions.clone();
-    let writes = transaction.writes.iter().filter_map(|write| match write {
-        Write::Put { fill: Fill { key_at: Some(_), .. }, .. } => None,
-        Write::Put { key, .. }
-        | Write::Delete(key)
-        | Write::Touch(key)
-        | Write::Add { key, .. } => Some(key),
-        Write::Take(_) | Write::Return { .. } => None,
-    });
-    let new = writes.filter(move |key| named.clone().all(|named| named != *key));
-    conditions.chain(new)
-}

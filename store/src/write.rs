@@ -10,6 +10,8 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 /// One write of a transaction.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+// A tag of its own is read faster than one that is hidden in a field.
+#[repr(u8)]
 pub enum Write {
     /// Sets the entry of `key`.
     Put {

@@ -59,6 +59,8 @@ const _: () =
 
 /// All network functions. The list is closed, so that the packet path makes no indirect call.
 #[derive(Clone, Debug)]
+// A tag of its own is read faster than one that is hidden in a field.
+#[repr(u8)]
 pub enum Function {
     /// The stateful firewall.
     Firewall(Firewall),
@@ -339,7 +341,7 @@ impl Chain {
 
     /// Returns the first key that a packet reads, and the stage that reads it. Earlier stages read
     /// no entry and do not translate the packet.
-    #[inline]
+    #[inline(always)]
     #[must_use]
     pub fn first_key(&self, packet: &Packet<'_>) -> (usize, Option<Key>) {
         let passes = |hairpin: &Hairpin| hairpin.key(packet).is_none();

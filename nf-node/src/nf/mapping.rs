@@ -180,10 +180,11 @@ impl Ends {
         [out_s, back_s]: [u32; 2],
         changes: &mut Changes,
     ) {
-        changes.conditions.push(Condition::Absent(self.out()));
+        let key = self.out();
+        changes.conditions.push(Condition::Absent(key));
         changes.writes.push(Write::Take(take));
         changes.writes.push(Write::Put {
-            key: self.out(),
+            key,
             value: value_for(UNCHOSEN),
             fill: Fill { key_at: None, value_at: Some(VALUE_FILL) },
             ttl_s: out_s,

@@ -121,8 +121,8 @@ pub struct Nat<I> {
     later_rows: Vec<PoolSpec>,
     /// The lowest and highest address of all rows. Most packets go to addresses outside of this
     /// range, so the NAT need not search the rows for them.
-    lowest: Ipv4Addr,
-    highest: Ipv4Addr,
+    lowest: u32,
+    highest: u32,
     timeouts: Timeouts,
     static_map: StaticMap,
     /// Destinations of packets that the NAT does not translate.
@@ -146,7 +146,7 @@ impl Nat44 {
 
     /// Whether a packet from inside goes to a destination without translation (RFC 6888 REQ-6). The
     /// NAT's own endpoints are never such a destination.
-    #[inline]
+    #[inline(always)]
     fn is_untranslated(&self, tuple: &FlowTuple) -> bool {
         let to = &tuple.destination;
         !self.untranslated.is_empty()
@@ -161,7 +161,7 @@ impl<I: Inside> Nat<I> {
     pub fn of(inside: I, pool: PoolSpec) -> Self {
         // `PoolSpec::new` accepts no pool without addresses.
         let addresses = pool.addresses();
-        let (lowest, highest) = (addresses[0], addresses[addresses.len() - 1]);
+        let (lowest, highest) = (addresses[0].into(), addresses[addresses.len() - 1].into());
         let (timeouts, static_map) = (Timeouts::default(), StaticMap::default());
         let (later_rows, untranslated) = (vec![], vec![]);
         Self { inside, pool, later_rows, lowest, highest, timeouts, static_map, untranslated }
@@ -170,9 +170,9 @@ impl<I: Inside> Nat<I> {
     /// Returns this NAT with further rows of addresses.
     #[must_use]
     pub fn with_rows(self, later_rows: Vec<PoolSpec>) -> Self {
-        let addresses = || later_rows.iter().flat_map(PoolSpec::addresses).copied();
-        let lowest = addresses().fold(self.lowest, Ipv4Addr::min);
-        let highest = addresses().fold(self.highest, Ipv4Addr::max);
+        let addresses = || later_rows.iter().flat_map(PoolSpec::addresses).map(|one| one.to_bits());
+        let lowest = addresses().fold(self.lowest, u32::min);
+        let highest = addresses().fold(self.highest, u32::max);
         Self { later_rows, lowest, highest, ..self }
     }
 
@@ -202,7 +202,7 @@ impl<I: Inside> Nat<I> {
     /// Whether this endpoint is one of the NAT's own, so that a packet to it comes back to this
     /// NAT.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn is_own(&self, protocol: u8, end: &Endpoint) -> bool {
         end.ipv4().is_some_and(|address| self.in_pool(address))
             || (!self.static_map.is_empty() && self.static_map.inside_of(protocol, end).is_some())
@@ -230,10 +230,14 @@ impl<I: Inside> Nat<I> {
     }
 
     /// Whether a row contains an address.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn in_pool(&self, address: Ipv4Addr) -> bool {
-        (self.lowest..=self.highest).contains(&address)
-            && (self.pool.holds(address) || self.later_rows.iter().any(|row| row.holds(address)))
+        (self.lowest..=self.highest).contains(&address.to_bits()) && self.is_in_a_row(address)
+    }
+
+    #[inline(never)]
+    fn is_in_a_row(&self, address: Ipv4Addr) -> bool {
+        self.rows().any(|row| row.holds(address))
     }
 
     /// Returns how the NAT handles a packet that came in as this flow.
@@ -379,8 +383,7 @@ impl<I: Inside> Nat<I> {
     ) {
         let protocol = I::external_protocol(packet.tuple().protocol);
         let key = state_key::nat_out(packet.tenant, protocol, packet.tuple().source);
-        let is_still_query = mapping.life == Life::Query && is_to_dns_server(packet);
-        if is_still_query || !packet.keeps_alive(&key) {
+        if !packet.keeps_alive(&key) {
             return;
         }
         let used = Mapping { life: Life::in_use(protocol), ..*mapping }.encode();
@@ -457,7 +460,8 @@ impl<I: Inside> NetworkFunction for Nat<I> {
             let mapping = Mapping::decode(&entry.value);
             match packet.side {
                 Side::Inside => {
-                    if mapping.life.awaits_use() {
+                    let is_still_query = mapping.life == Life::Query && is_to_dns_server(packet);
+                    if mapping.life.awaits_use() && !is_still_query {
                         self.note_use(packet, (entry, &mapping), changes);
                     }
                     self.follow_inside(packet, (entry, &mapping), changes);

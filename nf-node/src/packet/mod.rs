@@ -40,5 +40,5 @@ pub use fragment::{Fragment, parse_fragment};
 #[doc(hidden)]
 pub use multicast_listener as listener;
 pub use parse::{Verify, parse, parse_into, parse_with};
-pub(crate) use parse::{checked_ipv4, checked_ipv6};
+pub(crate) use parse::{checked_ipv4, checked_ipv6, parse_verifying};
 pub use parsed::{IpVersion, Parsed, Transport};

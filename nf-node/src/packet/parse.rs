@@ -46,7 +46,7 @@ pub(crate) struct Network {
     destination: Endpoint,
     /// Sum of both addresses, for pseudo headers.
     addresses: Sum,
-    verify: Verify,
+    verify: Option<Verify>,
 }
 
 /// Parses a frame and verifies all checksums.
@@ -75,6 +75,16 @@ pub fn parse_with(frame: &[u8], verify: Verify) -> Result<Parsed, DropReason> {
 /// The reason to drop the frame. The caller must then ignore `into`.
 #[inline(always)]
 pub fn parse_into(frame: &[u8], verify: Verify, into: &mut Parsed) -> Result<(), DropReason> {
+    parse_verifying(frame, Some(verify), into)
+}
+
+/// Does [`parse_into`]. With `None` it verifies no checksum, because the caller has done that.
+#[inline(always)]
+pub(crate) fn parse_verifying(
+    frame: &[u8],
+    verify: Option<Verify>,
+    into: &mut Parsed,
+) -> Result<(), DropReason> {
     if frame.len() > FRAME_BYTES {
         return Err(DropReason::FrameTooLong);
     }
@@ -99,7 +109,7 @@ pub fn parse_into(frame: &[u8], verify: Verify, into: &mut Parsed) -> Result<(),
 fn parse_ipv6_packet(
     frame: &[u8],
     ip: usize,
-    verify: Verify,
+    verify: Option<Verify>,
     into: &mut Parsed,
 ) -> Result<(), DropReason> {
     let network = parse_ipv6(frame, ip, verify)?;
@@ -113,8 +123,8 @@ fn parse_ipv6_packet(
 }
 
 #[inline(always)]
-fn parse_ipv4(frame: &[u8], ip: usize, verify: Verify) -> Result<Network, DropReason> {
-    let packet = checked_ipv4(&frame[ip..])?;
+fn parse_ipv4(frame: &[u8], ip: usize, verify: Option<Verify>) -> Result<Network, DropReason> {
+    let packet = check_ipv4(&frame[ip..], verify)?;
     // Without ports, the IP header tells the flow, and every fragment has it.
     if packet.is_fragment() && has_ports(packet.protocol()) {
         return Err(DropReason::Fragment);
@@ -132,7 +142,7 @@ fn parse_ipv4(frame: &[u8], ip: usize, verify: Verify) -> Result<Network, DropRe
     })
 }
 
-fn parse_ipv6(frame: &[u8], ip: usize, verify: Verify) -> Result<Network, DropReason> {
+fn parse_ipv6(frame: &[u8], ip: usize, verify: Option<Verify>) -> Result<Network, DropReason> {
     let packet = checked_ipv6(&frame[ip..])?;
     let end = ip + packet.total_len();
     let (source, destination) = (packet.source().octets(), packet.destination().octets());
@@ -157,8 +167,13 @@ fn parse_ipv6(frame: &[u8], ip: usize, verify: Verify) -> Result<Network, DropRe
 /// a fragment.
 #[inline(always)]
 pub(crate) fn checked_ipv4(bytes: &[u8]) -> Result<Ipv4Packet<&[u8]>, DropReason> {
+    check_ipv4(bytes, Some(Verify::Headers))
+}
+
+#[inline(always)]
+fn check_ipv4(bytes: &[u8], verify: Option<Verify>) -> Result<Ipv4Packet<&[u8]>, DropReason> {
     let packet = Ipv4Packet::new_checked(bytes)?;
-    if !packet.verify_checksum() {
+    if verify.is_some() && !packet.verify_checksum() {
         return Err(DropReason::BadIpChecksum);
     }
     if packet.header_len() > ipv4::HEADER_BYTES {
@@ -222,8 +237,8 @@ impl Network {
     #[inline]
     fn checksum_is_right(&self, bytes: &[u8]) -> bool {
         match self.verify {
-            Verify::Headers => true,
-            Verify::All => {
+            None | Some(Verify::Headers) => true,
+            Some(Verify::All) => {
                 self.addresses.plus(pseudo_tail(self.protocol, bytes.len())).bytes(bytes).is_valid()
             }
         }
@@ -342,7 +357,7 @@ pub(crate) const fn can_be_carried(version: IpVersion, protocol: u8) -> bool {
 fn parse_icmp(frame: &[u8], network: &Network, into: &mut Parsed) -> Result<(), DropReason> {
     let message = IcmpMessage::new_checked(&frame[network.transport_at..network.end])?;
     // RFC 5508 REQ-3: an error with a wrong checksum is dropped silently.
-    if network.verify == Verify::All && !message.verify_checksum() {
+    if network.verify == Some(Verify::All) && !message.verify_checksum() {
         return Err(DropReason::BadChecksum);
     }
     match message.kind() {

@@ -96,7 +96,7 @@ pub fn mask_ident(frame: &mut [u8], ip: usize, mask: u32) {
 
 /// Does the work of [`write_flow`] for TCP and UDP over IPv4, the most common packets. Both
 /// addresses are written as one word, and so are both ports.
-#[inline]
+#[inline(always)]
 fn write_ipv4_flow(frame: &mut [u8], parsed: &Parsed, checksum_at: usize, tuple: &FlowTuple) {
     let FlowTuple { source, destination, .. } = tuple;
     let addresses_at = usize::from(parsed.ip) + ipv4::field::SOURCE.start;

@@ -15,7 +15,7 @@ use crate::frame::{BURST_MAX, Burst, Frame};
 use crate::nf::Packet;
 use crate::packet::parsed::{Parsed, Transport};
 use crate::packet::tcp::flags::RST;
-use crate::packet::{self, Verify};
+use crate::packet::{Verify, parse_verifying};
 use crate::pipe::fast_path::{self, Lookup, ReadLog};
 use crate::pipe::flow_cache::NO_LINE;
 use crate::pipe::fragments::Work;
@@ -28,6 +28,9 @@ use crate::verdict::DropReason;
 use nearstate_placement::FlowTuple;
 use nearstate_store::{Key, KeyHash, SlotId, Time};
 
+/// The frames of a burst that have not been sent, dropped or parked yet.
+type FramesLeft = arrayvec::IntoIter<Frame, BURST_MAX>;
+
 /// State of one packet of a burst.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Lane {
@@ -38,6 +41,8 @@ pub(super) struct Lane {
     /// The first key that the packet reads, and its stage.
     pub(super) key: Option<Key>,
     first_stage: usize,
+    /// Whether that stage has named no key, and `key` is that of a later one.
+    is_key_late: bool,
     /// Hash of `key`.
     hash: KeyHash,
     counted: Counted,
@@ -49,12 +54,17 @@ pub(super) struct Lane {
 impl Lane {
     /// Parses a frame and prefetches the index of its first entry.
     #[inline(always)]
-    fn prepare(&mut self, frame: &Frame, chain: &impl Stages, access: &impl StateAccess) {
+    fn prepare(
+        &mut self,
+        (frame, verify): (&Frame, Option<Verify>),
+        chain: &impl Stages,
+        access: &impl StateAccess,
+    ) {
         let (bytes, side, tenant) = (frame.as_slice(), frame.side, chain.tenant());
         let Self { parsed, translated, .. } = self;
         *translated = None;
-        self.counted = Counted::default();
-        self.malformed = match packet::parse_into(bytes, Verify::All, parsed) {
+        (self.counted, self.is_key_late) = (Counted::default(), false);
+        self.malformed = match parse_verifying(bytes, verify, parsed) {
             Ok(()) if frame.is_own => None,
             Ok(()) => chain.refuses_source(side, bytes, parsed),
             Err(reason) => Some(reason),
@@ -80,7 +90,8 @@ impl Lane {
         chain: &impl Stages,
         access: &impl StateAccess,
     ) {
-        self.prepare(frame, chain, access);
+        // Only plain packets have cache entries, and the lookup has verified their checksums.
+        self.prepare((frame, None), chain, access);
     }
 }
 
@@ -99,6 +110,7 @@ impl Lanes {
             slot: SlotId(0),
             key: None,
             first_stage: 0,
+            is_key_late: false,
             hash: KeyHash::UNKNOWN,
             counted: Counted::default(),
             verdict: Err(DropReason::ShortEthernet),
@@ -130,9 +142,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         if self.look_up_flows(frames) {
             self.prepare(frames);
         }
-        let mut done = 0;
-        while !frames.is_empty() {
-            let decided = self.decide(now, (frames, done), out);
+        let (frames, mut done) = (&mut frames.take().into_iter(), 0);
+        while !frames.as_slice().is_empty() {
+            let decided = self.decide(now, (frames.as_slice(), done), out);
             // The clock matters only if packets leave.
             if decided.count > 0 {
                 let after = out.clock();
@@ -144,8 +156,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                 self.send_decided(frames, done, decided.count, out);
                 done += decided.count;
             }
-            if let Some(progress) = decided.stopped {
-                let frame = frames.remove(0);
+            if let Some(progress) = decided.stopped
+                && let Some(frame) = frames.next()
+            {
                 self.park_lane(now, (frame, done), Some(progress), out);
                 done += 1;
             }
@@ -163,8 +176,10 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let Self { access, chain, lanes, flow_cache, .. } = self;
         let Lanes { lookups, lanes } = lanes;
         let all = || lookups.iter().zip(frames).enumerate();
-        for (at, (_, frame)) in all().filter(|(_, (lookup, _))| lookup.line == NO_LINE) {
-            lanes[at].prepare(frame, chain, access);
+        for (at, (lookup, frame)) in all().filter(|(_, (lookup, _))| lookup.line == NO_LINE) {
+            // The lookup has verified the checksums of a plain packet.
+            let verify = (!lookup.is_plain).then_some(Verify::All);
+            lanes[at].prepare((frame, verify), chain, access);
             let Lane { malformed, parsed, .. } = &mut lanes[at];
             if let (None, Transport::Tcp { flags }) = (malformed, parsed.transport)
                 && flags & RST != 0
@@ -182,12 +197,20 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     }
 
     /// Pass 2, from lane `done`.
-    fn decide(&mut self, now: Time, (frames, done): (&Burst, usize), out: &impl Output) -> Decided {
+    fn decide(
+        &mut self,
+        now: Time,
+        (frames, done): (&[Frame], usize),
+        out: &impl Output,
+    ) -> Decided {
         let valid_until = Time(u64::MAX);
         let mut decided = Decided { from: done, count: 0, valid_until, stopped: None };
         loop {
             let (left, at) = (&frames[decided.count..], done + decided.count);
-            let (taken, until) = self.take_fast_path(now, (left, at), out);
+            let (taken, until) = match self.lanes.lookups.get(at) {
+                Some(lookup) if lookup.line != NO_LINE => self.take_fast_path(now, (left, at), out),
+                _ => (0, valid_until),
+            };
             decided.count += taken;
             decided.valid_until = decided.valid_until.min(until);
             let Some(frame) = left.get(taken) else { break };
@@ -226,7 +249,17 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             }
         }
         let (tenant, token) = (chain.tenant(), parking.next_token());
-        let Lane { parsed, translated, slot, key: first, first_stage, hash, counted, .. } = lane;
+        let Lane {
+            parsed,
+            translated,
+            slot,
+            key: first,
+            first_stage,
+            hash,
+            counted,
+            is_key_late,
+            ..
+        } = lane;
         let (bytes, side) = (frame.as_slice(), frame.side);
         let mut packet = Packet::new((bytes, side), parsed, tenant, translated);
         let (mut is_first, mut found_first) = (true, None);
@@ -265,7 +298,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             && lookup.is_plain
             && !chain.turns_round(side, packet.tuple());
         if found_first.is_some() {
-            *first = found_first;
+            (*first, *is_key_late) = (found_first, true);
         }
         if is_cacheable {
             self.cache_flow(at, (frame, tail), &read_log);
@@ -276,14 +309,14 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// Pass 3: sends the first `count` packets. Hairpins are queued for their second run.
     fn send_decided(
         &mut self,
-        frames: &mut Burst,
+        frames: &mut FramesLeft,
         done: usize,
         count: usize,
         out: &mut impl Output,
     ) {
         let (sets, lookups) = (self.flow_cache.sets(), &self.lanes.lookups[done..done + count]);
         let (mut cached_packets, mut bytes) = (0_u64, 0_u64);
-        for (lookup, frame) in lookups.iter().zip(&mut frames[..count]) {
+        for (lookup, frame) in lookups.iter().zip(frames.as_mut_slice()) {
             if let Some(cached) = sets.get(lookup.line) {
                 cached.apply(frame, lookup.ip, || sets.addresses(lookup.line));
                 frame.side = frame.side.opposite();
@@ -293,9 +326,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         }
         self.counters.add(Event::Shortcuts, cached_packets);
         if cached_packets == count as u64 {
-            return self.send_cached(frames.drain(..count).zip(lookups), bytes, out);
+            return self.send_cached(lookups.iter().zip(frames), bytes, out);
         }
-        for (at, frame) in (done..).zip(frames.drain(..count)) {
+        for (at, frame) in (done..done + count).zip(frames) {
             let Lookup { line, valid_until, .. } = self.lanes.lookups[at];
             if line == NO_LINE {
                 self.send_walked(at, frame, out);
@@ -309,12 +342,12 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     #[inline(always)]
     fn send_cached<'a>(
         &self,
-        packets: impl ExactSizeIterator<Item = (Frame, &'a Lookup)>,
+        packets: impl ExactSizeIterator<Item = (&'a Lookup, Frame)>,
         mut bytes: u64,
         out: &mut impl Output,
     ) {
         let mut count = packets.len() as u64;
-        for (frame, lookup) in packets {
+        for (lookup, frame) in packets {
             let len = frame.len;
             if let Err((frame, reason)) = out.leave(frame, lookup.valid_until) {
                 (count, bytes) = (count - 1, bytes - u64::from(len));
@@ -343,7 +376,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     fn redo_expired(
         &mut self,
         after: Time,
-        frames: &mut Burst,
+        frames: &mut FramesLeft,
         Decided { from: done, count, stopped, .. }: Decided,
         out: &mut impl Output,
     ) {
@@ -359,9 +392,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         self.counters.add(Event::LeasesOver, expired as u64);
         self.send_decided(frames, done, valid, out);
         self.run_ready(after, out);
-        self.prepare_again(frames, done + valid, done + count);
-        for lane in done + valid.. {
-            let Some(frame) = frames.pop_at(0) else { break };
+        self.prepare_again(frames.as_slice(), done + valid, done + count);
+        for (lane, frame) in (done + valid..).zip(frames) {
             self.park_lane(after, (frame, lane), None, out);
         }
     }
@@ -370,7 +402,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// Packets before `decided` had used their cache entries and were counted there; they are not
     /// counted again.
     #[cold]
-    fn prepare_again(&mut self, frames: &Burst, from: usize, decided: usize) {
+    fn prepare_again(&mut self, frames: &[Frame], from: usize, decided: usize) {
         let Self { access, chain, lanes, flow_cache, .. } = self;
         for (at, frame) in (from..).zip(frames) {
             let line = core::mem::replace(&mut lanes.lookups[at].line, NO_LINE);
@@ -383,6 +415,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     }
 
     /// Parks the packet of a lane. `progress` is its progress in the chain, if it is still valid.
+    #[inline(always)]
     fn park_lane(
         &mut self,
         now: Time,
@@ -390,14 +423,23 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         progress: Option<Progress>,
         out: &mut impl Output,
     ) {
-        let Lane { malformed, parsed, slot, key, counted, .. } = self.lanes.lanes[lane];
-        match malformed {
+        match self.lanes.lanes[lane].malformed {
             None => {
+                let Lane { parsed, slot, counted, .. } = self.lanes.lanes[lane];
                 let arrived = Arrived { frame, parsed, slot, counted, work: Work::Packet };
-                let progress = progress.filter(|progress| {
-                    !matches!(progress, Progress::Stopped(Stop::SettingsUnchecked))
-                });
-                self.park_undecided(now, arrived, progress.map(|progress| (progress, key)), out);
+                let Some(place) = self.park(now, arrived, out) else { return };
+                match progress {
+                    None | Some(Progress::Stopped(Stop::SettingsUnchecked)) => {
+                        self.resume(now, place, out);
+                    }
+                    Some(progress) => {
+                        let (lane, parked) = (&self.lanes.lanes[lane], self.parking.get_mut(place));
+                        (parked.first_key, parked.hash) = (lane.key, lane.hash);
+                        let is_of_stage = lane.key.is_some() && !lane.is_key_late;
+                        parked.first_stage = is_of_stage.then_some(lane.first_stage as u8);
+                        self.wait_or_end(now, place, progress, out);
+                    }
+                }
             }
             Some(DropReason::Fragment) => self.park_burst_fragment(now, frame, out),
             Some(reason) => self.send_or_drop(frame, Err(reason), out),

@@ -100,6 +100,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let Some(new) = parts.as_mut() else { return false };
         core::mem::swap(&mut self.chain, &mut new.chain);
         core::mem::swap(&mut self.settings, &mut new.settings);
+        self.parking.forget_chain();
         if let Some(flow_cache) = &mut new.flow_cache {
             core::mem::swap(&mut self.flow_cache, flow_cache);
         }

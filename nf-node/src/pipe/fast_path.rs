@@ -35,6 +35,8 @@ pub(super) struct Lookup {
     pub(super) ip: u8,
     /// Whether the packet is plain. If not, only `line` is set.
     pub(super) is_plain: bool,
+    /// Whether other lines than the probable one have its tag. Set if that line has another key.
+    has_other_lines: bool,
 }
 
 impl Lookup {
@@ -148,14 +150,15 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         for (lookup, frame) in lookups.iter_mut().zip(frames) {
             lookup.check(frame);
         }
-        let mut is_any_left = false;
+        let (mut is_any_left, mut is_any_missing) = (false, false);
         for lookup in &mut *lookups {
             if !lookup.confirm(&sets, access) {
-                is_any_left = true;
-                prefetch_other_lines(lookup, &sets);
+                let may_have_entry = prefetch_other_lines(lookup, &sets);
+                is_any_left |= may_have_entry;
+                is_any_missing |= !may_have_entry;
             }
         }
-        is_any_left && search_other_lines(lookups, &sets, access)
+        if is_any_left { search_other_lines(lookups, &sets, access) } else { is_any_missing }
     }
 
     /// Decides packets by their cache entries, from lane `from` up to the first that cannot use
@@ -233,11 +236,11 @@ fn next_number(frame: &Frame, lookup: &Lookup, tail: TailSize) -> u32 {
     after.wrapping_add(tail.payload_bytes.into())
 }
 
+/// Prefetches the lines in which the entry of a packet may be. Returns whether there are any.
 #[inline(never)]
-fn prefetch_other_lines(lookup: &Lookup, sets: &Sets<'_>) {
-    if lookup.is_plain {
-        sets.prefetch_all(lookup.key);
-    }
+fn prefetch_other_lines(lookup: &mut Lookup, sets: &Sets<'_>) -> bool {
+    lookup.has_other_lines = lookup.is_plain && sets.prefetch_all(lookup.key, lookup.home);
+    lookup.has_other_lines
 }
 
 /// Looks for the packets that were not in their probable line. Returns whether any has no entry.
@@ -245,7 +248,7 @@ fn prefetch_other_lines(lookup: &Lookup, sets: &Sets<'_>) {
 fn search_other_lines(lookups: &mut [Lookup], sets: &Sets<'_>, access: &impl StateAccess) -> bool {
     let mut is_any_missing = false;
     for lookup in lookups.iter_mut().filter(|lookup| lookup.line == NO_LINE) {
-        if lookup.is_plain {
+        if lookup.has_other_lines {
             lookup.line = sets.find(lookup.key).unwrap_or(NO_LINE);
         }
         is_any_missing |= !lookup.confirm(sets, access);

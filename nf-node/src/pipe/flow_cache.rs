@@ -171,7 +171,12 @@ impl<'a> Sets<'a> {
     #[inline]
     fn homes_of(&self, key: CacheKey) -> [Home; 2] {
         let first = self.home_of(key);
-        [first, Home { tag: first.tag, ..self.hashed(key, 0xd6e8_feb8_6659_fd93) }]
+        [first, self.second_home(key, first)]
+    }
+
+    #[inline(always)]
+    fn second_home(&self, key: CacheKey, first: Home) -> Home {
+        Home { tag: first.tag, ..self.hashed(key, 0xd6e8_feb8_6659_fd93) }
     }
 
     #[inline(always)]
@@ -218,11 +223,17 @@ impl<'a> Sets<'a> {
         self.lines.get(line as usize).into_iter().for_each(|line| prefetch_bytes(&line[0]));
     }
 
-    /// Prefetches the lines of both sets in which a key may be.
-    pub(super) fn prefetch_all(&self, key: CacheKey) {
-        for home in self.homes_of(key) {
-            self.lines_with(home).for_each(|line| self.prefetch_line(line));
+    /// Prefetches the lines of both sets in which a key may be. Returns whether there are any.
+    #[inline(always)]
+    pub(super) fn prefetch_all(&self, key: CacheKey, first: Home) -> bool {
+        let mut has_lines = false;
+        for home in [first, self.second_home(key, first)] {
+            for line in self.lines_with(home) {
+                self.prefetch_line(line);
+                has_lines = true;
+            }
         }
+        has_lines
     }
 
     /// Returns the line of a key.

@@ -137,6 +137,7 @@ impl FlowOrder {
     }
 
     /// Whether a parked packet has claimed this key.
+    #[inline(always)]
     pub(super) fn is_claimed(&self, key: &Key) -> bool {
         !self.is_empty() && self.find(key, self.hash(key)).is_some()
     }
@@ -191,6 +192,7 @@ impl FlowOrder {
 
     /// Releases all claims of a packet. The first packet in the queue of each claim takes it over
     /// and is passed to `next_holder`.
+    #[inline(always)]
     pub(super) fn release(&mut self, holder: u32, mut next_holder: impl FnMut(u32)) {
         let mut at = core::mem::replace(&mut self.first_claim_of[holder as usize], NONE);
         while at != NONE {
@@ -219,6 +221,7 @@ impl FlowOrder {
         Some(next_holder)
     }
 
+    #[inline(always)]
     fn remove(&mut self, at: u32) {
         let hash = self.claims[at as usize].hash;
         let bucket = self.bucket(hash);

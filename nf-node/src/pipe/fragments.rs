@@ -255,23 +255,26 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             self.send_or_drop(arrived.frame, Err(DropReason::FragmentsWaiting), out);
             return None;
         }
-        let place = self.park(now, arrived, None, out)?;
+        let place = self.park(now, arrived, out)?;
         self.parked_fragments.put(place, ParkedFragment::new(info));
         Some(place)
     }
 
     /// Prepares a first fragment that has passed the chain to join its record. Returns `false` if
     /// the packet has no record to join.
-    pub(super) fn begin_join(&mut self, place: u32, tuple: &FlowTuple) -> bool {
+    pub(super) fn begin_join(&mut self, place: u32) -> bool {
         let arrived = &self.parking.get_mut(place).arrived;
-        let (work, side) = (arrived.work, arrived.frame.side);
+        if arrived.work != Work::FirstFragment {
+            return false;
+        }
+        let (side, tuple) = (arrived.frame.side, self.translated.unwrap_or(arrived.parsed.tuple));
         // A hairpin first runs through the chain again, as if from outside.
-        if work != Work::FirstFragment || self.chain.turns_round(side, tuple) {
+        if self.chain.turns_round(side, &tuple) {
             return false;
         }
         let fragment = self.fragment_mut(place);
         let info = fragment.info;
-        let departs = Departs { tuple: *tuple, is_turned: side != info.side };
+        let departs = Departs { tuple, is_turned: side != info.side };
         fragment.opening = Some(Opening { ports: info.ports, departs });
         let slot = self.chain.slot(info.side, &info.datagram.tuple);
         let parked = self.parking.get_mut(place);

@@ -39,6 +39,7 @@ mod load_watch;
 mod parking;
 mod pcp_requests;
 mod pipe_output;
+mod port_dice;
 mod resume;
 mod settings_check;
 pub mod siblings;
@@ -84,7 +85,7 @@ use crate::verdict::DropReason;
 use arrayvec::ArrayVec;
 use nearstate_placement::{FlowTuple, Side, Steering};
 use nearstate_store::{Key, SlotId, TenantId, Time};
-use siphasher::sip::SipHasher13;
+use port_dice::PortDice;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -262,7 +263,7 @@ impl Stages for SteeredChain {
         self.chain.function(side, stage)
     }
 
-    #[inline]
+    #[inline(always)]
     fn first_key(&self, packet: &Packet<'_>) -> (usize, Option<Key>) {
         self.chain.first_key(packet)
     }
@@ -271,7 +272,7 @@ impl Stages for SteeredChain {
         self.chain.tenant()
     }
 
-    #[inline]
+    #[inline(always)]
     fn slot(&self, side: Side, tuple: &FlowTuple) -> SlotId {
         self.steering.slot(self.chain.tenant(), side, tuple)
     }
@@ -380,8 +381,8 @@ pub struct PipeSettings {
 /// The end of a packet's processing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
-    /// The packet leaves as this flow, at the latest at this time.
-    Leave(FlowTuple, Time),
+    /// The packet leaves with the pipe's `translated`, at the latest at this time.
+    Leave(Time),
     Drop(DropReason),
 }
 
@@ -393,13 +394,14 @@ pub struct Pipe<S, C = SteeredChain> {
     client: u64,
     /// Number of transactions sent.
     serial: u64,
-    /// Derives the port of a new flow from the serial number of its transaction.
-    port_hash: SipHasher13,
+    dice: PortDice,
     counters: Arc<Counters>,
     lanes: Lanes,
     flow_cache: FlowCache,
     /// Changes that the current packet requests.
     changes: Changes,
+    /// The flow of the current parked packet, if the chain has translated it.
+    translated: Option<FlowTuple>,
     parking: Parking,
     flow_order: FlowOrder,
     /// Parked packets that can be processed now.
@@ -428,11 +430,12 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             chain,
             client: settings.client,
             serial: 0,
-            port_hash: SipHasher13::new_with_keys(settings.seed, settings.client),
+            dice: PortDice::new(settings.seed, settings.client),
             counters: Arc::default(),
             lanes: Lanes::new(),
             flow_cache: FlowCache::new(cached_flows, settings.seed),
             changes: Changes::default(),
+            translated: None,
             parking: Parking::new(places),
             flow_order: FlowOrder::new(places, settings.seed),
             ready: VecDeque::with_capacity(places),
@@ -476,14 +479,18 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let mut taken = 0;
         while taken < COMPLETIONS_AT_ONCE {
             let mut answers = ArrayVec::<Completion, ANSWERS_AT_ONCE>::new();
-            answers.extend(core::iter::from_fn(|| self.access.poll(now)).take(ANSWERS_AT_ONCE));
+            while !answers.is_full()
+                && let Some(answer) = self.access.poll(now)
+            {
+                answers.push(answer);
+            }
             if answers.is_empty() {
                 break;
             }
             taken += answers.len();
-            self.prefetch_state(&answers);
-            for answer in answers {
-                match answer {
+            answers.iter().for_each(|answer| self.prefetch_state(answer));
+            for answer in &answers {
+                match *answer {
                     Completion::Read { token, answer } => self.on_read(now, token, answer, out),
                     Completion::Transaction { token, outcome } => {
                         self.on_transaction(now, token, outcome, out);

@@ -58,7 +58,9 @@ pub(super) struct Parked {
     pub(super) arrived: Arrived,
     /// The first key that the packet reads, once it is known.
     pub(super) first_key: Option<Key>,
-    /// Hash of `first_key` during a prefetch.
+    /// The stage of [`super::Stages::first_key`], if that has returned `first_key` for this chain.
+    pub(super) first_stage: Option<u8>,
+    /// Hash of `first_key`, if the packet has a `first_stage`.
     pub(super) hash: KeyHash,
     /// When the packet was parked.
     pub(super) since: Time,
@@ -185,6 +187,7 @@ impl Parking {
     }
 
     /// Parks a packet and returns its place. The caller must check that there is room.
+    #[inline(always)]
     pub(super) fn insert(&mut self, mut parked: Parked, shard: usize) -> u32 {
         let place = self.free.pop().expect("a free place");
         self.parked_total += 1;
@@ -198,18 +201,25 @@ impl Parking {
     }
 
     /// Removes a packet. Its token matches no packet afterwards.
-    pub(super) fn remove(&mut self, place: u32) -> Parked {
+    #[inline(always)]
+    pub(super) fn remove(&mut self, place: u32) -> Arrived {
         let slot = &mut self.places[place as usize];
-        let parked = slot.parked.take().expect("a parked packet");
         slot.generation = slot.generation.wrapping_add(1);
         self.of_shard[usize::from(slot.shard)] -= 1;
         self.free.push(place);
-        parked
+        slot.parked.take().expect("a parked packet").arrived
     }
 
     /// Returns the packet in a place.
+    #[inline]
     pub(super) fn get_mut(&mut self, place: u32) -> &mut Parked {
         self.places[place as usize].parked.as_mut().expect("an occupied place")
+    }
+
+    /// Forgets what the packets know about the chain, when the pipe takes another one.
+    pub(super) fn forget_chain(&mut self) {
+        let all = self.places.iter_mut().filter_map(|place| place.parked.as_mut());
+        all.for_each(|parked| parked.first_stage = None);
     }
 
     /// Returns the answers of the packet in a place.
@@ -236,6 +246,7 @@ impl Parking {
     }
 
     /// Returns the place of the packet with this token, if it is still parked.
+    #[inline]
     pub(super) fn find(&self, token: Token) -> Option<u32> {
         let place = token.0 as u32;
         let found = self.places.get(place as usize)?;
@@ -276,6 +287,7 @@ mod tests {
                 work: Work::Packet,
             },
             first_key: None,
+            first_stage: None,
             hash: KeyHash::UNKNOWN,
             since: Time(0),
             number: 0,

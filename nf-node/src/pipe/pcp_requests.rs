@@ -27,7 +27,6 @@ use crate::pipe::walk::{Counted, Progress, Stop};
 use crate::pipe::{End, Output, Pipe, Stages};
 use crate::state_access::StateAccess;
 use crate::verdict::DropReason;
-use nearstate_placement::FlowTuple;
 use nearstate_store::{Refusal, Time};
 
 /// Requests take at most one sixteenth of the parking places.
@@ -88,7 +87,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let slot = self.chain.slot(frame.side, &parsed.tuple);
         let arrived =
             Arrived { frame, parsed, slot, counted: Counted::default(), work: Work::PcpRequest };
-        let Some(place) = self.park(now, arrived, None, out) else { return };
+        let Some(place) = self.park(now, arrived, out) else { return };
         let reply = (0, Reply::Done(0, None));
         let wall_s = out.wall_s();
         self.pcp_requests.requests.push(ParkedRequest {
@@ -124,16 +123,14 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     }
 
     /// Processes a parked request on the current state.
-    pub(super) fn process_pcp_request(&mut self, now: Time, place: u32) -> (Progress, FlowTuple) {
-        let tuple = self.parking.get_mut(place).arrived.parsed.tuple;
-        let progress = match self.prepare_reply(now, place) {
+    pub(super) fn process_pcp_request(&mut self, now: Time, place: u32) -> Progress {
+        match self.prepare_reply(now, place) {
             Ok(valid_until) if self.changes.is_empty() => {
                 Progress::Decided { verdict: Ok(()), valid_until }
             }
             Ok(_) => Progress::Changes,
             Err(stop) => Progress::Stopped(stop),
-        };
-        (progress, tuple)
+        }
     }
 
     /// Prepares the reply or the changes that it needs. Returns the end of the leases for its
@@ -201,7 +198,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     ) {
         let request = self.pcp_requests.take(place);
         let end = match (end, request) {
-            (End::Leave(_, valid_until), Some(request)) => {
+            (End::Leave(valid_until), Some(request)) => {
                 pcp::respond(&mut frame, parsed, request.reply);
                 Ok(valid_until)
             }

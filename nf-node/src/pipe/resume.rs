@@ -17,47 +17,42 @@ use crate::pipe::parking::{Answer, Arrived, Parked, Phase};
 use crate::pipe::settings_check::{DropCheck, Look};
 use crate::pipe::walk::{Counted, Progress, Start, Stop, walk};
 use crate::pipe::{
-    ANSWERS_AT_ONCE, End, GIVE_UP_NS, LEASES_OVER_MAX, Output, Pipe, QUICK_TRIES, QUICK_TRY_NS,
-    SLOW_TRY_NS, SWEEP_NS, Stages,
+    End, GIVE_UP_NS, LEASES_OVER_MAX, Output, Pipe, QUICK_TRIES, QUICK_TRY_NS, SLOW_TRY_NS,
+    SWEEP_NS, Stages,
 };
 use crate::state_access::{Access, Completion, QueueFull, ReadAnswer, StateAccess, Token};
 use crate::verdict::DropReason;
-use arrayvec::ArrayVec;
-use nearstate_placement::FlowTuple;
 use nearstate_store::link::Undecided;
 use nearstate_store::region::prefetch_bytes;
-use nearstate_store::{Entry, Key, KeyHash, Outcome, Refusal, Time, TransactionId, Write};
+use nearstate_store::{Entry, KeyHash, Outcome, Refusal, Time, TransactionId, Write};
 
 impl<S: StateAccess, C: Stages> Pipe<S, C> {
-    /// Parks a packet that a burst could not decide. `progress` is its progress in the chain and
-    /// its first key. With `None` the packet is processed from the start.
-    pub(super) fn park_undecided(
+    /// Handles a parked packet that a burst could not decide.
+    #[inline(always)]
+    pub(super) fn wait_or_end(
         &mut self,
         now: Time,
-        arrived: Arrived,
-        progress: Option<(Progress, Option<Key>)>,
+        place: u32,
+        progress: Progress,
         out: &mut impl Output,
     ) {
-        let first_key = progress.as_ref().and_then(|(_, first_key)| *first_key);
-        let Some(place) = self.park(now, arrived, first_key, out) else { return };
-        match progress {
-            None => self.resume(now, place, out),
-            Some((progress, _)) => {
-                if let Some(end) = self.wait_or_commit(now, place, progress) {
-                    self.finish(place, end, out);
-                    self.run_ready(now, out);
-                }
-            }
+        let end = match progress {
+            Progress::Changes => self.commit(now, place),
+            progress => self.wait_or_commit(now, place, progress),
+        };
+        if let Some(end) = end {
+            self.finish(place, end, out);
+            self.run_ready(now, out);
         }
     }
 
     /// Parks a packet and returns its place. Drops the packet and returns `None` if there is no
     /// room.
+    #[inline(always)]
     pub(super) fn park(
         &mut self,
         now: Time,
         arrived: Arrived,
-        first_key: Option<Key>,
         out: &mut impl Output,
     ) -> Option<u32> {
         let (shard, is_one_of_many) = self.access.shard(arrived.slot);
@@ -74,7 +69,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let parked = Parked {
             marked_version: self.settings.marked_version(arrived.slot),
             arrived,
-            first_key,
+            first_key: None,
+            first_stage: None,
             hash: KeyHash::UNKNOWN,
             since: now,
             number: 0,
@@ -108,7 +104,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                 let work = if info.is_some() { Work::FirstFragment } else { Work::Packet };
                 let arrived = Arrived { frame, parsed, slot, counted: Counted::default(), work };
                 let place = match info {
-                    None => self.park(now, arrived, None, out),
+                    None => self.park(now, arrived, out),
                     Some(info) => self.park_fragment(now, arrived, info, out),
                 };
                 self.ready.extend(place);
@@ -117,25 +113,15 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         }
     }
 
-    /// Prefetches the state that the packets of these answers will read.
-    pub(super) fn prefetch_state(&mut self, answers: &[Completion]) {
-        let Self { access, parking, .. } = self;
-        let mut places = ArrayVec::<u32, ANSWERS_AT_ONCE>::new();
-        for answer in answers {
-            if let Completion::Transaction { token, outcome: Ok(_) } = answer
-                && let Some(place) = parking.find(*token)
-            {
-                let Parked { arrived, first_key, hash, .. } = parking.get_mut(place);
-                prefetch_bytes(arrived.frame.as_slice());
-                if let Some(key) = first_key {
-                    *hash = access.prefetch(arrived.slot, key);
-                    places.push(place);
-                }
-            }
-        }
-        for place in places {
-            let Parked { arrived, hash, .. } = parking.get_mut(place);
-            *hash = access.prefetch_entry(arrived.slot, *hash);
+    /// Prefetches the frame and the state that the packet of an answer will read.
+    #[inline(always)]
+    pub(super) fn prefetch_state(&mut self, answer: &Completion) {
+        if let Completion::Transaction { token, outcome: Ok(_) } = answer
+            && let Some(place) = self.parking.find(*token)
+        {
+            let Parked { arrived, hash, .. } = self.parking.get_mut(place);
+            prefetch_bytes(&*arrived.frame.bytes);
+            *hash = self.access.prefetch_entry(arrived.slot, *hash);
         }
     }
 
@@ -227,8 +213,12 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// Processes a parked packet, and then the packets that waited for it.
     pub(super) fn resume(&mut self, now: Time, place: u32, out: &mut impl Output) {
         debug_assert!(self.ready.is_empty(), "no packet is left from the last call");
-        self.ready.push_back(place);
-        self.run_ready(now, out);
+        if let Some(end) = self.process(now, place, out) {
+            self.finish(place, end, out);
+        }
+        if !self.ready.is_empty() || !self.hairpins.is_empty() {
+            self.run_ready(now, out);
+        }
     }
 
     /// Processes ready packets and hairpins until none are left.
@@ -259,52 +249,88 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     }
 
     /// Runs a parked packet through the chain again. Returns `None` if it stays parked.
-    fn process(&mut self, mut now: Time, place: u32, out: &mut impl Output) -> Option<End> {
-        for _ in 0..LEASES_OVER_MAX {
-            let (progress, tuple) = self.walk_parked(now, place, out);
-            let Progress::Decided { verdict, valid_until } = progress else {
-                return self.wait_or_commit(now, place, progress);
-            };
-            match verdict.map_err(|reason| self.check_drop(now, place, reason)) {
-                Ok(()) | Err(DropCheck::Allowed) => {}
-                Err(DropCheck::ReadAgain) => return self.process(now, place, out),
-                Err(DropCheck::Undecided(end)) => return end,
-            }
-            let after = out.clock();
-            if after <= valid_until {
-                if verdict.is_ok() && self.begin_join(place, &tuple) {
-                    return self.process(after, place, out);
-                }
-                return Some(match verdict {
-                    Ok(()) => End::Leave(tuple, valid_until),
-                    Err(reason) => End::Drop(reason),
-                });
-            }
-            self.counters.add(Event::LeasesOver, 1);
-            self.parking.answers_mut(place).clear();
-            now = after;
-        }
-        self.retry_later(now, place)
+    #[inline(always)]
+    fn process(&mut self, now: Time, place: u32, out: &mut impl Output) -> Option<End> {
+        self.process_within(LEASES_OVER_MAX, now, place, out)
     }
 
-    fn walk_parked(&mut self, now: Time, place: u32, out: &impl Output) -> (Progress, FlowTuple) {
+    /// Does [`Self::process`], and retries later if the leases of so many runs end too early.
+    #[inline(never)]
+    fn process_within(
+        &mut self,
+        runs: u8,
+        now: Time,
+        place: u32,
+        out: &mut impl Output,
+    ) -> Option<End> {
+        let progress = self.walk_parked(now, place, out);
+        let Progress::Decided { verdict, valid_until } = progress else {
+            return self.wait_or_commit(now, place, progress);
+        };
+        match verdict.map_err(|reason| self.check_drop(now, place, reason)) {
+            Ok(()) | Err(DropCheck::Allowed) => {}
+            Err(DropCheck::ReadAgain) => {
+                return self.process_again(LEASES_OVER_MAX, now, place, out);
+            }
+            Err(DropCheck::Undecided(end)) => return end,
+        }
+        let after = out.clock();
+        if after > valid_until {
+            self.counters.add(Event::LeasesOver, 1);
+            self.parking.answers_mut(place).clear();
+            return self.process_again(runs - 1, after, place, out);
+        }
+        match verdict {
+            Ok(()) if self.begin_join(place) => {
+                self.process_again(LEASES_OVER_MAX, after, place, out)
+            }
+            Ok(()) => Some(End::Leave(valid_until)),
+            Err(reason) => Some(End::Drop(reason)),
+        }
+    }
+
+    /// A separate function, because a loop would make the first run slower.
+    #[inline(never)]
+    fn process_again(
+        &mut self,
+        runs: u8,
+        now: Time,
+        place: u32,
+        out: &mut impl Output,
+    ) -> Option<End> {
+        match runs {
+            0 => self.retry_later(now, place),
+            _ => self.process_within(runs, now, place, out),
+        }
+    }
+
+    /// Runs a parked packet through the chain, and leaves its translation in `translated`.
+    #[inline(always)]
+    fn walk_parked(&mut self, now: Time, place: u32, out: &impl Output) -> Progress {
+        self.translated = None;
         match self.parking.get_mut(place).arrived.work {
             Work::Packet | Work::FirstFragment => {}
-            Work::JoinRecord => return self.join_record(now, place),
+            Work::JoinRecord => {
+                let (progress, tuple) = self.join_record(now, place);
+                self.translated = Some(tuple);
+                return progress;
+            }
             Work::PcpRequest => return self.process_pcp_request(now, place),
         }
-        let Self { access, chain, counters, changes, parking, flow_order, .. } = self;
+        let Self { access, chain, counters, changes, parking, flow_order, translated, .. } = self;
         let (token, parked_total) = (parking.token_of(place), parking.parked_total());
         let (parked, answers) = parking.both_mut(place);
-        let Parked { arrived, first_key, hash, parked_before, .. } = parked;
-        let mut hash = core::mem::replace(hash, KeyHash::UNKNOWN);
+        let Parked { arrived, first_key, first_stage, hash, parked_before, .. } = parked;
         let Arrived { frame, parsed, slot, counted, .. } = arrived;
         let (slot, side) = (*slot, frame.side);
-        let (bytes, tenant, translated) = (frame.as_slice(), chain.tenant(), &mut None);
+        let (bytes, tenant) = (frame.as_slice(), chain.tenant());
         let mut packet = Packet::new((bytes, side), parsed, tenant, translated);
-        let (stage, first) = chain.first_key(&packet);
+        let ((stage, first), mut hash) = match first_stage {
+            Some(stage) => ((usize::from(*stage), *first_key), *hash),
+            None => (chain.first_key(&packet), KeyHash::UNKNOWN),
+        };
         let start = Start { packet: &mut packet, stage, key: first.as_ref() };
-        let progress = walk(chain, now, start, changes, |key, purpose, into| {
+        walk(chain, now, start, changes, |key, purpose, into| {
             if first_key.is_none() {
                 *first_key = Some(*key);
                 if flow_order.is_claimed(key) {
@@ -312,6 +338,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                 }
             }
             let seen = (now, counted.tally(purpose, out.tail_of(frame).tally(frame)));
+            let wanted = (key, core::mem::replace(&mut hash, KeyHash::UNKNOWN));
             if let Some(answer) = Answer::find(answers, now, key) {
                 if purpose.keeps_alive && answer.entry.is_some() && !seen.1.is_zero() {
                     access.saw(seen, slot, key);
@@ -320,9 +347,6 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                 let found = answer.entry.map(|entry| *into = entry).is_some();
                 return Ok((found, answer.valid_until));
             }
-            let hash = core::mem::replace(&mut hash, KeyHash::UNKNOWN);
-            let is_first = first_key.as_ref() == Some(key);
-            let wanted = (key, if is_first { hash } else { KeyHash::UNKNOWN });
             let answer = if purpose.keeps_alive {
                 access.read_seen(seen, (token, slot), wanted, into)
             } else {
@@ -342,8 +366,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                 }
                 ReadAnswer::Unavailable => Err(Stop::Unavailable),
             }
-        });
-        (progress, *packet.tuple())
+        })
     }
 
     /// Handles an undecided packet: it waits, retries or commits. Returns `None` if it stays
@@ -405,6 +428,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
 
     /// Sends the requested changes as a transaction, if the pipe's settings are the newest ones.
     /// Returns `None` if the packet stays parked.
+    #[inline(always)]
     fn commit(&mut self, now: Time, place: u32) -> Option<End> {
         match self.check_settings(now, place) {
             Look::IsNewest(condition) => self.require_settings(condition),
@@ -425,7 +449,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         self.changes.slot = parked.arrived.slot;
         for write in &mut self.changes.writes {
             if let Write::Take(take) = write {
-                take.dice = self.port_hash.hash(&serial.to_le_bytes()) as u32;
+                take.dice = self.dice.roll();
             }
         }
         match self.access.submit(now, token, &self.changes) {
@@ -433,8 +457,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                 self.serial += 1;
                 parked.transactions += 1;
                 parked.phase = Phase::Committing { since: now };
-                self.claim_first_key(place);
-                self.claim_written(place);
+                self.claim_keys(place);
                 None
             }
             Err(QueueFull) => {
@@ -450,17 +473,22 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         }
     }
 
-    /// Claims the keys that will change, while there is room to spare. First keys have priority,
-    /// because the order of packets depends on them. Without a claim, another packet's condition
-    /// fails instead.
-    fn claim_written(&mut self, place: u32) {
+    /// Claims the first key, and the keys that will change while there is room to spare. First keys
+    /// have priority, because the order of packets depends on them. Without a claim, another
+    /// packet's condition fails instead.
+    fn claim_keys(&mut self, place: u32) {
+        let reserved = FIRST_KEYS * self.parking.places();
+        let first_key = self.parking.get_mut(place).first_key.as_ref();
+        if let Some(key) = first_key {
+            self.flow_order.claim(key, place);
+        }
         for write in &self.changes.writes {
             let key = match write {
                 Write::Put { key, fill, .. } if fill.key_at.is_none() => key,
                 Write::Delete(key) | Write::Touch(key) | Write::Add { key, .. } => key,
                 Write::Put { .. } | Write::Take(_) | Write::Return { .. } => continue,
             };
-            if self.flow_order.room() > FIRST_KEYS * self.parking.places() {
+            if first_key != Some(key) && self.flow_order.room() > reserved {
                 self.flow_order.claim(key, place);
             }
         }
@@ -486,8 +514,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// those that waited for this one. They take over the answers that were requested after they
     /// arrived, because they must not see older state.
     fn finish(&mut self, place: u32, end: End, out: &mut impl Output) {
-        let Parked { arrived, .. } = self.parking.remove(place);
-        let Arrived { mut frame, parsed, work, .. } = arrived;
+        let arrived = self.parking.remove(place);
+        let (mut frame, parsed, work) = (arrived.frame, &arrived.parsed, arrived.work);
         let Self { flow_order, parking, ready, .. } = self;
         flow_order.release(place, |next| {
             parking.inherit_answers(next, place);
@@ -497,18 +525,19 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             self.sweep_at = None;
         }
         if work == Work::PcpRequest {
-            return self.send_pcp_reply(place, (frame, &parsed), end, out);
+            return self.send_pcp_reply(place, (frame, parsed), end, out);
         }
         let fragment = if work == Work::Packet { None } else { self.parked_fragments.take(place) };
         if let Some(fragment) = &fragment {
             self.end_fragment(fragment, matches!(end, End::Leave(..)));
         }
         let end = match end {
-            End::Leave(tuple, valid_until) => {
-                match (self.rewrite_frame(&mut frame, &parsed, Some(&tuple)), &fragment) {
+            End::Leave(valid_until) => {
+                match (self.rewrite_frame(&mut frame, parsed, self.translated.as_ref()), &fragment)
+                {
                     (Err(reason), _) => Err(reason),
                     (Ok(_), Some(fragment)) if work == Work::JoinRecord => {
-                        fragments::finish_frame(&mut frame, &parsed, fragment);
+                        fragments::finish_frame(&mut frame, parsed, fragment);
                         Ok(valid_until)
                     }
                     (Ok(true), _) => {

@@ -132,6 +132,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
 
     /// Looks whether a parked packet may be judged by the pipe's settings. If the slot has older
     /// ones, requests a new marker instead; the packet is then processed again.
+    #[inline(always)]
     pub(super) fn check_settings(&mut self, now: Time, place: u32) -> Look {
         let arrived = &self.parking.get_mut(place).arrived;
         let (slot, is_record) = (arrived.slot, arrived.work == Work::JoinRecord);
@@ -143,12 +144,14 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         }
         let key = state_key::settings(slot);
         match known {
-            Marker::Absent => return Look::IsNewest(Some(Condition::Absent(key))),
-            Marker::Own(version) => {
-                return Look::IsNewest(Some(Condition::Version(key, version)));
-            }
-            Marker::Unknown => {}
+            Marker::Absent => Look::IsNewest(Some(Condition::Absent(key))),
+            Marker::Own(version) => Look::IsNewest(Some(Condition::Version(key, version))),
+            Marker::Unknown => self.read_marker(now, place, key),
         }
+    }
+
+    #[cold]
+    fn read_marker(&mut self, now: Time, place: u32, key: Key) -> Look {
         match self.read_record(now, place, &key) {
             Ok((entry, _)) => self.judge_marker(now, place, (key, entry)),
             Err(stop) => Look::Undecided(self.wait_or_commit(now, place, Progress::Stopped(stop))),
@@ -180,6 +183,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     }
 
     /// Adds the condition to the changes of a packet.
+    #[inline]
     pub(super) fn require_settings(&mut self, condition: Option<Condition>) {
         let conditions = &mut self.changes.conditions;
         if condition.is_some() && conditions.is_full() {

@@ -15,8 +15,9 @@ use nearstate_store::lifetimes::MARK_NS;
 use nearstate_store::slot_set::SlotSet;
 use nearstate_store::upkeep::{Upkeep, UpkeepClock};
 use nearstate_store::{
-    Entry, Key, KeyHash, LogIndex, Machine, PoolSpec, Region, RegionError, RegionIdentity, ShardId,
-    SlotId, Spot, Table, TableError, TableReader, Tally, Term, Time, Transaction, TransactionId,
+    Entry, Key, KeyHash, LogIndex, Machine, Outcome, PoolSpec, Region, RegionError, RegionIdentity,
+    ShardId, SlotId, Spot, Table, TableError, TableReader, Tally, Term, Time, Transaction,
+    TransactionId,
 };
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -61,7 +62,7 @@ pub struct Baseline {
     /// Transactions to decide. Only the first `tokens.len()` are in use; the rest are buffers.
     waiting: Vec<Transaction>,
     tokens: Vec<Token>,
-    completions: VecDeque<Completion>,
+    outcomes: VecDeque<(Token, Outcome)>,
     transactions: u64,
     upkeep: Upkeep,
     next_upkeep: Time,
@@ -93,7 +94,7 @@ impl Baseline {
             machine,
             waiting: vec![Transaction::default(); config.pending_max],
             tokens: Vec::with_capacity(config.pending_max),
-            completions: VecDeque::with_capacity(config.pending_max),
+            outcomes: VecDeque::with_capacity(config.pending_max),
             transactions: 0,
             upkeep: Upkeep::new(),
             next_upkeep: Time(0),
@@ -109,12 +110,12 @@ impl Baseline {
 
     /// Decides the waiting transactions in order.
     fn decide(&mut self, now: Time) {
-        let Self { machine, waiting, tokens, completions, transactions, .. } = self;
+        let Self { machine, waiting, tokens, outcomes, transactions, .. } = self;
         let waiting = &waiting[..tokens.len()];
         let mut tokens = tokens.drain(..);
         machine.apply_each(LogIndex(*transactions + 1), now.as_ms(), waiting, |outcome| {
             if let Some(token) = tokens.next() {
-                completions.push_back(Completion::Transaction { token, outcome: Ok(outcome) });
+                outcomes.push_back((token, outcome));
             }
         });
         *transactions += waiting.len() as u64;
@@ -152,7 +153,7 @@ impl StateAccess for Baseline {
         hash
     }
 
-    #[inline]
+    #[inline(always)]
     fn prefetch_entry(&self, _: SlotId, hash: KeyHash) -> KeyHash {
         self.reader.prefetch_cell(hash)
     }
@@ -215,7 +216,7 @@ impl StateAccess for Baseline {
         transaction: &Transaction,
     ) -> Result<(), QueueFull> {
         let at = self.tokens.len();
-        if at + self.completions.len() >= self.waiting.len() {
+        if at + self.outcomes.len() >= self.waiting.len() {
             return Err(QueueFull);
         }
         self.waiting[at].copy_from(transaction);
@@ -231,7 +232,8 @@ impl StateAccess for Baseline {
         if !self.tokens.is_empty() {
             self.decide(now);
         }
-        self.completions.pop_front()
+        let (token, outcome) = self.outcomes.pop_front()?;
+        Some(Completion::Transaction { token, outcome: Ok(outcome) })
     }
 }
 

@@ -2,7 +2,7 @@
 //! from a copy of the slot's pool.
 
 use super::FlowMachine;
-use super::plan::{Plan, Planned};
+use super::plan::Plan;
 use crate::pools::SlotPool;
 use crate::transaction::{Refusal, Transaction, Write};
 
@@ -33,9 +33,9 @@ impl FlowMachine {
                     plan.taken.push((at, take.protocol, taken));
                 }
                 Write::Put { key, value, fill, ttl_s } => {
-                    plan.put((key, Planned { value: *value, ttl_s: Some(*ttl_s) }), *fill)?;
+                    plan.put((key, value), *ttl_s, *fill)?;
                 }
-                Write::Delete(key) => plan.set(key, None),
+                Write::Delete(key) => plan.delete(key),
                 // These writes need no room.
                 Write::Touch(_) | Write::Add { .. } | Write::Return { .. } => {}
             }

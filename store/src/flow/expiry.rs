@@ -126,7 +126,7 @@ impl FlowMachine {
         // The data of a moving slot belongs to another shard, or will.
         let held = |slot: SlotId| self.slots.contains(slot);
         let pools = self.pools.iter().filter(|((_, slot), _)| held(*slot));
-        let pools = pools.map(|((at, _), pool)| (&self.specs.pools()[usize::from(at)], &**pool));
+        let pools = pools.map(|((at, _), pool)| (&self.specs.pools()[usize::from(at)], pool));
         let entries = self.table.iter().filter(|(_, entry)| held(entry.slot));
         pool_check(entries, pools, &*self.upkeep_state.rules)
     }
@@ -155,7 +155,7 @@ impl FlowMachine {
             && !counted.0.is_zero()
             && let Some(entry) = self.table.get(&note.key)
         {
-            self.moving.note_change(entry.slot, &note.key);
+            self.moving.note_changes(entry.slot, [&note.key]);
         }
         self.stats.seen_notes += 1;
     }

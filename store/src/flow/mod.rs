@@ -29,12 +29,12 @@ pub mod pool_change;
 pub mod pool_check;
 pub mod pool_use;
 pub(crate) mod port_warnings;
+mod prefetch;
 pub(crate) mod snapshot;
 pub mod snapshot_format;
 mod state_hash;
 pub mod upkeep;
 
-use crate::Entry;
 use crate::batch::{BatchReader, check_batch};
 use crate::limits::POOLS_MAX;
 use crate::mutant::{self, Mutant};
@@ -46,18 +46,18 @@ use crate::pools::{PoolCounts, SlotPool};
 use crate::slot_set::SlotSet;
 use crate::table::Table;
 use crate::table::cell::Content;
+use crate::table::lifetimes::Life;
 use crate::table::reader::TableReader;
 use crate::table::stats::TableStats;
-use crate::transaction::{Condition, Outcome, Refusal, Transaction, keys_of};
+use crate::transaction::{Condition, Outcome, Refusal, Transaction};
 use crate::types::{LogIndex, PoolId, SlotId, Version};
-use arrayvec::ArrayVec;
 use expiry::UpkeepState;
 use machine::{Machine, PayloadError, Reply, SnapshotBegun, SnapshotError};
 use move_board::MoveBoard;
 use move_steps::{MoveEntry, TakeOut, TakenOut};
 use moves::MoveState;
 use outcome_memory::{OutcomeMemory, Recall};
-use plan::{Plan, Planned, WantedPort};
+use plan::{Change, Plan, Planned};
 use snapshot::SnapshotInProgress;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -65,8 +65,6 @@ use upkeep::{Upkeep, UpkeepClock};
 
 /// Transactions that are read and prefetched together, before the first of them is decided.
 pub(crate) const GROUP: usize = 32;
-/// Entries to prefetch for each transaction. A new flow through firewall, filter and NAT has four.
-const KEYS_PREFETCHED: usize = 4;
 
 /// The parts of a new flow machine.
 #[derive(Debug)]
@@ -259,25 +257,6 @@ impl FlowMachine {
         }
     }
 
-    /// Prefetches the memory that these transactions will probably use. Each step handles the whole
-    /// group before the next step, so that the cache misses overlap.
-    fn prefetch(&self, group: &[Transaction]) {
-        let pools = (self.specs.pools(), &self.pools);
-        let ports: ArrayVec<_, GROUP> =
-            group.iter().map(|asked| WantedPort::of(asked, pools)).collect();
-        ports.iter().flatten().for_each(WantedPort::prefetch);
-        let hasher = self.table.hasher();
-        let mut hashes = ArrayVec::<u64, { GROUP * KEYS_PREFETCHED }>::new();
-        for (asked, port) in group.iter().zip(&ports) {
-            // Hashes without room only miss their prefetch.
-            let mut add = |hash| hashes.try_push(hash).unwrap_or(());
-            keys_of(asked).for_each(|key| add(hasher.hash(key)));
-            port.iter().filter_map(|port| port.predicted_hash(asked, hasher)).for_each(add);
-        }
-        hashes.iter().for_each(|hash| self.table.prefetch_location(*hash));
-        hashes.iter().for_each(|hash| self.table.prefetch_entry(*hash));
-    }
-
     /// Advances the shard's time and frees ports with a rest that is over.
     fn advance_time(&mut self, time_ms: u64) {
         self.time_ms = self.time_ms.max(time_ms);
@@ -340,11 +319,7 @@ impl FlowMachine {
         }
         let outcome = self.decide(index, transaction);
         match outcome {
-            Outcome::Committed(_) => {
-                let is_expiry = |condition| matches!(condition, &Condition::Expired(..));
-                self.stats.expired += u64::from(transaction.conditions.iter().any(is_expiry));
-                self.stats.committed += 1;
-            }
+            Outcome::Committed(_) => self.stats.committed += 1,
             Outcome::ConditionFailed(_) => self.stats.condition_failed += 1,
             Outcome::Refused(_) => self.stats.refused += 1,
             Outcome::Elsewhere(_) => self.stats.moving += 1,
@@ -365,14 +340,16 @@ impl FlowMachine {
         if !self.slots.contains(transaction.slot) {
             return Outcome::Refused(Refusal::NotThisSlot);
         }
+        let mut is_expiry = false;
         for (number, condition) in (0..).zip(&transaction.conditions) {
             let holds = match condition {
-                Condition::Absent(key) => self.table.get(key).is_none(),
-                Condition::Present(key) => self.table.get(key).is_some(),
+                Condition::Absent(key) => !self.table.contains(key),
+                Condition::Present(key) => self.table.contains(key),
                 Condition::Version(key, version) => {
                     self.table.get(key).is_some_and(|entry| entry.version == *version)
                 }
                 Condition::Expired(key, version) => {
+                    is_expiry = true;
                     self.table.get_living(key).is_some_and(|(entry, life)| {
                         entry.version == *version && life.is_over(self.time_ms)
                             || mutant::is(Mutant::ExpiresTwice)
@@ -386,7 +363,8 @@ impl FlowMachine {
         let mut plan = Plan::default();
         match self.plan(transaction, &mut plan) {
             Ok(()) => {
-                self.execute(transaction, &plan);
+                self.execute(transaction.slot, &mut plan);
+                self.stats.expired += u64::from(is_expiry);
                 Outcome::Committed(index)
             }
             Err(refusal) => Outcome::Refused(refusal),
@@ -394,43 +372,31 @@ impl FlowMachine {
     }
 
     /// The pool of a slot, by the pool's index in `specs`.
+    #[inline]
     pub(crate) fn slot_pool(&mut self, at: u8, slot: SlotId) -> (&PoolSpec, &mut SlotPool) {
         let spec = &self.specs.pools()[usize::from(at)];
         (spec, self.pools.get_mut(at, slot, spec))
     }
 
     /// Executes a plan. Cannot fail.
-    fn execute(&mut self, transaction: &Transaction, plan: &Plan) {
-        let slot = transaction.slot;
+    fn execute(&mut self, slot: SlotId, plan: &mut Plan) {
         for (at, block) in &plan.blocks {
             self.record_block(*at, slot, *block, true);
         }
-        plan.entries.iter().for_each(|(key, _)| self.moving.note_change(slot, key));
-        let removed = plan.entries.iter().filter(|(_, planned)| planned.is_none());
-        for (key, _) in removed {
-            self.mutations += u64::from(self.table.remove(key).is_some());
+        self.moving.note_changes(slot, plan.entries.iter().map(|planned| &planned.content.key));
+        if plan.may_remove {
+            for removed in plan.entries.iter().filter(|planned| planned.change == Change::Removal) {
+                self.mutations += u64::from(self.table.remove(&removed.content.key).is_some());
+            }
         }
-        for (key, planned) in &plan.entries {
-            let Some(Planned { value, ttl_s }) = planned else { continue };
-            let looked_for =
-                |one: &Condition| matches!(one, Condition::Absent(absent) if absent == key);
+        for Planned { content, change } in &mut plan.entries {
+            let Change::Write(ttl_s) = *change else { continue };
             self.mutations += 1;
-            let entry = Entry { value: *value, version: Version(self.mutations), slot };
-            let mut content = Content { key: *key, entry };
-            let hash = self.table.hash(key);
-            // The condition has shown that the key is absent, so no search is needed.
-            let is_new = transaction.conditions.iter().any(looked_for);
-            let found = if is_new { None } else { self.table.find(key, hash) };
-            let found = found.map(|(cell, old)| {
-                self.keep_tally(key, &old, &mut content.entry.value);
-                (cell, old.slot)
-            });
-            // The plan has checked that there is room. The overflow area has more than ten times
-            // the space that random keys need. If it is full all the same, the replica must stop:
-            // without the entry it would differ from the others.
-            self.table
-                .put_at((hash, found), &content, (*ttl_s, self.time_ms))
-                .expect("a table has a place for every entry of its capacity");
+            (content.entry.version, content.entry.slot) = (Version(self.mutations), slot);
+            let life = ttl_s.map(|ttl_s| Life::new(ttl_s, self.time_ms));
+            if !life.is_some_and(|life| self.table.insert_at_once(content, life)) {
+                self.search_and_write(content, ttl_s);
+            }
         }
         for (at, protocol, endpoint) in &plan.returned {
             let now_ms = self.time_ms;
@@ -440,6 +406,22 @@ impl FlowMachine {
                 self.resting[usize::from(*at)].push_back((until_ms, slot));
             }
         }
+    }
+
+    /// Writes an entry that may exist. Without `ttl_s` it keeps its lifetime.
+    #[inline(never)]
+    fn search_and_write(&mut self, content: &mut Content, ttl_s: Option<u32>) {
+        let hash = self.table.hash(&content.key);
+        let found = self.table.find(&content.key, hash).map(|(cell, old)| {
+            self.keep_tally(&content.key, &old, &mut content.entry.value);
+            (cell, old.slot)
+        });
+        // The plan has checked that there is room. The overflow area has more than ten times the
+        // space that random keys need. If it is full all the same, the replica must stop: without
+        // the entry it would differ from the others.
+        self.table
+            .put_at((hash, found), content, (ttl_s, self.time_ms))
+            .expect("a table has a place for every entry of its capacity");
     }
 }
 

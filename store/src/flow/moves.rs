@@ -140,11 +140,15 @@ impl MoveState {
         self.watch.is_some()
     }
 
-    /// Records that a transaction changed the entry of a key.
+    /// Records that a transaction changed the entries of these keys.
     #[inline]
-    pub(crate) fn note_change(&mut self, slot: SlotId, key: &Key) {
+    pub(crate) fn note_changes<'a>(
+        &mut self,
+        slot: SlotId,
+        keys: impl IntoIterator<Item = &'a Key>,
+    ) {
         if let Some(watch) = self.watch_of(slot) {
-            watch.changed.insert(*key);
+            watch.changed.extend(keys);
             watch.check();
         }
     }

@@ -9,7 +9,6 @@ use crate::limits::{OUTCOME_CLIENTS_MAX, OUTCOMES_PER_CLIENT};
 use crate::mutant::{self, Mutant};
 use crate::transaction::{Outcome, TransactionId};
 use crate::types::SlotId;
-use std::collections::BTreeMap;
 
 /// The result of a search for an outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,8 +23,7 @@ pub enum Recall {
 
 #[derive(Clone, Debug)]
 struct Client {
-    /// Value of `uses` when the client was last active.
-    used: u64,
+    number: u64,
     newest: u64,
     /// Serial `s` is stored at `s % OUTCOMES_PER_CLIENT`. Serial 0 marks an empty place.
     ring: Box<[Remembered]>,
@@ -34,10 +32,9 @@ struct Client {
 /// The remembered outcomes of all clients.
 #[derive(Clone, Debug, Default)]
 pub struct OutcomeMemory {
-    clients: BTreeMap<u64, Client>,
-    /// Clients by the value of `uses` when they were last active.
-    by_use: BTreeMap<u64, u64>,
-    uses: u64,
+    /// The most recently active client is the last one. Searches begin there, and are short:
+    /// consecutive transactions mostly come from one client.
+    clients: Vec<Client>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -62,7 +59,9 @@ impl OutcomeMemory {
         if mutant::is(Mutant::RetryTakesEffect) {
             return Recall::New;
         }
-        let Some(client) = self.clients.get(&id.client) else { return Recall::New };
+        let Some(client) = self.clients.iter().rfind(|client| client.number == id.client) else {
+            return Recall::New;
+        };
         match client.ring[place(id.serial)] {
             Remembered { serial, outcome, .. } if serial == id.serial => Recall::Known(outcome),
             _ if id.serial.saturating_add(OUTCOMES_PER_CLIENT as u64) <= client.newest => {
@@ -88,30 +87,29 @@ impl OutcomeMemory {
 
     /// Remembers the outcome of a new transaction (serial not 0). Returns whether another client
     /// was forgotten to make room.
+    #[inline]
     pub fn remember(&mut self, id: TransactionId, slot: SlotId, outcome: Outcome) -> bool {
         assert!(id.serial != 0, "serials count from 1");
-        let client = self.clients.entry(id.client).or_insert_with(|| Client {
-            used: 0,
-            newest: 0,
-            ring: vec![EMPTY; OUTCOMES_PER_CLIENT].into_boxed_slice(),
-        });
+        let is_recent = self.clients.last().is_some_and(|client| client.number == id.client);
+        let has_forgotten = !is_recent && self.make_recent(id.client);
+        let client = self.clients.last_mut().expect("the client is the most recent one");
         client.newest = client.newest.max(id.serial);
         client.ring[place(id.serial)] = Remembered { serial: id.serial, outcome, slot };
-        // Consecutive transactions mostly come from one client, which is then the most recent one
-        // already.
-        if client.used != 0 && client.used == self.uses {
-            return false;
+        has_forgotten
+    }
+
+    /// Makes a client the most recent one. Returns whether another one was forgotten for it.
+    fn make_recent(&mut self, number: u64) -> bool {
+        let client = match self.clients.iter().rposition(|client| client.number == number) {
+            Some(at) => self.clients.remove(at),
+            None => Client { number, newest: 0, ring: vec![EMPTY; OUTCOMES_PER_CLIENT].into() },
+        };
+        let is_full = self.clients.len() == OUTCOME_CLIENTS_MAX;
+        if is_full {
+            self.clients.remove(0);
         }
-        self.uses += 1;
-        self.by_use.remove(&client.used);
-        client.used = self.uses;
-        self.by_use.insert(self.uses, id.client);
-        if self.clients.len() > OUTCOME_CLIENTS_MAX
-            && let Some((_, oldest)) = self.by_use.pop_first()
-        {
-            return self.clients.remove(&oldest).is_some();
-        }
-        false
+        self.clients.push(client);
+        is_full
     }
 
     /// Number of remembered clients.
@@ -123,12 +121,11 @@ impl OutcomeMemory {
     /// All outcomes, with the least recently active client first and rising serials. Passing them
     /// to [`OutcomeMemory::remember`] in this order makes an equal memory.
     pub fn iter(&self) -> impl Iterator<Item = (TransactionId, SlotId, Outcome)> + '_ {
-        self.by_use.values().flat_map(|number| {
-            let client = &self.clients[number];
+        self.clients.iter().flat_map(|client| {
             // The place after the newest outcome holds the oldest one.
             let (newer, older) = client.ring.split_at(place(client.newest) + 1);
             older.iter().chain(newer).filter(|known| known.serial != 0).map(|known| {
-                let id = TransactionId { client: *number, serial: known.serial };
+                let id = TransactionId { client: client.number, serial: known.serial };
                 (id, known.slot, known.outcome)
             })
         })

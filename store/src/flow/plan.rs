@@ -4,13 +4,10 @@
 
 use super::FlowMachine;
 use super::machine::Machine;
+use crate::Entry;
 use crate::key::{Key, VALUE_BYTES, Value};
-use crate::pools::SlotPool;
-use crate::pools::pool_index::PoolIndex;
-use crate::pools::spec::PoolSpec;
 use crate::splitmix::mixed;
-use crate::table::cell::VERSION_MAX;
-use crate::table::layout::Hasher;
+use crate::table::cell::{Content, VERSION_MAX};
 use crate::table::lifetimes::TTL_MAX_S;
 use crate::transaction::{Fill, Refusal, Take, Transaction, WRITES_MAX, Write};
 use arrayvec::ArrayVec;
@@ -18,18 +15,38 @@ use arrayvec::ArrayVec;
 /// A port: index of its pool in the machine's list, protocol, address and port.
 type PlannedPort = (u8, u8, [u8; 6]);
 
-/// The new value and lifetime of an entry. `ttl_s` is `None` if the old lifetime stays.
+/// What happens to an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Change {
+    /// It is removed.
+    Removal,
+    /// It is written, with this lifetime in seconds. `None` keeps the old lifetime.
+    Write(Option<u32>),
+}
+
+/// The change of one entry. The content has the form of a cell, so that it is not copied again.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Planned {
-    pub(crate) value: Value,
-    pub(crate) ttl_s: Option<u32>,
+    /// Its version and slot are set when it is written.
+    pub(crate) content: Content,
+    pub(crate) change: Change,
+}
+
+impl Planned {
+    #[inline]
+    const fn new(key: &Key, value: &Value, change: Change) -> Self {
+        let entry = Entry { value: *value, ..Content::EMPTY.entry };
+        Self { content: Content { key: *key, entry }, change }
+    }
 }
 
 /// The effects of a transaction.
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
-    /// Each key once, with its new entry. `None` removes the entry.
-    pub(crate) entries: ArrayVec<(Key, Option<Planned>), WRITES_MAX>,
+    /// Each key once.
+    pub(crate) entries: ArrayVec<Planned, WRITES_MAX>,
+    /// Whether any write was a removal.
+    pub(crate) may_remove: bool,
     pub(crate) taken: ArrayVec<PlannedPort, WRITES_MAX>,
     /// Port blocks that were given to a holder for these ports: pool, number and holder.
     pub(crate) blocks: ArrayVec<(u8, (u32, [u8; 16])), WRITES_MAX>,
@@ -37,33 +54,39 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    pub(super) fn set(&mut self, key: &Key, planned: Option<Planned>) {
-        match self.entries.iter_mut().find(|(other, _)| other == key) {
-            Some((_, old)) => *old = planned,
-            None => self.entries.push((*key, planned)),
+    fn set(&mut self, planned: Planned) {
+        match self.entries.iter_mut().find(|old| old.content.key == planned.content.key) {
+            Some(old) => *old = planned,
+            None => self.entries.push(planned),
         }
     }
 
+    /// Plans the removal of an entry.
+    pub(super) fn delete(&mut self, key: &Key) {
+        self.may_remove = true;
+        self.set(Planned::new(key, &Value::ZERO, Change::Removal));
+    }
+
     /// Plans a put, and writes the taken endpoint into key and value.
+    #[inline(always)]
     pub(super) fn put(
         &mut self,
-        (key, planned): (&Key, Planned),
+        (key, value): (&Key, &Value),
+        ttl_s: u32,
         fill: Fill,
     ) -> Result<(), Refusal> {
-        let taken = self.taken.last().map(|(_, _, endpoint)| *endpoint);
         // Filled in place: copying data that was just written in pieces is slow.
-        self.entries.push((*key, Some(planned)));
-        let Some(((key, Some(planned)), before)) = self.entries.split_last_mut() else {
+        self.entries.push(Planned::new(key, value, Change::Write(Some(ttl_s))));
+        let Some((new, before)) = self.entries.split_last_mut() else {
             unreachable!("the entry was just pushed");
         };
-        for (at, words) in
-            [(fill.key_at, &mut key.0[..]), (fill.value_at, &mut planned.value.0[..])]
-        {
-            if let Some(at) = at {
-                taken
-                    .and_then(|taken| write_endpoint(words, at, taken))
-                    .ok_or(Refusal::Malformed)?;
-            }
+        let Content { key, entry } = &mut new.content;
+        let taken = || self.taken.last().map(|(_, _, endpoint)| *endpoint);
+        if let Some(at) = fill.key_at {
+            write_endpoint(&mut key.0, at, taken()).ok_or(Refusal::Malformed)?;
+        }
+        if let Some(at) = fill.value_at {
+            write_endpoint(&mut entry.value.0, at, taken()).ok_or(Refusal::Malformed)?;
         }
         // Kind 0 marks an empty cell.
         if key.kind() == 0 {
@@ -72,8 +95,8 @@ impl Plan {
         // The first word is compared separately. It differs for most keys, so the rest need not be
         // read.
         let is_same = |other: &Key| other.0[0] == key.0[0] && other == key;
-        if let Some((_, old)) = before.iter_mut().find(|(other, _)| is_same(other)) {
-            *old = Some(*planned);
+        if let Some(old) = before.iter_mut().find(|old| is_same(&old.content.key)) {
+            *old = *new;
             self.entries.pop();
         }
         Ok(())
@@ -113,12 +136,12 @@ impl FlowMachine {
                 if *ttl_s > TTL_MAX_S {
                     return Err(Refusal::Malformed);
                 }
-                plan.put((key, Planned { value: *value, ttl_s: Some(*ttl_s) }), *fill)?;
+                plan.put((key, value), *ttl_s, *fill)?;
             }
-            Write::Delete(key) => plan.set(key, None),
+            Write::Delete(key) => plan.delete(key),
             Write::Touch(key) => {
                 if let Some(planned) = self.planned(plan, key) {
-                    plan.set(key, Some(planned));
+                    plan.set(planned);
                 }
             }
             Write::Add { key, at, amount } => {
@@ -128,9 +151,9 @@ impl FlowMachine {
                 }
                 // An add to a missing entry has no effect.
                 if let Some(mut planned) = self.planned(plan, key) {
-                    let word = &mut planned.value.0[at / 8];
+                    let word = &mut planned.content.entry.value.0[at / 8];
                     *word = word.wrapping_add_signed(*amount);
-                    plan.set(key, Some(planned));
+                    plan.set(planned);
                 }
             }
             Write::Take(take) => self.plan_take(plan, transaction, (number, take))?,
@@ -169,13 +192,15 @@ impl FlowMachine {
 
     /// The entry of a key after the writes planned so far.
     fn planned(&self, plan: &Plan, key: &Key) -> Option<Planned> {
-        match plan.entries.iter().find(|(other, _)| other == key) {
-            Some((_, planned)) => *planned,
-            None => self.table.get(key).map(|entry| Planned { value: entry.value, ttl_s: None }),
+        let unchanged = |entry: Entry| Planned::new(key, &entry.value, Change::Write(None));
+        match plan.entries.iter().find(|planned| planned.content.key == *key) {
+            Some(planned) => (planned.change != Change::Removal).then_some(*planned),
+            None => self.table.get(key).map(unchanged),
         }
     }
 
     /// Checks that the shard may have the planned entries.
+    #[inline]
     pub(super) fn check_room(&self, plan: &Plan) -> Result<(), Refusal> {
         if self.mutations + plan.entries.len() as u64 > VERSION_MAX {
             return Err(Refusal::VersionsUsedUp);
@@ -186,8 +211,8 @@ impl FlowMachine {
             // There is enough room even if all entries are new.
             return Ok(());
         }
-        for (key, value) in &plan.entries {
-            match (self.table.get(key).is_some(), value.is_some()) {
+        for Planned { content, change } in &plan.entries {
+            match (self.table.get(&content.key).is_some(), *change != Change::Removal) {
                 (false, true) => entries += 1,
                 (true, false) => entries -= 1,
                 _ => {}
@@ -199,69 +224,42 @@ impl FlowMachine {
 
 /// The seed for the choice of a port. It depends on the secret dice, the transaction, and the
 /// position of the write.
-const fn seed_of(transaction: &Transaction, (number, take): (usize, &Take)) -> u64 {
+pub(super) const fn seed_of(transaction: &Transaction, (number, take): (usize, &Take)) -> u64 {
     let serial = transaction.id.serial.wrapping_add((number as u64) << 48);
     mixed(transaction.id.client ^ mixed(serial ^ (take.dice as u64) << 32))
 }
 
-/// A port that a transaction takes, and its pool.
-pub(crate) struct WantedPort<'a> {
-    number: usize,
-    take: &'a Take,
-    spec: &'a PoolSpec,
-    pool: &'a SlotPool,
-}
-
-impl<'a> WantedPort<'a> {
-    /// The port that a transaction takes, if it takes one and its slot has a pool already. Of a NAT
-    /// with several rows this is the port of the first one.
-    pub(crate) fn of(
-        transaction: &'a Transaction,
-        (specs, pools): (&'a [PoolSpec], &'a PoolIndex),
-    ) -> Option<Self> {
-        let (number, take) =
-            transaction.writes.iter().enumerate().find_map(|(number, write)| match write {
-                Write::Take(take) => Some((number, take)),
-                _ => None,
-            })?;
-        let at = specs.iter().position(|spec| spec.id() == take.pool)?;
-        let pool = pools.get(at as u8, transaction.slot)?;
-        Some(Self { number, take, spec: &specs[at], pool })
-    }
-
-    /// Prefetches the memory that determines the port.
-    pub(crate) fn prefetch(&self) {
-        self.pool.prefetch(self.take.holder);
-    }
-
-    /// Predicts the hash of the key that will contain the port. The prediction is wrong if an
-    /// earlier transaction takes a port for the same holder.
-    pub(crate) fn predicted_hash(&self, transaction: &Transaction, hasher: &Hasher) -> Option<u64> {
-        let seed = seed_of(transaction, (self.number, self.take));
-        let taken = self.pool.predict(self.spec, self.take, seed)?;
-        transaction.writes[self.number..].iter().find_map(|write| match write {
-            Write::Put { key, fill: Fill { key_at: Some(at), .. }, .. } => {
-                let mut key = *key;
-                write_endpoint(&mut key.0, *at, taken)?;
-                Some(hasher.hash(&key))
-            }
-            _ => None,
-        })
-    }
-}
-
-/// Writes an endpoint over the six bytes from `at` on. `None` if they are out of range. The words
-/// are little-endian.
-fn write_endpoint(words: &mut [u64], at: u8, [a, b, c, d, e, f]: [u8; 6]) -> Option<()> {
+/// Writes an endpoint over the six bytes from `at` on. `None` if they are out of range, or if there
+/// is no endpoint. The words are little-endian.
+#[inline(always)]
+pub(super) fn write_endpoint(words: &mut [u64], at: u8, endpoint: Option<[u8; 6]>) -> Option<()> {
+    const MASK: u64 = (1 << 48) - 1;
+    let [a, b, c, d, e, f] = endpoint?;
+    let bits = u64::from_le_bytes([a, b, c, d, e, f, 0, 0]);
     let (first, shift) = (usize::from(at / 8), u32::from(at % 8) * 8);
-    if usize::from(at) + 6 > words.len() * 8 {
-        return None;
+    if shift > 16 {
+        let second = words.get_mut(first + 1)?;
+        *second = *second & !(MASK >> (64 - shift)) | bits >> (64 - shift);
     }
-    let bits = u128::from(u64::from_le_bytes([a, b, c, d, e, f, 0, 0])) << shift;
-    let others = !(((1 << 48) - 1_u128) << shift);
-    words[first] = words[first] & others as u64 | bits as u64;
-    if let Some(second) = words.get_mut(first + 1) {
-        *second = *second & (others >> 64) as u64 | (bits >> 64) as u64;
-    }
+    let first = words.get_mut(first)?;
+    *first = *first & !(MASK << shift) | bits << shift;
     Some(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::key::KEY_BYTES;
+
+    #[test]
+    fn an_endpoint_replaces_its_six_bytes_at_each_offset_where_it_fits() {
+        let endpoint = [1, 2, 3, 4, 5, 6];
+        for at in 0..=u8::MAX {
+            let (mut key, mut bytes) = (Key([u64::MAX; 5]), [u8::MAX; KEY_BYTES]);
+            let expected = bytes.get_mut(at.into()..usize::from(at) + endpoint.len());
+            let expected = expected.map(|place| place.copy_from_slice(&endpoint));
+            assert_eq!(write_endpoint(&mut key.0, at, Some(endpoint)), expected, "at {at}");
+            assert_eq!(key.to_bytes(), bytes, "at {at}");
+        }
+    }
 }

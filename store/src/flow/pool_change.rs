@@ -165,7 +165,15 @@ impl FlowMachine {
 
     /// Returns the index of the row that gives out a port, and the number of open blocks that the
     /// holder has in the NAT's other rows.
+    #[inline(always)]
     pub(super) fn row_for(&self, slot: SlotId, take: &Take) -> Result<(u8, u32), Refusal> {
+        match self.specs.pools() {
+            [only] if only.nat() == take.pool => Ok((0, 0)),
+            _ => self.search_row(slot, take),
+        }
+    }
+
+    fn search_row(&self, slot: SlotId, take: &Take) -> Result<(u8, u32), Refusal> {
         let specs = (0_u8..).zip(self.specs.pools());
         let mut rows = specs.filter(|(_, spec)| spec.nat() == take.pool);
         let all = rows.clone();

@@ -53,6 +53,7 @@ impl FlowMachine {
     /// Starts a snapshot. Returns its size in bytes.
     pub(crate) fn start_snapshot(&mut self) -> usize {
         let mut front = Vec::new();
+        let pools = self.share_used_pools();
         let changed_pools = (self.specs.version() > 0).then_some(&self.specs);
         snapshot_format::write_head(&mut front, changed_pools.is_some());
         snapshot_format::write_section(&mut front, 1, &snapshot_format::write_meta(&self.meta()));
@@ -63,8 +64,6 @@ impl FlowMachine {
         section.add(&front, from);
         self.table.begin_copy();
 
-        let pools: Vec<_> =
-            self.used_pools().map(|(pool, slot, state)| (pool, slot, state.clone())).collect();
         let pools_bytes =
             4 + pools.iter().map(|(_, _, pool)| snapshot_format::pool_bytes(pool)).sum::<usize>();
         let mut rest = Vec::new();
@@ -192,9 +191,19 @@ impl FlowMachine {
     }
 
     /// The pools that contain a block with a holder.
-    fn used_pools(&self) -> impl Iterator<Item = (PoolId, SlotId, &Arc<SlotPool>)> + Clone + '_ {
+    fn used_pools(&self) -> impl Iterator<Item = (PoolId, SlotId, &SlotPool)> + Clone + '_ {
         let used = self.pools.iter().filter(|(_, pool)| pool.blocks_held() > 0);
         used.map(|((at, slot), pool)| (self.specs.pools()[usize::from(at)].id(), slot, pool))
+    }
+
+    /// Returns the pools of [`Self::used_pools`] in their present state.
+    fn share_used_pools(&mut self) -> Vec<(PoolId, SlotId, Arc<SlotPool>)> {
+        let used = self.pools.iter().filter(|(_, pool)| pool.blocks_held() > 0);
+        let used: Vec<_> = used.map(|(place, _)| place).collect();
+        let share = |(at, slot): (u8, SlotId)| {
+            Some((self.specs.pools()[usize::from(at)].id(), slot, self.pools.share(at, slot)?))
+        };
+        used.into_iter().filter_map(share).collect()
     }
 
     pub(crate) fn pools_section(&self) -> Vec<u8> {

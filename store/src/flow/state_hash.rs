@@ -6,8 +6,7 @@
 use super::{FlowMachine, pool_change, snapshot_format};
 use crate::Entry;
 use crate::key::Value;
-use crate::splitmix::splitmix64;
-use crate::table::layout::fold;
+use crate::splitmix::{fold, splitmix64};
 
 /// The numbers that [`hash`] mixes into its words.
 pub(super) const MASKS: [u64; 5] = masks(0x6e65_6172_7374_6174);

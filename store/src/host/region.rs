@@ -124,6 +124,8 @@ pub enum RegionError {
 #[derive(Debug)]
 pub struct Region {
     map: Mapping,
+    /// Number of whole words in the mapping.
+    word_count: usize,
     backing: Backing,
     writable: bool,
     path: Option<PathBuf>,
@@ -266,7 +268,7 @@ impl Region {
 
     fn new(map: Mapping, backing: Backing, writable: bool) -> Self {
         assert!(map.len() >= 8 && map.as_ptr().cast::<u64>().is_aligned());
-        Self { map, backing, writable, path: None, lock: None }
+        Self { word_count: map.len() / 8, map, backing, writable, path: None, lock: None }
     }
 
     /// The whole region as words. A read-only region allows only `load` with relaxed or acquire
@@ -276,7 +278,7 @@ impl Region {
     pub fn words(&self) -> &[AtomicU64] {
         // SAFETY: the mapping lives as long as `self`, is aligned to a page (checked in `new`) and
         // holds this many whole words. This process and others access it through atomics only.
-        unsafe { core::slice::from_raw_parts(self.map.as_ptr().cast(), self.map.len() / 8) }
+        unsafe { core::slice::from_raw_parts(self.map.as_ptr().cast(), self.word_count) }
     }
 
     /// The region as 32-bit halves of words: number `index` lies at byte `4 * index`. A place must

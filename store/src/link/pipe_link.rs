@@ -7,7 +7,7 @@ use super::{LINK_CAPACITY, LinkCompletion, LinkFull, ReadGrant, Undecided};
 use crate::batch::{TRANSACTION_BYTES_MAX, encode_transaction};
 use crate::host::lock::lock;
 use crate::shard::{Shard, ShardView};
-use crate::table::layout::fold;
+use crate::splitmix::fold;
 use crate::table::reader::TableReader;
 use crate::table::spot::Spot;
 use crate::tally::Tally;

@@ -7,7 +7,7 @@
 
 use super::Block;
 use crate::host::region::prefetch_value;
-use crate::splitmix::mixed;
+use crate::splitmix::fold;
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 use smallvec::SmallVec;
@@ -32,17 +32,18 @@ pub(crate) struct Holders(HashTable<HolderBlocks>);
 /// The hash is not secret. Attackers gain little from colliding holders, because a slot has no more
 /// holders than blocks.
 const fn hash(holder: Holder) -> u64 {
-    mixed(holder as u64 ^ mixed((holder >> 64) as u64))
+    fold(holder as u64 ^ 0xbf58_476d_1ce4_e5b9, (holder >> 64) as u64 ^ 0x9e37_79b9_7f4a_7c15)
 }
 
 impl Holders {
-    /// Prefetches the memory that [`Holders::get`] reads.
+    /// Prefetches the memory that [`Holders::get`] reads. Returns the blocks that are probably
+    /// those of this holder, without reading them.
     #[inline]
-    pub(crate) fn prefetch(&self, holder: Holder) {
+    pub(crate) fn prefetch(&self, holder: Holder) -> Option<&HeldBlocks> {
         // Reads only a byte of the hash, not the holder itself.
-        if let Some(probable) = self.0.iter_hash(hash(holder)).next() {
-            prefetch_value(probable);
-        }
+        let probable = self.0.find(hash(holder), |_| true)?;
+        prefetch_value(probable);
+        Some(&probable.blocks)
     }
 
     /// The blocks of a holder; empty if the holder has none.
@@ -53,7 +54,7 @@ impl Holders {
     }
 
     /// The blocks of a holder for changes; empty if the holder has none.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn get_mut(&mut self, holder: Holder) -> &mut [(u32, Block)] {
         let held = self.0.find_mut(hash(holder), |held| held.holder == holder);
         held.map_or(&mut [], |held| &mut held.blocks)

@@ -1,11 +1,12 @@
 //! The external ports of NATs: which slot, subscriber and flow has which port.
 
 pub mod block_journal;
+mod counted_bits;
 pub(crate) mod holders;
 pub(crate) mod pool_index;
 pub mod pool_set;
 pub(crate) mod rows;
-mod slot_pool;
+pub(crate) mod slot_pool;
 pub mod spec;
 
 pub(crate) use slot_pool::{Block, Resting};

@@ -8,61 +8,122 @@ use super::spec::PoolSpec;
 use crate::types::SlotId;
 use std::sync::Arc;
 
+/// The pool of one slot.
+#[derive(Debug, Default)]
+enum Place {
+    /// The slot has given out no port.
+    #[default]
+    Empty,
+    /// Only the machine has the pool. A change of a shared one costs an atomic instruction, which
+    /// waits for all earlier writes to the table.
+    Own(Box<SlotPool>),
+    Shared(Arc<SlotPool>),
+}
+
+impl Place {
+    #[inline]
+    fn pool(&self) -> Option<&SlotPool> {
+        match self {
+            Self::Empty => None,
+            Self::Own(pool) => Some(pool),
+            Self::Shared(pool) => Some(pool),
+        }
+    }
+}
+
 /// The pools of a machine's slots. A pool is identified by its index in the machine's list of
 /// specifications, and by its slot.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 pub(crate) struct PoolIndex {
     /// For each specification, the pools by slot.
-    rows: Vec<Vec<Option<Arc<SlotPool>>>>,
+    rows: Vec<Vec<Place>>,
 }
 
 impl PoolIndex {
-    fn place(&mut self, at: u8, slot: SlotId) -> &mut Option<Arc<SlotPool>> {
+    /// Returns the place of a pool, and adds it if necessary.
+    fn place(&mut self, at: u8, slot: SlotId) -> &mut Place {
         let (row, place) = (usize::from(at), usize::from(slot.0));
         if self.rows.len() <= row {
             self.rows.resize_with(row + 1, Vec::new);
         }
         let row = &mut self.rows[row];
         if row.len() <= place {
-            row.resize(place + 1, None);
+            row.resize_with(place + 1, Place::default);
         }
         &mut row[place]
     }
 
+    #[inline]
+    fn find(&self, at: u8, slot: SlotId) -> Option<&Place> {
+        self.rows.get(usize::from(at))?.get(usize::from(slot.0))
+    }
+
     /// The pool of a slot, if the slot has given out ports.
+    #[inline]
     pub(crate) fn get(&self, at: u8, slot: SlotId) -> Option<&SlotPool> {
-        self.rows.get(usize::from(at))?.get(usize::from(slot.0))?.as_deref()
+        self.find(at, slot)?.pool()
     }
 
     /// The pool of a slot for changes. Makes a new one if there is none.
+    #[inline(always)]
     pub(crate) fn get_mut(&mut self, at: u8, slot: SlotId, spec: &PoolSpec) -> &mut SlotPool {
-        let pool = self.place(at, slot);
-        Arc::make_mut(pool.get_or_insert_with(|| Arc::new(SlotPool::new(spec, slot))))
+        if !matches!(self.find(at, slot), Some(Place::Own(_))) {
+            self.make_own(at, slot, spec);
+        }
+        match &mut self.rows[usize::from(at)][usize::from(slot.0)] {
+            Place::Own(pool) => pool,
+            Place::Empty | Place::Shared(_) => unreachable!("the pool was just made the own one"),
+        }
+    }
+
+    #[cold]
+    fn make_own(&mut self, at: u8, slot: SlotId, spec: &PoolSpec) {
+        let place = self.place(at, slot);
+        *place = Place::Own(match core::mem::take(place) {
+            Place::Empty => Box::new(SlotPool::new(spec, slot)),
+            Place::Own(pool) => pool,
+            Place::Shared(pool) => Box::new(Arc::unwrap_or_clone(pool)),
+        });
+    }
+
+    /// Returns the present state of a pool, which later changes leave alone.
+    pub(crate) fn share(&mut self, at: u8, slot: SlotId) -> Option<Arc<SlotPool>> {
+        let place = self.place(at, slot);
+        let pool = match core::mem::take(place) {
+            Place::Empty => return None,
+            Place::Own(pool) => Arc::from(pool),
+            Place::Shared(pool) => pool,
+        };
+        *place = Place::Shared(pool.clone());
+        Some(pool)
     }
 
     /// Inserts a pool. Returns whether the slot had none before.
     pub(crate) fn insert(&mut self, at: u8, slot: SlotId, pool: SlotPool) -> bool {
-        self.place(at, slot).replace(Arc::new(pool)).is_none()
+        core::mem::replace(self.place(at, slot), Place::Own(Box::new(pool))).pool().is_none()
     }
 
     /// Removes all pools of a slot.
     pub(crate) fn remove_slot(&mut self, slot: SlotId) {
         let of_slot = self.rows.iter_mut().filter_map(|row| row.get_mut(usize::from(slot.0)));
-        of_slot.for_each(|pool| *pool = None);
+        of_slot.for_each(|place| *place = Place::Empty);
     }
 
     /// Inserts all pools of `others` and replaces existing ones.
     pub(crate) fn extend(&mut self, others: Self) {
-        for ((at, slot), pool) in others.iter() {
-            *self.place(at, slot) = Some(pool.clone());
+        for (at, row) in (0..).zip(others.rows) {
+            for (slot, place) in row.into_iter().enumerate().filter(|(_, one)| one.pool().is_some())
+            {
+                *self.place(at, SlotId(slot as u16)) = place;
+            }
         }
     }
 
     /// All pools, in the order of specifications and slots.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = ((u8, SlotId), &Arc<SlotPool>)> + Clone {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = ((u8, SlotId), &SlotPool)> + Clone {
         (0..).zip(&self.rows).flat_map(|(at, row)| {
             let slots = row.iter().enumerate();
-            slots.filter_map(move |(slot, pool)| Some(((at, SlotId(slot as u16)), pool.as_ref()?)))
+            slots.filter_map(move |(slot, place)| Some(((at, SlotId(slot as u16)), place.pool()?)))
         })
     }
 }

@@ -17,7 +17,8 @@
 //!
 //! All results are deterministic: time and seed come from the log.
 
-use super::holders::{Holder, Holders};
+use super::counted_bits::CountedBits;
+use super::holders::{HeldBlocks, Holder, Holders};
 use super::rows::Offer;
 use super::spec::{BLOCK_PORTS, PoolSpec};
 use crate::mutant::{self, Mutant};
@@ -98,6 +99,7 @@ impl SlotPool {
     }
 
     /// Takes a port like [`SlotPool::take`], for a holder that has so many blocks in other rows.
+    #[inline(always)]
     pub(crate) fn take_beside(
         &mut self,
         spec: &PoolSpec,
@@ -109,8 +111,8 @@ impl SlotPool {
         self.release_rested(now_ms);
         let (holder, like) =
             (Holder::from_be_bytes(take.holder), same_parity(class, take.like_port));
+        let own_blocks = self.holders.get_mut(holder);
         if let Wish::Rather(wanted) | Wish::Only(wanted) = take.wish {
-            let own_blocks = self.holders.get_mut(holder);
             if let Some((at, bit)) = find_one(spec, own_blocks, class, wanted) {
                 own_blocks[at].1.live[class] |= 1 << bit;
                 return Ok(endpoint_of(spec, own_blocks[at].0, bit));
@@ -119,9 +121,23 @@ impl SlotPool {
                 return Err(Refusal::PoolEmpty);
             }
         }
-        if let Some(port) = take_any(spec, self.holders.get_mut(holder), (class, like), seed) {
-            return Ok(endpoint_of(spec, port.0, port.1));
+        match take_any(spec, own_blocks, (class, like), seed) {
+            Some((block, bit)) => Ok(endpoint_of(spec, block, bit)),
+            None => self.take_further(spec, (take, elsewhere), class, seed),
         }
+    }
+
+    /// Takes a port for a holder that has no free one of the wanted parity.
+    #[inline(never)]
+    fn take_further(
+        &mut self,
+        spec: &PoolSpec,
+        (take, elsewhere): (&Take, u32),
+        class: usize,
+        seed: u64,
+    ) -> Result<[u8; 6], Refusal> {
+        let (holder, like) =
+            (Holder::from_be_bytes(take.holder), same_parity(class, take.like_port));
         let (wanted, seed, refusal) = match self.new_block(spec, (holder, elsewhere), seed) {
             // The other blocks have no port of this parity.
             Ok(()) => (like, seed >> 32, Refusal::PoolEmpty),
@@ -139,20 +155,10 @@ impl SlotPool {
         port.map(|(block, bit)| endpoint_of(spec, block, bit)).ok_or(refusal)
     }
 
-    /// Prefetches the memory that a take for this holder reads.
+    /// Prefetches the memory that a take reads. Returns the probable blocks of its holder.
     #[inline]
-    pub(crate) fn prefetch(&self, holder: [u8; 16]) {
-        self.holders.prefetch(Holder::from_be_bytes(holder));
-    }
-
-    /// Predicts the port that [`SlotPool::take`] would return now. Assumes that the holder's blocks
-    /// have a free port and that the flow does not ask for a certain port.
-    pub(crate) fn predict(&self, spec: &PoolSpec, take: &Take, seed: u64) -> Option<[u8; 6]> {
-        let class = class_of(take.protocol)?;
-        let own_blocks = self.holders.get(Holder::from_be_bytes(take.holder));
-        let wanted = (class, same_parity(class, take.like_port));
-        let (at, bit) = pick(spec, own_blocks, wanted, seed)?;
-        Some(endpoint_of(spec, own_blocks[at].0, bit))
+    pub(crate) fn prefetch(&self, take: &Take) -> Option<ProbableBlocks<'_>> {
+        self.holders.prefetch(Holder::from_be_bytes(take.holder)).map(ProbableBlocks)
     }
 
     /// Reverts a take, so that the pool is as it was before.
@@ -347,8 +353,11 @@ impl SlotPool {
     }
 
     /// Frees the ports with a rest that is over.
+    #[inline(always)]
     pub(crate) fn release_rested(&mut self, now_ms: u64) {
-        self.release_rested_with(now_ms, &mut |_, _| {});
+        if self.resting.front().is_some_and(|port| port.until_ms <= now_ms) {
+            self.release_rested_with(now_ms, &mut |_, _| {});
+        }
     }
 
     /// Frees the ports with a rest that is over. Passes blocks that become free, and their last
@@ -462,7 +471,23 @@ impl SlotPool {
     }
 }
 
+/// The blocks that a holder probably has.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ProbableBlocks<'a>(&'a HeldBlocks);
+
+impl ProbableBlocks<'_> {
+    /// Predicts the port that [`SlotPool::take`] would return now. Assumes that the blocks have a
+    /// free port and that the flow does not ask for a certain port.
+    #[inline(always)]
+    pub(crate) fn predict(self, spec: &PoolSpec, take: &Take, seed: u64) -> Option<[u8; 6]> {
+        let (class, blocks) = (class_of(take.protocol)?, self.0.as_slice());
+        let (at, bit) = pick(spec, blocks, (class, same_parity(class, take.like_port)), seed)?;
+        Some(endpoint_of(spec, blocks[at].0, bit))
+    }
+}
+
 /// Takes a random free port in these blocks. Returns block number and bit.
+#[inline(always)]
 fn take_any(
     spec: &PoolSpec,
     blocks: &mut [(u32, Block)],
@@ -477,6 +502,7 @@ fn take_any(
 }
 
 /// Picks a random free port in these blocks. Returns the index in the list and the bit.
+#[inline(always)]
 fn pick(
     spec: &PoolSpec,
     blocks: &[(u32, Block)],
@@ -484,22 +510,27 @@ fn pick(
     seed: u64,
 ) -> Option<(usize, u32)> {
     let free = |(number, block): &(u32, Block)| match spec.gives(*number) {
-        true => !(block.live[class] | block.resting[class]) & wanted,
-        false => 0,
+        true => CountedBits::new(!(block.live[class] | block.resting[class]) & wanted),
+        false => CountedBits::new(0),
     };
-    if let [only] = blocks {
-        let ports = free(only);
-        return Some((0, nth_set(ports, seed.checked_rem(ports.count_ones().into())?)));
-    }
-    let counts = blocks.iter().map(|block| u64::from(free(block).count_ones()));
-    let mut nth = seed.checked_rem(counts.sum())?;
-    blocks.iter().enumerate().find_map(|(at, block)| {
-        let ports = free(block);
-        let count = u64::from(ports.count_ones());
-        if nth < count {
-            return Some((at, nth_set(ports, nth)));
+    match blocks {
+        [only] => {
+            let ports = free(only);
+            Some((0, ports.nth(seed.checked_rem(ports.count())?)))
         }
-        nth -= count;
+        _ => pick_among(blocks.iter().map(free), seed),
+    }
+}
+
+/// Picks a random bit of several words. Returns the index of its word and its position.
+#[inline(never)]
+fn pick_among(words: impl Iterator<Item = CountedBits> + Clone, seed: u64) -> Option<(usize, u32)> {
+    let mut nth = seed.checked_rem(words.clone().map(CountedBits::count).sum())?;
+    words.enumerate().find_map(|(at, bits)| {
+        if nth < bits.count() {
+            return Some((at, bits.nth(nth)));
+        }
+        nth -= bits.count();
         None
     })
 }
@@ -531,6 +562,7 @@ fn find_one(
     })
 }
 
+#[inline(always)]
 fn endpoint_of(spec: &PoolSpec, block: u32, bit: u32) -> [u8; 6] {
     let (address, first) = spec.block_start(block);
     let [a, b, c, d] = address.octets();
@@ -554,23 +586,6 @@ const fn class_of(protocol: u8) -> Option<usize> {
         1 | 58 => Some(2),
         _ => None,
     }
-}
-
-/// The position of the `nth` set bit, counted from 0. The bit must exist.
-fn nth_set(word: u64, nth: u64) -> u32 {
-    const BYTES: u64 = u64::from_le_bytes([1; 8]);
-    // Each byte of `sums` counts the set bits up to the end of that byte.
-    let pairs = word - (word >> 1 & (0x55 * BYTES));
-    let nibbles = (pairs & (0x33 * BYTES)) + (pairs >> 2 & (0x33 * BYTES));
-    let sums = ((nibbles + (nibbles >> 4)) & (0x0f * BYTES)).wrapping_mul(BYTES);
-    // The high bit stays set in each byte that ends before the wanted bit.
-    let passed = (nth.wrapping_mul(BYTES) | (0x80 * BYTES)).wrapping_sub(sums);
-    let skipped = (!passed & (0x80 * BYTES)).trailing_zeros() / 8 * 8;
-    let mut rest = word >> skipped;
-    for _ in 0..nth - (sums << 8 >> skipped & 0xff) {
-        rest &= rest - 1;
-    }
-    skipped + rest.trailing_zeros()
 }
 
 #[cfg(test)]

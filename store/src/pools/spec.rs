@@ -395,11 +395,14 @@ impl PoolSpec {
 
     /// Whether a block is given out.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn gives(&self, block: u32) -> bool {
+        (self.excluded.is_empty() && self.closing.is_empty()) || !self.withholds(block)
+    }
+
+    fn withholds(&self, block: u32) -> bool {
         let is_closing = || self.closing.binary_search(&self.block_start(block).0).is_ok();
-        let is_excluded = || self.excluded.binary_search(&block).is_ok();
-        (self.excluded.is_empty() || !is_excluded()) && (self.closing.is_empty() || !is_closing())
+        self.excluded.binary_search(&block).is_ok() || (!self.closing.is_empty() && is_closing())
     }
 
     /// Whether this port can be given out.
@@ -410,6 +413,7 @@ impl PoolSpec {
 
     /// Address and first port of a block.
     #[must_use]
+    #[inline]
     pub fn block_start(&self, block: u32) -> (Ipv4Addr, u16) {
         let address = self.addresses[(block / BLOCKS_PER_ADDRESS) as usize];
         (address, FIRST_PORT + (block % BLOCKS_PER_ADDRESS) as u16 * BLOCK_PORTS)

@@ -207,8 +207,9 @@ proptest! {
     #[test]
     fn each_set_bit_of_a_word_is_found_by_its_number(bits: u64, mask: u64) {
         for word in [bits, bits & mask, bits | mask, u64::MAX, 1 << (bits % 64)] {
+            prop_assert_eq!(CountedBits::new(word).count(), u64::from(word.count_ones()));
             for (nth, bit) in (0..).zip((0..64).filter(|bit| word >> bit & 1 == 1)) {
-                prop_assert_eq!(nth_set(word, nth), bit);
+                prop_assert_eq!(CountedBits::new(word).nth(nth), bit);
             }
         }
     }

@@ -25,11 +25,10 @@
 //! lies in the overflow area. One read of a neighbourhood thus shows whether a missing key is
 //! absent or may be in the overflow area. An empty cell has a key of kind 0.
 
-use super::layout::fold;
 use super::shared_words::Word;
 use crate::Entry;
 use crate::key::{Key, Value};
-use crate::splitmix::splitmix64;
+use crate::splitmix::{fold, splitmix64};
 use crate::types::{SlotId, Version};
 use core::sync::atomic::Ordering;
 
@@ -79,12 +78,19 @@ impl Content {
         entry: Entry { value: Value::ZERO, version: Version(0), slot: SlotId(0) },
     };
 
-    fn words(&self) -> [u64; PAYLOAD_WORDS] {
-        let mut words = [0; PAYLOAD_WORDS];
-        words[..5].copy_from_slice(&self.key.0);
-        words[5..13].copy_from_slice(&self.entry.value.0);
-        words[13] = self.entry.stamp();
-        words
+    /// Whether a cell can hold this content as an entry.
+    pub(crate) const fn fits(&self) -> bool {
+        self.key.kind() != 0 && self.entry.version.0 <= VERSION_MAX
+    }
+
+    /// Returns a word of the payload.
+    #[inline(always)]
+    const fn word(&self, at: usize) -> u64 {
+        match at {
+            0..5 => self.key.0[at],
+            5..13 => self.entry.value.0[at - 5],
+            _ => self.entry.stamp(),
+        }
     }
 
     #[inline]
@@ -96,6 +102,17 @@ impl Content {
         let (version, slot) = (Version(words[13] >> 16), SlotId(words[13] as u16));
         Self { key: Key(key), entry: Entry { value: Value(value), version, slot } }
     }
+}
+
+/// Writes two words of the payload, from word `AT` on. Returns their share of the hash.
+#[inline(always)]
+fn write_pair<const AT: usize, W: Word>(cell: &Cell<W>, content: &Content) -> u64 {
+    // Each line begins with its version.
+    let place_of = |at: usize| 1 + at + at / (LINE_WORDS - 1);
+    let pair = [content.word(AT), content.word(AT + 1)];
+    cell[place_of(AT)].store(pair[0], Ordering::Relaxed);
+    cell[place_of(AT + 1)].store(pair[1], Ordering::Relaxed);
+    hash_pair(AT, pair)
 }
 
 /// Writes a cell and keeps its overflow bit. Only the table's writer may call it.
@@ -110,11 +127,18 @@ pub(crate) fn write<W: Word>(cell: &Cell<W>, content: &Content) {
     cell[LINE_WORDS].store(writing, Ordering::Relaxed);
     // A reader that sees a payload word of this write sees an odd sequence when it checks again.
     W::fence(Ordering::Release);
-    let words = content.words();
-    for (to, word) in cell[1..LINE_WORDS].iter().chain(&cell[LINE_WORDS + 1..]).zip(words) {
-        to.store(word, Ordering::Relaxed);
-    }
-    let (first, second) = checksums(&words, stable);
+    // Pair by pair, because the processor has too few registers for all words.
+    let pairs = [
+        write_pair::<0, W>(cell, content),
+        write_pair::<2, W>(cell, content),
+        write_pair::<4, W>(cell, content),
+        write_pair::<6, W>(cell, content),
+        write_pair::<8, W>(cell, content),
+        write_pair::<10, W>(cell, content),
+        write_pair::<12, W>(cell, content),
+    ];
+    let (first, second) =
+        halves(end_hash(pairs.into_iter().fold(stable, u64::wrapping_add), stable));
     cell[LINE_WORDS].store(stable | second, Ordering::Release);
     cell[0].store(stable | flag | first, Ordering::Release);
 }
@@ -265,7 +289,12 @@ fn read_words<W: Word>(cell: &Cell<W>) -> Result<([u64; PAYLOAD_WORDS], (u64, u6
 /// The halves of the checksum, each at its position in the version word of its line.
 #[inline]
 const fn checksums(words: &[u64; PAYLOAD_WORDS], sequence: u64) -> (u64, u64) {
-    let sum = hash(words, sequence) ^ NEVER_WRITTEN;
+    halves(hash(words, sequence))
+}
+
+#[inline(always)]
+const fn halves(hash: u64) -> (u64, u64) {
+    let sum = hash ^ NEVER_WRITTEN;
     (sum & CHECKSUM, sum << CHECKSUM_BITS & CHECKSUM)
 }
 
@@ -275,10 +304,19 @@ const fn hash(words: &[u64; PAYLOAD_WORDS], sequence: u64) -> u64 {
     let mut sum = sequence;
     let mut at = 0;
     while at < PAYLOAD_WORDS {
-        let pair = fold(words[at] ^ SECRETS[at], words[at + 1] ^ SECRETS[at + 1]);
-        sum = sum.wrapping_add(pair);
+        sum = sum.wrapping_add(hash_pair(at, [words[at], words[at + 1]]));
         at += 2;
     }
+    end_hash(sum, sequence)
+}
+
+#[inline(always)]
+const fn hash_pair(at: usize, [first, second]: [u64; 2]) -> u64 {
+    fold(first ^ SECRETS[at], second ^ SECRETS[at + 1])
+}
+
+#[inline(always)]
+const fn end_hash(sum: u64, sequence: u64) -> u64 {
     fold(sum ^ SECRETS[0], sequence ^ SECRETS[1])
 }
 

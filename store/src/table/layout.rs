@@ -49,7 +49,7 @@
 
 use crate::key::Key;
 use crate::limits::CAPACITY_MAX;
-use crate::splitmix::splitmix64;
+use crate::splitmix::{fold, splitmix64};
 use crate::types::SlotId;
 
 /// Version of the layout. It rises with every change.
@@ -248,12 +248,6 @@ impl Hasher {
     }
 }
 
-#[inline]
-pub(crate) const fn fold(a: u64, b: u64) -> u64 {
-    let wide = a as u128 * b as u128;
-    wide as u64 ^ (wide >> 64) as u64
-}
-
 /// Maps a hash to one of `homes` homes.
 #[inline]
 pub(crate) const fn home_of(hash: u64, homes: u32) -> u32 {
@@ -263,7 +257,7 @@ pub(crate) const fn home_of(hash: u64, homes: u32) -> u32 {
 /// The tag of a hash. It is never 0 and uses bits that hardly influence the home.
 #[inline]
 pub(crate) const fn tag(hash: u64) -> u8 {
-    (1 + (((hash as u32 & 0xffff) * 255) >> 16)) as u8
+    if hash as u8 == 0 { 1 } else { hash as u8 }
 }
 
 /// Sets the high bit of each byte in `word` that equals `byte`. Exact, without false matches.
@@ -277,6 +271,9 @@ pub(crate) const fn bytes_equal(word: u64, byte: u8) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::key::KEY_BYTES;
+    use crate::{Region, RegionIdentity, ShardId, Table, Value, Version};
+    use std::sync::Arc;
 
     #[test]
     fn the_parts_of_a_layout_follow_each_other_without_overlap() {
@@ -308,6 +305,23 @@ mod tests {
         assert_eq!(bytes_equal(0x0001_0100_ff80_0001, 1), 0x0080_8000_0000_0080);
         assert_eq!(bytes_equal(0x0001_0100_ff80_0001, 0), 0x8000_0080_0000_8000);
         assert_eq!(bytes_equal(0x0001_0100_ff80_0001, 0x80), 0x0000_0000_0080_0000);
+    }
+
+    /// Flows to the ports of one host, or to the hosts of one network, differ in one or two bytes.
+    /// Only the owner reads the overflow area, and a table refuses keys when that area is full.
+    #[test]
+    fn keys_that_differ_in_one_byte_do_not_overflow_with_any_hash_key() {
+        let identity = RegionIdentity { cluster: 1, shard: ShardId(1) };
+        for (byte, hash_key) in (1..KEY_BYTES).flat_map(|at| (0..100).map(move |key| (at, key))) {
+            let region = Region::anonymous(Table::bytes_for(256).unwrap()).unwrap();
+            let mut table = Table::format(Arc::new(region), identity, 256, hash_key).unwrap();
+            for number in 0..80 {
+                let mut bytes = [1; KEY_BYTES];
+                bytes[byte] = number;
+                table.put(&Key::from_bytes(&bytes), &Value::ZERO, Version(1), SlotId(0)).unwrap();
+            }
+            assert_eq!(table.stats().overflow, 0, "byte {byte}, hash key {hash_key}");
+        }
     }
 
     #[test]

@@ -59,6 +59,7 @@ impl Life {
     /// # Panics
     /// If the lifetime is longer than [`TTL_MAX_S`]. The caller checks it.
     #[must_use]
+    #[inline]
     pub fn new(ttl_s: u32, seen_ms: u64) -> Self {
         assert!(ttl_s <= TTL_MAX_S, "a lifetime of {ttl_s} s");
         if ttl_s == 0 {
@@ -89,6 +90,13 @@ impl Life {
     #[must_use]
     pub const fn is_over(self, now_ms: u64) -> bool {
         self.0 != 0 && now_ms >= self.seen_ms() + self.ttl_ms()
+    }
+
+    /// Arms a timer for the end of this life.
+    #[inline(always)]
+    fn arm(self, wheel: &mut TimerWheel, cell: u32) {
+        let end = self.seen_ms() + self.ttl_ms();
+        wheel.arm(cell, end.div_ceil(TICK_MS), self.seen_ms() / TICK_MS);
     }
 
     /// Notes a sighting of the entry. Earlier times than the known one change nothing.
@@ -303,6 +311,16 @@ impl Lifetimes {
         }
     }
 
+    /// Sets the life of a new entry. Its cell must have neither life nor timer.
+    #[inline(always)]
+    pub(crate) fn begin(&mut self, cell: u32, life: Life) {
+        debug_assert_eq!(self.life(cell), Life::ENDLESS);
+        if let Some(Tracked { wheel, .. }) = self.0.as_mut().filter(|_| life != Life::ENDLESS) {
+            wheel.set_word(cell, life.0);
+            life.arm(wheel, cell);
+        }
+    }
+
     /// Sets the life of the entry in a cell.
     pub(crate) fn set(&mut self, cell: u32, life: Life) {
         let Some(Tracked { wheel, .. }) = &mut self.0 else { return };
@@ -316,8 +334,7 @@ impl Lifetimes {
         } else if old.ttl_s() != life.ttl_s() || !wheel.is_armed(cell) {
             // With an unchanged lifetime the old timer expires early enough, and is armed again
             // then.
-            let end = life.seen_ms() + life.ttl_ms();
-            wheel.arm(cell, end.div_ceil(TICK_MS), life.seen_ms() / TICK_MS);
+            life.arm(wheel, cell);
         }
     }
 

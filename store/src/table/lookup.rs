@@ -68,7 +68,7 @@ impl<M: Words> View<M> {
     }
 
     /// Prefetches and returns the cell that probably holds the key of a hash. Reads the tags.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn prefetch_cell(&self, hash: u64) -> u32 {
         let home = self.layout.home(hash);
         let fitting = bytes_equal(self.window(home), tag(hash));
@@ -106,9 +106,17 @@ impl<M: Words> View<M> {
     #[inline]
     pub(crate) fn window(&self, home: u32) -> u64 {
         let at = Layout::tag_word(home);
-        let low = self.word(at).load(Ordering::Acquire);
-        let high = self.word(at + 1).load(Ordering::Acquire);
+        let words = &self.memory.words()[..at + 2];
+        let (low, high) =
+            (words[at].load(Ordering::Acquire), words[at + 1].load(Ordering::Acquire));
         join_tags(low, high, home)
+    }
+
+    /// Whether the tags of its neighbourhood and the flag of its home show no entry with this hash.
+    /// A reader must also check that no entry has moved meanwhile.
+    #[inline(always)]
+    pub(crate) fn lacks(&self, hash: u64, (home, window): (u32, u64)) -> bool {
+        bytes_equal(window, tag(hash)) == 0 && !self.bit(self.layout.flags_at, home)
     }
 
     /// Tries once to find a key's cell and entry, with or without verifying the checksums.

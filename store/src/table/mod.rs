@@ -32,7 +32,7 @@ use crate::tally::Tally;
 use crate::types::{ShardId, SlotId, Time, Version};
 use cell::Content;
 use core::sync::atomic::Ordering;
-use layout::{Hasher, LAYOUT_VERSION, Layout, SlotState, header};
+use layout::{LAYOUT_VERSION, Layout, SlotState, header};
 use lifetimes::{EXTRA_BYTES_PER_CELL, Life, Lifetimes};
 use reader::{RegionIdentity, TableError, TableReader};
 use stats::TableStats;
@@ -251,11 +251,6 @@ impl Table {
         GenerationCell(self.reader.clone())
     }
 
-    /// The hash function of this table.
-    pub(crate) const fn hasher(&self) -> &Hasher {
-        &self.writer.view.hasher
-    }
-
     /// Prefetches the words that locate the entry of a hash. First step before a change of the
     /// entry.
     #[inline]
@@ -273,6 +268,21 @@ impl Table {
     #[must_use]
     pub fn get(&self, key: &Key) -> Option<Entry> {
         self.writer.find(key).map(|(_, entry)| entry)
+    }
+
+    /// Whether a key has an entry.
+    #[inline(always)]
+    pub(crate) fn contains(&self, key: &Key) -> bool {
+        let (view, hash) = (&self.writer.view, self.hash(key));
+        let home = view.layout.home(hash);
+        !view.lacks(hash, (home, view.window(home))) && self.find(key, hash).is_some()
+    }
+
+    /// Inserts an entry if that needs neither a search nor a move. Returns whether it has.
+    #[inline(always)]
+    pub(crate) fn insert_at_once(&mut self, content: &Content, life: Life) -> bool {
+        let cell = self.writer.insert_at_once(content);
+        cell.map(|cell| self.writer.lives.begin(cell, life)).is_some()
     }
 
     /// Sets the entry of a key. A new entry has no lifetime: it stays until it is removed.

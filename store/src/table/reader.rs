@@ -199,7 +199,7 @@ impl TableReader {
 
     /// Prefetches the cell that the tags point to. Second step of a burst, for all its keys. The
     /// returned hash contains the cell, so that the read needs no search.
-    #[inline]
+    #[inline(always)]
     pub fn prefetch_cell(&self, mut hash: KeyHash) -> KeyHash {
         if hash.hasher == self.view.hasher.id() {
             hash.cell = self.view.prefetch_cell(hash.hash);
@@ -258,9 +258,15 @@ impl TableReader {
     ) -> bool {
         let Some(marks) = &self.marks else { return self.get_hashed(key, hash, into) };
         let (hint, hash) = (hash.cell, self.resolve(key, hash));
-        let counter = self.word(Layout::moves_word(self.view.layout.home(hash)));
+        let home = self.view.layout.home(hash);
+        let counter = self.word(Layout::moves_word(home));
         let moves = counter.load(Ordering::Acquire);
-        if self.view.read_with((hint, key), false, |entry| *into = entry) {
+        if hint == NO_CELL {
+            let is_absent = self.view.lacks(hash, (home, self.view.window(home)));
+            if is_absent && moves & 1 == 0 && counter.load(Ordering::Relaxed) == moves {
+                return false;
+            }
+        } else if self.view.read_with((hint, key), false, |entry| *into = entry) {
             marks.set_mark(hint, now);
             // The entry may have moved without the mark.
             if moves & 1 == 0 && counter.load(Ordering::Relaxed) == moves {

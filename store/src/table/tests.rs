@@ -3,7 +3,6 @@
 use super::*;
 use crate::Endpoint;
 use crate::Tally;
-use crate::key::KEY_BYTES;
 use crate::table::layout::{Hasher, KeyHash, home_of};
 use crate::table::location_cache::LocationCache;
 use crate::table::reader::ReadError;
@@ -87,22 +86,6 @@ fn bad_input_45_keys_that_collide_in_one_table_do_not_in_another() {
         let (refused, stats) = fill(hash_key);
         assert_eq!(refused, 0);
         assert!((stats.overflow as usize) < chosen.len() / 50, "{stats:?}");
-    }
-}
-
-/// Flows to the ports of one host, or to the hosts of one network, differ in one or two bytes. Only
-/// the owner reads the overflow area, and a table refuses keys when that area is full.
-#[test]
-fn keys_that_differ_in_one_byte_do_not_overflow_with_any_hash_key() {
-    for (byte, hash_key) in (1..KEY_BYTES).flat_map(|byte| (0..100).map(move |key| (byte, key))) {
-        let region = Region::anonymous(Table::bytes_for(256).unwrap()).unwrap();
-        let mut table = Table::format(Arc::new(region), IDENTITY, 256, hash_key).unwrap();
-        for number in 0..80 {
-            let mut bytes = key(7).to_bytes();
-            bytes[byte] = number;
-            table.put(&Key::from_bytes(&bytes), &Value::ZERO, Version(1), SlotId(0)).unwrap();
-        }
-        assert_eq!(table.stats().overflow, 0, "byte {byte}, hash key {hash_key}");
     }
 }
 

@@ -89,6 +89,7 @@ impl TimerWheel {
 
     /// Whether this timer is armed.
     #[must_use]
+    #[inline]
     pub fn is_armed(&self, timer: u32) -> bool {
         self.previous(timer) != 0
     }
@@ -112,18 +113,22 @@ impl TimerWheel {
         self.records.set(2 * timer as usize + 1, word);
     }
 
+    #[inline]
     fn next(&self, timer: u32) -> u32 {
         self.records.get(2 * timer as usize) as u32
     }
 
+    #[inline]
     fn previous(&self, timer: u32) -> u32 {
         (self.records.get(2 * timer as usize) >> 32) as u32
     }
 
+    #[inline]
     fn set_previous(&mut self, timer: u32, previous: u32) {
         self.set_links(timer, previous, self.next(timer));
     }
 
+    #[inline]
     fn set_links(&mut self, timer: u32, previous: u32, next: u32) {
         let links = u64::from(previous) << 32 | u64::from(next);
         self.records.set(2 * timer as usize, links);
@@ -138,8 +143,11 @@ impl TimerWheel {
 
     /// Arms a timer for tick `due`, and replaces an earlier deadline. `now` is the current tick, if
     /// known: an empty wheel continues from there.
+    #[inline(always)]
     pub fn arm(&mut self, timer: u32, due: u64, now: u64) {
-        self.disarm(timer);
+        if self.is_armed(timer) {
+            self.disarm(timer);
+        }
         if self.armed == 0 {
             self.tick = self.tick.max(now);
         }
@@ -225,6 +233,7 @@ impl TimerWheel {
     }
 
     /// The list for a timer with this deadline.
+    #[inline]
     fn list_for(&self, due: u64) -> u32 {
         if due <= self.tick {
             return REACHED;
@@ -236,6 +245,7 @@ impl TimerWheel {
         wheel * PLACES as u32 + place as u32
     }
 
+    #[inline(always)]
     fn link(&mut self, timer: u32, list: u32) {
         debug_assert!(!self.is_armed(timer));
         let first = core::mem::replace(&mut self.heads[list as usize], timer + 1);

@@ -104,7 +104,7 @@ impl<M: Words> Writer<M> {
     }
 
     /// Prefetches the memory that a change of the entry touches. Reads the words of the first step.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn prefetch_entry(&self, hash: u64) {
         let home = self.view.layout.home(hash);
         let window = self.view.window(home);
@@ -135,8 +135,7 @@ impl<M: Words> Writer<M> {
         (hash, found): (u64, Option<(u32, SlotId)>),
         content: &Content,
     ) -> Result<u32, TableFull> {
-        assert!(content.key.kind() != 0, "kind 0 marks an empty cell");
-        assert!(content.entry.version.0 <= cell::VERSION_MAX, "versions have 48 bits");
+        assert!(content.fits(), "kind 0 marks an empty cell, and versions have 48 bits");
         let slot = content.entry.slot;
         if let Some((cell, before)) = found {
             self.write(cell, content);
@@ -156,9 +155,33 @@ impl<M: Words> Writer<M> {
             }
             None => self.put_in_overflow(home, tag(hash), content)?,
         };
+        self.count_new(slot);
+        Ok(cell)
+    }
+
+    /// Inserts an entry and returns its cell, if that needs neither a search nor a move. This holds
+    /// for most new keys. Otherwise changes nothing. The content must fit a cell.
+    #[inline(always)]
+    pub(crate) fn insert_at_once(&mut self, content: &Content) -> Option<u32> {
+        debug_assert!(content.fits());
+        let hash = self.view.hash(&content.key);
+        let home = self.view.layout.home(hash);
+        let window = self.view.window(home);
+        let empty = bytes_equal(window, 0);
+        let has_room = empty != 0 && self.entries < self.view.layout.capacity;
+        if !(has_room && self.view.lacks(hash, (home, window))) {
+            return None;
+        }
+        let cell = home + empty.trailing_zeros() / 8;
+        self.occupy(cell, home, tag(hash), content);
+        self.count_new(content.entry.slot);
+        Some(cell)
+    }
+
+    #[inline(always)]
+    fn count_new(&mut self, slot: SlotId) {
         self.count_entries(self.entries + 1);
         *self.slot_count(slot) += 1;
-        Ok(cell)
     }
 
     /// Updates the counts of an entry that changes its slot.
@@ -169,6 +192,7 @@ impl<M: Words> Writer<M> {
         }
     }
 
+    #[inline(always)]
     fn slot_count(&mut self, slot: SlotId) -> &mut u32 {
         let at = usize::from(slot.0);
         if at >= self.entries_by_slot.len() {
@@ -373,6 +397,7 @@ impl<M: Words> Writer<M> {
         })
     }
 
+    #[cold]
     fn put_in_overflow(&mut self, home: u32, tag: u8, content: &Content) -> Result<u32, TableFull> {
         let layout = self.view.layout;
         let mut place = None;
@@ -408,6 +433,7 @@ impl<M: Words> Writer<M> {
     }
 
     /// Fills a free cell of a neighbourhood.
+    #[inline(always)]
     fn occupy(&mut self, cell: u32, home: u32, tag: u8, content: &Content) {
         self.distances[cell as usize] = (cell - home) as u8;
         self.write(cell, content);
@@ -422,6 +448,7 @@ impl<M: Words> Writer<M> {
         self.write(cell, &Content::EMPTY);
     }
 
+    #[inline(always)]
     pub(crate) fn write(&mut self, cell: u32, content: &Content) {
         self.save_for_copy(cell);
         self.lives.stamp(cell, content.entry.stamp());
@@ -433,6 +460,7 @@ impl<M: Words> Writer<M> {
         (word >> (cell % 8 * 8)) as u8
     }
 
+    #[inline]
     fn set_tag(&self, cell: u32, tag: u8) {
         let (word, shift) = (self.view.word(Layout::tag_word(cell)), cell % 8 * 8);
         let others = word.load(Ordering::Relaxed) & !(0xff << shift);
@@ -445,6 +473,7 @@ impl<M: Words> Writer<M> {
         word.store(others | u64::from(value) << (index % 64), Ordering::Release);
     }
 
+    #[inline(always)]
     fn count_entries(&mut self, entries: u32) {
         self.entries = entries;
         self.view.word(header::ENTRIES).store(u64::from(entries), Ordering::Relaxed);

@@ -142,3 +142,26 @@ fn a_stricter_filter_lets_open_connections_go_on() {
     nodes.send(0, 6, (Side::Outside, &segment(other, external, flags::SYN)));
     assert_eq!(nodes.ends.dropped.get(&6), Some(&DropReason::Filtered));
 }
+
+#[test]
+fn a_parked_packet_passes_a_function_that_new_settings_put_first() {
+    let chain = |filtering: &str| {
+        format!(
+            "functions = [\"nat\"]\n[nat]\naddresses = [\"198.19.0.0/28\"]\n\
+             filtering = \"{filtering}\""
+        )
+    };
+    let mut nodes = Nodes::new(1, &chain("endpoint-independent"), 0, 64);
+    nodes.push(0, 1, (Side::Inside, &packet(1)));
+    assert_eq!(nodes.parked(), 1, "it waits for its mapping");
+    nodes.load(0, 2, &chain("address-dependent"));
+    nodes.run_dry();
+    let flow = parse(&nodes.ends.left[&1].1).unwrap().tuple;
+    let answer = PacketBuilder::udp(flow.destination, flow.source).build();
+    nodes.send(0, 2, (Side::Outside, &answer));
+    assert!(
+        nodes.ends.left.contains_key(&2),
+        "the filter knows the server: {:?}",
+        nodes.ends.dropped
+    );
+}
