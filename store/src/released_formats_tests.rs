@@ -34,9 +34,17 @@ const LEADER: Ballot = Ballot { term: 7, node: 2, committed: true };
 
 /// Checks that this build writes the same bytes as the release, and returns them.
 fn released(name: &str, written: &[u8]) -> Vec<u8> {
+    released_alike(name, written, <[u8]>::to_vec)
+}
+
+/// Does the same as [`released`], but compares both in a normal form.
+fn released_alike(name: &str, written: &[u8], normal: fn(&[u8]) -> Vec<u8>) -> Vec<u8> {
     let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/cc20270");
     let stored = std::fs::read(files.join(name)).unwrap();
-    assert!(stored == written, "{name}: the release wrote other bytes than this build");
+    assert!(
+        normal(&stored) == normal(written),
+        "{name}: the release wrote other bytes than this build"
+    );
     stored
 }
 
@@ -265,6 +273,20 @@ fn batches_keep_their_form() {
     }
 }
 
+/// Returns a flow snapshot with its entries sorted, and without their checksum. Their order is that
+/// of the table's cells, which differs between replicas.
+fn in_key_order(snapshot: &[u8]) -> Vec<u8> {
+    const ENTRY_BYTES: usize = 120;
+    let length_at = |at: usize| u64::from_le_bytes(*snapshot[at..].first_chunk().unwrap()) as usize;
+    // The header has 16 bytes. A section has a number, a length, its content and a checksum.
+    let second_section = 16 + 12 + length_at(16 + 4) + 4;
+    let (front, rest) = snapshot.split_at(second_section + 12 + 8);
+    let (entries, rest) = rest.split_at(length_at(second_section + 12) * ENTRY_BYTES);
+    let mut entries: Vec<&[u8]> = entries.chunks(ENTRY_BYTES).collect();
+    entries.sort_unstable();
+    [front, &entries.concat(), &rest[4..]].concat()
+}
+
 /// Replicas of both releases apply the same log, so their states must be equal, too.
 #[test]
 fn flow_shards_apply_old_batches_as_before_and_read_old_snapshots() {
@@ -272,7 +294,7 @@ fn flow_shards_apply_old_batches_as_before_and_read_old_snapshots() {
     for (index, batch) in (1..).zip(batches()) {
         machine.apply(LogIndex(index), &encode_batch(&batch));
     }
-    let file = released("flow-snapshot-5", &machine.snapshot());
+    let file = released_alike("flow-snapshot-5", &machine.snapshot(), in_key_order);
     let mut again = self::machine();
     again.install(&file).unwrap();
     let entry = |machine: &FlowMachine, number| machine.reader().get(&key(number));
@@ -281,7 +303,7 @@ fn flow_shards_apply_old_batches_as_before_and_read_old_snapshots() {
         assert_eq!(entry(&again, number), entry(&machine, number), "{number}");
     }
     assert_eq!(again.pool_counts(), machine.pool_counts());
-    assert_eq!(again.snapshot(), file);
+    assert_eq!(in_key_order(&again.snapshot()), in_key_order(&file));
 }
 
 #[test]

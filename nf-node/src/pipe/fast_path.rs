@@ -237,7 +237,7 @@ fn next_number(frame: &Frame, lookup: &Lookup, tail: TailSize) -> u32 {
 }
 
 /// Prefetches the lines in which the entry of a packet may be. Returns whether there are any.
-#[inline(never)]
+#[inline(always)]
 fn prefetch_other_lines(lookup: &mut Lookup, sets: &Sets<'_>) -> bool {
     lookup.has_other_lines = lookup.is_plain && sets.prefetch_all(lookup.key, lookup.home);
     lookup.has_other_lines

@@ -173,7 +173,7 @@ impl StateAccess for Baseline {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn read_seen(
         &mut self,
         seen: (Time, Tally),

@@ -154,11 +154,12 @@ const CASES: &[Case] = &[
          timeout 15 socat -T 3 - EXEC:\"pptp $SERVER --nolaunchpppd --nohostroute\",pty,raw,echo=0 \
          > $DIR/pptp.$$; test $(grep -ao 'frame of the lab' $DIR/pptp.$$ | wc -l) -ge 24",
     ),
+    // Each host loses a ping while it learns the path's MTU, and an accident loses further ones.
     inside(
         "IPv6 (curl, ping)",
         "curl",
         "curl -sS --fail --max-time 5 -g \"http://[$SERVER_V6]/content\" | cmp - $DIR/www/content \
-         && ping -c 4 -i 0.2 -s 1400 $SERVER_V6",
+         && ping -c 15 -i 0.2 -s 1400 $SERVER_V6",
     ),
     Case {
         name: "nobody gets in from outside (iperf3)",

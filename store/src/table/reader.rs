@@ -248,7 +248,7 @@ impl TableReader {
     /// Reads an entry like [`TableReader::get_hashed`], for packets that keep the entry alive.
     /// Marks the entry as seen and adds `tally` to its packet counts. Takes no lock. Without
     /// packets to count it stores at most once in a tick of the marks.
-    #[inline]
+    #[inline(always)]
     pub fn get_seen(
         &self,
         key: &Key,
