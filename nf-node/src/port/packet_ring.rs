@@ -17,6 +17,7 @@ use crate::packet::ethernet::{TAG_BYTES, TYPE_VLAN};
 use crate::packet::long_frame::{HEADERS_MAX, Run};
 use crate::port::interface::{self, FanoutGroup, Interface, InterfaceError};
 use crate::port::long_input::{ADDRESSES_BYTES, LONG_FRAMES_AT_ONCE, LongInput};
+use crate::port::next_burst::{self, FRAMES_AHEAD};
 use crate::port::ring_watch::RingState;
 use crate::port::virtio::{OFFLOAD_BYTES, Offload};
 use crate::tail::HEADROOM_BYTES;
@@ -81,6 +82,8 @@ pub(super) struct PacketRing {
     ring: Region,
     /// Number of the next slot to read.
     next: usize,
+    /// Whether a whole burst waited in the ring when the current call began.
+    has_backlog: bool,
     /// Frames taken from the ring.
     taken: u64,
     /// Long frames for which the socket had no room, since the last report.
@@ -113,7 +116,8 @@ impl PacketRing {
         let ring = Region::of_kernel(socket.as_fd(), 0, SLOTS * SLOT_BYTES).map_err(failed)?;
         interface.make_promiscuous(&socket)?;
         interface.receive_on(&socket)?;
-        Ok(Self { socket, ring, next: 0, taken: 0, lost: 0, long: LongInput::default() })
+        let long = LongInput::default();
+        Ok(Self { socket, ring, next: 0, has_backlog: false, taken: 0, lost: 0, long })
     }
 
     /// Makes a group of sockets that share the frames of the interface.
@@ -133,7 +137,7 @@ impl PacketRing {
             if header.status & TP_STATUS_COPY != 0 {
                 self.read_queued();
             }
-            self.release();
+            self.release(&header);
         }
         Ok(())
     }
@@ -141,6 +145,7 @@ impl PacketRing {
     /// Adds up to `room` frames to the burst.
     pub(super) fn receive(&mut self, pool: &mut FramePool, burst: &mut Burst, room: usize) {
         let (full, mut long_frames) = (burst.len() + room, 0);
+        self.has_backlog = self.status(FRAMES_AHEAD - 1) & TP_STATUS_USER != 0;
         while burst.len() < full && long_frames < LONG_FRAMES_AT_ONCE {
             let header = if self.long.has_segments() { None } else { self.next_header() };
             if header.is_none() && !self.long.has_segments() {
@@ -172,14 +177,24 @@ impl PacketRing {
         RingState { taken: self.taken, is_empty: self.next_header().is_none() }
     }
 
+    /// Returns the position of the slot that lies `ahead` slots after the next one.
+    const fn slot_at(&self, ahead: usize) -> usize {
+        (self.next + ahead) % SLOTS * SLOT_BYTES
+    }
+
+    fn status(&self, ahead: usize) -> u32 {
+        let at = self.slot_at(ahead) + offset_of!(tpacket2_hdr, tp_status);
+        self.ring.half(at / 4).load(Ordering::Acquire)
+    }
+
     /// Returns the header of the next slot, if the kernel has filled it.
     fn next_header(&self) -> Option<SlotHeader> {
-        let half = |field: usize| self.ring.half((self.next * SLOT_BYTES + field) / 4);
-        let status = half(offset_of!(tpacket2_hdr, tp_status)).load(Ordering::Acquire);
+        let status = self.status(0);
         if status & TP_STATUS_USER == 0 {
             return None;
         }
-        let half = |field: usize| half(field).load(Ordering::Relaxed);
+        let slot = self.slot_at(0);
+        let half = |field: usize| self.ring.half((slot + field) / 4).load(Ordering::Relaxed);
         // Each field is half a word: position of the frame, and VLAN tag.
         let at = half(offset_of!(tpacket2_hdr, tp_mac)) as u16;
         let tag = (status & TP_STATUS_VLAN_VALID != 0).then(|| {
@@ -188,7 +203,7 @@ impl PacketRing {
             let kind = if is_typed { (vlan >> 16) as u16 } else { TYPE_VLAN };
             (u32::from(kind) << 16 | vlan & 0xffff).to_be_bytes()
         });
-        let at = self.next * SLOT_BYTES + usize::from(at);
+        let at = slot + usize::from(at);
         let mut offload = [0; OFFLOAD_BYTES];
         self.ring.copy_out(at - OFFLOAD_BYTES, &mut offload);
         let length = half(offset_of!(tpacket2_hdr, tp_snaplen)) as usize;
@@ -196,9 +211,14 @@ impl PacketRing {
         Some(SlotHeader { status, length, is_truncated, at, tag, offload: Offload::read(offload) })
     }
 
-    /// Returns the next slot to the kernel.
-    fn release(&mut self) {
-        self.ring.half(self.next * SLOT_BYTES / 4).store(TP_STATUS_KERNEL, Ordering::Release);
+    /// Returns the next slot to the kernel, and prefetches a slot of the next burst.
+    fn release(&mut self, header: &SlotHeader) {
+        self.ring.half(self.slot_at(0) / 4).store(TP_STATUS_KERNEL, Ordering::Release);
+        if self.has_backlog {
+            // The length is in the slot itself. Frames behind each other mostly have the same.
+            let bytes = header.at % SLOT_BYTES + header.length;
+            next_burst::prefetch(&self.ring, self.slot_at(FRAMES_AHEAD), bytes);
+        }
         self.next = (self.next + 1) % SLOTS;
         self.taken += 1;
     }
@@ -208,11 +228,11 @@ impl PacketRing {
     fn take(&mut self, header: &SlotHeader, frame: &mut Frame, pool: &mut FramePool) -> bool {
         if !header.is_ordinary() {
             let is_taken = self.take_long(header, frame, pool);
-            self.release();
+            self.release(header);
             return is_taken;
         }
         self.copy(header, frame);
-        self.release();
+        self.release(header);
         if let Some(run) = Run::begin(frame.as_slice())
             && header.may_be_merged(run.transport)
         {
@@ -257,7 +277,7 @@ impl PacketRing {
             let payload = &mut tail.bytes[end..][..next.length - headers.len()];
             self.ring.copy_out(next.at + headers.len(), payload);
             end += payload.len();
-            self.release();
+            self.release(&next);
         }
         if end == start + run.segment_bytes {
             return pool.tails.give(tail);

@@ -22,6 +22,7 @@
 
 use crate::frame::{Burst, Frame, FramePool};
 use crate::port::Port;
+use crate::port::next_burst::FRAMES_AHEAD;
 use crate::verdict::DropReason;
 use core::sync::atomic::{AtomicU64, Ordering};
 use nearstate_placement::Side;
@@ -150,6 +151,22 @@ impl Ring {
     fn slot_at(&self, cursor: u64) -> usize {
         self.slots_at + (cursor & (self.slots - 1)) as usize * SLOT_BYTES
     }
+
+    /// Returns the position of the slot one burst after `cursor`, if it lies before `end`. The
+    /// other end may use the slots from there on, and a prefetch would take their lines from it.
+    fn slot_ahead(&self, cursor: u64, end: u64) -> Option<usize> {
+        let is_own = end.wrapping_sub(cursor) > FRAMES_AHEAD as u64;
+        is_own.then(|| self.slot_at(cursor.wrapping_add(FRAMES_AHEAD as u64)))
+    }
+
+    /// Prefetches the first two lines of that slot. The processor fetches the others by itself.
+    #[inline]
+    fn prefetch_ahead(&self, cursor: u64, end: u64) {
+        if let Some(at) = self.slot_ahead(cursor, end) {
+            self.region.prefetch(at / 8);
+            self.region.prefetch(at / 8 + 8);
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -189,6 +206,7 @@ impl Producer {
         if !self.has_room() {
             return false;
         }
+        self.ring.prefetch_ahead(self.tail, self.head_seen.wrapping_add(self.ring.slots));
         let at = self.ring.slot_at(self.tail);
         let words = self.ring.region.words();
         words[at / 8].store(descriptor.tag, Ordering::Relaxed);
@@ -251,6 +269,7 @@ impl Consumer {
         let words = self.ring.region.words();
         let tag = words[at / 8].load(Ordering::Relaxed);
         let word = words[at / 8 + 1].load(Ordering::Relaxed);
+        self.ring.prefetch_ahead(self.head, self.tail_seen);
         self.head = self.head.wrapping_add(1);
         let descriptor = Descriptor::from_words(tag, word)?;
         self.ring.region.copy_out(at + DESCRIPTOR_BYTES, &mut bytes[..descriptor.len]);
@@ -518,6 +537,17 @@ mod tests {
         );
         assert_eq!(peer.pop(), None);
         assert_eq!(pool.free(), 8);
+    }
+
+    #[test]
+    fn a_slot_is_prefetched_only_if_the_other_end_does_not_use_it() {
+        let (_dir, port, _peer) = ends(64);
+        let (ring, burst) = (&port.incoming.ring, FRAMES_AHEAD as u64);
+        for cursor in [0, 40, u64::MAX - 3] {
+            let after = |slots| cursor.wrapping_add(slots);
+            assert_eq!(ring.slot_ahead(cursor, after(burst)), None);
+            assert_eq!(ring.slot_ahead(cursor, after(burst + 1)), Some(ring.slot_at(after(burst))));
+        }
     }
 
     #[test]

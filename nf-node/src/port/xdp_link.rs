@@ -19,6 +19,7 @@ use crate::packet::offload;
 use crate::port::NewQueues;
 use crate::port::interface::{Interface, InterfaceError};
 use crate::port::link::Link;
+use crate::port::next_burst::{self, FRAMES_AHEAD};
 use crate::port::queue_watch::QueueWatch;
 use crate::port::redirect::{Redirect, XdpMode};
 use core::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -265,8 +266,22 @@ impl Ring {
 
     /// Returns a word of the entry at this code's cursor.
     fn word(&self, word: usize) -> &AtomicU64 {
-        let place = (self.own_cursor % self.size) as usize * self.entry_words;
+        self.word_at(self.own_cursor, word)
+    }
+
+    fn word_at(&self, cursor: u32, word: usize) -> &AtomicU64 {
+        let place = (cursor & (self.size - 1)) as usize * self.entry_words;
         &self.map.words()[self.offsets.desc as usize / 8 + place + word]
+    }
+
+    /// Returns address and length of the frame `ahead` entries after the cursor of a receive ring,
+    /// if the kernel has added it.
+    fn frame(&self, ahead: u32) -> Option<(usize, usize)> {
+        let cursor = self.own_cursor.wrapping_add(ahead);
+        let word = |word| self.word_at(cursor, word).load(Ordering::Relaxed);
+        // A frame longer than a buffer is truncated.
+        (ahead < self.kernel_cursor.wrapping_sub(self.own_cursor))
+            .then(|| (word(0) as usize, (word(1) as u32 as usize).min(FRAME_BYTES)))
     }
 
     /// Whether the ring has room for another entry.
@@ -399,18 +414,20 @@ impl Queue {
 
     fn receive(&mut self, pool: &mut FramePool, burst: &mut Burst, room: usize) {
         let before = burst.len();
-        while burst.len() < before + room && self.receive.has_more() {
+        while burst.len() < before + room
+            && self.receive.has_more()
+            && let Some((address, length)) = self.receive.frame(0)
+        {
             let Some(mut frame) = pool.take() else { break };
-            let address = self.receive.word(0).load(Ordering::Relaxed);
-            let length = self.receive.word(1).load(Ordering::Relaxed) as u32 as usize;
-            // A frame longer than a buffer is truncated.
-            let length = length.min(FRAME_BYTES);
-            self.memory.copy_out(address as usize, &mut frame.bytes[..length]);
+            if let Some((address, length)) = self.receive.frame(FRAMES_AHEAD as u32) {
+                next_burst::prefetch(&self.memory, address, length);
+            }
+            self.memory.copy_out(address, &mut frame.bytes[..length]);
             frame.len = length as u16;
             offload::complete_partial_checksum(frame.as_mut_slice());
             burst.push(frame);
             self.receive.advance();
-            self.add_to_fill(address - address % CHUNK_BYTES as u64);
+            self.add_to_fill((address - address % CHUNK_BYTES) as u64);
         }
         if burst.len() > before {
             self.receive.release();
@@ -479,6 +496,24 @@ impl Queue {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_ring_shows_frames_ahead_only_after_the_kernel_has_added_them() {
+        let offsets = XdpRingOffset { producer: 0, consumer: 64, desc: 128, flags: None };
+        let (map, first) = (Region::anonymous(4096).unwrap(), u32::MAX - 1);
+        let mut ring =
+            Ring { map, offsets, entry_words: 2, size: 8, own_cursor: first, kernel_cursor: first };
+        for number in 0..3 {
+            let cursor = first.wrapping_add(number);
+            ring.word_at(cursor, 0).store(u64::from(number) * 4096, Ordering::Relaxed);
+            ring.word_at(cursor, 1).store(u64::from(number) + 60, Ordering::Relaxed);
+        }
+        assert!(!ring.has_more() && ring.frame(0).is_none());
+        ring.cursor(offsets.producer).store(first.wrapping_add(3), Ordering::Release);
+        assert!(ring.has_more());
+        let frames = [0, 2, 3].map(|ahead| ring.frame(ahead));
+        assert_eq!(frames, [Some((0, 60)), Some((8192, 62)), None]);
+    }
 
     #[test]
     fn the_kernel_copies_frames_in_generic_mode() {
