@@ -6,8 +6,8 @@
 //! and remote-shm use the production access to a cluster, with its leases and grants (`cluster`).
 //!
 //! Each kind of traffic has its own file: 64-byte packets of uniform flows (`uniform`), new flows
-//! (`new_flows`), three packet lengths (`imix`), IPv6 and fragments (`packet_kinds`), and a capture
-//! (`trace`).
+//! (`new_flows`), three packet lengths (`imix`), IPv6 and fragments (`packet_kinds`), a capture
+//! (`trace`), and frames that wait in the ring of a port (`ports`).
 //!
 //! `cargo bench --bench packet_path [-- --quick] [--only nat44_64k] [--json FILE]`. With
 //! `--instructions` it counts instructions per packet instead, and fails if they exceed their limit
@@ -29,6 +29,7 @@ mod measured;
 mod memory;
 mod new_flows;
 mod packet_kinds;
+mod ports;
 #[path = "../processes/mod.rs"]
 mod processes;
 mod replica;
@@ -65,6 +66,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     if arguments.next_if(|first| first == instructions::PROBE).is_some() {
         return probe(arguments);
     }
+    if arguments.next_if(|first| first == ports::ARGUMENT).is_some() {
+        return ports::probe(arguments);
+    }
     let options = Options::read("packet_path", &[INSTRUCTIONS], arguments);
     let counts = options.has(INSTRUCTIONS.0);
     let settings = format!(
@@ -89,6 +93,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     new_flows::run(&mut rows)?;
     store_threads::run(&mut rows)?;
     imix::run(&mut rows)?;
+    ports::run(&mut rows)?;
     trace::run(&mut rows)?;
     uniform::run(&mut rows, NAT44, LARGEST)?;
     calibration::run(&mut rows, "line_after_ns")?;

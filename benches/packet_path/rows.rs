@@ -33,7 +33,7 @@ impl Rows {
     /// Prints the column headings.
     pub(crate) fn begin(report: Report) -> Self {
         println!(
-            "{:<28} {:>10} {:<9} {:>9} {:>12} {:>9}",
+            "{:<36} {:>10} {:<9} {:>9} {:>12} {:>9}",
             "row", "figure", "unit", "aim", "ns a packet", "allocs"
         );
         Self { report }
@@ -48,7 +48,7 @@ impl Rows {
     pub(crate) fn figure(&mut self, name: &str, (value, unit): (f64, &'static str), beside: &str) {
         let aim = aim_of(name);
         let said = aim.map_or(String::new(), |aim| format!("aim {aim}"));
-        println!("{name:<28} {value:>10.3} {unit:<9} {said:>9} {beside}");
+        println!("{name:<36} {value:>10.3} {unit:<9} {said:>9} {beside}");
         if let Some((_, mpps, factor)) = VPP.iter().find(|(row, ..)| *row == name) {
             println!(
                 "    VPP on the reference machine: {mpps} Mpps; aim there: {factor} times that"
