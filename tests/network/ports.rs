@@ -5,6 +5,7 @@ use crate::rig::{CLIENT, NODES, PROGRAM, Rig, Running, SERVER, can_use};
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Read};
 use std::process::Stdio;
+use std::time::{Duration, Instant};
 
 const FORM: &str = "{ form = { slots = 64, shards = 1 } }";
 const SERVERS: [&str; 2] = ["192.0.2.9", "[2001:db8:2::9]"];
@@ -143,4 +144,41 @@ fn missing_queues_are_reported_and_a_new_one_is_served() {
     many_flows_pass(&rig);
     let counters = counters(&rig);
     assert_eq!([&counters["queues_added"], &counters["queues_undrained"]], [1, 0]);
+}
+
+#[test]
+fn a_new_queue_that_no_thread_drains_is_reported() {
+    if !can_use(&["sysctl", "ethtool"]) {
+        return;
+    }
+    let rig = Rig::new(1);
+    // A node serves 16 queues of an interface.
+    rig.run(NODES, "ip link del in1");
+    rig.run(NODES, "ip link add in1 numtxqueues 1 numrxqueues 17 type veth peer name unused");
+    rig.run(NODES, "ethtool -L in1 rx 16");
+    rig.run(NODES, "ip link set unused up");
+    rig.run(NODES, "ip link set in1 up");
+    let (_node, mut log) = with_log(&rig, &rig.configure(1, "af-xdp", FORM));
+    rig.run(NODES, "ethtool -L in1 rx 17");
+    let line = line_with(&mut log, "no packet thread drains this new receive queue");
+    assert!(line.contains("in1") && line.contains("16 queues"), "{line}");
+    // The packet thread counts it with its next check of the port.
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while counters(&rig)["queues_undrained"] != 1 {
+        assert!(Instant::now() < deadline, "{:#}", counters(&rig));
+    }
+}
+
+#[test]
+fn more_threads_than_processors_are_reported_and_all_work() {
+    if !can_use(&["python3", "sysctl", "taskset"]) {
+        return;
+    }
+    let mut rig = Rig::new(1);
+    rig.pipes = 2;
+    let (processor, node) = (rustix::thread::sched_getcpu(), rig.configure(1, "af-packet", FORM));
+    let (_node, mut log) = with_log(&rig, &format!("taskset -c {processor} {node}"));
+    line_with(&mut log, "more packet threads than processors");
+    assert_eq!(counters(&rig)["pipes_without_processor"], 1);
+    both_threads_get_packets(&rig);
 }

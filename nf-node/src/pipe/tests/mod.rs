@@ -13,6 +13,7 @@ mod nodes;
 mod pcp_requests;
 mod protocols;
 mod resolver;
+mod saturation;
 mod scripted_store;
 mod settings;
 mod table;
