@@ -508,6 +508,7 @@ mod tests {
             ring.word_at(cursor, 0).store(u64::from(number) * 4096, Ordering::Relaxed);
             ring.word_at(cursor, 1).store(u64::from(number) + 60, Ordering::Relaxed);
         }
+        ring.publish();
         assert!(!ring.has_more() && ring.frame(0).is_none());
         ring.cursor(offsets.producer).store(first.wrapping_add(3), Ordering::Release);
         assert!(ring.has_more());
