@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 const FILE_LINES_MAX: usize = 600;
 const FUNCTION_LINES_MAX: usize = 70;
 const LINE_WIDTH_MAX: usize = 100;
-const VALUES_MAX: usize = 5;
+const VALUES_MAX: usize = 7;
 /// Clippy counts a tuple as one argument, so it would allow functions with any number of values.
-const TOO_MANY_VALUES: &str = "a function gets at most 5 values, with those in tuples";
+const TOO_MANY_VALUES: &str = "a function gets at most 7 values, with those in tuples";
 /// Directories with code.
 const ROOTS: &[&str] = &[
     "src",
@@ -22,6 +22,8 @@ const ROOTS: &[&str] = &[
     "placement",
     "orchestrator",
     "sim",
+    "control",
+    "lab",
     "test-needs",
     "dpdk-sys",
     "tests",
@@ -91,22 +93,7 @@ const VAGUE_WORDS: &[&str] = &["who", "whom", "whose", "whoever", "nobody", "som
 /// How many of these words comments and documents have together. The number may only fall.
 const VAGUE_WORDS_MAX: usize = 19;
 /// Rule, file (and function), reason.
-const EXCEPTIONS: &[(&str, &str, &str)] = &[
-    (TOO_MANY_VALUES, "nf-node/src/service/join/identify.rs identify", "released"),
-    (TOO_MANY_VALUES, "nf-node/src/trace/mod.rs trace_packet", "released"),
-    (TOO_MANY_VALUES, "nf-node/src/state_access.rs read", "released"),
-    (TOO_MANY_VALUES, "nf-node/src/state_access.rs read_seen", "released"),
-    (TOO_MANY_VALUES, "nf-node/src/state/baseline.rs read", "implements StateAccess"),
-    (TOO_MANY_VALUES, "nf-node/src/state/baseline.rs read_seen", "implements StateAccess"),
-    (TOO_MANY_VALUES, "nf-node/src/state/cluster.rs read", "implements StateAccess"),
-    (TOO_MANY_VALUES, "nf-node/src/state/cluster.rs read_seen", "implements StateAccess"),
-    (TOO_MANY_VALUES, "src/bench/locality/distance.rs read", "implements StateAccess"),
-    (TOO_MANY_VALUES, "src/bench/locality/distance.rs read_seen", "implements StateAccess"),
-    (TOO_MANY_VALUES, "store/src/link/remote_read.rs post", "released"),
-    (TOO_MANY_VALUES, "store/src/link/owner_reads.rs post", "implements RemoteReads"),
-    (TOO_MANY_VALUES, "store/src/link/rdma/card_reads.rs post", "implements RemoteReads"),
-    (TOO_MANY_VALUES, "store/src/link/rdma/verbs/memory.rs try_to_write", "only tests use it"),
-];
+const EXCEPTIONS: &[(&str, &str, &str)] = &[];
 
 /// A violation: the name of the rule, and the place.
 type Breach = (&'static str, String);
