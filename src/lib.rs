@@ -3,6 +3,7 @@
 //! This crate re-exports the project's libraries, for programs that embed a node, talk to a cluster
 //! or steer packets to one. Most users run the program `nearstate` instead.
 
+pub use nearstate_control as control;
 pub use nearstate_nf_node as nf_node;
 pub use nearstate_orchestrator as orchestrator;
 pub use nearstate_placement as placement;

@@ -1,16 +1,13 @@
 //! Control requests to a running node: one connection, one request, one response.
 
 use clap::{Args, ValueHint};
-use futures::StreamExt;
 use futures::future::join_all;
-use futures::stream::FuturesUnordered;
-use nearstate_nf_node::config::node::{NodeConfig, cluster_id};
-use nearstate_placement::Map;
+use nearstate_nf_node::config::node::cluster_id;
 use nearstate_placement::api::{Request, Response};
 use nearstate_placement::presence::{Answer, Presence, Question};
 use nearstate_placement::reload::ReloadReport;
 use nearstate_store::client::{Client, ConnectError, Wanted};
-use nearstate_store::{ClusterKey, ClusterKeyError, Epoch};
+use nearstate_store::{ClusterKey, ClusterKeyError};
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -26,11 +23,6 @@ const QUESTION_TIMEOUT: Duration = Duration::from_secs(8);
 /// Timeout for a node that reads its files again. It also checks them, which takes a while with a
 /// large load balancer.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(20);
-/// Time that a member waits for a newer map before it answers that there is none.
-const MAP_WAIT_MS: u32 = 500;
-/// Timeout for a response to a map request, and the pause before a failed request is repeated.
-const MAP_TIMEOUT: Duration = Duration::from_millis(1000);
-const MAP_RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Options that name the cluster and its key file.
 #[derive(Clone, Debug, Args)]
@@ -41,23 +33,6 @@ pub(crate) struct ClusterName {
     /// File with the cluster key, needed if the nodes' configurations have `key-file`
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, env = "NEARSTATE_KEY_FILE")]
     key_file: Option<PathBuf>,
-}
-
-impl ClusterName {
-    /// A cluster with the default name, such as one that the demo starts.
-    pub(crate) fn own(key_file: Option<PathBuf>) -> Self {
-        Self { cluster: CLUSTER_NAME.to_owned(), key_file }
-    }
-
-    /// The cluster that a node with this configuration belongs to.
-    pub(crate) fn of(config: &NodeConfig) -> Self {
-        Self { cluster: config.cluster.clone(), key_file: config.key_file.clone() }
-    }
-
-    /// The cluster's name.
-    pub(crate) fn name(&self) -> &str {
-        &self.cluster
-    }
 }
 
 /// Address of a node on the command line: `IP:PORT` or `HOST:PORT`.
@@ -153,9 +128,6 @@ pub(crate) enum AskError {
         /// The node's address.
         address: SocketAddr,
     },
-    /// The cluster has published no map.
-    #[error("the cluster has no map yet")]
-    NoMap,
     /// The key file cannot be used.
     #[error("--key-file: {0}")]
     Key(#[from] ClusterKeyError),
@@ -334,104 +306,5 @@ pub(crate) fn reload_at(
     match answer_of(address, &answer)? {
         Answer::Reload(report) => Ok(report),
         _ => Err(AskError::Unexpected { address }),
-    }
-}
-
-/// Asks a member for a map newer than `newer_than` and waits for it up to [`MAP_WAIT_MS`].
-pub(crate) async fn map_after(
-    cluster: &ClusterName,
-    address: SocketAddr,
-    newer_than: Epoch,
-) -> Result<Option<Map>, AskError> {
-    map_over(&connect(cluster, address, MAP_TIMEOUT).await?, address, newer_than).await
-}
-
-/// Does [`map_after`] over an open connection.
-async fn map_over(
-    client: &Client,
-    address: SocketAddr,
-    newer_than: Epoch,
-) -> Result<Option<Map>, AskError> {
-    let no_answer = |why: String| AskError::NoAnswer { address, why };
-    let request = Request::GetMap { newer_than, wait_ms: MAP_WAIT_MS }.encode();
-    let answer =
-        client.call(request, MAP_TIMEOUT).await.map_err(|error| no_answer(error.to_string()))?;
-    match Response::decode(&answer).map_err(|error| no_answer(error.to_string()))? {
-        Response::Map(map) if map.epoch > newer_than => Ok(Some(map)),
-        Response::Map(_) | Response::NoNewerMap => Ok(None),
-        other => Err(AskError::unexpected(address, &other)),
-    }
-}
-
-/// Waits for a newer map from any member. All members are asked in parallel, so a stopped one
-/// delays nothing. After each response without a newer map, `on_answer` learns whether the member
-/// answered.
-pub(crate) async fn newer_map<E>(
-    cluster: &ClusterName,
-    members: &[SocketAddr],
-    known: Epoch,
-    mut on_answer: impl FnMut(bool) -> Result<(), E>,
-) -> Result<Map, E> {
-    // A connection is kept as long as it works, because a new one costs an exchange of keys.
-    let ask = |address, client: Option<Client>, pause| async move {
-        tokio::time::sleep(pause).await;
-        let asked = async {
-            let client = match client {
-                Some(client) => client,
-                None => connect(cluster, address, MAP_TIMEOUT).await?,
-            };
-            Ok::<_, AskError>((map_over(&client, address, known).await?, client))
-        };
-        (address, asked.await)
-    };
-    let asked = members.iter().map(|address| ask(*address, None, Duration::ZERO));
-    let mut asked: FuturesUnordered<_> = asked.collect();
-    while let Some((address, answer)) = asked.next().await {
-        let (client, pause) = match answer {
-            Ok((Some(map), _)) => return Ok(map),
-            Ok((None, client)) => (Some(client), Duration::ZERO),
-            Err(_) => (None, MAP_RETRY_PAUSE),
-        };
-        on_answer(client.is_some())?;
-        asked.push(ask(address, client, pause));
-    }
-    // Without members no newer map can arrive.
-    core::future::pending().await
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::net::TcpListener;
-
-    #[test]
-    fn requests_go_to_all_nodes_before_the_first_response() {
-        let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-        let addresses = listeners.each_ref().map(|listener| listener.local_addr().unwrap());
-        // The listeners close their connections only after all clients are connected.
-        let hang_up = std::thread::spawn(move || drop(listeners.map(|one| one.accept().unwrap())));
-        let cluster = ClusterName::own(None);
-        let answers = ask_each(&cluster, &addresses, &Request::Status);
-        hang_up.join().unwrap();
-        for (answer, address) in answers.into_iter().zip(addresses) {
-            let said = answer.unwrap_err().to_string();
-            assert!(
-                said.contains(&address.to_string()) && !said.contains("says nothing"),
-                "{said}"
-            );
-        }
-    }
-
-    #[test]
-    fn ip_addresses_and_host_names_need_a_port() {
-        for good in ["127.0.0.1:7001", "localhost:7001", "[::1]:7001", " n1.example:65535 "] {
-            assert!(good.parse::<NodeAddress>().is_ok(), "{good}");
-        }
-        for wrong in ["", "localhost", "7001", ":7001", "a:b:1", "::1:7001", "h:0", "h:65536"] {
-            assert!(wrong.parse::<NodeAddress>().is_err(), "{wrong}");
-        }
-        let local: NodeAddress = "localhost:7001".parse().unwrap();
-        let found = local.resolve().unwrap();
-        assert!(found.iter().all(|address| address.ip().is_loopback()), "{found:?}");
     }
 }

@@ -20,6 +20,7 @@ const ROOTS: &[&str] = &[
     "store",
     "nf-node",
     "placement",
+    "control",
     "orchestrator",
     "sim",
     "control",

@@ -4,7 +4,7 @@
 //! continue meanwhile. The file appears under its name only when it is complete.
 
 use super::CommandResult;
-use super::status_table::screen_width;
+use super::cluster::status_table::screen_width;
 use super::text_table::{Align, TextTable, counted, grouped};
 use crate::node_request::{
     ANSWER_TIMEOUT, AskError, ClusterName, NODE_ADDRESS, NodeAddress, ask, connect,

@@ -1,5 +1,6 @@
 //! Reads a configuration file, and names the file and line of an error.
 
+use super::block_on;
 use nearstate_nf_node::config::node::{NodeConfig, NodeConfigError};
 use nearstate_nf_node::config::text::{self, CHAIN_TABLES, NODE_TABLES, TextError};
 use nearstate_nf_node::config::warnings;
@@ -71,11 +72,9 @@ impl Configuration {
     /// Looks up the configured host names and returns a line with the addresses of each. Refuses
     /// names that a start would refuse.
     pub(super) fn names(&self) -> Result<Vec<String>, Box<dyn Error>> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let names = runtime.block_on(service::check_names(&self.node));
-        // Does not wait for a resolver that is still at work.
-        runtime.shutdown_background();
-        Ok(names.map_err(|error| self.explain(error))?)
+        block_on(async {
+            Ok(service::check_names(&self.node).await.map_err(|error| self.explain(error))?)
+        })
     }
 
     /// Adds file and line to a node's reason for not starting.

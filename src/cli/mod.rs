@@ -5,36 +5,29 @@
 
 mod backup;
 mod bench;
-mod capacity;
 mod chain_list;
-mod config;
+mod cluster;
 mod configuration;
 mod demo;
-mod end;
-mod explain;
-mod forget;
+mod flow;
+mod hints;
 mod key;
 mod lab;
-mod named_flow;
 mod nat;
 mod node;
 mod node_query;
 mod output;
-mod reload;
-mod replicas;
-mod shards;
 mod signals;
 mod sim;
-mod slots;
-mod status;
-mod status_table;
 mod steer;
 mod store;
+mod target;
 pub(crate) mod text_table;
-mod trace;
-mod upgrade;
 
 use clap::{Parser, Subcommand};
+use cluster::{capacity, config, forget, reload, replicas, shards, slots, status, upgrade};
+use flow::{end, explain, trace};
+use serde::Serialize;
 use signal_hook::consts::SIGXFSZ;
 use std::error::Error;
 use std::process::ExitCode;
@@ -117,6 +110,8 @@ enum Command {
 /// Result of a command.
 type CommandResult = Result<ExitCode, Box<dyn Error>>;
 
+/// Exit code after a usage error, as clap has it.
+const EXIT_USAGE: u8 = 2;
 /// Exit code of a process that SIGPIPE ends.
 const EXIT_SIGPIPE: i32 = 128 + 13;
 
@@ -153,12 +148,12 @@ pub(crate) fn main() -> ExitCode {
         Command::Reload(args) => reload::run(&args),
         Command::Status(args) => status::run(&args),
         Command::Config(command) => config::run(&command),
-        Command::Upgrade(command) => upgrade::run(&command),
+        Command::Upgrade(command) => block_on(upgrade::run(&command)),
         Command::Slots(args) => slots::run(&args),
         Command::Replicas(args) => replicas::run(&args),
         Command::Capacity(args) => capacity::run(&args),
         Command::Shards(args) => shards::run(&args),
-        Command::Steer(args) => steer::run(args),
+        Command::Steer(args) => block_on(steer::run(args)),
         Command::Store(command) => store::run(&command),
         Command::Nat(command) => nat::run(&command),
         Command::Explain(args) => explain::run(args),
@@ -171,8 +166,25 @@ pub(crate) fn main() -> ExitCode {
     };
     ended.unwrap_or_else(|error| {
         eprintln!("error: {}", with_causes(&*error));
-        ExitCode::FAILURE
+        hints::of(&*error).iter().for_each(|hint| eprintln!("hint: {hint}"));
+        let is_usage = error.downcast_ref().is_some_and(target::TargetError::is_usage);
+        if is_usage { ExitCode::from(EXIT_USAGE) } else { ExitCode::FAILURE }
     })
+}
+
+/// Runs the asynchronous part of a command to its end, on this thread.
+fn block_on<T>(work: impl Future<Output = Result<T, Box<dyn Error>>>) -> Result<T, Box<dyn Error>> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|error| format!("this host cannot open connections: {error}"))?;
+    let result = runtime.block_on(work);
+    // The look-up of a host name cannot be cancelled, and the command does not wait for it.
+    runtime.shutdown_background();
+    result
+}
+
+/// Returns a report as JSON with sorted keys. `{}` prints it in one line, `{:#}` indented.
+fn to_json(report: &impl Serialize) -> serde_json::Value {
+    serde_json::to_value(report).expect("the keys of a report are text")
 }
 
 /// Returns the text of an error, and a line for each cause that the text does not contain.

@@ -63,7 +63,7 @@ fn parse_link(text: &str) -> Result<(String, String), String> {
 }
 
 /// Runs the command.
-pub(super) fn run(args: SteerArgs) -> CommandResult {
+pub(super) async fn run(args: SteerArgs) -> CommandResult {
     let config = Configuration::read(&args.config)?.node;
     let side = match args.side {
         SideName::Inside => Side::Inside,
@@ -78,20 +78,14 @@ pub(super) fn run(args: SteerArgs) -> CommandResult {
         switch: args.switch,
         in_driver: args.in_driver,
     };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let counts = runtime.block_on(async {
-        let mut interrupt = signal(SignalKind::interrupt())?;
-        let mut terminate = signal(SignalKind::terminate())?;
-        let ended = async move {
-            tokio::select! {
-                _ = interrupt.recv() => {}
-                _ = terminate.recv() => {}
-            }
-        };
-        Ok::<_, Box<dyn std::error::Error>>(steerer::run(&plan, ended).await?)
-    });
-    // A look-up of a name that is under way cannot be called back.
-    runtime.shutdown_background();
-    println!("{}", counts?);
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let ended = async move {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+    };
+    println!("{}", steerer::run(&plan, ended).await?);
     Ok(ExitCode::SUCCESS)
 }

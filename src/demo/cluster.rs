@@ -9,7 +9,7 @@ use super::run::{ClusterRun, Run};
 use super::script::{DEMO_TENANT, Script};
 use super::steerer::{SlotOf, Steerer};
 use super::{SLOTS, rundir};
-use crate::node_request::{CLUSTER_NAME, ClusterName};
+use nearstate_control::DEFAULT_CLUSTER;
 use nearstate_nf_node::chain::Chain;
 use nearstate_nf_node::config::chain::{ChainConfig, Remote};
 use nearstate_nf_node::config::host_names::HostNames;
@@ -80,7 +80,7 @@ pub(crate) fn start(plan: &ClusterPlan, directory: &Path) -> Result<Control, Dem
     let mut policy = Policy::of_nodes(plan.nodes.into())
         .map_err(|error| DemoError::Orchestrator(error.to_string()))?;
     policy.ready_timeout_ms *= u64::from(plan.slower);
-    let control = Control::start(policy, template, ProcessLauncher::new(), ClusterName::own(None));
+    let control = Control::start(policy, template, ProcessLauncher::new(), None);
     control.map_err(DemoError::Start)
 }
 
@@ -111,7 +111,7 @@ pub(crate) fn run(
 /// The settings that all nodes share.
 fn settings(plan: &ClusterPlan) -> NodeConfig {
     NodeConfig {
-        cluster: CLUSTER_NAME.to_owned(),
+        cluster: DEFAULT_CLUSTER.to_owned(),
         name: String::new(),
         listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
         metrics: None,

@@ -6,18 +6,18 @@
 
 use super::moves::Mover;
 use super::readiness;
-use crate::node_request::{ClusterName, ask_within, newer_map};
-use core::convert::Infallible;
+use nearstate_control::{ClusterClient, DEFAULT_CLUSTER, Target};
 use nearstate_orchestrator::event::Event;
 use nearstate_orchestrator::executor::NodeTemplate;
 use nearstate_orchestrator::launcher::Launcher;
 use nearstate_orchestrator::policy::Policy;
 use nearstate_orchestrator::service::{Orchestrator, OrchestratorHandle};
 use nearstate_placement::Map;
-use nearstate_placement::api::{Request, Response, StatusReport};
+use nearstate_placement::api::StatusReport;
 use nearstate_store::{NodeId, ShardId};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -107,8 +107,10 @@ impl Control {
         policy: Policy,
         template: NodeTemplate,
         launcher: impl Launcher + 'static,
-        cluster: ClusterName,
+        key_file: Option<PathBuf>,
     ) -> std::io::Result<Self> {
+        let target = Target::new(DEFAULT_CLUSTER, Vec::new()).with_key_file(key_file);
+        let cluster = ClusterClient::new(target);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (orders, orders_out) = mpsc::unbounded_channel();
         let (notifications_in, notifications) = channel();
@@ -163,7 +165,7 @@ impl Drop for Control {
 /// State of the control thread.
 struct ControlThread {
     handle: OrchestratorHandle,
-    cluster: ClusterName,
+    cluster: ClusterClient,
     notifications: Sender<Notification>,
     /// Nodes that serve.
     ready: BTreeMap<NodeId, (String, SocketAddr)>,
@@ -174,7 +176,7 @@ struct ControlThread {
 
 async fn serve(
     handle: OrchestratorHandle,
-    cluster: ClusterName,
+    cluster: ClusterClient,
     mut orders: mpsc::UnboundedReceiver<Order>,
     notifications: Sender<Notification>,
 ) {
@@ -251,10 +253,11 @@ impl ControlThread {
                 self.notify(Notification::Settled(settled));
             }
             Order::Move(slots) => {
+                let cluster = self.cluster.clone();
                 let addresses = self.addresses.subscribe();
                 let (map, notifications) = (self.map.clone(), self.notifications.clone());
                 // The task ends with this thread's runtime.
-                tokio::spawn(Mover { addresses, map, notifications }.run(slots));
+                tokio::spawn(Mover { cluster, addresses, map, notifications }.run(slots));
             }
             Order::Kill(node) => {
                 let Some((name, address)) = self.ready.get(&node).cloned() else { return };
@@ -311,28 +314,25 @@ impl ControlThread {
 }
 
 async fn status(
-    cluster: &ClusterName,
+    cluster: &ClusterClient,
     address: SocketAddr,
     timeout: Duration,
 ) -> Option<StatusReport> {
-    match ask_within(cluster, address, &Request::Status, timeout).await {
-        Ok(Response::Status(report)) => Some(*report),
-        _ => None,
-    }
+    tokio::time::timeout(timeout, cluster.node_status(address)).await.ok()?.ok()
 }
 
 /// Reports each newer map.
 async fn follow_map(
-    cluster: ClusterName,
+    cluster: ClusterClient,
     mut addresses: watch::Receiver<Vec<SocketAddr>>,
     known: watch::Sender<Map>,
     notifications: Sender<Notification>,
 ) {
     loop {
         let now: Vec<SocketAddr> = addresses.borrow_and_update().clone();
-        let newer_than = known.borrow().epoch;
+        let mut maps = cluster.through(now).watch_map(known.borrow().epoch);
         let map = tokio::select! {
-            Ok(map) = newer_map(&cluster, &now, newer_than, |_| Ok::<_, Infallible>(())) => map,
+            map = maps.next_map() => map,
             changed = addresses.changed() => match changed {
                 Ok(()) => continue,
                 Err(_) => return,

@@ -4,9 +4,8 @@
 //! until the map shows the slots in their new shard, and moves them back.
 
 use super::control::Notification;
-use crate::node_request::{ClusterName, ask_within};
+use nearstate_control::{ClusterClient, SlotSelection};
 use nearstate_placement::Map;
-use nearstate_placement::api::{Request, Response};
 use nearstate_store::{Epoch, ShardId, SlotId};
 use std::net::SocketAddr;
 use std::sync::mpsc::Sender;
@@ -16,8 +15,6 @@ use tokio::time::sleep;
 
 /// Number of slots per request.
 pub(super) const SLOTS_AT_ONCE: u32 = 8;
-/// Timeout for a node's answer.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause before a failed request is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -26,6 +23,8 @@ const SHARDS: [ShardId; 2] = [ShardId(1), ShardId(2)];
 
 /// State of the task.
 pub(super) struct Mover {
+    /// The client of the cluster.
+    pub(super) cluster: ClusterClient,
     /// Addresses of the nodes.
     pub(super) addresses: watch::Receiver<Vec<SocketAddr>>,
     /// The newest map.
@@ -64,13 +63,10 @@ impl Mover {
     async fn ordered(&self, slots: &[u16], to: ShardId) -> Epoch {
         loop {
             let addresses = self.addresses.borrow().clone();
-            for address in addresses {
-                let request = Request::MoveSlots { slots: slots.to_vec(), to };
-                let answer =
-                    ask_within(&ClusterName::own(None), address, &request, ANSWER_TIMEOUT).await;
-                if let Ok(Response::Ordered(epoch)) = answer {
-                    return epoch;
-                }
+            let cluster = self.cluster.through(addresses);
+            if let Ok(order) = cluster.move_slots(SlotSelection::Numbers(slots.to_vec()), to).await
+            {
+                return order.epoch;
             }
             sleep(RETRY_PAUSE).await;
         }

@@ -15,7 +15,7 @@ use super::steering::{Middle, Steering};
 use super::switches;
 use super::system_under_test::{Daemon, route_to, until};
 use crate::demo::control::{Control, Notification, Order, Settling};
-use crate::node_request::{CLUSTER_NAME, ClusterName};
+use nearstate_control::DEFAULT_CLUSTER;
 use nearstate_orchestrator::event::Event;
 use nearstate_orchestrator::executor::{NodeLife, NodeTemplate};
 use nearstate_orchestrator::launcher::process::ProcessLauncher;
@@ -132,8 +132,7 @@ impl Cluster {
         let template = NodeTemplate::of_program(program, nodes, Arc::new(make));
         let policy = Policy::of_nodes(lab.config.nodes).map_err(|error| failed(&error))?;
         let launcher = HostLauncher { children: ProcessLauncher::new(), lab: lab.name.clone() };
-        let name = ClusterName::own(Some(key));
-        let control = Control::start(policy, template, launcher, name);
+        let control = Control::start(policy, template, launcher, Some(key));
         let control = control.map_err(|error| failed(&error))?;
         let (requests, received) = channel();
         let controller = Controller {
@@ -435,7 +434,7 @@ fn configuration(lab: &LabConfig, key: &Path, life: &NodeLife) -> String {
     };
     let (listen, directory, key) = (control(host), directory.display(), key.display());
     format!(
-        "cluster = \"{CLUSTER_NAME}\"\nname = \"{name}\"\nlisten = \"{listen}:{PORT}\"\n\
+        "cluster = \"{DEFAULT_CLUSTER}\"\nname = \"{name}\"\nlisten = \"{listen}:{PORT}\"\n\
          key-file = \"{key}\"\ndirectory = \"{directory}\"\n\
          state-directory = \"{directory}\"\nshared-memory-reads = false\n\
          end-with-stdin = true\nstart = {start}\n{}",
@@ -446,7 +445,7 @@ fn configuration(lab: &LabConfig, key: &Path, life: &NodeLife) -> String {
 /// The configuration file of a node without a cluster.
 pub(crate) fn lone_configuration(lab: &LabConfig, directory: &Path) -> String {
     format!(
-        "cluster = \"{CLUSTER_NAME}\"\nname = \"n1\"\nlisten = \"127.0.0.1:{PORT}\"\n\
+        "cluster = \"{DEFAULT_CLUSTER}\"\nname = \"n1\"\nlisten = \"127.0.0.1:{PORT}\"\n\
          directory = \"{}\"\nstart = {{ form = {{ shards = 1 }} }}\n{}",
         directory.display(),
         gateway(lab)

@@ -15,34 +15,32 @@ mod flows;
 mod program;
 mod switch;
 
-use crate::node_request::{self, AskError, ClusterName};
 use aya::EbpfError;
 use aya::maps::MapError;
 use aya::maps::xdp::XdpMapError;
 use aya::programs::ProgramError;
 use compiler::CompileError;
 use flows::Wiring;
+use nearstate_control::{ClusterClient, MapEvent, MapWatch, NodeAddress, RequestError, Target};
 use nearstate_nf_node::chain::Chain;
 use nearstate_nf_node::config::chain::ChainConfigError;
-use nearstate_nf_node::config::host_names::HostNames;
 use nearstate_nf_node::config::node::NodeConfig;
 use nearstate_nf_node::nf::rules::Prefix;
-use nearstate_nf_node::service;
 use nearstate_placement::steering_table::SteeringTable;
 use nearstate_placement::{Map, Side, Steering};
 use nearstate_store::{Epoch, TenantId};
 use program::{Counts, Program};
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::Ipv4Addr;
 use std::time::Duration;
 use switch::{Switch, SwitchError};
 use thiserror::Error;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 /// A map without confirmation by a member for this time counts as old.
 const OLD_AFTER: Duration = Duration::from_millis(1000);
-/// Pause between two attempts while no member answers.
-const RETRY: Duration = Duration::from_millis(50);
+/// Requests to each member before a starting steerer gives up.
+const FIRST_MAP_ATTEMPTS: usize = 100;
 
 /// Largest number of inside hosts with rules of their own in a switch; each needs two rules.
 const HOSTS_MAX: usize = 4096;
@@ -99,7 +97,10 @@ pub(crate) enum SteerError {
     Chain(#[from] ChainConfigError),
     /// No member sent a map.
     #[error("no member of the cluster sent the map: {0}")]
-    NoMap(AskError),
+    NoMap(#[source] RequestError),
+    /// The members answer, but have no map.
+    #[error("the cluster has no map yet: start the node that forms it")]
+    Unformed,
 }
 
 /// The tables that follow the map.
@@ -157,38 +158,28 @@ pub(crate) async fn run(
     plan: &SteererPlan,
     ended: impl Future<Output = ()>,
 ) -> Result<Counts, SteerError> {
-    let cluster = ClusterName::of(&plan.config);
-    let (mut members, mut map) = first_map(&cluster, &plan.config).await?;
+    let cluster = ClusterClient::new(seeds(&plan.config));
+    let mut maps = cluster.watch_map(Epoch(0));
+    let mut map = first_map(&mut maps, cluster.target().nodes.len()).await?;
     let chain = Chain::new(&plan.config.chain, map.slots)?;
     let mut tables = Tables::start(plan, chain.steering(plan.config.steer_seed))?;
     tokio::pin!(ended);
     loop {
         tables.set_owners(&owners(plan, &map))?;
         println!("steering by map {} to {} members", map.epoch, map.alive().count());
-        members = addresses(&map, members);
         map = tokio::select! {
             () = &mut ended => return tables.counts(),
-            newer = newer_map(&cluster, &members, map.epoch, &mut tables) => newer?,
+            newer = newer_map(&mut maps, &mut tables) => newer?,
         };
     }
 }
 
-/// The member addresses in the configuration, and the address of its own node. Looks up host names
-/// and leaves out names without an address.
-async fn seeds(config: &NodeConfig) -> Vec<SocketAddr> {
-    let HostNames { listen, seeds } = &config.names;
-    let mut found = config.seeds().to_vec();
-    found.extend(listen.is_none().then_some(config.listen));
-    for name in seeds.iter().chain(listen) {
-        found.extend(service::look_up(name).await.into_iter().flatten());
-    }
-    found
-}
-
-/// Addresses of the live members; the previous addresses if no member is live.
-fn addresses(map: &Map, before: Vec<SocketAddr>) -> Vec<SocketAddr> {
-    let now: Vec<SocketAddr> = map.alive().map(|member| member.address).collect();
-    if now.is_empty() { before } else { now }
+/// The cluster of a configuration, through its own node and all its seeds.
+fn seeds(config: &NodeConfig) -> Target {
+    let mut target = Target::of_node(config);
+    target.nodes.extend(config.seeds().iter().copied().map(NodeAddress::from));
+    target.nodes.extend(config.names.seeds.iter().map(NodeAddress::from));
+    target
 }
 
 /// For each slot, the position of its owner in the plan's list of interfaces, starting at 1; 0
@@ -202,39 +193,29 @@ fn owners(plan: &SteererPlan, map: &Map) -> Vec<u32> {
     (0..map.slots).map(|slot| place(nearstate_store::SlotId(slot as u16)).unwrap_or(0)).collect()
 }
 
-/// The first map that a member tells, and where members may be.
-async fn first_map(
-    cluster: &ClusterName,
-    config: &NodeConfig,
-) -> Result<(Vec<SocketAddr>, Map), SteerError> {
-    let mut last = None;
-    for _ in 0..100 {
-        let members = seeds(config).await;
-        for address in &members {
-            match node_request::map_after(cluster, *address, Epoch(0)).await {
-                Ok(Some(map)) if map.is_formed() => return Ok((members, map)),
-                Ok(_) => {}
-                Err(error) => last = Some(error),
-            }
+/// Waits for the first map from any of this number of members.
+async fn first_map(maps: &mut MapWatch, members: usize) -> Result<Map, SteerError> {
+    let mut failure = SteerError::Unformed;
+    for _ in 0..FIRST_MAP_ATTEMPTS * members {
+        match maps.next_event().await {
+            MapEvent::Newer(map) => return Ok(map),
+            MapEvent::Failed(error) => failure = SteerError::NoMap(error),
+            _ => {}
         }
-        tokio::time::sleep(RETRY).await;
     }
-    Err(SteerError::NoMap(last.unwrap_or(AskError::NoMap)))
+    Err(failure)
 }
 
 /// Waits for a newer map. While no member answers, the current map counts as old.
-async fn newer_map(
-    cluster: &ClusterName,
-    members: &[SocketAddr],
-    known: Epoch,
-    tables: &mut Tables,
-) -> Result<Map, SteerError> {
+async fn newer_map(maps: &mut MapWatch, tables: &mut Tables) -> Result<Map, SteerError> {
     let mut confirmed = Instant::now();
-    let on_answer = |is_there| {
-        if is_there {
-            confirmed = Instant::now();
+    loop {
+        // Connections to silent members take longer to fail than a map takes to become old.
+        match timeout(OLD_AFTER, maps.next_event()).await {
+            Ok(MapEvent::Newer(map)) => return Ok(map),
+            Ok(MapEvent::Unchanged) => confirmed = Instant::now(),
+            _ => {}
         }
-        tables.set_old(confirmed.elapsed() > OLD_AFTER)
-    };
-    node_request::newer_map(cluster, members, known, on_answer).await
+        tables.set_old(confirmed.elapsed() > OLD_AFTER)?;
+    }
 }

@@ -4,8 +4,8 @@
 use super::closing::Closing;
 use super::{PoolAddresses, held_pools, pool_addresses};
 use crate::cli::CommandResult;
+use crate::cli::cluster::status_table::screen_width;
 use crate::cli::node_query::{NodeQuery, silent_shards_text};
-use crate::cli::status_table::screen_width;
 use crate::cli::text_table::{Align, TextTable, counted, grouped};
 use clap::Args;
 use nearstate_placement::store_api::{HeldPool, HeldPools};

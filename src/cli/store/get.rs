@@ -3,7 +3,7 @@
 use super::entry_json;
 use super::source::{StoreLocation, StoreOptions};
 use crate::cli::CommandResult;
-use crate::cli::named_flow::{NamedFlow, NodeEntry, read_entries};
+use crate::cli::flow::named_flow::{NamedFlow, NodeEntry, read_entries};
 use clap::Args;
 use nearstate_nf_node::nf::entry_words::entry_words;
 use nearstate_nf_node::nf::{entry_rules, state_key};

@@ -6,8 +6,8 @@
 
 use super::source::{StoreLocation, StoreOptions};
 use crate::cli::CommandResult;
+use crate::cli::cluster::status_table::screen_width;
 use crate::cli::node_query::{NodeQuery, live};
-use crate::cli::status_table::screen_width;
 use crate::cli::text_table::{Align, TextTable, grouped};
 use clap::Args;
 use nearstate_nf_node::service::stopped::StoppedError;

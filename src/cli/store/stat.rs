@@ -2,8 +2,8 @@
 
 use super::source::{StoreLocation, StoreOptions};
 use crate::cli::CommandResult;
+use crate::cli::cluster::status_table::screen_width;
 use crate::cli::node_query::NodeQuery;
-use crate::cli::status_table::screen_width;
 use crate::cli::text_table::{Align, TextTable, grouped, percent};
 use crate::node_request::AskError;
 use clap::Args;

@@ -6,8 +6,8 @@
 use super::hash::{self, HashArgs};
 use super::source::{StoreOptions, node_directories};
 use crate::cli::CommandResult;
+use crate::cli::cluster::status_table::screen_width;
 use crate::cli::node_query::{NodeQuery, live};
-use crate::cli::status_table::screen_width;
 use crate::cli::text_table::{Align, TextTable, grouped};
 use crate::node_request::{ClusterName, NODE_ADDRESS, NodeAddress};
 use clap::{Args, ValueHint};

@@ -12,8 +12,7 @@ use crate::lab::namespaces::Lab;
 use crate::lab::report::Report;
 use crate::lab::servers::{CONTENT, SLOW_CONTENT, WebServer};
 use crate::lab::system_under_test::{Standing, System};
-use crate::node_request::{ClusterName, NodeAddress};
-use crate::settings_request::{change, wait_until_in_force};
+use nearstate_control::{ClusterClient, DEFAULT_CLUSTER, NodeAddress, Target};
 use nearstate_nf_node::config::chain::{ChainConfig, FunctionName, ServiceProtocol};
 use nearstate_nf_node::config::cluster_document::ClusterDocument;
 use nearstate_nf_node::config::static_mapping::{StaticConfig, StaticEnd};
@@ -165,9 +164,13 @@ pub(super) fn run(lab: &Lab, _: &Options) -> Result<Report, LabError> {
 
 /// Makes all changes, and waits after each until all nodes decide by it.
 fn make_changes(lab: &Lab, standing: &Standing<'_>) -> Result<Vec<Made>, LabError> {
-    let cluster = ClusterName::own(Some(lab.directory().join(KEY_FILE)));
     let address = format!("{}:{PORT}", control(1));
-    let node: NodeAddress = address.parse().map_err(LabError::Failed)?;
+    let node: NodeAddress = address.parse().expect("an address with a port");
+    let key_file = Some(lab.directory().join(KEY_FILE));
+    let cluster =
+        ClusterClient::new(Target::new(DEFAULT_CLUSTER, vec![node]).with_key_file(key_file));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|error| LabError::Failed(error.to_string()))?;
     let failed = |name: &str, error: &dyn ToString| {
         LabError::Failed(format!("the change `{name}`: {}", error.to_string()))
     };
@@ -182,14 +185,15 @@ fn make_changes(lab: &Lab, standing: &Standing<'_>) -> Result<Vec<Made>, LabErro
             ..SettingsChange::default()
         };
         let began = Instant::now();
-        let (version, _) =
-            change((&cluster, &node), wanted).map_err(|error| failed(name, &error))?;
+        let change = runtime.block_on(cluster.change_settings(wanted));
+        let version = change.map_err(|error| failed(name, &error))?.version;
         let committed = Instant::now();
-        wait_until_in_force((&cluster, &node), version).map_err(|error| failed(name, &error))?;
+        let in_force = runtime.block_on(cluster.wait_until_in_force(version));
+        in_force.map_err(|error| failed(name, &error))?;
         made.push(Made { after_commit: Some(committed.elapsed()), ..Made::since(name, began) });
     }
     let command = |name: &str, words: &str| {
-        run_command(words, &lab.directory().join(KEY_FILE), (cluster.name(), &address))
+        run_command(words, &lab.directory().join(KEY_FILE), (DEFAULT_CLUSTER, &address))
             .map_err(|error| failed(name, &error))
     };
     for (name, commands) in COMMANDS {

@@ -4,9 +4,9 @@
 //! The cluster moves the slots itself, one at a time. This command only gives the order, and then
 //! follows the map until the order is done. Ending the command does not stop the moves.
 
-use super::CommandResult;
 use super::status_table::screen_width;
-use super::text_table::{Align, TextTable, grouped};
+use crate::cli::CommandResult;
+use crate::cli::text_table::{Align, TextTable, grouped};
 use crate::node_request::{AskError, ClusterName, NODE_ADDRESS, NodeAddress, ask};
 use clap::{Args, Subcommand};
 use nearstate_placement::api::{Request, Response};
@@ -35,7 +35,7 @@ Examples:
   nearstate slots move --slots 0..64 --to 2 --node 127.0.0.1:7001
   nearstate slots move --from 1 --count 100 --to 3 --node 127.0.0.1:7001"
 )]
-pub(super) struct SlotsArgs {
+pub(in crate::cli) struct SlotsArgs {
     #[command(subcommand)]
     command: Option<SlotsCommand>,
     /// Address of a running node
@@ -148,7 +148,7 @@ enum SlotsError {
 }
 
 /// Runs the command.
-pub(super) fn run(args: &SlotsArgs) -> CommandResult {
+pub(in crate::cli) fn run(args: &SlotsArgs) -> CommandResult {
     match (&args.command, &args.node) {
         (Some(SlotsCommand::Move(args)), _) => order(args),
         (Some(SlotsCommand::Cancel(at)), _) => cancel(at),
@@ -276,7 +276,7 @@ fn move_words(order: &SlotMove) -> String {
 }
 
 /// Describes the pending moves for `nearstate status`; `None` if there are none.
-pub(super) fn moves_words(map: &Map) -> Option<String> {
+pub(in crate::cli) fn moves_words(map: &Map) -> Option<String> {
     let first = map.moves.first()?;
     let waits = match map.moves.len() - 1 {
         0 => String::new(),
@@ -326,7 +326,7 @@ fn as_json(map: &Map) -> serde_json::Value {
 }
 
 /// The pending moves in their order, as JSON.
-pub(super) fn moves_json(map: &Map) -> serde_json::Value {
+pub(in crate::cli) fn moves_json(map: &Map) -> serde_json::Value {
     let moves = map.moves.iter().map(|order| {
         json!({
             "number": order.number,

@@ -3,10 +3,10 @@
 //! The cluster checks a change and applies it as a whole or not at all. This command then waits
 //! until all nodes decide by it.
 
-use super::CommandResult;
-use super::end::end_denied;
-use super::node_query::{NodeQuery, silent_shards_text};
-use super::text_table::counted;
+use crate::cli::CommandResult;
+use crate::cli::flow::end::end_denied;
+use crate::cli::node_query::{NodeQuery, silent_shards_text};
+use crate::cli::text_table::counted;
 use crate::node_request::{AskError, question};
 use crate::settings_request::{InForce, change as change_settings, wait_until_in_force};
 use clap::{Args, Subcommand, ValueHint};
@@ -34,7 +34,7 @@ const HEADER: &str = "# nearstate settings, version ";
 
 /// The subcommands of `nearstate config`.
 #[derive(Debug, Subcommand)]
-pub(super) enum ConfigCommand {
+pub(in crate::cli) enum ConfigCommand {
     /// Print the settings in force as a document that can be edited and applied
     Show(ShowArgs),
     /// Compare a file with the settings in force, and explain the effects of the change
@@ -49,7 +49,7 @@ pub(super) enum ConfigCommand {
 
 /// The options of `nearstate config show`.
 #[derive(Debug, Args)]
-pub(super) struct ShowArgs {
+pub(in crate::cli) struct ShowArgs {
     #[command(flatten)]
     query: NodeQuery,
     /// Print this version instead of the present one
@@ -59,7 +59,7 @@ pub(super) struct ShowArgs {
 
 /// The options of `nearstate config diff`.
 #[derive(Debug, Args)]
-pub(super) struct FileArgs {
+pub(in crate::cli) struct FileArgs {
     #[command(flatten)]
     query: NodeQuery,
     /// A document with `[chain]`, or the configuration of a node, of which only `[chain]` counts;
@@ -88,7 +88,7 @@ struct ApplyOptions {
     the file and apply it. The first line names the version: if another operator has changed the \
     settings since then, nothing is applied. A file without that line replaces the settings in \
     force. An invalid file is refused as a whole.")]
-pub(super) struct ApplyArgs {
+pub(in crate::cli) struct ApplyArgs {
     #[command(flatten)]
     file: FileArgs,
     #[command(flatten)]
@@ -97,14 +97,14 @@ pub(super) struct ApplyArgs {
 
 /// The options of `nearstate config history`.
 #[derive(Debug, Args)]
-pub(super) struct HistoryArgs {
+pub(in crate::cli) struct HistoryArgs {
     #[command(flatten)]
     query: NodeQuery,
 }
 
 /// The options of `nearstate config undo`.
 #[derive(Debug, Args)]
-pub(super) struct UndoArgs {
+pub(in crate::cli) struct UndoArgs {
     #[command(flatten)]
     query: NodeQuery,
     #[command(flatten)]
@@ -129,7 +129,7 @@ enum ConfigError {
 }
 
 /// Runs the command.
-pub(super) fn run(command: &ConfigCommand) -> CommandResult {
+pub(in crate::cli) fn run(command: &ConfigCommand) -> CommandResult {
     match command {
         ConfigCommand::Show(args) => show(args),
         ConfigCommand::Diff(args) => diff(args),

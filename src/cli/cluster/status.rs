@@ -1,8 +1,8 @@
 //! `nearstate status`: shows the cluster map of one node, and the status of every member.
 
-use super::CommandResult;
 use super::slots::moves_json;
 use super::status_table::{as_tables, screen_width};
+use crate::cli::CommandResult;
 use crate::node_request::{
     AskError, ClusterName, NODE_ADDRESS, NodeAddress, ask, ask_each, presence_at,
 };
@@ -19,7 +19,7 @@ use std::net::SocketAddr;
 use std::process::ExitCode;
 
 /// Time for which a lost member without a replacement is shown.
-pub(super) const GONE_SHOWN_MS: u64 = 600_000;
+pub(in crate::cli) const GONE_SHOWN_MS: u64 = 600_000;
 
 /// The options of `nearstate status`.
 #[derive(Debug, Args)]
@@ -34,7 +34,7 @@ Packets and commits are counted since the node started. `local reads` is the sha
     flow state in the node's own memory. `log entries` is the log index that the owner has \
     applied; `table entries` are flow entries, and the entries for which the table has room."
 )]
-pub(super) struct StatusArgs {
+pub(in crate::cli) struct StatusArgs {
     /// Address of a running node; the command finds the others through it
     #[arg(long, value_name = NODE_ADDRESS)]
     node: NodeAddress,
@@ -49,25 +49,25 @@ pub(super) struct StatusArgs {
 }
 
 /// A member, with its own status report.
-pub(super) struct MemberStatus {
-    pub(super) member: Member,
+pub(in crate::cli) struct MemberStatus {
+    pub(in crate::cli) member: Member,
     /// Milliseconds since the member's state began, and whether a node saw the beginning.
-    pub(super) state_for: Option<(u64, bool)>,
+    pub(in crate::cli) state_for: Option<(u64, bool)>,
     /// The member's report or error; `None` if the member is gone and was not asked.
-    pub(super) answer: Option<Result<StatusReport, String>>,
+    pub(in crate::cli) answer: Option<Result<StatusReport, String>>,
 }
 
 /// The status of a cluster.
-pub(super) struct ClusterStatus {
-    pub(super) map: Map,
-    pub(super) members: Vec<MemberStatus>,
+pub(in crate::cli) struct ClusterStatus {
+    pub(in crate::cli) map: Map,
+    pub(in crate::cli) members: Vec<MemberStatus>,
     /// Another cluster with the same name, if the asked node has met one.
-    pub(super) other_cluster: Option<Presence>,
+    pub(in crate::cli) other_cluster: Option<Presence>,
 }
 
 impl ClusterStatus {
     /// Reads the map of one node, and asks every member in it.
-    pub(super) fn ask(cluster: &ClusterName, node: &NodeAddress) -> Result<Self, AskError> {
+    pub(in crate::cli) fn ask(cluster: &ClusterName, node: &NodeAddress) -> Result<Self, AskError> {
         let request = Request::GetMap { newer_than: Epoch(0), wait_ms: 0 };
         match ask(cluster, node, &request)? {
             (address, Response::Map(map)) => {
@@ -84,7 +84,7 @@ impl ClusterStatus {
     }
 
     /// Whether a member answers.
-    pub(super) fn answers(&self, node: NodeId) -> bool {
+    pub(in crate::cli) fn answers(&self, node: NodeId) -> bool {
         self.reports().any(|(id, _)| id == node)
     }
 
@@ -94,7 +94,10 @@ impl ClusterStatus {
     }
 
     /// The status of each replica of a shard, as its node reports it.
-    pub(super) fn replicas(&self, shard: ShardId) -> impl Iterator<Item = (NodeId, &ShardStatus)> {
+    pub(in crate::cli) fn replicas(
+        &self,
+        shard: ShardId,
+    ) -> impl Iterator<Item = (NodeId, &ShardStatus)> {
         self.reports().filter_map(move |(id, report)| {
             let status = report.shards.iter().find(|status| status.shard == shard)?;
             Some((id, status))
@@ -102,7 +105,7 @@ impl ClusterStatus {
     }
 
     /// The owner of a shard, and the status that it reports.
-    pub(super) fn owned(&self, shard: ShardId) -> Option<(NodeId, &ShardStatus)> {
+    pub(in crate::cli) fn owned(&self, shard: ShardId) -> Option<(NodeId, &ShardStatus)> {
         self.reports().find_map(|(node, report)| {
             let mut shards = report.shards.iter();
             let status = shards.find(|s| s.shard == shard && s.role == ShardRole::Owner)?;
@@ -111,7 +114,7 @@ impl ClusterStatus {
     }
 
     /// Shards without an answer from a majority of their voters.
-    pub(super) fn without_majority(&self) -> Vec<ShardId> {
+    pub(in crate::cli) fn without_majority(&self) -> Vec<ShardId> {
         let is_lost = |shard: &ShardId| {
             let voters = self.voters(*shard);
             let answers = voters.iter().filter(|node| self.takes_part(**node)).count();
@@ -121,12 +124,12 @@ impl ClusterStatus {
     }
 
     /// Number of answering voters of a shard.
-    pub(super) fn live_voters(&self, shard: ShardId) -> usize {
+    pub(in crate::cli) fn live_voters(&self, shard: ShardId) -> usize {
         self.voters(shard).iter().filter(|id| self.takes_part(**id)).count()
     }
 
     /// Number of answering voters of the shard that has the fewest.
-    pub(super) fn replicas_present(&self) -> usize {
+    pub(in crate::cli) fn replicas_present(&self) -> usize {
         let shards = self.map.shards.iter();
         shards.map(|placement| self.live_voters(placement.shard)).min().unwrap_or(0)
     }
@@ -140,7 +143,7 @@ impl ClusterStatus {
 
     /// Replicas that are too far behind to own their shard, with the number of missing entries if
     /// the owner knows it.
-    pub(super) fn behind(&self) -> Vec<(ShardId, NodeId, Option<u64>)> {
+    pub(in crate::cli) fn behind(&self) -> Vec<(ShardId, NodeId, Option<u64>)> {
         let lag_max = PlanPolicy::default().owner_lag_max;
         let shards = self.map.shards.iter().filter_map(|placement| self.owned(placement.shard));
         let late = shards.flat_map(|(_, owned)| {
@@ -162,7 +165,7 @@ impl ClusterStatus {
 
     /// The voters of a shard, from the report with the latest term. Without a report, the replicas
     /// in the map.
-    pub(super) fn voters(&self, shard: ShardId) -> Vec<NodeId> {
+    pub(in crate::cli) fn voters(&self, shard: ShardId) -> Vec<NodeId> {
         let told = self.replicas(shard).map(|(_, status)| status);
         let told = told.filter(|status| !status.voters.is_empty());
         match told.max_by_key(|status| status.term) {
@@ -178,7 +181,7 @@ impl ClusterStatus {
 }
 
 /// Runs the command.
-pub(super) fn run(args: &StatusArgs) -> CommandResult {
+pub(in crate::cli) fn run(args: &StatusArgs) -> CommandResult {
     let mut seen = ClusterStatus::ask(&args.cluster, &args.node)?;
     if !args.all && !args.json {
         seen.members.retain(|member| is_shown(&seen.map, member));
@@ -223,7 +226,7 @@ fn combine(map: Map, reports: Vec<Result<StatusReport, String>>) -> ClusterStatu
 }
 
 /// Whether a node waits because its files are an older copy of its state.
-pub(super) fn has_outdated_files(report: &StatusReport) -> bool {
+pub(in crate::cli) fn has_outdated_files(report: &StatusReport) -> bool {
     report.counters.iter().any(|(name, count)| name == "files_outdated" && *count > 0)
 }
 
@@ -233,7 +236,7 @@ fn entries_behind(lag: u64) -> Option<u64> {
 }
 
 /// The name of a member's state. `Departed` is shown as `left`.
-pub(super) const fn state_word(state: MemberState) -> &'static str {
+pub(in crate::cli) const fn state_word(state: MemberState) -> &'static str {
     match state {
         MemberState::Departed => MemberState::Left.name(),
         other => other.name(),

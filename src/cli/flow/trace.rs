@@ -3,8 +3,8 @@
 //! With `--node`, a running node traces the packet with its flow state. Without it, the command
 //! builds a chain without state: the packet is the first one of its flow.
 
-use super::CommandResult;
-use super::chain_list::{CHAIN_HELP, ChainList, SLOTS};
+use crate::cli::CommandResult;
+use crate::cli::chain_list::{CHAIN_HELP, ChainList, SLOTS};
 use crate::demo::DemoError;
 use crate::demo::capture::load_one;
 use crate::demo::script::DEMO_TENANT;
@@ -24,7 +24,7 @@ use thiserror::Error;
 /// The options of `nearstate trace`.
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("packet_source").required(true).args(["pcap", "hex"]))]
-pub(super) struct TraceArgs {
+pub(in crate::cli) struct TraceArgs {
     /// Address of a running node; it asks the owner of the packet's flow. Without it, the trace
     /// uses a chain without flow state
     #[arg(long, value_name = NODE_ADDRESS)]
@@ -70,7 +70,7 @@ enum TraceError {
 }
 
 /// Runs the command.
-pub(super) fn run(args: &TraceArgs) -> CommandResult {
+pub(in crate::cli) fn run(args: &TraceArgs) -> CommandResult {
     let frame = match (&args.pcap, args.packet, &args.hex) {
         (Some(path), Some(number), _) => load_one(path, number)?,
         (_, _, Some(text)) => bytes(text)?,
@@ -94,7 +94,7 @@ pub(super) fn run(args: &TraceArgs) -> CommandResult {
 }
 
 /// Asks a node to trace a packet. Returns a line per step, and the packet's addresses if it leaves.
-pub(super) fn trace_at(
+pub(in crate::cli) fn trace_at(
     cluster: &ClusterName,
     node: &NodeAddress,
     side: Side,

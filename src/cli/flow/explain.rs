@@ -4,12 +4,12 @@
 //! mapping, and its packets that nodes dropped last. Then it builds a next packet and its reply,
 //! and has a node trace them ([`super::trace`]). No state changes.
 
-use super::CommandResult;
 use super::named_flow::{NamedFlow, NodeEntry, endpoint, read_entries};
-use super::nat::held_pools;
-use super::node_query::{NodeQuery, live};
-use super::store::entry_json;
 use super::trace::trace_at;
+use crate::cli::CommandResult;
+use crate::cli::nat::held_pools;
+use crate::cli::node_query::{NodeQuery, live};
+use crate::cli::store::entry_json;
 use clap::Args;
 use nearstate_nf_node::nf::entry_rules;
 use nearstate_nf_node::nf::entry_words::entry_words;
@@ -38,7 +38,7 @@ use std::process::ExitCode;
     from the IPv4 address in it. With one endpoint, only its entries are shown. Exit code 1 if no \
     owner holds an entry of the flow."
 )]
-pub(super) struct ExplainArgs {
+pub(in crate::cli) struct ExplainArgs {
     #[command(flatten)]
     query: NodeQuery,
     #[command(flatten)]
@@ -53,7 +53,7 @@ struct PacketTrace {
 }
 
 /// Runs the command.
-pub(super) fn run(mut args: ExplainArgs) -> CommandResult {
+pub(in crate::cli) fn run(mut args: ExplainArgs) -> CommandResult {
     args.flow.check()?;
     let (_, map) = args.query.map()?;
     let mut keys = args.flow.keys();

@@ -6,10 +6,10 @@
 //! mapping rests before another host gets it. The next packet is judged as the first packet of a
 //! flow.
 
-use super::CommandResult;
 use super::named_flow::{NamedFlow, end, endpoint, protocol, read_entries};
-use super::node_query::{NodeQuery, owners, silent_shards_text};
-use super::text_table::counted;
+use crate::cli::CommandResult;
+use crate::cli::node_query::{NodeQuery, owners, silent_shards_text};
+use crate::cli::text_table::counted;
 use crate::node_request::AskError;
 use clap::Args;
 use nearstate_nf_node::nf::firewall;
@@ -42,7 +42,7 @@ const ROUNDS_MAX: usize = 4;
     until its hosts give it up and open a new one. Exit code 1 if there was nothing to end, if an \
     entry is still there, or if the owner of a shard does not answer."
 )]
-pub(super) struct EndArgs {
+pub(in crate::cli) struct EndArgs {
     #[command(flatten)]
     query: NodeQuery,
     /// End all flows of this address. For an external address of a NAT: all its mappings
@@ -92,7 +92,7 @@ struct Search {
 }
 
 /// Runs the command.
-pub(super) fn run(args: &EndArgs) -> CommandResult {
+pub(in crate::cli) fn run(args: &EndArgs) -> CommandResult {
     let (mut wanted, (_, map)) = (args.wanted()?, args.query.map()?);
     if let Selection::Flow(flow) = &mut wanted {
         let (held, _) = read_entries(&args.query, &map, &flow.keys());
@@ -136,7 +136,7 @@ fn end_all(
 
 /// Ends the flows that firewall rules deny. Returns their number, and the shards without an answer
 /// from their owner.
-pub(super) fn end_denied(
+pub(in crate::cli) fn end_denied(
     query: &NodeQuery,
     rules: RuleSet,
 ) -> Result<(usize, Vec<ShardId>), AskError> {

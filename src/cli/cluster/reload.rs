@@ -1,8 +1,8 @@
 //! `nearstate reload`: lets running nodes read their configuration and key files again.
 
-use super::CommandResult;
-use super::key::keys_text;
-use super::node_query::{NodeQuery, live};
+use crate::cli::CommandResult;
+use crate::cli::key::keys_text;
+use crate::cli::node_query::{NodeQuery, live};
 use crate::node_request::{AskError, reload_at};
 use clap::Args;
 use nearstate_placement::Member;
@@ -21,7 +21,7 @@ settings, and the command shows the error.
 
 SIGHUP has the same effect on a node that no terminal controls, such as a service. Exit code 1 if a
 node does not answer or cannot use its files, or if the nodes have different cluster keys.")]
-pub(super) struct ReloadArgs {
+pub(in crate::cli) struct ReloadArgs {
     #[command(flatten)]
     query: NodeQuery,
     /// Ask all nodes of the cluster, not only this one
@@ -33,7 +33,7 @@ pub(super) struct ReloadArgs {
 type Reloaded = (String, Result<ReloadReport, AskError>);
 
 /// Runs the command.
-pub(super) fn run(args: &ReloadArgs) -> CommandResult {
+pub(in crate::cli) fn run(args: &ReloadArgs) -> CommandResult {
     let (address, map) = args.query.map()?;
     let asked: Vec<(String, SocketAddr)> = if args.all {
         live(&map).into_iter().map(|member| (member.label(), member.address)).collect()
@@ -134,7 +134,7 @@ mod tests {
     fn different_keys_are_noticed_among_the_nodes_that_answer() {
         let nodes = |all: &[&[&str]]| -> Vec<Reloaded> {
             let broken = ReloadReport { error: Some("line 3".into()), ..report(&["x"]) };
-            let silent = AskError::NoMap;
+            let silent = AskError::UnknownPeer(String::new());
             let answers = all.iter().map(|keys| Ok(report(keys)));
             let answers = answers.chain([Ok(broken), Err(silent)]);
             answers.map(|answer| ("n1".to_owned(), answer)).collect()

@@ -3,10 +3,10 @@
 //! The cluster adds and removes the replicas itself, while packets flow. This command only gives
 //! the order, and then shows the progress. Ending the command does not cancel the order.
 
-use super::CommandResult;
-use super::node_query::NodeQuery;
 use super::status::ClusterStatus;
-use super::text_table::counted;
+use crate::cli::CommandResult;
+use crate::cli::node_query::NodeQuery;
+use crate::cli::text_table::counted;
 use crate::node_request::{AskError, ask, question};
 use clap::Args;
 use nearstate_placement::Map;
@@ -31,7 +31,7 @@ const MAP_WAIT_MS: u32 = 500;
 If fewer nodes run than replicas are wanted, each shard gets one on every node, and the others as \
     soon as more nodes join. `nearstate status` shows the wanted number and the replicas."
 )]
-pub(super) struct ReplicasArgs {
+pub(in crate::cli) struct ReplicasArgs {
     /// Wanted number of replicas of each shard
     #[arg(value_name = "COUNT")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=REPLICAS_MAX as i64))]
@@ -52,7 +52,7 @@ enum ReplicasError {
 }
 
 /// Runs the command.
-pub(super) fn run(args: &ReplicasArgs) -> CommandResult {
+pub(in crate::cli) fn run(args: &ReplicasArgs) -> CommandResult {
     let ReplicasArgs { wanted, no_wait, query } = args;
     let order = Question::SetReplicas { wanted: *wanted };
     let (address, answer) = question(&query.cluster, &query.node, &order)?;

@@ -5,8 +5,8 @@
 //! nodes are given up, and the cluster places new replicas. The nodes refuse the request while a
 //! lost node answers.
 
-use super::CommandResult;
 use super::status::ClusterStatus;
+use crate::cli::CommandResult;
 use crate::node_request::{AskError, ClusterName, NODE_ADDRESS, NodeAddress, ask, ask_at};
 use clap::Args;
 use nearstate_placement::api::{Request, Response, ShardRole};
@@ -29,7 +29,7 @@ const MAP_WAIT_MS: u32 = 200;
     all lost nodes at once, and make sure that none of them still runs behind a broken network: \
     it would continue to serve its flows. Before you restart a lost node that has a disk, delete \
     its files (`*.disk`). Exit code 1 if a shard has no replica left.")]
-pub(super) struct ForgetArgs {
+pub(in crate::cli) struct ForgetArgs {
     /// Address of a node that is still running
     #[arg(long, value_name = NODE_ADDRESS)]
     node: NodeAddress,
@@ -78,7 +78,7 @@ struct LastReplica {
 }
 
 /// Runs the command.
-pub(super) fn run(args: &ForgetArgs) -> CommandResult {
+pub(in crate::cli) fn run(args: &ForgetArgs) -> CommandResult {
     let seen = ClusterStatus::ask(&args.cluster, &args.node)?;
     let named =
         args.names.iter().map(|name| lost_node(&seen, name)).collect::<Result<Vec<_>, _>>()?;

@@ -1,6 +1,6 @@
 //! A flow on the command line, the keys of its entries, and the nodes that hold them.
 
-use super::node_query::{NodeQuery, live};
+use crate::cli::node_query::{NodeQuery, live};
 use clap::Args;
 use nearstate_nf_node::nf::nat44::Mapping;
 use nearstate_nf_node::nf::state_key;
@@ -15,28 +15,28 @@ const ICMPV6: u8 = 58;
 
 /// A flow, or one of its endpoints.
 #[derive(Clone, Copy, Debug, Args)]
-pub(super) struct NamedFlow {
+pub(in crate::cli) struct NamedFlow {
     /// Protocol: tcp, udp, icmp, icmpv6, gre, esp, ah, sctp, ipip, 6in4 or a protocol number
     #[arg(value_name = "PROTOCOL", value_parser = protocol)]
-    pub(super) protocol: u8,
+    pub(in crate::cli) protocol: u8,
     /// One endpoint of the flow; for ICMP the port is the identifier; protocols without ports have
     /// none
     #[arg(value_name = "IP:PORT", value_parser = end)]
-    pub(super) one: SocketAddr,
+    pub(in crate::cli) one: SocketAddr,
     /// The other endpoint
     #[arg(value_name = "IP:PORT", value_parser = end)]
-    pub(super) other: Option<SocketAddr>,
+    pub(in crate::cli) other: Option<SocketAddr>,
     /// Tenant that the flow belongs to
     #[arg(long, value_name = "N", default_value_t = 0)]
-    pub(super) tenant: u16,
+    pub(in crate::cli) tenant: u16,
 }
 
 /// Converts a socket address.
-pub(super) fn endpoint(address: SocketAddr) -> Endpoint {
+pub(in crate::cli) fn endpoint(address: SocketAddr) -> Endpoint {
     Endpoint::new(address.ip(), address.port())
 }
 
-pub(super) fn protocol(text: &str) -> Result<u8, String> {
+pub(in crate::cli) fn protocol(text: &str) -> Result<u8, String> {
     match text {
         "icmpv6" => Ok(ICMPV6),
         text => protocol::number(text).or_else(|| text.parse().ok()).ok_or_else(|| {
@@ -45,7 +45,7 @@ pub(super) fn protocol(text: &str) -> Result<u8, String> {
     }
 }
 
-pub(super) fn end(text: &str) -> Result<SocketAddr, String> {
+pub(in crate::cli) fn end(text: &str) -> Result<SocketAddr, String> {
     let without_port = || text.parse().map(|address: IpAddr| SocketAddr::new(address, 0));
     text.parse().or_else(|_| without_port()).map_err(|_| {
         "give IP:PORT, such as 10.0.0.1:5000 or [2001:db8::1]:5000; IP for protocols without ports"
@@ -58,7 +58,7 @@ impl NamedFlow {
     ///
     /// # Errors
     /// The message says what to give.
-    pub(super) fn check(&self) -> Result<(), &'static str> {
+    pub(in crate::cli) fn check(&self) -> Result<(), &'static str> {
         let mut ports = [Some(self.one), self.other].into_iter().flatten().map(|end| end.port());
         match self.protocol {
             6 | 17 if ports.any(|port| port == 0) => Err("give each end as IP:PORT"),
@@ -71,12 +71,12 @@ impl NamedFlow {
 
     /// The protocol in the keys of the flow's NAT mapping. A NAT64 keeps the mappings of ICMPv6 as
     /// ICMP.
-    pub(super) const fn mapped_protocol(&self) -> u8 {
+    pub(in crate::cli) const fn mapped_protocol(&self) -> u8 {
         if self.protocol == ICMPV6 { ICMP } else { self.protocol }
     }
 
     /// All keys under which network functions may keep state of the flow.
-    pub(super) fn keys(&self) -> Vec<Key> {
+    pub(in crate::cli) fn keys(&self) -> Vec<Key> {
         let (tenant, mapped) = (TenantId(self.tenant), self.mapped_protocol());
         let (a, b) = (endpoint(self.one), self.other.map(endpoint));
         // ICMP over IPv6 is ICMPv6, whichever name the operator used.
@@ -108,7 +108,7 @@ impl NamedFlow {
 
 impl NamedFlow {
     /// Returns the keys of the flow behind a NAT, by the external endpoint of its mapping.
-    pub(super) fn keys_behind_nat(&self, external: Endpoint) -> Vec<Key> {
+    pub(in crate::cli) fn keys_behind_nat(&self, external: Endpoint) -> Vec<Key> {
         let (tenant, protocol) = (TenantId(self.tenant), self.mapped_protocol());
         let flow = self.other.map(|other| {
             let tuple = FlowTuple { protocol, source: external, destination: endpoint(other) };
@@ -119,7 +119,7 @@ impl NamedFlow {
 
     /// Replaces an external endpoint of a NAT by the inside endpoint behind it. Returns `None` if
     /// the flow names no external endpoint.
-    pub(super) fn behind_nat<'a>(
+    pub(in crate::cli) fn behind_nat<'a>(
         &self,
         found: impl Iterator<Item = &'a HeldEntry> + Clone,
     ) -> Option<Self> {
@@ -143,13 +143,16 @@ impl NamedFlow {
     }
 
     /// The endpoints as text.
-    pub(super) fn ends(&self) -> String {
+    pub(in crate::cli) fn ends(&self) -> String {
         let other = self.other.map_or(String::new(), |other| format!(" <-> {other}"));
         format!("{}{other}", self.one)
     }
 
     /// Swaps the endpoints if only the second one has a NAT mapping: the second one is inside then.
-    pub(super) fn inside_first<'a>(&self, found: impl Iterator<Item = &'a Key>) -> Option<Self> {
+    pub(in crate::cli) fn inside_first<'a>(
+        &self,
+        found: impl Iterator<Item = &'a Key>,
+    ) -> Option<Self> {
         let other = self.other?;
         let mapping =
             |end| state_key::nat_out(TenantId(self.tenant), self.mapped_protocol(), endpoint(end));
@@ -164,10 +167,10 @@ impl NamedFlow {
 }
 
 /// An entry, with the label of the node that holds it.
-pub(super) type NodeEntry = (String, HeldEntry);
+pub(in crate::cli) type NodeEntry = (String, HeldEntry);
 
 /// Reads these keys at every live member. Returns also the labels of members that did not answer.
-pub(super) fn read_entries(
+pub(in crate::cli) fn read_entries(
     query: &NodeQuery,
     map: &Map,
     keys: &[Key],

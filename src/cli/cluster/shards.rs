@@ -1,8 +1,8 @@
 //! `nearstate shards`: adds shards to a running cluster, and shows how far that is.
 
-use super::CommandResult;
-use super::node_query::NodeQuery;
-use super::text_table::counted;
+use crate::cli::CommandResult;
+use crate::cli::node_query::NodeQuery;
+use crate::cli::text_table::counted;
 use crate::node_request::{AskError, question};
 use clap::Args;
 use nearstate_nf_node::config::address_plan::AddressPlan;
@@ -18,7 +18,7 @@ use std::process::ExitCode;
     after the other, each once `nearstate status` shows all replicas again. The cluster then adds \
     the shards and moves slots to them, while packets flow. Without COUNT, the command shows what \
     is left to do. A running cluster cannot get fewer shards.")]
-pub(super) struct ShardsArgs {
+pub(in crate::cli) struct ShardsArgs {
     /// New number of shards
     #[arg(value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..))]
     wanted: Option<u16>,
@@ -35,7 +35,7 @@ struct Progress {
 }
 
 /// Runs the command.
-pub(super) fn run(args: &ShardsArgs) -> CommandResult {
+pub(in crate::cli) fn run(args: &ShardsArgs) -> CommandResult {
     let ShardsArgs { wanted, query } = args;
     if let Some(wanted) = *wanted {
         question(&query.cluster, &query.node, &Question::SetShards { wanted })?;

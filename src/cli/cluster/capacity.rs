@@ -1,10 +1,10 @@
 //! `nearstate capacity`: raises the number of entries that each shard of a running cluster may
 //! have.
 
-use super::CommandResult;
-use super::node_query::NodeQuery;
 use super::status::ClusterStatus;
-use super::text_table::grouped;
+use crate::cli::CommandResult;
+use crate::cli::node_query::NodeQuery;
+use crate::cli::text_table::grouped;
 use crate::node_request::{AskError, question};
 use clap::Args;
 use nearstate_placement::presence::{Answer, Question};
@@ -24,7 +24,7 @@ const PAUSE: Duration = Duration::from_millis(100);
     nodes room for more entries: raise `table-capacity` in their configurations, and restart one \
     node after the other. Then raise the limit with this command. Packets flow on, and no flow is \
     lost. The limit cannot be lowered again. `nearstate status` shows it and the entries in use.")]
-pub(super) struct CapacityArgs {
+pub(in crate::cli) struct CapacityArgs {
     /// New largest number of entries of each shard
     #[arg(value_name = "ENTRIES")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
@@ -39,7 +39,7 @@ pub(super) struct CapacityArgs {
 struct NotInForce;
 
 /// Runs the command.
-pub(super) fn run(args: &CapacityArgs) -> CommandResult {
+pub(in crate::cli) fn run(args: &CapacityArgs) -> CommandResult {
     let CapacityArgs { entries, query } = args;
     let order = Question::SetTableCapacity { entries: *entries };
     let (address, answer) = question(&query.cluster, &query.node, &order)?;

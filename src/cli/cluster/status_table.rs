@@ -2,7 +2,7 @@
 
 use super::slots::moves_words;
 use super::status::{ClusterStatus, MemberStatus, has_outdated_files, state_word};
-use super::text_table::{Align, TextTable, counted, grouped, percent, span, wrapped};
+use crate::cli::text_table::{Align, TextTable, counted, grouped, percent, span, wrapped};
 use nearstate_placement::api::{ShardStatus, StatusReport};
 use nearstate_placement::presence::Presence;
 use nearstate_placement::{Map, MemberState};
@@ -18,7 +18,7 @@ const ACCESSES: [&str; 4] =
     ["access:local", "access:remote_shm", "access:remote_tcp", "access:remote_rdma"];
 
 /// The width for the output: the width of the screen, within the limits.
-pub(super) fn screen_width() -> usize {
+pub(in crate::cli) fn screen_width() -> usize {
     let screen = rustix::termios::tcgetwinsize(std::io::stdout());
     match screen.map(|size| usize::from(size.ws_col)) {
         Ok(columns @ 1..) => columns.clamp(WIDTH_MIN, WIDTH_MAX),
@@ -27,7 +27,7 @@ pub(super) fn screen_width() -> usize {
 }
 
 /// The tables of members and shards, with remarks about faults.
-pub(super) fn as_tables(seen: &ClusterStatus, width: usize) -> String {
+pub(in crate::cli) fn as_tables(seen: &ClusterStatus, width: usize) -> String {
     let ClusterStatus { map, members, other_cluster } = seen;
     let mut text = String::new();
     let live = members.iter().filter(|member| member.answer.is_some()).count();

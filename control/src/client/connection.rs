@@ -1,0 +1,135 @@
+//! Opens connections to nodes, and sends messages over them.
+
+use super::ClusterClient;
+use super::error::RequestError;
+use super::message::{ANSWER_TIMEOUT, Message, Reply};
+use super::target::{NodeAddress, Peer};
+use super::wait::{Wait, WaitHook};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use nearstate_nf_node::config::node::cluster_id;
+use nearstate_store::ClusterKey;
+use nearstate_store::client::{Client, Wanted};
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::time::Duration;
+use tokio::net::lookup_host;
+use tokio::time::sleep;
+
+/// Time for which a node may stay silent before the client also tries the next one.
+const HEAD_START: Duration = Duration::from_millis(500);
+
+/// An open connection to a node, for one message or several.
+#[derive(Debug)]
+pub(crate) struct Connection {
+    client: Client,
+    node: Peer,
+    on_wait: WaitHook,
+}
+
+impl Connection {
+    /// The node at the other end.
+    pub(crate) const fn node(&self) -> &Peer {
+        &self.node
+    }
+
+    /// Sends a message and waits for the answer. A refusal is an error.
+    pub(crate) async fn send<M: Message>(
+        &self,
+        message: &M,
+    ) -> Result<Reply<M::Answer>, RequestError> {
+        let bytes = self.call(message.to_bytes(), message.timeout()).await?;
+        Ok(Reply { answer: M::read_answer(&bytes, &self.node)?, node: self.node.clone() })
+    }
+
+    async fn call(&self, bytes: Vec<u8>, timeout: Duration) -> Result<Vec<u8>, RequestError> {
+        let call = self.client.call(bytes, timeout);
+        let answer = self.on_wait.watch(Wait::Answer(self.node.clone()), call).await;
+        answer.map_err(|error| RequestError::NoAnswer {
+            node: self.node.clone(),
+            why: error.to_string(),
+        })
+    }
+}
+
+impl ClusterClient {
+    /// Connects to the node at an address.
+    pub(crate) async fn connect(&self, address: SocketAddr) -> Result<Connection, RequestError> {
+        self.connect_peer(self.peer(address)).await
+    }
+
+    /// Connects to the first address of a node that answers.
+    pub(crate) async fn connect_named(
+        &self,
+        node: &NodeAddress,
+    ) -> Result<Connection, RequestError> {
+        let unknown = |why: String| RequestError::UnknownHost { name: node.clone(), why };
+        let lookup = lookup_host(node.as_str());
+        let addresses = self.on_wait.watch(Wait::Resolver(node.clone()), lookup).await;
+        let mut last = unknown("no address".to_owned());
+        for address in addresses.map_err(|error| unknown(error.to_string()))? {
+            let name = self.peer(address).name.or_else(|| node.name.clone());
+            match self.connect_peer(Peer { name, address }).await {
+                // A host name may have addresses without a listener, such as IPv6 beside IPv4.
+                Err(error @ RequestError::NoAnswer { .. }) => last = error,
+                connected => return connected,
+            }
+        }
+        Err(last)
+    }
+
+    async fn connect_peer(&self, node: Peer) -> Result<Connection, RequestError> {
+        let key = self.target.key_file.as_deref().map(ClusterKey::read).transpose()?;
+        let wanted = Wanted { cluster: cluster_id(&self.target.cluster), lineage: 0, key };
+        let handshake = Client::connect_to(wanted, node.address, ANSWER_TIMEOUT);
+        match self.on_wait.watch(Wait::Answer(node.clone()), handshake).await {
+            Ok(client) => Ok(Connection { client, node, on_wait: self.on_wait.clone() }),
+            Err(error) => Err(RequestError::of_connection(node, &self.target.cluster, error)),
+        }
+    }
+}
+
+/// Connects to the nodes of a target, one after the other, until one serves a request.
+pub(super) struct Failover<'a> {
+    client: &'a ClusterClient,
+    /// Positions of the nodes that have neither failed nor been returned.
+    untried: VecDeque<usize>,
+    errors: Vec<RequestError>,
+}
+
+impl<'a> Failover<'a> {
+    /// Begins with the node at position `first`.
+    pub(super) fn new(client: &'a ClusterClient, first: usize) -> Self {
+        let count = client.target.nodes.len();
+        Self { client, untried: (first..count).chain(0..first).collect(), errors: Vec::new() }
+    }
+
+    /// Notes why the last connection was of no use.
+    pub(super) fn failed(&mut self, error: RequestError) {
+        self.errors.push(error);
+    }
+
+    /// Returns the next node that accepts a connection, with its position. A silent node delays
+    /// the one after it by [`HEAD_START`] only.
+    pub(super) async fn next(&mut self) -> Result<(usize, Connection), RequestError> {
+        let client = self.client;
+        let attempt =
+            |at: usize| async move { (at, client.connect_named(&client.target.nodes[at]).await) };
+        let mut waiting = self.untried.clone();
+        let mut attempts = FuturesUnordered::new();
+        while !self.untried.is_empty() {
+            attempts.extend(waiting.pop_front().map(attempt));
+            let (at, connected) = tokio::select! {
+                Some(ended) = attempts.next() => ended,
+                () = sleep(HEAD_START), if !waiting.is_empty() => continue,
+            };
+            self.untried.retain(|other| *other != at);
+            match connected {
+                Ok(connection) => return Ok((at, connection)),
+                Err(error @ RequestError::KeyFile(_)) => return Err(error),
+                Err(error) => self.failed(error),
+            }
+        }
+        Err(RequestError::of_all(core::mem::take(&mut self.errors)))
+    }
+}

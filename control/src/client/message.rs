@@ -1,0 +1,105 @@
+//! The kinds of control messages: their encoding, their timeouts, and their refusals.
+
+use super::error::RequestError;
+use super::target::Peer;
+use nearstate_placement::api::{Request, Response};
+use nearstate_placement::presence::{Answer, Question};
+use std::time::Duration;
+
+/// Timeout for each step of a connection, and for an answer that a node has at hand.
+pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout for the answer to a question, which may include a change that all replicas store.
+const QUESTION_TIMEOUT: Duration = Duration::from_secs(8);
+/// Timeout for a node that reads its files again. It also checks them, which takes a while with a
+/// large load balancer.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// A control message that a node answers.
+pub(crate) trait Message: Sync {
+    /// All answers to messages of this kind.
+    type Answer: Send;
+
+    /// The bytes on the wire.
+    fn to_bytes(&self) -> Vec<u8>;
+
+    /// Decodes the answer of a node. A refusal is an error.
+    fn read_answer(bytes: &[u8], node: &Peer) -> Result<Self::Answer, RequestError>;
+
+    /// How long the node may take to answer.
+    fn timeout(&self) -> Duration;
+
+    /// Whether the message changes nothing, so that a second node may get it after a silent one.
+    fn is_read_only(&self) -> bool;
+}
+
+/// An answer, and the node that gave it.
+#[derive(Debug)]
+pub(crate) struct Reply<A> {
+    pub(crate) node: Peer,
+    pub(crate) answer: A,
+}
+
+impl Message for Request {
+    type Answer = Response;
+
+    fn to_bytes(&self) -> Vec<u8> {
+        self.encode()
+    }
+
+    fn read_answer(bytes: &[u8], node: &Peer) -> Result<Response, RequestError> {
+        match Response::decode(bytes) {
+            Ok(Response::Refused { reason, retry }) => {
+                Err(RequestError::Refused { node: node.clone(), reason, retry })
+            }
+            Ok(response) => Ok(response),
+            Err(_) => Err(RequestError::Unexpected(node.clone())),
+        }
+    }
+
+    fn timeout(&self) -> Duration {
+        ANSWER_TIMEOUT
+    }
+
+    fn is_read_only(&self) -> bool {
+        matches!(self, Self::GetMap { .. } | Self::Status | Self::Shard(_) | Self::Trace { .. })
+    }
+}
+
+impl Message for Question {
+    type Answer = Answer;
+
+    fn to_bytes(&self) -> Vec<u8> {
+        self.encode()
+    }
+
+    fn read_answer(bytes: &[u8], node: &Peer) -> Result<Answer, RequestError> {
+        match Answer::decode(bytes) {
+            Ok(Answer::Refused { reason, retry }) => {
+                Err(RequestError::Refused { node: node.clone(), reason, retry })
+            }
+            Ok(answer) => Ok(answer),
+            // A node that does not know a question refuses it in the form of release 0.1.0.
+            Err(_) if Response::decode(bytes).is_ok() => Err(RequestError::TooOld(node.clone())),
+            Err(_) => Err(RequestError::Unexpected(node.clone())),
+        }
+    }
+
+    fn timeout(&self) -> Duration {
+        match self {
+            Self::Presence { .. } => ANSWER_TIMEOUT,
+            Self::Reload {} => RELOAD_TIMEOUT,
+            _ => QUESTION_TIMEOUT,
+        }
+    }
+
+    fn is_read_only(&self) -> bool {
+        match self {
+            Self::ApplySettings(change) => change.is_trial,
+            Self::Presence { .. }
+            | Self::Settings { .. }
+            | Self::PortsLeft { .. }
+            | Self::Levels {} => true,
+            _ => false,
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! The core of [`ClusterClient`]: it finds a node that answers, and sends it a message.
+//!
+//! **Invariant:** A message that may change something reaches a second node only after the first
+//! one has refused it. So no order is carried out twice.
+
+mod connection;
+mod error;
+mod map_watch;
+mod message;
+mod target;
+mod wait;
+
+pub use error::RequestError;
+pub use map_watch::{MapEvent, MapWatch};
+pub(crate) use message::{Message, Reply};
+pub use target::{DEFAULT_CLUSTER, NodeAddress, NodeAddressError, Peer, Target};
+pub use wait::Wait;
+pub(crate) use wait::Waiting;
+
+use connection::Failover;
+use futures::future::BoxFuture;
+use nearstate_placement::Map;
+use nearstate_placement::api::{Request, Response};
+use nearstate_store::Epoch;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use wait::WaitHook;
+
+/// Time that a node waits for a newer map before it answers that there is none.
+const MAP_WAIT_MS: u32 = 500;
+
+/// A client of one cluster. Clones are cheap, and share what the client has learnt about the nodes.
+///
+/// The client connects for each request, so it outlives restarts of nodes. Dropping the future of
+/// an operation ends the wait, but does not take back an order that the cluster has accepted.
+#[derive(Clone, Debug)]
+pub struct ClusterClient {
+    target: Arc<Target>,
+    /// Position of the target's node that answered last. The next request begins there.
+    preferred: Arc<AtomicUsize>,
+    /// Names of the live members in the last map, for errors and waits.
+    names: Arc<Mutex<BTreeMap<SocketAddr, String>>>,
+    on_wait: WaitHook,
+}
+
+/// The recipient of a message.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum To {
+    /// The first node of the target that answers.
+    Any,
+    /// The node at this address.
+    Node(SocketAddr),
+}
+
+impl ClusterClient {
+    /// Makes a client. It does not connect yet.
+    #[must_use]
+    pub fn new(target: Target) -> Self {
+        Self {
+            target: Arc::new(target),
+            preferred: Arc::default(),
+            names: Arc::default(),
+            on_wait: WaitHook(Arc::new(|_| {})),
+        }
+    }
+
+    /// Calls `hook` whenever an operation has waited 2 s for a node. The operation goes on.
+    #[must_use]
+    pub fn on_wait(self, hook: impl Fn(&Wait) + Send + Sync + 'static) -> Self {
+        Self { on_wait: WaitHook(Arc::new(hook)), ..self }
+    }
+
+    /// Returns a client that reaches the same cluster through other nodes.
+    #[must_use]
+    pub fn through(&self, nodes: impl IntoIterator<Item = SocketAddr>) -> Self {
+        let nodes = nodes.into_iter().map(NodeAddress::from).collect();
+        let target = Arc::new(Target { nodes, ..Target::clone(&self.target) });
+        Self { target, preferred: Arc::default(), ..self.clone() }
+    }
+
+    /// The cluster and the nodes that this client talks to.
+    #[must_use]
+    pub fn target(&self) -> &Target {
+        &self.target
+    }
+
+    /// Returns the map of the first node that answers.
+    ///
+    /// # Errors
+    /// If no node answers, or the cluster is not formed yet.
+    pub async fn map(&self) -> Result<Map, RequestError> {
+        Ok(self.map_from(To::Any).await?.answer)
+    }
+
+    /// Returns a node's present map.
+    pub(crate) async fn map_from(&self, to: To) -> Result<Reply<Map>, RequestError> {
+        let reply = self.send(to, &Request::GetMap { newer_than: Epoch(0), wait_ms: 0 }).await?;
+        let Response::Map(map) = reply.answer else {
+            return Err(RequestError::Unexpected(reply.node));
+        };
+        self.learn_names(&map);
+        let name = self.peer(reply.node.address).name.or(reply.node.name);
+        Ok(Reply { node: Peer { name, ..reply.node }, answer: map })
+    }
+
+    /// Takes the map out of the response to a request that waits for one after `known`.
+    fn newer_map_in(
+        &self,
+        reply: Reply<Response>,
+        known: Epoch,
+    ) -> Result<Option<Map>, RequestError> {
+        match reply.answer {
+            Response::Map(map) if map.epoch > known => {
+                self.learn_names(&map);
+                Ok(Some(map))
+            }
+            Response::Map(_) | Response::NoNewerMap => Ok(None),
+            _ => Err(RequestError::Unexpected(reply.node)),
+        }
+    }
+
+    /// Sends a message and waits for the answer. A refusal is an error.
+    ///
+    /// The future is boxed, so that the futures of operations stay small.
+    pub(crate) fn send<'a, M: Message>(
+        &'a self,
+        to: To,
+        message: &'a M,
+    ) -> BoxFuture<'a, Result<Reply<M::Answer>, RequestError>> {
+        match to {
+            To::Any => Box::pin(self.send_to_any(message)),
+            To::Node(address) => {
+                Box::pin(async move { self.connect(address).await?.send(message).await })
+            }
+        }
+    }
+
+    async fn send_to_any<M: Message>(&self, message: &M) -> Result<Reply<M::Answer>, RequestError> {
+        let mut nodes = Failover::new(self, self.preferred.load(Ordering::Relaxed));
+        loop {
+            let (position, connection) = nodes.next().await?;
+            match connection.send(message).await {
+                Err(error @ RequestError::Refused { retry: true, .. }) => nodes.failed(error),
+                Err(error @ RequestError::NoAnswer { .. }) if message.is_read_only() => {
+                    nodes.failed(error);
+                }
+                result => {
+                    self.preferred.store(position, Ordering::Relaxed);
+                    return result;
+                }
+            }
+        }
+    }
+
+    /// Starts the clock of an operation that waits for a change of the cluster.
+    pub(crate) fn begin_waiting(&self) -> Waiting {
+        Waiting::begin(self.on_wait.clone())
+    }
+
+    /// The node at an address, with its name if a map had it.
+    pub(crate) fn peer(&self, address: SocketAddr) -> Peer {
+        Peer { name: self.names().get(&address).cloned(), address }
+    }
+
+    fn learn_names(&self, map: &Map) {
+        let live = map.members.iter().filter(|member| member.state.is_live());
+        *self.names() = live.map(|member| (member.address, member.name.clone())).collect();
+    }
+
+    fn names(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, String>> {
+        // Each change replaces the whole table, so a panic cannot leave half of one.
+        self.names.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,87 @@
+//! Tells the caller which node an operation has been waiting for.
+
+use super::target::{NodeAddress, Peer};
+use core::fmt;
+use core::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+
+/// The caller learns of each wait that lasts this long.
+const LONG_WAIT: Duration = Duration::from_secs(2);
+
+/// What an operation has been waiting for since 2 s. The text begins with "waiting for".
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Wait {
+    /// The addresses of a host name.
+    Resolver(NodeAddress),
+    /// A connection to a node, or its answer.
+    Answer(Peer),
+    /// A node that does not decide by a new version of the settings yet.
+    Settings {
+        /// The node's name and id.
+        node: String,
+        /// The new version.
+        version: u64,
+    },
+}
+
+impl fmt::Display for Wait {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("waiting for ")?;
+        match self {
+            Self::Resolver(name) => write!(f, "the address of {name}"),
+            Self::Answer(node) => write!(f, "{node}"),
+            Self::Settings { node, version } => write!(f, "{node} to use version {version}"),
+        }
+    }
+}
+
+/// The caller's function that learns of long waits.
+#[derive(Clone)]
+pub(super) struct WaitHook(pub(super) Arc<dyn Fn(&Wait) + Send + Sync>);
+
+impl WaitHook {
+    /// Awaits `work`, and reports `wait` if that takes long.
+    pub(super) async fn watch<T>(&self, wait: Wait, work: impl Future<Output = T>) -> T {
+        let mut work = pin!(work);
+        if let Ok(done) = timeout(LONG_WAIT, &mut work).await {
+            return done;
+        }
+        self.0(&wait);
+        work.await
+    }
+}
+
+impl fmt::Debug for WaitHook {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("WaitHook")
+    }
+}
+
+/// The clock of an operation that asks again and again until the cluster has made a change.
+pub(crate) struct Waiting {
+    hook: WaitHook,
+    began: Instant,
+    reported: Vec<Wait>,
+}
+
+impl Waiting {
+    pub(super) fn begin(hook: WaitHook) -> Self {
+        Self { hook, began: Instant::now(), reported: Vec::new() }
+    }
+
+    /// Time since the wait began.
+    pub(crate) fn elapsed(&self) -> Duration {
+        self.began.elapsed()
+    }
+
+    /// Notes what is still missing. Once the wait is long, the caller learns of each item once.
+    pub(crate) fn still_for(&mut self, wait: Wait) {
+        if self.elapsed() >= LONG_WAIT && !self.reported.contains(&wait) {
+            self.hook.0(&wait);
+            self.reported.push(wait);
+        }
+    }
+}

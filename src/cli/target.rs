@@ -1,0 +1,168 @@
+//! The flags that name a running cluster, and their defaults. All commands share them.
+//!
+//! A flag wins over its environment variable. If neither names a node, the configuration of the
+//! local node provides what is missing.
+
+use super::configuration::{Configuration, ConfigurationError};
+use clap::{Args, ValueHint};
+use nearstate_control::{
+    ClusterClient, DEFAULT_CLUSTER, NodeAddress, NodeAddressError, Target, Wait,
+};
+use std::env;
+use std::ffi::OsString;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+use thiserror::Error;
+
+/// The configuration that the service unit gives its node.
+const LOCAL_CONFIG: &str = "/etc/nearstate/node.toml";
+
+/// The flags that name a running cluster.
+#[derive(Clone, Debug, Args)]
+pub(super) struct TargetOptions {
+    /// Address of a running node. Of several (A,B or repeated), the first that answers is used
+    /// [env: NEARSTATE_NODE] [default: the node of /etc/nearstate/node.toml, or of the file in
+    /// NEARSTATE_CONFIG]
+    #[arg(long, visible_alias = "nodes", value_name = "IP:PORT|HOST:PORT", value_delimiter = ',')]
+    #[arg(help_heading = HEADING)]
+    node: Vec<NodeAddress>,
+    /// Name of the cluster: the key `cluster` of its nodes' configurations [env: NEARSTATE_CLUSTER]
+    /// [default: that of the default node, otherwise nearstate]
+    #[arg(long, value_name = "NAME", help_heading = HEADING)]
+    cluster: Option<String>,
+    /// File with the cluster key, needed if the nodes' configurations have `key-file` [env:
+    /// NEARSTATE_KEY_FILE] [default: that of the default node]
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, help_heading = HEADING)]
+    key_file: Option<PathBuf>,
+}
+
+/// The heading of the flags in help texts.
+const HEADING: &str = "Cluster";
+
+/// Why a command does not know its cluster.
+#[derive(Debug, Error)]
+pub(super) enum TargetError {
+    /// Nothing names a node.
+    #[error(
+        "no node is named, and this host has no {LOCAL_CONFIG}: give --node IP:PORT, or set \
+         NEARSTATE_NODE to that address or NEARSTATE_CONFIG to a node's configuration"
+    )]
+    NoNode,
+    /// The variable with the nodes has a wrong address.
+    #[error("NEARSTATE_NODE has the invalid address \"{text}\": {source}")]
+    Variable { text: String, source: NodeAddressError },
+    /// The local node's configuration cannot be read.
+    #[error(
+        "no node is named, and the local node's configuration {} cannot be read: {source}; {}, or \
+         give --node, --cluster and --key-file",
+        path.display(),
+        match source.kind() {
+            io::ErrorKind::PermissionDenied => "run the command as a user that may read it (sudo)",
+            _ => "set NEARSTATE_CONFIG to a node's configuration",
+        }
+    )]
+    Unreadable { path: PathBuf, source: io::Error },
+    /// The local node's configuration is invalid.
+    #[error(
+        "no node is named, and the local node's configuration {} is invalid{}: correct it, or give \
+         --node, --cluster and --key-file",
+        path.display(),
+        line.map(|line| format!(" in line {line}")).unwrap_or_default()
+    )]
+    Invalid { path: PathBuf, line: Option<usize>, source: Box<dyn std::error::Error + Send + Sync> },
+    /// The local node chooses its port when it starts.
+    #[error(
+        "no node is named, and `listen` in {} has port 0: give --node with the address in the \
+         node's ready line",
+        .0.display()
+    )]
+    NoPort(PathBuf),
+}
+
+impl TargetError {
+    /// Whether the error is one of usage, like a missing flag.
+    pub(super) const fn is_usage(&self) -> bool {
+        matches!(self, Self::NoNode | Self::Variable { .. })
+    }
+}
+
+impl TargetOptions {
+    /// Whether `--node` or its variable names a node. The local configuration does not count.
+    pub(super) fn names_node(&self) -> bool {
+        !self.node.is_empty() || variable("NEARSTATE_NODE").is_some()
+    }
+
+    /// Returns a client of the cluster. It reports long waits on standard error.
+    pub(super) fn client(&self) -> Result<ClusterClient, TargetError> {
+        let mut target = if self.names_node() {
+            Target::new(DEFAULT_CLUSTER, self.named_nodes()?)
+        } else {
+            local_target()?
+        };
+        let in_variable = || Some(variable("NEARSTATE_CLUSTER")?.to_string_lossy().into_owned());
+        target.cluster = self.cluster.clone().or_else(in_variable).unwrap_or(target.cluster);
+        let in_variable = || variable("NEARSTATE_KEY_FILE").map(PathBuf::from);
+        target.key_file = self.key_file.clone().or_else(in_variable).or(target.key_file);
+        Ok(ClusterClient::new(target).on_wait(print_once()))
+    }
+
+    fn named_nodes(&self) -> Result<Vec<NodeAddress>, TargetError> {
+        if !self.node.is_empty() {
+            return Ok(self.node.clone());
+        }
+        let parse = |text: &str| {
+            text.parse().map_err(|source| TargetError::Variable { text: text.to_owned(), source })
+        };
+        let list = variable("NEARSTATE_NODE").unwrap_or_default();
+        list.to_string_lossy().split(',').map(parse).collect()
+    }
+}
+
+/// Returns a function that prints each wait on standard error, unless it has done so before.
+pub(super) fn print_once() -> impl Fn(&Wait) + Send + Sync {
+    let printed = Mutex::new(Vec::new());
+    move |wait| {
+        let mut printed = printed.lock().unwrap_or_else(PoisonError::into_inner);
+        if !printed.contains(wait) {
+            eprintln!("{wait}");
+            printed.push(wait.clone());
+        }
+    }
+}
+
+/// The value of an environment variable. An empty one counts as unset.
+fn variable(name: &str) -> Option<OsString> {
+    env::var_os(name).filter(|value| !value.is_empty())
+}
+
+/// The cluster of the node on this host, through that node.
+fn local_target() -> Result<Target, TargetError> {
+    let named = variable("NEARSTATE_CONFIG").map(PathBuf::from);
+    let path = named.as_deref().unwrap_or(Path::new(LOCAL_CONFIG));
+    let config = Configuration::read(path).map_err(|error| match error {
+        ConfigurationError::Unreadable { source, .. }
+            if named.is_none() && source.kind() == io::ErrorKind::NotFound =>
+        {
+            TargetError::NoNode
+        }
+        ConfigurationError::Unreadable { path, source } => TargetError::Unreadable { path, source },
+        ConfigurationError::Unusable { path, line, source } => {
+            TargetError::Invalid { path, line, source }
+        }
+    })?;
+    if config.node.listen.port() == 0 {
+        return Err(TargetError::NoPort(path.to_owned()));
+    }
+    let key_file = config.node.key_file.as_deref().map(|file| find_key_file(file, path));
+    Ok(Target::of_node(&config.node).with_key_file(key_file))
+}
+
+/// Finds the key file of a configuration. A node resolves a relative path in its own working
+/// directory, which is mostly that of its configuration, or `/` for a service.
+fn find_key_file(file: &Path, config: &Path) -> PathBuf {
+    let beside = config.with_file_name("").join(file);
+    let elsewhere = [Path::new("/").join(file), file.to_owned()];
+    let found = std::iter::once(&beside).chain(&elsewhere).find(|path| path.exists());
+    found.unwrap_or(&beside).clone()
+}
