@@ -35,6 +35,13 @@ pub(crate) struct ClusterName {
     key_file: Option<PathBuf>,
 }
 
+impl ClusterName {
+    /// The cluster's name.
+    pub(crate) fn name(&self) -> &str {
+        &self.cluster
+    }
+}
+
 /// Address of a node on the command line: `IP:PORT` or `HOST:PORT`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NodeAddress(String);

@@ -2,5 +2,5 @@
 
 pub(super) mod end;
 pub(super) mod explain;
-mod named_flow;
+pub(super) mod named_flow;
 pub(super) mod trace;
