@@ -35,13 +35,6 @@ pub(crate) struct ClusterName {
     key_file: Option<PathBuf>,
 }
 
-impl ClusterName {
-    /// The cluster's name.
-    pub(crate) fn name(&self) -> &str {
-        &self.cluster
-    }
-}
-
 /// Address of a node on the command line: `IP:PORT` or `HOST:PORT`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NodeAddress(String);
@@ -68,6 +61,13 @@ impl FromStr for NodeAddress {
 }
 
 impl NodeAddress {
+    /// Returns a client that reaches a cluster through this node.
+    pub(crate) fn client(&self, cluster: &ClusterName) -> nearstate_control::ClusterClient {
+        let node = self.0.parse().expect("both kinds of addresses have one form");
+        let target = nearstate_control::Target::new(&cluster.cluster, vec![node]);
+        nearstate_control::ClusterClient::new(target.with_key_file(cluster.key_file.clone()))
+    }
+
     /// Looks the host name up and returns all its addresses.
     fn resolve(&self) -> Result<Vec<SocketAddr>, AskError> {
         let unknown = |why: String| AskError::UnknownHost { name: self.0.clone(), why };

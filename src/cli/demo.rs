@@ -1,11 +1,12 @@
 //! `nearstate demo`: reads the options and checks them before anything starts.
 
 use super::CommandResult;
-use super::chain_list::{CHAIN_HELP, ChainList};
+use super::flow::trace::CHAIN_HELP;
 use crate::demo::steerer::Steer;
 use crate::demo::traffic::{FLOWS_MAX, PACKETS_MAX, TrafficSpec};
 use crate::demo::{self, DemoError, DemoPlan, JsonTo, NODES_FOR_KILL, Source};
 use clap::{Args, ValueHint};
+use nearstate_control::ChainList;
 use nearstate_nf_node::config::pipes::PIPES_MAX;
 use nearstate_nf_node::config::remote::RemoteTransport;
 use std::path::PathBuf;
@@ -139,7 +140,7 @@ fn plan(args: DemoArgs) -> Result<DemoPlan, DemoError> {
     Ok(DemoPlan {
         source,
         nodes: args.nodes,
-        chain: args.chain.0,
+        chain: args.chain.config().clone(),
         steer: args.steer,
         kill_percent,
         moves: args.moves,

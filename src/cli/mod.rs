@@ -5,7 +5,6 @@
 
 mod backup;
 mod bench;
-mod chain_list;
 mod cluster;
 mod configuration;
 mod demo;
@@ -17,6 +16,7 @@ mod nat;
 mod node;
 mod node_query;
 mod output;
+mod report_text;
 mod signals;
 mod sim;
 mod steer;
@@ -154,13 +154,13 @@ pub(crate) fn main() -> ExitCode {
         Command::Capacity(args) => capacity::run(&args),
         Command::Shards(args) => shards::run(&args),
         Command::Steer(args) => block_on(steer::run(args)),
-        Command::Store(command) => store::run(&command),
-        Command::Nat(command) => nat::run(&command),
-        Command::Explain(args) => explain::run(args),
-        Command::End(args) => end::run(&args),
+        Command::Store(command) => block_on(store::run(&command)),
+        Command::Nat(command) => block_on(nat::run(&command)),
+        Command::Explain(args) => block_on(explain::run(&args)),
+        Command::End(args) => block_on(end::run(&args)),
         Command::Forget(args) => forget::run(&args),
-        Command::Backup(args) => backup::run(&args),
-        Command::Trace(args) => trace::run(&args),
+        Command::Backup(args) => block_on(backup::run(&args)),
+        Command::Trace(args) => block_on(trace::run(&args)),
         Command::Sim(args) => sim::run(&args),
         Command::Bench(command) => bench::run(&command),
     };

@@ -88,6 +88,11 @@ impl TargetError {
 }
 
 impl TargetOptions {
+    /// Whether the command line has `--node`.
+    pub(super) const fn has_node_flag(&self) -> bool {
+        !self.node.is_empty()
+    }
+
     /// Whether `--node` or its variable names a node. The local configuration does not count.
     pub(super) fn names_node(&self) -> bool {
         !self.node.is_empty() || variable("NEARSTATE_NODE").is_some()

@@ -5,6 +5,7 @@ mod addresses;
 mod backup;
 mod capture_files;
 mod captures;
+mod client_flows;
 mod commands;
 mod durability;
 mod files;

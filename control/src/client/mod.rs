@@ -12,7 +12,7 @@ mod wait;
 
 pub use error::RequestError;
 pub use map_watch::{MapEvent, MapWatch};
-pub(crate) use message::{Message, Reply};
+pub(crate) use message::{ANSWER_TIMEOUT, Message, Reply};
 pub use target::{DEFAULT_CLUSTER, NodeAddress, NodeAddressError, Peer, Target};
 pub use wait::Wait;
 pub(crate) use wait::Waiting;

@@ -3,6 +3,7 @@
 use super::target::{NodeAddress, Peer};
 use core::fmt;
 use core::pin::pin;
+use nearstate_store::ShardId;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -18,6 +19,8 @@ pub enum Wait {
     Resolver(NodeAddress),
     /// A connection to a node, or its answer.
     Answer(Peer),
+    /// An owner of a shard that has none.
+    Owner(ShardId),
     /// A node that does not decide by a new version of the settings yet.
     Settings {
         /// The node's name and id.
@@ -33,6 +36,7 @@ impl fmt::Display for Wait {
         match self {
             Self::Resolver(name) => write!(f, "the address of {name}"),
             Self::Answer(node) => write!(f, "{node}"),
+            Self::Owner(shard) => write!(f, "an owner of {shard}"),
             Self::Settings { node, version } => write!(f, "{node} to use version {version}"),
         }
     }

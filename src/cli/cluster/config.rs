@@ -4,8 +4,8 @@
 //! until all nodes decide by it.
 
 use crate::cli::CommandResult;
-use crate::cli::flow::end::end_denied;
-use crate::cli::node_query::{NodeQuery, silent_shards_text};
+use crate::cli::node_query::NodeQuery;
+use crate::cli::report_text::silent_shards;
 use crate::cli::text_table::counted;
 use crate::node_request::{AskError, question};
 use crate::settings_request::{InForce, change as change_settings, wait_until_in_force};
@@ -331,9 +331,11 @@ fn apply(query: &NodeQuery, how: &ApplyOptions, (after, document): (u64, String)
 fn end_flows(query: &NodeQuery, document: &str) -> Result<usize, Box<dyn Error>> {
     let ChainConfig { firewall, .. } = ClusterDocument::parse(document)?.chain;
     let rules = RuleSet::parse(&firewall.map(|firewall| firewall.rules).unwrap_or_default())?;
-    let (count, silent) = end_denied(query, rules)?;
-    silent_shards_text(&silent).iter().for_each(|line| eprintln!("warning: {line}"));
-    Ok(count)
+    let client = query.node.client(&query.cluster);
+    let denied = nearstate_control::FlowSelection::Denied(rules);
+    let report = crate::cli::block_on(async { Ok(client.end_flows(denied).await?) })?;
+    silent_shards(&report.no_answer).lines().for_each(|line| eprintln!("warning: {line}"));
+    Ok(report.found())
 }
 
 #[cfg(test)]

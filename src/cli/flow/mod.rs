@@ -1,6 +1,8 @@
 //! Commands about single flows and packets.
 
+mod arguments;
 pub(super) mod end;
 pub(super) mod explain;
-pub(super) mod named_flow;
 pub(super) mod trace;
+
+pub(super) use arguments::FlowArgs;

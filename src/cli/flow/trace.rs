@@ -1,36 +1,34 @@
 //! `nearstate trace`: shows each step of one packet through chain and store. No state changes.
 //!
-//! With `--node`, a running node traces the packet with its flow state. Without it, the command
-//! builds a chain without state: the packet is the first one of its flow.
+//! Only a flag makes the command ask a node. So a trace without flow state is the same on every
+//! host, whichever node the environment names.
 
 use crate::cli::CommandResult;
-use crate::cli::chain_list::{CHAIN_HELP, ChainList, SLOTS};
-use crate::demo::DemoError;
+use crate::cli::target::TargetOptions;
 use crate::demo::capture::load_one;
-use crate::demo::script::DEMO_TENANT;
-use crate::node_request::{AskError, ClusterName, NODE_ADDRESS, NodeAddress, ask};
 use clap::{Args, ValueEnum, ValueHint};
-use nearstate_nf_node::chain::Chain;
-use nearstate_nf_node::frame::FRAME_BYTES;
-use nearstate_nf_node::trace::{Found, TraceRecord, trace_packet};
+use nearstate_control::ChainList;
 use nearstate_placement::Side;
-use nearstate_placement::api::{Request, Response};
-use nearstate_placement::store_api::Leaving;
-use nearstate_store::{ShardId, Time};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use thiserror::Error;
 
+/// Help text of every option that takes a chain.
+pub(in crate::cli) const CHAIN_HELP: &str = "Network functions that packets from the inside pass, \
+    in this order, separated by commas: firewall, nat, nat64, load-balancer";
+
 /// The options of `nearstate trace`.
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("packet_source").required(true).args(["pcap", "hex"]))]
+#[command(after_help = "With --node or --running, a running node traces the packet and asks the \
+    owner of its flow. Without both, the trace uses a chain without flow state, even on a node or \
+    with NEARSTATE_NODE: the packet is the first one of its flow.")]
 pub(in crate::cli) struct TraceArgs {
-    /// Address of a running node; it asks the owner of the packet's flow. Without it, the trace
-    /// uses a chain without flow state
-    #[arg(long, value_name = NODE_ADDRESS)]
-    node: Option<NodeAddress>,
     #[command(flatten)]
-    cluster: ClusterName,
+    target: TargetOptions,
+    /// Trace at a running node without --node: that of NEARSTATE_NODE, or else the local one
+    #[arg(long)]
+    running: bool,
     /// Read the packet from this capture (pcap or pcapng, also .gz; - reads standard input)
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, requires = "packet")]
     pcap: Option<PathBuf>,
@@ -45,7 +43,7 @@ pub(in crate::cli) struct TraceArgs {
     #[arg(long, value_enum)]
     side: SideName,
     #[arg(long, value_name = "LIST", default_value = "firewall,nat")]
-    #[arg(conflicts_with = "node", help = format!("Without --node: {CHAIN_HELP}"))]
+    #[arg(conflicts_with_all = ["node", "running"], help = format!("Without a node: {CHAIN_HELP}"))]
     chain: ChainList,
 }
 
@@ -58,73 +56,39 @@ enum SideName {
     Outside,
 }
 
-/// Why a packet cannot be traced.
+/// The text of `--hex` is not hexadecimal.
 #[derive(Debug, Error)]
-enum TraceError {
-    /// The text is not hexadecimal.
-    #[error("--hex: {0:?} is not an even number of hexadecimal digits")]
-    Hex(String),
-    /// The packet is too long for a node.
-    #[error("the packet has {0} bytes; nodes accept up to {FRAME_BYTES}")]
-    TooLong(usize),
-}
+#[error("--hex: \"{0}\" is not an even number of hexadecimal digits")]
+struct NotHex(String);
 
 /// Runs the command.
-pub(in crate::cli) fn run(args: &TraceArgs) -> CommandResult {
+pub(in crate::cli) async fn run(args: &TraceArgs) -> CommandResult {
     let frame = match (&args.pcap, args.packet, &args.hex) {
         (Some(path), Some(number), _) => load_one(path, number)?,
         (_, _, Some(text)) => bytes(text)?,
         _ => unreachable!("clap requires one of them"),
     };
-    if frame.len() > FRAME_BYTES {
-        return Err(TraceError::TooLong(frame.len()).into());
-    }
     let side = match args.side {
         SideName::Inside => Side::Inside,
         SideName::Outside => Side::Outside,
     };
-    let lines = match &args.node {
-        Some(node) => trace_at(&args.cluster, node, side, frame)?.0,
-        None => trace_here(&args.chain, side, &frame)?,
-    };
-    for line in lines {
-        println!("{line}");
+    if args.running || args.target.has_node_flag() {
+        let trace = args.target.client()?.trace(side, frame).await?;
+        trace.lines.iter().for_each(|line| println!("{line}"));
+        return Ok(ExitCode::SUCCESS);
+    }
+    for step in args.chain.trace(side, &frame)? {
+        step.text.lines().for_each(|line| println!("{line}"));
+        if step.precedes_read {
+            println!("read      nothing: without --node the chain has no flow state");
+        }
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Asks a node to trace a packet. Returns a line per step, and the packet's addresses if it leaves.
-pub(in crate::cli) fn trace_at(
-    cluster: &ClusterName,
-    node: &NodeAddress,
-    side: Side,
-    frame: Vec<u8>,
-) -> Result<(Vec<String>, Option<Leaving>), AskError> {
-    let request = Request::Trace { side, tenant: DEMO_TENANT, frame, passed_on: false };
-    match ask(cluster, node, &request)? {
-        (_, Response::Trace { lines, leaves }) => Ok((lines, leaves)),
-        (address, other) => Err(AskError::unexpected(address, &other)),
-    }
-}
-
-fn trace_here(chain: &ChainList, side: Side, frame: &[u8]) -> Result<Vec<String>, DemoError> {
-    let chain = Chain::new(&chain.0, SLOTS)?;
-    let nothing = Found { entry: None, shard: ShardId(1), access: None };
-    let records =
-        trace_packet(&chain, &chain.steering(0), Time(0), (side, frame), &mut |_, _| Some(nothing));
-    let mut lines = Vec::new();
-    for record in records {
-        lines.extend(record.to_string().lines().map(str::to_owned));
-        if matches!(record, TraceRecord::Steered { .. }) {
-            lines.push("read      nothing: without --node the chain has no flow state".into());
-        }
-    }
-    Ok(lines)
-}
-
 /// Parses hexadecimal digits. Spaces and colons between them are ignored.
-fn bytes(text: &str) -> Result<Vec<u8>, TraceError> {
-    let wrong = || TraceError::Hex(text.to_owned());
+fn bytes(text: &str) -> Result<Vec<u8>, NotHex> {
+    let wrong = || NotHex(text.to_owned());
     let digits: Vec<u8> = text
         .chars()
         .filter(|c| !c.is_whitespace() && *c != ':')
@@ -140,9 +104,6 @@ fn bytes(text: &str) -> Result<Vec<u8>, TraceError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use nearstate_nf_node::packet::PacketBuilder;
-    use nearstate_nf_node::packet::tcp::flags::SYN;
-    use nearstate_store::Endpoint;
 
     #[test]
     fn hexadecimal_digits_become_bytes() {
@@ -150,18 +111,5 @@ mod tests {
         for wrong in ["", "2", "0g", "0x00", "12 3"] {
             assert!(bytes(wrong).is_err(), "{wrong:?}");
         }
-    }
-
-    #[test]
-    fn a_first_packet_from_inside_asks_for_state_and_one_from_outside_is_dropped() {
-        let (host, server) = (Endpoint::v4([10, 0, 0, 1], 4000), Endpoint::v4([192, 0, 2, 1], 80));
-        let names: ChainList = "firewall,nat".parse().unwrap();
-        let out = PacketBuilder::tcp(host, server).flags(SYN).build();
-        let told = trace_here(&names, Side::Inside, &out).unwrap().join("\n");
-        assert!(told.contains("commit") && told.contains("leaves    then"), "{told}");
-        assert!(told.contains("without flow state") && !told.contains("memory"), "{told}");
-        let strange = PacketBuilder::tcp(server, Endpoint::v4([198, 19, 0, 1], 2000)).build();
-        let told = trace_here(&names, Side::Outside, &strange).unwrap().join("\n");
-        assert!(told.contains("drop"), "{told}");
     }
 }

@@ -1,20 +1,21 @@
 //! `nearstate nat pools`: shows the use of each port pool, and when it will be full at the current
 //! growth.
 
-use super::closing::Closing;
-use super::{PoolAddresses, held_pools, pool_addresses};
-use crate::cli::CommandResult;
+use super::address_list;
 use crate::cli::cluster::status_table::screen_width;
-use crate::cli::node_query::{NodeQuery, silent_shards_text};
+use crate::cli::report_text::{silent_shards, success_if};
+use crate::cli::target::TargetOptions;
 use crate::cli::text_table::{Align, TextTable, counted, grouped};
+use crate::cli::{CommandResult, to_json};
 use clap::Args;
-use nearstate_placement::store_api::{HeldPool, HeldPools};
-use nearstate_store::pools::block_journal::BlockShare;
-use nearstate_store::{PoolId, ShardId};
-use serde_json::{Value, json};
-use std::collections::BTreeMap;
-use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use core::cmp::Reverse;
+use nearstate_control::{ClosingAddress, PoolUse, PoolsReport};
+use std::time::Duration;
+
+/// Most closing addresses that the text names.
+const NAMED_MAX: usize = 5;
+const FULLEST: &str =
+    "fullest: use of the fullest slot; at 100 % its hosts get no new port block\n";
 
 /// The options of `nearstate nat pools`.
 #[derive(Debug, Args)]
@@ -34,134 +35,54 @@ Exit code 1 if the owner of a shard does not answer."
 )]
 pub(in crate::cli) struct PoolsArgs {
     #[command(flatten)]
-    query: NodeQuery,
+    target: TargetOptions,
+    /// Print JSON instead of text
+    #[arg(long)]
+    json: bool,
     /// Seconds between the two measurements for the growth; 0 measures once and shows no growth
     #[arg(long, value_name = "SECONDS", default_value_t = 2)]
     #[arg(value_parser = clap::value_parser!(u64).range(0..=3600))]
     interval: u64,
 }
 
-/// Use of one pool, added up over all shards.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct PoolTotal {
-    blocks: u64,
-    blocks_held: u64,
-    /// Used blocks and all blocks of the fullest slot.
-    fullest: (u32, u32),
-    blocks_per_holder_max: u16,
-    live: [u64; 3],
-    resting: [u64; 3],
-    /// Subscribers that have nearly all blocks that they may have.
-    subscribers_short: u32,
-}
-
-impl PoolTotal {
-    fn add(&mut self, part: &HeldPool) {
-        self.blocks += u64::from(part.blocks);
-        self.blocks_held += u64::from(part.blocks_held);
-        if share(part.fullest) >= share(self.fullest) {
-            self.fullest = part.fullest;
-        }
-        self.blocks_per_holder_max = part.blocks_per_holder_max;
-        for class in 0..3 {
-            self.live[class] += part.live[class];
-            self.resting[class] += part.resting[class];
-        }
-    }
-
-    /// Seconds until no block is free, at this growth. `None` if the use does not grow.
-    fn full_in_s(&self, blocks_a_second: f64) -> Option<u64> {
-        let free = self.blocks.saturating_sub(self.blocks_held);
-        (blocks_a_second > 0.0).then(|| (free as f64 / blocks_a_second) as u64)
-    }
-}
-
-/// The share in percent.
-fn share((held, all): (u32, u32)) -> f64 {
-    f64::from(held) * 100.0 / f64::from(all.max(1))
-}
-
-fn totals(held: &[HeldPools]) -> BTreeMap<PoolId, PoolTotal> {
-    let mut totals: BTreeMap<PoolId, PoolTotal> = BTreeMap::new();
-    for part in held.iter().flat_map(|held| &held.pools) {
-        totals.entry(part.pool).or_default().add(part);
-    }
-    for holder in held.iter().flat_map(|held| &held.holders) {
-        if let Some(total) = totals.get_mut(&holder.pool) {
-            let of = total.blocks_per_holder_max.into();
-            let share = BlockShare { held: holder.blocks, of };
-            total.subscribers_short += u32::from(share.is_nearly_used_up());
-        }
-    }
-    totals
-}
-
-/// A pool, its use, and its growth in blocks per second if known.
-type Row = (PoolId, PoolTotal, Option<f64>);
-
 /// Runs the command.
-pub(super) fn run(args: &PoolsArgs) -> CommandResult {
-    let (node, map) = args.query.map()?;
-    let addresses = pool_addresses(&args.query, node);
-    let first = (args.interval > 0).then(|| {
-        let (held, silent) = held_pools(&args.query, &map);
-        let looked = (totals(&held), silent, Instant::now());
-        std::thread::sleep(Duration::from_secs(args.interval));
-        looked
-    });
-    let (held, silent) = held_pools(&args.query, &map);
-    let now = Instant::now();
-    let growth = |pool: &PoolId, total: &PoolTotal| {
-        // The growth is known only if both measurements cover the same shards.
-        let (before, _, at) = first.as_ref().filter(|(_, then, _)| *then == silent)?;
-        let before = before.get(pool)?.blocks_held as f64;
-        Some((total.blocks_held as f64 - before) / now.duration_since(*at).as_secs_f64())
-    };
-    let closing = Closing::ask(&args.query, &map);
-    let rows: Vec<Row> =
-        totals(&held).into_iter().map(|(id, total)| (id, total, growth(&id, &total))).collect();
-    if args.query.json {
-        let silent: Vec<u16> = silent.iter().map(|shard| shard.0).collect();
-        let pool_json = |row: &Row| {
-            let mut pool = as_json(row);
-            pool["addresses"] = json!(addresses.get(&row.0));
-            pool
-        };
-        let pools: Vec<Value> = rows.iter().map(pool_json).collect();
-        let (closing, waiting) = closing.as_json();
-        println!(
-            "{:#}",
-            json!({
-                "pools": pools, "no_answer": silent,
-                "closing": closing, "waiting_forwards": waiting,
-            })
-        );
+pub(super) async fn run(args: &PoolsArgs) -> CommandResult {
+    let report = args.target.client()?.nat_pools(Duration::from_secs(args.interval)).await?;
+    if args.json {
+        println!("{:#}", to_json(&report));
     } else {
-        print!("{}{}", as_text(&rows, &addresses, &silent), closing.as_text());
+        print!("{}", text(&report));
     }
-    Ok(if silent.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(success_if(report.no_answer.is_empty()))
 }
 
-fn as_json((id, total, growth): &Row) -> Value {
-    let classes = |[tcp, udp, icmp]: [u64; 3]| json!({ "tcp": tcp, "udp": udp, "icmp": icmp });
-    json!({
-        "pool": id.0,
-        "blocks": total.blocks,
-        "blocks_held": total.blocks_held,
-        "fullest_slot": { "blocks": total.fullest.1, "blocks_held": total.fullest.0 },
-        "blocks_per_subscriber": total.blocks_per_holder_max,
-        "subscribers_short": total.subscribers_short,
-        "live": classes(total.live),
-        "resting": classes(total.resting),
-        "blocks_per_second": growth,
-        "full_in_s": growth.and_then(|growth| total.full_in_s(growth)),
-    })
+fn text(PoolsReport { pools, no_answer, closing, waiting_forwards, .. }: &PoolsReport) -> String {
+    let mut text = match (pools.is_empty(), no_answer.is_empty()) {
+        (true, true) => "this cluster has no pool, because its chain has no nat\n".to_owned(),
+        (true, false) => "no pool is known\n".to_owned(),
+        (false, _) => table(pools).render(screen_width()) + FULLEST,
+    };
+    for pool in pools.iter().filter(|pool| pool.subscribers_short > 0) {
+        text += &format!(
+            "{} of pool {} with nearly all of the {} blocks that each may have: see \
+             `nearstate nat subscribers`\n",
+            counted(pool.subscribers_short as usize, "subscriber"),
+            pool.pool,
+            pool.blocks_per_subscriber
+        );
+    }
+    text += &silent_shards(no_answer);
+    if !closing.is_empty() {
+        text += &closing_text(closing);
+    }
+    if !waiting_forwards.is_empty() {
+        let waiting = waiting_forwards.join(", ");
+        text += &format!("port forwards that wait until a host frees {waiting}\n");
+    }
+    text
 }
 
-const FULLEST: &str =
-    "fullest: use of the fullest slot; at 100 % its hosts get no new port block\n";
-
-fn as_text(rows: &[Row], addresses: &PoolAddresses, silent: &[ShardId]) -> String {
+fn table(pools: &[PoolUse]) -> TextTable {
     let mut table = TextTable::new(&[
         ("pool", Align::Right),
         ("blocks", Align::Right),
@@ -175,49 +96,52 @@ fn as_text(rows: &[Row], addresses: &PoolAddresses, silent: &[ShardId]) -> Strin
         ("blocks/s", Align::Right),
         ("full in", Align::Right),
     ]);
-    for (id, total, growth) in rows {
-        let held = total.blocks_held as f64 * 100.0 / (total.blocks.max(1)) as f64;
-        let full = growth.and_then(|growth| total.full_in_s(growth));
-        let [tcp, udp, icmp] = total.live.map(grouped);
+    for pool in pools {
         let cells = vec![
-            id.0.to_string(),
-            grouped(total.blocks),
-            grouped(total.blocks_held),
-            format!("{held:.1} %"),
-            format!("{:.0} %", share(total.fullest)),
-            tcp,
-            udp,
-            icmp,
-            grouped(total.resting.iter().sum()),
-            growth.map_or("-".to_owned(), |growth| format!("{growth:.1}")),
-            match total.blocks_held >= total.blocks {
+            pool.pool.to_string(),
+            grouped(pool.total.blocks),
+            grouped(pool.total.blocks_held),
+            format!("{:.1} %", pool.total.percent()),
+            format!("{:.0} %", pool.fullest_slot.percent()),
+            grouped(pool.live.tcp),
+            grouped(pool.live.udp),
+            grouped(pool.live.icmp),
+            grouped(pool.resting.sum()),
+            pool.blocks_per_second.map_or("-".to_owned(), |growth| format!("{growth:.1}")),
+            match pool.total.blocks_held >= pool.total.blocks {
                 true => "full".to_owned(),
-                false => full.map_or("-".to_owned(), span),
+                false => pool.full_in_s.map_or("-".to_owned(), span),
             },
         ];
-        let ranges = addresses.get(id).map(|ranges| format!("addresses: {}", ranges.join(", ")));
-        table.row(cells, ranges);
+        let addresses = pool.addresses.as_deref().map(address_list);
+        table.row(cells, addresses.map(|list| format!("addresses: {list}")));
     }
-    let mut text = if rows.is_empty() && !silent.is_empty() {
-        "no pool is known\n".to_owned()
-    } else if rows.is_empty() {
-        "this cluster has no pool, because its chain has no nat\n".to_owned()
-    } else {
-        table.render(screen_width()) + FULLEST
-    };
-    for (id, total, _) in rows.iter().filter(|(_, total, _)| total.subscribers_short > 0) {
-        let (short, most) = (total.subscribers_short, total.blocks_per_holder_max);
-        text.push_str(&format!(
-            "{} of pool {} with nearly all of the {most} blocks that each may have: see \
-             `nearstate nat subscribers`\n",
-            counted(short as usize, "subscriber"),
-            id.0
-        ));
+    table
+}
+
+/// Sums the closing addresses up, and names those with the most mappings.
+fn closing_text(closing: &[ClosingAddress]) -> String {
+    let left: u64 = closing.iter().map(|one| one.mappings).sum();
+    let sums = format!(
+        "closing: {} with {} left",
+        counted(closing.len(), "address"),
+        counted(left as usize, "mapping")
+    );
+    if left == 0 {
+        return sums + "\n";
     }
-    if let Some(line) = silent_shards_text(silent) {
-        text.push_str(&format!("{line}\n"));
+    let mut used: Vec<_> = closing.iter().filter(|one| one.mappings > 0).collect();
+    used.sort_by_key(|one| Reverse(one.mappings));
+    let named = used.iter().take(NAMED_MAX);
+    let mut named: Vec<String> =
+        named.map(|one| format!("{} ({})", one.address, grouped(one.mappings))).collect();
+    if let Some(more @ 1..) = used.len().checked_sub(NAMED_MAX) {
+        named.push(format!("{more} more"));
     }
-    text
+    format!(
+        "{sums}, on {}\n`nearstate end --host ADDRESS` ends the mappings of an address\n",
+        named.join(", ")
+    )
 }
 
 /// A duration with a suitable unit.
@@ -233,52 +157,43 @@ fn span(seconds: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use nearstate_placement::store_api::PortHolder;
+    use nearstate_store::ShardId;
 
-    fn held(blocks_held: u32) -> HeldPools {
-        let (live, resting) = ([10, 20, 30], [1, 2, 3]);
-        let pool = HeldPool {
-            pool: PoolId(1),
-            blocks: 100,
-            blocks_held,
-            fullest: (blocks_held / 10, 10),
-            blocks_per_holder_max: 4,
-            live,
-            resting,
-        };
-        let holder = |blocks| PortHolder {
-            pool: PoolId(1),
-            holder: [blocks as u8; 16],
-            blocks,
-            live: 0,
-            resting: 0,
-        };
-        let holders = vec![holder(4), holder(3)];
-        HeldPools { is_current: true, pools: vec![pool], holders, holders_count: 2 }
+    #[test]
+    fn a_pool_is_shown_with_its_shares_and_the_time_until_it_is_full() {
+        let mut pool = PoolUse::default();
+        pool.total.blocks = 200;
+        pool.total.blocks_held = 50;
+        pool.fullest_slot.blocks = 10;
+        pool.fullest_slot.blocks_held = 4;
+        pool.blocks_per_subscriber = 4;
+        pool.subscribers_short = 2;
+        pool.full_in_s = Some(300);
+        let mut report = PoolsReport::default();
+        report.no_answer.push(ShardId(2));
+        assert!(text(&report).starts_with("no pool is known\nwithout shard-2"));
+        report.pools.push(pool);
+        report.waiting_forwards.push("198.19.1.1:8443".to_owned());
+        let text = text(&report);
+        for said in [
+            "25.0 %",
+            " 40 %",
+            "5 min",
+            "2 subscribers of pool 0 with nearly all of the 4",
+            "frees 198.19.1.1:8443\n",
+        ] {
+            assert!(text.contains(said), "{said}: {text}");
+        }
     }
 
     #[test]
-    fn pools_are_added_up_over_shards_and_growth_predicts_when_they_are_full() {
-        let totals = totals(&[held(40), held(10)]);
-        let total = totals[&PoolId(1)];
-        assert_eq!((total.blocks, total.blocks_held), (200, 50));
-        assert_eq!((total.live, total.resting), ([20, 40, 60], [2, 4, 6]));
-        assert_eq!(total.full_in_s(0.5), Some(300));
-        assert_eq!((total.full_in_s(0.0), total.full_in_s(-3.0)), (None, None));
-        let row = (PoolId(1), total, Some(0.5));
-        let addresses =
-            PoolAddresses::from([(PoolId(1), vec!["198.19.0.0-198.19.0.15".to_owned()])]);
-        let text = as_text(&[row], &addresses, &[]);
-        assert!(text.contains("\n    addresses: 198.19.0.0-198.19.0.15\n"), "{text}");
-        assert!(
-            ["25.0 %", " 40 %"].iter().all(|said| text.contains(said)) && text.contains("5 min"),
-            "{text}"
-        );
-        assert!(text.contains("2 subscribers of pool 1 with nearly all of the 4"), "{text}");
-        assert_eq!(as_json(&row)["full_in_s"], json!(300));
-        assert_eq!(as_json(&row)["subscribers_short"], json!(2));
-        let text = as_text(&[], &addresses, &[ShardId(2)]);
-        assert!(text.contains("no pool is known") && text.contains("without shard-2"), "{text}");
+    fn closing_addresses_are_summed_up_and_those_with_most_mappings_named() {
+        let closing =
+            |last: u8| ClosingAddress::new([198, 19, 0, last].into(), u64::from(last) * 200);
+        let text = closing_text(&(0..9).map(closing).collect::<Vec<_>>());
+        assert!(text.starts_with("closing: 9 addresses with 7200 mappings left, on "), "{text}");
+        assert!(text.contains("198.19.0.8 (1,600), ") && text.contains(", 3 more\n"), "{text}");
+        assert_eq!(closing_text(&[closing(0)]), "closing: 1 address with 0 mappings left\n");
     }
 
     #[test]

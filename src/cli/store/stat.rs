@@ -1,16 +1,12 @@
 //! `nearstate store stat`: shows tables, logs and transaction counters of one node's replicas.
 
-use super::source::{StoreLocation, StoreOptions};
-use crate::cli::CommandResult;
+use super::source::{Source, StoreOptions};
 use crate::cli::cluster::status_table::screen_width;
-use crate::cli::node_query::NodeQuery;
 use crate::cli::text_table::{Align, TextTable, grouped, percent};
-use crate::node_request::AskError;
+use crate::cli::{CommandResult, to_json};
 use clap::Args;
-use nearstate_placement::store_api::{Counts, StoreRequest, StoreResponse, StoreStat, TableStat};
+use nearstate_control::{NamedCounts, ReplicaStats, TableUse};
 use nearstate_store::ShardId;
-use serde_json::{Value, json};
-use std::net::SocketAddr;
 use std::process::ExitCode;
 
 /// The options of `nearstate store stat`.
@@ -34,85 +30,34 @@ pub(in crate::cli) struct StatArgs {
     shard: Option<u16>,
 }
 
-type ShardStat = (ShardId, StoreStat);
-
 /// Runs the command.
-pub(super) fn run(args: &StatArgs) -> CommandResult {
-    let wanted = |shard: &ShardId| args.shard.is_none_or(|number| number == shard.0);
-    let (seen, refusals) = match args.source.location()? {
-        StoreLocation::Running(query) => {
-            let (address, map) = query.map()?;
-            let shards = map.shards.iter().map(|placement| placement.shard).filter(wanted);
-            let seen = ask_all(&query, address, shards)?;
-            if seen.is_empty() {
-                return Err(none_of(args.shard, address).into());
-            }
-            (seen, Some(ask_refusals(&query, address)?))
-        }
-        StoreLocation::Stopped(node) => {
-            let shards: Vec<_> = match args.shard {
-                Some(number) => vec![ShardId(number)],
-                None => node.shards().collect(),
-            };
-            let stat = |shard| node.stat(shard).map(|stat| (shard, stat));
-            (shards.into_iter().map(stat).collect::<Result<_, _>>()?, None)
-        }
+pub(super) async fn run(args: &StatArgs) -> CommandResult {
+    let shard = args.shard.map(ShardId);
+    let source = args.source.open()?;
+    let stats = match &source {
+        Source::Running(client) => client.store_stats(shard).await?,
+        Source::Stopped(store) => store.store_stats(shard)?,
     };
+    source.name_node(stats.node.as_ref());
     if args.source.json {
-        let shards = seen.iter().map(as_json).collect::<Vec<_>>();
-        let refusals = refusals.as_ref().map(counts_json);
-        println!("{:#}", json!({ "shards": shards, "refusals": refusals }));
+        println!("{:#}", to_json(&stats));
     } else {
-        print!("{}", as_table(&seen).render(screen_width()));
-        if let Some(refusals) = refusals {
-            println!("refused by this node: {}", counts_words(&refusals));
+        print!("{}", table(&stats.shards).render(screen_width()));
+        if let Some(refusals) = &stats.refusals {
+            println!("refused by this node: {}", counts_words(refusals));
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn ask_all(
-    query: &NodeQuery,
-    address: SocketAddr,
-    shards: impl Iterator<Item = ShardId>,
-) -> Result<Vec<ShardStat>, AskError> {
-    let mut seen = Vec::new();
-    for shard in shards {
-        match query.ask_at(address, &StoreRequest::Stat(shard))? {
-            StoreResponse::Stat(stat) => seen.extend(stat.map(|stat| (shard, *stat))),
-            _ => return Err(AskError::Unexpected { address }),
-        }
-    }
-    Ok(seen)
-}
-
-fn ask_refusals(query: &NodeQuery, address: SocketAddr) -> Result<Counts, AskError> {
-    match query.ask_at(address, &StoreRequest::Refusals)? {
-        StoreResponse::Refusals(counts) => Ok(counts),
-        _ => Err(AskError::Unexpected { address }),
-    }
-}
-
-fn none_of(shard: Option<u16>, address: SocketAddr) -> String {
-    let of = shard.map_or("any shard".to_owned(), |number| format!("shard-{number}"));
-    format!(
-        "the node at {address} has no replica of {of}; `nearstate status` shows which nodes have \
-         one"
-    )
-}
-
-fn counts_json(counts: &Counts) -> Value {
-    counts.iter().map(|(name, count)| (name.clone(), Value::from(*count))).collect()
-}
-
 /// The counters that are not 0.
-fn counts_words(counts: &Counts) -> String {
+fn counts_words(counts: &NamedCounts) -> String {
     let some = counts.iter().filter(|(_, count)| *count > 0);
-    let words: Vec<_> = some.map(|(name, count)| format!("{} {name}", grouped(*count))).collect();
+    let words: Vec<_> = some.map(|(name, count)| format!("{} {name}", grouped(count))).collect();
     if words.is_empty() { "none".to_owned() } else { words.join(", ") }
 }
 
-fn as_table(seen: &[ShardStat]) -> TextTable {
+fn table(replicas: &[ReplicaStats]) -> TextTable {
     let mut table = TextTable::new(&[
         ("shard", Align::Left),
         ("entries", Align::Right),
@@ -124,7 +69,7 @@ fn as_table(seen: &[ShardStat]) -> TextTable {
         ("outcomes", Align::Right),
         ("lease left", Align::Right),
     ]);
-    for (shard, stat) in seen {
+    for stat in replicas {
         let counts = match &stat.table {
             Some(table) => [
                 grouped(table.entries.into()),
@@ -139,11 +84,11 @@ fn as_table(seen: &[ShardStat]) -> TextTable {
         } else {
             format!("{} ms", stat.lease_left_ms)
         };
-        let mut cells = vec![shard.to_string()];
+        let mut cells = vec![stat.shard.to_string()];
         cells.extend(counts);
         cells.extend([
-            grouped(stat.last_log.0),
-            grouped(stat.applied.0),
+            grouped(stat.last_log),
+            grouped(stat.applied),
             grouped(stat.outcomes_remembered),
             lease,
         ]);
@@ -152,7 +97,7 @@ fn as_table(seen: &[ShardStat]) -> TextTable {
     table
 }
 
-fn note(stat: &StoreStat) -> String {
+fn note(stat: &ReplicaStats) -> String {
     let mut words = match &stat.table {
         Some(table) => table_note(table),
         None => "no table; ".to_owned(),
@@ -177,7 +122,7 @@ fn by_position(first: usize, counts: &[u32]) -> String {
     if words.is_empty() { "none".to_owned() } else { words.join(", ") }
 }
 
-fn table_note(table: &TableStat) -> String {
+fn table_note(table: &TableUse) -> String {
     let mut words = format!(
         "memory: {} MiB, {}; entries by distance from the cell of their hash: {}; ",
         table.bytes.div_ceil(1 << 20),
@@ -196,33 +141,4 @@ fn table_note(table: &TableStat) -> String {
         ));
     }
     words
-}
-
-fn as_json((shard, stat): &ShardStat) -> Value {
-    let table = stat.table.as_ref().map(|table| {
-        json!({
-            "entries": table.entries,
-            "capacity": table.capacity,
-            "overflow": table.overflow,
-            "overflow_places": table.overflow_places,
-            "displacements": table.displacements,
-            "distances": table.distances,
-            "probes": table.probes,
-            "bytes": table.bytes,
-            "memory": table.memory,
-            "unreadable": table.unreadable,
-            "misplaced": table.misplaced,
-        })
-    });
-    json!({
-        "shard": shard.0,
-        "last_log": stat.last_log.0,
-        "applied": stat.applied.0,
-        "decisions": counts_json(&stat.decisions),
-        "outcomes_remembered": stat.outcomes_remembered,
-        "lease_left_ms": stat.lease_left_ms,
-        "is_durable": stat.is_durable,
-        "disk_is_full": stat.disk_is_full,
-        "table": table,
-    })
 }

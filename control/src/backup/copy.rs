@@ -1,0 +1,104 @@
+//! Writes the states of all shards to a writer, and checks that they fit together.
+
+use super::fetch::ShardState;
+use super::{BackupError, BackupReport, blocking};
+use crate::client::ClusterClient;
+use crate::store::requests::flow_shards;
+use crate::store::shard_numbers;
+use nearstate_placement::backup_file::{BackupFacts, BackupWriter, ShardFacts};
+use nearstate_placement::system::SystemMachine;
+use nearstate_store::ShardId;
+use nearstate_store::flow::first_state::CopyFacts;
+use serde::Serialize;
+use std::io::Write;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+/// Tells that a backup begins to copy a flow shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct BackupProgress {
+    /// The shard.
+    #[serde(serialize_with = "shard_numbers::one")]
+    pub shard: ShardId,
+    /// Number of the flow shards that are written.
+    pub done: usize,
+    /// Number of all flow shards.
+    pub total: usize,
+}
+
+/// A backup that is being written. Its methods block.
+struct Unfinished {
+    writer: BackupWriter<Box<dyn Write + Send>>,
+    /// The slots in the written states, each with its shard.
+    slots: Vec<(u16, u16)>,
+}
+
+impl Unfinished {
+    fn add(mut self, shard: ShardId, state: ShardState) -> Result<Self, BackupError> {
+        let ShardState { owner, copied, bytes } = state;
+        let CopyFacts { slots, entries, .. } =
+            CopyFacts::read(&bytes).map_err(|source| BackupError::State { node: owner, source })?;
+        let slots: Vec<u16> = slots.iter().map(|slot| slot.0).collect();
+        self.slots.extend(slots.iter().map(|slot| (*slot, shard.0)));
+        let log_index = copied.log_index;
+        let facts = ShardFacts { shard: shard.0, log_index, entries, slots, ..Default::default() };
+        self.writer.add(facts, &bytes).map_err(BackupError::Write)?;
+        Ok(self)
+    }
+
+    /// Completes the backup with what the state of the system shard says about the cluster.
+    fn finish(
+        mut self,
+        system: ShardState,
+        cluster: String,
+        began: SystemTime,
+    ) -> Result<BackupReport, BackupError> {
+        let (map, settings) = SystemMachine::read_snapshot(&system.bytes)
+            .map_err(|source| BackupError::State { node: system.owner, source })?;
+        // Each slot belongs to one shard of the map. So no slot is missing, and none is there twice.
+        self.slots.sort_unstable();
+        if !map.moves.is_empty() || !self.slots.into_iter().eq((0..).zip(map.slot_to_shard)) {
+            return Err(BackupError::SlotsMove);
+        }
+        let facts = BackupFacts {
+            cluster,
+            lineage: map.lineage,
+            time_ms: began.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64,
+            slots: map.slots,
+            first_values: system.copied.first_values,
+            settings,
+            shards: Vec::new(),
+        };
+        let (_, facts) = self.writer.finish(facts).map_err(BackupError::Write)?;
+        Ok(BackupReport::new(&facts))
+    }
+}
+
+impl ClusterClient {
+    /// Writes a backup to `to`, which may block: the writes run on the runtime's blocking threads.
+    /// After an error the backup lacks its end, and readers refuse it.
+    ///
+    /// # Errors
+    /// If a shard has no owner for 30 s, slots are moving, or the writer fails.
+    pub async fn backup(
+        &self,
+        to: Box<dyn Write + Send>,
+        on_progress: &mut (dyn FnMut(BackupProgress) + Send),
+    ) -> Result<BackupReport, BackupError> {
+        let began = SystemTime::now();
+        let shards = flow_shards(&self.map().await?);
+        let writer = blocking(|| BackupWriter::begin(to)).await.map_err(BackupError::Write)?;
+        let mut backup = Unfinished { writer, slots: Vec::new() };
+        let total = shards.len();
+        for (done, owned) in shards.into_iter().enumerate() {
+            let shard = owned.shard;
+            on_progress(BackupProgress { shard, done, total });
+            let state = self.shard_state(shard).await?;
+            backup = blocking(move || backup.add(shard, state)).await?;
+        }
+        // Flows refer to versions of the settings. So the settings are copied last.
+        let system = self.shard_state(ShardId::SYSTEM).await?;
+        let cluster = self.target().cluster.clone();
+        blocking(move || backup.finish(system, cluster, began)).await
+    }
+}

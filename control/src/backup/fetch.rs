@@ -1,0 +1,109 @@
+//! Fetches the state of one shard from its owner, part by part.
+
+use super::BackupError;
+use crate::client::{ANSWER_TIMEOUT, ClusterClient, Message, Peer, RequestError, Wait};
+use crate::store::requests::owner_address;
+use nearstate_placement::backup_messages::{BackupAnswer, BackupRequest, CopiedShard};
+use nearstate_store::ShardId;
+use nearstate_store::consensus::SNAPSHOT_BYTES_MAX;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// How long to look for the owner of a shard.
+const OWNER_TIMEOUT: Duration = Duration::from_secs(30);
+/// Pause between two attempts.
+const PAUSE: Duration = Duration::from_millis(200);
+/// Timeout until a node has copied a shard.
+const COPY_TIMEOUT: Duration = Duration::from_secs(120);
+
+impl Message for BackupRequest {
+    type Answer = BackupAnswer;
+
+    fn to_bytes(&self) -> Vec<u8> {
+        self.encode()
+    }
+
+    fn read_answer(bytes: &[u8], node: &Peer) -> Result<BackupAnswer, RequestError> {
+        match BackupAnswer::decode(bytes.to_vec()) {
+            Ok(BackupAnswer::Refused(reason)) => {
+                Err(RequestError::Refused { node: node.clone(), reason, retry: true })
+            }
+            Ok(answer) => Ok(answer),
+            Err(_) => Err(RequestError::TooOld(node.clone())),
+        }
+    }
+
+    fn timeout(&self) -> Duration {
+        match self {
+            Self::CopyShard { .. } => COPY_TIMEOUT,
+            Self::CopyPart { .. } => ANSWER_TIMEOUT,
+        }
+    }
+
+    fn is_read_only(&self) -> bool {
+        true
+    }
+}
+
+/// The state of a shard, as its owner has copied it.
+pub(super) struct ShardState {
+    pub(super) owner: Peer,
+    pub(super) copied: CopiedShard,
+    pub(super) bytes: Vec<u8>,
+}
+
+impl ClusterClient {
+    /// Fetches the state of a shard from its owner. Tries again while the owner changes.
+    pub(super) async fn shard_state(&self, shard: ShardId) -> Result<ShardState, BackupError> {
+        let mut waiting = self.begin_waiting();
+        loop {
+            match self.fetch_state(shard).await {
+                Err(error) if may_pass(&error) && waiting.elapsed() < OWNER_TIMEOUT => {
+                    waiting.still_for(match error {
+                        BackupError::Request(
+                            RequestError::NoAnswer { node, .. }
+                            | RequestError::Refused { node, .. },
+                        ) => Wait::Answer(node),
+                        _ => Wait::Owner(shard),
+                    });
+                }
+                ended => return ended,
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    async fn fetch_state(&self, shard: ShardId) -> Result<ShardState, BackupError> {
+        let owner = owner_address(&self.map().await?, shard).ok_or(BackupError::NoOwner(shard))?;
+        let connection = self.connect(owner).await?;
+        let unexpected = || BackupError::from(RequestError::Unexpected(connection.node().clone()));
+        let reply = connection.send(&BackupRequest::CopyShard { shard: shard.0 }).await?;
+        let BackupAnswer::Copied(copied) = reply.answer else { return Err(unexpected()) };
+        let size = usize::try_from(copied.bytes).ok().filter(|size| *size <= SNAPSHOT_BYTES_MAX);
+        let size = size.ok_or_else(unexpected)?;
+        let mut bytes = Vec::new();
+        bytes.try_reserve_exact(size).map_err(|_| BackupError::Memory { shard, bytes: size })?;
+        while bytes.len() < size {
+            let request = BackupRequest::CopyPart { copy: copied.copy, from: bytes.len() as u64 };
+            match connection.send(&request).await?.answer {
+                BackupAnswer::Part(part) if (1..=size - bytes.len()).contains(&part.len()) => {
+                    bytes.extend_from_slice(&part);
+                }
+                _ => return Err(unexpected()),
+            }
+        }
+        Ok(ShardState { owner: reply.node, copied, bytes })
+    }
+}
+
+/// Whether another attempt may succeed, for example because a shard just changes its owner.
+fn may_pass(error: &BackupError) -> bool {
+    let is_passing = |error: &RequestError| {
+        matches!(error, RequestError::NoAnswer { .. } | RequestError::Refused { .. })
+    };
+    match error {
+        BackupError::Request(RequestError::AllFailed(errors)) => errors.iter().any(is_passing),
+        BackupError::Request(error) => is_passing(error),
+        other => matches!(other, BackupError::NoOwner(_)),
+    }
+}

@@ -1,0 +1,326 @@
+//! Ends the entries of a flow, an endpoint or a host, also while hosts use them.
+//!
+//! Firewall rules decide about new flows only, so operators end existing flows after a change of
+//! rules or to cut a host off. The owners end the entries as if they had expired: the port of a
+//! mapping rests before another host gets it. The next packet is judged as the first packet of a
+//! flow.
+
+use super::FlowError;
+use super::entries::FlowEntries;
+use super::named_flow::{NamedFlow, without_ip_version};
+use crate::client::{ClusterClient, To};
+use crate::store::requests::{OwnedShard, Survey, flow_shards};
+use crate::store::scan::{EntryFilter, EntryPages};
+use crate::store::shard_numbers;
+use nearstate_nf_node::nf::firewall;
+use nearstate_nf_node::nf::nat44::Mapping;
+use nearstate_nf_node::nf::rules::{Action, RuleSet};
+use nearstate_nf_node::nf::state_key::{self, KeyKind};
+use nearstate_placement::limits::{END_KEYS_MAX, GET_KEYS_MAX};
+use nearstate_placement::store_api::{HeldEntry, StoreRequest, StoreResponse};
+use nearstate_placement::{FlowTuple, Map};
+use nearstate_store::{Endpoint, Key, ShardId, TenantId};
+use serde::Serialize;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+
+/// How often entries are ended. Hosts may open new flows between two searches.
+const ROUNDS_MAX: usize = 4;
+
+/// The entries that are to end.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum FlowSelection {
+    /// All entries of an address. For an external address of a NAT: all its mappings.
+    Host {
+        /// The address.
+        address: IpAddr,
+        /// The tenant that the address belongs to.
+        tenant: TenantId,
+    },
+    /// The entries of a flow without its NAT mapping, or all entries of one endpoint.
+    Flow(NamedFlow),
+    /// The flows that these firewall rules deny.
+    Denied(RuleSet),
+}
+
+/// The entries that would end, each in words.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct EndPreview {
+    /// The entries.
+    pub would_end: Vec<String>,
+    /// Shards that were not searched, because their owner did not answer.
+    #[serde(serialize_with = "shard_numbers::list")]
+    pub no_answer: Vec<ShardId>,
+}
+
+/// What became of the selected entries, each in words.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct EndReport {
+    /// Entries that have ended.
+    pub ended: Vec<String>,
+    /// Entries that have not ended, or that hosts have opened again.
+    pub still_there: Vec<String>,
+    /// Entries that were told to end, in shards that did not answer afterwards.
+    pub not_known: Vec<String>,
+    /// Shards that the last search missed, because their owner did not answer.
+    #[serde(serialize_with = "shard_numbers::list")]
+    pub no_answer: Vec<ShardId>,
+}
+
+impl EndReport {
+    /// Number of the entries that were found.
+    #[must_use]
+    pub const fn found(&self) -> usize {
+        self.ended.len() + self.still_there.len() + self.not_known.len()
+    }
+
+    /// Whether all owners have confirmed that no selected entry is left.
+    #[must_use]
+    pub const fn is_complete(&self) -> bool {
+        self.still_there.is_empty() && self.no_answer.is_empty()
+    }
+
+    /// Compares the entries that were told to end with the last search.
+    fn new(requested: &BTreeMap<Key, ShardId>, last: Search) -> Self {
+        let left: BTreeSet<&Key> = last.keys().collect();
+        let mut report = Self::default();
+        for (key, shard) in requested.iter().filter(|(key, _)| !left.contains(key)) {
+            let is_silent = last.silent.contains(shard);
+            let list = if is_silent { &mut report.not_known } else { &mut report.ended };
+            list.push(state_key::words(key));
+        }
+        let still_there = left.into_iter().map(state_key::words).collect();
+        Self { still_there, no_answer: last.silent, ..report }
+    }
+}
+
+/// Result of one search at all owners.
+#[derive(Default)]
+struct Search {
+    /// The shards that have selected entries.
+    found: Vec<ShardKeys>,
+    /// Shards without an answer from their owner.
+    silent: Vec<ShardId>,
+}
+
+impl Search {
+    fn keys(&self) -> impl Iterator<Item = &Key> {
+        self.found.iter().flat_map(|shard| &shard.keys)
+    }
+}
+
+/// The selected entries of one shard.
+struct ShardKeys {
+    shard: ShardId,
+    owner: SocketAddr,
+    keys: Vec<Key>,
+}
+
+impl ClusterClient {
+    /// Returns the entries that [`Self::end_flows`] would end, and changes nothing.
+    ///
+    /// # Errors
+    /// If the ports of a flow do not fit its protocol, or no node answers.
+    pub async fn preview_end(&self, mut selection: FlowSelection) -> Result<EndPreview, FlowError> {
+        let map = self.prepare(&mut selection).await?;
+        let search = self.search(&map, &selection).await;
+        let would_end = search.keys().map(state_key::words).collect();
+        Ok(EndPreview { would_end, no_answer: search.silent })
+    }
+
+    /// Ends the selected entries, and searches again to confirm that they are gone.
+    ///
+    /// # Errors
+    /// If the ports of a flow do not fit its protocol, or no node answers.
+    pub async fn end_flows(&self, mut selection: FlowSelection) -> Result<EndReport, FlowError> {
+        let mut map = self.prepare(&mut selection).await?;
+        let mut requested = BTreeMap::new();
+        let mut search = self.search(&map, &selection).await;
+        for _ in 0..ROUNDS_MAX {
+            if search.found.is_empty() {
+                break;
+            }
+            for ShardKeys { shard, owner, keys } in search.found {
+                requested.extend(keys.iter().map(|key| (*key, shard)));
+                for keys in keys.chunks(END_KEYS_MAX) {
+                    // The next search shows whether this request took effect.
+                    self.end_keys(owner, shard, keys).await;
+                }
+            }
+            // Ownership of a shard may have changed.
+            map = self.map().await.unwrap_or(map);
+            search = self.search(&map, &selection).await;
+        }
+        Ok(EndReport::new(&requested, search))
+    }
+
+    /// Checks a flow, and replaces its external endpoint by the inside one. Returns the map.
+    async fn prepare(&self, selection: &mut FlowSelection) -> Result<Map, FlowError> {
+        let FlowSelection::Flow(flow) = selection else { return Ok(self.map().await?) };
+        flow.check()?;
+        let map = self.map().await?;
+        let found = FlowEntries::read(&mut Survey::new(self, &map), flow.keys()).await;
+        *flow = flow.behind_nat(&found.held()).unwrap_or(*flow);
+        Ok(map)
+    }
+
+    /// Tells a node to end entries of a shard. Returns whether it answers as the shard's owner.
+    async fn end_keys(&self, owner: SocketAddr, shard: ShardId, keys: &[Key]) -> bool {
+        let request = StoreRequest::End { shard, keys: keys.to_vec() };
+        let reply = self.send(To::Node(owner), &request).await;
+        reply.is_ok_and(|reply| reply.answer == StoreResponse::Ended(true))
+    }
+
+    async fn search(&self, map: &Map, selection: &FlowSelection) -> Search {
+        let mut search = Search::default();
+        for shard in flow_shards(map) {
+            match self.search_shard(shard, selection).await {
+                Some(found) if found.keys.is_empty() => {}
+                Some(found) => search.found.push(found),
+                None => search.silent.push(shard.shard),
+            }
+        }
+        search
+    }
+
+    /// Finds the selected entries of a shard. Returns `None` if its owner does not answer.
+    async fn search_shard(
+        &self,
+        OwnedShard { shard, owner }: OwnedShard,
+        selection: &FlowSelection,
+    ) -> Option<ShardKeys> {
+        let owner = owner?;
+        let mut keys = Vec::new();
+        let mut select = |held: Vec<HeldEntry>| {
+            let selected = held.iter().filter(|held| held.shard == shard && selection.holds(held));
+            keys.extend(selected.map(|held| held.key));
+        };
+        // The keys of one flow are known. For everything else the whole shard is listed.
+        if let FlowSelection::Flow(flow @ NamedFlow { other: Some(_), .. }) = selection {
+            for keys in flow.keys().chunks(GET_KEYS_MAX) {
+                let request = StoreRequest::Get(keys.to_vec());
+                let reply = self.send(To::Node(owner), &request).await.ok()?;
+                let StoreResponse::Get(held) = reply.answer else { return None };
+                select(held);
+            }
+        } else {
+            let mut pages = EntryPages::new(self, self.peer(owner), EntryFilter::shard(shard));
+            while let Some(held) = pages.next_held().await.ok()? {
+                select(held);
+            }
+        }
+        // An empty result counts only if the node owns the shard.
+        self.end_keys(owner, shard, &[]).await.then_some(ShardKeys { shard, owner, keys })
+    }
+}
+
+impl FlowSelection {
+    /// Whether this entry is to end. Entries that end together with another entry are left out.
+    fn holds(&self, held: &HeldEntry) -> bool {
+        let key = &held.key;
+        match self {
+            Self::Denied(rules) => denies(rules, held),
+            Self::Host { address, tenant } => {
+                key.tenant() == *tenant
+                    && ends_of(held).is_some_and(|ends| ends.iter().any(|it| it.ip() == *address))
+            }
+            Self::Flow(flow) => {
+                let Some([first, second]) = ends_of(held) else { return false };
+                // A NAT's permission without a port is for all ports of the remote host.
+                let has_all_ports =
+                    KeyKind::of(key) == Some(KeyKind::NatFilter) && second.port == 0;
+                let has = |end: Endpoint| {
+                    end == first || end == second || has_all_ports && end.address == second.address
+                };
+                key.tenant() == flow.tenant
+                    && without_ip_version(key.protocol()) == without_ip_version(flow.protocol)
+                    && flow.endpoints().all(has)
+            }
+        }
+    }
+}
+
+/// The endpoints by which an entry is selected. `None` for entries that end with another one.
+fn ends_of(held: &HeldEntry) -> Option<[Endpoint; 2]> {
+    use KeyKind::{Balance, BalanceReply, Firewall, HairpinIn, HairpinOut, NatFilter, NatOut};
+    let (first, second) = held.key.ends();
+    match KeyKind::of(&held.key)? {
+        NatOut => Some([first, Mapping::decode(&held.value).to]),
+        NatFilter | Firewall | Balance | BalanceReply | HairpinOut | HairpinIn => {
+            Some([first, second])
+        }
+        _ => None,
+    }
+}
+
+/// Whether an entry is a flow of the firewall, and rules deny the first packet of that flow.
+fn denies(rules: &RuleSet, HeldEntry { key, value, .. }: &HeldEntry) -> bool {
+    if KeyKind::of(key) != Some(KeyKind::Firewall) {
+        return false;
+    }
+    let Some(flow) = firewall::Flow::decode(value) else { return false };
+    let (low, high) = key.ends();
+    let (source, destination) = if flow.opened_by_high { (high, low) } else { (low, high) };
+    let tuple = FlowTuple { protocol: key.protocol(), source, destination };
+    rules.decide(flow.opened_from, &tuple) == Some(Action::Deny)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::entry::samples::held;
+    use crate::store::entry::socket_address;
+
+    const HOST: Endpoint = Endpoint::v4([10, 0, 0, 1], 4000);
+    const WEB: Endpoint = Endpoint::v4([192, 0, 2, 1], 80);
+    const EXTERNAL: Endpoint = Endpoint::v4([198, 19, 0, 1], 1024);
+
+    #[test]
+    fn a_flow_ends_alone_and_an_endpoint_with_all_its_entries() {
+        let tenant = TenantId(0);
+        let to_web = |source| FlowTuple { protocol: 6, source, destination: WEB };
+        let keys = [
+            state_key::nat_out(tenant, 6, HOST),
+            state_key::nat_in(tenant, 6, EXTERNAL),
+            state_key::firewall(tenant, &to_web(HOST)),
+            state_key::nat_filter(tenant, 6, HOST, Endpoint { port: 0, ..WEB }),
+            state_key::firewall(tenant, &to_web(Endpoint { port: 4001, ..HOST })),
+            state_key::nat_out(tenant, 17, HOST),
+        ];
+        let flow = |one, other: Option<Endpoint>| {
+            FlowSelection::Flow(NamedFlow::new(6, socket_address(one), other.map(socket_address)))
+        };
+        let host = |text: &str| FlowSelection::Host { address: text.parse().unwrap(), tenant };
+        let rows = [
+            (flow(HOST, Some(WEB)), vec![2, 3]),
+            (flow(WEB, Some(HOST)), vec![2, 3]),
+            (flow(HOST, None), vec![0, 2, 3]),
+            (host("10.0.0.1"), vec![0, 2, 3, 4, 5]),
+            (host("192.0.2.1"), vec![2, 3, 4]),
+            (host("10.0.0.2"), vec![]),
+            (host("198.19.0.1"), vec![0, 5]),
+            (host("::"), vec![]),
+        ];
+        for (selection, expected) in rows {
+            let is_selected = |at: &usize| selection.holds(&held(keys[*at], EXTERNAL));
+            let found: Vec<usize> = (0..keys.len()).filter(is_selected).collect();
+            assert_eq!(found, expected, "{selection:?}");
+        }
+    }
+
+    #[test]
+    fn an_entry_has_ended_only_if_its_owner_no_longer_lists_it() {
+        let keys =
+            [1, 2, 3].map(|port| state_key::nat_out(TenantId(0), 6, Endpoint { port, ..HOST }));
+        let requested = keys.into_iter().zip([1, 1, 2].map(ShardId)).collect();
+        let owner = socket_address(WEB);
+        let found = vec![ShardKeys { shard: ShardId(1), owner, keys: vec![keys[1]] }];
+        let report = EndReport::new(&requested, Search { found, silent: vec![ShardId(2)] });
+        assert!(report.found() == 3 && !report.is_complete());
+        let words = keys.map(|key| vec![state_key::words(&key)]);
+        assert_eq!([report.ended, report.still_there, report.not_known], words);
+    }
+}

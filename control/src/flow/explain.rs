@@ -1,0 +1,287 @@
+//! Collects everything about one flow. No state changes.
+//!
+//! The report has the flow's entries, the port block of its NAT mapping, its packets that nodes
+//! dropped last, and the traces of a next packet and its reply.
+
+use super::entries::FlowEntries;
+use super::named_flow::{NamedFlow, endpoint};
+use super::probe::Probe;
+use super::trace::{LeavingPacket, Trace, address_of};
+use super::{FlowError, TCP};
+use crate::client::ClusterClient;
+use crate::store::requests::Survey;
+use core::fmt;
+use core::ops::RangeInclusive;
+use nearstate_nf_node::nf::nat44::Mapping;
+use nearstate_nf_node::nf::state_key::KeyKind;
+use nearstate_nf_node::verdict::DropReason;
+use nearstate_placement::limits::DROPS_MAX;
+use nearstate_placement::store_api::{FlowEnd, HeldEntry, StoreRequest, StoreResponse};
+use nearstate_placement::{FlowTuple, Map, Side};
+use nearstate_store::pools::spec::BLOCK_PORTS;
+use nearstate_store::{Address, Endpoint};
+use serde::{Serialize, Serializer};
+use std::net::{IpAddr, SocketAddr};
+
+/// Everything that the cluster knows of a flow.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct FlowReport {
+    /// The flow with its inside endpoint, if the request named an external endpoint of a NAT.
+    #[serde(skip)]
+    pub behind_nat: Option<NamedFlow>,
+    /// The inside endpoint, if the request named it second.
+    #[serde(skip)]
+    pub inside: Option<SocketAddr>,
+    /// Epoch of the map by which the nodes were asked.
+    pub epoch: u64,
+    /// The flow's entries, on both sides of a NAT.
+    #[serde(flatten)]
+    pub found: FlowEntries,
+    /// The port block of the flow's NAT mapping.
+    pub ports: Option<PortBlock>,
+    /// The flow's packets that nodes dropped last, the newest first.
+    pub dropped: Vec<FlowDrop>,
+    /// The next packet and its reply. Empty if the request named one endpoint.
+    pub packets: Vec<TracedPacket>,
+}
+
+/// The port block of a mapping, and all ports of its inside host. It serializes as its text.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PortBlock {
+    /// The block's external address.
+    pub address: IpAddr,
+    /// The block's ports.
+    pub ports: RangeInclusive<u16>,
+    /// The inside host.
+    pub host: IpAddr,
+    /// Number of the host's blocks. 0 if unknown: owners list only the hosts with the most ports.
+    pub blocks: u32,
+    /// Ports that the host's mappings use.
+    pub live: u64,
+    /// Returned ports of the host that wait before another host gets them.
+    pub resting: u64,
+}
+
+impl fmt::Display for PortBlock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { address, ports, host, blocks, live, resting } = self;
+        write!(f, "its port is of the block {address} ports {} to {}", ports.start(), ports.end())?;
+        if *blocks == 0 {
+            return Ok(());
+        }
+        write!(
+            f,
+            "; blocks of {host}: {blocks}, ports in use: {live}, ports resting after use: {resting}"
+        )
+    }
+}
+
+impl Serialize for PortBlock {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_str(self)
+    }
+}
+
+/// A packet of the flow that a node has dropped.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct FlowDrop {
+    /// Name and id of the node.
+    pub node: String,
+    /// Time since the drop.
+    pub ago_ms: u64,
+    /// Whether the packet arrived on the inside.
+    pub from_inside: bool,
+    /// Source of the packet.
+    pub source: SocketAddr,
+    /// Destination of the packet.
+    pub destination: SocketAddr,
+    /// Name of the drop reason.
+    pub reason: String,
+}
+
+impl FlowDrop {
+    /// The drop reason in words, unless only another release knows it.
+    #[must_use]
+    pub fn meaning(&self) -> Option<&'static str> {
+        let known = DropReason::ALL.iter().find(|known| known.name() == self.reason);
+        known.map(|known| known.meaning())
+    }
+}
+
+/// A packet that was built for the flow, and its trace.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct TracedPacket {
+    /// The packet in words.
+    pub packet: String,
+    /// One line for each step.
+    pub trace: Vec<String>,
+    /// The packet as it would leave, or `None` if the node would drop it.
+    pub leaves: Option<LeavingPacket>,
+}
+
+/// How much of a flow the owners hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Known {
+    Nothing,
+    /// Only entries of an endpoint. Another flow of that endpoint may have made them.
+    Mapping,
+    Flow,
+}
+
+impl Known {
+    fn of(found: &[HeldEntry]) -> Self {
+        use KeyKind::{Balance, BalanceReply, Firewall};
+        let owned = || found.iter().filter(|held| held.is_current).map(|it| KeyKind::of(&it.key));
+        if owned().any(|kind| matches!(kind, Some(Firewall | Balance | BalanceReply))) {
+            Self::Flow
+        } else if owned().next().is_some() {
+            Self::Mapping
+        } else {
+            Self::Nothing
+        }
+    }
+}
+
+impl ClusterClient {
+    /// Explains a flow. The traced packet goes from the first endpoint to the second, unless a NAT
+    /// mapping shows that the second one is inside.
+    ///
+    /// # Errors
+    /// If the ports do not fit the protocol, or no node answers.
+    pub async fn explain(&self, flow: NamedFlow) -> Result<FlowReport, FlowError> {
+        flow.check()?;
+        let map = self.map().await?;
+        let mut survey = Survey::new(self, &map);
+        let mut found = FlowEntries::read(&mut survey, flow.keys()).await;
+        let behind_nat = flow.behind_nat(&found.held());
+        if let Some(flow) = behind_nat {
+            found = FlowEntries::read(&mut survey, flow.keys()).await;
+        }
+        let flow = behind_nat.unwrap_or(flow);
+        let swapped = flow.inside_first(&found.held());
+        let flow = swapped.unwrap_or(flow);
+        let external = external_endpoint(&found.held());
+        let mut ports = None;
+        if let Some(external) = external {
+            found.read_more(&mut survey, flow.external_keys(external)).await;
+            ports = Some(self.port_block(&map, flow.one.ip(), external).await);
+        }
+        let packets = self.trace_flow(&flow, Known::of(&found.held())).await?;
+        let dropped = drops(&mut survey, flow.protocol, flow_ends(&flow, external, &packets)).await;
+        let inside = swapped.map(|flow| flow.one);
+        Ok(FlowReport { behind_nat, inside, epoch: map.epoch.0, found, ports, dropped, packets })
+    }
+
+    async fn port_block(&self, map: &Map, host: IpAddr, external: Endpoint) -> PortBlock {
+        let counts = self.port_counts(map).await;
+        let holder = Endpoint::new(host, 0).address;
+        let holders = counts.shards.iter().flat_map(|shard| &shard.holders);
+        let parts = holders.filter(|part| Address::from_octets(part.holder) == holder);
+        let first = external.port / BLOCK_PORTS * BLOCK_PORTS;
+        PortBlock {
+            address: external.ip(),
+            ports: first..=first + (BLOCK_PORTS - 1),
+            host: holder.ip(),
+            blocks: parts.clone().map(|part| part.blocks).sum(),
+            live: parts.clone().map(|part| part.live).sum(),
+            resting: parts.map(|part| part.resting).sum(),
+        }
+    }
+
+    /// Traces the flow's next packet, or its first one if no owner knows the flow, and the reply.
+    async fn trace_flow(
+        &self,
+        flow: &NamedFlow,
+        known: Known,
+    ) -> Result<Vec<TracedPacket>, FlowError> {
+        let Some(destination) = flow.other.map(endpoint) else { return Ok(Vec::new()) };
+        let protocol = flow.protocol;
+        let words = match (protocol, known) {
+            (TCP, Known::Flow) => "a TCP segment with ACK",
+            (TCP, _) => "the segment that opens the connection (SYN)",
+            (_, Known::Nothing) => "the first packet",
+            _ => "the next packet",
+        };
+        let probe = if known == Known::Flow { Probe::Next } else { Probe::First };
+        let tuple = FlowTuple { protocol, source: endpoint(flow.one), destination };
+        let next = self.trace_probe(words, probe, Side::Inside, tuple).await?;
+        let mut reply = None;
+        if let Some(left) = next.as_ref().and_then(|next| next.leaves)
+            && known != Known::Nothing
+        {
+            let side = if left.to_inside { Side::Inside } else { Side::Outside };
+            let source = endpoint(left.destination);
+            let tuple = FlowTuple { protocol, source, destination: endpoint(left.source) };
+            reply = self.trace_probe("the reply", Probe::Reply, side, tuple).await?;
+        }
+        // A reply that needs the entries of the first packet is dropped only because a trace
+        // commits none. Its trace would mislead.
+        let reply = reply.filter(|reply| known == Known::Flow || reply.leaves.is_some());
+        Ok(next.into_iter().chain(reply).collect())
+    }
+
+    /// Builds a packet and traces it. Returns `None` if no such packet can be built.
+    async fn trace_probe(
+        &self,
+        words: &str,
+        probe: Probe,
+        side: Side,
+        tuple: FlowTuple,
+    ) -> Result<Option<TracedPacket>, FlowError> {
+        let Some(frame) = probe.frame(&tuple) else { return Ok(None) };
+        let Trace { lines, leaves } = self.trace(side, frame).await?;
+        let from = if side == Side::Inside { "inside" } else { "outside" };
+        let packet = format!("{words}, from the {from}: {} -> {}", tuple.source, tuple.destination);
+        Ok(Some(TracedPacket { packet, trace: lines, leaves }))
+    }
+}
+
+/// The external endpoint of the flow's NAT mapping, if the flow has a mapping.
+fn external_endpoint(found: &[HeldEntry]) -> Option<Endpoint> {
+    let mappings = found.iter().filter(|held| KeyKind::of(&held.key) == Some(KeyKind::NatOut));
+    let newest = mappings.max_by_key(|held| (held.is_current, held.version));
+    newest.map(|held| Mapping::decode(&held.value).to)
+}
+
+/// The endpoints that packets of the flow have, before and after their translation.
+fn flow_ends(
+    flow: &NamedFlow,
+    external: Option<Endpoint>,
+    traced: &[TracedPacket],
+) -> Vec<FlowEnd> {
+    // Nodes list all drops of a single endpoint, but only those between the ends of a longer list.
+    let external = external.filter(|_| flow.other.is_some());
+    let translated = traced.iter().filter_map(|packet| packet.leaves);
+    let translated = translated.flat_map(|left| [left.source, left.destination]).map(endpoint);
+    let mut ends = Vec::new();
+    for end in flow.endpoints().chain(external).chain(translated) {
+        let end = FlowEnd { address: end.address.octets(), port: end.port };
+        if !ends.contains(&end) {
+            ends.push(end);
+        }
+    }
+    ends
+}
+
+/// The packets between these ends that nodes dropped last, the newest first.
+async fn drops(survey: &mut Survey<'_>, protocol: u8, ends: Vec<FlowEnd>) -> Vec<FlowDrop> {
+    let mut all = Vec::new();
+    for (member, answer) in survey.ask(&StoreRequest::Drops { protocol, ends }).await {
+        let StoreResponse::Drops(packets) = answer else { continue };
+        all.extend(packets.into_iter().map(|packet| FlowDrop {
+            node: member.label(),
+            ago_ms: packet.ago_ms,
+            from_inside: packet.side == Side::Inside,
+            source: address_of(packet.source),
+            destination: address_of(packet.destination),
+            reason: packet.reason,
+        }));
+    }
+    all.sort_by_key(|packet| packet.ago_ms);
+    all.truncate(DROPS_MAX);
+    all
+}

@@ -1,0 +1,218 @@
+//! A flow as an operator names it, and the keys of its entries.
+
+use super::{FlowError, ICMP, ICMPV6, TCP, UDP};
+use crate::store::entry::socket_address;
+use core::fmt;
+use nearstate_nf_node::nf::nat44::Mapping;
+use nearstate_nf_node::nf::state_key;
+use nearstate_placement::FlowTuple;
+use nearstate_placement::protocol::has_ports;
+use nearstate_placement::store_api::HeldEntry;
+use nearstate_store::{Endpoint, Key, TenantId};
+use std::net::SocketAddr;
+
+/// A flow, or one of its endpoints. Its text shows the endpoints.
+///
+/// For ICMP the port is the identifier. Protocols without ports have port 0.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NamedFlow {
+    /// IP protocol number.
+    pub protocol: u8,
+    /// One endpoint.
+    pub one: SocketAddr,
+    /// The other endpoint.
+    pub other: Option<SocketAddr>,
+    /// The tenant that the flow belongs to.
+    pub tenant: TenantId,
+}
+
+impl fmt::Display for NamedFlow {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.one)?;
+        self.other.map_or(Ok(()), |other| write!(f, " <-> {other}"))
+    }
+}
+
+pub(super) fn endpoint(address: SocketAddr) -> Endpoint {
+    Endpoint::new(address.ip(), address.port())
+}
+
+/// Treats ICMPv6 as ICMP, as a NAT64 does in the keys of its mappings.
+pub(super) const fn without_ip_version(protocol: u8) -> u8 {
+    if protocol == ICMPV6 { ICMP } else { protocol }
+}
+
+impl NamedFlow {
+    /// A flow of tenant 0.
+    #[must_use]
+    pub const fn new(protocol: u8, one: SocketAddr, other: Option<SocketAddr>) -> Self {
+        Self { protocol, one, other, tenant: TenantId(0) }
+    }
+
+    /// Sets the tenant.
+    #[must_use]
+    pub const fn with_tenant(self, tenant: TenantId) -> Self {
+        Self { tenant, ..self }
+    }
+
+    /// The one or two endpoints.
+    pub(super) fn endpoints(&self) -> impl Iterator<Item = Endpoint> + use<> {
+        core::iter::once(self.one).chain(self.other).map(endpoint)
+    }
+
+    /// Checks that the endpoints have ports exactly if the protocol has ports.
+    pub(super) fn check(&self) -> Result<(), FlowError> {
+        let mut ports = self.endpoints().map(|end| end.port);
+        match self.protocol {
+            TCP | UDP if ports.any(|port| port == 0) => Err(FlowError::PortMissing),
+            other if !has_ports(other) && ports.any(|port| port != 0) => {
+                Err(FlowError::PortNotAllowed)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The key of the mapping that an endpoint has if it is on the inside of a NAT.
+    fn inside_key(&self, end: Endpoint) -> Key {
+        state_key::nat_out(self.tenant, without_ip_version(self.protocol), end)
+    }
+
+    /// The key of the mapping that an endpoint has if it is an external endpoint of a NAT.
+    fn external_key(&self, end: Endpoint) -> Key {
+        state_key::nat_in(self.tenant, without_ip_version(self.protocol), end)
+    }
+
+    /// All keys under which network functions may keep state of the flow.
+    pub(super) fn keys(&self) -> Vec<Key> {
+        let mappings = self.endpoints().map(|end| [self.inside_key(end), self.external_key(end)]);
+        let mut keys: Vec<Key> = mappings.flatten().collect();
+        let Some(destination) = self.other.map(endpoint) else { return keys };
+        let source = endpoint(self.one);
+        let tenant = self.tenant;
+        // ICMP over IPv6 is ICMPv6, whichever name the operator used.
+        let protocol = match without_ip_version(self.protocol) {
+            ICMP if self.one.is_ipv6() => ICMPV6,
+            protocol => protocol,
+        };
+        keys.push(state_key::firewall(tenant, &FlowTuple { protocol, source, destination }));
+        for (client, server) in [(source, destination), (destination, source)] {
+            for server in [server, Endpoint { port: 0, ..server }] {
+                keys.push(state_key::nat_filter(tenant, protocol, client, server));
+            }
+            keys.push(state_key::balance(tenant, protocol, client, server));
+            keys.push(state_key::balance_reply(tenant, protocol, client, server));
+            keys.push(state_key::hairpin_out(tenant, protocol, client, server));
+            keys.push(state_key::hairpin_in(tenant, protocol, client, server));
+        }
+        keys
+    }
+
+    /// The keys that the flow has on the outside of a NAT, under its external endpoint.
+    pub(super) fn external_keys(&self, external: Endpoint) -> Vec<Key> {
+        let protocol = without_ip_version(self.protocol);
+        let flow = self.other.map(|other| {
+            let tuple = FlowTuple { protocol, source: external, destination: endpoint(other) };
+            state_key::firewall(self.tenant, &tuple)
+        });
+        [self.external_key(external)].into_iter().chain(flow).collect()
+    }
+
+    /// Replaces an external endpoint of a NAT by the inside endpoint behind it. Returns `None` if
+    /// the flow names no external endpoint.
+    pub(super) fn behind_nat(&self, found: &[HeldEntry]) -> Option<Self> {
+        let inside_of = |end| {
+            let key = self.external_key(endpoint(end));
+            let mapping = found.iter().find(|held| held.key == key)?;
+            Some(socket_address(Mapping::decode(&mapping.value).to))
+        };
+        // In a flow between two inside hosts, each packet names the external endpoint of the other
+        // host.
+        match (inside_of(self.one), self.other) {
+            (Some(one), other) if !other.is_some_and(|other| self.is_inside(other, found)) => {
+                Some(Self { one, ..*self })
+            }
+            (None, Some(other)) if !self.is_inside(self.one, found) => {
+                Some(Self { other: Some(inside_of(other)?), ..*self })
+            }
+            _ => None,
+        }
+    }
+
+    /// Swaps the endpoints if only the second one has a NAT mapping: the second one is inside then.
+    pub(super) fn inside_first(&self, found: &[HeldEntry]) -> Option<Self> {
+        let other = self.other?;
+        let swaps = self.is_inside(other, found) && !self.is_inside(self.one, found);
+        swaps.then_some(Self { one: other, other: Some(self.one), ..*self })
+    }
+
+    fn is_inside(&self, end: SocketAddr, found: &[HeldEntry]) -> bool {
+        let key = self.inside_key(endpoint(end));
+        found.iter().any(|held| held.key == key)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::entry::samples::held;
+
+    const INSIDE: &str = "10.0.0.1:5000";
+    const EXTERNAL: &str = "198.19.0.1:1024";
+    const WEB: &str = "192.0.2.1:53";
+
+    fn flow(protocol: u8, one: &str, other: Option<&str>) -> NamedFlow {
+        NamedFlow::new(protocol, one.parse().unwrap(), other.map(|other| other.parse().unwrap()))
+    }
+
+    fn end(text: &str) -> Endpoint {
+        endpoint(text.parse().unwrap())
+    }
+
+    /// Both entries of the mapping of the inside endpoint.
+    fn mapping() -> [HeldEntry; 2] {
+        [
+            held(state_key::nat_out(TenantId(0), UDP, end(INSIDE)), end(EXTERNAL)),
+            held(state_key::nat_in(TenantId(0), UDP, end(EXTERNAL)), end(INSIDE)),
+        ]
+    }
+
+    #[test]
+    fn icmp_over_ipv6_has_keys_of_both_protocols() {
+        let [one, other] = ["[2001:db8::5]:7", "[2001:db8:64::c000:201]:7"];
+        let keys = |protocol| flow(protocol, one, Some(other)).with_tenant(TenantId(3)).keys();
+        assert_eq!(keys(ICMP), keys(ICMPV6));
+        assert!(keys(ICMP).contains(&state_key::nat_out(TenantId(3), ICMP, end(one))));
+        let tuple = FlowTuple { protocol: ICMPV6, source: end(one), destination: end(other) };
+        assert!(keys(ICMP).contains(&state_key::firewall(TenantId(3), &tuple)));
+    }
+
+    #[test]
+    fn ends_have_ports_if_their_protocol_does() {
+        let check = |protocol, one| flow(protocol, one, None).check();
+        for (protocol, one) in [(TCP, "10.0.0.1:80"), (50, "10.0.0.1:0"), (89, "[2001:db8::1]:0")] {
+            assert!(check(protocol, one).is_ok(), "{protocol} {one}");
+        }
+        assert!(matches!(check(UDP, "10.0.0.1:0"), Err(FlowError::PortMissing)));
+        assert!(matches!(check(50, "10.0.0.1:80"), Err(FlowError::PortNotAllowed)));
+    }
+
+    #[test]
+    fn an_external_endpoint_is_replaced_by_the_inside_one() {
+        let behind = |one, other| flow(UDP, one, other).behind_nat(&mapping());
+        assert_eq!(behind(EXTERNAL, None), Some(flow(UDP, INSIDE, None)));
+        assert_eq!(behind(EXTERNAL, Some(WEB)), Some(flow(UDP, INSIDE, Some(WEB))));
+        assert_eq!(behind(WEB, Some(EXTERNAL)), Some(flow(UDP, WEB, Some(INSIDE))));
+        assert_eq!(behind(INSIDE, Some(WEB)), None);
+        assert_eq!(behind(INSIDE, Some(EXTERNAL)), None, "one host to another");
+    }
+
+    #[test]
+    fn the_endpoint_with_a_mapping_is_the_inside_one() {
+        let outwards = flow(UDP, INSIDE, Some(WEB));
+        let inwards = flow(UDP, WEB, Some(INSIDE));
+        assert_eq!(inwards.inside_first(&mapping()), Some(outwards));
+        assert_eq!(outwards.inside_first(&mapping()), None);
+        assert_eq!(inwards.inside_first(&[]), None, "no entry is known");
+    }
+}

@@ -1,0 +1,63 @@
+//! Has a running node trace one packet through its chain and store. No state changes.
+
+use super::FlowError;
+use crate::client::{ClusterClient, RequestError, To};
+use nearstate_nf_node::frame::FRAME_BYTES;
+use nearstate_placement::Side;
+use nearstate_placement::api::{Request, Response};
+use nearstate_placement::store_api::{FlowEnd, Leaving};
+use nearstate_store::{Address, TenantId};
+use serde::Serialize;
+use std::net::SocketAddr;
+
+/// How a node would process a packet.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Trace {
+    /// One line for each step.
+    pub lines: Vec<String>,
+    /// The packet as it would leave, or `None` if the node would drop it.
+    pub leaves: Option<LeavingPacket>,
+}
+
+/// A packet after its translation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct LeavingPacket {
+    /// Whether it leaves on the inside.
+    pub to_inside: bool,
+    /// Its source.
+    pub source: SocketAddr,
+    /// Its destination.
+    pub destination: SocketAddr,
+}
+
+pub(super) fn address_of(end: FlowEnd) -> SocketAddr {
+    SocketAddr::new(Address::from_octets(end.address).ip(), end.port)
+}
+
+pub(super) const fn check_length(frame: &[u8]) -> Result<(), FlowError> {
+    if frame.len() > FRAME_BYTES { Err(FlowError::FrameTooLong(frame.len())) } else { Ok(()) }
+}
+
+impl ClusterClient {
+    /// Traces an Ethernet frame that arrives on `side`. The node asks the owner of the frame's flow.
+    ///
+    /// # Errors
+    /// If the frame is too long, or no node answers.
+    pub async fn trace(&self, side: Side, frame: Vec<u8>) -> Result<Trace, FlowError> {
+        check_length(&frame)?;
+        // Nodes use the tenant of their own chain, whichever the request names.
+        let request = Request::Trace { side, tenant: TenantId(0), frame, passed_on: false };
+        let reply = self.send(To::Any, &request).await?;
+        let Response::Trace { lines, leaves } = reply.answer else {
+            return Err(RequestError::Unexpected(reply.node).into());
+        };
+        let leaves = leaves.map(|Leaving { side, source, destination }| LeavingPacket {
+            to_inside: side == Side::Inside,
+            source: address_of(source),
+            destination: address_of(destination),
+        });
+        Ok(Trace { lines, leaves })
+    }
+}

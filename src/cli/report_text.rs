@@ -1,0 +1,26 @@
+//! Words and exit codes that several commands use for their reports.
+
+use super::text_table::counted;
+use nearstate_store::ShardId;
+use std::process::ExitCode;
+
+/// The exit code of a command that has printed its report.
+pub(super) const fn success_if(is_good: bool) -> ExitCode {
+    if is_good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+/// Returns a line that names the shards without an answer, or nothing if all owners answered.
+pub(super) fn silent_shards(silent: &[ShardId]) -> String {
+    if silent.is_empty() {
+        return String::new();
+    }
+    let names: Vec<String> = silent.iter().map(ShardId::to_string).collect();
+    let shards = names.join(", ");
+    format!("without {shards}: no owner answers; try again, or see `nearstate status`\n")
+}
+
+/// The last line of a list that `--limit` may have cut off.
+pub(super) fn list_end(count: usize, noun: &str, is_all: bool) -> String {
+    let more = if is_all { "" } else { "; there may be more: raise --limit" };
+    format!("{}{more}\n", counted(count, noun))
+}
