@@ -73,6 +73,17 @@ const LAYERS: &[(&str, Layers)] = &[
         ],
     ),
     (
+        "sim/src",
+        &[
+            ("", &["evidence"]),
+            ("evidence", &[]),
+            ("world", &[]),
+            ("traffic", &["evidence"]),
+            ("processes", &["evidence", "world", "traffic"]),
+            ("cluster", &["evidence", "world", "traffic", "processes"]),
+        ],
+    ),
+    (
         "store/src",
         &[
             ("", &[]),

@@ -11,45 +11,20 @@
 
 pub mod client;
 mod cluster;
-mod connection;
 pub mod dice;
-mod end_entries;
 pub mod evidence;
-mod fault_injection;
-pub(crate) mod fault_targets;
-mod faults;
-mod fragments;
-mod frame_view;
-mod host;
-mod key_changes;
 mod log;
-mod maps;
-mod network;
-mod operators;
-mod orchestration;
-mod orchestrator;
-mod packet_half;
-mod process;
-mod recording;
-mod reference_node;
+mod processes;
 pub mod replica;
-mod replica_counts;
-mod settings_changes;
-mod settings_log;
-mod simulation;
-mod slot_moves;
-mod startup;
-mod steering;
-mod test_flows;
-mod timed_faults;
-mod upgrades;
+mod traffic;
+mod world;
 
 use client::Habits;
 pub use cluster::Outcome;
-pub use fault_targets::Aim;
-pub use faults::{Counts, Kind};
-pub use network::Traffic;
-pub use recording::Recording;
+pub use traffic::recording::Recording;
+pub use world::fault_targets::Aim;
+pub use world::faults::{Counts, Kind};
+pub use world::network::Traffic;
 
 /// The workload of a simulated cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

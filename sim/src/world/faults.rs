@@ -2,9 +2,9 @@
 //! them, so every seed gives another scenario.
 
 use crate::dice::Dice;
-use crate::fault_targets::Aim;
-use crate::host::ClockRate;
-use crate::network::{HostId, Link, LinkConditions};
+use crate::world::fault_targets::Aim;
+use crate::world::host::ClockRate;
+use crate::world::network::{HostId, Link, LinkConditions};
 use core::fmt;
 use nearstate_store::Time;
 use nearstate_store::consensus::Timing;

@@ -8,10 +8,10 @@
 use crate::cluster::{Cluster, MS, Phase};
 use crate::dice::Dice;
 use crate::evidence::Violation;
-use crate::faults::draw_ns;
-use crate::network::HostId;
-use crate::orchestrator::{HostRequest, SimulatedOrchestrator};
-use crate::startup::Origin;
+use crate::processes::orchestrator::{HostRequest, SimulatedOrchestrator};
+use crate::processes::startup::Origin;
+use crate::world::faults::draw_ns;
+use crate::world::network::HostId;
 use nearstate_placement::{Map, ShardPlacement};
 
 /// One of this many administrator steps pauses an orchestrator, tells it the wanted number of

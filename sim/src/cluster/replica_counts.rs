@@ -2,11 +2,11 @@
 
 use crate::cluster::{Cluster, Phase};
 use crate::dice::Dice;
-use crate::fault_targets::Aim;
-use crate::faults::Scenario;
 use crate::log;
-use crate::network::HostId;
-use crate::process::Process;
+use crate::processes::process::Process;
+use crate::world::fault_targets::Aim;
+use crate::world::faults::Scenario;
+use crate::world::network::HostId;
 use nearstate_placement::presence::Question;
 use nearstate_store::NodeId;
 

@@ -5,7 +5,7 @@
 //! link is cut. The ends behave as sockets: reads wait for data, writes wait for room, and both
 //! fail after a reset.
 
-use crate::network::{HostId, Network};
+use crate::world::network::{HostId, Network};
 use core::pin::Pin;
 use core::task::{Context, Poll, Waker};
 use nearstate_store::Time;

@@ -1,7 +1,7 @@
 //! Splits datagrams into fragments, which cross different nodes, and reassembles what leaves the
 //! cluster.
 
-use crate::frame_view::{ETHERNET, IPV4, TCP, sum, write_checksum};
+use crate::traffic::frame_view::{ETHERNET, IPV4, TCP, sum, write_checksum};
 use nearstate_nf_node::packet::cutter;
 use nearstate_placement::Side;
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ const OFFSET_UNIT: usize = 8;
 const MORE_FRAGMENTS: u16 = 0x2000;
 const OFFSET_MASK: u16 = 0x1fff;
 
-/// Splits a frame that [`parse`](crate::frame_view::parse) can read. The first fragment ends with
+/// Splits a frame that [`parse`](crate::traffic::frame_view::parse) can read. The first fragment ends with
 /// the TCP or UDP header, the others share the rest. A frame without payload stays whole.
 pub(crate) fn split(mut frame: Vec<u8>, ident: u16) -> Vec<Vec<u8>> {
     frame[ETHERNET + 4..][..2].copy_from_slice(&ident.to_be_bytes());
@@ -73,7 +73,7 @@ impl Reassembly {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::frame_view::parse;
+    use crate::traffic::frame_view::parse;
     use nearstate_nf_node::packet::PacketBuilder;
     use nearstate_store::Endpoint;
 

@@ -14,9 +14,9 @@
 
 use crate::dice::Dice;
 use crate::evidence::{Release, Violation};
-use crate::fragments::{self, Reassembly};
-use crate::frame_view::{FrameView, Ipv4Endpoint, TCP, UDP, parse, set_endpoints};
-use crate::recording::{self, Conversation, Recording};
+use crate::traffic::fragments::{self, Reassembly};
+use crate::traffic::frame_view::{FrameView, Ipv4Endpoint, TCP, UDP, parse, set_endpoints};
+use crate::traffic::recording::{self, Conversation, Recording};
 use nearstate_nf_node::DropReason;
 use nearstate_nf_node::packet::{PacketBuilder, tcp::flags};
 use nearstate_placement::Side;

@@ -5,11 +5,11 @@
 //! follows from the seed anyway.
 
 use crate::dice::Dice;
-use crate::host::{BackgroundTask, ClockRate, Disk, Hardware};
 use crate::log;
-use crate::network::{Arrival, HostId};
-use crate::process::{Common, Process};
-use crate::startup::Origin;
+use crate::processes::process::{Common, Process};
+use crate::processes::startup::Origin;
+use crate::world::host::{BackgroundTask, ClockRate, Disk, Hardware};
+use crate::world::network::{Arrival, HostId};
 use nearstate_nf_node::service::join::identify::Identity;
 use nearstate_store::Time;
 use nearstate_store::disk::model_disk::ModelDisk;

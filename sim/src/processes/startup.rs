@@ -5,9 +5,9 @@
 use crate::client::{CLUSTER, Replica};
 use crate::evidence::{Record, SHARDS, SLOTS, Scribe as _};
 use crate::log::{self, Here, Member};
-use crate::network::Port;
 use crate::replica::watch_leader;
-use crate::settings_changes::PacketSettings;
+use crate::traffic::packet_settings::PacketSettings;
+use crate::world::network::Port;
 use core::net::SocketAddr;
 use nearstate_nf_node::Chain;
 use nearstate_nf_node::config::node::{Durability, NodeConfig, PortConfig, Start};

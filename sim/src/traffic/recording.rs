@@ -7,8 +7,8 @@
 //! change.
 
 use crate::dice::Dice;
-use crate::frame_view::{FrameView, Ipv4Endpoint, TCP, parse};
-use crate::reference_node::Functions;
+use crate::traffic::frame_view::{FrameView, Ipv4Endpoint, TCP, parse};
+use crate::traffic::reference_node::Functions;
 use nearstate_nf_node::packet::tcp::flags;
 use nearstate_nf_node::port::capture::{
     CaptureError, CaptureReader, ETHERNET_FRAME_BYTES, Restoring,

@@ -4,30 +4,41 @@
 //! This module acts as the administrator. It starts the first process to form a cluster and the
 //! others to join it, and restarts those that have ended. The nodes do everything else themselves.
 
+mod end_entries;
+mod fault_injection;
+mod key_changes;
+mod operators;
+mod orchestration;
+mod replica_counts;
+mod settings_changes;
+mod slot_moves;
+mod steering;
+mod timed_faults;
+mod upgrades;
+
 use crate::dice::Dice;
 use crate::evidence::{self, Contents, History, SHARDS, Violation};
-use crate::faults::{Counts, HoldUps, Kind, Scenario, draw_rate};
 use crate::log::{self, Line};
-use crate::maps::{self, Maps};
-use crate::network::{HostId, Link, Network, Traffic};
-use crate::operators::{self, Operators};
-use crate::orchestrator::SimulatedOrchestrator;
-use crate::process::{Common, Process};
-use crate::replica_counts;
-use crate::settings_changes::PacketSettings;
-use crate::settings_log::SettingsLog;
-use crate::simulation::Simulation;
-use crate::startup::{Origin, REPLICAS};
-use crate::test_flows::{TestFlows, Topology, Turn};
-use crate::timed_faults::PendingFaults;
-use crate::upgrades::{self, Releases};
+use crate::processes::maps::{self, Maps};
+use crate::processes::orchestrator::SimulatedOrchestrator;
+use crate::processes::process::{Common, Process};
+use crate::processes::settings_log::SettingsLog;
+use crate::processes::simulation::Simulation;
+use crate::processes::startup::{Origin, REPLICAS};
+use crate::traffic::packet_settings::PacketSettings;
+use crate::traffic::test_flows::{TestFlows, Topology, Turn};
+use crate::world::faults::{Counts, HoldUps, Kind, Scenario, draw_rate};
+use crate::world::network::{HostId, Link, Network, Traffic};
 use crate::{Options, Profile};
 use core::fmt;
 use nearstate_placement::{Map, ShardPlacement};
 use nearstate_store::consensus::{Role, ShardStatus};
 use nearstate_store::link::rdma::soft_network::SoftNetwork;
 use nearstate_store::{LogIndex, NodeId, ShardId, Term, Time};
+use operators::Operators;
 use std::collections::{BTreeMap, BTreeSet};
+use timed_faults::PendingFaults;
+use upgrades::Releases;
 
 pub(crate) const MS: u64 = 1_000_000;
 /// Interval between two steps of the administrator.

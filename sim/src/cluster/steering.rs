@@ -2,9 +2,9 @@
 
 use crate::cluster::{Cluster, MS, Order, Phase};
 use crate::log;
-use crate::network::HostId;
-use crate::packet_half::PacketHalf;
-use crate::test_flows::{SentPacket, Turn, name};
+use crate::processes::packet_half::PacketHalf;
+use crate::traffic::test_flows::{SentPacket, Turn, name};
+use crate::world::network::HostId;
 
 /// Longest delay between an end host and a node.
 const HOST_DELAY_NS: u64 = 2 * MS;

@@ -6,10 +6,10 @@
 //! address in use and ends at once, even if another orchestrator started the first.
 
 use crate::dice::Dice;
-use crate::host::{ClockRate, Disk, Hardware, Host};
 use crate::log;
-use crate::network::HostId;
-use crate::process::Common;
+use crate::processes::process::Common;
+use crate::world::host::{ClockRate, Disk, Hardware, Host};
+use crate::world::network::HostId;
 use futures::FutureExt as _;
 use nearstate_orchestrator::executor::{NodeLife, NodeTemplate};
 use nearstate_orchestrator::inventory::{Exit, ReadyNode};

@@ -8,9 +8,9 @@
 //! This module decides nothing about faults: its random generator does.
 
 use crate::dice::{Dice, mix};
-use crate::faults::{HoldUps, draw_ns};
 use crate::log;
-use crate::network::{HostId, Network};
+use crate::world::faults::{HoldUps, draw_ns};
+use crate::world::network::{HostId, Network};
 use core::cell::{Cell, RefCell};
 use core::net::SocketAddr;
 use core::pin::pin;
@@ -56,7 +56,7 @@ pub(crate) struct Hardware {
     pub(crate) disk: Disk,
     /// Contents of the key file.
     pub(crate) key: Option<ClusterKey>,
-    /// Whether the host has release 0.1.0 ([`crate::upgrades`]).
+    /// Whether the host has release 0.1.0.
     pub(crate) is_old: bool,
 }
 

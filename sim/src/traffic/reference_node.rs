@@ -1,8 +1,8 @@
 //! A single node with its own table that sees every packet of a conversation. A cluster must pass
 //! every packet that this node passes (P4).
 
-use crate::frame_view::{Ipv4Endpoint, parse, set_endpoints};
-use crate::recording::Conversation;
+use crate::traffic::frame_view::{Ipv4Endpoint, parse, set_endpoints};
+use crate::traffic::recording::Conversation;
 use nearstate_nf_node::chain::Chain;
 use nearstate_nf_node::config::chain::ChainConfig;
 use nearstate_nf_node::pipe::Output;
@@ -58,7 +58,7 @@ impl Functions {
             PipeSettings { client: 1, parked_max: CAPACITY as usize, seed: 1, shortcuts: 0 };
         let mut pipe = Pipe::new(SteeredChain::new(self.0.clone(), 1), access, settings);
         let mut external = CALLER;
-        let gets_through = |packet: &&crate::recording::RecordedPacket| {
+        let gets_through = |packet: &&crate::traffic::recording::RecordedPacket| {
             let mut frame = Frame::new();
             frame.copy_from(&packet.frame).expect("what is recorded is short");
             let (side, from, to) = if packet.is_from_caller {

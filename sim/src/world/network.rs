@@ -11,8 +11,8 @@
 //! The network has no clock of its own. [`Network::take_due`] returns future arrivals, and the
 //! simulation calls [`Network::arrive`] at their times.
 
-use crate::connection::{Connection, Packet, Side, stream};
 use crate::dice::Dice;
+use crate::world::connection::{Connection, Packet, Side, stream};
 use core::net::SocketAddr;
 use core::task::{Poll, Waker};
 use futures::future::BoxFuture;

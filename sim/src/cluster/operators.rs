@@ -1,5 +1,5 @@
 //! Operator actions on clusters, and the properties that they must not break (see
-//! [`crate::fault_targets::Aim::Operators`]).
+//! [`crate::world::fault_targets::Aim::Operators`]).
 //!
 //! Operators start nodes without reachable seeds, with an old key or with files of a backup. They
 //! restart all nodes together, and add visitors: nodes that only replay a capture and end soon.
@@ -7,14 +7,14 @@
 //! O1: two clusters of one name never serve at the same time. O2: a node that acknowledged an entry
 //! never votes without it. O3: a visitor never votes, so no shard can lose its majority with it.
 
+use crate::cluster::key_changes;
 use crate::cluster::{Cluster, MS, Order, Phase, all_shards};
 use crate::evidence::{Release, Violation};
-use crate::faults::{Kind, Scenario, draw_ns};
-use crate::key_changes;
 use crate::log::{self, Member};
-use crate::network::{HostId, Link};
-use crate::simulation::Simulation;
-use crate::startup::Origin;
+use crate::processes::simulation::Simulation;
+use crate::processes::startup::Origin;
+use crate::world::faults::{Kind, Scenario, draw_ns};
+use crate::world::network::{HostId, Link};
 use nearstate_placement::Map;
 use nearstate_store::cluster_key::KEY_BYTES;
 use nearstate_store::consensus::Role;

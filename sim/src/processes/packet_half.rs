@@ -3,7 +3,7 @@
 
 use crate::dice::Dice;
 use crate::log;
-use crate::test_flows::{PacketOutcome, SentPacket, name};
+use crate::traffic::test_flows::{PacketOutcome, SentPacket, name};
 use nearstate_nf_node::frame::BURST_MAX;
 use nearstate_nf_node::pipe::{ChainUpdates, Output};
 use nearstate_nf_node::state::cluster::ClusterAccess;

@@ -2,12 +2,12 @@
 
 use crate::cluster::{Cluster, MS, Order, Phase, all_shards, shards};
 use crate::evidence::{SHARDS, Violation};
-use crate::fault_targets::Aim;
-use crate::faults::{Kind, draw_links, draw_ns};
 use crate::log;
-use crate::network::{HostId, Link};
-use crate::process::Process;
-use crate::startup::{ExitReason, Origin, REPLICAS};
+use crate::processes::process::Process;
+use crate::processes::startup::{ExitReason, Origin, REPLICAS};
+use crate::world::fault_targets::Aim;
+use crate::world::faults::{Kind, draw_links, draw_ns};
+use crate::world::network::{HostId, Link};
 use nearstate_nf_node::service::join::identify::Identity;
 use nearstate_placement::MemberState;
 use nearstate_store::consensus::ShardStatus;

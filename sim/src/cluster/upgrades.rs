@@ -1,5 +1,5 @@
 //! Rolling upgrades of a cluster that release 0.1.0 has formed, during faults
-//! ([`crate::fault_targets::Aim::Upgrades`]).
+//! ([`crate::world::fault_targets::Aim::Upgrades`]).
 //!
 //! Release 0.1.0 knows no level. It refuses questions in text form, and cannot read log entries in
 //! that form. Hosts with this release run the present code, which behaves alike in both respects.
@@ -11,19 +11,16 @@
 
 use crate::cluster::{Cluster, Phase};
 use crate::evidence::Violation;
-use crate::fault_targets::Aim;
-use crate::faults::Scenario;
 use crate::log::{self, Member};
-use crate::network::HostId;
-use crate::process::Process;
-use crate::simulation::HostState;
-use core::cell::RefCell;
+use crate::processes::old_release;
+use crate::processes::process::Process;
+use crate::processes::simulation::HostState;
+use crate::world::fault_targets::Aim;
+use crate::world::faults::Scenario;
+use crate::world::network::HostId;
 use nearstate_placement::presence::Question;
-use nearstate_placement::settings::SettingsCommand;
-use nearstate_placement::system::SystemMachine;
 use nearstate_store::consensus::Role;
-use nearstate_store::machine::PayloadError;
-use nearstate_store::{Machine as _, NodeId, ShardId};
+use nearstate_store::{NodeId, ShardId};
 use std::collections::BTreeMap;
 
 /// One of this many administrator steps restarts a node.
@@ -50,23 +47,9 @@ pub(crate) struct Releases {
     pub(crate) upgraded: u64,
 }
 
-thread_local! {
-    /// Nodes of release 0.1.0 that have refused a log entry since the last step.
-    static REFUSED: RefCell<Vec<Member>> = const { RefCell::new(Vec::new()) };
-}
-
-/// Checks an entry of the system shard as release 0.1.0 does.
-pub(crate) fn check_as_old_release(payload: &[u8]) -> Result<(), PayloadError> {
-    if SettingsCommand::is_one(payload) {
-        REFUSED.with_borrow_mut(|refused| refused.push(log::member()));
-        return Err(PayloadError::Version { found: payload[0], expected: 1 });
-    }
-    SystemMachine::check(payload)
-}
-
 /// Installs release 0.1.0 on all hosts, if the scenario begins with it.
 pub(crate) fn install_old_release(hosts: &mut [HostState], scenario: &Scenario) {
-    REFUSED.take();
+    old_release::take_refusals();
     let is_old = scenario.aim == Aim::Upgrades;
     hosts.iter_mut().for_each(|host| host.hardware.is_old = is_old);
 }
@@ -207,7 +190,9 @@ impl Cluster {
             status.is_some_and(|status| status.role == Role::Leader)
         };
         // A leader may refuse an entry: then no log contains it.
-        if let Some(member) = REFUSED.take().into_iter().find(|member| !is_leader(member)) {
+        if let Some(member) =
+            old_release::take_refusals().into_iter().find(|member| !is_leader(member))
+        {
             return Some(format!("{member} of release 0.1.0 got an entry that it cannot read"));
         }
         if self.level() == 0 {

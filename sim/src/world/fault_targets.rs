@@ -4,7 +4,7 @@
 //! never produces anything that cannot happen to a real cluster.
 
 use crate::dice::Dice;
-use crate::faults::{Kind, draw_ns};
+use crate::world::faults::{Kind, draw_ns};
 use nearstate_store::consensus::Timing;
 
 const MS: u64 = 1_000_000;

@@ -1,11 +1,11 @@
-//! Faults that begin or end at a critical moment; see [`crate::fault_targets`].
+//! Faults that begin or end at a critical moment; see [`crate::world::fault_targets`].
 
 use crate::cluster::{Cluster, MS, Order, Phase, shards};
 use crate::evidence::SHARDS;
-use crate::fault_targets::Aim;
-use crate::faults::Kind;
 use crate::log;
-use crate::network::{HostId, Link};
+use crate::world::fault_targets::Aim;
+use crate::world::faults::Kind;
+use crate::world::network::{HostId, Link};
 use nearstate_store::{NodeId, ShardId, SlotId};
 
 /// One of this many administrator steps pauses an owner.

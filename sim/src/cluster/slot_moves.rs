@@ -3,7 +3,7 @@
 use crate::cluster::{Cluster, Phase};
 use crate::evidence::{SHARDS, SLOTS};
 use crate::log;
-use crate::process::Process;
+use crate::processes::process::Process;
 use nearstate_placement::api::Request;
 use nearstate_store::{NodeId, ShardId, SlotId};
 

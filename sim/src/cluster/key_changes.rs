@@ -5,7 +5,7 @@
 //! moment, so its messages may arrive in another order than they were sent.
 
 use crate::cluster::{Cluster, MS, Order};
-use crate::simulation::Simulation;
+use crate::processes::simulation::Simulation;
 use nearstate_store::cluster_key::KEY_BYTES;
 use nearstate_store::{ClusterKey, Time};
 

@@ -1,0 +1,10 @@
+//! Nodes and orchestrators on simulated hosts, and the event loop that runs them.
+
+pub(crate) mod maps;
+pub(crate) mod old_release;
+pub(crate) mod orchestrator;
+pub(crate) mod packet_half;
+pub(crate) mod process;
+pub(crate) mod settings_log;
+pub(crate) mod simulation;
+pub(crate) mod startup;
