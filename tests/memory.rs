@@ -7,6 +7,7 @@
 
 use nearstate::store::huge_pages;
 use nearstate_test_needs::{Need, skip};
+use nearstate_test_rig::node_file::{NodeFile, join};
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
@@ -31,28 +32,12 @@ impl Drop for Node {
 }
 
 fn config(directory: &Path, name: &str, start: &str, capacity: u32) -> String {
-    let directory = directory.display();
-    format!(
-        r#"
-        cluster = "memory"
-        name = "{name}"
-        listen = "127.0.0.1:0"
-        directory = "{directory}"
-        table-capacity = {capacity}
-        shared-memory-reads = false
-        start = {start}
-        port = {{ kind = "shm", path = "{directory}/{name}.ring", ring = 64 }}
-        [chain]
-        functions = ["firewall"]
-        "#
-    )
+    let rest = "shared-memory-reads = false\n[chain]\nfunctions = [\"firewall\"]\n";
+    let file = NodeFile::new("memory", name, directory, start);
+    NodeFile { table_capacity: capacity, rest, ..file }.to_string()
 }
 
 const FORM: &str = "{ form = { slots = 64, shards = 4 } }";
-
-fn join(seed: &str) -> String {
-    format!("{{ join = {{ seeds = [\"{seed}\"] }} }}")
-}
 
 /// Returns the command for a node with this configuration, and with an optional limit of its
 /// address space.

@@ -26,6 +26,7 @@ const ROOTS: &[&str] = &[
     "control",
     "lab",
     "test-needs",
+    "test-rig",
     "dpdk-sys",
     "tests",
     "benches",

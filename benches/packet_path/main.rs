@@ -30,8 +30,6 @@ mod memory;
 mod new_flows;
 mod packet_kinds;
 mod ports;
-#[path = "../processes/mod.rs"]
-mod processes;
 mod replica;
 #[path = "../report/mod.rs"]
 mod report;

@@ -5,16 +5,16 @@
 //! There a packet leaves once a majority has committed its mapping.
 
 use crate::allocations;
+use crate::cluster::SHARD;
 use crate::function::NAT44;
 use crate::loopback::{Loopback, open};
-use crate::processes::Replica;
 use crate::replica::ARGUMENT;
 use crate::rows::Rows;
 use crate::tables::{baseline, shape};
 use crate::traffic::shuffled;
 use nearstate_store::clock;
+use nearstate_test_rig::process;
 use std::error::Error;
-use std::time::Duration;
 
 const BASELINE: &str = "nat44_new_baseline_mops";
 const KOPS: &str = "nat44_new_3r_kops";
@@ -65,8 +65,8 @@ fn over_baseline(rows: &mut Rows) -> Result<(), Failure> {
 fn replicated(rows: &mut Rows) -> Result<(), Failure> {
     let (many, singles) = if rows.report.quick() { (50_000, 2_000) } else { (1_000_000, 20_000) };
     let flows = u32::try_from(FIRST + singles + many / 10 + many)?;
-    let mut replicas = form(flows)?;
-    let owner = owner(&mut replicas)?;
+    let mut replicas = process::start_group(ARGUMENT, &[flows.to_string()], &[SHARD])?;
+    let (owner, _) = process::owner(&mut replicas, SHARD)?;
     let owner = &mut replicas[owner];
     owner.ask(&format!("one-by-one {FIRST}"))?;
     let said = owner.ask(&format!("one-by-one {singles}"))?;
@@ -86,30 +86,4 @@ fn replicated(rows: &mut Rows) -> Result<(), Failure> {
 fn numbers(said: &str) -> Result<[f64; 2], Failure> {
     let (one, other) = said.split_once(' ').ok_or("two numbers are wanted")?;
     Ok([one.parse()?, other.parse()?])
-}
-
-/// Starts three processes that form one group, with a capacity for this number of flows.
-fn form(flows: u32) -> Result<Vec<Replica>, Failure> {
-    let start = |id| Replica::start_as(ARGUMENT, id, flows);
-    let mut replicas = (1..=3).map(start).collect::<Result<Vec<_>, _>>()?;
-    let peers: Vec<String> = replicas.iter().map(Replica::peer).collect();
-    for replica in &mut replicas {
-        replica.ask(&format!("peers {}", peers.join(" ")))?;
-    }
-    replicas[0].ask("form 1 2 3")?;
-    Ok(replicas)
-}
-
-/// Waits until all replicas report the same owner. Returns its position in the list.
-fn owner(replicas: &mut [Replica]) -> Result<usize, Failure> {
-    loop {
-        let said = replicas.iter_mut().map(|replica| replica.ask("owner"));
-        let said = said.collect::<Result<Vec<_>, _>>()?;
-        let id: u64 = said[0].parse()?;
-        let place = replicas.iter().position(|replica| replica.id == id);
-        if let Some(place) = place.filter(|_| said.iter().all(|other| *other == said[0])) {
-            return Ok(place);
-        }
-        std::thread::sleep(Duration::from_millis(1));
-    }
 }

@@ -1,10 +1,9 @@
 //! A replica in a separate process: a node's store and, at the owner, a pipe that opens new flows.
 
 use crate::allocations;
-use crate::cluster::{Node, PATIENCE, RemoteWay, SHARD};
+use crate::cluster::{Node, RemoteWay};
 use crate::function::NAT44;
 use crate::loopback::{Loopback, open};
-use crate::processes::{answer, parse_peers};
 use crate::rows::Rows;
 use crate::tables::{Shape, shape};
 use crate::traffic::{Traffic, shuffled};
@@ -13,17 +12,15 @@ use nearstate_nf_node::pipe::SteeredChain;
 use nearstate_nf_node::state::cluster::ClusterAccess;
 use nearstate_store::driver::runtime;
 use nearstate_store::{Doorbell, NodeId, clock};
-use std::error::Error;
+use nearstate_test_rig::{Failure, child};
 use std::sync::Arc;
 use tokio::runtime::Runtime;
 
 /// The first argument of a replica's process.
 pub(crate) const ARGUMENT: &str = "--replica";
 
-type Failure = Box<dyn Error>;
-
-struct ReplicaServer {
-    runtime: Runtime,
+struct ReplicaServer<'a> {
+    runtime: &'a Runtime,
     node: Node,
     chain: SteeredChain,
     flows: u32,
@@ -51,57 +48,28 @@ pub(crate) fn run(mut arguments: impl Iterator<Item = String>) -> Result<(), Fai
     // No other process maps the region. Without a name its memory is freed when this process is
     // killed.
     directory.close()?;
-    answer(&node.address.to_string())?;
-    let mut server = ReplicaServer { runtime, node, chain, flows, opener: None };
-    for line in std::io::stdin().lines() {
-        let line = line?;
-        let (word, rest) = line.split_once(' ').unwrap_or((&line, ""));
-        let said = server.serve(word, rest).unwrap_or_else(|error| format!("! {error}"));
-        answer(&said)?;
-    }
-    server.runtime.shutdown_background();
+    let store = node.store.clone();
+    let mut server = ReplicaServer { runtime: &runtime, node, chain, flows, opener: None };
+    child::serve(&runtime, &store, server.node.address, &mut |word, rest| {
+        server.serve(word, rest)
+    })?;
+    runtime.shutdown_background();
     Ok(())
 }
 
-impl ReplicaServer {
+impl ReplicaServer<'_> {
     fn serve(&mut self, word: &str, rest: &str) -> Result<String, Failure> {
         match word {
-            "peers" => {
-                let peers = parse_peers(rest)?;
-                self.runtime.block_on(async { self.node.store.set_peers(&peers) });
-                Ok("ok".into())
-            }
-            "form" => {
-                let ids = rest.split(' ').map(|id| Ok::<_, Failure>(NodeId(id.parse()?)));
-                let voters = ids.collect::<Result<Vec<_>, _>>()?;
-                self.runtime.block_on(self.node.store.initialize(SHARD, &voters))?;
-                Ok("ok".into())
-            }
-            "owner" => self.owner(),
             "open" => self.opener()?.open(rest.parse()?),
             "one-by-one" => self.opener()?.one_by_one(rest.parse()?),
             _ => Err(format!("unknown request {word}").into()),
         }
     }
 
-    /// Waits until the shard has an owner, and returns its id. If it is this node, its lease has
-    /// begun.
-    fn owner(&self) -> Result<String, Failure> {
-        let store = &self.node.store;
-        let mut watch = store.watch(SHARD).ok_or("no such shard")?;
-        let settled = watch.wait_for(|status| match status.leader {
-            Some(leader) if leader == store.node() => status.owns(clock::boot_now()),
-            leader => leader.is_some(),
-        });
-        let status =
-            self.runtime.block_on(async { tokio::time::timeout(PATIENCE, settled).await })??;
-        Ok(status.leader.map_or(0, |leader| leader.0).to_string())
-    }
-
     fn opener(&mut self) -> Result<&mut Opener, Failure> {
         if self.opener.is_none() {
             let bell = Arc::new(Doorbell::new()?);
-            let access = self.node.access(&self.runtime, bell.clone(), RemoteWay::Mapped);
+            let access = self.node.access(self.runtime, bell.clone(), RemoteWay::Mapped);
             let loopback =
                 Loopback::new(&self.chain, (access, self.node.capacity()), clock::boot_now)
                     .with_bell(bell);

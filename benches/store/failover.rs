@@ -59,7 +59,7 @@ fn replace(cluster: &mut Cluster) -> Result<(), Box<dyn Error>> {
     cluster.introduce()?;
     let newcomer = cluster.replicas.pop().ok_or("it was pushed just now")?;
     let owner = cluster.owner()?;
-    cluster.replicas[owner].ask(&format!("replace {} {new}", dead.id))?;
+    cluster.replicas[owner].ask(&format!("replace {} {new}", dead.id.0))?;
     cluster.replicas.push(newcomer);
     Ok(())
 }

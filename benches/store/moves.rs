@@ -8,7 +8,7 @@
 //! measures writes for the same duration without a move, which shows the delays that this machine
 //! causes anyway.
 
-use crate::replica::{CLUSTER, NoApp, Replica, answer};
+use crate::replica::CLUSTER;
 use crate::report::Report;
 use hdrhistogram::Histogram;
 use nearstate_placement::mover::drive;
@@ -17,15 +17,14 @@ use nearstate_placement::system::{SystemCommand, SystemMachine, SystemReply};
 use nearstate_placement::{Map, Member, MemberState};
 use nearstate_store::clock::boot_now;
 use nearstate_store::driver::{ShardSetup, Store, StoreConfig, runtime};
-use nearstate_store::flow_machine::{FlowMachine, FlowMachineConfig};
 use nearstate_store::link::{LinkCompletion, PipeLink};
 use nearstate_store::{
-    Doorbell, Endpoint, Fill, Key, LeaseCell, Machine, NodeId, Outcome, Region, RegionIdentity,
-    Reply, ShardId, SlotId, SlotMap, SlotSet, Table, TenantId, Transaction, TransactionId, Value,
-    Write,
+    Doorbell, Endpoint, Fill, Key, Machine, NodeId, Outcome, Reply, ShardId, SlotId, SlotMap,
+    SlotSet, TenantId, Transaction, TransactionId, Value, Write,
 };
-use std::error::Error;
-use std::net::{SocketAddr, TcpListener};
+use nearstate_test_rig::stores::{self, FlowShard, TestStore, owns};
+use nearstate_test_rig::{Failure, child, process};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
@@ -51,8 +50,6 @@ const DEADLINE_MS: u64 = 30_000;
 /// Number of polls before the client waits, as in a pipe.
 const IDLE_ROUNDS: u32 = 64;
 
-type Failure = Box<dyn Error>;
-
 /// The state of a replica's process.
 struct ReplicaServer {
     store: Arc<Store>,
@@ -61,25 +58,11 @@ struct ReplicaServer {
     client: u64,
 }
 
-fn flow_shard(shard: ShardId, node: u64) -> Result<ShardSetup, Failure> {
-    let region = Region::anonymous(Table::bytes_for(CAPACITY)?)?;
-    let identity = RegionIdentity { cluster: CLUSTER, shard };
-    let table = Table::format(Arc::new(region), identity, CAPACITY, node + u64::from(shard.0))?;
-    let reads = Arc::new(table.reader());
-    let generation = table.generation_cell();
+fn flow_shard(config: &StoreConfig, shard: ShardId) -> ShardSetup {
     let mut slots = SlotSet::none(SLOTS);
     let of_shard = (0..).zip(Map::first_slots(SLOTS, SHARDS)).filter(|(_, of)| *of == shard.0);
     of_shard.for_each(|(slot, _)| slots.insert(SlotId(slot)));
-    let machine = FlowMachine::new(FlowMachineConfig { table, slots, pools: vec![] });
-    Ok(ShardSetup {
-        id: shard,
-        machine: Box::new(machine),
-        check: FlowMachine::check,
-        reads: Some(reads),
-        region: None,
-        lease: Arc::new(LeaseCell::none()),
-        generation: Some(Arc::new(move |term| generation.set(term))),
-    })
+    FlowShard::new(config, shard, CAPACITY, slots).setup().0
 }
 
 fn system_shard(slots: &SlotMap) -> (ShardSetup, watch::Receiver<Arc<Map>>) {
@@ -89,39 +72,24 @@ fn system_shard(slots: &SlotMap) -> (ShardSetup, watch::Receiver<Arc<Map>>) {
         slots.load(&map.slot_to_shard);
         publish.send_replace(map);
     }));
-    let setup = ShardSetup {
-        id: ShardId::SYSTEM,
-        machine: Box::new(machine),
-        check: SystemMachine::check,
-        reads: None,
-        region: None,
-        lease: Arc::new(LeaseCell::none()),
-        generation: None,
-    };
-    (setup, map)
+    (stores::shard(ShardId::SYSTEM, machine), map)
 }
 
 /// Runs a replica's process. Its argument is the node id.
 pub(crate) fn serve(mut arguments: impl Iterator<Item = String>) -> Result<(), Failure> {
     let node: u64 = arguments.next().ok_or("a node id is missing")?.parse()?;
     let runtime = runtime()?;
-    let listener = TcpListener::bind("127.0.0.1:0")?;
-    let address = listener.local_addr()?;
     let slots = SlotMap::new(Map::first_slots(SLOTS, SHARDS));
     let (system, map) = system_shard(&slots);
-    let setups = vec![system, flow_shard(SOURCE, node)?, flow_shard(TARGET, node)?];
     let config = StoreConfig::new(CLUSTER, NodeId(node), node * 7 + u64::from(std::process::id()));
-    let store = runtime.block_on(Store::start(config, listener, setups, Arc::new(NoApp)))?;
+    let setups = vec![system, flow_shard(&config, SOURCE), flow_shard(&config, TARGET)];
+    let TestStore { store, address } = runtime.block_on(TestStore::start(config, setups));
     store.follow_slots(slots.clone());
     runtime.spawn(run_driver(store.clone(), map.clone()));
     let server = ReplicaServer { store, slots, map, client: node << 16 };
-    answer(&address.to_string())?;
-    for line in std::io::stdin().lines() {
-        let line = line?;
-        let (word, rest) = line.split_once(' ').unwrap_or((&line, ""));
-        let said = server.answer(&runtime, word, rest).unwrap_or_else(|e| format!("! {e}"));
-        answer(&said)?;
-    }
+    child::serve(&runtime, &server.store, address, &mut |word, rest| {
+        server.answer(&runtime, word, rest)
+    })?;
     runtime.shutdown_background();
     Ok(())
 }
@@ -130,8 +98,7 @@ pub(crate) fn serve(mut arguments: impl Iterator<Item = String>) -> Result<(), F
 async fn run_driver(store: Arc<Store>, mut map: watch::Receiver<Arc<Map>>) {
     loop {
         let first = map.borrow_and_update().moves.first().copied();
-        let owns = |shard| store.status(shard).is_some_and(|status| status.owns(boot_now()));
-        if let Some(order) = first.filter(|order| owns(order.from)) {
+        if let Some(order) = first.filter(|order| owns(&store, order.from)) {
             let ask = |command: SystemCommand| {
                 let store = store.clone();
                 let asked: nearstate_placement::service::BoxFuture<'_, _> =
@@ -157,33 +124,16 @@ impl ReplicaServer {
         rest: &str,
     ) -> Result<String, Failure> {
         match word {
-            "peers" => {
-                let peer = |peer: &str| -> Result<(NodeId, SocketAddr), Failure> {
-                    let (id, address) = peer.split_once('=').ok_or("ID=ADDRESS is wanted")?;
-                    Ok((NodeId(id.parse()?), address.parse()?))
-                };
-                let peers = rest.split_whitespace().map(peer).collect::<Result<Vec<_>, _>>()?;
-                runtime.block_on(async { self.store.set_peers(&peers) });
-                Ok("ok".into())
-            }
-            "form" => runtime.block_on(self.form(rest)),
-            "owns" => Ok(self.owns(SOURCE).to_string()),
+            "map" => runtime.block_on(self.form_map(rest)),
             "fill" => self.fill(runtime),
             "moves" => self.measure(runtime, rest.parse()?),
             _ => Err(format!("unknown request {word}").into()),
         }
     }
 
-    fn owns(&self, shard: ShardId) -> bool {
-        self.store.status(shard).is_some_and(|status| status.owns(boot_now()))
-    }
-
-    async fn form(&self, rest: &str) -> Result<String, Failure> {
-        let voters = rest.split_whitespace().map(|id| Ok::<_, Failure>(NodeId(id.parse()?)));
-        let voters = voters.collect::<Result<Vec<_>, _>>()?;
-        for shard in [ShardId::SYSTEM, SOURCE, TARGET] {
-            self.store.initialize(shard, &voters).await?;
-        }
+    /// Writes the first map, with these members.
+    async fn form_map(&self, members: &str) -> Result<String, Failure> {
+        let voters = child::node_ids(members)?;
         let member = |id: &NodeId| Member {
             id: *id,
             name: format!("n{}", id.0),
@@ -338,31 +288,6 @@ impl Client {
     }
 }
 
-/// Starts three processes, connects them, and forms the cluster.
-fn form() -> Result<Vec<Replica>, Failure> {
-    let start = |id| Replica::start_as(ARGUMENT, id, CAPACITY);
-    let mut replicas = (1..=3).map(start).collect::<Result<Vec<_>, _>>()?;
-    let peers: Vec<String> = replicas.iter().map(Replica::peer).collect();
-    let peers = format!("peers {}", peers.join(" "));
-    for replica in &mut replicas {
-        replica.ask(&peers)?;
-    }
-    replicas[0].ask("form 1 2 3")?;
-    Ok(replicas)
-}
-
-/// Waits until a replica owns the source shard. Returns its position in the list.
-fn owner(replicas: &mut [Replica]) -> Result<usize, Failure> {
-    loop {
-        for (at, replica) in replicas.iter_mut().enumerate() {
-            if replica.ask("owns")? == "true" {
-                return Ok(at);
-            }
-        }
-        std::thread::sleep(Duration::from_millis(1));
-    }
-}
-
 /// Measures the rows of this file.
 pub(crate) fn run(report: &mut Report) -> Result<(), Failure> {
     if !report.wants_any(&[P50, P99, STILL, WHOLE]) {
@@ -370,8 +295,9 @@ pub(crate) fn run(report: &mut Report) -> Result<(), Failure> {
     }
     // The source shard has 512 slots.
     let moves = if report.quick() { 200 } else { 500 };
-    let mut replicas = form()?;
-    let owner = owner(&mut replicas)?;
+    let mut replicas = process::start_group(ARGUMENT, &[], &[ShardId::SYSTEM, SOURCE, TARGET])?;
+    replicas[0].ask("map 1 2 3")?;
+    let (owner, _) = process::owner(&mut replicas, SOURCE)?;
     replicas[owner].ask("fill")?;
     let said = replicas[owner].ask(&format!("moves {moves}"))?;
     let numbers = said.split(' ').map(str::parse::<f64>).collect::<Result<Vec<_>, _>>()?;

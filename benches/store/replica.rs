@@ -1,22 +1,15 @@
 //! A replica in a separate process, and its requests.
 //!
-//! The child runs a store with one flow shard on the runtime of a node. It handles requests from
-//! its standard input in order, and answers each with one line. It ends when its standard input
-//! closes. It measures with the boot clock, which all processes of a host share.
+//! The child runs a store with one flow shard on the runtime of a node. It measures with the boot
+//! clock, which all processes of a host share.
 
-use crate::processes::parse_peers;
-pub(crate) use crate::processes::{Replica, answer};
 use crate::{commits, remote};
-use futures::FutureExt;
-use futures::future::BoxFuture;
 use nearstate_store::disk::{DiskConfig, Durability};
-use nearstate_store::driver::{AppHandler, ShardSetup, Store, StoreConfig, runtime};
-use nearstate_store::flow_machine::{FlowMachine, FlowMachineConfig};
-use nearstate_store::{
-    LeaseCell, Machine, NodeId, Region, RegionIdentity, ShardId, SlotSet, Table, TableReader, clock,
-};
-use std::error::Error;
-use std::net::TcpListener;
+use nearstate_store::driver::{Store, StoreConfig, runtime};
+use nearstate_store::{NodeId, ShardId, SlotSet, TableReader, clock};
+use nearstate_test_rig::process::{self, ReplicaProcess};
+use nearstate_test_rig::stores::{FlowShard, TestStore};
+use nearstate_test_rig::{Failure, child};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,19 +21,6 @@ pub(crate) const SHARD: ShardId = ShardId(1);
 pub(crate) const SLOTS: u32 = 1024;
 
 pub(crate) const CLUSTER: u64 = 0xbe;
-/// Time limit that only a hang can reach.
-const PATIENCE: Duration = Duration::from_secs(60);
-
-type Failure = Box<dyn Error>;
-
-/// Handles application requests, of which there are none.
-pub(crate) struct NoApp;
-
-impl AppHandler for NoApp {
-    fn handle(&self, _: Option<NodeId>, _: Vec<u8>) -> BoxFuture<'static, Vec<u8>> {
-        async { Vec::new() }.boxed()
-    }
-}
 
 /// Child: a store and the state of its clients.
 pub(crate) struct ReplicaServer {
@@ -71,64 +51,28 @@ pub(crate) fn run(mut arguments: impl Iterator<Item = String>) -> Result<(), Fai
         None => (Durability::Memory, node.0 * 7 + u64::from(std::process::id())),
     };
     let runtime = runtime()?;
-    let listener = TcpListener::bind("127.0.0.1:0")?;
-    let address = listener.local_addr()?;
-    let (setup, reader) = shard(capacity, node)?;
     let config = StoreConfig { durability, ..StoreConfig::new(CLUSTER, node, life) };
-    let store = runtime.block_on(Store::start(config, listener, vec![setup], Arc::new(NoApp)))?;
-    let mut server = ReplicaServer { store, node, reader, links: 0 };
-    answer(&address.to_string())?;
-    for line in std::io::stdin().lines() {
-        let line = line?;
-        let (word, rest) = line.split_once(' ').unwrap_or((&line, ""));
-        let said = serve(&mut server, &runtime, (word, rest)).unwrap_or_else(|e| format!("! {e}"));
-        answer(&said)?;
-    }
+    let (setup, reader) = FlowShard::new(&config, SHARD, capacity, SlotSet::all(SLOTS)).setup();
+    let TestStore { store, address } = runtime.block_on(TestStore::start(config, vec![setup]));
+    let mut server = ReplicaServer { store: store.clone(), node, reader, links: 0 };
+    child::serve(&runtime, &store, address, &mut |word, rest| {
+        serve(&mut server, &runtime, word, rest)
+    })?;
     runtime.shutdown_background();
     Ok(())
-}
-
-fn shard(capacity: u32, node: NodeId) -> Result<(ShardSetup, TableReader), Failure> {
-    let region = Region::anonymous(Table::bytes_for(capacity)?)?;
-    let identity = RegionIdentity { cluster: CLUSTER, shard: SHARD };
-    let table = Table::format(Arc::new(region), identity, capacity, 0x5eed + node.0)?;
-    let reader = table.reader();
-    let slots = SlotSet::all(SLOTS);
-    let machine = FlowMachine::new(FlowMachineConfig { table, slots, pools: vec![] });
-    let setup = ShardSetup {
-        id: SHARD,
-        machine: Box::new(machine),
-        check: FlowMachine::check,
-        reads: Some(Arc::new(reader.clone())),
-        region: None,
-        lease: Arc::new(LeaseCell::none()),
-        generation: None,
-    };
-    Ok((setup, reader))
 }
 
 fn serve(
     server: &mut ReplicaServer,
     runtime: &tokio::runtime::Runtime,
-    (word, rest): (&str, &str),
+    word: &str,
+    rest: &str,
 ) -> Result<String, Failure> {
-    let ids = || rest.split_whitespace().map(|id| Ok(NodeId(id.parse()?))).collect();
     match word {
-        "peers" => {
-            let peers = parse_peers(rest)?;
-            runtime.block_on(async { server.store.set_peers(&peers) });
-            Ok("ok".into())
-        }
-        "form" => {
-            let voters: Result<Vec<NodeId>, Failure> = ids();
-            runtime.block_on(server.store.initialize(SHARD, &voters?))?;
-            Ok("ok".into())
-        }
-        "owner" => runtime.block_on(owner(server)),
         "replace" => {
-            let ids: Result<Vec<NodeId>, Failure> = ids();
-            let ids = ids?;
-            let [old, new] = ids[..] else { return Err("replace OLD NEW".into()) };
+            let [old, new] = child::node_ids(rest)?[..] else {
+                return Err("replace OLD NEW".into());
+            };
             runtime.block_on(replace(server, old, new))
         }
         "caught-up" => {
@@ -149,27 +93,14 @@ fn serve(
     }
 }
 
-/// Waits until the shard has an owner, and returns its id. If it is this node, its lease has begun.
-async fn owner(server: &ReplicaServer) -> Result<String, Failure> {
-    let mut watch = server.store.watch(SHARD).ok_or("no such shard")?;
-    let settled = watch.wait_for(|status| match status.leader {
-        Some(leader) if leader == server.node => status.owns(clock::boot_now()),
-        Some(_) => true,
-        None => false,
-    });
-    let status = tokio::time::timeout(PATIENCE, settled).await??;
-    Ok(status.leader.map_or(0, |leader| leader.0).to_string())
-}
-
 /// Replaces a dead node with a new one. Returns when the new node is a voter.
 async fn replace(server: &ReplicaServer, old: NodeId, new: NodeId) -> Result<String, Failure> {
     server.store.add_learner(SHARD, new).await?;
-    let mut watch = server.store.watch(SHARD).ok_or("no such shard")?;
-    let caught_up = watch.wait_for(|status| {
+    let caught_up = child::wait_for(&server.store, SHARD, |status| {
         let at = |id| status.matched.iter().find(|(node, _)| *node == id).and_then(|(_, at)| *at);
         at(new).is_some_and(|at| Some(at) >= status.applied)
     });
-    let voters = tokio::time::timeout(PATIENCE, caught_up).await??.voters.clone();
+    let voters = caught_up.await?.voters;
     let voters = voters.into_iter().filter(|node| *node != old).chain([new]).collect();
     server.store.change_voters(SHARD, voters).await?;
     Ok("ok".into())
@@ -188,7 +119,7 @@ fn cpu_us() -> Result<u64, Failure> {
 
 /// The replicas of a cluster.
 pub(crate) struct Cluster {
-    pub(crate) replicas: Vec<Replica>,
+    pub(crate) replicas: Vec<ReplicaProcess>,
     capacity: u32,
     next_id: u64,
 }
@@ -196,13 +127,9 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Starts three replicas of one shard, and waits until one owns it.
     pub(crate) fn form(capacity: u32) -> Result<Self, Failure> {
-        let mut cluster = Self { replicas: vec![], capacity, next_id: 1 };
-        for _ in 0..3 {
-            cluster.join()?;
-        }
-        cluster.introduce()?;
-        let voters: Vec<String> = cluster.replicas.iter().map(|r| r.id.to_string()).collect();
-        cluster.replicas[0].ask(&format!("form {}", voters.join(" ")))?;
+        let replicas = process::start_group(ARGUMENT, &[capacity.to_string()], &[SHARD])?;
+        let next_id = replicas.len() as u64 + 1;
+        let mut cluster = Self { replicas, capacity, next_id };
         cluster.owner()?;
         Ok(cluster)
     }
@@ -210,30 +137,22 @@ impl Cluster {
     /// Starts a replica with a new id, which has no peers yet.
     pub(crate) fn join(&mut self) -> Result<u64, Failure> {
         let id = self.next_id;
-        self.replicas.push(Replica::start_as(ARGUMENT, id, self.capacity)?);
+        self.replicas.push(ReplicaProcess::start(
+            ARGUMENT,
+            NodeId(id),
+            &[self.capacity.to_string()],
+        )?);
         self.next_id += 1;
         Ok(id)
     }
 
     /// Tells all replicas the addresses of the others.
     pub(crate) fn introduce(&mut self) -> Result<(), Failure> {
-        let peers: Vec<String> = self.replicas.iter().map(Replica::peer).collect();
-        let line = format!("peers {}", peers.join(" "));
-        self.replicas.iter_mut().try_for_each(|replica| replica.ask(&line).map(drop))
+        process::introduce(&mut self.replicas)
     }
 
     /// Waits until all replicas report the same owner. Returns its position in the list.
     pub(crate) fn owner(&mut self) -> Result<usize, Failure> {
-        loop {
-            let said: Vec<String> =
-                self.replicas.iter_mut().map(|r| r.ask("owner")).collect::<Result<_, _>>()?;
-            if said.iter().all(|id| *id == said[0]) {
-                let id: u64 = said[0].parse()?;
-                if let Some(at) = self.replicas.iter().position(|replica| replica.id == id) {
-                    return Ok(at);
-                }
-            }
-            std::thread::sleep(Duration::from_millis(1));
-        }
+        Ok(process::owner(&mut self.replicas, SHARD)?.0)
     }
 }

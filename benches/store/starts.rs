@@ -1,9 +1,10 @@
 //! Measures cold starts: the time until a replica has a million entries again, from its own files
 //! and from its peers.
 
-use crate::replica::{ARGUMENT, Cluster, Replica};
+use crate::replica::{ARGUMENT, Cluster};
 use crate::report::Report;
-use nearstate_store::clock;
+use nearstate_store::{NodeId, clock};
+use nearstate_test_rig::process::ReplicaProcess;
 use std::error::Error;
 
 const FROM_SNAPSHOT: &str = "start_snapshot_1m_s";
@@ -27,13 +28,13 @@ pub(crate) fn run(report: &mut Report) -> Result<(), Box<dyn Error>> {
 fn from_files() -> Result<f64, Box<dyn Error>> {
     let directory = tempfile::tempdir()?;
     let told = [CAPACITY.to_string(), directory.path().display().to_string()];
-    let mut before = Replica::start_with(ARGUMENT, 1, &told)?;
-    before.ask("form 1")?;
-    before.ask("owner")?;
+    let mut before = ReplicaProcess::start(ARGUMENT, NodeId(1), &told)?;
+    before.ask("form 1 1")?;
+    before.ask("owner 1")?;
     before.ask(&format!("create {ENTRIES} 1"))?;
     drop(before);
     let began = clock::boot_now();
-    let mut again = Replica::start_with(ARGUMENT, 1, &told)?;
+    let mut again = ReplicaProcess::start(ARGUMENT, NodeId(1), &told)?;
     let ended: u64 = again.ask(&format!("caught-up {ENTRIES}"))?.parse()?;
     Ok((ended - began.0) as f64 / 1e9)
 }
@@ -45,7 +46,7 @@ fn from_peer() -> Result<f64, Box<dyn Error>> {
     cluster.replicas[owner].ask(&format!("create {ENTRIES} 1"))?;
     let dead = (owner + 1) % 3;
     let dead = cluster.replicas.remove(dead);
-    let old = dead.id;
+    let old = dead.id.0;
     drop(dead);
     let began = clock::boot_now();
     let new = cluster.join()?;

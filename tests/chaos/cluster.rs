@@ -7,16 +7,16 @@
 
 mod comebacks;
 
-use crate::process::Process;
 use crate::record_file::{RecordFile, path_of};
-use crate::replica::{Failure, Role, region_path};
+use crate::replica::{Role, region_path};
 use crate::wires::{Flow, Wires};
 use comebacks::Host;
 use nearstate::store::consensus::Timing;
 use nearstate::store::{NodeId, ShardId, Time};
 use nearstate_sim::dice::Dice;
 use nearstate_sim::evidence::{Record, SHARDS, Scribe as _};
-use rustix::process::{Signal, WaitOptions};
+use nearstate_test_rig::Failure;
+use nearstate_test_rig::process::{self, ReplicaProcess};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
@@ -106,13 +106,15 @@ pub(crate) struct Faults {
 
 /// The nodes under test. See the module documentation.
 pub(crate) struct Cluster {
-    processes: Vec<Process>,
+    processes: Vec<ReplicaProcess>,
     /// Hosts of all nodes that ever existed; `None` if logs are in memory.
     hosts: Option<BTreeMap<NodeId, Host>>,
     records: tempfile::TempDir,
     regions: tempfile::TempDir,
     recorder: RecordFile,
     wires: Wires,
+    /// Number of operations that the process of each node had answered at the last question.
+    done: BTreeMap<NodeId, u64>,
     next_id: u64,
     origin: Time,
     dice: Dice,
@@ -142,6 +144,7 @@ impl Cluster {
             regions,
             recorder,
             wires: Wires::default(),
+            done: BTreeMap::new(),
             next_id: 1,
             origin,
             dice: Dice::new(seed),
@@ -192,7 +195,7 @@ impl Cluster {
     }
 
     /// Starts the next process of a node.
-    fn begin(&mut self, node: NodeId) -> Result<Process, Failure> {
+    fn begin(&mut self, node: NodeId) -> Result<ReplicaProcess, Failure> {
         let host = self.hosts.as_mut().and_then(|hosts| hosts.get_mut(&node));
         let (life, logs, command) = match host {
             Some(host) => host.begin()?,
@@ -200,7 +203,8 @@ impl Cluster {
         };
         let (records, regions) = (self.records.path().into(), self.regions.path().into());
         let role = Role { node, life, lineage: self.origin.0, records, regions, logs };
-        Process::start(&role, command)
+        self.done.insert(node, 0);
+        role.spawn(command)
     }
 
     /// Sets a node's wall clock to a random time.
@@ -212,8 +216,7 @@ impl Cluster {
 
     /// Tells all nodes the addresses of the others.
     fn introduce(&mut self) -> Result<(), Failure> {
-        let all = self.processes.iter().map(|peer| Ok((peer.id, peer.address.parse()?)));
-        let all = all.collect::<Result<Vec<_>, Failure>>()?;
+        let all: Vec<_> = self.processes.iter().map(|peer| (peer.id, peer.address())).collect();
         for process in &mut self.processes {
             let mut line = "peers".to_owned();
             for peer in &all {
@@ -225,27 +228,15 @@ impl Cluster {
         Ok(())
     }
 
-    fn process(&mut self, id: NodeId) -> Result<&mut Process, Failure> {
+    fn process(&mut self, id: NodeId) -> Result<&mut ReplicaProcess, Failure> {
         let process = self.processes.iter_mut().find(|process| process.id == id);
         process.ok_or_else(|| format!("{id} is not there").into())
     }
 
     /// Waits until all running nodes report the same running node as the owner of a shard.
     fn owner(&mut self, shard: ShardId, stopped: Option<NodeId>) -> Result<NodeId, Failure> {
-        let began = Instant::now();
-        while began.elapsed() < TIMEOUT {
-            let mut named = Vec::new();
-            for process in self.processes.iter_mut().filter(|p| Some(p.id) != stopped) {
-                named.push(process.ask(&format!("owner {}", shard.0))?);
-            }
-            let owner = NodeId(named[0].split(' ').next().unwrap_or_default().parse()?);
-            let is_there = self.processes.iter().any(|process| process.id == owner);
-            if is_there && Some(owner) != stopped && named.iter().all(|said| *said == named[0]) {
-                return Ok(owner);
-            }
-            std::thread::sleep(AGAIN);
-        }
-        Err(format!("the nodes report different owners of {shard}").into())
+        let running = self.processes.iter_mut().filter(|process| Some(process.id) != stopped);
+        Ok(process::owner(running, shard)?.1)
     }
 
     /// Waits until every running node has answered clients since the previous call.
@@ -254,8 +245,8 @@ impl Cluster {
         for process in self.processes.iter_mut().filter(|p| Some(p.id) != stopped) {
             loop {
                 let done: u64 = process.ask("done")?.parse()?;
-                if done >= process.done + FLOOR {
-                    process.done = done;
+                if done >= self.done[&process.id] + FLOOR {
+                    self.done.insert(process.id, done);
                     break;
                 }
                 if began.elapsed() > TIMEOUT {
@@ -355,7 +346,7 @@ impl Cluster {
     }
 
     fn pause(&mut self, shard: ShardId, victim: NodeId, long: bool) -> Result<(), Failure> {
-        self.process(victim)?.signal(Signal::STOP, WaitOptions::UNTRACED)?;
+        self.process(victim)?.pause()?;
         std::thread::sleep(Duration::from_millis(10 * Timing::default().lease_ms));
         if long {
             self.owner(shard, Some(victim))?;
@@ -367,7 +358,7 @@ impl Cluster {
             let said = process.ask(&format!("leader {}", shard.0))?;
             succeeded |= said != victim.0.to_string() && said != "0";
         }
-        self.process(victim)?.signal(Signal::CONT, WaitOptions::CONTINUED)?;
+        self.process(victim)?.resume()?;
         self.faults.pauses += 1;
         self.faults.succeeded_pauses += u64::from(succeeded);
         Ok(())
@@ -418,12 +409,12 @@ impl Cluster {
     /// owner serves.
     fn pause_in_hand_over(&mut self, shard: ShardId, owner: NodeId) -> Result<(), Failure> {
         let to = self.other(owner);
-        self.process(owner)?.say(&format!("transfer {} {}", shard.0, to.0))?;
+        self.process(owner)?.send(&format!("transfer {} {}", shard.0, to.0))?;
         let lease_us = Timing::default().lease_ms * 1000;
         let delay = self.dice.below(lease_us);
         std::thread::sleep(Duration::from_micros(delay));
         self.pause(shard, owner, false)?;
-        let heard = self.process(owner)?.hear();
+        let heard = self.process(owner)?.receive();
         self.faults.hand_overs += u64::from(heard.is_ok());
         Ok(())
     }

@@ -5,7 +5,7 @@
 //! that only the keeper has mounted. The test reaches it through the keeper's root directory.
 //! Without the permission for namespaces, the faults of disks and clocks are left out.
 
-use crate::replica::Failure;
+use nearstate_test_rig::Failure;
 use std::fs::OpenOptions;
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};

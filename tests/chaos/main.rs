@@ -12,7 +12,6 @@
 mod cluster;
 mod host;
 mod load;
-mod process;
 mod record_file;
 mod replica;
 mod wires;

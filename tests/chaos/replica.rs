@@ -1,18 +1,16 @@
 //! A node in a separate process: a store with flow shards in shared memory, its clients, and the
 //! commands of the test.
 //!
-//! The test starts its own program again for each node. Each line of standard input is a command.
-//! The answer is a line that begins with [`MARK`], because the test runner prints to the same
-//! output. The process ends when its input closes, and at the latest with the test.
+//! The test starts its own program again for each node. The process ends when its input closes, and
+//! at the latest with the test.
 
 use crate::load::{self, CLIENTS, HABITS};
 use crate::record_file::{RecordFile, path_of};
 use futures::FutureExt;
-use futures::future::BoxFuture;
 use nearstate::store::clock::boot_now;
 use nearstate::store::consensus::{Compaction, ProposeError, ShardStatus};
 use nearstate::store::disk::{DiskConfig, Durability, SEGMENT_BYTES_MIN};
-use nearstate::store::driver::{AppHandler, Store, StoreConfig, runtime};
+use nearstate::store::driver::{Store, StoreConfig, runtime};
 use nearstate::store::transaction::Batch;
 use nearstate::store::world::set_wall_ahead_ms;
 use nearstate::store::{
@@ -23,17 +21,18 @@ use nearstate_sim::evidence::{
     Contents, Kind, Record, Recorder, SHARDS, SLOTS, Scribe as _, shard_of,
 };
 use nearstate_sim::replica::{Memory, held, replace, replica, watch_leader};
-use std::error::Error;
+use nearstate_test_rig::process::ReplicaProcess;
+use nearstate_test_rig::stores::TestStore;
+use nearstate_test_rig::{Failure, TIMEOUT, child};
 use std::io::Write as _;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// Prefix of each answer.
-pub(crate) const MARK: &str = ">> ";
 /// Environment variable with the [`Role`] of the process.
 pub(crate) const VARIABLE: &str = "NEARSTATE_CHAOS_NODE";
 
@@ -41,12 +40,8 @@ pub(crate) const VARIABLE: &str = "NEARSTATE_CHAOS_NODE";
 const CAPACITY: u32 = 16_384;
 /// Log entries between two snapshots. New nodes get a snapshot instead of the log.
 const SNAPSHOT_EVERY: u64 = 500;
-/// Timeout of every wait. Only a hang reaches it.
-const TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout of a test write, until a node with free disk space owns the shard.
 const TRY: Duration = Duration::from_millis(300);
-
-pub(crate) type Failure = Box<dyn Error>;
 
 /// Identity and directories of a process.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,8 +59,14 @@ pub(crate) struct Role {
 }
 
 impl Role {
+    /// Starts the process. The command runs this program, directly or through another one.
+    pub(crate) fn spawn(&self, mut command: Command) -> Result<ReplicaProcess, Failure> {
+        command.args(["--exact", "a_node", "--ignored", "--nocapture", "--test-threads=1"]);
+        ReplicaProcess::spawn(self.node, command.env(VARIABLE, self.to_text()))
+    }
+
     /// The role as text for [`VARIABLE`].
-    pub(crate) fn to_text(&self) -> String {
+    fn to_text(&self) -> String {
         let Self { node, life, lineage, records, regions, logs } = self;
         let logs = logs.as_deref().unwrap_or(Path::new("")).display();
         let (records, regions) = (records.display(), regions.display());
@@ -114,18 +115,10 @@ pub(crate) fn region_path(directory: &Path, node: NodeId, shard: ShardId) -> Pat
     directory.join(format!("{}.{}.region", node.0, shard.0))
 }
 
-/// Answers no requests, because none are sent.
-struct NoApp;
-
-impl AppHandler for NoApp {
-    fn handle(&self, _: Option<NodeId>, _: Vec<u8>) -> BoxFuture<'static, Vec<u8>> {
-        async { Vec::new() }.boxed()
-    }
-}
-
 struct Node {
     store: Arc<Store>,
-    runtime: tokio::runtime::Runtime,
+    address: SocketAddr,
+    runtime: Arc<tokio::runtime::Runtime>,
     id: NodeId,
     life: u64,
     recorder: Arc<RecordFile>,
@@ -146,31 +139,20 @@ pub(crate) fn run(description: &str) -> Result<(), Failure> {
         std::process::abort();
     }));
     let role = Role::of_text(description)?;
-    let listener = TcpListener::bind("127.0.0.1:0")?;
-    let address = listener.local_addr()?;
-    let mut node = Node::start(&role, listener)?;
-    answer(&address.to_string())?;
-    for line in std::io::stdin().lines() {
-        let line = line?;
-        let (word, rest) = line.split_once(' ').unwrap_or((&line, ""));
-        let rest: Vec<&str> = rest.split_whitespace().collect();
-        let said = node.serve(word, &rest).unwrap_or_else(|error| format!("! {error}"));
-        answer(&said)?;
-    }
+    let mut node = Node::start(&role)?;
+    let runtime = node.runtime.clone();
+    let store = node.store.clone();
+    child::serve(&runtime, &store, node.address, &mut |word, rest| {
+        node.serve(word, &rest.split_whitespace().collect::<Vec<_>>())
+    })?;
     node.rest();
     // Regions remove their files when they are dropped.
     node.runtime.block_on(node.store.shutdown());
     Ok(())
 }
 
-fn answer(line: &str) -> Result<(), std::io::Error> {
-    let mut out = std::io::stdout().lock();
-    writeln!(out, "{MARK}{line}")?;
-    out.flush()
-}
-
 impl Node {
-    fn start(role: &Role, listener: TcpListener) -> Result<Self, Failure> {
+    fn start(role: &Role) -> Result<Self, Failure> {
         let Role { node: id, life, records, regions, .. } = role;
         let (id, life) = (*id, *life);
         let records = Arc::new(RecordFile::create(&path_of(records, (id, life)))?);
@@ -185,14 +167,15 @@ impl Node {
             setups.push(setup);
             replicas.push(replica);
         }
-        let runtime = runtime()?;
-        let started = Store::start(role.config(), listener, setups, Arc::new(NoApp));
-        let store = runtime.block_on(started)?;
+        let runtime = Arc::new(runtime()?);
+        let TestStore { store, address } =
+            runtime.block_on(TestStore::start(role.config(), setups));
         for number in 1..=SHARDS {
             runtime.spawn(watch_leader(store.clone(), ShardId(number), recorder.clone()));
         }
         Ok(Self {
             store,
+            address,
             runtime,
             id,
             life,
@@ -208,7 +191,6 @@ impl Node {
         let numbers =
             || -> Result<Vec<u64>, Failure> { rest.iter().map(|word| Ok(word.parse()?)).collect() };
         match (word, rest) {
-            ("peers", peers) => self.meet(peers),
             ("load", _) => {
                 let [origin] = numbers()?[..] else { return Err("load ORIGIN".into()) };
                 self.load(Time(origin))
@@ -232,18 +214,6 @@ impl Node {
 
     fn serve_shard(&self, word: &str, shard: ShardId, rest: &[u64]) -> Result<String, Failure> {
         match (word, rest) {
-            ("form", voters) => {
-                let voters: Vec<NodeId> = voters.iter().copied().map(NodeId).collect();
-                self.runtime.block_on(self.store.initialize(shard, &voters))?;
-                Ok("ok".into())
-            }
-            ("owner", []) => {
-                let status = self.wait(shard, |status| match status.leader {
-                    Some(leader) if leader == self.id => status.owns(boot_now()),
-                    leader => leader.is_some(),
-                })?;
-                Ok(format!("{} {}", status.leader.map_or(0, |leader| leader.0), status.term.0))
-            }
             ("owns", []) => {
                 let status = self.store.status(shard).ok_or("no such shard")?;
                 let owns = status.owns(boot_now());
@@ -269,17 +239,6 @@ impl Node {
             ("dump", &[applied]) => self.dump(shard, LogIndex(applied)),
             _ => Err(format!("{word} {rest:?} means nothing").into()),
         }
-    }
-
-    fn meet(&self, peers: &[&str]) -> Result<String, Failure> {
-        let peer = |peer: &&str| -> Result<(NodeId, SocketAddr), Failure> {
-            let (id, address) = peer.split_once('=').ok_or("ID=ADDRESS is wanted")?;
-            Ok((NodeId(id.parse()?), address.parse()?))
-        };
-        let book = peers.iter().map(peer).collect::<Result<Vec<_>, _>>()?;
-        let _inside = self.runtime.enter();
-        self.store.set_peers(&book);
-        Ok("ok".into())
     }
 
     fn load(&mut self, origin: Time) -> Result<String, Failure> {
@@ -343,31 +302,19 @@ impl Node {
         }
     }
 
-    fn wait(
-        &self,
-        shard: ShardId,
-        until: impl FnMut(&ShardStatus) -> bool,
-    ) -> Result<ShardStatus, Failure> {
-        self.runtime.block_on(async {
-            let mut watch = self.store.watch(shard).ok_or("no such shard")?;
-            let status = tokio::time::timeout(TIMEOUT, watch.wait_for(until)).await??;
-            Ok(status.clone())
-        })
-    }
-
     /// Records the content of the table, after all log entries up to an index are applied and all
     /// entries with a lifetime have expired. No client writes any more.
     fn dump(&self, shard: ShardId, applied: LogIndex) -> Result<String, Failure> {
         let reader = &self.replicas[usize::from(shard.0) - 1].reader;
         let holds =
             |status: &ShardStatus| held((shard, status.applied.unwrap_or_default()), reader);
-        let status = self.wait(shard, |status| {
+        let status = self.runtime.block_on(child::wait_for(&self.store, shard, |status| {
             let is_mortal = |record: &Record| {
                 matches!(record, Record::Final { key, .. } if key.kind() == Kind::Mortal)
             };
             let holds = holds(status).unwrap_or_default();
             status.applied >= Some(applied) && !holds.iter().any(is_mortal)
-        })?;
+        }))?;
         let records = holds(&status)?;
         self.recorder.write(&records);
         Ok(records.len().to_string())

@@ -4,13 +4,12 @@
 
 use crate::engine::Target;
 use crate::seal;
-use futures::future::BoxFuture;
 use nearstate_store::consensus::Compaction;
 use nearstate_store::disk::{DiskConfig, Durability, Verdict, verify_files};
-use nearstate_store::driver::{AppHandler, ShardSetup, Store, StoreConfig};
-use nearstate_store::{FlowMachine, LeaseCell, Machine, NodeId, encode_batch};
+use nearstate_store::driver::StoreConfig;
+use nearstate_store::{Machine, NodeId, encode_batch};
+use nearstate_test_rig::stores::{self, TestStore};
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 type Samples = Vec<(&'static str, Vec<u8>)>;
@@ -61,15 +60,6 @@ fn read_snapshot_file(bytes: &[u8]) -> bool {
     report.snapshot.is_some()
 }
 
-/// Answers no requests, because the store runs without a node.
-struct NoApp;
-
-impl AppHandler for NoApp {
-    fn handle(&self, _: Option<NodeId>, _: Vec<u8>) -> BoxFuture<'static, Vec<u8>> {
-        Box::pin(core::future::ready(Vec::new()))
-    }
-}
-
 /// Runs a store that commits some batches, and returns its files. With more than
 /// [`SNAPSHOT_EVERY`] batches they include a snapshot.
 fn files_of_a_store(batches: u64) -> BTreeMap<String, Vec<u8>> {
@@ -84,19 +74,8 @@ fn files_of_a_store(batches: u64) -> BTreeMap<String, Vec<u8>> {
             compaction: Compaction::after(SNAPSHOT_EVERY),
             ..StoreConfig::new(7, NodeId(3), 5)
         };
-        let setup = ShardSetup {
-            id: shard,
-            machine: Box::new(crate::store_targets::machine()),
-            check: FlowMachine::check,
-            reads: None,
-            region: None,
-            lease: Arc::new(LeaseCell::none()),
-            generation: None,
-        };
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let app = Arc::new(NoApp);
-        let store = Store::start(config, listener, vec![setup], app);
-        let store = store.await.unwrap();
+        let setup = stores::shard(shard, crate::store_targets::machine());
+        let store = TestStore::start(config, vec![setup]).await.store;
         store.initialize(shard, &[NodeId(3)]).await.unwrap();
         let batch = encode_batch(&crate::store_targets::batch());
         for _ in 0..batches {

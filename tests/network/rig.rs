@@ -1,6 +1,7 @@
 //! Namespaces, links and programs of one test. They are removed when the test ends, also after a
 //! failure. The next test removes the remains of a killed one.
 
+use nearstate_test_rig::node_file::{self, NodeFile};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use rustix::time::Timespec;
@@ -172,18 +173,9 @@ impl Rig {
     /// Writes the configuration of a node with this kind of port, and returns its command.
     pub(crate) fn configure(&self, node: usize, kind: &str, start: &str) -> String {
         let Self { remote, pipes, .. } = self;
-        let directory = self.directory.path().display();
-        let text = format!(
+        let rest = format!(
             r#"
-            cluster = "network"
-            name = "n{node}"
-            listen = "127.0.0.1:700{node}"
-            directory = "{directory}"
-            state-directory = "{directory}"
-            table-capacity = 4096
             pipes = {pipes}
-            start = {start}
-            port = {{ kind = "{kind}", inside = "in{node}", outside = "out{node}" }}
             [router.inside]
             addresses = ["10.0.0.1/24", "2001:db8:1::1/64"]
             [router.outside]
@@ -203,15 +195,22 @@ impl Rig {
             rules = ["allow out any", "allow in udp", "allow in icmp"]
             "#
         );
-        let file = format!("n{node}.toml");
-        std::fs::write(self.directory.path().join(&file), text).unwrap();
-        format!("{PROGRAM} node --config {file}")
+        let name = format!("n{node}");
+        let config = NodeFile {
+            listen: format!("127.0.0.1:700{node}"),
+            table_capacity: 4096,
+            port: format!(r#"{{ kind = "{kind}", inside = "in{node}", outside = "out{node}" }}"#),
+            rest: &rest,
+            ..NodeFile::new("network", &name, self.directory.path(), start)
+        };
+        std::fs::write(self.directory.path().join(format!("{name}.toml")), config.to_string())
+            .unwrap();
+        format!("{PROGRAM} node --config {name}.toml")
     }
 
     /// Starts a node that forms a cluster.
     pub(crate) fn form(&self, kind: &str) -> Running {
-        let start = "{ form = { slots = 64, shards = 3 } }";
-        let node = self.start(NODES, &self.configure(1, kind, start));
+        let node = self.start(NODES, &self.configure(1, kind, &node_file::form(3)));
         assert!(node.line.starts_with("ready "), "{}", node.line);
         node
     }

@@ -5,6 +5,7 @@ use nearstate_placement::Map;
 use nearstate_placement::api::{Request, Response, StatusReport};
 use nearstate_store::client::{Client, Wanted};
 use nearstate_store::{ClusterKey, Epoch, NodeId};
+use nearstate_test_rig::node_file::{self, NodeFile};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
@@ -30,35 +31,25 @@ pub(crate) fn own_address() -> String {
 }
 
 fn config(directory: &Path, name: &str, start: &str) -> String {
-    let directory = directory.display();
-    format!(
-        r#"
-        cluster = "{CLUSTER}"
-        name = "{name}"
-        listen = "127.0.0.1:0"
-        directory = "{directory}"
-        state-directory = "{directory}"
-        table-capacity = 1024
-        start = {start}
-        port = {{ kind = "shm", path = "{directory}/{name}.ring", ring = 64 }}
+    let rest = r#"
         [chain]
         functions = ["firewall", "nat"]
         [chain.nat]
         addresses = ["198.19.0.0/28"]
         [chain.firewall]
         rules = ["allow out any"]
-        "#
-    )
+        "#;
+    NodeFile { rest, ..NodeFile::new(CLUSTER, name, directory, start) }.to_string()
 }
 
 /// The configuration of n1, which forms a cluster of two flow shards.
 pub(crate) fn form(directory: &Path) -> String {
-    config(directory, "n1", "{ form = { slots = 64, shards = 2 } }")
+    config(directory, "n1", &node_file::form(2))
 }
 
 /// The configuration of a node that joins.
 pub(crate) fn join(directory: &Path, name: &str, seed: &str) -> String {
-    config(directory, name, &format!("{{ join = {{ seeds = [\"{seed}\"] }} }}"))
+    config(directory, name, &node_file::join(seed))
 }
 
 /// The command that runs a node with this configuration.

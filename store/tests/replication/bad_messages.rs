@@ -13,14 +13,14 @@ use nearstate_store::net::messages::{
     Request, Response, SnapshotChunk, Transactions,
 };
 use nearstate_store::net::transport::CLIENTS_MAX;
-use nearstate_store::server::driver::{AppHandler, ShardSetup, Store, StoreConfig};
-use nearstate_store::shard::lease::LeaseCell;
+use nearstate_store::server::driver::{AppHandler, Store, StoreConfig};
 use nearstate_store::{
-    FlowMachine, FlowMachineConfig, Key, LogIndex, Machine, NodeId, Outcome, RefusalReason, Region,
-    RegionIdentity, ShardId, SlotId, SlotSet, Table, Transaction, TransactionId, Value, Write,
+    Key, LogIndex, Machine, NodeId, Outcome, RefusalReason, ShardId, SlotId, SlotSet, Transaction,
+    TransactionId, Value, Write,
 };
+use nearstate_test_rig::stores::{self, FlowShard, TestStore};
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -52,38 +52,14 @@ struct Node {
     address: SocketAddr,
 }
 
-fn setup(id: ShardId) -> ShardSetup {
-    let lease = Arc::new(LeaseCell::none());
-    let common = |machine, check, reads| ShardSetup {
-        id,
-        machine,
-        check,
-        reads,
-        region: None,
-        lease,
-        generation: None,
-    };
-    if id == FOREIGN {
-        let held = Arc::new(Mutex::new(Held::default()));
-        return common(Box::new(SumMachine(held)), SumMachine::check_payload, None);
-    }
-    let region = Region::anonymous(Table::bytes_for(64).unwrap()).unwrap();
-    let identity = RegionIdentity { cluster: CLUSTER, shard: id };
-    let table = Table::format(Arc::new(region), identity, 64, 7).unwrap();
-    let reader = table.reader();
-    let slots = SlotSet::all(16);
-    let machine = FlowMachine::new(FlowMachineConfig { table, slots, pools: Vec::new() });
-    common(Box::new(machine), FlowMachine::check, Some(Arc::new(reader)))
-}
-
 impl Node {
     /// Starts a node that owns one shard with some contents, and has a replica of another shard.
     async fn start() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap();
         let config = StoreConfig { lineage: LINEAGE, ..config(5) };
-        let shards = vec![setup(SHARD), setup(FOREIGN)];
-        let store = Store::start(config, listener, shards, Arc::new(Slow)).await.unwrap();
+        let (own, _) = FlowShard::new(&config, SHARD, 64, SlotSet::all(16)).setup();
+        let foreign = stores::shard(FOREIGN, SumMachine(Arc::new(Mutex::new(Held::default()))));
+        let started = TestStore::try_start(config, vec![own, foreign], Arc::new(Slow));
+        let TestStore { store, address } = started.await.unwrap();
         store.initialize(SHARD, &[NodeId(5)]).await.unwrap();
         let mut watch = store.watch(SHARD).unwrap();
         let owns = watch.wait_for(|status| status.owns(boot_now()));

@@ -1,11 +1,9 @@
 //! A cluster of stores in one process, over TCP, with a machine that stores numbers and sums them.
 
-#![expect(clippy::disallowed_methods, reason = "tests own sockets and time")]
-
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use nearstate_store::batch::{check_batch, decode_batch};
-use nearstate_store::consensus::{ShardStatus, Timing};
+use nearstate_store::consensus::ShardStatus;
 use nearstate_store::flow::machine::{Machine, PayloadError, Reply, SnapshotBegun, SnapshotError};
 use nearstate_store::server::driver::{
     AppHandler, LocalReads, RegionAddress, ShardSetup, StartError, Store, StoreConfig,
@@ -14,8 +12,9 @@ use nearstate_store::shard::lease::LeaseCell;
 use nearstate_store::{
     Entry, Key, LogIndex, NodeId, Outcome, ShardId, SlotId, TransactionId, Value, Version,
 };
+use nearstate_test_rig::stores::{self, PATIENT_TIMING, TestStore};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -135,19 +134,8 @@ pub(crate) struct Node {
     pub(crate) address: SocketAddr,
 }
 
-pub(crate) fn timing() -> Timing {
-    Timing {
-        heartbeat_ms: 50,
-        election_min_ms: 300,
-        election_max_ms: 450,
-        lease_ms: 450,
-        lease_margin_ms: 50,
-    }
-}
-
 pub(crate) fn config(node: u64) -> StoreConfig {
-    let nonce = node * 1000 + 1;
-    StoreConfig { timing: timing(), ..StoreConfig::new(CLUSTER, NodeId(node), nonce) }
+    StoreConfig { timing: PATIENT_TIMING, ..stores::config(CLUSTER, node) }
 }
 
 impl Node {
@@ -163,22 +151,19 @@ impl Node {
         config: StoreConfig,
         region: Option<RegionAddress>,
     ) -> Result<Self, StartError> {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap();
         let held = Arc::new(Mutex::new(Held::default()));
         let lease = Arc::new(LeaseCell::none());
         let generation = Arc::new(AtomicU64::new(0));
         let told = generation.clone();
         let setup = ShardSetup {
-            id: SHARD,
-            machine: Box::new(SumMachine(held.clone())),
-            check: SumMachine::check_payload,
             reads: Some(Arc::new(SumMachine(held.clone()))),
             region,
             lease: lease.clone(),
             generation: Some(Arc::new(move |term| told.store(term, Ordering::SeqCst))),
+            ..stores::shard(SHARD, SumMachine(held.clone()))
         };
-        let store = Store::start(config, listener, vec![setup], Arc::new(Echo)).await?;
+        let TestStore { store, address } =
+            TestStore::try_start(config, vec![setup], Arc::new(Echo)).await?;
         Ok(Self { store, held, lease, generation, address })
     }
 
@@ -231,10 +216,7 @@ impl Cluster {
     }
 
     pub(crate) fn share_addresses(&self) {
-        let book: Vec<_> = self.0.iter().map(|(id, node)| (*id, node.address)).collect();
-        for node in self.0.values() {
-            node.store.set_peers(&book);
-        }
+        stores::introduce(self.0.values().map(|node| (&*node.store, node.address)));
     }
 
     /// Waits until one node owns the shard and all nodes know it.
@@ -263,16 +245,7 @@ impl Cluster {
 
     /// Waits for an owner, while some nodes may not be in the group yet.
     pub(crate) async fn owner_of_those_that_know(&self) -> &Node {
-        let check = async {
-            loop {
-                let now = nearstate_store::host::clock::boot_now();
-                if let Some(node) = self.0.values().find(|node| node.status().owns(now)) {
-                    return node;
-                }
-                tokio::task::yield_now().await;
-            }
-        };
-        tokio::time::timeout(TIMEOUT, check).await.expect("no node became the owner")
+        stores::until(|| self.0.values().find(|node| stores::owns(&node.store, SHARD))).await
     }
 
     pub(crate) fn others(&self, owner: &Node) -> Vec<&Node> {

@@ -4,9 +4,11 @@ mod bad_messages;
 mod cluster;
 mod contacts;
 mod durable;
+mod expiry;
 mod keyed;
 mod links;
 mod membership;
+mod move_driver;
 mod refusals;
 mod state_copies;
 

@@ -2,9 +2,9 @@
 
 use super::{AGAIN, Cluster, TIMEOUT, shards};
 use crate::host::{Clock, Disk};
-use crate::replica::Failure;
 use nearstate::store::{NodeId, ShardId};
 use nearstate_sim::evidence::Scribe as _;
+use nearstate_test_rig::Failure;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Instant;

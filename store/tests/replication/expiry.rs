@@ -4,33 +4,26 @@
 //!
 //! All times are those in the log. The tests measure no durations.
 
-#![expect(clippy::disallowed_methods, reason = "tests own sockets")]
-
 use futures::FutureExt;
-use futures::future::BoxFuture;
 use nearstate_store::disk::{DiskConfig, Durability};
+use nearstate_store::flow::FlowMachine;
 use nearstate_store::flow::machine::{Machine, Reply, SnapshotBegun, SnapshotError};
 use nearstate_store::flow::upkeep::{Upkeep, UpkeepClock};
-use nearstate_store::flow::{FlowMachine, FlowMachineConfig};
 use nearstate_store::host::clock::boot_now;
 use nearstate_store::link::LinkCompletion;
-use nearstate_store::server::driver::{AppHandler, ShardSetup, Store, StoreConfig};
-use nearstate_store::shard::lease::LeaseCell;
+use nearstate_store::server::driver::{Store, StoreConfig};
 use nearstate_store::transaction::{Condition, SeenNote};
 use nearstate_store::{
-    Doorbell, Endpoint, Fill, Key, LogIndex, NodeId, Outcome, Region, RegionIdentity, ShardId,
-    SlotId, SlotSet, SoftTerms, Table, Tally, TenantId, Transaction, TransactionId, Value, Write,
-    decode_batch,
+    Doorbell, Endpoint, Fill, Key, LogIndex, NodeId, Outcome, ShardId, SlotId, SlotSet, SoftTerms,
+    Tally, TenantId, Transaction, TransactionId, Value, Write, decode_batch,
 };
+use nearstate_test_rig::stores::{self, FlowShard, TestStore, owns, until};
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 const SHARD: ShardId = ShardId(1);
 const CAPACITY: u32 = 1000;
-/// Far longer than any step takes. Only a hang reaches this limit.
-const TIMEOUT: Duration = Duration::from_secs(90);
 const SOFT: SoftTerms = SoftTerms { within_ms: 200 };
 
 /// The effects of the log as one replica applied it.
@@ -102,14 +95,6 @@ impl Machine for Watched {
     }
 }
 
-struct NoApp;
-
-impl AppHandler for NoApp {
-    fn handle(&self, _: Option<NodeId>, _: Vec<u8>) -> BoxFuture<'static, Vec<u8>> {
-        async { Vec::new() }.boxed()
-    }
-}
-
 struct Node {
     store: Arc<Store>,
     seen: Arc<Mutex<Seen>>,
@@ -118,36 +103,20 @@ struct Node {
 
 impl Node {
     async fn start(id: u64) -> Self {
-        Self::start_with(StoreConfig::new(1, NodeId(id), id * 1000 + 1)).await
+        Self::start_with(stores::config(1, id)).await
     }
 
     async fn start_with(config: StoreConfig) -> Self {
-        let id = config.node.0;
-        let region = Region::anonymous(Table::bytes_for(CAPACITY).unwrap()).unwrap();
-        let identity = RegionIdentity { cluster: 1, shard: SHARD };
-        let table = Table::format(Arc::new(region), identity, CAPACITY, id).unwrap();
-        let reader = table.reader();
-        let machine =
-            FlowMachine::new(FlowMachineConfig { table, slots: SlotSet::all(4), pools: vec![] })
-                .with_soft_state(SOFT);
         let seen = Arc::new(Mutex::new(Seen::default()));
-        let setup = ShardSetup {
-            id: SHARD,
-            machine: Box::new(Watched(machine, seen.clone())),
-            check: Watched::check,
-            reads: Some(Arc::new(reader)),
-            region: None,
-            lease: Arc::new(LeaseCell::none()),
-            generation: None,
-        };
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap();
-        let store = Store::start(config, listener, vec![setup], Arc::new(NoApp)).await.unwrap();
+        let shard = FlowShard::new(&config, SHARD, CAPACITY, SlotSet::all(4));
+        let (setup, _) =
+            shard.setup_with(|machine| Watched(machine.with_soft_state(SOFT), seen.clone()));
+        let TestStore { store, address } = TestStore::start(config, vec![setup]).await;
         Self { store, seen, address }
     }
 
     fn owns(&self) -> bool {
-        self.store.status(SHARD).is_some_and(|status| status.owns(boot_now()))
+        owns(&self.store, SHARD)
     }
 
     /// Commits a put through a link, on any node.
@@ -172,18 +141,6 @@ impl Node {
     }
 }
 
-async fn until<T>(mut found: impl FnMut() -> Option<T>) -> T {
-    let search = async {
-        loop {
-            match found() {
-                Some(found) => return found,
-                None => tokio::task::yield_now().await,
-            }
-        }
-    };
-    tokio::time::timeout(TIMEOUT, search).await.expect("timed out")
-}
-
 fn key(number: u16) -> Key {
     Key::new(1, 17, TenantId(0), (Endpoint::v4([10, 0, 0, 1], number), Endpoint::default()))
 }
@@ -193,9 +150,7 @@ async fn form() -> Vec<Node> {
     for id in 1..=3 {
         nodes.push(Node::start(id).await);
     }
-    let book: Vec<_> = nodes.iter().map(|node| (node.store.node(), node.address)).collect();
-    nodes.iter().for_each(|node| node.store.set_peers(&book));
-    let voters: Vec<NodeId> = book.iter().map(|(id, _)| *id).collect();
+    let voters = stores::introduce(nodes.iter().map(|node| (&*node.store, node.address)));
     nodes[0].store.initialize(SHARD, &voters).await.unwrap();
     nodes
 }

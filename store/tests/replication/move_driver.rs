@@ -4,27 +4,24 @@
 //! A driver is a future, and it dies by being dropped. This happens right after it has sent a
 //! message, which may or may not arrive, or when an answer wakes it.
 
-#![expect(clippy::disallowed_methods, reason = "tests own sockets")]
+#![expect(clippy::disallowed_methods, reason = "tests own tasks")]
 
 use core::cell::Cell;
 use core::future::poll_fn;
 use core::pin::pin;
 use core::task::Poll;
-use futures::future::BoxFuture;
-use nearstate_store::consensus::Timing;
-use nearstate_store::host::clock::boot_now;
-use nearstate_store::server::driver::{AppHandler, ShardSetup, Store, StoreConfig};
+use nearstate_store::server::driver::{Store, StoreConfig};
 use nearstate_store::server::slot_mover::{MoveError, SlotOrder};
 use nearstate_store::transaction::Batch;
 use nearstate_store::{
-    Endpoint, Fill, FlowMachine, FlowMachineConfig, Key, LeaseCell, Machine, NodeId, Outcome,
-    Region, RegionIdentity, Reply, ShardId, SlotId, SlotSet, Table, TableReader, TenantId,
+    Endpoint, Fill, Key, Outcome, Reply, ShardId, SlotId, SlotSet, TableReader, TenantId,
     Transaction, TransactionId, Value, Write, encode_batch,
 };
+use nearstate_test_rig::TIMEOUT;
+use nearstate_test_rig::stores::{self, FlowShard, PATIENT_TIMING, TestStore, owns, until};
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
@@ -39,16 +36,6 @@ const STILL: u16 = 700;
 const BUSY: u16 = 50;
 /// More steps than any move has.
 const STEPS_MAX: usize = 500;
-/// Far longer than any step takes. Only a hang reaches this limit.
-const TIMEOUT: Duration = Duration::from_secs(90);
-
-struct NoApp;
-
-impl AppHandler for NoApp {
-    fn handle(&self, _: Option<NodeId>, _: Vec<u8>) -> BoxFuture<'static, Vec<u8>> {
-        Box::pin(core::future::ready(Vec::new()))
-    }
-}
 
 struct Node {
     store: Arc<Store>,
@@ -58,45 +45,16 @@ struct Node {
 
 impl Node {
     async fn start(id: u64) -> Self {
-        let timing = Timing {
-            heartbeat_ms: 50,
-            election_min_ms: 300,
-            election_max_ms: 450,
-            lease_ms: 450,
-            lease_margin_ms: 50,
-        };
-        let config = StoreConfig { timing, ..StoreConfig::new(1, NodeId(id), id * 1000 + 1) };
-        let (mut setups, mut readers) = (vec![], vec![]);
-        for shard in SHARDS {
-            let region = Region::anonymous(Table::bytes_for(CAPACITY).unwrap()).unwrap();
-            let identity = RegionIdentity { cluster: 1, shard };
-            let table = Table::format(Arc::new(region), identity, CAPACITY, id).unwrap();
-            let reader = table.reader();
-            let is_source = shard == SHARDS[0];
-            let slots = if is_source { SlotSet::all(SLOTS) } else { SlotSet::none(SLOTS) };
-            let machine = FlowMachine::new(FlowMachineConfig { table, slots, pools: vec![] });
-            readers.push(reader.clone());
-            setups.push(ShardSetup {
-                id: shard,
-                machine: Box::new(machine),
-                check: FlowMachine::check,
-                reads: Some(Arc::new(reader)),
-                region: None,
-                lease: Arc::new(LeaseCell::none()),
-                generation: None,
-            });
-        }
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap();
+        let config = StoreConfig { timing: PATIENT_TIMING, ..stores::config(1, id) };
+        let (setups, readers) = SHARDS
+            .into_iter()
+            .zip([SlotSet::all(SLOTS), SlotSet::none(SLOTS)])
+            .map(|(shard, slots)| FlowShard::new(&config, shard, CAPACITY, slots).setup())
+            .unzip();
         // Slots move within one thread on the first node, and between two on the others.
-        let store = Store::start(config.on_threads(id as usize), listener, setups, Arc::new(NoApp))
-            .await
-            .unwrap();
+        let TestStore { store, address } =
+            TestStore::start(config.on_threads(id as usize), setups).await;
         Self { store, readers, address }
-    }
-
-    fn owns(&self, shard: ShardId) -> bool {
-        self.store.status(shard).is_some_and(|status| status.owns(boot_now()))
     }
 }
 
@@ -105,9 +63,7 @@ async fn form() -> Vec<Node> {
     for id in 1..=3 {
         nodes.push(Node::start(id).await);
     }
-    let book: Vec<_> = nodes.iter().map(|node| (node.store.node(), node.address)).collect();
-    nodes.iter().for_each(|node| node.store.set_peers(&book));
-    let voters: Vec<NodeId> = book.iter().map(|(id, _)| *id).collect();
+    let voters = stores::introduce(nodes.iter().map(|node| (&*node.store, node.address)));
     for (shard, node) in SHARDS.into_iter().zip(&nodes) {
         node.store.initialize(shard, &voters).await.unwrap();
     }
@@ -115,15 +71,7 @@ async fn form() -> Vec<Node> {
 }
 
 async fn owner(nodes: &[Node], shard: ShardId) -> &Node {
-    let search = async {
-        loop {
-            if let Some(node) = nodes.iter().find(|node| node.owns(shard)) {
-                return node;
-            }
-            tokio::task::yield_now().await;
-        }
-    };
-    timeout(TIMEOUT, search).await.expect("the shard has no owner")
+    until(|| nodes.iter().find(|node| owns(&node.store, shard))).await
 }
 
 fn key(number: u16) -> Key {

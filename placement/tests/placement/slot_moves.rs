@@ -4,7 +4,7 @@
 //! Three stores in one process hold the system shard and two flow shards. Each store runs moves as
 //! a node does. To kill a node, a test shuts its store down. No test measures time.
 
-#![expect(clippy::disallowed_methods, reason = "tests own sockets and tasks")]
+#![expect(clippy::disallowed_methods, reason = "tests own tasks")]
 
 use nearstate_placement::mover::drive;
 use nearstate_placement::service::{BoxFuture, ControlError};
@@ -12,19 +12,20 @@ use nearstate_placement::system::{SystemCommand, SystemMachine, SystemRefusal, S
 use nearstate_placement::{Map, Member, MemberState, MovePhase};
 use nearstate_store::clock::boot_now;
 use nearstate_store::consensus::Compaction;
-use nearstate_store::driver::{AppHandler, ShardSetup, Store, StoreConfig};
-use nearstate_store::flow_machine::{FlowMachine, FlowMachineConfig};
+use nearstate_store::driver::{ShardSetup, Store, StoreConfig};
 use nearstate_store::link::{LinkCompletion, PipeLink};
 use nearstate_store::pools::pool_set::PoolSet;
 use nearstate_store::slot_move::{MoveEntry, MoveReply, Piece, Step};
 use nearstate_store::transaction::Condition;
 use nearstate_store::upkeep::{Ending, EntryRules, PlainRules, PoolPort};
 use nearstate_store::{
-    Doorbell, Endpoint, Entry, Fill, Key, LeaseCell, Machine, NodeId, Outcome, PoolId, PoolSpec,
-    Region, RegionIdentity, Reply, ShardId, SlotId, SlotMap, SlotSet, Table, TableReader, Take,
-    TenantId, Transaction, TransactionId, Value, Wish, Write,
+    Doorbell, Endpoint, Entry, Fill, Key, LeaseCell, Machine, Outcome, PoolId, PoolSpec, Reply,
+    ShardId, SlotId, SlotMap, SlotSet, TableReader, Take, TenantId, Transaction, TransactionId,
+    Value, Wish, Write,
 };
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use nearstate_test_rig::TIMEOUT;
+use nearstate_test_rig::stores::{self, FlowShard, TestStore, owns, until};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -40,8 +41,6 @@ const QUIET: u16 = 1_500;
 const KEYS: u16 = 5;
 /// Ports that each client takes while slots move: no more than its one port block has.
 const PORTS: u16 = 60;
-/// Time limit far above any normal duration. Only a test that hangs reaches it.
-const PATIENCE: Duration = Duration::from_secs(120);
 
 /// The address pool of all machines.
 const POOL: PoolId = PoolId(4);
@@ -65,14 +64,6 @@ impl EntryRules for Holders {
     }
 }
 
-struct NoHandler;
-
-impl AppHandler for NoHandler {
-    fn handle(&self, _: Option<NodeId>, _: Vec<u8>) -> BoxFuture<'static, Vec<u8>> {
-        Box::pin(async { Vec::new() })
-    }
-}
-
 /// A node: its store, the tables and leases that a pipe reads in place, and its map.
 struct Node {
     store: Arc<Store>,
@@ -87,29 +78,18 @@ fn pool() -> PoolSpec {
     PoolSpec::new(POOL, vec![Ipv4Addr::new(198, 19, 0, 1)], SLOTS, 1).unwrap()
 }
 
-fn flow_shard(number: u16, hash_key: u64) -> (ShardSetup, TableReader) {
-    let region = Region::anonymous(Table::bytes_for(CAPACITY).unwrap()).unwrap();
-    let identity = RegionIdentity { cluster: 1, shard: ShardId(number) };
-    let table = Table::format(Arc::new(region), identity, CAPACITY, hash_key).unwrap();
-    let reader = table.reader();
+fn flow_shard(config: &StoreConfig, number: u16) -> (ShardSetup, TableReader) {
     let mut slots = SlotSet::none(SLOTS);
     for (slot, shard) in (0..).zip(Map::first_slots(SLOTS, 2)) {
         if shard == number {
             slots.insert(SlotId(slot));
         }
     }
-    let machine = FlowMachine::new(FlowMachineConfig { table, slots, pools: vec![pool()] });
-    let machine = machine.with_rules(Arc::new(Holders));
-    let setup = ShardSetup {
-        id: ShardId(number),
-        machine: Box::new(machine),
-        check: FlowMachine::check,
-        reads: Some(Arc::new(reader.clone())),
-        region: None,
-        lease: Arc::new(LeaseCell::none()),
-        generation: None,
+    let shard = FlowShard {
+        pools: vec![pool()],
+        ..FlowShard::new(config, ShardId(number), CAPACITY, slots)
     };
-    (setup, reader)
+    shard.setup_with(|machine| machine.with_rules(Arc::new(Holders)))
 }
 
 impl Node {
@@ -121,32 +101,16 @@ impl Node {
             followed.load(&map.slot_to_shard);
             publish.send_replace(map);
         }));
-        let system = ShardSetup {
-            id: ShardId::SYSTEM,
-            machine: Box::new(system),
-            check: SystemMachine::check,
-            reads: None,
-            region: None,
-            lease: Arc::new(LeaseCell::none()),
-            generation: None,
-        };
-        let ((one, first), (two, second)) = (flow_shard(1, id), flow_shard(2, id + 100));
-        let tables = [(first, one.lease.clone()), (second, two.lease.clone())];
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap();
-        let compaction = Compaction::after(50);
-        let config = StoreConfig { compaction, ..StoreConfig::new(1, NodeId(id), id * 1000 + 1) };
         // Snapshots are taken in the middle of moves.
-        let setups = vec![system, one, two];
-        let store = Store::start(config, listener, setups, Arc::new(NoHandler));
-        let store = store.await.unwrap();
+        let config = StoreConfig { compaction: Compaction::after(50), ..stores::config(1, id) };
+        let (one, first) = flow_shard(&config, 1);
+        let (two, second) = flow_shard(&config, 2);
+        let tables = [(first, one.lease.clone()), (second, two.lease.clone())];
+        let setups = vec![stores::shard(ShardId::SYSTEM, system), one, two];
+        let TestStore { store, address } = TestStore::start(config, setups).await;
         store.follow_slots(slots.clone());
         let driver = tokio::spawn(run_driver(store.clone(), map.clone()));
         Self { store, tables, slots, map, address, driver }
-    }
-
-    fn owns(&self, shard: ShardId) -> bool {
-        self.store.status(shard).is_some_and(|status| status.owns(boot_now()))
     }
 
     async fn die(&self) {
@@ -159,8 +123,7 @@ impl Node {
 async fn run_driver(store: Arc<Store>, mut map: watch::Receiver<Arc<Map>>) {
     loop {
         let first = map.borrow_and_update().moves.first().copied();
-        let owns = |shard| store.status(shard).is_some_and(|status| status.owns(boot_now()));
-        if let Some(order) = first.filter(|order| owns(order.from)) {
+        if let Some(order) = first.filter(|order| owns(&store, order.from)) {
             drive(order, &*store, &|command| ask(&store, command)).await;
         }
         let _ = tokio::time::timeout(Duration::from_millis(20), map.changed()).await;
@@ -182,20 +145,18 @@ impl Cluster {
         for id in 1..=3 {
             nodes.push(Node::start(id).await);
         }
-        let book: Vec<_> = nodes.iter().map(|node| (node.store.node(), node.address)).collect();
-        nodes.iter().for_each(|node| node.store.set_peers(&book));
-        let voters: Vec<NodeId> = book.iter().map(|(id, _)| *id).collect();
+        let voters = stores::introduce(nodes.iter().map(|node| (&*node.store, node.address)));
         for shard in 0..3 {
             nodes[0].store.initialize(ShardId(shard), &voters).await.unwrap();
         }
-        let member = |(id, address): &(NodeId, SocketAddr)| Member {
-            id: *id,
-            name: format!("n{}", id.0),
-            address: *address,
+        let member = |node: &Node| Member {
+            id: node.store.node(),
+            name: format!("n{}", node.store.node().0),
+            address: node.address,
             ports: vec![],
             state: MemberState::Alive,
         };
-        let members = book.iter().map(member).collect();
+        let members = nodes.iter().map(member).collect();
         let cluster = Self(nodes);
         let form =
             SystemCommand::Form { members, slots: SLOTS, shards: 2, replicas: 3, lineage: 7 };
@@ -220,7 +181,7 @@ impl Cluster {
                 }
             }
         };
-        let reply = tokio::time::timeout(PATIENCE, answered).await.expect("no system shard");
+        let reply = tokio::time::timeout(TIMEOUT, answered).await.expect("no system shard");
         assert!(matches!(reply, SystemReply::Done(_)), "{reply:?}");
     }
 
@@ -229,7 +190,7 @@ impl Cluster {
     }
 
     async fn owner(&self, shard: ShardId) -> usize {
-        until(|| self.0.iter().position(|node| node.owns(shard))).await
+        until(|| self.0.iter().position(|node| owns(&node.store, shard))).await
     }
 
     /// Asserts that all replicas of both shards are equal, and that every port in use has its
@@ -249,7 +210,7 @@ impl Cluster {
                     tokio::task::yield_now().await;
                 }
             };
-            let seen = tokio::time::timeout(PATIENCE, looked)
+            let seen = tokio::time::timeout(TIMEOUT, looked)
                 .await
                 .expect("the replicas never reached one log index");
             let hashes: Vec<_> = seen.iter().map(|one| one.state_hash).collect();
@@ -266,18 +227,6 @@ impl Cluster {
     async fn until_map(&self, wanted: impl Fn(&Map) -> bool) {
         until(|| self.0.iter().any(|node| wanted(&node.map.borrow())).then_some(())).await;
     }
-}
-
-async fn until<T>(mut found: impl FnMut() -> Option<T>) -> T {
-    let search = async {
-        loop {
-            match found() {
-                Some(found) => return found,
-                None => tokio::task::yield_now().await,
-            }
-        }
-    };
-    tokio::time::timeout(PATIENCE, search).await.expect("the condition was never met")
 }
 
 fn key(client: u64, number: u16) -> Key {
