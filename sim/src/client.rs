@@ -201,7 +201,7 @@ impl Client {
             }
             Doing::Rests(until) if now >= until => self.begin(),
             Doing::Wakes(until) if now >= until => self.rest(),
-            Doing::Fetches { key, shard, from, then } => self.fetch((key, shard), from, then),
+            Doing::Fetches { key, shard, from, then } => self.fetch(key, shard, from, then),
             _ => {}
         }
         if let Doing::Wakes(_) = self.doing {
@@ -422,15 +422,18 @@ impl Client {
         reads.post(0, of, wanted, times).expect("one operation is in progress");
         reads.flush(now);
         let answer = reads.poll().expect("flushed reads are answered");
-        self.found_mapped((key, shard), recorder.shared_since(from), answer.found.ok()?)
+        let (entry, valid_until) = answer.found.ok()?;
+        self.found_mapped(key, shard, recorder.shared_since(from), entry, valid_until)
     }
 
     /// Records a one-sided read that began at `from`, if its lease is still valid.
     fn found_mapped(
         &self,
-        (key, shard): (KeyNumber, ShardId),
+        key: KeyNumber,
+        shard: ShardId,
         from: Time,
-        (entry, valid_until): (Option<Entry>, Time),
+        entry: Option<Entry>,
+        valid_until: Time,
     ) -> Option<Option<Entry>> {
         let term = Term(self.mapped[index_of(shard)].as_ref()?.grant.generation);
         let (now, to) = self.place.recorder.look();
@@ -443,12 +446,14 @@ impl Client {
     }
 
     /// Continues a word-by-word read.
-    fn fetch(&mut self, (key, shard): (KeyNumber, ShardId), from: Time, then: Then) {
+    fn fetch(&mut self, key: KeyNumber, shard: ShardId, from: Time, then: Then) {
         let words = 1 + self.dice.below(FETCHED_MAX) as usize;
         let mapped = self.mapped[index_of(shard)].as_mut();
         let Some(answer) = mapped.and_then(|mapped| mapped.late.fetch(words)) else { return };
         self.rest();
-        let found = answer.ok().and_then(|found| self.found_mapped((key, shard), from, found));
+        let found = answer
+            .ok()
+            .and_then(|(entry, until)| self.found_mapped(key, shard, from, entry, until));
         if let Some(entry) = found {
             self.follow(key, entry, then);
         }

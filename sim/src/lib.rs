@@ -17,6 +17,7 @@ mod log;
 mod processes;
 pub mod replica;
 mod traffic;
+mod words;
 mod world;
 
 use client::Habits;

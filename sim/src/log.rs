@@ -66,7 +66,7 @@ impl fmt::Display for Line {
         write!(f, "{:>12.6} {member:>3} ", at.0 as f64 / 1e9)?;
         match event {
             Event::Note(text) => write!(f, "* {text}"),
-            Event::Record(record) => write!(f, "{record:?}"),
+            Event::Record(record) => record.fmt(f),
         }
     }
 }

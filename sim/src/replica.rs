@@ -150,7 +150,7 @@ pub fn held(
         (number, unused) = (number + 1, unused + 1);
         let entry = reader.holds(key.slot()).then(|| reader.get(&key.key())).flatten();
         let Some(Entry { value, version, .. }) = entry else { continue };
-        let op = writer_of(&value, key).ok_or_else(|| format!("{key:?} holds {value:?}"))?;
+        let op = writer_of(&value, key).ok_or_else(|| format!("{key} holds an invalid value"))?;
         records.push(Record::Final { key, op, version });
         (found, unused) = (found + 1, 0);
     }

@@ -22,7 +22,7 @@ impl Cluster {
         let shard = ShardId(common.maps.newest().slot_to_shard[usize::from(key.slot().0)]);
         let owner = self.leader(shard).and_then(|status| status.leader);
         let Some(process) = owner.and_then(|owner| self.process_of(owner)) else { return };
-        log::note_for(NodeId(0), format!("{} is told to end {key:?}", process.node()));
+        log::note_for(NodeId(0), format!("{} is told to end {key}", process.node()));
         process.with_store(|store| {
             tokio::spawn(async move { store.end_entries(shard, vec![key.key()]).await })
         });

@@ -7,7 +7,8 @@ use crate::processes::process::Process;
 use crate::processes::startup::{ExitReason, Origin, REPLICAS};
 use crate::world::fault_targets::Aim;
 use crate::world::faults::{Kind, draw_links, draw_ns};
-use crate::world::network::{HostId, Link};
+use crate::world::network::{HostId, Link, links_text};
+use core::ops::RangeInclusive;
 use nearstate_nf_node::service::join::identify::Identity;
 use nearstate_placement::MemberState;
 use nearstate_store::consensus::ShardStatus;
@@ -71,26 +72,26 @@ impl Cluster {
                     && self.restart_without_memory(victim)
             }
             Kind::Damage => self.damage_file(victim),
-            Kind::FullDisk => self.limit_disk(victim, (0, 0), "has no room on its disk"),
+            Kind::FullDisk => self.limit_disk(victim, 0, 0, "has no room on its disk"),
             Kind::BadSync if self.scenario.aim == Aim::Votes => {
-                hosts.iter().all(|host| self.limit_disk(*host, (usize::MAX, 100), "cannot sync"))
+                hosts.iter().all(|host| self.limit_disk(*host, usize::MAX, 100, "cannot sync"))
             }
-            Kind::BadSync => self.limit_disk(victim, (usize::MAX, 100), "cannot sync"),
+            Kind::BadSync => self.limit_disk(victim, usize::MAX, 100, "cannot sync"),
             Kind::Pause => {
-                self.pause(victim, (5 * MS, 2_000 * MS));
+                self.pause(victim, 5 * MS..=2_000 * MS);
                 true
             }
             Kind::Cut => {
                 let all: Vec<HostId> =
                     self.simulation.hosts.iter().map(|host_state| host_state.id).collect();
                 let links = draw_links(&all, &mut self.dice);
-                self.cut_for(links, (5 * MS, 3_000 * MS));
+                self.cut_for(links, 5 * MS..=3_000 * MS);
                 true
             }
             Kind::Clog => self.reorder_links(victim, hosts),
             Kind::Slow => {
-                let by = draw_ns(&mut self.dice, (100_000, 100 * MS));
-                self.note_for(victim, format!("slow to {other:?} by {} us", by / 1000));
+                let by = draw_ns(&mut self.dice, 100_000..=100 * MS);
+                self.note_for(victim, format!("slow to {other} by {} us", by / 1000));
                 self.simulation.common.network.slow((victim, other), by);
                 true
             }
@@ -99,7 +100,7 @@ impl Cluster {
                 if self.scenario.aim == Aim::Leases || self.dice.below(2) == 0 {
                     let others = hosts.iter().copied().filter(|host| *host != victim);
                     let links = others.flat_map(|other| [(victim, other), (other, victim)]);
-                    self.cut_for(links.collect(), (200 * MS, 1_600 * MS));
+                    self.cut_for(links.collect(), 200 * MS..=1_600 * MS);
                 }
                 true
             }
@@ -117,7 +118,7 @@ impl Cluster {
         if !self.can_lose_one() || self.end(victim, true, true).is_none() {
             return false;
         }
-        log::note_for(NodeId(0), format!("a file of {victim:?} is damaged"));
+        log::note_for(NodeId(0), format!("a file of {victim} is damaged"));
         self.simulation.host_state(victim).hardware.disk.damage();
         true
     }
@@ -129,13 +130,13 @@ impl Cluster {
             others.flat_map(|other| [(victim, other), (other, victim)]).collect();
         self.cut(&links);
         for link in links {
-            let until = self.soon((5 * MS, 500 * MS));
+            let until = self.soon(5 * MS..=500 * MS);
             self.simulation.order(until, Order::Heal(vec![link]));
         }
         true
     }
 
-    pub(crate) fn soon(&mut self, range_ns: (u64, u64)) -> nearstate_store::Time {
+    pub(crate) fn soon(&mut self, range_ns: RangeInclusive<u64>) -> nearstate_store::Time {
         self.simulation.now.plus_ns(draw_ns(&mut self.dice, range_ns))
     }
 
@@ -149,25 +150,25 @@ impl Cluster {
         self.simulation.common.network.break_connections(host);
     }
 
-    pub(crate) fn pause(&mut self, host: HostId, range_ns: (u64, u64)) {
+    pub(crate) fn pause(&mut self, host: HostId, range_ns: RangeInclusive<u64>) {
         let ns = draw_ns(&mut self.dice, range_ns);
         self.note_for(host, format!("paused for {} ms", ns / MS));
         self.simulation.stop(host, self.simulation.now.plus_ns(ns));
     }
 
-    pub(crate) fn cut_for(&mut self, links: Vec<Link>, range_ns: (u64, u64)) {
+    pub(crate) fn cut_for(&mut self, links: Vec<Link>, range_ns: RangeInclusive<u64>) {
         self.cut(&links);
         let until = self.soon(range_ns);
         self.simulation.order(until, Order::Heal(links));
     }
 
     pub(crate) fn cut(&self, links: &[Link]) {
-        log::note_for(NodeId(0), format!("cut {links:?}"));
+        log::note_for(NodeId(0), format!("cut {}", links_text(links)));
         links.iter().for_each(|link| self.simulation.common.network.cut(*link, true));
     }
 
     pub(crate) fn heal(&mut self, links: &[Link]) {
-        log::note_for(NodeId(0), format!("healed {links:?}"));
+        log::note_for(NodeId(0), format!("healed {}", links_text(links)));
         links.iter().for_each(|link| self.simulation.common.network.cut(*link, false));
         self.simulation.collect_arrivals();
     }
@@ -221,7 +222,7 @@ impl Cluster {
         let founds = host == HostId(1) && may_form && !self.scenario.has_orchestrators;
         self.next_starts.insert(host, if founds { Origin::Forms } else { Origin::Joins });
         if !self.scenario.has_orchestrators {
-            let again = self.soon((10 * MS, 1_000 * MS));
+            let again = self.soon(10 * MS..=1_000 * MS);
             self.simulation.order(again, Order::Restart(host));
         }
         Some(identity)
@@ -232,7 +233,7 @@ impl Cluster {
         let Some(Some(identity)) = self.end(host, true, false) else { return false };
         self.next_starts.insert(host, Origin::Impersonates(Box::new(identity)));
         self.impostors.insert(host);
-        let until = self.soon((1_000 * MS, 3_000 * MS));
+        let until = self.soon(1_000 * MS..=3_000 * MS);
         self.simulation.order(until, Order::ReplaceImpostor(host));
         true
     }
@@ -245,10 +246,10 @@ impl Cluster {
     }
 
     /// Limits the room or the syncs of a disk for a while.
-    fn limit_disk(&mut self, host: HostId, (room, failures): (usize, u64), how: &str) -> bool {
+    fn limit_disk(&mut self, host: HostId, room: usize, failures: u64, how: &str) -> bool {
         self.note_for(host, how.to_owned());
         self.simulation.host_state(host).hardware.disk.each(|disk| disk.limit(room, failures));
-        let until = self.soon((5 * MS, 2_000 * MS));
+        let until = self.soon(5 * MS..=2_000 * MS);
         self.simulation.order(until, Order::RepairDisk(host));
         true
     }
@@ -275,7 +276,7 @@ impl Cluster {
             Origin::Visits => "as a visitor".to_owned(),
             Origin::Impersonates(identity) => format!("with the id of {}", identity.life.node),
         };
-        log::note_for(NodeId(0), format!("{host:?} starts {how}"));
+        log::note_for(NodeId(0), format!("{host} starts {how}"));
         self.simulation.begin(host, origin);
         self.simulation.collect_arrivals();
     }
@@ -287,7 +288,7 @@ impl Cluster {
             self.simulation.processes().filter_map(ended).collect();
         for (host, exit_reason) in over {
             if exit_reason == ExitReason::Panicked {
-                let text = format!("a process of {host:?} panicked");
+                let text = format!("a process of {host} panicked");
                 self.broken.push(Violation { property: "assertion", text });
             }
             self.end(host, true, true);

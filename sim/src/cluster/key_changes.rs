@@ -6,11 +6,12 @@
 
 use crate::cluster::{Cluster, MS, Order};
 use crate::processes::simulation::Simulation;
+use core::ops::RangeInclusive;
 use nearstate_store::cluster_key::KEY_BYTES;
 use nearstate_store::{ClusterKey, Time};
 
 /// Time between the changes of two hosts.
-const PAUSE_NS: (u64, u64) = (MS, 256 * MS);
+const PAUSE_NS: RangeInclusive<u64> = MS..=256 * MS;
 /// Steps that replace one key.
 const STEPS: u64 = 3;
 

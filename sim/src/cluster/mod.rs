@@ -27,6 +27,7 @@ use crate::processes::simulation::Simulation;
 use crate::processes::startup::{Origin, REPLICAS};
 use crate::traffic::packet_settings::PacketSettings;
 use crate::traffic::test_flows::{TestFlows, Topology, Turn};
+use crate::words;
 use crate::world::faults::{Counts, HoldUps, Kind, Scenario, draw_rate};
 use crate::world::network::{HostId, Link, Network, Traffic};
 use crate::{Options, Profile};
@@ -194,7 +195,7 @@ impl Cluster {
     /// Creates hosts with one process each, which have no cluster yet.
     pub(crate) fn new(mut dice: Dice, regions: &std::path::Path, options: &Options) -> Self {
         let scenario = Scenario::draw(&mut dice, options.durable, options.aim);
-        log::note_for(NodeId(0), format!("{scenario:?}"));
+        log::note_for(NodeId(0), scenario.to_string());
         let network = Network::new(dice.word(), scenario.link_conditions);
         let (regions, timing) = (regions.to_owned(), scenario.timing);
         let (habits, hold_ups) = (options.habits, HoldUps::NEVER);
@@ -415,7 +416,12 @@ impl Cluster {
                 let (key, now) = ((process.number, status.shard), (status.term, status.applied));
                 let (term, applied) = self.progress.insert(key, now).unwrap_or_default();
                 if term > now.0 || applied > now.1 {
-                    let text = format!("{} was at {term}, {applied:?}: {status:?}", process.node());
+                    let text = format!(
+                        "{} was at {term}, {applied}: {status}",
+                        process.node(),
+                        applied = words::optional(applied),
+                        status = words::status(&status)
+                    );
                     self.broken.push(Violation { property: "R3", text });
                 }
             }
@@ -461,7 +467,11 @@ impl Cluster {
             && !status.changing
             && placement.owner == status.leader.map(|leader| (leader, status.term));
         if !is_settled {
-            return Some(format!("the group differs from the map: {status:?}, {placement:?}"));
+            return Some(format!(
+                "the group differs from the map: {status}; the map has {}",
+                words::list(&placement.replicas),
+                status = words::status(&status)
+            ));
         }
         let behind = voters.iter().find(|voter| !has_all(voter));
         behind.map(|voter| format!("{voter} is behind in {shard}"))
@@ -495,7 +505,10 @@ impl Cluster {
                 self.give_up(missing)
             }
             Phase::Draining(since) if is_late(since) => {
-                let text = format!("a client has waited for an answer since {since:?}");
+                let text = format!(
+                    "a client has waited for an answer since {since}",
+                    since = words::seconds(since)
+                );
                 self.broken.push(Violation { property: "R2", text });
                 Phase::Failed
             }

@@ -13,8 +13,10 @@ use crate::evidence::{Release, Violation};
 use crate::log::{self, Member};
 use crate::processes::simulation::Simulation;
 use crate::processes::startup::Origin;
+use crate::words;
 use crate::world::faults::{Kind, Scenario, draw_ns};
-use crate::world::network::{HostId, Link};
+use crate::world::network::{HostId, Link, links_text};
+use core::ops::RangeInclusive;
 use nearstate_placement::Map;
 use nearstate_store::cluster_key::KEY_BYTES;
 use nearstate_store::consensus::Role;
@@ -30,11 +32,11 @@ const SLOW_BACK_UPS_ONE_OF: u64 = 4;
 /// its last second.
 const COPY_AGE_MIN_NS: u64 = 2_000 * MS;
 /// Duration of faults of the seeds, and of an old key.
-const FAULT_NS: (u64, u64) = (2_000 * MS, 40_000 * MS);
+const FAULT_NS: RangeInclusive<u64> = 2_000 * MS..=40_000 * MS;
 /// Duration of a pause of all seeds. It is short because the cluster does not work meanwhile.
-const SEED_PAUSE_NS: (u64, u64) = (2_000 * MS, 8_000 * MS);
+const SEED_PAUSE_NS: RangeInclusive<u64> = 2_000 * MS..=8_000 * MS;
 /// Time until a visitor is stopped.
-const VISIT_NS: (u64, u64) = (20 * MS, 4_000 * MS);
+const VISIT_NS: RangeInclusive<u64> = 20 * MS..=4_000 * MS;
 
 /// State of the operators' actions.
 #[derive(Default)]
@@ -93,7 +95,12 @@ impl Cluster {
         if self.end(victim, false, stays).is_none() {
             return false;
         }
-        log::note_for(NodeId(0), format!("the seeds of {victim:?}: {fault:?}"));
+        let how = match fault {
+            SeedFault::Refuse => "refuse connections",
+            SeedFault::Silent => "are silent",
+            SeedFault::Paused => "are paused",
+        };
+        log::note_for(NodeId(0), format!("the seeds of {victim} {how}"));
         let seeds = self.simulation.common.hosts.iter().copied().filter(|seed| *seed != victim);
         let seeds: Vec<HostId> = seeds.collect();
         match fault {
@@ -117,7 +124,7 @@ impl Cluster {
 
     /// Accepts connections on these links again.
     pub(crate) fn accept_connections(&self, links: &[Link]) {
-        log::note_for(NodeId(0), format!("no longer refused: {links:?}"));
+        log::note_for(NodeId(0), format!("no longer refused: {}", links_text(links)));
         links.iter().for_each(|link| self.simulation.common.network.refuse(*link, false));
     }
 
@@ -137,7 +144,7 @@ impl Cluster {
         if !self.can_lose_one() || self.end(victim, power, true).is_none() {
             return false;
         }
-        log::note_for(NodeId(0), format!("{victim:?} has an old key"));
+        log::note_for(NodeId(0), format!("{victim} has an old key"));
         let [_, old] = keys();
         self.simulation.host_state(victim).hardware.key = Some(old);
         let until = self.soon(FAULT_NS);
@@ -149,7 +156,7 @@ impl Cluster {
     pub(crate) fn restore_key(&mut self, host: HostId) {
         let [right, old] = keys();
         if self.simulation.host_state(host).hardware.key == Some(old) {
-            log::note_for(NodeId(0), format!("{host:?} has the current key"));
+            log::note_for(NodeId(0), format!("{host} has the current key"));
             self.simulation.host_state(host).hardware.key = Some(right);
             self.end(host, true, true);
         }
@@ -188,7 +195,7 @@ impl Cluster {
             return false;
         }
         let Some(Some(identity)) = self.end(victim, true, true) else { return false };
-        log::note_for(NodeId(0), format!("{victim:?} has restored files"));
+        log::note_for(NodeId(0), format!("{victim} has restored files"));
         disk.restore();
         self.operators.restored.insert(victim, identity.life.node);
         true
@@ -251,7 +258,10 @@ impl Cluster {
         let mut serving = serving.map(|(_, process)| process.member());
         let first = serving.next()?;
         let other = serving.find(|other| other.cluster != first.cluster)?;
-        let text = format!("{first} and {other} serve at {now:?}, in different clusters");
+        let text = format!(
+            "{first} and {other} serve at {now}, in different clusters",
+            now = words::seconds(now)
+        );
         Some(("O1", text))
     }
 
@@ -277,7 +287,11 @@ impl Cluster {
             }
             let known = self.operators.acknowledged.get(&(member, status.shard)).copied();
             if status.last_log < known && status.voters.contains(&member.node) {
-                let text = format!("{member} acknowledged {known:?}, and votes with {status:?}");
+                let text = format!(
+                    "{member} acknowledged {known}, and votes with {status}",
+                    known = words::optional(known),
+                    status = words::status(&status)
+                );
                 found = Some(("O2", text));
             }
         }
@@ -294,7 +308,13 @@ impl Cluster {
         all_shards().find_map(|shard| {
             let voters = self.leader(shard)?.voters;
             let votes = voters.iter().find(|voter| visitors.contains(voter))?;
-            Some(("O3", format!("{votes} is a visitor, and votes in {shard}: {voters:?}")))
+            Some((
+                "O3",
+                format!(
+                    "{votes} is a visitor, and votes in {shard}: {voters}",
+                    voters = words::list(&voters)
+                ),
+            ))
         })
     }
 }

@@ -122,7 +122,7 @@ impl Cluster {
         if !suffers {
             orchestrator.paused = self.simulation.now;
         } else if self.dice.below(PAUSES_ONE_OF) == 0 {
-            let ns = draw_ns(&mut self.dice, (5 * MS, 3_000 * MS));
+            let ns = draw_ns(&mut self.dice, 5 * MS..=3_000 * MS);
             orchestrator.paused = self.simulation.now.plus_ns(ns);
         }
         let hears = !suffers || self.dice.below(HEARS_ONE_OF) == 0;

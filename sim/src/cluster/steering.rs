@@ -4,6 +4,7 @@ use crate::cluster::{Cluster, MS, Order, Phase};
 use crate::log;
 use crate::processes::packet_half::PacketHalf;
 use crate::traffic::test_flows::{SentPacket, Turn, name};
+use crate::words;
 use crate::world::network::HostId;
 
 /// Longest delay between an end host and a node.
@@ -48,7 +49,10 @@ impl Cluster {
         let Some(host) = open.get(self.dice.below(count.max(1)) as usize).copied() else { return };
         self.last_steered = host;
         let Some(process) = &mut self.simulation.host_state(host).process else { return };
-        log::note_for(process.member(), format!("{} comes from {:?}", name(sent.tag), sent.side));
+        log::note_for(
+            process.member(),
+            format!("{} comes from {}", name(sent.tag), words::side(sent.side)),
+        );
         let pipes = process.packet_halves.len();
         if pipes > 0 {
             // Packets of a flow may arrive at any pipe, as they may at any node.
@@ -74,7 +78,7 @@ impl Cluster {
         }
         self.flows.versions = self.rule_versions();
         for (at, tag, version, outcome) in outcomes {
-            if let Some(turn) = self.flows.on_outcome(at, (tag, version), outcome) {
+            if let Some(turn) = self.flows.on_outcome(at, tag, version, outcome) {
                 let there = at.plus_ns(self.dice.below(HOST_DELAY_NS));
                 self.simulation.order(there, Order::SendPacket(turn, 0));
             }

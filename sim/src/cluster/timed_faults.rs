@@ -3,6 +3,7 @@
 use crate::cluster::{Cluster, MS, Order, Phase, shards};
 use crate::evidence::SHARDS;
 use crate::log;
+use crate::words;
 use crate::world::fault_targets::Aim;
 use crate::world::faults::Kind;
 use crate::world::network::{HostId, Link};
@@ -48,7 +49,7 @@ impl Cluster {
         let owner = self.leader(shard).and_then(|status| self.host_of(status.leader?));
         let Some(owner) = owner else { return };
         let lease_ns = self.scenario.timing.lease_ms * MS;
-        self.pause(owner, (lease_ns, 8 * lease_ns));
+        self.pause(owner, lease_ns..=8 * lease_ns);
         self.faults.add(Kind::Pause);
     }
 
@@ -57,11 +58,18 @@ impl Cluster {
     pub(crate) fn swap_addresses(&mut self, hosts: &[HostId]) -> bool {
         let mut others = hosts.to_vec();
         self.dice.shuffle(&mut others);
-        log::note_for(NodeId(0), format!("connections to {hosts:?} reach {others:?}"));
+        log::note_for(
+            NodeId(0),
+            format!(
+                "connections to {hosts} reach {others}",
+                hosts = words::list(hosts),
+                others = words::list(&others)
+            ),
+        );
         let redirected = hosts.iter().copied().zip(others).collect();
         self.simulation.common.network.redirect(redirected);
         hosts.iter().for_each(|host| self.break_connections(*host));
-        let until = self.soon((100 * MS, 2_000 * MS));
+        let until = self.soon(100 * MS..=2_000 * MS);
         self.simulation.order(until, Order::RestoreAddresses);
         true
     }
@@ -93,7 +101,7 @@ impl Cluster {
         let others = self.simulation.hosts.iter().filter(|host_state| host_state.id != host);
         let links: Vec<Link> = others.map(|other| (other.id, host)).collect();
         self.cut(&links);
-        let until = self.soon((300 * MS, 1_500 * MS));
+        let until = self.soon(300 * MS..=1_500 * MS);
         self.simulation.order(until, Order::BreakConnections(host));
         self.simulation.order(until, Order::Heal(links));
     }

@@ -18,6 +18,7 @@ use crate::processes::simulation::HostState;
 use crate::world::fault_targets::Aim;
 use crate::world::faults::Scenario;
 use crate::world::network::HostId;
+use core::ops::RangeInclusive;
 use nearstate_placement::presence::Question;
 use nearstate_store::consensus::Role;
 use nearstate_store::{NodeId, ShardId};
@@ -30,7 +31,7 @@ const OLD_ONE_OF: u64 = 3;
 /// One of this many confirmations meets a silent node, if only one has the old release.
 const SILENCES_ONE_OF: u64 = 4;
 /// How long that node is silent.
-const SILENCE_NS: (u64, u64) = (600_000_000, 900_000_000);
+const SILENCE_NS: RangeInclusive<u64> = 600_000_000..=900_000_000;
 /// One of this many steps confirms the upgrade.
 const RAISES_ONE_OF: u64 = 8;
 /// The same while a node of release 0.1.0 joins. The others may all have the present release.
@@ -122,7 +123,7 @@ impl Cluster {
             return None;
         }
         let old = self.simulation.hosts.iter().find(|host| host.hardware.is_old);
-        let old = old.map(|host| format!("{:?} has the old release", host.id));
+        let old = old.map(|host| format!("{} has the old release", host.id));
         let has_settings = !self.rule_versions().is_empty();
         old.or_else(|| (!has_settings).then(|| "the level has not risen".to_owned()))
     }
@@ -171,7 +172,7 @@ impl Cluster {
             *was_old = is_old;
             self.releases.upgraded += u64::from(!is_old);
             let release = if is_old { "old" } else { "new" };
-            log::note_for(NodeId(0), format!("{host:?} gets the {release} release"));
+            log::note_for(NodeId(0), format!("{host} gets the {release} release"));
         }
     }
 

@@ -26,7 +26,8 @@ fn operation(
     op: OpId,
     action: Action,
     at: u64,
-    (term, index): (u64, u64),
+    term: u64,
+    index: u64,
     outcome: Outcome,
 ) -> Records {
     let (first, second) = if term == 1 { (NODES[0], NODES[2]) } else { (NODES[1], NODES[0]) };
@@ -45,7 +46,7 @@ fn operation(
     records
 }
 
-fn read(node: NodeId, (from, to): (u64, u64), way: Way, seen: Seen, term: u64) -> (NodeId, Record) {
+fn read(node: NodeId, from: u64, to: u64, way: Way, seen: Seen, term: u64) -> (NodeId, Record) {
     let (from, to, term) = (Time(from), Time(to), Term(term));
     (node, Record::Read(ReadRecord { from, to, key: KEY, shard: KEY.shard(), way, seen, term }))
 }
@@ -60,18 +61,18 @@ fn records() -> Records {
         (NODES[1], Record::Owner { at: Time(45), shard, term: Term(2) }),
         (NODES[2], Record::Leader { at: Time(46), shard, term: Term(2), leader: NODES[1] }),
         (NODES[1], Record::Invoked { at: Time(90), op: D, key: KEY, action: Action::Delete }),
-        read(NODES[2], (2, 3), Way::Tcp, Seen::Nothing, 0),
-        read(NODES[1], (20, 21), Way::Mapped, Seen::Entry(A, Version(1)), 1),
-        read(NODES[1], (70, 71), Way::Local, Seen::Entry(B, Version(2)), 2),
+        read(NODES[2], 2, 3, Way::Tcp, Seen::Nothing, 0),
+        read(NODES[1], 20, 21, Way::Mapped, Seen::Entry(A, Version(1)), 1),
+        read(NODES[1], 70, 71, Way::Local, Seen::Entry(B, Version(2)), 2),
     ];
     // The former owner received the same payload too late.
     records.push((NODES[0], Record::Received { at: Time(48), payload: 4000 }));
     for node in NODES {
         records.push((NodeId(0), Record::Promoted { at: Time(0), node }));
     }
-    records.extend(operation(A, Action::Put, 10, (1, 1), committed(1)));
-    records.extend(operation(B, swap, 30, (1, 2), committed(2)));
-    records.extend(operation(C, Action::Create, 50, (2, 4), Outcome::ConditionFailed(0)));
+    records.extend(operation(A, Action::Put, 10, 1, 1, committed(1)));
+    records.extend(operation(B, swap, 30, 1, 2, committed(2)));
+    records.extend(operation(C, Action::Create, 50, 2, 4, Outcome::ConditionFailed(0)));
     for node in NODES {
         records.push((node, Record::Final { key: KEY, op: B, version: Version(2) }));
         records.push((node, Record::FinalEnd { shard, applied: LogIndex(4), entries: 1 }));

@@ -3,9 +3,12 @@
 //! Every check looks at all operations, in nearly linear time.
 
 use super::Voters;
+use super::history::LogPosition;
 use super::history::{Entry, Held, History};
 use super::record::{Kind, OpId, SHARDS, Seen, Way};
 use super::replay::{Decision, Replayed, is_redirected};
+use crate::words;
+use nearstate_store::Version;
 use nearstate_store::{NodeId, Outcome, ShardId, Term, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -61,10 +64,17 @@ pub(crate) fn once(history: &History) -> Vec<Violation> {
     for (op, asked) in &history.ops {
         let Some((_, told)) = asked.answered else { continue };
         if matches!(told, Outcome::Refused(_)) && asked.key.kind() != Kind::Port {
-            found.push(violation("C2", format!("{op:?} was refused")));
+            found.push(violation("C2", format!("{op} was refused")));
         }
         if let Some(outcome) = first.get(op).filter(|outcome| **outcome != told) {
-            found.push(violation("C2", format!("{op:?} was {outcome:?}, but answered {told:?}")));
+            found.push(violation(
+                "C2",
+                format!(
+                    "{op} was {outcome}, but answered {told}",
+                    outcome = words::outcome(*outcome),
+                    told = words::outcome(told)
+                ),
+            ));
         }
     }
     found
@@ -82,11 +92,7 @@ pub(super) fn owners(history: &History) -> BTreeMap<(ShardId, Term), NodeId> {
 
 /// Counts the nodes that had an entry at a moment. Only nodes count that had been asked for their
 /// vote, and only from the time when the owner had the entry.
-pub(super) fn holders(
-    history: &History,
-    owner: Option<&NodeId>,
-    (entry, at): (&Entry, Time),
-) -> usize {
+pub(super) fn holders(history: &History, owner: Option<&NodeId>, entry: &Entry, at: Time) -> usize {
     let Some(received) = history.received.get(&entry.payload) else { return 0 };
     let by_owner = received.iter().filter(|(_, node)| Some(node) == owner).map(|(at, _)| *at);
     let written = by_owner.min().unwrap_or_default();
@@ -104,14 +110,21 @@ pub(crate) fn released_after_commit(history: &History, replayed: &Replayed) -> V
         // Another check reports operations that are missing in the log.
         let Some(Decision { at: place, .. }) = replayed.decisions.get(op) else { return };
         let Some(entry) = history.log.get(place) else { return };
-        let holders = holders(history, owners.get(&(place.0, entry.term)), (entry, at));
+        let holders = holders(history, owners.get(&(place.shard, entry.term)), entry, at);
         if holders < QUORUM {
-            let text = format!("{what} of {op:?} at {at:?} when {holders} nodes had it");
+            let text = format!(
+                "{what} of {op} at {at} when {holders} nodes had it",
+                at = words::seconds(at)
+            );
             found.push(violation("C3", text));
         }
         let applied = history.applied(*place, entry);
         if applied > at {
-            let text = format!("{what} of {op:?} at {at:?}, applied at {applied:?}");
+            let text = format!(
+                "{what} of {op} at {at}, applied at {applied}",
+                at = words::seconds(at),
+                applied = words::seconds(applied)
+            );
             found.push(violation("C3", text));
         }
     };
@@ -133,7 +146,7 @@ pub(crate) fn acknowledged_is_logged(history: &History, replayed: &Replayed) -> 
     let is_lost = |op: &&OpId| !replayed.decisions.contains_key(*op);
     let answered = history.ops.iter().filter(|(_, asked)| asked.answered.is_some());
     let lost = answered.map(|(op, _)| op).filter(is_lost);
-    lost.map(|op| violation("C4", format!("{op:?} was answered, but is in no log"))).collect()
+    lost.map(|op| violation("C4", format!("{op} was answered, but is in no log"))).collect()
 }
 
 /// C4: at the end every voter's table equals the result of the log.
@@ -151,7 +164,7 @@ pub(crate) fn acknowledged_stays(
             history.ops.get(*op).is_some_and(|op| !op.action.is_an_owners())
         };
         let decided = replayed.decisions.iter().filter(asked).map(|(_, decision)| decision.at);
-        let last = decided.filter(|(of, _)| *of == shard).map(|(_, at)| at).max();
+        let last = decided.filter(|at| at.shard == shard).map(|at| at.index).max();
         let mut first: Option<&Held> = None;
         for node in voters.get(&shard).into_iter().flatten() {
             let Some(held) = history.held.get(&(*node, shard)) else {
@@ -173,7 +186,7 @@ pub(crate) fn acknowledged_stays(
         }
         for (key, held) in first.into_iter().flat_map(|first| &first.entries) {
             if held_at_all.insert(*key, *held).is_some() {
-                found.push(violation("C6", format!("{key:?} is held by two shards")));
+                found.push(violation("C6", format!("{key} is held by two shards")));
             }
         }
     }
@@ -183,8 +196,12 @@ pub(crate) fn acknowledged_stays(
         .chain(held_at_all.keys())
         .find(|key| expected.get(key) != held_at_all.get(key))
     {
-        let (log, held) = (expected.get(wrong), held_at_all.get(wrong));
-        let text = format!("{wrong:?} holds {held:?}, but the log gives {log:?}");
+        let seen = |held: Option<&(OpId, Version)>| {
+            held.map_or(Seen::Nothing, |held| Seen::Entry(held.0, held.1))
+        };
+        let log = seen(expected.get(wrong));
+        let held = seen(held_at_all.get(wrong));
+        let text = format!("{wrong} holds {held}, but the log gives {log}");
         found.push(violation("C4", text));
     }
     found
@@ -236,7 +253,7 @@ pub(crate) fn no_read_is_old(history: &History, replayed: &Replayed) -> Vec<Viol
             let least = floor.at(from);
             let span = match what {
                 Told::Decided(op) => replayed.decisions.get(&op).map(|decision| decision.span),
-                Told::Read(_, Seen::Entry(op, version)) => replayed.span_of(key, (op, version)),
+                Told::Read(_, Seen::Entry(op, version)) => replayed.span_of(key, op, version),
                 Told::Read(_, Seen::Nothing) => (least..spans.len().max(1))
                     .find(|at| spans.get(*at).is_none_or(|span| span.holds.is_none()))
                     // The key has had entries since then, so an earlier empty state is old.
@@ -246,11 +263,15 @@ pub(crate) fn no_read_is_old(history: &History, replayed: &Replayed) -> Vec<Viol
             // Another check reports operations that are missing in the log.
             let Some(span) = span else { continue };
             let name = match what {
-                Told::Decided(op) => format!("{op:?}"),
-                Told::Read(way, seen) => format!("a {way:?} read of {seen:?}"),
+                Told::Decided(op) => format!("{op}"),
+                Told::Read(way, seen) => format!("a read {way} that saw {seen}"),
             };
             if span < least {
-                let text = format!("{name} of {key:?} in {from:?}..{to:?}: {span} after {least}");
+                let text = format!(
+                    "{name} of {key} from {} to {to}: {span} after {least}",
+                    words::seconds(from),
+                    to = words::seconds(to)
+                );
                 found.push(violation("C5", text));
                 continue;
             }
@@ -259,7 +280,7 @@ pub(crate) fn no_read_is_old(history: &History, replayed: &Replayed) -> Vec<Viol
             if asked.is_some_and(|asked| asked.invoked > to) {
                 found.push(violation(
                     "C5",
-                    format!("{name} of {key:?} was not requested by {to:?}"),
+                    format!("{name} of {key} was not requested by {to}", to = words::seconds(to)),
                 ));
             }
             floor.raise(to, span);
@@ -292,7 +313,11 @@ pub(crate) fn one_owner(history: &History) -> Vec<Violation> {
         let owner = owners.get(&(read.shard, read.term));
         let fits = if read.way == Way::Local { owner == Some(node) } else { owner.is_some() };
         if !fits {
-            let text = format!("{node} read under {}, owned by {owner:?}: {read:?}", read.term);
+            let text = format!(
+                "{node} read under {}, owned by {owner}: {read}",
+                read.term,
+                owner = words::optional(owner)
+            );
             found.push(violation("C6", text));
         }
     }
@@ -308,7 +333,7 @@ fn written_by_owners(
 ) -> Vec<Violation> {
     let mut found = Vec::new();
     let mut before = (ShardId(0), Term(0));
-    for ((shard, index), entry) in &history.log {
+    for (at @ LogPosition { shard, index }, entry) in &history.log {
         let term = entry.term;
         if before.0 == *shard && term < before.1 {
             let text = format!("{index} of {shard} is of {term}, after {}", before.1);
@@ -319,7 +344,7 @@ fn written_by_owners(
         let Some(received) = history.received.get(&entry.payload) else { continue };
         let by_owner = received.iter().filter(|(_, node)| node == owner).map(|(at, _)| *at);
         let written = by_owner.min().unwrap_or(Time(u64::MAX));
-        if written > history.applied((*shard, *index), entry) {
+        if written > history.applied(*at, entry) {
             let text = format!("{index} of {shard} was applied before {owner} of {term} had it");
             found.push(violation("C6", text));
         }
@@ -331,9 +356,9 @@ fn written_by_owners(
 pub(crate) fn only_intact_values(history: &History, replayed: &Replayed) -> Vec<Violation> {
     let is_wrong = |seen, key| match seen {
         Seen::Nothing => false,
-        Seen::Entry(op, version) => replayed.span_of(key, (op, version)).is_none(),
+        Seen::Entry(op, version) => replayed.span_of(key, op, version).is_none(),
         Seen::Nonsense => true,
     };
     let wrong = history.reads.iter().filter(|(_, read)| is_wrong(read.seen, read.key));
-    wrong.map(|(node, read)| violation("C7", format!("{node}: {read:?}"))).collect()
+    wrong.map(|(node, read)| violation("C7", format!("{node}: {read}"))).collect()
 }

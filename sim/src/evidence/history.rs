@@ -10,6 +10,19 @@ use nearstate_store::{LogIndex, NodeId, Outcome, ShardId, Term, Time, Version};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+/// The position of an entry among the logs of all shards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct LogPosition {
+    pub(crate) shard: ShardId,
+    pub(crate) index: LogIndex,
+}
+
+impl core::fmt::Display for LogPosition {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        write!(f, "{} of {}", self.index, self.shard)
+    }
+}
+
 /// A write that a client or an owner requested.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Op {
@@ -48,7 +61,7 @@ pub(crate) struct Held {
 pub struct History {
     pub(crate) ops: BTreeMap<OpId, Op>,
     pub(crate) reads: Vec<(NodeId, ReadRecord)>,
-    pub(crate) log: BTreeMap<(ShardId, LogIndex), Entry>,
+    pub(crate) log: BTreeMap<LogPosition, Entry>,
     /// Nodes that received a payload, with the time. Two entries may have the same payload: a
     /// former owner was too late to write it, and the next one wrote it within the same
     /// millisecond.
@@ -59,8 +72,8 @@ pub struct History {
     pub(crate) promoted: BTreeMap<NodeId, Time>,
     pub(crate) held: BTreeMap<(NodeId, ShardId), Held>,
     /// When the first node began to apply an entry, even if it ended before it recorded more.
-    entered: BTreeMap<(ShardId, LogIndex), Time>,
-    hashes: BTreeMap<(ShardId, LogIndex), u64>,
+    entered: BTreeMap<LogPosition, Time>,
+    hashes: BTreeMap<LogPosition, u64>,
     contradictions: Vec<Violation>,
 }
 
@@ -95,10 +108,10 @@ impl History {
                         match *record {
                             Record::Decided { op, outcome } => entry.decided.push((op, outcome)),
                             Record::Expired { op, key, version } => {
-                                self.add_owner_operation((op, key), Action::Expire(version), at);
+                                self.add_owner_operation(op, key, Action::Expire(version), at);
                             }
                             Record::Ended { op, key, version } => {
-                                self.add_owner_operation((op, key), Action::End(version), at);
+                                self.add_owner_operation(op, key, Action::End(version), at);
                             }
                             Record::Given { key, port } => entry.given.push((key, port)),
                             Record::Moved { mutations } => entry.mutations = Some(mutations),
@@ -106,7 +119,7 @@ impl History {
                         }
                         rest = after;
                     }
-                    self.add_entry((node, rest.is_empty()), (shard, index), entry);
+                    self.add_entry(node, rest.is_empty(), LogPosition { shard, index }, entry);
                 }
                 Record::Owner { shard, term, .. } => self.owners.push((node, shard, term)),
                 Record::Leader { shard, term, leader, .. } => {
@@ -124,10 +137,12 @@ impl History {
                     self.held.insert((node, shard), std::mem::take(&mut held));
                 }
                 Record::Entered { at, shard, index } => {
-                    let first = self.entered.entry((shard, index)).or_insert(at);
+                    let first = self.entered.entry(LogPosition { shard, index }).or_insert(at);
                     *first = at.min(*first);
                 }
-                Record::Hashed { shard, index, hash } => self.add_hash(node, (shard, index), hash),
+                Record::Hashed { shard, index, hash } => {
+                    self.add_hash(node, LogPosition { shard, index }, hash)
+                }
                 // The branch for their entry has read them already.
                 Record::Decided { .. }
                 | Record::Expired { .. }
@@ -138,24 +153,24 @@ impl History {
         }
     }
 
-    fn add_hash(&mut self, node: NodeId, at: (ShardId, LogIndex), hash: u64) {
+    fn add_hash(&mut self, node: NodeId, at: LogPosition, hash: u64) {
         let known = *self.hashes.entry(at).or_insert(hash);
         if known != hash {
-            let text = format!("{node} has a different state at {} of {}", at.1, at.0);
+            let text = format!("{node} has a different state at {at}");
             self.contradictions.push(Violation { property: "R1", text });
         }
     }
 
     /// Adds an operation that an owner requested. It has no answer, and counts as requested when
     /// the first node began to apply it.
-    fn add_owner_operation(&mut self, (op, key): (OpId, KeyNumber), action: Action, at: Time) {
+    fn add_owner_operation(&mut self, op: OpId, key: KeyNumber, action: Action, at: Time) {
         let asked = Op { key, action, invoked: at, answered: None };
         let asked = self.ops.entry(op).or_insert(asked);
         asked.invoked = asked.invoked.min(at);
     }
 
     /// Adds an entry. `cut`: it is the node's last record, so a part of it may be missing.
-    fn add_entry(&mut self, (node, cut): (NodeId, bool), at: (ShardId, LogIndex), new: Entry) {
+    fn add_entry(&mut self, node: NodeId, cut: bool, at: LogPosition, new: Entry) {
         let Some(known) = self.log.get_mut(&at) else {
             self.log.insert(at, new);
             return;
@@ -172,20 +187,20 @@ impl History {
             return;
         }
         if !agrees {
-            let text = format!("{node} applied a different entry at {} of {}", at.1, at.0);
+            let text = format!("{node} applied a different entry at {at}");
             self.contradictions.push(Violation { property: "C4", text });
         }
     }
 
     /// Returns when the first node began to apply an entry.
-    pub(crate) fn applied(&self, at: (ShardId, LogIndex), entry: &Entry) -> Time {
+    pub(crate) fn applied(&self, at: LogPosition, entry: &Entry) -> Time {
         self.entered.get(&at).map_or(entry.applied, |entered| entry.applied.min(*entered))
     }
 
     /// Returns the log of all shards in the order in which it took effect. A slot's entries in its
     /// old shard come before those in the new one, which adopts the slot only after a node has
     /// applied the others.
-    pub(crate) fn in_order(&self) -> Vec<((ShardId, LogIndex), &Entry)> {
+    pub(crate) fn in_order(&self) -> Vec<(LogPosition, &Entry)> {
         let mut all: Vec<_> = self.log.iter().map(|(at, entry)| (*at, entry)).collect();
         all.sort_by_key(|(at, entry)| (self.applied(*at, entry), *at));
         all
@@ -236,7 +251,7 @@ impl History {
         count("ends", &|op| matches!(op.action, Action::End(_)));
         for way in Way::ALL {
             let reads = self.reads.iter().filter(|(_, read)| read.way == way).count();
-            let _ = write!(text, "reads {way:?} {reads}, ");
+            let _ = write!(text, "reads {way} {reads}, ");
         }
         let _ = write!(text, "unknown {}, ", self.unknown());
         let keys: std::collections::BTreeSet<_> = self.ops.values().map(|op| op.key).collect();

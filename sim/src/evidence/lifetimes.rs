@@ -6,11 +6,12 @@
 
 use super::checks::Violation;
 use super::history::History;
+use super::history::LogPosition;
 use super::record::{Action, KeyNumber, Kind, TTL_S};
 use super::replay::Replayed;
+use nearstate_store::Time;
 use nearstate_store::limits::PORT_HOLD_DOWN_MS;
 use nearstate_store::upkeep::SOFT_STATE_MS;
-use nearstate_store::{LogIndex, ShardId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The reciprocal of the largest drift of a clock.
@@ -30,7 +31,7 @@ fn violation(property: &'static str, text: String) -> Violation {
 const OVERDUE_MS: u64 = 2 * (TTL_S as u64 * 1000 + SOFT_STATE_MS);
 
 /// Returns when the first node applied an entry of the log.
-fn applied(history: &History, at: (ShardId, LogIndex)) -> Time {
+fn applied(history: &History, at: LogPosition) -> Time {
     history.log.get(&at).map_or(Time(0), |entry| history.applied(at, entry))
 }
 
@@ -54,7 +55,7 @@ pub(crate) fn expired_in_time(history: &History, replayed: &Replayed) -> Vec<Vio
             let lived = applied(history, ended.at).since_ns(written(put.at));
             if key.kind() != Kind::Mortal || lived < at_least_ns(u64::from(TTL_S) * 1000) {
                 let ms = lived / 1_000_000;
-                found.push(violation("T1", format!("{key:?} expired after {ms} ms, by {by:?}")));
+                found.push(violation("T1", format!("{key} expired after {ms} ms, by {by}")));
             }
         }
     }
@@ -71,7 +72,7 @@ pub(crate) fn all_expired(history: &History, replayed: &Replayed) -> Vec<Violati
         let written = replayed.decisions.get(&left).map_or(end, |decision| applied(decision.at));
         let is_overdue = end.since_ns(written) > (OVERDUE_MS + OVERDUE_MS / 4) * 1_000_000;
         if is_overdue && key.kind() == Kind::Mortal {
-            found.push(violation("T1", format!("{key:?} of {left:?} never expired")));
+            found.push(violation("T1", format!("{key} of {left} never expired")));
         }
     }
     found
@@ -110,14 +111,14 @@ pub(crate) fn ports_have_one_holder(history: &History, replayed: &Replayed) -> V
             let Some((key, port)) = given else { continue };
             match ports.insert(*port, Port::Held(*key)) {
                 Some(Port::Held(other)) => {
-                    let text = format!("{key:?} got port {port:x}, which {other:?} has");
+                    let text = format!("{key} got port {port:x}, which {other} has");
                     found.push(violation("N2", text));
                 }
                 Some(Port::Rests(since))
                     if now.since_ns(since) < at_least_ns(PORT_HOLD_DOWN_MS) =>
                 {
                     let ms = now.since_ns(since) / 1_000_000;
-                    let text = format!("{key:?} got port {port:x}, which rested for {ms} ms");
+                    let text = format!("{key} got port {port:x}, which rested for {ms} ms");
                     found.push(violation("N6", text));
                 }
                 _ => {}

@@ -148,8 +148,8 @@ pub(crate) fn check(history: &History) -> Vec<Violation> {
         let calls = calls.len();
         match verdict {
             Verdict::Linearizable => None,
-            Verdict::Not => Some(format!("{calls} operations of {key:?} are not linearizable")),
-            Verdict::GivenUp => Some(format!("{calls} operations of {key:?} take too long")),
+            Verdict::Not => Some(format!("{calls} operations of {key} are not linearizable")),
+            Verdict::GivenUp => Some(format!("{calls} operations of {key} take too long")),
         }
     };
     let texts = verdicts.filter_map(text);

@@ -15,6 +15,7 @@ mod history;
 mod lifetimes;
 mod linear;
 mod record;
+mod record_text;
 mod recorder;
 mod recording_machine;
 mod releases;

@@ -34,7 +34,7 @@ pub enum Kind {
 /// Lifetime of expiring entries in seconds.
 pub const TTL_S: u32 = 2;
 /// First bit of a key's kind.
-const KIND_AT: u32 = 40;
+pub(super) const KIND_AT: u32 = 40;
 /// The word of a value that contains the entry's port.
 const PORT_WORD: usize = 7;
 /// Byte offset of the port in a value.
@@ -282,8 +282,8 @@ fn outcome_words(outcome: Option<Outcome>) -> (u64, u64) {
     }
 }
 
-fn outcome_of(words: (u64, u64)) -> Option<Outcome> {
-    match words {
+fn outcome_of(kind: u64, detail: u64) -> Option<Outcome> {
+    match (kind, detail) {
         (1, index) => Some(Outcome::Committed(LogIndex(index))),
         (2, number) => Some(Outcome::ConditionFailed(number as u8)),
         (3, number) => Some(Outcome::Refused(*REFUSALS.get(number as usize)?)),
@@ -366,7 +366,7 @@ impl Record {
                 };
                 Self::Invoked { at: Time(a), op: OpId(b), key: KeyNumber(c), action }
             }
-            2 => Self::Answered { at: Time(a), op: OpId(b), outcome: outcome_of((c, d)) },
+            2 => Self::Answered { at: Time(a), op: OpId(b), outcome: outcome_of(c, d) },
             3 => {
                 let seen = match head >> 8 & 0xff {
                     0 => Seen::Nothing,
@@ -382,7 +382,7 @@ impl Record {
                 let (index, term) = (LogIndex(c), Term(d));
                 Self::Applied { at: Time(a), shard: shard(b), index, term, payload: e }
             }
-            6 => Self::Decided { op: OpId(a), outcome: outcome_of((b, c))? },
+            6 => Self::Decided { op: OpId(a), outcome: outcome_of(b, c)? },
             7 => Self::Owner { at: Time(a), shard: shard(b), term: Term(c) },
             8 => {
                 let leader = NodeId(d);

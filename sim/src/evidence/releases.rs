@@ -4,6 +4,7 @@
 use super::checks::{QUORUM, Violation, holders, owners};
 use super::history::History;
 use super::record::KeyNumber;
+use crate::words;
 use nearstate_store::key::ENDPOINT_V4;
 use nearstate_store::{Entry, Key, Time};
 use std::collections::BTreeMap;
@@ -53,18 +54,21 @@ pub(crate) fn released_after_commit(history: &History, releases: &[Release]) -> 
     }
     let owners = owners(history);
     let mut found = Vec::new();
-    for release @ Release { at, key, port } in releases {
-        let mut broke = |text| found.push(Violation { property: "C3", text });
+    for Release { at, key, port } in releases {
+        let mut broke = |when: &str| {
+            let text = format!("port {port:x} of {key} left at {} {when}", words::seconds(*at));
+            found.push(Violation { property: "C3", text });
+        };
         let Some((place, entry)) = given.get(&(*key, *port)) else {
-            broke(format!("{release:?} without an entry"));
+            broke("without an entry");
             continue;
         };
-        let holders = holders(history, owners.get(&(place.0, entry.term)), (entry, *at));
+        let holders = holders(history, owners.get(&(place.shard, entry.term)), entry, *at);
         if holders < QUORUM {
-            broke(format!("{release:?} when {holders} nodes had the entry"));
+            broke(&format!("when {holders} nodes had the entry"));
         }
         if history.applied(*place, entry) > *at {
-            broke(format!("{release:?} before the entry was applied"));
+            broke("before the entry was applied");
         }
     }
     found

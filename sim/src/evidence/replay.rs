@@ -5,9 +5,11 @@
 //! too. Every other answer of the machine is a violation.
 
 use super::checks::Violation;
+use super::history::LogPosition;
 use super::history::{History, Op};
 use super::record::{Action, KeyNumber, Kind, OpId};
-use nearstate_store::{LogIndex, Outcome, Refusal, ShardId, Version};
+use crate::words;
+use nearstate_store::{Outcome, Refusal, ShardId, Version};
 use std::collections::BTreeMap;
 
 /// The value of a key between two transactions.
@@ -21,7 +23,7 @@ pub(crate) struct Span {
 /// The first decision of an operation.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Decision {
-    pub(crate) at: (ShardId, LogIndex),
+    pub(crate) at: LogPosition,
     pub(crate) outcome: Outcome,
     /// The span that the operation began, or the span that it found if it changed nothing.
     pub(crate) span: usize,
@@ -41,10 +43,10 @@ const NOTHING: Span = Span { holds: None, by: None };
 
 impl Replayed {
     /// Returns the span of a key with the value of an operation.
-    pub(crate) fn span_of(&self, key: KeyNumber, held: (OpId, Version)) -> Option<usize> {
-        let decision = self.decisions.get(&held.0)?;
+    pub(crate) fn span_of(&self, key: KeyNumber, op: OpId, version: Version) -> Option<usize> {
+        let decision = self.decisions.get(&op)?;
         let span = self.spans.get(&key)?.get(decision.span)?;
-        (span.holds == Some(held)).then_some(decision.span)
+        (span.holds == Some((op, version))).then_some(decision.span)
     }
 
     /// Returns the final value of all keys.
@@ -58,12 +60,12 @@ impl Replayed {
     }
 
     /// Applies an operation, and compares its outcome with the expected one.
-    fn decide(&mut self, op: OpId, asked: &Op, at: (ShardId, LogIndex), outcome: Outcome) {
+    fn decide(&mut self, op: OpId, asked: &Op, at: LogPosition, outcome: Outcome) {
         let spans = self.spans.entry(asked.key).or_insert_with(|| vec![NOTHING]);
         let may = takes_effect(asked.action, spans[spans.len() - 1].holds);
         let takes_effect = may && !may_decline(asked, outcome);
         if takes_effect {
-            let mutations = self.mutations.entry(at.0).or_default();
+            let mutations = self.mutations.entry(at.shard).or_default();
             *mutations += 1;
             let version = Version(*mutations);
             let writes = matches!(asked.action, Action::Put | Action::Create | Action::Swap(..));
@@ -72,9 +74,13 @@ impl Replayed {
         }
         let span = spans.len() - 1;
         let expected =
-            if takes_effect { Outcome::Committed(at.1) } else { Outcome::ConditionFailed(0) };
+            if takes_effect { Outcome::Committed(at.index) } else { Outcome::ConditionFailed(0) };
         if outcome != expected && !may_decline(asked, outcome) {
-            let text = format!("{op:?} was {outcome:?} at {at:?}, the log gives {expected:?}");
+            let text = format!(
+                "{op} was {outcome}, but by {at} it is {expected}",
+                outcome = words::outcome(outcome),
+                expected = words::outcome(expected)
+            );
             let is_expiry = matches!(asked.action, Action::Expire(_));
             self.wrong(if is_expiry { "T1" } else { "C2" }, text);
         }
@@ -121,16 +127,20 @@ pub(crate) fn replay(history: &History) -> Replayed {
     let mut replayed = Replayed::default();
     for (at, entry) in history.in_order() {
         if let Some(Version(counted)) = entry.mutations {
-            replayed.mutations.insert(at.0, counted);
+            replayed.mutations.insert(at.shard, counted);
         }
         for (op, outcome) in entry.decided.iter().filter(|(_, outcome)| !is_redirected(*outcome)) {
             let Some(asked) = history.ops.get(op) else {
-                replayed.wrong("C2", format!("{op:?} is in the log, but was never requested"));
+                replayed.wrong("C2", format!("{op} is in the log, but was never requested"));
                 continue;
             };
             if let Some(before) = replayed.decisions.get(op).copied() {
                 if before.outcome != *outcome {
-                    let text = format!("{op:?} was {:?}, and {outcome:?} again", before.outcome);
+                    let text = format!(
+                        "{op} was {}, and {} again",
+                        words::outcome(before.outcome),
+                        words::outcome(*outcome)
+                    );
                     replayed.wrong("C2", text);
                 }
                 continue;

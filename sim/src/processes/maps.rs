@@ -8,6 +8,7 @@
 
 use crate::evidence::{History, Violation};
 use crate::log;
+use crate::words;
 use nearstate_placement::difference::MapDifference;
 use nearstate_placement::moves::MovePhase;
 use nearstate_placement::{Map, MemberState, check};
@@ -60,7 +61,8 @@ impl Maps {
         let versions = known.clusters.entry(log::cluster_of(map.lineage)).or_default();
         let before = known.last.insert(life, epoch);
         if before.is_some_and(|before| before > epoch) {
-            let text = format!("{node} went to {epoch} after {before:?}");
+            let text =
+                format!("{node} went to {epoch} after {before}", before = words::optional(before));
             known.broken.push(violation("M1", text));
         }
         if let Some(other) = versions.get(&epoch) {
@@ -146,14 +148,25 @@ pub(crate) fn flaw(map: &Map, replicas: usize) -> Option<String> {
             return Some(format!("{} has {live} live replicas", shard.shard));
         }
         if owner != Some(shard.preferred) {
-            return Some(format!("{} is {owner:?}'s, not {}'s", shard.shard, shard.preferred));
+            return Some(format!(
+                "{} has the owner {owner}, not {}",
+                shard.shard,
+                shard.preferred,
+                owner = words::optional(owner)
+            ));
         }
     }
     let flow = || map.shards.iter().filter(|shard| shard.shard != ShardId::SYSTEM);
     let uneven = |what: &str, count: &dyn Fn(NodeId) -> usize| {
         let counts: Vec<usize> = alive.iter().map(|node| count(*node)).collect();
         let is_even = counts.iter().max() <= counts.iter().min().map(|least| least + 1).as_ref();
-        (!is_even).then(|| format!("{what} are uneven: {counts:?} of {alive:?}"))
+        (!is_even).then(|| {
+            format!(
+                "{what} are uneven: {counts} of {alive}",
+                counts = words::list(&counts),
+                alive = words::list(&alive)
+            )
+        })
     };
     uneven("owners", &|node| flow().filter(|shard| shard.preferred == node).count()).or_else(|| {
         uneven("replicas", &|node| flow().filter(|s| s.replicas.contains(&node)).count())

@@ -154,9 +154,13 @@ impl SimulatedOrchestrator {
     pub(crate) fn want(&mut self, nodes: u16) {
         self.wanted_nodes = nodes;
         let told = self.host.inside(|| self.handle.set_nodes(nodes).now_or_never());
+        let answer = match told {
+            Some(Err(error)) => format!(": {error}"),
+            _ => String::new(),
+        };
         log::note_for(
             NodeId(0),
-            format!("orchestrator {} is told to run {nodes} nodes: {told:?}", self.number),
+            format!("orchestrator {} is told to run {nodes} nodes{answer}", self.number),
         );
     }
 

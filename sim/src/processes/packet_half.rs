@@ -4,6 +4,7 @@
 use crate::dice::Dice;
 use crate::log;
 use crate::traffic::test_flows::{PacketOutcome, SentPacket, name};
+use crate::words;
 use nearstate_nf_node::frame::BURST_MAX;
 use nearstate_nf_node::pipe::{ChainUpdates, Output};
 use nearstate_nf_node::state::cluster::ClusterAccess;
@@ -59,7 +60,7 @@ impl Output for Exit<'_> {
 
     fn leave(&mut self, frame: Frame, _: Time) -> Result<(), (Frame, DropReason)> {
         // The simulated clock has not moved since the pipe read it.
-        log::note(format!("{} leaves on {:?}", name(frame.tag), frame.side));
+        log::note(format!("{} leaves to {}", name(frame.tag), words::side(frame.side)));
         let left = PacketOutcome::Left(frame.side, frame.as_slice().to_vec());
         self.0.push((log::now(), frame.tag, self.1, left));
         Ok(())

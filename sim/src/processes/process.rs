@@ -76,7 +76,8 @@ impl Common {
     /// Creates the replicas of one process.
     fn replicas(
         &self,
-        (number, is_old): (u64, bool),
+        number: u64,
+        is_old: bool,
         view: &SystemView,
     ) -> (Vec<ShardSetup>, Arc<[Replica]>) {
         let recorder: Recorder = Arc::new(Here);
@@ -164,7 +165,7 @@ impl Process {
         let process = Host::begin(host, hardware, dice.word(), common.network.clone());
         let view =
             log::as_member(NodeId(0), || process.inside(|| SystemView::new(Map::unformed())));
-        let (setups, replicas) = common.replicas((number, hardware.is_old), &view);
+        let (setups, replicas) = common.replicas(number, hardware.is_old, &view);
         let slots = SlotMap::new((0..SLOTS as u16).map(|slot| shard_of(SlotId(slot)).0));
         let startup = Startup {
             name: (format!("n{}", host.0), dice.word()),

@@ -37,7 +37,8 @@ impl SettingsLog {
         let mut broke = |text| broken.push(Violation { property: "S2", text });
         let before = last.insert(life, mark).unwrap_or_default();
         if before > mark {
-            broke(format!("{member} went to {mark:?} after {before:?}"));
+            let words = |(level, number)| format!("version {number} at level {level}");
+            broke(format!("{member} went to {} after {}", words(mark), words(before)));
         }
         let (level, documents) = clusters.entry(member.cluster).or_default();
         if settings.level > *level {

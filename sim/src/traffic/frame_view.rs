@@ -35,6 +35,21 @@ pub(crate) struct FrameView<'a> {
     pub(crate) payload: &'a [u8],
 }
 
+impl core::fmt::Display for Ipv4Endpoint {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        core::net::SocketAddrV4::new(self.0.into(), self.1).fmt(f)
+    }
+}
+
+impl core::fmt::Display for FrameView<'_> {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        let Self { protocol, from, to, header, payload } = self;
+        write!(f, "protocol {protocol} from {from} to {to}, header ")?;
+        header.concat().iter().try_for_each(|byte| write!(f, "{byte:02x}"))?;
+        write!(f, ", {} bytes with the sum {:04x}", payload.len(), sum(payload, 0))
+    }
+}
+
 /// Length of an Ethernet header, and of an IPv4 header without options.
 pub(crate) const ETHERNET: usize = 14;
 pub(crate) const IPV4: usize = 20;

@@ -17,6 +17,7 @@ use crate::evidence::{Release, Violation};
 use crate::traffic::fragments::{self, Reassembly};
 use crate::traffic::frame_view::{FrameView, Ipv4Endpoint, TCP, UDP, parse, set_endpoints};
 use crate::traffic::recording::{self, Conversation, Recording};
+use crate::words;
 use nearstate_nf_node::DropReason;
 use nearstate_nf_node::packet::{PacketBuilder, tcp::flags};
 use nearstate_placement::Side;
@@ -321,17 +322,17 @@ impl TestFlows {
             (_, 1) if is_from_caller => flags::FIN | flags::ACK,
             _ => flags::ACK,
         };
-        let (side, ends) = match self.topology {
-            _ if is_from_caller => (self.callers(), (caller, called)),
-            Topology::Nat => (Side::Outside, (called, self.chosen[&(protocol, caller)])),
-            Topology::LoadBalancer => (Side::Inside, (self.chosen[&(protocol, caller)], caller)),
+        let (side, from, to) = match self.topology {
+            _ if is_from_caller => (self.callers(), caller, called),
+            Topology::Nat => (Side::Outside, called, self.chosen[&(protocol, caller)]),
+            Topology::LoadBalancer => (Side::Inside, self.chosen[&(protocol, caller)], caller),
         };
         let tag = tag_of(turn);
         let frame = match &flow.recorded {
-            None => packet(protocol, ends, tcp_flags, tag),
+            None => packet(protocol, from, to, tcp_flags, tag),
             Some(recorded) => {
                 let mut frame = recorded.packets[at as usize].frame.clone();
-                set_endpoints(&mut frame, ends.0, ends.1);
+                set_endpoints(&mut frame, from, to);
                 frame
             }
         };
@@ -344,7 +345,7 @@ impl TestFlows {
         let holder = if is_time { self.dice.below(count.max(1)) as usize } else { usize::MAX };
         let (protocol, external) = *self.holders.keys().nth(holder)?;
         let from = Ipv4Endpoint([192, 0, 2, 1 + self.dice.below(200) as u8], 4_444);
-        let frame = packet(protocol, (from, external), flags::SYN, UNSOLICITED);
+        let frame = packet(protocol, from, external, flags::SYN, UNSOLICITED);
         Some(SentPacket { tag: UNSOLICITED, side: Side::Outside, frame })
     }
 
@@ -359,11 +360,11 @@ impl TestFlows {
         if !is_time || !first_sent_once || protocol != TCP || done < 3 {
             return None;
         }
-        let ends = match self.topology {
+        let (from, to) = match self.topology {
             Topology::Nat => (called, self.chosen[&(protocol, caller)]),
             Topology::LoadBalancer => (caller, called),
         };
-        let frame = packet(protocol, ends, flags::RST, FORGED);
+        let frame = packet(protocol, from, to, flags::RST, FORGED);
         Some(SentPacket { tag: FORGED, side: Side::Outside, frame })
     }
 
@@ -372,7 +373,7 @@ impl TestFlows {
     }
 
     /// Checks the drop of a packet by a node with this version of the settings.
-    fn on_drop(&mut self, at: Time, (tag, version): (u64, u64), reason: DropReason) {
+    fn on_drop(&mut self, at: Time, tag: u64, version: u64, reason: DropReason) {
         let (number, done) = turn_of(tag);
         // Packets that arrive late may be dropped.
         if tag == UNSOLICITED || self.flows[number].done != done || is_passing(reason) {
@@ -388,7 +389,13 @@ impl TestFlows {
             return;
         }
         let what = name(tag);
-        self.report("P1", format!("{what} dropped at {at:?} by settings {version}: {reason}"));
+        self.report(
+            "P1",
+            format!(
+                "{what} dropped at {at} by settings {version}: {reason}",
+                at = words::seconds(at)
+            ),
+        );
     }
 
     /// Checks that a flow was opened by newer settings than those that have denied it.
@@ -396,7 +403,10 @@ impl TestFlows {
         let denied_by = self.flows[number].denied_by;
         let mut later = self.versions.range(denied_by + 1..);
         if denied_by > 0 && later.all(|(_, denies)| *denies) {
-            let text = format!("settings {denied_by} denied flow {number}, which opens at {at:?}");
+            let text = format!(
+                "settings {denied_by} denied flow {number}, which opens at {at}",
+                at = words::seconds(at)
+            );
             self.report("S1", text);
         }
     }
@@ -406,7 +416,8 @@ impl TestFlows {
     pub(crate) fn on_outcome(
         &mut self,
         at: Time,
-        (tag, version): (u64, u64),
+        tag: u64,
+        version: u64,
         outcome: PacketOutcome,
     ) -> Option<Turn> {
         let turn @ (number, done) = turn_of(tag);
@@ -415,7 +426,7 @@ impl TestFlows {
         }
         let (side, frame) = match outcome {
             PacketOutcome::Dropped(reason) => {
-                self.on_drop(at, (tag, version), reason);
+                self.on_drop(at, tag, version, reason);
                 return None;
             }
             PacketOutcome::Left(side, frame) if tag >> FRAGMENT_AT == 0 || tag == UNSOLICITED => {
@@ -427,10 +438,10 @@ impl TestFlows {
             }
         };
         if tag == UNSOLICITED {
-            self.report("N7", format!("{} got in at {at:?}", name(tag)));
+            self.report("N7", format!("{} got in at {at}", name(tag), at = words::seconds(at)));
             return None;
         }
-        self.check_packet(at, turn, (side, &frame));
+        self.check_packet(at, turn, side, &frame);
         let flow = &mut self.flows[number];
         if flow.done != done {
             return None;
@@ -444,11 +455,11 @@ impl TestFlows {
     }
 
     /// Compares a packet that left with the expected one.
-    fn check_packet(&mut self, at: Time, turn: Turn, (side, frame): (Side, &[u8])) {
+    fn check_packet(&mut self, at: Time, turn: Turn, side: Side, frame: &[u8]) {
         let flow = &self.flows[turn.0];
         let &TestFlow { protocol, caller, called, .. } = flow;
         let is_from_caller = flow.is_from_caller(turn.1);
-        let what = format!("{} at {at:?}", name(tag_of(turn)));
+        let what = format!("{} at {at}", name(tag_of(turn)), at = words::seconds(at));
         let Some(seen) = parse(frame) else {
             return self.report("N8", format!("{what} is damaged"));
         };
@@ -461,7 +472,7 @@ impl TestFlows {
         let sent = parse(&sent).expect("sent packets are valid");
         let expected = FrameView { from, to, ..sent };
         if seen != expected || (side == self.callers()) == is_from_caller {
-            return self.report("N8", format!("{what} is {seen:?}, not {expected:?}"));
+            return self.report("N8", format!("{what} is {seen}, not {expected}"));
         }
         // A late SYN after the client has closed its connection may be a new one, which a drained
         // backend does not get.
@@ -490,28 +501,24 @@ impl TestFlows {
         let is_translated = self.topology == Topology::Nat;
         if known != now {
             let property = if is_translated { "N4" } else { "L1" };
-            self.report(property, format!("{what}: {caller:?} has {now:?}, it had {known:?}"));
+            self.report(property, format!("{what}: {caller} has {now}, it had {known}"));
         }
         if is_translated {
             let holder = *self.holders.entry((protocol, now)).or_insert(caller);
             if holder != caller {
-                self.report("N2", format!("{what}: {caller:?} has {now:?}, as has {holder:?}"));
+                self.report("N2", format!("{what}: {caller} has {now}, as has {holder}"));
             }
         }
     }
 }
 
 /// Builds a packet with its tag as payload.
-fn packet(
-    protocol: u8,
-    (from, to): (Ipv4Endpoint, Ipv4Endpoint),
-    tcp_flags: u8,
-    tag: u64,
-) -> Vec<u8> {
-    let ends = (Endpoint::v4(from.0, from.1), Endpoint::v4(to.0, to.1));
+fn packet(protocol: u8, from: Ipv4Endpoint, to: Ipv4Endpoint, tcp_flags: u8, tag: u64) -> Vec<u8> {
+    let from = Endpoint::v4(from.0, from.1);
+    let to = Endpoint::v4(to.0, to.1);
     let packet = match protocol {
-        TCP => PacketBuilder::tcp(ends.0, ends.1).flags(tcp_flags),
-        _ => PacketBuilder::udp(ends.0, ends.1),
+        TCP => PacketBuilder::tcp(from, to).flags(tcp_flags),
+        _ => PacketBuilder::udp(from, to),
     };
     packet.payload(&tag.to_be_bytes()).build()
 }
@@ -527,9 +534,9 @@ mod tests {
         inside: Ipv4Endpoint,
     ) -> PacketOutcome {
         let FrameView { from, to, .. } = parse(&sent.frame).unwrap();
-        let ends = if sent.side == Side::Inside { (external, to) } else { (from, inside) };
+        let (from, to) = if sent.side == Side::Inside { (external, to) } else { (from, inside) };
         let mut frame = sent.frame.clone();
-        set_endpoints(&mut frame, ends.0, ends.1);
+        set_endpoints(&mut frame, from, to);
         PacketOutcome::Left(sent.side.opposite(), frame)
     }
 
@@ -546,7 +553,7 @@ mod tests {
             let inside = flows.flows[turn.0].caller;
             while let Some(sent) = flows.packet(turn, 0).pop() {
                 let outcome = translated(&sent, external, inside);
-                turn = flows.on_outcome(Time(1), (sent.tag, 1), outcome).unwrap();
+                turn = flows.on_outcome(Time(1), sent.tag, 1, outcome).unwrap();
             }
         }
         assert!(flows.are_finished());
@@ -556,15 +563,18 @@ mod tests {
         let inside = flows.flows[one.0].caller;
         flows.flows[one.0].done = 0;
         let sent = flows.packet(one, 0).remove(0);
-        let next =
-            flows.on_outcome(Time(2), (sent.tag, 1), translated(&sent, externals[1], inside));
+        let next = flows.on_outcome(Time(2), sent.tag, 1, translated(&sent, externals[1], inside));
         assert_eq!(properties(&flows), ["N4", "N2"]);
         let answer = flows.packet(next.unwrap(), 0).remove(0);
-        let tag = (answer.tag, 1);
-        flows.on_outcome(Time(3), tag, PacketOutcome::Dropped(DropReason::StoreUnavailable));
-        flows.on_outcome(Time(3), tag, PacketOutcome::Dropped(DropReason::NoState));
-        flows.on_outcome(Time(3), tag, translated(&answer, externals[0], externals[0]));
-        flows.on_outcome(Time(4), (UNSOLICITED, 1), translated(&answer, externals[0], inside));
+        flows.on_outcome(
+            Time(3),
+            answer.tag,
+            1,
+            PacketOutcome::Dropped(DropReason::StoreUnavailable),
+        );
+        flows.on_outcome(Time(3), answer.tag, 1, PacketOutcome::Dropped(DropReason::NoState));
+        flows.on_outcome(Time(3), answer.tag, 1, translated(&answer, externals[0], externals[0]));
+        flows.on_outcome(Time(4), UNSOLICITED, 1, translated(&answer, externals[0], inside));
         assert_eq!(properties(&flows)[2..], ["P1", "N8", "N7"]);
     }
 
@@ -579,13 +589,13 @@ mod tests {
             let inside = flows.flows[turn.0].caller;
             let sent = flows.packet(turn, 0).remove(0);
             let denied = || PacketOutcome::Dropped(DropReason::RuleDenied);
-            assert_eq!(flows.on_outcome(Time(1), (sent.tag, 2), denied()), None);
+            assert_eq!(flows.on_outcome(Time(1), sent.tag, 2, denied()), None);
             assert_eq!(properties(&flows), [""; 0]);
-            flows.on_outcome(Time(2), (sent.tag, 1), translated(&sent, external, inside));
+            flows.on_outcome(Time(2), sent.tag, 1, translated(&sent, external, inside));
             assert_eq!(properties(&flows), found);
             // No version may cut an open flow.
             let answer = flows.packet((turn.0, 1), 0).remove(0);
-            flows.on_outcome(Time(3), (answer.tag, 2), denied());
+            flows.on_outcome(Time(3), answer.tag, 2, denied());
             assert_eq!(flows.broken.pop().unwrap().property, "P1");
         }
     }

@@ -72,7 +72,8 @@ impl ByteStream {
     pub(crate) fn send(
         &mut self,
         packet: Packet,
-        (sent, arrives): (Time, Option<Time>),
+        sent: Time,
+        arrives: Option<Time>,
     ) -> Option<Time> {
         if let Packet::Bytes(bytes) = &packet {
             self.under_way += bytes.len();
@@ -105,7 +106,7 @@ impl ByteStream {
     /// Discards all packets in flight and resets the stream.
     pub(crate) fn reset(&mut self, now: Time) -> Option<Waker> {
         self.in_flight.clear();
-        self.send(Packet::Reset, (now, Some(now)));
+        self.send(Packet::Reset, now, Some(now));
         self.arrive(now)
     }
 

@@ -40,6 +40,21 @@ pub enum Aim {
 const QUICK_NS: u64 = 400_000;
 
 impl Aim {
+    /// Returns the name that `--aim` takes.
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Anything => "anything",
+            Self::Votes => "votes",
+            Self::Leases => "leases",
+            Self::Distance => "distance",
+            Self::Lifetimes => "lifetimes",
+            Self::Moves => "moves",
+            Self::Names => "names",
+            Self::Operators => "operators",
+            Self::Upgrades => "upgrades",
+        }
+    }
+
     /// All targets except `Anything`.
     pub const ALL: [Self; 8] = [
         Self::Votes,
@@ -90,9 +105,9 @@ impl Aim {
     /// Draws the average time between two faults.
     pub(crate) fn pause_ns(self, dice: &mut Dice) -> u64 {
         let range = match self {
-            Self::Anything | Self::Moves | Self::Upgrades => (50 * MS, 1_000 * MS),
-            Self::Leases | Self::Distance => (30 * MS, 120 * MS),
-            Self::Votes | Self::Lifetimes | Self::Names | Self::Operators => (300 * MS, 1_200 * MS),
+            Self::Anything | Self::Moves | Self::Upgrades => 50 * MS..=1_000 * MS,
+            Self::Leases | Self::Distance => 30 * MS..=120 * MS,
+            Self::Votes | Self::Lifetimes | Self::Names | Self::Operators => 300 * MS..=1_200 * MS,
         };
         draw_ns(dice, range)
     }
@@ -104,7 +119,7 @@ impl Aim {
             Self::Leases | Self::Distance => false,
             _ => dice.below(4) == 0,
         };
-        if is_slow { draw_ns(dice, (2 * MS, 20 * MS)) } else { QUICK_NS }
+        if is_slow { draw_ns(dice, 2 * MS..=20 * MS) } else { QUICK_NS }
     }
 
     /// Draws the difference between the longest and the shortest packet delay.
@@ -112,7 +127,7 @@ impl Aim {
         // Long delays would hide races of a few microseconds.
         let is_quick = matches!(self, Self::Leases | Self::Distance);
         let most = if is_quick { MS } else { 8 * MS };
-        draw_ns(dice, (50_000, most))
+        draw_ns(dice, 50_000..=most)
     }
 
     /// Returns whether faults wait until all shards have an owner: without owners no lease expires.
@@ -122,7 +137,7 @@ impl Aim {
 
     /// Draws the extra delay of packets to the last host; 0: none.
     pub(crate) fn extra_delay_ns(self, dice: &mut Dice) -> u64 {
-        if self == Self::Distance { draw_ns(dice, (125 * MS, 250 * MS)) } else { 0 }
+        if self == Self::Distance { draw_ns(dice, 125 * MS..=250 * MS) } else { 0 }
     }
 
     /// Draws the lease settings: short leases, or longer ones that leave clocks more time to drift.

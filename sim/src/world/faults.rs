@@ -2,10 +2,12 @@
 //! them, so every seed gives another scenario.
 
 use crate::dice::Dice;
+use crate::words;
 use crate::world::fault_targets::Aim;
 use crate::world::host::ClockRate;
 use crate::world::network::{HostId, Link, LinkConditions};
 use core::fmt;
+use core::ops::RangeInclusive;
 use nearstate_store::Time;
 use nearstate_store::consensus::Timing;
 
@@ -227,8 +229,37 @@ pub(crate) struct Scenario {
     pause_ns: u64,
 }
 
+impl fmt::Display for Scenario {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let traits = [
+            (self.is_durable, "logs on disk"),
+            (self.has_orchestrators, "orchestrators"),
+            (self.moves, "slot moves"),
+            (self.changes_replicas, "changing replicas"),
+            (self.pauses_owners, "paused owners"),
+        ];
+        let traits = words::list(traits.iter().filter(|(has, _)| *has).map(|(_, name)| name));
+        let kinds = words::list(self.kinds.iter().map(|kind| kind.name()));
+        write!(f, "aim: {}; with: {traits}; ", self.aim.name())?;
+        write!(f, "a fault every {} ms: {kinds}; ", self.pause_ns / MS)?;
+        let LinkConditions { delay_min_ns, delay_max_ns, loss_permille } = self.link_conditions;
+        write!(f, "links take {} to {} us ", delay_min_ns / 1000, delay_max_ns / 1000)?;
+        write!(f, "and lose {loss_permille} of 1000; ")?;
+        if let HoldUps { one_of: one_of @ 1.., longest_ns } = self.hold_ups {
+            write!(f, "1 of {one_of} clock reads takes up to {} ms; ", longest_ns / MS)?;
+        }
+        write!(f, "background work waits up to {} us; ", self.background_delay_ns / 1000)?;
+        write!(f, "extra delay {} ms; ", self.extra_delay_ns / MS)?;
+        let Timing { heartbeat_ms, election_min_ms, election_max_ms, lease_ms, lease_margin_ms } =
+            self.timing;
+        write!(f, "heartbeat {heartbeat_ms} ms, election {election_min_ms} to {election_max_ms} ")?;
+        write!(f, "ms, lease {lease_ms} ms with a margin of {lease_margin_ms} ms")
+    }
+}
+
 /// Draws a duration between two bounds, with every order of magnitude equally likely.
-pub(crate) fn draw_ns(dice: &mut Dice, (least, most): (u64, u64)) -> u64 {
+pub(crate) fn draw_ns(dice: &mut Dice, range_ns: RangeInclusive<u64>) -> u64 {
+    let (least, most) = range_ns.into_inner();
     let octaves = u64::from((most / least).ilog2());
     let low = least << dice.below(octaves + 1);
     (low + dice.below(low)).min(most)
@@ -251,15 +282,15 @@ impl Scenario {
             _ => drawn,
         };
         let aim = aim.unwrap_or(drawn);
-        let delay_min_ns = draw_ns(dice, (20_000, 500_000));
+        let delay_min_ns = draw_ns(dice, 20_000..=500_000);
         let link_conditions = LinkConditions {
             delay_min_ns,
             delay_max_ns: delay_min_ns + aim.jitter_ns(dice),
             loss_permille: if dice.below(2) == 0 { 0 } else { dice.below(30) },
         };
         let hold_ups = HoldUps {
-            one_of: if dice.below(4) == 0 { 0 } else { draw_ns(dice, (2_000, 200_000)) },
-            longest_ns: draw_ns(dice, (MS, 800 * MS)),
+            one_of: if dice.below(4) == 0 { 0 } else { draw_ns(dice, 2_000..=200_000) },
+            longest_ns: draw_ns(dice, MS..=800 * MS),
         };
         // Each seed omits some kinds, which would otherwise hide the effects of others.
         let drawn = dice.below(2) == 0;

@@ -206,7 +206,7 @@ impl Machine {
         if one_of > 0 {
             let mut dice = self.dice.borrow_mut();
             if dice.below(one_of) == 0 {
-                self.hold_up(draw_ns(&mut dice, (1_000, longest_ns)));
+                self.hold_up(draw_ns(&mut dice, 1_000..=longest_ns));
             }
         }
         self.rate.shows(self.now.get())

@@ -30,6 +30,12 @@ const PORT: u16 = 7400;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct HostId(pub(crate) u8);
 
+impl core::fmt::Display for HostId {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        write!(f, "host-{}", self.0)
+    }
+}
+
 impl HostId {
     pub(crate) fn address(self) -> SocketAddr {
         SocketAddr::from(([10, 0, 0, self.0], PORT))
@@ -45,6 +51,11 @@ impl HostId {
 
 /// One direction between two hosts.
 pub(crate) type Link = (HostId, HostId);
+
+/// Returns links in words.
+pub(crate) fn links_text(links: &[Link]) -> String {
+    crate::words::list(links.iter().map(|(from, to)| format!("{from} to {to}")))
+}
 
 /// Delay and loss on links that are not cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -166,9 +177,9 @@ impl State {
     fn post(&mut self, id: u64, from: Side, packet: Packet) {
         let link = |connection: &Connection| (connection.host(from), connection.host(from.other()));
         let Some(link) = self.connections.get(&id).map(link) else { return };
-        let times = (self.now, self.arrival(link));
+        let arrives = self.arrival(link);
         let Some(connection) = self.connections.get_mut(&id) else { return };
-        if let Some(at) = connection.flow(from).send(packet, times) {
+        if let Some(at) = connection.flow(from).send(packet, self.now, arrives) {
             self.due.push((at, Arrival::Packet(id, from)));
         }
     }
