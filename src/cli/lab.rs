@@ -28,6 +28,17 @@ shell at the clients. The lab needs root and changes nothing outside its namespa
   nearstate lab up && nearstate lab run failure && nearstate lab down
 ";
 
+const CHECK_HELP: &str = "\
+Exit with 1 if a case fails, or if no case has run.
+
+A case fails if a download fails or a connection breaks (failure, changes, elasticity), a client \
+fails (judges), a NAT differs from its configuration (filtering), a packet is lost (latency), or no \
+packet gets through (throughput). idle and hold have no cases.
+
+Only the systems `cluster` and `baseline` count, because the others run for comparison. If \
+--systems names neither, all named systems count; `wrong` must then fail every judge. A client that \
+is not installed is left out.";
+
 fn long_help() -> String {
     format!("{PICTURE}\nA configuration (examples/lab.toml):\n\n{EXAMPLE}")
 }
@@ -87,6 +98,9 @@ struct RunArgs {
     /// Directory for the report
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath, default_value = ".")]
     out: PathBuf,
+    /// Exit with 1 if a case fails
+    #[arg(long, long_help = CHECK_HELP)]
+    check: bool,
 }
 
 /// Runs the command.
@@ -97,7 +111,7 @@ pub(super) fn run(args: &LabArgs) -> CommandResult {
             let lab = Lab::up(name, read(config.as_ref())?)?;
             println!("{}", hosts(&lab)?);
         }
-        LabCommand::Run(wanted) => run_experiment(&Lab::open(name)?, wanted)?,
+        LabCommand::Run(wanted) => return Ok(run_experiment(&Lab::open(name)?, wanted)?),
         LabCommand::Status => println!("{}", hosts(&Lab::open(name)?)?),
         LabCommand::Down if Lab::down(name)? => println!("{name} is removed"),
         LabCommand::Down => println!("there is no lab with the name {name}"),
@@ -111,7 +125,7 @@ fn read(path: Option<&PathBuf>) -> Result<LabConfig, Box<dyn std::error::Error>>
     LabConfig::parse(&text).map_err(|source| LabError::Config { path: path.clone(), source }.into())
 }
 
-fn run_experiment(lab: &Lab, wanted: &RunArgs) -> Result<(), LabError> {
+fn run_experiment(lab: &Lab, wanted: &RunArgs) -> Result<ExitCode, LabError> {
     let mut downloads = lab.config.downloads;
     for (setting, said) in [
         (&mut downloads.count, wanted.downloads),
@@ -127,7 +141,11 @@ fn run_experiment(lab: &Lab, wanted: &RunArgs) -> Result<(), LabError> {
     let _turn = lab.enter()?;
     end_on_signal(lab)?;
     let options = Options { systems: wanted.systems.clone(), downloads, mix: wanted.mix.clone() };
-    wanted.experiment.run(lab, &options)?.publish(&wanted.out)
+    let report = wanted.experiment.run(lab, &options)?;
+    report.publish(&wanted.out)?;
+    let failures = if wanted.check { report.failures() } else { Vec::new() };
+    failures.iter().for_each(|failure| eprintln!("FAILED: {failure}"));
+    Ok(if failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Ends the run with all its processes at SIGINT or SIGTERM. An interrupted measurement is not

@@ -35,6 +35,14 @@ pub(crate) struct Download {
     pub(crate) gap_end: Option<Instant>,
 }
 
+#[cfg(test)]
+impl Download {
+    /// A download that took no time.
+    pub(crate) fn ended(failure: Option<&str>) -> Self {
+        Times::default().of(failure.map(str::to_owned))
+    }
+}
+
 /// Results of all downloads.
 pub(crate) struct Downloads {
     pub(crate) each: Vec<Download>,
@@ -73,7 +81,8 @@ impl Downloads {
 pub(crate) async fn run(
     lab: &Lab,
     wanted: DownloadsConfig,
-    (checksum, file): (u32, &str),
+    checksum: u32,
+    file: &str,
     mut accident: Option<&mut InjectFailure<'_>>,
 ) -> Result<Downloads, LabError> {
     let DownloadsConfig { count, at_once, size_kb, .. } = wanted;
@@ -90,7 +99,7 @@ pub(crate) async fn run(
         let (room, tell) = (room.clone(), tell.clone());
         tasks.spawn(async move {
             let _turn = room.acquire_owned().await;
-            download(command.into(), (bytes, checksum), tell).await
+            download(command.into(), bytes, checksum, tell).await
         });
     }
     drop(tell);
@@ -135,7 +144,8 @@ impl Times {
 
 async fn download(
     mut command: tokio::process::Command,
-    (bytes, checksum): (u64, u32),
+    bytes: u64,
+    checksum: u32,
     tell: mpsc::UnboundedSender<u64>,
 ) -> Download {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);

@@ -21,7 +21,7 @@ pub(crate) enum LabError {
     )]
     Missing(&'static str),
     /// The lab's name is invalid.
-    #[error("{0:?} is not a valid lab name: use 1 to 24 letters, digits and hyphens")]
+    #[error("\"{0}\" is not a valid lab name: use 1 to 24 letters, digits and hyphens")]
     Name(String),
     /// The configuration is invalid.
     #[error("the lab's configuration {}: {source}", path.display())]

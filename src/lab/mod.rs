@@ -17,6 +17,7 @@
 //! lists.
 
 pub(crate) mod address_plan;
+mod check;
 pub(crate) mod cluster;
 pub(crate) mod config;
 pub(crate) mod downloads;

@@ -1,5 +1,6 @@
 //! The result of an experiment: a text table, JSON, and a plot.
 
+use super::check::{self, Case};
 use super::error::LabError;
 use super::plot::Plot;
 use crate::cli::text_table::TextTable;
@@ -16,9 +17,16 @@ pub(crate) struct Report {
     pub(crate) table: TextTable,
     pub(crate) json: serde_json::Value,
     pub(crate) plot: Option<Plot>,
+    /// `None` if the experiment only measures.
+    pub(crate) cases: Option<Vec<Case>>,
 }
 
 impl Report {
+    /// Returns a line for each failed case of the systems under test.
+    pub(crate) fn failures(&self) -> Vec<String> {
+        self.cases.as_deref().map(check::failures).unwrap_or_default()
+    }
+
     /// Prints the table and writes `lab-NAME.json` and `lab-NAME.svg` into a directory.
     pub(crate) fn publish(&self, directory: &Path) -> Result<(), LabError> {
         print!("{}", self.table.render(WIDTH));

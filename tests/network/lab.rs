@@ -92,6 +92,17 @@ fn a_lab_is_created_once_and_removed_completely() {
     assert!(!is_there && said.contains("lab up"), "{said}");
 }
 
+#[test]
+fn a_failed_case_changes_the_exit_code_only_with_check() {
+    let Some(lab) = Lab::up("lab-check", "") else { return };
+    let out = lab.out.path().to_str().unwrap();
+    // The experiment has no run for this system.
+    let command = format!("run failure --systems plain --out {out}");
+    lab.says(&command, &[]);
+    let (succeeded, said) = lab.run(&command, &["--check"]);
+    assert!(!succeeded && said.contains("FAILED: no case has run"), "{said}");
+}
+
 /// Every packet goes to a random node.
 #[test]
 fn third_party_clients_work_through_a_cluster() {
@@ -181,7 +192,7 @@ fn kill_the_owner(steering: &str) {
     let Some(lab) = Lab::up(&format!("lab-{steering}"), &config) else { return };
     let count = if all() { "500" } else { "40" };
     let size = ["--downloads", count, "--at-once", "20", "--size-kb", "1000"];
-    let found = lab.finds("failure", &[&["--systems", "cluster"][..], &size].concat());
+    let found = lab.finds("failure", &[&["--systems", "cluster", "--check"][..], &size].concat());
     let runs = found["runs"].as_array().unwrap();
     assert!(runs.iter().any(|run| run["accident_at_s"].is_number()), "{found}");
     for run in runs {

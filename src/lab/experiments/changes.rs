@@ -4,6 +4,7 @@
 use super::Options;
 use crate::cli::text_table::{Align, TextTable};
 use crate::lab::address_plan::{POOL_ADDITION, control};
+use crate::lab::check::Case;
 use crate::lab::cluster::{KEY_FILE, PORT};
 use crate::lab::config::DownloadsConfig;
 use crate::lab::downloads::{self, Download};
@@ -139,7 +140,7 @@ pub(super) fn run(lab: &Lab, _: &Options) -> Result<Report, LabError> {
     let fetch = |wanted, name| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| LabError::Failed(error.to_string()))?;
-        runtime.block_on(downloads::run(lab, wanted, (server.checksum, name), None))
+        runtime.block_on(downloads::run(lab, wanted, server.checksum, name, None))
     };
     let (made, files, connections) = std::thread::scope(|scope| {
         let connections = scope.spawn(|| fetch(CONNECTIONS, SLOW_CONTENT));
@@ -288,5 +289,26 @@ fn report(made: &[Made], files: &[Download], connections: &[Download]) -> Report
         "connections": connections.len(), "connections_broken": cut.len(),
         "longest_gap_ms": gap_ms, "failures": failures,
     });
-    Report { name: "changes", table, json, plot: None }
+    let case = |failed: &[String], all: &[Download], what| {
+        Case::counted(System::Cluster, "cluster", failed.len() as u64, all.len() as u64, what)
+    };
+    let cases = vec![
+        case(&failed, files, "downloads failed"),
+        case(&cut, connections, "long connections broke"),
+    ];
+    Report { name: "changes", table, json, plot: None, cases: Some(cases) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_download_or_a_broken_connection_fails_the_check() {
+        let good = [Download::ended(None)];
+        let bad = [Download::ended(None), Download::ended(Some("reset"))];
+        assert!(report(&[], &good, &good).failures().is_empty());
+        assert_eq!(report(&[], &bad, &good).failures(), ["cluster: 1 of 2 downloads failed"]);
+        assert_eq!(report(&[], &good, &bad).failures(), ["cluster: 1 of 2 long connections broke"]);
+    }
 }

@@ -3,6 +3,7 @@
 
 use super::Options;
 use crate::cli::text_table::{Align, TextTable};
+use crate::lab::check::Case;
 use crate::lab::cluster::Cluster;
 use crate::lab::config::DownloadsConfig;
 use crate::lab::downloads::{self, Download};
@@ -49,8 +50,7 @@ pub(super) fn run(lab: &Lab, _: &Options) -> Result<Report, LabError> {
         let connections = scope.spawn(|| {
             // The server sends slowly. If the client read slowly instead, it would read from its
             // buffers and no packet would flow for many seconds.
-            let file = (server.checksum, SLOW_CONTENT);
-            runtime.block_on(downloads::run(lab, CONNECTIONS, file, None))
+            runtime.block_on(downloads::run(lab, CONNECTIONS, server.checksum, SLOW_CONTENT, None))
         });
         let steps = run_steps(cluster, &mut stream);
         (steps, connections.join().expect("downloads do not panic"))
@@ -123,5 +123,22 @@ fn report(steps: &[Step], counts: &[Count], bins: &[u64], connections: &[Downloa
         "steps": found, "connections": connections.len(), "connections_broken": broken,
         "failures": failures,
     });
-    Report { name: "elasticity", table, json, plot: Some(plot) }
+    let all = connections.len() as u64;
+    let case = Case::counted(System::Cluster, "cluster", broken as u64, all, "connections broke");
+    Report { name: "elasticity", table, json, plot: Some(plot), cases: Some(vec![case]) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_broken_connection_fails_the_check_and_a_lost_packet_does_not() {
+        let steps = [Step { nodes: 1, began: Duration::ZERO, settled: Duration::ZERO }];
+        let counts = [Count { sent: 10, received: 9 }];
+        let failures =
+            |failure| report(&steps, &counts, &[9], &[Download::ended(failure)]).failures();
+        assert!(failures(None).is_empty());
+        assert_eq!(failures(Some("reset")), ["cluster: 1 of 1 connections broke"]);
+    }
 }

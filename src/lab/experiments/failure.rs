@@ -3,6 +3,7 @@
 
 use super::Options;
 use crate::cli::text_table::{Align, TextTable};
+use crate::lab::check::Case;
 use crate::lab::cluster::Accident;
 use crate::lab::downloads::{self, BIN_MS, Downloads, InjectFailure};
 use crate::lab::error::LabError;
@@ -44,13 +45,20 @@ pub(super) fn run(lab: &Lab, options: &Options) -> Result<Report, LabError> {
         let mut inject = accident.map(|accident| move || standing.harm(accident));
         let accident = inject.as_mut().map(|inject| inject as &mut InjectFailure<'_>);
         let all =
-            runtime.block_on(downloads::run(lab, wanted, (server.checksum, CONTENT), accident))?;
-        rows.push((name, all));
+            runtime.block_on(downloads::run(lab, wanted, server.checksum, CONTENT, accident))?;
+        rows.push(Row { system, name, all });
     }
     Ok(report(&rows))
 }
 
-fn report(rows: &[(String, Downloads)]) -> Report {
+/// The downloads through one system.
+struct Row {
+    system: System,
+    name: String,
+    all: Downloads,
+}
+
+fn report(rows: &[Row]) -> Report {
     let left = |title| (title, Align::Left);
     let right = |title| (title, Align::Right);
     let mut table = TextTable::new(&[
@@ -64,9 +72,12 @@ fn report(rows: &[(String, Downloads)]) -> Report {
         right("most ms"),
     ]);
     let (mut found, mut lines) = (Vec::new(), Vec::new());
-    for (name, all) in rows {
+    let mut cases = Vec::new();
+    for Row { system, name, all } in rows {
         let failures = all.failures().count();
         let completed = all.each.len() - failures;
+        let count = all.each.len() as u64;
+        cases.push(Case::counted(*system, name, failures as u64, count, "downloads failed"));
         let seconds = all.took.as_secs_f64();
         let mbit = all.received.iter().sum::<u64>() as f64 * 8.0 / 1e6 / seconds;
         let gaps = [0.5, 0.99, 1.0].map(|share| all.gap(share).as_millis() as u64);
@@ -100,7 +111,13 @@ fn report(rows: &[(String, Downloads)]) -> Report {
         axes: ["seconds", "Mbit/s"],
         lines,
     };
-    Report { name: "failure", table, json: json!({ "runs": found }), plot: Some(plot) }
+    Report {
+        name: "failure",
+        table,
+        json: json!({ "runs": found }),
+        plot: Some(plot),
+        cases: Some(cases),
+    }
 }
 
 /// Received data as points in seconds and Mbit/s.
@@ -109,4 +126,27 @@ fn speeds(received: &[u64]) -> Vec<(f64, f64)> {
     let point =
         |(at, bytes): (usize, &u64)| (at as f64 * seconds, *bytes as f64 * 8.0 / 1e6 / seconds);
     received.iter().enumerate().map(point).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lab::downloads::Download;
+    use std::time::Duration;
+
+    fn row(system: System, failure: Option<&str>) -> Row {
+        let each = vec![Download::ended(None), Download::ended(failure)];
+        let all =
+            Downloads { each, took: Duration::from_secs(1), received: vec![1], accident: None };
+        Row { system, name: format!("{}, killed", system.name()), all }
+    }
+
+    #[test]
+    fn a_failed_download_of_the_cluster_fails_the_check() {
+        let failures = |failure| {
+            report(&[row(System::Standby, Some("reset")), row(System::Cluster, failure)]).failures()
+        };
+        assert!(failures(None).is_empty());
+        assert_eq!(failures(Some("reset")), ["cluster, killed: 1 of 2 downloads failed"]);
+    }
 }

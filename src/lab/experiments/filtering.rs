@@ -7,6 +7,7 @@
 use super::Options;
 use crate::cli::text_table::{Align, TextTable};
 use crate::lab::address_plan::{Host, SERVER, client};
+use crate::lab::check::Case;
 use crate::lab::config::LabConfig;
 use crate::lab::error::LabError;
 use crate::lab::namespaces::{Lab, find_program};
@@ -47,6 +48,7 @@ pub(super) fn run(lab: &Lab, options: &Options) -> Result<Report, LabError> {
     let left = |title| (title, Align::Left);
     let columns = ["in the middle", "configured", "judged", "hairpinning"].map(left);
     let (mut table, mut found) = (TextTable::new(&columns), Vec::new());
+    let mut cases = Vec::new();
     for (system, filtering) in RUNS.iter().copied().filter(|(system, _)| is_wanted(*system)) {
         let lab = with_filtering(lab, filtering);
         let _standing = Standing::start(&lab, system)?;
@@ -63,6 +65,8 @@ pub(super) fn run(lab: &Lab, options: &Options) -> Result<Report, LabError> {
         });
         let judged = judged.unwrap_or_else(|| "no verdict".to_owned());
         let hairpins = hairpins?.contains("successful hairpinning");
+        let name = format!("{}, {configured}", system.name());
+        cases.push(Case::new(system, &name, fault(filtering, &judged, hairpins)));
         let cells = [system.name(), configured, &judged, if hairpins { "yes" } else { "no" }];
         table.row(cells.map(str::to_owned).into(), None);
         found.push(json!({
@@ -75,7 +79,26 @@ pub(super) fn run(lab: &Lab, options: &Options) -> Result<Report, LabError> {
             "this experiment supports only the systems `nftables` and `cluster`".to_owned(),
         ));
     }
-    Ok(Report { name: "filtering", table, json: json!({ "runs": found }), plot: None })
+    Ok(Report {
+        name: "filtering",
+        table,
+        json: json!({ "runs": found }),
+        plot: None,
+        cases: Some(cases),
+    })
+}
+
+/// Says how a NAT differs from its configuration.
+fn fault(configured: Filtering, judged: &str, hairpins: bool) -> Option<String> {
+    // The test's second socket is a stranger to the mapping, so only an open NAT lets it in.
+    let must_hairpin = configured == Filtering::EndpointIndependent;
+    if judged != words(configured) {
+        Some(format!("judged as \"{judged}\""))
+    } else if hairpins != must_hairpin {
+        Some(format!("hairpinning {}", if hairpins { "passes the filter" } else { "fails" }))
+    } else {
+        None
+    }
 }
 
 /// The same lab with a chain that has only a NAT with this filtering.
@@ -92,4 +115,20 @@ fn ask(lab: &Lab, what: &str, host: u16) -> Result<String, LabError> {
     command.args([TIMEOUT_S, JUDGE, what, "-L", &client(host), "-l", "40000", SERVER]);
     let output = command.stdin(Stdio::null()).output().map_err(LabError::file(JUDGE))?;
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_nat_must_filter_and_hairpin_as_configured() {
+        let open = Filtering::EndpointIndependent;
+        let closed = Filtering::AddressDependent;
+        assert_eq!(fault(open, words(open), true), None);
+        assert_eq!(fault(closed, words(closed), false), None);
+        assert_eq!(fault(open, "no verdict", true).unwrap(), "judged as \"no verdict\"");
+        assert_eq!(fault(open, words(open), false).unwrap(), "hairpinning fails");
+        assert_eq!(fault(closed, words(closed), true).unwrap(), "hairpinning passes the filter");
+    }
 }

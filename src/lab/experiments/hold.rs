@@ -22,5 +22,11 @@ pub(super) fn run(lab: &Lab, options: &Options) -> Result<Report, LabError> {
     );
     // The typed text is ignored.
     let _ = std::io::stdin().read_to_end(&mut Vec::new());
-    Ok(Report { name: "hold", table: TextTable::new(&[]), json: json!({}), plot: None })
+    Ok(Report {
+        name: "hold",
+        table: TextTable::new(&[]),
+        json: json!({}),
+        plot: None,
+        cases: None,
+    })
 }

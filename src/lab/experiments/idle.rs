@@ -34,5 +34,5 @@ pub(super) fn run(lab: &Lab, _: &Options) -> Result<Report, LabError> {
     }
     table.row(vec!["all".to_owned(), format!("{sum:.1}")], None);
     let json = json!({ "nodes": found, "percent_of_a_core": sum });
-    Ok(Report { name: "idle", table, json, plot: None })
+    Ok(Report { name: "idle", table, json, plot: None, cases: None })
 }

@@ -7,6 +7,7 @@ use crate::cli::text_table::{Align, TextTable};
 use crate::lab::address_plan::{
     GATEWAY_INSIDE, Host, SERVER, SERVER_DEAF, SERVER_SECOND, SERVER_V6, client, client_v6,
 };
+use crate::lab::check;
 use crate::lab::cluster::Accident;
 use crate::lab::error::LabError;
 use crate::lab::namespaces::{Lab, find_program};
@@ -176,13 +177,15 @@ pub(super) fn run(lab: &Lab, options: &Options) -> Result<Report, LabError> {
     let mut columns = vec![("case", Align::Left)];
     columns.extend(runs.iter().map(|(name, ..)| (*name, Align::Left)));
     let mut verdicts = vec![Vec::new(); CASES.len()];
+    let mut cases = Vec::new();
     for (name, system, accident) in &runs {
         // New servers for each run, because old ones may still have broken connections.
         let _servers = JudgeServers::start(lab)?;
         let standing = &Standing::start(lab, *system)?;
         eprintln!("{name}: {} judges ...", CASES.len());
         let happen = || accident.map_or(Ok(()), |accident| standing.harm(accident));
-        for (all, verdict) in verdicts.iter_mut().zip(judge(lab, happen)?) {
+        for ((all, case), verdict) in verdicts.iter_mut().zip(CASES).zip(judge(lab, happen)?) {
+            cases.extend(verdict.checked(*system, &format!("{name}, {}", case.name)));
             all.push(verdict);
         }
     }
@@ -198,7 +201,13 @@ pub(super) fn run(lab: &Lab, options: &Options) -> Result<Report, LabError> {
         let by_system: Map<String, Value> = by_system.collect();
         found.push(json!({ "case": case.name, "judge": case.judge, "systems": by_system }));
     }
-    Ok(Report { name: "judges", table, json: json!({ "cases": found }), plot: None })
+    Ok(Report {
+        name: "judges",
+        table,
+        json: json!({ "cases": found }),
+        plot: None,
+        cases: Some(cases),
+    })
 }
 
 #[derive(Clone, Debug)]
@@ -217,6 +226,17 @@ impl Verdict {
             Self::Failed(_) => "failed",
             Self::Absent => "not installed",
         }
+    }
+
+    /// Compares the verdict with what the system must get. `None` if the case has not run.
+    fn checked(&self, system: System, name: &str) -> Option<check::Case> {
+        let failure = match (self, system == System::Wrong) {
+            (Self::Absent, _) => return None,
+            (Self::Passed, false) | (Self::Failed(_), true) => None,
+            (Self::Failed(_), false) => Some("the client failed"),
+            (Self::Passed, true) => Some("the client did not notice the faults"),
+        };
+        Some(check::Case::new(system, name, failure.map(str::to_owned)))
     }
 
     fn said(&self) -> &str {
@@ -275,5 +295,23 @@ fn put(lab: &Lab, case: &Case) -> Verdict {
             let said = [output.stdout, output.stderr].concat();
             Verdict::Failed(String::from_utf8_lossy(&said).trim().to_owned())
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_must_work_except_through_the_faulty_host() {
+        let fails = |verdict: Verdict, system| {
+            verdict.checked(system, "case").map(|case| !check::failures(&[case]).is_empty())
+        };
+        let failed = || Verdict::Failed(String::new());
+        assert_eq!(fails(Verdict::Passed, System::Cluster), Some(false));
+        assert_eq!(fails(failed(), System::Cluster), Some(true));
+        assert_eq!(fails(Verdict::Passed, System::Wrong), Some(true));
+        assert_eq!(fails(failed(), System::Wrong), Some(false));
+        assert_eq!(fails(Verdict::Absent, System::Cluster), None);
     }
 }

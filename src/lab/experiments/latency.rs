@@ -3,6 +3,7 @@
 
 use super::Options;
 use crate::cli::text_table::{Align, TextTable};
+use crate::lab::check::Case;
 use crate::lab::error::LabError;
 use crate::lab::namespaces::Lab;
 use crate::lab::plot::{Line, Plot};
@@ -34,23 +35,26 @@ pub(super) fn run(lab: &Lab, options: &Options) -> Result<Report, LabError> {
     Ok(report(&rows))
 }
 
-fn measure(
-    lab: &Lab,
-    system: System,
-    name: String,
-    rows: &mut Vec<(String, RoundTrips)>,
-) -> Result<(), LabError> {
+fn measure(lab: &Lab, system: System, name: String, rows: &mut Vec<Row>) -> Result<(), LabError> {
     let _standing = Standing::start(lab, system)?;
     eprintln!("{name}: {} packets, one at a time ...", KNOWN + NEW);
     for (flows, words, count) in
         [(Flows::Long, "known flow", KNOWN), (Flows::Short, "new flows", NEW)]
     {
-        rows.push((format!("{name}, {words}"), round_trips(lab, flows, count)?));
+        let trips = round_trips(lab, flows, count)?;
+        rows.push(Row { system, name: format!("{name}, {words}"), trips });
     }
     Ok(())
 }
 
-fn report(rows: &[(String, RoundTrips)]) -> Report {
+/// The round trips of one kind of flows through one system.
+struct Row {
+    system: System,
+    name: String,
+    trips: RoundTrips,
+}
+
+fn report(rows: &[Row]) -> Report {
     let number = |title| (title, Align::Right);
     let mut table = TextTable::new(&[
         ("round trip, us", Align::Left),
@@ -62,7 +66,10 @@ fn report(rows: &[(String, RoundTrips)]) -> Report {
         number("lost"),
     ]);
     let (mut found, mut lines) = (Vec::new(), Vec::new());
-    for (name, RoundTrips { times, lost }) in rows {
+    let mut cases = Vec::new();
+    for Row { system, name, trips: RoundTrips { times, lost } } in rows {
+        let sent = times.len() + u64::from(*lost);
+        cases.push(Case::counted(*system, name, u64::from(*lost), sent, "packets were lost"));
         let at = |share| times.value_at_percentile(share) as f64 / 1e3;
         let shares = [50.0, 90.0, 99.0, 99.9, 100.0].map(at);
         let cells = shares.map(|us| format!("{us:.1}"));
@@ -78,5 +85,28 @@ fn report(rows: &[(String, RoundTrips)]) -> Report {
     }
     let plot =
         Plot { title: "Round-trip time".to_owned(), axes: ["microseconds", "% of packets"], lines };
-    Report { name: "latency", table, json: json!({ "runs": found }), plot: Some(plot) }
+    Report {
+        name: "latency",
+        table,
+        json: json!({ "runs": found }),
+        plot: Some(plot),
+        cases: Some(cases),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lost_packet_fails_the_check() {
+        let failures = |lost| {
+            let mut times = hdrhistogram::Histogram::new(3).unwrap();
+            times.record(50_000).unwrap();
+            let trips = RoundTrips { times, lost };
+            report(&[Row { system: System::Cluster, name: "cluster".into(), trips }]).failures()
+        };
+        assert!(failures(0).is_empty());
+        assert_eq!(failures(1), ["cluster: 1 of 2 packets were lost"]);
+    }
 }

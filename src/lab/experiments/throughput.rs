@@ -6,6 +6,7 @@
 
 use super::Options;
 use crate::cli::text_table::{Align, TextTable};
+use crate::lab::check::Case;
 use crate::lab::error::LabError;
 use crate::lab::namespaces::Lab;
 use crate::lab::plot::{Line, Plot};
@@ -39,6 +40,7 @@ pub(super) fn run(lab: &Lab, options: &Options) -> Result<Report, LabError> {
     columns.extend(loads.iter().map(|(name, _)| (*name, Align::Right)));
     let mut table = TextTable::new(&columns);
     let (mut found, mut lines) = (Vec::new(), Vec::new());
+    let mut cases = Vec::new();
     for system in systems {
         let _standing = Standing::start(lab, *system)?;
         eprintln!("{}: {} loads ...", system.name(), loads.len());
@@ -46,6 +48,7 @@ pub(super) fn run(lab: &Lab, options: &Options) -> Result<Report, LabError> {
         for (name, load) in &loads {
             rates.push((*name, *load, packet_rate(lab, *load, TIME)?));
         }
+        cases.extend(rates.iter().map(|(load, _, rate)| case(*system, load, *rate)));
         let cells = rates.iter().map(|(.., rate)| format!("{:.0}", rate / 1e3));
         table.row(std::iter::once(system.name().to_owned()).chain(cells).collect(), None);
         let point = |(_, load, rate): &(&str, Load<'_>, f64)| match load {
@@ -62,5 +65,29 @@ pub(super) fn run(lab: &Lab, options: &Options) -> Result<Report, LabError> {
         axes: ["frame size in bytes", "thousand packets/s"],
         lines,
     };
-    Ok(Report { name: "throughput", table, json: json!({ "runs": found }), plot: Some(plot) })
+    Ok(Report {
+        name: "throughput",
+        table,
+        json: json!({ "runs": found }),
+        plot: Some(plot),
+        cases: Some(cases),
+    })
+}
+
+/// Any rate passes, because it depends on the machine.
+fn case(system: System, load: &str, rate: f64) -> Case {
+    let failure = (rate <= 0.0).then(|| "no packet got through".to_owned());
+    Case::new(system, &format!("{}, {load}", system.name()), failure)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lab::check::failures;
+
+    #[test]
+    fn a_load_without_a_packet_fails_the_check() {
+        let cases = [case(System::Cluster, "64 B", 0.0), case(System::Cluster, "512 B", 1.0)];
+        assert_eq!(failures(&cases), ["cluster, 64 B: no packet got through"]);
+    }
 }
