@@ -40,6 +40,6 @@ pub(crate) fn run(rows: &mut Rows, name: &str) -> Result<(), Box<dyn Error>> {
     }
     assert_eq!(sum, 0, "fresh memory");
     times.sort_by(f64::total_cmp);
-    rows.figure(name, (times[CHUNKS / 2], "ns"), "one cache line anywhere, asked for in bursts");
+    rows.figure(name, times[CHUNKS / 2], "ns", "one cache line anywhere, asked for in bursts");
     Ok(())
 }

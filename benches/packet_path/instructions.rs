@@ -49,7 +49,7 @@ pub(crate) fn probe(
     let (first, others) = numbers.split_at(FLOWS as usize);
     let (traffic, others) = (function.packets(first), function.packets(others));
     let (chain, shape) = function.chain(most, shape)?;
-    let mut loopback = Loopback::new(&chain, (baseline(&shape)?, shape.capacity), standing_still);
+    let mut loopback = Loopback::new(&chain, baseline(&shape)?, shape.capacity, standing_still);
     open(&mut loopback, &traffic, 0, traffic.len());
     open(&mut loopback, &others, 0, flows.saturating_sub(FLOWS) as usize);
     push_all(&mut loopback, &traffic, 0, packets as usize);

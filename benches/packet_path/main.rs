@@ -82,8 +82,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut rows = Rows::begin(report);
     calibration::run(&mut rows, "line_before_ns")?;
     for function in &FUNCTIONS {
-        for size in SIZES {
-            uniform::run(&mut rows, function, size)?;
+        for (size, flows) in SIZES {
+            uniform::run(&mut rows, function, size, flows)?;
         }
     }
     two_pipes::run(&mut rows)?;
@@ -93,7 +93,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     imix::run(&mut rows)?;
     ports::run(&mut rows)?;
     trace::run(&mut rows)?;
-    uniform::run(&mut rows, NAT44, LARGEST)?;
+    uniform::run(&mut rows, NAT44, LARGEST.0, LARGEST.1)?;
     calibration::run(&mut rows, "line_after_ns")?;
     rows.report.finish()
 }

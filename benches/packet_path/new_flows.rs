@@ -47,7 +47,7 @@ fn over_baseline(rows: &mut Rows) -> Result<(), Failure> {
         let directory = Rows::directory()?;
         let (chain, shape) = NAT44.chain(flows, shape(directory.path().join("new")))?;
         let mut loopback =
-            Loopback::new(&chain, (baseline(&shape)?, shape.capacity), clock::boot_now);
+            Loopback::new(&chain, baseline(&shape)?, shape.capacity, clock::boot_now);
         let before = allocations::of_this_thread();
         *time = open(&mut loopback, &traffic, 0, traffic.len());
         allocated += allocations::of_this_thread() - before;
@@ -56,7 +56,7 @@ fn over_baseline(rows: &mut Rows) -> Result<(), Failure> {
     let ns = times[FILLS / 2];
     let allocated = allocated as f64 / (FILLS * traffic.len()) as f64;
     let beside = format!("{ns:>12.1} {allocated:>9.3} new flows, baseline, its pools included");
-    rows.figure(BASELINE, (1e3 / ns, "M flows/s"), &beside);
+    rows.figure(BASELINE, 1e3 / ns, "M flows/s", &beside);
     rows.report.keep("nat44_new_baseline_allocs", allocated, "1/packet");
     Ok(())
 }
@@ -75,11 +75,11 @@ fn replicated(rows: &mut Rows) -> Result<(), Failure> {
     let said = owner.ask(&format!("open {many}"))?;
     let [ns, allocated] = numbers(&said)?;
     let beside = format!("{ns:>12.1} {allocated:>9.3} new flows, owner of three replicas");
-    rows.figure(KOPS, (1e6 / ns, "k flows/s"), &beside);
+    rows.figure(KOPS, 1e6 / ns, "k flows/s", &beside);
     rows.report.keep("nat44_new_3r_allocs", allocated, "1/packet");
     let alone = "from a port to a port, one packet under way";
-    rows.figure(P50, (p50 / 1e3, "us"), &format!("{:>22} {alone}", ""));
-    rows.figure(P99, (p99 / 1e3, "us"), &format!("{:>22} {alone}", ""));
+    rows.figure(P50, p50 / 1e3, "us", &format!("{:>22} {alone}", ""));
+    rows.figure(P99, p99 / 1e3, "us", &format!("{:>22} {alone}", ""));
     Ok(())
 }
 

@@ -29,7 +29,7 @@ pub(crate) fn run(rows: &mut Rows) -> Result<(), Failure> {
         let name = format!("{one}_of_{other}");
         if rows.report.wants(&name) {
             let count = if rows.report.quick() { 1 << 18 } else { 1 << 20 };
-            rows.figure(&name, (ratio([one, other], count)?, ""), "owner-local, 64 K flows");
+            rows.figure(&name, ratio([one, other], count)?, "", "owner-local, 64 K flows");
         }
     }
     if rows.report.wants(FRAGMENTS) {
@@ -43,8 +43,8 @@ fn with_flows(function: &Function) -> Result<(Loopback<ClusterAccess>, Traffic, 
     let directory = Rows::directory()?;
     let (chain, shape) = function.chain(FLOWS, shape(directory.path().join(function.name)))?;
     let (cluster, traffic) = (Cluster::start(&shape, 1)?, function.packets(&shuffled(FLOWS)));
-    let access = (cluster.owner_access(RemoteWay::Mapped)?.0, shape.capacity);
-    let mut pipe = Loopback::new(&chain, access, clock::boot_now);
+    let access = cluster.owner_access(RemoteWay::Mapped)?.0;
+    let mut pipe = Loopback::new(&chain, access, shape.capacity, clock::boot_now);
     open(&mut pipe, &traffic, 0, traffic.len());
     Ok((pipe, traffic, cluster))
 }
@@ -68,7 +68,7 @@ fn ratio(names: [&'static str; 2], count: usize) -> Result<f64, Failure> {
 fn fragments(rows: &mut Rows) -> Result<(), Failure> {
     let directory = Rows::directory()?;
     let (chain, shape) = NAT44.chain(2 * FLOWS, shape(directory.path().join(FRAGMENTS)))?;
-    let mut pipe = Loopback::new(&chain, (baseline(&shape)?, shape.capacity), clock::boot_now);
+    let mut pipe = Loopback::new(&chain, baseline(&shape)?, shape.capacity, clock::boot_now);
     let (flows, mut traffic) = (shuffled(FLOWS), Traffic::default());
     open(&mut pipe, &NAT44.packets(&flows), 0, flows.len());
     for flow in flows {
@@ -80,6 +80,6 @@ fn fragments(rows: &mut Rows) -> Result<(), Failure> {
     let measured = measure(&mut [candidate], traffic.len()).remove(0);
     rows.access_row(FRAGMENTS, &measured);
     let commits = measured.commits * (CUTS.len() + 1) as f64;
-    rows.figure(&format!("{FRAGMENTS}_commits"), (commits, "1/datagram"), "of four fragments");
+    rows.figure(&format!("{FRAGMENTS}_commits"), commits, "1/datagram", "of four fragments");
     Ok(())
 }

@@ -60,7 +60,7 @@ pub(crate) fn run(rows: &mut Rows) -> Result<(), Failure> {
         let [ns, baseline_ns] = measure(kind, len)?;
         for (suffix, ns, what) in [("_baseline", baseline_ns, "own memory"), ("", ns, "ring")] {
             let beside = format!("{ns:>12.1} {:>9} {what}", "");
-            rows.figure(&format!("{name}{suffix}_mpps"), (1e3 / ns, "Mpps"), &beside);
+            rows.figure(&format!("{name}{suffix}_mpps"), 1e3 / ns, "Mpps", &beside);
         }
     }
     Ok(())

@@ -44,7 +44,7 @@ pub(crate) fn run(mut arguments: impl Iterator<Item = String>) -> Result<(), Fai
     let empty: Shape = shape(directory.path().join(format!("replica-{}", id.0)));
     let (chain, shape) = NAT44.chain(flows, empty)?;
     let runtime = runtime()?;
-    let node = runtime.block_on(Node::start((id, 1), &shape, &[shape.capacity]))?;
+    let node = runtime.block_on(Node::start(id, 1, &shape, &[shape.capacity]))?;
     // No other process maps the region. Without a name its memory is freed when this process is
     // killed.
     directory.close()?;
@@ -71,7 +71,7 @@ impl ReplicaServer<'_> {
             let bell = Arc::new(Doorbell::new()?);
             let access = self.node.access(self.runtime, bell.clone(), RemoteWay::Mapped);
             let loopback =
-                Loopback::new(&self.chain, (access, self.node.capacity()), clock::boot_now)
+                Loopback::new(&self.chain, access, self.node.capacity(), clock::boot_now)
                     .with_bell(bell);
             let traffic = NAT44.packets(&shuffled(self.flows));
             self.opener = Some(Opener { loopback, traffic, next: 0 });

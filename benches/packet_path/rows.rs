@@ -45,7 +45,7 @@ impl Rows {
     }
 
     /// Prints and records a figure. `beside` is the rest of its line.
-    pub(crate) fn figure(&mut self, name: &str, (value, unit): (f64, &'static str), beside: &str) {
+    pub(crate) fn figure(&mut self, name: &str, value: f64, unit: &'static str, beside: &str) {
         let aim = aim_of(name);
         let said = aim.map_or(String::new(), |aim| format!("aim {aim}"));
         println!("{name:<36} {value:>10.3} {unit:<9} {said:>9} {beside}");
@@ -54,14 +54,15 @@ impl Rows {
                 "    VPP on the reference machine: {mpps} Mpps; aim there: {factor} times that"
             );
         }
-        self.report.keep_beside(name, (value, unit), aim);
+        self.report.keep_beside(name, value, unit, aim);
     }
 
     /// Adds a row for new flows per second.
     pub(crate) fn opened(&mut self, name: &str, ns: f64, what: &str) {
         self.figure(
             &format!("{name}_mops"),
-            (1e3 / ns, "M flows/s"),
+            1e3 / ns,
+            "M flows/s",
             &format!("{ns:>12.1} {:>9} {what}", ""),
         );
     }
@@ -72,7 +73,7 @@ impl Rows {
         let Measured { ns, allocations, share, .. } = *measured;
         let name = format!("{name}{suffix}");
         let beside = format!("{ns:>12.1} {allocations:>9.3} {what}");
-        self.figure(&format!("{name}_mpps"), (measured.mpps(), "Mpps"), &beside);
+        self.figure(&format!("{name}_mpps"), measured.mpps(), "Mpps", &beside);
         if share < 1.0 {
             println!("    {:.4} % of its reads took another way", 100.0 * (1.0 - share));
         }
@@ -88,7 +89,7 @@ impl Rows {
         let find = |suffix| measured.iter().find(|one| one.row.0 == suffix).map(Measured::mpps);
         if let (Some(baseline), Some(local)) = (find("_baseline"), find("")) {
             let name = format!("{name}_of_baseline");
-            self.figure(&name, (local / baseline, ""), "");
+            self.figure(&name, local / baseline, "", "");
         }
     }
 
@@ -97,7 +98,7 @@ impl Rows {
         self.access_rows(name, measured);
         for one in measured {
             let name = format!("{name}{}_gbps", one.row.0);
-            self.figure(&name, (one.gbps(), "Gbit/s"), "");
+            self.figure(&name, one.gbps(), "Gbit/s", "");
         }
     }
 }

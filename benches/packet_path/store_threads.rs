@@ -44,7 +44,7 @@ fn ns_per_flow(threads: usize, flows: u32) -> Result<f64, Box<dyn Error>> {
     let (chain, shape) = NAT44.chain(flows, shape(directory.path().join(NAME)))?;
     let runtime = runtime()?;
     let node = runtime.block_on(async {
-        let node = Node::start((NodeId(1), threads), &shape, &[shape.capacity; 2]).await?;
+        let node = Node::start(NodeId(1), threads, &shape, &[shape.capacity; 2]).await?;
         for shard in [1, 2].map(ShardId) {
             node.store.initialize(shard, &[NodeId(1)]).await?;
             let mut status = node.store.watch(shard).ok_or("the shard is there")?;
@@ -55,7 +55,7 @@ fn ns_per_flow(threads: usize, flows: u32) -> Result<f64, Box<dyn Error>> {
     })?;
     let bell = Arc::new(Doorbell::new()?);
     let access = node.access(&runtime, bell.clone(), RemoteWay::Mapped);
-    let pipe = Loopback::new(&chain, (access, shape.capacity), clock::boot_now);
+    let pipe = Loopback::new(&chain, access, shape.capacity, clock::boot_now);
     // A pipe parks no more packets of one shard.
     let mut pipe = pipe.with_bell(bell).with_window(PARKED_MAX / 2);
     let traffic = NAT44.packets(&shuffled(flows));

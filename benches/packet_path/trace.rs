@@ -49,12 +49,13 @@ pub(crate) fn run(rows: &mut Rows) -> Result<(), Box<dyn Error>> {
     println!("    {CAPTURE}: {packets} packets a loop, {fragments} fragments left out");
     let directory = Rows::directory()?;
     let (chain, shape) = NAT44.chain(FLOWS, shape(directory.path().join(NAME)))?;
-    let mut baseline = Loopback::new(&chain, (baseline(&shape)?, shape.capacity), clock::boot_now);
+    let mut baseline = Loopback::new(&chain, baseline(&shape)?, shape.capacity, clock::boot_now);
     let of_baseline = learn(&mut baseline, &capture);
     let cluster = Cluster::start(&shape, 1)?;
     let mut local = Loopback::new(
         &chain,
-        (cluster.owner_access(RemoteWay::Mapped)?.0, shape.capacity),
+        cluster.owner_access(RemoteWay::Mapped)?.0,
+        shape.capacity,
         clock::boot_now,
     );
     let of_local = learn(&mut local, &capture);

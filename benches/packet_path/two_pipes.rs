@@ -39,13 +39,14 @@ pub(crate) fn run(rows: &mut Rows) -> Result<(), Box<dyn Error>> {
     let cluster = Cluster::start(&shared_shape, 1)?;
     let (mut shared, mut separate) = (Vec::new(), Vec::new());
     for (client, traffic) in (1..).zip(&traffic) {
-        let access = (cluster.owner_access(RemoteWay::Mapped)?.0, shared_shape.capacity);
-        let mut loopback = Loopback::of_client(client, &chain, access, clock::boot_now);
+        let access = cluster.owner_access(RemoteWay::Mapped)?.0;
+        let mut loopback =
+            Loopback::of_client(client, &chain, access, shared_shape.capacity, clock::boot_now);
         open(&mut loopback, traffic, 0, traffic.len());
         shared.push(loopback);
         let (chain, shape) = NAT44.chain(2 * FLOWS, shape(path(&client.to_string())))?;
-        let access = (baseline(&shape)?, shape.capacity);
-        let mut loopback = Loopback::new(&chain, access, clock::boot_now);
+        let mut loopback =
+            Loopback::new(&chain, baseline(&shape)?, shape.capacity, clock::boot_now);
         open(&mut loopback, traffic, 0, traffic.len());
         separate.push(loopback);
     }
@@ -61,9 +62,9 @@ pub(crate) fn run(rows: &mut Rows) -> Result<(), Box<dyn Error>> {
         speeds[CHUNKS / 2]
     });
     let row = |suffix| format!("{NAME}{suffix}");
-    rows.figure(&row("_baseline_mpps"), (separate, "Mpps"), "two threads, a table for each");
-    rows.figure(&row("_mpps"), (shared, "Mpps"), "two threads of one owner");
-    rows.figure(&row("_of_baseline"), (shared / separate, ""), "");
+    rows.figure(&row("_baseline_mpps"), separate, "Mpps", "two threads, a table for each");
+    rows.figure(&row("_mpps"), shared, "Mpps", "two threads of one owner");
+    rows.figure(&row("_of_baseline"), shared / separate, "", "");
     Ok(())
 }
 

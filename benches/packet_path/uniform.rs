@@ -42,7 +42,8 @@ pub(crate) struct Case {
 pub(crate) fn run(
     rows: &mut Rows,
     function: &Function,
-    (size, flows): (&str, u32),
+    size: &str,
+    flows: u32,
 ) -> Result<(), Box<dyn Error>> {
     let name = format!("{}_{size}", function.name);
     if !rows.report.wants(&name) {
@@ -99,7 +100,7 @@ pub(crate) fn measure_accesses(
     let (baseline_row, owner_row) = (("_baseline", "baseline"), ("", "owner-local"));
     let mut measured = vec![];
     let mut baseline =
-        Some(Loopback::new(chain, (baseline(shape)?, shape.capacity), clock::boot_now));
+        Some(Loopback::new(chain, baseline(shape)?, shape.capacity, clock::boot_now));
     if let Some(loopback) = &mut baseline {
         let ns = open(loopback, traffic, 0, traffic.len());
         rows.opened(&format!("{name}_new_baseline"), ns, "new flows, baseline");
@@ -111,13 +112,14 @@ pub(crate) fn measure_accesses(
     let cluster = Cluster::start(shape, 1)?;
     let mut local = Loopback::new(
         chain,
-        (cluster.owner_access(RemoteWay::Mapped)?.0, shape.capacity),
+        cluster.owner_access(RemoteWay::Mapped)?.0,
+        shape.capacity,
         clock::boot_now,
     );
     let ns = open(&mut local, traffic, 0, traffic.len());
     rows.opened(&format!("{name}_new"), ns, "new flows, one replica");
     let mut remote =
-        Loopback::new(chain, (cluster.reader_access()?, shape.capacity), clock::boot_now);
+        Loopback::new(chain, cluster.reader_access()?, shape.capacity, clock::boot_now);
     let mut candidates = vec![];
     if let Some(loopback) = &mut baseline {
         candidates.push(Candidate::new(baseline_row, loopback, traffic, Access::Local));

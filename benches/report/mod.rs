@@ -170,14 +170,15 @@ impl Report {
     /// Records a row that the benchmark prints itself.
     #[allow(dead_code, reason = "not every benchmark prints rows itself")]
     pub(crate) fn keep(&mut self, name: impl Into<String>, value: f64, unit: &'static str) {
-        self.keep_beside(name, (value, unit), None);
+        self.keep_beside(name, value, unit, None);
     }
 
     /// Records a row that is printed elsewhere, with its minimum target.
     pub(crate) fn keep_beside(
         &mut self,
         name: impl Into<String>,
-        (value, unit): (f64, &'static str),
+        value: f64,
+        unit: &'static str,
         aim: Option<f64>,
     ) {
         self.rows.push(Row { name: name.into(), unit, aim, value: Ok(value) });
@@ -190,7 +191,7 @@ impl Report {
         let aim = self.aims.iter().find(|(of, _)| *of == name).map(|(_, aim)| *aim);
         let beside = aim.map(|aim| aim.beside(value)).unwrap_or_default();
         println!("{}", format!("{name:<36} {value:>12.3} {unit:<6} {beside}").trim_end());
-        self.keep_beside(name, (value, unit), aim.map(Aim::figure));
+        self.keep_beside(name, value, unit, aim.map(Aim::figure));
     }
 
     /// Records and prints why a row is not measured.

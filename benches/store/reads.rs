@@ -65,7 +65,8 @@ pub(crate) fn reads_a_round(report: &Report) -> usize {
     if report.quick() { 500_000 } else { 4_000_000 }
 }
 
-/// Returns a random number below `end`.
+/// Returns a random number below `end`. It runs inside the measured loops, so it uses xorshift,
+/// which needs fewer multiplications than SplitMix64.
 #[inline]
 pub(crate) fn draw(state: &mut u64, end: u64) -> u64 {
     *state ^= *state << 13;

@@ -42,14 +42,14 @@ impl FragmentedDatagram {
             self.flow = Some(piece.1);
         }
         if !self.pieces.contains(&piece) {
-            self.contradicts |= self.pieces.iter().any(|other| contradict(other, &piece));
+            self.contradicts |= self.pieces.iter().any(|(other, _)| contradict(other, &piece.0));
             self.pieces.push(piece);
         }
     }
 }
 
 /// Whether two different fragments cannot belong to one datagram.
-fn contradict((a, _): &(Piece, FlowTuple), (b, _): &(Piece, FlowTuple)) -> bool {
+fn contradict(a: &Piece, b: &Piece) -> bool {
     let overlap = a.from < b.to() && b.from < a.to();
     let beyond = |last: &Piece, other: &Piece| last.is_last && other.end_bytes() > last.end_bytes();
     overlap || beyond(a, b) || beyond(b, a) || (a.is_last && b.is_last)

@@ -275,7 +275,7 @@ impl FlowSorter {
             return Step::Refuse(DropReason::FrameTooLong);
         }
         if let Some(datagram) = self.datagrams.of(number) {
-            return self.step_of_fragment((number, datagram), frames, roles);
+            return self.step_of_fragment(number, datagram, frames, roles);
         }
         let Ok(parsed) = parse(frames.frame(number)) else {
             let flow = self.begin(number);
@@ -294,7 +294,8 @@ impl FlowSorter {
 
     fn step_of_fragment(
         &mut self,
-        (number, datagram): (u32, u32),
+        number: u32,
+        datagram: u32,
         frames: &mut Frames,
         roles: &FlowRoles,
     ) -> Step {

@@ -6,6 +6,7 @@ use super::error::LabError;
 use super::namespaces::{Lab, expect, find_program};
 use super::system_under_test::{Daemon, until};
 use super::tunnels;
+use nearstate_store::splitmix::splitmix64;
 use std::io::Write;
 
 /// The file that is downloaded.
@@ -174,12 +175,10 @@ fn prepare_ftp(lab: &Lab) -> Result<String, LabError> {
 fn write_content(path: &std::path::Path, bytes: u64) -> std::io::Result<u32> {
     let mut file = std::io::BufWriter::new(std::fs::File::create(path)?);
     let mut hasher = crc32fast::Hasher::new();
-    let (mut state, mut left) = (0x9e37_79b9_7f4a_7c15_u64, bytes);
+    let mut state = 0;
+    let mut left = bytes;
     while left > 0 {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        let word = state.to_le_bytes();
+        let word = splitmix64(&mut state).to_le_bytes();
         let part = &word[..left.min(8) as usize];
         file.write_all(part)?;
         hasher.update(part);

@@ -135,7 +135,7 @@ impl Cluster {
     /// Starts three nodes that vote in every shard, with clients in all of them.
     pub(crate) fn form(seed: u64, have_disks: bool) -> Result<Self, Failure> {
         let (records, regions) = (tempfile::tempdir()?, region_directory()?);
-        let recorder = RecordFile::create(&path_of(records.path(), (NodeId(0), 1)))?;
+        let recorder = RecordFile::create(&path_of(records.path(), NodeId(0), 1))?;
         let (_, origin) = recorder.look();
         let mut cluster = Self {
             processes: Vec::new(),
@@ -219,9 +219,9 @@ impl Cluster {
         let all: Vec<_> = self.processes.iter().map(|peer| (peer.id, peer.address())).collect();
         for process in &mut self.processes {
             let mut line = "peers".to_owned();
-            for peer in &all {
-                let door = self.wires.door(process.id, *peer)?;
-                line += &format!(" {}={door}", peer.0.0);
+            for &(peer, address) in &all {
+                let door = self.wires.door(process.id, peer, address)?;
+                line += &format!(" {}={door}", peer.0);
             }
             process.ask(&line)?;
         }

@@ -78,7 +78,7 @@ impl Scribe for RecordFile {
 }
 
 /// The record file of one process of a node. Node 0 is the test itself.
-pub(crate) fn path_of(directory: &Path, (node, life): (NodeId, u64)) -> PathBuf {
+pub(crate) fn path_of(directory: &Path, node: NodeId, life: u64) -> PathBuf {
     directory.join(format!("{}.{life}.records", node.0))
 }
 
@@ -172,7 +172,7 @@ fn records_are_read_as_written_and_an_incomplete_one_is_left_out() {
         }
     }
     let directory = tempfile::tempdir().unwrap();
-    let path = path_of(directory.path(), (NodeId(1), 1));
+    let path = path_of(directory.path(), NodeId(1), 1);
     RecordFile::create(&path).unwrap().write(&all);
     assert_eq!(read(&path).unwrap(), all);
     let bytes = std::fs::read(&path).unwrap();

@@ -155,7 +155,7 @@ impl Node {
     fn start(role: &Role) -> Result<Self, Failure> {
         let Role { node: id, life, records, regions, .. } = role;
         let (id, life) = (*id, *life);
-        let records = Arc::new(RecordFile::create(&path_of(records, (id, life)))?);
+        let records = Arc::new(RecordFile::create(&path_of(records, id, life))?);
         let recorder: Recorder = records.clone();
         let contents = Contents::registers();
         let (mut setups, mut replicas) = (Vec::new(), Vec::new());

@@ -73,7 +73,8 @@ impl Wires {
     pub(crate) fn door(
         &mut self,
         from: NodeId,
-        (to, address): (NodeId, SocketAddr),
+        to: NodeId,
+        address: SocketAddr,
     ) -> io::Result<SocketAddr> {
         let called = self.addresses.entry(to).or_insert_with(|| Arc::new(Mutex::new(address)));
         *called.lock().unwrap() = address;

@@ -4,6 +4,7 @@
 use nearstate::placement::static_map::StaticMap;
 use nearstate::placement::{Affinity, FlowTuple, Side, Steering};
 use nearstate::store::{Endpoint, PoolId, PoolSpec, SlotId, TenantId};
+use nearstate_store::splitmix::splitmix64;
 use std::fmt::Write as _;
 use std::io::Write as _;
 use std::process::{Command, Stdio};
@@ -39,10 +40,7 @@ struct Numbers(u64);
 
 impl Numbers {
     fn next(&mut self) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0
+        splitmix64(&mut self.0)
     }
 
     fn end(&mut self) -> Endpoint {

@@ -50,17 +50,18 @@ type Packet = (Vec<u8>, SlotId);
 /// Measures all values of `remote` for one way to read. The nodes keep their files in `directory`.
 pub(super) fn measure(
     via: Remote,
-    (flows, is_quick): (u32, bool),
+    flows: u32,
+    is_quick: bool,
     directory: &Path,
     bar: &ProgressBar,
 ) -> Result<Vec<Choice>, Failure> {
     let plan = plan(via, flows)?;
     let packets = packets(&plan, flows)?;
     let mut clusters = vec![];
-    for rule in RULES {
+    for (number, rule) in RULES.into_iter().enumerate() {
         let mut plan = plan.clone();
         plan.chain.remote = rule;
-        let mut cluster = Nodes::start(&plan, &directory.join(format!("{via}-{rule:?}")))?;
+        let mut cluster = Nodes::start(&plan, &directory.join(format!("{via}-{number}")))?;
         cluster.send(&packets, 100, |sent, _| sent < packets.len())?;
         clusters.push(cluster);
     }

@@ -91,7 +91,7 @@ pub(crate) fn run(
     }
     for via in choices {
         bar.set_message(format!("auto {via}"));
-        match choices::measure(via, (*flows, *is_quick), directory, bar) {
+        match choices::measure(via, *flows, *is_quick, directory, bar) {
             Ok(choices) => report.choices.extend(choices),
             Err(error) => report.remarks.push(format!("auto {via} is not measured: {error}")),
         }
@@ -164,7 +164,7 @@ impl Setup {
         let selected = Flows::select(flows as usize, |flow| slot_of(function, &chain, flow));
         let mixed = |percent| function.packets(&selected.mixed(percent));
         let traffic: Vec<Traffic> = SHARES.into_iter().map(mixed).collect();
-        let alone = Loopback::new(&chain, (baseline(&shape)?, shape.capacity), clock::boot_now);
+        let alone = Loopback::new(&chain, baseline(&shape)?, shape.capacity, clock::boot_now);
         let mut alone = alone.with_window(WINDOW);
         send_all(&mut alone, traffic.last().expect("there are shares"))?;
         let cluster = Cluster::start(&shape, SHARDS)?;
@@ -196,7 +196,7 @@ impl Setup {
     ) -> Box<dyn MeasuredPath> {
         // The pipe remembers flows of both shards.
         let capacity = self.shape.capacity * u32::from(SHARDS);
-        let path = Loopback::new(&self.chain, (access, capacity), clock::boot_now);
+        let path = Loopback::new(&self.chain, access, capacity, clock::boot_now);
         Box::new(path.with_bell(bell).with_window(WINDOW))
     }
 

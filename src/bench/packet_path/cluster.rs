@@ -88,8 +88,8 @@ impl Cluster {
                 (1..=shards).map(of).collect()
             };
             let nodes = [
-                Node::start((NodeId(1), 1), shape, &capacities(1)).await?,
-                Node::start((NodeId(2), 1), shape, &capacities(2)).await?,
+                Node::start(NodeId(1), 1, shape, &capacities(1)).await?,
+                Node::start(NodeId(2), 1, shape, &capacities(2)).await?,
             ];
             nodes[0].store.set_peers(&[(NodeId(2), nodes[1].address)]);
             nodes[1].store.set_peers(&[(NodeId(1), nodes[0].address)]);
@@ -161,7 +161,8 @@ impl Node {
     /// Starts the store of a node, which has no peers yet, with tables of these capacities for the
     /// flow shards.
     pub(crate) async fn start(
-        (id, threads): (NodeId, usize),
+        id: NodeId,
+        threads: usize,
         shape: &Shape,
         capacities: &[u32],
     ) -> Result<Self, Box<dyn Error>> {
@@ -170,7 +171,7 @@ impl Node {
         let shards = capacities.len() as u16;
         let (mut setups, mut tables) = (vec![], vec![]);
         for (shard, capacity) in (1..).map(ShardId).zip(capacities) {
-            let (setup, table) = start_shard((id, shard), shape, shards, *capacity)?;
+            let (setup, table) = start_shard(id, shard, shape, shards, *capacity)?;
             setups.push(setup);
             tables.push(table);
         }
@@ -212,7 +213,8 @@ impl Node {
 
 /// Creates the table of a shard at a node, and the setup of its replica.
 fn start_shard(
-    (id, shard): (NodeId, ShardId),
+    id: NodeId,
+    shard: ShardId,
     shape: &Shape,
     shards: u16,
     capacity: u32,

@@ -97,8 +97,8 @@ impl Watch for () {
 impl<S: StateAccess> Loopback<S> {
     /// Creates the path over a table of this capacity. The pipe's flow cache has the same size, as
     /// in a node.
-    pub(crate) fn new(chain: &SteeredChain, access: (S, u32), clock: fn() -> Time) -> Self {
-        Self::of_client(1, chain, access, clock)
+    pub(crate) fn new(chain: &SteeredChain, access: S, capacity: u32, clock: fn() -> Time) -> Self {
+        Self::of_client(1, chain, access, capacity, clock)
     }
 
     /// Creates the path like [`Loopback::new`], for one of several pipes. Each has its own client
@@ -106,7 +106,8 @@ impl<S: StateAccess> Loopback<S> {
     pub(crate) fn of_client(
         client: u64,
         chain: &SteeredChain,
-        (access, capacity): (S, u32),
+        access: S,
+        capacity: u32,
         clock: fn() -> Time,
     ) -> Self {
         let shortcuts = capacity as usize;
@@ -232,10 +233,8 @@ pub(crate) fn open(loopback: &mut impl Push, traffic: &Traffic, from: usize, cou
     let passed = loopback.push(traffic, from, count);
     let late = count as u64 - passed.left;
     if late > 0 {
-        println!(
-            "    {late} of {count} new flows waited too long, the last one: {:?}",
-            passed.dropped
-        );
+        let why = passed.dropped.map_or_else(String::new, |reason| format!(" ({reason})"));
+        println!("    {late} of {count} new flows waited too long{why}");
         let is_whole = |_| loopback.push(traffic, from, count).left == count as u64;
         assert!((0..TRIES).any(is_whole), "every host is served in the end");
     }

@@ -2,6 +2,7 @@
 
 use nearstate_nf_node::frame::Frame;
 use nearstate_placement::Side;
+use nearstate_sim::dice::Dice;
 
 /// Length of the frames in uniform rows, which are copied without a function call.
 pub(crate) const SHORT: usize = 64;
@@ -68,12 +69,6 @@ fn copy_long(bytes: &[u8], frame: &mut Frame) {
 /// Returns all numbers below `count` in a random but reproducible order.
 pub(crate) fn shuffled(count: u32) -> Vec<u32> {
     let mut numbers: Vec<u32> = (0..count).collect();
-    let mut dice = 0x9e37_79b9_7f4a_7c15_u64;
-    for at in (1..numbers.len()).rev() {
-        dice ^= dice << 13;
-        dice ^= dice >> 7;
-        dice ^= dice << 17;
-        numbers.swap(at, (dice % (at as u64 + 1)) as usize);
-    }
+    Dice::new(1).shuffle(&mut numbers);
     numbers
 }
