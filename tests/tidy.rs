@@ -25,6 +25,7 @@ const ROOTS: &[&str] = &[
     "sim",
     "control",
     "lab",
+    "text",
     "test-needs",
     "test-rig",
     "dpdk-sys",

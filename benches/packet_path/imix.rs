@@ -1,10 +1,10 @@
 //! IMIX: UDP flows through NAT44 with the three packet lengths of simple IMIX.
 
-use crate::function::NAT44;
 use crate::rows::Rows;
-use crate::tables::shape;
-use crate::traffic::{Traffic, shuffled};
 use crate::uniform::{Case, measure_accesses};
+use nearstate_lab::packet_path::function::NAT44;
+use nearstate_lab::packet_path::tables::shape;
+use nearstate_lab::packet_path::traffic::{Traffic, shuffled};
 use nearstate_placement::Side;
 use std::error::Error;
 

@@ -8,11 +8,11 @@
 //! because reading it is not part of a packet and callgrind cannot run every clock. At its owner
 //! the store only adds a check of the lease.
 
-use crate::function::{Function, NAT44};
-use crate::loopback::{Loopback, open, push_all};
 use crate::report::Report;
-use crate::tables::{Shape, baseline};
-use crate::traffic::shuffled;
+use nearstate_lab::packet_path::function::{Function, NAT44};
+use nearstate_lab::packet_path::loopback::{Loopback, open, push_all};
+use nearstate_lab::packet_path::tables::{Shape, baseline};
+use nearstate_lab::packet_path::traffic::shuffled;
 use nearstate_nf_node::frame::BURST_MAX;
 use nearstate_store::Time;
 use std::error::Error;

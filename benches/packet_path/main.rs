@@ -15,16 +15,8 @@
 
 mod allocations;
 mod calibration;
-#[allow(dead_code, reason = "`nearstate bench` uses the rest")]
-#[path = "../../src/bench/packet_path/cluster.rs"]
-mod cluster;
-#[path = "../../src/bench/packet_path/function.rs"]
-mod function;
 mod imix;
 mod instructions;
-#[allow(dead_code, reason = "`nearstate bench` uses the rest")]
-#[path = "../../src/bench/packet_path/loopback.rs"]
-mod loopback;
 mod measured;
 mod memory;
 mod new_flows;
@@ -35,21 +27,17 @@ mod replica;
 mod report;
 mod rows;
 mod store_threads;
-#[path = "../../src/bench/packet_path/tables.rs"]
-mod tables;
 mod trace;
-#[path = "../../src/bench/packet_path/traffic.rs"]
-mod traffic;
 mod two_pipes;
 mod uniform;
 
-use function::{FUNCTIONS, NAT44};
 use measured::CHUNKS;
+use nearstate_lab::packet_path::function::{FUNCTIONS, NAT44};
+use nearstate_lab::packet_path::tables::{self, SLOTS};
 use nearstate_nf_node::frame::BURST_MAX;
 use report::{Options, Report};
 use rows::Rows;
 use std::error::Error;
-use tables::SLOTS;
 use uniform::{LARGEST, SIZES};
 
 /// The option that counts instructions instead of time.

@@ -4,8 +4,8 @@
 //! well, and the share of reads that used the measured access.
 
 use crate::allocations;
-use crate::loopback::{Passed, Push};
-use crate::traffic::Traffic;
+use nearstate_lab::packet_path::loopback::{Passed, Push};
+use nearstate_lab::packet_path::traffic::Traffic;
 use nearstate_nf_node::state_access::Access;
 use nearstate_nf_node::{CounterSnapshot, Event};
 use std::time::Instant;

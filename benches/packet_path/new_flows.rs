@@ -5,13 +5,13 @@
 //! There a packet leaves once a majority has committed its mapping.
 
 use crate::allocations;
-use crate::cluster::SHARD;
-use crate::function::NAT44;
-use crate::loopback::{Loopback, open};
 use crate::replica::ARGUMENT;
 use crate::rows::Rows;
-use crate::tables::{baseline, shape};
-use crate::traffic::shuffled;
+use nearstate_lab::packet_path::cluster::SHARD;
+use nearstate_lab::packet_path::function::NAT44;
+use nearstate_lab::packet_path::loopback::{Loopback, open};
+use nearstate_lab::packet_path::tables::{baseline, shape};
+use nearstate_lab::packet_path::traffic::shuffled;
 use nearstate_store::clock;
 use nearstate_test_rig::process;
 use std::error::Error;

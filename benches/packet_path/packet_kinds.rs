@@ -1,12 +1,12 @@
 //! Compares IPv6, NAT64 and fragments with whole IPv4 packets. Both sides of a ratio take turns.
 
-use crate::cluster::{Cluster, RemoteWay};
-use crate::function::{FUNCTIONS, Function, NAT44};
-use crate::loopback::{Loopback, open, push_all};
 use crate::measured::{Candidate, assert_open, measure};
 use crate::rows::Rows;
-use crate::tables::{baseline, shape};
-use crate::traffic::{Traffic, shuffled};
+use nearstate_lab::packet_path::cluster::{Cluster, RemoteWay};
+use nearstate_lab::packet_path::function::{FUNCTIONS, Function, NAT44};
+use nearstate_lab::packet_path::loopback::{Loopback, open, push_all};
+use nearstate_lab::packet_path::tables::{baseline, shape};
+use nearstate_lab::packet_path::traffic::{Traffic, shuffled};
 use nearstate_nf_node::packet::cutter::cut;
 use nearstate_nf_node::state::cluster::ClusterAccess;
 use nearstate_nf_node::state_access::Access;

@@ -6,10 +6,10 @@
 //!
 //! Each measurement is a process. Sockets get a network namespace of their own, which needs root.
 
-use crate::function::NAT44;
 use crate::rows::Rows;
-use crate::tables::{baseline, shape};
-use crate::traffic::{Traffic, shuffled};
+use nearstate_lab::packet_path::function::NAT44;
+use nearstate_lab::packet_path::tables::{baseline, shape};
+use nearstate_lab::packet_path::traffic::{Traffic, shuffled};
 use nearstate_nf_node::DropReason;
 use nearstate_nf_node::frame::{BURST_MAX, Burst, Frame, FramePool};
 use nearstate_nf_node::pipe::{Output, PARKED_MAX, Pipe, PipeSettings};

@@ -1,13 +1,13 @@
 //! A replica in a separate process: a node's store and, at the owner, a pipe that opens new flows.
 
 use crate::allocations;
-use crate::cluster::{Node, RemoteWay};
-use crate::function::NAT44;
-use crate::loopback::{Loopback, open};
 use crate::rows::Rows;
-use crate::tables::{Shape, shape};
-use crate::traffic::{Traffic, shuffled};
 use hdrhistogram::Histogram;
+use nearstate_lab::packet_path::cluster::{Node, RemoteWay};
+use nearstate_lab::packet_path::function::NAT44;
+use nearstate_lab::packet_path::loopback::{Loopback, open};
+use nearstate_lab::packet_path::tables::{Shape, shape};
+use nearstate_lab::packet_path::traffic::{Traffic, shuffled};
 use nearstate_nf_node::pipe::SteeredChain;
 use nearstate_nf_node::state::cluster::ClusterAccess;
 use nearstate_store::driver::runtime;

@@ -4,12 +4,12 @@
 //! shard. The packet thread needs a processor too, so the gain shows fully from three processors
 //! on.
 
-use crate::cluster::{Node, PATIENCE, RemoteWay};
-use crate::function::NAT44;
-use crate::loopback::{Loopback, open};
 use crate::rows::Rows;
-use crate::tables::shape;
-use crate::traffic::shuffled;
+use nearstate_lab::packet_path::cluster::{Node, PATIENCE, RemoteWay};
+use nearstate_lab::packet_path::function::NAT44;
+use nearstate_lab::packet_path::loopback::{Loopback, open};
+use nearstate_lab::packet_path::tables::shape;
+use nearstate_lab::packet_path::traffic::shuffled;
 use nearstate_nf_node::pipe::PARKED_MAX;
 use nearstate_store::driver::runtime;
 use nearstate_store::{Doorbell, NodeId, ShardId, clock};

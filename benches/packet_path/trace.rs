@@ -10,13 +10,13 @@
 //! The capture is not part of the project. It is read from the directory in `NEARSTATE_TRACES`, or
 //! from `../shared/traces`.
 
-use crate::cluster::{Cluster, RemoteWay};
-use crate::function::NAT44;
-use crate::loopback::{Loopback, Push as _};
 use crate::measured::{Candidate, Measured, measure};
 use crate::rows::Rows;
-use crate::tables::{baseline, shape};
-use crate::traffic::Traffic;
+use nearstate_lab::packet_path::cluster::{Cluster, RemoteWay};
+use nearstate_lab::packet_path::function::NAT44;
+use nearstate_lab::packet_path::loopback::{Loopback, Push as _};
+use nearstate_lab::packet_path::tables::{baseline, shape};
+use nearstate_lab::packet_path::traffic::Traffic;
 use nearstate_nf_node::packet::parse;
 use nearstate_nf_node::packet::rewrite;
 use nearstate_nf_node::port::capture_port::{CaptureReader, SideRule};

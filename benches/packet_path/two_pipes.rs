@@ -4,13 +4,13 @@
 //! for each without a store. The ratio of both speeds does not depend on whether the processors
 //! share a core.
 
-use crate::cluster::{Cluster, RemoteWay};
-use crate::function::NAT44;
-use crate::loopback::{Loopback, open, push_all};
 use crate::measured::CHUNKS;
 use crate::rows::Rows;
-use crate::tables::{baseline, shape};
-use crate::traffic::{Traffic, shuffled};
+use nearstate_lab::packet_path::cluster::{Cluster, RemoteWay};
+use nearstate_lab::packet_path::function::NAT44;
+use nearstate_lab::packet_path::loopback::{Loopback, open, push_all};
+use nearstate_lab::packet_path::tables::{baseline, shape};
+use nearstate_lab::packet_path::traffic::{Traffic, shuffled};
 use nearstate_nf_node::state_access::StateAccess;
 use nearstate_store::clock;
 use std::error::Error;

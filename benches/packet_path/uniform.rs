@@ -1,15 +1,15 @@
 //! Uniform flows: 64-byte UDP packets of 1 K to 10 M flows in random order. Every flow is first
 //! opened through the same pipe by a commit, which is measured as well.
 
-use crate::cluster::{Cluster, RemoteWay};
-use crate::function::Function;
-use crate::loopback::{Loopback, open};
 use crate::measured::{Candidate, Measured, assert_open, measure};
 use crate::memory;
 use crate::report::Report;
 use crate::rows::Rows;
-use crate::tables::{Shape, baseline, shape};
-use crate::traffic::{SHORT, Traffic, shuffled};
+use nearstate_lab::packet_path::cluster::{Cluster, RemoteWay};
+use nearstate_lab::packet_path::function::Function;
+use nearstate_lab::packet_path::loopback::{Loopback, open};
+use nearstate_lab::packet_path::tables::{Shape, baseline, shape};
+use nearstate_lab::packet_path::traffic::{SHORT, Traffic, shuffled};
 use nearstate_nf_node::pipe::SteeredChain;
 use nearstate_nf_node::state_access::Access;
 use nearstate_store::clock;

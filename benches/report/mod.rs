@@ -3,10 +3,7 @@
 //! This module measures nothing. A row that cannot be measured appears with its reason, in JSON as
 //! well, so that a missing row is not mistaken for a good one.
 
-#[path = "../../src/bench/machine.rs"]
-mod machine;
-
-use machine::machine;
+use nearstate_lab::machine;
 use std::error::Error;
 use std::fs;
 use std::io::Write as _;

@@ -1,12 +1,12 @@
-//! `nearstate demo`: reads the options and checks them before anything starts.
+//! `nearstate demo`: reads the options of the demo.
 
 use super::CommandResult;
 use super::flow::trace::CHAIN_HELP;
-use crate::demo::steerer::Steer;
-use crate::demo::traffic::{FLOWS_MAX, PACKETS_MAX, TrafficSpec};
-use crate::demo::{self, DemoError, DemoPlan, JsonTo, NODES_FOR_KILL, Source};
 use clap::{Args, ValueHint};
 use nearstate_control::ChainList;
+use nearstate_lab::{
+    DemoPlan, FLOWS_MAX, JsonTo, NODES_FOR_KILL, PACKETS_MAX, Source, Steer, TrafficSpec, run_demo,
+};
 use nearstate_nf_node::config::pipes::PIPES_MAX;
 use nearstate_nf_node::config::remote::RemoteTransport;
 use std::path::PathBuf;
@@ -112,48 +112,30 @@ fn parse_transport(word: &str) -> Result<RemoteTransport, String> {
 
 /// Runs the command.
 pub(super) fn run(args: DemoArgs) -> CommandResult {
-    let good = demo::run(&plan(args)?)?;
+    let good = run_demo(&plan(args))?;
     Ok(if good { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn plan(args: DemoArgs) -> Result<DemoPlan, DemoError> {
-    let source = match args.pcap {
-        Some(path) => Source::Capture(path),
-        None => {
-            let flows = args.flows.unwrap_or(FLOWS);
-            let packets = args.packets.unwrap_or(PACKETS.max(flows));
-            if packets < flows {
-                return Err(DemoError::TooFewPackets { flows, packets });
-            }
-            Source::Generated(TrafficSpec { flows, packets, seed: args.seed })
-        }
-    };
-    let may_kill = args.nodes >= NODES_FOR_KILL;
-    if args.kill.is_some() && !may_kill {
-        return Err(DemoError::TooFewNodes { nodes: args.nodes, needed: NODES_FOR_KILL });
-    }
-    if args.moves.is_some() && args.nodes < 2 {
-        return Err(DemoError::OneShard);
-    }
-    let kill_percent =
-        if args.no_kill || !may_kill { None } else { Some(args.kill.unwrap_or(KILL_PERCENT)) };
-    Ok(DemoPlan {
-        source,
-        nodes: args.nodes,
-        chain: args.chain.config().clone(),
-        steer: args.steer,
-        kill_percent,
-        moves: args.moves,
-        transport: args.transport,
-        slower: args.slower,
-        pipes: args.pipes,
-        store_threads: args.store_threads,
-        seed: args.seed,
-        out: args.out,
-        json: args
-            .json
-            .map(|path| if path.as_os_str() == "-" { JsonTo::Stdout } else { JsonTo::File(path) }),
-    })
+fn plan(args: DemoArgs) -> DemoPlan {
+    let flows = args.flows.unwrap_or(FLOWS);
+    let generated = TrafficSpec::new(flows, args.packets.unwrap_or(PACKETS.max(flows)), args.seed);
+    let source = args.pcap.map_or(Source::Generated(generated), Source::Capture);
+    let kills_by_default = !args.no_kill && args.nodes >= NODES_FOR_KILL;
+    let mut plan = DemoPlan::new(source, args.chain.config().clone());
+    plan.nodes = args.nodes;
+    plan.steer = args.steer;
+    plan.kill_percent = args.kill.or(kills_by_default.then_some(KILL_PERCENT));
+    plan.moves = args.moves;
+    plan.transport = args.transport;
+    plan.slower = args.slower;
+    plan.pipes = args.pipes;
+    plan.store_threads = args.store_threads;
+    plan.seed = args.seed;
+    plan.out = args.out;
+    plan.json = args
+        .json
+        .map(|path| if path.as_os_str() == "-" { JsonTo::Stdout } else { JsonTo::File(path) });
+    plan
 }
 
 #[cfg(test)]
@@ -173,14 +155,15 @@ mod tests {
         Line::try_parse_from(words).map(|line| line.args)
     }
 
-    fn planned(words: &str) -> Result<DemoPlan, DemoError> {
-        plan(parse(words).unwrap())
+    fn planned(words: &str) -> Result<DemoPlan, nearstate_lab::DemoError> {
+        let plan = plan(parse(words).unwrap());
+        plan.check().map(|()| plan)
     }
 
     #[test]
     fn by_default_traffic_is_generated_and_one_of_three_nodes_is_killed() {
         let plan = planned("").unwrap();
-        let spec = TrafficSpec { flows: FLOWS, packets: PACKETS, seed: 1 };
+        let spec = TrafficSpec::new(FLOWS, PACKETS, 1);
         assert_eq!(plan.source, Source::Generated(spec));
         assert_eq!((plan.nodes, plan.kill_percent, plan.steer), (3, Some(50), Steer::Owner));
         assert_eq!(plan.chain.functions, [FunctionName::Firewall, FunctionName::Nat]);
@@ -197,7 +180,7 @@ mod tests {
         assert_eq!((plan.transport, plan.slower, plan.pipes), (RemoteTransport::Rdma, 5, 4));
         assert!(parse("--transport udp").is_err() && parse("--slower 0").is_err());
         assert!(parse("--pipes 0").is_err() && parse("--pipes 17").is_err());
-        let spec = TrafficSpec { flows: 900_000, packets: 900_000, seed: 7 };
+        let spec = TrafficSpec::new(900_000, 900_000, 7);
         let plan = planned("--flows 900000 --seed 7").unwrap();
         assert_eq!(plan.source, Source::Generated(spec));
     }

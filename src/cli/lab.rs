@@ -3,13 +3,8 @@
 use super::CommandResult;
 use super::configuration::read_text;
 use super::signals::clean_up_when_interrupted;
-use super::text_table::{Align, TextTable};
-use crate::lab::config::LabConfig;
-use crate::lab::error::LabError;
-use crate::lab::experiments::{Experiment, Options};
-use crate::lab::namespaces::Lab;
-use crate::lab::system_under_test::System;
 use clap::{Args, Subcommand, ValueHint};
+use nearstate_lab::{Experiment, Lab, LabConfig, LabError, RunOptions, System};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -107,12 +102,9 @@ struct RunArgs {
 pub(super) fn run(args: &LabArgs) -> CommandResult {
     let name = &args.name;
     match &args.command {
-        LabCommand::Up { config } => {
-            let lab = Lab::up(name, read(config.as_ref())?)?;
-            println!("{}", hosts(&lab)?);
-        }
-        LabCommand::Run(wanted) => return Ok(run_experiment(&Lab::open(name)?, wanted)?),
-        LabCommand::Status => println!("{}", hosts(&Lab::open(name)?)?),
+        LabCommand::Up { config } => print_hosts(&Lab::up(name, read(config.as_ref())?)?)?,
+        LabCommand::Run(wanted) => return run_experiment(&Lab::open(name)?, wanted),
+        LabCommand::Status => print_hosts(&Lab::open(name)?)?,
         LabCommand::Down if Lab::down(name)? => println!("{name} is removed"),
         LabCommand::Down => println!("there is no lab with the name {name}"),
     }
@@ -125,23 +117,17 @@ fn read(path: Option<&PathBuf>) -> Result<LabConfig, Box<dyn std::error::Error>>
     LabConfig::parse(&text).map_err(|source| LabError::Config { path: path.clone(), source }.into())
 }
 
-fn run_experiment(lab: &Lab, wanted: &RunArgs) -> Result<ExitCode, LabError> {
-    let mut downloads = lab.config.downloads;
-    for (setting, said) in [
-        (&mut downloads.count, wanted.downloads),
-        (&mut downloads.at_once, wanted.at_once),
-        (&mut downloads.size_kb, wanted.size_kb),
-        (&mut downloads.link_mbit_s, wanted.link_mbit_s),
-    ] {
-        *setting = said.unwrap_or(*setting);
-    }
-    downloads
-        .check()
-        .map_err(|source| LabError::Config { path: "(options of `lab run`)".into(), source })?;
-    let _turn = lab.enter()?;
-    end_on_signal(lab)?;
-    let options = Options { systems: wanted.systems.clone(), downloads, mix: wanted.mix.clone() };
-    let report = wanted.experiment.run(lab, &options)?;
+fn run_experiment(lab: &Lab, wanted: &RunArgs) -> CommandResult {
+    let mut options = RunOptions::default();
+    options.systems.clone_from(&wanted.systems);
+    options.downloads = wanted.downloads;
+    options.at_once = wanted.at_once;
+    options.size_kb = wanted.size_kb;
+    options.link_mbit_s = wanted.link_mbit_s;
+    options.mix.clone_from(&wanted.mix);
+    let turn = lab.take_turn(options)?;
+    end_on_signal(lab.clone())?;
+    let report = turn.run(wanted.experiment)?;
     report.publish(&wanted.out)?;
     let failures = if wanted.check { report.failures() } else { Vec::new() };
     failures.iter().for_each(|failure| eprintln!("FAILED: {failure}"));
@@ -150,26 +136,16 @@ fn run_experiment(lab: &Lab, wanted: &RunArgs) -> Result<ExitCode, LabError> {
 
 /// Ends the run with all its processes at SIGINT or SIGTERM. An interrupted measurement is not
 /// reported.
-fn end_on_signal(lab: &Lab) -> Result<(), LabError> {
-    let lab = Lab { name: lab.name.clone(), config: lab.config.clone() };
+fn end_on_signal(lab: Lab) -> std::io::Result<()> {
     clean_up_when_interrupted(move || {
         eprintln!("interrupted: no report is written");
         if let Err(error) = lab.end_all() {
             eprintln!("{error}");
         }
     })
-    .map_err(LabError::socket)
 }
 
-/// A table of the hosts, their namespaces and their processes.
-fn hosts(lab: &Lab) -> Result<String, LabError> {
-    let columns = ["host", "namespace", "processes (pid)"].map(|title| (title, Align::Left));
-    let mut table = TextTable::new(&columns);
-    for host in lab.hosts() {
-        let processes = lab.processes(host)?;
-        let runs = processes.iter().map(|process| format!("{} ({})", process.name, process.pid));
-        let runs = runs.collect::<Vec<_>>().join(", ");
-        table.row(vec![host.to_string(), lab.namespace(host), runs], None);
-    }
-    Ok(table.render(100).trim_end().to_owned())
+fn print_hosts(lab: &Lab) -> Result<(), LabError> {
+    print!("{}", lab.status()?.render(100));
+    Ok(())
 }

@@ -6,15 +6,12 @@ use super::node::start_log;
 use clap::builder::PossibleValue;
 use clap::{Args, ValueEnum, ValueHint};
 use core::ops::Range;
+use nearstate_lab::{Totals, open_recording, simulate_all};
 use nearstate_sim::evidence::Violation;
-use nearstate_sim::{Aim, Counts, Options, Outcome, Profile, Recording, simulate};
-use std::error::Error;
+use nearstate_sim::{Aim, Options, Outcome, Profile, simulate};
 use std::io::{BufWriter, Write as _};
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, ExitCode};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
@@ -151,58 +148,20 @@ fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
     if seeds.is_empty() { Err(wrong()) } else { Ok(seeds) }
 }
 
-/// Results of all simulated seeds.
-#[derive(Default)]
-struct Totals {
-    /// Options that are needed to repeat a seed.
-    given: String,
-    seeds: u64,
-    broken: u64,
-    operations: usize,
-    packets: u64,
-    unknown: usize,
-    simulated_ns: u64,
-    faults: Counts,
-}
-
-impl Totals {
-    fn add(&mut self, seed: u64, outcome: &Outcome) {
-        self.seeds += 1;
-        self.operations += outcome.operations;
-        self.packets += outcome.packets;
-        self.unknown += outcome.unknown;
-        self.simulated_ns += outcome.lasted.0;
-        self.faults.add_all(&outcome.faults);
-        if self.seeds.is_multiple_of(PROGRESS_EVERY) {
-            let operations = self.operations;
-            eprintln!("{} seeds, {operations} operations, {} broken", self.seeds, self.broken);
-        }
-        if outcome.violations.is_empty() {
-            return;
-        }
-        self.broken += 1;
-        println!("seed {seed}: {} promises broken", outcome.violations.len());
-        for Violation { property, text } in outcome.violations.iter().take(VIOLATIONS_SHOWN) {
-            println!("  {property}: {text}");
-        }
-        let given = &self.given;
-        println!("  repeat with {}: nearstate sim --seed {seed}{given} --trace", commit());
+/// Prints the progress, and what a seed has broken. `given` has the options that repeat the seed.
+fn report(seed: u64, outcome: &Outcome, totals: &Totals, given: &str) {
+    let Totals { seeds, operations, broken, .. } = totals;
+    if seeds.is_multiple_of(PROGRESS_EVERY) {
+        eprintln!("{seeds} seeds, {operations} operations, {broken} broken");
     }
-
-    fn print(&self, began: Instant) {
-        let took = began.elapsed().as_secs_f64();
-        let simulated = self.simulated_ns as f64 / 1e9;
-        let Self { seeds, broken, operations, packets, unknown, faults, .. } = self;
-        let them = if *seeds == 1 { "seed" } else { "seeds" };
-        println!("{seeds} {them}, {broken} with broken promises");
-        println!("{operations} operations checked, the outcome of {unknown} unknown");
-        println!("{packets} packets checked");
-        println!("{faults}");
-        println!(
-            "{simulated:.0} s simulated in {took:.1} s, {:.0} times real time",
-            simulated / took
-        );
+    if outcome.violations.is_empty() {
+        return;
     }
+    println!("seed {seed}: {} promises broken", outcome.violations.len());
+    for Violation { property, text } in outcome.violations.iter().take(VIOLATIONS_SHOWN) {
+        println!("  {property}: {text}");
+    }
+    println!("  repeat with {}: nearstate sim --seed {seed}{given} --trace", commit());
 }
 
 /// The program's version: the git commit of the working directory, or the package version.
@@ -227,7 +186,7 @@ impl FormatTime for SimulationTime {
 pub(super) fn run(args: &SimArgs) -> CommandResult {
     // Logs of nodes under faults are off unless the operator asks for them.
     start_log("off", SimulationTime, std::io::stderr)?;
-    let recording = args.pcap.as_deref().map(open).transpose()?;
+    let recording = args.pcap.as_deref().map(open_recording).transpose()?;
     let crossed = recording.is_some().then_some(Profile::Packets);
     let options = Options {
         nodes: args.nodes,
@@ -239,40 +198,28 @@ pub(super) fn run(args: &SimArgs) -> CommandResult {
         ..Options::default()
     };
     let began = Instant::now();
-    let mut totals = Totals { given: args.given(), ..Totals::default() };
-    match &args.seeds {
-        Some(seeds) => totals = simulate_all(seeds.clone(), &options, totals)?,
+    let given = args.given();
+    let totals = match &args.seeds {
+        Some(seeds) => simulate_all(seeds.clone(), &options, &|seed, outcome, totals| {
+            report(seed, outcome, totals, &given)
+        })?,
         None => {
             let outcome = simulate(args.seed, &options)?;
             if args.trace {
                 return trace(&outcome);
             }
-            totals.add(args.seed, &outcome);
+            let mut totals = Totals::default();
+            totals.add(&outcome);
+            report(args.seed, &outcome, &totals, &given);
             println!("trace {:016x} (equal for the same program, seed and options)", outcome.hash);
+            totals
         }
-    }
-    totals.print(began);
+    };
+    let took = began.elapsed().as_secs_f64();
+    let simulated = totals.simulated.as_secs_f64();
+    println!("{totals}");
+    println!("{simulated:.0} s simulated in {took:.1} s, {:.0} times real time", simulated / took);
     Ok(if totals.broken == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
-}
-
-fn open(path: &Path) -> Result<Recording, Box<dyn Error>> {
-    let recording = Recording::open(path)?;
-    if let Some(packets) = recording.cut_off_behind() {
-        eprintln!(
-            "{} is cut off after packet {packets}: the packets before are used",
-            path.display()
-        );
-    }
-    if recording.is_empty() {
-        let path = path.display();
-        return Err(format!(
-            "{path} has no conversation to repeat: the capture must contain answered TCP \
-             connections from their SYN on, or answered UDP, over IPv4"
-        )
-        .into());
-    }
-    eprintln!("{} conversations in {}", recording.len(), path.display());
-    Ok(recording)
 }
 
 /// Prints every event and violation, and nothing that differs between two runs.
@@ -286,37 +233,6 @@ fn trace(outcome: &Outcome) -> CommandResult {
     }
     out.flush()?;
     Ok(if outcome.violations.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
-}
-
-/// Runs one thread per processor, with one simulation at a time in each.
-fn simulate_all(seeds: Range<u64>, options: &Options, totals: Totals) -> std::io::Result<Totals> {
-    let next = AtomicU64::new(seeds.start);
-    let totals = Mutex::new(Ok(totals));
-    let work = || {
-        loop {
-            let seed = next.fetch_add(1, Ordering::Relaxed);
-            if !seeds.contains(&seed) {
-                return;
-            }
-            let simulated = catch_unwind(AssertUnwindSafe(|| simulate(seed, options)));
-            let outcome = simulated.unwrap_or_else(|panic| {
-                println!("seed {seed}: a process panicked");
-                resume_unwind(panic)
-            });
-            let mut totals = totals.lock().unwrap_or_else(PoisonError::into_inner);
-            match (&mut *totals, outcome) {
-                (Ok(totals), Ok(outcome)) => totals.add(seed, &outcome),
-                (Ok(_), Err(error)) => *totals = Err(error),
-                (Err(_), _) => return,
-            }
-        }
-    };
-    std::thread::scope(|scope| {
-        for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
-            scope.spawn(work);
-        }
-    });
-    totals.into_inner().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Commands about single flows and packets.
 
 mod arguments;
+mod capture_packet;
 pub(super) mod end;
 pub(super) mod explain;
 pub(super) mod trace;

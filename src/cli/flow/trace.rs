@@ -3,9 +3,9 @@
 //! Only a flag makes the command ask a node. So a trace without flow state is the same on every
 //! host, whichever node the environment names.
 
+use super::capture_packet::load_one;
 use crate::cli::CommandResult;
 use crate::cli::target::TargetOptions;
-use crate::demo::capture::load_one;
 use clap::{Args, ValueEnum, ValueHint};
 use nearstate_control::ChainList;
 use nearstate_placement::Side;

@@ -1,0 +1,6 @@
+//! Compares the cluster's run with that of a single node, and reports the result.
+
+pub(crate) mod advice;
+pub(crate) mod compare;
+pub(crate) mod report;
+pub(crate) mod results;

@@ -1,0 +1,70 @@
+//! The experiments of a lab. Each tests one system after the other with the same clients, servers
+//! and links, and returns a [`LabReport`].
+
+mod changes;
+mod elasticity;
+mod failure;
+mod filtering;
+mod hold;
+mod idle;
+mod judges;
+mod latency;
+mod throughput;
+
+use super::config::DownloadsConfig;
+use super::error::LabError;
+use super::namespaces::Lab;
+use super::report::LabReport;
+use super::system_under_test::System;
+use std::path::PathBuf;
+
+/// The experiments, by name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[non_exhaustive]
+pub enum Experiment {
+    /// Download files, and kill the active host after half of the bytes
+    Failure,
+    /// Raise and lower the load, while the cluster grows and shrinks with it
+    Elasticity,
+    /// Change the settings of a cluster during downloads and long connections
+    Changes,
+    /// Test common protocols with independent client programs
+    Judges,
+    /// Test which outside packets a NAT lets in, with an independent client program
+    Filtering,
+    /// Measure the round-trip time of single packets
+    Latency,
+    /// Measure the packets per second that get through
+    Throughput,
+    /// Measure the processor time of an idle cluster
+    Idle,
+    /// Start a system and all servers, and keep them running for manual tests
+    Hold,
+}
+
+/// Options of an experiment.
+#[derive(Clone, Debug)]
+pub(crate) struct Options {
+    /// Systems to compare; if empty, all that the experiment supports.
+    pub(crate) systems: Vec<System>,
+    pub(crate) downloads: DownloadsConfig,
+    /// A capture whose flows are sent too.
+    pub(crate) mix: Option<PathBuf>,
+}
+
+impl Experiment {
+    /// Runs the experiment.
+    pub(crate) fn run(self, lab: &Lab, options: &Options) -> Result<LabReport, LabError> {
+        match self {
+            Self::Failure => failure::run(lab, options),
+            Self::Changes => changes::run(lab, options),
+            Self::Elasticity => elasticity::run(lab, options),
+            Self::Filtering => filtering::run(lab, options),
+            Self::Hold => hold::run(lab, options),
+            Self::Idle => idle::run(lab, options),
+            Self::Judges => judges::run(lab, options),
+            Self::Latency => latency::run(lab, options),
+            Self::Throughput => throughput::run(lab, options),
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! The use of a lab by one experiment, and the lab's state for operators.
+
+use super::error::LabError;
+use super::experiments::{Experiment, Options};
+use super::namespaces::{Lab, RunLock};
+use super::report::LabReport;
+use super::system_under_test::System;
+use nearstate_text::{Align, TextTable};
+use std::path::PathBuf;
+
+/// What an operator may set for one experiment. `None` keeps the value of the lab's configuration.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct RunOptions {
+    /// Systems to compare; if empty, all that the experiment supports.
+    pub systems: Vec<System>,
+    /// Number of downloads.
+    pub downloads: Option<u32>,
+    /// Number of parallel downloads.
+    pub at_once: Option<u32>,
+    /// Size of each download in thousands of bytes.
+    pub size_kb: Option<u32>,
+    /// Speed of the link to the servers in Mbit/s; 0 for unlimited.
+    pub link_mbit_s: Option<u32>,
+    /// A capture with flows that the experiment `throughput` sends too.
+    pub mix: Option<PathBuf>,
+}
+
+/// The right to run an experiment in a lab. Only one process has it at a time.
+#[derive(Debug)]
+pub struct Turn<'a> {
+    lab: &'a Lab,
+    options: Options,
+    _lock: RunLock,
+}
+
+impl Lab {
+    /// Ends the processes of earlier runs, and moves this process into the lab. The process must
+    /// have a single thread.
+    ///
+    /// # Errors
+    /// If an option is out of range, or another experiment is running.
+    pub fn take_turn(&self, wanted: RunOptions) -> Result<Turn<'_>, LabError> {
+        let mut downloads = self.config.downloads;
+        for (setting, said) in [
+            (&mut downloads.count, wanted.downloads),
+            (&mut downloads.at_once, wanted.at_once),
+            (&mut downloads.size_kb, wanted.size_kb),
+            (&mut downloads.link_mbit_s, wanted.link_mbit_s),
+        ] {
+            *setting = said.unwrap_or(*setting);
+        }
+        downloads
+            .check()
+            .map_err(|source| LabError::Config { path: "(options of `lab run`)".into(), source })?;
+        let options = Options { systems: wanted.systems, downloads, mix: wanted.mix };
+        Ok(Turn { lab: self, options, _lock: self.enter()? })
+    }
+
+    /// Returns a table of the hosts, their namespaces and their processes.
+    ///
+    /// # Errors
+    /// If the processes cannot be listed.
+    pub fn status(&self) -> Result<TextTable, LabError> {
+        let columns = ["host", "namespace", "processes (pid)"].map(|title| (title, Align::Left));
+        let mut table = TextTable::new(&columns);
+        for host in self.hosts() {
+            let processes = self.processes(host)?;
+            let runs = processes.iter().map(|one| format!("{} ({})", one.name, one.pid));
+            let runs = runs.collect::<Vec<_>>().join(", ");
+            table.row(vec![host.to_string(), self.namespace(host), runs], None);
+        }
+        Ok(table)
+    }
+}
+
+impl Turn<'_> {
+    /// Runs an experiment.
+    ///
+    /// # Errors
+    /// If a program is missing, or a system does not start. A failed case is part of the report.
+    pub fn run(&self, experiment: Experiment) -> Result<LabReport, LabError> {
+        experiment.run(self.lab, &self.options)
+    }
+}
