@@ -147,9 +147,8 @@ impl RouterConfig {
     /// Returns the Ethernet address that all nodes of a cluster share on a side.
     #[must_use]
     pub fn shared_mac(&self, cluster: &str, side: Side) -> MacAddress {
-        self.side(side)
-            .mac
-            .unwrap_or_else(|| MacAddress::drawn(0x02, &format!("{cluster}/{side:?}")))
+        let derived = || MacAddress::drawn(0x02, &link_name(cluster, side));
+        self.side(side).mac.unwrap_or_else(derived)
     }
 
     /// Checks the configuration.
@@ -159,6 +158,20 @@ impl RouterConfig {
     pub fn check(&self) -> Result<(), RouterConfigError> {
         self.inside.check("inside")?;
         self.outside.check("outside")
+    }
+}
+
+/// Returns the Ethernet address that only one node uses on a side.
+pub(crate) fn node_mac(cluster: &str, side: Side, node: &str) -> MacAddress {
+    MacAddress::drawn(0x06, &format!("{}/{node}", link_name(cluster, side)))
+}
+
+/// Returns the text from which the Ethernet addresses of a side are derived. Neighbours remember
+/// these addresses over an upgrade, so the text never changes.
+fn link_name(cluster: &str, side: Side) -> String {
+    match side {
+        Side::Inside => format!("{cluster}/Inside"),
+        Side::Outside => format!("{cluster}/Outside"),
     }
 }
 

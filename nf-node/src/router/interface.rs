@@ -1,6 +1,6 @@
 //! The router's addresses and MTU on one side.
 
-use crate::config::router::{MTU_MIN, RouterConfig};
+use crate::config::router::{MTU_MIN, RouterConfig, node_mac};
 use crate::frame::Frame;
 use crate::packet::ethernet::MacAddress;
 use crate::packet::neighbour;
@@ -37,7 +37,7 @@ impl Interface {
         let part = config.side(side);
         let RouterSettings { cluster, node, mtu, .. } = settings;
         let shared_mac = config.shared_mac(cluster, side);
-        let node_mac = MacAddress::drawn(0x06, &format!("{cluster}/{side:?}/{node}"));
+        let node_mac = node_mac(cluster, side, node);
         let addresses = part.addresses.iter().map(|own| Address::from(own.address));
         let is_v4 = |address: &Address| address.ipv4().is_some();
         let v4 = addresses.clone().find(is_v4);

@@ -168,3 +168,14 @@ fn each_shared_address_is_announced_on_its_side() {
     }
     assert!(world.router.poll_output().is_none());
 }
+
+#[test]
+fn derived_ethernet_addresses_are_those_of_earlier_releases() {
+    let addresses = named("n1")
+        .router
+        .interfaces
+        .map(|interface| [interface.shared_mac.to_string(), interface.node_mac.to_string()]);
+    let inside = ["02:0a:32:f6:a7:2b", "06:36:b3:12:4a:bf"];
+    let outside = ["02:d1:3e:71:f9:67", "06:f7:10:5b:cb:1d"];
+    assert_eq!(addresses, [inside, outside]);
+}
