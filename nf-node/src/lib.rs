@@ -6,7 +6,6 @@ pub mod config;
 pub mod counters;
 mod duration;
 mod earlier_paths;
-mod fnv;
 pub mod frame;
 pub mod nf;
 pub mod packet;
@@ -20,6 +19,8 @@ pub mod state_access;
 pub mod tail;
 pub mod trace;
 pub mod verdict;
+
+use nearstate_store::fnv;
 
 pub use chain::{Chain, Function};
 pub use config::chain::{ChainConfig, ChainConfigError};

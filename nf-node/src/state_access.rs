@@ -88,10 +88,14 @@ pub struct QueueFull;
 pub trait StateAccess {
     /// First step of a prefetch: fetches the index of a key, if it is in memory that this node can
     /// read. Returns the key's hash for later calls.
-    fn prefetch(&self, slot: SlotId, key: &Key) -> KeyHash;
+    fn prefetch(&self, _slot: SlotId, _key: &Key) -> KeyHash {
+        KeyHash::UNKNOWN
+    }
 
     /// Second step of a prefetch: fetches the entry. The returned hash includes its position.
-    fn prefetch_entry(&self, slot: SlotId, hash: KeyHash) -> KeyHash;
+    fn prefetch_entry(&self, _slot: SlotId, hash: KeyHash) -> KeyHash {
+        hash
+    }
 
     /// Reads an entry into `into`, because copies of its 80 bytes would cost time. `request` is the
     /// packet's token and the slot. `wanted` is the key with its hash, or with

@@ -569,12 +569,11 @@ impl Machine for SystemMachine {
     }
 
     fn state_hash(&self) -> u64 {
-        let fnv = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
-        let state = archive::encode(&self.state).iter().fold(0xcbf2_9ce4_8422_2325, fnv);
-        if self.settings == Settings::default() {
-            return state;
+        let mut bytes = archive::encode(&self.state);
+        if self.settings != Settings::default() {
+            bytes.extend(self.settings.to_hash());
         }
-        self.settings.to_hash().iter().fold(state, fnv)
+        nearstate_store::fnv::fnv(bytes)
     }
 }
 

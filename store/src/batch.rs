@@ -531,5 +531,4 @@ pub fn decode_batch(payload: &[u8]) -> Result<Batch, PayloadError> {
 }
 
 #[cfg(test)]
-#[path = "batch_tests.rs"]
 mod tests;

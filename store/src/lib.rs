@@ -6,6 +6,7 @@ pub mod consensus;
 pub mod disk;
 mod earlier_paths;
 pub mod flow;
+pub mod fnv;
 pub mod host;
 pub mod key;
 pub mod limits;

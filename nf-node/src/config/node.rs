@@ -311,7 +311,7 @@ fn default_true() -> bool {
 /// Returns the number that identifies a cluster in handshakes: the FNV-1a hash of its name.
 #[must_use]
 pub fn cluster_id(name: &str) -> u64 {
-    crate::fnv::fnv(name)
+    nearstate_store::fnv::fnv(name)
 }
 
 impl NodeConfig {

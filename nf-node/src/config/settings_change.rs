@@ -134,6 +134,7 @@ fn adoption(chain: &ChainConfig) -> Option<bool> {
     chain.firewall.as_ref().and_then(|firewall| firewall.adopts_open_flows)
 }
 
+/// Returns a text by which this process compares values. It is neither shown nor stored.
 fn text(value: &impl Debug) -> String {
     format!("{value:?}")
 }

@@ -9,8 +9,8 @@
 //! node in a running cluster.
 
 use crate::config::node::{Durability, NodeConfig, TimingConfig};
-use crate::fnv::fnv;
 use nearstate_placement::timing_bounds::TimingBounds;
+use nearstate_store::fnv::fnv;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use toml::Value;

@@ -150,5 +150,4 @@ fn end_pair(key: &Key, partner: Key, ending: &mut Ending) {
 }
 
 #[cfg(test)]
-#[path = "entry_rules_tests.rs"]
 mod tests;

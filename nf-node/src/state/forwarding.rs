@@ -218,14 +218,6 @@ mod tests {
     struct Elsewhere(Baseline);
 
     impl StateAccess for Elsewhere {
-        fn prefetch(&self, slot: SlotId, key: &Key) -> KeyHash {
-            self.0.prefetch(slot, key)
-        }
-
-        fn prefetch_entry(&self, slot: SlotId, hash: KeyHash) -> KeyHash {
-            self.0.prefetch_entry(slot, hash)
-        }
-
         fn read(
             &mut self,
             now: Time,

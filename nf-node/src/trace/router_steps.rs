@@ -83,5 +83,4 @@ pub(super) fn words(arrival: Arrival) -> String {
 }
 
 #[cfg(test)]
-#[path = "router_steps_tests.rs"]
 mod tests;

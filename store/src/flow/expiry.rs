@@ -346,5 +346,4 @@ impl FlowMachine {
 }
 
 #[cfg(test)]
-#[path = "expiry_tests.rs"]
 mod tests;

@@ -185,5 +185,4 @@ impl FirstState {
 }
 
 #[cfg(test)]
-#[path = "first_state_tests.rs"]
 mod tests;

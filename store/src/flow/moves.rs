@@ -569,5 +569,4 @@ impl FlowMachine {
 }
 
 #[cfg(test)]
-#[path = "moves_tests.rs"]
 mod tests;

@@ -237,5 +237,4 @@ impl FlowMachine {
 }
 
 #[cfg(test)]
-#[path = "pool_change_tests.rs"]
 mod tests;

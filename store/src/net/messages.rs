@@ -591,5 +591,4 @@ greeting!(Hello);
 greeting!(Welcome);
 
 #[cfg(test)]
-#[path = "messages_tests.rs"]
 mod tests;

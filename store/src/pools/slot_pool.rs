@@ -589,5 +589,4 @@ const fn class_of(protocol: u8) -> Option<usize> {
 }
 
 #[cfg(test)]
-#[path = "tests.rs"]
 mod tests;

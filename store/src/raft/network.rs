@@ -423,5 +423,4 @@ impl IncomingSnapshot {
 }
 
 #[cfg(test)]
-#[path = "network_tests.rs"]
 mod tests;

@@ -129,6 +129,7 @@ mod tests {
     use super::*;
     use crate::host::region::Region;
     use crate::key::Value;
+    use crate::splitmix::splitmix64;
     use crate::table::Table;
     use crate::table::reader::RegionIdentity;
     use crate::types::{ShardId, Version};
@@ -161,13 +162,11 @@ mod tests {
     fn a_spot_is_valid_exactly_while_its_entry_is_unchanged() {
         let (mut table, readers) = table();
         let mut version = 0;
-        let mut dice = 0x2545_f491_4f6c_dd1d_u64;
+        let mut random = 7;
         let mut spots: Vec<(u64, Spot)> = vec![];
         let mut moved = 0;
         for _ in 0..20_000 {
-            dice ^= dice << 13;
-            dice ^= dice >> 7;
-            dice ^= dice << 17;
+            let dice = splitmix64(&mut random);
             let number = dice % 400;
             if dice >> 60 < 7 || table.len() == CAPACITY {
                 table.remove(&key(number));

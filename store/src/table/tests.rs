@@ -3,6 +3,7 @@
 use super::*;
 use crate::Endpoint;
 use crate::Tally;
+use crate::splitmix::splitmix64;
 use crate::table::layout::{Hasher, KeyHash, home_of};
 use crate::table::location_cache::LocationCache;
 use crate::table::reader::ReadError;
@@ -490,13 +491,10 @@ proptest! {
     fn reads_of_a_region_full_of_garbage_return_errors_or_no_entry(seed: u64, hash_key: u64) {
         let table = table(16);
         let region = table.reader().region().clone();
-        let mut x = seed | 1;
+        let mut random = seed;
         for word in &region.words()[header::HASH_KEY..] {
-            x ^= x << 13;
-            x ^= x >> 7;
-            x ^= x << 17;
             // Even sequences, so that readers check the rest.
-            word.store(x & !1, Ordering::Relaxed);
+            word.store(splitmix64(&mut random) & !1, Ordering::Relaxed);
         }
         region.words()[header::HASH_KEY].store(hash_key, Ordering::Relaxed);
         let reader = TableReader::open(region, IDENTITY).unwrap();
@@ -517,8 +515,7 @@ fn a_full_table_with_changing_entries_keeps_99_percent_near_their_homes() {
         let mut oldest: Vec<u64> = (0..u64::from(capacity)).collect();
         let mut random = 7_u64;
         for number in (u64::from(capacity)..).take(capacity as usize * turnovers) {
-            random = random.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(0x1405_7b7e_f767_814f);
-            let place = (random >> 33) as usize % oldest.len();
+            let place = splitmix64(&mut random) as usize % oldest.len();
             table.remove(&key(core::mem::replace(&mut oldest[place], number))).unwrap();
             put(&mut table, number, 1).unwrap();
         }

@@ -486,5 +486,4 @@ impl<M: Words> Writer<M> {
 }
 
 #[cfg(test)]
-#[path = "model.rs"]
 mod model;

@@ -2,7 +2,7 @@
 //! results. Meanwhile entries change, move and expire, answers of the store come late, and leases
 //! end during processing.
 
-use super::nodes::Dice;
+use super::dice::Dice;
 use crate::chain::Chain;
 use crate::counters::{CounterSnapshot, Event};
 use crate::frame::{BURST_MAX, Burst, Frame};

@@ -1,7 +1,8 @@
 //! Fragments of a datagram that arrive together share a transaction.
 
+use super::dice::Dice;
 use super::fragments::{NAT, host, pieces, question};
-use super::nodes::{Dice, Nodes};
+use super::nodes::Nodes;
 use crate::counters::Event;
 use crate::packet::cutter::cut;
 use nearstate_placement::Side;

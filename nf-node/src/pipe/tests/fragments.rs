@@ -2,7 +2,8 @@
 //! failures and floods. The tests reassemble the output with separate code, as its receiver would,
 //! and compare it.
 
-use super::nodes::{Dice, Nodes};
+use super::dice::Dice;
+use super::nodes::Nodes;
 use crate::counters::Event;
 use crate::packet::cutter::cut;
 use crate::packet::{PacketBuilder, Parsed, Transport, parse, parse_fragment, tcp};

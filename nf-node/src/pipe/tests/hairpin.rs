@@ -1,8 +1,9 @@
 //! Inside clients reach the services of a load balancer at their public addresses, through any
 //! node.
 
+use super::dice::Dice;
 use super::nat::{NOW, pipe_in, send_at};
-use super::nodes::{Dice, Nodes};
+use super::nodes::Nodes;
 use crate::counters::Event;
 use crate::packet::cutter::cut;
 use crate::packet::tcp::flags::{ACK, SYN};

@@ -1,6 +1,7 @@
 //! Tests of the pipe with stores that answer late, out of order, with errors, or not at all.
 
 mod bad_inputs;
+mod dice;
 mod flow_cache;
 mod fragment_bursts;
 mod fragment_limits;

@@ -1,6 +1,7 @@
 //! Seeded random traffic with a store that fails at random, compared with a small model: the
 //! packets of each flow stay in order, and each sees the last mark before it.
 
+use super::dice::Dice;
 use super::scripted_store::{
     FLOW, OnRead, OnSubmit, Script, ScriptedStore, Toy, is_closed_by, number_of, port_of, run_dry,
     toy_frame, toy_pipe, turn,
@@ -11,18 +12,6 @@ use crate::nf::Packet;
 use crate::verdict::DropReason;
 use nearstate_store::{Entry, Refusal};
 use std::collections::BTreeMap;
-
-/// A small random number generator. The tests only need the same numbers in each run.
-struct Dice(u64);
-
-impl Dice {
-    fn roll(&mut self, below: u64) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        (self.0.wrapping_mul(0x2545_f491_4f6c_dd1d) >> 33) % below.max(1)
-    }
-}
 
 /// How often each failure occurs, in per mille.
 #[derive(Clone, Copy, Debug)]
@@ -113,8 +102,8 @@ struct Sent {
 /// Sends `count` packets in random bursts. Returns the packets by tag, and the store with their
 /// results.
 fn run(toys: &[Toy], seed: u64, rates: FailureRates, count: u64) -> (Vec<Sent>, ScriptedStore) {
-    let mut dice = Dice(seed | 1);
-    let mut store = ScriptedStore::new(RandomScript(Dice(seed.rotate_left(32) | 1), rates));
+    let mut dice = Dice::new(seed);
+    let mut store = ScriptedStore::new(RandomScript(Dice::new(!seed), rates));
     store.on_leave = check_leaving;
     let (mut pipe, mut shared) = toy_pipe(toys, store, 4096);
     let (mut sent, mut numbers) = (vec![], [0u16; 16]);

@@ -1,6 +1,7 @@
 //! Several nodes with one store. Each node has a pipe, and its reads and transactions are answered
 //! at once or later. A node can fail and lose its parked packets.
 
+use super::dice::Dice;
 use crate::chain::Chain;
 use crate::counters::CounterSnapshot;
 use crate::frame::{Burst, Frame};
@@ -16,28 +17,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 pub(super) const SLOTS: u32 = 64;
-
-/// A small random number generator with the same numbers in each run.
-pub(super) struct Dice(u64);
-
-impl Dice {
-    pub(super) fn new(seed: u64) -> Self {
-        Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
-    }
-
-    pub(super) fn roll(&mut self, below: u64) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        (self.0.wrapping_mul(0x2545_f491_4f6c_dd1d) >> 33) % below.max(1)
-    }
-
-    pub(super) fn shuffle<T>(&mut self, items: &mut [T]) {
-        for at in (1..items.len()).rev() {
-            items.swap(at, self.roll(at as u64 + 1) as usize);
-        }
-    }
-}
 
 /// The store of all nodes.
 struct Store {
@@ -63,14 +42,6 @@ struct Reach {
 }
 
 impl StateAccess for Reach {
-    fn prefetch(&self, _: SlotId, _: &Key) -> KeyHash {
-        KeyHash::UNKNOWN
-    }
-
-    fn prefetch_entry(&self, _: SlotId, hash: KeyHash) -> KeyHash {
-        hash
-    }
-
     fn read(
         &mut self,
         now: Time,

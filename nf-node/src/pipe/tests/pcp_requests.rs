@@ -1,6 +1,7 @@
 //! Port mapping requests (RFC 6887) from hosts to any of several nodes.
 
-use super::nodes::{Dice, Nodes};
+use super::dice::Dice;
+use super::nodes::Nodes;
 use crate::nf::nat44::Mapping;
 use crate::nf::state_key;
 use crate::packet::pcp::{self, ErrorCode, Map, Request};

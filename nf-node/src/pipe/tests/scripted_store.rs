@@ -145,14 +145,6 @@ impl ScriptedStore {
 pub(super) struct Shared(pub(super) Rc<RefCell<ScriptedStore>>);
 
 impl StateAccess for Shared {
-    fn prefetch(&self, _: SlotId, _: &Key) -> KeyHash {
-        KeyHash::UNKNOWN
-    }
-
-    fn prefetch_entry(&self, _: SlotId, hash: KeyHash) -> KeyHash {
-        hash
-    }
-
     fn read(
         &mut self,
         now: Time,

@@ -1,6 +1,7 @@
 //! Nodes that load new settings at different times.
 
-use super::nodes::{Dice, Nodes};
+use super::dice::Dice;
+use super::nodes::Nodes;
 use crate::counters::Event;
 use crate::packet::tcp::flags;
 use crate::packet::{PacketBuilder, parse};

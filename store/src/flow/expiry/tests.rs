@@ -18,8 +18,8 @@ use core::net::Ipv4Addr;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
-#[path = "block_expiry_tests.rs"]
 mod blocks;
+mod tallies;
 
 const SOFT: SoftTerms = SoftTerms { within_ms: 500 };
 const POOL: PoolId = PoolId(4);
@@ -591,6 +591,3 @@ proptest! {
         check_all_ends(&mut shard, &mut truth);
     }
 }
-
-#[path = "tally_tests.rs"]
-mod tallies;

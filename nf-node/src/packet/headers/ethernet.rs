@@ -2,11 +2,11 @@
 //!
 //! Tags are skipped and never changed: a frame leaves with the tags that it arrived with.
 
-use crate::fnv::fnv;
 use crate::packet::integers::{get_array, get_u16, set_u16};
 use crate::verdict::DropReason;
 use core::fmt;
 use core::str::FromStr;
+use nearstate_store::fnv::fnv;
 use serde::{Deserialize, Serialize};
 
 /// Bytes of the header without tags.
