@@ -180,7 +180,8 @@ mod tests {
     #[test]
     fn a_tail_stays_with_the_buffer_of_its_head() {
         let mut pool = FramePool::new(2).with_tails(1);
-        let (mut head, mut copy) = (pool.take().unwrap(), pool.take().unwrap());
+        let mut head = pool.take().unwrap();
+        let mut copy = pool.take().unwrap();
         let tail = Tail { payload: 100..2600, segment_bytes: 1000, ..pool.tails.take().unwrap() };
         assert!(pool.tails.take().is_none() && !pool.tails.are_in_use());
         pool.tails.attach(&mut head, tail);

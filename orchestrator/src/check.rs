@@ -64,7 +64,7 @@ pub fn check(policy: &Policy, seen: &Inventory, parent: &Plan, plan: &Plan) -> V
         }
         let before = parent.nodes.iter().find(|before| before.name == node.name);
         if Some(node) != before {
-            check_node(policy, seen, (before, node), &mut found);
+            check_node(policy, seen, before, node, &mut found);
         }
     }
     for before in parent.nodes.iter().filter(|before| !names.contains(&before.name)) {
@@ -73,14 +73,15 @@ pub fn check(policy: &Policy, seen: &Inventory, parent: &Plan, plan: &Plan) -> V
         }
     }
     check_forming(seen, plan, &mut found);
-    check_stops((policy, seen), parent, plan, &mut found);
+    check_stops(policy, seen, parent, plan, &mut found);
     found
 }
 
 fn check_node(
     policy: &Policy,
     seen: &Inventory,
-    (before, node): (Option<&PlannedNode>, &PlannedNode),
+    before: Option<&PlannedNode>,
+    node: &PlannedNode,
     found: &mut Vec<Violation>,
 ) {
     let name = || node.name.clone();
@@ -148,7 +149,8 @@ fn check_forming(seen: &Inventory, plan: &Plan, found: &mut Vec<Violation>) {
 /// nodes that are not ready, do not count. Earlier stop orders stay valid even if other nodes have
 /// died since; they only forbid new ones.
 fn check_stops(
-    (policy, seen): (&Policy, &Inventory),
+    policy: &Policy,
+    seen: &Inventory,
     parent: &Plan,
     plan: &Plan,
     found: &mut Vec<Violation>,

@@ -9,7 +9,7 @@ use crate::inventory::{Exit, Inventory, NodeSeen, ProcessState, ReadyNode, Stran
 use crate::launcher::{LaunchError, LaunchSpec, Launched, Launcher, ProcessEvent, ProcessNumber};
 use crate::plan::{Plan, PlannedNode, Start, Wanted};
 use nearstate_placement::{Member, MemberState};
-use nearstate_store::own_files::{self, PRIVATE};
+use nearstate_store::host::own_files::{self, PRIVATE};
 use nearstate_store::{NodeId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -145,7 +145,8 @@ impl<L: Launcher> Executor<L> {
         before.and_then(|managed| managed.log.parent()).into_iter().for_each(remove_files);
         let died = before.and_then(|managed| managed.died);
         let failed_starts = before.map_or(0, |managed| managed.failed_starts);
-        let (name, generation) = (node.name.clone(), node.generation);
+        let name = node.name.clone();
+        let generation = node.generation;
         let directory = self.template.directory.join(format!("{name}.{generation}"));
         let log = directory.join("log");
         let life = NodeLife { name: name.clone(), generation, start: start.clone(), directory };
@@ -279,7 +280,8 @@ impl<L: Launcher> Executor<L> {
             // This is a second ready line, or one that was read after the end of the process.
             return Vec::new();
         }
-        let (name, new) = (name.clone(), ready.node);
+        let name = name.clone();
+        let new = ready.node;
         managed.state = ProcessState::Ready(ready.clone());
         managed.failed_starts = 0;
         let generation = managed.generation;
@@ -294,7 +296,8 @@ impl<L: Launcher> Executor<L> {
 
     fn on_exit(&mut self, process: ProcessNumber, exit: Exit, now: Time) -> Vec<Event> {
         let Some((name, managed)) = self.find_process(process) else { return Vec::new() };
-        let (name, generation) = (name.clone(), managed.generation);
+        let name = name.clone();
+        let generation = managed.generation;
         let node = match &managed.state {
             ProcessState::Ready(ready) => Some(ready.node),
             _ => None,

@@ -33,7 +33,8 @@ struct World {
 
 impl World {
     fn new() -> Self {
-        let (nodes, strangers) = (Vec::new(), Vec::new());
+        let nodes = Vec::new();
+        let strangers = Vec::new();
         let seen = Inventory { at: Time(0), nodes, strangers, cluster_exists: false };
         Self { policy: Policy::of_nodes(3).unwrap(), seen, plan: Plan::empty() }
     }

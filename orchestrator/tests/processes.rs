@@ -100,7 +100,9 @@ async fn a_killed_node_is_replaced_under_its_name_by_a_fresh_generation() {
     until_ready(&mut handle, 3).await;
     handle.kill("n2").await.unwrap();
     let events = until(&mut handle, |event| matches!(event, Event::Replaced { .. })).await;
-    let (name, old, new) = ("n2".to_owned(), NodeId(102), NodeId(202));
+    let name = "n2".to_owned();
+    let old = NodeId(102);
+    let new = NodeId(202);
     let died =
         Event::Died { name: name.clone(), generation: 1, exit: Exit::Signal(9), node: Some(old) };
     assert!(events.contains(&died), "{events:?}");

@@ -109,7 +109,8 @@ impl Transactions {
 
     /// The slots of the transactions, up to the first one that cannot be decoded.
     pub(crate) fn slots(&self) -> impl Iterator<Item = SlotId> + '_ {
-        let (mut reader, mut transaction) = (self.reader(), Transaction::default());
+        let mut reader = self.reader();
+        let mut transaction = Transaction::default();
         core::iter::from_fn(move || {
             reader.read_into(&mut transaction).ok().filter(|read| *read).map(|_| transaction.slot)
         })
@@ -191,9 +192,11 @@ impl Encoder<'_> {
         }
         self.keys.push(*key);
         let bytes = key.to_bytes();
-        let (a, b) = (&bytes[KEY_ENDPOINT_A..KEY_ENDPOINT_B], &bytes[KEY_ENDPOINT_B..]);
+        let a = &bytes[KEY_ENDPOINT_A..KEY_ENDPOINT_B];
+        let b = &bytes[KEY_ENDPOINT_B..];
         let is_v4 = |end: &[u8]| end[..ENDPOINT_V4] == V4_HEAD;
-        let (a_v4, b_v4) = (is_v4(a), is_v4(b));
+        let a_v4 = is_v4(a);
+        let b_v4 = is_v4(b);
         self.out.push(NEW_KEY | u8::from(a_v4) | u8::from(b_v4) << 1);
         self.out.extend_from_slice(&bytes[..KEY_ENDPOINT_A]);
         self.out.extend_from_slice(if a_v4 { &a[ENDPOINT_V4..] } else { a });
@@ -289,7 +292,8 @@ impl<'a> BatchReader<'a> {
     /// If the bytes are not a batch, or it is too large.
     pub fn new(payload: &'a [u8]) -> Result<Self, PayloadError> {
         if payload.len() > BATCH_BYTES_MAX {
-            let (count, limit) = (payload.len(), BATCH_BYTES_MAX);
+            let count = payload.len();
+            let limit = BATCH_BYTES_MAX;
             return Err(PayloadError::TooMany { count, limit });
         }
         let (header, rest) = payload.split_first_chunk::<HEADER>().ok_or(SHORT)?;
@@ -329,7 +333,8 @@ impl<'a> BatchReader<'a> {
         self.notes -= 1;
         let key = self.key(&mut Keys::new())?;
         let age_ms = self.small_number()?;
-        let (packets, bytes) = (self.number()?, self.number()?);
+        let packets = self.number()?;
+        let bytes = self.number()?;
         let tally = Tally::new(packets, bytes);
         if (tally.packets(), tally.bytes()) != (packets, bytes) {
             return Err(PayloadError::Batch("a number in it is too large"));
@@ -352,7 +357,8 @@ impl<'a> BatchReader<'a> {
         into.id = TransactionId { client: self.number()?, serial: self.number()? };
         into.slot = SlotId(u16::from_le_bytes(self.take()?));
         let [counts] = self.take()?;
-        let (conditions, writes) = (usize::from(counts >> 4), usize::from(counts & 0xf));
+        let conditions = usize::from(counts >> 4);
+        let writes = usize::from(counts & 0xf);
         bounded(conditions, CONDITIONS_MAX)?;
         bounded(writes, WRITES_MAX)?;
         into.conditions.clear();
@@ -426,8 +432,8 @@ impl<'a> BatchReader<'a> {
             return seen.ok_or("it refers to a missing key");
         }
         let head = u32::from_le_bytes(self.take()?);
-        let ends = (self.end(form & 1 != 0)?, self.end(form & 2 != 0)?);
-        let key = Key::of_parts(head, ends);
+
+        let key = Key::of_parts(head, self.end(form & 1 != 0)?, self.end(form & 2 != 0)?);
         // Cannot be full: there is a place for each key of a transaction.
         keys.push(key);
         Ok(key)
@@ -465,7 +471,8 @@ impl<'a> BatchReader<'a> {
     fn write(&mut self, keys: &mut Keys) -> Result<Write, Flaw> {
         match self.take()? {
             [0] => {
-                let (key, value) = (self.key(keys)?, self.value()?);
+                let key = self.key(keys)?;
+                let value = self.value()?;
                 let [key_at, value_at] = self.take()?;
                 let place = |at: u8| (at != NO_FILL).then_some(at);
                 let fill = Fill { key_at: place(key_at), value_at: place(value_at) };
@@ -474,12 +481,14 @@ impl<'a> BatchReader<'a> {
             [1] => Ok(Write::Delete(self.key(keys)?)),
             [2] => Ok(Write::Touch(self.key(keys)?)),
             [3] => {
-                let (key, [at]) = (self.key(keys)?, self.take()?);
+                let key = self.key(keys)?;
+                let [at] = self.take()?;
                 Ok(Write::Add { key, at, amount: i64::from_le_bytes(self.take()?) })
             }
             [kind @ (4 | 6 | 7)] => {
                 let pool = PoolId(u8::from_le_bytes(self.take()?));
-                let ([protocol], holder) = (self.take()?, self.take()?);
+                let [protocol] = self.take()?;
+                let holder = self.take()?;
                 let like_port = u16::from_le_bytes(self.take()?);
                 let dice = u32::from_le_bytes(self.take()?);
                 let wish = match kind {
@@ -491,7 +500,8 @@ impl<'a> BatchReader<'a> {
             }
             [5] => {
                 let pool = PoolId(u8::from_le_bytes(self.take()?));
-                let ([protocol], endpoint) = (self.take()?, self.take()?);
+                let [protocol] = self.take()?;
+                let endpoint = self.take()?;
                 Ok(Write::Return { pool, protocol, endpoint })
             }
             _ => Err("a write of an unknown kind"),
@@ -519,7 +529,9 @@ pub fn check_batch(payload: &[u8]) -> Result<(), PayloadError> {
 /// Describes the error in the batch.
 pub fn decode_batch(payload: &[u8]) -> Result<Batch, PayloadError> {
     let mut reader = BatchReader::new(payload)?;
-    let (time_ms, mut transactions, mut seen) = (reader.time_ms(), Vec::new(), Vec::new());
+    let time_ms = reader.time_ms();
+    let mut transactions = Vec::new();
+    let mut seen = Vec::new();
     while let Some(note) = reader.read_note()? {
         seen.push(note);
     }

@@ -163,7 +163,8 @@ impl Timing {
             return Err(TimingError::ElectionRange { min: election_min_ms, max: election_max_ms });
         }
         if heartbeat_ms.saturating_mul(HEARTBEATS_PER_ELECTION_MIN) > election_min_ms {
-            let (min, heartbeat) = (election_min_ms, heartbeat_ms);
+            let min = election_min_ms;
+            let heartbeat = heartbeat_ms;
             return Err(TimingError::ElectionTooSoon { min, heartbeat });
         }
         if lease_ms > election_max_ms {

@@ -216,14 +216,16 @@ impl Key {
     pub const fn new(kind: u8, protocol: u8, tenant: TenantId, ends: (Endpoint, Endpoint)) -> Self {
         debug_assert!(kind != 0, "kind 0 marks an empty cell");
         let head = kind as u32 | (protocol as u32) << 8 | (tenant.0.swap_bytes() as u32) << 16;
-        Self::of_parts(head, ends)
+        Self::of_parts(head, ends.0, ends.1)
     }
 
     /// Makes a key with the first four bytes from `head`, the lowest byte first.
     #[inline]
-    pub(crate) const fn of_parts(head: u32, ends: (Endpoint, Endpoint)) -> Self {
-        let ([a0, a1], [b0, b1]) = (ends.0.address.words(), ends.1.address.words());
-        let (a_port, b_port) = (ends.0.port.swap_bytes() as u64, ends.1.port.swap_bytes() as u64);
+    pub(crate) const fn of_parts(head: u32, a: Endpoint, b: Endpoint) -> Self {
+        let [a0, a1] = a.address.words();
+        let [b0, b1] = b.address.words();
+        let a_port = a.port.swap_bytes() as u64;
+        let b_port = b.port.swap_bytes() as u64;
         Self([
             head as u64 | a0 << 32,
             a0 >> 32 | a1 << 32,

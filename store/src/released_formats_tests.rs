@@ -6,18 +6,18 @@
 
 use crate::batch::{decode_batch, encode_batch};
 use crate::disk::format::{self, Body, Entry, HEADER_BYTES, Header, LogState, Place, Record};
-use crate::disk::layer::Look;
 use crate::disk::snapshot_file::{self, SnapshotHead, SnapshotWriter};
 use crate::disk::{Identity, model_disk::ModelDisk};
-use crate::frame::{self, Frame, FrameDecoder, FrameKind};
-use crate::slot_move::{MoveEntry, MovedEntry, Piece, Step};
-use crate::table_reader::RegionIdentity;
-use crate::transaction::{Batch, SeenNote};
-use crate::wire::{
+use crate::flow::move_steps::{MoveEntry, MovedEntry, Piece, Step};
+use crate::host::files::ReadFiles;
+use crate::net::frame::{self, Frame, FrameDecoder, FrameKind};
+use crate::net::messages::{
     Append, Appended, AskVote, Ballot, EntryBody, Found, Grant, HandOver, Hello, LogEntry, Members,
     NotServed, Payload, Position, Reading, Readings, Refused, Request, Response, SnapshotChunk,
     Voted, Welcome, WireReply,
 };
+use crate::table::reader::RegionIdentity;
+use crate::transaction::{Batch, SeenNote};
 use crate::{
     Condition, Endpoint, Fill, FlowMachine, FlowMachineConfig, Key, LogIndex, Machine, NodeId,
     Outcome, PoolId, PoolSpec, Refusal, Region, ShardId, SlotId, SlotSet, Table, Take, Tally,
@@ -153,7 +153,8 @@ fn steps() -> Vec<MoveEntry> {
         outcomes: (1..).map(id).zip(outcomes).collect(),
         pools: vec![1, 2, 3],
     };
-    let (attempt, slot) = (5, SlotId(1));
+    let attempt = 5;
+    let slot = SlotId(1);
     let steps = [
         Step::Begin { attempt, slot },
         Step::Piece { attempt, place: 0, piece: piece.clone() },
@@ -402,7 +403,8 @@ fn log_segments_keep_their_form() {
 #[test]
 fn snapshot_files_keep_their_form() {
     let mut disk = ModelDisk::new(1);
-    let (last_log, members_at) = (Some(at(7, 12)), Some(at(1, 0)));
+    let last_log = Some(at(7, 12));
+    let members_at = Some(at(1, 0));
     let head = SnapshotHead { last_log, members_at, members: members() };
     SnapshotWriter::new(disk.clone(), IDENTITY, 4).save(&head, b"content").unwrap();
     let name = "snapshot-0000000000000005";

@@ -8,7 +8,7 @@ use crate::nf::source_check::{INSIDE_PREFIXES_MAX, SourceCheck};
 use crate::packet::prefix::Prefix;
 use core::net::Ipv4Addr;
 use nearstate_placement::{StaticMap, StaticMapping};
-use nearstate_store::pool_spec::PoolSpecError;
+use nearstate_store::pools::spec::PoolSpecError;
 use nearstate_store::{Address, PoolSpec};
 
 impl Chain {

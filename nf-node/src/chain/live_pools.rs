@@ -85,7 +85,7 @@ impl SettingsInForce<'_> {
     fn with_rules(&self, row: PoolSpec) -> PoolSpec {
         let nat = row.nat().0;
         let closing = addresses_of(&self.plan.closing).chain(addresses_of(&self.plan.lost));
-        let forwards = section(self.newest, nat).1.iter();
+        let forwards = section(self.newest, nat).mappings.iter();
         let reserved = forwards.filter_map(|mapping| match mapping.external.address {
             IpAddr::V4(address) => Some((address, mapping.external.port?)),
             IpAddr::V6(_) => None,
@@ -149,7 +149,8 @@ mod tests {
         let own = |chain: &Chain, external: &str| {
             chain.turns_round(Side::Inside, &tuple(6, "10.0.0.9:1", external))
         };
-        let (old, forwarded) = ("198.19.0.1:2000", "198.19.9.1:8443");
+        let old = "198.19.0.1:2000";
+        let forwarded = "198.19.9.1:8443";
         let waits = force.chain(SLOTS).unwrap();
         assert!(own(&waits, old) && own(&waits, forwarded));
         let is_forwarded = |chain: &Chain| {

@@ -152,11 +152,11 @@ impl Chain {
     /// # Errors
     /// Returns the first error in the configuration.
     pub fn new(config: &ChainConfig, slots: u32) -> Result<Self, ChainConfigError> {
-        Self::build((config, &[]), slots, None)
+        Self::build(config, &[], slots, None)
     }
 
     /// Creates the chain of this configuration with these pools. They contain all rows of both NATs
-    /// ([`nearstate_store::pool_spec`]), with their closing addresses and reserved blocks. A NAT
+    /// ([`nearstate_store::pools::spec`]), with their closing addresses and reserved blocks. A NAT
     /// without a pool in the list has the addresses of the configuration.
     ///
     /// # Errors
@@ -166,7 +166,7 @@ impl Chain {
         slots: u32,
         pools: &[PoolSpec],
     ) -> Result<Self, ChainConfigError> {
-        Self::build((config, pools), slots, None)
+        Self::build(config, pools, slots, None)
     }
 
     /// Returns this chain of [`Chain::new`] for another number of slots and the same configuration.
@@ -180,13 +180,14 @@ impl Chain {
             return Ok(self);
         }
         let balancer = self.balancer.map(|at| self.functions.swap_remove(at));
-        Self::build((config, &[]), slots, balancer)
+        Self::build(config, &[], slots, balancer)
     }
 
     /// Creates a chain. `balancer` is the load balancer of this configuration, if it exists
     /// already.
     fn build(
-        (config, given_pools): (&ChainConfig, &[PoolSpec]),
+        config: &ChainConfig,
+        given_pools: &[PoolSpec],
         slots: u32,
         mut balancer: Option<Function>,
     ) -> Result<Self, ChainConfigError> {
@@ -359,7 +360,7 @@ impl Chain {
         tuple: &FlowTuple,
         number: usize,
     ) -> Option<Candidate> {
-        by_address::candidate(self.nat()?, steering, (self.tenant, tuple), number)
+        by_address::candidate(self.nat()?, steering, self.tenant, tuple, number)
     }
 
     /// Requests the first candidate that no other host has.
@@ -437,7 +438,8 @@ impl Chain {
     #[must_use]
     #[inline]
     pub fn turns_round(&self, side: Side, tuple: &FlowTuple) -> bool {
-        let (protocol, to) = (tuple.protocol, &tuple.destination);
+        let protocol = tuple.protocol;
+        let to = &tuple.destination;
         side == Side::Inside
             && (self.nat().is_some_and(|nat| nat.is_own(protocol, to))
                 || self.nat64().is_some_and(|nat| nat.is_own(protocol, to))
@@ -522,7 +524,8 @@ impl Chain {
                 Verdict::Choose => {
                     // The best address depends on a seed that a chain does not know. Any free
                     // address is correct.
-                    let (steering, tuple) = (self.steering(0), *packet.tuple());
+                    let steering = self.steering(0);
+                    let tuple = *packet.tuple();
                     let mut is_taken = |key: &Key| read(key).is_some();
                     let chosen = self.choose(&steering, &tuple, &mut is_taken, changes);
                     if chosen.is_err() {

@@ -92,8 +92,8 @@ pub(super) fn nat(
     let rows = match rows_of(NAT_POOL, given) {
         rows if !rows.is_empty() => rows,
         _ => {
-            let sizes = (section.port_blocks_per_subscriber, section.port_hold_down_s);
-            let pool = pool(NAT_POOL, &section.addresses, slots, sizes)?
+            let blocks = section.port_blocks_per_subscriber;
+            let pool = pool(NAT_POOL, &section.addresses, slots, blocks, section.port_hold_down_s)?
                 .with_second_address(has_second_address(section.second_address));
             vec![without_static(&section.static_mappings, pool)?]
         }
@@ -111,10 +111,11 @@ pub(super) fn nat64(
     let rows = match rows_of(NAT64_POOL, given) {
         rows if !rows.is_empty() => rows,
         _ => {
-            let sizes = (section.port_blocks_per_subscriber, section.port_hold_down_s);
-            let pool = pool(NAT64_POOL, &section.addresses, slots, sizes)?
-                .with_second_address(has_second_address(section.second_address))
-                .with_subscriber_bits(section.subscriber_bits)?;
+            let blocks = section.port_blocks_per_subscriber;
+            let pool =
+                pool(NAT64_POOL, &section.addresses, slots, blocks, section.port_hold_down_s)?
+                    .with_second_address(has_second_address(section.second_address))
+                    .with_subscriber_bits(section.subscriber_bits)?;
             vec![without_static(&section.static_mappings, pool)?]
         }
     };
@@ -148,14 +149,15 @@ fn pool(
     id: PoolId,
     ranges: &[AddressRange],
     slots: u32,
-    (blocks, hold_down_s): (u16, u32),
+    blocks: u16,
+    hold_down_s: u32,
 ) -> Result<PoolSpec, ChainConfigError> {
     let blocks = FoundingDefaults::Current.port_blocks_or(blocks);
     if blocks == 0 {
         return Err(ChainConfigError::NoBlocks);
     }
     // One address more than the limit is enough for the pool to report the error.
-    let most = nearstate_store::pool_spec::ADDRESSES_MAX + 1;
+    let most = nearstate_store::pools::spec::ADDRESSES_MAX + 1;
     let addresses = ranges.iter().flat_map(|range| range.addresses()).take(most).collect();
     let pool = PoolSpec::new(id, addresses, slots, blocks)?;
     Ok(pool.with_hold_down(u64::from(hold_down_s) * 1000)?)

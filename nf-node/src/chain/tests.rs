@@ -170,7 +170,8 @@ fn invalid_exceptions_of_a_nat_are_refused() {
 fn firewall_and_nat_share_one_transaction_and_the_inside_addresses() {
     let chain = chain(&["firewall", "nat"]);
     let mut store = TestStore::new(&chain);
-    let (host, remote) = ("10.0.0.1:1000", "192.0.2.1:80");
+    let host = "10.0.0.1:1000";
+    let remote = "192.0.2.1:80";
     let (sent, changes) = store.send(&chain, Side::Inside, &tcp(SYN, host, remote));
     let external = sent.unwrap().source;
     assert_eq!((changes.conditions.len(), changes.writes.len()), (2, 4));
@@ -218,8 +219,10 @@ fn an_inside_host_answers_from_the_address_that_the_outside_host_used() {
     config.nat.as_mut().unwrap().filtering = Filtering::AddressDependent;
     let chain = Chain::new(&config, 64).unwrap();
     let mut store = TestStore::new(&chain);
-    let (caller, host) = ("198.51.100.10:40000", "192.0.2.80:443");
-    let (into, back) = (|flags| tcp(flags, caller, host), |flags| tcp(flags, host, caller));
+    let caller = "198.51.100.10:40000";
+    let host = "192.0.2.80:443";
+    let into = |flags| tcp(flags, caller, host);
+    let back = |flags| tcp(flags, host, caller);
     for (side, packet) in [
         (Side::Outside, into(SYN)),
         (Side::Inside, back(SYN_ACK)),
@@ -250,7 +253,8 @@ fn firewall_and_balancer_agree_on_the_backend() {
 
 fn check_firewall_and_balancer(chain: &Chain) {
     let mut store = TestStore::new(chain);
-    let (client, service) = ("192.0.2.1:5000", "203.0.113.80:80");
+    let client = "192.0.2.1:5000";
+    let service = "203.0.113.80:80";
     let (sent, changes) = store.send(chain, Side::Outside, &tcp(SYN, client, service));
     let backend = sent.unwrap().destination;
     assert_eq!((changes.conditions.len(), changes.writes.len()), (2, 3));
@@ -286,8 +290,10 @@ fn send_frame(
 #[test]
 fn real_frames_of_every_kind_go_through_firewall_and_nat_and_come_back() {
     let chain = chain(&["firewall", "nat"]);
-    let (host, remote) = (end("10.0.0.1:1000"), end("192.0.2.1:80"));
-    let (pinger, pinged) = (end("10.0.0.1:77"), end("192.0.2.1:77"));
+    let host = end("10.0.0.1:1000");
+    let remote = end("192.0.2.1:80");
+    let pinger = end("10.0.0.1:77");
+    let pinged = end("192.0.2.1:77");
     let router = end("203.0.113.1:1");
     let requests = [
         PacketBuilder::tcp(host, remote).flags(SYN).build(),
@@ -301,7 +307,8 @@ fn real_frames_of_every_kind_go_through_firewall_and_nat_and_come_back() {
         let outer = parse(&sent).unwrap();
         assert!(chain.pools()[0].holds(outer.tuple.source.ipv4().unwrap()));
 
-        let (from, to) = (outer.tuple.destination, outer.tuple.source);
+        let from = outer.tuple.destination;
+        let to = outer.tuple.source;
         let answer = match outer.transport {
             Transport::Tcp { .. } => PacketBuilder::tcp(from, to).flags(SYN_ACK).build(),
             Transport::Udp => PacketBuilder::udp(from, to).payload(b"answer").build(),
@@ -333,7 +340,8 @@ fn real_frames_of_every_kind_go_through_firewall_and_nat_and_come_back() {
 fn real_frames_go_to_a_backend_and_its_answers_come_from_the_service() {
     let chain = chain(&["load-balancer"]);
     let mut store = TestStore::new(&chain);
-    let (client, service) = (end("192.0.2.1:5000"), end("203.0.113.80:80"));
+    let client = end("192.0.2.1:5000");
+    let service = end("203.0.113.80:80");
     let request = PacketBuilder::tcp(client, service).flags(SYN).build();
     let sent = send_frame(&mut store, &chain, Side::Outside, &request).unwrap();
     let backend = parse(&sent).unwrap().tuple.destination;

@@ -19,7 +19,7 @@ use crate::config::chain::ChainConfig;
 use crate::config::static_mapping::StaticConfig;
 use core::net::{IpAddr, Ipv4Addr};
 use nearstate_placement::timing_bounds::TimingBounds;
-use nearstate_store::pool_spec::FIRST_PORT;
+use nearstate_store::pools::spec::FIRST_PORT;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use thiserror::Error;
@@ -104,18 +104,22 @@ pub(crate) fn addresses_of(ranges: &[AddressRange]) -> impl Iterator<Item = Ipv4
 }
 
 /// The addresses and static mappings of a NAT.
-pub(crate) type Section<'a> = (&'a [AddressRange], &'a [StaticConfig]);
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Section<'a> {
+    pub(crate) addresses: &'a [AddressRange],
+    pub(crate) mappings: &'a [StaticConfig],
+}
 
 /// Returns the addresses and static mappings of a NAT in a configuration.
 pub(crate) fn section(config: &ChainConfig, nat: u8) -> Section<'_> {
     let nat44 = config.nat.as_ref().map(|nat| (&nat.addresses, &nat.static_mappings));
     let nat64 = config.nat64.as_ref().map(|nat| (&nat.addresses, &nat.static_mappings));
     let section = if nat == NAT_POOL { nat44 } else { nat64 };
-    section.map_or((&[], &[]), |(addresses, mappings)| (addresses, mappings))
+    section.map(|(addresses, mappings)| Section { addresses, mappings }).unwrap_or_default()
 }
 
 fn all_mappings(config: &ChainConfig) -> impl Iterator<Item = &StaticConfig> {
-    NATS.into_iter().flat_map(|nat| section(config, nat).1)
+    NATS.into_iter().flat_map(|nat| section(config, nat).mappings)
 }
 
 impl AddressPlan {
@@ -151,9 +155,10 @@ impl AddressPlan {
     ) -> Result<Self, AddressPlanError> {
         let mut next = self.clone();
         let known = NATS.map(|nat| self.known(first, nat));
-        let (mut closing, mut lost) = (Addresses::new(), addresses_of(&self.lost).collect());
+        let mut closing = Addresses::new();
+        let mut lost = addresses_of(&self.lost).collect();
         for (at, nat) in NATS.into_iter().enumerate() {
-            let wanted: Addresses = addresses_of(section(new, nat).0).collect();
+            let wanted: Addresses = addresses_of(section(new, nat).addresses).collect();
             if let Some(foreign) = wanted.intersection(&known[1 - at]).next() {
                 return Err(AddressPlanError::OtherNat(*foreign));
             }
@@ -167,7 +172,7 @@ impl AddressPlan {
             closing.extend(known[at].difference(&wanted).filter(|one| !lost.contains(one)));
         }
         (next.closing, next.lost) = (covering(&closing), covering(&lost));
-        next.waiting = self.waiting_after(first, (old, new), &next);
+        next.waiting = self.waiting_after(first, old, new, &next);
         if rules_of_pools(old) != rules_of_pools(new) {
             next.version = number;
         }
@@ -193,7 +198,7 @@ impl AddressPlan {
     fn known(&self, first: &ChainConfig, nat: u8) -> Addresses {
         let rows = self.rows.iter().filter(|row| row.nat == nat);
         let later = rows.flat_map(|row| addresses_of(&row.addresses));
-        addresses_of(section(first, nat).0).chain(later).collect()
+        addresses_of(section(first, nat).addresses).chain(later).collect()
     }
 
     /// Returns the port forwards of the new settings that may have to wait: an open mapping can
@@ -201,7 +206,8 @@ impl AddressPlan {
     fn waiting_after(
         &self,
         first: &ChainConfig,
-        (old, new): (&ChainConfig, &ChainConfig),
+        old: &ChainConfig,
+        new: &ChainConfig,
         next: &Self,
     ) -> Vec<StaticConfig> {
         let known = NATS.map(|nat| next.known(first, nat));
@@ -235,7 +241,8 @@ impl AddressPlan {
             addresses_of(&self.closing).partition(|address| is_unused(*address));
         let lost = &addresses_of(&self.lost).collect::<Addresses>() | &gone;
         let waiting = self.waiting.iter().filter(|mapping| !is_free(mapping)).copied().collect();
-        let (closing, lost) = (covering(&closing), covering(&lost));
+        let closing = covering(&closing);
+        let lost = covering(&lost);
         let next = Self { closing, lost, waiting, ..self.clone() };
         (next != *self).then_some(next)
     }
@@ -259,7 +266,7 @@ fn rules_of_pools(config: &ChainConfig) -> impl PartialEq {
     let nat64 =
         config.nat64.as_ref().map(|nat| (nat.port_blocks_per_subscriber, nat.second_address));
     let sections = NATS.map(|nat| {
-        let (addresses, mappings) = section(config, nat);
+        let Section { addresses, mappings } = section(config, nat);
         let ends = mappings.iter().map(|mapping| mapping.external);
         let ports: BTreeSet<_> = ends.map(|end| (end.address, end.port)).collect();
         (addresses_of(addresses).collect::<Addresses>(), ports)

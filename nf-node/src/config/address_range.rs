@@ -5,7 +5,7 @@ use crate::packet::prefix::Prefix;
 use core::fmt;
 use core::net::Ipv4Addr;
 use core::str::FromStr;
-use nearstate_store::pool_spec::ADDRESSES_MAX;
+use nearstate_store::pools::spec::ADDRESSES_MAX;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::BTreeSet;
@@ -116,7 +116,8 @@ fn between(first: Ipv4Addr, last: Ipv4Addr) -> Option<Vec<AddressRange>> {
 
 /// Returns the smallest list of prefixes of at most [`ADDRESSES_MAX`] addresses.
 fn prefixes(first: Ipv4Addr, last: Ipv4Addr) -> Vec<AddressRange> {
-    let (mut next, last) = (u64::from(first.to_bits()), u64::from(last.to_bits()));
+    let mut next = u64::from(first.to_bits());
+    let last = u64::from(last.to_bits());
     let mut prefixes = Vec::new();
     while next <= last {
         let aligned = next.trailing_zeros().min(32);

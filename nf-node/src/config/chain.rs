@@ -65,7 +65,7 @@ use core::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use core::str::FromStr;
 use nearstate_placement::static_map::StaticMapError;
 use nearstate_store::limits::PORT_HOLD_DOWN_MS;
-use nearstate_store::pool_spec::{BLOCKS_PER_ADDRESS, PoolSpecError};
+use nearstate_store::pools::spec::{BLOCKS_PER_ADDRESS, PoolSpecError};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 

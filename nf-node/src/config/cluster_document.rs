@@ -35,12 +35,12 @@ impl ClusterDocument {
     pub fn parse_after(text: &str, first: &ChainConfig) -> Result<ChainConfig, TextError> {
         let mut chain = Self::parse(text)?.chain;
         if let (Some(nat), Some(first)) = (&mut chain.nat, &first.nat) {
-            let blocks = (&mut nat.port_blocks_per_subscriber, first.port_blocks_per_subscriber);
-            inherit(blocks, (&mut nat.second_address, first.second_address));
+            inherit_blocks(&mut nat.port_blocks_per_subscriber, first.port_blocks_per_subscriber);
+            nat.second_address = nat.second_address.or(first.second_address);
         }
         if let (Some(nat), Some(first)) = (&mut chain.nat64, &first.nat64) {
-            let blocks = (&mut nat.port_blocks_per_subscriber, first.port_blocks_per_subscriber);
-            inherit(blocks, (&mut nat.second_address, first.second_address));
+            inherit_blocks(&mut nat.port_blocks_per_subscriber, first.port_blocks_per_subscriber);
+            nat.second_address = nat.second_address.or(first.second_address);
         }
         Ok(chain)
     }
@@ -93,14 +93,10 @@ impl ChainConfig {
     }
 }
 
-fn inherit(
-    (blocks, first_blocks): (&mut u16, u16),
-    (second, first_second): (&mut Option<bool>, Option<bool>),
-) {
+fn inherit_blocks(blocks: &mut u16, first: u16) {
     if *blocks == BLOCKS_UNSET {
-        *blocks = first_blocks;
+        *blocks = first;
     }
-    *second = second.or(first_second);
 }
 
 #[cfg(test)]

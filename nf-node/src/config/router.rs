@@ -4,7 +4,7 @@
 //! alive. Each node may have its own routes.
 
 use crate::frame::FRAME_BYTES;
-use crate::packet::ethernet::MacAddress;
+use crate::packet::headers::ethernet::MacAddress;
 use crate::packet::prefix::Prefix;
 use crate::port::interface::MTU_MAX;
 use core::fmt;
@@ -180,7 +180,8 @@ impl RouterSide {
         if self.addresses.is_empty() {
             return Err(RouterConfigError::NoAddress(side));
         }
-        let (addresses, routes) = (self.addresses.len(), self.routes.len());
+        let addresses = self.addresses.len();
+        let routes = self.routes.len();
         for (key, found, most) in
             [("addresses", addresses, ADDRESSES_MAX), ("routes", routes, ROUTES_MAX)]
         {

@@ -32,7 +32,7 @@ pub fn effects(old: &ChainConfig, new: &ChainConfig) -> Result<Vec<String>, Fixe
     let mut lines = Vec::new();
     functions(old, new, &mut lines);
     firewall(old.firewall.as_ref(), new.firewall.as_ref(), &mut lines);
-    prefixes("inside", (&old.inside, &new.inside), &mut lines);
+    prefixes("inside", &old.inside, &new.inside, &mut lines);
     nats(old, new, &mut lines);
     services(old, new, &mut lines);
     if old.timeouts != new.timeouts {
@@ -161,8 +161,10 @@ fn functions(old: &ChainConfig, new: &ChainConfig, lines: &mut Vec<String>) {
 
 /// Counts the elements that only one of two lists has, as "2 new, 1 gone".
 fn count_changes<T: Ord>(old: impl Iterator<Item = T>, new: impl Iterator<Item = T>) -> String {
-    let (old, new): (BTreeSet<T>, BTreeSet<T>) = (old.collect(), new.collect());
-    let (added, gone) = (new.difference(&old).count(), old.difference(&new).count());
+    let old: BTreeSet<T> = old.collect();
+    let new: BTreeSet<T> = new.collect();
+    let added = new.difference(&old).count();
+    let gone = old.difference(&new).count();
     match (added, gone) {
         (0, 0) => "another order".to_owned(),
         (added, 0) => format!("{added} new"),
@@ -175,7 +177,8 @@ fn firewall(old: Option<&FirewallConfig>, new: Option<&FirewallConfig>, lines: &
     let rules = |section: Option<&FirewallConfig>| {
         section.map(|section| section.rules.clone()).unwrap_or_default()
     };
-    let (old, new) = (rules(old), rules(new));
+    let old = rules(old);
+    let new = rules(new);
     if old != new {
         let count = count_changes(old.iter(), new.iter());
         lines.push(format!(
@@ -185,9 +188,9 @@ fn firewall(old: Option<&FirewallConfig>, new: Option<&FirewallConfig>, lines: &
     }
 }
 
-fn prefixes<T: Debug>(key: &str, (old, new): (&[T], &[T]), lines: &mut Vec<String>) {
-    let (old, new): (Vec<String>, Vec<String>) =
-        (old.iter().map(text).collect(), new.iter().map(text).collect());
+fn prefixes<T: Debug>(key: &str, old: &[T], new: &[T], lines: &mut Vec<String>) {
+    let old: Vec<String> = old.iter().map(text).collect();
+    let new: Vec<String> = new.iter().map(text).collect();
     if old != new {
         let count = count_changes(old.iter(), new.iter());
         lines.push(format!("{key}: {count}; applies to all packets, also those of open flows"));
@@ -209,7 +212,7 @@ fn nats(old: &ChainConfig, new: &ChainConfig, lines: &mut Vec<String>) {
         filtering("nat64", old.filtering != new.filtering, lines);
     }
     for (name, nat) in [("nat", NAT_POOL), ("nat64", NAT64_POOL)] {
-        external_ends(name, (section(old, nat), section(new, nat)), lines);
+        external_ends(name, section(old, nat), section(new, nat), lines);
     }
     if limits(old) != limits(new) {
         lines.push("port blocks of subscribers: the new limits apply to new flows".to_owned());
@@ -227,10 +230,12 @@ fn limits(chain: &ChainConfig) -> impl PartialEq {
 }
 
 /// Explains changes of a NAT's addresses and port forwards.
-fn external_ends(nat: &str, (old, new): (Section<'_>, Section<'_>), lines: &mut Vec<String>) {
-    let addresses = |section: Section<'_>| addresses_of(section.0).collect::<BTreeSet<_>>();
-    let (had, has) = (addresses(old), addresses(new));
-    let (added, gone) = (has.difference(&had).count(), had.difference(&has).count());
+fn external_ends(nat: &str, old: Section<'_>, new: Section<'_>, lines: &mut Vec<String>) {
+    let addresses = |section: Section<'_>| addresses_of(section.addresses).collect::<BTreeSet<_>>();
+    let had = addresses(old);
+    let has = addresses(new);
+    let added = has.difference(&had).count();
+    let gone = had.difference(&has).count();
     if added > 0 {
         lines.push(format!("{nat} addresses: {added} new; hosts without ports get ports of them"));
     }
@@ -240,7 +245,8 @@ fn external_ends(nat: &str, (old, new): (Section<'_>, Section<'_>), lines: &mut 
              addresses (`nearstate nat pools` shows how many mappings are left)"
         ));
     }
-    let (old, new) = (old.1.iter().map(text), new.1.iter().map(text));
+    let old = old.mappings.iter().map(text);
+    let new = new.mappings.iter().map(text);
     if !old.clone().eq(new.clone()) {
         lines.push(format!(
             "{nat} static mappings: {}; a new one waits while another host uses its external port, \
@@ -273,7 +279,7 @@ fn services(old: &ChainConfig, new: &ChainConfig, lines: &mut Vec<String>) {
         let Some(before) = before.filter(|before| before.backends != service.backends) else {
             continue;
         };
-        lines.extend(backends(service.address, (&before.backends, &service.backends)));
+        lines.extend(backends(service.address, &before.backends, &service.backends));
     }
     if (old.seed, old.table_size) != (new.seed, new.table_size) {
         lines.push("load balancer: new flows are spread anew, open flows keep backends".to_owned());
@@ -281,7 +287,7 @@ fn services(old: &ChainConfig, new: &ChainConfig, lines: &mut Vec<String>) {
 }
 
 /// Explains a change of a service's backends.
-fn backends(service: SocketAddr, (old, new): (&[BackendConfig], &[BackendConfig])) -> Vec<String> {
+fn backends(service: SocketAddr, old: &[BackendConfig], new: &[BackendConfig]) -> Vec<String> {
     let has = |all: &[BackendConfig], one: &BackendConfig| {
         all.iter().any(|other| other.endpoint == one.endpoint)
     };
@@ -378,7 +384,8 @@ mod tests {
 
     #[test]
     fn rules_have_the_version_of_their_settings_and_keep_remembered_decisions() {
-        let (old, mut new) = (chain(OLD), chain(&OLD.replace("port 25", "port 26")));
+        let old = chain(OLD);
+        let mut new = chain(&OLD.replace("port 25", "port 26"));
         number_parts(&mut new, 3);
         assert_eq!(new.firewall.as_ref().unwrap().rule_epoch, 3);
         assert!(keeps_decisions(&old, &new));

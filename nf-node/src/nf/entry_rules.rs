@@ -17,8 +17,8 @@ use crate::nf::load_balancer::Choice;
 use crate::nf::mapping::{Ends, Mapping};
 use crate::nf::state_key::{self, KeyKind};
 use crate::nf::timeouts::Timeouts;
+use nearstate_store::flow::upkeep::{Ending, EntryRules, PoolPort};
 use nearstate_store::key::VALUE_BYTES;
-use nearstate_store::upkeep::{Ending, EntryRules, PoolPort};
 use nearstate_store::{Endpoint, Entry, Key, Value, Write};
 
 /// The last two words of a value count packets and bytes. No function reads or writes them.
@@ -62,7 +62,9 @@ fn endpoint_bytes(end: Endpoint) -> [u8; 6] {
 
 impl EntryRules for FunctionRules {
     fn end(&self, key: &Key, entry: &Entry, ending: &mut Ending) {
-        let (tenant, protocol, (a, b)) = (key.tenant(), key.protocol(), key.ends());
+        let tenant = key.tenant();
+        let protocol = key.protocol();
+        let (a, b) = key.ends();
         match KeyKind::of(key) {
             Some(KeyKind::NatOut) => {
                 let Mapping { to, pool, .. } = Mapping::decode(&entry.value);
@@ -105,8 +107,9 @@ impl EntryRules for FunctionRules {
         if KeyKind::of(key) != Some(KeyKind::NatIn) {
             return self.end(key, entry, ending);
         }
-        let (tenant, protocol, inside) =
-            (key.tenant(), key.protocol(), Mapping::decode(&entry.value).to);
+        let tenant = key.tenant();
+        let protocol = key.protocol();
+        let inside = Mapping::decode(&entry.value).to;
         let ends = Ends { tenant, protocol, inside, external: key.ends().0 };
         let Some(out) = look(&ends.out()) else { return };
         ending.unchanged = Some((ends.out(), out.version));

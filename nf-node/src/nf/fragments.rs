@@ -294,7 +294,8 @@ impl Record {
         let mut to = [0; 16];
         to.copy_from_slice(&bytes[8..24]);
         let ranges = core::array::from_fn(|number| {
-            let (from, to) = (word(40 + number * 4), word(42 + number * 4));
+            let from = word(40 + number * 4);
+            let to = word(42 + number * 4);
             Range { from: from & !MERGED, to, is_merged: from & MERGED != 0 }
         });
         Self {
@@ -388,7 +389,8 @@ impl Record {
     }
 
     fn fit(&self, piece: &Piece) -> Fit {
-        let (from, to) = (piece.from, piece.to());
+        let from = piece.from;
+        let to = piece.to();
         // Only the last fragment reaches the end, and none exceeds it.
         let contradicts = match (self.end, piece.is_last) {
             (0, false) => false,
@@ -438,7 +440,8 @@ impl Record {
         for at in 0..RANGES_MAX {
             let range = &mut self.ranges[at];
             if range.to == new.from || new.to == range.from {
-                let (from, to) = (range.from.min(new.from), range.to.max(new.to));
+                let from = range.from.min(new.from);
+                let to = range.to.max(new.to);
                 *range = Range { from, to, is_merged: true };
                 return true;
             }
@@ -473,7 +476,8 @@ impl Record {
             FlowTuple { protocol: self.protocol, source: unspecified, destination: unspecified };
         let leaves = self.departs(&tuple, None);
         let address = |end: Endpoint| end.ip();
-        let (source, destination) = (leaves.tuple.source, leaves.tuple.destination);
+        let source = leaves.tuple.source;
+        let destination = leaves.tuple.destination;
         let as_what = if self.flags & V6 == 0 {
             format!("from {} to {}", address(source), address(destination))
         } else if self.flags & SOURCE != 0 {

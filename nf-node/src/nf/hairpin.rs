@@ -26,8 +26,8 @@ use crate::nf::load_balancer::{Choice, Phase, segment};
 use crate::nf::state_key::{self, KeyKind};
 use crate::nf::timeouts::Timeouts;
 use crate::nf::{Changes, NetworkFunction, Packet};
+use crate::packet::headers::tcp::Segment;
 use crate::packet::parsed::Transport;
-use crate::packet::tcp::Segment;
 use crate::siphash::{HashKey, siphash};
 use crate::verdict::{DropReason, Verdict};
 use nearstate_placement::{FlowTuple, Side};
@@ -84,7 +84,8 @@ impl Hairpin {
     #[inline]
     #[must_use]
     pub fn has_address(&self, address: &Address) -> bool {
-        let (first, last) = (self.addresses.first(), self.addresses.last());
+        let first = self.addresses.first();
+        let last = self.addresses.last();
         first.is_some_and(|first| first <= address)
             && last.is_some_and(|last| address <= last)
             && self.addresses.binary_search(address).is_ok()
@@ -159,7 +160,8 @@ impl Hairpin {
     fn follow_client(
         &self,
         packet: &Packet<'_>,
-        (choice, version): (Choice, Version),
+        choice: Choice,
+        version: Version,
         changes: &mut Changes,
     ) {
         let Some((phase, answers)) = choice.phase.after_client(packet) else { return };
@@ -178,7 +180,8 @@ impl Hairpin {
     fn follow_service(
         &self,
         packet: &Packet<'_>,
-        (choice, version): (Choice, Version),
+        choice: Choice,
+        version: Version,
         changes: &mut Changes,
     ) {
         let Some(phase) = choice.phase.after_backend(packet) else { return };
@@ -196,8 +199,11 @@ impl NetworkFunction for Hairpin {
 
     #[inline]
     fn key(&self, packet: &Packet<'_>) -> Option<Key> {
-        let (tenant, tuple) = (packet.tenant, packet.tuple());
-        let (protocol, source, destination) = (tuple.protocol, tuple.source, tuple.destination);
+        let tenant = packet.tenant;
+        let tuple = packet.tuple();
+        let protocol = tuple.protocol;
+        let source = tuple.source;
+        let destination = tuple.destination;
         match self.way(packet) {
             Way::Request => Some(state_key::hairpin_out(tenant, protocol, source, destination)),
             Way::Answer => Some(state_key::hairpin_in(tenant, protocol, destination, source)),
@@ -217,9 +223,9 @@ impl NetworkFunction for Hairpin {
             (Way::Pass, _) => {}
             (Way::Forged, _) => return Verdict::Drop(DropReason::NatSource),
             (Way::Request, None) => return self.open(now, packet, changes),
-            (Way::Request, Some(known)) => {
-                self.follow_client(packet, known, changes);
-                packet.tuple_mut().source = known.0.to;
+            (Way::Request, Some((choice, version))) => {
+                self.follow_client(packet, choice, version, changes);
+                packet.tuple_mut().source = choice.to;
             }
             (Way::Answer, None) => {
                 return Verdict::Drop(match packet.parsed.transport {
@@ -227,9 +233,9 @@ impl NetworkFunction for Hairpin {
                     _ => DropReason::NoState,
                 });
             }
-            (Way::Answer, Some(known)) => {
-                self.follow_service(packet, known, changes);
-                packet.tuple_mut().destination = known.0.to;
+            (Way::Answer, Some((choice, version))) => {
+                self.follow_service(packet, choice, version, changes);
+                packet.tuple_mut().destination = choice.to;
             }
         }
         Verdict::Forward
@@ -238,7 +244,8 @@ impl NetworkFunction for Hairpin {
 
 /// Describes an entry, or its absence, to operators.
 pub(crate) fn describe(key: &Key, value: Option<&Value>) -> String {
-    let ((end, service), to) = (key.ends(), value.map(|value| Choice::decode(value).to));
+    let (end, service) = key.ends();
+    let to = value.map(|value| Choice::decode(value).to);
     match (KeyKind::of(key) == Some(KeyKind::HairpinOut), to) {
         (true, Some(to)) => format!("inside client {end} reaches service {service} as {to}"),
         (true, None) => format!("inside client {end} has not reached service {service} yet"),

@@ -40,8 +40,8 @@ use crate::nf::maglev::{BACKENDS_MAX, Maglev, Share, TABLE_SIZE, is_usable_size}
 use crate::nf::state_key::{self, KeyKind};
 use crate::nf::timeouts::Timeouts;
 use crate::nf::{Changes, NetworkFunction, Packet};
+use crate::packet::headers::tcp::Segment;
 use crate::packet::parsed::Transport;
-use crate::packet::tcp::Segment;
 use crate::siphash::{HashKey, siphash};
 use crate::verdict::{DropReason, Verdict};
 use nearstate_placement::Side;
@@ -374,7 +374,7 @@ impl LoadBalancer {
             && self.holds(service, choice)
             && !(opens_another(choice) && self.is_drained(service, choice))
         {
-            self.follow_client(packet, (choice, version), changes);
+            self.follow_client(packet, choice, version, changes);
             packet.tuple_mut().destination = choice.to;
             return Verdict::Forward;
         }
@@ -405,8 +405,10 @@ impl LoadBalancer {
         old: Option<(Choice, Version)>,
         changes: &mut Changes,
     ) {
-        let (tenant, protocol) = (packet.tenant, packet.tuple().protocol);
-        let (client, service) = (packet.tuple().source, packet.tuple().destination);
+        let tenant = packet.tenant;
+        let protocol = packet.tuple().protocol;
+        let client = packet.tuple().source;
+        let service = packet.tuple().destination;
         let key = state_key::balance(tenant, protocol, client, service);
         let reply = |backend| state_key::balance_reply(tenant, protocol, client, backend);
         match old {
@@ -429,12 +431,15 @@ impl LoadBalancer {
     fn follow_client(
         &self,
         packet: &Packet<'_>,
-        (choice, version): (Choice, Version),
+        choice: Choice,
+        version: Version,
         changes: &mut Changes,
     ) {
         let Some((phase, reply)) = choice.phase.after_client(packet) else { return };
-        let (tenant, protocol) = (packet.tenant, packet.tuple().protocol);
-        let (client, service) = (packet.tuple().source, packet.tuple().destination);
+        let tenant = packet.tenant;
+        let protocol = packet.tuple().protocol;
+        let client = packet.tuple().source;
+        let service = packet.tuple().destination;
         let key = state_key::balance(tenant, protocol, client, service);
         changes.conditions.push(Condition::Version(key, version));
         changes.writes.push(Choice { phase, ..choice }.put(key, &self.timeouts));
@@ -449,11 +454,13 @@ impl LoadBalancer {
     fn follow_backend(
         &self,
         packet: &Packet<'_>,
-        (choice, version): (Choice, Version),
+        choice: Choice,
+        version: Version,
         changes: &mut Changes,
     ) {
         let Some(phase) = choice.phase.after_backend(packet) else { return };
-        let (client, backend) = (packet.tuple().destination, packet.tuple().source);
+        let client = packet.tuple().destination;
+        let backend = packet.tuple().source;
         let protocol = packet.tuple().protocol;
         let key = state_key::balance_reply(packet.tenant, protocol, client, backend);
         changes.conditions.push(Condition::Version(key, version));
@@ -475,8 +482,11 @@ impl NetworkFunction for LoadBalancer {
     }
 
     fn key(&self, packet: &Packet<'_>) -> Option<Key> {
-        let (tenant, tuple) = (packet.tenant, packet.tuple());
-        let (protocol, source, destination) = (tuple.protocol, tuple.source, tuple.destination);
+        let tenant = packet.tenant;
+        let tuple = packet.tuple();
+        let protocol = tuple.protocol;
+        let source = tuple.source;
+        let destination = tuple.destination;
         match packet.side {
             Side::Outside => self
                 .service(protocol, &destination)
@@ -500,7 +510,7 @@ impl NetworkFunction for LoadBalancer {
             (Side::Inside, None) => Verdict::Forward,
             (Side::Inside, Some(entry)) => {
                 let choice = Choice::decode(&entry.value);
-                self.follow_backend(packet, (choice, entry.version), changes);
+                self.follow_backend(packet, choice, entry.version, changes);
                 packet.tuple_mut().source = choice.to;
                 Verdict::Forward
             }
@@ -510,7 +520,8 @@ impl NetworkFunction for LoadBalancer {
 
 /// Describes an entry of a balanced flow, or its absence, to operators.
 pub(crate) fn describe(key: &Key, value: Option<&Value>) -> String {
-    let ((client, other), choice) = (key.ends(), value.map(Choice::decode));
+    let (client, other) = key.ends();
+    let choice = value.map(Choice::decode);
     let is_balance = KeyKind::of(key) == Some(KeyKind::Balance);
     match (is_balance, choice) {
         (true, Some(Choice { to, epoch, .. })) => {
@@ -532,7 +543,8 @@ fn check(services: &[Service]) -> Result<Vec<(u8, Endpoint)>, LoadBalancerError>
     }
     let mut all = vec![];
     for service in services {
-        let (service_address, count) = (service.address, service.backends.len());
+        let service_address = service.address;
+        let count = service.backends.len();
         if count > BACKENDS_MAX {
             return Err(LoadBalancerError::Backends { service: service_address, count });
         }

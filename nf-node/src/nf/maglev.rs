@@ -164,7 +164,8 @@ impl FreePlaces {
             if turn.next >= self.size {
                 turn.next -= self.size;
             }
-            let (word, bit) = (&mut self.taken[place / 64], 1 << (place % 64));
+            let word = &mut self.taken[place / 64];
+            let bit = 1 << (place % 64);
             if *word & bit == 0 {
                 *word |= bit;
                 self.free -= 1;
@@ -200,7 +201,8 @@ mod tests {
         for count in [1, 2, 3, 10, 100] {
             let table = Maglev::new(&backends(&vec![1; count]), TABLE_SIZE);
             let places = places(&table, count);
-            let (least, most) = (places.iter().min().unwrap(), places.iter().max().unwrap());
+            let least = places.iter().min().unwrap();
+            let most = places.iter().max().unwrap();
             assert!(most - least <= 1, "{count} backends: {least} to {most} places");
         }
     }
@@ -247,9 +249,11 @@ mod tests {
     fn the_table_does_not_depend_on_the_order_of_the_list() {
         let forth = backends(&[1, 5, 2, 7]);
         let back: Vec<_> = forth.iter().rev().copied().collect();
-        let (a, b) = (Maglev::new(&forth, 4099), Maglev::new(&back, 4099));
+        let a = Maglev::new(&forth, 4099);
+        let b = Maglev::new(&back, 4099);
         for hash in 0..4099 {
-            let (x, y) = (a.choose(hash).unwrap(), b.choose(hash).unwrap());
+            let x = a.choose(hash).unwrap();
+            let y = b.choose(hash).unwrap();
             assert_eq!(forth[x].endpoint, back[y].endpoint, "place {hash}");
         }
     }

@@ -27,7 +27,7 @@
 //! Segments from other remote ends never change the phase, because any host can send them. No
 //! segment changes the phase twice.
 
-use crate::packet::tcp::Segment;
+use crate::packet::headers::tcp::Segment;
 
 /// The phase of a mapping's connections. See the module's text. Stored entries contain these
 /// numbers, so they never change.

@@ -37,8 +37,8 @@ pub(crate) mod test_store;
 pub mod timeouts;
 
 use crate::nf::state_key::KeyKind;
+use crate::packet::headers::tcp::flags::RST;
 use crate::packet::parsed::{Parsed, Transport};
-use crate::packet::tcp::flags::RST;
 use crate::verdict::Verdict;
 use nearstate_placement::{FlowTuple, Side};
 use nearstate_store::{Entry, Key, TenantId, Time, Transaction};
@@ -159,7 +159,8 @@ mod tests {
     /// R4787-6, R4787-12, R5508-6, R7857-9.
     #[test]
     fn errors_and_resets_keep_no_entry_alive_and_only_outbound_packets_keep_mappings_alive() {
-        let (a, b) = ("10.0.0.1:1000", "192.0.2.1:80");
+        let a = "10.0.0.1:1000";
+        let b = "192.0.2.1:80";
         let rows = [
             (udp(a, b), true),
             (tcp(SYN, a, b), true),
@@ -173,7 +174,8 @@ mod tests {
         ];
         let tenant = TenantId(0);
         for (parsed, expected) in rows {
-            let (side, tuple) = (Side::Inside, parsed.tuple);
+            let side = Side::Inside;
+            let tuple = parsed.tuple;
             let mut translated = None;
             let translated = &mut translated;
             let frame = &[][..];

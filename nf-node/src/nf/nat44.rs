@@ -23,7 +23,7 @@
 //! endpoint. The two passes need state of two slots, and each reads its own. [`Nat::is_own`] tells
 //! a pipe when a packet needs the second pass.
 //!
-//! *Addresses.* The NAT has one or more rows of addresses ([`nearstate_store::pool_spec`]). The
+//! *Addresses.* The NAT has one or more rows of addresses ([`nearstate_store::pools::spec`]). The
 //! store chooses the row of a new mapping, so transactions name only the NAT, by its first row.
 //!
 //! *Static mappings* are configuration ([`StaticMap`]). They need no state, never end, and allow
@@ -48,10 +48,10 @@ use crate::nf::mapping_life::{self, Life};
 use crate::nf::state_key::{self, KeyKind};
 use crate::nf::timeouts::{DNS_PORT, Timeouts};
 use crate::nf::{Changes, NetworkFunction, Packet};
+use crate::packet::headers::tcp::Segment;
+use crate::packet::headers::udp;
 use crate::packet::parsed::Transport;
 use crate::packet::prefix::Prefix;
-use crate::packet::tcp::Segment;
-use crate::packet::udp;
 use crate::verdict::{DropReason, Verdict};
 use core::net::Ipv4Addr;
 use nearstate_placement::{FlowTuple, Side, StaticMap};
@@ -161,9 +161,12 @@ impl<I: Inside> Nat<I> {
     pub fn of(inside: I, pool: PoolSpec) -> Self {
         // `PoolSpec::new` accepts no pool without addresses.
         let addresses = pool.addresses();
-        let (lowest, highest) = (addresses[0].into(), addresses[addresses.len() - 1].into());
-        let (timeouts, static_map) = (Timeouts::default(), StaticMap::default());
-        let (later_rows, untranslated) = (vec![], vec![]);
+        let lowest = addresses[0].into();
+        let highest = addresses[addresses.len() - 1].into();
+        let timeouts = Timeouts::default();
+        let static_map = StaticMap::default();
+        let later_rows = vec![];
+        let untranslated = vec![];
         Self { inside, pool, later_rows, lowest, highest, timeouts, static_map, untranslated }
     }
 
@@ -284,7 +287,8 @@ impl<I: Inside> Nat<I> {
     /// Requests a new mapping: a port, and the two entries that contain it.
     fn open(&self, packet: &Packet<'_>, changes: &mut Changes) -> Verdict {
         let protocol = I::external_protocol(packet.tuple().protocol);
-        let (inside, pool) = (packet.tuple().source, self.pool.id());
+        let inside = packet.tuple().source;
+        let pool = self.pool.id();
         let (life, remote) = match protocol {
             6 => (Life::Opening, self.inside.remote(&packet.tuple().destination)),
             udp::PROTOCOL if is_to_dns_server(packet) => (Life::Query, Remote::default()),
@@ -301,7 +305,8 @@ impl<I: Inside> Nat<I> {
 
     /// Returns the request for an external port of an inside endpoint.
     pub(crate) fn take(&self, protocol: u8, inside: &Endpoint, wish: Wish) -> Take {
-        let (pool, holder) = (self.pool.id(), self.pool.holder_of(&inside.address));
+        let pool = self.pool.id();
+        let holder = self.pool.holder_of(&inside.address);
         // The pipe replaces `dice` by a random number.
         Take { pool, protocol, holder, like_port: inside.port, dice: 0, wish }
     }
@@ -316,7 +321,8 @@ impl<I: Inside> Nat<I> {
     fn follow_inside(
         &self,
         packet: &Packet<'_>,
-        (entry, mapping): (&Entry, &Mapping),
+        entry: &Entry,
+        mapping: &Mapping,
         changes: &mut Changes,
     ) {
         let Transport::Tcp { flags } = packet.parsed.transport else { return };
@@ -331,7 +337,7 @@ impl<I: Inside> Nat<I> {
         let moved = Mapping { life: turn.life, remote, ..*mapping };
         let key = state_key::nat_out(packet.tenant, 6, packet.tuple().source);
         changes.conditions.push(Condition::Version(key, entry.version));
-        self.move_on(packet.tenant, (packet.tuple().source, mapping.to), moved, changes);
+        self.move_on(packet.tenant, packet.tuple().source, mapping.to, moved, changes);
     }
 
     /// Updates the phase of a mapping after a TCP segment from outside.
@@ -339,7 +345,8 @@ impl<I: Inside> Nat<I> {
     fn follow_outside(
         &self,
         packet: &Packet<'_>,
-        (entry, mapping): (&Entry, &Mapping),
+        entry: &Entry,
+        mapping: &Mapping,
         changes: &mut Changes,
     ) {
         let Transport::Tcp { flags } = packet.parsed.transport else { return };
@@ -355,14 +362,15 @@ impl<I: Inside> Nat<I> {
         let external = packet.tuple().destination;
         let key = state_key::nat_in(packet.tenant, 6, external);
         changes.conditions.push(Condition::Version(key, entry.version));
-        self.move_on(packet.tenant, (mapping.to, external), moved, changes);
+        self.move_on(packet.tenant, mapping.to, external, moved, changes);
     }
 
     /// Requests that both entries of a TCP mapping are written.
     fn move_on(
         &self,
         tenant: TenantId,
-        (inside, external): (Endpoint, Endpoint),
+        inside: Endpoint,
+        external: Endpoint,
         mapping: Mapping,
         changes: &mut Changes,
     ) {
@@ -378,7 +386,8 @@ impl<I: Inside> Nat<I> {
     fn note_use(
         &self,
         packet: &Packet<'_>,
-        (entry, mapping): (&Entry, &Mapping),
+        entry: &Entry,
+        mapping: &Mapping,
         changes: &mut Changes,
     ) {
         let protocol = I::external_protocol(packet.tuple().protocol);
@@ -391,7 +400,8 @@ impl<I: Inside> Nat<I> {
             Some(grant) => (grant.put_into(used), grant.lifetime_s),
             None => (used, 0),
         };
-        let (fill, ttl_s) = (Fill::default(), granted_s.max(self.idle_s(protocol)));
+        let fill = Fill::default();
+        let ttl_s = granted_s.max(self.idle_s(protocol));
         changes.conditions.push(Condition::Version(key, entry.version));
         changes.writes.push(Write::Put { key, value, fill, ttl_s });
     }
@@ -434,7 +444,8 @@ impl<I: Inside> NetworkFunction for Nat<I> {
 
     #[inline(always)]
     fn key(&self, packet: &Packet<'_>) -> Option<Key> {
-        let (tenant, tuple) = (packet.tenant, packet.tuple());
+        let tenant = packet.tenant;
+        let tuple = packet.tuple();
         match self.way(packet, tuple) {
             Way::Out => {
                 let protocol = I::external_protocol(tuple.protocol);
@@ -462,13 +473,13 @@ impl<I: Inside> NetworkFunction for Nat<I> {
                 Side::Inside => {
                     let is_still_query = mapping.life == Life::Query && is_to_dns_server(packet);
                     if mapping.life.awaits_use() && !is_still_query {
-                        self.note_use(packet, (entry, &mapping), changes);
+                        self.note_use(packet, entry, &mapping, changes);
                     }
-                    self.follow_inside(packet, (entry, &mapping), changes);
+                    self.follow_inside(packet, entry, &mapping, changes);
                     self.inside.send_out(packet, mapping.to);
                 }
                 Side::Outside => {
-                    self.follow_outside(packet, (entry, &mapping), changes);
+                    self.follow_outside(packet, entry, &mapping, changes);
                     packet.is_invited =
                         Grant::is_in(&entry.value) || is_of_open_connection(packet, &mapping);
                     self.inside.let_in(packet, mapping.to);
@@ -482,13 +493,15 @@ impl<I: Inside> NetworkFunction for Nat<I> {
 
 /// Describes an entry of a mapping, or its absence, to operators.
 pub(crate) fn describe(key: &Key, value: Option<&Value>) -> String {
-    let ((end, _), mapping) = (key.ends(), value.map(Mapping::decode));
+    let (end, _) = key.ends();
+    let mapping = value.map(Mapping::decode);
     let is_out = KeyKind::of(key) == Some(KeyKind::NatOut);
     match (is_out, mapping) {
         (true, Some(Mapping { to, pool, life, .. })) => {
             let asked = value.and_then(Grant::of).filter(|grant| grant.lifetime_s > 0);
             let asked = asked.map(|grant| format!("; requested by PCP for {} s", grant.lifetime_s));
-            let (life, asked) = (life.name(), asked.unwrap_or_default());
+            let life = life.name();
+            let asked = asked.unwrap_or_default();
             format!("inside endpoint {end} is mapped to {to} of {pool}; {life}{asked}")
         }
         (true, None) => format!("inside endpoint {end} has no mapping"),

@@ -25,9 +25,9 @@ mod tests;
 
 use crate::nf::Packet;
 use crate::nf::nat44::{Inside, Nat, Remote, Way};
+use crate::packet::headers::{ipv4, ipv6};
 use crate::packet::nat64_prefix::Nat64Prefix;
 use crate::packet::parsed::IpVersion;
-use crate::packet::{ipv4, ipv6};
 use crate::verdict::DropReason;
 use core::net::Ipv4Addr;
 use nearstate_placement::{FlowTuple, Side};

@@ -83,10 +83,12 @@ impl Net {
 
     fn packet(
         &self,
-        (side, protocol): (Side, u8),
+        side: Side,
+        protocol: u8,
         is_query: bool,
         flags: u8,
-        (source, to): (Endpoint, Endpoint),
+        source: Endpoint,
+        to: Endpoint,
     ) -> Parsed {
         let transport = match protocol {
             1 => Transport::Echo { request: is_query },
@@ -130,7 +132,7 @@ pub(crate) fn run(chain: &Chain, net: &Net, events: &[Event]) {
     let mut store = TestStore::new(chain);
     let mut model = Model::default();
     for event in events {
-        step(chain, (&mut store, net), &mut model, event);
+        step(chain, &mut store, net, &mut model, event);
         check_bijection(&store, &model);
     }
     store.idle_out();
@@ -142,12 +144,13 @@ fn takes(changes: &Changes) -> bool {
     changes.writes.iter().any(|write| matches!(write, Write::Take(_)))
 }
 
-fn step(chain: &Chain, (store, net): (&mut TestStore, &Net), model: &mut Model, event: &Event) {
+fn step(chain: &Chain, store: &mut TestStore, net: &Net, model: &mut Model, event: &Event) {
     match *event {
         Event::Out { protocol, host, port, remote, flags } => {
-            let (inside, to) = (net.host(host, port), Endpoint::v4([192, 0, 2, remote], 80));
-            let ends = (inside, net.seen(to));
-            let packet = net.packet((Side::Inside, protocol), true, flags, ends);
+            let inside = net.host(host, port);
+            let to = Endpoint::v4([192, 0, 2, remote], 80);
+
+            let packet = net.packet(Side::Inside, protocol, true, flags, inside, net.seen(to));
             let (sent, _) = store.send(chain, Side::Inside, &packet);
             match model.mappings.get(&(protocol, inside)) {
                 Some(external) => {
@@ -169,7 +172,7 @@ fn step(chain: &Chain, (store, net): (&mut TestStore, &Net), model: &mut Model, 
         Event::In { protocol, which, remote, flags } => {
             let Some((inside, external)) = model.nth(protocol, which) else { return };
             let from = Endpoint::v4([192, 0, 2, remote], 80);
-            let packet = net.packet((Side::Outside, protocol), false, flags, (from, external));
+            let packet = net.packet(Side::Outside, protocol, false, flags, from, external);
             let (sent, changes) = store.send(chain, Side::Outside, &packet);
             let sent = sent.unwrap();
             assert_eq!(sent.destination, inside, "N1: the way back");
@@ -181,25 +184,28 @@ fn step(chain: &Chain, (store, net): (&mut TestStore, &Net), model: &mut Model, 
         Event::InToUnknown { protocol, last, port } => {
             let pool = chain.pools()[0].addresses();
             let external = Endpoint::v4(pool[usize::from(last) % pool.len()].octets(), port);
-            let ends = (Endpoint::v4([192, 0, 2, 9], 80), external);
-            let packet = net.packet((Side::Outside, protocol), false, SYN, ends);
+            let remote = Endpoint::v4([192, 0, 2, 9], 80);
+            let packet = net.packet(Side::Outside, protocol, false, SYN, remote, external);
             let (sent, changes) = store.send(chain, Side::Outside, &packet);
             let expected = model.inside_of(protocol, external).ok_or(DropReason::NoMapping);
             assert_eq!(sent.map(|tuple| tuple.destination), expected);
             assert!(changes.is_empty(), "N7");
         }
         Event::Error { protocol, which, is_outbound } => {
-            let Some(ends) = model.nth(protocol, which) else { return };
-            step_error(chain, (store, net), (protocol, is_outbound), ends);
+            let Some((inside, external)) = model.nth(protocol, which) else { return };
+            step_error(chain, store, net, protocol, is_outbound, inside, external);
         }
     }
 }
 
 fn step_error(
     chain: &Chain,
-    (store, net): (&mut TestStore, &Net),
-    (protocol, is_outbound): (u8, bool),
-    (inside, external): (Endpoint, Endpoint),
+    store: &mut TestStore,
+    net: &Net,
+    protocol: u8,
+    is_outbound: bool,
+    inside: Endpoint,
+    external: Endpoint,
 ) {
     let inner = if is_outbound { net.protocol_inside(protocol) } else { protocol };
     let transport =

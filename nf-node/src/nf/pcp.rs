@@ -34,9 +34,9 @@ use crate::nf::nat64::Nat64;
 use crate::nf::rules::{Action, RuleSet};
 use crate::nf::timeouts::LifetimeError;
 use crate::nf::{Changes, state_key};
-use crate::packet::pcp::{ErrorCode, Map, Reply};
+use crate::packet::headers::pcp::{ErrorCode, Map, Reply};
 use nearstate_placement::{FlowTuple, Side};
-use nearstate_store::lifetimes::TTL_MAX_S;
+use nearstate_store::table::lifetimes::TTL_MAX_S;
 use nearstate_store::{
     Address, Condition, Endpoint, Entry, Key, SlotId, TenantId, Value, Wish, Write,
 };
@@ -69,8 +69,10 @@ impl PcpConfig {
     /// # Errors
     /// Returns an error if the lifetime is too short or too long.
     pub fn check(&self) -> Result<(), LifetimeError> {
-        let (key, found) = ("pcp.lifetime_max_s", self.lifetime_max_s);
-        let (least, most) = (LIFETIME_S_MIN, TTL_MAX_S);
+        let key = "pcp.lifetime_max_s";
+        let found = self.lifetime_max_s;
+        let least = LIFETIME_S_MIN;
+        let most = TTL_MAX_S;
         if (least..=most).contains(&found) {
             return Ok(());
         }
@@ -241,10 +243,10 @@ impl PcpServer {
     ) -> Option<Reply> {
         match (&self.nat, &self.nat64) {
             (Some(nat), _) if ask.host.ipv4().is_some() => {
-                self.answer_of(nat, moment, (ask, entry), changes)
+                self.answer_of(nat, moment, ask, entry, changes)
             }
             (_, Some(nat)) if ask.host.ipv4().is_none() => {
-                self.answer_of(nat, moment, (ask, entry), changes)
+                self.answer_of(nat, moment, ask, entry, changes)
             }
             _ => Some(ErrorCode::NotAuthorized.into()),
         }
@@ -254,7 +256,8 @@ impl PcpServer {
         &self,
         nat: &Nat<I>,
         moment: Moment,
-        (ask, entry): (Ask<'_>, Option<&Entry>),
+        ask: Ask<'_>,
+        entry: Option<&Entry>,
         changes: &mut Changes,
     ) -> Option<Reply> {
         let map = ask.map;
@@ -278,7 +281,9 @@ impl PcpServer {
         // Packets refresh the lifetime of `nat-out`. The lifetime of `nat-in` ends the grant.
         let ttls = [lifetime_s.max(nat.idle_s(map.protocol)), lifetime_s];
         let Some(entry) = entry else {
-            let (pool, life, remote) = (nat.pool().id(), Life::Unused, Remote::default());
+            let pool = nat.pool().id();
+            let life = Life::Unused;
+            let remote = Remote::default();
             let value_for = |to| grant.put_into(Mapping { to, pool, life, remote }.encode());
             let take = nat.take(map.protocol, &ask.inside(), ask.wish());
             ask.ends(UNCHOSEN).open(take, value_for, ttls, changes);

@@ -282,8 +282,10 @@ fn parse_ends(
     protocol: RuleProtocol,
 ) -> Result<(RuleEnd, RuleEnd), RuleError> {
     let has_ports = matches!(protocol, RuleProtocol::Tcp | RuleProtocol::Udp);
-    let (mut source, mut destination) = (RuleEnd::default(), RuleEnd::default());
-    let (mut from_seen, mut to_seen) = (false, false);
+    let mut source = RuleEnd::default();
+    let mut destination = RuleEnd::default();
+    let mut from_seen = false;
+    let mut to_seen = false;
     while let Some(word) = words.next_if_any() {
         match word {
             "from" if !from_seen && !to_seen => {

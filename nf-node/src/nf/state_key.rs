@@ -317,15 +317,16 @@ mod tests {
 
     #[test]
     fn a_flow_without_ports_is_described_without_them() {
-        let (a, b) = (Endpoint::v4([10, 0, 0, 1], 0), Endpoint::v4([192, 0, 2, 1], 0));
+        let a = Endpoint::v4([10, 0, 0, 1], 0);
+        let b = Endpoint::v4([192, 0, 2, 1], 0);
         let key = firewall(TenantId(0), &FlowTuple { protocol: 50, source: a, destination: b });
         assert_eq!(words(&key), "the flow esp 10.0.0.1 <-> 192.0.2.1");
     }
 
     #[test]
     fn keys_of_clients_inside_name_client_and_service() {
-        let (client, service) =
-            (Endpoint::v4([10, 0, 0, 1], 1000), Endpoint::v4([192, 0, 2, 1], 80));
+        let client = Endpoint::v4([10, 0, 0, 1], 1000);
+        let service = Endpoint::v4([192, 0, 2, 1], 80);
         for (kind, number, key) in [
             (KeyKind::HairpinOut, 11, hairpin_out(TENANT, 6, client, service)),
             (KeyKind::HairpinIn, 12, hairpin_in(TENANT, 6, client, service)),

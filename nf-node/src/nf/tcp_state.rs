@@ -24,7 +24,7 @@
 //! of four minutes. So a forged RST cuts a connection only if both ends are then silent for four
 //! minutes.
 
-pub use crate::packet::tcp::Segment;
+pub use crate::packet::headers::tcp::Segment;
 
 /// The state of a connection. Stored entries contain these numbers, so they never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -10,7 +10,7 @@ use crate::packet::parsed::{IpVersion, Parsed, Transport};
 use crate::verdict::{DropReason, Verdict};
 use core::net::{IpAddr, SocketAddr};
 use nearstate_placement::{FlowTuple, Side, Steering};
-use nearstate_store::upkeep::{Ending, EntryRules};
+use nearstate_store::flow::upkeep::{Ending, EntryRules};
 use nearstate_store::{
     Condition, Endpoint, Entry, Fill, Key, SlotId, Take, Time, Value, Version, Write,
 };
@@ -231,7 +231,8 @@ fn split(
 }
 
 fn filled(key: Key, value: Value, fill: Fill, taken: Option<[u8; 6]>) -> (Key, Value) {
-    let (mut key, mut value) = (key.to_bytes(), value.to_bytes());
+    let mut key = key.to_bytes();
+    let mut value = value.to_bytes();
     for (at, bytes) in [(fill.key_at, &mut key[..]), (fill.value_at, &mut value[..])] {
         if let Some(at) = at {
             let taken = taken.expect("a fill follows a take");

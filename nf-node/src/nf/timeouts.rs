@@ -4,9 +4,9 @@
 //! together. Values below the minimum of an RFC are refused.
 
 use crate::duration;
-use crate::packet::udp;
-use nearstate_store::lifetimes::TTL_MAX_S;
-use nearstate_store::upkeep::{SOFT_STATE_MS, SoftTerms};
+use crate::packet::headers::udp;
+use nearstate_store::flow::upkeep::{SOFT_STATE_MS, SoftTerms};
+use nearstate_store::table::lifetimes::TTL_MAX_S;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 

@@ -1,7 +1,8 @@
 //! Builds packets in one line, for tests, benchmarks and generated traffic.
 //!
 //! ```
-//! use nearstate_nf_node::packet::{PacketBuilder, parse, tcp::flags};
+//! use nearstate_nf_node::packet::headers::tcp::flags;
+//! use nearstate_nf_node::packet::{PacketBuilder, parse};
 //! use nearstate_store::Endpoint;
 //!
 //! let (client, server) = (Endpoint::v4([10, 0, 0, 1], 4000), Endpoint::v4([192, 0, 2, 1], 80));
@@ -13,14 +14,14 @@
 //! This allocates, so it is not for the packet path.
 
 use crate::packet::checksum::pseudo_header;
-use crate::packet::ethernet::{self, EthernetFrame, MacAddress};
-use crate::packet::icmp::{self, IcmpMessage};
-use crate::packet::icmp_message;
-use crate::packet::icmpv6::{self, Icmpv6Message};
-use crate::packet::ipv4::{self, Ipv4Packet};
-use crate::packet::ipv6::{self, Ipv6Packet};
-use crate::packet::tcp::{self, TcpSegment};
-use crate::packet::udp::{self, UdpDatagram};
+use crate::packet::headers::ethernet::{self, EthernetFrame, MacAddress};
+use crate::packet::headers::icmp::{self, IcmpMessage};
+use crate::packet::headers::icmp_message;
+use crate::packet::headers::icmpv6::{self, Icmpv6Message};
+use crate::packet::headers::ipv4::{self, Ipv4Packet};
+use crate::packet::headers::ipv6::{self, Ipv6Packet};
+use crate::packet::headers::tcp::{self, TcpSegment};
+use crate::packet::headers::udp::{self, UdpDatagram};
 use core::net::IpAddr;
 use nearstate_store::Endpoint;
 
@@ -398,13 +399,15 @@ impl PacketBuilder {
     }
 
     fn checksum(&self, bytes: &[u8]) -> u16 {
-        let (protocol, len) = (self.protocol(), bytes.len());
+        let protocol = self.protocol();
+        let len = bytes.len();
         let pseudo = match self.addresses() {
             (IpAddr::V4(source), IpAddr::V4(destination)) => {
                 pseudo_header(&source.octets(), &destination.octets(), protocol, len)
             }
             _ => {
-                let (source, destination) = (self.source.address, self.destination.address);
+                let source = self.source.address;
+                let destination = self.destination.address;
                 pseudo_header(&source.octets(), &destination.octets(), protocol, len)
             }
         };

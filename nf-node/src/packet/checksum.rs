@@ -89,13 +89,15 @@ impl Sum {
     #[must_use]
     pub fn change<const N: usize>(self, old: &[u8; N], new: &[u8; N]) -> Self {
         const { assert!(N.is_multiple_of(4), "addresses are whole words of four bytes") };
-        let ((old, old_rest), (new, new_rest)) = (old.as_chunks::<8>(), new.as_chunks::<8>());
+        let (old, old_rest) = old.as_chunks::<8>();
+        let (new, new_rest) = new.as_chunks::<8>();
         let words = old.iter().zip(new).fold(self, |sum, (old, new)| {
             sum.add(!u64::from_le_bytes(*old)).add(u64::from_le_bytes(*new))
         });
         match (old_rest.first_chunk(), new_rest.first_chunk()) {
             (Some(old), Some(new)) => {
-                let (old, new) = (u32::from_le_bytes(*old), u32::from_le_bytes(*new));
+                let old = u32::from_le_bytes(*old);
+                let new = u32::from_le_bytes(*new);
                 words.add(u64::from(!old)).add(u64::from(new))
             }
             _ => words,

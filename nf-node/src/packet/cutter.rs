@@ -1,11 +1,11 @@
 //! Cuts packets into fragments like a router (RFC 791 section 2.3, RFC 8200 section 4.5), for
 //! tests, benchmarks and generated traffic. This allocates, so it is not for the packet path.
 
-use crate::packet::ethernet;
 use crate::packet::fragment::UNIT_BYTES;
+use crate::packet::headers::ethernet;
+use crate::packet::headers::ipv4::{self, Ipv4Packet};
+use crate::packet::headers::ipv6::{self, Ipv6Packet};
 use crate::packet::integers::{set_u16, set_u32};
-use crate::packet::ipv4::{self, Ipv4Packet};
-use crate::packet::ipv6::{self, Ipv6Packet};
 
 /// Bytes of an IPv6 fragment header.
 const FRAGMENT_HEADER_BYTES: usize = 8;
@@ -26,7 +26,8 @@ pub fn cut(frame: &[u8], ident: u32, cuts: &[u16]) -> Vec<Vec<u8>> {
         let packet = Ipv6Packet::new_checked(&frame[ip..]).expect("an IPv6 packet");
         (ipv6::HEADER_BYTES, ip + packet.total_len())
     };
-    let (head, payload) = (&frame[..ip + header_len], &frame[ip + header_len..end]);
+    let head = &frame[..ip + header_len];
+    let payload = &frame[ip + header_len..end];
     let inside = cuts.iter().map(|cut| usize::from(*cut) * UNIT_BYTES).filter(|at| {
         assert!(*at > 0, "a fragment is not empty");
         *at < payload.len()
@@ -36,7 +37,8 @@ pub fn cut(frame: &[u8], ident: u32, cuts: &[u16]) -> Vec<Vec<u8>> {
     let pieces = starts.iter().copied().zip(ends);
     let piece = |(from, to): (usize, usize)| {
         assert!(from < to, "cuts are ascending");
-        let (offset, more) = (from / UNIT_BYTES, to < payload.len());
+        let offset = from / UNIT_BYTES;
+        let more = to < payload.len();
         let word = Word { offset: offset as u16, more };
         if ether_type == ethernet::TYPE_IPV4 {
             piece_v4(head, ip, &payload[from..to], word)

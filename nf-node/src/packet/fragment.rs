@@ -13,14 +13,15 @@
 //! `fragments_of_protocols_without_ports_are_parsed_as_fragments_only_over_ipv6`.
 
 use crate::frame::FRAME_BYTES;
-use crate::packet::icmp::{self, IcmpMessage};
-use crate::packet::icmpv6::{self, Icmpv6Message};
-use crate::packet::ipv4::Ipv4Packet;
+use crate::packet::ends::Ends;
+use crate::packet::headers::icmp::{self, IcmpMessage};
+use crate::packet::headers::icmpv6::{self, Icmpv6Message};
+use crate::packet::headers::ipv4::Ipv4Packet;
+use crate::packet::headers::tcp::{self, TcpSegment};
+use crate::packet::headers::udp::{self, UdpDatagram};
+use crate::packet::headers::{ethernet, icmp_message, ipv4, ipv6};
 use crate::packet::parse::{can_be_carried, checked_ipv4, checked_ipv6};
 use crate::packet::parsed::{IpVersion, Parsed, Transport};
-use crate::packet::tcp::{self, TcpSegment};
-use crate::packet::udp::{self, UdpDatagram};
-use crate::packet::{ethernet, icmp_message, ipv4, ipv6};
 use crate::verdict::DropReason;
 use nearstate_placement::FlowTuple;
 use nearstate_placement::protocol::has_ports;
@@ -109,7 +110,7 @@ struct Header {
     end: usize,
     protocol: u8,
     /// Source and destination, with port 0.
-    ends: (Endpoint, Endpoint),
+    ends: Ends<Endpoint>,
     ident: u32,
 }
 
@@ -137,7 +138,8 @@ pub fn parse_fragment(frame: &[u8]) -> Result<Fragment, DropReason> {
 fn header_v4(frame: &[u8], ip: usize) -> Result<(Header, Piece), DropReason> {
     let packet = checked_ipv4(&frame[ip..])?;
     let header_len = packet.header_len();
-    let (source, destination) = (packet.source().octets(), packet.destination().octets());
+    let source = packet.source().octets();
+    let destination = packet.destination().octets();
     if !packet.is_fragment() {
         return Err(DropReason::Fragment);
     }
@@ -148,15 +150,17 @@ fn header_v4(frame: &[u8], ip: usize) -> Result<(Header, Piece), DropReason> {
         transport_at: ip + header_len,
         end: ip + packet.total_len(),
         protocol: packet.protocol(),
-        ends: (Endpoint::v4(source, 0), Endpoint::v4(destination, 0)),
+        ends: Ends { source: Endpoint::v4(source, 0), destination: Endpoint::v4(destination, 0) },
         ident: packet.ident().into(),
     };
     Ok((header, piece))
 }
 
 fn piece_v4(packet: &Ipv4Packet<&[u8]>) -> Result<Piece, DropReason> {
-    let (word, header_len) = (packet.flags_offset(), packet.header_len());
-    let (from, is_last) = (word & ipv4::OFFSET_MASK, word & ipv4::MORE_FRAGMENTS == 0);
+    let word = packet.flags_offset();
+    let header_len = packet.header_len();
+    let from = word & ipv4::OFFSET_MASK;
+    let is_last = word & ipv4::MORE_FRAGMENTS == 0;
     Piece::new(from, packet.total_len() - header_len, is_last, header_len)
 }
 
@@ -170,9 +174,11 @@ pub(crate) fn check_piece_v4(packet: &[u8]) -> Result<(), DropReason> {
 fn header_v6(frame: &[u8], ip: usize) -> Result<(Header, Piece), DropReason> {
     let packet = checked_ipv6(&frame[ip..])?;
     let end = ip + packet.total_len();
-    let (source, destination) = (packet.source().octets(), packet.destination().octets());
+    let source = packet.source().octets();
+    let destination = packet.destination().octets();
     let fragment = ipv6::fragment_header(&frame[ip..end])?;
-    let (at, unfragmented) = (ip + fragment.end(), fragment.at - ipv6::HEADER_BYTES);
+    let at = ip + fragment.end();
+    let unfragmented = fragment.at - ipv6::HEADER_BYTES;
     let piece = Piece::new(fragment.offset, end - at, !fragment.more, unfragmented)?;
     let (transport_at, protocol) = if piece.is_first() {
         let upper = ipv6::skip_extensions(&frame[ip..end])?;
@@ -186,7 +192,10 @@ fn header_v6(frame: &[u8], ip: usize) -> Result<(Header, Piece), DropReason> {
         transport_at,
         end,
         protocol,
-        ends: (Endpoint::new(source.into(), 0), Endpoint::new(destination.into(), 0)),
+        ends: Ends {
+            source: Endpoint::new(source.into(), 0),
+            destination: Endpoint::new(destination.into(), 0),
+        },
         ident: fragment.ident,
     };
     Ok((header, piece))
@@ -196,10 +205,10 @@ impl Header {
     fn fragment(
         &self,
         piece: Piece,
-        (source_port, destination_port): (u16, u16),
+        ports: Ends<u16>,
         transport: Transport,
     ) -> Result<Fragment, DropReason> {
-        let (source, destination) = self.ends;
+        let Ends { source, destination } = self.ends;
         let name = match self.version {
             IpVersion::V4 => self.protocol,
             IpVersion::V6 => ipv6::FRAGMENT,
@@ -207,8 +216,8 @@ impl Header {
         let protocol = if transport == Transport::LaterFragment { name } else { self.protocol };
         let tuple = FlowTuple {
             protocol,
-            source: Endpoint { port: source_port, ..source },
-            destination: Endpoint { port: destination_port, ..destination },
+            source: Endpoint { port: ports.source, ..source },
+            destination: Endpoint { port: ports.destination, ..destination },
         };
         if tuple.source == tuple.destination {
             return Err(DropReason::MartianAddress);
@@ -238,7 +247,7 @@ fn later(header: &Header, piece: Piece) -> Result<Fragment, DropReason> {
     if !can_follow {
         return Err(DropReason::UnknownProtocol);
     }
-    header.fragment(piece, (0, 0), Transport::LaterFragment)
+    header.fragment(piece, Ends::both(0), Transport::LaterFragment)
 }
 
 fn first(frame: &[u8], header: &Header, piece: Piece) -> Result<Fragment, DropReason> {
@@ -249,16 +258,18 @@ fn first(frame: &[u8], header: &Header, piece: Piece) -> Result<Fragment, DropRe
         (IpVersion::V4, ipv4::PROTOCOL_ICMP) | (IpVersion::V6, ipv6::PROTOCOL_ICMPV6) => {
             first_of_icmp(bytes, header.version)?
         }
-        (version, protocol) if can_be_carried(version, protocol) => ((0, 0), Transport::Other),
+        (version, protocol) if can_be_carried(version, protocol) => {
+            (Ends::both(0), Transport::Other)
+        }
         _ => return Err(DropReason::UnknownProtocol),
     };
     header.fragment(piece, ports, transport)
 }
 
-type Found = ((u16, u16), Transport);
+type Found = (Ends<u16>, Transport);
 
-fn ports_of(ports: (u16, u16), transport: Transport) -> Result<Found, DropReason> {
-    if ports.0 == 0 || ports.1 == 0 {
+fn ports_of(ports: Ends<u16>, transport: Transport) -> Result<Found, DropReason> {
+    if ports.source == 0 || ports.destination == 0 {
         return Err(DropReason::PortZero);
     }
     Ok((ports, transport))
@@ -278,7 +289,10 @@ fn first_of_tcp(bytes: &[u8]) -> Result<Found, DropReason> {
     if !tcp::flags_are_legal(flags) {
         return Err(DropReason::BadTcpFlags);
     }
-    ports_of((segment.source_port(), segment.destination_port()), Transport::Tcp { flags })
+    ports_of(
+        Ends { source: segment.source_port(), destination: segment.destination_port() },
+        Transport::Tcp { flags },
+    )
 }
 
 fn first_of_udp(bytes: &[u8], version: IpVersion) -> Result<Found, DropReason> {
@@ -292,7 +306,10 @@ fn first_of_udp(bytes: &[u8], version: IpVersion) -> Result<Found, DropReason> {
     if datagram.checksum() == 0 && version == IpVersion::V6 {
         return Err(DropReason::BadChecksum);
     }
-    ports_of((datagram.source_port(), datagram.destination_port()), Transport::Udp)
+    ports_of(
+        Ends { source: datagram.source_port(), destination: datagram.destination_port() },
+        Transport::Udp,
+    )
 }
 
 fn first_of_icmp(bytes: &[u8], version: IpVersion) -> Result<Found, DropReason> {
@@ -316,7 +333,7 @@ fn first_of_icmp(bytes: &[u8], version: IpVersion) -> Result<Found, DropReason> 
         IpVersion::V6 => icmpv6::ECHO_REPLY,
     };
     if kind == request || kind == reply {
-        return Ok(((ident, ident), Transport::Echo { request: kind == request }));
+        return Ok((Ends::both(ident), Transport::Echo { request: kind == request }));
     }
     Err(if is_error { DropReason::FragmentIcmpError } else { DropReason::IcmpType })
 }

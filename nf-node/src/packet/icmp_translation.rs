@@ -4,7 +4,7 @@
 //! Messages without a counterpart give `None`, and their packets are dropped, as both sections
 //! require.
 
-use crate::packet::{icmp, icmpv6};
+use crate::packet::headers::{icmp, icmpv6};
 
 /// Difference between the lengths of an IPv6 header and an IPv4 header.
 const HEADERS_DIFFER_BY: u32 = 20;

@@ -9,11 +9,11 @@ mod tests;
 
 use crate::frame::{Frame, FramePool};
 use crate::packet::checksum::{Sum, update_at};
+use crate::packet::headers::ipv4::Ipv4Packet;
+use crate::packet::headers::tcp::{self, TcpSegment, flags};
+use crate::packet::headers::{ethernet, ipv4, ipv6, udp};
 use crate::packet::integers::{get_u16, set_u16};
-use crate::packet::ipv4::Ipv4Packet;
 use crate::packet::offload::{Segments, Transport};
-use crate::packet::tcp::{self, TcpSegment, flags};
-use crate::packet::{ethernet, ipv4, ipv6, udp};
 use crate::tail::Tail;
 use core::ops::Range;
 

@@ -7,6 +7,7 @@ pub mod builder;
 pub mod checksum;
 pub mod crc32c;
 pub mod cutter;
+pub(crate) mod ends;
 pub mod fragment;
 pub mod headers;
 pub(crate) mod icmp_translation;

@@ -7,10 +7,10 @@
 //! The MSS is never raised, no option is added, and only SYNs are changed.
 
 use crate::packet::checksum::{Sum, update_at};
+use crate::packet::headers::ipv4::{self, Ipv4Packet, OFFSET_MASK};
+use crate::packet::headers::ipv6;
+use crate::packet::headers::tcp::{self, flags};
 use crate::packet::integers::{get_u16, set_u16};
-use crate::packet::ipv4::{self, Ipv4Packet, OFFSET_MASK};
-use crate::packet::ipv6;
-use crate::packet::tcp::{self, flags};
 
 const OPTION_END: u8 = 0;
 const OPTION_NOP: u8 = 1;
@@ -23,12 +23,13 @@ pub fn clamp(packet: &mut [u8], longest: usize) -> bool {
     let Some((at, headers)) = find_syn(packet) else { return false };
     let most = longest.saturating_sub(headers + tcp::HEADER_BYTES).min(u16::MAX.into()) as u16;
     let end = at + usize::from(packet[at + tcp::field::OFFSET] >> 4) * 4;
-    let (end, mut option) = (end.min(packet.len()), at + tcp::HEADER_BYTES);
+    let end = end.min(packet.len());
+    let mut option = at + tcp::HEADER_BYTES;
     while option < end {
         match packet[option..end] {
             [OPTION_NOP, ..] => option += 1,
             [OPTION_MSS, OPTION_MSS_BYTES, _, _, ..] => {
-                return lower(packet, (at, option + 2), most);
+                return lower(packet, at, option + 2, most);
             }
             [kind, length @ 2..=u8::MAX, ..] if kind != OPTION_END => option += usize::from(length),
             _ => return false,
@@ -52,7 +53,7 @@ fn find_syn(packet: &[u8]) -> Option<(usize, usize)> {
     (segment[tcp::field::FLAGS] & flags::SYN != 0).then_some((at, headers))
 }
 
-fn lower(packet: &mut [u8], (segment, value): (usize, usize), most: u16) -> bool {
+fn lower(packet: &mut [u8], segment: usize, value: usize, most: u16) -> bool {
     let old = get_u16(packet, value);
     if old <= most {
         return false;
@@ -71,7 +72,7 @@ fn lower(packet: &mut [u8], (segment, value): (usize, usize), most: u16) -> bool
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::packet::ethernet::HEADER_BYTES as IP_AT;
+    use crate::packet::headers::ethernet::HEADER_BYTES as IP_AT;
     use crate::packet::{PacketBuilder, Verify, parse_with};
     use nearstate_store::Endpoint;
 

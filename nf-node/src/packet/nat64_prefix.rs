@@ -264,7 +264,8 @@ mod tests {
 
     #[test]
     fn the_well_known_prefix_represents_global_addresses_only() {
-        let (known, own) = (Nat64Prefix::WELL_KNOWN, prefix("2001:db8:64::/96"));
+        let known = Nat64Prefix::WELL_KNOWN;
+        let own = prefix("2001:db8:64::/96");
         let not_global = [
             "10.1.2.3",
             "172.31.255.255",

@@ -12,14 +12,13 @@
 use crate::frame::{FRAME_BYTES, Frame};
 use crate::packet::checksum::{Sum, pseudo_header};
 use crate::packet::crc32c::crc32c;
-use crate::packet::ethernet;
+use crate::packet::headers::ipv4::{self, Ipv4Packet};
+use crate::packet::headers::ipv6::{self, Ipv6Packet};
+use crate::packet::headers::tcp::{self, TcpSegment, flags};
+use crate::packet::headers::udp::{self, UdpDatagram};
+use crate::packet::headers::{ethernet, icmp, icmpv6};
 use crate::packet::integers::{get_u16, set_u16};
-use crate::packet::ipv4::{self, Ipv4Packet};
-use crate::packet::ipv6::{self, Ipv6Packet};
 use crate::packet::long_frame::{self, TRANSPORT_BYTES_MAX};
-use crate::packet::tcp::{self, TcpSegment, flags};
-use crate::packet::udp::{self, UdpDatagram};
-use crate::packet::{icmp, icmpv6};
 use crate::verdict::DropReason;
 use core::ops::Range;
 
@@ -99,7 +98,8 @@ impl Transport {
         match ether_type {
             ethernet::TYPE_IPV4 => {
                 let packet = Ipv4Packet::new_checked(frame.get(ip..)?).ok()?;
-                let (at, end) = (ip + packet.header_len(), ip + packet.total_len());
+                let at = ip + packet.header_len();
+                let end = ip + packet.total_len();
                 let protocol = packet.protocol();
                 (!packet.is_fragment()).then_some(Self { is_v4: true, ip, at, end, protocol })
             }
@@ -107,7 +107,8 @@ impl Transport {
                 let packet = Ipv6Packet::new_checked(frame.get(ip..)?).ok()?;
                 let end = ip + packet.total_len();
                 let upper = ipv6::skip_extensions(&frame[ip..end]).ok()?;
-                let (at, protocol) = (ip + upper.at, upper.protocol);
+                let at = ip + upper.at;
+                let protocol = upper.protocol;
                 (!upper.first_fragment).then_some(Self { is_v4: false, ip, at, end, protocol })
             }
             _ => None,
@@ -124,22 +125,24 @@ impl Transport {
         };
         // Headers of tunnels have an even number of bytes.
         let mut places = (from..self.end.min(from + TUNNEL_BYTES_MAX)).step_by(2);
-        places.find_map(|ip| Self::ending_at(frame, (ip, self.end)))
+        places.find_map(|ip| Self::ending_at(frame, ip, self.end))
     }
 
     /// Reads a TCP or UDP packet at offset `ip`, if its own length says that it ends at `end`.
-    fn ending_at(frame: &[u8], (ip, end): (usize, usize)) -> Option<Self> {
+    fn ending_at(frame: &[u8], ip: usize, end: usize) -> Option<Self> {
         let bytes = frame.get(ip..end)?;
         let found = if bytes.first()? >> 4 == 4 {
             let packet = Ipv4Packet::new_checked(bytes).ok()?;
             let is_whole = packet.total_len() == bytes.len()
                 && !packet.is_fragment()
                 && packet.verify_checksum();
-            let (at, protocol) = (ip + packet.header_len(), packet.protocol());
+            let at = ip + packet.header_len();
+            let protocol = packet.protocol();
             is_whole.then_some(Self { is_v4: true, ip, at, end, protocol })
         } else {
             let packet = Ipv6Packet::new_checked(bytes).ok()?;
-            let (at, protocol) = (ip + ipv6::HEADER_BYTES, packet.next_header());
+            let at = ip + ipv6::HEADER_BYTES;
+            let protocol = packet.next_header();
             let is_whole = packet.total_len() == bytes.len();
             is_whole.then_some(Self { is_v4: false, ip, at, end, protocol })
         };
@@ -228,7 +231,8 @@ impl Transport {
     /// Writes length, identification and checksum into the IP header of segment `number`. The
     /// segment fills the frame.
     pub(crate) fn write_ip(&self, frame: &mut [u8], number: usize) {
-        let (ip, length) = (self.ip, frame.len() - self.ip);
+        let ip = self.ip;
+        let length = frame.len() - self.ip;
         if self.is_v4 {
             let mut packet = Ipv4Packet::new_unchecked(&mut frame[ip..]);
             packet.set_total_len(length as u16);
@@ -306,7 +310,8 @@ impl Segments {
             udp::PROTOCOL => udp::HEADER_BYTES,
             _ => return Err(DropReason::FrameTooLong),
         };
-        let (headers, end) = (transport.at + header_bytes, transport.end);
+        let headers = transport.at + header_bytes;
+        let end = transport.end;
         if size == 0 || headers + size > FRAME_BYTES || headers >= end {
             return Err(DropReason::FrameTooLong);
         }
@@ -410,7 +415,8 @@ mod tests {
                 PacketBuilder::udp(a, b).payload(b"even").padding(9).build(),
             ] {
                 let transport = Transport::find(&whole).unwrap();
-                let (at, length) = (transport.checksum_at().unwrap(), transport.end - transport.at);
+                let at = transport.checksum_at().unwrap();
+                let length = transport.end - transport.at;
                 let mut partial = whole.clone();
                 let sum = transport.pseudo_sum(&whole, length).fold();
                 set_u16(&mut partial, at, sum);
@@ -444,7 +450,8 @@ mod tests {
             let checksum = crc32c(&packet).to_le_bytes();
             let at = transport.at + SCTP_CHECKSUM;
             expected[at..at + 4].copy_from_slice(&checksum);
-            let (mut told, mut guessed) = (partial.clone(), partial);
+            let mut told = partial.clone();
+            let mut guessed = partial;
             complete_checksum(&mut told, transport.at, at);
             complete_partial_checksum(&mut guessed);
             assert_eq!((&told, &guessed), (&expected, &expected));
@@ -500,12 +507,7 @@ mod tests {
         assert_eq!(Segments::of(&[0; 9], 1200).err(), Some(DropReason::FrameTooLong));
     }
     /// Builds a VXLAN packet around an Ethernet frame, with or without an outer UDP checksum.
-    fn in_vxlan(
-        inner: &[u8],
-        (a, b): (Endpoint, Endpoint),
-        ident: u16,
-        has_checksum: bool,
-    ) -> Vec<u8> {
+    fn in_vxlan(inner: &[u8], a: Endpoint, b: Endpoint, ident: u16, has_checksum: bool) -> Vec<u8> {
         let payload = [&[8, 0, 0, 0, 0, 0, 7, 0][..], inner].concat();
         let outer = PacketBuilder::udp(a, b).ident(ident).payload(&payload);
         if has_checksum { outer.build() } else { outer.no_checksum().build() }
@@ -521,7 +523,8 @@ mod tests {
             let sum = transport.pseudo_sum(&inner, length).fold();
             set_u16(&mut partial, transport.checksum_at().unwrap(), sum);
             for has_checksum in [true, false] {
-                let whole = in_vxlan(&inner, ends()[0], 1, has_checksum);
+                let (near, far) = ends()[0];
+                let whole = in_vxlan(&inner, near, far, 1, has_checksum);
                 let from = whole.len() - inner.len();
                 // The sender's outer checksum is right for the completed inner packet.
                 let mut frame = whole.clone();
@@ -536,19 +539,19 @@ mod tests {
     #[test]
     fn segments_in_a_tunnel_have_all_headers() {
         let bytes: Vec<u8> = (0..3000_u32).map(|at| (at * 7) as u8).collect();
-        for (outer, (a, b)) in ends().into_iter().zip(ends().into_iter().rev()) {
-            for has_checksum in [true, outer.0.ipv4().is_none()] {
+        for ((near, far), (a, b)) in ends().into_iter().zip(ends().into_iter().rev()) {
+            for has_checksum in [true, near.ipv4().is_none()] {
                 let inner = |ident, seq, piece| {
                     PacketBuilder::tcp(a, b).ident(ident).seq(seq).payload(piece).build()
                 };
-                let long = in_vxlan(&inner(40, 90, &bytes), outer, 5, has_checksum);
+                let long = in_vxlan(&inner(40, 90, &bytes), near, far, 5, has_checksum);
                 let start = long.len() - bytes.len() - tcp::HEADER_BYTES;
                 let mut segments = Segments::starting_at(&long, Some(start), 1300).unwrap();
                 let mut frame = Frame::new();
                 for (number, piece) in (0..).zip(bytes.chunks(1300)) {
                     segments.cut(&long, &mut frame);
                     let inner = inner(40 + number, 90 + 1300 * u32::from(number), piece);
-                    let expected = in_vxlan(&inner, outer, 5 + number, has_checksum);
+                    let expected = in_vxlan(&inner, near, far, 5 + number, has_checksum);
                     assert_eq!(frame.as_slice(), expected, "{number}");
                 }
                 assert!(segments.is_over());

@@ -9,14 +9,16 @@
 
 use crate::frame::FRAME_BYTES;
 use crate::packet::checksum::{Sum, pseudo_tail};
-use crate::packet::icmp::{self, IcmpMessage};
-use crate::packet::icmpv6::{self, Icmpv6Message};
-use crate::packet::ipv4::{self, Ipv4Packet};
-use crate::packet::ipv6::{self, Ipv6Packet};
+use crate::packet::ends::Ends;
+use crate::packet::headers::ethernet;
+use crate::packet::headers::icmp::{self, IcmpMessage};
+use crate::packet::headers::icmpv6::{self, Icmpv6Message};
+use crate::packet::headers::ipv4::{self, Ipv4Packet};
+use crate::packet::headers::ipv6::{self, Ipv6Packet};
+use crate::packet::headers::tcp::{self, TcpSegment};
+use crate::packet::headers::udp::{self, UdpDatagram};
 use crate::packet::parsed::{IpVersion, Parsed, Transport};
-use crate::packet::tcp::{self, TcpSegment};
-use crate::packet::udp::{self, UdpDatagram};
-use crate::packet::{ethernet, fragment, quote};
+use crate::packet::{fragment, quote};
 use crate::verdict::DropReason;
 use nearstate_placement::FlowTuple;
 use nearstate_placement::protocol::has_ports;
@@ -145,7 +147,8 @@ fn parse_ipv4(frame: &[u8], ip: usize, verify: Option<Verify>) -> Result<Network
 fn parse_ipv6(frame: &[u8], ip: usize, verify: Option<Verify>) -> Result<Network, DropReason> {
     let packet = checked_ipv6(&frame[ip..])?;
     let end = ip + packet.total_len();
-    let (source, destination) = (packet.source().octets(), packet.destination().octets());
+    let source = packet.source().octets();
+    let destination = packet.destination().octets();
     let upper = ipv6::skip_extensions(&frame[ip..end])?;
     if upper.first_fragment {
         return Err(DropReason::Fragment);
@@ -179,7 +182,8 @@ fn check_ipv4(bytes: &[u8], verify: Option<Verify>) -> Result<Ipv4Packet<&[u8]>,
     if packet.header_len() > ipv4::HEADER_BYTES {
         ipv4::check_options(packet.options())?;
     }
-    let (source, destination) = (packet.source().octets(), packet.destination().octets());
+    let source = packet.source().octets();
+    let destination = packet.destination().octets();
     if is_martian_source_v4(source) || is_martian_destination_v4(destination) {
         return Err(DropReason::MartianAddress);
     }
@@ -193,7 +197,8 @@ fn check_ipv4(bytes: &[u8], verify: Option<Verify>) -> Result<Ipv4Packet<&[u8]>,
 #[inline]
 pub(crate) fn checked_ipv6(bytes: &[u8]) -> Result<Ipv6Packet<&[u8]>, DropReason> {
     let packet = Ipv6Packet::new_checked(bytes)?;
-    let (source, destination) = (packet.source().octets(), packet.destination().octets());
+    let source = packet.source().octets();
+    let destination = packet.destination().octets();
     if is_martian_source_v6(source) || is_martian_destination_v6(destination) {
         return Err(DropReason::MartianAddress);
     }
@@ -248,14 +253,14 @@ impl Network {
     #[inline(always)]
     fn with_ports(
         &self,
-        ports: (u16, u16),
+        ports: Ends<u16>,
         transport: Transport,
         into: &mut Parsed,
     ) -> Result<(), DropReason> {
         let tuple = FlowTuple {
             protocol: self.protocol,
-            source: Endpoint { port: ports.0, ..self.source },
-            destination: Endpoint { port: ports.1, ..self.destination },
+            source: Endpoint { port: ports.source, ..self.source },
+            destination: Endpoint { port: ports.destination, ..self.destination },
         };
         self.with_tuple(tuple, transport, into)
     }
@@ -301,8 +306,8 @@ fn parse_tcp(bytes: &[u8], network: &Network, into: &mut Parsed) -> Result<(), D
     if !network.checksum_is_right(bytes) {
         return Err(DropReason::BadChecksum);
     }
-    let ports = (segment.source_port(), segment.destination_port());
-    if ports.0 == 0 || ports.1 == 0 {
+    let ports = Ends { source: segment.source_port(), destination: segment.destination_port() };
+    if ports.source == 0 || ports.destination == 0 {
         return Err(DropReason::PortZero);
     }
     let flags = segment.flags();
@@ -323,8 +328,8 @@ fn parse_udp(bytes: &[u8], network: &Network, into: &mut Parsed) -> Result<(), D
     } else if !network.checksum_is_right(&bytes[..datagram.length()]) {
         return Err(DropReason::BadChecksum);
     }
-    let ports = (datagram.source_port(), datagram.destination_port());
-    if ports.0 == 0 || ports.1 == 0 {
+    let ports = Ends { source: datagram.source_port(), destination: datagram.destination_port() };
+    if ports.source == 0 || ports.destination == 0 {
         return Err(DropReason::PortZero);
     }
     network.with_ports(ports, Transport::Udp, into)
@@ -339,7 +344,7 @@ fn parse_other(frame: &[u8], network: &Network, into: &mut Parsed) -> Result<(),
     if network.version == IpVersion::V4 {
         fragment::check_piece_v4(&frame[network.ip..])?;
     }
-    network.with_ports((0, 0), Transport::Other, into)
+    network.with_ports(Ends::both(0), Transport::Other, into)
 }
 
 /// Returns whether a packet of this IP version can carry this protocol. Extension headers of IPv6
@@ -363,7 +368,7 @@ fn parse_icmp(frame: &[u8], network: &Network, into: &mut Parsed) -> Result<(), 
     match message.kind() {
         kind @ (icmp::ECHO_REQUEST | icmp::ECHO_REPLY) => {
             let transport = Transport::Echo { request: kind == icmp::ECHO_REQUEST };
-            network.with_ports((message.ident(), message.ident()), transport, into)
+            network.with_ports(Ends::both(message.ident()), transport, into)
         }
         kind if icmp::is_error(kind) => quote::parse_v4(frame, network, into),
         _ => Err(DropReason::IcmpType),
@@ -380,7 +385,7 @@ fn parse_icmpv6(frame: &[u8], network: &Network, into: &mut Parsed) -> Result<()
     match message.kind() {
         kind @ (icmpv6::ECHO_REQUEST | icmpv6::ECHO_REPLY) => {
             let transport = Transport::Echo { request: kind == icmpv6::ECHO_REQUEST };
-            network.with_ports((message.ident(), message.ident()), transport, into)
+            network.with_ports(Ends::both(message.ident()), transport, into)
         }
         kind if icmpv6::is_error(kind) => quote::parse_v6(frame, network, into),
         _ => Err(DropReason::IcmpType),

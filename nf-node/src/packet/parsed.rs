@@ -6,7 +6,7 @@ use nearstate_store::Endpoint;
 /// The kind of a packet, by its transport.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Transport {
-    /// TCP with its flag byte ([`crate::packet::tcp::flags`]).
+    /// TCP with its flag byte ([`crate::packet::headers::tcp::flags`]).
     Tcp {
         /// The flag byte.
         flags: u8,

@@ -12,10 +12,10 @@
 
 use crate::frame::Frame;
 use crate::packet::checksum::{Sum, pseudo_tail};
+use crate::packet::headers::ipv4::{self, HEADER_BYTES};
+use crate::packet::headers::tcp::{self, Segment, TcpSegment};
+use crate::packet::headers::{ethernet, ipv6, udp};
 use crate::packet::integers::{get_array, get_u16};
-use crate::packet::ipv4::{self, HEADER_BYTES};
-use crate::packet::tcp::{self, Segment, TcpSegment};
-use crate::packet::{ethernet, ipv6, udp};
 
 /// An IPv4 packet that is plain if [`Plain::is_intact`] confirms it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

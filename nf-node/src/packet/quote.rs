@@ -4,17 +4,14 @@
 //! transport checksum is not validated (RFC 5508 REQ-3c). A protocol with ports needs at least
 //! eight bytes of its transport header.
 
-use crate::packet::icmp;
-use crate::packet::icmp_message;
-use crate::packet::icmpv6;
+use crate::packet::headers::ipv4::{self, Ipv4Packet, OFFSET_MASK};
+use crate::packet::headers::ipv6::{self, Ipv6Packet};
+use crate::packet::headers::{icmp, icmp_message, icmpv6, tcp, udp};
 use crate::packet::integers::get_u16;
-use crate::packet::ipv4::{self, Ipv4Packet, OFFSET_MASK};
-use crate::packet::ipv6::{self, Ipv6Packet};
 use crate::packet::parse::{
     Network, can_be_carried, is_martian_destination_v4, is_martian_destination_v6,
 };
 use crate::packet::parsed::{IpVersion, Parsed, Transport};
-use crate::packet::{tcp, udp};
 use crate::verdict::DropReason;
 use nearstate_placement::FlowTuple;
 use nearstate_placement::protocol::has_ports;
@@ -99,7 +96,8 @@ pub(crate) fn parse_v6(
     if upper.at + least_bytes(upper.protocol) > end {
         return Err(DropReason::BadIcmpHeader);
     }
-    let (source, destination) = (packet.source().octets(), packet.destination().octets());
+    let source = packet.source().octets();
+    let destination = packet.destination().octets();
     // Later code would take an IPv4-mapped address for an IPv4 endpoint.
     if is_martian_destination_v6(source) || is_martian_destination_v6(destination) {
         return Err(DropReason::MartianAddress);

@@ -22,10 +22,10 @@
 //! This code is on the packet path: it does not allocate, and it repeats no check of the parser.
 
 use crate::packet::checksum::{Sum, update_at};
-use crate::packet::icmp_message;
+use crate::packet::ends::Ends;
+use crate::packet::headers::{icmp_message, ipv4, ipv6, tcp, udp};
 use crate::packet::integers::{get_array, get_u16, set_u16, set_u32};
 use crate::packet::parsed::{IpVersion, Parsed, Transport};
-use crate::packet::{ipv4, ipv6, tcp, udp};
 use nearstate_placement::FlowTuple;
 use nearstate_store::{Address, Endpoint};
 
@@ -67,7 +67,7 @@ pub fn apply(frame: &mut [u8], parsed: &Parsed, tuple: &FlowTuple) {
         }
         // The ports and checksum of a later fragment are in the first one.
         Transport::Other | Transport::LaterFragment => {
-            let ends = (&tuple.source, &tuple.destination);
+            let ends = Ends { source: &tuple.source, destination: &tuple.destination };
             write_addresses(frame, parsed.version, usize::from(parsed.ip), ends);
         }
     }
@@ -110,7 +110,8 @@ fn write_ipv4_flow(frame: &mut [u8], parsed: &Parsed, checksum_at: usize, tuple:
 
     let at = usize::from(parsed.transport_at);
     let ports = u32::from(source.port) << 16 | u32::from(destination.port);
-    let (old, new): ([u8; 4], _) = (get_array(frame, at), ports.to_be_bytes());
+    let old: [u8; 4] = get_array(frame, at);
+    let new = ports.to_be_bytes();
     frame[at..at + 4].copy_from_slice(&new);
     let difference = addresses.change(&old, &new);
     match parsed.transport {
@@ -134,10 +135,10 @@ fn last_bytes<const N: usize>(endpoint: &Endpoint) -> [u8; N] {
 
 /// Writes both addresses at `at`. Returns the difference for checksums.
 #[inline]
-fn write_both<const N: usize>(frame: &mut [u8], at: usize, ends: (&Endpoint, &Endpoint)) -> Sum {
+fn write_both<const N: usize>(frame: &mut [u8], at: usize, ends: Ends<&Endpoint>) -> Sum {
     let fields = &mut frame[at..at + 2 * N];
     let (old, _) = fields.as_chunks_mut::<N>();
-    let new = [last_bytes::<N>(ends.0), last_bytes::<N>(ends.1)];
+    let new = [last_bytes::<N>(ends.source), last_bytes::<N>(ends.destination)];
     let difference = Sum::ZERO.change(&old[0], &new[0]).change(&old[1], &new[1]);
     old.copy_from_slice(&new);
     difference
@@ -146,12 +147,7 @@ fn write_both<const N: usize>(frame: &mut [u8], at: usize, ends: (&Endpoint, &En
 /// Writes both addresses into the IP header at `ip`, and updates its checksum. Returns the
 /// difference for pseudo headers.
 #[inline]
-fn write_addresses(
-    frame: &mut [u8],
-    version: IpVersion,
-    ip: usize,
-    ends: (&Endpoint, &Endpoint),
-) -> Sum {
+fn write_addresses(frame: &mut [u8], version: IpVersion, ip: usize, ends: Ends<&Endpoint>) -> Sum {
     match version {
         IpVersion::V4 => {
             let difference = write_both::<4>(frame, ip + ipv4::field::SOURCE.start, ends);
@@ -181,7 +177,8 @@ fn echo_ident(old: &FlowTuple, new: &FlowTuple) -> u16 {
 #[inline]
 fn write_flow(frame: &mut [u8], parsed: &Parsed, headers: &Headers, tuple: &FlowTuple) {
     let FlowTuple { source, destination, .. } = tuple;
-    let addresses = write_addresses(frame, parsed.version, headers.ip, (source, destination));
+    let addresses =
+        write_addresses(frame, parsed.version, headers.ip, Ends { source, destination });
     let at = headers.transport;
     match headers.protocol {
         tcp::PROTOCOL | udp::PROTOCOL => {
@@ -231,7 +228,8 @@ fn update_udp(frame: &mut [u8], at: usize, difference: Sum) {
 
 fn apply_to_error(frame: &mut [u8], parsed: &Parsed, quote: &Headers, tuple: &FlowTuple) {
     let version = parsed.version;
-    let (icmp_at, end) = (usize::from(parsed.transport_at), usize::from(parsed.end));
+    let icmp_at = usize::from(parsed.transport_at);
+    let end = usize::from(parsed.end);
     // The message changes only up to the quoted transport checksum. So the sums of these bytes
     // before and after give the difference for the whole message.
     let changed = quote.ip..end.min(quote.transport + CHANGED_BYTES);
@@ -260,7 +258,12 @@ fn write_outer(
 ) -> Sum {
     let ip = usize::from(parsed.ip);
     let kept = outer_source(frame, parsed.version, ip);
-    write_addresses(frame, parsed.version, ip, (source.unwrap_or(&kept), destination))
+    write_addresses(
+        frame,
+        parsed.version,
+        ip,
+        Ends { source: source.unwrap_or(&kept), destination },
+    )
 }
 
 /// Returns the outer source before the change.
@@ -411,7 +414,8 @@ mod tests {
         let changed = round_trip(&frame, |tuple| with_source(tuple, v4(9, 9)));
         let differing: Vec<usize> =
             (0..frame.len()).filter(|at| frame[*at] != changed[*at]).collect();
-        let (ip, tcp) = (18, 38);
+        let ip = 18;
+        let tcp = 38;
         let allowed = [ip + 10, ip + 11, ip + 15, tcp, tcp + 1, tcp + 16, tcp + 17];
         assert!(differing.iter().all(|at| allowed.contains(at)), "{differing:?}");
     }
@@ -426,7 +430,10 @@ mod tests {
 
     #[test]
     fn r5508_4_an_error_of_a_router_outside_keeps_its_source() {
-        let (inside, nat, server, router) = (v4(1, 4000), v4(50, 6000), v4(99, 80), v4(77, 0));
+        let inside = v4(1, 4000);
+        let nat = v4(50, 6000);
+        let server = v4(99, 80);
+        let router = v4(77, 0);
         let quoted = PacketBuilder::udp(nat, server).payload(b"request").build();
         let mut frame = PacketBuilder::icmp_error(router, (11, 0), &quoted).build();
         let parsed = parse(&frame).unwrap();
@@ -445,7 +452,10 @@ mod tests {
 
     #[test]
     fn r5508_5_an_error_from_inside_hides_its_sender() {
-        let (inside, nat, server, router) = (v4(1, 4000), v4(50, 6000), v4(99, 80), v4(7, 0));
+        let inside = v4(1, 4000);
+        let nat = v4(50, 6000);
+        let server = v4(99, 80);
+        let router = v4(7, 0);
         // The server's packet was translated and forwarded. A router inside could not deliver it.
         let quoted = PacketBuilder::tcp(server, inside).payload(b"answer").build();
         let mut frame = PacketBuilder::icmp_error(router, (3, 1), &quoted).build();

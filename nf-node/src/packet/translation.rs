@@ -25,13 +25,14 @@ mod tests;
 
 use crate::frame::FRAME_BYTES;
 use crate::packet::checksum::{Sum, pseudo_header, pseudo_tail, update_at};
+use crate::packet::ends::Ends;
+use crate::packet::headers::ipv4::{self, Ipv4Packet};
+use crate::packet::headers::ipv6::{self, Extension, Extensions, Ipv6Packet};
+use crate::packet::headers::{ethernet, icmp_message, tcp, udp};
 use crate::packet::icmp_translation::{MTU_MIN, echo_type};
 use crate::packet::integers::{get_array, get_u16, get_u32, set_u16, set_u32};
-use crate::packet::ipv4::{self, Ipv4Packet};
-use crate::packet::ipv6::{self, Extension, Extensions, Ipv6Packet};
 use crate::packet::nat64_prefix::Nat64Prefix;
 use crate::packet::parsed::{IpVersion, Parsed, Transport};
-use crate::packet::{ethernet, icmp_message, tcp, udp};
 use crate::verdict::DropReason;
 use core::net::{Ipv4Addr, Ipv6Addr};
 use icmp_error::IcmpError;
@@ -56,7 +57,8 @@ pub fn is_needed(parsed: &Parsed, tuple: &FlowTuple) -> bool {
 /// Returns why a fragment cannot be translated, if so. See the module documentation.
 #[must_use]
 pub fn refuses_piece(frame: &[u8], parsed: &Parsed) -> Option<DropReason> {
-    let (ip, transport) = (usize::from(parsed.ip), usize::from(parsed.transport_at));
+    let ip = usize::from(parsed.ip);
+    let transport = usize::from(parsed.transport_at);
     let has_checksum = || get_u16(frame, transport + udp::field::CHECKSUM) != 0;
     let crosses = match (parsed.transport, parsed.version) {
         (Transport::LaterFragment, _) => {
@@ -111,7 +113,8 @@ pub fn translate(
     let error = match parsed.transport {
         _ if !tuple.has_ports() => return Err(DropReason::NoTranslation),
         Transport::IcmpError { inner_ip, inner_transport, .. } => {
-            let (ip, transport) = (inner_ip.into(), inner_transport.into());
+            let ip = inner_ip.into();
+            let transport = inner_transport.into();
             Some(IcmpError { outer, quote: Place { ip, transport, end: outer.end } })
         }
         _ => None,
@@ -121,31 +124,33 @@ pub fn translate(
     {
         return Err(reason);
     }
-    let (source, destination) = (tuple.source.port, tuple.destination.port);
+    let ports = Ends { source: tuple.source.port, destination: tuple.destination.port };
     let change = match parsed.transport {
         Transport::LaterFragment => Change::Nothing { protocol: tuple.protocol },
         // The quoted packet went in the opposite direction.
-        Transport::IcmpError { .. } => Change::Ports((destination, source)),
-        _ => Change::Ports((source, destination)),
+        Transport::IcmpError { .. } => Change::Ports(ports.reversed()),
+        _ => Change::Ports(ports),
     };
-    let (place, ether_type) = match (Ends::of(tuple), error) {
-        (Ends::V4(ends), None) => (packet_to_v4(buffer, outer, ends, change), ethernet::TYPE_IPV4),
-        (Ends::V6(ends), None) => {
+    let (place, ether_type) = match (Addresses::of(tuple), error) {
+        (Addresses::V4(ends), None) => {
+            (packet_to_v4(buffer, outer, ends, change), ethernet::TYPE_IPV4)
+        }
+        (Addresses::V6(ends), None) => {
             let place = packet_to_v6(buffer, outer, ends, change)?;
             if parsed.transport == Transport::Udp {
                 complete_udp(&mut buffer[place.transport..place.end], ends);
             }
             (place, ethernet::TYPE_IPV6)
         }
-        (Ends::V4(ends), Some(error)) => {
+        (Addresses::V4(ends), Some(error)) => {
             (error.translate_to_v4(buffer, ends, change)?, ethernet::TYPE_IPV4)
         }
-        (Ends::V6(ends), Some(error)) => {
+        (Addresses::V6(ends), Some(error)) => {
             let router = Ipv4Packet::new_unchecked(&buffer[outer.ip..]).source();
             let from = prefix.embed(router).octets().into();
             (error.translate_to_v6(buffer, ends, from, change)?, ethernet::TYPE_IPV6)
         }
-        (Ends::Mixed, _) => {
+        (Addresses::Mixed, _) => {
             debug_assert!(false, "a flow is of one IP version: {tuple}");
             return Err(DropReason::StoreRefused);
         }
@@ -184,7 +189,7 @@ fn is_piece(header: &[u8], version: IpVersion) -> bool {
 #[derive(Clone, Copy)]
 enum Change {
     /// New ports, or the identifier of an echo, and the checksum.
-    Ports((u16, u16)),
+    Ports(Ends<u16>),
     /// None, because the transport header is in another fragment.
     Nothing { protocol: u8 },
 }
@@ -209,21 +214,22 @@ struct Place {
 
 /// Source and destination of a flow.
 #[derive(Clone, Copy)]
-enum Ends {
-    V4((Ipv4Addr, Ipv4Addr)),
-    V6((Ipv6Addr, Ipv6Addr)),
+enum Addresses {
+    V4(Ends<Ipv4Addr>),
+    V6(Ends<Ipv6Addr>),
     /// Addresses of both versions, which no flow has.
     Mixed,
 }
 
-impl Ends {
+impl Addresses {
     fn of(tuple: &FlowTuple) -> Self {
-        let (source, destination) = (tuple.source, tuple.destination);
+        let source = tuple.source;
+        let destination = tuple.destination;
         match (source.ipv4(), destination.ipv4()) {
-            (Some(source), Some(destination)) => Self::V4((source, destination)),
+            (Some(source), Some(destination)) => Self::V4(Ends { source, destination }),
             (None, None) => {
                 let of = |end: Endpoint| Ipv6Addr::from(end.address.octets());
-                Self::V6((of(source), of(destination)))
+                Self::V6(Ends { source: of(source), destination: of(destination) })
             }
             _ => Self::Mixed,
         }
@@ -323,7 +329,7 @@ fn read_v4(buffer: &[u8], place: Place) -> Fields {
 }
 
 /// Writes the IPv4 header of a packet (RFC 7915 section 5.1).
-fn write_v4(buffer: &mut [u8], ip: usize, fields: &Fields, ends: (Ipv4Addr, Ipv4Addr)) {
+fn write_v4(buffer: &mut [u8], ip: usize, fields: &Fields, ends: Ends<Ipv4Addr>) {
     let total = ipv4::HEADER_BYTES + fields.payload;
     let flags = if total > FRAGMENTABLE_BYTES { ipv4::DONT_FRAGMENT } else { 0 };
     let whole = Piece { ident: fields.ident, flags_offset: flags };
@@ -337,21 +343,21 @@ fn write_v4(buffer: &mut [u8], ip: usize, fields: &Fields, ends: (Ipv4Addr, Ipv4
     packet.set_flags_offset(flags_offset);
     packet.set_ttl(fields.hops);
     packet.set_protocol(fields.protocol);
-    packet.set_source(ends.0);
-    packet.set_destination(ends.1);
+    packet.set_source(ends.source);
+    packet.set_destination(ends.destination);
     packet.fill_checksum();
 }
 
 /// Writes the IPv6 header of a packet (RFC 7915 section 4.1), with a fragment header if needed.
-fn write_v6(buffer: &mut [u8], ip: usize, fields: &Fields, ends: (Ipv6Addr, Ipv6Addr)) {
+fn write_v6(buffer: &mut [u8], ip: usize, fields: &Fields, ends: Ends<Ipv6Addr>) {
     let behind = fields.header_v6_bytes() - ipv6::HEADER_BYTES;
     set_u32(buffer, ip, 6 << 28 | u32::from(fields.service) << 20);
     let mut packet = Ipv6Packet::new_unchecked(&mut buffer[ip..ip + ipv6::HEADER_BYTES]);
     packet.set_payload_len(u16::try_from(fields.payload + behind).unwrap_or(u16::MAX));
     packet.set_next_header(fields.protocol);
     packet.set_hop_limit(fields.hops);
-    packet.set_source(ends.0);
-    packet.set_destination(ends.1);
+    packet.set_source(ends.source);
+    packet.set_destination(ends.destination);
     if let Some(Piece { ident, flags_offset }) = fields.piece {
         packet.set_next_header(ipv6::FRAGMENT);
         let more = u16::from(flags_offset & ipv4::MORE_FRAGMENTS != 0);
@@ -384,15 +390,15 @@ fn move_transport(buffer: &mut [u8], place: Place, header: usize) -> Result<Plac
 }
 
 /// Joins both addresses of an IPv4 header.
-fn pair_v4(ends: (Ipv4Addr, Ipv4Addr)) -> [u8; 8] {
-    (u64::from(ends.0.to_bits()) << 32 | u64::from(ends.1.to_bits())).to_be_bytes()
+fn pair_v4(ends: Ends<Ipv4Addr>) -> [u8; 8] {
+    (u64::from(ends.source.to_bits()) << 32 | u64::from(ends.destination.to_bits())).to_be_bytes()
 }
 
 /// Joins both addresses of an IPv6 header.
-fn pair_v6(ends: (Ipv6Addr, Ipv6Addr)) -> [u8; 32] {
+fn pair_v6(ends: Ends<Ipv6Addr>) -> [u8; 32] {
     let mut pair = [0; 32];
-    pair[..16].copy_from_slice(&ends.0.octets());
-    pair[16..].copy_from_slice(&ends.1.octets());
+    pair[..16].copy_from_slice(&ends.source.octets());
+    pair[16..].copy_from_slice(&ends.destination.octets());
     pair
 }
 
@@ -409,7 +415,7 @@ struct PseudoHeaders {
 }
 
 impl PseudoHeaders {
-    fn to_v4(old: &[u8; 32], new: (Ipv4Addr, Ipv4Addr), payload: usize) -> Self {
+    fn to_v4(old: &[u8; 32], new: Ends<Ipv4Addr>, payload: usize) -> Self {
         let old = removal_of(old);
         let tail = Sum::ZERO
             .change_word(ipv6::PROTOCOL_ICMPV6.into(), 0)
@@ -418,7 +424,7 @@ impl PseudoHeaders {
         Self { ports: old.bytes(&pair_v4(new)), icmp: old.plus(tail) }
     }
 
-    fn to_v6(old: &[u8; 8], new: (Ipv6Addr, Ipv6Addr), payload: usize) -> Self {
+    fn to_v6(old: &[u8; 8], new: Ends<Ipv6Addr>, payload: usize) -> Self {
         let new = Sum::of(&pair_v6(new));
         let tail = pseudo_tail(ipv6::PROTOCOL_ICMPV6, payload);
         Self { ports: removal_of(old).plus(new), icmp: new.plus(tail) }
@@ -430,14 +436,14 @@ impl PseudoHeaders {
 fn change_transport(
     transport: &mut [u8],
     protocol: u8,
-    ports: (u16, u16),
+    ports: Ends<u16>,
     pseudo: &PseudoHeaders,
 ) -> u8 {
     match protocol {
         tcp::PROTOCOL | udp::PROTOCOL => {
             let before: [u8; 4] = get_array(transport, 0);
-            set_u16(transport, udp::field::SOURCE_PORT, ports.0);
-            set_u16(transport, udp::field::DESTINATION_PORT, ports.1);
+            set_u16(transport, udp::field::SOURCE_PORT, ports.source);
+            set_u16(transport, udp::field::DESTINATION_PORT, ports.destination);
             let difference = pseudo.ports.change(&before, &get_array(transport, 0));
             if protocol == tcp::PROTOCOL {
                 if transport.len() >= tcp::field::CHECKSUM + 2 {
@@ -453,11 +459,11 @@ fn change_transport(
             let before = get_u16(transport, icmp_message::field::TYPE);
             transport[icmp_message::field::TYPE] = echo_type(transport[icmp_message::field::TYPE]);
             let old_ident = get_u16(transport, icmp_message::field::IDENT);
-            set_u16(transport, icmp_message::field::IDENT, ports.0);
+            set_u16(transport, icmp_message::field::IDENT, ports.source);
             let difference = pseudo
                 .icmp
                 .change_word(before, get_u16(transport, icmp_message::field::TYPE))
-                .change_word(old_ident, ports.0);
+                .change_word(old_ident, ports.source);
             update_at(transport, icmp_message::field::CHECKSUM, difference);
             if protocol == ipv4::PROTOCOL_ICMP {
                 ipv6::PROTOCOL_ICMPV6
@@ -476,12 +482,7 @@ fn replace_zero_checksum(transport: &mut [u8]) {
 }
 
 /// Translates an IPv6 packet, or a quoted one, to IPv4. It gets shorter, so it always fits.
-fn packet_to_v4(
-    buffer: &mut [u8],
-    place: Place,
-    ends: (Ipv4Addr, Ipv4Addr),
-    change: Change,
-) -> Place {
+fn packet_to_v4(buffer: &mut [u8], place: Place, ends: Ends<Ipv4Addr>, change: Change) -> Place {
     let mut fields = read_v6(buffer, place);
     let addresses = get_array(buffer, place.ip + ipv6::field::SOURCE.start);
     let pseudo = PseudoHeaders::to_v4(&addresses, ends, fields.payload);
@@ -499,7 +500,7 @@ fn packet_to_v4(
 fn packet_to_v6(
     buffer: &mut [u8],
     old: Place,
-    ends: (Ipv6Addr, Ipv6Addr),
+    ends: Ends<Ipv6Addr>,
     change: Change,
 ) -> Result<Place, DropReason> {
     let mut fields = read_v4(buffer, old);
@@ -513,12 +514,13 @@ fn packet_to_v6(
 }
 
 /// Computes the checksum of a UDP datagram that has none (RFC 7915 section 4.5).
-fn complete_udp(transport: &mut [u8], ends: (Ipv6Addr, Ipv6Addr)) {
+fn complete_udp(transport: &mut [u8], ends: Ends<Ipv6Addr>) {
     if get_u16(transport, udp::field::CHECKSUM) != 0 {
         return;
     }
     let length = usize::from(get_u16(transport, udp::field::LENGTH)).min(transport.len());
-    let (source, destination) = (ends.0.octets(), ends.1.octets());
+    let source = ends.source.octets();
+    let destination = ends.destination.octets();
     let pseudo = pseudo_header(&source, &destination, udp::PROTOCOL, length);
     let checksum = pseudo.bytes(&transport[..length]).checksum();
     set_u16(transport, udp::field::CHECKSUM, checksum);

@@ -13,8 +13,8 @@
 use crate::counters::Event;
 use crate::frame::{BURST_MAX, Burst, Frame};
 use crate::nf::Packet;
+use crate::packet::headers::tcp::flags::RST;
 use crate::packet::parsed::{Parsed, Transport};
-use crate::packet::tcp::flags::RST;
 use crate::packet::{Verify, parse_verifying};
 use crate::pipe::fast_path::{self, Lookup, ReadLog};
 use crate::pipe::flow_cache::NO_LINE;
@@ -56,11 +56,14 @@ impl Lane {
     #[inline(always)]
     fn prepare(
         &mut self,
-        (frame, verify): (&Frame, Option<Verify>),
+        frame: &Frame,
+        verify: Option<Verify>,
         chain: &impl Stages,
         access: &impl StateAccess,
     ) {
-        let (bytes, side, tenant) = (frame.as_slice(), frame.side, chain.tenant());
+        let bytes = frame.as_slice();
+        let side = frame.side;
+        let tenant = chain.tenant();
         let Self { parsed, translated, .. } = self;
         *translated = None;
         (self.counted, self.is_key_late) = (Counted::default(), false);
@@ -91,7 +94,7 @@ impl Lane {
         access: &impl StateAccess,
     ) {
         // Only plain packets have cache entries, and the lookup has verified their checksums.
-        self.prepare((frame, None), chain, access);
+        self.prepare(frame, None, chain, access);
     }
 }
 
@@ -142,9 +145,10 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         if self.look_up_flows(frames) {
             self.prepare(frames);
         }
-        let (frames, mut done) = (&mut frames.take().into_iter(), 0);
+        let frames = &mut frames.take().into_iter();
+        let mut done = 0;
         while !frames.as_slice().is_empty() {
-            let decided = self.decide(now, (frames.as_slice(), done), out);
+            let decided = self.decide(now, frames.as_slice(), done, out);
             // The clock matters only if packets leave.
             if decided.count > 0 {
                 let after = out.clock();
@@ -159,7 +163,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             if let Some(progress) = decided.stopped
                 && let Some(frame) = frames.next()
             {
-                self.park_lane(now, (frame, done), Some(progress), out);
+                self.park_lane(now, frame, done, Some(progress), out);
                 done += 1;
             }
             // Must follow the parking: the parked packet has used the token of the next place, and
@@ -179,7 +183,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         for (at, (lookup, frame)) in all().filter(|(_, (lookup, _))| lookup.line == NO_LINE) {
             // The lookup has verified the checksums of a plain packet.
             let verify = (!lookup.is_plain).then_some(Verify::All);
-            lanes[at].prepare((frame, verify), chain, access);
+            lanes[at].prepare(frame, verify, chain, access);
             let Lane { malformed, parsed, .. } = &mut lanes[at];
             if let (None, Transport::Tcp { flags }) = (malformed, parsed.transport)
                 && flags & RST != 0
@@ -197,24 +201,20 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     }
 
     /// Pass 2, from lane `done`.
-    fn decide(
-        &mut self,
-        now: Time,
-        (frames, done): (&[Frame], usize),
-        out: &impl Output,
-    ) -> Decided {
+    fn decide(&mut self, now: Time, frames: &[Frame], done: usize, out: &impl Output) -> Decided {
         let valid_until = Time(u64::MAX);
         let mut decided = Decided { from: done, count: 0, valid_until, stopped: None };
         loop {
-            let (left, at) = (&frames[decided.count..], done + decided.count);
+            let left = &frames[decided.count..];
+            let at = done + decided.count;
             let (taken, until) = match self.lanes.lookups.get(at) {
-                Some(lookup) if lookup.line != NO_LINE => self.take_fast_path(now, (left, at), out),
+                Some(lookup) if lookup.line != NO_LINE => self.take_fast_path(now, left, at, out),
                 _ => (0, valid_until),
             };
             decided.count += taken;
             decided.valid_until = decided.valid_until.min(until);
             let Some(frame) = left.get(taken) else { break };
-            match self.walk_lane(now, at + taken, (frame, out.tail_of(frame))) {
+            match self.walk_lane(now, at + taken, frame, out.tail_of(frame)) {
                 Progress::Decided { verdict: Err(reason), .. }
                     if !self.settings.allows_drop(self.lanes.lanes[at + taken].slot, reason) =>
                 {
@@ -238,9 +238,10 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
 
     /// Runs the packet of a lane through the chain.
     #[inline(never)]
-    fn walk_lane(&mut self, now: Time, at: usize, (frame, tail): (&Frame, TailSize)) -> Progress {
+    fn walk_lane(&mut self, now: Time, at: usize, frame: &Frame, tail: TailSize) -> Progress {
         let Self { access, chain, counters, lanes, changes, parking, flow_order, .. } = self;
-        let (lookup, lane) = (&lanes.lookups[at], &mut lanes.lanes[at]);
+        let lookup = &lanes.lookups[at];
+        let lane = &mut lanes.lanes[at];
         match lane.malformed {
             None => {}
             Some(DropReason::Fragment) => return Progress::Stopped(Stop::Fragment),
@@ -248,23 +249,17 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                 return Progress::Decided { verdict: Err(reason), valid_until: Time(u64::MAX) };
             }
         }
-        let (tenant, token) = (chain.tenant(), parking.next_token());
-        let Lane {
-            parsed,
-            translated,
-            slot,
-            key: first,
-            first_stage,
-            hash,
-            counted,
-            is_key_late,
-            ..
-        } = lane;
-        let (bytes, side) = (frame.as_slice(), frame.side);
+        let tenant = chain.tenant();
+        let token = parking.next_token();
+        let Lane { parsed, translated, slot, key: first, hash, counted, .. } = lane;
+        let bytes = frame.as_slice();
+        let side = frame.side;
         let mut packet = Packet::new((bytes, side), parsed, tenant, translated);
-        let (mut is_first, mut found_first) = (true, None);
-        let (mut hash, mut read_log) = (Some(*hash), ReadLog::new(lookup.is_plain));
-        let start = Start { packet: &mut packet, stage: *first_stage, key: first.as_ref() };
+        let mut is_first = true;
+        let mut found_first = None;
+        let mut hash = Some(*hash);
+        let mut read_log = ReadLog::new(lookup.is_plain);
+        let start = Start { packet: &mut packet, stage: lane.first_stage, key: first.as_ref() };
         let progress = walk(chain, now, start, changes, |key, purpose, into| {
             if core::mem::take(&mut is_first) {
                 if first.is_none() {
@@ -298,10 +293,11 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             && lookup.is_plain
             && !chain.turns_round(side, packet.tuple());
         if found_first.is_some() {
-            (*first, *is_key_late) = (found_first, true);
+            *first = found_first;
+            lane.is_key_late = true;
         }
         if is_cacheable {
-            self.cache_flow(at, (frame, tail), &read_log);
+            self.cache_flow(at, frame, tail, &read_log);
         }
         progress
     }
@@ -314,8 +310,10 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         count: usize,
         out: &mut impl Output,
     ) {
-        let (sets, lookups) = (self.flow_cache.sets(), &self.lanes.lookups[done..done + count]);
-        let (mut cached_packets, mut bytes) = (0_u64, 0_u64);
+        let sets = self.flow_cache.sets();
+        let lookups = &self.lanes.lookups[done..done + count];
+        let mut cached_packets = 0_u64;
+        let mut bytes = 0_u64;
         for (lookup, frame) in lookups.iter().zip(frames.as_mut_slice()) {
             if let Some(cached) = sets.get(lookup.line) {
                 cached.apply(frame, lookup.ip, || sets.addresses(lookup.line));
@@ -394,7 +392,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         self.run_ready(after, out);
         self.prepare_again(frames.as_slice(), done + valid, done + count);
         for (lane, frame) in (done + valid..).zip(frames) {
-            self.park_lane(after, (frame, lane), None, out);
+            self.park_lane(after, frame, lane, None, out);
         }
     }
 
@@ -419,7 +417,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     fn park_lane(
         &mut self,
         now: Time,
-        (frame, lane): (Frame, usize),
+        frame: Frame,
+        lane: usize,
         progress: Option<Progress>,
         out: &mut impl Output,
     ) {
@@ -433,7 +432,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                         self.resume(now, place, out);
                     }
                     Some(progress) => {
-                        let (lane, parked) = (&self.lanes.lanes[lane], self.parking.get_mut(place));
+                        let lane = &self.lanes.lanes[lane];
+                        let parked = self.parking.get_mut(place);
                         (parked.first_key, parked.hash) = (lane.key, lane.hash);
                         let is_of_stage = lane.key.is_some() && !lane.is_key_late;
                         parked.first_stage = is_of_stage.then_some(lane.first_stage as u8);

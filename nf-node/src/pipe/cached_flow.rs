@@ -23,14 +23,15 @@
 
 use crate::frame::{FRAME_BYTES, Frame};
 use crate::packet::checksum::Sum;
+use crate::packet::headers::{ipv4, ipv6, tcp, udp};
 use crate::packet::integers::{get_array, set_u16};
 use crate::packet::plain::{Plain, PlainV6};
-use crate::packet::{ipv4, ipv6, tcp, translation, udp};
+use crate::packet::translation;
 use crate::pipe::STAGES_MAX;
 use crate::pipe::walk::{Counted, Purpose};
 use arrayvec::ArrayVec;
 use nearstate_placement::{FlowTuple, Side};
-use nearstate_store::spot::SPOTS_MAX;
+use nearstate_store::table::spot::SPOTS_MAX;
 use nearstate_store::{Endpoint, Spot};
 
 /// Words in a cache line.
@@ -204,7 +205,8 @@ impl NewFlow<'_> {
     pub(super) fn encode(&self, key: CacheKey) -> Option<NewEntry> {
         let Self { key_group, entries, from, to, next_number } = *self;
         let mut spots = [Spot::default(); SPOTS_MAX];
-        let (mut alive, mut counted) = (0, Counted::default());
+        let mut alive = 0;
+        let mut counted = Counted::default();
         for (at, (spot, purpose)) in entries.iter().enumerate() {
             *spots.get_mut(at)? = *spot;
             alive |= u64::from(purpose.keeps_alive) << at;
@@ -338,7 +340,8 @@ impl CachedFlow<'_> {
         addresses: impl FnOnce() -> &'a Addresses,
     ) {
         let [old, ports, cell, new] = [0, 1, 6, 7].map(|at| self.word(at));
-        let (address, port) = (cell >> 32, u32::from(new as u16));
+        let address = cell >> 32;
+        let port = u32::from(new as u16);
         let (both, ports) = if self.kind() == NEW_SOURCE {
             (old & !LOW | address, ports as u32 & !0xffff | port)
         } else if self.kind() == NEW_DESTINATION {

@@ -27,17 +27,20 @@ pub struct ChainUpdates<C> {
     /// The new parts until the pipe takes them, then the old ones.
     parts: Mutex<Option<Parts<C>>>,
     taken: Notify,
-    /// Size and seed of the pipe's flow cache.
-    cache: (usize, u64),
+    /// Size of the pipe's flow cache.
+    cache_size: usize,
+    /// Seed of the flow cache's hash.
+    cache_seed: u64,
 }
 
 impl<C: Stages> ChainUpdates<C> {
-    pub(super) fn new(cache: (usize, u64)) -> Self {
+    pub(super) fn new(cache_size: usize, cache_seed: u64) -> Self {
         Self {
             is_waiting: AtomicBool::new(false),
             parts: Mutex::default(),
             taken: Notify::new(),
-            cache,
+            cache_size,
+            cache_seed,
         }
     }
 
@@ -51,8 +54,9 @@ impl<C: Stages> ChainUpdates<C> {
     pub fn put(&self, chain: C, keeps_decisions: bool) {
         let (version, slots) = chain.settings_version();
         let settings = SettingsCheck::new(version, slots);
-        let (size, seed) = self.cache;
-        let mut flow_cache = (!keeps_decisions).then(|| FlowCache::new(size, seed));
+
+        let mut flow_cache =
+            (!keeps_decisions).then(|| FlowCache::new(self.cache_size, self.cache_seed));
         let mut parts = self.parts();
         if self.is_waiting.load(Ordering::Relaxed)
             && let Some(skipped) = parts.take()

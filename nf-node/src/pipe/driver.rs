@@ -26,7 +26,8 @@ use crate::state_access::StateAccess;
 use crate::tail::TAILS_MAX;
 use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
-use nearstate_store::{Doorbell, Time, clock};
+use nearstate_store::host::clock;
+use nearstate_store::{Doorbell, Time};
 use std::io;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
@@ -326,7 +327,7 @@ impl<S: StateAccess, C: Stages> Driver<S, C> {
     fn process(&mut self, now: Time, is_standby: bool) -> bool {
         let Self { pipe, port, router, forwarding, pool, burst, counters, drops, .. } = self;
         let ledger = Ledger { counters, drops };
-        let mut output = PipeOutput::new((&mut **port, router.as_mut()), pool, now, ledger);
+        let mut output = PipeOutput::new(&mut **port, router.as_mut(), pool, now, ledger);
         if is_standby {
             output.drop_all(burst);
         } else if !burst.is_empty() {
@@ -547,9 +548,10 @@ mod tests {
     #[test]
     fn a_frame_that_waits_for_a_full_port_leaves_under_a_valid_lease() {
         let mut port = SlowPort { full_for: 3, busy_until: Time(0), sent: vec![] };
-        let (mut pool, drops) = (FramePool::new(0), DropLog::default());
+        let mut pool = FramePool::new(0);
+        let drops = DropLog::default();
         let ledger = Ledger { counters: &Counters::default(), drops: &drops };
-        let mut pipe_output = PipeOutput::new((&mut port, None), &mut pool, Time(0), ledger);
+        let mut pipe_output = PipeOutput::new(&mut port, None, &mut pool, Time(0), ledger);
         let long = pipe_output.clock().plus_ms(3_600_000);
         for tag in 0..2 {
             pipe_output.leave(tagged(tag), long).expect("the port gets room in time");
@@ -561,9 +563,10 @@ mod tests {
     fn no_frame_leaves_a_full_port_after_the_end_of_its_lease() {
         let short = clock::boot_now().plus_ns(1_000_000);
         let mut port = SlowPort { full_for: 3, busy_until: short, sent: vec![] };
-        let (mut pool, drops) = (FramePool::new(0), DropLog::default());
+        let mut pool = FramePool::new(0);
+        let drops = DropLog::default();
         let ledger = Ledger { counters: &Counters::default(), drops: &drops };
-        let mut pipe_output = PipeOutput::new((&mut port, None), &mut pool, Time(0), ledger);
+        let mut pipe_output = PipeOutput::new(&mut port, None, &mut pool, Time(0), ledger);
         let long = short.plus_ms(3_600_000);
         let reason = |left: Result<(), (Frame, DropReason)>| left.map_err(|(_, reason)| reason);
         assert_eq!(reason(pipe_output.leave(tagged(0), short)), Err(DropReason::LeaseOver));

@@ -103,7 +103,8 @@ fn words(now: Time, side: Side, tuple: &FlowTuple, reason: DropReason) -> [u64; 
     let ports = u64::from(source.port) << 16 | u64::from(destination.port);
     let side = u64::from(side == Side::Outside);
     let flow = u64::from(*protocol) << 48 | side << 40 | (reason as u64) << 32 | ports;
-    let (from, to) = (source.address.bits(), destination.address.bits());
+    let from = source.address.bits();
+    let to = destination.address.bits();
     [now.0, flow, (from >> 64) as u64, from as u64, (to >> 64) as u64, to as u64, 0]
 }
 
@@ -119,7 +120,8 @@ fn read(line: &[AtomicU64; WORDS]) -> Option<(u64, Dropped)> {
         let bits = u128::from(high) << 64 | u128::from(low);
         Endpoint { address: Address::from_octets(bits.to_be_bytes()), port: port as u16 }
     };
-    let (source, destination) = (end(a, b, flow >> 16), end(c, d, flow));
+    let source = end(a, b, flow >> 16);
+    let destination = end(c, d, flow);
     let tuple = FlowTuple { protocol: (flow >> 48) as u8, source, destination };
     let side = if flow >> 40 & 1 == 1 { Side::Outside } else { Side::Inside };
     let reason = *DropReason::ALL.get((flow >> 32) as usize & 0xff)?;

@@ -8,9 +8,9 @@
 
 use crate::counters::Counters;
 use crate::frame::{Burst, Frame};
+use crate::packet::headers::{ethernet, tcp};
 use crate::packet::integers::get_u16;
 use crate::packet::plain::{self, Plain, PlainV6};
-use crate::packet::{ethernet, tcp};
 use crate::pipe::cached_flow::{Addresses, CacheKey, CachedFlow, NewFlow, set_next_number};
 use crate::pipe::flow_cache::{FlowCache, Home, NO_LINE, Sets};
 use crate::pipe::walk::Purpose;
@@ -18,8 +18,8 @@ use crate::pipe::{Output, Pipe, Stages};
 use crate::state_access::StateAccess;
 use crate::tail::TailSize;
 use arrayvec::ArrayVec;
-use nearstate_store::region::prefetch_bytes;
-use nearstate_store::spot::SPOTS_MAX;
+use nearstate_store::host::region::prefetch_bytes;
+use nearstate_store::table::spot::SPOTS_MAX;
 use nearstate_store::{Key, Spot, Tally, Time};
 
 /// Result of a packet's lookup in the flow cache.
@@ -86,14 +86,17 @@ impl Lookup {
 fn key_of(frame: &Frame, seed: u64) -> Option<(CacheKey, u8)> {
     // Constant offsets make frames without a VLAN tag faster.
     match get_u16(&*frame.bytes, ethernet::HEADER_BYTES - 2) {
-        ethernet::TYPE_IPV4 => key_at(frame, (ethernet::TYPE_IPV4, ethernet::HEADER_BYTES), seed),
-        ethernet::TYPE_IPV6 => key_at(frame, (ethernet::TYPE_IPV6, ethernet::HEADER_BYTES), seed),
-        _ => key_at(frame, ethernet::network_header(frame.as_slice()).ok()?, seed),
+        ethernet::TYPE_IPV4 => key_at(frame, ethernet::TYPE_IPV4, ethernet::HEADER_BYTES, seed),
+        ethernet::TYPE_IPV6 => key_at(frame, ethernet::TYPE_IPV6, ethernet::HEADER_BYTES, seed),
+        _ => {
+            let (ether_type, ip) = ethernet::network_header(frame.as_slice()).ok()?;
+            key_at(frame, ether_type, ip, seed)
+        }
     }
 }
 
 #[inline(always)]
-fn key_at(frame: &Frame, (ether_type, ip): (u16, usize), seed: u64) -> Option<(CacheKey, u8)> {
+fn key_at(frame: &Frame, ether_type: u16, ip: usize, seed: u64) -> Option<(CacheKey, u8)> {
     let packet = frame.as_slice().get(ip..)?;
     let key = match ether_type {
         ethernet::TYPE_IPV4 => CacheKey::of(frame.side, &Plain::of_packet(packet, ip)?),
@@ -150,7 +153,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         for (lookup, frame) in lookups.iter_mut().zip(frames) {
             lookup.check(frame);
         }
-        let (mut is_any_left, mut is_any_missing) = (false, false);
+        let mut is_any_left = false;
+        let mut is_any_missing = false;
         for lookup in &mut *lookups {
             if !lookup.confirm(&sets, access) {
                 let may_have_entry = prefetch_other_lines(lookup, &sets);
@@ -167,19 +171,23 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     pub(super) fn take_fast_path(
         &mut self,
         now: Time,
-        (frames, from): (&[Frame], usize),
+        frames: &[Frame],
+        from: usize,
         out: &impl Output,
     ) -> (usize, Time) {
         let Self { access, chain, counters, lanes, flow_order, flow_cache, .. } = self;
         let (lines, addresses) = flow_cache.lines_mut();
-        let (mut taken, mut all_until, counters) = (0, Time(u64::MAX), &**counters);
+        let mut taken = 0;
+        let mut all_until = Time(u64::MAX);
+        let counters = &**counters;
         for (lookup, frame) in lanes.lookups[from..].iter_mut().zip(frames) {
             let Some(line) = lines.get_mut(lookup.line as usize) else { break };
-            let (cached, tail) = (CachedFlow(line), out.tail_of(frame));
+            let cached = CachedFlow(line);
+            let tail = out.tail_of(frame);
             let may_use = !flow_order.may_be_claimed(cached.key_group())
                 && is_served(cached, addresses, lookup, frame);
             let until = match may_use {
-                true => revalidate(cached, access, counters, (now, tail.tally(frame))),
+                true => revalidate(cached, access, counters, now, tail.tally(frame)),
                 false => None,
             };
             let Some(until) = until else {
@@ -200,9 +208,16 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
 
     /// Creates a cache entry from the packet of a lane, which leaves and is not a hairpin.
     #[cold]
-    pub(super) fn cache_flow(&mut self, at: usize, frame: (&Frame, TailSize), read_log: &ReadLog) {
+    pub(super) fn cache_flow(
+        &mut self,
+        at: usize,
+        frame: &Frame,
+        tail: TailSize,
+        read_log: &ReadLog,
+    ) {
         let Self { access, lanes, flow_order, flow_cache, .. } = self;
-        let (lookup, from) = (&lanes.lookups[at], &lanes.lanes[at].parsed.tuple);
+        let lookup = &lanes.lookups[at];
+        let from = &lanes.lanes[at].parsed.tuple;
         let to = lanes.lanes[at].translated.as_ref().unwrap_or(from);
         if !read_log.is_cacheable {
             return;
@@ -215,7 +230,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let Some(entries) = entries else { return };
         let key_group = read_log.reads.first().map_or(0, |(key, ..)| flow_order.group(key));
         let is_tcp = from.protocol == tcp::PROTOCOL;
-        let next_number = is_tcp.then(|| next_number(frame.0, lookup, frame.1));
+        let next_number = is_tcp.then(|| next_number(frame, lookup, tail));
         let new_flow = NewFlow { key_group, entries: &entries, from, to, next_number };
         if let Some(entry) = new_flow.encode(lookup.key) {
             flow_cache.insert_later(entry);
@@ -268,12 +283,13 @@ fn revalidate(
     cached: CachedFlow<'_>,
     access: &mut impl StateAccess,
     counters: &Counters,
-    seen: (Time, Tally),
+    now: Time,
+    tally: Tally,
 ) -> Option<Time> {
     let Some(spot) = cached.only_spot() else {
-        return revalidate_all(cached, access, counters, seen);
+        return revalidate_all(cached, access, counters, now, tally);
     };
-    let (kind, until) = access.look_again(seen, &[spot], cached.alive())?;
+    let (kind, until) = access.look_again((now, tally), &[spot], cached.alive())?;
     counters.add_accesses(kind, 1);
     Some(until)
 }
@@ -284,13 +300,14 @@ fn revalidate_all(
     cached: CachedFlow<'_>,
     access: &mut impl StateAccess,
     counters: &Counters,
-    seen: (Time, Tally),
+    now: Time,
+    tally: Tally,
 ) -> Option<Time> {
     let spots = cached.spots();
     if spots.is_empty() {
         return Some(Time(u64::MAX));
     }
-    let (kind, until) = access.look_again(seen, &spots, cached.alive())?;
+    let (kind, until) = access.look_again((now, tally), &spots, cached.alive())?;
     counters.add_accesses(kind, spots.len() as u64);
     Some(until)
 }

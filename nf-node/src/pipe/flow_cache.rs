@@ -26,7 +26,7 @@ use crate::frame::BURST_MAX;
 use crate::pipe::cached_flow::{Addresses, CacheKey, CachedFlow, Line, NewEntry, fold};
 use arrayvec::ArrayVec;
 use memmap2::{Advice, MmapMut, MmapOptions};
-use nearstate_store::region::prefetch_bytes;
+use nearstate_store::host::region::prefetch_bytes;
 
 /// Most entries in a flow cache. They take 2 GiB.
 pub const CACHED_FLOWS_MAX: usize = 1 << 25;

@@ -267,7 +267,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         if arrived.work != Work::FirstFragment {
             return false;
         }
-        let (side, tuple) = (arrived.frame.side, self.translated.unwrap_or(arrived.parsed.tuple));
+        let side = arrived.frame.side;
+        let tuple = self.translated.unwrap_or(arrived.parsed.tuple);
         // A hairpin first runs through the chain again, as if from outside.
         if self.chain.turns_round(side, &tuple) {
             return false;
@@ -302,7 +303,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             Ok(read) => read,
             Err(stop) => return (Progress::Stopped(stop), tuple),
         };
-        let (opening, joined) = (fragment.opening.as_ref(), fragment.joined.as_ref());
+        let opening = fragment.opening.as_ref();
+        let joined = fragment.joined.as_ref();
         let joining = Joining { datagram, piece, opening, joined, prefix: self.chain.prefix() };
         let (value, joins) = match fragments::decide(&joining, entry.as_ref()) {
             Decision::Leave(departs) => {
@@ -315,7 +317,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             Decision::Early => return (Progress::Stopped(Stop::FirstFragmentMissing), tuple),
             Decision::Put { value, joins } => (value, joins),
         };
-        let value = self.join_together((place, &key), value, joins);
+        let value = self.join_together(place, &key, value, joins);
         self.changes.clear();
         // A record that is kept alive exists for longer than its list, so the list needs an update
         // too.
@@ -341,7 +343,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         is_over: bool,
     ) -> Result<bool, Stop> {
         let parked = self.parking.get_mut(place);
-        let (tenant, slot) = (self.chain.tenant(), parked.arrived.slot);
+        let tenant = self.chain.tenant();
+        let slot = parked.arrived.slot;
         let is_contended = parked.transactions >= FIRST_LIST_TRIES;
         let keys = [
             (fragments::list_key(tenant, slot, name), Reuse::IfFull),
@@ -407,7 +410,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         place: u32,
         key: &Key,
     ) -> Result<(Option<Entry>, Time), Stop> {
-        let (token, parked_total) = (self.parking.token_of(place), self.parking.parked_total());
+        let token = self.parking.token_of(place);
+        let parked_total = self.parking.parked_total();
         let (parked, answers) = self.parking.both_mut(place);
         let Parked { arrived, first_key, parked_before, .. } = parked;
         if first_key.is_none() {

@@ -446,7 +446,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             parked_fragments: ParkedFragments::new(places),
             pcp_requests: PcpRequests::new(places),
             settings: SettingsCheck::new(version, slots),
-            updates: Arc::new(ChainUpdates::new((cached_flows, settings.seed))),
+            updates: Arc::new(ChainUpdates::new(cached_flows, settings.seed)),
             sweep_at: None,
         }
     }

@@ -17,9 +17,9 @@ use crate::counters::Event;
 use crate::frame::Frame;
 use crate::nf::pcp::{Ask, Moment};
 use crate::nf::state_key;
+use crate::packet::headers::pcp::{self, ErrorCode, Reply, Request};
+use crate::packet::headers::udp::UdpDatagram;
 use crate::packet::parsed::{Parsed, Transport};
-use crate::packet::pcp::{self, ErrorCode, Reply, Request};
-use crate::packet::udp::UdpDatagram;
 use crate::packet::{self, Verify};
 use crate::pipe::fragments::Work;
 use crate::pipe::parking::Arrived;
@@ -137,7 +137,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// reads.
     fn prepare_reply(&mut self, now: Time, place: u32) -> Result<Time, Stop> {
         let arrived = &self.parking.get_mut(place).arrived;
-        let (slot, host) = (arrived.slot, arrived.parsed.tuple.source.address);
+        let slot = arrived.slot;
+        let host = arrived.parsed.tuple.source.address;
         let tenant = self.chain.tenant();
         // All requests of a slot read this key first, so they are processed in order.
         let clock = state_key::pcp_clock(tenant, slot);
@@ -192,7 +193,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     pub(super) fn send_pcp_reply(
         &mut self,
         place: u32,
-        (mut frame, parsed): (Frame, &Parsed),
+        mut frame: Frame,
+        parsed: &Parsed,
         end: End,
         out: &mut impl Output,
     ) {

@@ -11,7 +11,8 @@ use crate::port::Port;
 use crate::router::{self, Arrival, Router};
 use crate::tail::TailSize;
 use crate::verdict::DropReason;
-use nearstate_store::{Time, clock};
+use nearstate_store::Time;
+use nearstate_store::host::clock;
 use std::thread;
 
 /// A frame that the router passes to the pipe.
@@ -45,12 +46,16 @@ pub(super) struct PipeOutput<'a> {
 
 impl<'a> PipeOutput<'a> {
     pub(super) fn new(
-        (port, router): (&'a mut dyn Port, Option<&'a mut Router>),
+        port: &'a mut dyn Port,
+        router: Option<&'a mut Router>,
         pool: &'a mut FramePool,
         now: Time,
         Ledger { counters, drops }: Ledger<'a>,
     ) -> Self {
-        let (sent, is_full, waited, notes) = (false, false, false, DropNotes::new(drops));
+        let sent = false;
+        let is_full = false;
+        let waited = false;
+        let notes = DropNotes::new(drops);
         Self { port, router, counters, pool, now, sent, is_full, waited, notes }
     }
 
@@ -80,8 +85,10 @@ impl<'a> PipeOutput<'a> {
             self.end_at_router(burst.remove(at), arrival);
         }
         // Packets that waited for a neighbour's address leave before new ones.
-        while let Some(waited) = self.router.as_mut().and_then(|router| router.poll_leaving()) {
-            if let Err((frame, reason)) = self.offer_after_wait(waited) {
+        while let Some((frame, until)) =
+            self.router.as_mut().and_then(|router| router.poll_leaving())
+        {
+            if let Err((frame, reason)) = self.offer_after_wait(frame, until) {
                 self.counters.add_drop(reason);
                 self.dropped(frame, reason);
             }
@@ -154,7 +161,7 @@ impl<'a> PipeOutput<'a> {
                 router::Output::Question(frame) => return Some(FromRouter::PcpRequest(frame)),
                 router::Output::Dropped(frame, reason) => Err((frame, reason)),
                 router::Output::Send(frame, valid_until) => {
-                    self.offer_after_wait((frame, valid_until))
+                    self.offer_after_wait(frame, valid_until)
                 }
             };
             if let Err((frame, reason)) = dropped {
@@ -195,7 +202,8 @@ impl<'a> PipeOutput<'a> {
         valid_until: Time,
     ) -> Result<(), (Frame, DropReason)> {
         let size = self.pool.tails.size_of(&head);
-        let (side, bytes) = (head.side, size.frame_bytes(&head));
+        let side = head.side;
+        let bytes = size.frame_bytes(&head);
         let must_split = self.router.as_ref().is_some_and(|router| router.will_fragment(&head));
         let Some(mut split) = must_split.then(|| Split::of(&head, self.pool)).flatten() else {
             self.route(head, valid_until)?;
@@ -228,7 +236,8 @@ impl<'a> PipeOutput<'a> {
     /// Sends a frame that may have waited for a long time.
     fn offer_after_wait(
         &mut self,
-        (frame, valid_until): (Frame, Time),
+        frame: Frame,
+        valid_until: Time,
     ) -> Result<(), (Frame, DropReason)> {
         (self.sent, self.waited) = (true, true);
         self.offer(frame, valid_until)

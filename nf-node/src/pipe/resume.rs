@@ -22,8 +22,8 @@ use crate::pipe::{
 };
 use crate::state_access::{Access, Completion, QueueFull, ReadAnswer, StateAccess, Token};
 use crate::verdict::DropReason;
+use nearstate_store::host::region::prefetch_bytes;
 use nearstate_store::link::Undecided;
-use nearstate_store::region::prefetch_bytes;
 use nearstate_store::{Entry, KeyHash, Outcome, Refusal, Time, TransactionId, Write};
 
 impl<S: StateAccess, C: Stages> Pipe<S, C> {
@@ -89,7 +89,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     fn process_hairpin(
         &mut self,
         now: Time,
-        (frame, info): (Frame, Option<FragmentInfo>),
+        frame: Frame,
+        info: Option<FragmentInfo>,
         out: &mut impl Output,
     ) {
         self.counters.add(Event::Hairpins, 1);
@@ -228,8 +229,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                 if let Some(end) = self.process(now, place, out) {
                     self.finish(place, end, out);
                 }
-            } else if let Some(hairpin) = self.hairpins.pop_front() {
-                self.process_hairpin(now, hairpin, out);
+            } else if let Some((frame, info)) = self.hairpins.pop_front() {
+                self.process_hairpin(now, frame, info, out);
             } else {
                 return;
             }
@@ -318,12 +319,15 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             Work::PcpRequest => return self.process_pcp_request(now, place),
         }
         let Self { access, chain, counters, changes, parking, flow_order, translated, .. } = self;
-        let (token, parked_total) = (parking.token_of(place), parking.parked_total());
+        let token = parking.token_of(place);
+        let parked_total = parking.parked_total();
         let (parked, answers) = parking.both_mut(place);
         let Parked { arrived, first_key, first_stage, hash, parked_before, .. } = parked;
         let Arrived { frame, parsed, slot, counted, .. } = arrived;
-        let (slot, side) = (*slot, frame.side);
-        let (bytes, tenant) = (frame.as_slice(), chain.tenant());
+        let slot = *slot;
+        let side = frame.side;
+        let bytes = frame.as_slice();
+        let tenant = chain.tenant();
         let mut packet = Packet::new((bytes, side), parsed, tenant, translated);
         let ((stage, first), mut hash) = match first_stage {
             Some(stage) => ((usize::from(*stage), *first_key), *hash),
@@ -515,7 +519,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// arrived, because they must not see older state.
     fn finish(&mut self, place: u32, end: End, out: &mut impl Output) {
         let arrived = self.parking.remove(place);
-        let (mut frame, parsed, work) = (arrived.frame, &arrived.parsed, arrived.work);
+        let mut frame = arrived.frame;
+        let parsed = &arrived.parsed;
+        let work = arrived.work;
         let Self { flow_order, parking, ready, .. } = self;
         flow_order.release(place, |next| {
             parking.inherit_answers(next, place);
@@ -525,7 +531,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             self.sweep_at = None;
         }
         if work == Work::PcpRequest {
-            return self.send_pcp_reply(place, (frame, parsed), end, out);
+            return self.send_pcp_reply(place, frame, parsed, end, out);
         }
         let fragment = if work == Work::Packet { None } else { self.parked_fragments.take(place) };
         if let Some(fragment) = &fragment {

@@ -135,7 +135,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     #[inline(always)]
     pub(super) fn check_settings(&mut self, now: Time, place: u32) -> Look {
         let arrived = &self.parking.get_mut(place).arrived;
-        let (slot, is_record) = (arrived.slot, arrived.work == Work::JoinRecord);
+        let slot = arrived.slot;
+        let is_record = arrived.work == Work::JoinRecord;
         let Some(known) = self.settings.markers.get(usize::from(slot.0)).copied() else {
             return Look::IsNewest(None);
         };
@@ -153,12 +154,12 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     #[cold]
     fn read_marker(&mut self, now: Time, place: u32, key: Key) -> Look {
         match self.read_record(now, place, &key) {
-            Ok((entry, _)) => self.judge_marker(now, place, (key, entry)),
+            Ok((entry, _)) => self.judge_marker(now, place, key, entry),
             Err(stop) => Look::Undecided(self.wait_or_commit(now, place, Progress::Stopped(stop))),
         }
     }
 
-    fn judge_marker(&mut self, now: Time, place: u32, (key, entry): (Key, Option<Entry>)) -> Look {
+    fn judge_marker(&mut self, now: Time, place: u32, key: Key, entry: Option<Entry>) -> Look {
         let slot = self.parking.get_mut(place).arrived.slot;
         let ours = self.settings.version;
         let found = entry.as_ref().map_or(FIRST, |entry| settings_marker::decode(&entry.value));

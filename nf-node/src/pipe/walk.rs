@@ -95,7 +95,8 @@ pub(super) fn walk<C: Stages>(
     mut read: impl FnMut(&Key, Purpose, &mut Entry) -> Result<(bool, Time), Stop>,
 ) -> Progress {
     changes.clear();
-    let (mut valid_until, mut entry) = (Time(u64::MAX), Entry::BLANK);
+    let mut valid_until = Time(u64::MAX);
+    let mut entry = Entry::BLANK;
     for stage in 0..STAGES_MAX {
         let Some(function) = chain.function(packet.side, stage) else { break };
         let later;

@@ -54,7 +54,8 @@ mod tests {
 
     #[test]
     fn the_pool_gets_a_buffer_for_each_frame_in_a_batch() {
-        let (mut pool, mut batch) = (FramePool::new(1), Batch::new());
+        let mut pool = FramePool::new(1);
+        let mut batch = Batch::new();
         for tag in 0..BATCH_MAX as u64 {
             let frame = pool.take().unwrap();
             batch.push(Frame { tag, ..frame }, &mut pool).unwrap();

@@ -17,7 +17,7 @@ use core::fmt;
 use core::time::Duration;
 use flate2::read::MultiGzDecoder;
 pub use link::LinkType;
-use nearstate_store::own_files::RunFiles;
+use nearstate_store::host::own_files::RunFiles;
 use pcap_file::PcapError;
 use pcap_file::pcap::{PcapPacket, PcapWriter};
 use records::{Fault, Record, Records, Source};
@@ -439,8 +439,8 @@ fn write_error(error: PcapError, path: &Path) -> CaptureError {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::packet::headers::tcp::flags::{ACK, PSH};
     use crate::packet::offload::complete_partial_checksum;
-    use crate::packet::tcp::flags::{ACK, PSH};
     use crate::packet::{PacketBuilder, parse};
     use flate2::Compression;
     use flate2::write::GzEncoder;
@@ -590,7 +590,8 @@ mod tests {
         let next = PacketBuilder::tcp(HOST, SERVER).flags(ACK).build();
         let file = pcap(1, &[record(long.len(), &long), record(next.len(), &next)].concat());
         let mut reader = CaptureReader::from_source(Path::new("t"), Cursor::new(file)).unwrap();
-        let (mut bytes, mut segments) = (Vec::new(), 0);
+        let mut bytes = Vec::new();
+        let mut segments = 0;
         while bytes.len() < payload.len() {
             let packet = reader.next().unwrap().unwrap();
             assert_eq!((reader.packets(), packet.is_cut_short()), (1, false));

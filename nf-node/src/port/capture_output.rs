@@ -5,7 +5,7 @@
 //! only copy of its data. The file keeps its content until writing begins.
 
 use super::capture::{CaptureError, CaptureWriter};
-use nearstate_store::own_files::{self, PRIVATE, RunFiles};
+use nearstate_store::host::own_files::{self, PRIVATE, RunFiles};
 use pcap_file::pcap::PcapWriter;
 use std::fs::File;
 use std::io::{self, BufWriter};

@@ -326,7 +326,8 @@ mod tests {
         };
         let reader = CaptureReader::open(&path("in")).unwrap();
         let mut port = PcapPort::new(reader, outputs, SideRule::first_sender());
-        let (mut pool, mut burst) = (FramePool::new(8), Burst::new());
+        let mut pool = FramePool::new(8);
+        let mut burst = Burst::new();
         assert_eq!(port.receive(&mut pool, &mut burst), 3);
         assert!(port.exhausted());
         let tags: Vec<u64> = burst.iter().map(|frame| frame.tag).collect();
@@ -352,7 +353,8 @@ mod tests {
         std::fs::write(&path, &bytes[..bytes.len() - 1]).unwrap();
         let reader = CaptureReader::open(&path).unwrap();
         let mut port = PcapPort::new(reader, Outputs::default(), SideRule::first_sender());
-        let (mut pool, mut burst) = (FramePool::new(8), Burst::new());
+        let mut pool = FramePool::new(8);
+        let mut burst = Burst::new();
         assert_eq!(port.receive(&mut pool, &mut burst), 1);
         assert!(port.exhausted());
         assert!(matches!(port.finish(), Err(CaptureError::CutOff { packets: 1, .. })));

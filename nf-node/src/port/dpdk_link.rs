@@ -4,7 +4,7 @@
 //! arrive ([`crate::port::link`]).
 
 use crate::frame::{BURST_MAX, Burst, Frame, FramePool};
-use crate::packet::ethernet::{HEADER_BYTES, TAG_BYTES, VLAN_TAGS_MAX};
+use crate::packet::headers::ethernet::{HEADER_BYTES, TAG_BYTES, VLAN_TAGS_MAX};
 use crate::port::batch::Batch;
 use crate::port::interface::InterfaceError;
 use crate::port::link::Link;

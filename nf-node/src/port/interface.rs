@@ -7,7 +7,7 @@
 #![allow(unsafe_code)]
 
 use crate::frame::FRAME_BYTES;
-use crate::packet::ethernet::{HEADER_BYTES, TAG_BYTES, VLAN_TAGS_MAX};
+use crate::packet::headers::ethernet::{HEADER_BYTES, TAG_BYTES, VLAN_TAGS_MAX};
 use crate::port::capture::CaptureError;
 use crate::port::virtio::OFFLOAD_BYTES;
 use crate::port::xdp_link::{MTU_MAX as XDP_MTU_MAX, QUEUES_MAX};
@@ -129,7 +129,8 @@ impl Interface {
         let socket = control_socket(name)?;
         let index =
             name_to_index(&socket, name).map_err(|_| InterfaceError::Missing(name.to_owned()))?;
-        let (mtu, flags) = (read_mtu(&socket, name)?, read_flags(&socket, name)?);
+        let mtu = read_mtu(&socket, name)?;
+        let flags = read_flags(&socket, name)?;
         if flags & libc::IFF_UP as c_short == 0 {
             return Err(InterfaceError::Down(name.to_owned()));
         }
@@ -296,7 +297,8 @@ pub(super) fn make_tap(
     name: &str,
     queues: usize,
 ) -> Result<(Interface, Vec<OwnedFd>), InterfaceError> {
-    let (is_multiple, mut request) = (queues > 1, request(name)?);
+    let is_multiple = queues > 1;
+    let mut request = request(name)?;
     let taps = match open_tap(request, is_multiple) {
         Ok(first) => {
             let others = (1..queues).map(|_| open_tap(request, true));
@@ -353,7 +355,8 @@ fn open_tap(mut request: libc::ifreq, is_multiple: bool) -> io::Result<OwnedFd> 
 /// Asks the driver of an interface (`ethtool`). `words` begin with the command, and must have the
 /// size of its structure.
 fn ask_driver<const N: usize>(name: &str, mut words: [u32; N]) -> Option<[u32; N]> {
-    let (socket, mut request) = (control_socket(name).ok()?, request(name).ok()?);
+    let socket = control_socket(name).ok()?;
+    let mut request = request(name).ok()?;
     request.ifr_ifru.ifru_data = words.as_mut_ptr().cast();
     // SAFETY: SIOCETHTOOL reads one `ifreq`, and reads and writes the structure of the command.
     // Both are live for the call, and the two callers pass structures of the right size.

@@ -2,7 +2,7 @@
 //! otherwise into all its segments.
 
 use crate::frame::{FRAME_BYTES, Frame, FramePool};
-use crate::packet::ethernet::TAG_BYTES;
+use crate::packet::headers::ethernet::TAG_BYTES;
 use crate::packet::offload::Segments;
 use crate::port::virtio::{OFFLOAD_BYTES, Offload};
 use crate::tail::{HEADROOM_BYTES, Tail};
@@ -50,7 +50,8 @@ impl LongInput {
     /// the pipe can name the error. Returns `false` if the frame is refused.
     pub(super) fn take(
         &mut self,
-        (length, mut offload): (usize, Offload),
+        length: usize,
+        mut offload: Offload,
         tag: Option<[u8; TAG_BYTES]>,
         frame: &mut Frame,
         pool: &mut FramePool,
@@ -69,7 +70,7 @@ impl LongInput {
             size => Segments::starting_at(long, offload.start(), size),
         };
         match segments {
-            Ok(segments) => self.take_segments((place, segments), frame, pool),
+            Ok(segments) => self.take_segments(place, segments, frame, pool),
             Err(DropReason::NotSegmented) => {
                 self.refused += 1;
                 return false;
@@ -88,7 +89,8 @@ impl LongInput {
 
     fn take_segments(
         &mut self,
-        (place, segments): (Range<usize>, Segments),
+        place: Range<usize>,
+        segments: Segments,
         frame: &mut Frame,
         pool: &mut FramePool,
     ) {

@@ -174,7 +174,8 @@ mod tests {
     fn frames_are_received_in_order_in_each_round() {
         let input = vec![(Side::Inside, vec![1]), (Side::Outside, vec![2, 2])];
         let mut port = MemoryPort::replaying(input, 3, Keep::All);
-        let (mut pool, mut burst) = (FramePool::new(4), Burst::new());
+        let mut pool = FramePool::new(4);
+        let mut burst = Burst::new();
         assert_eq!(port.receive(&mut pool, &mut burst), 4, "the pool has no more");
         for frame in burst.drain(..) {
             port.send(frame, &mut pool).unwrap();
@@ -190,7 +191,8 @@ mod tests {
     #[test]
     fn without_room_a_frame_is_returned() {
         let mut port = MemoryPort::new(vec![(Side::Inside, vec![1])]);
-        let (mut pool, mut burst) = (FramePool::new(1), Burst::new());
+        let mut pool = FramePool::new(1);
+        let mut burst = Burst::new();
         port.set_room(0);
         port.receive(&mut pool, &mut burst);
         let frame = port.send(burst.pop().unwrap(), &mut pool).unwrap_err();
@@ -200,7 +202,8 @@ mod tests {
     #[test]
     fn a_frame_too_long_for_a_buffer_is_reported_as_dropped() {
         let mut port = MemoryPort::new(vec![(Side::Inside, vec![0; FRAME_BYTES + 1])]);
-        let (mut pool, mut burst) = (FramePool::new(1), Burst::new());
+        let mut pool = FramePool::new(1);
+        let mut burst = Burst::new();
         assert_eq!(port.receive(&mut pool, &mut burst), 0);
         assert_eq!(port.drops(), [(0, DropReason::FrameTooLong)]);
         assert_eq!(pool.free(), 1);

@@ -43,7 +43,8 @@ impl OpenInterface {
     }
 
     fn open_best(interface: Interface) -> Self {
-        let (name, driver) = (interface.name.clone(), interface.driver().unwrap_or_default());
+        let name = interface.name.clone();
+        let driver = interface.driver().unwrap_or_default();
         let xdp = if VIRTUAL_DRIVERS.contains(&driver.as_str()) {
             Err("they take long frames of senders on this host in one piece".to_owned())
         } else {

@@ -8,7 +8,7 @@
 //! one.
 
 use crate::frame::{Burst, Frame, FramePool};
-use crate::packet::ethernet::HEADER_BYTES;
+use crate::packet::headers::ethernet::HEADER_BYTES;
 use crate::port::batch::{BATCH_MAX, Batch};
 use crate::port::interface::{self, FanoutGroup, Interface, InterfaceError};
 use crate::port::link::Link;
@@ -45,8 +45,8 @@ impl PacketLink {
     pub(super) fn open(interface: &Interface, links: usize) -> Result<Vec<Self>, InterfaceError> {
         let mut all: Vec<Self> = Vec::new();
         for _ in 0..links {
-            let (mut incoming, outgoing) =
-                (PacketRing::open(interface)?, Outgoing::open(interface)?);
+            let mut incoming = PacketRing::open(interface)?;
+            let outgoing = Outgoing::open(interface)?;
             let group = match all.first().and_then(|first| first.group) {
                 _ if links == 1 => None,
                 None => Some(incoming.begin_group(interface)?),
@@ -55,7 +55,8 @@ impl PacketLink {
                     Some(group)
                 }
             };
-            let (interface, ring_state) = (interface.clone(), RingState::default());
+            let interface = interface.clone();
+            let ring_state = RingState::default();
             all.push(Self { interface, incoming, outgoing, ring_state, reopened: 0, group });
         }
         Ok(all)

@@ -13,7 +13,7 @@
 //! later one.
 
 use crate::frame::{Burst, FRAME_BYTES, Frame, FramePool};
-use crate::packet::ethernet::{TAG_BYTES, TYPE_VLAN};
+use crate::packet::headers::ethernet::{TAG_BYTES, TYPE_VLAN};
 use crate::packet::long_frame::{HEADERS_MAX, Run};
 use crate::port::interface::{self, FanoutGroup, Interface, InterfaceError};
 use crate::port::long_input::{ADDRESSES_BYTES, LONG_FRAMES_AT_ONCE, LongInput};
@@ -144,7 +144,8 @@ impl PacketRing {
 
     /// Adds up to `room` frames to the burst.
     pub(super) fn receive(&mut self, pool: &mut FramePool, burst: &mut Burst, room: usize) {
-        let (full, mut long_frames) = (burst.len() + room, 0);
+        let full = burst.len() + room;
+        let mut long_frames = 0;
         self.has_backlog = self.status(FRAMES_AHEAD - 1) & TP_STATUS_USER != 0;
         while burst.len() < full && long_frames < LONG_FRAMES_AT_ONCE {
             let header = if self.long.has_segments() { None } else { self.next_header() };
@@ -263,7 +264,8 @@ impl PacketRing {
     fn merge(&mut self, mut run: Run, head: &mut Frame, pool: &mut FramePool) {
         let Some(mut tail) = pool.tails.take() else { return };
         let start = HEADROOM_BYTES + run.header_bytes;
-        let (mut end, mut headers) = (start + run.segment_bytes, [0; HEADERS_MAX]);
+        let mut end = start + run.segment_bytes;
+        let mut headers = [0; HEADERS_MAX];
         let headers = &mut headers[..run.header_bytes];
         while !run.is_over()
             && let Some(next) = self.next_header()
@@ -298,7 +300,7 @@ impl PacketRing {
             self.ring.copy_out(header.at, &mut self.long.room()[OFFLOAD_BYTES..][..header.length]);
             header.length
         };
-        self.long.take((length, header.offload), header.tag, frame, pool)
+        self.long.take(length, header.offload, header.tag, frame, pool)
     }
 
     /// Reads the next frame that the kernel has queued outside the ring. Returns its length.

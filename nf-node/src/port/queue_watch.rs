@@ -33,7 +33,8 @@ impl<Q: Send + 'static> QueueWatch<Q> {
     ) -> Option<Self> {
         // A queue that only sends takes a socket too, which serves it once it receives.
         let mut known = interface.receive_queues()?.max(served);
-        let ((_is_wanted, is_wanted), (sender, added)) = (channel(), channel());
+        let (_is_wanted, is_wanted) = channel();
+        let (sender, added) = channel();
         let watch = move || {
             while is_wanted.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 let present = interface.receive_queues().unwrap_or(known).max(known);

@@ -105,7 +105,8 @@ impl Redirect {
 
     /// Passes the frames of a queue to a socket.
     pub(super) fn set(&self, queue: u32, socket: &OwnedFd) -> io::Result<()> {
-        let (key, value) = (queue, socket.as_raw_fd() as u32);
+        let key = queue;
+        let value = socket.as_raw_fd() as u32;
         let attributes = [
             self.sockets.as_raw_fd() as u64,
             (&raw const key) as u64,

@@ -514,7 +514,8 @@ mod tests {
     #[test]
     fn frames_and_drop_reports_reach_the_other_end() {
         let (_dir, mut port, mut peer) = ends(4);
-        let (mut pool, mut burst) = (FramePool::new(8), Burst::new());
+        let mut pool = FramePool::new(8);
+        let mut burst = Burst::new();
         peer.push(Side::Inside, 7, b"to drop").unwrap();
         peer.push(Side::Outside, 8, b"to send").unwrap();
         assert_eq!(port.receive(&mut pool, &mut burst), 0, "not flushed yet");
@@ -542,7 +543,8 @@ mod tests {
     #[test]
     fn a_slot_is_prefetched_only_if_the_other_end_does_not_use_it() {
         let (_dir, port, _peer) = ends(64);
-        let (ring, burst) = (&port.incoming.ring, FRAMES_AHEAD as u64);
+        let ring = &port.incoming.ring;
+        let burst = FRAMES_AHEAD as u64;
         for cursor in [0, 40, u64::MAX - 3] {
             let after = |slots| cursor.wrapping_add(slots);
             assert_eq!(ring.slot_ahead(cursor, after(burst)), None);
@@ -553,7 +555,8 @@ mod tests {
     #[test]
     fn a_full_ring_refuses_frames_and_loses_no_drop_report() {
         let (_dir, mut port, mut peer) = ends(2);
-        let (mut pool, mut burst) = (FramePool::new(8), Burst::new());
+        let mut pool = FramePool::new(8);
+        let mut burst = Burst::new();
         peer.push(Side::Inside, 0, b"a").unwrap();
         peer.push(Side::Inside, 1, b"b").unwrap();
         assert_eq!(peer.push(Side::Inside, 2, b"c"), Err(PushError::Full));
@@ -582,7 +585,8 @@ mod tests {
     #[test]
     fn empty_and_longest_frames_are_received_and_longer_ones_refused() {
         let (_dir, mut port, mut peer) = ends(4);
-        let (mut pool, mut burst) = (FramePool::new(8), Burst::new());
+        let mut pool = FramePool::new(8);
+        let mut burst = Burst::new();
         let too_long = peer.push(Side::Inside, 0, &[0; SLOT_FRAME_BYTES + 1]);
         assert_eq!(too_long, Err(PushError::TooLong(SLOT_FRAME_BYTES + 1)));
         peer.push(Side::Inside, 1, &[]).unwrap();
@@ -613,7 +617,8 @@ mod tests {
         let mut port = ShmPort::create(&path, 4).unwrap();
         let mut peer = ShmPeer::open(&path).unwrap();
         let region = Region::open_shared(&path).unwrap();
-        let (mut pool, mut burst) = (FramePool::new(8), Burst::new());
+        let mut pool = FramePool::new(8);
+        let mut burst = Burst::new();
         let tail = &region.words()[(CURSORS_TO_NODE_AT + LINE_BYTES) / 8];
         for cursor in [5, u64::MAX, 1 << 40] {
             tail.store(cursor, Ordering::Release);
@@ -660,7 +665,8 @@ mod tests {
         let (_dir, mut port, mut peer) = ends(16);
         std::thread::scope(|scope| {
             scope.spawn(move || {
-                let (mut pool, mut burst) = (FramePool::new(64), Burst::new());
+                let mut pool = FramePool::new(64);
+                let mut burst = Burst::new();
                 let bell = port.bell().unwrap();
                 let mut waiting: VecDeque<Frame> = VecDeque::new();
                 let mut done = 0;
@@ -684,7 +690,8 @@ mod tests {
                 }
             });
             let bell = peer.bell();
-            let (mut pushed, mut popped) = (0, 0u64);
+            let mut pushed = 0;
+            let mut popped = 0u64;
             while popped < FRAMES {
                 let seen = bell.count();
                 while pushed < FRAMES

@@ -44,14 +44,16 @@ impl TapLink {
         let Ok(length @ OFFLOAD_BYTES..) = rustix::io::read(&self.tap, &mut *room) else {
             return false;
         };
-        let (length, offload) = (length.min(room.len()), Offload::read(get_array(room, 0)));
-        self.input.take((length - OFFLOAD_BYTES, offload), None, frame, pool)
+        let length = length.min(room.len());
+        let offload = Offload::read(get_array(room, 0));
+        self.input.take(length - OFFLOAD_BYTES, offload, None, frame, pool)
     }
 }
 
 impl Link for TapLink {
     fn receive(&mut self, pool: &mut FramePool, burst: &mut Burst, room: usize) {
-        let (full, mut long_frames) = (burst.len() + room, 0);
+        let full = burst.len() + room;
+        let mut long_frames = 0;
         while burst.len() < full && long_frames < LONG_FRAMES_AT_ONCE {
             let Some(mut frame) = pool.take() else { return };
             if !self.read(&mut frame, pool) {

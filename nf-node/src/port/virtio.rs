@@ -2,9 +2,9 @@
 //! card: `struct virtio_net_hdr`, in the host's byte order.
 
 use crate::frame::Frame;
+use crate::packet::headers::tcp::{self, flags};
 use crate::packet::long_frame::{self, Joined};
 use crate::packet::offload;
-use crate::packet::tcp::{self, flags};
 use crate::tail::Tail;
 
 /// Length of the header.

@@ -14,7 +14,7 @@
 //! `txvlan off` on its peer.
 
 use crate::frame::{Burst, FRAME_BYTES, Frame, FramePool};
-use crate::packet::ethernet::{HEADER_BYTES, TAG_BYTES, VLAN_TAGS_MAX};
+use crate::packet::headers::ethernet::{HEADER_BYTES, TAG_BYTES, VLAN_TAGS_MAX};
 use crate::packet::offload;
 use crate::port::NewQueues;
 use crate::port::interface::{Interface, InterfaceError};
@@ -102,7 +102,8 @@ impl XdpLink {
         }
         let zero_copy = queues.iter().all(Queue::is_zero_copy);
         let in_driver = redirect.mode == XdpMode::Native;
-        let (name, queues_used) = (&interface.name, queues.len());
+        let name = &interface.name;
+        let queues_used = queues.len();
         tracing::info!(
             interface = name,
             queues = queues_used,
@@ -110,7 +111,8 @@ impl XdpLink {
             in_driver,
             "XDP sockets opened"
         );
-        let (redirect, _promiscuous) = (Arc::new(redirect), Arc::new(promiscuous));
+        let redirect = Arc::new(redirect);
+        let _promiscuous = Arc::new(promiscuous);
         Ok(Self { interface, queues, watch: None, is_down: false, redirect, _promiscuous })
     }
 
@@ -160,7 +162,8 @@ impl XdpLink {
 
     fn watch_queues(&self) -> Option<QueueWatch<Queue>> {
         // The program must leave the interface as soon as the links end.
-        let (interface, redirect) = (self.interface.clone(), Arc::downgrade(&self.redirect));
+        let interface = self.interface.clone();
+        let redirect = Arc::downgrade(&self.redirect);
         QueueWatch::start(self.interface.clone(), self.queues.len(), move |number| {
             if number as usize >= QUEUES_MAX {
                 return Err(io::Error::other(format!("a node serves {QUEUES_MAX} queues")));
@@ -253,7 +256,8 @@ impl Ring {
         socket: &OwnedFd,
         at: u64,
         offsets: XdpRingOffset,
-        (size, entry_words): (u32, usize),
+        size: u32,
+        entry_words: usize,
     ) -> io::Result<Self> {
         let bytes = offsets.desc as usize + size as usize * entry_words * 8;
         let map = Region::of_kernel(socket.as_fd(), at, bytes)?;
@@ -376,14 +380,15 @@ impl Queue {
         sockopt::set_xdp_tx_ring_size(&socket, SEND_RING_SIZE)?;
         let offsets = sockopt::xdp_mmap_offsets(&socket)?;
         let mut queue = Self {
-            fill: Ring::map(&socket, xdp::XDP_UMEM_PGOFF_FILL_RING, offsets.fr, (received, 1))?,
-            receive: Ring::map(&socket, xdp::XDP_PGOFF_RX_RING, offsets.rx, (received, 2))?,
-            transmit: Ring::map(&socket, xdp::XDP_PGOFF_TX_RING, offsets.tx, (SEND_RING_SIZE, 2))?,
+            fill: Ring::map(&socket, xdp::XDP_UMEM_PGOFF_FILL_RING, offsets.fr, received, 1)?,
+            receive: Ring::map(&socket, xdp::XDP_PGOFF_RX_RING, offsets.rx, received, 2)?,
+            transmit: Ring::map(&socket, xdp::XDP_PGOFF_TX_RING, offsets.tx, SEND_RING_SIZE, 2)?,
             completion: Ring::map(
                 &socket,
                 xdp::XDP_UMEM_PGOFF_COMPLETION_RING,
                 offsets.cr,
-                (SEND_RING_SIZE, 1),
+                SEND_RING_SIZE,
+                1,
             )?,
             free: (u64::from(received)..u64::from(received + SEND_RING_SIZE))
                 .map(|chunk| chunk * CHUNK_BYTES as u64)
@@ -500,7 +505,8 @@ mod tests {
     #[test]
     fn a_ring_shows_frames_ahead_only_after_the_kernel_has_added_them() {
         let offsets = XdpRingOffset { producer: 0, consumer: 64, desc: 128, flags: None };
-        let (map, first) = (Region::anonymous(4096).unwrap(), u32::MAX - 1);
+        let map = Region::anonymous(4096).unwrap();
+        let first = u32::MAX - 1;
         let mut ring =
             Ring { map, offsets, entry_words: 2, size: 8, own_cursor: first, kernel_cursor: first };
         for number in 0..3 {

@@ -11,9 +11,10 @@
 //! each IP address separately, so the node announces each one.
 
 use crate::frame::{Frame, FramePool};
-use crate::packet::arp::{self, ArpMessage};
-use crate::packet::ethernet::{self, HEADER_BYTES as IP_AT, MacAddress};
-use crate::packet::neighbour::{self, NeighbourMessage};
+use crate::packet::ends::Ends;
+use crate::packet::headers::arp::{self, ArpMessage};
+use crate::packet::headers::ethernet::{self, HEADER_BYTES as IP_AT, MacAddress};
+use crate::packet::headers::neighbour::{self, NeighbourMessage};
 use crate::router::messages::{self, ARP_BYTES};
 use crate::router::{OUTPUT_MAX, Output, Router};
 use core::net::Ipv6Addr;
@@ -51,7 +52,7 @@ impl Router {
         let Some(mut frame) = self.take_frame(side, pool) else { return };
         let interface = self.interface(side);
         let own = interface.v4.unwrap_or(interface.v6);
-        messages::write_request(&mut frame, (interface.node_mac, interface.shared_mac), own, None);
+        messages::write_request(&mut frame, interface.node_mac, interface.shared_mac, own, None);
         self.output.push_back(Output::Send(frame, Time(u64::MAX)));
     }
 }
@@ -60,18 +61,24 @@ impl Router {
 fn write(frame: &mut Frame, mac: MacAddress, address: &Address) {
     if let Some(own) = address.ipv4() {
         frame.len = ARP_BYTES as u16;
-        messages::write_ethernet_header(frame, (mac, MacAddress::BROADCAST), ethernet::TYPE_ARP);
-        let (sender, target) = ((own, mac), (own, MacAddress([0; 6])));
+        messages::write_ethernet_header(
+            frame,
+            Ends { source: mac, destination: MacAddress::BROADCAST },
+            ethernet::TYPE_ARP,
+        );
+        let sender = (own, mac);
+        let target = (own, MacAddress([0; 6]));
         ArpMessage::new_unchecked(&mut frame.bytes[IP_AT..ARP_BYTES]).fill(
             arp::REQUEST,
             sender,
             target,
         );
     } else {
-        let (own, all) = (Ipv6Addr::from(address.octets()), neighbour::ALL_NODES);
+        let own = Ipv6Addr::from(address.octets());
+        let all = neighbour::ALL_NODES;
         let flags = neighbour::FROM_ROUTER | neighbour::OVERRIDE;
         let announcement = NeighbourMessage { asks: false, target: own, mac: Some(mac), flags };
-        let macs = (mac, neighbour::group_mac(all));
+        let macs = Ends { source: mac, destination: neighbour::group_mac(all) };
         messages::write_ethernet_header(frame, macs, ethernet::TYPE_IPV6);
         messages::write_neighbour(frame, own, all, &announcement);
     }

@@ -3,10 +3,11 @@
 
 use super::{Arrival, Output, Router, errors, is_link_local, messages};
 use crate::frame::Frame;
-use crate::packet::arp::{self, ArpMessage};
-use crate::packet::ethernet::{HEADER_BYTES as IP_AT, MacAddress};
-use crate::packet::ipv6::{self, Ipv6Packet};
-use crate::packet::neighbour::{self, NeighbourMessage};
+use crate::packet::headers::arp::{self, ArpMessage};
+use crate::packet::headers::ethernet::{HEADER_BYTES as IP_AT, MacAddress};
+use crate::packet::headers::ipv6::{self, Ipv6Packet};
+use crate::packet::headers::neighbour::{self, NeighbourMessage};
+use crate::router::neighbours::Station;
 use crate::verdict::DropReason;
 use core::net::Ipv6Addr;
 use nearstate_placement::Side;
@@ -18,14 +19,15 @@ impl Router {
         let Some(message) = ArpMessage::new_checked(&frame.as_slice()[IP_AT..]) else {
             return Arrival::Dropped(DropReason::NotIp);
         };
-        let (sender, mac) = (Address::v4(message.sender().octets()), message.sender_mac());
+        let sender = Address::v4(message.sender().octets());
+        let mac = message.sender_mac();
         let target = Address::v4(message.target().octets());
         let asks = message.operation() == arp::REQUEST;
         let answer = self.mac_for(frame.side, &target).filter(|_| asks);
         if messages::is_probe(&message, self.interface(frame.side).shared_mac) && answer.is_none() {
-            self.neighbours.record_probe(now, (frame.side, target), mac);
+            self.neighbours.record_probe(now, Station { side: frame.side, address: target }, mac);
         }
-        self.learn(now, (frame.side, sender), mac, answer.is_some());
+        self.learn(now, Station { side: frame.side, address: sender }, mac, answer.is_some());
         match answer {
             Some(mac) => {
                 messages::answer_arp(frame, mac);
@@ -41,14 +43,14 @@ impl Router {
         let target = Address::from_octets(message.target.octets());
         if !message.asks {
             if let Some(mac) = message.mac {
-                self.learn(now, (frame.side, target), mac, false);
+                self.learn(now, Station { side: frame.side, address: target }, mac, false);
             }
             return Some(Arrival::Taken);
         }
         let answer = self.mac_for(frame.side, &target);
         if let Some(mac) = message.mac.filter(|_| !from.is_unspecified()) {
             let sender = Address::from_octets(from.octets());
-            self.learn(now, (frame.side, sender), mac, answer.is_some());
+            self.learn(now, Station { side: frame.side, address: sender }, mac, answer.is_some());
         }
         let Some(mac) = answer else { return Some(Arrival::Taken) };
         messages::answer_neighbour(frame, mac, message.target);
@@ -66,8 +68,8 @@ impl Router {
     }
 
     /// Stores the Ethernet address of a neighbour, and sends the packets that waited for it.
-    fn learn(&mut self, now: Time, station: (Side, Address), mac: MacAddress, may_add: bool) {
-        let (side, address) = station;
+    fn learn(&mut self, now: Time, station: Station, mac: MacAddress, may_add: bool) {
+        let Station { side, address } = station;
         let may_be_neighbour = is_link_local(&address) || self.routes.is_on_link(side, &address);
         if mac.is_group() || !may_be_neighbour || self.is_own(&address) {
             return;

@@ -3,12 +3,12 @@
 use super::errors::IcmpError;
 use super::{Arrival, Router, destination, is_link_local, messages};
 use crate::frame::Frame;
-use crate::packet::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT};
-use crate::packet::ipv4::{self, Ipv4Packet};
-use crate::packet::ipv6::{self, Ipv6Packet};
-use crate::packet::neighbour;
+use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT};
+use crate::packet::headers::ipv4::{self, Ipv4Packet};
+use crate::packet::headers::ipv6::{self, Ipv6Packet};
+use crate::packet::headers::{multicast_listener, neighbour, pcp};
 use crate::packet::parsed::{Parsed, Transport};
-use crate::packet::{self, Verify, multicast_listener, pcp};
+use crate::packet::{self, Verify};
 use crate::verdict::DropReason;
 use nearstate_placement::Side;
 use nearstate_store::{Address, Time};
@@ -22,8 +22,9 @@ impl Router {
             return Arrival::ForPipe;
         };
         let header = EthernetFrame::new_unchecked(header);
-        let (to, from, interface) =
-            (header.destination(), header.source(), self.interface(frame.side));
+        let to = header.destination();
+        let from = header.source();
+        let interface = self.interface(frame.side);
         if from == interface.shared_mac || from == interface.node_mac {
             if from == interface.shared_mac {
                 self.presence.on_other_node();
@@ -75,7 +76,8 @@ impl Router {
         if is_group || to.is_multicast() || to.is_broadcast() || to.is_link_local() {
             return Arrival::Dropped(DropReason::NotRouted);
         }
-        let (to, is_icmp) = (Address::v4(to.octets()), packet.protocol() == ipv4::PROTOCOL_ICMP);
+        let to = Address::v4(to.octets());
+        let is_icmp = packet.protocol() == ipv4::PROTOCOL_ICMP;
         if packet.ttl() > 1 && self.is_forwarded(side, &to) {
             packet.take_hop();
             return if is_icmp { self.on_icmp(now, frame, &to) } else { Arrival::ForPipe };
@@ -89,7 +91,9 @@ impl Router {
             return Arrival::ForPipe;
         };
         let packet = Ipv6Packet::new_unchecked(header);
-        let (from, to, hops) = (packet.source(), packet.destination(), packet.hop_limit());
+        let from = packet.source();
+        let to = packet.destination();
+        let hops = packet.hop_limit();
         let is_icmp = packet.next_header() == ipv6::PROTOCOL_ICMPV6;
         let to_group = is_group || to.is_multicast();
         if to_group || to.is_unicast_link_local() || from.is_unicast_link_local() {

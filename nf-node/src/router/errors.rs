@@ -12,12 +12,12 @@
 
 use crate::frame::Frame;
 use crate::packet::checksum::pseudo_header;
-use crate::packet::ethernet::HEADER_BYTES as IP_AT;
-use crate::packet::icmp::{self, IcmpMessage};
-use crate::packet::icmp_message;
-use crate::packet::icmpv6::{self, Icmpv6Message};
-use crate::packet::ipv4::{self, Ipv4Packet, OFFSET_MASK};
-use crate::packet::ipv6::{self, Ipv6Packet};
+use crate::packet::headers::ethernet::HEADER_BYTES as IP_AT;
+use crate::packet::headers::icmp::{self, IcmpMessage};
+use crate::packet::headers::icmp_message;
+use crate::packet::headers::icmpv6::{self, Icmpv6Message};
+use crate::packet::headers::ipv4::{self, Ipv4Packet, OFFSET_MASK};
+use crate::packet::headers::ipv6::{self, Ipv6Packet};
 use nearstate_store::{Address, Time};
 
 /// Average interval between errors to one destination.
@@ -84,7 +84,8 @@ impl IcmpError {
 pub(super) fn write_v4(frame: &mut Frame, from: Address, error: IcmpError) -> bool {
     let Some(from) = from.ipv4() else { return false };
     let packet = Ipv4Packet::new_unchecked(&frame.as_slice()[IP_AT..]);
-    let (to, header_len) = (packet.source(), packet.header_len());
+    let to = packet.source();
+    let header_len = packet.header_len();
     let kind = frame.as_slice().get(IP_AT + header_len);
     let is_error = packet.protocol() == ipv4::PROTOCOL_ICMP
         && kind.is_none_or(|kind| !matches!(*kind, icmp::ECHO_REQUEST | icmp::ECHO_REPLY));
@@ -165,7 +166,8 @@ pub(super) fn fill_checksum_v6(packet: &mut [u8]) {
 
 /// Whether the checksum of an ICMPv6 message is correct.
 pub(super) fn is_checksum_right_v6(packet: &Ipv6Packet<&[u8]>) -> bool {
-    let (source, destination) = (packet.source().octets(), packet.destination().octets());
+    let source = packet.source().octets();
+    let destination = packet.destination().octets();
     let message = packet.payload();
     let sum = pseudo_header(&source, &destination, ipv6::PROTOCOL_ICMPV6, message.len());
     sum.bytes(message).is_valid()
@@ -194,7 +196,7 @@ impl ErrorLimit {
 
     /// Whether this destination may get another error for this port block. If so, the error is
     /// counted.
-    pub(super) fn allows(&mut self, now: Time, (to, block): (&Address, u16)) -> bool {
+    pub(super) fn allows(&mut self, now: Time, to: &Address, block: u16) -> bool {
         // An IPv6 host can use many addresses, so all addresses of its /64 network share a limit.
         let bits = if to.ipv4().is_some() { to.bits() as u64 } else { (to.bits() >> 64) as u64 };
         let bits = bits ^ u64::from(block) << 8;
@@ -299,12 +301,13 @@ mod tests {
     #[test]
     fn each_destination_has_its_own_error_limit() {
         let mut limit = ErrorLimit::new(7);
-        let (one, other) = (Address::v4([10, 0, 0, 7]), Address::v4([10, 0, 0, 8]));
+        let one = Address::v4([10, 0, 0, 7]);
+        let other = Address::v4([10, 0, 0, 8]);
         let now = Time(0).plus_ms(5_000_000);
-        let allowed = (0..100).filter(|_| limit.allows(now, (&one, 0))).count();
+        let allowed = (0..100).filter(|_| limit.allows(now, &one, 0)).count();
         assert_eq!(allowed, ERRORS_AT_ONCE as usize);
-        assert!(limit.allows(now, (&other, 0)));
+        assert!(limit.allows(now, &other, 0));
         let later = now.plus_ms(3 * ERROR_EVERY_MS);
-        assert_eq!((0..100).filter(|_| limit.allows(later, (&one, 0))).count(), 3);
+        assert_eq!((0..100).filter(|_| limit.allows(later, &one, 0)).count(), 3);
     }
 }

@@ -6,11 +6,11 @@
 
 use crate::config::router::MTU_MIN;
 use crate::frame::{FRAME_BYTES, Frame, FramePool};
-use crate::packet::ethernet::HEADER_BYTES as IP_AT;
 use crate::packet::fragment::UNIT_BYTES;
+use crate::packet::headers::ethernet::HEADER_BYTES as IP_AT;
+use crate::packet::headers::ipv4::{Ipv4Packet, MORE_FRAGMENTS, OFFSET_MASK};
+use crate::packet::headers::ipv6::{self, Ipv6Packet};
 use crate::packet::integers::{get_u16, set_u16, set_u32};
-use crate::packet::ipv4::{Ipv4Packet, MORE_FRAGMENTS, OFFSET_MASK};
-use crate::packet::ipv6::{self, Ipv6Packet};
 use arrayvec::ArrayVec;
 
 const FRAGMENT_HEADER_BYTES: usize = 8;
@@ -29,7 +29,9 @@ pub(super) fn fragment_v4(
     pool: &mut FramePool,
 ) -> Result<Fragments, Frame> {
     let packet = Ipv4Packet::new_unchecked(&frame.as_slice()[IP_AT..]);
-    let (header, end, word) = (packet.header_len(), packet.total_len(), packet.flags_offset());
+    let header = packet.header_len();
+    let end = packet.total_len();
+    let word = packet.flags_offset();
     let size = (mtu - header) / UNIT_BYTES * UNIT_BYTES;
     if pool.free() < (end - header).div_ceil(size) {
         return Err(frame);
@@ -68,7 +70,8 @@ pub(super) fn fragment_v6(
 ) -> Result<Fragments, Frame> {
     let packet = &frame.as_slice()[IP_AT..];
     let header = Ipv6Packet::new_unchecked(packet);
-    let (next, end) = (header.next_header(), header.total_len());
+    let next = header.next_header();
+    let end = header.total_len();
     let (next, word, from) = if next == ipv6::FRAGMENT {
         let at = ipv6::HEADER_BYTES;
         (packet[at], get_u16(packet, at + 2), at + FRAGMENT_HEADER_BYTES)
@@ -122,7 +125,8 @@ mod tests {
 
     #[test]
     fn fragments_equal_those_of_the_reference_code() {
-        let (a, b) = (Endpoint::v4([10, 0, 0, 1], 4000), Endpoint::v4([192, 0, 2, 1], 80));
+        let a = Endpoint::v4([10, 0, 0, 1], 4000);
+        let b = Endpoint::v4([192, 0, 2, 1], 80);
         let payload: Vec<u8> = (0..1900_u32).map(|at| at as u8).collect();
         let whole = PacketBuilder::udp(a, b).payload(&payload).ident(77).build();
         let mut pool = FramePool::new(4);
@@ -148,7 +152,8 @@ mod tests {
     fn translated_packets_are_fragmented_for_the_minimum_mtu_of_ipv6() {
         let end = |text: &str| Endpoint::new(text.parse().unwrap(), 4000);
         let payload: Vec<u8> = (0..1900_u32).map(|at| at as u8).collect();
-        let (a, b) = (end("2001:db8:64::c000:201"), end("2001:db8::5"));
+        let a = end("2001:db8:64::c000:201");
+        let b = end("2001:db8::5");
         let whole = PacketBuilder::udp(a, b).payload(&payload).build();
         let mut pool = FramePool::new(4);
         let mut fragments_of = |bytes: &[u8]| {

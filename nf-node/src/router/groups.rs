@@ -6,9 +6,9 @@
 //! the start, because one report may be lost. Each node reports for itself, from its own Ethernet
 //! address. A node never sends queries.
 
-use crate::packet::ethernet::MacAddress;
-use crate::packet::multicast_listener::ReportReason;
-use crate::packet::neighbour;
+use crate::packet::headers::ethernet::MacAddress;
+use crate::packet::headers::multicast_listener::ReportReason;
+use crate::packet::headers::neighbour;
 use crate::router::interface::Interface;
 use core::net::Ipv6Addr;
 use nearstate_placement::Side;

@@ -2,8 +2,8 @@
 
 use crate::config::router::{MTU_MIN, RouterConfig, node_mac};
 use crate::frame::Frame;
-use crate::packet::ethernet::MacAddress;
-use crate::packet::neighbour;
+use crate::packet::headers::ethernet::MacAddress;
+use crate::packet::headers::neighbour;
 use crate::router::RouterSettings;
 use nearstate_placement::Side;
 use nearstate_store::Address;

@@ -4,11 +4,12 @@ use super::errors::{self, IcmpError};
 use super::neighbours::Lookup;
 use super::{Output, Router, destination, fragmentation, is_link_local};
 use crate::frame::{Frame, FramePool};
-use crate::packet::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT};
-use crate::packet::ipv4::{self, Ipv4Packet};
-use crate::packet::ipv6::Ipv6Packet;
+use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT};
+use crate::packet::headers::ipv4::{self, Ipv4Packet};
+use crate::packet::headers::ipv6::Ipv6Packet;
 use crate::packet::parsed::Transport;
 use crate::packet::{self, Verify, mss};
+use crate::router::neighbours::Station;
 use crate::verdict::DropReason;
 use nearstate_store::{Address, Time};
 
@@ -28,7 +29,7 @@ impl Router {
     ) -> Result<Option<Frame>, (Frame, DropReason)> {
         let side = frame.side;
         if usize::from(frame.len) > IP_AT + self.interface(side).longest_for(&frame) {
-            return self.on_oversized(now, (frame, valid_until), pool);
+            return self.on_oversized(now, frame, valid_until, pool);
         }
         if frame.is_own {
             self.use_address_of_side(&mut frame);
@@ -43,18 +44,20 @@ impl Router {
         let Some(hop) = self.routes.next_hop(side, to) else {
             return Err(self.report_failure(
                 now,
-                (frame, IcmpError::NoRoute, DropReason::NoRoute),
+                frame,
+                IcmpError::NoRoute,
+                DropReason::NoRoute,
                 pool,
             ));
         };
-        let mac = match self.neighbours.look_up(now, (side, hop)) {
+        let mac = match self.neighbours.look_up(now, Station { side, address: hop }) {
             Lookup::Found(mac) => mac,
             Lookup::Stale(mac) => {
-                self.request_address(now, (side, hop), Some(mac), pool);
+                self.request_address(now, Station { side, address: hop }, Some(mac), pool);
                 mac
             }
             Lookup::Unknown => {
-                return self.wait_for_neighbour(now, hop, (frame, valid_until), pool);
+                return self.wait_for_neighbour(now, hop, frame, valid_until, pool);
             }
         };
         self.write_macs(&mut frame, mac);
@@ -75,8 +78,8 @@ impl Router {
     /// If a NAT has changed the source since then, it stays.
     #[cold]
     fn use_address_of_side(&self, frame: &mut Frame) {
-        let (leaving, other) =
-            (*self.interface(frame.side), *self.interface(frame.side.opposite()));
+        let leaving = *self.interface(frame.side);
+        let other = *self.interface(frame.side.opposite());
         let is_v4 =
             EthernetFrame::new_unchecked(frame.as_slice()).ether_type() == ethernet::TYPE_IPV4;
         let bytes = &mut frame.as_mut_slice()[IP_AT..];
@@ -111,7 +114,9 @@ impl Router {
         if matches!(transport, Ok(Transport::Tcp { .. } | Transport::Udp)) {
             return self.report_failure(
                 now,
-                (frame, IcmpError::PortUnreachable, DropReason::NotServed),
+                frame,
+                IcmpError::PortUnreachable,
+                DropReason::NotServed,
                 pool,
             );
         }
@@ -124,17 +129,18 @@ impl Router {
         &mut self,
         now: Time,
         hop: Address,
-        (frame, valid_until): (Frame, Time),
+        frame: Frame,
+        valid_until: Time,
         pool: &mut FramePool,
     ) -> Result<Option<Frame>, (Frame, DropReason)> {
         let side = frame.side;
         if !self.routes.is_on_link(side, &hop) && !is_link_local(&hop) {
             return Err((frame, DropReason::NotRouted));
         }
-        match self.neighbours.queue(now, (side, hop), (frame, valid_until)) {
+        match self.neighbours.queue(now, Station { side, address: hop }, frame, valid_until) {
             Ok(is_new) => {
                 if is_new {
-                    self.request_address(now, (side, hop), None, pool);
+                    self.request_address(now, Station { side, address: hop }, None, pool);
                 }
                 Ok(None)
             }
@@ -147,7 +153,8 @@ impl Router {
     fn on_oversized(
         &mut self,
         now: Time,
-        (mut frame, valid_until): (Frame, Time),
+        mut frame: Frame,
+        valid_until: Time,
         pool: &mut FramePool,
     ) -> Result<Option<Frame>, (Frame, DropReason)> {
         let mtu = self.interface(frame.side).longest_for(&frame);
@@ -159,7 +166,7 @@ impl Router {
         }
         if !may_be_cut {
             let error = IcmpError::TooBig(mtu);
-            return Err(self.report_failure(now, (frame, error, DropReason::TooBig), pool));
+            return Err(self.report_failure(now, frame, error, DropReason::TooBig, pool));
         }
         let fragments = match frame.cut_as {
             Some(ident) => fragmentation::fragment_v6(frame, ident, pool),

@@ -11,14 +11,15 @@
 //! the node sends no requests for such an address for a while.
 
 use crate::frame::Frame;
-use crate::packet::arp::{self, ArpMessage};
-use crate::packet::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT, MacAddress};
-use crate::packet::icmp::{self, IcmpMessage};
-use crate::packet::icmpv6::{self, Icmpv6Message};
-use crate::packet::ipv4::Ipv4Packet;
-use crate::packet::ipv6::{self, Ipv6Packet};
-use crate::packet::multicast_listener::{self, ReportReason};
-use crate::packet::neighbour::{self, NeighbourMessage};
+use crate::packet::ends::Ends;
+use crate::packet::headers::arp::{self, ArpMessage};
+use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT, MacAddress};
+use crate::packet::headers::icmp::{self, IcmpMessage};
+use crate::packet::headers::icmpv6::{self, Icmpv6Message};
+use crate::packet::headers::ipv4::Ipv4Packet;
+use crate::packet::headers::ipv6::{self, Ipv6Packet};
+use crate::packet::headers::multicast_listener::{self, ReportReason};
+use crate::packet::headers::neighbour::{self, NeighbourMessage};
 use crate::packet::parsed::{IpVersion, Parsed};
 use crate::router::errors::{TTL, fill_checksum_v6};
 use core::net::{Ipv4Addr, Ipv6Addr};
@@ -27,14 +28,10 @@ use nearstate_store::Address;
 pub(super) const ARP_BYTES: usize = IP_AT + arp::MESSAGE_BYTES;
 const NEIGHBOUR_BYTES: usize = IP_AT + ipv6::HEADER_BYTES + neighbour::MESSAGE_BYTES;
 
-pub(super) fn write_ethernet_header(
-    frame: &mut Frame,
-    (from, to): (MacAddress, MacAddress),
-    ether_type: u16,
-) {
+pub(super) fn write_ethernet_header(frame: &mut Frame, ends: Ends<MacAddress>, ether_type: u16) {
     let mut header = EthernetFrame::new_unchecked(&mut frame.bytes[..]);
-    header.set_destination(to);
-    header.set_source(from);
+    header.set_destination(ends.destination);
+    header.set_source(ends.source);
     header.set_ether_type(ether_type);
 }
 
@@ -49,7 +46,8 @@ pub(super) fn return_to_sender(frame: &mut Frame, from: MacAddress) {
 pub(super) fn answer_arp(frame: &mut Frame, mac: MacAddress) {
     return_to_sender(frame, mac);
     let mut message = ArpMessage::new_unchecked(&mut frame.as_mut_slice()[IP_AT..]);
-    let (target, sender) = (message.target(), (message.sender(), message.sender_mac()));
+    let target = message.target();
+    let sender = (message.sender(), message.sender_mac());
     message.fill(arp::REPLY, (target, mac), sender);
 }
 
@@ -65,14 +63,15 @@ pub(super) fn is_probe<T: AsRef<[u8]>>(message: &ArpMessage<T>, shared: MacAddre
 /// nodes have the `shared` one.
 pub(super) fn write_request(
     frame: &mut Frame,
-    (node, shared): (MacAddress, MacAddress),
+    node: MacAddress,
+    shared: MacAddress,
     station: Address,
     last: Option<MacAddress>,
 ) {
     if let Some(station) = station.ipv4() {
         frame.len = ARP_BYTES as u16;
         let to = last.unwrap_or(MacAddress::BROADCAST);
-        write_ethernet_header(frame, (node, to), ethernet::TYPE_ARP);
+        write_ethernet_header(frame, Ends { source: node, destination: to }, ethernet::TYPE_ARP);
         let no_address = Ipv4Addr::UNSPECIFIED;
         ArpMessage::new_unchecked(&mut frame.bytes[IP_AT..ARP_BYTES]).fill(
             arp::REQUEST,
@@ -85,7 +84,11 @@ pub(super) fn write_request(
         let (to, to_mac) = last.map_or((group, neighbour::group_mac(group)), |mac| (station, mac));
         let solicitation =
             NeighbourMessage { asks: true, target: station, mac: Some(node), flags: 0 };
-        write_ethernet_header(frame, (node, to_mac), ethernet::TYPE_IPV6);
+        write_ethernet_header(
+            frame,
+            Ends { source: node, destination: to_mac },
+            ethernet::TYPE_IPV6,
+        );
         write_neighbour(frame, neighbour::link_local(node), to, &solicitation);
     }
 }
@@ -103,7 +106,7 @@ pub(super) fn answer_neighbour(frame: &mut Frame, mac: MacAddress, target: Ipv6A
     };
     let flags = neighbour::FROM_ROUTER | neighbour::OVERRIDE | solicited;
     let advertisement = NeighbourMessage { asks: false, target, mac: Some(mac), flags };
-    write_ethernet_header(frame, (mac, to_mac), ethernet::TYPE_IPV6);
+    write_ethernet_header(frame, Ends { source: mac, destination: to_mac }, ethernet::TYPE_IPV6);
     write_neighbour(frame, target, to, &advertisement);
 }
 
@@ -140,7 +143,11 @@ pub(super) fn write_report(
     let length = multicast_listener::write_report(&mut frame.bytes[IP_AT..], from, groups, reason);
     frame.len = (IP_AT + length) as u16;
     let to = Ipv6Packet::new_unchecked(&frame.bytes[IP_AT..]).destination();
-    write_ethernet_header(frame, (node, neighbour::group_mac(to)), ethernet::TYPE_IPV6);
+    write_ethernet_header(
+        frame,
+        Ends { source: node, destination: neighbour::group_mac(to) },
+        ethernet::TYPE_IPV6,
+    );
 }
 
 /// Replaces an echo request with its reply.
@@ -152,7 +159,8 @@ pub(super) fn answer_echo(frame: &mut Frame, parsed: &Parsed, mac: MacAddress) {
     match parsed.version {
         IpVersion::V4 => {
             let mut packet = Ipv4Packet::new_unchecked(&mut *bytes);
-            let (source, destination) = (packet.source(), packet.destination());
+            let source = packet.source();
+            let destination = packet.destination();
             packet.set_source(destination);
             packet.set_destination(source);
             packet.set_ttl(TTL);
@@ -163,7 +171,8 @@ pub(super) fn answer_echo(frame: &mut Frame, parsed: &Parsed, mac: MacAddress) {
         }
         IpVersion::V6 => {
             let mut packet = Ipv6Packet::new_unchecked(&mut *bytes);
-            let (source, destination) = (packet.source(), packet.destination());
+            let source = packet.source();
+            let destination = packet.destination();
             packet.set_source(destination);
             packet.set_destination(source);
             packet.set_hop_limit(TTL);

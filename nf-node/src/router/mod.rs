@@ -42,17 +42,19 @@ mod tests;
 
 use crate::config::router::{RouterConfig, RouterConfigError};
 use crate::frame::{Frame, FramePool};
-use crate::packet::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT, MacAddress};
-use crate::packet::ipv4::Ipv4Packet;
-use crate::packet::ipv6::{self, Ipv6Packet};
-use crate::packet::{self, Verify, neighbour};
+use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT, MacAddress};
+use crate::packet::headers::ipv4::Ipv4Packet;
+use crate::packet::headers::ipv6::{self, Ipv6Packet};
+use crate::packet::headers::neighbour;
+use crate::packet::{self, Verify};
+use crate::router::neighbours::Station;
 use crate::verdict::DropReason;
 use core::net::Ipv6Addr;
 use errors::{ErrorLimit, IcmpError};
 use groups::Groups;
 use interface::Interface;
 use nearstate_placement::Side;
-use nearstate_store::pool_spec::BLOCK_PORTS;
+use nearstate_store::pools::spec::BLOCK_PORTS;
 use nearstate_store::{Address, Time};
 use neighbours::{Due, Neighbours};
 use presence::Presence;
@@ -175,7 +177,8 @@ impl Router {
         if let Some(both) = shared.find(|one| inside.iter().any(|own| own.address == one.ip())) {
             return Err(RouterConfigError::OfChain(both.ip()));
         }
-        let (routes, mut neighbours) = (Routes::new(config), Neighbours::new(settings.seed));
+        let routes = Routes::new(config);
+        let mut neighbours = Neighbours::new(settings.seed);
         routes.gateways().for_each(|gateway| neighbours.start_resolution(gateway));
         let shorter = interfaces[0].mtu.min(interfaces[1].mtu);
         Ok(Self {
@@ -199,7 +202,9 @@ impl Router {
     #[must_use]
     pub fn fresh(&self) -> Self {
         let Self { interfaces, shares_external, answers_pcp, clamp_mss_to, .. } = *self;
-        let (own, external, routes) = (self.own.clone(), self.external.clone(), &self.routes);
+        let own = self.own.clone();
+        let external = self.external.clone();
+        let routes = &self.routes;
         Self {
             groups: Groups::new(&own, &external, &interfaces),
             interfaces,
@@ -276,7 +281,8 @@ impl Router {
     /// addresses quickly.
     #[inline]
     fn is_external(&self, address: &Address) -> bool {
-        let (first, last) = (self.external.first(), self.external.last());
+        let first = self.external.first();
+        let last = self.external.last();
         first.is_some_and(|first| first <= address)
             && last.is_some_and(|last| address <= last)
             && self.external.binary_search(address).is_ok()
@@ -305,10 +311,10 @@ impl Router {
             // Many hosts share an external address, and each has its own port blocks.
             let is_shared = self.is_external(&to);
             let block = if is_shared { source_port(frame) / BLOCK_PORTS } else { 0 };
-            self.error_limit.allows(now, (&to, block)) && errors::write_v4(frame, from, error)
+            self.error_limit.allows(now, &to, block) && errors::write_v4(frame, from, error)
         } else {
             let to = Address::from_octets(Ipv6Packet::new_unchecked(bytes).source().octets());
-            self.error_limit.allows(now, (&to, 0)) && errors::write_v6(frame, interface.v6, error)
+            self.error_limit.allows(now, &to, 0) && errors::write_v6(frame, interface.v6, error)
         }
     }
 
@@ -317,7 +323,9 @@ impl Router {
     fn report_failure(
         &mut self,
         now: Time,
-        (frame, error, reason): (Frame, IcmpError, DropReason),
+        frame: Frame,
+        error: IcmpError,
+        reason: DropReason,
         pool: &mut FramePool,
     ) -> (Frame, DropReason) {
         if self.output.len() < OUTPUT_MAX
@@ -347,14 +355,15 @@ impl Router {
     fn request_address(
         &mut self,
         now: Time,
-        (side, hop): (Side, Address),
+        hop: Station,
         last: Option<MacAddress>,
         pool: &mut FramePool,
     ) {
-        if !self.neighbours.is_probed(now, (side, hop), last)
+        let Station { side, address } = hop;
+        if !self.neighbours.is_probed(now, hop, last)
             && let Some(mut frame) = self.take_frame(side, pool)
         {
-            messages::write_request(&mut frame, (self.station(side), self.mac(side)), hop, last);
+            messages::write_request(&mut frame, self.station(side), self.mac(side), address, last);
             self.output.push_back(Output::Send(frame, Time(u64::MAX)));
         }
     }
@@ -395,9 +404,14 @@ impl Router {
             match due {
                 Due::Request(station) => self.request_address(now, station, None, pool),
                 Due::Unreachable(packet) => {
-                    let failure =
-                        (packet.frame, IcmpError::HostUnreachable, DropReason::NeighbourSilent);
-                    let (frame, reason) = self.report_failure(now, failure, pool);
+                    let error = IcmpError::HostUnreachable;
+                    let (frame, reason) = self.report_failure(
+                        now,
+                        packet.frame,
+                        error,
+                        DropReason::NeighbourSilent,
+                        pool,
+                    );
                     self.output.push_back(Output::Dropped(frame, reason));
                 }
             }

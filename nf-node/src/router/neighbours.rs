@@ -13,7 +13,7 @@
 //! (RFC 6583).
 
 use crate::frame::Frame;
-use crate::packet::ethernet::MacAddress;
+use crate::packet::headers::ethernet::MacAddress;
 use hashbrown::HashTable;
 use nearstate_placement::Side;
 use nearstate_store::{Address, Time};
@@ -52,7 +52,11 @@ pub use self::{
 };
 
 /// Side and IP address of a neighbour.
-pub(super) type Station = (Side, Address);
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Station {
+    pub(super) side: Side,
+    pub(super) address: Address,
+}
 
 #[derive(Debug)]
 struct Neighbour {
@@ -151,7 +155,8 @@ impl Neighbours {
     pub(super) fn start_resolution(&mut self, station: Station) {
         let is_requested = self.requests.iter().any(|request| request.station == station);
         if !is_requested && self.requests.len() < REQUESTS_MAX {
-            let (started_at, retry_at) = (Time(0), Time(0));
+            let started_at = Time(0);
+            let retry_at = Time(0);
             self.requests.push_back(Request { station, started_at, retry_at, attempts: 0 });
         }
     }
@@ -221,7 +226,8 @@ impl Neighbours {
         &mut self,
         now: Time,
         station: Station,
-        (frame, valid_until): (Frame, Time),
+        frame: Frame,
+        valid_until: Time,
     ) -> Result<bool, Frame> {
         let is_same = |one: &&Waiting| one.station == station;
         if self.waiting.iter().filter(is_same).count() >= WAITING_EACH_MAX {
@@ -301,9 +307,10 @@ impl Neighbours {
 
 /// Multiplies two keyed words. This is enough for a hash that only selects a place in this table.
 #[inline]
-fn hash(key: u64, (side, address): Station) -> u64 {
+fn hash(key: u64, Station { side, address }: Station) -> u64 {
     let bits = address.bits();
-    let (high, low) = ((bits >> 64) as u64 ^ key, bits as u64 ^ key.rotate_left(32) ^ side as u64);
+    let high = (bits >> 64) as u64 ^ key;
+    let low = bits as u64 ^ key.rotate_left(32) ^ side as u64;
     let product = u128::from(high | 1) * u128::from(low | 1 << 63);
     (product >> 64) as u64 ^ product as u64 ^ high
 }
@@ -312,15 +319,16 @@ fn hash(key: u64, (side, address): Station) -> u64 {
 mod tests {
     use super::*;
 
+    const LONG: Time = Time(u64::MAX);
     const MAC: MacAddress = MacAddress([2, 0, 0, 0, 0, 7]);
 
     fn station(number: u32) -> Station {
         let [.., c, d] = number.to_be_bytes();
-        (Side::Inside, Address::v4([10, 0, c, d]))
+        Station { side: Side::Inside, address: Address::v4([10, 0, c, d]) }
     }
 
-    fn packet(tag: u64) -> (Frame, Time) {
-        (Frame { tag, ..Frame::new() }, Time(u64::MAX))
+    fn packet(tag: u64) -> Frame {
+        Frame { tag, ..Frame::new() }
     }
 
     fn at_ms(ms: u64) -> Time {
@@ -332,10 +340,10 @@ mod tests {
         let mut neighbours = Neighbours::new(5);
         assert_eq!(neighbours.look_up(at_ms(0), station(7)), Lookup::Unknown);
         for tag in 0..WAITING_EACH_MAX as u64 {
-            let asks = neighbours.queue(at_ms(0), station(7), packet(tag)).unwrap();
+            let asks = neighbours.queue(at_ms(0), station(7), packet(tag), LONG).unwrap();
             assert_eq!(asks, tag == 0, "one request is enough");
         }
-        assert!(neighbours.queue(at_ms(0), station(7), packet(99)).is_err());
+        assert!(neighbours.queue(at_ms(0), station(7), packet(99), LONG).is_err());
         neighbours.learn(at_ms(1), station(7), MAC, false);
         assert_eq!(neighbours.look_up(at_ms(1), station(7)), Lookup::Found(MAC));
         let left = core::iter::from_fn(|| neighbours.take_waiting(station(7)));
@@ -347,7 +355,7 @@ mod tests {
     #[test]
     fn a_silent_neighbour_is_unreachable_after_three_requests() {
         let mut neighbours = Neighbours::new(5);
-        neighbours.queue(at_ms(0), station(7), packet(1)).unwrap();
+        neighbours.queue(at_ms(0), station(7), packet(1), LONG).unwrap();
         assert!(neighbours.next_due(at_ms(999)).is_none());
         for second in [1000, 2000] {
             assert_eq!(neighbours.next_deadline(), Some(at_ms(second)));
@@ -392,13 +400,13 @@ mod tests {
     fn a_network_scan_delays_other_packets_only_briefly() {
         let mut neighbours = Neighbours::new(5);
         for number in 0..REQUESTS_MAX as u32 {
-            neighbours.queue(at_ms(0), station(number), packet(1)).unwrap();
+            neighbours.queue(at_ms(0), station(number), packet(1), LONG).unwrap();
         }
         assert!(
-            neighbours.queue(at_ms(0), station(900), packet(2)).is_err(),
+            neighbours.queue(at_ms(0), station(900), packet(2), LONG).is_err(),
             "all requests are in use"
         );
-        assert!(neighbours.queue(at_ms(TURN_MS), station(900), packet(2)).is_ok());
+        assert!(neighbours.queue(at_ms(TURN_MS), station(900), packet(2), LONG).is_ok());
         let due = neighbours.next_due(at_ms(TURN_MS));
         assert!(matches!(due, Some(Due::Unreachable(packet)) if packet.station == station(0)));
         assert_eq!(neighbours.requests.len(), REQUESTS_MAX);
@@ -408,10 +416,10 @@ mod tests {
     fn a_packet_that_replaces_its_own_request_causes_a_new_one() {
         let mut neighbours = Neighbours::new(5);
         for number in 0..REQUESTS_MAX as u32 {
-            neighbours.queue(at_ms(0), station(number), packet(1)).unwrap();
+            neighbours.queue(at_ms(0), station(number), packet(1), LONG).unwrap();
         }
         for number in 0..REQUESTS_MAX as u32 {
-            assert!(neighbours.queue(at_ms(TURN_MS), station(number), packet(2)).unwrap());
+            assert!(neighbours.queue(at_ms(TURN_MS), station(number), packet(2), LONG).unwrap());
         }
         assert_eq!(neighbours.requests.len(), REQUESTS_MAX);
         // All requests fail in the end, which frees their places.

@@ -5,6 +5,7 @@
 
 use crate::config::router::{RouterConfig, RouterSide};
 use crate::packet::prefix::Prefix;
+use crate::router::neighbours::Station;
 use nearstate_placement::Side;
 use nearstate_store::Address;
 
@@ -65,8 +66,8 @@ impl Routes {
     }
 
     /// Returns the gateways of all routes.
-    pub(super) fn gateways(&self) -> impl Iterator<Item = (Side, Address)> {
-        self.0.iter().filter_map(|entry| Some((entry.side, entry.via?)))
+    pub(super) fn gateways(&self) -> impl Iterator<Item = Station> {
+        self.0.iter().filter_map(|entry| Some(Station { side: entry.side, address: entry.via? }))
     }
 
     /// Whether a neighbour on this side can have the address: it is in a network of the link, and

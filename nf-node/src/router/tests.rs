@@ -1,15 +1,18 @@
 //! Tests of a router with its neighbours, frame by frame.
 
 mod edges;
+mod resolution;
 mod siblings;
 
 use super::arp::read_neighbour_message;
 use super::neighbours::Lookup;
 use super::*;
-use crate::packet::arp::{self, ArpMessage};
-use crate::packet::neighbour::NeighbourMessage;
+use crate::packet::PacketBuilder;
+use crate::packet::ends::Ends;
+use crate::packet::headers::arp::{self, ArpMessage};
+use crate::packet::headers::neighbour::NeighbourMessage;
+use crate::packet::headers::pcp;
 use crate::packet::parsed::{Parsed, Transport};
-use crate::packet::{PacketBuilder, pcp};
 use nearstate_store::Endpoint;
 
 const CONFIG: &str = r#"
@@ -66,7 +69,11 @@ impl World {
     fn arrives(&mut self, side: Side, packet: &PacketBuilder) -> (Arrival, Frame) {
         let mut frame = self.frame(side, &packet.build());
         let ether_type = ether_type(&frame);
-        messages::write_ethernet_header(&mut frame, (HOST, self.router.mac(side)), ether_type);
+        messages::write_ethernet_header(
+            &mut frame,
+            Ends { source: HOST, destination: self.router.mac(side) },
+            ether_type,
+        );
         (self.router.on_arrival(self.now, &mut frame), frame)
     }
 
@@ -88,15 +95,22 @@ impl World {
     fn answer_to_request(&self, side: Side, address: &str) -> Frame {
         let mut frame = Frame::new();
         frame.side = side;
-        let asker = (self.router.station(side), self.router.mac(side));
+        let node = self.router.station(side);
+        let shared = self.router.mac(side);
         match address.parse().unwrap() {
             core::net::IpAddr::V4(address) => {
-                messages::write_request(&mut frame, asker, Address::v4(address.octets()), None);
+                messages::write_request(
+                    &mut frame,
+                    node,
+                    shared,
+                    Address::v4(address.octets()),
+                    None,
+                );
                 messages::answer_arp(&mut frame, HOST);
             }
             core::net::IpAddr::V6(address) => {
                 let target = Address::from_octets(address.octets());
-                messages::write_request(&mut frame, asker, target, None);
+                messages::write_request(&mut frame, node, shared, target, None);
                 messages::answer_neighbour(&mut frame, HOST, address);
             }
         }
@@ -112,7 +126,7 @@ impl World {
 
 impl World {
     fn add_neighbour(&mut self, side: Side, address: &str) {
-        let station = (side, end(address).address);
+        let station = Station { side: side, address: end(address).address };
         self.router.neighbours.learn(self.now, station, HOST, true);
     }
 }
@@ -153,7 +167,8 @@ fn a_forwarded_packet_has_one_hop_less() {
 #[test]
 fn local_multicast_and_misaddressed_packets_are_not_forwarded() {
     let mut world = world();
-    let (own, node) = (world.router.mac(Side::Inside), world.router.station(Side::Inside));
+    let own = world.router.mac(Side::Inside);
+    let node = world.router.station(Side::Inside);
     for (from, to, addressed, expected) in [
         ("10.0.0.7", "10.0.0.8", None, DropReason::SameSide),
         ("2001:db8:1::7", "2001:db8:1::8", None, DropReason::SameSide),
@@ -169,7 +184,8 @@ fn local_multicast_and_misaddressed_packets_are_not_forwarded() {
     ] {
         let mut frame = world.frame(Side::Inside, &udp(from, to).build());
         let ether_type = ether_type(&frame);
-        messages::write_ethernet_header(&mut frame, addressed.unwrap_or((HOST, own)), ether_type);
+        let (source, destination) = addressed.unwrap_or((HOST, own));
+        messages::write_ethernet_header(&mut frame, Ends { source, destination }, ether_type);
         let arrival = world.router.on_arrival(world.now, &mut frame);
         assert_eq!(arrival, Arrival::Dropped(expected), "{from} > {to}");
     }
@@ -203,7 +219,7 @@ fn a_packet_without_hops_left_returns_time_exceeded_on_both_sides() {
     let mut frame = world.frame(Side::Inside, &broken);
     messages::write_ethernet_header(
         &mut frame,
-        (HOST, world.router.mac(Side::Inside)),
+        Ends { source: HOST, destination: world.router.mac(Side::Inside) },
         ethernet::TYPE_IPV4,
     );
     assert_eq!(
@@ -226,7 +242,8 @@ fn the_router_answers_pings_and_rejects_udp() {
         let (arrival, frame) = world.arrives(side, &ping);
         assert_eq!(arrival, Arrival::Answered, "{host} > {router}");
         let pong = PacketBuilder::echo_reply(end(router), end(host)).payload(b"ping").build();
-        let (answer, pong) = (parsed(&frame), packet::parse(&pong).unwrap());
+        let answer = parsed(&frame);
+        let pong = packet::parse(&pong).unwrap();
         assert_eq!((answer.tuple, answer.transport), (pong.tuple, pong.transport));
         assert_eq!(macs(&frame), (world.router.mac(side), HOST));
         let (arrival, frame) = world.arrives(side, &udp(host, router));
@@ -240,7 +257,8 @@ fn the_router_answers_pings_and_rejects_udp() {
 fn the_pipe_gets_pcp_requests_only_from_inside() {
     let mut world = world();
     let asks = |from, to| PacketBuilder::udp(end(from), Endpoint { port: pcp::PORT, ..end(to) });
-    let (four, six) = (("10.0.0.7", "10.0.0.1"), ("2001:db8:1::7", "2001:db8:1::1"));
+    let four = ("10.0.0.7", "10.0.0.1");
+    let six = ("2001:db8:1::7", "2001:db8:1::1");
     for (answers_pcp, side, (from, to), is_question) in [
         ([false; 2], Side::Inside, four, false),
         ([true, false], Side::Inside, four, true),
@@ -256,106 +274,6 @@ fn the_pipe_gets_pcp_requests_only_from_inside() {
             assert!(world.router.keep_question(frame).is_none());
             assert!(matches!(world.router.poll_output(), Some(Output::Question(_))));
         }
-    }
-}
-
-#[test]
-fn all_nodes_give_the_same_answer_for_a_shared_address() {
-    let (mut one, mut other) = (named("n1"), named("n2"));
-    for (side, target, is_shared) in [
-        (Side::Inside, "10.0.0.1", true),
-        (Side::Outside, "192.0.2.2", true),
-        (Side::Outside, "198.19.0.1", true),
-        (Side::Outside, "192.0.2.80", true),
-        (Side::Outside, "192.0.2.81", false),
-        (Side::Inside, "2001:db8:1::1", true),
-        (Side::Inside, "2001:db8:1::2", false),
-    ] {
-        let mut answers = Vec::new();
-        for world in [&mut one, &mut other] {
-            let mut frame = world.frame(side, &[]);
-            messages::write_request(&mut frame, (HOST, HOST), end(target).address, None);
-            let arrival = world.router.on_arrival(world.now, &mut frame);
-            assert_eq!(arrival == Arrival::Answered, is_shared, "{target}: {arrival:?}");
-            answers.push(frame.as_slice().to_vec());
-        }
-        assert_eq!(answers[0], answers[1]);
-    }
-    assert_ne!(one.router.station(Side::Inside), other.router.station(Side::Inside));
-}
-
-#[test]
-fn a_unicast_neighbour_solicitation_is_answered() {
-    let mut world = world();
-    let target = end("2001:db8:1::1").address.octets().into();
-    let asks = NeighbourMessage { asks: true, target, mac: Some(HOST), flags: 0 };
-    let mut message = [0; neighbour::MESSAGE_BYTES];
-    asks.write(&mut message);
-    let (host, router) = (end("2001:db8:1::7"), end("2001:db8:1::1"));
-    let question = PacketBuilder::icmp(host, router, (neighbour::SOLICITATION, 0, 0)).ttl(255);
-    let question = question.payload(&message[8..]);
-    let (arrival, answer) = world.arrives(Side::Inside, &question);
-    assert_eq!(arrival, Arrival::Answered);
-    let (_, said) = read_neighbour_message(&answer).unwrap();
-    assert_eq!((said.asks, said.mac), (false, Some(world.router.mac(Side::Inside))));
-    // A lower hop limit shows that the message is from another link, and so forged.
-    let (arrival, _) = world.arrives(Side::Inside, &question.ttl(254));
-    assert_eq!(arrival, Arrival::Dropped(DropReason::IcmpType));
-}
-
-#[test]
-fn address_requests_come_from_the_nodes_own_ethernet_address() {
-    let mut world = world();
-    for (side, to, hop) in [
-        (Side::Inside, "10.0.0.7", "10.0.0.7"),
-        (Side::Outside, "8.8.8.8", "192.0.2.1"),
-        (Side::Inside, "2001:db8:1::7", "2001:db8:1::7"),
-        (Side::Outside, "2001:db8:9::9", "2001:db8:2::1"),
-    ] {
-        let from = if to.contains(':') { "2001:db8:5::5" } else { "198.19.0.1" };
-        let packet = udp(from, to).build();
-        assert!(world.leaves(side, &packet).unwrap().is_none(), "the packet waits");
-        let asked = world.sent();
-        assert_eq!((macs(&asked).0, asked.side), (world.router.station(side), side));
-        let body = &asked.as_slice()[IP_AT..];
-        if ether_type(&asked) == ethernet::TYPE_ARP {
-            let message = ArpMessage::new_checked(body).unwrap();
-            assert!(message.sender().is_unspecified(), "hosts must not store it");
-            assert_eq!(Address::v4(message.target().octets()), end(hop).address);
-        } else {
-            let (_, message) = read_neighbour_message(&asked).unwrap();
-            assert!(message.asks && message.mac == Some(world.router.station(side)));
-            assert_eq!(Address::from_octets(message.target.octets()), end(hop).address);
-        }
-        world.answers_request(side, hop);
-        let waited = world.sent();
-        assert_eq!(macs(&waited), (world.router.mac(side), HOST));
-        assert_eq!(waited.as_slice()[IP_AT..], packet[IP_AT..]);
-        let next = world.leaves(side, &packet).unwrap().expect("the next hop is known");
-        assert_eq!(macs(&next), (world.router.mac(side), HOST));
-        assert!(world.router.poll_output().is_none());
-    }
-}
-
-#[test]
-fn a_node_learns_the_address_of_a_host_that_requests_the_gateway() {
-    let mut world = world();
-    let mut frame = world.frame(Side::Inside, &[]);
-    messages::write_request(&mut frame, (HOST, HOST), Address::v4([10, 0, 0, 1]), None);
-    let mut message = ArpMessage::new_unchecked(&mut frame.as_mut_slice()[IP_AT..]);
-    let asker = (core::net::Ipv4Addr::new(10, 0, 0, 7), HOST);
-    message.fill(arp::REQUEST, asker, ([10, 0, 0, 1].into(), MacAddress([0; 6])));
-    assert_eq!(world.router.on_arrival(world.now, &mut frame), Arrival::Answered);
-    let packet = udp("8.8.8.8", "10.0.0.7").build();
-    assert!(world.leaves(Side::Inside, &packet).unwrap().is_some());
-    // The router ignores hosts that claim its own address, a broadcast address, or an address of
-    // another network.
-    for address in ["10.0.0.1", "10.0.0.255", "10.0.1.7", "192.0.2.2"] {
-        world.answers_request(Side::Inside, address);
-        assert_eq!(
-            world.router.neighbours.look_up(world.now, (Side::Inside, end(address).address)),
-            Lookup::Unknown
-        );
     }
 }
 
@@ -416,26 +334,6 @@ fn an_oversized_packet_is_fragmented_if_it_allows_that() {
 }
 
 #[test]
-fn a_next_hop_that_never_answers_is_unreachable() {
-    let mut world = world();
-    let packet = udp("8.8.8.8", "10.0.0.9").build();
-    assert!(world.leaves(Side::Inside, &packet).unwrap().is_none());
-    for _ in 0..3 {
-        world.sent();
-        let due = world.router.next_deadline().unwrap();
-        assert_eq!(due, world.now.plus_ms(neighbours::RETRY_MS));
-        world.now = due;
-        world.router.on_deadline(world.now, &mut world.pool);
-    }
-    let Some(Output::ForPipe(error)) = world.router.poll_output() else { panic!("no error") };
-    assert_eq!(parsed(&error).tuple.destination, end("8.8.8.8"));
-    let Some(Output::Dropped(_, reason)) = world.router.poll_output() else { panic!("no drop") };
-    assert_eq!((reason, world.router.next_deadline()), (DropReason::NeighbourSilent, None));
-    let all = udp("8.8.8.8", "10.0.0.255").build();
-    assert_eq!(world.leaves(Side::Inside, &all).unwrap_err(), DropReason::NotRouted);
-}
-
-#[test]
 fn a_router_shares_an_address_with_the_chain_only_outside() {
     let config: RouterConfig = toml::from_str(CONFIG).unwrap();
     let settings = RouterSettings { cluster: "test", node: "n1", mtu: [1500, 1500], seed: 9 };
@@ -454,73 +352,16 @@ fn a_router_shares_an_address_with_the_chain_only_outside() {
     }
 }
 
-/// RFC 5227 section 2.1.1: the host would take the request for a conflict, and give up the address.
-#[test]
-fn an_address_that_a_host_probes_for_is_not_requested() {
-    let mut world = world();
-    let (side, wanted) = (Side::Inside, Address::v4([10, 0, 0, 7]));
-    let packet = udp("8.8.8.8", "10.0.0.7").build();
-    // A request of another node is no probe.
-    let mut question = world.frame(side, &[]);
-    messages::write_request(&mut question, (HOST, world.router.mac(side)), wanted, None);
-    assert_eq!(world.router.on_arrival(world.now, &mut question), Arrival::Taken);
-    assert!(world.leaves(side, &packet).unwrap().is_none());
-    let asked = world.sent();
-    assert_eq!(ether_type(&asked), ethernet::TYPE_ARP);
-    // A host probes for the address.
-    let mut probe = world.frame(side, &[]);
-    messages::write_request(&mut probe, (HOST, MacAddress([0; 6])), wanted, None);
-    assert_eq!(world.router.on_arrival(world.now, &mut probe), Arrival::Taken);
-    let until = world.now.plus_ms(neighbours::PROBED_MS);
-    while let Some(due) = world.router.next_deadline() {
-        world.now = due.max(world.now);
-        world.router.on_deadline(world.now, &mut world.pool);
-        while let Some(output) = world.router.poll_output() {
-            assert!(!matches!(output, Output::Send(..)), "{output:?}");
-        }
-    }
-    assert!(world.now < until && world.leaves(side, &packet).unwrap().is_none());
-    assert!(world.router.poll_output().is_none());
-    // The host has taken the address, and announces it.
-    let mut says = world.frame(side, &[]);
-    messages::write_request(&mut says, (HOST, HOST), wanted, None);
-    let mut message = ArpMessage::new_unchecked(&mut says.as_mut_slice()[IP_AT..]);
-    let own = core::net::Ipv4Addr::new(10, 0, 0, 7);
-    message.fill(arp::REQUEST, (own, HOST), (own, MacAddress([0; 6])));
-    assert_eq!(world.router.on_arrival(world.now, &mut says), Arrival::Taken);
-    assert_eq!(macs(&world.sent()), (world.router.mac(side), HOST), "the waiting packet leaves");
-}
-
-/// A starting node may get many packets at once.
-#[test]
-fn a_starting_router_requests_its_gateways() {
-    let mut world = named("n1");
-    assert!(world.router.next_deadline().unwrap() <= world.now);
-    world.router.on_deadline(world.now, &mut world.pool);
-    let _reports = [world.sent(), world.sent()];
-    let (first, second) = (world.sent(), world.sent());
-    let asked = ArpMessage::new_checked(&first.as_slice()[IP_AT..]).unwrap();
-    assert_eq!((first.side, asked.target().to_string()), (Side::Outside, "192.0.2.1".to_owned()));
-    let (_, asked) = read_neighbour_message(&second).unwrap();
-    assert_eq!(
-        (second.side, asked.target.to_string()),
-        (Side::Outside, "2001:db8:2::1".to_owned())
-    );
-    assert!(world.router.poll_output().is_none());
-    world.answers_request(Side::Outside, "192.0.2.1");
-    let packet = udp("10.0.0.7", "8.8.8.8").build();
-    assert!(world.leaves(Side::Outside, &packet).unwrap().is_some(), "the gateway is known");
-}
-
 /// A switch sends frames to the node that sent from the shared address last.
 #[test]
 fn a_node_that_cannot_forward_hides_if_another_node_answers() {
     let mut world = world();
     let side = Side::Inside;
-    let (own, station) = (world.router.mac(side), world.router.station(side));
+    let own = world.router.mac(side);
+    let station = world.router.station(side);
     let request_gateway = |world: &mut World| {
         let mut question = world.frame(side, &[]);
-        messages::write_request(&mut question, (HOST, HOST), Address::v4([10, 0, 0, 1]), None);
+        messages::write_request(&mut question, HOST, HOST, Address::v4([10, 0, 0, 1]), None);
         world.router.on_arrival(world.now, &mut question)
     };
     let ping = PacketBuilder::echo_request(end("10.0.0.7"), end("10.0.0.1"));
@@ -587,8 +428,8 @@ fn multicast_groups_are_reported_at_the_start_and_after_a_query() {
     // A query arrives on one side.
     let mut query = world.frame(Side::Outside, first[1].as_slice());
     query.bytes[IP_AT + 48] = 130;
-    let from = (HOST, neighbour::group_mac(neighbour::ALL_NODES));
-    messages::write_ethernet_header(&mut query, from, ethernet::TYPE_IPV6);
+    let ends = Ends { source: HOST, destination: neighbour::group_mac(neighbour::ALL_NODES) };
+    messages::write_ethernet_header(&mut query, ends, ethernet::TYPE_IPV6);
     assert_eq!(world.router.on_arrival(world.now, &mut query), Arrival::Taken);
     let told = reports(&mut world);
     assert_eq!((told.len(), told[0].side, told[0].bytes[IP_AT + 56]), (1, Side::Outside, 2));

@@ -10,10 +10,10 @@
 
 use crate::nf::entry_rules::FunctionRules;
 use crate::state_access::{Access, Completion, QueueFull, ReadAnswer, StateAccess, Token};
-use nearstate_store::flow_machine::{FlowMachine, FlowMachineConfig};
-use nearstate_store::lifetimes::MARK_NS;
+use nearstate_store::flow::upkeep::{Upkeep, UpkeepClock};
+use nearstate_store::flow::{FlowMachine, FlowMachineConfig};
 use nearstate_store::slot_set::SlotSet;
-use nearstate_store::upkeep::{Upkeep, UpkeepClock};
+use nearstate_store::table::lifetimes::MARK_NS;
 use nearstate_store::{
     Entry, Key, KeyHash, LogIndex, Machine, Outcome, PoolSpec, Region, RegionError, RegionIdentity,
     ShardId, SlotId, Spot, Table, TableError, TableReader, Tally, Term, Time, Transaction,
@@ -285,13 +285,14 @@ mod tests {
     }
 
     fn send(pipe: &mut Pipe<Baseline>, side: Side, tuple: &FlowTuple, count: usize) -> Ends {
-        send_at(pipe, Time::from_ms(1000), (side, tuple), count)
+        send_at(pipe, Time::from_ms(1000), side, tuple, count)
     }
 
     fn send_at(
         pipe: &mut Pipe<Baseline>,
         now: Time,
-        (side, tuple): (Side, &FlowTuple),
+        side: Side,
+        tuple: &FlowTuple,
         count: usize,
     ) -> Ends {
         let bytes = PacketBuilder::udp(tuple.source, tuple.destination).build();
@@ -354,11 +355,11 @@ mod tests {
             assert_eq!(pipe.on_completions(at(s), &mut Ends::default()), 0);
             held(pipe)
         };
-        let (_, translated) = send_at(&mut pipe, at(1), (Side::Inside, &there), 1).left[0];
-        send_at(&mut pipe, at(201), (Side::Inside, &there), 1);
+        let (_, translated) = send_at(&mut pipe, at(1), Side::Inside, &there, 1).left[0];
+        send_at(&mut pipe, at(201), Side::Inside, &there, 1);
         assert_eq!(pass(&mut pipe, 500), (3, 1, 0), "last packet 299 s ago");
         let answer = translated.reversed();
-        let ends = send_at(&mut pipe, at(500), (Side::Outside, &answer), 1);
+        let ends = send_at(&mut pipe, at(500), Side::Outside, &answer, 1);
         assert_eq!(ends.left.len(), 1);
         assert_eq!(
             pass(&mut pipe, 503),

@@ -1,5 +1,5 @@
 //! Flow state in a cluster, for one pipe: reads this node's tables in place, and the other tables
-//! at their owners ([`nearstate_store::owner_reads`]).
+//! at their owners ([`nearstate_store::link::owner_reads`]).
 //!
 //! A local read needs the owner's lease; a one-sided read needs a read lease. Both also need the
 //! shard to hold the slot after the value was read. The end of the lease is returned as
@@ -9,12 +9,12 @@
 
 use super::remote_choice::{RemoteChoice, Way};
 use crate::state_access::{Access, Completion, QueueFull, Reach, ReadAnswer, StateAccess, Token};
-use nearstate_store::lease::LeaseCell;
 use nearstate_store::link::PipeLink;
-use nearstate_store::owner_reads::{AnsweredBy, OwnerReads};
-use nearstate_store::remote_read::{
+use nearstate_store::link::owner_reads::{AnsweredBy, OwnerReads};
+use nearstate_store::link::remote_read::{
     Found, MappedTable, RemoteAnswer, RemoteFull, RemoteReads as _,
 };
+use nearstate_store::shard::lease::LeaseCell;
 use nearstate_store::{
     Entry, Key, KeyHash, ShardId, SlotId, SlotMap, Spot, TableReader, Tally, Time, Transaction,
 };
@@ -81,7 +81,8 @@ impl ClusterAccess {
     fn read_local(
         &self,
         now: Time,
-        (shard, slot): (ShardId, SlotId),
+        shard: ShardId,
+        slot: SlotId,
         get: impl FnOnce(&TableReader) -> bool,
     ) -> Option<ReadAnswer> {
         let local = self.local.get(usize::from(shard.0))?.as_ref()?;
@@ -110,13 +111,15 @@ impl ClusterAccess {
     fn look_again_elsewhere(
         &mut self,
         shard: ShardId,
-        seen: (Time, Tally),
-        (spots, alive): (&[Spot], u8),
+        now: Time,
+        tally: Tally,
+        spots: &[Spot],
+        alive: u8,
     ) -> Option<(Access, Time)> {
         let table = self.remote.at_hand(shard)?;
-        let until = table.check_spots(seen.0, spots)?;
+        let until = table.check_spots(now, spots)?;
         for (_, spot) in spots.iter().enumerate().filter(|(at, _)| alive >> at & 1 == 1) {
-            self.link.note_spot((shard, table.reader()), *spot, seen);
+            self.link.note_spot((shard, table.reader()), *spot, (now, tally));
         }
         Some((Access::RemoteShm, until))
     }
@@ -163,13 +166,14 @@ impl StateAccess for ClusterAccess {
         (key, hash): (&Key, KeyHash),
         into: &mut Entry,
     ) -> ReadAnswer {
-        let of = (self.shard_of(slot), slot);
-        match self.read_local(now, of, |reader| reader.get_hashed(key, hash, into)) {
+        let shard = self.shard_of(slot);
+        match self.read_local(now, shard, slot, |reader| reader.get_hashed(key, hash, into)) {
             Some(answer) => answer,
             None => {
                 let times = (now, now.plus_ms(STORE_PATIENCE_MS));
-                let answer = answer_of(self.remote.post(token.0, of, (key, hash), times), into);
-                self.note_read(now, of.0, token, &answer);
+                let answer =
+                    answer_of(self.remote.post(token.0, (shard, slot), (key, hash), times), into);
+                self.note_read(now, shard, token, &answer);
                 answer
             }
         }
@@ -183,15 +187,18 @@ impl StateAccess for ClusterAccess {
         (key, hash): (&Key, KeyHash),
         into: &mut Entry,
     ) -> ReadAnswer {
-        let of = (self.shard_of(slot), slot);
-        match self.read_local(now, of, |reader| reader.get_seen(key, hash, (now, tally), into)) {
+        let shard = self.shard_of(slot);
+        match self
+            .read_local(now, shard, slot, |reader| reader.get_seen(key, hash, (now, tally), into))
+        {
             Some(answer) => answer,
             None => {
                 let times = (now, now.plus_ms(STORE_PATIENCE_MS));
-                let answer = answer_of(self.remote.post(token.0, of, (key, hash), times), into);
-                self.note_read(now, of.0, token, &answer);
+                let answer =
+                    answer_of(self.remote.post(token.0, (shard, slot), (key, hash), times), into);
+                self.note_read(now, shard, token, &answer);
                 if let ReadAnswer::Here { found: true, .. } = answer {
-                    self.link.note_seen(of.0, key, (now, tally));
+                    self.link.note_seen(shard, key, (now, tally));
                 }
                 answer
             }
@@ -223,7 +230,7 @@ impl StateAccess for ClusterAccess {
     #[inline(always)]
     fn look_again(
         &mut self,
-        seen: (Time, Tally),
+        (now, tally): (Time, Tally),
         spots: &[Spot],
         alive: u8,
     ) -> Option<(Access, Time)> {
@@ -231,11 +238,11 @@ impl StateAccess for ClusterAccess {
         let shard = self.shard_of(slot);
         let local = self.local.get(usize::from(shard.0))?.as_ref();
         let Some((local, until)) =
-            local.map(|local| (local, local.lease.until())).filter(|(_, until)| seen.0 < *until)
+            local.map(|local| (local, local.lease.until())).filter(|(_, until)| now < *until)
         else {
-            return self.look_again_elsewhere(shard, seen, (spots, alive));
+            return self.look_again_elsewhere(shard, now, tally, spots, alive);
         };
-        let stand = local.reader.look_again(slot, (spots, alive), seen);
+        let stand = local.reader.look_again(slot, (spots, alive), (now, tally));
         stand.then_some((Access::Local, until))
     }
 

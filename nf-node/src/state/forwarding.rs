@@ -58,10 +58,10 @@ impl Exchange {
 
     /// Adds a copy of a frame. Counts the frame as lost if the queue is full.
     pub fn put_copy(&self, side: Side, bytes: &[u8]) {
-        self.put_tagged((side, 0), bytes);
+        self.put_tagged(side, 0, bytes);
     }
 
-    fn put_tagged(&self, (side, tag): (Side, u64), bytes: &[u8]) {
+    fn put_tagged(&self, side: Side, tag: u64, bytes: &[u8]) {
         let Some(mut frame) = self.empty.pop() else { return self.count_lost(1) };
         (frame.side, frame.tag) = (side, tag);
         let is_put = frame.copy_from(bytes).is_ok();
@@ -131,10 +131,11 @@ impl Forwarding {
         if !access.looks_at_burst(now, burst.len()) {
             return;
         }
-        let (mut at, mut forwarded) = (0, 0);
+        let mut at = 0;
+        let mut forwarded = 0;
         while let Some(frame) = burst.get(at) {
             let frames = 1 + usize::from(pool.tails.size_of(frame).segments);
-            let Some(shard) = self.shard_of_other_node(now, (frame, frames), access) else {
+            let Some(shard) = self.shard_of_other_node(now, frame, frames, access) else {
                 at += 1;
                 continue;
             };
@@ -157,7 +158,7 @@ impl Forwarding {
         if let Some(mut split) = Split::of(&frame, pool) {
             while !split.is_at_last() {
                 split.cut(&mut frame);
-                self.leaving.put_tagged((frame.side, shard.0.into()), frame.as_slice());
+                self.leaving.put_tagged(frame.side, shard.0.into(), frame.as_slice());
             }
             split.finish(&mut frame, pool);
         }
@@ -172,7 +173,8 @@ impl Forwarding {
     fn shard_of_other_node<S: StateAccess>(
         &self,
         now: Time,
-        (frame, segments): (&Frame, usize),
+        frame: &Frame,
+        segments: usize,
         access: &mut S,
     ) -> Option<ShardId> {
         let parsed = parse_with(frame.as_slice(), Verify::Headers).ok()?;
@@ -262,7 +264,8 @@ mod tests {
             arriving: Arc::default(),
             wake: Box::new(|| {}),
         };
-        let (mut pool, mut burst) = (FramePool::new(64), Burst::new());
+        let mut pool = FramePool::new(64);
+        let mut burst = Burst::new();
         let far = Endpoint::v4([192, 0, 2, 1], 53);
         for port in 1..=20 {
             let mut frame = pool.take().unwrap();
@@ -273,7 +276,8 @@ mod tests {
         let mut broken = pool.take().unwrap();
         broken.copy_from(&[1, 2, 3]).unwrap();
         burst.push(broken);
-        let (free, counters) = (pool.free(), Counters::default());
+        let free = pool.free();
+        let counters = Counters::default();
         forwarding.on_arrivals(Time(1), &mut burst, (&mut access, &mut pool), &counters);
         let gone: Vec<u64> =
             core::iter::from_fn(|| forwarding.leaving.take()).map(|frame| frame.tag).collect();

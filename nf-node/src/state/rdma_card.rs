@@ -3,8 +3,8 @@
 use super::cluster::LocalShard;
 use crate::config::node::NodeConfig;
 use crate::config::remote::RemoteTransport;
-use nearstate_store::driver::Store;
 use nearstate_store::link::rdma::Cards;
+use nearstate_store::server::driver::Store;
 use nearstate_store::{ShardId, TableReader};
 use std::sync::Arc;
 

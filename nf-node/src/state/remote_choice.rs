@@ -64,7 +64,8 @@ impl RemoteDelays {
     pub fn add(&self, shard: ShardId, way: Way, ns: u64) {
         let Some(delays) = self.by_shard.get(usize::from(shard.0)) else { return };
         let delay = &delays[way as usize];
-        let (old, new) = (u64::from(delay.load(Ordering::Relaxed)), ns.clamp(1, LOST_NS));
+        let old = u64::from(delay.load(Ordering::Relaxed));
+        let new = ns.clamp(1, LOST_NS);
         let average = if old == 0 { new } else { (old * 7 + new).div_ceil(8) };
         delay.store(average as u32, Ordering::Relaxed);
     }
@@ -225,7 +226,8 @@ mod tests {
 
     #[test]
     fn a_busy_thread_takes_samples_until_a_packet_has_a_distant_owner() {
-        let (mut choice, now) = (choice(), Time(0).plus_ms(1_000));
+        let mut choice = choice();
+        let now = Time(0).plus_ms(1_000);
         let looked_at = |choice: &mut RemoteChoice, now, packets| {
             let looks = |_: &u32| {
                 let looks = choice.looks_at_burst(now, packets);

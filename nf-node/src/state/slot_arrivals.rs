@@ -49,7 +49,8 @@ mod tests {
 
     #[test]
     fn packets_are_returned_once() {
-        let (arrivals, mut last) = (SlotArrivals::new(4), Vec::new());
+        let arrivals = SlotArrivals::new(4);
+        let mut last = Vec::new();
         [1, 3, 3, 9].into_iter().for_each(|slot| arrivals.count(SlotId(slot)));
         assert_eq!(arrivals.take(&mut last), [(SlotId(1), 1), (SlotId(3), 2)]);
         arrivals.count(SlotId(3));

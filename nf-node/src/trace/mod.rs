@@ -18,8 +18,8 @@ use crate::nf::entry_words::entry_words;
 use crate::nf::fragments::{self, Decision, FragmentNames, Joining};
 use crate::nf::{Changes, NetworkFunction};
 use crate::packet;
-use crate::packet::ethernet::MacAddress;
 use crate::packet::fragment::{Datagram, Fragment, Piece};
+use crate::packet::headers::ethernet::MacAddress;
 use crate::packet::parsed::{Parsed, Transport};
 use crate::packet::translation;
 use crate::pipe::reason_of;
@@ -167,11 +167,10 @@ pub enum DryRun {
 /// The store that answers the reads and dry runs of a trace.
 pub trait TraceStore {
     /// Reads an entry. Returns `None` if no owner answers; the trace ends there.
-    fn read(&mut self, slot: SlotId, key: &Key) -> Option<Found>;
+    fn read(&mut self, _slot: SlotId, key: &Key) -> Option<Found>;
 
     /// Asks the owner of a slot for the result of these changes, without executing them.
-    fn dry_run(&mut self, slot: SlotId, changes: &Changes) -> DryRun {
-        let (_, _) = (slot, changes);
+    fn dry_run(&mut self, _slot: SlotId, _changes: &Changes) -> DryRun {
         DryRun::Unknown
     }
 }
@@ -214,10 +213,10 @@ impl ChainTracer<'_> {
         router: Option<&mut TraceRouter>,
         store: &mut dyn TraceStore,
     ) -> Vec<TraceRecord> {
-        let Some(router) = router else { return self.trace_routed((side, bytes), None, store) };
+        let Some(router) = router else { return self.trace_routed(side, bytes, None, store) };
         let mut frame = Frame::new();
         if frame.copy_from(bytes).is_err() {
-            return self.trace_routed((side, bytes), None, store);
+            return self.trace_routed(side, bytes, None, store);
         }
         frame.side = side;
         let mut router_records = Vec::new();
@@ -225,7 +224,7 @@ impl ChainTracer<'_> {
         let arrival = router.arrive(self.now, &mut frame);
         router_records.push(TraceRecord::Routed(arrival));
         let mut records = match arrival {
-            Arrival::ForPipe => self.trace_routed((side, frame.as_slice()), Some(router), store),
+            Arrival::ForPipe => self.trace_routed(side, frame.as_slice(), Some(router), store),
             _ => vec![received(side, bytes)],
         };
         if let Arrival::Dropped(reason) | Arrival::Refused(reason) = arrival {
@@ -239,7 +238,8 @@ impl ChainTracer<'_> {
     /// Traces a frame that has passed the router.
     fn trace_routed(
         &self,
-        (side, frame): (Side, &[u8]),
+        side: Side,
+        frame: &[u8],
         router: Option<&mut TraceRouter>,
         store: &mut dyn TraceStore,
     ) -> Vec<TraceRecord> {
@@ -248,7 +248,7 @@ impl ChainTracer<'_> {
         {
             return vec![received(side, frame), TraceRecord::Dropped(reason)];
         }
-        trace_checked(self, (side, frame), router, store)
+        trace_checked(self, side, frame, router, store)
     }
 }
 
@@ -274,7 +274,8 @@ fn parse(frame: &[u8]) -> Result<(Parsed, Option<Fragment>), DropReason> {
 /// Traces a frame with a checked source address. The source of a hairpin is not checked again.
 fn trace_checked(
     chain_tracer: &ChainTracer<'_>,
-    (side, frame): (Side, &[u8]),
+    side: Side,
+    frame: &[u8],
     router: Option<&mut TraceRouter>,
     store: &mut dyn TraceStore,
 ) -> Vec<TraceRecord> {
@@ -297,8 +298,10 @@ fn trace_checked(
             return records;
         }
         if !piece.is_first() {
-            if let Some(left) = tracer.follow_first_fragment(&fragment, slot, store, &mut records) {
-                tracer.leave(left, router, &mut records);
+            if let Some((frame, departure)) =
+                tracer.follow_first_fragment(&fragment, slot, store, &mut records)
+            {
+                tracer.leave(frame, departure, router, &mut records);
             }
             return records;
         }
@@ -315,12 +318,18 @@ fn trace_checked(
         Err(reason) => records.push(TraceRecord::Dropped(reason)),
         Ok(frame) if chain.turns_round(side, &tuple) => {
             records.push(TraceRecord::TurnsRound);
-            let turned = (side.opposite(), frame.as_slice());
-            records.extend(trace_checked(chain_tracer, turned, router, store));
+
+            records.extend(trace_checked(
+                chain_tracer,
+                side.opposite(),
+                frame.as_slice(),
+                router,
+                store,
+            ));
         }
         Ok(frame) => {
             let departure = tracer.departure(&frame, after_commit);
-            tracer.leave((frame, departure), router, &mut records);
+            tracer.leave(frame, departure, router, &mut records);
         }
     }
     records
@@ -363,7 +372,8 @@ impl PacketTracer<'_> {
                     return None;
                 }
             }
-            let (before, writes) = (*packet.tuple(), changes.writes.len());
+            let before = *packet.tuple();
+            let writes = changes.writes.len();
             let verdict = function.process(self.now, &mut packet, entry.as_ref(), changes);
             let after = *packet.tuple();
             let translated = (after != before).then_some((before, after));
@@ -446,7 +456,8 @@ impl PacketTracer<'_> {
     /// Sends the packet through the router, if there is one.
     fn leave(
         &self,
-        (mut frame, departure): (Frame, Departure),
+        mut frame: Frame,
+        departure: Departure,
         router: Option<&mut TraceRouter>,
         records: &mut Vec<TraceRecord>,
     ) {
@@ -520,7 +531,8 @@ impl PacketTracer<'_> {
             parsed => parsed,
         };
         let packet = parsed.ok().map(|parsed| (parsed.transport, parsed.tuple));
-        let (side, before) = (self.side.opposite(), self.parsed.tuple);
+        let side = self.side.opposite();
+        let before = self.parsed.tuple;
         Departure { side, bytes: frame.len(), packet, before, after_commit }
     }
 }
@@ -541,12 +553,12 @@ mod tests {
         records.iter().map(|record| format!("{record}\n")).collect()
     }
 
-    fn udp(from: ([u8; 4], u16), to: ([u8; 4], u16)) -> Vec<u8> {
-        PacketBuilder::udp(Endpoint::v4(from.0, from.1), Endpoint::v4(to.0, to.1)).build()
+    fn udp(from: Endpoint, to: Endpoint) -> Vec<u8> {
+        PacketBuilder::udp(from, to).build()
     }
 
-    const INSIDE: ([u8; 4], u16) = ([10, 0, 0, 7], 4000);
-    const OUTSIDE: ([u8; 4], u16) = ([192, 0, 2, 1], 53);
+    const INSIDE: Endpoint = Endpoint::v4([10, 0, 0, 7], 4000);
+    const OUTSIDE: Endpoint = Endpoint::v4([192, 0, 2, 1], 53);
 
     #[test]
     fn a_hairpin_through_the_nat_is_traced_to_its_destination() {
@@ -556,7 +568,7 @@ mod tests {
              protocol = \"udp\"",
         );
         let no_entry = Found { entry: None, shard: ShardId(1), access: Some(Access::Local) };
-        let frame = udp(INSIDE, ([198, 19, 0, 1], 53));
+        let frame = udp(INSIDE, Endpoint::v4([198, 19, 0, 1], 53));
         let packet = (Side::Inside, &frame[..]);
         let records =
             trace_packet(&chain, &chain.steering(7), Time(5), packet, &mut |_, _| Some(no_entry));
@@ -593,7 +605,7 @@ mod tests {
         assert_eq!(Some(Some(leaves.source)), departure.after_commit, "the allocated port");
         let pool = &chain.pools()[0];
         let external = (leaves.source.ipv4().unwrap(), leaves.source.port);
-        assert_eq!(leaves.destination, Endpoint::v4(OUTSIDE.0, OUTSIDE.1));
+        assert_eq!(leaves.destination, OUTSIDE);
         let flow = "  reads   the flow udp 10.0.0.7:4000 <-> 192.0.2.1:53";
         assert!(text.contains(&format!("step 1/2  firewall\n{flow}")), "{text}");
         assert!(text.contains("commit    take a port of pool-0 for 10.0.0.7"), "{text}");
@@ -616,7 +628,8 @@ mod tests {
              addresses = [\"198.19.0.0/28\"]",
         );
         let end = |text: &str, port| Endpoint::new(text.parse().unwrap(), port);
-        let (host, web) = (end("2001:db8::5", 4000), end("2001:db8:64::192.0.2.1", 53));
+        let host = end("2001:db8::5", 4000);
+        let web = end("2001:db8:64::192.0.2.1", 53);
         let frame = PacketBuilder::udp(host, web).payload(b"question").build();
         let no_entry = Found { entry: None, shard: ShardId(1), access: Some(Access::Local) };
         let packet = (Side::Inside, &frame[..]);
@@ -636,8 +649,11 @@ mod tests {
         let parsed = packet::parse(&long).unwrap();
         let tuple = FlowTuple { source: web, destination: host, ..parsed.tuple };
         let slot = steering.slot(chain.tenant(), Side::Outside, &parsed.tuple);
-        let (side, now, frame) = (Side::Outside, Time(5), &long[..]);
-        let (chain, steering) = (&chain, &steering);
+        let side = Side::Outside;
+        let now = Time(5);
+        let frame = &long[..];
+        let chain = &chain;
+        let steering = &steering;
         let tracer = PacketTracer { chain, steering, now, slot, side, frame, parsed: &parsed };
         assert_eq!(tracer.rewritten(tuple).err(), Some(DropReason::FrameTooLong));
     }

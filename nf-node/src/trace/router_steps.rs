@@ -4,7 +4,7 @@
 
 use crate::frame::{Frame, FramePool};
 use crate::packet::builder::DESTINATION_MAC;
-use crate::packet::ethernet::{EthernetFrame, HEADER_BYTES, MacAddress};
+use crate::packet::headers::ethernet::{EthernetFrame, HEADER_BYTES, MacAddress};
 use crate::router::{Arrival, Output, Router};
 use crate::verdict::DropReason;
 use nearstate_store::Time;
@@ -29,7 +29,8 @@ impl TraceRouter {
     /// Addresses a frame to the router if it is for another station, and returns that station.
     /// Frames that were typed in or captured elsewhere do not contain this router's address.
     pub(super) fn readdress(&self, frame: &mut Frame) -> Option<MacAddress> {
-        let (router, station) = (self.router.mac(frame.side), self.router.station(frame.side));
+        let router = self.router.mac(frame.side);
+        let station = self.router.station(frame.side);
         if frame.as_slice().len() < HEADER_BYTES {
             return None;
         }

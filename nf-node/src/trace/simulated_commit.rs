@@ -7,7 +7,7 @@
 use crate::chain::Chain;
 use crate::nf::Changes;
 use nearstate_store::key::{ENDPOINT_V4, KEY_BYTES, VALUE_BYTES};
-use nearstate_store::pool::SlotPool;
+use nearstate_store::pools::SlotPool;
 use nearstate_store::{Endpoint, Entry, Fill, Key, SlotId, Take, Value, Version, Write};
 
 /// Seed for the choice of an example port.
@@ -45,7 +45,8 @@ impl SimulatedCommit {
     }
 
     fn put(&mut self, key: Key, value: Value, fill: Fill) {
-        let (mut key, mut value) = (key.to_bytes(), value.to_bytes());
+        let mut key = key.to_bytes();
+        let mut value = value.to_bytes();
         if let Some(allocated) = self.allocated {
             write_endpoint::<KEY_BYTES>(&mut key, fill.key_at, allocated);
             write_endpoint::<VALUE_BYTES>(&mut value, fill.value_at, allocated);

@@ -2,13 +2,13 @@
 
 use super::{Departure, TraceRecord, router_steps};
 use crate::nf::state_key::words as key_words;
-use crate::packet::fragment::UNIT_BYTES;
+use crate::packet::fragment::{Datagram, Piece, UNIT_BYTES};
 use crate::packet::parsed::Transport;
 use crate::state_access::Access;
 use crate::verdict::Verdict;
 use core::fmt;
 use nearstate_placement::Side;
-use nearstate_store::{Address, Condition, Write};
+use nearstate_store::{Address, Condition, SlotId, Write};
 
 const fn side_name(side: Side) -> &'static str {
     match side {
@@ -117,12 +117,28 @@ impl fmt::Display for Departure {
     }
 }
 
+fn write_fragment(
+    f: &mut fmt::Formatter<'_>,
+    datagram: &Datagram,
+    piece: &Piece,
+    slot: SlotId,
+) -> fmt::Result {
+    let from = usize::from(piece.from) * UNIT_BYTES;
+    let bytes = piece.bytes;
+    write!(f, "fragment  of datagram {}: {bytes} bytes from byte {from} on", datagram.ident)?;
+    if piece.is_last {
+        f.write_str(", the last")?;
+    }
+    write!(f, "\n          its record is in {slot}")
+}
+
 impl fmt::Display for TraceRecord {
     /// Writes one line or more.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Parsed { side, bytes, transport, tuple } => {
-                let (what, side) = (transport_words(*transport), side_name(*side));
+                let what = transport_words(*transport);
+                let side = side_name(*side);
                 write!(f, "packet    {bytes} bytes from {side}: {what}, {tuple}")
             }
             Self::Unreadable { side, bytes } => {
@@ -170,18 +186,7 @@ impl fmt::Display for TraceRecord {
             Self::TurnsRound => f.write_str(
                 "hairpin   to an address of the chain: processed again as if from outside",
             ),
-            Self::Fragment { datagram, piece, slot } => {
-                let (from, bytes) = (usize::from(piece.from) * UNIT_BYTES, piece.bytes);
-                write!(
-                    f,
-                    "fragment  of datagram {}: {bytes} bytes from byte {from} on",
-                    datagram.ident
-                )?;
-                if piece.is_last {
-                    f.write_str(", the last")?;
-                }
-                write!(f, "\n          its record is in {slot}")
-            }
+            Self::Fragment { datagram, piece, slot } => write_fragment(f, datagram, piece, *slot),
             Self::WaitsForFirst => f.write_str("waits     until its first fragment has passed"),
             Self::Leaves(departure) => departure.fmt(f),
             Self::Waits => f.write_str("waits     for the store"),

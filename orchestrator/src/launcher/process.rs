@@ -16,7 +16,7 @@ use crate::launcher::ready_line::ReadyScanner;
 use crate::launcher::{
     BoxFuture, LaunchError, LaunchSpec, Launched, Launcher, ProcessEvent, ProcessNumber,
 };
-use nearstate_store::own_files;
+use nearstate_store::host::own_files;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Write;

@@ -45,7 +45,8 @@ impl World {
             _ if self.seen.nodes.is_empty() => {}
             Change::Ready(i) => {
                 self.ids += 1;
-                let (i, id) = (node(&self.seen, i), self.ids);
+                let i = node(&self.seen, i);
+                let id = self.ids;
                 let seen = &mut self.seen.nodes[i];
                 if matches!(seen.process, ProcessState::Starting { .. }) {
                     let listen = ([127, 0, 0, 1], id as u16).into();
@@ -92,7 +93,8 @@ impl World {
             }
             let failed_starts = known.map_or(0, |at| self.seen.nodes[at].failed_starts);
             let process = ProcessState::Starting { since: self.seen.at };
-            let (name, generation) = (node.name.clone(), node.generation);
+            let name = node.name.clone();
+            let generation = node.generation;
             let fresh = NodeSeen { name, generation, process, member: None, failed_starts };
             match known {
                 Some(at) => {
@@ -128,7 +130,8 @@ proptest! {
     fn plans_keep_the_rules_for_any_sequence_of_events(
         changes in proptest::collection::vec(any_change(), 0..60),
     ) {
-        let (nodes, strangers) = (vec![], vec![]);
+        let nodes = vec![];
+        let strangers = vec![];
         let seen = Inventory { at: Time(0), nodes, strangers, cluster_exists: false };
         let policy = Policy { failed_starts_max: 1_000, ..Policy::of_nodes(3).unwrap() };
         let mut world = World { policy, seen, plan: Plan::empty(), ids: 0 };
@@ -172,7 +175,8 @@ fn a_name_that_runs_elsewhere_is_started_only_after_that_node_is_gone() {
     assert_eq!(next.nodes, [PlannedNode { name: "n2".into(), generation: 1, wanted: start }]);
     // A surplus node of this orchestrator is stopped, even if it is its only one.
     let ready = ReadyNode { node: NodeId(3), listen: address(2), port: String::new() };
-    let (process, name) = (ProcessState::Ready(ready), "n2".to_owned());
+    let process = ProcessState::Ready(ready);
+    let name = "n2".to_owned();
     seen.nodes = vec![NodeSeen { name, generation: 1, process, member: None, failed_starts: 0 }];
     seen.strangers.push(stranger("n3", 3));
     let fewer = plan(&Policy::of_nodes(1).unwrap(), &seen, &next).next.unwrap();

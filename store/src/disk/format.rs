@@ -110,8 +110,12 @@ impl Header {
         let shard = ShardId(u16::from_le_bytes(source.array().map_err(damaged)?));
         source.array::<2>().map_err(damaged)?;
         let mut word = || source.u64().map_err(damaged);
-        let (cluster, lineage, life, node) = (word()?, word()?, word()?, NodeId(word()?));
-        let (number, first_serial) = (word()?, word()?);
+        let cluster = word()?;
+        let lineage = word()?;
+        let life = word()?;
+        let node = NodeId(word()?);
+        let number = word()?;
+        let first_serial = word()?;
         let identity = Identity { cluster, lineage, life, node, shard };
         Ok(Self { identity, number, first_serial })
     }

@@ -33,7 +33,7 @@ mod tests;
 pub use crate::host::files as layer;
 
 #[doc(hidden)]
-pub use crate::server::stopped::{StoppedError, StoppedReplica};
+pub use crate::server::{StoppedError, StoppedReplica};
 #[doc(hidden)]
 pub use durable_state::DurableState as Kept;
 pub use durable_state::DurableState;

@@ -161,7 +161,8 @@ impl ModelDisk {
         {
             let mut inner = disk.lock();
             for (id, (name, bytes)) in (0..).zip(files) {
-                let (cache, durable) = (bytes.clone(), bytes.clone());
+                let cache = bytes.clone();
+                let durable = bytes.clone();
                 inner.nodes.insert(id, Node { cache, durable, ..Node::default() });
                 inner.names.insert(name.clone(), id);
                 inner.durable_names.insert(name.clone(), id);
@@ -189,7 +190,8 @@ impl ModelDisk {
         inner.budget = None;
         let random = &mut inner.random;
         for node in inner.nodes.values_mut() {
-            let (keep, longer) = ([0, 50, 100][random.below(3) as usize], random.percent(30));
+            let keep = [0, 50, 100][random.below(3) as usize];
+            let longer = random.percent(30);
             for change in core::mem::take(&mut node.pending) {
                 match change {
                     Change::Cut(_) if !random.percent(50) => {}
@@ -286,7 +288,8 @@ impl Files for ModelDisk {
         if !inner.reserves {
             return Ok(());
         }
-        let (used, all) = (inner.used(), inner.room);
+        let used = inner.used();
+        let all = inner.room;
         let node = inner.node(name)?;
         let has = node.cache.len().max(node.reserved);
         if (room as usize).saturating_sub(has) > all.saturating_sub(used) {
@@ -299,11 +302,13 @@ impl Files for ModelDisk {
     fn write(&mut self, name: &str, at: u64, bytes: &[u8]) -> io::Result<()> {
         let mut inner = self.lock();
         inner.spend()?;
-        let (used, all) = (inner.used(), inner.room);
+        let used = inner.used();
+        let all = inner.room;
         let node = inner.node(name)?;
         let has = node.cache.len().max(node.reserved);
         let fits = has.saturating_add(all.saturating_sub(used)).saturating_sub(at as usize);
-        let (whole, bytes) = (bytes.len() <= fits, &bytes[..bytes.len().min(fits)]);
+        let whole = bytes.len() <= fits;
+        let bytes = &bytes[..bytes.len().min(fits)];
         let change = Change::Write(at as usize, bytes.to_vec());
         change.make(&mut node.cache);
         node.pending.push(change);

@@ -261,7 +261,8 @@ impl Replay {
     /// Checks that no entry is missing.
     pub(crate) fn finish(&mut self) -> Result<(), Damage> {
         self.drop_purged();
-        let (first, next) = (self.state.first, self.state.next());
+        let first = self.state.first;
+        let next = self.state.next();
         let held = self.entries.len() as u64;
         if self.serial.is_none() {
             return Err(Damage::Missing("the first segment".to_owned()));

@@ -89,8 +89,11 @@ pub(crate) fn decode<'a>(
     let shard = ShardId(u16::from_le_bytes(source.array().map_err(damaged)?));
     source.array::<2>().map_err(damaged)?;
     let mut word = || source.u64().map_err(damaged);
-    let (cluster, lineage, life) = (word()?, word()?, word()?);
-    let (node, number) = (NodeId(word()?), word()?);
+    let cluster = word()?;
+    let lineage = word()?;
+    let life = word()?;
+    let node = NodeId(word()?);
+    let number = word()?;
     let meta = source.u32().map_err(damaged)? as usize;
     let meta_bytes = source.slice(meta).map_err(damaged)?;
     let length = source.u64().map_err(damaged)?;

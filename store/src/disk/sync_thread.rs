@@ -104,7 +104,7 @@ pub(crate) fn open(
     if must_exist && latest_run(&directory.list()?).is_empty() {
         return Err(DiskError::Lost(path));
     }
-    open_in([directory, snapshots], identity, (segment_bytes, counts))
+    open_in([directory, snapshots], identity, segment_bytes, counts)
 }
 
 /// Creates the log of a further shard of a node that keeps its identity. An existing log stays as
@@ -123,17 +123,19 @@ pub fn create_log(config: &DiskConfig, identity: Identity) -> Result<(), DiskErr
 pub(crate) fn open_in(
     [log, snapshots]: [AnyFiles; 2],
     identity: Identity,
-    (segment_bytes, counts): (u64, &Counts),
+    segment_bytes: u64,
+    counts: &Counts,
 ) -> Result<Opened, DiskError> {
     let (writer, recovered) = Writer::open(log, identity, segment_bytes)?;
     if recovered.torn > 0 {
-        let (shard, bytes) = (identity.shard, recovered.torn);
+        let shard = identity.shard;
+        let bytes = recovered.torn;
         tracing::info!(%shard, bytes, "removed an incomplete record");
     }
     let writing = SnapshotWriter::new(snapshots, identity, recovered.snapshot_number);
     let durable_state =
         DurableState::of(&recovered.state, recovered.snapshot.as_ref().map(|(head, _)| head));
-    let log = start_thread((writer, durable_state), identity, counts)?;
+    let log = start_thread(writer, durable_state, identity, counts)?;
     let snapshots = DiskSnapshots {
         writer: Arc::new(Mutex::new(Some(writing))),
         counts: counts.clone(),
@@ -144,11 +146,12 @@ pub(crate) fn open_in(
 
 /// Starts the thread of a log.
 fn start_thread<F: Files>(
-    (writer, durable_state): (Writer<F>, DurableState),
+    writer: Writer<F>,
+    durable_state: DurableState,
     identity: Identity,
     counts: &Counts,
 ) -> io::Result<DiskLog> {
-    let running = LogThread::new((writer, durable_state), identity, counts);
+    let running = LogThread::new(writer, durable_state, identity, counts);
     let shared = running.shared.clone();
     let mut running = Some(running);
     let name = format!("log-{}", identity.shard.0);
@@ -272,7 +275,8 @@ impl DiskSnapshots {
     pub(crate) async fn save(&self, head: SnapshotHead, content: Arc<Vec<u8>>) -> io::Result<()> {
         let head = Arc::new(head);
         loop {
-            let (head, content) = (head.clone(), content.clone());
+            let head = head.clone();
+            let content = content.clone();
             let saved = self.run_in_background(move |writer| writer.save(&head, &content)).await;
             match saved {
                 Err(error) if is_full(&error) && !self.closed.load(Ordering::SeqCst) => {
@@ -328,7 +332,8 @@ struct LogThread<F> {
 
 impl<F: Files> LogThread<F> {
     fn new(
-        (writer, durable_state): (Writer<F>, DurableState),
+        writer: Writer<F>,
+        durable_state: DurableState,
         identity: Identity,
         counts: &Counts,
     ) -> Self {
@@ -445,7 +450,8 @@ impl<F: Files> LogThread<F> {
         if !changed {
             return;
         }
-        let (shard, counts) = (self.shared.identity.shard, &self.shared.counts);
+        let shard = self.shared.identity.shard;
+        let counts = &self.shared.counts;
         if full {
             count(&counts.became_full);
             tracing::warn!(%shard, "the disk is full: writes are refused until there is room");
@@ -464,12 +470,13 @@ mod tests {
 
     fn log(disk: &ModelDisk, counts: &Counts) -> DiskLog {
         let (writer, _) = Writer::open(disk.clone(), IDENTITY, 4096).unwrap();
-        start_thread((writer, DurableState::default()), IDENTITY, counts).unwrap()
+        start_thread(writer, DurableState::default(), IDENTITY, counts).unwrap()
     }
 
     #[tokio::test]
     async fn a_failed_sync_stops_the_log_and_is_never_retried() {
-        let (disk, counts) = (ModelDisk::new(1), Counts::default());
+        let disk = ModelDisk::new(1);
+        let counts = Counts::default();
         let log = log(&disk, &counts);
         log.put_and_wait(vec![entry(1, 0, 10)]).await.unwrap();
         disk.lock().sync_failures = 100;
@@ -486,7 +493,8 @@ mod tests {
 
     #[tokio::test]
     async fn records_that_wait_for_room_are_written_once_there_is_some() {
-        let (disk, counts) = (ModelDisk::new(1), Counts::default());
+        let disk = ModelDisk::new(1);
+        let counts = Counts::default();
         disk.lock().room = 3 * 4096;
         let log = log(&disk, &counts);
         let mut index = 0;
@@ -512,10 +520,11 @@ mod tests {
 
     #[test]
     fn a_disk_that_reserves_files_but_refuses_writes_is_reported_full_once() {
-        let (disk, counts) = (ModelDisk::new(1), Counts::default());
+        let disk = ModelDisk::new(1);
+        let counts = Counts::default();
         disk.lock().reserves = false;
         let (writer, _) = Writer::open(disk.clone(), IDENTITY, 4096).unwrap();
-        let mut running = LogThread::new((writer, DurableState::default()), IDENTITY, &counts);
+        let mut running = LogThread::new(writer, DurableState::default(), IDENTITY, &counts);
         disk.lock().room = 0;
         let job = Job { records: vec![entry(1, 0, 500)], done: None };
         lock(&running.shared.queue).jobs.push_back(job);
@@ -532,7 +541,8 @@ mod tests {
 
     #[tokio::test]
     async fn callers_that_wait_on_a_full_log_are_notified_when_it_closes() {
-        let (disk, counts) = (ModelDisk::new(1), Counts::default());
+        let disk = ModelDisk::new(1);
+        let counts = Counts::default();
         disk.lock().room = 2 * 4096;
         let log = log(&disk, &counts);
         let more: Vec<Record> = (0..40).map(|index| entry(1, index, 500)).collect();

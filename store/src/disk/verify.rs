@@ -140,7 +140,8 @@ type Snapshot = (SnapshotHead, Vec<u8>);
 pub(crate) fn read_all(
     files: &mut impl ReadFiles,
 ) -> Result<(Replay, Option<Snapshot>), DiskError> {
-    let (mut replay, mut snapshot) = (Replay::new(None), None);
+    let mut replay = Replay::new(None);
+    let mut snapshot = None;
     let names = files.list()?;
     read(files, &names, &mut replay, &mut snapshot)?;
     Ok((replay, snapshot))

@@ -29,11 +29,11 @@ impl FlowMachine {
                     let pool = self.pools.get(at, slot).cloned();
                     let mut pool = pool.unwrap_or_else(|| SlotPool::new(spec, slot));
                     let now_ms = time_ms.max(self.time_ms);
-                    let taken = pool.take_beside(spec, (take, elsewhere), now_ms, SEED)?;
+                    let taken = pool.take_beside(spec, take, elsewhere, now_ms, SEED)?;
                     plan.taken.push((at, take.protocol, taken));
                 }
                 Write::Put { key, value, fill, ttl_s } => {
-                    plan.put((key, value), *ttl_s, *fill)?;
+                    plan.put(key, value, *ttl_s, *fill)?;
                 }
                 Write::Delete(key) => plan.delete(key),
                 // These writes need no room.

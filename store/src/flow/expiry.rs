@@ -145,14 +145,14 @@ impl FlowMachine {
     /// Applies a report of seen packets.
     pub(crate) fn note_seen(&mut self, note: SeenNote) {
         let seen_ms = self.time_ms.saturating_sub(note.age_ms.into());
-        let counted = match self.upkeep_state.rules.tally(&note.key) {
+        let (tally, at) = match self.upkeep_state.rules.tally(&note.key) {
             Some(at) => (note.tally, at),
             None => (Tally::ZERO, 0),
         };
-        self.table.note_seen(&note.key, seen_ms, counted);
+        self.table.note_seen(&note.key, seen_ms, tally, at);
         // The copy of a moving slot must contain the new counts.
         if self.moving.is_watched()
-            && !counted.0.is_zero()
+            && !tally.is_zero()
             && let Some(entry) = self.table.get(&note.key)
         {
             self.moving.note_changes(entry.slot, [&note.key]);
@@ -162,7 +162,7 @@ impl FlowMachine {
 
     /// Lifetime and idle time of an entry. The idle time comes from this node's mark, if it is
     /// later than the time in the log.
-    pub(crate) fn entry_timer(&self, key: &Key, (time_ms, now): (u64, Time)) -> Option<EntryTimer> {
+    pub(crate) fn entry_timer(&self, key: &Key, time_ms: u64, now: Time) -> Option<EntryTimer> {
         let (_, life, mark) = self.table.last_seen(key)?;
         let told_ms = time_ms.max(self.time_ms).saturating_sub(life.seen_ms());
         let idle_ms = mark.map_or(told_ms, |mark| told_ms.min(now.since_ns(mark) / 1_000_000));
@@ -189,7 +189,7 @@ impl FlowMachine {
             return self.report_all(known, from, work);
         }
         self.end_expired(known, work);
-        work.is_more |= self.journal.hand_out((clock.term, since_ms), &mut work.blocks);
+        work.is_more |= self.journal.hand_out(clock.term, since_ms, &mut work.blocks);
         if work.wants_seen {
             self.report_seen(known, work);
         }
@@ -247,7 +247,8 @@ impl FlowMachine {
             return None;
         }
         let rules = &self.upkeep_state.rules;
-        let (mut ending, slot) = (Ending::default(), entry.slot);
+        let mut ending = Ending::default();
+        let slot = entry.slot;
         rules.end(key, &entry, &mut ending);
         let Ending { partners, mut writes, .. } = ending;
         let mut expiry =
@@ -281,7 +282,8 @@ impl FlowMachine {
 
     /// Scans the marks, and completes one pass in each [`SoftTerms::within_ms`].
     fn report_seen(&mut self, known: OwnerView, work: &mut Upkeep) {
-        let (cells, now) = (self.table.cells(), known.clock.now);
+        let cells = self.table.cells();
+        let now = known.clock.now;
         let mut scan = self.upkeep_state.scan;
         let within_ns = known.soft.within_ms.max(1).saturating_mul(1_000_000);
         let began = match scan.began {
@@ -301,7 +303,7 @@ impl FlowMachine {
         let begin = scan.next_cell;
         // Each pass reports the counts of some cells only, to limit the number of reports.
         let tells = |cell: u32| cell.wrapping_add(scan.passes).is_multiple_of(TALLY_PASSES);
-        scan.next_cell = self.report_marked(known, (begin, end), tells, work);
+        scan.next_cell = self.report_marked(known, begin, end, tells, work);
         work.cells += scan.next_cell - begin;
         work.is_more |= scan.next_cell < wanted;
         self.upkeep_state.scan = scan;
@@ -311,7 +313,7 @@ impl FlowMachine {
     fn report_all(&mut self, known: OwnerView, from: u32, work: &mut Upkeep) {
         let cells = self.table.cells();
         let end = cells.min(from.saturating_add(CELLS_AT_ONCE));
-        let next = self.report_marked(known, (from, end), |_| true, work);
+        let next = self.report_marked(known, from, end, |_| true, work);
         work.cells += next - from;
         work.is_more |= next < cells;
         work.tells_all_from = Some(next);
@@ -322,7 +324,8 @@ impl FlowMachine {
     fn report_marked(
         &mut self,
         known: OwnerView,
-        (mut cell, end): (u32, u32),
+        mut cell: u32,
+        end: u32,
         tells: impl Fn(u32) -> bool,
         work: &mut Upkeep,
     ) -> u32 {

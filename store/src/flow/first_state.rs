@@ -116,7 +116,7 @@ impl FirstState {
             self.entry_count += 1;
         }
         let specs = snapshot_format::read_specs(specs, &self.founding, theirs.slots.slot_count())?;
-        self.add_pools((pools, specs.pools()), theirs.time_ms, &taken)?;
+        self.add_pools(pools, specs.pools(), theirs.time_ms, &taken)?;
         if specs.version() > self.specs.version() {
             self.specs = specs;
         }
@@ -126,7 +126,8 @@ impl FirstState {
 
     fn add_pools(
         &mut self,
-        (mut reader, specs): (ByteReader<'_>, &[PoolSpec]),
+        mut reader: ByteReader<'_>,
+        specs: &[PoolSpec],
         their_time_ms: u64,
         taken: &SlotSet,
     ) -> Result<(), &'static str> {
@@ -155,7 +156,8 @@ impl FirstState {
     /// If no copy contained one of the shard's slots.
     pub fn finish(self) -> Result<Vec<u8>, SnapshotError> {
         let Self { specs, entries_max, meta, missing, mut entries, entry_count, .. } = self;
-        let (pools, pool_count) = (self.pools, self.pool_count);
+        let pools = self.pools;
+        let pool_count = self.pool_count;
         if missing.iter().next().is_some() {
             return Err("no copy contains one of the slots".into());
         }

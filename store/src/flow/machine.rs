@@ -72,9 +72,7 @@ pub trait Machine: Send + 'static {
 
     /// Announces the log position of the next payload, for machines that record a history. The
     /// state must not depend on the term.
-    fn enter(&mut self, index: LogIndex, term: Term) {
-        let (_, _) = (index, term);
-    }
+    fn enter(&mut self, _index: LogIndex, _term: Term) {}
 
     /// Applies one checked payload. Equal machines that apply equal payloads stay equal, and return
     /// equal replies, on every replica.
@@ -134,9 +132,7 @@ pub trait Machine: Send + 'static {
     /// Collects proposals that are due because time has passed. Only the owner calls it, between
     /// two log entries. Each call does a limited amount of work, and [`Upkeep::is_more`] says
     /// whether to call again. Changes no replicated state.
-    fn upkeep(&mut self, clock: &UpkeepClock, work: &mut Upkeep) {
-        let (_, _) = (clock, work);
-    }
+    fn upkeep(&mut self, _clock: &UpkeepClock, _work: &mut Upkeep) {}
 
     /// Returns a part of a slot that moves to another shard, for the task that drives the move.
     /// Changes no replicated state. A machine without slots has nothing to return.
@@ -165,7 +161,8 @@ pub trait Machine: Send + 'static {
     /// Lifetime and idle time of these entries, as far as this replica knows. `now` is the shard's
     /// time in milliseconds and the time of the node's clock. `None` for missing entries.
     fn entry_timers(&self, keys: &[Key], now: (u64, Time)) -> Vec<Option<EntryTimer>> {
-        keys.iter().map(|key| self.flows()?.entry_timer(key, now)).collect()
+        let (time_ms, now) = now;
+        keys.iter().map(|key| self.flows()?.entry_timer(key, time_ms, now)).collect()
     }
 
     /// Predicts the outcome of a transaction at a shard time, and changes nothing. Takes the

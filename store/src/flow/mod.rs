@@ -267,20 +267,17 @@ impl FlowMachine {
                 let mut freed = Vec::new();
                 let tell = &mut |block, holder| freed.push((block, holder));
                 self.slot_pool(at as u8, slot).1.release_rested_with(now_ms, tell);
-                freed.into_iter().for_each(|block| self.record_block(at as u8, slot, block, false));
+                for (block, holder) in freed {
+                    self.record_block(at as u8, slot, block, holder, false);
+                }
             }
         }
     }
 
     /// Records that a port block was given to a holder or is free again.
-    fn record_block(
-        &mut self,
-        at: u8,
-        slot: SlotId,
-        (block, holder): (u32, [u8; 16]),
-        is_given: bool,
-    ) {
-        let (time_ms, nat) = (self.time_ms, self.specs.pools()[usize::from(at)].nat());
+    fn record_block(&mut self, at: u8, slot: SlotId, block: u32, holder: [u8; 16], is_given: bool) {
+        let time_ms = self.time_ms;
+        let nat = self.specs.pools()[usize::from(at)].nat();
         let of_slot = self.blocks_of_nat(nat, slot);
         let elsewhere = self.open_blocks_elsewhere(at, slot, holder);
         let (spec, theirs) = self.slot_pool(at, slot);
@@ -380,8 +377,8 @@ impl FlowMachine {
 
     /// Executes a plan. Cannot fail.
     fn execute(&mut self, slot: SlotId, plan: &mut Plan) {
-        for (at, block) in &plan.blocks {
-            self.record_block(*at, slot, *block, true);
+        for &(at, (block, holder)) in &plan.blocks {
+            self.record_block(at, slot, block, holder, true);
         }
         self.moving.note_changes(slot, plan.entries.iter().map(|planned| &planned.content.key));
         if plan.may_remove {
@@ -420,7 +417,7 @@ impl FlowMachine {
         // space that random keys need. If it is full all the same, the replica must stop: without
         // the entry it would differ from the others.
         self.table
-            .put_at((hash, found), content, (ttl_s, self.time_ms))
+            .put_at(hash, found, content, ttl_s, self.time_ms)
             .expect("a table has a place for every entry of its capacity");
     }
 }

@@ -312,14 +312,16 @@ impl MoveEntry {
     /// If the bytes are invalid or exceed a limit.
     pub fn decode(payload: &[u8]) -> Result<Self, PayloadError> {
         if payload.len() > PAYLOAD_BYTES_MAX {
-            let (count, limit) = (payload.len(), PAYLOAD_BYTES_MAX);
+            let count = payload.len();
+            let limit = PAYLOAD_BYTES_MAX;
             return Err(PayloadError::TooMany { count, limit });
         }
         let mut reader = ByteReader(payload);
         if reader.array::<1>()? != [FORMAT] {
             return Err("not a step of a move".into());
         }
-        let (time_ms, number) = (reader.u64()?, reader.u64()?);
+        let time_ms = reader.u64()?;
+        let number = reader.u64()?;
         check_time(time_ms)?;
         let [kind] = reader.array()?;
         let step = read_step(&mut reader, kind)?;
@@ -556,7 +558,8 @@ mod tests {
             which in 0_usize..7, at in any::<usize>(), bit in 0_u8..8, cut in 0_usize..40,
         ) {
             let mut bytes = MoveEntry::new(2, steps().swap_remove(which)).encode();
-            let (at, end) = (at % bytes.len(), bytes.len().saturating_sub(cut));
+            let at = at % bytes.len();
+            let end = bytes.len().saturating_sub(cut);
             bytes[at] ^= 1 << bit;
             let _ = MoveEntry::decode(&bytes[..end]);
         }

@@ -187,10 +187,8 @@ impl FlowMachine {
         }
         match step {
             Step::Begin { attempt, slot } => self.begin_import(number, attempt, slot),
-            Step::Piece { attempt, place, piece } => self.import(number, (attempt, place), &piece),
-            Step::Show { attempt, pieces, last } => {
-                self.show_slot(number, (attempt, pieces), &last)
-            }
+            Step::Piece { attempt, place, piece } => self.import(number, attempt, place, &piece),
+            Step::Show { attempt, pieces, last } => self.show_slot(number, attempt, pieces, &last),
             Step::Adopt { attempt } => self.adopt(number, attempt),
             Step::GiveUp { .. } => self.give_up(number),
             Step::Seal { slot, to } => self.seal(number, slot, to),
@@ -242,7 +240,7 @@ impl FlowMachine {
         MoveReply::Done
     }
 
-    fn import(&mut self, number: u64, (attempt, place): (u64, u32), piece: &Piece) -> MoveReply {
+    fn import(&mut self, number: u64, attempt: u64, place: u32, piece: &Piece) -> MoveReply {
         let Some(mut coming) = self.moving.coming.take() else { return MoveReply::OtherAttempt };
         let reply = if coming.number != number || coming.attempt != attempt || place > coming.pieces
         {
@@ -297,7 +295,7 @@ impl FlowMachine {
     }
 
     /// Imports the last piece and makes the slot readable.
-    fn show_slot(&mut self, number: u64, (attempt, pieces): (u64, u32), last: &Piece) -> MoveReply {
+    fn show_slot(&mut self, number: u64, attempt: u64, pieces: u32, last: &Piece) -> MoveReply {
         let ours = |coming: &mut Incoming| (coming.number, coming.attempt) == (number, attempt);
         let Some(mut coming) = self.moving.coming.take_if(ours) else {
             return MoveReply::OtherAttempt;
@@ -348,7 +346,8 @@ impl FlowMachine {
         let wrong = |_| WRONG;
         let mut pools = PoolIndex::default();
         let mut reader = ByteReader(bytes);
-        let (time_ms, count) = (reader.u64().map_err(wrong)?, reader.u32().map_err(wrong)?);
+        let time_ms = reader.u64().map_err(wrong)?;
+        let count = reader.u32().map_err(wrong)?;
         for _ in 0..count {
             let (id, of, blocks, mut resting) =
                 snapshot_format::read_pool(&mut reader).map_err(wrong)?;
@@ -500,7 +499,9 @@ impl FlowMachine {
         match ask {
             TakeOut::Watch(slot) => {
                 let outcomes = self.memory.of_slot(slot).collect();
-                let (changed, is_lost, found) = (BTreeSet::new(), false, Vec::new());
+                let changed = BTreeSet::new();
+                let is_lost = false;
+                let found = Vec::new();
                 self.moving.watch = Some(Watch { slot, changed, outcomes, is_lost, found });
                 self.table.begin_scan(slot);
                 TakenOut::Watching

@@ -71,7 +71,8 @@ impl Plan {
     #[inline(always)]
     pub(super) fn put(
         &mut self,
-        (key, value): (&Key, &Value),
+        key: &Key,
+        value: &Value,
         ttl_s: u32,
         fill: Fill,
     ) -> Result<(), Refusal> {
@@ -114,7 +115,7 @@ impl FlowMachine {
             .writes
             .iter()
             .enumerate()
-            .try_for_each(|(number, write)| self.plan_write(plan, transaction, (number, write)))
+            .try_for_each(|(number, write)| self.plan_write(plan, transaction, number, write))
             .and_then(|()| self.check_room(plan));
         if planned.is_err() {
             for (at, protocol, endpoint) in plan.taken.drain(..).rev() {
@@ -129,14 +130,15 @@ impl FlowMachine {
         &mut self,
         plan: &mut Plan,
         transaction: &Transaction,
-        (number, write): (usize, &Write),
+        number: usize,
+        write: &Write,
     ) -> Result<(), Refusal> {
         match write {
             Write::Put { key, value, fill, ttl_s } => {
                 if *ttl_s > TTL_MAX_S {
                     return Err(Refusal::Malformed);
                 }
-                plan.put((key, value), *ttl_s, *fill)?;
+                plan.put(key, value, *ttl_s, *fill)?;
             }
             Write::Delete(key) => plan.delete(key),
             Write::Touch(key) => {
@@ -156,7 +158,7 @@ impl FlowMachine {
                     plan.set(planned);
                 }
             }
-            Write::Take(take) => self.plan_take(plan, transaction, (number, take))?,
+            Write::Take(take) => self.plan_take(plan, transaction, number, take)?,
             Write::Return { pool, protocol, endpoint } => {
                 let at = self.row_of(*pool, *endpoint).ok_or(Refusal::Malformed)?;
                 let (spec, slot_pool) = self.slot_pool(at, transaction.slot);
@@ -173,15 +175,16 @@ impl FlowMachine {
         &mut self,
         plan: &mut Plan,
         transaction: &Transaction,
-        (number, take): (usize, &Take),
+        number: usize,
+        take: &Take,
     ) -> Result<(), Refusal> {
         let (at, elsewhere) = self.row_for(transaction.slot, take)?;
         let now_ms = self.time_ms();
-        let seed = seed_of(transaction, (number, take));
+        let seed = seed_of(transaction, number, take);
         let (spec, pool) = self.slot_pool(at, transaction.slot);
         pool.release_rested(now_ms);
         let held = pool.blocks_held();
-        let endpoint = pool.take_beside(spec, (take, elsewhere), now_ms, seed)?;
+        let endpoint = pool.take_beside(spec, take, elsewhere, now_ms, seed)?;
         plan.taken.push((at, take.protocol, endpoint));
         if pool.blocks_held() > held {
             let block = pool.block_of(spec, take.protocol, endpoint);
@@ -205,8 +208,8 @@ impl FlowMachine {
         if self.mutations + plan.entries.len() as u64 > VERSION_MAX {
             return Err(Refusal::VersionsUsedUp);
         }
-        let (mut entries, capacity) =
-            (u64::from(self.table.len()), u64::from(self.specs.entries_max()));
+        let mut entries = u64::from(self.table.len());
+        let capacity = u64::from(self.specs.entries_max());
         if entries + plan.entries.len() as u64 <= capacity {
             // There is enough room even if all entries are new.
             return Ok(());
@@ -224,7 +227,7 @@ impl FlowMachine {
 
 /// The seed for the choice of a port. It depends on the secret dice, the transaction, and the
 /// position of the write.
-pub(super) const fn seed_of(transaction: &Transaction, (number, take): (usize, &Take)) -> u64 {
+pub(super) const fn seed_of(transaction: &Transaction, number: usize, take: &Take) -> u64 {
     let serial = transaction.id.serial.wrapping_add((number as u64) << 48);
     mixed(transaction.id.client ^ mixed(serial ^ (take.dice as u64) << 32))
 }
@@ -236,7 +239,8 @@ pub(super) fn write_endpoint(words: &mut [u64], at: u8, endpoint: Option<[u8; 6]
     const MASK: u64 = (1 << 48) - 1;
     let [a, b, c, d, e, f] = endpoint?;
     let bits = u64::from_le_bytes([a, b, c, d, e, f, 0, 0]);
-    let (first, shift) = (usize::from(at / 8), u32::from(at % 8) * 8);
+    let first = usize::from(at / 8);
+    let shift = u32::from(at % 8) * 8;
     if shift > 16 {
         let second = words.get_mut(first + 1)?;
         *second = *second & !(MASK >> (64 - shift)) | bits >> (64 - shift);
@@ -255,7 +259,8 @@ mod tests {
     fn an_endpoint_replaces_its_six_bytes_at_each_offset_where_it_fits() {
         let endpoint = [1, 2, 3, 4, 5, 6];
         for at in 0..=u8::MAX {
-            let (mut key, mut bytes) = (Key([u64::MAX; 5]), [u8::MAX; KEY_BYTES]);
+            let mut key = Key([u64::MAX; 5]);
+            let mut bytes = [u8::MAX; KEY_BYTES];
             let expected = bytes.get_mut(at.into()..usize::from(at) + endpoint.len());
             let expected = expected.map(|place| place.copy_from_slice(&endpoint));
             assert_eq!(write_endpoint(&mut key.0, at, Some(endpoint)), expected, "at {at}");

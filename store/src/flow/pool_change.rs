@@ -107,7 +107,8 @@ pub fn encode_pools(pools: &PoolSet) -> Vec<u8> {
 /// If the bytes are invalid or exceed a limit.
 pub fn decode_pools(payload: &[u8]) -> Result<(u64, PoolSet), PayloadError> {
     if payload.len() > PAYLOAD_BYTES_MAX {
-        let (count, limit) = (payload.len(), PAYLOAD_BYTES_MAX);
+        let count = payload.len();
+        let limit = PAYLOAD_BYTES_MAX;
         return Err(PayloadError::TooMany { count, limit });
     }
     let mut reader = ByteReader(payload);
@@ -147,7 +148,8 @@ impl FlowMachine {
     /// Applies new pools.
     pub(crate) fn change_pools(&mut self, next: PoolSet) -> PoolsReply {
         if next.version() > self.specs.version() {
-            let (now, slots) = (self.specs.pools(), self.slots.slot_count());
+            let now = self.specs.pools();
+            let slots = self.slots.slot_count();
             if let Some(pool) = obstacle(now, next.pools(), slots) {
                 return PoolsReply::Refused(pool);
             }
@@ -196,7 +198,8 @@ impl FlowMachine {
 
     /// Returns the index of the row with this port.
     pub(super) fn row_of(&self, nat: PoolId, [a, b, c, d, high, low]: [u8; 6]) -> Option<u8> {
-        let (address, port) = (Ipv4Addr::new(a, b, c, d), u16::from_be_bytes([high, low]));
+        let address = Ipv4Addr::new(a, b, c, d);
+        let port = u16::from_be_bytes([high, low]);
         let has_port =
             |spec: &PoolSpec| spec.nat() == nat && spec.block_of(address, port).is_some();
         self.specs.pools().iter().position(has_port).map(|at| at as u8)
@@ -211,7 +214,8 @@ impl FlowMachine {
     pub(crate) fn find_ports_left(&self) -> PortsLeft {
         let mut left = PortsLeft::default();
         for (at, spec) in (0..).zip(self.specs.pools()) {
-            let (pool, first) = (spec.id(), left.closing.len());
+            let pool = spec.id();
+            let first = left.closing.len();
             let closing = spec.closing().iter();
             left.closing.extend(closing.map(|one| ClosingAddress { address: *one, pool, live: 0 }));
             if left.closing.len() == first && !spec.has_reserved() {

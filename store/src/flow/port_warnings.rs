@@ -76,7 +76,11 @@ mod tests {
     use super::*;
     use crate::types::SlotId;
 
-    fn record(time_ms: u64, last: u8, (held, of): (u32, u32), slot: (u32, u32)) -> BlockRecord {
+    const fn share(held: u32, of: u32) -> BlockShare {
+        BlockShare { held, of }
+    }
+
+    fn record(time_ms: u64, last: u8, of_holder: BlockShare, of_slot: BlockShare) -> BlockRecord {
         BlockRecord {
             time_ms,
             pool: PoolId(0),
@@ -84,8 +88,8 @@ mod tests {
             first: ([198, 19, 0, 7].into(), 1088),
             holder: Address::v4([10, 0, 0, last]).octets(),
             is_given: true,
-            of_holder: BlockShare { held, of },
-            of_slot: BlockShare { held: slot.0, of: slot.1 },
+            of_holder,
+            of_slot,
         }
     }
 
@@ -93,28 +97,29 @@ mod tests {
     fn a_host_and_a_pool_are_warned_of_once_an_hour_before_they_run_out() {
         let mut warnings = PortWarnings::default();
         let mut judge = |record| warnings.judge(&record);
-        assert!(judge(record(5, 7, (102, 128), (110, 252))).is_empty());
-        let said = judge(record(5, 7, (103, 128), (111, 252)));
+        assert!(judge(record(5, 7, share(102, 128), share(110, 252))).is_empty());
+        let said = judge(record(5, 7, share(103, 128), share(111, 252)));
         assert!(said[0].starts_with("10.0.0.7 has 103 of the 128 port blocks"), "{said:?}");
         assert_eq!(said.len(), 1);
-        assert!(judge(record(6, 7, (104, 128), (112, 252))).is_empty(), "once");
-        let said = judge(record(7, 8, (1, 128), (202, 252)));
+        assert!(judge(record(6, 7, share(104, 128), share(112, 252))).is_empty(), "once");
+        let said = judge(record(7, 8, share(1, 128), share(202, 252)));
         assert!(said[0].starts_with("202 of the 252 port blocks of slot-17 in pool-0"), "{said:?}");
-        let later = record(5 + AGAIN_MS, 7, (128, 128), (203, 252));
+        let later = record(5 + AGAIN_MS, 7, share(128, 128), share(203, 252));
         assert!(judge(BlockRecord { is_given: false, ..later }).is_empty());
         assert_eq!(judge(later).len(), 1);
         // A holder that may have one block has all of them at once.
-        assert!(judge(record(9, 9, (1, 1), (2, 252))).is_empty());
+        assert!(judge(record(9, 9, share(1, 1), share(2, 252))).is_empty());
     }
 
     #[test]
     fn there_are_so_many_warnings_an_hour_and_the_last_says_so() {
         let mut warnings = PortWarnings::default();
-        let said: Vec<_> =
-            (0..100).map(|last| warnings.judge(&record(1, last, (4, 4), (9, 252)))).collect();
+        let said: Vec<_> = (0..100)
+            .map(|last| warnings.judge(&record(1, last, share(4, 4), share(9, 252))))
+            .collect();
         assert!(said[..WARNINGS_MAX - 1].iter().all(|said| said.len() == 1));
         assert_eq!(said[WARNINGS_MAX - 1].len(), 2);
         assert!(said[WARNINGS_MAX..].iter().all(Vec::is_empty));
-        assert_eq!(warnings.judge(&record(1 + AGAIN_MS, 1, (4, 4), (9, 252))).len(), 1);
+        assert_eq!(warnings.judge(&record(1 + AGAIN_MS, 1, share(4, 4), share(9, 252))).len(), 1);
     }
 }

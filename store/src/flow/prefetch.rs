@@ -27,7 +27,8 @@ struct WantedPort<'a> {
 impl FlowMachine {
     /// Prefetches for at most [`GROUP`] transactions.
     pub(super) fn prefetch(&self, group: &[Transaction]) {
-        let (mut hashes, mut ports) = (Hashes::new(), ArrayVec::<WantedPort<'_>, GROUP>::new());
+        let mut hashes = Hashes::new();
+        let mut ports = ArrayVec::<WantedPort<'_>, GROUP>::new();
         for transaction in group {
             let named = || transaction.conditions.iter().map(key_of);
             named().for_each(|key| self.prefetch_key(key, &mut hashes));
@@ -45,7 +46,7 @@ impl FlowMachine {
                         }
                     }
                     Write::Take(take) => {
-                        if let Some(port) = self.prefetch_port(transaction, (number, take)) {
+                        if let Some(port) = self.prefetch_port(transaction, number, take) {
                             // A port without room only misses its prefetch.
                             let _ = ports.try_push(port);
                         }
@@ -75,7 +76,8 @@ impl FlowMachine {
     fn prefetch_port<'a>(
         &'a self,
         transaction: &'a Transaction,
-        (number, take): (usize, &'a Take),
+        number: usize,
+        take: &'a Take,
     ) -> Option<WantedPort<'a>> {
         let specs = self.specs.pools();
         let at = specs.iter().position(|spec| spec.id() == take.pool)?;
@@ -94,7 +96,7 @@ impl WantedPort<'_> {
             Write::Put { key, fill: Fill { key_at: Some(at), .. }, .. } => Some((*key, *at)),
             _ => None,
         })?;
-        let seed = seed_of(self.transaction, (self.number, self.take));
+        let seed = seed_of(self.transaction, self.number, self.take);
         write_endpoint(&mut key.0, at, self.blocks.predict(self.spec, self.take, seed))?;
         Some(key)
     }

@@ -81,7 +81,8 @@ impl FlowMachine {
 
         // `front` contains a part of the entries' section, which `entries_bytes` already counts.
         let bytes = from + entries_bytes + pools_bytes + rest.len() + Section::FRAME_BYTES + 4;
-        let (part, pools) = (Part::Entries, pools.into_iter());
+        let part = Part::Entries;
+        let pools = pools.into_iter();
         self.snapshot_in_progress =
             Some(SnapshotInProgress { front, section, part, pools, pools_bytes, rest });
         bytes
@@ -144,7 +145,7 @@ impl FlowMachine {
         }
         let moving = snapshot_format::read_moves(moves, &meta.slots)?;
         let entries = snapshot_format::read_entries(entries)?;
-        check_entries(entries.clone(), (&meta, &moving), &self.table)?;
+        check_entries(entries.clone(), &meta, &moving, &self.table)?;
         let may_have = |slot| meta.slots.contains(slot) || moving.moving_to(slot).is_some();
         let pools = read_pools(specs.pools(), pools, may_have)?;
         let remembered = snapshot_format::read_memory(memory)?;
@@ -252,7 +253,8 @@ fn read_pools(
 /// Checks that a machine with this meta section could have written all entries.
 fn check_entries(
     entries: impl Iterator<Item = (Key, Entry, Option<Life>)>,
-    (meta, moving): (&Meta, &MoveState),
+    meta: &Meta,
+    moving: &MoveState,
     table: &Table,
 ) -> Result<(), SnapshotError> {
     let mut hashes = Vec::new();
@@ -268,7 +270,8 @@ fn check_entries(
         // create colliding keys, and the check below would refuse every snapshot.
         hashes.push(table.hash(&key));
     }
-    let (entries, capacity) = (hashes.len() as u64, u64::from(table.capacity()));
+    let entries = hashes.len() as u64;
+    let capacity = u64::from(table.capacity());
     if entries > capacity {
         return Err(SnapshotError::TooLarge { entries, capacity });
     }

@@ -155,7 +155,9 @@ pub(crate) fn write_meta(meta: &Meta) -> Vec<u8> {
 }
 
 pub(crate) fn read_meta(mut reader: ByteReader<'_>) -> Result<Meta, &'static str> {
-    let (mutations, time_ms, slot_count) = (reader.u64()?, reader.u64()?, reader.u32()?);
+    let mutations = reader.u64()?;
+    let time_ms = reader.u64()?;
+    let slot_count = reader.u32()?;
     check_time(time_ms)?;
     if slot_count > SlotSet::SLOTS_MAX {
         return Err("too many slots");
@@ -205,7 +207,8 @@ pub(crate) fn read_entries(
         }
         let mut value = Value::ZERO;
         value.0.copy_from_slice(&words[5..13]);
-        let (version, slot) = (Version(words[13] >> 16), SlotId(words[13] as u16));
+        let version = Version(words[13] >> 16);
+        let slot = SlotId(words[13] as u16);
         let key = Key([words[0], words[1], words[2], words[3], words[4]]);
         (key, Entry { value, version, slot }, Life::from_word(words[14]))
     }))
@@ -213,7 +216,8 @@ pub(crate) fn read_entries(
 
 /// Size of the result of [`write_pool`], in bytes.
 pub(crate) fn pool_bytes(state: &SlotPool) -> usize {
-    let (blocks, resting) = (state.blocks_held() as usize, state.resting().len());
+    let blocks = state.blocks_held() as usize;
+    let resting = state.resting().len();
     11 + blocks * BLOCK_BYTES + resting * RESTING_BYTES
 }
 
@@ -245,14 +249,17 @@ pub(crate) fn read_pool(reader: &mut ByteReader<'_>) -> Result<PoolParts, &'stat
     // The list grows with the data: a count alone must not reserve memory.
     let mut blocks = Vec::new();
     for _ in 0..reader.u32()? {
-        let (number, holder) = (reader.u32()?, reader.array::<16>()?);
+        let number = reader.u32()?;
+        let holder = reader.array::<16>()?;
         let live = [reader.u64()?, reader.u64()?, reader.u64()?];
         let resting = [reader.u64()?, reader.u64()?, reader.u64()?];
         blocks.push((number, Block { holder, live, resting }));
     }
     let mut resting = VecDeque::new();
     for _ in 0..reader.u32()? {
-        let (until_ms, block, [class, bit]) = (reader.u64()?, reader.u32()?, reader.array()?);
+        let until_ms = reader.u64()?;
+        let block = reader.u32()?;
+        let [class, bit] = reader.array()?;
         resting.push_back(Resting { until_ms, block, class, bit });
     }
     Ok((pool, slot, blocks, resting))
@@ -293,7 +300,8 @@ pub(crate) fn read_memory(reader: ByteReader<'_>) -> Result<OutcomeMemory, &'sta
     })?;
     // Outcomes in a different order would be accepted here, but this replica would later forget
     // clients in another order than the others.
-    let (mut written, mut is_same) = (memory.iter(), true);
+    let mut written = memory.iter();
+    let mut is_same = true;
     read_outcomes(reader, |outcome| is_same &= written.next() == Some(outcome))?;
     drop(written);
     if is_same { Ok(memory) } else { Err("outcomes in an invalid order") }
@@ -328,7 +336,8 @@ pub(crate) fn read_outcome(
     reader: &mut ByteReader<'_>,
 ) -> Result<(TransactionId, Outcome), &'static str> {
     let id = TransactionId { client: reader.u64()?, serial: reader.u64()? };
-    let ([kind], number) = (reader.array()?, reader.u64()?);
+    let [kind] = reader.array()?;
+    let number = reader.u64()?;
     let outcome = match (kind, u8::try_from(number)) {
         (0, _) => Outcome::Committed(LogIndex(number)),
         (1, Ok(number)) => Outcome::ConditionFailed(number),
@@ -378,15 +387,21 @@ pub(crate) fn read_moves(
     let mut moving = MoveState::with_over(reader.u64()?);
     let exists = |slot: SlotId| u32::from(slot.0) < slots.slot_count();
     if reader.flag()? {
-        let (number, slot, to) = (reader.u64()?, SlotId(reader.u16()?), ShardId(reader.u16()?));
+        let number = reader.u64()?;
+        let slot = SlotId(reader.u16()?);
+        let to = ShardId(reader.u16()?);
         if number <= moving.over || !exists(slot) || slots.contains(slot) {
             return Err(WRONG);
         }
         moving.out = Some(Outgoing { number, slot, to, is_read: reader.flag()? });
     }
     if reader.flag()? {
-        let (number, attempt, slot) = (reader.u64()?, reader.u64()?, SlotId(reader.u16()?));
-        let (pieces, is_read, length) = (reader.u32()?, reader.flag()?, reader.u32()? as usize);
+        let number = reader.u64()?;
+        let attempt = reader.u64()?;
+        let slot = SlotId(reader.u16()?);
+        let pieces = reader.u32()?;
+        let is_read = reader.flag()?;
+        let length = reader.u32()? as usize;
         let pools = reader.slice(length)?.to_vec();
         let between = number <= moving.over || moving.out.is_some();
         if between || !exists(slot) || slots.contains(slot) || length > POOLS_BYTES_MAX {

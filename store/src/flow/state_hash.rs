@@ -12,7 +12,8 @@ use crate::splitmix::{fold, splitmix64};
 pub(super) const MASKS: [u64; 5] = masks(0x6e65_6172_7374_6174);
 
 const fn masks(mut state: u64) -> [u64; 5] {
-    let (mut masks, mut at) = ([0; 5], 0);
+    let mut masks = [0; 5];
+    let mut at = 0;
     while at < masks.len() {
         masks[at] = splitmix64(&mut state);
         at += 1;

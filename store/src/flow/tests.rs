@@ -141,7 +141,8 @@ fn a_taken_port_is_written_into_key_and_value_and_returned_by_a_return() {
     assert_eq!(apply_one(&mut machine, 1, transaction(1, &[], &writes)), DONE(1));
     let entries: Vec<_> = machine.table.iter().filter(|(k, _)| *k != key(2)).collect();
     let (found, entry) = entries[0];
-    let (place, bytes) = (&found.to_bytes()[16..22], entry.value.to_bytes());
+    let place = &found.to_bytes()[16..22];
+    let bytes = entry.value.to_bytes();
     let endpoint = [place[0], place[1], place[2], place[3], place[4], place[5]];
     assert_eq!(bytes[3..9], endpoint);
     assert_eq!(endpoint[..4], [198, 19, 0, 1]);
@@ -392,7 +393,8 @@ proptest! {
         batches in batches(),
         cut in 0..40_usize,
     ) {
-        let (mut one, mut two) = (machine(11), machine(22));
+        let mut one = machine(11);
+        let mut two = machine(22);
         let mut model = Model::default();
         let mut taking = None;
         for (index, batch) in (1..).zip(&batches) {
@@ -436,7 +438,8 @@ proptest! {
 
 #[test]
 fn different_states_have_different_hashes() {
-    let (mut one, mut two) = (machine(1), machine(1));
+    let mut one = machine(1);
+    let mut two = machine(1);
     let mut hashes = vec![one.state_hash()];
     for (index, writes) in [(1, vec![put(1, 1)]), (2, vec![put(2, 1)]), (3, vec![take(1)])] {
         apply_one(&mut one, index, transaction(index, &[], &writes));

@@ -52,7 +52,8 @@ impl SoftTerms {
     /// busy group.
     #[must_use]
     pub const fn worth_ms(self, ttl_ms: u64) -> u64 {
-        let (eighth, half) = (ttl_ms / 8, self.within_ms / 2);
+        let eighth = ttl_ms / 8;
+        let half = self.within_ms / 2;
         if eighth > half { eighth } else { half }
     }
 }

@@ -170,8 +170,10 @@ mod tests {
             let long = Timespec::try_from(LONG).unwrap();
             poll(&mut [PollFd::from_borrowed_fd(rung, PollFlags::IN)], Some(&long)).unwrap();
         };
-        let (ping, pong) = (Doorbell::with_event().unwrap(), Doorbell::with_event().unwrap());
-        let (their_ping, their_pong) = (ping.clone(), pong.clone());
+        let ping = Doorbell::with_event().unwrap();
+        let pong = Doorbell::with_event().unwrap();
+        let their_ping = ping.clone();
+        let their_pong = pong.clone();
         std::thread::scope(|scope| {
             scope.spawn(move || {
                 for turn in 0..2000 {
@@ -194,9 +196,10 @@ mod tests {
         let path = dir.path().join("bells");
         let ours = Arc::new(Region::create_shared(&path, 16).unwrap());
         let theirs = Arc::new(Region::open_shared(&path).unwrap());
-        let (ping, pong) = (Doorbell::in_region(ours.clone(), 0), Doorbell::in_region(ours, 2));
-        let (their_ping, their_pong) =
-            (Doorbell::in_region(theirs.clone(), 0), Doorbell::in_region(theirs, 2));
+        let ping = Doorbell::in_region(ours.clone(), 0);
+        let pong = Doorbell::in_region(ours, 2);
+        let their_ping = Doorbell::in_region(theirs.clone(), 0);
+        let their_pong = Doorbell::in_region(theirs, 2);
         std::thread::scope(|scope| {
             scope.spawn(move || {
                 for turn in 0..2000 {

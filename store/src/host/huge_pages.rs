@@ -30,7 +30,9 @@ pub fn directories() -> Vec<PathBuf> {
 /// Parses a line of `/proc/self/mounts`. Returns the path of a hugetlbfs with pages of 2 MiB.
 fn mounted(line: &str) -> Option<PathBuf> {
     let mut words = line.split(' ').skip(1);
-    let (path, kind, options) = (words.next()?, words.next()?, words.next()?);
+    let path = words.next()?;
+    let kind = words.next()?;
+    let options = words.next()?;
     let is_there = kind == "hugetlbfs" && options.split(',').any(|option| option == "pagesize=2M");
     // Paths with spaces are escaped there. Such mounts are ignored.
     (is_there && !path.contains('\\')).then(|| path.into())

@@ -76,7 +76,8 @@ impl Mapping {
 pub(super) fn allocate_huge_pages(file: &File, len: usize) -> bool {
     let Ok(mapping) = Mapping::of_file(file, len, true) else { return false };
     let allocate = |page: &usize| {
-        let (first, last) = (page * HUGE_PAGE_BYTES, (page + 1) * HUGE_PAGE_BYTES - 1);
+        let first = page * HUGE_PAGE_BYTES;
+        let last = (page + 1) * HUGE_PAGE_BYTES - 1;
         let start = mapping.start.wrapping_add(first).cast::<c_void>();
         // The kernel joins no empty range, and would have to copy a full one.
         fallocate(file, FallocateFlags::empty(), last as u64, 1).is_ok()

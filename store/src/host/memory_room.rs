@@ -148,7 +148,8 @@ impl<'a> Mount<'a> {
     fn parse(line: &'a str) -> Option<Self> {
         let (mount, file_system) = line.split_once(" - ")?;
         let mut mount = mount.split(' ').skip(3);
-        let (root, at) = (mount.next()?, Path::new(mount.next()?));
+        let root = mount.next()?;
+        let at = Path::new(mount.next()?);
         let mut file_system = file_system.split(' ');
         let version = match (file_system.next()?, file_system.next_back()?) {
             ("cgroup2", _) => Version::Two,

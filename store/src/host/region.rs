@@ -648,7 +648,8 @@ mod tests {
     #[test]
     fn large_shared_regions_are_aligned_for_huge_pages_in_every_process() {
         let directory = tempfile::tempdir_in("/dev/shm").unwrap();
-        let (path, bytes) = (directory.path().join("table"), 2 * HUGE_PAGE_BYTES + 8);
+        let path = directory.path().join("table");
+        let bytes = 2 * HUGE_PAGE_BYTES + 8;
         let owner = Region::create_shared(&path, bytes).unwrap();
         let reader = Region::open_read_only(&path).unwrap();
         assert!(reader.words().iter().all(|word| word.load(Ordering::Relaxed) == 0));

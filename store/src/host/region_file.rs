@@ -147,7 +147,8 @@ mod tests {
         const ROUNDS: usize = 200;
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("region");
-        let (made, done) = (AtomicUsize::new(0), AtomicUsize::new(0));
+        let made = AtomicUsize::new(0);
+        let done = AtomicUsize::new(0);
         std::thread::scope(|scope| {
             for _ in 0..2 {
                 scope.spawn(|| {

@@ -117,7 +117,8 @@ mod tests {
     /// Reads in steps of `piece` words, and calls `between` after each step.
     fn read(
         reads: &mut LateReads,
-        (number, piece): (u64, usize),
+        number: u64,
+        piece: usize,
         mut between: impl FnMut(usize),
     ) -> Result<Option<Entry>, RemoteError> {
         reads.post(NOW, SlotId(0), &key(number));
@@ -138,7 +139,7 @@ mod tests {
         let (table, mut reads) = table();
         for number in 20..40 {
             for piece in 1..40 {
-                let found = read(&mut reads, (number, piece), |_| ());
+                let found = read(&mut reads, number, piece, |_| ());
                 assert_eq!(found, Ok(table.get(&key(number))), "{number} by {piece}");
             }
         }
@@ -147,12 +148,15 @@ mod tests {
     #[test]
     fn a_write_between_two_steps_is_seen_completely_or_not_at_all() {
         let (mut table, mut reads) = table();
-        let (mut torn, mut old, mut new) = (0, 0, 0);
+        let mut torn = 0;
+        let mut old = 0;
+        let mut new = 0;
         // One write, after which the cell is read again, or continuous writes from there on.
         for (round, writes) in (0..200).flat_map(|round| [(round, 1), (round, 999)]) {
-            let (before, after) = (1_000 + round, 2_000 + round);
+            let before = 1_000 + round;
+            let after = 2_000 + round;
             put(&mut table, 5, before);
-            match read(&mut reads, (5, 1), |at| {
+            match read(&mut reads, 5, 1, |at| {
                 // A read of a known cell takes a few steps.
                 if (round % 8..round % 8 + writes).contains(&(at as u64)) {
                     put(&mut table, 5, after);
@@ -170,10 +174,10 @@ mod tests {
     #[test]
     fn owner_and_slot_are_checked_after_the_value_is_read() {
         let (table, mut reads) = table();
-        let found = read(&mut reads, (5, 1), |_| table.set_generation(8));
+        let found = read(&mut reads, 5, 1, |_| table.set_generation(8));
         assert_eq!(found, Err(RemoteError::Revoked));
         table.set_generation(7);
-        let found = read(&mut reads, (5, 1), |_| table.set_held(SlotId(0), false));
+        let found = read(&mut reads, 5, 1, |_| table.set_held(SlotId(0), false));
         assert_eq!(found, Err(RemoteError::SlotMoved));
     }
 }

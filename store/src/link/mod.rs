@@ -158,9 +158,9 @@ pub(crate) async fn run_link(context: LinkContext, queues: Arc<Queues>, bell: Ar
             () = queues.wake.notified() => {}
             Some(attempt) = in_flight.next(), if !in_flight.is_empty() => {
                 let slots = context.slots.get();
-                finish(attempt, &queues, slots, (&mut fresh, &mut again));
+                finish(attempt, &queues, slots, &mut fresh, &mut again);
                 while let Some(Some(attempt)) = in_flight.next().now_or_never() {
-                    finish(attempt, &queues, slots, (&mut fresh, &mut again));
+                    finish(attempt, &queues, slots, &mut fresh, &mut again);
                 }
                 bell.ring();
             }
@@ -189,7 +189,8 @@ fn finish(
     attempt: Attempt,
     queues: &Queues,
     slots: Option<&SlotMap>,
-    (fresh, again): (&mut Requests, &mut Requests),
+    fresh: &mut Requests,
+    again: &mut Requests,
 ) {
     match attempt {
         Attempt::Transactions(group, Ok(outcomes)) if outcomes.len() == group.len() => {

@@ -135,7 +135,8 @@ impl OwnerReads {
             if let Some(found) = found {
                 return Some((RemoteAnswer { token, found: Ok(found) }, AnsweredBy::Card));
             }
-            let (wanted, times) = ((&key, KeyHash::UNKNOWN), (deadline, deadline));
+            let wanted = (&key, KeyHash::UNKNOWN);
+            let times = (deadline, deadline);
             if self.link.post(token, (shard, slot), wanted, times).is_err() {
                 let found = Err(RemoteError::NoAnswer);
                 return Some((RemoteAnswer { token, found }, AnsweredBy::Card));

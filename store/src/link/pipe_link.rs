@@ -115,7 +115,9 @@ impl PipeLink {
         let new = || Vec::with_capacity(TRANSACTION_BYTES_MAX);
         let mut encoded = self.buffers.pop().unwrap_or_else(new);
         encode_transaction(transaction, &mut encoded);
-        let (slot, redirected, why) = (transaction.slot, false, Undecided::Silence);
+        let slot = transaction.slot;
+        let redirected = false;
+        let why = Undecided::Silence;
         let submit =
             Submit { token, serial, window, shard, slot, redirected, deadline, why, encoded };
         let pushed = self.queues.submits.push(submit);
@@ -155,7 +157,7 @@ impl PipeLink {
     /// Reports to the owner of a shard that a packet has found an entry there, with its packet
     /// counts. For entries that were read in another node's memory. There is no completion.
     pub fn note_seen(&mut self, shard: ShardId, key: &Key, (now, tally): (Time, Tally)) {
-        self.recent_flows.note(&self.notes, shard, (key, now, tally));
+        self.recent_flows.note(&self.notes, shard, key, now, tally);
     }
 
     /// Does [`PipeLink::note_seen`] for an unchanged entry in the mapped table of a shard.
@@ -164,11 +166,11 @@ impl PipeLink {
         &mut self,
         (shard, table): (ShardId, &TableReader),
         spot: Spot,
-        seen: (Time, Tally),
+        (now, tally): (Time, Tally),
     ) {
         let hash = fold(spot.stamp, 0x9e37_79b9_7f4a_7c15);
         let flow = || Some((shard, table.key_at(spot)?));
-        self.recent_flows.note_by_hash(&self.notes, hash, seen, flow);
+        self.recent_flows.note_by_hash(&self.notes, hash, now, tally, flow);
     }
 
     /// Returns the number of notes that were lost, because the queue was full or no owner answered

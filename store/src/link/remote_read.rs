@@ -336,7 +336,8 @@ mod tests {
     }
 
     fn post(reads: &mut MappedReads, number: u64) -> Result<Option<Found>, RemoteFull> {
-        let (of, wanted) = ((ShardId(1), SlotId(0)), &key(number));
+        let of = (ShardId(1), SlotId(0));
+        let wanted = &key(number);
         reads.post(number, of, (wanted, KeyHash::UNKNOWN), (NOW, END))
     }
 

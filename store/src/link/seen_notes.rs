@@ -118,13 +118,19 @@ impl RecentFlows {
 
     /// Records a packet of a flow. If the flow has a recent note, its counts wait for the next
     /// note.
-    pub(crate) fn note(&mut self, queue: &NoteQueue, shard: ShardId, seen: (&Key, Time, Tally)) {
-        let (key, now, tally) = seen;
+    pub(crate) fn note(
+        &mut self,
+        queue: &NoteQueue,
+        shard: ShardId,
+        key: &Key,
+        now: Time,
+        tally: Tally,
+    ) {
         let hash = key.0.iter().fold(u64::from(shard.0), |hash, word| {
             let wide = u128::from(hash ^ word) * 0x9e37_79b9_7f4a_7c15_u128;
             (wide >> 64) as u64 ^ wide as u64
         });
-        self.note_by_hash(queue, hash, (now, tally), || Some((shard, *key)));
+        self.note_by_hash(queue, hash, now, tally, || Some((shard, *key)));
     }
 
     /// Records a packet of the flow with this hash. Asks for its key only if the flow is new here.
@@ -133,10 +139,10 @@ impl RecentFlows {
         &mut self,
         queue: &NoteQueue,
         hash: u64,
-        seen: (Time, Tally),
+        now: Time,
+        tally: Tally,
         flow: impl FnOnce() -> Option<(ShardId, Key)>,
     ) {
-        let (now, tally) = seen;
         let tick = (now.0 >> TICK_BITS) + 1;
         let at = hash as usize % REMEMBERED;
         let is_new = self.hashes[at] != hash;
@@ -237,11 +243,11 @@ mod tests {
 
     #[test]
     fn a_busy_flow_makes_few_notes_and_a_full_queue_counts_lost_ones() {
-        let (queue, mut recent_flows) = (NoteQueue::new(), RecentFlows::new());
+        let queue = NoteQueue::new();
+        let mut recent_flows = RecentFlows::new();
         let key = |number| Key([1, number, 0, 0, 0]);
         let mut note = |number, ms| {
-            let seen = (&key(number), Time::from_ms(ms), Tally::ZERO);
-            recent_flows.note(&queue, ShardId(1), seen);
+            recent_flows.note(&queue, ShardId(1), &key(number), Time::from_ms(ms), Tally::ZERO);
         };
         (1_000..1_070).for_each(|ms| note(7, ms));
         assert_eq!(queue.notes.len(), 1);
@@ -257,9 +263,11 @@ mod tests {
     /// Every packet is counted once, whichever flows share a position and however long they pause.
     #[test]
     fn all_packet_counts_are_reported_as_long_as_other_flows_continue() {
-        let (queue, mut recent_flows) = (NoteQueue::new(), RecentFlows::new());
+        let queue = NoteQueue::new();
+        let mut recent_flows = RecentFlows::new();
         let key = |number| Key([1, number, 0, 0, 0]);
-        let (mut counted, mut told) = (Tally::ZERO, Tally::ZERO);
+        let mut counted = Tally::ZERO;
+        let mut told = Tally::ZERO;
         let mut sum = || {
             while let Some((_, flow)) = queue.notes.pop() {
                 told = told.plus(flow.tally);
@@ -272,22 +280,20 @@ mod tests {
             recent_flows.note(
                 &queue,
                 ShardId(2),
-                (&key(at * at % 5_003), Time::from_ms(at / 20), tally),
+                &key(at * at % 5_003),
+                Time::from_ms(at / 20),
+                tally,
             );
             sum();
         }
         assert!(sum().packets() < 20_000, "some wait for their flow's next note");
         for at in 0..REMEMBERED as u64 {
-            recent_flows.note(
-                &queue,
-                ShardId(2),
-                (&key(1), Time::from_ms(9_000 + at), Tally::ZERO),
-            );
+            recent_flows.note(&queue, ShardId(2), &key(1), Time::from_ms(9_000 + at), Tally::ZERO);
         }
         assert_eq!((sum(), queue.lost()), (counted, 0));
         let last = Tally::packet(60);
         (0..3).for_each(|_| {
-            recent_flows.note(&queue, ShardId(2), (&key(1), Time::from_ms(20_000), last))
+            recent_flows.note(&queue, ShardId(2), &key(1), Time::from_ms(20_000), last)
         });
         assert_eq!(sum().packets(), counted.packets() + 1, "the others wait for the next tick");
         recent_flows.flush(&queue);

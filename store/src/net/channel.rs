@@ -81,7 +81,8 @@ impl Channel {
         let frame = self.reader.frame().await.map_err(HandshakeError::Frame)?;
         if frame.kind == FrameKind::Seal {
             let agreed = agreement.finish(&frame.body);
-            return self.seal(agreed.map_err(|error| HandshakeError::Frame(invalid(error)))?);
+            let (sealer, opener) = agreed.map_err(|error| HandshakeError::Frame(invalid(error)))?;
+            return self.seal(sealer, opener);
         }
         // This frame is not authenticated. It ends this connection and has no other effect.
         match Welcome::decode(&frame.body) {
@@ -108,14 +109,14 @@ impl Channel {
             }
             (Some(_), _) => Err(Refused::NoKey),
         };
-        let (key, (message, seal)) = agreed.map_err(HandshakeError::Refused)?;
+        let (key, (message, (sealer, opener))) = agreed.map_err(HandshakeError::Refused)?;
         self.key = Some(key);
         self.writer.send(FrameKind::Seal, &message).await?;
-        self.seal(seal)?;
+        self.seal(sealer, opener)?;
         self.reader.frame().await.map_err(HandshakeError::Frame)
     }
 
-    fn seal(&mut self, (sealer, opener): (Sealer, Opener)) -> Result<(), HandshakeError> {
+    fn seal(&mut self, sealer: Sealer, opener: Opener) -> Result<(), HandshakeError> {
         if !self.reader.decoder.is_empty() {
             // The other end sent data before the agreement was complete.
             return Err(HandshakeError::Frame(invalid(SealError)));

@@ -159,7 +159,8 @@ mod tests {
     #[test]
     fn a_change_reaches_all_copies_and_the_connections_of_each_key() {
         let key = ClusterKey::new(OLD);
-        let (copy, [old, new]) = (key.clone(), [OLD, NEW].map(Secret));
+        let copy = key.clone();
+        let [old, new] = [OLD, NEW].map(Secret);
         let states = || {
             let removed = copy.until_removed(old).now_or_never().is_some();
             (copy.accepts(new), copy.until_succeeded(old).now_or_never(), removed)

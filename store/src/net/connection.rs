@@ -81,7 +81,8 @@ pub(crate) struct Connection {
 
 impl Connection {
     pub(crate) fn new(
-        (caller, key): (Caller, Option<Secret>),
+        caller: Caller,
+        key: Option<Secret>,
         last_received: Arc<AtomicU64>,
         refusals: Arc<RefusalCounts>,
     ) -> Arc<Self> {
@@ -430,7 +431,7 @@ mod tests {
     /// the connection.
     async fn disconnects(caller: Caller, stream: DuplexStream) -> bool {
         let serve: Arc<dyn Serve> = Arc::new(NeverAnswers);
-        let connection = Connection::new((caller, None), Arc::default(), Arc::default());
+        let connection = Connection::new(caller, None, Arc::default(), Arc::default());
         let (read, write) = split(stream);
         let channel = Channel::new(Stream { read: Box::new(read), write: Box::new(write) });
         let serve = Arc::downgrade(&serve);
@@ -467,7 +468,7 @@ mod tests {
         const TASKS: usize = 50;
         let writes = Arc::new(AtomicUsize::new(0));
         let counted = writes.clone();
-        let asked = Connection::new((Caller::Client, None), Arc::default(), Arc::default());
+        let asked = Connection::new(Caller::Client, None, Arc::default(), Arc::default());
         let runtime = crate::server::driver::runtime().unwrap();
         let all = runtime.spawn(async move {
             let (read, _silent) = duplex(64);
@@ -480,7 +481,8 @@ mod tests {
             });
             let start = Arc::new(Barrier::new(TASKS));
             let tasks = (0..TASKS).map(|_| {
-                let (start, asked) = (start.clone(), asked.clone());
+                let start = start.clone();
+                let asked = asked.clone();
                 tokio::spawn(async move {
                     start.wait().await;
                     asked.begin(&Request::App(vec![1])).map(drop)

@@ -236,7 +236,8 @@ mod tests {
         fn start(id: u64, key: ClusterKey) -> Self {
             let listener = TcpListener::bind("127.0.0.1:0").unwrap();
             let address = listener.local_addr().unwrap();
-            let (node, shared) = (NodeId(id), Some(key.clone()));
+            let node = NodeId(id);
+            let shared = Some(key.clone());
             let identity = Identity { cluster: 1, lineage: 2, node, nonce: id, key: shared };
             let transport = Transport::new(identity);
             let (sender, requests) = mpsc::unbounded_channel();
@@ -307,7 +308,8 @@ mod tests {
     /// Such a node has an older release, or its operator forgot a step.
     #[tokio::test]
     async fn a_node_with_one_key_stays_connected_until_that_key_is_removed() {
-        let (behind, ahead) = (ClusterKey::new(OLD), ClusterKey::changing(NEW, OLD));
+        let behind = ClusterKey::new(OLD);
+        let ahead = ClusterKey::changing(NEW, OLD);
         let nodes = [Node::start(1, behind), Node::start(2, ahead)];
         nodes[1].transport.set_peers(&[(NodeId(1), nodes[0].address)]);
         nodes[1].uses(1, OLD, true).await;

@@ -159,7 +159,8 @@ impl ClusterKey {
         let write = || {
             // A node that reads the file meanwhile sees the old or the new text, because one call
             // writes it all.
-            let (mut file, text) = (OpenOptions::new().write(true).open(path)?, text(keys));
+            let mut file = OpenOptions::new().write(true).open(path)?;
+            let text = text(keys);
             file.write_all(text.as_bytes())?;
             file.set_len(text.len() as u64)?;
             file.sync_all()

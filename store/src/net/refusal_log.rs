@@ -85,7 +85,8 @@ impl RefusalLog {
         why: &dyn Display,
         what: &'static str,
     ) {
-        let (reason, caller) = (reason.into(), other.map(|other| other.ip()));
+        let reason = reason.into();
+        let caller = other.map(|other| other.ip());
         self.counts.count(reason);
         let noted = lock(&self.limits).note(boot_now(), caller, reason);
         let Some(unlogged) = noted else { return };

@@ -279,7 +279,8 @@ impl Transport {
                 }
                 Err(error) => {
                     if let Some(unlogged) = failures.note(boot_now()) {
-                        let (more, hint) = (more(unlogged), advice_for(&error));
+                        let more = more(unlogged);
+                        let hint = advice_for(&error);
                         tracing::warn!(%error, "cannot accept a connection{more}{hint}");
                     }
                     // Silent connections may hold the file descriptors that are missing.
@@ -396,7 +397,7 @@ impl Transport {
         let caller = peer.map_or(Caller::Client, |peer| Caller::Node(peer.id));
         let last_received = peer.map_or_else(Arc::default, |peer| peer.last_received.clone());
         last_received.store(boot_now().0, Ordering::Relaxed);
-        Connection::new((caller, key), last_received, self.refusals.counts().clone())
+        Connection::new(caller, key, last_received, self.refusals.counts().clone())
     }
 
     /// Resolves a moment after the key with which the connection was opened is no longer valid.

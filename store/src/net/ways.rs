@@ -128,10 +128,12 @@ impl LeaseWays {
     #[must_use]
     pub fn decode(message: &[u8]) -> Option<Self> {
         let mut rest = ByteReader(message.strip_prefix(&[WAYS_BYTE, LEASE])?);
-        let (generation, left_ns) = (rest.u64().ok()?, rest.u64().ok()?);
+        let generation = rest.u64().ok()?;
+        let left_ns = rest.u64().ok()?;
         let mut ways = Vec::new();
         while !rest.0.is_empty() && ways.len() < WAYS_MAX {
-            let (kind, length) = (rest.u16().ok()?, rest.u16().ok()?);
+            let kind = rest.u16().ok()?;
+            let length = rest.u16().ok()?;
             ways.push(Way { kind, bytes: rest.slice(length.into()).ok()?.to_vec() });
         }
         Some(Self { generation, left_ns, ways })

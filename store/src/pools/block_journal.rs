@@ -68,7 +68,8 @@ impl BlockShare {
 impl fmt::Display for BlockRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { time_ms, pool, slot, first: (address, port), holder, is_given, .. } = *self;
-        let (last, holder) = (port + (BLOCK_PORTS - 1), Address::from_octets(holder).ip());
+        let last = port + (BLOCK_PORTS - 1);
+        let holder = Address::from_octets(holder).ip();
         let what = if is_given { "given" } else { "free" };
         write!(
             f,
@@ -100,7 +101,8 @@ impl BlockJournal {
     /// `since_ms`. Returns whether records are left.
     pub(crate) fn hand_out(
         &mut self,
-        (term, since_ms): (Term, u64),
+        term: Term,
+        since_ms: u64,
         out: &mut Vec<BlockRecord>,
     ) -> bool {
         if self.term != Some(term) {
@@ -148,16 +150,16 @@ mod tests {
         let mut journal = BlockJournal::default();
         let mut out = Vec::new();
         (1..=3).for_each(|number| journal.push(record(number * 10_000)));
-        assert!(!journal.hand_out((Term(1), 32_000), &mut out), "there are no more");
+        assert!(!journal.hand_out(Term(1), 32_000, &mut out), "there are no more");
         let times = |out: &Vec<BlockRecord>| out.iter().map(|r| r.time_ms).collect::<Vec<_>>();
         assert_eq!(times(&out), [30_000], "the previous owner has written older ones");
         out.clear();
         journal.push(record(33_000));
         journal.push(record(34_000));
-        assert!(!journal.hand_out((Term(1), 32_000), &mut out));
+        assert!(!journal.hand_out(Term(1), 32_000, &mut out));
         assert_eq!(times(&out), [33_000, 34_000]);
         out.clear();
-        assert!(!journal.hand_out((Term(1), 32_000), &mut out) && out.is_empty(), "once");
+        assert!(!journal.hand_out(Term(1), 32_000, &mut out) && out.is_empty(), "once");
     }
 
     #[test]
@@ -166,9 +168,9 @@ mod tests {
         (0..BLOCK_RECORDS_MAX as u64 + 5).for_each(|number| journal.push(record(number)));
         assert_eq!(journal.records.len(), BLOCK_RECORDS_MAX);
         let mut out = Vec::new();
-        assert!(journal.hand_out((Term(1), 0), &mut out));
+        assert!(journal.hand_out(Term(1), 0, &mut out));
         assert_eq!((out.len(), out[0].time_ms), (BLOCK_RECORDS_AT_ONCE, 5));
-        assert!(journal.hand_out((Term(1), 0), &mut out), "no room, and there are more");
+        assert!(journal.hand_out(Term(1), 0, &mut out), "no room, and there are more");
         assert_eq!(out.len(), BLOCK_RECORDS_AT_ONCE);
     }
 }

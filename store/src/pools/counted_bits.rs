@@ -8,9 +8,11 @@ const BYTES: u64 = u64::from_le_bytes([1; 8]);
 static POSITIONS: [[u8; 8]; 256] = positions();
 
 const fn positions() -> [[u8; 8]; 256] {
-    let (mut positions, mut byte) = ([[0; 8]; 256], 0);
+    let mut positions = [[0; 8]; 256];
+    let mut byte = 0;
     while byte < positions.len() {
-        let (mut rest, mut rank) = (byte, 0);
+        let mut rest = byte;
+        let mut rank = 0;
         while rest != 0 {
             positions[byte][rank] = rest.trailing_zeros() as u8;
             (rest, rank) = (rest & (rest - 1), rank + 1);

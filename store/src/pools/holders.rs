@@ -61,12 +61,15 @@ impl Holders {
     }
 
     /// Adds a block to a holder.
-    pub(crate) fn add_block(&mut self, holder: Holder, block: (u32, Block)) {
+    pub(crate) fn add_block(&mut self, holder: Holder, number: u32, block: Block) {
         let is_same = |held: &HolderBlocks| held.holder == holder;
         match self.0.entry(hash(holder), is_same, |held| hash(held.holder)) {
-            Entry::Occupied(mut held) => held.get_mut().blocks.push(block),
+            Entry::Occupied(mut held) => held.get_mut().blocks.push((number, block)),
             Entry::Vacant(place) => {
-                place.insert(HolderBlocks { holder, blocks: HeldBlocks::from_iter([block]) });
+                place.insert(HolderBlocks {
+                    holder,
+                    blocks: HeldBlocks::from_iter([(number, block)]),
+                });
             }
         }
     }
@@ -117,11 +120,12 @@ mod tests {
         fn holders_have_the_blocks_of_the_model(
             steps in prop::collection::vec((any::<bool>(), 0..40_u128), 1..200),
         ) {
-            let (mut holders, mut model) = (Holders::default(), BTreeMap::<_, Vec<u32>>::new());
+            let mut holders = Holders::default();
+            let mut model = BTreeMap::<_, Vec<u32>>::new();
             for ((gives, holder), number) in steps.into_iter().zip(0..) {
                 holders.prefetch(holder);
                 if gives {
-                    holders.add_block(holder, (number, block(holder)));
+                    holders.add_block(holder, number, block(holder));
                     model.entry(holder).or_default().push(number);
                 } else if let Some(own_blocks) = model.get_mut(&holder) {
                     holders.remove_block(holder, own_blocks.remove(0));

@@ -42,7 +42,8 @@ pub(crate) struct PoolIndex {
 impl PoolIndex {
     /// Returns the place of a pool, and adds it if necessary.
     fn place(&mut self, at: u8, slot: SlotId) -> &mut Place {
-        let (row, place) = (usize::from(at), usize::from(slot.0));
+        let row = usize::from(at);
+        let place = usize::from(slot.0);
         if self.rows.len() <= row {
             self.rows.resize_with(row + 1, Vec::new);
         }

@@ -161,7 +161,8 @@ impl PoolSet {
     }
 
     pub(crate) fn read(reader: &mut ByteReader<'_>) -> Result<Self, &'static str> {
-        let (version, entries_max) = (reader.u64()?, reader.u32()?);
+        let version = reader.u64()?;
+        let entries_max = reader.u32()?;
         let [count] = reader.array()?;
         let pools = (0..count).map(|_| read_pool(reader)).collect::<Result<Vec<_>, _>>()?;
         let is_sorted = pools.is_sorted_by_key(PoolSpec::id);
@@ -184,7 +185,8 @@ fn read_pool(reader: &mut ByteReader<'_>) -> Result<PoolSpec, &'static str> {
     const WRONG: &str = "an invalid pool";
     let [id, nat] = reader.array()?;
     let slots = reader.u32()?;
-    let (blocks_per_holder_max, rest_ms) = (reader.u16()?, reader.u64()?);
+    let blocks_per_holder_max = reader.u16()?;
+    let rest_ms = reader.u64()?;
     let [subscriber_bits] = reader.array()?;
     let has_second_address = reader.flag()?;
     let addresses = read_addresses(reader)?;
@@ -193,8 +195,8 @@ fn read_pool(reader: &mut ByteReader<'_>) -> Result<PoolSpec, &'static str> {
     if slots == 0 || slots > SlotSet::SLOTS_MAX {
         return Err(WRONG);
     }
-    let ids = (PoolId(id), PoolId(nat));
-    let row = PoolSpec::of_row(ids, addresses, slots, blocks_per_holder_max);
+
+    let row = PoolSpec::of_row(PoolId(id), PoolId(nat), addresses, slots, blocks_per_holder_max);
     let pool = row
         .and_then(|pool| pool.with_subscriber_bits(subscriber_bits))
         .and_then(|pool| pool.with_hold_down(rest_ms))
@@ -231,7 +233,8 @@ fn read_numbers(reader: &mut ByteReader<'_>, limit: usize) -> Result<Vec<u32>, &
     const WRONG: &str = "an invalid list of numbers";
     let mut numbers: Vec<u32> = Vec::new();
     for _ in 0..reader.u32()? {
-        let (first, count) = (reader.u32()?, reader.u32()?);
+        let first = reader.u32()?;
+        let count = reader.u32()?;
         // Another run begins after a gap.
         let follows = numbers.last().is_none_or(|last| first > last.saturating_add(1));
         if !follows || count == 0 || count as usize > limit - numbers.len() {

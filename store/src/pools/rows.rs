@@ -94,18 +94,20 @@ mod tests {
         }
 
         fn take(&mut self, holder: u8, like_port: u16, wish: Wish) -> Result<[u8; 6], Refusal> {
-            let (pool, holder) = (PoolId(0), [holder; 16]);
+            let pool = PoolId(0);
+            let holder = [holder; 16];
             let take = Take { pool, protocol: 17, holder, like_port, dice: 0, wish };
             let rows = (0..).zip(&self.0);
             let rows = rows.map(|(at, (spec, pool))| Row { at, spec, pool: Some(pool) });
             let (at, elsewhere) = choose_row(rows, SLOT, &take).unwrap();
             let (spec, pool) = &mut self.0[usize::from(at)];
-            pool.take_beside(spec, (&take, elsewhere), 0, u64::from(like_port) * 7_777_777)
+            pool.take_beside(spec, &take, elsewhere, 0, u64::from(like_port) * 7_777_777)
         }
 
         /// Takes ports until the holder is refused. Returns their addresses and their number.
         fn take_all(&mut self, holder: u8) -> (BTreeSet<u8>, usize, Refusal) {
-            let (mut addresses, mut ports) = (BTreeSet::new(), BTreeSet::new());
+            let mut addresses = BTreeSet::new();
+            let mut ports = BTreeSet::new();
             loop {
                 match self.take(holder, ports.len() as u16, Wish::Any) {
                     Ok(port) => {

@@ -17,7 +17,8 @@
 //!
 //! All results are deterministic: time and seed come from the log.
 
-use super::counted_bits::CountedBits;
+mod free_ports;
+
 use super::holders::{HeldBlocks, Holder, Holders};
 use super::rows::Offer;
 use super::spec::{BLOCK_PORTS, PoolSpec};
@@ -26,10 +27,9 @@ use crate::transaction::{Refusal, Take, Wish};
 use crate::types::SlotId;
 use core::net::Ipv4Addr;
 use core::ops::Range;
+use free_ports::{find_one, pick, same_parity, take_any};
 use std::collections::{BTreeMap, VecDeque};
 
-/// The even ports of a block. Blocks start at even ports.
-const EVEN: u64 = 0x5555_5555_5555_5555;
 /// Number of port spaces in a block: TCP, UDP, ICMP.
 const CLASSES: usize = 3;
 
@@ -80,7 +80,8 @@ impl SlotPool {
     #[must_use]
     pub fn new(spec: &PoolSpec, slot: SlotId) -> Self {
         let run = spec.blocks_of(slot);
-        let (holders, holder_of) = (Holders::default(), BTreeMap::new());
+        let holders = Holders::default();
+        let holder_of = BTreeMap::new();
         Self { run, holders, holder_of, resting: VecDeque::new() }
     }
 
@@ -95,7 +96,7 @@ impl SlotPool {
         now_ms: u64,
         seed: u64,
     ) -> Result<[u8; 6], Refusal> {
-        self.take_beside(spec, (take, 0), now_ms, seed)
+        self.take_beside(spec, take, 0, now_ms, seed)
     }
 
     /// Takes a port like [`SlotPool::take`], for a holder that has so many blocks in other rows.
@@ -103,14 +104,15 @@ impl SlotPool {
     pub(crate) fn take_beside(
         &mut self,
         spec: &PoolSpec,
-        (take, elsewhere): (&Take, u32),
+        take: &Take,
+        elsewhere: u32,
         now_ms: u64,
         seed: u64,
     ) -> Result<[u8; 6], Refusal> {
         let class = class_of(take.protocol).ok_or(Refusal::Malformed)?;
         self.release_rested(now_ms);
-        let (holder, like) =
-            (Holder::from_be_bytes(take.holder), same_parity(class, take.like_port));
+        let holder = Holder::from_be_bytes(take.holder);
+        let like = same_parity(class, take.like_port);
         let own_blocks = self.holders.get_mut(holder);
         if let Wish::Rather(wanted) | Wish::Only(wanted) = take.wish {
             if let Some((at, bit)) = find_one(spec, own_blocks, class, wanted) {
@@ -121,9 +123,9 @@ impl SlotPool {
                 return Err(Refusal::PoolEmpty);
             }
         }
-        match take_any(spec, own_blocks, (class, like), seed) {
+        match take_any(spec, own_blocks, class, like, seed) {
             Some((block, bit)) => Ok(endpoint_of(spec, block, bit)),
-            None => self.take_further(spec, (take, elsewhere), class, seed),
+            None => self.take_further(spec, take, elsewhere, class, seed),
         }
     }
 
@@ -132,13 +134,14 @@ impl SlotPool {
     fn take_further(
         &mut self,
         spec: &PoolSpec,
-        (take, elsewhere): (&Take, u32),
+        take: &Take,
+        elsewhere: u32,
         class: usize,
         seed: u64,
     ) -> Result<[u8; 6], Refusal> {
-        let (holder, like) =
-            (Holder::from_be_bytes(take.holder), same_parity(class, take.like_port));
-        let (wanted, seed, refusal) = match self.new_block(spec, (holder, elsewhere), seed) {
+        let holder = Holder::from_be_bytes(take.holder);
+        let like = same_parity(class, take.like_port);
+        let (wanted, seed, refusal) = match self.new_block(spec, holder, elsewhere, seed) {
             // The other blocks have no port of this parity.
             Ok(()) => (like, seed >> 32, Refusal::PoolEmpty),
             // A port of the other parity is better than none.
@@ -151,7 +154,7 @@ impl SlotPool {
                 (u64::MAX, seed, refusal)
             }
         };
-        let port = take_any(spec, self.holders.get_mut(holder), (class, wanted), seed);
+        let port = take_any(spec, self.holders.get_mut(holder), class, wanted, seed);
         port.map(|(block, bit)| endpoint_of(spec, block, bit)).ok_or(refusal)
     }
 
@@ -259,7 +262,7 @@ impl SlotPool {
     pub(super) fn offer(&self, spec: &PoolSpec, take: &Take, held: u32) -> Offer {
         let Some(class) = class_of(take.protocol) else { return Offer::Nothing };
         let own_blocks = self.holders.get(Holder::from_be_bytes(take.holder));
-        let has_port = |wanted| pick(spec, own_blocks, (class, wanted), 0).is_some();
+        let has_port = |wanted| pick(spec, own_blocks, class, wanted, 0).is_some();
         match take.wish {
             Wish::Rather(wanted) | Wish::Only(wanted)
                 if find_one(spec, own_blocks, class, wanted).is_some() =>
@@ -346,7 +349,7 @@ impl SlotPool {
             if self.holder_of.insert(number, holder).is_some() {
                 return None;
             }
-            self.holders.add_block(holder, (number, block));
+            self.holders.add_block(holder, number, block);
         }
         self.resting = resting;
         rest.is_empty().then_some(self)
@@ -392,7 +395,8 @@ impl SlotPool {
     fn new_block(
         &mut self,
         spec: &PoolSpec,
-        (holder, elsewhere): (Holder, u32),
+        holder: Holder,
+        elsewhere: u32,
         seed: u64,
     ) -> Result<(), Refusal> {
         let held = self.open_blocks(spec, holder.to_be_bytes()) + elsewhere;
@@ -413,10 +417,11 @@ impl SlotPool {
         };
         let second = || if spec.has_second_address() { nth_free(&|_| true) } else { None };
         let block = nth_free(&paired).or_else(second).ok_or(Refusal::PoolEmpty)?;
-        let (live, resting) = ([0; CLASSES], [0; CLASSES]);
+        let live = [0; CLASSES];
+        let resting = [0; CLASSES];
         let empty = Block { holder: holder.to_be_bytes(), live, resting };
         self.holder_of.insert(block, holder);
-        self.holders.add_block(holder, (block, empty));
+        self.holders.add_block(holder, block, empty);
         Ok(())
     }
 
@@ -480,86 +485,11 @@ impl ProbableBlocks<'_> {
     /// free port and that the flow does not ask for a certain port.
     #[inline(always)]
     pub(crate) fn predict(self, spec: &PoolSpec, take: &Take, seed: u64) -> Option<[u8; 6]> {
-        let (class, blocks) = (class_of(take.protocol)?, self.0.as_slice());
-        let (at, bit) = pick(spec, blocks, (class, same_parity(class, take.like_port)), seed)?;
+        let class = class_of(take.protocol)?;
+        let blocks = self.0.as_slice();
+        let (at, bit) = pick(spec, blocks, class, same_parity(class, take.like_port), seed)?;
         Some(endpoint_of(spec, blocks[at].0, bit))
     }
-}
-
-/// Takes a random free port in these blocks. Returns block number and bit.
-#[inline(always)]
-fn take_any(
-    spec: &PoolSpec,
-    blocks: &mut [(u32, Block)],
-    (class, wanted): (usize, u64),
-    seed: u64,
-) -> Option<(u32, u32)> {
-    let (at, bit) = pick(spec, blocks, (class, wanted), seed)?;
-    let (number, block) = &mut blocks[at];
-    assert!((block.live[class] | block.resting[class]) >> bit & 1 == 0, "a picked port is free");
-    block.live[class] |= 1 << bit;
-    Some((*number, bit))
-}
-
-/// Picks a random free port in these blocks. Returns the index in the list and the bit.
-#[inline(always)]
-fn pick(
-    spec: &PoolSpec,
-    blocks: &[(u32, Block)],
-    (class, wanted): (usize, u64),
-    seed: u64,
-) -> Option<(usize, u32)> {
-    let free = |(number, block): &(u32, Block)| match spec.gives(*number) {
-        true => CountedBits::new(!(block.live[class] | block.resting[class]) & wanted),
-        false => CountedBits::new(0),
-    };
-    match blocks {
-        [only] => {
-            let ports = free(only);
-            Some((0, ports.nth(seed.checked_rem(ports.count())?)))
-        }
-        _ => pick_among(blocks.iter().map(free), seed),
-    }
-}
-
-/// Picks a random bit of several words. Returns the index of its word and its position.
-#[inline(never)]
-fn pick_among(words: impl Iterator<Item = CountedBits> + Clone, seed: u64) -> Option<(usize, u32)> {
-    let mut nth = seed.checked_rem(words.clone().map(CountedBits::count).sum())?;
-    words.enumerate().find_map(|(at, bits)| {
-        if nth < bits.count() {
-            return Some((at, bits.nth(nth)));
-        }
-        nth -= bits.count();
-        None
-    })
-}
-
-/// The ports of a block with the parity of this port. ICMP identifiers have no parity to keep.
-const fn same_parity(class: usize, port: u16) -> u64 {
-    match (class, port % 2) {
-        (2, _) => u64::MAX,
-        (_, 0) => EVEN,
-        _ => !EVEN,
-    }
-}
-
-/// Finds this port if it is free in one of these blocks. The unspecified address stands for any.
-/// Returns the index in the list and the bit.
-fn find_one(
-    spec: &PoolSpec,
-    blocks: &[(u32, Block)],
-    class: usize,
-    [a, b, c, d, high, low]: [u8; 6],
-) -> Option<(usize, u32)> {
-    let (address, port) = (Ipv4Addr::new(a, b, c, d), u16::from_be_bytes([high, low]));
-    blocks.iter().enumerate().find_map(|(at, (number, block))| {
-        let (block_address, first) = spec.block_start(*number);
-        let bit = port.checked_sub(first).filter(|bit| *bit < BLOCK_PORTS)?;
-        let is_there = address.is_unspecified() || address == block_address;
-        let is_used = (block.live[class] | block.resting[class]) >> bit & 1 == 1;
-        (is_there && !is_used && spec.gives(*number)).then_some((at, bit.into()))
-    })
 }
 
 #[inline(always)]

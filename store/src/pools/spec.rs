@@ -113,12 +113,13 @@ impl PoolSpec {
         if blocks < slots {
             return Err(PoolSpecError::TooFewBlocks { blocks, slots });
         }
-        Self::of_row((id, id), addresses, slots, blocks_per_holder_max)
+        Self::of_row(id, id, addresses, slots, blocks_per_holder_max)
     }
 
     /// Makes a row of the NAT with the second id.
     pub(super) fn of_row(
-        (id, nat): (PoolId, PoolId),
+        id: PoolId,
+        nat: PoolId,
         addresses: Vec<Ipv4Addr>,
         slots: u32,
         blocks_per_holder_max: u16,
@@ -144,7 +145,7 @@ impl PoolSpec {
     /// # Errors
     /// If the addresses are invalid.
     pub fn another_row(&self, id: PoolId, addresses: Vec<Ipv4Addr>) -> Result<Self, PoolSpecError> {
-        let row = Self::of_row((id, self.nat), addresses, self.slots, self.blocks_per_holder_max)?;
+        let row = Self::of_row(id, self.nat, addresses, self.slots, self.blocks_per_holder_max)?;
         let Self { hold_down_ms, subscriber_bits, has_second_address, .. } = *self;
         Ok(Self { hold_down_ms, subscriber_bits, has_second_address, ..row })
     }
@@ -520,7 +521,8 @@ mod tests {
 
     #[test]
     fn closing_addresses_give_out_nothing_and_keep_their_slots() {
-        let (address, other) = (Ipv4Addr::new(198, 19, 0, 0), Ipv4Addr::new(203, 0, 113, 1));
+        let address = Ipv4Addr::new(198, 19, 0, 0);
+        let other = Ipv4Addr::new(203, 0, 113, 1);
         let open = spec(2, 16);
         let spec = open.clone().with_closing([address, other, address].into_iter());
         assert_eq!(spec.closing(), [address]);

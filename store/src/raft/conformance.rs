@@ -99,7 +99,7 @@ async fn a_snapshot_never_coexists_with_entries_that_it_contradicts() {
     let open = |disk: &ModelDisk| {
         let handles = [Box::new(disk.clone()) as AnyFiles, Box::new(disk.clone())];
         let counts = disk::Counts::default();
-        stores(disk::open_in(handles, IDENTITY, (disk::SEGMENT_BYTES_MIN, &counts)).unwrap())
+        stores(disk::open_in(handles, IDENTITY, disk::SEGMENT_BYTES_MIN, &counts).unwrap())
     };
     for seed in 0..30 {
         let disk = ModelDisk::new(seed);

@@ -31,7 +31,8 @@ impl FullMembers {
     /// Returns whether the voters with room are too few for a majority.
     pub(super) fn prevent_majority(&self, voters: impl Iterator<Item = u64>) -> bool {
         let full = lock(&self.0);
-        let (mut all, mut without) = (0, 0);
+        let mut all = 0;
+        let mut without = 0;
         for voter in voters {
             all += 1;
             without += usize::from(full.contains(&voter));

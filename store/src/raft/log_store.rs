@@ -71,7 +71,8 @@ impl Inner {
             Bound::Excluded(end) => *end,
             Bound::Unbounded => u64::MAX,
         };
-        let (first, last) = (self.first, self.end());
+        let first = self.first;
+        let last = self.end();
         let start = start.clamp(first, last);
         let end = end.clamp(start, last);
         (start - first) as usize..(end - first) as usize

@@ -36,7 +36,8 @@ impl LostMembers {
 
 #[test]
 fn a_lost_member_votes_only_in_terms_that_it_has_not_seen() {
-    let (absent, node) = (LostMembers::default(), NodeId(2));
+    let absent = LostMembers::default();
+    let node = NodeId(2);
     let ask = |term| Ballot { term, node: 1, committed: false };
     assert!(absent.vote(node, ask(9)).is_none(), "a living member votes itself");
     absent.add(node, Term(7));

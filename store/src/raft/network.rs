@@ -154,7 +154,7 @@ impl PeerClient {
         // careful.
         let orphaned = rpc.leadership_transfer
             && self.lost_leader_term.load(Ordering::SeqCst) + 1 == rpc.vote.leader_id.term;
-        let request = Request::Vote(self.shard, convert::vote_to_wire(&rpc, (pre, orphaned)));
+        let request = Request::Vote(self.shard, convert::vote_to_wire(&rpc, pre, orphaned));
         match self.call(&request, option.hard_ttl()).await? {
             Response::Vote(voted) => Ok(convert::vote_response(&voted)),
             other => Err(unexpected(&other)),
@@ -182,7 +182,9 @@ impl PeerClient {
             let request = Request::Append(self.shard, convert::append_to_wire(rpc));
             self.transport.begin(self.target, &request)
         });
-        let (full, target, repeats) = (self.full.clone(), self.target, self.repeats.clone());
+        let full = self.full.clone();
+        let target = self.target;
+        let repeats = self.repeats.clone();
         let heartbeat = rpc.entries.is_empty().then(|| convert::append_to_wire(rpc));
         async move {
             match asked {
@@ -284,9 +286,10 @@ impl RaftNetworkV2<Types> for PeerClient {
     {
         let ttl = call_timeout(&self.timing, option.hard_ttl());
         let client: &'s Self = self;
-        let (in_flight, last) = (InFlight::none(), |rpc: &AppendEntriesRequest<Types>| {
+        let in_flight = InFlight::none();
+        let last = |rpc: &AppendEntriesRequest<Types>| {
             rpc.entries.last().map_or(rpc.prev_log_id, |entry| Some(entry.log_id))
-        });
+        };
         let noted = in_flight.clone();
         let asked = input.inspect(move |rpc| noted.note(last(rpc)));
         // A caller may wait for the answer if the previous entry is not committed yet.
@@ -401,7 +404,9 @@ impl IncomingSnapshot {
                     group,
                 ),
             };
-            let (transfer, total, crc) = (chunk.transfer, chunk.total, chunk.crc);
+            let transfer = chunk.transfer;
+            let total = chunk.total;
+            let crc = chunk.crc;
             *current = Some(Self { from, transfer, meta, total, crc, bytes: Vec::new() });
         }
         let Some(assembly) = current.as_mut().filter(|assembly| {

@@ -92,7 +92,8 @@ mod tests {
     fn appends<const N: usize>(
         ends: [u32; N],
     ) -> ([Option<oneshot::Sender<u32>>; N], impl Stream<Item = (Answer, u32)> + Unpin) {
-        let (mut senders, mut sent) = ([const { None }; N], Vec::new());
+        let mut senders = [const { None }; N];
+        let mut sent = Vec::new();
         let in_flight = InFlight::none();
         for (sender, end) in senders.iter_mut().zip(ends) {
             let (answer, receiver) = oneshot::channel();

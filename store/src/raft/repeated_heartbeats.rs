@@ -122,7 +122,8 @@ impl RepeatedHeartbeats {
         if append.ballot != ballot {
             return None;
         }
-        let (repeats, sent) = (self.clone(), Instant::now());
+        let repeats = self.clone();
+        let sent = Instant::now();
         let pending = self.transport.begin(node, &Request::Append(self.shard, append)).ok()?;
         Some(PendingHeartbeat { pending, repeats, node, ballot, sent })
     }
@@ -179,7 +180,8 @@ impl Replica {
     /// in the order of arrival.
     pub(crate) async fn append(&self, append: Append) -> Result<Appended, NotServed> {
         self.record_contact(append.ballot.term)?;
-        let (votes, now) = (self.accepted_heartbeat.votes(), boot_now());
+        let votes = self.accepted_heartbeat.votes();
+        let now = boot_now();
         if let Some(answer) = self.accepted_heartbeat.answer(&append, now, self.repeat_period) {
             return Ok(answer);
         }
@@ -247,7 +249,8 @@ mod tests {
 
     #[test]
     fn a_follower_repeats_only_a_recent_answer_to_an_identical_heartbeat() {
-        let (accepted, repeat_period) = (AcceptedHeartbeat::default(), Duration::from_millis(80));
+        let accepted = AcceptedHeartbeat::default();
+        let repeat_period = Duration::from_millis(80);
         let at = Time::from_ms(1_000);
         assert_eq!(accepted.answer(&heartbeat(1, 5), at, repeat_period), None);
         accepted.note(accepted.votes(), heartbeat(1, 5), Appended::Success, at);
@@ -263,7 +266,8 @@ mod tests {
 
     #[test]
     fn a_follower_repeats_no_answer_from_before_a_vote() {
-        let (accepted, repeat_period) = (AcceptedHeartbeat::default(), Duration::from_millis(80));
+        let accepted = AcceptedHeartbeat::default();
+        let repeat_period = Duration::from_millis(80);
         let at = Time::from_ms(1_000);
         accepted.note(accepted.votes(), heartbeat(1, 5), Appended::Success, at);
         let in_flight = accepted.votes();

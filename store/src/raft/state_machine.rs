@@ -34,7 +34,8 @@ use std::sync::{Arc, Mutex};
 /// task, and the replica would otherwise appear to be alive.
 fn apply(
     machine: &mut dyn Machine,
-    (index, term): (LogIndex, Term),
+    index: LogIndex,
+    term: Term,
     payload: &[u8],
 ) -> Result<Reply, io::Error> {
     let applied = catch_unwind(AssertUnwindSafe(|| {
@@ -125,7 +126,8 @@ impl MachineHandle {
         &self,
         inspect: impl FnOnce(&dyn Machine) -> T + Send + 'static,
     ) -> Option<(LogIndex, T)> {
-        let (applied, turn) = (self.source.applied.clone(), self.source.turn.clone());
+        let applied = self.source.applied.clone();
+        let turn = self.source.turn.clone();
         let turn = turn.lock_owned().await;
         let looked = compute(async move {
             let _turn = turn;
@@ -223,9 +225,9 @@ impl RaftStateMachine<Types> for StateMachine {
                     EntryPayload::Blank => Reply::None,
                     EntryPayload::Normal(payload) => {
                         let term = Term(**entry.log_id.committed_leader_id());
-                        let at = (LogIndex(entry.log_id.index), term);
+                        let index = LogIndex(entry.log_id.index);
                         applied.logged += LOGGED_BYTES + payload.0.len() as u64;
-                        let reply = apply(applied.machine.as_mut(), at, &payload.0)?;
+                        let reply = apply(applied.machine.as_mut(), index, term, &payload.0)?;
                         self.time.applied(applied.machine.time_ms(), boot_now());
                         reply
                     }
@@ -243,7 +245,8 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {
-        let (source, current) = (self.source.clone(), self.current.clone());
+        let source = self.source.clone();
+        let current = self.current.clone();
         let Some(disk) = self.disk.clone() else {
             return Builder { meta: source.defer().await, begun: None, source, current };
         };
@@ -281,8 +284,10 @@ impl RaftStateMachine<Types> for StateMachine {
         let (meta, bytes) = snapshot.take(meta).await?;
         let _taking = self.source.taking.lock().await;
         let at_hand = lock(&self.current).as_ref().is_some_and(|at_hand| at_hand.meta == meta);
-        let (applied, time) = (self.source.applied.clone(), self.time.clone());
-        let (of, content) = (meta.clone(), bytes.clone());
+        let applied = self.source.applied.clone();
+        let time = self.time.clone();
+        let of = meta.clone();
+        let content = bytes.clone();
         let installed = compute(async move {
             let mut applied = lock(&applied);
             applied.machine.install(&content).map_err(io::Error::other)?;

@@ -41,7 +41,8 @@ impl Lobby {
     ) -> io::Result<Self> {
         let identity = Identity { cluster, lineage: 0, node: NodeId(0), nonce: 0, key };
         let transport = Transport::new(identity);
-        let (shards, cards) = (Arc::new(BTreeMap::new()), Arc::default());
+        let shards = Arc::new(BTreeMap::new());
+        let cards = Arc::default();
         let server = Arc::new(Server { shards, app, cards });
         let serve: Weak<Server> = Arc::downgrade(&server);
         let accepting = transport.run(Box::new(listener), serve)?;

@@ -164,7 +164,7 @@ impl Client {
         check_lineage(lineage, theirs.lineage)
             .map_err(|reason| ConnectError::Refused { address, reason })?;
         let connection =
-            Connection::new((Caller::Client, channel.key()), Arc::default(), Arc::default());
+            Connection::new(Caller::Client, channel.key(), Arc::default(), Arc::default());
         let running = connection.clone();
         tokio::spawn(async move {
             // Nodes send no requests to clients.

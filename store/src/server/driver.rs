@@ -92,7 +92,8 @@ impl StoreConfig {
     /// Returns settings with the default timing, in memory, without a lineage or key.
     #[must_use]
     pub fn new(cluster: u64, node: NodeId, nonce: u64) -> Self {
-        let (timing, durability) = (Timing::default(), Durability::Memory);
+        let timing = Timing::default();
+        let durability = Durability::Memory;
         let compaction = Compaction::default();
         Self { cluster, lineage: 0, node, timing, nonce, durability, compaction, key: None }
     }
@@ -234,7 +235,8 @@ impl Store {
             }
         }
         let tasks = Mutex::new(tasks);
-        let (_server, _threads) = (server, threads);
+        let _server = server;
+        let _threads = threads;
         Ok(Arc::new(Self {
             config,
             transport,
@@ -341,8 +343,10 @@ impl Store {
     }
 
     pub(crate) fn context(&self) -> LinkContext {
-        let (shards, transport) = (self.shards.clone(), self.transport.clone());
-        let (slots, cards) = (self.slots.clone(), self.cards.clone());
+        let shards = self.shards.clone();
+        let transport = self.transport.clone();
+        let slots = self.slots.clone();
+        let cards = self.cards.clone();
         LinkContext { node: self.config.node, shards, transport, slots, cards }
     }
 

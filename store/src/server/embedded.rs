@@ -293,7 +293,8 @@ impl Embedded {
         self.retry_until_answered(async |shard, owner, left| {
             let outcomes = if owner == self.node() {
                 let (sender, answer) = oneshot::channel();
-                let (transactions, route) = (transactions.clone(), Route::Local(sender));
+                let transactions = transactions.clone();
+                let route = Route::Local(sender);
                 shard.submit(CommitRequest { transactions, route });
                 timeout(left, answer).await.ok()?.ok()?.ok()?
             } else {
@@ -475,7 +476,8 @@ mod tests {
         let config = EmbeddedConfig::new(0xe3, NodeId(1), 100);
         let replicas = [config.start("127.0.0.1:0".parse().unwrap()).await.unwrap()];
         Embedded::form_all(&replicas).await.unwrap();
-        let (brief, lasting) = (Key([9, 1, 2, 3, 4]), Key([9, 1, 2, 3, 5]));
+        let brief = Key([9, 1, 2, 3, 4]);
+        let lasting = Key([9, 1, 2, 3, 5]);
         let write =
             Write::Put { key: brief, value: Value([1; 8]), fill: Fill::default(), ttl_s: 1 };
         let done = replicas[0].commit(SlotId(3), [], [write]).await.unwrap();

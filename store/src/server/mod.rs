@@ -15,4 +15,6 @@ mod shard_threads;
 pub mod slot_mover;
 pub(crate) mod start_error;
 pub mod state_copy;
-pub(super) mod stopped;
+mod stopped;
+
+pub use stopped::{StoppedError, StoppedReplica};

@@ -74,7 +74,8 @@ pub(super) async fn start_shards(
     threads: &ShardThreads,
 ) -> Result<(BTreeMap<ShardId, Arc<Shard>>, Vec<JoinHandle<()>>), StartError> {
     let logs = logs_of(&opened);
-    let (mut started, mut tasks) = (BTreeMap::<ShardId, Arc<Shard>>::new(), Vec::new());
+    let mut started = BTreeMap::<ShardId, Arc<Shard>>::new();
+    let mut tasks = Vec::new();
     for opened in opened {
         let id = opened.0.id;
         // The tasks of a shard run where it is started.
@@ -117,7 +118,7 @@ async fn start_shard(
         .map_err(|reason| StartError::Group { shard: id, reason })?;
     let refusals = transport.refusals().clone();
     let parts = ShardParts { reads, region, lease, generation, moves, refusals };
-    let (shard, asked) = Shard::new((id, node), replica, parts, timing);
+    let (shard, asked) = Shard::new(id, node, replica, parts, timing);
     if on_probation {
         shard.set_probation(true);
     }

@@ -90,7 +90,8 @@ impl<P> GroupCommit<P> {
             return None;
         }
         let mut batch = Vec::new();
-        let (mut units, mut bytes) = (0, 0);
+        let mut units = 0;
+        let mut bytes = 0;
         while let Some((_, weight, _)) = self.waiting.front() {
             (units, bytes) = (units + weight.units, bytes + weight.bytes);
             if units > self.limits.units || bytes > self.limits.bytes {
@@ -220,7 +221,9 @@ mod tests {
             steps in prop::collection::vec((0_u8..3, 1_usize..=4, 1_usize..=100), 1..200)
         ) {
             let mut group = GroupCommit::new(LIMITS);
-            let (mut offered, mut taken, mut now) = (Vec::new(), Vec::new(), Time(0));
+            let mut offered = Vec::new();
+            let mut taken = Vec::new();
+            let mut now = Time(0);
             for (step, units, bytes) in steps {
                 now = Time(now.0 + 20);
                 match step {

@@ -94,7 +94,9 @@ impl Shard {
 
     /// Starts the library's timer if the leader is silent. Returns the time until the next check.
     pub(super) fn check_leader(&self) -> Duration {
-        let (status, silence, now) = (self.status(), leader_silence_max(&self.timing), boot_now());
+        let status = self.status();
+        let silence = leader_silence_max(&self.timing);
+        let now = boot_now();
         let hears = status.leader.is_some() && self.replica.has_heard_leader_within(silence, now);
         self.replica.set_library_timer(self.has_part() && needs_library_timer(status.role, hears));
         on_beat(silence.min(STATUS_EVERY))

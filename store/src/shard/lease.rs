@@ -140,7 +140,8 @@ mod tests {
             let vote = truth(1, reading(1, received).plus_ns(TERMS.length_ns));
             // Readings are whole numbers, which causes an error of at most two units.
             prop_assert!(truth(0, owner_until) <= vote + 2);
-            let (asked, granted_at) = (sent + flights[1], sent + flights[1] + flights[2]);
+            let asked = sent + flights[1];
+            let granted_at = sent + flights[1] + flights[2];
             let grant = read_lease_grant_ns(owner_until, reading(0, granted_at), TERMS);
             if grant > 0 {
                 let end = read_lease_end(reading(2, asked), grant);

@@ -39,10 +39,8 @@ pub trait LocalReads: Send + Sync {
         None
     }
 
-    /// Records that packets on another node have found the entry of this key, the last one at `at`.
-    fn note_seen(&self, key: &Key, at: Time, tally: Tally) {
-        let (_, _, _) = (key, at, tally);
-    }
+    /// Records that packets on another node have found the entry of a key, up to a time.
+    fn note_seen(&self, _key: &Key, _at: Time, _tally: Tally) {}
 }
 
 impl LocalReads for TableReader {

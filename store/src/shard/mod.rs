@@ -187,7 +187,8 @@ pub(crate) struct Shard {
 
 impl Shard {
     pub(crate) fn new(
-        (id, node): (ShardId, NodeId),
+        id: ShardId,
+        node: NodeId,
         replica: Replica,
         parts: ShardParts,
         timing: Timing,
@@ -393,7 +394,8 @@ impl Shard {
 
     fn publish(&self) {
         let status = self.status();
-        let (moved, now) = (self.view.set_leader(status.leader), boot_now());
+        let moved = self.view.set_leader(status.leader);
+        let now = boot_now();
         self.status.send_if_modified(|old| {
             // An extended lease is not a change.
             let owned = old.owns(now);
@@ -446,7 +448,8 @@ impl Shard {
         let mut watch: Watch = self.replica.watch();
         let origin = Instant::now();
         let mut clocks = SuspensionCheck::new(ClockPair::read(origin));
-        let (mut announced, mut heartbeats) = (None, Heartbeats::default());
+        let mut announced = None;
+        let mut heartbeats = Heartbeats::default();
         let mut quorum_check = QuorumCheck::new(self.timing.election_max_ms);
         loop {
             let check = LeaderCheck::run(

@@ -226,7 +226,7 @@ mod tests {
             ClockPair { monotonic, boot: self.boot() }
         }
 
-        fn pass(&self, (awake_us, asleep_ms): (u64, u64)) {
+        fn pass(&self, awake_us: u64, asleep_ms: u64) {
             self.monotonic.set(self.monotonic.get() + awake_us * 1_000);
             self.slept.set(self.slept.get() + asleep_ms * 1_000_000);
         }
@@ -250,7 +250,10 @@ mod tests {
             let mut clocks = SuspensionCheck::new(host.pair());
             let mut sent = (host.monotonic.get(), host.boot());
             let mut gaps = gaps.into_iter();
-            let mut wait = || host.pass(gaps.next().unwrap_or((1, 0)));
+            let mut wait = || {
+                let (awake_us, asleep_ms) = gaps.next().unwrap_or((1, 0));
+                host.pass(awake_us, asleep_ms);
+            };
             for round in 0..4 {
                 wait();
                 if round <= sent_after {

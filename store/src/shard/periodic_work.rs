@@ -145,7 +145,8 @@ impl NoteDelay {
 impl Shard {
     /// Runs the periodic work.
     pub(crate) async fn upkeep_loop(self: Arc<Self>) {
-        let (mut notes, mut work) = (NoteDelay::default(), Upkeep::new());
+        let mut notes = NoteDelay::default();
+        let mut work = Upkeep::new();
         let mut warnings = PortWarnings::default();
         loop {
             sleep(until_next(boot_now(), EVERY)).await;

@@ -99,7 +99,8 @@ impl Content {
         let mut value = [0; 8];
         key.copy_from_slice(&words[..5]);
         value.copy_from_slice(&words[5..13]);
-        let (version, slot) = (Version(words[13] >> 16), SlotId(words[13] as u16));
+        let version = Version(words[13] >> 16);
+        let slot = SlotId(words[13] as u16);
         Self { key: Key(key), entry: Entry { value: Value(value), version, slot } }
     }
 }
@@ -214,7 +215,8 @@ pub(crate) fn read_with<W: Word>(
     }
     let word = |at: usize| cell[at].load(Ordering::Relaxed);
     let v = [word(6), word(7), word(9), word(10), word(11), word(12), word(13), word(14)];
-    let (meta, second) = (word(15), word(LINE_WORDS));
+    let meta = word(15);
+    let second = word(LINE_WORDS);
     W::fence(Ordering::Acquire);
     let after = cell[0].load(Ordering::Relaxed);
     let mut wrong = (after ^ before) & !OVERFLOW | (second ^ before) & SEQUENCE;
@@ -227,7 +229,8 @@ pub(crate) fn read_with<W: Word>(
     if wrong != 0 {
         return false;
     }
-    let (version, slot) = (Version(meta >> 16), SlotId(meta as u16));
+    let version = Version(meta >> 16);
+    let slot = SlotId(meta as u16);
     take(Entry { value: Value(v), version, slot });
     true
 }
@@ -258,14 +261,14 @@ pub(crate) fn find_in_copy<W: Word>(
 }
 
 #[inline]
-fn verify(words: &[u64; PAYLOAD_WORDS], versions: (u64, u64)) -> Result<(), Torn> {
-    let (first, second) = checksums(words, versions.0 & SEQUENCE);
-    let wrong = (versions.0 & CHECKSUM) ^ first | (versions.1 & CHECKSUM) ^ second;
+fn verify(words: &[u64; PAYLOAD_WORDS], versions: [u64; 2]) -> Result<(), Torn> {
+    let (first, second) = checksums(words, versions[0] & SEQUENCE);
+    let wrong = (versions[0] & CHECKSUM) ^ first | (versions[1] & CHECKSUM) ^ second;
     if wrong == 0 { Ok(()) } else { Err(Torn::Checksum) }
 }
 
 #[inline]
-fn read_words<W: Word>(cell: &Cell<W>) -> Result<([u64; PAYLOAD_WORDS], (u64, u64)), Torn> {
+fn read_words<W: Word>(cell: &Cell<W>) -> Result<([u64; PAYLOAD_WORDS], [u64; 2]), Torn> {
     let before = cell[0].load(Ordering::Acquire);
     if before & 1 != 0 {
         return Err(Torn::BeingWritten);
@@ -283,7 +286,7 @@ fn read_words<W: Word>(cell: &Cell<W>) -> Result<([u64; PAYLOAD_WORDS], (u64, u6
     if (after ^ before) & !OVERFLOW != 0 || (second ^ before) & SEQUENCE != 0 {
         return Err(Torn::BeingWritten);
     }
-    Ok((words, (before, second)))
+    Ok((words, [before, second]))
 }
 
 /// The halves of the checksum, each at its position in the version word of its line.
@@ -321,7 +324,9 @@ const fn end_hash(sum: u64, sequence: u64) -> u64 {
 }
 
 const fn secrets() -> [u64; PAYLOAD_WORDS] {
-    let (mut secrets, mut state, mut at) = ([0; PAYLOAD_WORDS], 0, 0);
+    let mut secrets = [0; PAYLOAD_WORDS];
+    let mut state = 0;
+    let mut at = 0;
     while at < PAYLOAD_WORDS {
         secrets[at] = splitmix64(&mut state);
         at += 1;

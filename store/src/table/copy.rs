@@ -26,7 +26,8 @@ pub(crate) struct TableCopy {
 impl TableCopy {
     /// Marks a cell as copied. Returns whether it still had to be copied.
     fn claim(&mut self, cell: u32) -> bool {
-        let (word, bit) = (&mut self.saved_ahead[cell as usize / 64], 1 << (cell % 64));
+        let word = &mut self.saved_ahead[cell as usize / 64];
+        let bit = 1 << (cell % 64);
         let is_wanted = cell >= self.next && *word & bit == 0;
         *word |= bit;
         is_wanted
@@ -79,7 +80,8 @@ impl<M: Words> Writer<M> {
 
     #[cold]
     fn save_cell(&mut self, cell: u32) {
-        let (content, life) = (self.content(cell), self.lives.life(cell));
+        let content = self.content(cell);
+        let life = self.lives.life(cell);
         if let Some(copy) = &mut self.copy
             && copy.claim(cell)
         {
@@ -139,7 +141,7 @@ mod tests {
                 let key = Key([1, number, 0, 0, 0]);
                 match step {
                     0 => drop(table.remove(&key)),
-                    1 => table.note_seen(&key, at, (Tally::packet(60), 0)),
+                    1 => table.note_seen(&key, at, Tally::packet(60), 0),
                     _ if table.len() < CAPACITY || table.get(&key).is_some() => {
                         put(&mut table, number, at);
                     }

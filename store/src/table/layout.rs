@@ -192,7 +192,8 @@ impl Layout {
     pub(crate) fn buckets_of(&self, home: u32) -> impl Iterator<Item = u32> + use<> {
         let mixed = u64::from(home).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
         let first = ((mixed * u64::from(self.buckets)) >> 32) as u32;
-        let (buckets, start) = (self.buckets, self.overflow_first);
+        let buckets = self.buckets;
+        let start = self.overflow_first;
         (0..BUCKET_PROBES.min(buckets)).map(move |i| start + (first + i) % buckets * BUCKET)
     }
 
@@ -238,7 +239,8 @@ impl Hasher {
 
     #[inline]
     pub(crate) const fn hash(&self, key: &Key) -> u64 {
-        let ([a, b, c, d, e], secret) = (key.0, &self.0);
+        let [a, b, c, d, e] = key.0;
+        let secret = &self.0;
         let first = fold(a ^ secret[0], b ^ secret[1]);
         let second = fold(c ^ secret[2], d ^ secret[3]);
         let third = fold(e ^ secret[4], secret[5]);

@@ -107,15 +107,15 @@ impl<M: Words> View<M> {
     pub(crate) fn window(&self, home: u32) -> u64 {
         let at = Layout::tag_word(home);
         let words = &self.memory.words()[..at + 2];
-        let (low, high) =
-            (words[at].load(Ordering::Acquire), words[at + 1].load(Ordering::Acquire));
+        let low = words[at].load(Ordering::Acquire);
+        let high = words[at + 1].load(Ordering::Acquire);
         join_tags(low, high, home)
     }
 
     /// Whether the tags of its neighbourhood and the flag of its home show no entry with this hash.
     /// A reader must also check that no entry has moved meanwhile.
     #[inline(always)]
-    pub(crate) fn lacks(&self, hash: u64, (home, window): (u32, u64)) -> bool {
+    pub(crate) fn lacks(&self, hash: u64, home: u32, window: u64) -> bool {
         bytes_equal(window, tag(hash)) == 0 && !self.bit(self.layout.flags_at, home)
     }
 
@@ -127,7 +127,8 @@ impl<M: Words> View<M> {
         hash: u64,
         verified: bool,
     ) -> Result<Option<(u32, Entry)>, Torn> {
-        let (home, tag) = (self.layout.home(hash), tag(hash));
+        let home = self.layout.home(hash);
+        let tag = tag(hash);
         let counter = self.word(Layout::moves_word(home));
         let moves = counter.load(Ordering::Acquire);
         let fitting = bytes_equal(self.window(home), tag);
@@ -191,7 +192,7 @@ impl<M: Words> View<M> {
     #[inline]
     pub(crate) fn entry_at(&self, cell: u32, key: &Key, verified: bool) -> Option<Entry> {
         let mut found = None;
-        self.read_with((cell, key), verified, |entry| found = Some(entry));
+        self.read_with(cell, key, verified, |entry| found = Some(entry));
         found
     }
 
@@ -199,7 +200,8 @@ impl<M: Words> View<M> {
     #[inline(always)]
     pub(crate) fn read_with(
         &self,
-        (cell, key): (u32, &Key),
+        cell: u32,
+        key: &Key,
         verified: bool,
         take: impl FnOnce(Entry),
     ) -> bool {
@@ -214,7 +216,8 @@ impl<M: Words> View<M> {
         let words = self.memory.words();
         let cells = &words[self.layout.cells_at..].as_chunks().0[..self.layout.cells() as usize];
         let tags = &words[header::WORDS..self.layout.flags_at];
-        let (homes, hasher) = (self.layout.homes, self.hasher);
+        let homes = self.layout.homes;
+        let hasher = self.hasher;
         BurstView { tags, cells, homes, hasher }
     }
 
@@ -260,7 +263,8 @@ impl<M: Words> BurstView<'_, M> {
         let Some([low, high]) = self.tags.get(at..).and_then(|tags| tags.first_chunk()) else {
             return NO_CELL;
         };
-        let (low, high) = (low.load(Ordering::Acquire), high.load(Ordering::Acquire));
+        let low = low.load(Ordering::Acquire);
+        let high = high.load(Ordering::Acquire);
         let fitting = bytes_equal(join_tags(low, high, home), tag(hash));
         if fitting == 0 {
             return NO_CELL;
@@ -281,7 +285,8 @@ impl<M: Words> BurstView<'_, M> {
     #[inline(always)]
     pub(crate) fn read_with(
         &self,
-        (cell, key): (u32, &Key),
+        cell: u32,
+        key: &Key,
         verified: bool,
         take: impl FnOnce(Entry),
     ) -> bool {

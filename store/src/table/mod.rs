@@ -84,7 +84,8 @@ impl Table {
         let layout = Layout::new(capacity).ok_or(TableError::Capacity(capacity))?;
         let words = region.words();
         if layout.words > words.len() {
-            let (needed, found) = (layout.words as u64 * 8, region.len_bytes() as u64);
+            let needed = layout.words as u64 * 8;
+            let found = region.len_bytes() as u64;
             return Err(TableError::TooSmall { needed, found });
         }
         if !region.is_writable() {
@@ -160,8 +161,8 @@ impl Table {
 
     /// Sets whether the shard holds a slot; see [`TableReader::holds`].
     pub fn set_held(&self, slot: SlotId, holds: bool) {
-        let (word, bit) =
-            (self.reader.word(SlotState::word(slot)), 1 << (slot.0 % header::SLOTS_PER_WORD));
+        let word = self.reader.word(SlotState::word(slot));
+        let bit = 1 << (slot.0 % header::SLOTS_PER_WORD);
         // The generation in the same word may change at this time.
         if holds {
             word.fetch_or(bit, Ordering::Release);
@@ -273,9 +274,10 @@ impl Table {
     /// Whether a key has an entry.
     #[inline(always)]
     pub(crate) fn contains(&self, key: &Key) -> bool {
-        let (view, hash) = (&self.writer.view, self.hash(key));
+        let view = &self.writer.view;
+        let hash = self.hash(key);
         let home = view.layout.home(hash);
-        !view.lacks(hash, (home, view.window(home))) && self.find(key, hash).is_some()
+        !view.lacks(hash, home, view.window(home)) && self.find(key, hash).is_some()
     }
 
     /// Inserts an entry if that needs neither a search nor a move. Returns whether it has.
@@ -317,7 +319,7 @@ impl Table {
     ) -> Result<(), TableFull> {
         let hash = self.hash(key);
         let found = self.find(key, hash).map(|(cell, before)| (cell, before.slot));
-        self.put_at((hash, found), &Content { key: *key, entry }, (ttl_s, seen_ms))
+        self.put_at(hash, found, &Content { key: *key, entry }, ttl_s, seen_ms)
     }
 
     /// The hash of a key in this table.
@@ -339,11 +341,13 @@ impl Table {
     /// If the key is new and the table is full.
     pub(crate) fn put_at(
         &mut self,
-        (hash, found): (u64, Option<(u32, SlotId)>),
+        hash: u64,
+        found: Option<(u32, SlotId)>,
         content: &Content,
-        (ttl_s, seen_ms): (Option<u32>, u64),
+        ttl_s: Option<u32>,
+        seen_ms: u64,
     ) -> Result<(), TableFull> {
-        let cell = self.writer.put_at((hash, found), content)?;
+        let cell = self.writer.put_at(hash, found, content)?;
         let ttl_s = ttl_s.unwrap_or_else(|| self.writer.lives.life(cell).ttl_s());
         self.writer.lives.set(cell, Life::new(ttl_s, seen_ms));
         Ok(())
@@ -359,7 +363,7 @@ impl Table {
     /// Notes that an entry was seen at `seen_ms`, and adds `tally` to two words of its value from
     /// word `at` on. Does nothing if there is no such entry. An entry without a lifetime only gets
     /// the counts.
-    pub(crate) fn note_seen(&mut self, key: &Key, seen_ms: u64, (tally, at): (Tally, usize)) {
+    pub(crate) fn note_seen(&mut self, key: &Key, seen_ms: u64, tally: Tally, at: usize) {
         let Some((cell, mut entry)) = self.writer.find(key) else { return };
         let life = self.writer.lives.life(cell);
         if life != Life::ENDLESS {
@@ -436,9 +440,11 @@ impl Table {
         wanted: impl FnOnce(Life, Time) -> bool,
         tells_tally: bool,
     ) -> Option<(Key, Time, Tally)> {
-        let (lives, marks) = (&self.writer.lives, self.writer.lives.marks()?);
+        let lives = &self.writer.lives;
+        let marks = self.writer.lives.marks()?;
         let mark = marks.get(cell)?;
-        let (life, tally) = (lives.life(cell), marks.tally(cell));
+        let life = lives.life(cell);
+        let tally = marks.tally(cell);
         let is_due = tally.is_large() || tells_tally && !tally.is_zero();
         if !is_due && (life == Life::ENDLESS || !wanted(life, mark)) {
             return None;

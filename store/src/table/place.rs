@@ -23,7 +23,8 @@ impl TablePlace {
     #[must_use]
     pub fn of(reader: &TableReader, key: u32) -> Self {
         let hash_key = reader.word(header::HASH_KEY).load(Ordering::Relaxed);
-        let (address, capacity) = (reader.region().address(), reader.capacity());
+        let address = reader.region().address();
+        let capacity = reader.capacity();
         Self { key, address, capacity, hash_key }
     }
 
@@ -45,8 +46,10 @@ impl TablePlace {
         if u64::from(rest.u32().ok()?) != LAYOUT_VERSION {
             return None;
         }
-        let (key, address) = (rest.u32().ok()?, rest.u64().ok()?);
-        let (capacity, hash_key) = (rest.u32().ok()?, rest.u64().ok()?);
+        let key = rest.u32().ok()?;
+        let address = rest.u64().ok()?;
+        let capacity = rest.u32().ok()?;
+        let hash_key = rest.u64().ok()?;
         // The last byte of the table must have an address.
         let bytes = Layout::new(capacity)?.words as u64 * 8;
         address.checked_add(bytes)?;

@@ -152,11 +152,13 @@ impl TableReader {
             return Err(TableError::LayoutVersion { found: word(header::LAYOUT) });
         }
         if word(header::CLUSTER) != identity.cluster {
-            let (found, expected) = (word(header::CLUSTER), identity.cluster);
+            let found = word(header::CLUSTER);
+            let expected = identity.cluster;
             return Err(TableError::WrongCluster { found, expected });
         }
         if word(header::SHARD) != u64::from(identity.shard.0) {
-            let (found, expected) = (word(header::SHARD), identity.shard);
+            let found = word(header::SHARD);
+            let expected = identity.shard;
             return Err(TableError::WrongShard { found, expected });
         }
         let capacity = u32::try_from(word(header::CAPACITY)).unwrap_or(u32::MAX);
@@ -241,7 +243,7 @@ impl TableReader {
     #[inline]
     pub fn get_hashed(&self, key: &Key, hash: KeyHash, into: &mut Entry) -> bool {
         let resolved = self.resolve(key, hash);
-        self.view.read_with((hash.cell, key), false, |entry| *into = entry)
+        self.view.read_with(hash.cell, key, false, |entry| *into = entry)
             || store_found(self.get_by_hash(key, resolved), into)
     }
 
@@ -257,16 +259,17 @@ impl TableReader {
         into: &mut Entry,
     ) -> bool {
         let Some(marks) = &self.marks else { return self.get_hashed(key, hash, into) };
-        let (hint, hash) = (hash.cell, self.resolve(key, hash));
+        let hint = hash.cell;
+        let hash = self.resolve(key, hash);
         let home = self.view.layout.home(hash);
         let counter = self.word(Layout::moves_word(home));
         let moves = counter.load(Ordering::Acquire);
         if hint == NO_CELL {
-            let is_absent = self.view.lacks(hash, (home, self.view.window(home)));
+            let is_absent = self.view.lacks(hash, home, self.view.window(home));
             if is_absent && moves & 1 == 0 && counter.load(Ordering::Relaxed) == moves {
                 return false;
             }
-        } else if self.view.read_with((hint, key), false, |entry| *into = entry) {
+        } else if self.view.read_with(hint, key, false, |entry| *into = entry) {
             marks.set_mark(hint, now);
             // The entry may have moved without the mark.
             if moves & 1 == 0 && counter.load(Ordering::Relaxed) == moves {
@@ -274,12 +277,12 @@ impl TableReader {
                 return true;
             }
         }
-        store_found(self.search_seen(key, hash, (now, tally)), into)
+        store_found(self.search_seen(key, hash, now, tally), into)
     }
 
     /// [`TableReader::get_seen`] for a key that is not in the expected cell, or is being moved.
     #[inline(never)]
-    fn search_seen(&self, key: &Key, hash: u64, (now, tally): (Time, Tally)) -> Option<Entry> {
+    fn search_seen(&self, key: &Key, hash: u64, now: Time, tally: Tally) -> Option<Entry> {
         let marks = self.marks.as_ref()?;
         let counter = self.word(Layout::moves_word(self.view.layout.home(hash)));
         let mut spins = 0;
@@ -326,7 +329,7 @@ impl TableReader {
     /// If the slices differ in length.
     pub fn get_many(&self, keys: &[Key], found: &mut [Option<Entry>]) {
         let take = |place: &mut Option<Entry>, entry| *place = Some(entry);
-        self.read_pipelined(keys, found, (false, take), |key, hash| self.get_by_hash(key, hash));
+        self.read_pipelined(keys, found, false, take, |key, hash| self.get_by_hash(key, hash));
     }
 
     /// Reads the entries of several keys in another process's table, like [`TableReader::try_get`],
@@ -336,7 +339,7 @@ impl TableReader {
     /// If the slices differ in length.
     pub fn try_get_many(&self, keys: &[Key], found: &mut [Result<Option<Entry>, ReadError>]) {
         let take = |place: &mut Result<_, _>, entry| *place = Ok(Some(entry));
-        self.read_pipelined(keys, found, (true, take), |key, hash| {
+        self.read_pipelined(keys, found, true, take, |key, hash| {
             self.try_find(key, hash).map(|found| found.map(|(_, entry)| entry))
         });
     }
@@ -353,13 +356,15 @@ impl TableReader {
         &self,
         keys: &[Key],
         found: &mut [T],
-        (verified, take): (bool, impl Fn(&mut T, Entry)),
+        verified: bool,
+        take: impl Fn(&mut T, Entry),
         search: impl Fn(&Key, u64) -> T,
     ) {
         assert_eq!(keys.len(), found.len(), "one place for each key");
         let burst_view = self.view.burst_view();
         let mut ring = [Group::default(); GROUPS];
-        let (mut hashing, mut finding) = (keys.chunks(GROUP), keys.chunks(GROUP));
+        let mut hashing = keys.chunks(GROUP);
+        let mut finding = keys.chunks(GROUP);
         let mut reading = keys.chunks(GROUP).zip(found.chunks_mut(GROUP));
         for step in 0..keys.len().div_ceil(GROUP) + 2 {
             if let Some(keys) = hashing.next() {
@@ -382,7 +387,7 @@ impl TableReader {
             {
                 let Group { hashes, cells } = &ring[(step - 2) % GROUPS];
                 for (((key, found), hash), cell) in keys.iter().zip(found).zip(hashes).zip(cells) {
-                    if !burst_view.read_with((*cell, key), verified, |entry| take(found, entry)) {
+                    if !burst_view.read_with(*cell, key, verified, |entry| take(found, entry)) {
                         *found = search(key, *hash);
                     }
                 }

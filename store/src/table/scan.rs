@@ -90,7 +90,8 @@ mod tests {
     const ALL: TableScan = TableScan { from: 0, entries_max: 7, cells_max: 100, slot: None };
 
     fn keys(reader: &TableReader, mut scan: TableScan) -> (BTreeSet<Key>, usize) {
-        let (mut keys, mut listed) = (BTreeSet::new(), 0);
+        let mut keys = BTreeSet::new();
+        let mut listed = 0;
         loop {
             let (found, next) = scan.run(reader);
             assert!(found.len() <= scan.entries_max);

@@ -143,7 +143,8 @@ mod tests {
     }
 
     fn put(table: &mut Table, number: u64, version: u64) {
-        let (value, slot) = (Value([number; 8]), SlotId((number % 7) as u16));
+        let value = Value([number; 8]);
+        let slot = SlotId((number % 7) as u16);
         table.put(&key(number), &value, Version(version), slot).unwrap();
     }
 

@@ -116,7 +116,8 @@ impl RegionStats {
     /// 20 ms per million entries. A damaged region causes wrong counts only.
     #[must_use]
     pub fn scan(reader: &TableReader) -> Self {
-        let (view, region) = (reader.view(), reader.region());
+        let view = reader.view();
+        let region = reader.region();
         let mut stats = Self {
             table: TableStats::empty(&view.layout),
             entries_counted: reader.entries(),

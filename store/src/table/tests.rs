@@ -103,10 +103,11 @@ fn a_flow_costs_less_than_256_bytes_at_80_percent_load() {
 
 #[test]
 fn bursts_and_reads_with_known_hashes_return_the_same_as_single_reads() {
-    let (mut table, other) = (table(1000), {
+    let mut table = table(1000);
+    let other = {
         let region = Region::anonymous(Table::bytes_for(1000).unwrap()).unwrap();
         Table::format(Arc::new(region), IDENTITY, 1000, 100).unwrap()
-    });
+    };
     for number in 0..1000 {
         put(&mut table, number, number + 5).unwrap();
     }
@@ -164,7 +165,8 @@ proptest! {
                     let answer = put(&mut table, number, content);
                     prop_assert_eq!(answer.is_err(), full);
                     if !full {
-                        let (version, slot) = (Version(content), SlotId(number as u16));
+                        let version = Version(content);
+                        let slot = SlotId(number as u16);
                         let entry = Entry { value: value(content), version, slot };
                         model.insert(key(number), entry);
                     }
@@ -244,7 +246,8 @@ fn readers_beside_a_writer(mut table: Table, readers: &[TableReader]) {
     for number in 0..64 {
         put(&mut table, number, 0).unwrap();
     }
-    let (done, checked) = (AtomicBool::new(false), AtomicU64::new(0));
+    let done = AtomicBool::new(false);
+    let checked = AtomicU64::new(0);
     std::thread::scope(|scope| {
         let threads: Vec<_> = readers
             .iter()
@@ -519,7 +522,8 @@ fn a_full_table_with_changing_entries_keeps_99_percent_near_their_homes() {
             table.remove(&key(core::mem::replace(&mut oldest[place], number))).unwrap();
             put(&mut table, number, 1).unwrap();
         }
-        let (stats, scan) = (table.stats(), RegionStats::scan(&table.reader()));
+        let stats = table.stats();
+        let scan = RegionStats::scan(&table.reader());
         println!("{stats:?}");
         assert!(f64::from(capacity) / f64::from(stats.homes) >= 0.79, "filled to 80 %");
         let share = if capacity < 20_000 { 0.03 } else { 0.01 };

@@ -419,9 +419,12 @@ mod tests {
         const MANY: u32 = 1_000_000;
         const AT_ONCE: u32 = 1024;
         let mut wheel = TimerWheel::new(MANY as usize);
-        let (now, due) = (1 << 34, (1 << 34) + 4_700);
+        let now = 1 << 34;
+        let due = (1 << 34) + 4_700;
         (0..MANY).for_each(|timer| wheel.arm(timer, due, now));
-        let (mut steps, mut fired, mut calls) = (0_u64, 0, 0_u64);
+        let mut steps = 0_u64;
+        let mut fired = 0;
+        let mut calls = 0_u64;
         for at in now..=due {
             loop {
                 let turned = wheel.turn(at, AT_ONCE, |_, _| due, |_| fired += 1);

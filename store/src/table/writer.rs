@@ -125,14 +125,15 @@ impl<M: Words> Writer<M> {
     pub(crate) fn put(&mut self, content: &Content) -> Result<u32, TableFull> {
         let hash = self.view.hash(&content.key);
         let found = self.find_hashed(&content.key, hash).map(|(cell, before)| (cell, before.slot));
-        self.put_at((hash, found), content)
+        self.put_at(hash, found, content)
     }
 
     /// Sets the entry of a key after a search, and returns its cell. `found` is the cell and slot
     /// of the existing entry.
     pub(crate) fn put_at(
         &mut self,
-        (hash, found): (u64, Option<(u32, SlotId)>),
+        hash: u64,
+        found: Option<(u32, SlotId)>,
         content: &Content,
     ) -> Result<u32, TableFull> {
         assert!(content.fits(), "kind 0 marks an empty cell, and versions have 48 bits");
@@ -169,7 +170,7 @@ impl<M: Words> Writer<M> {
         let window = self.view.window(home);
         let empty = bytes_equal(window, 0);
         let has_room = empty != 0 && self.entries < self.view.layout.capacity;
-        if !(has_room && self.view.lacks(hash, (home, window))) {
+        if !(has_room && self.view.lacks(hash, home, window)) {
             return None;
         }
         let cell = home + empty.trailing_zeros() / 8;
@@ -462,7 +463,8 @@ impl<M: Words> Writer<M> {
 
     #[inline]
     fn set_tag(&self, cell: u32, tag: u8) {
-        let (word, shift) = (self.view.word(Layout::tag_word(cell)), cell % 8 * 8);
+        let word = self.view.word(Layout::tag_word(cell));
+        let shift = cell % 8 * 8;
         let others = word.load(Ordering::Relaxed) & !(0xff << shift);
         word.store(others | u64::from(tag) << shift, Ordering::Release);
     }

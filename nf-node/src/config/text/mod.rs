@@ -132,7 +132,8 @@ fn with_usual_names<'i>(
             *key.get_mut() = usual.into();
         }
         rename_below(value.get_mut(), text, tables)?;
-        let (name, span) = (key.get_ref().clone(), key.span());
+        let name = key.get_ref().clone();
+        let span = key.span();
         if renamed.insert(key, value).is_some() {
             let message = format!("`{name}` is set twice, once with dashes: remove one");
             return Err(TextError::at(text, span.start, message));

@@ -31,7 +31,8 @@ fn syntax_words(line: &str) -> Option<String> {
         );
     }
     let (key, value) = line.split_once('=')?;
-    let (key, value) = (key.trim(), value.split('#').next()?.trim());
+    let key = key.trim();
+    let value = value.split('#').next()?.trim();
     if value.is_empty() {
         return Some(format!("`{key}` has no value"));
     }
@@ -47,7 +48,8 @@ pub(super) fn of_content(
     document: &DeTable<'_>,
     tables: &[&[Table]],
 ) -> TextError {
-    let (span, said) = (error.span(), error.message());
+    let span = error.span();
+    let said = error.message();
     let path = span.as_ref().and_then(|span| path_at(document, span)).unwrap_or_default();
     let message = if let Some(key) = quoted_after(said, "unknown field ") {
         // The path ends with the key itself.

@@ -27,7 +27,8 @@ fn a_mapping_ends_with_both_entries_and_returns_its_port() {
     let mapping = |to| {
         Mapping { to, pool: PoolId(2), life: Life::Established, remote: Remote::of(&C) }.encode()
     };
-    let (out, back) = (state_key::nat_out(TENANT, 6, A), state_key::nat_in(TENANT, 6, B));
+    let out = state_key::nat_out(TENANT, 6, A);
+    let back = state_key::nat_in(TENANT, 6, B);
     let endpoint = [198, 19, 0, 9, 4, 210];
     let (ends, port) = ending(out, mapping(B));
     let returned = Write::Return { pool: PoolId(2), protocol: 6, endpoint };
@@ -43,8 +44,8 @@ fn a_balanced_flow_ends_with_both_entries_and_a_firewall_flow_ends_alone() {
     let choice = |to| Choice { to, phase: Phase::Plain, epoch: 1 }.encode();
     let there = state_key::balance(TENANT, 17, B, C);
     let back = state_key::balance_reply(TENANT, 17, B, A);
-    let (out, into) =
-        (state_key::hairpin_out(TENANT, 17, A, C), state_key::hairpin_in(TENANT, 17, B, C));
+    let out = state_key::hairpin_out(TENANT, 17, A, C);
+    let into = state_key::hairpin_in(TENANT, 17, B, C);
     for (key, to, partner) in [(there, A, back), (back, C, there), (out, B, into), (into, A, out)] {
         let (ends, port) = ending(key, choice(to));
         assert_eq!(ends.partners[..], [partner]);
@@ -67,8 +68,8 @@ fn a_balanced_flow_ends_with_both_entries_and_a_firewall_flow_ends_alone() {
 #[test]
 fn ending_a_flow_keeps_the_reply_entry_of_a_later_flow() {
     let later = Endpoint { port: 444, ..C };
-    let (one, other) =
-        (state_key::balance(TENANT, 17, B, C), state_key::balance(TENANT, 17, B, later));
+    let one = state_key::balance(TENANT, 17, B, C);
+    let other = state_key::balance(TENANT, 17, B, later);
     let reply = state_key::balance_reply(TENANT, 17, B, A);
     let choice = |to| Choice { to, phase: Phase::Plain, epoch: 1 }.encode();
     let region = Arc::new(Region::anonymous(Table::bytes_for(8).unwrap()).unwrap());

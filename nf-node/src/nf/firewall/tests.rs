@@ -201,7 +201,8 @@ fn tcp_connections_that_never_open_or_are_reset() {
 fn udp_echo_and_icmp_errors_follow_rules_and_state() {
     use DropReason::{IcmpUnrelated, NoState, RuleDenied};
     let open = Some(FlowState::Open);
-    let (there, answer) = ((OUT, udp(H, R)), (IN, udp(R, H)));
+    let there = (OUT, udp(H, R));
+    let answer = (IN, udp(R, H));
     check(
         "UDP: one write a flow",
         &[],
@@ -213,7 +214,8 @@ fn udp_echo_and_icmp_errors_follow_rules_and_state() {
             ((IN, udp("192.0.2.1:81", H)), Err(NoState), None),
         ],
     );
-    let (a, b) = ("10.0.0.1:7", "192.0.2.1:7");
+    let a = "10.0.0.1:7";
+    let b = "192.0.2.1:7";
     check(
         "echo: a request opens, its reply passes, a request the other way is no reply",
         &[],
@@ -251,7 +253,8 @@ fn udp_echo_and_icmp_errors_follow_rules_and_state() {
         &["deny in udp from 192.0.2.0/24"],
         &[(answer, Err(RuleDenied), None), (there, Ok(()), open), (answer, Ok(()), open)],
     );
-    let (six, back) = ("[2001:db8::1]:5", "[2001:db8:f::2]:53");
+    let six = "[2001:db8::1]:5";
+    let back = "[2001:db8:f::2]:53";
     check(
         "IPv6 like IPv4",
         &[],
@@ -267,7 +270,8 @@ fn udp_echo_and_icmp_errors_follow_rules_and_state() {
 fn protocols_without_ports_are_flows_of_two_addresses() {
     use DropReason::{IcmpUnrelated, NoState, RuleDenied};
     let open = Some(FlowState::Open);
-    let (h, r) = ("10.0.0.1:0", "192.0.2.1:0");
+    let h = "10.0.0.1:0";
+    let r = "192.0.2.1:0";
     check(
         "opened from inside",
         &[],
@@ -296,7 +300,8 @@ fn protocols_without_ports_are_flows_of_two_addresses() {
 #[test]
 fn ipsec_over_ipv6_begins_on_either_side_unless_a_rule_forbids_it() {
     use DropReason::{NoState, RuleDenied};
-    let (six, far) = ("[2001:db8::1]:0", "[2001:db8:f::2]:0");
+    let six = "[2001:db8::1]:0";
+    let far = "[2001:db8:f::2]:0";
     let ike = |port: u16| udp("[2001:db8:f::2]:4500", &format!("[2001:db8::1]:{port}"));
     let ipsec =
         [other(50, far, six), other(51, far, six), other(139, far, six), ike(500), ike(4500)];
@@ -467,7 +472,8 @@ proptest! {
         let mut store = TestStore::new(&chain);
         let mut model = Model::default();
         for (kind, outbound, port, flags) in events {
-            let (mut host, mut remote) = (Endpoint::v4([10, 0, 0, 1], OPEN_PORT + port), end(R));
+            let mut host = Endpoint::v4([10, 0, 0, 1], OPEN_PORT + port);
+            let mut remote = end(R);
             if kind == 3 {
                 (host.port, remote.port) = (0, 0);
             }

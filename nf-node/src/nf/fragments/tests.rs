@@ -170,7 +170,8 @@ fn fragments_pass_unless_they_contradict_others_of_their_datagram() {
 /// Checks bad input 19: a second first fragment with another header.
 #[test]
 fn a_first_fragment_with_other_ports_invalidates_its_datagram() {
-    let (one, mut place) = (datagram(1), Place::default());
+    let one = datagram(1);
+    let mut place = Place::default();
     let first = piece(0, 10, false);
     assert!(matches!(place.send(&one, &first, (1000, 53)), Some(Ok(_))));
     let overlap = Some(Err(DropReason::FragmentOverlap));
@@ -389,7 +390,8 @@ proptest! {
     #[test]
     fn forwarded_fragments_can_be_reassembled_in_one_way_only(pieces in any_pieces()) {
         let mut place = Place::default();
-        let (mut passed, mut is_over): (Vec<Piece>, bool) = (vec![], false);
+        let mut passed: Vec<Piece> = vec![];
+        let mut is_over: bool = false;
         for piece in &pieces {
             let share = |a: &Piece, b: &Piece| a.from < b.to() && b.from < a.to();
             let beyond = |a: &Piece, b: &Piece| a.is_last && b.end_bytes() > a.end_bytes();

@@ -41,10 +41,12 @@ fn clients_inside_reach_a_service_and_are_answered_by_it() {
         let mut store = TestStore::new(&chain);
         for client in [CLIENT, "10.0.0.2:5000", "10.0.1.1:5000", "10.0.1.1:8080"] {
             let asked = send_round(&mut store, &chain, &tcp(SYN, client, SERVICE)).unwrap();
-            let (source, backend) = (asked.source, asked.destination);
+            let source = asked.source;
+            let backend = asked.destination;
             assert_eq!(source.address, end(SERVICE).address, "{order:?}");
             assert!(source.port >= PORT_MIN && backend.port == 8080, "{asked}");
-            let (source, backend) = (source.to_string(), backend.to_string());
+            let source = source.to_string();
+            let backend = backend.to_string();
             for answer in [tcp(SYN_ACK, &backend, &source), error(6, &backend, &source)] {
                 let answered = send_round(&mut store, &chain, &answer).unwrap();
                 assert_eq!(answered, tcp(ACK, SERVICE, client).tuple, "{order:?}");
@@ -97,7 +99,8 @@ fn a_source_is_held_as_long_as_its_connection() {
     let chain = chain(&["load-balancer"]);
     let mut store = TestStore::new(&chain);
     let asked = send_round(&mut store, &chain, &tcp(SYN, CLIENT, SERVICE)).unwrap();
-    let (source, backend) = (asked.source.to_string(), asked.destination.to_string());
+    let source = asked.source.to_string();
+    let backend = asked.destination.to_string();
     let keys = [
         state_key::hairpin_out(TenantId(0), 6, end(CLIENT), end(SERVICE)),
         state_key::hairpin_in(TenantId(0), 6, asked.source, end(SERVICE)),
@@ -134,7 +137,9 @@ fn ports_are_drawn_anew_each_time_and_never_one_of_a_service() {
 
 #[test]
 fn entries_are_explained() {
-    let (client, service, source) = (end(CLIENT), end(SERVICE), end("203.0.113.80:2000"));
+    let client = end(CLIENT);
+    let service = end(SERVICE);
+    let source = end("203.0.113.80:2000");
     let value = |to| Choice { to, phase: Phase::Plain, epoch: 0 }.encode();
     let out = state_key::hairpin_out(TenantId(0), 6, client, service);
     let said = describe(&out, Some(&value(source)));

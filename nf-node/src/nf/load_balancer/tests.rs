@@ -48,10 +48,8 @@ fn the_first_packet_chooses_and_both_directions_follow() {
     let (sent, changes) = store.send(&chain, Side::Outside, &tcp(SYN, CLIENT, VIRTUAL));
     let backend = sent.unwrap().destination;
     assert_eq!(sent.unwrap().source, end(CLIENT), "the client's address is kept");
-    let (there, back) = (
-        state_key::balance(TenantId(0), 6, end(CLIENT), end(VIRTUAL)),
-        state_key::balance_reply(TenantId(0), 6, end(CLIENT), backend),
-    );
+    let there = state_key::balance(TenantId(0), 6, end(CLIENT), end(VIRTUAL));
+    let back = state_key::balance_reply(TenantId(0), 6, end(CLIENT), backend);
     assert_eq!(changes.conditions[..], [Condition::Absent(there)]);
     let put = |key, to| Write::Put {
         key,
@@ -79,7 +77,8 @@ fn a_node_with_older_settings_translates_the_answers_of_a_new_backend() {
         all.firewall.as_mut().unwrap().rule_epoch = epoch;
         Chain::new(&all, 16).unwrap()
     };
-    let (old, new) = (with_firewall(&[(1, 1)], 1), with_firewall(&[(2, 1)], 2));
+    let old = with_firewall(&[(1, 1)], 1);
+    let new = with_firewall(&[(2, 1)], 2);
     let mut store = TestStore::new(&new);
     let sent = store.send(&new, Side::Outside, &tcp(SYN, CLIENT, VIRTUAL)).0;
     let answer = tcp(SYN_ACK, &sent.unwrap().destination.to_string(), CLIENT);
@@ -90,12 +89,14 @@ fn a_node_with_older_settings_translates_the_answers_of_a_new_backend() {
 #[test]
 fn packets_are_translated_by_service_and_backend_or_pass_unchanged() {
     use DropReason::{IcmpUnrelated, TcpMidstream};
-    let (inside, outside) = (Side::Inside, Side::Outside);
+    let inside = Side::Inside;
+    let outside = Side::Outside;
     // B is the flow's backend.
     type Row = (&'static str, Side, Parsed, Result<(&'static str, &'static str), DropReason>);
     let chain = chain(&[(1, 1)], 0);
     let backend = "10.0.1.1:8080";
-    let (other, plain) = ("192.0.2.9:1", "203.0.113.80:81");
+    let other = "192.0.2.9:1";
+    let plain = "203.0.113.80:81";
     let rows: [Row; 12] = [
         ("a segment of the flow", outside, tcp(ACK, CLIENT, VIRTUAL), Ok((CLIENT, backend))),
         ("a reset of no flow", outside, tcp(RST, other, VIRTUAL), Err(TcpMidstream)),
@@ -134,9 +135,12 @@ fn packets_are_translated_by_service_and_backend_or_pass_unchanged() {
 /// Checks RFC 5382 REQ-5, and that forged clients do not fill the table for hours.
 #[test]
 fn a_connection_has_the_long_lifetime_while_its_backend_uses_it() {
-    let (all, drained) = (chain(&[(1, 1)], 1), chain(&[(1, 0), (2, 1)], 2));
-    let (first, second) = ("10.0.1.1:8080", "10.0.1.2:8080");
-    let (client, backend) = (Side::Outside, Side::Inside);
+    let all = chain(&[(1, 1)], 1);
+    let drained = chain(&[(1, 0), (2, 1)], 2);
+    let first = "10.0.1.1:8080";
+    let second = "10.0.1.2:8080";
+    let client = Side::Outside;
+    let backend = Side::Inside;
     let there = |flags| (client, tcp(flags, CLIENT, VIRTUAL));
     let back = |flags| (backend, tcp(flags, first, CLIENT));
     let mut store = TestStore::new(&all);
@@ -183,7 +187,8 @@ fn a_segment_from_the_middle_selects_the_same_backend_as_a_syn() {
     let chain = chain(&[(1, 1), (2, 1), (3, 1), (4, 1)], 0);
     for port in 1..50 {
         let client = format!("192.0.2.1:{port}");
-        let (mut one, mut other) = (TestStore::new(&chain), TestStore::new(&chain));
+        let mut one = TestStore::new(&chain);
+        let mut other = TestStore::new(&chain);
         assert_eq!(
             send(&mut one, &chain, &tcp(SYN, &client, VIRTUAL)),
             send(&mut other, &chain, &tcp(ACK, &client, VIRTUAL)),
@@ -193,7 +198,9 @@ fn a_segment_from_the_middle_selects_the_same_backend_as_a_syn() {
 
 #[test]
 fn without_backends_only_flows_with_an_entry_pass() {
-    let (all, drained, none) = (chain(&[(1, 1)], 0), chain(&[(1, 0)], 1), chain(&[], 2));
+    let all = chain(&[(1, 1)], 0);
+    let drained = chain(&[(1, 0)], 1);
+    let none = chain(&[], 2);
     let mut store = TestStore::new(&all);
     let packet = tcp(SYN, CLIENT, VIRTUAL);
     assert_eq!(send(&mut store, &none, &packet), Err(DropReason::NoBackend));
@@ -206,7 +213,8 @@ fn without_backends_only_flows_with_an_entry_pass() {
 
 #[test]
 fn only_flows_of_a_removed_backend_move_and_an_older_node_accepts_the_new_choice() {
-    let (old, new) = (chain(&[(1, 1), (2, 1)], 1), chain(&[(3, 1), (2, 1)], 2));
+    let old = chain(&[(1, 1), (2, 1)], 1);
+    let new = chain(&[(3, 1), (2, 1)], 2);
     let mut store = TestStore::new(&old);
     let mut moved = 0;
     for port in 1..200 {
@@ -229,7 +237,8 @@ fn only_flows_of_a_removed_backend_move_and_an_older_node_accepts_the_new_choice
 
 #[test]
 fn a_new_choice_requires_the_version_of_the_old_one() {
-    let (old, new) = (chain(&[(1, 1)], 1), chain(&[(2, 1)], 2));
+    let old = chain(&[(1, 1)], 1);
+    let new = chain(&[(2, 1)], 2);
     let mut store = TestStore::new(&old);
     let packet = tcp(ACK, CLIENT, VIRTUAL);
     send(&mut store, &old, &packet).unwrap();
@@ -253,7 +262,10 @@ fn invalid_services_are_refused() {
         let balancing = Balancing { table_size, ..Balancing::default() };
         LoadBalancer::new(services, balancing).map(|_| ()).map_err(|error| error.to_string())
     };
-    let (v1, v2, b1, b2) = (VIRTUAL, "203.0.113.81:80", "10.0.1.1:8080", "10.0.1.2:8080");
+    let v1 = VIRTUAL;
+    let v2 = "203.0.113.81:80";
+    let b1 = "10.0.1.1:8080";
+    let b2 = "10.0.1.2:8080";
     let rows = [
         (vec![service(v1, &[b1]), service(v2, &[b2])], 1009, Ok(())),
         (vec![service(v1, &[b1])], 1010, Err("`table_size` is 1010")),

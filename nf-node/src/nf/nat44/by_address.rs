@@ -24,7 +24,7 @@ use crate::nf::{Changes, Packet};
 use crate::verdict::DropReason;
 use nearstate_placement::protocol::Named;
 use nearstate_placement::{FlowTuple, Side, Steering};
-use nearstate_store::pool_spec::BLOCKS_PER_ADDRESS;
+use nearstate_store::pools::spec::BLOCKS_PER_ADDRESS;
 use nearstate_store::{Condition, Endpoint, Fill, Key, TenantId, Value, Write};
 
 /// External addresses that a host may find taken before it is refused.
@@ -88,7 +88,8 @@ impl Candidate {
     /// Requests the mapping.
     pub fn ask(&self, changes: &mut Changes) {
         let Self { out, back, ttl_s } = *self;
-        let ((_, inside), (_, external)) = (out.ends(), back.ends());
+        let (_, inside) = out.ends();
+        let (_, external) = back.ends();
         for (key, to) in [(out, external), (back, inside)] {
             let value = Choice { to, phase: Phase::Plain, epoch: 0 }.encode();
             changes.conditions.push(Condition::Absent(key));
@@ -102,11 +103,12 @@ impl Candidate {
 pub(crate) fn candidate(
     nat: &Nat44,
     steering: &Steering,
-    (tenant, tuple): (TenantId, &FlowTuple),
+    tenant: TenantId,
+    tuple: &FlowTuple,
     number: usize,
 ) -> Option<Candidate> {
     let addresses = nat.rows().flat_map(|row| row.addresses().iter().map(move |one| (row, *one)));
-    let home = home(nat, steering, (tenant, tuple));
+    let home = home(nat, steering, tenant, tuple);
     let in_order = addresses.clone().skip(home).chain(addresses.take(home));
     let mut open = in_order.filter(|(row, address)| row.is_open(*address)).take(ADDRESSES_TRIED);
     let external = Endpoint::v4(open.nth(number)?.1.octets(), 0);
@@ -120,7 +122,7 @@ pub(crate) fn candidate(
 
 /// Returns the index in the first row of the address that a host's ports are on. If the host's slot
 /// has ports of several addresses, it is one of these.
-fn home(nat: &Nat44, steering: &Steering, (tenant, tuple): (TenantId, &FlowTuple)) -> usize {
+fn home(nat: &Nat44, steering: &Steering, tenant: TenantId, tuple: &FlowTuple) -> usize {
     // The host's flows with ports have the same slot.
     let slot = steering.slot(tenant, Side::Inside, &FlowTuple { protocol: 17, ..*tuple });
     let blocks = nat.pool.blocks_of(slot);
@@ -129,8 +131,10 @@ fn home(nat: &Nat44, steering: &Steering, (tenant, tuple): (TenantId, &FlowTuple
 
 /// Describes an entry of such a mapping, or its absence, to operators.
 pub(crate) fn describe(key: &Key, value: Option<&Value>) -> String {
-    let (protocol, (remote, own)) = (Named(key.protocol()), key.ends());
-    let (remote, own) = (remote.address, own.address);
+    let protocol = Named(key.protocol());
+    let (remote, own) = key.ends();
+    let remote = remote.address;
+    let own = own.address;
     let to = value.map(|value| Choice::decode(value).to.address);
     match (KeyKind::of(key) == Some(KeyKind::Balance), to) {
         (true, Some(inside)) => format!("{protocol} from {remote} to {own} goes to {inside}"),

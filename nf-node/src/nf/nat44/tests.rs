@@ -105,7 +105,8 @@ fn check(rows: &[Row]) {
             "Z" => external[2].to_string(),
             text => text.replace(":Z", &format!(":{}", external[2].port)),
         };
-        let (from, to) = (fill(from), fill(to));
+        let from = fill(from);
+        let to = fill(to);
         let packet = match *kind {
             Kind::Tcp(flags) => tcp(flags, &from, &to),
             Kind::Udp => udp(&from, &to),
@@ -129,8 +130,10 @@ fn check(rows: &[Row]) {
 fn tcp_and_udp_packets_at_a_nat_with_mappings() {
     use DropReason::{NatSource, NoMapping, TcpMidstream};
     use Kind::{Tcp, Udp};
-    let (other, free) = ("198.51.100.9:443", "10.0.0.1:1001");
-    let (six, six_too) = ("[2001:db8::1]:5", "[2001:db8::2]:6");
+    let other = "198.51.100.9:443";
+    let free = "10.0.0.1:1001";
+    let six = "[2001:db8::1]:5";
+    let six_too = "[2001:db8::2]:6";
     check(&[
         ("another destination, the same mapping (4787-1)", OUT, (Udp, H, other), Ok(("Y", other))),
         ("an answer comes back to the inside", IN, (Tcp(0x12), WEB, "X"), Ok((WEB, H))),
@@ -151,7 +154,9 @@ fn tcp_and_udp_packets_at_a_nat_with_mappings() {
 fn icmp_packets_at_a_nat_with_mappings() {
     use DropReason::{IcmpUnrelated, NoMapping};
     use Kind::{Error, Query, Reply};
-    let (far, near, back) = ("203.0.113.1:77", "192.0.2.1:77", "192.0.2.1:Z");
+    let far = "203.0.113.1:77";
+    let near = "192.0.2.1:77";
+    let back = "192.0.2.1:Z";
     let free = "10.0.0.1:1001";
     check(&[
         (
@@ -222,7 +227,8 @@ fn udp_and_echo_mappings_have_their_lifetimes_and_inbound_entries_have_none() {
 #[test]
 fn a_mapping_is_decoded_as_it_was_encoded() {
     let remote = Remote::of(&end("192.0.2.1:80"));
-    let (to, pool) = (end("198.19.0.7:4321"), PoolId(9));
+    let to = end("198.19.0.7:4321");
+    let pool = PoolId(9);
     let mapping = Mapping { to, pool, life: Life::Opening, remote };
     assert_eq!(Mapping::decode(&mapping.encode()), mapping);
     let bytes = mapping.encode().to_bytes();
@@ -239,7 +245,9 @@ fn a_mapping_is_decoded_as_it_was_encoded() {
 
 #[test]
 fn entries_of_mappings_are_described() {
-    let (to, pool, remote) = (end("198.19.0.7:4321"), PoolId(0), Remote::default());
+    let to = end("198.19.0.7:4321");
+    let pool = PoolId(0);
+    let remote = Remote::default();
     let value = Mapping { to, pool, life: Life::Established, remote }.encode();
     let entry = Entry { value, version: Version(1), slot: SlotId(0) };
     let out = state_key::nat_out(TenantId(0), 6, end("10.0.0.1:99"));

@@ -70,7 +70,8 @@ fn check(chain: &Chain, rows: &[Row]) {
             "Z" => external[2].to_string(),
             text => text.replace(":Z", &format!(":{}", external[2].port)),
         };
-        let (from, to) = (fill(from), fill(to));
+        let from = fill(from);
+        let to = fill(to);
         let packet = match *kind {
             Kind::Tcp(flags) => tcp(flags, &from, &to),
             Kind::Udp => udp(&from, &to),
@@ -95,7 +96,8 @@ fn check(chain: &Chain, rows: &[Row]) {
 fn tcp_and_udp_packets_at_a_nat64_with_mappings() {
     use DropReason::{NoMapping, TcpMidstream};
     use Kind::{Tcp, Udp};
-    let (other, other6) = ("198.51.100.9:443", "[2001:db8:64::198.51.100.9]:443");
+    let other = "198.51.100.9:443";
+    let other6 = "[2001:db8:64::198.51.100.9]:443";
     let free = "[2001:db8::1]:1001";
     check(
         &with(""),
@@ -128,8 +130,10 @@ fn tcp_and_udp_packets_at_a_nat64_with_mappings() {
 fn echo_and_errors_are_icmp_outside_and_icmpv6_inside() {
     use DropReason::{IcmpUnrelated, NoMapping};
     use Kind::{Error, Query, Reply};
-    let (far, near) = ("[2001:db8:64::203.0.113.1]:77", "[2001:db8:64::192.0.2.1]:77");
-    let (back, free) = ("192.0.2.1:Z", "[2001:db8::1]:1001");
+    let far = "[2001:db8:64::203.0.113.1]:77";
+    let near = "[2001:db8:64::192.0.2.1]:77";
+    let back = "192.0.2.1:Z";
+    let free = "[2001:db8::1]:1001";
     check(
         &with(""),
         &[
@@ -158,7 +162,9 @@ fn echo_and_errors_are_icmp_outside_and_icmpv6_inside() {
 fn packets_without_the_prefix_pass_and_invalid_addresses_are_refused() {
     use DropReason::{MartianAddress, NatSource, NoMapping};
     use Kind::{Query, Tcp, Udp};
-    let (six, six_too, web44) = ("[2001:db8::1]:5", "[2001:db8::2]:6", "10.0.0.1:1000");
+    let six = "[2001:db8::1]:5";
+    let six_too = "[2001:db8::2]:6";
+    let web44 = "10.0.0.1:1000";
     check(
         &with(""),
         &[
@@ -220,7 +226,8 @@ fn network_specific_prefixes_of_all_lengths_are_supported() {
         config.nat64.as_mut().unwrap().prefix = prefix.parse().unwrap();
         let chain = Chain::new(&config, SLOTS).unwrap();
         let mut store = TestStore::new(&chain);
-        let (host, six) = ("[2001:dba::1]:1000", format!("[{address}]:53"));
+        let host = "[2001:dba::1]:1000";
+        let six = format!("[{address}]:53");
         let sent = store.send(&chain, OUT, &udp(host, &six)).0.unwrap();
         assert_eq!(sent.destination, end("192.0.2.33:53"), "{prefix}");
         let answer = udp("192.0.2.33:53", &sent.source.to_string());
@@ -282,7 +289,8 @@ fn hosts_behind_a_nat64_reach_each_other_by_external_endpoints() {
 /// Checks R6146-3.5.1.1 (configurable filtering). VPP has no case for it.
 #[test]
 fn the_configured_filtering_applies_to_hosts_behind_a_nat64() {
-    let (same, other) = ("192.0.2.1:9", "198.51.100.9:80");
+    let same = "192.0.2.1:9";
+    let other = "198.51.100.9:80";
     let rows = [
         ("endpoint-independent", [true, true, true]),
         ("address-dependent", [true, true, false]),

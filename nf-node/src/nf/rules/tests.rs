@@ -94,7 +94,8 @@ fn the_first_rule_that_matches_decides() {
         "allow in proto 132",
     ])
     .unwrap();
-    let (inside, outside) = (Side::Inside, Side::Outside);
+    let inside = Side::Inside;
+    let outside = Side::Outside;
     use Action::{Allow, Deny};
     let rows = [
         (inside, tuple(6, "10.0.0.1:999", "192.0.2.9:25"), Some(Deny)),

@@ -2,9 +2,9 @@
 
 use super::*;
 use crate::packet::cutter::cut;
+use crate::packet::headers::ipv4::Ipv4Packet;
+use crate::packet::headers::tcp::flags;
 use crate::packet::integers::set_u16;
-use crate::packet::ipv4::Ipv4Packet;
-use crate::packet::tcp::flags;
 use crate::packet::{PacketBuilder, parse};
 use nearstate_store::Address;
 
@@ -93,7 +93,10 @@ type Row = (&'static str, Vec<u8>, DropReason);
 /// Bad inputs 17, 18, 20, 22 and 28.
 #[test]
 fn invalid_fragments_are_refused_with_a_reason() {
-    let (a, b, c, d) = (v4(1, 1000), v4(2, 53), v6(1, 1000), v6(2, 53));
+    let a = v4(1, 1000);
+    let b = v4(2, 53);
+    let c = v6(1, 1000);
+    let d = v6(2, 53);
     let tcp = |a, b| PacketBuilder::tcp(a, b).flags(flags::SYN).payload(&[7; 64]).build();
     let optional = PacketBuilder::tcp(a, b).tcp_options(&[1; 8]).payload(&[7; 64]).build();
     let error = PacketBuilder::icmp_error(b, (3, 1), &udp(a, b)).build();

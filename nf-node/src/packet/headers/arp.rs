@@ -1,6 +1,6 @@
 //! ARP between IPv4 and Ethernet (RFC 826).
 
-use crate::packet::ethernet::MacAddress;
+use crate::packet::headers::ethernet::MacAddress;
 use crate::packet::integers::{get_array, get_u16, set_u16};
 use core::fmt;
 use core::net::Ipv4Addr;

@@ -1,7 +1,7 @@
 //! ICMP messages (RFC 792).
 
 use crate::packet::checksum::Sum;
-use crate::packet::icmp_message::Message;
+use crate::packet::headers::icmp_message::Message;
 use core::fmt;
 
 /// Type of an echo reply.
@@ -47,7 +47,8 @@ impl<T: AsRef<[u8]> + AsMut<[u8]>> IcmpMessage<T> {
 
 impl<T: AsRef<[u8]>> fmt::Display for IcmpMessage<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (kind, code) = (self.kind(), self.code());
+        let kind = self.kind();
+        let code = self.code();
         match kind {
             ECHO_REQUEST | ECHO_REPLY => {
                 let what = if kind == ECHO_REQUEST { "request" } else { "reply" };

@@ -1,7 +1,7 @@
 //! ICMPv6 messages (RFC 4443). They have the format of ICMP and other types. The checksum also
 //! covers a pseudo header, so the caller, which knows the addresses, computes it.
 
-use crate::packet::icmp_message::Message;
+use crate::packet::headers::icmp_message::Message;
 use core::fmt;
 
 /// Type of the error "destination unreachable".
@@ -33,7 +33,8 @@ pub type Icmpv6Message<T> = Message<T, Icmpv6>;
 
 impl<T: AsRef<[u8]>> fmt::Display for Icmpv6Message<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (kind, code) = (self.kind(), self.code());
+        let kind = self.kind();
+        let code = self.code();
         match kind {
             ECHO_REQUEST | ECHO_REPLY => {
                 let what = if kind == ECHO_REQUEST { "request" } else { "reply" };

@@ -115,7 +115,8 @@ impl<'a> Extensions<'a> {
         if !matches!(self.next, HOP_BY_HOP | ROUTING | FRAGMENT | DESTINATION_OPTIONS) {
             return Ok(None);
         }
-        let (kind, at) = (self.next, self.at);
+        let kind = self.next;
+        let at = self.at;
         let wrong = DropReason::BadExtensionHeader;
         let head = self.packet.get(at..at + FRAGMENT_BYTES).ok_or(wrong)?;
         let length = match kind {

@@ -5,7 +5,7 @@
 //! IPv6 header.
 
 use crate::packet::checksum::pseudo_header;
-use crate::packet::ipv6::{self, HEADER_BYTES, Ipv6Packet};
+use crate::packet::headers::ipv6::{self, HEADER_BYTES, Ipv6Packet};
 use core::net::Ipv6Addr;
 
 // The name of earlier releases.
@@ -82,7 +82,8 @@ pub fn write_report(
         place[0] = reason as u8;
         place[4..].copy_from_slice(&group.octets());
     }
-    let (from, to) = (from.octets(), REPORTS_TO.octets());
+    let from = from.octets();
+    let to = REPORTS_TO.octets();
     let sum = pseudo_header(&from, &to, ipv6::PROTOCOL_ICMPV6, message.len()).bytes(message);
     message[2..4].copy_from_slice(&sum.checksum().to_be_bytes());
     HEADER_BYTES + payload
@@ -109,7 +110,8 @@ mod tests {
             (&message[12..28], &message[32..]),
             (&groups[0].octets()[..], &groups[1].octets()[..])
         );
-        let (from, to) = (packet.source().octets(), packet.destination().octets());
+        let from = packet.source().octets();
+        let to = packet.destination().octets();
         assert!(pseudo_header(&from, &to, 58, message.len()).bytes(message).is_valid());
         let many = [groups[0]; GROUPS_MAX + 1];
         assert!(write_report(&mut [0; 1280], FROM, &many, ReportReason::Asked) <= 1280);

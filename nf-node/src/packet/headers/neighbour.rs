@@ -3,10 +3,10 @@
 //! Solicitations and advertisements have the same format: a target, and the sender's Ethernet
 //! address as an option. Their ICMPv6 checksum covers the IP addresses, so the caller computes it.
 
-use crate::packet::ethernet::MacAddress;
-use crate::packet::icmp_message;
+use crate::packet::headers::ethernet::MacAddress;
+use crate::packet::headers::icmp_message;
+use crate::packet::headers::ipv6::HEADER_BYTES as IP_BYTES;
 use crate::packet::integers::get_array;
-use crate::packet::ipv6::HEADER_BYTES as IP_BYTES;
 use core::net::Ipv6Addr;
 
 /// Type of a solicitation, which asks for the Ethernet address of the target.

@@ -18,11 +18,11 @@
 
 use crate::frame::{FRAME_BYTES, Frame};
 use crate::packet::checksum::pseudo_header;
+use crate::packet::headers::ipv4::{self, Ipv4Packet};
+use crate::packet::headers::ipv6::{self, Ipv6Packet};
+use crate::packet::headers::udp::{self, UdpDatagram};
 use crate::packet::integers::{get_array, get_u16, get_u32, set_u16, set_u32};
-use crate::packet::ipv4::{self, Ipv4Packet};
-use crate::packet::ipv6::{self, Ipv6Packet};
 use crate::packet::parsed::{IpVersion, Parsed};
-use crate::packet::udp::{self, UdpDatagram};
 use nearstate_store::{Address, Endpoint};
 
 // The names of earlier releases.
@@ -312,7 +312,8 @@ pub fn respond(frame: &mut Frame, parsed: &Parsed, response: (u32, Reply)) {
     frame.len = (message_at + length) as u16;
     let (headers, message) = frame.as_mut_slice()[ip..].split_at_mut(header + udp::HEADER_BYTES);
     headers.fill(0);
-    let (source, destination) = (parsed.tuple.destination, parsed.tuple.source);
+    let source = parsed.tuple.destination;
+    let destination = parsed.tuple.source;
     let bytes = udp::HEADER_BYTES + message.len();
     let (ip_header, udp_header) = headers.split_at_mut(header);
     match (source.ipv4(), destination.ipv4()) {

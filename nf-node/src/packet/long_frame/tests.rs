@@ -9,12 +9,18 @@ use proptest::prelude::*;
 const STAMP: [u8; 12] = [1, 1, 8, 10, 1, 2, 3, 4, 5, 6, 7, 8];
 
 /// Returns TCP segments of one flow that follow each other, with payloads of these lengths.
-fn segments(is_v6: bool, first: (u32, u16), lengths: &[usize], last_flags: u8) -> Vec<Vec<u8>> {
+fn segments(
+    is_v6: bool,
+    mut sequence: u32,
+    mut ident: u16,
+    lengths: &[usize],
+    last_flags: u8,
+) -> Vec<Vec<u8>> {
     let end = |last: u8, port| match is_v6 {
         true => Endpoint { address: Address::from_octets([0x20 + last; 16]), port },
         false => Endpoint::v4([10, 0, 0, last], port),
     };
-    let (mut sequence, mut ident) = first;
+
     let segment = |(number, length): (usize, &usize)| {
         let payload: Vec<u8> = (0..*length).map(|at| (at * 7 + number) as u8).collect();
         let flags = if number + 1 == lengths.len() { last_flags } else { flags::ACK };
@@ -52,7 +58,8 @@ fn merge(segments: &[Vec<u8>], pool: &mut FramePool) -> (Frame, usize) {
 }
 
 fn cut(head: &Frame, pool: &mut FramePool) -> Vec<Vec<u8>> {
-    let (mut split, mut frame) = (Split::of(head, pool).expect("it has a tail"), Frame::new());
+    let mut split = Split::of(head, pool).expect("it has a tail");
+    let mut frame = Frame::new();
     let mut segments = vec![];
     while !split.is_at_last() {
         split.cut(&mut frame);
@@ -67,13 +74,14 @@ proptest! {
     #[test]
     fn merged_segments_are_cut_into_the_same_segments(
         is_v6: bool,
-        first: (u32, u16),
+        sequence: u32,
+        ident: u16,
         (size, count, last) in (1..1400_usize, 1..40_usize, 0..1400_usize),
         pushes: bool,
     ) {
         let lengths = [vec![size; count], vec![1 + last % size]].concat();
         let last_flags = if pushes { flags::ACK | flags::PSH } else { flags::ACK };
-        let sent = segments(is_v6, first, &lengths, last_flags);
+        let sent = segments(is_v6, sequence, ident, &lengths, last_flags);
         let mut pool = FramePool::new(1).with_tails(1);
         let (head, merged) = merge(&sent, &mut pool);
         prop_assert_eq!(merged, sent.len());
@@ -84,9 +92,10 @@ proptest! {
     /// Cutting would undo the difference.
     #[test]
     fn a_segment_with_any_other_header_bit_is_not_merged(is_v6: bool, bit in 0..86 * 8_usize) {
-        let mut sent = segments(is_v6, (1, 1), &[500; 3], flags::ACK);
+        let mut sent = segments(is_v6, 1, 1, &[500; 3], flags::ACK);
         let run = Run::begin(&sent[0]).unwrap();
-        let (at, mask) = (bit / 8 % run.header_bytes, 1 << (bit % 8));
+        let at = bit / 8 % run.header_bytes;
+        let mask = 1 << (bit % 8);
         let in_tcp = at.wrapping_sub(run.transport);
         // The caller verifies the checksum, and the last segment may push.
         let checksum = tcp::field::CHECKSUM..tcp::field::CHECKSUM + 2;
@@ -100,7 +109,7 @@ proptest! {
 #[test]
 fn a_run_ends_at_the_limits_of_a_long_frame() {
     let merged = |lengths: &[usize]| {
-        let sent = segments(false, (1, 1), lengths, flags::ACK);
+        let sent = segments(false, 1, 1, lengths, flags::ACK);
         merge(&sent, &mut FramePool::new(1).with_tails(1)).1
     };
     assert_eq!(merged(&[100; 70]), SEGMENTS_MAX);
@@ -109,6 +118,6 @@ fn a_run_ends_at_the_limits_of_a_long_frame() {
     assert_eq!(merged(&[100, 101]), 1, "no segment is longer than the first");
     assert_eq!(merged(&[100, 0]), 1, "an acknowledgement stays separate");
     for flags in [flags::ACK | flags::FIN, flags::ACK | flags::PSH, flags::SYN] {
-        assert!(Run::begin(&segments(false, (1, 1), &[100], flags)[0]).is_none(), "{flags}");
+        assert!(Run::begin(&segments(false, 1, 1, &[100], flags)[0]).is_none(), "{flags}");
     }
 }

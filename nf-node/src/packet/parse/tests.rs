@@ -3,7 +3,7 @@
 use super::*;
 use crate::packet::PacketBuilder;
 use crate::packet::builder::{DESTINATION_MAC, SOURCE_MAC};
-use crate::packet::tcp::flags;
+use crate::packet::headers::tcp::flags;
 use crate::port::capture::CaptureReader;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -398,8 +398,9 @@ fn a_packet_truncated_at_any_byte_is_refused() {
 
 /// Checks what every accepted packet must satisfy.
 fn assert_consistent(frame: &[u8], parsed: &Parsed) {
-    let (ip, at, end) =
-        (usize::from(parsed.ip), usize::from(parsed.transport_at), usize::from(parsed.end));
+    let ip = usize::from(parsed.ip);
+    let at = usize::from(parsed.transport_at);
+    let end = usize::from(parsed.end);
     assert!(ip < at && at + 8 <= end && end <= frame.len());
     assert_ne!(parsed.tuple.source, parsed.tuple.destination);
     let is_v4 = parsed.version == IpVersion::V4;
@@ -460,14 +461,16 @@ fn is_martian(frame: &[u8]) -> bool {
     let (ether_type, ip) = ethernet::network_header(frame).unwrap();
     if ether_type == ethernet::TYPE_IPV4 {
         let packet = Ipv4Packet::new_unchecked(&frame[ip..]);
-        let (source, destination) = (packet.source(), packet.destination());
+        let source = packet.source();
+        let destination = packet.destination();
         let reserved = |first: u8| first == 0 || first >= 240;
         return source == destination
             || source.is_multicast()
             || [source, destination].iter().any(|a| a.is_loopback() || reserved(a.octets()[0]));
     }
     let packet = Ipv6Packet::new_unchecked(&frame[ip..]);
-    let (source, destination) = (packet.source(), packet.destination());
+    let source = packet.source();
+    let destination = packet.destination();
     source == destination
         || source.is_multicast()
         || [source, destination]
@@ -479,7 +482,8 @@ fn is_martian(frame: &[u8]) -> bool {
 /// Returns `None` if there are no captures.
 fn survey(name: &str) -> Option<(u64, BTreeMap<DropReason, u64>)> {
     let path = nearstate_test_needs::capture(name)?;
-    let (mut passed, mut refused) = (0, BTreeMap::new());
+    let mut passed = 0;
+    let mut refused = BTreeMap::new();
     for packet in CaptureReader::open(&path).unwrap() {
         let packet = packet.unwrap();
         match parse(&packet.bytes) {

@@ -9,11 +9,12 @@ use super::{
     Change, Place, move_transport, packet_to_v4, packet_to_v6, read_v4, read_v6, write_v4, write_v6,
 };
 use crate::packet::checksum::{Sum, pseudo_header};
+use crate::packet::ends::Ends;
+use crate::packet::headers::{icmp_message, ipv4, ipv6};
 use crate::packet::icmp_translation::{
     Head, MTU_MIN, error_to_v4, error_to_v6, quoted_before_extension,
 };
 use crate::packet::integers::{get_u16, get_u32, set_u16, set_u32};
-use crate::packet::{icmp_message, ipv4, ipv6};
 use crate::verdict::DropReason;
 use core::net::{Ipv4Addr, Ipv6Addr};
 
@@ -35,7 +36,7 @@ impl IcmpError {
     pub(super) fn translate_to_v4(
         self,
         buffer: &mut [u8],
-        ends: (Ipv4Addr, Ipv4Addr),
+        ends: Ends<Ipv4Addr>,
         change: Change,
     ) -> Result<Place, DropReason> {
         let Self { outer, quote } = self;
@@ -43,7 +44,7 @@ impl IcmpError {
         let new_head = error_to_v4(head).ok_or(DropReason::NoTranslation)?;
         let mut fields = read_v6(buffer, outer);
         let quote = without_extension(quote, false, head);
-        let quote = packet_to_v4(buffer, quote, (ends.1, ends.0), change);
+        let quote = packet_to_v4(buffer, quote, ends.reversed(), change);
         let place = move_transport(buffer, Place { end: quote.end, ..outer }, ipv4::HEADER_BYTES)?;
         let message = &mut buffer[place.transport..place.end];
         write_head(message, new_head);
@@ -59,7 +60,7 @@ impl IcmpError {
     pub(super) fn translate_to_v6(
         self,
         buffer: &mut [u8],
-        ends: (Ipv6Addr, Ipv6Addr),
+        ends: Ends<Ipv6Addr>,
         from: Ipv6Addr,
         change: Change,
     ) -> Result<Place, DropReason> {
@@ -71,16 +72,17 @@ impl IcmpError {
         let quote = without_extension(quote, true, head);
         let most = QUOTE_MAX - read_v4(buffer, quote).header_v6_bytes();
         let quote = Place { end: quote.end.min(quote.transport + most), ..quote };
-        let quote = packet_to_v6(buffer, quote, (ends.1, ends.0), change)?;
+        let quote = packet_to_v6(buffer, quote, ends.reversed(), change)?;
         let place = move_transport(buffer, Place { end: quote.end, ..outer }, ipv6::HEADER_BYTES)?;
         let message = &mut buffer[place.transport..place.end];
         write_head(message, new_head);
-        let (source, destination) = (from.octets(), ends.1.octets());
+        let source = from.octets();
+        let destination = ends.destination.octets();
         let pseudo = pseudo_header(&source, &destination, ipv6::PROTOCOL_ICMPV6, message.len());
         let checksum = pseudo.bytes(message).checksum();
         set_u16(message, icmp_message::field::CHECKSUM, checksum);
         (fields.protocol, fields.payload) = (ipv6::PROTOCOL_ICMPV6, message.len());
-        write_v6(buffer, place.ip, &fields, (from, ends.1));
+        write_v6(buffer, place.ip, &fields, Ends { source: from, ..ends });
         Ok(place)
     }
 }

@@ -4,13 +4,14 @@
 use super::{FRAGMENTABLE_BYTES, identify};
 use crate::frame::Frame;
 use crate::packet::checksum::Sum;
+use crate::packet::headers::{ethernet, ipv4, ipv6};
 use crate::packet::integers::{get_array, get_u16, set_u16};
-use crate::packet::{ethernet, ipv4, ipv6};
 
 /// Replaces the IPv6 header at `ip` by an IPv4 header with these addresses.
 #[inline(always)]
 pub(crate) fn plain_to_v4(frame: &mut Frame, ip: u8, addresses: [u8; 8]) {
-    let (ip, bytes) = (usize::from(ip), &mut *frame.bytes);
+    let ip = usize::from(ip);
+    let bytes = &mut *frame.bytes;
     let [first, second, _, _, high, low, protocol, hops] = get_array(bytes, ip);
     let payload = usize::from(u16::from_be_bytes([high, low]));
     let transport = ip + ipv6::HEADER_BYTES..ip + ipv6::HEADER_BYTES + payload;
@@ -34,7 +35,8 @@ pub(crate) fn plain_to_v4(frame: &mut Frame, ip: u8, addresses: [u8; 8]) {
 /// fit into its buffer.
 #[inline(always)]
 pub(crate) fn plain_to_v6(frame: &mut Frame, ip: u8, addresses: &[u8; 32]) {
-    let (ip, bytes) = (usize::from(ip), &mut *frame.bytes);
+    let ip = usize::from(ip);
+    let bytes = &mut *frame.bytes;
     let [_, service, _, _, high, low, flags, _, hops, protocol] = get_array(bytes, ip);
     let may_be_cut = u16::from(flags) << 8 & ipv4::DONT_FRAGMENT == 0;
     frame.cut_as = may_be_cut.then_some(u16::from_be_bytes([high, low]));

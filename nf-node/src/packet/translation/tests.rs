@@ -245,7 +245,8 @@ fn extended(frame: &[u8], headers: &[(u8, [u8; 8])]) -> Vec<u8> {
 fn extension_headers_and_options_are_removed_and_an_atomic_fragment_keeps_its_identification() {
     let plain = PacketBuilder::udp(host(4000), server_six(53)).payload(b"data").build();
     let wanted = cross(&plain).unwrap();
-    let (hop, destination) = ((0, [0, 0, 1, 4, 0, 0, 0, 0]), (60, [0, 0, 1, 4, 0, 0, 0, 0]));
+    let hop = (0, [0, 0, 1, 4, 0, 0, 0, 0]);
+    let destination = (60, [0, 0, 1, 4, 0, 0, 0, 0]);
     for headers in [&[hop][..], &[destination], &[hop, destination]] {
         assert_eq!(cross(&extended(&plain, headers)).unwrap(), wanted);
     }
@@ -415,7 +416,7 @@ fn any_packet() -> impl Strategy<Value = (u8, Vec<u8>, u8, u16)> {
     (0..4u8, proptest::collection::vec(any::<u8>(), 0..300), any::<u8>(), 1u16..)
 }
 
-fn build(kind: u8, (from, to): (Endpoint, Endpoint), payload: &[u8]) -> PacketBuilder {
+fn build(kind: u8, from: Endpoint, to: Endpoint, payload: &[u8]) -> PacketBuilder {
     let to_echo = Endpoint { port: from.port, ..to };
     match kind {
         0 => PacketBuilder::tcp(from, to).seq(77).ack(99),
@@ -433,7 +434,7 @@ proptest! {
         (kind, payload, service, port) in any_packet(),
         ttl in 1u8..,
     ) {
-        let packet = build(kind, (host(4000), server_six(port)), &payload).ttl(ttl);
+        let packet = build(kind, host(4000), server_six(port), &payload).ttl(ttl);
         let mut frame = packet.build();
         frame[14] = 0x60 | service >> 4;
         frame[15] = service << 4;
@@ -442,7 +443,7 @@ proptest! {
         prop_assert_eq!(four[15], service);
         // The translated packet equals one that a host sends over IPv4, with its checksums.
         let tuple = parse(&four).unwrap().tuple;
-        let anew = build(kind, (tuple.source, tuple.destination), &payload).ttl(ttl).build();
+        let anew = build(kind, tuple.source, tuple.destination, &payload).ttl(ttl).build();
         prop_assert_eq!(&anew[34..], &four[34..]);
         // The inbound translation must restore the original packet.
         let parsed = parse(&four).unwrap();
@@ -459,7 +460,7 @@ proptest! {
         cut in (0usize..200).prop_filter("half a checksum", |cut| *cut != 9),
         which in 0..5usize,
     ) {
-        let sent = build(kind, (host(4000), server_six(port)), &payload).build();
+        let sent = build(kind, host(4000), server_six(port), &payload).build();
         let left = cross(&sent).unwrap();
         let types = [(3, 1), (3, 3), (3, 4), (11, 0), (3, 13)];
         let error = PacketBuilder::icmp_error(end("10.1.1.1", 0), types[which], &left);
@@ -479,14 +480,15 @@ proptest! {
         which in 0..4usize,
     ) {
         let port = if kind > 1 { 2048 } else { port };
-        let sent = build(kind, (server(port), external(2048)), &payload).build();
+        let sent = build(kind, server(port), external(2048), &payload).build();
         let came = cross(&sent).unwrap();
         let types = [(1, 4), (2, 0), (3, 0), (1, 1)];
         let error = PacketBuilder::icmp_error(host(0), types[which], &came).build();
         let told = cross(&error).unwrap();
         let mut quoted = quoted_whole(&told, true);
         // The translation to IPv6 loses the identification.
-        let (ident, flags) = (get_u16(&sent, 18), get_u16(&sent, 20));
+        let ident = get_u16(&sent, 18);
+        let flags = get_u16(&sent, 20);
         let mut packet = Ipv4Packet::new_unchecked(&mut quoted[14..]);
         packet.set_ident(ident);
         packet.set_flags_offset(flags);

@@ -43,8 +43,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// Lets a fragment claim its record until the end of the burst. Returns `false` if it has to
     /// continue now.
     pub(super) fn gathers(&mut self, place: u32, record: &Key) -> bool {
-        let (gathering, parked) =
-            (&mut self.parked_fragments.gathering, self.parking.get_mut(place));
+        let gathering = &mut self.parked_fragments.gathering;
+        let parked = self.parking.get_mut(place);
         if !gathering.is_open || parked.first_key.is_some() || self.flow_order.is_claimed(record) {
             return false;
         }
@@ -73,7 +73,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// `departs` is the form of the fragment at `place`, which sends the transaction.
     pub(super) fn join_together(
         &mut self,
-        (place, record): (u32, &Key),
+        place: u32,
+        record: &Key,
         mut value: Value,
         departs: Option<Departs>,
     ) -> Value {
@@ -85,7 +86,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         for other in early.of_datagram(sender.info.name.name).chain(flow_order.waiters(record)) {
             let ParkedFragment { info, opening, joined, promise, .. } =
                 parked_fragments.get_mut(other);
-            let (datagram, piece, prefix) = (&info.datagram, &info.piece, chain.prefix());
+            let datagram = &info.datagram;
+            let piece = &info.piece;
+            let prefix = chain.prefix();
             let joining = Joining { datagram, piece, opening: None, joined: None, prefix };
             // All other cases keep their order, and get a transaction of their own.
             let is_later = opening.is_none() && joined.is_none();

@@ -6,7 +6,7 @@ use super::dice::Dice;
 use crate::chain::Chain;
 use crate::counters::{CounterSnapshot, Event};
 use crate::frame::{BURST_MAX, Burst, Frame};
-use crate::packet::tcp::flags::{ACK, FIN, PSH, RST, SYN};
+use crate::packet::headers::tcp::flags::{ACK, FIN, PSH, RST, SYN};
 use crate::packet::{self, PacketBuilder};
 use crate::pipe::{Output, Pipe, PipeSettings, SteeredChain};
 use crate::state::baseline::{Baseline, BaselineConfig};
@@ -45,7 +45,7 @@ struct RecordingStore {
 }
 
 impl RecordingStore {
-    fn note(&mut self, key: Key, (now, tally): (Time, Tally)) {
+    fn note(&mut self, key: Key, now: Time, tally: Tally) {
         let (seen, counted) = self.notes.entry(key).or_default();
         (*seen, *counted) = (now, counted.plus(tally));
     }
@@ -76,21 +76,21 @@ impl StateAccess for RecordingStore {
 
     fn read_seen(
         &mut self,
-        seen: (Time, Tally),
+        (now, tally): (Time, Tally),
         request: (Token, SlotId),
         wanted: (&Key, KeyHash),
         into: &mut Entry,
     ) -> ReadAnswer {
-        let answer = self.baseline.read_seen(seen, request, wanted, into);
+        let answer = self.baseline.read_seen((now, tally), request, wanted, into);
         if let ReadAnswer::Here { found: true, .. } = answer {
             self.keys.insert(into.stamp(), *wanted.0);
-            self.note(*wanted.0, seen);
+            self.note(*wanted.0, now, tally);
         }
-        leased(seen.0, answer)
+        leased(now, answer)
     }
 
-    fn saw(&mut self, seen: (Time, Tally), _: SlotId, key: &Key) {
-        self.note(*key, seen);
+    fn saw(&mut self, (now, tally): (Time, Tally), _: SlotId, key: &Key) {
+        self.note(*key, now, tally);
     }
 
     fn spot(&self, key: &Key, stamp: u64) -> Option<Spot> {
@@ -99,16 +99,16 @@ impl StateAccess for RecordingStore {
 
     fn look_again(
         &mut self,
-        seen: (Time, Tally),
+        (now, tally): (Time, Tally),
         spots: &[Spot],
         alive: u8,
     ) -> Option<(Access, Time)> {
-        let (access, _) = self.baseline.look_again(seen, spots, alive)?;
+        let (access, _) = self.baseline.look_again((now, tally), spots, alive)?;
         for (at, spot) in spots.iter().enumerate().filter(|(at, _)| alive >> at & 1 == 1) {
-            self.note(self.keys[&spot.stamp], seen);
+            self.note(self.keys[&spot.stamp], now, tally);
             assert!(at < spots.len());
         }
-        Some((access, lease_end(seen.0)))
+        Some((access, lease_end(now)))
     }
 
     fn submit(&mut self, now: Time, token: Token, asked: &Transaction) -> Result<(), QueueFull> {
@@ -178,7 +178,8 @@ fn pipe(chain: &str, seed: u64, cached_flows: usize) -> RecordingPipe {
 /// Returns an inside host, an outside host and a service. In IPv6 the outside host may be one that
 /// a NAT64 represents.
 fn ends(dice: &mut Dice) -> [Endpoint; 3] {
-    let (host, far) = (dice.roll(6) as u8 + 1, dice.roll(3) as u8 + 1);
+    let host = dice.roll(6) as u8 + 1;
+    let far = dice.roll(3) as u8 + 1;
     let ports = [1000 + dice.roll(4) as u16, 53 + dice.roll(2) as u16, 53];
     let family = dice.roll(4);
     let texts = match family {
@@ -239,7 +240,7 @@ fn varied(mut bytes: Vec<u8>, dice: &mut Dice) -> Vec<u8> {
         [0x08, 0] => {
             bytes[15] = dice.roll(256) as u8;
             bytes[20] = dice.roll(2) as u8 * 0x40;
-            packet::ipv4::Ipv4Packet::new_unchecked(&mut bytes[14..]).fill_checksum();
+            packet::headers::ipv4::Ipv4Packet::new_unchecked(&mut bytes[14..]).fill_checksum();
         }
         [0x86, 0xdd] => {
             let class_and_label = 0x6000_0000 | dice.roll(1 << 28) as u32;
@@ -256,7 +257,8 @@ fn varied(mut bytes: Vec<u8>, dice: &mut Dice) -> Vec<u8> {
 
 fn turn(
     pipe: &mut RecordingPipe,
-    (now, step_ns): (Time, u64),
+    now: Time,
+    step_ns: u64,
     packets: &[(u64, Side, Vec<u8>)],
 ) -> Ends {
     let mut ends = Ends { now, step_ns, ended: vec![] };
@@ -284,8 +286,11 @@ fn counts(pipe: &RecordingPipe) -> Vec<(String, u64)> {
 /// expired leases.
 fn compare(chain: &str, seed: u64) -> [u64; 3] {
     let mut dice = Dice::new(seed);
-    let (mut uncached, mut cached) = (pipe(chain, seed, 0), pipe(chain, seed, 40));
-    let (mut now, mut tag, mut seen) = (Time(1_000_000_000), 0, vec![]);
+    let mut uncached = pipe(chain, seed, 0);
+    let mut cached = pipe(chain, seed, 40);
+    let mut now = Time(1_000_000_000);
+    let mut tag = 0;
+    let mut seen = vec![];
     for _ in 0..300 {
         let packets: Vec<_> = (0..dice.roll(BURST_MAX as u64 + 1))
             .map(|_| {
@@ -294,9 +299,9 @@ fn compare(chain: &str, seed: u64) -> [u64; 3] {
                 (tag, side, bytes)
             })
             .collect();
-        let time = (now, if dice.roll(3) == 0 { LEASE_NS * 6 / 10 } else { 0 });
-        let expected = turn(&mut uncached, time, &packets);
-        let found = turn(&mut cached, time, &packets);
+        let step_ns = if dice.roll(3) == 0 { LEASE_NS * 6 / 10 } else { 0 };
+        let expected = turn(&mut uncached, now, step_ns, &packets);
+        let found = turn(&mut cached, now, step_ns, &packets);
         assert_eq!(found.ended, expected.ended, "seed {seed}, until packet {tag}");
         assert_eq!(counts(&cached), counts(&uncached), "seed {seed}, until packet {tag}");
         let notes = |pipe: &mut RecordingPipe| pipe.access_mut().notes.clone();
@@ -338,7 +343,8 @@ fn the_flow_cache_does_not_change_results() {
     ];
     let mut late = 0;
     for (number, chain) in chains.iter().enumerate() {
-        let (mut packets, mut cached_flows) = (0, 0);
+        let mut packets = 0;
+        let mut cached_flows = 0;
         for seed in 1..=8 {
             let [sent, taken, leases_over] = compare(chain, seed + 10 * number as u64);
             (packets, cached_flows, late) =
@@ -360,11 +366,12 @@ fn known_flows_of_both_versions_and_of_a_nat64_use_the_flow_cache() {
     ] {
         let [host, far] = [(host, 1000), (far, 53)]
             .map(|(text, port)| Endpoint::new(text.parse().unwrap(), port));
-        let (mut pipe, mut now) = (pipe(chain, 1, 40), Time(1_000_000_000));
+        let mut pipe = pipe(chain, 1, 40);
+        let mut now = Time(1_000_000_000);
         let mut send = |side, bytes: Vec<u8>| {
-            let mut ended = turn(&mut pipe, (now, 0), &[(0, side, bytes)]).ended;
+            let mut ended = turn(&mut pipe, now, 0, &[(0, side, bytes)]).ended;
             now = now.plus_ms(5);
-            ended.extend(turn(&mut pipe, (now, 0), &[]).ended);
+            ended.extend(turn(&mut pipe, now, 0, &[]).ended);
             let hits = pipe.counters().snapshot().event(Event::Shortcuts);
             (ended.pop().map(|(_, end)| end.unwrap().1), hits)
         };

@@ -15,7 +15,7 @@ fn burst(nodes: &mut Nodes, first_tag: u64, frames: &[Vec<u8>]) {
 /// Returns a node that knows the flow of the first host.
 fn with_flow(late_percent: u64) -> Nodes {
     let mut nodes = Nodes::new(1, NAT, late_percent, 256);
-    nodes.send(0, 1000, (Side::Inside, &question(host(1, 1000), 1)));
+    nodes.send(0, 1000, Side::Inside, &question(host(1, 1000), 1));
     nodes
 }
 
@@ -39,7 +39,8 @@ fn a_datagram_in_one_burst_needs_one_commit_in_any_order() {
 #[test]
 fn fragments_of_one_burst_end_as_if_they_came_one_by_one() {
     let whole = question(host(1, 1000), 7);
-    let (mut complete, mut refused) = (0, 0);
+    let mut complete = 0;
+    let mut refused = 0;
     for seed in 0..200 {
         let mut dice = Dice::new(seed);
         let mut parts = pieces(&whole, 7, 6 + dice.roll(10) as u16);
@@ -49,10 +50,11 @@ fn fragments_of_one_burst_end_as_if_they_came_one_by_one() {
             parts.push(from[1 + dice.roll(from.len() as u64 - 1) as usize].clone());
         }
         dice.shuffle(&mut parts[1..]);
-        let (mut together, mut singly) = (with_flow(0), with_flow(0));
+        let mut together = with_flow(0);
+        let mut singly = with_flow(0);
         burst(&mut together, 0, &parts);
         for (tag, part) in (0..).zip(&parts) {
-            singly.send(0, tag, (Side::Inside, part));
+            singly.send(0, tag, Side::Inside, part);
         }
         together.run_dry();
         singly.run_dry();

@@ -16,7 +16,7 @@ fn r4787_14a_the_number_of_fragment_records_is_limited() {
     let mut full = 0;
     for ident in 0..10_000 {
         let first = &pieces(&question(host(66, 1000), ident), 0, 20)[0];
-        nodes.send(0, ident.into(), (Side::Inside, first));
+        nodes.send(0, ident.into(), Side::Inside, first);
         let reason = nodes.ends.dropped.get(&ident.into());
         assert!(reason.is_none_or(|reason| *reason == DropReason::FragmentsFull), "{reason:?}");
         full += usize::from(reason.is_some());
@@ -27,7 +27,7 @@ fn r4787_14a_the_number_of_fragment_records_is_limited() {
     assert!(nodes.entries() <= (DATAGRAMS_MAX + DATAGRAMS_MAX / 7 + 2) as u64);
     let mut crosses = |last, tag| {
         for (tag, part) in (tag..).zip(&pieces(&question(host(last, 1000), 1), 0, 20)) {
-            nodes.send(0, tag, (Side::Inside, part));
+            nodes.send(0, tag, Side::Inside, part);
             assert!(nodes.ends.left.contains_key(&tag), "{:?}", nodes.ends.dropped.get(&tag));
         }
         nodes.wait_ns(20_000_000_000);
@@ -54,11 +54,12 @@ fn the_allowed_number_of_concurrent_datagrams_passes() {
         for turn in 0..2 {
             for (number, part) in parts.iter().map(|parts| &parts[turn]).enumerate() {
                 let tag = (turn * parts.len() + number) as u64;
-                nodes.push(number % count, tag, (Side::Inside, part));
+                nodes.push(number % count, tag, Side::Inside, part);
             }
         }
         nodes.run_dry();
-        let (left, dropped) = (nodes.ends.left.len(), &nodes.ends.dropped);
+        let left = nodes.ends.left.len();
+        let dropped = &nodes.ends.dropped;
         assert_eq!(left, 2 * parts.len(), "seed {seed}: {:?}", dropped.first_key_value());
     }
 }

@@ -2,11 +2,14 @@
 //! failures and floods. The tests reassemble the output with separate code, as its receiver would,
 //! and compare it.
 
+mod nat64;
+
 use super::dice::Dice;
 use super::nodes::Nodes;
 use crate::counters::Event;
 use crate::packet::cutter::cut;
-use crate::packet::{PacketBuilder, Parsed, Transport, parse, parse_fragment, tcp};
+use crate::packet::headers::tcp;
+use crate::packet::{PacketBuilder, Parsed, Transport, parse, parse_fragment};
 use crate::pipe::{EARLY_SHARE, FRAGMENT_SHARE};
 use crate::verdict::DropReason;
 use nearstate_placement::Side;
@@ -96,7 +99,8 @@ impl Receiver {
         let length = payload.len() as u16;
         if is_v4 {
             let total = (whole.len() - 14) as u16 + length;
-            let mut packet = crate::packet::ipv4::Ipv4Packet::new_unchecked(&mut whole[14..]);
+            let mut packet =
+                crate::packet::headers::ipv4::Ipv4Packet::new_unchecked(&mut whole[14..]);
             packet.set_total_len(total);
             packet.set_flags_offset(0);
             packet.fill_checksum();
@@ -145,7 +149,7 @@ fn fragments_pass_in_every_order_at_one_node_and_at_three() {
                 assert_eq!(parts.len(), 3);
                 let mut nodes = Nodes::new(count, NAT, late, 64);
                 for (at, number) in order.into_iter().enumerate() {
-                    nodes.send(at % count, number as u64, (Side::Inside, &parts[number]));
+                    nodes.send(at % count, number as u64, Side::Inside, &parts[number]);
                 }
                 let what = format!("{order:?} at {count} nodes");
                 if count == 1 {
@@ -172,7 +176,7 @@ fn fragments_pass_in_every_order_at_one_node_and_at_three() {
 fn fragments_from_outside_reach_their_host() {
     let text = format!("{NAT}\n[[nat.static]]\nexternal = \"203.0.113.9\"\ninside = \"10.0.0.1\"");
     let mut nodes = Nodes::new(2, &text, 30, 64);
-    nodes.send(0, 0, (Side::Inside, &question(host(2, 2000), 1)));
+    nodes.send(0, 0, Side::Inside, &question(host(2, 2000), 1));
     nodes.run_dry();
     let external = parse(&nodes.ends.left[&0].1).unwrap().tuple.source;
     let service = Endpoint::v4([203, 0, 113, 9], 80);
@@ -183,7 +187,7 @@ fn fragments_from_outside_reach_their_host() {
         parts.reverse();
         let first = 10 + 10 * at as u64;
         for (tag, part) in (first..).zip(&parts) {
-            nodes.push(tag as usize % 2, tag, (Side::Outside, part));
+            nodes.push(tag as usize % 2, tag, Side::Outside, part);
         }
         nodes.run_dry();
         let mut receiver = Receiver::default();
@@ -201,14 +205,14 @@ fn fragments_from_outside_reach_their_host() {
 fn fragmented_hairpins_connect_two_hosts() {
     for order in [[0, 1, 2], [2, 1, 0]] {
         let mut nodes = Nodes::new(2, NAT, 30, 64);
-        nodes.send(0, 100, (Side::Inside, &question(host(1, 1000), 1)));
+        nodes.send(0, 100, Side::Inside, &question(host(1, 1000), 1));
         nodes.run_dry();
         let external = parse(&nodes.ends.left[&100].1).unwrap().tuple.source;
         nodes.ends.order.clear();
         let whole = PacketBuilder::udp(host(2, 2000), external).ident(3).payload(&[4; 400]).build();
         let parts = pieces(&whole, 0, 20);
         for number in order {
-            nodes.push(number % 2, number as u64, (Side::Inside, &parts[number]));
+            nodes.push(number % 2, number as u64, Side::Inside, &parts[number]);
         }
         nodes.run_dry();
         let (side, parsed, payload) = received_one(&nodes);
@@ -230,7 +234,7 @@ fn equal_identifications_of_two_subscribers_become_different() {
     let mut tag = 0;
     for number in [2, 0, 1] {
         for parts in &parts {
-            nodes.push(tag as usize % 2, tag, (Side::Inside, &parts[number]));
+            nodes.push(tag as usize % 2, tag, Side::Inside, &parts[number]);
             tag += 1;
         }
     }
@@ -250,7 +254,7 @@ fn equal_identifications_of_two_subscribers_become_different() {
 fn a_fragment_without_its_first_one_is_dropped_and_leaves_no_state() {
     let mut nodes = Nodes::new(1, NAT, 0, 64);
     let parts = pieces(&question(host(1, 1000), 1), 0, 20);
-    nodes.send(0, 0, (Side::Inside, &parts[2]));
+    nodes.send(0, 0, Side::Inside, &parts[2]);
     let began = nodes.now();
     assert_eq!((nodes.parked(), nodes.entries()), (1, 0));
     nodes.run_dry();
@@ -261,7 +265,7 @@ fn a_fragment_without_its_first_one_is_dropped_and_leaves_no_state() {
     // If the chain refuses the first fragment, the later ones do not pass either.
     let syn_ack = PacketBuilder::tcp(host(1, 1), SERVER).payload(&[1; 400]).build();
     for (tag, part) in (1..).zip(pieces(&syn_ack, 0, 20)) {
-        nodes.send(0, tag, (Side::Inside, &part));
+        nodes.send(0, tag, Side::Inside, &part);
     }
     nodes.run_dry();
     assert_eq!(nodes.ends.dropped[&1], DropReason::TcpMidstream);
@@ -276,10 +280,11 @@ fn r4787_14a_a_flood_of_fragments_takes_only_its_share() {
     let places = 64;
     let mut nodes = Nodes::new(1, BOTH, 0, places);
     let attacker = host(66, 1000);
-    let (mut tag, mut refused) = (0, 0);
+    let mut tag = 0;
+    let mut refused = 0;
     let mut send = |nodes: &mut Nodes, frame: &[u8]| {
         tag += 1;
-        nodes.send(0, tag, (Side::Inside, frame));
+        nodes.send(0, tag, Side::Inside, frame);
         tag
     };
     for ident in 0..=u16::MAX {
@@ -304,13 +309,13 @@ fn r4787_14a_a_flood_of_fragments_takes_only_its_share() {
 fn fragment_records_expire() {
     let mut nodes = Nodes::new(1, NAT, 0, 64);
     let parts = pieces(&question(host(1, 1000), 1), 0, 20);
-    nodes.send(0, 0, (Side::Inside, &parts[0]));
+    nodes.send(0, 0, Side::Inside, &parts[0]);
     assert_eq!(nodes.entries(), 4, "two entries of the mapping, the record and its list");
     nodes.wait_ns(14_000_000_000);
     assert_eq!(nodes.entries(), 4);
     nodes.wait_ns(6_000_000_000);
     assert_eq!(nodes.entries(), 3);
-    nodes.send(0, 1, (Side::Inside, &parts[1]));
+    nodes.send(0, 1, Side::Inside, &parts[1]);
     nodes.run_dry();
     assert_eq!(nodes.ends.dropped[&1], DropReason::FragmentNoFirst);
 }
@@ -321,15 +326,15 @@ fn packets_wait_for_a_first_fragment_of_their_flow_but_not_for_later_ones() {
     let mut nodes = Nodes::new(1, NAT, 0, 64);
     let plain = PacketBuilder::udp(host(1, 1000), SERVER).build();
     let parts = pieces(&question(host(1, 1000), 1), 0, 20);
-    nodes.send(0, 0, (Side::Inside, &plain));
-    nodes.send(0, 1, (Side::Inside, &parts[1]));
-    nodes.send(0, 2, (Side::Inside, &plain));
+    nodes.send(0, 0, Side::Inside, &plain);
+    nodes.send(0, 1, Side::Inside, &parts[1]);
+    nodes.send(0, 2, Side::Inside, &plain);
     assert_eq!(nodes.ends.order, [0, 2]);
     // The first fragment waits for its commit. The next packet of the flow waits for the first
     // fragment.
-    nodes.push(0, 3, (Side::Inside, &parts[0]));
-    nodes.push(0, 4, (Side::Inside, &plain));
-    nodes.push(0, 5, (Side::Inside, &parts[2]));
+    nodes.push(0, 3, Side::Inside, &parts[0]);
+    nodes.push(0, 4, Side::Inside, &plain);
+    nodes.push(0, 5, Side::Inside, &parts[2]);
     assert_eq!(nodes.ends.order, [0, 2]);
     nodes.settle();
     assert_eq!(nodes.ends.order[..4], [0, 2, 3, 4]);
@@ -350,7 +355,7 @@ fn a_datagram_with_overlapping_fragments_is_never_complete() {
             let sent =
                 [&parts[0], &parts[1], &parts[2], &forged[1], &parts[3], &parts[4], &parts[5]];
             for (tag, part) in (0u64..).zip(sent) {
-                nodes.send(tag as usize % count, tag, (Side::Inside, part));
+                nodes.send(tag as usize % count, tag, Side::Inside, part);
                 nodes.run_dry();
             }
             assert_eq!(nodes.ends.order, [0, 1, 2]);
@@ -371,7 +376,9 @@ struct Sent {
 }
 
 fn random_datagram(number: u32, dice: &mut Dice) -> Sent {
-    let (is_v6, is_tcp, port) = (dice.roll(4) == 0, dice.roll(4) == 0, 1000 + number as u16);
+    let is_v6 = dice.roll(4) == 0;
+    let is_tcp = dice.roll(4) == 0;
+    let port = 1000 + number as u16;
     let from =
         if is_v6 { six(1 + dice.roll(5) as u8, port) } else { host(1 + dice.roll(5) as u8, port) };
     let to = if is_v6 { six(99, 53) } else { SERVER };
@@ -417,7 +424,7 @@ fn random_fragmented_datagrams_arrive_complete_despite_failures() {
             dice.shuffle(&mut packets);
         }
         for (tag, (_, part)) in (0u64..).zip(&packets) {
-            nodes.push(dice.roll(count as u64) as usize, tag, (Side::Inside, part));
+            nodes.push(dice.roll(count as u64) as usize, tag, Side::Inside, part);
             match dice.roll(30) {
                 0 => nodes.kill(dice.roll(count as u64) as usize),
                 1..=9 => nodes.settle(),
@@ -466,11 +473,11 @@ fn random_fragmented_datagrams_arrive_complete_despite_failures() {
 fn a_first_fragment_that_waits_for_a_later_one_does_not_time_out() {
     let mut nodes = Nodes::new(1, NAT, 0, 64);
     let plain = PacketBuilder::udp(host(1, 1000), SERVER).build();
-    nodes.send(0, 100, (Side::Inside, &plain));
+    nodes.send(0, 100, Side::Inside, &plain);
     let parts = pieces(&question(host(1, 1000), 1), 0, 20);
     nodes.set_late(100);
-    nodes.push(0, 0, (Side::Inside, &parts[0]));
-    nodes.push(0, 1, (Side::Inside, &parts[1]));
+    nodes.push(0, 0, Side::Inside, &parts[0]);
+    nodes.push(0, 1, Side::Inside, &parts[1]);
     nodes.answer_only(0, 1);
     nodes.settle();
     assert_eq!(nodes.parked(), 2, "one fragment waits for the store, one for the other fragment");
@@ -488,13 +495,13 @@ fn r4787_14a_first_fragments_of_one_flow_leave_room_for_other_packets() {
     nodes.set_late(100);
     for ident in 0..2 * places as u16 {
         let first = &pieces(&question(host(66, 1000), ident), 0, 20)[0];
-        nodes.push(0, u64::from(ident), (Side::Inside, first));
+        nodes.push(0, u64::from(ident), Side::Inside, first);
         assert!(nodes.parked() <= places / FRAGMENT_SHARE);
     }
     let reasons: Vec<_> = nodes.ends.dropped.values().collect();
     assert_eq!(reasons, vec![&DropReason::FragmentsWaiting; 2 * places - places / FRAGMENT_SHARE]);
     let plain = PacketBuilder::udp(host(1, 1000), SERVER).build();
-    nodes.push(0, 1000, (Side::Inside, &plain));
+    nodes.push(0, 1000, Side::Inside, &plain);
     nodes.run_dry();
     assert!(nodes.ends.left.contains_key(&1000), "{:?}", nodes.ends.dropped.get(&1000));
     assert_eq!(
@@ -509,91 +516,13 @@ fn an_active_fragment_record_stays_in_its_list() {
     let mut nodes = Nodes::new(1, NAT, 0, 64);
     let whole = PacketBuilder::udp(host(1, 1000), SERVER).payload(&[1; 1000]).build();
     let parts = pieces(&whole, 0, 2);
-    nodes.send(0, 0, (Side::Inside, &parts[0]));
+    nodes.send(0, 0, Side::Inside, &parts[0]);
     // Two entries of the mapping, the record and its list. The packets keep the mapping alive.
     let plain = PacketBuilder::udp(host(1, 1000), SERVER).build();
     for (number, part) in parts[1..40].iter().enumerate() {
         nodes.wait_ns(10_000_000_000);
-        nodes.send(0, 1000 + number as u64, (Side::Inside, &plain));
-        nodes.send(0, 1 + number as u64, (Side::Inside, part));
+        nodes.send(0, 1000 + number as u64, Side::Inside, &plain);
+        nodes.send(0, 1 + number as u64, Side::Inside, part);
         assert_eq!(nodes.entries(), 4, "after {} s", 10 * (number + 1));
     }
-}
-
-const NAT64: &str = "functions = [\"nat64\"]\n[nat64]\nprefix = \"2001:db8:64::/96\"\n\
-                     addresses = [\"198.19.0.0/28\"]";
-
-/// Returns the IPv6 address that represents an IPv4 endpoint.
-fn behind(end: Endpoint) -> Endpoint {
-    let [a, b, c, d] = end.ipv4().unwrap().octets();
-    let address = [0x20, 1, 0x0d, 0xb8, 0, 0x64, 0, 0, 0, 0, 0, 0, a, b, c, d];
-    Endpoint { address: Address::from_octets(address), port: end.port }
-}
-
-/// R6146-3.4f, R7915-4.1, R7915-5.1.1: fragments stay fragments, at any nodes.
-#[test]
-fn fragments_pass_a_nat64_in_every_order_both_ways() {
-    let orders = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
-    let (client, payload) = (six(1, 1000), [7; 400]);
-    for ((count, late), order) in [(1, 0), (3, 0), (3, 50)]
-        .into_iter()
-        .flat_map(|nodes| orders.into_iter().map(move |order| (nodes, order)))
-    {
-        let what = format!("{order:?} at {count} nodes");
-        let mut nodes = Nodes::new(count, NAT64, late, 64);
-        let question = PacketBuilder::udp(client, behind(SERVER)).payload(&payload).build();
-        let parts = pieces(&question, 0x0001_0005, 20);
-        for (at, number) in order.into_iter().enumerate() {
-            nodes.send(at % count, number as u64, (Side::Inside, &parts[number]));
-        }
-        nodes.run_dry();
-        let (side, parsed, received) = received_one(&nodes);
-        assert_eq!((side, parsed.tuple.destination), (Side::Outside, SERVER), "{what}");
-        assert_eq!(received, payload, "{what}");
-        let external = parsed.tuple.source;
-        let answer = PacketBuilder::udp(SERVER, external).ident(9).payload(&payload).build();
-        let parts = pieces(&answer, 9, 20);
-        for (at, number) in order.into_iter().enumerate() {
-            nodes.send((at + 1) % count, 10 + number as u64, (Side::Outside, &parts[number]));
-        }
-        nodes.run_dry();
-        let mut receiver = Receiver::default();
-        let wholes: Vec<_> =
-            (10..13).filter_map(|tag| receiver.take(&nodes.ends.left[&tag].1)).collect();
-        let [whole] = &wholes[..] else { panic!("{what}: one datagram") };
-        let parsed = parse(whole).expect("the reassembled datagram is valid");
-        assert_eq!((parsed.tuple.source, parsed.tuple.destination), (behind(SERVER), client));
-        assert!(whole.ends_with(&payload), "{what}");
-        assert_eq!(
-            nodes.ends.left[&10].1[58..62],
-            [0, 0, 0, 9],
-            "{what}: the upper half of the identification is 0"
-        );
-    }
-}
-
-/// R6146-3.4u, R7915-4.5: fragmented ICMP, and fragments without a checksum, cannot be translated.
-#[test]
-fn untranslatable_fragments_are_dropped_and_leave_no_state() {
-    let pool = Endpoint::v4([198, 19, 0, 3], 5000);
-    let echo = |from, to| PacketBuilder::echo_request(from, to).payload(&[1; 400]).build();
-    let bare = PacketBuilder::udp(SERVER, pool).no_checksum().payload(&[1; 400]).build();
-    let wholes = [
-        (Side::Inside, echo(six(1, 1000), behind(SERVER)), DropReason::Fragment),
-        (Side::Outside, echo(SERVER, pool), DropReason::Fragment),
-        (Side::Outside, bare, DropReason::FragmentNoChecksum),
-    ];
-    let mut nodes = Nodes::new(1, NAT64, 0, 64);
-    let mut tag = 0;
-    for (side, whole, reason) in &wholes {
-        for (number, part) in pieces(whole, 7, 20).iter().enumerate() {
-            nodes.send(0, tag, (*side, part));
-            if number == 0 {
-                assert_eq!(nodes.ends.dropped.get(&tag), Some(reason), "{side:?} {tag}");
-            }
-            tag += 1;
-        }
-    }
-    nodes.run_dry();
-    assert_eq!((nodes.ends.dropped.len() as u64, nodes.entries()), (tag, 0));
 }

@@ -6,7 +6,7 @@ use super::nat::{NOW, pipe_in, send_at};
 use super::nodes::Nodes;
 use crate::counters::Event;
 use crate::packet::cutter::cut;
-use crate::packet::tcp::flags::{ACK, SYN};
+use crate::packet::headers::tcp::flags::{ACK, SYN};
 use crate::packet::{PacketBuilder, parse, parse_fragment};
 use crate::verdict::DropReason;
 use nearstate_placement::Side;
@@ -36,8 +36,8 @@ const WEB: Endpoint = Endpoint::v4([198, 51, 100, 80], 80);
 const UDP: Endpoint = Endpoint::v4([198, 51, 100, 80], 5000);
 
 /// Sends a packet through a node. Returns its source and destination afterwards.
-fn send(nodes: &mut Nodes, (node, tag): (usize, u64), frame: &[u8]) -> (Endpoint, Endpoint) {
-    nodes.push(node, tag, (Side::Inside, frame));
+fn send(nodes: &mut Nodes, node: usize, tag: u64, frame: &[u8]) -> (Endpoint, Endpoint) {
+    nodes.push(node, tag, Side::Inside, frame);
     nodes.run_dry();
     let Some((side, frame)) = nodes.ends.left.get(&tag) else {
         panic!("{tag} is dropped: {:?}", nodes.ends.dropped);
@@ -50,10 +50,11 @@ fn send(nodes: &mut Nodes, (node, tag): (usize, u64), frame: &[u8]) -> (Endpoint
 #[test]
 fn inside_clients_reach_a_service_through_any_nodes() {
     let mut nodes = Nodes::new(3, CHAIN, 40, 64);
-    let (mut dice, mut tag) = (Dice::new(3), 0);
-    let mut next = || {
+    let mut dice = Dice::new(3);
+    let mut tag = 0;
+    let mut send_next = |nodes: &mut Nodes, frame: &[u8]| {
         tag += 1;
-        (dice.roll(3) as usize, tag)
+        send(nodes, dice.roll(3) as usize, tag, frame)
     };
     // 10.0.0.5 and 10.0.0.6 are backends of the service.
     let six = |text: &str, port| Endpoint::new(text.parse().unwrap(), port);
@@ -63,16 +64,16 @@ fn inside_clients_reach_a_service_through_any_nodes() {
     let hosts_of_six = [5, 6].map(|host| (six(&format!("2001:db8:1::{host}"), 4000), web_of_six));
     for (client, web) in hosts.into_iter().chain(hosts_of_six) {
         let segment = |from, to, flags| PacketBuilder::tcp(from, to).flags(flags).build();
-        let (source, backend) = send(&mut nodes, next(), &segment(client, web, SYN));
+        let (source, backend) = send_next(&mut nodes, &segment(client, web, SYN));
         assert_eq!((source.address, backend.port), (web.address, 8080));
         let answer = segment(backend, source, SYN | ACK);
-        assert_eq!(send(&mut nodes, next(), &answer), (web, client));
+        assert_eq!(send_next(&mut nodes, &answer), (web, client));
         let more = segment(client, web, ACK);
-        assert_eq!(send(&mut nodes, next(), &more), (source, backend));
+        assert_eq!(send_next(&mut nodes, &more), (source, backend));
         let seen = &nodes.ends.left[nodes.ends.order.last().unwrap()].1;
         let kind = if client.ipv4().is_some() { (3, 3) } else { (1, 4) };
         let refusal = PacketBuilder::icmp_error(backend, kind, seen).build();
-        assert_eq!(send(&mut nodes, next(), &refusal), (web, client));
+        assert_eq!(send_next(&mut nodes, &refusal), (web, client));
     }
     assert_eq!(nodes.counters().event(Event::Hairpins), 7 * 4);
 }
@@ -85,7 +86,7 @@ fn fragmented_datagrams_from_inside_reach_a_service() {
         let whole = PacketBuilder::udp(client, UDP).ident(3).payload(&[4; 400]).build();
         let pieces = cut(&whole, 0, &[20, 40]);
         for at in order {
-            nodes.push(at % 2, at as u64, (Side::Inside, &pieces[at]));
+            nodes.push(at % 2, at as u64, Side::Inside, &pieces[at]);
         }
         nodes.run_dry();
         assert_eq!(nodes.ends.left.len(), 3, "{:?}", nodes.ends.dropped);
@@ -101,7 +102,7 @@ fn fragmented_datagrams_from_inside_reach_a_service() {
 /// because the time has changed.
 #[test]
 fn each_client_of_a_service_has_its_own_source() {
-    let mut pipe = pipe_in(CHAIN, (64, 20_000), 64);
+    let mut pipe = pipe_in(CHAIN, 64, 20_000, 64);
     let mut sources = BTreeSet::new();
     for port in 1..=1000 {
         let client = Endpoint::v4([10, 0, 0, 7], port);

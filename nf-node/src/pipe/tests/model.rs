@@ -106,7 +106,8 @@ fn run(toys: &[Toy], seed: u64, rates: FailureRates, count: u64) -> (Vec<Sent>, 
     let mut store = ScriptedStore::new(RandomScript(Dice::new(!seed), rates));
     store.on_leave = check_leaving;
     let (mut pipe, mut shared) = toy_pipe(toys, store, 4096);
-    let (mut sent, mut numbers) = (vec![], [0u16; 16]);
+    let mut sent = vec![];
+    let mut numbers = [0u16; 16];
     while (sent.len() as u64) < count {
         let mut burst = Burst::new();
         for _ in 0..dice.roll(33) {
@@ -169,7 +170,8 @@ fn delays_do_not_change_the_verdicts() {
         };
         let (sent, store) = run(toys, seed, *rates, 1500);
         check_order(&sent, &store);
-        let (mut marks, mut counted) = ([0; 16], [0; 16]);
+        let mut marks = [0; 16];
+        let mut counted = [0; 16];
         for (tag, packet) in (0..).zip(&sent) {
             let mark = &mut marks[usize::from(packet.flow)];
             if packet.marks {

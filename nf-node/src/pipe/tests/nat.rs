@@ -7,7 +7,7 @@ use crate::frame::{Burst, Frame};
 use crate::nf::mapping_life::Life;
 use crate::nf::nat44::Mapping;
 use crate::nf::state_key;
-use crate::packet::tcp::flags::{ACK, RST, SYN};
+use crate::packet::headers::tcp::flags::{ACK, RST, SYN};
 use crate::packet::{self, PacketBuilder, Parsed};
 use crate::pipe::{Output, Pipe, PipeSettings, SteeredChain};
 use crate::state::baseline::{Baseline, BaselineConfig};
@@ -55,23 +55,21 @@ fn pipe(extra: &str, parked_max: usize) -> Pipe<Baseline> {
 
 /// Creates a pipe with this chain and a baseline.
 pub(super) fn pipe_of(chain: &str, parked_max: usize) -> Pipe<Baseline> {
-    pipe_in(chain, (64, 1000), parked_max)
+    pipe_in(chain, 64, 1000, parked_max)
 }
 
 /// Does the same with a number of slots and a table capacity.
-pub(super) fn pipe_in(
-    chain: &str,
-    (slots, capacity): (u32, u32),
-    parked_max: usize,
-) -> Pipe<Baseline> {
-    pipe_with(chain, (slots, capacity), (parked_max, 1))
+pub(super) fn pipe_in(chain: &str, slots: u32, capacity: u32, parked_max: usize) -> Pipe<Baseline> {
+    pipe_with(chain, slots, capacity, parked_max, 1)
 }
 
 /// Does the same with a secret.
 fn pipe_with(
     chain: &str,
-    (slots, capacity): (u32, u32),
-    (parked_max, seed): (usize, u64),
+    slots: u32,
+    capacity: u32,
+    parked_max: usize,
+    seed: u64,
 ) -> Pipe<Baseline> {
     let chain = Chain::new(&toml::from_str(chain).unwrap(), slots).unwrap();
     let baseline = Baseline::new(BaselineConfig {
@@ -114,7 +112,7 @@ fn udp(from: Endpoint, to: Endpoint) -> (Side, Vec<u8>) {
 fn ports_depend_on_a_secret_and_are_not_in_order() {
     let nat = "functions = [\"nat\"]\n[nat]\naddresses = [\"198.19.0.0/28\"]";
     let offsets = |secret| {
-        let mut pipe = pipe_with(nat, (64, 1000), (16, secret));
+        let mut pipe = pipe_with(nat, 64, 1000, 16, secret);
         let flows = (0..16).map(|flow| udp(Endpoint { port: 1000 + 2 * flow, ..HOST }, WEB));
         let ends = send(&mut pipe, &flows.collect::<Vec<_>>());
         // Relative to the block, because all ports of a host come from one block.
@@ -273,10 +271,10 @@ fn a_host_without_free_ports_keeps_its_mappings_and_gets_no_more() {
 fn a_hairpin_does_not_commit_the_changes_of_the_next_packet() {
     let text = "functions = [\"nat\"]\n[nat]\naddresses = [\"198.19.0.0/28\"]";
     let mut nodes = Nodes::new(1, text, 0, 64);
-    nodes.send(0, 0, (Side::Inside, &PacketBuilder::udp(HOST, WEB).build()));
+    nodes.send(0, 0, Side::Inside, &PacketBuilder::udp(HOST, WEB).build());
     let external = packet::parse(&nodes.ends.left[&0].1).unwrap().tuple.source;
     let turns = PacketBuilder::udp(GUEST, external).build();
-    nodes.send(0, 1, (Side::Inside, &turns));
+    nodes.send(0, 1, Side::Inside, &turns);
     assert_eq!(nodes.counters().event(Event::Hairpins), 1);
     let before = nodes.counters();
     let fresh = PacketBuilder::udp(Endpoint { port: 3000, ..HOST }, WEB).build();

@@ -3,8 +3,8 @@
 use super::nat::{NOW, pipe_of, send};
 use crate::counters::Event;
 use crate::frame::{FRAME_BYTES, Frame, FramePool};
-use crate::packet::ipv4::{self, Ipv4Packet};
-use crate::packet::tcp::flags::{ACK, SYN};
+use crate::packet::headers::ipv4::{self, Ipv4Packet};
+use crate::packet::headers::tcp::flags::{ACK, SYN};
 use crate::packet::{IpVersion, PacketBuilder, parse, translation};
 use crate::pipe::tests::nat::Ends;
 use crate::router::{Output, Router, RouterSettings};
@@ -30,8 +30,9 @@ fn only(ends: &Ends) -> (Side, Vec<u8>) {
 /// those of an IPv6 peer.
 #[test]
 fn frames_leave_as_ipv4_and_their_answers_return_as_ipv6() {
-    let (host, web6, web) =
-        (end("[2001:db8::5]:4000"), end("[2001:db8:64::192.0.2.1]:80"), end("192.0.2.1:80"));
+    let host = end("[2001:db8::5]:4000");
+    let web6 = end("[2001:db8:64::192.0.2.1]:80");
+    let web = end("192.0.2.1:80");
     let pinged6 = Endpoint { port: 4000, ..web6 };
     let requests = [
         PacketBuilder::tcp(host, web6).flags(SYN).seq(5),
@@ -82,7 +83,8 @@ fn frames_leave_as_ipv4_and_their_answers_return_as_ipv6() {
 #[test]
 fn hairpins_connect_two_hosts_behind_a_nat64() {
     let mut pipe = pipe_of(NAT64, 16);
-    let (host, guest) = (end("[2001:db8::5]:4000"), end("[2001:db8::6]:5000"));
+    let host = end("[2001:db8::5]:4000");
+    let guest = end("[2001:db8::6]:5000");
     let web6 = end("[2001:db8:64::192.0.2.1]:80");
     let udp = |from, to| (Side::Inside, PacketBuilder::udp(from, to).payload(b"hello").build());
     let external = send(&mut pipe, &[udp(host, web6)]).left[0].2.tuple.source;
@@ -115,8 +117,10 @@ fn hosts_of_both_families_share_a_chain() {
     );
     for order in [both.clone(), both.replace("[\"nat\", \"nat64\"]", "[\"nat64\", \"nat\"]")] {
         let mut pipe = pipe_of(&order, 16);
-        let (four, six) = (end("10.0.0.1:1000"), end("[2001:db8::5]:4000"));
-        let (web, web6) = (end("192.0.2.1:80"), end("[2001:db8:64::192.0.2.1]:80"));
+        let four = end("10.0.0.1:1000");
+        let six = end("[2001:db8::5]:4000");
+        let web = end("192.0.2.1:80");
+        let web6 = end("[2001:db8:64::192.0.2.1]:80");
         let udp = |from, to| (Side::Inside, PacketBuilder::udp(from, to).build());
         let ends = send(&mut pipe, &[udp(four, web), udp(six, web6)]);
         assert!(ends.dropped.is_empty(), "{:?}", ends.dropped);
@@ -125,7 +129,8 @@ fn hosts_of_both_families_share_a_chain() {
             assert_eq!((parsed.version, parsed.tuple.destination), (IpVersion::V4, web));
             parsed.tuple.source
         };
-        let (of_four, of_six) = (external(0), external(1));
+        let of_four = external(0);
+        let of_six = external(1);
         assert_eq!(of_four.ipv4().unwrap().octets()[..3], [198, 19, 0]);
         assert_eq!(of_six.ipv4().unwrap().octets()[..3], [198, 19, 1]);
         let back = |to| (Side::Outside, PacketBuilder::udp(web, to).build());
@@ -144,7 +149,8 @@ fn hosts_of_both_families_share_a_chain() {
 #[test]
 fn a_sender_of_too_long_packets_gets_an_error_unless_it_allows_fragments() {
     let mut pipe = pipe_of(NAT64, 16);
-    let (host, web6) = (end("[2001:db8:1::5]:4000"), end("[2001:db8:64::192.0.2.1]:80"));
+    let host = end("[2001:db8:1::5]:4000");
+    let web6 = end("[2001:db8:64::192.0.2.1]:80");
     let request = PacketBuilder::udp(host, web6).build();
     let (_, out) = only(&send(&mut pipe, &[(Side::Inside, request)]));
     let parsed = parse(&out).unwrap();
@@ -192,7 +198,8 @@ fn a_sender_of_too_long_packets_gets_an_error_unless_it_allows_fragments() {
 #[test]
 fn untranslatable_frames_are_dropped_with_a_reason() {
     let mut pipe = pipe_of(&NAT64.replace("\"firewall\", ", ""), 16);
-    let (host, web6) = (end("[2001:db8::5]:4000"), end("[2001:db8:64::192.0.2.1]:80"));
+    let host = end("[2001:db8::5]:4000");
+    let web6 = end("[2001:db8:64::192.0.2.1]:80");
     let web = end("192.0.2.1:80");
     let request = PacketBuilder::udp(host, web6).build();
     let (_, out) = only(&send(&mut pipe, &[(Side::Inside, request)]));

@@ -89,7 +89,8 @@ impl StateAccess for Reach {
         Some(match asked {
             Asked::Answered(decided) => decided,
             Asked::Read(token, slot, key) => {
-                let (mut entry, wanted) = (Entry::BLANK, (&key, KeyHash::UNKNOWN));
+                let mut entry = Entry::BLANK;
+                let wanted = (&key, KeyHash::UNKNOWN);
                 let read = store.baseline.read(now, (token, slot), wanted, &mut entry);
                 let ReadAnswer::Here { found, valid_until, .. } = read else {
                     panic!("the baseline answers at once");
@@ -200,7 +201,7 @@ impl Nodes {
     }
 
     /// Passes a packet to a node, without time for answers.
-    pub(super) fn push(&mut self, node: usize, tag: u64, (side, bytes): (Side, &[u8])) {
+    pub(super) fn push(&mut self, node: usize, tag: u64, side: Side, bytes: &[u8]) {
         self.push_burst(node, &[(tag, side, bytes)]);
     }
 
@@ -256,7 +257,8 @@ impl Nodes {
 
     /// Delivers the next `count` answers of one node.
     pub(super) fn answer_next(&mut self, node: usize, count: usize) {
-        let (now, pipe) = (self.now(), &mut self.pipes[node]);
+        let now = self.now();
+        let pipe = &mut self.pipes[node];
         pipe.access_mut().answers_left = Some(count);
         assert_eq!(pipe.on_completions(now, &mut self.ends), count);
         pipe.access_mut().answers_left = None;
@@ -274,8 +276,8 @@ impl Nodes {
     }
 
     /// Passes a packet to a node and delivers all answers, without advancing the time.
-    pub(super) fn send(&mut self, node: usize, tag: u64, packet: (Side, &[u8])) {
-        self.push(node, tag, packet);
+    pub(super) fn send(&mut self, node: usize, tag: u64, side: Side, bytes: &[u8]) {
+        self.push(node, tag, side, bytes);
         self.settle();
     }
 
@@ -304,7 +306,7 @@ impl Nodes {
             .collect();
         for tag in lost {
             let (_, side, bytes) = self.sent[&tag].clone();
-            self.push(node, tag, (side, &bytes));
+            self.push(node, tag, side, &bytes);
         }
     }
 

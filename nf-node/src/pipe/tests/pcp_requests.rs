@@ -4,8 +4,8 @@ use super::dice::Dice;
 use super::nodes::Nodes;
 use crate::nf::nat44::Mapping;
 use crate::nf::state_key;
-use crate::packet::pcp::{self, ErrorCode, Map, Request};
-use crate::packet::tcp::flags::{ACK, FIN, RST, SYN};
+use crate::packet::headers::pcp::{self, ErrorCode, Map, Request};
+use crate::packet::headers::tcp::flags::{ACK, FIN, RST, SYN};
 use crate::packet::{self, PacketBuilder};
 use crate::verdict::DropReason;
 use nearstate_placement::Side;
@@ -23,7 +23,8 @@ const STRICT: &str = "functions = [\"firewall\", \"nat\"]\n[nat]\naddresses = [\
                       filtering = \"address-and-port-dependent\"\nport_blocks_per_subscriber = 1";
 
 fn map(protocol: u8, inside_port: u16) -> Map {
-    let (lifetime_s, nonce) = (7200, *b"twelve bytes");
+    let lifetime_s = 7200;
+    let nonce = *b"twelve bytes";
     Map { lifetime_s, nonce, protocol, inside_port, external: ANY, prefers_failure: false }
 }
 
@@ -101,7 +102,7 @@ impl Cluster {
     fn send(&mut self, side: Side, packet: &[u8]) -> Result<Endpoint, DropReason> {
         self.tags += 1;
         let node = self.dice.roll(NODES as u64) as usize;
-        self.nodes.push(node, self.tags, (side, packet));
+        self.nodes.push(node, self.tags, side, packet);
         self.nodes.run_dry();
         match self.nodes.ends.dropped.get(&self.tags) {
             Some(reason) => Err(*reason),
@@ -332,7 +333,7 @@ fn a_granted_mapping_lives_for_its_lifetime_after_the_last_renewal() {
     assert!(!pass(&mut cluster, 200));
 }
 
-fn packet(protocol: u8, (from, to): (Endpoint, Endpoint), flags: u8) -> Vec<u8> {
+fn packet(protocol: u8, from: Endpoint, to: Endpoint, flags: u8) -> Vec<u8> {
     match protocol {
         6 => PacketBuilder::tcp(from, to).flags(flags).build(),
         _ => PacketBuilder::udp(from, to).build(),
@@ -344,13 +345,14 @@ fn packet(protocol: u8, (from, to): (Endpoint, Endpoint), flags: u8) -> Vec<u8> 
 fn a_host_that_ends_its_mapping_keeps_its_connections() {
     for (protocol, late_percent) in [(17, 0), (6, 0), (17, 50), (6, 50)] {
         let mut cluster = Cluster::new(STRICT, late_percent);
-        let (map_request, host) = (map(protocol, 5000), Endpoint { port: 5000, ..HOST });
+        let map_request = map(protocol, 5000);
+        let host = Endpoint { port: 5000, ..HOST };
         let external = cluster.ask(HOST, map_request).3;
         let out = |cluster: &mut Cluster, to, flags| {
-            cluster.send(Side::Inside, &packet(protocol, (host, to), flags))
+            cluster.send(Side::Inside, &packet(protocol, host, to, flags))
         };
         let inwards = |cluster: &mut Cluster, from, flags| {
-            cluster.send(Side::Outside, &packet(protocol, (from, external), flags))
+            cluster.send(Side::Outside, &packet(protocol, from, external, flags))
         };
         // The host opens one connection and accepts another.
         assert_eq!(out(&mut cluster, WEB, SYN), Ok(WEB));
@@ -388,8 +390,8 @@ fn after_the_lifetime_of_a_mapping_only_flows_of_its_host_continue() {
     let unused = Map { inside_port: 5001, ..used };
     let host = Endpoint { port: 5000, ..HOST };
     let [external, other] = [used, unused].map(|map_request| cluster.ask(HOST, map_request).3);
-    let sends = packet(17, (host, WEB), 0);
-    let calls = |from, to| packet(17, (from, to), 0);
+    let sends = packet(17, host, WEB, 0);
+    let calls = |from, to| packet(17, from, to, 0);
     for _ in 0..2 {
         assert_eq!(cluster.send(Side::Inside, &sends), Ok(WEB));
         assert_eq!(cluster.send(Side::Outside, &calls(STRANGER, external)), Ok(host));

@@ -3,7 +3,7 @@
 use super::nodes::Nodes;
 use crate::counters::Event;
 use crate::packet::cutter::cut;
-use crate::packet::tcp::flags::SYN;
+use crate::packet::headers::tcp::flags::SYN;
 use crate::packet::{PacketBuilder, parse};
 use crate::verdict::DropReason;
 use nearstate_placement::Side;
@@ -29,7 +29,7 @@ impl Net {
     /// Sends a packet through a node. Returns the packet that leaves.
     fn send(&mut self, node: usize, side: Side, frame: &[u8]) -> Result<Vec<u8>, DropReason> {
         self.tag += 1;
-        self.nodes.push(node, self.tag, (side, frame));
+        self.nodes.push(node, self.tag, side, frame);
         self.nodes.run_dry();
         match self.nodes.ends.left.get(&self.tag) {
             Some((left_on, frame)) => {
@@ -107,7 +107,7 @@ fn fragments_without_ports_pass_in_any_order() {
         let whole = PacketBuilder::other(host, remote, 50).payload(&[7; 90]).build();
         let pieces = cut(&whole, 9, &[4, 8]);
         for (node, piece) in pieces.iter().enumerate().rev() {
-            net.nodes.push(node, node as u64, (OUT, piece));
+            net.nodes.push(node, node as u64, OUT, piece);
         }
         net.nodes.run_dry();
         for (tag, piece) in (0..).zip(&pieces) {
@@ -129,8 +129,8 @@ fn source(frame: &[u8]) -> Endpoint {
 fn a_tunnel_and_the_ports_of_its_host_have_one_external_address() {
     let mut net = Net::new(NAT);
     for last in 1..40 {
-        let (host, remote) =
-            (Endpoint::v4([10, 0, 0, last], 0), Endpoint::v4([192, 0, 2, last], 0));
+        let host = Endpoint::v4([10, 0, 0, last], 0);
+        let remote = Endpoint::v4([192, 0, 2, last], 0);
         let at = |end: Endpoint| Endpoint { port: 1723, ..end };
         let control = PacketBuilder::tcp(at(host), at(remote)).flags(SYN).build();
         let tunnel = PacketBuilder::other(host, remote, 47).payload(&[7; 40]).build();
@@ -152,7 +152,7 @@ fn hosts_at_different_nodes_get_different_addresses_for_one_remote_host() {
         for last in 0..5_u8 {
             let host = Endpoint::v4([10, 0, round, last + 1], 0);
             let frame = PacketBuilder::other(host, remote, 50).payload(&[last; 40]).build();
-            net.nodes.push(usize::from(last) % 3, last.into(), (OUT, &frame));
+            net.nodes.push(usize::from(last) % 3, last.into(), OUT, &frame);
         }
         net.nodes.run_dry();
         let left = net.nodes.ends.left.values().map(|(_, frame)| source(frame));

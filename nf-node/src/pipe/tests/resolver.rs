@@ -18,7 +18,7 @@ fn a_resolver_with_a_new_port_for_each_query_is_not_refused() {
     let mut nodes = Nodes::new(1, chain, 0, 64);
     for second in 0..450 {
         for port in (0..12).map(|number| 2000 + second * 12 + number) {
-            nodes.send(0, port.into(), (Side::Inside, &query(7, port)));
+            nodes.send(0, port.into(), Side::Inside, &query(7, port));
         }
         nodes.wait_ns(1_000_000_000);
     }
@@ -31,7 +31,7 @@ fn thousands_of_simultaneous_queries_are_not_refused() {
     let chain = "functions = [\"nat\"]\n[nat]\naddresses = [\"198.19.0.0/28\"]";
     let mut nodes = Nodes::new(1, chain, 0, 64);
     for port in 2000..8000 {
-        nodes.send(0, port.into(), (Side::Inside, &query(7, port)));
+        nodes.send(0, port.into(), Side::Inside, &query(7, port));
     }
     assert_eq!((nodes.ends.left.len(), nodes.ends.dropped.len()), (6000, 0));
 }

@@ -67,7 +67,8 @@ fn start(sibling: Sibling, waiting: u64) -> (PipeHandle, Receiver<()>) {
     let settings = PipeSettings { client: 1, parked_max: 256, seed: 1, shortcuts: 64 };
     let chain = SteeredChain::new(Arc::new(chain), 9);
     let pipe = Pipe::new(chain, Baseline::new(config).unwrap(), settings);
-    let (host, far) = (Endpoint::v4([10, 0, 0, 7], 4000), Endpoint::v4([192, 0, 2, 1], 53));
+    let host = Endpoint::v4([10, 0, 0, 7], 4000);
+    let far = Endpoint::v4([192, 0, 2, 1], 53);
     let (checks, checked) = sync_channel(8);
     let port = Box::new(OneFlow { packet: PacketBuilder::udp(host, far).build(), waiting, checks });
     let wires = Wires { port, router: None, forwarding: None };

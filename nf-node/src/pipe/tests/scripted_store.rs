@@ -287,7 +287,9 @@ impl Output for Shared {
         let before = store.ends.insert(frame.tag, Ok(parsed.tuple));
         assert_eq!(before, None, "a packet ends once");
         store.left.push(frame.tag);
-        let (bytes, side, translated) = (frame.as_slice(), Side::Inside, &mut None);
+        let bytes = frame.as_slice();
+        let side = Side::Inside;
+        let translated = &mut None;
         let packet = Packet::new((bytes, side), &parsed, TENANT, translated);
         (store.on_leave)(&packet, store.entries.get(&flow_key(&packet)));
         Ok(())

@@ -4,7 +4,7 @@
 //! The numbers of link types are listed at <https://www.tcpdump.org/linktypes.html>. The code reads
 //! only the link's header, and the version of the IP packet if the header does not name it.
 
-use crate::packet::ethernet::{self, HEADER_BYTES, TYPE_IPV4, TYPE_IPV6};
+use crate::packet::headers::ethernet::{self, HEADER_BYTES, TYPE_IPV4, TYPE_IPV6};
 use crate::packet::integers::{get_u16, set_u16};
 use core::fmt;
 
@@ -157,7 +157,8 @@ mod tests {
 
     #[test]
     fn the_pppoe_header_is_removed_only_from_ip_packets() {
-        let (a, b) = (Endpoint::v4([10, 0, 0, 1], 4), Endpoint::v4([192, 0, 2, 1], 8));
+        let a = Endpoint::v4([10, 0, 0, 1], 4);
+        let b = Endpoint::v4([192, 0, 2, 1], 8);
         for whole in [PacketBuilder::tcp(a, b).build(), PacketBuilder::tcp(a, b).vlan(7).build()] {
             let (_, at) = ethernet::network_header(&whole).unwrap();
             let session = |protocol| {

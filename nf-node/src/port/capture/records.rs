@@ -170,7 +170,8 @@ impl Interface {
     fn read(order: Order, body: &[u8]) -> Result<Self, Fault> {
         let mut fields = Fields { order, rest: body };
         let link = LinkType(fields.u16()?.into());
-        let (_reserved, _limit) = (fields.u16()?, fields.u32()?);
+        let _reserved = fields.u16()?;
+        let _limit = fields.u32()?;
         let mut interface = Self { link, resolution: 6, offset_s: 0 };
         // Invalid data ends the list, because some programs write no end marker.
         while let (Ok(code @ 1..), Ok(length)) = (fields.u16(), fields.u16()) {
@@ -300,8 +301,10 @@ fn next_of_pcap(source: &mut impl Read, file: &mut PcapFile) -> Result<Option<Re
             continue;
         }
         let mut fields = Fields { order: file.order, rest: &head };
-        let (seconds, fraction) = (fields.u32()?, fields.u32()?);
-        let (length, mut original_len) = (fields.u32()?, fields.u32()?);
+        let seconds = fields.u32()?;
+        let fraction = fields.u32()?;
+        let length = fields.u32()?;
+        let mut original_len = fields.u32()?;
         let mut bytes = read_bytes(source, length as usize)?;
         if original_len as usize == bytes.len() {
             bytes.truncate(bytes.len().saturating_sub(file.check_bytes));
@@ -316,7 +319,8 @@ fn next_of_pcap(source: &mut impl Read, file: &mut PcapFile) -> Result<Option<Re
 /// Reads what follows the type of a section's first block. Returns the block's length and the
 /// section's byte order.
 fn read_section_order(source: &mut impl Read) -> Result<(u32, Order), Fault> {
-    let (mut length, mut magic) = ([0; 4], [0; 4]);
+    let mut length = [0; 4];
+    let mut magic = [0; 4];
     source.read_exact(&mut length)?;
     source.read_exact(&mut magic)?;
     let orders = [Order::Little, Order::Big];

@@ -4,10 +4,10 @@
 //! are only partly computed, and lengths may be missing. A capture may also hold only the beginning
 //! of each packet. All other errors in packets stay as they are.
 
-use crate::packet::ethernet::{self, TYPE_IPV4, TYPE_IPV6};
+use crate::packet::headers::ethernet::{self, TYPE_IPV4, TYPE_IPV6};
+use crate::packet::headers::ipv4::{self, Ipv4Packet};
+use crate::packet::headers::ipv6::{self, Ipv6Packet};
 use crate::packet::integers::get_u16;
-use crate::packet::ipv4::{self, Ipv4Packet};
-use crate::packet::ipv6::{self, Ipv6Packet};
 use crate::packet::offload::Transport;
 
 /// What was restored in a packet.

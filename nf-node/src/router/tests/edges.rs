@@ -16,7 +16,11 @@ fn a_frame_with_a_priority_tag_belongs_to_the_untagged_network() {
     let (arrival, _) = world.arrives(Side::Inside, &packet.clone().vlan(0).vlan(0));
     assert_eq!(arrival, Arrival::Dropped(DropReason::OtherVlan));
     let mut short = world.frame(Side::Inside, &packet.vlan(0).build()[..IP_AT + 1]);
-    messages::write_ethernet_header(&mut short, (HOST, world.router.mac(Side::Inside)), 0x8100);
+    messages::write_ethernet_header(
+        &mut short,
+        Ends { source: HOST, destination: world.router.mac(Side::Inside) },
+        0x8100,
+    );
     assert_eq!(world.router.on_arrival(world.now, &mut short), Arrival::ForPipe);
 }
 
@@ -53,7 +57,7 @@ fn an_error_has_the_routers_address_on_the_side_where_it_leaves() {
 fn the_mss_is_clamped_to_the_smaller_mtu() {
     let mut world = world();
     let syn = PacketBuilder::tcp(end("8.8.8.8"), end("10.0.0.9"))
-        .flags(crate::packet::tcp::flags::SYN)
+        .flags(crate::packet::headers::tcp::flags::SYN)
         .tcp_options(&[2, 4, 0x05, 0xb4]);
     world.add_neighbour(Side::Inside, "10.0.0.9");
     let left = world.leaves(Side::Inside, &syn.build()).unwrap().unwrap();

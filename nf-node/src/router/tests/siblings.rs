@@ -10,7 +10,8 @@ use std::sync::Arc;
 /// Whether a packet leaves one packet thread after another thread has received the answer of its
 /// next hop.
 fn leaves_after_answer_to_sibling(to: &str, next_hop: &str) -> bool {
-    let (mut world, bell) = (world(), Arc::new(Doorbell::new().unwrap()));
+    let mut world = world();
+    let bell = Arc::new(Doorbell::new().unwrap());
     let siblings = Sibling::group(&[bell.clone(), bell]);
     let packet = udp("198.51.100.1", to).build();
     assert!(world.leaves(Side::Inside, &packet).unwrap().is_none(), "the packet waits");

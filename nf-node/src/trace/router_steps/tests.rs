@@ -3,7 +3,8 @@
 use super::TraceRouter;
 use crate::chain::Chain;
 use crate::nf::Changes;
-use crate::packet::{self, PacketBuilder, ethernet};
+use crate::packet::headers::ethernet;
+use crate::packet::{self, PacketBuilder};
 use crate::router::{Router, RouterSettings};
 use crate::state_access::Access;
 use crate::trace::{ChainTracer, DryRun, Found, TraceRecord, TraceStore};
@@ -60,8 +61,8 @@ fn a_trace_ends_where_the_router_drops_the_packet() {
         [&plain[..12], &tag, &plain[12..]].concat()
     };
     let mut whole = question(WEB).payload(&[7; 1400]).build();
-    let mut header = packet::ipv4::Ipv4Packet::new_unchecked(&mut whole[14..34]);
-    header.set_flags_offset(packet::ipv4::DONT_FRAGMENT);
+    let mut header = packet::headers::ipv4::Ipv4Packet::new_unchecked(&mut whole[14..34]);
+    header.set_flags_offset(packet::headers::ipv4::DONT_FRAGMENT);
     header.fill_checksum();
     let rows = [
         ("priority tag", tagged(0), None),

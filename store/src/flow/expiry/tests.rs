@@ -253,7 +253,8 @@ fn an_entry_expires_once_on_time_unless_a_refresh_came_first() {
     assert_eq!(work.expiries.len(), 2, "{work:?}");
     // The refresh comes before the proposed expiry.
     shard.write(&[Write::Touch(key(ALONE, 2))]);
-    let (late, again) = (work.clone(), work);
+    let late = work.clone();
+    let again = work;
     assert_eq!(shard.propose(late), [key(ALONE, 0)]);
     assert_eq!(shard.propose(again), [], "the same proposal twice");
     assert_eq!(shard.replicas[1].stats().expired, 1);
@@ -423,7 +424,9 @@ fn each_call_does_limited_work_with_a_million_timers() {
     }
     assert_eq!(shard.replicas[0].timers(), MANY);
     shard.time_ms += 301_000;
-    let (mut expired, mut steps, mut calls) = (0, 0_u64, 0_u64);
+    let mut expired = 0;
+    let mut steps = 0_u64;
+    let mut calls = 0_u64;
     let mut work = Upkeep { wants_seen: true, ..Upkeep::new() };
     while expired < MANY {
         work.clear();

@@ -44,14 +44,16 @@ fn cluster(shards: u32) -> Vec<FlowMachine> {
 }
 
 /// A transaction that maps an inside endpoint to an external port, or ends the mapping.
-fn mapping(serial: u64, (host, port): (u8, u16), ends: Option<[u8; 6]>) -> Transaction {
+fn mapping(serial: u64, host: u8, port: u16, ends: Option<[u8; 6]>) -> Transaction {
     let inside = Endpoint::v4([10, 0, 0, host], port);
     let key = Key::new(1, 17, TenantId(0), (inside, Endpoint::default()));
-    let (pool, protocol) = (PoolId(4), 17);
+    let pool = PoolId(4);
+    let protocol = 17;
     let writes: &[Write] = match ends {
         Some(endpoint) => &[Write::Return { pool, protocol, endpoint }, Write::Delete(key)],
         None => {
-            let (holder, like_port) = ([host; 16], port);
+            let holder = [host; 16];
+            let like_port = port;
             let take = Take { pool, protocol, holder, like_port, dice: 0, wish: Wish::Any };
             let fill = Fill { key_at: None, value_at: Some(0) };
             &[Write::Take(take), Write::Put { key, value: Value([serial; 8]), fill, ttl_s: 30 }]
@@ -108,11 +110,12 @@ proptest! {
     ) {
         let opened: Vec<_> = opened.into_iter().collect();
         let mut old = cluster(shards);
-        for (serial, flow) in (1..).zip(&opened) {
-            let done = apply(&mut old, THEIR_TIME_MS, &mapping(serial, *flow, None));
+        for (serial, &(host, port)) in (1..).zip(&opened) {
+            let done = apply(&mut old, THEIR_TIME_MS, &mapping(serial, host, port, None));
             prop_assert!(matches!(done, Outcome::Committed(_)), "{done:?}");
         }
-        let (mut serial, mut resting) = (1000, BTreeSet::new());
+        let mut serial = 1000;
+        let mut resting = BTreeSet::new();
         for which in ended {
             let (host, port) = *which.get(&opened);
             let inside = Endpoint::v4([10, 0, 0, host], port);
@@ -120,7 +123,7 @@ proptest! {
             let Some((entry, _)) = entries(&old).remove(&key) else { continue };
             let endpoint: [u8; 6] = entry.value.to_bytes()[..6].try_into().unwrap();
             serial += 1;
-            apply(&mut old, THEIR_TIME_MS, &mapping(serial, (host, port), Some(endpoint)));
+            apply(&mut old, THEIR_TIME_MS, &mapping(serial, host, port, Some(endpoint)));
             resting.insert(endpoint);
         }
         let copies: Vec<_> = old.iter_mut().map(Machine::snapshot).collect();
@@ -142,7 +145,7 @@ proptest! {
         let taken: BTreeSet<_> = external(&new).into_iter().collect();
         prop_assert_eq!(taken.len(), external(&new).len());
         for host in 0..12 {
-            let asked = mapping(1 + u64::from(host), (host, 99), None);
+            let asked = mapping(1 + u64::from(host), host, 99, None);
             let done = apply(&mut new, TIME_MS + REST_MS - 1, &asked);
             prop_assert!(matches!(done, Outcome::Committed(_)), "{done:?}");
         }
@@ -151,7 +154,7 @@ proptest! {
         prop_assert!(after.is_disjoint(&resting), "a port still rests");
         // Afterwards the returned ports are free again.
         for host in 0..12 {
-            apply(&mut new, TIME_MS + REST_MS, &mapping(50 + u64::from(host), (host, 98), None));
+            apply(&mut new, TIME_MS + REST_MS, &mapping(50 + u64::from(host), host, 98, None));
         }
         prop_assert!(new.iter().flat_map(FlowMachine::pool_counts).all(|(_, c)| c.resting == 0));
     }
@@ -159,7 +162,7 @@ proptest! {
     #[test]
     fn damaged_copies_are_refused(at in any::<prop::sample::Index>(), bit in 0..8_u8) {
         let mut old = cluster(1);
-        apply(&mut old, THEIR_TIME_MS, &mapping(1, (1, 1), None));
+        apply(&mut old, THEIR_TIME_MS, &mapping(1, 1, 1, None));
         let mut copy = old[0].snapshot();
         let at = at.index(copy.len());
         prop_assert!(CopyFacts::read(&copy[..at]).is_err());

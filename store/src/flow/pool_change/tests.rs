@@ -117,7 +117,9 @@ impl World {
             TenantId(0),
             (Endpoint::v4([10, 0, 0, holder], number), { Endpoint::default() }),
         );
-        let (protocol, holder, dice) = (17, [holder; 16], number.into());
+        let protocol = 17;
+        let holder = [holder; 16];
+        let dice = number.into();
         let take = Take { pool: NAT, protocol, holder, like_port: number, dice, wish: Wish::Any };
         let fill = Fill { key_at: None, value_at: Some(0) };
         let put = Write::Put { key, value: Value::ZERO, fill, ttl_s: 0 };
@@ -126,7 +128,8 @@ impl World {
         let value = machine.reader().get(&key).unwrap().value.to_bytes();
         let endpoint: [u8; 6] = value[..6].try_into().unwrap();
         let [a, b, c, d, high, low] = endpoint;
-        let (address, port) = (Ipv4Addr::new(a, b, c, d), u16::from_be_bytes([high, low]));
+        let address = Ipv4Addr::new(a, b, c, d);
+        let port = u16::from_be_bytes([high, low]);
         let specs = machine.specs.pools();
         assert!(specs.iter().any(|spec| spec.gives_port(address, port)), "it is not given out");
         assert!(self.used.iter().all(|used| used.endpoint != endpoint), "two holders");
@@ -295,7 +298,8 @@ proptest! {
     ) {
         let mut world = World::new();
         for (action, choice) in actions {
-            let (slot, which) = (SlotId(u16::from(choice) % USED), usize::from(choice) / 2);
+            let slot = SlotId(u16::from(choice) % USED);
+            let which = usize::from(choice) / 2;
             world.time_ms += u64::from(choice) * 100;
             match action {
                 0..9 => world.open(slot, choice / 3 % 4),
@@ -343,7 +347,8 @@ fn pools_that_would_move_ports_are_refused_and_late_ones_change_nothing() {
 
 #[test]
 fn an_early_snapshot_brings_back_the_founding_pools() {
-    let (mut early, mut late) = (machine(0..1, 1), machine(0..1, 2));
+    let mut early = machine(0..1, 1);
+    let mut late = machine(0..1, 2);
     let row = founding().another_row(PoolId(2), vec![address(2)]).unwrap();
     late.change_pools(PoolSet::new(1, CAPACITY, vec![founding(), row]).unwrap());
     let snapshot = early.snapshot();

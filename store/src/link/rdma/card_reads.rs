@@ -63,7 +63,8 @@ impl CardTable {
     /// capacity.
     #[must_use]
     pub fn new(place: TablePlace, grant: Arc<ReadGrant>, known: usize) -> Option<Self> {
-        let (layout, hasher) = (Layout::new(place.capacity)?, Hasher::new(place.hash_key));
+        let layout = Layout::new(place.capacity)?;
+        let hasher = Hasher::new(place.hash_key);
         Some(Self { grant, place, layout, hasher, cells: LocationCache::new(known) })
     }
 
@@ -161,11 +162,12 @@ impl<C: Card> CardReads<C> {
     #[must_use]
     pub fn new(card: C, shards: usize) -> Self {
         assert!(card.buffer().len() >= BUFFER_WORDS, "the card's buffer is too small");
-        let (sent, checks) = (ArrayVec::new(), ArrayVec::new());
+        let sent = ArrayVec::new();
+        let checks = ArrayVec::new();
         let tables = (0..shards).map(|_| None).collect();
         // Both have room for all keys, so the packet path allocates nothing.
-        let (waiting, answers) =
-            (VecDeque::with_capacity(KEYS_MAX), VecDeque::with_capacity(KEYS_MAX));
+        let waiting = VecDeque::with_capacity(KEYS_MAX);
+        let answers = VecDeque::with_capacity(KEYS_MAX);
         let counts = CardCounts::default();
         Self { card, tables, waiting, sent, checks, answers, counts }
     }
@@ -240,7 +242,8 @@ impl<C: Card> CardReads<C> {
     }
 
     /// Returns the number of a word at the end of the round, and adds the word if it is new.
-    fn check_of(&mut self, check: (ShardId, usize)) -> usize {
+    fn check_of(&mut self, shard: ShardId, word: usize) -> usize {
+        let check = (shard, word);
         self.checks.iter().position(|other| *other == check).unwrap_or_else(|| {
             self.checks.push(check);
             self.checks.len() - 1
@@ -266,10 +269,10 @@ impl<C: Card> CardReads<C> {
             };
             let at = table.layout.cells_at + cell as usize * CELL_WORDS;
             round.push(table.read(at, words, self.sent.len() * PLACE_WORDS));
-            let slot_word = self.check_of((shard, SlotState::word(slot)));
+            let slot_word = self.check_of(shard, SlotState::word(slot));
             // A key that is in its known cell needs no move counter.
             let moves_word = match wanted.cell {
-                NO_CELL => self.check_of((shard, Layout::moves_word(cell))),
+                NO_CELL => self.check_of(shard, Layout::moves_word(cell)),
                 _ => slot_word,
             };
             wanted.checks = [slot_word, moves_word];
@@ -361,7 +364,10 @@ impl<C: Card> RemoteReads for CardReads<C> {
             (hash, table.cells.recall(hash))
         });
         let asked = Asked { token, shard, slot, key: *key, deadline };
-        let (checks, still, attempts, until) = ([0; 2], None, 0, Time(0));
+        let checks = [0; 2];
+        let still = None;
+        let attempts = 0;
+        let until = Time(0);
         self.waiting.push_back(Wanted { asked, hash, cell, checks, still, attempts, until });
         Ok(None)
     }

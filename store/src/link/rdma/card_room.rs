@@ -57,9 +57,10 @@ pub(crate) struct CardQueues {
 
 impl CardQueues {
     fn new(number: u32) -> Self {
-        let (requests, opened) =
-            (ArrayQueue::new(CONNECTIONS_MAX), ArrayQueue::new(2 * CONNECTIONS_MAX));
-        let (ended, wake) = (ArrayQueue::new(2 * CONNECTIONS_MAX), Notify::new());
+        let requests = ArrayQueue::new(CONNECTIONS_MAX);
+        let opened = ArrayQueue::new(2 * CONNECTIONS_MAX);
+        let ended = ArrayQueue::new(2 * CONNECTIONS_MAX);
+        let wake = Notify::new();
         Self { number, requests, opened, ended, wake }
     }
 
@@ -138,7 +139,8 @@ impl LinkContext {
             let mut result = Ok(());
             for (id, table) in tables {
                 let Some(shard) = self.shards.get(id) else { continue };
-                let (cards, region) = (cards.clone(), table.region().clone());
+                let cards = cards.clone();
+                let region = table.region().clone();
                 let registered = call(move || cards.register(&region)).await;
                 let place = registered.as_ref().ok().map(|key| TablePlace::of(table, *key));
                 if core::mem::replace(&mut *lock(&shard.card), place) != place {

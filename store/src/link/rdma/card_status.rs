@@ -113,7 +113,8 @@ mod tests {
 
     #[test]
     fn a_fallback_counts_once_until_the_reason_changes_or_the_card_works_again() {
-        let (status, node) = (CardStatus::default(), NodeId(2));
+        let status = CardStatus::default();
+        let node = NodeId(2);
         let mut expected = [0; CardFallback::ALL.len()];
         for reason in CardFallback::ALL {
             status.fell_back(node, reason, "");

@@ -4,11 +4,11 @@ use super::card_status::CardFallback;
 use super::peer_cards::ROUND_TIMEOUT_MS;
 use super::soft_network::{SoftCards, SoftNetwork};
 use crate::consensus::Timing;
-use crate::embedded::{Embedded, EmbeddedConfig, SHARD};
 use crate::host::clock::boot_now;
 use crate::host::doorbell::Doorbell;
 use crate::link::owner_reads::{AnsweredBy, OwnerReads};
 use crate::link::remote_read::{RemoteAnswer, RemoteReads as _};
+use crate::server::embedded::{Embedded, EmbeddedConfig, SHARD};
 use crate::table::layout::KeyHash;
 use crate::table::reader::READ_BURST;
 use crate::transaction::Write;
@@ -39,7 +39,8 @@ struct Nodes {
 impl Nodes {
     /// Starts the nodes. `has_card` tells whether the owner has a card. The others have one.
     async fn start(has_card: bool) -> Self {
-        let (mut all, network) = (Vec::new(), SoftNetwork::default());
+        let mut all = Vec::new();
+        let network = SoftNetwork::default();
         for node in (1..=3).map(NodeId) {
             let mut config = EmbeddedConfig::new(CLUSTER, node, 100);
             // The nonce is the table's hash key. A fixed one gives each run the same cells.
@@ -66,7 +67,8 @@ impl Nodes {
             let write = Write::put(key(number), Value([number; 8]));
             all[owner].commit(SLOT, [], [write]).await.unwrap();
         }
-        let (reader, bell) = ((owner + 1) % 3, Arc::new(Doorbell::new().unwrap()));
+        let reader = (owner + 1) % 3;
+        let bell = Arc::new(Doorbell::new().unwrap());
         let store = all[reader].store();
         let reads = OwnerReads::new(CLUSTER, 2, store.read_link(bell.clone()), false)
             .with_cards(store.card_reads(bell));
@@ -75,7 +77,8 @@ impl Nodes {
 
     /// Reads keys together. Returns the values, and the ways in which they were read.
     async fn read(&mut self, numbers: core::ops::Range<u64>) -> Vec<(Option<Entry>, AnsweredBy)> {
-        let (now, count) = (boot_now(), numbers.clone().count());
+        let now = boot_now();
+        let count = numbers.clone().count();
         for number in numbers {
             let wanted = (&key(number), KeyHash::UNKNOWN);
             let posted = self.reads.post(number, (SHARD, SLOT), wanted, (now, now.plus_ms(10_000)));
@@ -182,7 +185,9 @@ async fn a_reader_that_was_held_up_keeps_its_connection() {
     let mut is_kept = false;
     // The card in software sometimes needs a second look, and is then rightly given up.
     for _ in 0..30 {
-        let (before, now, wanted) = (opened(&nodes), boot_now(), (&key(0), KeyHash::UNKNOWN));
+        let before = opened(&nodes);
+        let now = boot_now();
+        let wanted = (&key(0), KeyHash::UNKNOWN);
         nodes.reads.post(0, (SHARD, SLOT), wanted, (now, now.plus_ms(10_000))).unwrap();
         nodes.reads.flush(now);
         let is_by_card = nodes.reads.must_poll();

@@ -4,11 +4,11 @@
 use super::Cards;
 use super::soft_network::SoftNetwork;
 use crate::consensus::Timing;
-use crate::embedded::{Embedded, EmbeddedConfig, SHARD};
 use crate::host::clock::boot_now;
 use crate::host::doorbell::Doorbell;
 use crate::link::owner_reads::{AnsweredBy, OwnerReads};
 use crate::link::remote_read::RemoteReads as _;
+use crate::server::embedded::{Embedded, EmbeddedConfig, SHARD};
 use crate::table::layout::KeyHash;
 use crate::transaction::Write;
 use crate::types::{NodeId, SlotId};
@@ -36,7 +36,8 @@ impl Node {
 
     /// Returns the value and the way of the read. `None` without an answer in time.
     fn read(&mut self) -> Option<(Value, AnsweredBy)> {
-        let (now, wanted) = (boot_now(), (&KEY, KeyHash::UNKNOWN));
+        let now = boot_now();
+        let wanted = (&KEY, KeyHash::UNKNOWN);
         self.reads.post(0, (SHARD, SLOT), wanted, (now, now.plus_ms(500))).unwrap();
         loop {
             self.reads.flush(boot_now());
@@ -60,7 +61,8 @@ impl Node {
 
     /// Stops the store's thread until the result is dropped.
     fn pause(&self) -> mpsc::Sender<()> {
-        let ((go_on, wait), (stopped, is_stopped)) = (mpsc::channel(), mpsc::channel());
+        let (go_on, wait) = mpsc::channel();
+        let (stopped, is_stopped) = mpsc::channel();
         self.runtime.spawn(async move {
             stopped.send(()).unwrap();
             wait.recv().unwrap_err();
@@ -97,7 +99,8 @@ fn start(cards: [Arc<dyn Cards>; 3], slower: u64) -> Vec<Node> {
     let owner = runtimes[0].block_on(Embedded::form_all(&stores)).unwrap();
     let with_card = |((store, runtime), card): ((Embedded, Runtime), Arc<dyn Cards>)| {
         let reads = runtime.block_on(async {
-            let (bell, inner) = (Arc::new(Doorbell::new().unwrap()), store.store());
+            let bell = Arc::new(Doorbell::new().unwrap());
+            let inner = store.store();
             inner.use_cards(card, vec![(SHARD, store.reader().clone())]);
             OwnerReads::new(CLUSTER, 2, inner.read_link(bell.clone()), false)
                 .with_cards(inner.card_reads(bell))

@@ -133,8 +133,11 @@ impl SoftCard {
     #[must_use]
     pub fn new(host: SoftHost, words: usize, (seed, tears): (u64, bool)) -> Self {
         let buffer = (0..words).map(|_| AtomicU64::new(0)).collect();
-        let (reads, lines) = (Vec::new(), Vec::new());
-        let (connection, dice, state) = (None, seed, State::Idle);
+        let reads = Vec::new();
+        let lines = Vec::new();
+        let connection = None;
+        let dice = seed;
+        let state = State::Idle;
         Self { host, connection, buffer, dice, tears, reads, begun: 0, lines, state }
     }
 
@@ -170,7 +173,8 @@ impl SoftCard {
             let start = ((read.address - region.address()) / 8) as usize;
             let mut at = 0;
             while at < read.words {
-                let (from, into) = (start + at, read.into + at);
+                let from = start + at;
+                let into = read.into + at;
                 let words = (LINE_WORDS - from % LINE_WORDS).min(read.words - at);
                 let missing = u8::MAX >> (LINE_WORDS - words);
                 self.lines.push(Line { read: self.begun, from, into, missing });

@@ -32,7 +32,9 @@ impl SoftNetwork {
         let mut hosts = lock(&self.0);
         hosts.push(host.clone());
         let number = hosts.len() as u32 - 1;
-        let (network, dice, is_lost) = (self.clone(), AtomicU64::new(seed), AtomicBool::default());
+        let network = self.clone();
+        let dice = AtomicU64::new(seed);
+        let is_lost = AtomicBool::default();
         SoftCards { network, host, number, dice, is_lost }
     }
 
@@ -79,7 +81,8 @@ struct Begun(SoftNetwork, u64);
 impl BegunCard for Begun {
     fn finish(self: Box<Self>, answer: &[u8]) -> Result<OpenCard, CardError> {
         let mut rest = ByteReader(answer);
-        let (host, connection) = (rest.u32(), rest.u64());
+        let host = rest.u32();
+        let connection = rest.u64();
         let host = host.ok().and_then(|number| self.0.host(number));
         let (Some(host), Ok(connection)) = (host, connection) else {
             return Err(CardError("the answer of the other card is invalid".to_owned()));

@@ -60,7 +60,7 @@ pub(super) fn filled(capacity: u32, entries: u64) -> Table {
     table
 }
 
-fn reads(table: &Table, (host, key): (&SoftHost, u32), seed: u64) -> CardReads<SoftCard> {
+fn reads(table: &Table, host: &SoftHost, key: u32, seed: u64) -> CardReads<SoftCard> {
     reads_with(SoftCard::new(host.clone(), BUFFER_WORDS, (seed, true)), table, key)
 }
 
@@ -100,7 +100,7 @@ pub(super) fn read<C: Card>(
 #[test]
 fn a_card_finds_present_keys_and_knows_absent_ones() {
     let (mut table, host, region) = table(100, 100);
-    let mut reads = reads(&table, (&host, region), 1);
+    let mut reads = reads(&table, &host, region, 1);
     for _ in 0..2 {
         let found = read(&mut reads, 80..112);
         for (number, found) in (80..).zip(found) {
@@ -125,7 +125,8 @@ fn a_read_with_a_wrong_key_or_outside_the_memory_breaks_only_this_connection() {
     let (table, host, region) = table(100, 10);
     let other = host.register(Arc::new(Region::anonymous(4096).unwrap()));
     let memory = table.reader().region().clone();
-    let (start, words) = (memory.address(), memory.words().len());
+    let start = memory.address();
+    let words = memory.words().len();
     let good = CardRead { key: region, address: start, words: 2, into: 0, is_fenced: false };
     let past = |address| CardRead { address, ..good };
     let mut wrong: Vec<CardRead> = vec![
@@ -158,7 +159,7 @@ fn a_read_with_a_wrong_key_or_outside_the_memory_breaks_only_this_connection() {
 #[test]
 fn reads_in_flight_fail_when_the_owner_revokes_its_memory() {
     let (table, host, region) = table(100, 10);
-    let mut reads = reads(&table, (&host, region), 1);
+    let mut reads = reads(&table, &host, region, 1);
     assert!(read(&mut reads, 0..3).iter().all(Result::is_ok));
     post(&mut reads, 5).unwrap();
     reads.flush(NOW);
@@ -172,7 +173,7 @@ fn reads_in_flight_fail_when_the_owner_revokes_its_memory() {
 #[test]
 fn keys_that_arrive_during_a_round_share_the_next_one() {
     let (table, host, region) = table(100, 64);
-    let mut reads = reads(&table, (&host, region), 1);
+    let mut reads = reads(&table, &host, region, 1);
     post(&mut reads, 0).unwrap();
     reads.flush(NOW);
     for number in 1..20 {
@@ -191,7 +192,7 @@ fn keys_that_arrive_during_a_round_share_the_next_one() {
 #[test]
 fn a_known_key_costs_136_bytes_and_a_batch_shares_8_of_them() {
     let (table, host, region) = table(100, 32);
-    let mut reads = reads(&table, (&host, region), 1);
+    let mut reads = reads(&table, &host, region, 1);
     let mut cost = |numbers| {
         let before = reads.counts();
         assert!(read(&mut reads, numbers).iter().all(Result::is_ok));
@@ -252,10 +253,13 @@ fn racing_reads() -> u64 {
 pub(super) fn race<C: Card>(
     reads: &mut CardReads<C>,
     newest: &[AtomicU64],
-    (seed, count): (u64, u64),
+    seed: u64,
+    count: u64,
     mut work: impl FnMut(&mut C, u64),
 ) -> (u64, u64) {
-    let (mut dice, mut accepted, mut refused) = (seed, 0, 0);
+    let mut dice = seed;
+    let mut accepted = 0;
+    let mut refused = 0;
     while accepted + refused < count {
         let mut oldest = [0; STEADY as usize];
         let first = splitmix64(&mut dice) % STEADY;
@@ -287,10 +291,10 @@ pub(super) fn race<C: Card>(
 #[test]
 fn racing_rdma_reads_accept_no_torn_and_no_stale_value() {
     let (mut writer, host, region) = BusyWriter::new(5);
-    let mut reads = reads(&writer.table, (&host, region), 6);
+    let mut reads = reads(&writer.table, &host, region, 6);
     let newest = writer.newest.clone();
     // One thread does both, so that a seed repeats a failure.
-    let (accepted, refused) = race(&mut reads, &newest, (7, racing_reads()), |card, dice| {
+    let (accepted, refused) = race(&mut reads, &newest, 7, racing_reads(), |card, dice| {
         while !card.work(1 + (dice % 4) as usize) {
             writer.write();
         }
@@ -303,7 +307,7 @@ fn racing_rdma_reads_accept_no_torn_and_no_stale_value() {
 #[test]
 fn rdma_reads_beside_a_writer_that_never_pauses_accept_no_torn_and_no_stale_value() {
     let (mut writer, host, region) = BusyWriter::new(8);
-    let mut reads = reads(&writer.table, (&host, region), 9);
+    let mut reads = reads(&writer.table, &host, region, 9);
     let newest = writer.newest.clone();
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -313,7 +317,7 @@ fn rdma_reads_beside_a_writer_that_never_pauses_accept_no_torn_and_no_stale_valu
             }
         });
         let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            race(&mut reads, &newest, (10, racing_reads()), |card, dice| {
+            race(&mut reads, &newest, 10, racing_reads(), |card, dice| {
                 while !card.work(1 + (dice % 4) as usize) {}
             })
         }));

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::limits::PORT_HOLD_DOWN_MS;
+use crate::pools::counted_bits::CountedBits;
 use crate::types::PoolId;
 use proptest::prelude::*;
 
@@ -191,7 +192,8 @@ proptest! {
             prop_assert_eq!(counts.live, live.len() as u64);
             prop_assert_eq!(counts.resting, resting.len() as u64);
         }
-        let (blocks, rest) = (pool.blocks().collect(), pool.resting().clone());
+        let blocks = pool.blocks().collect();
+        let rest = pool.resting().clone();
         let copy = SlotPool::new(&spec, SlotId(3)).with_parts(blocks, rest);
         prop_assert_eq!(copy.as_ref(), Some(&pool));
         pool.release_rested(u64::MAX);

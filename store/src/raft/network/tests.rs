@@ -67,10 +67,15 @@ async fn two_appends_are_in_flight_and_the_next_waits_for_an_answer() {
     };
     tokio::time::timeout(TIMEOUT, connected).await.unwrap();
 
-    let (transport, timing) = (leader.clone(), Timing::default());
-    let (node, target, lost_leader_term) = (NodeId(1), NodeId(2), Arc::default());
+    let transport = leader.clone();
+    let timing = Timing::default();
+    let node = NodeId(1);
+    let target = NodeId(2);
+    let lost_leader_term = Arc::default();
     let is_paused = Arc::default();
-    let (shard, full, absent) = (SHARD, FullMembers::default(), LostMembers::default());
+    let shard = SHARD;
+    let full = FullMembers::default();
+    let absent = LostMembers::default();
     let repeats = RepeatedHeartbeats::new(transport.clone(), shard);
     let mut client = PeerClient {
         transport,

@@ -54,7 +54,8 @@ fn one_inside_host_uses_a_protocol_with_a_remote_host_behind_one_address() {
 #[test]
 fn inbound_and_untranslatable_packets_create_no_mapping() {
     use DropReason::{IcmpUnrelated, NoMapping, NoTranslation, NotRouted};
-    let (chain, nat) = (small(), "198.19.0.1:0");
+    let chain = small();
+    let nat = "198.19.0.1:0";
     let mut store = TestStore::new(&chain);
     let rows = [
         (IN, other(ESP, PEER, nat), NoMapping),

@@ -87,8 +87,8 @@ fn the_phase_of_its_connection_determines_the_lifetime_of_a_tcp_mapping() {
             assert!(!takes(&changes));
             assert_eq!(store.lifetimes[&key], *ttl_s, "{what}, step {number}");
             let back = &store.entries[&state_key::nat_in(TenantId(0), 6, external)];
-            let (there, back) =
-                (Mapping::decode(&store.entries[&key].value), Mapping::decode(&back.value));
+            let there = Mapping::decode(&store.entries[&key].value);
+            let back = Mapping::decode(&back.value);
             assert_eq!(
                 (there.life, there.remote),
                 (back.life, back.remote),

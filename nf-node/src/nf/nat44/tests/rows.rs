@@ -20,7 +20,8 @@ fn first_addresses() -> impl Iterator<Item = Ipv4Addr> {
 
 #[test]
 fn mappings_of_closing_addresses_go_on_and_new_ones_are_on_the_new_row() {
-    let (old_chain, [first, row]) = (chain(), rows());
+    let old_chain = chain();
+    let [first, row] = rows();
     let (mut store, [_, external, _]) = mapped(&old_chain);
     let chain = chain_of(&[first.with_closing(first_addresses()), row.clone()]);
     store.follow(&chain);
@@ -52,7 +53,8 @@ fn a_lost_address_is_like_any_other() {
     assert_eq!(store.send(&chain, Side::Outside, &packet).0, Ok(packet.tuple), "it is routed");
     assert_eq!(chain.external_addresses().len(), 1);
     let host = &end("198.19.0.7:2000").address;
-    let (inside, outside) = (udp("198.19.0.7:1", "192.0.2.1:1").tuple, packet.tuple);
+    let inside = udp("198.19.0.7:1", "192.0.2.1:1").tuple;
+    let outside = packet.tuple;
     let slot = |side, tuple| chain.steering(1).slot(TenantId(0), side, tuple);
     assert_eq!(slot(Side::Outside, &outside), slot(Side::Inside, &inside), "{host:?}");
 }
@@ -80,7 +82,8 @@ fn pools_that_contradict_the_configuration_are_refused() {
         toml::from_str::<ChainConfig>(&text).unwrap()
     };
     let forward = |external: &str| {
-        let (inside, protocol) = ("10.0.0.1:22", "tcp");
+        let inside = "10.0.0.1:22";
+        let protocol = "tcp";
         config(&format!(
             "[[nat.static]]\nexternal = \"{external}\"\ninside = \"{inside}\"\n\
              protocol = \"{protocol}\""
@@ -91,7 +94,8 @@ fn pools_that_contradict_the_configuration_are_refused() {
         Chain::with_pools(config, SLOTS, pools).map(drop).map_err(|error| error.to_string())
     };
     let port = (Ipv4Addr::new(203, 0, 113, 9), 8443);
-    let (forward, pools) = (forward("203.0.113.9:8443"), [first.clone(), row.clone()]);
+    let forward = forward("203.0.113.9:8443");
+    let pools = [first.clone(), row.clone()];
     assert!(refused(&forward, &pools).unwrap_err().contains("gives out the ports"));
     let pools = [first.clone(), row.with_reserved([port].into_iter())];
     assert_eq!(refused(&forward, &pools), Ok(()));

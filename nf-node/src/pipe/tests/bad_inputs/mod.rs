@@ -12,8 +12,8 @@ mod tcp;
 
 use super::nat::{Ends, NOW, pipe_of, send};
 use crate::counters::{CounterSnapshot, Event};
-use crate::packet::ipv4::Ipv4Packet;
-use crate::packet::tcp::flags::{ACK, SYN};
+use crate::packet::headers::ipv4::Ipv4Packet;
+use crate::packet::headers::tcp::flags::{ACK, SYN};
 use crate::packet::{PacketBuilder, parse};
 use crate::pipe::Pipe;
 use crate::state::baseline::Baseline;
@@ -126,7 +126,9 @@ impl Rig {
 
     /// Checks that the flows of the host still work both ways with the same endpoints.
     fn check_flows(&mut self) {
-        let (tcp, udp, echo) = (self.tcp, self.udp, self.echo);
+        let tcp = self.tcp;
+        let udp = self.udp;
+        let echo = self.echo;
         let question = PacketBuilder::echo_request(PING, WEB).build();
         let out = [self.segment(OUT).build(), self.datagram(OUT).build(), question];
         for (frame, external) in out.into_iter().zip([tcp, udp, echo]) {
@@ -145,7 +147,8 @@ impl Rig {
     fn check(&mut self, rows: &[Row]) -> BTreeSet<u8> {
         for (number, what, side, frame, end) in rows {
             let place = format!("bad input {number}, {what}, {side:?}");
-            let (state_summary, counts) = (self.state_summary(), self.counts());
+            let state_summary = self.state_summary();
+            let counts = self.counts();
             let ends = self.send(*side, frame.clone());
             let now = self.counts();
             assert_eq!(self.state_summary(), state_summary, "{place}: state has changed");
@@ -204,9 +207,4 @@ fn header_edited(frame: Vec<u8>, edits: &[(usize, u8)]) -> Vec<u8> {
     let mut frame = edited(frame, edits);
     Ipv4Packet::new_unchecked(&mut frame[IP..]).fill_checksum();
     frame
-}
-
-/// Builds a packet with these endpoints.
-fn from(builder: fn(Endpoint, Endpoint) -> PacketBuilder, ends: (Endpoint, Endpoint)) -> Vec<u8> {
-    builder(ends.0, ends.1).build()
 }

@@ -70,7 +70,7 @@ fn addresses(_: &Rig) -> Vec<Row> {
     let mut rows = vec![];
     for (what, source) in sources {
         let source = Endpoint::v4(source, 1000);
-        rows.push((12, what, OUT, from(PacketBuilder::udp, (source, NTP)), martian));
+        rows.push((12, what, OUT, PacketBuilder::udp(source, NTP).build(), martian));
         let syn = PacketBuilder::tcp(source, WEB).flags(SYN).build();
         rows.push((12, what, OUT, syn, martian));
     }
@@ -82,7 +82,7 @@ fn addresses(_: &Rig) -> Vec<Row> {
 fn sources(rig: &Rig, is_guarded: bool) -> Vec<Row> {
     let own = Drop(DropReason::NatSource);
     let other = if is_guarded { Drop(DropReason::SpoofedSource) } else { Pass };
-    let to_udp = |source| from(PacketBuilder::udp, (source, rig.udp));
+    let to_udp = |source| PacketBuilder::udp(source, rig.udp).build();
     let neighbour = Endpoint::v4([10, 0, 0, 2], 1000);
     let error = |router| {
         let left = PacketBuilder::udp(rig.udp, NTP).payload(b"asks").build();
@@ -96,7 +96,7 @@ fn sources(rig: &Rig, is_guarded: bool) -> Vec<Row> {
         (13, "an error of a router with an inside address", IN, error(neighbour), Pass),
         (13, "from outside, outside", IN, to_udp(STRANGER), Pass),
         (13, "an error of a router outside", IN, error(ROUTER), Pass),
-        (13, "from the pool, inside", OUT, from(PacketBuilder::udp, (UNUSED, NTP)), own),
+        (13, "from the pool, inside", OUT, PacketBuilder::udp(UNUSED, NTP).build(), own),
     ]
 }
 
@@ -108,7 +108,7 @@ fn guarded(rig: &Rig) -> Vec<Row> {
         octets[4] = a;
         Endpoint { address: Address::from_octets(octets), port: 7 }
     };
-    let udp = |a, b| from(PacketBuilder::udp, (a, b));
+    let udp = |a, b| PacketBuilder::udp(a, b).build();
     let mut rows = sources(rig, true);
     rows.extend([
         (13, "from a static end, outside", IN, udp(fixed, rig.udp), Drop(DropReason::NatSource)),
@@ -127,9 +127,9 @@ fn lands(rig: &Rig) -> Vec<Row> {
         (14, "source is destination", OUT, syn(HOST), martian),
         (14, "both are the mapping", IN, syn(rig.tcp), martian),
         (14, "both are an unused endpoint", IN, syn(UNUSED), martian),
-        (14, "of UDP", IN, from(PacketBuilder::udp, (rig.udp, rig.udp)), martian),
+        (14, "of UDP", IN, PacketBuilder::udp(rig.udp, rig.udp).build(), martian),
         // The packet would have the same external source and destination.
-        (14, "to its own mapping", OUT, from(PacketBuilder::udp, (HOST, rig.udp)), martian),
+        (14, "to its own mapping", OUT, PacketBuilder::udp(HOST, rig.udp).build(), martian),
     ]
 }
 
@@ -246,7 +246,7 @@ fn bad_input_13_sources_on_the_wrong_side() {
         [13],
         &[(&chain, |_| {
             let fixed = Endpoint::v4([203, 0, 113, 9], 7);
-            let frame = from(PacketBuilder::udp, (fixed, NTP));
+            let frame = PacketBuilder::udp(fixed, NTP).build();
             vec![(13, "from a static end, inside", OUT, frame, Drop(DropReason::NatSource))]
         })],
     );

@@ -1,7 +1,7 @@
 //! Bad inputs 46 to 52: UDP, ICMP and other protocols.
 
 use super::*;
-use crate::packet::udp::UdpDatagram;
+use crate::packet::headers::udp::UdpDatagram;
 
 fn datagrams(rig: &Rig) -> Vec<Row> {
     use DropReason as R;
@@ -29,8 +29,8 @@ fn datagrams(rig: &Rig) -> Vec<Row> {
 /// its host received.
 fn quoted(rig: &Rig, side: Side) -> Vec<u8> {
     match side {
-        IN => from(PacketBuilder::udp, (rig.udp, NTP)),
-        OUT => from(PacketBuilder::udp, (NTP, HOST)),
+        IN => PacketBuilder::udp(rig.udp, NTP).build(),
+        OUT => PacketBuilder::udp(NTP, HOST).build(),
     }
 }
 
@@ -41,8 +41,8 @@ fn errors(rig: &Rig) -> Vec<Row> {
         let known = quoted(rig, side);
         let error = |frame: &[u8]| PacketBuilder::icmp_error(router, (3, 3), frame);
         let unknown = match side {
-            IN => from(PacketBuilder::udp, (UNUSED, NTP)),
-            OUT => from(PacketBuilder::udp, (NTP, Endpoint { port: 9, ..HOST })),
+            IN => PacketBuilder::udp(UNUSED, NTP).build(),
+            OUT => PacketBuilder::udp(NTP, Endpoint { port: 9, ..HOST }).build(),
         };
         let (a, b) = if side == IN { (rig.udp, NTP) } else { (NTP, HOST) };
         let optional = PacketBuilder::udp(a, b).ip_options(&[148, 4, 0, 0]).build();
@@ -127,7 +127,8 @@ fn bad_input_51_the_quota_limits_a_flood_of_echoes() {
     let mut rig = Rig::new(&format!("{NAT}\nport_blocks_per_subscriber = 1"));
     let echo = |number: u16| Endpoint { port: number, ..HOST };
     let before = rig.counts();
-    let (mut left, mut refused) = (0, 0);
+    let mut left = 0;
+    let mut refused = 0;
     for number in 100..=u16::MAX {
         let frame = PacketBuilder::echo_request(echo(number), WEB).build();
         let ends = rig.send(OUT, frame);

@@ -24,7 +24,7 @@ fn bad_input_53_an_exhausted_pool_becomes_free_again() {
     // There are 1008 blocks in 512 slots. The subscribers of a slot share two blocks, sometimes
     // three.
     let chain = "functions = [\"nat\"]\n[nat]\naddresses = [\"198.19.0.0\"]";
-    let mut pipe = pipe_in(chain, (512, 4000), 64);
+    let mut pipe = pipe_in(chain, 512, 4000, 64);
     let ask = |number| (OUT, PacketBuilder::udp(subscriber(number), NTP).build());
     let mut external = BTreeMap::new();
     let mut refused = vec![];
@@ -102,7 +102,7 @@ fn bad_input_54_no_host_gets_the_port_of_another() {
 #[test]
 fn bad_input_55_hairpins_do_not_loop() {
     let mut rig = Rig::new(NAT);
-    let udp = |a, b| from(PacketBuilder::udp, (a, b));
+    let udp = |a, b| PacketBuilder::udp(a, b).build();
     let turned = Endpoint { port: 9, ..rig.udp };
     let rows = [
         (55, "to its own mapping", OUT, udp(HOST, rig.udp), Drop(DropReason::MartianAddress)),
@@ -140,7 +140,7 @@ fn bad_input_55_hairpins_do_not_loop() {
 #[test]
 fn bad_input_56_many_mappings_to_one_destination() {
     const COUNT: u32 = 40_000;
-    let mut pipe = pipe_in(NAT, (64, 3 * COUNT), 64);
+    let mut pipe = pipe_in(NAT, 64, 3 * COUNT, 64);
     let mut ends = BTreeMap::new();
     let packet = |number: u32| {
         let host = subscriber(number / 40);

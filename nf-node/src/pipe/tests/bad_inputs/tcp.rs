@@ -3,7 +3,7 @@
 use super::super::nat::send_at;
 use super::*;
 use crate::frame::{FRAME_BYTES, Frame};
-use crate::packet::tcp::flags::{FIN, PSH, RST, URG};
+use crate::packet::headers::tcp::flags::{FIN, PSH, RST, URG};
 use nearstate_store::Time;
 
 /// Bad segments of the connection, from both sides.
@@ -58,9 +58,10 @@ fn ports(rig: &Rig) -> Vec<Row> {
     let zero = |end| Endpoint { port: 0, ..end };
     let ends = [(OUT, (zero(HOST), WEB)), (OUT, (HOST, zero(WEB)))];
     let ends = ends.into_iter().chain([(IN, (zero(WEB), rig.tcp)), (IN, (WEB, zero(rig.tcp)))]);
-    let rows = ends.flat_map(|(side, ends)| {
-        [PacketBuilder::tcp, PacketBuilder::udp]
-            .map(|builder| (32, "port 0", side, from(builder, ends), Drop(DropReason::PortZero)))
+    let rows = ends.flat_map(|(side, (from, to))| {
+        [PacketBuilder::tcp, PacketBuilder::udp].map(|builder| {
+            (32, "port 0", side, builder(from, to).build(), Drop(DropReason::PortZero))
+        })
     });
     rows.collect()
 }
@@ -72,7 +73,8 @@ fn unexpected(rig: &Rig, to_mapping: End) -> Vec<Row> {
     let segment = |flags, ends: (Endpoint, Endpoint)| {
         PacketBuilder::tcp(ends.0, ends.1).flags(flags).seq(1).ack(1).build()
     };
-    let (midstream, no_mapping) = (Drop(DropReason::TcpMidstream), Drop(DropReason::NoMapping));
+    let midstream = Drop(DropReason::TcpMidstream);
+    let no_mapping = Drop(DropReason::NoMapping);
     let kinds = [
         (37, "an ACK of no connection", ACK),
         (37, "data of no connection", ACK | PSH),
@@ -232,7 +234,8 @@ fn bad_input_40_syns_with_data() {
 
 /// Sends many frames in bursts.
 fn flood(rig: &mut Rig, side: Side, frames: impl Iterator<Item = Vec<u8>>) -> (usize, usize) {
-    let (mut left, mut dropped) = (0, 0);
+    let mut left = 0;
+    let mut dropped = 0;
     let mut frames = frames.peekable();
     while frames.peek().is_some() {
         let burst: Vec<_> = frames.by_ref().take(32).map(|frame| (side, frame)).collect();
@@ -259,7 +262,8 @@ fn bad_input_44_floods_from_outside_create_no_state() {
         [(NAT, None), (STRICT, Some(DropReason::Filtered)), (FIREWALL, Some(DropReason::NoState))]
     {
         let mut rig = Rig::new(chain);
-        let (state_summary, before) = (rig.state_summary(), rig.counts());
+        let state_summary = rig.state_summary();
+        let before = rig.counts();
         let segment = |to, flags| {
             move |number| {
                 PacketBuilder::tcp(one_of_many(100, number), to).flags(flags).seq(number).build()

@@ -17,7 +17,8 @@ fn packet_counts_reach_every_replica_within_their_time_and_add_up() {
     }
     shard.write(&[put(key(ALONE, 60), 0)]);
     let version = shard.replicas[1].table.get(&keys[0]).unwrap().version;
-    let (passes, mut most) = (u64::from(TALLY_PASSES), 0);
+    let passes = u64::from(TALLY_PASSES);
+    let mut most = 0;
     for round in 1..=3 {
         for (number, key) in (1..).zip(&keys) {
             assert!(shard.counted_packet(key, Tally::packet(100)));

@@ -98,7 +98,8 @@ impl Connection {
 
     /// Connects this end to that of the other card.
     pub(super) fn connect(&mut self, other: &CardMessage) -> Result<(), CardError> {
-        let (connect, address) = (failed("connect to the other card"), self.device.address);
+        let connect = failed("connect to the other card");
+        let address = self.device.address;
         let reads = self.device.reads.min(other.reads);
         let mut to = AddressHandleAttribute::new();
         to.setup_port(address.port)

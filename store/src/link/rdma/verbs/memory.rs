@@ -42,8 +42,10 @@ pub(super) fn register(
 #[cfg(test)]
 pub(super) fn try_to_write(
     connection: &mut Connection,
-    (buffer, registration): (&[AtomicU64], &Registration),
-    (key, address): (u32, u64),
+    buffer: &[AtomicU64],
+    registration: &Registration,
+    key: u32,
+    address: u64,
     is_atomic: bool,
 ) {
     let mut post = connection.queue_pair.start_post_send();

@@ -44,8 +44,11 @@ impl CardMessage {
             return Err(invalid("another version"));
         }
         let mut read = || {
-            let (queue_pair, first_packet, lid) = (rest.u32()?, rest.u32()?, rest.u16()?);
-            let ([mtu, reads], gid) = (rest.array()?, rest.array()?);
+            let queue_pair = rest.u32()?;
+            let first_packet = rest.u32()?;
+            let lid = rest.u16()?;
+            let [mtu, reads] = rest.array()?;
+            let gid = rest.array()?;
             Ok(Self { queue_pair, first_packet, lid, mtu, reads, gid })
         };
         let message = read().map_err(invalid)?;

@@ -88,7 +88,8 @@ fn reads_beside_a_writer_that_never_pauses_accept_no_torn_and_no_stale_value() {
     let registered = cards[0].register(writer.table.reader().region()).unwrap();
     let (card, _accepted) = connect(&cards);
     let mut reads = reads_with(card, &writer.table, registered);
-    let (newest, done) = (writer.newest.clone(), Arc::new(AtomicBool::new(false)));
+    let newest = writer.newest.clone();
+    let done = Arc::new(AtomicBool::new(false));
     let stop = done.clone();
     let writing = thread::spawn(move || {
         while !stop.load(Ordering::Relaxed) {
@@ -96,7 +97,7 @@ fn reads_beside_a_writer_that_never_pauses_accept_no_torn_and_no_stale_value() {
         }
     });
     let (accepted, refused) =
-        race(&mut reads, &newest, (10, RACING_READS), |_, _| thread::yield_now());
+        race(&mut reads, &newest, 10, RACING_READS, |_, _| thread::yield_now());
     done.store(true, Ordering::Relaxed);
     writing.join().unwrap();
     println!("{accepted} reads accepted, {refused} refused, {:?}", reads.counts());
@@ -108,9 +109,10 @@ fn wrong_keys_and_addresses_break_only_their_own_connection() {
     let Some(cards) = cards() else { return };
     let region = Arc::new(Region::anonymous(1 << 16).unwrap());
     let other = Arc::new(Region::anonymous(1 << 16).unwrap());
-    let (key, other_key) =
-        (cards[0].register(&region).unwrap(), cards[0].register(&other).unwrap());
-    let (start, words) = (region.address(), region.words().len());
+    let key = cards[0].register(&region).unwrap();
+    let other_key = cards[0].register(&other).unwrap();
+    let start = region.address();
+    let words = region.words().len();
     let good = CardRead { key, address: start, words: 2, into: 0, is_fenced: false };
     let mut wrong: Vec<CardRead> =
         [start - 8, start + words as u64 * 8 - 8, start + (1 << 32), u64::MAX - 7, 0]
@@ -144,7 +146,7 @@ fn remote_writes_and_atomics_are_refused() {
         let mut hostile = Connection::new(&device, AccessFlags::none(), sent).unwrap();
         let (_accepted, answer) = cards[0].accept(&hostile.message().encode()).unwrap();
         hostile.connect(&CardMessage::decode(&answer).unwrap()).unwrap();
-        try_to_write(&mut hostile, (&buffer, &registration), (key, region.address()), is_atomic);
+        try_to_write(&mut hostile, &buffer, &registration, key, region.address(), is_atomic);
         let refused = wait(|| match take_completions(&hostile) {
             Ok(false) => None,
             complete => Some(complete),
@@ -227,7 +229,8 @@ fn a_writer_that_died_leaves_a_cell_that_only_the_owner_can_answer_for() {
 fn too_little_lockable_memory_is_an_error_that_names_the_limit() {
     let Some(cards) = cards() else { return };
     let region = Arc::new(Region::anonymous(64 << 20).unwrap());
-    let (limit, may) = (getrlimit(Resource::Memlock), capabilities(None).unwrap());
+    let limit = getrlimit(Resource::Memlock);
+    let may = capabilities(None).unwrap();
     // Root may lock any amount, so this thread gives up that right.
     let mut less = may;
     less.effective -= CapabilitySet::IPC_LOCK;
