@@ -4,6 +4,9 @@
 //! `EXCEPTIONS` lists the allowed violations with their reasons. An exception that is no longer
 //! needed fails the test, so the list only gets shorter.
 
+#[path = "tidy/layout.rs"]
+mod layout;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -89,6 +92,7 @@ const LAYERS: &[(&str, Layers)] = &[
         "store/src",
         &[
             ("", &[]),
+            ("batch", &[]),
             ("host", &[]),
             ("table", &["host"]),
             ("pools", &["host"]),
