@@ -2,13 +2,34 @@
 //!
 //! [`ClusterClient`] has one asynchronous method for each operation. Methods take typed requests,
 //! and return typed reports and errors. The crate prints nothing and builds no runtime: its futures
-//! are `Send` and run on the caller's tokio runtime.
+//! are `Send` and run on the caller's tokio runtime. A report serializes to what the program's
+//! command prints with `--json`.
+//!
+//! ```no_run
+//! use nearstate_control::{ClusterClient, Target};
+//!
+//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+//! let nodes = vec!["10.0.0.1:7001".parse()?, "n2.example.com:7001".parse()?];
+//! let target = Target::new("edge", nodes).with_key_file(Some("edge.key".into()));
+//! let client = ClusterClient::new(target).on_wait(|wait| eprintln!("{wait}"));
+//!
+//! let status = client.status().await?;
+//! println!("{}", serde_json::to_string(&status)?);
+//!
+//! if status.is_healthy() {
+//!     let order = client.set_replicas(5).await?;
+//!     client.wait_for_replicas(&order, |now| println!("{} shards are ready", now.ready)).await?;
+//! }
+//! # Ok(())
+//! # }
+//! ```
 
 mod backup;
 mod client;
 mod cluster;
 mod flow;
 mod nat;
+mod numbers;
 mod store;
 
 pub use backup::{BackupError, BackupProgress, BackupReport, BackupShard, read_backup};
@@ -16,8 +37,21 @@ pub use client::{
     ClusterClient, DEFAULT_CLUSTER, MapEvent, MapWatch, NodeAddress, NodeAddressError, Peer,
     RequestError, Target, Wait,
 };
-pub use cluster::settings::{AcceptedChange, InForce, SettingsError};
-pub use cluster::slots::{MoveOrder, SlotSelection, SlotsError};
+pub use cluster::capacity::{CapacityError, CapacityReport};
+pub use cluster::document::{DocumentError, SettingsDocument};
+pub use cluster::forget::{ForgetError, ForgetPlan, LastReplica};
+pub use cluster::reload::{FileChanges, NodeReload, ReloadScope, ReloadSummary};
+pub use cluster::replicas::{ReplicasError, ReplicasOrder, ReplicasProgress};
+pub use cluster::settings::{
+    AcceptedChange, ApplyOptions, ApplyReport, InForce, SettingsDiff, SettingsError,
+    SettingsHistory, SettingsReport,
+};
+pub use cluster::shards::ShardsReport;
+pub use cluster::slots::{
+    CancelReport, MoveOrder, MoveReport, PendingMove, ShardSlots, SlotSelection, SlotsError,
+    SlotsReport,
+};
+pub use cluster::status::{ClusterStatus, LaggingReplica, MemberStatus, OtherCluster};
 pub use cluster::upgrade::{MemberRelease, UpgradeReport};
 pub use flow::FlowError;
 pub use flow::chain_list::{ChainList, TraceStep};

@@ -1,6 +1,6 @@
 //! Hints that name the flag with which the operator corrects an error of the client.
 
-use nearstate_control::{RequestError, SlotsError};
+use nearstate_control::{RequestError, SettingsError, SlotsError};
 use nearstate_store::client::ConnectError;
 use std::error::Error;
 
@@ -17,6 +17,8 @@ pub(super) fn of(error: &(dyn Error + 'static)) -> Vec<&'static str> {
             hints.extend(of_request(error));
         } else if let Some(SlotsError::TooFew { .. }) = cause.downcast_ref() {
             hints.push("give a smaller --count");
+        } else if let Some(SettingsError::LongNote) = cause.downcast_ref() {
+            hints.push("give a shorter --note");
         }
     }
     hints.sort_unstable();

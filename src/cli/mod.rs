@@ -1,7 +1,10 @@
 //! The command line: its subcommands, and how errors are printed.
 //!
-//! Each command has a file of its own. Errors go to standard error and say what to do. The exit
-//! code is 0 for success, 1 for a failure, and 2 for a usage error.
+//! Each command has a file of its own, which parses its flags and prints. The crate
+//! `nearstate_control` has the operations on running clusters.
+//!
+//! Errors go to standard error and say what to do. The exit code is 0 for success, 1 for a failure,
+//! and 2 for a usage error.
 
 mod backup;
 mod bench;
@@ -14,7 +17,6 @@ mod key;
 mod lab;
 mod nat;
 mod node;
-mod node_query;
 mod output;
 mod report_text;
 mod signals;
@@ -145,20 +147,20 @@ pub(crate) fn main() -> ExitCode {
         Command::Node(args) => node::run(&args),
         Command::Lab(args) => lab::run(&args),
         Command::Key(args) => key::run(&args),
-        Command::Reload(args) => reload::run(&args),
-        Command::Status(args) => status::run(&args),
-        Command::Config(command) => config::run(&command),
+        Command::Reload(args) => block_on(reload::run(&args)),
+        Command::Status(args) => block_on(status::run(&args)),
+        Command::Config(command) => block_on(config::run(&command)),
         Command::Upgrade(command) => block_on(upgrade::run(&command)),
-        Command::Slots(args) => slots::run(&args),
-        Command::Replicas(args) => replicas::run(&args),
-        Command::Capacity(args) => capacity::run(&args),
-        Command::Shards(args) => shards::run(&args),
+        Command::Slots(args) => block_on(slots::run(&args)),
+        Command::Replicas(args) => block_on(replicas::run(&args)),
+        Command::Capacity(args) => block_on(capacity::run(&args)),
+        Command::Shards(args) => block_on(shards::run(&args)),
         Command::Steer(args) => block_on(steer::run(args)),
         Command::Store(command) => block_on(store::run(&command)),
         Command::Nat(command) => block_on(nat::run(&command)),
         Command::Explain(args) => block_on(explain::run(&args)),
         Command::End(args) => block_on(end::run(&args)),
-        Command::Forget(args) => forget::run(&args),
+        Command::Forget(args) => block_on(forget::run(&args)),
         Command::Backup(args) => block_on(backup::run(&args)),
         Command::Trace(args) => block_on(trace::run(&args)),
         Command::Sim(args) => sim::run(&args),

@@ -125,7 +125,7 @@ impl TargetOptions {
 }
 
 /// Returns a function that prints each wait on standard error, unless it has done so before.
-pub(super) fn print_once() -> impl Fn(&Wait) + Send + Sync {
+fn print_once() -> impl Fn(&Wait) + Send + Sync {
     let printed = Mutex::new(Vec::new());
     move |wait| {
         let mut printed = printed.lock().unwrap_or_else(PoisonError::into_inner);

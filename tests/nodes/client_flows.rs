@@ -1,7 +1,9 @@
 //! Uses the library client's operations on flows, the NAT, stores and backups on real nodes, and
 //! the flags with which their commands find a cluster.
 
-use crate::process::{CLUSTER, Node, PROGRAM, TIMEOUT, form, join, own_address, start};
+use crate::process::{
+    CLUSTER, Node, PROGRAM, TIMEOUT, closed_address, form, join, own_address, start,
+};
 use crate::sender::Sender;
 use nearstate_control::{
     BackupError, ClusterClient, EntryFilter, FlowError, FlowSelection, HashVerdict, MappingFilter,
@@ -33,7 +35,7 @@ struct Server {
 impl Server {
     /// The client tries an address without a node first.
     fn new(node: &Node) -> Self {
-        let nodes = [no_node(), node.listen.clone()].map(|node| node.parse().unwrap());
+        let nodes = [closed_address(), node.listen.clone()].map(|node| node.parse().unwrap());
         let client = ClusterClient::new(Target::new(CLUSTER, nodes.to_vec()));
         Self { runtime: Runtime::new().unwrap(), client }
     }
@@ -64,11 +66,6 @@ impl Server {
             }
         }
     }
-}
-
-/// An address of this test at which nothing listens.
-fn no_node() -> String {
-    format!("{}:7001", own_address())
 }
 
 fn address(endpoint: Endpoint) -> SocketAddr {
@@ -239,7 +236,7 @@ fn each_command_finds_its_cluster_by_flags_variables_or_the_local_configuration(
     let config = form(directory).replace("127.0.0.1:0", &format!("{}:7001", own_address()));
     let node = start(directory, "n1.toml", &config);
     Sender::new(&node).external_of(Endpoint::v4(HOST, 4000));
-    let absent = no_node();
+    let absent = closed_address();
     let nodes = format!("{absent},{}", node.listen);
     let config = directory.join("n1.toml");
     let backup = format!("backup {}", directory.join("flows.backup").display());

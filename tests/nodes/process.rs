@@ -30,6 +30,11 @@ pub(crate) fn own_address() -> String {
     format!("127.{}.{}.{}", 64 + high % 64, low, TESTS.fetch_add(1, Ordering::Relaxed))
 }
 
+/// An address of this test at which no process listens.
+pub(crate) fn closed_address() -> String {
+    format!("{}:7001", own_address())
+}
+
 fn config(directory: &Path, name: &str, start: &str) -> String {
     let rest = r#"
         [chain]

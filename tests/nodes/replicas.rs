@@ -81,7 +81,7 @@ fn replicas_are_added_and_removed_without_a_lost_packet() {
         let end = EndAtDrop(&ends);
         for count in [5, 3, 2, 4, 5] {
             let (_, warned) = order(&nodes[0], count);
-            assert_eq!(warned, "");
+            assert!(!warned.contains("warning"), "{warned}");
             nodes[0].replicas_agree(count);
         }
         drop(end);

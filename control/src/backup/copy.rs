@@ -3,8 +3,8 @@
 use super::fetch::ShardState;
 use super::{BackupError, BackupReport, blocking};
 use crate::client::ClusterClient;
+use crate::numbers;
 use crate::store::requests::flow_shards;
-use crate::store::shard_numbers;
 use nearstate_placement::backup_file::{BackupFacts, BackupWriter, ShardFacts};
 use nearstate_placement::system::SystemMachine;
 use nearstate_store::ShardId;
@@ -18,7 +18,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 #[non_exhaustive]
 pub struct BackupProgress {
     /// The shard.
-    #[serde(serialize_with = "shard_numbers::one")]
+    #[serde(serialize_with = "numbers::shard")]
     pub shard: ShardId,
     /// Number of the flow shards that are written.
     pub done: usize,

@@ -1,7 +1,7 @@
 //! Describes what a backup contains.
 
 use super::BackupError;
-use crate::store::shard_numbers;
+use crate::numbers;
 use nearstate_placement::backup_file::{BackupFacts, ShardFacts};
 use nearstate_store::ShardId;
 use serde::Serialize;
@@ -33,7 +33,7 @@ pub struct BackupReport {
 #[non_exhaustive]
 pub struct BackupShard {
     /// The shard.
-    #[serde(serialize_with = "shard_numbers::one")]
+    #[serde(serialize_with = "numbers::shard")]
     pub shard: ShardId,
     /// Index of the last log entry that the state contains.
     pub log_index: u64,

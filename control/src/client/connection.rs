@@ -8,6 +8,7 @@ use super::wait::{Wait, WaitHook};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use nearstate_nf_node::config::node::cluster_id;
+use nearstate_placement::presence::{Answer, Question};
 use nearstate_store::ClusterKey;
 use nearstate_store::client::{Client, Wanted};
 use std::collections::VecDeque;
@@ -40,6 +41,21 @@ impl Connection {
     ) -> Result<Reply<M::Answer>, RequestError> {
         let bytes = self.call(message.to_bytes(), message.timeout()).await?;
         Ok(Reply { answer: M::read_answer(&bytes, &self.node)?, node: self.node.clone() })
+    }
+
+    /// Sends a message. After a refusal it asks for the node's name, unless the client knows it.
+    pub(super) async fn send_and_name<M: Message>(
+        &self,
+        message: &M,
+    ) -> Result<Reply<M::Answer>, RequestError> {
+        let mut result = self.send(message).await;
+        if let Err(RequestError::Refused { node: Peer { name: name @ None, .. }, .. }) = &mut result
+            && let Ok(reply) = self.send(&Question::Presence { from: None }).await
+            && let Answer::Presence(presence) = reply.answer
+        {
+            *name = Some(presence.name);
+        }
+        result
     }
 
     async fn call(&self, bytes: Vec<u8>, timeout: Duration) -> Result<Vec<u8>, RequestError> {

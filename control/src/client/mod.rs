@@ -91,18 +91,40 @@ impl ClusterClient {
     /// # Errors
     /// If no node answers, or the cluster is not formed yet.
     pub async fn map(&self) -> Result<Map, RequestError> {
-        Ok(self.map_from(To::Any).await?.answer)
+        Ok(self.map_reply().await?.answer)
     }
 
-    /// Returns a node's present map.
-    pub(crate) async fn map_from(&self, to: To) -> Result<Reply<Map>, RequestError> {
-        let reply = self.send(to, &Request::GetMap { newer_than: Epoch(0), wait_ms: 0 }).await?;
+    /// Returns the present map, and the node that sent it.
+    pub(crate) async fn map_reply(&self) -> Result<Reply<Map>, RequestError> {
+        let reply =
+            self.send(To::Any, &Request::GetMap { newer_than: Epoch(0), wait_ms: 0 }).await?;
         let Response::Map(map) = reply.answer else {
             return Err(RequestError::Unexpected(reply.node));
         };
         self.learn_names(&map);
         let name = self.peer(reply.node.address).name.or(reply.node.name);
         Ok(Reply { node: Peer { name, ..reply.node }, answer: map })
+    }
+
+    /// Waits a moment for a map after the epoch `known`.
+    pub(crate) async fn map_after(&self, known: Epoch) -> Result<Option<Map>, RequestError> {
+        let request = Request::GetMap { newer_than: known, wait_ms: MAP_WAIT_MS };
+        self.newer_map_in(self.send(To::Any, &request).await?, known)
+    }
+
+    /// Waits for a map of at least this epoch, which an order has returned.
+    pub(crate) async fn map_since(&self, epoch: Epoch) -> Result<Map, RequestError> {
+        let request =
+            Request::GetMap { newer_than: Epoch(epoch.0.saturating_sub(1)), wait_ms: MAP_WAIT_MS };
+        let mut waiting = self.begin_waiting();
+        loop {
+            let reply = self.send(To::Any, &request).await?;
+            let node = reply.node.clone();
+            match self.newer_map_in(reply, Epoch(0))? {
+                Some(map) if map.epoch >= epoch => return Ok(map),
+                _ => waiting.still_for(Wait::Answer(node)),
+            }
+        }
     }
 
     /// Takes the map out of the response to a request that waits for one after `known`.
@@ -141,7 +163,7 @@ impl ClusterClient {
         let mut nodes = Failover::new(self, self.preferred.load(Ordering::Relaxed));
         loop {
             let (position, connection) = nodes.next().await?;
-            match connection.send(message).await {
+            match connection.send_and_name(message).await {
                 Err(error @ RequestError::Refused { retry: true, .. }) => nodes.failed(error),
                 Err(error @ RequestError::NoAnswer { .. }) if message.is_read_only() => {
                     nodes.failed(error);

@@ -4,7 +4,7 @@ use core::fmt;
 use core::str::FromStr;
 use nearstate_nf_node::config::host_names::HostName;
 use nearstate_nf_node::config::node::NodeConfig;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use thiserror::Error;
 
@@ -36,7 +36,7 @@ impl Target {
     pub fn of_node(config: &NodeConfig) -> Self {
         let address = match &config.names.listen {
             Some(name) => NodeAddress::from(name),
-            None => NodeAddress::from(reachable(config.listen)),
+            None => NodeAddress::from(config.listen),
         };
         let node = NodeAddress { name: Some(config.name.clone()), ..address };
         Self::new(&config.cluster, vec![node]).with_key_file(config.key_file.clone())
@@ -46,15 +46,6 @@ impl Target {
     #[must_use]
     pub fn with_key_file(self, key_file: Option<PathBuf>) -> Self {
         Self { key_file, ..self }
-    }
-}
-
-/// The address at which a listener is reached from its own host.
-fn reachable(listen: SocketAddr) -> SocketAddr {
-    match listen {
-        _ if !listen.ip().is_unspecified() => listen,
-        SocketAddr::V4(_) => (Ipv4Addr::LOCALHOST, listen.port()).into(),
-        SocketAddr::V6(_) => (Ipv6Addr::LOCALHOST, listen.port()).into(),
     }
 }
 
@@ -148,17 +139,6 @@ mod tests {
         }
         for wrong in ["", "localhost", "7001", ":7001", "a:b:1", "::1:7001", "h:0", "h:65536"] {
             assert!(wrong.parse::<NodeAddress>().is_err(), "{wrong}");
-        }
-    }
-
-    #[test]
-    fn a_wildcard_listener_is_reached_on_loopback() {
-        for (listen, reached) in [
-            ("0.0.0.0:7001", "127.0.0.1:7001"),
-            ("[::]:7001", "[::1]:7001"),
-            ("192.0.2.1:7001", "192.0.2.1:7001"),
-        ] {
-            assert_eq!(reachable(listen.parse().unwrap()).to_string(), reached);
         }
     }
 }

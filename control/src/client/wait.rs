@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout};
 /// The caller learns of each wait that lasts this long.
 const LONG_WAIT: Duration = Duration::from_secs(2);
 
-/// What an operation has been waiting for since 2 s. The text begins with "waiting for".
+/// What an operation has waited 2 s for. The text begins with "waiting for".
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Wait {
@@ -28,6 +28,30 @@ pub enum Wait {
         /// The new version.
         version: u64,
     },
+    /// The owner of a shard that does not use a new table capacity yet.
+    Capacity {
+        /// The node's name and id.
+        node: String,
+    },
+    /// A node with new replicas that do not vote yet.
+    Replicas {
+        /// The node's name and id.
+        node: String,
+    },
+    /// The owner of the source or the target of a slot move that does not advance.
+    Move {
+        /// The node's name and id.
+        node: String,
+        /// The node's shard.
+        shard: ShardId,
+    },
+    /// The last replica of a shard, which does not own it yet.
+    Takeover {
+        /// The node's name and id.
+        node: String,
+        /// The shard.
+        shard: ShardId,
+    },
 }
 
 impl fmt::Display for Wait {
@@ -38,6 +62,10 @@ impl fmt::Display for Wait {
             Self::Answer(node) => write!(f, "{node}"),
             Self::Owner(shard) => write!(f, "an owner of {shard}"),
             Self::Settings { node, version } => write!(f, "{node} to use version {version}"),
+            Self::Capacity { node } => write!(f, "{node} to use the new capacity"),
+            Self::Replicas { node } => write!(f, "the new replicas on {node}"),
+            Self::Move { node, shard } => write!(f, "{node} to move a slot of {shard}"),
+            Self::Takeover { node, shard } => write!(f, "{node} to own {shard}"),
         }
     }
 }

@@ -1,6 +1,13 @@
 //! Operations on the cluster as a whole: its status, settings, size and members.
 
+pub(crate) mod capacity;
+pub(crate) mod document;
+pub(crate) mod forget;
+pub(crate) mod reload;
+pub(crate) mod replicas;
 pub(crate) mod settings;
+pub(crate) mod shards;
 pub(crate) mod slots;
 pub(crate) mod status;
+mod status_json;
 pub(crate) mod upgrade;

@@ -1,10 +1,105 @@
 //! The status of a cluster: the map of one node, and the report of every member.
 
+use super::slots::PendingMove;
 use crate::client::{ClusterClient, RequestError, To};
-use nearstate_placement::api::{Request, Response, StatusReport};
+use crate::numbers;
+use futures::future::{join, join_all};
+use nearstate_placement::api::{
+    MemberAge, Request, Response, ShardRole, ShardStatus, StatusReport,
+};
+use nearstate_placement::planner::PlanPolicy;
+use nearstate_placement::presence::{Answer, Neighbour, Presence, Question};
+use nearstate_placement::{Map, Member, MemberState};
+use nearstate_store::{NodeId, ShardId};
+use serde::{Serialize, Serializer};
 use std::net::SocketAddr;
 
+/// The status of a cluster. Its serialized form also has the faults that the methods find.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ClusterStatus {
+    /// The map of the node that was asked first.
+    pub map: Map,
+    /// All members that the map remembers.
+    pub members: Vec<MemberStatus>,
+    /// Another cluster with the same name, if the asked node has met one.
+    pub other_cluster: Option<OtherCluster>,
+}
+
+/// A member, with its own report.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MemberStatus {
+    /// The member in the map.
+    pub member: Member,
+    /// How long the member has been in its state, from the node that has observed it the longest.
+    pub age: Option<MemberAge>,
+    /// The member's report, or why there is none. `None` if the member is gone and was not asked.
+    pub answer: Option<Result<StatusReport, String>>,
+}
+
+/// A replica that is too far behind to own its shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct LaggingReplica {
+    /// The shard.
+    #[serde(serialize_with = "numbers::shard")]
+    pub shard: ShardId,
+    /// The replica's node.
+    #[serde(serialize_with = "numbers::node")]
+    pub node: NodeId,
+    /// Number of missing log entries, if the owner knows it.
+    pub entries: Option<u64>,
+}
+
+/// Another cluster with the same name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct OtherCluster {
+    /// The random number of the other cluster's formation.
+    #[serde(serialize_with = "hexadecimal")]
+    pub lineage: u64,
+    /// Its members.
+    pub members: Vec<Neighbour>,
+    /// Whether the other cluster serves instead of this one.
+    pub serves: bool,
+}
+
+fn hexadecimal<S: Serializer>(number: &u64, to: S) -> Result<S::Ok, S::Error> {
+    to.collect_str(&format_args!("{number:016x}"))
+}
+
+impl OtherCluster {
+    /// The other cluster that a member has met, if there is one.
+    #[must_use]
+    pub fn met_by(member: &Presence) -> Option<Self> {
+        let rival = member.rival.as_ref()?;
+        Some(Self {
+            lineage: rival.lineage,
+            members: rival.members.clone(),
+            serves: member.gives_way(),
+        })
+    }
+}
+
 impl ClusterClient {
+    /// Reads the map of one node, and asks all live members in it in parallel.
+    ///
+    /// # Errors
+    /// If no node answers. Members that are silent are part of the status.
+    pub async fn status(&self) -> Result<ClusterStatus, RequestError> {
+        let map = self.map().await?;
+        let live = map.members.iter().filter(|member| member.state.is_live());
+        let addresses: Vec<SocketAddr> = live.map(|member| member.address).collect();
+        let reports = join_all(addresses.into_iter().map(|address| self.node_status(address)));
+        let (reports, other_cluster) = join(reports, self.other_cluster()).await;
+        let reports = reports.into_iter().map(|report| report.map_err(|error| error.to_string()));
+        Ok(ClusterStatus {
+            other_cluster: other_cluster?,
+            ..ClusterStatus::new(map, reports.collect())
+        })
+    }
+
     /// Returns the counters and replicas of the node at an address.
     ///
     /// # Errors
@@ -16,4 +111,176 @@ impl ClusterClient {
             _ => Err(RequestError::Unexpected(reply.node)),
         }
     }
+
+    async fn other_cluster(&self) -> Result<Option<OtherCluster>, RequestError> {
+        let reply = match self.send(To::Any, &Question::Presence { from: None }).await {
+            // A release that does not know the question does not look for other clusters either.
+            Err(RequestError::TooOld(_)) => return Ok(None),
+            reply => reply?,
+        };
+        match reply.answer {
+            Answer::Presence(presence) => Ok(OtherCluster::met_by(&presence)),
+            _ => Err(RequestError::Unexpected(reply.node)),
+        }
+    }
+}
+
+impl MemberStatus {
+    /// The member's report, if it answered.
+    #[must_use]
+    pub fn report(&self) -> Option<&StatusReport> {
+        self.answer.as_ref()?.as_ref().ok()
+    }
+
+    /// The name of the member's state. `Departed` is called `left` too.
+    #[must_use]
+    pub const fn state_name(&self) -> &'static str {
+        match self.member.state {
+            MemberState::Departed => MemberState::Left.name(),
+            other => other.name(),
+        }
+    }
+
+    /// Whether the node waits because its files are an older copy of its state.
+    #[must_use]
+    pub fn has_outdated_files(&self) -> bool {
+        let mut counters = self.report().into_iter().flat_map(|report| &report.counters);
+        counters.any(|(name, count)| name == "files_outdated" && *count > 0)
+    }
+}
+
+impl ClusterStatus {
+    /// Combines a map with the answers of its live members, which are in the map's order.
+    #[must_use]
+    pub fn new(map: Map, answers: Vec<Result<StatusReport, String>>) -> Self {
+        let ages: Vec<MemberAge> =
+            answers.iter().flatten().flat_map(|report| report.members.clone()).collect();
+        let mut answers = answers.into_iter();
+        let status = |member: &Member| {
+            let ages = ages.iter().filter(|age| age.node == member.id && age.state == member.state);
+            MemberStatus {
+                member: member.clone(),
+                age: ages.max_by_key(|age| (age.for_ms, age.is_exact)).copied(),
+                answer: if member.state.is_live() { answers.next() } else { None },
+            }
+        };
+        let members = map.members.iter().map(status).collect();
+        Self { map, members, other_cluster: None }
+    }
+
+    /// The slot moves that are not finished, in their order.
+    #[must_use]
+    pub fn moves(&self) -> Vec<PendingMove> {
+        PendingMove::all_in(&self.map)
+    }
+
+    /// Whether a member answers.
+    #[must_use]
+    pub fn answers(&self, node: NodeId) -> bool {
+        self.reports().any(|(id, _)| id == node)
+    }
+
+    /// Whether a member answers and takes part in its shards.
+    fn takes_part(&self, node: NodeId) -> bool {
+        let takes_part = |it: &MemberStatus| it.report().is_some() && !it.has_outdated_files();
+        self.members.iter().any(|status| status.member.id == node && takes_part(status))
+    }
+
+    /// The status of each replica of a shard, as its node reports it.
+    pub fn replicas(&self, shard: ShardId) -> impl Iterator<Item = (NodeId, &ShardStatus)> {
+        self.reports().filter_map(move |(id, report)| {
+            let status = report.shards.iter().find(|status| status.shard == shard)?;
+            Some((id, status))
+        })
+    }
+
+    /// The owner of a shard, and the status that it reports.
+    #[must_use]
+    pub fn owned(&self, shard: ShardId) -> Option<(NodeId, &ShardStatus)> {
+        self.reports().find_map(|(node, report)| {
+            let mut shards = report.shards.iter();
+            let status = shards.find(|s| s.shard == shard && s.role == ShardRole::Owner)?;
+            Some((node, status))
+        })
+    }
+
+    /// Shards without an answer from a majority of their voters.
+    #[must_use]
+    pub fn without_majority(&self) -> Vec<ShardId> {
+        let is_lost = |shard: &ShardId| {
+            let voters = self.voters(*shard);
+            let answers = voters.iter().filter(|node| self.takes_part(**node)).count();
+            self.owned(*shard).is_none() && answers * 2 <= voters.len()
+        };
+        self.map.shards.iter().map(|placement| placement.shard).filter(is_lost).collect()
+    }
+
+    /// Number of answering voters of a shard.
+    #[must_use]
+    pub fn live_voters(&self, shard: ShardId) -> usize {
+        self.voters(shard).iter().filter(|id| self.takes_part(**id)).count()
+    }
+
+    /// Number of answering voters of the shard that has the fewest.
+    #[must_use]
+    pub fn replicas_present(&self) -> usize {
+        let shards = self.map.shards.iter();
+        shards.map(|placement| self.live_voters(placement.shard)).min().unwrap_or(0)
+    }
+
+    /// Shards with fewer answering voters than the wanted number of replicas.
+    #[must_use]
+    pub fn short_of_replicas(&self) -> Vec<ShardId> {
+        let wanted = usize::from(self.map.replicas_wanted);
+        let shards = self.map.shards.iter().map(|placement| placement.shard);
+        shards.filter(|shard| self.live_voters(*shard) < wanted).collect()
+    }
+
+    /// Replicas that are too far behind to own their shard.
+    #[must_use]
+    pub fn behind(&self) -> Vec<LaggingReplica> {
+        let lag_max = PlanPolicy::default().owner_lag_max;
+        let shards = self.map.shards.iter().filter_map(|placement| self.owned(placement.shard));
+        let late = shards.flat_map(|(_, owned)| {
+            let late = owned.lag.iter().filter(|(_, lag)| *lag > lag_max);
+            late.map(|(node, lag)| LaggingReplica {
+                shard: owned.shard,
+                node: *node,
+                entries: entries_behind(*lag),
+            })
+        });
+        late.collect()
+    }
+
+    /// Whether all current members take part, all shards have an owner, and no
+    /// other cluster has the same name.
+    #[must_use]
+    pub fn is_healthy(&self) -> bool {
+        let is_there =
+            |seen: &MemberStatus| seen.answer.is_none() || self.takes_part(seen.member.id);
+        self.members.iter().all(is_there)
+            && self.other_cluster.is_none()
+            && self.map.shards.iter().all(|placement| self.owned(placement.shard).is_some())
+    }
+
+    /// The voters of a shard, from the report with the latest term. Without a report, the replicas
+    /// in the map.
+    #[must_use]
+    pub fn voters(&self, shard: ShardId) -> Vec<NodeId> {
+        let told = self.replicas(shard).map(|(_, status)| status);
+        let told = told.filter(|status| !status.voters.is_empty());
+        match told.max_by_key(|status| status.term) {
+            Some(status) => status.voters.clone(),
+            None => self.map.shard(shard).map(|s| s.replicas.clone()).unwrap_or_default(),
+        }
+    }
+
+    fn reports(&self) -> impl Iterator<Item = (NodeId, &StatusReport)> {
+        self.members.iter().filter_map(|status| Some((status.member.id, status.report()?)))
+    }
+}
+
+/// Number of entries that a replica is behind, if its leader knows.
+pub(super) fn entries_behind(lag: u64) -> Option<u64> {
+    (lag < u64::MAX).then_some(lag)
 }

@@ -9,9 +9,9 @@ use super::FlowError;
 use super::entries::FlowEntries;
 use super::named_flow::{NamedFlow, without_ip_version};
 use crate::client::{ClusterClient, To};
+use crate::numbers;
 use crate::store::requests::{OwnedShard, Survey, flow_shards};
 use crate::store::scan::{EntryFilter, EntryPages};
-use crate::store::shard_numbers;
 use nearstate_nf_node::nf::firewall;
 use nearstate_nf_node::nf::nat44::Mapping;
 use nearstate_nf_node::nf::rules::{Action, RuleSet};
@@ -51,7 +51,7 @@ pub struct EndPreview {
     /// The entries.
     pub would_end: Vec<String>,
     /// Shards that were not searched, because their owner did not answer.
-    #[serde(serialize_with = "shard_numbers::list")]
+    #[serde(serialize_with = "numbers::shards")]
     pub no_answer: Vec<ShardId>,
 }
 
@@ -66,7 +66,7 @@ pub struct EndReport {
     /// Entries that were told to end, in shards that did not answer afterwards.
     pub not_known: Vec<String>,
     /// Shards that the last search missed, because their owner did not answer.
-    #[serde(serialize_with = "shard_numbers::list")]
+    #[serde(serialize_with = "numbers::shards")]
     pub no_answer: Vec<ShardId>,
 }
 

@@ -3,10 +3,10 @@
 //! Packets change the mappings meanwhile, so mappings that begin or end may be missing.
 
 use crate::client::{ClusterClient, RequestError};
+use crate::numbers;
 use crate::store::entry::{Entry, socket_address};
 use crate::store::requests::{OwnedShard, flow_shards};
 use crate::store::scan::{EntryFilter, EntryPages};
-use crate::store::shard_numbers;
 use nearstate_nf_node::nf::nat44::Mapping;
 use nearstate_nf_node::nf::state_key::KeyKind;
 use nearstate_placement::protocol::has_ports;
@@ -52,7 +52,7 @@ pub struct MappingList {
     /// Whether the limit has cut nothing off.
     pub is_all: bool,
     /// Shards that are missing in the list, because their owner did not answer.
-    #[serde(serialize_with = "shard_numbers::list")]
+    #[serde(serialize_with = "numbers::shards")]
     pub no_answer: Vec<ShardId>,
 }
 

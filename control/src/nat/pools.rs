@@ -2,8 +2,8 @@
 
 use super::{AddressRange, PoolAddresses, PortCounts};
 use crate::client::{ClusterClient, RequestError, To};
+use crate::numbers;
 use crate::store::requests::{OwnedShard, flow_shards};
-use crate::store::shard_numbers;
 use nearstate_nf_node::config::address_plan::AddressPlan;
 use nearstate_placement::Map;
 use nearstate_placement::presence::{Answer, Question};
@@ -23,7 +23,7 @@ pub struct PoolsReport {
     /// The pools, by number. Empty if the chain has no NAT.
     pub pools: Vec<PoolUse>,
     /// Shards that are missing in the numbers, because their owner did not answer.
-    #[serde(serialize_with = "shard_numbers::list")]
+    #[serde(serialize_with = "numbers::shards")]
     pub no_answer: Vec<ShardId>,
     /// Addresses that the NAT is to lose. Their blocks do not count.
     pub closing: Vec<ClosingAddress>,

@@ -2,7 +2,7 @@
 
 use super::{AddressRange, PoolAddresses, PortCounts};
 use crate::client::{ClusterClient, RequestError};
-use crate::store::shard_numbers;
+use crate::numbers;
 use nearstate_placement::store_api::{HeldPools, PortHolder};
 use nearstate_store::flow::pool_use::{HolderUse, most};
 use nearstate_store::{Address, ShardId};
@@ -19,7 +19,7 @@ pub struct SubscriberList {
     /// Whether neither the limit nor an owner has cut the list off.
     pub is_all: bool,
     /// Shards that are missing in the list, because their owner did not answer.
-    #[serde(serialize_with = "shard_numbers::list")]
+    #[serde(serialize_with = "numbers::shards")]
     pub no_answer: Vec<ShardId>,
 }
 

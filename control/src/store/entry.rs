@@ -1,6 +1,6 @@
 //! An entry of the store, decoded for reports.
 
-use super::shard_numbers;
+use crate::numbers;
 use nearstate_nf_node::nf::entry_rules;
 use nearstate_nf_node::nf::entry_words::entry_words;
 use nearstate_nf_node::nf::state_key::{self, KeyKind};
@@ -14,7 +14,7 @@ use std::net::SocketAddr;
 #[non_exhaustive]
 pub struct Entry {
     /// The shard of the entry.
-    #[serde(serialize_with = "shard_numbers::one")]
+    #[serde(serialize_with = "numbers::shard")]
     pub shard: ShardId,
     /// The slot of the entry.
     pub slot: u16,

@@ -3,10 +3,11 @@
 //! Hashes are comparable only at the same log index. While a shard is written, each node is at
 //! another index, so the nodes are asked several times.
 
+use super::StoreError;
 use super::requests::{Survey, shards_of};
 use super::stopped::StoppedStore;
-use super::{StoreError, shard_numbers};
 use crate::client::{ClusterClient, RequestError};
+use crate::numbers;
 use nearstate_placement::store_api::{PortUse, StateHash, StoreRequest, StoreResponse};
 use nearstate_store::{LogIndex, NodeId, ShardId};
 use serde::ser::SerializeStruct;
@@ -42,7 +43,7 @@ impl HashReport {
 #[non_exhaustive]
 pub struct ShardHashes {
     /// The shard.
-    #[serde(serialize_with = "shard_numbers::one")]
+    #[serde(serialize_with = "numbers::shard")]
     pub shard: ShardId,
     /// The result over all rounds.
     #[serde(flatten)]
@@ -139,7 +140,7 @@ pub struct DamagedReplica {
     /// Name and id of the node.
     pub node: String,
     /// The shard.
-    #[serde(serialize_with = "shard_numbers::one")]
+    #[serde(serialize_with = "numbers::shard")]
     pub shard: ShardId,
     /// Number of such entries.
     pub entries: u32,

@@ -7,7 +7,6 @@ pub(crate) mod files;
 pub(crate) mod hash;
 pub(crate) mod requests;
 pub(crate) mod scan;
-pub(crate) mod shard_numbers;
 pub(crate) mod stat;
 pub(crate) mod stopped;
 

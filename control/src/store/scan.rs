@@ -104,7 +104,7 @@ impl ClusterClient {
     /// # Errors
     /// If no node answers.
     pub async fn entry_pages(&self, filter: EntryFilter) -> Result<EntryPages, RequestError> {
-        Ok(EntryPages::new(self, self.map_from(To::Any).await?.node, filter))
+        Ok(EntryPages::new(self, self.map_reply().await?.node, filter))
     }
 
     /// Returns up to `limit` entries of [`Self::entry_pages`].

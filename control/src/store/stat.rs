@@ -1,9 +1,10 @@
 //! Statistics of the tables, logs and transactions of one node's replicas.
 
+use super::StoreError;
 use super::requests::shards_of;
 use super::stopped::StoppedStore;
-use super::{StoreError, shard_numbers};
-use crate::client::{ClusterClient, Peer, Reply, RequestError, To};
+use crate::client::{ClusterClient, Peer, Reply, RequestError};
+use crate::numbers;
 use nearstate_placement::store_api::{Counts, StoreRequest, StoreResponse, StoreStat, TableStat};
 use nearstate_store::ShardId;
 use serde::{Serialize, Serializer};
@@ -26,7 +27,7 @@ pub struct StoreStats {
 #[non_exhaustive]
 pub struct ReplicaStats {
     /// The shard.
-    #[serde(serialize_with = "shard_numbers::one")]
+    #[serde(serialize_with = "numbers::shard")]
     pub shard: ShardId,
     /// Index of the last log entry.
     pub last_log: u64,
@@ -137,7 +138,7 @@ impl ClusterClient {
     /// # Errors
     /// If no node answers, or the node has no such replica.
     pub async fn store_stats(&self, shard: Option<ShardId>) -> Result<StoreStats, StoreError> {
-        let Reply { node, answer: map } = self.map_from(To::Any).await?;
+        let Reply { node, answer: map } = self.map_reply().await?;
         let connection = self.connect(node.address).await?;
         let mut shards = Vec::new();
         for shard in shards_of(&map, shard) {

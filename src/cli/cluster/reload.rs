@@ -1,15 +1,11 @@
 //! `nearstate reload`: lets running nodes read their configuration and key files again.
 
+use super::Query;
 use crate::cli::CommandResult;
 use crate::cli::key::keys_text;
-use crate::cli::node_query::{NodeQuery, live};
-use crate::node_request::{AskError, reload_at};
+use crate::cli::report_text::success_if;
 use clap::Args;
-use nearstate_placement::Member;
-use nearstate_placement::reload::ReloadReport;
-use serde_json::json;
-use std::net::SocketAddr;
-use std::process::ExitCode;
+use nearstate_control::{NodeReload, ReloadScope};
 
 /// The options of `nearstate reload`.
 #[derive(Debug, Args)]
@@ -23,59 +19,32 @@ SIGHUP has the same effect on a node that no terminal controls, such as a servic
 node does not answer or cannot use its files, or if the nodes have different cluster keys.")]
 pub(in crate::cli) struct ReloadArgs {
     #[command(flatten)]
-    query: NodeQuery,
-    /// Ask all nodes of the cluster, not only this one
+    query: Query,
+    /// Ask all nodes of the cluster, not only each one that --node names
     #[arg(long)]
     all: bool,
 }
 
-/// A node and its answer.
-type Reloaded = (String, Result<ReloadReport, AskError>);
-
 /// Runs the command.
-pub(in crate::cli) fn run(args: &ReloadArgs) -> CommandResult {
-    let (address, map) = args.query.map()?;
-    let asked: Vec<(String, SocketAddr)> = if args.all {
-        live(&map).into_iter().map(|member| (member.label(), member.address)).collect()
-    } else {
-        let member = map.members.iter().find(|member| member.address == address);
-        vec![(member.map_or_else(|| address.to_string(), Member::label), address)]
-    };
-    let ask = |(label, address)| (label, reload_at(&args.query.cluster, address));
-    let answers: Vec<Reloaded> = asked.into_iter().map(ask).collect();
-    let (is_done, differ) = (answers.iter().all(is_applied), keys_differ(&answers));
-    if args.query.json {
-        let nodes: Vec<_> = answers.iter().map(as_json).collect();
-        println!("{:#}", json!({ "nodes": nodes, "cluster_keys_differ": differ }));
-    } else {
-        answers.iter().flat_map(as_lines).for_each(|line| println!("{line}"));
-        if differ {
+pub(in crate::cli) async fn run(ReloadArgs { query, all }: &ReloadArgs) -> CommandResult {
+    let scope = if *all { ReloadScope::Cluster } else { ReloadScope::Target };
+    let summary = query.client()?.reload(scope).await?;
+    query.print(&summary, |summary| {
+        summary.nodes.iter().flat_map(as_lines).for_each(|line| println!("{line}"));
+        if summary.cluster_keys_differ {
             println!("the nodes have different cluster keys: copy the newest key file to all");
         }
-    }
-    Ok(if is_done && !differ { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    });
+    Ok(success_if(summary.is_complete()))
 }
 
-fn is_applied((_, answer): &Reloaded) -> bool {
-    answer.as_ref().is_ok_and(|report| report.error.is_none())
-}
-
-/// Whether two nodes have different keys, or the same in another order.
-fn keys_differ(answers: &[Reloaded]) -> bool {
-    let reports = answers.iter().filter(|answer| is_applied(answer));
-    let mut keys =
-        reports.filter_map(|(_, answer)| answer.as_ref().ok()).map(|it| &it.cluster_keys);
-    keys.next().is_some_and(|first| keys.any(|keys| keys != first))
-}
-
-fn as_lines((node, answer): &Reloaded) -> Vec<String> {
-    let report = match answer {
-        Err(error) => return vec![format!("{node}: {error}")],
-        Ok(ReloadReport { error: Some(error), .. }) => {
-            return vec![format!("{node} goes on with its old settings: {error}")];
-        }
-        Ok(report) => report,
+fn as_lines(NodeReload { node, error, changes, .. }: &NodeReload) -> Vec<String> {
+    let Some(report) = changes else {
+        return error.iter().map(|error| format!("{node}: {error}")).collect();
     };
+    if let Some(error) = error {
+        return vec![format!("{node} goes on with its old settings: {error}")];
+    }
     let applied = match &*report.applied {
         [] => "nothing to apply".to_owned(),
         keys => format!("applied {}", quoted(keys)),
@@ -106,54 +75,24 @@ fn quoted(keys: &[String]) -> String {
     keys.iter().map(|key| format!("`{key}`")).collect::<Vec<_>>().join(", ")
 }
 
-fn as_json((node, answer): &Reloaded) -> serde_json::Value {
-    match answer {
-        Err(error) => json!({ "node": node, "error": error.to_string() }),
-        Ok(report) => json!({
-            "node": node,
-            "error": report.error,
-            "applied": report.applied,
-            "needs_restart": report.needs_restart,
-            "of_cluster": report.of_cluster,
-            "cluster_keys": report.cluster_keys,
-            "disconnected": report.disconnected,
-        }),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn report(keys: &[&str]) -> ReloadReport {
-        let cluster_keys = keys.iter().map(|key| (*key).to_owned()).collect();
-        ReloadReport { cluster_keys, ..ReloadReport::default() }
-    }
-
-    #[test]
-    fn different_keys_are_noticed_among_the_nodes_that_answer() {
-        let nodes = |all: &[&[&str]]| -> Vec<Reloaded> {
-            let broken = ReloadReport { error: Some("line 3".into()), ..report(&["x"]) };
-            let silent = AskError::UnknownPeer(String::new());
-            let answers = all.iter().map(|keys| Ok(report(keys)));
-            let answers = answers.chain([Ok(broken), Err(silent)]);
-            answers.map(|answer| ("n1".to_owned(), answer)).collect()
-        };
-        assert!(!keys_differ(&nodes(&[])) && !keys_differ(&nodes(&[&["a", "b"], &["a", "b"]])));
-        assert!(keys_differ(&nodes(&[&["a", "b"], &["b", "a"]])));
-        assert!(keys_differ(&nodes(&[&["a"], &["a"], &["a", "b"]])));
-    }
+    use nearstate_control::FileChanges;
 
     #[test]
     fn the_text_names_what_was_applied_and_what_waits() {
-        let full = ReloadReport {
-            applied: vec!["key-file".into()],
-            needs_restart: vec!["directory".into(), "port.path".into()],
-            of_cluster: vec!["chain.firewall.rules".into()],
-            disconnected: vec!["n3 (id 3)".into()],
-            ..report(&["aa", "bb"])
-        };
-        let lines = as_lines(&("n1 (id 1)".into(), Ok(full)));
+        let mut node = NodeReload::default();
+        node.node = "n1 (id 1)".into();
+        node.changes = Some(FileChanges::default());
+        assert_eq!(as_lines(&node), ["n1 (id 1): nothing to apply"]);
+        let changes = node.changes.as_mut().unwrap();
+        changes.applied = vec!["key-file".into()];
+        changes.needs_restart = vec!["directory".into(), "port.path".into()];
+        changes.of_cluster = vec!["chain.firewall.rules".into()];
+        changes.disconnected = vec!["n3 (id 3)".into()];
+        changes.cluster_keys = vec!["aa".into(), "bb".into()];
+        let lines = as_lines(&node);
         for (line, words) in lines.iter().zip([
             "n1 (id 1): applied `key-file`",
             "  key aa opens connections, key bb is accepted too",
@@ -164,6 +103,5 @@ mod tests {
             assert!(line.starts_with(words), "{line}");
         }
         assert_eq!(lines.len(), 5);
-        assert_eq!(as_lines(&("n1".into(), Ok(report(&[])))), ["n1: nothing to apply"]);
     }
 }

@@ -3,23 +3,13 @@
 //! The cluster adds and removes the replicas itself, while packets flow. This command only gives
 //! the order, and then shows the progress. Ending the command does not cancel the order.
 
-use super::status::ClusterStatus;
+use super::Query;
 use crate::cli::CommandResult;
-use crate::cli::node_query::NodeQuery;
 use crate::cli::text_table::counted;
-use crate::node_request::{AskError, ask, question};
 use clap::Args;
-use nearstate_placement::Map;
-use nearstate_placement::api::{Request, Response};
+use nearstate_control::ReplicasProgress;
 use nearstate_placement::limits::REPLICAS_MAX;
-use nearstate_placement::presence::{Answer, Question};
-use nearstate_store::{Epoch, ShardId};
-use serde_json::json;
 use std::process::ExitCode;
-use thiserror::Error;
-
-/// Time that one request waits for a newer map. Groups also change without a new map.
-const MAP_WAIT_MS: u32 = 500;
 
 /// The options of `nearstate replicas`.
 #[derive(Debug, Args)]
@@ -40,96 +30,32 @@ pub(in crate::cli) struct ReplicasArgs {
     #[arg(long)]
     no_wait: bool,
     #[command(flatten)]
-    query: NodeQuery,
-}
-
-/// Why the order was not carried out.
-#[derive(Debug, Error)]
-enum ReplicasError {
-    /// An operator has given another order meanwhile.
-    #[error("another operator has meanwhile ordered {0} replicas")]
-    Changed(u16),
+    query: Query,
 }
 
 /// Runs the command.
-pub(in crate::cli) fn run(args: &ReplicasArgs) -> CommandResult {
+pub(in crate::cli) async fn run(args: &ReplicasArgs) -> CommandResult {
     let ReplicasArgs { wanted, no_wait, query } = args;
-    let order = Question::SetReplicas { wanted: *wanted };
-    let (address, answer) = question(&query.cluster, &query.node, &order)?;
-    let Answer::Ordered { epoch } = answer else {
-        return Err(AskError::Unexpected { address }.into());
-    };
-    let map = newer_map(query, Epoch(epoch.saturating_sub(1)))?.unwrap_or(query.map()?.1);
-    let missing = missing_nodes(&map, *wanted);
-    if !query.json {
-        println!("ordered: {} of each shard", counted((*wanted).into(), "replica"));
-    }
-    if missing > 0 {
-        let nodes = counted(map.hosts().count(), "node");
-        let more = counted(missing, "more node");
+    let client = query.client()?;
+    let order = client.set_replicas(*wanted).await?;
+    let replicas = counted((*wanted).into(), "replica");
+    query.print_progress(&format!("ordered: {replicas} of each shard"));
+    if order.missing_nodes > 0 {
+        let nodes = counted(order.possible(), "node");
+        let more = counted(order.missing_nodes, "more node");
         eprintln!("warning: only {nodes} can hold replicas: start {more}");
     }
-    let shards = map.shards.len();
-    if !no_wait {
-        follow(query, *wanted, map)?;
+    if *no_wait {
+        query.print_line(&order, "`nearstate status` shows the progress");
+        return Ok(ExitCode::SUCCESS);
     }
-    if query.json {
-        let is_done = !no_wait && missing == 0;
-        println!("{}", json!({ "wanted": wanted, "missing_nodes": missing, "done": is_done }));
-    } else if *no_wait {
-        println!("`nearstate status` shows the progress");
-    } else {
-        let count = usize::from(*wanted) - missing;
-        println!("done: {} have {}", counted(shards, "shard"), counted(count, "replica"));
-    }
+    let print_progress = |ReplicasProgress { ready, shards, replicas, .. }| {
+        let replicas = counted(replicas, "replica");
+        query.print_progress(&format!("{ready} of {shards} shards have {replicas}"));
+    };
+    let order = client.wait_for_replicas(&order, print_progress).await?;
+    let shards = counted(order.shards, "shard");
+    let replicas = counted(order.possible(), "replica");
+    query.print_line(&order, &format!("done: {shards} have {replicas}"));
     Ok(ExitCode::SUCCESS)
-}
-
-/// Number of nodes that have to join before each shard can have the wanted replicas.
-fn missing_nodes(map: &Map, wanted: u16) -> usize {
-    usize::from(wanted).saturating_sub(map.hosts().count())
-}
-
-/// Waits a while for a map after this epoch.
-fn newer_map(query: &NodeQuery, newer_than: Epoch) -> Result<Option<Map>, AskError> {
-    let request = Request::GetMap { newer_than, wait_ms: MAP_WAIT_MS };
-    match ask(&query.cluster, &query.node, &request)? {
-        (_, Response::Map(map)) => Ok(Some(map)),
-        (_, Response::NoNewerMap) => Ok(None),
-        (address, other) => Err(AskError::unexpected(address, &other)),
-    }
-}
-
-/// Waits until all shards have the wanted live replicas and no others.
-fn follow(query: &NodeQuery, wanted: u16, mut map: Map) -> Result<(), Box<dyn std::error::Error>> {
-    let mut told = None;
-    loop {
-        let seen = ClusterStatus::ask(&query.cluster, &query.node)?;
-        // The asked node may have an older map than the one that gave the order.
-        if seen.map.epoch >= map.epoch {
-            if seen.map.replicas_wanted != wanted {
-                return Err(ReplicasError::Changed(seen.map.replicas_wanted).into());
-            }
-            let all = seen.map.shards.len();
-            let ready = seen.map.shards.iter().filter(|it| is_ready(&seen, it.shard)).count();
-            if ready == all {
-                return Ok(());
-            }
-            if !query.json && told.replace(ready) != Some(ready) {
-                let count = usize::from(wanted) - missing_nodes(&seen.map, wanted);
-                println!("{ready} of {all} shards have {}", counted(count, "replica"));
-            }
-            map = seen.map;
-        }
-        map = newer_map(query, map.epoch)?.unwrap_or(map);
-    }
-}
-
-/// Whether a shard has a live replica on as many nodes as wanted, or on all, and no surplus one.
-fn is_ready(seen: &ClusterStatus, shard: ShardId) -> bool {
-    let wanted = seen.map.replicas_wanted;
-    let possible = usize::from(wanted) - missing_nodes(&seen.map, wanted);
-    seen.owned(shard).is_some()
-        && seen.live_voters(shard) >= possible
-        && seen.voters(shard).len() <= usize::from(wanted)
 }

@@ -1,25 +1,15 @@
 //! `nearstate status`: shows the cluster map of one node, and the status of every member.
 
-use super::slots::moves_json;
+use super::Query;
 use super::status_table::{as_tables, screen_width};
 use crate::cli::CommandResult;
-use crate::node_request::{
-    AskError, ClusterName, NODE_ADDRESS, NodeAddress, ask, ask_each, presence_at,
-};
+use crate::cli::report_text::success_if;
 use clap::Args;
-use nearstate_placement::api::{
-    MemberAge, Request, Response, ShardRole, ShardStatus, StatusReport,
-};
-use nearstate_placement::planner::PlanPolicy;
-use nearstate_placement::presence::{Neighbour, Presence};
-use nearstate_placement::{Map, Member, MemberState};
-use nearstate_store::{Epoch, NodeId, ShardId};
-use serde_json::json;
-use std::net::SocketAddr;
-use std::process::ExitCode;
+use nearstate_control::MemberStatus;
+use nearstate_placement::{Map, Member};
 
 /// Time for which a lost member without a replacement is shown.
-pub(in crate::cli) const GONE_SHOWN_MS: u64 = 600_000;
+pub(super) const GONE_SHOWN_MS: u64 = 600_000;
 
 /// The options of `nearstate status`.
 #[derive(Debug, Args)]
@@ -35,218 +25,21 @@ Packets and commits are counted since the node started. `local reads` is the sha
     applied; `table entries` are flow entries, and the entries for which the table has room."
 )]
 pub(in crate::cli) struct StatusArgs {
-    /// Address of a running node; the command finds the others through it
-    #[arg(long, value_name = NODE_ADDRESS)]
-    node: NodeAddress,
-    #[command(flatten)]
-    cluster: ClusterName,
-    /// Show all members that the cluster remembers, also replaced ones
+    /// Show all members that the cluster remembers, also replaced ones; JSON always has them
     #[arg(long)]
     all: bool,
-    /// Print JSON instead of tables, with all members that the cluster remembers
-    #[arg(long)]
-    json: bool,
-}
-
-/// A member, with its own status report.
-pub(in crate::cli) struct MemberStatus {
-    pub(in crate::cli) member: Member,
-    /// Milliseconds since the member's state began, and whether a node saw the beginning.
-    pub(in crate::cli) state_for: Option<(u64, bool)>,
-    /// The member's report or error; `None` if the member is gone and was not asked.
-    pub(in crate::cli) answer: Option<Result<StatusReport, String>>,
-}
-
-/// The status of a cluster.
-pub(in crate::cli) struct ClusterStatus {
-    pub(in crate::cli) map: Map,
-    pub(in crate::cli) members: Vec<MemberStatus>,
-    /// Another cluster with the same name, if the asked node has met one.
-    pub(in crate::cli) other_cluster: Option<Presence>,
-}
-
-impl ClusterStatus {
-    /// Reads the map of one node, and asks every member in it.
-    pub(in crate::cli) fn ask(cluster: &ClusterName, node: &NodeAddress) -> Result<Self, AskError> {
-        let request = Request::GetMap { newer_than: Epoch(0), wait_ms: 0 };
-        match ask(cluster, node, &request)? {
-            (address, Response::Map(map)) => {
-                let other_cluster =
-                    presence_at(cluster, address)?.filter(|node| node.rival.is_some());
-                let live = map.members.iter().filter(|member| member.state.is_live());
-                let live: Vec<SocketAddr> = live.map(|member| member.address).collect();
-                let answers = ask_each(cluster, &live, &Request::Status);
-                let reports = live.iter().zip(answers).map(|(at, answer)| report_of(*at, answer));
-                Ok(Self { other_cluster, ..combine(map, reports.collect()) })
-            }
-            (address, other) => Err(AskError::unexpected(address, &other)),
-        }
-    }
-
-    /// Whether a member answers.
-    pub(in crate::cli) fn answers(&self, node: NodeId) -> bool {
-        self.reports().any(|(id, _)| id == node)
-    }
-
-    /// Whether a member answers and takes part in its shards.
-    fn takes_part(&self, node: NodeId) -> bool {
-        self.reports().any(|(id, report)| id == node && !has_outdated_files(report))
-    }
-
-    /// The status of each replica of a shard, as its node reports it.
-    pub(in crate::cli) fn replicas(
-        &self,
-        shard: ShardId,
-    ) -> impl Iterator<Item = (NodeId, &ShardStatus)> {
-        self.reports().filter_map(move |(id, report)| {
-            let status = report.shards.iter().find(|status| status.shard == shard)?;
-            Some((id, status))
-        })
-    }
-
-    /// The owner of a shard, and the status that it reports.
-    pub(in crate::cli) fn owned(&self, shard: ShardId) -> Option<(NodeId, &ShardStatus)> {
-        self.reports().find_map(|(node, report)| {
-            let mut shards = report.shards.iter();
-            let status = shards.find(|s| s.shard == shard && s.role == ShardRole::Owner)?;
-            Some((node, status))
-        })
-    }
-
-    /// Shards without an answer from a majority of their voters.
-    pub(in crate::cli) fn without_majority(&self) -> Vec<ShardId> {
-        let is_lost = |shard: &ShardId| {
-            let voters = self.voters(*shard);
-            let answers = voters.iter().filter(|node| self.takes_part(**node)).count();
-            self.owned(*shard).is_none() && answers * 2 <= voters.len()
-        };
-        self.map.shards.iter().map(|placement| placement.shard).filter(is_lost).collect()
-    }
-
-    /// Number of answering voters of a shard.
-    pub(in crate::cli) fn live_voters(&self, shard: ShardId) -> usize {
-        self.voters(shard).iter().filter(|id| self.takes_part(**id)).count()
-    }
-
-    /// Number of answering voters of the shard that has the fewest.
-    pub(in crate::cli) fn replicas_present(&self) -> usize {
-        let shards = self.map.shards.iter();
-        shards.map(|placement| self.live_voters(placement.shard)).min().unwrap_or(0)
-    }
-
-    /// Shards with fewer answering voters than the wanted number of replicas.
-    fn short_of_replicas(&self) -> Vec<ShardId> {
-        let wanted = usize::from(self.map.replicas_wanted);
-        let shards = self.map.shards.iter().map(|placement| placement.shard);
-        shards.filter(|shard| self.live_voters(*shard) < wanted).collect()
-    }
-
-    /// Replicas that are too far behind to own their shard, with the number of missing entries if
-    /// the owner knows it.
-    pub(in crate::cli) fn behind(&self) -> Vec<(ShardId, NodeId, Option<u64>)> {
-        let lag_max = PlanPolicy::default().owner_lag_max;
-        let shards = self.map.shards.iter().filter_map(|placement| self.owned(placement.shard));
-        let late = shards.flat_map(|(_, owned)| {
-            let late = owned.lag.iter().filter(|(_, lag)| *lag > lag_max);
-            late.map(|(node, lag)| (owned.shard, *node, entries_behind(*lag)))
-        });
-        late.collect()
-    }
-
-    /// Whether the exit code is 0: all current members take part, all shards have an owner, and no
-    /// other cluster has the same name.
-    fn is_healthy(&self) -> bool {
-        let is_there =
-            |seen: &MemberStatus| seen.answer.is_none() || self.takes_part(seen.member.id);
-        self.members.iter().all(is_there)
-            && self.other_cluster.is_none()
-            && self.map.shards.iter().all(|placement| self.owned(placement.shard).is_some())
-    }
-
-    /// The voters of a shard, from the report with the latest term. Without a report, the replicas
-    /// in the map.
-    pub(in crate::cli) fn voters(&self, shard: ShardId) -> Vec<NodeId> {
-        let told = self.replicas(shard).map(|(_, status)| status);
-        let told = told.filter(|status| !status.voters.is_empty());
-        match told.max_by_key(|status| status.term) {
-            Some(status) => status.voters.clone(),
-            None => self.map.shard(shard).map(|s| s.replicas.clone()).unwrap_or_default(),
-        }
-    }
-
-    fn reports(&self) -> impl Iterator<Item = (NodeId, &StatusReport)> {
-        let answered = self.members.iter();
-        answered.filter_map(|seen| Some((seen.member.id, seen.answer.as_ref()?.as_ref().ok()?)))
-    }
+    #[command(flatten)]
+    query: Query,
 }
 
 /// Runs the command.
-pub(in crate::cli) fn run(args: &StatusArgs) -> CommandResult {
-    let mut seen = ClusterStatus::ask(&args.cluster, &args.node)?;
-    if !args.all && !args.json {
-        seen.members.retain(|member| is_shown(&seen.map, member));
+pub(in crate::cli) async fn run(args: &StatusArgs) -> CommandResult {
+    let mut status = args.query.client()?.status().await?;
+    if !args.all && !args.query.json {
+        status.members.retain(|member| is_shown(&status.map, member));
     }
-    if args.json {
-        println!("{:#}", as_json(&seen));
-    } else {
-        print!("{}", as_tables(&seen, screen_width()));
-    }
-    Ok(if seen.is_healthy() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
-}
-
-fn report_of(
-    address: SocketAddr,
-    answer: Result<Response, AskError>,
-) -> Result<StatusReport, String> {
-    match answer {
-        Ok(Response::Status(report)) => Ok(*report),
-        Ok(other) => Err(AskError::unexpected(address, &other).to_string()),
-        Err(error) => Err(error.to_string()),
-    }
-}
-
-/// Combines the map with the reports of its live members, which are in the map's order.
-fn combine(map: Map, reports: Vec<Result<StatusReport, String>>) -> ClusterStatus {
-    let mut reports = reports.into_iter();
-    let answer = |member: &Member| {
-        member.state.is_live().then(|| reports.next().expect("each live member was asked"))
-    };
-    let answers: Vec<_> = map.members.iter().map(answer).collect();
-    let ages: Vec<MemberAge> = answers
-        .iter()
-        .filter_map(|answer| answer.as_ref()?.as_ref().ok())
-        .flat_map(|report| report.members.iter().copied())
-        .collect();
-    let members = map.members.iter().zip(answers).map(|(member, answer)| {
-        let state_for = state_for(member, &ages);
-        MemberStatus { member: member.clone(), state_for, answer }
-    });
-    let members = members.collect();
-    ClusterStatus { map, members, other_cluster: None }
-}
-
-/// Whether a node waits because its files are an older copy of its state.
-pub(in crate::cli) fn has_outdated_files(report: &StatusReport) -> bool {
-    report.counters.iter().any(|(name, count)| name == "files_outdated" && *count > 0)
-}
-
-/// Number of entries that a replica is behind, if its leader knows.
-fn entries_behind(lag: u64) -> Option<u64> {
-    (lag < u64::MAX).then_some(lag)
-}
-
-/// The name of a member's state. `Departed` is shown as `left`.
-pub(in crate::cli) const fn state_word(state: MemberState) -> &'static str {
-    match state {
-        MemberState::Departed => MemberState::Left.name(),
-        other => other.name(),
-    }
-}
-
-/// Time since a member's state began, from the node that has observed it the longest.
-fn state_for(member: &Member, ages: &[MemberAge]) -> Option<(u64, bool)> {
-    let of = |age: &&MemberAge| age.node == member.id && age.state == member.state;
-    ages.iter().filter(of).map(|age| (age.for_ms, age.is_exact)).max()
+    args.query.print(&status, |status| print!("{}", as_tables(status, screen_width())));
+    Ok(success_if(status.is_healthy()))
 }
 
 /// Whether the default output shows a member: it is live, or the latest node of its name and
@@ -254,94 +47,22 @@ fn state_for(member: &Member, ages: &[MemberAge]) -> Option<(u64, bool)> {
 fn is_shown(map: &Map, seen: &MemberStatus) -> bool {
     let Member { id, name, state, .. } = &seen.member;
     let is_replaced = || map.members.iter().any(|other| other.name == *name && other.id > *id);
-    let is_recent = || seen.state_for.is_none_or(|(for_ms, _)| for_ms < GONE_SHOWN_MS);
+    let is_recent = || seen.age.is_none_or(|age| age.for_ms < GONE_SHOWN_MS);
     state.is_live() || (!is_replaced() && is_recent())
-}
-
-fn as_json(seen: &ClusterStatus) -> serde_json::Value {
-    let nodes: Vec<_> = seen.members.iter().map(member_json).collect();
-    let numbers = |shards: Vec<ShardId>| shards.iter().map(|id| id.0).collect::<Vec<_>>();
-    json!({
-        "epoch": seen.map.epoch.0,
-        "slots": seen.map.slots,
-        "replicas_wanted": seen.map.replicas_wanted,
-        "replicas_present": seen.replicas_present(),
-        "moves": moves_json(&seen.map),
-        "shards_without_majority": numbers(seen.without_majority()),
-        "shards_short_of_replicas": numbers(seen.short_of_replicas()),
-        "replicas_behind": seen.behind().iter().map(behind_json).collect::<Vec<_>>(),
-        "nodes": nodes,
-        "other_cluster": seen.other_cluster.as_ref().and_then(other_json),
-    })
-}
-
-/// Another cluster with the same name, and whether that cluster serves instead of this one.
-fn other_json(other_cluster: &Presence) -> Option<serde_json::Value> {
-    let rival = other_cluster.rival.as_ref()?;
-    let member = |it: &Neighbour| json!({ "name": it.name, "address": it.address.to_string() });
-    Some(json!({
-        "lineage": format!("{:016x}", rival.lineage),
-        "members": rival.members.iter().map(member).collect::<Vec<_>>(),
-        "serves": other_cluster.gives_way(),
-    }))
-}
-
-fn behind_json((shard, node, entries): &(ShardId, NodeId, Option<u64>)) -> serde_json::Value {
-    json!({ "shard": shard.0, "node": node.0, "entries": entries })
-}
-
-fn member_json(seen: &MemberStatus) -> serde_json::Value {
-    let member = &seen.member;
-    let mut node = json!({
-        "id": member.id.0,
-        "name": member.name,
-        "state": state_word(member.state),
-        "state_for_ms": seen.state_for.map(|(for_ms, _)| for_ms),
-        "state_for_is_exact": seen.state_for.map(|(_, is_exact)| is_exact),
-        "gone": !matches!(
-            member.state,
-            MemberState::Alive | MemberState::Suspected | MemberState::Leaving
-        ),
-        "address": member.address.to_string(),
-        "ports": member.ports,
-    });
-    match &seen.answer {
-        Some(Ok(report)) => {
-            node["incarnation"] = report.incarnation.into();
-            node["uptime_ms"] = report.uptime_ms.into();
-            node["map_epoch"] = report.map_epoch.0.into();
-            node["counters"] = report.counters.iter().cloned().collect();
-            node["shards"] = report.shards.iter().map(shard_json).collect();
-        }
-        Some(Err(error)) => node["error"] = error.as_str().into(),
-        None => {}
-    }
-    node
-}
-
-fn shard_json(seen: &ShardStatus) -> serde_json::Value {
-    let lag = seen.lag.iter();
-    let lag = lag.map(|(id, lag)| json!({ "node": id.0, "entries": entries_behind(*lag) }));
-    json!({
-        "shard": seen.shard.0,
-        "role": seen.role.name(),
-        "term": seen.term.0,
-        "leader": seen.leader.map(|id| id.0),
-        "applied": seen.applied.0,
-        "lease_left_ms": seen.lease_left_ms,
-        "entries": seen.entries,
-        "capacity": seen.capacity,
-        "voters": seen.voters.iter().map(|id| id.0).collect::<Vec<_>>(),
-        "lag": lag.collect::<Vec<_>>(),
-    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::to_json;
+    use nearstate_control::{ClusterStatus, OtherCluster};
+    use nearstate_placement::MemberState;
+    use nearstate_placement::api::{MemberAge, ShardRole, ShardStatus, StatusReport};
     use nearstate_placement::map::ShardPlacement;
-    use nearstate_placement::presence::Rival;
-    use nearstate_store::{LogIndex, Term};
+    use nearstate_placement::presence::{Neighbour, Presence, Rival};
+    use nearstate_store::{Epoch, LogIndex, NodeId, ShardId, Term};
+    use serde_json::json;
+    use std::net::SocketAddr;
 
     fn map(states: &[(&str, MemberState)]) -> Map {
         let member = |(at, (name, state)): (usize, &(&str, MemberState))| Member {
@@ -410,7 +131,7 @@ mod tests {
         use MemberState::{Alive, Dead, Left, Retired, Suspected};
         let map =
             map(&[("n1", Alive), ("n2", Suspected), ("n3", Left), ("n4", Dead), ("n5", Retired)]);
-        combine(map, vec![Ok(report()), Err("gone away".into())])
+        ClusterStatus::new(map, vec![Ok(report()), Err("gone away".into())])
     }
 
     fn shown() -> ClusterStatus {
@@ -423,7 +144,7 @@ mod tests {
     fn only_the_latest_node_of_each_name_is_shown() {
         use MemberState::{Alive, Dead, Departed, Left, Retired};
         let states = [("n1", Alive), ("n2", Retired), ("n2", Dead), ("n2", Departed), ("n3", Left)];
-        let mut seen = combine(map(&states), vec![Ok(report())]);
+        let mut seen = ClusterStatus::new(map(&states), vec![Ok(report())]);
         assert_eq!(seen.members.len(), states.len(), "all are known");
         seen.members.retain(|member| is_shown(&seen.map, member));
         let ids: Vec<u64> = seen.members.iter().map(|seen| seen.member.id.0).collect();
@@ -438,7 +159,7 @@ mod tests {
         let mut told = report();
         let shown = |told: &StatusReport| {
             let text = as_tables(
-                &combine(map(&[("n1", MemberState::Alive)]), vec![Ok(told.clone())]),
+                &ClusterStatus::new(map(&[("n1", MemberState::Alive)]), vec![Ok(told.clone())]),
                 200,
             );
             text.split_whitespace().collect::<Vec<_>>().join(" ")
@@ -470,7 +191,7 @@ mod tests {
                 let answers = answering.contains(&node);
                 if answers { Ok(told.clone()) } else { Err("no node answers".into()) }
             };
-            let seen = combine(map, [1, 2, 3].map(answer).into());
+            let seen = ClusterStatus::new(map, [1, 2, 3].map(answer).into());
             let text = as_tables(&seen, 100);
             (seen.without_majority().len(), text)
         };
@@ -517,11 +238,11 @@ mod tests {
         told.shards.push(ShardStatus { shard: ShardId(0), ..told.shards[0].clone() });
         let answer = |told: &StatusReport| {
             let first = StatusReport { counters: Vec::new(), ..told.clone() };
-            combine(map.clone(), vec![Ok(first), Ok(told.clone())])
+            ClusterStatus::new(map.clone(), vec![Ok(first), Ok(told.clone())])
         };
         told.shards[0].lag = vec![(NodeId(2), 64)];
         let seen = answer(&told);
-        assert!(seen.is_healthy() && as_json(&seen)["replicas_behind"] == json!([]));
+        assert!(seen.is_healthy() && to_json(&seen)["replicas_behind"] == json!([]));
         told.shards[0].lag = vec![(NodeId(2), 5_000)];
         told.shards[1].lag = vec![(NodeId(2), u64::MAX)];
         let seen = answer(&told);
@@ -529,7 +250,7 @@ mod tests {
             { "shard": 0, "node": 2, "entries": null },
             { "shard": 1, "node": 2, "entries": 5_000 },
         ]);
-        assert!(seen.is_healthy() && as_json(&seen)["replicas_behind"] == behind);
+        assert!(seen.is_healthy() && to_json(&seen)["replicas_behind"] == behind);
         let text = as_tables(&seen, 100);
         assert!(text.contains("n2 (id 2) in shard-1 by 5,000 entries"), "{text}");
 
@@ -555,7 +276,7 @@ mod tests {
 
     #[test]
     fn the_json_has_every_member() {
-        let json = as_json(&example());
+        let json = to_json(&example());
         let nodes = json["nodes"].as_array().unwrap();
         assert_eq!(nodes.len(), 5);
         assert_eq!(json["shards_without_majority"], json!([0, 2]));
@@ -589,7 +310,8 @@ mod tests {
         let ours = Presence { lineage: 1, members: vec![member("n1")], heard: 1, ..other.clone() };
         for (one, two, words) in [(&ours, &other, "stopped"), (&other, &ours, "only this one")] {
             let other_cluster = Presence { rival: Some(Rival::of(two)), ..one.clone() };
-            let seen = ClusterStatus { other_cluster: Some(other_cluster), ..example() };
+            let mut seen = example();
+            seen.other_cluster = OtherCluster::met_by(&other_cluster);
             // The lines are wrapped at the width of the terminal.
             let text = as_tables(&seen, 100).replace('\n', " ");
             assert!(
@@ -597,10 +319,10 @@ mod tests {
                 "{text}"
             );
             assert!(!seen.is_healthy());
-            let json = as_json(&seen);
+            let json = to_json(&seen);
             assert_eq!(json["other_cluster"]["serves"], words == "stopped");
             assert_eq!(json["other_cluster"]["members"][0]["name"], two.members[0].name);
         }
-        assert!(as_json(&example())["other_cluster"].is_null());
+        assert!(to_json(&example())["other_cluster"].is_null());
     }
 }

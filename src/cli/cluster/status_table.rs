@@ -1,10 +1,9 @@
 //! The text output of `nearstate status`.
 
 use super::slots::moves_words;
-use super::status::{ClusterStatus, MemberStatus, has_outdated_files, state_word};
 use crate::cli::text_table::{Align, TextTable, counted, grouped, percent, span, wrapped};
+use nearstate_control::{ClusterStatus, LaggingReplica, MemberStatus, OtherCluster};
 use nearstate_placement::api::{ShardStatus, StatusReport};
-use nearstate_placement::presence::Presence;
 use nearstate_placement::{Map, MemberState};
 use nearstate_store::{NodeId, ShardId};
 use std::fmt::Write as _;
@@ -27,8 +26,8 @@ pub(in crate::cli) fn screen_width() -> usize {
 }
 
 /// The tables of members and shards, with remarks about faults.
-pub(in crate::cli) fn as_tables(seen: &ClusterStatus, width: usize) -> String {
-    let ClusterStatus { map, members, other_cluster } = seen;
+pub(super) fn as_tables(seen: &ClusterStatus, width: usize) -> String {
+    let ClusterStatus { map, members, other_cluster, .. } = seen;
     let mut text = String::new();
     let live = members.iter().filter(|member| member.answer.is_some()).count();
     let shards = map.shards.len().saturating_sub(1);
@@ -42,12 +41,10 @@ pub(in crate::cli) fn as_tables(seen: &ClusterStatus, width: usize) -> String {
         counted(map.replicas_wanted.into(), "replica")
     );
     let _ = writeln!(text, "{}", wrapped(&head, width).join("\n"));
-    if let Some(words) = moves_words(map) {
+    if let Some(words) = moves_words(&seen.moves()) {
         let _ = writeln!(text, "{}", wrapped(&words, width).join("\n"));
     }
-    for line in
-        other_cluster.iter().filter_map(other_words).flat_map(|words| wrapped(&words, width))
-    {
+    for line in other_cluster.iter().map(other_words).flat_map(|words| wrapped(&words, width)) {
         let _ = writeln!(text, "{line}");
     }
     text.push('\n');
@@ -70,19 +67,19 @@ pub(in crate::cli) fn as_tables(seen: &ClusterStatus, width: usize) -> String {
 }
 
 /// Explains the conflict with another cluster of the same name.
-fn other_words(other_cluster: &Presence) -> Option<String> {
-    let others = other_cluster.rival.as_ref()?.members.iter();
+fn other_words(other_cluster: &OtherCluster) -> String {
+    let others = other_cluster.members.iter();
     let others: Vec<_> = others.map(|it| format!("{} at {}", it.name, it.address)).collect();
-    let (which, remedy) = if other_cluster.gives_way() {
+    let (which, remedy) = if other_cluster.serves {
         ("this one has stopped serving", "Stop all nodes of this one and start them again")
     } else {
         ("only this one serves", "Stop all nodes of the other one and start them again")
     };
-    Some(format!(
+    format!(
         "Another cluster of this name is running: {}. Both use the same addresses, so {which}. \
          {remedy}: they will join.",
         others.join(", ")
-    ))
+    )
 }
 
 /// Explains the consequences for shards without a majority, if there are any.
@@ -105,7 +102,7 @@ fn majority_words(seen: &ClusterStatus) -> Option<String> {
 
 /// Lists the replicas that are behind, if there are any.
 fn behind_words(seen: &ClusterStatus) -> Option<String> {
-    let words = seen.behind().into_iter().map(|(shard, node, entries)| {
+    let words = seen.behind().into_iter().map(|LaggingReplica { shard, node, entries, .. }| {
         let by =
             entries.map_or(String::new(), |entries| format!(" by {} entries", grouped(entries)));
         format!("{} in {shard}{by}", seen.map.label(node))
@@ -120,8 +117,8 @@ fn behind_words(seen: &ClusterStatus) -> Option<String> {
 }
 
 /// Explains why a node with outdated files takes no part.
-fn outdated_words(report: &StatusReport) -> Option<String> {
-    has_outdated_files(report).then(|| {
+fn outdated_words(member: &MemberStatus) -> Option<String> {
+    member.has_outdated_files().then(|| {
         "its files are an older copy of its state: it takes no part, and joins as a new member \
          once other nodes own every shard"
             .to_owned()
@@ -149,7 +146,7 @@ fn members_table(members: &[MemberStatus]) -> TextTable {
                 cells.push(percent(counter(report, ACCESSES[0]), accesses));
                 let down = down_words(counter(report, "interfaces_down"));
                 let threads = thread_words(report);
-                let notes = [outdated_words(report), down, drop_words(report), threads];
+                let notes = [outdated_words(seen), down, drop_words(report), threads];
                 notes.into_iter().flatten().reduce(|one, other| format!("{one}; {other}"))
             }
             Some(Err(error)) => Some(error.clone()),
@@ -216,15 +213,15 @@ fn drop_words(report: &StatusReport) -> Option<String> {
 }
 
 fn state_words(seen: &MemberStatus) -> String {
-    let state = state_word(seen.member.state);
+    let state = seen.state_name();
     if seen.member.state == MemberState::Alive && matches!(seen.answer, Some(Err(_))) {
         return format!("{state}, silent");
     }
-    let Some((for_ms, is_exact)) = seen.state_for.filter(|_| seen.answer.is_none()) else {
+    let Some(age) = seen.age.filter(|_| seen.answer.is_none()) else {
         return state.to_string();
     };
-    let over = if is_exact { "" } else { "over " };
-    format!("{state} {over}{} ago", span(for_ms))
+    let over = if age.is_exact { "" } else { "over " };
+    format!("{state} {over}{} ago", span(age.for_ms))
 }
 
 fn counter(report: &StatusReport, name: &str) -> u64 {

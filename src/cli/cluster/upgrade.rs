@@ -1,9 +1,9 @@
 //! `nearstate upgrade`: shows which releases the nodes run, and confirms an upgrade.
 
+use super::Query;
 use super::status_table::screen_width;
-use crate::cli::target::TargetOptions;
+use crate::cli::CommandResult;
 use crate::cli::text_table::{Align, TextTable};
-use crate::cli::{CommandResult, to_json};
 use clap::{Args, Subcommand};
 use nearstate_control::{MemberRelease, UpgradeReport};
 use std::process::ExitCode;
@@ -27,28 +27,22 @@ pub(in crate::cli) enum UpgradeCommand {
 )]
 pub(in crate::cli) struct UpgradeArgs {
     #[command(flatten)]
-    target: TargetOptions,
-    /// Print JSON instead of text
-    #[arg(long)]
-    json: bool,
+    query: Query,
 }
 
 /// Runs the command.
 pub(in crate::cli) async fn run(command: &UpgradeCommand) -> CommandResult {
     let (UpgradeCommand::Status(args) | UpgradeCommand::Confirm(args)) = command;
-    let client = args.target.client()?;
+    let client = args.query.client()?;
     let report = match command {
         UpgradeCommand::Status(_) => client.upgrade_status().await?,
         UpgradeCommand::Confirm(_) => client.confirm_upgrade().await?,
     };
-    if args.json {
-        println!("{:#}", to_json(&report));
-        return Ok(ExitCode::SUCCESS);
-    }
-    let UpgradeReport { level, known_level, members, next, .. } = report;
-    print!("{}", table(&members).render(screen_width()));
-    println!("the cluster is at level {level}; this release knows level {known_level}");
-    println!("{next}");
+    args.query.print(&report, |UpgradeReport { level, known_level, members, next, .. }| {
+        print!("{}", table(members).render(screen_width()));
+        println!("the cluster is at level {level}; this release knows level {known_level}");
+        println!("{next}");
+    });
     Ok(ExitCode::SUCCESS)
 }
 

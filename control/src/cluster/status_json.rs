@@ -1,0 +1,135 @@
+//! The serialized form of a [`ClusterStatus`]. Scripts rely on its keys.
+
+use super::slots::PendingMove;
+use super::status::{ClusterStatus, LaggingReplica, MemberStatus, OtherCluster, entries_behind};
+use crate::numbers;
+use nearstate_placement::MemberState;
+use nearstate_placement::api::{ShardStatus, StatusReport};
+use nearstate_store::{NodeId, ShardId};
+use serde::{Serialize, Serializer};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+#[derive(Serialize)]
+struct Cluster<'a> {
+    epoch: u64,
+    slots: u32,
+    replicas_wanted: u16,
+    replicas_present: usize,
+    moves: Vec<PendingMove>,
+    #[serde(serialize_with = "numbers::shards")]
+    shards_without_majority: Vec<ShardId>,
+    #[serde(serialize_with = "numbers::shards")]
+    shards_short_of_replicas: Vec<ShardId>,
+    replicas_behind: Vec<LaggingReplica>,
+    nodes: Vec<Node<'a>>,
+    other_cluster: Option<&'a OtherCluster>,
+}
+
+#[derive(Serialize)]
+struct Node<'a> {
+    id: u64,
+    name: &'a str,
+    state: &'static str,
+    state_for_ms: Option<u64>,
+    state_for_is_exact: Option<bool>,
+    gone: bool,
+    address: SocketAddr,
+    ports: &'a [String],
+    #[serde(flatten)]
+    report: Option<NodeReport<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<&'a String>,
+}
+
+#[derive(Serialize)]
+struct NodeReport<'a> {
+    incarnation: u64,
+    uptime_ms: u64,
+    map_epoch: u64,
+    counters: BTreeMap<&'a str, u64>,
+    shards: Vec<Replica>,
+}
+
+#[derive(Serialize)]
+struct Replica {
+    shard: u16,
+    role: &'static str,
+    term: u64,
+    leader: Option<u64>,
+    applied: u64,
+    lease_left_ms: u32,
+    entries: u64,
+    capacity: u64,
+    voters: Vec<u64>,
+    lag: Vec<Lag>,
+}
+
+#[derive(Serialize)]
+struct Lag {
+    node: u64,
+    entries: Option<u64>,
+}
+
+impl Serialize for ClusterStatus {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        let cluster = Cluster {
+            epoch: self.map.epoch.0,
+            slots: self.map.slots,
+            replicas_wanted: self.map.replicas_wanted,
+            replicas_present: self.replicas_present(),
+            moves: self.moves(),
+            shards_without_majority: self.without_majority(),
+            shards_short_of_replicas: self.short_of_replicas(),
+            replicas_behind: self.behind(),
+            nodes: self.members.iter().map(node).collect(),
+            other_cluster: self.other_cluster.as_ref(),
+        };
+        cluster.serialize(to)
+    }
+}
+
+fn node(status: &MemberStatus) -> Node<'_> {
+    let member = &status.member;
+    Node {
+        id: member.id.0,
+        name: &member.name,
+        state: status.state_name(),
+        state_for_ms: status.age.map(|age| age.for_ms),
+        state_for_is_exact: status.age.map(|age| age.is_exact),
+        gone: !matches!(
+            member.state,
+            MemberState::Alive | MemberState::Suspected | MemberState::Leaving
+        ),
+        address: member.address,
+        ports: &member.ports,
+        report: status.report().map(node_report),
+        error: status.answer.as_ref().and_then(|answer| answer.as_ref().err()),
+    }
+}
+
+fn node_report(report: &StatusReport) -> NodeReport<'_> {
+    NodeReport {
+        incarnation: report.incarnation,
+        uptime_ms: report.uptime_ms,
+        map_epoch: report.map_epoch.0,
+        counters: report.counters.iter().map(|(name, count)| (name.as_str(), *count)).collect(),
+        shards: report.shards.iter().map(replica).collect(),
+    }
+}
+
+fn replica(status: &ShardStatus) -> Replica {
+    let lag = |(node, lag): &(NodeId, u64)| Lag { node: node.0, entries: entries_behind(*lag) };
+    Replica {
+        shard: status.shard.0,
+        role: status.role.name(),
+        term: status.term.0,
+        leader: status.leader.map(|id| id.0),
+        applied: status.applied.0,
+        lease_left_ms: status.lease_left_ms,
+        entries: status.entries,
+        capacity: status.capacity,
+        voters: status.voters.iter().map(|id| id.0).collect(),
+        lag: status.lag.iter().map(lag).collect(),
+    }
+}
