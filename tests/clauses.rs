@@ -1,6 +1,9 @@
-//! Checks docs/nat-clauses.md, docs/nat-cases.md and docs/bad-inputs.md. Every clause and every bad
-//! input is listed once, every named test exists, and every test of a bad input is named. Tests
-//! that module documentation names for invariants exist as well.
+//! Checks what documents refer to.
+//!
+//! In docs/nat-clauses.md, docs/development/nat-cases.md and docs/bad-inputs.md, every clause and
+//! every bad input is listed once, every named test exists, and every test of a bad input is named.
+//! Tests that module documentation names for invariants exist as well. Links between documents
+//! resolve, and so do the pages that sources and configurations name.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -68,15 +71,15 @@ fn tests_of_invariants(text: &str) -> Vec<String> {
     named.filter_map(|rest| Some(rest.split_once('`')?.0.to_owned())).collect()
 }
 
-/// Calls `see` with every Rust file of the project and its text.
-fn for_each_file(directory: &Path, see: &mut impl FnMut(&Path, &str)) {
+/// Calls `see` with every file of the project that has this extension, and its text.
+fn for_each_file(directory: &Path, extension: &str, see: &mut impl FnMut(&Path, &str)) {
     for entry in fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
             if !path.ends_with("target") && !path.ends_with(".git") {
-                for_each_file(&path, see);
+                for_each_file(&path, extension, see);
             }
-        } else if path.extension().is_some_and(|extension| extension == "rs") {
+        } else if path.extension().is_some_and(|found| found == extension) {
             see(&path, &fs::read_to_string(&path).unwrap());
         }
     }
@@ -85,7 +88,7 @@ fn for_each_file(directory: &Path, see: &mut impl FnMut(&Path, &str)) {
 /// Collects the names of all tests of the project.
 fn tests(root: &Path) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
-    for_each_file(root, &mut |_, text| {
+    for_each_file(root, "rs", &mut |_, text| {
         let mut is_test = false;
         for line in text.lines().map(str::trim_start) {
             is_test |= line.starts_with("#[test]") || line.starts_with("#[tokio::test");
@@ -130,7 +133,7 @@ fn every_clause_is_listed_once_and_every_named_test_exists() {
 #[test]
 fn every_covered_case_names_existing_tests() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let text = fs::read_to_string(root.join("docs/nat-cases.md")).unwrap();
+    let text = fs::read_to_string(root.join("docs/development/nat-cases.md")).unwrap();
     let all = tests(root);
     let mut cases = 0;
     for line in text.lines() {
@@ -192,13 +195,81 @@ fn every_invariant_names_an_existing_test() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let all = tests(root);
     let mut count = 0;
-    for_each_file(root, &mut |path, text| {
+    for_each_file(root, "rs", &mut |path, text| {
         for name in tests_of_invariants(text) {
             count += 1;
             assert!(all.contains(&name), "{}: the test {name} does not exist", path.display());
         }
     });
     assert!(count > 50, "{count} invariants with tests were found");
+}
+
+/// Returns the lines of a document that are outside its blocks of code.
+fn prose(text: &str) -> impl Iterator<Item = &str> {
+    text.split("```").step_by(2).flat_map(str::lines)
+}
+
+/// Returns the targets of a document's links and pictures, except those on other sites.
+fn links(text: &str) -> impl Iterator<Item = &str> {
+    let starts = prose(text).flat_map(|line| line.split("](").skip(1));
+    starts.filter_map(|rest| Some(rest.split_once(')')?.0)).filter(|link| !link.contains("://"))
+}
+
+/// Returns the anchors of a document's headings, as GitHub forms them.
+fn anchors(text: &str) -> impl Iterator<Item = String> {
+    prose(text).filter(|line| line.starts_with('#')).map(|line| {
+        let heading = line.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+        heading.chars().filter(|c| c.is_alphanumeric() || matches!(c, '-' | '_')).collect()
+    })
+}
+
+/// Whether a link in this document leads to a file, and to a heading if it names one.
+fn resolves(document: &Path, link: &str) -> bool {
+    let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+    let target = if file.is_empty() { document.to_owned() } else { document.with_file_name(file) };
+    if anchor.is_empty() {
+        return target.exists();
+    }
+    fs::read_to_string(target).is_ok_and(|text| anchors(&text).any(|found| found == anchor))
+}
+
+#[test]
+fn every_link_in_a_document_resolves() {
+    let mut count = 0;
+    let mut broken = Vec::new();
+    for_each_file(Path::new(env!("CARGO_MANIFEST_DIR")), "md", &mut |path, text| {
+        count += links(text).count();
+        let wrong = links(text).filter(|link| !resolves(path, link));
+        broken.extend(wrong.map(|link| format!("{}: {link}", path.display())));
+    });
+    assert!(count > 100, "{count} links were found");
+    assert!(broken.is_empty(), "broken links:\n  {}", broken.join("\n  "));
+}
+
+#[test]
+fn every_page_that_a_source_or_configuration_names_exists() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let is_of_path = |c: char| c.is_alphanumeric() || "/-_.".contains(c);
+    let mut missing = Vec::new();
+    for extension in ["rs", "toml", "yml", "service"] {
+        for_each_file(root, extension, &mut |path, text| {
+            let words = text.split(|c| !is_of_path(c)).map(|word| word.trim_end_matches('.'));
+            let pages = words.filter(|word| word.starts_with("docs/") && word.ends_with(".md"));
+            let wrong = pages.filter(|page| !root.join(page).exists());
+            missing.extend(wrong.map(|page| format!("{}: {page}", path.display())));
+        });
+    }
+    assert!(missing.is_empty(), "missing pages:\n  {}", missing.join("\n  "));
+}
+
+#[test]
+fn links_and_anchors_are_parsed_and_broken_ones_are_found() {
+    let text = "## The node's `key`\n[a](b#c), [d](https://e)\n```\n# f [g](h)\n```\n![i](j)\n";
+    assert!(links(text).eq(["b#c", "j"]));
+    assert!(anchors(text).eq(["the-nodes-key"]));
+    let readme = Path::new(env!("CARGO_MANIFEST_DIR")).join("README.md");
+    assert!(resolves(&readme, "#nearstate") && resolves(&readme, "Cargo.toml"));
+    assert!(!resolves(&readme, "#no-such-heading") && !resolves(&readme, "no-such-file"));
 }
 
 #[test]

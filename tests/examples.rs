@@ -1,5 +1,5 @@
-//! Checks the example configurations: they are valid, and the annotated one is complete and
-//! correct.
+//! Checks the example configurations, also those of the manual: they are valid, and the annotated
+//! one is complete and correct.
 
 use nearstate_nf_node::config::chain::{ChainConfig, FunctionName, Nat64Config, ServiceProtocol};
 use nearstate_nf_node::config::founding_defaults::FoundingDefaults;
@@ -86,16 +86,35 @@ fn the_examples_are_valid_configurations() {
     }
 }
 
+/// Returns the blocks of TOML on a page of the manual.
+fn toml_blocks(page: &str) -> Vec<String> {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs").join(page);
+    let text = std::fs::read_to_string(path).unwrap();
+    let blocks = text.split("```toml\n").skip(1).map(|rest| rest.split_once("```").unwrap().0);
+    let blocks: Vec<String> = blocks.map(str::to_owned).collect();
+    assert!(!blocks.is_empty(), "{page} has no examples");
+    blocks
+}
+
+/// Returns the example of a gateway, with the keys of a block in place of its own.
+fn gateway_with(block: &str) -> NodeConfig {
+    let mut keys: toml::Table = toml::from_str(&example("gateway")).unwrap();
+    keys.extend(toml::from_str::<toml::Table>(block).unwrap());
+    let parsed = NodeConfig::parse(&toml::to_string(&keys).unwrap());
+    parsed.unwrap_or_else(|error| panic!("{error}: {block}"))
+}
+
 #[test]
-fn the_manual_shows_the_shipped_service() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let shipped = std::fs::read_to_string(root.join("packaging/nearstate.service")).unwrap();
-    let manual = std::fs::read_to_string(root.join("docs/operating.md")).unwrap();
-    let (_, shown) = manual.split_once("```ini\n").unwrap();
-    let (shown, _) = shown.split_once("```").unwrap();
-    let lines = |text: &str| text.trim().lines().map(|line| line.trim().to_owned()).collect();
-    let (shipped, shown): (Vec<String>, Vec<String>) = (lines(&shipped), lines(shown));
-    assert_eq!(shown, shipped);
+fn the_examples_of_the_manual_fit_into_the_example_of_a_gateway() {
+    for block in ["rules.md", "load-balancer.md"].into_iter().flat_map(toml_blocks) {
+        let checked = nearstate_nf_node::service::check(&gateway_with(&block));
+        checked.unwrap_or_else(|error| panic!("{error}: {block}"));
+    }
+    for block in toml_blocks("install.md") {
+        let config = gateway_with(&block);
+        assert_eq!(config.seeds().len(), 2, "{} lists both other nodes", config.name);
+        assert!(!config.seeds().contains(&config.listen), "{} lists itself", config.name);
+    }
 }
 
 #[test]

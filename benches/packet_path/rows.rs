@@ -20,7 +20,7 @@ const AIMS: &[(&str, f64)] = &[
 /// Target for the ratio of each owner-local NAT44 row to its baseline.
 const OF_BASELINE: f64 = 0.95;
 /// Speeds of VPP's NAT44-ED on an AMD EPYC, and the factors by which these rows aim to exceed them
-/// there (docs/packet-path.md). On other machines they are only a rough guide.
+/// there (docs/development/tuning.md). On other machines they are only a rough guide.
 const VPP: [(&str, f64, f64); 3] =
     [("nat44_1k_mpps", 7.5, 3.0), ("nat44_64k_mpps", 3.3, 4.0), ("nat44_1m_mpps", 3.1, 4.0)];
 

@@ -8,7 +8,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Shard {{ $labels.shard }} has no leader: its packets wait"
-          description: "A majority of its replicas is missing. Start the missing nodes again; see docs/operating.md."
+          description: "A majority of its replicas is missing. Start the missing nodes again; see docs/failures.md."
       - alert: NearstateOtherCluster
         expr: nearstate_other_cluster == 1
         labels: {severity: critical}

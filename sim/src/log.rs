@@ -60,7 +60,7 @@ pub(crate) struct Line {
 }
 
 impl fmt::Display for Line {
-    /// docs/simulation.md explains the columns.
+    /// docs/development/simulation.md explains the columns.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { at, member, event } = self;
         write!(f, "{:>12.6} {member:>3} ", at.0 as f64 / 1e9)?;

@@ -13,3 +13,4 @@ mod refusals;
 mod rig;
 mod slots;
 mod steering;
+mod walk;

@@ -1,5 +1,5 @@
 //! Three nodes with a directory and an address each, as on three hosts. An operator upgrades them
-//! one by one, as `docs/operating.md` says, and accidents kill them.
+//! one by one, as `docs/changes.md` says, and accidents kill them.
 
 use crate::process::{Node, PROGRAM, TIMEOUT, command_of, form, join, own_address, ready};
 use crate::traffic::Traffic;
@@ -71,7 +71,7 @@ impl Cluster {
         Self { hosts, nodes, traffic }
     }
 
-    /// Waits until the next node may restart, by the rule that `docs/operating.md` gives.
+    /// Waits until the next node may restart, by the rule that `docs/changes.md` gives.
     fn settle(&self) {
         let (node, deadline) = (&self.nodes[0].0, Instant::now() + TIMEOUT);
         loop {

@@ -123,7 +123,7 @@ impl WaitLog {
             tracing::warn!(
                 "forms no cluster, because one may exist: {words}. This node looks again every \
                  second, and joins or forms as soon as it is clear. If one of these never comes \
-                 back, see \"What happens, and what to do\" in docs/operating.md"
+                 back, see \"What happens, and what to do\" in docs/failures.md"
             );
             self.told = told;
         }
