@@ -11,6 +11,8 @@ const FOLDER_FILES_MAX: usize = 25;
 const HIDDEN: &str = "#[doc(hidden)]";
 /// The module that contains only aliases. Its parent re-exports them.
 const EARLIER_PATHS: &str = "earlier_paths";
+/// This crate has no released paths. Its hidden exports serve the benchmarks.
+const WITHOUT_ALIASES: &str = "lab/";
 
 /// A Rust file, with its name from the root of the project.
 struct Source {
@@ -118,7 +120,8 @@ fn absolute(path: &str, module: &[String]) -> Option<String> {
 
 /// Returns each use of an alias, with its file.
 fn uses_of_aliases(sources: &[Source]) -> BTreeSet<String> {
-    let aliases: BTreeSet<String> = sources.iter().flat_map(Source::aliases).collect();
+    let released = sources.iter().filter(|source| !source.name.starts_with(WITHOUT_ALIASES));
+    let aliases: BTreeSet<String> = released.flat_map(Source::aliases).collect();
     let mut found = BTreeSet::new();
     for source in sources {
         if source.name.starts_with("tests/released_items") || source.name.contains(EARLIER_PATHS) {
