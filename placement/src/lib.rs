@@ -1,41 +1,27 @@
 //! Decides which slot a packet belongs to and which node owns the slot.
 //!
-//! The answer is the map, which the system shard stores ([`system`]). Pure code decides what the
-//! map should be ([`membership`], [`planner`]), what a Raft group must do to match it
-//! ([`reconcile`]), and how slots move ([`moves`]). The rules in [`check`] share no code with the
-//! planner and verify its results. Only [`service`] and [`mover`] act.
+//! [`steering`] finds the slot. The [`map`] names its owner, and the system shard stores the map
+//! ([`system`]). [`planning`] decides what the map should be, and makes the Raft groups match it.
+//! The rules in [`system::check`] share no code with the planner and verify its results.
+//! [`messages`] has what nodes and tools exchange.
 
-pub mod api;
 pub mod archive;
-pub mod backup_file;
-pub mod backup_messages;
-pub mod check;
-pub mod difference;
-pub mod flow;
-pub mod growth;
+mod earlier_paths;
 pub mod limits;
 pub mod map;
-pub mod membership;
-pub mod mover;
+pub mod messages;
 pub mod moves;
 pub mod packed_text;
-pub mod planner;
-pub mod presence;
-pub mod protocol;
-pub mod reconcile;
-pub mod reload;
-pub mod service;
-pub mod settings;
-pub mod static_map;
-pub mod steer;
-pub mod steering_table;
-pub mod store_api;
+pub mod planning;
+pub mod steering;
 pub mod system;
 pub mod timing_bounds;
 
-pub use flow::{FlowKey, FlowTuple, Side};
+#[doc(hidden)]
+pub use earlier_paths::*;
 pub use map::{Map, Member, MemberState, ShardPlacement};
 pub use moves::{MovePhase, SlotMove};
-pub use static_map::{StaticMap, StaticMapping};
-pub use steer::{Affinity, Steering, steer_hash};
-pub use steering_table::SteeringTable;
+pub use steering::flow::{FlowKey, FlowTuple, Side};
+pub use steering::static_map::{StaticMap, StaticMapping};
+pub use steering::steer::{Affinity, Steering, steer_hash};
+pub use steering::steering_table::SteeringTable;

@@ -8,7 +8,7 @@ pub const MOVES_MAX: usize = 4_096;
 /// Shards of a cluster, including the system shard.
 pub const SHARDS_MAX: usize = 65;
 const _: () = assert!(
-    SHARDS_MAX <= nearstate_store::driver::SHARDS_MAX,
+    SHARDS_MAX <= nearstate_store::server::driver::SHARDS_MAX,
     "a node may hold a replica of every shard"
 );
 /// Replicas of one shard.
@@ -73,7 +73,6 @@ pub const DISTANCES_MAX: usize = 64;
 pub const MAP_WAIT_MS_MAX: u32 = 30_000;
 
 const _: () = assert!(FORWARDED_MAX * 4096 < MESSAGE_BYTES_MAX, "4 KiB for each packet");
-const _: () = assert!(SLOTS_MAX == crate::steer::SLOTS_MAX as usize);
 // A map at its limits (slots, moves, members with all their ports, shards) fits into its bytes.
 const _: () = assert!(
     2 * SLOTS_MAX

@@ -2,7 +2,7 @@
 //!
 //! A map is a value. A published version is never changed; each new version is published whole.
 //! This module does not decide what a map should contain. Decoding checks limits and references;
-//! the rules for a correct map are in [`crate::check`].
+//! the rules for a correct map are in [`crate::system::check`].
 
 use crate::archive::{self, DecodeError, limit};
 use crate::limits;
@@ -293,7 +293,7 @@ impl Map {
 
     /// Whether a shard stays with its leader although another replica is preferred. Each change of
     /// owner costs locality, and ownership is more even if the shard stays. The planner then
-    /// prefers the leader, and the leader waits for that map (see [`crate::reconcile`]).
+    /// prefers the leader, and the leader waits for that map (see [`crate::planning::reconcile`]).
     #[must_use]
     pub(crate) fn stays_with(&self, shard: &ShardPlacement, leader: NodeId) -> bool {
         shard.replicas.contains(&leader)

@@ -25,7 +25,7 @@
 
 use crate::map::Map;
 use core::fmt;
-use nearstate_store::slot_mover::SlotOrder;
+use nearstate_store::server::slot_mover::SlotOrder;
 use nearstate_store::{ShardId, SlotId};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -185,8 +185,8 @@ impl Map {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::{check_map, check_step};
     use crate::map::tests::sample;
+    use crate::system::check::{check_map, check_step};
 
     #[test]
     fn orders_are_numbered_and_none_is_given_twice() {

@@ -1,4 +1,4 @@
-/* Computes a packet's slot, as placement/src/steer.rs defines it. tests/network/slots.rs compares
+/* Computes a packet's slot, as steering/steer.rs defines it. tests/network/slots.rs compares
  * both definitions. Plain C without calls, so that the kernel and a test can compile it. */
 #ifndef NEARSTATE_SLOT_H
 #define NEARSTATE_SLOT_H

@@ -3,7 +3,7 @@
 use super::{SystemMachine, SystemRefusal, SystemReply};
 use crate::limits;
 use crate::map::{Member, MemberState};
-use crate::settings::JoiningMember;
+use crate::system::settings::JoiningMember;
 use nearstate_store::NodeId;
 use nearstate_store::mutant::{self, Mutant};
 

@@ -14,9 +14,9 @@ use super::{State, SystemMachine};
 use crate::archive;
 use crate::limits;
 use crate::map::Map;
-use crate::settings::Settings;
+use crate::system::settings::Settings;
 use nearstate_store::Machine as _;
-use nearstate_store::machine::SnapshotError;
+use nearstate_store::flow::machine::SnapshotError;
 use std::sync::Arc;
 
 const MAGIC: [u8; 4] = *b"NSSY";

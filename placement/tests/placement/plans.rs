@@ -20,9 +20,9 @@
 //! show                         prints the shards
 //! ```
 
-use nearstate_placement::check::{assert_step, check_map};
-use nearstate_placement::difference::{MapDifference, describe};
-use nearstate_placement::planner::{PlanPolicy, ShardFact, plan};
+use nearstate_placement::planning::difference::{MapDifference, describe};
+use nearstate_placement::planning::planner::{PlanPolicy, ShardFact, plan};
+use nearstate_placement::system::check::{assert_step, check_map};
 use nearstate_placement::system::{SystemCommand, SystemMachine, SystemReply};
 use nearstate_placement::{Map, Member, MemberState};
 use nearstate_store::{LogIndex, Machine, NodeId, Reply, ShardId, Term};

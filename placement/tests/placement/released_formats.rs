@@ -3,16 +3,16 @@
 //!
 //! This file also compiles in the release: `golden/cc20270/README.md` says how the files were made.
 
-use nearstate_placement::api::{
+use nearstate_placement::messages::api::{
     ForwardedPacket, MemberAge, Request, Response, ShardRole, ShardStatus, StatusReport,
 };
-use nearstate_placement::store_api::{
+use nearstate_placement::messages::store_api::{
     DroppedPacket, FlowEnd, HeldEntry, HeldPool, HeldPools, HeldTimer, Leaving, PortHolder,
     PortUse, ScanPiece, StateHash, StoreRequest, StoreResponse, StoreStat, TableStat,
 };
 use nearstate_placement::system::{SystemCommand, SystemMachine, SystemRefusal, SystemReply};
 use nearstate_placement::{Map, Member, MemberState, MovePhase, ShardPlacement, Side, SlotMove};
-use nearstate_store::frame::{FrameDecoder, FrameKind, encode};
+use nearstate_store::net::frame::{FrameDecoder, FrameKind, encode};
 use nearstate_store::{
     Endpoint, Epoch, Key, LogIndex, Machine, NodeId, PoolId, ShardId, SlotId, TenantId, Term,
     Value, Version,

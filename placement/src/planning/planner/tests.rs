@@ -2,7 +2,7 @@
 //! planning again changes nothing. `tests/golden` shows what plans look like.
 
 use super::*;
-use crate::check::{Violation, check_map, check_step};
+use crate::system::check::{Violation, check_map, check_step};
 use nearstate_store::{Epoch, Term};
 use proptest::prelude::*;
 

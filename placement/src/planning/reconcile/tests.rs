@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::map::tests::sample;
-use crate::planner::{PlanPolicy, ShardFact, plan};
+use crate::planning::planner::{PlanPolicy, ShardFact, plan};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 

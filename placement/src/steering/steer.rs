@@ -9,13 +9,14 @@
 //! because no port names the inside host. Test:
 //! `without_ports_both_directions_have_the_slot_of_the_outside_host`.
 
-use crate::flow::{FlowKey, FlowTuple, Side};
-use crate::static_map::StaticMap;
+use crate::steering::flow::{FlowKey, FlowTuple, Side};
+use crate::steering::static_map::StaticMap;
 use nearstate_store::{Address, Endpoint, PoolSpec, SlotId, TenantId};
 use serde::{Deserialize, Serialize};
 
 /// Largest number of slots of a cluster.
 pub const SLOTS_MAX: u32 = 65_536;
+const _: () = assert!(SLOTS_MAX as usize == crate::limits::SLOTS_MAX);
 
 /// Which part of a packet decides its slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -196,7 +197,7 @@ const fn words_of(address: &Address) -> [u32; 4] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::static_map::StaticMapping;
+    use crate::steering::static_map::StaticMapping;
     use nearstate_store::PoolId;
 
     #[test]

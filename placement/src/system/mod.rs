@@ -4,24 +4,25 @@
 //! The machine decides no placement. It never gives out an id twice.
 //!
 //! **Invariant:** The map changes only as a whole, by compare-and-set on the epoch, and every
-//! version keeps the rules of [`crate::check`]. Test:
+//! version keeps the rules of [`crate::system::check`]. Test:
 //! `a_map_is_set_only_from_the_epoch_it_was_planned_at_and_only_within_the_rules`.
 //!
 //! Each change raises the epoch by one and is published to the subscribers on this node. The
-//! machine also stores the cluster's [`crate::settings`], which have versions of their own.
+//! machine also stores the cluster's [`crate::system::settings`], which have versions of their own.
 
 #![expect(missing_docs, reason = "rkyv's derive makes resolver fields without a text")]
 
+pub mod check;
 mod join;
+pub mod settings;
 mod snapshot;
 
 use crate::archive::{self, DecodeError, limit};
-use crate::check;
 use crate::limits;
 use crate::map::{Map, Member, MemberState, ShardPlacement, validate_name, validate_ports};
 use crate::moves::MovePhase;
-use crate::settings::{JoiningMember, LEVEL, Settings, SettingsCommand, SettingsReply};
-use nearstate_store::machine::{PayloadError, SnapshotBegun, SnapshotError};
+use crate::system::settings::{JoiningMember, LEVEL, Settings, SettingsCommand, SettingsReply};
+use nearstate_store::flow::machine::{PayloadError, SnapshotBegun, SnapshotError};
 use nearstate_store::{Epoch, LogIndex, Machine, NodeId, Reply, ShardId, SlotId, Term};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::net::SocketAddr;

@@ -9,7 +9,7 @@
 
 use crate::map::{Map, Member, MemberState, ShardPlacement};
 use crate::moves::{MovePhase, SlotMove};
-use crate::settings::LEVEL;
+use crate::system::settings::LEVEL;
 use nearstate_store::{Epoch, NodeId, ShardId, SlotId};
 use std::collections::BTreeSet;
 use thiserror::Error;

@@ -6,10 +6,10 @@
 #![expect(missing_docs, reason = "rkyv's derive makes resolver fields without a text")]
 
 use crate::archive::{self, DecodeError, limit};
-use crate::flow::Side;
 use crate::limits;
 use crate::map::{Map, MemberState, validate_name, validate_ports};
-use crate::store_api::{Leaving, StoreRequest, StoreResponse};
+use crate::messages::store_api::{Leaving, StoreRequest, StoreResponse};
+use crate::steering::flow::Side;
 use nearstate_store::{Epoch, LogIndex, NodeId, ShardId, TenantId, Term};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -351,7 +351,7 @@ fn without_version(bytes: &[u8]) -> Result<&[u8], DecodeError> {
 mod tests {
     use super::*;
     use crate::map::tests::sample;
-    use crate::store_api::FlowEnd;
+    use crate::messages::store_api::FlowEnd;
     use proptest::prelude::*;
 
     fn requests() -> Vec<Request> {

@@ -65,8 +65,8 @@ fn take_from_largest(slots: &mut [Vec<u16>]) -> Option<u16> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::check_step;
     use crate::map::tests::sample;
+    use crate::system::check::check_step;
 
     #[test]
     fn new_shards_begin_on_hosts_with_few_and_get_their_share_of_slots() {

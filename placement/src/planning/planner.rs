@@ -35,7 +35,8 @@ use core::fmt;
 use nearstate_store::{NodeId, ShardId};
 
 /// Known status of a shard's group. The status may be old. A plan may then be late but never wrong,
-/// because the group's own leader takes each step and checks again ([`crate::reconcile`]).
+/// because the group's own leader takes each step and checks again
+/// ([`crate::planning::reconcile`]).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardFact {
     /// The shard.
@@ -59,7 +60,8 @@ pub struct ShardFact {
 pub struct PlanPolicy {
     /// Largest number of log entries that a replica may be behind and still count as caught up.
     pub owner_lag_max: u64,
-    /// The level of the cluster ([`crate::settings`]). It decides which steps the rules allow.
+    /// The level of the cluster ([`crate::system::settings`]). It decides which steps the rules
+    /// allow.
     pub level: u32,
 }
 

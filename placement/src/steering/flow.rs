@@ -1,6 +1,6 @@
 //! Flow tuples as packets show them, and their canonical form.
 
-use crate::protocol::{self, Named};
+use crate::steering::ip_protocol::{self, Named};
 use core::fmt;
 use nearstate_store::{Endpoint, TenantId};
 
@@ -63,7 +63,7 @@ impl FlowTuple {
     #[must_use]
     #[inline]
     pub const fn has_ports(&self) -> bool {
-        protocol::has_ports(self.protocol)
+        ip_protocol::has_ports(self.protocol)
     }
 }
 

@@ -18,12 +18,12 @@
 //! **Invariant:** A replica stands for election as long as it votes. It leaves only when the owner
 //! says that the group has removed it. Test: `any_sequence_of_single_failures_heals`.
 
-use crate::check;
 use crate::map::{Map, MemberState, ShardPlacement};
-use crate::membership::{MemberChange, Membership, Thresholds};
-use crate::mover::{SlotMover, mover_turn};
-use crate::planner::{PlanPolicy, ShardFact, plan};
-use crate::reconcile::{GroupAction, GroupStatus, Waiting, may_act, next_action};
+use crate::planning::membership::{MemberChange, Membership, Thresholds};
+use crate::planning::mover::{SlotMover, mover_turn};
+use crate::planning::planner::{PlanPolicy, ShardFact, plan};
+use crate::planning::reconcile::{GroupAction, GroupStatus, Waiting, may_act, next_action};
+use crate::system::check;
 use crate::system::{SystemCommand, SystemReply};
 use core::future::Future;
 use core::pin::Pin;
@@ -68,7 +68,8 @@ pub trait ClusterControl: Send + Sync {
     /// The newest map that this node has.
     fn map(&self) -> Arc<Map>;
 
-    /// The level of the cluster ([`crate::settings`]). The default returns that of release 0.1.0.
+    /// The level of the cluster ([`crate::system::settings`]). The default returns that of release
+    /// 0.1.0.
     fn level(&self) -> u32 {
         0
     }

@@ -3,12 +3,12 @@
 use super::*;
 use crate::map::Map;
 use crate::map::tests::sample;
-use crate::reconcile::GroupStatus;
-use crate::service::Wake;
+use crate::planning::reconcile::GroupStatus;
+use crate::planning::service::Wake;
 use crate::system::SystemMachine;
 use futures::executor::block_on;
-use nearstate_store::machine::Machine;
-use nearstate_store::slot_move::Obstacle;
+use nearstate_store::flow::machine::Machine;
+use nearstate_store::flow::move_steps::Obstacle;
 use nearstate_store::{LogIndex, NodeId, SlotId, Term, Time};
 use proptest::prelude::*;
 use std::sync::{Arc, Mutex};

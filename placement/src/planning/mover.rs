@@ -1,15 +1,15 @@
 //! Moves slots between shards, one at a time. The owner of a move's source shard runs its stages.
 //!
 //! Any node may repeat any stage at any time. The store implements the stages
-//! ([`nearstate_store::slot_mover`]); the map records which stage comes next. Between two stages
-//! the owner sends a command to the system shard that names the previous phase. An owner that has
-//! been overtaken by another one learns this from the refusal, and reads the map again.
+//! ([`nearstate_store::server::slot_mover`]); the map records which stage comes next. Between two
+//! stages the owner sends a command to the system shard that names the previous phase. An owner
+//! that has been overtaken by another one learns this from the refusal, and reads the map again.
 
 use crate::moves::{MovePhase, SlotMove};
-use crate::service::{BoxFuture, ClusterControl, ControlError};
+use crate::planning::service::{BoxFuture, ClusterControl, ControlError};
 use crate::system::{SystemCommand, SystemReply};
-use nearstate_store::driver::Store;
-use nearstate_store::slot_mover::{Copied, MoveError, SlotOrder};
+use nearstate_store::server::driver::Store;
+use nearstate_store::server::slot_mover::{Copied, MoveError, SlotOrder};
 use nearstate_store::{Reply, ShardId};
 
 /// The stages of a move, as a node with a replica of the source shard runs them.

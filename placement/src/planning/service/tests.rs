@@ -5,9 +5,10 @@ mod captures;
 mod replica_counts;
 
 use super::*;
+use crate::Member;
 use crate::map::MemberState;
 use crate::system::SystemMachine;
-use crate::{Member, check::check_step};
+use crate::system::check::check_step;
 use futures::executor::block_on;
 use nearstate_store::{LogIndex, Machine, Term};
 use proptest::prelude::*;

@@ -1,12 +1,12 @@
 //! Messages by which a backup fetches the state of a shard from its owner.
 //!
 //! The node copies the state once, and the caller then asks for the copy part by part. Requests are
-//! JSON text, like those of [`crate::presence`], so released nodes refuse them and keep the
-//! connection. An answer is JSON text too, or a part: `PART_BEGINS` and the bytes.
+//! JSON text, like those of [`crate::messages::questions`], so released nodes refuse them and keep
+//! the connection. An answer is JSON text too, or a part: `PART_BEGINS` and the bytes.
 
 use crate::archive::{DecodeError, limit};
 use crate::limits::TEXT_MESSAGE_BYTES_MAX;
-use crate::presence::is_text;
+use crate::messages::questions::is_text;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -130,8 +130,8 @@ impl BackupAnswer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::{Request, Response};
-    use crate::presence::Question;
+    use crate::messages::api::{Request, Response};
+    use crate::messages::questions::Question;
 
     #[test]
     fn messages_survive_the_wire_and_released_nodes_refuse_them() {

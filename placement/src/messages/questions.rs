@@ -1,15 +1,15 @@
-//! Messages in text form: those by which starting nodes find their cluster, and those about the
-//! cluster's settings. All messages that are newer than release 0.1.0 have this form.
+//! Questions to a node and its answers: how starting nodes find their cluster, and how operators
+//! change it. New control messages belong here.
 //!
 //! The messages are JSON text. Readers ignore unknown fields, so later versions may add some. The
-//! first byte is `{`, which no message of [`crate::api`] begins with. Nodes that do not know a
-//! message refuse it and keep the connection.
+//! first byte is `{`, which no message of [`crate::messages::api`] begins with. Nodes that do not
+//! know a message refuse it and keep the connection.
 
 use crate::archive::{DecodeError, limit};
 use crate::limits;
 use crate::map::{Map, validate_name, validate_ports};
-use crate::reload::ReloadReport;
-use crate::settings::{DOCUMENT_BYTES_MAX, NOTE_BYTES_MAX, SETTINGS_BYTES_MAX, Settings};
+use crate::messages::reload::ReloadReport;
+use crate::system::settings::{DOCUMENT_BYTES_MAX, NOTE_BYTES_MAX, SETTINGS_BYTES_MAX, Settings};
 use crate::timing_bounds::TimingBounds;
 use nearstate_store::pools::pool_set::ADDRESSES_OF_ALL_MAX;
 use serde::de::DeserializeOwned;
@@ -224,7 +224,7 @@ pub struct Presence {
     /// Another cluster of the same name that members of this cluster have met.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rival: Option<Rival>,
-    /// The highest level that the node knows ([`crate::settings::LEVEL`]).
+    /// The highest level that the node knows ([`crate::system::settings::LEVEL`]).
     pub level: u32,
     /// The node's release.
     pub release: String,
@@ -312,7 +312,7 @@ fn validate_members(members: &[Neighbour]) -> Result<(), DecodeError> {
     members.iter().try_for_each(|member| validate_name(&member.name))
 }
 
-/// Whether a message is in text form, and not a message of [`crate::api`].
+/// Whether a message is in text form, and not a message of [`crate::messages::api`].
 #[must_use]
 pub fn is_text(message: &[u8]) -> bool {
     message.first() == Some(&TEXT_BEGINS)
@@ -401,7 +401,7 @@ impl Answer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::{Request, Response};
+    use crate::messages::api::{Request, Response};
     use crate::{Member, MemberState, ShardPlacement};
     use nearstate_store::{NodeId, ShardId};
 

@@ -16,7 +16,7 @@
 //! memory than the file has bytes. Test: `damaged_and_cut_files_are_refused`.
 
 use crate::limits::{SHARDS_MAX, SLOTS_MAX};
-use crate::settings::{SETTINGS_BYTES_MAX, Settings};
+use crate::system::settings::{SETTINGS_BYTES_MAX, Settings};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io::{self, Read, Seek, SeekFrom, Write};

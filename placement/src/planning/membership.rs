@@ -3,7 +3,7 @@
 //! Suspicion comes early and ends as soon as the member is heard from again. Any node can serve any
 //! packet, so steering away from a slow node costs little. Death comes later, after suspicion, and
 //! is permanent. The caller refuses a death that would cost a shard its majority
-//! ([`crate::service`]).
+//! ([`crate::planning::service`]).
 //!
 //! The detector sees contacts only while its node owns the system shard. Silence therefore counts
 //! from the moment at which the detector started. After a pause of its own node, the detector does

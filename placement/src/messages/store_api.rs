@@ -1,14 +1,14 @@
 //! Requests about the content of a node's replicas, for inspecting a store.
 //!
-//! They are part of the control messages ([`crate::api`]), with limits that are checked on arrival.
-//! Only [`StoreRequest::End`] asks for a change. A node answers from its own replica. Whether the
-//! answer is current depends on the node's lease.
+//! They are part of the control messages ([`crate::messages::api`]), with limits that are checked
+//! on arrival. Only [`StoreRequest::End`] asks for a change. A node answers from its own replica.
+//! Whether the answer is current depends on the node's lease.
 
 #![expect(missing_docs, reason = "rkyv's derive makes resolver fields without a text")]
 
 use crate::archive::{DecodeError, limit};
-use crate::flow::Side;
 use crate::limits;
+use crate::steering::flow::Side;
 use nearstate_store::limits::POOLS_MAX;
 use nearstate_store::{Key, LogIndex, PoolId, ShardId, SlotId, Value, Version};
 use rkyv::{Archive, Deserialize, Serialize};
@@ -351,7 +351,7 @@ impl StoreStat {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::{Request, Response};
+    use crate::messages::api::{Request, Response};
 
     fn held(number: u64) -> HeldEntry {
         HeldEntry {

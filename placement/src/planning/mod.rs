@@ -1,0 +1,12 @@
+//! Decides what the map should be, and makes the Raft groups match it.
+//!
+//! Pure code judges the members ([`membership`]), plans the next map ([`planner`], [`growth`]) and
+//! chooses a leader's next step ([`reconcile`]). Only [`service`] and [`mover`] act.
+
+pub mod difference;
+pub mod growth;
+pub mod membership;
+pub mod mover;
+pub mod planner;
+pub mod reconcile;
+pub mod service;

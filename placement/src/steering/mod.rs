@@ -1,0 +1,7 @@
+//! Finds the slot of a packet, and the node of a slot. Nodes and steerers share this code.
+
+pub mod flow;
+pub mod ip_protocol;
+pub mod static_map;
+pub mod steer;
+pub mod steering_table;
