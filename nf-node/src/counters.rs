@@ -12,12 +12,25 @@ use crate::verdict::DropReason;
 use core::fmt;
 use core::sync::atomic::{AtomicU64, Ordering};
 
+/// What a count measures. It decides which metric reports the count, and with which label.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CountKind {
+    /// A number of events, which only rises.
+    Counter,
+    /// A present state or a maximum.
+    Gauge,
+    /// Packets in one direction.
+    Packets { direction: &'static str },
+    /// Bytes in one direction.
+    Bytes { direction: &'static str },
+}
+
 macro_rules! events {
-    ($($(#[$doc:meta])* $name:ident = $text:literal,)*) => {
+    ($($(#[doc = $doc:literal])+ $name:ident = $text:literal, $kind:expr;)*) => {
         /// Events that a pipe counts, apart from drops and accesses. The names are stable.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[repr(u8)]
-        pub enum Event { $($(#[$doc])* $name,)* }
+        pub enum Event { $($(#[doc = $doc])+ $name,)* }
 
         impl Event {
             /// All events in the order of their numbers.
@@ -28,79 +41,110 @@ macro_rules! events {
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$name => $text,)* }
             }
+
+            /// Returns what the event counts, for operators.
+            #[must_use]
+            pub const fn meaning(self) -> &'static str {
+                match self { $(Self::$name => concat!($($doc),+).trim_ascii(),)* }
+            }
+
+            pub(crate) const fn kind(self) -> CountKind {
+                use CountKind::{Bytes, Counter, Gauge, Packets};
+                match self { $(Self::$name => $kind,)* }
+            }
         }
     };
 }
 
 events! {
     /// Packets received.
-    PacketsIn = "packets_in",
+    PacketsIn = "packets_in", Packets { direction: "in" };
     /// Packets sent.
-    PacketsOut = "packets_out",
-    /// Packets that were forwarded by an entry of the flow cache, without a run through the chain.
-    Shortcuts = "shortcuts",
+    PacketsOut = "packets_out", Packets { direction: "out" };
+    /// Packets on the fast path: the flow cache forwarded them, without a run through the chain.
+    Shortcuts = "shortcuts", Counter;
     /// Packets from inside to one of the chain's own addresses, processed again as if from outside.
-    Hairpins = "hairpins",
+    Hairpins = "hairpins", Counter;
     /// Fragments received.
-    Fragments = "fragments",
+    Fragments = "fragments", Counter;
     /// Later fragments that waited for the first fragment of their datagram.
-    FragmentsEarly = "fragments_early",
+    FragmentsEarly = "fragments_early", Counter;
     /// Transactions that took effect.
-    Commits = "commits",
+    Commits = "commits", Counter;
     /// Transactions with a condition that did not hold.
-    ConditionsFailed = "conditions_failed",
+    ConditionsFailed = "conditions_failed", Counter;
     /// Transactions refused by the store.
-    Refusals = "refusals",
+    Refusals = "refusals", Counter;
     /// Packets that waited behind an earlier packet of their flow.
-    WaitsBehind = "waits_behind",
+    WaitsBehind = "waits_behind", Counter;
     /// Reads that were not answered at once.
-    WaitsForRead = "waits_for_read",
+    WaitsForRead = "waits_for_read", Counter;
     /// Reads and transactions that were retried because no request could be sent or the request
     /// failed.
-    Retries = "retries",
+    Retries = "retries", Counter;
     /// Packets that were processed again because a lease ended before they left.
-    LeasesOver = "leases_over",
+    LeasesOver = "leases_over", Counter;
     /// Completions for packets that were no longer parked.
-    StaleCompletions = "stale_completions",
+    StaleCompletions = "stale_completions", Counter;
     /// Packets sent to the node that owns their state.
-    Forwarded = "forwarded",
+    Forwarded = "forwarded", Counter;
     /// Frames for the node's router: ARP, neighbour discovery and pings.
-    RouterMessages = "router_messages",
-    /// Requests for port mappings (PCP) from hosts.
-    Questions = "questions",
+    RouterMessages = "router_messages", Counter;
+    /// PCP requests, by which hosts ask for port mappings.
+    Questions = "questions", Counter;
     /// Frames lost at the port because the node or the link was too slow.
-    PortLosses = "port_losses",
+    PortLosses = "port_losses", Counter;
     /// Times that an interface was reopened because the kernel had stopped delivering its frames.
-    InterfacesReopened = "interfaces_reopened",
+    InterfacesReopened = "interfaces_reopened", Counter;
     /// Interfaces that are down now.
-    InterfacesDown = "interfaces_down",
+    InterfacesDown = "interfaces_down", Gauge;
     /// Most packets that were parked at the same time.
-    ParkedMost = "parked_most",
+    ParkedMost = "parked_most", Gauge;
     /// Bytes received, with the Ethernet headers.
-    BytesIn = "bytes_in",
+    BytesIn = "bytes_in", Bytes { direction: "in" };
     /// Bytes sent, with the Ethernet headers.
-    BytesOut = "bytes_out",
+    BytesOut = "bytes_out", Bytes { direction: "out" };
     /// Waits of packets for a newer version of the cluster's settings.
-    WaitsForSettings = "waits_for_settings",
+    WaitsForSettings = "waits_for_settings", Counter;
     /// Long frames of several segments that passed the chain in one piece.
-    LongFrames = "long_frames",
+    LongFrames = "long_frames", Counter;
     /// Seconds in which a packet thread was never idle.
-    SecondsSaturated = "seconds_saturated",
+    SecondsSaturated = "seconds_saturated", Counter;
     /// Receive queues that an interface got while the node ran.
-    QueuesAdded = "queues_added",
+    QueuesAdded = "queues_added", Counter;
     /// Added receive queues that no packet thread drains.
-    QueuesUndrained = "queues_undrained",
+    QueuesUndrained = "queues_undrained", Counter;
     /// Packet threads that the configuration asks for, but that have no queue.
-    PipesWithoutQueue = "pipes_without_queue",
+    PipesWithoutQueue = "pipes_without_queue", Gauge;
     /// Packet threads beyond the number of processors.
-    PipesWithoutProcessor = "pipes_without_processor",
+    PipesWithoutProcessor = "pipes_without_processor", Gauge;
 }
 
-const ACCESSES: [(Access, &str); 4] = [
-    (Access::Local, "local"),
-    (Access::RemoteShm, "remote_shm"),
-    (Access::RemoteTcp, "remote_tcp"),
-    (Access::RemoteRdma, "remote_rdma"),
+/// A way of access, as reports name it.
+pub(crate) struct Way {
+    access: Access,
+    pub(crate) name: &'static str,
+    #[cfg_attr(not(test), expect(dead_code, reason = "a test writes it into the manual"))]
+    pub(crate) meaning: &'static str,
+}
+
+pub(crate) const ACCESSES: [Way; 4] = [
+    Way { access: Access::Local, name: "local", meaning: "In this node's memory, as the owner." },
+    Way {
+        access: Access::RemoteShm,
+        name: "remote_shm",
+        meaning: "In the shared memory of an owner on this host.",
+    },
+    Way {
+        access: Access::RemoteTcp,
+        name: "remote_tcp",
+        meaning: "Answered by the owner over TCP.",
+    },
+    Way {
+        access: Access::RemoteRdma,
+        name: "remote_rdma",
+        meaning: "In the owner's memory, by an RDMA card.",
+    },
 ];
 
 const EVENTS: usize = Event::ALL.len();
@@ -225,7 +269,7 @@ impl CounterSnapshot {
 
     /// Returns the stable name and the count of each way of access.
     pub fn access_counts(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
-        ACCESSES.iter().map(|(access, name)| (*name, self.accesses(*access)))
+        ACCESSES.iter().map(|way| (way.name, self.accesses(way.access)))
     }
 
     /// Returns every count with its stable name. Includes only drop reasons that occurred.
@@ -311,8 +355,8 @@ mod tests {
 
     #[test]
     fn access_names_are_in_the_order_of_the_enum() {
-        for (index, (access, _)) in ACCESSES.iter().enumerate() {
-            assert_eq!(*access as usize, index);
+        for (index, way) in ACCESSES.iter().enumerate() {
+            assert_eq!(way.access as usize, index);
         }
     }
 }

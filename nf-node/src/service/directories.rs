@@ -5,7 +5,7 @@
 
 use super::NodeError;
 use crate::config::node::NodeConfig;
-use nearstate_store::own_files;
+use nearstate_store::host::own_files;
 use rustix::process::geteuid;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;

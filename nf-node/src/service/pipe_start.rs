@@ -4,26 +4,27 @@
 //! node of its own. All of them read the same tables. So a packet may arrive at any thread.
 
 use super::NodeError;
+use super::answers::packet_sender::{PacketSender, PipeEnd};
+use super::changes::live_settings::LiveSettings;
 use super::join::identify::Identity;
+use super::state::node_state::PipeViews;
 use super::store_half::StoreHalf;
 use crate::config::chain::{ChainConfig, Remote};
 use crate::config::node::NodeConfig;
 use crate::counters::Counters;
 use crate::pipe::driver::{Announcer, PipeHandle, Wires, spawn_sibling};
-use crate::pipe::drop_log::DropLog;
 use crate::pipe::siblings::Sibling;
-use crate::pipe::{PARKED_MAX, Pipe, PipeSettings, SteeredChain};
+use crate::pipe::{PARKED_MAX, Pipe, PipeSettings, Stages as _, SteeredChain};
 use crate::port::Port;
 use crate::port::interface::InterfaceError;
 use crate::router::Router;
-use crate::service::live_settings::LiveSettings;
 use crate::state::cluster::ClusterAccess;
 use crate::state::rdma_card;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use nearstate_store::doorbell::Doorbell;
+use nearstate_store::host::doorbell::Doorbell;
 use nearstate_store::limits::OUTCOME_CLIENTS_MAX;
-use nearstate_store::owner_reads::OwnerReads;
+use nearstate_store::link::owner_reads::OwnerReads;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -31,8 +32,9 @@ use tokio::task::JoinHandle;
 
 /// Everything that the threads get from the node's start.
 pub(super) struct PipeParts<'a> {
-    /// The chain, and the configuration that it was made from.
-    pub(super) stages: (SteeredChain, ChainConfig),
+    pub(super) stages: SteeredChain,
+    /// The configuration that `stages` were made from.
+    pub(super) chain: ChainConfig,
     /// A port for each thread.
     pub(super) ports: Vec<Box<dyn Port>>,
     pub(super) router: Option<Router>,
@@ -55,14 +57,22 @@ impl Pipes {
         half: &StoreHalf,
         parts: PipeParts<'_>,
     ) -> Result<(Self, LiveSettings), NodeError> {
-        let PipeParts { stages: (stages, chain), ports, mut router, identity, seed } = parts;
+        let PipeParts { stages, chain, ports, mut router, identity, seed } = parts;
+        if let Some(router) = &mut router {
+            router.set_chain_addresses(stages.router_addresses());
+        }
+        let router_copy = router.as_ref().map(Router::fresh);
         let bells = ports.iter().map(|port| port.bell().map_or_else(new_bell, Ok));
         let bells: Vec<_> = bells.collect::<Result<_, _>>()?;
         let mut forwarding = match config.chain.remote {
             Remote::Read => Vec::new(),
-            rule => half.answers.open_packet_sender(rule, &bells),
+            rule => {
+                let (sender, ends) = PacketSender::open(half.state(), rule, &bells);
+                half.answers.packet_sender.get_or_init(|| sender);
+                ends
+            }
         };
-        rdma_card::use_card(config, &half.store, &half.answers.replicas);
+        rdma_card::use_card(config, &half.store, &half.state().tables.0);
         let mut pipes = Self { all: Vec::new(), stop: Arc::default(), bells: bells.clone() };
         let mut updates = Vec::new();
         let count = ports.len() as u64;
@@ -71,10 +81,10 @@ impl Pipes {
         for (((port, sibling), bell), number) in ports.into_iter().zip(siblings).zip(bells).zip(0..)
         {
             let (forwarding, choice) = match forwarding.pop() {
-                Some((forwarding, choice)) => (Some(forwarding), choice),
+                Some(PipeEnd { forwarding, choice }) => (Some(forwarding), choice),
                 None => (None, None),
             };
-            let access = access(config, half, (identity.client(number), &bell)).with_choice(choice);
+            let access = access(config, half, identity.client(number), &bell).with_choice(choice);
             let settings = PipeSettings {
                 client: identity.client(number),
                 parked_max: PARKED_MAX,
@@ -93,17 +103,15 @@ impl Pipes {
             let started = spawn_sibling(&name, pipe, wires, sibling, pipes.stop.clone());
             pipes.all.push(started.map_err(NodeError::Thread)?);
         }
+        let drops = pipes.all.iter().map(|pipe| pipe.drops().clone()).collect();
+        let views = PipeViews { counters: pipes.counters(), drops, router: router_copy };
+        half.state().pipes.get_or_init(|| views);
         Ok((pipes, LiveSettings::new(updates, chain, identity)))
     }
 
     /// Returns the counters of each thread.
     pub(super) fn counters(&self) -> Vec<Arc<Counters>> {
         self.all.iter().map(|pipe| pipe.counters().clone()).collect()
-    }
-
-    /// Returns the dropped packets of each thread.
-    pub(super) fn drops(&self) -> Vec<Arc<DropLog>> {
-        self.all.iter().map(|pipe| pipe.drops().clone()).collect()
     }
 
     /// Returns the control of the node's router.
@@ -170,7 +178,7 @@ fn warn_of_many_pipes(identity: &Identity, pipes: usize) {
 /// Returns the size of all flow caches together. They remember each direction of a flow, and there
 /// are about as many entries.
 fn shortcuts(config: &NodeConfig, half: &StoreHalf) -> usize {
-    let tables = half.answers.replicas.iter().flatten().count();
+    let tables = usize::from(half.state().tables.count());
     config.table_capacity as usize * tables.max(1)
 }
 
@@ -178,11 +186,12 @@ fn shortcuts(config: &NodeConfig, half: &StoreHalf) -> usize {
 fn access(
     config: &NodeConfig,
     half: &StoreHalf,
-    (client, bell): (u64, &Arc<Doorbell>),
+    client: u64,
+    bell: &Arc<Doorbell>,
 ) -> ClusterAccess {
     let link = half.store.pipe_link(client, bell.clone());
     let reads = half.store.read_link(bell.clone());
-    let local = half.answers.replicas.clone();
+    let local = half.state().tables.0.clone();
     let maps = config.shared_memory_reads && config.remote.maps_tables();
     let remote = OwnerReads::new(config.cluster_id(), local.len(), reads, maps)
         .with_cards(half.store.card_reads(bell.clone()));

@@ -1,6 +1,8 @@
 //! Opens the ports of a configuration, through which packets come.
 
-use super::{NodeError, join::host_wait};
+use super::NodeError;
+use super::join::host_wait;
+use super::join::identify::port_names;
 use crate::config::node::{NodeConfig, PortConfig};
 use crate::config::pipes::Pipes;
 use crate::counters::{Counters, Event};
@@ -10,28 +12,12 @@ use crate::port::capture_output::CaptureFile;
 use crate::port::capture_port::{Outputs, PcapPort, SideRule};
 use crate::port::link::{LinkError, LinkKind, LinkPort};
 use crate::port::shm::{self, ShmPort};
-use nearstate_store::own_files::RunFiles;
+use nearstate_store::host::own_files::RunFiles;
 use std::future::Future;
 use std::num::NonZero;
 use std::path::Path;
 use std::pin::Pin;
 use std::thread;
-
-/// Returns the names that other programs open to send packets, as the cluster knows them. A capture
-/// has none.
-pub(super) fn port_names(config: &NodeConfig) -> Vec<String> {
-    match &config.port {
-        PortConfig::Shm { path, .. } => vec![path.display().to_string()],
-        PortConfig::Pcap { .. } => Vec::new(),
-        PortConfig::Auto { inside, outside }
-        | PortConfig::AfXdp { inside, outside }
-        | PortConfig::AfPacket { inside, outside }
-        | PortConfig::Dpdk { inside, outside, .. }
-        | PortConfig::Tap { inside, outside } => {
-            vec![inside.clone(), outside.clone()]
-        }
-    }
-}
 
 /// Returns the names of the port for users and launchers. That of a capture is its file.
 pub(super) fn port_words(config: &NodeConfig) -> Vec<String> {

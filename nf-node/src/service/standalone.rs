@@ -1,15 +1,17 @@
 //! Runs a node without a cluster, for comparisons. It has the same port, router and pipe, with a
 //! table of this process only, as in an appliance, or without a chain.
 
-use super::join::form::draw_nonce;
-use super::{NodeError, make_chain, make_router, open_port};
+use super::NodeError;
+use super::packet_parts::{make_chain, make_router};
+use super::ports::open_port;
+use super::state::nonce::draw_nonce;
 use crate::chain::Function;
 use crate::config::node::NodeConfig;
 use crate::pipe::driver::{PipeHandle, Wires, spawn};
 use crate::pipe::{PARKED_MAX, Pipe, PipeSettings, Stages, SteeredChain};
 use crate::state::baseline::{Baseline, BaselineConfig};
 use nearstate_placement::{FlowTuple, Side};
-use nearstate_store::doorbell::Doorbell;
+use nearstate_store::host::doorbell::Doorbell;
 use nearstate_store::{SlotId, TenantId};
 use std::sync::Arc;
 

@@ -2,70 +2,25 @@
 //! process.
 //!
 //! It uses the machines of a node and the messages of a live one
-//! ([`nearstate_placement::store_api`]). No node owns the shards, so no entry is current. One shard
-//! is in memory at a time, and the directory is only read.
+//! ([`nearstate_placement::messages::store_api`]). No node owns the shards, so no entry is current.
+//! One shard is in memory at a time, and the directory is only read.
 
+use super::answers::replica_messages::{held_entry, port_use, table_stat};
 use super::join::durable_files::{NodeDirectory, read_identity};
-use super::join::form::draw_nonce;
-use super::join::identify::ClusterShape;
-use super::replica_messages::{held_entry, port_use, table_stat};
-use super::replicas::{Founding, flow_machine};
+use super::state::cluster_shape::ClusterShape;
+use super::state::nonce::draw_nonce;
+use super::state::replicas::{Founding, flow_machine};
+pub use super::state::stopped_error::StoppedError;
 use crate::chain::Chain;
-use crate::config::chain::ChainConfigError;
 use crate::config::node::NodeConfig;
-use nearstate_placement::store_api::{HeldEntry, ScanPiece, StateHash, StoreStat};
+use nearstate_placement::messages::store_api::{HeldEntry, ScanPiece, StateHash, StoreStat};
 use nearstate_placement::system::SystemMachine;
-use nearstate_store::disk::{StoppedError as ReplicaError, StoppedReplica};
+use nearstate_store::disk::StoppedReplica;
 use nearstate_store::{
-    FlowMachine, Key, LogIndex, Machine, NodeId, Region, RegionError, RegionIdentity, ShardId,
-    Table, TableError, TableScan,
+    FlowMachine, Key, LogIndex, Machine, NodeId, Region, RegionIdentity, ShardId, Table, TableScan,
 };
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use thiserror::Error;
-
-/// Why the state of a stopped node cannot be read.
-#[derive(Debug, Error)]
-pub enum StoppedError {
-    /// A file is missing, or cannot be read.
-    #[error(
-        "{} cannot be read: give the directory CLUSTER.NAME.disk that a node of this version with \
-         durability \"disk\" has left",
-        path.display()
-    )]
-    File {
-        /// The file.
-        path: PathBuf,
-        /// The system's error.
-        source: std::io::Error,
-    },
-    /// A file is damaged, or of another version.
-    #[error("{} is damaged, or another version has written it", .0.display())]
-    Unusable(PathBuf),
-    /// The chain of the node's configuration cannot be built.
-    #[error("the chain: {0}")]
-    Chain(#[from] ChainConfigError),
-    /// There is not enough memory for a table.
-    #[error(transparent)]
-    Region(#[from] RegionError),
-    /// A table cannot be made.
-    #[error(transparent)]
-    Table(#[from] TableError),
-    /// The system gives no random numbers.
-    #[error("the system gives no random numbers: {0}")]
-    Random(std::io::Error),
-    /// The cluster has no such shard.
-    #[error("this node has no {0}: its cluster has the flow shards 1 to {1}")]
-    NoSuchShard(ShardId, u16),
-    /// The files of a shard cannot be used.
-    #[error("{shard}: {source}")]
-    Replica {
-        /// The shard.
-        shard: ShardId,
-        /// What is wrong with them.
-        source: ReplicaError,
-    },
-}
 
 /// The directory of a stopped node.
 #[derive(Debug)]
@@ -133,7 +88,7 @@ impl StoppedNode {
     pub fn scan(&self, shard: ShardId, scan: TableScan) -> Result<ScanPiece, StoppedError> {
         let replayed = self.flows(shard)?;
         let (found, next) = scan.run(&replayed.machine.reader());
-        let held = found.iter().map(|found| held_entry(shard, false, (&found.key, found.entry)));
+        let held = found.iter().map(|found| held_entry(shard, false, &found.key, found.entry));
         Ok(ScanPiece { entries: held.collect(), next })
     }
 
@@ -146,7 +101,7 @@ impl StoppedNode {
         for shard in self.shards().filter(|shard| *shard != ShardId::SYSTEM) {
             let reader = self.flows(shard)?.machine.reader();
             let found = keys.iter().filter_map(|key| Some((key, reader.get(key)?)));
-            all.extend(found.map(|found| held_entry(shard, false, found)));
+            all.extend(found.map(|(key, entry)| held_entry(shard, false, key, entry)));
         }
         Ok(all)
     }

@@ -5,28 +5,35 @@
 //! simulated nodes run the same code. The node has its id before.
 
 use super::NodeError;
-use super::address_keeper;
-use super::control::Control;
-pub use super::control_answers::Answers;
-use super::control_answers::Handler;
-use super::fetch_maps::MapFeed;
-use super::fetch_settings;
+pub use super::answers::Answers;
+use super::answers::dispatcher::Dispatcher;
+pub use super::changes::live_settings::LiveSettings;
+use super::changes::{address_keeper, cluster_level, live_settings};
 use super::join::form;
-use super::leaderless_shards;
-use super::leaving;
-pub use super::live_settings::{LiveSettings, first_stages};
-use super::outdated_files::{FileCheck, Witnesses};
-pub use super::replicas::{system_replica, system_setup};
-pub use super::system_view::SystemView;
-use nearstate_placement::service::{self, ServiceConfig};
+use super::join::identify::Identity;
+use super::members::outdated_files::{FileCheck, Witnesses};
+use super::members::{leaderless_shards, leaving};
+use super::state::control::Control;
+use super::state::fetch_maps::MapFeed;
+use super::state::fetch_settings;
+use super::state::node_state::NodeState;
+pub use super::state::replicas::{system_replica, system_setup};
+pub use super::state::system_view::SystemView;
+use crate::chain::Chain;
+use crate::config::chain::ChainConfig;
+use crate::config::node::{NodeConfig, Start};
+use crate::pipe::SteeredChain;
+use nearstate_placement::planning::service::{self, ServiceConfig};
 use nearstate_placement::system::SystemCommand;
 use nearstate_placement::{Map, Member};
-use nearstate_store::client::Wanted;
-use nearstate_store::clock::boot_now;
 use nearstate_store::consensus::{Role, Timing};
 use nearstate_store::disk::Durability;
-use nearstate_store::driver::{AppHandler, ShardSetup, StartError, Store, StoreConfig, StoreStart};
-use nearstate_store::world::Bound;
+use nearstate_store::host::clock::boot_now;
+use nearstate_store::host::world::Bound;
+use nearstate_store::server::client::Wanted;
+use nearstate_store::server::driver::{
+    AppHandler, ShardSetup, StartError, Store, StoreConfig, StoreStart,
+};
 use nearstate_store::{NodeId, ShardId, SlotMap};
 use std::sync::Arc;
 
@@ -42,8 +49,6 @@ pub struct StoreHalf {
     pub(super) answers: Arc<Answers>,
     wanted: Wanted,
     service: ServiceConfig,
-    /// Set in a durable node.
-    witnesses: Option<Arc<Witnesses>>,
 }
 
 impl StoreHalf {
@@ -55,14 +60,12 @@ impl StoreHalf {
         start: impl Into<StoreStart>,
         listener: impl Bound + 'static,
         setups: Vec<ShardSetup>,
-        (answers, slots): (Answers, SlotMap),
+        (mut answers, slots): (Answers, SlotMap),
     ) -> Result<Self, StartError> {
         let start = start.into();
         let StoreConfig { cluster, lineage, key, durability, timing, .. } = start.config.clone();
         let mut service = ServiceConfig::default();
-        let answers = Arc::new(answers);
-        let handler = Arc::new(Handler(answers.clone()));
-        let (mut witnesses, mut comes_back) = (None, false);
+        let mut comes_back = false;
         // With longer election times, nodes may be silent for longer.
         let slower = (timing.election_max_ms / Timing::default().election_max_ms).max(1);
         service.thresholds.suspect_after_ms *= slower;
@@ -70,30 +73,39 @@ impl StoreHalf {
         if let Durability::Disk(logs) = durability {
             service.thresholds.dead_after_ms = DURABLE_DEAD_AFTER_MS * slower;
             service.keeps_memory = true;
-            let opened = Arc::new(Witnesses::open(logs.directory)?);
-            witnesses = Some(answers.witnesses.get_or_init(|| opened).clone());
+            answers.witnesses = Some(Witnesses::open(logs.directory)?);
             comes_back = logs.must_exist;
         }
+        let answers = Arc::new(answers);
+        let handler = Arc::new(Dispatcher(answers.clone()));
         let store = if comes_back {
             Store::start_on_probation(start, listener, setups, handler).await?
         } else {
             Store::start(start, listener, setups, handler).await?
         };
-        answers.started_store.get_or_init(|| Arc::downgrade(&store));
+        answers.state.cluster.attach(&store);
         store.follow_slots(slots.clone());
         let wanted = Wanted { cluster, lineage, key };
-        Ok(Self { store, slots, answers, wanted, service, witnesses })
+        Ok(Self { store, slots, answers, wanted, service })
     }
 
     /// Returns the newest map that the node knows.
     #[must_use]
     pub fn view(&self) -> &SystemView {
-        &self.answers.view
+        &self.state().cluster.view
+    }
+
+    pub(super) fn state(&self) -> &NodeState {
+        &self.answers.state
+    }
+
+    fn me(&self) -> NodeId {
+        self.state().cluster.me
     }
 
     /// Tells the store the addresses of the other members in the map.
     pub fn meet_members(&self) {
-        tell_peers(&self.store, &self.view().map(), self.answers.node);
+        tell_peers(&self.store, &self.view().map(), self.me());
     }
 
     /// Forms a cluster with this node as its only member.
@@ -103,9 +115,9 @@ impl StoreHalf {
     pub async fn form(&self, shards: u16, shape: &SystemCommand) -> Result<(), NodeError> {
         // A founder that was killed while it formed the cluster has no other node to ask.
         (0..=shards).for_each(|shard| self.store.end_probation(ShardId(shard)));
-        form::begin_groups(&self.store, self.answers.node, shards).await?;
+        form::begin_groups(&self.store, self.me(), shards).await?;
         // Other nodes join as soon as there is a map.
-        if let Err(error) = self.answers.raise_level().await {
+        if let Err(error) = cluster_level::raise_level(self.state()).await {
             tracing::warn!(
                 "the cluster stays at level 0 until `nearstate upgrade confirm`: {error}"
             );
@@ -115,19 +127,18 @@ impl StoreHalf {
 
     /// Answers a message of a client or of another node.
     pub async fn answer(&self, request: Vec<u8>) -> Vec<u8> {
-        Handler(self.answers.clone()).handle(None, request).await
+        Dispatcher(self.answers.clone()).handle(None, request).await
     }
 
     /// Hands over the node's shards and leaves the cluster while the node still runs, so that the
     /// others need not detect its silence.
     pub async fn leave(&self) {
         let handed_over = leaving::hand_over(&self.control()).await;
-        leaving::report_departure(&self.store, self.view(), self.answers.node, handed_over).await;
+        leaving::report_departure(&self.store, self.view(), self.me(), handed_over).await;
     }
 
     pub(super) fn control(&self) -> Control {
-        let (store, view) = (self.store.clone(), self.view().clone());
-        Control { me: self.answers.node, store, view }
+        Control { me: self.me(), store: self.store.clone(), view: self.view().clone() }
     }
 
     /// Asks the others whether this node's files are the newest that it had. `starts` is the number
@@ -139,13 +150,13 @@ impl StoreHalf {
     /// If the cluster has declared the node dead, or if the answer comes after the node has begun
     /// to take part.
     pub async fn has_newest_files(&self, starts: u32) -> Result<bool, NodeError> {
-        let Some(witnesses) = &self.witnesses else { return Ok(true) };
+        let Some(witnesses) = &self.answers.witnesses else { return Ok(true) };
         witnesses.set_starts(starts).map_err(NodeError::Random)?;
         if starts <= 1 {
             return Ok(true);
         }
-        let (me, store, view, control) =
-            (self.answers.node, &self.store, self.view(), self.control());
+        let control = self.control();
+        let Control { me, ref store, ref view } = control;
         let feed = MapFeed { me, wanted: self.wanted.clone(), store, view };
         tokio::select! {
             biased;
@@ -154,7 +165,7 @@ impl StoreHalf {
                 FileCheck::Outdated => Ok(false),
                 FileCheck::OutdatedMember => Err(NodeError::Outdated),
             },
-            () = follow_map(view, store, (&self.slots, me), |_| {}) => Err(NodeError::GivenUp),
+            () = follow_map(view, store, &self.slots, me, |_| {}) => Err(NodeError::GivenUp),
             () = witnesses.decision_timeout() => Ok(true),
             () = feed.run() => Ok(true),
         }
@@ -162,16 +173,17 @@ impl StoreHalf {
 
     /// Reports this node's files to others while it runs. Ends if one of them knows of newer ones.
     async fn report_files(&self, control: &Control) {
-        let Some(witnesses) = &self.witnesses else { return core::future::pending().await };
+        let Some(witnesses) = &self.answers.witnesses else { return core::future::pending().await };
         if witnesses.check_files(control).await == FileCheck::Newest {
             let witness = witnesses.report_files(control).await;
+            let witness = control.view.map().label(witness);
             tracing::error!(%witness, "another node knows that this one had acknowledged more");
         }
     }
 
     /// Reports this node's files to others for the last time.
     pub(super) async fn finish_reports(&self) {
-        if let Some(witnesses) = &self.witnesses {
+        if let Some(witnesses) = &self.answers.witnesses {
             witnesses.finish(&self.control()).await;
         }
     }
@@ -182,21 +194,86 @@ impl StoreHalf {
     /// If the cluster has declared the node dead, a replica has stopped, or the node's files are an
     /// older copy.
     pub async fn run(&self, keep: &mut (dyn FnMut(&Map) + Send)) -> Result<(), NodeError> {
-        let (me, store, view) = (self.answers.node, &self.store, self.view());
         let control = self.control();
+        let Control { me, ref store, ref view } = control;
         let feed = MapFeed { me, wanted: self.wanted.clone(), store, view };
         tokio::select! {
-            () = follow_map(view, store, (&self.slots, me), keep) => Err(NodeError::GivenUp),
+            () = follow_map(view, store, &self.slots, me, keep) => Err(NodeError::GivenUp),
             shard = follow_groups(view, store) => Err(NodeError::ReplicaStopped(shard)),
             () = feed.run() => Ok(()),
             () = fetch_settings::run(me, store, view) => Ok(()),
-            () = address_keeper::run(&self.answers) => Ok(()),
+            () = address_keeper::run(self.state()) => Ok(()),
             () = service::run(&control, self.service) => Ok(()),
             () = leaderless_shards::watch(store, view, me) => Ok(()),
             () = self.answers.copies.watch() => Ok(()),
             () = self.report_files(&control) => Err(NodeError::Outdated),
         }
     }
+}
+
+/// The steps of a start that need the running store.
+impl Identity {
+    /// Sets the node's files aside if they are an older copy, once the other nodes own all shards,
+    /// and stops the store. Returns whether it did so. The node must then start again.
+    ///
+    /// # Errors
+    /// If the files cannot be set aside, or the cluster has declared the node dead.
+    pub async fn set_aside_old_files(&self, half: &StoreHalf) -> Result<bool, NodeError> {
+        let Some(disk) = &self.disk else { return Ok(false) };
+        if half.has_newest_files(self.life.starts).await? {
+            return Ok(false);
+        }
+        half.store.shutdown().await;
+        disk.set_aside_damaged().map(|_| true)
+    }
+
+    /// Forms the cluster if this node is its founder. A founder that was killed while it did so
+    /// continues.
+    ///
+    /// # Errors
+    /// If a group cannot be created, or the identity cannot be saved.
+    pub async fn form_if_first(
+        &mut self,
+        config: &NodeConfig,
+        half: &StoreHalf,
+    ) -> Result<(), NodeError> {
+        let Start::Form { slots, shards, replicas, .. } = config.start else { return Ok(()) };
+        if !self.life.forming {
+            return Ok(());
+        }
+        let (members, lineage) = (vec![self.member(config)], self.life.lineage);
+        self.mark_as_founder(config)?;
+        let shape = SystemCommand::Form { members, slots, shards, replicas, lineage };
+        half.form(shards, &shape).await?;
+        // A cluster that starts with a backup has the settings of that.
+        if let Some((state, _)) = &self.known
+            && half.view().settings().number() <= 1
+        {
+            state.warn_of_other_settings(&config.chain);
+        }
+        self.life.forming = false;
+        self.save()
+    }
+}
+
+impl LiveSettings {
+    /// Gives the pipes each new version of the settings. Never ends.
+    pub async fn follow(&mut self, half: &StoreHalf) {
+        self.follow_in(half.state()).await;
+    }
+}
+
+/// Returns the chain with which a pipe starts, and its configuration: that of the newest settings
+/// that the node knows. `first` is the chain with which the cluster was formed.
+///
+/// # Errors
+/// If this node cannot use the settings.
+pub fn first_stages(
+    (first, config): (Arc<Chain>, &ChainConfig),
+    steer_seed: u32,
+    half: &StoreHalf,
+) -> Result<(SteeredChain, ChainConfig), NodeError> {
+    live_settings::first_stages(half.state(), first, config, steer_seed)
 }
 
 pub(super) fn tell_peers(store: &Store, map: &Map, me: NodeId) {
@@ -210,7 +287,8 @@ pub(super) fn tell_peers(store: &Store, map: &Map, me: NodeId) {
 pub(super) async fn follow_map(
     view: &SystemView,
     store: &Arc<Store>,
-    (slots, me): (&SlotMap, NodeId),
+    slots: &SlotMap,
+    me: NodeId,
     mut keep: impl FnMut(&Map),
 ) {
     let mut maps = view.follow();

@@ -3,24 +3,30 @@
 
 #![expect(clippy::disallowed_methods, reason = "tests own sockets and tasks")]
 
-use super::fetch_maps::MapFeed;
 use super::join::form::Marks;
 use super::join::join_request::{JoinRequest, JoiningNode};
-use super::store_half::{follow_groups, follow_map, tell_peers};
+use super::join::seed_addresses::SeedAddresses;
+use super::state::fetch_maps::MapFeed;
+use super::store_half::{SystemView, follow_groups, follow_map, tell_peers};
 use super::*;
 use crate::config::shared_settings::SharedSettings;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use nearstate_placement::api::{Request, Response};
+use nearstate_placement::Map;
+use nearstate_placement::messages::api::{Request, Response};
 use nearstate_placement::system::{SystemCommand, SystemMachine, SystemReply};
 use nearstate_placement::{Member, MemberState};
-use nearstate_store::client::Client;
 use nearstate_store::consensus::Timing;
-use nearstate_store::driver::{AppHandler, ShardSetup, Store};
-use nearstate_store::lease::LeaseCell;
-use nearstate_store::machine::{PayloadError, SnapshotBegun, SnapshotError};
+use nearstate_store::flow::machine::{PayloadError, SnapshotBegun, SnapshotError};
+use nearstate_store::server::client::Client;
+use nearstate_store::server::client::Wanted;
+use nearstate_store::server::driver::StoreConfig;
+use nearstate_store::server::driver::{AppHandler, ShardSetup, Store};
+use nearstate_store::shard::lease::LeaseCell;
 use nearstate_store::{Epoch, LogIndex, Machine, Reply, ShardId, SlotMap};
+use std::net::TcpListener;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -167,7 +173,7 @@ async fn a_node_that_was_declared_dead_while_it_was_away_ends() {
     let feed = pair.second_feed();
     let given_up = async {
         tokio::select! {
-            () = follow_map(&pair.views[1], second, (&slots, NodeId(2)), |_| {}) => {}
+            () = follow_map(&pair.views[1], second, &slots, NodeId(2), |_| {}) => {}
             () = feed.run() => unreachable!("a feed never ends"),
         }
     };

@@ -5,14 +5,16 @@
 //! that hangs. The answer to every other request asks for a retry, in a form that nodes of any
 //! version understand. The edge: listens.
 
-use crate::service::NodeError;
-use crate::service::control_answers::refused;
-use nearstate_placement::presence::{self, Answer, Presence, Question};
+use crate::service::messages::control_message::ControlMessage;
+use crate::service::messages::refusal::{Refusal, RefusalForm};
+use crate::service::state::error::NodeError;
+use nearstate_placement::messages::questions::{Answer, Presence, Question};
+use nearstate_placement::system::settings::LEVEL;
 use nearstate_store::NodeId;
-use nearstate_store::client::Wanted;
-use nearstate_store::driver::AppHandler;
+use nearstate_store::host::world::{Bound, Listener};
 use nearstate_store::server::before_join;
-use nearstate_store::world::{Bound, Listener};
+use nearstate_store::server::client::Wanted;
+use nearstate_store::server::driver::AppHandler;
 use std::future::Future;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -24,7 +26,7 @@ pub struct BeforeJoinServer {
     server: before_join::Lobby,
     shown: SharedPresence,
     /// Address at which it listens.
-    pub(in crate::service) address: SocketAddr,
+    pub(crate) address: SocketAddr,
 }
 
 /// The presence that other nodes get as an answer.
@@ -44,10 +46,11 @@ impl AppHandler for SharedPresence {
         request: Vec<u8>,
     ) -> Pin<Box<dyn Future<Output = Vec<u8>> + Send>> {
         const STARTING: &str = "this node is only starting and in no cluster yet; try again";
-        let answer = match presence::is_text(&request).then(|| Question::decode(&request)) {
-            Some(Ok(Question::Presence { .. })) => Answer::Presence(self.lock().clone()).encode(),
-            Some(_) => Answer::Refused { reason: STARTING.to_owned(), retry: true }.encode(),
-            None => refused(STARTING.to_owned(), true).encode(),
+        let answer = match ControlMessage::decode(&request, LEVEL) {
+            Ok(ControlMessage::Question(Question::Presence { .. })) => {
+                Answer::Presence(self.lock().clone()).encode()
+            }
+            _ => Refusal::for_now(STARTING).encode(RefusalForm::for_bytes(&request)),
         };
         Box::pin(async move { answer })
     }
@@ -73,12 +76,12 @@ impl BeforeJoinServer {
     }
 
     /// Sets whether this node is about to form a cluster.
-    pub(in crate::service) fn claim(&self, claims: bool) {
+    pub(crate) fn claim(&self, claims: bool) {
         self.shown.lock().claims = claims;
     }
 
     /// Returns the name of this node and the random number of its process.
-    pub(in crate::service) fn rank(&self) -> (String, u64) {
+    pub(crate) fn rank(&self) -> (String, u64) {
         let shown = self.shown.lock();
         (shown.name.clone(), shown.nonce)
     }

@@ -12,7 +12,7 @@ const WORD: &str = "lineage";
 /// Version of the format.
 const VERSION: &str = "2";
 /// Maximum size of a mark.
-pub(in crate::service) const MARK_BYTES_MAX: u64 = 256;
+pub(crate) const MARK_BYTES_MAX: u64 = 256;
 
 /// Why a file is not a valid mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]

@@ -12,15 +12,15 @@ use crate::config::founding_defaults::FoundingDefaults;
 use crate::config::node::NodeConfig;
 use crate::config::shared_settings::SharedSettings;
 use crate::fnv::fnv;
-use crate::service::NodeError;
-use crate::service::stopped::StoppedError;
-use nearstate_placement::api::Response;
+use crate::service::state::error::NodeError;
+use crate::service::state::stopped_error::StoppedError;
+use nearstate_placement::messages::api::Response;
 use nearstate_placement::{Map, Member, MemberState};
 use nearstate_store::ShardId;
 use nearstate_store::consensus::Timing;
 use nearstate_store::disk::layer::{Files as _, Look as _};
 use nearstate_store::disk::{self, DiskConfig, Verdict};
-use nearstate_store::world;
+use nearstate_store::host::world;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -34,14 +34,14 @@ const MAP_BYTES_MAX: u64 = 8 << 20;
 
 /// A durable node's directory.
 #[derive(Clone, Debug)]
-pub(in crate::service) struct NodeDirectory {
-    pub(in crate::service) path: PathBuf,
+pub(crate) struct NodeDirectory {
+    pub(crate) path: PathBuf,
     /// The node's name.
-    pub(in crate::service) name: String,
+    pub(crate) name: String,
 }
 
 /// The state that was found in the directory.
-pub(in crate::service) enum StoredState {
+pub(crate) enum StoredState {
     /// There is none, or a first start ended before it had an identity.
     Empty,
     /// The node can continue with this identity. The map is the newest that it knew.
@@ -51,13 +51,13 @@ pub(in crate::service) enum StoredState {
 }
 
 impl NodeDirectory {
-    pub(in crate::service) fn of(config: &NodeConfig) -> Self {
+    pub(crate) fn of(config: &NodeConfig) -> Self {
         let name = format!("{}.{}.disk", config.cluster, config.name);
         Self { path: config.lasting_directory().join(name), name: config.name.clone() }
     }
 
     /// Returns the settings of the store's logs. With `returning`, the logs must exist.
-    pub(in crate::service) fn logs(&self, returning: bool) -> DiskConfig {
+    pub(crate) fn logs(&self, returning: bool) -> DiskConfig {
         DiskConfig { must_exist: returning, ..DiskConfig::new(self.path.clone()) }
     }
 
@@ -66,7 +66,7 @@ impl NodeDirectory {
     }
 
     /// Checks which node used the directory, and whether all of its state is still there.
-    pub(in crate::service) fn load(&self) -> Result<StoredState, NodeError> {
+    pub(crate) fn load(&self) -> Result<StoredState, NodeError> {
         let path = self.path.join("identity");
         let text = match read(&self.path, "identity", IDENTITY_BYTES_MAX) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
@@ -96,7 +96,7 @@ impl NodeDirectory {
     }
 
     /// Sets all files aside, so that an operator can inspect them.
-    pub(in crate::service) fn set_aside_damaged(&self) -> Result<StoredState, NodeError> {
+    pub(crate) fn set_aside_damaged(&self) -> Result<StoredState, NodeError> {
         let seeds = self.others();
         let aside = disk::set_aside(&self.path).map_err(Self::failed(&self.path))?;
         tracing::warn!(to = %aside.display(), "set old files aside; joins as a new member");
@@ -105,7 +105,7 @@ impl NodeDirectory {
 
     /// Sets the files aside after the cluster has removed the node. They are intact, so the newest
     /// such files are enough.
-    pub(in crate::service) fn set_aside_removed(&self) -> Result<StoredState, NodeError> {
+    pub(crate) fn set_aside_removed(&self) -> Result<StoredState, NodeError> {
         let (seeds, aside) = (self.others(), self.path.with_extension("given-up"));
         world::remove_directory(&aside).map_err(Self::failed(&aside))?;
         world::rename_directory(&self.path, &aside).map_err(Self::failed(&self.path))?;
@@ -130,7 +130,7 @@ impl NodeDirectory {
     }
 
     /// Returns the newest saved map, if it can be read. It only tells where other members may be.
-    pub(in crate::service) fn map(&self) -> Map {
+    pub(crate) fn map(&self) -> Map {
         let Ok(bytes) = read(&self.path, "map", MAP_BYTES_MAX) else { return Map::unformed() };
         match Response::decode(without_checksum(&bytes).unwrap_or_default()) {
             Ok(Response::Map(map)) => map,
@@ -139,7 +139,7 @@ impl NodeDirectory {
     }
 
     /// Saves a map for the next start.
-    pub(in crate::service) fn save_map(&self, map: &Map) {
+    pub(crate) fn save_map(&self, map: &Map) {
         let bytes = Response::Map(map.clone()).encode();
         if let Err(error) = self.replace("map", &with_checksum(bytes)) {
             // The next save may work again. Without any map the node asks its seeds.
@@ -148,13 +148,13 @@ impl NodeDirectory {
     }
 
     /// Saves the node's identity durably.
-    pub(in crate::service) fn save(&self, life: &Life) -> Result<(), NodeError> {
+    pub(crate) fn save(&self, life: &Life) -> Result<(), NodeError> {
         self.replace("identity", &life.encode()).map_err(Self::failed(&self.path))
     }
 
     /// Saves the configuration beside the logs. Tools that read the logs of a stopped node need to
     /// know its tables and pools.
-    pub(in crate::service) fn save_config(&self, config: &NodeConfig) -> Result<(), NodeError> {
+    pub(crate) fn save_config(&self, config: &NodeConfig) -> Result<(), NodeError> {
         self.save_file("config.toml", config.to_text().into_bytes())
     }
 
@@ -164,18 +164,18 @@ impl NodeDirectory {
     }
 
     /// Returns the shared settings of the node's last process. `None` if that process saved none.
-    pub(in crate::service) fn settings(&self) -> Option<SharedSettings> {
+    pub(crate) fn settings(&self) -> Option<SharedSettings> {
         read_identity(&self.path).ok().map(|(_, config)| SharedSettings::of(&config))
     }
 
     /// Returns the timing of the node's last process. `None` if that process saved none.
-    pub(in crate::service) fn timing(&self) -> Option<Timing> {
+    pub(crate) fn timing(&self) -> Option<Timing> {
         read_identity(&self.path).ok().map(|(_, config)| config.timing())
     }
 
     /// Creates the logs of shards that the cluster is about to get, and returns the identity with
     /// them. The node must not return without a log that its identity names.
-    pub(in crate::service) fn add_logs(
+    pub(crate) fn add_logs(
         &self,
         cluster: u64,
         life: Life,
@@ -200,7 +200,7 @@ impl NodeDirectory {
 }
 
 /// Replaces a file durably. After a crash it has the old content or the new one.
-pub(in crate::service) fn replace(directory: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
+pub(crate) fn replace(directory: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     let unfinished = format!("{name}.tmp");
     let mut files = world::files(directory, true)?;
     files.create(&unfinished, 0)?;
@@ -211,9 +211,7 @@ pub(in crate::service) fn replace(directory: &Path, name: &str, bytes: &[u8]) ->
 }
 
 /// Reads the identity and the configuration from a node's directory. Changes nothing.
-pub(in crate::service) fn read_identity(
-    directory: &Path,
-) -> Result<(Life, NodeConfig), StoppedError> {
+pub(crate) fn read_identity(directory: &Path) -> Result<(Life, NodeConfig), StoppedError> {
     let read = |name: &str, most| {
         let missing = |source| StoppedError::File { path: directory.join(name), source };
         read(directory, name, most).map_err(missing)
@@ -249,20 +247,20 @@ fn log_damage(report: &disk::Report, shard: ShardId) -> Option<String> {
 const CHECKSUM_BYTES: usize = 20;
 
 /// Appends a line with a checksum, which TOML reads as a comment.
-pub(in crate::service) fn with_checksum(mut file: Vec<u8>) -> Vec<u8> {
+pub(crate) fn with_checksum(mut file: Vec<u8>) -> Vec<u8> {
     let checksum = format!("\n# {:016x}\n", fnv(&file));
     file.extend_from_slice(checksum.as_bytes());
     file
 }
 
 /// Returns the content before the checksum, if the checksum is right.
-pub(in crate::service) fn without_checksum(file: &[u8]) -> Option<&[u8]> {
+pub(crate) fn without_checksum(file: &[u8]) -> Option<&[u8]> {
     let (content, _) = file.split_at_checked(file.len().checked_sub(CHECKSUM_BYTES)?)?;
     (with_checksum(content.to_vec()) == file).then_some(content)
 }
 
 /// Reads a small file.
-pub(in crate::service) fn read(directory: &Path, name: &str, most: u64) -> io::Result<Vec<u8>> {
+pub(crate) fn read(directory: &Path, name: &str, most: u64) -> io::Result<Vec<u8>> {
     world::files(directory, false)?.read(name, most)
 }
 

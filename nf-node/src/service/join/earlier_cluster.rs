@@ -11,22 +11,22 @@ use super::form_or_join::FormerCluster;
 use super::last_known_cluster::LastKnown;
 use super::last_known_file::StateFile;
 use crate::config::node::NodeConfig;
-use crate::service::NodeError;
-use nearstate_placement::presence::Neighbour;
+use crate::service::state::error::NodeError;
+use nearstate_placement::messages::questions::Neighbour;
+use nearstate_store::host::world;
 use nearstate_store::mutant::{self, Mutant};
-use nearstate_store::world;
 use std::path::PathBuf;
 
 /// The cluster that a node was in before.
 #[derive(Clone, Debug)]
-pub(in crate::service) struct EarlierCluster {
-    pub(in crate::service) file: StateFile,
+pub(crate) struct EarlierCluster {
+    pub(crate) file: StateFile,
     /// Identifies the present boot of the host.
-    pub(in crate::service) boot: String,
+    pub(crate) boot: String,
     /// The lineage of the cluster, and the path of the mark that has it.
-    pub(in crate::service) mark: Option<(u64, PathBuf)>,
+    pub(crate) mark: Option<(u64, PathBuf)>,
     /// The last known members. Without a mark, their cluster may have ended.
-    pub(in crate::service) last: Option<LastKnown>,
+    pub(crate) last: Option<LastKnown>,
     /// The node's name.
     name: String,
 }
@@ -36,7 +36,7 @@ impl EarlierCluster {
     ///
     /// # Errors
     /// If a mark cannot be read, or not be made again.
-    pub(in crate::service) fn of(config: &NodeConfig) -> Result<Self, NodeError> {
+    pub(crate) fn of(config: &NodeConfig) -> Result<Self, NodeError> {
         let (file, boot, marks) = (StateFile::of(config), world::boot_id(), Marks::of(config));
         let mut last = file.read().filter(|_| !mutant::is(Mutant::MarksInMemory));
         let mut mark = marks.lineage()?;
@@ -55,21 +55,21 @@ impl EarlierCluster {
     }
 
     /// Returns the cluster that the node was in, if there is a mark.
-    pub(in crate::service) fn former(&self) -> Option<FormerCluster> {
+    pub(crate) fn former(&self) -> Option<FormerCluster> {
         let (lineage, _) = self.mark.as_ref()?;
         let others = self.last.as_ref().map(|_| self.others().cloned().collect());
         Some(FormerCluster { lineage: *lineage, others })
     }
 
     /// Returns the other last known members.
-    pub(in crate::service) fn others(&self) -> impl Iterator<Item = &Neighbour> {
+    pub(crate) fn others(&self) -> impl Iterator<Item = &Neighbour> {
         let members = self.last.iter().flat_map(|last| &last.members);
         members.filter(|member| member.name != self.name)
     }
 
     /// Returns the clusters that end once this node forms one: the known one, and those that it
     /// replaced.
-    pub(in crate::service) fn replaced(&self) -> Vec<u64> {
+    pub(crate) fn replaced(&self) -> Vec<u64> {
         let known = |last: &LastKnown| [&[last.lineage][..], &last.replaces].concat();
         self.last.as_ref().map(known).unwrap_or_default()
     }

@@ -10,15 +10,14 @@ use crate::config::chain::ChainConfig;
 use crate::config::cluster_document::ClusterDocument;
 use crate::config::founding_defaults::FoundingDefaults;
 use crate::config::node::NodeConfig;
-use crate::service::NodeError;
-use crate::service::settings_answers::first_chain;
-use crate::service::table_capacity::check_room;
+use crate::service::state::error::NodeError;
+use crate::service::state::in_force::{check_room, first_chain};
 use nearstate_placement::Map;
-use nearstate_placement::api::Response;
-use nearstate_placement::presence::{Answer, Question};
-use nearstate_placement::settings::{SETTINGS_BYTES_MAX, Settings};
-use nearstate_store::client::{Client, Wanted};
-use nearstate_store::clock::boot_now;
+use nearstate_placement::messages::api::Response;
+use nearstate_placement::messages::questions::{Answer, Question};
+use nearstate_placement::system::settings::{SETTINGS_BYTES_MAX, Settings};
+use nearstate_store::host::clock::boot_now;
+use nearstate_store::server::client::{Client, Wanted};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -79,7 +78,7 @@ async fn ask(wanted: &Wanted, member: SocketAddr) -> Option<Settings> {
 ///
 /// # Errors
 /// If this release cannot read that chain.
-pub(in crate::service) fn with_first_chain(
+pub(crate) fn with_first_chain(
     config: &NodeConfig,
     settings: &Settings,
 ) -> Result<NodeConfig, NodeError> {
@@ -95,7 +94,7 @@ pub(in crate::service) fn with_first_chain(
 ///
 /// # Errors
 /// As [`with_first_chain`], and if the node's tables are too small for the cluster.
-pub(in crate::service) fn adopt_first_chain(
+pub(crate) fn adopt_first_chain(
     config: &NodeConfig,
     settings: &Settings,
 ) -> Result<NodeConfig, NodeError> {
@@ -124,7 +123,7 @@ fn is_unused(own: &ChainConfig, settings: &Settings) -> bool {
 
 impl NodeDirectory {
     /// Returns the saved settings of the cluster. None if the cluster was at level 0.
-    pub(in crate::service) fn cluster_settings(&self) -> Settings {
+    pub(crate) fn cluster_settings(&self) -> Settings {
         let Ok(bytes) = read(&self.path, FILE, SETTINGS_BYTES_MAX as u64 + 64) else {
             return Settings::default();
         };
@@ -136,10 +135,7 @@ impl NodeDirectory {
     ///
     /// # Errors
     /// If the file cannot be written.
-    pub(in crate::service) fn save_cluster_settings(
-        &self,
-        settings: &Settings,
-    ) -> Result<(), NodeError> {
+    pub(crate) fn save_cluster_settings(&self, settings: &Settings) -> Result<(), NodeError> {
         self.save_file(FILE, settings.encode())
     }
 }
@@ -147,7 +143,7 @@ impl NodeDirectory {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use nearstate_placement::settings::SettingsVersion;
+    use nearstate_placement::system::settings::SettingsVersion;
 
     #[test]
     fn a_chain_that_the_cluster_does_not_use_is_noticed() {

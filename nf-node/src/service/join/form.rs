@@ -9,35 +9,31 @@
 use super::cluster_mark::{self, MARK_BYTES_MAX, MarkError};
 use super::durable_files::{read, replace};
 use crate::config::node::NodeConfig;
-use crate::service::NodeError;
+use crate::service::state::error::NodeError;
 use nearstate_placement::system::{SystemCommand, SystemRefusal, SystemReply};
 use nearstate_store::disk::layer::Files as _;
-use nearstate_store::driver::Store;
-use nearstate_store::{NodeId, Reply, ShardId, world};
+use nearstate_store::host::world;
+use nearstate_store::server::driver::Store;
+use nearstate_store::{NodeId, Reply, ShardId};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-
-/// Draws a number that no other incarnation of any node draws.
-pub(in crate::service) fn draw_nonce() -> std::io::Result<u64> {
-    world::random().map(|number| number | 1)
-}
 
 /// The place of a node's marks. They record which cluster the node belonged to after it has lost
 /// its state. The cluster's name is not enough, because another cluster may have been formed with
 /// it.
 #[derive(Clone, Copy)]
-pub(in crate::service) struct Marks<'a> {
+pub(crate) struct Marks<'a> {
     /// The node's directory.
-    pub(in crate::service) directory: &'a Path,
+    pub(crate) directory: &'a Path,
     /// The cluster's name.
-    pub(in crate::service) cluster: &'a str,
+    pub(crate) cluster: &'a str,
     /// The node's name.
-    pub(in crate::service) name: &'a str,
+    pub(crate) name: &'a str,
 }
 
 impl<'a> Marks<'a> {
     /// Returns the place of a node's marks.
-    pub(in crate::service) fn of(config: &'a NodeConfig) -> Self {
+    pub(crate) fn of(config: &'a NodeConfig) -> Self {
         let directory = config.lasting_directory();
         Self { directory, cluster: &config.cluster, name: &config.name }
     }
@@ -62,11 +58,7 @@ impl<'a> Marks<'a> {
     /// # Errors
     /// [`NodeError::FormedBefore`] or [`NodeError::JoinedBefore`] if there is a mark of another
     /// cluster, or an error if the file cannot be written.
-    pub(in crate::service) fn mark_as_founder(
-        &self,
-        lineage: u64,
-        over: &[u64],
-    ) -> Result<(), NodeError> {
+    pub(crate) fn mark_as_founder(&self, lineage: u64, over: &[u64]) -> Result<(), NodeError> {
         self.mark(&self.founder_mark(), lineage, over)
     }
 
@@ -74,11 +66,7 @@ impl<'a> Marks<'a> {
     ///
     /// # Errors
     /// As [`Marks::mark_as_founder`].
-    pub(in crate::service) fn mark_as_member(
-        &self,
-        lineage: u64,
-        over: &[u64],
-    ) -> Result<(), NodeError> {
+    pub(crate) fn mark_as_member(&self, lineage: u64, over: &[u64]) -> Result<(), NodeError> {
         self.mark(&self.member_mark(), lineage, over)
     }
 
@@ -111,7 +99,7 @@ impl<'a> Marks<'a> {
     }
 
     /// Removes the founder's mark.
-    pub(in crate::service) fn remove_founder_mark(&self) {
+    pub(crate) fn remove_founder_mark(&self) {
         // The next start reports a mark that remains.
         let _ = world::files(self.directory, false)
             .and_then(|mut all| all.remove(&self.founder_mark()));
@@ -121,7 +109,7 @@ impl<'a> Marks<'a> {
     ///
     /// # Errors
     /// If a mark cannot be read.
-    pub(in crate::service) fn lineage(&self) -> Result<Option<(u64, PathBuf)>, NodeError> {
+    pub(crate) fn lineage(&self) -> Result<Option<(u64, PathBuf)>, NodeError> {
         for name in [self.founder_mark(), self.member_mark()] {
             let path = self.directory.join(&name);
             let bytes = match read(self.directory, &name, MARK_BYTES_MAX) {
@@ -163,11 +151,7 @@ impl<'a> Marks<'a> {
 }
 
 /// Creates every group with this node as its only voter.
-pub(in crate::service) async fn begin_groups(
-    store: &Store,
-    me: NodeId,
-    shards: u16,
-) -> Result<(), NodeError> {
+pub(crate) async fn begin_groups(store: &Store, me: NodeId, shards: u16) -> Result<(), NodeError> {
     for shard in 0..=shards {
         store
             .initialize(ShardId(shard), &[me])
@@ -178,10 +162,7 @@ pub(in crate::service) async fn begin_groups(
 }
 
 /// Writes the first map, with which the cluster exists.
-pub(in crate::service) async fn write_first_map(
-    store: &Store,
-    shape: &SystemCommand,
-) -> Result<(), NodeError> {
+pub(crate) async fn write_first_map(store: &Store, shape: &SystemCommand) -> Result<(), NodeError> {
     let reply = store
         .propose(ShardId::SYSTEM, shape.encode())
         .await
@@ -201,6 +182,7 @@ pub(in crate::service) async fn write_first_map(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::service::state::nonce::draw_nonce;
 
     #[test]
     fn a_node_forms_once_and_remembers_which_cluster_it_belongs_to() {

@@ -7,13 +7,13 @@
 
 use crate::config::host_names::HostName;
 use nearstate_placement::limits::REPLACED_MAX;
-use nearstate_placement::presence::{Neighbour, Presence};
+use nearstate_placement::messages::questions::{Neighbour, Presence};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 /// What was found at an address.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::service) enum Finding {
+pub(crate) enum Finding {
     /// Nothing listens there.
     Nothing,
     /// A node that is not a member yet.
@@ -31,16 +31,16 @@ pub(in crate::service) enum Finding {
 }
 
 /// All findings, by address.
-pub(in crate::service) type Findings = BTreeMap<SocketAddr, Finding>;
+pub(crate) type Findings = BTreeMap<SocketAddr, Finding>;
 
 /// Addresses where nothing has listened since the search began. A process that starts there later
 /// and sends nothing is a node of the first release that is still starting. It has no state yet.
 #[derive(Debug, Default)]
-pub(in crate::service) struct UnusedAddresses(BTreeSet<SocketAddr>);
+pub(crate) struct UnusedAddresses(BTreeSet<SocketAddr>);
 
 impl UnusedAddresses {
     /// Records the findings. Corrects those of silent processes by earlier findings.
-    pub(in crate::service) fn record(&mut self, findings: &mut Findings) {
+    pub(crate) fn record(&mut self, findings: &mut Findings) {
         for (address, found) in findings {
             match found {
                 Finding::Nothing => _ = self.0.insert(*address),
@@ -55,27 +55,27 @@ impl UnusedAddresses {
 
 /// The cluster that a node was in before it lost its state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::service) struct FormerCluster {
+pub(crate) struct FormerCluster {
     /// Lineage of the cluster.
-    pub(in crate::service) lineage: u64,
+    pub(crate) lineage: u64,
     /// Its other members. `None` if they are not known.
-    pub(in crate::service) others: Option<Vec<Neighbour>>,
+    pub(crate) others: Option<Vec<Neighbour>>,
 }
 
 /// A cluster that replaces one that has ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::service) struct Successor {
+pub(crate) struct Successor {
     /// Lineage of the cluster.
-    pub(in crate::service) lineage: u64,
+    pub(crate) lineage: u64,
     /// The clusters that it replaces.
-    pub(in crate::service) replaces: Vec<u64>,
+    pub(crate) replaces: Vec<u64>,
 }
 
 impl FormerCluster {
     /// Returns the replacement of this cluster, if this one has ended. Either a member of the new
     /// cluster says so, or each member of the old one has lost its state or is in another cluster
     /// now.
-    pub(in crate::service) fn successor(&self, findings: &Findings) -> Option<Successor> {
+    pub(crate) fn successor(&self, findings: &Findings) -> Option<Successor> {
         let members = || {
             findings.values().filter_map(|found| match found {
                 Finding::Member(presence) if presence.lineage != 0 => Some(presence),
@@ -113,25 +113,25 @@ fn add_all(lineages: &mut Vec<u64>, more: &[u64]) {
 
 /// A node that may form a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::service) struct Founder {
+pub(crate) struct Founder {
     /// Name of the node and random number of its process. Of two founders the one with the lower
     /// rank forms the cluster.
-    pub(in crate::service) rank: (String, u64),
+    pub(crate) rank: (String, u64),
     /// The cluster that the node was in.
-    pub(in crate::service) former: Option<FormerCluster>,
+    pub(crate) former: Option<FormerCluster>,
     /// Clusters that are known to have ended.
-    pub(in crate::service) replaces: Vec<u64>,
+    pub(crate) replaces: Vec<u64>,
     /// Configured addresses of other nodes.
-    pub(in crate::service) seeds: Vec<SocketAddr>,
+    pub(crate) seeds: Vec<SocketAddr>,
     /// Configured host names of other nodes that have no address now.
-    pub(in crate::service) unknown: Vec<HostName>,
+    pub(crate) unknown: Vec<HostName>,
     /// Whether a majority of the configured nodes must be present.
-    pub(in crate::service) waits_for_majority: bool,
+    pub(crate) waits_for_majority: bool,
 }
 
 /// The next step of a founder.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::service) enum Step {
+pub(crate) enum Step {
     /// Joins a cluster that is alive.
     Join,
     /// Tells other founders that it is about to form a cluster, and searches again.
@@ -144,20 +144,20 @@ pub(in crate::service) enum Step {
 
 /// Why a founder waits.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::service) struct Wait {
+pub(crate) struct Wait {
     /// Addresses where a silent member may be, with the error of each.
-    pub(in crate::service) silent: BTreeMap<SocketAddr, String>,
+    pub(crate) silent: BTreeMap<SocketAddr, String>,
     /// The other reasons, for operators.
-    pub(in crate::service) reasons: Vec<String>,
+    pub(crate) reasons: Vec<String>,
     /// Whether the founder still tells others that it is about to form a cluster.
-    pub(in crate::service) claims: bool,
+    pub(crate) claims: bool,
     /// Whether it has found a node that will not answer later either.
-    pub(in crate::service) is_blocked: bool,
+    pub(crate) is_blocked: bool,
 }
 
 impl Wait {
     /// Returns all reasons as text.
-    pub(in crate::service) fn words(&self) -> String {
+    pub(crate) fn words(&self) -> String {
         self.reasons.iter().chain(self.silent.values()).cloned().collect::<Vec<_>>().join("; ")
     }
 }
@@ -165,7 +165,7 @@ impl Wait {
 impl Founder {
     /// Decides from the findings at the seeds and at all known members. `claims` says whether other
     /// founders could see the claim of this one when the search began.
-    pub(in crate::service) fn decide(&self, claims: bool, findings: &Findings) -> Step {
+    pub(crate) fn decide(&self, claims: bool, findings: &Findings) -> Step {
         if self.finds_cluster(findings) {
             return Step::Join;
         }

@@ -10,8 +10,8 @@ use super::seed_addresses::{listen_at, look_up};
 use crate::config::host_names::HostName;
 use crate::config::node::{NodeConfig, PortConfig};
 use crate::port::interface::{Interface, InterfaceError};
-use crate::service::NodeError;
-use nearstate_store::clock::boot_now;
+use crate::service::state::error::NodeError;
+use nearstate_store::host::clock::boot_now;
 use std::io::ErrorKind;
 use std::net::{IpAddr, TcpListener};
 use std::time::Duration;
@@ -26,9 +26,7 @@ const LOOK_UP_AGAIN: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// If `listen` names a host that has no address, or one where the node must not listen.
-pub(in crate::service) async fn wait_for_address(
-    config: &NodeConfig,
-) -> Result<NodeConfig, NodeError> {
+pub(crate) async fn wait_for_address(config: &NodeConfig) -> Result<NodeConfig, NodeError> {
     if let Some(name) = &config.names.listen {
         return wait_for_name(config, name).await;
     }
@@ -66,7 +64,7 @@ async fn wait_for_name(config: &NodeConfig, name: &HostName) -> Result<NodeConfi
 }
 
 /// Waits until the host has the interfaces, or until the timeout.
-pub(in crate::service) async fn wait_for_interfaces(config: &NodeConfig) {
+pub(crate) async fn wait_for_interfaces(config: &NodeConfig) {
     let missing = |name| match Interface::find(name) {
         Err(error @ (InterfaceError::Missing(_) | InterfaceError::Down(_))) => {
             Some(error.to_string())

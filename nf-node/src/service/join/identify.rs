@@ -7,82 +7,33 @@
 use super::before_join::BeforeJoinServer;
 use super::durable_files::NodeDirectory;
 use super::first_settings;
-use super::form::{self, Marks};
+use super::form::Marks;
 use super::form_or_join::Founder;
 use super::identity_file::Life;
 use super::join_request::{JoinRequest, JoiningNode};
 use super::last_known_cluster::LastKnown;
 use super::last_known_file::StateFile;
+use super::map_keeper::{self, MapFiles, MapKeeper};
 use super::member_search::{self, Decision};
 use super::move_member;
 use super::previous_process::PreviousLife;
 use super::seed_addresses::SeedAddresses;
-use crate::config::address_plan::AddressPlan;
-use crate::config::node::{Durability, NodeConfig, Start};
+use crate::config::node::{Durability, NodeConfig, PortConfig, Start};
 use crate::config::shared_settings::SharedSettings;
-use crate::service::NodeError;
-use crate::service::error::RestoreError;
-use crate::service::map_keeper::{self, MapFiles, MapKeeper};
-use crate::service::port_names;
-use crate::service::store_half::StoreHalf;
-use nearstate_placement::presence::Neighbour;
-use nearstate_placement::settings::Settings;
-use nearstate_placement::system::SystemCommand;
+pub use crate::service::state::cluster_shape::ClusterShape;
+use crate::service::state::error::{NodeError, RestoreError};
+use crate::service::state::nonce::draw_nonce;
+use nearstate_placement::messages::questions::Neighbour;
+use nearstate_placement::system::settings::Settings;
 use nearstate_placement::{Map, Member, MemberState};
-use nearstate_store::client::Wanted;
 use nearstate_store::disk::Durability as Logs;
+use nearstate_store::server::client::Wanted;
 use nearstate_store::{NodeId, SlotMap};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 /// How long a founder tries to join the cluster that it has found.
 const FOUNDER_TIMEOUT_MS: u64 = 60_000;
-
-/// Properties that a cluster keeps as long as it exists.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ClusterShape {
-    /// Number of slots.
-    pub(in crate::service) slots: u32,
-    /// Number of flow shards.
-    pub(in crate::service) shards: u16,
-}
-
-impl ClusterShape {
-    /// Returns the shape in the map of a formed cluster. Shard 0 is the system shard.
-    pub(in crate::service) fn of(map: &Map) -> Self {
-        Self { slots: map.slots, shards: map.flow_shards() }
-    }
-
-    /// Returns the shape with the shards that the cluster is about to get. A node reserves all of
-    /// its tables when it starts.
-    fn with_wanted_shards(self, settings: &Settings) -> Result<Self, NodeError> {
-        let plan = AddressPlan::from_text(&settings.address_plan).map_err(NodeError::Settings)?;
-        Ok(Self { shards: self.shards.max(plan.wanted_shards as u16), ..self })
-    }
-
-    /// Returns the shape with which the cluster was formed. The state of its shards begins with it.
-    pub(in crate::service) fn formed(self, settings: &Settings) -> Result<Self, NodeError> {
-        let plan = AddressPlan::from_text(&settings.address_plan).map_err(NodeError::Settings)?;
-        let shards = match plan.formed_shards {
-            0 => self.shards,
-            formed => formed as u16,
-        };
-        Ok(Self { shards, ..self })
-    }
-
-    /// Checks that the cluster that the node has joined is the one that it has prepared for.
-    fn check_joined(self, map: &Map) -> Result<(), NodeError> {
-        let now = Self::of(map);
-        let told = if now.slots != self.slots {
-            "the seeds are of two clusters of this name: name seeds of one"
-        } else if now.shards > self.shards {
-            "the cluster has just got more shards: start this node again"
-        } else {
-            return Ok(());
-        };
-        Err(NodeError::NotLetIn(told.to_owned()))
-    }
-}
 
 /// The identity of a node, and what belongs to it.
 #[derive(Clone, Debug)]
@@ -92,9 +43,9 @@ pub struct Identity {
     /// The newest map that the node knows.
     pub map: Map,
     /// Directory of a durable node.
-    pub(in crate::service) disk: Option<NodeDirectory>,
+    pub(crate) disk: Option<NodeDirectory>,
     /// What the next process must know of the cluster, and the file for it.
-    pub(in crate::service) known: Option<(StateFile, LastKnown)>,
+    pub(crate) known: Option<(StateFile, LastKnown)>,
 }
 
 impl Identity {
@@ -105,7 +56,7 @@ impl Identity {
     }
 
     /// Returns the shard of each slot, as far as the node knows.
-    pub(in crate::service) fn slot_map(&self, shape: ClusterShape) -> SlotMap {
+    pub(crate) fn slot_map(&self, shape: ClusterShape) -> SlotMap {
         SlotMap::new(match self.map.is_formed() {
             true => self.map.slot_to_shard.clone(),
             false => Map::first_slots(shape.slots, shape.shards),
@@ -123,14 +74,14 @@ impl Identity {
 
     /// Returns the client id for the transactions of a packet thread. Their serial numbers start
     /// again in each process, so no other thread of any incarnation may have the same id.
-    pub(in crate::service) fn client(&self, pipe: u64) -> u64 {
+    pub(crate) fn client(&self, pipe: u64) -> u64 {
         assert!(pipe <= u16::MAX.into(), "an id has 16 bits for the thread");
         self.life.node.0 << 32 | u64::from(self.life.starts as u16) << 16 | pipe
     }
 
     /// Saves the identity. This comes before a founder forms the cluster, and before anything that
     /// must not happen twice in one incarnation.
-    pub(in crate::service) fn save(&self) -> Result<(), NodeError> {
+    pub(crate) fn save(&self) -> Result<(), NodeError> {
         self.disk.as_ref().map_or(Ok(()), |disk| disk.save(&self.life))
     }
 
@@ -154,69 +105,43 @@ impl Identity {
     }
 
     /// Returns the clusters that this node's cluster has replaced, as far as the node knows.
-    pub(in crate::service) fn replaces(&self) -> &[u64] {
+    pub(crate) fn replaces(&self) -> &[u64] {
         self.known.as_ref().map_or(&[], |(_, known)| &known.replaces)
     }
 
     /// Records the cluster that this node forms, durably, for its next process. The mark is written
     /// last, because it is more useful if the members are known.
-    fn mark_as_founder(&self, config: &NodeConfig) -> Result<(), NodeError> {
+    pub(crate) fn mark_as_founder(&self, config: &NodeConfig) -> Result<(), NodeError> {
         if let Some((file, known)) = &self.known {
             file.write(known);
         }
         Marks::of(config).mark_as_founder(self.life.lineage, self.replaces())
     }
 
-    /// Sets the node's files aside if they are an older copy, once the other nodes own all shards,
-    /// and stops the store. Returns whether it did so. The node must then start again.
-    ///
-    /// # Errors
-    /// If the files cannot be set aside, or the cluster has declared the node dead.
-    pub async fn set_aside_old_files(&self, half: &StoreHalf) -> Result<bool, NodeError> {
-        let Some(disk) = &self.disk else { return Ok(false) };
-        if half.has_newest_files(self.life.starts).await? {
-            return Ok(false);
-        }
-        half.store.shutdown().await;
-        disk.set_aside_damaged().map(|_| true)
-    }
-
-    /// Forms the cluster if this node is its founder. A founder that was killed while it did so
-    /// continues.
-    ///
-    /// # Errors
-    /// If a group cannot be created, or the identity cannot be saved.
-    pub async fn form_if_first(
-        &mut self,
-        config: &NodeConfig,
-        half: &StoreHalf,
-    ) -> Result<(), NodeError> {
-        let Start::Form { slots, shards, replicas, .. } = config.start else { return Ok(()) };
-        if !self.life.forming {
-            return Ok(());
-        }
-        let (members, lineage) = (vec![self.member(config)], self.life.lineage);
-        self.mark_as_founder(config)?;
-        let shape = SystemCommand::Form { members, slots, shards, replicas, lineage };
-        half.form(shards, &shape).await?;
-        // A cluster that starts with a backup has the settings of that.
-        if let Some((state, _)) = &self.known
-            && half.view().settings().number() <= 1
-        {
-            state.warn_of_other_settings(&config.chain);
-        }
-        self.life.forming = false;
-        self.save()
-    }
-
     /// Returns this node as a member for the map.
-    fn member(&self, config: &NodeConfig) -> Member {
+    pub(crate) fn member(&self, config: &NodeConfig) -> Member {
         Member {
             id: self.life.node,
             name: config.name.clone(),
             address: self.life.listen,
             ports: self.life.ports.clone(),
             state: MemberState::Alive,
+        }
+    }
+}
+
+/// Returns the names that other programs open to send packets, as the cluster knows them. A capture
+/// has none.
+pub(crate) fn port_names(config: &NodeConfig) -> Vec<String> {
+    match &config.port {
+        PortConfig::Shm { path, .. } => vec![path.display().to_string()],
+        PortConfig::Pcap { .. } => Vec::new(),
+        PortConfig::Auto { inside, outside }
+        | PortConfig::AfXdp { inside, outside }
+        | PortConfig::AfPacket { inside, outside }
+        | PortConfig::Dpdk { inside, outside, .. }
+        | PortConfig::Tap { inside, outside } => {
+            vec![inside.clone(), outside.clone()]
         }
     }
 }
@@ -400,7 +325,7 @@ pub async fn identify(
         forming,
     };
     if let Some(replaces) = previous.replaces {
-        let lineage = form::draw_nonce().map_err(NodeError::Random)?;
+        let lineage = draw_nonce().map_err(NodeError::Random)?;
         let members = vec![Neighbour { name: config.name.clone(), address }];
         let known = LastKnown { lineage, boot, replaces, members };
         let (life, map) = (life(NodeId(1), lineage, true), Map::unformed());
@@ -431,7 +356,7 @@ pub async fn identify(
 
 /// Forgets a cluster that has ended with this node as its only member. The node may form another
 /// one.
-pub(in crate::service) fn forget_cluster(config: &NodeConfig) {
+pub(crate) fn forget_cluster(config: &NodeConfig) {
     Marks::of(config).remove_founder_mark();
     StateFile::of(config).remove();
 }

@@ -100,7 +100,7 @@ impl Written {
 }
 
 #[cfg(test)]
-pub(in crate::service) fn sample() -> Life {
+pub(crate) fn sample() -> Life {
     Life {
         node: NodeId(3),
         nonce: u64::MAX,

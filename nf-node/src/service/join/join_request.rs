@@ -12,15 +12,15 @@ use super::form_or_join::{FormerCluster, Successor};
 use super::member_search;
 use super::seed_addresses::SeedAddresses;
 use crate::config::shared_settings::{JoiningLevel, SharedSettings};
-use crate::service::NodeError;
+use crate::service::state::error::NodeError;
 use nearstate_placement::Map;
-use nearstate_placement::api::{Request, Response};
-use nearstate_placement::settings::LEVEL;
+use nearstate_placement::messages::api::{Request, Response};
+use nearstate_placement::system::settings::LEVEL;
 use nearstate_placement::timing_bounds::TimingBounds;
 use nearstate_store::NodeId;
-use nearstate_store::client::{Client, ConnectError, Wanted};
-use nearstate_store::clock::boot_now;
-use nearstate_store::wire::Refused;
+use nearstate_store::host::clock::boot_now;
+use nearstate_store::net::messages::Refused;
+use nearstate_store::server::client::{Client, ConnectError, Wanted};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -37,21 +37,21 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// What a joining node reports of itself.
-pub(in crate::service) struct JoiningNode {
+pub(crate) struct JoiningNode {
     /// Name of the node.
-    pub(in crate::service) name: String,
+    pub(crate) name: String,
     /// Address at which it listens.
-    pub(in crate::service) address: SocketAddr,
+    pub(crate) address: SocketAddr,
     /// Names of the ports that packets come through.
-    pub(in crate::service) ports: Vec<String>,
+    pub(crate) ports: Vec<String>,
     /// Random number of its incarnation.
-    pub(in crate::service) nonce: u64,
+    pub(crate) nonce: u64,
     /// Settings that all nodes must share.
-    pub(in crate::service) settings: SharedSettings,
+    pub(crate) settings: SharedSettings,
     /// The level of the cluster.
-    pub(in crate::service) level: u32,
+    pub(crate) level: u32,
     /// The node's timing.
-    pub(in crate::service) timing: TimingBounds,
+    pub(crate) timing: TimingBounds,
 }
 
 /// The result of asking one seed.
@@ -107,7 +107,7 @@ impl Round {
 }
 
 /// Asks seeds to let a node join.
-pub(in crate::service) struct JoinRequest {
+pub(crate) struct JoinRequest {
     wanted: Wanted,
     named: SeedAddresses,
     /// The seeds' addresses at the last look-up.
@@ -118,9 +118,9 @@ pub(in crate::service) struct JoinRequest {
     /// What is known of that cluster.
     former: Option<FormerCluster>,
     /// The replacement, if that cluster has ended.
-    pub(in crate::service) successor: Option<Successor>,
+    pub(crate) successor: Option<Successor>,
     /// How long the node tries.
-    pub(in crate::service) timeout_ms: u64,
+    pub(crate) timeout_ms: u64,
 }
 
 impl JoinRequest {
@@ -129,7 +129,7 @@ impl JoinRequest {
     ///
     /// # Errors
     /// If no seed is left to ask, or the node's mark cannot be read.
-    pub(in crate::service) fn new(
+    pub(crate) fn new(
         cluster: &Wanted,
         marks: &Marks<'_>,
         named: SeedAddresses,
@@ -145,12 +145,12 @@ impl JoinRequest {
     }
 
     /// Adds what is known of the cluster that the node belonged to.
-    pub(in crate::service) fn with_former_cluster(self, former: Option<FormerCluster>) -> Self {
+    pub(crate) fn with_former_cluster(self, former: Option<FormerCluster>) -> Self {
         Self { former, ..self }
     }
 
     /// Returns the map of the seeds' cluster.
-    pub(in crate::service) async fn find_map(&mut self) -> Result<Map, NodeError> {
+    pub(crate) async fn find_map(&mut self) -> Result<Map, NodeError> {
         let request = Request::GetMap { newer_than: Map::unformed().epoch, wait_ms: MAP_WAIT_MS };
         self.ask_all(&request, |answer| match answer {
             Response::Map(map) if map.is_formed() => SeedAnswer::Yes(map),
@@ -164,7 +164,7 @@ impl JoinRequest {
     ///
     /// # Errors
     /// If the seeds refuse the node, or none answers in time.
-    pub(in crate::service) async fn join(
+    pub(crate) async fn join(
         &mut self,
         joining_node: JoiningNode,
     ) -> Result<(NodeId, Map), NodeError> {

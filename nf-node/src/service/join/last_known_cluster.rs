@@ -4,23 +4,23 @@
 
 use super::durable_files::{with_checksum, without_checksum};
 use nearstate_placement::Map;
-use nearstate_placement::presence::Neighbour;
+use nearstate_placement::messages::questions::Neighbour;
 use serde::{Deserialize, Serialize};
 
 /// Maximum size of the file.
-pub(in crate::service) const LAST_KNOWN_BYTES_MAX: u64 = 256 << 10;
+pub(crate) const LAST_KNOWN_BYTES_MAX: u64 = 256 << 10;
 
 /// What a node last knew of its cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::service) struct LastKnown {
+pub(crate) struct LastKnown {
     /// Lineage of the cluster.
-    pub(in crate::service) lineage: u64,
+    pub(crate) lineage: u64,
     /// Identifies the host's boot in which this was written.
-    pub(in crate::service) boot: String,
+    pub(crate) boot: String,
     /// Ended clusters that this one replaces.
-    pub(in crate::service) replaces: Vec<u64>,
+    pub(crate) replaces: Vec<u64>,
     /// All members that were not gone, including this node.
-    pub(in crate::service) members: Vec<Neighbour>,
+    pub(crate) members: Vec<Neighbour>,
 }
 
 /// The file's content. Fields that a later version adds are ignored.
@@ -36,12 +36,12 @@ struct Written {
 
 impl LastKnown {
     /// Takes over the members of a map.
-    pub(in crate::service) fn of_map(map: &Map, boot: String, replaces: Vec<u64>) -> Self {
+    pub(crate) fn of_map(map: &Map, boot: String, replaces: Vec<u64>) -> Self {
         Self { lineage: map.lineage, boot, replaces, members: Neighbour::of_map(map) }
     }
 
     /// Encodes the file.
-    pub(in crate::service) fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         // Numbers of 64 bits are written as text, because those of TOML have a sign.
         let text = |number: &u64| format!("{number:016x}");
         let written = Written {
@@ -54,7 +54,7 @@ impl LastKnown {
     }
 
     /// Decodes the file. Returns `None` for anything that [`LastKnown::encode`] has not made.
-    pub(in crate::service) fn decode(bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let text = core::str::from_utf8(without_checksum(bytes)?).ok()?;
         let Written { lineage, boot, replaces, members } = toml::from_str(text).ok()?;
         let number = |text: &String| u64::from_str_radix(text, 16).ok();

@@ -8,7 +8,7 @@ use super::last_known_cluster::{LAST_KNOWN_BYTES_MAX, LastKnown};
 use crate::config::node::NodeConfig;
 use crate::fnv::fnv;
 use nearstate_store::disk::layer::Files as _;
-use nearstate_store::world;
+use nearstate_store::host::world;
 use std::env::var_os;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ const SYSTEM_DIRECTORY: &str = "/var/lib/nearstate";
 
 /// The location of the file.
 #[derive(Clone, Debug)]
-pub(in crate::service) struct StateFile {
+pub(crate) struct StateFile {
     pub(super) directory: PathBuf,
     pub(super) name: String,
 }
@@ -27,7 +27,7 @@ impl StateFile {
     /// Finds the location of a node's file: beside its marks if they are on a disk, otherwise in
     /// the state directory. There, nodes of the same name have different files if their directories
     /// differ.
-    pub(in crate::service) fn of(config: &NodeConfig) -> Self {
+    pub(crate) fn of(config: &NodeConfig) -> Self {
         let lasting = config.lasting_directory();
         let whole = std::path::absolute(lasting).unwrap_or_else(|_| lasting.to_owned());
         let place = fnv(whole.as_os_str().as_encoded_bytes());
@@ -49,28 +49,28 @@ impl StateFile {
     }
 
     #[cfg(test)]
-    pub(in crate::service) fn at(directory: &Path, name: &str) -> Self {
+    pub(crate) fn at(directory: &Path, name: &str) -> Self {
         Self { directory: directory.to_owned(), name: name.to_owned() }
     }
 
     /// Returns the path, for messages.
-    pub(in crate::service) fn path(&self) -> PathBuf {
+    pub(crate) fn path(&self) -> PathBuf {
         self.directory.join(&self.name)
     }
 
     /// Reads the file, if there is a valid one.
-    pub(in crate::service) fn read(&self) -> Option<LastKnown> {
+    pub(crate) fn read(&self) -> Option<LastKnown> {
         match read(&self.directory, &self.name, LAST_KNOWN_BYTES_MAX) {
             Ok(bytes) => {
                 let known = LastKnown::decode(&bytes);
                 if known.is_none() {
-                    tracing::warn!(path = %self.path().display(), "damaged, and ignored");
+                    tracing::warn!(path = %self.path().display(), "this file of the last known members is damaged: the node asks only its seeds");
                 }
                 known
             }
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             Err(error) => {
-                tracing::warn!(path = %self.path().display(), %error, "cannot be read");
+                tracing::warn!(path = %self.path().display(), %error, "cannot read the last known members");
                 None
             }
         }
@@ -78,7 +78,7 @@ impl StateFile {
 
     /// Replaces the content durably. If that fails, it removes the file, because old members would
     /// mislead the next start.
-    pub(in crate::service) fn write(&self, known: &LastKnown) {
+    pub(crate) fn write(&self, known: &LastKnown) {
         if let Err(error) = replace(&self.directory, &self.name, &known.encode()) {
             let path = self.path();
             tracing::warn!(path = %path.display(), %error, "cannot save the members");
@@ -87,11 +87,11 @@ impl StateFile {
     }
 
     /// Removes the file, because its cluster has ended.
-    pub(in crate::service) fn remove(&self) {
+    pub(crate) fn remove(&self) {
         let removed =
             world::files(&self.directory, false).and_then(|mut files| files.remove(&self.name));
         if let Err(error) = removed {
-            tracing::warn!(path = %self.path().display(), %error, "cannot be removed");
+            tracing::warn!(path = %self.path().display(), %error, "cannot remove the file of the last known members");
         }
     }
 }

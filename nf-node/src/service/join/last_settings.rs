@@ -8,7 +8,7 @@ use super::durable_files::{read, replace};
 use super::last_known_file::StateFile;
 use crate::config::chain::ChainConfig;
 use crate::config::cluster_document::ClusterDocument;
-use nearstate_placement::settings::{DOCUMENT_BYTES_MAX, Settings};
+use nearstate_placement::system::settings::{DOCUMENT_BYTES_MAX, Settings};
 use std::path::PathBuf;
 
 /// Room for the first line of the file.
@@ -21,7 +21,7 @@ impl StateFile {
 
     /// Saves the newest version of the settings, unless it is the one that a node's configuration
     /// has.
-    pub(in crate::service) fn save_document(&self, settings: &Settings) {
+    pub(crate) fn save_document(&self, settings: &Settings) {
         let Some(newest) = settings.newest().filter(|newest| newest.number > 1) else { return };
         let text = format!("# version {} of the settings\n{}", newest.number, newest.document);
         if let Err(error) = replace(&self.directory, &self.settings_name(), text.as_bytes()) {
@@ -40,7 +40,7 @@ impl StateFile {
 
     /// Logs a warning if the cluster that ended had other settings than the one that this node has
     /// formed.
-    pub(super) fn warn_of_other_settings(&self, formed_with: &ChainConfig) {
+    pub(crate) fn warn_of_other_settings(&self, formed_with: &ChainConfig) {
         if let Some(path) = self.other_settings(formed_with) {
             let path = path.display();
             tracing::warn!(
@@ -54,7 +54,7 @@ impl StateFile {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use nearstate_placement::settings::SettingsVersion;
+    use nearstate_placement::system::settings::SettingsVersion;
 
     const FIRST: &str = "[chain]\nfunctions = [\"firewall\"]\n[chain.firewall]\nrules = []\n";
 

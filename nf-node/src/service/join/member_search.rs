@@ -10,15 +10,15 @@ use super::form_or_join::{
     Finding, Findings, FormerCluster, Founder, Step, Successor, UnusedAddresses, Wait,
 };
 use super::seed_addresses::SeedAddresses;
-use crate::service::NodeError;
+use crate::service::state::error::NodeError;
 use futures::future::join_all;
-use nearstate_placement::api::Response;
 use nearstate_placement::limits::MEMBERS_MAX;
-use nearstate_placement::presence::{Answer, Presence, Question};
+use nearstate_placement::messages::api::Response;
+use nearstate_placement::messages::questions::{Answer, Presence, Question};
 use nearstate_store::Time;
-use nearstate_store::client::{Client, ConnectError, Wanted};
-use nearstate_store::clock::boot_now;
+use nearstate_store::host::clock::boot_now;
 use nearstate_store::mutant::{self, Mutant};
+use nearstate_store::server::client::{Client, ConnectError, Wanted};
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -37,7 +37,7 @@ const BLOCKED_TIMEOUT_MS: u64 = 12_000;
 
 /// The decision of a founder.
 #[derive(Debug)]
-pub(in crate::service) enum Decision {
+pub(crate) enum Decision {
     /// It joins the cluster with members at these addresses.
     Joins(Vec<SocketAddr>),
     /// It forms a cluster that replaces these.
@@ -50,7 +50,7 @@ pub(in crate::service) enum Decision {
 /// # Errors
 /// [`NodeError::Barred`] if a node refuses to talk to this one for longer than a change of the key
 /// takes.
-pub(in crate::service) async fn search(
+pub(crate) async fn search(
     (mut founder, seeds): (Founder, &SeedAddresses),
     cluster: &Wanted,
     mut addresses: BTreeSet<SocketAddr>,
@@ -149,7 +149,7 @@ fn members_first(findings: &Findings) -> Vec<SocketAddr> {
 }
 
 /// Returns the replacement of a cluster that a node was in, if that has ended.
-pub(in crate::service) async fn successor(
+pub(crate) async fn successor(
     former: &FormerCluster,
     cluster: &Wanted,
     seeds: &[SocketAddr],
@@ -163,7 +163,7 @@ pub(in crate::service) async fn successor(
 const QUESTION: Question = Question::Presence { from: None };
 
 /// Asks at all addresses at once.
-pub(in crate::service) async fn ask_all(
+pub(crate) async fn ask_all(
     cluster: &Wanted,
     addresses: &BTreeSet<SocketAddr>,
     question: &Question,
@@ -177,7 +177,7 @@ pub(in crate::service) async fn ask_all(
 }
 
 /// Whether a node that is still starting is to form the cluster.
-pub(in crate::service) async fn is_founder(client: &Client) -> bool {
+pub(crate) async fn is_founder(client: &Client) -> bool {
     let answer = client.call(QUESTION.encode(), TIMEOUT).await;
     answer.is_ok_and(|answer| {
         matches!(Answer::decode(&answer), Ok(Answer::Presence(presence)) if presence.founds)

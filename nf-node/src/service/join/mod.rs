@@ -4,10 +4,11 @@
 //! - `form_or_join` decides whether the node forms a cluster, joins one or waits. `member_search`
 //!   collects the facts for that.
 //! - `form` forms a cluster, and `join_request` asks a member to let the node join.
+//! - `restore` gives a new cluster the state of a backup.
 //! - `first_settings` gets the settings with which the cluster was formed.
 //! - [`before_join`] answers other nodes while this one is starting.
 //! - [`cluster_mark`], `last_known_file`, `last_known_cluster` and `earlier_cluster` keep what each
-//!   node remembers of its cluster.
+//!   node remembers of its cluster. [`map_keeper`] updates that with each map.
 //! - `last_settings` keeps the newest settings for the operator of a cluster that restarts.
 //! - `durable_files`, [`identity_file`] and [`previous_process`] keep what a durable node
 //!   remembers, and decide whether it keeps its id.
@@ -17,20 +18,22 @@
 
 pub mod before_join;
 pub mod cluster_mark;
-pub(super) mod durable_files;
-pub(super) mod earlier_cluster;
-pub(super) mod first_settings;
-pub(super) mod form;
-pub(super) mod form_or_join;
-pub(super) mod host_wait;
+pub(crate) mod durable_files;
+pub(crate) mod earlier_cluster;
+pub(crate) mod first_settings;
+pub(crate) mod form;
+pub(crate) mod form_or_join;
+pub(crate) mod host_wait;
 pub mod identify;
 pub mod identity_file;
-pub(super) mod join_request;
-pub(super) mod last_known_cluster;
-pub(super) mod last_known_file;
+pub(crate) mod join_request;
+pub(crate) mod last_known_cluster;
+pub(crate) mod last_known_file;
 mod last_settings;
-pub(super) mod member_search;
+pub mod map_keeper;
+pub(crate) mod member_search;
 mod move_member;
-pub(super) mod name_check;
+pub(crate) mod name_check;
 pub mod previous_process;
-pub(super) mod seed_addresses;
+pub(crate) mod restore;
+pub(crate) mod seed_addresses;

@@ -7,12 +7,12 @@
 
 use super::identity_file::Life;
 use crate::config::node::NodeConfig;
-use crate::service::NodeError;
+use crate::service::state::error::NodeError;
 use nearstate_placement::Map;
-use nearstate_placement::presence::{Answer, Question};
+use nearstate_placement::messages::questions::{Answer, Question};
 use nearstate_store::NodeId;
-use nearstate_store::client::{Client, Wanted};
-use nearstate_store::clock::boot_now;
+use nearstate_store::host::clock::boot_now;
+use nearstate_store::server::client::{Client, Wanted};
 use std::net::SocketAddr;
 use std::time::Duration;
 

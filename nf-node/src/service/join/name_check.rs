@@ -3,7 +3,7 @@
 
 use super::seed_addresses::{listen_at, look_up};
 use crate::config::node::{NodeConfig, Start};
-use crate::service::NodeError;
+use crate::service::state::error::NodeError;
 use futures::future::join_all;
 use std::net::SocketAddr;
 

@@ -10,14 +10,14 @@ use super::identity_file::Life;
 use super::seed_addresses::SeedAddresses;
 use crate::config::node::{Durability, NodeConfig, Start};
 use crate::config::shared_settings::SharedSettings;
-use crate::service::NodeError;
+use crate::service::state::error::NodeError;
 use nearstate_placement::Map;
-use nearstate_placement::api::{Request, Response};
-use nearstate_placement::presence::Presence;
-use nearstate_placement::settings::Settings;
+use nearstate_placement::messages::api::{Request, Response};
+use nearstate_placement::messages::questions::Presence;
+use nearstate_placement::system::settings::Settings;
 use nearstate_store::NodeId;
-use nearstate_store::client::{Client, ConnectError, Wanted};
 use nearstate_store::mutant::{self, Mutant};
+use nearstate_store::server::client::{Client, ConnectError, Wanted};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -31,15 +31,15 @@ const NEWS_TIMEOUT: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub struct PreviousLife {
     /// Directory of a durable node. `None` if the node's state is only in memory.
-    pub(in crate::service) disk: Option<NodeDirectory>,
+    pub(crate) disk: Option<NodeDirectory>,
     /// The identity that the node keeps, and the newest map that it knows.
-    pub(in crate::service) life: Option<(Life, Map)>,
+    pub(crate) life: Option<(Life, Map)>,
     /// Addresses of possible members, if the node's state is lost.
-    pub(in crate::service) seeds: Vec<SocketAddr>,
+    pub(crate) seeds: Vec<SocketAddr>,
     /// The node's mark, and the last known members.
-    pub(in crate::service) earlier: EarlierCluster,
+    pub(crate) earlier: EarlierCluster,
     /// The clusters that are replaced, if the node forms one.
-    pub(in crate::service) replaces: Option<Vec<u64>>,
+    pub(crate) replaces: Option<Vec<u64>>,
     /// The settings of the cluster that the node is in or joins, if it has some.
     pub settings: Settings,
 }
@@ -50,7 +50,7 @@ impl PreviousLife {
     /// # Errors
     /// [`NodeError::Moved`] if the configuration differs from what members know, and the cluster is
     /// at level 0.
-    pub(in crate::service) fn address(
+    pub(crate) fn address(
         &self,
         config: &NodeConfig,
         ports: &[String],
@@ -180,7 +180,7 @@ fn others(map: &Map, me: NodeId) -> Vec<SocketAddr> {
 ///
 /// # Errors
 /// If no node of the cluster answers at the address.
-pub(in crate::service) async fn newer_map(
+pub(crate) async fn newer_map(
     wanted: Wanted,
     known: &Map,
     address: SocketAddr,

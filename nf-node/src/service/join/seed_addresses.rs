@@ -12,27 +12,27 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Configured addresses and host names of other nodes.
 #[derive(Clone, Debug)]
-pub(in crate::service) struct SeedAddresses {
+pub(crate) struct SeedAddresses {
     /// The node's own address. It is left out, because all nodes may have the same list.
-    pub(in crate::service) own: SocketAddr,
+    pub(crate) own: SocketAddr,
     /// Configured addresses.
-    pub(in crate::service) fixed: Vec<SocketAddr>,
+    pub(crate) fixed: Vec<SocketAddr>,
     /// Configured host names.
-    pub(in crate::service) names: Vec<HostName>,
+    pub(crate) names: Vec<HostName>,
 }
 
 /// The result of a look-up.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::service) struct LookedUp {
+pub(crate) struct LookedUp {
     /// The addresses of each seed. A host may have several, and its node listens at one of them.
-    pub(in crate::service) seeds: Vec<Vec<SocketAddr>>,
+    pub(crate) seeds: Vec<Vec<SocketAddr>>,
     /// Names without an address.
-    pub(in crate::service) unknown: Vec<HostName>,
+    pub(crate) unknown: Vec<HostName>,
 }
 
 impl LookedUp {
     /// Returns all addresses, each once.
-    pub(in crate::service) fn addresses(&self) -> Vec<SocketAddr> {
+    pub(crate) fn addresses(&self) -> Vec<SocketAddr> {
         let mut all = Vec::new();
         for address in self.seeds.iter().flatten() {
             if !all.contains(address) {
@@ -45,12 +45,12 @@ impl LookedUp {
 
 impl SeedAddresses {
     /// Takes the seeds of a configuration.
-    pub(in crate::service) fn of(config: &NodeConfig, own: SocketAddr) -> Self {
+    pub(crate) fn of(config: &NodeConfig, own: SocketAddr) -> Self {
         Self { own, fixed: config.seeds().to_vec(), names: config.names.seeds.clone() }
     }
 
     /// Looks up the present addresses.
-    pub(in crate::service) async fn look_up(&self) -> LookedUp {
+    pub(crate) async fn look_up(&self) -> LookedUp {
         let mut found = LookedUp::default();
         found.seeds.extend(self.fixed.iter().map(|address| vec![*address]));
         let answers = join_all(self.names.iter().map(look_up)).await;
@@ -70,7 +70,7 @@ impl SeedAddresses {
 ///
 /// # Errors
 /// If the node must not listen at any of them.
-pub(in crate::service) fn listen_at(
+pub(crate) fn listen_at(
     config: &NodeConfig,
     found: &[SocketAddr],
     has: impl Fn(IpAddr) -> bool,

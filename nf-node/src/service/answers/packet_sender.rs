@@ -1,0 +1,197 @@
+//! Sends packets to the nodes that own their state.
+//!
+//! A task takes the packets that the pipes have put out and makes one message for each owner. It
+//! does not wait for one message before it sends the next. A packet goes back to a pipe if its
+//! shard has no owner at the moment, or if this node owns it by now. If a message fails, its
+//! packets are lost, as on any wire, and counted.
+
+use crate::config::chain::Remote;
+use crate::packet::{Verify, parse_with};
+use crate::service::changes::slot_following::{self, Followed};
+use crate::service::state::cluster::Cluster;
+use crate::service::state::node_state::NodeState;
+use crate::state::forwarding::{Exchange, Forwarding};
+use crate::state::remote_choice::{LOST_NS, RemoteChoice, RemoteDelays, Way};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use nearstate_placement::limits::FORWARDED_MAX;
+use nearstate_placement::messages::api::{ForwardedPacket, Request, Response};
+use nearstate_placement::{Side, Steering};
+use nearstate_store::host::clock::boot_now;
+use nearstate_store::server::driver::Store;
+use nearstate_store::{Doorbell, NodeId, ShardId, TenantId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Notify;
+
+/// Timeout for another node's acknowledgement of a message.
+const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_millis(500);
+/// Maximum number of messages in flight.
+const MESSAGES_MAX: usize = 64;
+
+/// Packets from other nodes for one pipe, and the bell that wakes it.
+type Arriving = (Arc<Exchange>, Arc<Doorbell>);
+
+/// Connects the pipes with the tasks that exchange packets with other nodes.
+pub(crate) struct PacketSender {
+    /// Which packets are handed over.
+    pub(super) rule: Remote,
+    /// Packets from all pipes.
+    leaving: Arc<Exchange>,
+    /// Packets for each pipe.
+    arriving: Vec<Arriving>,
+    /// Finds the slots of packets.
+    steering: (TenantId, Steering),
+    /// Notified when a pipe has put out packets.
+    told: Arc<Notify>,
+    /// Measured delays to other owners.
+    pub(super) delays: Arc<RemoteDelays>,
+    /// With [`Remote::Auto`], slots follow their packets.
+    followed: Option<Followed>,
+}
+
+/// A pipe's end of the exchange.
+pub(crate) struct PipeEnd {
+    pub(crate) forwarding: Forwarding,
+    /// Chooses the packets to hand over, if measured delays decide that.
+    pub(crate) choice: Option<RemoteChoice>,
+}
+
+/// Packets for one owner.
+#[derive(Default)]
+struct Message {
+    packets: Vec<ForwardedPacket>,
+    shards: BTreeSet<ShardId>,
+}
+
+impl PacketSender {
+    /// Sends packets, and lets slots follow theirs. Never ends.
+    pub(crate) async fn run(&self, cluster: &Cluster, store: &Store) {
+        let following = async {
+            if let Some(followed) = &self.followed {
+                slot_following::run(cluster, followed).await;
+            }
+        };
+        tokio::join!(self.send(store, cluster.me), following);
+    }
+
+    /// Returns the arrivals of packets, if slots follow them.
+    pub(super) const fn followed(&self) -> Option<&Followed> {
+        self.followed.as_ref()
+    }
+
+    async fn send(&self, store: &Store, me: NodeId) {
+        let mut messages = FuturesUnordered::new();
+        loop {
+            tokio::select! {
+                () = self.told.notified() => {}
+                Some(()) = messages.next() => continue,
+            }
+            for (owner, Message { packets, shards }) in self.group_by_owner(store, me) {
+                let (count, sent) = (packets.len() as u64, boot_now());
+                if messages.len() >= MESSAGES_MAX {
+                    self.leaving.count_lost(count);
+                    continue;
+                }
+                let request = Request::Forward(packets).encode();
+                messages.push(async move {
+                    let answer = store.call(owner, request, ACKNOWLEDGEMENT_TIMEOUT).await;
+                    let is_taken =
+                        answer.is_ok_and(|answer| Response::decode(&answer) == Ok(Response::Taken));
+                    // The packets need only the way there.
+                    let delay_ns = if is_taken { boot_now().since_ns(sent) / 2 } else { LOST_NS };
+                    for shard in shards {
+                        self.delays.add(shard, Way::Forward, delay_ns);
+                    }
+                    if !is_taken {
+                        self.leaving.count_lost(count);
+                    }
+                });
+            }
+        }
+    }
+
+    /// Gives a packet to the pipe of its slot, so that the packets of a flow keep their order. The
+    /// caller must wake the pipes afterwards.
+    fn hand_in(&self, side: Side, bytes: &[u8]) {
+        let ((tenant, steering), pipes) = (&self.steering, self.arriving.len());
+        let parsed = (pipes > 1).then(|| parse_with(bytes, Verify::Headers).ok()).flatten();
+        let slot = parsed.map_or(0, |parsed| steering.slot(*tenant, side, &parsed.tuple).0);
+        self.arriving[usize::from(slot) % pipes].0.put_copy(side, bytes);
+    }
+
+    /// Wakes the pipes for which packets wait.
+    fn wake_pipes(&self) {
+        let waited_for = self.arriving.iter().filter(|(exchange, _)| !exchange.is_empty());
+        waited_for.for_each(|(_, bell)| bell.ring());
+    }
+
+    /// Takes the packets that the pipes have put out, and groups them by owner.
+    fn group_by_owner(&self, store: &Store, me: NodeId) -> Vec<(NodeId, Message)> {
+        let mut open: BTreeMap<NodeId, Message> = BTreeMap::new();
+        let (mut full, mut owners) = (Vec::new(), BTreeMap::new());
+        while let Some(frame) = self.leaving.take() {
+            let shard = ShardId(frame.tag as u16);
+            let owner = owners.entry(shard).or_insert_with(|| store.status(shard)?.leader);
+            match owner.filter(|owner| *owner != me) {
+                Some(owner) => {
+                    let message = open.entry(owner).or_default();
+                    let bytes = frame.as_slice().to_vec();
+                    message.packets.push(ForwardedPacket { side: frame.side, bytes });
+                    message.shards.insert(shard);
+                    if message.packets.len() == FORWARDED_MAX {
+                        full.push((owner, core::mem::take(message)));
+                    }
+                }
+                None => self.hand_in(frame.side, frame.as_slice()),
+            }
+            self.leaving.give(frame);
+        }
+        self.wake_pipes();
+        full.extend(open.into_iter().filter(|(_, message)| !message.packets.is_empty()));
+        full
+    }
+
+    /// Opens the exchange with other nodes. Also returns an end for each pipe that these bells
+    /// wake.
+    pub(crate) fn open(
+        state: &NodeState,
+        rule: Remote,
+        bells: &[Arc<Doorbell>],
+    ) -> (Self, Vec<PipeEnd>) {
+        let (leaving, told) = (Arc::<Exchange>::default(), Arc::new(Notify::new()));
+        let arriving: Vec<Arriving> =
+            bells.iter().map(|bell| (Arc::default(), bell.clone())).collect();
+        let delays = Arc::new(RemoteDelays::new(state.tables.0.len()));
+        let slots = state.cluster.view.map().slots;
+        let followed = (rule == Remote::Auto).then(|| Followed::new(slots, bells.len()));
+        let chain = state.chain.get();
+        let (tenant, steering) = (chain.chain().tenant(), chain.steering());
+        let end = |(pipe, (arriving, _)): (usize, &Arriving)| {
+            let wake = told.clone();
+            let forwarding = Forwarding {
+                rule,
+                tenant,
+                steering: steering.clone(),
+                leaving: leaving.clone(),
+                arriving: arriving.clone(),
+                wake: Box::new(move || wake.notify_one()),
+            };
+            let arrivals = followed.as_ref().map(|followed| followed.arrivals[pipe].clone());
+            let choice = arrivals.map(|arrivals| RemoteChoice::new(delays.clone(), arrivals));
+            PipeEnd { forwarding, choice }
+        };
+        let ends = arriving.iter().enumerate().map(end).collect();
+        let steering = (tenant, steering.clone());
+        (Self { rule, leaving, arriving, steering, told, delays, followed }, ends)
+    }
+
+    /// Passes packets that another node has handed over to the pipes.
+    pub(super) fn take_packets(&self, packets: &[ForwardedPacket]) {
+        for ForwardedPacket { side, bytes } in packets {
+            self.hand_in(*side, bytes);
+        }
+        self.wake_pipes();
+    }
+}

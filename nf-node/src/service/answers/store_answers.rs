@@ -1,0 +1,215 @@
+//! Answers requests about this node's replicas: counts, listings, entries and hashes. Also ends
+//! entries on request.
+//!
+//! Reads run beside the pipes and the writer. Long ones run on a thread of their own, because the
+//! store has one thread for everything else.
+
+use super::replica_messages::{held_entry, named, port_use, table_stat};
+use crate::chain::Chain;
+use crate::pipe::drop_log::Dropped;
+use crate::service::state::cluster::Cluster;
+use crate::service::state::node_state::NodeState;
+use crate::state::cluster::LocalShard;
+use nearstate_placement::FlowTuple;
+use nearstate_placement::limits::{
+    DROPS_MAX, HOLDERS_MAX, POOL_RANGES_MAX, SCAN_CELLS_MAX, SCAN_ENTRIES_MAX,
+};
+use nearstate_placement::messages::store_api::{
+    DroppedPacket, FlowEnd, HeldEntry, HeldPool, HeldPools, HeldTimer, PoolRange, PortHolder,
+    ScanPiece, StateHash, StoreRequest, StoreResponse, StoreStat, TableStat,
+};
+use nearstate_store::flow::pool_use::{HolderUse, PoolUse};
+use nearstate_store::flow::upkeep::EntryTimer;
+use nearstate_store::host::clock::boot_now;
+use nearstate_store::server::driver::Store;
+use nearstate_store::{
+    Endpoint, Entry, FlowMachineStats, Key, LogIndex, ShardId, TableReader, TableScan,
+};
+use std::sync::Arc;
+
+/// Answers a request about this node's replicas.
+pub(crate) async fn answer(state: &NodeState, request: StoreRequest) -> StoreResponse {
+    match request {
+        StoreRequest::Stat(shard) => {
+            StoreResponse::Stat(store_stat(state, shard).await.map(Box::new))
+        }
+        StoreRequest::Scan { shard, from, entries, slot } => {
+            let entries_max = (entries as usize).min(SCAN_ENTRIES_MAX);
+            let piece = TableScan { from, entries_max, cells_max: SCAN_CELLS_MAX, slot };
+            StoreResponse::Scan(scan(state, shard, piece).await)
+        }
+        StoreRequest::Get(keys) => StoreResponse::Get(held(state, keys).await),
+        StoreRequest::Hash(shard) => StoreResponse::Hash(state_hash(state, shard).await),
+        StoreRequest::Pools(shard) => StoreResponse::Pools(held_pools(state, shard).await),
+        StoreRequest::Drops { protocol, ends } => {
+            StoreResponse::Drops(dropped(state, protocol, &ends))
+        }
+        StoreRequest::End { shard, keys } => StoreResponse::Ended(match state.cluster.store() {
+            Some(store) => store.end_entries(shard, keys).await,
+            None => false,
+        }),
+        StoreRequest::Refusals => {
+            let counts = state.cluster.store().map(|store| store.refusals().named());
+            StoreResponse::Refusals(named(counts.into_iter().flatten()))
+        }
+        StoreRequest::PoolRanges => {
+            StoreResponse::PoolRanges(pool_ranges(state.chain.get().chain()))
+        }
+    }
+}
+
+/// Returns the last packets between these ends that the pipe dropped.
+fn dropped(state: &NodeState, protocol: u8, ends: &[FlowEnd]) -> Vec<DroppedPacket> {
+    let now = boot_now();
+    let is_asked = |dropped: &Dropped| {
+        let FlowTuple { source, destination, .. } = &dropped.tuple;
+        let [from, to] = [source, destination].map(|end| ends.contains(&flow_end(end)));
+        dropped.tuple.protocol == protocol && if ends.len() == 1 { from || to } else { from && to }
+    };
+    let mut all: Vec<Dropped> = state
+        .pipes
+        .get()
+        .into_iter()
+        .flat_map(|pipes| &pipes.drops)
+        .flat_map(|drops| drops.last())
+        .collect();
+    all.sort_by_key(|dropped| core::cmp::Reverse(dropped.at));
+    let asked = all.into_iter().filter(is_asked).take(DROPS_MAX);
+    let told = asked.map(|Dropped { at, side, tuple, reason }| DroppedPacket {
+        ago_ms: now.since_ns(at) / 1_000_000,
+        side,
+        source: flow_end(&tuple.source),
+        destination: flow_end(&tuple.destination),
+        reason: reason.name().to_owned(),
+    });
+    told.collect()
+}
+
+/// Returns the external addresses of all pools. Consecutive addresses are one range.
+fn pool_ranges(chain: &Chain) -> Vec<PoolRange> {
+    let mut ranges: Vec<PoolRange> = Vec::new();
+    for pool in chain.pools() {
+        for address in pool.own_addresses() {
+            let next = |range: &PoolRange| {
+                range.pool == pool.nat()
+                    && u32::from_be_bytes(range.last).checked_add(1) == Some(address.to_bits())
+            };
+            match ranges.last_mut().filter(|range| next(range)) {
+                Some(range) => range.last = address.octets(),
+                None => ranges.push(PoolRange {
+                    pool: pool.nat(),
+                    first: address.octets(),
+                    last: address.octets(),
+                }),
+            }
+        }
+    }
+    ranges.truncate(POOL_RANGES_MAX);
+    ranges
+}
+
+/// Returns the store if this node is in the group of the shard.
+fn store_of(cluster: &Cluster, shard: ShardId) -> Option<Arc<Store>> {
+    let store = cluster.store()?;
+    let status = store.status(shard)?;
+    let is_in = status.voters.contains(&cluster.me) || status.learners.contains(&cluster.me);
+    is_in.then_some(store)
+}
+
+async fn store_stat(state: &NodeState, shard: ShardId) -> Option<StoreStat> {
+    let store = store_of(&state.cluster, shard)?;
+    let seen = store.inspect(shard, false).await?;
+    let table = match state.tables.get(shard) {
+        Some(view) => Some(count(view.reader.clone()).await?),
+        None => None,
+    };
+    let status = store.status(shard)?;
+    Some(StoreStat {
+        last_log: status.last_log.unwrap_or(LogIndex(0)),
+        applied: seen.applied,
+        outcomes_remembered: seen.outcomes_remembered,
+        decisions: named(seen.decisions.iter().flat_map(FlowMachineStats::named)),
+        lease_left_ms: (status.lease_until.since_ns(boot_now()) / 1_000_000) as u32,
+        is_durable: store.is_durable(),
+        disk_is_full: store.disk_is_full(shard),
+        table,
+    })
+}
+
+async fn scan(state: &NodeState, shard: ShardId, scan: TableScan) -> Option<ScanPiece> {
+    store_of(&state.cluster, shard)?;
+    let view = state.tables.get(shard)?;
+    let reader = view.reader.clone();
+    let scanned = tokio::task::spawn_blocking(move || scan.run(&reader)).await;
+    let (found, next) = scanned.ok()?;
+    let is_current = view.is_current();
+    let held = |found: nearstate_store::ScannedEntry| {
+        held_entry(shard, is_current, &found.key, found.entry)
+    };
+    Some(ScanPiece { entries: found.into_iter().map(held).collect(), next })
+}
+
+async fn held(state: &NodeState, keys: Vec<Key>) -> Vec<HeldEntry> {
+    let mut all = Vec::new();
+    for shard in state.tables.shards() {
+        let Some(view) = state.tables.get(shard) else { continue };
+        let Some(store) = store_of(&state.cluster, shard) else { continue };
+        let found = keys.iter().filter_map(|key| Some((*key, view.reader.get(key)?)));
+        let found: Vec<(Key, Entry)> = found.collect();
+        // Check the lease after the reads.
+        let is_current = view.is_current();
+        let wanted = if is_current { found.iter().map(|(key, _)| *key).collect() } else { vec![] };
+        let timers = match wanted.is_empty() {
+            true => Vec::new(),
+            false => store.entry_timers(shard, wanted).await.unwrap_or_default(),
+        };
+        for (at, (key, entry)) in found.iter().enumerate() {
+            let timer = timers.get(at).copied().flatten();
+            let timer = timer.map(|EntryTimer { ttl_s, idle_ms }| HeldTimer { ttl_s, idle_ms });
+            all.push(HeldEntry { timer, ..held_entry(shard, is_current, key, *entry) });
+        }
+    }
+    all
+}
+
+/// Returns the use of the external ports in a shard.
+pub(crate) async fn held_pools(state: &NodeState, shard: ShardId) -> Option<HeldPools> {
+    let view = state.tables.get(shard)?;
+    let usage = store_of(&state.cluster, shard)?.pool_usage(shard, HOLDERS_MAX).await?;
+    let pool = |one: PoolUse| {
+        let PoolUse { pool, blocks, blocks_held, fullest, blocks_per_holder_max, .. } = one;
+        let (live, resting) = (one.live, one.resting);
+        HeldPool { pool, blocks, blocks_held, fullest, blocks_per_holder_max, live, resting }
+    };
+    let holder = |one: HolderUse| {
+        let HolderUse { pool, holder, blocks, live, resting } = one;
+        PortHolder { pool, holder, blocks, live, resting }
+    };
+    Some(HeldPools {
+        is_current: view.is_current(),
+        pools: usage.pools.into_iter().map(pool).collect(),
+        holders: usage.holders.into_iter().map(holder).collect(),
+        holders_count: usage.holders_count,
+    })
+}
+
+async fn state_hash(state: &NodeState, shard: ShardId) -> Option<StateHash> {
+    let seen = store_of(&state.cluster, shard)?.inspect(shard, true).await?;
+    let ports = seen.pools.map(|pools| port_use(shard, pools));
+    Some(StateHash { applied: seen.applied, hash: seen.state_hash?, ports })
+}
+
+impl LocalShard {
+    /// Whether this node owns the shard. Then the values that were read before are current.
+    fn is_current(&self) -> bool {
+        boot_now() < self.lease.until()
+    }
+}
+
+fn flow_end(end: &Endpoint) -> FlowEnd {
+    FlowEnd { address: end.address.octets(), port: end.port }
+}
+
+async fn count(reader: TableReader) -> Option<TableStat> {
+    tokio::task::spawn_blocking(move || table_stat(&reader)).await.ok()
+}

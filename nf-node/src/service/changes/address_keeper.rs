@@ -1,0 +1,221 @@
+//! Carries out changes of external addresses and port forwards in a running cluster.
+//!
+//! The settings say what is to become of addresses ([`crate::config::address_plan`]). The node that
+//! owns the system shard does the rest, in this order:
+//!
+//! 1. It waits until all members process packets by the newest settings. They then know the new
+//!    addresses, whichever node an answer to one of them reaches.
+//! 2. It orders the new pools in all shards. From then on hosts get ports of new addresses, and
+//!    none of closing ones.
+//! 3. It counts the mappings of closing addresses, and looks for mappings with the port of a new
+//!    forward. When there are none left, it changes the plan: the NAT has lost the address, or the
+//!    forward is in force.
+//!
+//! Each step can be repeated, so another node can continue at any time.
+
+use super::cluster_level::ask_levels;
+use crate::config::address_plan::{AddressPlan, addresses_of};
+use crate::config::static_mapping::StaticConfig;
+use crate::nf::state_key::KeyKind;
+use crate::service::messages::refusal::Refusal;
+use crate::service::state::cluster::Cluster;
+use crate::service::state::in_force::InForce;
+use crate::service::state::node_state::NodeState;
+use core::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use core::time::Duration;
+use nearstate_placement::Map;
+use nearstate_placement::limits::{SCAN_CELLS_MAX, SCAN_ENTRIES_MAX};
+use nearstate_placement::messages::questions::{
+    Answer, ClosingMappings, PortsLeft, Question, RESERVED_PORTS_TOLD_MAX,
+};
+use nearstate_placement::system::settings::{Settings, SettingsCommand, SettingsReply};
+use nearstate_store::host::clock::boot_now;
+use nearstate_store::host::world;
+use nearstate_store::pools::port_class;
+use nearstate_store::{ShardId, TableReader, TableScan};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// Pause before the next look at members and mappings.
+const PAUSE: Duration = Duration::from_secs(1);
+/// Timeout for the answer of a shard's owner.
+const PORTS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Carries out the plan of the newest settings while this node owns the system shard. Never ends.
+pub(crate) async fn run(state: &NodeState) {
+    let mut all = state.cluster.view.follow_settings();
+    let mut in_force = 0;
+    let mut told = None;
+    loop {
+        let settings = all.borrow_and_update().clone();
+        if settings.address_plan.is_empty() {
+            if all.changed().await.is_err() {
+                return core::future::pending().await;
+            }
+            continue;
+        }
+        let reason = keep(state, &settings, &mut in_force).await.err();
+        if reason != told
+            && let Some(reason) = &reason
+        {
+            tracing::info!(%reason, "a change of external addresses is not complete yet");
+        }
+        told = reason;
+        // A changed plan is looked at once. Other changes show only in the answers of other nodes.
+        let _ = tokio::time::timeout(PAUSE, all.changed()).await;
+    }
+}
+
+/// Does the next steps. `in_force` is the version of the pools that all shards have.
+async fn keep(
+    state: &NodeState,
+    settings: &Arc<Settings>,
+    in_force: &mut u64,
+) -> Result<(), Refusal> {
+    let store = state.cluster.running_store()?;
+    if !state.cluster.owns_system_shard() {
+        *in_force = 0;
+        return Ok(());
+    }
+    let (slots, known) = (state.cluster.view.map().slots, settings.clone());
+    let plan = AddressPlan::from_text(&settings.address_plan).map_err(Refusal::for_good)?;
+    if *in_force < plan.version {
+        let members = ask_levels(state, &state.cluster.view.map()).await;
+        if let Some(late) = members.iter().find(|member| member.settings < settings.number()) {
+            let reason = format!("{} does not decide by the newest settings", late.member);
+            return Err(Refusal::for_now(reason));
+        }
+        let pools = world::compute(async move {
+            let pools = InForce::read(&known)?.parts().shard_pools(slots);
+            pools.map_err(|error| error.to_string())
+        });
+        let pools = pools.await.map_err(Refusal::for_now)?.map_err(Refusal::for_good)?;
+        if let Some(pools) = pools {
+            store.set_pools_everywhere(&pools).await.map_err(Refusal::for_now)?;
+        }
+        *in_force = plan.version;
+        tracing::info!(version = plan.version, "all shards give out ports by the new addresses");
+    }
+    if plan.closing.is_empty() && plan.waiting.is_empty() {
+        return Ok(());
+    }
+    match look_for_ended(state, &plan).await? {
+        Some(next) => replace_plan(&state.cluster, settings.number(), &next).await,
+        None => Ok(()),
+    }
+}
+
+/// Asks all shards for mappings of closing addresses and waiting forwards. Returns the next plan,
+/// if some have ended.
+async fn look_for_ended(
+    state: &NodeState,
+    plan: &AddressPlan,
+) -> Result<Option<AddressPlan>, Refusal> {
+    let map = state.cluster.view.map();
+    // A slot that moves meanwhile could be missed in both shards.
+    if !map.moves.is_empty() {
+        return Ok(None);
+    }
+    let (mut mappings, mut reserved) = (BTreeMap::new(), Vec::new());
+    for number in 1..map.shards.len() as u16 {
+        let left = ask_ports(state, &map, ShardId(number)).await?;
+        for one in left.closing {
+            *mappings.entry(one.address).or_insert(0) += one.mappings;
+        }
+        reserved.extend(left.reserved);
+    }
+    if state.cluster.view.map().epoch != map.epoch {
+        return Ok(None);
+    }
+    // An address that no shard has named is not closing there yet.
+    let is_unused = |address: Ipv4Addr| mappings.get(&address) == Some(&0);
+    Ok(plan.after_mappings_ended(is_unused, |mapping| {
+        port_of(mapping).is_none_or(|port| !reserved.contains(&port))
+    }))
+}
+
+/// Returns protocol and external endpoint of a port forward.
+fn port_of(mapping: &StaticConfig) -> Option<(u8, SocketAddrV4)> {
+    let IpAddr::V4(address) = mapping.external.address else { return None };
+    Some((mapping.protocol?.number(), SocketAddrV4::new(address, mapping.external.port?)))
+}
+
+async fn ask_ports(state: &NodeState, map: &Map, shard: ShardId) -> Result<PortsLeft, Refusal> {
+    let unknown = || Refusal::for_now(format!("the owner of {shard} does not answer"));
+    let (owner, _) = map.shard(shard).and_then(|shard| shard.owner).ok_or_else(unknown)?;
+    let left = if owner == state.cluster.me {
+        ports_left(state, shard).await
+    } else {
+        let question = Question::PortsLeft { shard: shard.0 }.encode();
+        let answer =
+            state.cluster.call(owner, question, PORTS_TIMEOUT).await.ok_or_else(unknown)?;
+        match Answer::decode(&answer) {
+            Ok(Answer::PortsLeft(left)) => Some(left),
+            _ => None,
+        }
+    };
+    left.filter(|left| left.is_owner).ok_or_else(unknown)
+}
+
+async fn replace_plan(cluster: &Cluster, after: u64, next: &AddressPlan) -> Result<(), Refusal> {
+    let command = SettingsCommand::PlanAddresses { after, address_plan: next.to_text() };
+    match cluster.command_settings(&command).await? {
+        SettingsReply::Done { version, .. } => {
+            let (closing, waiting) = (next.closing.len(), next.waiting.len());
+            tracing::info!(version, closing, waiting, "mappings of external addresses have ended");
+            Ok(())
+        }
+        // The settings have changed meanwhile. The next look uses the new ones.
+        SettingsReply::Refused(refusal) => Err(Refusal::for_now(refusal)),
+    }
+}
+
+/// Returns the ports of a shard that mappings use although no host gets them any longer. `None`
+/// if this node does not own the shard.
+pub(crate) async fn ports_left(state: &NodeState, shard: ShardId) -> Option<PortsLeft> {
+    let replica = state.tables.get(shard)?;
+    let left = state.cluster.store()?.ports_left(shard).await?;
+    let plan = AddressPlan::from_text(&state.cluster.view.settings().address_plan).ok()?;
+    // To the shards, lost addresses are closing for ever.
+    let is_closing: BTreeSet<Ipv4Addr> = addresses_of(&plan.closing).collect();
+    let mut closing = BTreeMap::new();
+    for one in left.closing.iter().filter(|one| is_closing.contains(&one.address)) {
+        *closing.entry(one.address).or_insert(0) += one.live;
+    }
+    let reader = replica.reader.clone();
+    let counted = world::compute(async move {
+        if !closing.is_empty() {
+            count_by_address(&reader, &mut closing);
+        }
+        closing
+    });
+    let closing = counted.await.ok()?.into_iter();
+    let waiting = plan.waiting.iter().filter_map(port_of);
+    let is_in_use = |(protocol, end): &(u8, SocketAddrV4)| {
+        let ([a, b, c, d], [high, low]) = (end.ip().octets(), end.port().to_be_bytes());
+        port_class(*protocol)
+            .is_some_and(|class| left.reserved.contains(&(class, [a, b, c, d, high, low])))
+    };
+    // Check the lease after the reads.
+    (boot_now() < replica.lease.until()).then(|| PortsLeft {
+        is_owner: true,
+        closing: closing.map(|(address, mappings)| ClosingMappings { address, mappings }).collect(),
+        reserved: waiting.filter(is_in_use).take(RESERVED_PORTS_TOLD_MAX).collect(),
+    })
+}
+
+/// Adds the mappings of protocols without ports.
+fn count_by_address(reader: &TableReader, closing: &mut BTreeMap<Ipv4Addr, u64>) {
+    let mut next = Some(0);
+    while let Some(from) = next {
+        let (entries_max, cells_max) = (SCAN_ENTRIES_MAX, SCAN_CELLS_MAX);
+        let (found, after) = TableScan { from, entries_max, cells_max, slot: None }.run(reader);
+        let by_address = found.iter().filter(|one| KeyKind::of(&one.key) == Some(KeyKind::Balance));
+        for external in by_address.filter_map(|one| one.key.ends().1.ipv4()) {
+            if let Some(mappings) = closing.get_mut(&external) {
+                *mappings += 1;
+            }
+        }
+        next = after;
+    }
+}

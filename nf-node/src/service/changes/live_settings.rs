@@ -1,0 +1,161 @@
+//! Applies new versions of the cluster's settings to the running pipes.
+//!
+//! **Invariant:** The pipes get a new chain only after it is complete. If a version cannot be used
+//! on this node, the old chain stays, and packets that need the new one wait. Test:
+//! `a_version_that_a_node_cannot_use_gives_no_chain`.
+
+use crate::chain::Chain;
+use crate::config::chain::ChainConfig;
+use crate::config::settings_change::keeps_decisions;
+use crate::pipe::{ChainUpdates, SteeredChain};
+use crate::service::join::durable_files::NodeDirectory;
+use crate::service::join::identify::Identity;
+use crate::service::join::last_known_file::StateFile;
+use crate::service::state::error::NodeError;
+use crate::service::state::in_force::InForce;
+use crate::service::state::node_state::{CurrentChain, NodeState};
+use nearstate_placement::system::settings::Settings;
+use nearstate_store::Doorbell;
+use nearstate_store::host::world;
+use std::sync::Arc;
+
+/// The way to give a pipe a new chain, and the bell that wakes it.
+type WayToPipe = (Arc<ChainUpdates<SteeredChain>>, Arc<Doorbell>);
+
+/// Follows the settings for the pipes of a node.
+pub struct LiveSettings {
+    pipes: Vec<WayToPipe>,
+    /// The configuration of their present chain.
+    config: ChainConfig,
+    /// Directory of a durable node, which needs the settings at its next start.
+    disk: Option<NodeDirectory>,
+    /// Gets the newest document for the operator.
+    state: Option<StateFile>,
+}
+
+impl LiveSettings {
+    /// Prepares to follow the settings for these pipes. `config` is the configuration of their
+    /// present chain.
+    #[must_use]
+    pub fn new(pipes: Vec<WayToPipe>, config: ChainConfig, identity: &Identity) -> Self {
+        let state = identity.known.as_ref().map(|known| known.0.clone());
+        Self { pipes, config, disk: identity.disk.clone(), state }
+    }
+
+    /// Gives the pipes each new version. Never ends.
+    pub(crate) async fn follow_in(&mut self, node: &NodeState) {
+        let mut all = node.cluster.view.follow_settings();
+        loop {
+            let settings = all.borrow_and_update().clone();
+            if let (Some(disk), Some(_)) = (&self.disk, settings.first())
+                && let Err(error) = disk.save_cluster_settings(&settings)
+            {
+                tracing::error!("the settings cannot be saved for the next start: {error}");
+            }
+            let known = node.chain.get();
+            if settings.number() > known.version() {
+                self.state.iter().for_each(|state| state.save_document(&settings));
+                self.load(&known, settings, &node.chain).await;
+            }
+            if all.changed().await.is_err() {
+                return core::future::pending().await;
+            }
+        }
+    }
+
+    async fn load(
+        &mut self,
+        known: &SteeredChain,
+        settings: Arc<Settings>,
+        current: &CurrentChain,
+    ) {
+        let (version, slots) = (settings.number(), known.chain().slots());
+        let seed = known.steering().seed();
+        let made = world::compute(async move { make_chain(&settings, slots) }).await;
+        let made = made.map_err(|error| error.to_string()).and_then(|made| made);
+        let (config, chain) = match made {
+            Ok(made) => made,
+            Err(error) => {
+                tracing::error!(
+                    version,
+                    "the cluster's settings cannot be used on this node: {error}"
+                );
+                return;
+            }
+        };
+        let steered = SteeredChain::new(Arc::new(chain), seed).with_version(version);
+        for (updates, bell) in &self.pipes {
+            updates.put(steered.clone(), keeps_decisions(&self.config, &config));
+            // An idle pipe sleeps.
+            bell.ring();
+        }
+        for (updates, _) in &self.pipes {
+            updates.taken().await;
+        }
+        self.config = config;
+        current.set(steered);
+        tracing::info!(version, "new settings decide on packets");
+    }
+}
+
+/// Returns the chain with which a pipe starts, and its configuration: that of the newest settings
+/// that the node knows. `first` is the chain with which the cluster was formed.
+///
+/// # Errors
+/// If this node cannot use the settings.
+pub(crate) fn first_stages(
+    node: &NodeState,
+    first: Arc<Chain>,
+    config: &ChainConfig,
+    steer_seed: u32,
+) -> Result<(SteeredChain, ChainConfig), NodeError> {
+    let settings = node.cluster.view.settings();
+    let (chain, used, version) = match settings.number() {
+        0 | 1 => (first, config.clone(), 1),
+        version => {
+            let (used, chain) =
+                make_chain(&settings, first.slots()).map_err(NodeError::Settings)?;
+            (Arc::new(chain), used, version)
+        }
+    };
+    let stages = SteeredChain::new(chain, steer_seed).with_version(version);
+    node.chain.set(stages.clone());
+    Ok((stages, used))
+}
+
+/// Creates the chain of the settings in force.
+fn make_chain(settings: &Settings, slots: u32) -> Result<(ChainConfig, Chain), String> {
+    let in_force = InForce::read(settings)?;
+    let chain = in_force.parts().chain(slots).map_err(|error| error.to_string())?;
+    Ok((in_force.plan.without_waiting(&in_force.newest), chain))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use nearstate_placement::system::settings::SettingsVersion;
+
+    const FIRST: &str = "[chain]\nfunctions = [\"firewall\"]\n[chain.firewall]\nrules = []\n";
+
+    fn settings(newest: &str) -> Settings {
+        let versions = [FIRST, newest].into_iter().zip(1..);
+        let version = |(document, number): (&str, u64)| SettingsVersion {
+            number,
+            document: document.to_owned(),
+            ..SettingsVersion::default()
+        };
+        Settings { level: 1, versions: versions.map(version).collect(), ..Settings::default() }
+    }
+
+    #[test]
+    fn a_version_that_a_node_cannot_use_gives_no_chain() {
+        let changed = FIRST.replace("[]", "[\"deny in any\"]");
+        let (config, _) = make_chain(&settings(&changed), 16).unwrap();
+        assert_eq!(config.firewall.unwrap().rules, ["deny in any"]);
+        // A key and a rule of a later release.
+        for (from, to) in [("rules", "zones"), ("[]", "[\"limit in any\"]")] {
+            let later = make_chain(&settings(&FIRST.replace(from, to)), 16);
+            assert!(later.is_err(), "{to}");
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! Checks a new document of settings, and applies it to a running cluster.
+
+use crate::config::address_plan::AddressPlan;
+use crate::config::cluster_document::ClusterDocument;
+use crate::config::settings_change;
+use crate::service::messages::refusal::Refusal;
+use crate::service::state::cluster::Cluster;
+use crate::service::state::in_force::InForce;
+use nearstate_placement::messages::questions::{Answer, SettingsChange};
+use nearstate_placement::packed_text::packed_bytes;
+use nearstate_placement::system::settings::{
+    PACKED_DOCUMENT_BYTES_MAX, Settings, SettingsCommand, SettingsRefusal, SettingsReply,
+};
+use nearstate_store::host::clock::wall_ms;
+use nearstate_store::host::world;
+use std::sync::Arc;
+
+/// Times that a change is applied again because the number of the version has changed.
+const APPLIES_MAX: usize = 5;
+/// Longest wait until this node knows that number, in milliseconds.
+const NEWER_WAIT_MS: u32 = 1_000;
+
+/// Why one try of a change has failed.
+enum Failure {
+    /// The system shard's settings do not allow it.
+    Settings(SettingsRefusal),
+    Other(Refusal),
+}
+
+impl From<Refusal> for Failure {
+    fn from(refusal: Refusal) -> Self {
+        Self::Other(refusal)
+    }
+}
+
+/// Checks a change of the settings, and applies it unless it is only a trial.
+pub(crate) async fn apply(
+    cluster: &Cluster,
+    mut change: SettingsChange,
+) -> Result<Answer, Refusal> {
+    if change.after == 0 {
+        change.after = cluster.view.settings().number();
+    }
+    for _ in 0..APPLIES_MAX {
+        let settings = cluster.view.settings();
+        match try_change(cluster, &change, &settings).await {
+            // The version may only have got another number, because a NAT has lost an address.
+            Err(Failure::Settings(SettingsRefusal::Changed(_)))
+                if settings.is_in_force(change.after) =>
+            {
+                let _ = cluster.view.newer_settings(settings.mark(), NEWER_WAIT_MS).await;
+            }
+            Err(Failure::Settings(refusal)) => return Err(Refusal::for_good(refusal)),
+            Err(Failure::Other(refusal)) => return Err(refusal),
+            Ok(answer) => return Ok(answer),
+        }
+    }
+    Err(Refusal::for_now("the settings keep changing; try again"))
+}
+
+async fn try_change(
+    cluster: &Cluster,
+    change: &SettingsChange,
+    settings: &Arc<Settings>,
+) -> Result<Answer, Failure> {
+    let newest = settings.newest().ok_or(Failure::Settings(SettingsRefusal::NoSettings))?;
+    let after = newest.number;
+    if change.document == newest.document {
+        return Ok(Answer::Change { version: after, effects: Vec::new() });
+    }
+    if !settings.is_in_force(change.after) {
+        return Err(Failure::Settings(SettingsRefusal::Changed(after)));
+    }
+    let slots = cluster.view.map().slots;
+    let known = settings.clone();
+    let document = change.document.clone();
+    let checked = world::compute(async move { check_document(&known, &document, slots) });
+    let (effects, plan) = checked.await.map_err(Refusal::for_now)??;
+    let address_plan = plan.to_text();
+    let packed = packed_bytes(&change.document) + packed_bytes(&address_plan);
+    if packed > PACKED_DOCUMENT_BYTES_MAX {
+        return Err(Failure::Other(Refusal::for_good(format!(
+            "the document takes {packed} bytes when it is compressed, more than the limit of \
+             {PACKED_DOCUMENT_BYTES_MAX}"
+        ))));
+    }
+    if change.is_trial {
+        return Ok(Answer::Change { version: after, effects });
+    }
+    let SettingsChange { note, document, .. } = change.clone();
+    let applied_s = wall_ms() / 1000;
+    let command = SettingsCommand::Apply { after, applied_s, note, document, address_plan };
+    match cluster.command_settings(&command).await? {
+        SettingsReply::Done { version, .. } => Ok(Answer::Change { version, effects }),
+        SettingsReply::Refused(refusal) => Err(Failure::Settings(refusal)),
+    }
+}
+
+/// Checks a new document against the settings in force. Returns the effects of the change, and the
+/// new plan for external addresses.
+fn check_document(
+    settings: &Settings,
+    document: &str,
+    slots: u32,
+) -> Result<(Vec<String>, AddressPlan), Refusal> {
+    let InForce { first, newest: old, plan, formed_capacity } =
+        InForce::read(settings).map_err(Refusal::for_good)?;
+    let new = ClusterDocument::parse_after(document, &first).map_err(Refusal::for_good)?;
+    let effects = settings_change::effects(&old, &new).map_err(Refusal::for_good)?;
+    let number = settings.number() + 1;
+    let plan = plan.next(&first, (&old, &new), number).map_err(Refusal::for_good)?;
+    let next = InForce { first, newest: new, plan, formed_capacity };
+    next.parts().chain(slots).map_err(Refusal::for_good)?;
+    Ok((effects, next.plan))
+}

@@ -1,0 +1,165 @@
+//! Forms a cluster that starts with the state of a backup.
+//!
+//! The founder checks the whole backup before it forms anything. The new cluster may have other
+//! nodes, other addresses and another number of shards. It continues with all versions of the
+//! settings, because entries of flows refer to their numbers.
+//!
+//! **Invariant:** A cluster has all of the backup or is not formed. The founder saves its identity
+//! after each shard has its state. If its process ends before that, the next start finds no
+//! identity and sets the files aside. Test: `a_new_cluster_continues_with_the_flows_of_a_backup`.
+
+use super::first_settings::with_first_chain;
+use super::identify::{ClusterShape, Identity};
+use super::previous_process::PreviousLife;
+use crate::chain::Chain;
+use crate::config::address_plan::AddressPlan;
+use crate::config::node::{NodeConfig, Start};
+use crate::config::shared_settings::SharedSettings;
+use crate::service::state::error::{NodeError, RestoreError};
+use crate::service::state::in_force::InForce;
+use crate::service::state::replicas;
+use nearstate_placement::messages::backup_file::{BackupFacts, BackupFileError, BackupReader};
+use nearstate_placement::system::SystemMachine;
+use nearstate_placement::system::settings::Settings;
+use nearstate_store::flow::first_state::FirstState;
+use nearstate_store::host::clock::wall_ms;
+use nearstate_store::server::driver::Store;
+use nearstate_store::{PoolSpec, ShardId, SlotId};
+use std::fs::File;
+use std::path::{Path, PathBuf};
+
+/// A backup that fits the configuration of this node.
+pub(crate) struct Backup {
+    path: PathBuf,
+    file: BackupReader<File>,
+    shape: ClusterShape,
+    pools: Vec<PoolSpec>,
+    /// The largest number of entries in a shard.
+    capacity: u32,
+}
+
+/// Opens the backup that the configuration names, if any, and checks all of it.
+///
+/// # Errors
+/// If the backup is damaged, or belongs to a cluster with other settings.
+pub(crate) fn open(config: &NodeConfig) -> Result<Option<Backup>, NodeError> {
+    let Some(path) = &config.restore else { return Ok(None) };
+    let Start::Form { slots, shards, .. } = config.start else {
+        return Err(RestoreError::Joins.into());
+    };
+    let file = File::open(path).map_err(BackupFileError::from).and_then(BackupReader::open);
+    let file = file.map_err(|source| unusable(path, source))?;
+    let facts = file.facts();
+    if facts.slots != slots {
+        return Err(RestoreError::Slots { were: facts.slots, are: slots }.into());
+    }
+    let first = with_first_chain(config, &facts.settings)?;
+    if let Some(keys) = differences(config, &first, facts)? {
+        return Err(RestoreError::Settings(keys).into());
+    }
+    let pools = Chain::new(&first.chain, slots)?.pools().to_vec();
+    let shape = ClusterShape { slots, shards };
+    let (path, capacity) = (path.clone(), config.table_capacity);
+    let mut backup = Backup { path, file, shape, pools, capacity };
+    for shard in (1..=shards).map(ShardId) {
+        backup.first_state(shard)?;
+    }
+    Ok(Some(backup))
+}
+
+/// Names the settings with other values than the cluster of the backup had. `first` has the chain
+/// with which that cluster was formed.
+fn differences(
+    config: &NodeConfig,
+    first: &NodeConfig,
+    facts: &BackupFacts,
+) -> Result<Option<String>, NodeError> {
+    let theirs = SharedSettings::from_pairs(facts.first_values.clone().into_iter().collect());
+    let formed = SharedSettings::of(first).of_flows().differences(&theirs);
+    if formed.is_some() || facts.settings.newest().is_none() {
+        return Ok(formed);
+    }
+    let chain = InForce::read(&facts.settings).map_err(NodeError::Settings)?.newest;
+    let newest = NodeConfig { chain, ..config.clone() };
+    Ok(SharedSettings::of(config).differences(&SharedSettings::of(&newest)))
+}
+
+/// Returns the settings of the cluster that the node is about to form, join or return to.
+pub(crate) fn settings_of(backup: Option<&Backup>, previous: &PreviousLife) -> Settings {
+    backup.map_or_else(|| previous.settings.clone(), Backup::settings)
+}
+
+/// Forms the groups of the shards with their parts of the backup.
+///
+/// # Errors
+/// If the backup cannot be read any more, or the store cannot take it.
+pub(crate) async fn install(
+    backup: Option<Backup>,
+    store: &Store,
+    identity: &Identity,
+) -> Result<(), NodeError> {
+    let Some(mut backup) = backup else { return Ok(()) };
+    let settings = backup.settings();
+    if settings.first().is_some() {
+        identity.disk.iter().try_for_each(|disk| disk.save_cluster_settings(&settings))?;
+        form(store, ShardId::SYSTEM, SystemMachine::unformed_with(settings)).await?;
+    }
+    for shard in (1..=backup.shape.shards).map(ShardId) {
+        let read = tokio::task::spawn_blocking(move || {
+            let state = backup.first_state(shard);
+            (backup, state)
+        });
+        let (same, state) = read.await.expect("reading a backup does not panic");
+        backup = same;
+        form(store, shard, state?).await?;
+    }
+    let entries: u64 = backup.file.facts().shards.iter().map(|shard| shard.entries).sum();
+    tracing::info!(entries, backup = %backup.path.display(), "starts with the state of a backup");
+    Ok(())
+}
+
+async fn form(store: &Store, shard: ShardId, state: Vec<u8>) -> Result<(), RestoreError> {
+    let formed = store.initialize_from(shard, state).await;
+    formed.map_err(|reason| RestoreError::NotTaken { shard, reason })
+}
+
+impl Backup {
+    /// Returns the settings of the new cluster. Its shards may have as many entries as this node
+    /// has room for.
+    fn settings(&self) -> Settings {
+        let mut settings = self.file.facts().settings.clone();
+        settings.table_capacity = self.capacity;
+        // A plan that this release cannot read was refused when the backup was opened.
+        if let Ok(plan) = AddressPlan::from_text(&settings.address_plan) {
+            let plan = AddressPlan { formed_shards: 0, wanted_shards: 0, timing: None, ..plan };
+            settings.address_plan = plan.to_text();
+        }
+        settings
+    }
+
+    /// Collects the state of a new shard. A shard of the old cluster may have had other slots.
+    fn first_state(&mut self, shard: ShardId) -> Result<Vec<u8>, RestoreError> {
+        let slots = replicas::first_slots(self.shape, shard);
+        let unusable_state = |path: &Path, source| {
+            let path = path.to_owned();
+            RestoreError::State { path, source }
+        };
+        let mut state = FirstState::new(slots.clone(), self.capacity, &self.pools, wall_ms());
+        for place in 0..self.file.facts().shards.len() {
+            let theirs = &self.file.facts().shards[place].slots;
+            if theirs.iter().any(|slot| slots.contains(SlotId(*slot))) {
+                let copy = self.file.state(place).map_err(|source| unusable(&self.path, source))?;
+                state.add(&copy).map_err(|source| unusable_state(&self.path, source))?;
+            }
+        }
+        let (entries, capacity) = (state.entries(), self.capacity);
+        if entries > u64::from(capacity) {
+            return Err(RestoreError::TooLarge { shard, entries, capacity });
+        }
+        state.finish().map_err(|source| unusable_state(&self.path, source))
+    }
+}
+
+fn unusable(path: &Path, source: BackupFileError) -> RestoreError {
+    RestoreError::File { path: path.to_owned(), source }
+}

@@ -1,0 +1,48 @@
+//! Decides from the members in each map when this node's router must announce its addresses.
+
+use nearstate_placement::Map;
+use nearstate_store::NodeId;
+use std::collections::BTreeSet;
+
+/// The members that were alive in the last map.
+#[derive(Debug, Default)]
+pub(crate) struct DepartedNodes(BTreeSet<NodeId>);
+
+impl DepartedNodes {
+    /// Records a map. Returns whether this node's router must announce its addresses: a member is
+    /// gone since the last map, or this node is the only member in the first map.
+    pub(crate) fn update(&mut self, map: &Map) -> bool {
+        let alive = map.alive().map(|member| member.id).collect();
+        let before = core::mem::replace(&mut self.0, alive);
+        let begins_alone = before.is_empty() && self.0.len() == 1;
+        begins_alone || !before.is_subset(&self.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use nearstate_placement::{Member, MemberState};
+
+    fn map(alive: &[u64]) -> Map {
+        let member = |id: &u64| Member {
+            id: NodeId(*id),
+            name: format!("n{id}"),
+            address: ([127, 0, 0, 1], 7000).into(),
+            ports: vec!["eth0".to_owned()],
+            state: MemberState::Alive,
+        };
+        Map { members: alive.iter().map(member).collect(), ..Map::unformed() }
+    }
+
+    #[test]
+    fn a_router_announces_itself_if_it_starts_alone_or_a_member_is_gone() {
+        let mut first = DepartedNodes::default();
+        for (alive, expected) in
+            [(&[1][..], true), (&[1], false), (&[1, 2], false), (&[1], true), (&[1], false)]
+        {
+            assert_eq!(first.update(&map(alive)), expected, "{alive:?}");
+        }
+        assert!(!DepartedNodes::default().update(&map(&[1, 2])), "the other one has the address");
+    }
+}

@@ -1,0 +1,11 @@
+//! Which nodes belong to the cluster, and which of them live: a node joins, leaves, is lost or cut
+//! off, returns with older files, or meets another cluster.
+
+pub(crate) mod admission;
+pub(crate) mod departed_nodes;
+pub(crate) mod isolation;
+pub(crate) mod leaderless_shards;
+pub(crate) mod leaving;
+pub(crate) mod lost_members;
+pub(crate) mod other_cluster;
+pub(crate) mod outdated_files;

@@ -1,0 +1,183 @@
+//! Decodes every control message into one enum. The first byte tells the encodings apart.
+//!
+//! | first byte | message |
+//! |---|---|
+//! | `{` | JSON text: a [`BackupRequest`] or a [`Question`] |
+//! | [`FILE_STATE_BYTE`] | the state of a durable node's files |
+//! | [`dry_run::DRY_RUN_BYTE`] | a dry run of a transaction |
+//! | [`API_VERSION`](nearstate_placement::messages::api::API_VERSION) | a [`Request`] |
+//!
+//! **Invariant:** A message that cannot be read is refused in a form that its sender reads. Test:
+//! `an_unreadable_message_is_refused_in_the_form_of_its_sender`.
+
+use super::dry_run;
+use super::refusal::{Refusal, RefusalForm};
+use super::witness_records::{FILE_STATE_BYTE, FileState};
+use nearstate_placement::Map;
+use nearstate_placement::messages::api::Request;
+use nearstate_placement::messages::backup::BackupRequest;
+use nearstate_placement::messages::questions::{self, Question};
+use nearstate_store::{NodeId, ShardId, Transaction};
+
+/// Why a report of files is refused.
+pub(crate) const NO_WITNESS: &str = "only durable nodes report their files to each other";
+
+/// The sender of a control message, as the handshake of its connection has established it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Caller {
+    /// A command, a steerer, or a node without an id.
+    Client,
+    /// Another member of the cluster.
+    Node(NodeId),
+}
+
+impl Caller {
+    /// Returns the caller's id if it is a member.
+    pub(crate) const fn node(self) -> Option<NodeId> {
+        match self {
+            Self::Client => None,
+            Self::Node(node) => Some(node),
+        }
+    }
+
+    /// Names the caller for the log.
+    pub(crate) fn label(self, map: &Map) -> String {
+        self.node().map_or_else(|| "a client".to_owned(), |node| map.label(node))
+    }
+}
+
+impl From<Option<NodeId>> for Caller {
+    fn from(node: Option<NodeId>) -> Self {
+        node.map_or(Self::Client, Self::Node)
+    }
+}
+
+/// A control message to a node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum ControlMessage {
+    /// A request of release 0.1.0.
+    Request(Request),
+    /// A question about the node or its cluster, or a change of the cluster.
+    Question(Question),
+    /// A request of a backup.
+    Backup(BackupRequest),
+    /// A durable node reports what its files hold.
+    FileState(FileState),
+    /// A trace asks what would become of a transaction.
+    DryRun { shard: ShardId, transaction: Box<Transaction> },
+}
+
+/// A message that this node cannot read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Unreadable {
+    pub(crate) refusal: Refusal,
+    pub(crate) form: RefusalForm,
+}
+
+impl ControlMessage {
+    /// Decodes a message for a node that knows the levels up to `level`. Level 0 has no JSON text.
+    pub(crate) fn decode(message: &[u8], level: u32) -> Result<Self, Unreadable> {
+        let unreadable =
+            |reason: String, form| Unreadable { refusal: Refusal::for_good(reason), form };
+        if level > 0 && questions::is_text(message) {
+            if let Ok(request) = BackupRequest::decode(message) {
+                return Ok(Self::Backup(request));
+            }
+            return Question::decode(message).map(Self::Question).map_err(|error| {
+                let reason = format!("this release cannot answer the question: {error}");
+                unreadable(reason, RefusalForm::Text)
+            });
+        }
+        if message.first() == Some(&FILE_STATE_BYTE) {
+            let state = FileState::of_question(message).map(Self::FileState);
+            return state.ok_or_else(|| unreadable(NO_WITNESS.to_owned(), RefusalForm::Archive));
+        }
+        if let Some((shard, transaction)) = dry_run::read_question(message) {
+            return Ok(Self::DryRun { shard, transaction: Box::new(transaction) });
+        }
+        Request::decode(message).map(Self::Request).map_err(|error| {
+            unreadable(format!("the request cannot be read: {error}"), RefusalForm::Archive)
+        })
+    }
+
+    /// Returns the form in which the sender expects a refusal.
+    pub(crate) const fn refusal_form(&self) -> RefusalForm {
+        match self {
+            Self::Question(_) => RefusalForm::Text,
+            Self::Backup(_) => RefusalForm::Backup,
+            Self::Request(_) | Self::FileState(_) | Self::DryRun { .. } => RefusalForm::Archive,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use nearstate_placement::system::settings::LEVEL;
+    use nearstate_store::{Key, TransactionId, Write};
+
+    fn transaction() -> Transaction {
+        Transaction {
+            id: TransactionId { client: 3, serial: 1 },
+            writes: [Write::Delete(Key([1; 5]))].into_iter().collect(),
+            ..Transaction::default()
+        }
+    }
+
+    #[test]
+    fn each_kind_of_message_is_decoded_and_has_its_form_of_refusal() {
+        let (shard, files) = (ShardId(2), FileState::default());
+        for (bytes, expected, form) in [
+            (
+                Request::Shard(shard).encode(),
+                ControlMessage::Request(Request::Shard(shard)),
+                RefusalForm::Archive,
+            ),
+            (
+                br#"{"set-shards":{"wanted":4,"of-a-later-release":1}}"#.to_vec(),
+                ControlMessage::Question(Question::SetShards { wanted: 4 }),
+                RefusalForm::Text,
+            ),
+            (
+                br#"{"copy-shard":{"shard":2}}"#.to_vec(),
+                ControlMessage::Backup(BackupRequest::CopyShard { shard: 2 }),
+                RefusalForm::Backup,
+            ),
+            (
+                [&[0xa7, 1][..], &[0; 14]].concat(),
+                ControlMessage::FileState(files),
+                RefusalForm::Archive,
+            ),
+            (
+                dry_run::question(shard, transaction()),
+                ControlMessage::DryRun { shard, transaction: Box::new(transaction()) },
+                RefusalForm::Archive,
+            ),
+        ] {
+            assert_eq!(ControlMessage::decode(&bytes, LEVEL).as_ref(), Ok(&expected));
+            assert_eq!(expected.refusal_form(), form, "{expected:?}");
+            let cut = ControlMessage::decode(&bytes[..bytes.len() - 1], LEVEL);
+            assert!(cut.is_err(), "{expected:?} without its last byte");
+        }
+    }
+
+    #[test]
+    fn an_unreadable_message_is_refused_in_the_form_of_its_sender() {
+        const NO_REQUEST: &str = "the request cannot be read: ";
+        const NO_QUESTION: &str = "this release cannot answer the question: ";
+        for (bytes, level, form, begins) in [
+            (&b""[..], LEVEL, RefusalForm::Archive, NO_REQUEST),
+            (&[0xff, 1], LEVEL, RefusalForm::Archive, NO_REQUEST),
+            (&[0xa7, 2], LEVEL, RefusalForm::Archive, NO_WITNESS),
+            (&[0xa8, 2], LEVEL, RefusalForm::Archive, NO_REQUEST),
+            (br#"{"of-a-later-release":{}}"#, LEVEL, RefusalForm::Text, NO_QUESTION),
+            (br#"{"copy-shard":{}}"#, LEVEL, RefusalForm::Text, NO_QUESTION),
+            (br#"{"levels":{}}"#, 0, RefusalForm::Archive, NO_REQUEST),
+        ] {
+            let unreadable = ControlMessage::decode(bytes, level).unwrap_err();
+            let reason = unreadable.refusal.to_string();
+            assert!(reason.starts_with(begins), "{bytes:?}: {reason}");
+            assert_eq!(unreadable, Unreadable { refusal: Refusal::for_good(reason), form });
+        }
+    }
+}

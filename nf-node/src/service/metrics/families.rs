@@ -1,0 +1,102 @@
+//! Defines all metrics: name, kind, labels and help.
+//!
+//! Names follow the rules of Prometheus: counters end in `_total`, and units are in names. Released
+//! names and labels never change.
+
+/// The type of a metric in Prometheus.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    Counter,
+    Gauge,
+    Histogram,
+}
+
+/// Describes a metric.
+pub(super) struct Definition {
+    pub(super) name: &'static str,
+    pub(super) kind: Kind,
+    pub(super) labels: &'static [&'static str],
+    pub(super) help: &'static str,
+}
+
+macro_rules! families {
+    ($($(#[doc = $help:literal])+ $family:ident: $kind:ident $name:literal $labels:tt,)*) => {
+        /// A metric, with all values of its labels.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub(super) enum Family { $($(#[doc = $help])+ $family,)* }
+
+        impl Family {
+            pub(super) const ALL: &[Self] = &[$(Self::$family,)*];
+
+            pub(super) const fn definition(self) -> Definition {
+                match self {
+                    $(Self::$family => Definition {
+                        name: $name,
+                        kind: Kind::$kind,
+                        labels: &$labels,
+                        help: concat!($($help),+).trim_ascii(),
+                    },)*
+                }
+            }
+        }
+    };
+}
+
+families! {
+    /// Packets that the node has received (in) and sent (out).
+    Packets: Counter "nearstate_packets_total" ["direction"],
+    /// Bytes that the node has received (in) and sent (out).
+    Bytes: Counter "nearstate_bytes_total" ["direction"],
+    /// Packets that the node has dropped, by reason.
+    DroppedPackets: Counter "nearstate_dropped_packets_total" ["reason"],
+    /// Packets that each packet thread has received (in), sent (out), dropped, and lost at its
+    /// port, if there are several.
+    PipePackets: Counter "nearstate_pipe_packets_total" ["pipe", "outcome"],
+    /// Reads of flow state, by the way they were answered. Local reads are packets that arrived at
+    /// the owner of their state.
+    StateReads: Counter "nearstate_state_reads_total" ["way"],
+    /// Times that reads from another node began to go over TCP although this node uses RDMA, by
+    /// reason.
+    RdmaFallbacks: Counter "nearstate_rdma_fallbacks_total" ["reason"],
+    /// Other events that the node counts, as in `nearstate status`. `shortcuts` are packets on the
+    /// fast path, and `questions` are PCP requests.
+    Events: Counter "nearstate_events_total" ["event"],
+    /// Interfaces that are down, packet threads without a queue or a processor, the most packets
+    /// ever parked, and whether the node's files are an older copy.
+    Conditions: Gauge "nearstate_conditions" ["condition"],
+    /// Time from a packet's request for a change of state to its outcome.
+    CommitDuration: Histogram "nearstate_commit_duration_seconds" [],
+    /// Whether this node owns the shard.
+    ShardOwned: Gauge "nearstate_shard_owned" ["shard"],
+    /// Whether this node knows a leader of the shard.
+    ShardHasLeader: Gauge "nearstate_shard_has_leader" ["shard"],
+    /// Voting replicas of the shard, as this node knows them.
+    ShardVoters: Gauge "nearstate_shard_voters" ["shard"],
+    /// Entries in the shard's table.
+    ShardEntries: Gauge "nearstate_shard_entries" ["shard"],
+    /// Largest number of entries in the shard's table.
+    ShardCapacity: Gauge "nearstate_shard_capacity_entries" ["shard"],
+    /// Log entries that a replica of a shard led by this node has not confirmed.
+    ReplicaLag: Gauge "nearstate_replica_lag_entries" ["shard", "node"],
+    /// Members of the cluster, by state: alive, suspected or leaving.
+    Members: Gauge "nearstate_members" ["state"],
+    /// Replicas that each shard should have.
+    ReplicasWanted: Gauge "nearstate_replicas_wanted" [],
+    /// Version of the cluster's map that this node knows.
+    MapVersion: Gauge "nearstate_map_version" [],
+    /// Level of the cluster, which rises when an upgrade is confirmed.
+    Level: Gauge "nearstate_level" [],
+    /// Version of the cluster's settings: the newest one that this node knows (newest), and the one
+    /// that decides on its packets (used).
+    SettingsVersion: Gauge "nearstate_settings_version" ["which"],
+    /// Whether another cluster with the same name runs.
+    OtherCluster: Gauge "nearstate_other_cluster" [],
+    /// Time since the process started.
+    Uptime: Gauge "nearstate_uptime_seconds" [],
+    /// Blocks of external ports in the shards that this node owns.
+    PortBlocks: Gauge "nearstate_port_blocks" ["pool", "shard"],
+    /// Blocks of external ports that hosts have, in the shards that this node owns.
+    PortBlocksUsed: Gauge "nearstate_port_blocks_used" ["pool", "shard"],
+    /// External ports in use, by protocol: tcp, udp or icmp.
+    PortsUsed: Gauge "nearstate_ports_used" ["pool", "shard", "protocol"],
+}

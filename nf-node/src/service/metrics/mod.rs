@@ -1,0 +1,13 @@
+//! The metrics of a node in the text format of Prometheus, and their server.
+//!
+//! Every scrape builds them anew from the counts that the node has anyway, so nothing is counted
+//! twice. `families` defines all metrics, and docs/metrics.md lists them.
+
+mod families;
+#[cfg(test)]
+mod manual_test;
+mod scrape;
+mod server;
+
+pub(crate) use scrape::Sources;
+pub(crate) use server::serve;

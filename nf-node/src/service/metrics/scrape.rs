@@ -1,0 +1,310 @@
+//! Reads the values of all metrics, and writes them as text.
+
+use super::families::{Definition, Family, Kind};
+use crate::commit_times::{self, BOUNDS_NS, Cumulative};
+use crate::counters::{CountKind, Event};
+use crate::service::answers::counts::{NodeCounts, PIPE_COUNTS};
+use crate::service::answers::{status, store_answers};
+use crate::service::members::other_cluster::OtherCluster;
+use crate::service::members::outdated_files::Witnesses;
+use crate::service::state::node_state::NodeState;
+use core::fmt::Display;
+use nearstate_placement::messages::api::{ShardRole, ShardStatus};
+use nearstate_placement::messages::store_api::HeldPool;
+use nearstate_placement::{Map, MemberState};
+use nearstate_store::ShardId;
+use nearstate_store::host::clock::boot_now;
+use prometheus::core::{Collector, Desc};
+use prometheus::proto::{Bucket, Histogram, Metric, MetricFamily, MetricType};
+use prometheus::{IntCounterVec, IntGaugeVec, Opts, Registry, TextEncoder};
+
+/// The parts of a node that its metrics come from.
+#[derive(Clone, Copy)]
+pub(crate) struct Sources<'a> {
+    pub(crate) state: &'a NodeState,
+    pub(crate) other_cluster: &'a OtherCluster,
+    pub(crate) witnesses: Option<&'a Witnesses>,
+}
+
+impl Sources<'_> {
+    /// Reads the present values.
+    pub(super) async fn scrape(self) -> Scrape {
+        let Self { state, other_cluster, witnesses } = self;
+        let now = boot_now();
+        let mut scrape = Scrape::default();
+        scrape.add_counts(&NodeCounts::read(state, witnesses));
+        for shard in status::of_shards(state, now) {
+            scrape.add_shard(&shard);
+            if shard.role == ShardRole::Owner
+                && let Some(held) = store_answers::held_pools(state, shard.shard).await
+                && held.is_current
+            {
+                held.pools.iter().for_each(|pool| scrape.add_pool(shard.shard, pool));
+            }
+        }
+        scrape.add_map(&state.cluster.view.map());
+        let (level, newest) = state.cluster.view.settings().mark();
+        scrape.add(Family::Level, &[], level.into());
+        scrape.add(Family::SettingsVersion, &[&"newest"], newest);
+        scrape.add(Family::SettingsVersion, &[&"used"], state.chain.get().version());
+        scrape.add(Family::OtherCluster, &[], other_cluster.recent(now).is_some().into());
+        scrape.add(Family::Uptime, &[], now.since_ns(state.profile.started) / 1_000_000_000);
+        let pipes = state.pipes.get().into_iter().flat_map(|pipes| &pipes.counters);
+        scrape.commit_times =
+            pipes.map(|pipe| pipe.commit_times.cumulative()).reduce(commit_times::add);
+        scrape
+    }
+}
+
+/// One value of a metric.
+struct Sample {
+    family: Family,
+    /// Values of the family's labels, in their order.
+    labels: Vec<String>,
+    value: u64,
+}
+
+/// Everything that one scrape reports.
+#[derive(Default)]
+pub(super) struct Scrape {
+    samples: Vec<Sample>,
+    /// Durations of the transactions of all pipes, once they run.
+    commit_times: Option<Cumulative>,
+}
+
+impl Scrape {
+    fn add(&mut self, family: Family, labels: &[&dyn Display], value: u64) {
+        let labels = labels.iter().map(ToString::to_string).collect();
+        self.samples.push(Sample { family, labels, value });
+    }
+
+    fn add_count(&mut self, name: &str, kind: CountKind, value: u64) {
+        match kind {
+            CountKind::Counter => self.add(Family::Events, &[&name], value),
+            CountKind::Gauge => self.add(Family::Conditions, &[&name], value),
+            CountKind::Packets { direction } => self.add(Family::Packets, &[&direction], value),
+            CountKind::Bytes { direction } => self.add(Family::Bytes, &[&direction], value),
+        }
+    }
+
+    fn add_counts(&mut self, counts: &NodeCounts) {
+        if let Some(all) = counts.of_all_pipes() {
+            for event in Event::ALL {
+                self.add_count(event.name(), event.kind(), all.event(*event));
+            }
+            for (way, reads) in all.access_counts() {
+                self.add(Family::StateReads, &[&way], reads);
+            }
+            for (reason, packets) in all.drop_reasons() {
+                self.add(Family::DroppedPackets, &[&reason.name()], packets);
+            }
+        }
+        for (number, pipe) in counts.of_single_pipes().iter().enumerate() {
+            for count in PIPE_COUNTS {
+                if let Some(outcome) = count.outcome {
+                    self.add(Family::PipePackets, &[&number, &outcome], count.of(pipe));
+                }
+            }
+        }
+        for (count, value) in &counts.store {
+            self.add_count(count.name, count.kind, *value);
+        }
+        for (reason, times) in &counts.fallbacks {
+            self.add(Family::RdmaFallbacks, &[&reason.name()], *times);
+        }
+    }
+
+    fn add_shard(&mut self, status: &ShardStatus) {
+        let shard = status.shard.0;
+        self.add(Family::ShardOwned, &[&shard], (status.role == ShardRole::Owner).into());
+        self.add(Family::ShardHasLeader, &[&shard], status.leader.is_some().into());
+        self.add(Family::ShardVoters, &[&shard], status.voters.len() as u64);
+        self.add(Family::ShardEntries, &[&shard], status.entries);
+        self.add(Family::ShardCapacity, &[&shard], status.capacity);
+        for (node, entries) in &status.lag {
+            self.add(Family::ReplicaLag, &[&shard, &node.0], *entries);
+        }
+    }
+
+    fn add_pool(&mut self, ShardId(shard): ShardId, held: &HeldPool) {
+        let pool = held.pool.0;
+        self.add(Family::PortBlocks, &[&pool, &shard], held.blocks.into());
+        self.add(Family::PortBlocksUsed, &[&pool, &shard], held.blocks_held.into());
+        for (protocol, ports) in ["tcp", "udp", "icmp"].into_iter().zip(held.live) {
+            self.add(Family::PortsUsed, &[&pool, &shard, &protocol], ports);
+        }
+    }
+
+    fn add_map(&mut self, map: &Map) {
+        for state in [MemberState::Alive, MemberState::Suspected, MemberState::Leaving] {
+            let members = map.members.iter().filter(|member| member.state == state).count();
+            self.add(Family::Members, &[&state.name()], members as u64);
+        }
+        self.add(Family::ReplicasWanted, &[], map.replicas_wanted.into());
+        self.add(Family::MapVersion, &[], map.epoch.0);
+    }
+
+    /// Returns all metrics as text.
+    ///
+    /// # Errors
+    /// If two metrics have the same name, or a name or label is invalid.
+    pub(super) fn text(&self) -> prometheus::Result<String> {
+        let registry = Registry::new();
+        for family in Family::ALL {
+            let Definition { name, kind, labels, help } = family.definition();
+            let samples = self.samples.iter().filter(|sample| sample.family == *family);
+            match kind {
+                Kind::Counter => {
+                    let counter = IntCounterVec::new(Opts::new(name, help), labels)?;
+                    for Sample { labels, value, .. } in samples {
+                        counter.get_metric_with_label_values(labels)?.inc_by(*value);
+                    }
+                    registry.register(Box::new(counter))?;
+                }
+                Kind::Gauge => {
+                    let gauge = IntGaugeVec::new(Opts::new(name, help), labels)?;
+                    for Sample { labels, value, .. } in samples {
+                        let value = i64::try_from(*value).unwrap_or(i64::MAX);
+                        gauge.get_metric_with_label_values(labels)?.set(value);
+                    }
+                    registry.register(Box::new(gauge))?;
+                }
+                Kind::Histogram => {
+                    let Some(times) = self.commit_times else { continue };
+                    let description = Desc::new(name.into(), help.into(), vec![], <_>::default())?;
+                    registry.register(Box::new(CommitSeconds { description, times }))?;
+                }
+            }
+        }
+        TextEncoder::new().encode_to_string(&registry.gather())
+    }
+}
+
+/// The durations of transactions as a histogram.
+struct CommitSeconds {
+    description: Desc,
+    times: Cumulative,
+}
+
+fn seconds(ns: u64) -> f64 {
+    ns as f64 / 1e9
+}
+
+impl Collector for CommitSeconds {
+    fn desc(&self) -> Vec<&Desc> {
+        vec![&self.description]
+    }
+
+    fn collect(&self) -> Vec<MetricFamily> {
+        let (up_to, count, sum_ns) = self.times;
+        let buckets = BOUNDS_NS.iter().zip(up_to).map(|(bound_ns, count)| {
+            let mut bucket = Bucket::default();
+            bucket.set_upper_bound(seconds(*bound_ns));
+            bucket.set_cumulative_count(count);
+            bucket
+        });
+        let mut histogram = Histogram::default();
+        histogram.set_bucket(buckets.collect());
+        histogram.set_sample_count(count);
+        histogram.set_sample_sum(seconds(sum_ns));
+        let mut metric = Metric::default();
+        metric.set_histogram(histogram);
+        let mut family = MetricFamily::default();
+        family.set_name(self.description.fq_name.clone());
+        family.set_help(self.description.help.clone());
+        family.set_field_type(MetricType::HISTOGRAM);
+        family.set_metric(vec![metric]);
+        vec![family]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::counters::Counters;
+    use crate::service::answers::counts::STORE_COUNTS;
+    use crate::state_access::Access;
+    use crate::verdict::DropReason;
+    use nearstate_store::link::rdma::card_status::CardFallback;
+    use nearstate_store::{LogIndex, NodeId, PoolId, Term};
+
+    fn scrape() -> Scrape {
+        let pipe = Counters::default();
+        pipe.add(Event::PacketsIn, 5);
+        pipe.add(Event::PacketsOut, 3);
+        pipe.add(Event::Commits, 2);
+        pipe.add(Event::PortLosses, 8);
+        pipe.note_down(1);
+        pipe.add_accesses(Access::Local, 7);
+        pipe.add_drops(DropReason::TableFull, 2);
+        pipe.commit_times.add(150_000);
+        let counts = NodeCounts {
+            pipes: vec![Counters::default().snapshot(), pipe.snapshot()],
+            store: STORE_COUNTS.iter().map(|count| (count, 1)).collect(),
+            fallbacks: vec![(CardFallback::NoCard, 4)],
+        };
+        let shard = ShardStatus {
+            shard: ShardId(1),
+            role: ShardRole::Owner,
+            term: Term(4),
+            leader: Some(NodeId(1)),
+            applied: LogIndex(9),
+            last_log: LogIndex(9),
+            lease_left_ms: 30,
+            entries: 10,
+            capacity: 64,
+            voters: vec![NodeId(1), NodeId(2)],
+            changing: false,
+            lag: vec![(NodeId(2), 3)],
+        };
+        let pool = HeldPool {
+            pool: PoolId(0),
+            blocks: 100,
+            blocks_held: 4,
+            fullest: (1, 2),
+            blocks_per_holder_max: 8,
+            live: [6, 5, 0],
+            resting: [0; 3],
+        };
+        let commit_times = Some(pipe.commit_times.cumulative());
+        let mut scrape = Scrape { commit_times, ..Scrape::default() };
+        scrape.add_counts(&counts);
+        scrape.add_shard(&shard);
+        scrape.add_pool(ShardId(1), &pool);
+        scrape.add_map(&Map::unformed());
+        scrape
+    }
+
+    #[test]
+    fn each_count_has_one_line_with_its_labels() {
+        let text = scrape().text().unwrap();
+        for line in [
+            "# TYPE nearstate_packets_total counter",
+            "nearstate_packets_total{direction=\"in\"} 5",
+            "nearstate_packets_total{direction=\"out\"} 3",
+            "nearstate_dropped_packets_total{reason=\"table-full\"} 2",
+            "nearstate_state_reads_total{way=\"local\"} 7",
+            "nearstate_events_total{event=\"commits\"} 2",
+            "nearstate_conditions{condition=\"interfaces_down\"} 1",
+            "nearstate_shard_owned{shard=\"1\"} 1",
+            "nearstate_shard_entries{shard=\"1\"} 10",
+            "nearstate_replica_lag_entries{node=\"2\",shard=\"1\"} 3",
+            "nearstate_members{state=\"alive\"} 0",
+            "nearstate_pipe_packets_total{outcome=\"in\",pipe=\"1\"} 5",
+            "nearstate_pipe_packets_total{outcome=\"lost\",pipe=\"1\"} 8",
+            "nearstate_pipe_packets_total{outcome=\"dropped\",pipe=\"0\"} 0",
+            "nearstate_events_total{event=\"disk_syncs\"} 1",
+            "nearstate_conditions{condition=\"files_outdated\"} 1",
+            "nearstate_rdma_fallbacks_total{reason=\"no-card\"} 4",
+            "nearstate_map_version 0",
+            "# TYPE nearstate_commit_duration_seconds histogram",
+            "nearstate_commit_duration_seconds_bucket{le=\"0.0001\"} 0",
+            "nearstate_commit_duration_seconds_bucket{le=\"0.0002\"} 1",
+            "nearstate_commit_duration_seconds_count 1",
+            "nearstate_port_blocks_used{pool=\"0\",shard=\"1\"} 4",
+            "nearstate_ports_used{pool=\"0\",protocol=\"udp\",shard=\"1\"} 5",
+        ] {
+            assert!(text.lines().any(|found| found == line), "{line} is missing in\n{text}");
+        }
+    }
+}

@@ -1,0 +1,401 @@
+//! The life of a node in a cluster, step by step. The order of the steps matters.
+//!
+//! **Invariant:** A node checks its configuration and reserves the memory for all tables before it
+//! gets an id. So a node that cannot run leaves no trace in the cluster. Test:
+//! `a_node_without_memory_for_its_tables_never_joins_the_cluster`.
+//!
+//! The node has its id before any replica votes, and a port is open before it reports that it is
+//! ready.
+
+use super::answers::Answers;
+use super::changes::live_settings::{self, LiveSettings};
+use super::changes::reload::{Reload, Reloader};
+use super::changes::{shard_count, timing_change};
+use super::join::before_join::BeforeJoinServer;
+use super::join::first_settings::adopt_first_chain;
+use super::join::identify::{self, Identity, port_names};
+use super::join::identity_file::Life;
+use super::join::map_keeper::MapKeeper;
+use super::join::seed_addresses::SeedAddresses;
+use super::join::{host_wait, previous_process, restore};
+use super::members::departed_nodes::DepartedNodes;
+use super::members::other_cluster::Watch;
+use super::members::{isolation, leaving};
+use super::packet_parts::{early_chain, first_chain, make_router};
+use super::pipe_start::{PipeParts, Pipes};
+use super::ports::{self, port_words, wait_for_ports};
+use super::state::control::Control;
+use super::state::metrics_listener::{self, MetricsListener};
+use super::state::nonce::draw_nonce;
+use super::state::replicas::{self, Founding, Replicas};
+use super::state::system_view::SystemView;
+use super::store_half::StoreHalf;
+use super::{NodeError, Ready, Stop, directories, metrics};
+use crate::config::founding_defaults::FoundingDefaults;
+use crate::config::node::NodeConfig;
+use crate::counters::CounterSnapshot;
+use crate::pipe::driver::Announcer;
+use nearstate_placement::{Map, Member};
+use nearstate_store::ClusterKey;
+use nearstate_store::consensus::Compaction;
+use nearstate_store::server::client::Wanted;
+use nearstate_store::server::driver::StoreConfig;
+use std::net::{SocketAddr, TcpListener};
+use std::pin::Pin;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// Starts a node, runs it until it ends, and removes its tables.
+pub(super) async fn run_node(
+    mut config: NodeConfig,
+    on_ready: Box<dyn FnOnce(&Ready) + Send>,
+    stop: Stop,
+    reload: Option<Reload>,
+) -> Result<(), NodeError> {
+    let reloader = Reloader::new(reload, config.clone());
+    let mut nonce = draw_nonce().map_err(NodeError::Random)?;
+    let ended = async {
+        let Stop { mut asked, at_once } = stop;
+        let started = Node::start_in_cluster(&mut config, &mut nonce, asked.as_mut()).await?;
+        let StartOutcome::Node(started) = started else {
+            tracing::info!("told to end before it joined a cluster");
+            return Ok(());
+        };
+        on_ready(&started.ready);
+        let view = started.half.view().clone();
+        let keeps_memory = started.keeps_memory;
+        let ended = started.run(Stop { asked, at_once }, reloader).await;
+        let in_good_order = matches!(ended, Ok(()) | Err(NodeError::PortLost(_)));
+        if in_good_order && !keeps_memory && view.map().members.len() == 1 {
+            tracing::info!("the cluster ends with its last member: the next start forms a new one");
+            identify::forget_cluster(&config);
+        }
+        ended
+    };
+    let ended = ended.await;
+    replicas::remove_region_files(&config, nonce);
+    ended
+}
+
+struct Node {
+    ready: Ready,
+    half: StoreHalf,
+    pipes: Pipes,
+    live_settings: LiveSettings,
+    /// Saves the newest map for the next process.
+    keeper: Option<MapKeeper>,
+    /// Whether the node's state is on disk and survives a restart.
+    keeps_memory: bool,
+    /// Cluster id and key, for finding other clusters of this name.
+    cluster: Wanted,
+    seeds: SeedAddresses,
+    /// Where the node serves its metrics, if it does.
+    metrics: MetricsListener,
+}
+
+/// Outcome of a start.
+enum StartOutcome {
+    /// The node is a member.
+    Node(Box<Node>),
+    /// The node was told to end before it became a member.
+    Stopped,
+    /// The node's files were an older copy and were set aside. It must start again as a new node.
+    Outdated,
+}
+
+impl Node {
+    /// Starts a node with the founding defaults of its cluster. It tries the present defaults
+    /// first. If the cluster has other values, it tries those of release 0.1.0.
+    async fn start_in_cluster(
+        config: &mut NodeConfig,
+        nonce: &mut u64,
+        mut asked: Pin<&mut (dyn Future<Output = ()> + Send)>,
+    ) -> Result<StartOutcome, NodeError> {
+        let mut older = config.chain.clone();
+        let leaves_out = older.fill_in(FoundingDefaults::V0_1);
+        config.chain.fill_in(FoundingDefaults::Current);
+        let refusal = match Self::start_with_newest_files(config, nonce, asked.as_mut()).await {
+            Err(error) if leaves_out && error.is_of_founding_defaults() => error,
+            outcome => return outcome,
+        };
+        tracing::info!(
+            "the cluster has other values of NAT keys that the configuration leaves out: tries the \
+             defaults of release 0.1.0"
+        );
+        config.chain = older;
+        Self::draw_another_nonce(config, nonce)?;
+        match Self::start_with_newest_files(config, nonce, asked).await {
+            // The cluster has neither set of defaults, because its nodes name other values.
+            Err(error) if error.is_of_founding_defaults() => Err(refusal),
+            outcome => outcome,
+        }
+    }
+
+    /// Starts a node. Starts it again as a new node if its files turn out to be an older copy.
+    async fn start_with_newest_files(
+        config: &NodeConfig,
+        nonce: &mut u64,
+        mut asked: Pin<&mut (dyn Future<Output = ()> + Send)>,
+    ) -> Result<StartOutcome, NodeError> {
+        loop {
+            let outcome = Self::start_with_address(config, *nonce, asked.as_mut()).await?;
+            if !matches!(outcome, StartOutcome::Outdated) {
+                return Ok(outcome);
+            }
+            Self::draw_another_nonce(config, nonce)?;
+        }
+    }
+
+    /// Draws another nonce. It also gives the tables other names, because the old ones may still
+    /// exist for a moment.
+    fn draw_another_nonce(config: &NodeConfig, nonce: &mut u64) -> Result<(), NodeError> {
+        replicas::remove_region_files(config, *nonce);
+        *nonce = draw_nonce().map_err(NodeError::Random)?;
+        Ok(())
+    }
+
+    /// Calls [`Node::start`] as soon as the host has the node's address, or after a timeout.
+    async fn start_with_address(
+        config: &NodeConfig,
+        nonce: u64,
+        mut asked: Pin<&mut (dyn Future<Output = ()> + Send)>,
+    ) -> Result<StartOutcome, NodeError> {
+        let config = tokio::select! {
+            found = host_wait::wait_for_address(config) => found?,
+            () = asked.as_mut() => return Ok(StartOutcome::Stopped),
+        };
+        Self::start(&config, nonce, asked).await
+    }
+
+    /// Starts a node. `nonce` identifies this process. `asked` ends the start until the node has an
+    /// id. A node that has just become a member completes its start, so that it can leave in order.
+    async fn start(
+        config: &NodeConfig,
+        nonce: u64,
+        mut asked: Pin<&mut (dyn Future<Output = ()> + Send)>,
+    ) -> Result<StartOutcome, NodeError> {
+        let cluster = wanted_cluster(config)?;
+        directories::make(config)?;
+        replicas::remove_orphans(config);
+        let previous = previous_process::check_previous_life(config, &cluster).await?;
+        let (listener, listen) = listen(previous.address(config, &port_names(config))?)?;
+        let chain = early_chain(config)?;
+        let backup = restore::open(config)?;
+        let metrics = metrics_listener::bind(config.metrics).await?;
+        let shown = previous.presence(config, nonce);
+        let server = BeforeJoinServer::open(listener, listen, &cluster, shown)?;
+        let Some(ports) = wait_for_ports(config, asked.as_mut()).await? else {
+            return Ok(StartOutcome::Stopped);
+        };
+        let router = make_router(config, chain.as_ref(), &*ports[0], nonce)?;
+        // This is the last slow step, because a founder that finds no cluster forms one at once.
+        let (previous, shape) = tokio::select! {
+            found = identify::find_cluster(config, &cluster, previous, &server) => found?,
+            () = asked.as_mut() => return Ok(StartOutcome::Stopped),
+        };
+        let settings = restore::settings_of(backup.as_ref(), &previous);
+        let config = &adopt_first_chain(config, &settings)?;
+        let chain = first_chain(config, chain, &settings, shape.slots)?;
+        let view = SystemView::new(Map::unformed());
+        let founding = Founding::new(config, &settings, shape, &chain)?;
+        let replicas = Replicas::new(config, nonce, shape, &founding, &view)?;
+        let found = tokio::select! {
+            biased;
+            found = identify::identify(config, &cluster, previous, (listen, nonce), shape) => found,
+            () = asked.as_mut() => return Ok(StartOutcome::Stopped),
+        };
+        let mut identity = match found {
+            Ok(identity) => identity,
+            Err(error) => return Err(server.end_with(error).await),
+        };
+        view.publish(Arc::new(identity.map.clone()));
+        view.publish_settings(Arc::new(settings));
+        let views = replicas.views.clone();
+        let answers = Answers::new(config, &identity, view.clone(), views, chain.clone())
+            .with_first_chain(&config.chain)
+            .with_timing(config.timing());
+        let threads = config.store_threads.count(ports::processors());
+        let store = store_config(config, &identity, cluster.key.clone()).on_threads(threads);
+        let answering = (answers, identity.slot_map(shape));
+        let listener = server.close().await?;
+        let half = StoreHalf::start(store, listener, replicas.setups, answering).await?;
+        restore::install(backup, &half.store, &identity).await?;
+        identity.save_with(config)?;
+        half.meet_members();
+        tokio::select! {
+            is_lost = identity.set_aside_old_files(&half) => if is_lost? {
+                return Ok(StartOutcome::Outdated);
+            },
+            () = asked => {
+                half.store.shutdown().await;
+                return Ok(StartOutcome::Stopped);
+            }
+        }
+        identity.form_if_first(config, &half).await?;
+        let (stages, chain) =
+            live_settings::first_stages(half.state(), chain, &config.chain, config.steer_seed)?;
+        let parts = PipeParts { stages, chain, ports, router, identity: &identity, seed: nonce };
+        let node = Self::with_pipe(config, half, parts, cluster, metrics)?;
+        Ok(StartOutcome::Node(Box::new(node)))
+    }
+
+    /// Starts the packet threads of a member, so that it takes packets.
+    fn with_pipe(
+        config: &NodeConfig,
+        half: StoreHalf,
+        parts: PipeParts<'_>,
+        cluster: Wanted,
+        metrics: MetricsListener,
+    ) -> Result<Self, NodeError> {
+        let identity = parts.identity;
+        let keeper = identity.map_keeper()?;
+        let (pipes, live_settings) = Pipes::start(config, &half, parts)?;
+        let Life { node, listen, .. } = identity.life;
+        let ready = Ready { node, name: config.name.clone(), listen, ports: port_words(config) };
+        let keeps_memory = identity.disk.is_some();
+        let seeds = SeedAddresses::of(config, listen);
+        Ok(Self {
+            ready,
+            half,
+            pipes,
+            live_settings,
+            keeper,
+            keeps_memory,
+            cluster,
+            seeds,
+            metrics,
+        })
+    }
+
+    async fn run(self, stop: Stop, reloader: Reloader) -> Result<(), NodeError> {
+        let Self { half, pipes, live_settings, keeper, keeps_memory, .. } = self;
+        let control = half.control();
+        let Control { me, ref store, ref view } = control;
+        let counters = pipes.counters();
+        let tasks = Tasks {
+            announcer: pipes.announcer(),
+            keeper: keeper.as_ref(),
+            live_settings,
+            reloader,
+            cluster: self.cluster,
+            seeds: self.seeds,
+            metrics: self.metrics,
+        };
+        let (mut pipes, pipe_stop) = pipes.watch();
+        let serving = tasks.run(&half);
+        tokio::pin!(serving);
+        let (mut failed, mut lost) = (None, None);
+        tokio::select! {
+            () = stop.asked => {}
+            () = view.asked_to_end() => {}
+            failure = pipes.next() => {
+                let counts: Vec<_> = counters.iter().map(|pipe| pipe.snapshot()).collect();
+                let packets = CounterSnapshot::of_node(&counts);
+                tracing::info!(%packets, "the port has no more packets");
+                lost = failure;
+            }
+            ended = &mut serving => failed = Some(ended),
+        }
+        // A durable node returns as the same member. It must not be listed as gone: its stored
+        // state would become useless, and a cluster that stops as a whole would lose everything. A
+        // node that replays a capture keeps nothing that others need, and ends with the capture.
+        let replays = view.map().member(me).is_some_and(Member::replays_capture);
+        let leaves = failed.is_none() && (!keeps_memory || replays);
+        let mut handed_over = 0;
+        if leaves {
+            tokio::select! {
+                count = leaving::hand_over(&control) => handed_over = count,
+                () = stop.at_once => tracing::warn!("told twice to end: nothing is handed over"),
+                _ = &mut serving => {}
+            }
+        }
+        pipe_stop.stop();
+        pipes.all().await;
+        if leaves && (!keeps_memory || leaving::leads_nothing(store)) {
+            leaving::report_departure(store, view, me, handed_over).await;
+        } else if failed.is_none() {
+            tracing::info!(node = %view.map().label(me), "ends, and can return as the same member");
+            half.finish_reports().await;
+        }
+        view.stop();
+        store.shutdown().await;
+        keeper.iter().for_each(MapKeeper::finish);
+        failed.unwrap_or_else(|| lost.map_or(Ok(()), |error| Err(NodeError::PortLost(error))))
+    }
+}
+
+/// What the tasks of a running node need besides its store half.
+struct Tasks<'a> {
+    announcer: Announcer,
+    keeper: Option<&'a MapKeeper>,
+    live_settings: LiveSettings,
+    reloader: Reloader,
+    cluster: Wanted,
+    seeds: SeedAddresses,
+    metrics: MetricsListener,
+}
+
+impl Tasks<'_> {
+    /// Runs all tasks until one of them ends the node.
+    async fn run(self, half: &StoreHalf) -> Result<(), NodeError> {
+        let Self { announcer, keeper, mut live_settings, reloader, cluster, seeds, metrics } = self;
+        let Answers { state, other_cluster, witnesses, reloads, packet_sender, .. } =
+            &*half.answers;
+        let control = half.control();
+        let Control { me, ref store, ref view } = control;
+        let rivals = Watch { state, other_cluster, store, cluster, seeds };
+        let (new_listener, listener) = watch::channel(metrics);
+        let sources = metrics::Sources { state, other_cluster, witnesses: witnesses.as_ref() };
+        let mut departed_nodes = DepartedNodes::default();
+        let mut keep = |map: &Map| {
+            keeper.iter().for_each(|keeper| keeper.keep(map));
+            if departed_nodes.update(map) {
+                announcer.announce();
+            }
+        };
+        let sending = async {
+            match packet_sender.get() {
+                Some(sender) => sender.run(&state.cluster, store).await,
+                None => core::future::pending().await,
+            }
+        };
+        tokio::select! {
+            ended = half.run(&mut keep) => ended,
+            () = sending => Ok(()),
+            () = isolation::watch(store, view, me, &announcer) => Ok(()),
+            () = rivals.keep(&announcer) => Ok(()),
+            () = metrics::serve(listener, sources) => Ok(()),
+            () = reloader.run(&control, reloads, &new_listener) => Ok(()),
+            () = live_settings.follow_in(state) => Ok(()),
+            () = shard_count::run(state) => Ok(()),
+            error = timing_change::watch(view, state.profile.timing) => Err(error),
+        }
+    }
+}
+
+/// Returns the cluster that the configuration names, with its key.
+fn wanted_cluster(config: &NodeConfig) -> Result<Wanted, NodeError> {
+    let key = config.key_file.as_deref().map(ClusterKey::read).transpose()?;
+    Ok(Wanted { cluster: config.cluster_id(), lineage: 0, key })
+}
+
+fn store_config(config: &NodeConfig, identity: &Identity, key: Option<ClusterKey>) -> StoreConfig {
+    StoreConfig {
+        cluster: config.cluster_id(),
+        lineage: identity.life.lineage,
+        node: identity.life.node,
+        timing: config.timing(),
+        nonce: identity.life.nonce,
+        durability: identity.durability(),
+        compaction: Compaction::default(),
+        key,
+    }
+}
+
+fn listen(address: SocketAddr) -> Result<(TcpListener, SocketAddr), NodeError> {
+    #[expect(clippy::disallowed_methods, reason = "the edge")]
+    let listener =
+        TcpListener::bind(address).map_err(|source| NodeError::Listen { address, source })?;
+    let bound = listener.local_addr().map_err(|source| NodeError::Listen { address, source })?;
+    Ok((listener, bound))
+}

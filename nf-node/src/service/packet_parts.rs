@@ -1,0 +1,114 @@
+//! Builds the chain and the router of a node from its configuration.
+
+use super::NodeError;
+use crate::chain::Chain;
+use crate::config::node::{NodeConfig, Start};
+use crate::nf::pcp::PcpServer;
+use crate::port::Port;
+use crate::router::{Router, RouterSettings};
+use nearstate_placement::Side;
+use nearstate_placement::system::settings::Settings;
+use nearstate_store::SlotId;
+use nearstate_store::host::region::require_private_memory;
+use std::sync::Arc;
+
+const SIDES: [Side; 2] = [Side::Inside, Side::Outside];
+/// Memory that a node uses besides its tables. Measured with two processors: 92 MiB.
+const OWN_BYTES: u64 = 96 << 20;
+/// MTU of links that do not report one: that of Ethernet.
+pub(super) const MTU_DEFAULT: usize = 1500;
+
+/// Warns if a slot has fewer port blocks than the configuration allows one subscriber.
+fn warn_of_small_slots(chain: &Chain) {
+    for pool in chain.pools() {
+        let (blocks, wanted) = (pool.blocks_of(SlotId(0)).len(), pool.blocks_per_holder_max());
+        if blocks < usize::from(wanted) {
+            tracing::warn!(
+                pool = pool.id().0,
+                "a subscriber may have {wanted} port blocks, and there are {blocks} in a slot, for \
+                 all of its subscribers: give the pool more addresses, lower \
+                 `port_blocks_per_subscriber`, or form the next cluster with fewer slots or shards"
+            );
+        }
+    }
+}
+
+/// Builds the chain for the slots that are known so far. Checks first that there is memory for
+/// everything besides the flow tables.
+pub(super) fn make_chain(config: &NodeConfig) -> Result<Chain, NodeError> {
+    let balancer = config.chain.table_bytes();
+    require_private_memory(OWN_BYTES + balancer).map_err(|source| NodeError::OwnMemory {
+        own: OWN_BYTES,
+        balancer,
+        source,
+    })?;
+    Ok(Chain::new(&config.chain, early_slots(config))?)
+}
+
+/// Checks the chain of the configuration before the node has an id. A joining node may have none.
+pub(super) fn early_chain(config: &NodeConfig) -> Result<Option<Chain>, NodeError> {
+    if config.chain.is_of_cluster() { Ok(None) } else { make_chain(config).map(Some) }
+}
+
+/// Returns the chain with which the cluster was formed. `early` is that of [`early_chain`].
+pub(super) fn first_chain(
+    config: &NodeConfig,
+    early: Option<Chain>,
+    settings: &Settings,
+    slots: u32,
+) -> Result<Arc<Chain>, NodeError> {
+    let chain = match early {
+        _ if settings.first().is_some() => Chain::new(&config.chain, slots)?,
+        Some(chain) => chain.for_slots(&config.chain, slots)?,
+        None => return Err(NodeError::NoChain),
+    };
+    warn_of_small_slots(&chain);
+    Ok(Arc::new(chain))
+}
+
+/// Returns the number of slots that is known before the node has a map. It is enough to check the
+/// chain.
+pub(super) fn early_slots(config: &NodeConfig) -> u32 {
+    match config.start {
+        Start::Form { slots, .. } => slots,
+        Start::Join { .. } => 2,
+    }
+}
+
+/// Builds the router, if the configuration has one, and logs its addresses on each side.
+pub(super) fn make_router(
+    config: &NodeConfig,
+    chain: Option<&Chain>,
+    port: &dyn Port,
+    seed: u64,
+) -> Result<Option<Router>, NodeError> {
+    let Some(router) = &config.router else {
+        if port.mtu(Side::Inside).is_some() {
+            tracing::warn!(
+                "without [router] this node answers no ARP requests on these interfaces"
+            );
+        }
+        return Ok(None);
+    };
+    let mtu = SIDES.map(|side| port.mtu(side).unwrap_or(MTU_DEFAULT));
+    let NodeConfig { cluster, name: node, .. } = config;
+    let settings = RouterSettings { cluster, node, mtu, seed };
+    // Without a chain, the addresses follow as soon as the node knows that of the cluster.
+    let external = chain.map(Chain::external_addresses).unwrap_or_default();
+    let answers_pcp = chain.and_then(Chain::pcp).map_or([false; 2], PcpServer::families);
+    let made = Router::new(router, external, settings)?
+        .with_pcp(answers_pcp)
+        .with_services(chain.map(Chain::service_addresses).unwrap_or_default());
+    for side in SIDES {
+        let addresses = router.side(side).addresses.iter().map(ToString::to_string);
+        let addresses = addresses.collect::<Vec<_>>().join(" ");
+        tracing::info!(
+            side = %if side == Side::Inside { "inside" } else { "outside" },
+            addresses,
+            gateway_mac = %made.mac(side),
+            node_mac = %made.station(side),
+            "the gateway has these addresses; a steerer sends this node's packets to `node_mac`"
+        );
+    }
+    Ok(Some(made))
+}

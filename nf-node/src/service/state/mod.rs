@@ -1,0 +1,18 @@
+//! What all tasks of a running node share: plain data, and the way to the rest of the cluster.
+//!
+//! [`node_state::NodeState`] holds the parts. A task that needs only one of them gets only that.
+
+pub(crate) mod cluster;
+pub(crate) mod cluster_shape;
+pub(crate) mod control;
+pub(crate) mod error;
+pub(crate) mod fetch_maps;
+pub(crate) mod fetch_settings;
+pub mod file_keeper;
+pub(crate) mod in_force;
+pub(crate) mod metrics_listener;
+pub(crate) mod node_state;
+pub(crate) mod nonce;
+pub(crate) mod replicas;
+pub(crate) mod stopped_error;
+pub(crate) mod system_view;

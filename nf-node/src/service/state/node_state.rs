@@ -1,0 +1,101 @@
+//! The state that the tasks of a running node share.
+
+use super::cluster::Cluster;
+use crate::config::shared_settings::SharedSettings;
+use crate::counters::Counters;
+use crate::pipe::SteeredChain;
+use crate::pipe::drop_log::DropLog;
+use crate::router::Router;
+use crate::state::cluster::LocalShard;
+use nearstate_placement::timing_bounds::TimingBounds;
+use nearstate_store::{ShardId, Time};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+/// This program's release.
+pub(crate) const RELEASE: &str = env!("CARGO_PKG_VERSION");
+
+/// The shared state of a node that has an id.
+pub(crate) struct NodeState {
+    pub(crate) profile: Profile,
+    pub(crate) cluster: Cluster,
+    pub(crate) tables: Tables,
+    pub(crate) chain: CurrentChain,
+    /// Set once the packet threads run. The node answers others before that.
+    pub(crate) pipes: OnceLock<PipeViews>,
+}
+
+/// Facts about a node that never change while its process runs.
+pub(crate) struct Profile {
+    pub(crate) name: String,
+    /// Random number of this process.
+    pub(crate) nonce: u64,
+    /// When this process started.
+    pub(crate) started: Time,
+    /// Ended clusters that this one replaces.
+    pub(crate) replaces: Vec<u64>,
+    /// Settings that a joining node must have as well.
+    pub(crate) settings: SharedSettings,
+    /// The document with which this node forms a cluster, or raises the level of an older one.
+    pub(crate) first_document: Option<String>,
+    /// The highest level that this node knows.
+    pub(crate) level: u32,
+    pub(crate) timing: TimingBounds,
+}
+
+/// What other threads can see of the packet threads.
+pub(crate) struct PipeViews {
+    /// Counters of each thread.
+    pub(crate) counters: Vec<Arc<Counters>>,
+    /// The last packets that each thread dropped.
+    pub(crate) drops: Vec<Arc<DropLog>>,
+    /// A copy of the node's router, if it has one.
+    pub(crate) router: Option<Router>,
+}
+
+/// The tables of a node, by shard number. The system shard has none.
+pub(crate) struct Tables(pub(crate) Vec<Option<LocalShard>>);
+
+impl Tables {
+    /// Returns the table of a flow shard.
+    pub(crate) fn get(&self, shard: ShardId) -> Option<&LocalShard> {
+        self.0.get(usize::from(shard.0))?.as_ref()
+    }
+
+    /// Returns all shards that this node can hold, the system shard first.
+    pub(crate) fn shards(&self) -> impl Iterator<Item = ShardId> + use<> {
+        (0..self.0.len() as u16).map(ShardId)
+    }
+
+    /// Returns the number of tables.
+    pub(crate) fn count(&self) -> u16 {
+        self.0.iter().flatten().count() as u16
+    }
+
+    /// Returns the number of entries for which each table has room.
+    pub(crate) fn room(&self) -> u32 {
+        self.0.iter().flatten().next().map_or(0, |table| table.reader.capacity())
+    }
+}
+
+/// The chain by which a node processes packets now.
+#[derive(Debug)]
+pub(crate) struct CurrentChain(Mutex<Arc<SteeredChain>>);
+
+impl CurrentChain {
+    pub(crate) fn new(chain: SteeredChain) -> Self {
+        Self(Mutex::new(Arc::new(chain)))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Arc<SteeredChain>> {
+        // The guarded value is complete after every statement.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn get(&self) -> Arc<SteeredChain> {
+        self.lock().clone()
+    }
+
+    pub(crate) fn set(&self, chain: SteeredChain) {
+        *self.lock() = Arc::new(chain);
+    }
+}
