@@ -296,6 +296,10 @@ pub enum CallError {
     TooLarge(usize),
 }
 
+fn ask_leader(leader: Option<NodeId>) -> String {
+    leader.map_or_else(|| "try again once it has a leader".to_owned(), |node| format!("ask {node}"))
+}
+
 /// Reasons why a change of a group failed or was not confirmed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ChangeError {
@@ -303,7 +307,7 @@ pub enum ChangeError {
     #[error("this node has no {0}")]
     NoSuchShard(ShardId),
     /// Only the leader changes its group.
-    #[error("this node does not lead the shard; ask {0:?}")]
+    #[error("this node does not lead the shard; {}", ask_leader(*.0))]
     NotLeader(Option<NodeId>),
     /// Another change is in progress, the leader was elected too recently, or it is handing its
     /// leadership over.

@@ -194,7 +194,9 @@ fn log_status_and_join_errors_report_the_loss_of_a_majority() {
     let silent = |name: &str| status.lines().any(|l| l.starts_with(name) && l.contains("silent"));
     assert!(silent("n2 (id 2)") && silent("n3 (id 3)"), "{status}");
     let mut lines = log.lines().map(Result::unwrap);
-    assert!(lines.any(|line| line.contains("WARN") && line.contains("nobody leads these shards")));
+    assert!(
+        lines.any(|line| line.contains("WARN") && line.contains("these shards have no leader"))
+    );
     // The reader of the log must outlive the node.
     drop(first);
 }

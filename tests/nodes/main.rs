@@ -13,6 +13,7 @@ mod files;
 mod key_change;
 mod life;
 mod locality;
+mod logs;
 mod moves;
 mod one_cluster;
 mod outputs;

@@ -25,6 +25,11 @@ pub fn entry_words(key: &Key, value: Option<&Value>) -> String {
         Some(KeyKind::PcpClock) => pcp::describe(value),
         Some(KeyKind::Settings) => settings_marker::describe(value),
         Some(KeyKind::HairpinOut | KeyKind::HairpinIn) => hairpin::describe(key, value),
-        None => format!("unknown to the network functions of this version: {value:?}"),
+        None => {
+            let bytes = value.into_iter().flat_map(|value| value.to_bytes());
+            let hex: String = bytes.map(|byte| format!("{byte:02x}")).collect();
+            let hex = if hex.is_empty() { "no entry" } else { &hex };
+            format!("unknown to the network functions of this version: {hex}")
+        }
     }
 }

@@ -279,6 +279,7 @@ pub fn first_stages(
 pub(super) fn tell_peers(store: &Store, map: &Map, me: NodeId) {
     let is_peer = |member: &&Member| member.id != me && member.state.is_live();
     let peers: Vec<_> = map.members.iter().filter(is_peer).map(|m| (m.id, m.address)).collect();
+    store.set_node_names(map.members.iter().map(|it| (it.id, it.name.clone())).collect());
     store.set_peers(&peers);
 }
 

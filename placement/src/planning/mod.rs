@@ -5,6 +5,7 @@
 
 pub mod difference;
 pub mod growth;
+mod log_words;
 pub mod membership;
 pub mod mover;
 pub mod planner;

@@ -161,13 +161,13 @@ async fn advance(
     match ask(command).await? {
         Reply::System(bytes) => match SystemReply::decode(&bytes) {
             Ok(SystemReply::Done(_)) => Ok(true),
-            Ok(other) => {
-                tracing::debug!(?other, "another node runs this move");
+            Ok(_) => {
+                tracing::debug!(number = order.number, "another node runs this move");
                 Ok(false)
             }
             Err(error) => Err(ControlError(error.to_string())),
         },
-        other => Err(ControlError(format!("not an answer of the system shard: {other:?}"))),
+        _ => Err(ControlError("the reply is not one of the system shard".to_owned())),
     }
 }
 

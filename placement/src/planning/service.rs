@@ -18,6 +18,7 @@
 //! **Invariant:** A replica stands for election as long as it votes. It leaves only when the owner
 //! says that the group has removed it. Test: `any_sequence_of_single_failures_heals`.
 
+use super::log_words::{describe, with_names};
 use crate::map::{Map, MemberState, ShardPlacement};
 use crate::planning::membership::{MemberChange, Membership, Thresholds};
 use crate::planning::mover::{SlotMover, mover_turn};
@@ -256,8 +257,9 @@ async fn take_turn(control: &dyn ClusterControl, shard: ShardId) -> bool {
         return placement.is_some_and(|it| it.replicas.contains(&status.me));
     }
     let action = next_action(&map, &status);
+    let change = || describe(&action, &map);
     if !may_act(&action, control.me(), control.now(), &control.peer_contacts()) {
-        tracing::debug!(%shard, ?action, "the change waits: the node is silent");
+        tracing::debug!(%shard, change = change(), "the change waits: the node is silent");
         return false;
     }
     let done = match action.clone() {
@@ -266,13 +268,16 @@ async fn take_turn(control: &dyn ClusterControl, shard: ShardId) -> bool {
         GroupAction::TransferLeader(node) => control.transfer_leader(shard, node).await,
         GroupAction::RemoveLearner(node) => control.remove_learner(shard, node).await,
         GroupAction::Nothing(waiting) => {
-            tracing::trace!(%shard, %waiting, "nothing to do");
+            tracing::trace!(%shard, reason = change(), "nothing to do");
             return waiting == Waiting::Settled && !is_news;
         }
     };
     match done {
-        Ok(()) => tracing::info!(%shard, ?action, "the group was changed"),
-        Err(error) => tracing::info!(%shard, ?action, %error, "the group was not changed yet"),
+        Ok(()) => tracing::info!(%shard, change = change(), "the group was changed"),
+        Err(error) => {
+            let error = with_names(&error, &map);
+            tracing::info!(%shard, change = change(), %error, "the group was not changed yet");
+        }
     }
     false
 }
@@ -383,11 +388,13 @@ impl PlannerLoop {
             self.missed.retain(|id| changes.iter().all(|change| change.id != *id));
         }
         for MemberChange { id, state, silent_ms } in changes {
-            tracing::info!(node = %id, %state, silent_ms, "the state of a member changes");
+            let node = map.label(id);
+            tracing::info!(%node, %state, silent_ms, "the state of a member changes");
             propose(control, &SystemCommand::SetMember { id, state }).await;
         }
         for id in map.capture_nodes_with_replicas() {
-            tracing::info!(node = %id, "replays a capture: other nodes take over its shards");
+            let node = map.label(id);
+            tracing::info!(%node, "replays a capture: other nodes take over its shards");
             let state = MemberState::Leaving;
             propose(control, &SystemCommand::SetMember { id, state }).await;
         }
@@ -412,7 +419,7 @@ impl PlannerLoop {
         let lines: Vec<String> = planned.report.iter().map(ToString::to_string).collect();
         let known: BTreeSet<&String> = self.reported.iter().collect();
         let new = lines.iter().filter(|line| !known.contains(line));
-        merge_shards(new).iter().for_each(|line| tracing::info!("{line}"));
+        merge_shards(new).iter().for_each(|line| tracing::info!("{}", with_names(line, &map)));
         self.reported = lines;
         let is_idle = planned.next.is_none() && planned.report.is_empty();
         self.idle = is_idle.then_some((now, seen));
@@ -471,6 +478,7 @@ fn can_spare(groups: &[Option<GroupStatus>], node: NodeId, map: &Map) -> bool {
         (votes || placement.replicas.contains(&node)) && !spares
     });
     if let Some((_, ShardPlacement { shard, .. })) = needy {
+        let node = map.label(node);
         tracing::debug!(%node, %shard, "a silent member is kept: the shard may need it");
     }
     needy.is_none()
@@ -508,10 +516,11 @@ async fn propose(control: &dyn ClusterControl, command: &SystemCommand) {
             Ok(SystemReply::Done(_) | SystemReply::Joined(..)) => return,
             Err(error) => error.to_string(),
         },
-        Ok(other) => format!("not an answer of the system shard: {other:?}"),
+        Ok(_) => "the reply is not one of the system shard".to_owned(),
         Err(error) => error.to_string(),
     };
     // The next turn decides afresh, whatever the reason was.
+    let refused = with_names(&refused, &control.map());
     tracing::debug!(refused, "the system shard refused a command, or did not answer");
 }
 

@@ -358,8 +358,8 @@ impl<F: Files> LogThread<F> {
     /// Ends the log. Notifies all waiting callers, with the reason if the disk failed.
     fn end(mut self, failed: Option<io::Error>) {
         let failed = failed.map(|error| {
-            let Identity { shard, node, .. } = self.shared.identity;
-            tracing::error!(%shard, %node, %error, "the disk failed: this replica stops");
+            let shard = self.shared.identity.shard;
+            tracing::error!(%shard, %error, "the disk failed: this replica stops");
             count(&self.shared.counts.failures);
             error.to_string()
         });

@@ -9,6 +9,7 @@ use crate::key::Key;
 use crate::pools::spec::PoolSpec;
 use crate::pools::{PoolCounts, SlotPool, port_class};
 use crate::types::PoolId;
+use core::net::SocketAddrV4;
 use std::collections::BTreeMap;
 use thiserror::Error;
 
@@ -27,14 +28,30 @@ pub struct PoolReport {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum PoolLeak {
     /// A port is in use without an entry.
-    #[error("port {1:?} (class {2}) of {0} is in use, and no entry holds it")]
+    #[error(
+        "port {} (class {class}) of {pool} is in use, and no entry holds it",
+        address(*.1), pool = .0, class = .2
+    )]
     NoEntry(PoolId, [u8; 6], u8),
     /// Two entries hold one port.
-    #[error("port {0:?} is held by two entries: {1:?} and {2:?}")]
+    #[error("{} is held by two entries: {} and {}", port(.0), entry(.1), entry(.2))]
     TwoEntries(PoolPort, Key, Key),
     /// An entry holds a port that is free or resting, or not one of the shard's.
-    #[error("entry {1:?} holds port {0:?}, which is not in use")]
+    #[error("entry {} holds {}, which is not in use", entry(.1), port(.0))]
     NoPort(PoolPort, Key),
+}
+
+fn address([a, b, c, d, high, low]: [u8; 6]) -> SocketAddrV4 {
+    SocketAddrV4::new([a, b, c, d].into(), u16::from_be_bytes([high, low]))
+}
+
+fn port(PoolPort { pool, protocol, endpoint }: &PoolPort) -> String {
+    format!("port {} (protocol {protocol}) of {pool}", address(*endpoint))
+}
+
+fn entry(key: &Key) -> String {
+    let (one, other) = key.ends();
+    format!("{one} - {other} (kind {}, protocol {})", key.kind(), key.protocol())
 }
 
 /// The identity of a port: id of its NAT's first pool, protocol class, endpoint.

@@ -101,7 +101,12 @@ impl LinkContext {
         if card.is_none() && file.is_none() {
             // A node that has just started offers its tables a little later.
             if unoffered.replace(owner) == Some(owner) {
-                self.cards.status.fell_back(owner, CardFallback::NotOffered, "it names no place");
+                self.cards.status.fell_back(
+                    &self.transport.names,
+                    owner,
+                    CardFallback::NotOffered,
+                    "it names no place",
+                );
             }
             return (lease.is_some() || !shard.maps_regions()).then_some(GRANT_IDLE);
         }

@@ -329,8 +329,8 @@ pub(crate) async fn run(
         () = write_loop(connection, writer) => Ok(()),
         () = until_replaced_and_idle(connection) => Ok(()),
         () = until_silent(connection) => {
-            let caller = connection.caller;
-            tracing::debug!(?caller, "closed a connection: nothing was received in time");
+            let is_client = matches!(connection.caller, Caller::Client);
+            tracing::debug!(is_client, "closed a connection: nothing was received in time");
             Ok(())
         }
     }

@@ -42,13 +42,14 @@ impl Transport {
                 }
                 None => Ok(Err(io::ErrorKind::AddrNotAvailable.into())),
             };
+            let node = || self.names.label(peer.id);
             match dialled {
                 Ok(Ok(channel)) => {
                     backoff = BACKOFF_MIN;
                     self.run_with_newest_key(&peer, channel).await;
                 }
-                Ok(Err(error)) => tracing::debug!(node = %peer.id, %error, "cannot connect"),
-                Err(_) => tracing::debug!(node = %peer.id, "cannot connect in time"),
+                Ok(Err(error)) => tracing::debug!(node = %node(), %error, "cannot connect"),
+                Err(_) => tracing::debug!(node = %node(), "cannot connect in time"),
             }
             tokio::select! {
                 () = tokio::time::sleep(backoff) => {}

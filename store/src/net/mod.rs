@@ -9,6 +9,7 @@ pub mod frame;
 pub(crate) mod hello;
 mod key_file;
 pub mod messages;
+pub(crate) mod node_names;
 mod peer;
 pub mod refusal_counts;
 pub(crate) mod refusal_log;

@@ -19,6 +19,7 @@ use super::connection::{Caller, Connection, Serve, run};
 use super::connection_room::{ConnectionRoom, IdleConnection};
 use super::frame::FrameKind;
 use super::messages::{Hello, Refused, Request, Response, Welcome};
+use super::node_names::NodeNames;
 use super::peer::Peer;
 use super::refusal_counts::{RefusalCounts, RefusalReason};
 use super::refusal_log::{LogLimit, RefusalLog, more};
@@ -101,6 +102,7 @@ impl IdleConnection for UnknownPeer {
 /// All connections of this process.
 pub(crate) struct Transport {
     pub(super) identity: Identity,
+    pub(crate) names: Arc<NodeNames>,
     peers: RwLock<BTreeMap<NodeId, Arc<Peer>>>,
     /// Ids up to this one that are not among `peers` are retired.
     retired_up_to: AtomicU64,
@@ -120,6 +122,7 @@ impl Transport {
     pub(crate) fn new(identity: Identity) -> Arc<Self> {
         Arc::new(Self {
             identity,
+            names: Arc::default(),
             peers: RwLock::default(),
             retired_up_to: AtomicU64::new(0),
             serve: OnceLock::new(),
@@ -184,7 +187,8 @@ impl Transport {
             let peer = match self.peer_or_new(*id) {
                 Ok(peer) => peer,
                 Err(reason) => {
-                    tracing::warn!(node = %id, %reason, "not in the address book");
+                    let node = self.names.label(*id);
+                    tracing::warn!(%node, %reason, "this node does not connect to the other one");
                     continue;
                 }
             };
@@ -407,7 +411,11 @@ impl Transport {
         };
         keys.until_removed(key).await;
         tokio::time::sleep(REMOVED_KEY_GRACE).await;
-        tracing::info!(with = ?connection.caller(), "ended a connection: its key was removed");
+        let with = match connection.caller() {
+            Caller::Node(node) => self.names.label(node),
+            Caller::Client => "a client".to_owned(),
+        };
+        tracing::info!(%with, "ended a connection: its key was removed");
     }
 
     /// Returns the nodes with connections that a new set of keys ends.
@@ -429,7 +437,7 @@ impl Transport {
         if let Some(peer) = peer {
             peer.attach(connection);
             self.connection_changes.send_modify(|count| *count += 1);
-            tracing::info!(node = %peer.id, "connected");
+            tracing::info!(node = %self.names.label(peer.id), "connected");
         }
         let Some(serve) = self.serve.get() else { return Ok(()) };
         let mut stopping = self.stopping.subscribe();
@@ -441,7 +449,7 @@ impl Transport {
         connection.close();
         if let Some(peer) = peer {
             if peer.open_connection().is_none() {
-                tracing::info!(node = %peer.id, "disconnected");
+                tracing::info!(node = %self.names.label(peer.id), "disconnected");
             }
             self.connection_changes.send_modify(|count| *count += 1);
             peer.changed.notify_one();

@@ -373,6 +373,7 @@ impl Replica {
     pub(crate) async fn snapshot(
         &self,
         from: NodeId,
+        sender: &str,
         chunk: SnapshotChunk,
     ) -> Result<Option<crate::net::messages::Ballot>, NotServed> {
         self.record_contact(chunk.ballot.term)?;
@@ -387,7 +388,7 @@ impl Replica {
         let Some((meta, bytes, crc)) = assembled else { return Ok(None) };
         let bytes = Arc::new(bytes);
         if network::checksum(bytes.clone()).await.map_err(|_| NotServed::Stopped)? != crc {
-            tracing::warn!(%from, "refused a snapshot: its checksum is wrong");
+            tracing::warn!(%sender, "refused a snapshot: its checksum is wrong");
             return Err(NotServed::Malformed);
         }
         let snapshot = Content::InMemory(bytes);

@@ -360,7 +360,8 @@ impl RaftNetworkV2<Types> for PeerClient {
         match self.call(&request, call_timeout(&self.timing, option.hard_ttl())).await? {
             Response::HandOver(true) => Ok(Ok(())),
             Response::HandOver(false) => {
-                tracing::info!(shard = %self.shard, from = %self.node, to = %self.target,
+                let [from, to] = [self.node, self.target].map(|id| self.transport.names.label(id));
+                tracing::info!(shard = %self.shard, %from, %to,
                     "the other node did not take over the leadership");
                 Err(RPCError::Network(NetworkError::from_string("not taken over")))
             }

@@ -43,7 +43,12 @@ impl Store {
 
     /// Notes that this node has no card although it should read with one.
     pub fn note_missing_card(&self, reason: &str) {
-        self.cards.status.fell_back(self.node(), CardFallback::NoCard, reason);
+        self.cards.status.fell_back(
+            &self.transport.names,
+            self.node(),
+            CardFallback::NoCard,
+            reason,
+        );
     }
 
     /// Returns which owners are not read by card, and why.

@@ -215,7 +215,8 @@ impl Store {
         let (shards, mut tasks) = start_shards(&start, opened, &transport, &threads).await?;
         let shards = Arc::new(shards);
         let cards: Arc<CardRoom> = Arc::default();
-        let server = Arc::new(Server { shards: shards.clone(), app, cards: cards.clone() });
+        let names = transport.names.clone();
+        let server = Arc::new(Server { shards: shards.clone(), app, cards: cards.clone(), names });
         let serve: std::sync::Weak<Server> = Arc::downgrade(&server);
         drop(transport.run(listener, serve)?);
         let slots: Arc<OnceLock<SlotMap>> = Arc::default();
@@ -272,6 +273,11 @@ impl Store {
     /// refused.
     pub fn set_peers(&self, addresses: &[(NodeId, SocketAddr)]) {
         self.transport.set_peers(addresses);
+    }
+
+    /// Replaces the names by which the log calls nodes.
+    pub fn set_node_names(&self, names: BTreeMap<NodeId, String>) {
+        self.transport.names.set(names);
     }
 
     /// Forms a shard's group. Repeated calls have no effect. Call it on any voter, with equal

@@ -104,7 +104,10 @@ pub enum EmbeddedError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum Unanswered {
     /// The shard had no owner, or the owner did not answer, before the timeout.
-    #[error("no owner has answered in {TIMEOUT:?}: are most replicas running and connected?")]
+    #[error(
+        "no owner has answered in {}s: are most replicas running and connected?",
+        TIMEOUT.as_secs()
+    )]
     NoOwner,
     /// The replica has stopped.
     #[error("the replica has stopped")]

@@ -53,10 +53,11 @@ impl LinkContext {
             if shard.replica.leading().is_some()
                 && let Some(successor) = self.successor(&shard).await
             {
+                let to = self.transport.names.label(successor);
                 match shard.transfer(successor).await {
-                    Ok(()) => tracing::warn!(shard = %shard.id, to = %successor,
+                    Ok(()) => tracing::warn!(shard = %shard.id, %to,
                         "handed the shard over: the disk is full"),
-                    Err(error) => tracing::info!(shard = %shard.id, to = %successor, %error,
+                    Err(error) => tracing::info!(shard = %shard.id, %to, %error,
                         "could not hand the shard over yet"),
                 }
             }

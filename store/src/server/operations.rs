@@ -109,7 +109,8 @@ impl Store {
             return false;
         }
         for node in gone.iter().filter(|node| voters.contains(node)) {
-            tracing::warn!(shard = %shard.id, %node, "continues without this member, as requested");
+            tracing::warn!(shard = %shard.id, node = %self.transport.names.label(*node),
+                "continues without this member, as requested");
             shard.replica.absent.add(*node, seen);
         }
         // Otherwise the leader would add a member again that was heard from just before its loss.

@@ -10,6 +10,7 @@ use super::driver::AppHandler;
 use crate::link::rdma::card_room::CardRoom;
 use crate::net::connection::{Caller, Responder, Serve};
 use crate::net::messages::{Appended, Ballot, NotServed, Request, Response};
+use crate::net::node_names::NodeNames;
 use crate::net::refusal_counts::RefusalReason;
 use crate::net::ways;
 use crate::payload::Payload;
@@ -30,6 +31,7 @@ pub(crate) struct Server {
     pub(crate) shards: Arc<BTreeMap<ShardId, Arc<Shard>>>,
     pub(crate) app: Arc<dyn AppHandler>,
     pub(crate) cards: Arc<CardRoom>,
+    pub(crate) names: Arc<NodeNames>,
 }
 
 impl Serve for Server {
@@ -58,8 +60,9 @@ impl Serve for Server {
         };
         let ballot = ballot_of(&request).copied();
         if ballot.is_some_and(|ballot| ballot.node != from.0) {
-            let shard = shard_of(&request);
-            tracing::warn!(%from, ?shard, "refused a request in the name of another node");
+            let shard = shard_of(&request).map(tracing::field::display);
+            let from = self.names.label(from);
+            tracing::warn!(%from, shard, "refused a request in the name of another node");
             answer.refuse(RefusalReason::ForeignVoice);
             return;
         }
@@ -131,9 +134,12 @@ impl Server {
             Request::Vote(_, ask) => {
                 Box::pin(async move { shard.replica.vote(ask).await.map(Response::Vote) })
             }
-            Request::Snapshot(_, chunk) => Box::pin(async move {
-                shard.replica.snapshot(from, chunk).await.map(Response::Snapshot)
-            }),
+            Request::Snapshot(_, chunk) => {
+                let sender = self.names.label(from);
+                Box::pin(async move {
+                    shard.replica.snapshot(from, &sender, chunk).await.map(Response::Snapshot)
+                })
+            }
             Request::HandOver(_, ask) => {
                 // The response to a hand-over does not contain the term.
                 if ask.ballot.term < shard.status().term.0 {

@@ -330,7 +330,7 @@ impl Store {
             Ok(Reply::System(bytes)) => {
                 MoveReply::decode(&bytes).ok_or_else(|| again("an invalid reply"))
             }
-            Ok(other) => Err(again(format!("{other:?} is not a reply to a step of a move"))),
+            Ok(_) => Err(again(format!("{shard} gave no reply to a step of a move"))),
             Err(error @ (ProposeError::Payload(_) | ProposeError::TooLarge(_))) => {
                 tracing::error!(%shard, number, %error, "a step of a move is invalid");
                 Err(MoveError::Impossible(Obstacle::Contradiction))
@@ -348,5 +348,13 @@ fn piece_of(taken: TakenOut) -> Result<(Piece, bool), MoveError> {
 }
 
 fn unexpected(reply: MoveReply) -> MoveError {
-    again(format!("a shard answered {reply:?}"))
+    again(match reply {
+        MoveReply::Done => "a shard has done a step that this node did not expect".to_owned(),
+        MoveReply::More => "a shard has more to do than this node expected".to_owned(),
+        MoveReply::Over { .. } => "a shard has already ended this move".to_owned(),
+        MoveReply::OtherAttempt => "a shard follows another attempt of this move".to_owned(),
+        MoveReply::Impossible(obstacle) => obstacle.to_string(),
+        MoveReply::OutOfTurn => "a shard has got a step out of its order".to_owned(),
+        MoveReply::Shown => "a shard already shows the entries of the slot".to_owned(),
+    })
 }

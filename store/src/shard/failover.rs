@@ -103,7 +103,8 @@ impl Shard {
             return Duration::from_nanos(left);
         }
         if self.quorum_agrees(transport, &lost).await {
-            tracing::info!(shard = %self.id, lost = %lost.leader, "stands for election");
+            let leader = transport.names.label(lost.leader);
+            tracing::info!(shard = %self.id, %leader, "stands for election: the leader is lost");
             self.replica.replace_leader(lost.status.term, lost.leader).await;
             return SPLIT_RETRY;
         }

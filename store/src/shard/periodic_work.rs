@@ -273,15 +273,16 @@ impl Shard {
         let time_ms = self.replica.time().stamp(term, boot_now(), wall_ms());
         let batch = Batch { time_ms, transactions: Vec::new(), seen: core::mem::take(seen) };
         let payload = Payload::copy_of(&encode_batch(&batch));
-        let told = batch.seen.len();
+        let entries = batch.seen.len();
         // Reuses the memory.
         *seen = batch.seen;
         if self.replica.check(&payload).is_err() {
-            tracing::error!(shard = %self.id, told, "dropped invalid notes of seen entries");
+            tracing::error!(shard = %self.id, entries,
+                "cannot record that these entries had packets, so they may expire early: a bug");
             return;
         }
         if let Ok(Ok(_)) = timeout(TIMEOUT, self.replica.write(payload)).await {
-            count(&self.upkeep.told, told);
+            count(&self.upkeep.entries, entries);
         } else {
             self.restore_tallies(seen);
         }

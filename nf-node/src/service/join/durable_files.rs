@@ -82,7 +82,7 @@ impl NodeDirectory {
         };
         let map = self.map();
         if map.members.iter().any(|m| m.id == life.node && !m.state.is_live()) {
-            tracing::warn!(node = %life.node, "the cluster has removed this node meanwhile");
+            tracing::warn!(id = life.node.0, "the cluster has removed this node meanwhile");
             return self.set_aside_removed();
         }
         let report = disk::verify(&self.path).map_err(NodeError::Disk)?;

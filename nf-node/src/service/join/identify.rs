@@ -309,7 +309,7 @@ pub async fn identify(
             }
             None => life,
         };
-        tracing::info!(node = %life.node, starts = life.starts, "returns with its state");
+        tracing::info!(id = life.node.0, starts = life.starts, "this node returns with its state");
         let known = earlier.last.unwrap_or(LastKnown { boot, ..LastKnown::default() });
         return Ok(Identity { life, map, disk, known: Some((earlier.file, known)) });
     }

@@ -153,7 +153,7 @@ async fn check_membership(
     let seeds = SeedAddresses::of(config, life.listen).look_up().await.addresses();
     let map = newest_map(&wanted, known, (life.node, &seeds)).await;
     if map.is_formed() && !map.state_of(life.node).is_live() {
-        tracing::warn!(node = %life.node, "the cluster has removed this node meanwhile");
+        tracing::warn!(id = life.node.0, "the cluster has removed this node meanwhile");
         disk.save_map(&map);
         return disk.set_aside_removed();
     }

@@ -138,7 +138,7 @@ pub(crate) async fn watch(store: &Store, view: &SystemView, me: NodeId) {
         if let Some(first) = first {
             let quorum = Quorum::of(first, me, now, &contacts).describe(&view.map());
             let shards = names(&changes.leaderless);
-            tracing::warn!(%shards, %quorum, "nobody leads these shards: {REMEDY}");
+            tracing::warn!(%shards, %quorum, "these shards have no leader: {REMEDY}");
         }
         if !changes.recovered.is_empty() {
             tracing::info!(shards = %names(&changes.recovered), "these shards have a leader again");

@@ -150,7 +150,7 @@ impl LinkContext {
             }
             let status = &self.cards.status;
             if let Err(error) = &result {
-                status.fell_back(self.node, CardFallback::NoCard, &error.0);
+                status.fell_back(&self.transport.names, self.node, CardFallback::NoCard, &error.0);
             }
             let members = self.transport.contacts();
             status.keep_known(|node| match node == self.node {
@@ -176,7 +176,12 @@ impl LinkContext {
             }
             while let Some((node, (card, reason))) = queues.ended.pop() {
                 if let Some(reason) = reason {
-                    self.cards.status.fell_back(node, reason, "it is tried again soon");
+                    self.cards.status.fell_back(
+                        &self.transport.names,
+                        node,
+                        reason,
+                        "it is tried again soon",
+                    );
                 }
                 drop(compute(async { drop(card) }));
             }
@@ -194,11 +199,11 @@ impl LinkContext {
     ) -> Option<OpenCard> {
         match opened {
             Ok(card) => {
-                self.cards.status.opened_to(node);
+                self.cards.status.opened_to(&self.transport.names, node);
                 Some(card)
             }
             Err((reason, detail)) => {
-                self.cards.status.fell_back(node, reason, &detail);
+                self.cards.status.fell_back(&self.transport.names, node, reason, &detail);
                 None
             }
         }

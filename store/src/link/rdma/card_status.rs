@@ -1,6 +1,7 @@
 //! Tells operators which owners are not read with the network card, and why.
 
 use crate::host::lock::lock;
+use crate::net::node_names::NodeNames;
 use crate::types::NodeId;
 use core::fmt;
 use core::sync::atomic::{AtomicU64, Ordering};
@@ -86,19 +87,26 @@ impl CardStatus {
     }
 
     /// Notes that a node is asked over TCP. Counts and logs each new reason.
-    pub(crate) fn fell_back(&self, node: NodeId, reason: CardFallback, detail: &str) {
+    pub(crate) fn fell_back(
+        &self,
+        names: &NodeNames,
+        node: NodeId,
+        reason: CardFallback,
+        detail: &str,
+    ) {
         if lock(&self.asked).insert(node, reason) == Some(reason) {
             return;
         }
         self.counts[reason as usize].fetch_add(1, Ordering::Relaxed);
+        let node = names.label(node);
         tracing::warn!(%node, %reason, detail, "reads from this node go over TCP, not over RDMA");
     }
 
     /// Notes that a connection to a node was opened.
-    pub(crate) fn opened_to(&self, node: NodeId) {
+    pub(crate) fn opened_to(&self, names: &NodeNames, node: NodeId) {
         self.opened.fetch_add(1, Ordering::Relaxed);
         lock(&self.asked).remove(&node);
-        tracing::info!(%node, "reads from this node go over RDMA");
+        tracing::info!(node = %names.label(node), "reads from this node go over RDMA");
     }
 
     /// Forgets nodes for which `is_known` returns `false`.
@@ -115,16 +123,17 @@ mod tests {
     fn a_fallback_counts_once_until_the_reason_changes_or_the_card_works_again() {
         let status = CardStatus::default();
         let node = NodeId(2);
+        let names = NodeNames::default();
         let mut expected = [0; CardFallback::ALL.len()];
         for reason in CardFallback::ALL {
-            status.fell_back(node, reason, "");
-            status.fell_back(node, reason, "");
+            status.fell_back(&names, node, reason, "");
+            status.fell_back(&names, node, reason, "");
             expected[reason as usize] += 1;
             assert_eq!(status.asked(), [(node, reason)]);
         }
-        status.opened_to(node);
+        status.opened_to(&names, node);
         assert_eq!(status.asked(), []);
-        status.fell_back(node, CardFallback::Failed, "");
+        status.fell_back(&names, node, CardFallback::Failed, "");
         expected[CardFallback::Failed as usize] += 1;
         assert_eq!(CardFallback::ALL.map(|reason| status.fallbacks(reason)), expected);
         status.keep_known(|other| other != node);
