@@ -54,8 +54,8 @@ const UNSAFE_FILES: &[&str] = &[
     "nf-node/src/port/redirect.rs",
     "dpdk-sys/src/lib.rs",
 ];
-/// Folders of a crate and the other folders that each may import from. Every folder may import
-/// from the crate's root.
+/// Folders of a directory and the other folders that each may import from. "" is the directory's
+/// root. Every folder may import from a root that comes first, and none from one that comes last.
 type Layers = &'static [(&'static str, &'static [&'static str])];
 const LAYERS: &[(&str, Layers)] = &[
     (
@@ -86,6 +86,29 @@ const LAYERS: &[(&str, Layers)] = &[
             ("traffic", &["evidence"]),
             ("processes", &["evidence", "world", "traffic"]),
             ("cluster", &["evidence", "world", "traffic", "processes"]),
+        ],
+    ),
+    (
+        "nf-node/src/service",
+        &[
+            ("messages", &[]),
+            ("state", &["messages"]),
+            ("join", &["messages", "state"]),
+            ("members", &["messages", "state", "join"]),
+            ("changes", &["messages", "state", "join", "members"]),
+            ("answers", &["messages", "state", "join", "members", "changes"]),
+            ("metrics", &["state", "members", "answers"]),
+            ("", &["messages", "state", "join", "members", "changes", "answers", "metrics"]),
+        ],
+    ),
+    (
+        "placement/src",
+        &[
+            ("", &[]),
+            ("steering", &[]),
+            ("system", &[]),
+            ("planning", &["system"]),
+            ("messages", &["steering", "system"]),
         ],
     ),
     (
@@ -164,11 +187,16 @@ fn folders_import_only_from_folders_below_them() {
             if name == "lib.rs" || name == "earlier_paths.rs" || name.contains("test") {
                 continue;
             }
-            for import in imports(&fs::read_to_string(&path).unwrap()) {
+            let directory = module_of(source);
+            let text = fs::read_to_string(&path).unwrap();
+            for import in imports(&text, &module_of(&format!("{source}/{name}"))) {
+                let Some([first, ..]) = import.strip_prefix(&directory[..]) else { continue };
                 // Other imports are items and files of the root.
-                let is_folder = !import.is_empty() && folder_of(&import).is_some();
-                if is_folder && import != folder && !allowed.contains(&&*import) {
-                    wrong.push(format!("{source}/{name}: {folder:?} may not import {import:?}"));
+                let to = folder_of(first).map_or("", |(folder, _)| folder);
+                let is_bottom = to.is_empty() && layers[0].0.is_empty();
+                if to != folder && !is_bottom && !allowed.contains(&to) {
+                    let import = import.join("::");
+                    wrong.push(format!("{source}/{name}: {folder:?} may not import {import}"));
                 }
             }
         }
@@ -206,9 +234,15 @@ fn vague_words(text: &str, path: &Path) -> usize {
     words.filter(|word| VAGUE_WORDS.contains(&word.to_lowercase().as_str())).count()
 }
 
-/// Returns the first part of each path that begins at the crate's root. It skips test modules and
-/// hidden re-exports, which only keep old paths working.
-fn imports(text: &str) -> BTreeSet<String> {
+/// Returns the module of a file or directory, from the root of its crate.
+fn module_of(path: &str) -> Vec<String> {
+    let parts = path.trim_end_matches(".rs").split('/').skip_while(|part| *part != "src").skip(1);
+    parts.filter(|part| *part != "mod").map(str::to_owned).collect()
+}
+
+/// Returns the paths that begin with `crate::` or `super::` in the code of a module, from the root
+/// of its crate. It skips test modules and hidden re-exports, which only keep old paths working.
+fn imports(text: &str, module: &[String]) -> BTreeSet<Vec<String>> {
     let mut code = String::new();
     let mut lines = text.lines();
     while let Some(line) = lines.next() {
@@ -222,9 +256,40 @@ fn imports(text: &str) -> BTreeSet<String> {
             code.push_str(line);
         }
     }
-    let paths = code.split("crate::").skip(1);
-    let paths = paths.flat_map(|path| path.strip_prefix('{').map_or(vec![path], items));
-    paths.map(first_part).collect()
+    let mut found = BTreeSet::new();
+    for (at, _) in code.match_indices("crate::").chain(code.match_indices("super::")) {
+        if !code[..at].ends_with("::") {
+            resolve(module.to_vec(), &code[at..], &mut found);
+        }
+    }
+    found
+}
+
+/// Follows a path such as `super::a::{B, c::D}` from a module, and adds all of its ends.
+fn resolve(mut module: Vec<String>, path: &str, found: &mut BTreeSet<Vec<String>>) {
+    if let Some(list) = path.strip_prefix('{') {
+        return items(list).into_iter().for_each(|item| resolve(module.clone(), item, found));
+    }
+    let part = first_part(path);
+    let rest = path[part.len()..].strip_prefix("::");
+    match &*part {
+        "crate" => module.clear(),
+        "super" => drop(module.pop()),
+        _ => module.push(part),
+    }
+    match rest {
+        Some(rest) => resolve(module, rest, found),
+        None => drop(found.insert(module)),
+    }
+}
+
+#[test]
+fn imports_are_followed_from_the_root_of_the_crate() {
+    let text =
+        "use super::{a, super::state::B};\nuse super::super::C;\nuse crate::service::{d::E};";
+    let found = imports(text, &module_of("nf-node/src/service/join/form.rs"));
+    let found: Vec<String> = found.iter().map(|path| path.join("::")).collect();
+    assert_eq!(found, ["service::C", "service::d::E", "service::join::a", "service::state::B"]);
 }
 
 /// Returns the items of a list such as `a::B, c::{D, E}}`, up to its closing bracket.
@@ -403,7 +468,8 @@ fn each_check_finds_its_violation() {
     assert_eq!(vague_words("who();\n/// Nobody, whose.\n", Path::new("a.rs")), 2);
     assert_eq!(vague_words("Who is anybody?", Path::new("a.md")), 2);
     let text = "use crate::{a::B, c::{D, E},\n    f};\nuse crate::g::H;\n// crate::i\n";
-    assert!(imports(text).into_iter().eq(["a", "c", "f", "g"]));
+    let first_parts = imports(text, &[]).into_iter().map(|path| path[0].clone());
+    assert!(first_parts.collect::<BTreeSet<_>>().into_iter().eq(["a", "c", "f", "g"]));
     let text = "#[cfg(test)]\nuse a::B;\n#[cfg(test)]\nmod tests {\n    f!();\n}\nf!();\n";
     assert_eq!(without_tests(text).len(), 3);
     let text = "impl A {\n    pub(crate) const fn one(\n        a: u8,\n    ) -> u8 {\n    \

@@ -224,7 +224,7 @@ pub(crate) fn check_step_at(level: u32, old: &Map, new: &Map) -> Vec<Violation> 
             continue;
         }
         let wants_one = level > 0 && new.replicas_wanted == 1;
-        check_shard_step(before, after, (&old.members, wants_one), &mut found);
+        check_shard_step(before, after, &old.members, wants_one, &mut found);
     }
     check_member_step(old, new, &mut found);
     found
@@ -248,7 +248,8 @@ fn begins_again(shard: &ShardPlacement, map: &Map) -> bool {
 fn check_shard_step(
     old: &ShardPlacement,
     new: &ShardPlacement,
-    (members, wants_one): (&[Member], bool),
+    members: &[Member],
+    wants_one: bool,
     found: &mut Vec<Violation>,
 ) {
     let removed = old.replicas.iter().filter(|node| !new.replicas.contains(node));

@@ -282,7 +282,7 @@ impl Shard {
             return;
         }
         if let Ok(Ok(_)) = timeout(TIMEOUT, self.replica.write(payload)).await {
-            count(&self.upkeep.entries, entries);
+            count(&self.upkeep.told, entries);
         } else {
             self.restore_tallies(seen);
         }

@@ -208,7 +208,7 @@ async fn look_for_members(
         unknown: Vec::new(),
         waits_for_majority: *wait_for_majority,
     };
-    match member_search::search((founder, &named), cluster, known, server).await? {
+    match member_search::search(founder, &named, cluster, known, server).await? {
         Decision::Joins(seeds) => {
             tracing::info!("the cluster is alive: this node joins it and does not form another");
             previous.seeds = seeds;
@@ -299,7 +299,7 @@ pub async fn identify(
     let ports = port_names(config);
     if let PreviousLife { disk, life: Some((life, map)), .. } = previous {
         let cluster = &Wanted { lineage: life.lineage, ..cluster.clone() };
-        let life = move_member::move_to(cluster, &map, life, (address, ports)).await?;
+        let life = move_member::move_to(cluster, &map, life, address, ports).await?;
         let life = match &disk {
             Some(disk) => {
                 if disk.timing() != Some(config.timing()) {

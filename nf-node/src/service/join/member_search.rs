@@ -51,7 +51,8 @@ pub(crate) enum Decision {
 /// [`NodeError::Barred`] if a node refuses to talk to this one for longer than a change of the key
 /// takes.
 pub(crate) async fn search(
-    (mut founder, seeds): (Founder, &SeedAddresses),
+    mut founder: Founder,
+    seeds: &SeedAddresses,
     cluster: &Wanted,
     mut addresses: BTreeSet<SocketAddr>,
     server: &BeforeJoinServer,

@@ -32,7 +32,8 @@ pub(super) async fn move_to(
     cluster: &Wanted,
     map: &Map,
     life: Life,
-    (listen, ports): (SocketAddr, Vec<String>),
+    listen: SocketAddr,
+    ports: Vec<String>,
 ) -> Result<Life, NodeError> {
     if (life.listen, &life.ports) != (listen, &ports) {
         let (node, ports) = (life.node, ports.clone());

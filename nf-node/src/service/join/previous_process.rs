@@ -127,7 +127,7 @@ pub async fn check_previous_life(
             if let Some(keys) = before.and_then(|before| ours.differences(&before)) {
                 return Err(NodeError::OtherSettings(keys));
             }
-            check_membership(config, cluster, &disk, (life, map)).await?
+            check_membership(config, cluster, &disk, life, map).await?
         }
         other => other,
     };
@@ -146,12 +146,13 @@ async fn check_membership(
     config: &NodeConfig,
     cluster: &Wanted,
     disk: &NodeDirectory,
-    (life, known): (Life, Map),
+    life: Life,
+    known: Map,
 ) -> Result<StoredState, NodeError> {
     let wanted = Wanted { lineage: life.lineage, ..cluster.clone() };
     // A founder asks too, because its files may be from a time when it was alone.
     let seeds = SeedAddresses::of(config, life.listen).look_up().await.addresses();
-    let map = newest_map(&wanted, known, (life.node, &seeds)).await;
+    let map = newest_map(&wanted, known, life.node, &seeds).await;
     if map.is_formed() && !map.state_of(life.node).is_live() {
         tracing::warn!(id = life.node.0, "the cluster has removed this node meanwhile");
         disk.save_map(&map);
@@ -161,7 +162,7 @@ async fn check_membership(
 }
 
 /// Returns the map of the first member or seed that has a newer one.
-async fn newest_map(wanted: &Wanted, known: Map, (me, seeds): (NodeId, &[SocketAddr])) -> Map {
+async fn newest_map(wanted: &Wanted, known: Map, me: NodeId, seeds: &[SocketAddr]) -> Map {
     for address in others(&known, me).into_iter().chain(seeds.iter().copied()) {
         if let Ok(Some(newer)) = newer_map(wanted.clone(), &known, address).await {
             return newer;
