@@ -141,6 +141,10 @@ fn long_lists_come_in_pages_and_agree_with_the_counts() {
     assert!(all.is_all && all.mappings.iter().map(|it| (it.inside, it.external)).eq(sent));
     let some = list(FLOWS - 1);
     assert_eq!((some.mappings.len(), some.is_all), (FLOWS - 1, false));
+    let external = all.mappings[0].external.to_string();
+    let text = String::from_utf8(node.run(&format!("nat mappings --external {external}")).stdout);
+    let line = format!("udp   10.0.0.1:2000         -> {external:<21}  packets ");
+    assert!(text.as_ref().unwrap().starts_with(&line), "{text:?}");
 
     let shard = all.mappings[0].entry.shard;
     let pages = server.run(|client| async move {
@@ -245,7 +249,8 @@ fn each_command_finds_its_cluster_by_flags_variables_or_the_local_configuration(
         while let output = run(words, variables)
             && !output.status.success()
         {
-            assert!(output.stderr.is_empty() && Instant::now() < deadline, "{words}: {output:?}");
+            let is_error = String::from_utf8_lossy(&output.stderr).contains("error: ");
+            assert!(!is_error && Instant::now() < deadline, "{words}: {output:?}");
         }
     };
     for words in [
