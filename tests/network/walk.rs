@@ -9,8 +9,9 @@ use std::process::{Command, Stdio};
 
 /// Ends a walk in which a wait never returns.
 const TIMEOUT_S: &str = "180";
-/// Ends the walk at its first failed command, and then prints the logs of the nodes.
-const PRELUDE: &str = "set -ex\ntrap 'test $? = 0 || tail -n 30 n?.log >&2' EXIT\n";
+/// Ends the walk at its first failed command or the timeout, and then prints the logs of the nodes.
+const PRELUDE: &str =
+    "set -ex\ntrap 'exit 1' TERM\ntrap 'test $? = 0 || tail -n 30 n?.log >&2' EXIT\n";
 
 /// Returns the page's blocks of commands.
 fn blocks() -> Vec<String> {
@@ -36,7 +37,7 @@ fn the_walk_of_the_manual_leads_to_a_ping_that_survives_a_killed_node() {
     let directory = tempfile::tempdir().unwrap();
     let installed = Path::new(PROGRAM).parent().unwrap().display();
     let output = Command::new("timeout")
-        .args(["--signal=KILL", TIMEOUT_S, "sh", "-c", &format!("exec {sandbox} -c \"$STEPS\"")])
+        .args(["--kill-after=5", TIMEOUT_S, "sh", "-c", &format!("exec {sandbox} -c \"$STEPS\"")])
         .env_clear()
         .env("PATH", format!("{installed}:{}", std::env::var("PATH").unwrap()))
         .env("STEPS", format!("{PRELUDE}{}", steps.concat()))
