@@ -6,7 +6,6 @@
 
 use crate::load::{self, CLIENTS, HABITS};
 use crate::record_file::{RecordFile, path_of};
-use futures::FutureExt;
 use nearstate::store::clock::boot_now;
 use nearstate::store::consensus::{Compaction, ProposeError, ShardStatus};
 use nearstate::store::disk::{DiskConfig, Durability, SEGMENT_BYTES_MIN};
@@ -24,7 +23,6 @@ use nearstate_sim::replica::{Memory, held, replace, replica, watch_leader};
 use nearstate_test_rig::process::ReplicaProcess;
 use nearstate_test_rig::stores::TestStore;
 use nearstate_test_rig::{Failure, TIMEOUT, child};
-use std::io::Write as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -19,9 +19,9 @@ use nearstate_store::slot_move::{MoveEntry, MoveReply, Piece, Step};
 use nearstate_store::transaction::Condition;
 use nearstate_store::upkeep::{Ending, EntryRules, PlainRules, PoolPort};
 use nearstate_store::{
-    Doorbell, Endpoint, Entry, Fill, Key, LeaseCell, Machine, Outcome, PoolId, PoolSpec, Reply,
-    ShardId, SlotId, SlotMap, SlotSet, TableReader, Take, TenantId, Transaction, TransactionId,
-    Value, Wish, Write,
+    Doorbell, Endpoint, Entry, Fill, Key, LeaseCell, Outcome, PoolId, PoolSpec, Reply, ShardId,
+    SlotId, SlotMap, SlotSet, TableReader, Take, TenantId, Transaction, TransactionId, Value, Wish,
+    Write,
 };
 use nearstate_test_rig::TIMEOUT;
 use nearstate_test_rig::stores::{self, FlowShard, TestStore, owns, until};

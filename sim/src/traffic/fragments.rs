@@ -11,8 +11,8 @@ const OFFSET_UNIT: usize = 8;
 const MORE_FRAGMENTS: u16 = 0x2000;
 const OFFSET_MASK: u16 = 0x1fff;
 
-/// Splits a frame that [`parse`](crate::traffic::frame_view::parse) can read. The first fragment ends with
-/// the TCP or UDP header, the others share the rest. A frame without payload stays whole.
+/// Splits a frame that [`parse`](crate::traffic::frame_view::parse) can read. The first fragment
+/// ends with the TCP or UDP header, the others share the rest. A frame without payload stays whole.
 pub(crate) fn split(mut frame: Vec<u8>, ident: u16) -> Vec<Vec<u8>> {
     frame[ETHERNET + 4..][..2].copy_from_slice(&ident.to_be_bytes());
     write_checksum(&mut frame[ETHERNET..][..IPV4]);

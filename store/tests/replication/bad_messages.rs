@@ -15,7 +15,7 @@ use nearstate_store::net::messages::{
 use nearstate_store::net::transport::CLIENTS_MAX;
 use nearstate_store::server::driver::{AppHandler, Store, StoreConfig};
 use nearstate_store::{
-    Key, LogIndex, Machine, NodeId, Outcome, RefusalReason, ShardId, SlotId, SlotSet, Transaction,
+    Key, LogIndex, NodeId, Outcome, RefusalReason, ShardId, SlotId, SlotSet, Transaction,
     TransactionId, Value, Write,
 };
 use nearstate_test_rig::stores::{self, FlowShard, TestStore};

@@ -4,7 +4,6 @@
 //!
 //! All times are those in the log. The tests measure no durations.
 
-use futures::FutureExt;
 use nearstate_store::disk::{DiskConfig, Durability};
 use nearstate_store::flow::FlowMachine;
 use nearstate_store::flow::machine::{Machine, Reply, SnapshotBegun, SnapshotError};

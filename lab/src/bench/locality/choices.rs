@@ -98,7 +98,8 @@ fn plan(via: Remote, flows: u32) -> Result<ClusterPlan, Failure> {
         chain: NAT44.config(flows)?,
         transport,
         slower: 1,
-        threads: [1, 1],
+        pipes: 1,
+        store_threads: 1,
         table_capacity: cluster::table_capacity(flows as usize),
         steer_seed: 7,
     })

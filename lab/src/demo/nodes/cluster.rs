@@ -3,13 +3,12 @@
 use super::control::Control;
 use super::run::{ClusterRun, Run};
 use super::rundir;
-use crate::demo::DemoPlan;
-use crate::demo::SLOTS;
 use crate::demo::console::Console;
 use crate::demo::error::DemoError;
 use crate::demo::packets::script::{DEMO_TENANT, Script};
 use crate::demo::random::Random;
 use crate::demo::sending::steerer::{SlotOf, Steerer};
+use crate::demo::{DemoPlan, SLOTS};
 use nearstate_control::DEFAULT_CLUSTER;
 use nearstate_nf_node::chain::Chain;
 use nearstate_nf_node::config::chain::{ChainConfig, Remote};
@@ -57,8 +56,10 @@ pub(crate) struct ClusterPlan {
     pub(crate) transport: RemoteTransport,
     /// Factor for the times of elections and leases.
     pub(crate) slower: u8,
-    /// Packet threads and store threads of each node.
-    pub(crate) threads: [u16; 2],
+    /// Number of packet threads of each node.
+    pub(crate) pipes: u16,
+    /// Number of threads of each node's store.
+    pub(crate) store_threads: u16,
     pub(crate) table_capacity: u32,
     pub(crate) steer_seed: u32,
 }
@@ -66,9 +67,9 @@ pub(crate) struct ClusterPlan {
 impl ClusterPlan {
     fn of_demo(plan: &DemoPlan, table_capacity: u32) -> Self {
         let DemoPlan { nodes, transport, slower, pipes, store_threads, .. } = *plan;
-        let (chain, threads) = (plan.chain.clone(), [pipes, store_threads]);
+        let chain = plan.chain.clone();
         let steer_seed = steer_seed(plan);
-        Self { nodes, chain, transport, slower, threads, table_capacity, steer_seed }
+        Self { nodes, chain, transport, slower, pipes, store_threads, table_capacity, steer_seed }
     }
 }
 
@@ -129,8 +130,8 @@ fn settings(plan: &ClusterPlan) -> NodeConfig {
         log_directory: None,
         state_directory: None,
         port: PortConfig::Shm { path: "".into(), ring: RING },
-        pipes: Pipes::Number(plan.threads[0]),
-        store_threads: StoreThreads(Some(plan.threads[1])),
+        pipes: Pipes::Number(plan.pipes),
+        store_threads: StoreThreads(Some(plan.store_threads)),
         router: None,
         table_capacity: plan.table_capacity,
         shared_memory_reads: true,

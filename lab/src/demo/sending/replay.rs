@@ -2,9 +2,9 @@
 //!
 //! The next packet of a flow goes in when the one before it has left or was dropped, as with real
 //! hosts. Flows that one endpoint began keep their order among each other, as one sequence
-//! ([`crate::demo::packets::script::Sequences`]). Different sequences do not wait for each other. The number of
-//! packets inside each node is limited. A reply goes to the translated address of its flow. Packets
-//! that were inside a node that died are sent again to other nodes.
+//! ([`crate::demo::packets::script::Sequences`]). Different sequences do not wait for each other.
+//! The number of packets inside each node is limited. A reply goes to the translated address of its
+//! flow. Packets that were inside a node that died are sent again to other nodes.
 //!
 //! A later fragment does not delay the packets after it while its first fragment has not left: its
 //! node holds the fragment until the first one passes, at any node. If the fragments of a datagram

@@ -194,7 +194,7 @@ fn make_changes(lab: &Lab, standing: &Standing<'_>) -> Result<Vec<Made>, LabErro
         made.push(Made { after_commit: Some(committed.elapsed()), ..Made::since(name, began) });
     }
     let command = |name: &str, words: &str| {
-        run_command(words, &lab.directory().join(KEY_FILE), (DEFAULT_CLUSTER, &address))
+        run_command(words, &lab.directory().join(KEY_FILE), DEFAULT_CLUSTER, &address)
             .map_err(|error| failed(name, &error))
     };
     for (name, commands) in COMMANDS {
@@ -218,11 +218,7 @@ fn make_changes(lab: &Lab, standing: &Standing<'_>) -> Result<Vec<Made>, LabErro
 }
 
 /// Runs this program with a command as an operator would type it.
-fn run_command(
-    words: &str,
-    key_file: &Path,
-    (cluster, address): (&str, &str),
-) -> Result<(), String> {
+fn run_command(words: &str, key_file: &Path, cluster: &str, address: &str) -> Result<(), String> {
     let mut command = Command::new(std::env::current_exe().map_err(|error| error.to_string())?);
     for word in words.split(' ') {
         match word {
