@@ -2,10 +2,10 @@
 
 use super::cluster::status_table::screen_width;
 use super::target::TargetOptions;
-use super::text_table::{Align, TextTable, counted, grouped};
 use super::{CommandResult, to_json};
 use clap::{Args, ValueHint};
 use nearstate_control::{BackupProgress, BackupReport, BackupShard, read_backup};
+use nearstate_text::{Align, TextTable, counted, grouped};
 use std::io::{IsTerminal, stderr};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

@@ -28,7 +28,6 @@ mod target;
 use clap::{Parser, Subcommand};
 use cluster::{capacity, config, forget, reload, replicas, shards, slots, status, upgrade};
 use flow::{end, explain, trace};
-use nearstate_text as text_table;
 use serde::Serialize;
 use signal_hook::consts::SIGXFSZ;
 use std::error::Error;

@@ -1,7 +1,7 @@
 //! Words and exit codes that several commands use for their reports.
 
-use super::text_table::counted;
 use nearstate_store::ShardId;
+use nearstate_text::counted;
 use std::process::ExitCode;
 
 /// The exit code of a command that has printed its report.

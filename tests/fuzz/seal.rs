@@ -85,9 +85,7 @@ pub(crate) fn system_snapshot(bytes: &mut Vec<u8>) {
 /// Identity file: a word, the FNV-1a of all lines but the first in 16 digits, end of line, lines.
 pub(crate) fn identity(bytes: &mut Vec<u8>) {
     let Some(end) = bytes.iter().position(|byte| *byte == b'\n') else { return };
-    let sum = bytes[end + 1..].iter().fold(0xcbf2_9ce4_8422_2325_u64, |sum, byte| {
-        (sum ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3)
-    });
+    let sum = nearstate_store::fnv::fnv(&bytes[end + 1..]);
     if let Some(digits) = end.checked_sub(16).and_then(|at| bytes.get_mut(at..end)) {
         digits.copy_from_slice(format!("{sum:016x}").as_bytes());
     }

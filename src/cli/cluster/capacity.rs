@@ -3,8 +3,8 @@
 
 use super::Query;
 use crate::cli::CommandResult;
-use crate::cli::text_table::grouped;
 use clap::Args;
+use nearstate_text::grouped;
 use std::process::ExitCode;
 
 /// The options of `nearstate capacity`.

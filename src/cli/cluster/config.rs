@@ -6,9 +6,9 @@
 use super::Query;
 use crate::cli::CommandResult;
 use crate::cli::report_text::silent_shards;
-use crate::cli::text_table::counted;
 use clap::{Args, Subcommand, ValueHint};
 use nearstate_control::{ApplyOptions, ApplyReport, SettingsDocument, SettingsHistory};
+use nearstate_text::counted;
 use similar::TextDiff;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};

@@ -5,10 +5,10 @@
 
 use super::Query;
 use crate::cli::CommandResult;
-use crate::cli::text_table::counted;
 use clap::Args;
 use nearstate_control::ReplicasProgress;
 use nearstate_placement::limits::REPLICAS_MAX;
+use nearstate_text::counted;
 use std::process::ExitCode;
 
 /// The options of `nearstate replicas`.

@@ -2,9 +2,9 @@
 
 use super::Query;
 use crate::cli::CommandResult;
-use crate::cli::text_table::counted;
 use clap::Args;
 use nearstate_control::ShardsReport;
+use nearstate_text::counted;
 use std::process::ExitCode;
 
 /// The options of `nearstate shards`.

@@ -7,10 +7,10 @@
 use super::Query;
 use super::status_table::screen_width;
 use crate::cli::CommandResult;
-use crate::cli::text_table::{Align, TextTable, grouped};
 use clap::{Args, Subcommand};
 use nearstate_control::{MoveReport, PendingMove, ShardSlots, SlotSelection, SlotsReport};
 use nearstate_store::ShardId;
+use nearstate_text::{Align, TextTable, grouped};
 use std::ops::Range;
 use std::process::ExitCode;
 use std::str::FromStr;

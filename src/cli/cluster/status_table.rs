@@ -1,11 +1,11 @@
 //! The text output of `nearstate status`.
 
 use super::slots::moves_words;
-use crate::cli::text_table::{Align, TextTable, counted, grouped, percent, span, wrapped};
 use nearstate_control::{ClusterStatus, LaggingReplica, MemberStatus, OtherCluster};
 use nearstate_placement::api::{ShardStatus, StatusReport};
 use nearstate_placement::{Map, MemberState};
 use nearstate_store::{NodeId, ShardId};
+use nearstate_text::{Align, TextTable, counted, grouped, percent, span, wrapped};
 use std::fmt::Write as _;
 
 /// Largest output width, also used if the width of the screen is unknown.

@@ -3,9 +3,9 @@
 use super::Query;
 use super::status_table::screen_width;
 use crate::cli::CommandResult;
-use crate::cli::text_table::{Align, TextTable};
 use clap::{Args, Subcommand};
 use nearstate_control::{MemberRelease, UpgradeReport};
+use nearstate_text::{Align, TextTable};
 use std::process::ExitCode;
 
 /// The subcommands of `nearstate upgrade`.

@@ -3,11 +3,11 @@
 use super::arguments::{end, protocol};
 use crate::cli::report_text::{silent_shards, success_if};
 use crate::cli::target::TargetOptions;
-use crate::cli::text_table::counted;
 use crate::cli::{CommandResult, to_json};
 use clap::Args;
 use nearstate_control::{EndPreview, EndReport, FlowSelection, NamedFlow};
 use nearstate_store::TenantId;
+use nearstate_text::counted;
 use std::net::{IpAddr, SocketAddr};
 
 /// The options of `nearstate end`.

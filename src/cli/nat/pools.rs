@@ -5,11 +5,11 @@ use super::address_list;
 use crate::cli::cluster::status_table::screen_width;
 use crate::cli::report_text::{silent_shards, success_if};
 use crate::cli::target::TargetOptions;
-use crate::cli::text_table::{Align, TextTable, counted, grouped};
 use crate::cli::{CommandResult, to_json};
 use clap::Args;
 use core::cmp::Reverse;
 use nearstate_control::{ClosingAddress, PoolUse, PoolsReport};
+use nearstate_text::{Align, TextTable, counted, grouped};
 use std::time::Duration;
 
 /// Most closing addresses that the text names.

@@ -4,10 +4,10 @@ use super::address_list;
 use crate::cli::cluster::status_table::screen_width;
 use crate::cli::report_text::{silent_shards, success_if};
 use crate::cli::target::TargetOptions;
-use crate::cli::text_table::{Align, TextTable, counted, grouped};
 use crate::cli::{CommandResult, to_json};
 use clap::Args;
 use nearstate_control::Subscriber;
+use nearstate_text::{Align, TextTable, counted, grouped};
 
 /// The options of `nearstate nat subscribers`.
 #[derive(Debug, Args)]

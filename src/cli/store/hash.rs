@@ -4,11 +4,11 @@
 use super::source::{Source, StoreOptions};
 use crate::cli::cluster::status_table::screen_width;
 use crate::cli::report_text::success_if;
-use crate::cli::text_table::{Align, TextTable, grouped};
 use crate::cli::{CommandResult, to_json};
 use clap::Args;
 use nearstate_control::{HashReport, HashVerdict, ReplicaHash, ShardHashes};
 use nearstate_store::ShardId;
+use nearstate_text::{Align, TextTable, grouped};
 
 /// The options of `nearstate store hash`.
 #[derive(Debug, Args)]

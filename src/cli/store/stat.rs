@@ -2,11 +2,11 @@
 
 use super::source::{Source, StoreOptions};
 use crate::cli::cluster::status_table::screen_width;
-use crate::cli::text_table::{Align, TextTable, grouped, percent};
 use crate::cli::{CommandResult, to_json};
 use clap::Args;
 use nearstate_control::{NamedCounts, ReplicaStats, TableUse};
 use nearstate_store::ShardId;
+use nearstate_text::{Align, TextTable, grouped, percent};
 use std::process::ExitCode;
 
 /// The options of `nearstate store stat`.

@@ -4,10 +4,10 @@ use super::hash;
 use crate::cli::cluster::status_table::screen_width;
 use crate::cli::report_text::success_if;
 use crate::cli::target::TargetOptions;
-use crate::cli::text_table::{Align, TextTable, grouped};
 use crate::cli::{CommandResult, to_json};
 use clap::{Args, ValueHint};
 use nearstate_control::{DamagedReplica, FilesState, ReplicaFiles, verify_files};
+use nearstate_text::{Align, TextTable, grouped};
 use std::path::{Path, PathBuf};
 
 /// The options of `nearstate store verify`.
