@@ -111,6 +111,17 @@ const LAYERS: &[(&str, Layers)] = &[
             ("messages", &["steering", "system"]),
         ],
     ),
+    ("lab/src", &[("", &[]), ("demo", &[]), ("network", &["demo"]), ("bench", &["demo"])]),
+    (
+        "lab/src/demo",
+        &[
+            ("", &["packets", "sending", "evaluation", "nodes"]),
+            ("packets", &[""]),
+            ("sending", &["", "packets"]),
+            ("evaluation", &["", "packets", "sending"]),
+            ("nodes", &["", "packets", "sending", "evaluation"]),
+        ],
+    ),
     (
         "store/src",
         &[
