@@ -145,7 +145,7 @@ fn end_on_signal(lab: Lab) -> std::io::Result<()> {
     })
 }
 
-fn print_hosts(lab: &Lab) -> Result<(), LabError> {
+fn print_hosts(lab: &Lab) -> Result<(), Box<dyn std::error::Error>> {
     print!("{}", lab.status()?.render(100));
     Ok(())
 }

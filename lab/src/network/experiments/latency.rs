@@ -68,8 +68,8 @@ fn report(rows: &[Row]) -> LabReport {
     let (mut found, mut lines) = (Vec::new(), Vec::new());
     let mut cases = Vec::new();
     for Row { system, name, trips: RoundTrips { times, lost } } in rows {
-        let sent = times.len() + u64::from(*lost);
-        cases.push(Case::counted(*system, name, u64::from(*lost), sent, "packets were lost"));
+        let sent = times.len() + lost;
+        cases.push(Case::counted(*system, name, *lost, sent, "packets were lost"));
         let at = |share| times.value_at_percentile(share) as f64 / 1e3;
         let shares = [50.0, 90.0, 99.0, 99.9, 100.0].map(at);
         let cells = shares.map(|us| format!("{us:.1}"));
