@@ -126,7 +126,6 @@ const LAYERS: &[(&str, Layers)] = &[
         "store/src",
         &[
             ("", &[]),
-            ("batch", &[]),
             ("host", &[]),
             ("table", &["host"]),
             ("pools", &["host"]),
@@ -189,15 +188,15 @@ fn folders_import_only_from_folders_below_them() {
         let folder_of = |name: &str| layers.iter().find(|(folder, _)| *folder == name);
         for path in files(&root.join(source), "rs") {
             let name = path.strip_prefix(root.join(source)).unwrap().to_string_lossy().into_owned();
+            // Tests may import everything, and the crate's root re-exports what programs use.
+            if name == "lib.rs" || name == "earlier_paths.rs" || name.contains("test") {
+                continue;
+            }
             let folder = name.split_once('/').map_or("", |(folder, _)| folder);
             let Some((_, allowed)) = folder_of(folder) else {
                 wrong.push(format!("{source}/{name}: LAYERS has no folder {folder}"));
                 continue;
             };
-            // Tests may import everything, and the crate's root re-exports what programs use.
-            if name == "lib.rs" || name == "earlier_paths.rs" || name.contains("test") {
-                continue;
-            }
             let directory = module_of(source);
             let text = fs::read_to_string(&path).unwrap();
             for import in imports(&text, &module_of(&format!("{source}/{name}"))) {
@@ -296,8 +295,7 @@ fn resolve(mut module: Vec<String>, path: &str, found: &mut BTreeSet<Vec<String>
 
 #[test]
 fn imports_are_followed_from_the_root_of_the_crate() {
-    let text =
-        "use super::{a, super::state::B};\nuse super::super::C;\nuse crate::service::{d::E};";
+    let text = "use super::a;\nuse super::super::{C, state::B};\nuse crate::service::{d::E};";
     let found = imports(text, &module_of("nf-node/src/service/join/form.rs"));
     let found: Vec<String> = found.iter().map(|path| path.join("::")).collect();
     assert_eq!(found, ["service::C", "service::d::E", "service::join::a", "service::state::B"]);

@@ -105,9 +105,10 @@ pub(super) fn make_router(
         tracing::info!(
             side = %if side == Side::Inside { "inside" } else { "outside" },
             addresses,
-            gateway_mac = %made.mac(side),
-            node_mac = %made.station(side),
-            "the gateway has these addresses; a steerer sends this node's packets to `node_mac`"
+            mac = %made.mac(side),
+            station = %made.station(side),
+            "the router is ready: all nodes share the Ethernet address `mac`, and `station` is \
+             this node's own"
         );
     }
     Ok(Some(made))

@@ -15,7 +15,7 @@ use crate::chain::Chain;
 use crate::config::node::NodeConfig;
 use nearstate_placement::messages::store_api::{HeldEntry, ScanPiece, StateHash, StoreStat};
 use nearstate_placement::system::SystemMachine;
-use nearstate_store::disk::StoppedReplica;
+use nearstate_store::server::StoppedReplica;
 use nearstate_store::{
     FlowMachine, Key, LogIndex, Machine, NodeId, Region, RegionIdentity, ShardId, Table, TableScan,
 };

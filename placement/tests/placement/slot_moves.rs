@@ -6,18 +6,18 @@
 
 #![expect(clippy::disallowed_methods, reason = "tests own tasks")]
 
-use nearstate_placement::mover::drive;
-use nearstate_placement::service::{BoxFuture, ControlError};
+use nearstate_placement::planning::mover::drive;
+use nearstate_placement::planning::service::{BoxFuture, ControlError};
 use nearstate_placement::system::{SystemCommand, SystemMachine, SystemRefusal, SystemReply};
 use nearstate_placement::{Map, Member, MemberState, MovePhase};
-use nearstate_store::clock::boot_now;
 use nearstate_store::consensus::Compaction;
-use nearstate_store::driver::{ShardSetup, Store, StoreConfig};
+use nearstate_store::flow::move_steps::{MoveEntry, MoveReply, Piece, Step};
+use nearstate_store::flow::upkeep::{Ending, EntryRules, PlainRules, PoolPort};
+use nearstate_store::host::clock::boot_now;
 use nearstate_store::link::{LinkCompletion, PipeLink};
 use nearstate_store::pools::pool_set::PoolSet;
-use nearstate_store::slot_move::{MoveEntry, MoveReply, Piece, Step};
+use nearstate_store::server::driver::{ShardSetup, Store, StoreConfig};
 use nearstate_store::transaction::Condition;
-use nearstate_store::upkeep::{Ending, EntryRules, PlainRules, PoolPort};
 use nearstate_store::{
     Doorbell, Endpoint, Entry, Fill, Key, LeaseCell, Outcome, PoolId, PoolSpec, Reply, ShardId,
     SlotId, SlotMap, SlotSet, TableReader, Take, TenantId, Transaction, TransactionId, Value, Wish,

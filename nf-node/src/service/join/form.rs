@@ -11,7 +11,7 @@ use super::durable_files::{read, replace};
 use crate::config::node::NodeConfig;
 use crate::service::state::error::NodeError;
 use nearstate_placement::system::{SystemCommand, SystemRefusal, SystemReply};
-use nearstate_store::disk::layer::Files as _;
+use nearstate_store::host::files::Files as _;
 use nearstate_store::host::world;
 use nearstate_store::server::driver::Store;
 use nearstate_store::{NodeId, Reply, ShardId};

@@ -7,7 +7,7 @@ use super::durable_files::{read, replace};
 use super::last_known_cluster::{LAST_KNOWN_BYTES_MAX, LastKnown};
 use crate::config::node::NodeConfig;
 use crate::fnv::fnv;
-use nearstate_store::disk::layer::Files as _;
+use nearstate_store::host::files::Files as _;
 use nearstate_store::host::world;
 use std::env::var_os;
 use std::io::{self, ErrorKind};
@@ -64,13 +64,17 @@ impl StateFile {
             Ok(bytes) => {
                 let known = LastKnown::decode(&bytes);
                 if known.is_none() {
-                    tracing::warn!(path = %self.path().display(), "this file of the last known members is damaged: the node asks only its seeds");
+                    tracing::warn!(
+                        path = %self.path().display(),
+                        "the file of the last known members is damaged: the node starts without it"
+                    );
                 }
                 known
             }
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             Err(error) => {
-                tracing::warn!(path = %self.path().display(), %error, "cannot read the last known members");
+                let path = self.path();
+                tracing::warn!(path = %path.display(), %error, "cannot read the members");
                 None
             }
         }
@@ -91,7 +95,8 @@ impl StateFile {
         let removed =
             world::files(&self.directory, false).and_then(|mut files| files.remove(&self.name));
         if let Err(error) = removed {
-            tracing::warn!(path = %self.path().display(), %error, "cannot remove the file of the last known members");
+            let path = self.path();
+            tracing::warn!(path = %path.display(), %error, "cannot remove the file of the members");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Errors of reading the directory of a stopped durable node.
 
 use crate::config::chain::ChainConfigError;
-use nearstate_store::disk::StoppedError as ReplicaError;
+use nearstate_store::server::StoppedError as ReplicaError;
 use nearstate_store::{RegionError, ShardId, TableError};
 use std::path::PathBuf;
 use thiserror::Error;

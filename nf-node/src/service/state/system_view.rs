@@ -47,7 +47,7 @@ impl MemberAges {
                 if self.has_begun || member.state == MemberState::Alive {
                     let Member { address, state, .. } = member;
                     let node = member.label();
-                    tracing::info!(%node, %address, %state, "the map has a new state of this member");
+                    tracing::info!(%node, %address, %state, "a member has a new state in the map");
                 }
             }
         }
