@@ -59,6 +59,18 @@ const UNSAFE_FILES: &[&str] = &[
 type Layers = &'static [(&'static str, &'static [&'static str])];
 const LAYERS: &[(&str, Layers)] = &[
     (
+        "control/src",
+        &[
+            ("", &[]),
+            ("client", &[]),
+            ("store", &["client"]),
+            ("flow", &["client", "store"]),
+            ("nat", &["client", "store"]),
+            ("backup", &["client", "store"]),
+            ("cluster", &["client", "flow"]),
+        ],
+    ),
+    (
         "nf-node/src",
         &[
             ("", &[]),

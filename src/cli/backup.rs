@@ -1,6 +1,6 @@
 //! `nearstate backup`: copies the state of a running cluster into a file, or shows such a file.
 
-use super::cluster::status_table::screen_width;
+use super::report_text::screen_width;
 use super::target::TargetOptions;
 use super::{CommandResult, to_json};
 use clap::{Args, ValueHint};

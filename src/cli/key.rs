@@ -13,7 +13,7 @@ use std::process::ExitCode;
     allow_missing_positional = true,
     after_help = "\
 Copy the file with its permissions to the host of every node, and name it in each configuration
-(`key-file`) and in every command that contacts a node (--key-file, or the variable
+(`key-file`). Commands that name a node need it too (--key-file, or the variable
 NEARSTATE_KEY_FILE). Every process that can read the file can read and change all state of the
 cluster.
 

@@ -117,7 +117,8 @@ mod tests {
 
     #[test]
     fn a_stalled_reader_blocks_no_writer_and_learns_how_many_lines_were_dropped() {
-        let ((go_on, waits), (written, lines)) = (mpsc::channel(), mpsc::channel());
+        let (go_on, waits) = mpsc::channel();
+        let (written, lines) = mpsc::channel();
         let mut output =
             Output::with_capacity(2, StallingReader { go_on: waits, written }).unwrap();
         for number in 0..20 {

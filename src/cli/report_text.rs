@@ -1,8 +1,22 @@
-//! Words and exit codes that several commands use for their reports.
+//! Words, widths and exit codes that several commands use for their reports.
 
 use nearstate_store::ShardId;
 use nearstate_text::counted;
 use std::process::ExitCode;
+
+/// Largest output width, also used if the width of the screen is unknown.
+const WIDTH_MAX: usize = 100;
+/// Smallest output width. Narrower screens wrap the lines themselves.
+const WIDTH_MIN: usize = 40;
+
+/// The width for the output: the width of the screen, within the limits.
+pub(super) fn screen_width() -> usize {
+    let screen = rustix::termios::tcgetwinsize(std::io::stdout());
+    match screen.map(|size| usize::from(size.ws_col)) {
+        Ok(columns @ 1..) => columns.clamp(WIDTH_MIN, WIDTH_MAX),
+        _ => WIDTH_MAX,
+    }
+}
 
 /// The exit code of a command that has printed its report.
 pub(super) const fn success_if(is_good: bool) -> ExitCode {

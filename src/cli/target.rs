@@ -21,18 +21,17 @@ const LOCAL_CONFIG: &str = "/etc/nearstate/node.toml";
 /// The flags that name a running cluster.
 #[derive(Clone, Debug, Args)]
 pub(super) struct TargetOptions {
-    /// Address of a running node. Of several (A,B or repeated), the first that answers is used
-    /// [env: NEARSTATE_NODE] [default: the node of /etc/nearstate/node.toml, or of the file in
-    /// NEARSTATE_CONFIG]
+    /// Address of a running node, or several with commas; the first that answers is used. Default:
+    /// $NEARSTATE_NODE, or the local node of /etc/nearstate/node.toml or $NEARSTATE_CONFIG
     #[arg(long, visible_alias = "nodes", value_name = "IP:PORT|HOST:PORT", value_delimiter = ',')]
     #[arg(help_heading = HEADING)]
     node: Vec<NodeAddress>,
-    /// Name of the cluster: the key `cluster` of its nodes' configurations [env: NEARSTATE_CLUSTER]
-    /// [default: that of the default node, otherwise nearstate]
+    /// Name of the cluster, as in `cluster` of its nodes. Default: $NEARSTATE_CLUSTER, or that of
+    /// the local node if no node is named, or "nearstate"
     #[arg(long, value_name = "NAME", help_heading = HEADING)]
     cluster: Option<String>,
-    /// File with the cluster key, needed if the nodes' configurations have `key-file` [env:
-    /// NEARSTATE_KEY_FILE] [default: that of the default node]
+    /// File with the cluster key, if the nodes have a `key-file`. Default: $NEARSTATE_KEY_FILE, or
+    /// that of the local node if no node is named
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, help_heading = HEADING)]
     key_file: Option<PathBuf>,
 }

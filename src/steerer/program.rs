@@ -63,7 +63,8 @@ impl Program {
         let tenant = u32::from(plan.config.chain.tenant);
         let [a, b, c, d] = steering.subscriber_mask();
         let [gateway, rest] = gateway(plan);
-        let (seed, slots) = (steering.seed(), steering.slots());
+        let seed = steering.seed();
+        let slots = steering.slots();
         let settings = [seed, slots, affinity, side, tenant, a, b, c, d, 0, 0, gateway, rest];
         let mut pool: HashMap<&mut MapData, u32, [u32; 2]> = table(&mut ebpf, "pool")?;
         for spec in steering.pools() {

@@ -113,7 +113,9 @@ mod tests {
             level,
             ..MemberLevel::default()
         };
-        let (new, old, silent) = (member("n1", Some(1)), member("n2", Some(0)), member("n3", None));
+        let new = member("n1", Some(1));
+        let old = member("n2", Some(0));
+        let silent = member("n3", None);
         assert!(next_step(0, &[new.clone(), old]).starts_with("n2 prevents"));
         assert!(next_step(0, &[new.clone(), silent]).starts_with("n3 does not answer"));
         assert!(next_step(0, core::slice::from_ref(&new)).contains("upgrade confirm"));

@@ -8,7 +8,7 @@ pub(super) mod replicas;
 pub(super) mod shards;
 pub(super) mod slots;
 pub(super) mod status;
-pub(super) mod status_table;
+mod status_table;
 pub(super) mod upgrade;
 
 use super::target::{TargetError, TargetOptions};

@@ -5,8 +5,8 @@
 //! follows the map until the order is done. Ending the command does not stop the moves.
 
 use super::Query;
-use super::status_table::screen_width;
 use crate::cli::CommandResult;
+use crate::cli::report_text::screen_width;
 use clap::{Args, Subcommand};
 use nearstate_control::{MoveReport, PendingMove, ShardSlots, SlotSelection, SlotsReport};
 use nearstate_store::ShardId;

@@ -1,9 +1,9 @@
 //! `nearstate status`: shows the cluster map of one node, and the status of every member.
 
 use super::Query;
-use super::status_table::{as_tables, screen_width};
+use super::status_table::as_tables;
 use crate::cli::CommandResult;
-use crate::cli::report_text::success_if;
+use crate::cli::report_text::{screen_width, success_if};
 use clap::Args;
 use nearstate_control::MemberStatus;
 use nearstate_placement::{Map, Member};

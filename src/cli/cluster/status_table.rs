@@ -8,22 +8,9 @@ use nearstate_store::{NodeId, ShardId};
 use nearstate_text::{Align, TextTable, counted, grouped, percent, span, wrapped};
 use std::fmt::Write as _;
 
-/// Largest output width, also used if the width of the screen is unknown.
-const WIDTH_MAX: usize = 100;
-/// Smallest output width. Narrower screens wrap the lines themselves.
-const WIDTH_MIN: usize = 40;
 /// Counters of accesses to flow state, by the place of the entry.
 const ACCESSES: [&str; 4] =
     ["access:local", "access:remote_shm", "access:remote_tcp", "access:remote_rdma"];
-
-/// The width for the output: the width of the screen, within the limits.
-pub(in crate::cli) fn screen_width() -> usize {
-    let screen = rustix::termios::tcgetwinsize(std::io::stdout());
-    match screen.map(|size| usize::from(size.ws_col)) {
-        Ok(columns @ 1..) => columns.clamp(WIDTH_MIN, WIDTH_MAX),
-        _ => WIDTH_MAX,
-    }
-}
 
 /// The tables of members and shards, with remarks about faults.
 pub(super) fn as_tables(seen: &ClusterStatus, width: usize) -> String {

@@ -1,8 +1,8 @@
 //! `nearstate upgrade`: shows which releases the nodes run, and confirms an upgrade.
 
 use super::Query;
-use super::status_table::screen_width;
 use crate::cli::CommandResult;
+use crate::cli::report_text::screen_width;
 use clap::{Args, Subcommand};
 use nearstate_control::{MemberRelease, UpgradeReport};
 use nearstate_text::{Align, TextTable};

@@ -2,8 +2,7 @@
 //! growth.
 
 use super::address_list;
-use crate::cli::cluster::status_table::screen_width;
-use crate::cli::report_text::{silent_shards, success_if};
+use crate::cli::report_text::{screen_width, silent_shards, success_if};
 use crate::cli::target::TargetOptions;
 use crate::cli::{CommandResult, to_json};
 use clap::Args;

@@ -1,8 +1,7 @@
 //! `nearstate nat subscribers`: lists the inside addresses with the most external ports.
 
 use super::address_list;
-use crate::cli::cluster::status_table::screen_width;
-use crate::cli::report_text::{silent_shards, success_if};
+use crate::cli::report_text::{screen_width, silent_shards, success_if};
 use crate::cli::target::TargetOptions;
 use crate::cli::{CommandResult, to_json};
 use clap::Args;

@@ -2,8 +2,7 @@
 //! has an entry.
 
 use super::source::{Source, StoreOptions};
-use crate::cli::cluster::status_table::screen_width;
-use crate::cli::report_text::success_if;
+use crate::cli::report_text::{screen_width, success_if};
 use crate::cli::{CommandResult, to_json};
 use clap::Args;
 use nearstate_control::{HashReport, HashVerdict, ReplicaHash, ShardHashes};

@@ -1,7 +1,7 @@
 //! `nearstate store stat`: shows tables, logs and transaction counters of one node's replicas.
 
 use super::source::{Source, StoreOptions};
-use crate::cli::cluster::status_table::screen_width;
+use crate::cli::report_text::screen_width;
 use crate::cli::{CommandResult, to_json};
 use clap::Args;
 use nearstate_control::{NamedCounts, ReplicaStats, TableUse};

@@ -1,8 +1,7 @@
 //! `nearstate store verify`: checks the files of a stopped node, or the replicas of running nodes.
 
 use super::hash;
-use crate::cli::cluster::status_table::screen_width;
-use crate::cli::report_text::success_if;
+use crate::cli::report_text::{screen_width, success_if};
 use crate::cli::target::TargetOptions;
 use crate::cli::{CommandResult, to_json};
 use clap::{Args, ValueHint};
