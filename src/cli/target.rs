@@ -9,6 +9,7 @@ use nearstate_control::{
     ClusterClient, DEFAULT_CLUSTER, NodeAddress, NodeAddressError, Target, Wait,
 };
 use std::env;
+use std::error::Error;
 use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -69,7 +70,7 @@ pub(super) enum TargetError {
         path.display(),
         line.map(|line| format!(" in line {line}")).unwrap_or_default()
     )]
-    Invalid { path: PathBuf, line: Option<usize>, source: Box<dyn std::error::Error + Send + Sync> },
+    Invalid { path: PathBuf, line: Option<usize>, source: Box<dyn Error + Send + Sync> },
     /// The local node chooses its port when it starts.
     #[error(
         "no node is named, and `listen` in {} has port 0: give --node with the address in the \

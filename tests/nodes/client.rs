@@ -5,7 +5,7 @@ use nearstate::control::{
     ApplyOptions, ClusterClient, ForgetError, NodeAddress, ReloadScope, RequestError,
     SettingsDocument, SettingsError, SlotSelection, SlotsError, Target, Wait,
 };
-use nearstate_placement::Map;
+use nearstate_placement::ShardPlacement;
 use nearstate_store::{Epoch, ShardId};
 use rustix::process::Signal;
 use std::path::Path;
@@ -23,9 +23,9 @@ pub(crate) fn cluster(directory: &Path, count: usize) -> Vec<Node> {
         let config = join(directory, &name, &nodes[0].listen);
         nodes.push(start(directory, &format!("{name}.toml"), &config));
     }
-    let is_whole = |map: &Map| map.shards.iter().all(|shard| shard.replicas.len() == count);
-    nodes[0].map_with(Epoch(0), is_whole);
-    nodes[0].replicas_agree(count as u64);
+    let is_whole = |shard: &ShardPlacement| shard.owner.is_some() && shard.replicas.len() == count;
+    nodes[0].map_with(Epoch(0), |map| map.shards.iter().all(is_whole));
+    assert!(nodes[0].run(&format!("replicas {count}")).status.success());
     nodes
 }
 

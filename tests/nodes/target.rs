@@ -2,11 +2,12 @@
 //! the local node.
 
 use crate::client::cluster;
-use crate::process::{CLUSTER, Node, PROGRAM, closed_address, form, start};
+use crate::process::{CLUSTER, Node, PROGRAM, TIMEOUT, closed_address, form, start};
 use nearstate_store::ClusterKey;
 use rustix::process::Signal;
 use std::path::Path;
 use std::process::Command;
+use std::time::Instant;
 
 /// The exit code and the output of a command.
 #[derive(Debug)]
@@ -17,12 +18,6 @@ struct Ran {
 }
 
 impl Ran {
-    #[track_caller]
-    fn succeeded(self) -> String {
-        assert_eq!(self.code, Some(0), "{self:?}");
-        self.out
-    }
-
     #[track_caller]
     fn failed(self, code: i32, words: &[&str]) {
         let has_all = words.iter().all(|words| self.errors.contains(words));
@@ -41,6 +36,20 @@ fn run(words: &str, variables: &[(&str, &str)]) -> Ran {
     Ran { code: output.status.code(), out, errors }
 }
 
+/// Runs a command that must succeed, and returns its output. On a busy machine a shard may lack an
+/// owner for a moment, which is no error but exit code 1: then the command runs again.
+#[track_caller]
+fn succeeds(words: &str, variables: &[(&str, &str)]) -> String {
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        let ran = run(words, variables);
+        if ran.code == Some(0) {
+            return ran.out;
+        }
+        assert!(!ran.errors.contains("error:") && Instant::now() < deadline, "{words}: {ran:?}");
+    }
+}
+
 /// Starts n1 with the key file `cluster.key`.
 fn node_with_key(directory: &Path) -> Node {
     let key_file = directory.join("cluster.key");
@@ -48,7 +57,6 @@ fn node_with_key(directory: &Path) -> Node {
     let config = format!("key-file = \"{}\"\n{}", key_file.display(), form(directory));
     let mut node = start(directory, "n1.toml", &config);
     node.key_file = Some(key_file);
-    node.replicas_agree(1);
     node
 }
 
@@ -84,7 +92,7 @@ fn commands_find_the_local_node_by_its_configuration() {
         "end --host 10.0.0.1 --dry-run",
         &backup,
     ] {
-        assert!(!run(words, &local).succeeded().is_empty(), "{words}");
+        assert!(!succeeds(words, &local).is_empty(), "{words}");
     }
     run("forget n1", &local).failed(1, &["n1 (id 1) answers"]);
 
@@ -97,7 +105,7 @@ fn commands_find_the_local_node_by_its_configuration() {
 
     let port = node.listen.rsplit_once(':').unwrap().1;
     local_config(scratch.path(), &format!("localhost:{port}"));
-    run("status", &local).succeeded();
+    succeeds("status", &local);
     drop(node);
     local_config(scratch.path(), &closed_address());
     run("status", &local).failed(1, &["n1 does not answer at 127."]);
@@ -122,15 +130,15 @@ fn variables_name_the_cluster_and_flags_win() {
     let closed = closed_address();
     let both = format!("{closed},{}", node.listen);
     let right = [("NODE", &*both), ("CLUSTER", CLUSTER), ("KEY_FILE", key_file)];
-    assert!(run("status", &right).succeeded().contains("n1 (id 1)"));
+    assert!(succeeds("status", &right).contains("n1 (id 1)"));
     let wrong = [("NODE", &*closed), ("CLUSTER", "other"), ("KEY_FILE", "/nonexistent/key")];
     let flags = format!("--node {} --cluster {CLUSTER} --key-file {key_file}", node.listen);
-    run(&format!("status {flags}"), &wrong).succeeded();
+    succeeds(&format!("status {flags}"), &wrong);
 
     // Commands on files ignore the variables.
     let file = scratch.path().join("flows.backup").display().to_string();
-    run(&format!("backup {file}"), &right).succeeded();
-    run(&format!("backup {file} --show"), &wrong).succeeded();
+    succeeds(&format!("backup {file}"), &right);
+    succeeds(&format!("backup {file} --show"), &wrong);
 }
 
 #[test]
@@ -146,10 +154,10 @@ fn of_several_nodes_one_has_to_answer() {
         format!("--nodes {closed},{n1}"),
     ] {
         for words in ["slots", "config show", "store stat", "nat pools"] {
-            run(&format!("{words} {flags}"), &named).succeeded();
+            succeeds(&format!("{words} {flags}"), &named);
         }
     }
-    let reloaded = run(&format!("reload --node {n1},{n2}"), &named).succeeded();
+    let reloaded = succeeds(&format!("reload --node {n1},{n2}"), &named);
     assert_eq!(reloaded, "n1 (id 1): nothing to apply\nn2 (id 2): nothing to apply\n");
     run(&format!("status --node {closed},{n1}"), &[])
         .failed(1, &["none of the 2 nodes", &closed, "another cluster", "--cluster"]);
@@ -163,7 +171,7 @@ fn of_several_nodes_one_has_to_answer() {
 #[test]
 fn all_commands_about_a_cluster_have_the_same_flags() {
     let flags = |words: &str| {
-        let help = run(&format!("{words} -h"), &[]).succeeded();
+        let help = succeeds(&format!("{words} -h"), &[]);
         let section = help.split("\n\n").find(|section| section.starts_with("Cluster:"));
         let section = section.unwrap_or_else(|| panic!("{help}"));
         let flags = section.lines().filter_map(|line| line.strip_prefix("      --"));
