@@ -55,7 +55,7 @@ impl Unfinished {
     ) -> Result<BackupReport, BackupError> {
         let (map, settings) = SystemMachine::read_snapshot(&system.bytes)
             .map_err(|source| BackupError::State { node: system.owner, source })?;
-        // Each slot belongs to one shard of the map. So no slot is missing, and none is there twice.
+        // Each slot belongs to one shard of the map, so none is missing or there twice.
         self.slots.sort_unstable();
         if !map.moves.is_empty() || !self.slots.into_iter().eq((0..).zip(map.slot_to_shard)) {
             return Err(BackupError::SlotsMove);

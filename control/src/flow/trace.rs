@@ -41,7 +41,7 @@ pub(super) const fn check_length(frame: &[u8]) -> Result<(), FlowError> {
 }
 
 impl ClusterClient {
-    /// Traces an Ethernet frame that arrives on `side`. The node asks the owner of the frame's flow.
+    /// Traces an Ethernet frame that arrives on `side`. The node asks the owner of its flow.
     ///
     /// # Errors
     /// If the frame is too long, or no node answers.
