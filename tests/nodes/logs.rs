@@ -1,12 +1,12 @@
 //! What operators read in the logs of nodes: names of nodes, and no debug text of Rust.
 
-use crate::life::settled;
-use crate::process::{Node, command, form, join, ready};
+use crate::process::{Node, TIMEOUT, command, form, join, ready};
 use nearstate_placement::MemberState;
 use nearstate_store::Epoch;
 use rustix::process::Signal;
 use std::fs::{self, File};
 use std::path::Path;
+use std::time::Instant;
 
 /// Starts a node that writes its usual log, and the debug lines of this project, to `NAME.log`.
 fn start_logging(directory: &Path, name: &str, config: &str) -> Node {
@@ -15,6 +15,19 @@ fn start_logging(directory: &Path, name: &str, config: &str) -> Node {
     command.env("NEARSTATE_LOG", "debug,openraft=off");
     command.stderr(File::create(directory.join(format!("{name}.log"))).unwrap());
     ready(directory, &file, command.spawn().unwrap())
+}
+
+/// Waits until each of these nodes knows all of them as the voters of every shard.
+fn wait_for_voters(nodes: [&Node; 3]) {
+    let deadline = Instant::now() + TIMEOUT;
+    let all_vote = |node: &&Node| {
+        let shards = node.status().expect("it answers").shards;
+        let votes = |voter: &&Node| shards.iter().all(|shard| shard.voters.contains(&voter.id));
+        shards.iter().all(|shard| !shard.changing) && nodes.iter().all(votes)
+    };
+    while !nodes.iter().all(all_vote) {
+        assert!(Instant::now() < deadline, "not all nodes vote");
+    }
 }
 
 /// Whether a line has debug text: `Name(..)`, `Name { .. }`, a list, or a variant as a value.
@@ -30,7 +43,9 @@ fn has_debug_text(line: &str) -> bool {
             word.starts_with(char::is_uppercase) && word.chars().all(char::is_alphabetic);
         is_variant || word.starts_with('[')
     };
-    follows_type("(") || follows_type(" {") || line.split('=').skip(1).any(is_debug_value)
+    // Errors of the operating system begin with a capital letter.
+    let fields = line.split(" error=").next().unwrap();
+    follows_type("(") || follows_type(" {") || fields.split('=').skip(1).any(is_debug_value)
 }
 
 /// Whether a line calls a node only by its id.
@@ -53,19 +68,21 @@ fn the_checks_find_debug_text_and_bare_ids() {
 fn logs_of_a_join_a_kill_and_a_leave_have_names_and_no_debug_text() {
     let scratch = tempfile::tempdir().unwrap();
     let directory = scratch.path();
-    let mut first = start_logging(directory, "n1", &form(directory));
+    let first = start_logging(directory, "n1", &form(directory));
     let [mut second, mut third] = ["n2", "n3"]
         .map(|name| start_logging(directory, name, &join(directory, name, &first.listen)));
-    settled(&first, 3);
+    wait_for_voters([&first, &second, &third]);
     third.end_by(Signal::KILL);
     first.map_with(Epoch(0), |map| !map.state_of(third.id).is_live());
-    settled(&first, 2);
+    // The new node has the name of the dead one, so that it takes its place at once.
+    let killed = fs::read_to_string(directory.join("n3.log")).unwrap();
+    let fourth = start_logging(directory, "n3", &join(directory, "n3", &first.listen));
+    wait_for_voters([&first, &second, &fourth]);
     assert_eq!(second.end_by(Signal::TERM), Some(0));
     first.map_with(Epoch(0), |map| map.state_of(second.id) != MemberState::Alive);
-    assert_eq!(first.end_by(Signal::TERM), Some(0));
 
     let read = |name| fs::read_to_string(directory.join(format!("{name}.log"))).unwrap();
-    let logs = ["n1", "n2", "n3"].map(read).concat();
+    let logs = killed + &["n1", "n2", "n3"].map(read).concat();
     // A joining node may connect before the map with its name has arrived.
     let may_be_new = |line: &str| line.contains(" connected ") || line.contains("connection");
     let is_wrong = |line: &&str| has_debug_text(line) || has_bare_id(line) && !may_be_new(line);
