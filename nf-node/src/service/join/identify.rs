@@ -18,6 +18,8 @@ use super::member_search::{self, Decision};
 use super::move_member;
 use super::previous_process::PreviousLife;
 use super::seed_addresses::SeedAddresses;
+#[doc(hidden)]
+pub use super::separate_steps::{find_shape, look_for_members};
 use crate::config::node::{Durability, NodeConfig, PortConfig, Start};
 use crate::config::shared_settings::SharedSettings;
 pub use crate::service::state::cluster_shape::ClusterShape;
@@ -158,11 +160,11 @@ pub async fn find_cluster(
     server: &BeforeJoinServer,
 ) -> Result<(PreviousLife, ClusterShape), NodeError> {
     loop {
-        look_for_members(config, cluster, &mut previous, server).await?;
+        decide_to_form_or_join(config, cluster, &mut previous, server).await?;
         if config.restore.is_some() && previous.replaces.is_none() {
             return Err(RestoreError::HasCluster.into());
         }
-        match find_shape(config, cluster, &mut previous, server.address).await {
+        match shape_of_cluster(config, cluster, &mut previous, server.address).await {
             Ok(shape) => return Ok((previous, shape)),
             // The members that were found have ended, or are just ending.
             Err(NodeError::NoSeed(told) | NodeError::OwnLineageSilent { told, .. })
@@ -176,7 +178,7 @@ pub async fn find_cluster(
 }
 
 /// Decides whether a founder forms a cluster or joins one that is alive.
-async fn look_for_members(
+async fn decide_to_form_or_join(
     config: &NodeConfig,
     cluster: &Wanted,
     previous: &mut PreviousLife,
@@ -239,7 +241,7 @@ fn seeds_of(config: &NodeConfig, previous: &PreviousLife, own: SocketAddr) -> Se
 
 /// Returns the shape of the cluster that this node is in, forms or joins. If the node joins, it
 /// asks the members for the shape and the settings, which does not register the node.
-async fn find_shape(
+pub(super) async fn shape_of_cluster(
     config: &NodeConfig,
     cluster: &Wanted,
     previous: &mut PreviousLife,

@@ -37,3 +37,4 @@ pub(crate) mod name_check;
 pub mod previous_process;
 pub(crate) mod restore;
 pub(crate) mod seed_addresses;
+mod separate_steps;

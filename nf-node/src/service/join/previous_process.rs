@@ -28,7 +28,7 @@ pub use self::{PreviousLife as Past, check_previous_life as look_back};
 const NEWS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// What the last process of a node has left.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct PreviousLife {
     /// Directory of a durable node. `None` if the node's state is only in memory.
     pub(crate) disk: Option<NodeDirectory>,
@@ -50,11 +50,7 @@ impl PreviousLife {
     /// # Errors
     /// [`NodeError::Moved`] if the configuration differs from what members know, and the cluster is
     /// at level 0.
-    pub(crate) fn address(
-        &self,
-        config: &NodeConfig,
-        ports: &[String],
-    ) -> Result<SocketAddr, NodeError> {
+    pub fn address(&self, config: &NodeConfig, ports: &[String]) -> Result<SocketAddr, NodeError> {
         let Some((life, _)) = &self.life else { return Ok(config.listen) };
         let moved = |key, was, is| Err(NodeError::Moved { key, was, is });
         // From level 1 on, the cluster can record such changes.
