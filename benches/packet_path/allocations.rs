@@ -4,11 +4,13 @@
 #![expect(unsafe_code, reason = "an allocator that counts can only be written so")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
+use std::backtrace::Backtrace;
 use std::cell::Cell;
 
 thread_local! {
-    // The constant has no destructor, so reading it neither allocates nor registers anything.
+    // The constants have no destructor, so reading them neither allocates nor registers anything.
     static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
+    static IS_WATCHED: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Returns the number of allocations of the calling thread since its start.
@@ -16,10 +18,25 @@ pub(crate) fn of_this_thread() -> u64 {
     ALLOCATIONS.get()
 }
 
+/// Does work that must not allocate, and returns its result with the number of its allocations.
+/// Prints where the first one happens, because a rare allocation is hard to find again.
+pub(crate) fn watched<T>(work: impl FnOnce() -> T) -> (T, u64) {
+    let before = ALLOCATIONS.get();
+    IS_WATCHED.set(true);
+    let result = work();
+    IS_WATCHED.set(false);
+    (result, ALLOCATIONS.get() - before)
+}
+
 struct Counting;
 
 fn count() {
-    ALLOCATIONS.set(ALLOCATIONS.get() + 1);
+    let counted = ALLOCATIONS.get() + 1;
+    if IS_WATCHED.replace(false) {
+        eprintln!("the packet path allocates:\n{}", Backtrace::force_capture());
+    }
+    // The allocations of the backtrace do not count.
+    ALLOCATIONS.set(counted);
 }
 
 // SAFETY: every call is passed unchanged to the system's allocator.

@@ -30,6 +30,7 @@ mod store_threads;
 mod trace;
 mod two_pipes;
 mod uniform;
+mod upkeep;
 
 use measured::CHUNKS;
 use nearstate_lab::packet_path::function::{FUNCTIONS, NAT44};
@@ -67,6 +68,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         instructions::hold(&mut report, &FUNCTIONS)?;
         return report.finish();
     }
+    upkeep::check()?;
     let mut rows = Rows::begin(report);
     calibration::run(&mut rows, "line_before_ns")?;
     for function in &FUNCTIONS {

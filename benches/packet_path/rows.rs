@@ -77,6 +77,9 @@ impl Rows {
         if share < 1.0 {
             println!("    {:.4} % of its reads took another way", 100.0 * (1.0 - share));
         }
+        if measured.late > 0 {
+            println!("    {} packets waited too long for the store", measured.late);
+        }
         self.report.keep(format!("{name}_ns"), ns, "ns/packet");
         self.report.keep(format!("{name}_allocs"), allocations, "1/packet");
     }

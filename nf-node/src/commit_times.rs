@@ -36,6 +36,7 @@ impl Default for CommitTimes {
 
 impl CommitTimes {
     /// Adds a transaction. Only the pipe's thread may call this.
+    #[inline]
     pub fn add(&self, took_ns: u64) {
         let bucket = BOUNDS_NS.iter().position(|bound| took_ns <= *bound);
         raise(&self.counts[bucket.unwrap_or(BOUNDS_NS.len())], 1);
@@ -60,6 +61,7 @@ impl CommitTimes {
 pub type Cumulative = ([u64; BOUNDS_NS.len()], u64, u64);
 
 /// Adds the cumulative counts of two pipes.
+#[inline]
 #[must_use]
 pub fn add((mut up_to, count, sum_ns): Cumulative, other: Cumulative) -> Cumulative {
     up_to.iter_mut().zip(other.0).for_each(|(ours, theirs)| *ours += theirs);

@@ -173,17 +173,20 @@ impl Default for Counters {
 
 /// Raises a counter. A plain load and store is enough: there is one writer, and readers need no
 /// ordering.
+#[inline]
 pub(crate) fn raise(counter: &AtomicU64, by: u64) {
     counter.store(counter.load(Ordering::Relaxed).wrapping_add(by), Ordering::Relaxed);
 }
 
 impl Counters {
     /// Adds to an event's counter. Only the pipe's thread may call this.
+    #[inline]
     pub fn add(&self, event: Event, count: u64) {
         raise(&self.events[event as usize], count);
     }
 
     /// Raises [`Event::ParkedMost`] to `parked` if it is lower.
+    #[inline]
     pub fn note_parked(&self, parked: usize) {
         let most = &self.events[Event::ParkedMost as usize];
         if most.load(Ordering::Relaxed) < parked as u64 {
@@ -197,6 +200,7 @@ impl Counters {
     }
 
     /// Counts a dropped packet. Only the pipe's thread may call this.
+    #[inline]
     pub fn add_drop(&self, reason: DropReason) {
         self.add_drops(reason, 1);
     }
@@ -207,6 +211,7 @@ impl Counters {
     }
 
     /// Counts reads by the way they were answered. Only the pipe's thread may call this.
+    #[inline]
     pub fn add_accesses(&self, access: Access, count: u64) {
         raise(&self.accesses[access as usize], count);
     }

@@ -158,6 +158,7 @@ impl Endpoint {
     }
 
     /// The 18 bytes of the endpoint in a key.
+    #[inline]
     #[must_use]
     pub fn to_bytes(self) -> [u8; 18] {
         let mut out = [0; 18];
@@ -167,6 +168,7 @@ impl Endpoint {
     }
 
     /// Reads the result of [`Endpoint::to_bytes`] back.
+    #[inline]
     #[must_use]
     pub fn from_bytes(bytes: &[u8; 18]) -> Self {
         let mut address = [0; 16];
@@ -236,6 +238,7 @@ impl Key {
     }
 
     /// Makes a key from its 40 bytes.
+    #[inline]
     #[must_use]
     pub fn from_bytes(bytes: &[u8; KEY_BYTES]) -> Self {
         let mut words = [0; KEY_BYTES / 8];
@@ -246,6 +249,7 @@ impl Key {
     }
 
     /// The key as 40 bytes.
+    #[inline]
     #[must_use]
     pub fn to_bytes(self) -> [u8; KEY_BYTES] {
         let mut bytes = [0; KEY_BYTES];
@@ -274,6 +278,7 @@ impl Key {
     }
 
     /// The two endpoints.
+    #[inline]
     #[must_use]
     pub fn ends(&self) -> (Endpoint, Endpoint) {
         let bytes = self.to_bytes();
@@ -302,6 +307,7 @@ impl Value {
     pub const ZERO: Self = Self([0; VALUE_BYTES / 8]);
 
     /// Makes a value from its 64 bytes.
+    #[inline]
     #[must_use]
     pub fn from_bytes(bytes: &[u8; VALUE_BYTES]) -> Self {
         let mut words = [0; VALUE_BYTES / 8];
@@ -312,6 +318,7 @@ impl Value {
     }
 
     /// The value as 64 bytes.
+    #[inline]
     #[must_use]
     pub fn to_bytes(self) -> [u8; VALUE_BYTES] {
         let mut bytes = [0; VALUE_BYTES];

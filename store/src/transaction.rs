@@ -114,6 +114,7 @@ impl Transaction {
     }
 
     /// Removes conditions and writes.
+    #[inline]
     pub fn clear(&mut self) {
         self.conditions.clear();
         self.writes.clear();
@@ -121,6 +122,7 @@ impl Transaction {
 
     /// Overwrites this transaction in place. Only used elements are copied: a `Transaction` has
     /// about a kilobyte, and most are mostly empty.
+    #[inline]
     pub fn copy_from(&mut self, other: &Self) {
         self.clear();
         (self.id, self.slot) = (other.id, other.slot);

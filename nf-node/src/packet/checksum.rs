@@ -133,8 +133,11 @@ impl Sum {
     #[inline]
     #[must_use]
     pub const fn is_valid(self) -> bool {
-        // Folding keeps the remainder by 0xffff, and this test needs only one multiplication.
-        self.0 != 0 && self.0.is_multiple_of(0xffff)
+        // Folding keeps the remainder by 0xffff, so the sum must be a multiple of that, but not 0.
+        // A multiplication by the inverse of 0xffff maps just these to the numbers 1 to MULTIPLES.
+        const MULTIPLES: u64 = u64::MAX / 0xffff;
+        const INVERSE: u64 = MULTIPLES.wrapping_neg();
+        self.0.wrapping_mul(INVERSE).wrapping_sub(1) < MULTIPLES
     }
 
     /// Applies the difference in this sum to a checksum: RFC 1624 equation 3, `HC' = ~(~HC + ~m +
@@ -180,6 +183,15 @@ mod tests {
             sum = (sum & 0xffff) + (sum >> 16);
         }
         sum as u16
+    }
+
+    #[test]
+    fn just_the_positive_multiples_of_0xffff_are_valid() {
+        let multiples = [0, 1, 2, 0xffff, 1 << 32, u64::MAX / 0xffff].map(|factor| factor * 0xffff);
+        for sum in multiples.into_iter().flat_map(|at| [at.wrapping_sub(1), at, at.wrapping_add(1)])
+        {
+            assert_eq!(Sum(sum).is_valid(), sum != 0 && sum % 0xffff == 0, "{sum:#x}");
+        }
     }
 
     #[test]

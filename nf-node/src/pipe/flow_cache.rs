@@ -111,6 +111,7 @@ impl FlowCache {
     }
 
     /// Adds an entry before the next burst.
+    #[inline]
     pub(super) fn insert_later(&mut self, entry: NewEntry) {
         // There is room, because each packet of a burst creates at most one entry.
         let _ = self.pending.try_push(entry);

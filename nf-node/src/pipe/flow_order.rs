@@ -102,6 +102,7 @@ impl FlowOrder {
         self.claims.len() - self.used
     }
 
+    #[inline]
     fn hash(&self, key: &Key) -> u64 {
         key.0.iter().fold(self.seed, |hash, word| {
             let wide = u128::from(hash ^ word) * 0x9e37_79b9_7f4a_7c15_u128;
@@ -114,6 +115,7 @@ impl FlowOrder {
     }
 
     /// Returns the group of a key.
+    #[inline]
     pub(super) fn group(&self, key: &Key) -> u16 {
         group_of(self.hash(key))
     }
@@ -124,6 +126,7 @@ impl FlowOrder {
         !self.is_empty() && self.groups[usize::from(group) % GROUPS] != 0
     }
 
+    #[inline]
     fn find(&self, key: &Key, hash: u64) -> Option<u32> {
         let mut at = self.buckets[self.bucket(hash)];
         while at != NONE {
@@ -144,6 +147,7 @@ impl FlowOrder {
 
     /// Claims a key for a parked packet. Does nothing if the key is already claimed or no claim is
     /// free. The caller ensures that neither happens for a first key.
+    #[inline]
     pub(super) fn claim(&mut self, key: &Key, holder: u32) {
         let hash = self.hash(key);
         if self.free == NONE || self.find(key, hash).is_some() {

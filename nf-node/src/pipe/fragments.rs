@@ -155,6 +155,7 @@ impl ParkedFragments {
         taken
     }
 
+    #[inline]
     fn get_mut(&mut self, place: u32) -> &mut ParkedFragment {
         match &mut self.fragments[place as usize] {
             Some(fragment) => fragment,
@@ -181,6 +182,7 @@ impl EarlyFragments {
     }
 
     /// Returns the time of the next check.
+    #[inline]
     pub(super) fn next_deadline(&self) -> Option<Time> {
         self.checks.iter().filter_map(|queue| queue.front().map(|(at, ..)| *at)).min()
     }

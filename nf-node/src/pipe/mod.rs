@@ -172,16 +172,19 @@ pub trait Stages {
 
     /// Whether a translated packet from this side is a hairpin, which is processed again as if from
     /// the other side.
+    #[inline]
     fn turns_round(&self, _side: Side, _tuple: &FlowTuple) -> bool {
         false
     }
 
     /// Whether the chain can never forward this fragment.
+    #[inline]
     fn ends_fragment(&self, _side: Side, _frame: &[u8], _parsed: &Parsed) -> bool {
         false
     }
 
     /// Returns the NAT64 prefix, if the chain has one.
+    #[inline]
     fn prefix(&self) -> Option<&Nat64Prefix> {
         None
     }
@@ -193,6 +196,7 @@ pub trait Stages {
 
     /// Returns a possible mapping for a flow without ports. `number` counts from 0. The caller asks
     /// for the next number if a mapping is taken.
+    #[inline]
     fn candidate(&self, _tuple: &FlowTuple, _number: usize) -> Option<Candidate> {
         None
     }
@@ -297,10 +301,12 @@ impl Stages for SteeredChain {
         FragmentNames::new(self.steering.seed())
     }
 
+    #[inline]
     fn ends_fragment(&self, side: Side, frame: &[u8], parsed: &Parsed) -> bool {
         self.chain.ends_fragment(side, frame, parsed)
     }
 
+    #[inline]
     fn prefix(&self) -> Option<&Nat64Prefix> {
         self.chain.prefix()
     }
@@ -314,6 +320,7 @@ impl Stages for SteeredChain {
         self.chain.pcp()
     }
 
+    #[inline]
     fn candidate(&self, tuple: &FlowTuple, number: usize) -> Option<Candidate> {
         self.chain.candidate(&self.steering, tuple, number)
     }

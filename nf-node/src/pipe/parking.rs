@@ -91,6 +91,7 @@ impl Answer {
     }
 
     /// Returns the answer for a key if its lease is still valid.
+    #[inline]
     pub(super) fn find<'a>(answers: &'a Answers, now: Time, key: &Key) -> Option<&'a Self> {
         answers.iter().find(|kept| kept.key == *key && kept.valid_until >= now)
     }
@@ -160,6 +161,7 @@ impl Parking {
     }
 
     /// Returns the token of the next packet to be parked, or [`NO_TOKEN`] if there is no room.
+    #[inline]
     pub(super) fn next_token(&self) -> Token {
         self.free.last().map_or(NO_TOKEN, |place| self.token(*place))
     }
@@ -180,6 +182,7 @@ impl Parking {
 
     /// Whether there is no room for a packet of this shard. `None` stands for the only shard, which
     /// may use all places.
+    #[inline]
     pub(super) fn is_full(&self, shard: Option<usize>) -> bool {
         let most = self.places.len().div_ceil(SHARD_SHARE);
         let has_share = |shard: usize| self.of_shard[shard % SHARD_COUNTERS] as usize >= most;
@@ -228,6 +231,7 @@ impl Parking {
     }
 
     /// Returns the packet in a place and its answers.
+    #[inline]
     pub(super) fn both_mut(&mut self, place: u32) -> (&mut Parked, &mut Answers) {
         let parked = self.places[place as usize].parked.as_mut().expect("an occupied place");
         (parked, &mut self.answers[place as usize])

@@ -209,6 +209,7 @@ impl StateAccess for Baseline {
         stand.then_some((Access::Local, Time(u64::MAX)))
     }
 
+    #[inline]
     fn submit(
         &mut self,
         _: Time,

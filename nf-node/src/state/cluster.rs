@@ -65,6 +65,7 @@ impl ClusterAccess {
         Self { choice, ..self }
     }
 
+    #[inline]
     fn shard_of(&self, slot: SlotId) -> ShardId {
         self.slots.shard_of(slot)
     }
@@ -100,6 +101,7 @@ impl ClusterAccess {
     }
 
     /// Measures the delay of a read that is answered later.
+    #[inline]
     fn note_read(&mut self, now: Time, shard: ShardId, token: Token, answer: &ReadAnswer) {
         if let (ReadAnswer::Later, Some(choice)) = (answer, &mut self.choice) {
             choice.begin_read(now, shard, token.0);
@@ -246,6 +248,7 @@ impl StateAccess for ClusterAccess {
         stand.then_some((Access::Local, until))
     }
 
+    #[inline]
     fn saw(&mut self, seen: (Time, Tally), slot: SlotId, key: &Key) {
         self.link.note_seen(self.shard_of(slot), key, seen);
     }
@@ -276,11 +279,13 @@ impl StateAccess for ClusterAccess {
         if reads { Reach::Mapped(shard) } else { Reach::Far(shard) }
     }
 
+    #[inline]
     fn shard(&self, slot: SlotId) -> (usize, bool) {
         // The list includes the system shard, which has no slots.
         (self.shard_of(slot).0.into(), self.local.len() > 2)
     }
 
+    #[inline]
     fn submit(
         &mut self,
         now: Time,

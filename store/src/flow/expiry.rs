@@ -67,7 +67,7 @@ impl Default for UpkeepState {
             soft: SoftTerms::default(),
             ownership: None,
             scan: Scan::default(),
-            due: Vec::new(),
+            due: Vec::with_capacity(EXPIRIES_MAX),
         }
     }
 }

@@ -8,7 +8,7 @@
 use crate::Entry;
 use crate::key::Key;
 use crate::limits::SEEN_NOTES_MAX;
-use crate::pools::block_journal::BlockRecord;
+use crate::pools::block_journal::{BLOCK_RECORDS_AT_ONCE, BlockRecord};
 use crate::transaction::{
     CONDITIONS_MAX, Condition, SeenNote, Transaction, TransactionId, WRITES_MAX, Write,
 };
@@ -17,7 +17,7 @@ use arrayvec::ArrayVec;
 use core::fmt;
 
 /// Most expiries in one piece of work.
-pub const EXPIRIES_MAX: usize = 256;
+pub const EXPIRIES_MAX: usize = crate::table::lifetimes::DUE_AT_ONCE;
 /// Most timers that one piece of work checks.
 pub const TIMERS_AT_ONCE: u32 = 1024;
 /// Most cells that one piece of work scans for marks.
@@ -96,8 +96,7 @@ pub struct Upkeep {
     pub expiries: Vec<Expiry>,
     /// Reports of seen packets, at most [`SEEN_NOTES_MAX`].
     pub seen: Vec<SeenNote>,
-    /// Records of port blocks for the log output, at most
-    /// [`crate::pools::block_journal::BLOCK_RECORDS_AT_ONCE`].
+    /// Records of port blocks for the log output, at most [`BLOCK_RECORDS_AT_ONCE`].
     pub blocks: Vec<BlockRecord>,
     /// Whether reports of seen packets are wanted now. Otherwise they wait.
     pub wants_seen: bool,
@@ -113,12 +112,14 @@ pub struct Upkeep {
 }
 
 impl Upkeep {
-    /// Makes an empty piece of work with allocated buffers.
+    /// Makes an empty piece of work with allocated buffers, because a baseline works on the packet
+    /// path.
     #[must_use]
     pub fn new() -> Self {
         Self {
             expiries: Vec::with_capacity(EXPIRIES_MAX),
             seen: Vec::with_capacity(SEEN_NOTES_MAX),
+            blocks: Vec::with_capacity(BLOCK_RECORDS_AT_ONCE),
             ..Self::default()
         }
     }

@@ -84,6 +84,7 @@ impl Doorbell {
 
     /// Number of rings so far (wraps). Read it before you check for work, and pass it to
     /// [`Doorbell::wait`] if there was none.
+    #[inline]
     #[must_use]
     pub fn count(&self) -> u32 {
         self.rings().load(Ordering::SeqCst)

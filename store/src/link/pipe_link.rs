@@ -129,6 +129,7 @@ impl PipeLink {
     }
 
     /// Returns the position of a shard in `views`.
+    #[inline]
     fn place(&self, shard: ShardId) -> Option<usize> {
         self.views.binary_search_by_key(&shard, |(id, _)| *id).ok()
     }

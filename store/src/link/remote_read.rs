@@ -166,6 +166,7 @@ impl MappedTable {
 
     /// Returns the end of the read lease if it holds at `now`. Must be called before the values are
     /// read.
+    #[inline]
     pub(crate) fn lease_end(&self, now: Time) -> Option<Time> {
         Some(self.grant.valid_until()).filter(|until| *until > now)
     }

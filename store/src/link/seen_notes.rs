@@ -168,6 +168,7 @@ impl RecentFlows {
 
     /// Checks one position after the other, so that the counts of ended flows are reported as long
     /// as other flows continue.
+    #[inline]
     fn sweep(&mut self, queue: &NoteQueue, tick: u64) {
         self.hand = (self.hand + 1) % REMEMBERED;
         let place = &mut self.places[self.hand];
@@ -181,6 +182,7 @@ impl RecentFlows {
         self.places.iter_mut().for_each(|place| Self::push_remaining(queue, place));
     }
 
+    #[inline]
     fn push_remaining(queue: &NoteQueue, place: &mut RecentFlow) {
         if !place.since.tally.is_zero() {
             queue.push(place.shard, place.since);

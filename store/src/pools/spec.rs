@@ -351,6 +351,7 @@ impl PoolSpec {
     }
 
     /// Whether this address belongs to the pool.
+    #[inline]
     #[must_use]
     pub fn holds(&self, address: Ipv4Addr) -> bool {
         self.addresses.binary_search(&address).is_ok() && !self.has_lost(address)
@@ -365,6 +366,7 @@ impl PoolSpec {
     }
 
     /// The slot that gives out this port.
+    #[inline]
     #[must_use]
     pub fn slot_of(&self, address: Ipv4Addr, port: u16) -> Option<SlotId> {
         let is_renumbered = mutant::is(Mutant::RenumbersAddresses);

@@ -34,6 +34,7 @@ impl LeaseCell {
     }
 
     /// Returns the end of the lease.
+    #[inline]
     #[must_use]
     pub fn until(&self) -> Time {
         Time(self.0.load(Ordering::SeqCst))

@@ -35,6 +35,7 @@ impl ReadGrant {
     }
 
     /// Returns the end of the read lease. Callers must check it after they have read a value.
+    #[inline]
     #[must_use]
     pub fn valid_until(&self) -> Time {
         Time(self.until.load(Ordering::SeqCst))
@@ -74,6 +75,7 @@ impl ReadGrants {
     }
 
     /// Marks the read lease as used, and wakes the task that renews it.
+    #[inline]
     pub(crate) fn mark_used(&self) {
         if !self.used.load(Ordering::Relaxed) {
             self.used.store(true, Ordering::SeqCst);

@@ -260,6 +260,8 @@ impl Marks {
 
 /// Bytes stored beside each cell: the soft state, the life, and the two links of the timer.
 pub(crate) const EXTRA_BYTES_PER_CELL: usize = WORDS * size_of::<u64>() + 16;
+/// Room for timers that are due together. Callers take no more steps at once.
+pub(crate) const DUE_AT_ONCE: usize = 256;
 
 #[derive(Debug)]
 struct Tracked {
@@ -281,7 +283,7 @@ impl Lifetimes {
         try_allocation(cells as usize * EXTRA_BYTES_PER_CELL)?;
         let marks = Marks::new(cells)?;
         let wheel = TimerWheel::new(cells as usize);
-        Ok(Self(Some(Tracked { marks, wheel, due: Vec::new() })))
+        Ok(Self(Some(Tracked { marks, wheel, due: Vec::with_capacity(DUE_AT_ONCE) })))
     }
 
     pub(crate) fn marks(&self) -> Option<&Marks> {

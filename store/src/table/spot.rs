@@ -112,6 +112,7 @@ impl TableReader {
     }
 
     /// The key of an entry that is unchanged and still in its cell.
+    #[inline]
     #[must_use]
     pub fn key_at(&self, spot: Spot) -> Option<Key> {
         let content = cell::read(self.view().cell_words(spot.cell)?).ok()?;

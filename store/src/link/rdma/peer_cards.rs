@@ -200,6 +200,7 @@ impl PeerCards {
     }
 
     /// Whether reads are in flight. Cards ring no bell, so the thread must look for their answers.
+    #[inline]
     pub(crate) fn has_reads(&self) -> bool {
         let is_reading = |(_, state): &(NodeId, State)| match state {
             State::Open(open) => open.reads.has_reads(),
