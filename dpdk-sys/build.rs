@@ -2,6 +2,12 @@
 
 fn main() {
     println!("cargo::rerun-if-changed=src/shim.c");
+    #[cfg(feature = "link")]
+    link();
+}
+
+#[cfg(feature = "link")]
+fn link() {
     let found = pkg_config::Config::new().atleast_version("21.11").probe("libdpdk");
     let dpdk = found.unwrap_or_else(|error| {
         panic!("the feature `dpdk` needs DPDK (Debian: libdpdk-dev pkg-config): {error}")

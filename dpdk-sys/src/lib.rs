@@ -5,6 +5,8 @@
 //!
 //! DPDK runs once for each process, and cannot be started again after its end.
 
+#![cfg(feature = "link")]
+
 use core::ffi::{CStr, c_char, c_int};
 use std::ffi::CString;
 use std::io;

@@ -18,6 +18,7 @@ mod lab;
 mod nat;
 mod node;
 mod output;
+mod reference;
 mod report_text;
 mod signals;
 mod sim;
@@ -106,6 +107,10 @@ enum Command {
     /// Measure on this machine what packets cost
     #[command(subcommand)]
     Bench(bench::BenchCommand),
+    /// Print a script with which a shell completes commands and flags
+    Completion(reference::CompletionArgs),
+    /// Write a man page for each command
+    Manual(reference::ManualArgs),
 }
 
 /// Result of a command.
@@ -164,6 +169,8 @@ pub(crate) fn main() -> ExitCode {
         Command::Trace(args) => block_on(trace::run(&args)),
         Command::Sim(args) => sim::run(&args),
         Command::Bench(command) => bench::run(&command),
+        Command::Completion(args) => reference::print_completion(&args),
+        Command::Manual(args) => reference::write_manual(&args),
     };
     ended.unwrap_or_else(|error| {
         eprintln!("error: {}", with_causes(&*error));

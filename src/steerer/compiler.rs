@@ -2,12 +2,13 @@
 //!
 //! So the `nearstate` build needs neither, and the code fits the running kernel.
 
+use nearstate_placement::steering::xdp;
 use std::io;
 use std::process::{Command, Stdio};
 use thiserror::Error;
 
-const PROGRAM: (&str, &str) = ("steer.bpf.c", include_str!("../../placement/xdp/steer.bpf.c"));
-const HEADER: (&str, &str) = ("slot.h", include_str!("../../placement/xdp/slot.h"));
+const PROGRAM: (&str, &str) = ("steer.bpf.c", xdp::PROGRAM);
+const HEADER: (&str, &str) = ("slot.h", xdp::HEADER);
 
 /// Why the steering program was not compiled.
 #[derive(Debug, Error)]

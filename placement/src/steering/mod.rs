@@ -5,3 +5,4 @@ pub mod ip_protocol;
 pub mod static_map;
 pub mod steer;
 pub mod steering_table;
+pub mod xdp;
