@@ -18,6 +18,8 @@ mod moves;
 mod one_cluster;
 mod outputs;
 mod process;
+mod released_json;
+mod released_start;
 mod reload;
 mod replicas;
 mod sender;

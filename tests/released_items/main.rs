@@ -1,9 +1,12 @@
 //! Names every public item of release cc20270, so that programs written for it still compile.
-//! Compiling this file is the test. Renamed items keep their old name as a hidden alias. Two steps
-//! of the start of a node, which only work together, are not listed.
+//! Compiling this file is the test. Renamed items keep their old name as a hidden alias.
+//!
+//! `later` names the items that 53fb18f added. `.ci/public-items` also compares signatures.
 
 #![allow(unused_imports, clippy::module_inception)]
 
+mod commands;
+mod later;
 mod store;
 
 const _: () = {
@@ -267,7 +270,9 @@ const _: () = {
     use nearstate_nf_node::service::alone::{Alone, start_alone};
 };
 const _: () = {
-    use nearstate_nf_node::service::identity::{ClusterShape, Identity, identify};
+    use nearstate_nf_node::service::identity::{
+        ClusterShape, Identity, find_shape, identify, look_for_members,
+    };
 };
 const _: () = {
     use nearstate_nf_node::service::life::Life;
