@@ -12,7 +12,7 @@ use std::sync::Once;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// Default duration of a target.
-const DEFAULT_MS: u64 = 2_000;
+const DEFAULT_MS: u64 = 200;
 /// Limit of the process's address space: more than decoders need, and less than forged lengths
 /// request.
 const MEMORY_MAX: u64 = 4 << 30;

@@ -136,12 +136,25 @@ fn look_for(name: &str) {
 }
 
 #[test]
+fn a_bug_of_the_log_of_the_leases_and_of_the_packet_path_is_found() {
+    let chosen = [Mutant::AnswersBeforeQuorum, Mutant::EndlessGrant, Mutant::AdoptsStrangers];
+    find_all(|mutant| chosen.contains(mutant));
+}
+
+#[test]
+#[ignore = "long: .ci/long mutants"]
 fn every_bug_that_is_put_back_is_found() {
     if let Ok(name) = std::env::var("NEARSTATE_MUTANT") {
         return look_for(&name);
     }
+    find_all(|_| true);
+}
+
+/// Searches for each chosen bug, and prints a row of the table for it.
+fn find_all(is_chosen: impl Fn(&Mutant) -> bool) {
+    let chosen: Vec<_> = MUTANTS.iter().filter(|(_, mutant, ..)| is_chosen(mutant)).collect();
     let missed = Mutex::new(Vec::new());
-    in_parallel(MUTANTS, |(number, mutant, needs, first)| {
+    in_parallel(&chosen, |(number, mutant, needs, first)| {
         let mut seeds = core::iter::once(*first)
             .chain(1..=budget())
             .map(|seed| (seed, found_by(*mutant, *needs, seed)));
@@ -157,6 +170,7 @@ fn every_bug_that_is_put_back_is_found() {
 }
 
 #[test]
+#[ignore = "long: .ci/long mutants"]
 fn without_a_bug_nothing_is_found() {
     for durable in [false, true] {
         let options = Options { durable: Some(durable), ..Options::default() };

@@ -105,12 +105,14 @@ fn a_failed_case_changes_the_exit_code_only_with_check() {
 
 /// Every packet goes to a random node.
 #[test]
+#[ignore = "long: .ci/long programs"]
 fn third_party_clients_work_through_a_cluster() {
     pass_the_judges("packets");
 }
 
 /// Steerers leave packets that are too long to the kernel, which reports the MTU to their senders.
 #[test]
+#[ignore = "long: .ci/long programs"]
 fn third_party_clients_work_behind_steerers() {
     if can_steer() {
         pass_the_judges("owners");
@@ -142,6 +144,7 @@ fn pass_the_judges(steering: &str) {
 
 /// Each packet may arrive at another node than the one that created the mapping.
 #[test]
+#[ignore = "long: .ci/long programs"]
 fn a_nat_filters_as_configured() {
     if !can_use(&["turnutils_natdiscovery"]) {
         return;
@@ -161,6 +164,7 @@ fn a_nat_filters_as_configured() {
 
 /// Steerers send packets to the owner of their flow while it is alive.
 #[test]
+#[ignore = "long: .ci/long programs"]
 fn no_download_is_lost_when_the_owner_dies() {
     if can_steer() {
         kill_the_owner("owners");
@@ -180,6 +184,7 @@ fn can_steer() -> bool {
 }
 
 #[test]
+#[ignore = "long: .ci/long programs"]
 fn a_switch_steers_by_the_map_and_no_download_is_lost() {
     if !can_use(&["ovs-vswitchd", "ovsdb-server"]) {
         return;

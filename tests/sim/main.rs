@@ -49,6 +49,7 @@ fn the_same_seed_lets_the_same_happen_to_the_last_event() {
 }
 
 #[test]
+#[ignore = "long: .ci/long seeds"]
 fn seeds_that_once_broke_a_promise_do_so_no_more() {
     for (profile, seed, what) in ONCE_BROKEN {
         let outcome = simulate(*seed, &options(*profile)).unwrap();
@@ -88,11 +89,21 @@ const CROSSED: core::ops::Range<u64> = 0..9;
 
 #[test]
 fn what_one_node_lets_through_a_cluster_that_suffers_lets_through() {
+    cross_with_real_traffic(CROSSED.start..CROSSED.start + 1);
+}
+
+#[test]
+#[ignore = "long: .ci/long seeds"]
+fn real_traffic_crosses_clusters_of_every_kind() {
+    cross_with_real_traffic(CROSSED);
+}
+
+fn cross_with_real_traffic(seeds: core::ops::Range<u64>) {
     let Some(path) = nearstate_test_needs::capture("enterprise-mix.pcap") else { return };
     let recording = Recording::open(&path).unwrap();
     assert!(recording.len() > 1_000, "{} talks", recording.len());
     let options = Options { recording: Some(recording), ..options(Profile::Packets) };
-    for seed in CROSSED {
+    for seed in seeds {
         let outcome = simulate(seed, &options).unwrap();
         assert_eq!(outcome.violations, [], "seed {seed}");
         assert!(outcome.packets > 1_000, "seed {seed}: {} packets", outcome.packets);

@@ -1,4 +1,4 @@
-//! Upgrades a cluster of the first release to the present build, one node at a time and under
+//! Upgrades a cluster of each release to the present build, one node at a time and under
 //! traffic, and confirms the upgrade. At every stage the owner of a shard is killed. Every flow
 //! keeps its external endpoint.
 //!
@@ -13,13 +13,24 @@ mod release;
 mod traffic;
 
 use cluster::Cluster;
+use nearstate_placement::settings::LEVEL;
 use nearstate_store::ShardId;
+use std::path::Path;
 
 /// New flows at each stage, in the short and in the long form.
 const FLOWS: [u16; 2] = [4, 8];
 
-fn upgrade(durability: &'static str) {
-    let Some(released) = release::program() else { return };
+/// The releases, each with the highest level that it knows.
+const RELEASES: [(&str, u32); 2] = [("cc20270", 0), ("53fb18f", 1)];
+
+fn upgrade_each_release(durability: &'static str) {
+    for (commit, level) in RELEASES {
+        let Some(released) = release::program(commit) else { return };
+        upgrade(&released, level < LEVEL, durability);
+    }
+}
+
+fn upgrade(released: &Path, raises_level: bool, durability: &'static str) {
     let rounds = std::env::var("NEARSTATE_UPGRADE").ok().map(|rounds| rounds.parse::<u16>());
     let rounds = rounds.transpose().expect("NEARSTATE_UPGRADE is a number of upgrades");
     let flows = FLOWS[usize::from(rounds.is_some())];
@@ -30,7 +41,7 @@ fn upgrade(durability: &'static str) {
             match stage {
                 0 => {}
                 1..=3 => {
-                    assert!(!cluster.confirm(), "a node still runs the release");
+                    assert!(!raises_level || !cluster.confirm(), "a node still runs the release");
                     cluster.upgrade(stage - 1);
                     cluster.check(&format!("{durability}: n{stage} is upgraded"), flows);
                 }
@@ -46,11 +57,19 @@ fn upgrade(durability: &'static str) {
 }
 
 #[test]
+#[ignore = "long: .ci/long upgrades"]
 fn a_cluster_in_memory_keeps_all_flows_during_an_upgrade() {
-    upgrade("memory");
+    upgrade_each_release("memory");
 }
 
 #[test]
+#[ignore = "long: .ci/long upgrades"]
 fn a_durable_cluster_keeps_all_flows_during_an_upgrade() {
-    upgrade("disk");
+    upgrade_each_release("disk");
+}
+
+/// The short form needs no other build: this program replaces itself.
+#[test]
+fn a_cluster_keeps_all_flows_during_a_rolling_restart() {
+    upgrade(Path::new(process::PROGRAM), false, "memory");
 }

@@ -1,47 +1,39 @@
-//! Builds the program of the first release from the project's git history.
+//! Builds the program of a release from the project's git history.
 
 use nearstate_test_needs::{Need, skip};
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::OnceLock;
+use std::sync::Mutex;
 
-/// The commit of the release.
-const COMMIT: &str = "cc20270";
-
-/// Returns the released program. An earlier build is used again. `None` if the history lacks the
-/// release. The test is then reported as skipped.
-pub(crate) fn program() -> Option<&'static Path> {
-    static PROGRAM: OnceLock<Result<PathBuf, String>> = OnceLock::new();
-    match PROGRAM.get_or_init(build) {
-        Ok(program) => Some(program),
-        Err(why) => {
-            skip(Need::History, why);
-            None
-        }
-    }
+/// Returns the program of a release. An earlier build is used again. `None` if the history lacks
+/// the release. The test is then reported as skipped.
+pub(crate) fn program(release: &str) -> Option<PathBuf> {
+    static TURN: Mutex<()> = Mutex::new(());
+    let _turn = TURN.lock().unwrap();
+    build(release).inspect_err(|why| skip(Need::History, why)).ok()
 }
 
-fn build() -> Result<PathBuf, String> {
+fn build(release: &str) -> Result<PathBuf, String> {
     let project = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let commit = format!("{COMMIT}^{{commit}}");
+    let commit = format!("{release}^{{commit}}");
     let mut find = Command::new("git");
     find.arg("-C").arg(project).args(["cat-file", "-e", &commit]);
     match find.output() {
         Ok(output) if output.status.success() => {}
-        Ok(_) => return Err(format!("the git history has no commit {COMMIT}")),
+        Ok(_) => return Err(format!("the git history has no commit {release}")),
         Err(error) => return Err(format!("git cannot be run: {error}")),
     }
-    let place = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("released").join(COMMIT);
+    let place = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("released").join(release);
     let (source, target) = (place.join("source"), place.join("target"));
     let program = target.join("release/nearstate");
     if !program.exists() {
-        extract(project, &place, &source);
+        extract(project, release, &place, &source);
         let mut cargo = Command::new(env!("CARGO"));
         cargo.args(["build", "--release", "--locked", "--bin", "nearstate", "--target-dir"]);
-        // The test needs few packets a second. With less optimization the build takes half the
-        // time.
-        let profile = [("LTO", "off"), ("OPT_LEVEL", "1"), ("CODEGEN_UNITS", "16"), ("DEBUG", "0")];
+        // The test needs few packets a second. Without optimization the build takes a quarter of
+        // the time.
+        let profile = [("LTO", "off"), ("OPT_LEVEL", "0"), ("CODEGEN_UNITS", "16"), ("DEBUG", "0")];
         cargo.envs(profile.map(|(key, value)| (format!("CARGO_PROFILE_RELEASE_{key}"), value)));
         run(cargo.arg(&target).current_dir(&source));
     }
@@ -49,7 +41,7 @@ fn build() -> Result<PathBuf, String> {
 }
 
 /// Writes the files of the release into a directory. The project's own index stays unchanged.
-fn extract(project: &Path, place: &Path, source: &Path) {
+fn extract(project: &Path, release: &str, place: &Path, source: &Path) {
     if source.exists() {
         return;
     }
@@ -63,7 +55,7 @@ fn extract(project: &Path, place: &Path, source: &Path) {
         run(&mut git);
     };
     let prefix = format!("--prefix={}/source/", part.path().display());
-    git(&["read-tree".as_ref(), COMMIT.as_ref()]);
+    git(&["read-tree".as_ref(), release.as_ref()]);
     git(&["checkout-index".as_ref(), "--all".as_ref(), prefix.as_ref()]);
     std::fs::rename(part.path().join("source"), source).unwrap();
 }
