@@ -14,7 +14,7 @@ const KIND: u8 = 9;
 const SLOT: SlotId = SlotId(7);
 
 fn main() -> Result<(), Box<dyn Error>> {
-    nearstate_store::driver::runtime()?.block_on(run())
+    nearstate_store::server::driver::runtime()?.block_on(run())
 }
 
 async fn run() -> Result<(), Box<dyn Error>> {

@@ -2,7 +2,7 @@
 
 use nearstate_nf_node::packet::PacketBuilder;
 use nearstate_nf_node::packet::checksum::Sum;
-use nearstate_nf_node::packet::tcp::flags::{ACK, SYN};
+use nearstate_nf_node::packet::headers::tcp::flags::{ACK, SYN};
 use nearstate_store::Endpoint;
 use rustix::process::Signal;
 use serde_json::Value;
@@ -104,7 +104,8 @@ fn run_directories(demo: u32, temporary: &Path) -> Vec<PathBuf> {
 #[test]
 fn demos_remove_their_files_and_nodes_even_those_of_a_killed_demo() {
     let scratch = tempfile::tempdir().unwrap();
-    let (mut demos, mut nodes) = (Vec::new(), Vec::new());
+    let mut demos = Vec::new();
+    let mut nodes = Vec::new();
     for (signal, when) in
         [(Signal::KILL, "ready"), (Signal::INT, "packets go in"), (Signal::HUP, "ready")]
     {
@@ -149,7 +150,8 @@ fn demos_remove_their_files_and_nodes_even_those_of_a_killed_demo() {
 /// Returns a capture of one connection, recorded on the server. Its outgoing packets have no
 /// checksums yet, and one is longer than the link's MTU.
 fn capture_of_a_server(begins_at: usize) -> Vec<u8> {
-    let (client, server) = (Endpoint::v4([10, 0, 0, 1], 4000), Endpoint::v4([192, 0, 2, 1], 80));
+    let client = Endpoint::v4([10, 0, 0, 1], 4000);
+    let server = Endpoint::v4([192, 0, 2, 1], 80);
     let packet = |from, to, flags, seq| PacketBuilder::tcp(from, to).flags(flags).seq(seq);
     let mut frames = [
         packet(client, server, SYN, 1).build(),
@@ -159,7 +161,8 @@ fn capture_of_a_server(begins_at: usize) -> Vec<u8> {
     ];
     // The packets of the server.
     for frame in frames.iter_mut().skip(1).step_by(2) {
-        let (addresses, length) = (Sum::of(&frame[26..34]), frame.len() as u16 - 34);
+        let addresses = Sum::of(&frame[26..34]);
+        let length = frame.len() as u16 - 34;
         let begun = addresses.word(6).word(length).fold();
         frame[50..52].copy_from_slice(&begun.to_be_bytes());
     }

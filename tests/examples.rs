@@ -173,7 +173,8 @@ fn starts() -> [Start; 2] {
 
 /// Returns a table `remote` with all keys.
 fn remote() -> RemoteConfig {
-    let (transport, rdma_card) = (RemoteTransport::Rdma, Some("c".into()));
+    let transport = RemoteTransport::Rdma;
+    let rdma_card = Some("c".into());
     RemoteConfig { transport, rdma_card, rdma_despite_key: true, forward_despite_shm: true }
 }
 
@@ -269,16 +270,16 @@ fn the_annotated_example_has_every_key_and_the_actual_limits() {
     for (what, limit) in [
         ("cells", node::CAPACITY_MAX as usize),
         ("shards", usize::from(SHARDS_MAX)),
-        ("slots", nearstate_placement::steer::SLOTS_MAX as usize),
+        ("slots", nearstate_placement::steering::steer::SLOTS_MAX as usize),
         ("characters of a name", node::NAME_BYTES_MAX),
         ("rules", nearstate_nf_node::nf::rules::RULES_MAX),
-        ("addresses", nearstate_store::pool_spec::ADDRESSES_MAX),
+        ("addresses", nearstate_store::pools::spec::ADDRESSES_MAX),
         ("prefixes", nearstate_nf_node::nf::nat44::UNTRANSLATED_MAX),
-        ("static mappings", nearstate_placement::static_map::STATIC_MAPPINGS_MAX),
+        ("static mappings", nearstate_placement::steering::static_map::STATIC_MAPPINGS_MAX),
         ("MTU", nearstate_nf_node::port::interface::MTU_MAX),
         ("addresses of the router", nearstate_nf_node::config::router::ADDRESSES_MAX),
         ("routes", nearstate_nf_node::config::router::ROUTES_MAX),
-        ("blocks", nearstate_store::pool_spec::BLOCKS_PER_ADDRESS as usize),
+        ("blocks", nearstate_store::pools::spec::BLOCKS_PER_ADDRESS as usize),
         ("places", nearstate_nf_node::nf::maglev::TABLE_SIZE_MAX as usize),
     ] {
         let number = limit.to_string();

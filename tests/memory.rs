@@ -5,7 +5,7 @@
 //! user. Their tables are private memory that is never touched, so the machine needs far less than
 //! they request.
 
-use nearstate::store::huge_pages;
+use nearstate::store::host::huge_pages;
 use nearstate_test_needs::{Need, skip};
 use nearstate_test_rig::node_file::{NodeFile, join};
 use std::io::{BufRead, BufReader};

@@ -315,7 +315,9 @@ fn imports_are_followed_from_the_root_of_the_crate() {
 
 /// Returns the items of a list such as `a::B, c::{D, E}}`, up to its closing bracket.
 fn items(list: &str) -> Vec<&str> {
-    let (mut depth, mut found, mut start) = (0, Vec::new(), 0);
+    let mut depth = 0;
+    let mut found = Vec::new();
+    let mut start = 0;
     for (at, symbol) in list.char_indices() {
         let closes = matches!(symbol, ')' | ']' | '}' | '>') && !list[..at].ends_with('-');
         if depth == 0 && (closes || symbol == ',') {

@@ -134,7 +134,8 @@ fn part(frame: &[u8]) -> Option<((IpAddr, IpAddr, u32, u8), Part)> {
 
 /// Returns the payload if all fragments are there and none overlap.
 fn whole(parts: &BTreeSet<Part>) -> Option<Vec<u8>> {
-    let (mut payload, mut is_over) = (vec![], false);
+    let mut payload = vec![];
+    let mut is_over = false;
     for (offset, is_last, bytes) in parts {
         if *offset != payload.len() || is_over {
             return None;
@@ -164,7 +165,8 @@ fn datagrams_in_fragments_come_out_with_the_hashes_of_the_trace() {
             });
         }
     }
-    let (mut right, mut untaken) = (0, 0);
+    let mut right = 0;
+    let mut untaken = 0;
     for line in std::fs::read_to_string(list).unwrap().lines().skip(1) {
         let fields: Vec<&str> = line.split('\t').collect();
         let [

@@ -21,7 +21,8 @@ const LINES: usize = 1 << 17;
 pub(crate) fn run(rows: &mut Rows, name: &str) -> Result<(), Box<dyn Error>> {
     let memory = Region::anonymous(BYTES)?;
     let words = memory.words();
-    let (mut dice, mut sum) = (0x9e37_79b9_7f4a_7c15_u64, 0);
+    let mut dice = 0x9e37_79b9_7f4a_7c15_u64;
+    let mut sum = 0;
     let mut times = [0.0; CHUNKS];
     for time in &mut times {
         let began = Instant::now();

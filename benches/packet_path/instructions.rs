@@ -47,7 +47,8 @@ pub(crate) fn probe(
     let most = NEW_FLOWS[1][0];
     let numbers = shuffled(most);
     let (first, others) = numbers.split_at(FLOWS as usize);
-    let (traffic, others) = (function.packets(first), function.packets(others));
+    let traffic = function.packets(first);
+    let others = function.packets(others);
     let (chain, shape) = function.chain(most, shape)?;
     let mut loopback = Loopback::new(&chain, baseline(&shape)?, shape.capacity, standing_still);
     open(&mut loopback, &traffic, 0, traffic.len());

@@ -88,7 +88,8 @@ impl<'a> Candidate<'a> {
         traffic: &'a Traffic,
         access: Access,
     ) -> Self {
-        let (times, passed) = ([0.0; CHUNKS], Passed::default());
+        let times = [0.0; CHUNKS];
+        let passed = Passed::default();
         let opened = loopback.counts();
         Self { row, loopback, traffic, access, opened, times, allocations: 0, passed }
     }
@@ -106,7 +107,8 @@ impl<'a> Candidate<'a> {
 
     fn measured(&mut self, count: usize) -> Measured {
         self.times.sort_by(f64::total_cmp);
-        let (opened, now) = (&self.opened, self.loopback.counts());
+        let opened = &self.opened;
+        let now = self.loopback.counts();
         let reads = |counts: &CounterSnapshot| counts.access_counts().map(|(_, n)| n).sum::<u64>();
         let right = now.accesses(self.access) - opened.accesses(self.access);
         let came = (count * CHUNKS) as f64;

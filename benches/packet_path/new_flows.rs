@@ -12,7 +12,7 @@ use nearstate_lab::packet_path::function::NAT44;
 use nearstate_lab::packet_path::loopback::{Loopback, open};
 use nearstate_lab::packet_path::tables::{baseline, shape};
 use nearstate_lab::packet_path::traffic::shuffled;
-use nearstate_store::clock;
+use nearstate_store::host::clock;
 use nearstate_test_rig::process;
 use std::error::Error;
 
@@ -42,7 +42,8 @@ pub(crate) fn run(rows: &mut Rows) -> Result<(), Failure> {
 fn over_baseline(rows: &mut Rows) -> Result<(), Failure> {
     let flows: u32 = if rows.report.quick() { 1 << 17 } else { 1 << 20 };
     let traffic = NAT44.packets(&shuffled(flows));
-    let (mut times, mut allocated) = ([0.0; FILLS], 0);
+    let mut times = [0.0; FILLS];
+    let mut allocated = 0;
     for time in &mut times {
         let directory = Rows::directory()?;
         let (chain, shape) = NAT44.chain(flows, shape(directory.path().join("new")))?;

@@ -11,7 +11,7 @@ use nearstate_nf_node::packet::cutter::cut;
 use nearstate_nf_node::state::cluster::ClusterAccess;
 use nearstate_nf_node::state_access::Access;
 use nearstate_placement::Side;
-use nearstate_store::clock;
+use nearstate_store::host::clock;
 use std::error::Error;
 
 const FLOWS: u32 = 1 << 16;
@@ -42,7 +42,8 @@ pub(crate) fn run(rows: &mut Rows) -> Result<(), Failure> {
 fn with_flows(function: &Function) -> Result<(Loopback<ClusterAccess>, Traffic, Cluster), Failure> {
     let directory = Rows::directory()?;
     let (chain, shape) = function.chain(FLOWS, shape(directory.path().join(function.name)))?;
-    let (cluster, traffic) = (Cluster::start(&shape, 1)?, function.packets(&shuffled(FLOWS)));
+    let cluster = Cluster::start(&shape, 1)?;
+    let traffic = function.packets(&shuffled(FLOWS));
     let access = cluster.owner_access(RemoteWay::Mapped)?.0;
     let mut pipe = Loopback::new(&chain, access, shape.capacity, clock::boot_now);
     open(&mut pipe, &traffic, 0, traffic.len());
@@ -69,7 +70,8 @@ fn fragments(rows: &mut Rows) -> Result<(), Failure> {
     let directory = Rows::directory()?;
     let (chain, shape) = NAT44.chain(2 * FLOWS, shape(directory.path().join(FRAGMENTS)))?;
     let mut pipe = Loopback::new(&chain, baseline(&shape)?, shape.capacity, clock::boot_now);
-    let (flows, mut traffic) = (shuffled(FLOWS), Traffic::default());
+    let flows = shuffled(FLOWS);
+    let mut traffic = Traffic::default();
     open(&mut pipe, &NAT44.packets(&flows), 0, flows.len());
     for flow in flows {
         let fragments = cut(&NAT44.packet(flow, 160), flow, &CUTS);

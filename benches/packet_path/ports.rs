@@ -17,7 +17,8 @@ use nearstate_nf_node::port::Port;
 use nearstate_nf_node::port::link::{LinkKind, LinkPort};
 use nearstate_nf_node::port::shm::{ShmPeer, ShmPort};
 use nearstate_nf_node::state::baseline::Baseline;
-use nearstate_store::{Time, clock};
+use nearstate_store::Time;
+use nearstate_store::host::clock;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use std::error::Error;
 use std::path::Path;
@@ -96,7 +97,8 @@ pub(crate) fn probe(mut arguments: impl Iterator<Item = String>) -> Result<(), F
     }
     let shortcuts = shape.capacity as usize;
     let settings = PipeSettings { client: 1, parked_max: PARKED_MAX, seed: 1, shortcuts };
-    let (mut pipe, mut sink) = (Pipe::new(chain, baseline(&shape)?, settings), Sink::new());
+    let mut pipe = Pipe::new(chain, baseline(&shape)?, settings);
+    let mut sink = Sink::new();
     let [own, other] = two_processors()?;
     sched_setaffinity(None, &own)?;
     let mut rounds = Vec::new();
@@ -137,7 +139,8 @@ impl Sink {
         pipe: &mut Pipe<Baseline>,
         mut receive: impl FnMut(&mut FramePool, &mut Burst) -> usize,
     ) -> f64 {
-        let (began, mut burst) = (Instant::now(), Burst::new());
+        let began = Instant::now();
+        let mut burst = Burst::new();
         self.left = 0;
         while receive(&mut self.pool, &mut burst) > 0 {
             let now = self.clock();

@@ -10,8 +10,9 @@ use nearstate_lab::packet_path::tables::{Shape, shape};
 use nearstate_lab::packet_path::traffic::{Traffic, shuffled};
 use nearstate_nf_node::pipe::SteeredChain;
 use nearstate_nf_node::state::cluster::ClusterAccess;
-use nearstate_store::driver::runtime;
-use nearstate_store::{Doorbell, NodeId, clock};
+use nearstate_store::host::clock;
+use nearstate_store::server::driver::runtime;
+use nearstate_store::{Doorbell, NodeId};
 use nearstate_test_rig::{Failure, child};
 use std::sync::Arc;
 use tokio::runtime::Runtime;
@@ -39,7 +40,8 @@ struct Opener {
 pub(crate) fn run(mut arguments: impl Iterator<Item = String>) -> Result<(), Failure> {
     let mut number =
         || -> Result<u64, Failure> { Ok(arguments.next().ok_or("a number is missing")?.parse()?) };
-    let (id, flows) = (NodeId(number()?), u32::try_from(number()?)?);
+    let id = NodeId(number()?);
+    let flows = u32::try_from(number()?)?;
     let directory = Rows::directory()?;
     let empty: Shape = shape(directory.path().join(format!("replica-{}", id.0)));
     let (chain, shape) = NAT44.chain(flows, empty)?;

@@ -11,8 +11,9 @@ use nearstate_lab::packet_path::loopback::{Loopback, open};
 use nearstate_lab::packet_path::tables::shape;
 use nearstate_lab::packet_path::traffic::shuffled;
 use nearstate_nf_node::pipe::PARKED_MAX;
-use nearstate_store::driver::runtime;
-use nearstate_store::{Doorbell, NodeId, ShardId, clock};
+use nearstate_store::host::clock;
+use nearstate_store::server::driver::runtime;
+use nearstate_store::{Doorbell, NodeId, ShardId};
 use std::error::Error;
 use std::sync::Arc;
 

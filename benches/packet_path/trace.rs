@@ -23,7 +23,8 @@ use nearstate_nf_node::port::capture_port::{CaptureReader, SideRule};
 use nearstate_nf_node::state_access::{Access, StateAccess};
 use nearstate_nf_node::{CounterSnapshot, DropReason};
 use nearstate_placement::{FlowTuple, Side};
-use nearstate_store::{Endpoint, clock};
+use nearstate_store::Endpoint;
+use nearstate_store::host::clock;
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -82,7 +83,8 @@ fn place() -> PathBuf {
 /// well.
 fn load(path: &Path) -> Result<(Traffic, usize), Box<dyn Error>> {
     let mut rule = SideRule::first_sender();
-    let (mut traffic, mut fragments) = (Traffic::default(), 0);
+    let mut traffic = Traffic::default();
+    let mut fragments = 0;
     for packet in CaptureReader::open(path)? {
         let packet = packet?;
         if packet.is_cut_short() {

@@ -12,7 +12,7 @@ use nearstate_lab::packet_path::loopback::{Loopback, open, push_all};
 use nearstate_lab::packet_path::tables::{baseline, shape};
 use nearstate_lab::packet_path::traffic::{Traffic, shuffled};
 use nearstate_nf_node::state_access::StateAccess;
-use nearstate_store::clock;
+use nearstate_store::host::clock;
 use std::error::Error;
 use std::sync::Barrier;
 use std::time::Instant;
@@ -37,7 +37,8 @@ pub(crate) fn run(rows: &mut Rows) -> Result<(), Box<dyn Error>> {
         flows.chunks(FLOWS as usize).map(|flows| NAT44.packets(flows)).collect();
     let (chain, shared_shape) = NAT44.chain(2 * FLOWS, shape(path("shared")))?;
     let cluster = Cluster::start(&shared_shape, 1)?;
-    let (mut shared, mut separate) = (Vec::new(), Vec::new());
+    let mut shared = Vec::new();
+    let mut separate = Vec::new();
     for (client, traffic) in (1..).zip(&traffic) {
         let access = cluster.owner_access(RemoteWay::Mapped)?.0;
         let mut loopback =

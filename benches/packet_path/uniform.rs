@@ -12,7 +12,7 @@ use nearstate_lab::packet_path::tables::{Shape, baseline, shape};
 use nearstate_lab::packet_path::traffic::{SHORT, Traffic, shuffled};
 use nearstate_nf_node::pipe::SteeredChain;
 use nearstate_nf_node::state_access::Access;
-use nearstate_store::clock;
+use nearstate_store::host::clock;
 use std::error::Error;
 use std::path::PathBuf;
 
@@ -97,7 +97,8 @@ pub(crate) fn measure_accesses(
     case: &Case,
 ) -> Result<Vec<Measured>, Box<dyn Error>> {
     let Case { name, chain, shape, traffic, count, apart } = case;
-    let (baseline_row, owner_row) = (("_baseline", "baseline"), ("", "owner-local"));
+    let baseline_row = ("_baseline", "baseline");
+    let owner_row = ("", "owner-local");
     let mut measured = vec![];
     let mut baseline =
         Some(Loopback::new(chain, baseline(shape)?, shape.capacity, clock::boot_now));

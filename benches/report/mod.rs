@@ -194,7 +194,8 @@ impl Report {
     /// Records and prints why a row is not measured.
     #[allow(dead_code, reason = "not every benchmark depends on what is installed")]
     pub(crate) fn skip(&mut self, name: impl Into<String>, reason: impl Into<String>) {
-        let (name, reason) = (name.into(), reason.into());
+        let name = name.into();
+        let reason = reason.into();
         println!("{name:<36} {:>12} {reason}", "skipped:");
         self.rows.push(Row { name, unit: "", aim: None, value: Err(reason) });
     }

@@ -8,11 +8,12 @@ use crate::replica::{Cluster, ReplicaServer, SHARD, SLOTS};
 use crate::report::Report;
 use arrayvec::ArrayVec;
 use hdrhistogram::Histogram;
-use nearstate_store::doorbell::Doorbell;
+use nearstate_store::host::clock;
+use nearstate_store::host::doorbell::Doorbell;
 use nearstate_store::link::{LinkCompletion, LinkFull, PipeLink};
 use nearstate_store::{
     Condition, Endpoint, Fill, FlowMachine, Key, LogIndex, Outcome, SlotId, TenantId, Transaction,
-    TransactionId, Value, Write, clock,
+    TransactionId, Value, Write,
 };
 use std::error::Error;
 use std::sync::Arc;
@@ -157,12 +158,14 @@ pub(crate) fn create(
     rest: &str,
 ) -> Result<String, Failure> {
     let (count, links) = rest.split_once(' ').ok_or("create COUNT LINKS")?;
-    let (count, links): (u64, u64) = (count.parse()?, links.parse()?);
+    let count: u64 = count.parse()?;
+    let links: u64 = links.parse()?;
     let bell = Arc::new(Doorbell::new()?);
     let mut clients: Vec<Client> =
         (0..links).map(|_| Client::new(server, runtime, &bell)).collect();
     let began = Instant::now();
-    let (mut submitted, mut done) = (0, 0);
+    let mut submitted = 0;
+    let mut done = 0;
     while done < count {
         for client in &mut clients {
             while submitted < count && client.submit().is_ok() {

@@ -7,7 +7,7 @@
 use crate::replica::Cluster;
 use crate::report::Report;
 use hdrhistogram::Histogram;
-use nearstate_store::clock;
+use nearstate_store::host::clock;
 use std::error::Error;
 
 const P50: &str = "failover_p50_ms";

@@ -9,7 +9,7 @@ use crate::reads::{SEED, draw, median, reads_a_round};
 use crate::report::Report;
 use core::sync::atomic::Ordering;
 use nearstate_store::Region;
-use nearstate_store::table_reader::READ_BURST;
+use nearstate_store::table::reader::READ_BURST;
 use std::error::Error;
 
 const LINE_WORDS: usize = 8;

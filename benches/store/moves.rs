@@ -11,13 +11,13 @@
 use crate::replica::CLUSTER;
 use crate::report::Report;
 use hdrhistogram::Histogram;
-use nearstate_placement::mover::drive;
-use nearstate_placement::service::ControlError;
+use nearstate_placement::planning::mover::drive;
+use nearstate_placement::planning::service::ControlError;
 use nearstate_placement::system::{SystemCommand, SystemMachine, SystemReply};
 use nearstate_placement::{Map, Member, MemberState};
-use nearstate_store::clock::boot_now;
-use nearstate_store::driver::{ShardSetup, Store, StoreConfig, runtime};
+use nearstate_store::host::clock::boot_now;
 use nearstate_store::link::{LinkCompletion, PipeLink};
+use nearstate_store::server::driver::{ShardSetup, Store, StoreConfig, runtime};
 use nearstate_store::{
     Doorbell, Endpoint, Fill, Key, Machine, NodeId, Outcome, Reply, ShardId, SlotId, SlotMap,
     SlotSet, TenantId, Transaction, TransactionId, Value, Write,
@@ -101,7 +101,7 @@ async fn run_driver(store: Arc<Store>, mut map: watch::Receiver<Arc<Map>>) {
         if let Some(order) = first.filter(|order| owns(&store, order.from)) {
             let ask = |command: SystemCommand| {
                 let store = store.clone();
-                let asked: nearstate_placement::service::BoxFuture<'_, _> =
+                let asked: nearstate_placement::planning::service::BoxFuture<'_, _> =
                     Box::pin(async move { ask_system(&store, &command).await });
                 asked
             };
@@ -162,7 +162,8 @@ impl ReplicaServer {
     /// Creates the entries of the source shard, the same number in each slot.
     fn fill(&self, runtime: &tokio::runtime::Runtime) -> Result<String, Failure> {
         let mut client = self.link(runtime, 1)?;
-        let (mut submitted, mut done) = (0, 0);
+        let mut submitted = 0;
+        let mut done = 0;
         while done < ENTRIES {
             while submitted < ENTRIES && submitted - done < FILL_DEPTH {
                 client.put(submitted)?;
@@ -177,9 +178,12 @@ impl ReplicaServer {
     fn measure(&self, runtime: &tokio::runtime::Runtime, count: u16) -> Result<String, Failure> {
         let mut client = self.link(runtime, 2)?;
         let histogram = || Histogram::<u64>::new(3);
-        let (mut held, mut still, mut whole) = (histogram()?, histogram()?, histogram()?);
+        let mut held = histogram()?;
+        let mut still = histogram()?;
+        let mut whole = histogram()?;
         for number in 0..u64::from(count) {
-            let (began, slot) = (Instant::now(), source_slot(number));
+            let began = Instant::now();
+            let slot = source_slot(number);
             runtime.block_on(self.order(slot))?;
             let mut longest = 0;
             // Continue with a few writes after the new map: the last one may still be delayed.
@@ -197,14 +201,17 @@ impl ReplicaServer {
             runtime.block_on(map.wait_for(|map| map.moves.is_empty()))?;
             let took = began.elapsed();
             whole.record(took.as_nanos() as u64)?;
-            let (began, mut longest) = (Instant::now(), 0);
+            let began = Instant::now();
+            let mut longest = 0;
             while began.elapsed() < took {
                 longest = longest.max(client.timed_put(number)?);
             }
             still.record(longest)?;
         }
-        let (p50, p99) = (held.value_at_quantile(0.5), held.value_at_quantile(0.99));
-        let (still, whole) = (still.value_at_quantile(0.99), whole.value_at_quantile(0.5));
+        let p50 = held.value_at_quantile(0.5);
+        let p99 = held.value_at_quantile(0.99);
+        let still = still.value_at_quantile(0.99);
+        let whole = whole.value_at_quantile(0.5);
         Ok(format!("{p50} {p99} {still} {whole}"))
     }
 
@@ -242,7 +249,8 @@ impl Client {
         let [.., b3, b2, b1, b0] = number.to_be_bytes();
         let end = Endpoint::v4([10, b2, b1, b0], u16::from(b3));
         let key = Key::new(3, 17, TenantId(0), (end, Endpoint::default()));
-        let (value, fill) = (Value([self.serial; 8]), Fill::default());
+        let value = Value([self.serial; 8]);
+        let fill = Fill::default();
         let transaction = Transaction {
             id: TransactionId { client: self.client, serial: self.serial },
             slot: source_slot(number),

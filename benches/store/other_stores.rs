@@ -184,7 +184,8 @@ fn redis(report: &mut Report) -> Result<(), Failure> {
     report.row(REDIS[1], kops * PIPELINED as f64 / (PIPELINED + 1) as f64, "kops");
     let mut times = Histogram::<u64>::new(3)?;
     for number in 0..singles {
-        let (bytes, began) = (set(number, 1), Instant::now());
+        let bytes = set(number, 1);
+        let began = Instant::now();
         redis.send(&bytes)?;
         redis.answer()?;
         redis.answer()?;
@@ -193,7 +194,8 @@ fn redis(report: &mut Report) -> Result<(), Failure> {
     report.row(REDIS[2], times.value_at_quantile(0.5) as f64 / 1e3, "us");
     report.row(REDIS[3], times.value_at_quantile(0.99) as f64 / 1e3, "us");
     let kops = redis_rate(&mut redis, rounds, PIPELINED, |round| {
-        let (mut bytes, first) = (Vec::new(), (round % (rounds / 4)) * PIPELINED);
+        let mut bytes = Vec::new();
+        let first = (round % (rounds / 4)) * PIPELINED;
         (first as u64..)
             .take(PIPELINED)
             .for_each(|number| command(&["GET", &key(number)], &mut bytes));
@@ -213,7 +215,8 @@ fn redis_rate(
     let mut took = Duration::ZERO;
     for round in 0..rounds {
         // Build the commands before the clock starts, since this is not the server's time.
-        let (bytes, began) = (commands(round), Instant::now());
+        let bytes = commands(round);
+        let began = Instant::now();
         redis.send(&bytes)?;
         for _ in 0..answers {
             redis.answer()?;

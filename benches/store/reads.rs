@@ -7,8 +7,8 @@
 
 use crate::report::Report;
 use hashbrown::HashMap;
-use nearstate_store::flow_machine::{FlowMachine, FlowMachineConfig};
-use nearstate_store::table_reader::READ_BURST;
+use nearstate_store::flow::{FlowMachine, FlowMachineConfig};
+use nearstate_store::table::reader::READ_BURST;
 use nearstate_store::{
     Endpoint, Entry, Key, ReadError, Region, RegionIdentity, ShardId, SlotId, SlotSet, Table,
     TableReader, Tally, TenantId, Time, Value, Version,
@@ -310,7 +310,8 @@ fn bytes_per_flow(entries: u64) -> Result<f64, Failure> {
     let slots = SlotSet::all(crate::replica::SLOTS);
     let mut machine = FlowMachine::new(FlowMachineConfig { table, slots, pools: vec![] });
     crate::commits::fill(&mut machine, entries);
-    let (reader, seen) = (machine.reader(), (Time(1), Tally::packet(64)));
+    let reader = machine.reader();
+    let seen = (Time(1), Tally::packet(64));
     let mut entry = Entry::BLANK;
     for serial in 1..=entries {
         let key = crate::commits::flow_key(1, serial);

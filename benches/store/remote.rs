@@ -8,10 +8,11 @@ use crate::commits::{flow_key, slot_of};
 use crate::reads::{SEED, draw};
 use crate::replica::{Cluster, ReplicaServer, SHARD};
 use crate::report::Report;
-use nearstate_store::doorbell::Doorbell;
+use nearstate_store::KeyHash;
+use nearstate_store::host::clock;
+use nearstate_store::host::doorbell::Doorbell;
 use nearstate_store::link::LINK_CAPACITY;
-use nearstate_store::remote_read::RemoteReads as _;
-use nearstate_store::{KeyHash, clock};
+use nearstate_store::link::remote_read::RemoteReads as _;
 use std::error::Error;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -44,19 +45,23 @@ pub(crate) fn read(
         server.store.read_link(bell.clone())
     };
     let mut state = SEED;
-    let (mut posted, mut done, mut idle) = (0, 0, 0);
+    let mut posted = 0;
+    let mut done = 0;
+    let mut idle = 0;
     let began = Instant::now();
     while done < count {
         let now = clock::boot_now();
         while posted < count && posted - done < LINK_CAPACITY as u64 {
             let serial = 1 + draw(&mut state, entries);
             posted += 1;
-            let (of, key) = ((SHARD, slot_of(serial)), flow_key(client, serial));
+            let of = (SHARD, slot_of(serial));
+            let key = flow_key(client, serial);
             let times = (now, now.plus_ms(DEADLINE_MS));
             reads.post(posted, of, (&key, KeyHash::UNKNOWN), times)?;
         }
         reads.flush(now);
-        let (seen, before) = (bell.count(), done);
+        let seen = bell.count();
+        let before = done;
         while let Some(answer) = reads.poll() {
             answer.found?.0.ok_or("an entry is missing")?;
             done += 1;

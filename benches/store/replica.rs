@@ -5,8 +5,9 @@
 
 use crate::{commits, remote};
 use nearstate_store::disk::{DiskConfig, Durability};
-use nearstate_store::driver::{Store, StoreConfig, runtime};
-use nearstate_store::{NodeId, ShardId, SlotSet, TableReader, clock};
+use nearstate_store::host::clock;
+use nearstate_store::server::driver::{Store, StoreConfig, runtime};
+use nearstate_store::{NodeId, ShardId, SlotSet, TableReader};
 use nearstate_test_rig::process::{self, ReplicaProcess};
 use nearstate_test_rig::stores::{FlowShard, TestStore};
 use nearstate_test_rig::{Failure, child};
@@ -44,7 +45,8 @@ impl ReplicaServer {
 pub(crate) fn run(mut arguments: impl Iterator<Item = String>) -> Result<(), Failure> {
     let mut number =
         || -> Result<u64, Failure> { Ok(arguments.next().ok_or("a number is missing")?.parse()?) };
-    let (node, capacity) = (NodeId(number()?), u32::try_from(number()?)?);
+    let node = NodeId(number()?);
+    let capacity = u32::try_from(number()?)?;
     // Files belong to one nonce, so a process that reuses them needs the same nonce.
     let (durability, life) = match arguments.next() {
         Some(directory) => (Durability::Disk(DiskConfig::new(directory.into())), 1),

@@ -3,7 +3,8 @@
 
 use crate::replica::{ARGUMENT, Cluster};
 use crate::report::Report;
-use nearstate_store::{NodeId, clock};
+use nearstate_store::NodeId;
+use nearstate_store::host::clock;
 use nearstate_test_rig::process::ReplicaProcess;
 use std::error::Error;
 

@@ -84,7 +84,8 @@ impl Device {
     /// # Errors
     /// If the device does not exist.
     pub fn find(name: &CStr) -> io::Result<Self> {
-        let (mut number, mut queues_max) = (0, 0);
+        let mut number = 0;
+        let mut queues_max = 0;
         // SAFETY: the name is a C string, and both output places are live.
         check(unsafe { nearstate_dpdk_find(name.as_ptr(), &raw mut number, &raw mut queues_max) })?;
         Ok(Self { number, queues_max })

@@ -20,8 +20,6 @@ pub mod tail;
 pub mod trace;
 pub mod verdict;
 
-use nearstate_store::fnv;
-
 pub use chain::{Chain, Function};
 pub use config::chain::{ChainConfig, ChainConfigError};
 pub use counters::{CounterSnapshot, Counters, Event};

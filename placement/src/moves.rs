@@ -146,7 +146,8 @@ impl Map {
         match to {
             Some(phase) => {
                 first.phase = phase;
-                let (slot, shard) = (first.slot, first.to);
+                let slot = first.slot;
+                let shard = first.to;
                 if phase == MovePhase::Dropping {
                     self.slot_to_shard[usize::from(slot.0)] = shard.0;
                 }
@@ -216,7 +217,8 @@ mod tests {
             assert_eq!(check_step(&old, &map), vec![]);
             (advanced, map.shard_of(SlotId(0)), map.shard_of(SlotId(2)))
         };
-        let (one, two) = (Some(ShardId(1)), Some(ShardId(2)));
+        let one = Some(ShardId(1));
+        let two = Some(ShardId(2));
         assert_eq!(
             advance(2, P::Copying, Some(P::Switching)),
             (false, one, one),

@@ -87,7 +87,9 @@ mod tests {
 
     #[test]
     fn leases_become_longer_or_shorter_in_two_passes() {
-        let (short, waits, long) = (bounds(40, 8), bounds(200, 168), bounds(200, 8));
+        let short = bounds(40, 8);
+        let waits = bounds(200, 168);
+        let long = bounds(200, 8);
         for (one, other) in [(short, short), (short, waits), (waits, long), (long, long)] {
             assert_eq!(one.and(other).conflict(), None, "{one:?} {other:?}");
         }
@@ -100,7 +102,8 @@ mod tests {
         let default = Timing::default();
         let slow = Timing { heartbeat_ms: 100, lease_ms: 400, lease_margin_ms: 190, ..default };
         let patient = Timing { election_min_ms: 1000, election_max_ms: 1500, ..slow };
-        let (slow, patient) = (TimingBounds::from(slow), TimingBounds::from(patient));
+        let slow = TimingBounds::from(slow);
+        let patient = TimingBounds::from(patient);
         assert!(slow.conflict().unwrap().contains("election-min-ms"));
         assert_eq!(patient.conflict(), None);
         assert!(patient.and(slow).contain(slow) && !patient.contain(slow));

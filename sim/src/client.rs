@@ -17,12 +17,12 @@ use crate::evidence::{
     give_back, port_of, value_of, writer_of,
 };
 use arrayvec::ArrayVec;
-use nearstate_store::late_reads::LateReads;
+use nearstate_store::flow::upkeep::{PoolPort, SOFT_STATE_MS};
+use nearstate_store::link::late_reads::LateReads;
+use nearstate_store::link::remote_read::{MappedReads, MappedTable, RemoteReads as _};
 use nearstate_store::link::{LinkCompletion, PipeLink, ReadGrant};
 use nearstate_store::mutant::{self, Mutant};
-use nearstate_store::remote_read::{MappedReads, MappedTable, RemoteReads as _};
 use nearstate_store::transaction::{Take, Wish};
-use nearstate_store::upkeep::{PoolPort, SOFT_STATE_MS};
 use nearstate_store::{
     Condition, Entry, Fill, KeyHash, LeaseCell, Outcome, Region, RegionIdentity, ShardId, SlotMap,
     TableReader, Term, Time, Transaction, TransactionId, Write,
@@ -176,8 +176,10 @@ impl Client {
     #[must_use]
     pub fn new(place: Place, (number, seed): (u64, u64), link: PipeLink) -> Self {
         let mapped = place.replicas.iter().map(|_| None).collect();
-        let (doing, dice) = (Doing::Rests(Time(0)), Dice::new(seed));
-        let (ending, only_reads) = (ArrayVec::new(), false);
+        let doing = Doing::Rests(Time(0));
+        let dice = Dice::new(seed);
+        let ending = ArrayVec::new();
+        let only_reads = false;
         Self { link, place, number, serial: 0, mapped, dice, doing, only_reads, ending, last: None }
     }
 
@@ -288,7 +290,8 @@ impl Client {
     fn completed(&mut self, completion: LinkCompletion) {
         match (completion, self.doing) {
             (LinkCompletion::Transaction { outcome, .. }, Doing::Writes(op, key)) => {
-                let (outcome, (_, at)) = (outcome.ok(), self.place.recorder.look());
+                let outcome = outcome.ok();
+                let (_, at) = self.place.recorder.look();
                 self.place.recorder.write(&[Record::Answered { at, op, outcome }]);
                 self.last = Some((op, outcome));
                 if key.kind() == Kind::Mortal && matches!(outcome, Some(Outcome::Committed(_))) {
@@ -301,7 +304,8 @@ impl Client {
                 let Some((entry, valid_until)) = answer else { return };
                 let (now, to) = self.place.recorder.look();
                 if now < valid_until {
-                    let (seen, shard) = (seen(key, entry.as_ref()), self.shard_of(key));
+                    let seen = seen(key, entry.as_ref());
+                    let shard = self.shard_of(key);
                     let term = Term(0);
                     self.told(ReadRecord { from, to, key, shard, way, seen, term });
                     self.follow(key, entry, then);
@@ -321,7 +325,8 @@ impl Client {
             Then::Renew(wrote) if wrote != op => {}
             Then::Swap | Then::Renew(_) => self.write(key, Action::Swap(op, version), None),
             Then::Free => {
-                let ((pool, protocol), endpoint) = (POOL, port_of(&entry.value));
+                let (pool, protocol) = POOL;
+                let endpoint = port_of(&entry.value);
                 let port = PoolPort { pool, protocol, endpoint };
                 self.write(key, Action::Free(op, version), Some(port));
             }
@@ -384,7 +389,8 @@ impl Client {
         if is_over(now) {
             return None;
         }
-        let (way, seen) = (Way::Local, seen(key, entry.as_ref()));
+        let way = Way::Local;
+        let seen = seen(key, entry.as_ref());
         self.told(ReadRecord { from, to, key, shard, way, seen, term });
         Some(entry)
     }
@@ -399,7 +405,8 @@ impl Client {
             let region = Region::open_read_only(&grant.path).ok()?;
             let reader = TableReader::open(Arc::new(region), identity).ok()?;
             let table = || MappedTable::new(reader.clone(), grant.clone());
-            let (reads, late) = (MappedReads::new(table(), 64), LateReads::new(table()));
+            let reads = MappedReads::new(table(), 64);
+            let late = LateReads::new(table());
             *place = Some(Mapped { grant, reads, late });
         }
         place.as_mut()
@@ -417,7 +424,8 @@ impl Client {
             self.doing = Doing::Fetches { key, shard, from, then };
             return None;
         }
-        let (of, times) = ((shard, key.slot()), (now, now.plus_ms(READ_PATIENCE_MS)));
+        let of = (shard, key.slot());
+        let times = (now, now.plus_ms(READ_PATIENCE_MS));
         let wanted = (&key.key(), KeyHash::UNKNOWN);
         reads.post(0, of, wanted, times).expect("one operation is in progress");
         reads.flush(now);
@@ -440,7 +448,8 @@ impl Client {
         if now >= valid_until {
             return None;
         }
-        let (way, seen) = (Way::Mapped, seen(key, entry.as_ref()));
+        let way = Way::Mapped;
+        let seen = seen(key, entry.as_ref());
         self.told(ReadRecord { from, to, key, shard, way, seen, term });
         Some(entry)
     }

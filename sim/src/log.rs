@@ -12,7 +12,8 @@ use crate::dice::mix;
 use crate::evidence::{History, Record, Scribe};
 use core::cell::{Cell, RefCell};
 use core::fmt;
-use nearstate_store::{NodeId, Time, clock};
+use nearstate_store::host::clock;
+use nearstate_store::{NodeId, Time};
 use std::collections::BTreeMap;
 
 /// An event.

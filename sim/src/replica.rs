@@ -5,7 +5,7 @@ use crate::client::{CLUSTER, Replica, WINDOW_KEYS, key_at};
 use crate::evidence::{Contents, Record, Recorder, RecordingMachine, SLOTS, shard_of, writer_of};
 use core::time::Duration;
 use nearstate_store::consensus::{ChangeError, Role};
-use nearstate_store::driver::{RegionAddress, ShardSetup, Store};
+use nearstate_store::server::driver::{RegionAddress, ShardSetup, Store};
 use nearstate_store::{
     Entry, LeaseCell, LogIndex, Machine, NodeId, Region, RegionIdentity, ShardId, SlotId, SlotSet,
     Table, TableReader, Term,
@@ -51,7 +51,8 @@ pub fn replica(
     let identity = RegionIdentity { cluster: CLUSTER, shard };
     let hash_key = 0x5eed + node.0 * 64 + u64::from(shard.0);
     let table = Table::format(Arc::new(region), identity, capacity, hash_key)?;
-    let (reader, generation) = (table.reader(), table.generation_cell());
+    let reader = table.reader();
+    let generation = table.generation_cell();
     let mut slots = SlotSet::none(SLOTS);
     let held = (0..SLOTS as u16).map(SlotId).filter(|slot| shard_of(*slot) == shard);
     held.for_each(|slot| slots.insert(slot));
@@ -68,7 +69,8 @@ pub fn replica(
         generation: Some(Arc::new(move |term| {
             // 0: the node no longer owns the shard.
             if term != 0 {
-                let ((_, at), term) = (owner.look(), Term(term));
+                let (_, at) = owner.look();
+                let term = Term(term);
                 owner.write(&[Record::Owner { at, shard, term }]);
             }
             generation.set(term);
@@ -142,9 +144,11 @@ pub fn held(
     (shard, applied): (ShardId, LogIndex),
     reader: &TableReader,
 ) -> Result<Vec<Record>, String> {
-    let (mut records, mut found) = (Vec::new(), 0);
+    let mut records = Vec::new();
+    let mut found = 0;
     // Stops after a long run of unused keys.
-    let (mut number, mut unused) = (0, 0);
+    let mut number = 0;
+    let mut unused = 0;
     while found < reader.entries() && unused < 1000 * WINDOW_KEYS {
         let key = key_at(number);
         (number, unused) = (number + 1, unused + 1);

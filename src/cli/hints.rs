@@ -1,7 +1,7 @@
 //! Hints that name the flag with which the operator corrects an error of the client.
 
 use nearstate_control::{RequestError, SettingsError, SlotsError};
-use nearstate_store::client::ConnectError;
+use nearstate_store::server::client::ConnectError;
 use std::error::Error;
 
 const CLUSTER: &str = "give the cluster's name with --cluster or NEARSTATE_CLUSTER; it is the key \

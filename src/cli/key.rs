@@ -3,7 +3,7 @@
 use super::CommandResult;
 use clap::{Args, ValueEnum, ValueHint};
 use nearstate_store::ClusterKey;
-use nearstate_store::cluster_key::KeyFileChange;
+use nearstate_store::net::cluster_key::KeyFileChange;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 

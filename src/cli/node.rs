@@ -139,7 +139,7 @@ fn run_configured(args: &NodeArgs) -> CommandResult {
 
 /// Runs a member of a cluster. `output` is read by the launcher.
 fn run_in_cluster(configuration: Configuration, mut output: Output) -> CommandResult {
-    let runtime = nearstate_store::driver::runtime()?;
+    let runtime = nearstate_store::server::driver::runtime()?;
     let path = configuration.path().to_owned();
     let config = configuration.node;
     let is_launched = config.end_with_stdin;
@@ -254,7 +254,7 @@ mod tests {
     fn a_task_that_panics_ends_the_whole_process() {
         if std::env::var_os(CHILD).is_some() {
             super::abort_on_panic(super::Output::start(std::io::stderr()).unwrap());
-            let runtime = nearstate_store::driver::runtime().unwrap();
+            let runtime = nearstate_store::server::driver::runtime().unwrap();
             runtime.block_on(async {
                 let task = tokio::spawn(async { panic!("a fault of ours") });
                 assert!(task.await.is_err());

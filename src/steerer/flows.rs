@@ -4,7 +4,7 @@
 //! block gets a rule with its owner. Packets without such a rule (IPv6 hosts, echoes, fragments,
 //! chains that steer by both endpoints) go to any live node, all packets of a flow to the same one.
 
-use nearstate_placement::steer::{Affinity, Steering};
+use nearstate_placement::steering::steer::{Affinity, Steering};
 use nearstate_placement::{FlowTuple, Side};
 use nearstate_store::{Endpoint, SlotId, TenantId};
 use std::fmt::Write as _;

@@ -26,7 +26,7 @@ use nearstate_nf_node::chain::Chain;
 use nearstate_nf_node::config::chain::ChainConfigError;
 use nearstate_nf_node::config::node::NodeConfig;
 use nearstate_nf_node::nf::rules::Prefix;
-use nearstate_placement::steering_table::SteeringTable;
+use nearstate_placement::steering::steering_table::SteeringTable;
 use nearstate_placement::{Map, Side, Steering};
 use nearstate_store::{Epoch, TenantId};
 use program::{Counts, Program};

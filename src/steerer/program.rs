@@ -10,14 +10,14 @@ use aya::maps::{Array, DevMap, HashMap, MapData, PerCpuArray};
 use aya::programs::tc::TcAttachOptions;
 use aya::programs::xdp::XdpMode;
 use aya::programs::{LinkOrder, ProgramError, SchedClassifier, TcAttachType, Xdp};
-use nearstate_nf_node::packet::ethernet::MacAddress;
+use nearstate_nf_node::packet::headers::ethernet::MacAddress;
 use nearstate_placement::Side;
-use nearstate_placement::steer::{Affinity, Steering};
+use nearstate_placement::steering::steer::{Affinity, Steering};
 use rustix::io::Errno;
 use std::{fmt, io};
 
 /// Number of entries in each half of the owner table.
-const HALF: u32 = nearstate_placement::steer::SLOTS_MAX;
+const HALF: u32 = nearstate_placement::steering::steer::SLOTS_MAX;
 
 /// Settings in the order of the steering program: seed, slots, affinity, side, tenant, four words
 /// of the subscriber mask, the active half, whether the map is old, and the nodes' shared Ethernet

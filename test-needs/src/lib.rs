@@ -56,7 +56,8 @@ impl Need {
 /// If `NEARSTATE_HAS` lists what the test lacks, or the report cannot be written.
 pub fn skip(need: Need, why: impl Display) {
     let has = std::env::var("NEARSTATE_HAS").unwrap_or_default();
-    let (thread, need) = (std::thread::current(), need.name());
+    let thread = std::thread::current();
+    let need = need.name();
     assert!(!has.split(' ').any(|has| has == need), "must run where there is {need}: {why}");
     let line = format!("skipped ({need}): {}: {why}\n", thread.name().unwrap_or("a test"));
     // The test runner hides the output of `eprint!` if the test passes.

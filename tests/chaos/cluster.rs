@@ -134,7 +134,8 @@ fn shards() -> impl Iterator<Item = ShardId> {
 impl Cluster {
     /// Starts three nodes that vote in every shard, with clients in all of them.
     pub(crate) fn form(seed: u64, have_disks: bool) -> Result<Self, Failure> {
-        let (records, regions) = (tempfile::tempdir()?, region_directory()?);
+        let records = tempfile::tempdir()?;
+        let regions = region_directory()?;
         let recorder = RecordFile::create(&path_of(records.path(), NodeId(0), 1))?;
         let (_, origin) = recorder.look();
         let mut cluster = Self {
@@ -201,7 +202,8 @@ impl Cluster {
             Some(host) => host.begin()?,
             None => (1, None, Command::new(std::env::current_exe()?)),
         };
-        let (records, regions) = (self.records.path().into(), self.regions.path().into());
+        let records = self.records.path().into();
+        let regions = self.regions.path().into();
         let role = Role { node, life, lineage: self.origin.0, records, regions, logs };
         self.done.insert(node, 0);
         role.spawn(command)

@@ -1,7 +1,7 @@
 //! Runs clients of a node, each in a thread. See [`nearstate_sim::client`].
 
 use nearstate::store::Doorbell;
-use nearstate::store::clock::boot_now;
+use nearstate::store::host::clock::boot_now;
 use nearstate_sim::client::{Client, Habits};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

@@ -18,7 +18,7 @@ mod wires;
 
 use cluster::{Cluster, Cut, Fault, Faults};
 use nearstate::store::ShardId;
-use nearstate::store::clock::wall_ms;
+use nearstate::store::host::clock::wall_ms;
 use nearstate_sim::dice::Dice;
 use nearstate_sim::evidence::{SHARDS, Violation, check};
 use nearstate_test_needs::{Need, skip};
@@ -100,7 +100,8 @@ impl Trial {
     fn begin(have_disks: bool) -> (Self, Dice) {
         let seed = number("NEARSTATE_CHAOS_SEED").unwrap_or_else(wall_ms);
         println!("chaos: seed {seed}, {}", if have_disks { "disks" } else { "in memory" });
-        let (began, mut dice) = (Instant::now(), Dice::new(seed));
+        let began = Instant::now();
+        let mut dice = Dice::new(seed);
         let cluster = Cluster::form(dice.word(), have_disks).unwrap();
         (Self { seed, began, cluster, done: 0 }, dice)
     }
@@ -121,7 +122,9 @@ impl Trial {
     /// Checks all recorded answers.
     fn judge(mut self) -> Faults {
         let voters = self.cluster.settle().unwrap();
-        let (seed, faults, ran) = (self.seed, self.cluster.faults, self.began.elapsed());
+        let seed = self.seed;
+        let faults = self.cluster.faults;
+        let ran = self.began.elapsed();
         let history = record_file::history(self.cluster.records()).unwrap();
         let voters = (1..=SHARDS).map(|shard| (ShardId(shard), voters.clone())).collect();
         let violations = check(&history, &voters);
@@ -137,7 +140,8 @@ impl Trial {
         }
         assert!(violations.is_empty(), "promises were broken (seed {seed}), see above");
         assert!(history.every_way_was_taken(), "reads of every kind: {}", history.summary());
-        let (unknown, operations) = (history.unknown(), history.operations());
+        let unknown = history.unknown();
+        let operations = history.operations();
         assert!(unknown * UNKNOWN_ONE_OF <= operations, "{unknown} of {operations} are unknown");
         faults
     }

@@ -5,7 +5,7 @@
 //! also a record boundary. Times are those of the host's boot clock. A process in a time namespace
 //! subtracts the offset of its clock.
 
-use nearstate::store::clock::boot_now;
+use nearstate::store::host::clock::boot_now;
 use nearstate::store::{NodeId, Time};
 use nearstate_sim::evidence::{History, Record, Scribe, WORDS};
 use std::collections::BTreeMap;
@@ -121,8 +121,13 @@ pub(crate) fn history(directory: &Path) -> io::Result<History> {
 fn records_are_read_as_written_and_an_incomplete_one_is_left_out() {
     use nearstate::store::{LogIndex, Outcome, Refusal, ShardId, Term, Version};
     use nearstate_sim::evidence::{Action, KeyNumber, OpId, ReadRecord, Seen, Way};
-    let (at, op, key, term) = (Time(5), OpId::new(7, 9), KeyNumber(77), Term(3));
-    let (shard, index, version) = (ShardId(2), LogIndex(11), Version(6));
+    let at = Time(5);
+    let op = OpId::new(7, 9);
+    let key = KeyNumber(77);
+    let term = Term(3);
+    let shard = ShardId(2);
+    let index = LogIndex(11);
+    let version = Version(6);
     let mut all = vec![
         Record::Received { at, payload: u64::MAX },
         Record::Applied { at, shard, index, term, payload: 4 },

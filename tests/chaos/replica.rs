@@ -6,12 +6,12 @@
 
 use crate::load::{self, CLIENTS, HABITS};
 use crate::record_file::{RecordFile, path_of};
-use nearstate::store::clock::boot_now;
 use nearstate::store::consensus::{Compaction, ProposeError, ShardStatus};
 use nearstate::store::disk::{DiskConfig, Durability, SEGMENT_BYTES_MIN};
-use nearstate::store::driver::{Store, StoreConfig, runtime};
+use nearstate::store::host::clock::boot_now;
+use nearstate::store::host::world::set_wall_ahead_ms;
+use nearstate::store::server::driver::{Store, StoreConfig, runtime};
 use nearstate::store::transaction::Batch;
-use nearstate::store::world::set_wall_ahead_ms;
 use nearstate::store::{
     Doorbell, LogIndex, NodeId, Outcome, ShardId, SlotId, SlotMap, Time, encode_batch,
 };
@@ -67,7 +67,8 @@ impl Role {
     fn to_text(&self) -> String {
         let Self { node, life, lineage, records, regions, logs } = self;
         let logs = logs.as_deref().unwrap_or(Path::new("")).display();
-        let (records, regions) = (records.display(), regions.display());
+        let records = records.display();
+        let regions = regions.display();
         format!("{}\n{life}\n{lineage}\n{records}\n{regions}\n{logs}", node.0)
     }
 
@@ -152,11 +153,13 @@ pub(crate) fn run(description: &str) -> Result<(), Failure> {
 impl Node {
     fn start(role: &Role) -> Result<Self, Failure> {
         let Role { node: id, life, records, regions, .. } = role;
-        let (id, life) = (*id, *life);
+        let id = *id;
+        let life = *life;
         let records = Arc::new(RecordFile::create(&path_of(records, id, life))?);
         let recorder: Recorder = records.clone();
         let contents = Contents::registers();
-        let (mut setups, mut replicas) = (Vec::new(), Vec::new());
+        let mut setups = Vec::new();
+        let mut replicas = Vec::new();
         for number in 1..=SHARDS {
             let path = region_path(regions, id, ShardId(number));
             let memory = Memory { path, capacity: CAPACITY };

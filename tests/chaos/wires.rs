@@ -84,7 +84,8 @@ impl Wires {
         }
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let door = listener.local_addr()?;
-        let (there, back) = (self.gate(from, to), self.gate(to, from));
+        let there = self.gate(from, to);
+        let back = self.gate(to, from);
         std::thread::spawn(move || {
             for caller in listener.incoming().flatten() {
                 let address = *called.lock().unwrap();
@@ -93,7 +94,8 @@ impl Wires {
                 let _ = (caller.set_nodelay(true), called.set_nodelay(true));
                 let copies = [caller.try_clone(), called.try_clone()];
                 let [Ok(caller_too), Ok(called_too)] = copies else { continue };
-                let (there, back) = (there.clone(), back.clone());
+                let there = there.clone();
+                let back = back.clone();
                 // A connection breaks when its node dies.
                 std::thread::spawn(move || drop(there.copy(caller, called)));
                 std::thread::spawn(move || drop(back.copy(called_too, caller_too)));

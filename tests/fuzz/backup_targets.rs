@@ -2,9 +2,11 @@
 
 use crate::engine::Target;
 use crate::{seal, store_targets};
-use nearstate_placement::backup_file::{BackupFacts, BackupReader, BackupWriter, ShardFacts};
-use nearstate_placement::backup_messages::{BackupAnswer, BackupRequest, CopiedShard};
-use nearstate_placement::settings::{Settings, SettingsVersion};
+use nearstate_placement::messages::backup::{BackupAnswer, BackupRequest, CopiedShard};
+use nearstate_placement::messages::backup_file::{
+    BackupFacts, BackupReader, BackupWriter, ShardFacts,
+};
+use nearstate_placement::system::settings::{Settings, SettingsVersion};
 use nearstate_store::flow::first_state::{CopyFacts, FirstState};
 use nearstate_store::{LogIndex, Machine, SlotSet, encode_batch};
 use std::collections::BTreeMap;

@@ -3,7 +3,7 @@
 use crate::engine::Target;
 use crate::seal;
 use nearstate_nf_node::packet::PacketBuilder;
-use nearstate_nf_node::packet::ethernet::HEADER_BYTES;
+use nearstate_nf_node::packet::headers::ethernet::HEADER_BYTES;
 use nearstate_nf_node::port::capture::{
     CAPTURED_BYTES_MAX, CaptureReader, ETHERNET_FRAME_BYTES, Restoring,
 };
@@ -16,7 +16,8 @@ pub(crate) const CAPTURES: Target =
     Target { name: "captures", samples, is_fresh: false, read: read_capture, seal: seal::nothing };
 
 fn packets() -> [Vec<u8>; 3] {
-    let (a, b) = (Endpoint::v4([10, 0, 0, 1], 1234), Endpoint::v4([192, 0, 2, 1], 80));
+    let a = Endpoint::v4([10, 0, 0, 1], 1234);
+    let b = Endpoint::v4([192, 0, 2, 1], 80);
     let question = PacketBuilder::udp(a, b).payload(b"question").build();
     let error = PacketBuilder::icmp_error(b, (3, 1), &question).build();
     [question, error, PacketBuilder::tcp(b, a).payload(&[7; 3000]).build()]
@@ -83,7 +84,8 @@ fn read_capture(bytes: &[u8]) -> bool {
     let Ok(reader) = CaptureReader::from_source(Path::new("fuzz"), source) else { return false };
     let restoring = Restoring { frame_bytes_max: ETHERNET_FRAME_BYTES, fills_payload: true };
     let mut reader = reader.restoring(restoring);
-    let (mut number, mut is_whole) = (0, true);
+    let mut number = 0;
+    let mut is_whole = true;
     while let Some(packet) = reader.next() {
         assert!(reader.packets() >= number && reader.packets() <= bytes.len() as u64);
         number = reader.packets();

@@ -6,7 +6,7 @@ use crate::engine::Target;
 use crate::seal;
 use nearstate_store::consensus::Compaction;
 use nearstate_store::disk::{DiskConfig, Durability, Verdict, verify_files};
-use nearstate_store::driver::StoreConfig;
+use nearstate_store::server::driver::StoreConfig;
 use nearstate_store::{Machine, NodeId, encode_batch};
 use nearstate_test_rig::stores::{self, TestStore};
 use std::collections::BTreeMap;
@@ -67,7 +67,7 @@ fn files_of_a_store(batches: u64) -> BTreeMap<String, Vec<u8>> {
     let shard = nearstate_store::ShardId(1);
     let disk = DiskConfig::new(scratch.path().to_owned());
     let directory = disk.shard_directory(shard);
-    let runtime = nearstate_store::driver::runtime().unwrap();
+    let runtime = nearstate_store::server::driver::runtime().unwrap();
     runtime.block_on(async {
         let config = StoreConfig {
             durability: Durability::Disk(disk),

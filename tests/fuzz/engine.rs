@@ -108,7 +108,9 @@ pub(crate) fn fuzz(target: &Target) {
     let span = Duration::from_millis(number_of("NEARSTATE_FUZZ_MS").unwrap_or(DEFAULT_MS));
     println!("{}: NEARSTATE_FUZZ_SEED={seed}", target.name);
     let mut random = Random(seed);
-    let (began, mut cases, mut accepted) = (Instant::now(), 0_u64, 0_u64);
+    let began = Instant::now();
+    let mut cases = 0_u64;
+    let mut accepted = 0_u64;
     while began.elapsed() < span {
         let input = changed(&pool, target, &mut random);
         cases += 1;

@@ -13,14 +13,14 @@ use nearstate_nf_node::service::witness_records::{
     self, FileState, Process, ShardState, WitnessRecords,
 };
 use nearstate_nf_node::trace::DryRun;
+use nearstate_placement::messages::questions::{Answer, Neighbour, Presence, Question, Rival};
+use nearstate_placement::messages::reload::ReloadReport;
 use nearstate_placement::moves::MovePhase;
-use nearstate_placement::presence::{Answer, Neighbour, Presence, Question, Rival};
-use nearstate_placement::reload::ReloadReport;
-use nearstate_placement::settings::{JoiningMember, SettingsCommand};
+use nearstate_placement::system::settings::{JoiningMember, SettingsCommand};
 use nearstate_placement::system::{SystemCommand, SystemMachine, SystemRefusal, SystemReply};
 use nearstate_placement::{Member, MemberState, Side};
 use nearstate_store::consensus::Timing;
-use nearstate_store::slot_move::{MoveReply, Obstacle};
+use nearstate_store::flow::move_steps::{MoveReply, Obstacle};
 use nearstate_store::{
     Condition, Endpoint, Epoch, Key, LogIndex, Machine, NodeId, Refusal, Region, ShardId, SlotId,
     TenantId, Term, Transaction, TransactionId, Write,
@@ -44,7 +44,8 @@ const REPLY: u8 = 1;
 const MOVE_REPLY: u8 = 2;
 
 fn member(name: &str) -> Member {
-    let (address, ports) = (([127, 0, 0, 1], 7001).into(), vec!["/a/ring".to_owned()]);
+    let address = ([127, 0, 0, 1], 7001).into();
+    let ports = vec!["/a/ring".to_owned()];
     Member { id: NodeId(0), name: name.to_owned(), address, ports, state: MemberState::Alive }
 }
 
@@ -76,13 +77,16 @@ fn system_samples() -> Samples {
     let mut map = machine.map().clone();
     let expected = map.epoch;
     map.epoch.0 += 1;
-    let (node, shard, number) = (NodeId(2), ShardId(1), machine.map().moves[0].number);
+    let node = NodeId(2);
+    let shard = ShardId(1);
+    let number = machine.map().moves[0].number;
     let advance = SystemCommand::AdvanceMove {
         number,
         from: MovePhase::Copying,
         to: Some(MovePhase::Switching),
     };
-    let (note, document) = ("why".into(), "[chain]\nfunctions = [\"nat\"]\n".into());
+    let note = "why".into();
+    let document = "[chain]\nfunctions = [\"nat\"]\n".into();
     let address_plan = String::new();
     let apply = SettingsCommand::Apply { after: 1, applied_s: 7, note, document, address_plan };
     let SystemCommand::Join { name, address, ports, nonce } = join() else { unreachable!() };
@@ -278,7 +282,8 @@ fn presence_samples() -> Samples {
     let question = Question::Presence { from: None }.encode();
     let answer = Answer::Presence(presence).encode();
     let report = ReloadReport { applied: vec!["metrics".into()], ..ReloadReport::default() };
-    let (reload, report) = (Question::Reload {}.encode(), Answer::Reload(report).encode());
+    let reload = Question::Reload {}.encode();
+    let report = Answer::Reload(report).encode();
     vec![
         ("question", [b"?", &*question].concat()),
         ("answer", [b"!", &*answer].concat()),
@@ -381,7 +386,8 @@ fn ring_samples() -> Samples {
     let mut port = ShmPort::create(&path, 2).unwrap();
     let empty = std::fs::read(&path).unwrap();
     let mut peer = ShmPeer::open(&path).unwrap();
-    let (mut pool, mut burst) = (FramePool::new(4), Burst::new());
+    let mut pool = FramePool::new(4);
+    let mut burst = Burst::new();
     peer.push(Side::Outside, 1, &[0x11; 60]).unwrap();
     peer.flush();
     assert_eq!(port.receive(&mut pool, &mut burst), 1);

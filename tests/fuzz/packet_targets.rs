@@ -5,10 +5,11 @@ use crate::seal;
 use nearstate_nf_node::DropReason;
 use nearstate_nf_node::frame::FRAME_BYTES;
 use nearstate_nf_node::packet::cutter::cut;
+use nearstate_nf_node::packet::headers::tcp::flags;
 use nearstate_nf_node::packet::nat64_prefix::Nat64Prefix;
 use nearstate_nf_node::packet::translation::translated;
 use nearstate_nf_node::packet::{
-    IpVersion, PacketBuilder, Parsed, Verify, parse, parse_fragment, parse_with, tcp::flags,
+    IpVersion, PacketBuilder, Parsed, Verify, parse, parse_fragment, parse_with,
 };
 use nearstate_placement::FlowTuple;
 use nearstate_store::Endpoint;
@@ -23,10 +24,12 @@ fn samples() -> Samples {
     let a = Endpoint::v4([10, 0, 0, 1], 1234);
     let b = Endpoint::v4([192, 0, 2, 1], 80);
     let six = |text: &str, port| Endpoint::new(text.parse().unwrap(), port);
-    let (c, d) = (six("2001:db8::1", 1234), six("2001:db8::2", 80));
+    let c = six("2001:db8::1", 1234);
+    let d = six("2001:db8::2", 80);
     let udp = PacketBuilder::udp(a, b).payload(b"question").build();
     let long = |a, b| PacketBuilder::udp(a, b).ident(7).payload(&[1; 60]).build();
-    let (pieces, pieces_6) = (cut(&long(a, b), 7, &[3]), cut(&long(c, d), 7, &[3]));
+    let pieces = cut(&long(a, b), 7, &[3]);
+    let pieces_6 = cut(&long(c, d), 7, &[3]);
     let udp_6 = PacketBuilder::udp(c, d).payload(b"question").build();
     vec![
         ("first", pieces[0].clone()),

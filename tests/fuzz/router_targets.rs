@@ -4,13 +4,15 @@
 use crate::engine::Target;
 use crate::seal;
 use nearstate_nf_node::frame::{Frame, FramePool};
-use nearstate_nf_node::packet::arp::{self, ArpMessage};
 use nearstate_nf_node::packet::checksum::Sum;
-use nearstate_nf_node::packet::ethernet::{self, EthernetFrame, MacAddress};
-use nearstate_nf_node::packet::ipv4::Ipv4Packet;
-use nearstate_nf_node::packet::neighbour::{MESSAGE_BYTES, NeighbourMessage, SOLICITATION};
+use nearstate_nf_node::packet::headers::arp::{self, ArpMessage};
+use nearstate_nf_node::packet::headers::ethernet::{self, EthernetFrame, MacAddress};
+use nearstate_nf_node::packet::headers::ipv4::Ipv4Packet;
+use nearstate_nf_node::packet::headers::neighbour::{
+    MESSAGE_BYTES, NeighbourMessage, SOLICITATION,
+};
+use nearstate_nf_node::packet::headers::pcp::{self, Map, Reply, Request};
 use nearstate_nf_node::packet::offload::{Segments, complete_partial_checksum};
-use nearstate_nf_node::packet::pcp::{self, Map, Reply, Request};
 use nearstate_nf_node::packet::{PacketBuilder, parse};
 use nearstate_nf_node::router::{Arrival, Output, Router, RouterSettings};
 use nearstate_placement::Side;
@@ -53,9 +55,11 @@ fn router() -> (Router, FramePool, Time) {
 }
 
 fn samples() -> Vec<(&'static str, Vec<u8>)> {
-    let (host, far) = (Endpoint::v4([10, 0, 0, 7], 4000), Endpoint::v4([192, 0, 2, 9], 53));
+    let host = Endpoint::v4([10, 0, 0, 7], 4000);
+    let far = Endpoint::v4([192, 0, 2, 9], 53);
     let six = |text: &str| Endpoint::new(text.parse().unwrap(), 4000);
-    let (host_6, far_6) = (six("2001:db8:1::7"), six("2001:db8:9::9"));
+    let host_6 = six("2001:db8:1::7");
+    let far_6 = six("2001:db8:9::9");
     let gateway = Endpoint::v4([10, 0, 0, 1], 0);
     let inner = PacketBuilder::tcp(far, host).payload(&[1; 300]).build();
     let vxlan = [&[8, 0, 0, 0, 0, 0, 7, 0][..], &inner].concat();

@@ -4,10 +4,10 @@
 use crate::engine::Target;
 use crate::seal;
 use core::net::Ipv4Addr;
+use nearstate_store::flow::move_steps::{MoveEntry, MovedEntry, Piece, Step};
 use nearstate_store::flow::pool_change::{decode_pools, encode_pools};
-use nearstate_store::flow_machine::{FlowMachine, FlowMachineConfig};
+use nearstate_store::flow::{FlowMachine, FlowMachineConfig};
 use nearstate_store::pools::pool_set::PoolSet;
-use nearstate_store::slot_move::{MoveEntry, MovedEntry, Piece, Step};
 use nearstate_store::transaction::Batch;
 use nearstate_store::{
     Condition, Endpoint, Key, LocationCache, LogIndex, Machine, Outcome, PoolId, PoolSpec,

@@ -2,11 +2,11 @@
 
 use crate::engine::Target;
 use crate::seal;
-use nearstate_placement::api;
-use nearstate_placement::store_api::StoreRequest;
+use nearstate_placement::messages::api;
+use nearstate_placement::messages::store_api::StoreRequest;
 use nearstate_placement::{Map, Side};
-use nearstate_store::frame::{self, FRAME_BODY_MAX, FrameDecoder, FrameKind};
-use nearstate_store::wire::{
+use nearstate_store::net::frame::{self, FRAME_BODY_MAX, FrameDecoder, FrameKind};
+use nearstate_store::net::messages::{
     Append, AskVote, Ballot, EntryBody, Grant, Hello, LogEntry, Members, Payload, Position,
     Reading, Readings, Request, Response, SnapshotChunk, Voted, Welcome,
 };

@@ -123,7 +123,8 @@ fn in_parallel<T: Sync>(work: &[T], each: impl Fn(&T) + Sync) {
 fn look_for(name: &str) {
     let known = |(_, mutant, ..): &&(u8, Mutant, Needs, u64)| name == format!("{mutant:?}");
     let (_, mutant, needs, _) = MUTANTS.iter().find(known).expect("a bug of the list");
-    let (seeds, found): (Vec<u64>, _) = ((1..=budget()).collect(), AtomicUsize::new(0));
+    let seeds: Vec<u64> = (1..=budget()).collect();
+    let found = AtomicUsize::new(0);
     in_parallel(&seeds, |seed| {
         if let Some(Violation { property, text }) = found_by(*mutant, *needs, *seed) {
             println!("seed {seed}: {property}: {text}");

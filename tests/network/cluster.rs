@@ -127,7 +127,8 @@ fn slots_follow_their_packets() {
     // Short downloads give steady traffic. Socket buffers would swallow much of a long one at once.
     let fetch = "curl -sSf --max-time 60 --limit-rate 2M -o got http://192.0.2.9:8000/file";
     let follows = |node: u64| {
-        let (before, began) = (slots(node), Instant::now());
+        let before = slots(node);
+        let began = Instant::now();
         rig.steer(&[node as usize]);
         while began.elapsed() < FOLLOW_MAX && slots(node) <= before {
             rig.run(CLIENT, fetch);

@@ -131,7 +131,8 @@ fn pass_the_judges(steering: &str) {
     assert!(cases.len() > 10);
     for case in cases {
         for (system, verdict) in case["systems"].as_object().unwrap() {
-            let (word, name) = (verdict["verdict"].as_str().unwrap(), &case["case"]);
+            let word = verdict["verdict"].as_str().unwrap();
+            let name = &case["case"];
             if word == "not installed" {
                 skip(Need::Programs, format!("{name}: {} is not installed", case["judge"]));
                 continue;

@@ -81,7 +81,8 @@ fn tunnels_pass(kind: &str) {
         (SERVER, "172.16.0.2/24", "192.0.2.9", "198.19.1.1"),
     ] {
         for (number, checksum) in [(1, "udpcsum"), (2, "noudpcsum")] {
-            let (link, port) = (format!("vx{number}"), 4788 + number);
+            let link = format!("vx{number}");
+            let port = 4788 + number;
             rig.run(
                 host,
                 &format!(

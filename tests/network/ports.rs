@@ -176,7 +176,8 @@ fn more_threads_than_processors_are_reported_and_all_work() {
     }
     let mut rig = Rig::new(1);
     rig.pipes = 2;
-    let (processor, node) = (rustix::thread::sched_getcpu(), rig.configure(1, "af-packet", FORM));
+    let processor = rustix::thread::sched_getcpu();
+    let node = rig.configure(1, "af-packet", FORM);
     let (_node, mut log) = with_log(&rig, &format!("taskset -c {processor} {node}"));
     line_with(&mut log, "more packet threads than processors");
     assert_eq!(counters(&rig)["pipes_without_processor"], 1);

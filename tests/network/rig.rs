@@ -91,7 +91,8 @@ impl Rig {
                 (CLIENT, "in", "10.0.0.7/24", "2001:db8:1::7/64"),
                 (SERVER, "out", "192.0.2.9/24", "2001:db8:2::9/64"),
             ] {
-                let (there, here) = (rig.name(host), rig.name(NODES));
+                let there = rig.name(host);
+                let here = rig.name(NODES);
                 let cable = format!(
                     "link add n{node} netns {there} {QUEUES} type veth peer name {side}{node} \
                      netns {here} {QUEUES}"
@@ -230,7 +231,8 @@ impl Running {
 
     /// Waits for the first line, and returns also the reader of the following lines.
     pub(crate) fn with_output(mut child: Child, words: &str) -> (Self, BufReader<ChildStdout>) {
-        let (mut line, mut output) = (String::new(), BufReader::new(child.stdout.take().unwrap()));
+        let mut line = String::new();
+        let mut output = BufReader::new(child.stdout.take().unwrap());
         output.read_line(&mut line).unwrap();
         assert!(!line.is_empty(), "it says nothing: {words}");
         (Self { child, line }, output)
@@ -261,7 +263,7 @@ fn expect(command: &mut Command) -> String {
 }
 
 fn said(output: &Output) -> String {
-    let (out, err) =
-        (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let out = String::from_utf8_lossy(&output.stdout);
+    let err = String::from_utf8_lossy(&output.stderr);
     format!("{out}{err}")
 }

@@ -1,7 +1,7 @@
 //! The steerer's XDP program computes slots in C. This test compares its slots with those of the
 //! Rust code.
 
-use nearstate::placement::static_map::StaticMap;
+use nearstate::placement::steering::static_map::StaticMap;
 use nearstate::placement::{Affinity, FlowTuple, Side, Steering};
 use nearstate::store::{Endpoint, PoolId, PoolSpec, SlotId, TenantId};
 use nearstate_store::splitmix::splitmix64;
@@ -70,7 +70,8 @@ fn words(end: &Endpoint) -> String {
 #[test]
 fn the_steering_program_and_the_nodes_agree_on_every_packets_slot() {
     let scratch = tempfile::tempdir().unwrap();
-    let (source, program) = (scratch.path().join("slots.c"), scratch.path().join("slots"));
+    let source = scratch.path().join("slots.c");
+    let program = scratch.path().join("slots");
     std::fs::write(&source, SOURCE).unwrap();
     let headers = concat!(env!("CARGO_MANIFEST_DIR"), "/placement/xdp");
     let mut compiler = Command::new("cc");
@@ -81,7 +82,8 @@ fn the_steering_program_and_the_nodes_agree_on_every_packets_slot() {
     let addresses: Vec<_> = (0..9).map(|last| [198, 19, 0, last].into()).collect();
     let pool = PoolSpec::new(PoolId(0), addresses.clone(), SLOTS, 4).unwrap();
     let pools = [64, 56, 128].map(|bits| pool.clone().with_subscriber_bits(bits).unwrap());
-    let (mut asked, mut expected) = (String::new(), Vec::new());
+    let mut asked = String::new();
+    let mut expected = Vec::new();
     let mut numbers = Numbers(1);
     for at in 0..PACKETS {
         let (affinity, code) =
@@ -93,7 +95,8 @@ fn the_steering_program_and_the_nodes_agree_on_every_packets_slot() {
             Steering::new(seed, SLOTS, affinity, vec![pools[(at % 5 % 3) as usize].clone()])
                 .with_static_map(StaticMap::default());
         let protocol = [6, 17, 1, 50, 58, 132, 44][(at % 7) as usize];
-        let (source, mut destination) = (numbers.end(), numbers.end());
+        let source = numbers.end();
+        let mut destination = numbers.end();
         if source.address.ipv4().is_some() != destination.address.ipv4().is_some() {
             destination = source;
         }

@@ -40,7 +40,8 @@ fn apply(node: &Node, file: &Path) {
 #[test]
 fn a_nat_gets_other_addresses_and_a_forward_while_flows_go_on() {
     let scratch = tempfile::tempdir().unwrap();
-    let (directory, file) = (scratch.path(), scratch.path().join("settings.toml"));
+    let directory = scratch.path();
+    let file = scratch.path().join("settings.toml");
     let nodes = three_nodes(directory);
     let mut senders: Vec<Sender> = nodes.iter().map(Sender::new).collect();
     let open = senders[0].external_of(host(1));

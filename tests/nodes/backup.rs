@@ -4,7 +4,7 @@ use crate::process::{
     CLUSTER, Node, PROGRAM, Starting, command, form, join, own_address, ready, start,
 };
 use crate::sender::Sender;
-use nearstate_placement::api::Request;
+use nearstate_placement::messages::api::Request;
 use nearstate_store::{Endpoint, Epoch};
 use rustix::process::Signal;
 use serde_json::Value;
@@ -89,7 +89,8 @@ fn change_settings(directory: &Path, node: &Node) {
 /// Copies the state through one node, while flows begin at another. Returns the external endpoints
 /// of flows that began before.
 fn back_up_under_load(node: &Node, busy: &Node, file: &Path) -> Vec<Endpoint> {
-    let (is_over, (begun, first)) = (AtomicBool::new(false), mpsc::channel());
+    let is_over = AtomicBool::new(false);
+    let (begun, first) = mpsc::channel();
     let (first, output) = std::thread::scope(|scope| {
         let is_over = &is_over;
         scope.spawn(move || {
@@ -112,7 +113,8 @@ fn back_up_under_load(node: &Node, busy: &Node, file: &Path) -> Vec<Endpoint> {
 #[test]
 fn a_new_cluster_continues_with_the_flows_of_a_backup() {
     let old = tempfile::tempdir().unwrap();
-    let (nodes, file) = (old_cluster(old.path()), old.path().join("flows.backup"));
+    let nodes = old_cluster(old.path());
+    let file = old.path().join("flows.backup");
     let flows = send(&nodes[0]);
     let before = entries(&nodes[0], 2);
     assert_eq!(before.len(), 3 * flows.len(), "each flow has three entries");
@@ -123,7 +125,8 @@ fn a_new_cluster_continues_with_the_flows_of_a_backup() {
 
     // The new cluster has other addresses, three shards instead of two, and disks.
     let scratch = tempfile::tempdir().unwrap();
-    let (directory, address) = (scratch.path(), own_address());
+    let directory = scratch.path();
+    let address = own_address();
     let new = |config: String| {
         let config = config.replace("127.0.0.1:0", &format!("{address}:0"));
         config.replacen("[chain]\n", "durability = \"disk\"\n[chain]\n", 1)

@@ -2,7 +2,7 @@
 
 use crate::process::{command, form};
 use nearstate_nf_node::packet::PacketBuilder;
-use nearstate_nf_node::packet::tcp::flags::{ACK, SYN};
+use nearstate_nf_node::packet::headers::tcp::flags::{ACK, SYN};
 use nearstate_nf_node::port::capture::CaptureReader;
 use nearstate_store::Endpoint;
 use std::path::Path;
@@ -54,7 +54,8 @@ fn packets(path: &Path) -> usize {
 
 /// A capture of a connection from outside to inside, with at most `kept_max` bytes of each packet.
 fn call_from_outside(kept_max: usize) -> Vec<u8> {
-    let (inside, outside) = (Endpoint::v4([10, 0, 0, 1], 443), Endpoint::v4([192, 0, 2, 1], 4000));
+    let inside = Endpoint::v4([10, 0, 0, 1], 443);
+    let outside = Endpoint::v4([192, 0, 2, 1], 4000);
     let packet = |from, to, flags, seq| PacketBuilder::tcp(from, to).flags(flags).seq(seq);
     let frames = [
         packet(outside, inside, SYN, 1).build(),

@@ -56,8 +56,10 @@ fn a_node_that_shut_down_is_listed_as_left_and_logs_no_warning() {
     });
     settled(&first, 3);
     let ended = replay(directory, "n4", &join(directory, "n4", &first.listen));
-    let (said, log) = (String::from_utf8(ended.stdout), String::from_utf8(ended.stderr));
-    let (said, log) = (said.unwrap(), log.unwrap());
+    let said = String::from_utf8(ended.stdout);
+    let log = String::from_utf8(ended.stderr);
+    let said = said.unwrap();
+    let log = log.unwrap();
     assert!(ended.status.success() && said.contains("in.pcap\n"), "{said}{log}");
     assert!(log.contains("left the cluster") && !log.contains("WARN"), "{log}");
     // No shard has it as a member any more, but its state is still `left`, not `dead`.

@@ -160,7 +160,8 @@ fn the_log_names_the_memory_pages_of_each_table() {
         let tables: Vec<_> = stat["shards"].as_array().unwrap()[1..].iter().collect();
         assert_eq!(tables.len(), 2, "{stat:#}");
         for shard in tables {
-            let (bytes, memory) = (&shard["table"]["bytes"], &shard["table"]["memory"]);
+            let bytes = &shard["table"]["bytes"];
+            let memory = &shard["table"]["memory"];
             let memory = memory.as_str().unwrap();
             assert_eq!(memory.starts_with("shared file on "), name == "shared", "{memory}");
             assert!(memory.ends_with(" pages"), "{memory}");
@@ -201,7 +202,8 @@ fn check_nat(node: &Node) {
     assert!(said.contains("full in") && said.contains("0.0"), "{said}");
 
     let held = json_of(node, "nat subscribers");
-    let (one, is_all) = (&held["subscribers"][0], &held["is_all"]);
+    let one = &held["subscribers"][0];
+    let is_all = &held["is_all"];
     assert_eq!((&one["subscriber"], &one["live"]), (&"10.0.0.1".into(), &FLOWS.into()));
     assert_eq!((held["subscribers"].as_array().unwrap().len(), is_all), (1, &true.into()));
 
@@ -289,7 +291,8 @@ fn check_explain(node: &Node) {
 /// Checks `end`: entries end at once, and a mapping only with its whole endpoint. The outside host
 /// cannot send packets to the inside host after that.
 fn check_end(node: &Node) {
-    let (host, web) = (Endpoint::v4([10, 0, 0, 3], 4000), Endpoint::v4([192, 0, 2, 1], 443));
+    let host = Endpoint::v4([10, 0, 0, 3], 4000);
+    let web = Endpoint::v4([192, 0, 2, 1], 443);
     let mut sender = Sender::new(node);
     let external = sender.external_of(host);
     let mappings = || json_of(node, "nat mappings --inside 10.0.0.3")["mappings"].clone();

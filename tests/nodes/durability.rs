@@ -3,7 +3,7 @@
 
 use crate::process::{CLUSTER, Node, Starting, TIMEOUT, command, form, join, own_address, ready};
 use crate::sender::Sender;
-use nearstate_placement::api::{Request, ShardRole};
+use nearstate_placement::messages::api::{Request, ShardRole};
 use nearstate_store::{Endpoint, Epoch, NodeId};
 use rustix::process::Signal;
 use std::collections::BTreeMap;
@@ -165,7 +165,8 @@ fn a_durable_cluster_keeps_all_acknowledged_state_when_all_nodes_are_killed() {
 fn copy(from: &Path, to: &Path) {
     std::fs::create_dir(to).unwrap();
     for entry in std::fs::read_dir(from).unwrap() {
-        let (path, name) = (entry.as_ref().unwrap().path(), entry.unwrap().file_name());
+        let path = entry.as_ref().unwrap().path();
+        let name = entry.unwrap().file_name();
         if path.is_dir() {
             copy(&path, &to.join(name));
         } else {

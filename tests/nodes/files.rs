@@ -36,7 +36,8 @@ fn write_capture(path: &Path) {
 /// The configuration of n1 with captures in place of a ring.
 fn over_captures(directory: &Path, input: &str, outputs: [&str; 2]) -> String {
     let path = |name: &str| directory.join(name).display().to_string();
-    let (input, [inside, outside]) = (path(input), outputs.map(path));
+    let input = path(input);
+    let [inside, outside] = outputs.map(path);
     let config = form(directory);
     let old = config.lines().find(|line| line.trim().starts_with("port =")).unwrap();
     let new = format!(
@@ -49,7 +50,8 @@ fn over_captures(directory: &Path, input: &str, outputs: [&str; 2]) -> String {
 #[test]
 fn a_node_replaces_only_the_ring_file_of_a_dead_node() {
     let scratch = tempfile::tempdir().unwrap();
-    let (directory, ring) = (scratch.path(), scratch.path().join("n1.ring"));
+    let directory = scratch.path();
+    let ring = scratch.path().join("n1.ring");
     let config = form(directory).replace("shards = 2", "shards = 2, replicas = 1");
     std::fs::write(&ring, "my notes").unwrap();
     let said = refusal(&command(directory, "n1.toml", &config).output().unwrap());

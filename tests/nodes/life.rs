@@ -1,7 +1,7 @@
 //! Start, join, shutdown and failure of nodes, and their messages about it.
 
 use crate::process::{Node, PROGRAM, TIMEOUT, command, form, join, own_address, ready, start};
-use nearstate_placement::api::ShardRole;
+use nearstate_placement::messages::api::ShardRole;
 use nearstate_placement::{Map, MemberState};
 use nearstate_store::{Epoch, NodeId, ShardId, Term};
 use rustix::process::Signal;

@@ -19,7 +19,6 @@ mod one_cluster;
 mod outputs;
 mod process;
 mod released_json;
-mod released_start;
 mod reload;
 mod replicas;
 mod sender;

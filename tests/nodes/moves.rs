@@ -55,7 +55,8 @@ fn kill_owner_of(shard: ShardId) {
     }
     let owner = |map: &Map, shard: ShardId| map.shards[usize::from(shard.0)].owner.map(|o| o.0);
     nodes[0].map_with(Epoch(0), |map| {
-        let (one, two) = (owner(map, SOURCE), owner(map, TARGET));
+        let one = owner(map, SOURCE);
+        let two = owner(map, TARGET);
         let settled = map.shards.iter().all(|s| s.owner.map(|o| o.0) == Some(s.preferred));
         settled && one != two && map.shards.iter().all(|shard| shard.replicas.len() == 3)
     });

@@ -4,7 +4,7 @@ use crate::life::settled;
 use crate::process::{Node, PROGRAM, Starting, TIMEOUT, command, form, join, own_address};
 use crate::sender::Sender;
 use nearstate_placement::Map;
-use nearstate_placement::api::Request;
+use nearstate_placement::messages::api::Request;
 use nearstate_store::{Endpoint, Epoch, NodeId};
 use rustix::process::Signal;
 use std::path::PathBuf;
@@ -53,7 +53,8 @@ impl Hosts {
     }
 
     fn start_with(&self, node: u16, config: &str) -> Starting {
-        let (directory, file) = (self.directory(node), format!("n{node}.toml"));
+        let directory = self.directory(node);
+        let file = format!("n{node}.toml");
         Starting::new(&directory, &file, command(&directory, &file, config))
     }
 
@@ -102,7 +103,8 @@ fn a_founder_forms_no_cluster_beside_nodes_with_another_key() {
         assert!(Command::new(PROGRAM).arg("key").arg(&path).output().unwrap().status.success());
         format!("key-file = \"{}\"\nlisten =", path.display())
     };
-    let (old, new) = (key("old.key"), key("new.key"));
+    let old = key("old.key");
+    let new = key("new.key");
     // A cluster with another key runs at the address of n2.
     let [own, other] = [1, 2].map(|node| hosts.directory(node).display().to_string());
     let member = hosts.config(1).replace(&hosts.listen(1), &hosts.listen(2)).replace(&own, &other);
@@ -123,7 +125,8 @@ fn a_cluster_in_memory_forms_again_when_all_its_nodes_restart() {
     nodes.iter().for_each(|node| node.signal(Signal::KILL));
     drop(nodes);
     // n3 is missing, and may still have the state.
-    let (first, second) = (hosts.start(1), hosts.start(2));
+    let first = hosts.start(1);
+    let second = hosts.start(2);
     first.says(&format!("n3 at {} was a member and has not come back", hosts.listen(3)));
     let third = hosts.start(3);
     let nodes = [first, second, third].map(Starting::ready);
@@ -150,7 +153,8 @@ fn a_founder_with_wait_for_majority_waits_for_most_of_the_named_nodes() {
     let first = hosts.start_with(1, &careful);
     first.says("1 of the 3 nodes that `start.form` names, and 2 are needed");
     let second = hosts.start(2);
-    let (first, second) = (first.ready(), second.ready());
+    let first = first.ready();
+    let second = second.ready();
     assert_eq!((first.id, lineage(&first)), (NodeId(1), lineage(&second)));
 }
 
@@ -185,8 +189,10 @@ fn when_two_clusters_meet_the_larger_one_serves_and_both_report_it() {
     assert!(other_serves(&alone), "it is alone");
     assert!(!other_serves(&second) && !other_serves(&third), "they are two");
 
-    let (web, host) = (Endpoint::v4([192, 0, 2, 1], 53), Endpoint::v4([10, 0, 0, 1], 2000));
-    let (mut sender, deadline) = (Sender::new(&alone), Instant::now() + TIMEOUT);
+    let web = Endpoint::v4([192, 0, 2, 1], 53);
+    let host = Endpoint::v4([10, 0, 0, 1], 2000);
+    let mut sender = Sender::new(&alone);
+    let deadline = Instant::now() + TIMEOUT;
     let is_refused = |(name, _): &(String, u64)| name == "drop:other-cluster";
     while !alone.status().unwrap().counters.iter().any(is_refused) {
         assert!(Instant::now() < deadline, "it goes on serving");

@@ -47,7 +47,8 @@ fn a_node_continues_while_the_reader_of_its_log_stalls() {
 fn a_node_ends_even_if_its_outputs_are_not_read() {
     let scratch = tempfile::tempdir().unwrap();
     let directory = scratch.path();
-    let ((_log, stalled), (_output, also)) = (full_pipe(), full_pipe());
+    let (_log, stalled) = full_pipe();
+    let (_output, also) = full_pipe();
     // The node ends with an error message.
     let wrong = form(directory).replace("198.19.0.0/28", "198.19.0.0/33");
     let status = command(directory, "n1.toml", &wrong).stderr(stalled).stdout(also).status();

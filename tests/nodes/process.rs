@@ -2,8 +2,8 @@
 
 use nearstate_nf_node::config::node::cluster_id;
 use nearstate_placement::Map;
-use nearstate_placement::api::{Request, Response, StatusReport};
-use nearstate_store::client::{Client, Wanted};
+use nearstate_placement::messages::api::{Request, Response, StatusReport};
+use nearstate_store::server::client::{Client, Wanted};
 use nearstate_store::{ClusterKey, Epoch, NodeId};
 use nearstate_test_rig::node_file::{self, NodeFile};
 use rustix::process::{Pid, Signal, kill_process};
@@ -83,7 +83,8 @@ pub(crate) fn ready(directory: &Path, file: &str, mut child: Child) -> Node {
     assert!(line.starts_with("ready "), "{line:?}");
     let word = |key| line.split_whitespace().find_map(|word| word.strip_prefix(key));
     let said = |key| word(key).unwrap_or_else(|| panic!("{line:?} has no {key}")).to_owned();
-    let (id, listen) = (NodeId(said("node=").parse().unwrap()), said("listen="));
+    let id = NodeId(said("node=").parse().unwrap());
+    let listen = said("listen=");
     let name = file.strip_suffix(".toml").unwrap().to_owned();
     Node { name, directory: directory.to_owned(), child, id, listen, key_file: None }
 }
@@ -117,7 +118,8 @@ impl Starting {
             // node.
             stderr.lines().map_while(Result::ok).for_each(|line| drop(lines.send(line)));
         });
-        let (directory, file) = (directory.to_owned(), file.to_owned());
+        let directory = directory.to_owned();
+        let file = file.to_owned();
         Self { directory, file, child: Some(child), log }
     }
 
@@ -210,7 +212,8 @@ impl Node {
 
     /// Waits for a map that meets a condition.
     pub(crate) fn map_with(&self, newer_than: Epoch, is_wanted: impl Fn(&Map) -> bool) -> Map {
-        let (mut newer_than, deadline) = (newer_than, Instant::now() + TIMEOUT);
+        let mut newer_than = newer_than;
+        let deadline = Instant::now() + TIMEOUT;
         while Instant::now() < deadline {
             let asked = self.try_ask(&Request::GetMap { newer_than, wait_ms: 500 });
             if let Response::Map(map) = asked.expect("it answers") {

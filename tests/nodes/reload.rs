@@ -2,7 +2,7 @@
 
 use crate::outputs::request;
 use crate::process::{Node, PROGRAM, TIMEOUT, command, form, own_address, ready, start};
-use nearstate_placement::api::Request;
+use nearstate_placement::messages::api::Request;
 use nearstate_test_needs::programs;
 use rustix::process::Signal;
 use serde_json::json;
@@ -26,7 +26,8 @@ fn until(what: &str, mut is_so: impl FnMut() -> bool) {
 #[test]
 fn a_running_node_applies_what_it_can_and_names_what_needs_a_restart() {
     let scratch = tempfile::tempdir().unwrap();
-    let (directory, path) = (scratch.path(), scratch.path().join("n1.toml"));
+    let directory = scratch.path();
+    let path = scratch.path().join("n1.toml");
     let host = own_address();
     let [old, new] = [1, 2].map(|port| format!("{host}:{}", 9460 + port));
     let config = with_metrics(&form(directory), &old);
@@ -74,7 +75,8 @@ fn a_service_reads_its_configuration_again_at_sighup() {
         return;
     }
     let scratch = tempfile::tempdir().unwrap();
-    let (directory, address) = (scratch.path(), format!("{}:9461", own_address()));
+    let directory = scratch.path();
+    let address = format!("{}:9461", own_address());
     let mut node = start_service(directory, &form(directory));
     for metrics in [true, false] {
         let config = form(directory);

@@ -27,7 +27,9 @@ impl Drop for EndAtDrop<'_> {
 /// Sends packets of all flows through a node until `ends` is set, and checks that each flow keeps
 /// its external endpoint. Returns the number of packets, and of those that were dropped.
 fn send_until(ends: &AtomicBool, node: &Node, flows: &BTreeMap<Endpoint, Endpoint>) -> [usize; 2] {
-    let (mut sender, mut sent, mut dropped) = (Sender::new(node), 0, 0);
+    let mut sender = Sender::new(node);
+    let mut sent = 0;
+    let mut dropped = 0;
     while !ends.load(Ordering::Relaxed) {
         for (inside, external) in flows {
             sent += 1;
@@ -75,7 +77,8 @@ fn replicas_are_added_and_removed_without_a_lost_packet() {
         let map = nodes[0].map_with(Epoch(0), |_| true);
         map.shards.iter().map(|shard| shard.owner).collect::<Vec<_>>()
     };
-    let (before, ends) = (owners(), AtomicBool::new(false));
+    let before = owners();
+    let ends = AtomicBool::new(false);
     let [sent, dropped] = std::thread::scope(|scope| {
         let sending = scope.spawn(|| send_until(&ends, &nodes[1], &flows));
         let end = EndAtDrop(&ends);

@@ -21,7 +21,8 @@ impl Sender {
         let frame = PacketBuilder::udp(from, to).payload(b"!").build();
         self.0.push(Side::Outside, 0, &frame).unwrap();
         self.0.flush();
-        let (bell, deadline) = (self.0.bell(), Instant::now() + TIMEOUT);
+        let bell = self.0.bell();
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             assert!(Instant::now() < deadline, "a packet has no outcome");
             let seen = bell.count();
@@ -63,7 +64,8 @@ impl Sender {
         let frame = PacketBuilder::udp(inside, web).payload(b"?").build();
         self.0.push(Side::Inside, 0, &frame).unwrap();
         self.0.flush();
-        let (bell, deadline) = (self.0.bell(), Instant::now() + TIMEOUT);
+        let bell = self.0.bell();
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             assert!(Instant::now() < deadline, "a packet of {inside} has no outcome");
             let seen = bell.count();

@@ -55,7 +55,8 @@ pub(crate) fn edit(node: &Node, file: &Path, from: &str, to: &str) {
 #[test]
 fn rules_change_at_all_nodes_and_open_flows_go_on() {
     let scratch = tempfile::tempdir().unwrap();
-    let (directory, file) = (scratch.path(), scratch.path().join("settings.toml"));
+    let directory = scratch.path();
+    let file = scratch.path().join("settings.toml");
     let mut nodes = three_nodes(directory);
     let name = file.display();
     let open = Sender::new(&nodes[0]).external_of(host(1));
@@ -102,7 +103,8 @@ fn rules_change_at_all_nodes_and_open_flows_go_on() {
 #[test]
 fn a_document_that_cannot_be_used_is_refused_as_a_whole() {
     let scratch = tempfile::tempdir().unwrap();
-    let (directory, file) = (scratch.path(), scratch.path().join("settings.toml"));
+    let directory = scratch.path();
+    let file = scratch.path().join("settings.toml");
     let node = start(directory, "n1.toml", &form(directory));
     for (from, to, reason) in [
         ("rules", "ruels", "`rules`"),
@@ -132,7 +134,8 @@ fn a_durable_node_returns_at_another_address_and_keeps_its_id() {
     let config = durable(join(directory, "n3", &first.listen));
     let mut third = start(directory, "n3.toml", &config);
     wait_for_replicas(&first);
-    let (id, before) = (third.id, third.listen.clone());
+    let id = third.id;
+    let before = third.listen.clone();
     third.end_by(Signal::TERM);
     let elsewhere = config.replace("127.0.0.1:0", &format!("{}:0", own_address()));
     let third = start(directory, "n3.toml", &elsewhere);

@@ -15,7 +15,8 @@ const FLOWS: u8 = 40;
 fn restart(directory: &Path, nodes: &mut Vec<Node>, durability: &str) {
     let mut old = nodes.remove(0);
     old.end_by(Signal::TERM);
-    let (name, file) = (old.name.clone(), format!("{}.toml", old.name));
+    let name = old.name.clone();
+    let file = format!("{}.toml", old.name);
     let config = durable(&join(directory, &name, &nodes[0].listen), durability);
     nodes.push(start(directory, &file, &config));
     wait_for_replicas(&nodes[0]);

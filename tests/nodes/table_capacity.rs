@@ -20,7 +20,8 @@ fn sized(config: &str, capacity: &str) -> String {
 fn restart(directory: &Path, nodes: &mut Vec<Node>, capacity: &str) {
     let mut old = nodes.remove(0);
     old.end_by(Signal::TERM);
-    let (name, file) = (old.name.clone(), format!("{}.toml", old.name));
+    let name = old.name.clone();
+    let file = format!("{}.toml", old.name);
     let config = sized(&join(directory, &name, &nodes[0].listen), capacity);
     nodes.push(start(directory, &file, &config));
     wait_for_replicas(&nodes[0]);

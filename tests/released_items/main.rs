@@ -7,6 +7,10 @@
 
 mod commands;
 mod later;
+#[path = "../nodes/process.rs"]
+#[allow(dead_code, reason = "these tests need only a part of it")]
+mod process;
+mod start;
 mod store;
 
 const _: () = {

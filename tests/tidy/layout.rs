@@ -157,14 +157,12 @@ fn sources() -> Vec<Source> {
 }
 
 #[test]
-#[ignore = "some crates still import through aliases"]
 fn no_path_goes_through_an_alias() {
     let wrong = Vec::from_iter(uses_of_aliases(&sources()));
     assert!(wrong.is_empty(), "use the real paths of these aliases:\n  {}", wrong.join("\n  "));
 }
 
 #[test]
-#[ignore = "some folders are still crowded"]
 fn no_folder_has_more_than_25_files() {
     let sources = sources();
     let crowded = crowded_folders(&sources);

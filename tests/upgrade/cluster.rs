@@ -3,7 +3,7 @@
 
 use crate::process::{Node, PROGRAM, TIMEOUT, command_of, form, join, own_address, ready};
 use crate::traffic::Traffic;
-use nearstate_placement::api::Request;
+use nearstate_placement::messages::api::Request;
 use nearstate_store::{Epoch, ShardId};
 use rustix::process::Signal;
 use serde_json::json;
@@ -73,7 +73,8 @@ impl Cluster {
 
     /// Waits until the next node may restart, by the rule that `docs/changes.md` gives.
     fn settle(&self) {
-        let (node, deadline) = (&self.nodes[0].0, Instant::now() + TIMEOUT);
+        let node = &self.nodes[0].0;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let (is_well, status) = node.json("status");
             if is_well && status["shards_short_of_replicas"] == json!([]) {

@@ -13,7 +13,7 @@ mod release;
 mod traffic;
 
 use cluster::Cluster;
-use nearstate_placement::settings::LEVEL;
+use nearstate_placement::system::settings::LEVEL;
 use nearstate_store::ShardId;
 use std::path::Path;
 

@@ -25,7 +25,8 @@ fn build(release: &str) -> Result<PathBuf, String> {
         Err(error) => return Err(format!("git cannot be run: {error}")),
     }
     let place = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("released").join(release);
-    let (source, target) = (place.join("source"), place.join("target"));
+    let source = place.join("source");
+    let target = place.join("target");
     let program = target.join("release/nearstate");
     if !program.exists() {
         extract(project, release, &place, &source);

@@ -7,11 +7,11 @@
 
 use crate::process::{Node, TIMEOUT};
 use nearstate_nf_node::DropReason;
-use nearstate_nf_node::packet::tcp::flags::{ACK, PSH, SYN};
+use nearstate_nf_node::packet::headers::tcp::flags::{ACK, PSH, SYN};
 use nearstate_nf_node::packet::{PacketBuilder, parse};
 use nearstate_nf_node::port::shm::{ShmEvent, ShmPeer};
 use nearstate_placement::Side;
-use nearstate_store::clock::boot_now;
+use nearstate_store::host::clock::boot_now;
 use nearstate_store::splitmix::splitmix64;
 use nearstate_store::{Endpoint, NodeId, Time};
 use std::collections::{BTreeMap, BTreeSet};
@@ -185,7 +185,9 @@ struct Player {
 
 impl Player {
     fn new() -> Self {
-        let (ports, flows, last_arrival) = (BTreeMap::new(), Vec::new(), boot_now());
+        let ports = BTreeMap::new();
+        let flows = Vec::new();
+        let last_arrival = boot_now();
         Self { ports, flows, dice: 1, seen: Round::default(), round: None, last_arrival }
     }
 

@@ -111,7 +111,8 @@ impl TextTable {
     fn line(&self, text: &mut String, widths: &[usize], cells: &[&str]) {
         let mut line = String::new();
         for (((_, align), width), cell) in self.columns.iter().zip(widths).zip(cells) {
-            let (cell, width) = (cut(cell, *width), *width);
+            let cell = cut(cell, *width);
+            let width = *width;
             let _ = match align {
                 Align::Left => write!(line, "{cell:<width$}"),
                 Align::Right => write!(line, "{cell:>width$}"),

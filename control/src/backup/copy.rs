@@ -5,7 +5,7 @@ use super::{BackupError, BackupReport, blocking};
 use crate::client::ClusterClient;
 use crate::numbers;
 use crate::store::requests::flow_shards;
-use nearstate_placement::backup_file::{BackupFacts, BackupWriter, ShardFacts};
+use nearstate_placement::messages::backup_file::{BackupFacts, BackupWriter, ShardFacts};
 use nearstate_placement::system::SystemMachine;
 use nearstate_store::ShardId;
 use nearstate_store::flow::first_state::CopyFacts;

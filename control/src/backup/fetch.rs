@@ -3,7 +3,7 @@
 use super::BackupError;
 use crate::client::{ANSWER_TIMEOUT, ClusterClient, Message, Peer, RequestError, Wait};
 use crate::store::requests::owner_address;
-use nearstate_placement::backup_messages::{BackupAnswer, BackupRequest, CopiedShard};
+use nearstate_placement::messages::backup::{BackupAnswer, BackupRequest, CopiedShard};
 use nearstate_store::ShardId;
 use nearstate_store::consensus::SNAPSHOT_BYTES_MAX;
 use std::time::Duration;

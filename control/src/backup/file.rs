@@ -2,7 +2,7 @@
 
 use super::{BackupError, BackupProgress, BackupReport, blocking};
 use crate::client::ClusterClient;
-use nearstate_placement::backup_file::{BackupFileError, BackupReader};
+use nearstate_placement::messages::backup_file::{BackupFileError, BackupReader};
 use std::fs::File;
 use std::io;
 use std::path::Path;

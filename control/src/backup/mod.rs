@@ -13,7 +13,7 @@ pub use file::read_backup;
 pub use report::{BackupReport, BackupShard};
 
 use crate::client::{Peer, RequestError};
-use nearstate_placement::backup_file::BackupFileError;
+use nearstate_placement::messages::backup_file::BackupFileError;
 use nearstate_store::ShardId;
 use nearstate_store::flow::machine::SnapshotError;
 use std::io;

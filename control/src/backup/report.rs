@@ -2,7 +2,7 @@
 
 use super::BackupError;
 use crate::numbers;
-use nearstate_placement::backup_file::{BackupFacts, ShardFacts};
+use nearstate_placement::messages::backup_file::{BackupFacts, ShardFacts};
 use nearstate_store::ShardId;
 use serde::Serialize;
 use std::time::{Duration, UNIX_EPOCH};

@@ -5,7 +5,7 @@
 
 use super::target::{NodeAddress, Peer};
 use nearstate_store::ClusterKeyError;
-use nearstate_store::client::ConnectError;
+use nearstate_store::server::client::ConnectError;
 use thiserror::Error;
 
 /// Why a request got no usable answer.

@@ -6,7 +6,7 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use nearstate_placement::Map;
-use nearstate_placement::api::Request;
+use nearstate_placement::messages::api::Request;
 use nearstate_store::Epoch;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};

@@ -2,8 +2,8 @@
 
 use super::error::RequestError;
 use super::target::Peer;
-use nearstate_placement::api::{Request, Response};
-use nearstate_placement::presence::{Answer, Question};
+use nearstate_placement::messages::api::{Request, Response};
+use nearstate_placement::messages::questions::{Answer, Question};
 use std::time::Duration;
 
 /// Timeout for each step of a connection, and for an answer that a node has at hand.

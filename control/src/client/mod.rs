@@ -20,7 +20,7 @@ pub(crate) use wait::Waiting;
 use connection::Failover;
 use futures::future::BoxFuture;
 use nearstate_placement::Map;
-use nearstate_placement::api::{Request, Response};
+use nearstate_placement::messages::api::{Request, Response};
 use nearstate_store::Epoch;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -2,7 +2,7 @@
 
 use super::status::ClusterStatus;
 use crate::client::{ClusterClient, RequestError, To, Wait};
-use nearstate_placement::presence::{Answer, Question};
+use nearstate_placement::messages::questions::{Answer, Question};
 use serde::Serialize;
 use std::time::Duration;
 use thiserror::Error;

@@ -7,7 +7,7 @@ use nearstate_nf_node::config::chain::{ChainConfig, FunctionName};
 use nearstate_nf_node::config::cluster_document::ClusterDocument;
 use nearstate_nf_node::config::node::NodeConfigError;
 use nearstate_nf_node::config::text::{self, TextError};
-use nearstate_placement::settings::DOCUMENT_BYTES_MAX;
+use nearstate_placement::system::settings::DOCUMENT_BYTES_MAX;
 use thiserror::Error;
 
 /// The comment that names the version, up to its number.

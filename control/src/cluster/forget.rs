@@ -7,7 +7,7 @@
 use super::status::ClusterStatus;
 use crate::client::{ClusterClient, RequestError, To, Wait};
 use crate::numbers;
-use nearstate_placement::api::{Request, Response, ShardRole};
+use nearstate_placement::messages::api::{Request, Response, ShardRole};
 use nearstate_placement::{Member, ShardPlacement};
 use nearstate_store::{NodeId, ShardId, Term};
 use serde::Serialize;

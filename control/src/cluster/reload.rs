@@ -1,8 +1,8 @@
 //! Lets running nodes read their configuration and key files again.
 
 use crate::client::{ClusterClient, NodeAddress, RequestError};
-use nearstate_placement::presence::{Answer, Question};
-use nearstate_placement::reload::ReloadReport;
+use nearstate_placement::messages::questions::{Answer, Question};
+use nearstate_placement::messages::reload::ReloadReport;
 use nearstate_placement::{Map, Member};
 use serde::Serialize;
 

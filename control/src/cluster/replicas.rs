@@ -6,7 +6,7 @@
 use super::status::ClusterStatus;
 use crate::client::{ClusterClient, RequestError, To, Wait};
 use nearstate_placement::Map;
-use nearstate_placement::presence::{Answer, Question};
+use nearstate_placement::messages::questions::{Answer, Question};
 use nearstate_store::{Epoch, ShardId};
 use serde::Serialize;
 use thiserror::Error;

@@ -2,7 +2,7 @@
 
 use crate::client::{ClusterClient, RequestError, To};
 use nearstate_nf_node::config::address_plan::AddressPlan;
-use nearstate_placement::presence::Question;
+use nearstate_placement::messages::questions::Question;
 use serde::Serialize;
 
 /// What is left to do until the cluster has all wanted flow shards.

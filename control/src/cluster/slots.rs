@@ -6,7 +6,7 @@
 use crate::client::{ClusterClient, RequestError, To, Wait};
 use crate::numbers;
 use core::fmt;
-use nearstate_placement::api::{Request, Response};
+use nearstate_placement::messages::api::{Request, Response};
 use nearstate_placement::{Map, MovePhase, ShardPlacement, SlotMove};
 use nearstate_store::{Epoch, NodeId, ShardId, SlotId};
 use serde::{Serialize, Serializer};

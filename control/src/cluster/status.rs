@@ -4,11 +4,11 @@ use super::slots::PendingMove;
 use crate::client::{ClusterClient, RequestError, To};
 use crate::numbers;
 use futures::future::{join, join_all};
-use nearstate_placement::api::{
+use nearstate_placement::messages::api::{
     MemberAge, Request, Response, ShardRole, ShardStatus, StatusReport,
 };
-use nearstate_placement::planner::PlanPolicy;
-use nearstate_placement::presence::{Answer, Neighbour, Presence, Question};
+use nearstate_placement::messages::questions::{Answer, Neighbour, Presence, Question};
+use nearstate_placement::planning::planner::PlanPolicy;
 use nearstate_placement::{Map, Member, MemberState};
 use nearstate_store::{NodeId, ShardId};
 use serde::{Serialize, Serializer};

@@ -4,7 +4,7 @@ use super::slots::PendingMove;
 use super::status::{ClusterStatus, LaggingReplica, MemberStatus, OtherCluster, entries_behind};
 use crate::numbers;
 use nearstate_placement::MemberState;
-use nearstate_placement::api::{ShardStatus, StatusReport};
+use nearstate_placement::messages::api::{ShardStatus, StatusReport};
 use nearstate_store::{NodeId, ShardId};
 use serde::{Serialize, Serializer};
 use std::collections::BTreeMap;

@@ -4,8 +4,8 @@
 //! upgrade. Until then, each node can return to the older release.
 
 use crate::client::{ClusterClient, RequestError, To};
-use nearstate_placement::presence::{Answer, MemberLevel, Question};
-use nearstate_placement::settings::LEVEL;
+use nearstate_placement::messages::questions::{Answer, MemberLevel, Question};
+use nearstate_placement::system::settings::LEVEL;
 use serde::Serialize;
 
 /// The level of a cluster, and the releases of its members.

@@ -70,7 +70,7 @@ mod tests {
     use nearstate_nf_node::config::chain::FunctionName;
     use nearstate_nf_node::frame::FRAME_BYTES;
     use nearstate_nf_node::packet::PacketBuilder;
-    use nearstate_nf_node::packet::tcp::flags::SYN;
+    use nearstate_nf_node::packet::headers::tcp::flags::SYN;
     use nearstate_store::Endpoint;
 
     #[test]

@@ -17,7 +17,7 @@ use nearstate_nf_node::nf::nat44::Mapping;
 use nearstate_nf_node::nf::rules::{Action, RuleSet};
 use nearstate_nf_node::nf::state_key::{self, KeyKind};
 use nearstate_placement::limits::{END_KEYS_MAX, GET_KEYS_MAX};
-use nearstate_placement::store_api::{HeldEntry, StoreRequest, StoreResponse};
+use nearstate_placement::messages::store_api::{HeldEntry, StoreRequest, StoreResponse};
 use nearstate_placement::{FlowTuple, Map};
 use nearstate_store::{Endpoint, Key, ShardId, TenantId};
 use serde::Serialize;

@@ -7,7 +7,7 @@ use crate::store::entry::Entry;
 use crate::store::requests::Survey;
 use crate::store::stopped::StoppedStore;
 use nearstate_placement::limits::GET_KEYS_MAX;
-use nearstate_placement::store_api::{HeldEntry, StoreRequest, StoreResponse};
+use nearstate_placement::messages::store_api::{HeldEntry, StoreRequest, StoreResponse};
 use nearstate_store::Key;
 use serde::Serialize;
 
@@ -137,7 +137,7 @@ mod tests {
     use super::*;
     use crate::store::entry::samples::held;
     use nearstate_nf_node::nf::state_key;
-    use nearstate_placement::store_api::HeldTimer;
+    use nearstate_placement::messages::store_api::HeldTimer;
     use nearstate_store::{Endpoint, TenantId, Version};
 
     fn key(port: u16) -> Key {

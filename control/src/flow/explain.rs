@@ -16,7 +16,7 @@ use nearstate_nf_node::nf::nat44::Mapping;
 use nearstate_nf_node::nf::state_key::KeyKind;
 use nearstate_nf_node::verdict::DropReason;
 use nearstate_placement::limits::DROPS_MAX;
-use nearstate_placement::store_api::{FlowEnd, HeldEntry, StoreRequest, StoreResponse};
+use nearstate_placement::messages::store_api::{FlowEnd, HeldEntry, StoreRequest, StoreResponse};
 use nearstate_placement::{FlowTuple, Map, Side};
 use nearstate_store::pools::spec::BLOCK_PORTS;
 use nearstate_store::{Address, Endpoint};

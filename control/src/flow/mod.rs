@@ -10,7 +10,7 @@ pub(crate) mod trace;
 
 use crate::client::RequestError;
 use nearstate_nf_node::frame::FRAME_BYTES;
-use nearstate_nf_node::packet::{ipv4, ipv6, tcp, udp};
+use nearstate_nf_node::packet::headers::{ipv4, ipv6, tcp, udp};
 use thiserror::Error;
 
 const TCP: u8 = tcp::PROTOCOL;

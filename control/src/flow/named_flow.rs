@@ -6,8 +6,8 @@ use core::fmt;
 use nearstate_nf_node::nf::nat44::Mapping;
 use nearstate_nf_node::nf::state_key;
 use nearstate_placement::FlowTuple;
-use nearstate_placement::protocol::has_ports;
-use nearstate_placement::store_api::HeldEntry;
+use nearstate_placement::messages::store_api::HeldEntry;
+use nearstate_placement::steering::ip_protocol::has_ports;
 use nearstate_store::{Endpoint, Key, TenantId};
 use std::net::SocketAddr;
 

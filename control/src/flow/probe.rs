@@ -2,9 +2,9 @@
 
 use super::{ICMP, ICMPV6, TCP, UDP};
 use nearstate_nf_node::packet::PacketBuilder;
-use nearstate_nf_node::packet::tcp::flags::{ACK, SYN};
+use nearstate_nf_node::packet::headers::tcp::flags::{ACK, SYN};
 use nearstate_placement::FlowTuple;
-use nearstate_placement::protocol::has_ports;
+use nearstate_placement::steering::ip_protocol::has_ports;
 use nearstate_store::Endpoint;
 
 /// The place of a packet in its flow.

@@ -10,7 +10,7 @@ use crate::client::{ClusterClient, To};
 use crate::store::requests::{OwnedShard, flow_shards};
 use core::fmt;
 use nearstate_placement::Map;
-use nearstate_placement::store_api::{HeldPools, PoolRange, StoreRequest, StoreResponse};
+use nearstate_placement::messages::store_api::{HeldPools, PoolRange, StoreRequest, StoreResponse};
 use nearstate_store::{PoolId, ShardId};
 use serde::{Serialize, Serializer};
 use std::collections::BTreeMap;

@@ -6,8 +6,8 @@ use crate::numbers;
 use crate::store::requests::{OwnedShard, flow_shards};
 use nearstate_nf_node::config::address_plan::AddressPlan;
 use nearstate_placement::Map;
-use nearstate_placement::presence::{Answer, Question};
-use nearstate_placement::store_api::{HeldPool, HeldPools};
+use nearstate_placement::messages::questions::{Answer, Question};
+use nearstate_placement::messages::store_api::{HeldPool, HeldPools};
 use nearstate_store::pools::block_journal::BlockShare;
 use nearstate_store::{PoolId, ShardId};
 use serde::Serialize;
@@ -236,7 +236,7 @@ impl ClusterClient {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use nearstate_placement::store_api::PortHolder;
+    use nearstate_placement::messages::store_api::PortHolder;
     use serde_json::json;
 
     fn shard(blocks_held: u32) -> HeldPools {

@@ -3,7 +3,7 @@
 use super::{AddressRange, PoolAddresses, PortCounts};
 use crate::client::{ClusterClient, RequestError};
 use crate::numbers;
-use nearstate_placement::store_api::{HeldPools, PortHolder};
+use nearstate_placement::messages::store_api::{HeldPools, PortHolder};
 use nearstate_store::flow::pool_use::{HolderUse, most};
 use nearstate_store::{Address, ShardId};
 use serde::Serialize;

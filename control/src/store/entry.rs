@@ -4,7 +4,7 @@ use crate::numbers;
 use nearstate_nf_node::nf::entry_rules;
 use nearstate_nf_node::nf::entry_words::entry_words;
 use nearstate_nf_node::nf::state_key::{self, KeyKind};
-use nearstate_placement::store_api::HeldEntry;
+use nearstate_placement::messages::store_api::HeldEntry;
 use nearstate_store::{Endpoint, ShardId};
 use serde::Serialize;
 use std::net::SocketAddr;

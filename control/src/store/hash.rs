@@ -8,7 +8,7 @@ use super::requests::{Survey, shards_of};
 use super::stopped::StoppedStore;
 use crate::client::{ClusterClient, RequestError};
 use crate::numbers;
-use nearstate_placement::store_api::{PortUse, StateHash, StoreRequest, StoreResponse};
+use nearstate_placement::messages::store_api::{PortUse, StateHash, StoreRequest, StoreResponse};
 use nearstate_store::{LogIndex, NodeId, ShardId};
 use serde::ser::SerializeStruct;
 use serde::{Serialize, Serializer};

@@ -2,8 +2,8 @@
 
 use crate::client::{ANSWER_TIMEOUT, ClusterClient, Message, Peer, Reply, RequestError, To};
 use futures::future::join_all;
-use nearstate_placement::api::{Request, Response};
-use nearstate_placement::store_api::{StoreRequest, StoreResponse};
+use nearstate_placement::messages::api::{Request, Response};
+use nearstate_placement::messages::store_api::{StoreRequest, StoreResponse};
 use nearstate_placement::{Map, Member};
 use nearstate_store::ShardId;
 use std::net::SocketAddr;

@@ -7,7 +7,7 @@ use super::entry::Entry;
 use super::stopped::StoppedStore;
 use crate::client::{ClusterClient, Peer, Reply, RequestError, To};
 use nearstate_placement::limits::SCAN_ENTRIES_MAX;
-use nearstate_placement::store_api::{HeldEntry, ScanPiece, StoreRequest, StoreResponse};
+use nearstate_placement::messages::store_api::{HeldEntry, ScanPiece, StoreRequest, StoreResponse};
 use nearstate_store::{ShardId, SlotId, TableScan};
 use serde::Serialize;
 

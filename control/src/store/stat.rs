@@ -5,7 +5,9 @@ use super::requests::shards_of;
 use super::stopped::StoppedStore;
 use crate::client::{ClusterClient, Peer, Reply, RequestError};
 use crate::numbers;
-use nearstate_placement::store_api::{Counts, StoreRequest, StoreResponse, StoreStat, TableStat};
+use nearstate_placement::messages::store_api::{
+    Counts, StoreRequest, StoreResponse, StoreStat, TableStat,
+};
 use nearstate_store::ShardId;
 use serde::{Serialize, Serializer};
 

@@ -121,7 +121,8 @@ impl Cluster {
             ClusterKey::create(&key).map_err(|error| failed(&error))?;
         }
         let program = std::env::current_exe().map_err(LabError::file("nearstate"))?;
-        let (config, key_file) = (lab.config.clone(), key.clone());
+        let config = lab.config.clone();
+        let key_file = key.clone();
         let more_settings = Arc::<Mutex<String>>::default();
         let more = more_settings.clone();
         let make = move |life: &NodeLife| {
@@ -432,7 +433,9 @@ fn configuration(lab: &LabConfig, key: &Path, life: &NodeLife) -> String {
             format!("{{ join = {{ seeds = [{}] }} }}", seeds.join(", "))
         }
     };
-    let (listen, directory, key) = (control(host), directory.display(), key.display());
+    let listen = control(host);
+    let directory = directory.display();
+    let key = key.display();
     format!(
         "cluster = \"{DEFAULT_CLUSTER}\"\nname = \"{name}\"\nlisten = \"{listen}:{PORT}\"\n\
          key-file = \"{key}\"\ndirectory = \"{directory}\"\n\

@@ -96,7 +96,8 @@ pub(crate) async fn run(
         let mut command = lab.command(Host::Clients, "curl");
         command.args(["--silent", "--show-error", "--fail", "--interface", &from]);
         command.arg(format!("http://{SERVER}/{file}"));
-        let (room, tell) = (room.clone(), tell.clone());
+        let room = room.clone();
+        let tell = tell.clone();
         tasks.spawn(async move {
             let _turn = room.acquire_owned().await;
             download(command.into(), bytes, checksum, tell).await
@@ -149,14 +150,17 @@ async fn download(
     tell: mpsc::UnboundedSender<u64>,
 ) -> Download {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
-    let (asked, mut times) = (Instant::now(), Times::default());
+    let asked = Instant::now();
+    let mut times = Times::default();
     let failed = |why: String, times: Times| times.of(Some(why));
     let mut child = match command.spawn() {
         Ok(child) => child,
         Err(error) => return failed(error.to_string(), times),
     };
     let mut output = child.stdout.take().expect("it is a pipe");
-    let (mut buffer, mut hasher, mut count) = (vec![0; READ_BYTES], crc32fast::Hasher::new(), 0);
+    let mut buffer = vec![0; READ_BYTES];
+    let mut hasher = crc32fast::Hasher::new();
+    let mut count = 0;
     let mut last = asked;
     loop {
         let read = tokio::time::timeout(DATA_TIMEOUT, output.read(&mut buffer)).await;

@@ -139,10 +139,13 @@ pub(crate) fn keepalived(number: u16, role: Option<&Path>) -> String {
 
 /// Configuration of `conntrackd`, which copies the flow state to the other host of the pair.
 pub(crate) fn conntrackd(number: u16, directory: &Path) -> String {
-    let (own, other) = (control(number), control(3 - number));
+    let own = control(number);
+    let other = control(3 - number);
     let file = |ending: &str| directory.join(format!("conntrackd{number}.{ending}"));
-    let (lock, socket) = (file("lock"), file("ctl"));
-    let (lock, socket) = (lock.display(), socket.display());
+    let lock = file("lock");
+    let socket = file("ctl");
+    let lock = lock.display();
+    let socket = socket.display();
     format!(
         "Sync {{\n  Mode FTFW {{\n    CommitTimeout 1800\n    PurgeTimeout 5\n  }}\n  \
          UDP {{\n    IPv4_address {own}\n    IPv4_Destination_Address {other}\n    Port 3780\n    \

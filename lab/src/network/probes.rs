@@ -130,7 +130,8 @@ pub(crate) fn packet_rate(lab: &Lab, load: Load<'_>, time: Duration) -> Result<f
         let sender = scope.spawn(|| flood(&sockets, load, &ended));
         std::thread::sleep(WARM_UP);
         let measured = || -> Result<f64, LabError> {
-            let (before, began) = (lab.packets_in(Host::Servers, "eth0")?, Instant::now());
+            let before = lab.packets_in(Host::Servers, "eth0")?;
+            let began = Instant::now();
             std::thread::sleep(time);
             let after = lab.packets_in(Host::Servers, "eth0")?;
             Ok((after - before) as f64 / began.elapsed().as_secs_f64())

@@ -3,7 +3,7 @@
 use super::check::{self, Case};
 use super::error::LabError;
 use crate::plot::Plot;
-use nearstate_store::own_files::{self, BY_UMASK};
+use nearstate_store::host::own_files::{self, BY_UMASK};
 use nearstate_text::TextTable;
 use std::path::{Path, PathBuf};
 

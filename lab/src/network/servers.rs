@@ -94,7 +94,8 @@ impl JudgeServers {
             }
             Ok::<(), LabError>(())
         };
-        let (server, second) = (SERVER, SERVER_SECOND);
+        let server = SERVER;
+        let second = SERVER_SECOND;
         let turn = format!(
             "-n --no-auth --stun-only --no-cli --no-tls --no-dtls -L {server} -L {second} \
              --log-file stdout --simple-log --pidfile {}",

@@ -63,7 +63,8 @@ impl Stream {
             .collect();
         let sockets = sockets?;
         let shared: Arc<Shared> = Arc::default();
-        let (sending, receiving) = (shared.clone(), shared.clone());
+        let sending = shared.clone();
+        let receiving = shared.clone();
         let began = Instant::now();
         Ok(Self {
             shared,
@@ -100,7 +101,9 @@ impl Stream {
 
 fn send(sockets: &[UdpSocket], shared: &Shared) {
     let server: SocketAddr = format!("{SERVER}:{PORT}").parse().expect("an address");
-    let (mut last, mut due, mut flows) = (Instant::now(), 0.0, sockets.iter().cycle());
+    let mut last = Instant::now();
+    let mut due = 0.0;
+    let mut flows = sockets.iter().cycle();
     while !shared.ended.load(Ordering::Relaxed) {
         std::thread::sleep(TICK);
         let now = Instant::now();
@@ -119,7 +122,8 @@ fn send(sockets: &[UdpSocket], shared: &Shared) {
 }
 
 fn receive(server: &UdpSocket, shared: &Shared, began: Instant) -> ([u64; PHASES_MAX], Vec<u64>) {
-    let (mut phases, mut bins) = ([0; PHASES_MAX], Vec::new());
+    let mut phases = [0; PHASES_MAX];
+    let mut bins = Vec::new();
     let mut bytes = [0; 4];
     while !shared.ended.load(Ordering::Relaxed) {
         let Ok(4) = server.recv(&mut bytes) else { continue };

@@ -34,7 +34,8 @@ pub(crate) fn start(lab: &Lab, router: Host) -> Result<[Daemon; 2], LabError> {
     let _ = std::fs::remove_dir_all(&directory);
     std::fs::create_dir_all(&directory).map_err(LabError::file(&directory))?;
     let file = |name: &str| directory.join(name).display().to_string();
-    let (database, socket) = (file("conf.db"), file("db.sock"));
+    let database = file("conf.db");
+    let socket = file("db.sock");
     expect(std::process::Command::new("ovsdb-tool").args(["create", &database, SCHEMA]))?;
     let run = |program: &str, arguments: &[&str]| {
         let mut command = lab.command(router, program);

@@ -37,7 +37,8 @@ pub(crate) fn cables(nodes: u16) -> Vec<[(Host, String); 2]> {
         cable(Host::Outer, "control", Host::Control, "outer"),
     ];
     for number in 1..=nodes {
-        let (node, peer) = (Host::Node(number), format!("n{number}"));
+        let node = Host::Node(number);
+        let peer = format!("n{number}");
         all.push(cable(node, "inside", Host::Inner, &peer));
         all.push(cable(node, "outside", Host::Outer, &peer));
         all.push(cable(node, "control", Host::Control, &peer));
@@ -48,7 +49,8 @@ pub(crate) fn cables(nodes: u16) -> Vec<[(Host, String); 2]> {
 /// The lines that create the links. `namespace` returns the namespace of a host.
 pub(crate) fn wiring(nodes: u16, namespace: impl Fn(Host) -> String) -> String {
     let line = |[(a, a_name), (b, b_name)]: &[(Host, String); 2]| {
-        let (a, b) = (namespace(*a), namespace(*b));
+        let a = namespace(*a);
+        let b = namespace(*b);
         format!("link add name {a_name} netns {a} type veth peer name {b_name} netns {b}\n")
     };
     cables(nodes).iter().map(line).collect()

@@ -28,7 +28,8 @@ pub(crate) struct MixPacket {
 /// Reads a capture. Packets without a flow are skipped.
 pub(crate) fn read_mix(path: &Path) -> Result<Vec<MixPacket>, LabError> {
     let failed = |error: &dyn ToString| LabError::Failed(error.to_string());
-    let (mut flows, mut packets) = (BTreeMap::new(), Vec::new());
+    let mut flows = BTreeMap::new();
+    let mut packets = Vec::new();
     let restoring = Restoring { frame_bytes_max: ETHERNET_FRAME_BYTES, fills_payload: true };
     for packet in CaptureReader::open(path).map_err(|error| failed(&error))?.restoring(restoring) {
         let packet = match packet {

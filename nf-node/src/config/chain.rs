@@ -63,7 +63,7 @@ use crate::packet::nat64_prefix::Nat64Prefix;
 use core::fmt;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use core::str::FromStr;
-use nearstate_placement::static_map::StaticMapError;
+use nearstate_placement::steering::static_map::StaticMapError;
 use nearstate_store::limits::PORT_HOLD_DOWN_MS;
 use nearstate_store::pools::spec::{BLOCKS_PER_ADDRESS, PoolSpecError};
 use serde::{Deserialize, Serialize};

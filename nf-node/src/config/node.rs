@@ -10,7 +10,7 @@ use crate::config::remote::RemoteConfig;
 use crate::config::router::{RouterConfig, RouterConfigError};
 use crate::config::text::{self, CHAIN_TABLES, NODE_TABLES, TextError};
 use crate::duration;
-use nearstate_placement::steer::SLOTS_MAX;
+use nearstate_placement::steering::steer::SLOTS_MAX;
 use nearstate_store::consensus::{Timing, TimingError};
 pub use nearstate_store::limits::CAPACITY_MAX;
 use serde::{Deserialize, Serialize};

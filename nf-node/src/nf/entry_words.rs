@@ -7,7 +7,7 @@ use crate::nf::state_key::KeyKind;
 use crate::nf::{
     firewall, fragments, hairpin, load_balancer, nat_filter, nat44, pcp, settings_marker,
 };
-use nearstate_placement::protocol::has_ports;
+use nearstate_placement::steering::ip_protocol::has_ports;
 use nearstate_store::{Key, Value};
 
 /// Describes the entry of a key. Without a value, describes what the entry's absence means.

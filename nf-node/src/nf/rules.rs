@@ -25,7 +25,7 @@ mod tests;
 pub use crate::packet::prefix::{Prefix, PrefixError};
 use core::fmt;
 use core::str::FromStr;
-use nearstate_placement::protocol::{self, Named};
+use nearstate_placement::steering::ip_protocol::{self, Named};
 use nearstate_placement::{FlowTuple, Side};
 use nearstate_store::Endpoint;
 use thiserror::Error;
@@ -229,7 +229,7 @@ impl<'a> Words<'a> {
                 let word = self.next("the number of a protocol")?;
                 word.parse().map_err(|_| self.wrong(word, "protocols are 0 to 255"))?
             }
-            word => protocol::number(word).or_else(|| word.parse().ok()).ok_or_else(|| {
+            word => ip_protocol::number(word).or_else(|| word.parse().ok()).ok_or_else(|| {
                 self.wrong(
                     word,
                     "the protocol is 'any', 'tcp', 'udp', 'icmp', 'gre', 'esp', 'ah', 'sctp', \

@@ -20,7 +20,7 @@
 //! ```
 
 use core::fmt;
-use nearstate_placement::protocol::{Named, has_ports};
+use nearstate_placement::steering::ip_protocol::{Named, has_ports};
 use nearstate_placement::{FlowKey, FlowTuple};
 use nearstate_store::key::{ENDPOINT_V4, KEY_ENDPOINT_A};
 use nearstate_store::{Address, Endpoint, Key, SlotId, TenantId};

@@ -24,7 +24,7 @@ use crate::packet::parse::{can_be_carried, checked_ipv4, checked_ipv6};
 use crate::packet::parsed::{IpVersion, Parsed, Transport};
 use crate::verdict::DropReason;
 use nearstate_placement::FlowTuple;
-use nearstate_placement::protocol::has_ports;
+use nearstate_placement::steering::ip_protocol::has_ports;
 use nearstate_store::Endpoint;
 
 /// Unit of fragment offsets, in bytes.

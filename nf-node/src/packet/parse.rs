@@ -21,7 +21,7 @@ use crate::packet::parsed::{IpVersion, Parsed, Transport};
 use crate::packet::{fragment, quote};
 use crate::verdict::DropReason;
 use nearstate_placement::FlowTuple;
-use nearstate_placement::protocol::has_ports;
+use nearstate_placement::steering::ip_protocol::has_ports;
 use nearstate_store::{Address, Endpoint};
 
 /// The checksums to verify.

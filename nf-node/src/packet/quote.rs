@@ -14,7 +14,7 @@ use crate::packet::parse::{
 use crate::packet::parsed::{IpVersion, Parsed, Transport};
 use crate::verdict::DropReason;
 use nearstate_placement::FlowTuple;
-use nearstate_placement::protocol::has_ports;
+use nearstate_placement::steering::ip_protocol::has_ports;
 use nearstate_store::{Address, Endpoint};
 
 /// Minimum bytes of a quoted transport header with ports.

@@ -19,7 +19,8 @@ const OTHERS_WRITE: u32 = 0o022;
 /// # Errors
 /// If one cannot be made or written to.
 pub(super) fn make(config: &NodeConfig) -> Result<(), NodeError> {
-    let (directory, lasting) = (config.directory.as_path(), config.lasting_directory());
+    let directory = config.directory.as_path();
+    let lasting = config.lasting_directory();
     make_one(directory)?;
     if lasting == directory { Ok(()) } else { make_one(lasting) }
 }

@@ -284,7 +284,8 @@ impl Node {
         let (mut pipes, pipe_stop) = pipes.watch();
         let serving = tasks.run(&half);
         tokio::pin!(serving);
-        let (mut failed, mut lost) = (None, None);
+        let mut failed = None;
+        let mut lost = None;
         tokio::select! {
             () = stop.asked => {}
             () = view.asked_to_end() => {}

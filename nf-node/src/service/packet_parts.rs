@@ -21,7 +21,8 @@ pub(super) const MTU_DEFAULT: usize = 1500;
 /// Warns if a slot has fewer port blocks than the configuration allows one subscriber.
 fn warn_of_small_slots(chain: &Chain) {
     for pool in chain.pools() {
-        let (blocks, wanted) = (pool.blocks_of(SlotId(0)).len(), pool.blocks_per_holder_max());
+        let blocks = pool.blocks_of(SlotId(0)).len();
+        let wanted = pool.blocks_per_holder_max();
         if blocks < usize::from(wanted) {
             tracing::warn!(
                 pool = pool.id().0,

@@ -60,7 +60,8 @@ fn open_ports(config: &NodeConfig) -> Result<Vec<Box<dyn Port>>, NodeError> {
 
 /// Reports and counts packet threads that lack a queue or a processor.
 pub(super) fn report_shortage(config: &NodeConfig, pipes: usize, counters: &Counters) {
-    let (wanted, processors) = (pipes_wanted(config), processors());
+    let wanted = pipes_wanted(config);
+    let processors = processors();
     if pipes < wanted && config.pipes != Pipes::Auto {
         counters.add(Event::PipesWithoutQueue, (wanted - pipes) as u64);
         tracing::warn!(

@@ -130,7 +130,8 @@ impl StoppedNode {
         let identity = RegionIdentity { cluster: self.config.cluster_id(), shard };
         let hash_key = draw_nonce().map_err(StoppedError::Random)?;
         let table = Table::format(Arc::new(region), identity, capacity, hash_key)?;
-        let (path, name) = (self.directory.clone(), self.config.name.clone());
+        let path = self.directory.clone();
+        let name = self.config.name.clone();
         let settings = NodeDirectory { path, name }.cluster_settings();
         let founding = Founding::new(&self.config, &settings, self.shape, &self.chain)
             .map_err(|_| StoppedError::Unusable(self.directory.join("settings")))?;

@@ -241,7 +241,8 @@ impl Identity {
         if !self.life.forming {
             return Ok(());
         }
-        let (members, lineage) = (vec![self.member(config)], self.life.lineage);
+        let members = vec![self.member(config)];
+        let lineage = self.life.lineage;
         self.mark_as_founder(config)?;
         let shape = SystemCommand::Form { members, slots, shards, replicas, lineage };
         half.form(shards, &shape).await?;
@@ -302,7 +303,8 @@ pub(super) async fn follow_map(
             }
             tell_peers(store, &map, me);
             for placement in &map.shards {
-                let (shard, is_wanted) = (placement.shard, placement.replicas.contains(&me));
+                let shard = placement.shard;
+                let is_wanted = placement.replicas.contains(&me);
                 let votes = || store.status(shard).is_some_and(|it| it.voters.contains(&me));
                 // The group may need this replica while it votes: see
                 // `ClusterControl::leave_group`.

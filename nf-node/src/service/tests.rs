@@ -73,7 +73,9 @@ fn setup(
     check: fn(&[u8]) -> Result<(), PayloadError>,
 ) -> ShardSetup {
     let lease = Arc::new(LeaseCell::none());
-    let (reads, region, generation) = (None, None, None);
+    let reads = None;
+    let region = None;
+    let generation = None;
     ShardSetup { id: ShardId(shard), machine, check, reads, region, lease, generation }
 }
 
@@ -115,7 +117,9 @@ impl Pair {
         let (second, at_second) = store(2, &views[1], vec![system_shard(&views[1])]).await;
         first.initialize(ShardId::SYSTEM, &[NodeId(1)]).await.unwrap();
         let members = vec![founder("n1", at_first)];
-        let (slots, shards, replicas) = (2, 1, 1);
+        let slots = 2;
+        let shards = 1;
+        let replicas = 1;
         let form = SystemCommand::Form { members, slots, shards, replicas, lineage: LINEAGE };
         assert_eq!(ask_system(&first, form).await, SystemReply::Done(Epoch(1)));
         let joined = ask_system(&first, join("n2", at_second, 7)).await;
@@ -371,7 +375,8 @@ async fn whole_nodes_follow_the_map_and_end_when_they_are_declared_dead() {
 /// accident nor form another one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_joins_no_other_cluster_of_the_same_name() {
-    let (old, new) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let old = tempfile::tempdir().unwrap();
+    let new = tempfile::tempdir().unwrap();
     let members = tempfile::tempdir().unwrap();
     let first = TestNode::start(old.path(), "n1", FORM).await;
     TestNode::join(members.path(), "n2", &first).await.end().await.unwrap();

@@ -503,7 +503,8 @@ mod tests {
             let all: Vec<Vec<u8>> = requests().iter().map(Request::encode)
                 .chain(responses().iter().map(Response::encode)).collect();
             let mut bytes = all[which].clone();
-            let (at, end) = (at % bytes.len(), bytes.len().saturating_sub(cut));
+            let at = at % bytes.len();
+            let end = bytes.len().saturating_sub(cut);
             bytes[at] ^= 1 << bit;
             let _ = Request::decode(&bytes[..end]);
             let _ = Response::decode(&bytes[..end]);

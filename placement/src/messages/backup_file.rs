@@ -113,7 +113,8 @@ impl<W: Write> BackupWriter<W> {
     /// # Errors
     /// If the file cannot be written.
     pub fn add(&mut self, facts: ShardFacts, state: &[u8]) -> io::Result<()> {
-        let (bytes, crc) = (state.len() as u64, crc32fast::hash(state));
+        let bytes = state.len() as u64;
+        let crc = crc32fast::hash(state);
         self.shards.push(ShardFacts { bytes, crc, ..facts });
         self.to.write_all(state)
     }

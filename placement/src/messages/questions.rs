@@ -426,7 +426,8 @@ mod tests {
         assert_eq!(Question::decode(&question.encode()), Ok(question.clone()));
         let answer = Answer::Presence(presence());
         assert_eq!(Answer::decode(&answer.encode()), Ok(answer.clone()));
-        let (version, effects) = (3, vec!["one".to_owned()]);
+        let version = 3;
+        let effects = vec!["one".to_owned()];
         let questions = [
             question,
             Question::Settings { newer_than: (1, 2), wait_ms: 3 },

@@ -367,12 +367,17 @@ mod tests {
 
     fn pools(holders: usize) -> Response {
         let pool = PoolId(1);
-        let (live, resting) = ([1, 2, 3], [4, 5, 6]);
-        let (blocks, blocks_held, fullest, blocks_per_holder_max) = (9, 8, (3, 3), 7);
+        let live = [1, 2, 3];
+        let resting = [4, 5, 6];
+        let blocks = 9;
+        let blocks_held = 8;
+        let fullest = (3, 3);
+        let blocks_per_holder_max = 7;
         let counts =
             HeldPool { pool, blocks, blocks_held, fullest, blocks_per_holder_max, live, resting };
         let holder = PortHolder { pool, holder: [9; 16], blocks: 1, live: 2, resting: 3 };
-        let (pools, holders) = (vec![counts], vec![holder; holders]);
+        let pools = vec![counts];
+        let holders = vec![holder; holders];
         let held = HeldPools { is_current: true, pools, holders, holders_count: 9999 };
         Response::Store(StoreResponse::Pools(Some(held)))
     }
@@ -394,13 +399,16 @@ mod tests {
     }
 
     fn dropped(count: usize) -> Response {
-        let (side, reason) = (Side::Outside, "no-mapping".to_owned());
+        let side = Side::Outside;
+        let reason = "no-mapping".to_owned();
         let one = DroppedPacket { ago_ms: 5, side, source: END, destination: END, reason };
         Response::Store(StoreResponse::Drops(vec![one; count]))
     }
 
     fn scan(entries: u32) -> Request {
-        let (shard, from, slot) = (ShardId(1), 8, Some(SlotId(3)));
+        let shard = ShardId(1);
+        let from = 8;
+        let slot = Some(SlotId(3));
         Request::Store(StoreRequest::Scan { shard, from, entries, slot })
     }
 

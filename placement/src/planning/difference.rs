@@ -49,7 +49,8 @@ impl MapDifference {
 
 fn shard_lines(old: &ShardPlacement, new: &ShardPlacement, lines: &mut Vec<String>) {
     if old.replicas != new.replicas {
-        let (before, after) = (list(&old.replicas), list(&new.replicas));
+        let before = list(&old.replicas);
+        let after = list(&new.replicas);
         lines.push(format!("* {} replicas {before} -> {after}", new.shard));
     }
     if old.preferred != new.preferred {

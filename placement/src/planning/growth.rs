@@ -27,7 +27,8 @@ impl Map {
         let mut next = self.clone();
         for number in self.shards.len() as u16..=wanted {
             let host = next.host_for_new_shard()?;
-            let (shard, replicas) = (ShardId(number), vec![host]);
+            let shard = ShardId(number);
+            let replicas = vec![host];
             next.shards.push(ShardPlacement { shard, replicas, preferred: host, owner: None });
         }
         next.epoch.0 += 1;
@@ -43,7 +44,8 @@ impl Map {
             slots[usize::from(*shard)].push(slot as u16);
         }
         let share = self.slot_to_shard.len() / usize::from(self.flow_shards()).max(1);
-        let (mut room, mut moves) = (MOVES_MAX.saturating_sub(self.moves.len()), Vec::new());
+        let mut room = MOVES_MAX.saturating_sub(self.moves.len());
+        let mut moves = Vec::new();
         for target in 1..slots.len() {
             let missing = share.saturating_sub(slots[target].len()).min(room);
             let taken: Vec<u16> =

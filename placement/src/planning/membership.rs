@@ -149,7 +149,8 @@ mod tests {
     /// A pause of the detector is no silence of the members.
     #[test]
     fn a_detector_that_was_paused_declares_no_member_dead() {
-        let (mut judge, mut map) = (judge(), sample());
+        let mut judge = judge();
+        let mut map = sample();
         let heard = [(NodeId(2), Time::from_ms(1_000)), (NodeId(3), Time::from_ms(1_000))];
         assert_eq!(judge.observe(Time::from_ms(1_000), ME, &map, &heard), vec![]);
         let changes = judge.observe(Time::from_ms(900_000), ME, &map, &heard);
@@ -165,7 +166,8 @@ mod tests {
 
     #[test]
     fn silent_members_are_suspected_then_alive_again_or_dead() {
-        let (mut judge, mut map) = (judge(), sample());
+        let mut judge = judge();
+        let mut map = sample();
         let heard = |id, ms| (NodeId(id), Time::from_ms(ms));
         let start = [heard(2, 10_000), heard(3, 10_000)];
         assert_eq!(judge.observe(Time::from_ms(10_000), ME, &map, &start), vec![]);
@@ -193,7 +195,8 @@ mod tests {
 
     #[test]
     fn a_leaving_member_is_never_alive_again_but_may_die() {
-        let (mut judge, mut map) = (judge(), sample());
+        let mut judge = judge();
+        let mut map = sample();
         map.members[2].state = MemberState::Leaving;
         let heard = |ms| [(NodeId(2), Time::from_ms(ms)), (NodeId(3), Time::from_ms(1_000))];
         assert_eq!(judge.observe(Time::from_ms(1_000), ME, &map, &heard(1_000)), vec![]);
@@ -206,7 +209,8 @@ mod tests {
 
     #[test]
     fn a_new_detector_ignores_silence_from_before_its_start() {
-        let (mut judge, map) = (judge(), sample());
+        let mut judge = judge();
+        let map = sample();
         let old = [(NodeId(2), Time::from_ms(5)), (NodeId(3), Time::from_ms(5))];
         assert_eq!(judge.observe(Time::from_ms(60_000), ME, &map, &old), vec![]);
         keep_looking(&mut judge, &map, (60_100, 60_300));
@@ -217,7 +221,8 @@ mod tests {
 
     #[test]
     fn a_contact_from_the_future_does_not_hide_a_death() {
-        let (mut judge, mut map) = (judge(), sample());
+        let mut judge = judge();
+        let mut map = sample();
         let future = [(NodeId(2), Time::from_ms(99_000)), (NodeId(3), Time(0))];
         let _ = judge.observe(Time::from_ms(1_000), ME, &map, &future);
         keep_looking(&mut judge, &map, (1_100, 4_000));

@@ -203,7 +203,8 @@ impl Planner<'_> {
     fn plan_own_nothing(&mut self) {
         const STEP: &str = "own-nothing";
         for at in 0..self.map.shards.len() {
-            let (shard, from) = (self.map.shards[at].shard, self.map.shards[at].preferred);
+            let shard = self.map.shards[at].shard;
+            let from = self.map.shards[at].preferred;
             let state = self.map.state_of(from);
             if state == MemberState::Alive {
                 continue;
@@ -286,7 +287,8 @@ impl Planner<'_> {
                 let replicas = placement.replicas.iter().copied();
                 replicas.filter(|node| self.map.state_of(*node) == state).collect::<Vec<_>>()
             };
-            let (stays, leaves) = (in_state(MemberState::Alive), in_state(MemberState::Leaving));
+            let stays = in_state(MemberState::Alive);
+            let leaves = in_state(MemberState::Leaving);
             let is_needed = stays.len() * 2 <= placement.replicas.len()
                 || leaves.iter().any(|node| self.is_visitor(*node));
             if leaves.is_empty() || stays.is_empty() || !is_needed {

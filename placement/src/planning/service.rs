@@ -160,7 +160,8 @@ pub struct ServiceConfig {
 
 impl Default for ServiceConfig {
     fn default() -> Self {
-        let (thresholds, policy) = (Thresholds::default(), PlanPolicy::default());
+        let thresholds = Thresholds::default();
+        let policy = PlanPolicy::default();
         Self { tick_ms: 50, thresholds, policy, keeps_memory: false }
     }
 }
@@ -373,7 +374,8 @@ impl PlannerLoop {
     async fn judge_members(&mut self, control: &dyn ClusterControl, term: Term) {
         let thresholds = self.config.thresholds;
         let (_, judge) = self.judge.get_or_insert_with(|| (term, Membership::new(thresholds)));
-        let (map, contacts) = (control.map(), control.peer_contacts());
+        let map = control.map();
+        let contacts = control.peer_contacts();
         let mut changes = judge.observe(control.now(), control.me(), &map, &contacts);
         let dies = |change: &MemberChange| change.state == MemberState::Dead;
         self.missed =

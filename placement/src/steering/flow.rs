@@ -116,8 +116,8 @@ mod tests {
 
     #[test]
     fn a_flow_without_ports_shows_none() {
-        let (source, destination) =
-            (Endpoint::v4([10, 0, 0, 1], 0), Endpoint::v4([192, 0, 2, 1], 0));
+        let source = Endpoint::v4([10, 0, 0, 1], 0);
+        let destination = Endpoint::v4([192, 0, 2, 1], 0);
         let flow = |protocol| FlowTuple { protocol, source, destination }.to_string();
         assert_eq!(flow(50), "esp 10.0.0.1 -> 192.0.2.1");
         assert_eq!(flow(17), "udp 10.0.0.1:0 -> 192.0.2.1:0");

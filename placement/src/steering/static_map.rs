@@ -117,7 +117,8 @@ impl StaticMap {
 /// Finds an address with two equal endpoints, or one that is mapped both as a whole and by port.
 fn overlap(ends: &[(End, End)]) -> Option<u128> {
     let clash = ends.windows(2).find(|pair| {
-        let ((a, a_protocol, _), (b, ..)) = (pair[0].0, pair[1].0);
+        let (a, a_protocol, _) = pair[0].0;
+        let (b, ..) = pair[1].0;
         // A whole address sorts before its endpoints.
         pair[0].0 == pair[1].0 || (a == b && a_protocol == 0)
     });

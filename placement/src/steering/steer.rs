@@ -157,7 +157,8 @@ impl Steering {
 
     #[inline(always)]
     fn slot_of_host(&self, tenant: TenantId, address: &Address) -> SlotId {
-        let ([a, b, c, d], mask) = (words_of(address), &self.subscriber_mask);
+        let [a, b, c, d] = words_of(address);
+        let mask = &self.subscriber_mask;
         let hash = |[a, b, c, d]: [u32; 4]| steer_hash(self.seed, &[a, b, c, d, tenant.0.into()]);
         self.mask(match address.ipv4() {
             // With the constant words of IPv4, the compiler does most of the work.
@@ -175,8 +176,8 @@ impl Steering {
 
     #[inline]
     fn slot_of_flow(&self, key: &FlowKey) -> SlotId {
-        let ([a, b, c, d], [e, f, g, h]) =
-            (words_of(&key.low.address), words_of(&key.high.address));
+        let [a, b, c, d] = words_of(&key.low.address);
+        let [e, f, g, h] = words_of(&key.high.address);
         let ports = u32::from(key.low.port) << 16 | u32::from(key.high.port);
         let tenant_and_protocol = u32::from(key.tenant.0) << 8 | u32::from(key.protocol);
         self.mask(steer_hash(self.seed, &[a, b, c, d, e, f, g, h, ports, tenant_and_protocol]))

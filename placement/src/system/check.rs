@@ -335,7 +335,8 @@ mod tests {
     #[test]
     fn each_rule_of_a_map_is_found_broken() {
         use Violation as V;
-        let (s, n) = (ShardId(1), NodeId(2));
+        let s = ShardId(1);
+        let n = NodeId(2);
         let cases: Vec<(Edit, Violation)> = vec![
             (|m| m.slot_to_shard[3] = 0, V::NoFlowShard(SlotId(3), ShardId(0))),
             (|m| m.shards[1].replicas = vec![n2(), n2()], V::ReplicaTwice(s, n)),
@@ -370,7 +371,8 @@ mod tests {
     }
 
     fn order(slot: u16, from: u16, to: u16) -> SlotMove {
-        let (from, to) = (ShardId(from), ShardId(to));
+        let from = ShardId(from);
+        let to = ShardId(to);
         SlotMove { number: 1, slot: SlotId(slot), from, to, phase: MovePhase::Copying }
     }
 
@@ -424,7 +426,8 @@ mod tests {
     fn a_leaving_member_never_comes_back() {
         use MemberState as M;
         let step = |from: M, to: M| {
-            let (mut old, mut new) = (sample(), sample());
+            let mut old = sample();
+            let mut new = sample();
             new.epoch = Epoch(6);
             old.members[2].state = from;
             new.members[2].state = to;
@@ -463,7 +466,8 @@ mod tests {
         old.members[2].state = MemberState::Dead;
         let mut new = sample();
         new.epoch = Epoch(6);
-        let (dead, alive) = (MemberState::Dead, MemberState::Alive);
+        let dead = MemberState::Dead;
+        let alive = MemberState::Alive;
         assert!(check_step(&old, &new).contains(&Violation::Resurrected(NodeId(3), dead, alive)));
         old.members.remove(1);
         assert!(check_step(&old, &new).contains(&Violation::IdReused(NodeId(2))));

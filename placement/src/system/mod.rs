@@ -315,7 +315,8 @@ impl SystemMachine {
         let next =
             map.order_moves(self.state.next_move, slots, to).map_err(SystemRefusal::SlotBusy)?;
         if map.moves.len() > limits::MOVES_MAX {
-            let (count, limit) = (map.moves.len() as u32, limits::MOVES_MAX as u32);
+            let count = map.moves.len() as u32;
+            let limit = limits::MOVES_MAX as u32;
             return Err(SystemRefusal::TooManyMoves(count, limit));
         }
         if next == self.state.next_move {
@@ -481,7 +482,8 @@ impl SystemMachine {
     }
 
     fn raise_level(&mut self, level: u32, asked: Epoch) -> Result<SystemReply, SystemRefusal> {
-        let (before, now) = (self.settings.level, self.state.map.epoch);
+        let before = self.settings.level;
+        let now = self.state.map.epoch;
         if !self.settings.raise(level, (asked, now)) {
             return Err(SystemRefusal::EpochMoved(now));
         }
@@ -502,7 +504,8 @@ impl SystemMachine {
     }
 
     fn execute_settings(&mut self, command: SettingsCommand) -> SettingsReply {
-        let (before, epoch) = (self.settings.mark(), self.state.map.epoch);
+        let before = self.settings.mark();
+        let epoch = self.state.map.epoch;
         if let Err(refusal) = self.settings.execute(command, &mut self.state.map) {
             return SettingsReply::Refused(refusal);
         }

@@ -247,7 +247,8 @@ impl Settings {
             }
             SettingsCommand::Found { document, formed_s, table_capacity } => {
                 if self.level > 0 && self.versions.is_empty() {
-                    let (note, applied_s) = (String::new(), formed_s);
+                    let note = String::new();
+                    let applied_s = formed_s;
                     let first = SettingsVersion { number: 1, applied_s, note, document };
                     self.table_capacity = table_capacity;
                     self.versions.push(first);
@@ -435,7 +436,9 @@ mod tests {
     }
 
     fn apply(after: u64, document: &str) -> SettingsCommand {
-        let (note, document, address_plan) = ("why".into(), document.into(), "p".into());
+        let note = "why".into();
+        let document = document.into();
+        let address_plan = "p".into();
         SettingsCommand::Apply { after, applied_s: 9, note, document, address_plan }
     }
 
@@ -542,7 +545,8 @@ mod tests {
         #[test]
         fn damaged_texts_never_panic(at in any::<usize>(), bit in 0_u8..8, cut in 0_usize..64) {
             let mut text = apply(7, "rules = []").encode();
-            let (at, end) = (at % text.len(), text.len().saturating_sub(cut));
+            let at = at % text.len();
+            let end = text.len().saturating_sub(cut);
             text[at] ^= 1 << bit;
             let _ = SettingsCommand::decode(&text[..end]);
             let _ = Settings::decode(&text[..end]);

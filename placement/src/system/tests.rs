@@ -124,7 +124,9 @@ fn settings_survive_a_snapshot_and_are_published_from_the_level_that_has_them() 
     };
     assert_eq!(send(found("a")), SettingsReply::Done { version: 1, level: 1 });
     assert_eq!(send(found("other")), SettingsReply::Done { version: 1, level: 1 });
-    let (note, document, address_plan) = (String::new(), "b".to_owned(), "c".to_owned());
+    let note = String::new();
+    let document = "b".to_owned();
+    let address_plan = "c".to_owned();
     let apply = SettingsCommand::Apply { after: 1, applied_s: 3, note, document, address_plan };
     assert_eq!(send(apply.clone()), SettingsReply::Done { version: 2, level: 1 });
     assert!(matches!(send(apply), SettingsReply::Refused(_)));
@@ -159,7 +161,8 @@ fn a_node_that_does_not_know_the_level_cannot_join_and_prevents_that_it_rises() 
     assert_eq!(run(&mut m, &join("n2", 1)), SystemReply::Joined(NodeId(2), Epoch(2)), "a retry");
     assert_eq!(refusal(run(&mut m, &join("n3", 2))), SystemRefusal::EpochMoved(Epoch(2)));
     let joining = |level| {
-        let (name, ports) = ("n3".into(), vec![]);
+        let name = "n3".into();
+        let ports = vec![];
         SettingsCommand::Join(JoiningMember { name, address: address(3), ports, nonce: 2, level })
     };
     let mut send = |command| SystemReply::decode(&run_text(&mut m, &command)).unwrap();
@@ -295,7 +298,8 @@ proptest! {
         commands in proptest::collection::vec(any_command(), 1..60),
         cut in 0_usize..60,
     ) {
-        let (mut a, mut b) = (machine(), machine());
+        let mut a = machine();
+        let mut b = machine();
         for (at, command) in commands.iter().enumerate() {
             if at == cut {
                 let mut late = machine();

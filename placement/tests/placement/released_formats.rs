@@ -175,7 +175,8 @@ fn store_responses() -> Vec<StoreResponse> {
         reason: "no-state".into(),
     };
     let ports = Some(PortUse { live: 1, resting: 2, leaks: false });
-    let (pools, holders) = (vec![pool], vec![holder]);
+    let pools = vec![pool];
+    let holders = vec![holder];
     vec![
         StoreResponse::Stat(Some(Box::new(stat))),
         StoreResponse::Scan(Some(ScanPiece { entries: vec![entry], next: Some(3) })),

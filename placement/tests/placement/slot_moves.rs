@@ -253,7 +253,8 @@ struct Client {
 impl Client {
     fn new(node: &Node, number: u64, held: Arc<AtomicU64>) -> Self {
         let link = node.store.pipe_link(number, Arc::new(Doorbell::new().unwrap()));
-        let (slots, tables) = (node.slots.clone(), node.tables.clone());
+        let slots = node.slots.clone();
+        let tables = node.tables.clone();
         Self { number, serial: 0, link, slots, tables, counts: [0; KEYS as usize], ports: 0, held }
     }
 
@@ -277,7 +278,8 @@ impl Client {
 
     async fn put(&mut self, number: u16) {
         let key = key(self.number, number);
-        let (value, fill) = (Value::ZERO, Fill::default());
+        let value = Value::ZERO;
+        let fill = Fill::default();
         self.commit(Condition::Absent(key), [Write::Put { key, value, fill, ttl_s: 0 }]).await;
     }
 
@@ -287,7 +289,8 @@ impl Client {
         let holder = [self.number as u8; 16];
         let take =
             Take { pool: POOL, protocol: UDP, holder, like_port: 0, dice: 0, wish: Wish::Any };
-        let (value, fill) = (Value::ZERO, Fill { key_at: None, value_at: Some(8) });
+        let value = Value::ZERO;
+        let fill = Fill { key_at: None, value_at: Some(8) };
         let put = Write::Put { key, value, fill, ttl_s: 0 };
         self.commit(Condition::Absent(key), [Write::Take(take), put]).await;
         self.ports += 1;
@@ -379,7 +382,8 @@ impl Load {
     /// the clients took.
     async fn end(self, cluster: &Cluster) {
         self.stop.store(true, Ordering::Relaxed);
-        let (mut ports, all) = (0, self.clients.len() == 3);
+        let mut ports = 0;
+        let all = self.clients.len() == 3;
         for client in self.clients {
             let mut client = client.await.expect("a client found a fault");
             assert!(client.counts.iter().sum::<u64>() > 0);
@@ -493,18 +497,24 @@ async fn step(node: &Node, shard: ShardId, step: Step) -> MoveReply {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_moving_slot_stays_readable_and_writes_wait_outside_the_log() {
     let cluster = Cluster::form().await;
-    let (source, target) = (ShardId(1), ShardId(2));
+    let source = ShardId(1);
+    let target = ShardId(2);
     let owner = &cluster.0[cluster.owner(target).await];
     cluster.owner(source).await;
-    let (slot, seal) = (MOVING, || Step::Seal { slot: MOVING, to: target });
-    let (node, done) = (&cluster.0[0], MoveReply::Done);
+    let slot = MOVING;
+    let seal = || Step::Seal { slot: MOVING, to: target };
+    let node = &cluster.0[0];
+    let done = MoveReply::Done;
     assert_eq!(step(node, target, Step::Begin { attempt: 1, slot }).await, done);
     assert_eq!(step(node, source, seal()).await, done);
     let before = owner.store.status(target).unwrap().last_log;
-    let (mut links, deadline) = (vec![], boot_now().plus_ms(60_000));
+    let mut links = vec![];
+    let deadline = boot_now().plus_ms(60_000);
     for (node, number) in cluster.0.iter().zip(1..) {
         let mut client = Client::new(node, number, Arc::default());
-        let (key, value, fill) = (key(number, 0), Value::ZERO, Fill::default());
+        let key = key(number, 0);
+        let value = Value::ZERO;
+        let fill = Fill::default();
         let transaction = Transaction {
             id: TransactionId { client: number, serial: 1 },
             slot: MOVING,

@@ -55,7 +55,8 @@ impl Cluster {
         let victim = owner.filter(|_| self.dice.below(4) > 0).unwrap_or(other);
         match kind {
             Kind::Kill | Kind::PowerLoss => {
-                let (keeps, power) = (self.scenario.is_durable, kind == Kind::Kill);
+                let keeps = self.scenario.is_durable;
+                let power = kind == Kind::Kill;
                 // Without logs a disk still holds the cluster's mark, which says where the node was
                 // a member.
                 let stays = keeps || self.dice.below(2) == 0;

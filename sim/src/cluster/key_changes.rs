@@ -7,7 +7,7 @@
 use crate::cluster::{Cluster, MS, Order};
 use crate::processes::simulation::Simulation;
 use core::ops::RangeInclusive;
-use nearstate_store::cluster_key::KEY_BYTES;
+use nearstate_store::net::cluster_key::KEY_BYTES;
 use nearstate_store::{ClusterKey, Time};
 
 /// Time between the changes of two hosts.
@@ -18,7 +18,8 @@ const STEPS: u64 = 3;
 /// Returns the key file after this many steps.
 fn file_after(steps: u64) -> ClusterKey {
     let key = |number: u64| [number as u8; KEY_BYTES];
-    let (old, new) = (key(steps / STEPS), key(steps / STEPS + 1));
+    let old = key(steps / STEPS);
+    let new = key(steps / STEPS + 1);
     match steps % STEPS {
         0 => ClusterKey::new(old),
         1 => ClusterKey::changing(old, new),

@@ -192,8 +192,10 @@ impl Cluster {
         let scenario = Scenario::draw(&mut dice, options.durable, options.aim);
         log::note_for(NodeId(0), scenario.to_string());
         let network = Network::new(dice.word(), scenario.link_conditions);
-        let (regions, timing) = (regions.to_owned(), scenario.timing);
-        let (habits, hold_ups) = (options.habits, HoldUps::NEVER);
+        let regions = regions.to_owned();
+        let timing = scenario.timing;
+        let habits = options.habits;
+        let hold_ups = HoldUps::NEVER;
         let (topology, packets) = draw_packets(&mut dice, options.profile);
         let hosts = replica_counts::draw_hosts(&mut dice, &scenario, options.nodes);
         // Software cards read the tables of other hosts in one of three simulations.
@@ -295,7 +297,8 @@ impl Cluster {
         let carries_packets = self.carries_packets();
         let voters = shards().filter_map(|shard| Some((shard, self.leader(shard)?.voters)));
         let voters: BTreeMap<ShardId, Vec<NodeId>> = voters.collect();
-        let (traffic, lasted) = (self.simulation.common.network.traffic(), self.simulation.now);
+        let traffic = self.simulation.common.network.traffic();
+        let lasted = self.simulation.now;
         self.orchestrators.drain(..).for_each(SimulatedOrchestrator::end);
         for host in (1..=self.simulation.hosts.len() as u8).map(HostId) {
             self.simulation.end(host, true);
@@ -408,7 +411,8 @@ impl Cluster {
     fn check_progress(&mut self) {
         for (_, process) in self.simulation.processes() {
             for status in all_shards().filter_map(|shard| process.status(shard)) {
-                let (key, now) = ((process.number, status.shard), (status.term, status.applied));
+                let key = (process.number, status.shard);
+                let now = (status.term, status.applied);
                 let (term, applied) = self.progress.insert(key, now).unwrap_or_default();
                 if term > now.0 || applied > now.1 {
                     let text = format!(

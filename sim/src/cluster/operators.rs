@@ -18,8 +18,8 @@ use crate::world::faults::{Kind, Scenario, draw_ns};
 use crate::world::network::{HostId, Link, links_text};
 use core::ops::RangeInclusive;
 use nearstate_placement::Map;
-use nearstate_store::cluster_key::KEY_BYTES;
 use nearstate_store::consensus::Role;
+use nearstate_store::net::cluster_key::KEY_BYTES;
 use nearstate_store::{ClusterKey, LogIndex, NodeId, ShardId, Time};
 use std::collections::BTreeMap;
 
@@ -170,7 +170,8 @@ impl Cluster {
             self.end(host, power, true);
         }
         if !self.scenario.is_durable {
-            let (cluster, releases) = (self.simulation.common.maps.cluster(), self.flows.reset());
+            let cluster = self.simulation.common.maps.cluster();
+            let releases = self.flows.reset();
             self.operators.ended.entry(cluster).or_default().extend(releases);
             self.operators.forms_again = true;
         }
@@ -181,7 +182,8 @@ impl Cluster {
     pub(crate) fn back_up(&mut self) {
         let is_time = self.phase == Phase::Faults && self.scenario.happens(Kind::Restore);
         if is_time && self.dice.below(BACK_UPS_ONE_OF) == 0 {
-            let (now, all) = (self.simulation.now, self.dice.below(SLOW_BACK_UPS_ONE_OF) > 0);
+            let now = self.simulation.now;
+            let all = self.dice.below(SLOW_BACK_UPS_ONE_OF) > 0;
             let host = self.dice.below(self.simulation.hosts.len() as u64) as usize;
             self.simulation.hosts[host].hardware.disk.back_up(now, all);
         }

@@ -25,8 +25,10 @@ impl Cluster {
     /// Starts an orchestrator.
     pub(crate) fn start_orchestrator(&mut self, map: &Map) {
         self.orchestrators_started += 1;
-        let (number, dice) = (self.orchestrators_started, Dice::new(self.dice.word()));
-        let (wanted, common) = (self.wanted_nodes, &self.simulation.common);
+        let number = self.orchestrators_started;
+        let dice = Dice::new(self.dice.word());
+        let wanted = self.wanted_nodes;
+        let common = &self.simulation.common;
         self.orchestrators.push(SimulatedOrchestrator::begin(number, wanted, map, common, dice));
     }
 

@@ -7,7 +7,7 @@ use crate::processes::process::Process;
 use crate::world::fault_targets::Aim;
 use crate::world::faults::Scenario;
 use crate::world::network::HostId;
-use nearstate_placement::presence::Question;
+use nearstate_placement::messages::questions::Question;
 use nearstate_store::NodeId;
 
 /// Number of hosts of a scenario with such changes.

@@ -9,7 +9,7 @@
 use crate::cluster::{Cluster, Phase};
 use crate::log;
 use crate::processes::process::Process;
-use nearstate_placement::presence::{Question, SettingsChange};
+use nearstate_placement::messages::questions::{Question, SettingsChange};
 use nearstate_store::NodeId;
 use std::collections::BTreeMap;
 

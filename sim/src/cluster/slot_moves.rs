@@ -4,7 +4,7 @@ use crate::cluster::{Cluster, Phase};
 use crate::evidence::{SHARDS, SLOTS};
 use crate::log;
 use crate::processes::process::Process;
-use nearstate_placement::api::Request;
+use nearstate_placement::messages::api::Request;
 use nearstate_store::{NodeId, ShardId, SlotId};
 
 impl Cluster {

@@ -19,7 +19,7 @@ use crate::world::fault_targets::Aim;
 use crate::world::faults::Scenario;
 use crate::world::network::HostId;
 use core::ops::RangeInclusive;
-use nearstate_placement::presence::Question;
+use nearstate_placement::messages::questions::Question;
 use nearstate_store::consensus::Role;
 use nearstate_store::{NodeId, ShardId};
 use std::collections::BTreeMap;
@@ -199,7 +199,8 @@ impl Cluster {
         if self.level() == 0 {
             return None;
         }
-        let (cluster, map) = (self.simulation.common.maps.cluster(), self.map());
+        let cluster = self.simulation.common.maps.cluster();
+        let map = self.map();
         let live = map.members.iter().filter(|member| member.state.is_live());
         let mut live = live.map(|member| Member { cluster, node: member.id });
         let old = live.find(|member| self.releases.old.get(member) == Some(&true))?;

@@ -31,7 +31,9 @@ fn operation(
     outcome: Outcome,
 ) -> Records {
     let (first, second) = if term == 1 { (NODES[0], NODES[2]) } else { (NODES[1], NODES[0]) };
-    let (payload, shard, key) = (index * 1000, KEY.shard(), KEY);
+    let payload = index * 1000;
+    let shard = KEY.shard();
+    let key = KEY;
     let mut records = vec![
         (NODES[1], Record::Invoked { at: Time(at), op, key, action }),
         (first, Record::Received { at: Time(at + 1), payload }),
@@ -39,7 +41,9 @@ fn operation(
         (NODES[1], Record::Answered { at: Time(at + 5), op, outcome: Some(outcome) }),
     ];
     for (node, delay) in [(first, 3), (second, 8), (NODES[2], 9)].iter().take(3) {
-        let (at, index, term) = (Time(at + delay), LogIndex(index), Term(term));
+        let at = Time(at + delay);
+        let index = LogIndex(index);
+        let term = Term(term);
         records.push((*node, Record::Applied { at, shard, index, term, payload }));
         records.push((*node, Record::Decided { op, outcome }));
     }
@@ -47,7 +51,9 @@ fn operation(
 }
 
 fn read(node: NodeId, from: u64, to: u64, way: Way, seen: Seen, term: u64) -> (NodeId, Record) {
-    let (from, to, term) = (Time(from), Time(to), Term(term));
+    let from = Time(from);
+    let to = Time(to);
+    let term = Term(term);
     (node, Record::Read(ReadRecord { from, to, key: KEY, shard: KEY.shard(), way, seen, term }))
 }
 
@@ -149,8 +155,11 @@ const CORRUPTIONS: &[(&str, &[&str], Corruption)] = &[
         });
     }),
     ("a retry that takes effect again", &["C2"], |records| {
-        let (shard, term, payload) = (KEY.shard(), Term(2), 7000);
-        let (at, index) = (Time(60), LogIndex(5));
+        let shard = KEY.shard();
+        let term = Term(2);
+        let payload = 7000;
+        let at = Time(60);
+        let index = LogIndex(5);
         records.push((NODES[1], Record::Applied { at, shard, index, term, payload }));
         records.push((NODES[1], Record::Decided { op: A, outcome: committed(5) }));
     }),
@@ -229,7 +238,8 @@ const CORRUPTIONS: &[(&str, &[&str], Corruption)] = &[
     ("a term that falls in the log", &["C6"], |records| {
         change(records, |_, record| match record {
             Record::Applied { at, shard, index: LogIndex(1), payload, .. } => {
-                let (index, term) = (LogIndex(1), Term(2));
+                let index = LogIndex(1);
+                let term = Term(2);
                 Some(Record::Applied { at, shard, index, term, payload })
             }
             _ => None,

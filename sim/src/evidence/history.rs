@@ -265,7 +265,8 @@ mod tests {
     use super::*;
 
     fn applied(index: u64, payload: u64) -> [Record; 2] {
-        let (at, index) = (Time(1), LogIndex(index));
+        let at = Time(1);
+        let index = LogIndex(index);
         let outcome = Outcome::Committed(index);
         [
             Record::Applied { at, shard: ShardId(1), index, term: Term(1), payload },

@@ -10,8 +10,8 @@ use super::history::LogPosition;
 use super::record::{Action, KeyNumber, Kind, TTL_S};
 use super::replay::Replayed;
 use nearstate_store::Time;
+use nearstate_store::flow::upkeep::SOFT_STATE_MS;
 use nearstate_store::limits::PORT_HOLD_DOWN_MS;
-use nearstate_store::upkeep::SOFT_STATE_MS;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The reciprocal of the largest drift of a clock.

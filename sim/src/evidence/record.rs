@@ -70,7 +70,8 @@ impl KeyNumber {
     pub fn of(key: &Key) -> Self {
         let (inside, _) = key.ends();
         let [_, c, b, a] = inside.ipv4().map_or([0; 4], |address| address.octets());
-        let ([d, e], f) = (inside.port.to_le_bytes(), key.tenant().0 as u8);
+        let [d, e] = inside.port.to_le_bytes();
+        let f = key.tenant().0 as u8;
         Self(u64::from_le_bytes([a, b, c, d, e, f, 0, 0]))
     }
 
@@ -374,12 +375,16 @@ impl Record {
                     _ => Seen::Nonsense,
                 };
                 let way = *Way::ALL.get((head >> 16) as usize)?;
-                let (from, to, key, term) = (Time(a), Time(b), KeyNumber(c), Term(f));
+                let from = Time(a);
+                let to = Time(b);
+                let key = KeyNumber(c);
+                let term = Term(f);
                 Self::Read(ReadRecord { from, to, key, shard: shard(g), way, seen, term })
             }
             4 => Self::Received { at: Time(a), payload: b },
             5 => {
-                let (index, term) = (LogIndex(c), Term(d));
+                let index = LogIndex(c);
+                let term = Term(d);
                 Self::Applied { at: Time(a), shard: shard(b), index, term, payload: e }
             }
             6 => Self::Decided { op: OpId(a), outcome: outcome_of(b, c)? },
@@ -423,8 +428,11 @@ fn a_key_converts_to_its_number_and_back() {
 
 #[test]
 fn a_value_mixed_from_two_is_rejected() {
-    let (key, one, two) = (KeyNumber(3), OpId::new(1, 1), OpId::new(1, 2));
-    let (first, second) = (value_of(one, key), value_of(two, key));
+    let key = KeyNumber(3);
+    let one = OpId::new(1, 1);
+    let two = OpId::new(1, 2);
+    let first = value_of(one, key);
+    let second = value_of(two, key);
     assert_eq!((writer_of(&first, key), writer_of(&second, key)), (Some(one), Some(two)));
     assert_eq!(writer_of(&first, KeyNumber(4)), None, "another key's");
     for cut in 1..8 {

@@ -4,10 +4,10 @@ use super::record::{KeyNumber, Kind, OpId, Record, SLOTS, payload_name, port_of}
 use super::recorder::Recorder;
 use core::net::Ipv4Addr;
 use nearstate_store::batch::BatchReader;
-use nearstate_store::machine::{PayloadError, SnapshotBegun, SnapshotError};
-use nearstate_store::move_board::MoveBoard;
-use nearstate_store::slot_move::{TakeOut, TakenOut};
-use nearstate_store::upkeep::{Ending, PoolPort, SoftTerms, Upkeep, UpkeepClock};
+use nearstate_store::flow::machine::{PayloadError, SnapshotBegun, SnapshotError};
+use nearstate_store::flow::move_board::MoveBoard;
+use nearstate_store::flow::move_steps::{TakeOut, TakenOut};
+use nearstate_store::flow::upkeep::{Ending, PoolPort, SoftTerms, Upkeep, UpkeepClock};
 use nearstate_store::{
     Condition, Entry, EntryRules, FlowMachine, FlowMachineConfig, Key, LogIndex, Machine, Outcome,
     PoolId, PoolSpec, Reply, ShardId, SlotId, SlotSet, Table, Term, Transaction, TransactionId,
@@ -164,7 +164,9 @@ impl Machine for RecordingMachine {
         let (_, at) = self.recorder.look();
         self.recorder.write(&[Record::Entered { at, shard: self.shard, index }]);
         let reply = self.inner.apply(index, payload);
-        let (shard, term, payload_name) = (self.shard, self.term, payload_name(payload));
+        let shard = self.shard;
+        let term = self.term;
+        let payload_name = payload_name(payload);
         let at = self.recorder.shared_since(at);
         let mut records = vec![Record::Applied { at, shard, index, term, payload: payload_name }];
         decided(payload, &reply, |asked, outcome| self.tell(asked, outcome, &mut records));

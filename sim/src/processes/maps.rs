@@ -9,9 +9,10 @@
 use crate::evidence::{History, Violation};
 use crate::log;
 use crate::words;
-use nearstate_placement::difference::MapDifference;
 use nearstate_placement::moves::MovePhase;
-use nearstate_placement::{Map, MemberState, check};
+use nearstate_placement::planning::difference::MapDifference;
+use nearstate_placement::system::check;
+use nearstate_placement::{Map, MemberState};
 use nearstate_store::{Epoch, NodeId, ShardId};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -57,7 +58,8 @@ impl Maps {
     /// Records the new map of a process.
     pub(crate) fn note(&self, life: u64, map: &Arc<Map>) {
         let known = &mut *self.known();
-        let (epoch, (_, node)) = (map.epoch, log::here());
+        let epoch = map.epoch;
+        let (_, node) = log::here();
         let versions = known.clusters.entry(log::cluster_of(map.lineage)).or_default();
         let before = known.last.insert(life, epoch);
         if before.is_some_and(|before| before > epoch) {

@@ -2,10 +2,10 @@
 
 use crate::log::{self, Member};
 use core::cell::RefCell;
-use nearstate_placement::settings::SettingsCommand;
 use nearstate_placement::system::SystemMachine;
+use nearstate_placement::system::settings::SettingsCommand;
 use nearstate_store::Machine as _;
-use nearstate_store::machine::PayloadError;
+use nearstate_store::flow::machine::PayloadError;
 
 thread_local! {
     /// Nodes of release 0.1.0 that have refused a log entry since the last step.

@@ -60,7 +60,8 @@ struct RecordingLauncher {
 impl Launcher for RecordingLauncher {
     fn launch(&mut self, _: &LaunchSpec) -> Result<Launched, LaunchError> {
         self.last += 1;
-        let (process, mut pending) = (ProcessNumber(self.last), lock(&self.pending));
+        let process = ProcessNumber(self.last);
+        let mut pending = lock(&self.pending);
         let life = pending.life.take().expect("its configuration was just written");
         let forms = life.start == nearstate_orchestrator::plan::Start::Form;
         pending.requests.push(HostRequest::Launch(process, place_of(&life.name), forms));
@@ -118,7 +119,8 @@ impl SimulatedOrchestrator {
         let rate = ClockRate { origin: Time(1), drift_ppm: 0 };
         let disk = Disk::new(dice.word());
         let hardware = Hardware { rate, disk, key: None, is_old: false };
-        let (id, network) = (HostId(u8::MAX - number as u8), common.network.clone());
+        let id = HostId(u8::MAX - number as u8);
+        let network = common.network.clone();
         let host = Host::begin(id, &hardware, dice.word(), network);
         let pending = SharedRequests::default();
         let (events, events_out) = mpsc::unbounded_channel();
@@ -136,7 +138,8 @@ impl SimulatedOrchestrator {
         let policy = Policy { failed_starts_max: FAILED_STARTS_MAX, ..policy };
         let start = || Orchestrator::start_beside(policy, template, launcher, &map.members);
         let handle = host.inside(start).expect("the policy was checked");
-        let (processes, paused) = (BTreeMap::new(), Time(0));
+        let processes = BTreeMap::new();
+        let paused = Time(0);
         Self {
             number,
             host,

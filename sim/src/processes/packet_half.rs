@@ -10,7 +10,8 @@ use nearstate_nf_node::pipe::{ChainUpdates, Output};
 use nearstate_nf_node::state::cluster::ClusterAccess;
 use nearstate_nf_node::state_access::StateAccess as _;
 use nearstate_nf_node::{Burst, DropReason, Event, Frame, Pipe, PipeSettings, SteeredChain};
-use nearstate_store::{Doorbell, Time, clock};
+use nearstate_store::host::clock;
+use nearstate_store::{Doorbell, Time};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -83,8 +84,11 @@ impl PacketHalf {
     ) -> Self {
         let settings = PipeSettings { client, parked_max: PARKED_MAX, seed, shortcuts: SHORTCUTS };
         let pipe = Pipe::new(chain, access, settings);
-        let (waiting, ended, looks_at) = (VecDeque::new(), Vec::new(), Time(0));
-        let (dice, will_ring) = (Dice::new(seed), Arc::default());
+        let waiting = VecDeque::new();
+        let ended = Vec::new();
+        let looks_at = Time(0);
+        let dice = Dice::new(seed);
+        let will_ring = Arc::default();
         Self {
             pipe,
             commits: (client, 0),
@@ -116,7 +120,8 @@ impl PacketHalf {
     /// Runs the pipe as a packet thread does. Returns whether there was any work.
     pub(crate) fn turn(&mut self) -> bool {
         let Self { pipe, bell, will_ring, seen, waiting, ended, looks_at, dice, .. } = self;
-        let (now, count) = (clock::boot_now(), bell.count());
+        let now = clock::boot_now();
+        let count = bell.count();
         if now >= *looks_at {
             *looks_at = now.plus_ns(dice.below(LOOKS_NS));
             if pipe.take_update() {
@@ -142,7 +147,8 @@ impl PacketHalf {
         }
         if pipe.access_mut().must_poll() && !will_ring.swap(true, Ordering::Relaxed) {
             let delay = Duration::from_nanos(1 + dice.below(CARD_STEP_NS));
-            let (bell, will_ring) = (bell.clone(), will_ring.clone());
+            let bell = bell.clone();
+            let will_ring = will_ring.clone();
             drop(tokio::spawn(async move {
                 tokio::time::sleep(delay).await;
                 will_ring.store(false, Ordering::Relaxed);

@@ -23,15 +23,15 @@ use nearstate_nf_node::service::store_half::{
 };
 use nearstate_nf_node::state::cluster::ClusterAccess;
 use nearstate_placement::Map;
-use nearstate_placement::api::Request;
-use nearstate_placement::presence::Question;
-use nearstate_placement::settings::Settings;
+use nearstate_placement::messages::api::Request;
+use nearstate_placement::messages::questions::Question;
+use nearstate_placement::system::settings::Settings;
 use nearstate_store::consensus::{Compaction, ShardStatus, Timing};
-use nearstate_store::driver::{ShardSetup, Store, StoreConfig};
 use nearstate_store::link::PipeLink;
+use nearstate_store::link::owner_reads::OwnerReads;
 use nearstate_store::link::rdma::soft_network::SoftNetwork;
 use nearstate_store::mutant::{self, Mutant};
-use nearstate_store::owner_reads::OwnerReads;
+use nearstate_store::server::driver::{ShardSetup, Store, StoreConfig};
 use nearstate_store::{Doorbell, LogIndex, NodeId, Outcome, ShardId, SlotId, SlotMap, Time};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -81,13 +81,14 @@ impl Common {
         view: &SystemView,
     ) -> (Vec<ShardSetup>, Arc<[Replica]>) {
         let recorder: Recorder = Arc::new(Here);
-        let (maps, publish) = (self.maps.clone(), view.publisher());
+        let maps = self.maps.clone();
+        let publish = view.publisher();
         let publish_map = Arc::new(move |map: Arc<Map>| {
             maps.note(number, &map);
             publish(map);
         });
-        let (settings_log, publish_settings) =
-            (self.settings_log.clone(), view.settings_publisher());
+        let settings_log = self.settings_log.clone();
+        let publish_settings = view.settings_publisher();
         let publish_settings = Arc::new(move |settings: Arc<Settings>| {
             settings_log.note(number, &settings);
             publish_settings(settings);
@@ -110,7 +111,8 @@ impl Common {
 
     /// Returns the store settings that do not depend on the node's identity.
     fn config(&self) -> StoreConfig {
-        let (compaction, timing) = (Compaction::after(SNAPSHOT_EVERY), self.timing);
+        let compaction = Compaction::after(SNAPSHOT_EVERY);
+        let timing = self.timing;
         StoreConfig { compaction, timing, ..StoreConfig::new(CLUSTER, NodeId(0), 0) }
     }
 }
@@ -161,7 +163,8 @@ impl Process {
         common: Common,
         mut dice: Dice,
     ) -> Self {
-        let (host, hardware) = (on.id, &on.hardware);
+        let host = on.id;
+        let hardware = &on.hardware;
         let process = Host::begin(host, hardware, dice.word(), common.network.clone());
         let view =
             log::as_member(NodeId(0), || process.inside(|| SystemView::new(Map::unformed())));
@@ -373,7 +376,8 @@ impl Process {
             }
             busy
         });
-        let (since, until) = (self.stood_since, self.host.shown());
+        let since = self.stood_since;
+        let until = self.host.shown();
         if until.since_ns(since) >= STOOD_NS {
             let ended = leases.into_iter().zip(self.leases());
             let ended = ended.filter(|(old, new)| *old > since && *old.max(new) <= until);
@@ -390,7 +394,8 @@ impl Process {
 
     /// Runs clients and the pipe where events are pending. Returns whether there were any.
     fn turn(&mut self) -> bool {
-        let (shown, ends) = (self.host.shown(), self.ends);
+        let shown = self.host.shown();
+        let ends = self.ends;
         let mut any = false;
         for packet_half in &mut self.packet_halves {
             any |= self.host.inside(|| packet_half.turn());
@@ -436,7 +441,8 @@ impl Process {
         let Some(key) = (0..1000).map(key_at).find(is_there) else { return };
         self.add_client(number, false);
         self.last_write = Some(shard);
-        let (member, host) = (self.member(), &self.host);
+        let member = self.member();
+        let host = &self.host;
         if let Some(task) = self.clients.last_mut() {
             log::as_member(member, || host.inside(|| task.client.say(key)));
         }

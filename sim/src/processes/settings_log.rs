@@ -5,7 +5,7 @@
 
 use crate::evidence::Violation;
 use crate::log;
-use nearstate_placement::settings::Settings;
+use nearstate_placement::system::settings::Settings;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -33,7 +33,8 @@ impl SettingsLog {
     /// Records the settings that a process has just applied.
     pub(crate) fn note(&self, life: u64, settings: &Settings) {
         let Known { clusters, last, broken } = &mut *self.known();
-        let (member, mark) = (log::member(), settings.mark());
+        let member = log::member();
+        let mark = settings.mark();
         let mut broke = |text| broken.push(Violation { property: "S2", text });
         let before = last.insert(life, mark).unwrap_or_default();
         if before > mark {
@@ -86,7 +87,7 @@ impl SettingsLog {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use nearstate_placement::settings::SettingsVersion;
+    use nearstate_placement::system::settings::SettingsVersion;
 
     #[test]
     fn another_document_and_an_older_version_are_found() {

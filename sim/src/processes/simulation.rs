@@ -70,7 +70,9 @@ impl<O> Simulation<O> {
             }
         });
         let hosts = hosts.collect();
-        let (now, due, last) = (Time(0), BTreeMap::new(), 0);
+        let now = Time(0);
+        let due = BTreeMap::new();
+        let last = 0;
         Self { now, due, last, common, hosts, dice, processes_started: 0, straddled: 0 }
     }
 
@@ -106,7 +108,8 @@ impl<O> Simulation<O> {
         log::set_now(self.now);
         let number = self.processes_started;
         let dice = Dice::new(self.dice.word());
-        let (now, common) = (self.now, self.common.clone());
+        let now = self.now;
+        let common = self.common.clone();
         let host_state = self.host_state(host);
         assert!(host_state.process.is_none(), "a host has one process at a time");
         let process = Process::begin(number, host_state, origin, common, dice);

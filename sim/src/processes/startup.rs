@@ -18,11 +18,11 @@ use nearstate_nf_node::service::join::identity_file::Life as NodeLife;
 use nearstate_nf_node::service::join::previous_process;
 use nearstate_nf_node::service::store_half::{Answers, StoreHalf, SystemView};
 use nearstate_nf_node::state::cluster::LocalShard;
-use nearstate_placement::settings::{LEVEL, Settings};
-use nearstate_store::client::Wanted;
+use nearstate_placement::system::settings::{LEVEL, Settings};
 use nearstate_store::disk::{DiskConfig, Durability as Logs, SEGMENT_BYTES_MIN};
-use nearstate_store::driver::{ShardSetup, StoreConfig};
-use nearstate_store::world::Listener;
+use nearstate_store::host::world::Listener;
+use nearstate_store::server::client::Wanted;
+use nearstate_store::server::driver::{ShardSetup, StoreConfig};
 use nearstate_store::{ClusterKey, ShardId, SlotMap};
 use std::sync::{Arc, OnceLock};
 
@@ -127,10 +127,13 @@ impl Startup {
 
     /// Returns the node's configuration, as an administrator would write it.
     fn configuration(&self) -> NodeConfig {
-        let (name, seeds) = (self.name.0.clone(), self.seeds.clone());
+        let name = self.name.0.clone();
+        let seeds = self.seeds.clone();
         let start = match self.origin {
             Origin::Forms => {
-                let (slots, shards, replicas) = (SLOTS, SHARDS, REPLICAS);
+                let slots = SLOTS;
+                let shards = SHARDS;
+                let replicas = REPLICAS;
                 Start::Form { slots, shards, replicas, seeds, wait_for_majority: false }
             }
             Origin::Joins | Origin::Visits | Origin::Impersonates(_) => Start::Join { seeds },
@@ -173,7 +176,8 @@ impl Startup {
         };
         view.publish(Arc::new(identity.map.clone()));
         view.publish_settings(Arc::new(settings));
-        let (replicas, chain) = (local_shards(&replicas), Chain::new(&config.chain, SLOTS)?);
+        let replicas = local_shards(&replicas);
+        let chain = Chain::new(&config.chain, SLOTS)?;
         let answers = Answers::new(&config, &identity, view, replicas, Arc::new(chain))
             .with_first_chain(&config.chain)
             .of_level(if is_old { 0 } else { LEVEL });
@@ -204,8 +208,8 @@ impl Startup {
         &mut self,
         config: &NodeConfig,
     ) -> Result<(Identity, Settings, Box<dyn Listener>), NodeError> {
-        let (cluster, nonce) =
-            (Wanted { cluster: CLUSTER, lineage: 0, key: self.key.clone() }, self.name.1);
+        let cluster = Wanted { cluster: CLUSTER, lineage: 0, key: self.key.clone() };
+        let nonce = self.name.1;
         let previous = previous_process::check_previous_life(config, &cluster).await?;
         let shown = previous.presence(config, nonce);
         let server = BeforeJoinServer::open(self.port.clone(), config.listen, &cluster, shown)?;

@@ -19,7 +19,8 @@ pub(crate) fn split(mut frame: Vec<u8>, ident: u16) -> Vec<Vec<u8>> {
     let rest = &frame[ETHERNET + IPV4..];
     let is_tcp = frame[ETHERNET + 9] == TCP;
     let header = if is_tcp { usize::from(rest[12] >> 4) * 4 } else { OFFSET_UNIT };
-    let (first, all) = (header.div_ceil(OFFSET_UNIT), rest.len().div_ceil(OFFSET_UNIT));
+    let first = header.div_ceil(OFFSET_UNIT);
+    let all = rest.len().div_ceil(OFFSET_UNIT);
     let half = first + all.saturating_sub(first) / 2;
     let splits: &[u16] = if half > first { &[first as u16, half as u16] } else { &[first as u16] };
     cutter::cut(&frame, 0, splits)
@@ -38,7 +39,8 @@ impl Reassembly {
         let at = usize::from(word(&fragment) & OFFSET_MASK) * OFFSET_UNIT;
         let fragments = self.0.entry(number).or_default();
         fragments.insert(at, (side, fragment));
-        let (mut whole, mut is_last) = (Vec::new(), false);
+        let mut whole = Vec::new();
+        let mut is_last = false;
         for (at, (_, fragment)) in &*fragments {
             if *at != whole.len() {
                 return None;

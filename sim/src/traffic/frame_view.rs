@@ -93,7 +93,8 @@ pub(crate) fn parse(frame: &[u8]) -> Option<FrameView<'_>> {
         UDP => 8,
         _ => return None,
     };
-    let (from, to) = (Ipv4Endpoint(address(12), port(0)?), Ipv4Endpoint(address(16), port(2)?));
+    let from = Ipv4Endpoint(address(12), port(0)?);
+    let to = Ipv4Endpoint(address(16), port(2)?);
     let checksum = checksum_at(protocol);
     let header = [rest.get(4..checksum)?, rest.get(checksum + 2..begins)?];
     Some(FrameView { protocol, from, to, header, payload: rest.get(begins..)? })
@@ -131,7 +132,8 @@ mod tests {
 
     #[test]
     fn frames_are_parsed_and_every_flipped_bit_is_detected() {
-        let (from, to) = (Ipv4Endpoint([10, 0, 0, 1], 4000), Ipv4Endpoint([192, 0, 2, 1], 53));
+        let from = Ipv4Endpoint([10, 0, 0, 1], 4000);
+        let to = Ipv4Endpoint([192, 0, 2, 1], 53);
         let ends = (Endpoint::v4(from.0, from.1), Endpoint::v4(to.0, to.1));
         for protocol in [TCP, UDP] {
             let packet = match protocol {

@@ -62,8 +62,10 @@ impl PacketSettings {
 
     /// Returns the contents of the cluster's tables.
     pub(crate) fn contents(&self) -> Contents {
-        let (chain, given) = (&self.first, Release::given);
-        let (pools, rules) = (chain.pools().to_vec(), Arc::new(chain.entry_rules()));
+        let chain = &self.first;
+        let given = Release::given;
+        let pools = chain.pools().to_vec();
+        let rules = Arc::new(chain.entry_rules());
         Contents { pools, rules, soft: chain.soft(), given }
     }
 
@@ -96,7 +98,8 @@ fn prepare(topology: Topology, first: &ChainConfig) -> Vec<Prepared> {
         }
         config
     };
-    let (mut closed, mut timeouts) = (with_weights(1, 1), with_weights(1, 2));
+    let mut closed = with_weights(1, 1);
+    let mut timeouts = with_weights(1, 2);
     let mut elsewhere = with_weights(2, 1);
     if let Some(firewall) = &mut closed.firewall {
         firewall.rules.insert(0, topology.denying_rule().to_owned());

@@ -9,7 +9,7 @@
 use crate::dice::Dice;
 use crate::traffic::frame_view::{FrameView, Ipv4Endpoint, TCP, parse};
 use crate::traffic::reference_node::Functions;
-use nearstate_nf_node::packet::tcp::flags;
+use nearstate_nf_node::packet::headers::tcp::flags;
 use nearstate_nf_node::port::capture::{
     CaptureError, CaptureReader, ETHERNET_FRAME_BYTES, Restoring,
 };
@@ -54,7 +54,8 @@ impl RecordedPacket {
 impl Conversation {
     /// Cuts the conversation where the connection is opened again, and notes where it is closed.
     fn keep_one_connection(&mut self) {
-        let (mut is_answered, mut finished) = (false, [false; 2]);
+        let mut is_answered = false;
+        let mut finished = [false; 2];
         for (at, packet) in self.packets.iter().enumerate() {
             let tcp_flags = packet.flags();
             is_answered |= !packet.is_from_caller;
@@ -83,7 +84,8 @@ impl Recording {
     /// Fails if the capture cannot be read.
     pub fn open(path: &Path) -> Result<Self, CaptureError> {
         let restoring = Restoring { frame_bytes_max: ETHERNET_FRAME_BYTES, fills_payload: true };
-        let (mut frames, mut cut_off_behind) = (Vec::new(), None);
+        let mut frames = Vec::new();
+        let mut cut_off_behind = None;
         for packet in CaptureReader::open(path)?.restoring(restoring) {
             match packet {
                 Ok(packet) => frames.push(packet.bytes),

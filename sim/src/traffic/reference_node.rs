@@ -68,7 +68,8 @@ impl Functions {
             };
             frame.side = side;
             set_endpoints(frame.as_mut_slice(), from, to);
-            let (mut exit, mut burst) = (Exit(None), Burst::from_iter([frame]));
+            let mut exit = Exit(None);
+            let mut burst = Burst::from_iter([frame]);
             pipe.on_burst(Time(1), &mut burst, &mut exit);
             pipe.on_completions(Time(1), &mut exit);
             let left = exit.0.as_deref().and_then(parse);

@@ -19,7 +19,8 @@ use crate::traffic::frame_view::{FrameView, Ipv4Endpoint, TCP, UDP, parse, set_e
 use crate::traffic::recording::{self, Conversation, Recording};
 use crate::words;
 use nearstate_nf_node::DropReason;
-use nearstate_nf_node::packet::{PacketBuilder, tcp::flags};
+use nearstate_nf_node::packet::PacketBuilder;
+use nearstate_nf_node::packet::headers::tcp::flags;
 use nearstate_placement::Side;
 use nearstate_store::{Endpoint, Time};
 use std::collections::BTreeMap;
@@ -170,7 +171,8 @@ const fn turn_of(tag: u64) -> Turn {
 
 /// Returns a packet's name for the trace.
 pub(crate) fn name(tag: u64) -> String {
-    let ((flow, number), fragment) = (turn_of(tag), tag >> FRAGMENT_AT);
+    let (flow, number) = turn_of(tag);
+    let fragment = tag >> FRAGMENT_AT;
     match tag {
         UNSOLICITED => "an unsolicited packet".into(),
         FORGED => "a forged reset".into(),
@@ -239,7 +241,9 @@ impl TestFlows {
         let generated = 2 + self.dice.below(PACKETS_MAX - 2);
         let length =
             recorded.as_ref().map_or(generated, |conversation| conversation.packets.len() as u64);
-        let (done, first_sent_once, denied_by) = (0, true, 0);
+        let done = 0;
+        let first_sent_once = true;
+        let denied_by = 0;
         self.flows.push(TestFlow {
             protocol,
             caller,
@@ -341,7 +345,8 @@ impl TestFlows {
 
     /// Occasionally returns an unsolicited packet to an external endpoint in use.
     pub(crate) fn unsolicited(&mut self) -> Option<SentPacket> {
-        let (count, is_time) = (self.holders.len() as u64, self.dice.below(RARE_ONE_OF) == 0);
+        let count = self.holders.len() as u64;
+        let is_time = self.dice.below(RARE_ONE_OF) == 0;
         let holder = if is_time { self.dice.below(count.max(1)) as usize } else { usize::MAX };
         let (protocol, external) = *self.holders.keys().nth(holder)?;
         let from = Ipv4Endpoint([192, 0, 2, 1 + self.dice.below(200) as u8], 4_444);
@@ -379,7 +384,8 @@ impl TestFlows {
         if tag == UNSOLICITED || self.flows[number].done != done || is_passing(reason) {
             return;
         }
-        let (denies, topology) = (self.versions.get(&version) == Some(&true), self.topology);
+        let denies = self.versions.get(&version) == Some(&true);
+        let topology = self.topology;
         let flow = &mut self.flows[number];
         if reason == DropReason::RuleDenied
             && (done, denies) == (0, true)

@@ -9,7 +9,7 @@ use crate::world::network::{HostId, Network};
 use core::pin::Pin;
 use core::task::{Context, Poll, Waker};
 use nearstate_store::Time;
-use nearstate_store::world::Stream;
+use nearstate_store::host::world::Stream;
 use std::collections::VecDeque;
 use std::io;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};

@@ -19,9 +19,9 @@ use core::task::{Context, Poll, Waker};
 use core::time::Duration;
 use futures::future::BoxFuture;
 use futures::task::AtomicWaker;
-use nearstate_store::disk::layer::{AnyFiles, Look as _};
 use nearstate_store::disk::model_disk::ModelDisk;
-use nearstate_store::world::{self, Stream, World};
+use nearstate_store::host::files::{AnyFiles, ReadFiles as _};
+use nearstate_store::host::world::{self, Stream, World};
 use nearstate_store::{ClusterKey, Time};
 use std::collections::BTreeMap;
 use std::io;
@@ -85,7 +85,8 @@ pub(crate) struct Disk(Rc<RefCell<Storage>>);
 impl Disk {
     pub(crate) fn new(seed: u64) -> Self {
         let dice = Dice::new(seed);
-        let (directories, copies) = (Directories::new(), Default::default());
+        let directories = Directories::new();
+        let copies = Default::default();
         let storage = Storage { dice, directories, copies, copied: Time(0), boots: 0 };
         Self(Rc::new(RefCell::new(storage)))
     }
@@ -490,7 +491,7 @@ impl BackgroundTask {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use nearstate_store::disk::layer::Files as _;
+    use nearstate_store::host::files::Files as _;
 
     fn write(disk: &Disk, path: &str, bytes: &[u8]) {
         let mut files = disk.directory(Path::new(path), true).unwrap();
@@ -506,7 +507,8 @@ mod tests {
 
     #[test]
     fn a_power_loss_clears_memory_and_a_backup_restores_old_files() {
-        let (disk, memory) = (Disk::new(1), format!("{MEMORY}/node"));
+        let disk = Disk::new(1);
+        let memory = format!("{MEMORY}/node");
         for path in ["/logs", "/logs/own", &memory] {
             write(&disk, path, b"old");
         }

@@ -17,7 +17,7 @@ use core::net::SocketAddr;
 use core::task::{Poll, Waker};
 use futures::future::BoxFuture;
 use nearstate_store::Time;
-use nearstate_store::world::{Bound, Listener, Stream};
+use nearstate_store::host::world::{Bound, Listener, Stream};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -195,8 +195,10 @@ impl State {
     fn receive(&mut self, id: u64, from: Side) -> Option<(HostId, Option<Waker>)> {
         let now = self.now;
         let connection = self.connections.get(&id)?;
-        let (sender, to) = (connection.host(from), connection.host(from.other()));
-        let (is_cut, is_gone) = (self.is_cut((sender, to)), connection.gone[from.other() as usize]);
+        let sender = connection.host(from);
+        let to = connection.host(from.other());
+        let is_cut = self.is_cut((sender, to));
+        let is_gone = connection.gone[from.other() as usize];
         let flow = self.connections.get_mut(&id)?.flow(from);
         if is_cut {
             flow.hold();
@@ -349,7 +351,8 @@ impl Network {
         if let Some(to) = HostId::at(to) {
             let to = state.redirected.get(&to).copied().unwrap_or(to);
             state.last += 1;
-            let (id, link) = (state.last, (from, to));
+            let id = state.last;
+            let link = (from, to);
             state.calls.insert(id, Call { link, answer: None, caller });
             let arrives = state.arrival(link).unwrap_or(state.now.plus_ns(CALL_AGAIN_NS));
             state.due.push((arrives, Arrival::Call(id)));
@@ -426,7 +429,8 @@ impl Network {
     /// reset.
     pub(crate) fn break_connections(&self, host: HostId) {
         let mut state = self.state();
-        let (now, mut wakers) = (state.now, Vec::new());
+        let now = state.now;
+        let mut wakers = Vec::new();
         for (id, _) in state.connections_of(host) {
             state.traffic.broken += 1;
             let Some(connection) = state.connections.get_mut(&id) else { continue };

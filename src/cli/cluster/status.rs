@@ -57,9 +57,9 @@ mod tests {
     use crate::cli::to_json;
     use nearstate_control::{ClusterStatus, OtherCluster};
     use nearstate_placement::MemberState;
-    use nearstate_placement::api::{MemberAge, ShardRole, ShardStatus, StatusReport};
     use nearstate_placement::map::ShardPlacement;
-    use nearstate_placement::presence::{Neighbour, Presence, Rival};
+    use nearstate_placement::messages::api::{MemberAge, ShardRole, ShardStatus, StatusReport};
+    use nearstate_placement::messages::questions::{Neighbour, Presence, Rival};
     use nearstate_store::{Epoch, LogIndex, NodeId, ShardId, Term};
     use serde_json::json;
     use std::net::SocketAddr;

@@ -2,7 +2,7 @@
 
 use super::slots::moves_words;
 use nearstate_control::{ClusterStatus, LaggingReplica, MemberStatus, OtherCluster};
-use nearstate_placement::api::{ShardStatus, StatusReport};
+use nearstate_placement::messages::api::{ShardStatus, StatusReport};
 use nearstate_placement::{Map, MemberState};
 use nearstate_store::{NodeId, ShardId};
 use nearstate_text::{Align, TextTable, counted, grouped, percent, span, wrapped};

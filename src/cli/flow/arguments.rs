@@ -2,8 +2,8 @@
 
 use clap::Args;
 use nearstate_control::NamedFlow;
-use nearstate_nf_node::packet::ipv6::PROTOCOL_ICMPV6;
-use nearstate_placement::protocol;
+use nearstate_nf_node::packet::headers::ipv6::PROTOCOL_ICMPV6;
+use nearstate_placement::steering::ip_protocol;
 use nearstate_store::TenantId;
 use std::net::{IpAddr, SocketAddr};
 
@@ -34,7 +34,7 @@ impl FlowArgs {
 pub(super) fn protocol(text: &str) -> Result<u8, String> {
     match text {
         "icmpv6" => Ok(PROTOCOL_ICMPV6),
-        text => protocol::number(text).or_else(|| text.parse().ok()).ok_or_else(|| {
+        text => ip_protocol::number(text).or_else(|| text.parse().ok()).ok_or_else(|| {
             "give tcp, udp, icmp, icmpv6, gre, esp, ah, sctp, ipip, 6in4 or a number".to_owned()
         }),
     }

@@ -6,7 +6,7 @@ use crate::cli::{CommandResult, to_json};
 use clap::Args;
 use nearstate_control::{Entry, MappingFilter, MappingList, NatMapping};
 use nearstate_nf_node::nf::state_key::end_words;
-use nearstate_placement::protocol::Named;
+use nearstate_placement::steering::ip_protocol::Named;
 use nearstate_store::Endpoint;
 use std::net::{IpAddr, SocketAddr};
 

@@ -247,7 +247,8 @@ fn snapshot(ballot: Ballot, offset: u64, crc: u32) -> Request {
     let last_log = Some(Position { term: 0, index: 900 });
     let members = Members { configs: vec![vec![PEER]], nodes: vec![PEER] };
     let bytes = vec![7; 10];
-    let (members_at, total) = (last_log, offset + 10);
+    let members_at = last_log;
+    let total = offset + 10;
     let transfer = 1;
     let chunk = SnapshotChunk {
         ballot,

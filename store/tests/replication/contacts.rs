@@ -18,7 +18,8 @@ fn heard(node: &Node, of: NodeId) -> Time {
 /// Waits until `node` has received bytes from another node `times` more times.
 async fn until_heard(node: &Node, of: NodeId, times: usize) {
     let counted = async {
-        let (mut last, mut left) = (heard(node, of), times);
+        let mut last = heard(node, of);
+        let mut left = times;
         while left > 0 {
             tokio::task::yield_now().await;
             let now = heard(node, of);
@@ -33,7 +34,8 @@ async fn until_heard(node: &Node, of: NodeId, times: usize) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_peers_send_keepalives_and_a_hanging_peer_does_not_count_as_alive() {
     // Neither node is in a group, so there are no heartbeats.
-    let (one, two) = (Node::start(config(1)).await, Node::start(config(2)).await);
+    let one = Node::start(config(1)).await;
+    let two = Node::start(config(2)).await;
     one.store.set_peers(&[(two.id(), two.address)]);
     two.store.set_peers(&[(one.id(), one.address)]);
     until_heard(&one, two.id(), 1).await;

@@ -3,12 +3,11 @@
 use crate::cluster::{Cluster, Node, SHARD, SumMachine, TIMEOUT, config, log};
 use crate::links::{collect, transaction};
 use nearstate_store::consensus::{Compaction, ProposeError};
-use nearstate_store::disk::{
-    self, DiskConfig, DiskError, Durability, SEGMENT_BYTES_MIN, StoppedError, StoppedReplica,
-};
+use nearstate_store::disk::{self, DiskConfig, DiskError, Durability, SEGMENT_BYTES_MIN};
 use nearstate_store::host::clock::boot_now;
 use nearstate_store::link::{LinkCompletion, Undecided};
 use nearstate_store::server::driver::{StartError, StoreConfig};
+use nearstate_store::server::{StoppedError, StoppedReplica};
 use nearstate_store::{Doorbell, Machine, NodeId};
 use nearstate_test_needs::{Need, skip};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
@@ -48,7 +47,8 @@ async fn form(directory: &Path, compaction: Compaction) -> Cluster {
 fn copy(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
     for entry in std::fs::read_dir(from).unwrap() {
-        let (path, to) = (entry.as_ref().unwrap().path(), to.join(entry.unwrap().file_name()));
+        let path = entry.as_ref().unwrap().path();
+        let to = to.join(entry.unwrap().file_name());
         if path.is_dir() {
             copy(&path, &to);
         } else {
@@ -232,7 +232,8 @@ impl Small {
         let directory = tempfile::tempdir().unwrap();
         // The system call is used instead of the `mount` program: a child process briefly inherits
         // all open files of this process, and with them the locks of other tests' stores.
-        let (flags, options) = (MountFlags::empty(), c"size=1m");
+        let flags = MountFlags::empty();
+        let options = c"size=1m";
         match mount("small", directory.path(), "tmpfs", flags, options) {
             Ok(()) => Some(Self(directory)),
             Err(error) => {

@@ -50,7 +50,8 @@ impl Machine for Watched {
         let batch = decode_batch(payload).expect("was checked");
         let Reply::Outcomes(outcomes) = &reply else { panic!("{reply:?}") };
         let mut seen = self.1.lock().unwrap();
-        let (time_ms, decided) = (self.0.time_ms(), batch.transactions.iter().zip(outcomes));
+        let time_ms = self.0.time_ms();
+        let decided = batch.transactions.iter().zip(outcomes);
         for (transaction, _) in decided.filter(|(_, o)| matches!(o, Outcome::Committed(_))) {
             match transaction.conditions.first() {
                 Some(Condition::Expired(key, _)) => seen.expired.push((*key, time_ms)),

@@ -217,7 +217,8 @@ async fn a_node_removed_from_the_group_finds_every_later_owner() {
     let cluster = Cluster::form(&[1, 2, 3, 4]).await;
     let owner = cluster.owner().await;
     let others = cluster.others(owner);
-    let (gone, successor) = (others[0], others[1]);
+    let gone = others[0];
+    let successor = others[1];
     let rest: Vec<_> = cluster.0.keys().copied().filter(|id| *id != gone.id()).collect();
     owner.store.change_voters(SHARD, rest).await.unwrap();
     gone.store.set_part(SHARD, false);

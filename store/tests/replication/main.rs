@@ -90,7 +90,8 @@ async fn an_idle_owner_keeps_its_lease_and_only_one_node_has_one() {
 async fn nodes_exchange_application_messages() {
     let cluster = Cluster::form(&[1, 2]).await;
     cluster.owner().await;
-    let (one, two) = (&cluster.0[&NodeId(1)], &cluster.0[&NodeId(2)]);
+    let one = &cluster.0[&NodeId(1)];
+    let two = &cluster.0[&NodeId(2)];
     for (from, to) in [(one, two), (two, one)] {
         let answer = from.store.call(to.id(), b"hello".to_vec(), TIMEOUT).await.unwrap();
         let expected = format!("{:?} hello", Some(from.id()));

@@ -167,7 +167,8 @@ async fn continue_with_one(was_owner: bool) {
     // The group is an ordinary one again.
     cluster.0.insert(NodeId(4), Node::start(config(4)).await);
     cluster.share_addresses();
-    let (left, new) = (&cluster.0[&owner], &cluster.0[&NodeId(4)]);
+    let left = &cluster.0[&owner];
+    let new = &cluster.0[&NodeId(4)];
     retry(|| left.store.add_learner(SHARD, NodeId(4))).await;
     new.until_sums(6).await;
     retry(|| left.store.change_voters(SHARD, vec![owner, NodeId(4)])).await;

@@ -97,7 +97,9 @@ impl Client {
     /// Puts the next value into an entry once, on the shard that holds the slot.
     async fn put(&mut self, number: u16) {
         self.serial += 1;
-        let (key, value, fill) = (key(number), value(self.serial), Fill::default());
+        let key = key(number);
+        let value = value(self.serial);
+        let fill = Fill::default();
         let transaction = Transaction {
             id: TransactionId { client: 1 << 16, serial: self.serial },
             slot: SLOT,
@@ -185,7 +187,8 @@ async fn run_driver(driver: impl Future<Output = ()>, turns: usize, death: Death
 /// holds nothing of it.
 async fn check(nodes: &[Node], client: &Client, to: usize) {
     let at = owner(nodes, SHARDS[to]).await;
-    let (holder, other) = (&at.readers[to], &owner(nodes, SHARDS[1 - to]).await.readers[1 - to]);
+    let holder = &at.readers[to];
+    let other = &owner(nodes, SHARDS[1 - to]).await.readers[1 - to];
     assert!(holder.holds(SLOT) && !other.holds(SLOT));
     assert_eq!((holder.entries(), other.entries()), (client.acknowledged.len() as u64, 0));
     for (number, acknowledged) in &client.acknowledged {
@@ -216,7 +219,9 @@ async fn a_slot_move_completes_if_its_driver_dies_at_any_step() {
     let is_over = Arc::new(std::sync::atomic::AtomicBool::new(false));
     let writer = tokio::spawn(keep_writing(client.clone(), is_over.clone()));
 
-    let (mut number, mut to, mut deaths) = (0, 1, BTreeMap::new());
+    let mut number = 0;
+    let mut to = 1;
+    let mut deaths = BTreeMap::new();
     for death in [Death::AtOnce, Death::WhenWoken] {
         for turns in 1..STEPS_MAX {
             number += 1;

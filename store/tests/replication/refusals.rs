@@ -105,11 +105,9 @@ async fn nodes_of_another_cluster_with_the_same_name_are_refused() {
 
     // The same check between two stores, in both directions of dialling, and for clients that name
     // a lineage.
-    let (one, two, three) = (
-        Node::start(of(1, 0xb)).await,
-        Node::start(of(9, 0xb)).await,
-        Node::start(of(10, 0xa)).await,
-    );
+    let one = Node::start(of(1, 0xb)).await;
+    let two = Node::start(of(9, 0xb)).await;
+    let three = Node::start(of(10, 0xa)).await;
     for other in [&one, &two, &three] {
         let book = [(node.id(), node.address), (other.id(), other.address)];
         node.store.set_peers(&[

@@ -130,7 +130,8 @@ struct Nodes {
 impl Nodes {
     fn start(plan: &ClusterPlan, directory: &Path) -> Result<Self, Failure> {
         std::fs::create_dir(directory)?;
-        let (control, ports) = (cluster::start(plan, directory)?, Ports::new(1));
+        let control = cluster::start(plan, directory)?;
+        let ports = Ports::new(1);
         let mut nodes =
             Self { control, ports, table: NodeTable::default(), owners: vec![], sent: 0 };
         let mut ready = 0;
@@ -174,7 +175,10 @@ impl Nodes {
         while let Some(notification) = self.control.next_notification() {
             self.follow(notification)?;
         }
-        let (began, mut sent, mut ended, mut left) = (Instant::now(), 0, 0, 0);
+        let began = Instant::now();
+        let mut sent = 0;
+        let mut ended = 0;
+        let mut left = 0;
         let mut last_answer = began;
         while goes_on(sent, began.elapsed()) || ended < sent {
             self.ports.listen();

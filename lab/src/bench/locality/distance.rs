@@ -9,7 +9,8 @@ use crate::bench::packet_path::cluster::SHARD;
 use nearstate_nf_node::state_access::{
     Access, Completion, QueueFull, Reach, ReadAnswer, StateAccess, Token,
 };
-use nearstate_store::{Entry, Key, KeyHash, SlotId, Spot, Tally, Time, Transaction, clock};
+use nearstate_store::host::clock;
+use nearstate_store::{Entry, Key, KeyHash, SlotId, Spot, Tally, Time, Transaction};
 use std::collections::VecDeque;
 
 /// An answer that is held back.

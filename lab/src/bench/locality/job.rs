@@ -4,7 +4,7 @@ use super::plan::{choices, parts};
 use super::results::Report;
 use super::sweep::{self, Options};
 use indicatif::{ProgressBar, ProgressStyle};
-use nearstate_store::own_files::{self, BY_UMASK, RunFiles};
+use nearstate_store::host::own_files::{self, BY_UMASK, RunFiles};
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;

@@ -6,7 +6,8 @@ use crate::bench::packet_path::traffic::Traffic;
 use hdrhistogram::Histogram;
 use nearstate_nf_node::state_access::{Access, StateAccess};
 use nearstate_nf_node::{CounterSnapshot, Counters, Event};
-use nearstate_store::{Time, clock};
+use nearstate_store::Time;
+use nearstate_store::host::clock;
 use rustix::time::{ClockId, clock_gettime};
 use std::sync::Arc;
 
@@ -161,8 +162,8 @@ impl Mark {
         let [old, new] = [&before.counts, &self.counts];
         assert_eq!(old.event(Event::Commits), new.event(Event::Commits), "all flows are known");
         let reads = |counts: &CounterSnapshot| counts.access_counts().map(|(_, n)| n).sum::<u64>();
-        let (all, local) =
-            (reads(new) - reads(old), new.accesses(Access::Local) - old.accesses(Access::Local));
+        let all = reads(new) - reads(old);
+        let local = new.accesses(Access::Local) - old.accesses(Access::Local);
         Flow {
             ns: self.time.since_ns(before.time),
             packets: self.left - before.left,

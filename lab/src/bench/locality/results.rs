@@ -61,7 +61,8 @@ impl Series {
     /// Returns the share of local packets, in percent, that gives this part of the full speed. The
     /// time per packet is taken as linear between two measured points.
     pub(crate) fn percent_for(&self, part: f64) -> f64 {
-        let (mut above, mut wanted) = (None, 0.0);
+        let mut above = None;
+        let mut wanted = 0.0;
         for (percent, cost) in self.points.iter().rev() {
             let percent = f64::from(*percent);
             let Some((last_percent, last_ns)) = above.replace((percent, cost.ns)) else {
@@ -147,7 +148,8 @@ impl Report {
             })
         });
         let models = self.series.iter().map(|series| {
-            let (Model { local_ns, more_ns, error }, mut row) = (series.model(), named(series));
+            let Model { local_ns, more_ns, error } = series.model();
+            let mut row = named(series);
             row.insert("local_ns".into(), json!(local_ns));
             row.insert("more_ns".into(), json!(more_ns));
             row.insert("largest_error".into(), json!(error));
@@ -204,7 +206,8 @@ pub(super) mod tests {
         let mut number = 100.0;
         let mut cost = || {
             number += 1.0;
-            let (latency_us, reads) = ([number / 10.0, number], [1.0, 0.5]);
+            let latency_us = [number / 10.0, number];
+            let reads = [1.0, 0.5];
             Cost {
                 ns: number,
                 packets: 7,
@@ -242,7 +245,8 @@ pub(super) mod tests {
     #[test]
     fn json_and_csv_have_every_point() {
         let report = report();
-        let (json, csv) = (report.json(), report.csv());
+        let json = report.json();
+        let csv = report.csv();
         let points = json["points"].as_array().unwrap();
         assert_eq!(points.len(), 16 * SHARES.len());
         assert_eq!(json["models"].as_array().unwrap().len(), 16);

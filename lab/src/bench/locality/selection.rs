@@ -20,7 +20,8 @@ pub(super) struct Flows {
 impl Flows {
     /// Selects `count` flows of each kind.
     pub(super) fn select(count: usize, slot_of: impl Fn(u32) -> SlotId) -> Self {
-        let (mut local, mut remote) = (vec![], vec![]);
+        let mut local = vec![];
+        let mut remote = vec![];
         for flow in 0.. {
             let of =
                 if shard_of(slot_of(flow), SHARDS) == SHARD { &mut local } else { &mut remote };

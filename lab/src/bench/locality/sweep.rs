@@ -21,7 +21,7 @@ use nearstate_nf_node::frame::BURST_MAX;
 use nearstate_nf_node::pipe::SteeredChain;
 use nearstate_nf_node::state::baseline::Baseline;
 use nearstate_nf_node::state_access::{Access, StateAccess};
-use nearstate_store::clock;
+use nearstate_store::host::clock;
 use nearstate_store::link::rdma::Cards;
 use std::error::Error;
 use std::path::Path;
@@ -300,7 +300,8 @@ impl<'a> Course<'a> {
         sleeps: bool,
     ) -> Result<Self, Failure> {
         send_all(path, traffic)?;
-        let (latency, total) = (Histogram::new(3)?, Flow::default());
+        let latency = Histogram::new(3)?;
+        let total = Flow::default();
         Ok(Self { traffic, sleeps, next: 0, times: vec![], latency, disturbed: 0, total })
     }
 

@@ -128,7 +128,8 @@ fn speeds(series: &[&Series]) -> String {
     columns.extend(model.map(|title| (title, Align::Right)));
     let mut table = TextTable::new(&columns);
     for one in series {
-        let (mut row, model) = (name(one), one.model());
+        let mut row = name(one);
+        let model = one.model();
         row.extend(one.points.iter().map(|(_, cost)| speed(cost.mpps())));
         row.extend([
             speed(one.alone.mpps()),
@@ -160,7 +161,8 @@ fn costs(series: &[&Series]) -> String {
     let mut table = TextTable::new(&columns);
     for one in series {
         let latency = |[median, high]: [f64; 2]| format!("{}/{}", short(median), short(high));
-        let (remote, local) = (one.at(0), one.at(100));
+        let remote = one.at(0);
+        let local = one.at(100);
         let cpu = |[thread, process]: [f64; 2]| format!("{thread:.0}/{process:.0}");
         let mut row = name(one);
         let shown = [0, 90, 99, 100].map(|percent| one.at(percent));

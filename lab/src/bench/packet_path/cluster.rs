@@ -9,14 +9,17 @@
 use super::tables::Shape;
 use nearstate_nf_node::nf::entry_rules::FunctionRules;
 use nearstate_nf_node::state::cluster::{ClusterAccess, LocalShard};
-use nearstate_store::driver::{AppHandler, RegionAddress, ShardSetup, Store, StoreConfig, runtime};
-use nearstate_store::flow_machine::{FlowMachine, FlowMachineConfig};
+use nearstate_store::flow::{FlowMachine, FlowMachineConfig};
+use nearstate_store::host::clock;
 use nearstate_store::link::PipeLink;
+use nearstate_store::link::owner_reads::OwnerReads;
 use nearstate_store::link::rdma::Cards;
-use nearstate_store::owner_reads::OwnerReads;
+use nearstate_store::server::driver::{
+    AppHandler, RegionAddress, ShardSetup, Store, StoreConfig, runtime,
+};
 use nearstate_store::{
     Doorbell, LeaseCell, Machine as _, NodeId, Region, RegionIdentity, ShardId, SlotId, SlotMap,
-    SlotSet, Table, clock,
+    SlotSet, Table,
 };
 use std::error::Error;
 use std::future::Future;
@@ -169,7 +172,8 @@ impl Node {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let address = listener.local_addr()?;
         let shards = capacities.len() as u16;
-        let (mut setups, mut tables) = (vec![], vec![]);
+        let mut setups = vec![];
+        let mut tables = vec![];
         for (shard, capacity) in (1..).map(ShardId).zip(capacities) {
             let (setup, table) = start_shard(id, shard, shape, shards, *capacity)?;
             setups.push(setup);
@@ -199,7 +203,8 @@ impl Node {
             [None].into_iter().chain(self.tables.iter().cloned().map(Some)).collect();
         let link = self.link(runtime, bell.clone());
         let _inside = runtime.enter();
-        let (reads, maps) = (self.store.read_link(bell.clone()), way == RemoteWay::Mapped);
+        let reads = self.store.read_link(bell.clone());
+        let maps = way == RemoteWay::Mapped;
         let cards = if way == RemoteWay::Card { self.store.card_reads(bell) } else { None };
         let remote = OwnerReads::new(CLUSTER, local.len(), reads, maps).with_cards(cards);
         ClusterAccess::new(self.slots.clone(), local, link, remote)
@@ -218,7 +223,8 @@ fn start_shard(
     let region = Region::create_shared(&path, Table::bytes_for(capacity)?)?;
     let identity = RegionIdentity { cluster: CLUSTER, shard };
     let table = Table::format(Arc::new(region), identity, capacity, 0x5eed)?;
-    let (reader, generation) = (table.reader(), table.generation_cell());
+    let reader = table.reader();
+    let generation = table.generation_cell();
     let mut slots = SlotSet::none(shape.slots);
     let all = (0..shape.slots as u16).map(SlotId);
     all.filter(|slot| shard_of(*slot, shards) == shard).for_each(|slot| slots.insert(slot));

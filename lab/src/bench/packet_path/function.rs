@@ -121,7 +121,8 @@ impl Function {
 
     /// Builds a UDP packet of a flow, as a frame of this length.
     pub fn packet(&self, flow: u32, len: usize) -> Vec<u8> {
-        let (host, number) = (flow / FLOWS_PER_HOST, flow % FLOWS_PER_HOST);
+        let host = flow / FLOWS_PER_HOST;
+        let number = flow % FLOWS_PER_HOST;
         let [_, b, c, d] = host.to_be_bytes();
         let port = 2000 + number as u16;
         let (source, destination, headers) = match self.packets {

@@ -157,7 +157,9 @@ impl<S: StateAccess> Loopback<S> {
     ) -> Passed {
         let Self { pipe, sink, bell } = self;
         sink.passed = Passed::default();
-        let (mut next, mut coming, mut idle) = (from % traffic.len(), count, 0);
+        let mut next = from % traffic.len();
+        let mut coming = count;
+        let mut idle = 0;
         let mut burst = Burst::new();
         loop {
             // Read the count before looking for work, so that a ring in between prevents the sleep.

@@ -3,7 +3,7 @@
 use crate::demo::packets::script::Script;
 use crate::demo::sending::outcome::{Outcome, Outcomes};
 use nearstate_nf_node::DropReason;
-use nearstate_nf_node::packet::ethernet::network_header;
+use nearstate_nf_node::packet::headers::ethernet::network_header;
 use std::collections::BTreeMap;
 
 /// Advice is given if less than one in this many packets passed.
@@ -11,7 +11,8 @@ const SHARE_THAT_PASSES: u64 = 2;
 
 /// Returns advice if less than half of the packets passed.
 pub(crate) fn advise(script: &Script, outcomes: &Outcomes) -> Option<String> {
-    let (mut passed, mut dropped) = (0, BTreeMap::<DropReason, Vec<u32>>::new());
+    let mut passed = 0;
+    let mut dropped = BTreeMap::<DropReason, Vec<u32>>::new();
     for number in 0..outcomes.len() as u32 {
         match outcomes.get(number) {
             Outcome::Pending => {}
@@ -25,7 +26,8 @@ pub(crate) fn advise(script: &Script, outcomes: &Outcomes) -> Option<String> {
     }
     let (reason, numbers) = dropped.iter().max_by_key(|(_, numbers)| numbers.len())?;
     let how_many = if passed == 0 { "no packet".to_owned() } else { format!("only {passed}") };
-    let (count, name) = (numbers.len(), reason.name());
+    let count = numbers.len();
+    let name = reason.name();
     let told = match explain(*reason) {
         Some((what, _)) if *reason == DropReason::NotIp => {
             format!("{count} {what} ({})", most_common_protocol(script, numbers))
@@ -112,8 +114,10 @@ mod tests {
 
     #[test]
     fn the_most_common_drop_reason_is_explained_if_less_than_half_passes() {
-        let (host, server) = (Endpoint::v4([10, 0, 0, 1], 7), Endpoint::v4([192, 0, 2, 1], 80));
-        let (packet, mut arp) = (PacketBuilder::tcp(host, server).build(), [0; 42]);
+        let host = Endpoint::v4([10, 0, 0, 1], 7);
+        let server = Endpoint::v4([192, 0, 2, 1], 80);
+        let packet = PacketBuilder::tcp(host, server).build();
+        let mut arp = [0; 42];
         arp[12..14].copy_from_slice(&[8, 6]);
         let [midstream, state] = [DropReason::TcpMidstream, DropReason::NoState];
         assert_eq!(advice(&[(&packet, None), (&packet, Some(state))]), None);

@@ -45,7 +45,8 @@ pub(crate) fn compare(
     let mut lost = BTreeSet::new();
     let mut translations = BTreeMap::new();
     for number in 0..script.len() as u32 {
-        let (ours, theirs) = (cluster.get(number), baseline.get(number));
+        let ours = cluster.get(number);
+        let theirs = baseline.get(number);
         let firsts = match script.step(number) {
             Step::Send { datagram: Some(datagram), .. } => {
                 firsts.each_ref().map(|sources| sources[datagram as usize])
@@ -114,7 +115,8 @@ fn has_moved(last: &mut Translation, ours: Outcome<'_>, theirs: Outcome<'_>) -> 
         };
         last.replace(parsed.tuple).is_some_and(|before| before != parsed.tuple)
     };
-    let (ours, theirs) = (moved(&mut last.0, ours), moved(&mut last.1, theirs));
+    let ours = moved(&mut last.0, ours);
+    let theirs = moved(&mut last.1, theirs);
     ours && !theirs
 }
 
@@ -183,7 +185,8 @@ impl Renaming {
     /// the mapping.
     fn rename(&mut self, ours: &Parsed, theirs: &Parsed) -> Result<(), String> {
         let protocol = ours.tuple.protocol;
-        let (our_end, their_end) = (ours.tuple.source, theirs.tuple.source);
+        let our_end = ours.tuple.source;
+        let their_end = theirs.tuple.source;
         let known = *self.to_baseline.entry((protocol, our_end)).or_insert(their_end);
         let back = *self.to_cluster.entry((protocol, their_end)).or_insert(our_end);
         if known != their_end {

@@ -9,7 +9,7 @@ use crate::demo::{DemoError, DemoPlan, JsonTo, Source};
 use nearstate_nf_node::port::capture::{CaptureError, CaptureWriter};
 use nearstate_nf_node::port::capture_output::CaptureFile;
 use nearstate_placement::Side;
-use nearstate_store::own_files::{self, PRIVATE, RunFiles};
+use nearstate_store::host::own_files::{self, PRIVATE, RunFiles};
 use std::io;
 use std::path::Path;
 
@@ -62,7 +62,8 @@ pub(crate) fn save(
     outcomes: &Outcomes,
 ) -> Result<(), CaptureError> {
     let [inside, outside] = CAPTURES.map(|name| CaptureWriter::create(&directory.join(name)));
-    let (mut inside, mut outside) = (inside?, outside?);
+    let mut inside = inside?;
+    let mut outside = outside?;
     for number in 0..script.len() as u32 {
         let Outcome::Left { side, frame } = outcomes.get(number) else { continue };
         let at_ns = script.at_us(number).saturating_mul(1_000);
@@ -114,7 +115,8 @@ mod tests {
         save(directory.path(), &script, &outcomes).unwrap();
         let console = Console::begin(true);
         let read = |name: &str| load(&directory.path().join(name), &console).unwrap().0;
-        let (inside, outside) = (read("inside.pcap"), read("outside.pcap"));
+        let inside = read("inside.pcap");
+        let outside = read("outside.pcap");
         assert_eq!((inside.len(), inside.frame(0)), (1, script.frame(2)));
         assert_eq!((outside.len(), outside.frame(0)), (1, script.frame(0)));
         assert_eq!(outside.at_us(0), 1);

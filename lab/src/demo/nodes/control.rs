@@ -13,7 +13,7 @@ use nearstate_orchestrator::launcher::Launcher;
 use nearstate_orchestrator::policy::Policy;
 use nearstate_orchestrator::service::{Orchestrator, OrchestratorHandle};
 use nearstate_placement::Map;
-use nearstate_placement::api::StatusReport;
+use nearstate_placement::messages::api::StatusReport;
 use nearstate_store::{NodeId, ShardId};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -255,7 +255,8 @@ impl ControlThread {
             Order::Move(slots) => {
                 let cluster = self.cluster.clone();
                 let addresses = self.addresses.subscribe();
-                let (map, notifications) = (self.map.clone(), self.notifications.clone());
+                let map = self.map.clone();
+                let notifications = self.notifications.clone();
                 // The task ends with this thread's runtime.
                 tokio::spawn(Mover { cluster, addresses, map, notifications }.run(slots));
             }

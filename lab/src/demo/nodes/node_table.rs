@@ -30,7 +30,8 @@ impl NodeTable {
     /// Adds a node that serves, and returns its index.
     pub(crate) fn handle_ready(&mut self, name: &str, id: NodeId) -> NodeIndex {
         assert!(self.index(id).is_none(), "{id} is ready twice; ids are never used again");
-        let (accesses, commits) = (Accesses::default(), 0);
+        let accesses = Accesses::default();
+        let commits = 0;
         self.seen.push(NodeRecord { name: name.to_owned(), id, alive: true, accesses, commits });
         self.seen.len() - 1
     }

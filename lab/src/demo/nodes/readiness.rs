@@ -1,7 +1,7 @@
 //! Checks whether a cluster is ready for traffic and for a kill: every shard needs an owner and all
 //! replicas.
 
-use nearstate_placement::api::{ShardRole, StatusReport};
+use nearstate_placement::messages::api::{ShardRole, StatusReport};
 use nearstate_placement::{Map, ShardPlacement};
 use nearstate_store::NodeId;
 
@@ -70,7 +70,7 @@ fn is_even(map: &Map) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use nearstate_placement::api::ShardStatus;
+    use nearstate_placement::messages::api::ShardStatus;
     use nearstate_placement::{Member, MemberState};
     use nearstate_store::{Epoch, LogIndex, ShardId, Term};
 

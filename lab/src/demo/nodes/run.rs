@@ -23,7 +23,7 @@ use nearstate_orchestrator::event::Event;
 use nearstate_orchestrator::inventory::ReadyNode;
 use nearstate_placement::Map;
 use nearstate_store::Time;
-use nearstate_store::clock::boot_now;
+use nearstate_store::host::clock::boot_now;
 use std::path::Path;
 use std::time::Duration;
 

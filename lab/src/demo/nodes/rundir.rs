@@ -4,7 +4,7 @@
 //! file in its directory. A directory with an unlocked file is an orphan and is removed.
 //! Directories without this file are not touched.
 
-use nearstate_store::own_files::{self, PRIVATE};
+use nearstate_store::host::own_files::{self, PRIVATE};
 use rustix::fs::{FlockOperation, flock};
 use std::fs::{File, Permissions};
 use std::io;
@@ -74,7 +74,8 @@ fn make_in(parent: &Path) -> io::Result<RunDirectory> {
 fn lock_new(path: &Path) -> Option<File> {
     let file = File::create_new(path).ok()?;
     flock(&file, FlockOperation::NonBlockingLockExclusive).ok()?;
-    let (mine, there) = (file.metadata().ok()?, std::fs::metadata(path).ok()?);
+    let mine = file.metadata().ok()?;
+    let there = std::fs::metadata(path).ok()?;
     (mine.ino() == there.ino()).then_some(file)
 }
 
@@ -118,7 +119,8 @@ mod tests {
 
     #[test]
     fn the_log_of_each_start_of_a_node_is_copied() {
-        let (run, out) = (make().unwrap(), make().unwrap());
+        let run = make().unwrap();
+        let out = make().unwrap();
         for life in ["n1.1", "n1.2"] {
             std::fs::create_dir(run.path().join(life)).unwrap();
             std::fs::write(run.path().join(life).join("log"), life).unwrap();

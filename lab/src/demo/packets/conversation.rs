@@ -2,7 +2,7 @@
 
 use crate::demo::random::Random;
 use nearstate_nf_node::packet::PacketBuilder;
-use nearstate_nf_node::packet::tcp::flags::{ACK, FIN, PSH, RST, SYN};
+use nearstate_nf_node::packet::headers::tcp::flags::{ACK, FIN, PSH, RST, SYN};
 use nearstate_store::Endpoint;
 
 /// The router that sends ICMP errors.

@@ -154,7 +154,8 @@ mod tests {
         let mut push = |frame: &[u8], at_s: u64| {
             frames.push(frame, frame.len() as u32, at_s * 1_000_000);
         };
-        let (one, other) = (pieces(1, &[4, 8]), pieces(2, &[5]));
+        let one = pieces(1, &[4, 8]);
+        let other = pieces(2, &[5]);
         push(&one[2], 0);
         push(&other[0], 0);
         push(&one[0], 1);

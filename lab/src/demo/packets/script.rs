@@ -260,7 +260,8 @@ impl FlowSorter {
         let Some(before) = before.and_then(|before| self.of_datagram.get(&before)) else { return };
         let sequences =
             [flow, *before].map(|flow| self.merged_sequence(self.sequence_of[flow as usize]));
-        let (later, earlier) = (sequences[0].max(sequences[1]), sequences[0].min(sequences[1]));
+        let later = sequences[0].max(sequences[1]);
+        let earlier = sequences[0].min(sequences[1]);
         if later != earlier {
             self.merged_into.insert(later, earlier);
         }
@@ -311,7 +312,8 @@ impl FlowSorter {
             }
             self.flows[flow as usize].push(number);
             self.join_sequences(datagram, flow);
-            let (from_initiator, datagram) = (true, Some(datagram));
+            let from_initiator = true;
+            let datagram = Some(datagram);
             return Step::Send { flow, from_initiator, parsed: Some(parsed), datagram };
         };
         let (flow, initiator) = self.flow_of(&named, roles);
@@ -490,11 +492,13 @@ mod tests {
     #[test]
     fn behind_a_nat64_initiators_use_ipv6_and_their_peers_ipv4() {
         let prefix = |text: &str| text.parse::<Nat64Prefix>().unwrap();
-        let (hosts, world) = (prefix("2001:db8:a::/96"), prefix("2001:db8:64::/96"));
+        let hosts = prefix("2001:db8:a::/96");
+        let world = prefix("2001:db8:64::/96");
         let ipv6 = Ipv6Prefixes { hosts, world, is_for_all: true };
         let roles = FlowRoles { ipv6: Some(ipv6), ..FlowRoles::inside_initiators() };
         let end = |text: &str, port| Endpoint::new(text.parse().unwrap(), port);
-        let (host, world) = (end("2001:db8:a::a00:1", 4000), end("2001:db8:64::c000:201", 80));
+        let host = end("2001:db8:a::a00:1", 4000);
+        let world = end("2001:db8:64::c000:201", 80);
         let question = PacketBuilder::udp(CLIENT, SERVER).payload(b"question").build();
         let answer = PacketBuilder::udp(SERVER, CLIENT).payload(b"answer").build();
         let refusal = PacketBuilder::icmp_error(CLIENT, (3, 3), &answer).build();

@@ -15,7 +15,7 @@ use nearstate_nf_node::frame::{Burst, Frame, FramePool};
 use nearstate_nf_node::pipe::{EARLY_SHARE, Output, PARKED_MAX, Pipe, PipeSettings, SteeredChain};
 use nearstate_nf_node::state::baseline::{Baseline, BaselineConfig};
 use nearstate_nf_node::verdict::DropReason;
-use nearstate_store::clock::boot_now;
+use nearstate_store::host::clock::boot_now;
 use nearstate_store::{SlotId, Time};
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -188,7 +188,8 @@ mod tests {
         let script = Script::new(generate(&SPEC), &FlowRoles::inside_initiators());
         let one = outcomes(&["firewall", "nat"], &script, 1);
         let other = outcomes(&["firewall", "nat"], &script, 2);
-        let (out, back) = (left(&one, Side::Outside), left(&one, Side::Inside));
+        let out = left(&one, Side::Outside);
+        let back = left(&one, Side::Inside);
         assert_eq!(out + back, script.len(), "every packet passes");
         assert!(back * 10 > script.len() * 3);
         let found = compare(&script, &other, &one, true);
@@ -203,8 +204,8 @@ mod tests {
             let roles = roles(&ChainConfig::named(&names).unwrap());
             let script = Script::new(generate(&SPEC), &roles);
             let outcomes = outcomes(&names, &script, 1);
-            let (to_backends, to_clients) =
-                (left(&outcomes, Side::Inside), left(&outcomes, Side::Outside));
+            let to_backends = left(&outcomes, Side::Inside);
+            let to_clients = left(&outcomes, Side::Outside);
             assert!(to_backends * 10 > script.len() * 2, "{names:?}: {to_backends}");
             assert!(to_clients * 10 > script.len() * 2, "{names:?}: {to_clients}");
         }

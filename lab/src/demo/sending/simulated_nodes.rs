@@ -147,6 +147,7 @@ pub(super) fn run(script: &Script, nodes: usize, first_port: u16, kill: bool) ->
         }
     }
     assert!(killed, "the run ended before the kill");
-    let (retransmitted, unexpected) = (driver.replay.retransmitted(), driver.replay.unexpected());
+    let retransmitted = driver.replay.retransmitted();
+    let unexpected = driver.replay.unexpected();
     SimulatedRun { outcomes: driver.replay.into_outcomes(), retransmitted, unexpected }
 }

@@ -17,7 +17,7 @@ use nearstate_nf_node::config::chain::{ChainConfig, FunctionName, ServiceProtoco
 use nearstate_nf_node::config::cluster_document::ClusterDocument;
 use nearstate_nf_node::config::static_mapping::{StaticConfig, StaticEnd};
 use nearstate_nf_node::nf::nat_filter::Filtering;
-use nearstate_placement::presence::SettingsChange;
+use nearstate_placement::messages::questions::SettingsChange;
 use nearstate_text::{Align, TextTable};
 use serde_json::json;
 use std::net::IpAddr;
@@ -175,7 +175,8 @@ fn make_changes(lab: &Lab, standing: &Standing<'_>) -> Result<Vec<Made>, LabErro
     let failed = |name: &str, error: &dyn ToString| {
         LabError::Failed(format!("the change `{name}`: {}", error.to_string()))
     };
-    let (mut chain, mut made) = (lab.config.chain.clone(), Vec::new());
+    let mut chain = lab.config.chain.clone();
+    let mut made = Vec::new();
     for (name, edit) in CHANGES {
         std::thread::sleep(PAUSE);
         eprintln!("{name} ...");
@@ -264,7 +265,8 @@ fn report(made: &[Made], files: &[Download], connections: &[Download]) -> LabRep
         }));
     }
     let broken = |all: &[Download]| all.iter().filter_map(|one| one.failure.clone()).collect();
-    let (failed, cut): (Vec<String>, Vec<String>) = (broken(files), broken(connections));
+    let failed: Vec<String> = broken(files);
+    let cut: Vec<String> = broken(connections);
     // The server sends to the long connections about once a second.
     let gap = files.iter().map(|one| one.longest_gap).max();
     let gap_ms = gap.unwrap_or_default().as_millis() as u64;

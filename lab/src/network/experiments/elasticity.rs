@@ -60,7 +60,8 @@ pub(super) fn run(lab: &Lab, _: &Options) -> Result<LabReport, LabError> {
 }
 
 fn run_steps(cluster: &Cluster, stream: &mut Stream) -> Result<Vec<Step>, LabError> {
-    let (mut steps, start) = (Vec::new(), Instant::now());
+    let mut steps = Vec::new();
+    let start = Instant::now();
     for nodes in STEPS {
         eprintln!("{nodes} nodes, {} packets/s ...", RATE * u32::from(nodes));
         let began = start.elapsed();
@@ -86,7 +87,8 @@ fn report(steps: &[Step], counts: &[Count], bins: &[u64], connections: &[Downloa
     let mut found = Vec::new();
     for (step, Count { sent, received }) in steps.iter().zip(counts) {
         let Step { nodes, began, settled } = step;
-        let (began, settled) = (began.as_secs_f64(), settled.as_secs_f64());
+        let began = began.as_secs_f64();
+        let settled = settled.as_secs_f64();
         let lost = sent.saturating_sub(*received);
         let share = lost as f64 * 100.0 / (*sent).max(1) as f64;
         let cells = [nodes.to_string(), format!("{began:.1}"), format!("{settled:.1}")];

@@ -71,7 +71,8 @@ fn report(rows: &[Row]) -> LabReport {
         right("p99 ms"),
         right("most ms"),
     ]);
-    let (mut found, mut lines) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut lines = Vec::new();
     let mut cases = Vec::new();
     for Row { system, name, all } in rows {
         let failures = all.failures().count();

@@ -47,7 +47,8 @@ pub(super) fn run(lab: &Lab, options: &Options) -> Result<LabReport, LabError> {
     let is_wanted = |system| options.systems.is_empty() || options.systems.contains(&system);
     let left = |title| (title, Align::Left);
     let columns = ["in the middle", "configured", "judged", "hairpinning"].map(left);
-    let (mut table, mut found) = (TextTable::new(&columns), Vec::new());
+    let mut table = TextTable::new(&columns);
+    let mut found = Vec::new();
     let mut cases = Vec::new();
     for (system, filtering) in RUNS.iter().copied().filter(|(system, _)| is_wanted(*system)) {
         let lab = with_filtering(lab, filtering);

@@ -21,11 +21,14 @@ pub(super) fn run(lab: &Lab, _: &Options) -> Result<LabReport, LabError> {
     let spent = || -> Result<Vec<Duration>, LabError> {
         hosts.iter().map(|host| lab.processor_time(*host)).collect()
     };
-    let (before, began) = (spent()?, Instant::now());
+    let before = spent()?;
+    let began = Instant::now();
     std::thread::sleep(TIME);
-    let (after, took) = (spent()?, began.elapsed());
+    let after = spent()?;
+    let took = began.elapsed();
     let mut table = TextTable::new(&[("idle node", Align::Left), ("% of a core", Align::Right)]);
-    let (mut found, mut sum) = (Vec::new(), 0.0);
+    let mut found = Vec::new();
+    let mut sum = 0.0;
     for ((host, before), after) in hosts.iter().zip(before).zip(after) {
         let share = after.saturating_sub(before).as_secs_f64() * 100.0 / took.as_secs_f64();
         table.row(vec![host.to_string(), format!("{share:.1}")], None);

@@ -65,7 +65,8 @@ fn report(rows: &[Row]) -> LabReport {
         number("longest"),
         number("lost"),
     ]);
-    let (mut found, mut lines) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut lines = Vec::new();
     let mut cases = Vec::new();
     for Row { system, name, trips: RoundTrips { times, lost } } in rows {
         let sent = times.len() + lost;

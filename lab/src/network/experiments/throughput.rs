@@ -39,7 +39,8 @@ pub(super) fn run(lab: &Lab, options: &Options) -> Result<LabReport, LabError> {
     let mut columns = vec![("thousand packets/s", Align::Left)];
     columns.extend(loads.iter().map(|(name, _)| (*name, Align::Right)));
     let mut table = TextTable::new(&columns);
-    let (mut found, mut lines) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut lines = Vec::new();
     let mut cases = Vec::new();
     for system in systems {
         let _standing = Standing::start(lab, *system)?;

@@ -22,7 +22,7 @@ use crate::nf::load_balancer::{Choice, Phase};
 use crate::nf::state_key::{self, KeyKind};
 use crate::nf::{Changes, Packet};
 use crate::verdict::DropReason;
-use nearstate_placement::protocol::Named;
+use nearstate_placement::steering::ip_protocol::Named;
 use nearstate_placement::{FlowTuple, Side, Steering};
 use nearstate_store::pools::spec::BLOCKS_PER_ADDRESS;
 use nearstate_store::{Condition, Endpoint, Fill, Key, TenantId, Value, Write};

@@ -89,7 +89,8 @@ impl PacketSender {
                 Some(()) = messages.next() => continue,
             }
             for (owner, Message { packets, shards }) in self.group_by_owner(store, me) {
-                let (count, sent) = (packets.len() as u64, boot_now());
+                let count = packets.len() as u64;
+                let sent = boot_now();
                 if messages.len() >= MESSAGES_MAX {
                     self.leaving.count_lost(count);
                     continue;
@@ -115,7 +116,8 @@ impl PacketSender {
     /// Gives a packet to the pipe of its slot, so that the packets of a flow keep their order. The
     /// caller must wake the pipes afterwards.
     fn hand_in(&self, side: Side, bytes: &[u8]) {
-        let ((tenant, steering), pipes) = (&self.steering, self.arriving.len());
+        let (tenant, steering) = &self.steering;
+        let pipes = self.arriving.len();
         let parsed = (pipes > 1).then(|| parse_with(bytes, Verify::Headers).ok()).flatten();
         let slot = parsed.map_or(0, |parsed| steering.slot(*tenant, side, &parsed.tuple).0);
         self.arriving[usize::from(slot) % pipes].0.put_copy(side, bytes);
@@ -130,7 +132,8 @@ impl PacketSender {
     /// Takes the packets that the pipes have put out, and groups them by owner.
     fn group_by_owner(&self, store: &Store, me: NodeId) -> Vec<(NodeId, Message)> {
         let mut open: BTreeMap<NodeId, Message> = BTreeMap::new();
-        let (mut full, mut owners) = (Vec::new(), BTreeMap::new());
+        let mut full = Vec::new();
+        let mut owners = BTreeMap::new();
         while let Some(frame) = self.leaving.take() {
             let shard = ShardId(frame.tag as u16);
             let owner = owners.entry(shard).or_insert_with(|| store.status(shard)?.leader);
@@ -160,14 +163,16 @@ impl PacketSender {
         rule: Remote,
         bells: &[Arc<Doorbell>],
     ) -> (Self, Vec<PipeEnd>) {
-        let (leaving, told) = (Arc::<Exchange>::default(), Arc::new(Notify::new()));
+        let leaving = Arc::<Exchange>::default();
+        let told = Arc::new(Notify::new());
         let arriving: Vec<Arriving> =
             bells.iter().map(|bell| (Arc::default(), bell.clone())).collect();
         let delays = Arc::new(RemoteDelays::new(state.tables.0.len()));
         let slots = state.cluster.view.map().slots;
         let followed = (rule == Remote::Auto).then(|| Followed::new(slots, bells.len()));
         let chain = state.chain.get();
-        let (tenant, steering) = (chain.chain().tenant(), chain.steering());
+        let tenant = chain.chain().tenant();
+        let steering = chain.steering();
         let end = |(pipe, (arriving, _)): (usize, &Arriving)| {
             let wake = told.clone();
             let forwarding = Forwarding {

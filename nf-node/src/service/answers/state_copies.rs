@@ -46,7 +46,8 @@ impl StateCopies {
         if kept.is_some() {
             return None;
         }
-        let (number, until) = (now.0, now.plus_ms(KEPT_MS));
+        let number = now.0;
+        let until = now.plus_ms(KEPT_MS);
         *kept = Some(StateCopy { number, bytes, until });
         self.has_copy.notify_one();
         Some(number)

@@ -178,7 +178,8 @@ pub(crate) async fn held_pools(state: &NodeState, shard: ShardId) -> Option<Held
     let usage = store_of(&state.cluster, shard)?.pool_usage(shard, HOLDERS_MAX).await?;
     let pool = |one: PoolUse| {
         let PoolUse { pool, blocks, blocks_held, fullest, blocks_per_holder_max, .. } = one;
-        let (live, resting) = (one.live, one.resting);
+        let live = one.live;
+        let resting = one.resting;
         HeldPool { pool, blocks, blocks_held, fullest, blocks_per_holder_max, live, resting }
     };
     let holder = |one: HolderUse| {

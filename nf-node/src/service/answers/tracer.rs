@@ -157,7 +157,8 @@ impl Tracer<'_> {
     /// Describes the packet's way by the rules of this node.
     async fn tell(&self, side: Side, frame: &[u8], map: &Map) -> Description {
         let current = self.state.chain.get();
-        let (chain, steering) = (current.chain(), current.steering());
+        let chain = current.chain();
+        let steering = current.steering();
         let tracer = ChainTracer { chain, steering, now: boot_now() };
         let mut known = KnownAnswers::default();
         let records = loop {
@@ -177,7 +178,8 @@ impl Tracer<'_> {
         // Read the clock after the entries. Only then does the lease prove that they were the
         // owner's.
         let now = boot_now();
-        let (mut lines, mut leaves) = (Vec::new(), None);
+        let mut lines = Vec::new();
+        let mut leaves = None;
         for record in &records {
             lines.extend(record.to_string().lines().map(str::to_owned));
             match record {
@@ -187,7 +189,8 @@ impl Tracer<'_> {
                 TraceRecord::Leaves(Departure { side, packet: Some((_, tuple)), .. }) => {
                     let end =
                         |end: Endpoint| FlowEnd { address: end.address.octets(), port: end.port };
-                    let (source, destination) = (end(tuple.source), end(tuple.destination));
+                    let source = end(tuple.source);
+                    let destination = end(tuple.destination);
                     leaves = Some(Leaving { side: *side, source, destination });
                 }
                 _ => {}

@@ -77,7 +77,8 @@ async fn keep(
         *in_force = 0;
         return Ok(());
     }
-    let (slots, known) = (state.cluster.view.map().slots, settings.clone());
+    let slots = state.cluster.view.map().slots;
+    let known = settings.clone();
     let plan = AddressPlan::from_text(&settings.address_plan).map_err(Refusal::for_good)?;
     if *in_force < plan.version {
         let members = ask_levels(state, &state.cluster.view.map()).await;
@@ -116,7 +117,8 @@ async fn look_for_ended(
     if !map.moves.is_empty() {
         return Ok(None);
     }
-    let (mut mappings, mut reserved) = (BTreeMap::new(), Vec::new());
+    let mut mappings = BTreeMap::new();
+    let mut reserved = Vec::new();
     for number in 1..map.shards.len() as u16 {
         let left = ask_ports(state, &map, ShardId(number)).await?;
         for one in left.closing {
@@ -161,7 +163,8 @@ async fn replace_plan(cluster: &Cluster, after: u64, next: &AddressPlan) -> Resu
     let command = SettingsCommand::PlanAddresses { after, address_plan: next.to_text() };
     match cluster.command_settings(&command).await? {
         SettingsReply::Done { version, .. } => {
-            let (closing, waiting) = (next.closing.len(), next.waiting.len());
+            let closing = next.closing.len();
+            let waiting = next.waiting.len();
             tracing::info!(version, closing, waiting, "mappings of external addresses have ended");
             Ok(())
         }
@@ -192,7 +195,8 @@ pub(crate) async fn ports_left(state: &NodeState, shard: ShardId) -> Option<Port
     let closing = counted.await.ok()?.into_iter();
     let waiting = plan.waiting.iter().filter_map(port_of);
     let is_in_use = |(protocol, end): &(u8, SocketAddrV4)| {
-        let ([a, b, c, d], [high, low]) = (end.ip().octets(), end.port().to_be_bytes());
+        let [a, b, c, d] = end.ip().octets();
+        let [high, low] = end.port().to_be_bytes();
         port_class(*protocol)
             .is_some_and(|class| left.reserved.contains(&(class, [a, b, c, d, high, low])))
     };
@@ -208,7 +212,8 @@ pub(crate) async fn ports_left(state: &NodeState, shard: ShardId) -> Option<Port
 fn count_by_address(reader: &TableReader, closing: &mut BTreeMap<Ipv4Addr, u64>) {
     let mut next = Some(0);
     while let Some(from) = next {
-        let (entries_max, cells_max) = (SCAN_ENTRIES_MAX, SCAN_CELLS_MAX);
+        let entries_max = SCAN_ENTRIES_MAX;
+        let cells_max = SCAN_CELLS_MAX;
         let (found, after) = TableScan { from, entries_max, cells_max, slot: None }.run(reader);
         let by_address = found.iter().filter(|one| KeyKind::of(&one.key) == Some(KeyKind::Balance));
         for external in by_address.filter_map(|one| one.key.ends().1.ipv4()) {

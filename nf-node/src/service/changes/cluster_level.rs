@@ -84,8 +84,8 @@ pub(crate) async fn raise_level(state: &NodeState) -> Result<(), Refusal> {
             )));
         }
         let level = members.iter().filter_map(|member| member.level).min();
-        let (level, known) =
-            (level.unwrap_or(state.profile.level), state.cluster.view.settings().level);
+        let level = level.unwrap_or(state.profile.level);
+        let known = state.cluster.view.settings().level;
         if level <= known {
             let lowest = members.iter().find(|member| member.level == Some(level));
             return match lowest.filter(|_| level < LEVEL) {
@@ -119,7 +119,8 @@ async fn found_settings(state: &NodeState) -> Result<(), Refusal> {
         return Ok(());
     }
     let document = state.profile.first_document.clone().unwrap_or_default();
-    let (formed_s, table_capacity) = (wall_ms() / 1000, state.tables.room());
+    let formed_s = wall_ms() / 1000;
+    let table_capacity = state.tables.room();
     let found = SettingsCommand::Found { document, formed_s, table_capacity };
     state.cluster.command_settings(&found).await?;
     // This node's replica may apply the change later than the owner's.

@@ -69,7 +69,8 @@ impl LiveSettings {
         settings: Arc<Settings>,
         current: &CurrentChain,
     ) {
-        let (version, slots) = (settings.number(), known.chain().slots());
+        let version = settings.number();
+        let slots = known.chain().slots();
         let seed = known.steering().seed();
         let made = world::compute(async move { make_chain(&settings, slots) }).await;
         let made = made.map_err(|error| error.to_string()).and_then(|made| made);

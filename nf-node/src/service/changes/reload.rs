@@ -146,7 +146,8 @@ fn log(report: &ReloadReport) {
         tracing::error!("cannot use the changed files, and goes on with the old settings: {error}");
         return;
     }
-    let (applied, keys) = (applied.join(", "), cluster_keys.join(", "));
+    let applied = applied.join(", ");
+    let keys = cluster_keys.join(", ");
     tracing::info!(applied, keys, "has read its configuration and key file again");
     if !needs_restart.is_empty() {
         let keys = needs_restart.join(", ");

@@ -104,7 +104,8 @@ async fn add_shards(
     if !cluster.owns_system_shard() {
         return Ok(());
     }
-    let (map, wanted) = (cluster.view.map(), plan.wanted_shards as u16);
+    let map = cluster.view.map();
+    let wanted = plan.wanted_shards as u16;
     let now = map.flow_shards();
     if now < wanted {
         if let Some(reason) = obstacle(&ask_levels(state, &map).await, wanted) {

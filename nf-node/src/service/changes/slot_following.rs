@@ -61,7 +61,8 @@ impl Followed {
 
 /// Reports and moves slots. Never ends.
 pub(crate) async fn run(cluster: &Cluster, followed: &Followed) {
-    let (mut last, mut rounds) = (Vec::new(), tokio::time::interval(ROUND));
+    let mut last = Vec::new();
+    let mut rounds = tokio::time::interval(ROUND);
     loop {
         rounds.tick().await;
         follow_packets(cluster, followed, &mut last).await;

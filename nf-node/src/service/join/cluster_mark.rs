@@ -4,7 +4,7 @@
 //! A mark has one line: the word `lineage` with the version of the format, the cluster's lineage,
 //! and its checksum (FNV-1a). Both numbers have 16 hexadecimal digits. Pure.
 
-use crate::fnv::fnv;
+use nearstate_store::fnv::fnv;
 use thiserror::Error;
 
 /// First word of a mark.

@@ -11,7 +11,6 @@ use super::identity_file::Life;
 use crate::config::founding_defaults::FoundingDefaults;
 use crate::config::node::NodeConfig;
 use crate::config::shared_settings::SharedSettings;
-use crate::fnv::fnv;
 use crate::service::state::error::NodeError;
 use crate::service::state::stopped_error::StoppedError;
 use nearstate_placement::messages::api::Response;
@@ -19,7 +18,8 @@ use nearstate_placement::{Map, Member, MemberState};
 use nearstate_store::ShardId;
 use nearstate_store::consensus::Timing;
 use nearstate_store::disk::{self, DiskConfig, Verdict};
-use nearstate_store::host::files::{Files as _, Look as _};
+use nearstate_store::fnv::fnv;
+use nearstate_store::host::files::{Files as _, ReadFiles as _};
 use nearstate_store::host::world;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -106,7 +106,8 @@ impl NodeDirectory {
     /// Sets the files aside after the cluster has removed the node. They are intact, so the newest
     /// such files are enough.
     pub(crate) fn set_aside_removed(&self) -> Result<StoredState, NodeError> {
-        let (seeds, aside) = (self.others(), self.path.with_extension("given-up"));
+        let seeds = self.others();
+        let aside = self.path.with_extension("given-up");
         world::remove_directory(&aside).map_err(Self::failed(&aside))?;
         world::rename_directory(&self.path, &aside).map_err(Self::failed(&self.path))?;
         tracing::warn!(to = %aside.display(), "set old files aside; joins as a new member");

@@ -37,7 +37,9 @@ impl EarlierCluster {
     /// # Errors
     /// If a mark cannot be read, or not be made again.
     pub(crate) fn of(config: &NodeConfig) -> Result<Self, NodeError> {
-        let (file, boot, marks) = (StateFile::of(config), world::boot_id(), Marks::of(config));
+        let file = StateFile::of(config);
+        let boot = world::boot_id();
+        let marks = Marks::of(config);
         let mut last = file.read().filter(|_| !mutant::is(Mutant::MarksInMemory));
         let mut mark = marks.lineage()?;
         if let Some(known) = last.as_mut().filter(|known| known.boot != boot) {

@@ -397,8 +397,8 @@ mod tests {
 
     #[test]
     fn a_silent_process_counts_as_starting_only_where_nothing_listened_before() {
-        let (mut unused, silent) =
-            (UnusedAddresses::default(), || Finding::Silent("says nothing".into()));
+        let mut unused = UnusedAddresses::default();
+        let silent = || Finding::Silent("says nothing".into());
         let mut look = |found| {
             let mut findings = findings([(1, found)]);
             unused.record(&mut findings);

@@ -190,7 +190,8 @@ async fn decide_to_form_or_join(
     }
     let named = SeedAddresses::of(config, server.address);
     let others = |at: &SocketAddr| *at != server.address;
-    let (earlier, former) = (&previous.earlier, previous.earlier.former());
+    let earlier = &previous.earlier;
+    let former = previous.earlier.former();
     let known = earlier.others().map(|other| other.address).chain(previous.seeds.iter().copied());
     let known: BTreeSet<_> = known.filter(others).collect();
     let keeps_memory = config.durability == Durability::Disk;
@@ -330,7 +331,8 @@ pub async fn identify(
         let lineage = draw_nonce().map_err(NodeError::Random)?;
         let members = vec![Neighbour { name: config.name.clone(), address }];
         let known = LastKnown { lineage, boot, replaces, members };
-        let (life, map) = (life(NodeId(1), lineage, true), Map::unformed());
+        let life = life(NodeId(1), lineage, true);
+        let map = Map::unformed();
         // The mark is written later, so that an error before the first vote leaves none.
         return Ok(Identity { life, map, disk: previous.disk, known: Some((earlier.file, known)) });
     }

@@ -8,8 +8,8 @@
 //!
 //! Pure. Any other content is no identity: the node then joins with another id (promise P6).
 
-use crate::fnv::fnv;
 use nearstate_store::NodeId;
+use nearstate_store::fnv::fnv;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
@@ -83,7 +83,9 @@ impl From<&Life> for Written {
     fn from(life: &Life) -> Self {
         let Life { listen, slots, shards, starts, forming, .. } = *life;
         let text = |number: u64| format!("{number:x}");
-        let (node, nonce, lineage) = (text(life.node.0), text(life.nonce), text(life.lineage));
+        let node = text(life.node.0);
+        let nonce = text(life.nonce);
+        let lineage = text(life.lineage);
         let ports = life.ports.clone();
         Self { node, nonce, lineage, listen, ports, slots, shards, starts, forming }
     }
@@ -94,7 +96,8 @@ impl Written {
         let Self { listen, ports, slots, shards, starts, forming, .. } = self;
         let number = |text: &str| u64::from_str_radix(text, 16).ok();
         let node = NodeId(number(&self.node).filter(|node| *node != 0)?);
-        let (nonce, lineage) = (number(&self.nonce)?, number(&self.lineage)?);
+        let nonce = number(&self.nonce)?;
+        let lineage = number(&self.lineage)?;
         Some(Life { node, nonce, lineage, listen, ports, slots, shards, starts, forming })
     }
 }

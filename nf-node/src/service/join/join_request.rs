@@ -139,7 +139,9 @@ impl JoinRequest {
         }
         let (lineage, mark) = marks.lineage()?.unzip();
         let wanted = Wanted { lineage: lineage.unwrap_or(0), ..cluster.clone() };
-        let (former, successor, timeout_ms) = (None, None, JOIN_TIMEOUT_MS);
+        let former = None;
+        let successor = None;
+        let timeout_ms = JOIN_TIMEOUT_MS;
         let addresses = Vec::new();
         Ok(Self { wanted, named, addresses, mark, former, successor, timeout_ms })
     }
@@ -195,7 +197,8 @@ impl JoinRequest {
     ) -> Result<T, NodeError> {
         let request = request.encode();
         let mut give_up = boot_now().plus_ms(self.timeout_ms);
-        let (mut pause, mut told_before) = (PAUSE_MIN, String::new());
+        let mut pause = PAUSE_MIN;
+        let mut told_before = String::new();
         loop {
             let found = self.named.look_up().await;
             self.addresses = found.addresses();

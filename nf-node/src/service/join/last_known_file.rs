@@ -6,7 +6,7 @@
 use super::durable_files::{read, replace};
 use super::last_known_cluster::{LAST_KNOWN_BYTES_MAX, LastKnown};
 use crate::config::node::NodeConfig;
-use crate::fnv::fnv;
+use nearstate_store::fnv::fnv;
 use nearstate_store::host::files::Files as _;
 use nearstate_store::host::world;
 use std::env::var_os;

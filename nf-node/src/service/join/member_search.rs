@@ -57,8 +57,10 @@ pub(crate) async fn search(
     mut addresses: BTreeSet<SocketAddr>,
     server: &BeforeJoinServer,
 ) -> Result<Decision, NodeError> {
-    let (mut claims, mut pause) = (false, PAUSE_MIN);
-    let (mut wait_log, mut unused) = (WaitLog::default(), UnusedAddresses::default());
+    let mut claims = false;
+    let mut pause = PAUSE_MIN;
+    let mut wait_log = WaitLog::default();
+    let mut unused = UnusedAddresses::default();
     loop {
         let named = seeds.look_up().await;
         let places = addresses.iter().copied().chain(named.addresses()).collect();
@@ -171,7 +173,8 @@ pub(crate) async fn ask_all(
 ) -> Findings {
     let question = question.encode();
     let ask = |at: &SocketAddr| {
-        let (at, question) = (*at, question.clone());
+        let at = *at;
+        let question = question.clone();
         async move { (at, ask_one(cluster, at, question).await) }
     };
     join_all(addresses.iter().map(ask)).await.into_iter().collect()

@@ -36,7 +36,8 @@ pub(super) async fn move_to(
     ports: Vec<String>,
 ) -> Result<Life, NodeError> {
     if (life.listen, &life.ports) != (listen, &ports) {
-        let (node, ports) = (life.node, ports.clone());
+        let node = life.node;
+        let ports = ports.clone();
         let question = Question::MoveMember { node: node.0, address: listen, ports };
         record(cluster, map, node, &question).await.map_err(NodeError::NotMoved)?;
     }
@@ -53,7 +54,8 @@ pub(super) async fn admit_timing(
     node: NodeId,
     config: &NodeConfig,
 ) -> Result<(), NodeError> {
-    let (name, timing) = (config.name.clone(), config.timing().into());
+    let name = config.name.clone();
+    let timing = config.timing().into();
     let question = Question::AdmitTiming { name, timing };
     record(cluster, map, node, &question).await.map_err(NodeError::OtherTiming)
 }
@@ -72,7 +74,8 @@ async fn record(
     let question = question.encode();
     let others = map.members.iter().filter(|member| member.id != node && member.state.is_live());
     let others: Vec<SocketAddr> = others.map(|member| member.address).collect();
-    let (mut told, mut logged) = ("the map has no other member".to_owned(), String::new());
+    let mut told = "the map has no other member".to_owned();
+    let mut logged = String::new();
     loop {
         for other in &others {
             match ask(wanted, *other, &question).await {

@@ -14,7 +14,8 @@ use std::net::SocketAddr;
 /// If `listen` is a host name without an address, or with one where the node must not listen, or if
 /// a node that joins would have itself as its only seed.
 pub async fn check_names(config: &NodeConfig) -> Result<Vec<String>, NodeError> {
-    let (mut lines, mut own) = (Vec::new(), config.listen);
+    let mut lines = Vec::new();
+    let mut own = config.listen;
     if let Some(name) = &config.names.listen {
         let found = look_up(name).await;
         let found = found.map_err(|why| NodeError::NoAddress { name: name.clone(), why })?;

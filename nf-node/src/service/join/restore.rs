@@ -59,7 +59,8 @@ pub(crate) fn open(config: &NodeConfig) -> Result<Option<Backup>, NodeError> {
     }
     let pools = Chain::new(&first.chain, slots)?.pools().to_vec();
     let shape = ClusterShape { slots, shards };
-    let (path, capacity) = (path.clone(), config.table_capacity);
+    let path = path.clone();
+    let capacity = config.table_capacity;
     let mut backup = Backup { path, file, shape, pools, capacity };
     for shard in (1..=shards).map(ShardId) {
         backup.first_state(shard)?;
@@ -152,7 +153,8 @@ impl Backup {
                 state.add(&copy).map_err(|source| unusable_state(&self.path, source))?;
             }
         }
-        let (entries, capacity) = (state.entries(), self.capacity);
+        let entries = state.entries();
+        let capacity = self.capacity;
         if entries > u64::from(capacity) {
             return Err(RestoreError::TooLarge { shard, entries, capacity });
         }

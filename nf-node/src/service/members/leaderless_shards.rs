@@ -48,7 +48,8 @@ impl Quorum {
 
     fn describe(&self, map: &Map) -> String {
         let names = |ids: &[NodeId]| ids.iter().map(|id| map.label(*id)).collect::<Vec<_>>();
-        let (of, heard) = (names(&self.voters).join(", "), names(&self.answering).join(", "));
+        let of = names(&self.voters).join(", ");
+        let heard = names(&self.answering).join(", ");
         if self.is_majority() {
             return format!("of {of} a majority answers ({heard}), but it has elected no leader");
         }
@@ -74,8 +75,9 @@ fn has_leader(status: &ShardStatus, me: NodeId, now: Time, contacts: &[(NodeId, 
 
 /// Returns why no node can join now: as this node sees it, the system shard has no quorum.
 pub(crate) fn no_majority(store: &Store, map: &Map, me: NodeId) -> Option<String> {
-    let (status, now, contacts) =
-        (store.status(ShardId::SYSTEM)?, boot_now(), store.peer_contacts());
+    let status = store.status(ShardId::SYSTEM)?;
+    let now = boot_now();
+    let contacts = store.peer_contacts();
     let quorum = Quorum::of(&status, me, now, &contacts);
     let is_lost = is_watched(&status, map, me)
         && !has_leader(&status, me, now, &contacts)
@@ -127,7 +129,8 @@ impl LeaderlessShards {
 pub(crate) async fn watch(store: &Store, view: &SystemView, me: NodeId) {
     let mut leaderless = LeaderlessShards::default();
     loop {
-        let (now, contacts) = (boot_now(), store.peer_contacts());
+        let now = boot_now();
+        let contacts = store.peer_contacts();
         let here = (0..).map(ShardId).map_while(|shard| store.status(shard));
         let map = view.map();
         let here = here.filter(|status| is_watched(status, &map, me));
@@ -221,7 +224,8 @@ mod tests {
     #[test]
     fn a_replica_that_the_map_has_removed_is_not_watched() {
         let mut map = Map::unformed();
-        let (shard, preferred) = (ShardId(0), NodeId(2));
+        let shard = ShardId(0);
+        let preferred = NodeId(2);
         let replicas = vec![ME, NodeId(2), NodeId(3)];
         map.shards = vec![ShardPlacement { shard, replicas, preferred, owner: None }];
         let here = status(None, Time(0));

@@ -131,7 +131,8 @@ fn shards_to_hand_over(store: &Store, map: &Map, me: NodeId) -> Vec<ShardId> {
 /// planner then removes this node from the group.
 async fn is_needed(control: &Control) -> bool {
     let Control { me, store, view } = control;
-    let (map, heard) = (view.map(), recent_contacts(store));
+    let map = view.map();
+    let heard = recent_contacts(store);
     let stays = |node: &&NodeId| {
         **node != *me && map.state_of(**node) == MemberState::Alive && heard.contains(node)
     };

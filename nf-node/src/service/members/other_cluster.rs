@@ -240,7 +240,8 @@ mod tests {
 
     #[test]
     fn a_direct_contact_outweighs_reports_and_expires() {
-        let (other_cluster, now) = (OtherCluster::default(), Time::from_ms(1_000));
+        let other_cluster = OtherCluster::default();
+        let now = Time::from_ms(1_000);
         let node = |lineage, is_member| Presence { lineage, is_member, ..Presence::default() };
         for same in [node(7, true), node(0, true), node(8, false)] {
             assert!(!other_cluster.record(now, 7, &same), "{same:?} is not in another cluster");

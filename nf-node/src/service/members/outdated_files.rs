@@ -79,8 +79,10 @@ impl Witnesses {
                 tracing::warn!(%error, "cannot save the records of other nodes' files");
             }
         })?;
-        let (records, has_news) = (Mutex::new(records), AtomicBool::new(false));
-        let (is_outdated, process) = (AtomicBool::new(false), OnceLock::new());
+        let records = Mutex::new(records);
+        let has_news = AtomicBool::new(false);
+        let is_outdated = AtomicBool::new(false);
+        let process = OnceLock::new();
         Ok(Self { records, has_news, keeper, is_outdated, process })
     }
 
@@ -147,7 +149,9 @@ impl Witnesses {
     /// that its files are an older copy.
     pub(crate) async fn check_files(&self, control: &Control) -> FileCheck {
         let Control { me, store, view } = control;
-        let (began, mut heard, mut takes_part) = (boot_now(), Vec::new(), false);
+        let began = boot_now();
+        let mut heard = Vec::new();
+        let mut takes_part = false;
         loop {
             let map = view.map();
             let replicas = replicas(store, &map, *me);

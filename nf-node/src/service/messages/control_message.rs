@@ -126,7 +126,8 @@ mod tests {
 
     #[test]
     fn each_kind_of_message_is_decoded_and_has_its_form_of_refusal() {
-        let (shard, files) = (ShardId(2), FileState::default());
+        let shard = ShardId(2);
+        let files = FileState::default();
         for (bytes, expected, form) in [
             (
                 Request::Shard(shard).encode(),

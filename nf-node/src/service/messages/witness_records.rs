@@ -78,7 +78,8 @@ impl FileState {
         if mutant::is(Mutant::TrustsOldFiles) {
             return false;
         }
-        let (known, asks) = (self.process, files.process);
+        let known = self.process;
+        let asks = files.process;
         let is_another = known.starts == asks.starts && known.nonce != asks.nonce;
         let has_more = |(shard, known): (&ShardId, &ShardState)| {
             files.shards.get(shard).is_some_and(|it| known.term > it.term || known.end > it.end)
@@ -318,7 +319,8 @@ mod tests {
         };
         let states = [(1, MemberState::Alive), (2, MemberState::Retired), (4, MemberState::Alive)];
         let map = Map { members: states.map(member).to_vec(), ..Map::unformed() };
-        let (mut records, said) = (WitnessRecords::default(), file_state(&[(0, 1, 1)]));
+        let mut records = WitnessRecords::default();
+        let said = file_state(&[(0, 1, 1)]);
         for node in 1..=5 {
             records.record(NodeId(node), &said);
         }

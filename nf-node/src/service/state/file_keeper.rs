@@ -46,7 +46,8 @@ impl<T: Clone + Send + 'static> FileKeeper<T> {
     /// # Errors
     /// If the system gives no thread.
     pub(crate) fn start(name: &str, save: impl FnMut(&T) + Send + 'static) -> io::Result<Self> {
-        let (save, newest) = (Mutex::new(Box::new(save) as Box<_>), Mutex::new((None, false)));
+        let save = Mutex::new(Box::new(save) as Box<_>);
+        let newest = Mutex::new((None, false));
         let shared = Arc::new(Shared { save, newest });
         let kept = shared.clone();
         let thread = world::repeat(name.to_owned(), Box::new(move || kept.write_newest()))?;

@@ -130,7 +130,8 @@ impl Replicas {
 /// Creates the machine of a flow shard, without entries.
 pub(crate) fn flow_machine(table: Table, shard: ShardId, founding: &Founding<'_>) -> FlowMachine {
     let Founding { shape, chain, entries_max } = *founding;
-    let (slots, pools) = (first_slots(shape, shard), chain.pools().to_vec());
+    let slots = first_slots(shape, shard);
+    let pools = chain.pools().to_vec();
     FlowMachine::new(FlowMachineConfig { table, slots, pools })
         .with_entries_max(entries_max)
         .with_rules(Arc::new(chain.entry_rules()))
@@ -238,7 +239,8 @@ pub fn system_replica(publish: Publish, publish_settings: PublishSettings) -> Sh
 }
 
 fn make_table(config: &NodeConfig, shard: ShardId, region: Region) -> Result<Table, NodeError> {
-    let (bytes, backing) = (region.len_bytes(), region.backing());
+    let bytes = region.len_bytes();
+    let backing = region.backing();
     tracing::info!(%shard, bytes, memory = %backing, "made a table");
     // Each region has its own hash key, so no sender can know which keys collide in it.
     let hash_key = draw_nonce().map_err(NodeError::Random)?;

@@ -16,7 +16,8 @@ impl Planner<'_> {
         let wanted = usize::from(self.map.replicas_wanted).max(least);
         for at in 0..self.map.shards.len() {
             let placement = &self.map.shards[at];
-            let (shard, count) = (placement.shard, placement.replicas.len());
+            let shard = placement.shard;
+            let count = placement.replicas.len();
             let Some(fact) = self.fact(shard).filter(|fact| fact.voters.len() > wanted) else {
                 continue;
             };
@@ -53,7 +54,8 @@ impl Planner<'_> {
         if has_lost || !self.is_settled(placement) || !self.is_alive(placement.preferred) {
             return None;
         }
-        let (shard, voters) = (placement.shard, &fact.voters);
+        let shard = placement.shard;
+        let voters = &fact.voters;
         let is_ready = |node: &NodeId| self.is_alive(*node) && self.has_caught_up(shard, *node);
         if let Some(lost) = voters.iter().filter(|node| self.is_lost(shard, **node)).min() {
             let ready = voters.iter().filter(|node| is_ready(node)).count();

@@ -42,7 +42,8 @@ fn any_shard(number: u16) -> impl Strategy<Value = (ShardPlacement, Option<Shard
         // Most groups match the map, some differ from it, and some are unknown.
         let voters = if kind == 0 { odd } else { placement.replicas.clone() };
         let lag = lag.into_iter().map(|(id, lag)| (NodeId(id), lag)).collect();
-        let (leader, said_by_leader) = (voters.first().copied(), kind != 1);
+        let leader = voters.first().copied();
+        let said_by_leader = kind != 1;
         let missed = placement.replicas.iter().copied().filter(|_| kind == 2).collect();
         let fact = ShardFact { shard, leader, said_by_leader, voters, lag, missed };
         (placement, (kind != 3).then_some(fact))

@@ -122,7 +122,8 @@ fn map(replicas: &[u64], preferred: u64, dead: &[u64]) -> Map {
     map.shards.truncate(2);
     for id in (1..8).map(NodeId).filter(|id| id.0 != preferred) {
         let shard = ShardId(map.shards.len() as u16);
-        let (replicas, owner) = (vec![id], None);
+        let replicas = vec![id];
+        let owner = None;
         map.shards.push(crate::ShardPlacement { shard, replicas, preferred: id, owner });
     }
     map
@@ -144,7 +145,8 @@ fn a_leader_with_a_map_from_before_a_replica_joined_changes_nothing() {
 #[test]
 fn no_leader_hands_a_shard_to_a_node_that_the_planner_no_longer_prefers() {
     let model = |leader| Model { leader: NodeId(leader), ..Model::new(&[1, 2, 3], &[]) };
-    let (mut kept, mut handed) = (0, 0);
+    let mut kept = 0;
+    let mut handed = 0;
     for (leader, wanted, other) in (0..27).map(|n| (n % 3 + 1, n / 3 % 3 + 1, n / 9 + 1)) {
         let mut map = sample();
         (map.shards[1].preferred, map.shards[2].preferred) = (NodeId(wanted), NodeId(other));
@@ -242,7 +244,8 @@ fn a_voter_that_is_behind_is_not_handed_the_shard() {
 #[test]
 fn handovers_and_new_voters_need_nodes_that_were_heard_from_recently() {
     let transfer = GroupAction::TransferLeader(NodeId(2));
-    let (me, heard) = (NodeId(1), [(NodeId(2), Time::from_ms(1_000))]);
+    let me = NodeId(1);
+    let heard = [(NodeId(2), Time::from_ms(1_000))];
     let last = 1_000 + HANDOVER_SILENCE_MS_MAX;
     assert!(may_act(&transfer, me, Time::from_ms(last), &heard));
     assert!(!may_act(&transfer, me, Time::from_ms(last + 1), &heard));

@@ -68,7 +68,8 @@ impl World {
     fn join(&mut self, name: &str) -> Option<NodeId> {
         self.nonce += 1;
         let address = ([127, 0, 0, 1], 1).into();
-        let (ports, nonce) = (ports(name), self.nonce);
+        let ports = ports(name);
+        let nonce = self.nonce;
         let command = SystemCommand::Join { name: name.into(), address, ports, nonce };
         match self.apply(&command) {
             SystemReply::Joined(id, _) => {
@@ -320,7 +321,8 @@ impl Cluster {
             lineage: 1,
         };
         assert!(matches!(world.apply(&form), SystemReply::Done(_)));
-        let (config, world) = (ServiceConfig::default(), Arc::new(Mutex::new(world)));
+        let config = ServiceConfig::default();
+        let world = Arc::new(Mutex::new(world));
         Self { config, world, planners: BTreeMap::new() }
     }
 
@@ -372,7 +374,8 @@ impl Cluster {
             assert!(group.voters.is_subset(&world.up) && group.learners.is_empty());
         }
         let owners = world.owner_names();
-        let (least, most) = (owners.values().min().unwrap(), owners.values().max().unwrap());
+        let least = owners.values().min().unwrap();
+        let most = owners.values().max().unwrap();
         assert!(owners.len() == nodes && most - least <= 1, "{owners:?}");
     }
 }
