@@ -40,6 +40,21 @@ pub(super) enum ConfigurationError {
     },
 }
 
+/// A key file was given in place of a configuration.
+#[derive(Debug, Error)]
+#[error("it is a key file, not a configuration; --key-file and `key-file` name key files")]
+pub(super) struct IsKeyFile;
+
+/// Refuses a key file before it is parsed, because a syntax error would quote the secret key.
+pub(super) fn refuse_key_file(bytes: &[u8]) -> Result<(), IsKeyFile> {
+    let is_key = |line: &str| line.trim_start().starts_with("nearstate-key-");
+    if text::decode(bytes).is_ok_and(|text| text.lines().any(is_key)) {
+        Err(IsKeyFile)
+    } else {
+        Ok(())
+    }
+}
+
 /// A configuration and the text that it was read from.
 pub(super) struct Configuration {
     path: PathBuf,
@@ -93,6 +108,7 @@ impl Configuration {
 pub(super) fn read_text(path: &Path) -> Result<String, ConfigurationError> {
     let bytes = std::fs::read(path)
         .map_err(|source| ConfigurationError::Unreadable { path: path.to_owned(), source })?;
+    refuse_key_file(&bytes).map_err(|error| unusable(path, None, error))?;
     match text::decode(&bytes) {
         Ok(text) => Ok(text.to_owned()),
         Err(error) => Err(unusable::<TextError>(path, None, error)),

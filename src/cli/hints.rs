@@ -30,7 +30,7 @@ fn of_request(error: &RequestError) -> Vec<&'static str> {
     match error {
         RequestError::AllFailed(errors) => errors.iter().flat_map(of_request).collect(),
         RequestError::OtherCluster { .. } => vec![CLUSTER],
-        RequestError::KeyFile(_) => vec![KEY_FILE],
+        _ if error.is_about_key_file() => vec![KEY_FILE],
         RequestError::Handshake { source: ConnectError::Refused { reason, .. }, .. }
             if reason.is_about_keys() =>
         {

@@ -95,7 +95,7 @@ impl TargetOptions {
 
     /// Whether `--node` or its variable names a node. The local configuration does not count.
     pub(super) fn names_node(&self) -> bool {
-        !self.node.is_empty() || variable("NEARSTATE_NODE").is_some()
+        !self.node.is_empty() || !nodes_in_variable().is_empty()
     }
 
     /// Returns a client of the cluster. It reports long waits on standard error.
@@ -116,12 +116,17 @@ impl TargetOptions {
         if !self.node.is_empty() {
             return Ok(self.node.clone());
         }
-        let parse = |text: &str| {
-            text.parse().map_err(|source| TargetError::Variable { text: text.to_owned(), source })
-        };
-        let list = variable("NEARSTATE_NODE").unwrap_or_default();
-        list.to_string_lossy().split(',').map(parse).collect()
+        let parse =
+            |text: String| text.parse().map_err(|source| TargetError::Variable { text, source });
+        nodes_in_variable().into_iter().map(parse).collect()
     }
+}
+
+/// The items of `NEARSTATE_NODE`, without empty ones.
+fn nodes_in_variable() -> Vec<String> {
+    let list = variable("NEARSTATE_NODE").unwrap_or_default();
+    let list = list.to_string_lossy();
+    list.split(',').filter(|item| !item.trim().is_empty()).map(str::to_owned).collect()
 }
 
 /// Returns a function that prints each wait on standard error, unless it has done so before.

@@ -415,6 +415,19 @@ fn forget_lets_a_cluster_continue_without_its_lost_majority() {
     for node in &mut others {
         node.end_by(Signal::KILL);
     }
+    let (code, words) = said("store verify");
+    for line in ["n3 (id 3) does not answer", "nothing was compared in shard-0, shard-1"] {
+        assert!(code == Some(1) && words.contains(line), "{line}: {words}");
+    }
+    let (_, words) = said("reload --all");
+    assert!(words.contains("n2 (id 2): no node answers at "), "{words}");
+    let (_, plan) = first.json("forget n2 n3 --dry-run");
+    assert!(plan["nodes"][1] == "n3 (id 3)" && plan["applied"] == false, "{plan:#}");
+    let (_, words) = said("forget n2 n3 --dry-run");
+    assert!(words.contains("n2 (id 2) would be forgotten"), "{words}");
+    let (code, words) = said("replicas 2");
+    assert!(code == Some(1) && words.contains("has lost its majority"), "{words}");
+    assert!(!words.contains("the node at"), "{words}");
     let (code, words) = said("forget n2");
     assert!(code == Some(1) && words.contains("needs n3 (id 3) too"), "{words}");
     let (code, words) = said("forget n2 n3");

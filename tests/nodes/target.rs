@@ -123,12 +123,33 @@ fn errors_of_the_local_configuration_say_what_to_do() {
 }
 
 #[test]
+fn a_key_file_in_place_of_a_configuration_is_not_quoted() {
+    let scratch = tempfile::tempdir().unwrap();
+    let file = scratch.path().join("cluster.key");
+    ClusterKey::create(&file).unwrap();
+    let key = std::fs::read_to_string(&file).unwrap();
+    let digits = &key.split_whitespace().nth(1).unwrap()[..16];
+    let file = file.to_str().unwrap();
+    let closed = closed_address();
+    for ran in [
+        run("slots", &[("CONFIG", file)]),
+        run(&format!("node --config {file}"), &[]),
+        run(&format!("config apply {file} --node {closed}"), &[]),
+    ] {
+        assert!(!ran.errors.contains(digits), "{ran:?}");
+        ran.failed(1, &["it is a key file"]);
+    }
+    let directory = scratch.path().to_str().unwrap();
+    run("slots", &[("NODE", &closed), ("KEY_FILE", directory)]).failed(1, &["is a directory"]);
+}
+
+#[test]
 fn variables_name_the_cluster_and_flags_win() {
     let scratch = tempfile::tempdir().unwrap();
     let node = node_with_key(scratch.path());
     let key_file = node.key_file.as_ref().unwrap().to_str().unwrap();
     let closed = closed_address();
-    let both = format!("{closed},{}", node.listen);
+    let both = format!("{closed},,{},", node.listen);
     let right = [("NODE", &*both), ("CLUSTER", CLUSTER), ("KEY_FILE", key_file)];
     assert!(succeeds("status", &right).contains("n1 (id 1)"));
     let wrong = [("NODE", &*closed), ("CLUSTER", "other"), ("KEY_FILE", "/nonexistent/key")];

@@ -15,6 +15,7 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::net::lookup_host;
+use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 /// Time for which a node may stay silent before the client also tries the next one.
@@ -43,19 +44,31 @@ impl Connection {
         Ok(Reply { answer: M::read_answer(&bytes, &self.node)?, node: self.node.clone() })
     }
 
-    /// Sends a message. After a refusal it asks for the node's name, unless the client knows it.
+    /// Sends a message. It asks for the node's name before an order, which may have to wait, and
+    /// after a refusal.
     pub(super) async fn send_and_name<M: Message>(
-        &self,
+        &mut self,
         message: &M,
     ) -> Result<Reply<M::Answer>, RequestError> {
+        if !message.is_read_only() {
+            self.learn_name().await;
+        }
         let mut result = self.send(message).await;
-        if let Err(RequestError::Refused { node: Peer { name: name @ None, .. }, .. }) = &mut result
+        if let Err(RequestError::Refused { node, .. }) = &mut result {
+            self.learn_name().await;
+            node.clone_from(&self.node);
+        }
+        result
+    }
+
+    /// Asks the node for its name, unless the client knows it.
+    async fn learn_name(&mut self) {
+        if self.node.name.is_none()
             && let Ok(reply) = self.send(&Question::Presence { from: None }).await
             && let Answer::Presence(presence) = reply.answer
         {
-            *name = Some(presence.name);
+            self.node.name = Some(presence.name);
         }
-        result
     }
 
     async fn call(&self, bytes: Vec<u8>, timeout: Duration) -> Result<Vec<u8>, RequestError> {
@@ -94,8 +107,17 @@ impl ClusterClient {
         Err(last)
     }
 
+    /// Reads the key file on another thread, because a file system may stall.
+    async fn read_key(&self) -> Result<Option<ClusterKey>, RequestError> {
+        let Some(file) = self.target.key_file.clone() else { return Ok(None) };
+        let read = spawn_blocking(move || {
+            ClusterKey::read(&file).map_err(|error| RequestError::of_key_file(&file, error))
+        });
+        read.await.expect("reading a key file does not panic").map(Some)
+    }
+
     async fn connect_peer(&self, node: Peer) -> Result<Connection, RequestError> {
-        let key = self.target.key_file.as_deref().map(ClusterKey::read).transpose()?;
+        let key = self.read_key().await?;
         let wanted = Wanted { cluster: cluster_id(&self.target.cluster), lineage: 0, key };
         let handshake = Client::connect_to(wanted, node.address, ANSWER_TIMEOUT);
         match self.on_wait.watch(Wait::Answer(node.clone()), handshake).await {
@@ -142,7 +164,7 @@ impl<'a> Failover<'a> {
             self.untried.retain(|other| *other != at);
             match connected {
                 Ok(connection) => return Ok((at, connection)),
-                Err(error @ RequestError::KeyFile(_)) => return Err(error),
+                Err(error) if error.is_about_key_file() => return Err(error),
                 Err(error) => self.failed(error),
             }
         }

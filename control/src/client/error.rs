@@ -6,7 +6,13 @@
 use super::target::{NodeAddress, Peer};
 use nearstate_store::ClusterKeyError;
 use nearstate_store::server::client::ConnectError;
+use std::io;
+use std::path::{Path, PathBuf};
 use thiserror::Error;
+
+/// How a node begins its refusal before it has joined a cluster. The wire format has no other
+/// mark for a refusal that proves that nothing was proposed.
+const ONLY_STARTING: &str = "this node is only starting and in no cluster yet";
 
 /// Why a request got no usable answer.
 #[derive(Debug, Error)]
@@ -26,6 +32,16 @@ pub enum RequestError {
     /// The key file cannot be used.
     #[error("{0}")]
     KeyFile(#[from] ClusterKeyError),
+    /// The path of the key file names a directory.
+    #[error("the key file {} is a directory: name the file with the key", .0.display())]
+    KeyFileIsDirectory(PathBuf),
+    /// This user may not read the key file.
+    #[error(
+        "the key file {} cannot be read: permission denied; run the command as a user that may \
+         read it (sudo)",
+        .0.display()
+    )]
+    KeyFileDenied(PathBuf),
     /// No connection, or no answer in time. A request that was sent may have taken effect.
     #[error(
         "{} at {}: {why}; check that it runs, and compare the address with its ready line and with \
@@ -55,7 +71,7 @@ pub enum RequestError {
         /// What went wrong. Its text begins with the address.
         source: ConnectError,
     },
-    /// The node refused the request, which changed nothing.
+    /// The node refused the request. With `retry`, an order may still take effect: see the reason.
     #[error("{node} refuses: {reason}")]
     Refused {
         /// The node.
@@ -81,6 +97,50 @@ pub enum RequestError {
 }
 
 impl RequestError {
+    /// Tells apart the faults of a key file that need other advice than the store gives.
+    pub(super) fn of_key_file(file: &Path, error: ClusterKeyError) -> Self {
+        match error {
+            _ if file.is_dir() => Self::KeyFileIsDirectory(file.to_owned()),
+            ClusterKeyError::Unreadable { path, source }
+                if source.kind() == io::ErrorKind::PermissionDenied =>
+            {
+                Self::KeyFileDenied(path)
+            }
+            error => Self::KeyFile(error),
+        }
+    }
+
+    /// Whether the client's key file cannot be used, so that no node can be reached.
+    #[must_use]
+    pub const fn is_about_key_file(&self) -> bool {
+        matches!(self, Self::KeyFile(_) | Self::KeyFileIsDirectory(_) | Self::KeyFileDenied(_))
+    }
+
+    /// Whether another node may get the message that was sent and failed with this error.
+    pub(super) fn allows_next_node(&self, is_read_only: bool) -> bool {
+        match self {
+            Self::Refused { retry: true, reason, .. } => {
+                is_read_only || reason.starts_with(ONLY_STARTING)
+            }
+            Self::NoAnswer { .. } => is_read_only,
+            _ => false,
+        }
+    }
+
+    /// Takes the node's name out, for a text that already begins with it.
+    pub(crate) fn without_name(mut self) -> Self {
+        if let Self::NoAnswer { node, .. }
+        | Self::OtherCluster { node, .. }
+        | Self::Handshake { node, .. }
+        | Self::Refused { node, .. }
+        | Self::TooOld(node)
+        | Self::Unexpected(node) = &mut self
+        {
+            node.name = None;
+        }
+        self
+    }
+
     pub(super) fn of_connection(node: Peer, cluster: &str, error: ConnectError) -> Self {
         match error {
             ConnectError::OtherCluster(_) => Self::OtherCluster { node, cluster: cluster.into() },
@@ -99,5 +159,36 @@ impl RequestError {
             None if errors.len() > 1 => Self::AllFailed(errors),
             None => errors.pop().unwrap_or(Self::NoNodes),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_order_goes_to_the_next_node_only_after_a_starting_one() {
+        let node = Peer { name: None, address: ([127, 0, 0, 1], 7001).into() };
+        let refused = |reason: &str, retry| RequestError::Refused {
+            node: node.clone(),
+            reason: reason.to_owned(),
+            retry,
+        };
+        let unknown = refused("whether the proposal takes effect is unknown", true);
+        let silent = RequestError::NoAnswer { node: node.clone(), why: String::new() };
+        for error in [unknown, silent] {
+            assert!(error.allows_next_node(true) && !error.allows_next_node(false), "{error}");
+        }
+        assert!(refused(&format!("{ONLY_STARTING}; try again"), true).allows_next_node(false));
+        assert!(!refused("no such slot", false).allows_next_node(true));
+    }
+
+    #[test]
+    fn a_key_file_of_another_user_needs_sudo() {
+        let path = Path::new("/nonexistent/cluster.key");
+        let source = io::ErrorKind::PermissionDenied.into();
+        let denied = ClusterKeyError::Unreadable { path: path.to_owned(), source };
+        let text = RequestError::of_key_file(path, denied).to_string();
+        assert!(text.contains("sudo") && !text.contains("makes one"), "{text}");
     }
 }

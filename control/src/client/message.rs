@@ -28,7 +28,7 @@ pub(crate) trait Message: Sync {
     /// How long the node may take to answer.
     fn timeout(&self) -> Duration;
 
-    /// Whether the message changes nothing, so that a second node may get it after a silent one.
+    /// Whether the message changes nothing, so that a second node may always get it.
     fn is_read_only(&self) -> bool;
 }
 

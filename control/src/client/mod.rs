@@ -1,7 +1,8 @@
 //! The core of [`ClusterClient`]: it finds a node that answers, and sends it a message.
 //!
-//! **Invariant:** A message that may change something reaches a second node only after the first
-//! one has refused it. So no order is carried out twice.
+//! **Invariant:** A message that may change something reaches a second node only if the first one
+//! is still starting, and so has proposed nothing. Other refusals prove nothing: a node also
+//! refuses an order that no majority has confirmed in time, and that may still take effect.
 
 mod connection;
 mod error;
@@ -162,12 +163,9 @@ impl ClusterClient {
     async fn send_to_any<M: Message>(&self, message: &M) -> Result<Reply<M::Answer>, RequestError> {
         let mut nodes = Failover::new(self, self.preferred.load(Ordering::Relaxed));
         loop {
-            let (position, connection) = nodes.next().await?;
+            let (position, mut connection) = nodes.next().await?;
             match connection.send_and_name(message).await {
-                Err(error @ RequestError::Refused { retry: true, .. }) => nodes.failed(error),
-                Err(error @ RequestError::NoAnswer { .. }) if message.is_read_only() => {
-                    nodes.failed(error);
-                }
+                Err(error) if error.allows_next_node(message.is_read_only()) => nodes.failed(error),
                 result => {
                     self.preferred.store(position, Ordering::Relaxed);
                     return result;

@@ -72,6 +72,9 @@ pub enum NodeAddressError {
     /// The text is not a host and a port.
     #[error("give IP:PORT or HOST:PORT, such as 127.0.0.1:7001 or localhost:7001")]
     Form,
+    /// The text is an IPv6 address and a port, without brackets.
+    #[error("an IPv6 address needs brackets: give {0}")]
+    Brackets(SocketAddr),
     /// The text after the last colon is not a port.
     #[error("\"{0}\" is not a port: give a number from 1 to 65535")]
     Port(String),
@@ -83,6 +86,9 @@ impl FromStr for NodeAddress {
     fn from_str(text: &str) -> Result<Self, NodeAddressError> {
         let text = text.trim();
         let (host, port) = text.rsplit_once(':').ok_or(NodeAddressError::Form)?;
+        if let Ok(address) = format!("[{host}]:{port}").parse() {
+            return Err(NodeAddressError::Brackets(address));
+        }
         let is_v6 = host.starts_with('[') && host.ends_with(']');
         if host.is_empty() || host.contains(':') && !is_v6 || host.contains(char::is_whitespace) {
             return Err(NodeAddressError::Form);
@@ -140,5 +146,7 @@ mod tests {
         for wrong in ["", "localhost", "7001", ":7001", "a:b:1", "::1:7001", "h:0", "h:65536"] {
             assert!(wrong.parse::<NodeAddress>().is_err(), "{wrong}");
         }
+        let bare = "::1:7001".parse::<NodeAddress>().unwrap_err();
+        assert!(bare.to_string().ends_with("give [::1]:7001"), "{bare}");
     }
 }

@@ -158,6 +158,12 @@ impl ClusterClient {
 }
 
 impl ForgetPlan {
+    /// The named nodes that the cluster has not given up yet.
+    #[must_use]
+    pub fn to_give_up(&self) -> &[Member] {
+        &self.to_give_up
+    }
+
     fn new(status: &ClusterStatus, names: &[String]) -> Result<Self, ForgetError> {
         let named = names.iter().map(|name| lost_member(status, name));
         let named = named.collect::<Result<Vec<_>, _>>()?;

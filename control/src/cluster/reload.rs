@@ -78,7 +78,10 @@ impl NodeReload {
         };
         let node = member.map_or_else(|| address.to_string(), Member::label);
         match answer {
-            Err(error) => Self { node, error: Some(error.to_string()), changes: None },
+            Err(error) => {
+                let error = if member.is_some() { error.without_name() } else { error };
+                Self { node, error: Some(error.to_string()), changes: None }
+            }
             Ok(report) => {
                 let changes = FileChanges {
                     applied: report.applied,

@@ -8,6 +8,7 @@ use super::requests::{Survey, shards_of};
 use super::stopped::StoppedStore;
 use crate::client::{ClusterClient, RequestError};
 use crate::numbers;
+use nearstate_placement::Member;
 use nearstate_placement::messages::store_api::{PortUse, StateHash, StoreRequest, StoreResponse};
 use nearstate_store::{LogIndex, NodeId, ShardId};
 use serde::ser::SerializeStruct;
@@ -123,13 +124,18 @@ pub struct ReplicaCheck {
     pub hashes: HashReport,
     /// Replicas with damaged memory.
     pub damaged: Vec<DamagedReplica>,
+    /// Names and ids of the live members and the voters that did not answer.
+    pub not_answering: Vec<String>,
+    /// Shards with several voters, of which no two could be compared.
+    #[serde(serialize_with = "numbers::shards")]
+    pub not_compared: Vec<ShardId>,
 }
 
 impl ReplicaCheck {
-    /// Whether the check found no fault.
+    /// Whether the check found no fault, and has compared each shard with several voters.
     #[must_use]
     pub fn is_sound(&self) -> bool {
-        self.damaged.is_empty() && self.hashes.is_sound()
+        self.damaged.is_empty() && self.not_compared.is_empty() && self.hashes.is_sound()
     }
 }
 
@@ -212,9 +218,9 @@ impl ClusterClient {
     /// # Errors
     /// If no node answers.
     pub async fn verify_replicas(&self) -> Result<ReplicaCheck, RequestError> {
-        let map = self.map().await?;
-        let shards = shards_of(&map, None);
-        let mut survey = Survey::new(self, &map);
+        let status = self.status().await?;
+        let shards = shards_of(&status.map, None);
+        let mut survey = Survey::new(self, &status.map);
         let mut damaged = Vec::new();
         for &shard in &shards {
             for (member, answer) in survey.ask(&StoreRequest::Stat(shard)).await {
@@ -225,7 +231,20 @@ impl ClusterClient {
                 }
             }
         }
-        Ok(ReplicaCheck { hashes: compare(&mut survey, &shards).await, damaged })
+        let hashes = compare(&mut survey, &shards).await;
+        let voters: BTreeSet<NodeId> = shards.iter().flat_map(|it| status.voters(*it)).collect();
+        let members = status.map.members.iter();
+        let not_answering = members
+            .filter(|member| member.state.is_live() || voters.contains(&member.id))
+            .filter(|member| !status.answers(member.id))
+            .map(Member::label)
+            .collect();
+        let not_compared = (hashes.shards.iter())
+            .filter(|it| it.verdict == HashVerdict::NotCompared)
+            .map(|it| it.shard)
+            .filter(|shard| status.voters(*shard).len() > 1)
+            .collect();
+        Ok(ReplicaCheck { hashes, damaged, not_answering, not_compared })
     }
 }
 

@@ -2,6 +2,7 @@
 //! have.
 
 use super::Query;
+use super::majority::explained;
 use crate::cli::CommandResult;
 use clap::Args;
 use nearstate_text::grouped;
@@ -24,7 +25,8 @@ pub(in crate::cli) struct CapacityArgs {
 
 /// Runs the command.
 pub(in crate::cli) async fn run(CapacityArgs { entries, query }: &CapacityArgs) -> CommandResult {
-    let report = query.client()?.raise_capacity(*entries).await?;
+    let client = query.client()?;
+    let report = explained(&client, client.raise_capacity(*entries).await).await?;
     let entries = grouped(report.capacity.into());
     query.print_line(&report, &format!("each shard may have {entries} entries"));
     Ok(ExitCode::SUCCESS)

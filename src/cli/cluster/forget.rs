@@ -1,12 +1,13 @@
 //! `nearstate forget`: continues without nodes that are lost for good, also in shards that lost
 //! their majority.
 
+use super::Query;
 use crate::cli::CommandResult;
 use crate::cli::report_text::success_if;
-use crate::cli::target::TargetOptions;
 use clap::Args;
-use nearstate_control::LastReplica;
-use std::process::ExitCode;
+use nearstate_control::{ForgetPlan, LastReplica};
+use nearstate_placement::Member;
+use serde::Serialize;
 
 /// The options of `nearstate forget`.
 #[derive(Debug, Args)]
@@ -18,7 +19,7 @@ use std::process::ExitCode;
     its files (`*.disk`). Exit code 1 if a shard has no replica left.")]
 pub(in crate::cli) struct ForgetArgs {
     #[command(flatten)]
-    target: TargetOptions,
+    query: Query,
     /// Show what would be done, and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -27,20 +28,47 @@ pub(in crate::cli) struct ForgetArgs {
     names: Vec<String>,
 }
 
+/// The output of `--json`.
+#[derive(Serialize)]
+struct ForgetReport<'a> {
+    #[serde(flatten)]
+    plan: &'a ForgetPlan,
+    /// Names and ids of the nodes that the command gives up.
+    nodes: Vec<String>,
+    /// Whether the plan was carried out.
+    applied: bool,
+}
+
 /// Runs the command.
-pub(in crate::cli) async fn run(args: &ForgetArgs) -> CommandResult {
-    let client = args.target.client()?;
-    let plan = client.plan_forget(&args.names).await?;
+pub(in crate::cli) async fn run(
+    ForgetArgs { query, dry_run, names }: &ForgetArgs,
+) -> CommandResult {
+    let client = query.client()?;
+    let plan = client.plan_forget(names).await?;
+    let nodes: Vec<String> = plan.to_give_up().iter().map(Member::label).collect();
     for LastReplica { shard, node, .. } in &plan.last_replicas {
-        println!("{shard} goes on with what {node} has");
+        query.print_progress(&format!("{shard} goes on with what {node} has"));
     }
     for shard in &plan.lost_shards {
-        println!("{shard} is lost: no replica is left. Form a new cluster to serve its flows");
+        query.print_progress(&format!(
+            "{shard} is lost: no replica is left. Form a new cluster to serve its flows"
+        ));
     }
-    if args.dry_run {
-        println!("nothing was done");
-        return Ok(ExitCode::SUCCESS);
+    if plan.last_replicas.is_empty() && plan.lost_shards.is_empty() {
+        query.print_progress("every shard keeps its majority, so no state is lost");
     }
-    client.forget(&plan, |member| println!("{} is forgotten", member.label())).await?;
-    Ok(success_if(plan.lost_shards.is_empty()))
+    if nodes.is_empty() {
+        query.print_progress(&format!("the cluster has already given up {}", names.join(", ")));
+    }
+    if *dry_run {
+        for node in &nodes {
+            query.print_progress(&format!("{node} would be forgotten"));
+        }
+        query.print_progress("nothing was done");
+    } else {
+        let print = |node: &Member| query.print_progress(&format!("{} is forgotten", node.label()));
+        client.forget(&plan, print).await?;
+    }
+    query.print(&ForgetReport { plan: &plan, nodes, applied: !dry_run }, |_| {});
+    Ok(success_if(*dry_run || plan.lost_shards.is_empty()))
 }

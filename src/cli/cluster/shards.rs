@@ -1,6 +1,7 @@
 //! `nearstate shards`: adds shards to a running cluster, and shows how far that is.
 
 use super::Query;
+use super::majority::explained;
 use crate::cli::CommandResult;
 use clap::Args;
 use nearstate_control::ShardsReport;
@@ -26,7 +27,7 @@ pub(in crate::cli) struct ShardsArgs {
 pub(in crate::cli) async fn run(ShardsArgs { wanted, query }: &ShardsArgs) -> CommandResult {
     let client = query.client()?;
     let report = match wanted {
-        Some(wanted) => client.add_shards(*wanted).await?,
+        Some(wanted) => explained(&client, client.add_shards(*wanted).await).await?,
         None => client.shards().await?,
     };
     query.print(&report, |report| println!("{}", describe(report)));

@@ -20,7 +20,8 @@ use std::str::FromStr;
 #[command(
     args_conflicts_with_subcommands = true,
     after_help = "`leaving` and `arriving` count the slots that are about to move to another \
-    shard, or to this one.
+    shard, or to this one. A cluster without a majority cannot change its map, so the map may name \
+    owners that are gone: `nearstate status` shows the present ones.
 
 Examples:
   nearstate slots
@@ -171,7 +172,7 @@ fn as_text(report: &SlotsReport, width: usize) -> String {
         ("slots", Align::Right),
         ("leaving", Align::Right),
         ("arriving", Align::Right),
-        ("owner", Align::Left),
+        ("owner in the last map", Align::Left),
     ]);
     for ShardSlots { shard, count, owner_label, .. } in &report.shards {
         let leaving = report.moves.iter().filter(|pending| pending.from == *shard).count();

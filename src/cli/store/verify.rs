@@ -17,7 +17,8 @@ use std::path::{Path, PathBuf};
     are damaged, missing, or of another version.
 
 Without a directory, the command checks the running nodes: whether the replicas of each shard are \
-    equal, every port in use has an entry, and the memory is intact. Exit code 1 if not.")]
+    equal, every port in use has an entry, and the memory is intact. Exit code 1 if not, or if a \
+    shard has several voting replicas and no two of them could be compared.")]
 pub(in crate::cli) struct VerifyArgs {
     /// The directory `CLUSTER.NAME.disk` of a node, or the directory that contains it (`directory`
     /// or `log-directory` in the configuration)
@@ -46,6 +47,17 @@ pub(super) async fn run(args: &VerifyArgs) -> CommandResult {
         println!("{:#}", to_json(&check));
     } else {
         print!("{}", hash::table(&check.hashes).render(screen_width()));
+    }
+    for node in &check.not_answering {
+        eprintln!("warning: {node} does not answer, so its replicas were not checked");
+    }
+    if !check.not_compared.is_empty() {
+        let shards: Vec<String> = check.not_compared.iter().map(ToString::to_string).collect();
+        eprintln!(
+            "nothing was compared in {}: no two replicas answered at the same log index; see \
+             `nearstate status`",
+            shards.join(", ")
+        );
     }
     Ok(success_if(check.is_sound()))
 }
