@@ -1,5 +1,5 @@
 //! Checks the example configurations, also those of the manual: they are valid, and the annotated
-//! one is complete and correct.
+//! one is complete and correct. Also checks the man pages, the completion, and failed outputs.
 
 use nearstate_nf_node::config::chain::{ChainConfig, FunctionName, Nat64Config, ServiceProtocol};
 use nearstate_nf_node::config::founding_defaults::FoundingDefaults;
@@ -292,4 +292,65 @@ fn the_annotated_example_has_every_key_and_the_actual_limits() {
     let help = Command::new(PROGRAM).args(["node", "--help"]).output().unwrap();
     let help = String::from_utf8(help.stdout).unwrap();
     assert!(help.contains("shared-memory-reads = true"), "{help}");
+}
+
+#[test]
+fn each_command_has_a_man_page_with_its_usage_notes_and_related_pages() {
+    let scratch = tempfile::tempdir().unwrap();
+    let written = Command::new(PROGRAM).arg("manual").arg(scratch.path()).output().unwrap();
+    assert!(written.status.success(), "{written:?}");
+    for entry in std::fs::read_dir(scratch.path()).unwrap() {
+        let entry = entry.unwrap();
+        let name = entry.file_name().into_string().unwrap();
+        let page = std::fs::read_to_string(entry.path()).unwrap();
+        assert!(!name.contains("help"), "{name}");
+        assert!(page.contains(".SH \"SEE ALSO\"") && !page.contains("[default: ]"), "{page}");
+    }
+    for (name, wanted) in [
+        ("nearstate.1", ".SH NOTES\nFirst steps:\n.nf\n  nearstate demo\n"),
+        ("nearstate-node.1", r"\fBnearstate node\fR [OPTIONS] \-\-config <FILE>"),
+        ("nearstate-config-apply.1", r"\fBnearstate\-config\fR(1)"),
+    ] {
+        let page = std::fs::read_to_string(scratch.path().join(name)).unwrap();
+        assert!(page.contains(wanted), "{name} lacks {wanted}: {page}");
+    }
+}
+
+#[test]
+fn bash_completes_files_only_for_flags_that_take_files() {
+    let complete = |flag: &str| {
+        let script = r#"source <("$0" completion bash)
+            COMP_WORDS=(nearstate status "$1" Cargo.t) COMP_CWORD=3
+            _nearstate nearstate Cargo.t "$1"
+            echo "${COMPREPLY[@]}""#;
+        let mut bash = Command::new("bash");
+        bash.args(["-c", script, PROGRAM, flag]).current_dir(env!("CARGO_MANIFEST_DIR"));
+        String::from_utf8(bash.output().unwrap().stdout).unwrap()
+    };
+    assert_eq!(complete("--key-file"), "Cargo.toml\n");
+    assert_eq!(complete("--node"), "Cargo.t\n");
+    assert_eq!(complete("--cluster"), "Cargo.t\n");
+}
+
+#[test]
+fn a_full_disk_ends_a_command_with_one_line_of_error() {
+    for arguments in [["completion", "bash"], ["status", "--help"]] {
+        let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
+        let ended = Command::new(PROGRAM).args(arguments).stdout(full).output().unwrap();
+        let message = String::from_utf8(ended.stderr).unwrap();
+        assert_eq!((ended.status.code(), message.lines().count()), (Some(1), 1), "{message}");
+        assert!(message.starts_with("error: cannot write to standard output: "), "{message}");
+    }
+}
+
+#[test]
+fn a_closed_pipe_ends_a_command_quietly_and_keeps_the_exit_code_of_an_error() {
+    let closed = || std::io::pipe().unwrap().1;
+    let ended = Command::new(PROGRAM).args(["completion", "bash"]).stdout(closed()).output();
+    let ended = ended.unwrap();
+    // A process that another test starts may hold the reader for a moment. The script is longer
+    // than a pipe's buffer, so the write fails all the same.
+    assert_eq!((ended.status.code(), ended.stderr.len()), (Some(141), 0), "{ended:?}");
+    let failed = Command::new(PROGRAM).args(["manual", "/dev/null/man"]).stderr(closed()).status();
+    assert_eq!(failed.unwrap().code(), Some(1));
 }

@@ -95,7 +95,7 @@ pub(super) struct DemoArgs {
     out: Option<PathBuf>,
     /// Write the report as JSON to this file; - writes it to standard output, and the progress
     /// messages to standard error
-    #[arg(long, value_name = "FILE|-")]
+    #[arg(long, value_name = "FILE|-", value_hint = ValueHint::FilePath)]
     json: Option<PathBuf>,
 }
 

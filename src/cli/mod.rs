@@ -32,6 +32,7 @@ use flow::{end, explain, trace};
 use serde::Serialize;
 use signal_hook::consts::SIGXFSZ;
 use std::error::Error;
+use std::io::{self, ErrorKind, Write};
 use std::process::ExitCode;
 use std::sync::Arc;
 
@@ -45,11 +46,12 @@ struct Cli {
 }
 
 const FIRST_STEPS: &str = "First steps:
-  nearstate demo                        three nodes with generated traffic; one of them is killed
+  nearstate demo
+      three nodes with generated traffic; one of them is killed
   nearstate demo --pcap FILE --steer random
-                                        each packet of a capture goes to a random node
+      each packet of a capture goes to a random node
   nearstate trace --pcap FILE --packet 1 --side inside
-                                        each step of one packet through a chain";
+      each step of one packet through a chain";
 
 #[derive(Debug, Subcommand)]
 enum Command {
@@ -118,21 +120,6 @@ type CommandResult = Result<ExitCode, Box<dyn Error>>;
 
 /// Exit code after a usage error, as clap has it.
 const EXIT_USAGE: u8 = 2;
-/// Exit code of a process that SIGPIPE ends.
-const EXIT_SIGPIPE: i32 = 128 + 13;
-
-/// Ends the process quietly when the reader of its output has closed the pipe (`| head`). The
-/// standard library would panic.
-fn exit_on_broken_pipe() {
-    let tell = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |panic| {
-        let text = panic.payload_as_str().unwrap_or_default();
-        if text.starts_with("failed printing to stdout") && text.contains("Broken pipe") {
-            std::process::exit(EXIT_SIGPIPE);
-        }
-        tell(panic);
-    }));
-}
 
 /// Makes a write beyond a file size limit (`ulimit -f`, `LimitFSIZE=`) return an error. Without a
 /// handler, SIGXFSZ would kill the process without a message.
@@ -143,9 +130,15 @@ fn survive_file_size_limits() {
 
 /// Runs the command that the process was started with.
 pub(crate) fn main() -> ExitCode {
-    exit_on_broken_pipe();
+    output::exit_on_failed_print();
     survive_file_size_limits();
-    let cli = Cli::parse();
+    let cli = Cli::try_parse().unwrap_or_else(|message| {
+        // Clap would end with success after a help text that it could not write.
+        if let (Err(error), false) = (message.print(), message.use_stderr()) {
+            output::exit_after_failed_write("standard output", &error.to_string());
+        }
+        std::process::exit(message.exit_code())
+    });
     let ended = match cli.command {
         Command::Demo(args) => demo::run(args),
         Command::Node(args) => node::run(&args),
@@ -173,11 +166,21 @@ pub(crate) fn main() -> ExitCode {
         Command::Manual(args) => reference::write_manual(&args),
     };
     ended.unwrap_or_else(|error| {
-        eprintln!("error: {}", with_causes(&*error));
-        hints::of(&*error).iter().for_each(|hint| eprintln!("hint: {hint}"));
+        // Commands that buffer their output return the error of the write.
+        if error.downcast_ref().is_some_and(|it: &io::Error| it.kind() == ErrorKind::BrokenPipe) {
+            return ExitCode::from(output::EXIT_SIGPIPE);
+        }
+        // The exit code tells of the failure even if standard error takes no message.
+        let _ = print_error(&*error);
         let is_usage = error.downcast_ref().is_some_and(target::TargetError::is_usage);
         if is_usage { ExitCode::from(EXIT_USAGE) } else { ExitCode::FAILURE }
     })
+}
+
+fn print_error(error: &(dyn Error + 'static)) -> io::Result<()> {
+    let mut to = io::stderr();
+    writeln!(to, "error: {}", with_causes(error))?;
+    hints::of(error).iter().try_for_each(|hint| writeln!(to, "hint: {hint}"))
 }
 
 /// Runs the asynchronous part of a command to its end, on this thread.

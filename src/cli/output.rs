@@ -1,4 +1,6 @@
-//! Writes standard output and standard error without waiting for their readers.
+//! Handles readers of standard output and standard error that stall or fail.
+//!
+//! A command ends when it cannot print. A node goes on, because it writes through [`Output`].
 //!
 //! A reader may stall, such as a log collector on a slow disk, a pager or a log driver of
 //! containers. A separate thread writes the lines from a bounded queue. Lines that find the queue
@@ -15,6 +17,30 @@ use std::time::Duration;
 const LINES_MAX: usize = 4096;
 /// Time that a process waits for the readers when it ends.
 const READER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Exit code of a process that SIGPIPE ends.
+pub(super) const EXIT_SIGPIPE: u8 = 128 + 13;
+
+/// Ends the process when `println!` or `eprintln!` cannot write. They would panic.
+pub(super) fn exit_on_failed_print() {
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        let text = panic.payload_as_str().unwrap_or_default();
+        match text.strip_prefix("failed printing to ").and_then(|rest| rest.split_once(": ")) {
+            Some(("stdout", reason)) => exit_after_failed_write("standard output", reason),
+            Some(("stderr", reason)) => exit_after_failed_write("standard error", reason),
+            _ => report(panic),
+        }
+    }));
+}
+
+/// Ends the process: quietly if the reader has closed its pipe (`| head`), otherwise with an error.
+pub(super) fn exit_after_failed_write(stream: &str, reason: &str) -> ! {
+    if reason.contains("Broken pipe") {
+        std::process::exit(EXIT_SIGPIPE.into());
+    }
+    let _ = writeln!(io::stderr(), "error: cannot write to {stream}: {reason}");
+    std::process::exit(1)
+}
 
 enum Message {
     Line(Vec<u8>),

@@ -59,7 +59,7 @@ struct ApplyFlags {
     #[arg(long)]
     dry_run: bool,
     /// A note for the history
-    #[arg(long, value_name = "TEXT", default_value = "")]
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     note: String,
     /// End open flows that the new firewall rules deny. Otherwise rules decide on new flows only
     #[arg(long)]
