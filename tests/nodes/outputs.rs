@@ -40,7 +40,7 @@ fn a_node_continues_while_the_reader_of_its_log_stalls() {
     });
     assert_eq!(first.end_by(Signal::TERM), Some(0));
     let said = reader.join().unwrap();
-    assert!(said.contains("service::leaving"), "the end of the log is missing: {said}");
+    assert!(said.contains("members::leaving"), "the end of the log is missing: {said}");
 }
 
 #[test]
