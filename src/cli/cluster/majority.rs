@@ -8,12 +8,12 @@ use thiserror::Error;
 /// An order failed while the system shard had no majority.
 #[derive(Debug, Error)]
 #[error(
-    "the cluster has lost its majority, and confirms no order: `nearstate status` shows the \
-     missing nodes"
+    "{0}\nhint: the cluster has lost its majority, and confirms no order: `nearstate status` \
+     shows the missing nodes"
 )]
 struct NoMajority(#[source] Box<dyn Error>);
 
-/// Passes the result of an order on. An error names the lost majority, if that is its cause.
+/// Passes the result of an order on. An error also says if the majority is lost.
 pub(super) async fn explained<T>(
     client: &ClusterClient,
     result: Result<T, impl Error + 'static>,
