@@ -146,6 +146,17 @@ impl Replica {
         let _ = self.raft.trigger().elect(true).await;
     }
 
+    /// Ends this node's leadership after an offer to `heir` that was never taken. The library
+    /// accepts no writes until then. This node votes as if `heir` had stood for election.
+    pub(crate) async fn give_way_to(&self, heir: NodeId) {
+        let Some(leading) = self.leading() else { return };
+        let ballot = Ballot { term: leading.term.0 + 1, node: heir.0, committed: false };
+        let last_log = self.last_log();
+        let ask = AskVote { ballot, last_log, transfer: true, pre: false, orphaned: false };
+        // An error means that the group has stopped.
+        let _ = self.vote_by_library(ask).await;
+    }
+
     async fn vote_by_library(&self, ask: AskVote) -> Result<Voted, NotServed> {
         let request = convert::vote_request(&ask);
         let answer = if ask.pre {

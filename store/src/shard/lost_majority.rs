@@ -10,7 +10,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "the edge: waits to be elected")]
 
-use crate::consensus::Role;
+use crate::consensus::{ChangeError, Role};
 use crate::shard::Shard;
 use core::time::Duration;
 
@@ -35,9 +35,15 @@ impl Shard {
         loop {
             let may_go_on = statuses.wait_for(|it| matches!(it.role, Role::Leader | Role::Stopped));
             let has_stopped = may_go_on.await.is_ok_and(|status| status.role == Role::Stopped);
-            // An error means that another change is running, or that this node lost the leadership.
-            if has_stopped || self.replica.change_voters(&[self.node]).await.is_ok() {
+            if has_stopped {
                 return;
+            }
+            match self.replica.change_voters(&[self.node]).await {
+                Ok(()) => return,
+                // The majority was lost during a hand-over, so no election will end it.
+                Err(ChangeError::NotLeader(Some(heir))) => self.replica.give_way_to(heir).await,
+                // Another change is running, or this node lost the leadership.
+                Err(_) => {}
             }
             tokio::time::sleep(RETRY).await;
         }

@@ -177,3 +177,18 @@ async fn continue_with_one(was_owner: bool) {
     assert_eq!(log(new, 7).await, 28);
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_owner_continues_alone_after_it_offered_its_shard_to_a_lost_member() {
+    let mut cluster = Cluster::form(&[1, 2]).await;
+    log(cluster.owner().await, 1).await;
+    let owner = cluster.owner().await.id();
+    let heir = NodeId(3 - owner.0);
+    cluster.0.remove(&heir).unwrap().store.shutdown().await;
+    let left = &cluster.0[&owner];
+    assert!(left.store.transfer_leader(SHARD, heir).await.is_err());
+    assert!(left.store.go_on_without(SHARD, &[heir], left.status().term));
+    left.until(|status| status.owns(boot_now()) && status.voters == [owner]).await;
+    assert_eq!(log(left, 2).await, 3);
+    cluster.stop().await;
+}

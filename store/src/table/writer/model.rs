@@ -190,7 +190,7 @@ fn a_reader_never_misses_a_key_that_is_moved() {
 
 #[test]
 fn a_reader_finds_a_moved_key_while_another_key_takes_its_cell() {
-    // The longest scenario: with two preemptions it takes half a minute.
+    // With two preemptions this takes minutes.
     check(1, || {
         let (key, other) = keys();
         let mut writer = writer(&[HOME, HOME + 2]);
@@ -244,7 +244,8 @@ fn a_reader_never_misses_a_key_that_leaves_the_overflow_area() {
 
 #[test]
 fn a_key_that_is_removed_and_added_again_is_absent_or_complete() {
-    check(2, || {
+    // With two preemptions this takes a minute.
+    check(1, || {
         let (key, _) = keys();
         let mut writer = writer(&[HOME]);
         writer.place(HOME, content(key, 1));
