@@ -26,7 +26,6 @@ const ROOTS: &[&str] = &[
     "control",
     "orchestrator",
     "sim",
-    "control",
     "lab",
     "text",
     "test-needs",

@@ -67,6 +67,7 @@ fn passed(report: &Value) -> u64 {
 }
 
 #[test]
+#[ignore = "long: .ci/long captures"]
 fn enterprise_mix_is_the_same_at_one_node_at_three_and_with_a_kill() {
     let Some(report) = all_ways("enterprise-mix.pcap", "firewall,nat") else { return };
     assert!(passed(&report) > 80_000, "{report:#}");
@@ -74,6 +75,7 @@ fn enterprise_mix_is_the_same_at_one_node_at_three_and_with_a_kill() {
 
 /// The same hosts behind a NAT64: they use IPv6, and ICMP errors cross in both directions.
 #[test]
+#[ignore = "long: .ci/long captures"]
 fn traces_over_ipv6_are_the_same_at_one_node_at_three_and_with_a_kill() {
     for (name, least) in [("enterprise-mix.pcap", 80_000), ("icmp-errors.pcap", 1_500)] {
         let Some(report) = all_ways(name, "nat64") else { return };
@@ -94,6 +96,7 @@ fn icmp_errors_are_the_same_at_one_node_at_three_and_with_a_kill() {
 }
 
 #[test]
+#[ignore = "long: .ci/long captures"]
 fn fragments_are_the_same_at_one_node_at_three_and_with_a_kill() {
     for chain in ["firewall,nat", "nat", "firewall"] {
         let Some(report) = all_ways("fragments.pcap", chain) else { return };

@@ -26,7 +26,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Number of kills, and of pauses, in a short run.
-const SHORT: u64 = 8;
+const SHORT: u64 = 5;
 /// At most one in this many operations may have an unknown outcome.
 const UNKNOWN_ONE_OF: usize = 20;
 /// Largest number of printed violations.

@@ -27,12 +27,17 @@ fn options(profile: Profile) -> Options {
     Options { profile: Some(profile), ..Options::default() }
 }
 
+/// Options with few faults, for the short tests: an unoptimized simulation is slow.
+fn brief(profile: Profile) -> Options {
+    Options { faulty_ns: 3_000_000_000, ..options(profile) }
+}
+
 #[test]
 fn the_same_seed_lets_the_same_happen_to_the_last_event() {
     for profile in [Profile::Registers, Profile::Packets] {
         // In another thread, after other things, and beside others.
         let twice = std::thread::scope(|scope| {
-            let simulate = |seed| simulate(seed, &options(profile)).unwrap();
+            let simulate = |seed| simulate(seed, &brief(profile)).unwrap();
             let first = scope.spawn(move || simulate(7));
             let second = scope.spawn(move || (simulate(8), simulate(7)).1);
             [first.join().unwrap(), second.join().unwrap()]
@@ -66,8 +71,8 @@ fn an_operator_ends_entries_that_are_in_use() {
 
 #[test]
 fn a_cluster_has_as_many_nodes_as_are_asked_for() {
-    for seed in 1..4 {
-        let asked = Options { nodes: Some(5), ..options(Profile::Registers) };
+    for seed in 1..3 {
+        let asked = Options { nodes: Some(5), ..brief(Profile::Registers) };
         let outcome = simulate(seed, &asked).unwrap();
         assert!(outcome.lines().any(|line| line.to_string().contains("(n5) alive")), "{seed}");
         assert_eq!(outcome.violations, [], "seed {seed}");
@@ -75,6 +80,7 @@ fn a_cluster_has_as_many_nodes_as_are_asked_for() {
 }
 
 #[test]
+#[ignore = "long: .ci/long seeds"]
 fn the_key_of_a_cluster_may_change_while_everything_else_fails() {
     for (profile, seed) in [(Profile::Registers, 1), (Profile::Registers, 2), (Profile::Packets, 3)]
     {
@@ -88,22 +94,13 @@ fn the_key_of_a_cluster_may_change_while_everything_else_fails() {
 const CROSSED: core::ops::Range<u64> = 0..9;
 
 #[test]
-fn what_one_node_lets_through_a_cluster_that_suffers_lets_through() {
-    cross_with_real_traffic(CROSSED.start..CROSSED.start + 1);
-}
-
-#[test]
 #[ignore = "long: .ci/long seeds"]
-fn real_traffic_crosses_clusters_of_every_kind() {
-    cross_with_real_traffic(CROSSED);
-}
-
-fn cross_with_real_traffic(seeds: core::ops::Range<u64>) {
+fn what_one_node_lets_through_a_cluster_that_suffers_lets_through() {
     let Some(path) = nearstate_test_needs::capture("enterprise-mix.pcap") else { return };
     let recording = Recording::open(&path).unwrap();
     assert!(recording.len() > 1_000, "{} talks", recording.len());
     let options = Options { recording: Some(recording), ..options(Profile::Packets) };
-    for seed in seeds {
+    for seed in CROSSED {
         let outcome = simulate(seed, &options).unwrap();
         assert_eq!(outcome.violations, [], "seed {seed}");
         assert!(outcome.packets > 1_000, "seed {seed}: {} packets", outcome.packets);

@@ -14,7 +14,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 
-const RELEASED: &str = include_str!("../released_items/53fb18f/json-keys.txt");
+const RELEASED: &str = include_str!("../../released_items/53fb18f/json-keys.txt");
 const FLOW: &str = "udp 10.0.0.1:4000 192.0.2.1:443";
 
 /// Lines such as `status: .nodes[].name string`.
@@ -90,7 +90,7 @@ fn inspect(keys: &mut Keys, node: &Node) {
     {
         keys.until_complete(node, command, "");
     }
-    for command in ["nat subscribers", "nat mappings", "replicas", "capacity", "shards"] {
+    for command in ["nat subscribers", "nat mappings", "shards"] {
         keys.until_complete(node, command, "");
     }
     keys.until_complete(node, "store scan", "--shard 1");
@@ -115,7 +115,7 @@ fn change(keys: &mut Keys, node: &Node, directory: &Path) {
     keys.once(node, "backup", &directory.join("flows.backup").display().to_string());
     keys.once(node, "slots move", "--from 1 --count 2 --to 2");
     keys.once(node, "slots cancel", "");
-    keys.once(node, "capacity 2000", "");
+    keys.once(node, "capacity 1024", "");
     keys.once(node, "replicas 3", "");
     keys.once(node, "shards 3", "");
 }

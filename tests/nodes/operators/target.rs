@@ -1,7 +1,7 @@
 //! Checks how commands find their cluster: by flags, by the environment, or by the configuration of
 //! the local node.
 
-use crate::client::cluster;
+use super::client::cluster;
 use crate::process::{CLUSTER, Node, PROGRAM, TIMEOUT, closed_address, form, start};
 use nearstate_store::ClusterKey;
 use rustix::process::Signal;

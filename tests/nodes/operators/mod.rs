@@ -1,0 +1,7 @@
+//! What operators and their programs use: the client, flags, JSON and logs.
+
+mod client;
+mod client_flows;
+mod logs;
+mod released_json;
+mod target;
