@@ -19,8 +19,8 @@ use nearstate_store::host::clock::boot_now;
 use nearstate_store::link::{LinkCompletion, PipeLink};
 use nearstate_store::server::driver::{ShardSetup, Store, StoreConfig, runtime};
 use nearstate_store::{
-    Doorbell, Endpoint, Fill, Key, Machine, NodeId, Outcome, Reply, ShardId, SlotId, SlotMap,
-    SlotSet, TenantId, Transaction, TransactionId, Value, Write,
+    Doorbell, Endpoint, Fill, Key, NodeId, Outcome, Reply, ShardId, SlotId, SlotMap, SlotSet,
+    TenantId, Transaction, TransactionId, Value, Write,
 };
 use nearstate_test_rig::stores::{self, FlowShard, TestStore, owns};
 use nearstate_test_rig::{Failure, child, process};

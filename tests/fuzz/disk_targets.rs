@@ -7,7 +7,7 @@ use crate::seal;
 use nearstate_store::consensus::Compaction;
 use nearstate_store::disk::{DiskConfig, Durability, Verdict, verify_files};
 use nearstate_store::server::driver::StoreConfig;
-use nearstate_store::{Machine, NodeId, encode_batch};
+use nearstate_store::{NodeId, encode_batch};
 use nearstate_test_rig::stores::{self, TestStore};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

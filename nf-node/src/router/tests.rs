@@ -126,7 +126,7 @@ impl World {
 
 impl World {
     fn add_neighbour(&mut self, side: Side, address: &str) {
-        let station = Station { side: side, address: end(address).address };
+        let station = Station { side, address: end(address).address };
         self.router.neighbours.learn(self.now, station, HOST, true);
     }
 }

@@ -37,14 +37,15 @@ impl Keys {
                 Some("object")
             }
         };
-        // A key that was null in the release may have any value.
-        self.0.insert(path.to_owned());
-        self.0.extend(kind.map(|kind| format!("{path} {kind}")));
+        self.0.insert(kind.map_or_else(|| path.to_owned(), |kind| format!("{path} {kind}")));
     }
 
     /// Returns the keys of the release that begin with `start` and were not printed yet.
     fn missing(&self, start: &str) -> Vec<&'static str> {
-        RELEASED.lines().filter(|key| key.starts_with(start) && !self.0.contains(*key)).collect()
+        // A key that was null in the release has no type here, and may have any value.
+        let has_type = |key: &str| self.0.iter().any(|seen| seen.starts_with(&format!("{key} ")));
+        let is_missing = |key: &&str| !self.0.contains(*key) && !has_type(key);
+        RELEASED.lines().filter(|key| key.starts_with(start)).filter(is_missing).collect()
     }
 
     /// Runs a command that changes the cluster.
@@ -57,7 +58,10 @@ impl Keys {
     fn until_complete(&mut self, node: &Node, command: &str, arguments: &str) {
         let deadline = Instant::now() + TIMEOUT;
         loop {
-            self.once(node, command, arguments);
+            let output = node.run(&format!("{command} {arguments} --json"));
+            if let Ok(said) = serde_json::from_slice(&output.stdout) {
+                self.add(&format!("{command}: "), &said);
+            }
             if self.missing(&format!("{command}: ")).is_empty() || Instant::now() > deadline {
                 return;
             }
@@ -104,19 +108,19 @@ fn change(keys: &mut Keys, node: &Node, directory: &Path) {
     let file = directory.join("settings.toml");
     edit(node, &file, "allow out any", "allow out udp");
     let file = file.display().to_string();
-    keys.once(node, "config diff", &file);
-    keys.once(node, "config apply --dry-run", &file);
+    keys.until_complete(node, "config diff", &file);
+    keys.until_complete(node, "config apply --dry-run", &file);
     keys.once(node, "config apply", &format!("{file} --note why"));
     keys.once(node, "config undo", "");
     keys.until_complete(node, "config history", "");
-    keys.once(node, "upgrade confirm", "");
-    keys.once(node, "reload", "");
+    keys.until_complete(node, "upgrade confirm", "");
+    keys.until_complete(node, "reload", "");
     keys.once(node, "end", FLOW);
-    keys.once(node, "backup", &directory.join("flows.backup").display().to_string());
+    keys.until_complete(node, "backup", &directory.join("flows.backup").display().to_string());
     keys.once(node, "slots move", "--from 1 --count 2 --to 2");
-    keys.once(node, "slots cancel", "");
-    keys.once(node, "capacity 1024", "");
-    keys.once(node, "replicas 3", "");
+    keys.until_complete(node, "slots cancel", "");
+    keys.until_complete(node, "capacity 1024", "");
+    keys.until_complete(node, "replicas 3", "");
     keys.once(node, "shards 3", "");
 }
 
