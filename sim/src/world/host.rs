@@ -324,6 +324,7 @@ struct Idle {
 }
 
 /// Number of polls at one moment after which a process counts as an endless loop.
+#[cfg(tokio_unstable)]
 const STEPS_MAX: u64 = 10_000;
 
 impl Idle {

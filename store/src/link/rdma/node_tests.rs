@@ -121,6 +121,14 @@ impl Nodes {
         }
     }
 
+    /// Reads until the owner answers for this reason. It also answers while a read lease is late.
+    async fn read_until_fallback(&mut self, reason: CardFallback) {
+        let limit = boot_now().plus_ms(PATIENCE_MS);
+        while !self.are_read_by(AnsweredBy::Owner).await || self.fallbacks()[reason as usize] == 0 {
+            assert!(boot_now() < limit, "no {reason:?}; fallbacks: {:?}", self.fallbacks());
+        }
+    }
+
     fn fallbacks(&self) -> [u64; CardFallback::ALL.len()] {
         let status = self.all[self.reader].store().card_status();
         CardFallback::ALL.map(|reason| status.fallbacks(reason))
@@ -140,8 +148,7 @@ async fn a_card_that_disappears_is_replaced_by_tcp_until_it_is_back() {
     assert_eq!(nodes.all[nodes.reader].store().card_status().asked(), []);
     let card = nodes.cards[nodes.owner].clone().unwrap();
     card.set_lost(true);
-    nodes.read_until(AnsweredBy::Owner).await;
-    assert!(nodes.fallbacks()[CardFallback::Failed as usize] > 0);
+    nodes.read_until_fallback(CardFallback::Failed).await;
     card.set_lost(false);
     nodes.read_until(AnsweredBy::Card).await;
     nodes.stop().await;
@@ -153,8 +160,7 @@ async fn an_owner_whose_card_hangs_is_asked_over_tcp_and_read_again_later() {
     nodes.read_until(AnsweredBy::Card).await;
     let card = nodes.cards[nodes.owner].clone().unwrap();
     card.set_hanging(true);
-    nodes.read_until(AnsweredBy::Owner).await;
-    assert!(nodes.fallbacks()[CardFallback::TimedOut as usize] > 0);
+    nodes.read_until_fallback(CardFallback::TimedOut).await;
     card.set_hanging(false);
     nodes.read_until(AnsweredBy::Card).await;
     nodes.stop().await;
