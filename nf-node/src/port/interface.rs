@@ -9,6 +9,7 @@
 use crate::frame::FRAME_BYTES;
 use crate::packet::headers::ethernet::{HEADER_BYTES, TAG_BYTES, VLAN_TAGS_MAX};
 use crate::port::capture::CaptureError;
+use crate::port::netlink;
 use crate::port::virtio::OFFLOAD_BYTES;
 use crate::port::xdp_link::{MTU_MAX as XDP_MTU_MAX, QUEUES_MAX};
 use core::ffi::{c_int, c_short, c_uint, c_ulong};
@@ -107,6 +108,12 @@ pub enum InterfaceError {
         /// The error of the operating system.
         source: io::Error,
     },
+    /// The interface hands its XDP program to its members, so its own sockets would get no frames.
+    #[error(
+        "the interface `{0}` gets its frames from other interfaces, and XDP sockets on it would \
+         receive none of them: use `kind = \"auto\"` or `\"af-packet\"`"
+    )]
+    Stacked(String),
 }
 
 /// A network interface.
@@ -163,6 +170,12 @@ impl Interface {
         let words = ask_driver(&self.name, words)?;
         let bytes = words[1..9].iter().flat_map(|word| word.to_ne_bytes());
         Some(bytes.take_while(|byte| *byte != 0).map(char::from).collect())
+    }
+
+    /// Whether the interface gets its frames from other interfaces, like a bond or a VLAN.
+    pub(super) fn is_stacked(&self) -> Result<bool, InterfaceError> {
+        let all = netlink::all_interfaces().map_err(|source| self.error("ask for", source))?;
+        Ok(all.iter().any(|report| report.index == self.index && report.is_stacked(&all)))
     }
 
     /// Returns the present number of receive queues, if the driver tells.
@@ -233,12 +246,29 @@ pub(super) fn set_packet_option<T: Copy>(
     option: c_int,
     value: &T,
 ) -> io::Result<()> {
+    set_option(socket, libc::SOL_PACKET, option, value)
+}
+
+fn set_option<T>(socket: BorrowedFd<'_>, level: c_int, option: c_int, value: &T) -> io::Result<()> {
     let length = size_of::<T>() as libc::socklen_t;
     let value = (&raw const *value).cast();
     // SAFETY: the value is live for the call, and `length` is its length; the kernel copies it.
-    check_result(unsafe {
-        libc::setsockopt(socket.as_raw_fd(), libc::SOL_PACKET, option, value, length)
-    })
+    check_result(unsafe { libc::setsockopt(socket.as_raw_fd(), level, option, value, length) })
+}
+
+/// Attaches a filter that refuses the frames that this host sends.
+fn refuse_outgoing(socket: BorrowedFd<'_>) -> io::Result<()> {
+    use libc::{BPF_ABS, BPF_JEQ, BPF_JMP, BPF_K, BPF_LD, BPF_RET, BPF_W};
+    let step = |code: u32, k, jt| libc::sock_filter { code: code as u16, jt, jf: 0, k };
+    let mut steps = [
+        step(BPF_LD | BPF_W | BPF_ABS, (libc::SKF_AD_OFF + libc::SKF_AD_PKTTYPE) as u32, 0),
+        step(BPF_JMP | BPF_JEQ | BPF_K, libc::PACKET_OUTGOING.into(), 1),
+        // A filter returns the number of bytes to keep.
+        step(BPF_RET | BPF_K, u32::MAX, 0),
+        step(BPF_RET | BPF_K, 0, 0),
+    ];
+    let filter = libc::sock_fprog { len: steps.len() as u16, filter: steps.as_mut_ptr() };
+    set_option(socket, libc::SOL_SOCKET, libc::SO_ATTACH_FILTER, &filter)
 }
 
 /// Number of a group of packet sockets that share the frames of an interface.
@@ -263,6 +293,9 @@ impl FanoutGroup {
     }
 
     fn add(self, socket: BorrowedFd<'_>, flags: u32) -> io::Result<()> {
+        // Older kernels ignore the flag without an error, and a group ignores the socket's own
+        // `PACKET_IGNORE_OUTGOING`. The flag still spares newer kernels a copy of each frame.
+        refuse_outgoing(socket)?;
         let kind = libc::PACKET_FANOUT_HASH | FANOUT_FLAG_IGNORE_OUTGOING | flags;
         set_packet_option(socket, libc::PACKET_FANOUT, &(kind << 16 | u32::from(self.0)))
     }

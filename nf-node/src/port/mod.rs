@@ -14,6 +14,7 @@ pub mod interface;
 pub mod link;
 mod long_input;
 pub mod memory;
+mod netlink;
 mod next_burst;
 mod open_interface;
 mod packet_link;

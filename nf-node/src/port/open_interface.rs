@@ -47,6 +47,8 @@ impl OpenInterface {
         let driver = interface.driver().unwrap_or_default();
         let xdp = if VIRTUAL_DRIVERS.contains(&driver.as_str()) {
             Err("they take long frames of senders on this host in one piece".to_owned())
+        } else if interface.is_stacked().unwrap_or(false) {
+            Err("the interface gets its frames from other interfaces".to_owned())
         } else {
             match XdpLink::open(interface.clone()) {
                 Ok(link) if link.is_in_driver() => Ok(link),

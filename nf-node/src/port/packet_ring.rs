@@ -42,7 +42,7 @@ const RESERVED_BYTES: u32 = 4;
 /// Socket buffer for long frames. The kernel doubles it, and then it holds about 1,000 of them.
 const SOCKET_BYTES: usize = 32 << 20;
 
-/// What fails if sockets cannot share frames. Linux can since version 6.2.
+/// What fails if sockets cannot share frames.
 const SHARE: &str = "divide the frames among several packet threads (set `pipes = 1`) of";
 
 const _: () = assert!(BLOCK_BYTES.is_multiple_of(SLOT_BYTES));

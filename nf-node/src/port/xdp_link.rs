@@ -83,6 +83,11 @@ impl XdpLink {
         let promiscuous = interface.packet_socket()?;
         interface.make_promiscuous(&promiscuous)?;
         let redirect = Redirect::attach(&interface, QUEUES_MAX as u32)?;
+        // A bond runs the program in its members, and a socket refuses frames of other interfaces.
+        // In generic mode the program runs after the frames have reached the interface itself.
+        if redirect.mode == XdpMode::Native && interface.is_stacked()? {
+            return Err(InterfaceError::Stacked(interface.name));
+        }
         let mut queues = Vec::new();
         // The kernel refuses a socket for a queue that does not exist.
         while queues.len() <= QUEUES_MAX {
