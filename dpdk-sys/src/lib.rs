@@ -10,7 +10,7 @@
 use core::ffi::{CStr, c_char, c_int};
 use std::ffi::CString;
 use std::io;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 /// Bytes of a frame and their number, or the size of a buffer for them.
 #[repr(C)]
@@ -31,6 +31,8 @@ unsafe extern "C" {
     fn nearstate_dpdk_start(count: c_int, arguments: *mut *mut c_char) -> c_int;
     fn nearstate_dpdk_find(name: *const c_char, port: *mut u16, queues_max: *mut u16) -> c_int;
     fn nearstate_dpdk_open(port: u16, queues: u16, mtu: *mut u16) -> c_int;
+    fn nearstate_dpdk_state(port: u16, is_up: *mut bool, mtu: *mut u16, index: *mut u32) -> c_int;
+    fn nearstate_dpdk_set_mtu(port: u16, mtu: u16) -> c_int;
     fn nearstate_dpdk_close(port: u16);
     fn nearstate_dpdk_receive(port: u16, queue: u16, frames: *mut Frame, count: u16) -> u16;
     fn nearstate_dpdk_send(port: u16, queue: u16, frames: *const Frame, count: u16) -> u16;
@@ -76,6 +78,8 @@ pub struct Device {
     number: u16,
     /// Largest number of queue pairs.
     pub queues_max: u16,
+    /// The MTU to ask for.
+    mtu: u16,
 }
 
 impl Device {
@@ -88,7 +92,13 @@ impl Device {
         let mut queues_max = 0;
         // SAFETY: the name is a C string, and both output places are live.
         check(unsafe { nearstate_dpdk_find(name.as_ptr(), &raw mut number, &raw mut queues_max) })?;
-        Ok(Self { number, queues_max })
+        Ok(Self { number, queues_max, mtu: 0 })
+    }
+
+    /// Asks for an MTU above 1,500 bytes. The ports tell the MTU that the device has got.
+    #[must_use]
+    pub const fn with_mtu(self, mtu: u16) -> Self {
+        Self { mtu, ..self }
     }
 
     /// Starts the device, and returns a port for each pair of queues.
@@ -96,17 +106,79 @@ impl Device {
     /// # Errors
     /// If the device cannot be used.
     pub fn open(self, queues: u16) -> io::Result<Vec<Port>> {
-        let mut mtu = 0;
-        // SAFETY: the output place is live.
+        let mut mtu = self.mtu;
+        // SAFETY: the place of the MTU is live.
         check(unsafe { nearstate_dpdk_open(self.number, queues, &raw mut mtu) })?;
-        let device = Arc::new(Started(self.number));
+        let device = Arc::new(Started { number: self.number, control: Mutex::new(()) });
         Ok((0..queues).map(|queue| Port { device: device.clone(), queue, mtu }).collect())
     }
 }
 
-/// The number of a started device. Dropping it closes the device.
+/// A started device. Dropping it closes the device.
 #[derive(Debug)]
-struct Started(u16);
+struct Started {
+    number: u16,
+    /// DPDK allows only one control call for a device at a time.
+    control: Mutex<()>,
+}
+
+impl Started {
+    fn lock(&self) -> MutexGuard<'_, ()> {
+        self.control.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn lost(&self) -> u64 {
+        let _only_call = self.lock();
+        // SAFETY: the call takes and returns numbers only.
+        unsafe { nearstate_dpdk_lost(self.number) }
+    }
+}
+
+/// State of a device at one moment.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct State {
+    /// Whether its link is up.
+    pub is_up: bool,
+    /// Longest IP packet that it takes.
+    pub mtu: u16,
+    /// Index of the kernel's interface for the same device, if the driver has one.
+    pub interface: Option<u32>,
+    /// Number of frames that it has lost so far.
+    pub lost: u64,
+}
+
+/// Reads and changes the state of a device from any thread. It does not keep the device open.
+#[derive(Debug)]
+pub struct Control(Weak<Started>);
+
+impl Control {
+    /// Returns the state, unless the device is closed or does not answer.
+    #[must_use]
+    pub fn state(&self) -> Option<State> {
+        let device = self.0.upgrade()?;
+        let lost = device.lost();
+        let _only_call = device.lock();
+        let (mut is_up, mut mtu, mut index) = (false, 0, 0);
+        // SAFETY: the device is open, and the output places are live.
+        check(unsafe {
+            nearstate_dpdk_state(device.number, &raw mut is_up, &raw mut mtu, &raw mut index)
+        })
+        .ok()?;
+        Some(State { is_up, mtu, interface: (index != 0).then_some(index), lost })
+    }
+
+    /// Sets the MTU.
+    ///
+    /// # Errors
+    /// If the device is closed, or its driver refuses.
+    pub fn set_mtu(&self, mtu: u16) -> io::Result<()> {
+        let device = self.0.upgrade().ok_or(io::ErrorKind::NotConnected)?;
+        let _only_call = device.lock();
+        // SAFETY: the device is open, and the call takes and returns numbers only.
+        check(unsafe { nearstate_dpdk_set_mtu(device.number, mtu) })
+    }
+}
 
 /// One receive queue and one send queue of a DPDK device.
 #[derive(Debug)]
@@ -126,6 +198,12 @@ impl Port {
         Ok(Device::find(name)?.open(1)?.remove(0))
     }
 
+    /// Returns the control of the port's device.
+    #[must_use]
+    pub fn control(&self) -> Control {
+        Control(Arc::downgrade(&self.device))
+    }
+
     /// Copies received frames into these buffers. Returns their number, and the length of each.
     pub fn receive<'a>(
         &mut self,
@@ -141,7 +219,7 @@ impl Port {
         // SAFETY: each of the first `count` frames names a live buffer that only this function
         // uses, and no more bytes than the buffer has.
         let taken = unsafe {
-            nearstate_dpdk_receive(self.device.0, self.queue, frames.as_mut_ptr(), count)
+            nearstate_dpdk_receive(self.device.number, self.queue, frames.as_mut_ptr(), count)
         };
         (taken.into(), frames.map(|frame| frame.length))
     }
@@ -155,23 +233,20 @@ impl Port {
             count += 1;
         }
         // SAFETY: each of the first `count` frames names live bytes, which the call only reads.
-        unsafe { nearstate_dpdk_send(self.device.0, self.queue, frames.as_ptr(), count) }.into()
+        unsafe { nearstate_dpdk_send(self.device.number, self.queue, frames.as_ptr(), count) }
+            .into()
     }
 
     /// Number of frames that the device has lost so far. Only its first port reports them.
     #[must_use]
     pub fn lost(&self) -> u64 {
-        if self.queue > 0 {
-            return 0;
-        }
-        // SAFETY: the call takes and returns numbers only.
-        unsafe { nearstate_dpdk_lost(self.device.0) }
+        if self.queue == 0 { self.device.lost() } else { 0 }
     }
 }
 
 impl Drop for Started {
     fn drop(&mut self) {
         // SAFETY: the port was opened, and is closed only here.
-        unsafe { nearstate_dpdk_close(self.0) }
+        unsafe { nearstate_dpdk_close(self.number) }
     }
 }

@@ -2,6 +2,7 @@
  * never leave this file. Most of DPDK's packet calls are inline functions, so they need C. */
 
 #include <errno.h>
+#include <stdbool.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -16,6 +17,8 @@
 /* Enough buffers for both rings of a queue, the frames of a burst, and the caches. */
 #define BUFFERS_PER_QUEUE 4096
 #define CACHE 250
+/* A frame has up to 2 KiB and its checksum. Some cards count their buffers in whole KiB. */
+#define BUFFER_BYTES (RTE_PKTMBUF_HEADROOM + 3072)
 
 struct frame {
 	uint8_t *bytes;
@@ -47,7 +50,8 @@ int nearstate_dpdk_find(const char *name, uint16_t *port, uint16_t *queues_max)
 	return 0;
 }
 
-/* Starts a port with this number of queues each way. Sets its MTU. Returns 0 or an errno. */
+/* Starts a port with this number of queues each way. Asks for `mtu` if it is above that of
+ * Ethernet, and sets it to the result. Returns 0 or an errno. */
 int nearstate_dpdk_open(uint16_t port, uint16_t queues, uint16_t *mtu)
 {
 	int failed, socket = rte_eth_dev_socket_id(port);
@@ -61,7 +65,7 @@ int nearstate_dpdk_open(uint16_t port, uint16_t queues, uint16_t *mtu)
 	snprintf(name, sizeof(name), "nearstate-%u", port);
 	if (!buffers[port])
 		buffers[port] = rte_pktmbuf_pool_create(name, queues * BUFFERS_PER_QUEUE - 1, CACHE, 0,
-							RTE_MBUF_DEFAULT_BUF_SIZE, rte_socket_id());
+							BUFFER_BYTES, rte_socket_id());
 	if (!buffers[port])
 		return rte_errno;
 	memset(&conf, 0, sizeof(conf));
@@ -72,8 +76,19 @@ int nearstate_dpdk_open(uint16_t port, uint16_t queues, uint16_t *mtu)
 		conf.rxmode.mq_mode = RTE_ETH_MQ_RX_RSS;
 	else
 		conf.rx_adv_conf.rss_conf.rss_hf = 0;
-	if ((failed = rte_eth_dev_configure(port, queues, queues, &conf)))
+	if (*mtu > RTE_ETHER_MTU)
+		conf.rxmode.mtu = RTE_MIN(*mtu, info.max_mtu);
+	failed = rte_eth_dev_configure(port, queues, queues, &conf);
+	if (failed && conf.rxmode.mtu) {
+		/* Some drivers report a larger limit than they accept. */
+		conf.rxmode.mtu = 0;
+		failed = rte_eth_dev_configure(port, queues, queues, &conf);
+	}
+	if (failed)
 		return -failed;
+	/* Drivers with an interface of the kernel pass the MTU on only in this call. Others lack it. */
+	if (conf.rxmode.mtu)
+		(void)rte_eth_dev_set_mtu(port, conf.rxmode.mtu);
 	for (queue = 0; queue < queues; queue++) {
 		if ((failed = rte_eth_rx_queue_setup(port, queue, RING, socket, NULL, buffers[port])) ||
 		    (failed = rte_eth_tx_queue_setup(port, queue, RING, socket, NULL)))
@@ -84,6 +99,29 @@ int nearstate_dpdk_open(uint16_t port, uint16_t queues, uint16_t *mtu)
 	/* Hosts send to an Ethernet address that is not the port's own. Not all drivers filter by it. */
 	failed = rte_eth_promiscuous_enable(port);
 	return failed == -ENOTSUP ? 0 : -failed;
+}
+
+/* Reads the state of the link, the MTU, and the index of the kernel's interface or 0. Returns 0 or
+ * an errno. */
+int nearstate_dpdk_state(uint16_t port, bool *is_up, uint16_t *mtu, uint32_t *index)
+{
+	struct rte_eth_dev_info info;
+	struct rte_eth_link link;
+	int failed;
+
+	if ((failed = rte_eth_dev_info_get(port, &info)) || (failed = rte_eth_dev_get_mtu(port, mtu)))
+		return -failed;
+	*index = info.if_index;
+	/* A driver that cannot tell the state of its link is taken to have one. */
+	failed = rte_eth_link_get_nowait(port, &link);
+	*is_up = failed == -ENOTSUP || (!failed && link.link_status == RTE_ETH_LINK_UP);
+	return 0;
+}
+
+/* Returns 0 or an errno. */
+int nearstate_dpdk_set_mtu(uint16_t port, uint16_t mtu)
+{
+	return -rte_eth_dev_set_mtu(port, mtu);
 }
 
 void nearstate_dpdk_close(uint16_t port)

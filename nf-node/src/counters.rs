@@ -92,7 +92,8 @@ events! {
     RouterMessages = "router_messages", Counter;
     /// PCP requests, by which hosts ask for port mappings.
     Questions = "questions", Counter;
-    /// Frames lost at the port because the node or the link was too slow.
+    /// Frames lost at the port: the node or the link was too slow, or the link did not take them.
+    /// Includes frames that the kernel or the card dropped before the node.
     PortLosses = "port_losses", Counter;
     /// Times that an interface was reopened because the kernel had stopped delivering its frames.
     InterfacesReopened = "interfaces_reopened", Counter;
@@ -119,6 +120,9 @@ events! {
     /// Packet threads beyond the number of processors.
     PipesWithoutProcessor = "pipes_without_processor", Gauge;
 }
+
+/// Stable name of the count of empty fill rings. It is no [`Event`], because that enum is released.
+pub(crate) const EMPTY_FILL_RINGS: &str = "empty_fill_rings";
 
 /// A way of access, as reports name it.
 pub(crate) struct Way {
@@ -156,6 +160,7 @@ pub struct Counters {
     events: [AtomicU64; EVENTS],
     drops: [AtomicU64; REASONS],
     accesses: [AtomicU64; ACCESSES.len()],
+    empty_fill_rings: AtomicU64,
     /// Durations of transactions.
     pub commit_times: CommitTimes,
 }
@@ -166,6 +171,7 @@ impl Default for Counters {
             events: [const { AtomicU64::new(0) }; EVENTS],
             drops: [const { AtomicU64::new(0) }; REASONS],
             accesses: [const { AtomicU64::new(0) }; ACCESSES.len()],
+            empty_fill_rings: AtomicU64::new(0),
             commit_times: CommitTimes::default(),
         }
     }
@@ -199,6 +205,11 @@ impl Counters {
         self.events[Event::InterfacesDown as usize].store(interfaces, Ordering::Relaxed);
     }
 
+    /// Counts times that a driver found no free buffer. Only the pipe's thread may call this.
+    pub(crate) fn add_empty_fill_rings(&self, count: u64) {
+        raise(&self.empty_fill_rings, count);
+    }
+
     /// Counts a dropped packet. Only the pipe's thread may call this.
     #[inline]
     pub fn add_drop(&self, reason: DropReason) {
@@ -224,6 +235,7 @@ impl Counters {
             events: core::array::from_fn(|i| load(&self.events[i])),
             drops: core::array::from_fn(|i| load(&self.drops[i])),
             accesses: core::array::from_fn(|i| load(&self.accesses[i])),
+            empty_fill_rings: load(&self.empty_fill_rings),
         }
     }
 }
@@ -234,11 +246,17 @@ pub struct CounterSnapshot {
     events: [u64; EVENTS],
     drops: [u64; REASONS],
     accesses: [u64; ACCESSES.len()],
+    pub(crate) empty_fill_rings: u64,
 }
 
 impl Default for CounterSnapshot {
     fn default() -> Self {
-        Self { events: [0; EVENTS], drops: [0; REASONS], accesses: [0; ACCESSES.len()] }
+        Self {
+            events: [0; EVENTS],
+            drops: [0; REASONS],
+            accesses: [0; ACCESSES.len()],
+            empty_fill_rings: 0,
+        }
     }
 }
 
@@ -287,7 +305,7 @@ impl CounterSnapshot {
         let events = Event::ALL.iter().map(|event| ("", event.name(), self.event(*event)));
         let accesses = self.access_counts().map(|(name, count)| ("access:", name, count));
         let drops = self.drop_reasons().map(|(reason, count)| ("drop:", reason.name(), count));
-        events.chain(accesses).chain(drops)
+        events.chain([("", EMPTY_FILL_RINGS, self.empty_fill_rings)]).chain(accesses).chain(drops)
     }
 
     /// Returns the counts of a node with these pipes. All of them use the same interfaces.
@@ -307,6 +325,7 @@ impl CounterSnapshot {
         for (ours, theirs) in pairs.chain(self.accesses.iter_mut().zip(other.accesses)) {
             *ours = ours.wrapping_add(theirs);
         }
+        self.empty_fill_rings = self.empty_fill_rings.wrapping_add(other.empty_fill_rings);
     }
 }
 

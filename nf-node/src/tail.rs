@@ -4,7 +4,7 @@
 //! as one long frame. The pipe decides on it once. Its first segment, the *head*, passes router and
 //! chain as an ordinary frame. The payload waits in a [`Tail`], which the frame pool keeps for the
 //! head. When the head leaves, its translated headers are put before the payload
-//! (`packet::long_frame`).
+//! (`packet::long_frame`). A frame above 64 KB becomes several long frames (`packet::big_frame`).
 //!
 //! **Invariant:** A tail belongs to one buffer, and is free again when that buffer returns to the
 //! pool. Copies of the head have no tail. Test: `a_tail_stays_with_the_buffer_of_its_head`.

@@ -7,6 +7,7 @@
 mod cluster;
 mod gateway;
 mod lab;
+mod links;
 mod offload;
 mod ports;
 mod refusals;

@@ -7,17 +7,18 @@ use std::io::{BufRead, BufReader, Read};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-const FORM: &str = "{ form = { slots = 64, shards = 1 } }";
-const SERVERS: [&str; 2] = ["192.0.2.9", "[2001:db8:2::9]"];
+pub(crate) const FORM: &str = "{ form = { slots = 64, shards = 1 } }";
+pub(crate) const SERVERS: [&str; 2] = ["192.0.2.9", "[2001:db8:2::9]"];
+pub(crate) const TAPS: &str = r#"kind = "tap", inside = "tap-in1", outside = "tap-out1""#;
 
-fn counters(rig: &Rig) -> Value {
+pub(crate) fn counters(rig: &Rig) -> Value {
     let said =
         rig.run(NODES, &format!("{PROGRAM} status --json --node 127.0.0.1:7001 --cluster network"));
     serde_json::from_str::<Value>(&said).unwrap()["nodes"][0]["counters"].take()
 }
 
 /// Starts a node, and returns also its log.
-fn with_log(rig: &Rig, command: &str) -> (Running, BufReader<impl Read + use<>>) {
+pub(crate) fn with_log(rig: &Rig, command: &str) -> (Running, BufReader<impl Read + use<>>) {
     let mut node = rig.command(NODES, command);
     node.env("NEARSTATE_LOG", "info,openraft=off").stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = node.spawn().unwrap();
@@ -26,7 +27,7 @@ fn with_log(rig: &Rig, command: &str) -> (Running, BufReader<impl Read + use<>>)
 }
 
 /// Waits for the next line of the log with these words.
-fn line_with(log: &mut impl BufRead, words: &str) -> String {
+pub(crate) fn line_with(log: &mut impl BufRead, words: &str) -> String {
     let found = log.lines().map(Result::unwrap).find(|line| line.contains(words));
     found.unwrap_or_else(|| panic!("the node has ended without saying: {words}"))
 }
@@ -62,15 +63,15 @@ fn tap_interfaces_carry_long_frames_for_two_threads() {
     if !can_use(&["curl", "python3", "sysctl"]) {
         return;
     }
-    let (rig, _node) = behind_taps(r#"kind = "tap", inside = "tap-in1", outside = "tap-out1""#);
+    let (rig, _node) = behind_taps(TAPS);
     segments_stay_together(&rig);
     both_threads_get_packets(&rig);
 }
 
 #[test]
 #[cfg(feature = "dpdk")]
-fn dpdk_devices_get_a_queue_for_each_thread() {
-    if !can_use(&["curl", "python3", "sysctl"]) {
+fn dpdk_devices_get_a_queue_for_each_thread_and_follow_their_link() {
+    if !can_use(&["curl", "ping", "python3", "sysctl"]) {
         return;
     }
     let eal = "--no-huge -m 256 --no-pci --no-shconf --no-telemetry \
@@ -81,10 +82,15 @@ fn dpdk_devices_get_a_queue_for_each_thread() {
     let (rig, _node) = behind_taps(&port);
     downloads_from(&rig, &SERVERS);
     both_threads_get_packets(&rig);
+    crate::links::follows_the_mtu(&rig, "tap-out1");
+    for (state, down) in [("down", 1), ("up", 0)] {
+        rig.run(NODES, &format!("ip link set tap-in1 {state}"));
+        crate::cluster::until(&rig, |all| all["nodes"][0]["counters"]["interfaces_down"] == down);
+    }
 }
 
 /// Starts a node with two threads, and bridges the TAP interfaces that its port creates.
-fn behind_taps(port: &str) -> (Rig, Running) {
+pub(crate) fn behind_taps(port: &str) -> (Rig, Running) {
     let mut rig = Rig::new(1);
     rig.pipes = 2;
     let command = rig.configure(1, "", FORM);
@@ -147,21 +153,36 @@ fn missing_queues_are_reported_and_a_new_one_is_served() {
 }
 
 #[test]
+fn all_queues_of_a_large_card_are_served() {
+    if !can_use(&["python3", "sysctl"]) {
+        return;
+    }
+    let mut rig = Rig::with_queues(1, 24);
+    rig.pipes = 2;
+    let (_node, mut log) = with_log(&rig, &rig.configure(1, "af-xdp", FORM));
+    let line = line_with(&mut log, "XDP sockets opened");
+    assert!(line.contains("queues=24"), "{line}");
+    both_threads_get_packets(&rig);
+}
+
+#[test]
 fn a_new_queue_that_no_thread_drains_is_reported() {
-    if !can_use(&["sysctl", "ethtool"]) {
+    if !can_use(&["sysctl", "ethtool", "prlimit"]) {
         return;
     }
     let rig = Rig::new(1);
-    // A node serves 16 queues of an interface.
-    rig.run(NODES, "ip link del in1");
-    rig.run(NODES, "ip link add in1 numtxqueues 1 numrxqueues 17 type veth peer name unused");
-    rig.run(NODES, "ethtool -L in1 rx 16");
-    rig.run(NODES, "ip link set unused up");
-    rig.run(NODES, "ip link set in1 up");
-    let (_node, mut log) = with_log(&rig, &rig.configure(1, "af-xdp", FORM));
-    rig.run(NODES, "ethtool -L in1 rx 17");
+    rig.run(CLIENT, "ethtool -L n1 tx 1");
+    rig.run(NODES, "ethtool -L in1 rx 1 tx 1");
+    let (node, mut log) = with_log(&rig, &rig.configure(1, "af-xdp", FORM));
+    // The node may map 12 MiB more, and another socket needs 20.
+    let process = node.child.id();
+    let pages = std::fs::read_to_string(format!("/proc/{process}/statm")).unwrap();
+    let pages: u64 = pages.split(' ').next().unwrap().parse().unwrap();
+    rig.run(NODES, &format!("prlimit --pid {process} --as={}:", pages * 4096 + (12 << 20)));
+    rig.run(NODES, "ethtool -L in1 rx 2");
     let line = line_with(&mut log, "no packet thread drains this new receive queue");
-    assert!(line.contains("in1") && line.contains("16 queues"), "{line}");
+    assert!(line.contains("in1"), "{line}");
+    rig.run(NODES, &format!("prlimit --pid {process} --as=unlimited:"));
     // The packet thread counts it with its next check of the port.
     let deadline = Instant::now() + Duration::from_secs(60);
     while counters(&rig)["queues_undrained"] != 1 {

@@ -4,8 +4,10 @@
 use nearstate_test_rig::node_file::{self, NodeFile};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use rustix::time::Timespec;
 use std::io::{BufRead, BufReader};
+use std::os::fd::AsFd;
 use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -18,9 +20,6 @@ pub(crate) const CLIENT: &str = "client";
 pub(crate) const SERVER: &str = "server";
 /// Namespace of all nodes, which communicate over its loopback interface.
 pub(crate) const NODES: &str = "nodes";
-
-/// Queues of each interface, for nodes with several packet threads.
-const QUEUES: &str = "numtxqueues 2 numrxqueues 2";
 
 static RIGS: AtomicU32 = AtomicU32::new(0);
 
@@ -73,6 +72,13 @@ impl Rig {
     /// Creates a client and a server with a link to each node. The nodes' ends are `in1`, `out1`
     /// and so on, and the other ends `n1` and so on.
     pub(crate) fn new(nodes: usize) -> Self {
+        // Two queues are enough for nodes with several packet threads.
+        Self::with_queues(nodes, 2)
+    }
+
+    /// Does the same with this number of queues in each interface.
+    pub(crate) fn with_queues(nodes: usize, queues: usize) -> Self {
+        let queues = format!("numtxqueues {queues} numrxqueues {queues}");
         let number = RIGS.fetch_add(1, Ordering::Relaxed);
         remove_orphans();
         let prefix = format!("{PREFIX}{}-{number}-", std::process::id());
@@ -94,8 +100,8 @@ impl Rig {
                 let there = rig.name(host);
                 let here = rig.name(NODES);
                 let cable = format!(
-                    "link add n{node} netns {there} {QUEUES} type veth peer name {side}{node} \
-                     netns {here} {QUEUES}"
+                    "link add n{node} netns {there} {queues} type veth peer name {side}{node} \
+                     netns {here} {queues}"
                 );
                 expect(Command::new("ip").args(cable.split(' ')));
                 rig.run(host, &format!("ip addr add {v4} dev n{node} noprefixroute"));
@@ -143,6 +149,16 @@ impl Rig {
 
     fn name(&self, host: &str) -> String {
         format!("{}{host}", self.prefix)
+    }
+
+    /// Calls a function in the namespace of a host. The sockets that it opens stay there.
+    pub(crate) fn inside<T: Send>(&self, host: &str, work: impl FnOnce() -> T + Send) -> T {
+        let namespace = std::fs::File::open(Path::new("/run/netns").join(self.name(host))).unwrap();
+        let work = || {
+            move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
+            work()
+        };
+        std::thread::scope(|scope| scope.spawn(work).join().unwrap())
     }
 
     /// A command that runs on a host.

@@ -3,6 +3,7 @@
 //!
 //! Functions that allocate say so; the packet path does not call them.
 
+pub(crate) mod big_frame;
 pub mod builder;
 pub mod checksum;
 pub mod crc32c;

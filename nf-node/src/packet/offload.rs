@@ -379,10 +379,7 @@ impl Segments {
         if protocol == tcp::PROTOCOL {
             let mut segment = TcpSegment::new_unchecked(&mut frame[at..]);
             segment.set_sequence(segment.sequence().wrapping_add(sent as u32));
-            // FIN and PSH belong to the last segment. CWR belongs to the first.
-            let ends = if self.is_over() { 0 } else { flags::FIN | flags::PSH };
-            let begins = if is_first { 0 } else { flags::CWR };
-            segment.set_flags(segment.flags() & !(ends | begins));
+            segment.set_flags(flags_of_part(segment.flags(), is_first, self.is_over()));
         } else {
             UdpDatagram::new_unchecked(&mut frame[at..]).set_length(length as u16);
         }
@@ -391,6 +388,14 @@ impl Segments {
         set_u16(frame, checksum_at, partial);
         complete_checksum(frame, at, checksum_at);
     }
+}
+
+/// Returns the TCP flags of a part of a long frame. FIN and PSH belong to the last part, and CWR to
+/// the first.
+pub(crate) const fn flags_of_part(all: u8, is_first: bool, is_last: bool) -> u8 {
+    let ends = if is_last { 0 } else { flags::FIN | flags::PSH };
+    let begins = if is_first { 0 } else { flags::CWR };
+    all & !(ends | begins)
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@
 use crate::counters::{Counters, Event};
 use crate::frame::{BURST_MAX, Burst, FramePool};
 use crate::pipe::drop_log::DropLog;
+use crate::pipe::link_follower::{LinkFollower, LinkMtus, Standing};
 use crate::pipe::load_watch::{Load, LoadWatch};
 use crate::pipe::pipe_output::{FromRouter, Ledger, PipeOutput};
 use crate::pipe::siblings::Sibling;
@@ -51,6 +52,8 @@ const LAST_ARRIVALS_MS: u64 = 100;
 const STOP_MS: u64 = 1_500;
 /// Interval between reads of the port's loss counters.
 const PORT_CHECK_MS: u64 = 1000;
+/// Interval between reads of the state of the port's links.
+const LINK_CHECK_MS: u64 = 100;
 /// Frames of a pipe for packets on their way in or out, in addition to the parked packets.
 pub const FRAMES_MOVING: usize = 8 * BURST_MAX;
 
@@ -63,6 +66,7 @@ pub struct PipeHandle {
     bell: Arc<Doorbell>,
     stop: Arc<AtomicBool>,
     announcer: Announcer,
+    pub(crate) mtus: Arc<LinkMtus>,
 }
 
 /// Controls how a node's router announces its addresses. All packet threads of a node share the
@@ -201,6 +205,8 @@ where
     let announcer = sibling.announcer().clone();
     let bell = announcer.bell.clone();
     let tails = if port.carries_tails() { TAILS_MAX } else { 0 };
+    let links = LinkFollower::default();
+    let mtus = links.mtus.clone();
     let mut driver = Driver {
         pool: FramePool::new(pipe.places() + FRAMES_MOVING).with_tails(tails),
         burst: Burst::new(),
@@ -212,6 +218,8 @@ where
         bell: bell.clone(),
         stop: stop.clone(),
         next_port_check: Time(0),
+        next_link_check: Time(0),
+        links,
         load: LoadWatch::new(),
         announcer: announcer.clone(),
         sibling,
@@ -219,7 +227,7 @@ where
         drops: drops.clone(),
     };
     let thread = thread::Builder::new().name(name.to_owned()).spawn(move || driver.run())?;
-    Ok(PipeHandle { thread, counters, drops, bell, stop, announcer })
+    Ok(PipeHandle { thread, counters, drops, bell, stop, announcer, mtus })
 }
 
 struct Driver<S, C> {
@@ -235,6 +243,9 @@ struct Driver<S, C> {
     stop: Arc<AtomicBool>,
     /// Time of the next read of the port's loss counters.
     next_port_check: Time,
+    /// Time of the next read of the state of its links.
+    next_link_check: Time,
+    links: LinkFollower,
     load: LoadWatch,
     /// Requests of other threads for the router.
     announcer: Announcer,
@@ -314,9 +325,12 @@ impl<S: StateAccess, C: Stages> Driver<S, C> {
             self.router.iter_mut().for_each(|router| router.announce(&mut self.pool));
         }
         let has_work = self.process(now, is_standby);
-        if now >= self.next_port_check {
-            self.check_port(now, is_standby);
-            self.check_load();
+        if now >= self.next_link_check {
+            self.check_links(now, is_standby);
+            if now >= self.next_port_check {
+                self.check_port(now);
+                self.check_load();
+            }
         }
         received > 0 || has_work || has_heard
     }
@@ -362,10 +376,26 @@ impl<S: StateAccess, C: Stages> Driver<S, C> {
         forwarded + answered > 0 || is_due
     }
 
-    /// Reads the port's counters and the state of its interfaces.
+    /// Reads the state of the port's links, and passes it to the router.
     #[cold]
-    fn check_port(&mut self, now: Time, is_standby: bool) {
-        let Self { port, router, forwarding, pool, counters, announcer, .. } = self;
+    fn check_links(&mut self, now: Time, is_standby: bool) {
+        let Self { port, router, links, pool, counters, announcer, .. } = self;
+        self.next_link_check = now.plus_ms(LINK_CHECK_MS);
+        let has_link_returned = port.follow_links();
+        let down = port.down();
+        counters.note_down(down);
+        let Some(router) = router else { return };
+        links.follow_mtus(&**port, router);
+        if !is_standby {
+            let is_passable = down == 0 && !announcer.is_cut_off.load(Ordering::Relaxed);
+            links.follow_standing(now, Standing { is_passable, has_link_returned }, router, pool);
+        }
+    }
+
+    /// Reads the port's counters.
+    #[cold]
+    fn check_port(&mut self, now: Time) {
+        let Self { port, forwarding, counters, .. } = self;
         self.next_port_check = now.plus_ms(PORT_CHECK_MS);
         let lost_between_nodes = forwarding.as_ref().map_or(0, Forwarding::lost);
         counters.add(Event::PortLosses, port.lost() + lost_between_nodes);
@@ -373,13 +403,8 @@ impl<S: StateAccess, C: Stages> Driver<S, C> {
         let queues = port.take_new_queues();
         counters.add(Event::QueuesAdded, queues.added);
         counters.add(Event::QueuesUndrained, queues.undrained);
+        counters.add_empty_fill_rings(port.empty_fill_rings());
         count_refused(&mut **port, counters);
-        let down = port.down();
-        counters.note_down(down);
-        let is_passable = down == 0 && !announcer.is_cut_off.load(Ordering::Relaxed);
-        if !is_standby {
-            router.iter_mut().for_each(|router| router.set_passable(is_passable, pool));
-        }
     }
 
     /// Counts and reports saturation. A capture is always read as fast as possible.

@@ -35,6 +35,7 @@ mod fast_path;
 mod flow_cache;
 mod flow_order;
 mod fragments;
+pub(crate) mod link_follower;
 mod load_watch;
 mod parking;
 mod pcp_requests;

@@ -7,21 +7,27 @@ use crate::frame::{BURST_MAX, Burst, Frame, FramePool};
 use crate::packet::headers::ethernet::{HEADER_BYTES, TAG_BYTES, VLAN_TAGS_MAX};
 use crate::port::batch::Batch;
 use crate::port::interface::InterfaceError;
-use crate::port::link::Link;
+use crate::port::link::{Link, Wanted};
+use crate::port::link_watch::{Condition, LinkState, Reading, Source, Watched};
+use crate::port::netlink;
+use crate::port::open_interface::Dealt;
 use arrayvec::ArrayVec;
-use nearstate_dpdk_sys::{Device, Port, start};
+use nearstate_dpdk_sys::{Control, Device, Port, start};
 use std::ffi::CString;
 use std::io;
 use std::os::fd::BorrowedFd;
 
-/// Longest IP packet that fits into a DPDK buffer of the default size
-/// (`RTE_MBUF_DEFAULT_BUF_SIZE`).
-const MTU_MAX: usize = 2048 - HEADER_BYTES - VLAN_TAGS_MAX * TAG_BYTES;
+/// Longest headers of a frame before its IP packet.
+const LINK_BYTES: usize = HEADER_BYTES + VLAN_TAGS_MAX * TAG_BYTES;
+/// Longest IP packet in a frame of 2 KiB, which every driver receives in one buffer.
+const MTU_MAX: usize = 2048 - LINK_BYTES;
 
 /// A DPDK device before its queues are set up.
 #[derive(Debug)]
 pub(super) struct DpdkDevice {
     name: String,
+    /// The configured MTU.
+    mtu: Option<usize>,
     device: Device,
 }
 
@@ -31,14 +37,17 @@ fn failed(action: &'static str, name: &str) -> impl FnOnce(io::Error) -> Interfa
 }
 
 impl DpdkDevice {
-    /// Finds the device `name`. The first call starts DPDK with `arguments`.
-    pub(super) fn find(arguments: &[String], name: &str) -> Result<Self, InterfaceError> {
+    /// Finds a device. The first call starts DPDK with `arguments`.
+    pub(super) fn find(
+        arguments: &[String],
+        Wanted { name, mtu }: Wanted<'_>,
+    ) -> Result<Self, InterfaceError> {
         // Text with a zero byte becomes empty, which names no device.
         let text = |text: &str| CString::new(text).unwrap_or_default();
         let arguments: Vec<CString> = arguments.iter().map(|argument| text(argument)).collect();
         start(&arguments).map_err(failed("start DPDK (see `port.eal`) for", name))?;
         let device = Device::find(&text(name)).map_err(failed("open the DPDK device", name))?;
-        Ok(Self { name: name.to_owned(), device })
+        Ok(Self { name: name.to_owned(), mtu, device })
     }
 
     pub(super) const fn queues_max(&self) -> usize {
@@ -47,13 +56,41 @@ impl DpdkDevice {
 
     /// Starts the device with a link for each queue. The card chooses the queue of a packet by its
     /// flow.
-    pub(super) fn open(self, queues: usize) -> Result<Vec<DpdkLink>, InterfaceError> {
-        let ports = self.device.open(queues as u16);
-        let ports = ports.map_err(failed("open the DPDK device", &self.name))?;
-        tracing::info!(device = self.name, mtu = ports[0].mtu, queues, "DPDK port opened");
-        let link = |port| DpdkLink { port, batch: Batch::new(), lost_before: 0 };
-        Ok(ports.into_iter().map(link).collect())
+    pub(super) fn open(self, queues: usize) -> Result<Dealt, InterfaceError> {
+        let Self { name, mtu: wanted, device } = self;
+        let ports = device.with_mtu(wanted.unwrap_or(0).min(MTU_MAX) as u16).open(queues as u16);
+        let ports = ports.map_err(failed("open the DPDK device", &name))?;
+        let mtu = usize::from(ports[0].mtu);
+        tracing::info!(device = name, mtu, queues, "DPDK port opened");
+        if let Some(wanted) = wanted.filter(|wanted| *wanted > mtu) {
+            tracing::warn!(device = name, mtu, wanted, "the device cannot have the configured MTU");
+        }
+        let control = ports[0].control();
+        let mut refused_mtu = None;
+        let source = Source::Device(Box::new(move || read_state(&control, &mut refused_mtu)));
+        let link = |port| DpdkLink { port, batch: Batch::new(), longest: 0, unsent: 0 };
+        let watched = Watched { name, mtu, mtu_max: MTU_MAX, source };
+        Ok(Dealt::new(ports.into_iter().map(link), watched))
     }
+}
+
+/// Reads the state of a device. Some drivers share it with an interface of the kernel, where an
+/// operator can change the MTU. DPDK logs each refusal, so `refused_mtu` is not asked for again.
+fn read_state(control: &Control, refused_mtu: &mut Option<usize>) -> Option<Reading> {
+    let state = control.state()?;
+    let mut mtu = usize::from(state.mtu);
+    if let Some(report) = state.interface.and_then(|index| netlink::interface(index).ok()) {
+        // The driver refuses to send more than its own MTU.
+        let raised = report.mtu.min(MTU_MAX);
+        if raised <= mtu || (*refused_mtu != Some(raised) && control.set_mtu(raised as u16).is_ok())
+        {
+            mtu = report.mtu;
+        } else {
+            *refused_mtu = Some(raised);
+        }
+    }
+    let condition = if state.is_up { Condition::Up } else { Condition::NoCarrier };
+    Some(Reading { mtu, condition, carrier_losses: 0, dropped: state.lost })
 }
 
 /// One queue of a DPDK port and its batch of frames to send.
@@ -61,7 +98,10 @@ impl DpdkDevice {
 pub(super) struct DpdkLink {
     port: Port,
     batch: Batch,
-    lost_before: u64,
+    /// Longest frame that the device sends now; 0 while its link is down.
+    longest: usize,
+    /// Frames that could not be sent, since the last report.
+    unsent: u64,
 }
 
 impl Link for DpdkLink {
@@ -78,6 +118,12 @@ impl Link for DpdkLink {
     }
 
     fn send(&mut self, frame: Frame, pool: &mut FramePool) -> Result<(), Frame> {
+        // The device would refuse such a frame each time, and all others would wait behind it.
+        if usize::from(frame.len) > self.longest {
+            self.unsent += 1;
+            pool.give(frame);
+            return Ok(());
+        }
         if self.batch.is_full() {
             self.flush();
         }
@@ -101,18 +147,16 @@ impl Link for DpdkLink {
         None
     }
 
-    fn check(&mut self) -> Result<(), InterfaceError> {
-        Ok(())
-    }
-
-    fn mtu(&self) -> usize {
-        usize::from(self.port.mtu).min(MTU_MAX)
+    fn follow(&mut self, state: LinkState) {
+        self.longest = if state.is_down { 0 } else { LINK_BYTES + state.mtu };
+        let waiting = self.batch.frames();
+        if waiting.iter().any(|frame| usize::from(frame.len) > self.longest) {
+            self.unsent += waiting.len() as u64;
+            self.batch.remove(waiting.len());
+        }
     }
 
     fn lost(&mut self) -> u64 {
-        let lost = self.port.lost();
-        let since = lost.saturating_sub(self.lost_before);
-        self.lost_before = lost;
-        since
+        core::mem::take(&mut self.unsent)
     }
 }

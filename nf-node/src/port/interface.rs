@@ -178,6 +178,12 @@ impl Interface {
         Ok(all.iter().any(|report| report.index == self.index && report.is_stacked(&all)))
     }
 
+    /// Returns the number of receive queues that the interface can ever have.
+    pub(super) fn receive_queues_max(&self) -> Result<usize, InterfaceError> {
+        let report = netlink::interface(self.index);
+        Ok(report.map_err(|source| self.error("ask for", source))?.receive_queues_max)
+    }
+
     /// Returns the present number of receive queues, if the driver tells.
     pub(super) fn receive_queues(&self) -> Option<usize> {
         // `ETHTOOL_GCHANNELS` with `struct ethtool_channels`.

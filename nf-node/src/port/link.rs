@@ -5,11 +5,13 @@
 //! turn. An idle port waits until a frame arrives, the store rings the doorbell, or the timeout
 //! ends.
 //!
-//! If an interface goes down, the port waits for it. If an interface is removed, the port ends with
-//! an error, and the node leaves its cluster in good order.
+//! The port follows changes of its interfaces (`link_watch`). If an interface goes down, the port
+//! waits for it. If an interface is removed, the port ends with an error, and the node leaves its
+//! cluster in good order.
 
 use crate::frame::{BURST_MAX, Burst, Frame, FramePool};
-use crate::port::interface::{Interface, InterfaceError};
+use crate::port::interface::InterfaceError;
+use crate::port::link_watch::{self, LinkState, SharedState};
 use crate::port::open_interface::OpenInterface;
 use crate::port::xdp_link::QUEUES_MAX;
 use crate::port::{NewQueues, Port};
@@ -46,19 +48,20 @@ pub(super) trait Link: Send {
     /// The port polls links without descriptors.
     fn descriptor(&self, at: usize) -> Option<BorrowedFd<'_>>;
 
-    /// Checks the state of the interface. The port calls this regularly, and when a descriptor
-    /// reports an error.
-    ///
-    /// # Errors
-    /// If the interface was removed.
-    fn check(&mut self) -> Result<(), InterfaceError>;
+    /// Clears the errors of the descriptors, so that the port can wait for them again.
+    fn clear_errors(&mut self) {}
 
-    /// Returns the MTU of the interface.
-    fn mtu(&self) -> usize;
+    /// Adapts the link to a new state of its interface.
+    fn follow(&mut self, _: LinkState) {}
 
     /// Returns how many frames were lost in both directions since the last call, because there was
     /// no room.
     fn lost(&mut self) -> u64;
+
+    /// See [`Port::empty_fill_rings`].
+    fn empty_fill_rings(&mut self) -> u64 {
+        0
+    }
 
     /// See [`Port::take_refused`].
     fn take_refused(&mut self) -> Option<(DropReason, u64)> {
@@ -111,6 +114,20 @@ pub enum LinkError {
     /// The doorbell that wakes the pipe cannot be created.
     #[error("no descriptor for the doorbell of the pipe: {0}")]
     Bell(io::Error),
+    /// The node cannot follow the state of its interfaces.
+    #[error(
+        "cannot watch the interfaces: {0}; the node needs a netlink socket and a thread for that"
+    )]
+    Watch(io::Error),
+}
+
+/// An interface to open.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Wanted<'a> {
+    pub(crate) name: &'a str,
+    /// The configured MTU. Only a DPDK device gets it; the kernel's interfaces have their own.
+    #[cfg_attr(not(feature = "dpdk"), expect(dead_code, reason = "only DPDK devices take it"))]
+    pub(crate) mtu: Option<usize>,
 }
 
 /// A port with one link for each side.
@@ -118,6 +135,12 @@ pub struct LinkPort {
     /// Inside, then outside.
     links: [Box<dyn Link>; 2],
     names: [String; 2],
+    /// What the watch knows about the interfaces.
+    watched: Arc<[SharedState; 2]>,
+    /// The state that the links have adapted to.
+    states: [LinkState; 2],
+    /// Whether this port reports the interfaces' own drops. Only the first one of a node does.
+    counts_drops: bool,
     bell: Arc<Doorbell>,
     /// The side to receive from first in the next call.
     next: usize,
@@ -150,35 +173,57 @@ impl LinkPort {
         names: [&str; 2],
         pipes: usize,
     ) -> Result<Vec<Self>, LinkError> {
-        let [inside, outside] = names;
-        if inside == outside {
+        Self::open_wanted(kind, names.map(|name| Wanted { name, mtu: None }), pipes)
+    }
+
+    /// Does the same as [`LinkPort::open_all`] for interfaces with a configured MTU.
+    pub(crate) fn open_wanted(
+        kind: LinkKind<'_>,
+        [inside, outside]: [Wanted<'_>; 2],
+        pipes: usize,
+    ) -> Result<Vec<Self>, LinkError> {
+        if inside.name == outside.name {
             return Err(LinkError::OneForBoth);
         }
+        let names = [inside.name, outside.name];
         let of = |key| move |source| LinkError::Interface { key, source };
         let inside = OpenInterface::open(kind, inside, pipes).map_err(of("port.inside"))?;
         let outside = OpenInterface::open(kind, outside, pipes).map_err(of("port.outside"))?;
         let ports = pipes.min(inside.links_max()).min(outside.links_max());
         let inside = inside.deal(ports).map_err(of("port.inside"))?;
         let outside = outside.deal(ports).map_err(of("port.outside"))?;
-        let port = |links| {
-            let bell = Arc::new(Doorbell::with_event().map_err(LinkError::Bell)?);
-            let names = names.map(str::to_owned);
-            Ok(Self { links, names, bell, next: 0, has_ended: false, failure: None })
+        let watched =
+            link_watch::start([inside.watched, outside.watched]).map_err(LinkError::Watch)?;
+        let port = |(number, (inside, outside))| {
+            let mut links: [Box<dyn Link>; 2] = [inside, outside];
+            let states = watched.each_ref().map(SharedState::read);
+            links.iter_mut().zip(states).for_each(|(link, state)| link.follow(state));
+            Ok(Self {
+                links,
+                names: names.map(str::to_owned),
+                watched: watched.clone(),
+                states,
+                counts_drops: number == 0,
+                bell: Arc::new(Doorbell::with_event().map_err(LinkError::Bell)?),
+                next: 0,
+                has_ended: false,
+                failure: None,
+            })
         };
-        inside.into_iter().zip(outside).map(|(inside, outside)| port([inside, outside])).collect()
+        inside.links.into_iter().zip(outside.links).enumerate().map(port).collect()
     }
 
     fn link(&mut self, side: Side) -> &mut dyn Link {
         &mut *self.links[side as usize]
     }
 
-    /// Checks both links. An error ends the port.
-    fn check(&mut self) {
-        for link in &mut self.links {
-            if let Err(error) = link.check() {
-                self.has_ended = true;
-                self.failure.get_or_insert(error);
-            }
+    /// Ends the port if an interface was removed.
+    fn check_existence(&mut self) {
+        if !self.has_ended
+            && let Some(at) = self.watched.iter().position(SharedState::is_removed)
+        {
+            self.has_ended = true;
+            self.failure = Some(InterfaceError::Vanished(self.names[at].clone()));
         }
     }
 }
@@ -235,7 +280,9 @@ impl Port for LinkPort {
             let all =
                 core::iter::once(rung).chain(descriptors(&**inside)).chain(descriptors(&**outside));
             let ready = |descriptor| PollFd::from_borrowed_fd(descriptor, PollFlags::IN);
-            let mut all: ArrayVec<_, DESCRIPTORS_MAX> = all.map(ready).collect();
+            let waited = all.map(ready);
+            let mut all = ArrayVec::<_, DESCRIPTORS_MAX>::new();
+            all.extend(waited);
             let timeout = Timespec::try_from(timeout).ok();
             // After a timeout or an interruption the caller checks for frames anyway.
             let _ = poll(&mut all, timeout.as_ref());
@@ -243,18 +290,40 @@ impl Port for LinkPort {
             has_error = all.iter().any(|one| one.revents().intersects(errors));
         });
         if has_error {
-            self.check();
+            self.links.iter_mut().for_each(|link| link.clear_errors());
+            self.check_existence();
         }
     }
 
+    fn follow_links(&mut self) -> bool {
+        self.check_existence();
+        let mut has_returned = false;
+        for ((link, known), watched) in
+            self.links.iter_mut().zip(&mut self.states).zip(&*self.watched)
+        {
+            let state = watched.read();
+            if state != *known {
+                has_returned |= state.returns != known.returns;
+                *known = state;
+                link.follow(state);
+            }
+        }
+        has_returned
+    }
+
     fn mtu(&self, side: Side) -> Option<usize> {
-        Some(self.links[side as usize].mtu())
+        Some(self.watched[side as usize].read().mtu)
     }
 
     fn lost(&mut self) -> u64 {
-        // Some sockets do not report that their interface was removed.
-        self.check();
-        self.links.iter_mut().map(|link| link.lost()).sum()
+        self.check_existence();
+        let counted = self.watched.iter().filter(|_| self.counts_drops);
+        let before_node: u64 = counted.map(SharedState::take_dropped).sum();
+        before_node + self.links.iter_mut().map(|link| link.lost()).sum::<u64>()
+    }
+
+    fn empty_fill_rings(&mut self) -> u64 {
+        self.links.iter_mut().map(|link| link.empty_fill_rings()).sum()
     }
 
     fn take_refused(&mut self) -> Option<(DropReason, u64)> {
@@ -276,8 +345,7 @@ impl Port for LinkPort {
     }
 
     fn down(&self) -> u64 {
-        let is_down = |name: &&String| Interface::is_passable(name) == Some(false);
-        self.names.iter().filter(is_down).count() as u64
+        self.watched.iter().filter(|watched| watched.read().is_down).count() as u64
     }
 
     fn exhausted(&self) -> bool {

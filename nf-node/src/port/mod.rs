@@ -12,6 +12,7 @@ pub mod capture_port;
 mod dpdk_link;
 pub mod interface;
 pub mod link;
+mod link_watch;
 mod long_input;
 pub mod memory;
 mod netlink;
@@ -80,14 +81,25 @@ pub trait Port: Send {
         bell.wait(seen, timeout);
     }
 
+    /// Adapts the port to changes of its interfaces. Returns whether a link has come up or failed
+    /// over since the last call.
+    fn follow_links(&mut self) -> bool {
+        false
+    }
+
     /// Returns the MTU of a side, if the port knows it.
     fn mtu(&self, _side: Side) -> Option<usize> {
         None
     }
 
     /// Returns the number of frames lost since the last call because the node or the link was too
-    /// slow.
+    /// slow. It includes frames that the kernel or the card dropped before the node.
     fn lost(&mut self) -> u64 {
+        0
+    }
+
+    /// Returns how often a driver found no free buffer of an XDP socket since the last call.
+    fn empty_fill_rings(&mut self) -> u64 {
         0
     }
 

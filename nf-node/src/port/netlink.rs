@@ -4,9 +4,14 @@
 //! The kernel answers under a lock that other programs may hold for long, so packet threads do not
 //! ask.
 
+use core::time::Duration;
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::io::Errno;
+use rustix::net::netlink::SocketAddrNetlink;
 use rustix::net::{
-    AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, recv, send, socket_with,
+    AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, bind, recv, send, socket_with,
 };
+use rustix::time::Timespec;
 use std::io;
 use std::os::fd::OwnedFd;
 
@@ -20,6 +25,16 @@ const ATTRIBUTE_HEADER_BYTES: usize = 4;
 const ALIGNMENT: usize = 4;
 /// Room for one datagram. The kernel fills at most 32 KiB.
 const DATAGRAM_BYTES: usize = 32 << 10;
+
+/// Offset of the interface's index in `struct ifinfomsg`. Its flags follow.
+const INDEX_AT: usize = 4;
+// Positions among the counters of `struct rtnl_link_stats64`.
+const RX_DROPPED: usize = 6;
+const TX_DROPPED: usize = 7;
+const RX_MISSED_ERRORS: usize = 15;
+
+/// `IFLA_EVENT_BONDING_FAILOVER` and `IFLA_EVENT_NOTIFY_PEERS`.
+const EVENTS_OF_MOVES: [u32; 2] = [3, 4];
 
 /// Kinds of interfaces that get their frames from members, even if they have none yet.
 const KINDS_WITH_MEMBERS: [&str; 3] = ["bond", "bridge", "team"];
@@ -36,22 +51,64 @@ pub(super) struct Report {
     parent: u32,
     /// Index of the interface that this one is a member of; 0 if there is none.
     master: u32,
+    flags: i32,
+    pub(super) mtu: usize,
+    /// Number of receive queues that the kernel has room for.
+    pub(super) receive_queues_max: usize,
+    /// How often the carrier was lost so far.
+    pub(super) carrier_losses: u32,
+    /// Received frames that the driver or the kernel dropped.
+    pub(super) rx_dropped: u64,
+    /// Frames that the card had no room for.
+    pub(super) rx_missed: u64,
+    /// Frames that were dropped on their way out.
+    pub(super) tx_dropped: u64,
+    /// Whether the interface has just reached another port of a switch: a bond has failed over, or
+    /// a virtual machine has migrated.
+    pub(super) has_moved: bool,
 }
 
 impl Report {
     /// Reads the body of a message about an interface.
     fn read(body: &[u8]) -> Option<Self> {
-        let mut report = Self { index: u32::from_ne_bytes(field(body, 4)?), ..Self::default() };
+        // A bridge sends messages of its own family about its ports, also when one leaves it.
+        if i32::from(*body.first()?) != libc::AF_UNSPEC {
+            return None;
+        }
+        let index = u32::from_ne_bytes(field(body, INDEX_AT)?);
+        let flags = i32::from_ne_bytes(field(body, INDEX_AT + 4)?);
+        let mut report = Self { index, flags, ..Self::default() };
         for (kind, value) in attributes(body.get(LINK_HEADER_BYTES..)?) {
             let number = field(value, 0).map_or(0, u32::from_ne_bytes);
             match kind {
                 libc::IFLA_LINK => report.parent = number,
                 libc::IFLA_MASTER => report.master = number,
                 libc::IFLA_LINKINFO => report.kind = read_kind(value).unwrap_or_default(),
+                libc::IFLA_MTU => report.mtu = number as usize,
+                libc::IFLA_NUM_RX_QUEUES => report.receive_queues_max = number as usize,
+                libc::IFLA_CARRIER_DOWN_COUNT => report.carrier_losses = number,
+                libc::IFLA_EVENT => report.has_moved = EVENTS_OF_MOVES.contains(&number),
+                libc::IFLA_STATS64 => {
+                    let count = |at: usize| field(value, at * 8).map_or(0, u64::from_ne_bytes);
+                    report.rx_dropped = count(RX_DROPPED);
+                    report.rx_missed = count(RX_MISSED_ERRORS);
+                    report.tx_dropped = count(TX_DROPPED);
+                }
                 _ => {}
             }
         }
-        Some(report)
+        // Notices of wireless drivers have the same type, but none of these attributes.
+        (report.mtu > 0).then_some(report)
+    }
+
+    pub(super) const fn is_up(&self) -> bool {
+        self.flags & libc::IFF_UP != 0
+    }
+
+    /// Whether the link can pass frames. The first flag falls at once, and the second one rises
+    /// when the kernel is ready to send.
+    pub(super) const fn has_carrier(&self) -> bool {
+        self.flags & libc::IFF_LOWER_UP != 0 && self.flags & libc::IFF_RUNNING != 0
     }
 
     /// Whether the interface gets its frames from other interfaces, like a bond or a VLAN.
@@ -68,21 +125,93 @@ fn read_kind(link_info: &[u8]) -> Option<String> {
     Some(core::ffi::CStr::from_bytes_until_nul(name).ok()?.to_string_lossy().into_owned())
 }
 
+/// Returns the report of one interface.
+pub(super) fn interface(index: u32) -> io::Result<Report> {
+    ask(index, libc::NLM_F_ACK)?.pop().ok_or_else(|| Errno::NODEV.into())
+}
+
 /// Returns the reports of all interfaces.
 pub(super) fn all_interfaces() -> io::Result<Vec<Report>> {
+    ask(0, libc::NLM_F_DUMP)
+}
+
+/// Sends a request, and collects reports until the kernel says that it is done.
+fn ask(index: u32, flags: i32) -> io::Result<Vec<Report>> {
     let socket = open()?;
-    send(&socket, &request(0, libc::NLM_F_DUMP), SendFlags::empty())?;
+    send(&socket, &request(index, flags), SendFlags::empty())?;
     let mut all = Vec::new();
     let mut datagram = vec![0; DATAGRAM_BYTES];
     loop {
         let (length, _) = recv(&socket, &mut datagram[..], RecvFlags::empty())?;
         for (kind, body) in messages(&datagram[..length]) {
-            match i32::from(kind) {
-                libc::NLMSG_DONE => return Ok(all),
-                libc::NLMSG_ERROR => return Err(io::Error::from_raw_os_error(read_errno(body))),
+            match (i32::from(kind), read_errno(body)) {
+                (libc::NLMSG_DONE | libc::NLMSG_ERROR, 0) => return Ok(all),
+                (libc::NLMSG_DONE | libc::NLMSG_ERROR, errno) => {
+                    return Err(io::Error::from_raw_os_error(errno));
+                }
                 _ => all.extend(Report::read(body)),
             }
         }
+    }
+}
+
+/// News about an interface.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Change {
+    Report(Report),
+    /// The interface of this index was removed, or has left the network namespace.
+    Removed(u32),
+}
+
+impl Change {
+    fn read((kind, body): (u16, &[u8])) -> Option<Self> {
+        match kind {
+            libc::RTM_NEWLINK => Report::read(body).map(Self::Report),
+            libc::RTM_DELLINK => Some(Self::Removed(Report::read(body)?.index)),
+            // The error is followed by the request.
+            _ if i32::from(kind) == libc::NLMSG_ERROR && read_errno(body) == libc::ENODEV => {
+                let index = field(body, size_of::<i32>() + MESSAGE_HEADER_BYTES + INDEX_AT)?;
+                Some(Self::Removed(u32::from_ne_bytes(index)))
+            }
+            _ => None,
+        }
+    }
+}
+
+/// A socket to which the kernel announces the changes of all interfaces.
+#[derive(Debug)]
+pub(super) struct Subscription {
+    socket: OwnedFd,
+    datagram: Vec<u8>,
+}
+
+impl Subscription {
+    pub(super) fn open() -> io::Result<Self> {
+        let socket = open()?;
+        bind(&socket, &SocketAddrNetlink::new(0, libc::RTMGRP_LINK as u32))?;
+        Ok(Self { socket, datagram: vec![0; DATAGRAM_BYTES] })
+    }
+
+    /// Asks for the report of an interface. The answer is among the changes when this returns.
+    pub(super) fn ask(&self, index: u32) -> io::Result<()> {
+        send(&self.socket, &request(index, 0), SendFlags::empty())?;
+        Ok(())
+    }
+
+    /// Waits until a change arrives or the timeout ends.
+    pub(super) fn wait(&self, timeout: Duration) {
+        let timeout = Timespec::try_from(timeout).ok();
+        let _ = poll(&mut [PollFd::new(&self.socket, PollFlags::IN)], timeout.as_ref());
+    }
+
+    /// Returns the changes that have arrived. The kernel drops changes if too many wait.
+    pub(super) fn take_changes(&mut self) -> Vec<Change> {
+        let mut changes = Vec::new();
+        while let Ok((length, _)) = recv(&self.socket, &mut self.datagram[..], RecvFlags::DONTWAIT)
+        {
+            changes.extend(messages(&self.datagram[..length]).filter_map(Change::read));
+        }
+        changes
     }
 }
 
@@ -97,7 +226,7 @@ fn request(index: u32, flags: i32) -> [u8; MESSAGE_HEADER_BYTES + LINK_HEADER_BY
     bytes[..4].copy_from_slice(&length.to_ne_bytes());
     bytes[4..6].copy_from_slice(&libc::RTM_GETLINK.to_ne_bytes());
     bytes[6..8].copy_from_slice(&((libc::NLM_F_REQUEST | flags) as u16).to_ne_bytes());
-    bytes[MESSAGE_HEADER_BYTES + 4..][..4].copy_from_slice(&index.to_ne_bytes());
+    bytes[MESSAGE_HEADER_BYTES + INDEX_AT..][..4].copy_from_slice(&index.to_ne_bytes());
     bytes
 }
 
@@ -147,14 +276,14 @@ mod tests {
             ("a synthetic card of Hyper-V", "", 0, 0, true),
             ("its virtual function", "", 0, 7, false),
         ];
-        let report =
-            |(index, &(_, kind, parent, master, _)): (u32, &(&str, &str, u32, u32, bool))| Report {
-                index,
-                kind: kind.to_owned(),
-                parent,
-                master,
-            };
-        let all: Vec<_> = (1..).zip(&table).map(report).collect();
+        let report = |(index, (_, kind, parent, master, _))| Report {
+            index,
+            kind: String::from(kind),
+            parent,
+            master,
+            ..Report::default()
+        };
+        let all: Vec<_> = (1..).zip(table).map(report).collect();
         for (report, (what, .., expected)) in all.iter().zip(table) {
             assert_eq!(report.is_stacked(&all), expected, "{what}");
         }
@@ -165,5 +294,17 @@ mod tests {
         let all = all_interfaces().unwrap();
         let loopback = all.iter().find(|report| report.index == 1).unwrap();
         assert!(!loopback.is_stacked(&all));
+        assert_eq!(interface(1).unwrap().receive_queues_max, 1);
+    }
+
+    #[test]
+    fn a_subscription_answers_for_present_and_missing_interfaces() {
+        let missing = i32::MAX as u32;
+        let mut subscription = Subscription::open().unwrap();
+        subscription.ask(1).unwrap();
+        subscription.ask(missing).unwrap();
+        let changes = subscription.take_changes();
+        assert!(changes.iter().any(|one| matches!(one, Change::Report(Report { index: 1, .. }))));
+        assert!(changes.contains(&Change::Removed(missing)), "{changes:?}");
     }
 }

@@ -1,7 +1,8 @@
 //! Opens an interface with the wanted kind of link, and deals its queues out to packet threads.
 
-use crate::port::interface::{Interface, InterfaceError};
-use crate::port::link::{Link, LinkKind};
+use crate::port::interface::{Interface, InterfaceError, MTU_MAX};
+use crate::port::link::{Link, LinkKind, Wanted};
+use crate::port::link_watch::{DropCounters, Watched};
 use crate::port::packet_link::PacketLink;
 use crate::port::tap_link::TapLink;
 use crate::port::xdp_link::XdpLink;
@@ -17,26 +18,42 @@ pub(super) enum OpenInterface {
     /// XDP sockets of all queues.
     Xdp(XdpLink),
     /// Queues of a TAP interface, which the kernel uses while they are open.
-    Tap(Vec<TapLink>),
+    Tap(Interface, Vec<TapLink>),
     /// A DPDK device, which gets its queues last.
     #[cfg(feature = "dpdk")]
     Dpdk(super::dpdk_link::DpdkDevice),
+}
+
+/// The links of an interface, one for each packet thread.
+pub(super) struct Dealt {
+    pub(super) links: Vec<Box<dyn Link>>,
+    pub(super) watched: Watched,
+}
+
+impl Dealt {
+    pub(super) fn new(links: impl IntoIterator<Item: Link + 'static>, watched: Watched) -> Self {
+        Self { links: links.into_iter().map(|link| Box::new(link) as _).collect(), watched }
+    }
 }
 
 impl OpenInterface {
     /// Opens an interface for at most `pipes` packet threads.
     pub(super) fn open(
         kind: LinkKind<'_>,
-        name: &str,
+        wanted: Wanted<'_>,
         pipes: usize,
     ) -> Result<Self, InterfaceError> {
+        let name = wanted.name;
         Ok(match kind {
             LinkKind::Packet => Self::Packet(Interface::find(name)?),
             LinkKind::Xdp => Self::Xdp(XdpLink::open(Interface::find(name)?)?.or_warn()),
             LinkKind::Best => Self::open_best(Interface::find(name)?),
-            LinkKind::Tap => Self::Tap(TapLink::make(name, pipes)?),
+            LinkKind::Tap => {
+                let (interface, links) = TapLink::make(name, pipes)?;
+                Self::Tap(interface, links)
+            }
             #[cfg(feature = "dpdk")]
-            LinkKind::Dpdk(eal) => Self::Dpdk(super::dpdk_link::DpdkDevice::find(eal, name)?),
+            LinkKind::Dpdk(eal) => Self::Dpdk(super::dpdk_link::DpdkDevice::find(eal, wanted)?),
             #[cfg(not(feature = "dpdk"))]
             LinkKind::Dpdk(_) => return Err(InterfaceError::NoDpdk),
         })
@@ -75,27 +92,37 @@ impl OpenInterface {
     }
 
     /// Returns the largest number of threads that can share the interface.
-    pub(super) const fn links_max(&self) -> usize {
+    pub(super) fn links_max(&self) -> usize {
         match self {
             Self::Packet(_) => usize::MAX,
-            Self::Xdp(link) => link.queues(),
-            Self::Tap(links) => links.len(),
+            Self::Xdp(link) => link.links_max(),
+            Self::Tap(_, links) => links.len(),
             #[cfg(feature = "dpdk")]
             Self::Dpdk(device) => device.queues_max(),
         }
     }
 
     /// Returns this number of links.
-    pub(super) fn deal(self, links: usize) -> Result<Vec<Box<dyn Link>>, InterfaceError> {
-        fn boxed<L: Link + 'static>(all: Vec<L>, links: usize) -> Vec<Box<dyn Link>> {
-            all.into_iter().take(links).map(|link| Box::new(link) as _).collect()
-        }
+    pub(super) fn deal(self, links: usize) -> Result<Dealt, InterfaceError> {
         Ok(match self {
-            Self::Packet(interface) => boxed(PacketLink::open(&interface, links)?, links),
-            Self::Xdp(link) => boxed(link.deal(links), links),
-            Self::Tap(all) => boxed(all, links),
+            Self::Packet(interface) => {
+                // A stacked interface also counts the frames of other protocols that its members
+                // drop, such as LLDP.
+                let is_stacked = interface.is_stacked()?;
+                let drops = if is_stacked { DropCounters::Missed } else { DropCounters::Received };
+                let watched = Watched::of_kernel(&interface, MTU_MAX, drops);
+                Dealt::new(PacketLink::open(&interface, links)?, watched)
+            }
+            Self::Xdp(link) => {
+                let watched = link.watched();
+                Dealt::new(link.deal(links), watched)
+            }
+            Self::Tap(interface, all) => {
+                let watched = Watched::of_kernel(&interface, MTU_MAX, DropCounters::Sent);
+                Dealt::new(all.into_iter().take(links), watched)
+            }
             #[cfg(feature = "dpdk")]
-            Self::Dpdk(device) => boxed(device.open(links)?, links),
+            Self::Dpdk(device) => device.open(links)?,
         })
     }
 }

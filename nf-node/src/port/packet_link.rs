@@ -12,6 +12,7 @@ use crate::packet::headers::ethernet::HEADER_BYTES;
 use crate::port::batch::{BATCH_MAX, Batch};
 use crate::port::interface::{self, FanoutGroup, Interface, InterfaceError};
 use crate::port::link::Link;
+use crate::port::link_watch::LinkState;
 use crate::port::packet_ring::PacketRing;
 use crate::port::ring_watch::RingState;
 use crate::port::virtio::{self, NO_OFFLOAD};
@@ -24,6 +25,9 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 /// Socket buffer for frames to send.
 const SOCKET_BYTES: usize = 8 << 20;
+/// Attempts to send a frame that the kernel drops. It drops a frame for a full queue, which passes,
+/// and with the same error one that is too long for the other end of a virtual link.
+const ATTEMPTS_MAX: u32 = 64;
 
 /// An interface with packet sockets.
 #[derive(Debug)]
@@ -69,11 +73,12 @@ impl PacketLink {
         Ok(incoming)
     }
 
-    /// Opens a new ring if the kernel has stopped filling this one. `dropped` frames were lost
-    /// since the last check. If opening fails, the next check tries again.
+    /// Opens a new ring if the kernel has stopped filling this one, or its long frames are out of
+    /// step. `dropped` frames were lost since the last check. After a failure the next check tries
+    /// again.
     fn keep_ring_alive(&mut self, dropped: u64) {
         let before = core::mem::replace(&mut self.ring_state, self.incoming.state());
-        if !self.ring_state.is_stuck(before, dropped) {
+        if !self.incoming.is_out_of_step && !self.ring_state.is_stuck(before, dropped) {
             return;
         }
         let interface = &self.interface.name;
@@ -84,8 +89,8 @@ impl PacketLink {
                 tracing::warn!(
                     interface,
                     dropped,
-                    "the kernel had stopped delivering frames of this interface, because it \
-                     could not describe one of them; the node has reopened the interface"
+                    "the kernel had stopped delivering the frames of this interface correctly; the \
+                     node has reopened the interface"
                 );
             }
             Err(error) => {
@@ -116,30 +121,20 @@ impl Link for PacketLink {
         (at == 0).then(|| self.incoming.socket.as_fd())
     }
 
-    fn check(&mut self) -> Result<(), InterfaceError> {
-        // This is checked each time. An interface that is being removed still exists when the
-        // kernel reports it down, and the kernel reports nothing after that.
-        if !self.interface.exists() {
-            return Err(InterfaceError::Vanished(self.interface.name.clone()));
-        }
-        for socket in [&self.incoming.socket, &self.outgoing.socket] {
-            // The kernel reports an error once. After that the socket can be waited on again.
-            if let Ok(Err(error)) = sockopt::socket_error(socket) {
-                let interface = &self.interface.name;
-                tracing::warn!(interface, %error, "the interface passes no frames");
-            }
-        }
-        Ok(())
+    fn clear_errors(&mut self) {
+        // The kernel reports once that the interface went down. Until then each wait ends at once.
+        let _ = sockopt::socket_error(&self.incoming.socket);
     }
 
-    fn mtu(&self) -> usize {
-        self.interface.mtu
+    fn follow(&mut self, state: LinkState) {
+        self.outgoing.mtu = state.mtu;
     }
 
     fn lost(&mut self) -> u64 {
         let late = interface::packets_lost(self.incoming.socket.as_fd());
+        let long = self.incoming.take_lost();
         self.keep_ring_alive(late);
-        late + self.incoming.take_lost() + core::mem::take(&mut self.outgoing.lost)
+        late + long + core::mem::take(&mut self.outgoing.lost)
     }
 
     fn take_refused(&mut self) -> Option<(DropReason, u64)> {
@@ -160,6 +155,8 @@ struct Outgoing {
     socket: OwnedFd,
     mtu: usize,
     batch: Batch,
+    /// How often the kernel has dropped the first frame of the batch.
+    attempts: u32,
     lost: u64,
 }
 
@@ -170,7 +167,7 @@ impl Outgoing {
         let _ = sockopt::set_socket_send_buffer_size_force(&socket, SOCKET_BYTES);
         interface::set_packet_option(socket.as_fd(), libc::PACKET_VNET_HDR, &1_u32)
             .map_err(|source| interface.error("open a socket on", source))?;
-        Ok(Self { socket, mtu: interface.mtu, batch: Batch::new(), lost: 0 })
+        Ok(Self { socket, mtu: interface.mtu, batch: Batch::new(), attempts: 0, lost: 0 })
     }
 
     fn send(&mut self, frame: Frame, pool: &mut FramePool) -> Result<(), Frame> {
@@ -193,7 +190,8 @@ impl Outgoing {
         let tail =
             pool.tails.of(&head).filter(|_| usize::from(head.len) <= HEADER_BYTES + self.mtu);
         let message = tail.and_then(|tail| virtio::long_message(&head, tail));
-        match message.map(|message| send(&self.socket, message, SendFlags::DONTWAIT)) {
+        match message.map(|bytes| past_old_error(|| send(&self.socket, bytes, SendFlags::DONTWAIT)))
+        {
             Some(Ok(_)) => {}
             Some(Err(Errno::AGAIN | Errno::INTR)) => return Err(head),
             // After ENOBUFS some segments may have left, so they are not sent again.
@@ -206,22 +204,28 @@ impl Outgoing {
     /// Sends the batch until it is empty or the kernel has no room.
     fn flush(&mut self) {
         while !self.batch.frames().is_empty() {
-            match send_all(&self.socket, self.batch.frames()) {
-                Ok(sent) => self.batch.remove(sent),
-                Err(Errno::AGAIN | Errno::NOBUFS | Errno::INTR) => return,
-                Err(Errno::MSGSIZE) => {
-                    // The MTU of the interface was lowered after the node started.
-                    self.batch.remove(1);
-                    self.lost += 1;
-                }
+            let (sent, lost) = match past_old_error(|| send_all(&self.socket, self.batch.frames()))
+            {
+                Ok(sent) => (sent, 0),
+                Err(Errno::AGAIN | Errno::INTR) => return,
+                Err(Errno::NOBUFS) if self.attempts < ATTEMPTS_MAX => return self.attempts += 1,
+                // The frame is too long for the link.
+                Err(Errno::NOBUFS | Errno::MSGSIZE) => (0, 1),
                 // The interface is down or was removed.
-                Err(_) => {
-                    let all = self.batch.frames().len();
-                    self.batch.remove(all);
-                    self.lost += all as u64;
-                }
-            }
+                Err(_) => (0, self.batch.frames().len()),
+            };
+            self.batch.remove(sent + lost);
+            self.lost += lost as u64;
+            self.attempts = 0;
         }
+    }
+}
+
+/// Repeats a call that says the interface is down. A socket says so once after it has come up.
+fn past_old_error(send: impl Fn() -> Result<usize, Errno>) -> Result<usize, Errno> {
+    match send() {
+        Err(Errno::NETDOWN) => send(),
+        result => result,
     }
 }
 

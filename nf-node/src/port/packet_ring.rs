@@ -28,6 +28,7 @@ use libc::{
     TP_STATUS_VLAN_VALID, tpacket2_hdr,
 };
 use nearstate_store::Region;
+use rustix::io::Errno;
 use rustix::net::{RecvFlags, recv, sockopt};
 use std::os::fd::{AsFd, OwnedFd};
 
@@ -52,8 +53,8 @@ struct SlotHeader {
     status: u32,
     /// Number of frame bytes in the slot.
     length: usize,
-    /// Whether the frame has more bytes than the slot.
-    is_truncated: bool,
+    /// Length of the frame, which may be more than the slot holds.
+    whole_length: usize,
     /// Position of the frame in the ring.
     at: usize,
     /// The VLAN tag, which the kernel stores separately.
@@ -64,7 +65,7 @@ struct SlotHeader {
 impl SlotHeader {
     /// Whether the slot holds a whole single frame.
     fn is_ordinary(&self) -> bool {
-        !self.is_truncated
+        self.whole_length <= self.length
             && self.offload.segment_bytes == 0
             && self.length + TAG_BYTES <= FRAME_BYTES
     }
@@ -88,6 +89,8 @@ pub(super) struct PacketRing {
     taken: u64,
     /// Long frames for which the socket had no room, since the last report.
     lost: u64,
+    /// Whether a queued frame did not belong to its slot. Later ones would not either.
+    pub(super) is_out_of_step: bool,
     pub(super) long: LongInput,
 }
 
@@ -117,7 +120,16 @@ impl PacketRing {
         interface.make_promiscuous(&socket)?;
         interface.receive_on(&socket)?;
         let long = LongInput::default();
-        Ok(Self { socket, ring, next: 0, has_backlog: false, taken: 0, lost: 0, long })
+        Ok(Self {
+            socket,
+            ring,
+            next: 0,
+            has_backlog: false,
+            taken: 0,
+            lost: 0,
+            is_out_of_step: false,
+            long,
+        })
     }
 
     /// Makes a group of sockets that share the frames of the interface.
@@ -135,7 +147,7 @@ impl PacketRing {
         // Frames that arrived before also went to the other sockets.
         while let Some(header) = self.next_header() {
             if header.status & TP_STATUS_COPY != 0 {
-                self.read_queued();
+                self.read_queued(&header);
             }
             self.release(&header);
         }
@@ -148,17 +160,15 @@ impl PacketRing {
         let mut long_frames = 0;
         self.has_backlog = self.status(FRAMES_AHEAD - 1) & TP_STATUS_USER != 0;
         while burst.len() < full && long_frames < LONG_FRAMES_AT_ONCE {
-            let header = if self.long.has_segments() { None } else { self.next_header() };
-            if header.is_none() && !self.long.has_segments() {
+            let has_rest = self.long.has_rest();
+            let header = if has_rest { None } else { self.next_header() };
+            if header.is_none() && !has_rest {
                 return;
             }
             let Some(mut frame) = pool.take() else { return };
             let is_taken = match header {
                 Some(header) => self.take(&header, &mut frame, pool),
-                None => {
-                    self.long.cut(&mut frame);
-                    true
-                }
+                None => self.long.take_rest(&mut frame, pool),
             };
             if is_taken {
                 long_frames += usize::from(pool.tails.size_of(&frame).segments > 0);
@@ -208,8 +218,8 @@ impl PacketRing {
         let mut offload = [0; OFFLOAD_BYTES];
         self.ring.copy_out(at - OFFLOAD_BYTES, &mut offload);
         let length = half(offset_of!(tpacket2_hdr, tp_snaplen)) as usize;
-        let is_truncated = half(offset_of!(tpacket2_hdr, tp_len)) as usize > length;
-        Some(SlotHeader { status, length, is_truncated, at, tag, offload: Offload::read(offload) })
+        let whole_length = half(offset_of!(tpacket2_hdr, tp_len)) as usize;
+        Some(SlotHeader { status, length, whole_length, at, tag, offload: Offload::read(offload) })
     }
 
     /// Returns the next slot to the kernel, and prefetches a slot of the next burst.
@@ -291,21 +301,27 @@ impl PacketRing {
     }
 
     fn take_long(&mut self, header: &SlotHeader, frame: &mut Frame, pool: &mut FramePool) -> bool {
-        let length = if header.status & TP_STATUS_COPY != 0 {
-            self.read_queued()
-        } else if header.is_truncated {
+        if header.whole_length <= header.length {
+            self.ring.copy_out(header.at, &mut self.long.room()[OFFLOAD_BYTES..][..header.length]);
+        } else if header.status & TP_STATUS_COPY == 0 || !self.read_queued(header) {
             self.lost += 1;
             return false;
-        } else {
-            self.ring.copy_out(header.at, &mut self.long.room()[OFFLOAD_BYTES..][..header.length]);
-            header.length
-        };
-        self.long.take(length, header.offload, header.tag, frame, pool)
+        }
+        self.long.take_any(header.whole_length, header.offload, header.tag, frame, pool)
     }
 
-    /// Reads the next frame that the kernel has queued outside the ring. Returns its length.
-    fn read_queued(&mut self) -> usize {
-        let taken = recv(&self.socket, self.long.room(), RecvFlags::DONTWAIT);
-        taken.map_or(0, |(length, _)| length).saturating_sub(OFFLOAD_BYTES)
+    /// Reads the next frame that the kernel has queued outside the ring. Returns whether it is the
+    /// frame of this slot.
+    fn read_queued(&mut self, header: &SlotHeader) -> bool {
+        let room = self.long.room_for(header.whole_length);
+        let length = loop {
+            match recv(&self.socket, &mut *room, RecvFlags::DONTWAIT | RecvFlags::TRUNC) {
+                // The kernel reports once that the interface went down, and keeps the frame queued.
+                Err(Errno::NETDOWN | Errno::INTR) => {}
+                taken => break taken.map(|(_, length)| length),
+            }
+        };
+        self.is_out_of_step |= length != Ok(OFFLOAD_BYTES + header.whole_length);
+        !self.is_out_of_step
     }
 }

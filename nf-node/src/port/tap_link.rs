@@ -18,7 +18,6 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 /// A queue of a TAP interface.
 #[derive(Debug)]
 pub(super) struct TapLink {
-    interface: Interface,
     tap: OwnedFd,
     input: LongInput,
     lost: u64,
@@ -27,18 +26,19 @@ pub(super) struct TapLink {
 impl TapLink {
     /// Creates the interface with a link for each queue. An existing interface may have only one.
     /// The kernel removes a new interface when all links are dropped.
-    pub(super) fn make(name: &str, queues: usize) -> Result<Vec<Self>, InterfaceError> {
+    pub(super) fn make(
+        name: &str,
+        queues: usize,
+    ) -> Result<(Interface, Vec<Self>), InterfaceError> {
         let (interface, taps) = interface::make_tap(name, queues)?;
-        let link =
-            |tap| Self { interface: interface.clone(), tap, input: LongInput::default(), lost: 0 };
-        Ok(taps.into_iter().map(link).collect())
+        let link = |tap| Self { tap, input: LongInput::default(), lost: 0 };
+        Ok((interface, taps.into_iter().map(link).collect()))
     }
 
     /// Reads the next frame. Returns whether there was one that is not refused.
     fn read(&mut self, frame: &mut Frame, pool: &mut FramePool) -> bool {
-        if self.input.has_segments() {
-            self.input.cut(frame);
-            return true;
+        if self.input.has_rest() {
+            return self.input.take_rest(frame, pool);
         }
         let room = self.input.room();
         let Ok(length @ OFFLOAD_BYTES..) = rustix::io::read(&self.tap, &mut *room) else {
@@ -91,17 +91,6 @@ impl Link for TapLink {
 
     fn descriptor(&self, at: usize) -> Option<BorrowedFd<'_>> {
         (at == 0).then(|| self.tap.as_fd())
-    }
-
-    fn check(&mut self) -> Result<(), InterfaceError> {
-        if self.interface.exists() {
-            return Ok(());
-        }
-        Err(InterfaceError::Vanished(self.interface.name.clone()))
-    }
-
-    fn mtu(&self) -> usize {
-        self.interface.mtu
     }
 
     fn lost(&mut self) -> u64 {

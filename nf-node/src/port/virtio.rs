@@ -48,6 +48,11 @@ impl Offload {
         Self { checksum_start: self.checksum_start + bytes, ..self }
     }
 
+    /// Returns the same work for a frame that has its transport header at `checksum_start`.
+    pub(super) const fn starting_at(self, checksum_start: usize) -> Self {
+        Self { checksum_start, ..self }
+    }
+
     /// Start of the transport header that the card was to complete: in a tunnel, the inner one.
     pub(super) const fn start(self) -> Option<usize> {
         if self.flags & NEEDS_CHECKSUM == 0 { None } else { Some(self.checksum_start) }

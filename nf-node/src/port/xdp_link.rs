@@ -19,6 +19,7 @@ use crate::packet::offload;
 use crate::port::NewQueues;
 use crate::port::interface::{Interface, InterfaceError};
 use crate::port::link::Link;
+use crate::port::link_watch::{DropCounters, LinkState, Watched};
 use crate::port::next_burst::{self, FRAMES_AHEAD};
 use crate::port::queue_watch::QueueWatch;
 use crate::port::redirect::{Redirect, XdpMode};
@@ -38,7 +39,9 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 
 /// Maximum number of receive queues of an interface.
-pub(super) const QUEUES_MAX: usize = 16;
+pub(super) const QUEUES_MAX: usize = 1024;
+/// Number of queues with chunks for frames to send. Each packet thread needs one of them.
+const SENDING_QUEUES: u32 = 16;
 /// Size of the transmit and completion rings.
 const SEND_RING_SIZE: u32 = 1024;
 /// Size of the fill and receive rings of the first queues. On a busy host the node may wait for a
@@ -65,6 +68,8 @@ pub(super) struct XdpLink {
     queues: Vec<Queue>,
     /// Delivers queues that are added later. Only the first link of an interface has it.
     watch: Option<QueueWatch<Queue>>,
+    /// The queue to receive from next.
+    next_queue: usize,
     is_down: bool,
     redirect: Arc<Redirect>,
     /// Keeps the interface promiscuous.
@@ -82,7 +87,12 @@ impl XdpLink {
         };
         let promiscuous = interface.packet_socket()?;
         interface.make_promiscuous(&promiscuous)?;
-        let redirect = Redirect::attach(&interface, QUEUES_MAX as u32)?;
+        if interface.receive_queues().is_some_and(|queues| queues > QUEUES_MAX) {
+            return Err(InterfaceError::Queues(interface.name));
+        }
+        // The map has room for the queues that may be added later.
+        let queues_max = interface.receive_queues_max()?.clamp(1, QUEUES_MAX);
+        let redirect = Redirect::attach(&interface, queues_max as u32)?;
         // A bond runs the program in its members, and a socket refuses frames of other interfaces.
         // In generic mode the program runs after the frames have reached the interface itself.
         if redirect.mode == XdpMode::Native && interface.is_stacked()? {
@@ -90,7 +100,7 @@ impl XdpLink {
         }
         let mut queues = Vec::new();
         // The kernel refuses a socket for a queue that does not exist.
-        while queues.len() <= QUEUES_MAX {
+        while queues.len() < queues_max {
             match Queue::open(&interface, queues.len() as u32, redirect.mode) {
                 Ok(queue) => queues.push(queue),
                 Err(error) if error.raw_os_error() == Some(libc::EINVAL) && !queues.is_empty() => {
@@ -99,13 +109,10 @@ impl XdpLink {
                 Err(error) => return Err(failed(error)),
             }
         }
-        if queues.len() > QUEUES_MAX {
-            return Err(InterfaceError::Queues(interface.name));
-        }
         for (queue, number) in queues.iter().zip(0..) {
             redirect.set(number, &queue.socket).map_err(failed)?;
         }
-        let zero_copy = queues.iter().all(Queue::is_zero_copy);
+        let zero_copy = queues.iter().all(|queue| queue.is_zero_copy);
         let in_driver = redirect.mode == XdpMode::Native;
         let name = &interface.name;
         let queues_used = queues.len();
@@ -118,7 +125,15 @@ impl XdpLink {
         );
         let redirect = Arc::new(redirect);
         let _promiscuous = Arc::new(promiscuous);
-        Ok(Self { interface, queues, watch: None, is_down: false, redirect, _promiscuous })
+        Ok(Self {
+            interface,
+            queues,
+            watch: None,
+            next_queue: 0,
+            is_down: false,
+            redirect,
+            _promiscuous,
+        })
     }
 
     /// Whether the XDP program runs in the interface's driver.
@@ -140,15 +155,23 @@ impl XdpLink {
         self
     }
 
-    /// Returns the number of receive queues.
-    pub(super) const fn queues(&self) -> usize {
-        self.queues.len()
+    /// Returns the largest number of links that the queues can be dealt to.
+    pub(super) fn links_max(&self) -> usize {
+        self.queues.len().min(SENDING_QUEUES as usize)
+    }
+
+    /// Returns how to watch the interface.
+    pub(super) fn watched(&self) -> Watched {
+        // In copy mode drivers also count the frames that a socket has refused and counted.
+        let is_zero_copy = self.queues.iter().all(|queue| queue.is_zero_copy);
+        let drops = if is_zero_copy { DropCounters::Received } else { DropCounters::Missed };
+        Watched::of_kernel(&self.interface, MTU_MAX, drops)
     }
 
     /// Deals the queues out to several links, at most one for each queue. The card chooses the
     /// queue of a packet by its flow.
     pub(super) fn deal(mut self, links: usize) -> Vec<Self> {
-        assert!(links <= self.queues.len(), "each link needs a queue");
+        assert!(links <= self.links_max(), "each link needs a queue");
         let mut watch = self.watch_queues();
         let mut all: Vec<Vec<Queue>> = (0..links).map(|_| Vec::new()).collect();
         for (at, queue) in self.queues.drain(..).enumerate() {
@@ -158,6 +181,7 @@ impl XdpLink {
             interface: self.interface.clone(),
             queues,
             watch: watch.take(),
+            next_queue: 0,
             is_down: false,
             redirect: self.redirect.clone(),
             _promiscuous: self._promiscuous.clone(),
@@ -183,12 +207,27 @@ impl XdpLink {
 impl Link for XdpLink {
     fn receive(&mut self, pool: &mut FramePool, burst: &mut Burst, room: usize) {
         let full = burst.len() + room;
-        for queue in &mut self.queues {
-            queue.receive(pool, burst, full - burst.len());
+        // The next call begins where this one ends, so that a flooded queue starves no other.
+        for _ in 0..self.queues.len() {
+            if burst.len() == full {
+                return;
+            }
+            self.queues[self.next_queue].receive(pool, burst, full - burst.len());
+            self.next_queue += 1;
+            if self.next_queue == self.queues.len() {
+                self.next_queue = 0;
+            }
         }
     }
 
     fn send(&mut self, frame: Frame, pool: &mut FramePool) -> Result<(), Frame> {
+        // The ring would keep a frame until the link returns. A frame is longer than a chunk if the
+        // other link has a larger MTU, and no router has fragmented the packet.
+        if self.is_down || usize::from(frame.len) > CHUNK_BYTES {
+            self.queues[0].unsent += 1;
+            pool.give(frame);
+            return Ok(());
+        }
         // All queues send through the same interface, so one is enough.
         self.queues[0].send(frame, pool)
     }
@@ -199,31 +238,15 @@ impl Link for XdpLink {
 
     fn is_behind(&self) -> bool {
         let transmit = &self.queues[0].transmit;
-        transmit.is_pending() && transmit.needs_wakeup()
+        !self.is_down && transmit.is_pending() && transmit.needs_wakeup()
     }
 
     fn descriptor(&self, at: usize) -> Option<BorrowedFd<'_>> {
         Some(self.queues.get(at)?.socket.as_fd())
     }
 
-    fn check(&mut self) -> Result<(), InterfaceError> {
-        if !self.interface.exists() {
-            return Err(InterfaceError::Vanished(self.interface.name.clone()));
-        }
-        let found = Interface::find(&self.interface.name);
-        let is_down = matches!(found, Err(InterfaceError::Down(_)));
-        if is_down && !self.is_down {
-            tracing::warn!(
-                interface = self.interface.name,
-                "the interface is down and passes no frames"
-            );
-        }
-        self.is_down = is_down;
-        Ok(())
-    }
-
-    fn mtu(&self) -> usize {
-        self.interface.mtu
+    fn follow(&mut self, state: LinkState) {
+        self.is_down = state.is_down;
     }
 
     fn count_new_queues(&mut self, count: &mut NewQueues) {
@@ -236,6 +259,10 @@ impl Link for XdpLink {
 
     fn lost(&mut self) -> u64 {
         self.queues.iter_mut().map(Queue::lost).sum()
+    }
+
+    fn empty_fill_rings(&mut self) -> u64 {
+        self.queues.iter_mut().map(Queue::empty_fill_rings).sum()
     }
 }
 
@@ -356,9 +383,12 @@ struct Queue {
     completion: Ring,
     /// Offsets of the free chunks for frames to send.
     free: Vec<u64>,
+    /// Whether the driver uses the chunks directly.
+    is_zero_copy: bool,
     lost_before: u64,
-    /// Frames longer than a chunk, since the last report.
-    too_long: u64,
+    empty_before: u64,
+    /// Frames that could not be sent, since the last report.
+    unsent: u64,
 }
 
 impl Queue {
@@ -367,8 +397,9 @@ impl Queue {
         let socket = socket_with(AddressFamily::XDP, SocketType::RAW, flags, None)?;
         let received =
             if number < FIRST_QUEUES { FIRST_RECEIVE_RING_SIZE } else { RECEIVE_RING_SIZE };
+        let sent = if number < SENDING_QUEUES { SEND_RING_SIZE } else { 0 };
         // The memory holds first the chunks for received frames, then those for frames to send.
-        let bytes = (received + SEND_RING_SIZE) as usize * CHUNK_BYTES;
+        let bytes = (received + sent) as usize * CHUNK_BYTES;
         let memory = Region::anonymous(bytes).map_err(io::Error::other)?;
         let chunks = XdpUmemReg {
             addr: memory.address(),
@@ -395,25 +426,25 @@ impl Queue {
                 SEND_RING_SIZE,
                 1,
             )?,
-            free: (u64::from(received)..u64::from(received + SEND_RING_SIZE))
+            free: (u64::from(received)..u64::from(received + sent))
                 .map(|chunk| chunk * CHUNK_BYTES as u64)
                 .collect(),
             socket,
             memory,
+            is_zero_copy: false,
             lost_before: 0,
-            too_long: 0,
+            empty_before: 0,
+            unsent: 0,
         };
         for chunk in 0..u64::from(received) {
             queue.add_to_fill(chunk * CHUNK_BYTES as u64);
         }
         queue.fill.publish();
         bind(&queue.socket, &SocketAddrXdp::new(bind_flags(mode), interface.index, number))?;
+        let options = sockopt::xdp_options(&queue.socket);
+        queue.is_zero_copy =
+            options.is_ok_and(|flags| flags.contains(XdpOptionsFlags::XDP_OPTIONS_ZEROCOPY));
         Ok(queue)
-    }
-
-    fn is_zero_copy(&self) -> bool {
-        let options = sockopt::xdp_options(&self.socket);
-        options.is_ok_and(|flags| flags.contains(XdpOptionsFlags::XDP_OPTIONS_ZEROCOPY))
     }
 
     /// Adds a chunk for received frames to the fill ring, which has room for all of them.
@@ -450,12 +481,6 @@ impl Queue {
     }
 
     fn send(&mut self, frame: Frame, pool: &mut FramePool) -> Result<(), Frame> {
-        if usize::from(frame.len) > CHUNK_BYTES {
-            // The other link has a larger MTU, and no router has fragmented the packet.
-            self.too_long += 1;
-            pool.give(frame);
-            return Ok(());
-        }
         if self.free.is_empty() {
             while self.completion.has_more() {
                 self.free.push(self.completion.word(0).load(Ordering::Relaxed));
@@ -478,8 +503,10 @@ impl Queue {
     /// Makes the kernel send all frames in the transmit ring.
     fn flush(&mut self) {
         self.transmit.publish();
-        // In copy mode the kernel sends at most 32 frames per call.
-        for _ in 0..SEND_RING_SIZE / 32 {
+        // In copy mode the kernel sends at most 32 frames per call. Otherwise a call only wakes the
+        // driver, and some drivers ask for that all the time.
+        let calls = if self.is_zero_copy { 1 } else { SEND_RING_SIZE / 32 };
+        for _ in 0..calls {
             if !self.transmit.needs_wakeup() || !self.transmit.is_pending() {
                 return;
             }
@@ -492,14 +519,19 @@ impl Queue {
     }
 
     /// Returns how many frames were lost since the last call, because the rings were full or a
-    /// frame was too long.
+    /// frame could not be sent.
     fn lost(&mut self) -> u64 {
-        let too_long = core::mem::take(&mut self.too_long);
-        let Ok(counts) = sockopt::xdp_statistics(&self.socket) else { return too_long };
+        let unsent = core::mem::take(&mut self.unsent);
+        let Ok(counts) = sockopt::xdp_statistics(&self.socket) else { return unsent };
         let lost = counts.rx_dropped + counts.rx_ring_full.unwrap_or(0);
-        let since = lost.saturating_sub(self.lost_before);
-        self.lost_before = lost;
-        since + too_long
+        unsent + lost.saturating_sub(core::mem::replace(&mut self.lost_before, lost))
+    }
+
+    /// Returns how often the kernel found the fill ring empty since the last call.
+    fn empty_fill_rings(&mut self) -> u64 {
+        let Ok(counts) = sockopt::xdp_statistics(&self.socket) else { return 0 };
+        let empty = counts.rx_fill_ring_empty_descs.unwrap_or(0);
+        empty.saturating_sub(core::mem::replace(&mut self.empty_before, empty))
     }
 }
 

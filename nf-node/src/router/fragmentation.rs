@@ -14,15 +14,15 @@ use crate::packet::integers::{get_u16, set_u16, set_u32};
 use arrayvec::ArrayVec;
 
 const FRAGMENT_HEADER_BYTES: usize = 8;
-/// Maximum number of fragments: of the longest packet, for the smallest MTU.
-const FRAGMENTS_MAX: usize = FRAME_BYTES.div_ceil(MTU_MIN - 60 - UNIT_BYTES);
+/// Maximum number of fragments: of the longest packet, for an MTU of 576 bytes (RFC 791).
+const FRAGMENTS_MAX: usize = FRAME_BYTES.div_ceil(576 - 60 - UNIT_BYTES);
 /// Fragments of a packet, in order.
 pub(super) type Fragments = ArrayVec<Frame, FRAGMENTS_MAX>;
 
 /// Fragments an IPv4 packet that is longer than `mtu`. The buffers come from the pool.
 ///
 /// # Errors
-/// Returns the frame if the pool has not enough buffers.
+/// Returns the frame if the pool has not enough buffers, or the fragments would be too many.
 pub(super) fn fragment_v4(
     mut frame: Frame,
     mtu: usize,
@@ -33,7 +33,7 @@ pub(super) fn fragment_v4(
     let end = packet.total_len();
     let word = packet.flags_offset();
     let size = (mtu - header) / UNIT_BYTES * UNIT_BYTES;
-    if pool.free() < (end - header).div_ceil(size) {
+    if pool.free().min(FRAGMENTS_MAX) < (end - header).div_ceil(size) {
         return Err(frame);
     }
     let mut later = Fragments::new();

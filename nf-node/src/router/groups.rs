@@ -64,6 +64,12 @@ impl Groups {
         &self.0[side as usize].groups
     }
 
+    /// Schedules the reports of the start once more.
+    pub(super) fn report_again(&mut self) {
+        let with_groups = self.0.iter_mut().filter(|side| !side.groups.is_empty());
+        with_groups.for_each(|side| side.first_reports = FIRST_REPORTS);
+    }
+
     /// Schedules a report, because a query has arrived.
     pub(super) fn on_query(&mut self, side: Side) {
         let membership = &mut self.0[side as usize];

@@ -33,6 +33,7 @@ mod fragmentation;
 mod groups;
 mod interface;
 mod leaving;
+mod link_change;
 mod messages;
 pub mod neighbours;
 mod presence;

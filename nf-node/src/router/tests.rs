@@ -1,6 +1,7 @@
 //! Tests of a router with its neighbours, frame by frame.
 
 mod edges;
+mod link_changes;
 mod resolution;
 mod siblings;
 

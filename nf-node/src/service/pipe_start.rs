@@ -104,7 +104,8 @@ impl Pipes {
             pipes.all.push(started.map_err(NodeError::Thread)?);
         }
         let drops = pipes.all.iter().map(|pipe| pipe.drops().clone()).collect();
-        let views = PipeViews { counters: pipes.counters(), drops, router: router_copy };
+        let mtus = pipes.all[0].mtus.clone();
+        let views = PipeViews { counters: pipes.counters(), drops, router: router_copy, mtus };
         half.state().pipes.get_or_init(|| views);
         Ok((pipes, LiveSettings::new(updates, chain, identity)))
     }

@@ -10,8 +10,9 @@ use crate::port::Port;
 use crate::port::capture::{CaptureError, CaptureReader};
 use crate::port::capture_output::CaptureFile;
 use crate::port::capture_port::{Outputs, PcapPort, SideRule};
-use crate::port::link::{LinkError, LinkKind, LinkPort};
+use crate::port::link::{LinkError, LinkKind, LinkPort, Wanted};
 use crate::port::shm::{self, ShmPort};
+use nearstate_placement::Side;
 use nearstate_store::host::own_files::RunFiles;
 use std::future::Future;
 use std::num::NonZero;
@@ -107,7 +108,12 @@ fn open(config: &NodeConfig, pipes: usize) -> Result<Vec<Box<dyn Port>>, NodeErr
         PortConfig::Dpdk { eal, inside, outside } => (LinkKind::Dpdk(eal), inside, outside),
         PortConfig::Tap { inside, outside } => (LinkKind::Tap, inside, outside),
     };
-    match LinkPort::open_all(kind, [inside, outside], pipes) {
+    let wanted = |name, side| Wanted {
+        name,
+        mtu: config.router.as_ref().and_then(|router| router.side(side).mtu),
+    };
+    let interfaces = [wanted(inside, Side::Inside), wanted(outside, Side::Outside)];
+    match LinkPort::open_wanted(kind, interfaces, pipes) {
         Ok(ports) => Ok(ports.into_iter().map(|port| Box::new(port) as _).collect()),
         Err(error) => {
             let key = if let LinkError::Interface { key, .. } = &error { key } else { "port" };

@@ -132,7 +132,7 @@ fn members_table(members: &[MemberStatus]) -> TextTable {
                 let accesses = ACCESSES.iter().map(|name| counter(report, name)).sum();
                 cells.push(percent(counter(report, ACCESSES[0]), accesses));
                 let down = down_words(counter(report, "interfaces_down"));
-                let threads = thread_words(report);
+                let threads = thread_words(report).or_else(|| loss_words(report));
                 let notes = [outdated_words(seen), down, drop_words(report), threads];
                 notes.into_iter().flatten().reduce(|one, other| format!("{one}; {other}"))
             }
@@ -154,6 +154,12 @@ fn down_words(interfaces: u64) -> Option<String> {
     Some(format!(
         "{which} down: steer no packets to it; run `ip -brief link` on its host for details"
     ))
+}
+
+/// Reports the frames that a node lost at its port.
+fn loss_words(report: &StatusReport) -> Option<String> {
+    let lost = counter(report, "port_losses");
+    (lost > 0).then(|| format!("lost at the port: {}", grouped(lost)))
 }
 
 /// Lists the packets that each packet thread of a node received, if it has several, and names the

@@ -163,12 +163,8 @@ impl Tracer<'_> {
         let mut known = KnownAnswers::default();
         let records = loop {
             known.used = 0;
-            let mut router = self
-                .state
-                .pipes
-                .get()
-                .and_then(|pipes| pipes.router.as_ref())
-                .map(TraceRouter::copy_of);
+            let router = self.state.pipes.get().and_then(|pipes| pipes.present_router());
+            let mut router = router.as_ref().map(TraceRouter::copy_of);
             let records = tracer.trace((side, frame), router.as_mut(), &mut known);
             match known.wanted.take() {
                 Some(wanted) => self.fetch(wanted, &mut known, map).await,

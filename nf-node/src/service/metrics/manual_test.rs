@@ -1,7 +1,7 @@
 //! Keeps the tables of docs/metrics.md equal to the definitions. `UPDATE_GOLDEN=1` writes them.
 
 use super::families::{Definition, Family, Kind};
-use crate::counters::{ACCESSES, CountKind, Event};
+use crate::counters::{ACCESSES, CountKind, EMPTY_FILL_RINGS, Event};
 use crate::service::answers::counts::STORE_COUNTS;
 use crate::verdict::DropReason;
 use nearstate_store::link::rdma::card_status::CardFallback;
@@ -39,6 +39,9 @@ fn label_values(heading: &str, family: Family, rows: Vec<(&str, String)>) -> Str
 
 fn counts_of(wanted: CountKind) -> Vec<(&'static str, String)> {
     let events = Event::ALL.iter().map(|event| (event.name(), event.kind(), event.meaning()));
+    let help = "Times that a driver found no free buffer of an XDP socket. The node was too slow, \
+                and the card may have lost frames.";
+    let events = events.chain([(EMPTY_FILL_RINGS, CountKind::Counter, help)]);
     let all = events.chain(STORE_COUNTS.iter().map(|count| (count.name, count.kind, count.help)));
     all.filter(|(_, kind, _)| *kind == wanted).map(|(name, _, help)| (name, help.into())).collect()
 }

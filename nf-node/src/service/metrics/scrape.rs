@@ -2,7 +2,7 @@
 
 use super::families::{Definition, Family, Kind};
 use crate::commit_times::{self, BOUNDS_NS, Cumulative};
-use crate::counters::{CountKind, Event};
+use crate::counters::{CountKind, EMPTY_FILL_RINGS, Event};
 use crate::service::answers::counts::{NodeCounts, PIPE_COUNTS};
 use crate::service::answers::{status, store_answers};
 use crate::service::members::other_cluster::OtherCluster;
@@ -92,6 +92,7 @@ impl Scrape {
             for event in Event::ALL {
                 self.add_count(event.name(), event.kind(), all.event(*event));
             }
+            self.add_count(EMPTY_FILL_RINGS, CountKind::Counter, all.empty_fill_rings);
             for (way, reads) in all.access_counts() {
                 self.add(Family::StateReads, &[&way], reads);
             }

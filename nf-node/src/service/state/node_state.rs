@@ -5,6 +5,7 @@ use crate::config::shared_settings::SharedSettings;
 use crate::counters::Counters;
 use crate::pipe::SteeredChain;
 use crate::pipe::drop_log::DropLog;
+use crate::pipe::link_follower::LinkMtus;
 use crate::router::Router;
 use crate::state::cluster::LocalShard;
 use nearstate_placement::timing_bounds::TimingBounds;
@@ -50,6 +51,17 @@ pub(crate) struct PipeViews {
     pub(crate) drops: Vec<Arc<DropLog>>,
     /// A copy of the node's router, if it has one.
     pub(crate) router: Option<Router>,
+    /// The present MTU of the links.
+    pub(crate) mtus: Arc<LinkMtus>,
+}
+
+impl PipeViews {
+    /// Returns a copy of the node's router for the links as they are now.
+    pub(crate) fn present_router(&self) -> Option<Router> {
+        let mut router = self.router.as_ref()?.fresh();
+        self.mtus.apply(&mut router);
+        Some(router)
+    }
 }
 
 /// The tables of a node, by shard number. The system shard has none.
