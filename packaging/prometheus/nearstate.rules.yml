@@ -1,9 +1,27 @@
-# Alert rules for Prometheus. They expect that one job scrapes all nodes of a cluster.
+# Alert rules for Prometheus. They expect one job for each cluster, which scrapes all of its nodes.
+# tests/network/alerts.rs causes the fault of each rule.
 groups:
   - name: nearstate
     rules:
+      # `up` of the nodes: targets of a job with "nearstate" in its name, and targets that were a
+      # node within the last day.
+      - record: nearstate:up
+        expr: >
+          up{job=~"(?i).*nearstate.*"}
+          or (up and on (job, instance) last_over_time(nearstate_map_version[1d]))
+
+      - alert: NearstateAllNodesDown
+        # Service discovery may remove the targets of nodes that are down.
+        expr: >
+          (count by (job) (nearstate:up) or count by (job) (last_over_time(nearstate_map_version[1h])))
+          unless on (job) nearstate:up == 1
+        for: 10s
+        labels: {severity: critical}
+        annotations:
+          summary: "No node of {{ $labels.job }} answers"
+          description: "Start the nodes again, or repair the way to their metrics; see docs/failures.md."
       - alert: NearstateShardWithoutLeader
-        expr: max by (shard) (nearstate_shard_has_leader) == 0
+        expr: max by (job, shard) (nearstate_shard_owned) == 0
         for: 10s
         labels: {severity: critical}
         annotations:
@@ -15,33 +33,75 @@ groups:
         annotations:
           summary: "Another cluster has the same name as that of {{ $labels.instance }}"
           description: "End all nodes of the smaller one, and start them again."
+
+      - alert: NearstateNodeDown
+        expr: nearstate:up == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.instance }} does not answer"
+          description: "Start it again, or remove its target if it is gone for good."
       - alert: NearstateReplicaMissing
-        expr: max by (shard) (nearstate_shard_voters) < on () group_left () max(nearstate_replicas_wanted)
+        expr: >
+          max by (job, shard) (nearstate_shard_voters)
+          < on (job) group_left () max by (job) (nearstate_replicas_wanted)
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "Shard {{ $labels.shard }} has too few replicas: another loss may be one too many"
+          description: "Start the missing node again, or add one. `nearstate status` shows the replicas."
       - alert: NearstateReplicaLagging
-        expr: nearstate_replica_lag_entries > 1000
+        # Nodes of release 0.2.0 report an unknown lag as 2^63.
+        expr: nearstate_replica_lag_entries > 1000 < 1e18
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.node }} does not catch up with shard {{ $labels.shard }}"
+          description: "Check the node with this id in `nearstate status`, its disk and its network."
       - alert: NearstateTableNearlyFull
-        expr: max by (shard) (nearstate_shard_entries / (nearstate_shard_capacity_entries > 0)) > 0.85
+        expr: max by (job, shard) (nearstate_shard_entries / (nearstate_shard_capacity_entries > 0)) > 0.85
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "The table of shard {{ $labels.shard }} is nearly full: new flows will be refused"
+          description: "Give the cluster larger tables or more shards; see docs/changes.md."
       - alert: NearstatePortsNearlyUsed
-        expr: sum by (pool) (nearstate_port_blocks_used) / sum by (pool) (nearstate_port_blocks) > 0.85
+        expr: sum by (job, pool) (nearstate_port_blocks_used) / sum by (job, pool) (nearstate_port_blocks) > 0.85
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "Pool {{ $labels.pool }} has few free port blocks: give the NAT more addresses"
+          description: "`nearstate nat pools` shows the use of the pool."
+      - alert: NearstateFlowsRefused
+        # The ports of one slot can run out while most of the pool is free.
+        expr: >
+          sum by (job, reason) (increase(nearstate_dropped_packets_total{reason=~"table-full|ports-exhausted"}[5m]))
+          > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "New flows are refused: {{ $labels.reason }}"
+          description: "`nearstate status` shows the use of tables, and `nearstate nat pools` that of ports."
       - alert: NearstateInterfaceDown
         expr: nearstate_conditions{condition="interfaces_down"} > 0
         for: 10s
         labels: {severity: warning}
         annotations:
           summary: "An interface of {{ $labels.instance }} is down"
+          description: "Steer no packets to the node. `ip -brief link` on its host shows the interface."
+      - alert: NearstateFramesLost
+        # An idle node may lose a few frames of its own while a link is down.
+        expr: >
+          increase(nearstate_events_total{event="port_losses"}[5m]) > 100
+          > ignoring (event, direction) 0.001 * increase(nearstate_packets_total{direction="in"}[5m])
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} loses more than 0.1 % of its frames at its interfaces"
+          description: "The node or a link is too slow. Add packet threads (`pipes`) or nodes."
+      - alert: NearstateKeyChangeUnfinished
+        expr: nearstate_conditions{condition="key_change_unfinished"} > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} still accepts the old cluster key"
+          description: "Complete the change: `nearstate key show FILE` names the next step."

@@ -4,12 +4,14 @@
 //! `cargo test --test network`, as root. Otherwise, and where a program is missing, the tests are
 //! skipped.
 
+mod alerts;
 mod cluster;
 mod gateway;
 mod lab;
 mod links;
 mod offload;
 mod ports;
+mod prometheus;
 mod refusals;
 mod rig;
 mod slots;

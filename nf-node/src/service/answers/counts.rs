@@ -8,7 +8,7 @@ use nearstate_store::ShardId;
 use nearstate_store::link::rdma::card_status::CardFallback;
 use nearstate_store::server::driver::Store;
 
-/// A count of the store half. A node reports it once it is above zero.
+/// A count of the store half. A status report has it once it is above zero.
 pub(crate) struct StoreCount {
     /// The stable name.
     pub(crate) name: &'static str,
@@ -79,6 +79,12 @@ pub(crate) const STORE_COUNTS: &[StoreCount] = &[
         help: "1 if the node's files are an older copy, so that it takes no part in the cluster.",
         read: |_, witnesses| witnesses.is_some_and(Witnesses::is_outdated).into(),
     },
+    StoreCount {
+        name: "key_change_unfinished",
+        kind: CountKind::Gauge,
+        help: "1 while the node accepts two cluster keys, so that the old one is still valid.",
+        read: |store, _| (store.key_names().len() > 1).into(),
+    },
 ];
 
 fn port_warnings(store: &Store) -> u64 {
@@ -115,9 +121,9 @@ impl PipeCount {
 pub(crate) struct NodeCounts {
     /// The counts of each pipe. Empty until the pipes run.
     pub(crate) pipes: Vec<CounterSnapshot>,
-    /// The counts of the store half that are above zero.
+    /// The counts of the store half.
     pub(crate) store: Vec<(&'static StoreCount, u64)>,
-    /// How often reads began to go over TCP instead of RDMA, for the reasons that occurred.
+    /// How often reads began to go over TCP instead of RDMA, for each reason.
     pub(crate) fallbacks: Vec<(CardFallback, u64)>,
 }
 
@@ -129,11 +135,7 @@ impl NodeCounts {
         let Some(store) = state.cluster.store() else { return Self { pipes, ..Self::default() } };
         let counts = STORE_COUNTS.iter().map(|count| (count, (count.read)(&store, witnesses)));
         let fallbacks = CardFallback::ALL.map(|why| (why, store.card_status().fallbacks(why)));
-        Self {
-            pipes,
-            store: counts.filter(|(_, value)| *value > 0).collect(),
-            fallbacks: fallbacks.into_iter().filter(|(_, value)| *value > 0).collect(),
-        }
+        Self { pipes, store: counts.collect(), fallbacks: fallbacks.into() }
     }
 
     /// Returns the counts of all pipes together, once they run.
@@ -155,8 +157,10 @@ impl NodeCounts {
                 (format!("pipe:{number}:{name}"), count.of(pipe))
             }));
         }
-        named.extend(self.store.iter().map(|(count, value)| (count.name.to_owned(), *value)));
-        for (reason, value) in &self.fallbacks {
+        for (count, value) in self.store.iter().filter(|(_, value)| *value > 0) {
+            named.push((count.name.to_owned(), *value));
+        }
+        for (reason, value) in self.fallbacks.iter().filter(|(_, value)| *value > 0) {
             named.push((format!("rdma_fallback:{}", reason.name()), *value));
         }
         named

@@ -62,23 +62,27 @@ families! {
     /// fast path, and `questions` are PCP requests.
     Events: Counter "nearstate_events_total" ["event"],
     /// Interfaces that are down, packet threads without a queue or a processor, the most packets
-    /// ever parked, and whether the node's files are an older copy.
+    /// ever parked, and other present states of the node.
     Conditions: Gauge "nearstate_conditions" ["condition"],
     /// Time from a packet's request for a change of state to its outcome.
     CommitDuration: Histogram "nearstate_commit_duration_seconds" [],
     /// Whether this node owns the shard.
     ShardOwned: Gauge "nearstate_shard_owned" ["shard"],
-    /// Whether this node knows a leader of the shard.
+    /// Whether this node owns the shard, or hears its leader and a majority of its voters.
     ShardHasLeader: Gauge "nearstate_shard_has_leader" ["shard"],
-    /// Voting replicas of the shard, as this node knows them.
+    /// Voting replicas of the shard that this node hears, with its own.
     ShardVoters: Gauge "nearstate_shard_voters" ["shard"],
+    /// Voting replicas of the shard, also the silent ones.
+    ShardVotersConfigured: Gauge "nearstate_shard_voters_configured" ["shard"],
     /// Entries in the shard's table.
     ShardEntries: Gauge "nearstate_shard_entries" ["shard"],
     /// Largest number of entries in the shard's table.
     ShardCapacity: Gauge "nearstate_shard_capacity_entries" ["shard"],
-    /// Log entries that a replica of a shard led by this node has not confirmed.
+    /// Log entries that a replica of a shard led by this node has not confirmed. Absent until the
+    /// replica has answered this leader.
     ReplicaLag: Gauge "nearstate_replica_lag_entries" ["shard", "node"],
-    /// Members of the cluster, by state: alive, suspected or leaving.
+    /// Members of the cluster, by state: alive, suspected or leaving. A member that this node does
+    /// not hear counts as suspected.
     Members: Gauge "nearstate_members" ["state"],
     /// Replicas that each shard should have.
     ReplicasWanted: Gauge "nearstate_replicas_wanted" [],

@@ -1,19 +1,24 @@
 //! Reads the values of all metrics, and writes them as text.
+//!
+//! A cluster without a majority changes neither its map nor its groups, so both go on naming dead
+//! nodes. Metrics therefore count only the nodes that this one hears.
 
 use super::families::{Definition, Family, Kind};
 use crate::commit_times::{self, BOUNDS_NS, Cumulative};
 use crate::counters::{CountKind, EMPTY_FILL_RINGS, Event};
 use crate::service::answers::counts::{NodeCounts, PIPE_COUNTS};
 use crate::service::answers::{status, store_answers};
+use crate::service::members::leaderless_shards::has_contact;
 use crate::service::members::other_cluster::OtherCluster;
 use crate::service::members::outdated_files::Witnesses;
 use crate::service::state::node_state::NodeState;
+use crate::verdict::DropReason;
 use core::fmt::Display;
 use nearstate_placement::messages::api::{ShardRole, ShardStatus};
 use nearstate_placement::messages::store_api::HeldPool;
-use nearstate_placement::{Map, MemberState};
-use nearstate_store::ShardId;
+use nearstate_placement::{Map, Member, MemberState};
 use nearstate_store::host::clock::boot_now;
+use nearstate_store::{NodeId, ShardId};
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::{Bucket, Histogram, Metric, MetricFamily, MetricType};
 use prometheus::{IntCounterVec, IntGaugeVec, Opts, Registry, TextEncoder};
@@ -33,8 +38,13 @@ impl Sources<'_> {
         let now = boot_now();
         let mut scrape = Scrape::default();
         scrape.add_counts(&NodeCounts::read(state, witnesses));
-        for shard in status::of_shards(state, now) {
-            scrape.add_shard(&shard);
+        let map = state.cluster.view.map();
+        let contacts = state.cluster.store().map(|store| store.peer_contacts()).unwrap_or_default();
+        let is_heard = |node| node == state.cluster.me || has_contact(node, now, &contacts);
+        // A node may have tables for shards that the cluster has yet to add.
+        let shards = status::of_shards(state, now).into_iter();
+        for shard in shards.filter(|status| map.shard(status.shard).is_some()) {
+            scrape.add_shard(&shard, is_heard);
             if shard.role == ShardRole::Owner
                 && let Some(held) = store_answers::held_pools(state, shard.shard).await
                 && held.is_current
@@ -42,7 +52,7 @@ impl Sources<'_> {
                 held.pools.iter().for_each(|pool| scrape.add_pool(shard.shard, pool));
             }
         }
-        scrape.add_map(&state.cluster.view.map());
+        scrape.add_map(&map, is_heard);
         let (level, newest) = state.cluster.view.settings().mark();
         scrape.add(Family::Level, &[], level.into());
         scrape.add(Family::SettingsVersion, &[&"newest"], newest);
@@ -96,8 +106,8 @@ impl Scrape {
             for (way, reads) in all.access_counts() {
                 self.add(Family::StateReads, &[&way], reads);
             }
-            for (reason, packets) in all.drop_reasons() {
-                self.add(Family::DroppedPackets, &[&reason.name()], packets);
+            for reason in DropReason::ALL {
+                self.add(Family::DroppedPackets, &[&reason.name()], all.drops(*reason));
             }
         }
         for (number, pipe) in counts.of_single_pipes().iter().enumerate() {
@@ -115,14 +125,23 @@ impl Scrape {
         }
     }
 
-    fn add_shard(&mut self, status: &ShardStatus) {
+    fn add_shard(&mut self, status: &ShardStatus, is_heard: impl Fn(NodeId) -> bool) {
         let shard = status.shard.0;
+        let voters = status.voters.iter().filter(|voter| is_heard(**voter)).count();
+        let has_leader = match status.role {
+            ShardRole::Owner => true,
+            // It has no lease.
+            ShardRole::Leader => false,
+            _ => status.leader.is_some_and(is_heard) && voters * 2 > status.voters.len(),
+        };
         self.add(Family::ShardOwned, &[&shard], (status.role == ShardRole::Owner).into());
-        self.add(Family::ShardHasLeader, &[&shard], status.leader.is_some().into());
-        self.add(Family::ShardVoters, &[&shard], status.voters.len() as u64);
+        self.add(Family::ShardHasLeader, &[&shard], has_leader.into());
+        self.add(Family::ShardVoters, &[&shard], voters as u64);
+        self.add(Family::ShardVotersConfigured, &[&shard], status.voters.len() as u64);
         self.add(Family::ShardEntries, &[&shard], status.entries);
         self.add(Family::ShardCapacity, &[&shard], status.capacity);
-        for (node, entries) in &status.lag {
+        // The largest number stands for a lag that the leader does not know.
+        for (node, entries) in status.lag.iter().filter(|(_, entries)| *entries < u64::MAX) {
             self.add(Family::ReplicaLag, &[&shard, &node.0], *entries);
         }
     }
@@ -136,9 +155,13 @@ impl Scrape {
         }
     }
 
-    fn add_map(&mut self, map: &Map) {
+    fn add_map(&mut self, map: &Map, is_heard: impl Fn(NodeId) -> bool) {
+        let state_of = |member: &Member| match member.state {
+            MemberState::Alive if !is_heard(member.id) => MemberState::Suspected,
+            state => state,
+        };
         for state in [MemberState::Alive, MemberState::Suspected, MemberState::Leaving] {
-            let members = map.members.iter().filter(|member| member.state == state).count();
+            let members = map.members.iter().filter(|member| state_of(member) == state).count();
             self.add(Family::Members, &[&state.name()], members as u64);
         }
         self.add(Family::ReplicasWanted, &[], map.replicas_wanted.into());
@@ -225,9 +248,25 @@ mod tests {
     use crate::counters::Counters;
     use crate::service::answers::counts::STORE_COUNTS;
     use crate::state_access::Access;
-    use crate::verdict::DropReason;
     use nearstate_store::link::rdma::card_status::CardFallback;
-    use nearstate_store::{LogIndex, NodeId, PoolId, Term};
+    use nearstate_store::{LogIndex, PoolId, Term};
+
+    fn owned_shard() -> ShardStatus {
+        ShardStatus {
+            shard: ShardId(1),
+            role: ShardRole::Owner,
+            term: Term(4),
+            leader: Some(NodeId(1)),
+            applied: LogIndex(9),
+            last_log: LogIndex(9),
+            lease_left_ms: 30,
+            entries: 10,
+            capacity: 64,
+            voters: (1..=5).map(NodeId).collect(),
+            changing: false,
+            lag: vec![(NodeId(2), 3), (NodeId(3), u64::MAX)],
+        }
+    }
 
     fn scrape() -> Scrape {
         let pipe = Counters::default();
@@ -244,20 +283,6 @@ mod tests {
             store: STORE_COUNTS.iter().map(|count| (count, 1)).collect(),
             fallbacks: vec![(CardFallback::NoCard, 4)],
         };
-        let shard = ShardStatus {
-            shard: ShardId(1),
-            role: ShardRole::Owner,
-            term: Term(4),
-            leader: Some(NodeId(1)),
-            applied: LogIndex(9),
-            last_log: LogIndex(9),
-            lease_left_ms: 30,
-            entries: 10,
-            capacity: 64,
-            voters: vec![NodeId(1), NodeId(2)],
-            changing: false,
-            lag: vec![(NodeId(2), 3)],
-        };
         let pool = HeldPool {
             pool: PoolId(0),
             blocks: 100,
@@ -270,9 +295,9 @@ mod tests {
         let commit_times = Some(pipe.commit_times.cumulative());
         let mut scrape = Scrape { commit_times, ..Scrape::default() };
         scrape.add_counts(&counts);
-        scrape.add_shard(&shard);
+        scrape.add_shard(&owned_shard(), |_| true);
         scrape.add_pool(ShardId(1), &pool);
-        scrape.add_map(&Map::unformed());
+        scrape.add_map(&Map::unformed(), |_| true);
         scrape
     }
 
@@ -284,6 +309,7 @@ mod tests {
             "nearstate_packets_total{direction=\"in\"} 5",
             "nearstate_packets_total{direction=\"out\"} 3",
             "nearstate_dropped_packets_total{reason=\"table-full\"} 2",
+            "nearstate_dropped_packets_total{reason=\"parking-full\"} 0",
             "nearstate_state_reads_total{way=\"local\"} 7",
             "nearstate_events_total{event=\"commits\"} 2",
             "nearstate_conditions{condition=\"interfaces_down\"} 1",
@@ -306,6 +332,39 @@ mod tests {
             "nearstate_ports_used{pool=\"0\",protocol=\"udp\",shard=\"1\"} 5",
         ] {
             assert!(text.lines().any(|found| found == line), "{line} is missing in\n{text}");
+        }
+        assert!(!text.contains("node=\"3\""), "an unknown lag has no line:\n{text}");
+    }
+
+    #[test]
+    fn silent_nodes_are_no_leaders_voters_or_live_members() {
+        let member = |id| Member {
+            id: NodeId(id),
+            name: format!("n{id}"),
+            address: ([127, 0, 0, 1], 1).into(),
+            ports: Vec::new(),
+            state: MemberState::Alive,
+        };
+        let map = Map { members: (1..=5).map(member).collect(), ..Map::unformed() };
+        for (role, heard, has_leader) in [
+            (ShardRole::Follower, &[1, 2, 3][..], 1),
+            (ShardRole::Follower, &[2, 3, 4, 5], 0),
+            (ShardRole::Follower, &[1, 2], 0),
+            (ShardRole::Leader, &[1, 2, 3], 0),
+        ] {
+            let is_heard = |node: NodeId| heard.contains(&node.0);
+            let mut scrape = Scrape::default();
+            scrape.add_shard(&ShardStatus { role, ..owned_shard() }, is_heard);
+            scrape.add_map(&map, is_heard);
+            let text = scrape.text().unwrap();
+            for line in [
+                format!("nearstate_shard_has_leader{{shard=\"1\"}} {has_leader}\n"),
+                format!("nearstate_shard_voters{{shard=\"1\"}} {}\n", heard.len()),
+                format!("nearstate_members{{state=\"alive\"}} {}\n", heard.len()),
+                format!("nearstate_members{{state=\"suspected\"}} {}\n", 5 - heard.len()),
+            ] {
+                assert!(text.contains(&line), "{line} is missing in\n{text}");
+            }
         }
     }
 }

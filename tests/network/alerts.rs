@@ -1,0 +1,244 @@
+//! Each shipped alert rule fires in a real Prometheus at its real fault, and no other rule does.
+//!
+//! A new rule needs a function that causes its fault, and a line in `faults!`.
+
+use crate::prometheus::{Prometheus, RULES, metrics_address};
+use crate::rig::{CLIENT, NODES, PROGRAM, Rig, Running, can_use};
+use nearstate_test_rig::node_file;
+use rustix::process::{Pid, Signal, kill_process};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// The longest `for` of a rule that the long tests sit out.
+const PATIENCE: Duration = Duration::from_secs(60);
+/// With long timeouts, owners keep their shards on a busy machine.
+const TIMING: &str = "timing = { heartbeat-ms = 100, election-min-ms = 1500, \
+                      election-max-ms = 2000, lease-ms = 1000 }";
+/// Sends one UDP packet of each of some flows, from up to 4,000 hosts in turn.
+const SEND_FLOWS: &str = "
+import socket, sys, time
+for flow in range(int(sys.argv[1])):
+    host = flow % 4000
+    with socket.socket(type=socket.SOCK_DGRAM) as sender:
+        sender.bind((f'10.0.{128 + host // 250}.{1 + host % 250}', 0))
+        sender.sendto(b'?', ('192.0.2.9', 9))
+    time.sleep(0.002)
+";
+/// Sends more packets of one flow than the ring of an interface has room for.
+const SEND_BURST: &str = "
+import socket
+sender = socket.socket(type=socket.SOCK_DGRAM)
+for _ in range(50000):
+    sender.sendto(b'?', ('192.0.2.9', 9))
+";
+
+/// Makes a long test of each fault. The fault raises exactly the alerts in its line.
+macro_rules! faults {
+    ($($fault:ident($setup:expr) => $alerts:expr;)*) => {
+        const TESTED: &[&[&str]] = &[$(&$alerts),*];
+
+        mod fire_at {
+            use super::*;
+            $(
+                #[test]
+                #[ignore = "long: .ci/long programs"]
+                fn $fault() {
+                    check(&$setup, super::$fault, &$alerts, PATIENCE);
+                }
+            )*
+        }
+    };
+}
+
+faults! {
+    traffic_in_a_healthy_cluster(THREE) => [];
+    one_node_down(THREE) => ["NodeDown", "ReplicaMissing"];
+    two_nodes_down(THREE) => ["NodeDown", "ReplicaMissing", "ShardWithoutLeader"];
+    all_nodes_down(THREE) => ["NodeDown", "AllNodesDown"];
+    a_replica_behind(THREE) => ["NodeDown", "ReplicaMissing", "ReplicaLagging"];
+    a_full_table(ONE.with(&[("= 65536", "= 64")])) => ["TableNearlyFull", "FlowsRefused"];
+    exhausted_ports(ONE.with(&[("0.0/28", "0.0/32")])) => ["PortsNearlyUsed", "FlowsRefused"];
+    a_link_down(ONE) => ["InterfaceDown"];
+    frames_lost_before_the_node(ONE) => ["FramesLost"];
+    a_second_cluster(ONE.with(&[("1 }", "1, seeds = [\"127.0.0.1:7002\"] }")])) => ["OtherCluster"];
+    an_unfinished_key_change(ONE) => ["KeyChangeUnfinished"];
+}
+
+fn traffic_in_a_healthy_cluster(cluster: &mut Cluster) {
+    cluster.send_flows(500);
+    // No rule was even pending since the cluster became whole.
+    cluster.prometheus.until("min(nearstate_uptime_seconds) > 60");
+    assert_eq!(cluster.prometheus.query("last_over_time(ALERTS[30s])"), [""; 0]);
+    assert_eq!(cluster.prometheus.query("count(nearstate_shard_entries > 0) == 3").len(), 1);
+}
+
+fn one_node_down(cluster: &mut Cluster) {
+    cluster.kill(cluster.owner());
+    cluster.prometheus.until(r#"count(nearstate_members{state="alive"} == 2) == 2"#);
+    cluster.prometheus.until("count(nearstate_shard_owned == 1) == 2 and count(up == 0) == 2");
+    assert_eq!(cluster.prometheus.query("nearstate_replica_lag_entries > 1000"), [""; 0]);
+}
+
+fn two_nodes_down(cluster: &mut Cluster) {
+    cluster.kill(2);
+    cluster.kill(3);
+    cluster.prometheus.until(
+        r#"max(nearstate_shard_has_leader) == 0 and max(nearstate_shard_voters) == 1
+           and max(nearstate_members{state="alive"}) == 1"#,
+    );
+}
+
+fn all_nodes_down(cluster: &mut Cluster) {
+    (1..=3).for_each(|node| cluster.kill(node));
+}
+
+fn a_replica_behind(cluster: &mut Cluster) {
+    let owner = cluster.owner();
+    cluster.rig.steer(&[owner]);
+    cluster.signal(owner % 3 + 1, Signal::STOP);
+    // Flows that begin at the same time share a log entry.
+    let is_behind = (0..10).any(|_| {
+        cluster.send_flows(1500);
+        !cluster.prometheus.query("nearstate_replica_lag_entries > 1000").is_empty()
+    });
+    assert!(is_behind);
+}
+
+fn a_full_table(cluster: &mut Cluster) {
+    cluster.send_flows(200);
+}
+
+fn exhausted_ports(cluster: &mut Cluster) {
+    // Each host takes one of the address's 1,008 port blocks.
+    cluster.send_flows(2000);
+}
+
+fn a_link_down(cluster: &mut Cluster) {
+    cluster.rig.run(NODES, "ip link set out1 down");
+}
+
+fn frames_lost_before_the_node(cluster: &mut Cluster) {
+    // The client learns the node's Ethernet address.
+    cluster.send_flows(10);
+    cluster.signal(1, Signal::STOP);
+    cluster.python(SEND_BURST, 0);
+    cluster.signal(1, Signal::CONT);
+}
+
+fn a_second_cluster(cluster: &mut Cluster) {
+    cluster.start(2, &node_file::form(1), &[]);
+}
+
+fn an_unfinished_key_change(cluster: &mut Cluster) {
+    cluster.rig.run(NODES, &format!("{PROGRAM} key add cluster.key"));
+    let target = "--node 127.0.0.1:7001 --cluster network --key-file cluster.key";
+    cluster.rig.run(NODES, &format!("{PROGRAM} reload {target}"));
+}
+
+#[test]
+fn the_loss_of_a_majority_raises_its_alerts() {
+    let alerts = ["NodeDown", "ReplicaMissing", "ShardWithoutLeader"];
+    check(&THREE, two_nodes_down, &alerts, Duration::ZERO);
+}
+
+#[test]
+fn every_rule_has_a_test_with_its_fault() {
+    let rules = std::fs::read_to_string(RULES).unwrap();
+    let shipped = rules.lines().filter_map(|line| Some(line.split_once("- alert: ")?.1.to_owned()));
+    let tested: BTreeSet<String> = TESTED.concat().into_iter().map(full_name).collect();
+    assert_eq!(shipped.collect::<BTreeSet<_>>(), tested);
+}
+
+fn full_name(alert: &str) -> String {
+    format!("Nearstate{alert}")
+}
+
+/// The cluster before its fault. It has one flow shard, and a replica on each node.
+struct Setup {
+    nodes: usize,
+    /// Texts in the configurations, each with its replacement.
+    edits: &'static [(&'static str, &'static str)],
+}
+
+const ONE: Setup = Setup { nodes: 1, edits: &[] };
+const THREE: Setup = Setup { nodes: 3, edits: &[] };
+
+impl Setup {
+    const fn with(self, edits: &'static [(&'static str, &'static str)]) -> Self {
+        Self { edits, ..self }
+    }
+}
+
+/// Starts a cluster without alerts, causes a fault, and waits for exactly these alerts.
+fn check(setup: &Setup, fault: fn(&mut Cluster), alerts: &[&str], patience: Duration) {
+    if !can_use(&["prometheus", "curl", "python3", "sysctl"]) {
+        return;
+    }
+    let Setup { nodes, edits } = *setup;
+    let rig = Rig::new(3);
+    rig.steer(&(1..=nodes).collect::<Vec<_>>());
+    rig.run(CLIENT, "ip route add local 10.0.128.0/20 dev lo");
+    rig.run(CLIENT, "sysctl -qw net.ipv4.conf.all.arp_announce=2");
+    rig.run(NODES, &format!("{PROGRAM} key cluster.key"));
+    let prometheus = Prometheus::start(&rig, nodes);
+    let mut cluster = Cluster { rig: &rig, nodes: Vec::new(), prometheus };
+    let form = format!("{{ form = {{ slots = 64, shards = 1, replicas = {nodes} }}}}");
+    cluster.start(1, &form, edits);
+    (2..=nodes).for_each(|node| cluster.start(node, &node_file::join("127.0.0.1:7001"), edits));
+    cluster.prometheus.until(&format!(
+        "count(nearstate:up == 1) == {nodes} and min(nearstate_shard_voters) == {nodes}"
+    ));
+    cluster.prometheus.until_alerts(&[], patience);
+    fault(&mut cluster);
+    let alerts: Vec<String> = alerts.iter().copied().map(full_name).collect();
+    cluster.prometheus.until_alerts(&alerts, patience);
+}
+
+/// Nodes between a client and a server, and the Prometheus that watches them.
+struct Cluster<'a> {
+    rig: &'a Rig,
+    /// The processes of n1, n2 and so on.
+    nodes: Vec<Running>,
+    prometheus: Prometheus<'a>,
+}
+
+impl Cluster<'_> {
+    fn start(&mut self, node: usize, start: &str, edits: &[(&str, &str)]) {
+        let words = self.rig.configure(node, "af-packet", start);
+        let file = self.rig.directory.path().join(format!("n{node}.toml"));
+        let mut config = std::fs::read_to_string(&file).unwrap();
+        let usual = [("= 4096", "= 65536"), ("\"10.0.0.0/24\"", "\"10.0.0.0/16\"")];
+        for (from, to) in usual.iter().chain(edits) {
+            assert!(config.contains(from), "{from}");
+            config = config.replacen(from, to, 1);
+        }
+        let metrics = metrics_address(node);
+        let own = format!("metrics = \"{metrics}\"\nkey-file = \"cluster.key\"\n{TIMING}");
+        std::fs::write(file, own + &config).unwrap();
+        self.nodes.push(self.rig.start(NODES, &words));
+    }
+
+    /// The node that owns the flow shard.
+    fn owner(&self) -> usize {
+        let owner = self.prometheus.until(r#"nearstate_shard_owned{shard="1"} == 1"#);
+        (1..=self.nodes.len()).find(|node| owner["instance"] == metrics_address(*node)).unwrap()
+    }
+
+    fn signal(&self, node: usize, signal: Signal) {
+        kill_process(Pid::from_child(&self.nodes[node - 1].child), signal).unwrap();
+    }
+
+    fn kill(&self, node: usize) {
+        self.signal(node, Signal::KILL);
+    }
+
+    fn send_flows(&self, flows: usize) {
+        self.python(SEND_FLOWS, flows);
+    }
+
+    /// Runs a script on the client.
+    fn python(&self, script: &str, argument: usize) {
+        let mut python = self.rig.command(CLIENT, "python3 -c");
+        assert!(python.arg(script).arg(argument.to_string()).status().unwrap().success());
+    }
+}
