@@ -34,8 +34,8 @@ mod store;
 
 pub use backup::{BackupError, BackupProgress, BackupReport, BackupShard, read_backup};
 pub use client::{
-    ClusterClient, DEFAULT_CLUSTER, MapEvent, MapWatch, NodeAddress, NodeAddressError, Peer,
-    RequestError, Target, Wait,
+    ClusterClient, DEFAULT_CLUSTER, LostMajority, MapEvent, MapWatch, NodeAddress,
+    NodeAddressError, Peer, RequestError, Target, Wait,
 };
 pub use cluster::capacity::{CapacityError, CapacityReport};
 pub use cluster::document::{DocumentError, SettingsDocument};

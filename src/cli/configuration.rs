@@ -5,6 +5,7 @@ use nearstate_nf_node::config::node::{NodeConfig, NodeConfigError};
 use nearstate_nf_node::config::text::{self, CHAIN_TABLES, NODE_TABLES, TextError};
 use nearstate_nf_node::config::warnings;
 use nearstate_nf_node::service::{self, NodeError};
+use nearstate_placement::messages::backup_file::is_backup;
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use thiserror::Error;
@@ -40,16 +41,25 @@ pub(super) enum ConfigurationError {
     },
 }
 
-/// A key file was given in place of a configuration.
+/// Another file of this program was given in place of a configuration.
 #[derive(Debug, Error)]
-#[error("it is a key file, not a configuration; --key-file and `key-file` name key files")]
-pub(super) struct IsKeyFile;
+pub(super) enum OtherFile {
+    #[error("it is a key file, not a configuration; --key-file and `key-file` name key files")]
+    Key,
+    #[error(
+        "it is a backup, not a configuration; `nearstate backup FILE --settings` prints its \
+         settings, and `nearstate node --restore` starts with it"
+    )]
+    Backup,
+}
 
-/// Refuses a key file before it is parsed, because a syntax error would quote the secret key.
-pub(super) fn refuse_key_file(bytes: &[u8]) -> Result<(), IsKeyFile> {
+/// Refuses a key file or a backup before it is parsed, because a syntax error would quote it.
+pub(super) fn refuse_other_file(bytes: &[u8]) -> Result<(), OtherFile> {
     let is_key = |line: &str| line.trim_start().starts_with("nearstate-key-");
-    if text::decode(bytes).is_ok_and(|text| text.lines().any(is_key)) {
-        Err(IsKeyFile)
+    if is_backup(bytes) {
+        Err(OtherFile::Backup)
+    } else if text::decode(bytes).is_ok_and(|text| text.lines().any(is_key)) {
+        Err(OtherFile::Key)
     } else {
         Ok(())
     }
@@ -108,7 +118,7 @@ impl Configuration {
 pub(super) fn read_text(path: &Path) -> Result<String, ConfigurationError> {
     let bytes = std::fs::read(path)
         .map_err(|source| ConfigurationError::Unreadable { path: path.to_owned(), source })?;
-    refuse_key_file(&bytes).map_err(|error| unusable(path, None, error))?;
+    refuse_other_file(&bytes).map_err(|error| unusable(path, None, error))?;
     match text::decode(&bytes) {
         Ok(text) => Ok(text.to_owned()),
         Err(error) => Err(unusable::<TextError>(path, None, error)),

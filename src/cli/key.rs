@@ -1,6 +1,6 @@
 //! `nearstate key`: creates the key file of a cluster, and changes its key step by step.
 
-use super::CommandResult;
+use super::{CommandResult, EXIT_USAGE};
 use clap::{Args, ValueEnum, ValueHint};
 use nearstate_store::ClusterKey;
 use nearstate_store::net::cluster_key::KeyFileChange;
@@ -21,7 +21,8 @@ To change the key of a running cluster, take three steps. After each one, copy t
 of every node, and run `nearstate reload --all`, which must exit with 0:
   nearstate key add cluster.key       all nodes accept the old key and a new one
   nearstate key swap cluster.key      nodes replace their connections by ones with the new key
-  nearstate key remove cluster.key    nodes refuse the old key"
+  nearstate key remove cluster.key    nodes refuse the old key
+A step out of this order is refused. `nearstate key undo` takes back the first or the second one."
 )]
 pub(super) struct KeyArgs {
     /// What to do with an existing file. Without it, a new file is created
@@ -36,43 +37,64 @@ pub(super) struct KeyArgs {
 enum Action {
     /// Add a new key as the second one
     Add,
-    /// Exchange the two keys; the first one opens connections
+    /// Make the new key the first one, which opens connections
     Swap,
-    /// Remove the second key
+    /// Remove the old key
     Remove,
-    /// Show the names of the keys, which are short hashes
+    /// Take back the last `add` or `swap`; the old key stays valid
+    Undo,
+    /// Show the names of the keys, which are short hashes, and the next step of a change
     Show,
 }
 
 /// Runs the command.
-pub(super) fn run(args: &KeyArgs) -> CommandResult {
-    let file = &args.file;
-    let change = match args.action {
-        None => {
-            ClusterKey::create(file)?;
-            println!("{} contains a new key; only your user can read it", file.display());
-            return Ok(ExitCode::SUCCESS);
-        }
-        Some(Action::Show) => {
-            println!("{}", contents(file, &ClusterKey::read(file)?.names()));
-            return Ok(ExitCode::SUCCESS);
-        }
-        Some(Action::Add) => KeyFileChange::Add,
-        Some(Action::Swap) => KeyFileChange::Swap,
-        Some(Action::Remove) => KeyFileChange::Remove,
+pub(super) fn run(KeyArgs { action, file }: &KeyArgs) -> CommandResult {
+    let Some(action) = action else { return create(file) };
+    let before = ClusterKey::read(file)?;
+    let keys = match action {
+        Action::Add => ClusterKey::change_file(file, KeyFileChange::Add)?,
+        Action::Swap => ClusterKey::change_file(file, KeyFileChange::Swap)?,
+        Action::Remove => ClusterKey::change_file(file, KeyFileChange::Remove)?,
+        Action::Undo => ClusterKey::undo_file_change(file)?,
+        Action::Show => before.clone(),
     };
-    println!("{}", contents(file, &ClusterKey::change_file(file, change)?.names()));
-    let next = match change {
-        KeyFileChange::Add => ", and then `nearstate key swap`",
-        KeyFileChange::Swap => ", and then `nearstate key remove`",
-        KeyFileChange::Remove => "",
+    let names = keys.names();
+    println!("{}: {}", file.display(), keys_text(&names));
+    match action {
+        Action::Show if names.len() == 1 => return Ok(ExitCode::SUCCESS),
+        Action::Undo => println!("the old key {} stays valid", names[0]),
+        Action::Swap | Action::Remove if before.succession().is_none() => eprintln!(
+            "warning: the file does not tell which of its keys was added last: check that {} is \
+             the new key, because it stays valid",
+            names[0]
+        ),
+        Action::Remove => println!("the old key is valid until the nodes have read this file"),
+        _ => {}
+    }
+    let then = match (action, keys.succession()) {
+        (Action::Undo, _) => "",
+        (_, Some(change)) if names.starts_with(&change.older.names()) => {
+            ", and then `nearstate key swap`"
+        }
+        (_, Some(_)) | (Action::Swap, None) => ", and then `nearstate key remove`",
+        (Action::Show, None) => {
+            ", and then `nearstate key swap` unless the first key is the new one"
+        }
+        (_, None) => "",
     };
-    println!("next: copy the file to all nodes, run `nearstate reload --all`{next}");
+    println!("next: copy the file to all nodes, run `nearstate reload --all`{then}");
     Ok(ExitCode::SUCCESS)
 }
 
-fn contents(file: &Path, names: &[String]) -> String {
-    format!("{}: {}", file.display(), keys_text(names))
+fn create(file: &Path) -> CommandResult {
+    // A step without its file would otherwise make a new key file with the step's name.
+    if let Some(step) = file.to_str().filter(|name| Action::from_str(name, false).is_ok()) {
+        eprintln!("error: name the key file: `nearstate key {step} FILE`");
+        return Ok(ExitCode::from(EXIT_USAGE));
+    }
+    ClusterKey::create(file)?;
+    println!("{} contains a new key; only your user can read it", file.display());
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Describes the cluster's valid keys by their names.

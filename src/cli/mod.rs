@@ -7,6 +7,7 @@
 //! and 2 for a usage error.
 
 mod backup;
+mod backup_streams;
 mod bench;
 mod cluster;
 mod configuration;

@@ -5,6 +5,7 @@
 //! outlive the launcher. The node hands over its shards first; a second signal ends it at once. It
 //! never waits for the readers of its output.
 
+use super::backup_streams::{BackupInput, STANDARD};
 use super::configuration::{Configuration, ConfigurationError};
 use super::output::{Output, end_after_timeout};
 use super::{CommandResult, signals, with_causes};
@@ -13,6 +14,7 @@ use nearstate_nf_node::config::node::NodeConfig;
 use nearstate_nf_node::service::standalone::{Alone, start_alone};
 use nearstate_nf_node::service::{self, Reload};
 use sd_notify::NotifyState;
+use std::error::Error;
 use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -64,7 +66,8 @@ pub(super) struct NodeArgs {
     /// Host names are looked up; the one in `listen` must have an address
     #[arg(long, conflicts_with = "alone")]
     check: bool,
-    /// Form a new cluster with the state of this backup (see `nearstate backup`)
+    /// Form a new cluster with the state and the settings of this backup (see `nearstate backup`);
+    /// `-` is standard input
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     #[arg(conflicts_with_all = ["check", "alone"])]
     restore: Option<PathBuf>,
@@ -92,6 +95,9 @@ pub(super) enum NodeError {
         /// The error.
         source: tracing_subscriber::filter::ParseError,
     },
+    /// The end of the backup would end the node.
+    #[error("with `end-with-stdin` the backup cannot come from standard input: name a file")]
+    BackupOnStdin,
 }
 
 /// Runs the command.
@@ -112,7 +118,9 @@ pub(super) fn run(args: &NodeArgs) -> CommandResult {
 
 fn run_configured(args: &NodeArgs) -> CommandResult {
     let mut configuration = Configuration::read(&args.config)?;
-    configuration.node.restore.clone_from(&args.restore);
+    let backup = args.restore.as_deref().map(|path| open_backup(path, &configuration.node));
+    let backup = backup.transpose()?;
+    configuration.node.restore = backup.as_ref().map(BackupInput::path);
     if args.check {
         configuration.check()?;
         configuration.names()?.iter().for_each(|name| println!("{name}"));
@@ -135,6 +143,18 @@ fn run_configured(args: &NodeArgs) -> CommandResult {
     let ended = run_in_cluster(configuration, output.clone());
     output.finish();
     ended
+}
+
+fn open_backup(path: &Path, config: &NodeConfig) -> Result<BackupInput, Box<dyn Error>> {
+    if path == STANDARD && config.end_with_stdin {
+        return Err(NodeError::BackupOnStdin.into());
+    }
+    let backup = BackupInput::open(path)?;
+    // The node's own check would name the copy instead of the stream.
+    if backup.is_stream() {
+        backup.read()?;
+    }
+    Ok(backup)
 }
 
 /// Runs a member of a cluster. `output` is read by the launcher.
@@ -176,7 +196,7 @@ fn run_in_cluster(configuration: Configuration, mut output: Output) -> CommandRe
         // step.
         let running = service::run_reloading(config, Box::new(on_ready), stop, reload);
         let ended = tokio::spawn(running).await;
-        ended?.map_err(Box::<dyn std::error::Error>::from)
+        ended?.map_err(Box::<dyn Error>::from)
     });
     // Neither a pending read of standard input nor a pending lookup of a name can be cancelled.
     runtime.shutdown_background();

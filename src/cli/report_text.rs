@@ -1,5 +1,6 @@
 //! Words, widths and exit codes that several commands use for their reports.
 
+use nearstate_control::ClusterClient;
 use nearstate_store::ShardId;
 use nearstate_text::counted;
 use std::process::ExitCode;
@@ -21,6 +22,15 @@ pub(super) fn screen_width() -> usize {
 /// The exit code of a command that has printed its report.
 pub(super) const fn success_if(is_good: bool) -> ExitCode {
     if is_good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+/// The exit code of a command that has printed what the nodes answered. If answers are missing
+/// because a majority is lost, it says so on standard error.
+pub(super) async fn success_if_complete(client: &ClusterClient, is_complete: bool) -> ExitCode {
+    if !is_complete && let Some(lost) = client.lost_majority().await {
+        eprintln!("error: {lost}");
+    }
+    success_if(is_complete)
 }
 
 /// Returns a line that names the shards without an answer, or nothing if all owners answered.

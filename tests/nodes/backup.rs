@@ -1,19 +1,23 @@
 //! Copies the state of a running cluster into a file, and starts a new cluster with it.
 
 use crate::process::{
-    CLUSTER, Node, PROGRAM, Starting, command, form, join, own_address, ready, start,
+    CLUSTER, Node, PROGRAM, Starting, TIMEOUT, command, form, join, own_address, ready, start,
 };
 use crate::sender::Sender;
 use nearstate_placement::messages::api::Request;
 use nearstate_store::{Endpoint, Epoch};
+use rustix::fs::{CWD, Mode, mkfifoat};
 use rustix::process::Signal;
 use serde_json::Value;
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::pipe;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
+use std::time::Instant;
 
 const HOSTS: u8 = 30;
 const FLOWS_OF_HOST: u16 = 2;
@@ -189,7 +193,6 @@ fn a_backup_that_does_not_fit_is_refused_with_the_reason() {
         good.replace(from, to)
     };
     for (config, reason) in [
-        (changed("198.19.0.0/28", "198.19.9.0/28"), "other values of `chain.nat.addresses`"),
         (changed("table-capacity", "steer-seed = 9\ntable-capacity"), "values of `steer-seed`"),
         (changed("slots = 64", "slots = 128"), "`start.form.slots` to 64"),
         (changed("table-capacity = 1024", "table-capacity = 64"), "raise `table-capacity`"),
@@ -213,4 +216,80 @@ fn a_backup_that_does_not_fit_is_refused_with_the_reason() {
     assert!(back_up(&node, &file).status.success());
     assert_eq!(std::fs::read(&file).unwrap().len(), whole.len());
     assert!(node.try_ask(&Request::Status).is_some());
+}
+
+/// The command that writes a backup of a node's cluster.
+fn backup_command(node: &Node, to: &str, directory: &Path) -> Command {
+    let mut command = node.command(&format!("backup {to}"));
+    command.current_dir(directory).stderr(Stdio::piped());
+    command
+}
+
+#[test]
+fn a_backup_passes_through_pipes_and_brings_its_settings() {
+    let [old, new, job] = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    let node = start(old.path(), "n1.toml", &form(old.path()));
+    let flows = send(&node);
+    change_settings(old.path(), &node);
+    let written =
+        |to| backup_command(&node, to, job.path()).stdout(Stdio::piped()).spawn().unwrap();
+    for (to, from) in [("-", "-"), ("/dev/stdout", "/dev/stdin")] {
+        let mut writer = written(to);
+        let mut show = Command::new(PROGRAM);
+        let shown = show.args(["backup", from, "--show"]).stdin(writer.stdout.take().unwrap());
+        let shown = shown.output().unwrap();
+        assert!(writer.wait().unwrap().success() && shown.status.success(), "{shown:?}");
+    }
+    let named_pipe = old.path().join("pipe");
+    mkfifoat(CWD, &named_pipe, Mode::RWXU).unwrap();
+    let writer = written(named_pipe.to_str().unwrap());
+    assert!(std::fs::read(&named_pipe).unwrap().starts_with(b"NSBACKUP"));
+    let output = writer.wait_with_output().unwrap();
+    assert!(output.status.success() && output.stdout.is_empty(), "{output:?}");
+    assert_eq!(job.path().read_dir().unwrap().count(), 0);
+
+    // The founder has another chain, from which another number of slots would follow.
+    let config = form(new.path()).replace("198.19.0.0/28", "198.19.9.0/24");
+    let mut writer = written("-");
+    let mut founder = restore(new.path(), &config.replace("slots = 64, ", ""), Path::new("-"));
+    let founder = founder.stdin(writer.stdout.take().unwrap()).spawn().unwrap();
+    let founder = ready(new.path(), "n1.toml", founder);
+    assert!(writer.wait().unwrap().success());
+    assert_eq!(send(&founder), flows, "flows keep their external endpoints");
+    assert_eq!(founder.run("config show").stdout, node.run("config show").stdout);
+}
+
+#[test]
+fn a_backup_that_fails_or_is_killed_leaves_nothing_behind() {
+    let [scratch, job] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let node = start(scratch.path(), "n1.toml", &form(scratch.path()));
+    let fails = |command: &mut Command, cause: &str| {
+        let output = command.output().unwrap();
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(1) && said.contains(cause), "{output:?}");
+    };
+    let full = File::options().write(true).open("/dev/full").unwrap();
+    fails(backup_command(&node, "-", job.path()).stdout(full), "No space left");
+    let closed = pipe().unwrap().1;
+    fails(backup_command(&node, "-", job.path()).stdout(closed), "Broken pipe");
+    let words = format!("backup flows --cluster {CLUSTER} --node {}", node.listen);
+    let mut limited = Command::new("sh");
+    limited.args(["-c", "ulimit -f 0; exec \"$@\"", "sh", PROGRAM]).args(words.split(' '));
+    fails(limited.current_dir(job.path()), "File too large");
+
+    // The command opens its file, and then waits for the paused node.
+    node.signal(Signal::STOP);
+    let mut killed = backup_command(&node, "flows", job.path()).spawn().unwrap();
+    let has_file = || {
+        let open = std::fs::read_dir(format!("/proc/{}/fd", killed.id())).unwrap();
+        open.flatten().any(|it| it.path().read_link().is_ok_and(|to| to.starts_with(job.path())))
+    };
+    let deadline = Instant::now() + TIMEOUT;
+    while !has_file() {
+        assert!(Instant::now() < deadline, "the backup does not begin");
+        std::thread::yield_now();
+    }
+    killed.kill().unwrap();
+    killed.wait().unwrap();
+    assert_eq!(job.path().read_dir().unwrap().count(), 0);
 }

@@ -5,12 +5,14 @@ use crate::process::{Node, PROGRAM, TIMEOUT, form, join, start};
 use crate::sender::Sender;
 use nearstate_placement::Map;
 use nearstate_store::{Endpoint, NodeId, ShardId, Term};
+use rustix::process::Signal;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Output};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, channel};
 use std::thread::JoinHandle;
+use std::time::Instant;
 
 /// Flows that are open at the same time.
 const FLOWS_MAX: usize = 3000;
@@ -68,10 +70,13 @@ impl Traffic {
     }
 }
 
+fn try_key(words: &str, file: &Path) -> Output {
+    Command::new(PROGRAM).arg("key").args(words.split_whitespace()).arg(file).output().unwrap()
+}
+
 /// Runs `nearstate key` and returns its output.
 fn key(words: &str, file: &Path) -> String {
-    let output = Command::new(PROGRAM).arg("key").args(words.split_whitespace()).arg(file).output();
-    let output = output.unwrap();
+    let output = try_key(words, file);
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
@@ -173,4 +178,60 @@ fn the_key_of_a_running_cluster_changes_without_a_lost_packet() {
     traffic.goes_on();
     traffic.end();
     assert_eq!(owners(&settled(&nodes[0], 3)), before, "an owner was replaced");
+}
+
+#[test]
+fn steps_out_of_order_and_files_that_were_not_copied_are_failures() {
+    let operator = Operator::new();
+    operator.copy_to(&["n1"]);
+    let node = operator.start("n1", &form(operator.scratch.path()));
+    let is_unfinished = || String::from_utf8_lossy(&node.run("status").stdout).contains("old key");
+    for (step, refused) in [("add", "remove"), ("swap", "swap"), ("remove", "undo")] {
+        key(step, &operator.file);
+        assert_eq!(try_key(refused, &operator.file).status.code(), Some(1), "after {step}");
+        let (is_done, said) = node.json("reload --all");
+        assert!(!is_done && said["own_keys_differ"] == true, "{step}: {said:#}");
+        operator.copy_to(&["n1"]);
+        assert!(operator.reload(&node, 1));
+        assert_eq!(is_unfinished(), step != "remove");
+    }
+    let before = key("show", &operator.file);
+    for step in ["add", "swap", "undo", "undo"] {
+        key(step, &operator.file);
+    }
+    assert_eq!(key("show", &operator.file), before);
+    assert_eq!(try_key("", Path::new("add")).status.code(), Some(2), "a step needs its file");
+}
+
+#[test]
+fn nodes_that_miss_the_last_step_refuse_the_old_key_too() {
+    let operator = Operator::new();
+    let directory = operator.scratch.path();
+    let old = directory.join("old.key");
+    std::fs::copy(&operator.file, &old).unwrap();
+    for step in ["add", "swap"] {
+        key(step, &operator.file);
+    }
+    operator.copy_to(&["n1", "n2", "n3"]);
+    let first = operator.start("n1", &form(directory));
+    let start = |name| operator.start(name, &join(directory, name, &first.listen));
+    let [second, mut third] = ["n2", "n3"].map(start);
+    let accepts_old =
+        |node: &Node| node.run(&format!("slots --key-file {}", old.display())).status.success();
+    assert!(accepts_old(&second) && accepts_old(&third));
+
+    // n2 is not reloaded, and n3 is down.
+    assert_eq!(third.end_by(Signal::TERM), Some(0));
+    key("remove", &operator.file);
+    operator.copy_to(&["n1"]);
+    assert!(first.run("reload").status.success());
+    let third = start("n3");
+    let deadline = Instant::now() + TIMEOUT;
+    while accepts_old(&second) || accepts_old(&third) {
+        assert!(Instant::now() < deadline, "the old key stays valid");
+    }
+    let (is_done, said) = second.json("reload");
+    let error = said["nodes"][0]["error"].as_str().unwrap_or_default();
+    assert!(!is_done && error.contains("still has the old key"), "{said:#}");
+    assert!(!accepts_old(&second));
 }

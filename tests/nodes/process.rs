@@ -175,10 +175,16 @@ impl Node {
 
     /// Runs a command against this node.
     pub(crate) fn run(&self, words: &str) -> Output {
+        self.command(words).output().unwrap()
+    }
+
+    /// A command against this node.
+    pub(crate) fn command(&self, words: &str) -> Command {
         let mut command = Command::new(PROGRAM);
         command.args(words.split_whitespace()).args(["--node", &self.listen]);
         command.envs(self.key_file.iter().map(|file| ("NEARSTATE_KEY_FILE", file)));
-        command.args(["--cluster", CLUSTER]).output().unwrap()
+        command.args(["--cluster", CLUSTER]);
+        command
     }
 
     /// Runs a command with `--json`. Returns whether it succeeded, and its output.

@@ -79,7 +79,7 @@ impl ClusterClient {
     /// After an error the backup lacks its end, and readers refuse it.
     ///
     /// # Errors
-    /// If a shard has no owner for 30 s, slots are moving, or the writer fails.
+    /// If a shard has no majority, or no owner for 30 s, if slots are moving, or the writer fails.
     pub async fn backup(
         &self,
         to: Box<dyn Write + Send>,

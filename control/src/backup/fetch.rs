@@ -59,6 +59,7 @@ impl ClusterClient {
         loop {
             match self.fetch_state(shard).await {
                 Err(error) if may_pass(&error) && waiting.elapsed() < OWNER_TIMEOUT => {
+                    self.check_majority(&waiting, |lost| *lost == shard).await?;
                     waiting.still_for(match error {
                         BackupError::Request(
                             RequestError::NoAnswer { node, .. }

@@ -108,12 +108,10 @@ impl ClusterClient {
     }
 
     /// Reads the key file on another thread, because a file system may stall.
-    async fn read_key(&self) -> Result<Option<ClusterKey>, RequestError> {
+    pub(crate) async fn read_key(&self) -> Result<Option<ClusterKey>, RequestError> {
         let Some(file) = self.target.key_file.clone() else { return Ok(None) };
-        let read = spawn_blocking(move || {
-            ClusterKey::read(&file).map_err(|error| RequestError::of_key_file(&file, error))
-        });
-        read.await.expect("reading a key file does not panic").map(Some)
+        let read = spawn_blocking(move || ClusterKey::read(&file));
+        Ok(Some(read.await.expect("reading a key file does not panic")?))
     }
 
     async fn connect_peer(&self, node: Peer) -> Result<Connection, RequestError> {

@@ -3,11 +3,10 @@
 //! The texts name no flags, because not every caller has a command line. Errors of operations wrap
 //! [`RequestError`] as their source, not transparently, so that callers find it and add hints.
 
+use super::majority::LostMajority;
 use super::target::{NodeAddress, Peer};
 use nearstate_store::ClusterKeyError;
 use nearstate_store::server::client::ConnectError;
-use std::io;
-use std::path::{Path, PathBuf};
 use thiserror::Error;
 
 /// How a node begins its refusal before it has joined a cluster. The wire format has no other
@@ -32,16 +31,6 @@ pub enum RequestError {
     /// The key file cannot be used.
     #[error("{0}")]
     KeyFile(#[from] ClusterKeyError),
-    /// The path of the key file names a directory.
-    #[error("the key file {} is a directory: name the file with the key", .0.display())]
-    KeyFileIsDirectory(PathBuf),
-    /// This user may not read the key file.
-    #[error(
-        "the key file {} cannot be read: permission denied; run the command as a user that may \
-         read it (sudo)",
-        .0.display()
-    )]
-    KeyFileDenied(PathBuf),
     /// No connection, or no answer in time. A request that was sent may have taken effect.
     #[error(
         "{} at {}: {why}; check that it runs, and compare the address with its ready line and with \
@@ -81,6 +70,14 @@ pub enum RequestError {
         /// Whether the same request may succeed later, or at another node.
         retry: bool,
     },
+    /// Shards that the operation needs have lost their majority.
+    #[error("{lost}{}", refusal.as_ref().map_or(String::new(), |it| format!("\n  {it}")))]
+    NoMajority {
+        /// The shards, and the silent nodes.
+        lost: LostMajority,
+        /// What became of the order, if one has failed.
+        refusal: Option<String>,
+    },
     /// The node's release does not know the request.
     #[error("the release of {0} is too old for this request: upgrade it first")]
     TooOld(Peer),
@@ -97,23 +94,10 @@ pub enum RequestError {
 }
 
 impl RequestError {
-    /// Tells apart the faults of a key file that need other advice than the store gives.
-    pub(super) fn of_key_file(file: &Path, error: ClusterKeyError) -> Self {
-        match error {
-            _ if file.is_dir() => Self::KeyFileIsDirectory(file.to_owned()),
-            ClusterKeyError::Unreadable { path, source }
-                if source.kind() == io::ErrorKind::PermissionDenied =>
-            {
-                Self::KeyFileDenied(path)
-            }
-            error => Self::KeyFile(error),
-        }
-    }
-
     /// Whether the client's key file cannot be used, so that no node can be reached.
     #[must_use]
     pub const fn is_about_key_file(&self) -> bool {
-        matches!(self, Self::KeyFile(_) | Self::KeyFileIsDirectory(_) | Self::KeyFileDenied(_))
+        matches!(self, Self::KeyFile(_))
     }
 
     /// Whether another node may get the message that was sent and failed with this error.
@@ -181,14 +165,5 @@ mod tests {
         }
         assert!(refused(&format!("{ONLY_STARTING}; try again"), true).allows_next_node(false));
         assert!(!refused("no such slot", false).allows_next_node(true));
-    }
-
-    #[test]
-    fn a_key_file_of_another_user_needs_sudo() {
-        let path = Path::new("/nonexistent/cluster.key");
-        let source = io::ErrorKind::PermissionDenied.into();
-        let denied = ClusterKeyError::Unreadable { path: path.to_owned(), source };
-        let text = RequestError::of_key_file(path, denied).to_string();
-        assert!(text.contains("sudo") && !text.contains("makes one"), "{text}");
     }
 }

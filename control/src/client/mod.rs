@@ -6,12 +6,14 @@
 
 mod connection;
 mod error;
+mod majority;
 mod map_watch;
 mod message;
 mod target;
 mod wait;
 
 pub use error::RequestError;
+pub use majority::LostMajority;
 pub use map_watch::{MapEvent, MapWatch};
 pub(crate) use message::{ANSWER_TIMEOUT, Message, Reply};
 pub use target::{DEFAULT_CLUSTER, NodeAddress, NodeAddressError, Peer, Target};
@@ -22,7 +24,7 @@ use connection::Failover;
 use futures::future::BoxFuture;
 use nearstate_placement::Map;
 use nearstate_placement::messages::api::{Request, Response};
-use nearstate_store::Epoch;
+use nearstate_store::{Epoch, ShardId};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -125,6 +127,7 @@ impl ClusterClient {
                 Some(map) if map.epoch >= epoch => return Ok(map),
                 _ => waiting.still_for(Wait::Answer(node)),
             }
+            self.check_majority(&waiting, |shard| *shard == ShardId::SYSTEM).await?;
         }
     }
 
@@ -168,7 +171,12 @@ impl ClusterClient {
                 Err(error) if error.allows_next_node(message.is_read_only()) => nodes.failed(error),
                 result => {
                     self.preferred.store(position, Ordering::Relaxed);
-                    return result;
+                    return match result {
+                        Err(error) if !message.is_read_only() => {
+                            Err(self.cause_of_failed_order(error).await)
+                        }
+                        result => result,
+                    };
                 }
             }
         }

@@ -3,6 +3,7 @@
 use super::status::ClusterStatus;
 use crate::client::{ClusterClient, RequestError, To, Wait};
 use nearstate_placement::messages::questions::{Answer, Question};
+use nearstate_store::ShardId;
 use serde::Serialize;
 use std::time::Duration;
 use thiserror::Error;
@@ -39,7 +40,8 @@ impl ClusterClient {
     /// Raises the largest number of entries of each flow shard, and waits until all owners use it.
     ///
     /// # Errors
-    /// If a node's tables are too small, or the limit is not in force after 30 s.
+    /// If a node's tables are too small, a majority is lost, or the limit is not in force after
+    /// 30 s.
     pub async fn raise_capacity(&self, entries: u32) -> Result<CapacityReport, CapacityError> {
         let reply = self.send(To::Any, &Question::SetTableCapacity { entries }).await?;
         let Answer::Change { version, .. } = reply.answer else {
@@ -51,6 +53,7 @@ impl ClusterClient {
             if missing.is_empty() {
                 return Ok(CapacityReport { capacity: entries, version });
             }
+            self.check_majority(&waiting, |shard| *shard != ShardId::SYSTEM).await?;
             if waiting.elapsed() > IN_FORCE_TIMEOUT {
                 return Err(CapacityError::NotInForce);
             }

@@ -24,6 +24,10 @@ pub struct ReloadSummary {
     pub nodes: Vec<NodeReload>,
     /// Whether two nodes have different cluster keys, or the same ones in another order.
     pub cluster_keys_differ: bool,
+    /// Names of the keys in the client's own key file.
+    pub own_keys: Vec<String>,
+    /// Whether a node has other keys than the client's own key file, or another order.
+    pub own_keys_differ: bool,
 }
 
 /// The answer of one node.
@@ -56,17 +60,18 @@ pub struct FileChanges {
 }
 
 impl ReloadSummary {
-    fn of(nodes: Vec<NodeReload>) -> Self {
+    fn of(nodes: Vec<NodeReload>, own_keys: Vec<String>) -> Self {
         let reloaded = nodes.iter().filter(|node| node.error.is_none());
         let mut keys = reloaded.filter_map(|node| Some(&node.changes.as_ref()?.cluster_keys));
+        let own_keys_differ = keys.clone().any(|keys| *keys != own_keys);
         let cluster_keys_differ = keys.next().is_some_and(|first| keys.any(|keys| keys != first));
-        Self { nodes, cluster_keys_differ }
+        Self { nodes, cluster_keys_differ, own_keys, own_keys_differ }
     }
 
-    /// Whether every node uses its files, and all have the same cluster keys.
+    /// Whether every node uses its files, and all have the keys of the client's own key file.
     #[must_use]
     pub fn is_complete(&self) -> bool {
-        !self.cluster_keys_differ && self.nodes.iter().all(|node| node.error.is_none())
+        !self.own_keys_differ && self.nodes.iter().all(|node| node.error.is_none())
     }
 }
 
@@ -114,7 +119,8 @@ impl ClusterClient {
         for address in &addresses {
             nodes.push(NodeReload::of(&map, address, self.reload_node(address).await));
         }
-        Ok(ReloadSummary::of(nodes))
+        let own_keys = self.read_key().await?.map(|key| key.names()).unwrap_or_default();
+        Ok(ReloadSummary::of(nodes, own_keys))
     }
 
     async fn reload_node(&self, node: &NodeAddress) -> Result<ReloadReport, RequestError> {
@@ -136,14 +142,17 @@ mod tests {
             let cluster_keys = keys.iter().map(|key| (*key).to_owned()).collect();
             ReloadReport { cluster_keys, ..ReloadReport::default() }
         };
-        let differ = |all: &[&[&str]]| {
+        let summary = |all: &[&[&str]]| {
             let broken = ReloadReport { error: Some("line 3".into()), ..report(&["x"]) };
             let answers = all.iter().map(|keys| Ok(report(keys)));
             let answers = answers.chain([Ok(broken), Err(RequestError::NoNodes)]);
             let address = "n1:7001".parse().unwrap();
             let nodes = answers.map(|answer| NodeReload::of(&Map::unformed(), &address, answer));
-            ReloadSummary::of(nodes.collect()).cluster_keys_differ
+            ReloadSummary::of(nodes.collect(), vec!["a".into(), "b".into()])
         };
+        let differ = |all: &[&[&str]]| summary(all).cluster_keys_differ;
+        assert!(!summary(&[&["a", "b"]]).own_keys_differ);
+        assert!(summary(&[&["a"]]).own_keys_differ && summary(&[&["b", "a"]]).own_keys_differ);
         assert!(!differ(&[]) && !differ(&[&["a", "b"], &["a", "b"]]));
         assert!(differ(&[&["a", "b"], &["b", "a"]]));
         assert!(differ(&[&["a"], &["a"], &["a", "b"]]));

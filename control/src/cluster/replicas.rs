@@ -82,7 +82,7 @@ impl ClusterClient {
     /// Calls `on_progress` for each change until then.
     ///
     /// # Errors
-    /// If another order replaces this one, or no node answers.
+    /// If another order replaces this one, a majority is lost, or no node answers.
     pub async fn wait_for_replicas(
         &self,
         order: &ReplicasOrder,
@@ -110,6 +110,9 @@ impl ClusterClient {
                     on_progress(progress);
                 }
                 missing(&status).into_iter().for_each(|wait| waiting.still_for(wait));
+            }
+            if !status.without_majority().is_empty() {
+                self.check_majority(&waiting, |_| true).await?;
             }
             // Groups also change without a new map, so the loop goes on in any case.
             self.map_after(map.epoch).await?;

@@ -45,7 +45,8 @@ impl ClusterClient {
         let shards = map.flow_shards();
         let wanted = ordered.max(shards);
         let members = self.levels(&Question::Levels {}).await?.members;
-        let lack_tables = members.into_iter().filter(|member| member.tables < wanted);
+        // A silent member reports no tables, which matters only while shards are missing.
+        let lack_tables = members.into_iter().filter(|it| shards < wanted && it.tables < wanted);
         let to_restart = lack_tables.map(|member| member.member).collect();
         Ok(ShardsReport { shards, wanted, to_restart, slots_to_move: map.moves.len() })
     }

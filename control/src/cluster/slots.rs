@@ -176,6 +176,14 @@ pub enum SlotsError {
     /// The cluster refuses the order, or does not answer.
     #[error("{0}")]
     Request(#[from] RequestError),
+    /// The source is no flow shard of the cluster.
+    #[error("the cluster has no {shard} with slots: name a flow shard, 1 to {last}")]
+    NoSuchShard {
+        /// The source of the order.
+        shard: ShardId,
+        /// Number of the last flow shard.
+        last: u16,
+    },
     /// The source shard has fewer slots.
     #[error("{shard} has {has} slots, not {wanted}")]
     TooFew {
@@ -222,7 +230,11 @@ impl ClusterClient {
         let slots = match slots {
             SlotSelection::Numbers(slots) => slots,
             SlotSelection::FirstOf { shard, count } => {
-                let slots: Vec<u16> = slots_of(&self.map().await?, shard).take(count).collect();
+                let map = self.map().await?;
+                if shard == ShardId::SYSTEM || map.shard(shard).is_none() {
+                    return Err(SlotsError::NoSuchShard { shard, last: map.flow_shards() });
+                }
+                let slots: Vec<u16> = slots_of(&map, shard).take(count).collect();
                 if slots.len() < count {
                     return Err(SlotsError::TooFew { shard, has: slots.len(), wanted: count });
                 }
@@ -263,7 +275,11 @@ impl ClusterClient {
             if let Some(newer) = self.map_after(map.epoch).await? {
                 return Ok(newer);
             }
-            for shard in map.moves.iter().take(1).flat_map(|first| [first.from, first.to]) {
+            let moving = map.moves.iter().take(1).flat_map(|first| [first.from, first.to]);
+            let moving: Vec<ShardId> = moving.collect();
+            let needs = |shard: &ShardId| *shard == ShardId::SYSTEM || moving.contains(shard);
+            self.check_majority(&waiting, needs).await?;
+            for shard in moving {
                 waiting.still_for(match map.shard(shard).and_then(|placement| placement.owner) {
                     Some((owner, _)) => Wait::Move { node: map.label(owner), shard },
                     None => Wait::Owner(shard),

@@ -91,6 +91,9 @@ impl EntryPages {
                 self.from = piece.next;
                 Ok(Some(piece.entries))
             }
+            StoreResponse::Scan(None) if self.client.map().await?.shard(shard).is_none() => {
+                Err(StoreError::NoSuchShard)
+            }
             StoreResponse::Scan(None) => Err(StoreError::NoReplica { node, shard: Some(shard) }),
             _ => Err(RequestError::Unexpected(node).into()),
         }

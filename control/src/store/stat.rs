@@ -141,6 +141,9 @@ impl ClusterClient {
     /// If no node answers, or the node has no such replica.
     pub async fn store_stats(&self, shard: Option<ShardId>) -> Result<StoreStats, StoreError> {
         let Reply { node, answer: map } = self.map_reply().await?;
+        if shard.is_some_and(|shard| map.shard(shard).is_none()) {
+            return Err(StoreError::NoSuchShard);
+        }
         let connection = self.connect(node.address).await?;
         let mut shards = Vec::new();
         for shard in shards_of(&map, shard) {

@@ -3,7 +3,7 @@
 //!
 //! The cluster stores the operator's text, so comments stay. This module is pure.
 
-use crate::config::chain::{BLOCKS_UNSET, ChainConfig, Remote};
+use crate::config::chain::{BLOCKS_UNSET, ChainConfig, ChainConfigError, FunctionName, Remote};
 use crate::config::node::{NodeConfig, NodeConfigError};
 use crate::config::text::{self, CHAIN_TABLES, TextError};
 use crate::nf::pcp::PcpConfig;
@@ -90,6 +90,18 @@ impl ChainConfig {
     #[must_use]
     pub fn is_of_cluster(&self) -> bool {
         *self == Self::of_cluster()
+    }
+
+    /// Checks that each listed function has the table that it needs.
+    pub(crate) fn check_sections(&self) -> Result<(), ChainConfigError> {
+        let lacks_section = |function: &&FunctionName| match function {
+            FunctionName::Firewall => false,
+            FunctionName::Nat => self.nat.is_none(),
+            FunctionName::Nat64 => self.nat64.is_none(),
+            FunctionName::LoadBalancer => self.load_balancer.is_none(),
+        };
+        let lacking = self.functions.iter().find(lacks_section);
+        lacking.map_or(Ok(()), |function| Err(ChainConfigError::NoSection(*function)))
     }
 }
 

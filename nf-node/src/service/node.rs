@@ -10,7 +10,7 @@
 use super::answers::Answers;
 use super::changes::live_settings::{self, LiveSettings};
 use super::changes::reload::{Reload, Reloader};
-use super::changes::{shard_count, timing_change};
+use super::changes::{old_key, shard_count, timing_change};
 use super::join::before_join::BeforeJoinServer;
 use super::join::first_settings::adopt_first_chain;
 use super::join::identify::{self, Identity, port_names};
@@ -56,6 +56,7 @@ pub(super) async fn run_node(
     let mut nonce = draw_nonce().map_err(NodeError::Random)?;
     let ended = async {
         let Stop { mut asked, at_once } = stop;
+        restore::adopt_slots(&mut config)?;
         let started = Node::start_in_cluster(&mut config, &mut nonce, asked.as_mut()).await?;
         let StartOutcome::Node(started) = started else {
             tracing::info!("told to end before it joined a cluster");
@@ -179,8 +180,8 @@ impl Node {
         replicas::remove_orphans(config);
         let previous = previous_process::check_previous_life(config, &cluster).await?;
         let (listener, listen) = listen(previous.address(config, &port_names(config))?)?;
-        let chain = early_chain(config)?;
         let backup = restore::open(config)?;
+        let chain = if restore::has_chain(backup.as_ref()) { None } else { early_chain(config)? };
         let metrics = metrics_listener::bind(config.metrics).await?;
         let shown = previous.presence(config, nonce);
         let server = BeforeJoinServer::open(listener, listen, &cluster, shown)?;
@@ -344,6 +345,7 @@ impl Tasks<'_> {
             &*half.answers;
         let control = half.control();
         let Control { me, ref store, ref view } = control;
+        let follow_key_removal = old_key::follow_removal(&control, cluster.clone());
         let rivals = Watch { state, other_cluster, store, cluster, seeds };
         let (new_listener, listener) = watch::channel(metrics);
         let sources = metrics::Sources { state, other_cluster, witnesses: witnesses.as_ref() };
@@ -367,6 +369,7 @@ impl Tasks<'_> {
             () = rivals.keep(&announcer) => Ok(()),
             () = metrics::serve(listener, sources) => Ok(()),
             () = reloader.run(&control, reloads, &new_listener) => Ok(()),
+            () = follow_key_removal => Ok(()),
             () = live_settings.follow_in(state) => Ok(()),
             () = shard_count::run(state) => Ok(()),
             error = timing_change::watch(view, state.profile.timing) => Err(error),

@@ -90,6 +90,12 @@ pub enum BackupFileError {
     Io(#[from] io::Error),
 }
 
+/// Whether these first bytes of a file are those of a backup.
+#[must_use]
+pub fn is_backup(first_bytes: &[u8]) -> bool {
+    first_bytes.starts_with(&MAGIC)
+}
+
 /// Writes a backup.
 #[derive(Debug)]
 pub struct BackupWriter<W> {

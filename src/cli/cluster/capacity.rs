@@ -2,7 +2,6 @@
 //! have.
 
 use super::Query;
-use super::majority::explained;
 use crate::cli::CommandResult;
 use clap::Args;
 use nearstate_text::grouped;
@@ -26,7 +25,7 @@ pub(in crate::cli) struct CapacityArgs {
 /// Runs the command.
 pub(in crate::cli) async fn run(CapacityArgs { entries, query }: &CapacityArgs) -> CommandResult {
     let client = query.client()?;
-    let report = explained(&client, client.raise_capacity(*entries).await).await?;
+    let report = client.raise_capacity(*entries).await?;
     let entries = grouped(report.capacity.into());
     query.print_line(&report, &format!("each shard may have {entries} entries"));
     Ok(ExitCode::SUCCESS)

@@ -5,7 +5,7 @@
 
 use super::Query;
 use crate::cli::CommandResult;
-use crate::cli::configuration::refuse_key_file;
+use crate::cli::configuration::refuse_other_file;
 use crate::cli::report_text::silent_shards;
 use clap::{Args, Subcommand, ValueHint};
 use nearstate_control::{ApplyOptions, ApplyReport, SettingsDocument, SettingsHistory};
@@ -140,7 +140,7 @@ fn read_document(file: &Path) -> Result<SettingsDocument, String> {
         std::fs::File::open(file).and_then(|mut file| file.read_to_end(&mut bytes))
     };
     read.map_err(|error| format!("{name} cannot be read: {error}"))?;
-    refuse_key_file(&bytes).map_err(|error| format!("{name} cannot be used: {error}"))?;
+    refuse_other_file(&bytes).map_err(|error| format!("{name} cannot be used: {error}"))?;
     SettingsDocument::parse(&bytes).map_err(|error| format!("{name} cannot be used: {error}"))
 }
 

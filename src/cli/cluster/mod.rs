@@ -3,7 +3,6 @@
 pub(super) mod capacity;
 pub(super) mod config;
 pub(super) mod forget;
-mod majority;
 pub(super) mod reload;
 pub(super) mod replicas;
 pub(super) mod shards;

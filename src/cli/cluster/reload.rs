@@ -16,7 +16,8 @@ command and the node's log name them. If a file has an error, the node goes on w
 settings, and the command shows the error.
 
 SIGHUP has the same effect on a node that no terminal controls, such as a service. Exit code 1 if a
-node does not answer or cannot use its files, or if the nodes have different cluster keys.")]
+node does not answer or cannot use its files, or if a node has other cluster keys than this
+command's key file.")]
 pub(in crate::cli) struct ReloadArgs {
     #[command(flatten)]
     query: Query,
@@ -33,6 +34,14 @@ pub(in crate::cli) async fn run(ReloadArgs { query, all }: &ReloadArgs) -> Comma
         summary.nodes.iter().flat_map(as_lines).for_each(|line| println!("{line}"));
         if summary.cluster_keys_differ {
             println!("the nodes have different cluster keys: copy the newest key file to all");
+        } else if summary.own_keys_differ {
+            println!(
+                "the nodes have other keys than this command's key file ({}): copy the newest \
+                 file to the path in `key-file` of each node, and to this host",
+                keys_text(&summary.own_keys)
+            );
+        } else if summary.own_keys.len() > 1 {
+            println!("the old key stays valid until the last step, `nearstate key remove`");
         }
     });
     Ok(success_if(summary.is_complete()))

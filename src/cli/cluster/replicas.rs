@@ -4,7 +4,6 @@
 //! the order, and then shows the progress. Ending the command does not cancel the order.
 
 use super::Query;
-use super::majority::explained;
 use crate::cli::CommandResult;
 use clap::Args;
 use nearstate_control::ReplicasProgress;
@@ -38,7 +37,7 @@ pub(in crate::cli) struct ReplicasArgs {
 pub(in crate::cli) async fn run(args: &ReplicasArgs) -> CommandResult {
     let ReplicasArgs { wanted, no_wait, query } = args;
     let client = query.client()?;
-    let order = explained(&client, client.set_replicas(*wanted).await).await?;
+    let order = client.set_replicas(*wanted).await?;
     let replicas = counted((*wanted).into(), "replica");
     query.print_progress(&format!("ordered: {replicas} of each shard"));
     if order.missing_nodes > 0 {

@@ -1,7 +1,6 @@
 //! `nearstate shards`: adds shards to a running cluster, and shows how far that is.
 
 use super::Query;
-use super::majority::explained;
 use crate::cli::CommandResult;
 use clap::Args;
 use nearstate_control::ShardsReport;
@@ -27,7 +26,7 @@ pub(in crate::cli) struct ShardsArgs {
 pub(in crate::cli) async fn run(ShardsArgs { wanted, query }: &ShardsArgs) -> CommandResult {
     let client = query.client()?;
     let report = match wanted {
-        Some(wanted) => explained(&client, client.add_shards(*wanted).await).await?,
+        Some(wanted) => client.add_shards(*wanted).await?,
         None => client.shards().await?,
     };
     query.print(&report, |report| println!("{}", describe(report)));

@@ -36,7 +36,7 @@ pub(super) fn as_tables(seen: &ClusterStatus, width: usize) -> String {
     }
     text.push('\n');
     text.push_str(&members_table(members).render(width));
-    let remarks = [majority_words(seen), behind_words(seen)];
+    let remarks = [majority_words(seen), behind_words(seen), key_words(members)];
     for line in remarks.iter().flatten().flat_map(|words| wrapped(words, width)) {
         let _ = writeln!(text, "{line}");
     }
@@ -99,6 +99,19 @@ fn behind_words(seen: &ClusterStatus) -> Option<String> {
         format!(
             "Replicas that are behind: {words}. Until they have caught up, their shards may not \
              survive the loss of another node."
+        )
+    })
+}
+
+/// Names the nodes that accept two cluster keys, if there are any.
+fn key_words(members: &[MemberStatus]) -> Option<String> {
+    let has_two = |report| counter(report, "key_change_unfinished") > 0;
+    let nodes = members.iter().filter(|seen| seen.report().is_some_and(has_two));
+    let nodes = nodes.map(|seen| seen.member.label()).collect::<Vec<_>>().join(", ");
+    (!nodes.is_empty()).then(|| {
+        format!(
+            "A change of the key is unfinished, and the old key is still valid at {nodes}. \
+             `nearstate key show FILE` names the next step."
         )
     })
 }

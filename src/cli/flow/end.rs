@@ -1,7 +1,7 @@
 //! `nearstate end`: ends a flow, an endpoint or all flows of a host, also while hosts use them.
 
 use super::arguments::{end, protocol};
-use crate::cli::report_text::{silent_shards, success_if};
+use crate::cli::report_text::{silent_shards, success_if_complete};
 use crate::cli::target::TargetOptions;
 use crate::cli::{CommandResult, to_json};
 use clap::Args;
@@ -9,6 +9,7 @@ use nearstate_control::{EndPreview, EndReport, FlowSelection, NamedFlow};
 use nearstate_store::TenantId;
 use nearstate_text::counted;
 use std::net::{IpAddr, SocketAddr};
+use std::process::ExitCode;
 
 /// The options of `nearstate end`.
 #[derive(Debug, Args)]
@@ -73,7 +74,7 @@ pub(in crate::cli) async fn run(args: &EndArgs) -> CommandResult {
         } else {
             print_preview(&preview);
         }
-        return Ok(success_if(preview.no_answer.is_empty()));
+        return Ok(success_if_complete(&client, preview.no_answer.is_empty()).await);
     }
     let report = client.end_flows(args.selection()).await?;
     if args.json {
@@ -81,7 +82,8 @@ pub(in crate::cli) async fn run(args: &EndArgs) -> CommandResult {
     } else {
         print_report(&report);
     }
-    Ok(success_if(report.found() > 0 && report.is_complete()))
+    let code = success_if_complete(&client, report.is_complete()).await;
+    Ok(if report.found() > 0 { code } else { ExitCode::FAILURE })
 }
 
 fn print_preview(EndPreview { would_end, no_answer, .. }: &EndPreview) {

@@ -1,7 +1,7 @@
 //! `nearstate explain`: shows everything about one flow. No state changes.
 
 use super::FlowArgs;
-use crate::cli::report_text::success_if;
+use crate::cli::report_text::success_if_complete;
 use crate::cli::target::TargetOptions;
 use crate::cli::{CommandResult, to_json};
 use clap::Args;
@@ -28,13 +28,14 @@ pub(in crate::cli) struct ExplainArgs {
 
 /// Runs the command.
 pub(in crate::cli) async fn run(args: &ExplainArgs) -> CommandResult {
-    let report = args.target.client()?.explain(args.flow.named()).await?;
+    let client = args.target.client()?;
+    let report = client.explain(args.flow.named()).await?;
     if args.json {
         println!("{:#}", to_json(&report));
     } else {
         print_report(&report);
     }
-    Ok(success_if(report.found.is_owned()))
+    Ok(success_if_complete(&client, report.found.is_owned()).await)
 }
 
 fn print_report(report: &FlowReport) {

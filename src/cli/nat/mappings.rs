@@ -1,6 +1,6 @@
 //! `nearstate nat mappings`: lists inside endpoints with their external endpoints.
 
-use crate::cli::report_text::{list_end, silent_shards, success_if};
+use crate::cli::report_text::{list_end, silent_shards, success_if_complete};
 use crate::cli::target::TargetOptions;
 use crate::cli::{CommandResult, to_json};
 use clap::Args;
@@ -56,7 +56,8 @@ pub(super) async fn run(args: &MappingsArgs) -> CommandResult {
     filter.inside = args.inside;
     filter.external = args.external.map(|external| external.address);
     filter.external_port = args.external.and_then(|external| external.port);
-    let list = args.target.client()?.nat_mappings(filter, args.limit).await?;
+    let client = args.target.client()?;
+    let list = client.nat_mappings(filter, args.limit).await?;
     let MappingList { mappings, is_all, no_answer, .. } = &list;
     if args.json {
         println!("{:#}", to_json(&list));
@@ -64,7 +65,7 @@ pub(super) async fn run(args: &MappingsArgs) -> CommandResult {
         mappings.iter().for_each(|mapping| println!("{}", line(mapping)));
         print!("{}{}", list_end(mappings.len(), "mapping", *is_all), silent_shards(no_answer));
     }
-    Ok(success_if(no_answer.is_empty()))
+    Ok(success_if_complete(&client, no_answer.is_empty()).await)
 }
 
 fn line(mapping: &NatMapping) -> String {

@@ -2,7 +2,7 @@
 //! growth.
 
 use super::address_list;
-use crate::cli::report_text::{screen_width, silent_shards, success_if};
+use crate::cli::report_text::{screen_width, silent_shards, success_if_complete};
 use crate::cli::target::TargetOptions;
 use crate::cli::{CommandResult, to_json};
 use clap::Args;
@@ -46,13 +46,14 @@ pub(in crate::cli) struct PoolsArgs {
 
 /// Runs the command.
 pub(super) async fn run(args: &PoolsArgs) -> CommandResult {
-    let report = args.target.client()?.nat_pools(Duration::from_secs(args.interval)).await?;
+    let client = args.target.client()?;
+    let report = client.nat_pools(Duration::from_secs(args.interval)).await?;
     if args.json {
         println!("{:#}", to_json(&report));
     } else {
         print!("{}", text(&report));
     }
-    Ok(success_if(report.no_answer.is_empty()))
+    Ok(success_if_complete(&client, report.no_answer.is_empty()).await)
 }
 
 fn text(PoolsReport { pools, no_answer, closing, waiting_forwards, .. }: &PoolsReport) -> String {

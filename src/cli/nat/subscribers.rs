@@ -1,7 +1,7 @@
 //! `nearstate nat subscribers`: lists the inside addresses with the most external ports.
 
 use super::address_list;
-use crate::cli::report_text::{screen_width, silent_shards, success_if};
+use crate::cli::report_text::{screen_width, silent_shards, success_if_complete};
 use crate::cli::target::TargetOptions;
 use crate::cli::{CommandResult, to_json};
 use clap::Args;
@@ -27,7 +27,8 @@ pub(in crate::cli) struct SubscribersArgs {
 
 /// Runs the command.
 pub(super) async fn run(args: &SubscribersArgs) -> CommandResult {
-    let list = args.target.client()?.nat_subscribers(args.limit).await?;
+    let client = args.target.client()?;
+    let list = client.nat_subscribers(args.limit).await?;
     if args.json {
         println!("{:#}", to_json(&list));
     } else {
@@ -36,7 +37,7 @@ pub(super) async fn run(args: &SubscribersArgs) -> CommandResult {
         println!("{}{more}", counted(list.subscribers.len(), "subscriber"));
         print!("{}", silent_shards(&list.no_answer));
     }
-    Ok(success_if(list.no_answer.is_empty()))
+    Ok(success_if_complete(&client, list.no_answer.is_empty()).await)
 }
 
 fn table(subscribers: &[Subscriber]) -> TextTable {

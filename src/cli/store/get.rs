@@ -2,7 +2,7 @@
 
 use super::source::{Source, StoreOptions};
 use crate::cli::flow::FlowArgs;
-use crate::cli::report_text::success_if;
+use crate::cli::report_text::{success_if, success_if_complete};
 use crate::cli::{CommandResult, to_json};
 use clap::Args;
 use nearstate_control::{FlowEntries, NodeEntry};
@@ -35,10 +35,10 @@ pub(super) async fn run(args: &GetArgs) -> CommandResult {
     } else {
         print_entries(&found);
     }
-    Ok(success_if(match source {
-        Source::Running(_) => found.is_owned(),
-        Source::Stopped(_) => !found.entries.is_empty(),
-    }))
+    Ok(match &source {
+        Source::Running(client) => success_if_complete(client, found.is_owned()).await,
+        Source::Stopped(_) => success_if(!found.entries.is_empty()),
+    })
 }
 
 fn print_entries(found: &FlowEntries) {

@@ -1,7 +1,7 @@
 //! `nearstate store verify`: checks the files of a stopped node, or the replicas of running nodes.
 
 use super::hash;
-use crate::cli::report_text::{screen_width, success_if};
+use crate::cli::report_text::{screen_width, success_if, success_if_complete};
 use crate::cli::target::TargetOptions;
 use crate::cli::{CommandResult, to_json};
 use clap::{Args, ValueHint};
@@ -36,7 +36,8 @@ pub(super) async fn run(args: &VerifyArgs) -> CommandResult {
     if let Some(directory) = &args.directory {
         return check_files(directory, args.json);
     }
-    let check = args.target.client()?.verify_replicas().await?;
+    let client = args.target.client()?;
+    let check = client.verify_replicas().await?;
     for DamagedReplica { node, shard, entries, .. } in &check.damaged {
         eprintln!(
             "{node} has {entries} damaged entries of {shard} in its memory: replace the node, and \
@@ -59,7 +60,7 @@ pub(super) async fn run(args: &VerifyArgs) -> CommandResult {
             shards.join(", ")
         );
     }
-    Ok(success_if(check.is_sound()))
+    Ok(success_if_complete(&client, check.is_sound()).await)
 }
 
 fn check_files(directory: &Path, json: bool) -> CommandResult {

@@ -3,6 +3,9 @@
 //! Every process with such a key is trusted; connections without one are refused. Keys carry no
 //! identity and no date. Logs and messages never show a key, only its name, which is a short hash.
 //!
+//! A key that replaces another one ends with the name of that one, and its other 224 bits are
+//! random. So two keys tell which is newer, however their file was copied or edited.
+//!
 //! Copies of a [`ClusterKey`] share its contents. So a change reaches every part of a node at once,
 //! and connections that were opened with a removed key end ([`super::transport`]).
 
@@ -43,13 +46,28 @@ impl Secret {
 
     /// Returns a name that tells two keys apart and does not help to guess them.
     fn name(&self) -> String {
+        self.name_bytes().iter().map(|byte| format!("{byte:02x}")).collect()
+    }
+
+    fn name_bytes(&self) -> [u8; NAME_BYTES] {
         let hash = RingResolver.resolve_hash(&HashChoice::SHA256);
         let mut hash = hash.expect("the library has the hash of its pattern");
         let mut digest = [0; HASH_BYTES];
         hash.input(NAME_PURPOSE);
         hash.input(&self.0);
         hash.result(&mut digest);
-        digest[..NAME_BYTES].iter().map(|byte| format!("{byte:02x}")).collect()
+        core::array::from_fn(|at| digest[at])
+    }
+
+    /// Turns this random key into the successor of another one.
+    pub(super) fn succeeding(mut self, older: Self) -> Self {
+        self.0[KEY_BYTES - NAME_BYTES..].copy_from_slice(&older.name_bytes());
+        self
+    }
+
+    /// Whether this key was made to replace another one. Keys of release 0.2.0 do not tell.
+    pub(super) fn succeeds(&self, older: Self) -> bool {
+        self.0.ends_with(&older.name_bytes())
     }
 }
 
@@ -73,6 +91,16 @@ impl Keys {
 /// The cluster's secret key, or two keys while it is changed. Copies share the contents.
 #[derive(Clone)]
 pub struct ClusterKey(watch::Sender<Keys>);
+
+/// The two keys of a change, each by itself.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct KeySuccession {
+    /// The key that the change ends.
+    pub older: ClusterKey,
+    /// The key that replaces it.
+    pub newer: ClusterKey,
+}
 
 impl fmt::Debug for ClusterKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -121,6 +149,17 @@ impl ClusterKey {
     #[must_use]
     pub fn names(&self) -> Vec<String> {
         self.keys().all().map(|secret| secret.name()).collect()
+    }
+
+    /// Returns the old and the new key of a change. `None` for one key, and for two keys of which
+    /// neither was made to replace the other.
+    #[must_use]
+    pub fn succession(&self) -> Option<KeySuccession> {
+        let Keys { first, second } = self.keys();
+        let orders = [[first, second?], [second?, first]];
+        let keys = orders.into_iter().find(|[older, newer]| newer.succeeds(*older))?;
+        let [older, newer] = keys.map(|secret| Self::new(secret.0));
+        Some(KeySuccession { older, newer })
     }
 
     /// Returns the keys to try in this order when a connection is opened.
@@ -175,6 +214,16 @@ mod tests {
             assert_eq!(states(), expected, "{:?}", keys.names());
             assert!(copy == keys);
         }
+    }
+
+    #[test]
+    fn a_successor_is_recognised_in_either_order() {
+        let new = Secret(NEW).succeeding(Secret(OLD)).0;
+        let expected = KeySuccession { older: ClusterKey::new(OLD), newer: ClusterKey::new(new) };
+        assert_eq!(ClusterKey::changing(OLD, new).succession().as_ref(), Some(&expected));
+        assert_eq!(ClusterKey::changing(new, OLD).succession(), Some(expected));
+        assert_eq!(ClusterKey::changing(OLD, NEW).succession(), None);
+        assert_eq!(ClusterKey::new(new).succession(), None);
     }
 
     #[test]

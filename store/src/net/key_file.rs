@@ -2,6 +2,9 @@
 //!
 //! Nodes open connections with the first key and accept both. A key file that other users can read
 //! is refused. This file makes, reads and changes key files.
+//!
+//! **Invariant:** No order of steps removes the new key and keeps the old one. Only an undo does.
+//! Test: `no_order_of_steps_ends_with_the_old_key`.
 
 use super::cluster_key::{ClusterKey, KEY_BYTES, KEYS_MAX, Keys, Secret};
 use std::fs::{File, OpenOptions};
@@ -22,11 +25,7 @@ const OTHERS: u32 = 0o077;
 #[derive(Debug, Error)]
 pub enum ClusterKeyError {
     /// The file is missing or cannot be read.
-    #[error(
-        "the key file {} cannot be read: {source}; `nearstate key FILE` makes one, and every node \
-         of the cluster gets a copy",
-        path.display()
-    )]
+    #[error("the key file {} {}", path.display(), why_unreadable(source))]
     Unreadable {
         /// Path of the file.
         path: PathBuf,
@@ -54,18 +53,26 @@ pub enum ClusterKeyError {
         .0.display()
     )]
     TooMany(PathBuf),
-    /// The file's number of keys does not allow the change.
+    /// The file's keys, or their order, do not allow the step.
     #[error("the key file {} {why}", path.display())]
     WrongNumber {
         /// Path of the file.
         path: PathBuf,
-        /// How many keys it has, and what to do.
+        /// What the file has, and what to do.
         why: &'static str,
     },
     /// A new key file cannot be written.
     #[error(
-        "the key file {} cannot be made: {source}; an old one is never written over",
-        path.display()
+        "the key file {} cannot be made: {source}{}",
+        path.display(),
+        match source.kind() {
+            io::ErrorKind::AlreadyExists => {
+                "; an old one is never written over, and `nearstate key --help` shows how to \
+                 change its key"
+            }
+            io::ErrorKind::NotFound => "; make its directory first",
+            _ => "",
+        }
     )]
     NotMade {
         /// Path of the file.
@@ -83,14 +90,30 @@ pub enum ClusterKeyError {
     },
 }
 
+/// Says why a key file cannot be read, and what helps. A new key helps only a new cluster.
+fn why_unreadable(error: &io::Error) -> String {
+    match error.kind() {
+        io::ErrorKind::IsADirectory => "is a directory: name the file with the key".to_owned(),
+        io::ErrorKind::PermissionDenied => format!(
+            "cannot be read: {error}; run the command as a user that may read it (sudo), or give \
+             the file to the user that runs the node (chown)"
+        ),
+        io::ErrorKind::NotFound => format!(
+            "cannot be read: {error}; check the path, or copy the file from a node of the cluster \
+             (`scp -p`). For a new cluster, `nearstate key FILE` makes one"
+        ),
+        _ => format!("cannot be read: {error}"),
+    }
+}
+
 /// A step in the change of a cluster's key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyFileChange {
     /// Draws a new key and adds it as the second one.
     Add,
-    /// Exchanges the two keys.
+    /// Makes the new key the first one, and the old key the second one.
     Swap,
-    /// Removes the second key.
+    /// Removes the old key, once it is the second one.
     Remove,
 }
 
@@ -104,8 +127,9 @@ impl ClusterKey {
             let keys = Keys { first: draw()?, second: None };
             let mut file =
                 OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-            file.write_all(text(keys).as_bytes())?;
-            file.sync_all()?;
+            let written = file.write_all(text(keys).as_bytes()).and_then(|()| file.sync_all());
+            // A file without a key would prevent the next attempt.
+            written.inspect_err(|_| drop(std::fs::remove_file(path)))?;
             Ok(Self::of(keys))
         };
         write().map_err(|source| ClusterKeyError::NotMade { path: path.to_owned(), source })
@@ -120,8 +144,11 @@ impl ClusterKey {
         let path = &std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
         let unreadable = |source| ClusterKeyError::Unreadable { path: path.to_owned(), source };
         let file = File::open(path).map_err(unreadable)?;
-        let mode = file.metadata().map_err(unreadable)?.permissions().mode();
-        if mode & OTHERS != 0 {
+        let found = file.metadata().map_err(unreadable)?;
+        if found.is_dir() {
+            return Err(unreadable(io::ErrorKind::IsADirectory.into()));
+        }
+        if found.permissions().mode() & OTHERS != 0 {
             return Err(ClusterKeyError::Exposed(path.to_owned()));
         }
         let mut text = String::new();
@@ -150,41 +177,85 @@ impl ClusterKey {
     /// keeps its owner and its permissions.
     ///
     /// # Errors
-    /// If the file cannot be used or written, or if its number of keys does not allow the step.
+    /// If the file cannot be used or written, or if this step is not the next one.
     pub fn change_file(path: &Path, change: KeyFileChange) -> Result<Self, ClusterKeyError> {
-        let keys = Self::read(path)?.keys();
+        let random = draw().map_err(|source| not_changed(path, source))?;
+        Self::rewrite(path, |keys| changed(keys, change, random))
+    }
+
+    /// Takes back the last step of an unfinished change. Returns the file's new contents.
+    ///
+    /// # Errors
+    /// If the file cannot be used or written, or if it has no step to take back.
+    pub fn undo_file_change(path: &Path) -> Result<Self, ClusterKeyError> {
+        Self::rewrite(path, undone)
+    }
+
+    fn rewrite(
+        path: &Path,
+        step: impl FnOnce(Keys) -> Result<Keys, &'static str>,
+    ) -> Result<Self, ClusterKeyError> {
+        let before = Self::read(path)?.keys();
         let wrong = |why| ClusterKeyError::WrongNumber { path: path.to_owned(), why };
-        let failed = |source| ClusterKeyError::NotChanged { path: path.to_owned(), source };
-        let keys = changed(keys, change, draw().map_err(failed)?).map_err(wrong)?;
-        let write = || {
-            // A node that reads the file meanwhile sees the old or the new text, because one call
-            // writes it all.
-            let mut file = OpenOptions::new().write(true).open(path)?;
-            let text = text(keys);
-            file.write_all(text.as_bytes())?;
-            file.set_len(text.len() as u64)?;
-            file.sync_all()
-        };
-        write().map_err(failed)?;
-        Ok(Self::of(keys))
+        let after = step(before).map_err(wrong)?;
+        if let Err(source) = write_over(path, after) {
+            // A full disk may have taken half a line, and has room for the earlier text.
+            let _ = write_over(path, before);
+            return Err(not_changed(path, source));
+        }
+        Ok(Self::of(after))
     }
 }
 
-/// Returns the keys after a step, or the reason why it cannot be made. `new` is a key that was
-/// never used.
+fn not_changed(path: &Path, source: io::Error) -> ClusterKeyError {
+    ClusterKeyError::NotChanged { path: path.to_owned(), source }
+}
+
+fn write_over(path: &Path, keys: Keys) -> io::Result<()> {
+    // A node that reads the file meanwhile sees the old or the new text, because one call writes
+    // it all.
+    let mut file = OpenOptions::new().write(true).open(path)?;
+    let text = text(keys);
+    file.write_all(text.as_bytes())?;
+    file.set_len(text.len() as u64)?;
+    file.sync_all()
+}
+
+/// Returns the keys after a step, or the reason why it is not the next one. Two keys that do not
+/// tell which is newer allow both a swap and a removal.
 fn changed(
     Keys { first, second }: Keys,
     change: KeyFileChange,
-    new: Secret,
+    random: Secret,
 ) -> Result<Keys, &'static str> {
     match (change, second) {
-        (KeyFileChange::Add, None) => Ok(Keys { first, second: Some(new) }),
+        (KeyFileChange::Add, None) => Ok(Keys { first, second: Some(random.succeeding(first)) }),
         (KeyFileChange::Add, Some(_)) => {
-            Err("has two keys already: complete that change, or remove the second key")
+            Err("has two keys already: complete that change first; `nearstate key show` names its \
+                 next step")
+        }
+        (KeyFileChange::Swap, Some(second)) if first.succeeds(second) => {
+            Err("is swapped already, and the new key is the first one: the next step is \
+                 `nearstate key remove`")
         }
         (KeyFileChange::Swap, Some(second)) => Ok(Keys { first: second, second: Some(first) }),
+        (KeyFileChange::Remove, Some(second)) if second.succeeds(first) => {
+            Err("would lose the new key, and the old key would stay valid: the next step is \
+                 `nearstate key swap`. `nearstate key undo` gives the change up")
+        }
         (KeyFileChange::Remove, Some(_)) => Ok(Keys { first, second: None }),
         (_, None) => Err("has only one key: `nearstate key add` adds a new one"),
+    }
+}
+
+/// Returns the keys before the last step, or the reason why they are unknown.
+fn undone(Keys { first, second }: Keys) -> Result<Keys, &'static str> {
+    match second {
+        Some(newer) if newer.succeeds(first) => Ok(Keys { first, second: None }),
+        Some(older) if first.succeeds(older) => Ok(Keys { first: older, second: Some(first) }),
+        Some(_) => Err("does not tell which of its keys is newer: use `nearstate key swap` and \
+                        `nearstate key remove`"),
+        None => Err("has only one key, so no change is under way"),
     }
 }
 
@@ -283,5 +354,40 @@ mod tests {
         assert_eq!(step(Remove), (true, only(&new)));
         let mode = std::fs::metadata(&path).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
+    }
+
+    #[test]
+    fn no_order_of_steps_ends_with_the_old_key() {
+        use KeyFileChange::{Add, Remove, Swap};
+        let old = draw().unwrap();
+        for order in 0..3_usize.pow(6) {
+            let mut keys = Keys { first: old, second: None };
+            for place in 0..6 {
+                let step = [Add, Swap, Remove][order / 3_usize.pow(place) % 3];
+                let Ok(after) = changed(keys, step, draw().unwrap()) else { continue };
+                assert!(step == Remove || undone(after) == Ok(keys), "order {order}");
+                keys = after;
+                assert!(step != Remove || keys.first != old, "order {order}");
+            }
+        }
+    }
+
+    #[test]
+    fn two_keys_of_an_earlier_release_are_swapped_and_removed() {
+        let [first, second] = [1, 2].map(|byte| Secret::new([byte; KEY_BYTES]));
+        let keys = Keys { first, second: Some(second) };
+        let swapped = changed(keys, KeyFileChange::Swap, first).unwrap();
+        let removed = changed(swapped, KeyFileChange::Remove, first);
+        assert!(removed == Ok(Keys { first: second, second: None }) && undone(keys).is_err());
+    }
+
+    #[test]
+    fn the_advice_for_an_unreadable_file_fits_the_cause() {
+        let scratch = tempfile::tempdir().unwrap();
+        let said = |path: &Path| ClusterKey::read(path).unwrap_err().to_string();
+        assert!(said(scratch.path()).ends_with("is a directory: name the file with the key"));
+        assert!(said(&scratch.path().join("none")).contains("copy the file from a node"));
+        let denied = why_unreadable(&io::ErrorKind::PermissionDenied.into());
+        assert!(denied.contains("sudo") && !denied.contains("makes one"), "{denied}");
     }
 }

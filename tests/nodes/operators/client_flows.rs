@@ -174,8 +174,7 @@ fn long_lists_come_in_pages_and_agree_with_the_counts() {
 
     let missing = EntryFilter::shard(ShardId(9));
     let refused = server.run(|client| async move { client.entries(missing, 1).await }).unwrap_err();
-    assert!(matches!(refused, StoreError::NoReplica { .. }), "{refused:?}");
-    assert!(refused.to_string().starts_with("n1 at 127.0.0.1:"), "{refused}");
+    assert!(matches!(refused, StoreError::NoSuchShard), "{refused:?}");
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod client;
 mod client_flows;
+mod failures;
 mod logs;
 mod released_json;
 mod target;

@@ -1,11 +1,12 @@
-//! Changes of a running cluster: its settings, level, addresses, replicas, shards, tables and
-//! timing, and of a node's own configuration.
+//! Changes of a running cluster: its settings, level, addresses, replicas, shards, tables,
+//! timing and key, and of a node's own configuration.
 
 pub(crate) mod address_keeper;
 mod arrival_ledger;
 pub(crate) mod cluster_level;
 pub(crate) mod live_settings;
 pub(crate) mod new_document;
+pub(crate) mod old_key;
 pub(crate) mod reload;
 pub(crate) mod replica_count;
 pub(crate) mod shard_count;

@@ -106,6 +106,8 @@ fn check_document(
     let InForce { first, newest: old, plan, formed_capacity } =
         InForce::read(settings).map_err(Refusal::for_good)?;
     let new = ClusterDocument::parse_after(document, &first).map_err(Refusal::for_good)?;
+    // The plan would take a missing table for the removal of all addresses.
+    new.check_sections().map_err(Refusal::for_good)?;
     let effects = settings_change::effects(&old, &new).map_err(Refusal::for_good)?;
     let number = settings.number() + 1;
     let plan = plan.next(&first, (&old, &new), number).map_err(Refusal::for_good)?;

@@ -5,6 +5,7 @@
 //! changes nothing. Other keys belong to the whole cluster, or wait for a restart. The report names
 //! them.
 
+use super::old_key;
 use crate::config::changes::{changed_keys, is_of_cluster};
 use crate::config::node::NodeConfig;
 use crate::service::messages::refusal::Refusal;
@@ -95,6 +96,7 @@ impl Reloader {
         let newer = self.read().await?;
         let key = newer.key_file.as_deref().map(ClusterKey::read).transpose();
         let key = key.map_err(|error| error.to_string())?;
+        key.iter().try_for_each(|key| old_key::check_file(key, &control.store.key_names()))?;
         if newer.metrics != self.current.metrics {
             let bound = metrics_listener::bind(newer.metrics).await;
             metrics.send_replace(bound.map_err(|error| error.to_string())?);

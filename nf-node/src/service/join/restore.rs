@@ -2,7 +2,7 @@
 //!
 //! The founder checks the whole backup before it forms anything. The new cluster may have other
 //! nodes, other addresses and another number of shards. It continues with all versions of the
-//! settings, because entries of flows refer to their numbers.
+//! settings, because entries of flows refer to their numbers. The founder's `[chain]` is not used.
 //!
 //! **Invariant:** A cluster has all of the backup or is not formed. The founder saves its identity
 //! after each shard has its state. If its process ends before that, the next start finds no
@@ -18,7 +18,7 @@ use crate::config::shared_settings::SharedSettings;
 use crate::service::state::error::{NodeError, RestoreError};
 use crate::service::state::in_force::InForce;
 use crate::service::state::replicas;
-use nearstate_placement::messages::backup_file::{BackupFacts, BackupFileError, BackupReader};
+use nearstate_placement::messages::backup_file::{BackupFileError, BackupReader};
 use nearstate_placement::system::SystemMachine;
 use nearstate_placement::system::settings::Settings;
 use nearstate_store::flow::first_state::FirstState;
@@ -38,6 +38,28 @@ pub(crate) struct Backup {
     capacity: u32,
 }
 
+/// Gives the configuration the backup's number of slots in place of the default, which depends on
+/// `[chain]` and on the number of shards.
+///
+/// # Errors
+/// If the backup cannot be read.
+pub(crate) fn adopt_slots(config: &mut NodeConfig) -> Result<(), NodeError> {
+    if let (Some(path), Start::Form { slots, shards, .. }) = (&config.restore, &mut config.start)
+        && *slots == config.chain.suitable_slots(*shards)
+    {
+        let were = open_file(path)?.facts().slots;
+        if were >= u32::from(*shards) {
+            *slots = were;
+        }
+    }
+    Ok(())
+}
+
+fn open_file(path: &Path) -> Result<BackupReader<File>, RestoreError> {
+    let file = File::open(path).map_err(BackupFileError::from).and_then(BackupReader::open);
+    file.map_err(|source| unusable(path, source))
+}
+
 /// Opens the backup that the configuration names, if any, and checks all of it.
 ///
 /// # Errors
@@ -47,15 +69,18 @@ pub(crate) fn open(config: &NodeConfig) -> Result<Option<Backup>, NodeError> {
     let Start::Form { slots, shards, .. } = config.start else {
         return Err(RestoreError::Joins.into());
     };
-    let file = File::open(path).map_err(BackupFileError::from).and_then(BackupReader::open);
-    let file = file.map_err(|source| unusable(path, source))?;
+    let file = open_file(path)?;
     let facts = file.facts();
     if facts.slots != slots {
         return Err(RestoreError::Slots { were: facts.slots, are: slots }.into());
     }
     let first = with_first_chain(config, &facts.settings)?;
-    if let Some(keys) = differences(config, &first, facts)? {
+    let theirs = SharedSettings::from_pairs(facts.first_values.clone().into_iter().collect());
+    if let Some(keys) = SharedSettings::of(&first).of_flows().differences(&theirs) {
         return Err(RestoreError::Settings(keys).into());
+    }
+    if facts.settings.newest().is_some() {
+        InForce::read(&facts.settings).map_err(NodeError::Settings)?;
     }
     let pools = Chain::new(&first.chain, slots)?.pools().to_vec();
     let shape = ClusterShape { slots, shards };
@@ -68,21 +93,9 @@ pub(crate) fn open(config: &NodeConfig) -> Result<Option<Backup>, NodeError> {
     Ok(Some(backup))
 }
 
-/// Names the settings with other values than the cluster of the backup had. `first` has the chain
-/// with which that cluster was formed.
-fn differences(
-    config: &NodeConfig,
-    first: &NodeConfig,
-    facts: &BackupFacts,
-) -> Result<Option<String>, NodeError> {
-    let theirs = SharedSettings::from_pairs(facts.first_values.clone().into_iter().collect());
-    let formed = SharedSettings::of(first).of_flows().differences(&theirs);
-    if formed.is_some() || facts.settings.newest().is_none() {
-        return Ok(formed);
-    }
-    let chain = InForce::read(&facts.settings).map_err(NodeError::Settings)?.newest;
-    let newest = NodeConfig { chain, ..config.clone() };
-    Ok(SharedSettings::of(config).differences(&SharedSettings::of(&newest)))
+/// Whether the new cluster gets its chain from the backup. Backups of level 0 have none.
+pub(crate) fn has_chain(backup: Option<&Backup>) -> bool {
+    backup.is_some_and(|backup| backup.file.facts().settings.first().is_some())
 }
 
 /// Returns the settings of the cluster that the node is about to form, join or return to.

@@ -339,7 +339,7 @@ pub enum RestoreError {
     /// The backup was made with other settings.
     #[error(
         "the backup is of a cluster with other values of {0}, on which the state of its flows \
-         depends: set them as they were there. `nearstate backup FILE --settings` prints `[chain]`"
+         depends: set them as in the configurations of that cluster's nodes"
     )]
     Settings(String),
     /// The tables are too small.
