@@ -48,6 +48,7 @@ const UNSAFE_FILES: &[&str] = &[
     "store/src/host/mapping.rs",
     "store/src/host/region.rs",
     "store/src/link/rdma/verbs/memory.rs",
+    "store/src/link/rdma/verbs/removal.rs",
     "benches/packet_path/allocations.rs",
     "nf-node/src/port/interface.rs",
     "nf-node/src/port/redirect.rs",

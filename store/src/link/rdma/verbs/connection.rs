@@ -3,19 +3,17 @@
 //! Each connection serves one direction. The card that reads accepts no requests, and the other one
 //! serves reads only.
 
-use super::device::Device;
+use super::device::{Device, Queues};
+use super::failure::cause;
 use super::message::CardMessage;
 use crate::host::world::random;
-use crate::link::rdma::{CardError, ROUND_MAX};
-use core::fmt::Display;
+use crate::link::rdma::CardError;
+use core::error::Error;
 use core::net::Ipv6Addr;
 use sideway::ibverbs::AccessFlags;
 use sideway::ibverbs::address::{AddressHandleAttribute, Gid};
-use sideway::ibverbs::completion::{ExtendedCompletionQueue, GenericCompletionQueue};
 use sideway::ibverbs::device_context::Mtu;
-use sideway::ibverbs::queue_pair::{
-    ExtendedQueuePair, QueuePair as _, QueuePairAttribute, QueuePairState, SendOperationFlags,
-};
+use sideway::ibverbs::queue_pair::{QueuePair as _, QueuePairAttribute, QueuePairState};
 use std::sync::Arc;
 
 /// Time after which a card repeats a request: 4.096 us times 2 to this power, 17 ms.
@@ -29,65 +27,47 @@ const HOPS_MAX: u8 = 64;
 
 /// One end of a connection.
 pub(super) struct Connection {
-    // Ends before the completion queue and the card.
-    pub(super) queue_pair: ExtendedQueuePair,
-    pub(super) completions: Arc<ExtendedCompletionQueue>,
+    // The queues end before the card.
+    pub(super) queues: Queues,
     pub(super) device: Arc<Device>,
     first_packet: u32,
 }
 
-fn failed(what: &'static str) -> impl Fn(&dyn Display) -> CardError {
-    move |error| CardError(format!("the RDMA card cannot {what}: {error}"))
+fn failed(what: &'static str) -> impl Fn(&dyn Error) -> CardError {
+    move |error| CardError(format!("the RDMA card cannot {what}: {}", cause(error)))
 }
 
 impl Connection {
     /// Makes the end that reads.
     pub(super) fn to_read(device: &Arc<Device>) -> Result<Self, CardError> {
-        Self::new(device, AccessFlags::none(), SendOperationFlags::Read)
+        Self::new(device, AccessFlags::none())
     }
 
     /// Makes the end that serves reads.
     pub(super) fn to_be_read(device: &Arc<Device>) -> Result<Self, CardError> {
-        Self::new(device, AccessFlags::RemoteRead, SendOperationFlags::Read)
+        Self::new(device, AccessFlags::RemoteRead)
     }
 
-    /// Makes an end that serves some requests and sends others.
-    pub(super) fn new(
-        device: &Arc<Device>,
-        served: AccessFlags,
-        sent: SendOperationFlags,
-    ) -> Result<Self, CardError> {
+    fn new(device: &Arc<Device>, served: AccessFlags) -> Result<Self, CardError> {
         let create = failed("create a connection");
-        let mut completions = device.context.create_cq_builder();
-        let completions = completions.setup_cqe(ROUND_MAX as u32 + 1).build_ex();
-        let completions = completions.map_err(|error| create(&error))?;
-        let queue = GenericCompletionQueue::from(completions.clone());
-        let mut builder = device.domain.create_qp_builder();
-        let queue_pair = builder
-            .setup_send_cq(queue.clone())
-            .setup_recv_cq(queue)
-            .setup_max_send_wr(ROUND_MAX as u32)
-            .setup_max_recv_wr(1)
-            .setup_send_ops_flags(sent)
-            .build_ex();
-        let mut queue_pair = queue_pair.map_err(|error| create(&error))?;
+        let mut queues = device.new_queues().map_err(|error| create(&*error))?;
         let mut start = QueuePairAttribute::new();
         start
             .setup_state(QueuePairState::Init)
             .setup_pkey_index(0)
             .setup_port(device.address.port)
             .setup_access_flags(served);
-        queue_pair.modify(&start).map_err(|error| create(&error))?;
+        queues.pair.modify(&start).map_err(|error| create(&error))?;
         // An unpredictable number, so that packets of an earlier connection do not fit.
         let first_packet = random().map_err(|error| create(&error))? as u32 & 0xff_ffff;
-        Ok(Self { queue_pair, completions, device: device.clone(), first_packet })
+        Ok(Self { queues, device: device.clone(), first_packet })
     }
 
     /// Returns what the other card needs to know.
     pub(super) fn message(&self) -> CardMessage {
         let address = &self.device.address;
         CardMessage {
-            queue_pair: self.queue_pair.qp_number(),
+            queue_pair: self.queues.pair.qp_number(),
             first_packet: self.first_packet,
             lid: address.lid,
             mtu: address.mtu as u8,
@@ -116,7 +96,7 @@ impl Connection {
             .setup_max_dest_read_atomic(reads)
             .setup_min_rnr_timer(BUSY_DELAY)
             .setup_address_vector(&to);
-        self.queue_pair.modify(&receive).map_err(|error| connect(&error))?;
+        self.queues.pair.modify(&receive).map_err(|error| connect(&error))?;
         let mut send = QueuePairAttribute::new();
         send.setup_state(QueuePairState::ReadyToSend)
             .setup_sq_psn(self.first_packet)
@@ -124,6 +104,6 @@ impl Connection {
             .setup_retry_cnt(RETRIES)
             .setup_rnr_retry(RETRIES)
             .setup_max_read_atomic(reads);
-        self.queue_pair.modify(&send).map_err(|error| connect(&error))
+        self.queues.pair.modify(&send).map_err(|error| connect(&error))
     }
 }

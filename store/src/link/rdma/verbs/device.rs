@@ -1,14 +1,18 @@
 //! Finds the card of this host, and registers tables with it.
 
+use super::failure::cause;
 use super::memory::{Registration, register};
 use crate::host::lock::lock;
 use crate::host::region::Region;
-use crate::link::rdma::CardError;
+use crate::link::rdma::{CardError, ROUND_MAX};
+use core::error::Error;
 use core::net::{IpAddr, Ipv6Addr};
 use sideway::ibverbs::AccessFlags;
+use sideway::ibverbs::completion::BasicCompletionQueue;
 use sideway::ibverbs::device::{self, DeviceInfo as _, DeviceList};
 use sideway::ibverbs::device_context::{DeviceContext, LinkLayer, Mtu, PortState};
 use sideway::ibverbs::protection_domain::ProtectionDomain;
+use sideway::ibverbs::queue_pair::BasicQueuePair;
 use std::sync::{Arc, Mutex};
 
 /// The port of the card. Cards with several ports show each as a card of its own, or have the
@@ -30,17 +34,23 @@ pub struct CardChoice {
 
 /// An open card.
 pub(super) struct Device {
-    name: String,
+    pub(super) name: String,
     /// Memory that other hosts can read.
     tables: Mutex<Vec<(Registration, Arc<Region>)>>,
     pub(super) domain: Arc<ProtectionDomain>,
-    pub(super) context: Arc<DeviceContext>,
+    context: Arc<DeviceContext>,
     pub(super) address: Address,
     pub(super) reads: u8,
 }
 
+/// The queues of one end of a connection.
+pub(super) struct Queues {
+    pub(super) pair: BasicQueuePair,
+    pub(super) completions: Arc<BasicCompletionQueue>,
+}
+
 /// Where other cards reach this one.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Address {
     pub(super) port: u8,
     pub(super) gid_index: u8,
@@ -62,8 +72,9 @@ impl Device {
     /// Opens the chosen card.
     pub(super) fn open(choice: &CardChoice) -> Result<Self, CardError> {
         let list = DeviceList::new().map_err(|error| {
+            let cause = cause(&error);
             CardError(format!(
-                "this host has no RDMA cards, or the package rdma-core is missing: {error}"
+                "this host has no RDMA cards, or the package rdma-core is missing: {cause}"
             ))
         })?;
         let mut failure = match &choice.name {
@@ -86,26 +97,48 @@ impl Device {
 
     fn open_one(device: &device::Device<'_>, choice: &CardChoice) -> Result<Self, CardError> {
         let name = device.name();
-        let failed = |what: &str, error: &dyn core::fmt::Display| {
-            CardError(format!("the RDMA card {name} cannot be used: {what}: {error}"))
+        let failed = |what: &str, cause: String| {
+            CardError(format!("the RDMA card {name} cannot be used: {what}: {cause}"))
         };
-        let context = device.open().map_err(|error| failed("open", &error))?;
-        let limits = context.query_device().map_err(|error| failed("query", &error))?;
-        let address = address(&context, choice).map_err(|error| failed("port 1", &error))?;
-        let domain = context.alloc_pd().map_err(|error| failed("protection domain", &error))?;
+        let context = device.open().map_err(|error| failed("open", cause(&error)))?;
+        let limits = context.query_device().map_err(|error| failed("query", cause(&error)))?;
+        let address = address(&context, choice).map_err(|cause| failed("port 1", cause))?;
+        let domain =
+            context.alloc_pd().map_err(|error| failed("protection domain", cause(&error)))?;
         let reads = limits.max_qp_rd_atom().min(limits.max_qp_init_rd_atom()).clamp(1, READS_MAX);
+        let reads = reads as u8;
         let tables = Mutex::default();
-        Ok(Self { name, tables, domain, context, address, reads: reads as u8 })
+        let device = Self { name: name.clone(), tables, domain, context, address, reads };
+        // A card without reliable connections, such as Amazon's EFA, must not lock the tables.
+        device.new_queues().map_err(|error| failed("reliable connection", cause(&*error)))?;
+        Ok(device)
+    }
+
+    /// Creates the queues of a reliable connection, with room for one round of reads.
+    pub(super) fn new_queues(&self) -> Result<Queues, Box<dyn Error>> {
+        let completions =
+            self.context.create_cq_builder().setup_cqe(ROUND_MAX as u32 + 1).build()?;
+        let pair = self
+            .domain
+            .create_qp_builder()
+            .setup_send_cq(completions.clone())
+            .setup_recv_cq(completions.clone())
+            .setup_max_send_wr(ROUND_MAX as u32)
+            .setup_max_recv_wr(1)
+            .build()?;
+        Ok(Queues { pair, completions })
     }
 
     pub(super) fn name(&self) -> (String, IpAddr) {
         (self.name.clone(), self.address.gid.to_canonical())
     }
 
-    /// Whether the card is still there and has a network.
-    pub(super) fn works(&self) -> bool {
-        let port = self.context.query_port(self.address.port);
-        port.is_ok_and(|port| port.port_state() == PortState::Active)
+    /// Whether the choice allows this card, and the card has a network and an unchanged address.
+    ///
+    /// The index is compared too: an address that was removed may return at another one.
+    pub(super) fn fits(&self, choice: &CardChoice) -> bool {
+        choice.name.as_ref().is_none_or(|name| *name == self.name)
+            && address(&self.context, choice).is_ok_and(|now| now == self.address)
     }
 
     /// Registers a region for reads by other hosts, and for nothing else.
@@ -125,11 +158,22 @@ impl Device {
     pub(super) fn revoke(&self, region: &Arc<Region>) {
         lock(&self.tables).retain(|(_, other)| !Arc::ptr_eq(other, region));
     }
+
+    /// Ends the registrations of all regions.
+    pub(super) fn revoke_all(&self) {
+        lock(&self.tables).clear();
+    }
+}
+
+/// Returns the names of this host's cards.
+pub(super) fn card_names() -> Vec<String> {
+    let names = |list: DeviceList| list.iter().map(|device| device.name()).collect();
+    DeviceList::new().map(names).unwrap_or_default()
 }
 
 /// Chooses the address of a card: the node's own, else one of IPv4, else any.
 fn address(context: &DeviceContext, choice: &CardChoice) -> Result<Address, String> {
-    let port = context.query_port(PORT).map_err(|error| error.to_string())?;
+    let port = context.query_port(PORT).map_err(|error| cause(&error))?;
     if port.port_state() != PortState::Active {
         return Err("it has no network".to_owned());
     }
@@ -148,6 +192,10 @@ fn address(context: &DeviceContext, choice: &CardChoice) -> Result<Address, Stri
         };
         if best.is_none_or(|(other, ..)| rank > other) {
             best = Some((rank, index as u8, gid));
+        }
+        // No later address can be better, and each index costs a system call at each check.
+        if choice.address.map_or(gid.to_canonical().is_ipv4(), |own| own == gid.to_canonical()) {
+            break;
         }
     }
     let (_, gid_index, gid) = best.ok_or("it has no address: give its interface an IP address")?;

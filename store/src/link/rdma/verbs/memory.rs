@@ -1,20 +1,28 @@
 //! Gives memory to a card, and lets it read into a buffer. Only this file passes addresses to it.
 //!
 //! The card accesses memory like another process, so all memory consists of atomics.
+//!
+//! Packet threads post and poll through the C interface, because `sideway` allocates for both.
 
 #![allow(unsafe_code)]
 
 use super::connection::Connection;
+use super::failure::{lock_limit, not_registered};
 use crate::link::rdma::card_reads::BUFFER_WORDS;
 use crate::link::rdma::{Card, CardError, CardFailure, CardRead, ROUND_MAX};
+use arrayvec::ArrayVec;
 use core::sync::atomic::{AtomicU64, Ordering, fence};
-use sideway::ibverbs::AccessFlags;
-use sideway::ibverbs::completion::{PollCompletionQueueError, WorkCompletionStatus};
-use sideway::ibverbs::memory_region::MemoryRegion;
-use sideway::ibverbs::protection_domain::ProtectionDomain;
-use sideway::ibverbs::queue_pair::{
-    PostSendGuard as _, QueuePair as _, SetScatterGatherEntry as _, WorkRequestFlags,
+use core::{mem, ptr};
+use rdma_mummy_sys::{
+    ibv_poll_cq, ibv_post_send, ibv_send_flags, ibv_send_wr, ibv_sge, ibv_wc, ibv_wc_status,
+    ibv_wr_opcode, rdma_t,
 };
+use sideway::ibverbs::AccessFlags;
+use sideway::ibverbs::completion::CompletionQueue as _;
+use sideway::ibverbs::memory_region::{MemoryRegion, RegisterMemoryRegionErrorKind};
+use sideway::ibverbs::protection_domain::ProtectionDomain;
+use sideway::ibverbs::queue_pair::QueuePair as _;
+use std::io;
 use std::sync::Arc;
 
 /// Memory that a card may access. The owner of this value keeps the memory longer.
@@ -31,10 +39,11 @@ pub(super) fn register(
     // `Device` drops a table after its registration, `VerbsCard` its buffer too.
     let registered = unsafe { domain.reg_mr(words.as_ptr() as usize, bytes, access) };
     registered.map_err(|error| {
-        CardError(format!(
-            "the RDMA card cannot lock {bytes} bytes of memory: {error}: raise the limit of locked \
-             memory to more than all tables need (`LimitMEMLOCK=` of a service, `ulimit -l`)"
-        ))
+        let error = match error.0 {
+            RegisterMemoryRegionErrorKind::Ibverbs(error) => error,
+            other => io::Error::other(other),
+        };
+        not_registered(bytes, &error, lock_limit())
     })
 }
 
@@ -48,7 +57,10 @@ pub(super) fn try_to_write(
     address: u64,
     is_atomic: bool,
 ) {
-    let mut post = connection.queue_pair.start_post_send();
+    use sideway::ibverbs::queue_pair::{
+        PostSendGuard as _, SetScatterGatherEntry as _, WorkRequestFlags,
+    };
+    let mut post = connection.queues.pair.start_post_send();
     let request = post.construct_wr(1, WorkRequestFlags::Signaled);
     let request = match is_atomic {
         true => request.setup_atomic_fetch_add(key, address, 1),
@@ -83,23 +95,61 @@ impl VerbsCard {
         let registration = register(&connection.device.domain, &buffer, AccessFlags::LocalWrite)?;
         Ok(Self { connection, registration, buffer, state: State::Idle })
     }
+
+    /// Posts the reads of a round, which is not empty. Only the last one reports its success.
+    fn post(&mut self, round: &[CardRead]) -> Result<(), CardFailure> {
+        let lkey = self.registration.lkey();
+        let target = |read: &CardRead| {
+            let into = &self.buffer[read.into..read.into + read.words];
+            ibv_sge { addr: into.as_ptr() as u64, length: size_of_val(into) as u32, lkey }
+        };
+        let mut targets: ArrayVec<ibv_sge, ROUND_MAX> = round.iter().map(target).collect();
+        let mut requests: ArrayVec<ibv_send_wr, ROUND_MAX> =
+            round.iter().zip(&mut targets).map(|(read, into)| request(read, into)).collect();
+        if let Some(last) = requests.last_mut() {
+            last.send_flags |= ibv_send_flags::IBV_SEND_SIGNALED.0;
+        }
+        let mut list = ptr::null_mut();
+        for request in requests.iter_mut().rev() {
+            request.next = list;
+            list = request;
+        }
+        let mut refused = ptr::null_mut();
+        // SAFETY: the queue pair, the requests and their targets outlive the call. Each target lies
+        // in the registered buffer, which ends after the connection.
+        let error =
+            unsafe { ibv_post_send(self.connection.queues.pair.qp().as_ptr(), list, &mut refused) };
+        if error == 0 { Ok(()) } else { Err(CardFailure) }
+    }
+}
+
+/// Returns the work request of a read.
+fn request(read: &CardRead, into: &mut ibv_sge) -> ibv_send_wr {
+    // SAFETY: the struct consists of numbers and raw pointers.
+    let mut request: ibv_send_wr = unsafe { mem::zeroed() };
+    request.opcode = ibv_wr_opcode::IBV_WR_RDMA_READ;
+    request.wr.rdma = rdma_t { remote_addr: read.address, rkey: read.key };
+    request.sg_list = into;
+    request.num_sge = 1;
+    if read.is_fenced {
+        request.send_flags = ibv_send_flags::IBV_SEND_FENCE.0;
+    }
+    request
 }
 
 /// Returns whether the last request of a round is complete, or the first error.
-pub(super) fn take_completions(connection: &Connection) -> Result<bool, CardFailure> {
-    let mut is_complete = false;
-    loop {
-        // One at a time: after a look beyond the last completion, software RoCE loses its place.
-        let completion = match connection.completions.start_poll() {
-            Ok(mut poller) => poller.next().map(|completion| completion.status()),
-            Err(PollCompletionQueueError::CompletionQueueEmpty) => return Ok(is_complete),
-            Err(_) => return Err(CardFailure),
-        };
-        if completion != Some(WorkCompletionStatus::Success as u32) {
-            return Err(CardFailure);
-        }
-        // Only the last request reports its success.
-        is_complete = true;
+///
+/// One completion decides, because a round reports either its success or its errors.
+pub(super) fn take_completion(connection: &Connection) -> Result<bool, CardFailure> {
+    // SAFETY: the struct consists of numbers.
+    let mut completion: ibv_wc = unsafe { mem::zeroed() };
+    // SAFETY: the queue outlives the call, which writes at most one completion.
+    let taken =
+        unsafe { ibv_poll_cq(connection.queues.completions.cq().as_ptr(), 1, &mut completion) };
+    match taken {
+        0 => Ok(false),
+        1 if completion.status == ibv_wc_status::IBV_WC_SUCCESS => Ok(true),
+        _ => Err(CardFailure),
     }
 }
 
@@ -110,30 +160,14 @@ impl Card for VerbsCard {
         if self.state == State::Failed || round.is_empty() {
             return;
         }
-        let lkey = self.registration.lkey();
-        let mut post = self.connection.queue_pair.start_post_send();
-        for (number, read) in (1..).zip(round) {
-            let mut flags = WorkRequestFlags::none();
-            if read.is_fenced {
-                flags |= WorkRequestFlags::Fence;
-            }
-            if number == round.len() {
-                flags |= WorkRequestFlags::Signaled;
-            }
-            let into = &self.buffer[read.into..read.into + read.words];
-            let request = post.construct_wr(number as u64, flags);
-            let request = request.setup_read(read.key, read.address);
-            // SAFETY: `into` lies in the registered buffer, which ends after the connection.
-            unsafe { request.setup_sge(lkey, into.as_ptr() as u64, size_of_val(into) as u32) };
-        }
-        self.state = if post.post().is_ok() { State::Reads } else { State::Failed };
+        self.state = if self.post(round).is_ok() { State::Reads } else { State::Failed };
     }
 
     fn poll(&mut self) -> Option<Result<(), CardFailure>> {
         let complete = match self.state {
             State::Idle => return None,
             State::Failed => Err(CardFailure),
-            State::Reads => take_completions(&self.connection),
+            State::Reads => take_completion(&self.connection),
         };
         match complete {
             Ok(false) => None,

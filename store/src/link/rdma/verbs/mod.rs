@@ -2,15 +2,21 @@
 //!
 //! The program starts also on hosts without rdma-core. There is then no card.
 //!
+//! Only the basic verbs are used, because the drivers of many cards lack the extended ones.
+//!
 //! **Invariant:** Other hosts can only read, and only registered tables. Test:
 //! `remote_writes_and_atomics_are_refused`.
 //!
 //! The tests need a card. `lab/rdma-guest run` runs them with one in software.
 
+#[cfg(test)]
+mod change_tests;
 mod connection;
 mod device;
+mod failure;
 mod memory;
 mod message;
+mod removal;
 #[cfg(test)]
 mod tests;
 
@@ -19,17 +25,21 @@ use crate::host::lock::lock;
 use crate::host::region::Region;
 use connection::Connection;
 use core::net::IpAddr;
-use device::Device;
+use device::{Device, card_names};
 use memory::VerbsCard;
 use message::CardMessage;
 use std::sync::{Arc, Mutex};
 
 pub use device::CardChoice;
+pub use removal::survive_card_removal;
 
-/// The network card of this host. A card that has disappeared is opened again once it is back.
+/// The network card of this host. It is opened again after its address has changed, or once it is
+/// back after its removal. A program must prepare for that with [`survive_card_removal`].
 #[derive(Debug)]
 pub struct VerbsCards {
     choice: CardChoice,
+    /// Name of the card that was chosen first. Another one replaces it only while it is removed.
+    chosen: String,
     device: Mutex<Option<Arc<Device>>>,
 }
 
@@ -40,7 +50,9 @@ impl VerbsCards {
     /// If this host has no usable card.
     pub fn open(choice: CardChoice) -> Result<Self, CardError> {
         let device = Device::open(&choice)?;
-        Ok(Self { choice, device: Mutex::new(Some(Arc::new(device))) })
+        removal::warn_if_unprepared();
+        let chosen = device.name.clone();
+        Ok(Self { choice, chosen, device: Mutex::new(Some(Arc::new(device))) })
     }
 
     /// Returns the name and the address of the card.
@@ -49,13 +61,27 @@ impl VerbsCards {
         lock(&self.device).as_ref().map(|device| device.name())
     }
 
+    /// Returns the open card. Opens it anew if a starting node would find it changed.
     fn device(&self) -> Result<Arc<Device>, CardError> {
         let mut current = lock(&self.device);
-        if let Some(device) = current.as_ref().filter(|device| device.works()) {
+        let present = card_names();
+        let mut choice = self.choice.clone();
+        if present.contains(&self.chosen) {
+            choice.name = Some(self.chosen.clone());
+        }
+        // Some drivers serve a removed card until its last program closes it. It is not listed.
+        let is_usable =
+            |device: &&Arc<Device>| present.contains(&device.name) && device.fits(&choice);
+        if let Some(device) = current.as_ref().filter(is_usable) {
             return Ok(device.clone());
         }
-        *current = None;
-        let device = Arc::new(Device::open(&self.choice)?);
+        if let Some(old) = current.take() {
+            // Connections keep the old card open. Their reads must fail, so that they end.
+            old.revoke_all();
+        }
+        let device = Arc::new(Device::open(&choice)?);
+        let (card, address) = device.name();
+        tracing::info!(card, %address, "the RDMA card was opened again");
         *current = Some(device.clone());
         Ok(device)
     }

@@ -5,7 +5,8 @@
 
 use super::connection::Connection;
 use super::device::{CardChoice, Device};
-use super::memory::{register, take_completions, try_to_write};
+use super::failure::lock_limit;
+use super::memory::{register, take_completion, try_to_write};
 use super::message::CardMessage;
 use super::{Cards as _, VerbsCards};
 use crate::host::region::Region;
@@ -20,7 +21,6 @@ use nearstate_test_needs::{Need, skip};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
 use sideway::ibverbs::AccessFlags;
-use sideway::ibverbs::queue_pair::SendOperationFlags;
 use std::process::Command;
 use std::sync::Arc;
 use std::thread;
@@ -29,7 +29,7 @@ use std::thread;
 const RACING_READS: u64 = 20_000;
 
 /// Opens the card twice, as two nodes do.
-fn cards() -> Option<[VerbsCards; 2]> {
+pub(super) fn cards() -> Option<[VerbsCards; 2]> {
     let open = || VerbsCards::open(CardChoice::default());
     match open() {
         Ok(card) => Some([card, open().unwrap()]),
@@ -41,14 +41,14 @@ fn cards() -> Option<[VerbsCards; 2]> {
 }
 
 /// Connects a reader to an owner.
-fn connect([owner, reader]: &[VerbsCards; 2]) -> (OpenCard, AcceptedCard) {
+pub(super) fn connect([owner, reader]: &[VerbsCards; 2]) -> (OpenCard, AcceptedCard) {
     let (begun, message) = reader.begin().unwrap();
     let (accepted, answer) = owner.accept(&message).unwrap();
     (begun.finish(&answer).unwrap(), accepted)
 }
 
 /// Waits for an event. The test runner's time limit ends a test that waits for ever.
-fn wait<T>(mut event: impl FnMut() -> Option<T>) -> T {
+pub(super) fn wait<T>(mut event: impl FnMut() -> Option<T>) -> T {
     loop {
         match event() {
             Some(seen) => return seen,
@@ -57,7 +57,7 @@ fn wait<T>(mut event: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-fn result(card: &mut OpenCard, round: &[CardRead]) -> Result<(), CardFailure> {
+pub(super) fn result(card: &mut OpenCard, round: &[CardRead]) -> Result<(), CardFailure> {
     card.send(round);
     wait(|| card.poll())
 }
@@ -142,12 +142,11 @@ fn remote_writes_and_atomics_are_refused() {
         let device = Arc::new(Device::open(&CardChoice::default()).unwrap());
         let buffer = [const { AtomicU64::new(u64::MAX) }; 8];
         let registration = register(&device.domain, &buffer, AccessFlags::LocalWrite).unwrap();
-        let sent = SendOperationFlags::Write | SendOperationFlags::AtomicFetchAndAdd;
-        let mut hostile = Connection::new(&device, AccessFlags::none(), sent).unwrap();
+        let mut hostile = Connection::to_read(&device).unwrap();
         let (_accepted, answer) = cards[0].accept(&hostile.message().encode()).unwrap();
         hostile.connect(&CardMessage::decode(&answer).unwrap()).unwrap();
         try_to_write(&mut hostile, &buffer, &registration, key, region.address(), is_atomic);
-        let refused = wait(|| match take_completions(&hostile) {
+        let refused = wait(|| match take_completion(&hostile) {
             Ok(false) => None,
             complete => Some(complete),
         });
@@ -237,11 +236,12 @@ fn too_little_lockable_memory_is_an_error_that_names_the_limit() {
     set_capabilities(None, less).unwrap();
     setrlimit(Resource::Memlock, Rlimit { current: Some(1 << 20), ..limit }).unwrap();
     let refused = cards[0].register(&region);
-    setrlimit(Resource::Memlock, limit).unwrap();
     set_capabilities(None, may).unwrap();
+    let with_capability = (lock_limit(), cards[0].register(&region).is_ok());
+    setrlimit(Resource::Memlock, limit).unwrap();
     let error = refused.unwrap_err().0;
     assert!(error.contains("LimitMEMLOCK"), "{error}");
-    assert!(cards[0].register(&region).is_ok());
+    assert_eq!(with_capability, (None, true), "the limit does not apply");
 }
 
 #[test]
