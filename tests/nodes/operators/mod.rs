@@ -5,4 +5,5 @@ mod client_flows;
 mod failures;
 mod logs;
 mod released_json;
+mod service_unit;
 mod target;
