@@ -215,6 +215,8 @@ fn all_keys() -> Vec<String> {
         routes: vec!["default via 10.0.0.2".parse().unwrap()],
         mtu: Some(1500),
         mac: Some("02:00:00:00:00:01".parse().unwrap()),
+        node_mac: Some("02:00:00:00:00:02".parse().unwrap()),
+        neighbours: vec!["10.0.0.2 at 02:00:00:00:00:03".parse().unwrap()],
     };
     let router = RouterConfig { inside: side.clone(), outside: side, clamp_mss: false };
     let mut keys = Vec::new();

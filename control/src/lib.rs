@@ -51,7 +51,9 @@ pub use cluster::slots::{
     CancelReport, MoveOrder, MoveReport, PendingMove, ShardSlots, SlotSelection, SlotsError,
     SlotsReport,
 };
-pub use cluster::status::{ClusterStatus, LaggingReplica, MemberStatus, OtherCluster};
+pub use cluster::status::{
+    ClusterStatus, LaggingReplica, MemberStatus, OtherCluster, SilentNextHop,
+};
 pub use cluster::upgrade::{MemberRelease, UpgradeReport};
 pub use flow::FlowError;
 pub use flow::chain_list::{ChainList, TraceStep};

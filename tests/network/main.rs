@@ -9,6 +9,7 @@ mod cluster;
 mod gateway;
 mod lab;
 mod links;
+mod neighbours;
 mod offload;
 mod ports;
 mod prometheus;

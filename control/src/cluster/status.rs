@@ -12,7 +12,7 @@ use nearstate_placement::planning::planner::PlanPolicy;
 use nearstate_placement::{Map, Member, MemberState};
 use nearstate_store::{NodeId, ShardId};
 use serde::{Serialize, Serializer};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 /// The status of a cluster. Its serialized form also has the faults that the methods find.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,6 +50,28 @@ pub struct LaggingReplica {
     pub node: NodeId,
     /// Number of missing log entries, if the owner knows it.
     pub entries: Option<u64>,
+}
+
+/// The gateway of a route that does not answer a node's ARP requests or neighbour solicitations.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct SilentNextHop {
+    /// The side of the route: `inside` or `outside`.
+    pub side: String,
+    /// The gateway's address.
+    pub address: IpAddr,
+}
+
+impl SilentNextHop {
+    /// The silent next hops in the report of a node.
+    #[must_use]
+    pub fn all_in(report: &StatusReport) -> Vec<Self> {
+        let read = |name: &str| {
+            let (side, address) = name.strip_prefix("next_hop_silent:")?.split_once(':')?;
+            Some(Self { side: side.to_owned(), address: address.parse().ok()? })
+        };
+        report.counters.iter().filter_map(|(name, _)| read(name)).collect()
+    }
 }
 
 /// Another cluster with the same name.

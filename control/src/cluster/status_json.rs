@@ -1,7 +1,9 @@
 //! The serialized form of a [`ClusterStatus`]. Scripts rely on its keys.
 
 use super::slots::PendingMove;
-use super::status::{ClusterStatus, LaggingReplica, MemberStatus, OtherCluster, entries_behind};
+use super::status::{
+    ClusterStatus, LaggingReplica, MemberStatus, OtherCluster, SilentNextHop, entries_behind,
+};
 use crate::numbers;
 use nearstate_placement::MemberState;
 use nearstate_placement::messages::api::{ShardStatus, StatusReport};
@@ -48,6 +50,7 @@ struct NodeReport<'a> {
     uptime_ms: u64,
     map_epoch: u64,
     counters: BTreeMap<&'a str, u64>,
+    silent_next_hops: Vec<SilentNextHop>,
     shards: Vec<Replica>,
 }
 
@@ -114,6 +117,7 @@ fn node_report(report: &StatusReport) -> NodeReport<'_> {
         uptime_ms: report.uptime_ms,
         map_epoch: report.map_epoch.0,
         counters: report.counters.iter().map(|(name, count)| (name.as_str(), *count)).collect(),
+        silent_next_hops: SilentNextHop::all_in(report),
         shards: report.shards.iter().map(replica).collect(),
     }
 }

@@ -12,12 +12,15 @@ use core::net::IpAddr;
 use core::str::FromStr;
 use nearstate_placement::Side;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use thiserror::Error;
 
 /// The largest number of addresses on a side.
 pub const ADDRESSES_MAX: usize = 16;
 /// The largest number of routes on a side. The router compares each packet with all of them.
 pub const ROUTES_MAX: usize = 64;
+/// The largest number of static neighbours on a side.
+pub(crate) const STATIC_NEIGHBOURS_MAX: usize = 1024;
 /// The smallest MTU. IPv6 requires links with at least this one (RFC 8200 section 5).
 pub const MTU_MIN: usize = 1280;
 const _: () = assert!(MTU_MAX < FRAME_BYTES && MTU_MIN < MTU_MAX);
@@ -50,7 +53,8 @@ const fn is_yes(value: &bool) -> bool {
 pub struct RouterSide {
     /// The router's addresses, each with its network.
     pub addresses: Vec<InterfaceAddress>,
-    /// The routes to other networks.
+    /// The routes to other networks. Of several to one prefix, the first with an answering gateway
+    /// applies.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<Route>,
     /// The largest packet on the link. The default is that of the interface.
@@ -59,6 +63,24 @@ pub struct RouterSide {
     /// The Ethernet address that all nodes share. The default is derived from the cluster's name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mac: Option<MacAddress>,
+    /// The Ethernet address that only this node uses. The default is derived from the node's name.
+    /// If it equals `mac`, the node uses no second address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node_mac: Option<MacAddress>,
+    /// The neighbours with a fixed Ethernet address.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub neighbours: Vec<StaticNeighbour>,
+}
+
+/// A neighbour with a fixed Ethernet address, which the router never asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+#[non_exhaustive]
+pub struct StaticNeighbour {
+    /// The IP address.
+    pub address: IpAddr,
+    /// The Ethernet address.
+    pub mac: MacAddress,
 }
 
 /// An address of the router and its network.
@@ -79,6 +101,8 @@ pub struct Route {
     pub to: Prefix,
     /// The address of the next router.
     pub via: IpAddr,
+    /// Whether the next router is on the link although it is in none of the link's networks.
+    pub is_onlink: bool,
 }
 
 /// Reasons why the router's configuration is invalid.
@@ -110,7 +134,7 @@ pub enum RouterConfigError {
     /// The next router of a route is in none of the side's networks.
     #[error(
         "`router.{side}.routes`: {route} goes through an address that is in none of the networks \
-         of `router.{side}.addresses`"
+         of `router.{side}.addresses`; if it is on the link all the same, write \"{route} onlink\""
     )]
     FarGateway {
         /// The side.
@@ -125,6 +149,24 @@ pub enum RouterConfigError {
         side: &'static str,
         /// The configured value.
         mac: MacAddress,
+    },
+    /// The node's own Ethernet address is a group address or zero.
+    #[error(
+        "`router.{side}.node-mac` is {mac}: give the address of one station, as 02:00:00:00:00:01"
+    )]
+    NodeMac {
+        /// The side.
+        side: &'static str,
+        /// The configured value.
+        mac: MacAddress,
+    },
+    /// Two static neighbours have the same IP address.
+    #[error("`router.{side}.neighbours` has {address} twice: keep one entry")]
+    NeighbourTwice {
+        /// The side.
+        side: &'static str,
+        /// The address.
+        address: IpAddr,
     },
     /// The chain uses an address of the router as an external address.
     #[error(
@@ -161,6 +203,14 @@ impl RouterConfig {
     }
 }
 
+/// Returns the name of a side in configurations, logs and reports.
+pub(crate) const fn side_name(side: Side) -> &'static str {
+    match side {
+        Side::Inside => "inside",
+        Side::Outside => "outside",
+    }
+}
+
 /// Returns the Ethernet address that only one node uses on a side.
 pub(crate) fn node_mac(cluster: &str, side: Side, node: &str) -> MacAddress {
     MacAddress::drawn(0x06, &format!("{}/{node}", link_name(cluster, side)))
@@ -180,11 +230,11 @@ impl RouterSide {
         if self.addresses.is_empty() {
             return Err(RouterConfigError::NoAddress(side));
         }
-        let addresses = self.addresses.len();
-        let routes = self.routes.len();
-        for (key, found, most) in
-            [("addresses", addresses, ADDRESSES_MAX), ("routes", routes, ROUTES_MAX)]
-        {
+        for (key, found, most) in [
+            ("addresses", self.addresses.len(), ADDRESSES_MAX),
+            ("routes", self.routes.len(), ROUTES_MAX),
+            ("neighbours", self.neighbours.len(), STATIC_NEIGHBOURS_MAX),
+        ] {
             if found > most {
                 return Err(RouterConfigError::TooMany { side, key, found, most });
             }
@@ -192,23 +242,60 @@ impl RouterSide {
         if let Some(mtu) = self.mtu.filter(|mtu| !(MTU_MIN..=MTU_MAX).contains(mtu)) {
             return Err(RouterConfigError::Mtu { side, mtu });
         }
-        if let Some(mac) = self.mac.filter(|mac| mac.0[0] & 1 != 0 || mac.0 == [0; 6]) {
+        if let Some(mac) = self.mac.filter(|mac| !is_of_station(*mac)) {
             return Err(RouterConfigError::Mac { side, mac });
         }
-        let is_far = |route: &&Route| !self.addresses.iter().any(|own| own.reaches(route.via));
-        match self.routes.iter().find(is_far) {
+        if let Some(mac) = self.node_mac.filter(|mac| !is_of_station(*mac)) {
+            return Err(RouterConfigError::NodeMac { side, mac });
+        }
+        let mut seen = BTreeSet::new();
+        if let Some(again) = self.neighbours.iter().find(|one| !seen.insert(one.address)) {
+            return Err(RouterConfigError::NeighbourTwice { side, address: again.address });
+        }
+        match self.routes.iter().find(|route| !route.is_onlink && !self.is_on_link(route.via)) {
             Some(route) => Err(RouterConfigError::FarGateway { side, route: route.to_string() }),
             None => Ok(()),
         }
     }
+
+    /// Whether a host is in a network of this side. Link-local addresses are on every link.
+    pub(super) fn is_on_link(&self, host: IpAddr) -> bool {
+        let is_link_local = match host {
+            IpAddr::V4(four) => four.is_link_local(),
+            IpAddr::V6(six) => six.is_unicast_link_local(),
+        };
+        let is_of_family = |own: &&InterfaceAddress| own.address.is_ipv4() == host.is_ipv4();
+        let mut own = self.addresses.iter().filter(is_of_family);
+        is_link_local || own.any(|own| own.network.holds(&host.into()))
+    }
 }
 
-impl InterfaceAddress {
-    /// Whether a host is in the same network. Link-local addresses are on every link.
-    fn reaches(&self, station: IpAddr) -> bool {
-        let is_link_local = matches!(station, IpAddr::V6(six) if six.is_unicast_link_local());
-        let is_of_family = self.address.is_ipv4() == station.is_ipv4();
-        is_link_local || is_of_family && self.network.holds(&station.into())
+/// Whether one station can have this Ethernet address.
+fn is_of_station(mac: MacAddress) -> bool {
+    !mac.is_group() && mac.0 != [0; 6]
+}
+
+impl FromStr for StaticNeighbour {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let example = "write 10.0.0.2 at 02:00:00:00:00:01";
+        let [address, "at", mac] = text.split_whitespace().collect::<Vec<_>>()[..] else {
+            return Err(example.to_owned());
+        };
+        let address =
+            address.parse().map_err(|_| format!("'{address}' is not an IP address; {example}"))?;
+        let mac = mac.parse()?;
+        if !is_of_station(mac) {
+            return Err(format!("{mac} is not the address of one station; {example}"));
+        }
+        Ok(Self { address, mac })
+    }
+}
+
+impl fmt::Display for StaticNeighbour {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} at {}", self.address, self.mac)
     }
 }
 
@@ -255,6 +342,8 @@ impl FromStr for Route {
     fn from_str(text: &str) -> Result<Self, String> {
         let example = "write 10.1.0.0/16 via 10.0.0.2, or default via 10.0.0.2";
         let (to, via) = text.split_once(" via ").ok_or(example)?;
+        let onlink = via.trim_end().strip_suffix(" onlink");
+        let via = onlink.unwrap_or(via);
         let via: IpAddr = via
             .trim()
             .parse()
@@ -266,16 +355,17 @@ impl FromStr for Route {
         if to.is_ipv4() != via.is_ipv4() {
             return Err(format!("{to} and {via} have different IP versions"));
         }
-        Ok(Self { to, via })
+        Ok(Self { to, via, is_onlink: onlink.is_some() })
     }
 }
 
 impl fmt::Display for Route {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.to.length() {
-            0 => write!(f, "default via {}", self.via),
-            _ => write!(f, "{} via {}", self.to, self.via),
+            0 => write!(f, "default via {}", self.via)?,
+            _ => write!(f, "{} via {}", self.to, self.via)?,
         }
+        f.write_str(if self.is_onlink { " onlink" } else { "" })
     }
 }
 
@@ -297,7 +387,7 @@ macro_rules! as_text {
     )*};
 }
 
-as_text!(InterfaceAddress Route);
+as_text!(InterfaceAddress Route StaticNeighbour);
 
 #[cfg(test)]
 mod tests {
@@ -307,7 +397,9 @@ mod tests {
     const GOOD: &str = r#"
         [inside]
         addresses = ["10.0.0.1/24", "2001:db8:1::1/64"]
-        routes = ["10.1.0.0/16 via 10.0.0.2"]
+        routes = ["10.1.0.0/16 via 10.0.0.2", "10.2.0.0/16 via 10.9.9.9 onlink"]
+        neighbours = ["10.0.0.2 at 02:00:00:00:00:07", "10.0.0.3 at 02:00:00:00:00:08"]
+        node-mac = "06:00:00:00:00:01"
         mac = "02:00:5e:00:00:01"
         [outside]
         addresses = ["192.0.2.2/28"]
@@ -340,6 +432,11 @@ mod tests {
             ("mtu = 1400", "mtu = 10000", "from 1280 to"),
             ("02:00:5e", "03:00:5e", "the address of one station"),
             ("02:00:5e", "02-00-5e", "is not an Ethernet address"),
+            (" onlink", "", "write \"10.2.0.0/16 via 10.9.9.9 onlink\""),
+            ("06:00", "07:00", "`router.inside.node-mac` is 07:"),
+            ("10.0.0.3 at", "10.0.0.2 at", "has 10.0.0.2 twice"),
+            ("10.0.0.3 at", "10.0.0.3", "write 10.0.0.2 at 02:"),
+            ("3 at 02", "3 at 03", "not the address of one station"),
             ("mtu = 1400", "mtus = 1400", "unknown field"),
         ] {
             assert!(GOOD.contains(from), "the test replaces nothing");

@@ -3,6 +3,9 @@
 //! The node still starts, so scripts and files for earlier releases keep working. This module asks
 //! the system for the file system of a directory.
 
+mod routes;
+mod unused;
+
 use crate::config::node::{Durability, NodeConfig};
 use core::net::IpAddr;
 use std::path::Path;
@@ -19,6 +22,8 @@ pub fn of(config: &NodeConfig) -> Vec<String> {
             directory.display()
         ));
     }
+    all.extend(unused::of(config));
+    all.extend(config.router.iter().flat_map(|router| routes::of(router, &config.chain)));
     all
 }
 

@@ -26,6 +26,7 @@ mod tests;
 use crate::nf::Packet;
 use crate::nf::nat44::{Inside, Nat, Remote, Way};
 use crate::packet::headers::{ipv4, ipv6};
+use crate::packet::is_martian_source_v4;
 use crate::packet::nat64_prefix::Nat64Prefix;
 use crate::packet::parsed::IpVersion;
 use crate::verdict::DropReason;
@@ -53,7 +54,7 @@ impl Ipv6Inside {
 
     /// Returns why packets must not go to or come from this IPv4 address, or `None` if they may.
     fn refusal(&self, address: Ipv4Addr) -> Option<DropReason> {
-        let is_no_host = address.is_multicast() || matches!(address.octets()[0], 0 | 127 | 240..);
+        let is_no_host = is_martian_source_v4(address.octets());
         let is_refused = is_no_host || !self.prefix.may_stand_for(address);
         is_refused.then_some(DropReason::MartianAddress)
     }

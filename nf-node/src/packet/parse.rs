@@ -208,18 +208,19 @@ pub(crate) fn checked_ipv6(bytes: &[u8]) -> Result<Ipv6Packet<&[u8]>, DropReason
     Ok(packet)
 }
 
-/// Returns whether an address is invalid as a source: "this network", loopback, multicast, reserved
-/// or broadcast (RFC 1122 section 3.2.1.3, RFC 1812 section 5.3.7).
+/// Returns whether an address is invalid as a source: "this network", loopback, multicast or
+/// broadcast (RFC 1122 section 3.2.1.3, RFC 1812 section 5.3.7).
 #[inline]
 pub(crate) const fn is_martian_source_v4(address: [u8; 4]) -> bool {
-    matches!(address[0], 0 | 127 | 224..)
+    matches!(address, [0 | 127 | 224..240, ..] | [255, 255, 255, 255])
 }
 
-/// Returns whether packets to an address are never forwarded: "this network", loopback, reserved
-/// and the limited broadcast (RFC 1812 section 5.3.5.1). Packets to multicast groups are.
+/// Returns whether packets to an address are never forwarded: "this network", loopback and the
+/// limited broadcast (RFC 1812 section 5.3.5.1). Packets to multicast groups are. So are those to
+/// 240.0.0.0/4, which operators use as private addresses.
 #[inline]
 pub(crate) const fn is_martian_destination_v4(address: [u8; 4]) -> bool {
-    matches!(address[0], 0 | 127 | 240..)
+    matches!(address, [0 | 127, ..] | [255, 255, 255, 255])
 }
 
 /// Returns whether an address is unspecified, loopback, IPv4-compatible or IPv4-mapped (RFC 4291

@@ -16,6 +16,7 @@ use crate::frame::{BURST_MAX, Burst, FramePool};
 use crate::pipe::drop_log::DropLog;
 use crate::pipe::link_follower::{LinkFollower, LinkMtus, Standing};
 use crate::pipe::load_watch::{Load, LoadWatch};
+use crate::pipe::next_hop_log;
 use crate::pipe::pipe_output::{FromRouter, Ledger, PipeOutput};
 use crate::pipe::siblings::Sibling;
 use crate::pipe::{Pipe, Stages};
@@ -315,8 +316,8 @@ impl<S: StateAccess, C: Stages> Driver<S, C> {
         }
         let now = clock::boot_now();
         let received = self.receive();
-        let has_heard = self.talk_to_siblings(now);
         let is_standby = self.announcer.is_standby.load(Ordering::Relaxed);
+        let has_heard = self.talk_to_siblings(now, is_standby);
         let announcement = &self.announcer.is_requested;
         if !is_standby
             && announcement.load(Ordering::Relaxed)
@@ -330,6 +331,7 @@ impl<S: StateAccess, C: Stages> Driver<S, C> {
             if now >= self.next_port_check {
                 self.check_port(now);
                 self.check_load();
+                self.router.iter_mut().for_each(next_hop_log::log_changes);
             }
         }
         received > 0 || has_work || has_heard
@@ -342,6 +344,8 @@ impl<S: StateAccess, C: Stages> Driver<S, C> {
         let Self { pipe, port, router, forwarding, pool, burst, counters, drops, .. } = self;
         let ledger = Ledger { counters, drops };
         let mut output = PipeOutput::new(&mut **port, router.as_mut(), pool, now, ledger);
+        // The answer that another thread has heard may have released packets.
+        output.send_ready();
         if is_standby {
             output.drop_all(burst);
         } else if !burst.is_empty() {
@@ -426,10 +430,11 @@ impl<S: StateAccess, C: Stages> Driver<S, C> {
 
     /// Exchanges messages of neighbours with the other threads. Returns whether any came.
     #[inline]
-    fn talk_to_siblings(&mut self, now: Time) -> bool {
+    fn talk_to_siblings(&mut self, now: Time, is_standby: bool) -> bool {
         let Some(router) = &mut self.router else { return false };
+        router.set_standby(is_standby);
         self.sibling.pass_on(&self.burst);
-        self.sibling.hear(now, router)
+        self.sibling.hear(now, router, &mut self.pool)
     }
 
     /// Gives the router the addresses of a new chain.

@@ -37,6 +37,7 @@ mod flow_order;
 mod fragments;
 pub(crate) mod link_follower;
 mod load_watch;
+mod next_hop_log;
 mod parking;
 mod pcp_requests;
 mod pipe_output;
@@ -355,7 +356,7 @@ pub trait Output {
 
     /// Sends a packet to the side that its frame names. The packet must not leave after
     /// `valid_until`, the end of its leases (P2). An implementation that waits must check the clock
-    /// again.
+    /// again. A router's wait for the next hop counts as part of the link.
     ///
     /// # Errors
     /// Returns the packet with a reason if it cannot leave. The pipe then drops it.

@@ -2,7 +2,7 @@
 //! segments that travel in tails.
 
 use crate::counters::{Counters, Event};
-use crate::frame::{Burst, Frame, FramePool};
+use crate::frame::{BURST_MAX, Burst, Frame, FramePool};
 use crate::packet::long_frame::Split;
 use crate::pipe::Output;
 use crate::pipe::driver::SEND_TRIES;
@@ -14,6 +14,10 @@ use crate::verdict::DropReason;
 use nearstate_store::Time;
 use nearstate_store::host::clock;
 use std::thread;
+
+/// Free buffers below which packets that wait for a next hop give up theirs. They borrow the
+/// buffers of parked packets, and must not keep the port from receiving.
+const FREE_FRAMES_MIN: usize = 2 * BURST_MAX;
 
 /// A frame that the router passes to the pipe.
 pub(super) enum FromRouter {
@@ -84,7 +88,12 @@ impl<'a> PipeOutput<'a> {
             }
             self.end_at_router(burst.remove(at), arrival);
         }
-        // Packets that waited for a neighbour's address leave before new ones.
+        self.send_ready();
+    }
+
+    /// Sends the frames that the router has ready, so that later packets do not overtake them.
+    #[inline]
+    pub(super) fn send_ready(&mut self) {
         while let Some((frame, until)) =
             self.router.as_mut().and_then(|router| router.poll_leaving())
         {
@@ -155,6 +164,9 @@ impl<'a> PipeOutput<'a> {
         if router.next_deadline().is_some_and(|at| at <= self.now) {
             router.on_deadline(self.now, self.pool);
         }
+        if self.pool.free() < FREE_FRAMES_MIN {
+            router.free_buffers();
+        }
         while let Some(output) = self.router.as_mut()?.poll_output() {
             let dropped = match output {
                 router::Output::ForPipe(frame) => return Some(FromRouter::Packet(frame)),
@@ -172,15 +184,28 @@ impl<'a> PipeOutput<'a> {
         None
     }
 
-    /// Sends a frame through the router, and waits a little if the port is full.
+    /// Sends a frame through the router.
     fn route(&mut self, mut frame: Frame, valid_until: Time) -> Result<(), (Frame, DropReason)> {
         self.sent = true;
         if let Some(router) = &mut self.router {
             match router.on_leaving(self.now, (frame, valid_until), self.pool)? {
                 Some(routed) => frame = routed,
-                None => return Ok(()),
+                None => {
+                    self.send_ready();
+                    return Ok(());
+                }
             }
         }
+        self.offer_until_room(frame, valid_until)
+    }
+
+    /// Sends a frame to the port, and waits a little if the port is full.
+    #[inline(always)]
+    fn offer_until_room(
+        &mut self,
+        frame: Frame,
+        valid_until: Time,
+    ) -> Result<(), (Frame, DropReason)> {
         let mut offered = self.offer(frame, valid_until);
         for _ in 0..if self.is_full { 0 } else { SEND_TRIES } {
             let Err((frame, DropReason::OutputFull)) = offered else { return offered };
@@ -234,13 +259,14 @@ impl<'a> PipeOutput<'a> {
     }
 
     /// Sends a frame that may have waited for a long time.
+    #[inline(never)]
     fn offer_after_wait(
         &mut self,
         frame: Frame,
         valid_until: Time,
     ) -> Result<(), (Frame, DropReason)> {
         (self.sent, self.waited) = (true, true);
-        self.offer(frame, valid_until)
+        self.offer_until_room(frame, valid_until)
     }
 
     /// Sends a frame to the port unless its lease has ended (P2). The pipe has checked the lease,

@@ -5,21 +5,37 @@
 //! gives copies to the routers of the other threads. Test:
 //! `the_answer_of_a_neighbour_reaches_all_packet_threads`.
 
-use crate::frame::{Burst, Frame};
+use crate::frame::{Burst, FramePool};
 use crate::pipe::driver::Announcer;
+use crate::router::neighbours::REQUESTS_MAX;
 use crate::router::{Router, is_neighbour_message};
-use crate::state::forwarding::Exchange;
+use arrayvec::ArrayVec;
+use crossbeam::queue::ArrayQueue;
+use nearstate_placement::Side;
 use nearstate_store::mutant::{self, Mutant};
 use nearstate_store::{Doorbell, Time};
 use std::sync::Arc;
+
+/// Longest message that is copied. Requests and answers with their usual options have 94 bytes.
+const MESSAGE_BYTES_MAX: usize = 128;
+
+/// The copy of a neighbour's message.
+#[derive(Debug)]
+struct Message {
+    side: Side,
+    bytes: ArrayVec<u8, MESSAGE_BYTES_MAX>,
+}
+
+/// The copies for one thread.
+type Inbox = ArrayQueue<Message>;
 
 /// One packet thread among those of its node.
 #[derive(Debug)]
 pub struct Sibling {
     /// Copies of messages that other threads have received.
-    heard: Arc<Exchange>,
+    heard: Arc<Inbox>,
     /// The same queues of the other threads, each with the bell of its thread.
-    others: Vec<(Arc<Exchange>, Arc<Doorbell>)>,
+    others: Vec<(Arc<Inbox>, Arc<Doorbell>)>,
     announcer: Announcer,
 }
 
@@ -27,11 +43,13 @@ impl Sibling {
     /// Connects the packet threads that these bells wake.
     #[must_use]
     pub fn group(bells: &[Arc<Doorbell>]) -> Vec<Self> {
+        // The answers to all open requests of a thread may arrive while that thread does not run.
+        let room = if bells.len() > 1 { REQUESTS_MAX } else { 1 };
         let queues: Vec<_> =
-            bells.iter().map(|bell| (Arc::<Exchange>::default(), bell.clone())).collect();
+            bells.iter().map(|bell| (Arc::new(Inbox::new(room)), bell.clone())).collect();
         let Some(first) = bells.first() else { return Vec::new() };
         let announcer = Announcer::new(first.clone());
-        let sibling = |(at, (heard, bell)): (usize, &(Arc<Exchange>, Arc<Doorbell>))| {
+        let sibling = |(at, (heard, bell)): (usize, &(Arc<Inbox>, Arc<Doorbell>))| {
             let others = queues.iter().enumerate().filter(|(other, _)| *other != at);
             Self {
                 heard: heard.clone(),
@@ -53,8 +71,9 @@ impl Sibling {
             return;
         }
         for frame in burst.iter().filter(|frame| is_neighbour_message(frame.as_slice())) {
+            let Ok(bytes) = ArrayVec::try_from(frame.as_slice()) else { continue };
             for (queue, bell) in &self.others {
-                queue.put_copy(frame.side, frame.as_slice());
+                let _ = queue.push(Message { side: frame.side, bytes: bytes.clone() });
                 bell.ring();
             }
         }
@@ -62,15 +81,18 @@ impl Sibling {
 
     /// Gives the router the messages that other threads have received. They have been answered.
     /// Returns whether there were any.
-    pub(crate) fn hear(&self, now: Time, router: &mut Router) -> bool {
-        if self.others.is_empty() {
+    pub(crate) fn hear(&self, now: Time, router: &mut Router, pool: &mut FramePool) -> bool {
+        if self.others.is_empty() || self.heard.is_empty() {
             return false;
         }
-        let heard = core::iter::from_fn(|| self.heard.take());
-        let frames = heard.map(|mut frame: Frame| {
-            let _ = router.on_arrival(now, &mut frame);
-            self.heard.give(frame);
-        });
-        frames.count() > 0
+        let Some(mut frame) = pool.take() else { return false };
+        while let Some(Message { side, bytes }) = self.heard.pop() {
+            frame.side = side;
+            if frame.copy_from(&bytes).is_ok() {
+                let _ = router.on_arrival(now, &mut frame);
+            }
+        }
+        pool.give(frame);
+        true
     }
 }

@@ -12,10 +12,9 @@
 
 use crate::frame::{Frame, FramePool};
 use crate::packet::ends::Ends;
-use crate::packet::headers::arp::{self, ArpMessage};
-use crate::packet::headers::ethernet::{self, HEADER_BYTES as IP_AT, MacAddress};
+use crate::packet::headers::ethernet::{self, MacAddress};
 use crate::packet::headers::neighbour::{self, NeighbourMessage};
-use crate::router::messages::{self, ARP_BYTES};
+use crate::router::messages;
 use crate::router::{OUTPUT_MAX, Output, Router};
 use core::net::Ipv6Addr;
 use nearstate_placement::Side;
@@ -49,8 +48,12 @@ impl Router {
 
     /// Sends a request for the router's own address on a side. Every other visible node answers.
     pub(super) fn look_for_other_nodes(&mut self, side: Side, pool: &mut FramePool) {
+        let interface = *self.interface(side);
+        // From the shared address, the request would draw the traffic to this node.
+        if interface.has_one_mac() {
+            return;
+        }
         let Some(mut frame) = self.take_frame(side, pool) else { return };
-        let interface = self.interface(side);
         let own = interface.v4.unwrap_or(interface.v6);
         messages::write_request(&mut frame, interface.node_mac, interface.shared_mac, own, None);
         self.output.push_back(Output::Send(frame, Time(u64::MAX)));
@@ -60,19 +63,7 @@ impl Router {
 /// Writes the announcement of one address.
 fn write(frame: &mut Frame, mac: MacAddress, address: &Address) {
     if let Some(own) = address.ipv4() {
-        frame.len = ARP_BYTES as u16;
-        messages::write_ethernet_header(
-            frame,
-            Ends { source: mac, destination: MacAddress::BROADCAST },
-            ethernet::TYPE_ARP,
-        );
-        let sender = (own, mac);
-        let target = (own, MacAddress([0; 6]));
-        ArpMessage::new_unchecked(&mut frame.bytes[IP_AT..ARP_BYTES]).fill(
-            arp::REQUEST,
-            sender,
-            target,
-        );
+        messages::write_arp_request(frame, mac, (own, mac), own, None);
     } else {
         let own = Ipv6Addr::from(address.octets());
         let all = neighbour::ALL_NODES;

@@ -1,10 +1,13 @@
 //! Answers ARP requests and IPv6 neighbour solicitations for the addresses of the gateway. Learns
 //! the Ethernet addresses of neighbours from them.
+//!
+//! An ARP reply to the shared Ethernet address reaches one node, and another node may have asked.
+//! So a node relays such a reply to all nodes, unless it waits for the reply itself.
 
-use super::{Arrival, Output, Router, errors, is_link_local, messages};
+use super::{Arrival, Router, errors, messages};
 use crate::frame::Frame;
 use crate::packet::headers::arp::{self, ArpMessage};
-use crate::packet::headers::ethernet::{HEADER_BYTES as IP_AT, MacAddress};
+use crate::packet::headers::ethernet::{EthernetFrame, HEADER_BYTES as IP_AT, MacAddress};
 use crate::packet::headers::ipv6::{self, Ipv6Packet};
 use crate::packet::headers::neighbour::{self, NeighbourMessage};
 use crate::router::neighbours::Station;
@@ -24,11 +27,22 @@ impl Router {
         let target = Address::v4(message.target().octets());
         let asks = message.operation() == arp::REQUEST;
         let answer = self.mac_for(frame.side, &target).filter(|_| asks);
-        if messages::is_probe(&message, self.interface(frame.side).shared_mac) && answer.is_none() {
+        let interface = *self.interface(frame.side);
+        if messages::is_probe(&message, interface.shared_mac) && answer.is_none() {
             self.neighbours.record_probe(now, Station { side: frame.side, address: target }, mac);
         }
-        self.learn(now, Station { side: frame.side, address: sender }, mac, answer.is_some());
+        let sender = Station { side: frame.side, address: sender };
+        let is_for_other_node = message.operation() == arp::REPLY
+            && self.note_receiver(frame) == interface.shared_mac
+            && !interface.has_one_mac()
+            && !self.requests.is_open(sender)
+            && self.may_be_neighbour(sender);
+        self.learn(now, sender, mac, answer.is_some());
         match answer {
+            None if is_for_other_node => {
+                messages::relay(frame, interface.node_mac, interface.shared_mac);
+                Arrival::Answered
+            }
             Some(mac) => {
                 messages::answer_arp(frame, mac);
                 Arrival::Answered
@@ -42,8 +56,13 @@ impl Router {
         let (from, message) = read_neighbour_message(frame)?;
         let target = Address::from_octets(message.target.octets());
         if !message.asks {
-            if let Some(mac) = message.mac {
-                self.learn(now, Station { side: frame.side, address: target }, mac, false);
+            self.note_receiver(frame);
+            let station = Station { side: frame.side, address: target };
+            // The answer to a unicast solicitation may omit the address (RFC 4861 section 4.4).
+            let is_solicited = message.flags & neighbour::SOLICITED != 0;
+            let confirmed = self.neighbours.last_mac(station).filter(|_| is_solicited);
+            if let Some(mac) = message.mac.or(confirmed) {
+                self.learn(now, station, mac, false);
             }
             return Some(Arrival::Taken);
         }
@@ -67,19 +86,11 @@ impl Router {
         own.or_else(|| is_external().then_some(self.interface(side).shared_mac))
     }
 
-    /// Stores the Ethernet address of a neighbour, and sends the packets that waited for it.
-    fn learn(&mut self, now: Time, station: Station, mac: MacAddress, may_add: bool) {
-        let Station { side, address } = station;
-        let may_be_neighbour = is_link_local(&address) || self.routes.is_on_link(side, &address);
-        if mac.is_group() || !may_be_neighbour || self.is_own(&address) {
-            return;
-        }
-        self.neighbours.learn(now, station, mac, may_add);
-        while let Some(packet) = self.neighbours.take_waiting(station) {
-            let mut frame = packet.frame;
-            self.write_macs(&mut frame, mac);
-            self.output.push_back(Output::Send(frame, packet.valid_until));
-        }
+    /// Returns the Ethernet destination of an answer, and notes if it is the node's own address.
+    fn note_receiver(&mut self, frame: &Frame) -> MacAddress {
+        let to = EthernetFrame::new_unchecked(frame.as_slice()).destination();
+        self.is_node_mac_delivered[frame.side as usize] |= to == self.station(frame.side);
+        to
     }
 }
 

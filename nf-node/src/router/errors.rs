@@ -18,6 +18,7 @@ use crate::packet::headers::icmp_message;
 use crate::packet::headers::icmpv6::{self, Icmpv6Message};
 use crate::packet::headers::ipv4::{self, Ipv4Packet, OFFSET_MASK};
 use crate::packet::headers::ipv6::{self, Ipv6Packet};
+use crate::packet::is_martian_source_v4;
 use nearstate_store::{Address, Time};
 
 /// Average interval between errors to one destination.
@@ -176,7 +177,7 @@ pub(super) fn is_checksum_right_v6(packet: &Ipv6Packet<&[u8]>) -> bool {
 /// Whether an address can belong to a single host.
 fn is_host(address: &Address) -> bool {
     match address.ipv4() {
-        Some(four) => !matches!(four.octets()[0], 0 | 127 | 224..),
+        Some(four) => !is_martian_source_v4(four.octets()),
         None => !matches!(address.octets()[0], 0xff) && address.bits() > 1,
     }
 }

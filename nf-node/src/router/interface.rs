@@ -34,6 +34,11 @@ pub(super) struct Interface {
 }
 
 impl Interface {
+    /// Whether the node uses only the shared Ethernet address.
+    pub(super) fn has_one_mac(&self) -> bool {
+        self.node_mac == self.shared_mac
+    }
+
     /// Returns the maximum length of this packet without fragmentation.
     #[inline]
     pub(super) const fn longest_for(&self, frame: &Frame) -> usize {
@@ -51,7 +56,7 @@ impl Interface {
         let part = config.side(side);
         let RouterSettings { cluster, node, mtu, .. } = settings;
         let shared_mac = config.shared_mac(cluster, side);
-        let node_mac = node_mac(cluster, side, node);
+        let node_mac = part.node_mac.unwrap_or_else(|| node_mac(cluster, side, node));
         let addresses = part.addresses.iter().map(|own| Address::from(own.address));
         let is_v4 = |address: &Address| address.ipv4().is_some();
         let v4 = addresses.clone().find(is_v4);

@@ -2,7 +2,7 @@
 
 use super::errors::{self, IcmpError};
 use super::neighbours::Lookup;
-use super::{Output, Router, destination, fragmentation, is_link_local};
+use super::{Output, Router, destination, fragmentation, write_macs};
 use crate::frame::{Frame, FramePool};
 use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT};
 use crate::packet::headers::ipv4::{self, Ipv4Packet};
@@ -50,17 +50,18 @@ impl Router {
                 pool,
             ));
         };
-        let mac = match self.neighbours.look_up(now, Station { side, address: hop }) {
+        let hop = Station { side, address: hop };
+        let mac = match self.neighbours.look_up(now, hop) {
             Lookup::Found(mac) => mac,
             Lookup::Stale(mac) => {
-                self.request_address(now, Station { side, address: hop }, Some(mac), pool);
+                self.refresh(now, hop, pool);
                 mac
             }
             Lookup::Unknown => {
-                return self.wait_for_neighbour(now, hop, frame, valid_until, pool);
+                return self.wait_for_neighbour(now, hop, frame, pool).map(|()| None);
             }
         };
-        self.write_macs(&mut frame, mac);
+        write_macs(&mut frame, self.mac(side), mac);
         Ok(Some(frame))
     }
 
@@ -121,31 +122,6 @@ impl Router {
             );
         }
         (frame, DropReason::NotServed)
-    }
-
-    /// Queues a packet until the address of its next hop is resolved.
-    #[cold]
-    fn wait_for_neighbour(
-        &mut self,
-        now: Time,
-        hop: Address,
-        frame: Frame,
-        valid_until: Time,
-        pool: &mut FramePool,
-    ) -> Result<Option<Frame>, (Frame, DropReason)> {
-        let side = frame.side;
-        if !self.routes.is_on_link(side, &hop) && !is_link_local(&hop) {
-            return Err((frame, DropReason::NotRouted));
-        }
-        match self.neighbours.queue(now, Station { side, address: hop }, frame, valid_until) {
-            Ok(is_new) => {
-                if is_new {
-                    self.request_address(now, Station { side, address: hop }, None, pool);
-                }
-                Ok(None)
-            }
-            Err(frame) => Err((frame, DropReason::NeighbourSilent)),
-        }
     }
 
     /// Handles a packet that exceeds the MTU: fragments it, or drops it with an ICMP error.

@@ -2,13 +2,13 @@
 //!
 //! An answer replaces its request, and returns to the Ethernet address that sent it.
 //!
-//! A request comes from the node's own Ethernet address. An answer to the shared address could
-//! reach another node. An ARP request also carries an IP address of its sender, and all receivers
-//! store the pair. So the node leaves the IP address out, as in the probes of RFC 5227. Hosts
-//! answer probes, but store nothing.
+//! A first request comes from the node's own Ethernet address. An answer to the shared address
+//! could reach another node. An ARP request also carries an IP address of its sender, and all
+//! receivers store the pair. So the node leaves the IP address out, as in the probes of RFC 5227.
+//! Hosts answer probes, but store nothing.
 //!
 //! A host that probes for the same address at that time would take this request for a conflict. So
-//! the node sends no requests for such an address for a while.
+//! the node sends no probes for such an address for a while.
 
 use crate::frame::Frame;
 use crate::packet::ends::Ends;
@@ -25,7 +25,7 @@ use crate::router::errors::{TTL, fill_checksum_v6};
 use core::net::{Ipv4Addr, Ipv6Addr};
 use nearstate_store::Address;
 
-pub(super) const ARP_BYTES: usize = IP_AT + arp::MESSAGE_BYTES;
+const ARP_BYTES: usize = IP_AT + arp::MESSAGE_BYTES;
 const NEIGHBOUR_BYTES: usize = IP_AT + ipv6::HEADER_BYTES + neighbour::MESSAGE_BYTES;
 
 pub(super) fn write_ethernet_header(frame: &mut Frame, ends: Ends<MacAddress>, ether_type: u16) {
@@ -91,6 +91,29 @@ pub(super) fn write_request(
         );
         write_neighbour(frame, neighbour::link_local(node), to, &solicitation);
     }
+}
+
+/// Writes an ordinary ARP request (RFC 826) in a frame from `source`. The reply goes to `sender`.
+pub(super) fn write_arp_request(
+    frame: &mut Frame,
+    source: MacAddress,
+    sender: (Ipv4Addr, MacAddress),
+    wanted: Ipv4Addr,
+    last: Option<MacAddress>,
+) {
+    frame.len = ARP_BYTES as u16;
+    let destination = last.unwrap_or(MacAddress::BROADCAST);
+    write_ethernet_header(frame, Ends { source, destination }, ethernet::TYPE_ARP);
+    let mut message = ArpMessage::new_unchecked(&mut frame.bytes[IP_AT..ARP_BYTES]);
+    message.fill(arp::REQUEST, sender, (wanted, MacAddress([0; 6])));
+}
+
+/// Addresses an ARP reply to all nodes. It goes to the group form of the `shared` address, which
+/// switches flood and the cards of hosts ignore.
+pub(super) fn relay(frame: &mut Frame, node: MacAddress, shared: MacAddress) {
+    let mut destination = shared;
+    destination.0[0] |= 1;
+    write_ethernet_header(frame, Ends { source: node, destination }, ethernet::TYPE_ARP);
 }
 
 /// Replaces a neighbour solicitation with its advertisement. If the sender has no address yet,

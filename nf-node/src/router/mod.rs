@@ -10,8 +10,8 @@
 //! **Invariant:** All nodes give the same answer for a shared address, so the first one may win.
 //! Test: `all_nodes_give_the_same_answer_for_a_shared_address`.
 //!
-//! **Invariant:** A node sends its own requests from its own Ethernet address (`messages`), so that
-//! the answer returns to this node. Test:
+//! **Invariant:** A node first asks from its own Ethernet address (`resolution`), so that the
+//! answer returns to this node. Test:
 //! `address_requests_come_from_the_nodes_own_ethernet_address`.
 //!
 //! Hosts may send PCP requests to the router (RFC 6887). The router recognizes them, and the pipe
@@ -30,13 +30,17 @@ mod arp;
 mod arrival;
 mod errors;
 mod fragmentation;
+mod gateways;
 mod groups;
 mod interface;
 mod leaving;
 mod link_change;
+mod lists;
 mod messages;
 pub mod neighbours;
 mod presence;
+mod requests;
+mod resolution;
 mod routes;
 #[cfg(test)]
 mod tests;
@@ -52,20 +56,25 @@ use crate::router::neighbours::Station;
 use crate::verdict::DropReason;
 use core::net::Ipv6Addr;
 use errors::{ErrorLimit, IcmpError};
+use gateways::Gateways;
+pub(crate) use gateways::NextHop;
 use groups::Groups;
 use interface::Interface;
 use nearstate_placement::Side;
 use nearstate_store::pools::spec::BLOCK_PORTS;
 use nearstate_store::{Address, Time};
-use neighbours::{Due, Neighbours};
+use neighbours::{Neighbours, WAITING_MAX};
 use presence::Presence;
+use requests::Requests;
 use routes::Routes;
 use std::collections::VecDeque;
 
 /// The usual MTU of Ethernet.
 const MTU_USUAL: usize = 1500;
-/// Capacity of the output queue. A router with a full queue creates no more frames.
+/// Length of the output queue from which a router creates no more frames.
 const OUTPUT_MAX: usize = 256;
+/// Capacity of the output queue. All waiting packets may enter it at once.
+const OUTPUT_ROOM: usize = OUTPUT_MAX + WAITING_MAX;
 
 /// Decision about a frame that has arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -140,6 +149,12 @@ pub struct Router {
     presence: Presence,
     routes: Routes,
     neighbours: Neighbours,
+    requests: Requests,
+    gateways: Gateways,
+    /// Whether an answer has arrived at the node's own Ethernet address, inside and outside.
+    is_node_mac_delivered: [bool; 2],
+    /// Whether another cluster has the shared addresses.
+    is_standby: bool,
     groups: Groups,
     error_limit: ErrorLimit,
     /// MTU to which the MSS of TCP connections is clamped, if it is clamped.
@@ -178,9 +193,16 @@ impl Router {
         if let Some(both) = shared.find(|one| inside.iter().any(|own| own.address == one.ip())) {
             return Err(RouterConfigError::OfChain(both.ip()));
         }
-        let routes = Routes::new(config);
+        let mut routes = Routes::new(config);
         let mut neighbours = Neighbours::new(settings.seed);
-        routes.gateways().for_each(|gateway| neighbours.start_resolution(gateway));
+        for side in [Side::Inside, Side::Outside] {
+            for fixed in &config.side(side).neighbours {
+                neighbours.add_static(Station { side, address: fixed.address.into() }, fixed.mac);
+            }
+        }
+        let watched = routes.gateways().filter(|gateway| neighbours.last_mac(*gateway).is_none());
+        let gateways = Gateways::new(watched, |gateway| routes.has_rival(gateway));
+        routes.prefer(|gateway| gateways.reach(gateway));
         let shorter = interfaces[0].mtu.min(interfaces[1].mtu);
         Ok(Self {
             groups: Groups::new(&own, &external, &interfaces),
@@ -193,13 +215,17 @@ impl Router {
             presence: Presence::default(),
             routes,
             neighbours,
+            requests: Requests::new(settings.seed),
+            gateways,
+            is_node_mac_delivered: [false; 2],
+            is_standby: false,
             error_limit: ErrorLimit::new(settings.seed.rotate_left(32)),
             clamp_mss_to: Some(shorter).filter(|it| config.clamp_mss && *it < MTU_USUAL),
-            output: VecDeque::with_capacity(OUTPUT_MAX),
+            output: VecDeque::with_capacity(OUTPUT_ROOM),
         })
     }
 
-    /// Returns a router with the same settings, without neighbours and pending frames.
+    /// Returns a router with the same settings, without learned neighbours and pending frames.
     #[must_use]
     pub fn fresh(&self) -> Self {
         let Self { interfaces, shares_external, answers_pcp, clamp_mss_to, .. } = *self;
@@ -216,7 +242,11 @@ impl Router {
             answers_pcp,
             presence: Presence::default(),
             routes: routes.clone(),
-            neighbours: Neighbours::new(0),
+            neighbours: self.neighbours.fresh(0),
+            requests: Requests::new(0),
+            gateways: self.gateways.fresh(),
+            is_node_mac_delivered: [false; 2],
+            is_standby: false,
             error_limit: ErrorLimit::new(0),
             clamp_mss_to,
             output: VecDeque::new(),
@@ -228,10 +258,10 @@ impl Router {
     #[must_use]
     pub fn beside(&self, seed: u64) -> Self {
         let mut other = self.fresh();
-        other.neighbours = Neighbours::new(seed);
-        other.routes.gateways().for_each(|gateway| other.neighbours.start_resolution(gateway));
+        other.neighbours = self.neighbours.fresh(seed);
+        other.requests = Requests::new(seed);
         other.error_limit = ErrorLimit::new(seed.rotate_left(32));
-        other.output = VecDeque::with_capacity(OUTPUT_MAX);
+        other.output = VecDeque::with_capacity(OUTPUT_ROOM);
         other
     }
 
@@ -351,30 +381,17 @@ impl Router {
         Some(frame)
     }
 
-    /// Sends an ARP request or neighbour solicitation. Sends nothing if there is no buffer, or if a
-    /// host is about to take the address; a later retry does.
-    fn request_address(
-        &mut self,
-        now: Time,
-        hop: Station,
-        last: Option<MacAddress>,
-        pool: &mut FramePool,
-    ) {
-        let Station { side, address } = hop;
-        if !self.neighbours.is_probed(now, hop, last)
-            && let Some(mut frame) = self.take_frame(side, pool)
-        {
-            messages::write_request(&mut frame, self.station(side), self.mac(side), address, last);
-            self.output.push_back(Output::Send(frame, Time(u64::MAX)));
-        }
-    }
-
-    /// Returns the next frame to send, if it is first in the queue. Packets that waited for their
-    /// next hop leave before later packets.
+    /// Returns the next frame to send. Fragments, and packets that waited for their next hop, leave
+    /// before later packets.
+    #[inline]
     pub fn poll_leaving(&mut self) -> Option<(Frame, Time)> {
-        match self.output.pop_front_if(|output| matches!(output, Output::Send(..)))? {
+        if self.output.is_empty() {
+            return None;
+        }
+        let at = self.output.iter().position(|output| matches!(output, Output::Send(..)))?;
+        match self.output.remove(at)? {
             Output::Send(frame, valid_until) => Some((frame, valid_until)),
-            _ => unreachable!("`pop_front_if` checks the variant"),
+            _ => unreachable!("`position` checks the variant"),
         }
     }
 
@@ -387,8 +404,8 @@ impl Router {
     /// Returns when to call [`Router::on_deadline`]; `None` for never.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Time> {
-        let due = [self.neighbours.next_deadline(), self.groups.next_deadline()];
-        due.into_iter().flatten().min()
+        let due = [self.requests.next_deadline(), self.gateways.next_deadline()];
+        due.into_iter().chain([self.groups.next_deadline()]).flatten().min()
     }
 
     /// Sends due group reports and address requests, and drops packets with an unreachable next
@@ -401,29 +418,15 @@ impl Router {
                 self.output.push_back(Output::Send(frame, Time(u64::MAX)));
             }
         }
-        while let Some(due) = self.neighbours.next_due(now) {
-            match due {
-                Due::Request(station) => self.request_address(now, station, None, pool),
-                Due::Unreachable(packet) => {
-                    let error = IcmpError::HostUnreachable;
-                    let (frame, reason) = self.report_failure(
-                        now,
-                        packet.frame,
-                        error,
-                        DropReason::NeighbourSilent,
-                        pool,
-                    );
-                    self.output.push_back(Output::Dropped(frame, reason));
-                }
-            }
-        }
+        self.resolve_due(now, pool);
     }
+}
 
-    fn write_macs(&self, frame: &mut Frame, to: MacAddress) {
-        let mut header = EthernetFrame::new_unchecked(&mut frame.bytes[..]);
-        header.set_destination(to);
-        header.set_source(self.interfaces[frame.side as usize].shared_mac);
-    }
+#[inline]
+fn write_macs(frame: &mut Frame, source: MacAddress, to: MacAddress) {
+    let mut header = EthernetFrame::new_unchecked(&mut frame.bytes[..]);
+    header.set_destination(to);
+    header.set_source(source);
 }
 
 /// Returns the source port of a frame; 0 if it has none.

@@ -2,9 +2,13 @@
 //!
 //! The longest matching prefix wins. A sorted list is enough for the few routes of a gateway. A
 //! packet is not forwarded if its route leads back to its own side.
+//!
+//! Of several routes to one prefix, the first with a gateway that answers wins. The list is sorted
+//! again when a gateway changes, so a packet pays nothing for that.
 
 use crate::config::router::{RouterConfig, RouterSide};
 use crate::packet::prefix::Prefix;
+use crate::router::gateways::Reach;
 use crate::router::neighbours::Station;
 use nearstate_placement::Side;
 use nearstate_store::Address;
@@ -15,9 +19,17 @@ struct Route {
     side: Side,
     /// The gateway; `None` if the destination is on the link.
     via: Option<Address>,
+    /// The router's address in the network, if that is on the link.
+    own: Option<Address>,
+    /// Position in the configuration.
+    number: usize,
 }
 
 impl Route {
+    fn gateway(&self) -> Option<Station> {
+        Some(Station { side: self.side, address: self.via? })
+    }
+
     /// IPv4 addresses are stored as IPv6 addresses, so an IPv6 prefix could match them.
     #[inline]
     fn holds(&self, address: &Address) -> bool {
@@ -31,20 +43,25 @@ pub(super) struct Routes(Vec<Route>);
 
 impl Routes {
     pub(super) fn new(config: &RouterConfig) -> Self {
-        let of = |side: Side| {
+        let mut entries = Vec::new();
+        for side in [Side::Outside, Side::Inside] {
             let RouterSide { addresses, routes, .. } = config.side(side);
-            let on_link =
-                addresses.iter().map(move |own| Route { to: own.network, side, via: None });
-            let routed = routes.iter();
-            on_link.chain(routed.map(move |route| Route {
-                to: route.to,
-                side,
-                via: Some(route.via.into()),
-            }))
-        };
-        let mut entries: Vec<Route> = of(Side::Outside).chain(of(Side::Inside)).collect();
-        entries.sort_by_key(|entry| core::cmp::Reverse(entry.to.length()));
-        Self(entries)
+            let mut add = |to, via, own| {
+                entries.push(Route { to, side, via, own, number: entries.len() });
+            };
+            addresses.iter().for_each(|own| add(own.network, None, Some(own.address.into())));
+            routes.iter().for_each(|route| add(route.to, Some(route.via.into()), None));
+        }
+        let mut routes = Self(entries);
+        routes.prefer(|_| Reach::Answers);
+        routes
+    }
+
+    /// Sorts the routes. Among those to one prefix, the reach of the gateways decides.
+    pub(super) fn prefer(&mut self, reach: impl Fn(Station) -> Reach) {
+        self.0.sort_unstable_by_key(|entry| {
+            (core::cmp::Reverse(entry.to.length()), entry.gateway().map(&reach), entry.number)
+        });
     }
 
     /// Returns the side of a destination. Returns `None` if there is no route, or if both sides
@@ -67,7 +84,29 @@ impl Routes {
 
     /// Returns the gateways of all routes.
     pub(super) fn gateways(&self) -> impl Iterator<Item = Station> {
-        self.0.iter().filter_map(|entry| Some(Station { side: entry.side, address: entry.via? }))
+        self.0.iter().filter_map(Route::gateway)
+    }
+
+    pub(super) fn is_gateway(&self, station: Station) -> bool {
+        self.gateways().any(|gateway| gateway == station)
+    }
+
+    /// Whether another gateway on the same side has a route to a prefix of this one.
+    pub(super) fn has_rival(&self, gateway: Station) -> bool {
+        let mut own = self.0.iter().filter(|entry| entry.gateway() == Some(gateway));
+        own.any(|own| {
+            let mut alike = self.0.iter().filter(|it| it.to == own.to && it.side == own.side);
+            alike.any(|other| other.via != own.via)
+        })
+    }
+
+    /// Returns the router's address in the network of a neighbour.
+    pub(super) fn own_address_towards(
+        &self,
+        Station { side, address }: Station,
+    ) -> Option<Address> {
+        let matches = |entry: &&Route| entry.side == side && entry.holds(&address);
+        self.0.iter().filter(matches).find_map(|entry| entry.own)
     }
 
     /// Whether a neighbour on this side can have the address: it is in a network of the link, and

@@ -2,6 +2,7 @@
 
 mod edges;
 mod link_changes;
+mod next_hops;
 mod resolution;
 mod siblings;
 
@@ -37,12 +38,16 @@ struct World {
 /// Returns a router without neighbours and without pending requests.
 fn world() -> World {
     let mut world = named("n1");
-    (world.router.neighbours, world.router.groups) = (Neighbours::new(9), Groups::default());
+    (world.router.gateways, world.router.groups) = Default::default();
     world
 }
 
 fn named(node: &str) -> World {
-    let config: RouterConfig = toml::from_str(CONFIG).unwrap();
+    configured(CONFIG, node)
+}
+
+fn configured(config: &str, node: &str) -> World {
+    let config: RouterConfig = toml::from_str(config).unwrap();
     config.check().unwrap();
     let external = vec![Address::v4([198, 19, 0, 1]), Address::v4([192, 0, 2, 80])];
     let settings = RouterSettings { cluster: "test", node, mtu: [1500, 1500], seed: 9 };

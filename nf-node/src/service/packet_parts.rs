@@ -3,6 +3,7 @@
 use super::NodeError;
 use crate::chain::Chain;
 use crate::config::node::{NodeConfig, Start};
+use crate::config::router::side_name;
 use crate::nf::pcp::PcpServer;
 use crate::port::Port;
 use crate::router::{Router, RouterSettings};
@@ -101,10 +102,18 @@ pub(super) fn make_router(
         .with_pcp(answers_pcp)
         .with_services(chain.map(Chain::service_addresses).unwrap_or_default());
     for side in SIDES {
+        let link = mtu[side as usize];
+        if let Some(wanted) = router.side(side).mtu.filter(|wanted| *wanted > link) {
+            let side = side_name(side);
+            tracing::warn!(
+                "`router.{side}.mtu` is {wanted}, but has no effect above the link's MTU of \
+                 {link}: raise that of the interface"
+            );
+        }
         let addresses = router.side(side).addresses.iter().map(ToString::to_string);
         let addresses = addresses.collect::<Vec<_>>().join(" ");
         tracing::info!(
-            side = %if side == Side::Inside { "inside" } else { "outside" },
+            side = %side_name(side),
             addresses,
             mac = %made.mac(side),
             station = %made.station(side),

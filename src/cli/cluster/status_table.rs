@@ -1,7 +1,7 @@
 //! The text output of `nearstate status`.
 
 use super::slots::moves_words;
-use nearstate_control::{ClusterStatus, LaggingReplica, MemberStatus, OtherCluster};
+use nearstate_control::{ClusterStatus, LaggingReplica, MemberStatus, OtherCluster, SilentNextHop};
 use nearstate_placement::messages::api::{ShardStatus, StatusReport};
 use nearstate_placement::{Map, MemberState};
 use nearstate_store::{NodeId, ShardId};
@@ -146,7 +146,13 @@ fn members_table(members: &[MemberStatus]) -> TextTable {
                 cells.push(percent(counter(report, ACCESSES[0]), accesses));
                 let down = down_words(counter(report, "interfaces_down"));
                 let threads = thread_words(report).or_else(|| loss_words(report));
-                let notes = [outdated_words(seen), down, drop_words(report), threads];
+                let notes = [
+                    outdated_words(seen),
+                    down,
+                    next_hop_words(report),
+                    drop_words(report),
+                    threads,
+                ];
                 notes.into_iter().flatten().reduce(|one, other| format!("{one}; {other}"))
             }
             Some(Err(error)) => Some(error.clone()),
@@ -173,6 +179,13 @@ fn down_words(interfaces: u64) -> Option<String> {
 fn loss_words(report: &StatusReport) -> Option<String> {
     let lost = counter(report, "port_losses");
     (lost > 0).then(|| format!("lost at the port: {}", grouped(lost)))
+}
+
+/// Names the next hops that do not answer a node.
+fn next_hop_words(report: &StatusReport) -> Option<String> {
+    let words = |hop: &SilentNextHop| format!("next hop {} ({})", hop.address, hop.side);
+    let all: Vec<_> = SilentNextHop::all_in(report).iter().map(words).collect();
+    (!all.is_empty()).then(|| format!("no answer from {}", all.join(", ")))
 }
 
 /// Lists the packets that each packet thread of a node received, if it has several, and names the

@@ -53,8 +53,8 @@ pub const NODE_TABLES: &[Table] = &[
     ),
     ("remote", &["transport", "rdma-card", "rdma-despite-key", "forward-despite-shm"]),
     ("router", &["inside", "outside", "clamp-mss"]),
-    ("router.inside", &["addresses", "routes", "mtu", "mac"]),
-    ("router.outside", &["addresses", "routes", "mtu", "mac"]),
+    ("router.inside", &["addresses", "routes", "mtu", "mac", "node-mac", "neighbours"]),
+    ("router.outside", &["addresses", "routes", "mtu", "mac", "node-mac", "neighbours"]),
     (
         "timing",
         &["heartbeat-ms", "election-min-ms", "election-max-ms", "lease-ms", "lease-margin-ms"],

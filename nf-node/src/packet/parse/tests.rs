@@ -463,10 +463,10 @@ fn is_martian(frame: &[u8]) -> bool {
         let packet = Ipv4Packet::new_unchecked(&frame[ip..]);
         let source = packet.source();
         let destination = packet.destination();
-        let reserved = |first: u8| first == 0 || first >= 240;
+        let is_reserved = |a: &core::net::Ipv4Addr| a.octets()[0] == 0 || a.is_broadcast();
         return source == destination
             || source.is_multicast()
-            || [source, destination].iter().any(|a| a.is_loopback() || reserved(a.octets()[0]));
+            || [source, destination].iter().any(|a| a.is_loopback() || is_reserved(a));
     }
     let packet = Ipv6Packet::new_unchecked(&frame[ip..]);
     let source = packet.source();

@@ -112,11 +112,12 @@ fn a_next_hop_that_never_answers_is_unreachable() {
     let mut world = world();
     let packet = udp("8.8.8.8", "10.0.0.9").build();
     assert!(world.leaves(Side::Inside, &packet).unwrap().is_none());
-    for _ in 0..3 {
-        world.sent();
-        let due = world.router.next_deadline().unwrap();
-        assert_eq!(due, world.now.plus_ms(neighbours::RETRY_MS));
-        world.now = due;
+    let start = world.now;
+    // The first request follows in its other form, and each of two retries has both forms.
+    for (requests, ms) in [(1, requests::OTHER_FORM_MS), (1, 1000), (2, 2000), (2, 3000)] {
+        assert_eq!(core::iter::from_fn(|| world.router.poll_leaving()).count(), requests);
+        world.now = world.router.next_deadline().unwrap();
+        assert_eq!(world.now, start.plus_ms(ms));
         world.router.on_deadline(world.now, &mut world.pool);
     }
     let Some(Output::ForPipe(error)) = world.router.poll_output() else { panic!("no error") };
@@ -129,7 +130,7 @@ fn a_next_hop_that_never_answers_is_unreachable() {
 
 /// RFC 5227 section 2.1.1: the host would take the request for a conflict, and give up the address.
 #[test]
-fn an_address_that_a_host_probes_for_is_not_requested() {
+fn an_address_that_a_host_probes_for_is_not_probed_for() {
     let mut world = world();
     let side = Side::Inside;
     let wanted = Address::v4([10, 0, 0, 7]);
@@ -150,7 +151,9 @@ fn an_address_that_a_host_probes_for_is_not_requested() {
         world.now = due.max(world.now);
         world.router.on_deadline(world.now, &mut world.pool);
         while let Some(output) = world.router.poll_output() {
-            assert!(!matches!(output, Output::Send(..)), "{output:?}");
+            let Output::Send(request, _) = output else { continue };
+            let message = ArpMessage::new_checked(&request.as_slice()[IP_AT..]).unwrap();
+            assert!(!message.sender().is_unspecified());
         }
     }
     assert!(world.now < until && world.leaves(side, &packet).unwrap().is_none());

@@ -20,11 +20,14 @@ fn leaves_after_answer_to_sibling(to: &str, next_hop: &str) -> bool {
     burst.push(world.answer_to_request(Side::Inside, next_hop));
     burst.push(world.frame(Side::Inside, &packet));
     siblings[0].pass_on(&burst);
-    assert!(!siblings[0].hear(world.now, &mut world.router), "a thread hears only the others");
-    let has_heard = siblings[1].hear(world.now, &mut world.router);
+    assert!(
+        !siblings[0].hear(world.now, &mut world.router, &mut world.pool),
+        "a thread hears only the others"
+    );
+    let has_heard = siblings[1].hear(world.now, &mut world.router, &mut world.pool);
     let left = world.router.poll_leaving().map(|(frame, _)| macs(&frame).1);
     assert_eq!(left, has_heard.then_some(HOST));
-    assert!(!siblings[1].hear(world.now, &mut world.router), "once");
+    assert!(!siblings[1].hear(world.now, &mut world.router, &mut world.pool), "once");
     has_heard
 }
 

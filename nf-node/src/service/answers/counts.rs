@@ -1,6 +1,8 @@
 //! Everything that a node counts, as typed values. Status reports and metrics are made from them.
 
+use crate::config::router::side_name;
 use crate::counters::{CountKind, CounterSnapshot, Event};
+use crate::router::{NextHop, Router};
 use crate::service::members::outdated_files::Witnesses;
 use crate::service::state::node_state::NodeState;
 use core::sync::atomic::{AtomicU64, Ordering};
@@ -125,6 +127,8 @@ pub(crate) struct NodeCounts {
     pub(crate) store: Vec<(&'static StoreCount, u64)>,
     /// How often reads began to go over TCP instead of RDMA, for each reason.
     pub(crate) fallbacks: Vec<(CardFallback, u64)>,
+    /// The gateways of the node's routes.
+    pub(crate) next_hops: Vec<NextHop>,
 }
 
 impl NodeCounts {
@@ -135,7 +139,9 @@ impl NodeCounts {
         let Some(store) = state.cluster.store() else { return Self { pipes, ..Self::default() } };
         let counts = STORE_COUNTS.iter().map(|count| (count, (count.read)(&store, witnesses)));
         let fallbacks = CardFallback::ALL.map(|why| (why, store.card_status().fallbacks(why)));
-        Self { pipes, store: counts.collect(), fallbacks: fallbacks.into() }
+        let router = state.pipes.get().and_then(|pipes| pipes.router.as_ref());
+        let next_hops = router.into_iter().flat_map(Router::next_hops).collect();
+        Self { pipes, store: counts.collect(), fallbacks: fallbacks.into(), next_hops }
     }
 
     /// Returns the counts of all pipes together, once they run.
@@ -163,6 +169,10 @@ impl NodeCounts {
         for (reason, value) in self.fallbacks.iter().filter(|(_, value)| *value > 0) {
             named.push((format!("rdma_fallback:{}", reason.name()), *value));
         }
+        for NextHop { station, .. } in self.next_hops.iter().filter(|hop| hop.is_silent) {
+            let (side, address) = (side_name(station.side), station.address.ip());
+            named.push((format!("next_hop_silent:{side}:{address}"), 1));
+        }
         named
     }
 }
@@ -183,6 +193,7 @@ mod tests {
             pipes: vec![pipe.snapshot(); 2],
             store: vec![(&STORE_COUNTS[0], 4)],
             fallbacks: vec![(CardFallback::NoCard, 5)],
+            ..NodeCounts::default()
         };
         for (name, value) in [
             ("packets_in", 6),

@@ -8,6 +8,7 @@
 use super::old_key;
 use crate::config::changes::{changed_keys, is_of_cluster};
 use crate::config::node::NodeConfig;
+use crate::config::warnings;
 use crate::service::messages::refusal::Refusal;
 use crate::service::state::control::Control;
 use crate::service::state::metrics_listener::{self, MetricsListener};
@@ -94,6 +95,7 @@ impl Reloader {
         report: &mut ReloadReport,
     ) -> Result<(), String> {
         let newer = self.read().await?;
+        warnings::of(&newer).iter().for_each(|warning| tracing::warn!("{warning}"));
         let key = newer.key_file.as_deref().map(ClusterKey::read).transpose();
         let key = key.map_err(|error| error.to_string())?;
         key.iter().try_for_each(|key| old_key::check_file(key, &control.store.key_names()))?;

@@ -64,6 +64,8 @@ families! {
     /// Interfaces that are down, packet threads without a queue or a processor, the most packets
     /// ever parked, and other present states of the node.
     Conditions: Gauge "nearstate_conditions" ["condition"],
+    /// Whether the gateway of a route does not answer ARP or neighbour discovery.
+    NextHopSilent: Gauge "nearstate_next_hop_silent" ["side", "address"],
     /// Time from a packet's request for a change of state to its outcome.
     CommitDuration: Histogram "nearstate_commit_duration_seconds" [],
     /// Whether this node owns the shard.

@@ -5,6 +5,7 @@
 
 use super::families::{Definition, Family, Kind};
 use crate::commit_times::{self, BOUNDS_NS, Cumulative};
+use crate::config::router::side_name;
 use crate::counters::{CountKind, EMPTY_FILL_RINGS, Event};
 use crate::service::answers::counts::{NodeCounts, PIPE_COUNTS};
 use crate::service::answers::{status, store_answers};
@@ -116,6 +117,10 @@ impl Scrape {
                     self.add(Family::PipePackets, &[&number, &outcome], count.of(pipe));
                 }
             }
+        }
+        for hop in &counts.next_hops {
+            let (side, address) = (side_name(hop.station.side), hop.station.address.ip());
+            self.add(Family::NextHopSilent, &[&side, &address], hop.is_silent.into());
         }
         for (count, value) in &counts.store {
             self.add_count(count.name, count.kind, *value);
@@ -282,6 +287,7 @@ mod tests {
             pipes: vec![Counters::default().snapshot(), pipe.snapshot()],
             store: STORE_COUNTS.iter().map(|count| (count, 1)).collect(),
             fallbacks: vec![(CardFallback::NoCard, 4)],
+            ..NodeCounts::default()
         };
         let pool = HeldPool {
             pool: PoolId(0),

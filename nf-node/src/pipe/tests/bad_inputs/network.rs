@@ -64,7 +64,7 @@ fn addresses(_: &Rig) -> Vec<Row> {
         ("from this network", [0, 1, 2, 3]),
         ("from loopback", [127, 0, 0, 1]),
         ("from multicast", [224, 0, 0, 1]),
-        ("from reserved addresses", [240, 0, 0, 1]),
+        ("from the last multicast group", [239, 255, 255, 255]),
         ("from the limited broadcast", [255; 4]),
     ];
     let mut rows = vec![];

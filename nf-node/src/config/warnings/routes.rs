@@ -1,0 +1,164 @@
+//! Warnings about routes and neighbours that have no effect, and about hosts without a route.
+
+use super::unused::{is_martian, named_hosts};
+use crate::config::chain::ChainConfig;
+use crate::config::router::{Route, RouterConfig, RouterSide, side_name};
+use crate::packet::prefix::Prefix;
+use core::net::IpAddr;
+use nearstate_placement::Side;
+
+/// Returns the warnings about a router that serves this chain.
+pub(super) fn of(router: &RouterConfig, chain: &ChainConfig) -> Vec<String> {
+    let mut all = Vec::new();
+    for side in [Side::Inside, Side::Outside] {
+        let (part, name) = (router.side(side), side_name(side));
+        for (at, route) in part.routes.iter().enumerate() {
+            if let Some(reason) = why_unused(router, part, route, &part.routes[..at]) {
+                all.push(format!("`router.{name}.routes`: {route} has no effect: {reason}"));
+            }
+        }
+        for neighbour in &part.neighbours {
+            let address = neighbour.address;
+            let is_gateway = part.routes.iter().any(|route| route.via == address);
+            let is_near = part.addresses.iter().any(|own| own.network.holds(&address.into()));
+            if is_own(router, address) || !is_gateway && !is_near {
+                all.push(format!(
+                    "`router.{name}.neighbours`: {neighbour} has no effect: it is neither a \
+                     gateway nor another host in a network of `router.{name}.addresses`"
+                ));
+            }
+        }
+    }
+    all.extend(missing_routes(router, chain));
+    all
+}
+
+fn is_own(router: &RouterConfig, address: IpAddr) -> bool {
+    router.inside.addresses.iter().chain(&router.outside.addresses).any(|it| it.address == address)
+}
+
+/// Returns why no packet takes a route, which follows the `earlier` ones of its side.
+fn why_unused(
+    router: &RouterConfig,
+    side: &RouterSide,
+    route: &Route,
+    earlier: &[Route],
+) -> Option<String> {
+    let mut rivals = earlier.iter().filter(|other| other.to == route.to);
+    let is_static = |other: &&Route| side.neighbours.iter().any(|one| one.address == other.via);
+    let reason = if is_own(router, route.via) {
+        "its gateway is the router itself"
+    } else if route.via.is_unspecified() || route.via.is_multicast() || route.via.is_loopback() {
+        "no neighbour can have the address of its gateway"
+    } else if is_martian(&route.to) || is_link_local(&route.to) {
+        "the router forwards no packets to such addresses"
+    } else if side.addresses.iter().any(|own| own.network == route.to) {
+        "this network is on the link"
+    } else if rivals.clone().any(|other| other.via == route.via) {
+        "it is listed twice"
+    } else {
+        let Route { via, .. } = rivals.find(is_static)?;
+        return Some(format!(
+            "{via} comes first, and a static neighbour always counts as answering"
+        ));
+    };
+    Some(reason.to_owned())
+}
+
+fn is_link_local(prefix: &Prefix) -> bool {
+    match prefix.address() {
+        IpAddr::V4(first) => first.is_link_local() && prefix.length() >= 16,
+        IpAddr::V6(first) => first.is_unicast_link_local() && prefix.length() >= 10,
+    }
+}
+
+/// Returns the prefixes that a side leads to.
+fn reached(side: &RouterSide) -> impl Iterator<Item = Prefix> {
+    side.addresses.iter().map(|own| own.network).chain(side.routes.iter().map(|route| route.to))
+}
+
+/// Warns about parts of the chain that no packet can reach.
+fn missing_routes(router: &RouterConfig, chain: &ChainConfig) -> Vec<String> {
+    let mut all = Vec::new();
+    let mut warn = |key: &str, what: String, side| {
+        let side = side_name(side);
+        all.push(format!(
+            "`{key}`: [router.{side}] has no address or route for {what}, so packets to there are \
+             dropped as `no-route`"
+        ));
+    };
+    let holds = |prefix: &Prefix, address: IpAddr| prefix.holds(&address.into());
+    for prefix in chain.inside.iter().filter(|prefix| !is_martian(prefix)) {
+        let overlaps = |to: Prefix| holds(&to, prefix.address()) || holds(prefix, to.address());
+        if !reached(&router.inside).any(overlaps) {
+            warn("chain.inside", prefix.to_string(), Side::Inside);
+        }
+    }
+    for (key, host) in named_hosts(chain) {
+        if !reached(&router.inside).any(|to| holds(&to, host)) {
+            warn(key, host.to_string(), Side::Inside);
+        }
+    }
+    for (key, is_used, side, is_ipv4) in [
+        ("chain.nat", chain.nat.is_some(), Side::Inside, true),
+        ("chain.nat", chain.nat.is_some(), Side::Outside, true),
+        ("chain.nat64", chain.nat64.is_some(), Side::Inside, false),
+        ("chain.nat64", chain.nat64.is_some(), Side::Outside, true),
+    ] {
+        if is_used && !reached(router.side(side)).any(|to| to.is_ipv4() == is_ipv4) {
+            warn(key, if is_ipv4 { "IPv4" } else { "IPv6" }.to_owned(), side);
+        }
+    }
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ROUTER: &str = r#"
+        [inside]
+        addresses = ["10.0.0.1/24"]
+        routes = ["240.0.0.0/16 via 10.0.0.2"]
+        neighbours = ["10.0.0.9 at 02:00:00:00:00:09"]
+        [outside]
+        addresses = ["192.0.2.2/32"]
+        routes = ["default via 169.254.1.1", "default via 192.0.2.1 onlink"]
+        neighbours = ["192.0.2.1 at 02:00:00:00:00:01"]
+    "#;
+    const CHAIN: &str = r#"
+        functions = ["nat"]
+        inside = ["10.0.0.0/8", "240.0.1.0/24"]
+        [nat]
+        addresses = ["198.51.100.1"]
+        static = [{ external = "198.51.100.9", inside = "10.0.0.8" }]
+    "#;
+
+    fn after(from: &str, to: &str) -> Vec<String> {
+        let router: RouterConfig = toml::from_str(&ROUTER.replace(from, to)).unwrap();
+        router.check().unwrap();
+        of(&router, &toml::from_str(&CHAIN.replace(from, to)).unwrap())
+    }
+
+    #[test]
+    fn each_unused_or_missing_route_causes_one_warning() {
+        assert_eq!(after("nothing", ""), [""; 0]);
+        let second = |route: &str| ("10.0.0.2\"", format!("10.0.0.2\", \"{route}\""));
+        for ((from, to), said) in [
+            (second("240.0.0.0/16 via 10.0.0.2"), "listed twice"),
+            (second("10.1.0.0/16 via 10.0.0.1"), "the router itself"),
+            (second("10.1.0.0/16 via 0.0.0.0 onlink"), "no neighbour can have"),
+            (second("10.0.0.0/24 via 10.0.0.2"), "on the link"),
+            (second("224.0.0.0/4 via 10.0.0.2"), "forwards no packets"),
+            (second("169.254.0.0/16 via 10.0.0.2"), "forwards no packets"),
+            (("192.0.2.1 at", "169.254.1.1 at".into()), "169.254.1.1 comes first"),
+            (("10.0.0.9 at", "10.9.0.9 at".into()), "neither a gateway nor"),
+            (("240.0.1.0/24", "240.1.0.0/24".into()), "no address or route for 240.1.0.0/24"),
+            (("10.0.0.8", "10.8.0.8".into()), "`chain.nat.static`: [router.inside] has no"),
+            (("[nat]", "nat64 = { addresses = [\"198.51.100.2\"] }\n[nat]".into()), "for IPv6"),
+        ] {
+            let warnings = after(from, &to);
+            assert!(matches!(&warnings[..], [one] if one.contains(said)), "{to}: {warnings:?}");
+        }
+    }
+}

@@ -1,0 +1,229 @@
+//! Resolves next hops: sends requests, keeps packets until the answer, and follows the gateways.
+//!
+//! **Two forms of requests.** The first form comes from the node's own Ethernet address, so that
+//! the answer returns to this node (`messages`). A proxy does not answer it, and some links do not
+//! deliver that address. So the second form follows soon: an ordinary request with the addresses
+//! that all nodes share. Its answer may reach another node, which relays it (`arp`).
+//!
+//! **Waiting packets and leases (P2).** The pipe checks the lease after its reads and before it
+//! hands a packet to the router. So the verdict was right at that time, and its changes are
+//! committed. The router reads no state. Its wait is a delay like that in the queue of a switch,
+//! which no lease covers either.
+//!
+//! **Invariant:** A packet waits at most [`WAIT_MS`], even if the process is paused. That is far
+//! less than the time for which a released port rests, so no other host can have its port yet.
+//! Test: `a_waiting_packet_outlasts_its_lease_but_not_the_resolution`.
+
+use super::errors::IcmpError;
+use super::gateways::{NextHop, Reach};
+use super::neighbours::{RETRY_MS, Station};
+use super::requests::{Attempt, RESOLUTION_MS, Target, Waiting};
+use super::{OUTPUT_MAX, Output, Router, destination, is_link_local, messages};
+use crate::frame::{BURST_MAX, Frame, FramePool};
+use crate::packet::headers::ethernet::MacAddress;
+use crate::verdict::DropReason;
+use nearstate_store::Time;
+use nearstate_store::limits::PORT_HOLD_DOWN_MS;
+
+/// Longest time between a packet's verdict and its departure, if it waits for its next hop.
+pub(super) const WAIT_MS: u64 = RESOLUTION_MS + RETRY_MS;
+const _: () = assert!(10 * WAIT_MS < PORT_HOLD_DOWN_MS);
+/// Forms of a request.
+const FORMS: usize = 2;
+/// Due requests that the router sends in one round. Their answers fit into the next burst.
+const REQUESTS_AT_ONCE: usize = BURST_MAX / FORMS;
+
+fn lost(packet: Waiting) -> Output {
+    Output::Dropped(packet.frame, DropReason::NeighbourSilent)
+}
+
+impl Router {
+    /// Whether a neighbour can have this address: it is on the link, or a route names it.
+    pub(super) fn may_be_neighbour(&self, station: Station) -> bool {
+        let Station { side, address } = &station;
+        is_link_local(address)
+            || self.routes.is_on_link(*side, address)
+            || self.routes.is_gateway(station)
+    }
+
+    fn target(&self, station: Station) -> Target {
+        Target { station, is_gateway: self.routes.is_gateway(station) }
+    }
+
+    /// Queues a packet until the address of its next hop is resolved.
+    #[cold]
+    pub(super) fn wait_for_neighbour(
+        &mut self,
+        now: Time,
+        hop: Station,
+        frame: Frame,
+        pool: &mut FramePool,
+    ) -> Result<(), (Frame, DropReason)> {
+        if !self.may_be_neighbour(hop) {
+            return Err((frame, DropReason::NotRouted));
+        }
+        let packet = Waiting { frame, valid_until: now.plus_ms(WAIT_MS) };
+        let target = self.target(hop);
+        let queued = self.requests.queue(now, target, packet, |old| {
+            self.output.push_back(lost(old));
+        });
+        queued.map_err(|packet| (packet.frame, DropReason::NeighbourSilent))?;
+        self.send_requests(now, 1, pool);
+        Ok(())
+    }
+
+    /// Requests the address of a neighbour again, because its entry is old.
+    #[cold]
+    pub(super) fn refresh(&mut self, now: Time, station: Station, pool: &mut FramePool) {
+        self.requests.open(now, self.target(station));
+        self.send_requests(now, 1, pool);
+    }
+
+    /// Drops the packets that have waited longest for a next hop, to free their buffers.
+    #[cold]
+    pub(crate) fn free_buffers(&mut self) {
+        self.requests.give_up_oldest(|packet| self.output.push_back(lost(packet)));
+    }
+
+    /// Ends failed requests, checks gateways, and sends due requests.
+    pub(super) fn resolve_due(&mut self, now: Time, pool: &mut FramePool) {
+        while let Some(station) = self.requests.next_failed(now) {
+            self.on_silence(now, station, pool);
+        }
+        while let Some(station) = self.gateways.next_due(now) {
+            if !self.is_standby {
+                self.requests.open(now, Target { station, is_gateway: true });
+            }
+        }
+        self.send_requests(now, REQUESTS_AT_ONCE, pool);
+    }
+
+    /// Sends at most this number of due requests. Without buffers they stay due.
+    fn send_requests(&mut self, now: Time, most: usize, pool: &mut FramePool) {
+        for _ in 0..most {
+            if self.output.len() + FORMS > OUTPUT_MAX || pool.free() < FORMS {
+                return;
+            }
+            let Some((station, attempt)) = self.requests.next_to_send(now) else { return };
+            // Retries go to all hosts, because the neighbour may have another Ethernet address now.
+            let last = self.neighbours.last_mac(station).filter(|_| attempt != Attempt::Retry);
+            if self.interface(station.side).has_one_mac() {
+                if attempt != Attempt::OtherForm {
+                    self.send_shared_request(station, last, pool);
+                }
+                continue;
+            }
+            if attempt != Attempt::OtherForm && !self.neighbours.is_probed(now, station, last) {
+                self.send_own_request(station, last, pool);
+            }
+            if attempt != Attempt::First {
+                self.send_shared_request(station, last, pool);
+            }
+        }
+    }
+
+    /// Sends a request in the first form, from the node's own address.
+    fn send_own_request(&mut self, hop: Station, last: Option<MacAddress>, pool: &mut FramePool) {
+        let Station { side, address } = hop;
+        let Some(mut frame) = self.take_frame(side, pool) else { return };
+        messages::write_request(&mut frame, self.station(side), self.mac(side), address, last);
+        self.output.push_back(Output::Send(frame, Time(u64::MAX)));
+    }
+
+    /// Sends a request in the second form, with the shared addresses.
+    fn send_shared_request(&mut self, hop: Station, to: Option<MacAddress>, pool: &mut FramePool) {
+        let Station { side, address } = hop;
+        let interface = *self.interface(side);
+        let shared = interface.shared_mac;
+        // A frame from the shared address draws a switch's traffic to this node. So the node sends
+        // it only if the link may need that.
+        let stays_own = self.is_node_mac_delivered[side as usize] || self.presence.is_hidden();
+        let source = if stays_own { interface.node_mac } else { shared };
+        let own = self.routes.own_address_towards(hop).or(interface.v4).and_then(|own| own.ipv4());
+        let ends = own.zip(address.ipv4());
+        // Proxies answer the first form of a neighbour solicitation.
+        let is_useful = if address.ipv4().is_some() { ends.is_some() } else { source == shared };
+        if !is_useful || self.is_standby {
+            return;
+        }
+        let Some(mut frame) = self.take_frame(side, pool) else { return };
+        match ends {
+            Some((own, wanted)) => {
+                messages::write_arp_request(&mut frame, source, (own, shared), wanted, to);
+            }
+            None => messages::write_request(&mut frame, shared, shared, address, to),
+        }
+        self.output.push_back(Output::Send(frame, Time(u64::MAX)));
+    }
+
+    /// Stores the Ethernet address of a neighbour, and sends the packets that waited for it. An
+    /// unknown neighbour is added only if it was requested, is a gateway, or has asked the router.
+    pub(super) fn learn(&mut self, now: Time, station: Station, mac: MacAddress, has_asked: bool) {
+        if mac.is_group() || !self.may_be_neighbour(station) || self.is_own(&station.address) {
+            return;
+        }
+        let is_needed = self.requests.is_open(station) || self.routes.is_gateway(station);
+        self.neighbours.learn(now, station, mac, has_asked || is_needed);
+        if self.gateways.record(now, station, Reach::Answers) {
+            self.choose_gateways();
+        }
+        let shared = self.mac(station.side);
+        while let Some(packet) = self.requests.drain(station) {
+            self.output.push_back(addressed(packet, shared, mac));
+        }
+    }
+
+    /// Ends a request that got no answer. The senders of its packets get an ICMP error.
+    fn on_silence(&mut self, now: Time, station: Station, pool: &mut FramePool) {
+        self.neighbours.forget_if_old(station);
+        // A node on standby hears no answers.
+        if !self.is_standby && self.gateways.record(now, station, Reach::Silent) {
+            self.choose_gateways();
+        }
+        while let Some(Waiting { frame, .. }) = self.requests.drain(station) {
+            let error = IcmpError::HostUnreachable;
+            let (frame, reason) =
+                self.report_failure(now, frame, error, DropReason::NeighbourSilent, pool);
+            self.output.push_back(Output::Dropped(frame, reason));
+        }
+    }
+
+    /// Lets each prefix use its best gateway. Packets that wait for another one leave by that.
+    fn choose_gateways(&mut self) {
+        let Self { routes, gateways, requests, neighbours, interfaces, output, .. } = self;
+        routes.prefer(|gateway| gateways.reach(gateway));
+        for old in routes.gateways() {
+            let side = old.side;
+            let new_mac = |frame: &Frame| {
+                let address = routes.next_hop(side, destination(frame))?;
+                neighbours.last_mac(Station { side, address }).filter(|_| address != old.address)
+            };
+            let shared = interfaces[side as usize].shared_mac;
+            requests.extract(old, new_mac, |packet, mac| {
+                output.push_back(addressed(packet, shared, mac));
+            });
+        }
+    }
+
+    /// Returns a gateway that fell silent or returned. Only the first router of a node reports.
+    pub(crate) fn take_next_hop_change(&mut self) -> Option<NextHop> {
+        self.gateways.take_change()
+    }
+
+    /// Returns the gateways as the first router of the node has last reported them.
+    pub(crate) fn next_hops(&self) -> impl Iterator<Item = NextHop> {
+        self.gateways.reported()
+    }
+
+    /// Sets whether another cluster has the shared addresses. The router then does not use them.
+    #[inline]
+    pub(crate) const fn set_standby(&mut self, is_standby: bool) {
+        self.is_standby = is_standby;
+    }
+}
+
+/// Returns the order to send a packet that has waited.
+fn addressed(mut packet: Waiting, source: MacAddress, to: MacAddress) -> Output {
+    super::write_macs(&mut packet.frame, source, to);
+    Output::Send(packet.frame, packet.valid_until)
+}
