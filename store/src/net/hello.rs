@@ -33,12 +33,17 @@ pub enum Welcome {
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum Refused {
     /// The acceptor belongs to another cluster.
-    #[error("it belongs to another cluster (0x{0:x})")]
+    #[error(
+        "it belongs to another cluster, with another name: if both ends should be in one cluster, \
+         give them the same `cluster`; otherwise remove the address from the `seeds` of the end \
+         that connects (the address of a member that has moved or ended is dropped by itself)"
+    )]
     Cluster(u64),
     /// The acceptor belongs to another cluster of the same name.
     #[error(
-        "it belongs to another cluster of the same name, formed at another time (its lineage is \
-         {0:016x}): two clusters have this name, or one was formed again"
+        "it belongs to another cluster of the same name, formed at another time: if this lasts, \
+         check `seeds`, and compare the members that `nearstate status` shows at both ends \
+         (`nearstate start-anew` lets a node forget a cluster that is gone)"
     )]
     Lineage(u64),
     /// Another node uses this address.
