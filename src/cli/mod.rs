@@ -23,6 +23,7 @@ mod reference;
 mod report_text;
 mod signals;
 mod sim;
+mod start_anew;
 mod steer;
 mod store;
 mod target;
@@ -98,6 +99,8 @@ enum Command {
     End(end::EndArgs),
     /// Continue without nodes that are lost for good, even if they were a majority
     Forget(forget::ForgetArgs),
+    /// Let the node of this host start without the cluster that it was in, if that is gone for good
+    StartAnew(start_anew::StartAnewArgs),
     /// Copy the state of a running cluster into a file, with which a new cluster can start
     Backup(backup::BackupArgs),
     /// Test a cluster, or another system, with real clients and servers in network namespaces
@@ -159,6 +162,7 @@ pub(crate) fn main() -> ExitCode {
         Command::Explain(args) => block_on(explain::run(&args)),
         Command::End(args) => block_on(end::run(&args)),
         Command::Forget(args) => block_on(forget::run(&args)),
+        Command::StartAnew(args) => block_on(start_anew::run(&args)),
         Command::Backup(args) => block_on(backup::run(&args)),
         Command::Trace(args) => block_on(trace::run(&args)),
         Command::Sim(args) => sim::run(&args),

@@ -146,10 +146,15 @@ fn variable(name: &str) -> Option<OsString> {
     env::var_os(name).filter(|value| !value.is_empty())
 }
 
+/// The path of the configuration of the node on this host.
+pub(super) fn local_config() -> PathBuf {
+    variable("NEARSTATE_CONFIG").map_or_else(|| LOCAL_CONFIG.into(), PathBuf::from)
+}
+
 /// The cluster of the node on this host, through that node.
 fn local_target() -> Result<Target, TargetError> {
-    let named = variable("NEARSTATE_CONFIG").map(PathBuf::from);
-    let path = named.as_deref().unwrap_or(Path::new(LOCAL_CONFIG));
+    let named = variable("NEARSTATE_CONFIG");
+    let path = &local_config();
     let config = Configuration::read(path).map_err(|error| match error {
         ConfigurationError::Unreadable { source, .. }
             if named.is_none() && source.kind() == io::ErrorKind::NotFound =>
@@ -170,7 +175,7 @@ fn local_target() -> Result<Target, TargetError> {
 
 /// Finds the key file of a configuration. A node resolves a relative path in its own working
 /// directory, which is mostly that of its configuration, or `/` for a service.
-fn find_key_file(file: &Path, config: &Path) -> PathBuf {
+pub(super) fn find_key_file(file: &Path, config: &Path) -> PathBuf {
     let beside = config.with_file_name("").join(file);
     let elsewhere = [Path::new("/").join(file), file.to_owned()];
     let found = std::iter::once(&beside).chain(&elsewhere).find(|path| path.exists());

@@ -1,4 +1,5 @@
-//! Nodes form no second cluster, whatever fails while they start.
+//! Nodes find their cluster and form no second one, whatever fails while they start and wherever
+//! they return.
 
 use crate::life::settled;
 use crate::process::{Node, PROGRAM, Starting, TIMEOUT, command, form, join, own_address};
@@ -8,18 +9,48 @@ use nearstate_placement::messages::api::Request;
 use nearstate_store::{Endpoint, Epoch, NodeId};
 use rustix::process::Signal;
 use std::path::PathBuf;
-use std::process::Command;
+use std::process::{Command, Output};
 use std::time::Instant;
 
 /// Three nodes with separate directories and ports, as on three hosts.
 struct Hosts {
     scratch: tempfile::TempDir,
     address: String,
+    /// The port of each node.
+    ports: [u16; 3],
+    /// Further keys for all nodes.
+    keys: &'static str,
+    /// Holds each node's `directory`, if that is in memory. Its `state-directory` is not.
+    memory: Option<tempfile::TempDir>,
 }
 
 impl Hosts {
     fn new() -> Self {
-        Self { scratch: tempfile::tempdir().unwrap(), address: own_address() }
+        let scratch = tempfile::tempdir().unwrap();
+        Self { scratch, address: own_address(), ports: [7001, 7002, 7003], keys: "", memory: None }
+    }
+
+    fn durable() -> Self {
+        Self { keys: "durability = \"disk\"\n", ..Self::new() }
+    }
+
+    fn containers() -> Self {
+        Self { memory: Some(tempfile::tempdir_in("/dev/shm").unwrap()), ..Self::new() }
+    }
+
+    fn memory(&self, node: u16) -> Option<PathBuf> {
+        self.memory.as_ref().map(|memory| memory.path().join(node.to_string()))
+    }
+
+    /// Gives a node that has ended a new container with its old volume.
+    fn empty_memory(&self, node: u16) {
+        std::fs::remove_dir_all(self.memory(node).unwrap()).unwrap();
+    }
+
+    /// Runs `nearstate start-anew` with the configuration of a node's last start.
+    fn start_anew(&self, node: u16) -> Output {
+        let config = self.directory(node).join(format!("n{node}.toml"));
+        Command::new(PROGRAM).args(["start-anew", "--config"]).arg(config).output().unwrap()
     }
 
     fn directory(&self, node: u16) -> PathBuf {
@@ -29,7 +60,7 @@ impl Hosts {
     }
 
     fn listen(&self, node: u16) -> String {
-        format!("{}:{}", self.address, 7000 + node)
+        format!("{}:{}", self.address, self.ports[usize::from(node) - 1])
     }
 
     /// The configuration of a node. n1 forms the cluster, and every node has the others as seeds.
@@ -45,7 +76,11 @@ impl Hosts {
         // With long timeouts, owners keep their shards on a busy machine.
         let timing = "[timing]\nheartbeat-ms = 100\nelection-min-ms = 1000\n\
                       election-max-ms = 1500\nlease-ms = 1000\n[chain]\n";
-        config.replace("127.0.0.1:0", &self.listen(node)).replacen("[chain]\n", timing, 1)
+        let line = |directory: &PathBuf| format!(" directory = \"{}\"", directory.display());
+        config
+            .replace("127.0.0.1:0", &self.listen(node))
+            .replace(&line(&directory), &line(self.memory(node).as_ref().unwrap_or(&directory)))
+            .replacen("[chain]\n", &format!("{}{timing}", self.keys), 1)
     }
 
     fn start(&self, node: u16) -> Starting {
@@ -203,4 +238,140 @@ fn when_two_clusters_meet_the_larger_one_serves_and_both_report_it() {
     drop(alone);
     let again = hosts.start(1).ready();
     assert_eq!(lineage(&again), lineage(&second));
+}
+
+fn kill_all<const N: usize>(nodes: [Node; N]) {
+    nodes.iter().for_each(|node| node.signal(Signal::KILL));
+}
+
+/// Waits until the map has these nodes at their present addresses.
+fn wait_for_addresses(nodes: &[&Node]) {
+    let has = |map: &Map, node: &Node| {
+        map.member(node.id).is_some_and(|member| member.address.to_string() == node.listen)
+    };
+    nodes[0].map_with(Epoch(0), |map| nodes.iter().all(|node| has(map, node)));
+}
+
+#[test]
+fn a_durable_cluster_returns_at_other_addresses_with_its_flows() {
+    let mut hosts = Hosts::durable();
+    let nodes = hosts.three();
+    let ids = nodes.each_ref().map(|node| node.id);
+    let host = Endpoint::v4([10, 0, 0, 1], 2000);
+    let external = Sender::new(&nodes[0]).external_of(host);
+    kill_all(nodes);
+
+    // One node returns alone, so no majority records its address before it moves again.
+    hosts.ports = [7011, 7012, 7013];
+    kill_all([hosts.start(3).ready()]);
+
+    // A majority returns: n3 at the old address of n2, and n2 at that of n1. The old address of n3
+    // is silent.
+    let _silent = std::net::TcpListener::bind((&*hosts.address, 7003)).unwrap();
+    hosts.ports = [7021, 7001, 7002];
+    let [third, second] = [3, 2].map(|node| hosts.start(node)).map(Starting::ready);
+    wait_for_addresses(&[&second, &third]);
+    assert_eq!(Sender::new(&third).external_of(host), external);
+
+    let first = hosts.start(1).ready();
+    assert_eq!([first.id, second.id, third.id], ids, "they are the same members");
+    wait_for_addresses(&[&first, &second, &third]);
+    assert_eq!(Sender::new(&first).external_of(host), external);
+}
+
+/// n1 has no seeds, and the others know only n1. It returns last.
+fn start_with_one_seed(hosts: &Hosts) -> [Node; 3] {
+    let start = |node| {
+        let others = [2, 3].map(|other| format!("\"{}\"", hosts.listen(other)));
+        let config = hosts.config(node).replace(&format!(", seeds = [{}]", others.join(", ")), "");
+        let config =
+            others.iter().fold(config, |all, other| all.replace(&format!(", {other}"), ""));
+        hosts.start_with(node, &config)
+    };
+    [3, 2, 1].map(start).map(Starting::ready)
+}
+
+#[test]
+fn durable_nodes_find_each_other_through_one_seed() {
+    let mut hosts = Hosts::durable();
+    kill_all(hosts.three());
+    hosts.ports = [7011, 7012, 7013];
+    let [third, second, first] = start_with_one_seed(&hosts);
+    wait_for_addresses(&[&third, &second, &first]);
+}
+
+#[test]
+fn a_copy_of_a_running_node_does_not_start_at_another_address() {
+    let mut hosts = Hosts::durable();
+    let nodes = hosts.three();
+    // The original stands still, so that the copy is whole.
+    nodes[2].signal(Signal::STOP);
+    let [original, copy] = [hosts.directory(3), hosts.scratch.path().join("copy")];
+    assert!(Command::new("cp").arg("-a").args([&original, &copy]).status().unwrap().success());
+    nodes[2].signal(Signal::CONT);
+    hosts.ports[2] = 7013;
+    let config = hosts.config(3).replace(original.to_str().unwrap(), copy.to_str().unwrap());
+    let twin = Starting::new(&copy, "n3.toml", command(&copy, "n3.toml", &config));
+    twin.says(&format!("still answers at {}", nodes[2].listen));
+}
+
+#[test]
+fn a_cluster_in_memory_forms_again_in_new_containers_at_other_addresses() {
+    let mut hosts = Hosts::containers();
+    let nodes = hosts.three();
+    let before = lineage(&nodes[0]);
+    kill_all(nodes);
+    (1..=3).for_each(|node| hosts.empty_memory(node));
+    // Another cluster has the old address of n1, and n3 gets that of n2.
+    let elsewhere = tempfile::tempdir().unwrap();
+    let other = form(elsewhere.path()).replace("\"test\"", "\"other\"");
+    let other = other.replace("127.0.0.1:0", &hosts.listen(1));
+    let _other = crate::process::start(elsewhere.path(), "n1.toml", &other);
+    hosts.ports = [7011, 7012, 7002];
+    let nodes = start_with_one_seed(&hosts);
+    let after = lineage(&nodes[0]);
+    assert_ne!(after, before);
+    assert!(nodes.iter().all(|node| lineage(node) == after), "they are one cluster");
+}
+
+#[test]
+fn a_founder_in_a_new_container_starts_anew_only_if_an_operator_says_so() {
+    let hosts = Hosts::containers();
+    let nodes = hosts.three();
+    let refused = hosts.start_anew(1);
+    let said = String::from_utf8(refused.stderr).unwrap();
+    assert!(!refused.status.success() && said.contains("as a member of a cluster"), "{said}");
+    let before = lineage(&nodes[0]);
+    kill_all(nodes);
+    let waits = || {
+        hosts.empty_memory(1);
+        let first = hosts.start(1);
+        let said = first.says("was a member and has not come back");
+        assert!(said.contains("`nearstate start-anew`"), "{said}");
+        first
+    };
+
+    // The ports of the others refuse connections, as they would behind a firewall.
+    let first = waits();
+    assert!(hosts.start_anew(1).status.success());
+    let first = first.ready();
+    assert_ne!(lineage(&first), before);
+    let second = hosts.start(2).ready();
+    assert_eq!(lineage(&second), lineage(&first));
+    settled(&first, 2);
+    kill_all([first, second]);
+
+    // The permission has ended. An operator may also remove the mark.
+    drop(waits());
+    std::fs::remove_file(hosts.memory(1).unwrap().join("test.n1.joined")).unwrap();
+    assert_eq!(hosts.start(1).ready().id, NodeId(1));
+}
+
+#[test]
+fn a_node_with_its_state_on_a_disk_does_not_start_anew() {
+    let hosts = Hosts::durable();
+    kill_all([hosts.start(1).ready()]);
+    let refused = hosts.start_anew(1);
+    let said = String::from_utf8(refused.stderr).unwrap();
+    assert!(!refused.status.success() && said.contains("test.n1.disk"), "{said}");
 }

@@ -28,6 +28,7 @@ pub use changes::reload::Reload;
 use futures::future::BoxFuture;
 pub use join::name_check::check_names;
 pub use join::seed_addresses::look_up;
+pub use join::start_anew::start_anew;
 #[doc(hidden)]
 pub use join::{
     cluster_mark as mark, identify as identity, identity_file as life, map_keeper,

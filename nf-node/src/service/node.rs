@@ -16,7 +16,6 @@ use super::join::first_settings::adopt_first_chain;
 use super::join::identify::{self, Identity, port_names};
 use super::join::identity_file::Life;
 use super::join::map_keeper::MapKeeper;
-use super::join::seed_addresses::SeedAddresses;
 use super::join::{host_wait, previous_process, restore};
 use super::members::departed_nodes::DepartedNodes;
 use super::members::other_cluster::Watch;
@@ -89,7 +88,6 @@ struct Node {
     keeps_memory: bool,
     /// Cluster id and key, for finding other clusters of this name.
     cluster: Wanted,
-    seeds: SeedAddresses,
     /// Where the node serves its metrics, if it does.
     metrics: MetricsListener,
 }
@@ -254,18 +252,7 @@ impl Node {
         let Life { node, listen, .. } = identity.life;
         let ready = Ready { node, name: config.name.clone(), listen, ports: port_words(config) };
         let keeps_memory = identity.disk.is_some();
-        let seeds = SeedAddresses::of(config, listen);
-        Ok(Self {
-            ready,
-            half,
-            pipes,
-            live_settings,
-            keeper,
-            keeps_memory,
-            cluster,
-            seeds,
-            metrics,
-        })
+        Ok(Self { ready, half, pipes, live_settings, keeper, keeps_memory, cluster, metrics })
     }
 
     async fn run(self, stop: Stop, reloader: Reloader) -> Result<(), NodeError> {
@@ -279,7 +266,6 @@ impl Node {
             live_settings,
             reloader,
             cluster: self.cluster,
-            seeds: self.seeds,
             metrics: self.metrics,
         };
         let (mut pipes, pipe_stop) = pipes.watch();
@@ -333,15 +319,14 @@ struct Tasks<'a> {
     live_settings: LiveSettings,
     reloader: Reloader,
     cluster: Wanted,
-    seeds: SeedAddresses,
     metrics: MetricsListener,
 }
 
 impl Tasks<'_> {
     /// Runs all tasks until one of them ends the node.
     async fn run(self, half: &StoreHalf) -> Result<(), NodeError> {
-        let Self { announcer, keeper, mut live_settings, reloader, cluster, seeds, metrics } = self;
-        let Answers { state, other_cluster, witnesses, reloads, packet_sender, .. } =
+        let Self { announcer, keeper, mut live_settings, reloader, cluster, metrics } = self;
+        let Answers { state, other_cluster, witnesses, reloads, packet_sender, seeds, .. } =
             &*half.answers;
         let control = half.control();
         let Control { me, ref store, ref view } = control;

@@ -11,6 +11,7 @@ pub use super::changes::live_settings::LiveSettings;
 use super::changes::{address_keeper, cluster_level, live_settings};
 use super::join::form;
 use super::join::identify::Identity;
+use super::members::moved_members::MovedMembers;
 use super::members::outdated_files::{FileCheck, Witnesses};
 use super::members::{leaderless_shards, leaving};
 use super::state::control::Control;
@@ -168,7 +169,17 @@ impl StoreHalf {
             () = follow_map(view, store, &self.slots, me, |_| {}) => Err(NodeError::GivenUp),
             () = witnesses.decision_timeout() => Ok(true),
             () = feed.run() => Ok(true),
+            () = self.find_moved_members() => Ok(true),
         }
+    }
+
+    /// Keeps a durable node and the other members in reach of each other. Never ends.
+    async fn find_moved_members(&self) {
+        let Answers { state, own, seeds, witnesses, .. } = &*self.answers;
+        if witnesses.is_some() {
+            MovedMembers { cluster: &state.cluster, wanted: &self.wanted, seeds, own }.run().await;
+        }
+        core::future::pending().await
     }
 
     /// Reports this node's files to others while it runs. Ends if one of them knows of newer ones.
@@ -200,7 +211,7 @@ impl StoreHalf {
         tokio::select! {
             () = follow_map(view, store, &self.slots, me, keep) => Err(NodeError::GivenUp),
             shard = follow_groups(view, store) => Err(NodeError::ReplicaStopped(shard)),
-            () = feed.run() => Ok(()),
+            _ = futures::future::join(feed.run(), self.find_moved_members()) => Ok(()),
             () = fetch_settings::run(me, store, view) => Ok(()),
             () = address_keeper::run(self.state()) => Ok(()),
             () = service::run(&control, self.service) => Ok(()),
@@ -284,8 +295,8 @@ pub(super) fn tell_peers(store: &Store, map: &Map, me: NodeId) {
     store.set_peers(&peers);
 }
 
-/// Updates the peers' addresses and the slot table with each new map. Ends when the map has this
-/// node as gone: its id is invalid then, and the node needs a new one (P6).
+/// Updates the peers' addresses and the slot table with each new map and each member that is found.
+/// Ends when the map has this node as gone: its id is invalid then, and it needs a new one (P6).
 pub(super) async fn follow_map(
     view: &SystemView,
     store: &Arc<Store>,
@@ -294,6 +305,7 @@ pub(super) async fn follow_map(
     mut keep: impl FnMut(&Map),
 ) {
     let mut maps = view.follow();
+    let mut found = view.follow_found_addresses();
     loop {
         let map = maps.borrow_and_update().clone();
         if map.is_formed() {
@@ -301,7 +313,8 @@ pub(super) async fn follow_map(
             if !map.state_of(me).is_live() {
                 return;
             }
-            tell_peers(store, &map, me);
+            let located = found.borrow_and_update().apply_to(&map);
+            tell_peers(store, &located, me);
             for placement in &map.shards {
                 let shard = placement.shard;
                 let is_wanted = placement.replicas.contains(&me);
@@ -315,7 +328,12 @@ pub(super) async fn follow_map(
             slots.load(&map.slot_to_shard);
             view.notify_loops();
         }
-        if maps.changed().await.is_err() {
+        let changed = tokio::select! {
+            biased;
+            changed = maps.changed() => changed,
+            changed = found.changed() => changed,
+        };
+        if changed.is_err() {
             return;
         }
     }

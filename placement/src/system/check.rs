@@ -71,8 +71,8 @@ pub enum Violation {
     /// A member vanished from the map without being retired.
     #[error("{0} vanished without being retired")]
     MemberVanished(NodeId),
-    /// A member changed its name, address or ports.
-    #[error("{0} changed its name, address or ports")]
+    /// A member changed its name, or a former member its address or ports.
+    #[error("{0} changed its name, or moved after it was gone")]
     MemberChanged(NodeId),
     /// A member went back to an earlier state. Dead is permanent (P6).
     #[error("{0} went from {1} to {2}")]
@@ -279,9 +279,9 @@ fn check_member_step(old: &Map, new: &Map, found: &mut Vec<Violation>) {
             }
             continue;
         };
-        if (&before.name, before.address, &before.ports)
-            != (&after.name, after.address, &after.ports)
-        {
+        // A durable member may return at another address, and with other ports.
+        let has_moved = (before.address, &before.ports) != (after.address, &after.ports);
+        if before.name != after.name || has_moved && !before.state.is_live() {
             found.push(Violation::MemberChanged(before.id));
         }
         // A leaving node does not come back either: it has stopped taking packets.

@@ -9,6 +9,7 @@ use crate::service::changes::{
     address_keeper, cluster_level, new_document, replica_count, shard_count, table_capacity,
     timing_change,
 };
+use crate::service::join::move_member::NewAddress;
 use crate::service::members::{admission, lost_members, other_cluster};
 use crate::service::messages::control_message::{Caller, ControlMessage, NO_WITNESS, Unreadable};
 use crate::service::messages::dry_run;
@@ -148,7 +149,8 @@ async fn answer_question(
         }
         Question::ApplySettings(change) => new_document::apply(cluster, change).await?,
         Question::MoveMember { node, address, ports } => {
-            ordered(admission::move_member(cluster, NodeId(node), address, ports).await?)
+            let new = NewAddress { node: NodeId(node), address, ports };
+            ordered(admission::move_member(cluster, caller, new).await?)
         }
         Question::SetReplicas { wanted } => {
             ordered(replica_count::set_replicas(cluster, wanted).await?)

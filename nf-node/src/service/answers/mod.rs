@@ -21,6 +21,8 @@ use crate::pipe::SteeredChain;
 use crate::service::changes::reload::ReloadRequests;
 use crate::service::changes::replica_count;
 use crate::service::join::identify::Identity;
+use crate::service::join::move_member::NewAddress;
+use crate::service::join::seed_addresses::SeedAddresses;
 use crate::service::members::other_cluster::OtherCluster;
 use crate::service::members::outdated_files::Witnesses;
 use crate::service::state::cluster::Cluster;
@@ -38,6 +40,10 @@ use std::sync::{Arc, OnceLock};
 /// Everything that control messages reach: the shared state, and the state of single tasks.
 pub struct Answers {
     pub(crate) state: NodeState,
+    /// The address and the ports of this process.
+    pub(crate) own: NewAddress,
+    /// Addresses of other nodes in the configuration.
+    pub(crate) seeds: SeedAddresses,
     /// The last contact with another cluster of this name.
     pub(crate) other_cluster: OtherCluster,
     /// Records of other nodes' files. A durable node has them.
@@ -79,6 +85,8 @@ impl Answers {
         };
         Self {
             state,
+            own: NewAddress::of(&identity.life),
+            seeds: SeedAddresses::of(config, identity.life.listen),
             other_cluster: OtherCluster::default(),
             witnesses: None,
             copies: StateCopies::default(),

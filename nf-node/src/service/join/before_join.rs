@@ -8,6 +8,7 @@
 use crate::service::messages::control_message::ControlMessage;
 use crate::service::messages::refusal::{Refusal, RefusalForm};
 use crate::service::state::error::NodeError;
+use nearstate_placement::limits::MEMBERS_MAX;
 use nearstate_placement::messages::questions::{Answer, Presence, Question};
 use nearstate_placement::system::settings::LEVEL;
 use nearstate_store::NodeId;
@@ -15,6 +16,7 @@ use nearstate_store::host::world::{Bound, Listener};
 use nearstate_store::server::before_join;
 use nearstate_store::server::client::Wanted;
 use nearstate_store::server::driver::AppHandler;
+use std::collections::VecDeque;
 use std::future::Future;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -29,12 +31,30 @@ pub struct BeforeJoinServer {
     pub(crate) address: SocketAddr,
 }
 
-/// The presence that other nodes get as an answer.
+/// What this node tells others, and what they have told it.
+#[derive(Debug)]
+struct Exchanged {
+    /// The presence that other nodes get as an answer.
+    presence: Presence,
+    /// Addresses of the last starting nodes that have asked, at most [`MEMBERS_MAX`].
+    callers: VecDeque<SocketAddr>,
+}
+
+impl Exchanged {
+    /// Records the address that a starting node lists under its own name.
+    fn record(&mut self, caller: &Presence) {
+        let Some(own) = caller.members.iter().find(|it| it.name == caller.name) else { return };
+        self.callers.retain(|address| *address != own.address);
+        self.callers.truncate(MEMBERS_MAX - 1);
+        self.callers.push_front(own.address);
+    }
+}
+
 #[derive(Clone, Debug)]
-struct SharedPresence(Arc<Mutex<Presence>>);
+struct SharedPresence(Arc<Mutex<Exchanged>>);
 
 impl SharedPresence {
-    fn lock(&self) -> MutexGuard<'_, Presence> {
+    fn lock(&self) -> MutexGuard<'_, Exchanged> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -47,8 +67,10 @@ impl AppHandler for SharedPresence {
     ) -> Pin<Box<dyn Future<Output = Vec<u8>> + Send>> {
         const STARTING: &str = "this node is only starting and in no cluster yet; try again";
         let answer = match ControlMessage::decode(&request, LEVEL) {
-            Ok(ControlMessage::Question(Question::Presence { .. })) => {
-                Answer::Presence(self.lock().clone()).encode()
+            Ok(ControlMessage::Question(Question::Presence { from })) => {
+                let mut exchanged = self.lock();
+                from.iter().for_each(|caller| exchanged.record(caller));
+                Answer::Presence(exchanged.presence.clone()).encode()
             }
             _ => Refusal::for_now(STARTING).encode(RefusalForm::for_bytes(&request)),
         };
@@ -68,7 +90,8 @@ impl BeforeJoinServer {
         cluster: &Wanted,
         shown: Presence,
     ) -> Result<Self, NodeError> {
-        let shown = SharedPresence(Arc::new(Mutex::new(shown)));
+        let exchanged = Exchanged { presence: shown, callers: VecDeque::new() };
+        let shown = SharedPresence(Arc::new(Mutex::new(exchanged)));
         let identity = (cluster.cluster, cluster.key.clone());
         let server = before_join::Lobby::open(listener, identity, Arc::new(shown.clone()));
         let server = server.map_err(|source| NodeError::Listen { address, source })?;
@@ -77,12 +100,17 @@ impl BeforeJoinServer {
 
     /// Sets whether this node is about to form a cluster.
     pub(crate) fn claim(&self, claims: bool) {
-        self.shown.lock().claims = claims;
+        self.shown.lock().presence.claims = claims;
+    }
+
+    /// Returns the addresses of starting nodes that wait for this one.
+    pub(crate) fn callers(&self) -> Vec<SocketAddr> {
+        self.shown.lock().callers.iter().copied().collect()
     }
 
     /// Returns the name of this node and the random number of its process.
     pub(crate) fn rank(&self) -> (String, u64) {
-        let shown = self.shown.lock();
+        let shown = &self.shown.lock().presence;
         (shown.name.clone(), shown.nonce)
     }
 

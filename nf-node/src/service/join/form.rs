@@ -18,6 +18,9 @@ use nearstate_store::{NodeId, Reply, ShardId};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+/// Ending of the sentinel's file name; see [`Marks::has_sentinel`].
+const SENTINEL: &str = "sentinel";
+
 /// The place of a node's marks. They record which cluster the node belonged to after it has lost
 /// its state. The cluster's name is not enough, because another cluster may have been formed with
 /// it.
@@ -98,11 +101,32 @@ impl<'a> Marks<'a> {
         }
     }
 
-    /// Removes the founder's mark.
-    pub(crate) fn remove_founder_mark(&self) {
+    /// Removes the marks.
+    pub(crate) fn remove(&self) {
         // The next start reports a mark that remains.
-        let _ = world::files(self.directory, false)
-            .and_then(|mut all| all.remove(&self.founder_mark()));
+        for mark in [self.founder_mark(), self.member_mark()] {
+            let _ = world::files(self.directory, false).and_then(|mut all| all.remove(&mark));
+        }
+    }
+
+    /// Whether the directory has kept its files since the node had a mark there. An operator
+    /// removes only the marks, while a new boot or a new container also loses the sentinel.
+    pub(crate) fn has_sentinel(&self) -> bool {
+        world::names(self.directory).is_ok_and(|names| names.contains(&self.file(SENTINEL)))
+    }
+
+    /// Writes the sentinel, an empty file. Without it the node only is more careful.
+    pub(crate) fn write_sentinel(&self) {
+        if let Err(error) = replace(self.directory, &self.file(SENTINEL), &[]) {
+            let directory = self.directory.display();
+            tracing::warn!(%directory, %error, "cannot write the sentinel beside the node's mark");
+        }
+    }
+
+    /// Removes the sentinel. One that remains has no effect without the last known members.
+    pub(crate) fn remove_sentinel(&self) {
+        let sentinel = self.file(SENTINEL);
+        let _ = world::files(self.directory, false).and_then(|mut all| all.remove(&sentinel));
     }
 
     /// Returns the lineage of the cluster that the node belonged to, and the path of the mark.

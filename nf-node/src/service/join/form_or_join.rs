@@ -3,7 +3,7 @@
 //! Two clusters of one name would use the same addresses and ports. So a node forms one only if it
 //! knows that there is none: at each address either nothing listens, or a node is still starting
 //! and has no state either. If the node was in a cluster before, each other member of that cluster
-//! must confirm this. Pure.
+//! must confirm this, at its old address or at a new one. Pure.
 
 use crate::config::host_names::HostName;
 use nearstate_placement::limits::REPLACED_MAX;
@@ -30,8 +30,31 @@ pub(crate) enum Finding {
     Incompatible(String),
 }
 
+impl Finding {
+    /// Returns the answer of the node that was found, if one has answered.
+    pub(crate) const fn presence(&self) -> Option<&Presence> {
+        match self {
+            Self::Starting(presence) | Self::Member(presence) => Some(presence),
+            _ => None,
+        }
+    }
+}
+
 /// All findings, by address.
 pub(crate) type Findings = BTreeMap<SocketAddr, Finding>;
+
+/// Returns the nodes that are still starting.
+fn starting_nodes(findings: &Findings) -> impl Iterator<Item = &Presence> {
+    findings.values().filter_map(|found| match found {
+        Finding::Starting(presence) => Some(presence),
+        _ => None,
+    })
+}
+
+/// Returns the members that starting nodes remember.
+pub(crate) fn reported_members(findings: &Findings) -> impl Iterator<Item = &Neighbour> {
+    starting_nodes(findings).flat_map(|presence| &presence.members)
+}
 
 /// Addresses where nothing has listened since the search began. A process that starts there later
 /// and sends nothing is a node of the first release that is still starting. It has no state yet.
@@ -93,12 +116,27 @@ impl FormerCluster {
     }
 
     fn is_forgotten(&self, findings: &Findings) -> bool {
-        let has_forgotten = |other: &Neighbour| match findings.get(&other.address) {
+        let has_forgotten = |other: &Neighbour| match self.find(other, findings) {
             Some(Finding::Starting(presence)) => !presence.has_memory,
             Some(Finding::Member(presence)) => presence.lineage != self.lineage,
             _ => false,
         };
         self.others.as_ref().is_some_and(|others| others.iter().all(has_forgotten))
+    }
+
+    /// Returns what has become of a member: the node with its name at any address, otherwise what
+    /// is at its last address. A starting node there may be the member under a new name.
+    fn find<'a>(&self, member: &Neighbour, findings: &'a Findings) -> Option<&'a Finding> {
+        let has_name = |found: &&Finding| found.presence().is_some_and(|it| it.name == member.name);
+        let is_known = |name: &str| self.others.iter().flatten().any(|other| other.name == name);
+        let may_be_member = |found: &&Finding| match found {
+            Finding::Starting(other) => !is_known(&other.name),
+            // Release 0.1.0 tells no name.
+            Finding::Member(other) => other.name.is_empty(),
+            _ => true,
+        };
+        let at_last_address = findings.get(&member.address).filter(may_be_member);
+        findings.values().find(has_name).or(at_last_address)
     }
 }
 
@@ -127,6 +165,10 @@ pub(crate) struct Founder {
     pub(crate) unknown: Vec<HostName>,
     /// Whether a majority of the configured nodes must be present.
     pub(crate) waits_for_majority: bool,
+    /// The members that the node knew last, including itself.
+    pub(crate) last_members: Vec<Neighbour>,
+    /// Whether an operator has said that nodes which do not answer have ended.
+    pub(crate) starts_anew: bool,
 }
 
 /// The next step of a founder.
@@ -163,6 +205,50 @@ impl Wait {
 }
 
 impl Founder {
+    /// Returns the members that this node or another starting one remembers.
+    fn known_members<'a>(&'a self, findings: &'a Findings) -> impl Iterator<Item = &'a Neighbour> {
+        self.last_members.iter().chain(reported_members(findings))
+    }
+
+    /// Returns the names of the members that have started again with their files. If those are a
+    /// majority, their cluster has ended, and the name is enough for the others.
+    fn returned_members<'a>(&'a self, findings: &'a Findings) -> BTreeSet<&'a String> {
+        let known: BTreeSet<_> = self.known_members(findings).map(|it| &it.name).collect();
+        let returned = |needs_files: bool| -> BTreeSet<_> {
+            let others = starting_nodes(findings).filter(|it| !needs_files || it.lineage != 0);
+            let own = (!needs_files || !self.last_members.is_empty()).then_some(&self.rank.0);
+            others.map(|it| &it.name).chain(own).filter(|name| known.contains(name)).collect()
+        };
+        let with_files = returned(true);
+        if with_files.len() * 2 > known.len() { returned(false) } else { with_files }
+    }
+
+    /// Removes the findings at addresses that members have left: each member that was there has
+    /// started elsewhere. Such an address may be silent or in other hands for good.
+    pub(crate) fn ignore_vacated(&self, findings: &mut Findings) {
+        let returned = self.returned_members(findings);
+        let mut is_vacated = BTreeMap::new();
+        for member in self.known_members(findings) {
+            *is_vacated.entry(member.address).or_insert(true) &= returned.contains(&member.name);
+        }
+        findings.retain(|address, found| {
+            is_vacated.get(address) != Some(&true)
+                || self.seeds.contains(address)
+                || match found {
+                    Finding::Starting(_) => true,
+                    Finding::Member(member) => self.belongs_with(member),
+                    _ => false,
+                }
+        });
+    }
+
+    /// Whether a member's cluster may be the one that this node was in, or its replacement.
+    fn belongs_with(&self, member: &Presence) -> bool {
+        self.former.as_ref().is_none_or(|FormerCluster { lineage, .. }| {
+            [0, *lineage].contains(&member.lineage) || member.replaces.contains(lineage)
+        })
+    }
+
     /// Decides from the findings at the seeds and at all known members. `claims` says whether other
     /// founders could see the claim of this one when the search began.
     pub(crate) fn decide(&self, claims: bool, findings: &Findings) -> Step {
@@ -173,13 +259,15 @@ impl Founder {
         for (address, found) in findings {
             self.add_reason(*address, found, &mut wait);
         }
-        self.add_missing_members(findings, &mut wait);
-        wait.reasons.extend(
-            self.unknown.iter().map(|name| {
+        if self.starts_anew {
+            wait.silent.clear();
+        } else {
+            self.add_missing_members(findings, &mut wait);
+            wait.reasons.extend(self.unknown.iter().map(|name| {
                 format!("{name}, a seed, has no address yet, and a member may be there")
-            }),
-        );
-        self.add_missing_majority(findings, &mut wait);
+            }));
+            self.add_missing_majority(findings, &mut wait);
+        }
         let rivals = self.yielding_founders(findings);
         if !(wait.reasons.is_empty() && wait.silent.is_empty()) {
             return Step::Wait(wait);
@@ -195,11 +283,9 @@ impl Founder {
         let mut replaces = Vec::new();
         add_all(&mut replaces, &self.former.iter().map(|it| it.lineage).collect::<Vec<_>>());
         add_all(&mut replaces, &self.replaces);
-        for found in findings.values() {
-            if let Finding::Starting(presence) = found {
-                add_all(&mut replaces, &[presence.lineage]);
-                add_all(&mut replaces, &presence.replaces);
-            }
+        for presence in starting_nodes(findings) {
+            add_all(&mut replaces, &[presence.lineage]);
+            add_all(&mut replaces, &presence.replaces);
         }
         Step::Form(replaces)
     }
@@ -270,7 +356,7 @@ impl Founder {
         match &former.others {
             Some(others) => {
                 let is_missing = |other: &&Neighbour| {
-                    matches!(findings.get(&other.address), None | Some(Finding::Nothing))
+                    matches!(former.find(other, findings), None | Some(Finding::Nothing))
                 };
                 let missing = others.iter().filter(is_missing);
                 wait.reasons.extend(missing.map(|Neighbour { name, address }| {
@@ -356,6 +442,8 @@ mod tests {
             seeds: vec![at(1), at(3)],
             unknown: Vec::new(),
             waits_for_majority: false,
+            last_members: Vec::new(),
+            starts_anew: false,
         }
     }
 
@@ -476,6 +564,63 @@ mod tests {
         assert_eq!(wait(true, unclear()), Some(false));
         let both = findings([(1, unclear()), (3, claims(3))]);
         assert!(matches!(founder.decide(true, &both), Step::Wait(wait) if !wait.claims));
+    }
+
+    /// Returns what n2 does at a new address, with n1 and n3 as seeds at the addresses 11 and 13.
+    fn step_after_move<const N: usize>(found: [(u16, Finding); N]) -> Result<Step, String> {
+        let founder = Founder {
+            seeds: vec![at(11), at(13)],
+            last_members: [1, 2, 3].map(neighbour).to_vec(),
+            ..founder(Some(Some(&[1, 3])))
+        };
+        let mut findings = findings(found);
+        founder.ignore_vacated(&mut findings);
+        match founder.decide(true, &findings) {
+            Step::Wait(wait) => Err(wait.words()),
+            step => Ok(step),
+        }
+    }
+
+    #[test]
+    fn the_old_address_of_a_member_counts_until_it_returns_elsewhere() {
+        let silent = || Finding::Unclear("silence".into());
+        let with = |old, new| {
+            step_after_move([(1, silent()), (2, silent()), (3, old), (11, forgot(1)), (13, new)])
+        };
+        let stranger = Finding::Incompatible("another cluster".into());
+        for old in [Finding::Nothing, silent(), stranger, member(9, NEW)] {
+            assert_eq!(with(old.clone(), forgot(3)), Ok(Step::Form(vec![OLD])), "{old:?}");
+            assert!(with(old.clone(), Finding::Nothing).is_err(), "{old:?}");
+        }
+        assert_eq!(with(member(3, OLD), forgot(3)), Ok(Step::Join), "the old process lives");
+    }
+
+    #[test]
+    fn a_name_alone_stands_for_a_member_only_if_a_majority_has_returned_with_its_files() {
+        let silent = || Finding::Unclear("silence".into());
+        let with = |first| step_after_move([(3, silent()), (11, first), (13, starting(3))]);
+        assert_eq!(with(forgot(1)), Ok(Step::Form(vec![OLD])));
+        assert_eq!(with(starting(1)), Err("silence".into()));
+    }
+
+    #[test]
+    fn a_member_at_the_old_address_of_another_does_not_stand_for_both() {
+        let said = step_after_move([(1, Finding::Nothing), (3, forgot(1))]).unwrap_err();
+        assert!(said.contains("n3 at 127.0.0.1:3 was a member") && !said.contains("n1"), "{said}");
+        assert_eq!(step_after_move([(1, forgot(3)), (3, forgot(1))]), Ok(Step::Form(vec![OLD])));
+    }
+
+    #[test]
+    fn a_founder_that_starts_anew_waits_only_for_nodes_that_answer() {
+        let unknown = vec!["n4:1".parse().unwrap()];
+        let anew =
+            Founder { starts_anew: true, waits_for_majority: true, unknown, ..founder(None) };
+        let step = |found| step(&anew, Finding::Unclear("silence".into()), found);
+        assert_eq!(step(Finding::Nothing), Ok(Step::Form(vec![])));
+        assert_eq!(step(member(3, OLD)), Ok(Step::Join));
+        assert!(step(Finding::Incompatible("another key".into())).is_err());
+        let returns = Finding::Starting(Presence { has_memory: true, ..presence(3, OLD) });
+        assert!(step(returns).is_err());
     }
 
     #[test]

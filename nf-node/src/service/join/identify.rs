@@ -6,6 +6,7 @@
 
 use super::before_join::BeforeJoinServer;
 use super::durable_files::NodeDirectory;
+use super::earlier_cluster::{self, EarlierCluster};
 use super::first_settings;
 use super::form::Marks;
 use super::form_or_join::Founder;
@@ -15,7 +16,7 @@ use super::last_known_cluster::LastKnown;
 use super::last_known_file::StateFile;
 use super::map_keeper::{self, MapFiles, MapKeeper};
 use super::member_search::{self, Decision};
-use super::move_member;
+use super::move_member::{NewAddress, ReturningNode};
 use super::previous_process::PreviousLife;
 use super::seed_addresses::SeedAddresses;
 #[doc(hidden)]
@@ -117,7 +118,9 @@ impl Identity {
         if let Some((file, known)) = &self.known {
             file.write(known);
         }
-        Marks::of(config).mark_as_founder(self.life.lineage, self.replaces())
+        Marks::of(config).mark_as_founder(self.life.lineage, self.replaces())?;
+        self.known.iter().for_each(|(file, _)| earlier_cluster::confirm_mark(config, file));
+        Ok(())
     }
 
     /// Returns this node as a member for the map.
@@ -160,7 +163,10 @@ pub async fn find_cluster(
     server: &BeforeJoinServer,
 ) -> Result<(PreviousLife, ClusterShape), NodeError> {
     loop {
-        decide_to_form_or_join(config, cluster, &mut previous, server).await?;
+        if !decide_to_form_or_join(config, cluster, &mut previous, server).await? {
+            previous.earlier = EarlierCluster::of(config)?;
+            continue;
+        }
         if config.restore.is_some() && previous.replaces.is_none() {
             return Err(RestoreError::HasCluster.into());
         }
@@ -177,16 +183,17 @@ pub async fn find_cluster(
     }
 }
 
-/// Decides whether a founder forms a cluster or joins one that is alive.
+/// Decides whether a founder forms a cluster or joins one that is alive. Returns `false` if an
+/// operator has changed what the node knows of its earlier cluster meanwhile.
 async fn decide_to_form_or_join(
     config: &NodeConfig,
     cluster: &Wanted,
     previous: &mut PreviousLife,
     server: &BeforeJoinServer,
-) -> Result<(), NodeError> {
-    let Start::Form { wait_for_majority, .. } = &config.start else { return Ok(()) };
+) -> Result<bool, NodeError> {
+    let Start::Form { wait_for_majority, .. } = &config.start else { return Ok(true) };
     if previous.life.is_some() {
-        return Ok(());
+        return Ok(true);
     }
     let named = SeedAddresses::of(config, server.address);
     let others = |at: &SocketAddr| *at != server.address;
@@ -210,8 +217,12 @@ async fn decide_to_form_or_join(
         seeds: Vec::new(),
         unknown: Vec::new(),
         waits_for_majority: *wait_for_majority,
+        last_members: earlier.last.clone().unwrap_or_default().members,
+        starts_anew: earlier.starts_anew,
     };
-    match member_search::search(founder, &named, cluster, known, server).await? {
+    let is_outdated = || earlier.is_outdated(config);
+    match member_search::search(founder, &named, cluster, known, server, is_outdated).await? {
+        Decision::Outdated => return Ok(false),
         Decision::Joins(seeds) => {
             tracing::info!("the cluster is alive: this node joins it and does not form another");
             previous.seeds = seeds;
@@ -230,7 +241,7 @@ async fn decide_to_form_or_join(
             previous.replaces = Some(replaces);
         }
     }
-    Ok(())
+    Ok(true)
 }
 
 /// Returns the addresses where the node asks to join. They include members that an earlier
@@ -301,18 +312,20 @@ pub async fn identify(
     let boot = earlier.boot.clone();
     let ports = port_names(config);
     if let PreviousLife { disk, life: Some((life, map)), .. } = previous {
-        let cluster = &Wanted { lineage: life.lineage, ..cluster.clone() };
-        let life = move_member::move_to(cluster, &map, life, address, ports).await?;
+        let returning = ReturningNode::new(config, cluster, &life, &map, address);
+        let life = Life { listen: address, ports, ..life.clone() };
+        returning.move_to(&NewAddress::of(&life)).await?;
         let life = match &disk {
             Some(disk) => {
                 if disk.timing() != Some(config.timing()) {
-                    move_member::admit_timing(cluster, &map, life.node, config).await?;
+                    returning.admit_timing(config).await?;
                 }
                 disk.add_logs(config.cluster_id(), life, shape.shards)?
             }
             None => life,
         };
         tracing::info!(id = life.node.0, starts = life.starts, "this node returns with its state");
+        earlier.file.end_permission();
         let known = earlier.last.unwrap_or(LastKnown { boot, ..LastKnown::default() });
         return Ok(Identity { life, map, disk, known: Some((earlier.file, known)) });
     }
@@ -352,6 +365,7 @@ pub async fn identify(
         }
     };
     Marks::of(config).mark_as_member(map.lineage, &replaces)?;
+    earlier_cluster::confirm_mark(config, &earlier.file);
     // The other members wait for this node now, so the members are saved once it serves.
     let known = LastKnown { boot, replaces, ..LastKnown::default() };
     let known = Some((earlier.file, known));
@@ -361,6 +375,8 @@ pub async fn identify(
 /// Forgets a cluster that has ended with this node as its only member. The node may form another
 /// one.
 pub(crate) fn forget_cluster(config: &NodeConfig) {
-    Marks::of(config).remove_founder_mark();
+    let marks = Marks::of(config);
+    marks.remove();
     StateFile::of(config).remove();
+    marks.remove_sentinel();
 }

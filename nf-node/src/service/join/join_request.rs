@@ -15,6 +15,7 @@ use crate::config::shared_settings::{JoiningLevel, SharedSettings};
 use crate::service::state::error::NodeError;
 use nearstate_placement::Map;
 use nearstate_placement::messages::api::{Request, Response};
+use nearstate_placement::messages::questions::Neighbour;
 use nearstate_placement::system::settings::LEVEL;
 use nearstate_placement::timing_bounds::TimingBounds;
 use nearstate_store::NodeId;
@@ -109,6 +110,8 @@ impl Round {
 /// Asks seeds to let a node join.
 pub(crate) struct JoinRequest {
     wanted: Wanted,
+    /// The node's name.
+    name: String,
     named: SeedAddresses,
     /// The seeds' addresses at the last look-up.
     addresses: Vec<SocketAddr>,
@@ -143,7 +146,8 @@ impl JoinRequest {
         let successor = None;
         let timeout_ms = JOIN_TIMEOUT_MS;
         let addresses = Vec::new();
-        Ok(Self { wanted, named, addresses, mark, former, successor, timeout_ms })
+        let name = marks.name.to_owned();
+        Ok(Self { wanted, name, named, addresses, mark, former, successor, timeout_ms })
     }
 
     /// Adds what is known of the cluster that the node belonged to.
@@ -287,7 +291,10 @@ impl JoinRequest {
             Err(error) if error.is_stranger() => return SeedAnswer::Unusable(error.to_string()),
             Err(error) => return SeedAnswer::Silent(error.to_string()),
         };
-        if client.node() == NodeId(0) && member_search::is_founder(&client).await {
+        // A founder waits for the members of its last cluster, and may not know where they are now.
+        let own = || Neighbour { name: self.name.clone(), address: self.named.own };
+        let own = self.mark.is_some().then(own);
+        if client.node() == NodeId(0) && member_search::is_founder(&client, own).await {
             return SeedAnswer::Founder("it is to form the cluster, and has not yet".to_owned());
         }
         let answer = client.call(request.to_vec(), SEED_TIMEOUT).await.map_err(|e| e.to_string());

@@ -6,6 +6,7 @@
 use super::durable_files::{read, replace};
 use super::last_known_cluster::{LAST_KNOWN_BYTES_MAX, LastKnown};
 use crate::config::node::NodeConfig;
+use crate::service::state::error::NodeError;
 use nearstate_store::fnv::fnv;
 use nearstate_store::host::files::Files as _;
 use nearstate_store::host::world;
@@ -87,6 +88,46 @@ impl StateFile {
             let path = self.path();
             tracing::warn!(path = %path.display(), %error, "cannot save the members");
             self.remove();
+        }
+    }
+
+    fn permission_name(&self) -> String {
+        format!("{}.start-anew", self.name.trim_end_matches(".last-known"))
+    }
+
+    /// Writes the permission to start anew beside this file, and returns its path.
+    ///
+    /// # Errors
+    /// If it cannot be written.
+    pub(crate) fn permit(&self) -> Result<PathBuf, NodeError> {
+        let path = self.directory.join(self.permission_name());
+        match replace(&self.directory, &self.permission_name(), &[]) {
+            Ok(()) => Ok(path),
+            Err(source) => Err(NodeError::NoPermission { path, source }),
+        }
+    }
+
+    /// Whether an operator has permitted the node to start anew.
+    pub(crate) fn has_permission(&self) -> bool {
+        world::names(&self.directory).is_ok_and(|names| names.contains(&self.permission_name()))
+    }
+
+    /// Removes the permission durably, because it must not hold for a later start.
+    pub(crate) fn end_permission(&self) {
+        if !self.has_permission() {
+            return;
+        }
+        let name = self.permission_name();
+        let removed = world::files(&self.directory, false)
+            .and_then(|mut files| files.remove(&name).and_then(|()| files.sync_names()));
+        if let Err(error) = removed {
+            let path = self.directory.join(name);
+            tracing::error!(
+                path = %path.display(),
+                %error,
+                "cannot remove the permission to start anew: remove it, or the next start may \
+                 form a second cluster"
+            );
         }
     }
 

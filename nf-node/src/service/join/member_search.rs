@@ -8,13 +8,14 @@
 use super::before_join::BeforeJoinServer;
 use super::form_or_join::{
     Finding, Findings, FormerCluster, Founder, Step, Successor, UnusedAddresses, Wait,
+    reported_members,
 };
 use super::seed_addresses::SeedAddresses;
 use crate::service::state::error::NodeError;
 use futures::future::join_all;
 use nearstate_placement::limits::MEMBERS_MAX;
 use nearstate_placement::messages::api::Response;
-use nearstate_placement::messages::questions::{Answer, Presence, Question};
+use nearstate_placement::messages::questions::{Answer, Neighbour, Presence, Question};
 use nearstate_store::Time;
 use nearstate_store::host::clock::boot_now;
 use nearstate_store::mutant::{self, Mutant};
@@ -42,10 +43,12 @@ pub(crate) enum Decision {
     Joins(Vec<SocketAddr>),
     /// It forms a cluster that replaces these.
     Forms(Vec<u64>),
+    /// An operator has changed what it knows of its earlier cluster. It must read that again.
+    Outdated,
 }
 
 /// Searches at the seeds, at these addresses, and at those of members that other nodes report,
-/// until the decision is clear.
+/// until the decision is clear or `is_outdated`.
 ///
 /// # Errors
 /// [`NodeError::Barred`] if a node refuses to talk to this one for longer than a change of the key
@@ -56,26 +59,36 @@ pub(crate) async fn search(
     cluster: &Wanted,
     mut addresses: BTreeSet<SocketAddr>,
     server: &BeforeJoinServer,
+    is_outdated: impl Fn() -> bool,
 ) -> Result<Decision, NodeError> {
     let mut claims = false;
     let mut pause = PAUSE_MIN;
     let mut wait_log = WaitLog::default();
     let mut unused = UnusedAddresses::default();
     loop {
+        if is_outdated() {
+            server.claim(false);
+            return Ok(Decision::Outdated);
+        }
         let named = seeds.look_up().await;
-        let places = addresses.iter().copied().chain(named.addresses()).collect();
+        let needed: BTreeSet<_> =
+            addresses.iter().chain(named.seeds.iter().flatten()).copied().collect();
+        let mut places = needed.clone();
+        places.extend(named.beside_own.iter().copied().chain(server.callers()));
+        places.remove(&server.address);
         let mut findings = ask_all(cluster, &places, &QUESTION).await;
+        findings.retain(|at, found| needed.contains(at) || found.presence().is_some());
         unused.record(&mut findings);
         founder.seeds =
             named.seeds.iter().filter_map(|seed| choose_address(seed, &findings)).collect();
         founder.unknown = named.unknown;
         let known = addresses.len();
-        addresses.extend(
-            reported_members(&findings).filter(|it| *it != server.address).take(MEMBERS_MAX),
-        );
+        let reported = reported_members(&findings).map(|member| member.address);
+        addresses.extend(reported.filter(|it| *it != server.address).take(MEMBERS_MAX));
         if addresses.len() > known && known < MEMBERS_MAX {
             continue;
         }
+        founder.ignore_vacated(&mut findings);
         match founder.decide(claims, &findings) {
             Step::Join => return Ok(Decision::Joins(members_first(&findings))),
             Step::Form(replaces) => return Ok(Decision::Forms(replaces)),
@@ -125,22 +138,13 @@ impl WaitLog {
         if told != self.told {
             tracing::warn!(
                 "forms no cluster, because one may exist: {words}. This node looks again every \
-                 second, and joins or forms as soon as it is clear. If one of these never comes \
-                 back, see \"What happens, and what to do\" in docs/failures.md"
+                 second, and joins or forms as soon as it is clear. If these nodes have ended for \
+                 good, `nearstate start-anew` on this host lets it form a new cluster without them"
             );
             self.told = told;
         }
         Ok(())
     }
-}
-
-/// Returns the addresses of members that starting nodes report.
-fn reported_members(findings: &Findings) -> impl Iterator<Item = SocketAddr> {
-    let starting = findings.values().filter_map(|found| match found {
-        Finding::Starting(presence) => Some(&presence.members),
-        _ => None,
-    });
-    starting.flatten().map(|member| member.address)
 }
 
 /// Returns all addresses, those of members first.
@@ -180,9 +184,13 @@ pub(crate) async fn ask_all(
     join_all(addresses.iter().map(ask)).await.into_iter().collect()
 }
 
-/// Whether a node that is still starting is to form the cluster.
-pub(crate) async fn is_founder(client: &Client) -> bool {
-    let answer = client.call(QUESTION.encode(), TIMEOUT).await;
+/// Whether a node that is still starting is to form the cluster. Tells it where the caller listens,
+/// if that is given.
+pub(crate) async fn is_founder(client: &Client, caller: Option<Neighbour>) -> bool {
+    let from = caller.map(|own| {
+        Box::new(Presence { name: own.name.clone(), members: vec![own], ..Presence::default() })
+    });
+    let answer = client.call(Question::Presence { from }.encode(), TIMEOUT).await;
     answer.is_ok_and(|answer| {
         matches!(Answer::decode(&answer), Ok(Answer::Presence(presence)) if presence.founds)
     })

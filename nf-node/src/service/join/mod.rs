@@ -9,10 +9,11 @@
 //! - [`before_join`] answers other nodes while this one is starting.
 //! - [`cluster_mark`], `last_known_file`, `last_known_cluster` and `earlier_cluster` keep what each
 //!   node remembers of its cluster. [`map_keeper`] updates that with each map.
+//! - `start_anew` lets an operator tell a node to forget its cluster.
 //! - `last_settings` keeps the newest settings for the operator of a cluster that restarts.
 //! - `durable_files`, [`identity_file`] and [`previous_process`] keep what a durable node
 //!   remembers, and decide whether it keeps its id.
-//! - `move_member` records the new address of a durable node.
+//! - `move_member` reports the new address of a durable node before its store starts.
 //! - `host_wait`, `name_check` and `seed_addresses` handle addresses, interfaces and host names
 //!   that may come late.
 
@@ -32,9 +33,10 @@ pub(crate) mod last_known_file;
 mod last_settings;
 pub mod map_keeper;
 pub(crate) mod member_search;
-mod move_member;
+pub(crate) mod move_member;
 pub(crate) mod name_check;
 pub mod previous_process;
 pub(crate) mod restore;
 pub(crate) mod seed_addresses;
 mod separate_steps;
+pub(crate) mod start_anew;

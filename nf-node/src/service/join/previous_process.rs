@@ -147,7 +147,7 @@ async fn check_membership(
 ) -> Result<StoredState, NodeError> {
     let wanted = Wanted { lineage: life.lineage, ..cluster.clone() };
     // A founder asks too, because its files may be from a time when it was alone.
-    let seeds = SeedAddresses::of(config, life.listen).look_up().await.addresses();
+    let seeds = SeedAddresses::of(config, config.listen).look_up().await.addresses();
     let map = newest_map(&wanted, known, life.node, &seeds).await;
     if map.is_formed() && !map.state_of(life.node).is_live() {
         tracing::warn!(id = life.node.0, "the cluster has removed this node meanwhile");

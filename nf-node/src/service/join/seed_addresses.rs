@@ -26,15 +26,27 @@ pub(crate) struct SeedAddresses {
 pub(crate) struct LookedUp {
     /// The addresses of each seed. A host may have several, and its node listens at one of them.
     pub(crate) seeds: Vec<Vec<SocketAddr>>,
+    /// The other addresses of names that also have this node's. Such a name stands for this host,
+    /// or for all nodes, like that of a headless service. So a node may be there, but need not.
+    pub(crate) beside_own: Vec<SocketAddr>,
     /// Names without an address.
     pub(crate) unknown: Vec<HostName>,
 }
 
 impl LookedUp {
+    /// Leaves out the seeds that have the node's own address.
+    fn without(mut self, own: SocketAddr) -> Self {
+        let with_own = self.seeds.extract_if(.., |addresses| addresses.contains(&own)).flatten();
+        // An address of the other family belongs to a host that has both.
+        self.beside_own =
+            with_own.filter(|at| *at != own && at.is_ipv4() == own.is_ipv4()).collect();
+        self
+    }
+
     /// Returns all addresses, each once.
     pub(crate) fn addresses(&self) -> Vec<SocketAddr> {
         let mut all = Vec::new();
-        for address in self.seeds.iter().flatten() {
+        for address in self.seeds.iter().flatten().chain(&self.beside_own) {
             if !all.contains(address) {
                 all.push(*address);
             }
@@ -60,8 +72,7 @@ impl SeedAddresses {
                 Err(_) => found.unknown.push(name.clone()),
             }
         }
-        found.seeds.retain(|addresses| !addresses.contains(&self.own));
-        found
+        found.without(self.own)
     }
 }
 
@@ -119,6 +130,15 @@ mod tests {
         assert_eq!(listens(&keyed, &found[2..3]), Ok(found[2]), "the host may get it later");
         assert_eq!(listens(&plain, &found), Ok(found[1]));
         assert!(listens(&plain, &found[2..]).unwrap_err().contains("`key-file`"));
+    }
+
+    #[test]
+    fn a_name_for_all_nodes_gives_the_addresses_of_the_others() {
+        let [own, other, own_v6] =
+            ["192.0.2.1:7", "192.0.2.2:7", "[2001:db8::1]:7"].map(|at| at.parse().unwrap());
+        let found = LookedUp { seeds: vec![vec![own, other, own_v6]], ..LookedUp::default() };
+        let found = found.without(own);
+        assert_eq!((found.addresses(), found.seeds.len()), (vec![other], 0));
     }
 
     #[tokio::test]

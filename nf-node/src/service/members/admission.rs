@@ -6,6 +6,8 @@
 //! waits only until the death is detected. Neither case writes to the system shard's log.
 
 use super::leaderless_shards;
+use crate::service::join::move_member::{NewAddress, STILL_ANSWERS};
+use crate::service::messages::control_message::Caller;
 use crate::service::messages::refusal::Refusal;
 use crate::service::state::cluster::{Cluster, UNEXPECTED_REPLY};
 use nearstate_placement::messages::api::Response;
@@ -13,9 +15,8 @@ use nearstate_placement::system::settings::{
     JoiningMember, SettingsCommand, SettingsRefusal, SettingsReply,
 };
 use nearstate_placement::system::{SystemCommand, SystemRefusal, SystemReply};
-use nearstate_placement::{Member, MemberState};
-use nearstate_store::{Epoch, NodeId};
-use std::net::SocketAddr;
+use nearstate_placement::{Map, Member, MemberState};
+use nearstate_store::Epoch;
 
 /// Longest wait for the map that has the new member.
 const JOINED_MAP_WAIT_MS: u32 = 2_000;
@@ -24,11 +25,7 @@ const JOINED_MAP_WAIT_MS: u32 = 2_000;
 pub(crate) async fn admit(cluster: &Cluster, joining: JoiningMember) -> Result<Response, Refusal> {
     let map = cluster.view.map();
     // Without a quorum no node can join or be declared dead. The caller should know that.
-    let lost =
-        cluster.store().and_then(|store| leaderless_shards::no_majority(&store, &map, cluster.me));
-    if let Some(why) = lost {
-        return Err(Refusal::for_now(why));
-    }
+    check_majority(cluster, &map)?;
     // A retry of the member itself, which did not get the first answer, has the member's address,
     // where no other process can listen at the same time.
     let holder = map.live_member_named(&joining.name);
@@ -77,30 +74,44 @@ async fn join(cluster: &Cluster, joining: JoiningMember) -> Result<Response, Ref
     }
 }
 
-/// Records the new address of a durable node, unless a process with its id still answers. Returns
-/// the epoch of the newest map.
+/// Records the new address of a durable node, unless another process with its id still answers.
+/// Returns the epoch of the newest map. Without a majority only this node learns the address.
 pub(crate) async fn move_member(
     cluster: &Cluster,
-    node: NodeId,
-    address: SocketAddr,
-    ports: Vec<String>,
+    caller: Caller,
+    new: NewAddress,
 ) -> Result<Epoch, Refusal> {
     let map = cluster.view.map();
     if cluster.view.settings().level == 0 {
         return Err(Refusal::for_good(SettingsRefusal::NoSettings));
     }
-    let Some(member) = map.member(node).filter(|member| member.state.is_live()) else {
-        return Err(Refusal::for_good(SettingsRefusal::UnknownMember(node.0)));
+    let Some(member) = map.member(new.node).filter(|member| member.state.is_live()) else {
+        return Err(Refusal::for_good(SettingsRefusal::UnknownMember(new.node.0)));
     };
-    if cluster.lives(member).await {
-        let reason = format!("{} still answers at {}", member.label(), member.address);
+    if caller != Caller::Node(new.node) && cluster.lives(member).await {
+        let reason = format!("{} {STILL_ANSWERS} {}", member.label(), member.address);
         return Err(Refusal::for_now(reason));
     }
+    if new.node != cluster.me {
+        cluster.view.record_address(new.node, new.address);
+    }
+    if new.is_that_of(member) {
+        return Ok(map.epoch);
+    }
+    check_majority(cluster, &map)?;
+    let NewAddress { node, address, ports } = new;
     let command = SettingsCommand::MoveMember { node: node.0, address, ports };
     match cluster.command_settings(&command).await? {
         SettingsReply::Done { .. } => Ok(cluster.view.map().epoch),
         SettingsReply::Refused(refusal) => Err(Refusal::for_good(refusal)),
     }
+}
+
+/// Refuses at once what needs the system shard, if that has no majority.
+fn check_majority(cluster: &Cluster, map: &Map) -> Result<(), Refusal> {
+    let store = cluster.store();
+    let lost = store.and_then(|store| leaderless_shards::no_majority(&store, map, cluster.me));
+    lost.map_or(Ok(()), |why| Err(Refusal::for_now(why)))
 }
 
 fn in_use(holder: &Member) -> String {

@@ -1,5 +1,5 @@
 //! Which nodes belong to the cluster, and which of them live: a node joins, leaves, is lost or cut
-//! off, returns with older files, or meets another cluster.
+//! off, returns at another address or with older files, or meets another cluster.
 
 pub(crate) mod admission;
 pub(crate) mod departed_nodes;
@@ -7,5 +7,6 @@ pub(crate) mod isolation;
 pub(crate) mod leaderless_shards;
 pub(crate) mod leaving;
 pub(crate) mod lost_members;
+pub(crate) mod moved_members;
 pub(crate) mod other_cluster;
 pub(crate) mod outdated_files;

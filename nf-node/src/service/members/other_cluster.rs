@@ -76,7 +76,7 @@ impl OtherCluster {
 /// Describes this node to nodes that look for their cluster.
 pub(crate) fn presence(state: &NodeState, other_cluster: &OtherCluster) -> Presence {
     let NodeState { profile, cluster, tables, chain, .. } = state;
-    let map = cluster.view.map();
+    let map = cluster.view.map_with_found_addresses();
     let now = boot_now();
     let contacts = cluster.store().map(|store| store.peer_contacts()).unwrap_or_default();
     Presence {
@@ -107,7 +107,7 @@ pub(crate) struct Watch<'a> {
     pub(crate) store: &'a Store,
     pub(crate) cluster: Wanted,
     /// Addresses of other nodes in the configuration.
-    pub(crate) seeds: SeedAddresses,
+    pub(crate) seeds: &'a SeedAddresses,
 }
 
 impl Watch<'_> {

@@ -108,8 +108,8 @@ pub enum NodeError {
         "{} says that this node has formed the cluster before and has lost its state since. If \
          other members live, name some as `start.form.seeds`, and it joins. If all were down at \
          once, the cluster's state is lost (`durability = \"disk\"` would have kept it): to form a \
-         new cluster without it, remove the file, start this node again, remove the marks of the \
-         others (`*.joined`), and let them join",
+         new cluster without it, run `nearstate start-anew` on this host, and start the nodes \
+         again",
         .0.display()
     )]
     FormedBefore(PathBuf),
@@ -120,10 +120,11 @@ pub enum NodeError {
          the cluster then begins anew, without its state"
     )]
     OtherSettings(String),
-    /// The cluster has not recorded the node's new address.
+    /// The cluster has not recorded the node's new address, because another process has its id.
     #[error(
-        "the configuration has another `listen` or `port` than the cluster knows, and no member \
-         records it: {0}; a majority of the other nodes must run"
+        "the configuration has another `listen` or `port` than the cluster knows, and another \
+         process runs with a copy of this node's files: {0}; end that one, or give this node \
+         another name and an empty directory"
     )]
     NotMoved(String),
     /// The configuration has no network functions, and the cluster does not provide them.
@@ -171,8 +172,8 @@ pub enum NodeError {
     /// The node was a member of a cluster of this name before.
     #[error(
         "{} says that this node was a member of a cluster of this name, and forming one would \
-         make two; start it with `start = {{ join = ... }}`, or remove the file if that cluster \
-         is gone",
+         make two; start it with `start = {{ join = ... }}`, or run `nearstate start-anew` if \
+         that cluster is gone",
         .0.display()
     )]
     JoinedBefore(PathBuf),
@@ -193,7 +194,8 @@ pub enum NodeError {
     /// Every seed belongs to another cluster of the same name.
     #[error(
         "all seeds belong to another cluster of this name, formed at another time than the one \
-         that {} speaks of; name seeds of that one, or remove the file if it is gone", .0.display()
+         that {} speaks of; name seeds of that one, or run `nearstate start-anew` if it is gone",
+        .0.display()
     )]
     OtherLineage(PathBuf),
     /// No seed that answers belongs to the cluster that the node was in.
@@ -201,8 +203,8 @@ pub enum NodeError {
         "no seed answers that belongs to the cluster which {} says this node was in: {told}. If \
          that cluster lives, name members of it as seeds. If it is gone (all its nodes have ended, \
          and `durability` was \"memory\"), its state is lost: start all of its nodes, and the one \
-         with `start.form` will form it anew. If that node never comes back, remove the file and \
-         give this node `start.form`",
+         with `start.form` will form it anew. If that node never comes back, give this node \
+         `start.form`, and run `nearstate start-anew` or remove the file",
         mark.display()
     )]
     OwnLineageSilent {
@@ -291,6 +293,27 @@ pub enum NodeError {
     /// The thread of the pipe cannot be started.
     #[error("cannot start a thread: {0}")]
     Thread(std::io::Error),
+    /// The node is to start anew, but runs as a member.
+    #[error(
+        "this node runs at {0} as a member of a cluster: end it first. `nearstate forget` lets a \
+         cluster continue without nodes that are lost"
+    )]
+    IsMember(SocketAddr),
+    /// The node is to start anew, but has its state on a disk.
+    #[error(
+        "this node has its state in {}, and returns with it. `nearstate forget` lets it continue \
+         without nodes that are lost. To give that state up, move the directory away first",
+        .0.display()
+    )]
+    HasState(PathBuf),
+    /// The permission to start anew cannot be saved.
+    #[error("{} cannot be written: {source}; run the command as the node's user", path.display())]
+    NoPermission {
+        /// The file.
+        path: PathBuf,
+        /// The system's error.
+        source: std::io::Error,
+    },
 }
 
 /// Why a node does not start with the state of a backup.

@@ -2,6 +2,7 @@
 //! The edge: waits with a timeout.
 #![expect(clippy::disallowed_methods, reason = "the edge: waits with a timeout")]
 
+use super::found_addresses::FoundAddresses;
 use nearstate_placement::messages::api::MemberAge;
 use nearstate_placement::planning::service::Wake;
 use nearstate_placement::system::settings::Settings;
@@ -11,6 +12,7 @@ use nearstate_store::host::clock::boot_now;
 use nearstate_store::host::clock::on_beat;
 use nearstate_store::{Epoch, NodeId, Time};
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -20,6 +22,7 @@ use tokio::sync::watch;
 pub struct SystemView {
     map: watch::Sender<Arc<Map>>,
     settings: watch::Sender<Arc<Settings>>,
+    found: watch::Sender<FoundAddresses>,
     /// Counts the events that wake the placement loops: changes of the map and of groups.
     changes: watch::Sender<u64>,
     stop: watch::Sender<bool>,
@@ -64,6 +67,7 @@ impl SystemView {
         Self {
             map: watch::Sender::new(Arc::new(map)),
             settings: watch::Sender::default(),
+            found: watch::Sender::default(),
             changes: watch::Sender::new(0),
             stop: watch::Sender::new(false),
             end: watch::Sender::new(false),
@@ -91,6 +95,25 @@ impl SystemView {
         if taken {
             self.notify_loops();
         }
+    }
+
+    /// Records where a member listens. The map may get that address later.
+    pub(crate) fn record_address(&self, node: NodeId, address: SocketAddr) {
+        let map = self.map();
+        if self.found.send_if_modified(|found| found.record(&map, node, address)) {
+            tracing::info!(node = %map.label(node), %address, "found a member at a new address");
+        }
+    }
+
+    /// Returns the newest map, with the addresses at which members were found since.
+    pub(crate) fn map_with_found_addresses(&self) -> Map {
+        let map = self.map();
+        self.found.borrow().apply_to(&map)
+    }
+
+    /// Returns a receiver that is notified when a member is found at a new address.
+    pub(crate) fn follow_found_addresses(&self) -> watch::Receiver<FoundAddresses> {
+        self.found.subscribe()
     }
 
     /// Returns a function that publishes the maps of a replica of the system shard.
