@@ -1,7 +1,7 @@
 //! Whole clusters in one thread each: the same seed does the same twice, and seeds that once failed
 //! do so no more. `cargo run --release -- sim --seeds 0..300` tries more, and faster.
 
-use nearstate_sim::{Options, Profile, Recording, simulate};
+use nearstate_sim::{Counts, Options, Profile, Recording, simulate};
 
 /// Seeds that once broke a promise, each with what was wrong.
 const ONCE_BROKEN: &[(Profile, u64, &str)] = &[
@@ -67,6 +67,33 @@ fn an_operator_ends_entries_that_are_in_use() {
     let outcome = simulate(1, &options(Profile::Registers)).unwrap();
     assert!(outcome.faults.ended > 0, "{}", outcome.faults);
     assert_eq!(outcome.violations, []);
+}
+
+/// Runs a seed that must keep all promises, and returns its faults.
+fn faults_of(seed: u64) -> Counts {
+    let outcome = simulate(seed, &Options::default()).unwrap();
+    assert_eq!(outcome.violations, [], "seed {seed}");
+    outcome.faults
+}
+
+/// The first cluster is durable. The second is in memory, and its founder has lost its files.
+#[test]
+#[ignore = "long: .ci/long seeds"]
+fn a_cluster_returns_when_all_its_nodes_get_other_addresses() {
+    for seed in [127, 42] {
+        let faults = faults_of(seed);
+        assert!(faults.address_changes > 0, "seed {seed}: {faults}");
+    }
+}
+
+/// The seeds of the founder refuse its connections meanwhile.
+#[test]
+#[ignore = "long: .ci/long seeds"]
+fn a_founder_in_a_new_container_forms_no_second_cluster() {
+    for seed in [4, 222] {
+        let faults = faults_of(seed);
+        assert!(faults.containers > 0, "seed {seed}: {faults}");
+    }
 }
 
 #[test]

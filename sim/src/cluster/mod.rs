@@ -4,6 +4,7 @@
 //! This module acts as the administrator. It starts the first process to form a cluster and the
 //! others to join it, and restarts those that have ended. The nodes do everything else themselves.
 
+mod containers;
 mod end_entries;
 mod fault_injection;
 mod key_changes;
@@ -136,6 +137,8 @@ pub(crate) struct Cluster {
     pub(crate) simulation: Simulation<Order>,
     pub(crate) scenario: Scenario,
     pub(crate) dice: Dice,
+    /// A generator of its own, so that the other faults of a seed do not depend on containers.
+    container_dice: Dice,
     pub(crate) phase: Phase,
     /// Hosts without a process, and how the next process there starts.
     pub(crate) next_starts: BTreeMap<HostId, Origin>,
@@ -231,6 +234,7 @@ impl Cluster {
         let mut cluster = Self {
             simulation,
             scenario,
+            container_dice: Dice::new(!dice.clone().word()),
             dice,
             phase: Phase::Forms,
             next_starts: BTreeMap::new(),
@@ -444,7 +448,8 @@ impl Cluster {
         {
             return Some(missing);
         }
-        let missed = maps::flaw(&map, self.wanted_replicas.into());
+        let missed =
+            maps::flaw(&map, self.wanted_replicas.into()).or_else(|| self.missing_address());
         missed.or_else(|| map.shards.iter().find_map(|placement| self.missing_in_shard(placement)))
     }
 

@@ -92,8 +92,12 @@ impl Cluster {
         // A node with an empty disk knows no cluster. It must be able to distinguish its seeds from
         // absent ones, so only refusals are allowed.
         let stays = self.scenario.is_durable || matches!(fault, SeedFault::Refuse);
-        if self.end(victim, false, stays).is_none() {
+        let is_container = stays && self.draw_containers();
+        if self.end(victim, is_container, stays).is_none() {
             return false;
+        }
+        if is_container {
+            self.replace_container(victim);
         }
         let how = match fault {
             SeedFault::Refuse => "refuse connections",
@@ -168,6 +172,9 @@ impl Cluster {
         let power = self.dice.below(2) == 0;
         for host in hosts {
             self.end(host, power, true);
+        }
+        if self.draw_containers() {
+            self.replace_all_containers();
         }
         if !self.scenario.is_durable {
             let cluster = self.simulation.common.maps.cluster();

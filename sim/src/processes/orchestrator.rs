@@ -171,7 +171,7 @@ impl SimulatedOrchestrator {
     pub(crate) fn ready(&mut self, process: ProcessNumber, node: NodeId) {
         let Some((host, _, is_known)) = self.processes.get_mut(&process) else { return };
         *is_known = true;
-        let ready = ReadyNode { node, listen: host.address(), port: String::new() };
+        let ready = ReadyNode { node, listen: host.address(0), port: String::new() };
         // The orchestrator may have ended; then the event is dropped.
         let _ = self.events.send(ProcessEvent::Ready(process, ready));
     }

@@ -170,10 +170,11 @@ impl Process {
             log::as_member(NodeId(0), || process.inside(|| SystemView::new(Map::unformed())));
         let (setups, replicas) = common.replicas(number, hardware.is_old, &view);
         let slots = SlotMap::new((0..SLOTS as u16).map(|slot| shard_of(SlotId(slot)).0));
+        let others = common.hosts.iter().filter(|other| **other != host);
         let startup = Startup {
             name: (format!("n{}", host.0), dice.word()),
             origin,
-            seeds: common.hosts.iter().filter(|o| **o != host).map(|o| o.address()).collect(),
+            seeds: others.map(|other| common.network.address_of(*other)).collect(),
             is_durable: common.is_durable,
             is_old: hardware.is_old,
             packets: common.packets.clone(),

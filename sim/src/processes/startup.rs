@@ -149,7 +149,7 @@ impl Startup {
             },
             _ => common.port,
         };
-        let listen = self.port.host.address();
+        let listen = self.port.network.address_of(self.port.host);
         let config = NodeConfig { name, listen, start, durability, log_directory, port, ..common };
         match &self.packets {
             Some(PacketSettings { config: chain, steer_seed, .. }) => {

@@ -48,7 +48,7 @@ pub enum Kind {
     DeafSeeds,
     /// A node starts with an old key, and later gets the current one.
     OldKey,
-    /// All processes restart together.
+    /// All processes restart together, sometimes at other addresses.
     RestartAll,
     /// A node's files are replaced with an older copy.
     Restore,
@@ -147,6 +147,10 @@ pub struct Counts {
     pub replica_orders: u64,
     /// Number of orchestrators that ended together with their nodes.
     pub orphans: u64,
+    /// Number of new containers: the memory is empty, although the host has not restarted.
+    pub containers: u64,
+    /// Number of restarts of all nodes with new addresses.
+    pub address_changes: u64,
 }
 
 impl Counts {
@@ -173,6 +177,8 @@ impl Counts {
         self.wishes += other.wishes;
         self.replica_orders += other.replica_orders;
         self.orphans += other.orphans;
+        self.containers += other.containers;
+        self.address_changes += other.address_changes;
     }
 }
 
@@ -182,7 +188,8 @@ impl fmt::Display for Counts {
             write!(f, "{} {}, ", self.of(kind), kind.name())?;
         }
         write!(f, "{} long hold-ups, {} moved slots, ", self.hold_ups, self.moves)?;
-        write!(f, "{} ended entries, ", self.ended)?;
+        write!(f, "{} ended entries, {} new containers, ", self.ended, self.containers)?;
+        write!(f, "{} changes of addresses, ", self.address_changes)?;
         write!(f, "{} changes of replicas, ", self.replica_orders)?;
         write!(f, "{} changes of settings, {} upgraded hosts, ", self.settings, self.upgraded)?;
         writeln!(f, "{} changes of size, {} orchestrators that ended", self.wishes, self.orphans)?;

@@ -106,10 +106,14 @@ impl Disk {
 
     /// Simulates a power loss and a reboot.
     pub(crate) fn crash(&self) {
-        let storage = &mut *self.0.borrow_mut();
-        storage.boots += 1;
-        storage.directories.retain(|path, _| !path.starts_with(MEMORY));
-        storage.directories.values().for_each(ModelDisk::crash);
+        self.0.borrow_mut().boots += 1;
+        self.empty_memory();
+        self.each(ModelDisk::crash);
+    }
+
+    /// Deletes all files in memory.
+    pub(crate) fn empty_memory(&self) {
+        self.0.borrow_mut().directories.retain(|path, _| !path.starts_with(MEMORY));
     }
 
     /// Continues a backup of the disk. It copies all missing directories, or only one, as tools do

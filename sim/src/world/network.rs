@@ -37,11 +37,13 @@ impl core::fmt::Display for HostId {
 }
 
 impl HostId {
-    pub(crate) fn address(self) -> SocketAddr {
-        SocketAddr::from(([10, 0, 0, self.0], PORT))
+    /// Returns an address that no other host has had after this many changes of addresses.
+    pub(crate) fn address(self, changes: u8) -> SocketAddr {
+        SocketAddr::from(([10, 0, changes, self.0], PORT))
     }
 
-    fn at(address: SocketAddr) -> Option<Self> {
+    /// Returns the host that had an address first.
+    fn first_at(address: SocketAddr) -> Option<Self> {
         match address {
             SocketAddr::V4(v4) if v4.port() == PORT => Some(Self(v4.ip().octets()[3])),
             _ => None,
@@ -120,6 +122,8 @@ pub(crate) struct State {
     refused: BTreeSet<Link>,
     /// Redirected connections: the host that answers instead of the called one.
     redirected: BTreeMap<HostId, HostId>,
+    /// The addresses of hosts that no longer have their first one.
+    moved: BTreeMap<HostId, SocketAddr>,
     pub(crate) connections: BTreeMap<u64, Connection>,
     calls: BTreeMap<u64, Call>,
     listening: BTreeMap<HostId, Listening>,
@@ -138,6 +142,16 @@ const AGAIN_NS: u64 = 200_000_000;
 const CALL_AGAIN_NS: u64 = 1_000_000_000;
 
 impl State {
+    fn address_of(&self, host: HostId) -> SocketAddr {
+        self.moved.get(&host).copied().unwrap_or_else(|| host.address(0))
+    }
+
+    /// Returns the host that has an address now.
+    fn host_at(&self, address: SocketAddr) -> Option<HostId> {
+        let mut hosts = self.moved.keys().copied().chain(HostId::first_at(address));
+        hosts.find(|host| self.address_of(*host) == address)
+    }
+
     fn is_cut(&self, (from, to): Link) -> bool {
         self.cut.contains_key(&(from, to)) || self.off.contains(&from) || self.off.contains(&to)
     }
@@ -291,6 +305,7 @@ impl Network {
             off: BTreeSet::new(),
             refused: BTreeSet::new(),
             redirected: BTreeMap::new(),
+            moved: BTreeMap::new(),
             connections: BTreeMap::new(),
             calls: BTreeMap::new(),
             listening: BTreeMap::new(),
@@ -340,7 +355,18 @@ impl Network {
         Some(host)
     }
 
-    /// Connects one host to another.
+    /// Returns the present address of a host.
+    pub(crate) fn address_of(&self, host: HostId) -> SocketAddr {
+        self.state().address_of(host)
+    }
+
+    /// Gives a host another address.
+    pub(crate) fn set_address(&self, host: HostId, address: SocketAddr) {
+        self.state().moved.insert(host, address);
+    }
+
+    /// Connects one host to another. Of the addresses that hosts have left, every second one is
+    /// silent, and the others refuse connections.
     pub(crate) fn connect(
         &self,
         from: HostId,
@@ -348,7 +374,7 @@ impl Network {
     ) -> BoxFuture<'static, io::Result<Stream>> {
         let (caller, answer) = oneshot::channel();
         let mut state = self.state();
-        if let Some(to) = HostId::at(to) {
+        if let Some(to) = state.host_at(to) {
             let to = state.redirected.get(&to).copied().unwrap_or(to);
             state.last += 1;
             let id = state.last;
@@ -356,6 +382,11 @@ impl Network {
             state.calls.insert(id, Call { link, answer: None, caller });
             let arrives = state.arrival(link).unwrap_or(state.now.plus_ns(CALL_AGAIN_NS));
             state.due.push((arrives, Arrival::Call(id)));
+        } else if let Some(HostId(first)) = HostId::first_at(to) {
+            if first % 2 == 1 {
+                return Box::pin(core::future::pending());
+            }
+            drop(caller.send(Err(io::ErrorKind::ConnectionRefused.into())));
         }
         Box::pin(async { answer.await.unwrap_or(Err(io::ErrorKind::HostUnreachable.into())) })
     }
