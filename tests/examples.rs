@@ -251,6 +251,7 @@ fn all_keys() -> Vec<String> {
             chain: chain.clone(),
             names: HostNames::default(),
             restore: None,
+            file: None,
         };
         add_keys(&toml::Value::try_from(&config).unwrap(), &mut keys);
     }

@@ -40,11 +40,11 @@ pub use client::{
 pub use cluster::capacity::{CapacityError, CapacityReport};
 pub use cluster::document::{DocumentError, SettingsDocument};
 pub use cluster::forget::{ForgetError, ForgetPlan, LastReplica};
+pub use cluster::history::{SettingsHistory, SettingsReport, VersionSource};
 pub use cluster::reload::{FileChanges, NodeReload, ReloadScope, ReloadSummary};
 pub use cluster::replicas::{ReplicasError, ReplicasOrder, ReplicasProgress};
 pub use cluster::settings::{
     AcceptedChange, ApplyOptions, ApplyReport, InForce, SettingsDiff, SettingsError,
-    SettingsHistory, SettingsReport,
 };
 pub use cluster::shards::ShardsReport;
 pub use cluster::slots::{
@@ -55,6 +55,7 @@ pub use cluster::status::{
     ClusterStatus, LaggingReplica, MemberStatus, OtherCluster, SilentNextHop,
 };
 pub use cluster::upgrade::{MemberRelease, UpgradeReport};
+pub use cluster::value_changes::ValueChange;
 pub use flow::FlowError;
 pub use flow::chain_list::{ChainList, TraceStep};
 pub use flow::end::{EndPreview, EndReport, FlowSelection};

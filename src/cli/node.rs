@@ -121,6 +121,7 @@ fn run_configured(args: &NodeArgs) -> CommandResult {
     let backup = args.restore.as_deref().map(|path| open_backup(path, &configuration.node));
     let backup = backup.transpose()?;
     configuration.node.restore = backup.as_ref().map(BackupInput::path);
+    configuration.node.file = Some(args.config.clone());
     if args.check {
         configuration.check()?;
         configuration.names()?.iter().for_each(|name| println!("{name}"));

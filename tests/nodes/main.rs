@@ -18,6 +18,7 @@ mod outputs;
 mod process;
 mod reload;
 mod replicas;
+mod saved_settings;
 mod sender;
 mod settings;
 mod shard_count;

@@ -101,6 +101,44 @@ fn rules_change_at_all_nodes_and_open_flows_go_on() {
 }
 
 #[test]
+fn undo_and_revert_name_the_version_that_they_restore() {
+    let scratch = tempfile::tempdir().unwrap();
+    let file = scratch.path().join("settings.toml");
+    let apply = format!("config apply {}", file.display());
+    let node = start(scratch.path(), "n1.toml", &form(scratch.path()));
+    let printed = |words: &str| String::from_utf8(node.run(words).stdout).unwrap();
+    edit(&node, &file, "198.19.0.0/28", "198.19.7.0/28");
+    assert_eq!(node.json(&apply).1["version"], 2);
+    edit(&node, &file, "\"allow out any\"", "\"allow out any\", \"deny out udp\"");
+    // The addresses close, and more shards add a version. The file stays valid.
+    let deadline = Instant::now() + TIMEOUT;
+    while node.json("config show --version 2").1["version"] != 3 {
+        assert!(Instant::now() < deadline, "the addresses never close");
+    }
+    assert!(node.run("shards 3").status.success());
+    let (_, applied) = node.json(&apply);
+    assert_eq!(applied["version"], 5);
+    assert!(applied["warnings"][0].as_str().unwrap().contains("rule 2"), "{applied:#}");
+
+    assert!(printed("config undo").starts_with("restores the settings of version 2\n"));
+    assert_eq!(node.json("config undo").1["restored"], 1);
+    assert!(refusal(&node, "config undo").contains("nothing to undo"));
+    assert_eq!(node.json("config revert 5").1["restored"], 5);
+    assert!(printed("config show").contains("deny out udp"));
+    assert!(refusal(&node, "config revert 99").contains("no version 99"));
+    let history = printed("config history");
+    for part in [
+        ", applied as version 2\n",
+        "3 shards\n  no setting changed\n",
+        "+ chain.firewall.rules: deny out udp\n",
+        ", undo, restores version 2\n",
+        ", revert, restores version 5\n",
+    ] {
+        assert!(history.contains(part), "{part:?} is not in {history}");
+    }
+}
+
+#[test]
 fn a_document_that_cannot_be_used_is_refused_as_a_whole() {
     let scratch = tempfile::tempdir().unwrap();
     let directory = scratch.path();

@@ -3,8 +3,8 @@
 //! A comment at the beginning of a document names the version that it was made from. So the cluster
 //! can refuse a document that would undo the change of another operator.
 
-use nearstate_nf_node::config::chain::{ChainConfig, FunctionName};
 use nearstate_nf_node::config::cluster_document::ClusterDocument;
+use nearstate_nf_node::config::dead_rules;
 use nearstate_nf_node::config::node::NodeConfigError;
 use nearstate_nf_node::config::text::{self, TextError};
 use nearstate_placement::system::settings::DOCUMENT_BYTES_MAX;
@@ -42,8 +42,10 @@ impl SettingsDocument {
     /// # Errors
     /// If the bytes are neither, or the document is too long.
     pub fn parse(bytes: &[u8]) -> Result<Self, DocumentError> {
-        let (made_from, text) = take_version(text::decode(bytes)?);
-        let text = ClusterDocument::text_in_file(&text)?;
+        let file = text::decode(bytes)?.trim_start_matches('\u{feff}');
+        let made_from = version_of(file).unwrap_or(0);
+        // The text is checked as it is, so that an error names the line of the file.
+        let text = ClusterDocument::clean(&ClusterDocument::text_in_file(file)?);
         if text.len() > DOCUMENT_BYTES_MAX {
             return Err(DocumentError::TooLong(text.len()));
         }
@@ -61,53 +63,52 @@ impl SettingsDocument {
     pub fn text(&self) -> &str {
         &self.text
     }
-}
 
-/// Takes the line with the version out of the comments at the beginning of a document.
-fn take_version(text: &str) -> (u64, String) {
-    let mut head = text.lines().take_while(|line| line.is_empty() || line.starts_with('#'));
-    let found = head.find_map(|line| Some((line, line.strip_prefix(HEADER)?.trim().parse().ok()?)));
-    match found {
-        Some((line, version)) => (version, text.replacen(&format!("{line}\n"), "", 1)),
-        None => (0, text.to_owned()),
+    /// Returns a warning for each firewall rule that can never match.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        let document = ClusterDocument::parse(&self.text);
+        document.map(|document| dead_rules::warnings(&document.chain)).unwrap_or_default()
     }
 }
 
-/// Returns an earlier document. If it brings back a firewall, open connections go on.
-pub(super) fn with_adoption(earlier: &str, present: &str) -> Result<String, TextError> {
-    let has = |chain: &ChainConfig| chain.functions.contains(&FunctionName::Firewall);
-    let mut chain = ClusterDocument::parse(earlier)?.chain;
-    if !has(&chain) || has(&ClusterDocument::parse(present)?.chain) {
-        return Ok(earlier.to_owned());
-    }
-    let firewall = chain.firewall.get_or_insert_default();
-    firewall.adopts_open_flows = firewall.adopts_open_flows.or(Some(true));
-    Ok(ClusterDocument::text_of(&chain))
+/// Returns the version that the comments at the beginning of a document name.
+fn version_of(text: &str) -> Option<u64> {
+    let lines = text.lines().map(str::trim);
+    let mut head = lines.take_while(|line| line.is_empty() || line.starts_with('#'));
+    head.find_map(|line| line.strip_prefix(HEADER)?.trim().parse().ok())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    const CHAIN: &str = "[chain]\nfunctions = [\"firewall\"]\n";
+
+    fn read(text: &str) -> (u64, String) {
+        let document = SettingsDocument::parse(text.as_bytes()).unwrap();
+        (document.made_from, document.text)
+    }
+
     #[test]
     fn a_document_names_its_version_in_the_comments_at_its_beginning() {
-        let shown = format!("{HEADER}12\n[chain]\n");
-        assert_eq!(take_version(&shown), (12, "[chain]\n".to_owned()));
-        let kept = format!("# mine\n\n{HEADER}7\n# more\n[chain]\n");
-        assert_eq!(take_version(&kept), (7, "# mine\n\n# more\n[chain]\n".to_owned()));
-        let later = format!("[chain]\n{HEADER}7\n");
-        for other in ["[chain]\n", "# nearstate settings, version x\n[chain]", "", &later] {
-            assert_eq!(take_version(other), (0, other.to_owned()));
+        assert_eq!(read(&format!("{HEADER}12\n{CHAIN}")), (12, CHAIN.to_owned()));
+        let kept = format!("# mine\n\n{HEADER}7\n# version 2 of ours\n{HEADER}6\n{CHAIN}");
+        assert_eq!(read(&kept), (7, format!("# mine\n\n# version 2 of ours\n{CHAIN}")));
+        assert_eq!(read(&format!("# from version 3 of the settings\n{CHAIN}")), (0, CHAIN.into()));
+        for other in [CHAIN, &format!("{HEADER}x\n{CHAIN}"), &format!("{CHAIN}{HEADER}7\n")] {
+            assert_eq!(read(other), (0, other.to_owned()));
         }
     }
 
     #[test]
-    fn an_undone_removal_of_the_firewall_keeps_open_connections() {
-        let nat = "[chain]\nfunctions = [\"nat\"]\n[chain.nat]\naddresses = [\"198.19.0.0/24\"]\n";
-        let both = nat.replace("[\"nat\"]", "[\"firewall\", \"nat\"]");
-        let undone = ClusterDocument::parse(&with_adoption(&both, nat).unwrap()).unwrap();
-        assert_eq!(undone.chain.firewall.unwrap().adopts_open_flows, Some(true));
-        assert_eq!(with_adoption(&both, &both).unwrap(), both);
-        assert_eq!(with_adoption(nat, &both).unwrap(), nat);
+    fn the_editor_that_saved_a_document_makes_no_difference() {
+        let shown = format!("{HEADER}12\n{CHAIN}");
+        let windows = shown.replace('\n', "\r\n");
+        for saved in [&windows, &format!("\u{feff}{windows}"), shown.trim_end()] {
+            assert_eq!(read(saved), (12, CHAIN.to_owned()), "{saved:?}");
+        }
+        let wrong = SettingsDocument::parse(format!("{windows}ruels = []").as_bytes());
+        assert!(wrong.unwrap_err().to_string().starts_with("line 4: "));
     }
 }

@@ -3,6 +3,7 @@
 pub(crate) mod capacity;
 pub(crate) mod document;
 pub(crate) mod forget;
+pub(crate) mod history;
 pub(crate) mod reload;
 pub(crate) mod replicas;
 pub(crate) mod settings;
@@ -11,3 +12,4 @@ pub(crate) mod slots;
 pub(crate) mod status;
 mod status_json;
 pub(crate) mod upgrade;
+pub(crate) mod value_changes;

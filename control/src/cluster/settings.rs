@@ -3,15 +3,18 @@
 //! The cluster checks a change and applies it as a whole or not at all. Each node then takes a
 //! moment until it decides by the new version.
 
-use super::document::{DocumentError, HEADER, SettingsDocument, with_adoption};
+use super::document::{DocumentError, SettingsDocument};
+use super::history::{KeptVersions, SettingsHistory, SettingsReport};
+use super::status::has_unsaved_settings;
 use crate::client::{ClusterClient, RequestError, To, Wait};
 use crate::flow::FlowError;
 use crate::flow::end::{EndReport, FlowSelection};
+use futures::future::join_all;
 use nearstate_nf_node::config::cluster_document::ClusterDocument;
-use nearstate_nf_node::config::settings_change;
 use nearstate_nf_node::nf::rules::{RuleSet, RuleSetError};
 use nearstate_placement::messages::questions::{Answer, Question, SettingsChange};
-use nearstate_placement::system::settings::{NOTE_BYTES_MAX, Settings, SettingsVersion};
+use nearstate_placement::system::settings::{NOTE_BYTES_MAX, Settings};
+use nearstate_placement::system::version_note::{Origin, VersionNote};
 use nearstate_store::ShardId;
 use serde::Serialize;
 use std::time::Duration;
@@ -42,6 +45,12 @@ pub enum SettingsError {
     /// There is no earlier version.
     #[error("there is nothing to undo: these are the settings with which the cluster was formed")]
     NothingToUndo,
+    /// The history no longer has the version before the last change.
+    #[error(
+        "the version before this change is no longer kept; `nearstate config history` lists those \
+         that `nearstate config revert` can restore"
+    )]
+    UndoNotKept,
     /// The note is too long.
     #[error("the note has more than {NOTE_BYTES_MAX} bytes")]
     LongNote,
@@ -67,56 +76,6 @@ pub enum SettingsError {
     },
 }
 
-/// The versions of the settings that a cluster keeps.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
-pub struct SettingsHistory {
-    /// The level of the cluster.
-    pub level: u32,
-    /// The first version, and up to 63 newer ones. The last one is in force.
-    pub versions: Vec<SettingsReport>,
-}
-
-/// One version of the settings.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
-pub struct SettingsReport {
-    /// Number of the version, from 1.
-    pub version: u64,
-    /// When the cluster got the version, in seconds since 1970, or 0 if that is unknown.
-    pub applied_s: u64,
-    /// The operator's note.
-    pub note: String,
-    /// The document.
-    pub document: String,
-    /// Whether this is the version in force.
-    #[serde(skip)]
-    pub is_in_force: bool,
-}
-
-impl SettingsReport {
-    /// The document with a first line about its version, for an operator to edit.
-    #[must_use]
-    pub fn to_editable(&self) -> String {
-        let Self { version, document, .. } = self;
-        if self.is_in_force {
-            format!("{HEADER}{version}\n{document}")
-        } else {
-            // To apply an old version again is a change of the present one.
-            format!("# from version {version} of the settings\n{document}")
-        }
-    }
-
-    /// What this version changes for packets, one line for each effect. Empty if this release
-    /// cannot read one of the two documents.
-    #[must_use]
-    pub fn effects_after(&self, earlier: &Self) -> Vec<String> {
-        let chain = |report: &Self| Some(ClusterDocument::parse(&report.document).ok()?.chain);
-        let effects = || settings_change::effects(&chain(earlier)?, &chain(self)?).ok();
-        effects().unwrap_or_default()
-    }
-}
-
 /// How a document differs from the settings in force.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
@@ -125,6 +84,11 @@ pub struct SettingsDiff {
     pub version: u64,
     /// What the document would change for packets, one line for each effect.
     pub effects: Vec<String>,
+    /// Firewall rules of the document that can never match, one line for each.
+    pub warnings: Vec<String>,
+    /// Whether the settings have changed since the version that the document was made from.
+    #[serde(skip)]
+    pub is_outdated: bool,
     /// The document in force.
     #[serde(skip)]
     pub in_force: String,
@@ -152,6 +116,10 @@ pub struct ApplyReport {
     pub applied: bool,
     /// What changes for packets, one line for each effect.
     pub effects: Vec<String>,
+    /// The version that an undo or a revert restores.
+    pub restored: Option<u64>,
+    /// Rules that can never match, and members that cannot save the settings, one line for each.
+    pub warnings: Vec<String>,
     /// The members that got a new version.
     #[serde(flatten)]
     pub in_force: InForce,
@@ -190,9 +158,9 @@ impl ClusterClient {
     /// # Errors
     /// If the cluster does not keep the version, or no node answers.
     pub async fn settings(&self, version: Option<u64>) -> Result<SettingsReport, SettingsError> {
-        let mut versions = self.settings_history().await?.versions;
-        let Some(wanted) = version else { return versions.pop().ok_or(SettingsError::NoSettings) };
-        versions.into_iter().find(|it| it.version == wanted).ok_or(SettingsError::NoVersion(wanted))
+        let settings = self.kept_settings().await?;
+        let position = position_of(&settings, version.unwrap_or(settings.number()))?;
+        Ok(KeptVersions::new(&settings).report(position))
     }
 
     /// Returns all versions of the settings that the cluster keeps.
@@ -200,17 +168,7 @@ impl ClusterClient {
     /// # Errors
     /// If the cluster is at level 0, or no node answers.
     pub async fn settings_history(&self) -> Result<SettingsHistory, SettingsError> {
-        let settings = self.all_settings().await?.ok_or(SettingsError::NoSettings)?;
-        let newest = settings.number();
-        let report = |SettingsVersion { number, applied_s, note, document }| SettingsReport {
-            version: number,
-            applied_s,
-            note,
-            document,
-            is_in_force: number == newest,
-        };
-        let versions = settings.versions.into_iter().map(report).collect();
-        Ok(SettingsHistory { level: settings.level, versions })
+        Ok(SettingsHistory::of(&self.kept_settings().await?))
     }
 
     /// Compares a document with the settings in force, whichever version it was made from.
@@ -221,11 +179,16 @@ impl ClusterClient {
         &self,
         document: &SettingsDocument,
     ) -> Result<SettingsDiff, SettingsError> {
-        let in_force = self.settings(None).await?;
-        let document = document.text.clone();
-        let trial = SettingsChange { document, is_trial: true, ..SettingsChange::default() };
-        let effects = self.change_settings(trial).await?.effects;
-        Ok(SettingsDiff { version: in_force.version, effects, in_force: in_force.document })
+        let settings = self.kept_settings().await?;
+        let text = document.text.clone();
+        let trial = SettingsChange { document: text, is_trial: true, ..SettingsChange::default() };
+        Ok(SettingsDiff {
+            version: settings.number(),
+            effects: self.change_settings(trial).await?.effects,
+            warnings: document.warnings(),
+            is_outdated: document.made_from().is_some_and(|number| !settings.is_in_force(number)),
+            in_force: ClusterDocument::clean(newest_document(&settings)),
+        })
     }
 
     /// Applies a document, and waits until all members that answer decide by it.
@@ -237,23 +200,40 @@ impl ClusterClient {
         document: &SettingsDocument,
         options: &ApplyOptions,
     ) -> Result<ApplyReport, SettingsError> {
+        self.apply_after(&self.kept_settings().await?, document, options, None).await
+    }
+
+    /// Applies a document to a cluster that has had these settings a moment ago.
+    async fn apply_after(
+        &self,
+        settings: &Settings,
+        document: &SettingsDocument,
+        options: &ApplyOptions,
+        origin: Option<Origin>,
+    ) -> Result<ApplyReport, SettingsError> {
         if options.note.len() > NOTE_BYTES_MAX {
             return Err(SettingsError::LongNote);
         }
         let began = Instant::now();
-        let before = self.settings(None).await?.version;
+        let present = newest_document(settings);
+        // Release 0.2.0 has stored documents with the line ends of their editor.
+        let is_present = ClusterDocument::clean(present) == document.text;
+        // Nodes of that release accept only the numbers of the newest version.
+        let is_current = settings.is_in_force(document.made_from);
         let change = SettingsChange {
-            after: document.made_from,
-            note: options.note.clone(),
-            document: document.text.clone(),
+            after: if is_current { settings.number() } else { document.made_from },
+            note: VersionNote::new(&options.note, origin).encode(),
+            document: if is_present { present } else { &document.text }.to_owned(),
             is_trial: options.dry_run,
         };
         let AcceptedChange { version, effects } = self.change_settings(change).await?;
-        let applied = version > before && !options.dry_run;
+        let applied = version > settings.number() && !options.dry_run;
         let mut report = ApplyReport {
             version,
             applied,
             effects,
+            restored: None,
+            warnings: Vec::new(),
             in_force: if applied {
                 self.wait_until_in_force(version).await?
             } else {
@@ -263,6 +243,10 @@ impl ClusterClient {
             flows_ended: 0,
             silent_shards: Vec::new(),
         };
+        report.warnings = document.warnings();
+        if applied {
+            report.warnings.extend(self.unsaved_warnings(&report.in_force.away).await);
+        }
         if options.end_denied_flows && !options.dry_run {
             let ended = self.end_denied_flows(document).await?;
             report.flows_ended = ended.found();
@@ -271,7 +255,8 @@ impl ClusterClient {
         Ok(report)
     }
 
-    /// Applies the version before the present one again, as a new version.
+    /// Undoes the last change that is not undone yet: applies the version before it again, as a
+    /// new version. Skips versions that changed no setting.
     ///
     /// # Errors
     /// If there is no earlier version, and as [`Self::apply_settings`].
@@ -279,13 +264,49 @@ impl ClusterClient {
         &self,
         options: &ApplyOptions,
     ) -> Result<ApplyReport, SettingsError> {
-        let history = self.settings_history().await?;
-        let [.., before, newest] = &history.versions[..] else {
-            return Err(SettingsError::NothingToUndo);
-        };
-        let text =
-            with_adoption(&before.document, &newest.document).map_err(DocumentError::from)?;
-        self.apply_settings(&SettingsDocument { made_from: newest.version, text }, options).await
+        let settings = self.kept_settings().await?;
+        let restored = settings.applied_as(KeptVersions::new(&settings).undo_target()?);
+        self.restore(&settings, restored, Origin::Undo, options).await
+    }
+
+    /// Applies a kept version again, as a new version.
+    ///
+    /// # Errors
+    /// If the cluster does not keep the version, and as [`Self::apply_settings`].
+    pub async fn revert_settings(
+        &self,
+        version: u64,
+        options: &ApplyOptions,
+    ) -> Result<ApplyReport, SettingsError> {
+        self.restore(&self.kept_settings().await?, version, Origin::Revert, options).await
+    }
+
+    async fn restore(
+        &self,
+        settings: &Settings,
+        version: u64,
+        origin: fn(u64) -> Origin,
+        options: &ApplyOptions,
+    ) -> Result<ApplyReport, SettingsError> {
+        let earlier = &settings.versions[position_of(settings, version)?].document;
+        let text = ClusterDocument::with_adoption(earlier, newest_document(settings), true);
+        let text = ClusterDocument::clean(&text.map_err(DocumentError::from)?);
+        let document = SettingsDocument { made_from: settings.number(), text };
+        let report = self.apply_after(settings, &document, options, Some(origin(version))).await?;
+        Ok(ApplyReport { restored: Some(version), ..report })
+    }
+
+    /// Returns a warning for each member that answers and cannot save the settings.
+    async fn unsaved_warnings(&self, away: &[String]) -> Vec<String> {
+        let members = self.map().await.map(|map| map.members).unwrap_or_default();
+        let present = members.iter().filter(|it| it.state.is_live() && !away.contains(&it.label()));
+        let warnings = present.map(|member| async move {
+            let report = self.node_status(member.address).await.ok()?;
+            has_unsaved_settings(&report).then(|| {
+                format!("{} cannot save the settings, and tries again: see its log", member.label())
+            })
+        });
+        join_all(warnings.collect::<Vec<_>>()).await.into_iter().flatten().collect()
     }
 
     /// Sends a change of the settings, and returns without waiting until the nodes decide by it.
@@ -327,6 +348,12 @@ impl ClusterClient {
         }
     }
 
+    /// Returns the settings of a cluster that has at least one version.
+    async fn kept_settings(&self) -> Result<Settings, SettingsError> {
+        let settings = self.all_settings().await?.filter(|settings| settings.first().is_some());
+        settings.ok_or(SettingsError::NoSettings)
+    }
+
     /// Returns the settings as the nodes keep them, or `None` if the cluster is at level 0.
     pub(super) async fn all_settings(&self) -> Result<Option<Settings>, RequestError> {
         let question = Question::Settings { newer_than: (0, 0), wait_ms: 0 };
@@ -346,4 +373,12 @@ impl ClusterClient {
         let rules = chain.firewall.map(|firewall| firewall.rules).unwrap_or_default();
         Ok(self.end_flows(FlowSelection::Denied(RuleSet::parse(&rules)?)).await?)
     }
+}
+
+fn position_of(settings: &Settings, version: u64) -> Result<usize, SettingsError> {
+    settings.position_of(version).ok_or(SettingsError::NoVersion(version))
+}
+
+fn newest_document(settings: &Settings) -> &str {
+    settings.newest().map_or("", |newest| &newest.document)
 }

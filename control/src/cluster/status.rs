@@ -169,6 +169,16 @@ impl MemberStatus {
         let mut counters = self.report().into_iter().flat_map(|report| &report.counters);
         counters.any(|(name, count)| name == "files_outdated" && *count > 0)
     }
+
+    /// Whether the node has failed to save the cluster's newest settings.
+    #[must_use]
+    pub fn has_unsaved_settings(&self) -> bool {
+        self.report().is_some_and(has_unsaved_settings)
+    }
+}
+
+pub(super) fn has_unsaved_settings(report: &StatusReport) -> bool {
+    report.counters.iter().any(|(name, count)| name == "settings_unsaved" && *count > 0)
 }
 
 impl ClusterStatus {

@@ -16,6 +16,11 @@ use std::collections::BTreeSet;
 pub struct AddressRange(Prefix);
 
 impl AddressRange {
+    /// Returns the addresses as a prefix.
+    pub(crate) const fn prefix(self) -> Prefix {
+        self.0
+    }
+
     /// Returns the number of addresses.
     #[must_use]
     pub const fn count(self) -> u64 {

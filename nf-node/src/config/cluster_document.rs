@@ -10,6 +10,15 @@ use crate::nf::pcp::PcpConfig;
 use crate::nf::timeouts::Timeouts;
 use serde::{Deserialize, Serialize};
 
+/// Beginnings of the comments by which commands and nodes name the version of a document. A number
+/// follows each, and then the second text.
+const VERSION_LINES: [(&str, &str); 4] = [
+    ("# nearstate settings, version ", ""),
+    ("# from version ", " of the settings"),
+    ("# version ", " of the settings"),
+    ("# saved version ", " of cluster "),
+];
+
 /// The settings that all nodes share.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -50,6 +59,36 @@ impl ClusterDocument {
     pub fn text_of(chain: &ChainConfig) -> String {
         let document = Self { chain: chain.clone() };
         toml::to_string(&document).expect("what was read as TOML can be written")
+    }
+
+    /// Returns a text as the cluster stores it: without a byte order mark, with a line feed alone
+    /// at the end of each line, and without the first comments that name a version.
+    #[must_use]
+    pub fn clean(text: &str) -> String {
+        let mut is_head = true;
+        let lines = text.trim_start_matches('\u{feff}').lines().map(|it| it.trim_end_matches('\r'));
+        let kept = lines.filter(|line| {
+            let line = line.trim();
+            is_head &= line.is_empty() || line.starts_with('#');
+            !(is_head && names_version(line))
+        });
+        kept.flat_map(|line| [line, "\n"]).collect()
+    }
+
+    /// Returns an earlier document that can follow the present one. If it brings back a firewall
+    /// and is silent on open connections, `adopts` says whether they go on.
+    ///
+    /// # Errors
+    /// If a document is invalid.
+    pub fn with_adoption(earlier: &str, present: &str, adopts: bool) -> Result<String, TextError> {
+        let has = |chain: &ChainConfig| chain.functions.contains(&FunctionName::Firewall);
+        let mut chain = Self::parse(earlier)?.chain;
+        let says = chain.firewall.as_ref().is_some_and(|it| it.adopts_open_flows.is_some());
+        if says || !has(&chain) || has(&Self::parse(present)?.chain) {
+            return Ok(earlier.to_owned());
+        }
+        chain.firewall.get_or_insert_default().adopts_open_flows = Some(adopts);
+        Ok(Self::text_of(&chain))
     }
 
     /// Returns the document in a file that an operator names: either a document, or a node's
@@ -105,6 +144,15 @@ impl ChainConfig {
     }
 }
 
+fn names_version(comment: &str) -> bool {
+    VERSION_LINES.iter().any(|(before, after)| {
+        comment.strip_prefix(before).is_some_and(|numbered| {
+            let rest = numbered.trim_start_matches(|symbol: char| symbol.is_ascii_digit());
+            rest.len() < numbered.len() && rest.starts_with(after)
+        })
+    })
+}
+
 fn inherit_blocks(blocks: &mut u16, first: u16) {
     if *blocks == BLOCKS_UNSET {
         *blocks = first;
@@ -131,6 +179,18 @@ mod tests {
         assert!(error.to_string().contains("functions"), "{error}");
         let error = ClusterDocument::text_in_file("replicas = 3\n[chain]\nfunctions = [\"nat\"]");
         assert!(error.unwrap_err().to_string().contains("replicas"));
+    }
+
+    #[test]
+    fn a_firewall_that_comes_back_says_what_happens_to_open_connections() {
+        let nat = "[chain]\nfunctions = [\"nat\"]\n[chain.nat]\naddresses = [\"198.19.0.0/24\"]\n";
+        let both = nat.replace("[\"nat\"]", "[\"firewall\", \"nat\"]");
+        let back =
+            |earlier, present| ClusterDocument::with_adoption(earlier, present, true).unwrap();
+        let undone = ClusterDocument::parse(&back(&both, nat)).unwrap();
+        assert_eq!(undone.chain.firewall.unwrap().adopts_open_flows, Some(true));
+        assert_eq!(back(&both, &both), both);
+        assert_eq!(back(nat, &both), nat);
     }
 
     #[test]

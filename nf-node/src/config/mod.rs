@@ -6,6 +6,7 @@ pub mod address_range;
 pub mod chain;
 pub mod changes;
 pub mod cluster_document;
+pub mod dead_rules;
 pub mod founding_defaults;
 pub mod host_names;
 pub mod node;

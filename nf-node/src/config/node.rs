@@ -298,6 +298,9 @@ pub struct NodeConfig {
     /// for one start, so files never contain it.
     #[serde(skip)]
     pub restore: Option<PathBuf>,
+    /// The file that this configuration was read from. The node looks there for edits of `[chain]`.
+    #[serde(skip)]
+    pub file: Option<PathBuf>,
 }
 
 fn default_capacity() -> u32 {

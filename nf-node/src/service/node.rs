@@ -8,6 +8,7 @@
 //! ready.
 
 use super::answers::Answers;
+use super::changes::inherited_settings::Heir;
 use super::changes::live_settings::{self, LiveSettings};
 use super::changes::reload::{Reload, Reloader};
 use super::changes::{old_key, shard_count, timing_change};
@@ -15,6 +16,7 @@ use super::join::before_join::BeforeJoinServer;
 use super::join::first_settings::adopt_first_chain;
 use super::join::identify::{self, Identity, port_names};
 use super::join::identity_file::Life;
+use super::join::last_settings::LastSettings;
 use super::join::map_keeper::MapKeeper;
 use super::join::{host_wait, previous_process, restore};
 use super::members::departed_nodes::DepartedNodes;
@@ -35,10 +37,10 @@ use crate::config::node::NodeConfig;
 use crate::counters::CounterSnapshot;
 use crate::pipe::driver::Announcer;
 use nearstate_placement::{Map, Member};
-use nearstate_store::ClusterKey;
 use nearstate_store::consensus::Compaction;
 use nearstate_store::server::client::Wanted;
 use nearstate_store::server::driver::StoreConfig;
+use nearstate_store::{ClusterKey, SlotMap};
 use std::net::{SocketAddr, TcpListener};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -82,6 +84,7 @@ struct Node {
     half: StoreHalf,
     pipes: Pipes,
     live_settings: LiveSettings,
+    heir: Heir,
     /// Saves the newest map for the next process.
     keeper: Option<MapKeeper>,
     /// Whether the node's state is on disk and survives a restart.
@@ -183,6 +186,8 @@ impl Node {
         let metrics = metrics_listener::bind(config.metrics).await?;
         let shown = previous.presence(config, nonce);
         let server = BeforeJoinServer::open(listener, listen, &cluster, shown)?;
+        let last = Arc::new(LastSettings::open(config, &previous));
+        server.show_saved(last.at_start());
         let Some(ports) = wait_for_ports(config, asked.as_mut()).await? else {
             return Ok(StartOutcome::Stopped);
         };
@@ -192,6 +197,7 @@ impl Node {
             found = identify::find_cluster(config, &cluster, previous, &server) => found?,
             () = asked.as_mut() => return Ok(StartOutcome::Stopped),
         };
+        let offer = last.find_newest(config, &cluster, &previous, &server).await;
         let settings = restore::settings_of(backup.as_ref(), &previous);
         let config = &adopt_first_chain(config, &settings)?;
         let chain = first_chain(config, chain, &settings, shape.slots)?;
@@ -213,11 +219,8 @@ impl Node {
         let answers = Answers::new(config, &identity, view.clone(), views, chain.clone())
             .with_first_chain(&config.chain)
             .with_timing(config.timing());
-        let threads = config.store_threads.count(ports::processors());
-        let store = store_config(config, &identity, cluster.key.clone()).on_threads(threads);
         let answering = (answers, identity.slot_map(shape));
-        let listener = server.close().await?;
-        let half = StoreHalf::start(store, listener, replicas.setups, answering).await?;
+        let half = start_store(config, &identity, &cluster, server, replicas, answering).await?;
         restore::install(backup, &half.store, &identity).await?;
         identity.save_with(config)?;
         half.meet_members();
@@ -230,11 +233,12 @@ impl Node {
                 return Ok(StartOutcome::Stopped);
             }
         }
-        identity.form_if_first(config, &half).await?;
+        let heir = Heir { last, lineage: identity.life.lineage, slots: shape.slots };
+        identity.form_after(config, &half, heir.found(&half.state().cluster, offer)).await?;
         let (stages, chain) =
             live_settings::first_stages(half.state(), chain, &config.chain, config.steer_seed)?;
         let parts = PipeParts { stages, chain, ports, router, identity: &identity, seed: nonce };
-        let node = Self::with_pipe(config, half, parts, cluster, metrics)?;
+        let node = Self::with_pipe(config, half, parts, cluster, metrics, heir)?;
         Ok(StartOutcome::Node(Box::new(node)))
     }
 
@@ -245,6 +249,7 @@ impl Node {
         parts: PipeParts<'_>,
         cluster: Wanted,
         metrics: MetricsListener,
+        heir: Heir,
     ) -> Result<Self, NodeError> {
         let identity = parts.identity;
         let keeper = identity.map_keeper()?;
@@ -252,7 +257,8 @@ impl Node {
         let Life { node, listen, .. } = identity.life;
         let ready = Ready { node, name: config.name.clone(), listen, ports: port_words(config) };
         let keeps_memory = identity.disk.is_some();
-        Ok(Self { ready, half, pipes, live_settings, keeper, keeps_memory, cluster, metrics })
+        let live_settings = live_settings.saving_to(heir.last.clone());
+        Ok(Self { ready, half, pipes, live_settings, heir, keeper, keeps_memory, cluster, metrics })
     }
 
     async fn run(self, stop: Stop, reloader: Reloader) -> Result<(), NodeError> {
@@ -264,6 +270,7 @@ impl Node {
             announcer: pipes.announcer(),
             keeper: keeper.as_ref(),
             live_settings,
+            heir: self.heir,
             reloader,
             cluster: self.cluster,
             metrics: self.metrics,
@@ -317,6 +324,7 @@ struct Tasks<'a> {
     announcer: Announcer,
     keeper: Option<&'a MapKeeper>,
     live_settings: LiveSettings,
+    heir: Heir,
     reloader: Reloader,
     cluster: Wanted,
     metrics: MetricsListener,
@@ -325,7 +333,7 @@ struct Tasks<'a> {
 impl Tasks<'_> {
     /// Runs all tasks until one of them ends the node.
     async fn run(self, half: &StoreHalf) -> Result<(), NodeError> {
-        let Self { announcer, keeper, mut live_settings, reloader, cluster, metrics } = self;
+        let Self { announcer, keeper, mut live_settings, heir, reloader, cluster, metrics } = self;
         let Answers { state, other_cluster, witnesses, reloads, packet_sender, seeds, .. } =
             &*half.answers;
         let control = half.control();
@@ -356,6 +364,7 @@ impl Tasks<'_> {
             () = reloader.run(&control, reloads, &new_listener) => Ok(()),
             () = follow_key_removal => Ok(()),
             () = live_settings.follow_in(state) => Ok(()),
+            () = heir.offer_own(&state.cluster) => Ok(()),
             () = shard_count::run(state) => Ok(()),
             error = timing_change::watch(view, state.profile.timing) => Err(error),
         }
@@ -366,6 +375,20 @@ impl Tasks<'_> {
 fn wanted_cluster(config: &NodeConfig) -> Result<Wanted, NodeError> {
     let key = config.key_file.as_deref().map(ClusterKey::read).transpose()?;
     Ok(Wanted { cluster: config.cluster_id(), lineage: 0, key })
+}
+
+/// Starts the store half, which takes over the listener of `server`.
+async fn start_store(
+    config: &NodeConfig,
+    identity: &Identity,
+    cluster: &Wanted,
+    server: BeforeJoinServer,
+    replicas: Replicas,
+    answering: (Answers, SlotMap),
+) -> Result<StoreHalf, NodeError> {
+    let threads = config.store_threads.count(ports::processors());
+    let store = store_config(config, identity, cluster.key.clone()).on_threads(threads);
+    Ok(StoreHalf::start(store, server.close().await?, replicas.setups, answering).await?)
 }
 
 fn store_config(config: &NodeConfig, identity: &Identity, key: Option<ClusterKey>) -> StoreConfig {

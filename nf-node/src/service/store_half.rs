@@ -114,16 +114,21 @@ impl StoreHalf {
     /// # Errors
     /// If a group cannot be made, or the system shard refuses.
     pub async fn form(&self, shards: u16, shape: &SystemCommand) -> Result<(), NodeError> {
+        self.begin_cluster(shards).await?;
+        form::write_first_map(&self.store, shape).await
+    }
+
+    /// Creates the groups and the first settings. No node can join before the first map follows.
+    async fn begin_cluster(&self, shards: u16) -> Result<(), NodeError> {
         // A founder that was killed while it formed the cluster has no other node to ask.
         (0..=shards).for_each(|shard| self.store.end_probation(ShardId(shard)));
         form::begin_groups(&self.store, self.me(), shards).await?;
-        // Other nodes join as soon as there is a map.
         if let Err(error) = cluster_level::raise_level(self.state()).await {
             tracing::warn!(
                 "the cluster stays at level 0 until `nearstate upgrade confirm`: {error}"
             );
         }
-        form::write_first_map(&self.store, shape).await
+        Ok(())
     }
 
     /// Answers a message of a client or of another node.
@@ -248,6 +253,16 @@ impl Identity {
         config: &NodeConfig,
         half: &StoreHalf,
     ) -> Result<(), NodeError> {
+        self.form_after(config, half, async {}).await
+    }
+
+    /// Does the same, and runs `prepare` before other nodes can join.
+    pub(super) async fn form_after(
+        &mut self,
+        config: &NodeConfig,
+        half: &StoreHalf,
+        prepare: impl Future<Output = ()>,
+    ) -> Result<(), NodeError> {
         let Start::Form { slots, shards, replicas, .. } = config.start else { return Ok(()) };
         if !self.life.forming {
             return Ok(());
@@ -256,13 +271,9 @@ impl Identity {
         let lineage = self.life.lineage;
         self.mark_as_founder(config)?;
         let shape = SystemCommand::Form { members, slots, shards, replicas, lineage };
-        half.form(shards, &shape).await?;
-        // A cluster that starts with a backup has the settings of that.
-        if let Some((state, _)) = &self.known
-            && half.view().settings().number() <= 1
-        {
-            state.warn_of_other_settings(&config.chain);
-        }
+        half.begin_cluster(shards).await?;
+        prepare.await;
+        form::write_first_map(&half.store, &shape).await?;
         self.life.forming = false;
         self.save()
     }

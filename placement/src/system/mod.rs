@@ -16,6 +16,7 @@ pub mod check;
 mod join;
 pub mod settings;
 mod snapshot;
+pub mod version_note;
 
 use crate::archive::{self, DecodeError, limit};
 use crate::limits;

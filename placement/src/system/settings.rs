@@ -23,6 +23,7 @@ use crate::map::{Map, validate_name, validate_ports};
 use crate::packed_text::{self, TEXT_BYTES_MAX};
 #[cfg(doc)]
 use crate::system::SystemCommand;
+use crate::system::version_note::VersionNote;
 use nearstate_store::Epoch;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -48,6 +49,8 @@ pub const SETTINGS_BYTES_MAX: usize = 3 * PACKED_DOCUMENT_BYTES_MAX
     + HISTORY_BYTES_MAX * 3 / 2
     + VERSIONS_KEPT_MAX * (6 * NOTE_BYTES_MAX + 256);
 
+/// The level from which the first version records the number with which the second was applied.
+const CONTINUATION_LEVEL: u32 = 2;
 /// First byte of every command and reply in text form.
 const TEXT_BEGINS: u8 = b'{';
 
@@ -60,7 +63,7 @@ pub struct SettingsVersion {
     /// When an operator applied it, in seconds since 1970. For the first version, when the cluster
     /// got it.
     pub applied_s: u64,
-    /// The operator's note.
+    /// The operator's note, and where the document came from ([`VersionNote`]).
     #[serde(skip_serializing_if = "String::is_empty")]
     pub note: String,
     /// The document.
@@ -126,7 +129,8 @@ pub enum SettingsCommand {
         address_plan: String,
     },
     /// Replaces the plan for external addresses. The newest version stays and gets another number,
-    /// because packets are processed differently.
+    /// because packets are processed differently. Its earlier numbers still name it
+    /// ([`Settings::position_of`]).
     PlanAddresses {
         /// Number of the version that the plan was made from.
         after: u64,
@@ -262,7 +266,10 @@ impl Settings {
             }
             SettingsCommand::PlanAddresses { after, address_plan } => {
                 let number = self.check_newest(after)? + 1;
-                // The first version never changes.
+                if self.versions.len() == 2 {
+                    self.record_continuation(self.applied_as(1));
+                }
+                // The first version keeps its number.
                 let newest = self.versions.get_mut(1..).and_then(<[_]>::last_mut);
                 newest.ok_or(SettingsRefusal::Changed(after))?.number = number;
                 self.address_plan = address_plan;
@@ -281,11 +288,58 @@ impl Settings {
         }
     }
 
-    /// Whether this number is or was that of the newest version, so that its document is in force.
+    /// Returns the number with which the version at this position was applied. Its present number
+    /// is higher if the plan for external addresses has advanced since.
+    ///
+    /// # Panics
+    /// If there is no version at the position.
+    #[must_use]
+    pub fn applied_as(&self, position: usize) -> u64 {
+        let number = self.versions[position].number;
+        match position {
+            0 => number,
+            1 => VersionNote::parse(&self.versions[0].note).continues_at.unwrap_or_else(|| {
+                // Level 1 does not record which versions it forgets. It has forgotten none if the
+                // history is far from its limits.
+                let bytes: usize = self.versions.iter().map(|it| it.document.len()).sum();
+                let has_room =
+                    self.versions.len() < VERSIONS_KEPT_MAX && bytes < HISTORY_BYTES_MAX / 2;
+                if has_room { self.versions[0].number + 1 } else { number }
+            }),
+            _ => self.versions[position - 1].number + 1,
+        }
+    }
+
+    /// Returns the position of the kept version that has or had this number.
+    #[must_use]
+    pub fn position_of(&self, number: u64) -> Option<usize> {
+        let position = self.versions.iter().position(|version| number <= version.number)?;
+        (self.applied_as(position) <= number).then_some(position)
+    }
+
+    /// Returns the position of the version that brought the document at this position. Versions
+    /// for shards, capacity and timing repeat the document before them.
+    #[must_use]
+    pub fn position_of_change(&self, position: usize) -> usize {
+        let repeats = |at: &usize| self.versions[*at].document == self.versions[at - 1].document;
+        (1..=position).rev().find(|at| !repeats(at)).unwrap_or(0)
+    }
+
+    /// Whether the document of the version with this number has been in force ever since.
     #[must_use]
     pub fn is_in_force(&self, number: u64) -> bool {
-        let before = self.versions.len().checked_sub(2).map_or(0, |at| self.versions[at].number);
-        (before + 1..=self.number()).contains(&number)
+        let since = |at| at >= self.position_of_change(self.versions.len() - 1);
+        self.position_of(number).is_some_and(since)
+    }
+
+    /// Records the number with which the second kept version was applied. The numbers before it
+    /// belong to forgotten versions.
+    fn record_continuation(&mut self, number: u64) {
+        if self.level >= CONTINUATION_LEVEL {
+            let first = &mut self.versions[0];
+            let note = VersionNote::parse(&first.note);
+            first.note = VersionNote { continues_at: Some(number), ..note }.encode();
+        }
     }
 
     /// Removes the oldest versions above the limits, except the first one.
@@ -296,7 +350,8 @@ impl Settings {
             !between.is_empty() && (versions.len() > VERSIONS_KEPT_MAX || bytes > HISTORY_BYTES_MAX)
         };
         while excess(&self.versions) {
-            self.versions.remove(1);
+            let forgotten = self.versions.remove(1);
+            self.record_continuation(forgotten.number + 1);
         }
     }
 
@@ -497,6 +552,28 @@ mod tests {
     }
 
     #[test]
+    fn a_number_names_its_version_as_long_as_that_is_kept() {
+        let document = |settings: &Settings, number| {
+            settings.position_of(number).map(|at| settings.versions[at].document.clone())
+        };
+        let large = "x".repeat(HISTORY_BYTES_MAX + 1);
+        let mut settings = Settings { level: CONTINUATION_LEVEL, ..founded() };
+        for command in [apply(1, &large), plan(2, "q"), plan(3, "r")] {
+            run(&mut settings, command).unwrap();
+        }
+        assert!((2..=4).all(|number| document(&settings, number).as_ref() == Some(&large)));
+        // The large document is forgotten, and the last version only repeats the one before.
+        for command in [apply(4, "a"), plan(5, "s"), apply(6, "b"), plan(7, "t"), apply(8, "b")] {
+            run(&mut settings, command).unwrap();
+        }
+        let found = (0..=10).map(|number| document(&settings, number).unwrap_or_default());
+        let expected = ["", "first", "", "", "", "a", "a", "b", "b", "b", ""];
+        assert_eq!(found.collect::<Vec<_>>(), expected);
+        let in_force: Vec<u64> = (0..=10).filter(|it| settings.is_in_force(*it)).collect();
+        assert_eq!(in_force, [7, 8, 9]);
+    }
+
+    #[test]
     fn the_history_keeps_the_first_version_and_the_newest_ones() {
         let mut settings = founded();
         for after in 1..200 {
@@ -504,6 +581,7 @@ mod tests {
         }
         assert_eq!((settings.versions.len(), settings.number()), (VERSIONS_KEPT_MAX, 200));
         assert_eq!((settings.versions[0].number, settings.versions[1].number), (1, 138));
+        assert_eq!((settings.position_of(137), &*settings.versions[0].note), (None, ""));
         let large = "x".repeat(HISTORY_BYTES_MAX / 2);
         for after in 200..206 {
             run(&mut settings, apply(after, &large)).unwrap();

@@ -8,13 +8,19 @@ use crate::cli::CommandResult;
 use crate::cli::configuration::refuse_other_file;
 use crate::cli::report_text::silent_shards;
 use clap::{Args, Subcommand, ValueHint};
-use nearstate_control::{ApplyOptions, ApplyReport, SettingsDocument, SettingsHistory};
+use nearstate_control::{
+    ApplyOptions, ApplyReport, SettingsDocument, SettingsHistory, SettingsReport, ValueChange,
+    VersionSource,
+};
 use nearstate_text::counted;
 use similar::TextDiff;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
+
+/// Removed or added values of one key that the history prints.
+const VALUES_SHOWN_MAX: usize = 10;
 
 /// The subcommands of `nearstate config`.
 #[derive(Debug, Subcommand)]
@@ -25,10 +31,12 @@ pub(in crate::cli) enum ConfigCommand {
     Diff(FileArgs),
     /// Change the settings of all nodes while packets flow
     Apply(ApplyArgs),
-    /// List the versions of the settings: the first one, and up to 63 newer ones
+    /// List the versions of the settings with their changes: the first one, and up to 63 newer ones
     History(HistoryArgs),
-    /// Apply the version before the present one again
+    /// Undo the last change of the settings; a second undo goes one change further back
     Undo(UndoArgs),
+    /// Apply a version from the history again
+    Revert(RevertArgs),
 }
 
 /// The options of `nearstate config show`.
@@ -95,6 +103,18 @@ pub(in crate::cli) struct UndoArgs {
     how: ApplyFlags,
 }
 
+/// The options of `nearstate config revert`.
+#[derive(Debug, Args)]
+pub(in crate::cli) struct RevertArgs {
+    #[command(flatten)]
+    query: Query,
+    /// The version, as `nearstate config history` lists it
+    #[arg(value_name = "N")]
+    version: u64,
+    #[command(flatten)]
+    how: ApplyFlags,
+}
+
 impl ApplyFlags {
     fn options(&self) -> ApplyOptions {
         let mut options = ApplyOptions::default();
@@ -126,6 +146,11 @@ pub(in crate::cli) async fn run(command: &ConfigCommand) -> CommandResult {
             let options = how.options();
             print_applied(query, &options, &query.client()?.undo_settings(&options).await?);
         }
+        ConfigCommand::Revert(RevertArgs { query, version, how }) => {
+            let options = how.options();
+            let report = query.client()?.revert_settings(*version, &options).await?;
+            print_applied(query, &options, &report);
+        }
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -145,19 +170,59 @@ fn read_document(file: &Path) -> Result<SettingsDocument, String> {
 }
 
 fn print_history(history: &SettingsHistory) {
-    let mut earlier = None;
+    let mut before: Option<u64> = None;
     for settings in &history.versions {
-        let when = match settings.applied_s {
-            0 => "when the cluster was formed".to_owned(),
-            applied_s => {
-                let time = SystemTime::UNIX_EPOCH + Duration::from_secs(applied_s);
-                humantime::format_rfc3339_seconds(time).to_string()
-            }
-        };
-        let colon = if settings.note.is_empty() { "" } else { ": " };
-        println!("version {}, {when}{colon}{}", settings.version, printable(&settings.note));
-        if let Some(earlier) = earlier.replace(settings) {
-            settings.effects_after(earlier).iter().for_each(|line| println!("  {line}"));
+        if let Some(before) = before.filter(|before| before + 1 < settings.applied_as) {
+            println!(
+                "(some versions are no longer kept: the next changes are since version {before})"
+            );
+        }
+        println!("{}", headline(settings));
+        if before.is_some() && settings.changes.is_empty() {
+            println!("  no setting changed");
+        }
+        settings.effects.iter().for_each(|line| println!("  {line}"));
+        settings.changes.iter().for_each(print_change);
+        before = Some(settings.version);
+    }
+}
+
+/// Returns the first line of a version in the history.
+fn headline(settings: &SettingsReport) -> String {
+    let SettingsReport { version, applied_as, applied_s, note, .. } = settings;
+    let when = match applied_s {
+        0 => "when the cluster was formed".to_owned(),
+        _ => {
+            let time = SystemTime::UNIX_EPOCH + Duration::from_secs(*applied_s);
+            humantime::format_rfc3339_seconds(time).to_string()
+        }
+    };
+    let mut parts = vec![format!("version {version}"), when];
+    if applied_as != version {
+        parts.push(format!("applied as version {applied_as}"));
+    }
+    parts.extend(match (settings.source, settings.restored) {
+        (Some(VersionSource::Undo), Some(to)) => Some(format!("undo, restores version {to}")),
+        (_, Some(to)) => Some(format!("revert, restores version {to}")),
+        (Some(VersionSource::Saved), _) => Some("saved by an earlier cluster".to_owned()),
+        (Some(VersionSource::EditedFile), _) => {
+            Some("keeps the founder's edited [chain] instead of saved settings".to_owned())
+        }
+        _ => None,
+    });
+    let colon = if note.is_empty() { "" } else { ": " };
+    format!("{}{colon}{}", parts.join(", "), printable(note))
+}
+
+fn print_change(ValueChange { key, removed, added, .. }: &ValueChange) {
+    if removed.is_empty() && added.is_empty() {
+        println!("    {key}: another order");
+    }
+    for (sign, values) in [('-', removed), ('+', added)] {
+        let (shown, more) = values.split_at(values.len().min(VALUES_SHOWN_MAX));
+        shown.iter().for_each(|value| println!("    {sign} {key}: {}", printable(value)));
+        if !more.is_empty() {
+            println!("    {sign} {key}: {} more, which `--json` lists", more.len());
         }
     }
 }
@@ -175,13 +240,14 @@ async fn diff(FileArgs { query, file }: &FileArgs) -> CommandResult {
     let client = query.client()?;
     let document = read_document(file)?;
     let diff = client.diff_settings(&document).await?;
-    if let Some(made_from) = document.made_from().filter(|version| *version != diff.version) {
+    if let Some(made_from) = document.made_from().filter(|_| diff.is_outdated) {
         eprintln!(
             "warning: the file was made from version {made_from}, and version {} is in force: \
              `nearstate config apply` would refuse it",
             diff.version
         );
     }
+    print_warnings(&diff.warnings);
     query.print(&diff, |diff| {
         let lines = TextDiff::from_lines(diff.in_force.as_str(), document.text());
         let version = format!("version {}", diff.version);
@@ -189,6 +255,10 @@ async fn diff(FileArgs { query, file }: &FileArgs) -> CommandResult {
         print_effects(&diff.effects);
     });
     Ok(ExitCode::SUCCESS)
+}
+
+fn print_warnings(warnings: &[String]) {
+    warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
 }
 
 fn print_effects(effects: &[String]) {
@@ -202,7 +272,12 @@ fn print_applied(query: &Query, options: &ApplyOptions, report: &ApplyReport) {
     if !report.silent_shards.is_empty() {
         eprint!("warning: {}", silent_shards(&report.silent_shards));
     }
+    print_warnings(&report.warnings);
     query.print(report, |ApplyReport { version, in_force, took_ms, .. }| {
+        if let Some(restored) = report.restored {
+            let verb = if options.dry_run { "would restore" } else { "restores" };
+            println!("{verb} the settings of version {restored}");
+        }
         print_effects(&report.effects);
         if report.applied {
             let nodes = counted(in_force.nodes, "node");

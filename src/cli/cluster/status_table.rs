@@ -125,6 +125,10 @@ fn outdated_words(member: &MemberStatus) -> Option<String> {
     })
 }
 
+fn unsaved_words(member: &MemberStatus) -> Option<String> {
+    member.has_unsaved_settings().then(|| "it cannot save the settings: see its log".to_owned())
+}
+
 fn members_table(members: &[MemberStatus]) -> TextTable {
     let mut table = TextTable::new(&[
         ("node", Align::Left),
@@ -148,6 +152,7 @@ fn members_table(members: &[MemberStatus]) -> TextTable {
                 let threads = thread_words(report).or_else(|| loss_words(report));
                 let notes = [
                     outdated_words(seen),
+                    unsaved_words(seen),
                     down,
                     next_hop_words(report),
                     drop_words(report),

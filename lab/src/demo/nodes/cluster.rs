@@ -146,6 +146,7 @@ fn settings(plan: &ClusterPlan) -> NodeConfig {
         chain: plan.chain.clone(),
         names: HostNames::default(),
         restore: None,
+        file: None,
     }
 }
 

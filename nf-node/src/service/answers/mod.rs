@@ -81,6 +81,7 @@ impl Answers {
             cluster: Cluster::new(identity.life.node, view),
             tables: Tables(replicas),
             chain: CurrentChain::new(SteeredChain::new(chain, config.steer_seed)),
+            has_unsaved_settings: false.into(),
             pipes: OnceLock::new(),
         };
         Self {

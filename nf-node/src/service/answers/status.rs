@@ -6,11 +6,16 @@ use crate::service::state::node_state::NodeState;
 use nearstate_placement::messages::api::{ShardRole, ShardStatus, StatusReport};
 use nearstate_store::host::clock::boot_now;
 use nearstate_store::{LogIndex, ShardId, TableReader, Time};
+use std::sync::atomic::Ordering;
 
 /// Returns the status of this node, with these counts.
 pub(super) fn report(state: &NodeState, counts: &NodeCounts) -> StatusReport {
     let NodeState { profile, cluster, .. } = state;
     let now = boot_now();
+    let mut counters = counts.named();
+    if state.has_unsaved_settings.load(Ordering::Relaxed) {
+        counters.push(("settings_unsaved".to_owned(), 1));
+    }
     StatusReport {
         node: cluster.me,
         name: profile.name.clone(),
@@ -18,7 +23,7 @@ pub(super) fn report(state: &NodeState, counts: &NodeCounts) -> StatusReport {
         uptime_ms: now.since_ns(profile.started) / 1_000_000,
         map_epoch: cluster.view.map().epoch,
         shards: of_shards(state, now),
-        counters: counts.named(),
+        counters,
         members: cluster.view.member_ages(),
     }
 }

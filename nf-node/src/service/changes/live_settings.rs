@@ -1,5 +1,7 @@
 //! Applies new versions of the cluster's settings to the running pipes.
 //!
+//! A node saves a version before it uses it. So a version that all nodes use survives their end.
+//!
 //! **Invariant:** The pipes get a new chain only after it is complete. If a version cannot be used
 //! on this node, the old chain stays, and packets that need the new one wait. Test:
 //! `a_version_that_a_node_cannot_use_gives_no_chain`.
@@ -10,7 +12,7 @@ use crate::config::settings_change::keeps_decisions;
 use crate::pipe::{ChainUpdates, SteeredChain};
 use crate::service::join::durable_files::NodeDirectory;
 use crate::service::join::identify::Identity;
-use crate::service::join::last_known_file::StateFile;
+use crate::service::join::last_settings::LastSettings;
 use crate::service::state::error::NodeError;
 use crate::service::state::in_force::InForce;
 use crate::service::state::node_state::{CurrentChain, NodeState};
@@ -18,6 +20,11 @@ use nearstate_placement::system::settings::Settings;
 use nearstate_store::Doorbell;
 use nearstate_store::host::world;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// Pause before a failed save is repeated.
+const SAVE_PAUSE: Duration = Duration::from_secs(1);
 
 /// The way to give a pipe a new chain, and the bell that wakes it.
 type WayToPipe = (Arc<ChainUpdates<SteeredChain>>, Arc<Doorbell>);
@@ -29,8 +36,9 @@ pub struct LiveSettings {
     config: ChainConfig,
     /// Directory of a durable node, which needs the settings at its next start.
     disk: Option<NodeDirectory>,
-    /// Gets the newest document for the operator.
-    state: Option<StateFile>,
+    /// Gets the newest document, for the next cluster.
+    last: Option<Arc<LastSettings>>,
+    lineage: u64,
 }
 
 impl LiveSettings {
@@ -38,8 +46,13 @@ impl LiveSettings {
     /// present chain.
     #[must_use]
     pub fn new(pipes: Vec<WayToPipe>, config: ChainConfig, identity: &Identity) -> Self {
-        let state = identity.known.as_ref().map(|known| known.0.clone());
-        Self { pipes, config, disk: identity.disk.clone(), state }
+        let lineage = identity.life.lineage;
+        Self { pipes, config, disk: identity.disk.clone(), last: None, lineage }
+    }
+
+    /// Saves each new document there.
+    pub(crate) fn saving_to(self, last: Arc<LastSettings>) -> Self {
+        Self { last: Some(last), ..self }
     }
 
     /// Gives the pipes each new version. Never ends.
@@ -47,20 +60,39 @@ impl LiveSettings {
         let mut all = node.cluster.view.follow_settings();
         loop {
             let settings = all.borrow_and_update().clone();
-            if let (Some(disk), Some(_)) = (&self.disk, settings.first())
-                && let Err(error) = disk.save_cluster_settings(&settings)
-            {
-                tracing::error!("the settings cannot be saved for the next start: {error}");
+            let saved = self.save(&settings).await;
+            match (&saved, node.has_unsaved_settings.swap(saved.is_err(), Ordering::Relaxed)) {
+                (Err(error), false) => tracing::error!(
+                    "cannot save the cluster's settings, and tries again every second: {error}"
+                ),
+                (Ok(()), true) => tracing::info!("the cluster's settings are saved now"),
+                _ => {}
             }
             let known = node.chain.get();
             if settings.number() > known.version() {
-                self.state.iter().for_each(|state| state.save_document(&settings));
                 self.load(&known, settings, &node.chain).await;
             }
-            if all.changed().await.is_err() {
+            let changed = match saved {
+                Ok(()) => all.changed().await,
+                Err(_) => tokio::time::timeout(SAVE_PAUSE, all.changed()).await.unwrap_or(Ok(())),
+            };
+            if changed.is_err() {
                 return core::future::pending().await;
             }
         }
+    }
+
+    /// Saves the settings for the next start of this node, and for the next cluster.
+    async fn save(&self, settings: &Arc<Settings>) -> Result<(), String> {
+        let disk = self.disk.as_ref().filter(|_| settings.first().is_some());
+        let for_node = disk.map_or(Ok(()), |disk| disk.save_cluster_settings(settings));
+        if let Some(last) = self.last.clone() {
+            let settings = settings.clone();
+            let lineage = self.lineage;
+            let saved = world::compute(async move { last.save(&settings, lineage) }).await;
+            saved.map_err(|error| error.to_string())??;
+        }
+        for_node.map_err(|error| error.to_string())
     }
 
     async fn load(

@@ -4,6 +4,7 @@
 pub(crate) mod address_keeper;
 mod arrival_ledger;
 pub(crate) mod cluster_level;
+pub(crate) mod inherited_settings;
 pub(crate) mod live_settings;
 pub(crate) mod new_document;
 pub(crate) mod old_key;

@@ -43,8 +43,8 @@ pub(crate) async fn apply(
     }
     for _ in 0..APPLIES_MAX {
         let settings = cluster.view.settings();
-        match try_change(cluster, &change, &settings).await {
-            // The version may only have got another number, because a NAT has lost an address.
+        match try_change(cluster, &change, &settings, cluster.view.map().slots).await {
+            // The newer version may have the same document, as after a NAT has lost an address.
             Err(Failure::Settings(SettingsRefusal::Changed(_)))
                 if settings.is_in_force(change.after) =>
             {
@@ -58,10 +58,25 @@ pub(crate) async fn apply(
     Err(Refusal::for_now("the settings keep changing; try again"))
 }
 
+/// Applies a change to exactly these settings, also before the cluster has a map with its slots.
+pub(super) async fn apply_once(
+    cluster: &Cluster,
+    change: &SettingsChange,
+    settings: &Arc<Settings>,
+    slots: u32,
+) -> Result<(), Refusal> {
+    match try_change(cluster, change, settings, slots).await {
+        Ok(_) => Ok(()),
+        Err(Failure::Settings(refusal)) => Err(Refusal::for_now(refusal)),
+        Err(Failure::Other(refusal)) => Err(refusal),
+    }
+}
+
 async fn try_change(
     cluster: &Cluster,
     change: &SettingsChange,
     settings: &Arc<Settings>,
+    slots: u32,
 ) -> Result<Answer, Failure> {
     let newest = settings.newest().ok_or(Failure::Settings(SettingsRefusal::NoSettings))?;
     let after = newest.number;
@@ -71,7 +86,6 @@ async fn try_change(
     if !settings.is_in_force(change.after) {
         return Err(Failure::Settings(SettingsRefusal::Changed(after)));
     }
-    let slots = cluster.view.map().slots;
     let known = settings.clone();
     let document = change.document.clone();
     let checked = world::compute(async move { check_document(&known, &document, slots) });

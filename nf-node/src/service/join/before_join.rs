@@ -5,6 +5,8 @@
 //! that hangs. The answer to every other request asks for a retry, in a form that nodes of any
 //! version understand. The edge: listens.
 
+use super::last_settings::exchange;
+use super::last_settings::saved::SavedSettings;
 use crate::service::messages::control_message::ControlMessage;
 use crate::service::messages::refusal::{Refusal, RefusalForm};
 use crate::service::state::error::NodeError;
@@ -38,6 +40,8 @@ struct Exchanged {
     presence: Presence,
     /// Addresses of the last starting nodes that have asked, at most [`MEMBERS_MAX`].
     callers: VecDeque<SocketAddr>,
+    /// The answer with the node's saved settings, if it has some.
+    saved: Option<Vec<u8>>,
 }
 
 impl Exchanged {
@@ -72,7 +76,10 @@ impl AppHandler for SharedPresence {
                 from.iter().for_each(|caller| exchanged.record(caller));
                 Answer::Presence(exchanged.presence.clone()).encode()
             }
-            _ => Refusal::for_now(STARTING).encode(RefusalForm::for_bytes(&request)),
+            _ => match self.lock().saved.as_ref().filter(|_| request == exchange::QUESTION) {
+                Some(saved) => saved.clone(),
+                None => Refusal::for_now(STARTING).encode(RefusalForm::for_bytes(&request)),
+            },
         };
         Box::pin(async move { answer })
     }
@@ -90,7 +97,7 @@ impl BeforeJoinServer {
         cluster: &Wanted,
         shown: Presence,
     ) -> Result<Self, NodeError> {
-        let exchanged = Exchanged { presence: shown, callers: VecDeque::new() };
+        let exchanged = Exchanged { presence: shown, callers: VecDeque::new(), saved: None };
         let shown = SharedPresence(Arc::new(Mutex::new(exchanged)));
         let identity = (cluster.cluster, cluster.key.clone());
         let server = before_join::Lobby::open(listener, identity, Arc::new(shown.clone()));
@@ -106,6 +113,11 @@ impl BeforeJoinServer {
     /// Returns the addresses of starting nodes that wait for this one.
     pub(crate) fn callers(&self) -> Vec<SocketAddr> {
         self.shown.lock().callers.iter().copied().collect()
+    }
+
+    /// Lets a founder get the settings that this node has saved.
+    pub(crate) fn show_saved(&self, saved: Option<&SavedSettings>) {
+        self.shown.lock().saved = saved.map(exchange::answer);
     }
 
     /// Returns the name of this node and the random number of its process.

@@ -10,7 +10,7 @@
 //! - [`cluster_mark`], `last_known_file`, `last_known_cluster` and `earlier_cluster` keep what each
 //!   node remembers of its cluster. [`map_keeper`] updates that with each map.
 //! - `start_anew` lets an operator tell a node to forget its cluster.
-//! - `last_settings` keeps the newest settings for the operator of a cluster that restarts.
+//! - `last_settings` keeps the newest settings for the cluster that follows this one.
 //! - `durable_files`, [`identity_file`] and [`previous_process`] keep what a durable node
 //!   remembers, and decide whether it keeps its id.
 //! - `move_member` reports the new address of a durable node before its store starts.
@@ -30,7 +30,7 @@ pub mod identity_file;
 pub(crate) mod join_request;
 pub(crate) mod last_known_cluster;
 pub(crate) mod last_known_file;
-mod last_settings;
+pub(crate) mod last_settings;
 pub mod map_keeper;
 pub(crate) mod member_search;
 pub(crate) mod move_member;

@@ -10,6 +10,7 @@
 
 use super::first_settings::with_first_chain;
 use super::identify::{ClusterShape, Identity};
+use super::last_settings::succession::mark_as_restored;
 use super::previous_process::PreviousLife;
 use crate::chain::Chain;
 use crate::config::address_plan::AddressPlan;
@@ -36,6 +37,8 @@ pub(crate) struct Backup {
     pools: Vec<PoolSpec>,
     /// The largest number of entries in a shard.
     capacity: u32,
+    /// When the backup was opened, in milliseconds since 1970.
+    opened_ms: u64,
 }
 
 /// Gives the configuration the backup's number of slots in place of the default, which depends on
@@ -86,7 +89,7 @@ pub(crate) fn open(config: &NodeConfig) -> Result<Option<Backup>, NodeError> {
     let shape = ClusterShape { slots, shards };
     let path = path.clone();
     let capacity = config.table_capacity;
-    let mut backup = Backup { path, file, shape, pools, capacity };
+    let mut backup = Backup { path, file, shape, pools, capacity, opened_ms: wall_ms() };
     for shard in (1..=shards).map(ShardId) {
         backup.first_state(shard)?;
     }
@@ -143,6 +146,7 @@ impl Backup {
     fn settings(&self) -> Settings {
         let mut settings = self.file.facts().settings.clone();
         settings.table_capacity = self.capacity;
+        mark_as_restored(&mut settings, self.opened_ms);
         // A plan that this release cannot read was refused when the backup was opened.
         if let Ok(plan) = AddressPlan::from_text(&settings.address_plan) {
             let plan = AddressPlan { formed_shards: 0, wanted_shards: 0, timing: None, ..plan };

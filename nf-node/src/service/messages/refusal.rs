@@ -44,6 +44,11 @@ impl Refusal {
         Self { reason: reason.to_string(), retry: true }
     }
 
+    /// Whether the same message may succeed later.
+    pub(crate) const fn may_pass(&self) -> bool {
+        self.retry
+    }
+
     /// Encodes the refusal for the network.
     pub(crate) fn encode(self, form: RefusalForm) -> Vec<u8> {
         match form {

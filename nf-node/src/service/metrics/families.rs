@@ -95,6 +95,8 @@ families! {
     /// Version of the cluster's settings: the newest one that this node knows (newest), and the one
     /// that decides on its packets (used).
     SettingsVersion: Gauge "nearstate_settings_version" ["which"],
+    /// Whether the node has failed to save the cluster's newest settings.
+    SettingsUnsaved: Gauge "nearstate_settings_unsaved" [],
     /// Whether another cluster with the same name runs.
     OtherCluster: Gauge "nearstate_other_cluster" [],
     /// Time since the process started.

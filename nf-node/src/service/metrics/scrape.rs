@@ -15,6 +15,7 @@ use crate::service::members::outdated_files::Witnesses;
 use crate::service::state::node_state::NodeState;
 use crate::verdict::DropReason;
 use core::fmt::Display;
+use core::sync::atomic::Ordering;
 use nearstate_placement::messages::api::{ShardRole, ShardStatus};
 use nearstate_placement::messages::store_api::HeldPool;
 use nearstate_placement::{Map, Member, MemberState};
@@ -58,6 +59,8 @@ impl Sources<'_> {
         scrape.add(Family::Level, &[], level.into());
         scrape.add(Family::SettingsVersion, &[&"newest"], newest);
         scrape.add(Family::SettingsVersion, &[&"used"], state.chain.get().version());
+        let is_unsaved = state.has_unsaved_settings.load(Ordering::Relaxed);
+        scrape.add(Family::SettingsUnsaved, &[], is_unsaved.into());
         scrape.add(Family::OtherCluster, &[], other_cluster.recent(now).is_some().into());
         scrape.add(Family::Uptime, &[], now.since_ns(state.profile.started) / 1_000_000_000);
         let pipes = state.pipes.get().into_iter().flat_map(|pipes| &pipes.counters);

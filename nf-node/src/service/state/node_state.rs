@@ -10,6 +10,7 @@ use crate::router::Router;
 use crate::state::cluster::LocalShard;
 use nearstate_placement::timing_bounds::TimingBounds;
 use nearstate_store::{ShardId, Time};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 /// This program's release.
@@ -21,6 +22,8 @@ pub(crate) struct NodeState {
     pub(crate) cluster: Cluster,
     pub(crate) tables: Tables,
     pub(crate) chain: CurrentChain,
+    /// Whether the last attempt to save the cluster's settings has failed.
+    pub(crate) has_unsaved_settings: AtomicBool,
     /// Set once the packet threads run. The node answers others before that.
     pub(crate) pipes: OnceLock<PipeViews>,
 }

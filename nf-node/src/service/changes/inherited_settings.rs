@@ -1,0 +1,152 @@
+//! Gives a new cluster the settings that nodes of an earlier cluster have saved.
+//!
+//! They become a version after the first one, as by `nearstate config apply`. The founder does this
+//! before any packet or node arrives. A node that starts later does it if it has newer settings.
+//! [`crate::service::join::last_settings::succession`] decides.
+
+use super::new_document;
+use crate::config::address_plan::AddressPlan;
+use crate::config::cluster_document::ClusterDocument;
+use crate::service::join::last_settings::LastSettings;
+use crate::service::join::last_settings::succession::{Offer, Outcome};
+use crate::service::messages::refusal::Refusal;
+use crate::service::state::cluster::Cluster;
+use crate::service::state::in_force::InForce;
+use core::time::Duration;
+use nearstate_placement::messages::questions::SettingsChange;
+use nearstate_placement::system::settings::Settings;
+use nearstate_placement::system::version_note::{Origin, VersionNote};
+use nearstate_store::host::world;
+use std::sync::Arc;
+
+/// Longest pause before an offer is repeated, in milliseconds. Newer settings end it.
+const RETRY_PAUSE_MS: u32 = 500;
+/// How long a founder delays its cluster for the saved settings.
+const FOUNDER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Passes saved settings on to the cluster of a node.
+pub(crate) struct Heir {
+    pub(crate) last: Arc<LastSettings>,
+    /// Lineage and slots of the cluster, which may have no map yet.
+    pub(crate) lineage: u64,
+    pub(crate) slots: u32,
+}
+
+impl Heir {
+    /// Settles the offer of a founder, which has not written the first map yet.
+    pub(crate) async fn found(&self, cluster: &Cluster, offer: Option<Offer>) {
+        let Some(offer) = offer else { return };
+        let settled = async {
+            self.settle(cluster, &offer).await;
+            // Otherwise the first flows could get an address that the settings no longer have.
+            while self.order_pools(cluster).await.is_err_and(|refusal| refusal.may_pass()) {
+                pause(cluster, &cluster.view.settings()).await;
+            }
+        };
+        if tokio::time::timeout(FOUNDER_TIMEOUT, settled).await.is_err() {
+            tracing::warn!("forms the cluster before the saved settings are in force");
+        }
+    }
+
+    /// Offers what this member had saved before it started. Never ends.
+    pub(crate) async fn offer_own(&self, cluster: &Cluster) {
+        let settings = cluster.view.settings();
+        if let Some(saved) = self.last.at_start().filter(|_| settings.first().is_some()) {
+            self.settle(cluster, &Offer::of_member(saved.clone(), &settings)).await;
+        }
+        core::future::pending().await
+    }
+
+    /// Lets the cluster take saved settings, or logs why it does not.
+    async fn settle(&self, cluster: &Cluster, offer: &Offer) {
+        let stamp = offer.saved.stamp;
+        let reason = loop {
+            let settings = cluster.view.settings();
+            let outcome = offer.outcome(&settings, self.lineage);
+            let added = match outcome {
+                Outcome::Known => return,
+                Outcome::Superseded => break "an operator has chosen others for it".to_owned(),
+                Outcome::Take => self.take(cluster, offer, &settings).await,
+                Outcome::KeepEdited => record(cluster, Origin::EditedSince(stamp), &settings).await,
+            };
+            if added.is_ok() || added.as_ref().is_err_and(Refusal::may_pass) {
+                pause(cluster, &settings).await;
+            }
+            match added {
+                Ok(()) if outcome == Outcome::Take => {
+                    let version = stamp.version;
+                    tracing::info!(
+                        version,
+                        "the cluster takes the saved settings of an earlier one"
+                    );
+                    return;
+                }
+                Ok(()) => break "the `[chain]` of its founder was edited since".to_owned(),
+                // Another node or an operator may have been faster.
+                Err(refusal)
+                    if refusal.may_pass() || cluster.view.settings().mark() > settings.mark() => {}
+                Err(refusal) => break refusal.to_string(),
+            }
+        };
+        self.warn(offer, &reason).await;
+    }
+
+    /// Adds the saved document as the version after `settings`.
+    async fn take(
+        &self,
+        cluster: &Cluster,
+        offer: &Offer,
+        settings: &Arc<Settings>,
+    ) -> Result<(), Refusal> {
+        let origin = Origin::Saved(offer.saved.stamp);
+        let present = settings.newest().map_or("", |newest| &newest.document);
+        // A founder has no open flows. Those of a cluster that already runs go on.
+        let adopts = cluster.view.map().is_formed();
+        let document = ClusterDocument::with_adoption(&offer.saved.document, present, adopts);
+        let document = document.map_err(Refusal::for_good)?;
+        if document == present {
+            return record(cluster, origin, settings).await;
+        }
+        let note = VersionNote::new("", Some(origin)).encode();
+        let change = SettingsChange { after: settings.number(), note, document, is_trial: false };
+        new_document::apply_once(cluster, &change, settings, self.slots).await
+    }
+
+    /// Gives all shards the external addresses of the settings in force.
+    async fn order_pools(&self, cluster: &Cluster) -> Result<(), Refusal> {
+        let settings = cluster.view.settings();
+        let slots = self.slots;
+        let pools = world::compute(async move {
+            InForce::read(&settings)?.parts().shard_pools(slots).map_err(|error| error.to_string())
+        });
+        let pools = pools.await.map_err(Refusal::for_now)?.map_err(Refusal::for_good)?;
+        let Some(pools) = pools else { return Ok(()) };
+        cluster.running_store()?.set_pools_everywhere(&pools).await.map_err(Refusal::for_now)
+    }
+
+    /// Names a file with the settings that the cluster does not take.
+    async fn warn(&self, offer: &Offer, reason: &str) {
+        let last = self.last.clone();
+        let saved = offer.saved.clone();
+        let advice = match world::compute(async move { last.keep(&saved) }).await.flatten() {
+            Ok(path) => format!("`nearstate config apply {}` applies them", path.display()),
+            Err(error) => format!("see `*.settings.toml` on the nodes; a copy has failed: {error}"),
+        };
+        tracing::warn!(
+            "the cluster does not take the saved settings of an earlier one, version {}: {reason}. \
+             {advice}",
+            offer.saved.stamp.version
+        );
+    }
+}
+
+/// Adds a version that only tells other nodes what was decided.
+async fn record(cluster: &Cluster, origin: Origin, settings: &Settings) -> Result<(), Refusal> {
+    let plan = AddressPlan::from_text(&settings.address_plan).map_err(Refusal::for_good)?;
+    let note = VersionNote::new("", Some(origin)).encode();
+    cluster.apply_plan(settings, &plan, note).await.map(drop)
+}
+
+async fn pause(cluster: &Cluster, known: &Settings) {
+    cluster.view.newer_settings(known.mark(), RETRY_PAUSE_MS).await;
+}

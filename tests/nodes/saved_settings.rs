@@ -1,0 +1,165 @@
+//! Ends all nodes of a cluster in memory, and checks with which settings the next one starts.
+
+use crate::process::{Node, Starting, TIMEOUT, command, form, join, own_address, start};
+use crate::sender::Sender;
+use crate::settings::{edit, host};
+use rustix::process::Signal;
+use serde_json::Value;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+const ALLOW: &str = "\"allow out any\"";
+
+/// Adds a rule that denies a UDP port, and returns the report of the change.
+fn deny(node: &Node, directory: &Path, port: u16) -> Value {
+    change(node, directory, ALLOW, &format!("\"deny out udp port {port}\", {ALLOW}"))
+}
+
+fn change(node: &Node, directory: &Path, from: &str, to: &str) -> Value {
+    let file = directory.join("edited");
+    edit(node, &file, from, to);
+    let (is_done, report) = node.json(&format!("config apply {}", file.display()));
+    assert!(is_done, "{report:#}");
+    report
+}
+
+fn shown(node: &Node) -> String {
+    String::from_utf8(node.run("config show").stdout).unwrap()
+}
+
+fn wait_until(what: &str, is_done: impl Fn() -> bool) {
+    let deadline = Instant::now() + TIMEOUT;
+    while !is_done() {
+        assert!(Instant::now() < deadline, "{what}");
+    }
+}
+
+/// Returns the path of the newest saved settings of a node.
+fn saved_file(directory: &Path, name: &str) -> PathBuf {
+    let mut paths = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
+    let is_wanted =
+        |path: &str| path.contains(&format!(".{name}.")) && path.ends_with(".settings.toml");
+    paths.find(|path| is_wanted(path.to_str().unwrap())).unwrap()
+}
+
+/// Removes all that tells nodes of their earlier cluster, except the saved settings.
+fn forget_cluster(directory: &Path) {
+    for path in fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
+        let kind = path.extension().unwrap_or_default();
+        if ["formed", "joined", "last-known"].iter().any(|mark| kind == *mark) {
+            fs::remove_file(path).unwrap();
+        }
+    }
+}
+
+#[test]
+fn a_new_cluster_takes_the_saved_settings_until_the_founders_chain_is_edited() {
+    let scratch = tempfile::tempdir().unwrap();
+    let directory = scratch.path();
+    let config = form(directory);
+    let mut node = start(directory, "n1.toml", &config);
+    change(&node, directory, "198.19.0.0/28", "198.19.7.0/28");
+    // An edit before the last change does not count.
+    let synced = config.replace("198.19.0.0/28", "198.19.5.0/28");
+    fs::write(directory.join("n1.toml"), &synced).unwrap();
+    deny(&node, directory, 25);
+    for _ in 0..2 {
+        node.end_by(Signal::TERM);
+        node = start(directory, "n1.toml", &synced);
+        let external = Sender::new(&node).external_of(host(1));
+        assert_eq!(external.address.ipv4().unwrap().octets()[2], 7, "the first flow");
+        assert!(shown(&node).contains("port 25"));
+        assert_eq!(node.json("config history").1["versions"][1]["source"], "saved");
+    }
+
+    node.end_by(Signal::TERM);
+    let edited = command(directory, "n1.toml", &synced.replace("out any", "out udp"));
+    let starting = Starting::new(directory, "n1.toml", edited);
+    let line = starting.says("was edited since");
+    let node = starting.ready();
+    assert!(shown(&node).contains("allow out udp") && !shown(&node).contains("port 25"));
+    // The named file outlasts the changes of the new cluster.
+    change(&node, directory, "out udp", "out tcp");
+    assert!(
+        node.run(line.rsplit('`').nth(1).unwrap().trim_start_matches("nearstate "))
+            .status
+            .success()
+    );
+    assert!(shown(&node).contains("port 25"));
+}
+
+#[test]
+fn the_newest_settings_come_from_a_node_that_starts_before_or_after_the_founder() {
+    let scratch = tempfile::tempdir().unwrap();
+    let directory = scratch.path();
+    let address = own_address();
+    let [first, second] = [7001, 7002].map(|port| format!("{address}:{port}"));
+    let founder = form(directory).replace("127.0.0.1:0", &first);
+    let founder = founder.replace("shards = 2", &format!("shards = 2, seeds = [\"{second}\"]"));
+    let joiner = join(directory, "n2", &first).replace("127.0.0.1:0", &second);
+    let start_both = || {
+        [("n1.toml", &founder), ("n2.toml", &joiner)]
+            .map(|(file, config)| start(directory, file, config))
+    };
+    // The founder misses the last change, and then all nodes end.
+    let change_and_crash = |nodes: [Node; 2], port| {
+        let older = fs::read(saved_file(directory, "n1")).unwrap();
+        deny(&nodes[1], directory, port);
+        drop(nodes);
+        fs::write(saved_file(directory, "n1"), older).unwrap();
+        forget_cluster(directory);
+    };
+    let nodes = start_both();
+    deny(&nodes[0], directory, 21);
+    change_and_crash(nodes, 22);
+
+    let nodes = start_both();
+    wait_until("the late node gives its settings", || shown(&nodes[0]).contains("port 22"));
+    change_and_crash(nodes, 23);
+
+    let early = Starting::new(directory, "n2.toml", command(directory, "n2.toml", &joiner));
+    wait_until("n2 listens", || std::net::TcpStream::connect(&second).is_ok());
+    let nodes = [start(directory, "n1.toml", &founder), early.ready()];
+    let (_, history) = nodes[0].json("config history");
+    let versions = history["versions"].as_array().unwrap();
+    assert_eq!(versions.len(), 2, "older settings never decide: {history:#}");
+    assert!(shown(&nodes[0]).contains("port 23"));
+}
+
+#[test]
+fn a_failed_save_is_reported_and_repeated() {
+    let scratch = tempfile::tempdir().unwrap();
+    let directory = scratch.path();
+    let node = start(directory, "n1.toml", &form(directory));
+    assert_eq!(deny(&node, directory, 21)["warnings"], Value::Array(Vec::new()));
+    let file = saved_file(directory, "n1");
+    let obstacle = file.with_extension("toml.tmp");
+    fs::create_dir(&obstacle).unwrap();
+    let report = deny(&node, directory, 22);
+    assert!(report["warnings"][0].as_str().unwrap().contains("cannot save"), "{report:#}");
+    let is_unsaved = || node.json("status").1["nodes"][0]["counters"]["settings_unsaved"] == 1;
+    assert!(is_unsaved());
+    fs::remove_dir(obstacle).unwrap();
+    wait_until("the node saves again", || !is_unsaved());
+    assert!(fs::read_to_string(file).unwrap().contains("port 22"));
+}
+
+#[test]
+fn a_backup_wins_against_saved_settings() {
+    let scratch = tempfile::tempdir().unwrap();
+    let directory = scratch.path();
+    let backup = directory.join("backup");
+    let mut node = start(directory, "n1.toml", &form(directory));
+    assert!(node.run(&format!("backup {}", backup.display())).status.success());
+    deny(&node, directory, 25);
+    node.end_by(Signal::TERM);
+    let mut restore = command(directory, "n1.toml", &form(directory));
+    restore.arg("--restore").arg(backup);
+    let starting = Starting::new(directory, "n1.toml", restore);
+    starting.says("does not take the saved settings");
+    let node = starting.ready();
+    assert!(!shown(&node).contains("port 25"));
+    let saved = || fs::read_to_string(saved_file(directory, "n1")).unwrap();
+    wait_until("the next cluster gets the settings of the backup", || !saved().contains("port 25"));
+}
