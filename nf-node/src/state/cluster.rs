@@ -317,6 +317,6 @@ impl StateAccess for ClusterAccess {
 
     #[inline]
     fn must_poll(&self) -> bool {
-        self.remote.must_poll()
+        self.remote.must_poll() || self.link.must_poll()
     }
 }

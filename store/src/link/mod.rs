@@ -16,6 +16,7 @@
 
 mod grant_loop;
 pub mod late_reads;
+mod note_backlog;
 pub mod owner_reads;
 mod pipe_link;
 pub(crate) mod queues;

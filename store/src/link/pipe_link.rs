@@ -5,6 +5,7 @@ use super::remote_read::Found;
 use super::seen_notes::{NoteQueue, RecentFlows};
 use super::{LINK_CAPACITY, LinkCompletion, LinkFull, ReadGrant, Undecided};
 use crate::batch::{TRANSACTION_BYTES_MAX, encode_transaction};
+use crate::host::clock::boot_now;
 use crate::host::lock::lock;
 use crate::shard::{Shard, ShardView};
 use crate::splitmix::fold;
@@ -69,8 +70,10 @@ impl core::fmt::Debug for PipeLink {
 }
 
 impl PipeLink {
+    /// Creates a link that can report packets of `noted_entries` entries.
     pub(crate) fn new(
         shards: &BTreeMap<ShardId, Arc<Shard>>,
+        noted_entries: usize,
     ) -> (Self, Arc<Queues>, Arc<NoteQueue>) {
         let queues = Arc::new(Queues::new());
         let views: Vec<_> = shards.values().map(|shard| (shard.id, shard.view.clone())).collect();
@@ -83,7 +86,7 @@ impl PipeLink {
             grants,
             in_flight: 0,
             notes: notes.clone(),
-            recent_flows: RecentFlows::new(),
+            recent_flows: RecentFlows::new(noted_entries, boot_now().0),
             windows,
             buffers: Vec::with_capacity(LINK_CAPACITY),
         };
@@ -174,11 +177,18 @@ impl PipeLink {
         self.recent_flows.note_by_hash(&self.notes, hash, now, tally, flow);
     }
 
-    /// Returns the number of notes that were lost, because the queue was full or no owner answered
-    /// in time.
+    /// Returns the number of notes that were lost, because no owner answered in time or their
+    /// entry changed meanwhile.
     #[must_use]
     pub fn notes_lost(&self) -> u64 {
         self.notes.lost()
+    }
+
+    /// Whether notes of seen entries wait for the next poll, so that the thread must not sleep.
+    #[inline]
+    #[must_use]
+    pub fn must_poll(&self) -> bool {
+        self.recent_flows.can_move_backlog(&self.notes)
     }
 
     /// Returns the next completion, if there is one.
@@ -194,7 +204,13 @@ impl PipeLink {
     /// Returns the token and the outcome of the next decided transaction, if there is one.
     #[inline]
     pub fn poll_transaction(&mut self) -> Option<(u64, Result<Outcome, Undecided>)> {
-        let Decided { token, outcome, serial, window, mut encoded } = self.queues.decided.pop()?;
+        let Some(decided) = self.queues.decided.pop() else {
+            if self.must_poll() {
+                self.recent_flows.move_backlog(&self.notes);
+            }
+            return None;
+        };
+        let Decided { token, outcome, serial, window, mut encoded } = decided;
         self.in_flight -= 1;
         *self.windows[window].at(serial) = 0;
         encoded.clear();
@@ -294,7 +310,7 @@ mod tests {
 
     #[test]
     fn no_transaction_is_accepted_that_would_make_the_machine_forget_one_in_flight() {
-        let (mut link, queues, _) = PipeLink::new(&BTreeMap::new());
+        let (mut link, queues, _) = PipeLink::new(&BTreeMap::new(), 0);
         let take = || queues.submits.pop().unwrap();
         for serial in 1..=3000 {
             submit(&mut link, serial).unwrap();

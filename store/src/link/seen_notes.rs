@@ -1,16 +1,24 @@
 //! Reports to a shard's owner which entries packets on other nodes have found.
 //!
 //! A packet thread writes a note to a bounded queue, at most one in a while for each flow, with the
-//! packets counted since the last note. If the queue is full, the loss is counted, and the flow may
-//! expire slightly earlier. A task regularly sends the collected notes to the owners, which mark
-//! the entries in their tables. A note that could not be delivered is sent again with its age, as
-//! long as it is recent enough to matter.
+//! packets counted since the last note. If the queue is full, the note waits in the thread's
+//! backlog ([`super::note_backlog`]). A task regularly sends the queued notes to the owners, which
+//! mark the entries in their tables. While there is a backlog, it sends more often.
+//!
+//! **Invariant:** No rate of packets loses a note. Test:
+//! `one_packet_of_each_of_200_000_flows_is_reported_to_their_owner`.
+//!
+//! Notes are given up only if their shard has no owner that answers. A new owner counts all entries
+//! as seen, so it does not need them.
 //!
 //! Packets never wait for this task.
 
 #![expect(clippy::disallowed_methods, reason = "sends every now and then")]
 
+use super::note_backlog::{NoteBacklog, SeenFlow, hash_of};
 use crate::host::clock::{boot_now, on_beat};
+use crate::host::doorbell::Doorbell;
+use crate::host::lock::lock;
 use crate::key::Key;
 use crate::limits::SEEN_NOTES_MAX;
 use crate::link::LinkContext;
@@ -18,21 +26,25 @@ use crate::net::messages::{Request, Response};
 use crate::tally::Tally;
 use crate::transaction::SeenNote;
 use crate::types::{ShardId, Time};
-use core::sync::atomic::{AtomicU64, Ordering};
+use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use core::time::Duration;
 use crossbeam::queue::ArrayQueue;
 use futures::future::join_all;
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex};
 use tokio::time::sleep;
 
 /// Interval between two messages. It is much shorter than the time that owners add to each
 /// deadline.
 const EVERY: Duration = Duration::from_millis(250);
+/// Interval while there is a backlog. It leaves the store's threads time for commits.
+const EVERY_WITH_BACKLOG: Duration = Duration::from_millis(10);
 /// Timeout for one message.
 const TIMEOUT: Duration = Duration::from_millis(500);
-/// Older notes are not sent again.
-const AGE_NS_MAX: u64 = 5_000_000_000;
+/// The notes of a shard are given up after its owner has not answered for this time.
+const SILENCE_NS_MAX: u64 = 5_000_000_000;
+/// Most notes that a packet thread moves from its backlog to the queue between two bursts.
+const MOVED_AT_ONCE: usize = 256;
 /// Number of flows with a remembered last note, so that a busy flow does not cause a note for each
 /// packet.
 const REMEMBERED: usize = 4096;
@@ -41,47 +53,35 @@ const TICK_BITS: u32 = 28;
 
 const _: () = assert!(EVERY.as_millis() as u64 * 2 < crate::flow::upkeep::SOFT_STATE_MS);
 
-/// The packets that found an entry, and the time of the last one by this node's clock.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct SeenFlow {
-    key: Key,
-    at: Time,
-    tally: Tally,
-}
-
 /// Notes of one packet thread on their way to the store.
 #[derive(Debug)]
 pub(crate) struct NoteQueue {
-    notes: ArrayQueue<(ShardId, SeenFlow)>,
+    notes: ArrayQueue<SeenFlow>,
+    /// Whether more notes wait in the packet thread.
+    has_backlog: AtomicBool,
+    /// The backlog of a packet thread that has ended.
+    left_behind: Mutex<Vec<SeenFlow>>,
     lost: AtomicU64,
-    /// Lost notes that only the packet thread counts, which needs no atomic addition.
-    lost_here: AtomicU64,
 }
 
 impl NoteQueue {
     pub(crate) fn new() -> Self {
         Self {
             notes: ArrayQueue::new(SEEN_NOTES_MAX),
+            has_backlog: AtomicBool::new(false),
+            left_behind: Mutex::default(),
             lost: AtomicU64::new(0),
-            lost_here: AtomicU64::new(0),
         }
     }
 
-    /// Returns the number of notes that were lost, because the queue was full or no owner answered
-    /// in time.
+    /// Returns the number of notes that were lost.
     pub(crate) fn lost(&self) -> u64 {
-        self.lost.load(Ordering::Relaxed) + self.lost_here.load(Ordering::Relaxed)
+        self.lost.load(Ordering::Relaxed)
     }
 
-    #[inline]
-    fn count_lost_here(&self) {
-        self.lost_here.store(self.lost_here.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
-    }
-
-    fn push(&self, shard: ShardId, flow: SeenFlow) {
-        if self.notes.push((shard, flow)).is_err() {
-            self.lost.fetch_add(1, Ordering::Relaxed);
-        }
+    #[cold]
+    fn count_lost(&self, notes: usize) {
+        self.lost.fetch_add(notes as u64, Ordering::Relaxed);
     }
 }
 
@@ -90,7 +90,6 @@ impl NoteQueue {
 struct RecentFlow {
     /// The tick of the last note; 0 means none.
     tick: u64,
-    shard: ShardId,
     /// Packets since that note.
     since: SeenFlow,
 }
@@ -103,16 +102,19 @@ pub(crate) struct RecentFlows {
     hashes: Box<[u64]>,
     /// The position that is checked next for uncounted packets.
     hand: usize,
+    backlog: NoteBacklog,
 }
 
 impl RecentFlows {
-    pub(crate) fn new() -> Self {
-        let since = SeenFlow { key: Key([0; 5]), at: Time(0), tally: Tally::ZERO };
-        let none = RecentFlow { tick: 0, shard: ShardId(0), since };
+    /// Prepares notes for tables with so many entries in all. Senders must not know the seed.
+    pub(crate) fn new(entries: usize, seed: u64) -> Self {
+        let since =
+            SeenFlow { shard: ShardId(0), key: Key([0; 5]), at: Time(0), tally: Tally::ZERO };
         Self {
-            places: vec![none; REMEMBERED].into_boxed_slice(),
+            places: vec![RecentFlow { tick: 0, since }; REMEMBERED].into_boxed_slice(),
             hashes: vec![0; REMEMBERED].into_boxed_slice(),
             hand: 0,
+            backlog: NoteBacklog::new(entries, seed),
         }
     }
 
@@ -126,11 +128,7 @@ impl RecentFlows {
         now: Time,
         tally: Tally,
     ) {
-        let hash = key.0.iter().fold(u64::from(shard.0), |hash, word| {
-            let wide = u128::from(hash ^ word) * 0x9e37_79b9_7f4a_7c15_u128;
-            (wide >> 64) as u64 ^ wide as u64
-        });
-        self.note_by_hash(queue, hash, now, tally, || Some((shard, *key)));
+        self.note_by_hash(queue, hash_of(0, shard, key), now, tally, || Some((shard, *key)));
     }
 
     /// Records a packet of the flow with this hash. Asks for its key only if the flow is new here.
@@ -145,25 +143,25 @@ impl RecentFlows {
     ) {
         let tick = (now.0 >> TICK_BITS) + 1;
         let at = hash as usize % REMEMBERED;
-        let is_new = self.hashes[at] != hash;
-        if is_new && queue.notes.is_full() {
-            // The note would be lost. The flow in this place keeps its counts instead.
-            return queue.count_lost_here();
+        if self.hashes[at] != hash {
+            let Some((shard, key)) = flow() else { return queue.count_lost(1) };
+            if !self.backlog.is_empty() {
+                // The backlog merges the packets of a flow too. The flow in this place stays.
+                return self.push(queue, &SeenFlow { shard, key, at: now, tally });
+            }
+            self.push_remaining(queue, at);
+            let place = &mut self.places[at];
+            (self.hashes[at], place.tick, place.since.shard, place.since.key) =
+                (hash, 0, shard, key);
         }
-        self.sweep(queue, tick);
         let place = &mut self.places[at];
-        if is_new {
-            let Some((shard, key)) = flow() else { return queue.count_lost_here() };
-            Self::push_remaining(queue, place);
-            (self.hashes[at], place.tick, place.shard, place.since.key) = (hash, 0, shard, key);
-        }
         place.since.at = now;
         place.since.tally = place.since.tally.plus(tally);
         if place.tick != tick || place.since.tally.is_large() {
             place.tick = tick;
-            queue.push(place.shard, place.since);
-            place.since.tally = Tally::ZERO;
+            self.push_place(queue, at);
         }
+        self.sweep(queue, tick);
     }
 
     /// Checks one position after the other, so that the counts of ended flows are reported as long
@@ -171,60 +169,123 @@ impl RecentFlows {
     #[inline]
     fn sweep(&mut self, queue: &NoteQueue, tick: u64) {
         self.hand = (self.hand + 1) % REMEMBERED;
-        let place = &mut self.places[self.hand];
-        if place.tick != tick {
-            Self::push_remaining(queue, place);
+        if self.places[self.hand].tick != tick {
+            self.push_remaining(queue, self.hand);
         }
     }
 
     /// Reports all remaining counts, because no more packets will come.
     pub(crate) fn flush(&mut self, queue: &NoteQueue) {
-        self.places.iter_mut().for_each(|place| Self::push_remaining(queue, place));
+        (0..REMEMBERED).for_each(|at| self.push_remaining(queue, at));
+        lock(&queue.left_behind).extend(core::iter::from_fn(|| self.backlog.pop()));
     }
 
     #[inline]
-    fn push_remaining(queue: &NoteQueue, place: &mut RecentFlow) {
-        if !place.since.tally.is_zero() {
-            queue.push(place.shard, place.since);
-            place.since.tally = Tally::ZERO;
+    fn push_remaining(&mut self, queue: &NoteQueue, at: usize) {
+        if !self.places[at].since.tally.is_zero() {
+            self.push_place(queue, at);
         }
+    }
+
+    fn push_place(&mut self, queue: &NoteQueue, at: usize) {
+        let flow = self.places[at].since;
+        self.places[at].since.tally = Tally::ZERO;
+        self.push(queue, &flow);
+    }
+
+    /// Queues a note behind all that wait.
+    fn push(&mut self, queue: &NoteQueue, flow: &SeenFlow) {
+        if self.backlog.is_empty() {
+            if queue.notes.push(*flow).is_ok() {
+                return;
+            }
+            queue.has_backlog.store(true, Ordering::Relaxed);
+        }
+        if !self.backlog.add(flow) {
+            queue.count_lost(1);
+        }
+    }
+
+    /// Whether [`Self::move_backlog`] has work.
+    #[inline]
+    pub(crate) fn can_move_backlog(&self, queue: &NoteQueue) -> bool {
+        !self.backlog.is_empty() && !queue.notes.is_full()
+    }
+
+    /// Moves some notes from the backlog to the queue.
+    #[cold]
+    pub(crate) fn move_backlog(&mut self, queue: &NoteQueue) {
+        let room = queue.notes.capacity() - queue.notes.len();
+        for flow in core::iter::from_fn(|| self.backlog.pop()).take(room.min(MOVED_AT_ONCE)) {
+            let pushed = queue.notes.push(flow);
+            debug_assert!(pushed.is_ok(), "no other thread fills the queue");
+        }
+        queue.has_backlog.store(!self.backlog.is_empty(), Ordering::Relaxed);
     }
 }
 
-/// Runs the store's side until the thread's side is gone.
-pub(crate) async fn run_note_sender(context: LinkContext, queue: Arc<NoteQueue>) {
-    while Arc::strong_count(&queue) > 1 || !queue.notes.is_empty() {
-        sleep(on_beat(EVERY)).await;
-        let mut groups: BTreeMap<ShardId, Vec<SeenFlow>> = BTreeMap::new();
-        let waiting = core::iter::from_fn(|| queue.notes.pop());
-        for (shard, flow) in waiting.take(SEEN_NOTES_MAX) {
-            groups.entry(shard).or_default().push(flow);
-        }
-        let sent = groups.into_iter().map(|(shard, seen)| send(&context, shard, seen));
+/// The notes for one shard that its owner has not confirmed yet.
+#[derive(Debug, Default)]
+struct Outbox {
+    flows: VecDeque<SeenFlow>,
+    /// The time of the first message without an answer.
+    silent_since: Option<Time>,
+}
+
+impl Outbox {
+    /// Sends the oldest notes. Gives all of them up if no owner has answered for too long.
+    async fn send(&mut self, context: &LinkContext, shard: ShardId, queue: &NoteQueue) {
         let now = boot_now();
-        for (shard, seen) in join_all(sent).await {
-            let (young, old): (Vec<_>, Vec<_>) =
-                seen.into_iter().partition(|flow| now.since_ns(flow.at) < AGE_NS_MAX);
-            queue.lost.fetch_add(old.len() as u64, Ordering::Relaxed);
-            young.into_iter().for_each(|flow| queue.push(shard, flow));
+        let note = |&SeenFlow { key, at, tally, .. }: &SeenFlow| {
+            let age_ms = u32::try_from(now.since_ns(at) / 1_000_000).unwrap_or(u32::MAX);
+            SeenNote { key, age_ms, tally }
+        };
+        let seen: Vec<SeenNote> = self.flows.iter().take(SEEN_NOTES_MAX).map(note).collect();
+        let count = seen.len();
+        if deliver(context, shard, seen).await {
+            self.flows.drain(..count);
+            self.silent_since = None;
+        } else if now.since_ns(*self.silent_since.get_or_insert(now)) >= SILENCE_NS_MAX {
+            queue.count_lost(self.flows.len());
+            self.flows.clear();
         }
     }
 }
 
-/// Sends the notes of one shard. Returns those that could not be delivered.
-async fn send(
-    context: &LinkContext,
-    shard: ShardId,
-    flows: Vec<SeenFlow>,
-) -> (ShardId, Vec<SeenFlow>) {
-    let now = boot_now();
-    let note = |&SeenFlow { key, at, tally }: &SeenFlow| {
-        let age_ms = u32::try_from(now.since_ns(at) / 1_000_000).unwrap_or(u32::MAX);
-        SeenNote { key, age_ms, tally }
-    };
-    let seen: Vec<SeenNote> = flows.iter().map(note).collect();
-    let Some(group) = context.shards.get(&shard) else { return (shard, flows) };
-    let got_through = match context.target(group) {
+/// Runs the store's side until the thread's side is gone. `bell` wakes the packet thread.
+pub(crate) async fn run_note_sender(
+    context: LinkContext,
+    queue: Arc<NoteQueue>,
+    bell: Arc<Doorbell>,
+) {
+    let mut outboxes: BTreeMap<ShardId, Outbox> = BTreeMap::new();
+    let mut is_behind = false;
+    loop {
+        sleep(if is_behind { EVERY_WITH_BACKLOG } else { on_beat(EVERY) }).await;
+        let is_last = Arc::strong_count(&queue) == 1;
+        let queued = core::iter::from_fn(|| queue.notes.pop()).take(SEEN_NOTES_MAX);
+        let left_behind = core::mem::take(&mut *lock(&queue.left_behind));
+        for flow in queued.chain(left_behind) {
+            outboxes.entry(flow.shard).or_default().flows.push_back(flow);
+        }
+        is_behind = !is_last && queue.has_backlog.load(Ordering::Relaxed);
+        if is_behind {
+            bell.ring();
+        }
+        join_all(outboxes.iter_mut().map(|(shard, outbox)| outbox.send(&context, *shard, &queue)))
+            .await;
+        outboxes.retain(|_, outbox| !outbox.flows.is_empty());
+        is_behind |= outboxes.values().any(|outbox| outbox.silent_since.is_none());
+        if is_last && outboxes.is_empty() {
+            return;
+        }
+    }
+}
+
+/// Sends notes to the owner of their shard. Returns whether it has confirmed them.
+async fn deliver(context: &LinkContext, shard: ShardId, seen: Vec<SeenNote>) -> bool {
+    let Some(group) = context.shards.get(&shard) else { return false };
+    match context.target(group) {
         None => false,
         Some(owner) if owner == context.node => {
             matches!(group.note_seen(&seen), Response::Noted)
@@ -235,8 +296,7 @@ async fn send(
             group.view.learn(owner, answer.as_ref());
             matches!(answer, Ok(Response::Noted))
         }
-    };
-    (shard, if got_through { Vec::new() } else { flows })
+    }
 }
 
 #[cfg(test)]
@@ -244,9 +304,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_busy_flow_makes_few_notes_and_a_full_queue_counts_lost_ones() {
+    fn a_busy_flow_makes_few_notes_and_only_notes_beyond_the_backlog_are_lost() {
         let queue = NoteQueue::new();
-        let mut recent_flows = RecentFlows::new();
+        let mut recent_flows = RecentFlows::new(3, 0);
         let key = |number| Key([1, number, 0, 0, 0]);
         let mut note = |number, ms| {
             recent_flows.note(&queue, ShardId(1), &key(number), Time::from_ms(ms), Tally::ZERO);
@@ -256,22 +316,27 @@ mod tests {
         note(7, 2_000);
         note(8, 2_000);
         assert_eq!((queue.notes.len(), queue.lost()), (3, 0));
-        let first = SeenFlow { key: key(7), at: Time::from_ms(1_000), tally: Tally::ZERO };
-        assert_eq!(queue.notes.pop(), Some((ShardId(1), first)));
+        let first = SeenFlow {
+            shard: ShardId(1),
+            key: key(7),
+            at: Time::from_ms(1_000),
+            tally: Tally::ZERO,
+        };
+        assert_eq!(queue.notes.pop(), Some(first));
         (100..100 + SEEN_NOTES_MAX as u64 + 3).for_each(|number| note(number, 3_000));
-        assert_eq!((queue.notes.len(), queue.lost()), (SEEN_NOTES_MAX, 5));
+        assert_eq!((queue.notes.len(), queue.lost()), (SEEN_NOTES_MAX, 2));
     }
 
     /// Every packet is counted once, whichever flows share a position and however long they pause.
     #[test]
     fn all_packet_counts_are_reported_as_long_as_other_flows_continue() {
         let queue = NoteQueue::new();
-        let mut recent_flows = RecentFlows::new();
+        let mut recent_flows = RecentFlows::new(0, 0);
         let key = |number| Key([1, number, 0, 0, 0]);
         let mut counted = Tally::ZERO;
         let mut told = Tally::ZERO;
         let mut sum = || {
-            while let Some((_, flow)) = queue.notes.pop() {
+            while let Some(flow) = queue.notes.pop() {
                 told = told.plus(flow.tally);
             }
             told

@@ -367,9 +367,11 @@ impl Store {
     #[must_use]
     pub fn pipe_link(&self, client: u64, bell: Arc<Doorbell>) -> PipeLink {
         tracing::debug!(client, "made the link of a pipe");
-        let (link, queues, notes) = PipeLink::new(&self.shards);
-        let link_task = tokio::spawn(run_link(self.context(), queues, bell));
-        let note_task = tokio::spawn(run_note_sender(self.context(), notes));
+        let tables = self.shards.values().filter_map(|shard| shard.parts.reads.as_ref());
+        let entries = tables.map(|table| table.capacity() as usize).sum();
+        let (link, queues, notes) = PipeLink::new(&self.shards, entries);
+        let link_task = tokio::spawn(run_link(self.context(), queues, bell.clone()));
+        let note_task = tokio::spawn(run_note_sender(self.context(), notes, bell));
         crate::host::lock::lock(&self.tasks).extend([link_task, note_task]);
         link
     }
@@ -378,7 +380,7 @@ impl Store {
     #[must_use]
     pub fn read_link(&self, bell: Arc<Doorbell>) -> LinkReads {
         // A link for reads records no packets, so it has no notes to send.
-        let (link, queues, _) = PipeLink::new(&self.shards);
+        let (link, queues, _) = PipeLink::new(&self.shards, 0);
         crate::host::lock::lock(&self.tasks).push(tokio::spawn(run_link(
             self.context(),
             queues,

@@ -41,6 +41,11 @@ pub trait LocalReads: Send + Sync {
 
     /// Records that packets on another node have found the entry of a key, up to a time.
     fn note_seen(&self, _key: &Key, _at: Time, _tally: Tally) {}
+
+    /// Returns the number of entries that the table has room for.
+    fn capacity(&self) -> u32 {
+        0
+    }
 }
 
 impl LocalReads for TableReader {
@@ -60,6 +65,10 @@ impl LocalReads for TableReader {
         // A missing entry is not an error here.
         let mut entry = Entry::BLANK;
         let _ = self.get_seen(key, self.hash(key), (at, tally), &mut entry);
+    }
+
+    fn capacity(&self) -> u32 {
+        self.capacity()
     }
 }
 

@@ -8,10 +8,10 @@ use nearstate_store::disk::{DiskConfig, Durability};
 use nearstate_store::flow::FlowMachine;
 use nearstate_store::flow::machine::{Machine, Reply, SnapshotBegun, SnapshotError};
 use nearstate_store::flow::upkeep::{Upkeep, UpkeepClock};
-use nearstate_store::host::clock::boot_now;
+use nearstate_store::host::clock::{boot_now, wall_ms};
 use nearstate_store::link::LinkCompletion;
 use nearstate_store::server::driver::{Store, StoreConfig};
-use nearstate_store::transaction::{Condition, SeenNote};
+use nearstate_store::transaction::{Condition, SeenNote, WRITES_MAX};
 use nearstate_store::{
     Doorbell, Endpoint, Fill, Key, LogIndex, NodeId, Outcome, ShardId, SlotId, SlotSet, SoftTerms,
     Tally, TenantId, Transaction, TransactionId, Value, Write, decode_batch,
@@ -107,10 +107,30 @@ impl Node {
     }
 
     async fn start_with(config: StoreConfig) -> Self {
+        Self::with_table(config, CAPACITY, &[]).await
+    }
+
+    /// Starts a node with a table that has entries for these keys.
+    async fn with_table(config: StoreConfig, capacity: u32, keys: &[Key]) -> Self {
         let seen = Arc::new(Mutex::new(Seen::default()));
-        let shard = FlowShard::new(&config, SHARD, CAPACITY, SlotSet::all(4));
-        let (setup, _) =
-            shard.setup_with(|machine| Watched(machine.with_soft_state(SOFT), seen.clone()));
+        let shard = FlowShard::new(&config, SHARD, capacity, SlotSet::all(4));
+        let (setup, _) = shard.setup_with(|mut machine| {
+            // Owners replicate only the packets that come a good while after the last known one.
+            let a_minute_ago = wall_ms() - 60_000;
+            for (serial, keys) in (1..).zip(keys.chunks(WRITES_MAX)) {
+                let id = TransactionId { client: 1, serial };
+                let fill = Fill::default();
+                let put =
+                    |key: &Key| Write::Put { key: *key, value: Value::ZERO, fill, ttl_s: 300 };
+                let writes = keys.iter().map(put).collect();
+                machine.apply_one(
+                    LogIndex(0),
+                    a_minute_ago,
+                    &Transaction { id, writes, ..Default::default() },
+                );
+            }
+            Watched(machine.with_soft_state(SOFT), seen.clone())
+        });
         let TestStore { store, address } = TestStore::start(config, vec![setup]).await;
         Self { store, seen, address }
     }
@@ -225,6 +245,44 @@ async fn entries_seen_on_another_node_are_reported_to_all_replicas() {
         .map(|counts| counts.told)
         .sum();
     assert!(counts >= 1, "{counts}");
+    for node in nodes {
+        node.store.shutdown().await;
+    }
+}
+
+/// Each flow has one keep-alive, and all come at once. Without its note a flow would expire.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_packet_of_each_of_200_000_flows_is_reported_to_their_owner() {
+    const FLOWS: u32 = 200_000;
+    let keys: Vec<Key> = (0..FLOWS.into()).map(|number| Key([2, number, 0, 0, 0])).collect();
+    let start = |id, keys| {
+        let config = StoreConfig { timing: stores::PATIENT_TIMING, ..stores::config(1, id) };
+        Node::with_table(config, FLOWS, keys)
+    };
+    let nodes = [start(1, &keys).await, start(2, &[]).await];
+    stores::introduce(nodes.iter().map(|node| (&*node.store, node.address)));
+    let [owner, other] = &nodes;
+    owner.store.initialize(SHARD, &[NodeId(1)]).await.unwrap();
+    until(|| owner.owns().then_some(())).await;
+    let mut link = other.store.pipe_link(99, Arc::new(Doorbell::new().unwrap()));
+    keys.iter().for_each(|key| link.note_seen(SHARD, key, (boot_now(), Tally::ZERO)));
+    assert_eq!(link.notes_lost(), 0);
+    let mut is_told = vec![false; keys.len()];
+    let mut missing = FLOWS;
+    let deadline = boot_now().plus_ms(120_000);
+    let mut polls = tokio::time::interval(core::time::Duration::from_millis(10));
+    while missing > 0 {
+        polls.tick().await;
+        while link.must_poll() {
+            link.poll();
+        }
+        assert_eq!(link.notes_lost(), 0);
+        let told = core::mem::take(&mut owner.seen.lock().unwrap().told);
+        for note in told {
+            missing -= u32::from(!core::mem::replace(&mut is_told[note.key.0[1] as usize], true));
+        }
+        assert!(boot_now() < deadline, "{missing} flows are not reported");
+    }
     for node in nodes {
         node.store.shutdown().await;
     }
