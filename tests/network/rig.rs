@@ -112,7 +112,9 @@ impl Rig {
         }
         // An inside host with a static external address.
         rig.run(CLIENT, "ip addr add 10.0.0.8/32 dev lo");
-        rig.steer(&(1..=nodes).collect::<Vec<_>>());
+        if nodes > 0 {
+            rig.steer(&(1..=nodes).collect::<Vec<_>>());
+        }
         rig
     }
 

@@ -12,21 +12,24 @@
 //!
 //! The firewall creates no state for a TCP segment in the middle of an unknown connection, nor for
 //! a packet that it drops. It drops ICMP errors that quote no known flow, and other errors change
-//! no state (RFC 5508 REQ-4 to REQ-6). It handles IPv6 like IPv4. It does not check sequence
-//! numbers yet; [`crate::nf::tcp_state`] describes the consequences.
+//! no state (RFC 5508 REQ-4 to REQ-6). It handles IPv6 like IPv4. Sequence numbers decide no
+//! verdict, because only some nodes know them (P4). A reset that is known to have a wrong number
+//! changes the state like any other, but the connection keeps its long lifetime.
 //!
 //! A firewall that is added to a running cluster can adopt open flows: it then creates state in the
 //! middle of a connection, if the packet comes from inside or another function has translated it.
 //!
 //! ```text
-//! byte  0       1          2      3        4      8             16
-//!       state   opened by  side   called   zero   rule epoch    zero
-//!       1       1          1      1        4      8, LE         48
+//! byte  0       1          2      3        4        5       6      8             16
+//!       state   opened by  side   called   before   stray   zero   rule epoch    zero
+//!       1       1          1      1        1        1       2      8, LE         48
 //!
 //! state      1 to 7: TCP, numbers of TcpState; 16: any other
 //! opened by  0: the key's endpoint a (the smaller), 1: endpoint b
 //! side       0: opened from inside, 1: from outside
 //! called     1: opened from outside to the inside host's own address, past every NAT
+//! before     after a reset: the state before it; release 0.2.0 writes 0
+//! stray      after a reset: 1 if all resets so far had wrong sequence numbers
 //! ```
 
 #[cfg(test)]
@@ -34,7 +37,7 @@ mod tests;
 
 use crate::nf::rules::{Action, RuleSet};
 use crate::nf::state_key;
-use crate::nf::tcp_state::{Segment, Step, TcpState, step};
+use crate::nf::tcp_state::{Segment, Step, TcpState, after_reset, step};
 use crate::nf::timeouts::Timeouts;
 use crate::nf::{Changes, NetworkFunction, Packet};
 use crate::packet::headers::udp;
@@ -128,6 +131,27 @@ impl Flow {
     }
 }
 
+/// What the entry of a reset connection remembers.
+#[derive(Clone, Copy, Debug)]
+struct Reset {
+    before: TcpState,
+    is_stray: bool,
+}
+
+impl Reset {
+    fn decode(value: &Value) -> Self {
+        let [_, _, _, _, before, stray, ..] = value.0[0].to_le_bytes();
+        let before = TcpState::from_number(before).unwrap_or(TcpState::Established);
+        Self { before, is_stray: stray == 1 }
+    }
+
+    fn put_into(self, mut value: Value) -> Value {
+        value.0[0] |=
+            u64::from_le_bytes([0, 0, 0, 0, self.before as u8, self.is_stray.into(), 0, 0]);
+        value
+    }
+}
+
 /// The firewall.
 #[derive(Clone, Debug)]
 pub struct Firewall {
@@ -185,11 +209,8 @@ impl Firewall {
     /// lifetime (RFC 5382 REQ-5, RFC 7857 section 2). If only one end has closed it, the long
     /// lifetime remains, because the other end may send for long.
     const fn ttl_s(&self, state: FlowState, opened: &FlowTuple) -> u32 {
-        use TcpState::{Established, FinInitiator, FinResponder};
         match state {
-            FlowState::Tcp(Established | FinInitiator | FinResponder) => {
-                self.timeouts.tcp_established_s
-            }
+            FlowState::Tcp(state) if state.is_open() => self.timeouts.tcp_established_s,
             FlowState::Tcp(_) => self.timeouts.tcp_transitory_s,
             FlowState::Open => self.timeouts.of_flow(opened.protocol, opened.destination.port),
         }
@@ -210,6 +231,30 @@ impl Firewall {
             // A flow without states is written only for its opening packet, so `packet` has the
             // right tuple.
             ttl_s: self.ttl_s(flow.state, packet.tuple()),
+        });
+        Verdict::Forward
+    }
+
+    /// Requests that a connection counts as reset.
+    #[cold]
+    fn write_reset(
+        &self,
+        packet: &Packet<'_>,
+        flow: Flow,
+        reset: Reset,
+        condition: Condition,
+        changes: &mut Changes,
+    ) -> Verdict {
+        let state = FlowState::Tcp(TcpState::Reset);
+        let value = reset.put_into(Flow { state, ..flow }.encode());
+        let lives_as = if reset.is_stray { FlowState::Tcp(reset.before) } else { state };
+        let ttl_s = self.ttl_s(lives_as, packet.tuple());
+        changes.conditions.push(condition);
+        changes.writes.push(Write::Put {
+            key: key_of(packet),
+            value,
+            fill: Fill::default(),
+            ttl_s,
         });
         Verdict::Forward
     }
@@ -286,8 +331,32 @@ impl Firewall {
         if state == TcpState::Reset && mutant::is(Mutant::ResetCuts) {
             return Verdict::Drop(DropReason::TcpState);
         }
-        match step(state, flow.is_from_initiator(packet), Segment::of(flags)) {
+        let from_initiator = flow.is_from_initiator(packet);
+        let segment = Segment::of(flags);
+        match step(state, from_initiator, segment) {
+            Step::Stay if state == TcpState::Reset => {
+                let reset = Reset::decode(&entry.value);
+                if segment == Segment::Reset && reset.is_stray && !packet.parsed.is_stray {
+                    let reset = Reset { is_stray: false, ..reset };
+                    return self.write_reset(packet, flow, reset, unchanged, changes);
+                }
+                let from_inside = packet.side == Side::Inside;
+                let next = after_reset(reset.before, from_initiator, from_inside, segment);
+                let Some(state) = next.map(FlowState::Tcp) else { return Verdict::Forward };
+                self.write(packet, Flow { state, ..flow }, unchanged, changes)
+            }
             Step::Stay => Verdict::Forward,
+            Step::To(TcpState::Reset) => {
+                // After a FIN the expected number is less certain.
+                let is_stray = packet.parsed.is_stray && state == TcpState::Established;
+                self.write_reset(
+                    packet,
+                    flow,
+                    Reset { before: state, is_stray },
+                    unchanged,
+                    changes,
+                )
+            }
             Step::To(next) => {
                 let flow = Flow { state: FlowState::Tcp(next), ..flow };
                 self.write(packet, flow, unchanged, changes)

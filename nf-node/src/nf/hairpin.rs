@@ -22,6 +22,7 @@
 #[cfg(test)]
 mod tests;
 
+use crate::nf::balanced_life::{Place, Turn};
 use crate::nf::load_balancer::{Choice, Phase, segment};
 use crate::nf::state_key::{self, KeyKind};
 use crate::nf::timeouts::Timeouts;
@@ -31,7 +32,7 @@ use crate::packet::parsed::Transport;
 use crate::siphash::{HashKey, siphash};
 use crate::verdict::{DropReason, Verdict};
 use nearstate_placement::{FlowTuple, Side};
-use nearstate_store::{Address, Condition, Endpoint, Entry, Key, Time, Value, Version};
+use nearstate_store::{Address, Condition, Endpoint, Entry, Key, Time, Value};
 
 /// The lowest port that stands for a client. Each service has 64,512 of them.
 pub const PORT_MIN: u16 = 1024;
@@ -161,19 +162,14 @@ impl Hairpin {
         &self,
         packet: &Packet<'_>,
         choice: Choice,
-        version: Version,
+        entry: &Entry,
         changes: &mut Changes,
     ) {
-        let Some((phase, answers)) = choice.phase.after_client(packet) else { return };
+        let Some(turn) = Turn::of_client(packet, choice.phase, entry) else { return };
         let FlowTuple { protocol, source: client, destination: service } = *packet.tuple();
-        let key = state_key::hairpin_out(packet.tenant, protocol, client, service);
-        changes.conditions.push(Condition::Version(key, version));
-        changes.writes.push(Choice { phase, ..choice }.put(key, &self.timeouts));
-        if let Some(phase) = answers {
-            let key = state_key::hairpin_in(packet.tenant, protocol, choice.to, service);
-            let back = Choice { to: client, phase, epoch: 0 };
-            changes.writes.push(back.put(key, &self.timeouts));
-        }
+        let own = state_key::hairpin_out(packet.tenant, protocol, client, service);
+        let key = state_key::hairpin_in(packet.tenant, protocol, choice.to, service);
+        turn.request(own, entry, Place { key, to: client }, &self.timeouts, changes);
     }
 
     /// Updates the connection's phase after a segment of the service.
@@ -181,14 +177,14 @@ impl Hairpin {
         &self,
         packet: &Packet<'_>,
         choice: Choice,
-        version: Version,
+        entry: &Entry,
         changes: &mut Changes,
     ) {
-        let Some(phase) = choice.phase.after_backend(packet) else { return };
+        let Some(turn) = Turn::of_backend(packet, choice.phase, entry) else { return };
         let FlowTuple { protocol, source: service, destination: given } = *packet.tuple();
-        let key = state_key::hairpin_in(packet.tenant, protocol, given, service);
-        changes.conditions.push(Condition::Version(key, version));
-        changes.writes.push(Choice { phase, ..choice }.put(key, &self.timeouts));
+        let own = state_key::hairpin_in(packet.tenant, protocol, given, service);
+        let key = state_key::hairpin_out(packet.tenant, protocol, choice.to, service);
+        turn.request(own, entry, Place { key, to: given }, &self.timeouts, changes);
     }
 }
 
@@ -218,13 +214,13 @@ impl NetworkFunction for Hairpin {
         state: Option<&Entry>,
         changes: &mut Changes,
     ) -> Verdict {
-        let known = state.map(|entry| (Choice::decode(&entry.value), entry.version));
+        let known = state.map(|entry| (Choice::decode(&entry.value), entry));
         match (self.way(packet), known) {
             (Way::Pass, _) => {}
             (Way::Forged, _) => return Verdict::Drop(DropReason::NatSource),
             (Way::Request, None) => return self.open(now, packet, changes),
-            (Way::Request, Some((choice, version))) => {
-                self.follow_client(packet, choice, version, changes);
+            (Way::Request, Some((choice, entry))) => {
+                self.follow_client(packet, choice, entry, changes);
                 packet.tuple_mut().source = choice.to;
             }
             (Way::Answer, None) => {
@@ -233,8 +229,8 @@ impl NetworkFunction for Hairpin {
                     _ => DropReason::NoState,
                 });
             }
-            (Way::Answer, Some((choice, version))) => {
-                self.follow_service(packet, choice, version, changes);
+            (Way::Answer, Some((choice, entry))) => {
+                self.follow_service(packet, choice, entry, changes);
                 packet.tuple_mut().destination = choice.to;
             }
         }

@@ -18,24 +18,23 @@
 //! from a backend.
 //!
 //! ```text
-//! byte  0                 16         18     19     24           32
-//!       address           port       phase  zero   epoch        zero
-//!       16, IPv4-mapped   2, network 1      5      8, LE        32
+//! byte  0                 16         18     19     20     24           32
+//!       address           port       phase  memo   zero   epoch        zero
+//!       16, IPv4-mapped   2, network 1      1      4      8, LE        32
 //! ```
 //!
 //! In `balance` the endpoint is the backend, in `balance-reply` the virtual endpoint. The epoch is
 //! that of the configuration that made the choice.
 //!
-//! Each entry tracks the phase of its own sender, and both entries live as long as the one with the
-//! longer lifetime. A TCP connection has the short lifetime until its backend has sent more than
-//! the answer to a SYN. So forged clients cannot fill the table for hours. Then it has the long
-//! lifetime, until the backend closes it or either end resets it. A SYN from a client that had
-//! closed its connection opens another one. That one stays at the same backend, because the SYN may
-//! be an old one that arrives late. Only a drained backend gets no more connections this way.
+//! Phase and memo track a TCP connection, and determine the lifetime (`balanced_life`). A SYN from
+//! a client that had closed its connection opens another one. That one stays at the same backend,
+//! because the SYN may be an old one that arrives late. Only a drained backend gets no more
+//! connections this way.
 
 #[cfg(test)]
 mod tests;
 
+use crate::nf::balanced_life::{Place, Turn};
 use crate::nf::maglev::{BACKENDS_MAX, Maglev, Share, TABLE_SIZE, is_usable_size};
 use crate::nf::state_key::{self, KeyKind};
 use crate::nf::timeouts::Timeouts;
@@ -44,7 +43,7 @@ use crate::packet::headers::tcp::Segment;
 use crate::packet::parsed::Transport;
 use crate::siphash::{HashKey, siphash};
 use crate::verdict::{DropReason, Verdict};
-use nearstate_placement::Side;
+use nearstate_placement::{FlowTuple, Side};
 use nearstate_store::key::VALUE_BYTES;
 use nearstate_store::mutant::{self, Mutant};
 use nearstate_store::{
@@ -136,7 +135,7 @@ pub enum LoadBalancerError {
 pub enum Phase {
     /// The sender has an established TCP connection, or the protocol has no connections, like UDP.
     Plain = 0,
-    /// A TCP connection is opening. For a backend: it has sent no more than the answer to a SYN.
+    /// A TCP connection is opening. For a backend: the handshake is not over.
     /// For a client: it has not closed the connection.
     Opening = 1,
     /// The sender has closed the connection.
@@ -163,36 +162,6 @@ impl Phase {
             None => (Self::Plain, Self::Plain),
             Some(Segment::Fin) => (Self::Closed, Self::Opening),
             Some(_) => (Self::Opening, Self::Opening),
-        }
-    }
-
-    /// Returns the client's phase after its packet, and the backend's phase if that changes too.
-    /// Returns `None` if neither changes.
-    pub(crate) fn after_client(self, packet: &Packet<'_>) -> Option<(Self, Option<Self>)> {
-        match (segment(packet)?, self) {
-            (Segment::Syn, Self::Closed | Self::Reset) => {
-                Some((Self::Opening, Some(Self::Opening)))
-            }
-            (Segment::Fin, Self::Opening) => Some((Self::Closed, None)),
-            // A reset without the expected sequence number ends no connection (RFC 5961 section
-            // 3.2).
-            (Segment::Reset, Self::Opening) if packet.parsed.is_stray => None,
-            // The backend will send nothing more.
-            (Segment::Reset, Self::Opening | Self::Closed) => {
-                Some((Self::Reset, Some(Self::Closed)))
-            }
-            _ => None,
-        }
-    }
-
-    /// Returns the backend's phase after its packet, or `None` if it stays the same.
-    pub(crate) fn after_backend(self, packet: &Packet<'_>) -> Option<Self> {
-        match (segment(packet)?, self) {
-            (Segment::Other, Self::Opening) => Some(Self::Plain),
-            // The backend had refused the connection before.
-            (Segment::SynAck, Self::Closed) => Some(Self::Opening),
-            (Segment::Fin | Segment::Reset, Self::Opening | Self::Plain) => Some(Self::Closed),
-            _ => None,
         }
     }
 }
@@ -370,11 +339,11 @@ impl LoadBalancer {
         let segment = segment(packet);
         let opens_another =
             |choice: Choice| segment == Some(Segment::Syn) && choice.phase != Phase::Opening;
-        if let Some((choice, version)) = old
+        if let Some(((choice, _), entry)) = old.zip(state)
             && self.holds(service, choice)
             && !(opens_another(choice) && self.is_drained(service, choice))
         {
-            self.follow_client(packet, choice, version, changes);
+            self.follow_client(packet, choice, entry, changes);
             packet.tuple_mut().destination = choice.to;
             return Verdict::Forward;
         }
@@ -432,22 +401,14 @@ impl LoadBalancer {
         &self,
         packet: &Packet<'_>,
         choice: Choice,
-        version: Version,
+        entry: &Entry,
         changes: &mut Changes,
     ) {
-        let Some((phase, reply)) = choice.phase.after_client(packet) else { return };
-        let tenant = packet.tenant;
-        let protocol = packet.tuple().protocol;
-        let client = packet.tuple().source;
-        let service = packet.tuple().destination;
-        let key = state_key::balance(tenant, protocol, client, service);
-        changes.conditions.push(Condition::Version(key, version));
-        changes.writes.push(Choice { phase, ..choice }.put(key, &self.timeouts));
-        if let Some(phase) = reply {
-            let key = state_key::balance_reply(tenant, protocol, client, choice.to);
-            let reply = Choice { to: service, phase, epoch: choice.epoch };
-            changes.writes.push(reply.put(key, &self.timeouts));
-        }
+        let Some(turn) = Turn::of_client(packet, choice.phase, entry) else { return };
+        let FlowTuple { protocol, source: client, destination: service } = *packet.tuple();
+        let own = state_key::balance(packet.tenant, protocol, client, service);
+        let key = state_key::balance_reply(packet.tenant, protocol, client, choice.to);
+        turn.request(own, entry, Place { key, to: service }, &self.timeouts, changes);
     }
 
     /// Updates the connection's phase after a segment of the backend.
@@ -455,16 +416,14 @@ impl LoadBalancer {
         &self,
         packet: &Packet<'_>,
         choice: Choice,
-        version: Version,
+        entry: &Entry,
         changes: &mut Changes,
     ) {
-        let Some(phase) = choice.phase.after_backend(packet) else { return };
-        let client = packet.tuple().destination;
-        let backend = packet.tuple().source;
-        let protocol = packet.tuple().protocol;
-        let key = state_key::balance_reply(packet.tenant, protocol, client, backend);
-        changes.conditions.push(Condition::Version(key, version));
-        changes.writes.push(Choice { phase, ..choice }.put(key, &self.timeouts));
+        let Some(turn) = Turn::of_backend(packet, choice.phase, entry) else { return };
+        let FlowTuple { protocol, source: backend, destination: client } = *packet.tuple();
+        let own = state_key::balance_reply(packet.tenant, protocol, client, backend);
+        let key = state_key::balance(packet.tenant, protocol, client, choice.to);
+        turn.request(own, entry, Place { key, to: backend }, &self.timeouts, changes);
     }
 }
 
@@ -510,7 +469,7 @@ impl NetworkFunction for LoadBalancer {
             (Side::Inside, None) => Verdict::Forward,
             (Side::Inside, Some(entry)) => {
                 let choice = Choice::decode(&entry.value);
-                self.follow_backend(packet, choice, entry.version, changes);
+                self.follow_backend(packet, choice, entry, changes);
                 packet.tuple_mut().source = choice.to;
                 Verdict::Forward
             }

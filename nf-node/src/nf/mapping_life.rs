@@ -9,7 +9,7 @@
 //! early.
 //!
 //! ```text
-//!              segment from inside,            FIN of one end
+//!              segment of either end,          FIN of one end
 //!              not a SYN, not a RST                 |
 //!   Opening ---------------------> Established -----+--> FinInside, FinOutside
 //!      ^                             |       ^                       | FIN of the other
@@ -38,7 +38,7 @@ pub enum Life {
     Plain = 0,
     /// A connection is opening.
     Opening = 1,
-    /// The inside end has sent a segment after its SYN.
+    /// One of the ends has sent a segment after the SYNs.
     Established = 2,
     /// The inside end has sent its FIN.
     FinInside = 3,
@@ -160,8 +160,8 @@ const fn of_followed(life: Life, segment: Segment) -> Option<Turn> {
         (Life::Opening | Life::Established | Life::Reset, S::Fin) => to(Life::FinInside),
         (Life::FinOutside, S::Fin) => to(Life::Closing),
         (Life::Established | Life::FinInside | Life::FinOutside, S::Reset) => to(Life::Reset),
-        (Life::Closing | Life::Reset, S::Syn) => to(Life::Opening),
-        (Life::ManyOpening, S::Other | S::Fin) => to(Life::Many),
+        (Life::Closing | Life::Reset, S::Syn | S::SynAck) => to(Life::Opening),
+        (Life::ManyOpening, S::SynAck | S::Other | S::Fin) => to(Life::Many),
         _ => None,
     }
 }
@@ -171,8 +171,9 @@ const fn of_another(life: Life, segment: Segment) -> Option<Turn> {
     match (life, segment) {
         // The host refuses a packet of another remote end (RFC 7857 section 9).
         (_, S::Reset) => None,
-        (Life::Opening, S::Syn | S::SynAck) => to(Life::ManyOpening),
-        (Life::ManyOpening, S::Syn | S::SynAck) => None,
+        // A SYN-ACK is not among these: the host may send nothing more in its handshake.
+        (Life::Opening, S::Syn) => to(Life::ManyOpening),
+        (Life::ManyOpening, S::Syn) => None,
         (Life::Closing | Life::Reset, S::Syn | S::SynAck) => {
             Some(Turn { life: Life::Opening, is_followed: true })
         }
@@ -186,7 +187,9 @@ const fn of_another(life: Life, segment: Segment) -> Option<Turn> {
 #[inline]
 pub const fn from_outside(life: Life, segment: Segment) -> Option<Turn> {
     match (life, segment) {
-        (Life::Established, Segment::Fin) => to(Life::FinOutside),
+        // The remote end sends the last segment of a handshake that it has begun.
+        (Life::Opening, Segment::Other) => to(Life::Established),
+        (Life::Opening | Life::Established, Segment::Fin) => to(Life::FinOutside),
         (Life::FinInside, Segment::Fin) => to(Life::Closing),
         (Life::Established | Life::FinInside | Life::FinOutside, Segment::Reset) => to(Life::Reset),
         _ => None,
@@ -267,6 +270,16 @@ mod tests {
             "simultaneous open",
             &[(O, Syn, L::Opening), (I, SynAck, L::Opening), (I, Other, L::Established)],
         ),
+        (
+            "opened again from outside, and idle since the handshake",
+            &[
+                (I, Other, L::Established),
+                (O, Reset, L::Reset),
+                (I, SynAck, L::Opening),
+                (O, Other, L::Established),
+            ],
+        ),
+        ("called by another end while it opens, and idle since", &[(A, SynAck, L::Many)]),
         (
             "several at a time",
             &[

@@ -11,15 +11,16 @@
 //! Every remote end may send to a mapping that a host requested by PCP ([`crate::nf::pcp`], RFC
 //! 6887 section 11).
 //!
-//! Packets from outside and ICMP errors never give, extend or end a permission. The filter does not
-//! check the sender of an ICMP error (RFC 4787 REQ-12a): the flow that the error quotes decides.
-//! Packets that the NAT does not translate are not filtered either.
+//! Packets from outside and ICMP errors never give, refresh or end a permission. The filter does
+//! not check the sender of an ICMP error (RFC 4787 REQ-12a): the flow that the error quotes
+//! decides. Packets that the NAT does not translate are not filtered either.
 //!
 //! A permission lives as long as the inside endpoint sends to that remote end. For TCP, a SYN or
 //! the answer to one gives it, because the mapping itself may allow all remote ends. It has the
-//! transitory lifetime until a segment from inside shows that a connection was established, and
-//! again after a FIN or reset from inside. A permission for all ports of an address keeps the long
-//! lifetime, because other connections may use it.
+//! transitory lifetime until a segment of either end shows that a connection was established, and
+//! again after a FIN or reset from inside. The next segment from inside cancels a reset. A
+//! permission for all ports of an address keeps the long lifetime, because other connections may
+//! use it.
 //!
 //! ```text
 //! byte  0       1
@@ -66,12 +67,15 @@ enum Phase {
     Opening = 1,
     /// The TCP connection was established.
     Established = 2,
-    /// The inside end has closed or reset the TCP connection.
+    /// The inside end has closed the TCP connection.
     Closing = 3,
+    /// The inside end has reset the TCP connection. Release 0.2.0 reads this number as `Closing`.
+    Reset = 4,
 }
 
 impl Phase {
-    const ALL: [Self; 4] = [Self::Open, Self::Opening, Self::Established, Self::Closing];
+    const ALL: [Self; 5] =
+        [Self::Open, Self::Opening, Self::Established, Self::Closing, Self::Reset];
 
     fn decode(value: &Value) -> Self {
         let number = value.0[0] as u8;
@@ -117,7 +121,7 @@ impl<I: Inside> NatFilter<I> {
 
     const fn ttl_s(&self, phase: Phase, tuple: &FlowTuple) -> u32 {
         match phase {
-            Phase::Opening | Phase::Closing => self.timeouts.tcp_transitory_s,
+            Phase::Opening | Phase::Closing | Phase::Reset => self.timeouts.tcp_transitory_s,
             Phase::Open if !self.is_for_all_ports => {
                 self.timeouts.of_flow(tuple.protocol, tuple.destination.port)
             }
@@ -133,15 +137,17 @@ impl<I: Inside> NatFilter<I> {
             return (phase.is_none() && opens).then_some(Phase::Open);
         };
         match (phase, Segment::of(flags)) {
-            (None | Some(Phase::Closing), Segment::Syn | Segment::SynAck) => Some(Phase::Opening),
-            (Some(Phase::Opening), Segment::Other) => Some(Phase::Established),
+            (None | Some(Phase::Closing | Phase::Reset), Segment::Syn | Segment::SynAck) => {
+                Some(Phase::Opening)
+            }
+            (Some(Phase::Opening | Phase::Reset), Segment::Other) => Some(Phase::Established),
             (Some(Phase::Opening), Segment::Fin) if self.is_for_all_ports => {
                 Some(Phase::Established)
             }
-            (Some(Phase::Opening), Segment::Fin) => Some(Phase::Closing),
-            (Some(Phase::Established), Segment::Fin | Segment::Reset) if !self.is_for_all_ports => {
-                Some(Phase::Closing)
-            }
+            (Some(Phase::Opening | Phase::Reset), Segment::Fin) => Some(Phase::Closing),
+            (Some(Phase::Established), _) if self.is_for_all_ports => None,
+            (Some(Phase::Established), Segment::Fin) => Some(Phase::Closing),
+            (Some(Phase::Established), Segment::Reset) => Some(Phase::Reset),
             _ => None,
         }
     }
@@ -149,9 +155,22 @@ impl<I: Inside> NatFilter<I> {
     fn process_outbound(&self, packet: &Packet<'_>, state: Option<&Entry>, changes: &mut Changes) {
         let phase = state.map(|entry| Phase::decode(&entry.value));
         let Some(next) = self.next(phase, packet.parsed.transport) else { return };
-        if packet.parsed.is_stray {
-            return;
+        if !packet.parsed.is_stray {
+            self.put(packet, state, next, changes);
         }
+    }
+
+    /// Notes the end of a handshake that the remote end has begun.
+    fn process_inbound(&self, packet: &Packet<'_>, entry: &Entry, changes: &mut Changes) {
+        if Phase::decode(&entry.value) == Phase::Opening
+            && let Transport::Tcp { flags } = packet.parsed.transport
+            && Segment::of(flags) == Segment::Other
+        {
+            self.put(packet, Some(entry), Phase::Established, changes);
+        }
+    }
+
+    fn put(&self, packet: &Packet<'_>, state: Option<&Entry>, next: Phase, changes: &mut Changes) {
         let Some(key) = self.key(packet) else { return };
         changes.conditions.push(match state {
             None => Condition::Absent(key),
@@ -200,8 +219,9 @@ impl<I: Inside> NetworkFunction for NatFilter<I> {
                     _ => DropReason::Filtered,
                 });
             }
+            Way::In => state.iter().for_each(|entry| self.process_inbound(packet, entry, changes)),
             // A static mapping allows all remote ends.
-            Way::In | Way::OutAs(_) | Way::InTo(_) | Way::Pass | Way::Refused(_) => {}
+            Way::OutAs(_) | Way::InTo(_) | Way::Pass | Way::Refused(_) => {}
             Way::OutByAddress | Way::InByAddress => {}
         }
         Verdict::Forward

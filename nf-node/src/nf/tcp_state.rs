@@ -3,7 +3,8 @@
 //!
 //! Different nodes may see the two directions of a connection, and a node may see a packet twice
 //! because another node failed. So the state only moves forward: repeated or late segments are
-//! accepted and change nothing. Only a new SYN returns a finished connection to the first state.
+//! accepted and change nothing. Only a new SYN returns a finished connection to the first state,
+//! and only a reset can be undone.
 //!
 //! ```text
 //!             SYN/SYN-ACK of             ACK of
@@ -18,11 +19,10 @@
 //!                                Closing             RST, from any state: Reset
 //! ```
 //!
-//! The firewall does not check sequence numbers yet. So it accepts every reset as a change of
-//! state, but a reset does not block the connection. Segments of a reset connection still pass
-//! while its entry lives, and each of them keeps it alive. RFC 7857 section 2 requires a lifetime
-//! of four minutes. So a forged RST cuts a connection only if both ends are then silent for four
-//! minutes.
+//! A reset with any sequence number changes the state, but it neither blocks the connection nor is
+//! it final. Segments of a reset connection still pass while its entry lives, which is at least
+//! four minutes (RFC 7857 section 2). The next segment from inside shows that the connection lives,
+//! and returns it to its state before the reset (`after_reset`).
 
 pub use crate::packet::headers::tcp::Segment;
 
@@ -65,6 +65,11 @@ impl TcpState {
         Self::ALL.into_iter().find(|state| *state as u8 == number)
     }
 
+    /// Whether the handshake is over, and at least one end may still send.
+    pub(crate) const fn is_open(self) -> bool {
+        matches!(self, Self::Established | Self::FinInitiator | Self::FinResponder)
+    }
+
     /// Returns the name in traces.
     #[must_use]
     pub const fn name(self) -> &'static str {
@@ -103,6 +108,27 @@ pub const fn step(state: TcpState, from_initiator: bool, segment: Segment) -> St
         Segment::SynAck => syn_ack(state, from_initiator),
         Segment::Fin => fin(state, from_initiator),
         Segment::Other => other(state, from_initiator),
+    }
+}
+
+/// Returns the state in which a reset connection goes on after a segment, if the segment shows that
+/// the ends have ignored the reset. `before` is the state before the reset.
+///
+/// Segments from outside show that only in a handshake, because any host can send them.
+pub(crate) const fn after_reset(
+    before: TcpState,
+    from_initiator: bool,
+    from_inside: bool,
+    segment: Segment,
+) -> Option<TcpState> {
+    let is_opening = matches!(before, TcpState::SynSent | TcpState::SynReceived);
+    match (segment, step(before, from_initiator, segment)) {
+        (Segment::Syn | Segment::Reset, _) => None,
+        (_, Step::To(next)) if from_inside || is_opening => Some(next),
+        (Segment::Other | Segment::Fin, Step::Stay) if from_inside && before.is_open() => {
+            Some(before)
+        }
+        _ => None,
     }
 }
 

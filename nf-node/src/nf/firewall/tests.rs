@@ -190,7 +190,9 @@ fn tcp_connections_that_never_open_or_are_reset() {
             (back(SYN_ACK), Ok(()), tcp(SynReceived)),
             (out(ACK), Ok(()), tcp(Established)),
             (back(RST), Ok(()), tcp(Reset)),
-            (out(ACK), Ok(()), tcp(Reset)),
+            (back(ACK), Ok(()), tcp(Reset)),
+            (out(ACK), Ok(()), tcp(Established)),
+            (back(RST), Ok(()), tcp(Reset)),
             (back(SYN), Err(NoState), tcp(Reset)),
             (out(SYN), Ok(()), tcp(SynSent)),
         ],
@@ -396,6 +398,8 @@ struct History {
     /// The packets since the flow was last opened: whether the opener sent them, and their
     /// segments.
     passed: Vec<(bool, Segment)>,
+    /// Whether a reset is in effect. `passed` has none of the segments since.
+    is_reset: bool,
 }
 
 impl History {
@@ -404,8 +408,26 @@ impl History {
     }
 
     fn is_over(&self) -> bool {
-        let is_reset = self.passed.iter().any(|(_, segment)| *segment == Segment::Reset);
-        is_reset || (self.has(true, Segment::Fin) && self.has(false, Segment::Fin))
+        self.is_reset || self.is_closed()
+    }
+
+    fn is_closed(&self) -> bool {
+        self.has(true, Segment::Fin) && self.has(false, Segment::Fin)
+    }
+
+    /// Whether a segment after a reset shows that the ends have ignored it.
+    fn is_revived_by(&self, side: Side, from_opener: bool, segment: Segment) -> bool {
+        let ends_handshake = |from_opener: bool, segment| {
+            segment == Segment::Fin
+                || from_opener && matches!(segment, Segment::SynAck | Segment::Other)
+        };
+        if !self.is_answered() {
+            !from_opener && segment == Segment::SynAck
+        } else if !self.passed.iter().any(|(opener, segment)| ends_handshake(*opener, *segment)) {
+            ends_handshake(from_opener, segment)
+        } else {
+            !self.is_closed() && side == OUT && matches!(segment, Segment::Fin | Segment::Other)
+        }
     }
 
     fn is_answered(&self) -> bool {
@@ -436,7 +458,8 @@ impl Model {
         if is_new && segment == Segment::Syn {
             if may_open(side, tuple) {
                 let passed = vec![(true, Segment::Syn)];
-                let flow = History { opener: tuple.source, opened_from: side, passed };
+                let flow =
+                    History { opener: tuple.source, opened_from: side, passed, is_reset: false };
                 self.flows.insert(key, flow);
                 return true;
             }
@@ -453,7 +476,9 @@ impl Model {
         if is_early && is_impossible {
             return false;
         }
-        flow.passed.push((from_opener, segment));
+        flow.is_reset = segment == Segment::Reset
+            || flow.is_reset && !flow.is_revived_by(side, from_opener, segment);
+        flow.passed.extend((!flow.is_reset).then_some((from_opener, segment)));
         true
     }
 }

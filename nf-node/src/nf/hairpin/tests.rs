@@ -110,7 +110,7 @@ fn a_source_is_held_as_long_as_its_connection() {
     for (packet, expected) in [
         (there(SYN), [240, 240]),
         (back(SYN_ACK), [240, 240]),
-        (there(ACK), [240, 240]),
+        (there(ACK), [240, 7440]),
         (back(ACK), [240, 7440]),
         (there(FIN), [240, 7440]),
         (back(FIN), [240, 240]),

@@ -64,7 +64,7 @@ fn the_first_packet_chooses_and_both_directions_follow() {
     let answer = tcp(SYN_ACK, &backend.to_string(), CLIENT);
     let (sent, changes) = store.send(&chain, Side::Inside, &answer);
     assert_eq!(sent.unwrap(), tcp(SYN, VIRTUAL, CLIENT).tuple);
-    assert!(changes.is_empty());
+    assert_eq!(changes.writes.len(), 2, "both entries note the answer");
 }
 
 /// The firewall tells the balancer that the flow is of newer settings.
@@ -149,7 +149,7 @@ fn a_connection_has_the_long_lifetime_while_its_backend_uses_it() {
     let steps = [
         ("the client opens", there(SYN), [240, 240]),
         ("the backend answers", back(SYN_ACK), [240, 240]),
-        ("the client sends data", there(ACK), [240, 240]),
+        ("the client ends the handshake", there(ACK), [240, 7440]),
         ("the backend sends data", back(ACK), [240, 7440]),
         ("the client closes", there(FIN), [240, 7440]),
         ("the backend still sends data", back(ACK), [240, 7440]),
@@ -159,8 +159,12 @@ fn a_connection_has_the_long_lifetime_while_its_backend_uses_it() {
         ("the backend sends data again", back(ACK), [240, 7440]),
         ("a forged reset with a guessed number", stray, [240, 7440]),
         ("the client resets", there(RST), [240, 240]),
-        ("a late segment changes nothing", back(ACK), [240, 240]),
+        ("the backend has ignored that", back(ACK), [240, 7440]),
+        ("a reset of the backend", back(RST), [240, 240]),
+        ("the backend sends on, so it was not its own", back(ACK), [240, 7440]),
+        ("the client resets again", there(RST), [240, 240]),
         ("the client opens a third connection", there(SYN), [240, 240]),
+        ("an acknowledgement of nothing", there(ACK), [240, 240]),
         ("the backend refuses", back(RST), [240, 240]),
         ("the client tries again", there(SYN), [240, 240]),
         ("the backend answers this time", back(SYN_ACK), [240, 240]),

@@ -135,6 +135,11 @@ fn a_tcp_permission_is_transitory_until_established_and_after_the_end() {
         (OUT, SYN, [7440, 240]),
         (OUT, ACK, [7440, 7440]),
         (OUT, RST, [7440, 240]),
+        (IN, ACK, [7440, 240]),
+        (OUT, ACK, [7440, 7440]),
+        (OUT, FIN, [7440, 240]),
+        (OUT, SYN_ACK, [7440, 240]),
+        (IN, ACK, [7440, 7440]),
     ];
     for (at, filtering) in ALL[1..].iter().enumerate() {
         let chain = chain(&["nat"], *filtering);
