@@ -18,6 +18,7 @@ use crate::packet::parsed::{Parsed, Transport};
 use crate::packet::{Verify, parse_verifying};
 use crate::pipe::fast_path::{self, Lookup, ReadLog};
 use crate::pipe::flow_cache::NO_LINE;
+use crate::pipe::flow_order::stateless_key;
 use crate::pipe::fragments::Work;
 use crate::pipe::parking::Arrived;
 use crate::pipe::walk::{Counted, Progress, Start, Stop, walk};
@@ -289,6 +290,13 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                 ReadAnswer::Unavailable => Err(Stop::Unavailable),
             }
         });
+        if is_first && !flow_order.is_empty() {
+            let key = stateless_key(tenant, &packet.parsed.tuple);
+            if flow_order.is_claimed(&key) {
+                (*first, lane.is_key_late) = (Some(key), true);
+                return Progress::Stopped(Stop::KeyClaimed(key));
+            }
+        }
         let is_cacheable = matches!(progress, Progress::Decided { verdict: Ok(()), .. })
             && lookup.is_plain
             && !chain.turns_round(side, packet.tuple());

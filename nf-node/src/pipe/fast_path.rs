@@ -13,6 +13,7 @@ use crate::packet::integers::get_u16;
 use crate::packet::plain::{self, Plain, PlainV6};
 use crate::pipe::cached_flow::{Addresses, CacheKey, CachedFlow, NewFlow, set_next_number};
 use crate::pipe::flow_cache::{FlowCache, Home, NO_LINE, Sets};
+use crate::pipe::flow_order::stateless_key;
 use crate::pipe::walk::Purpose;
 use crate::pipe::{Output, Pipe, Stages};
 use crate::state_access::StateAccess;
@@ -215,7 +216,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         tail: TailSize,
         read_log: &ReadLog,
     ) {
-        let Self { access, lanes, flow_order, flow_cache, .. } = self;
+        let Self { access, chain, lanes, flow_order, flow_cache, .. } = self;
         let lookup = &lanes.lookups[at];
         let from = &lanes.lanes[at].parsed.tuple;
         let to = lanes.lanes[at].translated.as_ref().unwrap_or(from);
@@ -228,7 +229,10 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let entries: Option<ArrayVec<(Spot, Purpose), SPOTS_MAX>> =
             read_log.reads.iter().map(find).collect();
         let Some(entries) = entries else { return };
-        let key_group = read_log.reads.first().map_or(0, |(key, ..)| flow_order.group(key));
+        let key_group = match read_log.reads.first() {
+            Some((key, ..)) => flow_order.group(key),
+            None => flow_order.group(&stateless_key(chain.tenant(), from)),
+        };
         let is_tcp = from.protocol == tcp::PROTOCOL;
         let next_number = is_tcp.then(|| next_number(frame, lookup, tail));
         let new_flow = NewFlow { key_group, entries: &entries, from, to, next_number };

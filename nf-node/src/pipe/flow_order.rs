@@ -4,9 +4,9 @@
 //! first key of a later packet is claimed, the packet waits in the queue of that claim. When the
 //! holder is done, the first packet of the queue takes over the claim and is processed. So packets
 //! of a flow never overtake each other, and no packet is processed while a change that it depends
-//! on is undecided.
+//! on is undecided. A flow without state reads no key, so its packets use [`stateless_key`].
 //!
-//! **Invariant:** There are no deadlocks. A packet joins a queue only when it has just arrived, or
+//! **Invariant:** There are no deadlocks. A packet joins a queue only when it holds no claims, or
 //! when it holds claims of its flow and needs the record of its datagram. Holders of a record's
 //! claim never wait for other packets (`fragments`). Test:
 //! `with_any_failures_packets_stay_in_order_and_end_once`.
@@ -14,7 +14,9 @@
 //! The claims are in a fixed array, and a hash table with chaining finds them by key. Packets are
 //! identified by their parking place. Allocates only at creation, and never reads a packet.
 
-use nearstate_store::Key;
+use crate::nf::state_key;
+use nearstate_placement::FlowTuple;
+use nearstate_store::{Key, TenantId};
 
 /// Marks the end of a list: no claim or no packet.
 const NONE: u32 = u32::MAX;
@@ -26,6 +28,12 @@ pub(super) const FIRST_KEYS: usize = 2;
 const GROUPS: usize = 1 << 12;
 /// Claims for each parking place: the keys above, and on average two keys that the packet writes.
 const CLAIMS_PER_PARKED: usize = FIRST_KEYS + 2;
+
+/// Returns the key that orders the packets of a flow without state. Only its fragments wait.
+#[cold]
+pub(super) fn stateless_key(tenant: TenantId, tuple: &FlowTuple) -> Key {
+    state_key::firewall(tenant, tuple)
+}
 
 /// Returns the group of a hash.
 const fn group_of(hash: u64) -> u16 {
@@ -184,6 +192,21 @@ impl FlowOrder {
             self.next_waiter[claim.last_waiter as usize] = waiter;
         }
         claim.last_waiter = waiter;
+    }
+
+    /// Adds a packet to the queue of a claimed key, directly behind another one or at the head.
+    pub(super) fn wait_behind(&mut self, key: &Key, waiter: u32, before: Option<u32>) {
+        let at = self.find(key, self.hash(key)).expect("a packet waits only for a claimed key");
+        let claim = &mut self.claims[at as usize];
+        let link = match before {
+            Some(before) => &mut self.next_waiter[before as usize],
+            None => &mut claim.first_waiter,
+        };
+        let next = core::mem::replace(link, waiter);
+        self.next_waiter[waiter as usize] = next;
+        if next == NONE {
+            claim.last_waiter = waiter;
+        }
     }
 
     /// Returns the packets in the queue of a key, in order.

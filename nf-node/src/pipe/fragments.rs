@@ -6,7 +6,11 @@
 //! that is committed. A later fragment only joins the record. If the first fragment has not passed
 //! any node yet, a later one waits. It then holds no claim and checks the record again: often at
 //! first, then rarely. A first fragment that passes this pipe wakes it. Fragments of a datagram
-//! that are parked together share one transaction (`joint`).
+//! that are parked together share one transaction (`joint`). All fragments keep their place in the
+//! order of their flow (`order`).
+//!
+//! If the table has no room for a record, the pipe keeps the record itself. So open flows keep
+//! their fragments with a full table, as far as those of a datagram arrive at one pipe.
 //!
 //! **Invariant:** A later fragment never creates state. Test:
 //! `a_fragment_without_its_first_one_is_dropped_and_leaves_no_state`.
@@ -20,6 +24,8 @@
 //! `random_fragmented_datagrams_arrive_complete_despite_failures`.
 
 mod joint;
+mod order;
+mod recent;
 
 use crate::counters::Event;
 use crate::frame::Frame;
@@ -39,6 +45,7 @@ use crate::verdict::DropReason;
 use joint::{Gathering, Promise};
 use nearstate_placement::{FlowTuple, Side};
 use nearstate_store::{Condition, Entry, Fill, Key, KeyHash, Time, Value, Write};
+use recent::RecentDatagrams;
 use std::collections::VecDeque;
 
 /// Fragments that wait for a first fragment take at most one quarter of the parking places.
@@ -115,11 +122,29 @@ pub(super) struct ParkedFragment {
     /// Checks of the record that found no first fragment. If this is not 0, `EarlyFragments` counts
     /// the fragment.
     checks: u16,
+    /// The key that orders the packets of the fragment's flow, if it is known.
+    flow: Option<Key>,
+    /// Whether the table had no room for the record.
+    is_refused: bool,
 }
 
 impl ParkedFragment {
+    /// Returns when the pipe forgets what it notes of the datagram now.
+    fn remembered_until(&self, now: Time) -> Time {
+        now.plus_ms(u64::from(fragments::record_s(&self.info.datagram)) * 1000)
+    }
+
     const fn new(info: FragmentInfo) -> Self {
-        Self { info, opening: None, promise: None, joined: None, departure: None, checks: 0 }
+        Self {
+            info,
+            opening: None,
+            promise: None,
+            joined: None,
+            departure: None,
+            checks: 0,
+            flow: None,
+            is_refused: false,
+        }
     }
 }
 
@@ -130,13 +155,24 @@ pub(super) struct ParkedFragments {
     count: usize,
     count_max: usize,
     gathering: Gathering,
+    /// The keys that order the flows of recent first fragments.
+    flows: RecentDatagrams<Key>,
+    /// Records for which the table had no room.
+    records: RecentDatagrams<Value>,
 }
 
 impl ParkedFragments {
     pub(super) fn new(places: usize) -> Self {
         let fragments = vec![None; places].into_boxed_slice();
         let count_max = places.div_ceil(FRAGMENT_SHARE);
-        Self { fragments, count: 0, count_max, gathering: Gathering::new(count_max) }
+        Self {
+            fragments,
+            count: 0,
+            count_max,
+            gathering: Gathering::new(count_max),
+            flows: RecentDatagrams::new(),
+            records: RecentDatagrams::new(),
+        }
     }
 
     const fn is_full(&self) -> bool {
@@ -201,13 +237,13 @@ impl EarlyFragments {
         all.filter(move |(.., waited_name)| *waited_name == name).map(|(_, place, _)| *place)
     }
 
-    /// Moves all fragments of a datagram to `ready`.
-    fn wake(&mut self, name: u64, ready: &mut VecDeque<u32>) {
+    /// Passes all fragments of a datagram to `woken`.
+    fn wake(&mut self, name: u64, mut woken: impl FnMut(u32)) {
         for queue in &mut self.checks {
             queue.retain(|(_, place, waited_name)| {
                 let wakes = *waited_name == name;
                 if wakes {
-                    ready.push_back(*place);
+                    woken(*place);
                 }
                 !wakes
             });
@@ -238,9 +274,18 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let work = if piece.is_first() { Work::FirstFragment } else { Work::JoinRecord };
         let slot = self.chain.slot(side, &parsed.tuple);
         let arrived = Arrived { frame, parsed, slot, counted: Counted::default(), work };
-        if let Some(place) = self.park_fragment(now, arrived, info, out) {
-            self.parked_fragments.gathering.is_open = true;
-            self.resume(now, place, out);
+        let Some(place) = self.park_fragment(now, arrived, info, out) else { return };
+        if work == Work::JoinRecord && self.queues_in_flow(now, place, name.name) {
+            return;
+        }
+        let token = self.parking.token_of(place);
+        self.parked_fragments.gathering.is_open = true;
+        self.resume(now, place, out);
+        // A first fragment may have to wait in the chain while its later ones arrive.
+        let parked = self.parking.find(token).map(|place| self.parking.get_mut(place));
+        let waiting = parked.filter(|parked| parked.arrived.work == Work::FirstFragment);
+        if let Some(key) = waiting.and_then(|parked| parked.first_key) {
+            self.note_flow(now, place, key);
         }
     }
 
@@ -264,7 +309,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
 
     /// Prepares a first fragment that has passed the chain to join its record. Returns `false` if
     /// the packet has no record to join.
-    pub(super) fn begin_join(&mut self, place: u32) -> bool {
+    pub(super) fn begin_join(&mut self, now: Time, place: u32) -> bool {
         let arrived = &self.parking.get_mut(place).arrived;
         if arrived.work != Work::FirstFragment {
             return false;
@@ -286,6 +331,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         // The claim keeps later packets of the flow behind this fragment.
         if let Some(key) = parked.first_key.take() {
             self.flow_order.claim(&key, place);
+            self.note_flow(now, place, key);
         }
         self.parking.answers_mut(place).clear();
         true
@@ -308,7 +354,12 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let opening = fragment.opening.as_ref();
         let joined = fragment.joined.as_ref();
         let joining = Joining { datagram, piece, opening, joined, prefix: self.chain.prefix() };
-        let (value, joins) = match fragments::decide(&joining, entry.as_ref()) {
+        // An incomplete record of this pipe is newer than any in the table.
+        let own = self.parked_fragments.records.get(now, name.name);
+        let is_own = own.is_some_and(|value| !Record::decode(&value).is_complete());
+        let own = own.map(|value| Entry { value, ..Entry::BLANK });
+        let record = if is_own { own } else { entry.or(own) };
+        let (value, joins) = match fragments::decide(&joining, record.as_ref()) {
             Decision::Leave(departs) => {
                 self.fragment_mut(place).departure = Some(departs);
                 return (Progress::Decided { verdict: Ok(()), valid_until }, departs.tuple);
@@ -319,6 +370,16 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             Decision::Early => return (Progress::Stopped(Stop::FirstFragmentMissing), tuple),
             Decision::Put { value, joins } => (value, joins),
         };
+        if is_own || fragment.is_refused {
+            self.parked_fragments.records.put(name.name, value, fragment.remembered_until(now));
+            let fragment = self.fragment_mut(place);
+            (fragment.joined, fragment.departure) = (joins, joins);
+            let verdict = joins.map(drop).ok_or(DropReason::FragmentOverlap);
+            return (
+                Progress::Decided { verdict, valid_until },
+                joins.map_or(tuple, |to| to.tuple),
+            );
+        }
         let value = self.join_together(place, &key, value, joins);
         self.changes.clear();
         // A record that is kept alive exists for longer than its list, so the list needs an update
@@ -333,6 +394,11 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         }
         self.put_if_unchanged(key, entry.as_ref(), value, fragments::record_s(datagram));
         (Progress::Changes, tuple)
+    }
+
+    /// Lets a fragment go on without the table, which had no room for its record.
+    pub(super) fn keep_record_here(&mut self, place: u32) {
+        self.fragment_mut(place).is_refused = true;
     }
 
     /// Requests a place for a datagram in one of its slot's lists, or marks the datagram there as
@@ -419,6 +485,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         if first_key.is_none() {
             *first_key = Some(*key);
             if self.flow_order.is_claimed(key) {
+                // The holder is about to change what earlier answers say.
+                answers.clear();
                 return Err(Stop::KeyClaimed(*key));
             }
         }
@@ -465,22 +533,13 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let wait = if is_slow { SLOW_CHECK_NS } else { QUICK_CHECK_NS };
         fragment.checks += 1;
         let name = fragment.info.name.name;
+        fragment.flow = None;
         parked.phase = Phase::Early;
         parked.first_key = None;
         // The store has answered, so its timeout starts again.
         (parked.since, parked.tries) = (now, 0);
         early.checks[usize::from(is_slow)].push_back((now.plus_ns(wait), place, name));
         None
-    }
-
-    /// Removes a fragment from the counts. `leaves` says that it was not dropped. A first fragment
-    /// that leaves wakes the fragments that wait for it.
-    pub(super) fn end_fragment(&mut self, fragment: &ParkedFragment, leaves: bool) {
-        let Self { early, ready, .. } = self;
-        early.count -= usize::from(fragment.checks > 0);
-        if leaves && fragment.opening.is_some() && early.count > 0 {
-            early.wake(fragment.info.name.name, ready);
-        }
     }
 }
 

@@ -8,6 +8,7 @@
 use crate::frame::Frame;
 use crate::packet::parsed::Parsed;
 use crate::pipe::fragments::Work;
+use crate::pipe::settings_check::MarkerNeed;
 use crate::pipe::walk::Counted;
 use crate::pipe::{COMMIT_GIVE_UP_NS, GIVE_UP_NS, SHARD_SHARE, STAGES_MAX};
 use crate::state_access::Token;
@@ -75,6 +76,7 @@ pub(super) struct Parked {
     pub(super) parked_before: u64,
     /// The version of the settings that the slot's marker had before all reads of the packet, or 0.
     pub(super) marked_version: u64,
+    pub(super) marker: MarkerNeed,
 }
 
 /// Completed reads of a packet, so that it does not wait for them again.
@@ -283,6 +285,7 @@ mod tests {
         let mut parking = Parking::new(4);
         let parked = || Parked {
             marked_version: 0,
+            marker: MarkerNeed::Required,
             arrived: Arrived {
                 frame: Frame::new(),
                 parsed: Parsed::BLANK,

@@ -14,7 +14,7 @@ use crate::packet::{self, Verify};
 use crate::pipe::flow_order::FIRST_KEYS;
 use crate::pipe::fragments::{self, FragmentInfo, Work};
 use crate::pipe::parking::{Answer, Arrived, Parked, Phase};
-use crate::pipe::settings_check::{DropCheck, Look};
+use crate::pipe::settings_check::{DropCheck, Look, MarkerNeed};
 use crate::pipe::walk::{Counted, Progress, Start, Stop, walk};
 use crate::pipe::{
     End, GIVE_UP_NS, LEASES_OVER_MAX, Output, Pipe, QUICK_TRIES, QUICK_TRY_NS, SLOW_TRY_NS,
@@ -68,6 +68,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let parked_before = self.parking.parked_total();
         let parked = Parked {
             marked_version: self.settings.marked_version(arrived.slot),
+            marker: MarkerNeed::Required,
             arrived,
             first_key: None,
             first_stage: None,
@@ -198,6 +199,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             Ok(Outcome::Refused(refusal)) => {
                 self.counters.add(Event::Refusals, 1);
                 match reason_of(refusal) {
+                    Some(DropReason::TableFull) if self.needs_no_room(place) => {
+                        self.resume(now, place, out)
+                    }
                     _ if self.replies_with_refusal(place, refusal) => self.resume(now, place, out),
                     Some(reason) => self.end(now, place, reason, out),
                     None => self.retry_or_end(now, place, out),
@@ -268,6 +272,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let Progress::Decided { verdict, valid_until } = progress else {
             return self.wait_or_commit(now, place, progress);
         };
+        if let Some(key) = self.claimed_stateless_key(place) {
+            return self.wait_or_commit(now, place, Progress::Stopped(Stop::KeyClaimed(key)));
+        }
         match verdict.map_err(|reason| self.check_drop(now, place, reason)) {
             Ok(()) | Err(DropCheck::Allowed) => {}
             Err(DropCheck::ReadAgain) => {
@@ -282,7 +289,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             return self.process_again(runs - 1, after, place, out);
         }
         match verdict {
-            Ok(()) if self.begin_join(place) => {
+            Ok(()) if self.begin_join(after, place) => {
                 self.process_again(LEASES_OVER_MAX, after, place, out)
             }
             Ok(()) => Some(End::Leave(valid_until)),
@@ -522,20 +529,21 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let mut frame = arrived.frame;
         let parsed = &arrived.parsed;
         let work = arrived.work;
-        let Self { flow_order, parking, ready, .. } = self;
-        flow_order.release(place, |next| {
-            parking.inherit_answers(next, place);
-            ready.push_back(next);
-        });
+        let fragment = if work == Work::Packet { None } else { self.parked_fragments.take(place) };
+        if let Some(fragment) = &fragment {
+            self.release_fragment(place, fragment, matches!(end, End::Leave(..)));
+        } else {
+            let Self { flow_order, parking, ready, .. } = self;
+            flow_order.release(place, |next| {
+                parking.inherit_answers(next, place);
+                ready.push_back(next);
+            });
+        }
         if self.parking.is_empty() {
             self.sweep_at = None;
         }
         if work == Work::PcpRequest {
             return self.send_pcp_reply(place, frame, parsed, end, out);
-        }
-        let fragment = if work == Work::Packet { None } else { self.parked_fragments.take(place) };
-        if let Some(fragment) = &fragment {
-            self.end_fragment(fragment, matches!(end, End::Leave(..)));
         }
         let end = match end {
             End::Leave(valid_until) => {

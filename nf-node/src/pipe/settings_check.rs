@@ -11,7 +11,8 @@
 //! began after it saw the marker. Test: `a_flow_that_opens_just_before_the_marker_moves_is_seen`.
 //!
 //! A slot has no marker as long as the cluster has its first settings. Markers cost nothing for
-//! packets of known flows, because these need no transaction.
+//! packets of known flows, because these need no transaction. If a full table has no room for a
+//! marker, a packet that only changes entries of its open flow goes on without one.
 //!
 //! **Invariant:** Once a pipe has judged a packet of a slot by a version, no pipe allows a new flow
 //! there by an older one. Test: `no_flow_is_judged_by_old_settings_after_new_ones`.
@@ -36,6 +37,27 @@ enum Marker {
     Absent,
     /// The marker has the pipe's own version of the settings, and this version as an entry.
     Own(Version),
+}
+
+/// Whether a packet needs a marker with the pipe's version in its slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum MarkerNeed {
+    Required,
+    /// The packet has requested the marker, but only changes entries that exist.
+    Wanted,
+    /// The table had no room for the wanted marker.
+    Waived,
+}
+
+impl MarkerNeed {
+    /// Notes that the table was full. Returns whether the packet can go on without the marker.
+    pub(super) fn note_refusal(&mut self) -> bool {
+        let is_wanted = *self == Self::Wanted;
+        if is_wanted {
+            *self = Self::Waived;
+        }
+        is_wanted
+    }
 }
 
 /// The markers that a pipe knows, by slot.
@@ -177,10 +199,30 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                 entry.map_or(Marker::Absent, |entry| Marker::Own(entry.version));
             return Look::IsNewest(Some(condition));
         }
+        let is_of_entry = |condition: &Condition| matches!(condition, Condition::Version(..));
+        let conditions = &self.changes.conditions;
+        let is_update = !conditions.is_empty() && conditions.iter().all(is_of_entry);
+        let need = &mut self.parking.get_mut(place).marker;
+        match (*need, is_update) {
+            (MarkerNeed::Waived, true) => return Look::IsNewest(Some(condition)),
+            (_, true) => *need = MarkerNeed::Wanted,
+            (_, false) => *need = MarkerNeed::Required,
+        }
         self.changes.clear();
         self.changes.conditions.push(condition);
         self.changes.writes.push(Write::put(key, settings_marker::encode(ours)));
         Look::Undecided(self.submit(now, place))
+    }
+
+    /// Whether a packet can go on without the entry for which the table had no room.
+    #[cold]
+    pub(super) fn needs_no_room(&mut self, place: u32) -> bool {
+        let parked = self.parking.get_mut(place);
+        if parked.arrived.work == Work::JoinRecord {
+            self.keep_record_here(place);
+            return true;
+        }
+        parked.marker.note_refusal()
     }
 
     /// Adds the condition to the changes of a packet.

@@ -289,6 +289,9 @@ impl FanoutGroup {
     pub(super) fn begin(socket: BorrowedFd<'_>) -> io::Result<Self> {
         Self(0).add(socket, libc::PACKET_FANOUT_FLAG_UNIQUEID)?;
         let number: u32 = packet_option(socket, libc::PACKET_FANOUT, 0)?;
+        let mut program = super::fanout_program::program();
+        let program = libc::sock_fprog { len: program.len() as u16, filter: program.as_mut_ptr() };
+        set_packet_option(socket, libc::PACKET_FANOUT_DATA, &program)?;
         Ok(Self(number as u16))
     }
 
@@ -302,7 +305,7 @@ impl FanoutGroup {
         // Older kernels ignore the flag without an error, and a group ignores the socket's own
         // `PACKET_IGNORE_OUTGOING`. The flag still spares newer kernels a copy of each frame.
         refuse_outgoing(socket)?;
-        let kind = libc::PACKET_FANOUT_HASH | FANOUT_FLAG_IGNORE_OUTGOING | flags;
+        let kind = libc::PACKET_FANOUT_CBPF | FANOUT_FLAG_IGNORE_OUTGOING | flags;
         set_packet_option(socket, libc::PACKET_FANOUT, &(kind << 16 | u32::from(self.0)))
     }
 }

@@ -10,6 +10,7 @@ pub mod capture_output;
 pub mod capture_port;
 #[cfg(feature = "dpdk")]
 mod dpdk_link;
+mod fanout_program;
 pub mod interface;
 pub mod link;
 mod link_watch;

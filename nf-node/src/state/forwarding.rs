@@ -15,7 +15,7 @@ use crate::config::chain::Remote;
 use crate::counters::{Counters, Event};
 use crate::frame::{Burst, Frame, FramePool};
 use crate::packet::long_frame::Split;
-use crate::packet::{Verify, parse_with};
+use crate::state::packet_slots::PacketSlots;
 use crate::state_access::{Reach, StateAccess};
 use core::sync::atomic::{AtomicU64, Ordering};
 use crossbeam::queue::ArrayQueue;
@@ -32,13 +32,16 @@ pub struct Exchange {
     full: ArrayQueue<Frame>,
     empty: ArrayQueue<Frame>,
     lost: AtomicU64,
+    /// Finds the slots by which frames are forwarded.
+    pub(crate) slots: PacketSlots,
 }
 
 impl Default for Exchange {
     fn default() -> Self {
         let empty = ArrayQueue::new(EXCHANGED_MAX);
         while empty.push(Frame::new()).is_ok() {}
-        Self { full: ArrayQueue::new(EXCHANGED_MAX), empty, lost: AtomicU64::new(0) }
+        let full = ArrayQueue::new(EXCHANGED_MAX);
+        Self { full, empty, lost: AtomicU64::new(0), slots: PacketSlots::default() }
     }
 }
 
@@ -177,8 +180,8 @@ impl Forwarding {
         segments: usize,
         access: &mut S,
     ) -> Option<ShardId> {
-        let parsed = parse_with(frame.as_slice(), Verify::Headers).ok()?;
-        let slot = self.steering.slot(self.tenant, frame.side, &parsed.tuple);
+        let slot =
+            self.leaving.slots.of(&self.steering, self.tenant, frame.side, frame.as_slice())?;
         access.count_arrivals(slot, segments as u32);
         match access.reach(now, slot) {
             Reach::Far(shard) => Some(shard),

@@ -4,6 +4,7 @@
 pub mod baseline;
 pub mod cluster;
 pub mod forwarding;
+mod packet_slots;
 pub(crate) mod rdma_card;
 pub mod remote_choice;
 pub mod slot_arrivals;

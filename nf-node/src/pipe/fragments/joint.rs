@@ -8,8 +8,9 @@
 //! **Invariant:** The record is the same as if the fragments had joined it one by one. Test:
 //! `fragments_of_one_burst_end_as_if_they_came_one_by_one`.
 
-use super::{ParkedFragment, ParkedFragments};
+use super::{EarlyFragments, ParkedFragment, ParkedFragments};
 use crate::nf::fragments::{self, Decision, Departs, Joining};
+use crate::pipe::flow_order::FlowOrder;
 use crate::pipe::{Output, Pipe, Stages};
 use crate::state_access::StateAccess;
 use nearstate_store::{Entry, Key, Time, Value};
@@ -83,15 +84,16 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let attempt = parked_fragments.gathering.attempts;
         let sender = parked_fragments.get_mut(place);
         sender.promise = Some(Promise { attempt, departs });
-        for other in early.of_datagram(sender.info.name.name).chain(flow_order.waiters(record)) {
-            let ParkedFragment { info, opening, joined, promise, .. } =
-                parked_fragments.get_mut(other);
+        let name = sender.info.name.name;
+        for other in followers(early, flow_order, sender, record) {
+            let Some(other) = parked_fragments.of_datagram(other, name) else { break };
+            let ParkedFragment { info, joined, promise, .. } = other;
             let datagram = &info.datagram;
             let piece = &info.piece;
             let prefix = chain.prefix();
             let joining = Joining { datagram, piece, opening: None, joined: None, prefix };
             // All other cases keep their order, and get a transaction of their own.
-            let is_later = opening.is_none() && joined.is_none();
+            let is_later = !piece.is_first() && joined.is_none();
             match fragments::decide(&joining, Some(&Entry { value, ..Entry::BLANK })) {
                 Decision::Put { value: with, joins: departs @ Some(_) } if is_later => {
                     (value, *promise) = (with, Some(Promise { attempt, departs }));
@@ -114,17 +116,29 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         sender.joined = departs;
         let name = sender.info.name.name;
         let record = fragments::record_key(chain.tenant(), name);
-        for other in early.of_datagram(name).chain(flow_order.waiters(&record)) {
-            parked_fragments.keep_promise(other, attempt);
+        for other in followers(early, flow_order, sender, &record) {
+            let Some(other) = parked_fragments.of_datagram(other, name) else { break };
+            if let Some(promise) = other.promise.take_if(|promise| promise.attempt == attempt) {
+                other.joined = promise.departs;
+            }
         }
     }
 }
 
+/// Returns the packets that wait for a fragment: for its datagram, its record, and its flow.
+fn followers<'a>(
+    early: &'a EarlyFragments,
+    flow_order: &'a FlowOrder,
+    sender: &ParkedFragment,
+    record: &Key,
+) -> impl Iterator<Item = u32> + use<'a> {
+    let of_flow = sender.flow.map(|flow| flow_order.waiters(&flow)).into_iter().flatten();
+    early.of_datagram(sender.info.name.name).chain(flow_order.waiters(record)).chain(of_flow)
+}
+
 impl ParkedFragments {
-    fn keep_promise(&mut self, place: u32, attempt: u64) {
-        let fragment = self.get_mut(place);
-        if let Some(promise) = fragment.promise.take_if(|promise| promise.attempt == attempt) {
-            fragment.joined = promise.departs;
-        }
+    /// Returns the packet in a place if it is a fragment of this datagram.
+    fn of_datagram(&mut self, place: u32, name: u64) -> Option<&mut ParkedFragment> {
+        self.fragments[place as usize].as_mut().filter(|fragment| fragment.info.name.name == name)
     }
 }

@@ -337,8 +337,7 @@ fn packets_wait_for_a_first_fragment_of_their_flow_but_not_for_later_ones() {
     nodes.push(0, 5, Side::Inside, &parts[2]);
     assert_eq!(nodes.ends.order, [0, 2]);
     nodes.settle();
-    assert_eq!(nodes.ends.order[..4], [0, 2, 3, 4]);
-    assert_eq!(nodes.ends.order.len(), 6);
+    assert_eq!(nodes.ends.order, [0, 2, 3, 1, 4, 5]);
 }
 
 /// Bad input 19 in a whole pipe.
@@ -476,9 +475,12 @@ fn a_first_fragment_that_waits_for_a_later_one_does_not_time_out() {
     nodes.send(0, 100, Side::Inside, &plain);
     let parts = pieces(&question(host(1, 1000), 1), 0, 20);
     nodes.set_late(100);
-    nodes.push(0, 0, Side::Inside, &parts[0]);
+    // This packet frees the lowest place for the first fragment, so that a sweep meets that first.
+    nodes.push(0, 101, Side::Inside, &plain);
     nodes.push(0, 1, Side::Inside, &parts[1]);
     nodes.answer_only(0, 1);
+    nodes.settle();
+    nodes.push(0, 0, Side::Inside, &parts[0]);
     nodes.settle();
     assert_eq!(nodes.parked(), 2, "one fragment waits for the store, one for the other fragment");
     nodes.run_dry();

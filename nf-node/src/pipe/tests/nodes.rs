@@ -162,9 +162,24 @@ pub(super) struct Nodes {
 
 impl Nodes {
     pub(super) fn new(count: usize, chain: &str, late_percent: u64, parked_max: usize) -> Self {
+        Self::on_table(20_000, count, chain, late_percent, parked_max)
+    }
+
+    /// Returns one node with a table of this capacity.
+    pub(super) fn with_capacity(chain: &str, capacity: u32) -> Self {
+        Self::on_table(capacity, 1, chain, 50, 64)
+    }
+
+    fn on_table(
+        capacity: u32,
+        count: usize,
+        chain: &str,
+        late_percent: u64,
+        parked_max: usize,
+    ) -> Self {
         let chain = Arc::new(Chain::new(&toml::from_str(chain).unwrap(), SLOTS).unwrap());
         let baseline = Baseline::new(BaselineConfig {
-            capacity: 20_000,
+            capacity,
             slots: SLOTS,
             pools: chain.pools().to_vec(),
             hash_key: 5,

@@ -6,7 +6,6 @@
 //! packets are lost, as on any wire, and counted.
 
 use crate::config::chain::Remote;
-use crate::packet::{Verify, parse_with};
 use crate::service::changes::slot_following::{self, Followed};
 use crate::service::state::cluster::Cluster;
 use crate::service::state::node_state::NodeState;
@@ -118,8 +117,8 @@ impl PacketSender {
     fn hand_in(&self, side: Side, bytes: &[u8]) {
         let (tenant, steering) = &self.steering;
         let pipes = self.arriving.len();
-        let parsed = (pipes > 1).then(|| parse_with(bytes, Verify::Headers).ok()).flatten();
-        let slot = parsed.map_or(0, |parsed| steering.slot(*tenant, side, &parsed.tuple).0);
+        let slot = (pipes > 1).then(|| self.leaving.slots.of(steering, *tenant, side, bytes));
+        let slot = slot.flatten().map_or(0, |slot| slot.0);
         self.arriving[usize::from(slot) % pipes].0.put_copy(side, bytes);
     }
 
