@@ -6,11 +6,14 @@
 
 mod alerts;
 mod cluster;
+mod conntrack;
+mod explain;
 mod gateway;
 mod lab;
 mod links;
 mod neighbours;
 mod offload;
+mod order;
 mod ports;
 mod prometheus;
 mod refusals;

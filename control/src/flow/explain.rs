@@ -3,6 +3,7 @@
 //! The report has the flow's entries, the port block of its NAT mapping, its packets that nodes
 //! dropped last, and the traces of a next packet and its reply.
 
+use super::direction::{Direction, partner_keys};
 use super::entries::FlowEntries;
 use super::named_flow::{NamedFlow, endpoint};
 use super::probe::Probe;
@@ -35,7 +36,7 @@ pub struct FlowReport {
     pub inside: Option<SocketAddr>,
     /// Epoch of the map by which the nodes were asked.
     pub epoch: u64,
-    /// The flow's entries, on both sides of a NAT.
+    /// The flow's entries, before and after its translation.
     #[serde(flatten)]
     pub found: FlowEntries,
     /// The port block of the flow's NAT mapping.
@@ -147,33 +148,90 @@ impl Known {
 }
 
 impl ClusterClient {
-    /// Explains a flow. The traced packet goes from the first endpoint to the second, unless a NAT
-    /// mapping shows that the second one is inside.
+    /// Explains a flow. Its entries, or else the node's routes, show the side of each endpoint.
     ///
     /// # Errors
     /// If the ports do not fit the protocol, or no node answers.
     pub async fn explain(&self, flow: NamedFlow) -> Result<FlowReport, FlowError> {
-        flow.check()?;
+        self.explain_from(flow, None).await
+    }
+
+    /// Does [`Self::explain`]. With a side, the traced packet arrives there from the first
+    /// endpoint.
+    ///
+    /// # Errors
+    /// If the ports do not fit the protocol, or no node answers.
+    pub async fn explain_from(
+        &self,
+        named: NamedFlow,
+        side: Option<Side>,
+    ) -> Result<FlowReport, FlowError> {
+        named.check()?;
         let map = self.map().await?;
         let mut survey = Survey::new(self, &map);
-        let mut found = FlowEntries::read(&mut survey, flow.keys()).await;
-        let behind_nat = flow.behind_nat(&found.held());
+        let mut found = FlowEntries::read(&mut survey, named.keys()).await;
+        let behind_nat = named.behind_nat(&found.held());
         if let Some(flow) = behind_nat {
             found = FlowEntries::read(&mut survey, flow.keys()).await;
         }
-        let flow = behind_nat.unwrap_or(flow);
-        let swapped = flow.inside_first(&found.held());
-        let flow = swapped.unwrap_or(flow);
+        let flow = behind_nat.unwrap_or(named);
+        let shown = Direction::of(flow, &found.held());
+        let direction = match (side, shown) {
+            (Some(side), _) => Direction { flow: named, side },
+            (None, Some(shown)) => shown,
+            (None, None) => Direction { flow, side: self.side_by_routes(&flow).await? },
+        };
+        let inside = shown.filter(|shown| shown.side == Side::Inside && shown.flow != flow);
+        let inside = inside.map(|shown| shown.flow.one);
+        let flow = shown.map_or(flow, |shown| shown.flow);
         let external = external_endpoint(&found.held());
         let mut ports = None;
         if let Some(external) = external {
             found.read_more(&mut survey, flow.external_keys(external)).await;
             ports = Some(self.port_block(&map, flow.one.ip(), external).await);
         }
-        let packets = self.trace_flow(&flow, Known::of(&found.held())).await?;
+        let packets = self.follow_flow(&mut survey, &direction, &mut found).await?;
         let dropped = drops(&mut survey, flow.protocol, flow_ends(&flow, external, &packets)).await;
-        let inside = swapped.map(|flow| flow.one);
         Ok(FlowReport { behind_nat, inside, epoch: map.epoch.0, found, ports, dropped, packets })
+    }
+
+    /// Returns the side of the first endpoint. It is inside, unless the node's routes or the
+    /// chain's inside prefixes contradict that.
+    async fn side_by_routes(&self, flow: &NamedFlow) -> Result<Side, FlowError> {
+        let Some(other) = flow.other.map(endpoint) else { return Ok(Side::Inside) };
+        let one = endpoint(flow.one);
+        for (side, [source, destination], contradiction) in [
+            (Side::Inside, [one, other], DropReason::SpoofedSource),
+            (Side::Outside, [other, one], DropReason::SameSide),
+        ] {
+            let tuple = FlowTuple { protocol: flow.protocol, source, destination };
+            let Some(frame) = Probe::First.frame(&tuple) else { break };
+            // Only the text of a trace has the reason of a drop, under its released name.
+            let lines = self.trace(side, frame).await?.lines;
+            if lines.iter().any(|line| line.contains(contradiction.name())) {
+                return Ok(Side::Outside);
+            }
+        }
+        Ok(Side::Inside)
+    }
+
+    /// Traces a flow, and adds the entries that it has under its translated endpoints.
+    async fn follow_flow(
+        &self,
+        survey: &mut Survey<'_>,
+        direction: &Direction,
+        found: &mut FlowEntries,
+    ) -> Result<Vec<TracedPacket>, FlowError> {
+        let known = Known::of(&found.held());
+        let packets = self.trace_flow(direction, known).await?;
+        if let Some(left) = packets.first().and_then(|packet| packet.leaves) {
+            found.read_more(survey, direction.flow.translated_keys(&left)).await;
+        }
+        found.read_more(survey, partner_keys(&found.held())).await;
+        match Known::of(&found.held()) {
+            Known::Flow if known != Known::Flow => self.trace_flow(direction, Known::Flow).await,
+            _ => Ok(packets),
+        }
     }
 
     async fn port_block(&self, map: &Map, host: IpAddr, external: Endpoint) -> PortBlock {
@@ -195,7 +253,7 @@ impl ClusterClient {
     /// Traces the flow's next packet, or its first one if no owner knows the flow, and the reply.
     async fn trace_flow(
         &self,
-        flow: &NamedFlow,
+        Direction { flow, side }: &Direction,
         known: Known,
     ) -> Result<Vec<TracedPacket>, FlowError> {
         let Some(destination) = flow.other.map(endpoint) else { return Ok(Vec::new()) };
@@ -208,7 +266,7 @@ impl ClusterClient {
         };
         let probe = if known == Known::Flow { Probe::Next } else { Probe::First };
         let tuple = FlowTuple { protocol, source: endpoint(flow.one), destination };
-        let next = self.trace_probe(words, probe, Side::Inside, tuple).await?;
+        let next = self.trace_probe(words, probe, *side, tuple).await?;
         let mut reply = None;
         if let Some(left) = next.as_ref().and_then(|next| next.leaves)
             && known != Known::Nothing

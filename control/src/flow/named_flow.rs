@@ -1,5 +1,6 @@
 //! A flow as an operator names it, and the keys of its entries.
 
+use super::trace::LeavingPacket;
 use super::{FlowError, ICMP, ICMPV6, TCP, UDP};
 use crate::store::entry::socket_address;
 use core::fmt;
@@ -139,11 +140,12 @@ impl NamedFlow {
         }
     }
 
-    /// Swaps the endpoints if only the second one has a NAT mapping: the second one is inside then.
-    pub(super) fn inside_first(&self, found: &[HeldEntry]) -> Option<Self> {
-        let other = self.other?;
-        let swaps = self.is_inside(other, found) && !self.is_inside(self.one, found);
-        swaps.then_some(Self { one: other, other: Some(self.one), ..*self })
+    /// The keys that the flow has after a node has translated one of its endpoints, or both.
+    pub(super) fn translated_keys(&self, left: &LeavingPacket) -> Vec<Key> {
+        let with = |one, other| Self { one, other, ..*self }.keys();
+        let destination = Some(left.destination);
+        [with(left.source, destination), with(left.source, self.other), with(self.one, destination)]
+            .concat()
     }
 
     fn is_inside(&self, end: SocketAddr, found: &[HeldEntry]) -> bool {
@@ -205,14 +207,5 @@ mod tests {
         assert_eq!(behind(WEB, Some(EXTERNAL)), Some(flow(UDP, WEB, Some(INSIDE))));
         assert_eq!(behind(INSIDE, Some(WEB)), None);
         assert_eq!(behind(INSIDE, Some(EXTERNAL)), None, "one host to another");
-    }
-
-    #[test]
-    fn the_endpoint_with_a_mapping_is_the_inside_one() {
-        let outwards = flow(UDP, INSIDE, Some(WEB));
-        let inwards = flow(UDP, WEB, Some(INSIDE));
-        assert_eq!(inwards.inside_first(&mapping()), Some(outwards));
-        assert_eq!(outwards.inside_first(&mapping()), None);
-        assert_eq!(inwards.inside_first(&[]), None, "no entry is known");
     }
 }

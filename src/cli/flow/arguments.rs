@@ -1,8 +1,9 @@
 //! A flow on the command line: its protocol and its endpoints.
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use nearstate_control::NamedFlow;
 use nearstate_nf_node::packet::headers::ipv6::PROTOCOL_ICMPV6;
+use nearstate_placement::Side;
 use nearstate_placement::steering::ip_protocol;
 use nearstate_store::TenantId;
 use std::net::{IpAddr, SocketAddr};
@@ -28,6 +29,24 @@ pub(in crate::cli) struct FlowArgs {
 impl FlowArgs {
     pub(in crate::cli) const fn named(self) -> NamedFlow {
         NamedFlow::new(self.protocol, self.one, self.other).with_tenant(TenantId(self.tenant))
+    }
+}
+
+/// A side on the command line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum SideName {
+    /// The protected network
+    Inside,
+    /// All other networks
+    Outside,
+}
+
+impl From<SideName> for Side {
+    fn from(name: SideName) -> Self {
+        match name {
+            SideName::Inside => Self::Inside,
+            SideName::Outside => Self::Outside,
+        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! `nearstate explain`: shows everything about one flow. No state changes.
 
-use super::FlowArgs;
+use super::{FlowArgs, SideName};
 use crate::cli::report_text::success_if_complete;
 use crate::cli::target::TargetOptions;
 use crate::cli::{CommandResult, to_json};
@@ -10,11 +10,11 @@ use nearstate_control::{EntryCopies, FlowDrop, FlowReport, NodeEntry, TracedPack
 /// The options of `nearstate explain`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Give the inside endpoint first (behind a NAT the command finds it itself): the \
-    traced packet goes from the first endpoint to the second, and the reply goes back. For a NAT64 \
-    with a 96-bit prefix the second endpoint is the address behind the prefix, and the reply comes \
-    from the IPv4 address in it. With one endpoint, only its entries are shown. Exit code 1 if no \
-    owner holds an entry of the flow."
+    after_help = "Give the endpoints in any order, as either side sees them. The flow's entries, \
+    or else the node's routes, show on which side each endpoint is. The command traces one packet \
+    and its reply. For a NAT64 with a 96-bit prefix the remote endpoint is the address behind the \
+    prefix, and the reply comes from the IPv4 address in it. With one endpoint, only its entries \
+    are shown. Exit code 1 if no owner holds an entry of the flow."
 )]
 pub(in crate::cli) struct ExplainArgs {
     #[command(flatten)]
@@ -22,6 +22,9 @@ pub(in crate::cli) struct ExplainArgs {
     /// Print JSON instead of text
     #[arg(long)]
     json: bool,
+    /// Trace a packet of the first endpoint that arrives on this side
+    #[arg(long, value_enum)]
+    side: Option<SideName>,
     #[command(flatten)]
     flow: FlowArgs,
 }
@@ -29,7 +32,7 @@ pub(in crate::cli) struct ExplainArgs {
 /// Runs the command.
 pub(in crate::cli) async fn run(args: &ExplainArgs) -> CommandResult {
     let client = args.target.client()?;
-    let report = client.explain(args.flow.named()).await?;
+    let report = client.explain_from(args.flow.named(), args.side.map(Into::into)).await?;
     if args.json {
         println!("{:#}", to_json(&report));
     } else {

@@ -7,3 +7,4 @@ pub(super) mod explain;
 pub(super) mod trace;
 
 pub(super) use arguments::FlowArgs;
+use arguments::SideName;

@@ -3,12 +3,12 @@
 //! Only a flag makes the command ask a node. So a trace without flow state is the same on every
 //! host, whichever node the environment names.
 
+use super::SideName;
 use super::capture_packet::load_one;
 use crate::cli::CommandResult;
 use crate::cli::target::TargetOptions;
-use clap::{Args, ValueEnum, ValueHint};
+use clap::{Args, ValueHint};
 use nearstate_control::ChainList;
-use nearstate_placement::Side;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use thiserror::Error;
@@ -47,15 +47,6 @@ pub(in crate::cli) struct TraceArgs {
     chain: ChainList,
 }
 
-/// A side on the command line.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum SideName {
-    /// The protected network
-    Inside,
-    /// All other networks
-    Outside,
-}
-
 /// The text of `--hex` is not hexadecimal.
 #[derive(Debug, Error)]
 #[error("--hex: \"{0}\" is not an even number of hexadecimal digits")]
@@ -68,10 +59,7 @@ pub(in crate::cli) async fn run(args: &TraceArgs) -> CommandResult {
         (_, _, Some(text)) => bytes(text)?,
         _ => unreachable!("clap requires one of them"),
     };
-    let side = match args.side {
-        SideName::Inside => Side::Inside,
-        SideName::Outside => Side::Outside,
-    };
+    let side = args.side.into();
     if args.running || args.target.has_node_flag() {
         let trace = args.target.client()?.trace(side, frame).await?;
         trace.lines.iter().for_each(|line| println!("{line}"));
