@@ -231,6 +231,33 @@ fn a_capture_of_a_server_passes_and_a_missing_start_is_explained() {
 }
 
 #[test]
+fn a_run_that_tests_no_state_does_not_end_as_a_good_one() {
+    let host = Endpoint::v4([10, 0, 0, 1], 4000);
+    let server = Endpoint::v4([192, 0, 2, 1], 80);
+    let segment = |from, to| PacketBuilder::tcp(from, to).flags(ACK).build();
+    let midstream = [segment(host, server), segment(server, host)];
+    let mut labelled = segment(host, server);
+    labelled.splice(12..14, [0x88, 0x47, 0, 1, 1, 64]);
+    let [one, other] =
+        ["2001:db8::1", "2001:db8::2"].map(|ip| Endpoint::new(ip.parse().unwrap(), 7));
+    let rows: [(&str, &[Vec<u8>], &str); 4] = [
+        ("firewall,nat", &midstream, "Start the capture before the connections"),
+        ("nat", &midstream, "no state was tested, and one direction was lost completely"),
+        ("nat", &[PacketBuilder::udp(one, other).build()], "no state was tested"),
+        ("firewall,nat", &[labelled], "(mostly MPLS). Such frames are not supported"),
+    ];
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("in.pcap");
+    for (chain, frames, said) in rows {
+        std::fs::write(&path, capture_of(frames)).unwrap();
+        let words = format!("--nodes 1 --chain {chain} --pcap {}", path.display());
+        let told = String::from_utf8(demo(&words).output().unwrap().stdout).unwrap();
+        let last = told.lines().last().unwrap();
+        assert!(last.contains(said) && !last.contains("--chain nat"), "{told}");
+    }
+}
+
+#[test]
 fn bad_input_is_reported_before_any_node_starts() {
     let directory = tempfile::tempdir().unwrap();
     let empty = directory.path().join("empty.pcap");

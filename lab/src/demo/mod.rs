@@ -209,12 +209,12 @@ fn evaluate(
     plan: &DemoPlan,
     script: &Script,
     run: &ClusterRun,
-    alone: &Outcomes,
+    alone: &baseline::BaselineRun,
     console: &Console,
 ) -> Report {
     let is_nat = |name: &FunctionName| matches!(name, FunctionName::Nat | FunctionName::Nat64);
     let may_rename = plan.chain.functions.iter().any(is_nat);
-    let found = compare::compare(script, &run.outcomes, alone, may_rename);
+    let found = compare::compare(script, &run.outcomes, &alone.outcomes, may_rename);
     found.told.iter().for_each(|difference| console.print(&format!("MISMATCH: {difference}")));
     if run.unexpected > 0 {
         console.log_event(&format!("{} unexpected answers were ignored", run.unexpected));
@@ -238,7 +238,7 @@ fn evaluate(
         nodes: run.nodes.clone(),
         kills: run.kills.clone(),
         capture: None,
-        advice: advice::advise(script, &run.outcomes),
+        advice: advice::advise(script, &run.outcomes, alone.commits),
     };
     report.sum_up_nodes();
     report.set_speed(run.meter.elapsed_s());

@@ -2,5 +2,6 @@
 
 pub(crate) mod advice;
 pub(crate) mod compare;
+mod lost_directions;
 pub(crate) mod report;
 pub(crate) mod results;

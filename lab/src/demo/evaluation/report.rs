@@ -140,7 +140,7 @@ pub(crate) struct Report {
     pub(crate) kills: Vec<KillReport>,
     /// How the packets of a capture were restored.
     pub(crate) capture: Option<CaptureReport>,
-    /// If few packets passed: the most common reason, and what to try.
+    /// If the run has tested little: the most common reason, and what to try.
     pub(crate) advice: Option<String>,
 }
 

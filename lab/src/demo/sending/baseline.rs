@@ -11,6 +11,7 @@ use crate::demo::DemoError;
 use crate::demo::packets::script::Script;
 use crate::demo::random::Random;
 use nearstate_nf_node::chain::Chain;
+use nearstate_nf_node::counters::Event;
 use nearstate_nf_node::frame::{Burst, Frame, FramePool};
 use nearstate_nf_node::pipe::{EARLY_SHARE, Output, PARKED_MAX, Pipe, PipeSettings, SteeredChain};
 use nearstate_nf_node::state::baseline::{Baseline, BaselineConfig};
@@ -28,13 +29,20 @@ const WINDOW: usize = PARKED_MAX / EARLY_SHARE;
 /// Number of frames in the pool.
 const FRAMES: usize = 2 * WINDOW;
 
-/// Runs a script through one node, and returns the outcome of every packet.
+/// The result of a script at one node.
+pub(crate) struct BaselineRun {
+    pub(crate) outcomes: Outcomes,
+    /// Committed transactions. A cluster's count lacks the last ones of a killed node.
+    pub(crate) commits: u64,
+}
+
+/// Runs a script through one node.
 pub(crate) fn run(
     script: &Script,
     chain: Chain,
     steer_seed: u32,
     capacity: u32,
-) -> Result<Outcomes, DemoError> {
+) -> Result<BaselineRun, DemoError> {
     let nowhere = Box::new(|_, _: &_| SlotId(0));
     let steerer = Steerer::new(Steer::Random, nowhere, Random::new(0, 0));
     let mut replay = Replay::new(script, steerer, WINDOW);
@@ -45,7 +53,8 @@ pub(crate) fn run(
         let moved = driver.step(&|| clock.now());
         assert!(moved || driver.ports.wait(), "the baseline node stopped without a deadline");
     }
-    Ok(driver.replay.into_outcomes())
+    let commits = driver.ports.pipe.counters().snapshot().event(Event::Commits);
+    Ok(BaselineRun { outcomes: driver.replay.into_outcomes(), commits })
 }
 
 /// A pipe on a local table, and the packets that it has finished.
@@ -174,7 +183,7 @@ mod tests {
 
     fn outcomes(names: &[&str], script: &Script, seed: u32) -> Outcomes {
         let chain = Chain::new(&ChainConfig::named(names).unwrap(), SLOTS).unwrap();
-        run(script, chain, seed, 1 << 17).unwrap()
+        run(script, chain, seed, 1 << 17).unwrap().outcomes
     }
 
     fn left(outcomes: &Outcomes, to: Side) -> usize {
