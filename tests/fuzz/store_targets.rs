@@ -7,6 +7,7 @@ use core::net::Ipv4Addr;
 use nearstate_store::flow::move_steps::{MoveEntry, MovedEntry, Piece, Step};
 use nearstate_store::flow::pool_change::{decode_pools, encode_pools};
 use nearstate_store::flow::{FlowMachine, FlowMachineConfig};
+use nearstate_store::pools::PortRun;
 use nearstate_store::pools::pool_set::PoolSet;
 use nearstate_store::transaction::Batch;
 use nearstate_store::{
@@ -100,6 +101,7 @@ fn batch_samples() -> Samples {
         ("move-unseal", step(2, Step::Unseal { slot: GOES })),
         ("move-give-up", step(1, Step::GiveUp { slot: COMES })),
         ("pools", encode_pools(&pools())),
+        ("pool-tables", encode_pools(&pools_with_a_table())),
     ]
 }
 
@@ -111,6 +113,16 @@ fn pools() -> PoolSet {
     let first = first.with_closing([address(2)].into_iter());
     let first = first.with_reserved([(address(1), 8443)].into_iter());
     PoolSet::new(3, 64, vec![first, row]).unwrap()
+}
+
+/// Later pools, in which the first row has another address, and slots share one of its blocks.
+fn pools_with_a_table() -> PoolSet {
+    let mut pools = pools().pools().to_vec();
+    let addresses = [pools[0].addresses(), &[Ipv4Addr::new(198, 19, 0, 4)]].concat();
+    let runs = [(0..32, 3, true), (32..640, 4, false), (200_000..200_064, 0, true)];
+    let runs = runs.map(|(ports, slot, is_open)| PortRun::new(ports, SlotId(slot), is_open));
+    pools[0] = pools[0].clone().with_runs(addresses, runs.into()).unwrap();
+    PoolSet::new(4, 64, pools).unwrap()
 }
 
 fn read_batch(bytes: &[u8]) -> bool {
@@ -158,7 +170,9 @@ fn snapshot_samples() -> Samples {
     machine.apply(LogIndex(1), &encode_batch(&batch()));
     let five = machine.snapshot();
     machine.apply(LogIndex(2), &encode_pools(&pools()));
-    vec![("empty", empty), ("five", five), ("pools", machine.snapshot())]
+    let pools = machine.snapshot();
+    machine.apply(LogIndex(3), &encode_pools(&pools_with_a_table()));
+    vec![("empty", empty), ("five", five), ("pools", pools), ("pool-tables", machine.snapshot())]
 }
 
 fn read_snapshot(bytes: &[u8]) -> bool {

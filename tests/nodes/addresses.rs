@@ -1,11 +1,13 @@
 //! Gives the NAT of a running cluster other addresses and port forwards, by the commands that
 //! operators use. Open flows keep their external endpoints until they end.
 
-use crate::process::{Node, TIMEOUT};
+use crate::process::{Node, TIMEOUT, form, start};
 use crate::sender::Sender;
 use crate::settings::{edit, host, three_nodes};
+use nearstate_nf_node::DropReason;
 use nearstate_store::Endpoint;
 use serde_json::Value;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Instant;
 
@@ -92,4 +94,76 @@ fn a_nat_gets_other_addresses_and_a_forward_while_flows_go_on() {
         }
         assert_ne!(sender.external_of(host(later)), taken);
     }
+}
+
+/// Checks that the answers to these flows reach their hosts through a node.
+fn check_answers(sender: &mut Sender, flows: &[(Endpoint, Endpoint)]) {
+    let deadline = Instant::now() + TIMEOUT;
+    for (inside, external) in flows {
+        loop {
+            match sender.answer(*external) {
+                Ok(reached) => break assert_eq!(reached, *inside),
+                Err(why @ DropReason::NoMapping) => panic!("{external}: {why:?}"),
+                Err(why) => assert!(Instant::now() < deadline, "{external}: {why:?}"),
+            }
+        }
+    }
+}
+
+#[test]
+fn all_addresses_but_one_are_removed_and_no_host_is_refused() {
+    let scratch = tempfile::tempdir().unwrap();
+    let file = scratch.path().join("settings.toml");
+    let nodes = three_nodes(scratch.path());
+    let mut senders: Vec<Sender> = nodes.iter().map(Sender::new).collect();
+    let mut open = |hosts: std::ops::Range<u8>| -> Vec<(Endpoint, Endpoint)> {
+        hosts.map(|number| (host(number), senders[0].external_of(host(number)))).collect()
+    };
+    let mut flows = open(1..21);
+    let kept = flows[0].1.ipv4().unwrap();
+
+    edit(&nodes[0], &file, OLD, &kept.to_string());
+    apply(&nodes[1], &file);
+    flows.extend(open(21..41));
+    // An address closes only when no slot gives out its ports any longer.
+    let used: BTreeSet<_> = flows.iter().map(|(_, external)| external.ipv4().unwrap()).collect();
+    let is_only_used = |pools: &Value| {
+        let closing = pools["closing"].as_array().unwrap();
+        !closing.is_empty() && closing.iter().all(|one| one["mappings"] != 0)
+    };
+    wait_for_pools(&nodes[2], is_only_used);
+    let deadline = Instant::now() + TIMEOUT;
+    for number in 41..81 {
+        // Each port of a host is a new mapping.
+        let mut inside = host(number);
+        while senders[1].external_of(inside).ipv4() != Some(kept) {
+            assert!(Instant::now() < deadline, "{inside} gets ports of closing addresses");
+            inside.port += 1;
+        }
+        flows.push((inside, senders[1].external_of(inside)));
+    }
+    assert!(used.len() > 1, "some flows have closing addresses");
+    senders.iter_mut().for_each(|sender| check_answers(sender, &flows));
+    let externals: BTreeSet<_> = flows.iter().map(|(_, external)| external.to_string()).collect();
+    assert_eq!(externals.len(), flows.len());
+}
+
+#[test]
+fn addresses_are_added_more_often_than_there_are_rows() {
+    let scratch = tempfile::tempdir().unwrap();
+    let file = scratch.path().join("settings.toml");
+    let node = start(scratch.path(), "n1.toml", &form(scratch.path()));
+    let mut sender = Sender::new(&node);
+    let mut flows = vec![(host(1), sender.external_of(host(1)))];
+    let shown = String::from_utf8(node.run("config show").stdout).unwrap();
+    let (_, document) = shown.split_once('\n').unwrap();
+    for last in 1..=66 {
+        let more = format!("{OLD}\", \"203.0.113.1-203.0.113.{last}");
+        std::fs::write(&file, document.replace(OLD, &more)).unwrap();
+        let output = node.run(&format!("config apply {}", file.display()));
+        assert!(output.status.success(), "addition {last}: {output:?}");
+    }
+    flows.extend((2..40).map(|number| (host(number), sender.external_of(host(number)))));
+    assert!(flows.iter().any(|(_, external)| is_new(external)));
+    check_answers(&mut sender, &flows);
 }

@@ -4,9 +4,11 @@ use crate::process::{Node, TIMEOUT};
 use nearstate_nf_node::DropReason;
 use nearstate_nf_node::packet::{PacketBuilder, parse};
 use nearstate_nf_node::port::shm::{ShmEvent, ShmPeer};
-use nearstate_placement::Side;
+use nearstate_placement::{FlowTuple, Side};
 use nearstate_store::Endpoint;
 use std::time::{Duration, Instant};
+
+const WEB: Endpoint = Endpoint::v4([192, 0, 2, 1], 443);
 
 /// The test's end of a node's shared-memory port.
 pub(crate) struct Sender(ShmPeer);
@@ -60,18 +62,26 @@ impl Sender {
 
     /// Sends one packet. Returns its external endpoint, or the drop reason.
     pub(crate) fn send(&mut self, inside: Endpoint) -> Result<Endpoint, DropReason> {
-        let web = Endpoint::v4([192, 0, 2, 1], 443);
-        let frame = PacketBuilder::udp(inside, web).payload(b"?").build();
-        self.0.push(Side::Inside, 0, &frame).unwrap();
+        self.pass(Side::Inside, inside, WEB).map(|tuple| tuple.source)
+    }
+
+    /// Answers a packet of [`Sender::send`]. Returns the inside endpoint, or the drop reason.
+    pub(crate) fn answer(&mut self, external: Endpoint) -> Result<Endpoint, DropReason> {
+        self.pass(Side::Outside, WEB, external).map(|tuple| tuple.destination)
+    }
+
+    fn pass(&mut self, side: Side, from: Endpoint, to: Endpoint) -> Result<FlowTuple, DropReason> {
+        let frame = PacketBuilder::udp(from, to).payload(b"?").build();
+        self.0.push(side, 0, &frame).unwrap();
         self.0.flush();
         let bell = self.0.bell();
         let deadline = Instant::now() + TIMEOUT;
         loop {
-            assert!(Instant::now() < deadline, "a packet of {inside} has no outcome");
+            assert!(Instant::now() < deadline, "a packet of {from} has no outcome");
             let seen = bell.count();
             match self.0.pop() {
                 Some(ShmEvent::Packet { bytes, .. }) => {
-                    return Ok(parse(bytes).unwrap().tuple.source);
+                    return Ok(parse(bytes).unwrap().tuple);
                 }
                 Some(ShmEvent::Dropped { reason, .. }) => return Err(reason),
                 None => drop(bell.wait(seen, Duration::from_secs(1))),

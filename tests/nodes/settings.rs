@@ -157,7 +157,7 @@ fn a_document_that_cannot_be_used_is_refused_as_a_whole() {
     let (_, history) = node.json("config history");
     assert_eq!(history["versions"].as_array().unwrap().len(), 1);
     let (_, levels) = node.json("upgrade status");
-    assert_eq!((&levels["level"], &levels["next"]), (&1.into(), &"nothing is left to do".into()));
+    assert_eq!((&levels["level"], &levels["next"]), (&2.into(), &"nothing is left to do".into()));
 }
 
 #[test]

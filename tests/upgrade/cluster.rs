@@ -121,6 +121,21 @@ impl Cluster {
         self.nodes[0].0.run("upgrade confirm").status.success()
     }
 
+    /// Removes half of the NAT's addresses, so that ports have to pass between slots. Returns the
+    /// error of the command.
+    pub(crate) fn remove_addresses(&self) -> Result<(), String> {
+        let file = self.hosts.scratch.path().join("settings.toml");
+        let node = &self.nodes[0].0;
+        let shown = String::from_utf8(node.run("config show").stdout).unwrap();
+        std::fs::write(&file, shown.replace("198.19.0.0/28", "198.19.0.0/29")).unwrap();
+        let output = node.run(&format!("config apply {}", file.display()));
+        if output.status.success() {
+            Ok(())
+        } else {
+            Err(String::from_utf8(output.stderr).unwrap())
+        }
+    }
+
     /// Ends a node by a signal, and starts a program in its place. Returns the exit code.
     fn restart(&mut self, at: usize, signal: Signal, program: &Path) -> Option<i32> {
         let node = &mut self.nodes[at].0;

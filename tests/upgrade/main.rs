@@ -45,7 +45,7 @@ fn upgrade(released: &Path, raises_level: bool, durability: &'static str) {
                     cluster.upgrade(stage - 1);
                     cluster.check(&format!("{durability}: n{stage} is upgraded"), flows);
                 }
-                _ => assert!(cluster.confirm(), "all nodes are upgraded"),
+                _ => confirm(&cluster, raises_level),
             }
             let shard = ShardId((round + stage as u16) % 3);
             let victim = cluster.kill_owner(shard);
@@ -54,6 +54,15 @@ fn upgrade(released: &Path, raises_level: bool, durability: &'static str) {
         }
         cluster.end();
     }
+}
+
+/// Confirms the upgrade. Only then does the cluster use what its nodes could not read before.
+fn confirm(cluster: &Cluster, raises_level: bool) {
+    if raises_level {
+        assert!(cluster.remove_addresses().is_err());
+    }
+    assert!(cluster.confirm(), "all nodes are upgraded");
+    cluster.remove_addresses().unwrap();
 }
 
 #[test]

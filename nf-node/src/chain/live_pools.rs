@@ -8,9 +8,8 @@ use super::Chain;
 use crate::config::address_plan::{AddressPlan, NAT_POOL, addresses_of, section};
 use crate::config::chain::{ChainConfig, ChainConfigError};
 use crate::config::founding_defaults::FoundingDefaults;
-use core::net::{IpAddr, Ipv4Addr};
+use crate::config::port_tables::PortTables;
 use nearstate_store::pools::pool_set::{PoolSet, PoolSetError};
-use nearstate_store::pools::spec::PoolSpecError;
 use nearstate_store::{PoolId, PoolSpec};
 use thiserror::Error;
 
@@ -39,16 +38,13 @@ pub struct SettingsInForce<'a> {
 }
 
 impl SettingsInForce<'_> {
-    /// Creates the chain of the settings in force, for a cluster with `slots` slots.
+    /// Creates the chain of the settings in force, for a cluster with `slots` slots and without
+    /// tables of ports.
     ///
     /// # Errors
     /// If the configuration is invalid, or does not fit to the pools.
     pub fn chain(&self, slots: u32) -> Result<Chain, LivePoolsError> {
-        let config = self.plan.without_waiting(self.newest);
-        let Some(pools) = self.shard_pools(slots)? else { return Ok(Chain::new(&config, slots)?) };
-        let lost = || addresses_of(&self.plan.lost);
-        let pools = pools.pools().iter().cloned().map(|pool| pool.without_addresses(lost()));
-        Ok(Chain::with_pools(&config, slots, &pools.collect::<Vec<_>>())?)
+        PoolParts { settings: *self, tables: &PortTables::default() }.chain(slots)
     }
 
     /// Returns the largest number of entries of a shard.
@@ -57,43 +53,22 @@ impl SettingsInForce<'_> {
         self.formed_capacity.max(self.plan.table_capacity)
     }
 
-    /// Returns the pools that all shards need. `None` if they are the founding ones.
+    /// Returns the pools that all shards need in a cluster without tables of ports. `None` if they
+    /// are the founding ones.
     ///
     /// # Errors
     /// If the first settings are invalid, or a slot has no ports.
     pub fn shard_pools(&self, slots: u32) -> Result<Option<PoolSet>, LivePoolsError> {
-        if self.plan.version == 0 {
-            return Ok(None);
-        }
-        let founding = Chain::new(self.first, slots)?;
-        let mut pools = Vec::new();
-        for pool in founding.pools() {
-            let later = self.plan.rows.iter().filter(|row| row.nat == pool.id().0);
-            let later = later.map(|row| {
-                pool.another_row(PoolId(row.pool), addresses_of(&row.addresses).collect())
-            });
-            let rows = core::iter::once(Ok(pool.clone())).chain(later);
-            for row in rows {
-                let row = row.map_err(|error: PoolSpecError| PoolSetError::from(error))?;
-                pools.push(self.with_rules(row));
-            }
-        }
-        Ok(Some(PoolSet::new(self.plan.version, self.table_capacity(), pools)?))
+        PoolParts { settings: *self, tables: &PortTables::default() }.shard_pools(slots)
     }
 
     /// Returns a row with closing addresses, reserved blocks and limits of the settings in force.
     fn with_rules(&self, row: PoolSpec) -> PoolSpec {
         let nat = row.nat().0;
         let closing = addresses_of(&self.plan.closing).chain(addresses_of(&self.plan.lost));
-        let forwards = section(self.newest, nat).mappings.iter();
-        let reserved = forwards.filter_map(|mapping| match mapping.external.address {
-            IpAddr::V4(address) => Some((address, mapping.external.port?)),
-            IpAddr::V6(_) => None,
-        });
-        let reserved: Vec<(Ipv4Addr, u16)> = reserved.collect();
         let (blocks, second) = self.limits(nat);
         row.with_closing(closing)
-            .with_reserved(reserved.into_iter())
+            .with_reserved(section(self.newest, nat).forwarded())
             .with_blocks_per_holder_max(blocks)
             .with_second_address(second)
     }
@@ -111,10 +86,55 @@ impl SettingsInForce<'_> {
     }
 }
 
+/// All parts of the settings from which pools and chains are made.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PoolParts<'a> {
+    pub(crate) settings: SettingsInForce<'a>,
+    pub(crate) tables: &'a PortTables,
+}
+
+impl PoolParts<'_> {
+    /// Creates the chain of the settings in force.
+    pub(crate) fn chain(&self, slots: u32) -> Result<Chain, LivePoolsError> {
+        let SettingsInForce { newest, plan, .. } = self.settings;
+        let config = plan.without_waiting(newest);
+        let Some(pools) = self.shard_pools(slots)? else { return Ok(Chain::new(&config, slots)?) };
+        let lost = || addresses_of(&plan.lost);
+        let pools = pools.pools().iter().cloned().map(|pool| pool.without_addresses(lost()));
+        Ok(Chain::with_pools(&config, slots, &pools.collect::<Vec<_>>())?)
+    }
+
+    /// Returns the pools that all shards need. `None` if they are the founding ones.
+    pub(crate) fn shard_pools(&self, slots: u32) -> Result<Option<PoolSet>, LivePoolsError> {
+        let version = self.settings.plan.version;
+        if version == 0 {
+            return Ok(None);
+        }
+        Ok(Some(PoolSet::new(version, self.settings.table_capacity(), self.rows(slots)?)?))
+    }
+
+    /// Returns the rows of all NATs, each NAT's first row before its others.
+    pub(crate) fn rows(&self, slots: u32) -> Result<Vec<PoolSpec>, LivePoolsError> {
+        let mut pools = Vec::new();
+        for pool in Chain::new(self.settings.first, slots)?.pools() {
+            let later = self.settings.plan.rows.iter().filter(|row| row.nat == pool.id().0);
+            let later = later.map(|row| {
+                pool.another_row(PoolId(row.pool), addresses_of(&row.addresses).collect())
+            });
+            for row in core::iter::once(Ok(pool.clone())).chain(later) {
+                let row = row.and_then(|row| self.tables.applied_to(row));
+                pools.push(self.settings.with_rules(row.map_err(PoolSetError::from)?));
+            }
+        }
+        Ok(pools)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::nf::test_store::tuple;
+    use core::net::Ipv4Addr;
     use nearstate_placement::Side;
 
     const SLOTS: u32 = 16;

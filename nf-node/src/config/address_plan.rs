@@ -1,10 +1,12 @@
 //! What becomes of the external addresses and port forwards of NATs when the settings of a running
 //! cluster change.
 //!
-//! The places of ports never change, so the addresses of the first settings stay one list for ever.
-//! New addresses are further *rows*. Addresses that the settings no longer contain are *closing*:
-//! their mappings go on, and no new one is made. Without mappings they are *lost*, and packets to
-//! them are routed like any others. An address that comes back has its earlier place.
+//! Addresses that the settings no longer contain are *closing*: their mappings go on, and no new one
+//! is made. Without mappings they are *lost*, and packets to them are routed like any others. An
+//! address that comes back has its earlier place.
+//!
+//! At level 1 the places of ports never change, and new addresses are further *rows*. From level 2
+//! on, tables beside the plan say which slot has which ports (`config/port_tables`).
 //!
 //! A new port forward *waits* while a mapping uses its external port. Meanwhile the port is
 //! reserved.
@@ -16,6 +18,7 @@
 
 use crate::config::address_range::{AddressRange, covering};
 use crate::config::chain::ChainConfig;
+use crate::config::port_tables::PortTables;
 use crate::config::static_mapping::StaticConfig;
 use core::net::{IpAddr, Ipv4Addr};
 use nearstate_placement::timing_bounds::TimingBounds;
@@ -28,7 +31,7 @@ use thiserror::Error;
 pub const NAT_POOL: u8 = 0;
 /// The id of the first row of NAT64.
 pub const NAT64_POOL: u8 = 1;
-const NATS: [u8; 2] = [NAT_POOL, NAT64_POOL];
+pub(super) const NATS: [u8; 2] = [NAT_POOL, NAT64_POOL];
 
 /// Reasons why a NAT cannot have these addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -42,6 +45,14 @@ pub enum AddressPlanError {
     /// All numbers of rows are in use.
     #[error("addresses were added too often: add many at once, or form a new cluster")]
     Rows,
+    /// The addresses have too few ports for the slots.
+    #[error(
+        "the NAT would have too few ports for the cluster's {slots} slots: keep more addresses"
+    )]
+    TooFewPorts {
+        /// Slots of the cluster.
+        slots: u32,
+    },
 }
 
 /// Addresses that a NAT got at once after the cluster was formed.
@@ -96,7 +107,7 @@ const fn is_zero(number: &u32) -> bool {
     *number == 0
 }
 
-type Addresses = BTreeSet<Ipv4Addr>;
+pub(crate) type Addresses = BTreeSet<Ipv4Addr>;
 
 /// Returns all addresses of these ranges.
 pub(crate) fn addresses_of(ranges: &[AddressRange]) -> impl Iterator<Item = Ipv4Addr> + '_ {
@@ -108,6 +119,20 @@ pub(crate) fn addresses_of(ranges: &[AddressRange]) -> impl Iterator<Item = Ipv4
 pub(crate) struct Section<'a> {
     pub(crate) addresses: &'a [AddressRange],
     pub(crate) mappings: &'a [StaticConfig],
+}
+
+impl Section<'_> {
+    pub(crate) fn all_addresses(&self) -> Addresses {
+        addresses_of(self.addresses).collect()
+    }
+
+    /// Returns the external endpoints of the port forwards.
+    pub(crate) fn forwarded(&self) -> impl Iterator<Item = (Ipv4Addr, u16)> {
+        self.mappings.iter().filter_map(|mapping| match mapping.external.address {
+            IpAddr::V4(address) => Some((address, mapping.external.port?)),
+            IpAddr::V6(_) => None,
+        })
+    }
 }
 
 /// Returns the addresses and static mappings of a NAT in a configuration.
@@ -142,8 +167,13 @@ impl AddressPlan {
             .map_err(|error| format!("the plan for external addresses is invalid: {error}"))
     }
 
-    /// Returns the plan for new settings with this number. `first` are the settings with which the
-    /// cluster was formed, and `old` those before the new ones.
+    /// Returns the text of a plan, changed to this plan. It keeps its tables of ports.
+    pub(crate) fn replacing(&self, text: &str) -> Result<String, String> {
+        Ok(PortTables::from_text(text)?.text_with(self))
+    }
+
+    /// Returns the plan for new settings with this number, with new addresses as a row. `first` are
+    /// the settings with which the cluster was formed, and `old` those before the new ones.
     ///
     /// # Errors
     /// If a NAT cannot have an address.
@@ -153,26 +183,43 @@ impl AddressPlan {
         (old, new): (&ChainConfig, &ChainConfig),
         number: u64,
     ) -> Result<Self, AddressPlanError> {
-        let mut next = self.clone();
         let known = NATS.map(|nat| self.known(first, nat));
-        let mut closing = Addresses::new();
-        let mut lost = addresses_of(&self.lost).collect();
-        for (at, nat) in NATS.into_iter().enumerate() {
-            let wanted: Addresses = addresses_of(section(new, nat).addresses).collect();
-            if let Some(foreign) = wanted.intersection(&known[1 - at]).next() {
-                return Err(AddressPlanError::OtherNat(*foreign));
-            }
-            let added: Addresses = wanted.difference(&known[at]).copied().collect();
+        let mut next = self.with_addresses(&known, old, new, number)?;
+        for (nat, known) in NATS.into_iter().zip(&known) {
+            let added = &section(new, nat).all_addresses() - known;
             if !added.is_empty() {
                 let last = next.rows.last().map_or(NAT64_POOL, |row| row.pool);
                 let pool = last.checked_add(1).ok_or(AddressPlanError::Rows)?;
                 next.rows.push(LaterRow { pool, nat, addresses: covering(&added) });
             }
+        }
+        Ok(next)
+    }
+
+    /// Returns the plan for new settings, in which new addresses have no place yet. `known` are the
+    /// addresses with a place in each NAT.
+    pub(super) fn with_addresses(
+        &self,
+        known: &[Addresses; 2],
+        old: &ChainConfig,
+        new: &ChainConfig,
+        number: u64,
+    ) -> Result<Self, AddressPlanError> {
+        let mut next = self.clone();
+        let mut all = &known[0] | &known[1];
+        let mut closing = Addresses::new();
+        let mut lost = addresses_of(&self.lost).collect();
+        for (at, nat) in NATS.into_iter().enumerate() {
+            let wanted = section(new, nat).all_addresses();
+            if let Some(foreign) = wanted.intersection(&known[1 - at]).next() {
+                return Err(AddressPlanError::OtherNat(*foreign));
+            }
+            all.extend(&wanted);
             lost = &lost - &wanted;
             closing.extend(known[at].difference(&wanted).filter(|one| !lost.contains(one)));
         }
         (next.closing, next.lost) = (covering(&closing), covering(&lost));
-        next.waiting = self.waiting_after(first, old, new, &next);
+        next.waiting = self.waiting_after(&all, old, new);
         if rules_of_pools(old) != rules_of_pools(new) {
             next.version = number;
         }
@@ -205,16 +252,14 @@ impl AddressPlan {
     /// have the port, unless it was reserved for a forward before.
     fn waiting_after(
         &self,
-        first: &ChainConfig,
+        addresses: &Addresses,
         old: &ChainConfig,
         new: &ChainConfig,
-        next: &Self,
     ) -> Vec<StaticConfig> {
-        let known = NATS.map(|nat| next.known(first, nat));
         let has_mappings = |mapping: &StaticConfig| match mapping.external.address {
             IpAddr::V4(address) => {
                 mapping.external.port.is_some_and(|port| port >= FIRST_PORT)
-                    && known.iter().any(|known| known.contains(&address))
+                    && addresses.contains(&address)
             }
             IpAddr::V6(_) => false,
         };

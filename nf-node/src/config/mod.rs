@@ -11,6 +11,7 @@ pub mod founding_defaults;
 pub mod host_names;
 pub mod node;
 pub mod pipes;
+pub(crate) mod port_tables;
 pub mod remote;
 pub mod router;
 pub mod settings_change;

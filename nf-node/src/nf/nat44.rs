@@ -159,10 +159,9 @@ impl<I: Inside> Nat<I> {
     /// Creates a NAT for these hosts with this pool.
     #[must_use]
     pub fn of(inside: I, pool: PoolSpec) -> Self {
-        // `PoolSpec::new` accepts no pool without addresses.
-        let addresses = pool.addresses();
-        let lowest = addresses[0].into();
-        let highest = addresses[addresses.len() - 1].into();
+        let addresses = || pool.addresses().iter().map(|one| one.to_bits());
+        let lowest = addresses().fold(u32::MAX, u32::min);
+        let highest = addresses().fold(0, u32::max);
         let timeouts = Timeouts::default();
         let static_map = StaticMap::default();
         let later_rows = vec![];

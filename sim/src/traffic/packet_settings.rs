@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// version.
 const TABLE_SIZE: u32 = 1009;
 
-/// The external addresses of some documents. The first two addresses of the cluster are missing,
+/// The external addresses of a document. The first two addresses of the cluster are missing,
 /// and there are four others.
 const OTHER_ADDRESSES: [&str; 8] = [
     "198.19.0.2/31",
@@ -25,6 +25,10 @@ const OTHER_ADDRESSES: [&str; 8] = [
     "198.19.0.128/25",
     "198.19.2.0/30",
 ];
+
+/// The external addresses of another document. Most slots lose all their addresses, and need ports
+/// of the others.
+const FEWER_ADDRESSES: [&str; 2] = ["198.19.0.192/26", "198.19.2.0/31"];
 
 /// A document for operators to apply.
 #[derive(Debug)]
@@ -106,9 +110,13 @@ fn prepare(topology: Topology, first: &ChainConfig) -> Vec<Prepared> {
     }
     timeouts.timeouts.udp_s *= 2;
     timeouts.timeouts.tcp_transitory_s *= 2;
-    for nat in [&mut closed, &mut elsewhere].into_iter().filter_map(|config| config.nat.as_mut()) {
-        let addresses = OTHER_ADDRESSES.iter().map(|range| range.parse());
-        nat.addresses = addresses.collect::<Result<_, _>>().expect("the addresses are valid");
+    for (config, ranges) in
+        [(&mut closed, &OTHER_ADDRESSES[..]), (&mut elsewhere, &FEWER_ADDRESSES)]
+    {
+        if let Some(nat) = &mut config.nat {
+            let addresses = ranges.iter().map(|range| range.parse());
+            nat.addresses = addresses.collect::<Result<_, _>>().expect("the addresses are valid");
+        }
     }
     let all = [(with_weights(1, 1), false), (closed, true), (timeouts, false), (elsewhere, false)];
     all.into_iter()

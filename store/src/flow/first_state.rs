@@ -142,7 +142,7 @@ impl FirstState {
             }
             let spec = specs.iter().find(|spec| spec.id() == PoolId(id));
             let spec = spec.ok_or("a pool that this node does not have")?;
-            let pool = SlotPool::new(spec, slot).with_parts(blocks, resting);
+            let pool = SlotPool::new(spec, slot).with_parts(spec, blocks, resting);
             let pool = pool.ok_or("an inconsistent pool")?;
             snapshot_format::write_pool(&mut self.pools, id, slot, &pool);
             self.pool_count += 1;
@@ -171,14 +171,14 @@ impl FirstState {
             snapshot_format::write_moves(&MoveState::default()),
         ];
         // Without changed pools, the machine that installs the state has the limit already.
-        let has_pools = specs.version() > 0;
-        if has_pools {
+        let specs = specs.with_entries_max(entries_max);
+        if specs.version() > 0 {
             let mut content = Vec::new();
-            specs.with_entries_max(entries_max).write(&mut content);
+            specs.write(&mut content);
             sections.push(content);
         }
         let mut out = Vec::with_capacity(sections.iter().map(Vec::len).sum::<usize>() + 128);
-        snapshot_format::write_head(&mut out, has_pools);
+        snapshot_format::write_head(&mut out, &specs);
         for (number, section) in (1..).zip(sections) {
             snapshot_format::write_section(&mut out, number, &section);
         }

@@ -16,6 +16,7 @@
 //! Outcomes are replicated state, part of snapshots and of [`Machine::state_hash`]: replicas that
 //! remember different outcomes would answer retries differently.
 
+mod drained_ports;
 mod dry_run;
 pub(crate) mod expiry;
 pub mod first_state;
@@ -285,7 +286,7 @@ impl FlowMachine {
             time_ms,
             pool: nat,
             slot,
-            first: spec.block_start(block),
+            first: spec.part_start(slot, block),
             holder,
             is_given,
             of_holder: BlockShare {

@@ -358,7 +358,8 @@ impl FlowMachine {
             let at = specs.iter().position(|spec| spec.id() == PoolId(id));
             // The source's last change of pools has not reached this shard yet.
             let at = at.ok_or(MoveReply::OutOfTurn)?;
-            let pool = SlotPool::new(&specs[at], slot).with_parts(blocks, resting).ok_or(WRONG)?;
+            let pool = SlotPool::new(&specs[at], slot).with_parts(&specs[at], blocks, resting);
+            let pool = pool.ok_or(WRONG)?;
             if of != slot || !pools.insert(at as u8, slot, pool) {
                 return Err(WRONG);
             }

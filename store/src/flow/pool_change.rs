@@ -4,8 +4,8 @@
 //! nothing. Released nodes of version 0.1 do not know these entries. A caller orders a change only
 //! when all nodes of the cluster know them.
 //!
-//! **Invariant:** No change moves a port to another slot or takes it from its holder. Pools are
-//! added and never removed, and a pool keeps its addresses. Test:
+//! **Invariant:** No change moves a used port to another slot or takes it from its holder. Pools
+//! are added and never removed, and used blocks keep their addresses. Test:
 //! `ports_keep_their_holder_and_slot_through_changes_and_moves`.
 //!
 //! ```text
@@ -13,6 +13,7 @@
 //! ```
 
 use super::FlowMachine;
+pub use super::drained_ports::DrainedPorts;
 use super::machine::PayloadError;
 use crate::batch::{self, STAMP_AT, check_time};
 use crate::byte_reader::ByteReader;
@@ -27,7 +28,9 @@ use std::collections::VecDeque;
 
 /// The first byte of such an entry. Batches and steps of moves start with others.
 pub(crate) const FORMAT: u8 = 7;
-const _: () = assert!(FORMAT != batch::FORMAT && FORMAT != super::move_steps::FORMAT);
+/// The first byte if a pool has a table of its ports, from level 2 on.
+const FORMAT_WITH_TABLES: u8 = 8;
+const _: () = assert!(FORMAT > batch::FORMAT && FORMAT > super::move_steps::FORMAT);
 const HEAD_BYTES: usize = 9;
 
 /// A shard's answer to new pools.
@@ -88,13 +91,17 @@ pub struct ClosingAddress {
 
 /// Whether a payload sets the pools.
 pub(crate) fn is_pool_change(payload: &[u8]) -> bool {
-    payload.first() == Some(&FORMAT) && payload.len() >= HEAD_BYTES
+    matches!(payload.first(), Some(&(FORMAT | FORMAT_WITH_TABLES))) && payload.len() >= HEAD_BYTES
+}
+
+fn format_for(pools: &PoolSet) -> u8 {
+    if pools.has_tables() { FORMAT_WITH_TABLES } else { FORMAT }
 }
 
 /// Encodes new pools for the log, without a time, which the shard's owner will set.
 #[must_use]
 pub fn encode_pools(pools: &PoolSet) -> Vec<u8> {
-    let mut out = vec![FORMAT];
+    let mut out = vec![format_for(pools)];
     debug_assert_eq!(out.len(), STAMP_AT);
     out.extend_from_slice(&0_u64.to_le_bytes());
     pools.write(&mut out);
@@ -112,13 +119,17 @@ pub fn decode_pools(payload: &[u8]) -> Result<(u64, PoolSet), PayloadError> {
         return Err(PayloadError::TooMany { count, limit });
     }
     let mut reader = ByteReader(payload);
-    if reader.array::<1>()? != [FORMAT] {
+    let [format] = reader.array()?;
+    if !matches!(format, FORMAT | FORMAT_WITH_TABLES) {
         return Err("not a change of pools".into());
     }
     let time_ms = reader.u64()?;
     check_time(time_ms)?;
     let pools = PoolSet::read(&mut reader)?;
     reader.end()?;
+    if format != format_for(&pools) {
+        return Err("pools of another format".into());
+    }
     Ok((time_ms, pools))
 }
 
@@ -150,7 +161,8 @@ impl FlowMachine {
         if next.version() > self.specs.version() {
             let now = self.specs.pools();
             let slots = self.slots.slot_count();
-            if let Some(pool) = obstacle(now, next.pools(), slots) {
+            let obstacle = obstacle(now, next.pools(), slots);
+            if let Some(pool) = obstacle.or_else(|| self.pool_that_loses_ports(next.pools())) {
                 return PoolsReply::Refused(pool);
             }
             self.set_specs(next);

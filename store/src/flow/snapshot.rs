@@ -55,7 +55,7 @@ impl FlowMachine {
         let mut front = Vec::new();
         let pools = self.share_used_pools();
         let changed_pools = (self.specs.version() > 0).then_some(&self.specs);
-        snapshot_format::write_head(&mut front, changed_pools.is_some());
+        snapshot_format::write_head(&mut front, &self.specs);
         snapshot_format::write_section(&mut front, 1, &snapshot_format::write_meta(&self.meta()));
         let entries_bytes = snapshot_format::entries_bytes(self.table.len());
         let mut section = Section::begin(&mut front, 2, entries_bytes);
@@ -240,7 +240,7 @@ fn read_pools(
         if !may_have(slot) {
             return Err("a pool of a slot that is not held");
         }
-        let pool = SlotPool::new(&specs[at], slot).with_parts(blocks, resting);
+        let pool = SlotPool::new(&specs[at], slot).with_parts(&specs[at], blocks, resting);
         let pool = pool.ok_or("an inconsistent pool")?;
         if !pools.insert(at as u8, slot, pool) {
             return Err("a duplicate pool");

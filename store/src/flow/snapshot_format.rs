@@ -15,7 +15,8 @@
 //! ```
 //!
 //! The sixth section exists only if the pools have changed since the cluster was founded. Release
-//! 0.1 reads only snapshots without it, which have version 5.
+//! 0.1 reads only snapshots without it, which have version 5. With it they have version 6, or 7 if
+//! a pool has a table of its ports, which release 0.2 cannot read.
 //!
 //! All numbers are little-endian. The reader returns a value or an error for any input. It
 //! allocates no more memory than the input justifies, and only accepts the exact form that the
@@ -42,8 +43,8 @@ use std::collections::{BTreeSet, VecDeque};
 const MAGIC: &[u8; 8] = b"NSFLOWS\0";
 /// Version of the format of a snapshot without changed pools.
 pub const SNAPSHOT_VERSION: u32 = 5;
-/// Version of the format of a snapshot with changed pools. It rises with every change.
-pub const SNAPSHOT_VERSION_MAX: u32 = 6;
+/// The newest version of the format. It rises with every change.
+pub const SNAPSHOT_VERSION_MAX: u32 = 7;
 /// Sections of every snapshot.
 const SECTIONS: u32 = 5;
 const ENTRY_BYTES: usize = 120;
@@ -58,16 +59,28 @@ pub(crate) struct Meta {
     pub(crate) slots: SlotSet,
 }
 
-/// Writes the header of a snapshot, which may have changed pools.
-pub(crate) fn write_head(out: &mut Vec<u8>, has_pools: bool) {
-    let more = u32::from(has_pools);
+/// The oldest version of the format that can contain these pools.
+fn version_for(pools: &PoolSet) -> u32 {
+    SNAPSHOT_VERSION + u32::from(pools.version() > 0) + u32::from(pools.has_tables())
+}
+
+/// Writes the header of a snapshot of a shard with these pools.
+pub(crate) fn write_head(out: &mut Vec<u8>, pools: &PoolSet) {
     out.extend_from_slice(MAGIC);
-    out.extend_from_slice(&(SNAPSHOT_VERSION + more).to_le_bytes());
-    out.extend_from_slice(&(SECTIONS + more).to_le_bytes());
+    out.extend_from_slice(&version_for(pools).to_le_bytes());
+    out.extend_from_slice(&(SECTIONS + u32::from(pools.version() > 0)).to_le_bytes());
+}
+
+/// The section with the changed pools.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ChangedPools<'a> {
+    reader: ByteReader<'a>,
+    /// The version in the snapshot's header.
+    version: u32,
 }
 
 /// The sections of a snapshot, and that of the changed pools.
-type Sections<'a> = ([ByteReader<'a>; SECTIONS as usize], Option<ByteReader<'a>>);
+type Sections<'a> = ([ByteReader<'a>; SECTIONS as usize], Option<ChangedPools<'a>>);
 
 /// A section that is written in pieces.
 #[derive(Debug)]
@@ -124,7 +137,7 @@ pub(crate) fn split_sections(bytes: &[u8]) -> Result<Sections<'_>, SnapshotError
     if !(SNAPSHOT_VERSION..=SNAPSHOT_VERSION_MAX).contains(&found) {
         return Err(SnapshotError::Version { found, expected: SNAPSHOT_VERSION_MAX });
     }
-    let has_pools = found == SNAPSHOT_VERSION_MAX;
+    let has_pools = found > SNAPSHOT_VERSION;
     if reader.u32()? != SECTIONS + u32::from(has_pools) {
         return Err("wrong number of sections".into());
     }
@@ -141,7 +154,7 @@ pub(crate) fn split_sections(bytes: &[u8]) -> Result<Sections<'_>, SnapshotError
         }
     }
     reader.end()?;
-    Ok((sections, pools))
+    Ok((sections, pools.map(|reader| ChangedPools { reader, version: found })))
 }
 
 pub(crate) fn write_meta(meta: &Meta) -> Vec<u8> {
@@ -267,13 +280,16 @@ pub(crate) fn read_pool(reader: &mut ByteReader<'_>) -> Result<PoolParts, &'stat
 
 /// Reads the pools for this number of slots. Without a section they are the founding ones.
 pub(crate) fn read_specs(
-    section: Option<ByteReader<'_>>,
+    section: Option<ChangedPools<'_>>,
     founding: &PoolSet,
     slots: u32,
 ) -> Result<PoolSet, &'static str> {
-    let Some(mut reader) = section else { return Ok(founding.clone()) };
+    let Some(ChangedPools { mut reader, version }) = section else { return Ok(founding.clone()) };
     let specs = PoolSet::read(&mut reader)?;
     reader.end()?;
+    if version != version_for(&specs) {
+        return Err("pools of another version of the format");
+    }
     let fits = |spec: &PoolSpec| spec.slots() == slots;
     if specs.pools().iter().all(fits) { Ok(specs) } else { Err("pools for other slots") }
 }

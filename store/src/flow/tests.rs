@@ -492,7 +492,7 @@ fn a_snapshot_with_outcomes_in_a_wrong_order_is_refused() {
         outcomes.swap(one, other);
         sections[3] = [&written[..8], &outcomes.concat()].concat();
         let mut whole = Vec::new();
-        snapshot_format::write_head(&mut whole, false);
+        snapshot_format::write_head(&mut whole, &PoolSet::founding(0, vec![]));
         for (number, section) in (1..).zip(&sections) {
             snapshot_format::write_section(&mut whole, number, section);
         }

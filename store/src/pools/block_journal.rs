@@ -8,6 +8,9 @@
 //! written twice, with identical text, but none is lost. Records are not replicated state: a
 //! replica that starts from a snapshot only has later ones.
 //!
+//! In a NAT with fewer blocks than slots, two records can overlap. A port then belongs to the one
+//! that begins closest below it.
+//!
 //! ```text
 //! block=198.19.0.7:1088-1151 holder=10.0.0.9 pool=0 slot=17 time_ms=1763900000123 given
 //! block=198.19.0.7:1088-1151 holder=10.0.0.9 pool=0 slot=17 time_ms=1763903600456 free
@@ -36,7 +39,7 @@ pub struct BlockRecord {
     pub pool: PoolId,
     /// The block's slot.
     pub slot: SlotId,
-    /// The block's address and first port.
+    /// The block's address and first port. If slots share the block, the first port of this slot.
     pub first: (Ipv4Addr, u16),
     /// The subscriber's address, IPv4-mapped.
     pub holder: [u8; 16],
@@ -68,7 +71,7 @@ impl BlockShare {
 impl fmt::Display for BlockRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { time_ms, pool, slot, first: (address, port), holder, is_given, .. } = *self;
-        let last = port + (BLOCK_PORTS - 1);
+        let last = port | (BLOCK_PORTS - 1);
         let holder = Address::from_octets(holder).ip();
         let what = if is_given { "given" } else { "free" };
         write!(

@@ -2,22 +2,26 @@
 //! contains each later version, so all replicas change them at the same index.
 //!
 //! The pools of version 0 are those of the configuration that founded the cluster. Later versions
-//! add rows, close and open addresses, and reserve blocks. They never change the place of a port.
+//! add, close and open addresses, and reserve blocks. They never change the slot of a used port.
 //!
 //! ```text
 //! set    version 8, most entries 4, pools 1, then each pool:
 //! pool   id 1, id of the first row 1, slots 4, blocks of a holder 2, rest in ms 8,
-//!        bits of a subscriber 1, second address 1, addresses, closing addresses, excluded blocks
+//!        bits of a subscriber 1, flags 1 (1 second address, 2 table), addresses,
+//!        closing addresses, excluded blocks, table if it has one
 //! list   runs 4, then for each run of consecutive numbers: the first 4, count 4
+//! table  parts 4, then for each: ports 4, kind 1 (0 of no slot, 1 draining, 2 open), slot 2
 //! ```
 //!
 //! Numbers are little-endian. The reader is bounded, and accepts only what the writer produces.
 
-use super::spec::{ADDRESSES_MAX, BLOCKS_PER_ADDRESS, PoolSpec, PoolSpecError, check_rows};
+use super::allotment::{PortRun, RUNS_MAX};
+use super::spec::{ADDRESSES_MAX, PoolSpec, PoolSpecError, check_rows};
 use crate::byte_reader::ByteReader;
+use crate::consensus::PAYLOAD_BYTES_MAX;
 use crate::limits::POOLS_MAX;
 use crate::slot_set::SlotSet;
-use crate::types::PoolId;
+use crate::types::{PoolId, SlotId};
 use core::net::Ipv4Addr;
 use std::collections::BTreeSet;
 use thiserror::Error;
@@ -26,6 +30,11 @@ use thiserror::Error;
 pub const ADDRESSES_OF_ALL_MAX: usize = 2 * ADDRESSES_MAX;
 /// Most port blocks of a pool that are reserved for port forwards.
 pub const RESERVED_BLOCKS_MAX: usize = 1024;
+/// Most bytes of an encoded set with tables. The rest of a log entry is for its head.
+const SET_BYTES_MAX: usize = PAYLOAD_BYTES_MAX - 64;
+
+const HAS_SECOND_ADDRESS: u8 = 1;
+const HAS_TABLE: u8 = 2;
 
 /// Reasons why pools do not fit together.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -48,6 +57,12 @@ pub enum PoolSetError {
          choose ports that are closer together"
     )]
     Reserved(usize, PoolId),
+    /// The tables of ports have too many runs.
+    #[error(
+        "the ports of the NATs would be divided into too many parts ({RUNS_MAX} are possible): \
+         wait until `nearstate nat pools` shows no closing address, or change fewer addresses"
+    )]
+    Runs,
     /// Two pools have one address.
     #[error("two address pools contain {0}")]
     Overlap(Ipv4Addr),
@@ -112,7 +127,24 @@ impl PoolSet {
             let rows = pools.iter().filter(|pool| pool.nat() == first.id()).cloned();
             check_rows(&rows.collect::<Vec<_>>())?;
         }
-        Ok(Self { version, entries_max, pools })
+        let set = Self { version, entries_max, pools };
+        if set.has_tables() && !set.fits_into_an_entry() {
+            return Err(PoolSetError::Runs);
+        }
+        Ok(set)
+    }
+
+    fn fits_into_an_entry(&self) -> bool {
+        let runs: usize =
+            self.pools.iter().filter_map(PoolSpec::allotted_runs).map(<[_]>::len).sum();
+        let mut bytes = Vec::new();
+        self.write(&mut bytes);
+        runs <= RUNS_MAX && bytes.len() <= SET_BYTES_MAX
+    }
+
+    /// Whether a pool has a table of its ports. Only clusters from level 2 on can read such a set.
+    pub(crate) fn has_tables(&self) -> bool {
+        self.pools.iter().any(|pool| pool.allotted_runs().is_some())
     }
 
     /// The founding pools, which no log contains.
@@ -153,10 +185,15 @@ impl PoolSet {
             out.extend_from_slice(&pool.slots().to_le_bytes());
             out.extend_from_slice(&pool.blocks_per_holder_max().to_le_bytes());
             out.extend_from_slice(&pool.hold_down_ms().to_le_bytes());
-            out.extend_from_slice(&[pool.subscriber_bits(), u8::from(pool.has_second_address())]);
+            let second = if pool.has_second_address() { HAS_SECOND_ADDRESS } else { 0 };
+            let table = if pool.allotted_runs().is_some() { HAS_TABLE } else { 0 };
+            out.extend_from_slice(&[pool.subscriber_bits(), second | table]);
             write_numbers(out, pool.addresses().iter().map(|address| address.to_bits()));
             write_numbers(out, pool.closing().iter().map(|address| address.to_bits()));
             write_numbers(out, pool.excluded().iter().copied());
+            if let Some(runs) = pool.allotted_runs() {
+                write_table(out, runs);
+            }
         }
     }
 
@@ -187,33 +224,86 @@ fn read_pool(reader: &mut ByteReader<'_>) -> Result<PoolSpec, &'static str> {
     let slots = reader.u32()?;
     let blocks_per_holder_max = reader.u16()?;
     let rest_ms = reader.u64()?;
-    let [subscriber_bits] = reader.array()?;
-    let has_second_address = reader.flag()?;
+    let [subscriber_bits, flags] = reader.array()?;
     let addresses = read_addresses(reader)?;
     let closing = read_addresses(reader)?;
     let excluded = read_numbers(reader, RESERVED_BLOCKS_MAX)?;
-    if slots == 0 || slots > SlotSet::SLOTS_MAX {
+    let runs = (flags & HAS_TABLE != 0).then(|| read_table(reader)).transpose()?;
+    let is_in_order =
+        is_rising(&closing) && is_rising(&excluded) && (runs.is_some() || addresses.is_sorted());
+    let has_known_flags = flags <= HAS_SECOND_ADDRESS | HAS_TABLE;
+    if slots == 0 || slots > SlotSet::SLOTS_MAX || !is_in_order || !has_known_flags {
         return Err(WRONG);
     }
 
-    let row = PoolSpec::of_row(PoolId(id), PoolId(nat), addresses, slots, blocks_per_holder_max);
+    let of_row =
+        |list| PoolSpec::of_row(PoolId(id), PoolId(nat), list, slots, blocks_per_holder_max);
+    let row = match runs {
+        Some(runs) => {
+            let any = of_row(vec![Ipv4Addr::UNSPECIFIED]);
+            any.and_then(|row| row.with_runs(addresses, runs))
+        }
+        None => of_row(addresses),
+    };
     let pool = row
         .and_then(|pool| pool.with_subscriber_bits(subscriber_bits))
         .and_then(|pool| pool.with_hold_down(rest_ms))
         .map_err(|_| WRONG)?
-        .with_second_address(has_second_address);
-    let blocks = pool.addresses().len() as u32 * BLOCKS_PER_ADDRESS;
-    if !closing.iter().all(|one| pool.holds(*one)) || excluded.last() >= Some(&blocks) {
+        .with_second_address(flags & HAS_SECOND_ADDRESS != 0);
+    if !closing.iter().all(|one| pool.holds(*one)) || excluded.last() >= Some(&pool.blocks()) {
         return Err(WRONG);
     }
     Ok(pool.with_closing(closing.into_iter()).with_excluded(excluded))
 }
 
 fn read_addresses(reader: &mut ByteReader<'_>) -> Result<Vec<Ipv4Addr>, &'static str> {
-    Ok(read_numbers(reader, ADDRESSES_MAX)?.into_iter().map(Ipv4Addr::from_bits).collect())
+    Ok(read_numbers(reader, ADDRESSES_OF_ALL_MAX)?.into_iter().map(Ipv4Addr::from_bits).collect())
 }
 
-/// Writes rising numbers.
+fn is_rising<T: Ord>(list: &[T]) -> bool {
+    list.is_sorted_by(|one, next| one < next)
+}
+
+fn write_table(out: &mut Vec<u8>, runs: &[PortRun]) {
+    let mut parts = Vec::new();
+    let mut count = 0_u32;
+    let mut write = |ports: u32, kind: u8, slot: u16| {
+        parts.extend_from_slice(&ports.to_le_bytes());
+        parts.push(kind);
+        parts.extend_from_slice(&slot.to_le_bytes());
+        count += 1;
+    };
+    let mut end = 0;
+    for run in runs {
+        if run.first > end {
+            write(run.first - end, 0, 0);
+        }
+        write(run.end - run.first, 1 + u8::from(run.is_open), run.slot.0);
+        end = run.end;
+    }
+    out.extend_from_slice(&count.to_le_bytes());
+    out.extend_from_slice(&parts);
+}
+
+fn read_table(reader: &mut ByteReader<'_>) -> Result<Vec<PortRun>, &'static str> {
+    const WRONG: &str = "an invalid table of ports";
+    let mut runs: Vec<PortRun> = Vec::new();
+    let mut first = 0_u32;
+    let follows_a_run = |runs: &[PortRun], first| runs.last().map_or(0, |run| run.end) == first;
+    for _ in 0..reader.u32()? {
+        let end = first.checked_add(reader.u32()?).filter(|end| *end > first).ok_or(WRONG)?;
+        let [kind] = reader.array()?;
+        match (kind, reader.u16()?) {
+            (0, 0) if follows_a_run(&runs, first) => {}
+            (1 | 2, slot) => runs.push(PortRun::new(first..end, SlotId(slot), kind == 2)),
+            _ => return Err(WRONG),
+        }
+        first = end;
+    }
+    if follows_a_run(&runs, first) { Ok(runs) } else { Err(WRONG) }
+}
+
+/// Writes numbers, and shortens those that follow each other.
 fn write_numbers(out: &mut Vec<u8>, numbers: impl Iterator<Item = u32>) {
     let mut runs: Vec<(u32, u32)> = Vec::new();
     for number in numbers {
@@ -235,9 +325,8 @@ fn read_numbers(reader: &mut ByteReader<'_>, limit: usize) -> Result<Vec<u32>, &
     for _ in 0..reader.u32()? {
         let first = reader.u32()?;
         let count = reader.u32()?;
-        // Another run begins after a gap.
-        let follows = numbers.last().is_none_or(|last| first > last.saturating_add(1));
-        if !follows || count == 0 || count as usize > limit - numbers.len() {
+        let continues = numbers.last().is_some_and(|last| last.checked_add(1) == Some(first));
+        if continues || count == 0 || count as usize > limit - numbers.len() {
             return Err(WRONG);
         }
         numbers.extend(first..=first.checked_add(count - 1).ok_or(WRONG)?);
@@ -276,7 +365,11 @@ mod tests {
         let first = first.with_reserved([(address(1), 8443), (address(11), 8443)].into_iter());
         let other = pool(1, &[20]).with_second_address(false).with_hold_down(150_000).unwrap();
         let later = row(&first, 2, 30);
-        let set = PoolSet::new(7, 1 << 20, vec![later, first, other]).unwrap();
+        let runs = [64..96, 96..128, 70_000..70_064].into_iter().zip([true, false, true]);
+        let runs = runs.map(|(ports, is_open)| PortRun::new(ports, SlotId(3), is_open)).collect();
+        let table = row(&first, 3, 40).with_runs([42, 43, 41].map(address).into(), runs).unwrap();
+        let table = table.with_closing([address(41)].into_iter());
+        let set = PoolSet::new(7, 1 << 20, vec![later, first, other, table]).unwrap();
         let mut bytes = Vec::new();
         set.write(&mut bytes);
         assert_eq!(read(&bytes), Ok(set));

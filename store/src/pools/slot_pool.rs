@@ -53,7 +53,7 @@ pub(crate) struct Resting {
 /// Port usage of a slot. `live + resting` ports are not free.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PoolCounts {
-    /// Number of blocks of the slot.
+    /// Number of blocks of the slot by the equal division.
     pub blocks: u32,
     /// Number of blocks with a holder.
     pub blocks_held: u32,
@@ -66,6 +66,8 @@ pub struct PoolCounts {
 /// The port blocks of one slot in one pool, with their holders and resting ports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotPool {
+    slot: SlotId,
+    /// The slot's blocks by the equal division.
     run: Range<u32>,
     holders: Holders,
     /// The holder of each block that has one.
@@ -82,7 +84,7 @@ impl SlotPool {
         let run = spec.blocks_of(slot);
         let holders = Holders::default();
         let holder_of = BTreeMap::new();
-        Self { run, holders, holder_of, resting: VecDeque::new() }
+        Self { slot, run, holders, holder_of, resting: VecDeque::new() }
     }
 
     /// Takes a port. Returns IPv4 address and port in network order.
@@ -115,7 +117,7 @@ impl SlotPool {
         let like = same_parity(class, take.like_port);
         let own_blocks = self.holders.get_mut(holder);
         if let Wish::Rather(wanted) | Wish::Only(wanted) = take.wish {
-            if let Some((at, bit)) = find_one(spec, own_blocks, class, wanted) {
+            if let Some((at, bit)) = find_one(spec, self.slot, own_blocks, class, wanted) {
                 own_blocks[at].1.live[class] |= 1 << bit;
                 return Ok(endpoint_of(spec, own_blocks[at].0, bit));
             }
@@ -123,7 +125,7 @@ impl SlotPool {
                 return Err(Refusal::PoolEmpty);
             }
         }
-        match take_any(spec, own_blocks, class, like, seed) {
+        match take_any(spec, self.slot, own_blocks, class, like, seed) {
             Some((block, bit)) => Ok(endpoint_of(spec, block, bit)),
             None => self.take_further(spec, take, elsewhere, class, seed),
         }
@@ -154,14 +156,15 @@ impl SlotPool {
                 (u64::MAX, seed, refusal)
             }
         };
-        let port = take_any(spec, self.holders.get_mut(holder), class, wanted, seed);
+        let port = take_any(spec, self.slot, self.holders.get_mut(holder), class, wanted, seed);
         port.map(|(block, bit)| endpoint_of(spec, block, bit)).ok_or(refusal)
     }
 
     /// Prefetches the memory that a take reads. Returns the probable blocks of its holder.
     #[inline]
     pub(crate) fn prefetch(&self, take: &Take) -> Option<ProbableBlocks<'_>> {
-        self.holders.prefetch(Holder::from_be_bytes(take.holder)).map(ProbableBlocks)
+        let blocks = self.holders.prefetch(Holder::from_be_bytes(take.holder))?;
+        Some(ProbableBlocks { blocks, slot: self.slot })
     }
 
     /// Reverts a take, so that the pool is as it was before.
@@ -227,6 +230,14 @@ impl SlotPool {
         self.holders.blocks().map(|(_, block)| block)
     }
 
+    /// Those of these blocks that have a holder, in order, with their used and resting ports.
+    pub(crate) fn used_ports(&self, blocks: Range<u32>) -> impl Iterator<Item = (u32, u64)> + '_ {
+        self.holder_of.range(blocks).filter_map(|(number, _)| {
+            let Block { live, resting, .. } = self.block(*number)?;
+            Some((*number, live.iter().chain(resting).fold(0, |all, ports| all | ports)))
+        })
+    }
+
     /// Number of blocks that one holder can have at present: its own ones and the free ones that it
     /// may get, up to its limit.
     pub(crate) fn blocks_in_reach(&self, spec: &PoolSpec, holder: [u8; 16]) -> u32 {
@@ -239,22 +250,22 @@ impl SlotPool {
 
     /// Number of blocks with a holder that still give out ports.
     pub(crate) fn open_blocks_held(&self, spec: &PoolSpec) -> u32 {
-        if spec.closing().is_empty() && !spec.has_reserved() {
+        if spec.gives_all() {
             return self.blocks_held();
         }
-        self.holder_of.keys().filter(|block| spec.gives(**block)).count() as u32
+        self.holder_of.keys().filter(|block| self.gives(spec, **block)).count() as u32
     }
 
     /// Number of a holder's blocks that still give out ports.
     pub(crate) fn open_blocks(&self, spec: &PoolSpec, holder: [u8; 16]) -> u32 {
         let own_blocks = self.holders.get(Holder::from_be_bytes(holder));
-        own_blocks.iter().filter(|(block, _)| spec.gives(*block)).count() as u32
+        own_blocks.iter().filter(|(block, _)| self.gives(spec, *block)).count() as u32
     }
 
     /// The address of a holder's first block that still gives out ports.
     fn open_address(&self, spec: &PoolSpec, holder: [u8; 16]) -> Option<Ipv4Addr> {
         let mut own_blocks = self.holders.get(Holder::from_be_bytes(holder)).iter();
-        let (block, _) = own_blocks.find(|(block, _)| spec.gives(*block))?;
+        let (block, _) = own_blocks.find(|(block, _)| self.gives(spec, *block))?;
         Some(spec.block_start(*block).0)
     }
 
@@ -262,10 +273,10 @@ impl SlotPool {
     pub(super) fn offer(&self, spec: &PoolSpec, take: &Take, held: u32) -> Offer {
         let Some(class) = class_of(take.protocol) else { return Offer::Nothing };
         let own_blocks = self.holders.get(Holder::from_be_bytes(take.holder));
-        let has_port = |wanted| pick(spec, own_blocks, class, wanted, 0).is_some();
+        let has_port = |wanted| pick(spec, self.slot, own_blocks, class, wanted, 0).is_some();
         match take.wish {
             Wish::Rather(wanted) | Wish::Only(wanted)
-                if find_one(spec, own_blocks, class, wanted).is_some() =>
+                if find_one(spec, self.slot, own_blocks, class, wanted).is_some() =>
             {
                 return Offer::WantedPort;
             }
@@ -324,6 +335,7 @@ impl SlotPool {
     /// must be new. Returns `None` if the parts are inconsistent.
     pub(crate) fn with_parts(
         mut self,
+        spec: &PoolSpec,
         blocks: Vec<(u32, Block)>,
         resting: VecDeque<Resting>,
     ) -> Option<Self> {
@@ -342,7 +354,7 @@ impl SlotPool {
             let resting = rest.remove(&number).unwrap_or_default();
             let overlap = (0..CLASSES).any(|class| block.live[class] & block.resting[class] != 0);
             let unused = block.live == [0; CLASSES] && block.resting == [0; CLASSES];
-            if !self.run.contains(&number) || overlap || unused || block.resting != resting {
+            if !self.may_hold(spec, number) || overlap || unused || block.resting != resting {
                 return None;
             }
             let holder = Holder::from_be_bytes(block.holder);
@@ -446,8 +458,24 @@ impl SlotPool {
     /// The blocks that may be given to a holder, in order.
     fn free_blocks<'a>(&'a self, spec: &'a PoolSpec) -> impl Iterator<Item = u32> + 'a {
         let mut held = self.holder_of.keys().copied().peekable();
-        let unheld = self.run.clone().filter(move |block| held.next_if_eq(block).is_none());
-        unheld.filter(|block| spec.gives(*block))
+        spec.given_blocks(self.slot).filter(move |block| {
+            while held.next_if(|other| other < block).is_some() {}
+            held.peek() != Some(block)
+        })
+    }
+
+    /// Whether this slot gives out ports of one of its blocks.
+    fn gives(&self, spec: &PoolSpec, block: u32) -> bool {
+        spec.given_ports(self.slot, block) != 0
+    }
+
+    /// Whether this slot may hold a block. The slots of a backup can be older than its table of
+    /// ports, and keep their ports until the mappings end.
+    fn may_hold(&self, spec: &PoolSpec, block: u32) -> bool {
+        match spec.allotted_runs() {
+            Some(_) => block < spec.blocks(),
+            None => self.run.contains(&block),
+        }
     }
 
     fn locate(
@@ -460,7 +488,7 @@ impl SlotPool {
         let [a, b, c, d, high, low] = endpoint;
         let port = u16::from_be_bytes([high, low]);
         let block = spec.block_of(Ipv4Addr::new(a, b, c, d), port)?;
-        self.run.contains(&block).then_some((block, class, u32::from(port % BLOCK_PORTS)))
+        self.may_hold(spec, block).then_some((block, class, u32::from(port % BLOCK_PORTS)))
     }
 
     /// Frees a block without used or resting ports. Returns its holder.
@@ -478,7 +506,10 @@ impl SlotPool {
 
 /// The blocks that a holder probably has.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ProbableBlocks<'a>(&'a HeldBlocks);
+pub(crate) struct ProbableBlocks<'a> {
+    blocks: &'a HeldBlocks,
+    slot: SlotId,
+}
 
 impl ProbableBlocks<'_> {
     /// Predicts the port that [`SlotPool::take`] would return now. Assumes that the blocks have a
@@ -486,8 +517,9 @@ impl ProbableBlocks<'_> {
     #[inline(always)]
     pub(crate) fn predict(self, spec: &PoolSpec, take: &Take, seed: u64) -> Option<[u8; 6]> {
         let class = class_of(take.protocol)?;
-        let blocks = self.0.as_slice();
-        let (at, bit) = pick(spec, blocks, class, same_parity(class, take.like_port), seed)?;
+        let blocks = self.blocks.as_slice();
+        let like = same_parity(class, take.like_port);
+        let (at, bit) = pick(spec, self.slot, blocks, class, like, seed)?;
         Some(endpoint_of(spec, blocks[at].0, bit))
     }
 }

@@ -6,17 +6,22 @@
 //! slot of a port. A slot only gives out ports of its own run. A packet that returns to such a port
 //! is therefore steered to the slot with its state.
 //!
-//! *Rows.* The numbers of blocks follow from the whole list of addresses, so the list of a pool
-//! never changes. A NAT gets more addresses as another pool, which is another *row* of the same
-//! NAT.
+//! This division follows from the whole list of addresses. So a pool with a changed list has a
+//! table of its slots' ports instead ([`PoolSpec::with_runs`]). Clusters at level 1 cannot have such
+//! tables. Their NATs get more addresses as another pool, which is another *row* of the same NAT.
+//!
 //! Addresses that the NAT is to lose are *closing*: no port of them is given out, and ports in use
 //! keep their mappings. Addresses that the NAT has lost leave a gap in the list.
 
+mod ports_of_slots;
+
+use super::allotment::{Allotment, PortRun};
+use super::pool_set::ADDRESSES_OF_ALL_MAX;
 use crate::key::Address;
 use crate::limits::{PORT_HOLD_DOWN_MS, PORT_HOLD_DOWN_MS_MAX};
-use crate::mutant::{self, Mutant};
 use crate::types::{PoolId, SlotId};
 use core::net::Ipv4Addr;
+use std::sync::Arc;
 use thiserror::Error;
 
 /// Number of ports in a block.
@@ -71,6 +76,9 @@ pub enum PoolSpecError {
     /// The pool contains an address twice.
     #[error("the pool contains address {0} twice")]
     Twice(Ipv4Addr),
+    /// Runs of ports overlap, or name ports or slots that do not exist.
+    #[error("the table of the pool's ports is invalid")]
+    Runs,
 }
 
 /// The addresses of a pool, and the division of its ports among slots.
@@ -79,7 +87,7 @@ pub struct PoolSpec {
     id: PoolId,
     /// The id of the NAT's first row.
     nat: PoolId,
-    /// Sorted, without duplicates.
+    /// Without duplicates. Sorted, unless the pool has a table.
     addresses: Vec<Ipv4Addr>,
     slots: u32,
     /// Most port blocks that one holder may have.
@@ -95,6 +103,8 @@ pub struct PoolSpec {
     lost: Vec<Ipv4Addr>,
     /// Whether a holder gets blocks of another address when the one that it has runs out.
     has_second_address: bool,
+    /// The table that replaces the equal division.
+    allotment: Option<Arc<Allotment>>,
 }
 
 impl PoolSpec {
@@ -136,6 +146,7 @@ impl PoolSpec {
             closing: Vec::new(),
             lost: Vec::new(),
             has_second_address: true,
+            allotment: None,
         })
     }
 
@@ -148,6 +159,30 @@ impl PoolSpec {
         let row = Self::of_row(id, self.nat, addresses, self.slots, self.blocks_per_holder_max)?;
         let Self { hold_down_ms, subscriber_bits, has_second_address, .. } = *self;
         Ok(Self { hold_down_ms, subscriber_bits, has_second_address, ..row })
+    }
+
+    /// The same pool with these addresses, in the order of their places, and a table of its slots'
+    /// ports. The runs alone decide which ports of closing addresses are given out. No address is
+    /// closing or lost yet, and no block is excluded.
+    ///
+    /// # Errors
+    /// If the addresses or the runs are invalid.
+    pub fn with_runs(
+        self,
+        addresses: Vec<Ipv4Addr>,
+        runs: Vec<PortRun>,
+    ) -> Result<Self, PoolSpecError> {
+        if addresses.is_empty() || addresses.len() > ADDRESSES_OF_ALL_MAX {
+            return Err(PoolSpecError::Addresses(addresses.len()));
+        }
+        let allotment = Some(Arc::new(Allotment::new(&addresses, runs, self.slots)?));
+        Ok(Self { addresses, allotment, excluded: vec![], closing: vec![], lost: vec![], ..self })
+    }
+
+    /// The table of the slots' ports. `None` if the pool is divided equally.
+    #[must_use]
+    pub fn allotted_runs(&self) -> Option<&[PortRun]> {
+        self.allotment.as_deref().map(Allotment::runs)
     }
 
     /// Marks those of these addresses that belong to the pool as closing, and no others.
@@ -305,18 +340,22 @@ impl PoolSpec {
         self.slots
     }
 
-    /// Whether `later` has the same blocks in the same slots for the same holders, so that it can
-    /// replace this pool while ports are in use.
+    /// Whether `later` has the same blocks for the same holders, so that it can replace this pool
+    /// while ports are in use. If it has a table, these ports must also keep their slots.
     #[must_use]
     pub fn may_become(&self, later: &Self) -> bool {
         let fixed = |spec: &Self| {
             // Returned ports are sorted by the end of their rest, so that time stays as well.
             (spec.id, spec.nat, spec.slots, spec.subscriber_bits, spec.hold_down_ms)
         };
-        fixed(self) == fixed(later) && self.addresses == later.addresses
+        let keeps_blocks = match later.allotment {
+            Some(_) => self.addresses.len() <= later.addresses.len(),
+            None => self.allotment.is_none() && self.addresses == later.addresses,
+        };
+        fixed(self) == fixed(later) && keeps_blocks
     }
 
-    /// The addresses that belong to the pool now, sorted.
+    /// The addresses that belong to the pool now, in the order of their places.
     pub fn own_addresses(&self) -> impl Iterator<Item = Ipv4Addr> + Clone + '_ {
         self.addresses.iter().copied().filter(|address| !self.has_lost(*address))
     }
@@ -332,7 +371,8 @@ impl PoolSpec {
         self.holds(address) && self.closing.binary_search(&address).is_err()
     }
 
-    /// All addresses that the pool had at first, sorted. The numbers of blocks follow from them.
+    /// All addresses, lost ones included. The numbers of blocks follow from their places here.
+    /// They are sorted, unless the pool has a table.
     #[must_use]
     pub fn addresses(&self) -> &[Ipv4Addr] {
         &self.addresses
@@ -354,64 +394,23 @@ impl PoolSpec {
     #[inline]
     #[must_use]
     pub fn holds(&self, address: Ipv4Addr) -> bool {
-        self.addresses.binary_search(&address).is_ok() && !self.has_lost(address)
+        self.place_of(address).is_some() && !self.has_lost(address)
+    }
+
+    #[inline(always)]
+    fn place_of(&self, address: Ipv4Addr) -> Option<usize> {
+        match &self.allotment {
+            None => self.addresses.binary_search(&address).ok(),
+            Some(table) => table.place_of(address),
+        }
     }
 
     /// The number of the block that contains this port.
     #[must_use]
     pub fn block_of(&self, address: Ipv4Addr, port: u16) -> Option<u32> {
-        let place = self.addresses.binary_search(&address).ok()? as u32;
+        let place = self.place_of(address)? as u32;
         let port = port.checked_sub(FIRST_PORT).filter(|_| !self.has_lost(address))?;
         Some(place * BLOCKS_PER_ADDRESS + u32::from(port / BLOCK_PORTS))
-    }
-
-    /// The slot that gives out this port.
-    #[inline]
-    #[must_use]
-    pub fn slot_of(&self, address: Ipv4Addr, port: u16) -> Option<SlotId> {
-        let is_renumbered = mutant::is(Mutant::RenumbersAddresses);
-        let gone = self.closing.iter().filter(|one| is_renumbered && **one < address).count();
-        let block = u64::from(self.block_of(address, port)? - gone as u32 * BLOCKS_PER_ADDRESS);
-        Some(SlotId((block * u64::from(self.slots) / u64::from(self.blocks())) as u16))
-    }
-
-    /// The blocks of a slot.
-    #[must_use]
-    pub fn blocks_of(&self, slot: SlotId) -> core::ops::Range<u32> {
-        let edge = |slot: u64| {
-            // The first block b with b * slots / blocks >= slot.
-            (slot * u64::from(self.blocks())).div_ceil(u64::from(self.slots)) as u32
-        };
-        edge(u64::from(slot.0))..edge(u64::from(slot.0) + 1)
-    }
-
-    /// Number of blocks that a slot gives out.
-    #[must_use]
-    pub fn blocks_given(&self, slot: SlotId) -> u32 {
-        let run = self.blocks_of(slot);
-        if !self.closing.is_empty() {
-            return run.filter(|block| self.gives(*block)).count() as u32;
-        }
-        let excluded = self.excluded.iter().filter(|block| run.contains(block)).count();
-        run.len() as u32 - excluded as u32
-    }
-
-    /// Whether a block is given out.
-    #[must_use]
-    #[inline(always)]
-    pub fn gives(&self, block: u32) -> bool {
-        (self.excluded.is_empty() && self.closing.is_empty()) || !self.withholds(block)
-    }
-
-    fn withholds(&self, block: u32) -> bool {
-        let is_closing = || self.closing.binary_search(&self.block_start(block).0).is_ok();
-        self.excluded.binary_search(&block).is_ok() || (!self.closing.is_empty() && is_closing())
-    }
-
-    /// Whether this port can be given out.
-    #[must_use]
-    pub fn gives_port(&self, address: Ipv4Addr, port: u16) -> bool {
-        self.block_of(address, port).is_some_and(|block| self.gives(block))
     }
 
     /// Address and first port of a block.

@@ -10,7 +10,7 @@
 use super::driver::Store;
 use crate::consensus::ProposeError;
 use crate::flow::FlowMachine;
-use crate::flow::pool_change::{PoolSet, PoolsReply, PortsLeft, encode_pools};
+use crate::flow::pool_change::{DrainedPorts, PoolSet, PoolsReply, PortsLeft, encode_pools};
 use crate::payload::Reply;
 use crate::types::{PoolId, ShardId};
 use core::time::Duration;
@@ -98,5 +98,11 @@ impl Store {
     pub async fn ports_left(&self, shard: ShardId) -> Option<PortsLeft> {
         let replica = &self.shards.get(&shard)?.replica;
         replica.inspect(|machine| machine.flows().map(FlowMachine::find_ports_left)).await?.1
+    }
+
+    /// Returns the ports that a shard no longer gives out and no longer uses.
+    pub async fn drained_ports(&self, shard: ShardId) -> Option<DrainedPorts> {
+        let replica = &self.shards.get(&shard)?.replica;
+        replica.inspect(|machine| machine.flows().map(FlowMachine::find_drained_ports)).await?.1
     }
 }

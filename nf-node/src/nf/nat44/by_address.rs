@@ -125,7 +125,7 @@ pub(crate) fn candidate(
 fn home(nat: &Nat44, steering: &Steering, tenant: TenantId, tuple: &FlowTuple) -> usize {
     // The host's flows with ports have the same slot.
     let slot = steering.slot(tenant, Side::Inside, &FlowTuple { protocol: 17, ..*tuple });
-    let blocks = nat.pool.blocks_of(slot);
+    let blocks = nat.pool.main_blocks_of(slot);
     (blocks.start.midpoint(blocks.end) / BLOCKS_PER_ADDRESS) as usize
 }
 

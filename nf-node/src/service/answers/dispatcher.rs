@@ -6,8 +6,8 @@ use super::packet_sender::PacketSender;
 use super::tracer::{self, Tracer};
 use super::{Answers, joining, state_copies, status, store_answers};
 use crate::service::changes::{
-    address_keeper, cluster_level, new_document, replica_count, shard_count, table_capacity,
-    timing_change,
+    address_keeper, cluster_level, new_document, port_passing, replica_count, shard_count,
+    table_capacity, timing_change,
 };
 use crate::service::join::move_member::NewAddress;
 use crate::service::members::{admission, lost_members, other_cluster};
@@ -59,6 +59,7 @@ async fn dispatch(
         ControlMessage::Backup(request) => {
             state_copies::answer(state, copies, caller, request).await?.encode()
         }
+        ControlMessage::Drain(question) => port_passing::answer(state, question).await?.encode(),
         ControlMessage::FileState(files) => match (caller, witnesses) {
             (Caller::Node(node), Some(witnesses)) => {
                 witnesses.answer(state.cluster.store().as_deref(), node, &files).encode()

@@ -25,6 +25,7 @@ use nearstate_store::server::driver::Store;
 use nearstate_store::{
     Endpoint, Entry, FlowMachineStats, Key, LogIndex, ShardId, TableReader, TableScan,
 };
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Answers a request about this node's replicas.
@@ -89,7 +90,7 @@ fn dropped(state: &NodeState, protocol: u8, ends: &[FlowEnd]) -> Vec<DroppedPack
 fn pool_ranges(chain: &Chain) -> Vec<PoolRange> {
     let mut ranges: Vec<PoolRange> = Vec::new();
     for pool in chain.pools() {
-        for address in pool.own_addresses() {
+        for address in pool.own_addresses().collect::<BTreeSet<_>>() {
             let next = |range: &PoolRange| {
                 range.pool == pool.nat()
                     && u32::from_be_bytes(range.last).checked_add(1) == Some(address.to_bits())

@@ -10,11 +10,15 @@
 //! 3. It counts the mappings of closing addresses, and looks for mappings with the port of a new
 //!    forward. When there are none left, it changes the plan: the NAT has lost the address, or the
 //!    forward is in force.
+//! 4. It asks for the ports that have drained, and changes the plan so that they pass to their new
+//!    slots ([`crate::config::port_tables`]). That begins the steps again.
 //!
 //! Each step can be repeated, so another node can continue at any time.
 
 use super::cluster_level::ask_levels;
-use crate::config::address_plan::{AddressPlan, addresses_of};
+use super::port_passing;
+use crate::config::address_plan::{AddressPlan, Addresses, addresses_of};
+use crate::config::port_tables::{Drained, PortTables};
 use crate::config::static_mapping::StaticConfig;
 use crate::nf::state_key::KeyKind;
 use crate::service::messages::refusal::Refusal;
@@ -29,10 +33,10 @@ use nearstate_placement::messages::questions::{
     Answer, ClosingMappings, PortsLeft, Question, RESERVED_PORTS_TOLD_MAX,
 };
 use nearstate_placement::system::settings::{Settings, SettingsCommand, SettingsReply};
-use nearstate_store::host::clock::boot_now;
+use nearstate_store::host::clock::{boot_now, wall_ms};
 use nearstate_store::host::world;
 use nearstate_store::pools::port_class;
-use nearstate_store::{ShardId, TableReader, TableScan};
+use nearstate_store::{ShardId, TableReader, TableScan, Time};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -40,11 +44,22 @@ use std::sync::Arc;
 const PAUSE: Duration = Duration::from_secs(1);
 /// Timeout for the answer of a shard's owner.
 const PORTS_TIMEOUT: Duration = Duration::from_secs(2);
+/// Longest pause between two searches for drained ports. Each find costs a version of the settings.
+const DRAIN_PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// What the keeper has done while this node owned the system shard.
+#[derive(Default)]
+struct Done {
+    /// The version of the pools that all shards have.
+    pools: u64,
+    /// When it last searched for drained ports.
+    searched: Option<Time>,
+}
 
 /// Carries out the plan of the newest settings while this node owns the system shard. Never ends.
 pub(crate) async fn run(state: &NodeState) {
     let mut all = state.cluster.view.follow_settings();
-    let mut in_force = 0;
+    let mut done = Done::default();
     let mut told = None;
     loop {
         let settings = all.borrow_and_update().clone();
@@ -54,7 +69,7 @@ pub(crate) async fn run(state: &NodeState) {
             }
             continue;
         }
-        let reason = keep(state, &settings, &mut in_force).await.err();
+        let reason = keep(state, &settings, &mut done).await.err();
         if reason != told
             && let Some(reason) = &reason
         {
@@ -66,71 +81,130 @@ pub(crate) async fn run(state: &NodeState) {
     }
 }
 
-/// Does the next steps. `in_force` is the version of the pools that all shards have.
-async fn keep(
-    state: &NodeState,
-    settings: &Arc<Settings>,
-    in_force: &mut u64,
-) -> Result<(), Refusal> {
-    let store = state.cluster.running_store()?;
+/// Does the next steps.
+async fn keep(state: &NodeState, settings: &Arc<Settings>, done: &mut Done) -> Result<(), Refusal> {
+    state.cluster.running_store()?;
     if !state.cluster.owns_system_shard() {
-        *in_force = 0;
+        *done = Done::default();
         return Ok(());
     }
-    let slots = state.cluster.view.map().slots;
-    let known = settings.clone();
     let plan = AddressPlan::from_text(&settings.address_plan).map_err(Refusal::for_good)?;
-    if *in_force < plan.version {
-        let members = ask_levels(state, &state.cluster.view.map()).await;
-        if let Some(late) = members.iter().find(|member| member.settings < settings.number()) {
-            let reason = format!("{} does not decide by the newest settings", late.member);
-            return Err(Refusal::for_now(reason));
-        }
-        let pools = world::compute(async move {
-            let pools = InForce::read(&known)?.parts().shard_pools(slots);
-            pools.map_err(|error| error.to_string())
-        });
-        let pools = pools.await.map_err(Refusal::for_now)?.map_err(Refusal::for_good)?;
-        if let Some(pools) = pools {
-            store.set_pools_everywhere(&pools).await.map_err(Refusal::for_now)?;
-        }
-        *in_force = plan.version;
+    let tables = PortTables::from_text(&settings.address_plan).map_err(Refusal::for_good)?;
+    let slots = state.cluster.view.map().slots;
+    let pause = drain_pause(settings);
+    let is_over = |last: Time| u128::from(boot_now().since_ns(last)) >= pause.as_nanos();
+    let searches = tables.is_draining() && done.searched.is_none_or(is_over);
+    if done.pools < plan.version {
+        check_members(state, settings).await?;
+        order_pools(&state.cluster, settings.clone(), slots).await?;
+        done.pools = plan.version;
         tracing::info!(version = plan.version, "all shards give out ports by the new addresses");
+    } else if searches && pause == DRAIN_PAUSE_MAX {
+        // The time of an idle shard stands still, and its ports rest until its log gets an entry.
+        order_pools(&state.cluster, settings.clone(), slots).await?;
     }
-    if plan.closing.is_empty() && plan.waiting.is_empty() {
+    let map = state.cluster.view.map();
+    // A slot that moves meanwhile could be missed in both shards.
+    if !map.moves.is_empty() {
         return Ok(());
     }
-    match look_for_ended(state, &plan).await? {
-        Some(next) => replace_plan(&state.cluster, settings.number(), &next).await,
+    let open = tables.open_addresses();
+    let ended = look_for_ended(state, &map, &plan, &open).await?;
+    let mut drained = Vec::new();
+    if searches {
+        drained = port_passing::ask_all(state, &map, plan.version).await?;
+        done.searched = Some(boot_now());
+    }
+    if state.cluster.view.map().epoch != map.epoch {
+        return Ok(());
+    }
+    if ended.is_some() || !drained.is_empty() {
+        let known = settings.clone();
+        let next = world::compute(async move { next_plan(&known, ended, drained, slots) });
+        let next = next.await.map_err(Refusal::for_now)?.map_err(Refusal::for_good)?;
+        if next != settings.address_plan {
+            return replace_plan(&state.cluster, settings.number(), next).await;
+        }
+    }
+    match addresses_of(&plan.closing).find(|address| open.contains(address)) {
+        Some(address) => Err(Refusal::for_now(format!(
+            "some slots give out ports of {address} until hosts free the ports that these slots get"
+        ))),
         None => Ok(()),
     }
 }
 
+/// Returns the pause between two searches for drained ports. It grows with the age of the settings.
+fn drain_pause(settings: &Settings) -> Duration {
+    let applied_s = settings.newest().map_or(0, |newest| newest.applied_s);
+    let age = Duration::from_secs((wall_ms() / 1000).abs_diff(applied_s));
+    DRAIN_PAUSE_MAX.min(age / 4)
+}
+
+/// Checks that all members decide by these settings.
+async fn check_members(state: &NodeState, settings: &Settings) -> Result<(), Refusal> {
+    let members = ask_levels(state, &state.cluster.view.map()).await;
+    if let Some(late) = members.iter().find(|member| member.settings < settings.number()) {
+        let reason = format!("{} does not decide by the newest settings", late.member);
+        return Err(Refusal::for_now(reason));
+    }
+    Ok(())
+}
+
+/// Orders the pools of these settings in all shards.
+pub(super) async fn order_pools(
+    cluster: &Cluster,
+    settings: Arc<Settings>,
+    slots: u32,
+) -> Result<(), Refusal> {
+    let pools = world::compute(async move {
+        InForce::read(&settings)?.parts().shard_pools(slots).map_err(|error| error.to_string())
+    });
+    let Some(pools) = pools.await.map_err(Refusal::for_now)?.map_err(Refusal::for_good)? else {
+        return Ok(());
+    };
+    cluster.running_store()?.set_pools_everywhere(&pools).await.map_err(Refusal::for_now)
+}
+
+/// Returns the text of the plan after mappings have ended and ports have drained.
+fn next_plan(
+    settings: &Settings,
+    ended: Option<AddressPlan>,
+    drained: Vec<Drained>,
+    slots: u32,
+) -> Result<String, String> {
+    let now = InForce::read(settings)?;
+    let rows = now.parts().rows(slots).map_err(|error| error.to_string())?;
+    let mut plan = ended.unwrap_or_else(|| now.plan.clone());
+    let tables = now.tables.after_draining(&rows, &plan, &now.newest, drained);
+    if tables != now.tables {
+        plan.version = settings.number() + 1;
+    }
+    Ok(tables.text_with(&plan))
+}
+
 /// Asks all shards for mappings of closing addresses and waiting forwards. Returns the next plan,
-/// if some have ended.
+/// if some have ended. Some slot still gives out ports of the `open` addresses.
 async fn look_for_ended(
     state: &NodeState,
+    map: &Map,
     plan: &AddressPlan,
+    open: &Addresses,
 ) -> Result<Option<AddressPlan>, Refusal> {
-    let map = state.cluster.view.map();
-    // A slot that moves meanwhile could be missed in both shards.
-    if !map.moves.is_empty() {
+    if plan.closing.is_empty() && plan.waiting.is_empty() {
         return Ok(None);
     }
     let mut mappings = BTreeMap::new();
     let mut reserved = Vec::new();
     for number in 1..map.shards.len() as u16 {
-        let left = ask_ports(state, &map, ShardId(number)).await?;
+        let left = ask_ports(state, map, ShardId(number)).await?;
         for one in left.closing {
             *mappings.entry(one.address).or_insert(0) += one.mappings;
         }
         reserved.extend(left.reserved);
     }
-    if state.cluster.view.map().epoch != map.epoch {
-        return Ok(None);
-    }
     // An address that no shard has named is not closing there yet.
-    let is_unused = |address: Ipv4Addr| mappings.get(&address) == Some(&0);
+    let is_unused = |address| mappings.get(&address) == Some(&0) && !open.contains(&address);
     Ok(plan.after_mappings_ended(is_unused, |mapping| {
         port_of(mapping).is_none_or(|port| !reserved.contains(&port))
     }))
@@ -143,7 +217,7 @@ fn port_of(mapping: &StaticConfig) -> Option<(u8, SocketAddrV4)> {
 }
 
 async fn ask_ports(state: &NodeState, map: &Map, shard: ShardId) -> Result<PortsLeft, Refusal> {
-    let unknown = || Refusal::for_now(format!("the owner of {shard} does not answer"));
+    let unknown = || port_passing::silent_owner(shard);
     let (owner, _) = map.shard(shard).and_then(|shard| shard.owner).ok_or_else(unknown)?;
     let left = if owner == state.cluster.me {
         ports_left(state, shard).await
@@ -159,8 +233,9 @@ async fn ask_ports(state: &NodeState, map: &Map, shard: ShardId) -> Result<Ports
     left.filter(|left| left.is_owner).ok_or_else(unknown)
 }
 
-async fn replace_plan(cluster: &Cluster, after: u64, next: &AddressPlan) -> Result<(), Refusal> {
-    let command = SettingsCommand::PlanAddresses { after, address_plan: next.to_text() };
+async fn replace_plan(cluster: &Cluster, after: u64, address_plan: String) -> Result<(), Refusal> {
+    let next = AddressPlan::from_text(&address_plan).map_err(Refusal::for_good)?;
+    let command = SettingsCommand::PlanAddresses { after, address_plan };
     match cluster.command_settings(&command).await? {
         SettingsReply::Done { version, .. } => {
             let closing = next.closing.len();

@@ -94,7 +94,7 @@ pub(crate) async fn raise_level(state: &NodeState) -> Result<(), Refusal> {
                     lowest.member
                 ))),
                 None if level == 0 => Ok(()),
-                None => found_settings(state).await,
+                None => found_settings(state, known).await,
             };
         }
         match state
@@ -104,7 +104,7 @@ pub(crate) async fn raise_level(state: &NodeState) -> Result<(), Refusal> {
         {
             SystemReply::Done(_) => {
                 tracing::info!(level, "the level of the cluster has risen");
-                return found_settings(state).await;
+                return found_settings(state, level).await;
             }
             // A member that has joined meanwhile may be of release 0.1.0, and own the shard.
             _ => tracing::debug!("the level was not raised: asks the members again"),
@@ -113,18 +113,17 @@ pub(crate) async fn raise_level(state: &NodeState) -> Result<(), Refusal> {
     Err(Refusal::for_now("the members keep changing; try again when all nodes are up"))
 }
 
-/// Gives the cluster its first settings, unless it has some. All members know the level.
-async fn found_settings(state: &NodeState) -> Result<(), Refusal> {
-    if state.cluster.view.settings().first().is_some() {
-        return Ok(());
+/// Gives the cluster its first settings, unless it has some. The cluster has this level.
+async fn found_settings(state: &NodeState, level: u32) -> Result<(), Refusal> {
+    if state.cluster.view.settings().first().is_none() {
+        let document = state.profile.first_document.clone().unwrap_or_default();
+        let formed_s = wall_ms() / 1000;
+        let table_capacity = state.tables.room();
+        let found = SettingsCommand::Found { document, formed_s, table_capacity };
+        state.cluster.command_settings(&found).await?;
     }
-    let document = state.profile.first_document.clone().unwrap_or_default();
-    let formed_s = wall_ms() / 1000;
-    let table_capacity = state.tables.room();
-    let found = SettingsCommand::Found { document, formed_s, table_capacity };
-    state.cluster.command_settings(&found).await?;
-    // This node's replica may apply the change later than the owner's.
+    // This node's replica may apply the changes later than the owner's.
     let wait_ms = LEVEL_TIMEOUT.as_millis() as u32;
-    state.cluster.view.newer_settings((state.profile.level, 0), wait_ms).await;
+    state.cluster.view.newer_settings((level, 0), wait_ms).await;
     Ok(())
 }

@@ -4,6 +4,7 @@
 //! before any packet or node arrives. A node that starts later does it if it has newer settings.
 //! [`crate::service::join::last_settings::succession`] decides.
 
+use super::address_keeper::order_pools;
 use super::new_document;
 use crate::config::address_plan::AddressPlan;
 use crate::config::cluster_document::ClusterDocument;
@@ -11,7 +12,6 @@ use crate::service::join::last_settings::LastSettings;
 use crate::service::join::last_settings::succession::{Offer, Outcome};
 use crate::service::messages::refusal::Refusal;
 use crate::service::state::cluster::Cluster;
-use crate::service::state::in_force::InForce;
 use core::time::Duration;
 use nearstate_placement::messages::questions::SettingsChange;
 use nearstate_placement::system::settings::Settings;
@@ -39,7 +39,8 @@ impl Heir {
         let settled = async {
             self.settle(cluster, &offer).await;
             // Otherwise the first flows could get an address that the settings no longer have.
-            while self.order_pools(cluster).await.is_err_and(|refusal| refusal.may_pass()) {
+            let order = || order_pools(cluster, cluster.view.settings(), self.slots);
+            while order().await.is_err_and(|refusal| refusal.may_pass()) {
                 pause(cluster, &cluster.view.settings()).await;
             }
         };
@@ -110,18 +111,6 @@ impl Heir {
         let note = VersionNote::new("", Some(origin)).encode();
         let change = SettingsChange { after: settings.number(), note, document, is_trial: false };
         new_document::apply_once(cluster, &change, settings, self.slots).await
-    }
-
-    /// Gives all shards the external addresses of the settings in force.
-    async fn order_pools(&self, cluster: &Cluster) -> Result<(), Refusal> {
-        let settings = cluster.view.settings();
-        let slots = self.slots;
-        let pools = world::compute(async move {
-            InForce::read(&settings)?.parts().shard_pools(slots).map_err(|error| error.to_string())
-        });
-        let pools = pools.await.map_err(Refusal::for_now)?.map_err(Refusal::for_good)?;
-        let Some(pools) = pools else { return Ok(()) };
-        cluster.running_store()?.set_pools_everywhere(&pools).await.map_err(Refusal::for_now)
     }
 
     /// Names a file with the settings that the cluster does not take.

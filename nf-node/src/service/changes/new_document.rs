@@ -1,6 +1,6 @@
 //! Checks a new document of settings, and applies it to a running cluster.
 
-use crate::config::address_plan::AddressPlan;
+use super::new_addresses::plan_for;
 use crate::config::cluster_document::ClusterDocument;
 use crate::config::settings_change;
 use crate::service::messages::refusal::Refusal;
@@ -88,9 +88,11 @@ async fn try_change(
     }
     let known = settings.clone();
     let document = change.document.clone();
-    let checked = world::compute(async move { check_document(&known, &document, slots) });
-    let (effects, plan) = checked.await.map_err(Refusal::for_now)??;
-    let address_plan = plan.to_text();
+    // A founder takes saved settings before it writes the first map.
+    let has_flows = cluster.view.map().is_formed();
+    let checked =
+        world::compute(async move { check_document(&known, &document, slots, has_flows) });
+    let (effects, address_plan) = checked.await.map_err(Refusal::for_now)??;
     let packed = packed_bytes(&change.document) + packed_bytes(&address_plan);
     if packed > PACKED_DOCUMENT_BYTES_MAX {
         return Err(Failure::Other(Refusal::for_good(format!(
@@ -111,21 +113,19 @@ async fn try_change(
 }
 
 /// Checks a new document against the settings in force. Returns the effects of the change, and the
-/// new plan for external addresses.
+/// text of the new plan for external addresses.
 fn check_document(
     settings: &Settings,
     document: &str,
     slots: u32,
-) -> Result<(Vec<String>, AddressPlan), Refusal> {
-    let InForce { first, newest: old, plan, formed_capacity } =
-        InForce::read(settings).map_err(Refusal::for_good)?;
-    let new = ClusterDocument::parse_after(document, &first).map_err(Refusal::for_good)?;
+    has_flows: bool,
+) -> Result<(Vec<String>, String), Refusal> {
+    let now = InForce::read(settings).map_err(Refusal::for_good)?;
+    let new = ClusterDocument::parse_after(document, &now.first).map_err(Refusal::for_good)?;
     // The plan would take a missing table for the removal of all addresses.
     new.check_sections().map_err(Refusal::for_good)?;
-    let effects = settings_change::effects(&old, &new).map_err(Refusal::for_good)?;
-    let number = settings.number() + 1;
-    let plan = plan.next(&first, (&old, &new), number).map_err(Refusal::for_good)?;
-    let next = InForce { first, newest: new, plan, formed_capacity };
-    next.parts().chain(slots).map_err(Refusal::for_good)?;
-    Ok((effects, next.plan))
+    let mut effects = settings_change::effects(&now.newest, &new).map_err(Refusal::for_good)?;
+    let planned = plan_for(settings, &now, &new, slots, has_flows)?;
+    effects.extend(planned.effects);
+    Ok((effects, planned.tables.text_with(&planned.plan)))
 }

@@ -150,7 +150,7 @@ impl Backup {
         // A plan that this release cannot read was refused when the backup was opened.
         if let Ok(plan) = AddressPlan::from_text(&settings.address_plan) {
             let plan = AddressPlan { formed_shards: 0, wanted_shards: 0, timing: None, ..plan };
-            settings.address_plan = plan.to_text();
+            settings.address_plan = plan.replacing(&settings.address_plan).unwrap_or_default();
         }
         settings
     }

@@ -2,7 +2,7 @@
 //!
 //! | first byte | message |
 //! |---|---|
-//! | `{` | JSON text: a [`BackupRequest`] or a [`Question`] |
+//! | `{` | JSON text: a [`BackupRequest`], a [`DrainQuestion`] or a [`Question`] |
 //! | [`FILE_STATE_BYTE`] | the state of a durable node's files |
 //! | [`dry_run::DRY_RUN_BYTE`] | a dry run of a transaction |
 //! | [`API_VERSION`](nearstate_placement::messages::api::API_VERSION) | a [`Request`] |
@@ -10,6 +10,7 @@
 //! **Invariant:** A message that cannot be read is refused in a form that its sender reads. Test:
 //! `an_unreadable_message_is_refused_in_the_form_of_its_sender`.
 
+use super::drained_ports::DrainQuestion;
 use super::dry_run;
 use super::refusal::{Refusal, RefusalForm};
 use super::witness_records::{FILE_STATE_BYTE, FileState};
@@ -61,6 +62,8 @@ pub(crate) enum ControlMessage {
     Question(Question),
     /// A request of a backup.
     Backup(BackupRequest),
+    /// The keeper of addresses asks which ports can leave their slots.
+    Drain(DrainQuestion),
     /// A durable node reports what its files hold.
     FileState(FileState),
     /// A trace asks what would become of a transaction.
@@ -83,6 +86,9 @@ impl ControlMessage {
             if let Ok(request) = BackupRequest::decode(message) {
                 return Ok(Self::Backup(request));
             }
+            if let Some(question) = DrainQuestion::decode(message) {
+                return Ok(Self::Drain(question));
+            }
             return Question::decode(message).map(Self::Question).map_err(|error| {
                 let reason = format!("this release cannot answer the question: {error}");
                 unreadable(reason, RefusalForm::Text)
@@ -103,7 +109,7 @@ impl ControlMessage {
     /// Returns the form in which the sender expects a refusal.
     pub(crate) const fn refusal_form(&self) -> RefusalForm {
         match self {
-            Self::Question(_) => RefusalForm::Text,
+            Self::Question(_) | Self::Drain(_) => RefusalForm::Text,
             Self::Backup(_) => RefusalForm::Backup,
             Self::Request(_) | Self::FileState(_) | Self::DryRun { .. } => RefusalForm::Archive,
         }

@@ -1,6 +1,7 @@
 //! The control messages that a node gets, and its refusals. This folder only encodes and decodes.
 
 pub(crate) mod control_message;
+pub(crate) mod drained_ports;
 pub mod dry_run;
 pub(crate) mod refusal;
 pub mod witness_records;

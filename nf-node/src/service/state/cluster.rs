@@ -131,7 +131,7 @@ impl Cluster {
             applied_s: wall_ms() / 1000,
             note,
             document: newest.document.clone(),
-            address_plan: plan.to_text(),
+            address_plan: plan.replacing(&settings.address_plan).map_err(Refusal::for_good)?,
         };
         match self.command_settings(&command).await? {
             SettingsReply::Done { version, .. } => Ok(version),

@@ -1,10 +1,11 @@
 //! Reads what the stored settings of a cluster mean for a node: its chains and its tables.
 
 use super::error::NodeError;
-use crate::chain::live_pools::SettingsInForce;
+use crate::chain::live_pools::{PoolParts, SettingsInForce};
 use crate::config::address_plan::AddressPlan;
 use crate::config::chain::ChainConfig;
 use crate::config::cluster_document::ClusterDocument;
+use crate::config::port_tables::PortTables;
 use crate::config::settings_change;
 use nearstate_placement::system::settings::{Settings, SettingsRefusal};
 
@@ -26,6 +27,8 @@ pub(crate) struct InForce {
     pub(crate) newest: ChainConfig,
     /// What has become of external addresses and tables.
     pub(crate) plan: AddressPlan,
+    /// Which slot has which external ports, where the equal division no longer holds.
+    pub(crate) tables: PortTables,
     /// Largest number of entries of a shard when the cluster was formed.
     pub(crate) formed_capacity: u32,
 }
@@ -39,20 +42,22 @@ impl InForce {
         let first = first_chain(settings)?;
         let newest = settings.newest().ok_or_else(|| SettingsRefusal::NoSettings.to_string())?;
         let plan = AddressPlan::from_text(&settings.address_plan)?;
+        let tables = PortTables::from_text(&settings.address_plan)?;
         let formed_capacity = settings.table_capacity;
         if newest.number == 1 {
-            return Ok(Self { newest: first.clone(), first, plan, formed_capacity });
+            return Ok(Self { newest: first.clone(), first, plan, tables, formed_capacity });
         }
         let mut chain = ClusterDocument::parse_after(&newest.document, &first)
             .map_err(|error| error.to_string())?;
         settings_change::number_parts(&mut chain, newest.number);
-        Ok(Self { first, newest: chain, plan, formed_capacity })
+        Ok(Self { first, newest: chain, plan, tables, formed_capacity })
     }
 
     /// Returns the parts from which chains and pools are made.
-    pub(crate) const fn parts(&self) -> SettingsInForce<'_> {
-        let Self { first, newest, plan, formed_capacity } = self;
-        SettingsInForce { first, newest, plan, formed_capacity: *formed_capacity }
+    pub(crate) const fn parts(&self) -> PoolParts<'_> {
+        let Self { first, newest, plan, tables, formed_capacity } = self;
+        let settings = SettingsInForce { first, newest, plan, formed_capacity: *formed_capacity };
+        PoolParts { settings, tables }
     }
 }
 

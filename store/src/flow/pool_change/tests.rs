@@ -8,6 +8,7 @@ use crate::flow::machine::{Machine, Reply, SnapshotError};
 use crate::flow::move_steps::{MoveEntry, MoveReply, Piece, Step, TakeOut, TakenOut};
 use crate::flow::snapshot_format::{SNAPSHOT_VERSION, SNAPSHOT_VERSION_MAX};
 use crate::limits::PORT_HOLD_DOWN_MS;
+use crate::pools::PortRun;
 use crate::table::reader::RegionIdentity;
 use crate::transaction::{Batch, Fill, Outcome, Transaction, TransactionId, Wish, Write};
 use crate::types::{LogIndex, ShardId, TenantId};
@@ -257,7 +258,8 @@ impl World {
     fn replace(&mut self, shard: usize) {
         let snapshot = self.shards[shard][0].snapshot();
         let is_changed = self.shards[shard][0].specs.version() > 0;
-        let version = if is_changed { SNAPSHOT_VERSION_MAX } else { SNAPSHOT_VERSION };
+        let has_tables = self.shards[shard][0].specs.has_tables();
+        let version = SNAPSHOT_VERSION + u32::from(is_changed) + u32::from(has_tables);
         assert_eq!(version_of(&snapshot), version);
         let mut copy = machine(0..0, 9 + self.index);
         copy.install(&snapshot).unwrap();
@@ -345,6 +347,73 @@ fn pools_that_would_move_ports_are_refused_and_late_ones_change_nothing() {
     assert_eq!(set(3, vec![first.clone(), row(4), row(5)]), (PoolsReply::InForce(3), true));
 }
 
+/// Pools in which slots 0 and 1 have two blocks each at first, and these runs instead of those of
+/// slot 0.
+fn with_table(version: u64, runs: &[(core::ops::Range<u32>, u16, bool)]) -> PoolSet {
+    let run = |(ports, slot, is_open)| PortRun::new(ports, SlotId(slot), is_open);
+    let others = (1..SLOTS).map(|slot| (slot * 128..(slot + 1) * 128, slot as u16, true));
+    let runs = runs.iter().cloned().chain(others).map(run).collect();
+    let pool = founding().with_runs(vec![address(0)], runs).unwrap();
+    PoolSet::new(version, CAPACITY, vec![pool]).unwrap()
+}
+
+#[test]
+fn ports_pass_to_another_slot_only_after_their_rest() {
+    let mut world = World::new();
+    let drained = |world: &World| {
+        let ranges = world.shards[0][0].find_drained_ports().ranges.into_iter();
+        ranges.map(|(_, ports)| (ports.start, ports.end)).collect::<Vec<_>>()
+    };
+    let position = |used: &Used| u16::from_be_bytes([used.endpoint[4], used.endpoint[5]]) - 1024;
+    // The flow's port can only be in the upper half of the first block.
+    world
+        .set_pools(0, &with_table(1, &[(0..32, 0, false), (32..64, 0, true), (64..128, 0, false)]));
+    world.open(SlotId(0), 1);
+    assert!((32..64).contains(&position(&world.used[0])));
+    world.set_pools(0, &with_table(2, &[(0..16, 0, true), (16..128, 0, false)]));
+    assert_eq!(drained(&world), [(64, 128)]);
+
+    let passed = with_table(3, &[(0..16, 0, true), (16..128, 1, true)]);
+    let is_refused = |world: &mut World| {
+        world.apply(0, &encode_pools(&passed)) == Reply::System(PoolsReply::Refused(NAT).encode())
+    };
+    assert!(is_refused(&mut world), "the port is in use");
+    world.close(0);
+    world.replace(0);
+    assert!(is_refused(&mut world), "the port rests");
+    world.time_ms += PORT_HOLD_DOWN_MS;
+    world.open(SlotId(0), 1);
+    assert_eq!(drained(&world), [(16, 128)]);
+    assert!(!is_refused(&mut world));
+
+    // Two slots share the first block now, also in different shards.
+    world.slot_of.clear();
+    world.move_slot(SlotId(1));
+    world.set_pools(1, &passed);
+    for holder in 0..4 {
+        (0..20).for_each(|_| world.open(SlotId(1), holder));
+        (0..8).for_each(|_| world.open(SlotId(0), 1));
+    }
+    let is_low = |used: &Used| position(used) < 16;
+    assert!(world.used.iter().all(|used| is_low(used) == (used.slot == SlotId(0))));
+    assert_eq!(world.used.iter().filter(|used| is_low(used)).count(), 16);
+    assert!(world.used.iter().any(|used| (16..64).contains(&position(used))));
+    world.check();
+}
+
+#[test]
+fn a_used_block_keeps_its_address() {
+    let mut world = World::new();
+    world.open(SlotId(0), 1);
+    let table = with_table(1, &[(0..128, 0, true)]);
+    let runs = table.pools()[0].allotted_runs().unwrap().to_vec();
+    let other = founding().with_runs(vec![address(7)], runs).unwrap();
+    let machine = &mut world.shards[0][0];
+    let moved = PoolSet::new(1, CAPACITY, vec![other]).unwrap();
+    assert_eq!(machine.change_pools(moved), PoolsReply::Refused(NAT));
+    assert_eq!(machine.change_pools(table), PoolsReply::InForce(1));
+}
+
 #[test]
 fn an_early_snapshot_brings_back_the_founding_pools() {
     let mut early = machine(0..1, 1);
@@ -356,7 +425,7 @@ fn an_early_snapshot_brings_back_the_founding_pools() {
     assert_eq!((late.specs.version(), late.state_hash()), (0, early.state_hash()));
     let mut newer = snapshot;
     newer[8] = SNAPSHOT_VERSION_MAX as u8 + 1;
-    let version = SnapshotError::Version { found: 7, expected: SNAPSHOT_VERSION_MAX };
+    let version = SnapshotError::Version { found: 8, expected: SNAPSHOT_VERSION_MAX };
     assert_eq!(late.install(&newer), Err(version));
 }
 

@@ -3,6 +3,7 @@
 use super::Block;
 use crate::pools::counted_bits::CountedBits;
 use crate::pools::spec::{BLOCK_PORTS, PoolSpec};
+use crate::types::SlotId;
 use core::net::Ipv4Addr;
 
 /// The even ports of a block. Blocks start at even ports.
@@ -12,12 +13,13 @@ const EVEN: u64 = 0x5555_5555_5555_5555;
 #[inline(always)]
 pub(super) fn take_any(
     spec: &PoolSpec,
+    slot: SlotId,
     blocks: &mut [(u32, Block)],
     class: usize,
     wanted: u64,
     seed: u64,
 ) -> Option<(u32, u32)> {
-    let (at, bit) = pick(spec, blocks, class, wanted, seed)?;
+    let (at, bit) = pick(spec, slot, blocks, class, wanted, seed)?;
     let (number, block) = &mut blocks[at];
     assert!((block.live[class] | block.resting[class]) >> bit & 1 == 0, "a picked port is free");
     block.live[class] |= 1 << bit;
@@ -28,14 +30,15 @@ pub(super) fn take_any(
 #[inline(always)]
 pub(super) fn pick(
     spec: &PoolSpec,
+    slot: SlotId,
     blocks: &[(u32, Block)],
     class: usize,
     wanted: u64,
     seed: u64,
 ) -> Option<(usize, u32)> {
-    let free = |(number, block): &(u32, Block)| match spec.gives(*number) {
-        true => CountedBits::new(!(block.live[class] | block.resting[class]) & wanted),
-        false => CountedBits::new(0),
+    let free = |(number, block): &(u32, Block)| {
+        let given = spec.given_ports(slot, *number);
+        CountedBits::new(!(block.live[class] | block.resting[class]) & wanted & given)
     };
     match blocks {
         [only] => {
@@ -72,6 +75,7 @@ pub(super) const fn same_parity(class: usize, port: u16) -> u64 {
 /// Returns the index in the list and the bit.
 pub(super) fn find_one(
     spec: &PoolSpec,
+    slot: SlotId,
     blocks: &[(u32, Block)],
     class: usize,
     [a, b, c, d, high, low]: [u8; 6],
@@ -83,6 +87,7 @@ pub(super) fn find_one(
         let bit = port.checked_sub(first).filter(|bit| *bit < BLOCK_PORTS)?;
         let is_there = address.is_unspecified() || address == block_address;
         let is_used = (block.live[class] | block.resting[class]) >> bit & 1 == 1;
-        (is_there && !is_used && spec.gives(*number)).then_some((at, bit.into()))
+        let is_given = || spec.given_ports(slot, *number) >> bit & 1 == 1;
+        (is_there && !is_used && is_given()).then_some((at, bit.into()))
     })
 }

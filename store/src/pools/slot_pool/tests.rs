@@ -194,7 +194,7 @@ proptest! {
         }
         let blocks = pool.blocks().collect();
         let rest = pool.resting().clone();
-        let copy = SlotPool::new(&spec, SlotId(3)).with_parts(blocks, rest);
+        let copy = SlotPool::new(&spec, SlotId(3)).with_parts(&spec, blocks, rest);
         prop_assert_eq!(copy.as_ref(), Some(&pool));
         pool.release_rested(u64::MAX);
         for (_, protocol, got) in live {
