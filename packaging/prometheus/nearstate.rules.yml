@@ -88,6 +88,15 @@ groups:
         annotations:
           summary: "An interface of {{ $labels.instance }} is down"
           description: "Steer no packets to the node. `ip -brief link` on its host shows the interface."
+      - alert: NearstateNextHopSilent
+        expr: >
+          nearstate_next_hop_silent == 1
+          unless on (job, instance) nearstate_conditions{condition="interfaces_down"} > 0
+        for: 10s
+        labels: {severity: warning}
+        annotations:
+          summary: "Gateway {{ $labels.address }} does not answer {{ $labels.instance }}"
+          description: "Packets by its routes are dropped, unless another route to their prefix works. Check the gateway and the link."
       - alert: NearstateFramesLost
         # An idle node may lose a few frames of its own while a link is down.
         expr: >
@@ -98,6 +107,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} loses more than 0.1 % of its frames at its interfaces"
           description: "The node or a link is too slow. Add packet threads (`pipes`) or nodes."
+      - alert: NearstateSettingsUnsaved
+        expr: nearstate_settings_unsaved == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot save the cluster's settings"
+          description: "A restart of all nodes may lose them. The node's log names the file and the error."
       - alert: NearstateKeyChangeUnfinished
         expr: nearstate_conditions{condition="key_change_unfinished"} > 0
         for: 1h

@@ -3,7 +3,7 @@
 //! A new rule needs a function that causes its fault, and a line in `faults!`.
 
 use crate::prometheus::{Prometheus, RULES, metrics_address};
-use crate::rig::{CLIENT, NODES, PROGRAM, Rig, Running, can_use};
+use crate::rig::{CLIENT, NODES, PROGRAM, Rig, Running, SERVER, can_use};
 use nearstate_test_rig::node_file;
 use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeSet;
@@ -14,6 +14,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// With long timeouts, owners keep their shards on a busy machine.
 const TIMING: &str = "timing = { heartbeat-ms = 100, election-min-ms = 1500, \
                       election-max-ms = 2000, lease-ms = 1000 }";
+const TARGET: &str = "--node 127.0.0.1:7001 --cluster network --key-file cluster.key";
 /// Sends one UDP packet of each of some flows, from up to 4,000 hosts in turn.
 const SEND_FLOWS: &str = "
 import socket, sys, time
@@ -59,6 +60,8 @@ faults! {
     a_full_table(ONE.with(&[("= 65536", "= 64")])) => ["TableNearlyFull", "FlowsRefused"];
     exhausted_ports(ONE.with(&[("0.0/28", "0.0/32")])) => ["PortsNearlyUsed", "FlowsRefused"];
     a_link_down(ONE) => ["InterfaceDown"];
+    a_silent_gateway(ONE) => ["NextHopSilent"];
+    settings_that_cannot_be_saved(ONE) => ["SettingsUnsaved"];
     frames_lost_before_the_node(ONE) => ["FramesLost"];
     a_second_cluster(ONE.with(&[("1 }", "1, seeds = [\"127.0.0.1:7002\"] }")])) => ["OtherCluster"];
     an_unfinished_key_change(ONE) => ["KeyChangeUnfinished"];
@@ -117,6 +120,24 @@ fn a_link_down(cluster: &mut Cluster) {
     cluster.rig.run(NODES, "ip link set out1 down");
 }
 
+fn a_silent_gateway(cluster: &mut Cluster) {
+    cluster.rig.run(SERVER, "ip link set n1 arp off");
+}
+
+fn settings_that_cannot_be_saved(cluster: &mut Cluster) {
+    let directory = cluster.rig.directory.path();
+    let change = |from: &str, to: &str| {
+        let shown = cluster.rig.run(NODES, &format!("{PROGRAM} config show {TARGET}"));
+        std::fs::write(directory.join("edited"), shown.replace(from, to)).unwrap();
+        cluster.rig.run(NODES, &format!("{PROGRAM} config apply edited {TARGET}"));
+    };
+    change("allow in udp", "allow in tcp");
+    let mut paths = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
+    let saved = paths.find(|path| path.to_str().unwrap().ends_with(".settings.toml")).unwrap();
+    std::fs::create_dir(saved.with_extension("toml.tmp")).unwrap();
+    change("allow in tcp", "allow in udp");
+}
+
 fn frames_lost_before_the_node(cluster: &mut Cluster) {
     // The client learns the node's Ethernet address.
     cluster.send_flows(10);
@@ -131,8 +152,7 @@ fn a_second_cluster(cluster: &mut Cluster) {
 
 fn an_unfinished_key_change(cluster: &mut Cluster) {
     cluster.rig.run(NODES, &format!("{PROGRAM} key add cluster.key"));
-    let target = "--node 127.0.0.1:7001 --cluster network --key-file cluster.key";
-    cluster.rig.run(NODES, &format!("{PROGRAM} reload {target}"));
+    cluster.rig.run(NODES, &format!("{PROGRAM} reload {TARGET}"));
 }
 
 #[test]
