@@ -32,6 +32,7 @@ use nearstate_store::pools::spec::{BLOCK_PORTS, PoolSpecError};
 use nearstate_store::{PoolId, PoolSpec};
 use pieces::{Grounds, Pieces};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use table::{Fate, Table};
 
 /// The level from which pools may have tables.
@@ -134,8 +135,10 @@ impl PortTables {
             let [old, new] = [old, new].map(|config| section(config, nat));
             let has_table = rows.iter().any(|row| self.of(row.id()).is_some());
             // A reserved block counts for no slot, and needs a slot again when its forward is gone.
+            // Their order must not count, because it gives the shards no new version of the pools.
+            let forwarded = |section: Section<'_>| section.forwarded().collect::<BTreeSet<_>>();
             let is_changed = old.all_addresses() != new.all_addresses()
-                || (has_table && !old.forwarded().eq(new.forwarded()));
+                || (has_table && forwarded(old) != forwarded(new));
             if is_changed && !rows.is_empty() {
                 next.share_anew(&rows, new, has_flows)?;
             }

@@ -252,6 +252,30 @@ fn a_block_of_a_forward_is_no_slots_share_until_the_forward_is_gone() {
 }
 
 #[test]
+fn forwards_of_the_same_ports_change_neither_the_tables_nor_their_version() {
+    let with_forwards = |forwards: &[(u16, &str)]| {
+        let mut new = config(0..15);
+        for (port, protocol) in forwards {
+            let forward = format!(
+                "external = '198.19.0.1:{port}'\ninside = '10.0.0.5:{port}'\n\
+                 protocol = '{protocol}'"
+            );
+            new.nat.as_mut().unwrap().static_mappings.push(toml::from_str(&forward).unwrap());
+        }
+        new
+    };
+    let mut cluster = Cluster::new(16, 64);
+    cluster.apply(with_forwards(&[(8443, "tcp"), (9443, "tcp")]));
+    // A new division would not wait for these last blocks.
+    let mut drained = cluster.draining();
+    drained.iter_mut().for_each(|one| one.ports.end -= 64);
+    cluster.drain(drained);
+    let before = (cluster.plan.version, cluster.tables.clone());
+    cluster.apply(with_forwards(&[(9443, "tcp"), (8443, "tcp"), (8443, "udp")]));
+    assert_eq!((cluster.plan.version, cluster.tables), before);
+}
+
+#[test]
 fn through_any_changes_ports_move_only_when_drained_and_slots_keep_a_fair_share() {
     for mut seed in 0..12 {
         let mut below = |bound: u32| (splitmix64(&mut seed) % u64::from(bound)) as u32;
