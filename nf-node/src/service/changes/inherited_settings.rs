@@ -33,12 +33,18 @@ pub(crate) struct Heir {
 }
 
 impl Heir {
-    /// Settles the offer of a founder, which has not written the first map yet.
+    /// Settles the offer of a founder, which has not written the first map yet. Then gives all
+    /// shards the pools of the settings, also after a restore.
     pub(crate) async fn found(&self, cluster: &Cluster, offer: Option<Offer>) {
-        let Some(offer) = offer else { return };
+        if offer.is_none() && cluster.view.settings().address_plan.is_empty() {
+            return;
+        }
         let settled = async {
-            self.settle(cluster, &offer).await;
-            // Otherwise the first flows could get an address that the settings no longer have.
+            if let Some(offer) = &offer {
+                self.settle(cluster, offer).await;
+            }
+            // Otherwise the first flows could get an address that the settings no longer have. And
+            // shards that a backup has copied at different times could give out the same ports.
             let order = || order_pools(cluster, cluster.view.settings(), self.slots);
             while order().await.is_err_and(|refusal| refusal.may_pass()) {
                 pause(cluster, &cluster.view.settings()).await;
