@@ -277,7 +277,8 @@ impl Founder {
             // it.
             return Step::Wait(Wait { reasons: rivals, claims, ..wait });
         }
-        if !claims && !findings.is_empty() {
+        // Also without findings: a name for all nodes may soon lead another founder to this one.
+        if !claims {
             return Step::Claim;
         }
         let mut replaces = Vec::new();
@@ -555,6 +556,8 @@ mod tests {
             Step::Join => panic!("there is no cluster"),
         };
         assert_eq!(founder.decide(false, &findings([(3, Finding::Nothing)])), Step::Claim);
+        assert_eq!(founder.decide(false, &Findings::new()), Step::Claim, "n1 may start soon");
+        assert_eq!(founder.decide(true, &Findings::new()), Step::Form(vec![]));
         assert_eq!(wait(true, claims(1)), Some(false), "n1 comes before n2: it gives way");
         assert_eq!(wait(false, claims(1)), Some(false));
         assert_eq!(wait(true, claims(3)), Some(true), "n3 may not have seen its claim yet");
