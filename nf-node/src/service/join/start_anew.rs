@@ -25,6 +25,11 @@ use std::path::PathBuf;
 /// # Errors
 /// If the node runs as a member, has its state on a disk, or its files cannot be written.
 pub async fn start_anew(config: &NodeConfig) -> Result<PathBuf, NodeError> {
+    // The place of the state file depends on the file system of this directory, which is missing
+    // in a new container and after a restart of the host.
+    let lasting = config.lasting_directory();
+    world::files(lasting, true)
+        .map_err(|source| NodeError::Directory { path: lasting.to_owned(), source })?;
     let file = StateFile::of(config);
     if let Some(address) = running_member(config, &file).await? {
         return Err(NodeError::IsMember(address));
@@ -56,4 +61,34 @@ async fn running_member(
     let findings = member_search::ask_all(&cluster, &addresses, &question).await;
     let is_own = |found: &Finding| matches!(found, Finding::Member(it) if it.name == config.name);
     Ok(findings.iter().find(|(_, found)| is_own(found)).map(|(address, _)| *address))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CONFIG: &str = r#"
+        cluster = "c"
+        name = "n1"
+        listen = "127.0.0.1:0"
+        directory = "/dev/shm"
+        start = { form = { shards = 1 } }
+        port = { kind = "shm", path = "ring" }
+        [chain]
+        functions = ["firewall"]
+    "#;
+
+    #[tokio::test]
+    async fn the_permission_reaches_a_node_that_has_not_made_its_directory_yet() {
+        let memory = tempfile::tempdir_in("/dev/shm").unwrap();
+        let disk = tempfile::tempdir().unwrap();
+        let config = NodeConfig {
+            directory: memory.path().join("missing"),
+            state_directory: Some(disk.path().to_owned()),
+            ..NodeConfig::parse(CONFIG).unwrap()
+        };
+        let permission = start_anew(&config).await.unwrap();
+        assert_eq!(permission.parent(), Some(disk.path()));
+        assert!(StateFile::of(&config).has_permission());
+    }
 }
