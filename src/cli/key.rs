@@ -18,7 +18,7 @@ NEARSTATE_KEY_FILE). Every process that can read the file can read and change al
 cluster.
 
 To change the key of a running cluster, take three steps. After each one, copy the file to the host
-of every node, and run `nearstate reload --all`, which must exit with 0:
+of every node, and run `nearstate reload --all --key-file cluster.key`, which must exit with 0:
   nearstate key add cluster.key       all nodes accept the old key and a new one
   nearstate key swap cluster.key      nodes replace their connections by ones with the new key
   nearstate key remove cluster.key    nodes refuse the old key
@@ -82,7 +82,9 @@ pub(super) fn run(KeyArgs { action, file }: &KeyArgs) -> CommandResult {
         }
         (_, None) => "",
     };
-    println!("next: copy the file to all nodes, run `nearstate reload --all`{then}");
+    // Without the flag, the command would compare the nodes with the local node's own file.
+    let reload = format!("nearstate reload --all --key-file {}", file.display());
+    println!("next: copy the file to all nodes, run `{reload}`{then}");
     Ok(ExitCode::SUCCESS)
 }
 

@@ -159,7 +159,8 @@ fn the_key_of_a_running_cluster_changes_without_a_lost_packet() {
     traffic.goes_on();
 
     // For a while n3 knows only the old key, like a node of the first release.
-    assert!(key("add", &operator.file).contains("`nearstate reload --all`"));
+    let reload = format!("`nearstate reload --all --key-file {}`", operator.file.display());
+    assert!(key("add", &operator.file).contains(&reload));
     operator.copy_to(&["n1", "n2"]);
     assert!(!operator.reload(&nodes[0], 3), "n3 has another file");
     traffic.goes_on();
