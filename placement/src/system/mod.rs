@@ -455,6 +455,14 @@ impl SystemMachine {
         if (&map.moves, &map.slot_to_shard) != (&known.moves, &known.slot_to_shard) {
             return Err(SystemRefusal::BadMap("slots move by orders only".to_owned()));
         }
+        // Replicas of earlier releases refuse such a map, so this one must too.
+        let has_moved = |old: &Member| {
+            let new = map.member(old.id);
+            new.is_some_and(|new| (new.address, &new.ports) != (old.address, &old.ports))
+        };
+        if known.members.iter().any(has_moved) {
+            return Err(SystemRefusal::BadMap("members move by their requests only".to_owned()));
+        }
         if let Some(broken) =
             check::check_step_at(self.settings.level, &self.state.map, &map).first()
         {

@@ -220,6 +220,10 @@ fn a_map_is_set_only_from_the_epoch_it_was_planned_at_and_only_within_the_rules(
     assert_eq!(run(&mut m, &set_map(Epoch(2), &map)), SystemReply::Done(Epoch(3)));
     assert_eq!(m.map(), &map);
     map.epoch = Epoch(4);
+    let mut moved = map.clone();
+    moved.members[1].address = address(3);
+    let bad = refusal(run(&mut m, &set_map(Epoch(3), &moved)));
+    assert!(matches!(bad, SystemRefusal::BadMap(_)), "{bad}");
     map.shards[1].preferred = NodeId(9);
     let bad = refusal(run(&mut m, &set_map(Epoch(3), &map)));
     assert!(matches!(bad, SystemRefusal::BadMap(_)), "{bad}");
