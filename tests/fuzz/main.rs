@@ -52,6 +52,8 @@ targets! {
     marks: node_targets::MARKS;
     witness_records: node_targets::WITNESS_RECORDS;
     dry_runs: node_targets::DRY_RUNS;
+    saved_settings: node_targets::SAVED_SETTINGS;
+    drained_ports: node_targets::DRAINED_PORTS;
     rings: node_targets::RINGS;
     backups: backup_targets::BACKUPS;
     state_copies: backup_targets::STATE_COPIES;

@@ -12,6 +12,7 @@ use nearstate_nf_node::service::join::identity_file::Life;
 use nearstate_nf_node::service::witness_records::{
     self, FileState, Process, ShardState, WitnessRecords,
 };
+use nearstate_nf_node::service::{recode_drained_ports, recode_saved_settings};
 use nearstate_nf_node::trace::DryRun;
 use nearstate_placement::messages::questions::{Answer, Neighbour, Presence, Question, Rival};
 use nearstate_placement::messages::reload::ReloadReport;
@@ -369,6 +370,47 @@ fn read_dry_run(bytes: &[u8]) -> bool {
     let said = dry_run::read_answer(bytes);
     assert_eq!(dry_run::read_answer(&dry_run::answer(said)), said);
     said != DryRun::Unknown
+}
+
+/// Whether a decoder accepts a message. It must then read its own encoding without a change.
+fn read_twice(recode: fn(&[u8]) -> Option<Vec<u8>>, bytes: &[u8]) -> bool {
+    let Some(once) = recode(bytes) else { return false };
+    assert_eq!(recode(&once), Some(once));
+    true
+}
+
+/// The answer with a node's saved settings: two bytes, and the node's file.
+pub(crate) const SAVED_SETTINGS: Target = Target {
+    name: "saved-settings",
+    samples: saved_settings_samples,
+    is_fresh: false,
+    read: |bytes| read_twice(recode_saved_settings, bytes),
+    seal: seal::nothing,
+};
+
+fn saved_settings_samples() -> Samples {
+    let document = "[chain]\nfunctions = [\"firewall\"]\n[chain.firewall]\n\
+                    rules = [\"deny out tcp port 25\"]\n";
+    let answer =
+        |header: &str| [&[0xab_u8, 1][..], header.as_bytes(), document.as_bytes()].concat();
+    let header = "# saved version 5 of cluster 0000000000000007 with rank 9; \
+                  founded 00000000000000ff; configured -\n";
+    vec![("answer", answer(header)), ("older-file", answer("# version 3 of the settings\n"))]
+}
+
+/// Questions to the owner of a shard for the ports that can leave their slots, and the answers.
+pub(crate) const DRAINED_PORTS: Target = Target {
+    name: "drained-ports",
+    samples: drained_ports_samples,
+    is_fresh: false,
+    read: |bytes| read_twice(recode_drained_ports, bytes),
+    seal: seal::nothing,
+};
+
+fn drained_ports_samples() -> Samples {
+    let question = br#"{"drained-ports":{"shard":3}}"#;
+    let answer = br#"{"version":4,"drained":[{"pool":0,"ports":{"start":64,"end":128}}]}"#;
+    vec![("question", question.to_vec()), ("answer", answer.to_vec())]
 }
 
 /// The shared memory of a packet port, with anything that the other process may have written.

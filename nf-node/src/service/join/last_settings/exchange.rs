@@ -20,12 +20,21 @@ pub(in crate::service::join) fn answer(saved: &SavedSettings) -> Vec<u8> {
     [&QUESTION[..], saved.encode().as_bytes()].concat()
 }
 
+fn read_answer(bytes: &[u8]) -> Option<SavedSettings> {
+    SavedSettings::decode(bytes.strip_prefix(&QUESTION)?, 0)
+}
+
+/// Decodes an answer and encodes it again, for the fuzzer. Returns `None` if it is invalid.
+#[must_use]
+pub fn recode_saved_settings(bytes: &[u8]) -> Option<Vec<u8>> {
+    read_answer(bytes).as_ref().map(answer)
+}
+
 /// Asks at all addresses at once.
 pub(super) async fn ask_all(cluster: &Wanted, others: BTreeSet<SocketAddr>) -> Vec<SavedSettings> {
     let ask = |address| async move {
         let client = Client::connect_to(cluster.clone(), address, TIMEOUT).await.ok()?;
-        let answer = client.call(QUESTION.to_vec(), TIMEOUT).await.ok()?;
-        SavedSettings::decode(answer.strip_prefix(&QUESTION)?, 0)
+        read_answer(&client.call(QUESTION.to_vec(), TIMEOUT).await.ok()?)
     };
     join_all(others.into_iter().map(ask)).await.into_iter().flatten().collect()
 }

@@ -9,7 +9,7 @@
 //!
 //! The edge: reads the node's configuration file again.
 
-pub(super) mod exchange;
+pub(crate) mod exchange;
 mod files;
 pub(crate) mod saved;
 pub(crate) mod succession;
