@@ -165,7 +165,7 @@ impl<'a> PipeOutput<'a> {
             router.on_deadline(self.now, self.pool);
         }
         if self.pool.free() < FREE_FRAMES_MIN {
-            router.free_buffers();
+            router.free_buffers(FREE_FRAMES_MIN - self.pool.free());
         }
         while let Some(output) = self.router.as_mut()?.poll_output() {
             let dropped = match output {

@@ -188,12 +188,21 @@ impl Requests {
         }
     }
 
-    /// Gives up the oldest request if any packet waits.
-    pub(super) fn give_up_oldest(&mut self, lose: impl FnMut(Waiting)) {
-        if self.packets.len() > 0
-            && let Some(oldest) = self.oldest()
-        {
-            self.give_up(oldest, lose);
+    /// Gives up this number of packets, those of the oldest requests first. The requests stay open,
+    /// because a free place would let a scan cause a broadcast beyond the rate.
+    pub(super) fn give_up_packets(&mut self, count: usize, mut lose: impl FnMut(Waiting)) {
+        let Self { requests, steps, packets, .. } = self;
+        let kept = packets.len().saturating_sub(count);
+        for list in steps.iter().rev() {
+            let mut next = list.first();
+            while packets.len() > kept
+                && let Some(place) = next
+            {
+                match packets.pop(&mut requests[place].packets) {
+                    Some(packet) => lose(packet),
+                    None => next = requests.after(place),
+                }
+            }
         }
     }
 
@@ -357,8 +366,23 @@ mod tests {
         let mut requests = scanned();
         let gateway = Target { is_gateway: true, ..host(9000) };
         assert_eq!(queue(&mut requests, 0, gateway, 9000), Some(vec![0]));
-        (0..REQUESTS_MAX + 1).for_each(|_| requests.give_up_oldest(drop));
+        while let Some(oldest) = requests.oldest() {
+            requests.give_up(oldest, drop);
+        }
         assert!(requests.is_open(gateway.station));
         assert_eq!((requests.requests.len(), requests.packets.len()), (1, 0));
+    }
+
+    #[test]
+    fn freeing_buffers_drops_the_oldest_packets_and_admits_no_new_request() {
+        let mut requests = scanned();
+        let mut lost = Vec::new();
+        for count in [40, 0, 24] {
+            requests.give_up_packets(count, |packet| lost.push(packet.frame.tag));
+        }
+        assert!(lost.into_iter().eq(0..64_u64));
+        assert_eq!(queue(&mut requests, 0, host(9000), 0), None);
+        requests.give_up_packets(WAITING_MAX, drop);
+        assert_eq!((requests.requests.len(), requests.packets.len()), (REQUESTS_MAX, 0));
     }
 }

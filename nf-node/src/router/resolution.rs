@@ -79,10 +79,12 @@ impl Router {
         self.send_requests(now, 1, pool);
     }
 
-    /// Drops the packets that have waited longest for a next hop, to free their buffers.
+    /// Drops the packets that have waited longest for a next hop, to free `missing` buffers.
     #[cold]
-    pub(crate) fn free_buffers(&mut self) {
-        self.requests.give_up_oldest(|packet| self.output.push_back(lost(packet)));
+    pub(crate) fn free_buffers(&mut self, missing: usize) {
+        // The buffers in the output queue are about to be free.
+        let count = missing.saturating_sub(self.output.len());
+        self.requests.give_up_packets(count, |packet| self.output.push_back(lost(packet)));
     }
 
     /// Ends failed requests, checks gateways, and sends due requests.
