@@ -2,7 +2,7 @@
 //! the Ethernet addresses of neighbours from them.
 //!
 //! An ARP reply to the shared Ethernet address reaches one node, and another node may have asked.
-//! So a node relays such a reply to all nodes, unless it waits for the reply itself.
+//! So a node relays such a reply to all nodes, even if it waits for the same neighbour itself.
 
 use super::{Arrival, Router, errors, messages};
 use crate::frame::Frame;
@@ -32,14 +32,13 @@ impl Router {
             self.neighbours.record_probe(now, Station { side: frame.side, address: target }, mac);
         }
         let sender = Station { side: frame.side, address: sender };
-        let is_for_other_node = message.operation() == arp::REPLY
+        let must_relay = message.operation() == arp::REPLY
             && self.note_receiver(frame) == interface.shared_mac
             && !interface.has_one_mac()
-            && !self.requests.is_open(sender)
             && self.may_be_neighbour(sender);
         self.learn(now, sender, mac, answer.is_some());
         match answer {
-            None if is_for_other_node => {
+            None if must_relay => {
                 messages::relay(frame, interface.node_mac, interface.shared_mac);
                 Arrival::Answered
             }

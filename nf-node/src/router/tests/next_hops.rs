@@ -144,6 +144,22 @@ fn the_reply_of_a_proxy_reaches_the_node_that_asked_through_any_node() {
 }
 
 #[test]
+fn a_node_relays_a_reply_although_it_waits_for_the_same_neighbour() {
+    let (mut one, mut other) = (world(), named("n2"));
+    for node in [&mut one, &mut other] {
+        node.leaves(Side::Inside, &udp("8.8.8.8", "10.0.0.50").build()).unwrap();
+        node.sent();
+    }
+    let request = one.pass(OTHER_FORM_MS, &[]).remove(0);
+    let mut answer = reply(&request, HOST);
+    assert_eq!(other.router.on_arrival(other.now, &mut answer), Arrival::Answered);
+    assert_eq!(one.router.on_arrival(one.now, &mut answer), Arrival::Taken);
+    for node in [&mut one, &mut other] {
+        assert_eq!(macs(&node.sent()).1, HOST);
+    }
+}
+
+#[test]
 fn requests_come_from_the_shared_address_if_the_link_may_deliver_no_other() {
     let keys = r#"
         addresses = ["192.0.2.2/24"]
