@@ -80,17 +80,36 @@ fn read_state(control: &Control, refused_mtu: &mut Option<usize>) -> Option<Read
     let state = control.state()?;
     let mut mtu = usize::from(state.mtu);
     if let Some(report) = state.interface.and_then(|index| netlink::interface(index).ok()) {
-        // The driver refuses to send more than its own MTU.
-        let raised = report.mtu.min(MTU_MAX);
-        if raised <= mtu || (*refused_mtu != Some(raised) && control.set_mtu(raised as u16).is_ok())
-        {
-            mtu = report.mtu;
-        } else {
-            *refused_mtu = Some(raised);
-        }
+        mtu = follow_kernel(mtu, report.mtu, refused_mtu, |mtu| control.set_mtu(mtu).is_ok());
     }
     let condition = if state.is_up { Condition::Up } else { Condition::NoCarrier };
     Some(Reading { mtu, condition, carrier_losses: 0, dropped: state.lost })
+}
+
+/// Returns the MTU of a device that shares an interface with the kernel. The driver refuses to send
+/// more than its `own` MTU, so `set` raises that.
+fn follow_kernel(
+    own: usize,
+    of_kernel: usize,
+    refused: &mut Option<usize>,
+    set: impl FnOnce(u16) -> bool,
+) -> usize {
+    if of_kernel <= own {
+        return of_kernel;
+    }
+    if *refused == Some(of_kernel) {
+        return own;
+    }
+    // The driver also writes the MTU to the kernel's interface, so no other value may be set.
+    if of_kernel <= MTU_MAX && set(of_kernel as u16) {
+        return of_kernel;
+    }
+    *refused = Some(of_kernel);
+    tracing::warn!(
+        "a DPDK device cannot have the MTU {of_kernel} of its interface, and keeps {own}: longer \
+         packets that arrive may be lost"
+    );
+    own
 }
 
 /// One queue of a DPDK port and its batch of frames to send.
@@ -158,5 +177,29 @@ impl Link for DpdkLink {
 
     fn lost(&mut self) -> u64 {
         core::mem::take(&mut self.unsent)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_device_gets_the_mtu_of_its_interface_or_keeps_its_own() {
+        let mut refused = None;
+        for (what, of_kernel, is_accepted, expected) in [
+            ("a lower one", 1300, true, (1300, None)),
+            ("a higher one", 2000, true, (2000, Some(2000))),
+            ("one beyond the port's", 9000, true, (1500, None)),
+            ("one that the driver refuses", 1900, false, (1500, Some(1900))),
+            ("the same again", 1900, false, (1500, None)),
+        ] {
+            let mut asked = None;
+            let mtu = follow_kernel(1500, of_kernel, &mut refused, |mtu| {
+                asked = Some(mtu);
+                is_accepted
+            });
+            assert_eq!((mtu, asked), expected, "{what}");
+        }
     }
 }
