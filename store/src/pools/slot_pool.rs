@@ -262,11 +262,18 @@ impl SlotPool {
         own_blocks.iter().filter(|(block, _)| self.gives(spec, *block)).count() as u32
     }
 
-    /// The address of a holder's first block that still gives out ports.
+    /// The address of a holder's first block that still gives out ports. If all its blocks pass to
+    /// other slots, the holder keeps an address of which this slot has further blocks.
     fn open_address(&self, spec: &PoolSpec, holder: [u8; 16]) -> Option<Ipv4Addr> {
-        let mut own_blocks = self.holders.get(Holder::from_be_bytes(holder)).iter();
-        let (block, _) = own_blocks.find(|(block, _)| self.gives(spec, *block))?;
-        Some(spec.block_start(*block).0)
+        let own_blocks = self.holders.get(Holder::from_be_bytes(holder)).iter();
+        let address_of = |block: u32| spec.block_start(block).0;
+        if let Some((block, _)) = own_blocks.clone().find(|(block, _)| self.gives(spec, *block)) {
+            return Some(address_of(*block));
+        }
+        spec.allotted_runs()?;
+        let has_more =
+            |address: &Ipv4Addr| self.free_blocks(spec).any(|free| address_of(free) == *address);
+        own_blocks.map(|(block, _)| address_of(*block)).find(has_more)
     }
 
     /// What this pool can do for a flow of a holder that has `held` open blocks in all rows.

@@ -155,14 +155,40 @@ impl PortTables {
         drained: Vec<Drained>,
     ) -> Self {
         let drained = self.worth_passing(drained);
+        self.changed(rows, plan, config, &drained, |pieces| pieces.release(&drained))
+    }
+
+    /// Returns the tables in which slots wait for other ports than those that have not drained.
+    pub(crate) fn with_other_ports(
+        &self,
+        rows: &[PoolSpec],
+        plan: &AddressPlan,
+        config: &ChainConfig,
+    ) -> Self {
+        self.changed(rows, plan, config, &[], |pieces| {
+            pieces.share().expect("these addresses were shared before");
+        })
+    }
+
+    /// Cuts the ports of each NAT that has a table into pieces, and returns the changed tables.
+    fn changed(
+        &self,
+        rows: &[PoolSpec],
+        plan: &AddressPlan,
+        config: &ChainConfig,
+        drained: &[Drained],
+        change: impl Fn(&mut Pieces),
+    ) -> Self {
         let mut next = self.clone();
         for nat in NATS {
             let rows: Vec<&PoolSpec> = rows_of(nat, rows).collect();
-            let Some(first) = rows.first() else { continue };
-            let grounds = Grounds::new(plan, section(config, nat));
-            let mut pieces = Pieces::cut(self.all_of(&rows), &grounds, &drained, first.slots());
-            pieces.release(&drained);
-            next.keep_changed(&rows, plan, pieces.joined());
+            if rows.iter().any(|row| self.of(row.id()).is_some()) {
+                let grounds = Grounds::new(plan, section(config, nat));
+                let mut pieces =
+                    Pieces::cut(self.all_of(&rows), &grounds, drained, rows[0].slots());
+                change(&mut pieces);
+                next.keep_changed(&rows, plan, pieces.joined());
+            }
         }
         next
     }

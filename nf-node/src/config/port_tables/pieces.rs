@@ -85,6 +85,8 @@ struct Piece {
     slot: Option<SlotId>,
     fate: Fate,
     ground: Ground,
+    /// Whether the ports were to pass and have not drained, so that others are a better choice.
+    is_busy: bool,
 }
 
 impl Piece {
@@ -143,6 +145,7 @@ impl Pieces {
                     slot: run.map(|run| run.slot),
                     fate: run.map_or(Fate::Stays, |run| run.fate),
                     ground: grounds.at(table, pair[0]),
+                    is_busy: false,
                 }
             }));
         }
@@ -215,7 +218,10 @@ impl Pieces {
     /// Gives the free ports to slots, and lets ports pass to slots that still have too few.
     pub(super) fn share(&mut self) -> Result<Shared, AddressPlanError> {
         // Ports that have not passed yet stay, unless the new shares need them too.
-        self.pieces.iter_mut().for_each(|piece| piece.fate = Fate::Stays);
+        for piece in &mut self.pieces {
+            piece.is_busy =
+                matches!(core::mem::replace(&mut piece.fate, Fate::Stays), Fate::PassesTo(_));
+        }
         let is_free = |piece: &mut Piece| piece.slot.is_none() && piece.ground == Ground::Usable;
         let free: Vec<Piece> = self.pieces.extract_if(.., is_free).collect();
         let free_ports = free.iter().map(Piece::len).sum();
@@ -232,7 +238,7 @@ impl Pieces {
     /// Cuts so many ports from the ends of each slot's longest pieces. Returns them in order.
     fn cut_off(&mut self, mut given: BySlot) -> Vec<Piece> {
         let mut cut = Vec::new();
-        self.pieces.sort_by_key(|piece| Reverse(piece.len()));
+        self.pieces.sort_by_key(|piece| (piece.is_busy, Reverse(piece.len())));
         for piece in &mut self.pieces {
             let Some(left) = piece.user().map(|slot| &mut given[usize::from(slot.0)]) else {
                 continue;

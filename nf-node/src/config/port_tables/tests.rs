@@ -228,6 +228,25 @@ fn a_cluster_without_flows_never_gives_out_a_removed_address() {
 }
 
 #[test]
+fn an_address_closes_although_some_blocks_never_drain() {
+    let mut cluster = Cluster::new(16, 64);
+    cluster.apply(config(0..15));
+    let never = cluster.draining();
+    let is_free = |one: &Drained| {
+        never
+            .iter()
+            .all(|used| used.ports.end <= one.ports.start || one.ports.end <= used.ports.start)
+    };
+    assert!(cluster.tables.open_addresses().contains(&address(15)));
+    cluster.tables = cluster.tables.with_other_ports(&cluster.rows, &cluster.plan, &cluster.newest);
+    cluster.store();
+    cluster.drain(cluster.draining().into_iter().filter(is_free).collect());
+    assert!(!cluster.tables.open_addresses().contains(&address(15)));
+    cluster.finish();
+    cluster.check_shares();
+}
+
+#[test]
 fn an_undone_removal_moves_nothing() {
     let mut cluster = Cluster::new(16, 64);
     let before = cluster.samples();

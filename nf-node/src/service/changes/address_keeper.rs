@@ -46,6 +46,8 @@ const PAUSE: Duration = Duration::from_secs(1);
 const PORTS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longest pause between two searches for drained ports. Each find costs a version of the settings.
 const DRAIN_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Time after which slots wait for other ports. Short flows have ended and rested by then.
+const DRAIN_PATIENCE: Duration = Duration::from_secs(300);
 
 /// What the keeper has done while this node owned the system shard.
 #[derive(Default)]
@@ -54,6 +56,18 @@ struct Done {
     pools: u64,
     /// When it last searched for drained ports.
     searched: Option<Time>,
+    /// Since when slots that still need a closing address have waited for the same ports.
+    chosen: Option<Time>,
+}
+
+/// What a look at the shards has found.
+#[derive(Default)]
+struct Found {
+    /// The next plan, if mappings of closing addresses or waiting forwards have ended.
+    ended: Option<AddressPlan>,
+    drained: Vec<Drained>,
+    /// Whether slots have waited too long for ports that do not drain.
+    is_overdue: bool,
 }
 
 /// Carries out the plan of the newest settings while this node owns the system shard. Never ends.
@@ -92,8 +106,10 @@ async fn keep(state: &NodeState, settings: &Arc<Settings>, done: &mut Done) -> R
     let tables = PortTables::from_text(&settings.address_plan).map_err(Refusal::for_good)?;
     let slots = state.cluster.view.map().slots;
     let pause = drain_pause(settings);
-    let is_over = |last: Time| u128::from(boot_now().since_ns(last)) >= pause.as_nanos();
-    let searches = tables.is_draining() && done.searched.is_none_or(is_over);
+    let searches = tables.is_draining() && done.searched.is_none_or(|last| is_over(last, pause));
+    if searches {
+        done.searched = Some(boot_now());
+    }
     if done.pools < plan.version {
         check_members(state, settings).await?;
         order_pools(&state.cluster, settings.clone(), slots).await?;
@@ -103,35 +119,49 @@ async fn keep(state: &NodeState, settings: &Arc<Settings>, done: &mut Done) -> R
         // The time of an idle shard stands still, and its ports rest until its log gets an entry.
         order_pools(&state.cluster, settings.clone(), slots).await?;
     }
-    let map = state.cluster.view.map();
-    // A slot that moves meanwhile could be missed in both shards.
-    if !map.moves.is_empty() {
-        return Ok(());
-    }
     let open = tables.open_addresses();
-    let ended = look_for_ended(state, &map, &plan, &open).await?;
-    let mut drained = Vec::new();
-    if searches {
-        drained = port_passing::ask_all(state, &map, plan.version).await?;
-        done.searched = Some(boot_now());
-    }
-    if state.cluster.view.map().epoch != map.epoch {
-        return Ok(());
-    }
-    if ended.is_some() || !drained.is_empty() {
+    let needed = addresses_of(&plan.closing).find(|address| open.contains(address));
+    let Some(mut found) = look(state, &plan, &open, searches).await? else { return Ok(()) };
+    done.chosen = needed.and(done.chosen.or_else(|| Some(boot_now())));
+    found.is_overdue =
+        done.chosen.take_if(|since| searches && is_over(*since, DRAIN_PATIENCE)).is_some();
+    if found.ended.is_some() || !found.drained.is_empty() || found.is_overdue {
         let known = settings.clone();
-        let next = world::compute(async move { next_plan(&known, ended, drained, slots) });
+        let next = world::compute(async move { next_plan(&known, found, slots) });
         let next = next.await.map_err(Refusal::for_now)?.map_err(Refusal::for_good)?;
         if next != settings.address_plan {
             return replace_plan(&state.cluster, settings.number(), next).await;
         }
     }
-    match addresses_of(&plan.closing).find(|address| open.contains(address)) {
-        Some(address) => Err(Refusal::for_now(format!(
+    needed.map_or(Ok(()), |address| {
+        Err(Refusal::for_now(format!(
             "some slots give out ports of {address} until hosts free the ports that these slots get"
-        ))),
-        None => Ok(()),
+        )))
+    })
+}
+
+fn is_over(since: Time, pause: Duration) -> bool {
+    u128::from(boot_now().since_ns(since)) >= pause.as_nanos()
+}
+
+/// Asks the shards for ended mappings, and for drained ports if it `searches`. Returns `None` if
+/// slots move, because such a slot could be missed in both shards.
+async fn look(
+    state: &NodeState,
+    plan: &AddressPlan,
+    open: &Addresses,
+    searches: bool,
+) -> Result<Option<Found>, Refusal> {
+    let map = state.cluster.view.map();
+    if !map.moves.is_empty() {
+        return Ok(None);
     }
+    let mut found =
+        Found { ended: look_for_ended(state, &map, plan, open).await?, ..Found::default() };
+    if searches {
+        found.drained = port_passing::ask_all(state, &map, plan.version).await?;
+    }
+    Ok((state.cluster.view.map().epoch == map.epoch).then_some(found))
 }
 
 /// Returns the pause between two searches for drained ports. It grows with the age of the settings.
@@ -167,16 +197,14 @@ pub(super) async fn order_pools(
 }
 
 /// Returns the text of the plan after mappings have ended and ports have drained.
-fn next_plan(
-    settings: &Settings,
-    ended: Option<AddressPlan>,
-    drained: Vec<Drained>,
-    slots: u32,
-) -> Result<String, String> {
+fn next_plan(settings: &Settings, found: Found, slots: u32) -> Result<String, String> {
     let now = InForce::read(settings)?;
     let rows = now.parts().rows(slots).map_err(|error| error.to_string())?;
-    let mut plan = ended.unwrap_or_else(|| now.plan.clone());
-    let tables = now.tables.after_draining(&rows, &plan, &now.newest, drained);
+    let mut plan = found.ended.unwrap_or_else(|| now.plan.clone());
+    let mut tables = now.tables.after_draining(&rows, &plan, &now.newest, found.drained);
+    if found.is_overdue {
+        tables = tables.with_other_ports(&rows, &plan, &now.newest);
+    }
     if tables != now.tables {
         plan.version = settings.number() + 1;
     }

@@ -402,6 +402,27 @@ fn ports_pass_to_another_slot_only_after_their_rest() {
 }
 
 #[test]
+fn a_holder_keeps_its_address_when_its_block_passes() {
+    let pools = |version, runs: &[(core::ops::Range<u32>, bool)]| {
+        let own =
+            runs.iter().map(|(ports, is_open)| PortRun::new(ports.clone(), SlotId(0), *is_open));
+        let of_others =
+            |slot| PortRun::new(slot * 64 + 80_000..slot * 64 + 80_064, SlotId(slot as u16), true);
+        let runs = own.chain((1..SLOTS).map(of_others)).collect();
+        let pool = founding().with_runs(vec![address(0), address(1)], runs).unwrap();
+        PoolSet::new(version, CAPACITY, vec![pool]).unwrap()
+    };
+    let mut world = World::new();
+    world.set_pools(0, &pools(1, &[(0..64, true)]));
+    world.open(SlotId(0), 1);
+    // The second address has more free blocks.
+    world.set_pools(0, &pools(2, &[(0..64, false), (64..128, true), (64_512..65_152, true)]));
+    world.open(SlotId(0), 1);
+    world.open(SlotId(0), 2);
+    assert_eq!(world.used.iter().map(|used| used.endpoint[3]).collect::<Vec<_>>(), [0, 0, 1]);
+}
+
+#[test]
 fn a_used_block_keeps_its_address() {
     let mut world = World::new();
     world.open(SlotId(0), 1);
