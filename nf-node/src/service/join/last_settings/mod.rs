@@ -93,7 +93,8 @@ impl LastSettings {
         let Some(next) = succession::to_save(settings, lineage, files.newest()) else {
             return Ok(());
         };
-        let next = SavedSettings { configured: self.configured(), ..next };
+        let next =
+            SavedSettings { configured: next.configured.or_else(|| self.configured()), ..next };
         files.save(next).map_err(|error| format!("{}: {error}", files.path().display()))
     }
 

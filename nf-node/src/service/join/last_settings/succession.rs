@@ -151,7 +151,7 @@ pub(crate) fn mark_as_restored(settings: &mut Settings, now_ms: u64) {
 }
 
 /// Returns what a node must save in the cluster with these settings and this lineage. `own` is what
-/// it has saved. The result lacks the node's `[chain]`.
+/// it has saved. The result lacks the node's `[chain]`, unless the settings are the founding ones.
 pub(super) fn to_save(
     settings: &Settings,
     lineage: u64,
@@ -169,7 +169,11 @@ pub(super) fn to_save(
         stamp.is_newer_than(own.stamp) || lacks_chains
     };
     let document = own.is_none_or(is_due).then_some(&settings.newest()?.document)?.clone();
-    Some(SavedSettings { stamp, founded: founded(settings), configured: None, document })
+    let founded = founded(settings);
+    // Without a change in the cluster, every edit of a file is newer than these settings.
+    let is_unchanged = stamp.lineage == lineage && stamp.version == 1;
+    let configured = founded.filter(|_| is_unchanged && restored_ms(settings).is_none());
+    Some(SavedSettings { stamp, founded, configured, document })
 }
 
 /// Returns the rank of a cluster: its time, but above all clusters that it or the node has seen.
@@ -280,6 +284,13 @@ mod tests {
         assert_eq!(to_save(&taken, NEW, None).map(|it| it.stamp), Some(second.stamp));
         assert_eq!(to_save(&taken, NEW, Some(&saved(OLD, 3, 10))), None);
         assert_eq!(to_save(&cluster(&[(1, None)]), NEW, Some(&second)), None, "only more shards");
+    }
+
+    #[test]
+    fn an_edit_before_an_upgrade_wins_against_unchanged_settings() {
+        let own = to_save(&Settings { level: 1, ..cluster(&[]) }, OLD, None).unwrap();
+        assert_eq!(own.configured, Some(chain(1).fingerprint));
+        assert!(Offer::of_founder(chain(20), Some(&own), Vec::new()).unwrap().is_edited);
     }
 
     #[test]
