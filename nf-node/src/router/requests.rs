@@ -112,6 +112,10 @@ impl Requests {
         self.find(station).is_some()
     }
 
+    pub(super) fn has_packets(&self, station: Station) -> bool {
+        self.find(station).is_some_and(|place| self.requests[place].packets.len() > 0)
+    }
+
     /// Opens a request, unless it is open or all places are in use.
     pub(super) fn open(&mut self, now: Time, target: Target) -> Option<Place> {
         let known = self.find(target.station);

@@ -115,7 +115,15 @@ impl Router {
                 }
                 continue;
             }
-            if attempt != Attempt::OtherForm && !self.neighbours.is_probed(now, station, last) {
+            // A gateway that starts takes a probe for a conflict of addresses (RFC 5227 section
+            // 2.1.1). Packets still need one, because nodes of release 0.2.0 relay no replies.
+            let may_start = station.address.ipv4().is_some()
+                && self.gateways.reach(station) == Reach::Silent
+                && !self.requests.has_packets(station);
+            if attempt != Attempt::OtherForm
+                && !may_start
+                && !self.neighbours.is_probed(now, station, last)
+            {
                 self.send_own_request(station, last, pool);
             }
             if attempt != Attempt::First {

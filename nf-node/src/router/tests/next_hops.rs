@@ -230,6 +230,18 @@ fn a_prefix_uses_its_first_gateway_that_answers() {
     assert_eq!(copy.take_next_hop_change(), None);
 }
 
+#[test]
+fn a_silent_gateway_without_packets_gets_no_probes() {
+    let mut world = with_outside(TWO_ROUTES);
+    let live = [("192.0.2.3", OTHER_HOST)];
+    world.pass(FAILOVER_CHECK_MS + RESOLUTION_MS, &live);
+    let sent = world.pass(RESOLUTION_MS, &live);
+    let requests =
+        sent.iter().filter_map(arp_of).filter(|it| it.target().to_string() == "192.0.2.1");
+    let senders: Vec<_> = requests.map(|request| request.sender()).collect();
+    assert!(!senders.is_empty() && senders.iter().all(|one| !one.is_unspecified()), "{senders:?}");
+}
+
 /// Linux leaves out the Ethernet address when it answers a unicast solicitation.
 #[test]
 fn an_advertisement_without_an_address_confirms_the_known_one() {
