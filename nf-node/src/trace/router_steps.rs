@@ -10,7 +10,7 @@ use crate::verdict::DropReason;
 use nearstate_store::Time;
 
 /// Frames for the router's output: enough for all fragments of the longest packet.
-const FRAMES: usize = 16;
+const FRAMES: usize = 32;
 
 /// A copy of a node's router that sends nothing.
 #[derive(Debug)]
