@@ -121,13 +121,16 @@ fn both_threads_get_packets(rig: &Rig) {
 fn many_flows_pass(rig: &Rig) {
     const ECHO: &str = "import socket\ns = socket.socket(type=socket.SOCK_DGRAM)\n\
         s.bind(('', 7))\nprint('ready', flush=True)\nwhile True: s.sendto(*s.recvfrom(9))";
-    const ASK: &str = "import socket\nfor _ in range(64):\n \
+    // Packet sockets spread UDP by its addresses.
+    const ASK: &str = "import socket\nfor n in range(64):\n \
         s = socket.socket(type=socket.SOCK_DGRAM)\n s.settimeout(20)\n \
+        s.bind((f'10.0.0.{128 + n}', 0))\n \
         s.sendto(b'?', ('192.0.2.9', 7))\n s.recv(9)";
     for (name, text) in [("echo.py", ECHO), ("ask.py", ASK)] {
         std::fs::write(rig.directory.path().join(name), text).unwrap();
     }
     let _server = rig.start(SERVER, "python3 echo.py");
+    rig.run(CLIENT, "ip route replace local 10.0.0.128/26 dev lo");
     rig.run(CLIENT, "python3 ask.py");
 }
 

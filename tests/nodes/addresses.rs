@@ -163,7 +163,12 @@ fn addresses_are_added_more_often_than_there_are_rows() {
         let output = node.run(&format!("config apply {}", file.display()));
         assert!(output.status.success(), "addition {last}: {output:?}");
     }
+    wait_for_pools(&node, |pools| pools["pools"][0]["blocks"] == (16 + 66) * 1008);
+    // New hosts prefer the first addresses, of which their slots have most blocks.
+    edit(&node, &file, &format!("\"{OLD}\", "), "");
+    assert!(node.run(&format!("config apply {}", file.display())).status.success());
+    wait_for_pools(&node, |pools| pools["pools"][0]["blocks"] == 66 * 1008);
     flows.extend((2..40).map(|number| (host(number), sender.external_of(host(number)))));
-    assert!(flows.iter().any(|(_, external)| is_new(external)));
+    assert!(flows[1..].iter().all(|(_, external)| is_new(external)));
     check_answers(&mut sender, &flows);
 }
