@@ -120,9 +120,12 @@ impl FlowCache {
     /// Stores the entries that the last burst created.
     #[inline]
     pub(super) fn store_pending(&mut self) {
-        while let Some(entry) = self.pending.pop() {
+        // In the order of their packets, so that a flow keeps its newest sequence number.
+        for at in 0..self.pending.len() {
+            let entry = self.pending[at];
             self.store(&entry);
         }
+        self.pending.clear();
     }
 
     /// Stores an entry: in the place of an older one with its key, in an empty line, or in the

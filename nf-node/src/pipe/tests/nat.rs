@@ -146,11 +146,10 @@ fn only_a_reset_with_the_next_sequence_number_changes_a_mapping() {
             let entry = pipe.access_mut().machine().reader().get(&key).unwrap();
             Mapping::decode(&entry.value).life
         };
-        // The flow cache learns the sequence number from the first segment. It is available from
-        // the next burst on.
-        for number in [5000, 5004, 5008] {
-            send(&mut pipe, &[(side, segment(from, to, ACK, number).build())]);
-        }
+        // The flow cache learns the sequence number from the last segment of a burst. It is
+        // available from the next burst on.
+        let burst = [5000, 5004, 5008].map(|number| (side, segment(from, to, ACK, number).build()));
+        send(&mut pipe, &burst);
         for number in [0, 5011, 5013, 6000] {
             let reset = PacketBuilder::tcp(from, to).flags(RST).seq(number).build();
             assert_eq!(send(&mut pipe, &[(side, reset)]).left.len(), 1, "the reset passes");
