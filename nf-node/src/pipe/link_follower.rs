@@ -68,7 +68,7 @@ impl LinkFollower {
         let was_blocked = core::mem::replace(&mut self.is_blocked, !is_passable);
         if has_link_returned {
             self.announcements_left = ANNOUNCEMENTS;
-            router.report_groups_again();
+            router.on_link_return();
         } else if was_blocked == self.is_blocked && now < self.next_presence {
             return;
         }

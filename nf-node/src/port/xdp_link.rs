@@ -149,7 +149,8 @@ impl XdpLink {
                 interface,
                 "the driver of this interface cannot run XDP programs. The kernel then merges TCP \
                  segments before the node gets them, and merged ones are lost: use `kind = \
-                 \"af-packet\"`, or run `ethtool -K {interface} gro off`"
+                 \"af-packet\"`, or run `ethtool -K {interface} gro off`, also for the \
+                 interfaces below this one"
             );
         }
         self

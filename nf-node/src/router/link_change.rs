@@ -12,8 +12,10 @@ impl Router {
         self.clamp_mss_to = (clamps_mss && shorter < MTU_USUAL).then_some(shorter);
     }
 
-    /// Reports the multicast groups again. A switch forgets them when its port goes down.
-    pub(crate) fn report_groups_again(&mut self) {
+    /// Starts again after a link has returned. Its switch has forgotten the multicast groups, and
+    /// other devices may have the addresses of its neighbours now.
+    pub(crate) fn on_link_return(&mut self) {
         self.groups.report_again();
+        self.neighbours.doubt_all();
     }
 }

@@ -197,6 +197,12 @@ impl Neighbours {
         }
     }
 
+    /// Lets the next use of each learned entry cause a request.
+    pub(super) fn doubt_all(&mut self) {
+        let learned = self.table.iter_mut().filter(|one| one.kind != Kind::Static);
+        learned.for_each(|one| one.refresh_at = Time(0));
+    }
+
     /// Removes the entry of a neighbour that did not answer, unless the entry is still valid.
     pub(super) fn forget_if_old(&mut self, station: Station) {
         self.remove_if(station, |one| one.kind == Kind::Old);

@@ -231,6 +231,22 @@ fn a_prefix_uses_its_first_gateway_that_answers() {
 }
 
 #[test]
+fn a_neighbour_is_requested_again_after_its_link_has_returned() {
+    let mut world = with_outside(r#"addresses = ["192.0.2.2/24"]"#);
+    let leaves_to = |world: &mut World| {
+        let left = world.leaves(Side::Inside, &udp("8.8.8.8", "10.0.0.7").build());
+        left.unwrap().map(|frame| macs(&frame).1)
+    };
+    for mac in [HOST, OTHER_HOST] {
+        world.router.on_link_return();
+        world.router.groups = Groups::default();
+        leaves_to(&mut world);
+        world.pass(RESOLUTION_MS, &[("10.0.0.7", mac)]);
+        assert_eq!(leaves_to(&mut world), Some(mac));
+    }
+}
+
+#[test]
 fn a_silent_gateway_without_packets_gets_no_probes() {
     let mut world = with_outside(TWO_ROUTES);
     let live = [("192.0.2.3", OTHER_HOST)];
