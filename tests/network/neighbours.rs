@@ -158,6 +158,9 @@ fn a_silent_gateway_is_passed_over_and_reported_until_it_answers() {
     until(&rig, |node| node["silent_next_hops"] == silent);
     let said = rig.run(NODES, &format!("{PROGRAM} {STATUS}"));
     assert!(said.contains("no answer from next hop 192.0.2.3 (outside)"), "{said}");
+    let explain = STATUS.replacen("status", "explain udp 10.0.0.7:9 203.0.113.7:9", 1);
+    let said = rig.attempt(NODES, &format!("{PROGRAM} {explain}")).1;
+    assert!(said.contains("the gateway 192.0.2.3 does not answer"), "{said}");
     rig.run(SERVER, "ip addr add 192.0.2.3/32 dev n1");
     let logged = |words: &str| {
         let log = std::fs::read_to_string(rig.directory.path().join("log")).unwrap();

@@ -1,11 +1,13 @@
 //! Warnings about routes and neighbours that have no effect, and about hosts without a route.
 
 use super::unused::{is_martian, named_hosts};
+use crate::config::address_plan::{NATS, addresses_of, section};
 use crate::config::chain::ChainConfig;
 use crate::config::router::{Route, RouterConfig, RouterSide, side_name};
 use crate::packet::prefix::Prefix;
 use core::net::IpAddr;
 use nearstate_placement::Side;
+use std::collections::BTreeSet;
 
 /// Returns the warnings about a router that serves this chain.
 pub(super) fn of(router: &RouterConfig, chain: &ChainConfig) -> Vec<String> {
@@ -16,6 +18,13 @@ pub(super) fn of(router: &RouterConfig, chain: &ChainConfig) -> Vec<String> {
             if let Some(reason) = why_unused(router, part, route, &part.routes[..at]) {
                 all.push(format!("`router.{name}.routes`: {route} has no effect: {reason}"));
             }
+        }
+        let gateways: BTreeSet<IpAddr> = part.routes.iter().map(|route| route.via).collect();
+        for gateway in gateways.into_iter().filter(|gateway| is_external(chain, *gateway)) {
+            all.push(format!(
+                "`router.{name}.routes`: the gateway {gateway} is an external address of a NAT, so \
+                 the nodes answer in its place: take it out of the NAT's addresses"
+            ));
         }
         for neighbour in &part.neighbours {
             let address = neighbour.address;
@@ -29,8 +38,23 @@ pub(super) fn of(router: &RouterConfig, chain: &ChainConfig) -> Vec<String> {
             }
         }
     }
+    for own in router.inside.addresses.iter().filter(|own| !is_link_local(&own.network)) {
+        if router.outside.addresses.iter().any(|other| other.network == own.network) {
+            all.push(format!(
+                "`router`: both sides have {}; give each its own network",
+                own.network
+            ));
+        }
+    }
     all.extend(missing_routes(router, chain));
     all
+}
+
+fn is_external(chain: &ChainConfig, address: IpAddr) -> bool {
+    NATS.into_iter().map(|nat| section(chain, nat)).any(|nat| {
+        addresses_of(nat.addresses).any(|one| one == address)
+            || nat.mappings.iter().any(|mapping| mapping.external.address == address)
+    })
 }
 
 fn is_own(router: &RouterConfig, address: IpAddr) -> bool {
@@ -54,6 +78,10 @@ fn why_unused(
         "the router forwards no packets to such addresses"
     } else if side.addresses.iter().any(|own| own.network == route.to) {
         "this network is on the link"
+    } else if networks(router).any(|network| network == route.to) {
+        "this network is on the other side's link"
+    } else if networks(router).any(|network| is_broadcast(network, route.via)) {
+        "its gateway is the broadcast address of a network"
     } else if rivals.clone().any(|other| other.via == route.via) {
         "it is listed twice"
     } else {
@@ -63,6 +91,17 @@ fn why_unused(
         ));
     };
     Some(reason.to_owned())
+}
+
+fn networks(router: &RouterConfig) -> impl Iterator<Item = Prefix> {
+    router.inside.addresses.iter().chain(&router.outside.addresses).map(|own| own.network)
+}
+
+fn is_broadcast(network: Prefix, address: IpAddr) -> bool {
+    let (IpAddr::V4(first), IpAddr::V4(address)) = (network.address(), address) else {
+        return false;
+    };
+    network.length() < 31 && address.to_bits() == first.to_bits() | u32::MAX >> network.length()
 }
 
 fn is_link_local(prefix: &Prefix) -> bool {
@@ -149,6 +188,10 @@ mod tests {
             (second("10.1.0.0/16 via 10.0.0.1"), "the router itself"),
             (second("10.1.0.0/16 via 0.0.0.0 onlink"), "no neighbour can have"),
             (second("10.0.0.0/24 via 10.0.0.2"), "on the link"),
+            (second("192.0.2.2/32 via 10.0.0.2"), "on the other side's link"),
+            (second("10.1.0.0/16 via 10.0.0.255"), "the broadcast address"),
+            (("198.51.100.1", "192.0.2.1".into()), "the nodes answer in its place"),
+            (("192.0.2.2/32", "10.0.0.3/24".into()), "both sides have 10.0.0.0/24"),
             (second("224.0.0.0/4 via 10.0.0.2"), "forwards no packets"),
             (second("169.254.0.0/16 via 10.0.0.2"), "forwards no packets"),
             (("192.0.2.1 at", "169.254.1.1 at".into()), "169.254.1.1 comes first"),

@@ -9,8 +9,10 @@
 //! The trace itself is pure. It stops at the first answer that it lacks, and starts again from the
 //! beginning once it has that answer.
 
+use super::counts::NodeCounts;
 use super::packet_sender::PacketSender;
 use crate::config::chain::Remote;
+use crate::counters::Event;
 use crate::nf::Changes;
 use crate::packet;
 use crate::service::messages::dry_run;
@@ -188,11 +190,25 @@ impl Tracer<'_> {
                     let source = end(tuple.source);
                     let destination = end(tuple.destination);
                     leaves = Some(Leaving { side: *side, source, destination });
+                    lines.extend(self.obstacles(*side));
                 }
                 _ => {}
             }
         }
         (lines, leaves)
+    }
+
+    /// Names what may keep a packet from leaving on this side. The copy of the router lacks that.
+    fn obstacles(&self, side: Side) -> Vec<String> {
+        let counts = NodeCounts::read(self.state, None);
+        let silent =
+            counts.next_hops.iter().filter(|hop| hop.is_silent && hop.station.side == side);
+        let silent = silent
+            .map(|hop| format!("note: the gateway {} does not answer", hop.station.address.ip()));
+        let is_down = counts.pipes.iter().any(|pipe| pipe.event(Event::InterfacesDown) > 0);
+        silent
+            .chain(is_down.then(|| "note: an interface of this node is down".to_owned()))
+            .collect()
     }
 
     async fn fetch(&self, wanted: Wanted, known: &mut KnownAnswers, map: &Map) {

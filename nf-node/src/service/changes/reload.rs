@@ -7,7 +7,7 @@
 
 use super::old_key;
 use crate::config::changes::{changed_keys, is_of_cluster};
-use crate::config::node::NodeConfig;
+use crate::config::node::{NodeConfig, Start};
 use crate::config::warnings;
 use crate::service::messages::refusal::Refusal;
 use crate::service::state::control::Control;
@@ -117,7 +117,12 @@ impl Reloader {
             report.disconnected = disconnected.iter().map(|id| map.label(*id)).collect();
             self.current.key_file.clone_from(&newer.key_file);
         }
-        let changed = changed_keys(&self.current, &newer).into_iter();
+        let mut changed = changed_keys(&self.current, &newer);
+        if has_default_slots(&self.current) && has_default_slots(&newer) {
+            // The default follows from the NAT's addresses, and is not in the file.
+            changed.remove("start.form.slots");
+        }
+        let changed = changed.into_iter();
         (report.of_cluster, report.needs_restart) = changed.partition(|key| is_of_cluster(key));
         Ok(())
     }
@@ -131,6 +136,10 @@ impl Reloader {
         let read = tokio::task::spawn_blocking(move || read()).await;
         read.map_err(|error| error.to_string())?
     }
+}
+
+fn has_default_slots(config: &NodeConfig) -> bool {
+    matches!(config.start, Start::Form { slots, shards, .. } if slots == config.chain.suitable_slots(shards))
 }
 
 /// Resolves at the next signal to read the files again.
