@@ -125,24 +125,15 @@ fn all_addresses_but_one_are_removed_and_no_host_is_refused() {
     edit(&nodes[0], &file, OLD, &kept.to_string());
     apply(&nodes[1], &file);
     flows.extend(open(21..41));
-    // An address closes only when no slot gives out its ports any longer.
-    let used: BTreeSet<_> = flows.iter().map(|(_, external)| external.ipv4().unwrap()).collect();
-    let is_only_used = |pools: &Value| {
-        let closing = pools["closing"].as_array().unwrap();
-        !closing.is_empty() && closing.iter().all(|one| one["mappings"] != 0)
-    };
-    wait_for_pools(&nodes[2], is_only_used);
-    let deadline = Instant::now() + TIMEOUT;
-    for number in 41..81 {
-        // Each port of a host is a new mapping.
-        let mut inside = host(number);
-        while senders[1].external_of(inside).ipv4() != Some(kept) {
-            assert!(Instant::now() < deadline, "{inside} gets ports of closing addresses");
-            inside.port += 1;
-        }
-        flows.push((inside, senders[1].external_of(inside)));
-    }
-    assert!(used.len() > 1, "some flows have closing addresses");
+    // A slot that still gives out a closing address has 252 blocks there.
+    wait_for_pools(&nodes[2], |pools| {
+        is_empty(&pools["no_answer"]) && pools["pools"][0]["blocks"].as_u64() <= Some(1008)
+    });
+    let is_kept = |(_, external): &(Endpoint, Endpoint)| external.ipv4() == Some(kept);
+    assert!(!flows.iter().all(is_kept), "some flows have closing addresses");
+    let later = open(41..81);
+    assert!(later.iter().all(is_kept), "{later:?}");
+    flows.extend(later);
     senders.iter_mut().for_each(|sender| check_answers(sender, &flows));
     let externals: BTreeSet<_> = flows.iter().map(|(_, external)| external.to_string()).collect();
     assert_eq!(externals.len(), flows.len());

@@ -115,7 +115,8 @@ fn the_newest_settings_come_from_a_node_that_starts_before_or_after_the_founder(
     change_and_crash(nodes, 22);
 
     let nodes = start_both();
-    wait_until("the late node gives its settings", || shown(&nodes[0]).contains("port 22"));
+    let has_them = |node| shown(node).contains("port 22");
+    wait_until("the late node gives its settings", || nodes.iter().all(has_them));
     change_and_crash(nodes, 23);
 
     let early = Starting::new(directory, "n2.toml", command(directory, "n2.toml", &joiner));

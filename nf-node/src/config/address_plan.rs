@@ -1,9 +1,9 @@
 //! What becomes of the external addresses and port forwards of NATs when the settings of a running
 //! cluster change.
 //!
-//! Addresses that the settings no longer contain are *closing*: their mappings go on, and no new one
-//! is made. Without mappings they are *lost*, and packets to them are routed like any others. An
-//! address that comes back has its earlier place.
+//! Addresses that the settings no longer contain are *closing*: their mappings go on, and no new
+//! one is made. Without mappings they are *lost*, and packets to them are routed like any others.
+//! An address that comes back has its earlier place.
 //!
 //! At level 1 the places of ports never change, and new addresses are further *rows*. From level 2
 //! on, tables beside the plan say which slot has which ports (`config/port_tables`).

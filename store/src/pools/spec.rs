@@ -7,7 +7,7 @@
 //! is therefore steered to the slot with its state.
 //!
 //! This division follows from the whole list of addresses. So a pool with a changed list has a
-//! table of its slots' ports instead ([`PoolSpec::with_runs`]). Clusters at level 1 cannot have such
+//! table of its slots' ports instead ([`PoolSpec::with_runs`]). Clusters at level 1 have no such
 //! tables. Their NATs get more addresses as another pool, which is another *row* of the same NAT.
 //!
 //! Addresses that the NAT is to lose are *closing*: no port of them is given out, and ports in use

@@ -16,7 +16,8 @@ fn address(number: u32) -> Ipv4Addr {
 fn config(numbers: impl IntoIterator<Item = u32>) -> ChainConfig {
     let mut config = ChainConfig::named(&["nat"]).unwrap();
     let addresses = numbers.into_iter().map(address).collect();
-    config.nat.as_mut().unwrap().addresses = covering(&addresses);
+    let nat = config.nat.as_mut().unwrap();
+    (nat.addresses, nat.port_blocks_per_subscriber) = (covering(&addresses), 128);
     config
 }
 

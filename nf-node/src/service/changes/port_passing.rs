@@ -1,5 +1,5 @@
-//! Finds the ports that have drained in the shards, so that the keeper of addresses can pass them to
-//! other slots ([`crate::config::port_tables`]).
+//! Finds the ports that have drained in the shards, so that the keeper of addresses can pass them
+//! to other slots ([`crate::config::port_tables`]).
 
 use crate::config::port_tables::Drained;
 use crate::service::messages::drained_ports::{DrainAnswer, DrainQuestion, RANGES_TOLD_MAX};

@@ -139,7 +139,8 @@ impl Reloader {
 }
 
 fn has_default_slots(config: &NodeConfig) -> bool {
-    matches!(config.start, Start::Form { slots, shards, .. } if slots == config.chain.suitable_slots(shards))
+    let Start::Form { slots, shards, .. } = config.start else { return false };
+    slots == config.chain.suitable_slots(shards)
 }
 
 /// Resolves at the next signal to read the files again.
