@@ -1,14 +1,16 @@
 //! Nodes that replay a capture. They end with the capture, so no shard may depend on them.
 
 use crate::life::settled;
-use crate::process::{Node, command, form, join, ready, start};
+use crate::process::{Node, TIMEOUT, command, form, join, ready, start};
 use nearstate_placement::MemberState;
+use nearstate_placement::messages::api::Request;
 use nearstate_store::{Epoch, NodeId};
 use rustix::process::Signal;
 use std::fs::File;
 use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Output};
+use std::time::Instant;
 
 /// A capture without packets.
 fn header() -> Vec<u8> {
@@ -40,10 +42,12 @@ fn replay(directory: &Path, name: &str, config: &str) -> Output {
 
 /// Waits until all shards have exactly these voters.
 fn only_voters(node: &Node, wanted: &[NodeId]) {
-    node.map_with(Epoch(0), |_| {
-        let shards = node.status().unwrap().shards;
-        shards.iter().all(|shard| shard.voters == wanted)
-    });
+    let deadline = Instant::now() + TIMEOUT;
+    // The groups may follow after the last change of the map.
+    while !node.status().unwrap().shards.iter().all(|shard| shard.voters == wanted) {
+        assert!(Instant::now() < deadline, "other nodes still vote");
+        node.try_ask(&Request::GetMap { newer_than: Epoch(u64::MAX - 1), wait_ms: 100 });
+    }
 }
 
 #[test]
