@@ -24,6 +24,7 @@
 //! # }
 //! ```
 
+mod address_range;
 mod backup;
 mod client;
 mod cluster;
@@ -32,6 +33,7 @@ mod nat;
 mod numbers;
 mod store;
 
+pub use address_range::AddressRange;
 pub use backup::{BackupError, BackupProgress, BackupReport, BackupShard, read_backup};
 pub use client::{
     ClusterClient, DEFAULT_CLUSTER, LostMajority, MapEvent, MapWatch, NodeAddress,
@@ -39,6 +41,7 @@ pub use client::{
 };
 pub use cluster::capacity::{CapacityError, CapacityReport};
 pub use cluster::document::{DocumentError, SettingsDocument};
+pub use cluster::doubt::SettingsDoubt;
 pub use cluster::forget::{ForgetError, ForgetPlan, LastReplica};
 pub use cluster::history::{SettingsHistory, SettingsReport, VersionSource};
 pub use cluster::reload::{FileChanges, NodeReload, ReloadScope, ReloadSummary};
@@ -63,7 +66,6 @@ pub use flow::entries::{EntryCopies, FlowEntries, NodeEntry};
 pub use flow::explain::{FlowDrop, FlowReport, PortBlock, TracedPacket};
 pub use flow::named_flow::NamedFlow;
 pub use flow::trace::{LeavingPacket, Trace};
-pub use nat::AddressRange;
 pub use nat::mappings::{MappingFilter, MappingList, MappingPages, NatMapping};
 pub use nat::pools::{BlockUse, ClosingAddress, PoolUse, PoolsReport, PortsByProtocol};
 pub use nat::subscribers::{Subscriber, SubscriberList};

@@ -20,6 +20,8 @@ const READER_TIMEOUT: Duration = Duration::from_secs(5);
 const READER_PAUSE: Duration = Duration::from_millis(20);
 /// Bytes that tell a backup from other input.
 const FIRST_BYTES: u64 = 64;
+/// The first bytes of the format of gzip.
+const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
 /// Why a stream cannot carry a backup.
 #[derive(Debug, Error)]
@@ -28,6 +30,8 @@ pub(super) enum StreamError {
     Terminal(String),
     #[error("no program reads the named pipe {0}: start the reader first")]
     NoReader(String),
+    #[error("{0} is compressed: unpack it with `zcat FILE | nearstate ...`, and name it as `-`")]
+    Compressed(String),
     #[error("{name} cannot be opened: {source}")]
     Open { name: String, source: io::Error },
     #[error(
@@ -100,6 +104,17 @@ pub(super) struct BackupInput {
 impl BackupInput {
     /// Takes an ordinary file as it is, and reads a stream to its end.
     pub(super) fn open(path: &Path) -> Result<Self, StreamError> {
+        let input = Self::take(path)?;
+        let mut first = [0; GZIP_MAGIC.len()];
+        // The reader of the backup reports a file that cannot be read.
+        let read = File::open(input.path()).and_then(|mut file| file.read_exact(&mut first));
+        if read.is_ok() && first == GZIP_MAGIC {
+            return Err(StreamError::Compressed(input.name.display().to_string()));
+        }
+        Ok(input)
+    }
+
+    fn take(path: &Path) -> Result<Self, StreamError> {
         let is_stream = |found: Metadata| !found.is_file() && !found.is_dir();
         let (name, stream) = if path == STANDARD {
             (Path::new("standard input"), io::stdin().as_fd().try_clone_to_owned().map(File::from))

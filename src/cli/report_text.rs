@@ -43,6 +43,18 @@ pub(super) fn silent_shards(silent: &[ShardId]) -> String {
     format!("without {shards}: no owner answers; try again, or see `nearstate status`\n")
 }
 
+/// Returns a line that names the members for which a change of addresses waits, if there are any.
+pub(super) fn addresses_wait(members: &[String]) -> String {
+    if members.is_empty() {
+        return String::new();
+    }
+    format!(
+        "the change of external addresses waits for {}: until then, new flows may get earlier \
+         addresses\n",
+        members.join(", ")
+    )
+}
+
 /// The last line of a list that `--limit` may have cut off.
 pub(super) fn list_end(count: usize, noun: &str, is_all: bool) -> String {
     let more = if is_all { "" } else { "; there may be more: raise --limit" };

@@ -1,11 +1,12 @@
 //! Gives the NAT of a running cluster other addresses and port forwards, by the commands that
 //! operators use. Open flows keep their external endpoints until they end.
 
-use crate::process::{Node, TIMEOUT, form, start};
+use crate::process::{Node, TIMEOUT, form, join, start};
 use crate::sender::Sender;
-use crate::settings::{edit, host, three_nodes};
+use crate::settings::{edit, host, three_nodes, wait_for_replicas};
 use nearstate_nf_node::DropReason;
-use nearstate_store::Endpoint;
+use nearstate_store::{Endpoint, Epoch};
+use rustix::process::Signal;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -51,7 +52,7 @@ fn a_nat_gets_other_addresses_and_a_forward_while_flows_go_on() {
 
     edit(&nodes[0], &file, OLD, NEW);
     apply(&nodes[1], &file);
-    // A shard names the closing addresses once it gives out ports by the new ones. An address
+    // A shard counts on closing addresses once it gives out ports by the new ones. An address
     // without mappings is soon closed, so only that of the open flow surely remains.
     let address = open.ipv4().unwrap().to_string();
     wait_for_pools(&nodes[2], |pools| {
@@ -162,4 +163,54 @@ fn addresses_are_added_more_often_than_there_are_rows() {
     flows.extend((2..40).map(|number| (host(number), sender.external_of(host(number)))));
     assert!(flows[1..].iter().all(|(_, external)| is_new(external)));
     check_answers(&mut sender, &flows);
+}
+
+#[test]
+fn a_change_of_addresses_names_the_member_that_it_waits_for() {
+    let scratch = tempfile::tempdir().unwrap();
+    let directory = scratch.path();
+    let file = directory.join("settings.toml");
+    let durable = |config: String| config.replacen("[chain]", "durability = \"disk\"\n[chain]", 1);
+    let first = start(directory, "n1.toml", &durable(form(directory)));
+    let joins = |name| {
+        start(directory, &format!("{name}.toml"), &durable(join(directory, name, &first.listen)))
+    };
+    let [_second, mut third] = ["n2", "n3"].map(joins);
+    wait_for_replicas(&first);
+    third.end_by(Signal::KILL);
+    first.map_with(Epoch(0), |map| {
+        map.shards.iter().all(|shard| shard.owner.is_some_and(|(owner, _)| owner != third.id))
+    });
+    let printed = |words: &str| String::from_utf8(first.run(words).stdout).unwrap();
+    edit(&first, &file, OLD, NEW);
+    let applied = printed(&format!("config apply {}", file.display()));
+    assert!(applied.contains("external addresses waits for n3"), "{applied}");
+    let pools = printed("nat pools --interval 0");
+    for part in [
+        "addresses: 203.0.113.8-203.0.113.11; closing: 198.19.0.0-198.19.0.15\n",
+        "closing: 16 addresses; the shards have not counted",
+        "external addresses waits for n3",
+    ] {
+        assert!(pools.contains(part), "{part:?} is not in {pools}");
+    }
+
+    let mut third = joins("n3");
+    wait_for_pools(&first, |pools| is_empty(&pools["closing"]));
+    // The ports that have passed to other slots are a last version of the pools.
+    let version = first.json("config show").1["version"].clone();
+    let has_pools = |node: &Value| node["counters"]["pools_version"] == version;
+    let deadline = Instant::now() + TIMEOUT;
+    while !first.json("status").1["nodes"].as_array().unwrap().iter().all(has_pools) {
+        assert!(Instant::now() < deadline, "the shards never get version {version}");
+    }
+    third.end_by(Signal::KILL);
+    assert!(!printed("nat pools --interval 0").contains("waits"), "the change is complete");
+    edit(&first, &file, NEW, "203.0.113.8/29");
+    assert!(printed(&format!("config apply {}", file.display())).contains("waits for n3"));
+    let history = printed("config history");
+    let added = "    + chain.nat.addresses: 203.0.113.12-203.0.113.15\n";
+    assert!(
+        history.ends_with(added) && !history.contains("- chain.nat.addresses: 203"),
+        "{history}"
+    );
 }

@@ -4,6 +4,7 @@
 use crate::life::settled;
 use crate::process::{Node, PROGRAM, Starting, TIMEOUT, command, form, join, own_address};
 use crate::sender::Sender;
+use crate::settings::{edit, refusal};
 use nearstate_placement::Map;
 use nearstate_placement::messages::api::Request;
 use nearstate_store::{Endpoint, Epoch, NodeId};
@@ -234,10 +235,31 @@ fn when_two_clusters_meet_the_larger_one_serves_and_both_report_it() {
         sender.be_refused(web, host);
     }
     Sender::new(&second).external_of(host);
+
+    // The node at the address of n1 has its name and id, but is not that member.
+    let (_, status) = second.json("status");
+    assert!(status["nodes"][0]["shards"].as_array().is_none_or(Vec::is_empty), "{status:#}");
+    let hashes = String::from_utf8(second.run("store hash --shard 1").stdout).unwrap();
+    assert!(!hashes.lines().any(|it| it.starts_with("shard-1  n1")), "{hashes}");
+    let [file, backup] = ["settings", "backup"].map(|name| hosts.scratch.path().join(name));
+    edit(&alone, &file, "out any", "out udp");
+    for words in
+        [format!("config apply {}", file.display()), format!("backup {}", backup.display())]
+    {
+        assert!(refusal(&alone, &words).contains("its cluster has stopped"), "{words}");
+    }
+
     // With the right configuration n1 joins.
     drop(alone);
     let again = hosts.start(1).ready();
     assert_eq!(lineage(&again), lineage(&second));
+    second.map_with(Epoch(0), |map| map.alive().any(|member| member.id == again.id));
+    for node in [&again, &second] {
+        // The node asks all members for this report, so it has heard from n1 afterwards.
+        assert!(node.run("upgrade status").status.success());
+        let (_, status) = node.json("status");
+        assert!(status["other_cluster"].is_null(), "{status:#}");
+    }
 }
 
 fn kill_all<const N: usize>(nodes: [Node; N]) {

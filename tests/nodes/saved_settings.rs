@@ -2,10 +2,13 @@
 
 use crate::process::{Node, Starting, TIMEOUT, command, form, join, own_address, start};
 use crate::sender::Sender;
-use crate::settings::{edit, host};
+use crate::settings::{edit, host, refusal};
+use nearstate_placement::messages::backup_file::{BackupReader, BackupWriter};
+use nearstate_placement::system::settings::Settings;
 use rustix::process::Signal;
 use serde_json::Value;
 use std::fs;
+use std::io::Cursor;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
@@ -146,13 +149,31 @@ fn a_failed_save_is_reported_and_repeated() {
     assert!(fs::read_to_string(file).unwrap().contains("port 22"));
 }
 
+/// Rewrites a backup as one of a cluster at level 0.
+fn remove_settings(path: &Path) {
+    let mut reader = BackupReader::open(Cursor::new(fs::read(path).unwrap())).unwrap();
+    let mut writer = BackupWriter::begin(fs::File::create(path).unwrap()).unwrap();
+    let mut facts = reader.facts().clone();
+    facts.settings = Settings::default();
+    for (place, shard) in std::mem::take(&mut facts.shards).into_iter().enumerate() {
+        writer.add(shard, &reader.state(place).unwrap()).unwrap();
+    }
+    writer.finish(facts).unwrap();
+}
+
 #[test]
 fn a_backup_wins_against_saved_settings() {
+    restore_after_a_change(|_| {});
+    restore_after_a_change(remove_settings);
+}
+
+fn restore_after_a_change(prepare: fn(&Path)) {
     let scratch = tempfile::tempdir().unwrap();
     let directory = scratch.path();
     let backup = directory.join("backup");
     let mut node = start(directory, "n1.toml", &form(directory));
     assert!(node.run(&format!("backup {}", backup.display())).status.success());
+    prepare(&backup);
     deny(&node, directory, 25);
     node.end_by(Signal::TERM);
     let mut restore = command(directory, "n1.toml", &form(directory));
@@ -163,4 +184,26 @@ fn a_backup_wins_against_saved_settings() {
     assert!(!shown(&node).contains("port 25"));
     let saved = || fs::read_to_string(saved_file(directory, "n1")).unwrap();
     wait_until("the next cluster gets the settings of the backup", || !saved().contains("port 25"));
+}
+
+#[test]
+fn a_new_cluster_refuses_outdated_files_and_an_undo_of_all_earlier_changes() {
+    let scratch = tempfile::tempdir().unwrap();
+    let directory = scratch.path();
+    let [outdated, current] = ["outdated", "current"].map(|name| directory.join(name));
+    let mut node = start(directory, "n1.toml", &form(directory));
+    deny(&node, directory, 21);
+    edit(&node, &outdated, "out any", "out udp");
+    deny(&node, directory, 25);
+    edit(&node, &current, "out any", "out udp");
+    node.end_by(Signal::TERM);
+    let node = start(directory, "n1.toml", &form(directory));
+    assert_eq!(node.json("config show").1["version"], 2, "the number of the outdated file");
+    let told = refusal(&node, &format!("config apply {}", outdated.display()));
+    assert!(told.contains("a version 2 that this cluster does not have"), "{told}");
+    assert!(refusal(&node, "config undo").contains("config revert 1"));
+    assert_eq!(node.json(&format!("config apply {}", current.display())).1["applied"], true);
+    assert_eq!(node.json("config undo").1["restored"], 2);
+    assert!(refusal(&node, "config undo").contains("*.settings.N.toml"));
+    assert!(shown(&node).contains("port 25"));
 }

@@ -59,6 +59,11 @@ impl ClusterClient {
         loop {
             match self.fetch_state(shard).await {
                 Err(error) if may_pass(&error) && waiting.elapsed() < OWNER_TIMEOUT => {
+                    let is_refusal =
+                        matches!(error, BackupError::Request(RequestError::Refused { .. }));
+                    if is_refusal && self.is_stopped().await {
+                        return Err(error);
+                    }
                     self.check_majority(&waiting, |lost| *lost == shard).await?;
                     waiting.still_for(match error {
                         BackupError::Request(

@@ -9,10 +9,11 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use nearstate_nf_node::config::node::cluster_id;
 use nearstate_placement::messages::questions::{Answer, Question};
-use nearstate_store::ClusterKey;
 use nearstate_store::server::client::{Client, Wanted};
+use nearstate_store::{ClusterKey, NodeId};
 use std::collections::VecDeque;
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::net::lookup_host;
 use tokio::task::spawn_blocking;
@@ -82,9 +83,32 @@ impl Connection {
 }
 
 impl ClusterClient {
-    /// Connects to the node at an address.
+    /// Connects to the node at an address, if it belongs to the cluster of the last map.
     pub(crate) async fn connect(&self, address: SocketAddr) -> Result<Connection, RequestError> {
-        self.connect_peer(self.peer(address)).await
+        let connection = self.connect_peer(self.peer(address)).await?;
+        // An unknown lineage is 0, and matches any.
+        let [ours, theirs] = [self.lineage.load(Ordering::Relaxed), connection.client.lineage()];
+        if ours != 0 && theirs != 0 && ours != theirs {
+            let why = "a node of another cluster of this name has its address".to_owned();
+            return Err(RequestError::NoAnswer { node: connection.node, why });
+        }
+        Ok(connection)
+    }
+
+    /// Connects to the member with this id. Another member may have taken its address.
+    pub(super) async fn connect_member(
+        &self,
+        address: SocketAddr,
+        id: NodeId,
+    ) -> Result<Connection, RequestError> {
+        let connection = self.connect(address).await?;
+        let found = connection.client.node();
+        // A starting node has no id yet, and its refusal says so.
+        if found != id && found != NodeId(0) {
+            let why = format!("the node with id {} has its address", found.0);
+            return Err(RequestError::NoAnswer { node: connection.node, why });
+        }
+        Ok(connection)
     }
 
     /// Connects to the first address of a node that answers.

@@ -22,12 +22,12 @@ pub(crate) use wait::Waiting;
 
 use connection::Failover;
 use futures::future::BoxFuture;
-use nearstate_placement::Map;
 use nearstate_placement::messages::api::{Request, Response};
-use nearstate_store::{Epoch, ShardId};
+use nearstate_placement::{Map, Member};
+use nearstate_store::{Epoch, NodeId, ShardId};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use wait::WaitHook;
 
@@ -45,6 +45,8 @@ pub struct ClusterClient {
     preferred: Arc<AtomicUsize>,
     /// Names of the live members in the last map, for errors and waits.
     names: Arc<Mutex<BTreeMap<SocketAddr, String>>>,
+    /// Lineage of the last map, or 0. Another cluster may answer at the addresses in that map.
+    lineage: Arc<AtomicU64>,
     on_wait: WaitHook,
 }
 
@@ -53,8 +55,17 @@ pub struct ClusterClient {
 pub(crate) enum To {
     /// The first node of the target that answers.
     Any,
-    /// The node at this address.
+    /// The node at this address, if it belongs to the cluster of the last map.
     Node(SocketAddr),
+    /// The same, if the node also has this id.
+    Member(SocketAddr, NodeId),
+}
+
+impl To {
+    /// A member of the last map.
+    pub(crate) const fn member(member: &Member) -> Self {
+        Self::Member(member.address, member.id)
+    }
 }
 
 impl ClusterClient {
@@ -65,6 +76,7 @@ impl ClusterClient {
             target: Arc::new(target),
             preferred: Arc::default(),
             names: Arc::default(),
+            lineage: Arc::default(),
             on_wait: WaitHook(Arc::new(|_| {})),
         }
     }
@@ -104,7 +116,7 @@ impl ClusterClient {
         let Response::Map(map) = reply.answer else {
             return Err(RequestError::Unexpected(reply.node));
         };
-        self.learn_names(&map);
+        self.learn_members(&map);
         let name = self.peer(reply.node.address).name.or(reply.node.name);
         Ok(Reply { node: Peer { name, ..reply.node }, answer: map })
     }
@@ -139,7 +151,7 @@ impl ClusterClient {
     ) -> Result<Option<Map>, RequestError> {
         match reply.answer {
             Response::Map(map) if map.epoch > known => {
-                self.learn_names(&map);
+                self.learn_members(&map);
                 Ok(Some(map))
             }
             Response::Map(_) | Response::NoNewerMap => Ok(None),
@@ -159,6 +171,9 @@ impl ClusterClient {
             To::Any => Box::pin(self.send_to_any(message)),
             To::Node(address) => {
                 Box::pin(async move { self.connect(address).await?.send(message).await })
+            }
+            To::Member(address, id) => {
+                Box::pin(async move { self.connect_member(address, id).await?.send(message).await })
             }
         }
     }
@@ -192,7 +207,8 @@ impl ClusterClient {
         Peer { name: self.names().get(&address).cloned(), address }
     }
 
-    fn learn_names(&self, map: &Map) {
+    fn learn_members(&self, map: &Map) {
+        self.lineage.store(map.lineage, Ordering::Relaxed);
         let live = map.members.iter().filter(|member| member.state.is_live());
         *self.names() = live.map(|member| (member.address, member.name.clone())).collect();
     }

@@ -1,23 +1,29 @@
 //! Documents with the settings of a cluster, as operators edit them.
 //!
 //! A comment at the beginning of a document names the version that it was made from. So the cluster
-//! can refuse a document that would undo the change of another operator.
+//! can refuse a document that would undo the change of another operator. The comment also has a
+//! hash of that version, because the numbers begin again in each new cluster.
 
 use nearstate_nf_node::config::cluster_document::ClusterDocument;
 use nearstate_nf_node::config::dead_rules;
 use nearstate_nf_node::config::node::NodeConfigError;
 use nearstate_nf_node::config::text::{self, TextError};
-use nearstate_placement::system::settings::DOCUMENT_BYTES_MAX;
+use nearstate_placement::system::settings::{DOCUMENT_BYTES_MAX, Settings};
+use nearstate_store::fnv::fnv;
 use thiserror::Error;
 
 /// The comment that names the version, up to its number.
-pub(super) const HEADER: &str = "# nearstate settings, version ";
+const HEADER: &str = "# nearstate settings, version ";
+/// The words between the number and the hash.
+const HASH: &str = ", hash ";
 
 /// A document that a client can compare with the settings in force, or apply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SettingsDocument {
     /// The version that the document was made from, or 0 if it replaces any version.
     pub(super) made_from: u64,
+    /// The hash of that version's document. Release 0.2.0 has printed none.
+    pub(super) base_hash: Option<String>,
     pub(super) text: String,
 }
 
@@ -43,19 +49,34 @@ impl SettingsDocument {
     /// If the bytes are neither, or the document is too long.
     pub fn parse(bytes: &[u8]) -> Result<Self, DocumentError> {
         let file = text::decode(bytes)?.trim_start_matches('\u{feff}');
-        let made_from = version_of(file).unwrap_or(0);
+        let (made_from, base_hash) = version_of(file).unwrap_or_default();
         // The text is checked as it is, so that an error names the line of the file.
         let text = ClusterDocument::clean(&ClusterDocument::text_in_file(file)?);
         if text.len() > DOCUMENT_BYTES_MAX {
             return Err(DocumentError::TooLong(text.len()));
         }
-        Ok(Self { made_from, text })
+        Ok(Self { made_from, base_hash, text })
     }
 
     /// The version that the document was made from, if it names one.
     #[must_use]
     pub fn made_from(&self) -> Option<u64> {
         Some(self.made_from).filter(|version| *version != 0)
+    }
+
+    /// Whether the document was made from the one in force.
+    pub(super) fn follows(&self, settings: &Settings) -> bool {
+        match &self.base_hash {
+            Some(hash) => settings.newest().is_some_and(|it| hash_of(&it.document) == *hash),
+            None => settings.is_in_force(self.made_from),
+        }
+    }
+
+    /// Whether the document was made from a version that this cluster has not had by that number.
+    pub(super) fn is_foreign(&self, settings: &Settings) -> bool {
+        let is_earlier =
+            self.made_from < settings.number() && !settings.is_in_force(self.made_from);
+        self.base_hash.is_some() && !is_earlier && !self.follows(settings)
     }
 
     /// The text that the cluster would store.
@@ -72,16 +93,29 @@ impl SettingsDocument {
     }
 }
 
-/// Returns the version that the comments at the beginning of a document name.
-fn version_of(text: &str) -> Option<u64> {
+/// Returns the comment that names this version, which has this document.
+pub(super) fn version_line(version: u64, document: &str) -> String {
+    format!("{HEADER}{version}{HASH}{}", hash_of(document))
+}
+
+fn hash_of(document: &str) -> String {
+    format!("{:016x}", fnv(ClusterDocument::clean(document)))
+}
+
+/// Returns the number and the hash of the version that the first comments of a document name.
+fn version_of(text: &str) -> Option<(u64, Option<String>)> {
     let lines = text.lines().map(str::trim);
     let mut head = lines.take_while(|line| line.is_empty() || line.starts_with('#'));
-    head.find_map(|line| line.strip_prefix(HEADER)?.trim().parse().ok())
+    head.find_map(|line| {
+        let mut parts = line.strip_prefix(HEADER)?.splitn(2, HASH);
+        Some((parts.next()?.trim().parse().ok()?, parts.next().map(str::to_owned)))
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use nearstate_placement::system::settings::SettingsVersion;
 
     const CHAIN: &str = "[chain]\nfunctions = [\"firewall\"]\n";
 
@@ -110,5 +144,31 @@ mod tests {
         }
         let wrong = SettingsDocument::parse(format!("{windows}ruels = []").as_bytes());
         assert!(wrong.unwrap_err().to_string().starts_with("line 4: "));
+    }
+
+    #[test]
+    fn the_hash_tells_versions_with_one_number_apart() {
+        let other = format!("{CHAIN}# other\n");
+        let version = |(number, document): (u64, &str)| SettingsVersion {
+            number,
+            document: document.to_owned(),
+            ..SettingsVersion::default()
+        };
+        let versions = [(1, CHAIN), (2, &other)].map(version).to_vec();
+        let settings = Settings { versions, ..Settings::default() };
+        for (line, follows, is_foreign) in [
+            (version_line(2, &other), true, false),
+            (version_line(7, &other), true, false),
+            (version_line(1, CHAIN), false, false),
+            (version_line(2, CHAIN), false, true),
+            (version_line(3, CHAIN), false, true),
+            (format!("{HEADER}2"), true, false),
+            (format!("{HEADER}1"), false, false),
+        ] {
+            let document = SettingsDocument::parse(format!("{line}\n{CHAIN}").as_bytes()).unwrap();
+            assert_eq!(document.text, CHAIN);
+            let found = (document.follows(&settings), document.is_foreign(&settings));
+            assert_eq!(found, (follows, is_foreign), "{line}");
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! The versions of the settings that a cluster keeps: what each has changed, and where an undo
 //! leads. Pure.
 
-use super::document::HEADER;
+use super::document::version_line;
 use super::settings::SettingsError;
 use super::value_changes::{self, ValueChange};
 use nearstate_nf_node::config::chain::ChainConfig;
@@ -79,7 +79,7 @@ impl SettingsReport {
         let version = self.version;
         let document = ClusterDocument::clean(&self.document);
         if self.is_in_force {
-            format!("{HEADER}{version}\n{document}")
+            format!("{}\n{document}", version_line(version, &document))
         } else {
             // To apply an old version again is a change of the present one.
             format!("# from version {version} of the settings\n{document}")
@@ -156,9 +156,8 @@ impl<'a> KeptVersions<'a> {
         let Settings { versions, .. } = self.settings;
         let mut position = versions.len().saturating_sub(1);
         while position > 0 {
-            if let Some(Origin::Undo(restored)) =
-                VersionNote::parse(&versions[position].note).origin
-            {
+            let origin = VersionNote::parse(&versions[position].note).origin;
+            if let Some(Origin::Undo(restored)) = origin {
                 let earlier = self.settings.position_of(restored).filter(|at| *at < position);
                 position = earlier.ok_or(SettingsError::UndoNotKept)?;
                 continue;
@@ -168,6 +167,10 @@ impl<'a> KeptVersions<'a> {
                 return Err(SettingsError::UndoNotKept);
             }
             if !self.are_alike(before, position) {
+                // Saved settings stand for all changes in earlier clusters, not for the last one.
+                if matches!(origin, Some(Origin::Saved(_))) {
+                    return Err(SettingsError::UndoOfSaved);
+                }
                 return Ok(self.settings.position_of_change(before));
             }
             position = before;

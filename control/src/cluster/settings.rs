@@ -51,6 +51,20 @@ pub enum SettingsError {
          that `nearstate config revert` can restore"
     )]
     UndoNotKept,
+    /// The last change was made in an earlier cluster.
+    #[error(
+        "the last change was made before all nodes restarted, and its history has ended: apply one \
+         of the files `*.settings.N.toml` in a node's `state-directory`, or go back to the \
+         founder's `[chain]` with `nearstate config revert 1`"
+    )]
+    UndoOfSaved,
+    /// The document was made from the version with this number in another cluster.
+    #[error(
+        "the file was made from a version {0} that this cluster does not have, for example before \
+         all nodes restarted: read the settings again with `nearstate config show`, and repeat the \
+         change"
+    )]
+    ForeignVersion(u64),
     /// The note is too long.
     #[error("the note has more than {NOTE_BYTES_MAX} bytes")]
     LongNote,
@@ -120,6 +134,8 @@ pub struct ApplyReport {
     pub restored: Option<u64>,
     /// Rules that can never match, and members that cannot save the settings, one line for each.
     pub warnings: Vec<String>,
+    /// Silent members without which a change of external addresses cannot begin.
+    pub addresses_wait_for: Vec<String>,
     /// The members that got a new version.
     #[serde(flatten)]
     pub in_force: InForce,
@@ -186,7 +202,7 @@ impl ClusterClient {
             version: settings.number(),
             effects: self.change_settings(trial).await?.effects,
             warnings: document.warnings(),
-            is_outdated: document.made_from().is_some_and(|number| !settings.is_in_force(number)),
+            is_outdated: document.made_from().is_some() && !document.follows(&settings),
             in_force: ClusterDocument::clean(newest_document(&settings)),
         })
     }
@@ -218,8 +234,11 @@ impl ClusterClient {
         let present = newest_document(settings);
         // Release 0.2.0 has stored documents with the line ends of their editor.
         let is_present = ClusterDocument::clean(present) == document.text;
+        if !is_present && document.is_foreign(settings) {
+            return Err(SettingsError::ForeignVersion(document.made_from));
+        }
         // Nodes of that release accept only the numbers of the newest version.
-        let is_current = settings.is_in_force(document.made_from);
+        let is_current = document.follows(settings);
         let change = SettingsChange {
             after: if is_current { settings.number() } else { document.made_from },
             note: VersionNote::new(&options.note, origin).encode(),
@@ -233,7 +252,8 @@ impl ClusterClient {
             applied,
             effects,
             restored: None,
-            warnings: Vec::new(),
+            warnings: document.warnings(),
+            addresses_wait_for: Vec::new(),
             in_force: if applied {
                 self.wait_until_in_force(version).await?
             } else {
@@ -243,9 +263,11 @@ impl ClusterClient {
             flows_ended: 0,
             silent_shards: Vec::new(),
         };
-        report.warnings = document.warnings();
         if applied {
             report.warnings.extend(self.unsaved_warnings(&report.in_force.away).await);
+        }
+        if !report.in_force.away.is_empty() {
+            report.addresses_wait_for = self.addresses_wait_for().await;
         }
         if options.end_denied_flows && !options.dry_run {
             let ended = self.end_denied_flows(document).await?;
@@ -291,7 +313,7 @@ impl ClusterClient {
         let earlier = &settings.versions[position_of(settings, version)?].document;
         let text = ClusterDocument::with_adoption(earlier, newest_document(settings), true);
         let text = ClusterDocument::clean(&text.map_err(DocumentError::from)?);
-        let document = SettingsDocument { made_from: settings.number(), text };
+        let document = SettingsDocument { made_from: settings.number(), base_hash: None, text };
         let report = self.apply_after(settings, &document, options, Some(origin(version))).await?;
         Ok(ApplyReport { restored: Some(version), ..report })
     }
@@ -301,7 +323,7 @@ impl ClusterClient {
         let members = self.map().await.map(|map| map.members).unwrap_or_default();
         let present = members.iter().filter(|it| it.state.is_live() && !away.contains(&it.label()));
         let warnings = present.map(|member| async move {
-            let report = self.node_status(member.address).await.ok()?;
+            let report = self.status_of(To::member(member)).await.ok()?;
             has_unsaved_settings(&report).then(|| {
                 format!("{} cannot save the settings, and tries again: see its log", member.label())
             })

@@ -1,7 +1,7 @@
 //! The status of a cluster: the map of one node, and the report of every member.
 
 use super::slots::PendingMove;
-use crate::client::{ClusterClient, RequestError, To};
+use crate::client::{ClusterClient, Reply, RequestError, To};
 use crate::numbers;
 use futures::future::{join, join_all};
 use nearstate_placement::messages::api::{
@@ -112,8 +112,8 @@ impl ClusterClient {
     pub async fn status(&self) -> Result<ClusterStatus, RequestError> {
         let map = self.map().await?;
         let live = map.members.iter().filter(|member| member.state.is_live());
-        let addresses: Vec<SocketAddr> = live.map(|member| member.address).collect();
-        let reports = join_all(addresses.into_iter().map(|address| self.node_status(address)));
+        let members: Vec<To> = live.map(To::member).collect();
+        let reports = join_all(members.into_iter().map(|member| self.status_of(member)));
         let (reports, other_cluster) = join(reports, self.other_cluster()).await;
         let reports = reports.into_iter().map(|report| report.map_err(|error| error.to_string()));
         Ok(ClusterStatus {
@@ -127,11 +127,18 @@ impl ClusterClient {
     /// # Errors
     /// If the node does not answer.
     pub async fn node_status(&self, address: SocketAddr) -> Result<StatusReport, RequestError> {
-        let reply = self.send(To::Node(address), &Request::Status).await?;
-        match reply.answer {
-            Response::Status(report) => Ok(*report),
-            _ => Err(RequestError::Unexpected(reply.node)),
-        }
+        // The caller may not have the address from the last map.
+        report_in(self.connect_named(&address.into()).await?.send(&Request::Status).await?)
+    }
+
+    /// Returns the counters and replicas of a node of the last map.
+    pub(crate) async fn status_of(&self, node: To) -> Result<StatusReport, RequestError> {
+        report_in(self.send(node, &Request::Status).await?)
+    }
+
+    /// Whether the node that answers knows that another cluster serves instead of its own.
+    pub(crate) async fn is_stopped(&self) -> bool {
+        matches!(self.other_cluster().await, Ok(Some(other)) if other.serves)
     }
 
     async fn other_cluster(&self) -> Result<Option<OtherCluster>, RequestError> {
@@ -144,6 +151,13 @@ impl ClusterClient {
             Answer::Presence(presence) => Ok(OtherCluster::met_by(&presence)),
             _ => Err(RequestError::Unexpected(reply.node)),
         }
+    }
+}
+
+fn report_in(reply: Reply<Response>) -> Result<StatusReport, RequestError> {
+    match reply.answer {
+        Response::Status(report) => Ok(*report),
+        _ => Err(RequestError::Unexpected(reply.node)),
     }
 }
 

@@ -37,9 +37,9 @@ pub struct MemberRelease {
 }
 
 /// A node's answer about the level of its cluster.
-pub(super) struct Levels {
+pub(crate) struct Levels {
     level: u32,
-    pub(super) members: Vec<MemberLevel>,
+    pub(crate) members: Vec<MemberLevel>,
 }
 
 impl ClusterClient {
@@ -60,7 +60,7 @@ impl ClusterClient {
     }
 
     /// Asks a question that a node answers with the levels of all members.
-    pub(super) async fn levels(&self, question: &Question) -> Result<Levels, RequestError> {
+    pub(crate) async fn levels(&self, question: &Question) -> Result<Levels, RequestError> {
         let reply = self.send(To::Any, question).await?;
         match reply.answer {
             Answer::Levels { level, members } => Ok(Levels { level, members }),

@@ -1,9 +1,15 @@
 //! Lists the values in which two versions of the settings differ, key by key. Pure.
 
+use crate::address_range::AddressRange;
+use nearstate_nf_node::config::address_range;
 use nearstate_nf_node::config::chain::ChainConfig;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 use toml::Value;
+
+/// Keys with external addresses. One more address may change all prefixes in their lists.
+const ADDRESS_KEYS: [&str; 2] = ["chain.nat.addresses", "chain.nat64.addresses"];
 
 /// The change of one key. Both lists are empty if the elements of a list have another order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -31,6 +37,8 @@ pub(super) fn between(old: &ChainConfig, new: &ChainConfig) -> Vec<ValueChange> 
     let keys: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
     let change = |key: &String| {
         let [old, new] = [&old, &new].map(|all| all.get(key).map_or(&[][..], Vec::as_slice));
+        let without =
+            if ADDRESS_KEYS.contains(&key.as_str()) { addresses_without } else { without };
         (old != new).then(|| ValueChange {
             key: key.clone(),
             removed: without(old, new),
@@ -75,6 +83,15 @@ fn without(list: &[String], other: &[String]) -> Vec<String> {
         left.get_mut(*element).filter(|count| **count > 0).map(|count| *count -= 1).is_none()
     };
     list.iter().filter(is_missing).cloned().collect()
+}
+
+/// Returns the addresses of a list of prefixes that the other one lacks, as ranges.
+fn addresses_without(list: &[String], other: &[String]) -> Vec<String> {
+    let [list, other] = [list, other].map(|texts| {
+        let prefixes = texts.iter().filter_map(|text| text.parse().ok());
+        prefixes.flat_map(address_range::AddressRange::addresses).collect::<BTreeSet<Ipv4Addr>>()
+    });
+    AddressRange::all_of(&list - &other).iter().map(ToString::to_string).collect()
 }
 
 #[cfg(test)]

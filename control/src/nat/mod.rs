@@ -6,38 +6,13 @@ pub(crate) mod mappings;
 pub(crate) mod pools;
 pub(crate) mod subscribers;
 
+use crate::address_range::AddressRange;
 use crate::client::{ClusterClient, To};
 use crate::store::requests::{OwnedShard, flow_shards};
-use core::fmt;
 use nearstate_placement::Map;
 use nearstate_placement::messages::store_api::{HeldPools, PoolRange, StoreRequest, StoreResponse};
 use nearstate_store::{PoolId, ShardId};
-use serde::{Serialize, Serializer};
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
-
-/// Consecutive external addresses. They serialize as their text, `FIRST-LAST` or one address.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct AddressRange {
-    /// The first address.
-    pub first: Ipv4Addr,
-    /// The last address.
-    pub last: Ipv4Addr,
-}
-
-impl fmt::Display for AddressRange {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { first, last } = self;
-        if first == last { write!(f, "{first}") } else { write!(f, "{first}-{last}") }
-    }
-}
-
-impl Serialize for AddressRange {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_str(self)
-    }
-}
 
 /// The external addresses of each pool.
 type PoolAddresses = BTreeMap<PoolId, Vec<AddressRange>>;

@@ -11,7 +11,7 @@ use nearstate_placement::messages::store_api::{HeldPool, HeldPools};
 use nearstate_store::pools::block_journal::BlockShare;
 use nearstate_store::{PoolId, ShardId};
 use serde::Serialize;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -29,6 +29,8 @@ pub struct PoolsReport {
     pub closing: Vec<ClosingAddress>,
     /// External endpoints of new port forwards that wait until a host frees them.
     pub waiting_forwards: Vec<String>,
+    /// Silent members without which a change of external addresses cannot begin.
+    pub addresses_wait_for: Vec<String>,
 }
 
 /// The use of one pool, added up over all shards.
@@ -39,6 +41,12 @@ pub struct PoolUse {
     pub pool: u8,
     /// Its external addresses, unless the node's release does not tell them.
     pub addresses: Option<Vec<AddressRange>>,
+    /// Those of the addresses that the NAT keeps.
+    #[serde(skip)]
+    pub staying: Vec<AddressRange>,
+    /// Those of the addresses that the NAT is to lose.
+    #[serde(skip)]
+    pub closing: Vec<AddressRange>,
     /// The blocks of the whole pool.
     #[serde(flatten)]
     pub total: BlockUse,
@@ -110,13 +118,15 @@ pub struct ClosingAddress {
     pub address: Ipv4Addr,
     /// Number of its mappings that are left.
     pub mappings: u64,
+    /// Whether all shards have counted. They do so once they know of the change.
+    pub counted: bool,
 }
 
 impl ClosingAddress {
     /// An address with this many mappings left.
     #[must_use]
     pub const fn new(address: Ipv4Addr, mappings: u64) -> Self {
-        Self { address, mappings }
+        Self { address, mappings, counted: true }
     }
 }
 
@@ -133,6 +143,14 @@ impl PoolUse {
         self.blocks_per_subscriber = part.blocks_per_holder_max;
         self.live.add(part.live);
         self.resting.add(part.resting);
+    }
+
+    /// Divides the addresses into those that stay and those that are closing.
+    fn set_closing(&mut self, closing: &BTreeSet<Ipv4Addr>) {
+        let all = self.addresses.iter().flatten().flat_map(|range| range.first..=range.last);
+        let (closing, staying): (Vec<_>, Vec<_>) = all.partition(|it| closing.contains(it));
+        self.closing = AddressRange::all_of(closing);
+        self.staying = AddressRange::all_of(staying);
     }
 
     /// Derives the growth from the use at an earlier time.
@@ -195,11 +213,42 @@ impl ClusterClient {
             sleep(interval).await;
         }
         let now = self.measure(&map).await;
-        let pools = pool_uses(earlier, &now, self.pool_addresses().await);
+        let mut pools = pool_uses(earlier, &now, self.pool_addresses().await);
         let plan = self.address_plan().await.unwrap_or_default();
-        let closing = if plan.closing.is_empty() { Vec::new() } else { self.closing(&map).await };
-        let waiting_forwards = plan.waiting.iter().map(|one| one.external.to_string()).collect();
-        Ok(PoolsReport { pools, no_answer: now.counts.silent, closing, waiting_forwards })
+        let closing = plan.closing.iter().flat_map(|range| range.addresses()).collect();
+        pools.iter_mut().for_each(|pool| pool.set_closing(&closing));
+        Ok(PoolsReport {
+            pools,
+            no_answer: now.counts.silent,
+            closing: self.closing(&map, &closing).await,
+            waiting_forwards: plan.waiting.iter().map(|one| one.external.to_string()).collect(),
+            addresses_wait_for: self.addresses_wait_for().await,
+        })
+    }
+
+    /// Returns the silent members if a shard lacks the newest pools. Shards get them only when all
+    /// members know the addresses.
+    pub(crate) async fn addresses_wait_for(&self) -> Vec<String> {
+        let find = async {
+            let wanted = self.address_plan().await.filter(|plan| plan.version > 0)?.version;
+            let members = self.levels(&Question::Levels {}).await.ok()?.members;
+            let silent = members.into_iter().filter(|it| it.level.is_none());
+            let silent: Vec<String> = silent.map(|it| it.member).collect();
+            let map = self.map().await.ok().filter(|_| !silent.is_empty())?;
+            for member in map.alive().filter(|it| !silent.contains(&it.label())).collect::<Vec<_>>()
+            {
+                let Ok(report) = self.status_of(To::member(member)).await else { continue };
+                if report
+                    .counters
+                    .iter()
+                    .any(|(name, has)| name == "pools_version" && *has < wanted)
+                {
+                    return Some(silent);
+                }
+            }
+            None
+        };
+        find.await.unwrap_or_default()
     }
 
     async fn measure(&self, map: &Map) -> Measurement {
@@ -216,20 +265,26 @@ impl ClusterClient {
     }
 
     /// Adds up the mappings that each closing address has in all shards.
-    async fn closing(&self, map: &Map) -> Vec<ClosingAddress> {
-        let mut sums = BTreeMap::new();
+    async fn closing(&self, map: &Map, addresses: &BTreeSet<Ipv4Addr>) -> Vec<ClosingAddress> {
+        let mut closing: Vec<_> = addresses.iter().map(|it| ClosingAddress::new(*it, 0)).collect();
+        if closing.is_empty() {
+            return closing;
+        }
         for OwnedShard { shard, owner } in flow_shards(map) {
+            let mut counts = BTreeMap::new();
             let question = Question::PortsLeft { shard: shard.0 };
             if let Some(owner) = owner
                 && let Ok(reply) = self.send(To::Node(owner), &question).await
                 && let Answer::PortsLeft(left) = reply.answer
             {
-                for one in left.closing {
-                    *sums.entry(one.address).or_insert(0) += one.mappings;
-                }
+                counts.extend(left.closing.iter().map(|one| (one.address, one.mappings)));
+            }
+            for one in &mut closing {
+                one.mappings += counts.get(&one.address).unwrap_or(&0);
+                one.counted &= counts.contains_key(&one.address);
             }
         }
-        sums.into_iter().map(|(address, mappings)| ClosingAddress::new(address, mappings)).collect()
+        closing
     }
 }
 

@@ -76,10 +76,8 @@ impl<'a> Survey<'a> {
     /// Asks the remaining members in parallel, and returns the answers in the order of the map.
     pub(crate) async fn ask(&mut self, request: &StoreRequest) -> Vec<(&'a Member, StoreResponse)> {
         let asked = core::mem::take(&mut self.members);
-        let replies: Vec<_> = asked
-            .iter()
-            .map(|member| self.client.send(To::Node(member.address), request))
-            .collect();
+        let replies: Vec<_> =
+            asked.iter().map(|member| self.client.send(To::member(member), request)).collect();
         let mut answers = Vec::new();
         for (member, reply) in asked.into_iter().zip(join_all(replies).await) {
             match reply {

@@ -234,7 +234,7 @@ impl Node {
             }
         }
         let heir = Heir { last, lineage: identity.life.lineage, slots: shape.slots };
-        identity.form_after(config, &half, heir.found(&half.state().cluster, offer)).await?;
+        identity.form_after(config, &half, heir.found(half.state(), config, offer)).await?;
         let (stages, chain) =
             live_settings::first_stages(half.state(), chain, &config.chain, config.steer_seed)?;
         let parts = PipeParts { stages, chain, ports, router, identity: &identity, seed: nonce };

@@ -6,11 +6,11 @@
 use super::Query;
 use crate::cli::CommandResult;
 use crate::cli::configuration::refuse_other_file;
-use crate::cli::report_text::silent_shards;
+use crate::cli::report_text::{addresses_wait, silent_shards};
 use clap::{Args, Subcommand, ValueHint};
 use nearstate_control::{
-    ApplyOptions, ApplyReport, SettingsDocument, SettingsHistory, SettingsReport, ValueChange,
-    VersionSource,
+    ApplyOptions, ApplyReport, ClusterClient, SettingsDocument, SettingsHistory, SettingsReport,
+    ValueChange, VersionSource,
 };
 use nearstate_text::counted;
 use similar::TextDiff;
@@ -129,7 +129,9 @@ impl ApplyFlags {
 pub(in crate::cli) async fn run(command: &ConfigCommand) -> CommandResult {
     match command {
         ConfigCommand::Show(ShowArgs { query, version }) => {
-            let settings = query.client()?.settings(*version).await?;
+            let client = query.client()?;
+            let settings = client.settings(*version).await?;
+            warn_of_doubt(&client).await;
             query.print(&settings, |settings| print!("{}", settings.to_editable()));
         }
         ConfigCommand::Diff(args) => return diff(args).await,
@@ -137,19 +139,24 @@ pub(in crate::cli) async fn run(command: &ConfigCommand) -> CommandResult {
             let client = query.client()?;
             let options = how.options();
             let report = client.apply_settings(&read_document(file)?, &options).await?;
-            print_applied(query, &options, &report);
+            print_applied(&client, query, &options, &report).await;
         }
         ConfigCommand::History(HistoryArgs { query }) => {
-            query.print(&query.client()?.settings_history().await?, print_history);
+            let client = query.client()?;
+            let history = client.settings_history().await?;
+            warn_of_doubt(&client).await;
+            query.print(&history, print_history);
         }
         ConfigCommand::Undo(UndoArgs { query, how }) => {
+            let client = query.client()?;
             let options = how.options();
-            print_applied(query, &options, &query.client()?.undo_settings(&options).await?);
+            print_applied(&client, query, &options, &client.undo_settings(&options).await?).await;
         }
         ConfigCommand::Revert(RevertArgs { query, version, how }) => {
+            let client = query.client()?;
             let options = how.options();
-            let report = query.client()?.revert_settings(*version, &options).await?;
-            print_applied(query, &options, &report);
+            let report = client.revert_settings(*version, &options).await?;
+            print_applied(&client, query, &options, &report).await;
         }
     }
     Ok(ExitCode::SUCCESS)
@@ -241,12 +248,14 @@ async fn diff(FileArgs { query, file }: &FileArgs) -> CommandResult {
     let document = read_document(file)?;
     let diff = client.diff_settings(&document).await?;
     if let Some(made_from) = document.made_from().filter(|_| diff.is_outdated) {
+        let other = if made_from == diff.version { "another " } else { "" };
         eprintln!(
-            "warning: the file was made from version {made_from}, and version {} is in force: \
-             `nearstate config apply` would refuse it",
+            "warning: the file was made from version {made_from}, and {other}version {} is in \
+             force: `nearstate config apply` would refuse it",
             diff.version
         );
     }
+    warn_of_doubt(&client).await;
     print_warnings(&diff.warnings);
     query.print(&diff, |diff| {
         let lines = TextDiff::from_lines(diff.in_force.as_str(), document.text());
@@ -255,6 +264,12 @@ async fn diff(FileArgs { query, file }: &FileArgs) -> CommandResult {
         print_effects(&diff.effects);
     });
     Ok(ExitCode::SUCCESS)
+}
+
+async fn warn_of_doubt(client: &ClusterClient) {
+    if let Some(doubt) = client.settings_doubt().await {
+        eprintln!("warning: {doubt}");
+    }
 }
 
 fn print_warnings(warnings: &[String]) {
@@ -268,7 +283,16 @@ fn print_effects(effects: &[String]) {
     effects.iter().for_each(|line| println!("- {line}"));
 }
 
-fn print_applied(query: &Query, options: &ApplyOptions, report: &ApplyReport) {
+async fn print_applied(
+    client: &ClusterClient,
+    query: &Query,
+    options: &ApplyOptions,
+    report: &ApplyReport,
+) {
+    // Only a new version proves that the node has a majority.
+    if !report.applied {
+        warn_of_doubt(client).await;
+    }
     if !report.silent_shards.is_empty() {
         eprint!("warning: {}", silent_shards(&report.silent_shards));
     }
@@ -288,6 +312,7 @@ fn print_applied(query: &Query, options: &ApplyOptions, report: &ApplyReport) {
         for member in &in_force.away {
             println!("{member} does not answer; it gets the version when it returns");
         }
+        print!("{}", addresses_wait(&report.addresses_wait_for));
         if options.end_denied_flows && !options.dry_run {
             println!("{} ended", counted(report.flows_ended, "denied flow"));
         }

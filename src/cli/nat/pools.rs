@@ -2,7 +2,7 @@
 //! growth.
 
 use super::address_list;
-use crate::cli::report_text::{screen_width, silent_shards, success_if_complete};
+use crate::cli::report_text::{addresses_wait, screen_width, silent_shards, success_if_complete};
 use crate::cli::target::TargetOptions;
 use crate::cli::{CommandResult, to_json};
 use clap::Args;
@@ -56,10 +56,11 @@ pub(super) async fn run(args: &PoolsArgs) -> CommandResult {
     Ok(success_if_complete(&client, report.no_answer.is_empty()).await)
 }
 
-fn text(PoolsReport { pools, no_answer, closing, waiting_forwards, .. }: &PoolsReport) -> String {
+fn text(report: &PoolsReport) -> String {
+    let PoolsReport { pools, no_answer, closing, waiting_forwards, .. } = report;
     let mut text = match (pools.is_empty(), no_answer.is_empty()) {
         (true, true) => "this cluster has no pool, because its chain has no nat\n".to_owned(),
-        (true, false) => "no pool is known\n".to_owned(),
+        (true, false) => "the use of the pools cannot be read\n".to_owned(),
         (false, _) => table(pools).render(screen_width()) + FULLEST,
     };
     for pool in pools.iter().filter(|pool| pool.subscribers_short > 0) {
@@ -79,7 +80,7 @@ fn text(PoolsReport { pools, no_answer, closing, waiting_forwards, .. }: &PoolsR
         let waiting = waiting_forwards.join(", ");
         text += &format!("port forwards that wait until a host frees {waiting}\n");
     }
-    text
+    text + &addresses_wait(&report.addresses_wait_for)
 }
 
 fn table(pools: &[PoolUse]) -> TextTable {
@@ -113,7 +114,12 @@ fn table(pools: &[PoolUse]) -> TextTable {
                 false => pool.full_in_s.map_or("-".to_owned(), span),
             },
         ];
-        let addresses = pool.addresses.as_deref().map(address_list);
+        let addresses = pool.addresses.as_deref().map(|all| match &pool.closing[..] {
+            [] => address_list(all),
+            closing => {
+                format!("{}; closing: {}", address_list(&pool.staying), address_list(closing))
+            }
+        });
         table.row(cells, addresses.map(|list| format!("addresses: {list}")));
     }
     table
@@ -121,9 +127,14 @@ fn table(pools: &[PoolUse]) -> TextTable {
 
 /// Sums the closing addresses up, and names those with the most mappings.
 fn closing_text(closing: &[ClosingAddress]) -> String {
+    if closing.iter().all(|one| !one.counted && one.mappings == 0) {
+        let addresses = counted(closing.len(), "address");
+        return format!("closing: {addresses}; the shards have not counted the mappings yet\n");
+    }
+    let at_least = if closing.iter().all(|one| one.counted) { "" } else { "at least " };
     let left: u64 = closing.iter().map(|one| one.mappings).sum();
     let sums = format!(
-        "closing: {} with {} left",
+        "closing: {} with {at_least}{} left",
         counted(closing.len(), "address"),
         counted(left as usize, "mapping")
     );
@@ -171,7 +182,7 @@ mod tests {
         pool.full_in_s = Some(300);
         let mut report = PoolsReport::default();
         report.no_answer.push(ShardId(2));
-        assert!(text(&report).starts_with("no pool is known\nwithout shard-2"));
+        assert!(text(&report).starts_with("the use of the pools cannot be read\nwithout shard-2"));
         report.pools.push(pool);
         report.waiting_forwards.push("198.19.1.1:8443".to_owned());
         let text = text(&report);

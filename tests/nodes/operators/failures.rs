@@ -1,11 +1,11 @@
 //! A command that fails names the real cause, and none panics at an output that takes nothing.
 
 use crate::life::settled;
-use crate::process::{Node, form, join, start};
+use crate::process::{Node, PROGRAM, form, join, start};
 use rustix::process::Signal;
 use std::fs::File;
 use std::io::pipe;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
 const FLOW: &str = "udp 10.0.0.5:4000 192.0.2.1:443";
 
@@ -27,6 +27,7 @@ fn every_command_that_needs_a_majority_names_its_loss() {
     let first = start(directory, "n1.toml", &form(directory));
     let mut second = start(directory, "n2.toml", &join(directory, "n2", &first.listen));
     settled(&first, 2);
+    assert_eq!(first.run("config show").stderr, b"");
     second.end_by(Signal::KILL);
     while first.json("status").1["shards_without_majority"] != serde_json::json!([0, 1, 2]) {}
     let settings = directory.join("settings.toml");
@@ -50,6 +51,12 @@ fn every_command_that_needs_a_majority_names_its_loss() {
     ];
     let cause = "lost its majority in shard-0, shard-1, shard-2, with no answer from n2";
     all_fail(&first, &commands.map(|words| (words, cause)));
+    let file = settings.display();
+    for words in ["show", "history", &format!("diff {file}"), &format!("apply --dry-run {file}")] {
+        let output = first.run(&format!("config {words}"));
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success() && said.contains("may be outdated"), "{words}: {said}");
+    }
     assert_eq!(first.run("shards").stdout, b"the cluster has 2 shards\n");
 }
 
@@ -69,6 +76,9 @@ fn a_wrong_shard_table_or_file_is_named_as_the_cause() {
         ("slots move --from 9 --to 1 --count 1", "has no shard-9"),
     ];
     all_fail(&node, &commands);
+    std::fs::write(&backup, [0x1f, 0x8b, 8, 0]).unwrap();
+    let shown = Command::new(PROGRAM).arg("backup").arg(&backup).arg("--show").output().unwrap();
+    assert!(String::from_utf8_lossy(&shown.stderr).contains("zcat"), "{shown:?}");
 }
 
 #[test]

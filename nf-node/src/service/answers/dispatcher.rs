@@ -57,6 +57,7 @@ async fn dispatch(
             answer_question(answers, caller, question).await?.encode()
         }
         ControlMessage::Backup(request) => {
+            other_cluster::check_serves(state, &answers.other_cluster)?;
             state_copies::answer(state, copies, caller, request).await?.encode()
         }
         ControlMessage::Drain(question) => port_passing::answer(state, question).await?.encode(),
@@ -148,7 +149,12 @@ async fn answer_question(
                 None => Answer::NoNewerSettings {},
             }
         }
-        Question::ApplySettings(change) => new_document::apply(cluster, change).await?,
+        Question::ApplySettings(change) => {
+            if !change.is_trial {
+                other_cluster::check_serves(state, other_cluster)?;
+            }
+            new_document::apply(cluster, change).await?
+        }
         Question::MoveMember { node, address, ports } => {
             let new = NewAddress { node: NodeId(node), address, ports };
             ordered(admission::move_member(cluster, caller, new).await?)

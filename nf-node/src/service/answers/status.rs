@@ -16,6 +16,7 @@ pub(super) fn report(state: &NodeState, counts: &NodeCounts) -> StatusReport {
     if state.has_unsaved_settings.load(Ordering::Relaxed) {
         counters.push(("settings_unsaved".to_owned(), 1));
     }
+    counters.extend(pools_version(state).map(|version| ("pools_version".to_owned(), version)));
     StatusReport {
         node: cluster.me,
         name: profile.name.clone(),
@@ -26,6 +27,14 @@ pub(super) fn report(state: &NodeState, counts: &NodeCounts) -> StatusReport {
         counters,
         members: cluster.view.member_ages(),
     }
+}
+
+/// Returns the oldest version of the pools in this node's replicas, if pools have ever changed.
+fn pools_version(state: &NodeState) -> Option<u64> {
+    let has_plan = !state.cluster.view.settings().address_plan.is_empty();
+    let store = state.cluster.store().filter(|_| has_plan)?;
+    let shards = state.tables.shards().filter(|it| *it != ShardId::SYSTEM && store.has_part(*it));
+    shards.filter_map(|shard| store.pools_version(shard)).min()
 }
 
 /// Returns the status of all replicas of this node.

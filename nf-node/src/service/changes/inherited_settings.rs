@@ -8,14 +8,17 @@ use super::address_keeper::order_pools;
 use super::new_document;
 use crate::config::address_plan::AddressPlan;
 use crate::config::cluster_document::ClusterDocument;
+use crate::config::node::NodeConfig;
 use crate::service::join::last_settings::LastSettings;
-use crate::service::join::last_settings::succession::{Offer, Outcome};
+use crate::service::join::last_settings::succession::{Offer, Outcome, restored_ms};
 use crate::service::messages::refusal::Refusal;
 use crate::service::state::cluster::Cluster;
+use crate::service::state::node_state::NodeState;
 use core::time::Duration;
 use nearstate_placement::messages::questions::SettingsChange;
 use nearstate_placement::system::settings::Settings;
 use nearstate_placement::system::version_note::{Origin, VersionNote};
+use nearstate_store::host::clock::wall_ms;
 use nearstate_store::host::world;
 use std::sync::Arc;
 
@@ -35,11 +38,15 @@ pub(crate) struct Heir {
 impl Heir {
     /// Settles the offer of a founder, which has not written the first map yet. Then gives all
     /// shards the pools of the settings, also after a restore.
-    pub(crate) async fn found(&self, cluster: &Cluster, offer: Option<Offer>) {
-        if offer.is_none() && cluster.view.settings().address_plan.is_empty() {
+    pub(crate) async fn found(&self, state: &NodeState, config: &NodeConfig, offer: Option<Offer>) {
+        let cluster = &state.cluster;
+        if offer.is_none() && config.restore.is_none() {
             return;
         }
         let settled = async {
+            if config.restore.is_some() {
+                record_restore(cluster).await;
+            }
             if let Some(offer) = &offer {
                 self.settle(cluster, offer).await;
             }
@@ -140,6 +147,20 @@ async fn record(cluster: &Cluster, origin: Origin, settings: &Settings) -> Resul
     let plan = AddressPlan::from_text(&settings.address_plan).map_err(Refusal::for_good)?;
     let note = VersionNote::new("", Some(origin)).encode();
     cluster.apply_plan(settings, &plan, note).await.map(drop)
+}
+
+/// Marks the settings as restored, unless they are. A backup of level 0 has none to carry the mark.
+async fn record_restore(cluster: &Cluster) {
+    loop {
+        let settings = cluster.view.settings();
+        if settings.first().is_none() || restored_ms(&settings).is_some() {
+            return;
+        }
+        match record(cluster, Origin::Backup(wall_ms()), &settings).await {
+            Err(refusal) if !refusal.may_pass() => return,
+            _ => pause(cluster, &settings).await,
+        }
+    }
 }
 
 async fn pause(cluster: &Cluster, known: &Settings) {

@@ -13,6 +13,7 @@ use crate::pipe::driver::Announcer;
 use crate::service::join::form_or_join::Finding;
 use crate::service::join::member_search;
 use crate::service::join::seed_addresses::SeedAddresses;
+use crate::service::messages::refusal::Refusal;
 use crate::service::state::node_state::{NodeState, RELEASE};
 use nearstate_placement::Map;
 use nearstate_placement::messages::questions::{Answer, Neighbour, Presence, Question, Rival};
@@ -65,8 +66,26 @@ impl OtherCluster {
         }
     }
 
+    /// Returns the other cluster, unless the contact is old or all its nodes have joined this one.
+    pub(crate) fn current(&self, state: &NodeState, now: Time) -> Option<Rival> {
+        self.recent(now)?;
+        let cluster = &state.cluster;
+        let map = cluster.view.map_with_found_addresses();
+        let contacts = cluster.store().map(|store| store.peer_contacts()).unwrap_or_default();
+        let heard =
+            || map.alive().filter(|it| it.id == cluster.me || has_contact(it.id, now, &contacts));
+        // One process listens at an address, so a member heard there is in no other cluster.
+        let has_joined = |other: &Neighbour| {
+            heard().any(|it| it.address == other.address && it.name == other.name)
+        };
+        drop(self.lock().take_if(|(_, rival)| {
+            !rival.members.is_empty() && rival.members.iter().all(has_joined)
+        }));
+        self.recent(now)
+    }
+
     /// Returns the other cluster if the contact is recent.
-    pub(crate) fn recent(&self, now: Time) -> Option<Rival> {
+    fn recent(&self, now: Time) -> Option<Rival> {
         let met = self.lock();
         let met = met.as_ref().filter(|(at, _)| now <= at.plus_ms(CONTACT_TIMEOUT_MS));
         met.map(|(_, rival)| rival.clone())
@@ -90,7 +109,7 @@ pub(crate) fn presence(state: &NodeState, other_cluster: &OtherCluster) -> Prese
         replaces: profile.replaces.clone(),
         members: Neighbour::of_map(&map),
         heard: isolation::count_contacts(&map, cluster.me, now, &contacts) as u32,
-        rival: other_cluster.recent(now),
+        rival: other_cluster.current(state, now),
         level: profile.level,
         release: RELEASE.to_owned(),
         settings: chain.get().version(),
@@ -98,6 +117,18 @@ pub(crate) fn presence(state: &NodeState, other_cluster: &OtherCluster) -> Prese
         tables: tables.count(),
         timing: Some(profile.timing),
     }
+}
+
+/// Refuses a backup or new settings if another cluster serves instead of this one. Both could
+/// later replace what the serving cluster has.
+pub(crate) fn check_serves(state: &NodeState, other_cluster: &OtherCluster) -> Result<(), Refusal> {
+    if presence(state, other_cluster).gives_way() {
+        return Err(Refusal::for_good(
+            "its cluster has stopped, because another cluster of this name serves: ask a node of \
+             that one, which `nearstate status` names",
+        ));
+    }
+    Ok(())
 }
 
 /// Searches for other clusters.

@@ -61,7 +61,7 @@ impl Sources<'_> {
         scrape.add(Family::SettingsVersion, &[&"used"], state.chain.get().version());
         let is_unsaved = state.has_unsaved_settings.load(Ordering::Relaxed);
         scrape.add(Family::SettingsUnsaved, &[], is_unsaved.into());
-        scrape.add(Family::OtherCluster, &[], other_cluster.recent(now).is_some().into());
+        scrape.add(Family::OtherCluster, &[], other_cluster.current(state, now).is_some().into());
         scrape.add(Family::Uptime, &[], now.since_ns(state.profile.started) / 1_000_000_000);
         let pipes = state.pipes.get().into_iter().flat_map(|pipes| &pipes.counters);
         scrape.commit_times =

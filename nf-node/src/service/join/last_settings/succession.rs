@@ -130,11 +130,11 @@ fn origins(settings: &Settings) -> impl Iterator<Item = Origin> {
 }
 
 /// Returns when the cluster was restored from a backup, if it was.
-fn restored_ms(settings: &Settings) -> Option<u64> {
-    match VersionNote::parse(&settings.first()?.note).origin {
-        Some(Origin::Backup(restored_ms)) => Some(restored_ms),
+pub(crate) fn restored_ms(settings: &Settings) -> Option<u64> {
+    origins(settings).find_map(|origin| match origin {
+        Origin::Backup(restored_ms) => Some(restored_ms),
         _ => None,
-    }
+    })
 }
 
 fn founded(settings: &Settings) -> Option<Fingerprint> {
