@@ -53,6 +53,7 @@ fn status_and_trace_work_on_a_cluster_of_two_nodes() {
     let by_name = by_name.replace("\"127.0.0.1:0\"", "\"localhost:0\"");
     assert_eq!(by_name.matches("localhost").count(), 2, "{by_name}");
     let second = start(directory, "n2.toml", &by_name);
+    settled(&first, 2);
 
     let status = second.run("status --json");
     assert!(status.status.success(), "{status:?}");
@@ -72,7 +73,6 @@ fn status_and_trace_work_on_a_cluster_of_two_nodes() {
     let hex = "0200000000020200000000010800450000200001000040\
                11aeca0a000001c0000201 04d2 0035 000c 0000 61626364";
     let hex: String = hex.split_whitespace().collect();
-    settled(&first, 2);
     for node in [&first, &second] {
         let deadline = Instant::now() + TIMEOUT;
         let words = loop {
