@@ -26,7 +26,6 @@ use crate::port::interface::InterfaceError;
 use crate::router::{Router, RouterSettings};
 pub use changes::reload::Reload;
 use futures::future::BoxFuture;
-#[doc(hidden)]
 pub use join::last_settings::exchange::recode_saved_settings;
 pub use join::name_check::check_names;
 pub use join::seed_addresses::look_up;
@@ -36,7 +35,6 @@ pub use join::{
     cluster_mark as mark, identify as identity, identity_file as life, map_keeper,
     previous_process as past,
 };
-#[doc(hidden)]
 pub use messages::drained_ports::recode_drained_ports;
 pub use messages::{dry_run, witness_records};
 use nearstate_store::{ClusterKey, NodeId};

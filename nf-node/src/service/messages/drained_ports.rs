@@ -48,6 +48,7 @@ impl DrainAnswer {
 
 /// Decodes either message and encodes it again, for the fuzzer. Returns `None` if it is invalid.
 #[must_use]
+#[doc(hidden)]
 pub fn recode_drained_ports(text: &[u8]) -> Option<Vec<u8>> {
     let question = DrainQuestion::decode(text).map(DrainQuestion::encode);
     question.or_else(|| DrainAnswer::decode(text).as_ref().map(DrainAnswer::encode))

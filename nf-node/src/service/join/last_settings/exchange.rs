@@ -26,6 +26,7 @@ fn read_answer(bytes: &[u8]) -> Option<SavedSettings> {
 
 /// Decodes an answer and encodes it again, for the fuzzer. Returns `None` if it is invalid.
 #[must_use]
+#[doc(hidden)]
 pub fn recode_saved_settings(bytes: &[u8]) -> Option<Vec<u8>> {
     read_answer(bytes).as_ref().map(answer)
 }
