@@ -195,7 +195,9 @@ impl Cluster {
         let members = map.members.iter().filter(|member| !member.state.is_past());
         let all_there = map.alive().count() == usize::from(self.wanted_nodes)
             && members.into_iter().all(|m| m.state == MemberState::Alive && alive(&m.id));
-        all_there && !self.is_restarting() && all_shards().all(is_safe)
+        // An order for two replicas may be on its way, and two do not survive the loss of one.
+        let keeps_three = self.wanted_replicas >= REPLICAS;
+        all_there && keeps_three && !self.is_restarting() && all_shards().all(is_safe)
     }
 
     /// Ends a process and schedules its successor, which keeps the disk if `stays`. Returns the
