@@ -116,7 +116,12 @@ impl PoolParts<'_> {
     /// Returns the rows of all NATs, each NAT's first row before its others.
     pub(crate) fn rows(&self, slots: u32) -> Result<Vec<PoolSpec>, LivePoolsError> {
         let mut pools = Vec::new();
-        for pool in Chain::new(self.settings.first, slots)?.pools() {
+        let first = self.settings.first;
+        // The chain of a load balancer takes long to create.
+        if first.nat.is_none() && first.nat64.is_none() {
+            return Ok(pools);
+        }
+        for pool in Chain::new(first, slots)?.pools() {
             let later = self.settings.plan.rows.iter().filter(|row| row.nat == pool.id().0);
             let later = later.map(|row| {
                 pool.another_row(PoolId(row.pool), addresses_of(&row.addresses).collect())
