@@ -2,11 +2,10 @@
 
 use super::Query;
 use crate::cli::CommandResult;
-use crate::cli::report_text::screen_width;
+use crate::cli::report_text::{screen_width, success_if};
 use clap::{Args, Subcommand};
 use nearstate_control::{MemberRelease, UpgradeReport};
 use nearstate_text::{Align, TextTable};
-use std::process::ExitCode;
 
 /// The subcommands of `nearstate upgrade`.
 #[derive(Debug, Subcommand)]
@@ -43,7 +42,9 @@ pub(in crate::cli) async fn run(command: &UpgradeCommand) -> CommandResult {
         println!("the cluster is at level {level}; this release knows level {known_level}");
         println!("{next}");
     });
-    Ok(ExitCode::SUCCESS)
+    // A node of an older release confirms the highest level that it knows itself.
+    let is_status = matches!(command, UpgradeCommand::Status(_));
+    Ok(success_if(is_status || report.level >= report.known_level))
 }
 
 fn table(members: &[MemberRelease]) -> TextTable {
