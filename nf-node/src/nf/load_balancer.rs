@@ -251,17 +251,16 @@ impl LoadBalancer {
         let count = services.len();
         let bytes = count as u64 * Maglev::bytes_for(balancing.table_size);
         let no_memory = |_| LoadBalancerError::Memory { services: count, bytes };
-        let table = |service: Service| {
-            let maglev = Maglev::try_new(&service.backends, balancing.table_size);
-            Ok(Table {
-                maglev: maglev.map_err(no_memory)?,
-                protocol: service.protocol,
-                address: service.address,
-                backends: service.backends,
-            })
+        let lists: Vec<_> = services.iter().map(|service| service.backends.as_slice()).collect();
+        let maglevs = Maglev::try_many(&lists, balancing.table_size).map_err(no_memory)?;
+        let table = |(Service { protocol, address, backends }, maglev)| Table {
+            protocol,
+            address,
+            backends,
+            maglev,
         };
         Ok(Self {
-            services: services.into_iter().map(table).collect::<Result<_, _>>()?,
+            services: services.into_iter().zip(maglevs).map(table).collect(),
             backends,
             hash_key: HashKey(balancing.seed, 0x6261_6c61_6e63_6572),
             epoch: balancing.epoch,

@@ -11,6 +11,7 @@
 use crate::siphash::{HashKey, siphash};
 use nearstate_store::Endpoint;
 use std::collections::TryReserveError;
+use std::thread;
 
 /// The default number of places in a table: a prime, about a hundred times the usual number of
 /// backends.
@@ -19,6 +20,8 @@ pub const TABLE_SIZE: u32 = 65_537;
 pub const TABLE_SIZE_MAX: u32 = 1_000_003;
 /// The largest number of backends in a table.
 pub const BACKENDS_MAX: usize = 1024;
+/// The fewest places for which a further thread is worth its start.
+const THREAD_PLACES_MIN: usize = 1 << 20;
 
 // The keys of the two hashes that determine a backend's permutation. Their values are arbitrary but
 // must not change.
@@ -94,6 +97,32 @@ impl Maglev {
             }
         }
         Ok(Self { table: table.into_boxed_slice() })
+    }
+
+    /// Creates a table for each list of backends. Many large tables take seconds, so all processors
+    /// share that work.
+    pub(crate) fn try_many(lists: &[&[Share]], size: u32) -> Result<Vec<Self>, TryReserveError> {
+        let worthwhile = lists.len() * size as usize / THREAD_PLACES_MIN;
+        let processors = || thread::available_parallelism().map_or(1, usize::from);
+        let threads = if worthwhile > 1 { worthwhile.min(processors()) } else { 1 };
+        let build = |part: &[&[Share]]| -> Result<Vec<Self>, TryReserveError> {
+            part.iter().map(|backends| Self::try_new(backends, size)).collect()
+        };
+        let mut parts = lists.chunks(lists.len().div_ceil(threads).max(1));
+        let own = parts.next().unwrap_or_default();
+        thread::scope(|scope| {
+            let start =
+                |part| (part, thread::Builder::new().spawn_scoped(scope, move || build(part)));
+            let started: Vec<_> = parts.map(start).collect();
+            let mut tables = build(own)?;
+            for (part, thread) in started {
+                tables.extend(match thread {
+                    Ok(thread) => thread.join().expect("the settings were checked")?,
+                    Err(_) => build(part)?,
+                });
+            }
+            Ok(tables)
+        })
     }
 
     /// Returns the size in bytes of a table with this many places.
@@ -268,6 +297,18 @@ mod tests {
     }
 
     const KEPT_HEAD: [usize; 16] = [0, 0, 0, 0, 1, 2, 2, 2, 2, 2, 2, 1, 2, 0, 2, 2];
+
+    #[test]
+    fn tables_from_several_threads_keep_their_order() {
+        let lists: Vec<_> = (1..=9).map(|weight| backends(&[1, weight])).collect();
+        let slices: Vec<_> = lists.iter().map(Vec::as_slice).collect();
+        let tables = Maglev::try_many(&slices, 262_147).unwrap();
+        assert_eq!(tables.len(), lists.len());
+        for (table, list) in tables.iter().zip(&lists) {
+            assert!(table.table == Maglev::new(list, 262_147).table, "{list:?}");
+        }
+        assert!(Maglev::try_many(&[], TABLE_SIZE).unwrap().is_empty());
+    }
 
     #[test]
     fn without_weight_no_backend_is_chosen() {
