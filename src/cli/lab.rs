@@ -7,6 +7,7 @@ use clap::{Args, Subcommand, ValueHint};
 use nearstate_lab::{Experiment, Lab, LabConfig, LabError, RunOptions, System};
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 /// The example configuration, with every key.
 const EXAMPLE: &str = include_str!("../../examples/lab.toml");
@@ -28,7 +29,7 @@ Exit with 1 if a case fails, or if no case has run.
 
 A case fails if a download fails or a connection breaks (failure, changes, elasticity), a client \
 fails (judges), a NAT differs from its configuration (filtering), a packet is lost (latency), or \
-no packet gets through (throughput). idle and hold have no cases.
+no packet gets through (throughput, speed). idle and hold have no cases.
 
 Only the systems `cluster` and `baseline` count, because the others run for comparison. If \
 --systems names neither, all named systems count; `wrong` must then fail every judge. A client \
@@ -90,12 +91,26 @@ struct RunArgs {
     /// Capture whose flows and packet sizes the experiment `throughput` sends too
     #[arg(long, value_name = "PCAP", value_hint = ValueHint::FilePath)]
     mix: Option<PathBuf>,
+    /// Number of rounds in which the systems of the experiment `speed` take turns [default: 3]
+    #[arg(long, value_name = "N")]
+    rounds: Option<u32>,
+    /// Duration of each measurement of the experiment `speed`, from 0.1 to 60 [default: 1]
+    #[arg(long, value_name = "SECONDS", value_parser = parse_seconds)]
+    seconds: Option<Duration>,
+    /// Run the nodes with `kernel-path = false`, so that all packets pass through user space
+    #[arg(long)]
+    no_kernel_path: bool,
     /// Directory for the report
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath, default_value = ".")]
     out: PathBuf,
     /// Exit with 1 if a case fails
     #[arg(long, long_help = CHECK_HELP)]
     check: bool,
+}
+
+fn parse_seconds(text: &str) -> Result<Duration, &'static str> {
+    let time = text.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+    time.ok_or("expected a number of seconds, such as 2 or 0.5")
 }
 
 /// Runs the command.
@@ -125,6 +140,9 @@ fn run_experiment(lab: &Lab, wanted: &RunArgs) -> CommandResult {
     options.size_kb = wanted.size_kb;
     options.link_mbit_s = wanted.link_mbit_s;
     options.mix.clone_from(&wanted.mix);
+    options.rounds = wanted.rounds;
+    options.measuring_time = wanted.seconds;
+    options.no_kernel_path = wanted.no_kernel_path;
     let turn = lab.take_turn(options)?;
     end_on_signal(lab.clone())?;
     let report = turn.run(wanted.experiment)?;

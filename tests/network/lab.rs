@@ -103,6 +103,42 @@ fn a_failed_case_changes_the_exit_code_only_with_check() {
     assert!(!succeeded && said.contains("FAILED: no case has run"), "{said}");
 }
 
+#[test]
+fn speed_refuses_what_it_cannot_measure() {
+    let Some(lab) = Lab::up("lab-refusal", "nodes = 1") else { return };
+    for (flags, reason) in [
+        ("--rounds 0", "`--rounds` is 0; it must be from 1 to 100"),
+        ("--seconds 0.01", "is 10; it must be from 100 to 60000"),
+        ("--seconds soon", "a number of seconds"),
+        ("--systems pair", "only the systems"),
+    ] {
+        let (succeeded, said) = lab.run(&format!("run speed {flags}"), &[]);
+        assert!(!succeeded && said.contains(reason), "{flags}: {said}");
+    }
+}
+
+#[test]
+#[ignore = "long: .ci/long programs"]
+fn speed_compares_each_system_with_nftables_on_the_same_route() {
+    let Some(lab) = Lab::up("lab-speed", "") else { return };
+    let found = lab.finds("speed", &["--rounds", "1", "--seconds", "0.3", "--check"]);
+    let runs = found["runs"].as_array().unwrap();
+    assert_eq!(runs.len(), 3 * 2 * 3, "loads, routes and systems: {found}");
+    for run in runs {
+        let is_beside = |other: &&Value| ["load", "route"].iter().all(|key| other[key] == run[key]);
+        let nftables = runs.iter().filter(is_beside).find(|other| other["system"] == "nftables");
+        for figure in ["throughput", "processor_time"] {
+            let median = |run: &Value| run[figure]["median"].as_f64().unwrap();
+            let ratio = median(run) / median(nftables.unwrap());
+            assert!((run[figure]["of_nftables"].as_f64().unwrap() - ratio).abs() < 1e-6, "{run}");
+        }
+        let is_cluster = run["system"] == "cluster";
+        assert_eq!(run["kernel_path_percent"].is_number(), is_cluster, "{run}");
+        assert_eq!(run["hosts"], if is_cluster && run["route"] == "routed" { 3 } else { 1 });
+    }
+    assert!(lab.steered("inside") > 0 && lab.steered("outside") > 0);
+}
+
 /// Every packet goes to a random node.
 #[test]
 #[ignore = "long: .ci/long programs"]
@@ -203,6 +239,8 @@ fn kill_the_owner(steering: &str) {
     assert!(runs.iter().any(|run| run["accident_at_s"].is_number()), "{found}");
     for run in runs {
         assert_eq!(run["failed"], 0, "{run}");
+        assert!(run["kernel_path_percent"].is_number(), "{run}");
     }
+    assert_eq!(found["steering"], steering);
     assert!(lab.steered("inside") > 0 && lab.steered("outside") > 0);
 }

@@ -40,6 +40,9 @@ pub(crate) const INNER: &str = "10.2.0.254";
 pub(crate) const INNER_V6: &str = "2001:db8:a::fe";
 pub(crate) const OUTER: &str = "10.3.0.254";
 pub(crate) const OUTER_V6: &str = "2001:db8:b::fe";
+/// Addresses of the router `inner` for the clients, and of `outer` for the servers.
+pub(crate) const CLIENTS_ROUTER: &str = "10.1.0.1";
+pub(crate) const SERVERS_ROUTER: &str = "192.0.2.1";
 
 /// One namespace of a lab.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -10,6 +10,7 @@ use super::address_plan::{
 };
 use super::config::LabConfig;
 use super::error::LabError;
+use super::kernel_share::PacketCounts;
 use super::namespaces::Lab;
 use super::steering::{Middle, Steering};
 use super::switches;
@@ -40,6 +41,8 @@ pub(crate) const PORT: u16 = 7001;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Timeout for a command to the cluster.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time after which a node's counters include the packets of the kernel path, with a margin.
+const COUNTERS_DELAY: Duration = Duration::from_millis(150);
 /// Name of the key file in the lab's directory.
 pub(crate) const KEY_FILE: &str = "cluster.key";
 
@@ -89,6 +92,7 @@ enum Request {
     Restart(u16, Sender<Result<(), String>>),
     SetNodes(u16, Sender<()>),
     Harm(Accident, Sender<Result<(), String>>),
+    Count(Sender<PacketCounts>),
 }
 
 /// A running cluster. Dropping it ends all nodes.
@@ -147,6 +151,8 @@ impl Cluster {
             ready: BTreeSet::new(),
             were_ready: BTreeSet::new(),
             settling: Vec::new(),
+            counts: BTreeMap::new(),
+            counting: None,
             failure: None,
         };
         let controller =
@@ -192,6 +198,13 @@ impl Cluster {
     /// Injects a failure into the node that owns most shards.
     pub(crate) fn harm(&self, accident: Accident) -> Result<(), LabError> {
         self.ask(|answer| Request::Harm(accident, answer))?.map_err(LabError::Failed)
+    }
+
+    /// Returns the packets that the nodes have received so far. Those of a stopped node are
+    /// missing.
+    pub(crate) fn packet_counts(&self) -> Result<PacketCounts, LabError> {
+        std::thread::sleep(COUNTERS_DELAY);
+        self.ask(Request::Count)
     }
 
     fn ask<T>(&self, request: impl FnOnce(Sender<T>) -> Request) -> Result<T, LabError> {
@@ -271,6 +284,9 @@ struct Controller {
     /// Nodes that have been ready. A member is in the map before it takes packets.
     were_ready: BTreeSet<NodeId>,
     settling: Vec<Sender<Result<(), String>>>,
+    /// The last counts of each node, also of killed ones.
+    counts: BTreeMap<NodeId, PacketCounts>,
+    counting: Option<Sender<PacketCounts>>,
     failure: Option<String>,
 }
 
@@ -304,6 +320,10 @@ impl Controller {
                 let _ = answer.send(());
             }
             Request::Harm(accident, answer) => drop(answer.send(self.harm(accident))),
+            Request::Count(answer) => {
+                self.counting = Some(answer);
+                self.control.order(Order::Collect);
+            }
             Request::Restart(host, answer) => {
                 let name = format!("n{host}");
                 let ended = self.signal(&name, Signal::TERM);
@@ -347,10 +367,16 @@ impl Controller {
                 }
                 self.failure = Some(why);
             }
+            Notification::Counters(node, counters) => {
+                self.counts.insert(node, PacketCounts::of_node(&counters));
+            }
+            Notification::Collected => {
+                if let Some(answer) = self.counting.take() {
+                    let _ = answer.send(self.counts.values().copied().sum());
+                }
+            }
             Notification::Event(_)
             | Notification::Moved { .. }
-            | Notification::Counters(..)
-            | Notification::Collected
             | Notification::Killed
             | Notification::Interrupted => {}
         }
@@ -463,8 +489,9 @@ fn gateway(lab: &LabConfig) -> String {
     }
     let chain = toml::to_string(&Chain { chain: &lab.chain }).expect("it was read as TOML");
     let port = lab.port.name();
+    let kernel_path = if lab.kernel_path { "" } else { "kernel-path = false\n" };
     format!(
-        "port = {{ kind = \"{port}\", inside = \"inside\", outside = \"outside\" }}\n\
+        "{kernel_path}port = {{ kind = \"{port}\", inside = \"inside\", outside = \"outside\" }}\n\
          [router.inside]\naddresses = [\"{GATEWAY_INSIDE}/24\", \"{GATEWAY_INSIDE_V6}/64\"]\n\
          routes = [\"{INSIDE} via {INNER}\", \"{INSIDE_V6} via {INNER_V6}\"]\n\
          [router.outside]\naddresses = [\"{GATEWAY_OUTSIDE}/24\", \"{GATEWAY_OUTSIDE_V6}/64\"]\n\

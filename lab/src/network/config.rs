@@ -54,6 +54,9 @@ pub struct LabConfig {
     /// Whether interfaces may merge packets into large ones, as virtual machines of one host do.
     /// Physical links never carry them.
     pub(crate) large_packets: bool,
+    /// Whether nodes may forward known flows in the kernel. `lab run` sets it for one experiment.
+    #[serde(skip)]
+    pub(crate) kernel_path: bool,
     /// Downloads of the experiment `failure`.
     pub(crate) downloads: DownloadsConfig,
     /// The network functions of the cluster. Linux hosts get equivalent rules.
@@ -112,6 +115,7 @@ impl Default for LabConfig {
             steering: Steering::default(),
             port: PortKind::Auto,
             large_packets: false,
+            kernel_path: true,
             downloads: DownloadsConfig::default(),
             chain: default_chain(),
         }
@@ -149,7 +153,13 @@ impl DownloadsConfig {
     }
 }
 
-fn in_range(key: &'static str, found: u32, least: u32, most: u32) -> Result<(), LabConfigError> {
+/// Checks that a value is in a range, both ends included.
+pub(crate) fn in_range(
+    key: &'static str,
+    found: u32,
+    least: u32,
+    most: u32,
+) -> Result<(), LabConfigError> {
     if (least..=most).contains(&found) {
         Ok(())
     } else {

@@ -17,6 +17,8 @@ pub(crate) enum Rules {
     Forward,
     /// Firewall and NAT.
     Translate,
+    /// Firewall and NAT with the least work for each packet: no helper, and no change of options.
+    Least,
     /// A faulty firewall and NAT. The test clients must notice the faults.
     Wrong,
 }
@@ -59,6 +61,7 @@ pub(crate) fn rules(rules: Rules) -> String {
     let (more, translate, guard) = match rules {
         Rules::Forward => return "flush ruleset\n".to_owned(),
         Rules::Translate => (PPTP, snat("persistent"), GUARD),
+        Rules::Least => ("", snat("persistent"), LEAST_GUARD),
         Rules::Wrong => (HASTY, snat("fully-random"), CARELESS),
     };
     format!(
@@ -73,6 +76,12 @@ const GUARD: &str = "  policy drop
   tcp flags syn tcp option maxseg size set rt mtu
   ct state established,related accept
   ct state invalid drop
+  iifname \"inside\" accept
+";
+
+/// Flows begin inside. The first rule decides on all packets of known flows.
+const LEAST_GUARD: &str = "  policy drop
+  ct state established,related accept
   iifname \"inside\" accept
 ";
 

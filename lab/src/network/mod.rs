@@ -23,6 +23,8 @@ mod config;
 mod downloads;
 mod error;
 mod experiments;
+mod kernel_share;
+mod link_counter;
 mod linux_systems;
 mod namespaces;
 mod narrow_link;

@@ -35,7 +35,7 @@ const NAME_BYTES_MAX: usize = 24;
 /// Maximum number of attempts to kill the processes in a namespace.
 const KILL_ROUNDS: usize = 50;
 /// Unit of process times in `/proc`; 100 on all common machines.
-const TICKS_A_SECOND: u64 = 100;
+pub(crate) const TICKS_A_SECOND: u64 = 100;
 
 /// An existing lab.
 #[derive(Clone, Debug)]
@@ -124,11 +124,15 @@ impl Lab {
         for router in [Host::Inner, Host::Outer] {
             self.ip(router, &steering::tables(router, self.config.nodes))?;
         }
-        if !self.config.large_packets {
-            for (host, interface) in cables(self.config.nodes).into_iter().flatten() {
-                let off = ["tso", "off", "gso", "off", "gro", "off"];
-                expect(self.command(host, "ethtool").args(["-K", &interface]).args(off))?;
-            }
+        self.set_long_frames(self.config.large_packets)
+    }
+
+    /// Lets all links carry long frames of many segments, or only frames up to their MTU.
+    pub(crate) fn set_long_frames(&self, are_allowed: bool) -> Result<(), LabError> {
+        let state = if are_allowed { "on" } else { "off" };
+        let offloads = ["tso", state, "gso", state, "gro", "off"];
+        for (host, interface) in cables(self.config.nodes).into_iter().flatten() {
+            expect(self.command(host, "ethtool").args(["-K", &interface]).args(offloads))?;
         }
         Ok(())
     }
@@ -183,6 +187,8 @@ impl Lab {
         }
         self.end_all()?;
         self.clear()?;
+        // The experiment `speed` changes the offloads, and may have been interrupted.
+        self.set_long_frames(self.config.large_packets)?;
         self.move_to(Host::Control)?;
         Ok(RunLock { _lock: lock })
     }
@@ -201,7 +207,7 @@ impl Lab {
     }
 
     /// Runs `work` on a host, in a separate thread.
-    fn at<T: Send>(
+    pub(crate) fn at<T: Send>(
         &self,
         host: Host,
         work: impl FnOnce() -> std::io::Result<T> + Send,
@@ -223,14 +229,6 @@ impl Lab {
         port: u16,
     ) -> Result<UdpSocket, LabError> {
         self.at(host, || UdpSocket::bind((address, port)))
-    }
-
-    /// Number of packets that an interface of a host has received.
-    pub(crate) fn packets_in(&self, host: Host, interface: &str) -> Result<u64, LabError> {
-        let table = self.at(host, || std::fs::read_to_string("/proc/thread-self/net/dev"))?;
-        let line = table.lines().find_map(|line| line.trim().strip_prefix(interface));
-        let count = line.and_then(|line| line.split_whitespace().nth(2)?.parse().ok());
-        count.ok_or_else(|| LabError::Failed(format!("{host} has no interface {interface}")))
     }
 
     /// Removes processes, addresses, rules and flows from the tested hosts, and the cached routes

@@ -2,6 +2,7 @@
 
 use super::address_plan::{Host, SERVER, client};
 use super::error::LabError;
+use super::link_counter::LinkCounter;
 use super::namespaces::Lab;
 use super::traffic_mix::MixPacket;
 use hdrhistogram::Histogram;
@@ -25,7 +26,7 @@ const LONGEST_NS: u64 = 1_000_000_000;
 /// Packets per system call.
 const BATCH: usize = 64;
 /// Bytes of a frame without its payload: Ethernet with checksum, IPv4 and UDP headers.
-const OVERHEAD: usize = 46;
+pub(crate) const OVERHEAD: usize = 46;
 /// Number of sending sockets. Each is a flow of its own.
 const SOCKETS: u16 = 64;
 /// Packets of a short flow.
@@ -126,14 +127,15 @@ pub(crate) fn packet_rate(lab: &Lab, load: Load<'_>, time: Duration) -> Result<f
         .map(|number| lab.open_udp(Host::Clients, &client(number % lab.config.clients), 0))
         .collect();
     let sockets = sockets?;
+    let counter = LinkCounter::open(lab, Host::Servers, "eth0")?;
     std::thread::scope(|scope| {
         let sender = scope.spawn(|| flood(&sockets, load, &ended));
         std::thread::sleep(WARM_UP);
         let measured = || -> Result<f64, LabError> {
-            let before = lab.packets_in(Host::Servers, "eth0")?;
+            let before = counter.received()?;
             let began = Instant::now();
             std::thread::sleep(time);
-            let after = lab.packets_in(Host::Servers, "eth0")?;
+            let after = counter.received()?;
             Ok((after - before) as f64 / began.elapsed().as_secs_f64())
         };
         let measured = measured();

@@ -28,6 +28,19 @@ pub(crate) enum Steering {
     Switch,
 }
 
+impl Steering {
+    /// Says for a report what the routers do with the packets for a cluster.
+    pub(crate) fn description(self) -> String {
+        let choice = match self {
+            Self::Flows => "the routers choose a node by their hash of each flow",
+            Self::Packets => "the routers send each packet to a random node",
+            Self::Owners => "`nearstate steer` on the routers sends each packet to its owner",
+            Self::Switch => "an Open vSwitch at each router sends each packet to its owner",
+        };
+        format!("Steering \"{self}\": {choice}.")
+    }
+}
+
 impl fmt::Display for Steering {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {

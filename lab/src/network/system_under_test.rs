@@ -5,6 +5,7 @@
 use super::address_plan::{GATEWAY_INSIDE, Host, SERVER};
 use super::cluster::{self, Accident, Cluster};
 use super::error::LabError;
+use super::kernel_share::PacketCounts;
 use super::linux_systems::{
     PAIR, Rules, conntrackd, keepalived, lone_addresses, paired_addresses, role_script, rules,
 };
@@ -223,6 +224,11 @@ impl<'a> Standing<'a> {
             }
         }
         Ok(None)
+    }
+
+    /// Returns the packets that the nodes of a cluster have received; none for other systems.
+    pub(crate) fn packet_counts(&self) -> Result<PacketCounts, LabError> {
+        self.cluster.as_ref().map_or(Ok(PacketCounts::default()), Cluster::packet_counts)
     }
 
     /// Injects a failure into the host that forwards the packets, or into the node that owns most

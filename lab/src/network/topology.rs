@@ -4,8 +4,8 @@
 //! Interfaces are created inside their namespaces, so the host never sees them.
 
 use super::address_plan::{
-    Host, INNER, INNER_V6, OUTER, OUTER_V6, SERVER, SERVER_DEAF, SERVER_SECOND, SERVER_V6, client,
-    client_v6, control,
+    CLIENTS_ROUTER, Host, INNER, INNER_V6, OUTER, OUTER_V6, SERVER, SERVER_DEAF, SERVER_SECOND,
+    SERVER_V6, SERVERS_ROUTER, client, client_v6, control,
 };
 use super::config::LabConfig;
 
@@ -67,7 +67,7 @@ pub(crate) fn settings_of(host: Host, config: &LabConfig) -> String {
                 add(format!("addr add {}/24 dev eth0", client(number)));
                 add(format!("addr add {}/64 dev eth0 nodad", client_v6(number)));
             }
-            add("route add default via 10.1.0.1".to_owned());
+            add(format!("route add default via {CLIENTS_ROUTER}"));
             add("route add default via 2001:db8:1::1".to_owned());
         }
         Host::Servers => {
@@ -76,12 +76,12 @@ pub(crate) fn settings_of(host: Host, config: &LabConfig) -> String {
             add(format!("addr add {SERVER_SECOND}/24 dev eth0"));
             add(format!("addr add {SERVER_DEAF}/24 dev eth0"));
             add(format!("addr add {SERVER_V6}/64 dev eth0 nodad"));
-            add("route add default via 192.0.2.1".to_owned());
+            add(format!("route add default via {SERVERS_ROUTER}"));
             add("route add default via 2001:db8:2::1".to_owned());
         }
         Host::Inner => {
             add("link set clients up".to_owned());
-            add("addr add 10.1.0.1/24 dev clients".to_owned());
+            add(format!("addr add {CLIENTS_ROUTER}/24 dev clients"));
             add("addr add 2001:db8:1::1/64 dev clients nodad".to_owned());
             add("link set control up".to_owned());
             add("addr add 172.31.0.253/24 dev control".to_owned());
@@ -89,7 +89,7 @@ pub(crate) fn settings_of(host: Host, config: &LabConfig) -> String {
         }
         Host::Outer => {
             add("link set servers up".to_owned());
-            add("addr add 192.0.2.1/24 dev servers".to_owned());
+            add(format!("addr add {SERVERS_ROUTER}/24 dev servers"));
             add("addr add 2001:db8:2::1/64 dev servers nodad".to_owned());
             // The path to the second address has a smaller MTU, for path MTU discovery.
             add(format!("route add {SERVER_SECOND}/32 dev servers mtu lock 1300"));

@@ -1,12 +1,13 @@
 //! The use of a lab by one experiment, and the lab's state for operators.
 
 use super::error::LabError;
-use super::experiments::{Experiment, Options};
+use super::experiments::{Experiment, Options, Rounds};
 use super::namespaces::{Lab, RunLock};
 use super::report::LabReport;
 use super::system_under_test::System;
 use nearstate_text::{Align, TextTable};
 use std::path::PathBuf;
+use std::time::Duration;
 
 /// What an operator may set for one experiment. `None` keeps the value of the lab's configuration.
 #[derive(Clone, Debug, Default)]
@@ -24,6 +25,12 @@ pub struct RunOptions {
     pub link_mbit_s: Option<u32>,
     /// A capture with flows that the experiment `throughput` sends too.
     pub mix: Option<PathBuf>,
+    /// Number of rounds of the experiment `speed`; `None` for its default.
+    pub rounds: Option<u32>,
+    /// Duration of each measurement of the experiment `speed`; `None` for its default.
+    pub measuring_time: Option<Duration>,
+    /// Whether the nodes run with `kernel-path = false`.
+    pub no_kernel_path: bool,
 }
 
 /// The right to run an experiment in a lab. Only one process has it at a time.
@@ -31,6 +38,7 @@ pub struct RunOptions {
 pub struct Turn<'a> {
     lab: &'a Lab,
     options: Options,
+    kernel_path: bool,
     _lock: RunLock,
 }
 
@@ -50,11 +58,11 @@ impl Lab {
         ] {
             *setting = said.unwrap_or(*setting);
         }
-        downloads
-            .check()
-            .map_err(|source| LabError::Config { path: "(options of `lab run`)".into(), source })?;
-        let options = Options { systems: wanted.systems, downloads, mix: wanted.mix };
-        Ok(Turn { lab: self, options, _lock: self.enter()? })
+        let invalid = |source| LabError::Config { path: "(options of `lab run`)".into(), source };
+        downloads.check().map_err(invalid)?;
+        let rounds = Rounds::new(wanted.rounds, wanted.measuring_time).map_err(invalid)?;
+        let options = Options { systems: wanted.systems, downloads, mix: wanted.mix, rounds };
+        Ok(Turn { lab: self, options, kernel_path: !wanted.no_kernel_path, _lock: self.enter()? })
     }
 
     /// Returns a table of the hosts, their namespaces and their processes.
@@ -80,6 +88,8 @@ impl Turn<'_> {
     /// # Errors
     /// If a program is missing, or a system does not start. A failed case is part of the report.
     pub fn run(&self, experiment: Experiment) -> Result<LabReport, LabError> {
-        experiment.run(self.lab, &self.options)
+        let mut lab = self.lab.clone();
+        lab.config.kernel_path = self.kernel_path;
+        experiment.run(&lab, &self.options)
     }
 }

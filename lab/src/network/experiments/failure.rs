@@ -4,8 +4,10 @@
 use super::Options;
 use crate::network::check::Case;
 use crate::network::cluster::Accident;
+use crate::network::config::LabConfig;
 use crate::network::downloads::{self, BIN_MS, Downloads, InjectFailure};
 use crate::network::error::LabError;
+use crate::network::kernel_share::{self, PacketCounts};
 use crate::network::namespaces::Lab;
 use crate::network::report::LabReport;
 use crate::network::servers::{CONTENT, WebServer};
@@ -46,9 +48,9 @@ pub(super) fn run(lab: &Lab, options: &Options) -> Result<LabReport, LabError> {
         let accident = inject.as_mut().map(|inject| inject as &mut InjectFailure<'_>);
         let all =
             runtime.block_on(downloads::run(lab, wanted, server.checksum, CONTENT, accident))?;
-        rows.push(Row { system, name, all });
+        rows.push(Row { system, name, all, packets: standing.packet_counts()? });
     }
-    Ok(report(&rows))
+    Ok(report(&rows, &lab.config))
 }
 
 /// The downloads through one system.
@@ -56,30 +58,38 @@ struct Row {
     system: System,
     name: String,
     all: Downloads,
+    packets: PacketCounts,
 }
 
-fn report(rows: &[Row]) -> LabReport {
-    let left = |title| (title, Align::Left);
+fn empty_table() -> TextTable {
     let right = |title| (title, Align::Right);
-    let mut table = TextTable::new(&[
-        left("in the middle"),
+    TextTable::new(&[
+        ("in the middle", Align::Left),
         right("done"),
         right("failed"),
         right("seconds"),
+        right("of nftables"),
+        right("kernel path %"),
         right("start p99 ms"),
         right("gap p50 ms"),
         right("p99 ms"),
         right("most ms"),
-    ]);
+    ])
+}
+
+fn report(rows: &[Row], config: &LabConfig) -> LabReport {
+    let mut table = empty_table();
+    let nftables = rows.iter().find(|row| row.system == System::Nftables);
     let mut found = Vec::new();
     let mut lines = Vec::new();
     let mut cases = Vec::new();
-    for Row { system, name, all } in rows {
+    for Row { system, name, all, packets } in rows {
         let failures = all.failures().count();
         let completed = all.each.len() - failures;
         let count = all.each.len() as u64;
         cases.push(Case::counted(*system, name, failures as u64, count, "downloads failed"));
         let seconds = all.took.as_secs_f64();
+        let ratio = nftables.map(|row| seconds / row.all.took.as_secs_f64());
         let mbit = all.received.iter().sum::<u64>() as f64 * 8.0 / 1e6 / seconds;
         let gaps = [0.5, 0.99, 1.0].map(|share| all.gap(share).as_millis() as u64);
         let first_byte_ms = all.first_byte(0.99).as_millis() as u64;
@@ -93,6 +103,8 @@ fn report(rows: &[Row]) -> LabReport {
             completed.to_string(),
             failures.to_string(),
             format!("{seconds:.1}"),
+            ratio.map_or_else(String::new, |ratio| format!("{ratio:.2}")),
+            packets.kernel_percent_text(),
             first_byte_ms.to_string(),
         ];
         let note = reasons.iter().map(|(reason, count)| format!("{count} times: {reason}"));
@@ -102,10 +114,15 @@ fn report(rows: &[Row]) -> LabReport {
         found.push(json!({
             "system": name, "accident_at_s": killed, "completed": completed, "failed": failures,
             "seconds": seconds, "mbit_s": mbit, "failures": reasons,
+            "seconds_of_nftables": ratio, "kernel_path_percent": packets.kernel_percent(),
             "first_byte_p99_ms": first_byte_ms,
             "longest_gap_ms": { "p50": gaps[0], "p99": gaps[1], "most": gaps[2] },
         }));
         lines.push(Line { name: name.clone(), points: speeds(&all.received) });
+    }
+    if rows.iter().any(|row| row.system == System::Cluster) {
+        let note = format!("{} {}", config.steering.description(), kernel_share::note(config));
+        table.row(Vec::new(), Some(note));
     }
     let plot = Plot {
         title: "Downloads; the host in the middle dies when half is through".to_owned(),
@@ -115,7 +132,9 @@ fn report(rows: &[Row]) -> LabReport {
     LabReport {
         name: "failure",
         table,
-        json: json!({ "runs": found }),
+        json: json!({
+            "runs": found, "steering": config.steering, "kernel_path": config.kernel_path,
+        }),
         plot: Some(plot),
         cases: Some(cases),
     }
@@ -139,13 +158,19 @@ mod tests {
         let each = vec![Download::ended(None), Download::ended(failure)];
         let all =
             Downloads { each, took: Duration::from_secs(1), received: vec![1], accident: None };
-        Row { system, name: format!("{}, killed", system.name()), all }
+        Row {
+            system,
+            name: format!("{}, killed", system.name()),
+            all,
+            packets: PacketCounts::default(),
+        }
     }
 
     #[test]
     fn a_failed_download_of_the_cluster_fails_the_check() {
         let failures = |failure| {
-            report(&[row(System::Standby, Some("reset")), row(System::Cluster, failure)]).failures()
+            let rows = [row(System::Standby, Some("reset")), row(System::Cluster, failure)];
+            report(&rows, &LabConfig::default()).failures()
         };
         assert!(failures(None).is_empty());
         assert_eq!(failures(Some("reset")), ["cluster, killed: 1 of 2 downloads failed"]);

@@ -9,7 +9,10 @@ mod hold;
 mod idle;
 mod judges;
 mod latency;
+mod speed;
 mod throughput;
+
+pub(crate) use speed::Rounds;
 
 use super::config::DownloadsConfig;
 use super::error::LabError;
@@ -40,6 +43,8 @@ pub enum Experiment {
     Idle,
     /// Start a system and all servers, and keep them running for manual tests
     Hold,
+    /// Compare throughput and processor time of one node and of a cluster with those of nftables
+    Speed,
 }
 
 /// Options of an experiment.
@@ -50,6 +55,7 @@ pub(crate) struct Options {
     pub(crate) downloads: DownloadsConfig,
     /// A capture whose flows are sent too.
     pub(crate) mix: Option<PathBuf>,
+    pub(crate) rounds: Rounds,
 }
 
 impl Experiment {
@@ -64,6 +70,7 @@ impl Experiment {
             Self::Idle => idle::run(lab, options),
             Self::Judges => judges::run(lab, options),
             Self::Latency => latency::run(lab, options),
+            Self::Speed => speed::run(lab, options),
             Self::Throughput => throughput::run(lab, options),
         }
     }

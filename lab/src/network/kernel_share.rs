@@ -1,0 +1,73 @@
+//! The share of packets that nodes forward in the kernel, by their counters.
+
+use super::config::LabConfig;
+use core::iter::Sum;
+
+/// Packets that nodes have received. Each segment of a long frame counts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct PacketCounts {
+    all: u64,
+    /// The part of them that the kernel path has forwarded.
+    in_kernel: u64,
+}
+
+impl PacketCounts {
+    /// Reads the named counters of a node. A missing counter is 0.
+    pub(crate) fn of_node(counters: &[(String, u64)]) -> Self {
+        let count = |wanted| counters.iter().find(|(name, _)| name == wanted).map_or(0, |it| it.1);
+        Self { all: count("packets_in"), in_kernel: count("kernel_packets") }
+    }
+
+    /// The packets after an earlier reading.
+    pub(crate) const fn since(self, earlier: Self) -> Self {
+        Self {
+            all: self.all.saturating_sub(earlier.all),
+            in_kernel: self.in_kernel.saturating_sub(earlier.in_kernel),
+        }
+    }
+
+    /// The share of the kernel path; `None` if no node has received a packet.
+    pub(crate) fn kernel_percent(self) -> Option<f64> {
+        (self.all > 0).then(|| self.in_kernel as f64 * 100.0 / self.all as f64)
+    }
+
+    /// That share as a cell of a table.
+    pub(crate) fn kernel_percent_text(self) -> String {
+        self.kernel_percent().map_or_else(String::new, |percent| format!("{percent:.2}"))
+    }
+}
+
+impl Sum for PacketCounts {
+    fn sum<I: Iterator<Item = Self>>(counts: I) -> Self {
+        counts.fold(Self::default(), |sum, one| Self {
+            all: sum.all + one.all,
+            in_kernel: sum.in_kernel + one.in_kernel,
+        })
+    }
+}
+
+/// Explains the column with the share.
+pub(crate) const fn note(config: &LabConfig) -> &'static str {
+    if config.kernel_path {
+        "\"kernel path %\" is the share of the nodes' packets that never left the kernel."
+    } else {
+        "The kernel path is turned off."
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_share_covers_all_nodes_and_only_the_packets_since_a_reading() {
+        let named = |name: &str, count| (name.to_owned(), count);
+        let without = PacketCounts::of_node(&[named("packets_in", 100)]);
+        let with = PacketCounts::of_node(&[named("packets_in", 300), named("kernel_packets", 297)]);
+        let both: PacketCounts = [without, with].into_iter().sum();
+        assert_eq!(without.kernel_percent(), Some(0.0));
+        assert_eq!(both.kernel_percent(), Some(74.25));
+        assert_eq!(both.since(without).kernel_percent_text(), "99.00");
+        assert_eq!(both.since(both).kernel_percent(), None);
+    }
+}
