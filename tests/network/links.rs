@@ -62,6 +62,20 @@ fn each_kind_of_port_follows_the_mtu() {
 }
 
 #[test]
+fn a_configured_mtu_above_that_of_the_link_causes_a_warning() {
+    if !can_use(&["sysctl"]) {
+        return;
+    }
+    let rig = Rig::new(1);
+    rig.run(NODES, "ip link set out1 mtu 1399");
+    let (node, mut log) = with_log(&rig, &rig.configure(1, "af-packet", FORM));
+    // The node warns before it is ready. Its end also ends the search in its log.
+    drop(node);
+    let warning = line_with(&mut log, "has no effect above the link's MTU of 1399");
+    assert!(warning.contains("`router.outside.mtu` is 1400"), "{warning}");
+}
+
+#[test]
 fn a_frame_that_is_too_long_for_the_other_end_holds_up_no_others() {
     if !can_use(&["ping", "sysctl"]) {
         return;

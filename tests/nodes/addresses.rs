@@ -1,7 +1,8 @@
 //! Gives the NAT of a running cluster other addresses and port forwards, by the commands that
 //! operators use. Open flows keep their external endpoints until they end.
 
-use crate::process::{Node, TIMEOUT, form, join, start};
+use crate::backup::restore;
+use crate::process::{Node, TIMEOUT, form, join, ready, start};
 use crate::sender::Sender;
 use crate::settings::{edit, host, three_nodes, wait_for_replicas};
 use nearstate_nf_node::DropReason;
@@ -163,6 +164,38 @@ fn addresses_are_added_more_often_than_there_are_rows() {
     flows.extend((2..40).map(|number| (host(number), sender.external_of(host(number)))));
     assert!(flows[1..].iter().all(|(_, external)| is_new(external)));
     check_answers(&mut sender, &flows);
+}
+
+#[test]
+fn a_backup_brings_back_the_pools_of_changed_addresses() {
+    let [old, new] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let [file, backup] = ["settings.toml", "backup"].map(|name| old.path().join(name));
+    let node = start(old.path(), "n1.toml", &form(old.path()));
+    let open = |node: &Node, hosts: std::ops::Range<u8>| -> Vec<(Endpoint, Endpoint)> {
+        let mut sender = Sender::new(node);
+        hosts.map(|number| (host(number), sender.external_of(host(number)))).collect()
+    };
+    edit(&node, &file, OLD, NEW);
+    assert!(node.run(&format!("config apply {}", file.display())).status.success());
+    let is_changed =
+        |pools: &Value| is_empty(&pools["closing"]) && pools["pools"][0]["blocks"] == 4 * 1008;
+    wait_for_pools(&node, is_changed);
+    let mut flows = open(&node, 1..21);
+    let before = wait_for_pools(&node, is_changed);
+    assert!(node.run(&format!("backup {}", backup.display())).status.success());
+    drop(node);
+
+    let config = form(new.path()).replace("shards = 2", "shards = 3");
+    let node = ready(new.path(), "n1.toml", restore(new.path(), &config, &backup).spawn().unwrap());
+    let after = wait_for_pools(&node, |pools| is_empty(&pools["no_answer"]));
+    for key in ["addresses", "blocks", "live"] {
+        assert!(!before["pools"][0][key].is_null(), "{key}: {before:#}");
+        assert_eq!(after["pools"][0][key], before["pools"][0][key], "{key}");
+    }
+    // An answer finds its flow only if the shards and the chain have the same table of ports.
+    flows.extend(open(&node, 21..61));
+    assert!(flows.iter().all(|(_, external)| is_new(external)), "{flows:?}");
+    check_answers(&mut Sender::new(&node), &flows);
 }
 
 #[test]

@@ -56,7 +56,7 @@ fn entries(node: &Node, shards: u16) -> BTreeMap<String, Value> {
 }
 
 /// The command that runs n1 with the state of a backup.
-fn restore(directory: &Path, config: &str, backup: &Path) -> Command {
+pub(crate) fn restore(directory: &Path, config: &str, backup: &Path) -> Command {
     let mut command = command(directory, "n1.toml", config);
     command.arg("--restore").arg(backup);
     command

@@ -61,6 +61,33 @@ fn a_running_node_applies_what_it_can_and_names_what_needs_a_restart() {
     assert!(said.contains("needs a restart: `port.ring`"), "{said}");
 }
 
+#[test]
+fn a_reload_warns_of_probable_mistakes_and_names_slots_only_if_the_file_does() {
+    let scratch = tempfile::tempdir().unwrap();
+    let directory = scratch.path();
+    let [path, log] = ["n1.toml", "log"].map(|name| directory.join(name));
+    let config = form(directory).replace("slots = 64, ", "");
+    let mut node = command(directory, "n1.toml", &config);
+    node.env("NEARSTATE_LOG", "warn").stderr(std::fs::File::create(&log).unwrap());
+    let node = ready(directory, "n1.toml", node.spawn().unwrap());
+    let needs_restart = |config: String| {
+        std::fs::write(&path, config).unwrap();
+        let (is_done, said) = node.json("reload");
+        assert!(is_done, "{said:#}");
+        said["nodes"][0]["needs_restart"].clone()
+    };
+    // These addresses would give a new cluster 1,024 slots instead of 64.
+    let larger = config.replace("198.19.0.0/28", "198.19.0.0/24");
+    assert_eq!(needs_restart(larger.clone()), json!([]));
+    let named = larger.replace("shards =", "slots = 128, shards =");
+    assert_eq!(needs_restart(named), json!(["start.form.slots"]));
+
+    let has_warned = || std::fs::read_to_string(&log).unwrap().contains("write 10.0.0.0/24");
+    assert!(!has_warned());
+    needs_restart(config.replace("[chain.nat]", "inside = [\"10.0.0.0\"]\n[chain.nat]"));
+    until("the log never has the warning", has_warned);
+}
+
 /// Runs a node without a terminal, as a service manager does.
 fn start_service(directory: &Path, config: &str) -> Node {
     let node = command(directory, "n1.toml", config);

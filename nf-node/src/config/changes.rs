@@ -37,16 +37,12 @@ fn compare(path: &str, old: &Table, new: &Table, changed: &mut BTreeSet<String>)
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const TEXT: &str = "cluster = \"c\"\nname = \"n1\"\nlisten = \"127.0.0.1:0\"\n\
-        directory = \"d\"\nstart = { join = { seeds = [\"n2:7001\"] } }\n\
-        port = { kind = \"shm\", path = \"p\" }\n[chain]\n\
-        functions = [\"firewall\", \"nat\"]\n[chain.nat]\naddresses = [\"198.19.0.0/24\"]\n\
-        [chain.firewall]\nrules = [\"allow out any\"]\n";
+    use crate::config::test_node::{self, FIREWALL_AND_NAT};
 
     #[test]
     fn changed_keys_are_named_by_path_and_defaults_are_no_change() {
-        let read = |text: &str| NodeConfig::parse(text).unwrap();
+        let joins = "start = { join = { seeds = [\"n2:7001\"] } }";
+        let text = format!("{joins}\n{FIREWALL_AND_NAT}");
         for (from, to, changed) in [
             ("[chain]", "table-capacity = 65536\n[chain]", &[][..]),
             ("[chain]", "table-capacity = 128\n[chain]", &["table-capacity"]),
@@ -65,8 +61,11 @@ mod tests {
                 &["chain.timeouts.udp_s"],
             ),
         ] {
-            assert!(TEXT.contains(from), "{from}");
-            let found = changed_keys(&read(TEXT), &read(&TEXT.replacen(from, to, 1)));
+            assert!(text.contains(from), "{from}");
+            let found = changed_keys(
+                &test_node::config(&text),
+                &test_node::config(&text.replacen(from, to, 1)),
+            );
             assert_eq!(found.iter().collect::<Vec<_>>(), changed, "{to}");
         }
     }

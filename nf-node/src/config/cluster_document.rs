@@ -162,18 +162,16 @@ fn inherit_blocks(blocks: &mut u16, first: u16) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::test_node;
 
-    const NODE: &str = "cluster = \"c\"\nname = \"n1\"\nlisten = \"127.0.0.1:0\"\n\
-        directory = \"d\"\nstart = { form = { shards = 3 } }\n\
-        port = { kind = \"shm\", path = \"p\" }\n[chain]\nfunctions = [\"nat\"]\n\
-        [chain.nat]\naddresses = [\"198.19.0.0/24\"]\n";
+    const NAT: &str =
+        "[chain]\nfunctions = [\"nat\"]\n[chain.nat]\naddresses = [\"198.19.0.0/24\"]\n";
 
     #[test]
     fn a_document_or_a_nodes_configuration_gives_the_same_chain() {
-        let (_, document) = NODE.split_once("\n[chain]").unwrap();
-        let document = format!("# why\n[chain]{document}");
+        let document = format!("# why\n{NAT}");
         assert_eq!(ClusterDocument::text_in_file(&document).unwrap(), document);
-        let of_node = ClusterDocument::text_in_file(NODE).unwrap();
+        let of_node = ClusterDocument::text_in_file(&test_node::text(NAT)).unwrap();
         assert_eq!(ClusterDocument::parse(&of_node), ClusterDocument::parse(&document));
         let error = ClusterDocument::text_in_file("[chain]\nfunctoins = []").unwrap_err();
         assert!(error.to_string().contains("functions"), "{error}");
@@ -183,25 +181,23 @@ mod tests {
 
     #[test]
     fn a_firewall_that_comes_back_says_what_happens_to_open_connections() {
-        let nat = "[chain]\nfunctions = [\"nat\"]\n[chain.nat]\naddresses = [\"198.19.0.0/24\"]\n";
-        let both = nat.replace("[\"nat\"]", "[\"firewall\", \"nat\"]");
+        let both = NAT.replace("[\"nat\"]", "[\"firewall\", \"nat\"]");
         let back =
             |earlier, present| ClusterDocument::with_adoption(earlier, present, true).unwrap();
-        let undone = ClusterDocument::parse(&back(&both, nat)).unwrap();
+        let undone = ClusterDocument::parse(&back(&both, NAT)).unwrap();
         assert_eq!(undone.chain.firewall.unwrap().adopts_open_flows, Some(true));
         assert_eq!(back(&both, &both), both);
-        assert_eq!(back(nat, &both), nat);
+        assert_eq!(back(NAT, &both), NAT);
     }
 
     #[test]
     fn keys_that_a_document_leaves_out_keep_their_value_from_the_formation() {
-        let mut first = ClusterDocument::parse(&ClusterDocument::text_in_file(NODE).unwrap());
+        let mut first = ClusterDocument::parse(NAT);
         let first = &mut first.as_mut().unwrap().chain;
         first.nat.as_mut().unwrap().port_blocks_per_subscriber = 17;
         first.nat.as_mut().unwrap().second_address = Some(true);
-        let text = "[chain]\nfunctions = [\"nat\"]\n[chain.nat]\naddresses = [\"198.19.0.0/24\"]";
-        assert_eq!(&ClusterDocument::parse_after(text, first).unwrap(), first);
-        let other = format!("{text}\nport_blocks_per_subscriber = 18");
+        assert_eq!(&ClusterDocument::parse_after(NAT, first).unwrap(), first);
+        let other = format!("{NAT}port_blocks_per_subscriber = 18");
         let other = ClusterDocument::parse_after(&other, first).unwrap();
         assert_eq!(other.nat.unwrap().port_blocks_per_subscriber, 18);
     }

@@ -17,5 +17,7 @@ pub mod router;
 pub mod settings_change;
 pub mod shared_settings;
 pub mod static_mapping;
+#[cfg(test)]
+pub(crate) mod test_node;
 pub mod text;
 pub mod warnings;

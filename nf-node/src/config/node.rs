@@ -537,27 +537,21 @@ fn range(key: &'static str, found: &impl ToString, expected: &str) -> NodeConfig
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::test_node::{self, FIREWALL};
 
-    const GOOD: &str = r#"
-        cluster = "test"
-        name = "n1"
-        listen = "127.0.0.1:0"
-        directory = "run"
-        start = { form = { shards = 3 } }
-        port = { kind = "shm", path = "run/n1.ring" }
-        [chain]
-        functions = ["firewall"]
-    "#;
+    fn good() -> String {
+        test_node::text(FIREWALL)
+    }
 
     fn refusal(from: &str, to: &str) -> String {
-        assert!(GOOD.contains(from), "the test replaces nothing");
-        NodeConfig::parse(&GOOD.replace(from, to)).unwrap_err().to_string()
+        assert!(good().contains(from), "the test replaces nothing");
+        NodeConfig::parse(&good().replace(from, to)).unwrap_err().to_string()
     }
 
     #[test]
     fn host_names_may_replace_addresses_and_are_written_back() {
         let seeds = "start = { join = { seeds = [\"node2:7001\", \"127.0.0.1:7\"] } }";
-        let text = GOOD.replace("start = { form = { shards = 3 } }", seeds);
+        let text = good().replace("start = { form = { shards = 3 } }", seeds);
         let config = NodeConfig::parse(&text.replace("127.0.0.1:0", "node1:7001")).unwrap();
         let name = |text: &str| text.parse().unwrap();
         let names = HostNames { listen: Some(name("node1:7001")), seeds: vec![name("node2:7001")] };
@@ -574,7 +568,7 @@ mod tests {
 
     #[test]
     fn a_good_configuration_gets_the_defaults() {
-        let config = NodeConfig::parse(GOOD).unwrap();
+        let config = NodeConfig::parse(&good()).unwrap();
         assert_eq!(
             config.start,
             Start::Form {
@@ -588,7 +582,7 @@ mod tests {
         assert_eq!(config.table_capacity, 65_536);
         assert!(config.shared_memory_reads);
         assert_eq!(config.durability, Durability::Memory);
-        let disk = GOOD.replace("directory", "durability = \"disk\"\ndirectory");
+        let disk = good().replace("directory", "durability = \"disk\"\ndirectory");
         assert_eq!(NodeConfig::parse(&disk).unwrap().durability, Durability::Disk);
     }
 
@@ -611,7 +605,7 @@ mod tests {
 
     #[test]
     fn with_a_key_a_node_may_listen_on_addresses_other_than_loopback() {
-        let keyed = GOOD.replace("listen =", "key-file = \"cluster.key\"\nlisten =");
+        let keyed = good().replace("listen =", "key-file = \"cluster.key\"\nlisten =");
         let config = NodeConfig::parse(&keyed.replace("127.0.0.1", "192.0.2.1")).unwrap();
         assert_eq!(config.key_file, Some("cluster.key".into()));
         assert!(NodeConfig::parse(&keyed.replace("127.0.0.1:0", "[::]:7001")).is_err());
@@ -619,7 +613,7 @@ mod tests {
 
     #[test]
     fn a_configuration_is_the_same_after_writing_and_reading() {
-        let config = NodeConfig::parse(GOOD).unwrap();
+        let config = NodeConfig::parse(&good()).unwrap();
         assert_eq!(NodeConfig::parse(&toml::to_string(&config).unwrap()).unwrap(), config);
     }
 

@@ -173,22 +173,17 @@ fn collect(path: String, value: &Value, into: &mut BTreeMap<String, u64>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const CHAIN: &str = "cluster = \"c\"\nname = \"n1\"\nlisten = \"127.0.0.1:0\"\n\
-        directory = \"d\"\nstart = { form = { shards = 3 } }\n\
-        port = { kind = \"shm\", path = \"p\" }\n[chain]\n\
-        functions = [\"firewall\", \"nat\"]\n[chain.nat]\naddresses = [\"198.19.0.0/24\"]\n\
-        [chain.firewall]\nrules = [\"allow out any\"]\n";
+    use crate::config::test_node::{self, FIREWALL_AND_NAT};
 
     fn of(text: &str) -> SharedSettings {
-        SharedSettings::of(&NodeConfig::parse(text).unwrap())
+        SharedSettings::of(&test_node::config(text))
     }
 
     #[test]
     fn differences_are_named_by_key_and_firewall_rules_may_differ() {
-        let ours = of(CHAIN);
+        let ours = of(FIREWALL_AND_NAT);
         for (from, to, differs) in [
-            ("\"n1\"", "\"n2\"", None),
+            ("[chain]", "name = \"n2\"\n[chain]", None),
             ("allow out any", "deny out any", None),
             ("198.19.0.0/24", "198.19.9.0/24", Some("`chain.nat.addresses`")),
             ("[chain]", "table-capacity = 128\n[chain]", Some("`table-capacity`")),
@@ -200,15 +195,15 @@ mod tests {
                 Some("`chain.timeouts.udp_s`"),
             ),
         ] {
-            assert!(CHAIN.contains(from));
-            let theirs = of(&CHAIN.replacen(from, to, 1));
+            assert!(FIREWALL_AND_NAT.contains(from));
+            let theirs = of(&FIREWALL_AND_NAT.replacen(from, to, 1));
             let theirs = SharedSettings::from_pairs(theirs.to_pairs());
             assert_eq!(ours.differences(&theirs).as_deref(), differs, "{to}");
         }
         // A node of release 0.1.0 does not send this key, and allows a second address.
         for (said, differs) in [("true", None), ("false", Some("`chain.nat.second_address`"))] {
             let said = format!("[chain.nat]\nsecond-address = {said}\n");
-            let theirs = of(&CHAIN.replacen("[chain.nat]\n", &said, 1));
+            let theirs = of(&FIREWALL_AND_NAT.replacen("[chain.nat]\n", &said, 1));
             assert_eq!(ours.differences(&theirs).as_deref(), differs);
         }
         let none = ours.differences(&SharedSettings::default()).unwrap();

@@ -51,15 +51,13 @@ fn is_in_memory(directory: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::test_node;
 
     #[test]
     fn probable_mistakes_cause_warnings() {
-        let text = "name = \"n1\"\ncluster = \"c\"\nlisten = \"127.0.0.1:0\"\n\
-                    directory = \"/proc/none\"\ndurability = \"disk\"\n\
-                    start = { form = { shards = 3 } }\n\
-                    port = { kind = \"shm\", path = \"p\" }\n\
+        let text = "directory = \"/proc/none\"\ndurability = \"disk\"\n\
                     [chain]\nfunctions = [\"firewall\"]\ninside = [\"10.0.0.0/24\"]\n";
-        let read = |text: &str| of(&NodeConfig::parse(text).unwrap());
+        let read = |text: &str| of(&test_node::config(text));
         assert_eq!(read(text), [""; 0]);
         let lone = read(&text.replace("10.0.0.0/24", "10.0.0.0"));
         assert_eq!(lone.len(), 1);

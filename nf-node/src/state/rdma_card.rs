@@ -61,18 +61,14 @@ fn open_card(_: &NodeConfig) -> Result<Arc<dyn Cards>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::test_node::{self, FIREWALL};
 
     #[test]
     fn a_cluster_with_a_key_uses_rdma_only_if_it_is_allowed_by_name() {
         let refusal = |remote: &str| {
-            let text = format!(
-                "cluster = \"test\"\nname = \"n1\"\nlisten = \"127.0.0.1:0\"\n\
-                 directory = \"run\"\nkey-file = \"key\"\nstart = {{ form = {{ shards = 3 }} }}\n\
-                 port = {{ kind = \"shm\", path = \"run/n1.ring\" }}\n\
-                 [remote]\n{remote}rdma-card = \"no-such-card\"\n\
-                 [chain]\nfunctions = [\"firewall\"]\n"
-            );
-            find_card(&NodeConfig::parse(&text).unwrap()).err().unwrap()
+            let card = "rdma-card = \"no-such-card\"";
+            let text = format!("key-file = \"key\"\n[remote]\n{remote}{card}\n{FIREWALL}");
+            find_card(&test_node::config(&text)).err().unwrap()
         };
         assert!(refusal("").contains("set `rdma-despite-key = true`"));
         let allowed = refusal("rdma-despite-key = true\n");

@@ -165,14 +165,9 @@ impl Unused {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::test_node;
 
-    const GOOD: &str = r#"
-        cluster = "test"
-        name = "n1"
-        listen = "127.0.0.1:0"
-        directory = "run"
-        start = { form = { shards = 3 } }
-        port = { kind = "shm", path = "ring" }
+    const CHAIN: &str = r#"
         [chain]
         functions = ["nat"]
         inside = ["10.0.0.0/8", "240.0.0.0/4", "0.0.0.0/1"]
@@ -183,7 +178,8 @@ mod tests {
 
     #[test]
     fn each_key_without_an_effect_causes_one_warning() {
-        assert_eq!(of(&NodeConfig::parse(GOOD).unwrap()), [""; 0]);
+        let good = test_node::text(CHAIN);
+        assert_eq!(of(&NodeConfig::parse(&good).unwrap()), [""; 0]);
         let before = |table: &'static str, line: &str| (table, format!("{line}\n{table}"));
         let top = |line| before("[chain]", line);
         let chain = |line| before("[chain.nat]", line);
@@ -204,7 +200,7 @@ mod tests {
             (("240.0.0.0/4", "224.0.0.0/4".into()), "in 224.0.0.0/4, so its packets are dropped"),
             (("10.0.0.9", "172.16.0.9".into()), "172.16.0.9 is not in `chain.inside`"),
         ] {
-            let warnings = of(&NodeConfig::parse(&GOOD.replace(from, &to)).unwrap());
+            let warnings = of(&NodeConfig::parse(&good.replace(from, &to)).unwrap());
             assert!(matches!(&warnings[..], [one] if one.contains(said)), "{to}: {warnings:?}");
         }
     }

@@ -115,17 +115,7 @@ pub(super) fn confirm_mark(config: &NodeConfig, file: &StateFile) {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const CONFIG: &str = r#"
-        cluster = "c"
-        name = "n1"
-        listen = "127.0.0.1:0"
-        directory = "/dev/shm"
-        start = { form = { shards = 1 } }
-        port = { kind = "shm", path = "ring" }
-        [chain]
-        functions = ["firewall"]
-    "#;
+    use crate::config::test_node::{self, FIREWALL};
 
     fn member(name: &str, port: u16) -> Neighbour {
         Neighbour { name: name.to_owned(), address: ([192, 0, 2, 1], port).into() }
@@ -146,7 +136,7 @@ mod tests {
             let config = NodeConfig {
                 directory: memory.path().to_owned(),
                 state_directory: Some(disk.path().to_owned()),
-                ..NodeConfig::parse(CONFIG).unwrap()
+                ..test_node::config(FIREWALL)
             };
             let first = EarlierCluster::of(&config).unwrap();
             assert!(first.mark.is_none() && first.last.is_none());

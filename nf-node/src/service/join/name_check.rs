@@ -47,14 +47,11 @@ fn addresses(found: &[SocketAddr]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::test_node::{self, FIREWALL};
 
     async fn checked(listen: &str, start: &str) -> Result<Vec<String>, String> {
-        let text = format!(
-            "name = \"n1\"\ncluster = \"c\"\nlisten = \"{listen}\"\ndirectory = \"/proc/none\"\n\
-             start = {{ {start} }}\nport = {{ kind = \"shm\", path = \"p\" }}\n\
-             [chain]\nfunctions = [\"firewall\"]\n"
-        );
-        check_names(&NodeConfig::parse(&text).unwrap()).await.map_err(|error| error.to_string())
+        let text = format!("listen = \"{listen}\"\nstart = {{ {start} }}\n{FIREWALL}");
+        check_names(&test_node::config(&text)).await.map_err(|error| error.to_string())
     }
 
     #[tokio::test]

@@ -109,14 +109,12 @@ pub async fn look_up(name: &HostName) -> Result<Vec<SocketAddr>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::test_node::{self, FIREWALL};
 
     #[test]
     fn a_node_listens_where_it_may_and_others_reach_it() {
-        let text = "name = \"n1\"\ncluster = \"c\"\nlisten = \"node1:7001\"\n\
-                    key-file = \"/proc/none\"\ndirectory = \"/proc/none\"\n\
-                    start = { form = { shards = 3 } }\nport = { kind = \"shm\", path = \"p\" }\n\
-                    [chain]\nfunctions = [\"firewall\"]\n";
-        let keyed = NodeConfig::parse(text).unwrap();
+        let keys = "listen = \"node1:7001\"\nkey-file = \"/proc/none\"";
+        let keyed = test_node::config(&format!("{keys}\n{FIREWALL}"));
         let plain = NodeConfig { key_file: None, ..keyed.clone() };
         let found = ["fe80::1", "127.0.1.1", "192.0.2.9", "192.0.2.1"];
         let found = found.map(|address| SocketAddr::new(address.parse().unwrap(), 7001));

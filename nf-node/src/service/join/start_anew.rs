@@ -66,17 +66,7 @@ async fn running_member(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const CONFIG: &str = r#"
-        cluster = "c"
-        name = "n1"
-        listen = "127.0.0.1:0"
-        directory = "/dev/shm"
-        start = { form = { shards = 1 } }
-        port = { kind = "shm", path = "ring" }
-        [chain]
-        functions = ["firewall"]
-    "#;
+    use crate::config::test_node::{self, FIREWALL};
 
     #[tokio::test]
     async fn the_permission_reaches_a_node_that_has_not_made_its_directory_yet() {
@@ -85,7 +75,7 @@ mod tests {
         let config = NodeConfig {
             directory: memory.path().join("missing"),
             state_directory: Some(disk.path().to_owned()),
-            ..NodeConfig::parse(CONFIG).unwrap()
+            ..test_node::config(FIREWALL)
         };
         let permission = start_anew(&config).await.unwrap();
         assert_eq!(permission.parent(), Some(disk.path()));

@@ -3,6 +3,7 @@
 use super::*;
 use crate::flow::machine::Machine;
 use crate::flow::{FlowMachine, FlowMachineConfig};
+use crate::pools::allotment::PortRun;
 use crate::table::reader::RegionIdentity;
 use crate::transaction::{Fill, Outcome, Take, Transaction, TransactionId, Wish, Write};
 use crate::types::{LogIndex, ShardId, SlotId, TenantId};
@@ -192,12 +193,17 @@ fn each_slot_comes_from_exactly_one_copy() {
 fn changed_pools_are_those_of_the_new_shards() {
     let founding = specs().remove(0);
     let row = founding.another_row(PoolId(5), vec![Ipv4Addr::new(198, 19, 0, 9)]).unwrap();
-    let changed = PoolSet::new(3, 64, vec![founding, row]).unwrap();
+    let runs = vec![PortRun::new(0..96, SlotId(3), true), PortRun::new(96..640, SlotId(8), false)];
+    let addresses = vec![Ipv4Addr::new(198, 19, 0, 11), Ipv4Addr::new(198, 19, 0, 10)];
+    let table = founding.another_row(PoolId(6), addresses.clone()).unwrap();
+    let table = table.with_runs(addresses, runs.clone()).unwrap();
+    let changed = PoolSet::new(3, 64, vec![founding, row, table]).unwrap();
     let mut old = cluster(2);
     // One shard of the old cluster has not got the change yet.
     old[1].set_specs(changed.clone());
     let copies: Vec<_> = old.iter_mut().map(Machine::snapshot).collect();
     for machine in restored(&copies, 3) {
         assert_eq!(machine.specs, changed);
+        assert_eq!(machine.specs.pools()[2].allotted_runs(), Some(&runs[..]));
     }
 }
