@@ -193,6 +193,16 @@ fn the_house_rules_hold() {
 }
 
 #[test]
+fn the_bpf_objects_match_their_sources() {
+    if !nearstate_test_needs::programs(&["clang-14"]) {
+        return;
+    }
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("packaging/build-bpf");
+    let output = std::process::Command::new(script).arg("--check").output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+#[test]
 fn folders_import_only_from_folders_below_them() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut wrong = Vec::new();

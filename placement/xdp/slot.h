@@ -1,5 +1,5 @@
-/* Computes a packet's slot, as steering/steer.rs defines it. tests/network/slots.rs compares
- * both definitions. Plain C without calls, so that the kernel and a test can compile it. */
+/* Computes a packet's slot, as steering/steer.rs defines it. The tests of src/steerer compare both
+ * definitions. */
 #ifndef NEARSTATE_SLOT_H
 #define NEARSTATE_SLOT_H
 
@@ -34,11 +34,29 @@ struct steering {
 #define BLOCK_PORTS 64
 #define BLOCKS_PER_ADDRESS ((65536 - FIRST_PORT) / BLOCK_PORTS)
 
-/* Position of an external address in its address pool. */
-struct place {
-	__u32 address; /* index in the pool, from 0 */
-	__u32 addresses; /* number of addresses in the pool */
+enum rule {
+	/* All ports have the slot `number`. */
+	ONE_SLOT,
+	/* The address is at place `number` of a pool with `addresses`, which slots share equally. */
+	DIVIDED,
+	/* The five-tuple decides. */
+	BY_FLOW,
 };
+
+/* Ports of an external IPv4 address, and the rule for their slots: see src/steerer/ranges.rs. */
+struct range {
+	__u64 first; /* as `range_key` gives it */
+	__u16 last_port;
+	__u16 rule;
+	__u16 number;
+	__u16 addresses;
+};
+
+/* Protocol 0 stands for all protocols. */
+static inline __u64 range_key(__u32 protocol, const struct end *end)
+{
+	return (__u64)protocol << 48 | (__u64)__builtin_bswap32(end->address[3]) << 16 | end->port;
+}
 
 static inline __u32 rotated(__u32 word, int by)
 {
@@ -137,29 +155,33 @@ static inline int has_ports(__u32 protocol)
 	return protocol == 1 || protocol == 6 || protocol == 17 || protocol == 44 || protocol == 58;
 }
 
-/* `place` is the position of the destination in a NAT's address pool, or null. */
+/* Whether the slot of a packet depends on the range of its destination. */
+static inline int needs_range(const struct steering *steering, const struct tuple *tuple)
+{
+	return steering->affinity == INSIDE_HOST && steering->side == OUTSIDE &&
+	       has_ports(tuple->protocol) && is_mapped(&tuple->destination);
+}
+
+/* `range` contains the destination. It is null if there is none, or none is needed. */
 static inline __u32 slot_of(const struct steering *steering, const struct tuple *tuple,
-			    const struct place *place)
+			    const struct range *range)
 {
 	int from_inside = steering->side == INSIDE;
 	__u64 block;
 
-	if (steering->affinity == FIVE_TUPLE)
+	if (steering->affinity == FIVE_TUPLE || (range && range->rule == BY_FLOW))
 		return slot_of_flow(steering, tuple);
 	if (steering->affinity == OUTSIDE_ENDPOINT || !has_ports(tuple->protocol))
 		return slot_of_endpoint(steering,
 					from_inside ? &tuple->destination : &tuple->source,
 					tuple->protocol);
-	if (from_inside)
-		return slot_of_host(steering, &tuple->source);
-	if (place && tuple->destination.port >= FIRST_PORT) {
-		block = (__u64)place->address * BLOCKS_PER_ADDRESS +
-			(tuple->destination.port - FIRST_PORT) / BLOCK_PORTS;
-		return block * steering->slots / ((__u64)place->addresses * BLOCKS_PER_ADDRESS);
-	}
-	if (place && tuple->destination.port == 0)
-		return slot_of_flow(steering, tuple);
-	return slot_of_host(steering, &tuple->destination);
+	if (!range)
+		return slot_of_host(steering, from_inside ? &tuple->source : &tuple->destination);
+	if (range->rule == ONE_SLOT)
+		return range->number;
+	block = (__u64)range->number * BLOCKS_PER_ADDRESS +
+		(tuple->destination.port - FIRST_PORT) / BLOCK_PORTS;
+	return block * steering->slots / ((__u64)range->addresses * BLOCKS_PER_ADDRESS);
 }
 
 #endif

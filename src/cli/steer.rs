@@ -2,8 +2,10 @@
 
 use super::CommandResult;
 use super::configuration::Configuration;
+use super::target::TargetOptions;
 use crate::steerer::{self, SteererPlan};
 use clap::{Args, ValueEnum, ValueHint};
+use nearstate_control::ClusterClient;
 use nearstate_placement::Side;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -14,19 +16,22 @@ use tokio::signal::unix::{SignalKind, signal};
 #[command(after_help = "\
 Run it on a Linux router between hosts and nodes, one process for each side. The router needs routes
 to the nodes; several next hops are fine. Packets that the router would send to any node go to the
-owner of their flow instead. When the process ends, for any reason, the routes decide again.
+owner of their flow instead. The steerer follows the cluster's map and settings. When the process
+ends, for any reason, the routes decide again.
 
-  nearstate steer --config n1.toml --side inside --from eth0 --to n1=eth1 --to n2=eth2
+  nearstate steer --node n1:7001 --side inside --from eth0 --to n1=eth1 --to n2=eth2
 
 With --switch, it programs an Open vSwitch between router and nodes, with one atomic change for each
-new map; --from and --to name ports of the bridge. The switch keeps the last map when the process
-ends.
+new map or version of the settings; --from and --to name ports of the bridge. The switch keeps the
+last map when the process ends.
 
-  nearstate steer --config n1.toml --side inside --switch br0 --from LOCAL --to n1=p1 --to n2=p2")]
+  nearstate steer --node n1:7001 --side inside --switch br0 --from LOCAL --to n1=p1 --to n2=p2")]
 pub(super) struct SteerArgs {
-    /// Configuration file of any node; provides the cluster name, key, chain and members
+    /// Configuration file of any node, in place of --node, --cluster and --key-file. A cluster of
+    /// release 0.1.0 needs it for its chain
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
-    config: PathBuf,
+    #[arg(conflicts_with_all = ["node", "cluster", "key_file"])]
+    config: Option<PathBuf>,
     /// The side of the nodes that this router is on
     #[arg(long, value_enum)]
     side: SideName,
@@ -43,6 +48,8 @@ pub(super) struct SteerArgs {
     /// Program this Open vSwitch bridge instead, named as for `ovs-ofctl`
     #[arg(long, value_name = "BRIDGE", conflicts_with = "in_driver")]
     switch: Option<String>,
+    #[command(flatten)]
+    target: TargetOptions,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -64,13 +71,18 @@ fn parse_link(text: &str) -> Result<(String, String), String> {
 
 /// Runs the command.
 pub(super) async fn run(args: SteerArgs) -> CommandResult {
-    let config = Configuration::read(&args.config)?.node;
+    let config = args.config.as_deref().map(Configuration::read).transpose()?.map(|it| it.node);
+    let cluster = match &config {
+        Some(config) => ClusterClient::new(steerer::seeds(config)),
+        None => args.target.client()?,
+    };
     let side = match args.side {
         SideName::Inside => Side::Inside,
         SideName::Outside => Side::Outside,
     };
     let to = args.to.into_iter().collect();
     let plan = SteererPlan {
+        cluster,
         config,
         side,
         from: args.from,

@@ -1,27 +1,30 @@
 //! Translates the map into OpenFlow rules for `ovs-ofctl`, as text.
 //!
-//! A switch can compare fields but not compute a slot. Therefore each inside host and each port
-//! block gets a rule with its owner. Packets without such a rule (IPv6 hosts, echoes, fragments,
-//! chains that steer by both endpoints) go to any live node, all packets of a flow to the same one.
+//! A switch can compare fields but not compute a slot. Therefore each inside host and each range
+//! of external ports gets a rule with its owner. Packets without such a rule (IPv6 hosts, echoes,
+//! fragments, chains that steer by both endpoints) go to any live node, all packets of a flow to
+//! the same one.
 
-use nearstate_placement::steering::steer::{Affinity, Steering};
-use nearstate_placement::{FlowTuple, Side};
-use nearstate_store::{Endpoint, SlotId, TenantId};
+use super::ranges::{self, Range};
+use nearstate_nf_node::packet::headers::{tcp::PROTOCOL as TCP, udp::PROTOCOL as UDP};
+use nearstate_nf_node::packet::prefix::Prefix;
+use nearstate_nf_node::service::ChainSteering;
+use nearstate_placement::{Affinity, Side};
+use nearstate_store::SlotId;
 use std::fmt::Write as _;
-use std::net::Ipv4Addr;
+use std::ops::RangeInclusive;
 
 /// Cookie of the rules that count all packets for nodes.
 pub(super) const COUNTER: &str = "cookie=0x1";
+/// Largest number of inside hosts with rules of their own.
+const HOSTS_MAX: usize = 4096;
 
 /// The settings that do not depend on the map.
 #[derive(Clone, Debug)]
 pub(super) struct Wiring {
-    pub(super) steering: Steering,
-    pub(super) tenant: TenantId,
+    pub(super) chain: ChainSteering,
     /// The side that packets come from.
     pub(super) side: Side,
-    /// The inside hosts that get rules of their own.
-    pub(super) hosts: Vec<Ipv4Addr>,
     /// Ports of the switch on which packets arrive.
     pub(super) from: Vec<String>,
     /// Ports of the switch that lead to nodes.
@@ -56,19 +59,10 @@ impl Wiring {
             text,
             "table=1,priority=0,actions=bundle(symmetric_l4,0,hrw,ofport,members:{any})"
         );
-        if self.steering.affinity() == Affinity::InsideHost {
-            let word = if self.side == Side::Inside { "nw_src" } else { "nw_dst" };
-            for host in &self.hosts {
-                let slot = self.slot_of(*host);
-                if let Some(port) = self.owner(owners, slot) {
-                    let _ = writeln!(
-                        text,
-                        "table=1,priority=10,ip,{word}={host},actions=output:{port}"
-                    );
-                }
-            }
-            if self.side == Side::Outside {
-                self.write_blocks(owners, &mut text);
+        if self.chain.steering.affinity() == Affinity::InsideHost {
+            self.write_hosts(owners, &mut text);
+            for range in ranges::of(&self.chain, self.side) {
+                self.write_range(&range, owners, &mut text);
             }
         }
         text
@@ -82,120 +76,132 @@ impl Wiring {
         self.port(*owners.get(usize::from(slot.0))?)
     }
 
-    fn slot_of(&self, host: Ipv4Addr) -> SlotId {
-        let end = Endpoint::v4(host.octets(), 0);
-        // The slot of a protocol with ports. Other protocols take the same path, and any node
-        // serves them.
-        let tuple = FlowTuple { protocol: 6, source: end, destination: end };
-        self.steering.slot(self.tenant, Side::Inside, &tuple)
+    /// Writes a rule for each of the first inside hosts. Protocols without ports have other slots.
+    /// They take the same path, and any node serves them.
+    fn write_hosts(&self, owners: &[u32], text: &mut String) {
+        let word = if self.side == Side::Inside { "nw_src" } else { "nw_dst" };
+        let hosts = self.chain.inside.iter().filter_map(Prefix::ipv4_addresses).flatten();
+        for host in hosts.take(HOSTS_MAX) {
+            if let Some(port) = self.owner(owners, ranges::slot_of_host(&self.chain, host.into())) {
+                let _ =
+                    writeln!(text, "table=1,priority=10,ip,{word}={host},actions=output:{port}");
+            }
+        }
     }
 
-    /// Writes a rule for each port range of the NAT addresses, with the node that owns its port
-    /// blocks.
-    fn write_blocks(&self, owners: &[u32], text: &mut String) {
-        for pool in self.steering.pools() {
-            for address in pool.addresses() {
-                let owner = |port| self.owner(owners, pool.slot_of(*address, port)?);
-                let mut first = 0_u32;
-                while first <= u32::from(u16::MAX) {
-                    let of_first = owner(first as u16);
-                    let mut bits = first.trailing_zeros().min(16);
-                    // Finds the largest aligned range with a single owner.
-                    while bits > 0 && !is_alike(first, bits, |port| owner(port) == of_first) {
-                        bits -= 1;
-                    }
-                    if let Some(port) = of_first {
-                        let mask = u32::from(u16::MAX) << bits & u32::from(u16::MAX);
-                        for protocol in ["tcp", "udp"] {
-                            let _ = writeln!(
-                                text,
-                                "table=1,priority=10,{protocol},nw_dst={address},\
-                                 tp_dst={first:#x}/{mask:#x},actions=output:{port}"
-                            );
-                        }
-                    }
-                    first += 1 << bits;
+    /// Writes the rules for a range of external ports.
+    fn write_range(&self, range: &Range, owners: &[u32], text: &mut String) {
+        let priority = if range.protocol.is_some() { 30 } else { 20 };
+        let mut protocols = vec![(TCP, "tcp"), (UDP, "udp")];
+        protocols.retain(|(number, _)| range.protocol.is_none_or(|only| only == *number));
+        let owner = |slot: SlotId| self.owner(owners, slot);
+        let parts = range.parts(self.chain.steering.slots());
+        for alike in parts.chunk_by(|(_, one), (_, next)| owner(*one) == owner(*next)) {
+            let ((first, slot), (last, _)) = (&alike[0], &alike[alike.len() - 1]);
+            let Some(port) = owner(*slot) else { continue };
+            for (first, mask) in masks(*first.start()..=*last.end()) {
+                for (_, protocol) in &protocols {
+                    let _ = writeln!(
+                        text,
+                        "table=1,priority={priority},{protocol},nw_dst={},\
+                         tp_dst={first:#x}/{mask:#x},actions=output:{port}",
+                        range.address
+                    );
                 }
             }
         }
     }
 }
 
-/// Whether `holds` is true for the first port of every block in an aligned range.
-fn is_alike(first: u32, bits: u32, holds: impl Fn(u16) -> bool) -> bool {
-    let end = first + (1 << bits);
-    (first..end).step_by(64).all(|port| holds(port as u16))
+/// Covers ports with the fewest pairs of a first port and a mask.
+fn masks(ports: RangeInclusive<u16>) -> impl Iterator<Item = (u16, u16)> {
+    let mut next = u32::from(*ports.start());
+    let end = u32::from(*ports.end()) + 1;
+    std::iter::from_fn(move || {
+        let first = next;
+        let bits = first.trailing_zeros().min((end - first).checked_ilog2()?);
+        next += 1 << bits;
+        Some((first as u16, (u32::MAX << bits) as u16))
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use nearstate_store::{PoolId, PoolSpec};
+    use crate::steerer::tests::{Numbers, chain};
+    use nearstate_placement::FlowTuple;
+    use nearstate_store::Endpoint;
+    use std::net::Ipv4Addr;
 
-    const SLOTS: u32 = 1024;
     const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
     fn wiring(side: Side, affinity: Affinity) -> Wiring {
-        let addresses = (1..4).map(|last| [203, 0, 113, last].into()).collect();
-        let pool = PoolSpec::new(PoolId(0), addresses, SLOTS, 4).unwrap();
-        Wiring {
-            steering: Steering::new(7, SLOTS, affinity, vec![pool]),
-            tenant: TenantId(0),
-            side,
-            hosts: (2..40).map(|last| [10, 1, 0, last].into()).collect(),
-            from: vec!["LOCAL".to_owned()],
-            to: NODES.map(str::to_owned).to_vec(),
-        }
+        let chain = chain(affinity, &mut Numbers(3));
+        Wiring { chain, side, from: vec!["LOCAL".to_owned()], to: NODES.map(str::to_owned).into() }
     }
 
-    /// The port to which a switch with these rules sends a UDP packet; `None` for any node.
-    fn sent(flows: &str, source: [u8; 4], destination: [u8; 4], port: u16) -> Option<&str> {
-        let matches = |field: &str| match field.split_once('=') {
-            Some(("nw_src", host)) => host == Ipv4Addr::from(source).to_string(),
-            Some(("nw_dst", host)) => host == Ipv4Addr::from(destination).to_string(),
-            Some(("tp_dst", range)) => {
-                let hex = |text: &str| u16::from_str_radix(&text[2..], 16).unwrap();
-                let (first, mask) = range.split_once('/').unwrap();
-                port & hex(mask) == hex(first)
-            }
-            _ => ["table=1", "priority=10", "ip", "udp"].contains(&field),
-        };
-        let mut fitting = flows.lines().filter_map(|line| {
-            let (fields, action) = line.split_once(",actions=")?;
-            fields.split(',').all(matches).then_some(action.strip_prefix("output:")?)
+    /// A rule that sends packets with one address to one node.
+    struct Output<'a> {
+        priority: &'a str,
+        protocol: &'a str,
+        is_of_source: bool,
+        address: Ipv4Addr,
+        first_port: u16,
+        mask: u16,
+        node: &'a str,
+    }
+
+    fn output(line: &str) -> Option<Output<'_>> {
+        let (fields, node) = line.strip_prefix("table=1,")?.split_once(",actions=output:")?;
+        let words: Vec<_> = fields.split([',', '=', '/']).collect();
+        let hex =
+            |at| words.get(at).map_or(0, |it: &&str| u16::from_str_radix(&it[2..], 16).unwrap());
+        Some(Output {
+            priority: words[1],
+            protocol: words[2],
+            is_of_source: words[3] == "nw_src",
+            address: words[4].parse().unwrap(),
+            first_port: hex(6),
+            mask: hex(7),
+            node,
+        })
+    }
+
+    /// The node to which a switch with these rules sends a packet; `None` for any node.
+    fn sent<'a>(rules: &[Output<'a>], tuple: &FlowTuple) -> Option<&'a str> {
+        let protocol = if tuple.protocol == TCP { "tcp" } else { "udp" };
+        let fitting = rules.iter().filter(|rule| {
+            let end = if rule.is_of_source { &tuple.source } else { &tuple.destination };
+            tuple.destination.port & rule.mask == rule.first_port
+                && end.ipv4() == Some(rule.address)
+                && ["ip", protocol].contains(&rule.protocol)
         });
-        let first = fitting.next();
-        assert_eq!(fitting.next(), None, "two rules of one priority match");
-        first
+        let mut fitting: Vec<_> = fitting.map(|rule| (rule.priority, rule.node)).collect();
+        fitting.sort_unstable();
+        assert!(fitting.is_sorted_by(|one, next| one.0 < next.0), "of one priority: {fitting:?}");
+        fitting.last().map(|(_, node)| *node)
     }
 
     #[test]
     fn a_switch_sends_both_directions_to_the_owner_of_the_slot() {
-        let owners: Vec<u32> = (0..SLOTS).map(|slot| slot / 5 % 4).collect();
-        let name = |slot: SlotId| match owners[usize::from(slot.0)] {
-            0 => None,
-            owner => Some(NODES[owner as usize - 1]),
-        };
+        let owners: Vec<u32> = (0..1024).map(|slot| slot / 25 % 3 + 1).collect();
         let server = Endpoint::v4([192, 0, 2, 10], 443);
+        let mut numbers = Numbers(4);
         for side in [Side::Inside, Side::Outside] {
             let wiring = wiring(side, Affinity::InsideHost);
+            let ChainSteering { steering, tenant, .. } = &wiring.chain;
             let flows = wiring.flows(&owners);
-            for number in 0..4000_u32 {
-                let port = (number * 17) as u16;
-                let (source, destination) = match side {
-                    Side::Inside => {
-                        (Endpoint::v4([10, 1, 0, 2 + (number % 38) as u8], port), server)
-                    }
-                    Side::Outside => (
-                        server,
-                        Endpoint::v4([203, 0, 113, 1 + (number % 3) as u8], port.max(1024)),
-                    ),
-                };
-                let tuple = FlowTuple { protocol: 17, source, destination };
-                let slot = wiring.steering.slot(wiring.tenant, side, &tuple);
-                let of = |end: Endpoint| end.ipv4().unwrap().octets();
-                let found = sent(&flows, of(source), of(destination), destination.port);
-                assert_eq!(found, name(slot), "{tuple:?}");
+            let rules: Vec<_> = flows.lines().filter_map(output).collect();
+            for protocol in [TCP, UDP].repeat(500) {
+                let end = numbers.end_v4();
+                let address = end.ipv4().unwrap();
+                let outwards = FlowTuple { protocol, source: end, destination: server };
+                let tuple = if side == Side::Inside { outwards } else { outwards.reversed() };
+                let is_external = steering.static_map().inside_of(protocol, &end).is_some()
+                    || steering.pools().iter().any(|it| it.slot_of(address, end.port).is_some());
+                let has_rule = address.is_private() || side == Side::Outside && is_external;
+                let owner = wiring.owner(&owners, steering.slot(*tenant, side, &tuple));
+                assert_eq!(sent(&rules, &tuple), owner.filter(|_| has_rule), "{tuple}");
             }
         }
     }

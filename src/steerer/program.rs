@@ -1,9 +1,10 @@
 //! Loads the steering program into the kernel, and updates its tables.
 //!
-//! The table of slot owners has two halves. A new map is written to the unused half, and then one
-//! word switches to it. So no packet sees a mixture of two maps.
+//! Each table that changes has two halves. A change is written to the unused halves, and then one
+//! word switches to them. So no packet sees a mixture of two maps or of two chains, and none waits.
 
-use super::compiler::compile;
+use super::ranges::{self, Range, Rule};
+use super::settings_follower::Rules;
 use super::{SteerError, SteererPlan};
 use aya::Ebpf;
 use aya::maps::{Array, DevMap, HashMap, MapData, PerCpuArray};
@@ -12,19 +13,65 @@ use aya::programs::xdp::XdpMode;
 use aya::programs::{LinkOrder, ProgramError, SchedClassifier, TcAttachType, Xdp};
 use nearstate_nf_node::packet::headers::ethernet::MacAddress;
 use nearstate_placement::Side;
-use nearstate_placement::steering::steer::{Affinity, Steering};
+use nearstate_placement::steering::steer::{Affinity, SLOTS_MAX};
+use nearstate_placement::steering::xdp;
 use rustix::io::Errno;
 use std::{fmt, io};
 
-/// Number of entries in each half of the owner table.
-const HALF: u32 = nearstate_placement::steering::steer::SLOTS_MAX;
+/// Number of entries in each half of the table of ranges.
+const RANGES_HALF: u32 = 1 << 16;
+const _: () = assert!(ranges::RANGES_MAX <= RANGES_HALF as usize);
 
-/// Settings in the order of the steering program: seed, slots, affinity, side, tenant, four words
-/// of the subscriber mask, the active half, whether the map is old, and the nodes' shared Ethernet
-/// address with a flag that the address is set.
-type Settings = [u32; 13];
-const HALF_AT: usize = 9;
-const OLD_AT: usize = 10;
+/// The program's `struct settings`.
+#[derive(Clone, Copy, Debug, Default)]
+struct Settings {
+    /// Its `struct steering`. While it is zero, the program steers nothing.
+    steering: [u32; 9],
+    owners_half: u32,
+    ranges_half: u32,
+    common_ranges: u32,
+    forwards: u32,
+    is_old: bool,
+    gateway: Option<MacAddress>,
+}
+
+impl Settings {
+    fn words(self) -> [u32; 16] {
+        let Self { owners_half, ranges_half, common_ranges, forwards, .. } = self;
+        let [gateway, rest] = self.gateway.map_or([0; 2], |MacAddress([a, b, c, d, e, f])| {
+            [u32::from_le_bytes([a, b, c, d]), u32::from_le_bytes([e, f, 1, 0])]
+        });
+        let own =
+            [owners_half, ranges_half, common_ranges, forwards, self.is_old.into(), gateway, rest];
+        [&self.steering[..], &own].concat().try_into().expect("nine and seven words")
+    }
+}
+
+/// Returns the program's `struct steering`.
+fn steering_words(rules: &Rules, side: Side) -> [u32; 9] {
+    let steering = &rules.chain.steering;
+    let affinity = match steering.affinity() {
+        Affinity::FiveTuple => 0,
+        Affinity::InsideHost => 1,
+        Affinity::OutsideEndpoint => 2,
+    };
+    let side = u32::from(side == Side::Outside);
+    let [a, b, c, d] = steering.subscriber_mask();
+    [steering.seed(), steering.slots(), affinity, side, rules.chain.tenant.0.into(), a, b, c, d]
+}
+
+/// Returns the program's `struct range`.
+fn range_words(range: &Range) -> [u16; 8] {
+    let [rule, number, addresses] = match range.rule {
+        Rule::OneSlot(slot) => [0, slot.0, 0],
+        Rule::Divided { place, addresses } => [1, place, addresses],
+        Rule::ByFlow => [2, 0, 0],
+    };
+    let address = range.address.to_bits();
+    let [low, high] = [address as u16, (address >> 16) as u16];
+    let protocol = range.protocol.unwrap_or(0).into();
+    [*range.ports.start(), low, high, protocol, *range.ports.end(), rule, number, addresses]
+}
 
 /// Packet counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -48,45 +95,34 @@ impl fmt::Display for Counts {
 pub(super) struct Program {
     /// Owns the program and its attachments.
     ebpf: Ebpf,
+    side: Side,
     settings: Settings,
+    /// The half of the table `versions` that has these settings.
+    settings_half: u32,
 }
 
 impl Program {
-    pub(super) fn start(plan: &SteererPlan, steering: &Steering) -> Result<Self, SteerError> {
-        let mut ebpf = Ebpf::load(&compile()?)?;
-        let affinity = match steering.affinity() {
-            Affinity::FiveTuple => 0,
-            Affinity::InsideHost => 1,
-            Affinity::OutsideEndpoint => 2,
-        };
-        let side = u32::from(plan.side == Side::Outside);
-        let tenant = u32::from(plan.config.chain.tenant);
-        let [a, b, c, d] = steering.subscriber_mask();
-        let [gateway, rest] = gateway(plan);
-        let seed = steering.seed();
-        let slots = steering.slots();
-        let settings = [seed, slots, affinity, side, tenant, a, b, c, d, 0, 0, gateway, rest];
-        let mut pool: HashMap<&mut MapData, u32, [u32; 2]> = table(&mut ebpf, "pool")?;
-        for spec in steering.pools() {
-            let addresses = spec.addresses();
-            for (place, address) in (0..).zip(addresses).filter(|(_, one)| spec.holds(**one)) {
-                let address = u32::from_le_bytes(address.octets());
-                pool.insert(address, [place, addresses.len() as u32], 0)?;
-            }
-        }
+    /// Creates the tables of the program.
+    fn new(side: Side) -> Result<Self, SteerError> {
+        let ebpf = Ebpf::load(xdp::OBJECT)?;
+        Ok(Self { ebpf, side, settings: Settings::default(), settings_half: 0 })
+    }
+
+    pub(super) fn start(plan: &SteererPlan, rules: &Rules) -> Result<Self, SteerError> {
+        let mut started = Self::new(plan.side)?;
+        started.set_rules(rules)?;
+        let ebpf = &mut started.ebpf;
         for (place, interface) in (1..).zip(plan.to.values()) {
             let index = read(interface, "ifindex")?.parse().unwrap_or_default();
-            let mut hosts: Array<&mut MapData, [u32; 3]> = table(&mut ebpf, "hosts")?;
+            let mut hosts: Array<&mut MapData, [u32; 3]> = table(ebpf, "hosts")?;
             let [a, b, c, d, e, f] = ethernet_address(&read(interface, "address")?);
             let address = [u32::from_le_bytes([a, b, c, d]), u32::from_le_bytes([e, f, 0, 0])];
             hosts.set(place, [index, address[0], address[1]], 0)?;
-            let mut towards: HashMap<&mut MapData, u32, u32> = table(&mut ebpf, "towards")?;
+            let mut towards: HashMap<&mut MapData, u32, u32> = table(ebpf, "towards")?;
             towards.insert(index, place, 0)?;
-            let mut cables: DevMap<&mut MapData> = table(&mut ebpf, "cables")?;
+            let mut cables: DevMap<&mut MapData> = table(ebpf, "cables")?;
             cables.set(place, index, None, 0)?;
         }
-        let mut started = Self { ebpf, settings };
-        started.publish()?;
         for interface in &plan.from {
             read(interface, "ifindex")?;
         }
@@ -147,27 +183,49 @@ impl Program {
 
     /// Replaces the slot owners atomically.
     pub(super) fn set_owners(&mut self, owners: &[u32]) -> Result<(), SteerError> {
-        let half = 1 - self.settings[HALF_AT];
+        let owners_half = 1 - self.settings.owners_half;
         let mut table: Array<&mut MapData, u32> = table(&mut self.ebpf, "owners")?;
-        for (slot, owner) in (0..).zip(owners) {
-            table.set(half * HALF + slot, owner, 0)?;
+        for (at, owner) in (owners_half * SLOTS_MAX..).zip(owners) {
+            table.set(at, owner, 0)?;
         }
-        self.settings[HALF_AT] = half;
-        self.publish()
+        self.publish(Settings { owners_half, ..self.settings })
+    }
+
+    /// Replaces everything that decides the slot of a packet, atomically.
+    pub(super) fn set_rules(&mut self, rules: &Rules) -> Result<(), SteerError> {
+        let ranges = ranges::of(&rules.chain, self.side);
+        let ranges_half = 1 - self.settings.ranges_half;
+        let mut table: Array<&mut MapData, [u16; 8]> = table(&mut self.ebpf, "ranges")?;
+        for (at, range) in (ranges_half * RANGES_HALF..).zip(&ranges) {
+            table.set(at, range_words(range), 0)?;
+        }
+        let common = ranges.partition_point(|range| range.protocol.is_none());
+        self.publish(Settings {
+            steering: steering_words(rules, self.side),
+            ranges_half,
+            common_ranges: common as u32,
+            forwards: (ranges.len() - common) as u32,
+            gateway: rules.gateway,
+            ..self.settings
+        })
     }
 
     /// Sets whether the map may be old.
     pub(super) fn set_old(&mut self, is_old: bool) -> Result<(), SteerError> {
-        if self.settings[OLD_AT] == u32::from(is_old) {
+        if self.settings.is_old == is_old {
             return Ok(());
         }
-        self.settings[OLD_AT] = u32::from(is_old);
-        self.publish()
+        self.publish(Settings { is_old, ..self.settings })
     }
 
-    fn publish(&mut self) -> Result<(), SteerError> {
-        let mut current: Array<&mut MapData, Settings> = table(&mut self.ebpf, "current")?;
-        Ok(current.set(0, self.settings, 0)?)
+    fn publish(&mut self, settings: Settings) -> Result<(), SteerError> {
+        let half = 1 - self.settings_half;
+        let mut versions: Array<&mut MapData, [u32; 16]> = table(&mut self.ebpf, "versions")?;
+        versions.set(half, settings.words(), 0)?;
+        let mut current: Array<&mut MapData, u32> = table(&mut self.ebpf, "current")?;
+        current.set(0, half, 0)?;
+        (self.settings, self.settings_half) = (settings, half);
+        Ok(())
     }
 
     pub(super) fn counts(&mut self) -> Result<Counts, SteerError> {
@@ -177,13 +235,23 @@ impl Program {
     }
 }
 
-/// The Ethernet address that all nodes share on the plan's side, with a flag that it is set; zeros
-/// if the nodes are not routers.
-fn gateway(plan: &SteererPlan) -> [u32; 2] {
-    let config = &plan.config;
-    let shared = config.router.as_ref().map(|router| router.shared_mac(&config.cluster, plan.side));
-    let Some(MacAddress([a, b, c, d, e, f])) = shared else { return [0; 2] };
-    [u32::from_le_bytes([a, b, c, d]), u32::from_le_bytes([e, f, 1, 0])]
+#[cfg(test)]
+impl Program {
+    /// Loads the entry that only tells the slot of a packet.
+    pub(super) fn for_slots(side: Side) -> Self {
+        let mut program = Self::new(side).unwrap();
+        program.load("slot").unwrap();
+        program
+    }
+
+    /// Runs that entry on a frame.
+    pub(super) fn slot_of(&self, frame: &[u8]) -> Option<nearstate_store::SlotId> {
+        use aya::programs::{TestRun, TestRunOptions};
+        let program: &Xdp = self.ebpf.program("slot").unwrap().try_into().unwrap();
+        let options = TestRunOptions { data_in: Some(frame), ..TestRunOptions::new() };
+        let slot = program.test_run(options).unwrap().return_value.checked_sub(1)?;
+        Some(nearstate_store::SlotId(slot.try_into().unwrap()))
+    }
 }
 
 fn table<'a, T>(ebpf: &'a mut Ebpf, name: &str) -> Result<T, SteerError>

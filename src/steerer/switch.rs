@@ -1,10 +1,11 @@
 //! Programs an Open vSwitch by `ovs-ofctl`, so that it sends packets by the map.
 //!
-//! The rules of a new map replace the old ones in one bundle, so each packet meets either all old
-//! or all new rules. The switch keeps its rules when this process ends.
+//! The rules of a new map or chain replace the old ones in one bundle, so each packet meets either
+//! all old or all new rules. The switch keeps its rules when this process ends.
 
 use super::flows::{COUNTER, Wiring};
 use super::program::Counts;
+use nearstate_nf_node::service::ChainSteering;
 use std::io::{self, Write};
 use std::process::{Command, Stdio};
 use thiserror::Error;
@@ -28,6 +29,8 @@ pub(super) struct Switch {
     /// Address of the switch, as `ovs-ofctl` takes it.
     at: String,
     wiring: Wiring,
+    /// The owner of each slot, as [`Wiring::flows`] takes it.
+    owners: Vec<u32>,
     is_old: bool,
     /// Packets counted when `is_old` last changed, and packets steered by an old map.
     seen: u64,
@@ -36,13 +39,22 @@ pub(super) struct Switch {
 
 impl Switch {
     pub(super) fn new(at: String, wiring: Wiring) -> Self {
-        Self { at, wiring, is_old: false, seen: 0, by_old_map: 0 }
+        Self { at, wiring, owners: Vec::new(), is_old: false, seen: 0, by_old_map: 0 }
     }
 
     pub(super) fn set_owners(&mut self, owners: &[u32]) -> Result<(), SwitchError> {
-        let flows = self.wiring.flows(owners);
-        self.run_ofctl(&["--bundle", "--names", "replace-flows"], &["-"], &flows)?;
-        self.set_old(false)
+        owners.clone_into(&mut self.owners);
+        self.replace_flows()
+    }
+
+    pub(super) fn set_chain(&mut self, chain: &ChainSteering) -> Result<(), SwitchError> {
+        self.wiring.chain.clone_from(chain);
+        self.replace_flows()
+    }
+
+    fn replace_flows(&self) -> Result<(), SwitchError> {
+        let flows = self.wiring.flows(&self.owners);
+        self.run_ofctl(&["--bundle", "--names", "replace-flows"], &["-"], &flows).map(drop)
     }
 
     pub(super) fn set_old(&mut self, is_old: bool) -> Result<(), SwitchError> {

@@ -53,6 +53,7 @@ targets! {
     witness_records: node_targets::WITNESS_RECORDS;
     dry_runs: node_targets::DRY_RUNS;
     saved_settings: node_targets::SAVED_SETTINGS;
+    node_steering: node_targets::NODE_STEERING;
     drained_ports: node_targets::DRAINED_PORTS;
     rings: node_targets::RINGS;
     backups: backup_targets::BACKUPS;

@@ -12,7 +12,7 @@ use nearstate_nf_node::service::join::identity_file::Life;
 use nearstate_nf_node::service::witness_records::{
     self, FileState, Process, ShardState, WitnessRecords,
 };
-use nearstate_nf_node::service::{recode_drained_ports, recode_saved_settings};
+use nearstate_nf_node::service::{NodeSteering, recode_drained_ports, recode_saved_settings};
 use nearstate_nf_node::trace::DryRun;
 use nearstate_placement::messages::questions::{Answer, Neighbour, Presence, Question, Rival};
 use nearstate_placement::messages::reload::ReloadReport;
@@ -411,6 +411,20 @@ fn drained_ports_samples() -> Samples {
     let question = br#"{"drained-ports":{"shard":3}}"#;
     let answer = br#"{"version":4,"drained":[{"pool":0,"ports":{"start":64,"end":128}}]}"#;
     vec![("question", question.to_vec()), ("answer", answer.to_vec())]
+}
+
+/// A node's answer to the question of a steerer.
+pub(crate) const NODE_STEERING: Target = Target {
+    name: "node-steering",
+    samples: node_steering_samples,
+    is_fresh: false,
+    read: |bytes| read_twice(|text| NodeSteering::decode(text).map(|it| it.encode()), bytes),
+    seal: seal::nothing,
+};
+
+fn node_steering_samples() -> Samples {
+    let answer = br#"{"seed":7,"inside-mac":"02:00:00:00:00:01","outside-mac":null}"#;
+    vec![("answer", answer.to_vec())]
 }
 
 /// The shared memory of a packet port, with anything that the other process may have written.

@@ -150,9 +150,7 @@ fn third_party_clients_work_through_a_cluster() {
 #[test]
 #[ignore = "long: .ci/long programs"]
 fn third_party_clients_work_behind_steerers() {
-    if can_steer() {
-        pass_the_judges("owners");
-    }
+    pass_the_judges("owners");
 }
 
 fn pass_the_judges(steering: &str) {
@@ -203,21 +201,7 @@ fn a_nat_filters_as_configured() {
 #[test]
 #[ignore = "long: .ci/long programs"]
 fn no_download_is_lost_when_the_owner_dies() {
-    if can_steer() {
-        kill_the_owner("owners");
-    }
-}
-
-/// Whether this machine can compile the steering program.
-fn can_steer() -> bool {
-    if !can_use(&["clang"]) {
-        return false;
-    }
-    let has_headers = Path::new("/usr/include/bpf/bpf_helpers.h").exists();
-    if !has_headers {
-        skip(Need::Programs, ".ci/network-programs installs libbpf-dev");
-    }
-    has_headers
+    kill_the_owner("owners");
 }
 
 #[test]

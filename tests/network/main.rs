@@ -18,6 +18,5 @@ mod ports;
 mod prometheus;
 mod refusals;
 mod rig;
-mod slots;
 mod steering;
 mod walk;

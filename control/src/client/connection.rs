@@ -36,6 +36,18 @@ impl Connection {
         &self.node
     }
 
+    /// Whether the node is in another cluster than that of this lineage. An unknown lineage is 0,
+    /// and matches any.
+    pub(super) fn is_foreign_to(&self, lineage: u64) -> bool {
+        lineage != 0 && ![0, lineage].contains(&self.client.lineage())
+    }
+
+    /// The error for a node of another cluster.
+    pub(super) fn foreign_error(self) -> RequestError {
+        let why = "a node of another cluster of this name has its address".to_owned();
+        RequestError::NoAnswer { node: self.node, why }
+    }
+
     /// Sends a message and waits for the answer. A refusal is an error.
     pub(crate) async fn send<M: Message>(
         &self,
@@ -86,11 +98,8 @@ impl ClusterClient {
     /// Connects to the node at an address, if it belongs to the cluster of the last map.
     pub(crate) async fn connect(&self, address: SocketAddr) -> Result<Connection, RequestError> {
         let connection = self.connect_peer(self.peer(address)).await?;
-        // An unknown lineage is 0, and matches any.
-        let [ours, theirs] = [self.lineage.load(Ordering::Relaxed), connection.client.lineage()];
-        if ours != 0 && theirs != 0 && ours != theirs {
-            let why = "a node of another cluster of this name has its address".to_owned();
-            return Err(RequestError::NoAnswer { node: connection.node, why });
+        if connection.is_foreign_to(self.lineage.load(Ordering::Relaxed)) {
+            return Err(connection.foreign_error());
         }
         Ok(connection)
     }

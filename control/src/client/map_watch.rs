@@ -9,10 +9,12 @@ use nearstate_placement::Map;
 use nearstate_placement::messages::api::Request;
 use nearstate_store::Epoch;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// Timeout for a response. It is short, so that a follower soon learns that its map may be old.
 const MAP_TIMEOUT: Duration = Duration::from_millis(1000);
+/// Time without an answer after which another cluster may take the place of the known one.
+const SUCCESSOR_AFTER: Duration = Duration::from_secs(2);
 /// Pause before a failed request is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -31,12 +33,23 @@ pub enum MapEvent {
 /// Follows the map. It asks all nodes in parallel, so a stopped one delays nothing.
 ///
 /// The watch begins with the nodes of the client's target, and goes on with the live members of
-/// each new map.
+/// each new map. If they are all silent for 2 s and a new cluster of the same name has one of their
+/// addresses, the watch follows that cluster. Its epochs begin again.
 #[derive(Debug)]
 pub struct MapWatch {
     client: ClusterClient,
-    known: Epoch,
+    known: Known,
     polls: FuturesUnordered<BoxFuture<'static, Poll>>,
+}
+
+/// The last map of a watch.
+#[derive(Clone, Copy, Debug)]
+struct Known {
+    epoch: Epoch,
+    /// The lineage of its cluster, or 0.
+    lineage: u64,
+    /// When a node last sent or confirmed it.
+    confirmed: Instant,
 }
 
 /// A finished request to one node.
@@ -50,6 +63,7 @@ impl ClusterClient {
     /// Follows the maps after the epoch `known`. With `Epoch(0)`, the first one is the present map.
     #[must_use]
     pub fn watch_map(&self, known: Epoch) -> MapWatch {
+        let known = Known { epoch: known, lineage: 0, confirmed: Instant::now() };
         let mut watch = MapWatch { client: self.clone(), known, polls: FuturesUnordered::new() };
         watch.ask_all();
         watch
@@ -59,18 +73,27 @@ impl ClusterClient {
         &self,
         node: &NodeAddress,
         connection: Option<Connection>,
-        known: Epoch,
+        known: Known,
     ) -> Result<(Connection, Option<Map>), RequestError> {
+        // Other nodes may confirm the map while this connection is made.
+        let is_silent = known.confirmed.elapsed() > SUCCESSOR_AFTER;
         let connection = match connection {
             Some(connection) => connection,
             None => self.connect_named(node).await?,
         };
-        let request = Request::GetMap { newer_than: known, wait_ms: MAP_WAIT_MS };
+        let newer_than = if !connection.is_foreign_to(known.lineage) {
+            known.epoch
+        } else if is_silent {
+            Epoch(0)
+        } else {
+            return Err(connection.foreign_error());
+        };
+        let request = Request::GetMap { newer_than, wait_ms: MAP_WAIT_MS };
         let reply = timeout(MAP_TIMEOUT, connection.send(&request)).await.map_err(|_| {
             let why = "the node did not respond in time".to_owned();
             RequestError::NoAnswer { node: connection.node().clone(), why }
         })??;
-        Ok((connection, self.newer_map_in(reply, known)?))
+        Ok((connection, self.newer_map_in(reply, newer_than)?))
     }
 }
 
@@ -84,7 +107,8 @@ impl MapWatch {
         };
         match result {
             Ok((_, Some(map))) => {
-                self.known = map.epoch;
+                let confirmed = Instant::now();
+                self.known = Known { epoch: map.epoch, lineage: map.lineage, confirmed };
                 if map.alive().next().is_some() {
                     self.client = self.client.through(map.alive().map(|member| member.address));
                 }
@@ -92,6 +116,7 @@ impl MapWatch {
                 MapEvent::Newer(map)
             }
             Ok((connection, None)) => {
+                self.known.confirmed = Instant::now();
                 self.ask(node, Some(connection), Duration::ZERO);
                 MapEvent::Unchanged
             }

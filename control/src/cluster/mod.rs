@@ -12,5 +12,6 @@ pub(crate) mod shards;
 pub(crate) mod slots;
 pub(crate) mod status;
 mod status_json;
+mod steering;
 pub(crate) mod upgrade;
 pub(crate) mod value_changes;

@@ -9,7 +9,7 @@
 
 mod addresses;
 pub mod live_pools;
-mod parts;
+pub(crate) mod parts;
 #[cfg(test)]
 mod tests;
 

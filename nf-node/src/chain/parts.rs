@@ -26,7 +26,7 @@ const NATS: [FunctionName; 2] = [FunctionName::Nat, FunctionName::Nat64];
 
 /// Returns the affinity for these functions. A NAT stores its state in the slot of the inside host,
 /// because its mappings contain no other endpoint of a flow.
-pub(super) fn affinity(functions: &[FunctionName]) -> Affinity {
+pub(crate) fn affinity(functions: &[FunctionName]) -> Affinity {
     let is_nat = |function: &FunctionName| NATS.contains(function);
     if functions.iter().any(is_nat) {
         Affinity::InsideHost

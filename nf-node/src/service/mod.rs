@@ -36,12 +36,14 @@ pub use join::{
     previous_process as past,
 };
 pub use messages::drained_ports::recode_drained_ports;
+pub use messages::node_steering::NodeSteering;
 pub use messages::{dry_run, witness_records};
 use nearstate_store::{ClusterKey, NodeId};
 use node::run_node;
 use packet_parts::{MTU_DEFAULT, early_slots};
 #[doc(hidden)]
 pub use standalone as alone;
+pub use state::chain_steering::{ChainSteering, UnusableSettings};
 pub use state::error::NodeError;
 pub use state::file_keeper;
 use std::net::SocketAddr;

@@ -105,6 +105,12 @@ impl Steering {
         &self.pools
     }
 
+    /// The static mappings of the NATs.
+    #[must_use]
+    pub const fn static_map(&self) -> &StaticMap {
+        &self.static_map
+    }
+
     /// The part of an IPv6 host's address that is hashed, as little-endian words.
     #[must_use]
     pub const fn subscriber_mask(&self) -> [u32; 4] {

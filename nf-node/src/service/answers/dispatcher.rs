@@ -61,6 +61,7 @@ async fn dispatch(
             state_copies::answer(state, copies, caller, request).await?.encode()
         }
         ControlMessage::Drain(question) => port_passing::answer(state, question).await?.encode(),
+        ControlMessage::Steering => state.profile.steering.encode(),
         ControlMessage::FileState(files) => match (caller, witnesses) {
             (Caller::Node(node), Some(witnesses)) => {
                 witnesses.answer(state.cluster.store().as_deref(), node, &files).encode()

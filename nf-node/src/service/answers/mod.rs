@@ -25,6 +25,7 @@ use crate::service::join::move_member::NewAddress;
 use crate::service::join::seed_addresses::SeedAddresses;
 use crate::service::members::other_cluster::OtherCluster;
 use crate::service::members::outdated_files::Witnesses;
+use crate::service::messages::node_steering::NodeSteering;
 use crate::service::state::cluster::Cluster;
 use crate::service::state::node_state::{CurrentChain, NodeState, Profile, Tables};
 use crate::service::state::system_view::SystemView;
@@ -72,6 +73,7 @@ impl Answers {
             started: boot_now(),
             replaces: identity.replaces().to_vec(),
             settings: SharedSettings::of(config),
+            steering: NodeSteering::of(config),
             first_document: None,
             level: LEVEL,
             timing: Timing::default().into(),

@@ -2,7 +2,7 @@
 //!
 //! | first byte | message |
 //! |---|---|
-//! | `{` | JSON text: a [`BackupRequest`], a [`DrainQuestion`] or a [`Question`] |
+//! | `{` | JSON text: a [`BackupRequest`], a [`DrainQuestion`], a steerer's, or a [`Question`] |
 //! | [`FILE_STATE_BYTE`] | the state of a durable node's files |
 //! | [`dry_run::DRY_RUN_BYTE`] | a dry run of a transaction |
 //! | [`API_VERSION`](nearstate_placement::messages::api::API_VERSION) | a [`Request`] |
@@ -12,6 +12,7 @@
 
 use super::drained_ports::DrainQuestion;
 use super::dry_run;
+use super::node_steering::NodeSteering;
 use super::refusal::{Refusal, RefusalForm};
 use super::witness_records::{FILE_STATE_BYTE, FileState};
 use nearstate_placement::Map;
@@ -64,6 +65,8 @@ pub(crate) enum ControlMessage {
     Backup(BackupRequest),
     /// The keeper of addresses asks which ports can leave their slots.
     Drain(DrainQuestion),
+    /// A steerer asks for this node's [`NodeSteering`].
+    Steering,
     /// A durable node reports what its files hold.
     FileState(FileState),
     /// A trace asks what would become of a transaction.
@@ -89,6 +92,9 @@ impl ControlMessage {
             if let Some(question) = DrainQuestion::decode(message) {
                 return Ok(Self::Drain(question));
             }
+            if NodeSteering::is_question(message) {
+                return Ok(Self::Steering);
+            }
             return Question::decode(message).map(Self::Question).map_err(|error| {
                 let reason = format!("this release cannot answer the question: {error}");
                 unreadable(reason, RefusalForm::Text)
@@ -109,7 +115,7 @@ impl ControlMessage {
     /// Returns the form in which the sender expects a refusal.
     pub(crate) const fn refusal_form(&self) -> RefusalForm {
         match self {
-            Self::Question(_) | Self::Drain(_) => RefusalForm::Text,
+            Self::Question(_) | Self::Drain(_) | Self::Steering => RefusalForm::Text,
             Self::Backup(_) => RefusalForm::Backup,
             Self::Request(_) | Self::FileState(_) | Self::DryRun { .. } => RefusalForm::Archive,
         }
@@ -145,6 +151,7 @@ mod tests {
                 ControlMessage::Question(Question::SetShards { wanted: 4 }),
                 RefusalForm::Text,
             ),
+            (NodeSteering::question(), ControlMessage::Steering, RefusalForm::Text),
             (
                 br#"{"copy-shard":{"shard":2}}"#.to_vec(),
                 ControlMessage::Backup(BackupRequest::CopyShard { shard: 2 }),

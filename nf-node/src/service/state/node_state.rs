@@ -7,6 +7,7 @@ use crate::pipe::SteeredChain;
 use crate::pipe::drop_log::DropLog;
 use crate::pipe::link_follower::LinkMtus;
 use crate::router::Router;
+use crate::service::messages::node_steering::NodeSteering;
 use crate::state::cluster::LocalShard;
 use nearstate_placement::timing_bounds::TimingBounds;
 use nearstate_store::{ShardId, Time};
@@ -39,6 +40,8 @@ pub(crate) struct Profile {
     pub(crate) replaces: Vec<u64>,
     /// Settings that a joining node must have as well.
     pub(crate) settings: SharedSettings,
+    /// What this node tells steerers.
+    pub(crate) steering: NodeSteering,
     /// The document with which this node forms a cluster, or raises the level of an older one.
     pub(crate) first_document: Option<String>,
     /// The highest level that this node knows.

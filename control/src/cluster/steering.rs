@@ -1,0 +1,74 @@
+//! The questions of a steerer to single members, besides those for the map.
+
+use crate::client::{ANSWER_TIMEOUT, ClusterClient, Message, Peer, RequestError, To};
+use nearstate_nf_node::service::NodeSteering;
+use nearstate_placement::Member;
+use nearstate_placement::messages::questions::{Answer, Question};
+use nearstate_placement::system::settings::Settings;
+use std::time::Duration;
+
+struct SteeringQuestion;
+
+impl Message for SteeringQuestion {
+    type Answer = Option<NodeSteering>;
+
+    fn to_bytes(&self) -> Vec<u8> {
+        NodeSteering::question()
+    }
+
+    fn read_answer(bytes: &[u8], node: &Peer) -> Result<Self::Answer, RequestError> {
+        if let Some(steering) = NodeSteering::decode(bytes) {
+            return Ok(Some(steering));
+        }
+        match Question::read_answer(bytes, node) {
+            Err(RequestError::TooOld(_) | RequestError::Refused { retry: false, .. }) => Ok(None),
+            Err(error) => Err(error),
+            Ok(_) => Err(RequestError::Unexpected(node.clone())),
+        }
+    }
+
+    fn timeout(&self) -> Duration {
+        ANSWER_TIMEOUT
+    }
+
+    fn is_read_only(&self) -> bool {
+        true
+    }
+}
+
+impl ClusterClient {
+    /// Asks a member for the part of its configuration that steerers need. Returns `None` if its
+    /// release is 0.2.0 or older.
+    ///
+    /// # Errors
+    /// If the member does not answer.
+    pub async fn node_steering(
+        &self,
+        member: &Member,
+    ) -> Result<Option<NodeSteering>, RequestError> {
+        Ok(self.send(To::member(member), &SteeringQuestion).await?.answer)
+    }
+
+    /// Waits up to `wait_ms` until a member has newer settings than `known`. Returns `None` if it
+    /// has none, at once if its release is 0.1.0.
+    ///
+    /// # Errors
+    /// If the member does not answer within some seconds.
+    pub async fn newer_settings(
+        &self,
+        member: &Member,
+        known: &Settings,
+        wait_ms: u32,
+    ) -> Result<Option<Settings>, RequestError> {
+        let question = Question::Settings { newer_than: known.mark(), wait_ms };
+        let reply = match self.send(To::member(member), &question).await {
+            Err(RequestError::TooOld(_)) => return Ok(None),
+            reply => reply?,
+        };
+        match reply.answer {
+            Answer::Settings(settings) => Ok(Some(settings)),
+            Answer::NoNewerSettings {} => Ok(None),
+            _ => Err(RequestError::Unexpected(reply.node)),
+        }
+    }
+}
