@@ -8,6 +8,7 @@
 //! Memory is mapped and allocated only after a change of owner.
 
 use super::remote_choice::{RemoteChoice, Way};
+use super::usual_shard::UsualShard;
 use crate::state_access::{Access, Completion, QueueFull, Reach, ReadAnswer, StateAccess, Token};
 use nearstate_store::link::PipeLink;
 use nearstate_store::link::owner_reads::{AnsweredBy, OwnerReads};
@@ -40,6 +41,7 @@ pub struct ClusterAccess {
     slots: SlotMap,
     /// Indexed by shard number. The system shard has no replica here.
     local: Vec<Option<LocalShard>>,
+    usual: UsualShard,
     remote: OwnerReads,
     link: PipeLink,
     /// Chooses which packets other nodes get. Without one, owners without mapped memory get them.
@@ -56,7 +58,7 @@ impl ClusterAccess {
         link: PipeLink,
         remote: OwnerReads,
     ) -> Self {
-        Self { slots, local, remote, link, choice: None }
+        Self { slots, local, usual: UsualShard::NONE, remote, link, choice: None }
     }
 
     /// Adds the choice between reads and forwarded packets by measured delays.
@@ -215,8 +217,11 @@ impl StateAccess for ClusterAccess {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn prefetch_spot(&self, spot: Spot) {
+        if let Some(table) = self.usual.table() {
+            return table.prefetch_spot(spot);
+        }
         let shard = self.shard_of(spot.slot());
         match self.probable_table(shard) {
             Some(reader) => reader.prefetch_spot(spot),
@@ -236,9 +241,13 @@ impl StateAccess for ClusterAccess {
         spots: &[Spot],
         alive: u8,
     ) -> Option<(Access, Time)> {
+        if let Some(until) = self.usual.look_again((now, tally), spots, alive) {
+            return Some((Access::Local, until));
+        }
         let slot = spots.first()?.slot();
         let shard = self.shard_of(slot);
         let local = self.local.get(usize::from(shard.0))?.as_ref();
+        self.usual.note(now, shard, local);
         let Some((local, until)) =
             local.map(|local| (local, local.lease.until())).filter(|(_, until)| now < *until)
         else {

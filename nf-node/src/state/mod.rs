@@ -8,3 +8,4 @@ mod packet_slots;
 pub(crate) mod rdma_card;
 pub mod remote_choice;
 pub mod slot_arrivals;
+mod usual_shard;
