@@ -44,12 +44,14 @@ const UNFINISHED: &[&str] =
 ///
 /// These are the table's memory, the benchmark's counting allocator, system calls for interfaces
 /// and for the program that hands over their frames, DPDK, and RDMA cards.
+/// Checksums choose their vector instructions at run time.
 const UNSAFE_FILES: &[&str] = &[
     "store/src/host/mapping.rs",
     "store/src/host/region.rs",
     "store/src/link/rdma/verbs/memory.rs",
     "store/src/link/rdma/verbs/removal.rs",
     "benches/packet_path/allocations.rs",
+    "nf-node/src/packet/checksum/vector.rs",
     "nf-node/src/port/interface.rs",
     "nf-node/src/port/redirect.rs",
     "dpdk-sys/src/lib.rs",

@@ -29,7 +29,7 @@ const FEW: u32 = 64 * BURST_MAX as u32;
 /// Allowed instructions per packet of each function: the measured number, plus up to a tenth for
 /// other compilers.
 const EACH_MAX: [(&str, f64); 5] =
-    [("nat44", 580.0), ("nat64", 840.0), ("firewall", 525.0), ("firewall6", 615.0), ("lb", 580.0)];
+    [("nat44", 410.0), ("nat64", 670.0), ("firewall", 395.0), ("firewall6", 450.0), ("lb", 410.0)];
 /// Allowed instructions for a new flow through NAT44, including its mapping.
 const NEW_MAX: f64 = 6_250.0;
 

@@ -4,10 +4,19 @@
 //! carries are added again (RFC 1071 section 2 (B), (C)). So the code adds little-endian words of
 //! eight bytes, and converts only the folded result to network order.
 
-use crate::packet::integers::get_u16;
+mod vector;
+
+use crate::packet::integers::{get_array, get_u16};
+use core::hint::cold_path;
 
 /// Number of words from which vector instructions are faster.
 const LONG_WORDS: usize = 16;
+/// Bytes that are summed up without a loop: the datagram of a shortest frame, or a TCP header with
+/// timestamps.
+const BLOCK_BYTES: usize = 32;
+/// A block of ones and a block of zeros. The block that starts `n` bytes before the middle keeps
+/// the first `n` bytes of another one.
+static MASKS: [[u8; BLOCK_BYTES]; 2] = [[0xff; BLOCK_BYTES], [0; BLOCK_BYTES]];
 
 /// An unfinished one's complement sum of 64 bits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -38,7 +47,7 @@ impl Sum {
     pub fn bytes(self, bytes: &[u8]) -> Self {
         let (words, rest) = bytes.as_chunks::<8>();
         let total = if words.len() >= LONG_WORDS {
-            self.plus(Self::of_many(words))
+            self.plus(vector::sum(words))
         } else {
             words.iter().fold(self, |sum, word| sum.add(u64::from_le_bytes(*word)))
         };
@@ -52,15 +61,13 @@ impl Sum {
         }
     }
 
-    /// Sums up many words without a chain of carries, so that the compiler uses vector
-    /// instructions. The sums of the upper and of the lower halves cannot overflow.
-    #[inline(never)]
-    fn of_many(words: &[[u8; 8]]) -> Self {
-        let words = words.iter().map(|word| u64::from_le_bytes(*word));
-        let (all, upper) = words.fold((0_u64, 0_u64), |(all, upper), word| {
-            (all.wrapping_add(word), upper.wrapping_add(word >> 32))
-        });
-        Self(all.wrapping_sub(upper << 32)).add(upper)
+    /// Adds little-endian words in one chain of carries.
+    #[inline(always)]
+    pub(crate) fn words<const N: usize>(self, words: [u64; N]) -> Self {
+        let add = |(sum, carry): (u64, bool), word| sum.carrying_add(word, carry);
+        let (sum, carry) = words.into_iter().fold((self.0, false), add);
+        // The chain begins without a carry, so it cannot end with both a carry and the largest sum.
+        Self(sum.wrapping_add(carry.into()))
     }
 
     /// Adds a 16-bit word in host order.
@@ -134,10 +141,10 @@ impl Sum {
     #[must_use]
     pub const fn is_valid(self) -> bool {
         // Folding keeps the remainder by 0xffff, so the sum must be a multiple of that, but not 0.
-        // A multiplication by the inverse of 0xffff maps just these to the numbers 1 to MULTIPLES.
+        // A multiplication by MULTIPLES maps just these to the numbers -1 to -MULTIPLES, because
+        // MULTIPLES * 0xffff is -1.
         const MULTIPLES: u64 = u64::MAX / 0xffff;
-        const INVERSE: u64 = MULTIPLES.wrapping_neg();
-        self.0.wrapping_mul(INVERSE).wrapping_sub(1) < MULTIPLES
+        self.0.wrapping_mul(MULTIPLES) >= MULTIPLES.wrapping_neg()
     }
 
     /// Applies the difference in this sum to a checksum: RFC 1624 equation 3, `HC' = ~(~HC + ~m +
@@ -161,6 +168,31 @@ pub fn pseudo_header(source: &[u8], destination: &[u8], protocol: u8, length: us
 #[inline]
 pub(crate) const fn pseudo_tail(protocol: u8, length: usize) -> Sum {
     Sum::ZERO.number((length as u32).wrapping_add(protocol as u32))
+}
+
+/// Sums up a segment or datagram in the first `len` bytes of a buffer, and its pseudo header.
+/// `addresses` is the sum of both addresses.
+#[inline(always)]
+pub(crate) fn transport_sum(addresses: Sum, protocol: u8, buffer: &[u8], len: usize) -> Sum {
+    let tail = pseudo_tail(protocol, len);
+    match buffer.first_chunk::<BLOCK_BYTES>() {
+        Some(block) if (8..=BLOCK_BYTES).contains(&len) => {
+            let mask = &MASKS.as_flattened()[BLOCK_BYTES - len..];
+            let word = |bytes, at| u64::from_le_bytes(get_array(bytes, at));
+            let kept = |at| word(block, at) & word(mask, at);
+            addresses.words([tail.0, word(block, 0), kept(8), kept(16), kept(24)])
+        }
+        _ => {
+            cold_path();
+            add_in_loop(addresses.plus(tail), &buffer[..len])
+        }
+    }
+}
+
+/// A separate function, so that its loop does not take the registers of the loop over a burst.
+#[inline(never)]
+fn add_in_loop(sum: Sum, bytes: &[u8]) -> Sum {
+    sum.bytes(bytes)
 }
 
 /// Applies a difference to the checksum at `at`.
@@ -213,6 +245,17 @@ mod tests {
             bytes in proptest::collection::vec(any::<u8>(), 0..2000),
         ) {
             prop_assert_eq!(Sum::of(&bytes).fold(), reference(&bytes));
+        }
+
+        #[test]
+        fn the_sum_of_a_transport_ignores_the_rest_of_its_buffer(
+            buffer in proptest::collection::vec(prop_oneof![any::<u8>(), Just(0xff)], 0..70),
+            before in prop_oneof![any::<u64>(), Just(u64::MAX)],
+        ) {
+            for len in 0..=buffer.len() {
+                let expected = Sum(before).plus(pseudo_tail(17, len)).bytes(&buffer[..len]).fold();
+                prop_assert_eq!(transport_sum(Sum(before), 17, &buffer, len).fold(), expected);
+            }
         }
 
         #[test]

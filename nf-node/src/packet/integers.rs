@@ -3,7 +3,7 @@
 //! Slices check the offsets. The constructor of a view makes sure that they lie inside.
 
 /// The 16-bit word at `at`.
-#[inline]
+#[inline(always)]
 pub(crate) fn get_u16(bytes: &[u8], at: usize) -> u16 {
     u16::from_be_bytes(get_array(bytes, at))
 }
@@ -15,7 +15,7 @@ pub(crate) fn get_u32(bytes: &[u8], at: usize) -> u32 {
 }
 
 /// The `N` bytes at `at`.
-#[inline]
+#[inline(always)]
 pub(crate) fn get_array<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     match bytes[at..].first_chunk() {
         Some(array) => *array,

@@ -16,7 +16,7 @@ use crate::nf::Packet;
 use crate::packet::headers::tcp::flags::RST;
 use crate::packet::parsed::{Parsed, Transport};
 use crate::packet::{Verify, parse_verifying};
-use crate::pipe::fast_path::{self, Lookup, ReadLog};
+use crate::pipe::fast_path::{self, Lookup, ReadLog, rewrite_cached};
 use crate::pipe::flow_cache::NO_LINE;
 use crate::pipe::flow_order::stateless_key;
 use crate::pipe::fragments::Work;
@@ -28,9 +28,6 @@ use crate::tail::TailSize;
 use crate::verdict::DropReason;
 use nearstate_placement::FlowTuple;
 use nearstate_store::{Key, KeyHash, SlotId, Time};
-
-/// The frames of a burst that have not been sent, dropped or parked yet.
-type FramesLeft = arrayvec::IntoIter<Frame, BURST_MAX>;
 
 /// State of one packet of a burst.
 #[derive(Clone, Copy, Debug)]
@@ -146,10 +143,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         if self.look_up_flows(frames) {
             self.prepare(frames);
         }
-        let frames = &mut frames.take().into_iter();
         let mut done = 0;
-        while !frames.as_slice().is_empty() {
-            let decided = self.decide(now, frames.as_slice(), done, out);
+        while !frames.is_empty() {
+            let decided = self.decide(now, frames, done, out);
             // The clock matters only if packets leave.
             if decided.count > 0 {
                 let after = out.clock();
@@ -162,7 +158,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                 done += decided.count;
             }
             if let Some(progress) = decided.stopped
-                && let Some(frame) = frames.next()
+                && let Some(frame) = frames.pop_at(0)
             {
                 self.park_lane(now, frame, done, Some(progress), out);
                 done += 1;
@@ -313,28 +309,18 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// Pass 3: sends the first `count` packets. Hairpins are queued for their second run.
     fn send_decided(
         &mut self,
-        frames: &mut FramesLeft,
+        frames: &mut Burst,
         done: usize,
         count: usize,
         out: &mut impl Output,
     ) {
-        let sets = self.flow_cache.sets();
         let lookups = &self.lanes.lookups[done..done + count];
-        let mut cached_packets = 0_u64;
-        let mut bytes = 0_u64;
-        for (lookup, frame) in lookups.iter().zip(frames.as_mut_slice()) {
-            if let Some(cached) = sets.get(lookup.line) {
-                cached.apply(frame, lookup.ip, || sets.addresses(lookup.line));
-                frame.side = frame.side.opposite();
-                cached_packets = cached_packets.wrapping_add(1);
-                bytes = bytes.wrapping_add(frame.len.into());
-            }
+        let cached = rewrite_cached(lookups, frames, &self.flow_cache.sets());
+        self.counters.add(Event::Shortcuts, cached as u64);
+        if cached == count {
+            return self.send_cached(lookups, frames, out);
         }
-        self.counters.add(Event::Shortcuts, cached_packets);
-        if cached_packets == count as u64 {
-            return self.send_cached(lookups.iter().zip(frames), bytes, out);
-        }
-        for (at, frame) in (done..done + count).zip(frames) {
+        for (at, frame) in (done..).zip(frames.drain(..count)) {
             let Lookup { line, valid_until, .. } = self.lanes.lookups[at];
             if line == NO_LINE {
                 self.send_walked(at, frame, out);
@@ -344,20 +330,21 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         }
     }
 
-    /// Sends rewritten packets of `bytes` in all, and counts them together.
-    #[inline(always)]
-    fn send_cached<'a>(
-        &self,
-        packets: impl ExactSizeIterator<Item = (&'a Lookup, Frame)>,
-        mut bytes: u64,
-        out: &mut impl Output,
-    ) {
-        let mut count = packets.len() as u64;
-        for (lookup, frame) in packets {
+    /// Sends a rewritten packet for each lookup, and counts them together.
+    #[inline(never)]
+    fn send_cached(&self, lookups: &[Lookup], frames: &mut Burst, out: &mut impl Output) {
+        let mut count = lookups.len() as u64;
+        let mut bytes = 0_u64;
+        // With `zip` the compiler would check each frame once more, and copy it in pieces.
+        let mut leases = lookups.iter().map(|lookup| lookup.valid_until);
+        for frame in frames.drain(..lookups.len()) {
             let len = frame.len;
-            if let Err((frame, reason)) = out.leave(frame, lookup.valid_until) {
-                (count, bytes) = (count - 1, bytes - u64::from(len));
-                self.send_or_drop(frame, Err(reason), out);
+            match out.leave(frame, leases.next().unwrap_or_default()) {
+                Ok(()) => bytes = bytes.wrapping_add(len.into()),
+                Err((frame, reason)) => {
+                    count -= 1;
+                    self.send_or_drop(frame, Err(reason), out);
+                }
             }
         }
         self.counters.add(Event::PacketsOut, count);
@@ -382,7 +369,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     fn redo_expired(
         &mut self,
         after: Time,
-        frames: &mut FramesLeft,
+        frames: &mut Burst,
         Decided { from: done, count, stopped, .. }: Decided,
         out: &mut impl Output,
     ) {
@@ -398,8 +385,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         self.counters.add(Event::LeasesOver, expired as u64);
         self.send_decided(frames, done, valid, out);
         self.run_ready(after, out);
-        self.prepare_again(frames.as_slice(), done + valid, done + count);
-        for (lane, frame) in (done + valid..).zip(frames) {
+        self.prepare_again(frames, done + valid, done + count);
+        for (lane, frame) in (done + valid..).zip(frames.drain(..)) {
             self.park_lane(after, frame, lane, None, out);
         }
     }

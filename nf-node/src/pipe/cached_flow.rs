@@ -1,7 +1,7 @@
 //! An entry of the flow cache: the key of a flow, the state that its decision depends on, and the
 //! changes to its frames.
 //!
-//! An entry fills one cache line:
+//! An entry fills one cache line, of little-endian words:
 //!
 //! ```text
 //! word  0          1                         2, 3, 4         5, low half of 6
@@ -24,12 +24,13 @@
 use crate::frame::{FRAME_BYTES, Frame};
 use crate::packet::checksum::Sum;
 use crate::packet::headers::{ipv4, ipv6, tcp, udp};
-use crate::packet::integers::{get_array, set_u16};
+use crate::packet::integers::get_array;
 use crate::packet::plain::{Plain, PlainV6};
 use crate::packet::translation;
 use crate::pipe::STAGES_MAX;
 use crate::pipe::walk::{Counted, Purpose};
 use arrayvec::ArrayVec;
+use core::hint::cold_path;
 use nearstate_placement::{FlowTuple, Side};
 use nearstate_store::table::spot::SPOTS_MAX;
 use nearstate_store::{Endpoint, Spot};
@@ -57,20 +58,19 @@ impl CacheKey {
     #[inline(always)]
     fn new(side: Side, addresses: u64, ports: [u8; 4], protocol: u8) -> Self {
         let side = u64::from(side == Side::Outside) << Self::IS_OUTSIDE;
-        Self([addresses, u64::from(u32::from_ne_bytes(ports)) | u64::from(protocol) << 32 | side])
+        Self([addresses, u64::from(u32::from_le_bytes(ports)) | u64::from(protocol) << 32 | side])
     }
 
     #[inline(always)]
     pub(super) fn of(side: Side, plain: &Plain<'_>) -> Self {
-        Self::new(side, u64::from_ne_bytes(plain.addresses), plain.ports, plain.protocol)
+        Self::new(side, u64::from_le_bytes(plain.addresses), plain.ports, plain.protocol)
     }
 
     /// Returns the key of an IPv6 packet. The secret seed prevents senders from choosing flows with
     /// equal keys, which would replace each other.
     #[inline(always)]
     pub(super) fn of_v6(side: Side, plain: &PlainV6<'_>, seed: u64) -> Self {
-        let [a, b, c, d] =
-            [0, 8, 16, 24].map(|at| u64::from_ne_bytes(get_array(plain.addresses, at)));
+        let [a, b, c, d] = plain.address_words();
         let other = seed.rotate_left(21);
         let hash = fold(a ^ seed, b ^ other) ^ fold(c ^ other, d ^ seed.rotate_left(42));
         let Self([hash, rest]) = Self::new(side, hash, plain.ports, plain.protocol);
@@ -127,12 +127,17 @@ const TO_V6: u64 = 7;
 /// entry.
 const ALIVE: u32 = 3;
 const STAGES: u32 = ALIVE + SPOTS_MAX as u32;
-/// The last bit of the form: whether the entry has a sequence number.
+/// The last bits of the form: whether the entry has a sequence number, and whether it is simple
+/// ([`CachedFlow::simple_spot`]).
 const NUMBERED: u32 = STAGES + STAGES_MAX as u32;
-const _: () = assert!(NUMBERED < 16);
-/// Position of the form in its word.
+const SIMPLE: u32 = NUMBERED + 1;
+const _: () = assert!(SIMPLE < 16);
+/// Positions in the last word: the new port, the changes of both checksums, and the form.
+const PORT: u32 = 0;
+const OF_HEADER: u32 = 16;
+const OF_TRANSPORT: u32 = 32;
 const FORM: u32 = 48;
-/// The half of a word that holds an IPv4 source, or a cell.
+/// The half of a word that holds the sequence number.
 const LOW: u64 = u32::MAX as u64;
 
 /// The change of a frame, as an entry holds it.
@@ -157,7 +162,7 @@ impl Change {
             (true, false) => TO_V6,
         };
         let addresses = Some([addresses_of(from), addresses_of(to)]);
-        Some(Self { kind, word: u32::from_ne_bytes(ports_of(to)), port: 0, addresses })
+        Some(Self { kind, word: u32::from_le_bytes(ports_of(to)), port: 0, addresses })
     }
 
     fn of_v4(from: &FlowTuple, to: &FlowTuple) -> Option<Self> {
@@ -167,8 +172,8 @@ impl Change {
             (true, false) => (NEW_DESTINATION, to.destination),
             (false, false) => return None,
         };
-        let word = u32::from_ne_bytes(end.ipv4()?.octets());
-        Some(Self { kind, word, port: end.port.to_be(), addresses: None })
+        let word = u32::from_le_bytes(end.ipv4()?.octets());
+        Some(Self { kind, word, port: end.port.swap_bytes(), addresses: None })
     }
 }
 
@@ -196,7 +201,7 @@ fn ports_of(tuple: &FlowTuple) -> [u8; 4] {
 fn checksum_differences(from: &FlowTuple, to: &FlowTuple) -> (u16, u16) {
     let addresses = Sum::ZERO.change(&addresses_of(from), &addresses_of(to));
     let all = addresses.change(&ports_of(from), &ports_of(to));
-    let in_frame_order = |sum: Sum| u16::from_ne_bytes(sum.fold().to_be_bytes());
+    let in_frame_order = |sum: Sum| u16::from_le_bytes(sum.fold().to_be_bytes());
     (in_frame_order(addresses), in_frame_order(all))
 }
 
@@ -220,7 +225,8 @@ impl NewFlow<'_> {
         let form = kind
             | alive << ALIVE
             | u64::from(counted.0) << STAGES
-            | u64::from(number.is_some()) << NUMBERED;
+            | u64::from(number.is_some()) << NUMBERED
+            | u64::from(entries.len() == 1 && addresses.is_none()) << SIMPLE;
         let line = [
             key.0[0],
             key.0[1] | u64::from(key_group) << 48,
@@ -229,12 +235,12 @@ impl NewFlow<'_> {
             c.stamp,
             u64::from(a.cell) | u64::from(b.cell) << 32,
             u64::from(number.unwrap_or(c.cell)) | u64::from(word) << 32,
-            u64::from(port)
-                | u64::from(of_header) << 16
-                | u64::from(of_transport) << 32
+            u64::from(port) << PORT
+                | u64::from(of_header) << OF_HEADER
+                | u64::from(of_transport) << OF_TRANSPORT
                 | form << FORM,
         ];
-        Some(NewEntry { key, line: line.map(u64::to_ne_bytes), addresses })
+        Some(NewEntry { key, line: line.map(u64::to_le_bytes), addresses })
     }
 }
 
@@ -245,18 +251,30 @@ pub(super) struct CachedFlow<'a>(pub(super) &'a Line);
 impl CachedFlow<'_> {
     #[inline(always)]
     const fn word(&self, at: usize) -> u64 {
-        u64::from_ne_bytes(self.0[at])
+        u64::from_le_bytes(self.0[at])
+    }
+
+    #[inline(always)]
+    const fn form(&self) -> u64 {
+        self.quarter(FORM) as u64
+    }
+
+    /// Returns 16 bits of the last word, by a load of their own.
+    #[inline(always)]
+    const fn quarter(&self, first_bit: u32) -> u16 {
+        let at = first_bit as usize / 8;
+        u16::from_le_bytes([self.0[7][at], self.0[7][at + 1]])
     }
 
     #[inline(always)]
     const fn kind(&self) -> u64 {
-        self.word(7) >> FORM & 7
+        self.form() & 7
     }
 
     /// Whether this is the entry of a key. For IPv6, [`CachedFlow::serves`] must confirm it.
     #[inline(always)]
     pub(super) const fn has_key(&self, key: CacheKey) -> bool {
-        (self.word(0) ^ key.0[0]) | (self.word(1) ^ key.0[1]) & CacheKey::BITS == 0
+        (self.word(0) ^ key.0[0]) | (self.word(1) ^ key.0[1]) << CacheKey::BITS.leading_zeros() == 0
     }
 
     /// Whether the entry has [`Addresses`].
@@ -280,7 +298,8 @@ impl CachedFlow<'_> {
 
     #[inline(always)]
     const fn is_tcp(&self) -> bool {
-        (self.word(1) >> 32) as u8 == tcp::PROTOCOL
+        let [_, _, _, _, protocol, ..] = self.0[1];
+        protocol == tcp::PROTOCOL
     }
 
     /// Returns the group of the flow's first key in `flow_order`.
@@ -294,13 +313,25 @@ impl CachedFlow<'_> {
     #[inline]
     pub(super) const fn only_spot(&self) -> Option<Spot> {
         let is_one = self.word(2) != 0 && self.word(3) == 0;
-        if is_one { Some(Spot { cell: self.word(5) as u32, stamp: self.word(2) }) } else { None }
+        if is_one { Some(self.first_spot()) } else { None }
+    }
+
+    /// Does the same for a flow without [`Addresses`], by the test of one bit.
+    #[inline(always)]
+    pub(super) const fn simple_spot(&self) -> Option<Spot> {
+        if self.form() >> SIMPLE & 1 == 1 { Some(self.first_spot()) } else { None }
+    }
+
+    #[inline(always)]
+    const fn first_spot(&self) -> Spot {
+        let [a, b, c, d, ..] = self.0[5];
+        Spot { cell: u32::from_le_bytes([a, b, c, d]), stamp: self.word(2) }
     }
 
     /// Returns the entries that the decision depends on.
     #[inline]
     pub(super) fn spots(&self) -> ArrayVec<Spot, SPOTS_MAX> {
-        let [_, _, a, b, c, cells, cell, _] = self.0.map(u64::from_ne_bytes);
+        let [_, _, a, b, c, cells, cell, _] = self.0.map(u64::from_le_bytes);
         let all = [(cells, a), (cells >> 32, b), (cell, c)];
         let mut spots = ArrayVec::from(all.map(|(cell, stamp)| Spot { cell: cell as u32, stamp }));
         spots.truncate([a, b, c].into_iter().filter(|stamp| *stamp != 0).count());
@@ -310,7 +341,7 @@ impl CachedFlow<'_> {
     /// Whether the cache entry has a sequence number.
     #[inline]
     pub(super) const fn is_numbered(&self) -> bool {
-        self.word(7) >> (FORM + NUMBERED) & 1 == 1
+        self.form() >> NUMBERED & 1 == 1
     }
 
     /// Returns the sequence number of the sender's next segment, if it is known.
@@ -321,13 +352,13 @@ impl CachedFlow<'_> {
     /// Returns the entries that packets keep alive: bit `n` stands for entry `n`.
     #[inline]
     pub(super) const fn alive(&self) -> u8 {
-        (self.word(7) >> (FORM + ALIVE)) as u8 & ((1 << SPOTS_MAX) - 1)
+        (self.form() >> ALIVE) as u8 & ((1 << SPOTS_MAX) - 1)
     }
 
     /// Returns the stages that count a packet of this flow.
     #[inline]
     pub(super) const fn counted(&self) -> Counted {
-        Counted((self.word(7) >> (FORM + STAGES)) as u8 & ((1 << STAGES_MAX) - 1))
+        Counted((self.form() >> STAGES) as u8 & ((1 << STAGES_MAX) - 1))
     }
 
     /// Rewrites a frame of this flow, with its IP header at `ip`. Has the same effect as
@@ -339,23 +370,25 @@ impl CachedFlow<'_> {
         ip: u8,
         addresses: impl FnOnce() -> &'a Addresses,
     ) {
-        let [old, ports, cell, new] = [0, 1, 6, 7].map(|at| self.word(at));
-        let address = cell >> 32;
-        let port = u32::from(new as u16);
-        let (both, ports) = if self.kind() == NEW_SOURCE {
-            (old & !LOW | address, ports as u32 & !0xffff | port)
-        } else if self.kind() == NEW_DESTINATION {
-            (old & LOW | address << 32, ports as u32 & 0xffff | port << 16)
-        } else {
-            if self.kind() > SAME_V6 {
+        let kind = self.kind();
+        // 0 for the source, 1 for the destination.
+        let end = kind.wrapping_sub(NEW_SOURCE) as usize;
+        if end > 1 {
+            cold_path();
+            if kind > SAME_V6 {
                 self.apply_with_v6(frame, ip, &addresses()[1]);
             }
             return;
-        };
+        }
+        // Both headers have the destination behind the source. So the direction needs no branch,
+        // which the processor could not predict.
         let packet = &mut frame.bytes[usize::from(ip)..];
-        packet[ipv4::field::SOURCE.start..][..8].copy_from_slice(&both.to_ne_bytes());
-        adjust_checksum(packet, ipv4::field::CHECKSUM, (new >> 16) as u16);
-        self.write_ports(&mut packet[ipv4::HEADER_BYTES..], ports);
+        let address = (self.word(6) >> 32) as u32;
+        packet[ipv4::field::SOURCE.start + 4 * end..][..4].copy_from_slice(&address.to_le_bytes());
+        adjust_checksum(packet, ipv4::field::CHECKSUM, self.quarter(OF_HEADER));
+        let transport = &mut packet[ipv4::HEADER_BYTES..];
+        transport[2 * end..][..2].copy_from_slice(&self.quarter(PORT).to_le_bytes());
+        self.adjust_transport_checksum(transport);
     }
 
     /// Rewrites a frame that arrives or leaves as IPv6. `new` are its new addresses.
@@ -377,37 +410,69 @@ impl CachedFlow<'_> {
             }
         };
         let transport = &mut frame.bytes[usize::from(ip) + header_bytes..];
-        self.write_ports(transport, (self.word(6) >> 32) as u32);
+        transport[..4].copy_from_slice(&((self.word(6) >> 32) as u32).to_le_bytes());
+        self.adjust_transport_checksum(transport);
     }
 
-    /// Writes both ports, and updates the checksum of the transport.
+    /// Updates the checksum of TCP or UDP.
     #[inline(always)]
-    fn write_ports(&self, transport: &mut [u8], ports: u32) {
-        transport[..4].copy_from_slice(&ports.to_ne_bytes());
-        let difference = (self.word(7) >> 32) as u16;
+    fn adjust_transport_checksum(&self, transport: &mut [u8]) {
+        let difference = self.quarter(OF_TRANSPORT);
         if self.is_tcp() {
-            adjust_checksum(transport, tcp::field::CHECKSUM, difference);
-        } else if get_array(transport, udp::field::CHECKSUM) != [0; 2]
-            && adjust_checksum(transport, udp::field::CHECKSUM, difference) == 0
-        {
-            set_u16(transport, udp::field::CHECKSUM, 0xffff);
+            return adjust_checksum(transport, tcp::field::CHECKSUM, difference);
+        }
+        let checksum = u16::from_le_bytes(get_array(transport, udp::field::CHECKSUM));
+        // 0 means that there is no checksum (RFC 768). Unlike a subtraction, the addition of the
+        // complement never gives 0.
+        if checksum != 0 {
+            let (sum, carry) = checksum.overflowing_add(!difference);
+            let updated = sum.wrapping_add(carry.into());
+            transport[udp::field::CHECKSUM..][..2].copy_from_slice(&updated.to_le_bytes());
         }
     }
 }
 
-/// Adds a difference to a checksum (RFC 1624 equation 3) and returns the new checksum. Works on
-/// words in the byte order of the frame, because the sum does not depend on it.
+/// Applies a difference to a checksum (RFC 1624 equation 4). Works on words in the byte order of
+/// the frame, because the sum does not depend on it.
 #[inline(always)]
-fn adjust_checksum(bytes: &mut [u8], at: usize, difference: u16) -> u16 {
-    let (sum, carry) = (!u16::from_ne_bytes(get_array(bytes, at))).overflowing_add(difference);
-    let updated = !sum.wrapping_add(carry.into());
-    bytes[at..at + 2].copy_from_slice(&updated.to_ne_bytes());
-    updated
+fn adjust_checksum(bytes: &mut [u8], at: usize, difference: u16) {
+    let (rest, borrow) = u16::from_le_bytes(get_array(bytes, at)).overflowing_sub(difference);
+    bytes[at..at + 2].copy_from_slice(&rest.wrapping_sub(borrow.into()).to_le_bytes());
 }
 
 /// Stores the sequence number of the next segment in an entry.
 #[inline]
 pub(super) fn set_next_number(line: &mut Line, number: u32) {
-    let new = u64::from_ne_bytes(line[6]) & !LOW | u64::from(number);
-    line[6] = new.to_ne_bytes();
+    let new = u64::from_le_bytes(line[6]) & !LOW | u64::from(number);
+    line[6] = new.to_le_bytes();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn adjusted_checksums_equal_those_of_the_chain() {
+        let edges = [0, 1, 2, 0x1234, 0x8000, 0xfffe, 0xffff];
+        for (old, difference) in edges.iter().flat_map(|old| edges.map(|other| (*old, other))) {
+            let updated = Sum::ZERO.word(difference).updated(old);
+            let for_udp = match (old, updated) {
+                (0, _) => 0,
+                (_, 0) => 0xffff,
+                _ => updated,
+            };
+            for (protocol, at, expected) in [
+                (tcp::PROTOCOL, tcp::field::CHECKSUM, updated),
+                (udp::PROTOCOL, udp::field::CHECKSUM, for_udp),
+            ] {
+                let mut line = Line::default();
+                line[1] = CacheKey::new(Side::Inside, 0, [0; 4], protocol).0[1].to_le_bytes();
+                line[7] = (u64::from(difference.swap_bytes()) << OF_TRANSPORT).to_le_bytes();
+                let mut header = [0; tcp::HEADER_BYTES];
+                header[at..][..2].copy_from_slice(&old.to_be_bytes());
+                CachedFlow(&line).adjust_transport_checksum(&mut header);
+                assert_eq!(get_array(&header, at), expected.to_be_bytes(), "{old} {difference}");
+            }
+        }
+    }
 }

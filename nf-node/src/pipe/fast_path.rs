@@ -1,15 +1,17 @@
 //! The fast path: sends plain packets by their entry in the flow cache, without a run through the
 //! chain. Also creates these entries.
 //!
-//! The lookup passes over a burst several times, and each pass prefetches what the next one reads:
-//! the tags of the set, the line of the cache entry, and the state that the entry depends on.
-//! Checksums are verified while the lines come from memory. That is a pass of its own: a prefetch
-//! may wait for the page tables, and only prefetches that are close together wait at the same time.
+//! The lookup passes over a burst three times, and each pass prefetches what the next step reads:
+//! the tags of the set, the line of the cache entry, and the state that the entry depends on. The
+//! first pass also verifies the checksums. The others are short: a prefetch may wait for the page
+//! tables, and only prefetches that are close together wait at the same time.
+//!
+//! Each pass is a function that is never inlined, so that its loop has all registers.
 
 use crate::counters::Counters;
 use crate::frame::{Burst, Frame};
 use crate::packet::headers::{ethernet, tcp};
-use crate::packet::integers::get_u16;
+use crate::packet::integers::get_array;
 use crate::packet::plain::{self, Plain, PlainV6};
 use crate::pipe::cached_flow::{Addresses, CacheKey, CachedFlow, NewFlow, set_next_number};
 use crate::pipe::flow_cache::{FlowCache, Home, NO_LINE, Sets};
@@ -19,6 +21,7 @@ use crate::pipe::{Output, Pipe, Stages};
 use crate::state_access::StateAccess;
 use crate::tail::TailSize;
 use arrayvec::ArrayVec;
+use core::hint::cold_path;
 use nearstate_store::host::region::prefetch_bytes;
 use nearstate_store::table::spot::SPOTS_MAX;
 use nearstate_store::{Key, Spot, Tally, Time};
@@ -31,10 +34,10 @@ pub(super) struct Lookup {
     pub(super) valid_until: Time,
     home: Home,
     /// The line of the cache entry, or [`NO_LINE`] if the packet must run through the chain.
-    pub(super) line: u32,
+    pub(super) line: usize,
     /// Offset of the IP header.
     pub(super) ip: u8,
-    /// Whether the packet is plain. If not, only `line` is set.
+    /// Whether the packet is plain. If not, only `home` and `line` are set.
     pub(super) is_plain: bool,
     /// Whether other lines than the probable one have its tag. Set if that line has another key.
     has_other_lines: bool,
@@ -46,21 +49,47 @@ impl Lookup {
         Self { line: NO_LINE, ..Self::default() }
     }
 
-    /// Computes the cache key of a frame and prefetches the tags of its set.
+    /// Checks a frame, computes its cache key and prefetches the tags of its set.
     #[inline(always)]
     fn begin(&mut self, frame: &Frame, sets: &Sets<'_>) {
-        let Some((key, ip)) = key_of(frame, sets.seed) else { return self.is_plain = false };
-        (self.key, self.ip, self.is_plain) = (key, ip, true);
+        const IPV4: u16 = ethernet::TYPE_IPV4.to_be();
+        const IPV6: u16 = ethernet::TYPE_IPV6.to_be();
+        const IP: usize = ethernet::HEADER_BYTES;
+        // Constant offsets make frames without a VLAN tag faster.
+        match u16::from_ne_bytes(get_array(&*frame.bytes, IP - 2)) {
+            IPV4 => self.begin_at(frame, ethernet::TYPE_IPV4, IP, sets),
+            IPV6 => {
+                // Leaves the registers to IPv4.
+                cold_path();
+                self.begin_at(frame, ethernet::TYPE_IPV6, IP, sets);
+            }
+            _ => self.begin_behind_tags(frame, sets),
+        }
+    }
+
+    #[inline(never)]
+    fn begin_behind_tags(&mut self, frame: &Frame, sets: &Sets<'_>) {
+        match ethernet::network_header(frame.as_slice()) {
+            Ok((ether_type, ip)) => self.begin_at(frame, ether_type, ip, sets),
+            Err(_) => self.give_up(),
+        }
+    }
+
+    #[inline(always)]
+    fn begin_at(&mut self, frame: &Frame, ether_type: u16, ip: usize, sets: &Sets<'_>) {
+        let Some((key, true)) = key_at(frame, ether_type, ip, sets.seed) else {
+            return self.give_up();
+        };
+        (self.key, self.ip, self.is_plain) = (key, ip as u8, true);
         self.home = sets.home_of(key);
         sets.prefetch_tags(self.home);
     }
 
-    /// Checks the frame. The packet must run through the chain if it is not intact.
+    /// Leaves a packet that is not plain to the chain.
     #[inline(always)]
-    fn check(&mut self, frame: &Frame) {
-        if !(self.is_plain && plain::is_intact(frame, self.ip, self.key.is_v6())) {
-            (self.is_plain, self.line) = (false, NO_LINE);
-        }
+    fn give_up(&mut self) {
+        cold_path();
+        (self.is_plain, self.home) = (false, Home::NOWHERE);
     }
 
     /// Checks the key in the line, and prefetches what the entry needs. Returns whether the key is
@@ -68,9 +97,14 @@ impl Lookup {
     #[inline(always)]
     fn confirm(&mut self, sets: &Sets<'_>, access: &impl StateAccess) -> bool {
         let Some(cached) = sets.get(self.line).filter(|cached| cached.has_key(self.key)) else {
+            cold_path();
             self.line = NO_LINE;
             return false;
         };
+        if let Some(spot) = cached.simple_spot() {
+            access.prefetch_spot(spot);
+            return true;
+        }
         if cached.has_addresses() {
             prefetch_bytes(&sets.addresses(self.line)[0]);
         }
@@ -82,29 +116,24 @@ impl Lookup {
     }
 }
 
-/// Returns the cache key of a frame that may be plain, and the offset of its IP header.
+/// Returns the cache key of a frame with its IP header at `ip`, and whether the packet is plain.
 #[inline(always)]
-fn key_of(frame: &Frame, seed: u64) -> Option<(CacheKey, u8)> {
-    // Constant offsets make frames without a VLAN tag faster.
-    match get_u16(&*frame.bytes, ethernet::HEADER_BYTES - 2) {
-        ethernet::TYPE_IPV4 => key_at(frame, ethernet::TYPE_IPV4, ethernet::HEADER_BYTES, seed),
-        ethernet::TYPE_IPV6 => key_at(frame, ethernet::TYPE_IPV6, ethernet::HEADER_BYTES, seed),
-        _ => {
-            let (ether_type, ip) = ethernet::network_header(frame.as_slice()).ok()?;
-            key_at(frame, ether_type, ip, seed)
+fn key_at(frame: &Frame, ether_type: u16, ip: usize, seed: u64) -> Option<(CacheKey, bool)> {
+    let packet = frame.bytes.get(ip..)?;
+    let len = frame.len.into();
+    match ether_type {
+        ethernet::TYPE_IPV4 => {
+            let plain = Plain::of_packet(packet, ip)?;
+            let is_intact = plain.is_intact_in(len);
+            Some((CacheKey::of(frame.side, &plain), is_intact))
         }
+        ethernet::TYPE_IPV6 => {
+            let plain = PlainV6::of_packet(packet, ip)?;
+            let is_intact = plain.is_intact_in(len);
+            Some((CacheKey::of_v6(frame.side, &plain, seed), is_intact))
+        }
+        _ => None,
     }
-}
-
-#[inline(always)]
-fn key_at(frame: &Frame, ether_type: u16, ip: usize, seed: u64) -> Option<(CacheKey, u8)> {
-    let packet = frame.as_slice().get(ip..)?;
-    let key = match ether_type {
-        ethernet::TYPE_IPV4 => CacheKey::of(frame.side, &Plain::of_packet(packet, ip)?),
-        ethernet::TYPE_IPV6 => CacheKey::of_v6(frame.side, &PlainV6::of_packet(packet)?, seed),
-        _ => return None,
-    };
-    Some((key, ip as u8))
 }
 
 /// The reads of a packet in the chain, from which a cache entry can be made.
@@ -134,7 +163,7 @@ impl ReadLog {
 
 impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// Looks up all packets of a burst. Returns whether any of them has no cache entry.
-    #[inline(never)]
+    #[inline]
     pub(super) fn look_up_flows(&mut self, frames: &Burst) -> bool {
         let Self { access, flow_cache, lanes, .. } = self;
         if flow_cache.is_none() {
@@ -144,26 +173,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         flow_cache.store_pending();
         let sets = flow_cache.sets();
         let lookups = &mut lanes.lookups[..frames.len()];
-        for (lookup, frame) in lookups.iter_mut().zip(frames) {
-            lookup.begin(frame, &sets);
-        }
-        for lookup in &mut *lookups {
-            // The home of a packet that is not plain is an earlier one, which does no harm.
-            lookup.line = sets.guess(lookup.home);
-        }
-        for (lookup, frame) in lookups.iter_mut().zip(frames) {
-            lookup.check(frame);
-        }
-        let mut is_any_left = false;
-        let mut is_any_missing = false;
-        for lookup in &mut *lookups {
-            if !lookup.confirm(&sets, access) {
-                let may_have_entry = prefetch_other_lines(lookup, &sets);
-                is_any_left |= may_have_entry;
-                is_any_missing |= !may_have_entry;
-            }
-        }
-        if is_any_left { search_other_lines(lookups, &sets, access) } else { is_any_missing }
+        begin_all(lookups, frames, &sets);
+        guess_all(lookups, &sets);
+        confirm_all(lookups, &sets, access)
     }
 
     /// Decides packets by their cache entries, from lane `from` up to the first that cannot use
@@ -178,23 +190,27 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     ) -> (usize, Time) {
         let Self { access, chain, counters, lanes, flow_order, flow_cache, .. } = self;
         let (lines, addresses) = flow_cache.lines_mut();
-        let mut taken = 0;
+        let mut taken = 0_usize;
         let mut all_until = Time(u64::MAX);
         let counters = &**counters;
         for (lookup, frame) in lanes.lookups[from..].iter_mut().zip(frames) {
-            let Some(line) = lines.get_mut(lookup.line as usize) else { break };
+            let Some(line) = lines.get_mut(lookup.line) else { break };
             let cached = CachedFlow(line);
+            if flow_order.may_be_claimed(cached.key_group()) {
+                break;
+            }
             let tail = out.tail_of(frame);
-            let may_use = !flow_order.may_be_claimed(cached.key_group())
-                && is_served(cached, addresses, lookup, frame);
-            let until = match may_use {
-                true => revalidate(cached, access, counters, now, tail.tally(frame)),
-                false => None,
-            };
-            let Some(until) = until else {
-                // The entry is no longer valid, so the packet is parsed.
-                lookup.line = NO_LINE;
-                lanes.lanes[from + taken].prepare_after_miss(frame, chain, access);
+            let seen = (now, tail.tally(frame));
+            let until = if let Some(spot) = cached.simple_spot() {
+                let Some(until) = revalidate_spots(&[spot], cached, access, counters, seen) else {
+                    break;
+                };
+                until
+            } else if is_served(cached, addresses, lookup, frame)
+                && let Some(until) = revalidate(cached, access, counters, seen)
+            {
+                until
+            } else {
                 break;
             };
             if cached.is_numbered() {
@@ -203,6 +219,12 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             lookup.valid_until = until;
             all_until = all_until.min(until);
             taken = taken.wrapping_add(1);
+        }
+        if let Some(frame) = frames.get(taken)
+            && core::mem::replace(&mut lanes.lookups[from + taken].line, NO_LINE) != NO_LINE
+        {
+            // The entry is no longer valid, so the packet is parsed.
+            lanes.lanes[from + taken].prepare_after_miss(frame, chain, access);
         }
         (taken, all_until)
     }
@@ -242,10 +264,64 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     }
 }
 
+/// Checks the frames, and finds the sets of the plain ones.
+#[inline(never)]
+fn begin_all(lookups: &mut [Lookup], frames: &[Frame], sets: &Sets<'_>) {
+    // With `zip` the compiler would compute both addresses from an index.
+    let mut lookups = lookups.iter_mut();
+    for frame in frames {
+        let Some(lookup) = lookups.next() else { break };
+        lookup.begin(frame, sets);
+    }
+}
+
+/// Finds the probable lines.
+#[inline(never)]
+fn guess_all(lookups: &mut [Lookup], sets: &Sets<'_>) {
+    for lookup in lookups {
+        lookup.line = sets.guess(lookup.home);
+    }
+}
+
+/// Finds the cache entries. Returns whether any packet has none.
+#[inline(never)]
+fn confirm_all(lookups: &mut [Lookup], sets: &Sets<'_>, access: &impl StateAccess) -> bool {
+    let mut is_any_left = false;
+    let mut is_any_missing = false;
+    for lookup in &mut *lookups {
+        if !lookup.confirm(sets, access) {
+            let may_have_entry = prefetch_other_lines(lookup, sets);
+            is_any_left |= may_have_entry;
+            is_any_missing |= !may_have_entry;
+        }
+    }
+    if is_any_left { search_other_lines(lookups, sets, access) } else { is_any_missing }
+}
+
+/// Rewrites the frames that have a cache entry, and turns them to the other side. Returns their
+/// number.
+#[inline(never)]
+pub(super) fn rewrite_cached(lookups: &[Lookup], frames: &mut [Frame], sets: &Sets<'_>) -> usize {
+    let mut count = lookups.len();
+    for (lookup, frame) in lookups.iter().zip(frames) {
+        match sets.get(lookup.line) {
+            Some(cached) => {
+                cached.apply(frame, lookup.ip, || sets.addresses(lookup.line));
+                frame.side = frame.side.opposite();
+            }
+            None => {
+                cold_path();
+                count = count.wrapping_sub(1);
+            }
+        }
+    }
+    count
+}
+
 /// Whether the entry of a packet's key can rewrite it.
 #[inline(always)]
 fn is_served(cached: CachedFlow<'_>, all: &[Addresses], lookup: &Lookup, frame: &Frame) -> bool {
-    !cached.has_addresses() || cached.serves(&all[lookup.line as usize], frame, lookup.ip)
+    !cached.has_addresses() || cached.serves(&all[lookup.line], frame, lookup.ip)
 }
 
 /// Returns the sequence number of the segment after a plain one and its tail.
@@ -287,15 +363,12 @@ fn revalidate(
     cached: CachedFlow<'_>,
     access: &mut impl StateAccess,
     counters: &Counters,
-    now: Time,
-    tally: Tally,
+    seen: (Time, Tally),
 ) -> Option<Time> {
-    let Some(spot) = cached.only_spot() else {
-        return revalidate_all(cached, access, counters, now, tally);
-    };
-    let (kind, until) = access.look_again((now, tally), &[spot], cached.alive())?;
-    counters.add_accesses(kind, 1);
-    Some(until)
+    match cached.only_spot() {
+        Some(spot) => revalidate_spots(&[spot], cached, access, counters, seen),
+        None => revalidate_all(cached, access, counters, seen),
+    }
 }
 
 /// Does the same as [`revalidate`] for a cache entry that depends on several entries or on none.
@@ -304,14 +377,25 @@ fn revalidate_all(
     cached: CachedFlow<'_>,
     access: &mut impl StateAccess,
     counters: &Counters,
-    now: Time,
-    tally: Tally,
+    seen: (Time, Tally),
 ) -> Option<Time> {
     let spots = cached.spots();
     if spots.is_empty() {
         return Some(Time(u64::MAX));
     }
-    let (kind, until) = access.look_again((now, tally), &spots, cached.alive())?;
+    revalidate_spots(&spots, cached, access, counters, seen)
+}
+
+/// Does the same as [`revalidate`] with the spots of the cache entry.
+#[inline(always)]
+fn revalidate_spots(
+    spots: &[Spot],
+    cached: CachedFlow<'_>,
+    access: &mut impl StateAccess,
+    counters: &Counters,
+    seen: (Time, Tally),
+) -> Option<Time> {
+    let (kind, until) = access.look_again(seen, spots, cached.alive())?;
     counters.add_accesses(kind, spots.len() as u64);
     Some(until)
 }
@@ -322,7 +406,9 @@ fn revalidate_all(
 pub(super) fn is_unexpected_reset(frame: &Frame, flow_cache: &FlowCache) -> bool {
     let sets = flow_cache.sets();
     let expected = || {
-        let (key, ip) = key_of(frame, sets.seed)?;
+        let (ether_type, ip) = ethernet::network_header(frame.as_slice()).ok()?;
+        let (key, _) = key_at(frame, ether_type, ip, sets.seed)?;
+        let ip = ip as u8;
         let lookup = Lookup { key, ip, line: sets.find(key)?, ..Lookup::default() };
         let cached = sets.get(lookup.line)?;
         let is_same = !key.is_v6() || cached.serves(sets.addresses(lookup.line), frame, ip);

@@ -25,6 +25,7 @@
 use crate::frame::BURST_MAX;
 use crate::pipe::cached_flow::{Addresses, CacheKey, CachedFlow, Line, NewEntry, fold};
 use arrayvec::ArrayVec;
+use core::hint::cold_path;
 use memmap2::{Advice, MmapMut, MmapOptions};
 use nearstate_store::host::region::prefetch_bytes;
 
@@ -35,10 +36,12 @@ const CACHED_FLOWS_MIN: usize = 1 << 12;
 /// Entries in a set.
 const WAYS: usize = 8;
 /// A line number that no table has.
-pub(super) const NO_LINE: u32 = u32::MAX;
+pub(super) const NO_LINE: usize = usize::MAX;
 
 /// The tags of a set. 0 marks an empty line.
 type Tags = [u8; WAYS];
+/// The bit that all other tags have.
+const USED: u8 = 0x80;
 
 fn sets_for(count: usize) -> usize {
     count.clamp(CACHED_FLOWS_MIN, CACHED_FLOWS_MAX).div_ceil(WAYS)
@@ -137,8 +140,8 @@ impl FlowCache {
             || homes.iter().find_map(|home| sets.lines_with(Home { tag: 0, ..*home }).next());
         let free = sets.find(entry.key).or_else(empty);
         self.evictions = self.evictions.wrapping_add(free.is_none().into());
-        let evicted = homes[self.evictions % 2].set as usize * WAYS + self.evictions / 2 % WAYS;
-        let line = free.map_or(evicted, |line| line as usize);
+        let evicted = homes[self.evictions % 2].set * WAYS + self.evictions / 2 % WAYS;
+        let line = free.unwrap_or(evicted);
         let Some([tags, lines, addresses]) = &mut self.memory else { return };
         tags[line] = homes[0].tag;
         lines.as_chunks_mut().0.as_chunks_mut().0[line] = entry.line;
@@ -151,8 +154,13 @@ impl FlowCache {
 /// A set in which a key may be, and the key's tag.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Home {
-    set: u32,
+    set: usize,
     tag: u8,
+}
+
+impl Home {
+    /// A set that no table has.
+    pub(super) const NOWHERE: Self = Self { set: usize::MAX, tag: USED };
 }
 
 /// The sets of the flow cache during a burst.
@@ -189,42 +197,54 @@ impl<'a> Sets<'a> {
         let mixed = fold(addresses ^ self.seed, rest ^ self.seed.rotate_left(32));
         // The second multiplication spreads the flows of a host. With one factor they would fall
         // into regular patterns, and for some seeds into few sets.
-        let hash = (mixed ^ mixed >> 32).wrapping_mul(factor);
-        let set = ((hash >> 32).wrapping_mul(self.tags.len() as u64) >> 32) as u32;
-        Home { set, tag: (hash >> 24) as u8 | 1 }
+        let hash = mixed.wrapping_mul(factor);
+        let set = ((u128::from(hash) * self.tags.len() as u128) >> 64) as usize;
+        Home { set, tag: hash as u8 | USED }
     }
 
     /// Prefetches the tags of a set.
     #[inline(always)]
     pub(super) fn prefetch_tags(&self, home: Home) {
-        self.tags.get(home.set as usize).into_iter().for_each(|tags| prefetch_bytes(tags));
+        self.tags.get(home.set).into_iter().for_each(|tags| prefetch_bytes(tags));
     }
 
     /// Returns the lines of a set that have the tag.
     #[inline(always)]
-    fn lines_with(&self, Home { set, tag }: Home) -> impl Iterator<Item = u32> + use<> {
+    fn lines_with(&self, Home { set, tag }: Home) -> impl Iterator<Item = usize> + use<> {
         const LOW_BITS: u64 = u64::from_le_bytes([0x7f; WAYS]);
-        let tags = self.tags.get(set as usize).map_or(0, |tags| u64::from_le_bytes(*tags));
+        let tags = self.tags.get(set).map_or(0, |tags| u64::from_le_bytes(*tags));
         let differ = tags ^ u64::from_le_bytes([tag; WAYS]);
         let mut equal = !((differ & LOW_BITS).wrapping_add(LOW_BITS) | differ | LOW_BITS);
         core::iter::from_fn(move || {
-            let way = equal.trailing_zeros() / 8;
+            let way = equal.trailing_zeros() as usize / 8;
             equal &= equal.checked_sub(1)?;
-            Some(set.wrapping_mul(WAYS as u32) | way)
+            Some(set.wrapping_mul(WAYS) | way)
         })
     }
 
     /// Returns the line in which a key probably is, or [`NO_LINE`]. Prefetches the line.
     #[inline(always)]
-    pub(super) fn guess(&self, home: Home) -> u32 {
-        let line = self.lines_with(home).next().unwrap_or(NO_LINE);
+    pub(super) fn guess(&self, home: Home) -> usize {
+        let each = |byte| u64::from_le_bytes([byte; WAYS]);
+        let Some(tags) = self.tags.get(home.set) else {
+            cold_path();
+            return NO_LINE;
+        };
+        let tags = u64::from_le_bytes(*tags);
+        // Only an equal tag borrows. That falsifies later ones, unlike the longer `lines_with`.
+        let equal = (tags ^ each(home.tag)).wrapping_sub(each(1)) & tags & each(USED);
+        if equal == 0 {
+            cold_path();
+            return NO_LINE;
+        }
+        let line = home.set.wrapping_mul(WAYS) | (equal.trailing_zeros() as usize / 8);
         self.prefetch_line(line);
         line
     }
 
     #[inline(always)]
-    fn prefetch_line(&self, line: u32) {
-        self.lines.get(line as usize).into_iter().for_each(|line| prefetch_bytes(&line[0]));
+    fn prefetch_line(&self, line: usize) {
+        self.lines.get(line).into_iter().for_each(|line| prefetch_bytes(&line[0]));
     }
 
     /// Prefetches the lines of both sets in which a key may be. Returns whether there are any.
@@ -242,22 +262,22 @@ impl<'a> Sets<'a> {
 
     /// Returns the line of a key.
     #[inline]
-    pub(super) fn find(&self, key: CacheKey) -> Option<u32> {
-        let has_key = |line: &u32| self.get(*line).is_some_and(|cached| cached.has_key(key));
+    pub(super) fn find(&self, key: CacheKey) -> Option<usize> {
+        let has_key = |line: &usize| self.get(*line).is_some_and(|cached| cached.has_key(key));
         let [first, second] = self.homes_of(key);
         self.lines_with(first).find(has_key).or_else(|| self.lines_with(second).find(has_key))
     }
 
     /// Returns the cache entry in a line.
     #[inline(always)]
-    pub(super) fn get(&self, line: u32) -> Option<CachedFlow<'a>> {
-        self.lines.get(line as usize).map(CachedFlow)
+    pub(super) fn get(&self, line: usize) -> Option<CachedFlow<'a>> {
+        self.lines.get(line).map(CachedFlow)
     }
 
     /// Returns the addresses of the entry in a line.
     #[inline(always)]
-    pub(super) fn addresses(&self, line: u32) -> &'a Addresses {
-        &self.addresses[line as usize]
+    pub(super) fn addresses(&self, line: usize) -> &'a Addresses {
+        &self.addresses[line]
     }
 }
 
@@ -267,7 +287,7 @@ mod tests {
 
     fn entry(number: u64) -> NewEntry {
         let key = CacheKey([(0x0a00_0000 + number / 50).swap_bytes(), 17 << 32 | (number % 50)]);
-        let line = [key.0[0], key.0[1], number, 0, 0, 0, 0, 0].map(u64::to_ne_bytes);
+        let line = [key.0[0], key.0[1], number, 0, 0, 0, 0, 0].map(u64::to_le_bytes);
         NewEntry { key, line, addresses: None }
     }
 
@@ -275,7 +295,7 @@ mod tests {
     fn send_round(cache: &mut FlowCache, flows: u64) -> usize {
         let is_missing = |entry: &NewEntry| {
             let found = cache.sets().find(entry.key);
-            found.inspect(|line| assert_eq!(cache.sets().lines[*line as usize], entry.line));
+            found.inspect(|line| assert_eq!(cache.sets().lines[*line], entry.line));
             found.is_none() && {
                 cache.store(entry);
                 true
@@ -307,6 +327,6 @@ mod tests {
         [entry(7), newer].iter().for_each(|entry| cache.store(entry));
         let sets = cache.sets();
         assert_eq!(sets.tags.as_flattened().iter().filter(|tag| **tag != 0).count(), 1);
-        assert_eq!(sets.find(newer.key).map(|line| sets.lines[line as usize]), Some(newer.line));
+        assert_eq!(sets.find(newer.key).map(|line| sets.lines[line]), Some(newer.line));
     }
 }

@@ -386,3 +386,32 @@ fn known_flows_of_both_versions_and_of_a_nat64_use_the_flow_cache() {
         assert!(matches!(hits[..], [.., before, after] if after == before + 2), "{far}: {hits:?}");
     }
 }
+
+/// The pipe reads headers in the frame's buffer, where an earlier packet may have left the rest.
+#[test]
+fn old_bytes_behind_a_short_frame_do_not_make_it_a_packet_of_a_known_flow() {
+    for (host, far) in [("10.0.0.1", "8.8.8.8"), ("fd00::1", "2001:db8::1")] {
+        let [host, far] = [host, far].map(|text| Endpoint::new(text.parse().unwrap(), 1000));
+        let udp = || PacketBuilder::udp(host, far).payload(&[7; 20]);
+        for bytes in [udp().build(), udp().no_checksum().build(), udp().vlan(7).build()] {
+            let mut pipe = pipe("functions = [\"firewall\"]\n[firewall]", 1, 40);
+            let mut now = Time(1_000_000_000);
+            for _ in 0..4 {
+                turn(&mut pipe, now, 0, &[(0, Side::Inside, udp().build())]);
+                now = now.plus_ms(5);
+            }
+            for len in 0..=bytes.len() {
+                let mut frame = Frame::new();
+                frame.copy_from(&bytes).unwrap();
+                frame.len = len as u16;
+                let mut ends = Ends { now, ..Ends::default() };
+                let hits = pipe.counters().snapshot().event(Event::Shortcuts);
+                pipe.on_burst(now, &mut Burst::from_iter([frame]), &mut ends);
+                let is_hit = pipe.counters().snapshot().event(Event::Shortcuts) > hits;
+                let expected = packet::parse(&bytes[..len]).map(drop);
+                assert_eq!(is_hit, expected.is_ok(), "{len} bytes to {far}");
+                assert_eq!(ends.ended.pop().unwrap().1.map(drop), expected, "{len} bytes to {far}");
+            }
+        }
+    }
+}
