@@ -3,7 +3,7 @@
 //! Another thread prepares the new chain and everything that takes long to create. The pipe takes
 //! it between two bursts, and gives the old chain back, so that it frees no memory.
 
-use crate::pipe::flow_cache::FlowCache;
+use crate::pipe::flow_cache::{CacheLines, FlowCache};
 use crate::pipe::settings_check::SettingsCheck;
 use crate::pipe::{Pipe, Stages};
 use crate::state_access::StateAccess;
@@ -83,6 +83,12 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         self.updates.clone()
     }
 
+    /// Gives the flow cache of a new pipe the lines that were allocated for it.
+    pub(crate) fn with_cache_lines(mut self, lines: CacheLines) -> Self {
+        self.flow_cache.use_lines(lines);
+        self
+    }
+
     /// Returns the chain.
     #[must_use]
     pub const fn chain(&self) -> &C {
@@ -106,7 +112,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         core::mem::swap(&mut self.settings, &mut new.settings);
         self.parking.forget_chain();
         if let Some(flow_cache) = &mut new.flow_cache {
-            core::mem::swap(&mut self.flow_cache, flow_cache);
+            self.flow_cache.clear_with(flow_cache);
         }
         updates.is_waiting.store(false, Ordering::Release);
         drop(parts);

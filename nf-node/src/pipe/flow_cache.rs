@@ -19,8 +19,8 @@
 //! A key has two possible sets. If both are full, the new entry replaces an old one. If the
 //! replaced flow is still active, its next packet creates a new entry, in its other set or in the
 //! place of another flow. So each flow finds a place in the end (cuckoo hashing, with the moves
-//! done by packets). The kernel allocates the memory on first use, so IPv6 addresses need none in a
-//! network without IPv6.
+//! done by packets). A member of a cluster allocates the lines at its start ([`CacheLines`]). The
+//! kernel allocates the rest on first use, so IPv6 addresses need no memory in an IPv4 network.
 
 use crate::frame::BURST_MAX;
 use crate::pipe::cached_flow::{Addresses, CacheKey, CachedFlow, Line, NewEntry, fold};
@@ -76,6 +76,25 @@ fn memory(bytes: usize) -> Option<MmapMut> {
     Some(map)
 }
 
+/// The lines of a flow cache, with all their pages in place.
+///
+/// A node that takes over a shard gets many flows at once, and their first packets touch every
+/// page. The pipe would stand still until the kernel has zeroed the whole cache.
+#[derive(Debug)]
+pub(crate) struct CacheLines(Option<MmapMut>);
+
+impl CacheLines {
+    /// Allocates the lines for `count` flows. This takes long for a large cache.
+    pub(crate) fn allocate(count: usize) -> Self {
+        let lines = memory(sets_for(count) * WAYS * size_of::<Line>());
+        if let Some(lines) = &lines {
+            // Kernels before Linux 5.14 refuse this, and allocate on first use.
+            let _ = lines.advise(Advice::PopulateWrite);
+        }
+        Self(lines)
+    }
+}
+
 impl FlowCache {
     /// Creates a cache for `count` flows, at most [`CACHED_FLOWS_MAX`].
     pub(super) fn new(count: usize, seed: u64) -> Self {
@@ -87,6 +106,25 @@ impl FlowCache {
         // Differs from the seed of `flow_order`.
         let seed = (seed ^ 0x94d0_49bb_1331_11eb).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         Self { memory, seed, evictions: 0, pending: ArrayVec::new() }
+    }
+
+    /// Replaces the lines of an empty cache, if the new ones have the same size.
+    pub(super) fn use_lines(&mut self, CacheLines(new): CacheLines) {
+        if let (Some([_, lines, _]), Some(new)) = (&mut self.memory, new)
+            && lines.len() == new.len()
+        {
+            *lines = new;
+        }
+    }
+
+    /// Drops all entries by taking the tags of an empty cache of the same size. The lines keep
+    /// their pages, and no lookup finds a line without a tag.
+    pub(super) fn clear_with(&mut self, empty: &mut Self) {
+        self.pending.clear();
+        match (&mut self.memory, &mut empty.memory) {
+            (Some([tags, ..]), Some([no_tags, ..])) => core::mem::swap(tags, no_tags),
+            (memory, other) => core::mem::swap(memory, other),
+        }
     }
 
     /// Whether the cache is disabled.
@@ -289,6 +327,20 @@ mod tests {
         let key = CacheKey([(0x0a00_0000 + number / 50).swap_bytes(), 17 << 32 | (number % 50)]);
         let line = [key.0[0], key.0[1], number, 0, 0, 0, 0, 0].map(u64::to_le_bytes);
         NewEntry { key, line, addresses: None }
+    }
+
+    #[test]
+    fn a_cleared_cache_knows_no_flow_and_keeps_its_allocated_lines() {
+        let lines = CacheLines::allocate(10_000);
+        let allocated = lines.0.as_ref().unwrap().as_ptr();
+        let mut cache = FlowCache::new(10_000, 3);
+        cache.use_lines(lines);
+        assert_eq!([(); 2].map(|()| send_round(&mut cache, 100)), [100, 0]);
+        cache.insert_later(entry(0));
+        cache.clear_with(&mut FlowCache::new(10_000, 3));
+        cache.store_pending();
+        assert_eq!([(); 2].map(|()| send_round(&mut cache, 100)), [100, 0]);
+        assert_eq!(cache.sets().lines.as_ptr().cast(), allocated);
     }
 
     /// Stores the flows that are missing, as their packets would. Returns their number.

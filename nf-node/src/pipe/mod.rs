@@ -52,6 +52,7 @@ mod walk;
 pub use chain_update::ChainUpdates;
 #[doc(hidden)]
 pub use flow_cache::CACHED_FLOWS_MAX as SHORTCUTS_MAX;
+pub(crate) use flow_cache::CacheLines;
 pub use flow_cache::{CACHED_FLOWS_MAX, flow_cache_bytes};
 #[doc(hidden)]
 pub use fragments::EARLY_CHECKS_MAX as LOOKS_MAX;

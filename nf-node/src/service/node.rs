@@ -23,7 +23,7 @@ use super::members::departed_nodes::DepartedNodes;
 use super::members::other_cluster::Watch;
 use super::members::{isolation, leaving};
 use super::packet_parts::{early_chain, first_chain, make_router};
-use super::pipe_start::{PipeParts, Pipes};
+use super::pipe_start::{FlowCaches, PipeParts, Pipes};
 use super::ports::{self, port_words, wait_for_ports};
 use super::state::control::Control;
 use super::state::metrics_listener::{self, MetricsListener};
@@ -32,6 +32,7 @@ use super::state::replicas::{self, Founding, Replicas};
 use super::state::system_view::SystemView;
 use super::store_half::StoreHalf;
 use super::{NodeError, Ready, Stop, directories, metrics};
+use crate::chain::Chain;
 use crate::config::founding_defaults::FoundingDefaults;
 use crate::config::node::NodeConfig;
 use crate::counters::CounterSnapshot;
@@ -204,6 +205,7 @@ impl Node {
         let view = SystemView::new(Map::unformed());
         let founding = Founding::new(config, &settings, shape, &chain)?;
         let replicas = Replicas::new(config, nonce, shape, &founding, &view)?;
+        let caches = FlowCaches::allocate(config, shape.shards, ports.len());
         let found = tokio::select! {
             biased;
             found = identify::identify(config, &cluster, previous, (listen, nonce), shape) => found,
@@ -215,10 +217,7 @@ impl Node {
         };
         view.publish(Arc::new(identity.map.clone()));
         view.publish_settings(Arc::new(settings));
-        let views = replicas.views.clone();
-        let answers = Answers::new(config, &identity, view.clone(), views, chain.clone())
-            .with_first_chain(&config.chain)
-            .with_timing(config.timing());
+        let answers = answers(config, &identity, view, &replicas, chain.clone());
         let answering = (answers, identity.slot_map(shape));
         let half = start_store(config, &identity, &cluster, server, replicas, answering).await?;
         restore::install(backup, &half.store, &identity).await?;
@@ -237,7 +236,8 @@ impl Node {
         identity.form_after(config, &half, heir.found(half.state(), config, offer)).await?;
         let (stages, chain) =
             live_settings::first_stages(half.state(), chain, &config.chain, config.steer_seed)?;
-        let parts = PipeParts { stages, chain, ports, router, identity: &identity, seed: nonce };
+        let parts =
+            PipeParts { stages, chain, ports, router, caches, identity: &identity, seed: nonce };
         let node = Self::with_pipe(config, half, parts, cluster, metrics, heir)?;
         Ok(StartOutcome::Node(Box::new(node)))
     }
@@ -375,6 +375,19 @@ impl Tasks<'_> {
 fn wanted_cluster(config: &NodeConfig) -> Result<Wanted, NodeError> {
     let key = config.key_file.as_deref().map(ClusterKey::read).transpose()?;
     Ok(Wanted { cluster: config.cluster_id(), lineage: 0, key })
+}
+
+/// Returns the handler of this node's control messages.
+fn answers(
+    config: &NodeConfig,
+    identity: &Identity,
+    view: SystemView,
+    replicas: &Replicas,
+    chain: Arc<Chain>,
+) -> Answers {
+    Answers::new(config, identity, view, replicas.views.clone(), chain)
+        .with_first_chain(&config.chain)
+        .with_timing(config.timing())
 }
 
 /// Starts the store half, which takes over the listener of `server`.

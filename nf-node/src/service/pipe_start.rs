@@ -14,7 +14,7 @@ use crate::config::node::NodeConfig;
 use crate::counters::Counters;
 use crate::pipe::driver::{Announcer, PipeHandle, Wires, spawn_sibling};
 use crate::pipe::siblings::Sibling;
-use crate::pipe::{PARKED_MAX, Pipe, PipeSettings, Stages as _, SteeredChain};
+use crate::pipe::{CacheLines, PARKED_MAX, Pipe, PipeSettings, Stages as _, SteeredChain};
 use crate::port::Port;
 use crate::port::interface::InterfaceError;
 use crate::router::Router;
@@ -38,9 +38,26 @@ pub(super) struct PipeParts<'a> {
     /// A port for each thread.
     pub(super) ports: Vec<Box<dyn Port>>,
     pub(super) router: Option<Router>,
+    pub(super) caches: FlowCaches,
     pub(super) identity: &'a Identity,
     /// Random number of this process.
     pub(super) seed: u64,
+}
+
+/// The memory for the flow caches of all threads. A node allocates it before it joins its groups.
+pub(super) struct FlowCaches {
+    /// Number of flows in each cache.
+    flows: usize,
+    lines: Vec<CacheLines>,
+}
+
+impl FlowCaches {
+    /// Allocates the caches. They remember each direction of a flow, and the tables have about as
+    /// many entries.
+    pub(super) fn allocate(config: &NodeConfig, shards: u16, pipes: usize) -> Self {
+        let flows = config.table_capacity as usize * usize::from(shards.max(1)) / pipes;
+        Self { flows, lines: (0..pipes).map(|_| CacheLines::allocate(flows)).collect() }
+    }
 }
 
 /// The packet threads of a node.
@@ -57,7 +74,7 @@ impl Pipes {
         half: &StoreHalf,
         parts: PipeParts<'_>,
     ) -> Result<(Self, LiveSettings), NodeError> {
-        let PipeParts { stages, chain, ports, mut router, identity, seed } = parts;
+        let PipeParts { stages, chain, ports, mut router, mut caches, identity, seed } = parts;
         if let Some(router) = &mut router {
             router.set_chain_addresses(stages.router_addresses());
         }
@@ -89,9 +106,10 @@ impl Pipes {
                 client: identity.client(number),
                 parked_max: PARKED_MAX,
                 seed: seed.wrapping_add(number),
-                shortcuts: shortcuts(config, half) / count as usize,
+                shortcuts: caches.flows,
             };
-            let pipe = Pipe::new(stages.clone(), access, settings);
+            let lines = caches.lines.remove(0);
+            let pipe = Pipe::new(stages.clone(), access, settings).with_cache_lines(lines);
             if number == 0 {
                 super::ports::report_shortage(config, count as usize, &pipe.counters());
             }
@@ -174,13 +192,6 @@ fn warn_of_many_pipes(identity: &Identity, pipes: usize) {
             "a cluster may have {OUTCOME_CLIENTS_MAX} packet threads in all: lower `pipes`"
         );
     }
-}
-
-/// Returns the size of all flow caches together. They remember each direction of a flow, and there
-/// are about as many entries.
-fn shortcuts(config: &NodeConfig, half: &StoreHalf) -> usize {
-    let tables = usize::from(half.state().tables.count());
-    config.table_capacity as usize * tables.max(1)
 }
 
 /// Returns the access of a thread to the state.

@@ -479,20 +479,22 @@ fn request_huge_pages(map: &Mapping) -> bool {
     if map.len() < HUGE_PAGE_BYTES || map.advise(Advice::HugePage).is_err() {
         return false;
     }
-    let text = std::fs::read_to_string("/proc/self/smaps").unwrap_or_default();
-    is_huge_page_eligible(&text, map.as_ptr() as u64)
+    // The kernel walks all pages of each mapping that it describes. Small reads spare it the
+    // mappings after this one, which is among the first because it is new.
+    let smaps = File::open("/proc/self/smaps").map(|file| io::BufReader::with_capacity(256, file));
+    smaps.is_ok_and(|smaps| is_huge_page_eligible(smaps, map.as_ptr() as u64))
 }
 
 /// Reads from `/proc/self/smaps` whether the mapping at an address may use huge pages.
-fn is_huge_page_eligible(smaps: &str, address: u64) -> bool {
+fn is_huge_page_eligible(smaps: impl io::BufRead, address: u64) -> bool {
     let holds_address = |line: &str| {
         let range = line.split_once(' ')?.0.split_once('-')?;
         let first = u64::from_str_radix(range.0, 16).ok()?;
         Some(first <= address && address < u64::from_str_radix(range.1, 16).ok()?)
     };
-    let mut lines = smaps.lines().skip_while(|line| holds_address(line) != Some(true));
-    let eligible = lines.find_map(|line| line.strip_prefix("THPeligible:"));
-    eligible.is_some_and(|eligible| eligible.trim() == "1")
+    let lines = smaps.lines().map_while(Result::ok);
+    let mut lines = lines.skip_while(|line| holds_address(line) != Some(true));
+    lines.find_map(|line| Some(line.strip_prefix("THPeligible:")?.trim() == "1")) == Some(true)
 }
 
 /// Maps anonymous memory on reserved huge pages, if there are enough for that many bytes.
@@ -662,12 +664,12 @@ mod tests {
 
     #[test]
     fn huge_pages_are_reported_only_where_the_kernel_allows_them() {
-        let smaps = "7f00-7f10 rw-p 00000000 00:00 0\nTHPeligible:           0\n\
+        let smaps: &[u8] = b"7f00-7f10 rw-p 00000000 00:00 0\nTHPeligible:           0\n\
                      8000-9000 rw-p 00000000 00:00 0 [heap]\nSize: 4 kB\nTHPeligible:    1\n";
         assert!(is_huge_page_eligible(smaps, 0x8000) && is_huge_page_eligible(smaps, 0x8fff));
         assert!(!is_huge_page_eligible(smaps, 0x7f08));
         assert!(!is_huge_page_eligible(smaps, 0x9000));
-        assert!(!is_huge_page_eligible("", 0x8000));
+        assert!(!is_huge_page_eligible(io::empty(), 0x8000));
         let region = Region::anonymous(4096).unwrap();
         assert_eq!(region.backing(), Backing::Ordinary, "less than a huge page");
         let region = Region::anonymous(3 * HUGE_PAGE_BYTES).unwrap();

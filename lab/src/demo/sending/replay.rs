@@ -98,6 +98,8 @@ pub(crate) struct Replay<'a> {
     /// Number of packets at the end of the script that may not go in yet.
     held_back: usize,
     states: Vec<State>,
+    /// No packet from this number on has gone in.
+    pushed_end: u32,
     sequences: Vec<SequenceState>,
     /// The tuple with which the last packet of each flow's initiator left.
     translated: Vec<Option<FlowTuple>>,
@@ -133,6 +135,7 @@ impl<'a> Replay<'a> {
             ready: BinaryHeap::new(),
             held_back: 0,
             states,
+            pushed_end: 0,
             sequences: vec![SequenceState::default(); sequences],
             translated: vec![None; script.flows().len()],
             firsts: vec![None; script.datagrams().len()],
@@ -197,7 +200,12 @@ impl<'a> Replay<'a> {
         self.deferred -= state.deferred.len();
         self.ready.extend(state.deferred.drain(..).map(Reverse));
         let mut again = 0;
-        for (number, packet) in (0u32..).zip(&mut self.states) {
+        // The packets inside a node are among the latest. The time of this search counts as outage.
+        for number in (0..self.pushed_end).rev() {
+            if again == state.inside as u64 {
+                break;
+            }
+            let packet = &mut self.states[number as usize];
             if let State::Inside { node: at, since } = *packet
                 && at == node
             {
@@ -229,6 +237,7 @@ impl<'a> Replay<'a> {
         let (node, tag) = self.take_deferred().or_else(|| self.take_ready())?;
         self.states[tag as usize] = State::Inside { node, since: now };
         self.nodes[node].inside += 1;
+        self.pushed_end = self.pushed_end.max(tag + 1);
         let side = self.script.side(tag);
         let frame = if self.readdress(tag) { &self.scratch } else { self.script.frame(tag) };
         Some(Push { node, side, tag, frame })
