@@ -158,6 +158,13 @@ pub struct ServiceConfig {
     pub keeps_memory: bool,
 }
 
+impl ServiceConfig {
+    /// Returns the longest pause of a loop. A loop `rests` if only a change can give it work.
+    fn pause_ms(&self, rests: bool) -> u64 {
+        if rests { REST_MS.max(self.tick_ms) } else { self.tick_ms }
+    }
+}
+
 impl Default for ServiceConfig {
     fn default() -> Self {
         let thresholds = Thresholds::default();
@@ -223,8 +230,7 @@ async fn run_group(
             return GroupEnd::NewShards;
         }
         let rests = take_turn(control, shard).await;
-        let at_most_ms = if rests { REST_MS.max(config.tick_ms) } else { config.tick_ms };
-        if control.wait(seen, at_most_ms).await == Wake::Stop {
+        if control.wait(seen, config.pause_ms(rests)).await == Wake::Stop {
             return GroupEnd::Stop;
         }
     }
@@ -312,7 +318,8 @@ async fn run_mover(control: &dyn ClusterControl, config: ServiceConfig) {
     loop {
         let seen = control.changes();
         mover_turn(control).await;
-        if control.wait(seen, config.tick_ms).await == Wake::Stop {
+        let rests = control.map().moves.is_empty();
+        if control.wait(seen, config.pause_ms(rests)).await == Wake::Stop {
             return;
         }
     }
@@ -324,7 +331,9 @@ async fn run_planner(control: &dyn ClusterControl, config: ServiceConfig) {
     loop {
         let seen = control.changes();
         planner.turn(control).await;
-        if control.wait(seen, config.tick_ms).await == Wake::Stop {
+        let leads = || control.status(ShardId::SYSTEM).is_some_and(|status| status.is_leader());
+        let rests = planner.judge.is_none() && !leads();
+        if control.wait(seen, config.pause_ms(rests)).await == Wake::Stop {
             return;
         }
     }

@@ -24,6 +24,14 @@ pub fn on_beat(delay: Duration) -> Duration {
     delay - Duration::from_nanos((end_ns % u128::from(BEAT_MS * 1_000_000)) as u64)
 }
 
+/// Shortens the period of periodic work to a multiple of the heartbeats' interval.
+pub(crate) fn whole_beats(period: Duration) -> Duration {
+    match period.as_millis() as u64 / BEAT_MS {
+        0 | 1 => period,
+        beats => Duration::from_millis(beats * BEAT_MS),
+    }
+}
+
 /// Milliseconds since 1970 by the wall clock. It may jump, so correctness must not depend on it.
 #[must_use]
 pub fn wall_ms() -> u64 {

@@ -17,6 +17,8 @@ use core::pin::{Pin, pin};
 use core::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use core::task::{Context, Poll};
 use core::time::Duration;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use rkyv::util::AlignedVec;
 use std::collections::BTreeMap;
 use std::io;
@@ -324,16 +326,26 @@ pub(crate) async fn run(
     serve: &Weak<dyn Serve>,
 ) -> io::Result<()> {
     let (reader, writer) = channel.split();
+    let is_over = async {
+        tokio::select! {
+            () = until_replaced_and_idle(connection) => {}
+            () = until_silent(connection) => {
+                let is_client = matches!(connection.caller, Caller::Client);
+                tracing::debug!(is_client, "closed a connection: nothing was received in time");
+            }
+        }
+    };
     tokio::select! {
         ended = read_loop(connection, reader, serve) => ended,
         () = write_loop(connection, writer) => Ok(()),
-        () = until_replaced_and_idle(connection) => Ok(()),
-        () = until_silent(connection) => {
-            let is_client = matches!(connection.caller, Caller::Client);
-            tracing::debug!(is_client, "closed a connection: nothing was received in time");
-            Ok(())
-        }
+        () = rare(is_over) => Ok(()),
     }
+}
+
+/// Waits for a rare event in a task that wakes for each message. The event has a waker of its own,
+/// so other wake-ups do not poll it.
+pub(super) async fn rare(event: impl Future<Output = ()>) {
+    FuturesUnordered::from_iter([event]).next().await;
 }
 
 /// Resolves when another connection has replaced this one and all requests are answered.

@@ -15,7 +15,7 @@
 
 use super::channel::{Channel, HandshakeError};
 use super::cluster_key::{ClusterKey, Secret};
-use super::connection::{Caller, Connection, Serve, run};
+use super::connection::{Caller, Connection, Serve, rare, run};
 use super::connection_room::{ConnectionRoom, IdleConnection};
 use super::frame::FrameKind;
 use super::messages::{Hello, Refused, Request, Response, Welcome};
@@ -441,10 +441,15 @@ impl Transport {
         }
         let Some(serve) = self.serve.get() else { return Ok(()) };
         let mut stopping = self.stopping.subscribe();
+        let must_end = async {
+            tokio::select! {
+                _ = stopping.wait_for(|stop| *stop) => {}
+                () = self.until_key_removed(connection) => {}
+            }
+        };
         let ended = tokio::select! {
             ended = run(connection, channel, serve) => ended,
-            _ = stopping.wait_for(|stop| *stop) => Ok(()),
-            () = self.until_key_removed(connection) => Ok(()),
+            () = rare(must_end) => Ok(()),
         };
         connection.close();
         if let Some(peer) = peer {

@@ -24,11 +24,14 @@ use core::pin::Pin;
 use core::sync::atomic::Ordering;
 use core::task::{Context, Poll};
 use core::time::Duration;
-use futures::stream::FuturesUnordered;
 use openraft::async_runtime::watch::WatchReceiver;
+use smallvec::SmallVec;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use tokio::time::Instant;
+
+/// One value for each voter. Groups of the usual sizes need no allocation.
+type ByVoter<T> = SmallVec<[T; 5]>;
 
 /// Returns how long heartbeats are repeated after an append of the library. At most a third of the
 /// shortest election timeout, because the library counts that from the last append it accepted.
@@ -142,7 +145,7 @@ impl RepeatedHeartbeats {
         let answered = |id: &NodeId| {
             heartbeats.get(id).filter(|it| it.append.ballot == ballot).and_then(|it| it.answered)
         };
-        let mut answers: Vec<Instant> = voters.iter().filter_map(answered).collect();
+        let mut answers: ByVoter<Instant> = voters.iter().filter_map(answered).collect();
         answers.sort_unstable_by(|one, two| two.cmp(one));
         // The leader counts as the first member of the quorum.
         answers.get((voters.len() / 2).checked_sub(1)?).copied()
@@ -193,20 +196,20 @@ impl Replica {
         Ok(answer)
     }
 
-    /// Repeats this leader's last heartbeats to the other voters. Returns `None` if the
-    /// library must send them: if there is no heartbeat for a quorum, during a membership change,
-    /// or while this leader pauses its messages.
-    pub(crate) fn repeat(&self, term: Term) -> Option<FuturesUnordered<PendingHeartbeat>> {
-        let voters = self.lasting_voters()?;
+    /// Repeats this leader's last heartbeats to the other voters, and adds them to `pending`.
+    /// Returns `false` if the library must send them: if there is no heartbeat for a quorum, during
+    /// a membership change, or while this leader pauses its messages.
+    pub(crate) fn repeat(&self, term: Term, pending: &mut Vec<PendingHeartbeat>) -> bool {
+        let Some(voters) = self.lasting_voters() else { return false };
         let others = || voters.iter().copied().filter(|node| *node != self.node);
         let is_paused = self.paused.load(Ordering::Relaxed);
         if is_paused || others().any(|node| self.absent.contains(node)) {
-            return None;
+            return false;
         }
         let ballot = self.ballot_of(term);
-        let sent = others().filter_map(|node| self.repeats.repeat(node, ballot));
-        let sent: FuturesUnordered<_> = sent.collect();
-        (sent.len() >= voters.len() / 2).then_some(sent)
+        let earlier = pending.len();
+        pending.extend(others().filter_map(|node| self.repeats.repeat(node, ballot)));
+        pending.len() - earlier >= voters.len() / 2
     }
 
     /// Returns the age of the newest message that a quorum has answered, from the library or
@@ -225,7 +228,7 @@ impl Replica {
     }
 
     /// Returns the voters, or `None` during a membership change.
-    fn lasting_voters(&self) -> Option<Vec<NodeId>> {
+    fn lasting_voters(&self) -> Option<ByVoter<NodeId>> {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
         match &metrics.membership_config.membership().get_joint_config()[..] {

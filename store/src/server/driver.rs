@@ -433,7 +433,7 @@ impl Store {
         Some(self.shards.get(&shard)?.upkeep.read())
     }
 
-    /// Returns a receiver that follows [`Store::status`]. Log positions have a short delay.
+    /// Returns a receiver that follows [`Store::status`]. Log positions lag by up to 100 ms.
     #[must_use]
     pub fn watch(&self, shard: ShardId) -> Option<watch::Receiver<ShardStatus>> {
         Some(self.shards.get(&shard)?.subscribe())

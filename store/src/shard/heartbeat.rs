@@ -6,12 +6,13 @@
 //! one system call sends all messages.
 
 use super::{STATUS_EVERY, Shard};
-use crate::consensus::{Role, Timing};
-use crate::host::clock::{boot_now, on_beat};
+use crate::consensus::{Role, ShardStatus, Timing};
+use crate::host::clock::{boot_now, whole_beats};
 use crate::raft::{LeaderState, PendingHeartbeat, repeat_period};
 use crate::types::Time;
+use core::task::Poll;
 use core::time::Duration;
-use futures::stream::FuturesUnordered;
+use futures::FutureExt;
 
 /// Answers to messages sent up to this long before a heartbeat also count as answers to the
 /// heartbeat.
@@ -48,7 +49,7 @@ pub(super) struct Heartbeats {
     /// When the library sent its last heartbeat.
     library_sent: Time,
     /// Repeated heartbeats without an answer, since the last one that a quorum has answered.
-    pub(super) repeated: FuturesUnordered<PendingHeartbeat>,
+    pub(super) repeated: Vec<PendingHeartbeat>,
 }
 
 impl Heartbeats {
@@ -56,6 +57,16 @@ impl Heartbeats {
     pub(super) fn is_answered(&self, leading: &LeaderState, now: Time) -> bool {
         let sent_ago = Duration::from_nanos(now.since_ns(self.sent));
         leading.alone || leading.acked_ago.is_some_and(|acked| acked <= sent_ago + HEARTBEAT_SLACK)
+    }
+
+    /// Resolves when at least one repeated heartbeat was answered or has failed.
+    pub(super) async fn answers(&mut self) {
+        core::future::poll_fn(|context| {
+            let waiting = self.repeated.len();
+            self.repeated.retain_mut(|heartbeat| heartbeat.poll_unpin(context).is_pending());
+            if self.repeated.len() < waiting { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
     }
 }
 
@@ -73,19 +84,13 @@ impl Shard {
             return Duration::from_nanos(left);
         }
         self.replica.set_library_timer(false);
-        if heartbeats.is_answered(leading, now) {
-            heartbeats.repeated.clear();
-        }
         let is_recent = Duration::from_nanos(now.since_ns(heartbeats.library_sent))
             < repeat_period(&self.timing);
         let may_repeat = is_recent && !self.owner_lease.is_over(leading.term);
-        match may_repeat.then(|| self.replica.repeat(leading.term)).flatten() {
-            // On a busy host answers arrive late. Answers to earlier heartbeats still count.
-            Some(repeated) => heartbeats.repeated.extend(repeated),
-            None => {
-                self.replica.send_heartbeat().await;
-                heartbeats.library_sent = now;
-            }
+        // On a busy host answers arrive late. Answers to earlier heartbeats still count.
+        if !(may_repeat && self.replica.repeat(leading.term, &mut heartbeats.repeated)) {
+            self.replica.send_heartbeat().await;
+            heartbeats.library_sent = now;
         }
         let wait = until_next(now, Duration::from_millis(self.timing.heartbeat_ms));
         (heartbeats.sent, heartbeats.due) = (now, now.plus_ns(wait.as_nanos() as u64));
@@ -93,13 +98,13 @@ impl Shard {
     }
 
     /// Starts the library's timer if the leader is silent. Returns the time until the next check.
-    pub(super) fn check_leader(&self) -> Duration {
-        let status = self.status();
+    pub(super) fn check_leader(&self, status: &ShardStatus) -> Duration {
         let silence = leader_silence_max(&self.timing);
         let now = boot_now();
         let hears = status.leader.is_some() && self.replica.has_heard_leader_within(silence, now);
         self.replica.set_library_timer(self.has_part() && needs_library_timer(status.role, hears));
-        on_beat(silence.min(STATUS_EVERY))
+        // All followers of a node check at the same moments.
+        until_next(now, whole_beats(silence.min(STATUS_EVERY)))
     }
 }
 

@@ -51,9 +51,9 @@ use crate::transaction::SeenNote;
 use crate::types::{NodeId, ShardId, SlotId, Term, Time};
 use check_quorum::QuorumCheck;
 use committer::{CommitRequest, REQUESTS_MAX};
+use core::pin::pin;
 use core::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use core::time::Duration;
-use futures::StreamExt;
 use heartbeat::Heartbeats;
 use lease::{LeaseCell, LeaseTerms};
 use local_reads::reading;
@@ -67,7 +67,7 @@ use tokio::time::{Instant, sleep};
 
 /// Waiting transactions above which the shard counts as busy.
 const BUSY_UNITS: usize = 1024;
-/// Longest time between two updates of a follower's status.
+/// Longest time between two updates of a shard's status.
 const STATUS_EVERY: Duration = Duration::from_millis(100);
 
 /// The shard's state as packet threads see it.
@@ -243,7 +243,7 @@ impl Shard {
     pub(crate) fn set_part(&self, has_part: bool) {
         if self.has_part.swap(has_part, Ordering::SeqCst) != has_part {
             self.replica.allow_elections(has_part && !self.is_on_probation());
-            self.publish();
+            self.publish(self.status());
         }
     }
 
@@ -392,8 +392,7 @@ impl Shard {
         waited.map_err(|_| ChangeError::Timeout)
     }
 
-    fn publish(&self) {
-        let status = self.status();
+    fn publish(&self, status: ShardStatus) {
         let moved = self.view.set_leader(status.leader);
         let now = boot_now();
         self.status.send_if_modified(|old| {
@@ -407,6 +406,16 @@ impl Shard {
         if moved {
             self.moved.notify_waiters();
         }
+    }
+
+    /// Publishes the end of the lease alone, which costs much less than the whole status.
+    fn publish_lease(&self, now: Time) {
+        let until = self.owner_lease.until();
+        self.status.send_if_modified(|status| {
+            let owned = status.owns(now);
+            status.lease_until = until;
+            owned != status.owns(now)
+        });
     }
 
     /// Extends the lease as far as the acknowledgements allow. Returns `false` without a valid
@@ -451,39 +460,61 @@ impl Shard {
         let mut announced = None;
         let mut heartbeats = Heartbeats::default();
         let mut quorum_check = QuorumCheck::new(self.timing.election_max_ms);
+        let mut timer = pin!(sleep(Duration::ZERO));
+        // A leader publishes its whole status after each change of the group, and at this time.
+        let mut status_due = Time(0);
         loop {
             let check = LeaderCheck::run(
                 || clocks.check(ClockPair::read(origin)),
                 || self.replica.leading(),
             );
+            let now = boot_now();
             let (settled, wait) = match check.leading {
                 Some(leading) => {
+                    let is_new = announced != Some(leading.term);
                     let earned = self.renew(&check, &mut announced);
+                    if is_new || now >= status_due {
+                        self.publish(self.status());
+                        status_due = now.plus_ns(STATUS_EVERY.as_nanos() as u64);
+                    } else {
+                        self.publish_lease(now);
+                    }
+                    if heartbeats.is_answered(&leading, now) {
+                        // Further answers need not wake this task.
+                        heartbeats.repeated.clear();
+                    }
                     let wait = self.send_heartbeats(&mut heartbeats, &leading).await;
                     (earned && heartbeats.is_answered(&leading, boot_now()), wait)
                 }
                 None => {
                     self.step_down(&mut announced);
-                    (true, self.check_leader())
+                    heartbeats.repeated.clear();
+                    let status = self.status();
+                    let wait = self.check_leader(&status);
+                    self.publish(status);
+                    (true, wait)
                 }
             };
-            let must_pause = quorum_check.must_pause(boot_now(), check.leading.as_ref());
+            let must_pause = quorum_check.must_pause(now, check.leading.as_ref());
             self.replica.pause_as_leader(must_pause);
-            self.publish();
             let changed = async {
                 if settled { watch.role_changed().await } else { watch.anything_changed().await }
             };
-            let alive = tokio::select! {
-                alive = changed => alive,
-                Some(()) = heartbeats.repeated.next(), if !settled => true,
-                () = sleep(wait) => true,
-            };
-            if !alive {
-                break;
+            timer.as_mut().reset(Instant::now() + wait);
+            tokio::select! {
+                biased;
+                () = &mut timer => {}
+                () = heartbeats.answers(), if !settled => {}
+                alive = changed => {
+                    if !alive {
+                        break;
+                    }
+                    status_due = Time(0);
+                }
             }
         }
         self.step_down(&mut announced);
-        self.publish();
+        self.publish(self.status());
     }
 
     pub(crate) fn maps_regions(&self) -> bool {
