@@ -236,6 +236,7 @@ fn all_keys() -> Vec<String> {
             router: Some(router.clone()),
             table_capacity: 64,
             shared_memory_reads: true,
+            kernel_path: true,
             remote: remote(),
             pipes: Pipes::Number(2),
             store_threads: StoreThreads(Some(2)),

@@ -43,7 +43,7 @@ const UNFINISHED: &[&str] =
 /// The files that may contain `unsafe`.
 ///
 /// These are the table's memory, the benchmark's counting allocator, system calls for interfaces
-/// and for the program that hands over their frames, DPDK, and RDMA cards.
+/// and for BPF programs, DPDK, and RDMA cards.
 /// Checksums choose their vector instructions at run time.
 const UNSAFE_FILES: &[&str] = &[
     "store/src/host/mapping.rs",
@@ -53,7 +53,7 @@ const UNSAFE_FILES: &[&str] = &[
     "benches/packet_path/allocations.rs",
     "nf-node/src/packet/checksum/vector.rs",
     "nf-node/src/port/interface.rs",
-    "nf-node/src/port/redirect.rs",
+    "nf-node/src/bpf.rs",
     "dpdk-sys/src/lib.rs",
 ];
 /// Folders of a directory and the other folders that each may import from. "" is the directory's
@@ -83,11 +83,26 @@ const LAYERS: &[(&str, Layers)] = &[
             ("chain", &["packet", "nf", "config"]),
             ("router", &["packet", "nf", "config"]),
             ("state", &["packet", "nf", "config"]),
-            ("pipe", &["packet", "nf", "port", "config", "chain", "router", "state"]),
+            ("kernel_path", &["packet", "port", "router"]),
+            (
+                "pipe",
+                &["packet", "nf", "port", "config", "chain", "router", "state", "kernel_path"],
+            ),
             ("trace", &["packet", "nf", "config", "chain", "router", "pipe"]),
             (
                 "service",
-                &["packet", "nf", "port", "config", "chain", "router", "state", "trace", "pipe"],
+                &[
+                    "packet",
+                    "nf",
+                    "port",
+                    "config",
+                    "chain",
+                    "router",
+                    "state",
+                    "trace",
+                    "pipe",
+                    "kernel_path",
+                ],
             ),
         ],
     ),

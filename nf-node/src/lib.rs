@@ -1,5 +1,6 @@
 //! Packets, ports, pipes and network functions: the node.
 
+mod bpf;
 pub mod chain;
 pub mod commit_times;
 pub mod config;
@@ -7,6 +8,7 @@ pub mod counters;
 mod duration;
 mod earlier_paths;
 pub mod frame;
+pub mod kernel_path;
 pub mod nf;
 pub mod packet;
 pub mod pipe;

@@ -46,6 +46,7 @@ pub use server::inspection::Inspection;
 pub use shard::lease::LeaseCell;
 pub use shard::periodic_work::UpkeepCounts;
 pub use slot_set::SlotSet;
+pub use table::export::TableExport;
 pub use table::layout::KeyHash;
 pub use table::location_cache::LocationCache;
 pub use table::reader::{ReadError, RegionIdentity, TableError, TableReader};

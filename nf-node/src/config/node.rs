@@ -112,6 +112,11 @@ fn is_false(value: &bool) -> bool {
     !*value
 }
 
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "what serde calls")]
+fn is_true(value: &bool) -> bool {
+    *value
+}
+
 /// How packets reach the node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case", tag = "kind")]
@@ -254,6 +259,9 @@ pub struct NodeConfig {
     pub state_directory: Option<PathBuf>,
     /// How packets reach the node.
     pub port: PortConfig,
+    /// Whether the kernel forwards known flows, if the node has packet sockets and a router.
+    #[serde(default = "default_true", skip_serializing_if = "is_true")]
+    pub kernel_path: bool,
     /// The number of packet threads.
     #[serde(default, skip_serializing_if = "Pipes::is_default")]
     pub pipes: Pipes,

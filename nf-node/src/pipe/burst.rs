@@ -154,6 +154,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                     self.redo_expired(after, frames, decided, out);
                     return self.end_gathering(after, out);
                 }
+                if self.kernel.is_some() {
+                    self.offer_to_kernel(now, &frames.as_slice()[..decided.count], done, out);
+                }
                 self.send_decided(frames, done, decided.count, out);
                 done += decided.count;
             }
@@ -174,7 +177,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
 
     /// Pass 1.
     fn prepare(&mut self, frames: &Burst) {
-        let Self { access, chain, lanes, flow_cache, .. } = self;
+        let Self { access, chain, lanes, flow_cache, kernel, .. } = self;
         let Lanes { lookups, lanes } = lanes;
         let all = || lookups.iter().zip(frames).enumerate();
         for (at, (lookup, frame)) in all().filter(|(_, (lookup, _))| lookup.line == NO_LINE) {
@@ -185,7 +188,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             if let (None, Transport::Tcp { flags }) = (malformed, parsed.transport)
                 && flags & RST != 0
             {
-                parsed.is_stray = fast_path::is_unexpected_reset(frame, flow_cache);
+                parsed.is_stray =
+                    fast_path::is_unexpected_reset(frame, flow_cache, kernel.as_deref());
             }
         }
         // By now the first prefetches are complete or nearly so.

@@ -283,6 +283,11 @@ impl CachedFlow<'_> {
         self.kind() & HAS_ADDRESSES != 0
     }
 
+    /// Whether packets leave with the other IP version.
+    pub(super) const fn changes_version(&self) -> bool {
+        matches!(self.kind(), TO_V4 | TO_V6)
+    }
+
     /// Whether an entry with these addresses is that of a plain frame, and can rewrite it.
     #[inline(always)]
     pub(super) fn serves(&self, addresses: &Addresses, frame: &Frame, ip: u8) -> bool {

@@ -113,6 +113,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         self.parking.forget_chain();
         if let Some(flow_cache) = &mut new.flow_cache {
             self.flow_cache.clear_with(flow_cache);
+            self.kernel.iter_mut().for_each(|kernel| kernel.begin_epoch());
         }
         updates.is_waiting.store(false, Ordering::Release);
         drop(parts);

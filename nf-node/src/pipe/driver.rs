@@ -14,6 +14,7 @@
 use crate::counters::{Counters, Event};
 use crate::frame::{BURST_MAX, Burst, FramePool};
 use crate::pipe::drop_log::DropLog;
+use crate::pipe::kernel_offers::RoundEnd;
 use crate::pipe::link_follower::{LinkFollower, LinkMtus, Standing};
 use crate::pipe::load_watch::{Load, LoadWatch};
 use crate::pipe::next_hop_log;
@@ -334,7 +335,20 @@ impl<S: StateAccess, C: Stages> Driver<S, C> {
                 self.router.iter_mut().for_each(next_hop_log::log_changes);
             }
         }
+        if self.pipe.kernel.is_some() {
+            self.settle_kernel(now, is_standby);
+        }
         received > 0 || has_work || has_heard
+    }
+
+    fn settle_kernel(&mut self, now: Time, is_standby: bool) {
+        let Some(router) = &mut self.router else { return };
+        let end = match is_standby {
+            true => RoundEnd::Standby,
+            false if self.port.is_behind() => RoundEnd::Behind,
+            false => RoundEnd::Sent,
+        };
+        self.pipe.settle_kernel(now, router, end);
     }
 
     /// Passes the received frames and everything else that is due to the pipe. Returns whether
@@ -383,7 +397,7 @@ impl<S: StateAccess, C: Stages> Driver<S, C> {
     /// Reads the state of the port's links, and passes it to the router.
     #[cold]
     fn check_links(&mut self, now: Time, is_standby: bool) {
-        let Self { port, router, links, pool, counters, announcer, .. } = self;
+        let Self { pipe, port, router, links, pool, counters, announcer, .. } = self;
         self.next_link_check = now.plus_ms(LINK_CHECK_MS);
         let has_link_returned = port.follow_links();
         let down = port.down();
@@ -391,6 +405,7 @@ impl<S: StateAccess, C: Stages> Driver<S, C> {
         let Some(router) = router else { return };
         links.follow_mtus(&**port, router);
         if !is_standby {
+            pipe.refresh_kernel_hops(now, router, pool);
             let is_passable = down == 0 && !announcer.is_cut_off.load(Ordering::Relaxed);
             links.follow_standing(now, Standing { is_passable, has_link_returned }, router, pool);
         }
@@ -399,10 +414,10 @@ impl<S: StateAccess, C: Stages> Driver<S, C> {
     /// Reads the port's counters.
     #[cold]
     fn check_port(&mut self, now: Time) {
-        let Self { port, forwarding, counters, .. } = self;
+        let Self { pipe, port, forwarding, counters, .. } = self;
         self.next_port_check = now.plus_ms(PORT_CHECK_MS);
         let lost_between_nodes = forwarding.as_ref().map_or(0, Forwarding::lost);
-        counters.add(Event::PortLosses, port.lost() + lost_between_nodes);
+        counters.add(Event::PortLosses, pipe.real_losses(port.lost()) + lost_between_nodes);
         counters.add(Event::InterfacesReopened, port.reopened());
         let queues = port.take_new_queues();
         counters.add(Event::QueuesAdded, queues.added);

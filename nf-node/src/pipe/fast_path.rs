@@ -10,12 +10,14 @@
 
 use crate::counters::Counters;
 use crate::frame::{Burst, Frame};
+use crate::kernel_path::FlowWriter;
 use crate::packet::headers::{ethernet, tcp};
 use crate::packet::integers::get_array;
 use crate::packet::plain::{self, Plain, PlainV6};
 use crate::pipe::cached_flow::{Addresses, CacheKey, CachedFlow, NewFlow, set_next_number};
 use crate::pipe::flow_cache::{FlowCache, Home, NO_LINE, Sets};
 use crate::pipe::flow_order::stateless_key;
+use crate::pipe::kernel_offers::NUMBER_IN_KERNEL;
 use crate::pipe::walk::Purpose;
 use crate::pipe::{Output, Pipe, Stages};
 use crate::state_access::StateAccess;
@@ -403,19 +405,26 @@ fn revalidate_spots(
 /// Whether a TCP reset has another sequence number than its sender's next segment. Such a reset is
 /// probably forged.
 #[cold]
-pub(super) fn is_unexpected_reset(frame: &Frame, flow_cache: &FlowCache) -> bool {
+pub(super) fn is_unexpected_reset(
+    frame: &Frame,
+    flow_cache: &FlowCache,
+    kernel: Option<&FlowWriter>,
+) -> bool {
     let sets = flow_cache.sets();
-    let expected = || {
-        let (ether_type, ip) = ethernet::network_header(frame.as_slice()).ok()?;
-        let (key, _) = key_at(frame, ether_type, ip, sets.seed)?;
-        let ip = ip as u8;
-        let lookup = Lookup { key, ip, line: sets.find(key)?, ..Lookup::default() };
-        let cached = sets.get(lookup.line)?;
-        let is_same = !key.is_v6() || cached.serves(sets.addresses(lookup.line), frame, ip);
-        Some(
-            cached.next_number().filter(|_| is_same)?
-                == next_number(frame, &lookup, TailSize::NONE),
-        )
+    let Ok((ether_type, ip)) = ethernet::network_header(frame.as_slice()) else { return false };
+    let Some((key, _)) = key_at(frame, ether_type, ip, sets.seed) else { return false };
+    let ip = ip as u8;
+    let in_cache = sets.find(key).and_then(|line| {
+        let cached = sets.get(line)?;
+        let is_same = !key.is_v6() || cached.serves(sets.addresses(line), frame, ip);
+        cached.next_number().filter(|_| is_same)
+    });
+    let expected = match kernel {
+        Some(kernel) if in_cache.is_none_or(|it| it == NUMBER_IN_KERNEL) => {
+            kernel.next_number(frame)
+        }
+        _ => in_cache,
     };
-    expected() == Some(false)
+    let lookup = Lookup { key, ip, ..Lookup::default() };
+    expected.is_some_and(|number| number != next_number(frame, &lookup, TailSize::NONE))
 }

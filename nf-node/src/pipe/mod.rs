@@ -35,6 +35,7 @@ mod fast_path;
 mod flow_cache;
 mod flow_order;
 mod fragments;
+pub(crate) mod kernel_offers;
 pub(crate) mod link_follower;
 mod load_watch;
 mod next_hop_log;
@@ -66,6 +67,7 @@ use crate::chain::{Chain, Function};
 use crate::config::chain::FunctionName;
 use crate::counters::{Counters, Event};
 use crate::frame::{BURST_MAX, Frame};
+use crate::kernel_path::FlowWriter;
 use crate::nf::fragments::FragmentNames;
 use crate::nf::nat44::by_address::Candidate;
 use crate::nf::pcp::PcpServer;
@@ -408,6 +410,8 @@ pub struct Pipe<S, C = SteeredChain> {
     counters: Arc<Counters>,
     lanes: Lanes,
     flow_cache: FlowCache,
+    /// Gives flows of the cache to the kernel path, if the node has one.
+    kernel: Option<Box<FlowWriter>>,
     /// Changes that the current packet requests.
     changes: Changes,
     /// The flow of the current parked packet, if the chain has translated it.
@@ -444,6 +448,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             counters: Arc::default(),
             lanes: Lanes::new(),
             flow_cache: FlowCache::new(cached_flows, settings.seed),
+            kernel: None,
             changes: Changes::default(),
             translated: None,
             parking: Parking::new(places),

@@ -19,7 +19,7 @@ const FRAGMENT_WORD_AT: usize = 6;
 /// An odd number that spreads each bit over the higher ones.
 const MIX: u32 = 0x9e37_79b1;
 
-const fn step(code: u32, k: u32) -> sock_filter {
+pub(super) const fn step(code: u32, k: u32) -> sock_filter {
     sock_filter { code: code as u16, jt: 0, jf: 0, k }
 }
 
@@ -29,7 +29,7 @@ const fn load(code: u32, at: usize) -> sock_filter {
 }
 
 /// Runs `then` only if the accumulator has this value.
-fn if_equal(value: u32, then: &[sock_filter]) -> Vec<sock_filter> {
+pub(super) fn if_equal(value: u32, then: &[sock_filter]) -> Vec<sock_filter> {
     let test = sock_filter { jf: then.len() as u8, ..step(BPF_JMP | BPF_JEQ, value) };
     [&[test], then].concat()
 }

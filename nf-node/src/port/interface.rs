@@ -262,17 +262,11 @@ fn set_option<T>(socket: BorrowedFd<'_>, level: c_int, option: c_int, value: &T)
     check_result(unsafe { libc::setsockopt(socket.as_raw_fd(), level, option, value, length) })
 }
 
-/// Attaches a filter that refuses the frames that this host sends.
-fn refuse_outgoing(socket: BorrowedFd<'_>) -> io::Result<()> {
-    use libc::{BPF_ABS, BPF_JEQ, BPF_JMP, BPF_K, BPF_LD, BPF_RET, BPF_W};
-    let step = |code: u32, k, jt| libc::sock_filter { code: code as u16, jt, jf: 0, k };
-    let mut steps = [
-        step(BPF_LD | BPF_W | BPF_ABS, (libc::SKF_AD_OFF + libc::SKF_AD_PKTTYPE) as u32, 0),
-        step(BPF_JMP | BPF_JEQ | BPF_K, libc::PACKET_OUTGOING.into(), 1),
-        // A filter returns the number of bytes to keep.
-        step(BPF_RET | BPF_K, u32::MAX, 0),
-        step(BPF_RET | BPF_K, 0, 0),
-    ];
+/// Replaces the classic BPF program that selects the frames of a socket.
+pub(super) fn set_filter(
+    socket: BorrowedFd<'_>,
+    steps: &mut [libc::sock_filter],
+) -> io::Result<()> {
     let filter = libc::sock_fprog { len: steps.len() as u16, filter: steps.as_mut_ptr() };
     set_option(socket, libc::SOL_SOCKET, libc::SO_ATTACH_FILTER, &filter)
 }
@@ -303,8 +297,7 @@ impl FanoutGroup {
 
     fn add(self, socket: BorrowedFd<'_>, flags: u32) -> io::Result<()> {
         // Older kernels ignore the flag without an error, and a group ignores the socket's own
-        // `PACKET_IGNORE_OUTGOING`. The flag still spares newer kernels a copy of each frame.
-        refuse_outgoing(socket)?;
+        // `PACKET_IGNORE_OUTGOING`. There the socket's filter refuses such frames, after a copy.
         let kind = libc::PACKET_FANOUT_CBPF | FANOUT_FLAG_IGNORE_OUTGOING | flags;
         set_packet_option(socket, libc::PACKET_FANOUT, &(kind << 16 | u32::from(self.0)))
     }

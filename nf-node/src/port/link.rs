@@ -10,6 +10,7 @@
 //! cluster in good order.
 
 use crate::frame::{BURST_MAX, Burst, Frame, FramePool};
+use crate::port::intake::{Intake, PacketSockets};
 use crate::port::interface::InterfaceError;
 use crate::port::link_watch::{self, LinkState, SharedState};
 use crate::port::open_interface::OpenInterface;
@@ -73,6 +74,11 @@ pub(super) trait Link: Send {
         false
     }
 
+    /// Returns what selects the frames of the interface's packet sockets, if the link has one.
+    fn intake(&self) -> Option<Arc<Intake>> {
+        None
+    }
+
     /// Adds the receive queues that the interface got since the last call.
     fn count_new_queues(&mut self, _: &mut NewQueues) {}
 
@@ -128,6 +134,8 @@ pub(crate) struct Wanted<'a> {
     /// The configured MTU. Only a DPDK device gets it; the kernel's interfaces have their own.
     #[cfg_attr(not(feature = "dpdk"), expect(dead_code, reason = "only DPDK devices take it"))]
     pub(crate) mtu: Option<usize>,
+    /// Whether the node would have a kernel path with packet sockets.
+    pub(crate) has_kernel_path: bool,
 }
 
 /// A port with one link for each side.
@@ -173,7 +181,11 @@ impl LinkPort {
         names: [&str; 2],
         pipes: usize,
     ) -> Result<Vec<Self>, LinkError> {
-        Self::open_wanted(kind, names.map(|name| Wanted { name, mtu: None }), pipes)
+        Self::open_wanted(
+            kind,
+            names.map(|name| Wanted { name, mtu: None, has_kernel_path: false }),
+            pipes,
+        )
     }
 
     /// Does the same as [`LinkPort::open_all`] for interfaces with a configured MTU.
@@ -342,6 +354,11 @@ impl Port for LinkPort {
 
     fn carries_tails(&self) -> bool {
         self.links.iter().all(|link| link.carries_tails())
+    }
+
+    fn packet_sockets(&self) -> Option<PacketSockets> {
+        let [inside, outside] = &self.links;
+        Some(PacketSockets([inside.intake()?, outside.intake()?]))
     }
 
     fn down(&self) -> u64 {

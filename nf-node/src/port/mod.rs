@@ -11,6 +11,7 @@ pub mod capture_port;
 #[cfg(feature = "dpdk")]
 mod dpdk_link;
 mod fanout_program;
+pub mod intake;
 pub mod interface;
 pub mod link;
 mod link_watch;
@@ -30,6 +31,7 @@ mod virtio;
 mod xdp_link;
 
 use crate::frame::{Burst, Frame, FramePool};
+use crate::port::intake::PacketSockets;
 use crate::port::interface::InterfaceError;
 use crate::verdict::DropReason;
 #[doc(hidden)]
@@ -130,6 +132,11 @@ pub trait Port: Send {
     /// ([`crate::tail`]).
     fn carries_tails(&self) -> bool {
         false
+    }
+
+    /// Returns the packet sockets of the node, if it has some on both sides.
+    fn packet_sockets(&self) -> Option<PacketSockets> {
+        None
     }
 
     /// Whether frames that are not received now stay available, as in a capture. The pipe then

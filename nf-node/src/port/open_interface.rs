@@ -10,6 +10,9 @@ use crate::port::xdp_link::XdpLink;
 /// Drivers of interfaces that lead to senders on this host. With an XDP program the kernel cuts
 /// each long frame, and copies each segment once more.
 const VIRTUAL_DRIVERS: [&str; 3] = ["veth", "netkit", "tun"];
+/// The driver of virtual machines. An XDP program turns off its long frames, which the kernel path
+/// forwards in one piece.
+const VIRTIO_DRIVER: &str = "virtio_net";
 
 /// An interface before its links are dealt out to packet threads.
 pub(super) enum OpenInterface {
@@ -47,7 +50,7 @@ impl OpenInterface {
         Ok(match kind {
             LinkKind::Packet => Self::Packet(Interface::find(name)?),
             LinkKind::Xdp => Self::Xdp(XdpLink::open(Interface::find(name)?)?.or_warn()),
-            LinkKind::Best => Self::open_best(Interface::find(name)?),
+            LinkKind::Best => Self::open_best(Interface::find(name)?, wanted.has_kernel_path),
             LinkKind::Tap => {
                 let (interface, links) = TapLink::make(name, pipes)?;
                 Self::Tap(interface, links)
@@ -59,11 +62,13 @@ impl OpenInterface {
         })
     }
 
-    fn open_best(interface: Interface) -> Self {
+    fn open_best(interface: Interface, has_kernel_path: bool) -> Self {
         let name = interface.name.clone();
         let driver = interface.driver().unwrap_or_default();
         let xdp = if VIRTUAL_DRIVERS.contains(&driver.as_str()) {
             Err("they take long frames of senders on this host in one piece".to_owned())
+        } else if has_kernel_path && driver == VIRTIO_DRIVER {
+            Err("the kernel path forwards long frames in one piece".to_owned())
         } else if interface.is_stacked().unwrap_or(false) {
             Err("the interface gets its frames from other interfaces".to_owned())
         } else {

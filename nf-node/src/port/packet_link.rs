@@ -10,6 +10,7 @@
 use crate::frame::{Burst, Frame, FramePool};
 use crate::packet::headers::ethernet::HEADER_BYTES;
 use crate::port::batch::{BATCH_MAX, Batch};
+use crate::port::intake::Intake;
 use crate::port::interface::{self, FanoutGroup, Interface, InterfaceError};
 use crate::port::link::Link;
 use crate::port::link_watch::LinkState;
@@ -22,6 +23,7 @@ use rustix::io::Errno;
 use rustix::net::{MMsgHdr, SendAncillaryBuffer, SendFlags, send, sendmmsg, sockopt};
 use std::io::IoSlice;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::sync::Arc;
 
 /// Socket buffer for frames to send.
 const SOCKET_BYTES: usize = 8 << 20;
@@ -32,7 +34,7 @@ const ATTEMPTS_MAX: u32 = 64;
 /// An interface with packet sockets.
 #[derive(Debug)]
 pub(super) struct PacketLink {
-    interface: Interface,
+    intake: Arc<Intake>,
     incoming: PacketRing,
     outgoing: Outgoing,
     /// State of the ring at the last check.
@@ -48,8 +50,9 @@ impl PacketLink {
     /// arrive at the same link.
     pub(super) fn open(interface: &Interface, links: usize) -> Result<Vec<Self>, InterfaceError> {
         let mut all: Vec<Self> = Vec::new();
+        let intake = Arc::new(Intake::new(interface.clone()));
         for _ in 0..links {
-            let mut incoming = PacketRing::open(interface)?;
+            let mut incoming = PacketRing::open(&intake)?;
             let outgoing = Outgoing::open(interface)?;
             let group = match all.first().and_then(|first| first.group) {
                 _ if links == 1 => None,
@@ -59,17 +62,17 @@ impl PacketLink {
                     Some(group)
                 }
             };
-            let interface = interface.clone();
+            let intake = intake.clone();
             let ring_state = RingState::default();
-            all.push(Self { interface, incoming, outgoing, ring_state, reopened: 0, group });
+            all.push(Self { intake, incoming, outgoing, ring_state, reopened: 0, group });
         }
         Ok(all)
     }
 
     /// Opens a new ring in place of the present one.
     fn open_ring(&self) -> Result<PacketRing, InterfaceError> {
-        let mut incoming = PacketRing::open(&self.interface)?;
-        self.group.map_or(Ok(()), |group| incoming.join(&self.interface, group))?;
+        let mut incoming = PacketRing::open(&self.intake)?;
+        self.group.map_or(Ok(()), |group| incoming.join(&self.intake.interface, group))?;
         Ok(incoming)
     }
 
@@ -81,7 +84,7 @@ impl PacketLink {
         if !self.incoming.is_out_of_step && !self.ring_state.is_stuck(before, dropped) {
             return;
         }
-        let interface = &self.interface.name;
+        let interface = &self.intake.interface.name;
         match self.open_ring() {
             Ok(incoming) => {
                 (self.incoming, self.ring_state) = (incoming, RingState::default());
@@ -143,6 +146,10 @@ impl Link for PacketLink {
 
     fn carries_tails(&self) -> bool {
         true
+    }
+
+    fn intake(&self) -> Option<Arc<Intake>> {
+        Some(self.intake.clone())
     }
 
     fn reopened(&mut self) -> u64 {

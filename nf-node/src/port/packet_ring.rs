@@ -15,6 +15,7 @@
 use crate::frame::{Burst, FRAME_BYTES, Frame, FramePool};
 use crate::packet::headers::ethernet::{TAG_BYTES, TYPE_VLAN};
 use crate::packet::long_frame::{HEADERS_MAX, Run};
+use crate::port::intake::Intake;
 use crate::port::interface::{self, FanoutGroup, Interface, InterfaceError};
 use crate::port::long_input::{ADDRESSES_BYTES, LONG_FRAMES_AT_ONCE, LongInput};
 use crate::port::next_burst::{self, FRAMES_AHEAD};
@@ -31,6 +32,7 @@ use nearstate_store::Region;
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, recv, sockopt};
 use std::os::fd::{AsFd, OwnedFd};
+use std::sync::Arc;
 
 /// Number of slots in the ring.
 const SLOTS: usize = 4096;
@@ -79,7 +81,7 @@ impl SlotHeader {
 /// A packet socket with its ring.
 #[derive(Debug)]
 pub(super) struct PacketRing {
-    pub(super) socket: OwnedFd,
+    pub(super) socket: Arc<OwnedFd>,
     ring: Region,
     /// Number of the next slot to read.
     next: usize,
@@ -95,8 +97,9 @@ pub(super) struct PacketRing {
 }
 
 impl PacketRing {
-    pub(super) fn open(interface: &Interface) -> Result<Self, InterfaceError> {
-        let socket = interface.packet_socket()?;
+    pub(super) fn open(intake: &Intake) -> Result<Self, InterfaceError> {
+        let interface = &intake.interface;
+        let socket = Arc::new(interface.packet_socket()?);
         let failed = |source| interface.error("set up the ring of", source);
         let set = |option, value: u32| {
             interface::set_packet_option(socket.as_fd(), option, &value).map_err(failed)
@@ -117,6 +120,7 @@ impl PacketRing {
         interface::set_packet_option(socket.as_fd(), libc::PACKET_RX_RING, &request)
             .map_err(failed)?;
         let ring = Region::of_kernel(socket.as_fd(), 0, SLOTS * SLOT_BYTES).map_err(failed)?;
+        intake.add(&socket).map_err(failed)?;
         interface.make_promiscuous(&socket)?;
         interface.receive_on(&socket)?;
         let long = LongInput::default();

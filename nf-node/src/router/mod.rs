@@ -33,6 +33,7 @@ mod fragmentation;
 mod gateways;
 mod groups;
 mod interface;
+mod kernel_view;
 mod leaving;
 mod link_change;
 mod lists;
@@ -148,6 +149,8 @@ pub struct Router {
     answers_pcp: [bool; 2],
     presence: Presence,
     routes: Routes,
+    /// Counts the changes of preferred gateways and of external addresses.
+    route_changes: u64,
     neighbours: Neighbours,
     requests: Requests,
     gateways: Gateways,
@@ -214,6 +217,7 @@ impl Router {
             answers_pcp: [false; 2],
             presence: Presence::default(),
             routes,
+            route_changes: 0,
             neighbours,
             requests: Requests::new(settings.seed),
             gateways,
@@ -242,6 +246,7 @@ impl Router {
             answers_pcp,
             presence: Presence::default(),
             routes: routes.clone(),
+            route_changes: 0,
             neighbours: self.neighbours.fresh(0),
             requests: Requests::new(0),
             gateways: self.gateways.fresh(),
@@ -285,6 +290,7 @@ impl Router {
         external.sort_unstable();
         services.sort_unstable();
         if external != self.external {
+            self.route_changes += 1;
             self.groups = Groups::new(&self.own, &external, &self.interfaces);
             self.shares_external =
                 self.own.iter().any(|(own, _)| external.binary_search(own).is_ok());

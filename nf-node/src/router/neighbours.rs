@@ -10,6 +10,7 @@
 //! address again, and removes the entry if no answer comes. Static entries never change.
 
 use crate::packet::headers::ethernet::MacAddress;
+use arrayvec::ArrayVec;
 use hashbrown::HashTable;
 use nearstate_placement::Side;
 use nearstate_store::{Address, Time};
@@ -41,6 +42,8 @@ const PROBED_MAX: usize = 64;
 const EVICTION_SAMPLES: usize = 16;
 /// Time for which an old entry stays in use before the next request for it. A request fails sooner.
 const REFRESH_MS: u64 = (ATTEMPTS_MAX as u64 + 1) * RETRY_MS;
+/// Changed neighbours that are named one by one.
+const CHANGED_MAX: usize = 16;
 
 // Names of earlier releases.
 #[doc(hidden)]
@@ -59,7 +62,7 @@ pub(crate) struct Station {
 impl Station {
     /// Multiplies two keyed words. This is enough for a hash that only selects a place in a table.
     #[inline]
-    pub(super) fn hash(self, key: u64) -> u64 {
+    pub(crate) fn hash(self, key: u64) -> u64 {
         let bits = self.address.bits();
         let high = (bits >> 64) as u64 ^ key;
         let low = bits as u64 ^ key.rotate_left(32) ^ self.side as u64;
@@ -97,6 +100,14 @@ pub(super) enum Lookup {
     Unknown,
 }
 
+/// Neighbours that have another Ethernet address than before, or none.
+#[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "the packet path does not allocate")]
+pub(crate) enum ChangedNeighbours {
+    Few(ArrayVec<Station, CHANGED_MAX>),
+    Many,
+}
+
 /// The neighbour table of a node.
 #[derive(Debug)]
 pub(super) struct Neighbours {
@@ -105,6 +116,7 @@ pub(super) struct Neighbours {
     key: u64,
     /// Addresses that a host has probed for, with the host and the end of the pause.
     probed: VecDeque<(Station, MacAddress, Time)>,
+    changed: Option<ChangedNeighbours>,
 }
 
 impl Neighbours {
@@ -114,6 +126,7 @@ impl Neighbours {
             table: HashTable::with_capacity(NEIGHBOURS_MAX),
             key,
             probed: VecDeque::with_capacity(PROBED_MAX),
+            changed: None,
         }
     }
 
@@ -173,10 +186,30 @@ impl Neighbours {
         let refresh_at = now.plus_ms(REACHABLE_MS);
         let learned = Neighbour { station, mac, kind: Kind::Learned, refresh_at };
         match self.table.find_mut(station.hash(self.key), |one| one.station == station) {
-            Some(known) if known.kind != Kind::Static => *known = learned,
+            Some(known) if known.kind != Kind::Static => {
+                let before = core::mem::replace(known, learned);
+                if before.mac != mac {
+                    self.note_change(station);
+                }
+            }
             None if may_add => self.insert(learned),
             _ => {}
         }
+    }
+
+    fn note_change(&mut self, station: Station) {
+        let changed = self.changed.get_or_insert(ChangedNeighbours::Few(ArrayVec::new()));
+        if let ChangedNeighbours::Few(stations) = changed
+            && stations.try_push(station).is_err()
+        {
+            *changed = ChangedNeighbours::Many;
+        }
+    }
+
+    /// Returns the neighbours that have changed or lost their address since the last call.
+    #[inline]
+    pub(super) fn take_changed(&mut self) -> Option<ChangedNeighbours> {
+        self.changed.take()
     }
 
     fn insert(&mut self, neighbour: Neighbour) {
@@ -212,6 +245,7 @@ impl Neighbours {
         let is_it = |one: &Neighbour| one.station == station && applies(one);
         if let Ok(found) = self.table.find_entry(station.hash(self.key), is_it) {
             found.remove();
+            self.note_change(station);
         }
     }
 }

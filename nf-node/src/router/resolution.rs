@@ -200,6 +200,7 @@ impl Router {
 
     /// Lets each prefix use its best gateway. Packets that wait for another one leave by that.
     fn choose_gateways(&mut self) {
+        self.route_changes += 1;
         let Self { routes, gateways, requests, neighbours, interfaces, output, .. } = self;
         routes.prefer(|gateway| gateways.reach(gateway));
         for old in routes.gateways() {

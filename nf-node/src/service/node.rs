@@ -26,6 +26,7 @@ use super::packet_parts::{early_chain, first_chain, make_router};
 use super::pipe_start::{FlowCaches, PipeParts, Pipes};
 use super::ports::{self, port_words, wait_for_ports};
 use super::state::control::Control;
+use super::state::kernel::Kernel;
 use super::state::metrics_listener::{self, MetricsListener};
 use super::state::nonce::draw_nonce;
 use super::state::replicas::{self, Founding, Replicas};
@@ -204,7 +205,9 @@ impl Node {
         let chain = first_chain(config, chain, &settings, shape.slots)?;
         let view = SystemView::new(Map::unformed());
         let founding = Founding::new(config, &settings, shape, &chain)?;
-        let replicas = Replicas::new(config, nonce, shape, &founding, &view)?;
+        let kernel = Kernel::start(config, &ports, router.as_ref(), shape);
+        let shared = kernel.memory().map(Arc::as_ref);
+        let replicas = Replicas::new(config, nonce, shape, &founding, &view, shared)?;
         let caches = FlowCaches::allocate(config, shape.shards, ports.len());
         let found = tokio::select! {
             biased;
@@ -237,7 +240,7 @@ impl Node {
         let (stages, chain) =
             live_settings::first_stages(half.state(), chain, &config.chain, config.steer_seed)?;
         let parts =
-            PipeParts { stages, chain, ports, router, caches, identity: &identity, seed: nonce };
+            PipeParts { stages, chain, ports, router, caches, kernel, identity: &identity, seed: nonce };
         let node = Self::with_pipe(config, half, parts, cluster, metrics, heir)?;
         Ok(StartOutcome::Node(Box::new(node)))
     }
@@ -266,6 +269,7 @@ impl Node {
         let control = half.control();
         let Control { me, ref store, ref view } = control;
         let counters = pipes.counters();
+        let kernel = pipes.kernel();
         let tasks = Tasks {
             announcer: pipes.announcer(),
             keeper: keeper.as_ref(),
@@ -285,7 +289,8 @@ impl Node {
             () = view.asked_to_end() => {}
             failure = pipes.next() => {
                 let counts: Vec<_> = counters.iter().map(|pipe| pipe.snapshot()).collect();
-                let packets = CounterSnapshot::of_node(&counts);
+                let mut packets = CounterSnapshot::of_node(&counts);
+                packets.merge(&kernel.counts().as_pipe());
                 tracing::info!(%packets, "the port has no more packets");
                 lost = failure;
             }

@@ -7,11 +7,13 @@ use super::NodeError;
 use super::answers::packet_sender::{PacketSender, PipeEnd};
 use super::changes::live_settings::LiveSettings;
 use super::join::identify::Identity;
+use super::state::kernel::{Kernel, KernelView};
 use super::state::node_state::PipeViews;
 use super::store_half::StoreHalf;
 use crate::config::chain::{ChainConfig, Remote};
 use crate::config::node::NodeConfig;
 use crate::counters::Counters;
+use crate::kernel_path::FlowWriter;
 use crate::pipe::driver::{Announcer, PipeHandle, Wires, spawn_sibling};
 use crate::pipe::siblings::Sibling;
 use crate::pipe::{CacheLines, PARKED_MAX, Pipe, PipeSettings, Stages as _, SteeredChain};
@@ -39,6 +41,7 @@ pub(super) struct PipeParts<'a> {
     pub(super) ports: Vec<Box<dyn Port>>,
     pub(super) router: Option<Router>,
     pub(super) caches: FlowCaches,
+    pub(super) kernel: Kernel,
     pub(super) identity: &'a Identity,
     /// Random number of this process.
     pub(super) seed: u64,
@@ -65,6 +68,7 @@ pub(super) struct Pipes {
     all: Vec<PipeHandle>,
     stop: Arc<AtomicBool>,
     bells: Vec<Arc<Doorbell>>,
+    kernel: Kernel,
 }
 
 impl Pipes {
@@ -74,7 +78,7 @@ impl Pipes {
         half: &StoreHalf,
         parts: PipeParts<'_>,
     ) -> Result<(Self, LiveSettings), NodeError> {
-        let PipeParts { stages, chain, ports, mut router, mut caches, identity, seed } = parts;
+        let PipeParts { stages, chain, ports, mut router, mut caches, kernel, identity, seed } = parts;
         if let Some(router) = &mut router {
             router.set_chain_addresses(stages.router_addresses());
         }
@@ -84,13 +88,14 @@ impl Pipes {
         let mut forwarding = match config.chain.remote {
             Remote::Read => Vec::new(),
             rule => {
-                let (sender, ends) = PacketSender::open(half.state(), rule, &bells);
+                let (sender, ends) = PacketSender::open(half.state(), rule, &bells, kernel.view());
                 half.answers.packet_sender.get_or_init(|| sender);
                 ends
             }
         };
         rdma_card::use_card(config, &half.store, &half.state().tables.0);
-        let mut pipes = Self { all: Vec::new(), stop: Arc::default(), bells: bells.clone() };
+        let mut pipes =
+            Self { all: Vec::new(), stop: Arc::default(), bells: bells.clone(), kernel };
         let mut updates = Vec::new();
         let count = ports.len() as u64;
         warn_of_many_pipes(identity, ports.len());
@@ -109,7 +114,10 @@ impl Pipes {
                 shortcuts: caches.flows,
             };
             let lines = caches.lines.remove(0);
-            let pipe = Pipe::new(stages.clone(), access, settings).with_cache_lines(lines);
+            let mut pipe = Pipe::new(stages.clone(), access, settings).with_cache_lines(lines);
+            if let Some(memory) = pipes.kernel.memory() {
+                pipe.set_kernel(FlowWriter::new(memory.clone(), number as u8));
+            }
             if number == 0 {
                 super::ports::report_shortage(config, count as usize, &pipe.counters());
             }
@@ -123,7 +131,13 @@ impl Pipes {
         }
         let drops = pipes.all.iter().map(|pipe| pipe.drops().clone()).collect();
         let mtus = pipes.all[0].mtus.clone();
-        let views = PipeViews { counters: pipes.counters(), drops, router: router_copy, mtus };
+        let views = PipeViews {
+            counters: pipes.counters(),
+            drops,
+            router: router_copy,
+            mtus,
+            kernel: pipes.kernel(),
+        };
         half.state().pipes.get_or_init(|| views);
         Ok((pipes, LiveSettings::new(updates, chain, identity)))
     }
@@ -131,6 +145,10 @@ impl Pipes {
     /// Returns the counters of each thread.
     pub(super) fn counters(&self) -> Vec<Arc<Counters>> {
         self.all.iter().map(|pipe| pipe.counters().clone()).collect()
+    }
+
+    pub(super) fn kernel(&self) -> KernelView {
+        self.kernel.view()
     }
 
     /// Returns the control of the node's router.
@@ -142,7 +160,10 @@ impl Pipes {
     pub(super) fn watch(self) -> (EndingPipes, PipeStop) {
         let join = |pipe: PipeHandle| tokio::task::spawn_blocking(move || pipe.join());
         let threads = self.all.into_iter().map(join).collect();
-        (EndingPipes(threads), PipeStop { flag: self.stop, bells: self.bells })
+        (
+            EndingPipes(threads),
+            PipeStop { flag: self.stop, bells: self.bells, _kernel: self.kernel },
+        )
     }
 }
 
@@ -150,6 +171,8 @@ impl Pipes {
 pub(super) struct PipeStop {
     flag: Arc<AtomicBool>,
     bells: Vec<Arc<Doorbell>>,
+    /// Stays attached until the node ends.
+    _kernel: Kernel,
 }
 
 impl PipeStop {

@@ -6,10 +6,12 @@ use super::join::identify::port_names;
 use crate::config::node::{NodeConfig, PortConfig};
 use crate::config::pipes::Pipes;
 use crate::counters::{Counters, Event};
+use crate::kernel_path::is_offered_on;
 use crate::port::Port;
 use crate::port::capture::{CaptureError, CaptureReader};
 use crate::port::capture_output::CaptureFile;
 use crate::port::capture_port::{Outputs, PcapPort, SideRule};
+use crate::port::interface::Interface;
 use crate::port::link::{LinkError, LinkKind, LinkPort, Wanted};
 use crate::port::shm::{self, ShmPort};
 use nearstate_placement::Side;
@@ -108,8 +110,12 @@ fn open(config: &NodeConfig, pipes: usize) -> Result<Vec<Box<dyn Port>>, NodeErr
         PortConfig::Dpdk { eal, inside, outside } => (LinkKind::Dpdk(eal), inside, outside),
         PortConfig::Tap { inside, outside } => (LinkKind::Tap, inside, outside),
     };
+    let wants_kernel_path = config.kernel_path && config.router.is_some();
+    let is_offered = |name| Interface::find(name).is_ok_and(|it| is_offered_on(it.index).is_ok());
+    let has_kernel_path = kind == LinkKind::Best && wants_kernel_path && is_offered(inside);
     let wanted = |name, side| Wanted {
         name,
+        has_kernel_path,
         mtu: config.router.as_ref().and_then(|router| router.side(side).mtu),
     };
     let interfaces = [wanted(inside, Side::Inside), wanted(outside, Side::Outside)];

@@ -14,30 +14,42 @@
 //! Callers must check the lease after they have read a value and before any packet leaves: a
 //! process may be suspended between any two instructions.
 
+use crate::table::export::TableExport;
 use crate::types::Time;
 use core::sync::atomic::{AtomicU64, Ordering};
 
 /// The end of a lease, which pipes read without a lock. 0 means no lease.
 #[derive(Debug, Default)]
-pub struct LeaseCell(AtomicU64);
+pub struct LeaseCell {
+    until: AtomicU64,
+    /// Gets a copy for the kernel.
+    export: Option<TableExport>,
+}
 
 impl LeaseCell {
     /// Returns a cell without a lease.
     #[must_use]
     pub const fn none() -> Self {
-        Self(AtomicU64::new(0))
+        Self { until: AtomicU64::new(0), export: None }
+    }
+
+    /// Returns a cell without a lease, which the kernel may read through `export`.
+    #[must_use]
+    pub const fn exported(export: Option<TableExport>) -> Self {
+        Self { until: AtomicU64::new(0), export }
     }
 
     /// Sets the end of the lease. `Time(0)` ends it at once.
     pub fn set(&self, until: Time) {
-        self.0.store(until.0, Ordering::SeqCst);
+        self.export.iter().for_each(|export| export.set_lease_end(until));
+        self.until.store(until.0, Ordering::SeqCst);
     }
 
     /// Returns the end of the lease.
     #[inline]
     #[must_use]
     pub fn until(&self) -> Time {
-        Time(self.0.load(Ordering::SeqCst))
+        Time(self.until.load(Ordering::SeqCst))
     }
 
     /// Returns whether the lease holds at `now`. The caller must read `now` after the value that it
@@ -45,7 +57,7 @@ impl LeaseCell {
     #[must_use]
     #[inline]
     pub fn is_valid(&self, now: Time) -> bool {
-        now.0 < self.0.load(Ordering::Acquire)
+        now.0 < self.until.load(Ordering::Acquire)
     }
 }
 

@@ -183,7 +183,11 @@ const fn mark_of(now: Time) -> u64 {
 
 impl Marks {
     fn new(cells: u32) -> Result<Self, RegionError> {
-        Ok(Self(Arc::new(Region::anonymous(cells as usize * WORDS * size_of::<u64>())?)))
+        Region::anonymous(cells as usize * size_of::<CellMarks>()).map(Self::in_region)
+    }
+
+    pub(super) fn in_region(region: Region) -> Self {
+        Self(Arc::new(region))
     }
 
     /// The soft state of all cells, in their order.
@@ -281,7 +285,12 @@ impl Lifetimes {
     /// is for tables that are only read.
     pub(crate) fn new(cells: u32) -> Result<Self, RegionError> {
         try_allocation(cells as usize * EXTRA_BYTES_PER_CELL)?;
-        let marks = Marks::new(cells)?;
+        Self::with_marks(cells, Marks::new(cells)?)
+    }
+
+    /// Does [`Lifetimes::new`] with marks that exist already.
+    pub(super) fn with_marks(cells: u32, marks: Marks) -> Result<Self, RegionError> {
+        try_allocation(cells as usize * (EXTRA_BYTES_PER_CELL - size_of::<CellMarks>()))?;
         let wheel = TimerWheel::new(cells as usize);
         Ok(Self(Some(Tracked { marks, wheel, due: Vec::with_capacity(DUE_AT_ONCE) })))
     }

@@ -10,6 +10,7 @@
 
 pub mod cell;
 pub(crate) mod copy;
+pub mod export;
 pub mod layout;
 pub mod lifetimes;
 pub mod location_cache;
@@ -32,6 +33,7 @@ use crate::tally::Tally;
 use crate::types::{ShardId, SlotId, Time, Version};
 use cell::Content;
 use core::sync::atomic::Ordering;
+use export::TableExport;
 use layout::{LAYOUT_VERSION, Layout, SlotState, header};
 use lifetimes::{EXTRA_BYTES_PER_CELL, Life, Lifetimes};
 use reader::{RegionIdentity, TableError, TableReader};
@@ -51,6 +53,7 @@ pub struct TableFull(pub u32);
 pub struct Table {
     reader: TableReader,
     writer: Writer<Region>,
+    export: Option<TableExport>,
 }
 
 /// The generation in a table's header. It identifies the owner that wrote the content.
@@ -69,6 +72,21 @@ impl GenerationCell {
     }
 }
 
+/// Makes the data beside a table's cells. With an export, its memory holds the marks.
+fn new_lifetimes(cells: u32, export: Option<&TableExport>) -> Result<Lifetimes, TableError> {
+    let bytes = |cells: usize| (cells * TableExport::CELL_BYTES) as u64;
+    let lives = match export.map(TableExport::marks) {
+        None => Lifetimes::new(cells),
+        Some(marks) if marks.all().len() < cells as usize => {
+            let (needed, found) = (bytes(cells as usize), bytes(marks.all().len()));
+            return Err(TableError::TooSmall { needed, found });
+        }
+        Some(marks) => Lifetimes::with_marks(cells, marks.clone()),
+    };
+    let wanted = u64::from(cells) * EXTRA_BYTES_PER_CELL as u64;
+    lives.map_err(|_| TableError::NoMemory { wanted })
+}
+
 impl Table {
     /// Makes an empty table in a new region. `hash_key` must be a new random number for each
     /// region.
@@ -80,6 +98,20 @@ impl Table {
         identity: RegionIdentity,
         capacity: u32,
         hash_key: u64,
+    ) -> Result<Self, TableError> {
+        Self::format_exported(region, identity, capacity, hash_key, None)
+    }
+
+    /// Does [`Table::format`] for a table that the kernel may read through `export`.
+    ///
+    /// # Errors
+    /// As [`Table::format`], and if the export has too few marks.
+    pub fn format_exported(
+        region: Arc<Region>,
+        identity: RegionIdentity,
+        capacity: u32,
+        hash_key: u64,
+        export: Option<TableExport>,
     ) -> Result<Self, TableError> {
         let layout = Layout::new(capacity).ok_or(TableError::Capacity(capacity))?;
         let words = region.words();
@@ -104,13 +136,11 @@ impl Table {
             words[at].store(value, Ordering::Relaxed);
         }
         words[header::MAGIC].store(MAGIC, Ordering::Release);
-        let lives = Lifetimes::new(layout.cells()).map_err(|_| TableError::NoMemory {
-            wanted: u64::from(layout.cells()) * EXTRA_BYTES_PER_CELL as u64,
-        })?;
+        let lives = new_lifetimes(layout.cells(), export.as_ref())?;
         let reader = TableReader::open(region, identity)?.with_marks(lives.marks().cloned());
         let mut writer = Writer::new(reader.view().clone());
         writer.lives = lives;
-        Ok(Self { reader, writer })
+        Ok(Self { reader, writer, export })
     }
 
     /// Size of a region for a table of this capacity, in bytes.
@@ -166,7 +196,9 @@ impl Table {
         // The generation in the same word may change at this time.
         if holds {
             word.fetch_or(bit, Ordering::Release);
+            self.export.iter().for_each(|export| export.set_held(slot, true));
         } else {
+            self.export.iter().for_each(|export| export.set_held(slot, false));
             word.fetch_and(!bit, Ordering::Release);
         }
     }

@@ -135,6 +135,7 @@ fn settings(plan: &ClusterPlan) -> NodeConfig {
         router: None,
         table_capacity: plan.table_capacity,
         shared_memory_reads: true,
+        kernel_path: true,
         remote: RemoteConfig {
             transport: plan.transport,
             forward_despite_shm: plan.chain.remote != Remote::Read,

@@ -22,6 +22,7 @@ pub const NODE_TABLES: &[Table] = &[
             "log-directory",
             "state-directory",
             "port",
+            "kernel-path",
             "pipes",
             "store-threads",
             "router",

@@ -2,8 +2,10 @@
 
 use crate::config::router::side_name;
 use crate::counters::{CountKind, CounterSnapshot, Event};
+use crate::kernel_path::{KernelCounts, OffReason};
 use crate::router::{NextHop, Router};
 use crate::service::members::outdated_files::Witnesses;
+use crate::service::state::kernel::KernelView;
 use crate::service::state::node_state::NodeState;
 use core::sync::atomic::{AtomicU64, Ordering};
 use nearstate_store::ShardId;
@@ -94,6 +96,51 @@ fn port_warnings(store: &Store) -> u64 {
     shards.filter_map(|shard| store.upkeep_counts(shard)).map(|counts| counts.port_warnings).sum()
 }
 
+/// A count of the kernel path.
+pub(crate) struct KernelCount {
+    /// The stable name.
+    pub(crate) name: &'static str,
+    /// What it counts, for operators.
+    #[cfg_attr(not(test), expect(dead_code, reason = "a test writes it into the manual"))]
+    pub(crate) help: &'static str,
+    pub(crate) read: fn(&KernelCounts) -> u64,
+}
+
+/// All counts of the kernel path.
+pub(crate) const KERNEL_COUNTS: &[KernelCount] = &[
+    KernelCount {
+        name: "kernel_packets",
+        help: "Packets that the kernel path has forwarded. They also count as received and sent.",
+        read: |counts| counts.packets,
+    },
+    KernelCount {
+        name: "kernel_frames_returned",
+        help: "Frames that the kernel path has left to a packet thread.",
+        read: |counts| counts.returned,
+    },
+    KernelCount {
+        name: "kernel_flows_added",
+        help: "Directions of flows that got a line in the kernel's flow map.",
+        read: |counts| counts.lines_added,
+    },
+    KernelCount {
+        name: "kernel_map_full",
+        help: "Times that a flow stayed with a packet thread because the flow map had no room.",
+        read: |counts| counts.map_full,
+    },
+    KernelCount {
+        name: "kernel_hops_full",
+        help: "Times that a packet thread took back all its flows, because they had too many next \
+               hops.",
+        read: |counts| counts.hops_full,
+    },
+    KernelCount {
+        name: "kernel_overtakings",
+        help: "Times that a flow changed to the kernel path ahead of its own standing queue.",
+        read: |counts| counts.overtakings,
+    },
+];
+
 /// A count that a node with several pipes also reports for each of them.
 pub(crate) struct PipeCount {
     /// The event, or `None` for all dropped packets.
@@ -129,6 +176,9 @@ pub(crate) struct NodeCounts {
     pub(crate) fallbacks: Vec<(CardFallback, u64)>,
     /// The gateways of the node's routes.
     pub(crate) next_hops: Vec<NextHop>,
+    pub(crate) kernel: KernelCounts,
+    /// Why the node has no kernel path.
+    pub(crate) kernel_off: Option<OffReason>,
 }
 
 impl NodeCounts {
@@ -136,17 +186,23 @@ impl NodeCounts {
     pub(crate) fn read(state: &NodeState, witnesses: Option<&Witnesses>) -> Self {
         let pipes = state.pipes.get().into_iter().flat_map(|pipes| &pipes.counters);
         let pipes = pipes.map(|pipe| pipe.snapshot()).collect();
-        let Some(store) = state.cluster.store() else { return Self { pipes, ..Self::default() } };
+        let view = state.pipes.get().map(|pipes| &pipes.kernel);
+        let kernel = view.map(KernelView::counts).unwrap_or_default();
+        let kernel_off = view.and_then(KernelView::off);
+        let of_packets = Self { pipes, kernel, kernel_off, ..Self::default() };
+        let Some(store) = state.cluster.store() else { return of_packets };
         let counts = STORE_COUNTS.iter().map(|count| (count, (count.read)(&store, witnesses)));
         let fallbacks = CardFallback::ALL.map(|why| (why, store.card_status().fallbacks(why)));
         let router = state.pipes.get().and_then(|pipes| pipes.router.as_ref());
         let next_hops = router.into_iter().flat_map(Router::next_hops).collect();
-        Self { pipes, store: counts.collect(), fallbacks: fallbacks.into(), next_hops }
+        Self { store: counts.collect(), fallbacks: fallbacks.into(), next_hops, ..of_packets }
     }
 
-    /// Returns the counts of all pipes together, once they run.
+    /// Returns the counts of all pipes and the kernel path together, once the pipes run.
     pub(crate) fn of_all_pipes(&self) -> Option<CounterSnapshot> {
-        (!self.pipes.is_empty()).then(|| CounterSnapshot::of_node(&self.pipes))
+        let mut all = CounterSnapshot::of_node(&self.pipes);
+        all.merge(&self.kernel.as_pipe());
+        (!self.pipes.is_empty()).then_some(all)
     }
 
     /// Returns the counts of each pipe, if there are several.
@@ -163,6 +219,15 @@ impl NodeCounts {
                 (format!("pipe:{number}:{name}"), count.of(pipe))
             }));
         }
+        match self.kernel_off {
+            // Most nodes without packet sockets never had a use for the path.
+            Some(OffReason::Port) => {}
+            Some(reason) => named.push((format!("kernel_path_off:{}", reason.name()), 1)),
+            None => named.extend((!self.pipes.is_empty()).then(|| ("kernel_path".to_owned(), 1))),
+        }
+        let of_kernel =
+            KERNEL_COUNTS.iter().map(|it| (it.name.to_owned(), (it.read)(&self.kernel)));
+        named.extend(of_kernel.filter(|(_, value)| *value > 0));
         for (count, value) in self.store.iter().filter(|(_, value)| *value > 0) {
             named.push((count.name.to_owned(), *value));
         }

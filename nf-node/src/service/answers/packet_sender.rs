@@ -8,6 +8,7 @@
 use crate::config::chain::Remote;
 use crate::service::changes::slot_following::{self, Followed};
 use crate::service::state::cluster::Cluster;
+use crate::service::state::kernel::KernelView;
 use crate::service::state::node_state::NodeState;
 use crate::state::forwarding::{Exchange, Forwarding};
 use crate::state::remote_choice::{LOST_NS, RemoteChoice, RemoteDelays, Way};
@@ -161,6 +162,7 @@ impl PacketSender {
         state: &NodeState,
         rule: Remote,
         bells: &[Arc<Doorbell>],
+        kernel: KernelView,
     ) -> (Self, Vec<PipeEnd>) {
         let leaving = Arc::<Exchange>::default();
         let told = Arc::new(Notify::new());
@@ -168,7 +170,7 @@ impl PacketSender {
             bells.iter().map(|bell| (Arc::default(), bell.clone())).collect();
         let delays = Arc::new(RemoteDelays::new(state.tables.0.len()));
         let slots = state.cluster.view.map().slots;
-        let followed = (rule == Remote::Auto).then(|| Followed::new(slots, bells.len()));
+        let followed = (rule == Remote::Auto).then(|| Followed::new(slots, bells.len(), kernel));
         let chain = state.chain.get();
         let tenant = chain.chain().tenant();
         let steering = chain.steering();

@@ -8,6 +8,7 @@
 use super::arrival_ledger::{ArrivalLedger, PACKETS_MIN, moves};
 use crate::config::address_plan::AddressPlan;
 use crate::service::state::cluster::Cluster;
+use crate::service::state::kernel::KernelView;
 use crate::state::slot_arrivals::SlotArrivals;
 use core::time::Duration;
 use futures::future::join_all;
@@ -27,22 +28,24 @@ const TIMEOUT: Duration = Duration::from_millis(500);
 pub(crate) struct Followed {
     /// Counted by each pipe.
     pub(crate) arrivals: Vec<Arc<SlotArrivals>>,
+    /// Counts the packets that reach no pipe.
+    kernel: KernelView,
     ledger: Mutex<ArrivalLedger>,
 }
 
 impl Followed {
-    pub(crate) fn new(slots: u32, pipes: usize) -> Self {
+    pub(crate) fn new(slots: u32, pipes: usize, kernel: KernelView) -> Self {
         let arrivals = (0..pipes).map(|_| Arc::new(SlotArrivals::new(slots))).collect();
-        Self { arrivals, ledger: Mutex::default() }
+        Self { arrivals, kernel, ledger: Mutex::default() }
     }
 
     /// Returns the slots with packets since the last call, which `last` remembers.
     fn take_arrivals(&self, last: &mut Vec<Vec<u32>>) -> BTreeMap<SlotId, u32> {
         last.resize(self.arrivals.len(), Vec::new());
         let mut all = BTreeMap::new();
-        for (slot, packets) in
-            self.arrivals.iter().zip(last).flat_map(|(pipe, last)| pipe.take(last))
-        {
+        let of_pipes = self.arrivals.iter().zip(last).flat_map(|(pipe, last)| pipe.take(last));
+        let of_kernel = self.kernel.memory().into_iter().flat_map(|memory| memory.take_arrivals());
+        for (slot, packets) in of_pipes.chain(of_kernel) {
             *all.entry(slot).or_default() += packets;
         }
         all

@@ -66,6 +66,8 @@ families! {
     Conditions: Gauge "nearstate_conditions" ["condition"],
     /// Whether the gateway of a route does not answer ARP or neighbour discovery.
     NextHopSilent: Gauge "nearstate_next_hop_silent" ["side", "address"],
+    /// Whether the kernel path is off for this reason. All values are 0 while it is on.
+    KernelPathOff: Gauge "nearstate_kernel_path_off" ["reason"],
     /// Time from a packet's request for a change of state to its outcome.
     CommitDuration: Histogram "nearstate_commit_duration_seconds" [],
     /// Whether this node owns the shard.

@@ -2,7 +2,8 @@
 
 use super::families::{Definition, Family, Kind};
 use crate::counters::{ACCESSES, CountKind, EMPTY_FILL_RINGS, Event};
-use crate::service::answers::counts::STORE_COUNTS;
+use crate::kernel_path::OffReason;
+use crate::service::answers::counts::{KERNEL_COUNTS, STORE_COUNTS};
 use crate::verdict::DropReason;
 use nearstate_store::link::rdma::card_status::CardFallback;
 use std::path::Path;
@@ -42,6 +43,8 @@ fn counts_of(wanted: CountKind) -> Vec<(&'static str, String)> {
     let help = "Times that a driver found no free buffer of an XDP socket. The node was too slow, \
                 and the card may have lost frames.";
     let events = events.chain([(EMPTY_FILL_RINGS, CountKind::Counter, help)]);
+    let events =
+        events.chain(KERNEL_COUNTS.iter().map(|it| (it.name, CountKind::Counter, it.help)));
     let all = events.chain(STORE_COUNTS.iter().map(|count| (count.name, count.kind, count.help)));
     all.filter(|(_, kind, _)| *kind == wanted).map(|(name, _, help)| (name, help.into())).collect()
 }
@@ -50,12 +53,14 @@ fn tables() -> String {
     let ways = ACCESSES.iter().map(|way| (way.name, way.meaning.into()));
     let fallbacks = CardFallback::ALL.iter().map(|reason| (reason.name(), reason.to_string()));
     let drops = DropReason::ALL.iter().map(|reason| (reason.name(), reason.meaning().into()));
+    let off = OffReason::ALL.iter().map(|reason| (reason.name(), reason.meaning().into()));
     [
         all_metrics(),
         label_values("Events", Family::Events, counts_of(CountKind::Counter)),
         label_values("Conditions", Family::Conditions, counts_of(CountKind::Gauge)),
         label_values("Ways of reads", Family::StateReads, ways.collect()),
         label_values("Reads over TCP instead of RDMA", Family::RdmaFallbacks, fallbacks.collect()),
+        label_values("Nodes without a kernel path", Family::KernelPathOff, off.collect()),
         label_values("Dropped packets", Family::DroppedPackets, drops.collect()),
     ]
     .concat()

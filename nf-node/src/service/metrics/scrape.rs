@@ -7,7 +7,8 @@ use super::families::{Definition, Family, Kind};
 use crate::commit_times::{self, BOUNDS_NS, Cumulative};
 use crate::config::router::side_name;
 use crate::counters::{CountKind, EMPTY_FILL_RINGS, Event};
-use crate::service::answers::counts::{NodeCounts, PIPE_COUNTS};
+use crate::kernel_path::OffReason;
+use crate::service::answers::counts::{KERNEL_COUNTS, NodeCounts, PIPE_COUNTS};
 use crate::service::answers::{status, store_answers};
 use crate::service::members::leaderless_shards::has_contact;
 use crate::service::members::other_cluster::OtherCluster;
@@ -107,6 +108,13 @@ impl Scrape {
                 self.add_count(event.name(), event.kind(), all.event(*event));
             }
             self.add_count(EMPTY_FILL_RINGS, CountKind::Counter, all.empty_fill_rings);
+            for count in KERNEL_COUNTS {
+                self.add_count(count.name, CountKind::Counter, (count.read)(&counts.kernel));
+            }
+            for reason in OffReason::ALL {
+                let applies = counts.kernel_off == Some(*reason);
+                self.add(Family::KernelPathOff, &[&reason.name()], applies.into());
+            }
             for (way, reads) in all.access_counts() {
                 self.add(Family::StateReads, &[&way], reads);
             }

@@ -12,6 +12,7 @@ pub(crate) mod fetch_settings;
 pub mod file_keeper;
 pub(crate) mod found_addresses;
 pub(crate) mod in_force;
+pub(crate) mod kernel;
 pub(crate) mod metrics_listener;
 pub(crate) mod node_state;
 pub(crate) mod nonce;

@@ -1,6 +1,7 @@
 //! The state that the tasks of a running node share.
 
 use super::cluster::Cluster;
+use super::kernel::KernelView;
 use crate::config::shared_settings::SharedSettings;
 use crate::counters::Counters;
 use crate::pipe::SteeredChain;
@@ -59,6 +60,7 @@ pub(crate) struct PipeViews {
     pub(crate) router: Option<Router>,
     /// The present MTU of the links.
     pub(crate) mtus: Arc<LinkMtus>,
+    pub(crate) kernel: KernelView,
 }
 
 impl PipeViews {

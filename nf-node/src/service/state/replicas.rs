@@ -7,6 +7,7 @@ use super::nonce::draw_nonce;
 use super::system_view::SystemView;
 use crate::chain::Chain;
 use crate::config::node::NodeConfig;
+use crate::kernel_path::Memory;
 use crate::pipe::flow_cache_bytes;
 use crate::state::cluster::LocalShard;
 use nearstate_placement::Map;
@@ -18,7 +19,7 @@ use nearstate_store::host::region::{Region, require_memory, require_private_memo
 use nearstate_store::server::driver::{RegionAddress, ShardSetup};
 use nearstate_store::shard::lease::LeaseCell;
 use nearstate_store::{
-    Machine, RegionError, RegionIdentity, ShardId, SlotId, SlotSet, Table, TableError,
+    Machine, RegionError, RegionIdentity, ShardId, SlotId, SlotSet, Table, TableError, TableExport,
 };
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -71,18 +72,16 @@ impl Replicas {
         shape: ClusterShape,
         founding: &Founding<'_>,
         view: &SystemView,
+        kernel: Option<&Memory>,
     ) -> Result<Self, NodeError> {
         let bytes = Table::bytes_for(config.table_capacity)?;
-        // Memory that the node will use when its tables are full.
-        let flow_cache =
-            flow_cache_bytes(config.table_capacity as usize * usize::from(shape.shards));
-        let tables = Table::memory_for(config.table_capacity)? * u64::from(shape.shards);
-        let wanted = tables + flow_cache as u64;
+        let taken = kernel.map_or(0, Memory::marks_bytes);
+        let wanted = memory_bytes(config, shape.shards)?.saturating_sub(taken);
         let shared =
             if config.shared_memory_reads { bytes as u64 * u64::from(shape.shards) } else { 0 };
         let huge = huge_pages::free_bytes();
         require_memory(wanted.saturating_sub(huge))
-            .and_then(|()| require_private_memory((wanted - shared).saturating_sub(huge)))
+            .and_then(|()| require_private_memory(wanted.saturating_sub(shared + huge)))
             .map_err(|source| memory_error(config, shape.shards, source))?;
         let mut replicas = Self {
             setups: vec![system_replica(view.publisher(), view.settings_publisher())],
@@ -97,19 +96,21 @@ impl Replicas {
             };
             let region = region.map_err(|source| memory_error(config, shape.shards, source))?;
             let address = region.path().map(|path| RegionAddress { path: path.to_owned() });
-            let table = make_table(config, shard, region).map_err(|error| match error {
-                NodeError::Table(TableError::NoMemory { .. }) => {
-                    let source = RegionError::Io {
-                        action: "reserve",
-                        path: "anonymous memory".into(),
-                        source: std::io::ErrorKind::OutOfMemory.into(),
-                    };
-                    memory_error(config, shape.shards, source)
-                }
-                other => other,
-            })?;
+            let export = kernel.and_then(|kernel| kernel.export(shard)).cloned();
+            let table =
+                make_table(config, shard, region, export.clone()).map_err(|error| match error {
+                    NodeError::Table(TableError::NoMemory { .. }) => {
+                        let source = RegionError::Io {
+                            action: "reserve",
+                            path: "anonymous memory".into(),
+                            source: std::io::ErrorKind::OutOfMemory.into(),
+                        };
+                        memory_error(config, shape.shards, source)
+                    }
+                    other => other,
+                })?;
             let reader = table.reader();
-            let lease = Arc::new(LeaseCell::none());
+            let lease = Arc::new(LeaseCell::exported(export));
             let generation = table.generation_cell();
             let machine = flow_machine(table, shard, founding);
             replicas.setups.push(ShardSetup {
@@ -125,6 +126,12 @@ impl Replicas {
         }
         Ok(replicas)
     }
+}
+
+/// Returns the memory that a node uses for its tables and flow caches when they are full.
+pub(super) fn memory_bytes(config: &NodeConfig, shards: u16) -> Result<u64, TableError> {
+    let flow_cache = flow_cache_bytes(config.table_capacity as usize * usize::from(shards));
+    Ok(Table::memory_for(config.table_capacity)? * u64::from(shards) + flow_cache as u64)
 }
 
 /// Creates the machine of a flow shard, without entries.
@@ -238,14 +245,19 @@ pub fn system_replica(publish: Publish, publish_settings: PublishSettings) -> Sh
     }
 }
 
-fn make_table(config: &NodeConfig, shard: ShardId, region: Region) -> Result<Table, NodeError> {
+fn make_table(
+    config: &NodeConfig,
+    shard: ShardId,
+    region: Region,
+    export: Option<TableExport>,
+) -> Result<Table, NodeError> {
     let bytes = region.len_bytes();
     let backing = region.backing();
     tracing::info!(%shard, bytes, memory = %backing, "made a table");
     // Each region has its own hash key, so no sender can know which keys collide in it.
     let hash_key = draw_nonce().map_err(NodeError::Random)?;
     let identity = RegionIdentity { cluster: config.cluster_id(), shard };
-    Ok(Table::format(Arc::new(region), identity, config.table_capacity, hash_key)?)
+    Ok(Table::format_exported(Arc::new(region), identity, config.table_capacity, hash_key, export)?)
 }
 
 #[cfg(test)]

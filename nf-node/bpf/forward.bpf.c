@@ -1,0 +1,722 @@
+/* The kernel path: forwards packets of known flows at the ingress of a node's interfaces (tcx).
+ *
+ * The program is one more reader of the node's tables. It creates no state and drops nothing. It
+ * gives each frame that it doubts to a pipe, unchanged.
+ *
+ * nf-node/src/kernel_path has the other half: `memory.rs` and `line.rs` write the structures below,
+ * and `twin.rs` takes the same decisions in Rust. `packaging/build-bpf` makes the object.
+ *
+ * Loads are ordered only by the compiler, and words are little-endian. So the node uses the program
+ * only on x86-64. All offsets in packets are constants, which the verifier accepts without
+ * CAP_PERFMON. */
+#include <linux/bpf.h>
+#include <linux/if_ether.h>
+#include <linux/in.h>
+#include <linux/in6.h>
+#include <linux/pkt_cls.h>
+
+#define SEC(name) __attribute__((section(name), used))
+#define INLINE static inline __attribute__((always_inline))
+#define READ(place) (*(const volatile typeof(place) *)&(place))
+#define WRITE(place, value) (*(volatile typeof(place) *)&(place) = (value))
+#define AT(type, base, offset) (*(type *)((__u8 *)(base) + (offset)))
+#define BIG16(value) __builtin_bswap16(value)
+#define BIG32(value) __builtin_bswap32(value)
+
+static void *(*const map_lookup_elem)(void *, const void *) = (void *)BPF_FUNC_map_lookup_elem;
+static __u64 (*const ktime_get_boot_ns)(void) = (void *)BPF_FUNC_ktime_get_boot_ns;
+static __u32 (*const get_smp_processor_id)(void) = (void *)BPF_FUNC_get_smp_processor_id;
+static long (*const redirect)(__u32, __u64) = (void *)BPF_FUNC_redirect;
+static long (*const skb_pull_data)(struct __sk_buff *, __u32) = (void *)BPF_FUNC_skb_pull_data;
+static long (*const skb_load_bytes)(struct __sk_buff *, __u32, void *,
+				    __u32) = (void *)BPF_FUNC_skb_load_bytes;
+static long (*const l4_csum_replace)(struct __sk_buff *, __u32, __u64, __u64,
+				     __u64) = (void *)BPF_FUNC_l4_csum_replace;
+static long (*const csum_update)(struct __sk_buff *, __u32) = (void *)BPF_FUNC_csum_update;
+
+/* The next program of the interface gets the frame, and then the kernel. */
+#define NEXT TC_ACT_UNSPEC
+/* The mark of frames on their way to a pipe; see `port/intake.rs`. */
+#define RETURNED_MARK 0x4e535452
+
+#define IPV4_BYTES 20
+#define IPV6_BYTES 40
+#define UDP_BYTES 8
+#define TCP_BYTES 20
+/* A TCP header with a timestamp and the first word of a selective acknowledgement. */
+#define TCP_BYTES_READ 36
+#define EXTENSIONS_MAX 4
+#define FINGERPRINT_WORDS 4
+
+#define WAYS 4
+#define SPOTS_MAX 3
+#define HOPS_PER_PIPE 16384
+#define STANDING_WORDS 1536
+#define STANDING_SLOTS 8
+#define MARK_BITS 26
+#define TALLY_BYTES_BITS 36
+#define MIX 0x9e3779b97f4a7c15ULL
+#define MAC_BITS 0xffffffffffffULL
+
+#define GATE_CLOSED 0
+#define GATE_OPEN 1
+#define GATE_FINGERPRINT (1ULL << 63)
+
+#define NEW_SOURCE 1
+#define NEW_DESTINATION 2
+
+struct node {
+	/* Turns the kernel's clock into the node's, which may be in a time namespace. */
+	__u64 clock_offset_ns;
+	/* The result of `read_clock`. */
+	__u64 probed_ns;
+	__u64 seed;
+	__u32 set_mask;
+	__u32 cells_per_table;
+	__u32 outside_interface;
+	__u32 counts_arrivals;
+	__u64 unused[3];
+};
+
+struct side {
+	__u64 shared_mac;
+	__u64 node_mac;
+	__u32 interface;
+	/* Tells the frames that have come back to this interface from all others. Never 0. */
+	__u32 token;
+	__u64 unused;
+};
+
+struct pipe {
+	/* The pipe's lines count until then. */
+	__u64 deadline_ns;
+	/* Only lines of this epoch count. */
+	__u32 epoch;
+	__u16 inside_mtu;
+	__u16 outside_mtu;
+	__u64 unused[6];
+};
+
+struct hop {
+	/* 0 while the pipe's router knows none. */
+	__u64 mac;
+	/* Tells the pipe to keep the address fresh. */
+	__u64 is_used;
+};
+
+/* The decision of a pipe for one direction of a flow. Usual IPv4 flows need only the first half. */
+struct line {
+	/* Odd while a pipe writes the line. */
+	__u32 version;
+	__u32 epoch;
+	/* While the gate is not open, packets go to the pipe, because earlier ones are there. */
+	__u64 gate;
+	/* The sender's next TCP sequence number, and above it the mark of the last packet. */
+	__u64 recent;
+	/* Ports, protocol, side and IP version. */
+	__u64 rest_of_key;
+	__u64 first_address_word;
+	__u64 first_stamp;
+	__u32 first_cell;
+	__u16 hop;
+	__u8 table;
+	__u8 pipe;
+	__u32 new_ipv4;
+	__u16 new_port;
+	/* NEW_SOURCE, NEW_DESTINATION or 0. */
+	__u8 change;
+	/* The number of entries, and from bit 4 on those that packets keep alive. */
+	__u8 entries;
+
+	__u64 more_stamps[SPOTS_MAX - 1];
+	__u32 more_cells[SPOTS_MAX - 1];
+	__u64 more_address_words[3];
+	__u64 new_ipv6[2];
+};
+
+/* The soft state beside a cell of a table (store/src/table/lifetimes.rs). */
+struct cell {
+	__u64 stamp;
+	__u64 tally;
+	__u64 mark;
+	__u64 unused;
+};
+
+struct counts {
+	__u64 packets;
+	__u64 bytes;
+	__u64 long_frames;
+	__u64 reads;
+	/* Frames for the node that went to a pipe. */
+	__u64 returned;
+	/* Frames of protocols that the kernel will probably count as dropped. */
+	__u64 foreign;
+	__u64 unused[2];
+};
+
+/* An array that the node maps into its memory. The node sets the number of entries. */
+#define ARRAY(name, value)                                                             \
+	struct {                                                                       \
+		__u32 kind, key_bytes, value_bytes, entries, flags;                    \
+	} name SEC("maps") = { BPF_MAP_TYPE_ARRAY, 4, sizeof(value), 0, BPF_F_MMAPABLE }
+
+ARRAY(nodes, struct node);
+ARRAY(sides, struct side);
+ARRAY(pipes, struct pipe);
+ARRAY(hops, struct hop);
+/* For each set of lines, 16 bits of the hash of each key. */
+ARRAY(tags, __u64);
+ARRAY(lines, struct line);
+/* For each table, the end of its lease and its slots (store/src/table/export.rs). */
+ARRAY(standings, __u64);
+ARRAY(cells, struct cell);
+/* Packets of each slot. */
+ARRAY(arrivals, __u64);
+/* One for each processor. */
+ARRAY(counts, struct counts);
+
+INLINE void *element(void *array, __u32 index)
+{
+	return map_lookup_elem(array, &index);
+}
+
+/* What the program knows about a frame. */
+struct packet {
+	struct __sk_buff *skb;
+	const struct node *node;
+	const struct side *in;
+	const struct side *out;
+	struct counts *counts;
+	/* The IP header, and the end of the bytes that can be read in place. */
+	__u8 *ip;
+	__u8 *end;
+	__u32 is_outside;
+	__u32 is_v6;
+	__u32 is_tcp;
+	__u32 payload_bytes;
+	/* Bytes of all headers, from the Ethernet header on. */
+	__u32 header_bytes;
+};
+
+INLINE __u32 ip_bytes(const struct packet *packet)
+{
+	return packet->is_v6 ? IPV6_BYTES : IPV4_BYTES;
+}
+
+INLINE __u8 *addresses(const struct packet *packet)
+{
+	return packet->ip + (packet->is_v6 ? 8 : 12);
+}
+
+/* Folds a sum of 32-bit words into a one's complement sum of 16 bits. */
+INLINE __u32 fold(__u64 sum)
+{
+	sum = (sum & 0xffffffff) + (sum >> 32);
+	sum = (sum & 0xffff) + (sum >> 16);
+	sum = (sum & 0xffff) + (sum >> 16);
+	return (sum & 0xffff) + (sum >> 16);
+}
+
+INLINE __u64 mix(__u64 hash, __u64 word)
+{
+	hash = (hash ^ word) * MIX;
+	return hash ^ hash >> 32;
+}
+
+/* Finds the ports behind IP options or extension headers, and those of a first fragment. Returns
+ * the protocol, or 0. Such packets go to the pipe, and later ones must not overtake them. */
+INLINE __u32 find_ports(const struct packet *packet, __u32 *ports)
+{
+	__u32 protocol, at = ETH_HLEN;
+
+	if (packet->is_v6) {
+		protocol = packet->ip[6];
+		at += IPV6_BYTES;
+#pragma unroll
+		for (int count = 0; count < EXTENSIONS_MAX; count++) {
+			__u32 header = 0;
+
+			if (protocol != IPPROTO_HOPOPTS && protocol != IPPROTO_ROUTING &&
+			    protocol != IPPROTO_FRAGMENT && protocol != IPPROTO_DSTOPTS)
+				break;
+			if (skb_load_bytes(packet->skb, at, &header, sizeof(header)))
+				return 0;
+			if (protocol == IPPROTO_FRAGMENT && BIG32(header) & 0xfff8)
+				return 0;
+			at += protocol == IPPROTO_FRAGMENT ? 8 : 8 + (header >> 8 & 0xff) * 8;
+			protocol = header & 0xff;
+		}
+	} else {
+		if (AT(__u16, packet->ip, 6) & BIG16(0x1fff))
+			return 0;
+		protocol = packet->ip[9];
+		at += (packet->ip[0] & 0xf) * 4;
+	}
+	return skb_load_bytes(packet->skb, at, ports, sizeof(*ports)) ? 0 : protocol;
+}
+
+/* Whether the transport header follows the fixed IP header of a whole packet. */
+INLINE int has_usual_header(const struct packet *packet)
+{
+	const __u8 *ip = packet->ip;
+
+	if (packet->is_v6)
+		return ip[0] >> 4 == 6 && (ip[6] == IPPROTO_TCP || ip[6] == IPPROTO_UDP);
+	return ip[0] == 0x45 && !(AT(__u16, ip, 6) & BIG16(0x3fff));
+}
+
+INLINE int has_key(const struct line *line, const struct packet *packet, __u64 rest_of_key)
+{
+	const __u64 *words = (const __u64 *)addresses(packet);
+	__u64 differences = READ(line->rest_of_key) ^ rest_of_key;
+
+	differences |= READ(line->first_address_word) ^ words[0];
+	if (packet->is_v6) {
+		differences |= READ(line->more_address_words[0]) ^ words[1];
+		differences |= READ(line->more_address_words[1]) ^ words[2];
+		differences |= READ(line->more_address_words[2]) ^ words[3];
+	}
+	return !differences;
+}
+
+/* Returns the only line that may have the packet's key. */
+INLINE struct line *find_line(const struct packet *packet, __u64 rest_of_key)
+{
+	const __u64 *words = (const __u64 *)addresses(packet);
+	__u64 hash = mix(packet->node->seed, words[0]), all, *place;
+	__u32 set, tag;
+
+	if (packet->is_v6)
+		hash = mix(mix(mix(hash, words[1]), words[2]), words[3]);
+	hash = mix(hash, rest_of_key) * MIX;
+	set = hash >> 32 & packet->node->set_mask;
+	tag = (__u16)(hash >> 16) | 1;
+	place = element(&tags, set);
+	if (!place)
+		return 0;
+	all = READ(*place);
+#pragma unroll
+	for (int way = 0; way < WAYS; way++)
+		if ((__u16)(all >> 16 * way) == tag)
+			return element(&lines, set * WAYS + way);
+	return 0;
+}
+
+/* Whether a word of options is two no-operations and a selective acknowledgement that fills the
+ * remaining `bytes`. */
+INLINE int is_last_sack(__u32 word, __u32 bytes)
+{
+	return BIG32(word) == 0x01010500 + bytes - 2;
+}
+
+/* Returns the length of a TCP header without SYN, FIN and RST and with usual options, or 0. */
+INLINE __u32 plain_tcp_bytes(const __u8 *tcp, const __u8 *end)
+{
+	__u32 bytes;
+
+	if (tcp + TCP_BYTES > end || (tcp[13] & 0x17) != 0x10)
+		return 0;
+	bytes = (tcp[12] >> 4) * 4;
+	if (bytes == TCP_BYTES)
+		return bytes;
+	if (bytes < TCP_BYTES || tcp + TCP_BYTES + 4 > end)
+		return 0;
+	if (is_last_sack(AT(__u32, tcp, TCP_BYTES), bytes - TCP_BYTES))
+		return bytes;
+	/* Two no-operations and a timestamp. */
+	if (AT(__u32, tcp, TCP_BYTES) != BIG32(0x0101080a) || bytes < 32)
+		return 0;
+	if (bytes == 32)
+		return bytes;
+	return tcp + TCP_BYTES_READ <= end && is_last_sack(AT(__u32, tcp, 32), bytes - 32) ? bytes : 0;
+}
+
+/* Whether router and chain treat this packet like all other plain ones of its flow. Sets the
+ * lengths. */
+INLINE int is_plain(struct packet *packet)
+{
+	const struct __sk_buff *skb = packet->skb;
+	const __u8 *ip = packet->ip, *transport = ip + ip_bytes(packet);
+	__u64 source_mac = AT(__u64, ip - ETH_HLEN, 4) >> 16;
+	__u32 length, header;
+
+	if (skb->vlan_present || source_mac == packet->in->shared_mac ||
+	    source_mac == packet->in->node_mac || ip[packet->is_v6 ? 7 : 8] < 2)
+		return 0;
+	if (packet->is_v6) {
+		length = IPV6_BYTES + BIG16(AT(__u16, ip, 4));
+	} else {
+		const __u32 *words = (const __u32 *)ip;
+
+		if (fold((__u64)words[0] + words[1] + words[2] + words[3] + words[4]) != 0xffff)
+			return 0;
+		length = BIG16(AT(__u16, ip, 2));
+	}
+	if (packet->is_tcp) {
+		header = plain_tcp_bytes(transport, packet->end);
+	} else {
+		/* A long frame of UDP may be a tunnel, and the program cannot measure its segments. */
+		if (skb->gso_size || ip_bytes(packet) + BIG16(AT(__u16, transport, 4)) != length ||
+		    (packet->is_v6 && !AT(__u16, transport, 6)))
+			return 0;
+		header = UDP_BYTES;
+	}
+	/* Only single segments may have padding. */
+	if (!header || length < ip_bytes(packet) + header || ETH_HLEN + length > skb->len ||
+	    (skb->gso_size && ETH_HLEN + length != skb->len))
+		return 0;
+	packet->header_bytes = ETH_HLEN + ip_bytes(packet) + header;
+	packet->payload_bytes = length - ip_bytes(packet) - header;
+	return 1;
+}
+
+INLINE __u32 next_number(const struct packet *packet)
+{
+	__u32 sequence = BIG32(AT(__u32, packet->ip, ip_bytes(packet) + 4));
+
+	return packet->is_tcp ? sequence + packet->payload_bytes : 0;
+}
+
+/* Returns what a pipe recognizes a plain packet by. Neither a translation nor merged segments nor a
+ * completed checksum change it. */
+INLINE __u64 fingerprint(const struct packet *packet)
+{
+	__u64 words[FINGERPRINT_WORDS] = {}, hash, bytes = packet->payload_bytes;
+
+	if (packet->is_tcp) {
+		__u64 acknowledged = BIG32(AT(__u32, packet->ip, ip_bytes(packet) + 8));
+
+		return GATE_FINGERPRINT | acknowledged << 32 | next_number(packet);
+	}
+	hash = bytes << 16 | (packet->is_v6 ? 0 : AT(__u16, packet->ip, 4));
+	/* The verifier must see the bounds in the register that the helper gets. */
+	asm volatile("" : "+r"(bytes));
+	if (bytes > sizeof(words))
+		bytes = sizeof(words);
+	asm volatile("" : "+r"(bytes));
+	if (bytes >= 1)
+		skb_load_bytes(packet->skb, ETH_HLEN + ip_bytes(packet) + UDP_BYTES, words, bytes);
+#pragma unroll
+	for (int at = 0; at < FINGERPRINT_WORDS; at++)
+		hash = mix(hash, words[at]);
+	return GATE_FINGERPRINT | hash;
+}
+
+/* A line as it was at one moment, with the places that it names. */
+struct decision {
+	__u64 stamps[SPOTS_MAX];
+	struct cell *cells[SPOTS_MAX];
+	__u64 new_address[2];
+	/* The earlier of the pipe's deadline and the end of the lease. */
+	__u64 until_ns;
+	struct hop *hop;
+	__u64 hop_mac;
+	__u32 mtu;
+	__u32 new_port;
+	__u32 change;
+	__u32 entries;
+};
+
+INLINE int stands(struct decision *decision, int at, __u64 stamp, __u32 cell)
+{
+	decision->stamps[at] = stamp;
+	decision->cells[at] = element(&cells, cell);
+	return decision->cells[at] && READ(decision->cells[at]->stamp) == stamp;
+}
+
+/* Repeats the reads of the line's entries, in the order of a pipe: the lease, the entries, and then
+ * the slot, as another shard may change them after the slot has left. */
+INLINE int check_entries(const struct line *line, const struct node *node,
+			 struct decision *decision)
+{
+	__u32 count = decision->entries & 3, table = READ(line->table), slot;
+	__u32 first = table * node->cells_per_table;
+	__u64 *word = element(&standings, table * STANDING_WORDS), lease_end_ns;
+
+	if (!word)
+		return 0;
+	lease_end_ns = READ(*word);
+	if (lease_end_ns < decision->until_ns)
+		decision->until_ns = lease_end_ns;
+	if (!stands(decision, 0, READ(line->first_stamp), first + READ(line->first_cell)))
+		return 0;
+#pragma unroll
+	for (__u32 at = 1; at < SPOTS_MAX; at++)
+		if (at < count && !stands(decision, at, READ(line->more_stamps[at - 1]),
+					  first + READ(line->more_cells[at - 1])))
+			return 0;
+	slot = (__u16)decision->stamps[0];
+	word = element(&standings, table * STANDING_WORDS + STANDING_SLOTS + slot / 64);
+	return word && READ(*word) >> slot % 64 & 1;
+}
+
+/* Copies a line, and checks all that it depends on, except the time. */
+INLINE int read_line(const struct line *line, const struct packet *packet,
+		     struct decision *decision)
+{
+	__u32 number = READ(line->pipe);
+	const struct pipe *pipe = element(&pipes, number);
+
+	decision->hop = element(&hops, number * HOPS_PER_PIPE + READ(line->hop));
+	if (!pipe || !decision->hop)
+		return 0;
+	/* Before the epoch: a new epoch may give the place to another neighbour. */
+	decision->hop_mac = READ(decision->hop->mac);
+	decision->until_ns = READ(pipe->deadline_ns);
+	if (!decision->hop_mac || READ(pipe->epoch) != READ(line->epoch))
+		return 0;
+	decision->mtu = packet->is_outside ? READ(pipe->inside_mtu) : READ(pipe->outside_mtu);
+	decision->new_port = READ(line->new_port);
+	decision->change = READ(line->change);
+	decision->entries = READ(line->entries);
+	if (packet->is_v6) {
+		decision->new_address[0] = READ(line->new_ipv6[0]);
+		decision->new_address[1] = READ(line->new_ipv6[1]);
+	} else {
+		decision->new_address[0] = READ(line->new_ipv4);
+	}
+	return !(decision->entries & 3) || check_entries(line, packet->node, decision);
+}
+
+/* Marks entries as seen and counts packets there. Fails if an entry has moved without its mark. */
+INLINE int note_seen(const struct decision *decision, __u64 mark, __u64 tally)
+{
+#pragma unroll
+	for (int at = 0; at < SPOTS_MAX; at++) {
+		struct cell *cell = decision->cells[at];
+		int is_new;
+
+		if (!cell || !(decision->entries >> (4 + at) & 1))
+			continue;
+		is_new = READ(cell->mark) < mark;
+		if (is_new)
+			WRITE(cell->mark, mark);
+		/* Also a fence between the mark and the next load. */
+		__sync_fetch_and_add(&cell->tally, tally);
+		if (is_new && READ(cell->stamp) != decision->stamps[at])
+			return 0;
+	}
+	return 1;
+}
+
+/* Replaces an address. Returns the difference for checksums. */
+INLINE __u32 replace_address(__u32 *address, const __u64 *new_address, int words)
+{
+	__u64 difference = 0;
+
+#pragma unroll
+	for (int at = 0; at < words; at++) {
+		__u32 word = new_address[at / 2] >> 32 * (at % 2);
+
+		difference += (__u64)~address[at] + word;
+		address[at] = word;
+	}
+	return fold(difference);
+}
+
+/* Updates the checksum of TCP or UDP. The helper knows checksums that a card is yet to complete.
+ * Pointers into the packet are invalid afterwards. */
+INLINE void update_transport(const struct packet *packet, __u32 of_address, __u32 old_port,
+			     __u32 new_port)
+{
+	__u32 at = ETH_HLEN + ip_bytes(packet) + (packet->is_tcp ? 16 : 6);
+	__u64 flags = packet->is_tcp ? 0 : BPF_F_MARK_MANGLED_0;
+
+	l4_csum_replace(packet->skb, at, 0, of_address, flags | BPF_F_PSEUDO_HDR);
+	/* The helper expects that a header checksum makes up for the address in a card's sum of the
+	 * whole packet. IPv6 has none. */
+	if (packet->is_v6)
+		csum_update(packet->skb, of_address);
+	l4_csum_replace(packet->skb, at, old_port, new_port, flags | sizeof(__u16));
+}
+
+/* Does what router and chain do to a packet. */
+INLINE void rewrite(const struct packet *packet, const struct decision *decision, __u64 own_mac)
+{
+	const int words = packet->is_v6 ? 4 : 1;
+	__u32 *source = (__u32 *)addresses(packet), of_address = 0, old_port = 0;
+	__u16 *ports = (__u16 *)(packet->ip + ip_bytes(packet));
+	__u8 *ip = packet->ip;
+
+	AT(__u64, ip - ETH_HLEN, 0) = decision->hop_mac | own_mac << 48;
+	AT(__u32, ip - ETH_HLEN, 8) = own_mac >> 16;
+	/* Volatile accesses keep the compiler from computing one offset for both cases. */
+	if (decision->change == NEW_SOURCE) {
+		old_port = READ(ports[0]);
+		of_address = replace_address(source, decision->new_address, words);
+		WRITE(ports[0], decision->new_port);
+		asm volatile("/* source */");
+	} else if (decision->change == NEW_DESTINATION) {
+		old_port = READ(ports[1]);
+		of_address = replace_address(source + words, decision->new_address, words);
+		WRITE(ports[1], decision->new_port);
+		asm volatile("/* destination */");
+	}
+	if (packet->is_v6) {
+		ip[7] -= 1;
+	} else {
+		ip[8] -= 1;
+		/* 0xfffe subtracts the hop (RFC 1624). */
+		AT(__u16, ip, 10) = ~fold((__u16)~AT(__u16, ip, 10) + of_address + 0xfffe);
+	}
+	if (decision->change)
+		update_transport(packet, of_address, old_port, decision->new_port);
+}
+
+INLINE void count(const struct packet *packet, const struct decision *decision, __u64 segments,
+		  __u64 bytes)
+{
+	packet->counts->packets += segments;
+	packet->counts->bytes += bytes;
+	packet->counts->long_frames += segments > 1;
+	packet->counts->reads += decision->entries & 3;
+	if (packet->node->counts_arrivals && decision->entries & 3) {
+		__u64 *of_slot = element(&arrivals, (__u16)decision->stamps[0]);
+
+		if (of_slot)
+			__sync_fetch_and_add(of_slot, segments);
+	}
+}
+
+/* Rewrites a plain packet, if its line still holds. Returns whether it did. */
+INLINE int forward_by(struct line *line, __u32 version, const struct packet *packet)
+{
+	__u64 bytes = packet->skb->len, longest = bytes, segments = 1, now_ns, mark;
+	__u32 segment_bytes = packet->skb->gso_size;
+	struct decision decision = {};
+
+	if (version & 1 || !read_line(line, packet, &decision) || READ(line->version) != version)
+		return 0;
+	if (segment_bytes && packet->payload_bytes > segment_bytes) {
+		segments = (packet->payload_bytes + segment_bytes - 1) / segment_bytes;
+		bytes += (segments - 1) * packet->header_bytes;
+		longest = packet->header_bytes + segment_bytes;
+	}
+	if (longest > ETH_HLEN + decision.mtu)
+		return 0;
+	/* The clock comes after all reads (P2). */
+	now_ns = ktime_get_boot_ns() + packet->node->clock_offset_ns;
+	mark = (now_ns >> MARK_BITS) + 1;
+	if (now_ns >= decision.until_ns ||
+	    !note_seen(&decision, mark, segments << TALLY_BYTES_BITS | bytes))
+		return 0;
+	WRITE(line->recent, mark << 32 | next_number(packet));
+	if (!READ(decision.hop->is_used))
+		WRITE(decision.hop->is_used, 1);
+	count(packet, &decision, segments, bytes);
+	rewrite(packet, &decision, packet->out->shared_mac);
+	return 1;
+}
+
+/* Points at the headers, if the fixed IP header and the shortest transport header are there. */
+INLINE int find_headers(struct packet *packet)
+{
+	packet->ip = (__u8 *)(long)packet->skb->data + ETH_HLEN;
+	packet->end = (__u8 *)(long)packet->skb->data_end;
+	return packet->ip + ip_bytes(packet) + UDP_BYTES <= packet->end;
+}
+
+/* Serves an IP packet. Returns whether it is ready to leave. Otherwise it is for a pipe. */
+INLINE int serve(struct packet *packet)
+{
+	__u32 protocol, ports = 0, version;
+	__u64 rest_of_key;
+	struct line *line;
+	int is_usual;
+
+	if (!find_headers(packet)) {
+		/* Some drivers leave the headers in the pages of the payload. */
+		__u32 wanted = ETH_HLEN + ip_bytes(packet) + TCP_BYTES_READ;
+
+		skb_pull_data(packet->skb, wanted < packet->skb->len ? wanted : packet->skb->len);
+		if (!find_headers(packet))
+			return 0;
+	}
+	is_usual = has_usual_header(packet);
+	if (is_usual) {
+		protocol = packet->ip[packet->is_v6 ? 6 : 9];
+		ports = AT(__u32, packet->ip, ip_bytes(packet));
+	} else {
+		protocol = find_ports(packet, &ports);
+	}
+	if (protocol != IPPROTO_TCP && protocol != IPPROTO_UDP)
+		return 0;
+	packet->is_tcp = protocol == IPPROTO_TCP;
+	rest_of_key = ports | (__u64)(protocol | packet->is_outside << 8 | packet->is_v6 << 16) << 32;
+	line = find_line(packet, rest_of_key);
+	if (!line)
+		return 0;
+	version = READ(line->version);
+	if (!has_key(line, packet, rest_of_key))
+		return 0;
+	if (!is_usual || !is_plain(packet)) {
+		WRITE(line->gate, GATE_CLOSED);
+		return 0;
+	}
+	if (READ(line->gate) == GATE_OPEN && forward_by(line, version, packet))
+		return 1;
+	WRITE(line->recent, (READ(line->recent) & ~0xffffffffULL) | next_number(packet));
+	WRITE(line->gate, fingerprint(packet));
+	return 0;
+}
+
+/* Packet sockets get frames before this program. They ignore those to the node's addresses, unless
+ * the program has marked them and sent them through the interface's ingress again. */
+SEC("classifier")
+int forward(struct __sk_buff *skb)
+{
+	struct packet packet = { .skb = skb, .node = element(&nodes, 0) };
+	__u32 protocol = skb->protocol;
+	int is_ready = 0;
+	__u8 *frame, *end;
+	__u64 to;
+
+	if (!packet.node)
+		return NEXT;
+	packet.is_outside = skb->ifindex == packet.node->outside_interface;
+	packet.in = element(&sides, packet.is_outside);
+	packet.out = element(&sides, !packet.is_outside);
+	packet.counts = element(&counts, get_smp_processor_id());
+	frame = (__u8 *)(long)skb->data;
+	end = (__u8 *)(long)skb->data_end;
+	if (!packet.in || !packet.out || !packet.counts || frame + ETH_HLEN > end)
+		return NEXT;
+	/* Another program may have replaced the mark, so it cannot end the circle. */
+	if (skb->tc_index == packet.in->token) {
+		if (skb->mark == RETURNED_MARK)
+			skb->mark = 0;
+		return NEXT;
+	}
+	if (protocol != BIG16(ETH_P_IP) && protocol != BIG16(ETH_P_IPV6) &&
+	    protocol != BIG16(ETH_P_ARP))
+		packet.counts->foreign += 1;
+	to = AT(__u64, frame, 0) & MAC_BITS;
+	if (to != packet.in->shared_mac && to != packet.in->node_mac)
+		return NEXT;
+	if (protocol == BIG16(ETH_P_IP)) {
+		is_ready = serve(&packet);
+	} else if (protocol == BIG16(ETH_P_IPV6)) {
+		packet.is_v6 = 1;
+		is_ready = serve(&packet);
+	}
+	if (is_ready)
+		return redirect(packet.out->interface, 0);
+	packet.counts->returned += 1;
+	skb->mark = RETURNED_MARK;
+	skb->tc_index = packet.in->token;
+	return redirect(skb->ifindex, BPF_F_INGRESS);
+}
+
+/* Stores the kernel's clock. Returns whether frames keep a token, as `forward` requires. */
+SEC("classifier")
+int read_clock(struct __sk_buff *skb)
+{
+	struct node *node = element(&nodes, 0);
+
+	if (node)
+		node->probed_ns = ktime_get_boot_ns();
+	WRITE(skb->tc_index, 1);
+	return READ(skb->tc_index);
+}
+
+char terms[] SEC("license") = "Apache-2.0";

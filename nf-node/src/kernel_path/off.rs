@@ -1,0 +1,91 @@
+//! Why a node has no kernel path.
+
+use core::fmt;
+use std::io;
+
+macro_rules! reasons {
+    ($($(#[doc = $doc:literal])+ $reason:ident = $name:literal,)*) => {
+        /// Why a node forwards no packets in the kernel. The names are stable.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[non_exhaustive]
+        pub enum OffReason { $($(#[doc = $doc])+ $reason,)* }
+
+        impl OffReason {
+            /// All reasons.
+            pub const ALL: &[Self] = &[$(Self::$reason,)*];
+
+            /// Returns the name in status reports and metrics.
+            #[must_use]
+            pub const fn name(self) -> &'static str {
+                match self { $(Self::$reason => $name,)* }
+            }
+
+            /// Returns the reason for operators, with what they can do.
+            #[must_use]
+            pub const fn meaning(self) -> &'static str {
+                match self { $(Self::$reason => concat!($($doc),+).trim_ascii(),)* }
+            }
+        }
+    };
+}
+
+reasons! {
+    /// The configuration has `kernel-path = false`.
+    Setting = "setting",
+    /// The node does not use packet sockets on both interfaces.
+    Port = "port",
+    /// The configuration has no `[router]`.
+    NoRouter = "no-router",
+    /// The processor is not x86-64.
+    Processor = "processor",
+    /// The kernel has no tcx hook: use Linux 6.6 or later.
+    OldKernel = "old-kernel",
+    /// The node lacks a right: run it as root, or give it CAP_BPF and CAP_NET_ADMIN.
+    Permission = "permission",
+    /// There is too little memory: give the node more, or lower `table-capacity`.
+    Memory = "memory",
+    /// The kernel refuses the program; the node's log has the error.
+    Refused = "refused",
+    /// The program was detached, or another tcx program runs before it: restart the node.
+    Displaced = "displaced",
+}
+
+impl OffReason {
+    /// Whether the operator probably expects the kernel path on such a node.
+    #[must_use]
+    pub const fn is_unexpected(self) -> bool {
+        !matches!(self, Self::Setting | Self::Port | Self::NoRouter | Self::Processor)
+    }
+}
+
+/// A reason with the error behind it.
+#[derive(Debug)]
+pub(crate) struct Off {
+    pub(crate) reason: OffReason,
+    pub(crate) cause: Option<io::Error>,
+}
+
+impl From<OffReason> for Off {
+    fn from(reason: OffReason) -> Self {
+        Self { reason, cause: None }
+    }
+}
+
+impl From<io::Error> for Off {
+    fn from(error: io::Error) -> Self {
+        let reason = match error.raw_os_error() {
+            Some(libc::EPERM) => OffReason::Permission,
+            Some(libc::ENOMEM | libc::E2BIG) => OffReason::Memory,
+            Some(libc::ENOSYS) => OffReason::OldKernel,
+            _ => OffReason::Refused,
+        };
+        Self { reason, cause: Some(error) }
+    }
+}
+
+impl fmt::Display for Off {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.reason.meaning())?;
+        self.cause.iter().try_for_each(|cause| write!(f, " ({cause})"))
+    }
+}

@@ -1,0 +1,62 @@
+//! The kernel path without a kernel, for the simulator: the real flow map and the real writers in
+//! private memory, and the twin in the place of the program.
+//!
+//! Simulated nodes have no router. So frames keep their Ethernet addresses and their hop count.
+
+use super::hops::Hop;
+use super::memory::{Memory, Shape};
+use super::twin::{self, Doubt};
+use super::writer::FlowWriter;
+use crate::frame::{FRAME_BYTES, Frame};
+use crate::packet::headers::ethernet::MacAddress;
+use crate::router::neighbours::Station;
+use nearstate_store::{Address, Region, ShardId, TableExport, Time};
+use std::io;
+use std::sync::Arc;
+
+/// See the module documentation.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct StandIn(Arc<Memory>);
+
+impl StandIn {
+    /// Creates the memory for a node with these numbers of flow shards and pipes.
+    ///
+    /// # Errors
+    /// If there is too little memory.
+    pub fn new(shards: u16, table_capacity: u32, pipes: usize, seed: u64) -> io::Result<Self> {
+        let shape = Shape { tables: shards, table_capacity, slots: 1, pipes };
+        let map =
+            |part: super::memory::Part| Region::anonymous(part.bytes).map_err(io::Error::other);
+        Ok(Self(Arc::new(Memory::map(shape, 1, seed, map)?)))
+    }
+
+    /// Returns the memory for the table and the lease of a flow shard.
+    #[must_use]
+    pub fn export(&self, shard: ShardId) -> Option<TableExport> {
+        self.0.export(shard).cloned()
+    }
+
+    /// Translates a frame and turns it to the other side, as the program would.
+    ///
+    /// # Errors
+    /// If the frame is for a pipe. It is unchanged then.
+    pub fn forward(&self, now: Time, frame: &mut Frame) -> Result<(), Doubt> {
+        twin::translate(&self.0, now, frame, true).map(drop)
+    }
+
+    pub(crate) fn writer(&self, pipe: u8) -> FlowWriter {
+        let mut writer = FlowWriter::new(self.0.clone(), pipe).eager();
+        writer.set_mtus([FRAME_BYTES as u16; 2]);
+        writer
+    }
+
+    /// Ends a round of a pipe that has sent all its packets. Each side has one next hop.
+    pub(crate) fn settle(writer: &mut FlowWriter, now: Time) {
+        writer.renew(now);
+        let station = |side| Station { side, address: Address::v4([0; 4]) };
+        writer.settle(now, |side, _| {
+            Some(Hop { station: station(side), mac: MacAddress::BROADCAST })
+        });
+    }
+}
