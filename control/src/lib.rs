@@ -55,7 +55,7 @@ pub use cluster::slots::{
     SlotsReport,
 };
 pub use cluster::status::{
-    ClusterStatus, LaggingReplica, MemberStatus, OtherCluster, SilentNextHop,
+    ClusterStatus, LaggingReplica, MemberStatus, OtherCluster, SilentNextHop, kernel_path_state,
 };
 pub use cluster::upgrade::{MemberRelease, UpgradeReport};
 pub use cluster::value_changes::ValueChange;
@@ -64,6 +64,7 @@ pub use flow::chain_list::{ChainList, TraceStep};
 pub use flow::end::{EndPreview, EndReport, FlowSelection};
 pub use flow::entries::{EntryCopies, FlowEntries, NodeEntry};
 pub use flow::explain::{FlowDrop, FlowReport, PortBlock, TracedPacket};
+pub use flow::kernel::NodeLine;
 pub use flow::named_flow::NamedFlow;
 pub use flow::trace::{LeavingPacket, Trace};
 pub use nat::mappings::{MappingFilter, MappingList, MappingPages, NatMapping};

@@ -31,6 +31,8 @@ pub enum Need {
     RdmaCard,
     /// The project's git history with the commits of its releases.
     History,
+    /// Linux 6.6 or later on x86-64, for the kernel path.
+    Tcx,
 }
 
 impl Need {
@@ -46,6 +48,7 @@ impl Need {
             Self::Examples => "examples",
             Self::RdmaCard => "rdma-card",
             Self::History => "history",
+            Self::Tcx => "tcx",
         }
     }
 }
@@ -76,6 +79,18 @@ pub fn root() -> bool {
         skip(Need::Root, "it must run as root");
     }
     is_root
+}
+
+/// Whether the machine can have a kernel path. If not, the test is reported as skipped.
+#[must_use]
+pub fn tcx() -> bool {
+    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
+    let numbers: Vec<u32> = release.split(['.', '-']).map_while(|part| part.parse().ok()).collect();
+    let is_there = cfg!(target_arch = "x86_64") && numbers[..] >= [6, 6][..];
+    if !is_there {
+        skip(Need::Tcx, "the kernel path needs Linux 6.6 on x86-64");
+    }
+    is_there
 }
 
 /// Whether these programs are installed. If not, the test is reported as skipped.

@@ -55,6 +55,7 @@ targets! {
     saved_settings: node_targets::SAVED_SETTINGS;
     node_steering: node_targets::NODE_STEERING;
     drained_ports: node_targets::DRAINED_PORTS;
+    kernel_flows: node_targets::KERNEL_FLOWS;
     rings: node_targets::RINGS;
     backups: backup_targets::BACKUPS;
     state_copies: backup_targets::STATE_COPIES;

@@ -9,6 +9,7 @@ use nearstate_nf_node::port::shm::{ShmPeer, ShmPort};
 use nearstate_nf_node::service::dry_run;
 use nearstate_nf_node::service::join::cluster_mark;
 use nearstate_nf_node::service::join::identity_file::Life;
+use nearstate_nf_node::service::kernel_flow::{KernelAnswer, KernelQuestion};
 use nearstate_nf_node::service::witness_records::{
     self, FileState, Process, ShardState, WitnessRecords,
 };
@@ -425,6 +426,28 @@ pub(crate) const NODE_STEERING: Target = Target {
 fn node_steering_samples() -> Samples {
     let answer = br#"{"seed":7,"inside-mac":"02:00:00:00:00:01","outside-mac":null}"#;
     vec![("answer", answer.to_vec())]
+}
+
+/// Questions for the line of a flow in a node's kernel path, and the answers.
+pub(crate) const KERNEL_FLOWS: Target = Target {
+    name: "kernel-flows",
+    samples: kernel_flow_samples,
+    is_fresh: false,
+    read: |bytes| read_twice(recode_kernel_flow, bytes),
+    seal: seal::nothing,
+};
+
+fn recode_kernel_flow(text: &[u8]) -> Option<Vec<u8>> {
+    let question = KernelQuestion::decode(text).map(|question| question.encode());
+    question.or_else(|| KernelAnswer::decode(text).map(|answer| answer.encode()))
+}
+
+fn kernel_flow_samples() -> Samples {
+    let ends = r#""source":"10.0.0.7:4000","destination":"192.0.2.9:53""#;
+    let question = format!(r#"{{"kernel-flow":{{"inside":true,"protocol":17,{ends}}}}}"#);
+    let line = format!(r#"{{"fails":"lease",{ends},"next_hop":null,"idle_ms":67}}"#);
+    let answer = format!(r#"{{"is-on":true,"line":{line}}}"#);
+    vec![("question", question.into_bytes()), ("answer", answer.into_bytes())]
 }
 
 /// The shared memory of a packet port, with anything that the other process may have written.

@@ -125,7 +125,8 @@ fn all_threads_got_packets(rig: &Rig, pipes: usize) {
     let of_threads = (0..pipes).map(|pipe| counters[format!("pipe:{pipe}:packets_in")].as_u64());
     let of_threads: Vec<u64> = of_threads.map(Option::unwrap).collect();
     assert!(of_threads.iter().all(|packets| *packets > 0), "{of_threads:?}");
-    assert_eq!(of_threads.iter().sum::<u64>(), all, "{of_threads:?}");
+    let in_kernel = counters["kernel_packets"].as_u64().unwrap_or(0);
+    assert_eq!(of_threads.iter().sum::<u64>() + in_kernel, all, "{of_threads:?}");
 }
 
 /// Starts an inside host that offers a service through a PCP mapping.

@@ -9,6 +9,7 @@ mod cluster;
 mod conntrack;
 mod explain;
 mod gateway;
+mod kernel_path;
 mod lab;
 mod links;
 mod neighbours;

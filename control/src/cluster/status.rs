@@ -74,6 +74,16 @@ impl SilentNextHop {
     }
 }
 
+/// Returns `on`, or the name of the reason why a node has no kernel path. Nodes of earlier releases
+/// tell neither.
+#[must_use]
+pub fn kernel_path_state(report: &StatusReport) -> Option<&str> {
+    report.counters.iter().find_map(|(name, _)| match name.as_str() {
+        "kernel_path" => Some("on"),
+        name => name.strip_prefix("kernel_path_off:"),
+    })
+}
+
 /// Another cluster with the same name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]

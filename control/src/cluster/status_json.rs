@@ -3,6 +3,7 @@
 use super::slots::PendingMove;
 use super::status::{
     ClusterStatus, LaggingReplica, MemberStatus, OtherCluster, SilentNextHop, entries_behind,
+    kernel_path_state,
 };
 use crate::numbers;
 use nearstate_placement::MemberState;
@@ -51,6 +52,7 @@ struct NodeReport<'a> {
     map_epoch: u64,
     counters: BTreeMap<&'a str, u64>,
     silent_next_hops: Vec<SilentNextHop>,
+    kernel_path: Option<&'a str>,
     shards: Vec<Replica>,
 }
 
@@ -118,6 +120,7 @@ fn node_report(report: &StatusReport) -> NodeReport<'_> {
         map_epoch: report.map_epoch.0,
         counters: report.counters.iter().map(|(name, count)| (name.as_str(), *count)).collect(),
         silent_next_hops: SilentNextHop::all_in(report),
+        kernel_path: kernel_path_state(report),
         shards: report.shards.iter().map(replica).collect(),
     }
 }

@@ -5,6 +5,7 @@
 
 use super::direction::{Direction, partner_keys};
 use super::entries::FlowEntries;
+use super::kernel::{self, NodeLine};
 use super::named_flow::{NamedFlow, endpoint};
 use super::probe::Probe;
 use super::trace::{LeavingPacket, Trace, address_of};
@@ -122,6 +123,9 @@ pub struct TracedPacket {
     pub trace: Vec<String>,
     /// The packet as it would leave, or `None` if the node would drop it.
     pub leaves: Option<LeavingPacket>,
+    /// The lines of the packet's flow in the kernel paths. `None` if no node has such a path.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kernel: Option<Vec<NodeLine>>,
 }
 
 /// How much of a flow the owners hold.
@@ -223,13 +227,15 @@ impl ClusterClient {
         found: &mut FlowEntries,
     ) -> Result<Vec<TracedPacket>, FlowError> {
         let known = Known::of(&found.held());
-        let packets = self.trace_flow(direction, known).await?;
+        let packets = self.trace_flow(survey, direction, known).await?;
         if let Some(left) = packets.first().and_then(|packet| packet.leaves) {
             found.read_more(survey, direction.flow.translated_keys(&left)).await;
         }
         found.read_more(survey, partner_keys(&found.held())).await;
         match Known::of(&found.held()) {
-            Known::Flow if known != Known::Flow => self.trace_flow(direction, Known::Flow).await,
+            Known::Flow if known != Known::Flow => {
+                self.trace_flow(survey, direction, Known::Flow).await
+            }
             _ => Ok(packets),
         }
     }
@@ -253,6 +259,7 @@ impl ClusterClient {
     /// Traces the flow's next packet, or its first one if no owner knows the flow, and the reply.
     async fn trace_flow(
         &self,
+        survey: &Survey<'_>,
         Direction { flow, side }: &Direction,
         known: Known,
     ) -> Result<Vec<TracedPacket>, FlowError> {
@@ -266,7 +273,7 @@ impl ClusterClient {
         };
         let probe = if known == Known::Flow { Probe::Next } else { Probe::First };
         let tuple = FlowTuple { protocol, source: endpoint(flow.one), destination };
-        let next = self.trace_probe(words, probe, *side, tuple).await?;
+        let next = self.trace_probe(survey, words, probe, *side, tuple).await?;
         let mut reply = None;
         if let Some(left) = next.as_ref().and_then(|next| next.leaves)
             && known != Known::Nothing
@@ -274,7 +281,7 @@ impl ClusterClient {
             let side = if left.to_inside { Side::Inside } else { Side::Outside };
             let source = endpoint(left.destination);
             let tuple = FlowTuple { protocol, source, destination: endpoint(left.source) };
-            reply = self.trace_probe("the reply", Probe::Reply, side, tuple).await?;
+            reply = self.trace_probe(survey, "the reply", Probe::Reply, side, tuple).await?;
         }
         // A reply that needs the entries of the first packet is dropped only because a trace
         // commits none. Its trace would mislead.
@@ -285,6 +292,7 @@ impl ClusterClient {
     /// Builds a packet and traces it. Returns `None` if no such packet can be built.
     async fn trace_probe(
         &self,
+        survey: &Survey<'_>,
         words: &str,
         probe: Probe,
         side: Side,
@@ -294,7 +302,8 @@ impl ClusterClient {
         let Trace { lines, leaves } = self.trace(side, frame).await?;
         let from = if side == Side::Inside { "inside" } else { "outside" };
         let packet = format!("{words}, from the {from}: {} -> {}", tuple.source, tuple.destination);
-        Ok(Some(TracedPacket { packet, trace: lines, leaves }))
+        let kernel = kernel::lines(survey, side, &tuple).await;
+        Ok(Some(TracedPacket { packet, trace: lines, leaves, kernel }))
     }
 }
 

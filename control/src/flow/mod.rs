@@ -5,6 +5,7 @@ mod direction;
 pub(crate) mod end;
 pub(crate) mod entries;
 pub(crate) mod explain;
+pub(crate) mod kernel;
 pub(crate) mod named_flow;
 mod probe;
 pub(crate) mod trace;

@@ -91,6 +91,14 @@ impl<'a> Survey<'a> {
         answers
     }
 
+    /// Asks the remaining members a question that earlier releases refuse. Returns the answers.
+    pub(crate) async fn ask_newer<M: Message>(&self, question: &M) -> Vec<(&'a Member, M::Answer)> {
+        let replies =
+            self.members.iter().map(|member| self.client.send(To::member(member), question));
+        let replies = self.members.iter().zip(join_all(replies).await);
+        replies.filter_map(|(member, reply)| Some((*member, reply.ok()?.answer))).collect()
+    }
+
     /// Names and ids of the members that have failed.
     pub(crate) fn silent(&self) -> Vec<String> {
         self.silent.iter().map(|member| member.label()).collect()

@@ -17,11 +17,49 @@
 //! **Invariant:** A packet overtakes no earlier one of its flow that is still on its way through
 //! the pipe, except as `gate` says. Test: `a_gate_opens_after_the_last_packet_in_the_pipe`.
 
+/// Defines an enum of reasons, each with a stable name. Its documentation is its text for operators.
+macro_rules! named_reasons {
+    (
+        #[doc = $about:literal] $kind:ident:
+        $($(#[doc = $doc:literal])+ $reason:ident = $name:literal,)*
+    ) => {
+        #[doc = $about]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[non_exhaustive]
+        pub enum $kind { $($(#[doc = $doc])+ $reason,)* }
+
+        impl $kind {
+            /// All reasons.
+            pub const ALL: &[Self] = &[$(Self::$reason,)*];
+
+            /// Returns the reason with this name, if this release knows it.
+            #[must_use]
+            pub fn named(name: &str) -> Option<Self> {
+                Self::ALL.iter().copied().find(|reason| reason.name() == name)
+            }
+
+            /// Returns the name in reports and metrics.
+            #[must_use]
+            pub const fn name(self) -> &'static str {
+                match self { $(Self::$reason => $name,)* }
+            }
+
+            /// Returns the reason in words.
+            #[must_use]
+            pub const fn meaning(self) -> &'static str {
+                match self { $(Self::$reason => concat!($($doc),+).trim_ascii(),)* }
+            }
+        }
+    };
+}
+
 mod attachment;
+mod doubt;
 mod flow;
 mod flow_map;
 mod gate;
 mod hops;
+mod inspection;
 mod line;
 mod memory;
 mod off;
@@ -33,11 +71,11 @@ mod twin;
 mod writer;
 
 pub(crate) use attachment::{KernelPath, Setup, is_offered_on};
+pub use doubt::Doubt;
 pub(crate) use hops::Hop;
 pub(crate) use line::Reads;
 pub(crate) use memory::{KernelCounts, Memory, Shape};
 pub(crate) use off::Off;
 pub use off::OffReason;
 pub use stand_in::StandIn;
-pub use twin::Doubt;
 pub(crate) use writer::{DEADLINE_MS, FlowWriter, Sent};

@@ -3,33 +3,9 @@
 use core::fmt;
 use std::io;
 
-macro_rules! reasons {
-    ($($(#[doc = $doc:literal])+ $reason:ident = $name:literal,)*) => {
-        /// Why a node forwards no packets in the kernel. The names are stable.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[non_exhaustive]
-        pub enum OffReason { $($(#[doc = $doc])+ $reason,)* }
-
-        impl OffReason {
-            /// All reasons.
-            pub const ALL: &[Self] = &[$(Self::$reason,)*];
-
-            /// Returns the name in status reports and metrics.
-            #[must_use]
-            pub const fn name(self) -> &'static str {
-                match self { $(Self::$reason => $name,)* }
-            }
-
-            /// Returns the reason for operators, with what they can do.
-            #[must_use]
-            pub const fn meaning(self) -> &'static str {
-                match self { $(Self::$reason => concat!($($doc),+).trim_ascii(),)* }
-            }
-        }
-    };
-}
-
-reasons! {
+named_reasons! {
+    /// Why a node forwards no packets in the kernel. The names are stable.
+    OffReason:
     /// The configuration has `kernel-path = false`.
     Setting = "setting",
     /// The node does not use packet sockets on both interfaces.
@@ -42,7 +18,7 @@ reasons! {
     OldKernel = "old-kernel",
     /// The node lacks a right: run it as root, or give it CAP_BPF and CAP_NET_ADMIN.
     Permission = "permission",
-    /// There is too little memory: give the node more, or lower `table-capacity`.
+    /// The node has too little memory: give it more, or lower `table-capacity`.
     Memory = "memory",
     /// The kernel refuses the program; the node's log has the error.
     Refused = "refused",

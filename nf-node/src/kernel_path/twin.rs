@@ -3,6 +3,7 @@
 //! Tests compare it with the program, the simulator runs it in the program's place, and `explain`
 //! shows which of its checks fails. It knows only single segments, and counts only at entries.
 
+pub(super) use super::doubt::Doubt;
 use super::flow::{Flow, IpPacket};
 use super::flow_map::{FlowMap, Found};
 use super::gate::Gate;
@@ -23,36 +24,10 @@ const EXTENSIONS_MAX: usize = 4;
 const EXTENSIONS: [u8; 3] = [0, 43, 60];
 const FRAGMENT_HEADER: u8 = 44;
 
-/// Why the kernel path leaves a packet to the pipe.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Doubt {
-    /// The flow map has no line for the packet.
-    NoLine,
-    /// The packet is not plain.
-    NotPlain,
-    /// An earlier packet of the flow went to the pipe.
-    Gate,
-    /// The settings or the routes have changed since the line was written.
-    Epoch,
-    /// The pipe that wrote the line shows no sign of life.
-    Deadline,
-    /// The router has no address for the next hop.
-    Hop,
-    /// The packet is too long for the other link.
-    TooLong,
-    /// The node has no lease for the flow's shard.
-    Lease,
-    /// An entry has changed or moved.
-    Stamp,
-    /// The shard no longer holds the flow's slot.
-    Slot,
-}
-
 /// A line that holds, and what it names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Cleared {
-    hop: MacAddress,
+    pub(super) hop: MacAddress,
     mtu: usize,
 }
 

@@ -37,7 +37,7 @@ pub use join::{
 };
 pub use messages::drained_ports::recode_drained_ports;
 pub use messages::node_steering::NodeSteering;
-pub use messages::{dry_run, witness_records};
+pub use messages::{dry_run, kernel_flow, witness_records};
 use nearstate_store::{ClusterKey, NodeId};
 use node::run_node;
 use packet_parts::{MTU_DEFAULT, early_slots};

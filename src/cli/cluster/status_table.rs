@@ -1,7 +1,10 @@
 //! The text output of `nearstate status`.
 
 use super::slots::moves_words;
-use nearstate_control::{ClusterStatus, LaggingReplica, MemberStatus, OtherCluster, SilentNextHop};
+use nearstate_control::{
+    ClusterStatus, LaggingReplica, MemberStatus, OtherCluster, SilentNextHop, kernel_path_state,
+};
+use nearstate_nf_node::kernel_path::OffReason;
 use nearstate_placement::messages::api::{ShardStatus, StatusReport};
 use nearstate_placement::{Map, MemberState};
 use nearstate_store::{NodeId, ShardId};
@@ -155,6 +158,7 @@ fn members_table(members: &[MemberStatus]) -> TextTable {
                     unsaved_words(seen),
                     down,
                     next_hop_words(report),
+                    kernel_words(report),
                     drop_words(report),
                     threads,
                 ];
@@ -178,6 +182,21 @@ fn down_words(interfaces: u64) -> Option<String> {
     Some(format!(
         "{which} down: steer no packets to it; run `ip -brief link` on its host for details"
     ))
+}
+
+/// Gives the share of a node's packets that stayed in the kernel, or says why there is none.
+fn kernel_words(report: &StatusReport) -> Option<String> {
+    let state = kernel_path_state(report)?;
+    if state == "on" {
+        let (kernel, all) = (counter(report, "kernel_packets"), counter(report, "packets_out"));
+        return (all > 0).then(|| format!("in the kernel: {}", percent(kernel, all)));
+    }
+    let reason = match OffReason::named(state) {
+        Some(OffReason::Port) => return None,
+        Some(reason) => reason.meaning().trim_end_matches('.').replacen("The", "the", 1),
+        None => state.to_owned(),
+    };
+    Some(format!("no kernel path ({reason})"))
 }
 
 /// Reports the frames that a node lost at its port.

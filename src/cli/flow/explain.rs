@@ -5,7 +5,7 @@ use crate::cli::report_text::success_if_complete;
 use crate::cli::target::TargetOptions;
 use crate::cli::{CommandResult, to_json};
 use clap::Args;
-use nearstate_control::{EntryCopies, FlowDrop, FlowReport, NodeEntry, TracedPacket};
+use nearstate_control::{EntryCopies, FlowDrop, FlowReport, NodeEntry, NodeLine, TracedPacket};
 
 /// The options of `nearstate explain`.
 #[derive(Debug, Args)]
@@ -62,10 +62,29 @@ fn print_report(report: &FlowReport) {
         println!("\npackets of this flow that were dropped last");
         report.dropped.iter().for_each(|packet| println!("    {}", drop_line(packet)));
     }
-    for TracedPacket { packet, trace, .. } in &report.packets {
+    for TracedPacket { packet, trace, kernel, .. } in &report.packets {
         println!("\n{packet}");
         trace.iter().for_each(|line| println!("    {line}"));
+        if kernel.as_ref().is_some_and(Vec::is_empty) {
+            println!("    kernel    no node has a line for it, so a packet thread gets it");
+        }
+        kernel.iter().flatten().for_each(print_kernel_line);
     }
+}
+
+fn print_kernel_line(at_node: &NodeLine) {
+    let NodeLine { node, line, .. } = at_node;
+    let verdict = match (&line.fails, &line.next_hop) {
+        (Some(check), _) => format!(
+            "leaves it to a packet thread: {check}: {}",
+            at_node.meaning().unwrap_or("a check of another version")
+        ),
+        (None, Some(hop)) => format!("forwards it in the kernel, to the next hop {hop}"),
+        (None, None) => "forwards it in the kernel".to_owned(),
+    };
+    println!("    kernel    {node} {verdict}");
+    let (source, destination, idle) = (line.source, line.destination, seconds(line.idle_ms));
+    println!("              as {source} -> {destination}; the line was last used {idle} ago");
 }
 
 fn print_entry(copies: &EntryCopies<'_>, epoch: u64) {

@@ -220,8 +220,6 @@ impl NodeCounts {
             }));
         }
         match self.kernel_off {
-            // Most nodes without packet sockets never had a use for the path.
-            Some(OffReason::Port) => {}
             Some(reason) => named.push((format!("kernel_path_off:{}", reason.name()), 1)),
             None => named.extend((!self.pipes.is_empty()).then(|| ("kernel_path".to_owned(), 1))),
         }

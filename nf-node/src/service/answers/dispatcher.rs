@@ -4,7 +4,7 @@
 use super::counts::NodeCounts;
 use super::packet_sender::PacketSender;
 use super::tracer::{self, Tracer};
-use super::{Answers, joining, state_copies, status, store_answers};
+use super::{Answers, joining, kernel_lines, state_copies, status, store_answers};
 use crate::service::changes::{
     address_keeper, cluster_level, new_document, port_passing, replica_count, shard_count,
     table_capacity, timing_change,
@@ -62,6 +62,7 @@ async fn dispatch(
         }
         ControlMessage::Drain(question) => port_passing::answer(state, question).await?.encode(),
         ControlMessage::Steering => state.profile.steering.encode(),
+        ControlMessage::Kernel(question) => kernel_lines::answer(state, question).encode(),
         ControlMessage::FileState(files) => match (caller, witnesses) {
             (Caller::Node(node), Some(witnesses)) => {
                 witnesses.answer(state.cluster.store().as_deref(), node, &files).encode()

@@ -5,6 +5,7 @@
 pub(crate) mod counts;
 pub(crate) mod dispatcher;
 mod joining;
+mod kernel_lines;
 pub(crate) mod packet_sender;
 pub(crate) mod replica_messages;
 mod state_copies;

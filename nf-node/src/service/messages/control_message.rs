@@ -2,7 +2,7 @@
 //!
 //! | first byte | message |
 //! |---|---|
-//! | `{` | JSON text: a [`BackupRequest`], a [`DrainQuestion`], a steerer's, or a [`Question`] |
+//! | `{` | JSON text: a [`BackupRequest`], a [`Question`], or another small question |
 //! | [`FILE_STATE_BYTE`] | the state of a durable node's files |
 //! | [`dry_run::DRY_RUN_BYTE`] | a dry run of a transaction |
 //! | [`API_VERSION`](nearstate_placement::messages::api::API_VERSION) | a [`Request`] |
@@ -12,6 +12,7 @@
 
 use super::drained_ports::DrainQuestion;
 use super::dry_run;
+use super::kernel_flow::KernelQuestion;
 use super::node_steering::NodeSteering;
 use super::refusal::{Refusal, RefusalForm};
 use super::witness_records::{FILE_STATE_BYTE, FileState};
@@ -67,6 +68,8 @@ pub(crate) enum ControlMessage {
     Drain(DrainQuestion),
     /// A steerer asks for this node's [`NodeSteering`].
     Steering,
+    /// `explain` asks what the kernel path does with a flow.
+    Kernel(KernelQuestion),
     /// A durable node reports what its files hold.
     FileState(FileState),
     /// A trace asks what would become of a transaction.
@@ -95,6 +98,9 @@ impl ControlMessage {
             if NodeSteering::is_question(message) {
                 return Ok(Self::Steering);
             }
+            if let Some(question) = KernelQuestion::decode(message) {
+                return Ok(Self::Kernel(question));
+            }
             return Question::decode(message).map(Self::Question).map_err(|error| {
                 let reason = format!("this release cannot answer the question: {error}");
                 unreadable(reason, RefusalForm::Text)
@@ -115,7 +121,9 @@ impl ControlMessage {
     /// Returns the form in which the sender expects a refusal.
     pub(crate) const fn refusal_form(&self) -> RefusalForm {
         match self {
-            Self::Question(_) | Self::Drain(_) | Self::Steering => RefusalForm::Text,
+            Self::Question(_) | Self::Drain(_) | Self::Steering | Self::Kernel(_) => {
+                RefusalForm::Text
+            }
             Self::Backup(_) => RefusalForm::Backup,
             Self::Request(_) | Self::FileState(_) | Self::DryRun { .. } => RefusalForm::Archive,
         }

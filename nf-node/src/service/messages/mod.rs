@@ -3,6 +3,7 @@
 pub(crate) mod control_message;
 pub(crate) mod drained_ports;
 pub mod dry_run;
+pub mod kernel_flow;
 pub(crate) mod node_steering;
 pub(crate) mod refusal;
 pub mod witness_records;

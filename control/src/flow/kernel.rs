@@ -1,0 +1,72 @@
+//! Asks all nodes what their kernel paths do with a flow.
+
+use crate::client::{ANSWER_TIMEOUT, Message, Peer, RequestError};
+use crate::store::requests::Survey;
+use nearstate_nf_node::kernel_path::Doubt;
+use nearstate_nf_node::service::kernel_flow::{KernelAnswer, KernelLine, KernelQuestion};
+use nearstate_placement::{FlowTuple, Side};
+use nearstate_store::Endpoint;
+use serde::Serialize;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+impl Message for KernelQuestion {
+    type Answer = KernelAnswer;
+
+    fn to_bytes(&self) -> Vec<u8> {
+        self.encode()
+    }
+
+    fn read_answer(bytes: &[u8], node: &Peer) -> Result<KernelAnswer, RequestError> {
+        KernelAnswer::decode(bytes).ok_or_else(|| RequestError::TooOld(node.clone()))
+    }
+
+    fn timeout(&self) -> Duration {
+        ANSWER_TIMEOUT
+    }
+
+    fn is_read_only(&self) -> bool {
+        true
+    }
+}
+
+/// The line of a flow in the kernel path of one node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct NodeLine {
+    /// Name and id of the node.
+    pub node: String,
+    /// The line.
+    #[serde(flatten)]
+    pub line: KernelLine,
+}
+
+impl NodeLine {
+    /// The failing check in words, unless only another release knows it.
+    #[must_use]
+    pub fn meaning(&self) -> Option<&'static str> {
+        Doubt::named(self.line.fails.as_deref()?).map(Doubt::meaning)
+    }
+}
+
+/// Returns the lines of the packets that arrive on a side, or `None` if no node has a kernel path.
+pub(super) async fn lines(
+    survey: &Survey<'_>,
+    side: Side,
+    tuple: &FlowTuple,
+) -> Option<Vec<NodeLine>> {
+    let address = |end: Endpoint| SocketAddr::new(end.ip(), end.port);
+    let question = KernelQuestion::KernelFlow {
+        inside: side == Side::Inside,
+        protocol: tuple.protocol,
+        source: address(tuple.source),
+        destination: address(tuple.destination),
+    };
+    let mut answers = survey.ask_newer(&question).await;
+    answers.retain(|(_, answer)| answer.is_on);
+    let is_any_on = !answers.is_empty();
+    let lines = answers
+        .into_iter()
+        .filter_map(|(member, answer)| Some(NodeLine { node: member.label(), line: answer.line? }));
+    is_any_on.then(|| lines.collect())
+}

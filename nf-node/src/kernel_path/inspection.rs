@@ -1,0 +1,39 @@
+//! Shows operators the line of a flow, and which check would stop its next packet. Changes nothing.
+
+use super::doubt::Doubt;
+use super::flow::{End, Flow};
+use super::flow_map::{FlowMap, Found};
+use super::gate::Gate;
+use super::line::Change;
+use super::memory::Memory;
+use super::twin;
+use crate::packet::headers::ethernet::MacAddress;
+use nearstate_placement::{FlowTuple, Side};
+use nearstate_store::Time;
+
+/// A line at one moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Inspection {
+    /// The flow after its translation.
+    pub(crate) leaves_as: FlowTuple,
+    /// The next hop of a plain packet, or why the pipe would get it.
+    pub(crate) next_hop: Result<MacAddress, Doubt>,
+    pub(crate) idle_ns: u64,
+}
+
+impl Memory {
+    /// Returns the line of the packets that arrive on a side with this tuple, if there is one.
+    pub(crate) fn inspect(&self, now: Time, side: Side, tuple: &FlowTuple) -> Option<Inspection> {
+        let (map, flow) = (FlowMap(self), Flow::of_tuple(side, tuple));
+        let Found { place, line } = map.find(map.home_of(&flow), &flow)?;
+        let to = Change::apply(line.change, flow);
+        let (source, destination) = (to.get(End::Source), to.get(End::Destination));
+        // A failed check closes the gate, so the gate is the least telling reason.
+        let is_open = |hop| if place.gate() == Gate::Open { Ok(hop) } else { Err(Doubt::Gate) };
+        Some(Inspection {
+            leaves_as: FlowTuple { source, destination, ..*tuple },
+            next_hop: twin::check(self, now, &line).map(|cleared| cleared.hop).and_then(is_open),
+            idle_ns: place.idle_ns(now),
+        })
+    }
+}
