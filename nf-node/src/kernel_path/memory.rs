@@ -274,7 +274,8 @@ impl Memory {
 
     #[cfg(test)]
     pub(super) fn link(&self, side: Side) -> Link {
-        let word = |at| self.sides.words()[side as usize * SIDE_WORDS + at].load(Ordering::Acquire);
+        let word =
+            |at: usize| self.sides.words()[side as usize * SIDE_WORDS + at].load(Ordering::Acquire);
         Link { shared_mac: mac_of(word(0)), node_mac: mac_of(word(1)), interface: word(2) as u32 }
     }
 

@@ -66,7 +66,7 @@ mod off;
 mod program;
 mod stand_in;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod twin;
 mod writer;
 

@@ -27,6 +27,7 @@ use thiserror::Error;
 const UPKEEP_PIECES: u32 = 4;
 /// Client number of expiries. Pipes have other numbers.
 const EXPIRY_CLIENT: u64 = u64::MAX;
+const IDENTITY: RegionIdentity = RegionIdentity { cluster: 0, shard: ShardId(1) };
 
 /// Why a baseline could not be created.
 #[derive(Debug, Error)]
@@ -84,12 +85,27 @@ impl Baseline {
     /// # Errors
     /// If the region is too small.
     pub fn in_region(region: Arc<Region>, config: BaselineConfig) -> Result<Self, BaselineError> {
-        let identity = RegionIdentity { cluster: 0, shard: ShardId(1) };
-        let table = Table::format(region, identity, config.capacity, config.hash_key)?;
+        let table = Table::format(region, IDENTITY, config.capacity, config.hash_key)?;
+        Ok(Self::on_table(table, config))
+    }
+
+    /// Creates a baseline with a table that the kernel path can read.
+    #[cfg(test)]
+    pub(crate) fn exported(
+        config: BaselineConfig,
+        export: Option<nearstate_store::TableExport>,
+    ) -> Self {
+        let BaselineConfig { capacity, hash_key, .. } = config;
+        let region = Arc::new(Region::anonymous(Table::bytes_for(capacity).unwrap()).unwrap());
+        let table = Table::format_exported(region, IDENTITY, capacity, hash_key, export);
+        Self::on_table(table.unwrap(), config)
+    }
+
+    fn on_table(table: Table, config: BaselineConfig) -> Self {
         let slots = SlotSet::all(config.slots);
         let machine = FlowMachine::new(FlowMachineConfig { table, slots, pools: config.pools })
             .with_rules(Arc::new(FunctionRules::default()));
-        Ok(Self {
+        Self {
             reader: machine.reader(),
             machine,
             waiting: vec![Transaction::default(); config.pending_max],
@@ -99,7 +115,7 @@ impl Baseline {
             upkeep: Upkeep::new(),
             next_upkeep: Time(0),
             expiries: 0,
-        })
+        }
     }
 
     /// Returns the state machine, with its table and pools.

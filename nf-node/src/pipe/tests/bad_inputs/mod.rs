@@ -5,6 +5,7 @@
 //! created or changed, and that nothing leaves except the packet itself, on the other side and not
 //! longer than before. After each table they check that the existing flows still work.
 
+mod kernel;
 mod network;
 mod other;
 mod state;

@@ -15,7 +15,7 @@ fn both(
     [OUT, IN].map(|side| (number, what, side, change(rig.datagram(side)), end))
 }
 
-fn frames_and_headers(rig: &Rig) -> Vec<Row> {
+pub(super) fn frames_and_headers(rig: &Rig) -> Vec<Row> {
     use DropReason as R;
     let edit = |number, what, reason, edits: &'static [(usize, u8)]| {
         both(rig, number, what, Drop(reason), move |datagram| edited(datagram.build(), edits))
@@ -58,7 +58,7 @@ fn frames_and_headers(rig: &Rig) -> Vec<Row> {
     .concat()
 }
 
-fn addresses(_: &Rig) -> Vec<Row> {
+pub(super) fn addresses(_: &Rig) -> Vec<Row> {
     let martian = Drop(DropReason::MartianAddress);
     let sources: [(&str, [u8; 4]); 5] = [
         ("from this network", [0, 1, 2, 3]),
@@ -100,7 +100,7 @@ fn sources(rig: &Rig, is_guarded: bool) -> Vec<Row> {
     ]
 }
 
-fn guarded(rig: &Rig) -> Vec<Row> {
+pub(super) fn guarded(rig: &Rig) -> Vec<Row> {
     let spoofed = Drop(DropReason::SpoofedSource);
     let fixed = Endpoint::v4([203, 0, 113, 9], 7);
     let six = |a: u8, last: u8| {
@@ -120,7 +120,7 @@ fn guarded(rig: &Rig) -> Vec<Row> {
     rows
 }
 
-fn lands(rig: &Rig) -> Vec<Row> {
+pub(super) fn lands(rig: &Rig) -> Vec<Row> {
     let martian = Drop(DropReason::MartianAddress);
     let syn = |end| PacketBuilder::tcp(end, end).flags(SYN).build();
     vec![
@@ -154,7 +154,7 @@ fn headers(kind: u8, count: usize) -> Vec<u8> {
     frame
 }
 
-fn ipv6(_: &Rig) -> Vec<Row> {
+pub(super) fn ipv6(_: &Rig) -> Vec<Row> {
     use DropReason as R;
     let plain = || headers(17, 0);
     let bad = Drop(R::BadExtensionHeader);

@@ -3,7 +3,7 @@
 use super::*;
 use crate::packet::headers::udp::UdpDatagram;
 
-fn datagrams(rig: &Rig) -> Vec<Row> {
+pub(super) fn datagrams(rig: &Rig) -> Vec<Row> {
     use DropReason as R;
     let both = |number: u8, what, end, change: &dyn Fn(PacketBuilder) -> Vec<u8>| {
         [OUT, IN].map(|side| (number, what, side, change(rig.datagram(side)), end))
@@ -34,7 +34,7 @@ fn quoted(rig: &Rig, side: Side) -> Vec<u8> {
     }
 }
 
-fn errors(rig: &Rig) -> Vec<Row> {
+pub(super) fn errors(rig: &Rig) -> Vec<Row> {
     use DropReason as R;
     let mut rows = vec![];
     for (side, router) in [(IN, ROUTER), (OUT, HOST)] {
@@ -75,7 +75,7 @@ fn errors(rig: &Rig) -> Vec<Row> {
     rows
 }
 
-fn messages(rig: &Rig) -> Vec<Row> {
+pub(super) fn messages(rig: &Rig) -> Vec<Row> {
     use DropReason as R;
     let ends = |side| if side == OUT { (HOST, WEB) } else { (WEB, rig.udp) };
     let mut rows = vec![];

@@ -7,7 +7,7 @@ use crate::packet::headers::tcp::flags::{FIN, PSH, RST, URG};
 use nearstate_store::Time;
 
 /// Bad segments of the connection, from both sides.
-fn segments(rig: &Rig) -> Vec<Row> {
+pub(super) fn segments(rig: &Rig) -> Vec<Row> {
     use DropReason as R;
     let all = |number: u8, what, end, change: &dyn Fn(PacketBuilder) -> Vec<u8>| {
         [OUT, IN].map(|side| (number, what, side, change(rig.segment(side)), end))
@@ -54,7 +54,7 @@ fn segments(rig: &Rig) -> Vec<Row> {
     .concat()
 }
 
-fn ports(rig: &Rig) -> Vec<Row> {
+pub(super) fn ports(rig: &Rig) -> Vec<Row> {
     let zero = |end| Endpoint { port: 0, ..end };
     let ends = [(OUT, (zero(HOST), WEB)), (OUT, (HOST, zero(WEB)))];
     let ends = ends.into_iter().chain([(IN, (zero(WEB), rig.tcp)), (IN, (WEB, zero(rig.tcp)))]);
@@ -68,7 +68,7 @@ fn ports(rig: &Rig) -> Vec<Row> {
 
 /// Segments without a connection: to an unused endpoint, and to a mapping of a host that has not
 /// contacted the sender. `to_mapping` is the result for the latter.
-fn unexpected(rig: &Rig, to_mapping: End) -> Vec<Row> {
+pub(super) fn unexpected(rig: &Rig, to_mapping: End) -> Vec<Row> {
     let new = Endpoint { port: 1001, ..HOST };
     let segment = |flags, ends: (Endpoint, Endpoint)| {
         PacketBuilder::tcp(ends.0, ends.1).flags(flags).seq(1).ack(1).build()
