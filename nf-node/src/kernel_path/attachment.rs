@@ -106,7 +106,7 @@ impl KernelPath {
         let attach = |(intake, link)| Attached::new(&program, intake, link);
         let attached = sockets.0.into_iter().zip(links).map(attach).collect::<Result<_, _>>()?;
         let id = bpf::program_id(program.forward.as_fd())?;
-        let is_displaced = Arc::<AtomicBool>::default();
+        let is_displaced = program.memory.is_displaced.clone();
         let (sender, ended) = mpsc::channel();
         let flag = is_displaced.clone();
         let thread = thread::Builder::new().name("kernel-path".to_owned());

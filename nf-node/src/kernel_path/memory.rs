@@ -7,10 +7,11 @@ use super::hops::HOPS_PER_PIPE;
 use crate::counters::{CounterSnapshot, Counters, Event};
 use crate::packet::headers::ethernet::MacAddress;
 use crate::state_access::Access;
-use core::sync::atomic::{AtomicU64, Ordering};
+use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use nearstate_placement::Side;
 use nearstate_store::{Region, ShardId, SlotId, TableExport, Time};
 use std::io;
+use std::sync::Arc;
 
 /// Most lines of the flow map. They take 32 MiB. The pipe is faster with more flows than these,
 /// because it fetches the memory of a whole burst at once.
@@ -180,6 +181,8 @@ pub(crate) struct Memory {
     /// By shard, from shard 1 on.
     tables: Vec<TableExport>,
     pub(super) map_counts: MapCounts,
+    /// Set when the program no longer sees the node's frames.
+    pub(super) is_displaced: Arc<AtomicBool>,
     pub(super) shape: Shape,
     /// Secret, so that senders cannot choose flows that share a set.
     pub(super) seed: u64,
@@ -229,6 +232,7 @@ impl Memory {
             counts: whole(counts)?,
             tables: (0..count).map(export).collect::<io::Result<_>>()?,
             map_counts: MapCounts::default(),
+            is_displaced: Arc::default(),
             shape,
             seed,
         };

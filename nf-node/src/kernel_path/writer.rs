@@ -117,6 +117,10 @@ impl FlowWriter {
     /// Notes a packet that is about to leave. `translate` rewrites its headers. Returns whether the
     /// flow's line has the sender's next sequence number from now on.
     pub(crate) fn offer(&mut self, sent: Sent<'_>, translate: impl FnOnce(&mut Frame)) -> bool {
+        // Without the program, the sequence numbers in the lines stand still.
+        if self.memory.is_displaced.load(Ordering::Relaxed) {
+            return false;
+        }
         let Sent { frame, tail, reads } = sent;
         let Some(packet) = IpPacket::of(frame) else { return false };
         let flow = packet.flow();

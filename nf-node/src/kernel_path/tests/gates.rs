@@ -9,6 +9,7 @@ use crate::packet::headers::tcp::flags::RST;
 use crate::packet::headers::{tcp, udp};
 use crate::pipe::kernel_offers::RoundEnd;
 use crate::tail::TailSize;
+use core::sync::atomic::Ordering;
 use nearstate_placement::Side;
 
 /// A node with a flow, and the packets that the kernel has given to its pipe.
@@ -166,4 +167,15 @@ fn only_a_reset_with_the_number_after_the_kernels_last_segment_ends_a_mapping() 
             assert_eq!(node.entries() == 0, is_genuine);
         }
     });
+}
+
+#[test]
+fn the_pipe_follows_the_sequence_numbers_again_when_the_program_is_gone() {
+    let mut node = Node::new(Reader::Twin, NAT);
+    let mut talk = Talk::in_kernel(&mut node, tcp::PROTOCOL);
+    node.kernel.memory.is_displaced.store(true, Ordering::Relaxed);
+    node.round(&[talk.plain(BACK)]);
+    node.round(&[talk.packet(BACK, &talk.builder(BACK).flags(RST))]);
+    (0..100).for_each(|_| drop(node.wait(100)));
+    assert_eq!(node.entries(), 0, "the reset was genuine");
 }
