@@ -7,8 +7,8 @@
  * and `twin.rs` takes the same decisions in Rust. `packaging/build-bpf` makes the object.
  *
  * Loads are ordered only by the compiler, and words are little-endian. So the node uses the program
- * only on x86-64. All offsets in packets are constants, which the verifier accepts without
- * CAP_PERFMON. */
+ * only on x86-64. All offsets in packets are constants, so newer kernels accept the program even
+ * without CAP_PERFMON. */
 #include <linux/bpf.h>
 #include <linux/if_ether.h>
 #include <linux/in.h>
@@ -46,7 +46,8 @@ static long (*const csum_update)(struct __sk_buff *, __u32) = (void *)BPF_FUNC_c
 /* A TCP header with a timestamp and the first word of a selective acknowledgement. */
 #define TCP_BYTES_READ 36
 #define EXTENSIONS_MAX 4
-#define FINGERPRINT_WORDS 4
+/* A fingerprint covers the first bytes of a UDP payload, and the last word of a longer one. */
+#define FINGERPRINT_BYTES 32
 
 #define WAYS 4
 #define SPOTS_MAX 3
@@ -84,7 +85,8 @@ struct side {
 	__u32 interface;
 	/* Tells the frames that have come back to this interface from all others. Never 0. */
 	__u32 token;
-	__u64 unused;
+	/* Whether the node ignores the kernel's count of dropped frames here. */
+	__u64 ignores_drops;
 };
 
 struct pipe {
@@ -201,6 +203,11 @@ struct packet {
 INLINE __u32 ip_bytes(const struct packet *packet)
 {
 	return packet->is_v6 ? IPV6_BYTES : IPV4_BYTES;
+}
+
+INLINE int address_words(const struct packet *packet)
+{
+	return packet->is_v6 ? 4 : 1;
 }
 
 INLINE __u8 *addresses(const struct packet *packet)
@@ -381,7 +388,8 @@ INLINE __u32 next_number(const struct packet *packet)
  * completed checksum change it. */
 INLINE __u64 fingerprint(const struct packet *packet)
 {
-	__u64 words[FINGERPRINT_WORDS] = {}, hash, bytes = packet->payload_bytes;
+	__u64 words[FINGERPRINT_BYTES / 8 + 1] = {}, hash, bytes = packet->payload_bytes;
+	__u32 at = ETH_HLEN + ip_bytes(packet) + UDP_BYTES;
 
 	if (packet->is_tcp) {
 		__u64 acknowledged = BIG32(AT(__u32, packet->ip, ip_bytes(packet) + 8));
@@ -391,14 +399,16 @@ INLINE __u64 fingerprint(const struct packet *packet)
 	hash = bytes << 16 | (packet->is_v6 ? 0 : AT(__u16, packet->ip, 4));
 	/* The verifier must see the bounds in the register that the helper gets. */
 	asm volatile("" : "+r"(bytes));
-	if (bytes > sizeof(words))
-		bytes = sizeof(words);
+	if (bytes > FINGERPRINT_BYTES) {
+		skb_load_bytes(packet->skb, at + bytes - 8, &words[FINGERPRINT_BYTES / 8], 8);
+		bytes = FINGERPRINT_BYTES;
+	}
 	asm volatile("" : "+r"(bytes));
 	if (bytes >= 1)
-		skb_load_bytes(packet->skb, ETH_HLEN + ip_bytes(packet) + UDP_BYTES, words, bytes);
+		skb_load_bytes(packet->skb, at, words, bytes);
 #pragma unroll
-	for (int at = 0; at < FINGERPRINT_WORDS; at++)
-		hash = mix(hash, words[at]);
+	for (int word = 0; word <= FINGERPRINT_BYTES / 8; word++)
+		hash = mix(hash, words[word]);
 	return GATE_FINGERPRINT | hash;
 }
 
@@ -499,68 +509,107 @@ INLINE int note_seen(const struct decision *decision, __u64 mark, __u64 tally)
 	return 1;
 }
 
-/* Replaces an address. Returns the difference for checksums. */
-INLINE __u32 replace_address(__u32 *address, const __u64 *new_address, int words)
+/* What a translation has changed, as differences for checksums. */
+struct change {
+	__u32 of_address;
+	__u32 old_port;
+	__u32 new_port;
+};
+
+/* Replaces the address and the port of one end. */
+INLINE struct change replace_end(const struct packet *packet, const struct decision *decision,
+				 int end)
 {
+	__u32 *address = (__u32 *)addresses(packet) + end * address_words(packet);
+	__u16 *port = (__u16 *)(packet->ip + ip_bytes(packet)) + end;
+	struct change change = { .old_port = *port, .new_port = decision->new_port };
 	__u64 difference = 0;
 
 #pragma unroll
-	for (int at = 0; at < words; at++) {
-		__u32 word = new_address[at / 2] >> 32 * (at % 2);
+	for (int at = 0; at < 4; at++) {
+		__u32 word = decision->new_address[at / 2] >> 32 * (at % 2);
 
-		difference += (__u64)~address[at] + word;
-		address[at] = word;
+		if (at < address_words(packet)) {
+			difference += (__u64)~address[at] + word;
+			address[at] = word;
+		}
 	}
-	return fold(difference);
+	*port = change.new_port;
+	change.of_address = fold(difference);
+	return change;
 }
 
-/* Updates the checksum of TCP or UDP. The helper knows checksums that a card is yet to complete.
- * Pointers into the packet are invalid afterwards. */
-INLINE void update_transport(const struct packet *packet, __u32 of_address, __u32 old_port,
-			     __u32 new_port)
+/* Whether a card may be yet to complete the checksum of a datagram: it is the sum of the pseudo
+ * header. The helper would also take that of a tunnel for such a one, if the inner one is. */
+INLINE int may_be_partial(const struct packet *packet)
+{
+	const __u32 *words = (const __u32 *)addresses(packet);
+	const __u8 *udp = packet->ip + ip_bytes(packet);
+	__u64 sum = BIG16(IPPROTO_UDP) + AT(__u16, udp, 4);
+
+#pragma unroll
+	for (int at = 0; at < 8; at++)
+		if (at < 2 * address_words(packet))
+			sum += words[at];
+	return fold(sum) == AT(__u16, udp, 6);
+}
+
+/* Updates the complete checksum of a datagram, if it has one. Returns the difference of its header. */
+INLINE __u32 update_complete_udp(const struct packet *packet, struct change change)
+{
+	__u16 *checksum = (__u16 *)(packet->ip + ip_bytes(packet) + 6);
+	__u32 of_port = (__u16)~change.old_port + change.new_port, old = (__u16)~*checksum;
+
+	if (!*checksum)
+		return of_port;
+	*checksum = (__u16)~fold(old + change.of_address + of_port) ?: 0xffff;
+	return of_port + old + *checksum;
+}
+
+/* Updates a checksum that may be partial. The helper also follows that in the card's sum of the
+ * packet. Pointers into the packet are invalid afterwards. */
+INLINE void update_by_helper(const struct packet *packet, struct change change)
 {
 	__u32 at = ETH_HLEN + ip_bytes(packet) + (packet->is_tcp ? 16 : 6);
 	__u64 flags = packet->is_tcp ? 0 : BPF_F_MARK_MANGLED_0;
 
-	l4_csum_replace(packet->skb, at, 0, of_address, flags | BPF_F_PSEUDO_HDR);
-	/* The helper expects that a header checksum makes up for the address in a card's sum of the
-	 * whole packet. IPv6 has none. */
-	if (packet->is_v6)
-		csum_update(packet->skb, of_address);
-	l4_csum_replace(packet->skb, at, old_port, new_port, flags | sizeof(__u16));
+	l4_csum_replace(packet->skb, at, 0, change.of_address, flags | BPF_F_PSEUDO_HDR);
+	l4_csum_replace(packet->skb, at, change.old_port, change.new_port, flags | sizeof(__u16));
 }
 
 /* Does what router and chain do to a packet. */
 INLINE void rewrite(const struct packet *packet, const struct decision *decision, __u64 own_mac)
 {
-	const int words = packet->is_v6 ? 4 : 1;
-	__u32 *source = (__u32 *)addresses(packet), of_address = 0, old_port = 0;
-	__u16 *ports = (__u16 *)(packet->ip + ip_bytes(packet));
+	int needs_helper = decision->change && (packet->is_tcp || may_be_partial(packet));
+	struct change change = {};
+	/* For the sum of the whole packet that some cards give. An IPv4 header keeps its sum. */
+	__u32 of_packet = 0;
 	__u8 *ip = packet->ip;
 
 	AT(__u64, ip - ETH_HLEN, 0) = decision->hop_mac | own_mac << 48;
 	AT(__u32, ip - ETH_HLEN, 8) = own_mac >> 16;
-	/* Volatile accesses keep the compiler from computing one offset for both cases. */
+	/* The two statements keep the compiler from computing one offset for both cases. */
 	if (decision->change == NEW_SOURCE) {
-		old_port = READ(ports[0]);
-		of_address = replace_address(source, decision->new_address, words);
-		WRITE(ports[0], decision->new_port);
-		asm volatile("/* source */");
+		change = replace_end(packet, decision, 0);
+		asm volatile("/* source */" ::: "memory");
 	} else if (decision->change == NEW_DESTINATION) {
-		old_port = READ(ports[1]);
-		of_address = replace_address(source + words, decision->new_address, words);
-		WRITE(ports[1], decision->new_port);
-		asm volatile("/* destination */");
+		change = replace_end(packet, decision, 1);
+		asm volatile("/* destination */" ::: "memory");
 	}
+	/* The constants subtract one hop from its word (RFC 1624). */
 	if (packet->is_v6) {
 		ip[7] -= 1;
+		of_packet = change.of_address + 0xfeff;
 	} else {
 		ip[8] -= 1;
-		/* 0xfffe subtracts the hop (RFC 1624). */
-		AT(__u16, ip, 10) = ~fold((__u16)~AT(__u16, ip, 10) + of_address + 0xfffe);
+		AT(__u16, ip, 10) = ~fold((__u16)~AT(__u16, ip, 10) + change.of_address + 0xfffe);
 	}
-	if (decision->change)
-		update_transport(packet, of_address, old_port, decision->new_port);
+	if (needs_helper)
+		update_by_helper(packet, change);
+	else if (decision->change)
+		of_packet += update_complete_udp(packet, change);
+	if (of_packet)
+		csum_update(packet->skb, of_packet);
 }
 
 INLINE void count(const struct packet *packet, const struct decision *decision, __u64 segments,
@@ -688,7 +737,7 @@ int forward(struct __sk_buff *skb)
 		return NEXT;
 	}
 	if (protocol != BIG16(ETH_P_IP) && protocol != BIG16(ETH_P_IPV6) &&
-	    protocol != BIG16(ETH_P_ARP))
+	    protocol != BIG16(ETH_P_ARP) && !packet.in->ignores_drops)
 		packet.counts->foreign += 1;
 	to = AT(__u64, frame, 0) & MAC_BITS;
 	if (to != packet.in->shared_mac && to != packet.in->node_mac)

@@ -47,7 +47,7 @@ for _ in range(50):
 
 /// Makes a rig, unless the machine cannot have a kernel path.
 fn rig() -> Option<Rig> {
-    let programs = ["python3", "sysctl", "curl", "ping", "setpriv", "unshare"];
+    let programs = ["python3", "sysctl", "curl", "ping", "ethtool", "setpriv", "unshare"];
     (can_use(&programs) && nearstate_test_needs::tcx()).then(|| {
         let rig = Rig::new(1);
         std::fs::write(rig.directory.path().join("tcx.py"), TCX).unwrap();
@@ -221,6 +221,37 @@ fn flows_in_the_kernel_follow_the_mtu_and_the_next_hop() {
     assert!(route.contains("mtu 1300"), "{route}");
 }
 
+/// The inner checksum of these packets is partial, and the outer one complete.
+#[test]
+fn tunnels_of_local_senders_keep_their_checksums() {
+    let Some(rig) = rig() else { return };
+    let _node = node(&rig, "");
+    for command in [
+        "link add tunnel type vxlan id 5 remote 192.0.2.9 dstport 4789 udpcsum",
+        "link set tunnel up",
+        "addr add 172.16.0.1/24 dev tunnel",
+        "neigh add 172.16.0.2 lladdr 02:00:00:00:00:0b dev tunnel",
+    ] {
+        rig.run(CLIENT, &format!("ip {command}"));
+    }
+    // The kernel completes the inner checksum, as a card would, and the server verifies both.
+    rig.run(NODES, "ethtool -K out1 tx off");
+    rig.run(SERVER, "ethtool -K n1 rx off");
+    let server = rig.inside(SERVER, || UdpSocket::bind("192.0.2.9:4789").unwrap());
+    server.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let client = rig.inside(CLIENT, || UdpSocket::bind("0.0.0.0:0").unwrap());
+    let mut packet = [0; 2000];
+    for number in 0..100 {
+        let text = format!("datagram {number}");
+        client.send_to(text.as_bytes(), "172.16.0.2:9").unwrap();
+        // The tunnel also carries the client's neighbour discovery.
+        while !server.recv(&mut packet).map(|end| packet[..end].ends_with(text.as_bytes())).unwrap()
+        {
+        }
+    }
+    assert!(count(&rig, "kernel_packets") > 0);
+}
+
 #[test]
 fn other_programs_on_an_interface_neither_stop_nor_double_packets() {
     let Some(rig) = rig() else { return };
@@ -247,7 +278,7 @@ fn a_node_without_the_path_says_why_and_forwards() {
     let status = || rig.run(NODES, &format!("{PROGRAM} status --json {TARGET}"));
     for (wrapper, setting, state) in [
         // The rights of the systemd unit.
-        (rights("+net_raw,+net_admin,+bpf,+ipc_lock"), "", "on"),
+        (rights("+net_raw,+net_admin,+bpf,+perfmon,+ipc_lock"), "", "on"),
         (rights("+net_raw"), "", "permission"),
         (String::new(), "kernel-path = false\n", "setting"),
     ] {

@@ -1,8 +1,9 @@
 //! Attaches the program to a node's interfaces, and watches that it stays their first program.
 //!
 //! The packet sockets wait for the program to return their frames. If another program ran first and
-//! kept frames from this one, the node would get none. So a thread then ends the kernel path, and the
-//! sockets take frames directly again. It is a thread because the kernel may let it wait for a lock.
+//! kept frames from this one, the node would get none. So a thread then ends the kernel path, and
+//! the sockets take frames directly again. It is a thread because the kernel may let it wait for a
+//! lock.
 //!
 //! **Invariant:** Nothing is pinned. The kernel detaches the program when the process ends, for any
 //! reason. Test: `nothing_leaves_or_stays_attached_after_the_end_of_a_node`.
@@ -13,7 +14,7 @@ use super::program::{self, Program};
 use crate::bpf;
 use crate::port::intake::{Intake, PacketSockets};
 use crate::router::Router;
-use core::sync::atomic::{AtomicBool, Ordering};
+use core::sync::atomic::Ordering;
 use core::time::Duration;
 use nearstate_placement::Side;
 use nearstate_store::host::region::require_memory;
@@ -67,7 +68,6 @@ impl Drop for Attached {
 #[derive(Debug)]
 pub(crate) struct KernelPath {
     memory: Arc<Memory>,
-    is_displaced: Arc<AtomicBool>,
     /// The watching thread, which ends when the sender is dropped.
     watch: Option<(mpsc::Sender<()>, JoinHandle<()>)>,
 }
@@ -103,24 +103,24 @@ impl KernelPath {
             .map_err(|_| OffReason::Memory)?;
         let program = Program::load(shape, seed)?;
         program.memory.set_links(links, counts_arrivals);
+        for side in [Side::Inside, Side::Outside] {
+            // A stacked interface counts frames of its members, so the node reads no drops there.
+            if sockets.0[side as usize].interface.is_stacked().unwrap_or(false) {
+                program.memory.ignore_drops(side);
+            }
+        }
         let attach = |(intake, link)| Attached::new(&program, intake, link);
         let attached = sockets.0.into_iter().zip(links).map(attach).collect::<Result<_, _>>()?;
         let id = bpf::program_id(program.forward.as_fd())?;
-        let is_displaced = program.memory.is_displaced.clone();
         let (sender, ended) = mpsc::channel();
-        let flag = is_displaced.clone();
+        let memory = program.memory.clone();
         let thread = thread::Builder::new().name("kernel-path".to_owned());
-        let thread = thread.spawn(move || watch(attached, id, &ended, &flag))?;
-        Ok(Self { memory: program.memory, is_displaced, watch: Some((sender, thread)) })
+        let thread = thread.spawn(move || watch(attached, id, &ended, &memory))?;
+        Ok(Self { memory: program.memory, watch: Some((sender, thread)) })
     }
 
     pub(crate) const fn memory(&self) -> &Arc<Memory> {
         &self.memory
-    }
-
-    /// Returns the flag that is set if the path has ended because of another program.
-    pub(crate) const fn is_displaced(&self) -> &Arc<AtomicBool> {
-        &self.is_displaced
     }
 }
 
@@ -135,7 +135,7 @@ impl Drop for KernelPath {
 }
 
 /// Keeps the program attached until the node ends, or until the program `id` is not the first.
-fn watch(attached: Vec<Attached>, id: u32, ended: &mpsc::Receiver<()>, is_displaced: &AtomicBool) {
+fn watch(attached: Vec<Attached>, id: u32, ended: &mpsc::Receiver<()>, memory: &Memory) {
     while ended.recv_timeout(WATCH_INTERVAL) == Err(RecvTimeoutError::Timeout) {
         let mut interfaces = attached.iter().map(|one| &one.intake.interface);
         // The query fails for an interface that was removed, and the node ends for that reason.
@@ -144,7 +144,7 @@ fn watch(attached: Vec<Attached>, id: u32, ended: &mpsc::Receiver<()>, is_displa
         if let Some(interface) = lost {
             let reason = OffReason::Displaced.meaning();
             tracing::warn!(interface = interface.name, "the kernel path has ended. {reason}");
-            return is_displaced.store(true, Ordering::Relaxed);
+            return memory.is_displaced.store(true, Ordering::Relaxed);
         }
     }
 }

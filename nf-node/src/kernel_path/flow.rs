@@ -9,8 +9,8 @@ use nearstate_placement::{FlowTuple, Side};
 use nearstate_store::{Address, Endpoint};
 
 const MIX: u64 = 0x9e37_79b9_7f4a_7c15;
-/// Bytes of a UDP payload that its fingerprint covers. Packets of QUIC differ only after the id of
-/// their connection.
+/// A fingerprint covers these first bytes of a UDP payload, and the last word of a longer one.
+/// Packets of QUIC and of tunnels begin alike.
 const FINGERPRINT_BYTES: usize = 32;
 const IPV4_IDENT_AT: usize = 4;
 
@@ -183,9 +183,10 @@ impl<'a> IpPacket<'a> {
         let payload = &transport[udp::HEADER_BYTES..];
         let mut first = [0; FINGERPRINT_BYTES];
         first.iter_mut().zip(payload).for_each(|(to, byte)| *to = *byte);
+        let last = payload.last_chunk().filter(|_| payload.len() > FINGERPRINT_BYTES);
         let ident = if self.is_v6 { [0; 2] } else { get_array(self.ip, IPV4_IDENT_AT) };
         let start = (payload.len() as u64) << 16 | u64::from(u16::from_le_bytes(ident));
-        let words = first.as_chunks().0.iter().map(|word| u64::from_le_bytes(*word));
-        Fingerprint::of_hash(words.fold(start, mix))
+        let words = first.as_chunks().0.iter().chain([last.unwrap_or(&[0; 8])]);
+        Fingerprint::of_hash(words.map(|word| u64::from_le_bytes(*word)).fold(start, mix))
     }
 }

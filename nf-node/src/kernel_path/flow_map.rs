@@ -35,17 +35,8 @@ const fn mark_of(now: Time) -> u32 {
 /// The set of a flow, and its tag.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Home {
-    set: usize,
+    pub(super) set: usize,
     pub(super) tag: u16,
-    /// Further bits of the hash.
-    pub(super) way: usize,
-}
-
-impl Home {
-    /// Returns a number below the number of lines.
-    pub(super) const fn number(self) -> usize {
-        self.set * WAYS + self.way
-    }
 }
 
 /// The place of a line.
@@ -146,7 +137,7 @@ impl<'a> FlowMap<'a> {
     pub(super) fn home_of(self, flow: &Flow) -> Home {
         let hash = flow.hash(self.0.seed);
         let set = (hash >> 32) as usize & (self.0.tags.words().len() - 1);
-        Home { set, tag: (hash >> TAG_BITS) as u16 | 1, way: (hash >> 62) as usize % WAYS }
+        Home { set, tag: (hash >> TAG_BITS) as u16 | 1 }
     }
 
     fn place(self, set: usize, way: usize) -> Place<'a> {

@@ -1,8 +1,9 @@
 //! Gates keep the order of a flow's packets while the flow changes from the pipe to the kernel.
 //!
 //! Each packet that the program gives to the pipe closes the gate of its line, and a plain one
-//! leaves its fingerprint there. When the pipe has sent the packet with this fingerprint, no earlier
-//! one is left, and the pipe opens the gate. If that packet is lost, the next one takes its place.
+//! leaves its fingerprint there. When the pipe has sent the packet with this fingerprint, no
+//! earlier one is left, and the pipe opens the gate. If that packet is lost, the next one takes its
+//! place.
 //!
 //! A flow that always has packets in the pipe's queue would never get there, although the kernel
 //! path would end that queue. So the pipe opens such a gate after a while, and counts that.

@@ -49,7 +49,8 @@ pub(super) struct Line {
 pub(super) struct Unsupported;
 
 impl Change {
-    /// Returns the difference of two flows. The program replaces at most one end, in one IP version.
+    /// Returns the difference of two flows. The program replaces at most one end, in one IP
+    /// version.
     pub(super) fn between(from: &Flow, to: &Flow) -> Result<Option<Self>, Unsupported> {
         let change = |end| (from.get(end) != to.get(end)).then(|| Self { end, to: to.get(end) });
         match (change(End::Source), change(End::Destination)) {

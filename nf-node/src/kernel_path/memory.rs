@@ -11,7 +11,6 @@ use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use nearstate_placement::Side;
 use nearstate_store::{Region, ShardId, SlotId, TableExport, Time};
 use std::io;
-use std::sync::Arc;
 
 /// Most lines of the flow map. They take 32 MiB. The pipe is faster with more flows than these,
 /// because it fetches the memory of a whole burst at once.
@@ -34,6 +33,7 @@ const SIZES: usize = 3;
 /// The outside interface, and whether the program counts the packets of each slot.
 const OUTSIDE: usize = 4;
 const SIDE_WORDS: usize = 4;
+const IGNORES_DROPS: usize = 3;
 const PIPE_WORDS: usize = 8;
 const HOP_WORDS: usize = 2;
 const COUNT_WORDS: usize = 8;
@@ -182,7 +182,7 @@ pub(crate) struct Memory {
     tables: Vec<TableExport>,
     pub(super) map_counts: MapCounts,
     /// Set when the program no longer sees the node's frames.
-    pub(super) is_displaced: Arc<AtomicBool>,
+    pub(super) is_displaced: AtomicBool,
     pub(super) shape: Shape,
     /// Secret, so that senders cannot choose flows that share a set.
     pub(super) seed: u64,
@@ -232,7 +232,7 @@ impl Memory {
             counts: whole(counts)?,
             tables: (0..count).map(export).collect::<io::Result<_>>()?,
             map_counts: MapCounts::default(),
-            is_displaced: Arc::default(),
+            is_displaced: AtomicBool::new(false),
             shape,
             seed,
         };
@@ -281,6 +281,17 @@ impl Memory {
         let word =
             |at: usize| self.sides.words()[side as usize * SIDE_WORDS + at].load(Ordering::Acquire);
         Link { shared_mac: mac_of(word(0)), node_mac: mac_of(word(1)), interface: word(2) as u32 }
+    }
+
+    /// Tells the program that foreign frames on a side are no part of the port's losses.
+    pub(super) fn ignore_drops(&self, side: Side) {
+        self.sides.words()[side as usize * SIDE_WORDS + IGNORES_DROPS].store(1, Ordering::Release);
+    }
+
+    /// Whether the path has ended because the program was detached or is not the first one.
+    #[inline]
+    pub(crate) fn is_displaced(&self) -> bool {
+        self.is_displaced.load(Ordering::Relaxed)
     }
 
     /// Returns the word with the time until which the lines of a pipe count.

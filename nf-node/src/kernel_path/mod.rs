@@ -2,10 +2,11 @@
 //! packets never leave the kernel.
 //!
 //! The program (`nf-node/bpf/forward.bpf.c`) is one more reader of the tables. A pipe writes its
-//! decision for a flow into a *line* of the flow map (`writer`, `flow_map`, `line`). For each packet
-//! the program checks what the pipe's fast path checks, in the same memory: the lease, the stamps of
-//! the entries, and the slot. It also checks the *epoch* of the pipe's settings and routes. So no
-//! commit waits for the program, and no line is ever invalidated. All other frames go to the pipe.
+//! decision for a flow into a *line* of the flow map (`writer`, `flow_map`, `line`). For each
+//! packet the program checks what the pipe's fast path checks, in the same memory: the lease, the
+//! stamps of the entries, and the slot. It also checks the *epoch* of the pipe's settings and
+//! routes. So no commit waits for the program, and no line is ever invalidated. All other frames go
+//! to the pipe.
 //!
 //! **Invariant:** The program leaves a frame to the pipe unchanged, or sends what the pipe would
 //! send. Only checksums of TCP and UDP are not verified. Test:
@@ -17,7 +18,8 @@
 //! **Invariant:** A packet overtakes no earlier one of its flow that is still on its way through
 //! the pipe, except as `gate` says. Test: `a_gate_opens_after_the_last_packet_in_the_pipe`.
 
-/// Defines an enum of reasons, each with a stable name. Its documentation is its text for operators.
+/// Defines an enum of reasons, each with a stable name. Its documentation is its text for
+/// operators.
 macro_rules! named_reasons {
     (
         #[doc = $about:literal] $kind:ident:

@@ -1,6 +1,7 @@
 //! Why a node has no kernel path.
 
 use core::fmt;
+use rustix::thread::{CapabilitySet, capabilities};
 use std::io;
 
 named_reasons! {
@@ -16,7 +17,7 @@ named_reasons! {
     Processor = "processor",
     /// The kernel has no tcx hook: use Linux 6.6 or later.
     OldKernel = "old-kernel",
-    /// The node lacks a right: run it as root, or give it CAP_BPF and CAP_NET_ADMIN.
+    /// The node lacks a right: it needs CAP_BPF, CAP_NET_ADMIN and CAP_PERFMON.
     Permission = "permission",
     /// The node has too little memory: give it more, or lower `table-capacity`.
     Memory = "memory",
@@ -53,10 +54,19 @@ impl From<io::Error> for Off {
             Some(libc::EPERM) => OffReason::Permission,
             Some(libc::ENOMEM | libc::E2BIG) => OffReason::Memory,
             Some(libc::ENOSYS) => OffReason::OldKernel,
+            // Before Linux 6.17, the verifier refuses the program to such a process.
+            _ if error.kind() == io::ErrorKind::PermissionDenied && !has_perfmon() => {
+                OffReason::Permission
+            }
             _ => OffReason::Refused,
         };
         Self { reason, cause: Some(error) }
     }
+}
+
+fn has_perfmon() -> bool {
+    let either = CapabilitySet::PERFMON | CapabilitySet::SYS_ADMIN;
+    capabilities(None).is_ok_and(|sets| sets.effective.intersects(either))
 }
 
 impl fmt::Display for Off {

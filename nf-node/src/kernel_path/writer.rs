@@ -1,11 +1,11 @@
 //! One pipe's work on the flow map: it adds the lines of busy flows, and opens their gates.
 //!
 //! The pipe *offers* each packet of its fast path before it sends it. The offers are *settled* when
-//! the port has sent their packets. Only then may the kernel take over, and only then has the router
-//! chosen the next hop. Nothing here allocates or calls the system.
+//! the port has sent their packets. Only then may the kernel take over, and only then has the
+//! router chosen the next hop. Nothing here allocates or calls the system.
 
 use super::flow::{End, Flow, IpPacket};
-use super::flow_map::{FlowMap, Found, Home};
+use super::flow_map::{FlowMap, Found, Home, WAYS};
 use super::gate::{self, Fingerprint, Gate, Opening, Queueing};
 use super::hops::{Hop, Hops};
 use super::line::{Change, Line, Reads};
@@ -60,8 +60,9 @@ pub(crate) struct FlowWriter {
     terms: Terms,
     hops: Hops,
     offers: ArrayVec<Offer, BURST_MAX>,
-    /// Counts the packets of flows without a line.
-    candidates: Box<[u16]>,
+    /// Counts the packets of flows without a line, by set.
+    candidates: Box<[[u16; WAYS]]>,
+    next_way: usize,
     packets_min: u16,
     /// By line.
     queues: Box<[Queueing]>,
@@ -91,7 +92,8 @@ impl FlowWriter {
             terms,
             hops: Hops::new(pipe),
             offers: ArrayVec::new(),
-            candidates: vec![0; lines].into_boxed_slice(),
+            candidates: vec![[0; WAYS]; lines / WAYS].into_boxed_slice(),
+            next_way: 0,
             packets_min: PACKETS_MIN,
             queues: vec![Queueing::default(); lines].into_boxed_slice(),
             headers: Frame::new(),
@@ -118,7 +120,7 @@ impl FlowWriter {
     /// flow's line has the sender's next sequence number from now on.
     pub(crate) fn offer(&mut self, sent: Sent<'_>, translate: impl FnOnce(&mut Frame)) -> bool {
         // Without the program, the sequence numbers in the lines stand still.
-        if self.memory.is_displaced.load(Ordering::Relaxed) {
+        if self.memory.is_displaced() {
             return false;
         }
         let Sent { frame, tail, reads } = sent;
@@ -149,8 +151,13 @@ impl FlowWriter {
 
     /// Counts packets of a flow without a line. Returns whether they are enough for one.
     fn is_busy(&mut self, home: Home, packets: u16) -> bool {
-        let word = &mut self.candidates[home.number()];
-        let tag = home.tag & !COUNT_BITS;
+        let (set, tag) = (&mut self.candidates[home.set], home.tag & !COUNT_BITS);
+        // The ways take turns, so that two flows do not replace each other for ever.
+        let way = set.iter().position(|word| word & !COUNT_BITS == tag).unwrap_or_else(|| {
+            self.next_way = (self.next_way + 1) % WAYS;
+            self.next_way
+        });
+        let word = &mut set[way];
         let earlier = if *word & !COUNT_BITS == tag { *word & COUNT_BITS } else { 0 };
         let all = earlier.saturating_add(packets);
         *word = if all < self.packets_min { tag | all } else { 0 };
@@ -291,7 +298,8 @@ impl FlowWriter {
     pub(crate) fn next_number(&self, frame: &Frame) -> Option<u32> {
         let (map, flow) = (FlowMap(&self.memory), IpPacket::of(frame)?.flow());
         // A new line has no number yet.
-        Some(map.find(map.home_of(&flow), &flow)?.place.next_number()).filter(|number| *number != 0)
+        let number = map.find(map.home_of(&flow), &flow)?.place.next_number();
+        (number != 0 && !self.memory.is_displaced()).then_some(number)
     }
 }
 

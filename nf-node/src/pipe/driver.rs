@@ -79,13 +79,15 @@ pub struct Announcer {
     is_cut_off: Arc<AtomicBool>,
     is_standby: Arc<AtomicBool>,
     bell: Arc<Doorbell>,
+    /// The bells of all packet threads.
+    bells: Arc<[Arc<Doorbell>]>,
 }
 
 impl Announcer {
     /// Returns the control of a node, with the bell of the thread that announces.
-    pub(super) fn new(bell: Arc<Doorbell>) -> Self {
+    pub(super) fn new(bell: Arc<Doorbell>, bells: &[Arc<Doorbell>]) -> Self {
         let (is_requested, is_cut_off, is_standby) = Default::default();
-        Self { is_requested, is_cut_off, is_standby, bell }
+        Self { is_requested, is_cut_off, is_standby, bell, bells: bells.into() }
     }
 
     /// Returns the same control with the bell of another packet thread.
@@ -110,8 +112,11 @@ impl Announcer {
     /// Sets whether the node is on standby because another cluster of this name is running. On
     /// standby the node drops all packets, and its router answers for no address.
     pub fn set_standby(&self, is_standby: bool) {
-        if self.is_standby.swap(is_standby, Ordering::Relaxed) && !is_standby {
-            self.announce();
+        match (self.is_standby.swap(is_standby, Ordering::Relaxed), is_standby) {
+            (true, false) => self.announce(),
+            // A thread sleeps while the kernel forwards its flows.
+            (false, true) => self.bells.iter().for_each(|bell| bell.ring()),
+            _ => {}
         }
     }
 }
@@ -374,7 +379,7 @@ impl<S: StateAccess, C: Stages> Driver<S, C> {
         if let Some(forwarding) = forwarding {
             forwarding.receive(output.pool, burst);
             forwarded = burst.len();
-            pipe.on_burst(now, burst, &mut output);
+            pipe.on_forwarded_burst(now, burst, &mut output);
         }
         let answered = pipe.on_completions(now, &mut output);
         let is_due = pipe.next_deadline().is_some_and(|at| at <= now);

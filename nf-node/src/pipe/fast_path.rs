@@ -419,12 +419,8 @@ pub(super) fn is_unexpected_reset(
         let is_same = !key.is_v6() || cached.serves(sets.addresses(line), frame, ip);
         cached.next_number().filter(|_| is_same)
     });
-    let expected = match kernel {
-        Some(kernel) if in_cache.is_none_or(|it| it == NUMBER_IN_KERNEL) => {
-            kernel.next_number(frame)
-        }
-        _ => in_cache,
-    };
+    let in_cache = in_cache.filter(|number| *number != NUMBER_IN_KERNEL);
+    let expected = in_cache.or_else(|| kernel?.next_number(frame));
     let lookup = Lookup { key, ip, ..Lookup::default() };
     expected.is_some_and(|number| number != next_number(frame, &lookup, TailSize::NONE))
 }

@@ -1,6 +1,6 @@
 //! Gives the flows of the fast path to the kernel path ([`crate::kernel_path`]).
 
-use crate::frame::{Frame, FramePool};
+use crate::frame::{Burst, Frame, FramePool};
 use crate::kernel_path::{DEADLINE_MS, FlowWriter, Hop, Reads, Sent, StandIn};
 use crate::pipe::cached_flow::{CachedFlow, set_next_number};
 use crate::pipe::driver::SLEEP_MAX;
@@ -45,6 +45,18 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// Returns how many of the losses that the port reports are real.
     pub(super) fn real_losses(&mut self, lost: u64) -> u64 {
         self.kernel.as_mut().map_or(lost, |kernel| kernel.real_losses(lost))
+    }
+
+    /// Processes packets that another node has handed over. The program has not seen them.
+    pub(super) fn on_forwarded_burst(
+        &mut self,
+        now: Time,
+        frames: &mut Burst,
+        out: &mut impl Output,
+    ) {
+        let kernel = self.kernel.take();
+        self.on_burst(now, frames, out);
+        self.kernel = kernel;
     }
 
     /// Offers the decided packets from lane `from` on that have a cache entry.

@@ -48,7 +48,7 @@ impl Sibling {
         let queues: Vec<_> =
             bells.iter().map(|bell| (Arc::new(Inbox::new(room)), bell.clone())).collect();
         let Some(first) = bells.first() else { return Vec::new() };
-        let announcer = Announcer::new(first.clone());
+        let announcer = Announcer::new(first.clone(), bells);
         let sibling = |(at, (heard, bell)): (usize, &(Arc<Inbox>, Arc<Doorbell>))| {
             let others = queues.iter().enumerate().filter(|(other, _)| *other != at);
             Self {

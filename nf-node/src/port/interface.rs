@@ -173,7 +173,7 @@ impl Interface {
     }
 
     /// Whether the interface gets its frames from other interfaces, like a bond or a VLAN.
-    pub(super) fn is_stacked(&self) -> Result<bool, InterfaceError> {
+    pub(crate) fn is_stacked(&self) -> Result<bool, InterfaceError> {
         let all = netlink::all_interfaces().map_err(|source| self.error("ask for", source))?;
         Ok(all.iter().any(|report| report.index == self.index && report.is_stacked(&all)))
     }

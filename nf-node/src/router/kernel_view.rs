@@ -33,7 +33,8 @@ impl Router {
         self.neighbours.take_changed()
     }
 
-    /// Notes that packets went to a neighbour. The router requests its address again if that is old.
+    /// Notes that packets went to a neighbour. The router requests its address again if that is
+    /// old.
     pub(crate) fn note_use(&mut self, now: Time, station: Station, pool: &mut FramePool) {
         if let Lookup::Stale(_) = self.neighbours.look_up(now, station) {
             self.refresh(now, station, pool);

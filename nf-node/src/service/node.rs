@@ -206,8 +206,7 @@ impl Node {
         let view = SystemView::new(Map::unformed());
         let founding = Founding::new(config, &settings, shape, &chain)?;
         let kernel = Kernel::start(config, &ports, router.as_ref(), shape);
-        let shared = kernel.memory().map(Arc::as_ref);
-        let replicas = Replicas::new(config, nonce, shape, &founding, &view, shared)?;
+        let replicas = Replicas::new(config, nonce, shape, &founding, &view, &kernel)?;
         let caches = FlowCaches::allocate(config, shape.shards, ports.len());
         let found = tokio::select! {
             biased;

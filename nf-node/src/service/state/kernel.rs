@@ -8,7 +8,6 @@ use crate::config::node::NodeConfig;
 use crate::kernel_path::{KernelCounts, KernelPath, Memory, Off, OffReason, Setup, Shape};
 use crate::port::Port;
 use crate::router::Router;
-use core::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 
 /// The kernel path of a node, or the reason why it has none.
@@ -18,7 +17,7 @@ pub(crate) struct Kernel(Result<KernelPath, OffReason>);
 /// What other threads can see of the kernel path.
 #[derive(Clone, Debug)]
 pub(crate) enum KernelView {
-    Started { memory: Arc<Memory>, is_displaced: Arc<AtomicBool> },
+    Started(Arc<Memory>),
     Off(OffReason),
 }
 
@@ -49,10 +48,7 @@ impl Kernel {
 
     pub(crate) fn view(&self) -> KernelView {
         match &self.0 {
-            Ok(path) => KernelView::Started {
-                memory: path.memory().clone(),
-                is_displaced: path.is_displaced().clone(),
-            },
+            Ok(path) => KernelView::Started(path.memory().clone()),
             Err(reason) => KernelView::Off(*reason),
         }
     }
@@ -82,7 +78,7 @@ fn try_start(
 impl KernelView {
     pub(crate) const fn memory(&self) -> Option<&Arc<Memory>> {
         match self {
-            Self::Started { memory, .. } => Some(memory),
+            Self::Started(memory) => Some(memory),
             Self::Off(_) => None,
         }
     }
@@ -90,9 +86,7 @@ impl KernelView {
     /// Returns why the kernel forwards no packets now.
     pub(crate) fn off(&self) -> Option<OffReason> {
         match self {
-            Self::Started { is_displaced, .. } => {
-                is_displaced.load(Ordering::Relaxed).then_some(OffReason::Displaced)
-            }
+            Self::Started(memory) => memory.is_displaced().then_some(OffReason::Displaced),
             Self::Off(reason) => Some(*reason),
         }
     }

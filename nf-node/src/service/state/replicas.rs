@@ -3,11 +3,11 @@
 
 use super::cluster_shape::ClusterShape;
 use super::error::NodeError;
+use super::kernel::Kernel;
 use super::nonce::draw_nonce;
 use super::system_view::SystemView;
 use crate::chain::Chain;
 use crate::config::node::NodeConfig;
-use crate::kernel_path::Memory;
 use crate::pipe::flow_cache_bytes;
 use crate::state::cluster::LocalShard;
 use nearstate_placement::Map;
@@ -72,10 +72,10 @@ impl Replicas {
         shape: ClusterShape,
         founding: &Founding<'_>,
         view: &SystemView,
-        kernel: Option<&Memory>,
+        kernel: &Kernel,
     ) -> Result<Self, NodeError> {
         let bytes = Table::bytes_for(config.table_capacity)?;
-        let taken = kernel.map_or(0, Memory::marks_bytes);
+        let taken = kernel.memory().map_or(0, |memory| memory.marks_bytes());
         let wanted = memory_bytes(config, shape.shards)?.saturating_sub(taken);
         let shared =
             if config.shared_memory_reads { bytes as u64 * u64::from(shape.shards) } else { 0 };
@@ -96,7 +96,7 @@ impl Replicas {
             };
             let region = region.map_err(|source| memory_error(config, shape.shards, source))?;
             let address = region.path().map(|path| RegionAddress { path: path.to_owned() });
-            let export = kernel.and_then(|kernel| kernel.export(shard)).cloned();
+            let export = kernel.memory().and_then(|memory| memory.export(shard)).cloned();
             let table =
                 make_table(config, shard, region, export.clone()).map_err(|error| match error {
                     NodeError::Table(TableError::NoMemory { .. }) => {
