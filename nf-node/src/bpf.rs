@@ -21,6 +21,8 @@ const MAP_OF_SOCKETS: u32 = 17;
 const ATTACH_XDP: u32 = 37;
 const ATTACH_TCX_INGRESS: u32 = 46;
 const BEFORE_ALL: u32 = 1 << 3;
+/// Linux 6.11 knows this flag.
+const TEST_WITH_SUM: u32 = 1 << 2;
 /// Most tcx programs of an interface.
 const PROGRAMS_MAX: usize = 64;
 const NAME_BYTES: usize = 16;
@@ -173,10 +175,12 @@ pub(crate) fn program_id(program: BorrowedFd<'_>) -> io::Result<u32> {
 
 /// Runs a classifier on a frame, as if that had arrived at the loopback interface. `context` is the
 /// beginning of a `struct __sk_buff`, or empty. Nothing is sent. Returns the program's result.
+/// With `is_summed` the frame has a sum as from a card, and the run fails if that becomes wrong.
 pub(crate) fn test_run(
     program: BorrowedFd<'_>,
     frame: &mut [u8],
     context: &mut [u32],
+    is_summed: bool,
 ) -> io::Result<i32> {
     #[repr(C)]
     #[derive(Default)]
@@ -189,6 +193,7 @@ pub(crate) fn test_run(
         repeat_and_duration: [u32; 2],
         context_bytes: [u32; 2],
         contexts: [u64; 2],
+        flags_and_processor: [u32; 2],
     }
     let mut attributes = Attributes {
         program: program.as_raw_fd() as u32,
@@ -196,6 +201,7 @@ pub(crate) fn test_run(
         frames: [frame.as_mut_ptr() as u64; 2],
         context_bytes: [size_of_val(context) as u32; 2],
         contexts: [if context.is_empty() { 0 } else { context.as_mut_ptr() as u64 }; 2],
+        flags_and_processor: [if is_summed { TEST_WITH_SUM } else { 0 }, 0],
         ..Attributes::default()
     };
     if frame.is_empty() {

@@ -93,7 +93,8 @@ events! {
     /// PCP requests, by which hosts ask for port mappings.
     Questions = "questions", Counter;
     /// Frames lost at the port: the node or the link was too slow, or the link did not take them.
-    /// Includes frames that the kernel or the card dropped before the node.
+    /// Includes frames that the kernel or the card dropped before the node, but none that a link
+    /// drops behind the kernel path.
     PortLosses = "port_losses", Counter;
     /// Times that an interface was reopened because the kernel had stopped delivering its frames.
     InterfacesReopened = "interfaces_reopened", Counter;

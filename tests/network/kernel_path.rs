@@ -241,15 +241,21 @@ fn tunnels_of_local_senders_keep_their_checksums() {
     server.set_read_timeout(Some(TIMEOUT)).unwrap();
     let client = rig.inside(CLIENT, || UdpSocket::bind("0.0.0.0:0").unwrap());
     let mut packet = [0; 2000];
-    for number in 0..100 {
+    let mut exchange = |number| {
         let text = format!("datagram {number}");
         client.send_to(text.as_bytes(), "172.16.0.2:9").unwrap();
+        let mut is_it = || {
+            let length = server.recv(&mut packet).unwrap();
+            packet[..length].ends_with(text.as_bytes())
+        };
         // The tunnel also carries the client's neighbour discovery.
-        while !server.recv(&mut packet).map(|end| packet[..end].ends_with(text.as_bytes())).unwrap()
-        {
-        }
+        while !is_it() {}
+    };
+    let began = Instant::now();
+    while count(&rig, "kernel_packets") < 20 {
+        assert!(began.elapsed() < TIMEOUT, "{:#}", counters(&rig));
+        (0..20).for_each(&mut exchange);
     }
-    assert!(count(&rig, "kernel_packets") > 0);
 }
 
 #[test]

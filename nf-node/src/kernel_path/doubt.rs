@@ -11,7 +11,8 @@ named_reasons! {
     Gate = "gate",
     /// The settings or the routes have changed since the line was written.
     Epoch = "epoch",
-    /// The packet thread that wrote the line has stopped, or the node is on standby.
+    /// The packet thread that wrote the line has stopped, a link is down, or the node is on
+    /// standby.
     Deadline = "deadline",
     /// The router has no Ethernet address for the next hop.
     Hop = "next-hop",

@@ -68,7 +68,8 @@ impl Program {
 fn set_clock(read_clock: &OwnedFd, memory: &Memory) -> Result<(), Off> {
     let mut smallest_ns = i64::MAX;
     for _ in 0..CLOCK_PROBES {
-        let keeps_token = bpf::test_run(read_clock.as_fd(), &mut [0; PROBE_BYTES], &mut [])? == 1;
+        let keeps_token =
+            bpf::test_run(read_clock.as_fd(), &mut [0; PROBE_BYTES], &mut [], false)? == 1;
         let offset_ns = boot_now().0.wrapping_sub(memory.probed_clock().0).cast_signed();
         if !keeps_token {
             return Err(io::Error::other("the kernel was built without CONFIG_NET_SCHED").into());

@@ -348,7 +348,8 @@ impl<S: StateAccess, C: Stages> Driver<S, C> {
 
     fn settle_kernel(&mut self, now: Time, is_standby: bool) {
         let Some(router) = &mut self.router else { return };
-        let end = match is_standby {
+        // The kernel would lose the packets for a link that is down without a count.
+        let end = match is_standby || self.port.down() > 0 {
             true => RoundEnd::Standby,
             false if self.port.is_behind() => RoundEnd::Behind,
             false => RoundEnd::Sent,

@@ -22,7 +22,7 @@ pub(crate) enum RoundEnd {
     Sent,
     /// The port has not sent all packets yet.
     Behind,
-    /// The node drops all packets.
+    /// The node forwards no packets.
     Standby,
 }
 

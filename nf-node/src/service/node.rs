@@ -9,7 +9,7 @@
 
 use super::answers::Answers;
 use super::changes::inherited_settings::Heir;
-use super::changes::live_settings::{self, LiveSettings};
+use super::changes::live_settings::{LiveSettings, first_stages};
 use super::changes::reload::{Reload, Reloader};
 use super::changes::{old_key, shard_count, timing_change};
 use super::join::before_join::BeforeJoinServer;
@@ -236,8 +236,7 @@ impl Node {
         }
         let heir = Heir { last, lineage: identity.life.lineage, slots: shape.slots };
         identity.form_after(config, &half, heir.found(half.state(), config, offer)).await?;
-        let (stages, chain) =
-            live_settings::first_stages(half.state(), chain, &config.chain, config.steer_seed)?;
+        let (stages, chain) = first_stages(half.state(), chain, &config.chain, config.steer_seed)?;
         let parts =
             PipeParts { stages, chain, ports, router, caches, kernel, identity: &identity, seed: nonce };
         let node = Self::with_pipe(config, half, parts, cluster, metrics, heir)?;

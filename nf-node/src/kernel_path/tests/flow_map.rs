@@ -64,8 +64,8 @@ fn rivals(count: usize, key: impl Fn(Home) -> (usize, u16)) -> Vec<Packet> {
 
 #[test]
 fn a_flow_without_room_stays_in_the_pipe_until_a_line_is_idle() {
-    let of_one_set = rivals(WAYS + 1, |home| (home.number() / WAYS, 0));
-    let of_one_tag = rivals(2, |home| (home.number() / WAYS, home.tag));
+    let of_one_set = rivals(WAYS + 1, |home| (home.set, 0));
+    let of_one_tag = rivals(2, |home| (home.set, home.tag));
     with_each_reader(|reader| {
         for flows in [&of_one_set, &of_one_tag] {
             let mut rig = WriterRig::new(reader);

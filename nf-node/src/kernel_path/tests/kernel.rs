@@ -49,7 +49,7 @@ pub(crate) fn with_program(test: impl Fn()) {
         return;
     }
     if let Err(off) = is_offered_on(LOOPBACK) {
-        return skip(Need::Root, off);
+        return skip(Need::Tcx, off);
     }
     for _ in 0..ATTEMPTS_MAX {
         match catch_unwind(AssertUnwindSafe(&test)) {
@@ -123,7 +123,11 @@ impl Kernel {
         let is_for_node = [shared_mac, node_mac].iter().any(|to| packet.bytes.starts_with(&to.0));
         let mut context = [0; CONTEXT_WORDS];
         context[SEGMENT_BYTES] = packet.segment_bytes.into();
-        let result = bpf::test_run(program.as_fd(), &mut packet.bytes, &mut context);
+        let mut run = |sum| bpf::test_run(program.as_fd(), &mut packet.bytes, &mut context, sum);
+        let result = run(true).or_else(|error| match error.raw_os_error() {
+            Some(libc::EINVAL) => run(false),
+            _ => Err(error),
+        });
         // Some kernels run no program on a frame without a whole IP header.
         if result.is_err() && packet.bytes.len() < ethernet::HEADER_BYTES + ipv6::HEADER_BYTES {
             return false;
