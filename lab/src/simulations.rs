@@ -23,6 +23,7 @@ pub struct Totals {
     /// Simulated time of all seeds together.
     pub simulated: Duration,
     packets: u64,
+    kernel_packets: u64,
     unknown: usize,
     faults: Counts,
 }
@@ -34,6 +35,7 @@ impl Totals {
         self.broken += u64::from(!outcome.violations.is_empty());
         self.operations += outcome.operations;
         self.packets += outcome.packets;
+        self.kernel_packets += outcome.kernel_packets;
         self.unknown += outcome.unknown;
         self.simulated += Duration::from_nanos(outcome.lasted.0);
         self.faults.add_all(&outcome.faults);
@@ -42,11 +44,11 @@ impl Totals {
 
 impl fmt::Display for Totals {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { seeds, broken, operations, packets, unknown, faults, .. } = self;
+        let Self { seeds, broken, operations, packets, kernel_packets, unknown, faults, .. } = self;
         let them = if *seeds == 1 { "seed" } else { "seeds" };
         writeln!(f, "{seeds} {them}, {broken} with broken promises")?;
         writeln!(f, "{operations} operations checked, the outcome of {unknown} unknown")?;
-        writeln!(f, "{packets} packets checked")?;
+        writeln!(f, "{packets} packets checked, {kernel_packets} forwarded by a kernel path")?;
         write!(f, "{faults}")
     }
 }

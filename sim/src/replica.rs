@@ -8,7 +8,7 @@ use nearstate_store::consensus::{ChangeError, Role};
 use nearstate_store::server::driver::{RegionAddress, ShardSetup, Store};
 use nearstate_store::{
     Entry, LeaseCell, LogIndex, Machine, NodeId, Region, RegionIdentity, ShardId, SlotId, SlotSet,
-    Table, TableReader, Term,
+    Table, TableExport, TableReader, Term,
 };
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -43,21 +43,33 @@ pub struct Memory {
 /// Fails if there is no memory for it.
 pub fn replica(
     (shard, node): (ShardId, NodeId),
+    memory: Memory,
+    contents: &Contents,
+    recorder: &Recorder,
+) -> Result<(ShardSetup, Replica), ReplicaError> {
+    exported_replica((shard, node), memory, contents, recorder, None)
+}
+
+/// Does [`replica`] for a table that a kernel path may read through `export`.
+pub(crate) fn exported_replica(
+    (shard, node): (ShardId, NodeId),
     Memory { path, capacity }: Memory,
     contents: &Contents,
     recorder: &Recorder,
+    export: Option<TableExport>,
 ) -> Result<(ShardSetup, Replica), ReplicaError> {
     let region = Region::create_shared(&path, Table::bytes_for(capacity)?)?;
     let identity = RegionIdentity { cluster: CLUSTER, shard };
     let hash_key = 0x5eed + node.0 * 64 + u64::from(shard.0);
-    let table = Table::format(Arc::new(region), identity, capacity, hash_key)?;
+    let table =
+        Table::format_exported(Arc::new(region), identity, capacity, hash_key, export.clone())?;
     let reader = table.reader();
     let generation = table.generation_cell();
     let mut slots = SlotSet::none(SLOTS);
     let held = (0..SLOTS as u16).map(SlotId).filter(|slot| shard_of(*slot) == shard);
     held.for_each(|slot| slots.insert(slot));
     let machine = RecordingMachine::new(shard, (table, slots), contents, recorder.clone());
-    let lease = Arc::new(LeaseCell::none());
+    let lease = Arc::new(LeaseCell::exported(export));
     let owner = recorder.clone();
     let setup = ShardSetup {
         id: shard,

@@ -78,15 +78,57 @@ pub enum Mutant {
     HearsAlone,
 }
 
+/// Any deliberate bug. New ones are added here, because [`Mutant`] is released and cannot grow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum AnyMutant {
+    /// 1 to 32.
+    Early(Mutant),
+    /// 33: the kernel path does not check the lease.
+    KernelSkipsLease,
+    /// 34: the kernel path does not check the stamps of entries.
+    KernelSkipsStamps,
+    /// 35: the kernel path does not check the epoch of the settings.
+    KernelSkipsEpoch,
+}
+
 #[cfg(debug_assertions)]
 thread_local! {
-    static PRESENT: Cell<Option<Mutant>> = const { Cell::new(None) };
+    static PRESENT: Cell<Option<AnyMutant>> = const { Cell::new(None) };
+}
+
+#[cfg(debug_assertions)]
+impl AnyMutant {
+    /// Sets the bug of this thread. Does nothing in a release.
+    pub fn set(mutant: Option<Self>) {
+        PRESENT.set(mutant);
+    }
+
+    /// Whether this thread has this bug.
+    #[inline]
+    #[must_use]
+    pub fn is_present(self) -> bool {
+        PRESENT.get() == Some(self)
+    }
+}
+
+#[cfg(not(debug_assertions))]
+impl AnyMutant {
+    /// Sets the bug of this thread. Does nothing in a release.
+    pub const fn set(_: Option<Self>) {}
+
+    /// Whether this thread has this bug.
+    #[inline]
+    #[must_use]
+    pub const fn is_present(self) -> bool {
+        false
+    }
 }
 
 /// Sets the bug of this thread. Does nothing in a release.
 #[cfg(debug_assertions)]
 pub fn set(mutant: Option<Mutant>) {
-    PRESENT.set(mutant);
+    AnyMutant::set(mutant.map(AnyMutant::Early));
 }
 
 /// Sets the bug of this thread. Does nothing in a release.
@@ -98,7 +140,7 @@ pub const fn set(_: Option<Mutant>) {}
 #[inline]
 #[must_use]
 pub fn is(mutant: Mutant) -> bool {
-    PRESENT.get() == Some(mutant)
+    AnyMutant::Early(mutant).is_present()
 }
 
 /// Whether this thread has the given bug.
@@ -111,4 +153,4 @@ pub const fn is(_: Mutant) -> bool {
 
 // A release in which mutants could be active does not compile.
 #[cfg(not(debug_assertions))]
-const _: () = assert!(!is(Mutant::NoMargin));
+const _: () = assert!(!is(Mutant::NoMargin) && !AnyMutant::KernelSkipsLease.is_present());

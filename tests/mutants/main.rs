@@ -4,7 +4,8 @@
 //! A release knows none of them: see [`nearstate::store::mutant`]. `NEARSTATE_MUTANT=NoHoldDown`
 //! looks for one only, and says of all seeds whether they find it, and how.
 
-use nearstate::store::mutant::{self, Mutant};
+use nearstate::store::mutant::AnyMutant::{self, Early};
+use nearstate::store::mutant::Mutant;
 use nearstate_sim::evidence::Violation;
 use nearstate_sim::{Aim, Options, Profile, simulate};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -31,38 +32,41 @@ const RESTORED: Needs = Needs(true, Profile::Registers, Aim::Operators);
 
 /// A bug, where it stands in the list of faults that they were chosen from, what it needs, and a
 /// seed that found it.
-const MUTANTS: &[(u8, Mutant, Needs, u64)] = &[
-    (1, Mutant::AnswersBeforeQuorum, REGISTERS, 1),
-    (2, Mutant::AnswersBeforeSync, DISKS, 1),
-    (3, Mutant::VotesBeforeSync, VOTES, 11),
-    (4, Mutant::CommitsWithoutQuorum, REGISTERS, 1),
-    (5, Mutant::LeaseFromAnswer, DISTANCE, 3),
-    (6, Mutant::LeaseBeforeRead, REGISTERS, 2),
-    (7, Mutant::NoMargin, LEASES, 29),
-    (8, Mutant::NoSlotCheck, REGISTERS, 25),
-    (9, Mutant::EndlessGrant, REGISTERS, 1),
-    (10, Mutant::WipedNodeVotes, REGISTERS, 122),
-    (11, Mutant::IdsAgain, REGISTERS, 1),
-    (12, Mutant::RetryTakesEffect, REGISTERS, 1),
-    (13, Mutant::NoHoldDown, REGISTERS, 2),
-    (14, Mutant::ExpiresTwice, LIFETIMES, 2),
-    (15, Mutant::SnapshotWithoutTimers, REGISTERS, 28),
-    (16, Mutant::SharesPorts, REGISTERS, 6),
-    (17, Mutant::ResetCuts, PACKETS, 2),
-    (18, Mutant::AdoptsStrangers, PACKETS, 1),
-    (19, Mutant::Rehashes, PACKETS, 2),
-    (20, Mutant::MovesEntriesOnly, MOVES, 32),
-    (21, Mutant::SwallowsSyncError, VOTES, 2),
-    (22, Mutant::TakesAnyName, NAMES, 8),
-    (23, Mutant::SilenceIsNothing, OPERATORS, 8),
-    (24, Mutant::MarksInMemory, OPERATORS, 1),
-    (25, Mutant::NeverForgets, OPERATORS, 9),
-    (26, Mutant::TrustsOldFiles, RESTORED, 40),
-    (27, Mutant::VisitorsVote, OPERATORS, 5),
-    (28, Mutant::KeepsOldSettings, PACKETS, 2),
-    (29, Mutant::RaisesUnasked, UPGRADES, 16),
-    (30, Mutant::RenumbersAddresses, PACKETS, 3),
-    (31, Mutant::SharesClient, PACKETS, 1),
+const MUTANTS: &[(u8, AnyMutant, Needs, u64)] = &[
+    (1, Early(Mutant::AnswersBeforeQuorum), REGISTERS, 1),
+    (2, Early(Mutant::AnswersBeforeSync), DISKS, 1),
+    (3, Early(Mutant::VotesBeforeSync), VOTES, 11),
+    (4, Early(Mutant::CommitsWithoutQuorum), REGISTERS, 1),
+    (5, Early(Mutant::LeaseFromAnswer), DISTANCE, 3),
+    (6, Early(Mutant::LeaseBeforeRead), REGISTERS, 2),
+    (7, Early(Mutant::NoMargin), LEASES, 29),
+    (8, Early(Mutant::NoSlotCheck), REGISTERS, 25),
+    (9, Early(Mutant::EndlessGrant), REGISTERS, 1),
+    (10, Early(Mutant::WipedNodeVotes), REGISTERS, 122),
+    (11, Early(Mutant::IdsAgain), REGISTERS, 1),
+    (12, Early(Mutant::RetryTakesEffect), REGISTERS, 1),
+    (13, Early(Mutant::NoHoldDown), REGISTERS, 2),
+    (14, Early(Mutant::ExpiresTwice), LIFETIMES, 2),
+    (15, Early(Mutant::SnapshotWithoutTimers), REGISTERS, 28),
+    (16, Early(Mutant::SharesPorts), REGISTERS, 6),
+    (17, Early(Mutant::ResetCuts), PACKETS, 2),
+    (18, Early(Mutant::AdoptsStrangers), PACKETS, 1),
+    (19, Early(Mutant::Rehashes), PACKETS, 2),
+    (20, Early(Mutant::MovesEntriesOnly), MOVES, 32),
+    (21, Early(Mutant::SwallowsSyncError), VOTES, 2),
+    (22, Early(Mutant::TakesAnyName), NAMES, 8),
+    (23, Early(Mutant::SilenceIsNothing), OPERATORS, 8),
+    (24, Early(Mutant::MarksInMemory), OPERATORS, 1),
+    (25, Early(Mutant::NeverForgets), OPERATORS, 9),
+    (26, Early(Mutant::TrustsOldFiles), RESTORED, 40),
+    (27, Early(Mutant::VisitorsVote), OPERATORS, 5),
+    (28, Early(Mutant::KeepsOldSettings), PACKETS, 6),
+    (29, Early(Mutant::RaisesUnasked), UPGRADES, 16),
+    (30, Early(Mutant::RenumbersAddresses), PACKETS, 3),
+    (31, Early(Mutant::SharesClient), PACKETS, 1),
+    (33, AnyMutant::KernelSkipsLease, PACKETS, 2),
+    (34, AnyMutant::KernelSkipsStamps, PACKETS, 2),
+    (35, AnyMutant::KernelSkipsEpoch, PACKETS, 2),
 ];
 /// Seeds within which each has to be found once the one above finds it no more, unless
 /// `NEARSTATE_MUTANT_SEEDS` says otherwise.
@@ -73,15 +77,22 @@ fn budget() -> u64 {
     asked.map_or(BUDGET, |asked| asked.parse().expect("a number of seeds"))
 }
 
+fn name_of(mutant: AnyMutant) -> String {
+    match mutant {
+        Early(mutant) => format!("{mutant:?}"),
+        _ => format!("{mutant:?}"),
+    }
+}
+
 /// What finds a bug in a seed, if anything does that finds nothing without the bug.
-fn found_by(mutant: Mutant, needs: Needs, seed: u64) -> Option<Violation> {
+fn found_by(mutant: AnyMutant, needs: Needs, seed: u64) -> Option<Violation> {
     let found = broken_with(Some(mutant), needs, seed)?;
     broken_with(None, needs, seed).is_none().then_some(found)
 }
 
 /// What is broken in a seed, with a bug or without.
 fn broken_with(
-    mutant: Option<Mutant>,
+    mutant: Option<AnyMutant>,
     Needs(disks, profile, aim): Needs,
     seed: u64,
 ) -> Option<Violation> {
@@ -93,10 +104,10 @@ fn broken_with(
         ..Options::default()
     };
     let simulated = catch_unwind(AssertUnwindSafe(|| {
-        mutant::set(mutant);
+        AnyMutant::set(mutant);
         simulate(seed, &options)
     }));
-    mutant::set(None);
+    AnyMutant::set(None);
     match simulated {
         Ok(outcome) => outcome.expect("there is room for tables").violations.into_iter().next(),
         // The program's own checks count as well.
@@ -121,7 +132,7 @@ fn in_parallel<T: Sync>(work: &[T], each: impl Fn(&T) + Sync) {
 
 /// Says of one bug which seeds find it, and how.
 fn look_for(name: &str) {
-    let known = |(_, mutant, ..): &&(u8, Mutant, Needs, u64)| name == format!("{mutant:?}");
+    let known = |(_, mutant, ..): &&(u8, AnyMutant, Needs, u64)| name == name_of(*mutant);
     let (_, mutant, needs, _) = MUTANTS.iter().find(known).expect("a bug of the list");
     let seeds: Vec<u64> = (1..=budget()).collect();
     let found = AtomicUsize::new(0);
@@ -139,7 +150,7 @@ fn look_for(name: &str) {
 #[test]
 fn a_bug_of_the_log_of_the_leases_and_of_the_packet_path_is_found() {
     let chosen = [Mutant::AnswersBeforeQuorum, Mutant::EndlessGrant, Mutant::AdoptsStrangers];
-    find_all(|mutant| chosen.contains(mutant));
+    find_all(|mutant| chosen.map(Early).contains(mutant));
 }
 
 #[test]
@@ -152,7 +163,7 @@ fn every_bug_that_is_put_back_is_found() {
 }
 
 /// Searches for each chosen bug, and prints a row of the table for it.
-fn find_all(is_chosen: impl Fn(&Mutant) -> bool) {
+fn find_all(is_chosen: impl Fn(&AnyMutant) -> bool) {
     let chosen: Vec<_> = MUTANTS.iter().filter(|(_, mutant, ..)| is_chosen(mutant)).collect();
     let missed = Mutex::new(Vec::new());
     in_parallel(&chosen, |(number, mutant, needs, first)| {
@@ -161,7 +172,7 @@ fn find_all(is_chosen: impl Fn(&Mutant) -> bool) {
             .map(|seed| (seed, found_by(*mutant, *needs, seed)));
         match seeds.find_map(|(seed, found)| Some((seed, found?))) {
             Some((seed, found)) => {
-                println!("| {number} | `{mutant:?}` | {} | {seed} |", found.property);
+                println!("| {number} | `{}` | {} | {seed} |", name_of(*mutant), found.property);
             }
             None => missed.lock().unwrap().push(*mutant),
         }

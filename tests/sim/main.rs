@@ -69,6 +69,17 @@ fn an_operator_ends_entries_that_are_in_use() {
     assert_eq!(outcome.violations, []);
 }
 
+/// The first seed has a NAT, the second a load balancer.
+#[test]
+fn a_kernel_path_forwards_a_fair_share_of_the_packets() {
+    for seed in [6, 5] {
+        let outcome = simulate(seed, &brief(Profile::Packets)).unwrap();
+        let (all, forwarded) = (outcome.packets, outcome.kernel_packets);
+        assert!(forwarded > all / 20, "seed {seed}: {forwarded} of {all} packets");
+        assert_eq!(outcome.violations, [], "seed {seed}");
+    }
+}
+
 /// Runs a seed that must keep all promises, and returns its faults.
 fn faults_of(seed: u64) -> Counts {
     let outcome = simulate(seed, &Options::default()).unwrap();

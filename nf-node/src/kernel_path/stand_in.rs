@@ -4,13 +4,14 @@
 //! Simulated nodes have no router. So frames keep their Ethernet addresses and their hop count.
 
 use super::hops::Hop;
-use super::memory::{Memory, Shape};
+use super::memory::{Memory, Part, Shape};
 use super::twin::{self, Doubt};
 use super::writer::FlowWriter;
 use crate::frame::{FRAME_BYTES, Frame};
 use crate::packet::headers::ethernet::MacAddress;
 use crate::router::neighbours::Station;
-use nearstate_store::{Address, Region, ShardId, TableExport, Time};
+use core::sync::atomic::Ordering;
+use nearstate_store::{Address, LeaseCell, Region, ShardId, TableExport, Time};
 use std::io;
 use std::sync::Arc;
 
@@ -26,8 +27,7 @@ impl StandIn {
     /// If there is too little memory.
     pub fn new(shards: u16, table_capacity: u32, pipes: usize, seed: u64) -> io::Result<Self> {
         let shape = Shape { tables: shards, table_capacity, slots: 1, pipes };
-        let map =
-            |part: super::memory::Part| Region::anonymous(part.bytes).map_err(io::Error::other);
+        let map = |part: Part| Region::anonymous(part.bytes).map_err(io::Error::other);
         Ok(Self(Arc::new(Memory::map(shape, 1, seed, map)?)))
     }
 
@@ -43,6 +43,23 @@ impl StandIn {
     /// If the frame is for a pipe. It is unchanged then.
     pub fn forward(&self, now: Time, frame: &mut Frame) -> Result<(), Doubt> {
         twin::translate(&self.0, now, frame, true).map(drop)
+    }
+
+    /// Runs `end`, which drops the node, and leaves the memory as a killed process would. Such a
+    /// process runs no destructors, so its leases and deadlines stay.
+    pub fn outlive(&self, end: impl FnOnce()) {
+        let Shape { tables, pipes, .. } = self.0.shape;
+        let exports = (1..=tables).filter_map(|shard| self.export(ShardId(shard)));
+        let leases: Vec<_> = exports.map(|export| (export.lease_end(), export)).collect();
+        let words = (0..pipes).map(|pipe| self.0.deadline(pipe as u8));
+        let deadlines: Vec<_> = words.map(|word| (word.load(Ordering::Acquire), word)).collect();
+        end();
+        for (until, export) in leases {
+            LeaseCell::exported(Some(export)).set(until);
+        }
+        for (until, word) in deadlines {
+            word.store(until, Ordering::Release);
+        }
     }
 
     pub(crate) fn writer(&self, pipe: u8) -> FlowWriter {

@@ -16,6 +16,7 @@ use crate::packet::headers::ipv4::{self, Ipv4Packet};
 use crate::packet::headers::{ipv6, tcp, udp};
 use crate::packet::integers::{get_array, get_u16, set_u16};
 use core::sync::atomic::Ordering;
+use nearstate_store::mutant::AnyMutant;
 use nearstate_store::{Tally, Time};
 
 /// Extension headers of IPv6 behind which the program still finds the ports.
@@ -32,7 +33,13 @@ pub(super) struct Cleared {
 }
 
 fn require(holds: bool, doubt: Doubt) -> Result<(), Doubt> {
-    if holds { Ok(()) } else { Err(doubt) }
+    let mutant = match doubt {
+        Doubt::Lease => Some(AnyMutant::KernelSkipsLease),
+        Doubt::Stamp => Some(AnyMutant::KernelSkipsStamps),
+        Doubt::Epoch => Some(AnyMutant::KernelSkipsEpoch),
+        _ => None,
+    };
+    if holds || mutant.is_some_and(AnyMutant::is_present) { Ok(()) } else { Err(doubt) }
 }
 
 /// Checks everything that a line depends on, in the program's order.

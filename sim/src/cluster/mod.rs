@@ -28,6 +28,7 @@ use crate::processes::settings_log::SettingsLog;
 use crate::processes::simulation::Simulation;
 use crate::processes::startup::{Origin, REPLICAS};
 use crate::traffic::packet_settings::PacketSettings;
+use crate::traffic::streams::Streams;
 use crate::traffic::test_flows::{TestFlows, Topology, Turn};
 use crate::words;
 use crate::world::faults::{Counts, HoldUps, Kind, Scenario, draw_rate};
@@ -77,6 +78,8 @@ pub(crate) enum Order {
     BeginFlow,
     /// Sends the next packet of a flow; the number counts its retransmissions.
     SendPacket(Turn, u32),
+    /// Sends the next packet of a stream.
+    SendStream,
 }
 
 /// The phases of a simulation.
@@ -115,6 +118,8 @@ pub struct Outcome {
     pub operations: usize,
     /// Number of packets that passed the chain and were checked.
     pub packets: u64,
+    /// Number of packets that a kernel path forwarded.
+    pub kernel_packets: u64,
     /// Number of writes with an unknown outcome.
     pub unknown: usize,
     /// Duration in simulated time.
@@ -155,6 +160,8 @@ pub(crate) struct Cluster {
     /// Wanted number of replicas of each shard.
     pub(crate) wanted_replicas: u16,
     pub(crate) flows: TestFlows,
+    pub(crate) streams: Streams,
+    kernel_packets: u64,
     /// Average time between the starts of two flows.
     pub(crate) flow_interval_ns: u64,
     pub(crate) last_steered: HostId,
@@ -195,10 +202,6 @@ impl Cluster {
         let scenario = Scenario::draw(&mut dice, options.durable, options.aim);
         log::note_for(NodeId(0), scenario.to_string());
         let network = Network::new(dice.word(), scenario.link_conditions);
-        let regions = regions.to_owned();
-        let timing = scenario.timing;
-        let habits = options.habits;
-        let hold_ups = HoldUps::NEVER;
         let (topology, packets) = draw_packets(&mut dice, options.profile);
         let hosts = replica_counts::draw_hosts(&mut dice, &scenario, options.nodes);
         // Software cards read the tables of other hosts in one of three simulations.
@@ -206,13 +209,13 @@ impl Cluster {
         let common = Common {
             network,
             cards: has_cards.then(SoftNetwork::default),
-            regions,
-            timing,
-            habits,
+            regions: regions.to_owned(),
+            timing: scenario.timing,
+            habits: options.habits,
             clients: 3,
             contents: packets.as_ref().map_or_else(Contents::registers, PacketSettings::contents),
             packets,
-            hold_ups,
+            hold_ups: HoldUps::NEVER,
             is_durable: scenario.is_durable,
             hosts: hosts.clone(),
             maps: Maps::default(),
@@ -247,6 +250,8 @@ impl Cluster {
             wanted_nodes,
             wanted_replicas: REPLICAS,
             flows: TestFlows::new(topology, options.recording.clone(), flow_dice),
+            streams: Streams::default(),
+            kernel_packets: 0,
             flow_interval_ns: options.faulty_ns / FLOWS,
             last_steered: HostId(0),
             told_commits: BTreeMap::new(),
@@ -290,6 +295,7 @@ impl Cluster {
                 Some(Order::EndFaults) => self.end_faults(),
                 Some(Order::BeginFlow) => self.begin_flow(),
                 Some(Order::SendPacket(turn, time)) => self.send_packet(turn, time),
+                Some(Order::SendStream) => self.send_stream(),
             }
             self.collect_packets();
             self.repeat_power_loss();
@@ -323,6 +329,7 @@ impl Cluster {
         let TestFlows { broken, releases, through, .. } = self.flows;
         self.operators.ended.entry(maps.cluster()).or_default().extend(releases);
         violations.extend(broken);
+        violations.extend(self.streams.broken);
         violations.extend(evidence::check_commits(histories.values(), &self.told_commits));
         violations.extend(maps.judge(&histories));
         violations.extend(settings_log.take_violations());
@@ -342,7 +349,8 @@ impl Cluster {
             faults: self.faults,
             traffic,
             operations: histories.values().map(History::operations).sum(),
-            packets: through,
+            packets: through + self.streams.through,
+            kernel_packets: self.kernel_packets,
             unknown: histories.values().map(History::unknown).sum(),
             lasted,
             recovered_ns: self.recovered_ns,

@@ -91,6 +91,9 @@ impl Cluster {
         if self.carries_packets() {
             self.simulation.order(now, Order::BeginFlow);
         }
+        if self.simulation.common.packets.as_ref().is_some_and(|packets| packets.has_streams) {
+            self.simulation.order(now, Order::SendStream);
+        }
         Phase::Faults
     }
 

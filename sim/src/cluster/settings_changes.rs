@@ -36,10 +36,10 @@ impl Cluster {
             return;
         }
         let number = self.dice.below(choices as u64) as usize;
+        let document = settings.document(number, self.streams.next_backend());
         let Some(process) = self.draw_process() else { return };
         let text = format!("{} is told to apply document {number}", process.node());
         log::note_for(NodeId(0), text);
-        let document = settings.document(number).to_owned();
         process.question(&Question::ApplySettings(SettingsChange {
             document,
             ..SettingsChange::default()

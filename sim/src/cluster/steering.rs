@@ -1,8 +1,11 @@
 //! Sends packets through a simulated cluster, each through another node than the previous one.
+//! With the kernel path, most packets go to their owner instead.
 
 use crate::cluster::{Cluster, MS, Order, Phase};
-use crate::log;
-use crate::processes::packet_half::PacketHalf;
+use crate::log::{self, Member};
+use crate::processes::kernel_path::Interface;
+use crate::processes::packet_half::{Ended, PacketHalf};
+use crate::traffic::streams::{Arrival, stream_of};
 use crate::traffic::test_flows::{SentPacket, Turn, name};
 use crate::words;
 use crate::world::network::HostId;
@@ -11,6 +14,10 @@ use crate::world::network::HostId;
 const HOST_DELAY_NS: u64 = 2 * MS;
 /// Shortest time after which a host retransmits; the longest is twice that.
 const RESEND_NS: u64 = 200 * MS;
+/// Average time between two packets of the streams.
+const STREAM_INTERVAL_NS: u64 = 4 * MS;
+/// With the kernel path, one of this many packets goes to any node.
+const ASTRAY_ONE_OF: u64 = 4;
 
 impl Cluster {
     /// Begins a flow, and schedules the next one.
@@ -37,32 +44,75 @@ impl Cluster {
         self.simulation.order(again, Order::SendPacket(turn, time + 1));
     }
 
-    /// Gives a packet to a node that accepts packets, if there is one.
-    fn steer(&mut self, sent: SentPacket) {
-        let open =
-            self.simulation.processes().filter(|(_, process)| !process.packet_halves.is_empty());
-        let mut open: Vec<HostId> = open.map(|(host, _)| host).collect();
+    /// Sends a packet of a stream, and schedules the next one.
+    pub(crate) fn send_stream(&mut self) {
+        if !matches!(self.phase, Phase::Faults | Phase::Recovering(_) | Phase::Healthy(_)) {
+            return;
+        }
+        let sent = self.streams.packet();
+        self.steer(sent);
+        let pause = self.dice.below(2 * STREAM_INTERVAL_NS);
+        self.simulation.order(self.simulation.now.plus_ns(pause), Order::SendStream);
+    }
+
+    /// Returns the owner of a packet's slot by the newest map, as a steerer would.
+    fn owner_for(&self, sent: &SentPacket) -> Option<Member> {
+        let mut pipes = self.simulation.processes().flat_map(|(_, it)| &it.packet_halves);
+        let maps = &self.simulation.common.maps;
+        let node = maps.newest().owner_of(pipes.next()?.slot_of(sent)?)?;
+        Some(Member { cluster: maps.cluster(), node })
+    }
+
+    /// Chooses a host that accepts packets, if there is one.
+    fn choose_host(&mut self, sent: &SentPacket) -> Option<(HostId, Interface)> {
+        let now = self.simulation.now;
+        let hosts = self.simulation.hosts.iter();
+        let mut open: Vec<_> = hosts.filter_map(|it| Some((it.id, it.interface(now)?))).collect();
+        // A kernel path forwards only the flows of its own node's shards.
+        if self.simulation.common.has_kernel_path() && self.dice.below(ASTRAY_ONE_OF) > 0 {
+            let owner = self.owner_for(sent);
+            if let Some(at) = open.iter().position(|(_, it)| Some(it.member) == owner) {
+                return Some(open.swap_remove(at));
+            }
+        }
         if open.len() > 1 {
-            open.retain(|host| *host != self.last_steered);
+            open.retain(|(host, _)| *host != self.last_steered);
         }
-        let count = open.len() as u64;
-        let Some(host) = open.get(self.dice.below(count.max(1)) as usize).copied() else { return };
+        let at = self.dice.below(open.len().max(1) as u64) as usize;
+        open.into_iter().nth(at)
+    }
+
+    /// Gives a packet to a node: first to its kernel path, then to a pipe.
+    fn steer(&mut self, sent: SentPacket) {
+        let Some((host, interface)) = self.choose_host(&sent) else { return };
         self.last_steered = host;
-        let Some(process) = &mut self.simulation.host_state(host).process else { return };
-        log::note_for(
-            process.member(),
-            format!("{} comes from {}", name(sent.tag), words::side(sent.side)),
-        );
-        let pipes = process.packet_halves.len();
-        if pipes > 0 {
-            // Packets of a flow may arrive at any pipe, as they may at any node.
-            process.packet_halves[sent.tag.count_ones() as usize % pipes].put(sent);
+        let Interface { member, process, .. } = interface;
+        log::note_for(member, format!("{} comes from {}", name(sent.tag), words::side(sent.side)));
+        let at = self.simulation.now;
+        let host_state = self.simulation.host_state(host);
+        let clock = host_state.hardware.rate;
+        let forwarded = interface.forward(at, clock, &sent);
+        let is_forwarded = forwarded.is_some();
+        let arrival = Arrival { at, cluster: member.cluster, process, is_forwarded };
+        self.streams.on_arrival(sent.tag, arrival);
+        if let Some(ended) = forwarded {
+            self.kernel_packets += 1;
+            self.broken.extend(interface.check_lease(at, clock, sent.tag));
+            return self.judge(vec![ended]);
         }
+        let Some(running) = host_state.process.as_mut().filter(|it| it.number == process) else {
+            return;
+        };
+        // Packets of a flow may arrive at any pipe, as they may at any node. Only one pipe can keep
+        // the order of a stream.
+        let choice = stream_of(sent.tag).map_or(sent.tag.count_ones().into(), |(stream, _)| stream);
+        let pipes = running.packet_halves.len();
+        running.packet_halves[choice as usize % pipes].put(sent);
         self.simulation.run(host);
         self.simulation.collect_arrivals();
     }
 
-    /// Collects the results of all nodes, and schedules the next packets of their flows.
+    /// Collects the results of all pipes, and judges them.
     pub(crate) fn collect_packets(&mut self) {
         let processes = self.simulation.processes_mut();
         let outcomes: Vec<_> = processes
@@ -76,9 +126,17 @@ impl Cluster {
         for (client, commits) in halves.map(PacketHalf::take_commits) {
             *self.told_commits.entry(client).or_default() += commits;
         }
+        self.judge(outcomes);
+    }
+
+    /// Checks the outcomes of packets, and schedules the next packets of their flows.
+    fn judge(&mut self, outcomes: Vec<Ended>) {
         self.flows.versions = self.rule_versions();
         for (at, tag, version, outcome) in outcomes {
-            if let Some(turn) = self.flows.on_outcome(at, tag, version, outcome) {
+            if stream_of(tag).is_some() {
+                let documents_of = |cluster| self.simulation.common.settings_log.documents(cluster);
+                self.streams.on_outcome(at, tag, version, outcome, documents_of);
+            } else if let Some(turn) = self.flows.on_outcome(at, tag, version, outcome) {
                 let there = at.plus_ns(self.dice.below(HOST_DELAY_NS));
                 self.simulation.order(there, Order::SendPacket(turn, 0));
             }

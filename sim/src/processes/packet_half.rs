@@ -3,15 +3,18 @@
 
 use crate::dice::Dice;
 use crate::log;
+use crate::traffic::frame_view::{FrameView, Ipv4Endpoint, parse};
 use crate::traffic::test_flows::{PacketOutcome, SentPacket, name};
 use crate::words;
 use nearstate_nf_node::frame::BURST_MAX;
+use nearstate_nf_node::kernel_path::StandIn;
 use nearstate_nf_node::pipe::{ChainUpdates, Output};
 use nearstate_nf_node::state::cluster::ClusterAccess;
 use nearstate_nf_node::state_access::StateAccess as _;
 use nearstate_nf_node::{Burst, DropReason, Event, Frame, Pipe, PipeSettings, SteeredChain};
+use nearstate_placement::FlowTuple;
 use nearstate_store::host::clock;
-use nearstate_store::{Doorbell, Time};
+use nearstate_store::{Doorbell, Endpoint, SlotId, Time};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -112,6 +115,20 @@ impl PacketHalf {
         self.pipe.chain().version()
     }
 
+    /// Lets the pipe, with this number in its node, give flows to the node's kernel path.
+    pub(crate) fn use_kernel(&mut self, kernel: &StandIn, pipe: u8) {
+        self.pipe.use_stand_in(kernel, pipe);
+    }
+
+    /// Returns the slot of a whole packet, by the pipe's settings.
+    pub(crate) fn slot_of(&self, sent: &SentPacket) -> Option<SlotId> {
+        let FrameView { protocol, from, to, .. } = parse(&sent.frame)?;
+        let [source, destination] =
+            [from, to].map(|Ipv4Endpoint(address, port)| Endpoint::v4(address, port));
+        let (chain, tuple) = (self.pipe.chain(), FlowTuple { protocol, source, destination });
+        Some(chain.steering().slot(chain.chain().tenant(), sent.side, &tuple))
+    }
+
     /// Queues a packet.
     pub(crate) fn put(&mut self, sent: SentPacket) {
         self.waiting.push_back(sent);
@@ -119,8 +136,14 @@ impl PacketHalf {
 
     /// Runs the pipe as a packet thread does. Returns whether there was any work.
     pub(crate) fn turn(&mut self) -> bool {
-        let Self { pipe, bell, will_ring, seen, waiting, ended, looks_at, dice, .. } = self;
         let now = clock::boot_now();
+        let has_worked = self.work(now);
+        self.pipe.settle_stand_in(now);
+        has_worked
+    }
+
+    fn work(&mut self, now: Time) -> bool {
+        let Self { pipe, bell, will_ring, seen, waiting, ended, looks_at, dice, .. } = self;
         let count = bell.count();
         if now >= *looks_at {
             *looks_at = now.plus_ns(dice.below(LOOKS_NS));
@@ -171,7 +194,7 @@ impl PacketHalf {
     }
 }
 
-fn frame(sent: &SentPacket) -> Frame {
+pub(super) fn frame(sent: &SentPacket) -> Frame {
     let mut frame = Frame { side: sent.side, tag: sent.tag, ..Frame::new() };
     frame.copy_from(&sent.frame).expect("packets of test flows are short");
     frame

@@ -1,21 +1,23 @@
 //! One process of a node on a simulated host, with its own store and its clients.
 
 use crate::client::{CLUSTER, Client, Habits, Place, Replica, key_at};
-use crate::dice::Dice;
+use crate::dice::{Dice, mix};
 use crate::evidence::{Contents, KeyNumber, Recorder, SHARDS, SLOTS, shard_of};
 use crate::log::{self, Here, Member};
+use crate::processes::kernel_path::Interface;
 use crate::processes::maps::Maps;
 use crate::processes::old_release::check_as_old_release;
 use crate::processes::packet_half::PacketHalf;
 use crate::processes::settings_log::SettingsLog;
 use crate::processes::simulation::HostState;
 use crate::processes::startup::{ExitReason, Origin, ProcessState, Startup, local_shards};
-use crate::replica::{Memory, held, replica};
+use crate::replica::{Memory, exported_replica, held};
 use crate::traffic::packet_settings::PacketSettings;
 use crate::world::faults::HoldUps;
 use crate::world::host::{BackgroundTask, Host};
 use crate::world::network::{HostId, Network, Port};
 use nearstate_nf_node::SteeredChain;
+use nearstate_nf_node::kernel_path::StandIn;
 use nearstate_nf_node::service::join::identify::Identity;
 use nearstate_nf_node::service::join::identity_file::Life as NodeLife;
 use nearstate_nf_node::service::store_half::{
@@ -39,6 +41,8 @@ use std::sync::Arc;
 /// Table capacity. It covers every key ever used, up to three entries per flow and one for each
 /// fragmented datagram.
 const CAPACITY: u32 = 1 << 13;
+/// Most pipes of a node.
+const PIPES_MAX: usize = 2;
 /// Shortest gap between two runs of a process that counts as a pause. Only paused or held-up
 /// processes stand still that long.
 const STOOD_NS: u64 = 5_000_000;
@@ -73,12 +77,18 @@ pub(crate) struct Common {
 }
 
 impl Common {
+    /// Returns whether the nodes of the present release have the kernel path.
+    pub(crate) fn has_kernel_path(&self) -> bool {
+        self.packets.as_ref().is_some_and(|packets| packets.has_kernel_path)
+    }
+
     /// Creates the replicas of one process.
     fn replicas(
         &self,
         number: u64,
         is_old: bool,
         view: &SystemView,
+        kernel: Option<&StandIn>,
     ) -> (Vec<ShardSetup>, Arc<[Replica]>) {
         let recorder: Recorder = Arc::new(Here);
         let maps = self.maps.clone();
@@ -100,9 +110,10 @@ impl Common {
         let replicas = (1..=SHARDS).map(|shard| {
             let path = self.regions.join(format!("{number:05}-{shard}"));
             let memory = Memory { path, capacity: CAPACITY };
+            let export = kernel.and_then(|kernel| kernel.export(ShardId(shard)));
             // Each process uses its own hash key for its tables.
-            let replica =
-                replica((ShardId(shard), NodeId(number)), memory, &self.contents, &recorder);
+            let place = (ShardId(shard), NodeId(number));
+            let replica = exported_replica(place, memory, &self.contents, &recorder, export);
             replica.expect("there is memory for a small table")
         });
         let (setups, replicas): (Vec<_>, Vec<_>) = replicas.unzip();
@@ -142,6 +153,7 @@ pub(crate) struct Process {
     clients: Vec<ClientTask>,
     /// The packet pipe, once it runs.
     pub(crate) packet_halves: Vec<PacketHalf>,
+    kernel: Option<StandIn>,
     common: Common,
     dice: Dice,
     /// Clock of the host when the process last ran.
@@ -168,7 +180,10 @@ impl Process {
         let process = Host::begin(host, hardware, dice.word(), common.network.clone());
         let view =
             log::as_member(NodeId(0), || process.inside(|| SystemView::new(Map::unformed())));
-        let (setups, replicas) = common.replicas(number, hardware.is_old, &view);
+        let kernel = (common.has_kernel_path() && !hardware.is_old).then(|| {
+            StandIn::new(SHARDS, CAPACITY, PIPES_MAX, mix(number)).expect("a flow map is small")
+        });
+        let (setups, replicas) = common.replicas(number, hardware.is_old, &view, kernel.as_ref());
         let slots = SlotMap::new((0..SLOTS as u16).map(|slot| shard_of(SlotId(slot)).0));
         let others = common.hosts.iter().filter(|other| **other != host);
         let startup = Startup {
@@ -199,6 +214,7 @@ impl Process {
             replicas,
             clients: Vec::new(),
             packet_halves: Vec::new(),
+            kernel,
             common,
             dice,
             stood_since: Time(0),
@@ -325,13 +341,16 @@ impl Process {
             stages.expect("all nodes can use the prepared documents")
         };
         // Release 0.1.0 has one pipe.
-        let pipes = if self.is_old { 1 } else { 1 + (seed >> 32 & 1) };
+        let pipes = if self.is_old { 1 } else { 1 + (seed >> 32) % PIPES_MAX as u64 };
         let packet_halves: Vec<PacketHalf> = (0..pipes)
             .map(|pipe| {
                 let client = if mutant::is(Mutant::SharesClient) { 0 } else { pipe };
                 let (client, link, bell) = self.link(1 + client);
                 let access = self.access(link, &bell, seed.is_multiple_of(2));
-                PacketHalf::new(stages.clone(), access, client, seed.wrapping_add(pipe), bell)
+                let seed = seed.wrapping_add(pipe);
+                let mut half = PacketHalf::new(stages.clone(), access, client, seed, bell);
+                self.kernel.iter().for_each(|kernel| half.use_kernel(kernel, pipe as u8));
+                half
             })
             .collect();
         if !self.is_old {
@@ -342,6 +361,14 @@ impl Process {
             log::as_member(self.member(), || self.host.inside(|| drop(tokio::spawn(following))));
         }
         self.packet_halves = packet_halves;
+    }
+
+    /// Returns the node's interface, once its pipes run.
+    pub(crate) fn interface(&self) -> Option<Interface> {
+        let version = self.packet_halves.iter().map(PacketHalf::settings_version).min()?;
+        let lease_end = self.leases().into_iter().max()?;
+        let kernel = self.kernel.clone();
+        Some(Interface { member: self.member(), process: self.number, version, lease_end, kernel })
     }
 
     /// Returns a pipe's access to the state. `maps` tells whether it may map other nodes' tables.

@@ -5,12 +5,10 @@
 
 use crate::evidence::Violation;
 use crate::log;
+use crate::traffic::packet_settings::Documents;
 use nearstate_placement::system::settings::Settings;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-
-/// Documents by the number of their version.
-pub(crate) type Documents = BTreeMap<u64, Arc<str>>;
 
 #[derive(Default)]
 struct Known {

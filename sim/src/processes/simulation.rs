@@ -6,6 +6,7 @@
 
 use crate::dice::Dice;
 use crate::log;
+use crate::processes::kernel_path::{Interface, Remains};
 use crate::processes::process::{Common, Process};
 use crate::processes::startup::Origin;
 use crate::world::host::{BackgroundTask, ClockRate, Disk, Hardware};
@@ -40,6 +41,15 @@ pub(crate) struct HostState {
     pub(crate) busy_until: Time,
     /// Background tasks of its process that wait to be woken.
     waiting: Vec<BackgroundTask>,
+    remains: Option<Remains>,
+}
+
+impl HostState {
+    /// Returns the interface that takes packets on this host, if there is one.
+    pub(crate) fn interface(&self, now: Time) -> Option<Interface> {
+        let running = self.process.as_ref().and_then(Process::interface);
+        running.or_else(|| self.remains.as_ref()?.interface(now))
+    }
 }
 
 /// The event loop; see the module documentation. `O` is the type of the caller's events.
@@ -67,6 +77,7 @@ impl<O> Simulation<O> {
                 process: None,
                 busy_until: Time(0),
                 waiting: Vec::new(),
+                remains: None,
             }
         });
         let hosts = hosts.collect();
@@ -127,7 +138,8 @@ impl<O> Simulation<O> {
         let number = process.number;
         self.due.retain(|_, event| !matches!(event, Event::Compute(_, of, _) if *of == number));
         self.host_state(host).waiting.clear();
-        process.end();
+        let interface = process.interface().filter(|_| power);
+        self.host_state(host).remains = Remains::after(self.now, interface, || process.end());
         let disk = &self.host_state(host).hardware.disk;
         if power {
             disk.each(ModelDisk::restart);

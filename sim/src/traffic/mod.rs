@@ -5,4 +5,5 @@ pub(crate) mod frame_view;
 pub(crate) mod packet_settings;
 pub(crate) mod recording;
 pub(crate) mod reference_node;
+pub(crate) mod streams;
 pub(crate) mod test_flows;

@@ -2,12 +2,20 @@
 //! operators apply later.
 
 use crate::evidence::{Contents, Release, SLOTS};
+use crate::traffic::frame_view::Ipv4Endpoint;
+use crate::traffic::streams::{FIRST_BACKEND, SERVICE};
 use crate::traffic::test_flows::Topology;
 use core::net::SocketAddr;
-use nearstate_nf_node::config::chain::{BackendConfig, LoadBalancerConfig};
+use nearstate_nf_node::config::chain::{
+    BackendConfig, LoadBalancerConfig, ServiceConfig, ServiceProtocol,
+};
 use nearstate_nf_node::config::cluster_document::ClusterDocument;
 use nearstate_nf_node::{Chain, ChainConfig};
+use std::collections::BTreeMap;
 use std::sync::Arc;
+
+/// Documents by the number of their version.
+pub(crate) type Documents = BTreeMap<u64, Arc<str>>;
 
 /// Size of the load balancer's tables: the smallest one, because each process builds them for each
 /// version.
@@ -30,14 +38,6 @@ const OTHER_ADDRESSES: [&str; 8] = [
 /// of the others.
 const FEWER_ADDRESSES: [&str; 2] = ["198.19.0.192/26", "198.19.2.0/31"];
 
-/// A document for operators to apply.
-#[derive(Debug)]
-struct Prepared {
-    text: String,
-    /// Whether its rules deny some flows ([`Topology::denying_rule`]).
-    denies: bool,
-}
-
 /// The settings of a cluster that carries packets.
 #[derive(Clone)]
 pub(crate) struct PacketSettings {
@@ -45,7 +45,14 @@ pub(crate) struct PacketSettings {
     pub(crate) first: Arc<Chain>,
     pub(crate) config: ChainConfig,
     pub(crate) steer_seed: u32,
-    prepared: Arc<[Prepared]>,
+    /// Whether nodes have the kernel path.
+    pub(crate) has_kernel_path: bool,
+    /// Whether hosts send streams ([`super::streams`]), which test the kernel path.
+    pub(crate) has_streams: bool,
+    /// The documents for operators to apply.
+    prepared: Arc<[String]>,
+    /// [`Topology::denying_rule`], and its offset in a document that has it.
+    denial: (&'static str, usize),
 }
 
 impl PacketSettings {
@@ -59,9 +66,18 @@ impl PacketSettings {
         if let Some(balancer) = &mut config.load_balancer {
             balancer.table_size = TABLE_SIZE;
         }
+        let has_kernel_path = steer_seed % 2 == 1;
+        let has_streams = has_kernel_path && topology == Topology::LoadBalancer;
+        if has_streams {
+            serve_streams(&mut config);
+        }
         let first = Chain::new(&config, SLOTS).expect("the pool has a block for each slot");
-        let prepared = prepare(topology, &config).into();
-        Self { first: Arc::new(first), config, steer_seed, prepared }
+        let prepared: Arc<[String]> = prepare(topology, &config).into();
+        let rule = topology.denying_rule();
+        let at = prepared.iter().find_map(|text| text.find(rule)).expect("a document has the rule");
+        let first = Arc::new(first);
+        let denial = (rule, at);
+        Self { first, config, steer_seed, has_kernel_path, has_streams, prepared, denial }
     }
 
     /// Returns the contents of the cluster's tables.
@@ -78,21 +94,33 @@ impl PacketSettings {
         self.prepared.len()
     }
 
-    /// Returns a prepared document. The first one denies nothing.
-    pub(crate) fn document(&self, number: usize) -> &str {
-        &self.prepared[number].text
+    /// Returns a prepared document, with a backend for the streams. The first one denies nothing.
+    pub(crate) fn document(&self, number: usize, backend: Ipv4Endpoint) -> String {
+        self.prepared[number].replace(&FIRST_BACKEND.to_string(), &backend.to_string())
     }
 
     /// Returns whether a document is the prepared one that denies some flows.
     pub(crate) fn denies(&self, document: &str) -> bool {
-        self.prepared.iter().any(|prepared| prepared.denies && prepared.text == document)
+        let (rule, at) = self.denial;
+        document.get(at..).is_some_and(|rest| rest.starts_with(rule))
+    }
+}
+
+/// Adds the service of the streams to a firewall and a load balancer.
+fn serve_streams(config: &mut ChainConfig) {
+    let [address, endpoint] = [SERVICE, FIRST_BACKEND].map(|it| SocketAddr::from((it.0, it.1)));
+    if let (Some(firewall), Some(balancer)) = (&mut config.firewall, &mut config.load_balancer) {
+        let allow = |to: SocketAddr| format!("allow in udp to {}", to.ip());
+        firewall.rules.extend([address, endpoint].map(allow));
+        let backends = vec![BackendConfig { endpoint, weight: 1 }];
+        balancer.service.push(ServiceConfig { protocol: ServiceProtocol::Udp, address, backends });
     }
 }
 
 /// Returns the documents. All but the first version have the new backend, since a flow loses a
 /// backend that an operator removes. No weight becomes 0: a late duplicate of a closed connection's
 /// SYN would then move the connection, as a new one from the same port has to.
-fn prepare(topology: Topology, first: &ChainConfig) -> Vec<Prepared> {
+fn prepare(topology: Topology, first: &ChainConfig) -> Vec<String> {
     let with_weights = |old, new| {
         let mut config = first.clone();
         if let Some(LoadBalancerConfig { service, .. }) = &mut config.load_balancer {
@@ -118,31 +146,30 @@ fn prepare(topology: Topology, first: &ChainConfig) -> Vec<Prepared> {
             nat.addresses = addresses.collect::<Result<_, _>>().expect("the addresses are valid");
         }
     }
-    let all = [(with_weights(1, 1), false), (closed, true), (timeouts, false), (elsewhere, false)];
-    all.into_iter()
-        .map(|(config, denies)| Prepared { text: ClusterDocument::text_of(&config), denies })
-        .collect()
+    [with_weights(1, 1), closed, timeouts, elsewhere].iter().map(ClusterDocument::text_of).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::traffic::streams::Streams;
     use nearstate_nf_node::config::settings_change::effects;
 
     #[test]
     fn a_running_cluster_can_take_every_prepared_document_after_any_other() {
         for topology in [Topology::Nat, Topology::LoadBalancer] {
             let settings = PacketSettings::new(topology, 1);
-            let parse = |prepared: &Prepared| {
-                ClusterDocument::parse_after(&prepared.text, &settings.config).unwrap()
-            };
+            let parse =
+                |text: &String| ClusterDocument::parse_after(text, &settings.config).unwrap();
             let prepared: Vec<ChainConfig> = settings.prepared.iter().map(parse).collect();
             let before = || core::iter::once(&settings.config).chain(&prepared);
             for (old, new) in before().flat_map(|old| prepared.iter().map(move |new| (old, new))) {
                 assert!(effects(old, new).is_ok());
                 assert!(Chain::new(new, SLOTS).is_ok());
             }
-            assert_eq!(settings.prepared.iter().filter(|one| one.denies).count(), 1);
+            let backend = Streams::default().next_backend();
+            let denies = |number: &usize| settings.denies(&settings.document(*number, backend));
+            assert_eq!((0..settings.document_count()).filter(denies).count(), 1);
         }
     }
 }

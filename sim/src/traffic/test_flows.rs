@@ -17,6 +17,7 @@ use crate::evidence::{Release, Violation};
 use crate::traffic::fragments::{self, Reassembly};
 use crate::traffic::frame_view::{FrameView, Ipv4Endpoint, TCP, UDP, parse, set_endpoints};
 use crate::traffic::recording::{self, Conversation, Recording};
+use crate::traffic::streams::stream_of;
 use crate::words;
 use nearstate_nf_node::DropReason;
 use nearstate_nf_node::packet::PacketBuilder;
@@ -171,6 +172,9 @@ const fn turn_of(tag: u64) -> Turn {
 
 /// Returns a packet's name for the trace.
 pub(crate) fn name(tag: u64) -> String {
+    if let Some((stream, number)) = stream_of(tag) {
+        return format!("packet {number} of stream {stream}");
+    }
     let (flow, number) = turn_of(tag);
     let fragment = tag >> FRAGMENT_AT;
     match tag {
@@ -182,7 +186,7 @@ pub(crate) fn name(tag: u64) -> String {
 }
 
 /// Returns whether a drop is temporary, so that a retransmission may pass.
-const fn is_passing(reason: DropReason) -> bool {
+pub(crate) const fn is_passing(reason: DropReason) -> bool {
     matches!(
         reason,
         DropReason::StoreUnavailable
@@ -519,7 +523,13 @@ impl TestFlows {
 }
 
 /// Builds a packet with its tag as payload.
-fn packet(protocol: u8, from: Ipv4Endpoint, to: Ipv4Endpoint, tcp_flags: u8, tag: u64) -> Vec<u8> {
+pub(crate) fn packet(
+    protocol: u8,
+    from: Ipv4Endpoint,
+    to: Ipv4Endpoint,
+    tcp_flags: u8,
+    tag: u64,
+) -> Vec<u8> {
     let from = Endpoint::v4(from.0, from.1);
     let to = Endpoint::v4(to.0, to.1);
     let packet = match protocol {

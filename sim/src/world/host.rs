@@ -42,7 +42,7 @@ pub(crate) struct ClockRate {
 
 impl ClockRate {
     /// Converts true time to the host's clock.
-    fn shows(self, truth: Time) -> Time {
+    pub(crate) fn shows(self, truth: Time) -> Time {
         let elapsed = i128::from(truth.0);
         let shown = elapsed + elapsed * i128::from(self.drift_ppm) / 1_000_000;
         self.origin.plus_ns(shown as u64)
