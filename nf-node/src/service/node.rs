@@ -207,7 +207,7 @@ impl Node {
         let founding = Founding::new(config, &settings, shape, &chain)?;
         let kernel = Kernel::start(config, &ports, router.as_ref(), shape);
         let replicas = Replicas::new(config, nonce, shape, &founding, &view, &kernel)?;
-        let caches = FlowCaches::allocate(config, shape.shards, ports.len());
+        let caches = FlowCaches::allocate(config, shape.shards, ports.len(), kernel);
         let found = tokio::select! {
             biased;
             found = identify::identify(config, &cluster, previous, (listen, nonce), shape) => found,
@@ -238,7 +238,7 @@ impl Node {
         identity.form_after(config, &half, heir.found(half.state(), config, offer)).await?;
         let (stages, chain) = first_stages(half.state(), chain, &config.chain, config.steer_seed)?;
         let parts =
-            PipeParts { stages, chain, ports, router, caches, kernel, identity: &identity, seed: nonce };
+            PipeParts { stages, chain, ports, router, caches, identity: &identity, seed: nonce };
         let node = Self::with_pipe(config, half, parts, cluster, metrics, heir)?;
         Ok(StartOutcome::Node(Box::new(node)))
     }

@@ -41,7 +41,6 @@ pub(super) struct PipeParts<'a> {
     pub(super) ports: Vec<Box<dyn Port>>,
     pub(super) router: Option<Router>,
     pub(super) caches: FlowCaches,
-    pub(super) kernel: Kernel,
     pub(super) identity: &'a Identity,
     /// Random number of this process.
     pub(super) seed: u64,
@@ -52,14 +51,16 @@ pub(super) struct FlowCaches {
     /// Number of flows in each cache.
     flows: usize,
     lines: Vec<CacheLines>,
+    /// Gets the busy flows of the caches.
+    kernel: Kernel,
 }
 
 impl FlowCaches {
     /// Allocates the caches. They remember each direction of a flow, and the tables have about as
     /// many entries.
-    pub(super) fn allocate(config: &NodeConfig, shards: u16, pipes: usize) -> Self {
+    pub(super) fn allocate(config: &NodeConfig, shards: u16, pipes: usize, kernel: Kernel) -> Self {
         let flows = config.table_capacity as usize * usize::from(shards.max(1)) / pipes;
-        Self { flows, lines: (0..pipes).map(|_| CacheLines::allocate(flows)).collect() }
+        Self { flows, lines: (0..pipes).map(|_| CacheLines::allocate(flows)).collect(), kernel }
     }
 }
 
@@ -78,7 +79,8 @@ impl Pipes {
         half: &StoreHalf,
         parts: PipeParts<'_>,
     ) -> Result<(Self, LiveSettings), NodeError> {
-        let PipeParts { stages, chain, ports, mut router, mut caches, kernel, identity, seed } = parts;
+        let PipeParts { stages, chain, ports, mut router, caches, identity, seed } = parts;
+        let FlowCaches { flows, mut lines, kernel } = caches;
         if let Some(router) = &mut router {
             router.set_chain_addresses(stages.router_addresses());
         }
@@ -111,9 +113,9 @@ impl Pipes {
                 client: identity.client(number),
                 parked_max: PARKED_MAX,
                 seed: seed.wrapping_add(number),
-                shortcuts: caches.flows,
+                shortcuts: flows,
             };
-            let lines = caches.lines.remove(0);
+            let lines = lines.remove(0);
             let mut pipe = Pipe::new(stages.clone(), access, settings).with_cache_lines(lines);
             if let Some(memory) = pipes.kernel.memory() {
                 pipe.set_kernel(FlowWriter::new(memory.clone(), number as u8));
