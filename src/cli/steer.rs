@@ -21,6 +21,9 @@ ends, for any reason, the routes decide again.
 
   nearstate steer --node n1:7001 --side inside --from eth0 --to n1=eth1 --to n2=eth2
 
+Steered packets skip the router's netfilter rules (nftables, iptables): no filter, no NAT and no
+connection tracking. Move such rules to the nodes, or to a router before this one.
+
 With --switch, it programs an Open vSwitch between router and nodes, with one atomic change for each
 new map or version of the settings; --from and --to name ports of the bridge. The switch keeps the
 last map when the process ends.
@@ -35,7 +38,7 @@ pub(super) struct SteerArgs {
     /// The side of the nodes that this router is on
     #[arg(long, value_enum)]
     side: SideName,
-    /// Interface on which packets for the nodes arrive; can be repeated
+    /// Ethernet interface on which packets for the nodes arrive; can be repeated
     #[arg(long, value_name = "INTERFACE", required = true)]
     from: Vec<String>,
     /// Interface that leads to a node; repeat it for each node

@@ -6,11 +6,14 @@
 //! `packets_steered_in_the_driver_come_out_of_the_interface_that_leads_to_the_node`.
 //!
 //! With a steerer, nearly every packet arrives at the node that has its flow state. [`run`] follows
-//! the cluster's map and settings, and updates the tables of [`program`], a BPF program, or of a
-//! [`switch`] that speaks OpenFlow. When this process ends, the router routes as before; a switch
-//! keeps the last map.
+//! the cluster's map and settings and the state of the links, and updates the tables of
+//! [`program`], a BPF program, or of a [`switch`] that speaks OpenFlow. When this process ends, the
+//! router routes as before; a switch keeps the last map.
 
 mod flows;
+mod health;
+mod links;
+mod obstacles;
 mod program;
 mod ranges;
 mod settings_follower;
@@ -24,25 +27,31 @@ use aya::maps::xdp::XdpMapError;
 use aya::programs::ProgramError;
 use flows::Wiring;
 use futures::{StreamExt, stream};
+use health::HealthFollower;
+use links::Faults;
 use nearstate_control::{ClusterClient, MapEvent, MapWatch, NodeAddress, RequestError, Target};
 use nearstate_nf_node::config::chain::ChainConfigError;
 use nearstate_nf_node::config::node::NodeConfig;
 use nearstate_nf_node::service::UnusableSettings;
-use nearstate_placement::steering::steering_table::SteeringTable;
 use nearstate_placement::{Map, Side};
-use nearstate_store::{Epoch, SlotId};
+use nearstate_store::Epoch;
+use obstacles::{Notices, Obstacles};
 use program::{Counts, Program};
 use settings_follower::{Rules, SettingsFollower};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::time::Duration;
 use switch::{Switch, SwitchError};
 use thiserror::Error;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval};
 
 /// A map without confirmation by a member for this time counts as old.
 const OLD_AFTER: Duration = Duration::from_millis(1000);
+/// Time between two readings of the router's interfaces.
+const LINKS_PERIOD: Duration = Duration::from_millis(250);
+/// Time between two readings of a switch's ports. Each one starts a process.
+const PORTS_PERIOD: Duration = Duration::from_secs(1);
 /// Requests to each member before a starting steerer gives up.
 const FIRST_MAP_ATTEMPTS: usize = 100;
 
@@ -64,6 +73,13 @@ pub(crate) struct SteererPlan {
     /// Attaches the steering program in the interface's driver, which is faster but needs driver
     /// support.
     pub(crate) in_driver: bool,
+}
+
+impl SteererPlan {
+    /// The names of all interfaces, each one once.
+    fn interfaces(&self) -> BTreeSet<&String> {
+        self.from.iter().chain(self.to.values()).collect()
+    }
 }
 
 /// Why packets cannot be steered.
@@ -134,7 +150,15 @@ impl Tables {
             from: plan.from.clone(),
             to: plan.to.values().cloned().collect(),
         };
-        Ok(Self::Switch(Box::new(Switch::new(at.clone(), wiring))))
+        Ok(Self::Switch(Box::new(Switch::start(at.clone(), wiring)?)))
+    }
+
+    /// Follows the names of the plan's interfaces. Returns their faults, if they are known.
+    fn follow_links(&mut self, plan: &SteererPlan) -> Option<Faults> {
+        match self {
+            Self::Kernel(program) => Some(program.follow_links(plan)),
+            Self::Switch(switch) => switch.follow_links(plan),
+        }
     }
 
     fn set_rules(&mut self, rules: &Rules) -> Result<(), SteerError> {
@@ -166,6 +190,41 @@ impl Tables {
     }
 }
 
+/// Keeps the owners in the tables right.
+struct Steerer<'a> {
+    plan: &'a SteererPlan,
+    tables: Tables,
+    obstacles: Obstacles,
+    notices: Notices,
+}
+
+impl Steerer<'_> {
+    /// Reads the state of the links, and returns whether it has changed.
+    fn read_links(&mut self) -> bool {
+        let faults = self.tables.follow_links(self.plan);
+        let changed = faults.filter(|faults| *faults != self.obstacles.faults);
+        changed.map(|faults| self.obstacles.faults = faults).is_some()
+    }
+
+    fn follow_links(&mut self, map: &Map) -> Result<(), SteerError> {
+        if self.read_links() { self.set_owners(map) } else { Ok(()) }
+    }
+
+    fn steer_by(&mut self, map: &Map) -> Result<(), SteerError> {
+        // A switch rejects rules with a port that has just gone.
+        self.read_links();
+        self.set_owners(map)
+    }
+
+    fn set_owners(&mut self, map: &Map) -> Result<(), SteerError> {
+        self.tables.set_owners(&self.obstacles.owners(self.plan, map))?;
+        for line in self.notices.news(self.plan, map, &self.obstacles) {
+            eprintln!("{line}");
+        }
+        Ok(())
+    }
+}
+
 /// Steers packets until `ended` resolves. Returns the packet counters.
 pub(crate) async fn run(
     plan: &SteererPlan,
@@ -174,43 +233,56 @@ pub(crate) async fn run(
     let mut maps = plan.cluster.watch_map(Epoch(0));
     let (map, known) =
         watch::channel(first_map(&mut maps, plan.cluster.target().nodes.len()).await?);
+    let health = HealthFollower::new(plan.cluster.clone(), known.clone());
     let mut follower =
         SettingsFollower::new(plan.cluster.clone(), known, plan.config.clone(), plan.side);
     let rules = follower.first().await?;
-    let mut tables = Tables::start(plan, &rules)?;
-    steer_by(plan, &map.borrow(), &mut tables)?;
+    let tables = Tables::start(plan, &rules)?;
+    let mut steerer =
+        Steerer { plan, tables, obstacles: Obstacles::default(), notices: Notices::default() };
+    steerer.steer_by(&map.borrow())?;
+    announce_map(&map.borrow());
     announce(&rules);
     // A stream keeps its open question when another event comes first.
     let next = |mut follower: SettingsFollower| async { Some((follower.next().await, follower)) };
     let mut changes = pin!(stream::unfold(follower, next));
+    let next = |mut health: HealthFollower| async { Some((health.next().await, health)) };
+    let mut nodes_down = pin!(stream::unfold(health, next));
+    // The ticks also let a map become old while connections to silent members have not failed yet.
+    let mut ticks = interval(if plan.switch.is_some() { PORTS_PERIOD } else { LINKS_PERIOD });
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut ended = pin!(ended);
     let mut confirmed = Instant::now();
     loop {
         tokio::select! {
-            () = &mut ended => return tables.counts(),
+            () = &mut ended => return steerer.tables.counts(),
+            _ = ticks.tick() => steerer.follow_links(&map.borrow())?,
+            Some(names) = nodes_down.next() => {
+                steerer.obstacles.nodes_down = names;
+                steerer.steer_by(&map.borrow())?;
+            }
             Some(rules) = changes.next() => {
-                tables.set_rules(&rules)?;
+                steerer.follow_links(&map.borrow())?;
+                steerer.tables.set_rules(&rules)?;
                 announce(&rules);
             }
-            // Connections to silent members take longer to fail than a map takes to become old.
-            event = timeout(OLD_AFTER, maps.next_event()) => match event {
-                Ok(MapEvent::Newer(newer)) => {
-                    steer_by(plan, &newer, &mut tables)?;
+            event = maps.next_event() => match event {
+                MapEvent::Newer(newer) => {
+                    steerer.steer_by(&newer)?;
+                    announce_map(&newer);
                     map.send_replace(newer);
                     confirmed = Instant::now();
                 }
-                Ok(MapEvent::Unchanged) => confirmed = Instant::now(),
+                MapEvent::Unchanged => confirmed = Instant::now(),
                 _ => {}
             }
         }
-        tables.set_old(confirmed.elapsed() > OLD_AFTER)?;
+        steerer.tables.set_old(confirmed.elapsed() > OLD_AFTER)?;
     }
 }
 
-fn steer_by(plan: &SteererPlan, map: &Map, tables: &mut Tables) -> Result<(), SteerError> {
-    tables.set_owners(&owners(plan, map))?;
+fn announce_map(map: &Map) {
     println!("steering by map {} to {} members", map.epoch, map.alive().count());
-    Ok(())
 }
 
 fn announce(rules: &Rules) {
@@ -226,17 +298,6 @@ pub(crate) fn seeds(config: &NodeConfig) -> Target {
     target.nodes.extend(config.seeds().iter().copied().map(NodeAddress::from));
     target.nodes.extend(config.names.seeds.iter().map(NodeAddress::from));
     target
-}
-
-/// For each slot, the position of its owner in the plan's list of interfaces, starting at 1; 0
-/// means no owner.
-fn owners(plan: &SteererPlan, map: &Map) -> Vec<u32> {
-    let table = SteeringTable::compile(map);
-    let place = |slot| {
-        let owner = map.member(table.owner_of(slot)?)?;
-        Some(plan.to.keys().position(|name| *name == owner.name)? as u32 + 1)
-    };
-    (0..map.slots).map(|slot| place(SlotId(slot as u16)).unwrap_or(0)).collect()
 }
 
 /// Waits for the first map from any of this number of members.

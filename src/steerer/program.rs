@@ -3,6 +3,7 @@
 //! Each table that changes has two halves. A change is written to the unused halves, and then one
 //! word switches to them. So no packet sees a mixture of two maps or of two chains, and none waits.
 
+use super::links::{Fault, Faults, Interface};
 use super::ranges::{self, Range, Rule};
 use super::settings_follower::Rules;
 use super::{SteerError, SteererPlan};
@@ -16,6 +17,8 @@ use nearstate_placement::Side;
 use nearstate_placement::steering::steer::{Affinity, SLOTS_MAX};
 use nearstate_placement::steering::xdp;
 use rustix::io::Errno;
+use std::any::Any;
+use std::collections::BTreeMap;
 use std::{fmt, io};
 
 /// Number of entries in each half of the table of ranges.
@@ -80,7 +83,7 @@ pub(crate) struct Counts {
     pub(crate) steered: u64,
     /// Packets steered while no member confirmed the map.
     pub(crate) by_old_map: u64,
-    /// Packets that are not for the nodes, or whose slot has no owner.
+    /// Packets that are not for the nodes, or whose owner cannot get them.
     pub(crate) left_to_kernel: u64,
 }
 
@@ -91,10 +94,30 @@ impl fmt::Display for Counts {
     }
 }
 
+/// Where the kernel runs the program.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Hook {
+    TrafficControl,
+    GenericXdp,
+    Driver,
+}
+
+/// A link of any kind between a program and an interface. Dropping it detaches the program, and so
+/// does the end of this process.
+type Attachment = Box<dyn Any>;
+
+/// An interface that the tables know.
+struct Connected {
+    interface: Interface,
+    _attachment: Option<Attachment>,
+}
+
 /// The running steering program. Dropping it detaches the program from the interfaces.
 pub(super) struct Program {
-    /// Owns the program and its attachments.
+    /// The interfaces in use, by their names.
+    connected: BTreeMap<String, Connected>,
     ebpf: Ebpf,
+    hook: Hook,
     side: Side,
     settings: Settings,
     /// The half of the table `versions` that has these settings.
@@ -105,80 +128,138 @@ impl Program {
     /// Creates the tables of the program.
     fn new(side: Side) -> Result<Self, SteerError> {
         let ebpf = Ebpf::load(xdp::OBJECT)?;
-        Ok(Self { ebpf, side, settings: Settings::default(), settings_half: 0 })
+        let (connected, hook) = (BTreeMap::new(), Hook::TrafficControl);
+        Ok(Self { connected, ebpf, hook, side, settings: Settings::default(), settings_half: 0 })
     }
 
     pub(super) fn start(plan: &SteererPlan, rules: &Rules) -> Result<Self, SteerError> {
         let mut started = Self::new(plan.side)?;
         started.set_rules(rules)?;
-        let ebpf = &mut started.ebpf;
-        for (place, interface) in (1..).zip(plan.to.values()) {
-            let index = read(interface, "ifindex")?.parse().unwrap_or_default();
-            let mut hosts: Array<&mut MapData, [u32; 3]> = table(ebpf, "hosts")?;
-            let [a, b, c, d, e, f] = ethernet_address(&read(interface, "address")?);
-            let address = [u32::from_le_bytes([a, b, c, d]), u32::from_le_bytes([e, f, 0, 0])];
-            hosts.set(place, [index, address[0], address[1]], 0)?;
-            let mut towards: HashMap<&mut MapData, u32, u32> = table(ebpf, "towards")?;
-            towards.insert(index, place, 0)?;
-            let mut cables: DevMap<&mut MapData> = table(ebpf, "cables")?;
-            cables.set(place, index, None, 0)?;
-        }
-        for interface in &plan.from {
-            read(interface, "ifindex")?;
-        }
         if plan.in_driver {
-            started.attach_in_drivers(plan)?;
-        } else if let Err(error) = started.attach_to_traffic_control(plan) {
-            eprintln!(
+            started.connect_all(plan, Hook::Driver)?;
+            return Ok(started);
+        }
+        match started.connect_all(plan, Hook::TrafficControl) {
+            Err(SteerError::Attach(error)) => eprintln!(
                 "the steerer uses XDP, which copies each packet and leaves long frames to the \
                  routes. Linux 6.6 and later need neither: {error}"
-            );
-            started.attach_xdp(plan, XdpMode::Skb)?;
+            ),
+            connected => return connected.map(|()| started),
         }
+        started.connect_all(plan, Hook::GenericXdp)?;
         Ok(started)
     }
 
-    /// Attaches the program by a link, which the kernel removes when this process ends.
-    fn attach_to_traffic_control(&mut self, plan: &SteererPlan) -> Result<(), ProgramError> {
-        let program = self.ebpf.program_mut("steer_tc").expect("it is in the object");
-        let program: &mut SchedClassifier = program.try_into()?;
-        program.load()?;
-        for interface in &plan.from {
-            let options = TcAttachOptions::TcxOrder(LinkOrder::default());
-            program.attach_with_options(interface, TcAttachType::Ingress, options)?;
-        }
-        Ok(())
-    }
-
-    fn attach_xdp(&mut self, plan: &SteererPlan, mode: XdpMode) -> Result<(), SteerError> {
-        let program = self.load("steer")?;
-        for interface in &plan.from {
-            program.attach(interface, mode)?;
-        }
-        Ok(())
-    }
-
-    fn attach_in_drivers(&mut self, plan: &SteererPlan) -> Result<(), SteerError> {
-        self.attach_xdp(plan, XdpMode::Driver)?;
-        let program = self.load("pass")?;
-        for interface in plan.to.values().filter(|to| !plan.from.contains(to)) {
-            match program.attach(interface, XdpMode::Driver) {
-                // An interface that already has an XDP program can receive redirected packets.
-                Err(ProgramError::SyscallError(error)) if has_program(&error.io_error) => {}
-                attached => {
-                    attached?;
-                }
+    /// Loads the programs for a hook, and connects all interfaces, which must exist.
+    fn connect_all(&mut self, plan: &SteererPlan, hook: Hook) -> Result<(), SteerError> {
+        self.connected.clear();
+        self.hook = hook;
+        match hook {
+            Hook::TrafficControl => self.classifier()?.load()?,
+            Hook::GenericXdp => self.xdp("steer")?.load()?,
+            Hook::Driver => {
+                self.xdp("steer")?.load()?;
+                self.xdp("pass")?.load()?;
             }
         }
+        for name in plan.interfaces() {
+            let interface = Interface::read(name)
+                .map_err(|source| SteerError::Interface { name: name.clone(), source })?;
+            self.follow(plan, name, Some(interface))?;
+        }
         Ok(())
     }
 
-    /// Loads a program of the object file into the kernel.
-    fn load(&mut self, name: &str) -> Result<&mut Xdp, SteerError> {
-        let program = self.ebpf.program_mut(name).expect("it is in the object");
-        let program: &mut Xdp = program.try_into()?;
-        program.load()?;
-        Ok(program)
+    /// Connects the interfaces that have the names of the plan now. Returns their faults.
+    pub(super) fn follow_links(&mut self, plan: &SteererPlan) -> Faults {
+        let fault = |name: &String| {
+            let fault = self.follow(plan, name, Interface::read(name).ok());
+            let fault = fault.unwrap_or_else(|error| Some(Fault::Refused(error.to_string())));
+            Some((name.clone(), fault?))
+        };
+        plan.interfaces().into_iter().filter_map(fault).collect()
+    }
+
+    /// Follows one name. A replaced interface is missing for one call, so the steerer reports it.
+    fn follow(
+        &mut self,
+        plan: &SteererPlan,
+        name: &str,
+        found: Option<Interface>,
+    ) -> Result<Option<Fault>, SteerError> {
+        let known = self.connected.get(name).map(|connected| connected.interface);
+        let Some(interface) = found.filter(|it| known.is_none_or(|known| known.index == it.index))
+        else {
+            self.disconnect(name)?;
+            return Ok(Some(Fault::Missing));
+        };
+        let Some(address) = interface.address else { return Ok(Some(Fault::NotEthernet)) };
+        if known != Some(interface) {
+            for (place, _) in (1..).zip(plan.to.values()).filter(|(_, to)| *to == name) {
+                self.set_host(place, interface.index, address)?;
+            }
+        }
+        if let Some(connected) = self.connected.get_mut(name) {
+            connected.interface = interface;
+        } else {
+            let connected = Connected { interface, _attachment: self.attach(plan, name)? };
+            self.connected.insert(name.to_owned(), connected);
+        }
+        Ok((!interface.is_up).then_some(Fault::Down))
+    }
+
+    fn disconnect(&mut self, name: &str) -> Result<(), SteerError> {
+        let Some(Connected { interface, .. }) = self.connected.remove(name) else { return Ok(()) };
+        let mut towards: HashMap<&mut MapData, u32, u32> = table(&mut self.ebpf, "towards")?;
+        // A renamed interface may already lead to a node under another name.
+        let is_in_use = self.connected.values().any(|it| it.interface.index == interface.index);
+        if !is_in_use && towards.get(&interface.index, 0).is_ok() {
+            towards.remove(&interface.index)?;
+        }
+        Ok(())
+    }
+
+    /// Sets the interface that leads to the node at a position of the plan.
+    fn set_host(&mut self, place: u32, index: u32, address: [u8; 6]) -> Result<(), SteerError> {
+        let mut cables: DevMap<&mut MapData> = table(&mut self.ebpf, "cables")?;
+        cables.set(place, index, None, 0)?;
+        let mut hosts: Array<&mut MapData, [u32; 3]> = table(&mut self.ebpf, "hosts")?;
+        let [a, b, c, d, e, f] = address;
+        let address = [u32::from_le_bytes([a, b, c, d]), u32::from_le_bytes([e, f, 0, 0])];
+        hosts.set(place, [index, address[0], address[1]], 0)?;
+        let mut towards: HashMap<&mut MapData, u32, u32> = table(&mut self.ebpf, "towards")?;
+        Ok(towards.insert(index, place, 0)?)
+    }
+
+    /// Attaches the program that an interface needs, if it needs one.
+    fn attach(&mut self, plan: &SteererPlan, name: &str) -> Result<Option<Attachment>, SteerError> {
+        let is_from = plan.from.iter().any(|from| from == name);
+        Ok(Some(match (self.hook, is_from) {
+            (Hook::TrafficControl, true) => {
+                let program = self.classifier()?;
+                let options = TcAttachOptions::TcxOrder(LinkOrder::default());
+                let link = program.attach_with_options(name, TcAttachType::Ingress, options)?;
+                Box::new(program.take_link(link)?)
+            }
+            (Hook::GenericXdp, true) => attach_xdp(self.xdp("steer")?, name, XdpMode::Skb)?,
+            (Hook::Driver, true) => attach_xdp(self.xdp("steer")?, name, XdpMode::Driver)?,
+            (Hook::Driver, false) => match attach_xdp(self.xdp("pass")?, name, XdpMode::Driver) {
+                // An interface that already has an XDP program can receive redirected packets.
+                Err(ProgramError::SyscallError(error)) if has_program(&error.io_error) => {
+                    return Ok(None);
+                }
+                attached => attached?,
+            },
+            (_, false) => return Ok(None),
+        }))
+    }
+
+    fn classifier(&mut self) -> Result<&mut SchedClassifier, ProgramError> {
+        self.ebpf.program_mut("steer_tc").expect("it is in the object").try_into()
+    }
+
+    fn xdp(&mut self, name: &str) -> Result<&mut Xdp, ProgramError> {
+        self.ebpf.program_mut(name).expect("it is in the object").try_into()
     }
 
     /// Replaces the slot owners atomically.
@@ -240,7 +321,7 @@ impl Program {
     /// Loads the entry that only tells the slot of a packet.
     pub(super) fn for_slots(side: Side) -> Self {
         let mut program = Self::new(side).unwrap();
-        program.load("slot").unwrap();
+        program.xdp("slot").unwrap().load().unwrap();
         program
     }
 
@@ -266,17 +347,7 @@ fn has_program(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::BUSY | Errno::EXIST))
 }
 
-/// Reads an attribute of an interface from sysfs.
-fn read(interface: &str, what: &str) -> Result<String, SteerError> {
-    let path = format!("/sys/class/net/{interface}/{what}");
-    let text = std::fs::read_to_string(path);
-    let text =
-        text.map_err(|source| SteerError::Interface { name: interface.to_owned(), source })?;
-    Ok(text.trim().to_owned())
-}
-
-/// Parses an Ethernet address.
-fn ethernet_address(text: &str) -> [u8; 6] {
-    let mut bytes = text.split(':').map(|byte| u8::from_str_radix(byte, 16).unwrap_or_default());
-    std::array::from_fn(|_| bytes.next().unwrap_or_default())
+fn attach_xdp(program: &mut Xdp, name: &str, mode: XdpMode) -> Result<Attachment, ProgramError> {
+    let link = program.attach(name, mode)?;
+    Ok(Box::new(program.take_link(link)?))
 }

@@ -3,9 +3,12 @@
 //! The rules of a new map or chain replace the old ones in one bundle, so each packet meets either
 //! all old or all new rules. The switch keeps its rules when this process ends.
 
+use super::SteererPlan;
 use super::flows::{COUNTER, Wiring};
+use super::links::{Fault, Faults, Port};
 use super::program::Counts;
 use nearstate_nf_node::service::ChainSteering;
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::process::{Command, Stdio};
 use thiserror::Error;
@@ -22,6 +25,9 @@ pub(crate) enum SwitchError {
     /// The switch rejected a command.
     #[error("the switch rejected the command: {0}")]
     Refused(String),
+    /// The switch lacks a port on which packets are to arrive.
+    #[error("the switch has no port `{0}`: correct --from")]
+    NoPort(String),
 }
 
 /// An OpenFlow switch and its packet counters.
@@ -31,6 +37,8 @@ pub(super) struct Switch {
     wiring: Wiring,
     /// The owner of each slot, as [`Wiring::flows`] takes it.
     owners: Vec<u32>,
+    /// The number of each port in use, by its name. The rules in the switch contain numbers.
+    numbers: BTreeMap<String, u32>,
     is_old: bool,
     /// Packets counted when `is_old` last changed, and packets steered by an old map.
     seen: u64,
@@ -38,8 +46,40 @@ pub(super) struct Switch {
 }
 
 impl Switch {
-    pub(super) fn new(at: String, wiring: Wiring) -> Self {
-        Self { at, wiring, owners: Vec::new(), is_old: false, seen: 0, by_old_map: 0 }
+    /// Connects to a switch, which must have the ports on which packets arrive.
+    pub(super) fn start(at: String, wiring: Wiring) -> Result<Self, SwitchError> {
+        let (owners, numbers) = Default::default();
+        let switch = Self { at, wiring, owners, numbers, is_old: false, seen: 0, by_old_map: 0 };
+        let ports = switch.ports()?;
+        match switch.wiring.from.iter().find(|from| Port::find(&ports, from).is_none()) {
+            Some(from) => Err(SwitchError::NoPort(from.clone())),
+            None => Ok(switch),
+        }
+    }
+
+    /// Returns the faults of the plan's ports, or `None` if the switch does not answer. A replaced
+    /// port is missing for one call, so the steerer writes the rules again.
+    pub(super) fn follow_links(&mut self, plan: &SteererPlan) -> Option<Faults> {
+        let ports = self.ports().ok()?;
+        let mut faults = Faults::new();
+        for name in plan.interfaces() {
+            let known = self.numbers.remove(name);
+            let port = Port::find(&ports, name);
+            let Some(port) = port.filter(|it| known.is_none_or(|known| known == it.number)) else {
+                faults.insert(name.clone(), Fault::Missing);
+                continue;
+            };
+            self.numbers.insert(name.clone(), port.number);
+            faults.extend((!port.is_up).then(|| (name.clone(), Fault::Down)));
+        }
+        // The switch rejects rules with unknown names.
+        self.wiring.from.clone_from(&plan.from);
+        self.wiring.from.retain(|from| self.numbers.contains_key(from));
+        Some(faults)
+    }
+
+    fn ports(&self) -> Result<String, SwitchError> {
+        self.run_ofctl(&["dump-ports-desc"], &[], "")
     }
 
     pub(super) fn set_owners(&mut self, owners: &[u32]) -> Result<(), SwitchError> {

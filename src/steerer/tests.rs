@@ -11,10 +11,11 @@ use nearstate_nf_node::service::{self, ChainSteering, Ready, Stop};
 use nearstate_placement::{Affinity, StaticMap, StaticMapping, Steering};
 use nearstate_store::pools::{PORTS_PER_ADDRESS, PortRun};
 use nearstate_store::splitmix::splitmix64;
-use nearstate_store::{Endpoint, PoolId, PoolSpec, TenantId};
+use nearstate_store::{Endpoint, PoolId, PoolSpec, SlotId, TenantId};
 use nearstate_test_rig::node_file::{self, NodeFile};
 use std::net::{Ipv4Addr, Ipv6Addr};
 use tokio::sync::oneshot;
+use tokio::time::timeout;
 
 const SLOTS: u32 = 1024;
 /// Timeout of a whole test. Only a hang reaches it.
