@@ -106,7 +106,7 @@ pub(crate) fn load(kind: Kind, name: &str, instructions: &[bpf_insn]) -> io::Res
         let _ = load(&mut log);
         let log = String::from_utf8_lossy(&log);
         // The last line has only statistics.
-        match log.trim_end_matches('\0').lines().nth_back(1) {
+        match log.trim_end_matches('\0').lines().filter(|line| !line.is_empty()).nth_back(1) {
             Some(reason) => io::Error::new(error.kind(), format!("{error}: {reason}")),
             None => error,
         }

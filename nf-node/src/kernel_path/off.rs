@@ -54,7 +54,7 @@ impl From<io::Error> for Off {
             Some(libc::EPERM) => OffReason::Permission,
             Some(libc::ENOMEM | libc::E2BIG) => OffReason::Memory,
             Some(libc::ENOSYS) => OffReason::OldKernel,
-            // Before Linux 6.17, the verifier refuses the program to such a process.
+            // The verifier of older kernels refuses the program to such a process.
             _ if error.kind() == io::ErrorKind::PermissionDenied && !has_perfmon() => {
                 OffReason::Permission
             }
