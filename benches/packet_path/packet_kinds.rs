@@ -8,6 +8,8 @@ use nearstate_lab::packet_path::loopback::{Loopback, open, push_all};
 use nearstate_lab::packet_path::tables::{baseline, shape};
 use nearstate_lab::packet_path::traffic::{Traffic, shuffled};
 use nearstate_nf_node::packet::cutter::cut;
+use nearstate_nf_node::packet::headers::ethernet;
+use nearstate_nf_node::packet::headers::ipv4::Ipv4Packet;
 use nearstate_nf_node::state::cluster::ClusterAccess;
 use nearstate_nf_node::state_access::Access;
 use nearstate_placement::Side;
@@ -74,7 +76,12 @@ fn fragments(rows: &mut Rows) -> Result<(), Failure> {
     let mut traffic = Traffic::default();
     open(&mut pipe, &NAT44.packets(&flows), 0, flows.len());
     for flow in flows {
-        let fragments = cut(&NAT44.packet(flow, 160), flow, &CUTS);
+        // Datagrams of one host that are under way together need different identifications.
+        let mut packet = NAT44.packet(flow, 160);
+        let mut header = Ipv4Packet::new_unchecked(&mut packet[ethernet::HEADER_BYTES..]);
+        header.set_ident(flow as u16);
+        header.fill_checksum();
+        let fragments = cut(&packet, flow, &CUTS);
         fragments.iter().for_each(|fragment| traffic.push(Side::Inside, fragment));
     }
     push_all(&mut pipe, &traffic, 0, traffic.len());
