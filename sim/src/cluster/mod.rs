@@ -467,14 +467,10 @@ impl Cluster {
         let Some(status) = self.leader(shard) else {
             return Some(format!("{shard} has no leader"));
         };
-        // While clients write, a follower learns of each commit with the next entry.
-        let is_written = matches!(self.phase, Phase::Recovering(_) | Phase::Healthy(_));
         let has_all = |voter: &&NodeId| {
-            let seen = self.process_of(**voter).and_then(|process| process.status(shard));
-            seen.is_some_and(|seen| {
-                let next = seen.applied.map(|at| LogIndex(at.0 + u64::from(is_written)));
-                next.is_some() && next.min(seen.last_log.max(seen.applied)) >= status.applied
-            })
+            let process = self.process_of(**voter);
+            let applied = process.and_then(|process| process.status(shard)).and_then(|s| s.applied);
+            applied.is_some() && applied >= status.applied
         };
         let mut voters = status.voters.clone();
         voters.sort_unstable();

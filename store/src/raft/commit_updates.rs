@@ -6,24 +6,16 @@
 //! is dropped if a later one replaces it. The answer to the later append also answers the dropped
 //! one, because the later one ends at the same log position or after it.
 //!
-//! Followers apply their last entry up to a heartbeat later because of this. No caller waits for
-//! them: owners acknowledge commits, and a new owner applies its whole log before it answers.
+//! Followers apply their last entry slightly later because of this. No caller waits for followers:
+//! owners acknowledge commits, and a new owner applies its whole log before it answers.
 
-use crate::consensus::BEAT_MS;
-use crate::types::ShardId;
 use core::pin::Pin;
 use core::time::Duration;
 use futures::{FutureExt, Stream, StreamExt, stream};
 use tokio::time::{Instant, Sleep, sleep_until};
 
-/// Returns how long an append without entries waits for the next append.
-///
-/// All nodes act on the map in their replica of the system shard, so its updates hurry. Other
-/// shards wait as long as for a heartbeat: at some hundred new flows per second, each commit would
-/// otherwise cost a second round of messages, and delay the next flow.
-pub(super) fn merge_delay(shard: ShardId) -> Duration {
-    Duration::from_millis(if shard == ShardId::SYSTEM { 1 } else { BEAT_MS })
-}
+/// How long an append without entries waits for the next append.
+const MERGE_DELAY: Duration = Duration::from_millis(1);
 
 /// The state of [`merge_commit_updates`].
 struct Merging<S, R, W> {
@@ -35,15 +27,14 @@ struct Merging<S, R, W> {
     delay: Pin<Box<Sleep>>,
 }
 
-/// Drops each request that `may_wait` if one that `replaces` it follows within `longest`. Returns
-/// the remaining requests, each with the number of requests that it stands for.
+/// Drops each request that `may_wait` if one that `replaces` it follows soon. Returns the remaining
+/// requests, each with the number of requests that it stands for.
 pub(super) fn merge_commit_updates<'s, R: Send + 's>(
     requests: impl Stream<Item = R> + Unpin + Send + 's,
     may_wait: impl Fn(&R) -> bool + Send + 's,
     replaces: fn(&R, &R) -> bool,
-    longest: Duration,
 ) -> impl Stream<Item = (R, usize)> + Send + 's {
-    let delay = Box::pin(sleep_until(Instant::now() + longest));
+    let delay = Box::pin(sleep_until(Instant::now() + MERGE_DELAY));
     let start = Merging { requests: Some(requests), may_wait, next: None, delay };
     stream::unfold(start, move |mut state| async move {
         let Merging { requests, may_wait, next, delay } = &mut state;
@@ -62,7 +53,7 @@ pub(super) fn merge_commit_updates<'s, R: Send + 's>(
                     // The timer is set only here, because setting it costs a system call and
                     // heartbeats usually come alone.
                     if !core::mem::replace(&mut waits, true) {
-                        delay.as_mut().reset(Instant::now() + longest);
+                        delay.as_mut().reset(Instant::now() + MERGE_DELAY);
                     }
                     tokio::select! {
                         biased;
@@ -106,12 +97,8 @@ mod tests {
     #[tokio::test]
     async fn commit_updates_are_merged_with_the_next_append_or_sent_alone() {
         let (sender, requests) = mpsc::unbounded();
-        let mut merge_commit_updates = Box::pin(merge_commit_updates(
-            requests,
-            is_commit_update,
-            replaces,
-            merge_delay(ShardId(1)),
-        ));
+        let mut merge_commit_updates =
+            Box::pin(merge_commit_updates(requests, is_commit_update, replaces));
         let send = |requests: &[Request]| {
             requests.iter().for_each(|request| sender.unbounded_send(*request).unwrap());
         };

@@ -3,7 +3,7 @@
 //! Appends are pipelined: connections keep the order, so two may be in flight. Snapshots are sent
 //! in chunks with a checksum.
 
-use super::commit_updates::{merge_commit_updates, merge_delay};
+use super::commit_updates::merge_commit_updates;
 use super::full_members::FullMembers;
 use super::pipeline::{InFlight, pipelined};
 use super::repeated_heartbeats::RepeatedHeartbeats;
@@ -300,8 +300,7 @@ impl RaftNetworkV2<Types> for PeerClient {
                         update: &AppendEntriesRequest<Types>| {
             next.prev_log_id == update.prev_log_id
         };
-        let merged = merge_commit_updates(asked, may_wait, replaces, merge_delay(client.shard));
-        let sent = merged.map(move |(rpc, merged)| {
+        let sent = merge_commit_updates(asked, may_wait, replaces).map(move |(rpc, merged)| {
             let prev = rpc.prev_log_id;
             let answer = client.send_append(&rpc, ttl);
             (last(&rpc), merged, async move { (answer.await, prev) })
