@@ -120,6 +120,8 @@ fn a_new_cluster_continues_with_the_flows_of_a_backup() {
     let nodes = old_cluster(old.path());
     let file = old.path().join("flows.backup");
     let flows = send(&nodes[0]);
+    // The node lists its own replicas, and a follower applies the last entry later.
+    nodes[0].replicas_agree(3);
     let before = entries(&nodes[0], 2);
     assert_eq!(before.len(), 3 * flows.len(), "each flow has three entries");
     change_settings(old.path(), &nodes[0]);

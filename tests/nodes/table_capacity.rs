@@ -54,6 +54,8 @@ fn tables_of_a_running_cluster_grow() {
 
     let (is_done, said) = nodes[1].json("capacity 2000");
     assert!(is_done && said["capacity"] == 2000, "{said:#}");
+    // The command waits only for the owners.
+    nodes[0].replicas_agree(3);
     for node in &nodes {
         assert_eq!(capacities(node), [2000, 2000]);
         assert_eq!(Sender::new(node).external_of(host(1)), open, "an open flow goes on");
