@@ -107,7 +107,11 @@ impl SettingsFollower {
         let is_new_cluster = map.lineage != self.told.lineage;
         let known = if is_new_cluster { &nothing } else { &self.told };
         let wait_ms = if is_new_cluster { 0 } else { wait_ms };
-        let node = self.cluster.node_steering(member).await?.or(known.node);
+        // Members may have different Ethernet addresses, so one of them decides.
+        let node = match known.node {
+            Some(node) if member.id != members[0].id => Some(node),
+            node => self.cluster.node_steering(member).await?.or(node),
+        };
         let newer = self.cluster.newer_settings(member, &known.settings, wait_ms).await?;
         if !is_new_cluster && newer.is_none() && node == known.node {
             return Ok(false);

@@ -39,6 +39,8 @@ pub enum MapEvent {
 pub struct MapWatch {
     client: ClusterClient,
     known: Known,
+    /// The nodes that have failed since the last answer of any node.
+    failed: Vec<NodeAddress>,
     polls: FuturesUnordered<BoxFuture<'static, Poll>>,
 }
 
@@ -50,6 +52,8 @@ struct Known {
     lineage: u64,
     /// When a node last sent or confirmed it.
     confirmed: Instant,
+    /// Whether every node has failed since then. Time alone also passes while the caller stalls.
+    all_have_failed: bool,
 }
 
 /// A finished request to one node.
@@ -63,8 +67,14 @@ impl ClusterClient {
     /// Follows the maps after the epoch `known`. With `Epoch(0)`, the first one is the present map.
     #[must_use]
     pub fn watch_map(&self, known: Epoch) -> MapWatch {
-        let known = Known { epoch: known, lineage: 0, confirmed: Instant::now() };
-        let mut watch = MapWatch { client: self.clone(), known, polls: FuturesUnordered::new() };
+        let known =
+            Known { epoch: known, lineage: 0, confirmed: Instant::now(), all_have_failed: false };
+        let mut watch = MapWatch {
+            client: self.clone(),
+            known,
+            failed: Vec::new(),
+            polls: FuturesUnordered::new(),
+        };
         watch.ask_all();
         watch
     }
@@ -76,7 +86,7 @@ impl ClusterClient {
         known: Known,
     ) -> Result<(Connection, Option<Map>), RequestError> {
         // Other nodes may confirm the map while this connection is made.
-        let is_silent = known.confirmed.elapsed() > SUCCESSOR_AFTER;
+        let is_silent = known.all_have_failed && known.confirmed.elapsed() > SUCCESSOR_AFTER;
         let connection = match connection {
             Some(connection) => connection,
             None => self.connect_named(node).await?,
@@ -107,8 +117,8 @@ impl MapWatch {
         };
         match result {
             Ok((_, Some(map))) => {
-                let confirmed = Instant::now();
-                self.known = Known { epoch: map.epoch, lineage: map.lineage, confirmed };
+                (self.known.epoch, self.known.lineage) = (map.epoch, map.lineage);
+                self.note_answer();
                 if map.alive().next().is_some() {
                     self.client = self.client.through(map.alive().map(|member| member.address));
                 }
@@ -116,11 +126,12 @@ impl MapWatch {
                 MapEvent::Newer(map)
             }
             Ok((connection, None)) => {
-                self.known.confirmed = Instant::now();
+                self.note_answer();
                 self.ask(node, Some(connection), Duration::ZERO);
                 MapEvent::Unchanged
             }
             Err(error) => {
+                self.note_failure(&node);
                 self.ask(node, None, RETRY_PAUSE);
                 MapEvent::Failed(error)
             }
@@ -134,6 +145,19 @@ impl MapWatch {
                 return map;
             }
         }
+    }
+
+    fn note_answer(&mut self) {
+        self.failed.clear();
+        (self.known.confirmed, self.known.all_have_failed) = (Instant::now(), false);
+    }
+
+    fn note_failure(&mut self, node: &NodeAddress) {
+        if !self.failed.contains(node) {
+            self.failed.push(node.clone());
+        }
+        let mut nodes = self.client.target.nodes.iter();
+        self.known.all_have_failed = nodes.all(|node| self.failed.contains(node));
     }
 
     fn ask_all(&mut self) {
