@@ -24,6 +24,7 @@ const ROOTS: &[&str] = &[
     "nf-node",
     "placement",
     "control",
+    "api",
     "orchestrator",
     "sim",
     "lab",
