@@ -37,7 +37,7 @@ pub use address_range::AddressRange;
 pub use backup::{BackupError, BackupProgress, BackupReport, BackupShard, read_backup};
 pub use client::{
     ClusterClient, DEFAULT_CLUSTER, LostMajority, MapEvent, MapWatch, NodeAddress,
-    NodeAddressError, Peer, RequestError, Target, Wait,
+    NodeAddressError, Peer, RecordsError, RequestError, Target, Wait,
 };
 pub use cluster::capacity::{CapacityError, CapacityReport};
 pub use cluster::document::{DocumentError, SettingsDocument};

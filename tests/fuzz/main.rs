@@ -11,6 +11,7 @@ mod disk_targets;
 mod engine;
 mod node_targets;
 mod packet_targets;
+mod record_targets;
 mod router_targets;
 mod seal;
 mod store_targets;
@@ -56,6 +57,7 @@ targets! {
     node_steering: node_targets::NODE_STEERING;
     drained_ports: node_targets::DRAINED_PORTS;
     kernel_flows: node_targets::KERNEL_FLOWS;
+    records: record_targets::RECORDS;
     rings: node_targets::RINGS;
     backups: backup_targets::BACKUPS;
     state_copies: backup_targets::STATE_COPIES;

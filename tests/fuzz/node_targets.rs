@@ -18,6 +18,7 @@ use nearstate_nf_node::trace::DryRun;
 use nearstate_placement::messages::questions::{Answer, Neighbour, Presence, Question, Rival};
 use nearstate_placement::messages::reload::ReloadReport;
 use nearstate_placement::moves::MovePhase;
+use nearstate_placement::system::records::RecordChange;
 use nearstate_placement::system::settings::{JoiningMember, SettingsCommand};
 use nearstate_placement::system::{SystemCommand, SystemMachine, SystemRefusal, SystemReply};
 use nearstate_placement::{Member, MemberState, Side};
@@ -145,6 +146,8 @@ fn found() -> SettingsCommand {
 
 fn read_system(bytes: &[u8]) -> bool {
     match bytes.split_first() {
+        // Changes of records have a target of their own.
+        Some((&COMMAND, body)) if RecordChange::is_one(body) => false,
         Some((&COMMAND, body)) if SettingsCommand::is_one(body) => read_settings(body),
         Some((&COMMAND, body)) => {
             let command = SystemCommand::decode(body);
@@ -181,7 +184,13 @@ pub(crate) const SYSTEM_SNAPSHOTS: Target = Target {
 fn system_snapshot_samples() -> Samples {
     let empty = SystemMachine::new(Arc::new(drop)).snapshot();
     let settled = machine_with_settings().snapshot();
-    vec![("unformed", empty), ("two", machine().snapshot()), ("settled", settled)]
+    let records = crate::record_targets::machine().snapshot();
+    vec![
+        ("unformed", empty),
+        ("two", machine().snapshot()),
+        ("settled", settled),
+        ("records", records),
+    ]
 }
 
 fn read_system_snapshot(bytes: &[u8]) -> bool {

@@ -53,8 +53,9 @@ impl Unfinished {
         cluster: String,
         began: SystemTime,
     ) -> Result<BackupReport, BackupError> {
-        let (map, settings) = SystemMachine::read_snapshot(&system.bytes)
-            .map_err(|source| BackupError::State { node: system.owner, source })?;
+        let unreadable = |source| BackupError::State { node: system.owner.clone(), source };
+        let (map, settings) = SystemMachine::read_snapshot(&system.bytes).map_err(unreadable)?;
+        let records = SystemMachine::read_records(&system.bytes).map_err(unreadable)?;
         // Each slot belongs to one shard of the map, so none is missing or there twice.
         self.slots.sort_unstable();
         if !map.moves.is_empty() || !self.slots.into_iter().eq((0..).zip(map.slot_to_shard)) {
@@ -69,7 +70,8 @@ impl Unfinished {
             settings,
             shards: Vec::new(),
         };
-        let (_, facts) = self.writer.finish(facts).map_err(BackupError::Write)?;
+        let (_, facts) =
+            self.writer.finish_with_records(facts, &records).map_err(BackupError::Write)?;
         Ok(BackupReport::new(&facts))
     }
 }

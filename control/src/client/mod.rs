@@ -9,6 +9,7 @@ mod error;
 mod majority;
 mod map_watch;
 mod message;
+mod records;
 mod target;
 mod wait;
 
@@ -16,6 +17,7 @@ pub use error::RequestError;
 pub use majority::LostMajority;
 pub use map_watch::{MapEvent, MapWatch};
 pub(crate) use message::{ANSWER_TIMEOUT, Message, Reply};
+pub use records::RecordsError;
 pub use target::{DEFAULT_CLUSTER, NodeAddress, NodeAddressError, Peer, Target};
 pub use wait::Wait;
 pub(crate) use wait::Waiting;

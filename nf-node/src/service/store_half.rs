@@ -18,7 +18,7 @@ use super::state::control::Control;
 use super::state::fetch_maps::MapFeed;
 use super::state::fetch_settings;
 use super::state::node_state::NodeState;
-pub use super::state::replicas::{system_replica, system_setup};
+pub use super::state::replicas::{replica_of_system, system_replica, system_setup};
 pub use super::state::system_view::SystemView;
 use crate::chain::Chain;
 use crate::config::chain::ChainConfig;

@@ -16,6 +16,7 @@
 //! memory than the file has bytes. Test: `damaged_and_cut_files_are_refused`.
 
 use crate::limits::{SHARDS_MAX, SLOTS_MAX};
+use crate::system::records::{RECORDS_BYTES_MAX, Records};
 use crate::system::settings::{SETTINGS_BYTES_MAX, Settings};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -27,9 +28,11 @@ const MAGIC: [u8; 8] = *b"NSBACKUP";
 pub const BACKUP_VERSION: u32 = 1;
 const HEAD_BYTES: u64 = 12;
 const END_BYTES: u64 = 12;
-/// Bytes of a description: a number for each slot, and the settings.
-const DESCRIPTION_BYTES_MAX: u64 = 4 << 20;
-const _: () = assert!(SETTINGS_BYTES_MAX + 16 * SLOTS_MAX < DESCRIPTION_BYTES_MAX as usize);
+/// Bytes of a description: a number for each slot, the settings and the records.
+const DESCRIPTION_BYTES_MAX: u64 = 5 << 20;
+const _: () = assert!(
+    SETTINGS_BYTES_MAX + RECORDS_BYTES_MAX + 16 * SLOTS_MAX < DESCRIPTION_BYTES_MAX as usize
+);
 
 /// Describes a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,6 +99,22 @@ pub fn is_backup(first_bytes: &[u8]) -> bool {
     first_bytes.starts_with(&MAGIC)
 }
 
+/// The text of a description.
+#[derive(Serialize)]
+struct Description<'a> {
+    #[serde(flatten)]
+    facts: &'a BackupFacts,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    records: Option<&'a Records>,
+}
+
+/// The part of a description that [`BackupFacts`] lacks.
+#[derive(Deserialize)]
+struct DescribedRecords {
+    #[serde(default)]
+    records: Records,
+}
+
 /// Writes a backup.
 #[derive(Debug)]
 pub struct BackupWriter<W> {
@@ -131,9 +150,22 @@ impl<W: Write> BackupWriter<W> {
     /// # Errors
     /// If the file cannot be written.
     pub fn finish(self, facts: BackupFacts) -> io::Result<(W, BackupFacts)> {
+        self.finish_with_records(facts, &Records::default())
+    }
+
+    /// The same for a cluster with records.
+    ///
+    /// # Errors
+    /// If the file cannot be written.
+    pub fn finish_with_records(
+        self,
+        facts: BackupFacts,
+        records: &Records,
+    ) -> io::Result<(W, BackupFacts)> {
         let Self { mut to, shards } = self;
         let facts = BackupFacts { shards, ..facts };
-        let text = serde_json::to_vec(&facts)?;
+        let records = (records.revision() > 0).then_some(records);
+        let text = serde_json::to_vec(&Description { facts: &facts, records })?;
         to.write_all(&text)?;
         to.write_all(&(text.len() as u64).to_le_bytes())?;
         to.write_all(&crc32fast::hash(&text).to_le_bytes())?;
@@ -147,6 +179,7 @@ impl<W: Write> BackupWriter<W> {
 pub struct BackupReader<R> {
     from: R,
     facts: BackupFacts,
+    records: Records,
 }
 
 impl<R: Read + Seek> BackupReader<R> {
@@ -188,7 +221,15 @@ impl<R: Read + Seek> BackupReader<R> {
         let facts: BackupFacts =
             serde_json::from_slice(&text).map_err(|_| Damaged("its description is not valid"))?;
         facts.check(states - text_bytes).map_err(Damaged)?;
-        Ok(Self { from, facts })
+        let records =
+            serde_json::from_slice(&text).ok().map(|DescribedRecords { records }| records);
+        let records = records.filter(|records| records.validate().is_ok());
+        Ok(Self { from, facts, records: records.ok_or(Damaged("its records are not valid"))? })
+    }
+
+    /// The records of the cluster.
+    pub const fn records(&self) -> &Records {
+        &self.records
     }
 
     /// The description.

@@ -8,5 +8,6 @@ pub mod api;
 pub mod backup;
 pub mod backup_file;
 pub mod questions;
+pub mod records;
 pub mod reload;
 pub mod store_api;

@@ -25,6 +25,7 @@ use crate::planning::mover::{SlotMover, mover_turn};
 use crate::planning::planner::{PlanPolicy, ShardFact, plan};
 use crate::planning::reconcile::{GroupAction, GroupStatus, Waiting, may_act, next_action};
 use crate::system::check;
+use crate::system::records::Records;
 use crate::system::{SystemCommand, SystemReply};
 use core::future::Future;
 use core::pin::Pin;
@@ -73,6 +74,11 @@ pub trait ClusterControl: Send + Sync {
     /// 0.1.0.
     fn level(&self) -> u32 {
         0
+    }
+
+    /// The newest records that this node has. A change of them ends [`ClusterControl::wait`].
+    fn records(&self) -> Arc<Records> {
+        Arc::default()
     }
 
     /// Status of a shard's group as this node sees it. `None` if the node has no replica.

@@ -8,21 +8,25 @@
 //! `a_map_is_set_only_from_the_epoch_it_was_planned_at_and_only_within_the_rules`.
 //!
 //! Each change raises the epoch by one and is published to the subscribers on this node. The
-//! machine also stores the cluster's [`crate::system::settings`], which have versions of their own.
+//! machine also stores the cluster's [`crate::system::settings`] and [`crate::system::records`],
+//! which have versions of their own.
 
 #![expect(missing_docs, reason = "rkyv's derive makes resolver fields without a text")]
 
 pub mod check;
 mod join;
+pub mod records;
 pub mod settings;
 mod snapshot;
+mod text_commands;
 pub mod version_note;
 
 use crate::archive::{self, DecodeError, limit};
 use crate::limits;
 use crate::map::{Map, Member, MemberState, ShardPlacement, validate_name, validate_ports};
 use crate::moves::MovePhase;
-use crate::system::settings::{JoiningMember, LEVEL, Settings, SettingsCommand, SettingsReply};
+use crate::system::records::{RecordChange, Records};
+use crate::system::settings::{JoiningMember, LEVEL, Settings, SettingsCommand};
 use nearstate_store::flow::machine::{PayloadError, SnapshotBegun, SnapshotError};
 use nearstate_store::{Epoch, LogIndex, Machine, NodeId, Reply, ShardId, SlotId, Term};
 use rkyv::{Archive, Deserialize, Serialize};
@@ -231,6 +235,8 @@ pub enum SystemRefusal {
 pub type Publish = Arc<dyn Fn(Arc<Map>) + Send + Sync>;
 /// Called with each change of the cluster's settings, in order.
 pub type PublishSettings = Arc<dyn Fn(Arc<Settings>) + Send + Sync>;
+/// Called with each change of the cluster's records, in order.
+pub type PublishRecords = Arc<dyn Fn(Arc<Records>) + Send + Sync>;
 
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 struct State {
@@ -247,8 +253,10 @@ struct State {
 pub struct SystemMachine {
     state: State,
     settings: Settings,
+    records: Records,
     publish: Publish,
     publish_settings: Option<PublishSettings>,
+    publish_records: PublishRecords,
 }
 
 impl SystemMachine {
@@ -256,7 +264,9 @@ impl SystemMachine {
     #[must_use]
     pub fn new(publish: Publish) -> Self {
         let state = State { map: Map::unformed(), next_id: 1, joins: Vec::new(), next_move: 1 };
-        Self { state, settings: Settings::default(), publish, publish_settings: None }
+        let (settings, records) = Default::default();
+        let publish_records = Arc::new(drop);
+        Self { state, settings, records, publish, publish_settings: None, publish_records }
     }
 
     /// Publishes changes of the cluster's settings as well.
@@ -501,38 +511,6 @@ impl SystemMachine {
         }
         Ok(self.done_unchanged())
     }
-
-    /// Executes a command in text form. Returns the encoded reply.
-    fn execute_text(&mut self, command: SettingsCommand) -> Vec<u8> {
-        match command {
-            SettingsCommand::Join(joining) => {
-                self.join(joining).unwrap_or_else(SystemReply::Refused).encode()
-            }
-            command => self.execute_settings(command).encode(),
-        }
-    }
-
-    fn execute_settings(&mut self, command: SettingsCommand) -> SettingsReply {
-        let before = self.settings.mark();
-        let epoch = self.state.map.epoch;
-        if let Err(refusal) = self.settings.execute(command, &mut self.state.map) {
-            return SettingsReply::Refused(refusal);
-        }
-        if self.state.map.epoch != epoch {
-            self.publish_map();
-        }
-        if self.settings.mark() != before {
-            self.publish_all_settings();
-        }
-        let (level, version) = self.settings.mark();
-        SettingsReply::Done { version, level }
-    }
-
-    fn publish_all_settings(&self) {
-        if let Some(publish) = &self.publish_settings {
-            publish(Arc::new(self.settings.clone()));
-        }
-    }
 }
 
 /// Parameters of a new cluster.
@@ -545,7 +523,9 @@ struct Shape {
 
 impl Machine for SystemMachine {
     fn check(payload: &[u8]) -> Result<(), PayloadError> {
-        let checked = if SettingsCommand::is_one(payload) {
+        let checked = if RecordChange::is_one(payload) {
+            RecordChange::decode(payload).map(drop)
+        } else if SettingsCommand::is_one(payload) {
             SettingsCommand::decode(payload).map(drop)
         } else {
             SystemCommand::decode(payload).map(drop)
@@ -559,6 +539,10 @@ impl Machine for SystemMachine {
 
     fn apply(&mut self, _index: LogIndex, payload: &[u8]) -> Reply {
         const CHECKED: &str = "payloads are checked before the log";
+        if RecordChange::is_one(payload) {
+            let reply = self.change_records(&RecordChange::decode(payload).expect(CHECKED));
+            return Reply::System(RecordChange::encode_reply(&reply).into_boxed_slice());
+        }
         if SettingsCommand::is_one(payload) {
             let reply = self.execute_text(SettingsCommand::decode(payload).expect(CHECKED));
             return Reply::System(reply.into_boxed_slice());
@@ -571,13 +555,15 @@ impl Machine for SystemMachine {
     }
 
     fn begin_snapshot(&mut self) -> SnapshotBegun {
-        SnapshotBegun::Whole(snapshot::encode(&self.state, &self.settings))
+        SnapshotBegun::Whole(snapshot::encode(self))
     }
 
     fn install(&mut self, snapshot: &[u8]) -> Result<(), SnapshotError> {
-        (self.state, self.settings) = snapshot::decode(snapshot)?;
+        let snapshot::Contents { state, settings, records } = snapshot::decode(snapshot)?;
+        (self.state, self.settings, self.records) = (state, settings, records);
         self.publish_map();
         self.publish_all_settings();
+        self.publish_all_records();
         Ok(())
     }
 
@@ -585,6 +571,9 @@ impl Machine for SystemMachine {
         let mut bytes = archive::encode(&self.state);
         if self.settings != Settings::default() {
             bytes.extend(self.settings.to_hash());
+        }
+        if self.records.revision() > 0 {
+            bytes.extend(self.records.encode());
         }
         nearstate_store::fnv::fnv(bytes)
     }

@@ -2,18 +2,21 @@
 //!
 //! ```text
 //! magic     4 "NSSY"
-//! version   4 3 at level 0, else 4
+//! version   4 3 at level 0, 4 without records, else 5
 //! checksum  4 of the rest
-//! settings  only in version 4: length 4, JSON text
+//! settings  from version 4 on: length 4, JSON text
+//! records   from version 5 on: length 4, JSON text
 //! state     map, members and ids, as an archive
 //! ```
 //!
 //! Release 0.1.0 reads version 3. So a cluster writes version 4 only after its level has risen.
+//! Only clusters at level 2 have records.
 
 use super::{State, SystemMachine};
 use crate::archive;
 use crate::limits;
 use crate::map::Map;
+use crate::system::records::{RECORDS_LEVEL, Records};
 use crate::system::settings::Settings;
 use nearstate_store::Machine as _;
 use nearstate_store::flow::machine::SnapshotError;
@@ -23,21 +26,30 @@ const MAGIC: [u8; 4] = *b"NSSY";
 /// The version of release 0.1.0.
 const WITHOUT_SETTINGS: u32 = 3;
 const WITH_SETTINGS: u32 = 4;
+const WITH_RECORDS: u32 = 5;
 /// Magic number, version, and checksum of the rest.
 const HEADER_BYTES: usize = 12;
 
-pub(super) fn encode(state: &State, settings: &Settings) -> Vec<u8> {
-    let state = archive::encode(state);
-    let (version, settings) = match settings.level {
-        0 => (WITHOUT_SETTINGS, None),
-        _ => (WITH_SETTINGS, Some(settings.encode())),
+/// What a snapshot holds.
+pub(super) struct Contents {
+    pub(super) state: State,
+    pub(super) settings: Settings,
+    pub(super) records: Records,
+}
+
+pub(super) fn encode(machine: &SystemMachine) -> Vec<u8> {
+    let SystemMachine { state, settings, records, .. } = machine;
+    let (version, texts) = match (settings.level, records.revision()) {
+        (0, _) => (WITHOUT_SETTINGS, Vec::new()),
+        (_, 0) => (WITH_SETTINGS, vec![settings.encode()]),
+        _ => (WITH_RECORDS, vec![settings.encode(), records.encode()]),
     };
-    let mut body = Vec::with_capacity(state.len() + 4 + settings.as_ref().map_or(0, Vec::len));
-    if let Some(settings) = settings {
-        body.extend_from_slice(&(settings.len() as u32).to_le_bytes());
-        body.extend_from_slice(&settings);
+    let mut body = Vec::new();
+    for text in texts {
+        body.extend_from_slice(&(text.len() as u32).to_le_bytes());
+        body.extend_from_slice(&text);
     }
-    body.extend_from_slice(&state);
+    body.extend_from_slice(&archive::encode(state));
     let mut out = Vec::with_capacity(HEADER_BYTES + body.len());
     out.extend_from_slice(&MAGIC);
     out.extend_from_slice(&version.to_le_bytes());
@@ -46,7 +58,7 @@ pub(super) fn encode(state: &State, settings: &Settings) -> Vec<u8> {
     out
 }
 
-pub(super) fn decode(snapshot: &[u8]) -> Result<(State, Settings), SnapshotError> {
+pub(super) fn decode(snapshot: &[u8]) -> Result<Contents, SnapshotError> {
     let (header, body) = snapshot
         .split_first_chunk::<HEADER_BYTES>()
         .ok_or(SnapshotError::Damaged("it is shorter than its header"))?;
@@ -55,23 +67,31 @@ pub(super) fn decode(snapshot: &[u8]) -> Result<(State, Settings), SnapshotError
         return Err(SnapshotError::Damaged("it is not a snapshot of a system shard"));
     }
     let version = word(4);
-    if ![WITHOUT_SETTINGS, WITH_SETTINGS].contains(&version) {
-        return Err(SnapshotError::Version { found: version, expected: WITH_SETTINGS });
+    if !(WITHOUT_SETTINGS..=WITH_RECORDS).contains(&version) {
+        return Err(SnapshotError::Version { found: version, expected: WITH_RECORDS });
     }
     if word(8) != crc32fast::hash(body) {
         return Err(SnapshotError::Damaged("its checksum is wrong"));
     }
     if version == WITHOUT_SETTINGS {
-        return Ok((decode_state(body)?, Settings::default()));
+        let (settings, records) = Default::default();
+        return Ok(Contents { state: decode_state(body)?, settings, records });
     }
-    let (settings, state) =
-        split_settings(body).ok_or(SnapshotError::Damaged("it is shorter than its settings"))?;
+    let (settings, rest) =
+        split_text(body).ok_or(SnapshotError::Damaged("it is shorter than its settings"))?;
     let settings = Settings::decode(settings)
         .map_err(|_| SnapshotError::Damaged("its settings are invalid"))?;
     if settings.level == 0 {
         return Err(SnapshotError::Damaged("a cluster of level 0 has no settings"));
     }
-    Ok((decode_state(state)?, settings))
+    if version == WITH_SETTINGS {
+        return Ok(Contents { state: decode_state(rest)?, settings, records: Records::default() });
+    }
+    let (records, state) =
+        split_text(rest).ok_or(SnapshotError::Damaged("it is shorter than its records"))?;
+    let records = Records::decode(records).ok().filter(|_| settings.level >= RECORDS_LEVEL);
+    let records = records.ok_or(SnapshotError::Damaged("its records are invalid"))?;
+    Ok(Contents { state: decode_state(state)?, settings, records })
 }
 
 impl SystemMachine {
@@ -79,7 +99,14 @@ impl SystemMachine {
     /// The settings are not empty.
     #[must_use]
     pub fn unformed_with(settings: Settings) -> Vec<u8> {
-        Self { settings, ..Self::new(Arc::new(drop)) }.snapshot()
+        Self::unformed_with_records(settings, Records::default())
+    }
+
+    /// The same with records, if the level of the settings has them.
+    #[must_use]
+    pub fn unformed_with_records(settings: Settings, records: Records) -> Vec<u8> {
+        let records = if settings.level < RECORDS_LEVEL { Records::default() } else { records };
+        Self { settings, records, ..Self::new(Arc::new(drop)) }.snapshot()
     }
 
     /// Reads the map and the settings of a snapshot.
@@ -87,11 +114,19 @@ impl SystemMachine {
     /// # Errors
     /// If the snapshot is damaged or of a later version.
     pub fn read_snapshot(snapshot: &[u8]) -> Result<(Map, Settings), SnapshotError> {
-        decode(snapshot).map(|(state, settings)| (state.map, settings))
+        decode(snapshot).map(|contents| (contents.state.map, contents.settings))
+    }
+
+    /// Reads the records of a snapshot.
+    ///
+    /// # Errors
+    /// If the snapshot is damaged or of a later version.
+    pub fn read_records(snapshot: &[u8]) -> Result<Records, SnapshotError> {
+        decode(snapshot).map(|contents| contents.records)
     }
 }
 
-fn split_settings(body: &[u8]) -> Option<(&[u8], &[u8])> {
+fn split_text(body: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, rest) = body.split_first_chunk::<4>()?;
     rest.split_at_checked(u32::from_le_bytes(*length) as usize)
 }

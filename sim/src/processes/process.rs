@@ -21,12 +21,13 @@ use nearstate_nf_node::kernel_path::StandIn;
 use nearstate_nf_node::service::join::identify::Identity;
 use nearstate_nf_node::service::join::identity_file::Life as NodeLife;
 use nearstate_nf_node::service::store_half::{
-    LiveSettings, SystemView, first_stages, system_replica,
+    LiveSettings, SystemView, first_stages, replica_of_system,
 };
 use nearstate_nf_node::state::cluster::ClusterAccess;
 use nearstate_placement::Map;
 use nearstate_placement::messages::api::Request;
 use nearstate_placement::messages::questions::Question;
+use nearstate_placement::system::SystemMachine;
 use nearstate_placement::system::settings::Settings;
 use nearstate_store::consensus::{Compaction, ShardStatus, Timing};
 use nearstate_store::link::PipeLink;
@@ -103,7 +104,8 @@ impl Common {
             settings_log.note(number, &settings);
             publish_settings(settings);
         });
-        let mut system = system_replica(publish_map, publish_settings);
+        let machine = SystemMachine::new(publish_map).with_settings(publish_settings);
+        let mut system = replica_of_system(machine.with_records(view.records_publisher()));
         if is_old {
             system.check = check_as_old_release;
         }

@@ -4,6 +4,7 @@ mod client;
 mod client_flows;
 mod failures;
 mod logs;
+mod records;
 mod released_json;
 mod service_unit;
 mod target;

@@ -4,7 +4,7 @@
 use super::counts::NodeCounts;
 use super::packet_sender::PacketSender;
 use super::tracer::{self, Tracer};
-use super::{Answers, joining, kernel_lines, state_copies, status, store_answers};
+use super::{Answers, joining, kernel_lines, records, state_copies, status, store_answers};
 use crate::service::changes::{
     address_keeper, cluster_level, new_document, port_passing, replica_count, shard_count,
     table_capacity, timing_change,
@@ -61,6 +61,7 @@ async fn dispatch(
             state_copies::answer(state, copies, caller, request).await?.encode()
         }
         ControlMessage::Drain(question) => port_passing::answer(state, question).await?.encode(),
+        ControlMessage::Records(question) => records::answer(&state.cluster, question).await?,
         ControlMessage::Steering => state.profile.steering.encode(),
         ControlMessage::Kernel(question) => kernel_lines::answer(state, question).encode(),
         ControlMessage::FileState(files) => match (caller, witnesses) {

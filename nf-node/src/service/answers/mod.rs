@@ -7,6 +7,7 @@ pub(crate) mod dispatcher;
 mod joining;
 mod kernel_lines;
 pub(crate) mod packet_sender;
+mod records;
 pub(crate) mod replica_messages;
 mod state_copies;
 pub(crate) mod status;

@@ -119,7 +119,8 @@ pub(crate) async fn install(
     let settings = backup.settings();
     if settings.first().is_some() {
         identity.disk.iter().try_for_each(|disk| disk.save_cluster_settings(&settings))?;
-        form(store, ShardId::SYSTEM, SystemMachine::unformed_with(settings)).await?;
+        let state = SystemMachine::unformed_with_records(settings, backup.file.records().clone());
+        form(store, ShardId::SYSTEM, state).await?;
     }
     for shard in (1..=backup.shape.shards).map(ShardId) {
         let read = tokio::task::spawn_blocking(move || {

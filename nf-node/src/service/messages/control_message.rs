@@ -20,6 +20,7 @@ use nearstate_placement::Map;
 use nearstate_placement::messages::api::Request;
 use nearstate_placement::messages::backup::BackupRequest;
 use nearstate_placement::messages::questions::{self, Question};
+use nearstate_placement::messages::records::RecordQuestion;
 use nearstate_store::{NodeId, ShardId, Transaction};
 
 /// Why a report of files is refused.
@@ -66,6 +67,8 @@ pub(crate) enum ControlMessage {
     Backup(BackupRequest),
     /// The keeper of addresses asks which ports can leave their slots.
     Drain(DrainQuestion),
+    /// A question about the cluster's records, or a change of them.
+    Records(RecordQuestion),
     /// A steerer asks for this node's [`NodeSteering`].
     Steering,
     /// `explain` asks what the kernel path does with a flow.
@@ -95,6 +98,9 @@ impl ControlMessage {
             if let Some(question) = DrainQuestion::decode(message) {
                 return Ok(Self::Drain(question));
             }
+            if let Ok(question) = RecordQuestion::decode(message) {
+                return Ok(Self::Records(question));
+            }
             if NodeSteering::is_question(message) {
                 return Ok(Self::Steering);
             }
@@ -121,9 +127,11 @@ impl ControlMessage {
     /// Returns the form in which the sender expects a refusal.
     pub(crate) const fn refusal_form(&self) -> RefusalForm {
         match self {
-            Self::Question(_) | Self::Drain(_) | Self::Steering | Self::Kernel(_) => {
-                RefusalForm::Text
-            }
+            Self::Question(_)
+            | Self::Drain(_)
+            | Self::Records(_)
+            | Self::Steering
+            | Self::Kernel(_) => RefusalForm::Text,
             Self::Backup(_) => RefusalForm::Backup,
             Self::Request(_) | Self::FileState(_) | Self::DryRun { .. } => RefusalForm::Archive,
         }

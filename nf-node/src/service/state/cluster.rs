@@ -7,6 +7,7 @@ use crate::service::messages::refusal::Refusal;
 use core::time::Duration;
 use nearstate_placement::Member;
 use nearstate_placement::messages::api::{Request, Response};
+use nearstate_placement::system::records::{RECORDS_LEVEL, RecordChange, RecordRefusal};
 use nearstate_placement::system::settings::{
     Settings, SettingsCommand, SettingsRefusal, SettingsReply,
 };
@@ -21,6 +22,8 @@ use std::sync::{Arc, OnceLock, Weak};
 const ALIVE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout for the log entry of a change of the settings. Shorter than that of the commands.
 const SETTINGS_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long a node waits until it has the records that it has changed.
+const OWN_CHANGE_WAIT_MS: u32 = 1_000;
 /// Reason for a refusal if the system shard's reply does not fit the command.
 pub(crate) const UNEXPECTED_REPLY: &str = "the system shard gave an unexpected answer";
 
@@ -114,6 +117,34 @@ impl Cluster {
             )),
             Err(error) => Err(Refusal::for_now(error)),
         }
+    }
+
+    /// Changes records, and waits a moment until this node has them. The inner result has the new
+    /// revision, and the outer error explains why there is no reply.
+    pub(crate) async fn change_records(
+        &self,
+        change: &RecordChange,
+    ) -> Result<Result<u64, RecordRefusal>, Refusal> {
+        if self.view.settings().level < RECORDS_LEVEL {
+            return Ok(Err(RecordRefusal::LevelTooLow));
+        }
+        let store = self.running_store()?;
+        let reply = store.propose_within(ShardId::SYSTEM, change.encode(), SETTINGS_TIMEOUT).await;
+        let outcome = match reply {
+            Ok(Reply::System(bytes)) => RecordChange::decode_reply(&bytes),
+            Ok(_) => None,
+            Err(ProposeError::Unknown) => {
+                return Err(Refusal::for_now(
+                    "no majority has confirmed the change in time, and it may still take effect",
+                ));
+            }
+            Err(error) => return Err(Refusal::for_now(error)),
+        };
+        let outcome = outcome.ok_or_else(|| Refusal::for_now(UNEXPECTED_REPLY))?;
+        if let Ok(revision) = outcome {
+            self.view.records_within(revision, OWN_CHANGE_WAIT_MS).await;
+        }
+        Ok(outcome)
     }
 
     /// Adds a version of the settings that differs from `settings` only in its plan. Returns the

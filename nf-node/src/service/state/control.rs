@@ -6,6 +6,7 @@ use nearstate_placement::messages::api::{Request, Response, ShardRole, ShardStat
 use nearstate_placement::planning::mover::SlotMover;
 use nearstate_placement::planning::reconcile::GroupStatus;
 use nearstate_placement::planning::service::{BoxFuture, ClusterControl, ControlError, Wake};
+use nearstate_placement::system::records::Records;
 use nearstate_store::consensus;
 use nearstate_store::host::clock::boot_now;
 use nearstate_store::server::driver::Store;
@@ -91,6 +92,10 @@ impl ClusterControl for Control {
 
     fn level(&self) -> u32 {
         self.view.settings().level
+    }
+
+    fn records(&self) -> Arc<Records> {
+        self.view.records()
     }
 
     fn status(&self, shard: ShardId) -> Option<GroupStatus> {

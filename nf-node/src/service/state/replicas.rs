@@ -84,7 +84,11 @@ impl Replicas {
             .and_then(|()| require_private_memory(wanted.saturating_sub(shared + huge)))
             .map_err(|source| memory_error(config, shape.shards, source))?;
         let mut replicas = Self {
-            setups: vec![system_replica(view.publisher(), view.settings_publisher())],
+            setups: vec![replica_of_system(
+                SystemMachine::new(view.publisher())
+                    .with_settings(view.settings_publisher())
+                    .with_records(view.records_publisher()),
+            )],
             views: vec![None],
         };
         for number in 1..=shape.shards {
@@ -234,9 +238,15 @@ pub fn system_setup(publish: Publish) -> ShardSetup {
 
 /// Creates the replica of the system shard, which publishes each new map and all new settings.
 pub fn system_replica(publish: Publish, publish_settings: PublishSettings) -> ShardSetup {
+    replica_of_system(SystemMachine::new(publish).with_settings(publish_settings))
+}
+
+/// Creates the replica of the system shard with this machine.
+#[must_use]
+pub fn replica_of_system(machine: SystemMachine) -> ShardSetup {
     ShardSetup {
         id: ShardId::SYSTEM,
-        machine: Box::new(SystemMachine::new(publish).with_settings(publish_settings)),
+        machine: Box::new(machine),
         check: SystemMachine::check,
         reads: None,
         region: None,

@@ -1,12 +1,13 @@
-//! Holds the newest map and settings that a node knows, and wakes tasks that wait for newer ones.
-//! The edge: waits with a timeout.
+//! Holds the newest map, settings and records that a node knows, and wakes tasks that wait for
+//! newer ones. The edge: waits with a timeout.
 #![expect(clippy::disallowed_methods, reason = "the edge: waits with a timeout")]
 
 use super::found_addresses::FoundAddresses;
 use nearstate_placement::messages::api::MemberAge;
 use nearstate_placement::planning::service::Wake;
+use nearstate_placement::system::records::Records;
 use nearstate_placement::system::settings::Settings;
-use nearstate_placement::system::{Publish, PublishSettings};
+use nearstate_placement::system::{Publish, PublishRecords, PublishSettings};
 use nearstate_placement::{Map, Member, MemberState};
 use nearstate_store::host::clock::boot_now;
 use nearstate_store::host::clock::on_beat;
@@ -22,8 +23,9 @@ use tokio::sync::watch;
 pub struct SystemView {
     map: watch::Sender<Arc<Map>>,
     settings: watch::Sender<Arc<Settings>>,
+    records: watch::Sender<Arc<Records>>,
     found: watch::Sender<FoundAddresses>,
-    /// Counts the events that wake the placement loops: changes of the map and of groups.
+    /// Counts the events that wake the placement loops: changes of map, records and groups.
     changes: watch::Sender<u64>,
     stop: watch::Sender<bool>,
     end: watch::Sender<bool>,
@@ -67,6 +69,7 @@ impl SystemView {
         Self {
             map: watch::Sender::new(Arc::new(map)),
             settings: watch::Sender::default(),
+            records: watch::Sender::default(),
             found: watch::Sender::default(),
             changes: watch::Sender::new(0),
             stop: watch::Sender::new(false),
@@ -164,6 +167,53 @@ impl SystemView {
         let patience = Duration::from_millis(u64::from(wait_ms));
         let found = tokio::time::timeout(patience, newer).await.ok()?.ok()?;
         Some(found.clone())
+    }
+
+    /// Returns the newest records of the cluster.
+    #[must_use]
+    pub fn records(&self) -> Arc<Records> {
+        self.records.borrow().clone()
+    }
+
+    /// Replaces the records if these are newer.
+    pub(crate) fn publish_records(&self, records: Arc<Records>) {
+        let taken = self.records.send_if_modified(|known| {
+            let is_newer = records.revision() > known.revision();
+            if is_newer {
+                *known = records;
+            }
+            is_newer
+        });
+        if taken {
+            self.notify_loops();
+        }
+    }
+
+    /// Returns a function that publishes the records of a replica of the system shard.
+    #[must_use]
+    pub fn records_publisher(&self) -> PublishRecords {
+        let view = self.clone();
+        Arc::new(move |records| view.publish_records(records))
+    }
+
+    /// Returns a receiver that is notified of new records.
+    #[must_use]
+    pub fn follow_records(&self) -> watch::Receiver<Arc<Records>> {
+        self.records.subscribe()
+    }
+
+    /// Waits for records of at least this revision.
+    pub(crate) async fn records_from(&self, revision: u64) -> Arc<Records> {
+        let mut all = self.follow_records();
+        // This view has the sender, so the wait cannot fail.
+        let _ = all.wait_for(|records| records.revision() >= revision).await;
+        self.records()
+    }
+
+    /// The same, or `None` after the timeout.
+    pub(crate) async fn records_within(&self, revision: u64, wait_ms: u32) -> Option<Arc<Records>> {
+        let patience = Duration::from_millis(u64::from(wait_ms));
+        tokio::time::timeout(patience, self.records_from(revision)).await.ok()
     }
 
     fn ages(&self) -> MutexGuard<'_, MemberAges> {

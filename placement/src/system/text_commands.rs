@@ -1,0 +1,59 @@
+//! Executes the system shard's commands in text form: changes of the settings and of records.
+
+use super::records::{RECORDS_LEVEL, RecordChange, RecordRefusal};
+use super::settings::{SettingsCommand, SettingsReply};
+use super::{PublishRecords, SystemMachine, SystemReply};
+use std::sync::Arc;
+
+impl SystemMachine {
+    /// Publishes changes of the cluster's records as well.
+    #[must_use]
+    pub fn with_records(self, publish_records: PublishRecords) -> Self {
+        Self { publish_records, ..self }
+    }
+
+    /// Executes a command in text form. Returns the encoded reply.
+    pub(super) fn execute_text(&mut self, command: SettingsCommand) -> Vec<u8> {
+        match command {
+            SettingsCommand::Join(joining) => {
+                self.join(joining).unwrap_or_else(SystemReply::Refused).encode()
+            }
+            command => self.execute_settings(command).encode(),
+        }
+    }
+
+    fn execute_settings(&mut self, command: SettingsCommand) -> SettingsReply {
+        let before = self.settings.mark();
+        let epoch = self.state.map.epoch;
+        if let Err(refusal) = self.settings.execute(command, &mut self.state.map) {
+            return SettingsReply::Refused(refusal);
+        }
+        if self.state.map.epoch != epoch {
+            self.publish_map();
+        }
+        if self.settings.mark() != before {
+            self.publish_all_settings();
+        }
+        let (level, version) = self.settings.mark();
+        SettingsReply::Done { version, level }
+    }
+
+    pub(super) fn publish_all_settings(&self) {
+        if let Some(publish) = &self.publish_settings {
+            publish(Arc::new(self.settings.clone()));
+        }
+    }
+
+    pub(super) fn change_records(&mut self, change: &RecordChange) -> Result<u64, RecordRefusal> {
+        if self.settings.level < RECORDS_LEVEL {
+            return Err(RecordRefusal::LevelTooLow);
+        }
+        let revision = self.records.apply(change)?;
+        self.publish_all_records();
+        Ok(revision)
+    }
+
+    pub(super) fn publish_all_records(&self) {
+        (self.publish_records)(Arc::new(self.records.clone()));
+    }
+}
