@@ -1,6 +1,7 @@
 //! Tests of the system machine: ids, names, epochs, snapshots, and equal machines from equal logs.
 
 use super::*;
+use crate::system::settings::SettingsReply;
 use proptest::prelude::*;
 use std::sync::Mutex;
 
