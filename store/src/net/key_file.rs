@@ -1,7 +1,7 @@
 //! Key files: the cluster's key, or its two keys while an operator changes it, one in each line.
 //!
 //! Nodes open connections with the first key and accept both. A key file that other users can read
-//! is refused. This file makes, reads and changes key files.
+//! is refused, unless root has given it to a group. This file makes, reads and changes key files.
 //!
 //! **Invariant:** No order of steps removes the new key and keeps the old one. Only an undo does.
 //! Test: `no_order_of_steps_ends_with_the_old_key`.
@@ -9,7 +9,7 @@
 use super::cluster_key::{ClusterKey, KEY_BYTES, KEYS_MAX, Keys, Secret};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use thiserror::Error;
 
@@ -20,6 +20,10 @@ const FORM: &str = "nearstate-key-1 ";
 const FILE_BYTES_MAX: u64 = 256;
 /// Permission bits that let users other than the owner read or change the file.
 const OTHERS: u32 = 0o077;
+/// The permission bit that lets the file's group read it.
+const GROUP_READS: u32 = 0o040;
+/// The id of the user root, and of its group.
+const ROOT: u32 = 0;
 
 /// Reasons why a key file cannot be used.
 #[derive(Debug, Error)]
@@ -138,7 +142,8 @@ impl ClusterKey {
     /// Reads a key file.
     ///
     /// # Errors
-    /// If the file holds no key, or if users other than its owner can read or change it.
+    /// If the file holds no key, or if users other than its owner can read or change it. A file of
+    /// root may also be readable for a group other than root's.
     pub fn read(path: &Path) -> Result<Self, ClusterKeyError> {
         // Service managers start programs in `/`, so messages name the absolute path.
         let path = &std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
@@ -148,7 +153,7 @@ impl ClusterKey {
         if found.is_dir() {
             return Err(unreadable(io::ErrorKind::IsADirectory.into()));
         }
-        if found.permissions().mode() & OTHERS != 0 {
+        if is_exposed(found.uid(), found.gid(), found.mode()) {
             return Err(ClusterKeyError::Exposed(path.to_owned()));
         }
         let mut text = String::new();
@@ -205,6 +210,13 @@ impl ClusterKey {
         }
         Ok(Self::of(after))
     }
+}
+
+/// Whether too many users may read or change a file. Root may let a service's group read its file:
+/// Kubernetes mounts secrets like that for pods with `fsGroup`.
+const fn is_exposed(owner: u32, group: u32, mode: u32) -> bool {
+    let allowed = if owner == ROOT && group != ROOT { GROUP_READS } else { 0 };
+    mode & OTHERS & !allowed != 0
 }
 
 fn not_changed(path: &Path, source: io::Error) -> ClusterKeyError {
@@ -288,6 +300,21 @@ fn parse(text: &str) -> Option<Secret> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::os::unix::fs::PermissionsExt;
+
+    #[test]
+    fn only_root_may_let_a_group_read_the_key() {
+        for (owner, group, mode, expected) in [
+            (7, 7, 0o600, false),
+            (0, 7, 0o440, false),
+            (0, 7, 0o460, true),
+            (0, 7, 0o444, true),
+            (0, 0, 0o440, true),
+            (7, 8, 0o440, true),
+        ] {
+            assert_eq!(is_exposed(owner, group, mode), expected, "{owner}:{group} {mode:o}");
+        }
+    }
 
     #[test]
     fn a_key_is_created_once_read_back_and_never_shown() {
