@@ -532,6 +532,13 @@ impl TableReader {
         self.word(header::ENTRIES).load(Ordering::Relaxed)
     }
 
+    /// Packets that this node has counted at an entry, and that its value does not have yet.
+    #[must_use]
+    pub fn unreported_packets(&self, key: &Key) -> u64 {
+        let found = self.try_find(key, self.view.hash(key)).ok().flatten();
+        found.zip(self.marks()).map_or(0, |((cell, _), marks)| marks.tally(cell).packets())
+    }
+
     /// Number of entries that the table can hold.
     #[must_use]
     pub const fn capacity(&self) -> u32 {
