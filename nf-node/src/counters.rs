@@ -6,6 +6,7 @@
 //!
 //! Counters never affect decisions and are never reset.
 
+use crate::activity::Activity;
 use crate::commit_times::CommitTimes;
 use crate::state_access::Access;
 use crate::verdict::DropReason;
@@ -162,6 +163,7 @@ pub struct Counters {
     drops: [AtomicU64; REASONS],
     accesses: [AtomicU64; ACCESSES.len()],
     empty_fill_rings: AtomicU64,
+    pub(crate) activity: Activity,
     /// Durations of transactions.
     pub commit_times: CommitTimes,
 }
@@ -173,6 +175,7 @@ impl Default for Counters {
             drops: [const { AtomicU64::new(0) }; REASONS],
             accesses: [const { AtomicU64::new(0) }; ACCESSES.len()],
             empty_fill_rings: AtomicU64::new(0),
+            activity: Activity::default(),
             commit_times: CommitTimes::default(),
         }
     }

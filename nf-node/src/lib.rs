@@ -1,5 +1,6 @@
 //! Packets, ports, pipes and network functions: the node.
 
+mod activity;
 mod bpf;
 pub mod chain;
 pub mod commit_times;

@@ -88,6 +88,13 @@ groups:
         annotations:
           summary: "An interface of {{ $labels.instance }} is down"
           description: "Steer no packets to the node. `ip -brief link` on its host shows the interface."
+      - alert: NearstatePipeStalled
+        expr: nearstate_conditions{condition="pipes_stalled"} > 0
+        for: 10s
+        labels: {severity: warning}
+        annotations:
+          summary: "A packet thread of {{ $labels.instance }} has stalled"
+          description: "Restart the node. `nearstate status` shows whether traffic is steered away from it."
       - alert: NearstateNextHopSilent
         expr: >
           nearstate_next_hop_silent == 1

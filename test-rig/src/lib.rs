@@ -3,12 +3,14 @@
 //! [`stores`] run in the process of a test. A [`process::ReplicaProcess`] runs one in a process of
 //! its own, which answers with [`child`]. [`node_file`] configures the program `nearstate node`.
 //! An [`enclosure`] holds servers that change their host, such as [`docker`].
+//! [`stall`] stops the packet thread of a node.
 
 pub mod child;
 pub mod docker;
 pub mod enclosure;
 pub mod node_file;
 pub mod process;
+pub mod stall;
 pub mod stores;
 
 /// Any error that ends a test or a benchmark.

@@ -9,6 +9,7 @@ mod backup_targets;
 mod capture_targets;
 mod disk_targets;
 mod engine;
+mod live_targets;
 mod node_targets;
 mod packet_targets;
 mod record_targets;
@@ -58,6 +59,8 @@ targets! {
     drained_ports: node_targets::DRAINED_PORTS;
     kernel_flows: node_targets::KERNEL_FLOWS;
     records: record_targets::RECORDS;
+    live_messages: live_targets::LIVE_MESSAGES;
+    filters: live_targets::FILTERS;
     rings: node_targets::RINGS;
     backups: backup_targets::BACKUPS;
     state_copies: backup_targets::STATE_COPIES;

@@ -383,7 +383,7 @@ fn read_dry_run(bytes: &[u8]) -> bool {
 }
 
 /// Whether a decoder accepts a message. It must then read its own encoding without a change.
-fn read_twice(recode: fn(&[u8]) -> Option<Vec<u8>>, bytes: &[u8]) -> bool {
+pub(crate) fn read_twice(recode: fn(&[u8]) -> Option<Vec<u8>>, bytes: &[u8]) -> bool {
     let Some(once) = recode(bytes) else { return false };
     assert_eq!(recode(&once), Some(once));
     true

@@ -5,6 +5,7 @@
 use crate::prometheus::{Prometheus, RULES, metrics_address};
 use crate::rig::{CLIENT, NODES, PROGRAM, Rig, Running, SERVER, can_use};
 use nearstate_test_rig::node_file;
+use nearstate_test_rig::stall::StalledPipe;
 use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -60,6 +61,7 @@ faults! {
     a_full_table(ONE.with(&[("= 65536", "= 64")])) => ["TableNearlyFull", "FlowsRefused"];
     exhausted_ports(ONE.with(&[("0.0/28", "0.0/32")])) => ["PortsNearlyUsed", "FlowsRefused"];
     a_link_down(ONE) => ["InterfaceDown"];
+    a_stalled_pipe(ONE) => ["PipeStalled"];
     a_silent_gateway(ONE) => ["NextHopSilent"];
     settings_that_cannot_be_saved(ONE) => ["SettingsUnsaved"];
     frames_lost_before_the_node(ONE) => ["FramesLost"];
@@ -118,6 +120,10 @@ fn exhausted_ports(cluster: &mut Cluster) {
 
 fn a_link_down(cluster: &mut Cluster) {
     cluster.rig.run(NODES, "ip link set out1 down");
+}
+
+fn a_stalled_pipe(cluster: &mut Cluster) {
+    cluster.stall = Some(StalledPipe::of(&cluster.nodes[0].child).unwrap());
 }
 
 fn a_silent_gateway(cluster: &mut Cluster) {
@@ -201,7 +207,7 @@ fn check(setup: &Setup, fault: fn(&mut Cluster), alerts: &[&str], patience: Dura
     rig.run(CLIENT, "sysctl -qw net.ipv4.conf.all.arp_announce=2");
     rig.run(NODES, &format!("{PROGRAM} key cluster.key"));
     let prometheus = Prometheus::start(&rig, nodes);
-    let mut cluster = Cluster { rig: &rig, nodes: Vec::new(), prometheus };
+    let mut cluster = Cluster { rig: &rig, stall: None, nodes: Vec::new(), prometheus };
     let form = format!("{{ form = {{ slots = 64, shards = 1, replicas = {nodes} }}}}");
     cluster.start(1, &form, edits);
     (2..=nodes).for_each(|node| cluster.start(node, &node_file::join("127.0.0.1:7001"), edits));
@@ -217,6 +223,8 @@ fn check(setup: &Setup, fault: fn(&mut Cluster), alerts: &[&str], patience: Dura
 /// Nodes between a client and a server, and the Prometheus that watches them.
 struct Cluster<'a> {
     rig: &'a Rig,
+    /// It ends before the nodes, because a traced process cannot be waited for.
+    stall: Option<StalledPipe>,
     /// The processes of n1, n2 and so on.
     nodes: Vec<Running>,
     prometheus: Prometheus<'a>,

@@ -194,6 +194,13 @@ impl MemberStatus {
         counters.any(|(name, count)| name == "files_outdated" && *count > 0)
     }
 
+    /// Whether a packet thread of the node has stopped running.
+    #[must_use]
+    pub fn has_stalled_pipes(&self) -> bool {
+        let mut counters = self.report().into_iter().flat_map(|report| &report.counters);
+        counters.any(|(name, count)| name == "pipes_stalled" && *count > 0)
+    }
+
     /// Whether the node has failed to save the cluster's newest settings.
     #[must_use]
     pub fn has_unsaved_settings(&self) -> bool {
@@ -308,13 +315,14 @@ impl ClusterStatus {
         late.collect()
     }
 
-    /// Whether all current members take part, all shards have an owner, and no
+    /// Whether all current members take part and process packets, all shards have an owner, and no
     /// other cluster has the same name.
     #[must_use]
     pub fn is_healthy(&self) -> bool {
         let is_there =
             |seen: &MemberStatus| seen.answer.is_none() || self.takes_part(seen.member.id);
         self.members.iter().all(is_there)
+            && !self.members.iter().any(MemberStatus::has_stalled_pipes)
             && self.other_cluster.is_none()
             && self.map.shards.iter().all(|placement| self.owned(placement.shard).is_some())
     }

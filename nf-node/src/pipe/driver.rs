@@ -54,7 +54,7 @@ const LAST_ARRIVALS_MS: u64 = 100;
 const STOP_MS: u64 = 1_500;
 /// Interval between reads of the port's loss counters.
 const PORT_CHECK_MS: u64 = 1000;
-/// Interval between reads of the state of the port's links.
+/// Interval between reads of the state of the port's links, and between signs of life.
 const LINK_CHECK_MS: u64 = 100;
 /// Frames of a pipe for packets on their way in or out, in addition to the parked packets.
 pub const FRAMES_MOVING: usize = 8 * BURST_MAX;
@@ -333,6 +333,7 @@ impl<S: StateAccess, C: Stages> Driver<S, C> {
         }
         let has_work = self.process(now, is_standby);
         if now >= self.next_link_check {
+            self.counters.activity.beat();
             self.check_links(now, is_standby);
             if now >= self.next_port_check {
                 self.check_port(now);
@@ -343,7 +344,9 @@ impl<S: StateAccess, C: Stages> Driver<S, C> {
         if self.pipe.kernel.is_some() {
             self.settle_kernel(now, is_standby);
         }
-        received > 0 || has_work || has_heard
+        let is_busy = received > 0 || has_work || has_heard;
+        self.counters.activity.note_round(now, is_busy);
+        is_busy
     }
 
     fn settle_kernel(&mut self, now: Time, is_standby: bool) {

@@ -1,13 +1,14 @@
 //! Starts a whole node, runs it until it is told to stop, and shuts it down.
 //!
 //! The files of this folder connect the folders below and decide nothing. Each folder imports only
-//! from those that follow it: `metrics`, `answers`, `changes`, `members`, [`join`], `state` and
-//! `messages`.
+//! from those that follow it: `metrics`, `answers`, `changes`, `members`, [`join`], `state`,
+//! `load` and `messages`.
 
 mod answers;
 mod changes;
 mod directories;
 pub mod join;
+mod load;
 mod members;
 mod messages;
 mod metrics;
@@ -37,7 +38,7 @@ pub use join::{
 };
 pub use messages::drained_ports::recode_drained_ports;
 pub use messages::node_steering::NodeSteering;
-pub use messages::{dry_run, kernel_flow, witness_records};
+pub use messages::{dry_run, kernel_flow, live, witness_records};
 use nearstate_store::{ClusterKey, NodeId};
 use node::run_node;
 use packet_parts::{MTU_DEFAULT, early_slots};

@@ -21,7 +21,7 @@ use super::join::map_keeper::MapKeeper;
 use super::join::{host_wait, previous_process, restore};
 use super::members::departed_nodes::DepartedNodes;
 use super::members::other_cluster::Watch;
-use super::members::{isolation, leaving};
+use super::members::{isolation, leaving, pipe_watch};
 use super::packet_parts::{early_chain, first_chain, make_router};
 use super::pipe_start::{FlowCaches, PipeParts, Pipes};
 use super::ports::{self, port_words, wait_for_ports};
@@ -362,6 +362,7 @@ impl Tasks<'_> {
             ended = half.run(&mut keep) => ended,
             () = sending => Ok(()),
             () = isolation::watch(store, view, me, &announcer) => Ok(()),
+            () = pipe_watch::run(state, half.suspect_after_ms()) => Ok(()),
             () = rivals.keep(&announcer) => Ok(()),
             () = metrics::serve(listener, sources) => Ok(()),
             () = reloader.run(&control, reloads, &new_listener) => Ok(()),

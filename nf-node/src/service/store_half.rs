@@ -100,6 +100,11 @@ impl StoreHalf {
         &self.answers.state
     }
 
+    /// Returns the silence after which a member is suspected.
+    pub(super) const fn suspect_after_ms(&self) -> u64 {
+        self.service.thresholds.suspect_after_ms
+    }
+
     fn me(&self) -> NodeId {
         self.state().cluster.me
     }

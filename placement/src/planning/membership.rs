@@ -5,12 +5,15 @@
 //! is permanent. The caller refuses a death that would cost a shard its majority
 //! ([`crate::planning::service`]).
 //!
+//! A member with stalled pipes is heard, and suspected all the same ([`stalls`]).
+//!
 //! The detector sees contacts only while its node owns the system shard. Silence therefore counts
 //! from the moment at which the detector started. After a pause of its own node, the detector does
 //! not blame the members: between two checks a silence grows by at most half of the suspicion
 //! threshold.
 
 use crate::map::{Map, MemberState};
+use crate::planning::stalls;
 use nearstate_store::{NodeId, Time};
 use std::collections::BTreeMap;
 
@@ -47,6 +50,8 @@ pub struct Membership {
     heard: BTreeMap<NodeId, Time>,
     /// Time of the last check.
     looked: Option<Time>,
+    /// The members that report stalled pipes.
+    stalled: Vec<NodeId>,
 }
 
 impl Membership {
@@ -60,7 +65,12 @@ impl Membership {
             thresholds.suspect_after_ms < thresholds.dead_after_ms,
             "suspicion must come before death"
         );
-        Self { thresholds, heard: BTreeMap::new(), looked: None }
+        Self { thresholds, heard: BTreeMap::new(), looked: None, stalled: Vec::new() }
+    }
+
+    /// Sets the members that report stalled pipes, the earliest first.
+    pub(super) fn set_stalled(&mut self, stalled: Vec<NodeId>) {
+        self.stalled = stalled;
     }
 
     /// Returns all changes of state. `contacts` says when each peer was last heard from. `me` is
@@ -85,6 +95,7 @@ impl Membership {
                 *heard = (*heard).max(at.min(now));
             }
         }
+        let stalled = self.stalled_to_suspect(now, map);
         self.heard
             .iter()
             .map(|(&id, &heard)| (id, now.since_ns(heard) / 1_000_000))
@@ -93,6 +104,7 @@ impl Membership {
                     // A death may be refused for a long time. Meanwhile the member must not get
                     // packets.
                     (MemberState::Alive, MemberState::Dead) => MemberState::Suspected,
+                    _ if stalled.contains(&id) => MemberState::Suspected,
                     (_, judged) => judged,
                 };
                 MemberChange { id, state, silent_ms }
@@ -104,6 +116,15 @@ impl Membership {
                 known => change.state != known,
             })
             .collect()
+    }
+
+    fn stalled_to_suspect(&self, now: Time, map: &Map) -> Vec<NodeId> {
+        let is_heard = |id: &NodeId| {
+            self.judge(now.since_ns(self.heard[id]) / 1_000_000) == MemberState::Alive
+        };
+        let staying = self.heard.keys().filter(|id| map.state_of(**id) != MemberState::Leaving);
+        let (heard, silent): (Vec<NodeId>, Vec<NodeId>) = staying.copied().partition(is_heard);
+        stalls::to_suspect(&self.stalled, &heard, silent.len())
     }
 
     const fn judge(&self, silent_ms: u64) -> MemberState {
@@ -191,6 +212,28 @@ mod tests {
         map.members[2].state = MemberState::Dead;
         let changes = judge.observe(Time::from_ms(13_400), ME, &map, &[heard(3, 13_400)]);
         assert_eq!(states(&changes), [], "dead members are not judged again");
+    }
+
+    #[test]
+    fn a_stalled_member_is_suspected_while_it_is_listed_and_no_other_one_is_silent() {
+        let mut judge = judge();
+        let mut map = sample();
+        let mut check = |ms, stalled: &[u64], heard: &[u64]| {
+            let now = Time::from_ms(ms);
+            judge.set_stalled(stalled.iter().copied().map(NodeId).collect());
+            let contacts: Vec<_> = heard.iter().map(|id| (NodeId(*id), now)).collect();
+            let changes = judge.observe(now, ME, &map, &contacts);
+            accept(&mut map, &changes);
+            states(&changes)
+        };
+        use MemberState::{Alive, Suspected};
+        assert_eq!(check(0, &[1], &[2, 3]), [(1, Suspected)], "the detector's own node");
+        for ms in (100..5_000).step_by(100) {
+            assert_eq!(check(ms, &[1, 2], &[2, 3]), [], "one of three, and never dead");
+        }
+        assert_eq!(check(5_000, &[2], &[2, 3]), [(1, Alive), (2, Suspected)]);
+        assert_eq!(check(5_150, &[2], &[2]), []);
+        assert_eq!(check(5_300, &[2], &[2]), [(2, Alive), (3, Suspected)]);
     }
 
     #[test]

@@ -11,3 +11,4 @@ pub mod mover;
 pub mod planner;
 pub mod reconcile;
 pub mod service;
+pub mod stalls;

@@ -24,6 +24,7 @@ use crate::planning::membership::{MemberChange, Membership, Thresholds};
 use crate::planning::mover::{SlotMover, mover_turn};
 use crate::planning::planner::{PlanPolicy, ShardFact, plan};
 use crate::planning::reconcile::{GroupAction, GroupStatus, Waiting, may_act, next_action};
+use crate::planning::stalls;
 use crate::system::check;
 use crate::system::records::Records;
 use crate::system::{SystemCommand, SystemReply};
@@ -391,6 +392,7 @@ impl PlannerLoop {
         let (_, judge) = self.judge.get_or_insert_with(|| (term, Membership::new(thresholds)));
         let map = control.map();
         let contacts = control.peer_contacts();
+        judge.set_stalled(stalls::listed(&control.records()));
         let mut changes = judge.observe(control.now(), control.me(), &map, &contacts);
         let dies = |change: &MemberChange| change.state == MemberState::Dead;
         self.missed =

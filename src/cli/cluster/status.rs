@@ -15,7 +15,8 @@ pub(super) const GONE_SHOWN_MS: u64 = 600_000;
 #[derive(Debug, Args)]
 #[command(
     after_help = "Exit code 0 if every current member answers and takes part, every shard has an \
-    owner, and no other cluster uses the same name; otherwise 1. Replicas that are behind do not \
+    owner, no packet thread has stalled, and no other cluster uses the same name; otherwise 1. \
+    Replicas that are behind do not \
     change the exit code. A node that restarts under its name replaces its old entry. A node that \
     is gone is shown for 10 min: `left` shut down in order, `dead` was given up, `retired` was \
     given up and has been replaced in every shard.

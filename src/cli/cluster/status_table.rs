@@ -128,6 +128,27 @@ fn outdated_words(member: &MemberStatus) -> Option<String> {
     })
 }
 
+/// Says whether a packet thread has stalled, and what became of the node's traffic.
+fn stall_words(member: &MemberStatus) -> Option<String> {
+    let report = member.report()?;
+    let is_suspected = member.member.state == MemberState::Suspected;
+    let words = match (member.has_stalled_pipes(), is_suspected) {
+        (true, true) => {
+            "a packet thread has stalled, so traffic is steered away: restart it if that lasts"
+        }
+        (true, false) => "a packet thread has stalled, and its packets are lost: restart it",
+        (false, true) if counter(report, "avoids_traffic") > 0 => {
+            "its packet threads run again, and traffic returns if they keep running"
+        }
+        (false, _) => {
+            let wrong = counter(report, "wrong_suspicions");
+            return (wrong > 0)
+                .then(|| format!("wrongly suspected of a stall: {}", grouped(wrong)));
+        }
+    };
+    Some(words.to_owned())
+}
+
 fn unsaved_words(member: &MemberStatus) -> Option<String> {
     member.has_unsaved_settings().then(|| "it cannot save the settings: see its log".to_owned())
 }
@@ -154,6 +175,7 @@ fn members_table(members: &[MemberStatus]) -> TextTable {
                 let down = down_words(counter(report, "interfaces_down"));
                 let threads = thread_words(report).or_else(|| loss_words(report));
                 let notes = [
+                    stall_words(seen),
                     outdated_words(seen),
                     unsaved_words(seen),
                     down,

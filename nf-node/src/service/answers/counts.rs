@@ -4,6 +4,7 @@ use crate::config::router::side_name;
 use crate::counters::{CountKind, CounterSnapshot, Event};
 use crate::kernel_path::{KernelCounts, OffReason};
 use crate::router::{NextHop, Router};
+use crate::service::load::LoadState;
 use crate::service::members::outdated_files::Witnesses;
 use crate::service::state::kernel::KernelView;
 use crate::service::state::node_state::NodeState;
@@ -96,6 +97,51 @@ fn port_warnings(store: &Store) -> u64 {
     shards.filter_map(|shard| store.upkeep_counts(shard)).map(|counts| counts.port_warnings).sum()
 }
 
+/// A count about the node's load. A status report has it once it is above zero.
+pub(crate) struct LoadCount {
+    /// The stable name.
+    pub(crate) name: &'static str,
+    pub(crate) kind: CountKind,
+    /// What it counts, for operators.
+    #[cfg_attr(not(test), expect(dead_code, reason = "a test writes it into the manual"))]
+    pub(crate) help: &'static str,
+    read: fn(&LoadState) -> u64,
+}
+
+/// All counts about the load.
+pub(crate) const LOAD_COUNTS: &[LoadCount] = &[
+    LoadCount {
+        name: "pipes_stalled",
+        kind: CountKind::Gauge,
+        help: "1 while a packet thread of the node has stopped running.",
+        read: |load| load.is_stalled().into(),
+    },
+    LoadCount {
+        name: "avoids_traffic",
+        kind: CountKind::Gauge,
+        help: "1 while the node asks for traffic to stay away, during a stall and after it.",
+        read: |load| load.stall.borrow().avoids_traffic.into(),
+    },
+    LoadCount {
+        name: "stall_suspicions",
+        kind: CountKind::Counter,
+        help: "Times that traffic was steered away from the node because a packet thread stalled.",
+        read: |load| load.stall.borrow().suspicions,
+    },
+    LoadCount {
+        name: "wrong_suspicions",
+        kind: CountKind::Counter,
+        help: "Suspicions of a stall after which the threads ran again, and traffic returned.",
+        read: |load| load.stall.borrow().wrong_suspicions,
+    },
+    LoadCount {
+        name: "scans_refused",
+        kind: CountKind::Counter,
+        help: "Requests for lists of flows or drops that were refused because too many waited.",
+        read: |load| load.scans.refused(),
+    },
+];
+
 /// A count of the kernel path.
 pub(crate) struct KernelCount {
     /// The stable name.
@@ -172,6 +218,8 @@ pub(crate) struct NodeCounts {
     pub(crate) pipes: Vec<CounterSnapshot>,
     /// The counts of the store half.
     pub(crate) store: Vec<(&'static StoreCount, u64)>,
+    /// The counts about the load.
+    pub(crate) load: Vec<(&'static LoadCount, u64)>,
     /// How often reads began to go over TCP instead of RDMA, for each reason.
     pub(crate) fallbacks: Vec<(CardFallback, u64)>,
     /// The gateways of the node's routes.
@@ -189,7 +237,8 @@ impl NodeCounts {
         let view = state.pipes.get().map(|pipes| &pipes.kernel);
         let kernel = view.map(KernelView::counts).unwrap_or_default();
         let kernel_off = view.and_then(KernelView::off);
-        let of_packets = Self { pipes, kernel, kernel_off, ..Self::default() };
+        let load = LOAD_COUNTS.iter().map(|count| (count, (count.read)(&state.load))).collect();
+        let of_packets = Self { pipes, load, kernel, kernel_off, ..Self::default() };
         let Some(store) = state.cluster.store() else { return of_packets };
         let counts = STORE_COUNTS.iter().map(|count| (count, (count.read)(&store, witnesses)));
         let fallbacks = CardFallback::ALL.map(|why| (why, store.card_status().fallbacks(why)));
@@ -227,6 +276,9 @@ impl NodeCounts {
             KERNEL_COUNTS.iter().map(|it| (it.name.to_owned(), (it.read)(&self.kernel)));
         named.extend(of_kernel.filter(|(_, value)| *value > 0));
         for (count, value) in self.store.iter().filter(|(_, value)| *value > 0) {
+            named.push((count.name.to_owned(), *value));
+        }
+        for (count, value) in self.load.iter().filter(|(_, value)| *value > 0) {
             named.push((count.name.to_owned(), *value));
         }
         for (reason, value) in self.fallbacks.iter().filter(|(_, value)| *value > 0) {

@@ -4,7 +4,9 @@
 use super::counts::NodeCounts;
 use super::packet_sender::PacketSender;
 use super::tracer::{self, Tracer};
-use super::{Answers, joining, kernel_lines, records, state_copies, status, store_answers};
+use super::{
+    Answers, joining, kernel_lines, live_answers, records, state_copies, status, store_answers,
+};
 use crate::service::changes::{
     address_keeper, cluster_level, new_document, port_passing, replica_count, shard_count,
     table_capacity, timing_change,
@@ -64,6 +66,7 @@ async fn dispatch(
         ControlMessage::Records(question) => records::answer(&state.cluster, question).await?,
         ControlMessage::Steering => state.profile.steering.encode(),
         ControlMessage::Kernel(question) => kernel_lines::answer(state, question).encode(),
+        ControlMessage::Live(question) => live_answers::answer(state, question).await?,
         ControlMessage::FileState(files) => match (caller, witnesses) {
             (Caller::Node(node), Some(witnesses)) => {
                 witnesses.answer(state.cluster.store().as_deref(), node, &files).encode()

@@ -4,8 +4,10 @@
 
 pub(crate) mod counts;
 pub(crate) mod dispatcher;
+mod flow_scan;
 mod joining;
 mod kernel_lines;
+mod live_answers;
 pub(crate) mod packet_sender;
 mod records;
 pub(crate) mod replica_messages;
@@ -25,6 +27,7 @@ use crate::service::changes::replica_count;
 use crate::service::join::identify::Identity;
 use crate::service::join::move_member::NewAddress;
 use crate::service::join::seed_addresses::SeedAddresses;
+use crate::service::load::LoadState;
 use crate::service::members::other_cluster::OtherCluster;
 use crate::service::members::outdated_files::Witnesses;
 use crate::service::messages::node_steering::NodeSteering;
@@ -87,6 +90,7 @@ impl Answers {
             chain: CurrentChain::new(SteeredChain::new(chain, config.steer_seed)),
             has_unsaved_settings: false.into(),
             pipes: OnceLock::new(),
+            load: LoadState::default(),
         };
         Self {
             state,

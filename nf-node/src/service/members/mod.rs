@@ -10,3 +10,4 @@ pub(crate) mod lost_members;
 pub(crate) mod moved_members;
 pub(crate) mod other_cluster;
 pub(crate) mod outdated_files;
+pub(crate) mod pipe_watch;

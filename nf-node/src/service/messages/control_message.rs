@@ -13,6 +13,7 @@
 use super::drained_ports::DrainQuestion;
 use super::dry_run;
 use super::kernel_flow::KernelQuestion;
+use super::live::LiveQuestion;
 use super::node_steering::NodeSteering;
 use super::refusal::{Refusal, RefusalForm};
 use super::witness_records::{FILE_STATE_BYTE, FileState};
@@ -73,6 +74,8 @@ pub(crate) enum ControlMessage {
     Steering,
     /// `explain` asks what the kernel path does with a flow.
     Kernel(KernelQuestion),
+    /// An operator asks about the present load, drops or flows.
+    Live(LiveQuestion),
     /// A durable node reports what its files hold.
     FileState(FileState),
     /// A trace asks what would become of a transaction.
@@ -107,6 +110,9 @@ impl ControlMessage {
             if let Some(question) = KernelQuestion::decode(message) {
                 return Ok(Self::Kernel(question));
             }
+            if let Some(question) = LiveQuestion::decode(message) {
+                return Ok(Self::Live(question));
+            }
             return Question::decode(message).map(Self::Question).map_err(|error| {
                 let reason = format!("this release cannot answer the question: {error}");
                 unreadable(reason, RefusalForm::Text)
@@ -130,6 +136,7 @@ impl ControlMessage {
             Self::Question(_)
             | Self::Drain(_)
             | Self::Records(_)
+            | Self::Live(_)
             | Self::Steering
             | Self::Kernel(_) => RefusalForm::Text,
             Self::Backup(_) => RefusalForm::Backup,

@@ -3,7 +3,9 @@
 pub(crate) mod control_message;
 pub(crate) mod drained_ports;
 pub mod dry_run;
+pub(crate) mod filter;
 pub mod kernel_flow;
+pub mod live;
 pub(crate) mod node_steering;
 pub(crate) mod refusal;
 pub mod witness_records;

@@ -52,6 +52,9 @@ families! {
     /// Packets that each packet thread has received (in), sent (out), dropped, and lost at its
     /// port, if there are several.
     PipePackets: Counter "nearstate_pipe_packets_total" ["pipe", "outcome"],
+    /// Share of the last 2 s in which the packet thread had work, from 0 to 1. Polling and sleeping
+    /// do not count, nor do packets of the kernel path.
+    PipeBusy: Gauge "nearstate_pipe_busy_ratio" ["pipe"],
     /// Reads of flow state, by the way they were answered. Local reads are packets that arrived at
     /// the owner of their state.
     StateReads: Counter "nearstate_state_reads_total" ["way"],

@@ -3,7 +3,7 @@
 use super::families::{Definition, Family, Kind};
 use crate::counters::{ACCESSES, CountKind, EMPTY_FILL_RINGS, Event};
 use crate::kernel_path::OffReason;
-use crate::service::answers::counts::{KERNEL_COUNTS, STORE_COUNTS};
+use crate::service::answers::counts::{KERNEL_COUNTS, LOAD_COUNTS, STORE_COUNTS};
 use crate::verdict::DropReason;
 use nearstate_store::link::rdma::card_status::CardFallback;
 use std::path::Path;
@@ -45,6 +45,7 @@ fn counts_of(wanted: CountKind) -> Vec<(&'static str, String)> {
     let events = events.chain([(EMPTY_FILL_RINGS, CountKind::Counter, help)]);
     let events =
         events.chain(KERNEL_COUNTS.iter().map(|it| (it.name, CountKind::Counter, it.help)));
+    let events = events.chain(LOAD_COUNTS.iter().map(|it| (it.name, it.kind, it.help)));
     let all = events.chain(STORE_COUNTS.iter().map(|count| (count.name, count.kind, count.help)));
     all.filter(|(_, kind, _)| *kind == wanted).map(|(name, _, help)| (name, help.into())).collect()
 }

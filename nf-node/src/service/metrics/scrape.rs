@@ -24,7 +24,7 @@ use nearstate_store::host::clock::boot_now;
 use nearstate_store::{NodeId, ShardId};
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::{Bucket, Histogram, Metric, MetricFamily, MetricType};
-use prometheus::{IntCounterVec, IntGaugeVec, Opts, Registry, TextEncoder};
+use prometheus::{CounterVec, GaugeVec, Opts, Registry, TextEncoder};
 
 /// The parts of a node that its metrics come from.
 #[derive(Clone, Copy)]
@@ -41,6 +41,9 @@ impl Sources<'_> {
         let now = boot_now();
         let mut scrape = Scrape::default();
         scrape.add_counts(&NodeCounts::read(state, witnesses));
+        for (pipe, share) in state.pipe_load(now).unwrap_or_default().busy_shares().enumerate() {
+            scrape.add_real(Family::PipeBusy, &[&pipe], share);
+        }
         let map = state.cluster.view.map();
         let contacts = state.cluster.store().map(|store| store.peer_contacts()).unwrap_or_default();
         let is_heard = |node| node == state.cluster.me || has_contact(node, now, &contacts);
@@ -76,7 +79,7 @@ struct Sample {
     family: Family,
     /// Values of the family's labels, in their order.
     labels: Vec<String>,
-    value: u64,
+    value: f64,
 }
 
 /// Everything that one scrape reports.
@@ -89,6 +92,10 @@ pub(super) struct Scrape {
 
 impl Scrape {
     fn add(&mut self, family: Family, labels: &[&dyn Display], value: u64) {
+        self.add_real(family, labels, value as f64);
+    }
+
+    fn add_real(&mut self, family: Family, labels: &[&dyn Display], value: f64) {
         let labels = labels.iter().map(ToString::to_string).collect();
         self.samples.push(Sample { family, labels, value });
     }
@@ -134,6 +141,9 @@ impl Scrape {
             self.add(Family::NextHopSilent, &[&side, &address], hop.is_silent.into());
         }
         for (count, value) in &counts.store {
+            self.add_count(count.name, count.kind, *value);
+        }
+        for (count, value) in &counts.load {
             self.add_count(count.name, count.kind, *value);
         }
         for (reason, times) in &counts.fallbacks {
@@ -195,17 +205,16 @@ impl Scrape {
             let samples = self.samples.iter().filter(|sample| sample.family == *family);
             match kind {
                 Kind::Counter => {
-                    let counter = IntCounterVec::new(Opts::new(name, help), labels)?;
+                    let counter = CounterVec::new(Opts::new(name, help), labels)?;
                     for Sample { labels, value, .. } in samples {
                         counter.get_metric_with_label_values(labels)?.inc_by(*value);
                     }
                     registry.register(Box::new(counter))?;
                 }
                 Kind::Gauge => {
-                    let gauge = IntGaugeVec::new(Opts::new(name, help), labels)?;
+                    let gauge = GaugeVec::new(Opts::new(name, help), labels)?;
                     for Sample { labels, value, .. } in samples {
-                        let value = i64::try_from(*value).unwrap_or(i64::MAX);
-                        gauge.get_metric_with_label_values(labels)?.set(value);
+                        gauge.get_metric_with_label_values(labels)?.set(*value);
                     }
                     registry.register(Box::new(gauge))?;
                 }

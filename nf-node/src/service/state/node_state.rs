@@ -8,6 +8,9 @@ use crate::pipe::SteeredChain;
 use crate::pipe::drop_log::DropLog;
 use crate::pipe::link_follower::LinkMtus;
 use crate::router::Router;
+use crate::service::load::LoadState;
+use crate::service::load::readings::Reading;
+use crate::service::messages::live::PipeLoad;
 use crate::service::messages::node_steering::NodeSteering;
 use crate::state::cluster::LocalShard;
 use nearstate_placement::timing_bounds::TimingBounds;
@@ -28,6 +31,14 @@ pub(crate) struct NodeState {
     pub(crate) has_unsaved_settings: AtomicBool,
     /// Set once the packet threads run. The node answers others before that.
     pub(crate) pipes: OnceLock<PipeViews>,
+    pub(crate) load: LoadState,
+}
+
+impl NodeState {
+    /// Returns the load of the last seconds, once the packet threads run.
+    pub(crate) fn pipe_load(&self, now: Time) -> Option<PipeLoad> {
+        Some(self.load.until(&self.pipes.get()?.reading(now)))
+    }
 }
 
 /// Facts about a node that never change while its process runs.
@@ -64,6 +75,15 @@ pub(crate) struct PipeViews {
 }
 
 impl PipeViews {
+    /// Returns the totals of all threads and of the kernel path.
+    pub(crate) fn reading(&self, now: Time) -> Reading {
+        let kernel = self.kernel.counts();
+        let mut counts = kernel.as_pipe();
+        self.counters.iter().for_each(|pipe| counts.merge(&pipe.snapshot()));
+        let busy_ns = self.counters.iter().map(|pipe| pipe.activity.busy_ns(now)).collect();
+        Reading { at: now, counts, kernel_packets: kernel.packets, busy_ns }
+    }
+
     /// Returns a copy of the node's router for the links as they are now.
     pub(crate) fn present_router(&self) -> Option<Router> {
         let mut router = self.router.as_ref()?.fresh();

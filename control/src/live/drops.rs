@@ -1,0 +1,108 @@
+//! A sample of the packets that the nodes have dropped last.
+
+use super::cursor::DropCursor;
+use super::{Gap, side_name};
+use crate::client::{ClusterClient, RequestError};
+use futures::future::join_all;
+use nearstate_nf_node::DropReason;
+use nearstate_nf_node::service::live::{DropRecord, Filter, LIST_MAX, LiveAnswer, LiveQuestion};
+use nearstate_placement::Member;
+use nearstate_store::host::clock::wall_ms;
+use serde::Serialize;
+use std::net::SocketAddr;
+
+/// Dropped packets of all nodes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct DropList {
+    /// The packets, the newest first.
+    pub drops: Vec<RecentDrop>,
+    /// The cursor that gives only later drops.
+    pub next: DropCursor,
+    /// Always true: a pipe logs only the first drops of each burst, and keeps its last 1,024.
+    pub is_sample: bool,
+    /// Names of the members that did not answer.
+    pub no_answer: Vec<String>,
+    /// Names of the members of an earlier release.
+    pub without_data: Vec<String>,
+}
+
+/// A dropped packet, before any translation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct RecentDrop {
+    /// Name of the node that dropped it.
+    pub node: String,
+    /// The time of the drop by the client's clock, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// Time since the drop.
+    pub ago_ms: u64,
+    /// The side that it arrived on: `inside` or `outside`.
+    pub side: &'static str,
+    /// The IP protocol.
+    pub protocol: u8,
+    /// Its source.
+    pub source: SocketAddr,
+    /// Its destination.
+    pub destination: SocketAddr,
+    /// Name of the reason.
+    pub reason: String,
+}
+
+impl RecentDrop {
+    fn new(member: &Member, answered_ms: u64, record: DropRecord) -> Self {
+        let DropRecord { ago_ms, inside, protocol, source, destination, reason, .. } = record;
+        let (node, at_ms) = (member.name.clone(), answered_ms.saturating_sub(ago_ms));
+        Self { node, at_ms, ago_ms, side: side_name(inside), protocol, source, destination, reason }
+    }
+
+    /// The reason in one sentence, unless only another release knows it.
+    #[must_use]
+    pub fn meaning(&self) -> Option<&'static str> {
+        DropReason::ALL.iter().find(|it| it.name() == self.reason).map(|it| it.meaning())
+    }
+}
+
+impl ClusterClient {
+    /// Returns the newest drops after a cursor, at most `limit` and [`LIST_MAX`]. The next cursor
+    /// skips the older ones that did not fit.
+    ///
+    /// # Errors
+    /// If no node answers.
+    pub async fn recent_drops(
+        &self,
+        filter: &Filter,
+        cursor: &DropCursor,
+        limit: usize,
+    ) -> Result<DropList, RequestError> {
+        let limit = limit.min(LIST_MAX);
+        let map = self.map().await?;
+        let mut list = DropList { next: cursor.clone(), is_sample: true, ..DropList::default() };
+        list.next.0.retain(|node, _| map.state_of(*node).is_live());
+        let mut asked = Vec::new();
+        for member in &map.members {
+            if member.state.is_live() && filter.admits_node(&member.name) {
+                let after_ns = cursor.0.get(&member.id).copied().unwrap_or(0);
+                let question =
+                    LiveQuestion::RecentDrops { filter: filter.clone(), after_ns, limit };
+                asked.push(
+                    async move { (member, self.ask_live(member, &question).await, wall_ms()) },
+                );
+            }
+        }
+        for (member, answer, answered_ms) in join_all(asked).await {
+            match answer {
+                Ok(LiveAnswer::Drops(piece)) => {
+                    list.next.0.insert(member.id, piece.now_ns);
+                    let drops = piece.drops.into_iter();
+                    list.drops.extend(drops.map(|it| RecentDrop::new(member, answered_ms, it)));
+                }
+                Ok(_) | Err(Gap::WithoutData) => list.without_data.push(member.name.clone()),
+                Err(Gap::NoAnswer) => list.no_answer.push(member.name.clone()),
+            }
+        }
+        list.drops.sort_by_key(|drop| core::cmp::Reverse(drop.at_ms));
+        list.drops.truncate(limit);
+        Ok(list)
+    }
+}

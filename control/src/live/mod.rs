@@ -1,0 +1,92 @@
+//! What a cluster does right now: the load of its nodes, dropped packets, and flows.
+//!
+//! No operation changes anything, and each call causes a bounded amount of work. Nodes of earlier
+//! releases refuse the questions, and reports name them as without data.
+
+pub(crate) mod cursor;
+pub(crate) mod drops;
+pub(crate) mod flows;
+pub(crate) mod loads;
+pub(crate) mod top;
+
+use crate::client::{ANSWER_TIMEOUT, ClusterClient, Message, Peer, RequestError, To};
+use nearstate_nf_node::service::live::{LiveAnswer, LiveQuestion};
+use nearstate_placement::messages::questions::Question;
+use nearstate_placement::{Map, Member};
+use nearstate_store::ShardId;
+use std::time::Duration;
+
+/// Time after which a call asks for no further part of a table.
+const SCAN_TIME: Duration = Duration::from_millis(50);
+
+impl Message for LiveQuestion {
+    type Answer = LiveAnswer;
+
+    fn to_bytes(&self) -> Vec<u8> {
+        self.encode()
+    }
+
+    fn read_answer(bytes: &[u8], node: &Peer) -> Result<LiveAnswer, RequestError> {
+        LiveAnswer::decode(bytes).ok_or_else(|| match Question::read_answer(bytes, node) {
+            Err(RequestError::Refused { retry: false, .. }) => RequestError::TooOld(node.clone()),
+            Err(error) => error,
+            Ok(_) => RequestError::Unexpected(node.clone()),
+        })
+    }
+
+    fn timeout(&self) -> Duration {
+        ANSWER_TIMEOUT
+    }
+
+    fn is_read_only(&self) -> bool {
+        true
+    }
+}
+
+/// Why a node's part of a report is missing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Gap {
+    /// The node is silent, or cannot answer now.
+    NoAnswer,
+    /// The node's release does not know the question.
+    WithoutData,
+}
+
+impl ClusterClient {
+    async fn ask_live(&self, member: &Member, question: &LiveQuestion) -> Result<LiveAnswer, Gap> {
+        match self.send(To::member(member), question).await {
+            Ok(reply) => Ok(reply.answer),
+            Err(RequestError::TooOld(_)) => Err(Gap::WithoutData),
+            Err(_) => Err(Gap::NoAnswer),
+        }
+    }
+}
+
+/// Returns the owner of a shard according to the map.
+fn owner_of(map: &Map, shard: ShardId) -> Option<&Member> {
+    let (owner, _) = map.shard(shard)?.owner?;
+    map.member(owner).filter(|member| member.state.is_live())
+}
+
+const fn side_name(is_inside: bool) -> &'static str {
+    if is_inside { "inside" } else { "outside" }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use nearstate_placement::messages::api::Response;
+    use nearstate_placement::messages::questions::Answer;
+
+    #[test]
+    fn the_refusals_of_earlier_releases_differ_from_that_of_a_busy_node() {
+        let node = Peer { name: None, address: ([127, 0, 0, 1], 7001).into() };
+        let is_too_old = |bytes: Vec<u8>| {
+            matches!(LiveQuestion::read_answer(&bytes, &node), Err(RequestError::TooOld(_)))
+        };
+        let reason = String::new;
+        assert!(is_too_old(Response::Refused { reason: reason(), retry: false }.encode()));
+        assert!(is_too_old(Answer::Refused { reason: reason(), retry: false }.encode()));
+        assert!(!is_too_old(Answer::Refused { reason: reason(), retry: true }.encode()));
+    }
+}

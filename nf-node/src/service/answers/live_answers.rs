@@ -1,0 +1,117 @@
+//! Answers questions about the present load, drops and flows of this node.
+
+use super::flow_scan::{FlowScan, Functions, address};
+use crate::config::router::side_name;
+use crate::pipe::drop_log::{DropLog, Dropped};
+use crate::service::messages::filter::{Filter, Subject};
+use crate::service::messages::live::{DropRecord, DropsPiece, LIST_MAX, LiveAnswer, LiveQuestion};
+use crate::service::messages::refusal::Refusal;
+use crate::service::state::node_state::NodeState;
+use core::cmp::Reverse;
+use nearstate_placement::Side;
+use nearstate_store::host::clock::boot_now;
+use nearstate_store::{ShardId, Time};
+use std::sync::Arc;
+
+/// Returns the encoded answer.
+pub(super) async fn answer(state: &NodeState, question: LiveQuestion) -> Result<Vec<u8>, Refusal> {
+    let scans = &state.load.scans;
+    match question {
+        LiveQuestion::PipeLoad {} => Ok(LiveAnswer::PipeLoad(state.pipe_load(boot_now())).encode()),
+        LiveQuestion::RecentDrops { filter, after_ns, limit } => {
+            let logs = state.pipes.get().map(|pipes| pipes.drops.clone()).unwrap_or_default();
+            let list = move || recent_drops(&logs, &filter, Time(after_ns), boot_now(), limit);
+            scans.run(move |_| LiveAnswer::Drops(list()).encode()).await
+        }
+        LiveQuestion::Flows { filter, shard, from, limit } => {
+            let scan = flow_scan(state, ShardId(shard), filter, from)?;
+            let list = move |end| scan.list(limit.clamp(1, LIST_MAX), || boot_now() < end);
+            scans.run(move |end| LiveAnswer::Flows(list(end)).encode()).await
+        }
+        LiveQuestion::TopFlows { filter, shard, from } => {
+            let scan = flow_scan(state, ShardId(shard), filter, from)?;
+            scans.run(move |end| LiveAnswer::Flows(scan.top(|| boot_now() < end)).encode()).await
+        }
+    }
+}
+
+fn flow_scan(
+    state: &NodeState,
+    shard: ShardId,
+    filter: Filter,
+    from: u32,
+) -> Result<FlowScan, Refusal> {
+    let has_replica = state.cluster.store().is_some_and(|store| store.has_part(shard));
+    let Some(local) = state.tables.get(shard).filter(|_| has_replica) else {
+        return Err(Refusal::for_now(format!("this node has no replica of {shard}; try again")));
+    };
+    let functions = Functions::of(state.chain.get().chain());
+    Ok(FlowScan { table: local.reader.clone(), functions, filter, from })
+}
+
+/// Returns the newest drops between two times.
+fn recent_drops(
+    logs: &[Arc<DropLog>],
+    filter: &Filter,
+    after: Time,
+    now: Time,
+    limit: usize,
+) -> DropsPiece {
+    // A durable node keeps its id when its host starts again, with an earlier clock.
+    let after = if after > now { Time(0) } else { after };
+    let is_wanted = |drop: &Dropped| after < drop.at && drop.at <= now;
+    let mut drops: Vec<_> = logs.iter().flat_map(|log| log.last()).filter(is_wanted).collect();
+    drops.retain(|drop| filter.admits(&subject(drop)));
+    drops.sort_by_key(|drop| Reverse(drop.at));
+    let records = drops.iter().take(limit.min(LIST_MAX)).map(|drop| DropRecord {
+        ago_ms: now.since_ns(drop.at) / 1_000_000,
+        inside: drop.side == Side::Inside,
+        protocol: drop.tuple.protocol,
+        source: address(drop.tuple.source),
+        destination: address(drop.tuple.destination),
+        reason: drop.reason.name().to_owned(),
+    });
+    DropsPiece { drops: records.collect(), now_ns: now.0 }
+}
+
+fn subject(drop: &Dropped) -> Subject<'static> {
+    Subject {
+        protocol: drop.tuple.protocol,
+        side: side_name(drop.side),
+        source: address(drop.tuple.source),
+        destination: Some(address(drop.tuple.destination)),
+        translated: None,
+        state: None,
+        reason: Some(drop.reason),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::frame::Frame;
+    use crate::packet::PacketBuilder;
+    use crate::verdict::DropReason;
+    use nearstate_store::Endpoint;
+
+    #[test]
+    fn the_drops_of_all_pipes_are_listed_once_and_the_newest_first() {
+        let logs = [(); 2].map(|()| Arc::new(DropLog::default()));
+        for port in 1..=6 {
+            let [from, to] = [7, 8].map(|host| Endpoint::v4([10, 0, 0, host], port));
+            let mut frame = Frame::new();
+            frame.copy_from(&PacketBuilder::udp(from, to).build()).unwrap();
+            let at = Time::from_ms(port.into());
+            logs[usize::from(port % 2)].note(at, &frame, DropReason::RuleDenied);
+        }
+        let ports = |filter: &str, after_ms, now_ms, limit| {
+            let [after, now] = [after_ms, now_ms].map(Time::from_ms);
+            let piece = recent_drops(&logs, &filter.parse().unwrap(), after, now, limit);
+            piece.drops.iter().map(|drop| drop.source.port()).collect::<Vec<_>>()
+        };
+        assert_eq!(ports("", 0, 4, 10), [4, 3, 2, 1]);
+        assert_eq!(ports("", 4, 9, 10), [6, 5]);
+        assert_eq!(ports("rule-denied port!=5", 0, 9, 2), [6, 4]);
+        assert_eq!(ports("", 900, 2, 10), [2, 1], "the clock has begun again");
+    }
+}

@@ -1,0 +1,293 @@
+//! Asks a node about its present load, drops and flows. All messages are JSON text. A node of an
+//! earlier release refuses the questions.
+
+pub use super::filter::{Filter, FilterError};
+use core::cmp::Reverse;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+
+/// Most flows or dropped packets in one list.
+pub const LIST_MAX: usize = 1_000;
+/// Most flows or hosts in a list of the largest ones.
+pub const TOP_MAX: usize = 100;
+/// Most bytes of a question.
+const QUESTION_BYTES_MAX: usize = 4_096;
+/// Most bytes of an answer. A flow with the longest addresses has less than 512.
+const ANSWER_BYTES_MAX: usize = 512 * LIST_MAX;
+
+/// A question about what a node does now.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum LiveQuestion {
+    /// Asks for the load of the pipes.
+    PipeLoad {},
+    /// Asks for the newest packets in the logs of dropped packets.
+    RecentDrops {
+        /// The packets to list.
+        filter: Filter,
+        /// 0, or [`DropsPiece::now_ns`] of the last answer.
+        after_ns: u64,
+        /// Most packets to list.
+        limit: usize,
+    },
+    /// Asks for the flows in a part of a shard's table. The node decides where the part ends.
+    Flows {
+        /// The flows to list.
+        filter: Filter,
+        /// The shard.
+        shard: u16,
+        /// 0, or [`FlowsPiece::next`] of the last answer.
+        from: u32,
+        /// Most flows to list.
+        limit: usize,
+    },
+    /// Asks for the flows and hosts with the most bytes in such a part.
+    TopFlows {
+        /// The flows to count.
+        filter: Filter,
+        /// The shard.
+        shard: u16,
+        /// 0, or [`FlowsPiece::next`] of the last answer.
+        from: u32,
+    },
+}
+
+/// The answer to a [`LiveQuestion`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum LiveAnswer {
+    /// Answers [`LiveQuestion::PipeLoad`], once the pipes run.
+    PipeLoad(Option<PipeLoad>),
+    /// Answers [`LiveQuestion::RecentDrops`].
+    Drops(DropsPiece),
+    /// Answers [`LiveQuestion::Flows`] and [`LiveQuestion::TopFlows`].
+    Flows(FlowsPiece),
+}
+
+/// What the pipes and the kernel path of a node have done in the last seconds.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct PipeLoad {
+    /// The time that the counts are of.
+    pub window_ns: u64,
+    /// The part of it in which each pipe had work.
+    pub busy_ns: Vec<u64>,
+    /// Received packets.
+    pub packets: u64,
+    /// Those of them that the kernel path has forwarded.
+    pub kernel_packets: u64,
+    /// Received bytes.
+    pub bytes: u64,
+    /// Dropped packets, by the name of the reason.
+    pub drops: BTreeMap<String, u64>,
+    /// Frames lost at the port.
+    pub losses: u64,
+    /// Reads of flow state.
+    pub reads: u64,
+    /// Those of them in the node's own memory.
+    pub local_reads: u64,
+    /// Whether a pipe has stopped running.
+    pub is_stalled: bool,
+    /// Times since its start that traffic was steered away from the node because of a stall.
+    pub suspicions: u64,
+    /// Those of them after which the pipes ran again.
+    pub wrong_suspicions: u64,
+}
+
+impl PipeLoad {
+    /// Returns the share of the time in which each pipe had work, from 0 to 1.
+    pub fn busy_shares(&self) -> impl Iterator<Item = f64> + '_ {
+        self.busy_ns.iter().map(|busy_ns| (*busy_ns as f64 / self.window_ns.max(1) as f64).min(1.0))
+    }
+}
+
+/// Dropped packets of one node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DropsPiece {
+    /// The packets, the newest first.
+    pub drops: Vec<DropRecord>,
+    /// The node's clock when it read its logs.
+    pub now_ns: u64,
+}
+
+/// A dropped packet, before any translation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DropRecord {
+    /// Time since the drop.
+    pub ago_ms: u64,
+    /// Whether the packet arrived on the inside.
+    pub inside: bool,
+    /// The IP protocol.
+    pub protocol: u8,
+    /// The source of the packet.
+    pub source: SocketAddr,
+    /// Its destination.
+    pub destination: SocketAddr,
+    /// The name of the reason.
+    pub reason: String,
+}
+
+/// What a node has found in a part of a table.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct FlowsPiece {
+    /// The flows.
+    pub flows: Vec<FlowRecord>,
+    /// The hosts with the most bytes, if the question asks for them.
+    pub hosts: Vec<TopHost>,
+    /// The start of the next part. `None` after the last one.
+    pub next: Option<u32>,
+    /// Number of entries in this part.
+    pub entries_read: u64,
+    /// Number of entries in the table.
+    pub entries: u64,
+}
+
+/// A flow, as its entries describe it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct FlowRecord {
+    /// The slot of its entries.
+    pub slot: u16,
+    /// The IP protocol.
+    pub protocol: u8,
+    /// Whether it was opened from the inside.
+    pub inside: bool,
+    /// The endpoint that opened it.
+    pub source: SocketAddr,
+    /// The other endpoint. A NAT's mapping has none.
+    pub destination: Option<SocketAddr>,
+    /// The external endpoint of a NAT.
+    pub external: Option<SocketAddr>,
+    /// The backend of a load balancer.
+    pub backend: Option<SocketAddr>,
+    /// `opening`, `established`, `closing` or `reset` for a TCP connection, otherwise `open`.
+    pub state: Cow<'static, str>,
+    /// Packets so far.
+    pub packets: u64,
+    /// Their bytes.
+    pub bytes: u64,
+}
+
+/// A host, and the sums of the flows that it has opened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct TopHost {
+    /// The host's address.
+    pub address: IpAddr,
+    /// Number of its flows.
+    pub flows: u64,
+    /// Their packets.
+    pub packets: u64,
+    /// Their bytes.
+    pub bytes: u64,
+}
+
+impl TopHost {
+    /// Adds up the parts of each host. Returns the `limit` hosts with the most bytes, in order.
+    #[must_use]
+    pub fn largest(mut parts: Vec<Self>, limit: usize) -> Vec<Self> {
+        parts.sort_unstable_by_key(|part| part.address);
+        parts.dedup_by(|part, sum| {
+            let is_same = part.address == sum.address;
+            if is_same {
+                sum.flows = sum.flows.saturating_add(part.flows);
+                sum.packets = sum.packets.saturating_add(part.packets);
+                sum.bytes = sum.bytes.saturating_add(part.bytes);
+            }
+            is_same
+        });
+        parts.sort_by_key(|host| Reverse((host.bytes, host.flows)));
+        parts.truncate(limit);
+        parts
+    }
+}
+
+fn encode(message: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(message).expect("plain values can be written as JSON")
+}
+
+fn decode<T: DeserializeOwned>(text: &[u8], bytes_max: usize) -> Option<T> {
+    (text.len() <= bytes_max).then(|| serde_json::from_slice(text).ok())?
+}
+
+impl LiveQuestion {
+    /// Returns the bytes on the wire.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        encode(self)
+    }
+
+    /// Reads a message. Returns `None` if it is no such question.
+    #[must_use]
+    pub fn decode(text: &[u8]) -> Option<Self> {
+        decode(text, QUESTION_BYTES_MAX)
+    }
+}
+
+impl LiveAnswer {
+    /// Returns the bytes on the wire.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        encode(self)
+    }
+
+    /// Reads a message. Returns `None` if it is no such answer, or a name in it is not plain text.
+    #[must_use]
+    pub fn decode(text: &[u8]) -> Option<Self> {
+        let is_plain = |name: &str| name.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'-');
+        decode(text, ANSWER_BYTES_MAX).filter(|answer| match answer {
+            Self::PipeLoad(load) => load.iter().flat_map(|it| &it.drops).all(|it| is_plain(it.0)),
+            Self::Drops(piece) => piece.drops.iter().all(|drop| is_plain(&drop.reason)),
+            Self::Flows(piece) => piece.flows.iter().all(|flow| is_plain(&flow.state)),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_longest_list_survives_the_wire_and_control_characters_do_not() {
+        let end = SocketAddr::from(([0xffff; 8], 65_535));
+        let flow = FlowRecord {
+            slot: u16::MAX,
+            protocol: u8::MAX,
+            inside: false,
+            source: end,
+            destination: Some(end),
+            external: Some(end),
+            backend: Some(end),
+            state: "established".into(),
+            packets: u64::MAX,
+            bytes: u64::MAX,
+        };
+        let list = |flows| LiveAnswer::Flows(FlowsPiece { flows, ..FlowsPiece::default() });
+        let longest = list(vec![flow.clone(); LIST_MAX]);
+        assert_eq!(LiveAnswer::decode(&longest.encode()), Some(longest));
+        let odd = list(vec![FlowRecord { state: "\u{1b}[2J".into(), ..flow }]);
+        assert_eq!(LiveAnswer::decode(&odd.encode()), None);
+    }
+
+    #[test]
+    fn the_parts_of_a_host_add_up() {
+        let host = |last, flows, bytes| TopHost {
+            address: [10, 0, 0, last].into(),
+            flows,
+            packets: flows,
+            bytes,
+        };
+        let parts = vec![host(1, 1, 60), host(2, 1, 100), host(3, 1, 10), host(1, 2, 60)];
+        assert_eq!(TopHost::largest(parts, 2), [host(1, 3, 120), host(2, 1, 100)]);
+    }
+}

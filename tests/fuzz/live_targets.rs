@@ -1,0 +1,66 @@
+//! Fuzz targets of the questions about load, drops and flows, and of their filters.
+
+use crate::engine::Target;
+use crate::node_targets::read_twice;
+use crate::seal;
+use nearstate_control::{DropCursor, Filter, FlowCursor};
+use nearstate_nf_node::service::live::{LiveAnswer, LiveQuestion};
+
+type Samples = Vec<(&'static str, Vec<u8>)>;
+
+/// The questions and their answers.
+pub(crate) const LIVE_MESSAGES: Target = Target {
+    name: "live-messages",
+    samples: message_samples,
+    is_fresh: false,
+    read: |bytes| read_twice(recode_message, bytes),
+    seal: seal::nothing,
+};
+
+fn recode_message(text: &[u8]) -> Option<Vec<u8>> {
+    let question = LiveQuestion::decode(text).map(|question| question.encode());
+    question.or_else(|| LiveAnswer::decode(text).map(|answer| answer.encode()))
+}
+
+fn message_samples() -> Samples {
+    let ends = r#""inside":true,"protocol":17,"source":"10.0.0.7:4000","destination":"[::2]:53""#;
+    let counts = r#""packets":2,"bytes":120"#;
+    let flow = format!(r#"{{"slot":3,{ends},"external":"198.19.0.1:9","state":"open",{counts}}}"#);
+    let host = format!(r#"{{"address":"10.0.0.7","flows":1,{counts}}}"#);
+    let drop = format!(r#"{{"ago_ms":5,{ends},"reason":"no-state"}}"#);
+    let texts = [
+        ("ask-load", r#"{"pipe-load":{}}"#.to_owned()),
+        ("ask-drops", r#"{"recent-drops":{"filter":"udp","after_ns":7,"limit":9}}"#.to_owned()),
+        ("ask-flows", r#"{"flows":{"filter":"port!=53","shard":1,"from":8,"limit":9}}"#.to_owned()),
+        ("ask-top", r#"{"top-flows":{"filter":"","shard":1,"from":0}}"#.to_owned()),
+        ("drops", format!(r#"{{"drops":{{"drops":[{drop}],"now_ns":9}}}}"#)),
+        ("flows", format!(r#"{{"flows":{{"flows":[{flow}],"hosts":[{host}],"next":64}}}}"#)),
+        (
+            "load",
+            r#"{"pipe-load":{"window_ns":9,"busy_ns":[4],"drops":{"no-state":1}}}"#.to_owned(),
+        ),
+    ];
+    texts.map(|(name, text)| (name, text.into_bytes())).into()
+}
+
+/// Filters and cursors, as operators and their programs write them.
+pub(crate) const FILTERS: Target = Target {
+    name: "filters",
+    samples: filter_samples,
+    is_fresh: false,
+    read: |bytes| read_twice(recode_filter, bytes),
+    seal: seal::nothing,
+};
+
+fn recode_filter(bytes: &[u8]) -> Option<Vec<u8>> {
+    let text = str::from_utf8(bytes).ok()?;
+    let flows = text.parse::<FlowCursor>().ok().map(|cursor| cursor.to_string());
+    let drops = || text.parse::<DropCursor>().ok().map(|cursor| cursor.to_string());
+    let filter = text.parse::<Filter>().ok().map(|filter| filter.to_string());
+    filter.or(flows).or_else(drops).map(String::into_bytes)
+}
+
+fn filter_samples() -> Samples {
+    let filter = "udp not 10.0.0.0/8,2001:db8::1 dport!=53,1024-2047 node=n1 state=open no-state";
+    vec![("filter", filter.into()), ("flows", "2.4096".into()), ("drops", "1.50-3.70".into())]
+}
