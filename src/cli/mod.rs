@@ -27,6 +27,7 @@ mod start_anew;
 mod steer;
 mod store;
 mod target;
+mod watch;
 
 use clap::{Parser, Subcommand};
 use cluster::{capacity, config, forget, reload, replicas, shards, slots, status, upgrade};
@@ -92,6 +93,9 @@ enum Command {
     /// Show the use of external ports, and list NAT mappings
     #[command(subcommand)]
     Nat(nat::NatCommand),
+    /// Follow new flows, dropped packets, or the busiest nodes, flows and hosts
+    #[command(subcommand)]
+    Watch(watch::WatchCommand),
     /// Show everything about one flow: entries, timers, dropped packets, and a trace of its next
     /// packet
     Explain(explain::ExplainArgs),
@@ -159,6 +163,7 @@ pub(crate) fn main() -> ExitCode {
         Command::Steer(args) => block_on(steer::run(args)),
         Command::Store(command) => block_on(store::run(&command)),
         Command::Nat(command) => block_on(nat::run(&command)),
+        Command::Watch(command) => block_on(watch::run(&command)),
         Command::Explain(args) => block_on(explain::run(&args)),
         Command::End(args) => block_on(end::run(&args)),
         Command::Forget(args) => block_on(forget::run(&args)),
