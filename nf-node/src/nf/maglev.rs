@@ -8,7 +8,10 @@
 //! The table depends only on the set of backends. So every node builds the same one, whatever the
 //! order of the list in its configuration.
 
+mod free_places;
+
 use crate::siphash::{HashKey, siphash};
+use free_places::{FreePlaces, Permutation};
 use nearstate_store::Endpoint;
 use std::collections::TryReserveError;
 use std::thread;
@@ -42,8 +45,7 @@ pub struct Share {
 /// A backend's permutation of the places, and its turns.
 struct Turn {
     number: u16,
-    next: u64,
-    skip: u64,
+    order: Permutation,
     weight: u32,
     credit: u32,
 }
@@ -84,16 +86,16 @@ impl Maglev {
         let mut table = Vec::new();
         table.try_reserve_exact(size as usize)?;
         table.resize(size as usize, 0);
-        let mut places = FreePlaces::new(size)?;
+        let mut places = FreePlaces::new(size, turns.len())?;
         // The loop ends, because the backend with the largest weight takes a place in each round.
-        while places.free > 0 {
+        while places.are_left() {
             for turn in &mut turns {
                 turn.credit += turn.weight;
-                if turn.credit < heaviest || places.free == 0 {
+                if turn.credit < heaviest || !places.are_left() {
                     continue;
                 }
                 turn.credit -= heaviest;
-                table[places.take(turn)] = turn.number;
+                table[places.take(&mut turn.order)] = turn.number;
             }
         }
         Ok(Self { table: table.into_boxed_slice() })
@@ -157,51 +159,16 @@ fn turns(backends: &[Share], size: u64) -> Vec<Turn> {
     order.sort_unstable_by_key(|at| backends[*at].endpoint);
     let turn = |at: usize| {
         let bytes = backends[at].endpoint.to_bytes();
+        let offset = siphash(OFFSET_KEY, &bytes) % size;
+        let skip = siphash(SKIP_KEY, &bytes) % (size - 1) + 1;
         Turn {
             number: at as u16,
-            next: siphash(OFFSET_KEY, &bytes) % size,
-            skip: siphash(SKIP_KEY, &bytes) % (size - 1) + 1,
+            order: Permutation::new(offset, skip),
             weight: u32::from(backends[at].weight),
             credit: 0,
         }
     };
     order.into_iter().map(turn).collect()
-}
-
-/// The places without a backend, as one bit each. So all of them fit into the processor's cache. A
-/// backend finds many places taken before its last ones.
-struct FreePlaces {
-    taken: Vec<u64>,
-    size: u64,
-    free: u64,
-}
-
-impl FreePlaces {
-    fn new(size: u64) -> Result<Self, TryReserveError> {
-        let words = size.div_ceil(64) as usize;
-        let mut taken = Vec::new();
-        taken.try_reserve_exact(words)?;
-        taken.resize(words, 0);
-        Ok(Self { taken, size, free: size })
-    }
-
-    /// Takes the first free place of a backend's permutation. There must be one.
-    fn take(&mut self, turn: &mut Turn) -> usize {
-        loop {
-            let place = turn.next as usize;
-            turn.next += turn.skip;
-            if turn.next >= self.size {
-                turn.next -= self.size;
-            }
-            let word = &mut self.taken[place / 64];
-            let bit = 1 << (place % 64);
-            if *word & bit == 0 {
-                *word |= bit;
-                self.free -= 1;
-                return place;
-            }
-        }
-    }
 }
 
 #[cfg(test)]
