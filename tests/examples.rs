@@ -224,6 +224,8 @@ fn all_keys() -> Vec<String> {
         let config = NodeConfig {
             cluster: "c".into(),
             name: "n".into(),
+            domain: Some("d".into()),
+            tables: Some(1),
             listen: "127.0.0.1:1".parse().unwrap(),
             metrics: Some("127.0.0.1:2".parse().unwrap()),
             key_file: Some(path()),

@@ -72,6 +72,7 @@ const LAYERS: &[(&str, Layers)] = &[
             ("live", &["client", "store"]),
             ("backup", &["client", "store"]),
             ("cluster", &["client", "flow"]),
+            ("placement", &["client", "cluster"]),
         ],
     ),
     (

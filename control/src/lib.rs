@@ -32,6 +32,7 @@ mod flow;
 mod live;
 mod nat;
 mod numbers;
+mod placement;
 mod store;
 
 pub use address_range::AddressRange;
@@ -77,6 +78,13 @@ pub use nat::mappings::{MappingFilter, MappingList, MappingPages, NatMapping};
 pub use nat::pools::{BlockUse, ClosingAddress, PoolUse, PoolsReport, PortsByProtocol};
 pub use nat::subscribers::{Subscriber, SubscriberList};
 pub use nearstate_nf_node::service::live::{Filter, FilterError, LIST_MAX, TOP_MAX, TopHost};
+pub use nearstate_placement::planning::rebalance::{
+    Handover, NodeForecast, RebalancePlan, Share, SlotMoves,
+};
+pub use placement::PlacementError;
+pub use placement::drain::DrainReport;
+pub use placement::rebalance::{RebalanceOrder, RebalanceProgress};
+pub use placement::report::{NodePlacement, PlacementReport, ShardLoad};
 pub use store::StoreError;
 pub use store::entry::Entry;
 pub use store::files::{

@@ -291,16 +291,6 @@ impl Map {
         flow.filter(|shard| shard.preferred == node).count()
     }
 
-    /// Whether a shard stays with its leader although another replica is preferred. Each change of
-    /// owner costs locality, and ownership is more even if the shard stays. The planner then
-    /// prefers the leader, and the leader waits for that map (see [`crate::planning::reconcile`]).
-    #[must_use]
-    pub(crate) fn stays_with(&self, shard: &ShardPlacement, leader: NodeId) -> bool {
-        shard.replicas.contains(&leader)
-            && self.state_of(leader) == MemberState::Alive
-            && self.owned_by(leader) < self.owned_by(shard.preferred)
-    }
-
     /// Members that are alive, by ascending id.
     pub fn alive(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|member| member.state == MemberState::Alive)

@@ -30,7 +30,9 @@ mod target;
 mod watch;
 
 use clap::{Parser, Subcommand};
-use cluster::{capacity, config, forget, reload, replicas, shards, slots, status, upgrade};
+use cluster::{
+    capacity, config, drain, forget, rebalance, reload, replicas, shards, slots, status, upgrade,
+};
 use flow::{end, explain, trace};
 use serde::Serialize;
 use signal_hook::consts::SIGXFSZ;
@@ -78,6 +80,12 @@ enum Command {
     Upgrade(upgrade::UpgradeCommand),
     /// Show how many slots each shard holds, and move slots to another shard
     Slots(slots::SlotsArgs),
+    /// Even out the packets and entries of the nodes, while packets flow
+    Rebalance(rebalance::RebalanceArgs),
+    /// Let other nodes take over the shards and replicas of a node, while packets flow
+    Drain(drain::DrainArgs),
+    /// Let a drained node take work again
+    Undrain(drain::UndrainArgs),
     /// Change how many replicas each shard of a running cluster has, while packets flow
     Replicas(replicas::ReplicasArgs),
     /// Raise the number of flow entries that each shard of a running cluster may have
@@ -157,6 +165,9 @@ pub(crate) fn main() -> ExitCode {
         Command::Config(command) => block_on(config::run(&command)),
         Command::Upgrade(command) => block_on(upgrade::run(&command)),
         Command::Slots(args) => block_on(slots::run(&args)),
+        Command::Rebalance(args) => block_on(rebalance::run(&args)),
+        Command::Drain(args) => block_on(drain::run(&args)),
+        Command::Undrain(args) => block_on(drain::undrain(&args)),
         Command::Replicas(args) => block_on(replicas::run(&args)),
         Command::Capacity(args) => block_on(capacity::run(&args)),
         Command::Shards(args) => block_on(shards::run(&args)),

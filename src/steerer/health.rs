@@ -1,4 +1,5 @@
-//! Asks the members whether their interfaces are up. The map does not tell that.
+//! Asks the members whether their interfaces are up, and whether they are drained. The map does
+//! not tell that.
 
 use futures::future::join_all;
 use nearstate_control::ClusterClient;
@@ -14,26 +15,33 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// Longest time by which a silent member delays the answers of the others.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Finds the members that have an interface down.
+/// What the members have told, by their names.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Health {
+    /// The members that have an interface down.
+    pub(super) down: BTreeSet<String>,
+    pub(super) drained: BTreeSet<String>,
+}
+
+/// Follows the health of the members.
 pub(super) struct HealthFollower {
     cluster: ClusterClient,
     maps: watch::Receiver<Map>,
-    down: BTreeSet<String>,
+    health: Health,
 }
 
 impl HealthFollower {
-    pub(super) const fn new(cluster: ClusterClient, maps: watch::Receiver<Map>) -> Self {
-        Self { cluster, maps, down: BTreeSet::new() }
+    pub(super) fn new(cluster: ClusterClient, maps: watch::Receiver<Map>) -> Self {
+        Self { cluster, maps, health: Health::default() }
     }
 
-    /// Waits until other members have an interface down, and returns the names of all that have.
-    /// The last answer of a silent member stays valid.
-    pub(super) async fn next(&mut self) -> BTreeSet<String> {
-        let before = self.down.clone();
+    /// Waits for a change. The last answer of a silent member stays valid.
+    pub(super) async fn next(&mut self) -> Health {
+        let before = self.health.clone();
         loop {
             self.ask_all().await;
-            if self.down != before {
-                return self.down.clone();
+            if self.health != before {
+                return self.health.clone();
             }
             sleep(PAUSE).await;
         }
@@ -44,11 +52,13 @@ impl HealthFollower {
         let ask = |address| timeout(TIMEOUT, self.cluster.node_status(address));
         let answers = join_all(addresses.into_iter().map(ask)).await;
         for report in answers.into_iter().flatten().flatten() {
-            let mut counters = report.counters.iter();
-            if counters.any(|(name, count)| name == Event::InterfacesDown.name() && *count > 0) {
-                self.down.insert(report.name);
-            } else {
-                self.down.remove(&report.name);
+            let Health { down, drained } = &mut self.health;
+            for (counter, names) in [(Event::InterfacesDown.name(), down), ("drained", drained)] {
+                if report.counters.iter().any(|(name, count)| name == counter && *count > 0) {
+                    names.insert(report.name.clone());
+                } else {
+                    names.remove(&report.name);
+                }
             }
         }
     }

@@ -247,7 +247,7 @@ pub(crate) async fn run(
     let next = |mut follower: SettingsFollower| async { Some((follower.next().await, follower)) };
     let mut changes = pin!(stream::unfold(follower, next));
     let next = |mut health: HealthFollower| async { Some((health.next().await, health)) };
-    let mut nodes_down = pin!(stream::unfold(health, next));
+    let mut healths = pin!(stream::unfold(health, next));
     // The ticks also let a map become old while connections to silent members have not failed yet.
     let mut ticks = interval(if plan.switch.is_some() { PORTS_PERIOD } else { LINKS_PERIOD });
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -257,8 +257,8 @@ pub(crate) async fn run(
         tokio::select! {
             () = &mut ended => return steerer.tables.counts(),
             _ = ticks.tick() => steerer.follow_links(&map.borrow())?,
-            Some(names) = nodes_down.next() => {
-                steerer.obstacles.nodes_down = names;
+            Some(health) = healths.next() => {
+                steerer.obstacles.health = health;
                 steerer.steer_by(&map.borrow())?;
             }
             Some(rules) = changes.next() => {

@@ -1,6 +1,7 @@
 //! Decides which nodes get packets, and what the steerer says about the others.
 
 use super::SteererPlan;
+use super::health::Health;
 use super::links::{Fault, Faults};
 use nearstate_placement::Map;
 use nearstate_placement::steering::steering_table::SteeringTable;
@@ -13,8 +14,8 @@ use std::fmt;
 pub(super) struct Obstacles {
     /// The faults of the steerer's own interfaces.
     pub(super) faults: Faults,
-    /// Names of the members that have an interface down.
-    pub(super) nodes_down: BTreeSet<String>,
+    /// What the members have told.
+    pub(super) health: Health,
 }
 
 /// Packets that are not steered.
@@ -53,7 +54,7 @@ impl Notices {
             }
         }
         self.reasons = reasons;
-        for node in owner_names(map).flatten().collect::<BTreeSet<_>>() {
+        for node in now.owner_names(map).flatten().collect::<BTreeSet<_>>() {
             if !plan.to.contains_key(node) && self.unlisted.insert(node.to_owned()) {
                 lines.push(format!(
                     "the steerer steers no packets to node `{node}`, which owns slots: give --to \
@@ -71,7 +72,9 @@ impl Obstacles {
     pub(super) fn owners(&self, plan: &SteererPlan, map: &Map) -> Vec<u32> {
         let usable = (1..).zip(&plan.to).filter(|(_, (node, to))| self.of(node, to).is_none());
         let places: BTreeMap<_, _> = usable.map(|(place, (node, _))| (&**node, place)).collect();
-        owner_names(map).map(|name| *name.and_then(|it| places.get(it)).unwrap_or(&0)).collect()
+        self.owner_names(map)
+            .map(|name| *name.and_then(|it| places.get(it)).unwrap_or(&0))
+            .collect()
     }
 
     /// Tells why interfaces and nodes of the plan are out of use.
@@ -95,12 +98,13 @@ impl Obstacles {
     /// Tells why the node behind an interface gets no packets.
     fn of(&self, node: &str, interface: &str) -> Option<String> {
         let own = self.faults.get(interface).map(|fault| format!("`{interface}` {fault}"));
-        own.or_else(|| self.nodes_down.contains(node).then(|| "it has an interface down".into()))
+        own.or_else(|| self.health.down.contains(node).then(|| "it has an interface down".into()))
     }
-}
 
-/// The name of each slot's owner.
-fn owner_names(map: &Map) -> impl Iterator<Item = Option<&str>> {
-    let table = SteeringTable::compile(map);
-    (0..map.slots).map(move |slot| Some(&*map.member(table.owner_of(SlotId(slot as u16))?)?.name))
+    /// The name of each slot's owner.
+    fn owner_names<'a>(&self, map: &'a Map) -> impl Iterator<Item = Option<&'a str>> {
+        let table = SteeringTable::avoiding(map, &self.health.drained);
+        (0..map.slots)
+            .map(move |slot| Some(&*map.member(table.owner_of(SlotId(slot as u16))?)?.name))
+    }
 }

@@ -57,6 +57,7 @@ targets! {
     saved_settings: node_targets::SAVED_SETTINGS;
     node_steering: node_targets::NODE_STEERING;
     drained_ports: node_targets::DRAINED_PORTS;
+    placement: node_targets::PLACEMENT;
     kernel_flows: node_targets::KERNEL_FLOWS;
     records: record_targets::RECORDS;
     live_messages: live_targets::LIVE_MESSAGES;

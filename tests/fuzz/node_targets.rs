@@ -10,6 +10,7 @@ use nearstate_nf_node::service::dry_run;
 use nearstate_nf_node::service::join::cluster_mark;
 use nearstate_nf_node::service::join::identity_file::Life;
 use nearstate_nf_node::service::kernel_flow::{KernelAnswer, KernelQuestion};
+use nearstate_nf_node::service::placement::{PlacementAnswer, PlacementQuestion};
 use nearstate_nf_node::service::witness_records::{
     self, FileState, Process, ShardState, WitnessRecords,
 };
@@ -421,6 +422,35 @@ fn drained_ports_samples() -> Samples {
     let question = br#"{"drained-ports":{"shard":3}}"#;
     let answer = br#"{"version":4,"drained":[{"pool":0,"ports":{"start":64,"end":128}}]}"#;
     vec![("question", question.to_vec()), ("answer", answer.to_vec())]
+}
+
+/// Questions about the placement and the load of slots, and their answers.
+pub(crate) const PLACEMENT: Target = Target {
+    name: "placement",
+    samples: placement_samples,
+    is_fresh: false,
+    read: |bytes| read_twice(recode_placement, bytes),
+    seal: seal::nothing,
+};
+
+fn recode_placement(text: &[u8]) -> Option<Vec<u8>> {
+    let question = PlacementQuestion::decode(text).map(|question| question.encode());
+    question.or_else(|| PlacementAnswer::decode(text).map(|answer| answer.encode()))
+}
+
+fn placement_samples() -> Samples {
+    let order = br#"{"rebalance":{"nodes":[],"owners":["n1","n2"],"new_shards":[2],
+        "handovers":[{"shard":1,"from":"n2","to":"n1"}],"moves":[{"from":1,"to":2,"slots":[4]}],
+        "notes":[]}}"#;
+    let loads = br#"{"slot-loads":[{"shard":1,"capacity":64,"window-ms":2000,
+        "slots":[{"slot":4,"packets":900,"entries":3}]}]}"#;
+    let preferences = br#"{"preferences":{"domains":{"n1":"rack-1"},"drained":["n2"]}}"#;
+    vec![
+        ("question", br#"{"plan-rebalance":{"window-ms":2000}}"#.to_vec()),
+        ("order", order.to_vec()),
+        ("loads", loads.to_vec()),
+        ("preferences", preferences.to_vec()),
+    ]
 }
 
 /// A node's answer to the question of a steerer.

@@ -15,6 +15,7 @@ mod moves;
 mod one_cluster;
 mod operators;
 mod outputs;
+mod placement;
 mod process;
 mod reload;
 mod replicas;

@@ -53,7 +53,7 @@ impl Connection {
         &self,
         message: &M,
     ) -> Result<Reply<M::Answer>, RequestError> {
-        let bytes = self.call(message.to_bytes(), message.timeout()).await?;
+        let bytes = self.call(message).await?;
         Ok(Reply { answer: M::read_answer(&bytes, &self.node)?, node: self.node.clone() })
     }
 
@@ -84,9 +84,10 @@ impl Connection {
         }
     }
 
-    async fn call(&self, bytes: Vec<u8>, timeout: Duration) -> Result<Vec<u8>, RequestError> {
-        let call = self.client.call(bytes, timeout);
-        let answer = self.on_wait.watch(Wait::Answer(self.node.clone()), call).await;
+    async fn call(&self, message: &impl Message) -> Result<Vec<u8>, RequestError> {
+        let call = self.client.call(message.to_bytes(), message.timeout());
+        let wait = Wait::Answer(self.node.clone());
+        let answer = self.on_wait.watch_after(message.duration(), wait, call).await;
         answer.map_err(|error| RequestError::NoAnswer {
             node: self.node.clone(),
             why: error.to_string(),

@@ -28,6 +28,11 @@ pub(crate) trait Message: Sync {
     /// How long the node may take to answer.
     fn timeout(&self) -> Duration;
 
+    /// How long the node works on purpose before it answers. That time is no long wait.
+    fn duration(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// Whether the message changes nothing, so that a second node may always get it.
     fn is_read_only(&self) -> bool;
 }

@@ -9,6 +9,7 @@ mod error;
 mod majority;
 mod map_watch;
 mod message;
+mod placement;
 mod records;
 mod target;
 mod wait;

@@ -77,8 +77,18 @@ pub(super) struct WaitHook(pub(super) Arc<dyn Fn(&Wait) + Send + Sync>);
 impl WaitHook {
     /// Awaits `work`, and reports `wait` if that takes long.
     pub(super) async fn watch<T>(&self, wait: Wait, work: impl Future<Output = T>) -> T {
+        self.watch_after(Duration::ZERO, wait, work).await
+    }
+
+    /// Does the same for work that is meant to take a while.
+    pub(super) async fn watch_after<T>(
+        &self,
+        meant: Duration,
+        wait: Wait,
+        work: impl Future<Output = T>,
+    ) -> T {
         let mut work = pin!(work);
-        if let Ok(done) = timeout(LONG_WAIT, &mut work).await {
+        if let Ok(done) = timeout(meant + LONG_WAIT, &mut work).await {
             return done;
         }
         self.0(&wait);

@@ -2,6 +2,7 @@
 
 pub(crate) mod capacity;
 pub(crate) mod document;
+pub(crate) mod domains;
 pub(crate) mod doubt;
 pub(crate) mod forget;
 pub(crate) mod history;

@@ -3,12 +3,13 @@
 use super::slots::PendingMove;
 use crate::client::{ClusterClient, Reply, RequestError, To};
 use crate::numbers;
-use futures::future::{join, join_all};
+use futures::future::{join_all, join3};
 use nearstate_placement::messages::api::{
     MemberAge, Request, Response, ShardRole, ShardStatus, StatusReport,
 };
 use nearstate_placement::messages::questions::{Answer, Neighbour, Presence, Question};
 use nearstate_placement::planning::planner::PlanPolicy;
+use nearstate_placement::planning::preferences::Preferences;
 use nearstate_placement::{Map, Member, MemberState};
 use nearstate_store::{NodeId, ShardId};
 use serde::{Serialize, Serializer};
@@ -24,6 +25,7 @@ pub struct ClusterStatus {
     pub members: Vec<MemberStatus>,
     /// Another cluster with the same name, if the asked node has met one.
     pub other_cluster: Option<OtherCluster>,
+    pub(crate) preferences: Preferences,
 }
 
 /// A member, with its own report.
@@ -32,6 +34,10 @@ pub struct ClusterStatus {
 pub struct MemberStatus {
     /// The member in the map.
     pub member: Member,
+    /// The failure domain of the member's name, if it has one.
+    pub domain: Option<String>,
+    /// Whether the member's name is drained.
+    pub is_drained: bool,
     /// How long the member has been in its state, from the node that has observed it the longest.
     pub age: Option<MemberAge>,
     /// The member's report, or why there is none. `None` if the member is gone and was not asked.
@@ -124,11 +130,12 @@ impl ClusterClient {
         let live = map.members.iter().filter(|member| member.state.is_live());
         let members: Vec<To> = live.map(To::member).collect();
         let reports = join_all(members.into_iter().map(|member| self.status_of(member)));
-        let (reports, other_cluster) = join(reports, self.other_cluster()).await;
+        let (reports, other_cluster, preferences) =
+            join3(reports, self.other_cluster(), self.preferences()).await;
         let reports = reports.into_iter().map(|report| report.map_err(|error| error.to_string()));
         Ok(ClusterStatus {
             other_cluster: other_cluster?,
-            ..ClusterStatus::new(map, reports.collect())
+            ..ClusterStatus::with_preferences(map, reports.collect(), preferences?)
         })
     }
 
@@ -216,6 +223,14 @@ impl ClusterStatus {
     /// Combines a map with the answers of its live members, which are in the map's order.
     #[must_use]
     pub fn new(map: Map, answers: Vec<Result<StatusReport, String>>) -> Self {
+        Self::with_preferences(map, answers, Preferences::default())
+    }
+
+    fn with_preferences(
+        map: Map,
+        answers: Vec<Result<StatusReport, String>>,
+        preferences: Preferences,
+    ) -> Self {
         let ages: Vec<MemberAge> =
             answers.iter().flatten().flat_map(|report| report.members.clone()).collect();
         let mut answers = answers.into_iter();
@@ -223,12 +238,14 @@ impl ClusterStatus {
             let ages = ages.iter().filter(|age| age.node == member.id && age.state == member.state);
             MemberStatus {
                 member: member.clone(),
+                domain: preferences.domains.get(&member.name).cloned(),
+                is_drained: preferences.drained.contains(&member.name),
                 age: ages.max_by_key(|age| (age.for_ms, age.is_exact)).copied(),
                 answer: if member.state.is_live() { answers.next() } else { None },
             }
         };
         let members = map.members.iter().map(status).collect();
-        Self { map, members, other_cluster: None }
+        Self { map, members, other_cluster: None, preferences }
     }
 
     /// The slot moves that are not finished, in their order.

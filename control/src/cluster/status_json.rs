@@ -25,6 +25,8 @@ struct Cluster<'a> {
     #[serde(serialize_with = "numbers::shards")]
     shards_short_of_replicas: Vec<ShardId>,
     replicas_behind: Vec<LaggingReplica>,
+    placement_warnings: Vec<String>,
+    rebalance_interval_s: Option<u32>,
     nodes: Vec<Node<'a>>,
     other_cluster: Option<&'a OtherCluster>,
 }
@@ -33,6 +35,8 @@ struct Cluster<'a> {
 struct Node<'a> {
     id: u64,
     name: &'a str,
+    domain: Option<&'a str>,
+    drained: bool,
     state: &'static str,
     state_for_ms: Option<u64>,
     state_for_is_exact: Option<bool>,
@@ -87,6 +91,8 @@ impl Serialize for ClusterStatus {
             shards_without_majority: self.without_majority(),
             shards_short_of_replicas: self.short_of_replicas(),
             replicas_behind: self.behind(),
+            placement_warnings: self.placement_warnings(),
+            rebalance_interval_s: self.preferences.rebalance_interval_s,
             nodes: self.members.iter().map(node).collect(),
             other_cluster: self.other_cluster.as_ref(),
         };
@@ -99,6 +105,8 @@ fn node(status: &MemberStatus) -> Node<'_> {
     Node {
         id: member.id.0,
         name: &member.name,
+        domain: status.domain.as_deref(),
+        drained: status.is_drained,
         state: status.state_name(),
         state_for_ms: status.age.map(|age| age.for_ms),
         state_for_is_exact: status.age.map(|age| age.is_exact),

@@ -10,6 +10,7 @@ use crate::config::remote::RemoteConfig;
 use crate::config::router::{RouterConfig, RouterConfigError};
 use crate::config::text::{self, CHAIN_TABLES, NODE_TABLES, TextError};
 use crate::duration;
+use nearstate_placement::planning::preferences::DOMAIN_BYTES_MAX;
 use nearstate_placement::steering::steer::SLOTS_MAX;
 use nearstate_store::consensus::{Timing, TimingError};
 pub use nearstate_store::limits::CAPACITY_MAX;
@@ -232,6 +233,9 @@ pub struct NodeConfig {
     pub cluster: String,
     /// This node's name. It is unique among the living members.
     pub name: String,
+    /// The failure domain: nodes that may fail together, such as a rack. Empty means none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub domain: Option<String>,
     /// The address for connections of nodes and clients. Port 0 selects a free port. Addresses
     /// other than loopback need a key. The address is 0.0.0.0 if [`HostNames::listen`] contains a
     /// name.
@@ -275,6 +279,9 @@ pub struct NodeConfig {
     /// The number of cells in each shard's table.
     #[serde(default = "default_capacity")]
     pub table_capacity: u32,
+    /// The number of tables that the node reserves, if the cluster has fewer flow shards.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tables: Option<u16>,
     /// Whether other nodes on the same host read this node's tables in its memory. Otherwise they
     /// ask over TCP.
     #[serde(default = "default_true")]
@@ -402,6 +409,8 @@ impl NodeConfig {
     fn check(&self) -> Result<(), NodeConfigError> {
         check_name("cluster", &self.cluster)?;
         check_name("name", &self.name)?;
+        self.domain.as_deref().map_or(Ok(()), check_domain)?;
+        in_range("tables", self.tables.unwrap_or(1).into(), 1, SHARDS_MAX.into())?;
         if self.names.listen.is_none() {
             self.check_address()?;
         }
@@ -530,6 +539,13 @@ fn check_name(key: &'static str, name: &str) -> Result<(), NodeConfigError> {
     if fits { Ok(()) } else { Err(range(key, &name, "1 to 32 letters, digits and hyphens")) }
 }
 
+fn check_domain(domain: &str) -> Result<(), NodeConfigError> {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    let fits = domain.len() <= DOMAIN_BYTES_MAX && domain.bytes().all(is_plain);
+    let expected = "up to 63 letters, digits, `-`, `_` and `.`";
+    if fits { Ok(()) } else { Err(range("domain", &domain, expected)) }
+}
+
 fn in_range(key: &'static str, value: u32, low: u32, high: u32) -> Result<(), NodeConfigError> {
     if (low..=high).contains(&value) {
         Ok(())
@@ -630,6 +646,8 @@ mod tests {
         for (from, to, said) in [
             ("name = \"n1\"", "nmae = \"n1\"", "did you mean `name`?"),
             ("name = \"n1\"", "name = \"a b\"", "`name` is a b"),
+            ("[chain]", "domain = \"<b>\"\n[chain]", "`domain` is <b>"),
+            ("[chain]", "tables = 65\n[chain]", "`tables` is 65"),
             ("shards = 3", "shards = 0", "`start.form.shards` is 0"),
             ("shards = 3", "shards = 3, slots = 1000", "a power of two"),
             ("shards = 3", "shards = 3, slots = 0", "`start.form.slots` is 0"),

@@ -11,13 +11,14 @@ use super::answers::Answers;
 use super::changes::inherited_settings::Heir;
 use super::changes::live_settings::{LiveSettings, first_stages};
 use super::changes::reload::{Reload, Reloader};
-use super::changes::{old_key, shard_count, timing_change};
+use super::changes::{old_key, own_domain, rebalancing, shard_count, timing_change};
 use super::join::before_join::BeforeJoinServer;
 use super::join::first_settings::adopt_first_chain;
 use super::join::identify::{self, Identity, port_names};
 use super::join::identity_file::Life;
 use super::join::last_settings::LastSettings;
 use super::join::map_keeper::MapKeeper;
+use super::join::spare_tables::{self, Shapes};
 use super::join::{host_wait, previous_process, restore};
 use super::members::departed_nodes::DepartedNodes;
 use super::members::other_cluster::Watch;
@@ -204,7 +205,8 @@ impl Node {
         let config = &adopt_first_chain(config, &settings)?;
         let chain = first_chain(config, chain, &settings, shape.slots)?;
         let view = SystemView::new(Map::unformed());
-        let founding = Founding::new(config, &settings, shape, &chain)?;
+        let Shapes { used, reserved: shape } = spare_tables::reserve(config, &previous, shape)?;
+        let founding = Founding::new(config, &settings, used, &chain)?;
         let kernel = Kernel::start(config, &ports, router.as_ref(), shape);
         let replicas = Replicas::new(config, nonce, shape, &founding, &view, &kernel)?;
         let caches = FlowCaches::allocate(config, shape.shards, ports.len(), kernel);
@@ -220,7 +222,7 @@ impl Node {
         view.publish(Arc::new(identity.map.clone()));
         view.publish_settings(Arc::new(settings));
         let answers = answers(config, &identity, view, &replicas, chain.clone());
-        let answering = (answers, identity.slot_map(shape));
+        let answering = (answers, identity.slot_map(used));
         let half = start_store(config, &identity, &cluster, server, replicas, answering).await?;
         restore::install(backup, &half.store, &identity).await?;
         identity.save_with(config)?;
@@ -370,6 +372,8 @@ impl Tasks<'_> {
             () = live_settings.follow_in(state) => Ok(()),
             () = heir.offer_own(&state.cluster) => Ok(()),
             () = shard_count::run(state) => Ok(()),
+            () = own_domain::run(state) => Ok(()),
+            () = rebalancing::run(state) => Ok(()),
             error = timing_change::watch(view, state.profile.timing) => Err(error),
         }
     }

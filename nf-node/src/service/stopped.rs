@@ -132,8 +132,10 @@ impl StoppedNode {
         let table = Table::format(Arc::new(region), identity, capacity, hash_key)?;
         let path = self.directory.clone();
         let name = self.config.name.clone();
-        let settings = NodeDirectory { path, name }.cluster_settings();
-        let founding = Founding::new(&self.config, &settings, self.shape, &self.chain)
+        let disk = NodeDirectory { path, name };
+        let shape = disk.without_spare_tables(self.shape);
+        let shape = shape.map_err(|_| StoppedError::Unusable(self.directory.join("shards")))?;
+        let founding = Founding::new(&self.config, &disk.cluster_settings(), shape, &self.chain)
             .map_err(|_| StoppedError::Unusable(self.directory.join("settings")))?;
         self.replay(shard, flow_machine(table, shard, &founding))
     }

@@ -25,14 +25,18 @@ impl Map {
     #[must_use]
     pub fn with_flow_shards(&self, wanted: u16) -> Option<Self> {
         let mut next = self.clone();
-        for number in self.shards.len() as u16..=wanted {
-            let host = next.host_for_new_shard()?;
-            let shard = ShardId(number);
-            let replicas = vec![host];
-            next.shards.push(ShardPlacement { shard, replicas, preferred: host, owner: None });
+        while next.flow_shards() < wanted {
+            next.add_shard(next.host_for_new_shard()?);
         }
         next.epoch.0 += 1;
         Some(next)
+    }
+
+    /// Adds a flow shard that begins on a node.
+    pub(super) fn add_shard(&mut self, host: NodeId) {
+        let shard = ShardId(self.shards.len() as u16);
+        let replicas = vec![host];
+        self.shards.push(ShardPlacement { shard, replicas, preferred: host, owner: None });
     }
 
     /// Returns the slots that have to move so that each shard has its share, by target. Takes them

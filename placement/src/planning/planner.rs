@@ -2,9 +2,9 @@
 //! shard's group. Reports what each step did or what it waits for.
 //!
 //! Planning is pure: it does no I/O and reads no clock. It reaches a fixed point: planning again
-//! from the result with unchanged facts changes nothing, except that `shrink` and `level` wait for
-//! a plan in which no earlier step changes replicas. No shard is given to a node that has not
-//! caught up.
+//! from the result with unchanged facts changes nothing, except that `shrink`, `relocate` and
+//! `level` wait for a plan in which no earlier step changes replicas. No shard is given to a node
+//! that has not caught up.
 //!
 //! **Invariant:** A node that replays a capture gets no replica while a node that takes packets
 //! lives ([`Map::hosts`]), because it ends with its capture. Test:
@@ -13,24 +13,30 @@
 //! Steps, in the order in which they run:
 //! 1. `own-nothing`: suspected and dead nodes lose their ownership;
 //! 2. `recall`: a replica that was being removed stays if its replacement is lost;
-//! 3. `adopt`: the winner of an election keeps the shard, if ownership stays as even;
-//! 4. `spread`: ownership is spread evenly over nodes that have caught up, with few changes;
-//! 5. `release`: a leaving node is removed from a group that would have no majority without it, and
+//! 3. `hand-over`: drained nodes lose their ownership, and chosen owners get theirs;
+//! 4. `adopt`: the winner of an election keeps the shard, if ownership stays as even;
+//! 5. `spread`: ownership is spread evenly over nodes that have caught up, with few changes;
+//! 6. `release`: a leaving node is removed from a group that would have no majority without it, and
 //!    a leaving node that replays a capture from every group;
-//! 6. `shrink`: shards with more replicas than wanted give up one;
-//! 7. `replace-dead`: replicas of a dead node go to the new node of the same name;
-//! 8. `fill-up`: shards with too few replicas get more, on the least loaded nodes. A node that has
-//!    been silent for too long counts as lost here, even if another shard still needs it as a
-//!    member;
-//! 9. `level`: when all groups match the map and no other step has changed replicas, one replica
-//!    moves from a node with many replicas to a node with few;
-//! 10. `recall` again: a replica that was being removed stays if the others are no majority;
-//! 11. `retire`: dead members that no group counts any more are retired, and left ones departed.
+//! 7. `shrink`: shards with more replicas than wanted give up one;
+//! 8. `replace-dead`: replicas of a dead node go to the new node of the same name;
+//! 9. `fill-up`: shards with too few replicas get more, in other domains and on the least loaded
+//!    nodes. A node that has been silent for too long counts as lost here, even if another shard
+//!    still needs it as a member;
+//! 10. `relocate`: when all groups match the map and no other step has changed replicas, one
+//!     replica moves to a chosen owner, from a drained node, or to another domain;
+//! 11. `level`: otherwise, one replica moves from a node with many replicas to a node with few;
+//! 12. `recall` again: a replica that was being removed stays if the others are no majority;
+//! 13. `retire`: dead members that no group counts any more are retired, and left ones departed.
 
+mod evenness;
 mod recall;
+mod relocation;
 mod surplus;
 
 use crate::map::{Map, Member, MemberState, ShardPlacement};
+use crate::planning::preferences::{MemberPreferences, Preferences};
+use core::cmp::Reverse;
 use core::fmt;
 use nearstate_store::{NodeId, ShardId};
 
@@ -95,17 +101,29 @@ pub struct MapPlan {
     pub report: Vec<ReportLine>,
 }
 
-/// Plans the next map.
+/// Plans the next map of a cluster without preferences.
 #[must_use]
 pub fn plan(map: &Map, facts: &[ShardFact], policy: &PlanPolicy) -> MapPlan {
-    let mut planner = Planner { map: map.clone(), facts, policy, report: Vec::new() };
+    plan_with(map, facts, policy, &Preferences::default())
+}
+
+/// Plans the next map.
+pub(super) fn plan_with(
+    map: &Map,
+    facts: &[ShardFact],
+    policy: &PlanPolicy,
+    preferences: &Preferences,
+) -> MapPlan {
+    let preferences = preferences.of_members(map);
+    let mut planner = Planner { map: map.clone(), facts, policy, preferences, report: Vec::new() };
     if map.is_formed() {
         planner.plan_own_nothing();
         if planner.plan_recall() {
             planner.plan_own_nothing();
         }
-        // Neither step makes ownership less even, and each move of `spread` makes it more even. So
-        // the loop ends.
+        planner.plan_hand_over();
+        // Neither step finds a less fit owner. With one as fit, neither makes ownership less even,
+        // and each move of `spread` makes it more even. So the loop ends.
         while planner.plan_adopt() || planner.plan_spread() {}
         planner.plan_release();
         // Two changes of one shard in a plan could take a majority of its replicas.
@@ -116,7 +134,7 @@ pub fn plan(map: &Map, facts: &[ShardFact], policy: &PlanPolicy) -> MapPlan {
         }
         planner.plan_replace_dead();
         planner.plan_fill_up();
-        if replicas(&planner.map) == replicas(map) {
+        if replicas(&planner.map) == replicas(map) && !planner.plan_relocate() {
             planner.plan_level();
         }
         // Comes last: the rules forbid other steps to count on this replica in the same plan.
@@ -139,6 +157,7 @@ struct Planner<'a> {
     map: Map,
     facts: &'a [ShardFact],
     policy: &'a PlanPolicy,
+    preferences: MemberPreferences<'a>,
     report: Vec<ReportLine>,
 }
 
@@ -238,15 +257,11 @@ impl Planner<'_> {
         })
     }
 
-    /// The replica that takes over a shard with a preferred owner that is not alive: the leader if
-    /// it is ready, else the replica that owns the fewest shards. If the owner is dead, any live
-    /// replica is better.
+    /// The replica that takes over a shard with a preferred owner that is not alive: the best one
+    /// that is ready. If the owner is dead, any live replica is better.
     fn successor(&self, shard: &ShardPlacement, state: MemberState) -> Option<NodeId> {
-        let leader = self.fact(shard.shard).and_then(|fact| fact.leader);
         let alive = || shard.replicas.iter().copied().filter(|node| self.is_alive(*node));
-        let ready = alive()
-            .filter(|node| self.has_caught_up(shard.shard, *node))
-            .min_by_key(|node| (Some(*node) != leader, self.load(*node).0, *node));
+        let ready = self.best_owner(shard);
         let live = || {
             let live = shard.replicas.iter().copied();
             live.filter(|node| self.map.state_of(*node).is_live())
@@ -257,13 +272,26 @@ impl Planner<'_> {
         }
     }
 
+    /// The fittest replica that has caught up: the leader, else the one that owns the fewest.
+    fn best_owner(&self, placement: &ShardPlacement) -> Option<NodeId> {
+        let shard = placement.shard;
+        let leader = self.fact(shard).and_then(|fact| fact.leader);
+        let replicas = placement.replicas.iter().copied();
+        let ready = replicas.filter(|id| self.is_alive(*id) && self.has_caught_up(shard, *id));
+        ready.min_by_key(|id| {
+            let fitness = self.preferences.fitness(shard, *id);
+            (Reverse(fitness), Some(*id) != leader, self.load(*id).0, *id)
+        })
+    }
+
     /// Makes the leader of a shard the preferred owner if that does not make ownership less even:
     /// each change of owner costs locality. Returns false if there is no such shard.
     fn plan_adopt(&mut self) -> bool {
         let found = self.map.shards.iter().enumerate().find_map(|(at, placement)| {
             let shard = placement.shard;
             let leader = self.fact(shard).filter(|fact| fact.said_by_leader)?.leader?;
-            let stays = self.map.stays_with(placement, leader) && self.has_caught_up(shard, leader);
+            let stays = self.preferences.stays_with(&self.map, placement, leader)
+                && self.has_caught_up(shard, leader);
             stays.then_some((at, leader))
         });
         let Some((at, leader)) = found else { return false };
@@ -364,7 +392,8 @@ impl Planner<'_> {
     fn replacement_of(&self, dead: &Member, shard: &ShardPlacement) -> Option<NodeId> {
         let member = self.map.live_member_named(&dead.name)?;
         let is_host = self.map.hosts().any(|host| host.id == member.id);
-        (is_host && !shard.replicas.contains(&member.id)).then_some(member.id)
+        let is_wanted = is_host && !self.preferences.is_drained(member.id);
+        (is_wanted && !shard.replicas.contains(&member.id)).then_some(member.id)
     }
 
     /// Replaces one replica by another. Returns false if the old one must stay for the time being.
@@ -458,7 +487,14 @@ impl Planner<'_> {
         let voters = self.fact(placement.shard).map_or(&[][..], |fact| &fact.voters);
         // A voter that the map does not want is being replaced. It must not come back.
         let spare = spare.filter(|id| !voters.contains(id));
-        let Some(new) = spare.min_by_key(|id| (self.load(*id).1, *id)) else { return false };
+        let mut kept = placement.replicas.clone();
+        kept.retain(|id| !self.is_lost(placement.shard, *id));
+        // A replica on a drained node is better than none.
+        let new = spare.min_by_key(|id| {
+            let neighbours = self.preferences.neighbours(*id, &kept);
+            (self.preferences.is_drained(*id), neighbours, self.load(*id).1, *id)
+        });
+        let Some(new) = new else { return false };
         if placement.replicas.len() < wanted || wanted < 3 && self.lost_non_voters(placement) > 0 {
             let placement = &mut self.map.shards[at];
             placement.replicas.push(new);
@@ -479,90 +515,6 @@ impl Planner<'_> {
             Some(old) if !newcomer => self.swap_replica(at, old, new, step),
             _ => false,
         }
-    }
-
-    /// Moves one replica of a flow shard, if no other change is under way: each move copies a
-    /// table.
-    fn plan_level(&mut self) {
-        if !self.map.shards.iter().all(|shard| self.is_settled(shard) && self.is_complete(shard)) {
-            return;
-        }
-        let Some((at, from, to)) = self.best_replica_move() else { return };
-        let placement = &mut self.map.shards[at];
-        // A group of two cannot lose a live voter. It gets a third one first, and `shrink` then
-        // takes the one on the node with more replicas.
-        if placement.replicas.len() > 2 {
-            placement.replicas.retain(|node| *node != from);
-        }
-        placement.replicas.push(to);
-        placement.replicas.sort_unstable();
-        let text = format!("{} replica moves from {from} to {to}", placement.shard);
-        self.report("level", text);
-    }
-
-    /// Whether a shard has all wanted replicas and all of them are alive.
-    fn is_complete(&self, shard: &ShardPlacement) -> bool {
-        shard.replicas.len() >= usize::from(self.map.replicas_wanted)
-            && shard.replicas.iter().all(|node| self.is_alive(*node))
-    }
-
-    /// The best move of a replica: from a node that has at least two more replicas of flow shards
-    /// than the target. The owner and the preferred owner keep their replicas.
-    fn best_replica_move(&self) -> Option<(usize, NodeId, NodeId)> {
-        let shards = self.map.shards.iter().enumerate();
-        let flow = shards.filter(|(_, shard)| shard.shard != ShardId::SYSTEM);
-        flow.flat_map(|(at, shard)| shard.replicas.iter().map(move |from| (at, shard, *from)))
-            .filter(|(_, shard, from)| {
-                let leader = self.fact(shard.shard).and_then(|fact| fact.leader);
-                *from != shard.preferred && Some(*from) != leader
-            })
-            .flat_map(|(at, shard, from)| self.map.hosts().map(move |to| (at, shard, from, to.id)))
-            .filter(|(_, shard, _, to)| !shard.replicas.contains(to))
-            .filter_map(|(at, shard, from, to)| {
-                let gain = self.replicas_on(from).checked_sub(self.replicas_on(to))?;
-                (gain >= 2).then_some((gain, shard.shard, from, to, at))
-            })
-            .max_by_key(|(gain, shard, from, to, _)| {
-                (*gain, core::cmp::Reverse((*shard, *from, *to)))
-            })
-            .map(|(_, _, from, to, at)| (at, from, to))
-    }
-
-    /// Number of replicas of flow shards on a node.
-    fn replicas_on(&self, node: NodeId) -> usize {
-        let flow = self.map.shards.iter().filter(|shard| shard.shard != ShardId::SYSTEM);
-        flow.filter(|shard| shard.replicas.contains(&node)).count()
-    }
-
-    /// Moves the ownership of one flow shard to a node that owns fewer. Returns false if ownership
-    /// is as even as possible.
-    fn plan_spread(&mut self) -> bool {
-        let Some((at, to)) = self.best_move() else { return false };
-        let placement = &mut self.map.shards[at];
-        let text = format!("{} owner moves from {} to {to}", placement.shard, placement.preferred);
-        placement.preferred = to;
-        self.report("spread", text);
-        true
-    }
-
-    /// The change of ownership that evens the load most: from a node that owns at least two shards
-    /// more than the target, to a target that has caught up. A target that leads the shard already
-    /// comes first.
-    fn best_move(&self) -> Option<(usize, NodeId)> {
-        let shards = self.map.shards.iter().enumerate();
-        let flow = shards.filter(|(_, shard)| shard.shard != ShardId::SYSTEM);
-        flow.filter(|(_, shard)| self.is_alive(shard.preferred))
-            .flat_map(|(at, shard)| shard.replicas.iter().map(move |to| (at, shard, *to)))
-            .filter(|(_, shard, to)| self.is_alive(*to) && self.has_caught_up(shard.shard, *to))
-            .filter_map(|(at, shard, to)| {
-                let gain = self.load(shard.preferred).0.checked_sub(self.load(to).0)?;
-                let leader = self.fact(shard.shard).and_then(|fact| fact.leader);
-                (gain >= 2).then_some((gain, leader == Some(to), shard.shard, at, to))
-            })
-            .max_by_key(|(gain, leads, shard, _, to)| {
-                (*gain, *leads, core::cmp::Reverse((*shard, *to)))
-            })
-            .map(|(_, _, _, at, to)| (at, to))
     }
 
     fn plan_retire(&mut self) {

@@ -17,13 +17,15 @@
 //! `a_leader_with_a_map_from_before_a_replica_joined_changes_nothing`.
 //!
 //! **Invariant:** A leader keeps a shard that the planner is about to leave with it.
-//! `Map::stays_with` decides this for both. Otherwise they would undo each other's changes for
-//! ever. Test: `no_leader_hands_a_shard_to_a_node_that_the_planner_no_longer_prefers`.
+//! `MemberPreferences::stays_with` decides this for both. Otherwise they would undo each other's
+//! changes for ever.
+//! Test: `no_leader_hands_a_shard_to_a_node_that_the_planner_no_longer_prefers`.
 //!
 //! The decision is pure. A dead voter is removed only by a change to a set of voters of which a
 //! majority has caught up.
 
 use crate::map::{Map, MemberState};
+use crate::planning::preferences::Preferences;
 use core::fmt;
 use nearstate_store::{LogIndex, NodeId, ShardId, Term, Time};
 
@@ -141,9 +143,18 @@ impl fmt::Display for Waiting {
     }
 }
 
-/// Decides the next action of this node for a shard.
+/// Decides the next action of this node for a shard, in a cluster without preferences.
 #[must_use]
 pub fn next_action(map: &Map, status: &GroupStatus) -> GroupAction {
+    next_action_with(map, status, &Preferences::default())
+}
+
+/// Decides the next action of this node for a shard.
+pub(super) fn next_action_with(
+    map: &Map,
+    status: &GroupStatus,
+    preferences: &Preferences,
+) -> GroupAction {
     let Some(placement) = map.shard(status.shard) else {
         return GroupAction::Nothing(Waiting::NoSuchShard);
     };
@@ -156,7 +167,8 @@ pub fn next_action(map: &Map, status: &GroupStatus) -> GroupAction {
         return GroupAction::Nothing(Waiting::OldMap);
     }
     // The planner will make this node the preferred owner in its next plan.
-    let stays = map.stays_with(placement, status.me);
+    let stays = status.me != placement.preferred
+        && preferences.of_members(map).stays_with(map, placement, status.me);
     let preferred = if stays { status.me } else { placement.preferred };
     let group = Group { map, status, wanted: &placement.replicas, preferred };
     if status.is_changing {

@@ -22,8 +22,9 @@ use super::log_words::{describe, with_names};
 use crate::map::{Map, MemberState, ShardPlacement};
 use crate::planning::membership::{MemberChange, Membership, Thresholds};
 use crate::planning::mover::{SlotMover, mover_turn};
-use crate::planning::planner::{PlanPolicy, ShardFact, plan};
-use crate::planning::reconcile::{GroupAction, GroupStatus, Waiting, may_act, next_action};
+use crate::planning::planner::{PlanPolicy, ShardFact, plan_with};
+use crate::planning::preferences::Preferences;
+use crate::planning::reconcile::{GroupAction, GroupStatus, Waiting, may_act, next_action_with};
 use crate::planning::stalls;
 use crate::system::check;
 use crate::system::records::Records;
@@ -270,7 +271,7 @@ async fn take_turn(control: &dyn ClusterControl, shard: ShardId) -> bool {
         }
         return placement.is_some_and(|it| it.replicas.contains(&status.me));
     }
-    let action = next_action(&map, &status);
+    let action = next_action_with(&map, &status, &Preferences::read(&control.records()));
     let change = || describe(&action, &map);
     if !may_act(&action, control.me(), control.now(), &control.peer_contacts()) {
         tracing::debug!(%shard, change = change(), "the change waits: the node is silent");
@@ -434,7 +435,7 @@ impl PlannerLoop {
         };
         let facts: Vec<ShardFact> = groups.iter().flatten().map(fact).collect();
         let policy = PlanPolicy { level: control.level(), ..self.config.policy };
-        let planned = plan(&map, &facts, &policy);
+        let planned = plan_with(&map, &facts, &policy, &Preferences::read(&control.records()));
         let lines: Vec<String> = planned.report.iter().map(ToString::to_string).collect();
         let known: BTreeSet<&String> = self.reported.iter().collect();
         let new = lines.iter().filter(|line| !known.contains(line));

@@ -8,6 +8,7 @@
 
 use crate::map::{Map, MemberState, ShardPlacement};
 use nearstate_store::{Epoch, NodeId, SlotId};
+use std::collections::BTreeSet;
 
 /// Stands for a slot without a node. No node has the id 0.
 const NO_NODE: NodeId = NodeId(0);
@@ -23,7 +24,13 @@ impl SteeringTable {
     /// Compiles the table of a map.
     #[must_use]
     pub fn compile(map: &Map) -> Self {
-        let by_shard: Vec<NodeId> = map.shards.iter().map(|shard| target(map, shard)).collect();
+        Self::avoiding(map, &BTreeSet::new())
+    }
+
+    /// Compiles a table in which the nodes with these names stand in for no other owner.
+    #[must_use]
+    pub fn avoiding(map: &Map, drained: &BTreeSet<String>) -> Self {
+        let by_shard: Vec<NodeId> = map.shards.iter().map(|it| target(map, it, drained)).collect();
         let node = |shard: &u16| by_shard.get(usize::from(*shard)).copied().unwrap_or(NO_NODE);
         Self { epoch: map.epoch, nodes: map.slot_to_shard.iter().map(node).collect() }
     }
@@ -41,13 +48,14 @@ impl SteeringTable {
     }
 }
 
-fn target(map: &Map, shard: &ShardPlacement) -> NodeId {
+fn target(map: &Map, shard: &ShardPlacement, drained: &BTreeSet<String>) -> NodeId {
     let reported = shard.owner.map(|(node, _)| node);
     let candidates = [reported, Some(shard.preferred)];
     let with = |state| candidates.into_iter().flatten().find(|id| map.state_of(*id) == state);
     let any_alive = || {
-        let mut replicas = shard.replicas.iter().copied();
-        replicas.find(|id| map.state_of(*id) == MemberState::Alive)
+        let replicas = shard.replicas.iter().filter_map(|id| map.member(*id));
+        let alive = replicas.filter(|member| member.state == MemberState::Alive);
+        alive.min_by_key(|member| drained.contains(&member.name)).map(|member| member.id)
     };
     with(MemberState::Alive)
         .or_else(any_alive)
@@ -83,5 +91,15 @@ mod tests {
         map.members[1].state = MemberState::Dead;
         assert_eq!(owner_of(&map), None);
         assert_eq!(SteeringTable::compile(&map).owner_of(SlotId(8)), None);
+    }
+
+    #[test]
+    fn a_drained_node_stands_in_for_a_silent_owner_only_if_no_other_replica_can() {
+        let mut map = sample();
+        let drained = ["n1".to_owned()].into();
+        map.members[1].state = MemberState::Suspected;
+        assert_eq!(SteeringTable::avoiding(&map, &drained).owner_of(SlotId(0)), Some(NodeId(3)));
+        map.members[2].state = MemberState::Suspected;
+        assert_eq!(SteeringTable::avoiding(&map, &drained).owner_of(SlotId(0)), Some(NodeId(1)));
     }
 }

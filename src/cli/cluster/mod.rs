@@ -2,7 +2,9 @@
 
 pub(super) mod capacity;
 pub(super) mod config;
+pub(super) mod drain;
 pub(super) mod forget;
+pub(super) mod rebalance;
 pub(super) mod reload;
 pub(super) mod replicas;
 pub(super) mod shards;

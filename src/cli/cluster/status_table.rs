@@ -43,6 +43,9 @@ pub(super) fn as_tables(seen: &ClusterStatus, width: usize) -> String {
     for line in remarks.iter().flatten().flat_map(|words| wrapped(words, width)) {
         let _ = writeln!(text, "{line}");
     }
+    for line in seen.placement_warnings().iter().flat_map(|words| wrapped(words, width)) {
+        let _ = writeln!(text, "{line}");
+    }
     if members.iter().any(|member| member.answer.is_none()) {
         let kept = format!(
             "Nodes that are gone are listed until a node with the same name joins, or for {}; \
@@ -176,6 +179,7 @@ fn members_table(members: &[MemberStatus]) -> TextTable {
                 let threads = thread_words(report).or_else(|| loss_words(report));
                 let notes = [
                     stall_words(seen),
+                    seen.domain.as_ref().map(|domain| format!("domain {domain}")),
                     outdated_words(seen),
                     unsaved_words(seen),
                     down,
@@ -281,6 +285,9 @@ fn state_words(seen: &MemberStatus) -> String {
     let state = seen.state_name();
     if seen.member.state == MemberState::Alive && matches!(seen.answer, Some(Err(_))) {
         return format!("{state}, silent");
+    }
+    if seen.is_drained && seen.answer.is_some() {
+        return format!("{state}, drained");
     }
     let Some(age) = seen.age.filter(|_| seen.answer.is_none()) else {
         return state.to_string();

@@ -115,6 +115,7 @@ fn settings(plan: &ClusterPlan) -> NodeConfig {
     NodeConfig {
         cluster: DEFAULT_CLUSTER.to_owned(),
         name: String::new(),
+        domain: None,
         listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
         metrics: None,
         key_file: None,
@@ -134,6 +135,7 @@ fn settings(plan: &ClusterPlan) -> NodeConfig {
         store_threads: StoreThreads(Some(plan.store_threads)),
         router: None,
         table_capacity: plan.table_capacity,
+        tables: None,
         shared_memory_reads: true,
         kernel_path: true,
         remote: RemoteConfig {

@@ -13,6 +13,7 @@ pub const NODE_TABLES: &[Table] = &[
         &[
             "cluster",
             "name",
+            "domain",
             "listen",
             "metrics",
             "key-file",
@@ -27,6 +28,7 @@ pub const NODE_TABLES: &[Table] = &[
             "store-threads",
             "router",
             "table-capacity",
+            "tables",
             "shared-memory-reads",
             "remote",
             "end-with-stdin",

@@ -8,8 +8,8 @@ use super::{
     Answers, joining, kernel_lines, live_answers, records, state_copies, status, store_answers,
 };
 use crate::service::changes::{
-    address_keeper, cluster_level, new_document, port_passing, replica_count, shard_count,
-    table_capacity, timing_change,
+    address_keeper, cluster_level, new_document, port_passing, rebalancing, replica_count,
+    shard_count, table_capacity, timing_change,
 };
 use crate::service::join::move_member::NewAddress;
 use crate::service::members::{admission, lost_members, other_cluster};
@@ -64,6 +64,7 @@ async fn dispatch(
         }
         ControlMessage::Drain(question) => port_passing::answer(state, question).await?.encode(),
         ControlMessage::Records(question) => records::answer(&state.cluster, question).await?,
+        ControlMessage::Placement(question) => rebalancing::answer(state, question).await?.encode(),
         ControlMessage::Steering => state.profile.steering.encode(),
         ControlMessage::Kernel(question) => kernel_lines::answer(state, question).encode(),
         ControlMessage::Live(question) => live_answers::answer(state, question).await?,

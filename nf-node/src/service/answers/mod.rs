@@ -74,6 +74,7 @@ impl Answers {
     ) -> Self {
         let profile = Profile {
             name: config.name.clone(),
+            domain: config.domain.clone().filter(|domain| !domain.is_empty()),
             nonce: identity.life.nonce,
             started: boot_now(),
             replaces: identity.replaces().to_vec(),
@@ -89,6 +90,7 @@ impl Answers {
             tables: Tables(replicas),
             chain: CurrentChain::new(SteeredChain::new(chain, config.steer_seed)),
             has_unsaved_settings: false.into(),
+            measuring: tokio::sync::Mutex::default(),
             pipes: OnceLock::new(),
             load: LoadState::default(),
         };

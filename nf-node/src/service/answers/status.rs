@@ -16,6 +16,9 @@ pub(super) fn report(state: &NodeState, counts: &NodeCounts) -> StatusReport {
     if state.has_unsaved_settings.load(Ordering::Relaxed) {
         counters.push(("settings_unsaved".to_owned(), 1));
     }
+    if cluster.preferences().drained.contains(&profile.name) {
+        counters.push(("drained".to_owned(), 1));
+    }
     counters.extend(pools_version(state).map(|version| ("pools_version".to_owned(), version)));
     StatusReport {
         node: cluster.me,

@@ -1,5 +1,5 @@
-//! Changes of a running cluster: its settings, level, addresses, replicas, shards, tables,
-//! timing and key, and of a node's own configuration.
+//! Changes of a running cluster: its settings, level, addresses, replicas, shards, placement,
+//! tables, timing and key, and of a node's own configuration.
 
 pub(crate) mod address_keeper;
 mod arrival_ledger;
@@ -9,10 +9,13 @@ pub(crate) mod live_settings;
 pub(crate) mod new_addresses;
 pub(crate) mod new_document;
 pub(crate) mod old_key;
+pub(crate) mod own_domain;
 pub(crate) mod port_passing;
+pub(crate) mod rebalancing;
 pub(crate) mod reload;
 pub(crate) mod replica_count;
 pub(crate) mod shard_count;
 pub(crate) mod slot_following;
+mod slot_loads;
 pub(crate) mod table_capacity;
 pub(crate) mod timing_change;

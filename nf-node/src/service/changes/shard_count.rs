@@ -108,10 +108,9 @@ async fn add_shards(
     let wanted = plan.wanted_shards as u16;
     let now = map.flow_shards();
     if now < wanted {
-        if let Some(reason) = obstacle(&ask_levels(state, &map).await, wanted) {
-            return Err(Refusal::for_now(reason));
-        }
-        return add_to_map(cluster, &map, wanted).await;
+        let next = map.with_flow_shards(wanted);
+        let next = next.ok_or_else(|| Refusal::for_now("no node can hold a new shard"))?;
+        return add_empty_shards(state, &map, next).await;
     }
     let unowned = map.shards.iter().find(|placement| placement.owner.is_none());
     if let Some(placement) = unowned {
@@ -132,10 +131,31 @@ async fn add_shards(
     Ok(())
 }
 
-async fn add_to_map(cluster: &Cluster, known: &Map, wanted: u16) -> Result<(), Refusal> {
-    let map = known
-        .with_flow_shards(wanted)
-        .ok_or_else(|| Refusal::for_now("no node can hold a new shard"))?;
+/// Replaces a map by the next one, which has further shards without slots.
+pub(super) async fn add_empty_shards(
+    state: &NodeState,
+    known: &Map,
+    map: Map,
+) -> Result<(), Refusal> {
+    let cluster = &state.cluster;
+    let (now, wanted) = (known.flow_shards(), map.flow_shards());
+    let settings = cluster.view.settings();
+    let plan = AddressPlan::from_text(&settings.address_plan).map_err(Refusal::for_good)?;
+    let version = match plan.formed_shards {
+        0 => {
+            let note = format!("{wanted} shards");
+            cluster.apply_plan(&settings, &plan.with_shards(now, now), note).await?
+        }
+        _ => settings.number(),
+    };
+    let members = ask_levels(state, known).await;
+    if let Some(reason) = obstacle(&members, wanted) {
+        return Err(Refusal::for_now(reason));
+    }
+    // A joining node learns from any member with how many shards the cluster was formed.
+    if let Some(late) = members.iter().find(|member| (1..version).contains(&member.settings)) {
+        return Err(Refusal::for_now(format!("{} lacks the newest settings", late.member)));
+    }
     let command = SystemCommand::SetMap { expected: known.epoch, map };
     match cluster.ask_system(command.encode()).await? {
         SystemReply::Refused(refusal) => Err(Refusal::for_now(refusal)),

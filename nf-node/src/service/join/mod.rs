@@ -13,6 +13,7 @@
 //! - `last_settings` keeps the newest settings for the cluster that follows this one.
 //! - `durable_files`, [`identity_file`] and [`previous_process`] keep what a durable node
 //!   remembers, and decide whether it keeps its id.
+//! - `spare_tables` reserves tables for shards that the cluster may get.
 //! - `move_member` reports the new address of a durable node before its store starts.
 //! - `host_wait`, `name_check` and `seed_addresses` handle addresses, interfaces and host names
 //!   that may come late.
@@ -39,4 +40,5 @@ pub mod previous_process;
 pub(crate) mod restore;
 pub(crate) mod seed_addresses;
 mod separate_steps;
+pub(crate) mod spare_tables;
 pub(crate) mod start_anew;

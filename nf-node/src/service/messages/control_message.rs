@@ -15,6 +15,7 @@ use super::dry_run;
 use super::kernel_flow::KernelQuestion;
 use super::live::LiveQuestion;
 use super::node_steering::NodeSteering;
+use super::placement::PlacementQuestion;
 use super::refusal::{Refusal, RefusalForm};
 use super::witness_records::{FILE_STATE_BYTE, FileState};
 use nearstate_placement::Map;
@@ -70,6 +71,8 @@ pub(crate) enum ControlMessage {
     Drain(DrainQuestion),
     /// A question about the cluster's records, or a change of them.
     Records(RecordQuestion),
+    /// A question about the placement, or the order of a rebalance.
+    Placement(PlacementQuestion),
     /// A steerer asks for this node's [`NodeSteering`].
     Steering,
     /// `explain` asks what the kernel path does with a flow.
@@ -103,6 +106,9 @@ impl ControlMessage {
             }
             if let Ok(question) = RecordQuestion::decode(message) {
                 return Ok(Self::Records(question));
+            }
+            if let Some(question) = PlacementQuestion::decode(message) {
+                return Ok(Self::Placement(question));
             }
             if NodeSteering::is_question(message) {
                 return Ok(Self::Steering);
@@ -139,6 +145,7 @@ impl ControlMessage {
             | Self::Live(_)
             | Self::Steering
             | Self::Kernel(_) => RefusalForm::Text,
+            Self::Placement(_) => RefusalForm::Text,
             Self::Backup(_) => RefusalForm::Backup,
             Self::Request(_) | Self::FileState(_) | Self::DryRun { .. } => RefusalForm::Archive,
         }

@@ -7,5 +7,6 @@ pub(crate) mod filter;
 pub mod kernel_flow;
 pub mod live;
 pub(crate) mod node_steering;
+pub mod placement;
 pub(crate) mod refusal;
 pub mod witness_records;

@@ -7,6 +7,7 @@ use crate::service::messages::refusal::Refusal;
 use core::time::Duration;
 use nearstate_placement::Member;
 use nearstate_placement::messages::api::{Request, Response};
+use nearstate_placement::planning::preferences::Preferences;
 use nearstate_placement::system::records::{RECORDS_LEVEL, RecordChange, RecordRefusal};
 use nearstate_placement::system::settings::{
     Settings, SettingsCommand, SettingsRefusal, SettingsReply,
@@ -62,6 +63,11 @@ impl Cluster {
     pub(crate) fn owns_system_shard(&self) -> bool {
         let status = self.store().and_then(|store| store.status(ShardId::SYSTEM));
         status.is_some_and(|status| status.owns(boot_now()))
+    }
+
+    /// Returns what operators have told the planner.
+    pub(crate) fn preferences(&self) -> Preferences {
+        Preferences::read(&self.view.records())
     }
 
     /// Sends a control message to another member. Returns `None` without an answer in time.

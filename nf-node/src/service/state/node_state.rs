@@ -29,6 +29,8 @@ pub(crate) struct NodeState {
     pub(crate) chain: CurrentChain,
     /// Whether the last attempt to save the cluster's settings has failed.
     pub(crate) has_unsaved_settings: AtomicBool,
+    /// Held while the load of the slots is measured.
+    pub(crate) measuring: tokio::sync::Mutex<()>,
     /// Set once the packet threads run. The node answers others before that.
     pub(crate) pipes: OnceLock<PipeViews>,
     pub(crate) load: LoadState,
@@ -44,6 +46,8 @@ impl NodeState {
 /// Facts about a node that never change while its process runs.
 pub(crate) struct Profile {
     pub(crate) name: String,
+    /// The failure domain in the configuration.
+    pub(crate) domain: Option<String>,
     /// Random number of this process.
     pub(crate) nonce: u64,
     /// When this process started.

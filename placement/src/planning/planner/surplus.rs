@@ -43,8 +43,9 @@ impl Planner<'_> {
         live.count() >= usize::from(self.map.replicas_wanted)
     }
 
-    /// The voter that a group can do without: a lost one, or else the one on the node with the most
-    /// replicas. `None` while the group changes or a replica is behind.
+    /// The voter that a group can do without: a lost one, or else one on a drained node, in the
+    /// fullest domain, on the node with the most replicas. `None` while the group changes or a
+    /// replica is behind.
     fn surplus_voter(&self, placement: &ShardPlacement, fact: &ShardFact) -> Option<NodeId> {
         // Only the leader knows which replicas have caught up.
         let leader = fact.leader.filter(|_| fact.said_by_leader)?;
@@ -62,6 +63,12 @@ impl Planner<'_> {
             // Without a majority the group could not agree to the change.
             return (ready * 2 > voters.len()).then_some(*lost);
         }
+        let fitness = |node: &NodeId| self.preferences.fitness(shard, *node);
+        let owners = fitness(&leader).min(fitness(&placement.preferred));
+        if voters.iter().any(|node| self.is_alive(*node) && fitness(node) > owners) {
+            // The shard is about to get another owner. The present one may be the voter to go.
+            return None;
+        }
         let can_go = |node: &&NodeId| {
             let mut others = voters.iter().filter(|other| other != node);
             self.is_alive(**node)
@@ -69,6 +76,14 @@ impl Planner<'_> {
                 && others.all(is_ready)
         };
         let spare = voters.iter().filter(can_go);
-        spare.max_by_key(|node| (self.replicas_on(**node), Reverse(**node))).copied()
+        spare.copied().max_by_key(|node| {
+            let neighbours = self.preferences.neighbours(*node, voters);
+            (
+                self.preferences.is_drained(*node),
+                neighbours,
+                self.replicas_on(*node),
+                Reverse(*node),
+            )
+        })
     }
 }

@@ -69,6 +69,17 @@ fn any_world() -> impl Strategy<Value = (Map, Vec<ShardFact>)> {
     })
 }
 
+fn any_preferences() -> impl Strategy<Value = Preferences> {
+    use proptest::collection::{btree_map, btree_set, vec};
+    let name = || (0..4_u8).prop_map(|number| format!("n{number}"));
+    let parts = (btree_map(name(), "[ab]", 0..5), btree_set(name(), 0..3), vec(name(), 0..5));
+    parts.prop_map(|(domains, drained, owners)| {
+        let nodes = (0..4).map(|number| format!("n{number}")).collect();
+        let chosen = crate::planning::preferences::ChosenOwners { nodes, owners };
+        Preferences { domains, drained, chosen, rebalance_interval_s: None }
+    })
+}
+
 /// Makes a random map legal: retired members and those with a name in use become dead.
 fn legal(mut map: Map) -> Map {
     let mut names = std::collections::BTreeSet::new();
@@ -82,13 +93,17 @@ fn legal(mut map: Map) -> Map {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(2_000))]
+    #![proptest_config(ProptestConfig::with_cases(3_000))]
 
     #[test]
     fn plans_keep_the_rules_and_planning_again_changes_nothing(
         (map, facts) in any_world(),
-        level in 0..2_u32,
+        level in 0..3_u32,
+        preferences in any_preferences(),
     ) {
+        // Only clusters of level 2 have preferences.
+        let preferences = if level < 2 { Preferences::default() } else { preferences };
+        let plan = |map: &Map, facts, policy| plan_with(map, facts, policy, &preferences);
         let map = legal(map);
         let late = |v: &Violation| matches!(v, Violation::PreferredDead(..));
         prop_assert!(check_map(&map).iter().all(late));

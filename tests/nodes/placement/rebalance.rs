@@ -1,0 +1,103 @@
+//! Rebalances uneven traffic, and gives work to a new node.
+
+use super::traffic::Traffic;
+use super::{printed, shards_with, start_with, status_with};
+use crate::process::Node;
+use nearstate_store::Epoch;
+use rustix::process::Signal;
+use std::path::Path;
+
+/// Starts three nodes, and waits until each shard has an owner of its own.
+fn cluster(directory: &Path, shards: u16, keys: &str) -> Vec<Node> {
+    let mut nodes = Vec::new();
+    for number in 1..=3 {
+        nodes.push(start_with(directory, &nodes, &format!("n{number}"), shards, keys));
+    }
+    status_with(&nodes[0], |status| {
+        let owns = |node: &&Node| shards_with(status, &node.name, &["owner"]).last() > Some(&0);
+        nodes.iter().filter(owns).count() == usize::from(shards)
+    });
+    nodes
+}
+
+/// Returns traffic in which the first node has three times the packets of each other one.
+fn uneven_traffic(nodes: &[Node]) -> Traffic {
+    let Traffic(flows) = Traffic::open(&nodes[0]);
+    let map = nodes[0].map_with(Epoch(0), |map| {
+        let owns = |node: &Node| map.shards[1..].iter().any(|it| it.owner.unwrap().0 == node.id);
+        nodes.iter().all(owns)
+    });
+    let of_node = |(node, packets): (&Node, usize)| {
+        let own: Vec<_> = flows.iter().filter(|it| it.owner_in(&map) == node.id).copied().collect();
+        own.into_iter().cycle().take(packets)
+    };
+    let traffic = Traffic(nodes.iter().zip([300, 100, 100]).flat_map(of_node).collect());
+    assert_eq!(traffic.0.len(), 500);
+    traffic
+}
+
+/// Sends a round, and returns the packets of the busiest node, divided by the mean.
+fn busiest(traffic: &Traffic, nodes: &[Node]) -> f64 {
+    let counts = traffic.send_round(nodes);
+    (counts.values().max().unwrap() * nodes.len()) as f64 / traffic.0.len() as f64
+}
+
+#[test]
+fn a_node_with_three_times_the_load_is_evened_out_without_a_lost_packet() {
+    let scratch = tempfile::tempdir().unwrap();
+    let nodes = cluster(scratch.path(), 3, "");
+    let traffic = uneven_traffic(&nodes);
+    let slots = || nodes[0].map_with(Epoch(0), |_| true).slot_to_shard;
+    let before = slots();
+    traffic.during(&nodes, || {
+        let (_, plan) = nodes[1].json("rebalance --dry-run --measure 1");
+        assert!(!plan["moves"].as_array().unwrap().is_empty(), "{plan:#}");
+        assert_eq!(slots(), before, "a dry run changes nothing");
+        assert!(printed(&nodes[1], "rebalance").ends_with("done\n"));
+    });
+    let after = busiest(&traffic, &nodes);
+    println!("the busiest node has {after:.2} times the mean");
+    assert!(after <= 1.2, "{after}");
+    assert_eq!(nodes[0].replicas_agree(3), 200, "each flow has its port");
+}
+
+#[test]
+#[ignore = "long: .ci/long seeds"]
+fn a_cluster_rebalances_by_itself() {
+    let scratch = tempfile::tempdir().unwrap();
+    let nodes = cluster(scratch.path(), 3, "");
+    let traffic = uneven_traffic(&nodes);
+    let before = nodes[0].map_with(Epoch(0), |_| true).slot_to_shard;
+    traffic.during(&nodes, || {
+        printed(&nodes[1], "rebalance --auto on --every 2");
+        nodes[0].map_with(Epoch(0), |map| map.slot_to_shard != before && map.moves.is_empty());
+    });
+    let after = busiest(&traffic, &nodes);
+    assert!(after <= 1.2, "{after}");
+    printed(&nodes[1], "rebalance --auto off");
+    assert!(nodes[1].json("status").1["rebalance_interval_s"].is_null());
+}
+
+#[test]
+fn a_new_node_gets_a_new_shard_and_durable_nodes_with_spare_tables_return() {
+    const KEYS: &str = "tables = 4\ndurability = \"disk\"";
+    let scratch = tempfile::tempdir().unwrap();
+    let directory = scratch.path();
+    let restart = |nodes: &mut Vec<Node>| {
+        let mut old = nodes.remove(0);
+        old.end_by(Signal::TERM);
+        nodes.push(start_with(directory, nodes, &old.name, 0, KEYS));
+        status_with(&nodes[0], |_| true);
+    };
+    let mut nodes = cluster(directory, 2, KEYS);
+    let traffic = Traffic::open(&nodes[0]);
+    restart(&mut nodes);
+    nodes[0].replicas_agree(3);
+    traffic.during(&nodes, || {
+        let done = printed(&nodes[0], "rebalance --measure 1");
+        assert!(done.contains("shard-3: is added on "), "{done}");
+    });
+    assert_eq!(traffic.send_round(&nodes).len(), 3, "each node gets packets");
+    restart(&mut nodes);
+    assert_eq!(nodes[0].replicas_agree(3), 200, "each flow has its port");
+}
