@@ -1,6 +1,7 @@
 //! Checks the example configurations, also those of the manual: they are valid, and the annotated
 //! one is complete and correct. Also checks the man pages, the completion, and failed outputs.
 
+use nearstate_nf_node::config::api::ApiConfig;
 use nearstate_nf_node::config::chain::{ChainConfig, FunctionName, Nat64Config, ServiceProtocol};
 use nearstate_nf_node::config::founding_defaults::FoundingDefaults;
 use nearstate_nf_node::config::host_names::HostNames;
@@ -243,6 +244,7 @@ fn all_keys() -> Vec<String> {
             pipes: Pipes::Number(2),
             store_threads: StoreThreads(Some(2)),
             end_with_stdin: true,
+            api: Some(api()),
             steer_seed: 1,
             timing: TimingConfig {
                 heartbeat_ms: 1,
@@ -259,6 +261,11 @@ fn all_keys() -> Vec<String> {
         add_keys(&toml::Value::try_from(&config).unwrap(), &mut keys);
     }
     keys
+}
+
+fn api() -> ApiConfig {
+    toml::from_str("listen = '[::]:1'\ncertificate-file = 'c'\nkey-file = 'k'\nnames = ['n']")
+        .unwrap()
 }
 
 #[test]

@@ -1,1 +1,30 @@
 //! The REST API and the dashboard of a cluster.
+//!
+//! An [`ApiServer`] runs on a thread and a runtime of its own, and reaches the cluster through a
+//! [`nearstate_control::ClusterClient`], as the command line does. It keeps nothing that another
+//! server needs: tokens, sessions, the audit log, the certificate authority and a pending rollback
+//! are records of the cluster. So each node can serve each request.
+
+mod access;
+mod audit;
+mod clock;
+mod dashboard;
+mod events;
+mod limits;
+mod pace;
+mod problem;
+mod server;
+mod settings;
+mod state;
+mod v1;
+
+pub use access::{
+    AccessError, Credential, CredentialKind, Issued, LoginRequest, Role, TokenRequest,
+    create_login, create_token, list_credentials, revoke_credential,
+};
+pub use nearstate_nf_node::config::api::{ApiConfig, ApiTls};
+pub use server::{
+    ApiServer, StartError, TlsError, authority_certificate, check_tls_files, is_api_thread,
+    server_url,
+};
+pub use state::ApiOptions;

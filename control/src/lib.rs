@@ -33,6 +33,7 @@ mod live;
 mod nat;
 mod numbers;
 mod placement;
+mod schemas;
 mod store;
 
 pub use address_range::AddressRange;
@@ -51,6 +52,7 @@ pub use cluster::replicas::{ReplicasError, ReplicasOrder, ReplicasProgress};
 pub use cluster::settings::{
     AcceptedChange, ApplyOptions, ApplyReport, InForce, SettingsDiff, SettingsError,
 };
+pub use cluster::settings_watch::SettingsWatch;
 pub use cluster::shards::ShardsReport;
 pub use cluster::slots::{
     CancelReport, MoveOrder, MoveReport, PendingMove, ShardSlots, SlotSelection, SlotsError,

@@ -6,6 +6,7 @@
 //! Errors go to standard error and say what to do. The exit code is 0 for success, 1 for a failure,
 //! and 2 for a usage error.
 
+mod api;
 mod backup;
 mod backup_streams;
 mod bench;
@@ -70,6 +71,11 @@ enum Command {
     Key(key::KeyArgs),
     /// Let running nodes read their configuration and key files again
     Reload(reload::ReloadArgs),
+    /// Create, list and revoke the tokens of the REST API
+    #[command(subcommand)]
+    Token(api::token::TokenCommand),
+    /// Print a link that logs a browser in to the dashboard once
+    Login(api::login::LoginArgs),
     /// Show the nodes, shards and counters of a running cluster
     Status(status::StatusArgs),
     /// Show and change the settings of a running cluster, while packets flow
@@ -161,6 +167,8 @@ pub(crate) fn main() -> ExitCode {
         Command::Lab(args) => lab::run(&args),
         Command::Key(args) => key::run(&args),
         Command::Reload(args) => block_on(reload::run(&args)),
+        Command::Token(command) => block_on(api::token::run(&command)),
+        Command::Login(args) => block_on(api::login::run(&args)),
         Command::Status(args) => block_on(status::run(&args)),
         Command::Config(command) => block_on(config::run(&command)),
         Command::Upgrade(command) => block_on(upgrade::run(&command)),

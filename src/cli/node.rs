@@ -8,7 +8,7 @@
 use super::backup_streams::{BackupInput, STANDARD};
 use super::configuration::{Configuration, ConfigurationError};
 use super::output::{Output, end_after_timeout};
-use super::{CommandResult, signals, with_causes};
+use super::{CommandResult, api, signals, with_causes};
 use clap::{Args, ValueEnum, ValueHint};
 use nearstate_nf_node::config::node::NodeConfig;
 use nearstate_nf_node::service::standalone::{Alone, start_alone};
@@ -124,6 +124,7 @@ fn run_configured(args: &NodeArgs) -> CommandResult {
     configuration.node.file = Some(args.config.clone());
     if args.check {
         configuration.check()?;
+        configuration.node.api.iter().try_for_each(nearstate_api::check_tls_files)?;
         configuration.names()?.iter().for_each(|name| println!("{name}"));
         configuration.warnings().iter().for_each(|warning| eprintln!("warning: {warning}"));
         println!("{} can be used", args.config.display());
@@ -187,7 +188,9 @@ fn run_in_cluster(configuration: Configuration, mut output: Output) -> CommandRe
             at_once: Box::pin(async move { drop(at_once.wait_for(|count| *count >= 2).await) }),
         };
         notify_manager(format!("starts as {} of cluster {}", config.name, config.cluster), None);
+        let start_api = api::server::starter(&config);
         let on_ready = move |ready: &service::Ready| {
+            start_api(ready);
             // A launcher waits for this line.
             let _ = output.write_all(format!("{ready}\n").as_bytes());
             let status = format!("serves as node {}, listens at {}", ready.node.0, ready.listen);
@@ -226,10 +229,13 @@ fn notify_manager(status: String, state: Option<NotifyState<'static>>) {
 }
 
 /// Ends the process when a task panics. The work of a panicked task has stopped, so the other nodes
-/// must see this node as dead instead of waiting for it.
+/// must see this node as dead instead of waiting for it. No other node waits for a task of the API.
 fn abort_on_panic(log: Output) {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
+        if nearstate_api::is_api_thread() {
+            return tracing::error!("a task of the API has failed, and the node goes on: {panic}");
+        }
         end_after_timeout(|| std::process::abort());
         log.finish();
         report(panic);

@@ -2,6 +2,7 @@
 //! kills.
 
 mod addresses;
+mod api;
 mod backup;
 mod capture_files;
 mod captures;

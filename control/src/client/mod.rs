@@ -36,6 +36,8 @@ use wait::WaitHook;
 
 /// Time that a node waits for a newer map before it answers that there is none.
 const MAP_WAIT_MS: u32 = 500;
+/// The same for a caller that asks for ever. It stays below the timeout of the answer.
+const LONG_MAP_WAIT_MS: u32 = 2_000;
 
 /// A client of one cluster. Clones are cheap, and share what the client has learnt about the nodes.
 ///
@@ -127,6 +129,16 @@ impl ClusterClient {
     /// Waits a moment for a map after the epoch `known`.
     pub(crate) async fn map_after(&self, known: Epoch) -> Result<Option<Map>, RequestError> {
         let request = Request::GetMap { newer_than: known, wait_ms: MAP_WAIT_MS };
+        self.newer_map_in(self.send(To::Any, &request).await?, known)
+    }
+
+    /// Waits some seconds for a map after the epoch `known`. It asks one node, where
+    /// [`Self::watch_map`] asks all.
+    ///
+    /// # Errors
+    /// If no node answers.
+    pub async fn newer_map(&self, known: Epoch) -> Result<Option<Map>, RequestError> {
+        let request = Request::GetMap { newer_than: known, wait_ms: LONG_MAP_WAIT_MS };
         self.newer_map_in(self.send(To::Any, &request).await?, known)
     }
 

@@ -4,6 +4,7 @@
 //! can refuse a document that would undo the change of another operator. The comment also has a
 //! hash of that version, because the numbers begin again in each new cluster.
 
+use super::history::SettingsReport;
 use nearstate_nf_node::config::cluster_document::ClusterDocument;
 use nearstate_nf_node::config::dead_rules;
 use nearstate_nf_node::config::node::NodeConfigError;
@@ -62,6 +63,12 @@ impl SettingsDocument {
     #[must_use]
     pub fn made_from(&self) -> Option<u64> {
         Some(self.made_from).filter(|version| *version != 0)
+    }
+
+    /// Marks the document as made from a version. The cluster then refuses it after other changes.
+    #[must_use]
+    pub fn made_from_version(self, base: &SettingsReport) -> Self {
+        Self { made_from: base.version, base_hash: Some(hash_of(&base.document)), ..self }
     }
 
     /// Whether the document was made from the one in force.

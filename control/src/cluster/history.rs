@@ -10,9 +10,10 @@ use nearstate_nf_node::config::settings_change;
 use nearstate_placement::system::settings::Settings;
 use nearstate_placement::system::version_note::{Origin, VersionNote};
 use serde::Serialize;
+use utoipa::ToSchema;
 
 /// The versions of the settings that a cluster keeps.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct SettingsHistory {
     /// The level of the cluster.
@@ -22,7 +23,7 @@ pub struct SettingsHistory {
 }
 
 /// One version of the settings.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct SettingsReport {
     /// Number of the version, from 1.
@@ -50,7 +51,7 @@ pub struct SettingsReport {
 }
 
 /// Where the document of a version came from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum VersionSource {

@@ -9,6 +9,7 @@ pub(crate) mod history;
 pub(crate) mod reload;
 pub(crate) mod replicas;
 pub(crate) mod settings;
+pub(crate) mod settings_watch;
 pub(crate) mod shards;
 pub(crate) mod slots;
 pub(crate) mod status;

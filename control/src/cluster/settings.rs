@@ -20,6 +20,7 @@ use serde::Serialize;
 use std::time::Duration;
 use thiserror::Error;
 use tokio::time::{Instant, sleep};
+use utoipa::ToSchema;
 
 /// Timeout until all nodes decide by a new version.
 const IN_FORCE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -121,7 +122,7 @@ pub struct ApplyOptions {
 }
 
 /// The outcome of a change.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct ApplyReport {
     /// The version in force.
@@ -159,7 +160,7 @@ pub struct AcceptedChange {
 }
 
 /// The members after a change.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct InForce {
     /// Number of members that decide by the new version.

@@ -12,13 +12,15 @@ use nearstate_store::{Epoch, NodeId, ShardId, SlotId};
 use serde::{Serialize, Serializer};
 use std::collections::BTreeSet;
 use thiserror::Error;
+use utoipa::ToSchema;
 
 /// The slots of all flow shards.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct SlotsReport {
     /// Epoch of the map.
     #[serde(serialize_with = "numbers::epoch")]
+    #[schema(value_type = u64)]
     pub epoch: Epoch,
     /// The flow shards.
     pub shards: Vec<ShardSlots>,
@@ -27,14 +29,16 @@ pub struct SlotsReport {
 }
 
 /// The slots of one shard.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct ShardSlots {
     /// The shard.
     #[serde(serialize_with = "numbers::shard")]
+    #[schema(value_type = u16)]
     pub shard: ShardId,
     /// The shard's owner, according to the map.
     #[serde(serialize_with = "numbers::optional_node")]
+    #[schema(value_type = Option<u64>)]
     pub owner: Option<NodeId>,
     /// The owner's name and id.
     #[serde(skip)]
@@ -46,7 +50,7 @@ pub struct ShardSlots {
 }
 
 /// The move of a slot that is ordered or under way.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct PendingMove {
     /// Number of the move, counted from 1 over the life of the cluster.
@@ -55,12 +59,15 @@ pub struct PendingMove {
     pub slot: u16,
     /// The shard that has the slot when the move begins.
     #[serde(serialize_with = "numbers::shard")]
+    #[schema(value_type = u16)]
     pub from: ShardId,
     /// The shard that gets the slot.
     #[serde(serialize_with = "numbers::shard")]
+    #[schema(value_type = u16)]
     pub to: ShardId,
     /// Current phase of the move.
     #[serde(serialize_with = "phase_name")]
+    #[schema(value_type = String)]
     pub phase: MovePhase,
 }
 
@@ -116,14 +123,16 @@ pub enum SlotSelection {
 }
 
 /// An order to move slots that the cluster has accepted.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct MoveOrder {
     /// The slots. The serialized form has their number.
     #[serde(rename = "ordered", serialize_with = "length")]
+    #[schema(value_type = usize)]
     pub slots: Vec<u16>,
     /// The target shard.
     #[serde(serialize_with = "numbers::shard")]
+    #[schema(value_type = u16)]
     pub to: ShardId,
     /// Maps of this epoch and later show the order.
     #[serde(skip)]
@@ -161,11 +170,12 @@ impl MoveReport {
 }
 
 /// What is left after moves were cancelled.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct CancelReport {
     /// The moves that were too far to be cancelled. The serialized form has their number.
     #[serde(serialize_with = "length")]
+    #[schema(value_type = usize)]
     pub still_moving: Vec<PendingMove>,
 }
 

@@ -2,7 +2,7 @@
 
 use super::slots::PendingMove;
 use crate::client::{ClusterClient, Reply, RequestError, To};
-use crate::numbers;
+use crate::{numbers, schemas};
 use futures::future::{join_all, join3};
 use nearstate_placement::messages::api::{
     MemberAge, Request, Response, ShardRole, ShardStatus, StatusReport,
@@ -14,6 +14,7 @@ use nearstate_placement::{Map, Member, MemberState};
 use nearstate_store::{NodeId, ShardId};
 use serde::{Serialize, Serializer};
 use std::net::{IpAddr, SocketAddr};
+use utoipa::ToSchema;
 
 /// The status of a cluster. Its serialized form also has the faults that the methods find.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,26 +46,29 @@ pub struct MemberStatus {
 }
 
 /// A replica that is too far behind to own its shard.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct LaggingReplica {
     /// The shard.
     #[serde(serialize_with = "numbers::shard")]
+    #[schema(value_type = u16)]
     pub shard: ShardId,
     /// The replica's node.
     #[serde(serialize_with = "numbers::node")]
+    #[schema(value_type = u64)]
     pub node: NodeId,
     /// Number of missing log entries, if the owner knows it.
     pub entries: Option<u64>,
 }
 
 /// The gateway of a route that does not answer a node's ARP requests or neighbour solicitations.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct SilentNextHop {
     /// The side of the route: `inside` or `outside`.
     pub side: String,
     /// The gateway's address.
+    #[schema(value_type = String)]
     pub address: IpAddr,
 }
 
@@ -91,13 +95,15 @@ pub fn kernel_path_state(report: &StatusReport) -> Option<&str> {
 }
 
 /// Another cluster with the same name.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct OtherCluster {
     /// The random number of the other cluster's formation.
     #[serde(serialize_with = "hexadecimal")]
+    #[schema(value_type = String)]
     pub lineage: u64,
     /// Its members.
+    #[schema(value_type = Vec<schemas::Neighbour>)]
     pub members: Vec<Neighbour>,
     /// Whether the other cluster serves instead of this one.
     pub serves: bool,

@@ -12,8 +12,10 @@ use nearstate_store::{NodeId, ShardId};
 use serde::{Serialize, Serializer};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use utoipa::openapi::{RefOr, Schema};
+use utoipa::{PartialSchema, ToSchema};
 
-#[derive(Serialize)]
+#[derive(Serialize, ToSchema)]
 struct Cluster<'a> {
     epoch: u64,
     slots: u32,
@@ -21,8 +23,10 @@ struct Cluster<'a> {
     replicas_present: usize,
     moves: Vec<PendingMove>,
     #[serde(serialize_with = "numbers::shards")]
+    #[schema(value_type = Vec<u16>)]
     shards_without_majority: Vec<ShardId>,
     #[serde(serialize_with = "numbers::shards")]
+    #[schema(value_type = Vec<u16>)]
     shards_short_of_replicas: Vec<ShardId>,
     replicas_behind: Vec<LaggingReplica>,
     placement_warnings: Vec<String>,
@@ -31,7 +35,7 @@ struct Cluster<'a> {
     other_cluster: Option<&'a OtherCluster>,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, ToSchema)]
 struct Node<'a> {
     id: u64,
     name: &'a str,
@@ -41,26 +45,35 @@ struct Node<'a> {
     state_for_ms: Option<u64>,
     state_for_is_exact: Option<bool>,
     gone: bool,
+    #[schema(value_type = String)]
     address: SocketAddr,
     ports: &'a [String],
     #[serde(flatten)]
+    #[schema(value_type = NodeReport)]
     report: Option<NodeReport<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<&'a String>,
 }
 
-#[derive(Serialize)]
+/// The keys that only a node that answers has.
+#[derive(Serialize, ToSchema)]
 struct NodeReport<'a> {
+    #[schema(required = false)]
     incarnation: u64,
+    #[schema(required = false)]
     uptime_ms: u64,
+    #[schema(required = false)]
     map_epoch: u64,
+    #[schema(required = false, value_type = BTreeMap<String, u64>)]
     counters: BTreeMap<&'a str, u64>,
+    #[schema(required = false)]
     silent_next_hops: Vec<SilentNextHop>,
     kernel_path: Option<&'a str>,
+    #[schema(required = false)]
     shards: Vec<Replica>,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, ToSchema)]
 struct Replica {
     shard: u16,
     role: &'static str,
@@ -74,10 +87,22 @@ struct Replica {
     lag: Vec<Lag>,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, ToSchema)]
 struct Lag {
     node: u64,
     entries: Option<u64>,
+}
+
+impl PartialSchema for ClusterStatus {
+    fn schema() -> RefOr<Schema> {
+        Cluster::schema()
+    }
+}
+
+impl ToSchema for ClusterStatus {
+    fn schemas(schemas: &mut Vec<(String, RefOr<Schema>)>) {
+        Cluster::schemas(schemas);
+    }
 }
 
 impl Serialize for ClusterStatus {

@@ -7,12 +7,13 @@ use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use toml::Value;
+use utoipa::ToSchema;
 
 /// Keys with external addresses. One more address may change all prefixes in their lists.
 const ADDRESS_KEYS: [&str; 2] = ["chain.nat.addresses", "chain.nat64.addresses"];
 
 /// The change of one key. Both lists are empty if the elements of a list have another order.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct ValueChange {
     /// The path of the key, such as `chain.firewall.rules`.

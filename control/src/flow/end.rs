@@ -23,6 +23,7 @@ use nearstate_store::{Endpoint, Key, ShardId, TenantId};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
+use utoipa::ToSchema;
 
 /// How often entries are ended. Hosts may open new flows between two searches.
 const ROUNDS_MAX: usize = 4;
@@ -45,18 +46,19 @@ pub enum FlowSelection {
 }
 
 /// The entries that would end, each in words.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct EndPreview {
     /// The entries.
     pub would_end: Vec<String>,
     /// Shards that were not searched, because their owner did not answer.
     #[serde(serialize_with = "numbers::shards")]
+    #[schema(value_type = Vec<u16>)]
     pub no_answer: Vec<ShardId>,
 }
 
 /// What became of the selected entries, each in words.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct EndReport {
     /// Entries that have ended.
@@ -67,6 +69,7 @@ pub struct EndReport {
     pub not_known: Vec<String>,
     /// Shards that the last search missed, because their owner did not answer.
     #[serde(serialize_with = "numbers::shards")]
+    #[schema(value_type = Vec<u16>)]
     pub no_answer: Vec<ShardId>,
 }
 

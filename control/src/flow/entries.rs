@@ -10,9 +10,10 @@ use nearstate_placement::limits::GET_KEYS_MAX;
 use nearstate_placement::messages::store_api::{HeldEntry, StoreRequest, StoreResponse};
 use nearstate_store::Key;
 use serde::Serialize;
+use utoipa::ToSchema;
 
 /// The entries of a flow, each once for every node that holds it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct FlowEntries {
     /// The entries, in the order of the answers.
@@ -25,7 +26,7 @@ pub struct FlowEntries {
 }
 
 /// An entry at one node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct NodeEntry {
     /// Name and id of the node.

@@ -24,9 +24,10 @@ use nearstate_store::pools::spec::BLOCK_PORTS;
 use nearstate_store::{Address, Endpoint};
 use serde::{Serialize, Serializer};
 use std::net::{IpAddr, SocketAddr};
+use utoipa::ToSchema;
 
 /// Everything that the cluster knows of a flow.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct FlowReport {
     /// The flow with its inside endpoint, if the request named an external endpoint of a NAT.
@@ -41,6 +42,7 @@ pub struct FlowReport {
     #[serde(flatten)]
     pub found: FlowEntries,
     /// The port block of the flow's NAT mapping.
+    #[schema(value_type = Option<String>)]
     pub ports: Option<PortBlock>,
     /// The flow's packets that nodes dropped last, the newest first.
     pub dropped: Vec<FlowDrop>,
@@ -87,7 +89,7 @@ impl Serialize for PortBlock {
 }
 
 /// A packet of the flow that a node has dropped.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct FlowDrop {
     /// Name and id of the node.
@@ -97,8 +99,10 @@ pub struct FlowDrop {
     /// Whether the packet arrived on the inside.
     pub from_inside: bool,
     /// Source of the packet.
+    #[schema(value_type = String)]
     pub source: SocketAddr,
     /// Destination of the packet.
+    #[schema(value_type = String)]
     pub destination: SocketAddr,
     /// Name of the drop reason.
     pub reason: String,
@@ -114,7 +118,7 @@ impl FlowDrop {
 }
 
 /// A packet that was built for the flow, and its trace.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct TracedPacket {
     /// The packet in words.

@@ -1,6 +1,7 @@
 //! Asks all nodes what their kernel paths do with a flow.
 
 use crate::client::{ANSWER_TIMEOUT, Message, Peer, RequestError};
+use crate::schemas;
 use crate::store::requests::Survey;
 use nearstate_nf_node::kernel_path::Doubt;
 use nearstate_nf_node::service::kernel_flow::{KernelAnswer, KernelLine, KernelQuestion};
@@ -9,6 +10,7 @@ use nearstate_store::Endpoint;
 use serde::Serialize;
 use std::net::SocketAddr;
 use std::time::Duration;
+use utoipa::ToSchema;
 
 impl Message for KernelQuestion {
     type Answer = KernelAnswer;
@@ -31,13 +33,14 @@ impl Message for KernelQuestion {
 }
 
 /// The line of a flow in the kernel path of one node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct NodeLine {
     /// Name and id of the node.
     pub node: String,
     /// The line.
     #[serde(flatten)]
+    #[schema(value_type = schemas::KernelLine)]
     pub line: KernelLine,
 }
 

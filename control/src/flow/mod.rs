@@ -33,6 +33,14 @@ pub enum FlowError {
     /// An endpoint has a port, but its protocol has none.
     #[error("this protocol has no ports: give each end as IP")]
     PortNotAllowed,
+    /// A text is not a protocol.
+    #[error("give tcp, udp, icmp, icmpv6, gre, esp, ah, sctp, ipip, 6in4 or a number")]
+    Protocol,
+    /// A text is not an endpoint.
+    #[error(
+        "give IP:PORT, such as 10.0.0.1:5000 or [2001:db8::1]:5000; IP for protocols without ports"
+    )]
+    Endpoint,
     /// The frame has this many bytes, which is too long for a node.
     #[error("the packet has {0} bytes; nodes accept up to {FRAME_BYTES}")]
     FrameTooLong(usize),

@@ -8,7 +8,7 @@ use nearstate_nf_node::nf::nat44::Mapping;
 use nearstate_nf_node::nf::state_key;
 use nearstate_placement::FlowTuple;
 use nearstate_placement::messages::store_api::HeldEntry;
-use nearstate_placement::steering::ip_protocol::has_ports;
+use nearstate_placement::steering::ip_protocol::{self, has_ports};
 use nearstate_store::{Endpoint, Key, TenantId};
 use std::net::SocketAddr;
 
@@ -49,6 +49,33 @@ impl NamedFlow {
     #[must_use]
     pub const fn new(protocol: u8, one: SocketAddr, other: Option<SocketAddr>) -> Self {
         Self { protocol, one, other, tenant: TenantId(0) }
+    }
+
+    /// Reads a flow of tenant 0 from the texts of its protocol and its endpoints.
+    ///
+    /// # Errors
+    /// If a text is invalid.
+    pub fn parse(protocol: &str, one: &str, other: Option<&str>) -> Result<Self, FlowError> {
+        let other = other.map(Self::parse_endpoint).transpose()?;
+        Ok(Self::new(Self::parse_protocol(protocol)?, Self::parse_endpoint(one)?, other))
+    }
+
+    /// Reads the name or the number of a protocol.
+    ///
+    /// # Errors
+    /// If the text is neither.
+    pub fn parse_protocol(text: &str) -> Result<u8, FlowError> {
+        let named = if text == "icmpv6" { Some(ICMPV6) } else { ip_protocol::number(text) };
+        named.or_else(|| text.parse().ok()).ok_or(FlowError::Protocol)
+    }
+
+    /// Reads `IP:PORT`, or an address alone as one with port 0.
+    ///
+    /// # Errors
+    /// If the text is neither.
+    pub fn parse_endpoint(text: &str) -> Result<SocketAddr, FlowError> {
+        let without_port = || text.parse().map(|address| SocketAddr::new(address, 0));
+        text.parse().or_else(|_| without_port()).map_err(|_| FlowError::Endpoint)
     }
 
     /// Sets the tenant.
@@ -207,5 +234,16 @@ mod tests {
         assert_eq!(behind(WEB, Some(EXTERNAL)), Some(flow(UDP, WEB, Some(INSIDE))));
         assert_eq!(behind(INSIDE, Some(WEB)), None);
         assert_eq!(behind(INSIDE, Some(EXTERNAL)), None, "one host to another");
+    }
+
+    #[test]
+    fn protocols_have_names_or_numbers_and_endpoints_may_lack_a_port() {
+        let protocol = |text| NamedFlow::parse_protocol(text).ok();
+        assert_eq!(["tcp", "icmpv6", "esp", "89"].map(protocol), [6, 58, 50, 89].map(Some));
+        assert_eq!(["256", "web"].map(protocol), [None; 2]);
+        let end = |text| NamedFlow::parse_endpoint(text).ok();
+        assert_eq!(end("2001:db8::1"), "[2001:db8::1]:0".parse().ok());
+        assert_eq!(end("10.0.0.1:80"), Some(([10, 0, 0, 1], 80).into()));
+        assert_eq!(end("host:80"), None);
     }
 }

@@ -9,9 +9,10 @@ use nearstate_placement::messages::store_api::{FlowEnd, Leaving};
 use nearstate_store::{Address, TenantId};
 use serde::Serialize;
 use std::net::SocketAddr;
+use utoipa::ToSchema;
 
 /// How a node would process a packet.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct Trace {
     /// One line for each step.
@@ -21,14 +22,16 @@ pub struct Trace {
 }
 
 /// A packet after its translation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct LeavingPacket {
     /// Whether it leaves on the inside.
     pub to_inside: bool,
     /// Its source.
+    #[schema(value_type = String)]
     pub source: SocketAddr,
     /// Its destination.
+    #[schema(value_type = String)]
     pub destination: SocketAddr,
 }
 

@@ -14,6 +14,7 @@ use nearstate_placement::steering::ip_protocol::has_ports;
 use nearstate_store::{Endpoint, ShardId};
 use serde::Serialize;
 use std::net::{IpAddr, SocketAddr};
+use utoipa::ToSchema;
 
 /// The mappings to list. The default lists all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -28,15 +29,18 @@ pub struct MappingFilter {
 }
 
 /// A mapping of a NAT.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct NatMapping {
     /// The inside endpoint.
+    #[schema(value_type = String)]
     pub inside: SocketAddr,
     /// The endpoint under which the outside sees it.
+    #[schema(value_type = String)]
     pub external: SocketAddr,
     /// The only remote host that the mapping is for, if its protocol has no ports.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
     pub remote: Option<IpAddr>,
     /// The entry that holds the mapping.
     #[serde(flatten)]

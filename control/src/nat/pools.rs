@@ -15,15 +15,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
+use utoipa::ToSchema;
 
 /// The use of all pools.
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct PoolsReport {
     /// The pools, by number. Empty if the chain has no NAT.
     pub pools: Vec<PoolUse>,
     /// Shards that are missing in the numbers, because their owner did not answer.
     #[serde(serialize_with = "numbers::shards")]
+    #[schema(value_type = Vec<u16>)]
     pub no_answer: Vec<ShardId>,
     /// Addresses that the NAT is to lose. Their blocks do not count.
     pub closing: Vec<ClosingAddress>,
@@ -34,12 +36,13 @@ pub struct PoolsReport {
 }
 
 /// The use of one pool, added up over all shards.
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct PoolUse {
     /// Number of the pool.
     pub pool: u8,
     /// Its external addresses, unless the node's release does not tell them.
+    #[schema(value_type = Option<Vec<String>>)]
     pub addresses: Option<Vec<AddressRange>>,
     /// Those of the addresses that the NAT keeps.
     #[serde(skip)]
@@ -67,7 +70,7 @@ pub struct PoolUse {
 }
 
 /// Port blocks, and those of them that subscribers have.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct BlockUse {
     /// Number of blocks.
@@ -85,7 +88,7 @@ impl BlockUse {
 }
 
 /// Numbers of external ports.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct PortsByProtocol {
     /// TCP ports.
@@ -111,10 +114,11 @@ impl PortsByProtocol {
 }
 
 /// An external address that the NAT loses when its last mapping has ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct ClosingAddress {
     /// The address.
+    #[schema(value_type = String)]
     pub address: Ipv4Addr,
     /// Number of its mappings that are left.
     pub mappings: u64,

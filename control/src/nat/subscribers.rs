@@ -9,9 +9,10 @@ use nearstate_store::{Address, ShardId};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use utoipa::ToSchema;
 
 /// The subscribers with the most ports.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct SubscriberList {
     /// The subscribers, the largest first.
@@ -20,19 +21,22 @@ pub struct SubscriberList {
     pub is_all: bool,
     /// Shards that are missing in the list, because their owner did not answer.
     #[serde(serialize_with = "numbers::shards")]
+    #[schema(value_type = Vec<u16>)]
     pub no_answer: Vec<ShardId>,
 }
 
 /// The ports that an inside address has in one pool.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct Subscriber {
     /// The inside address.
     #[serde(rename = "subscriber")]
+    #[schema(value_type = String)]
     pub address: IpAddr,
     /// Number of the pool.
     pub pool: u8,
     /// The pool's external addresses, unless the node's release does not tell them.
+    #[schema(value_type = Option<Vec<String>>)]
     pub pool_addresses: Option<Vec<AddressRange>>,
     /// Number of its port blocks.
     pub blocks: u32,

@@ -8,13 +8,15 @@ use nearstate_placement::messages::store_api::HeldEntry;
 use nearstate_store::{Endpoint, ShardId};
 use serde::Serialize;
 use std::net::SocketAddr;
+use utoipa::ToSchema;
 
 /// An entry as one node holds it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct Entry {
     /// The shard of the entry.
     #[serde(serialize_with = "numbers::shard")]
+    #[schema(value_type = u16)]
     pub shard: ShardId,
     /// The slot of the entry.
     pub slot: u16,
@@ -25,6 +27,7 @@ pub struct Entry {
     /// Tenant of the key.
     pub tenant: u16,
     /// The endpoints of the key. A key with one endpoint has zeros in the second.
+    #[schema(value_type = Vec<String>)]
     pub endpoints: [SocketAddr; 2],
     /// The key in words.
     pub about: String,

@@ -3,6 +3,7 @@
 
 pub mod address_plan;
 pub mod address_range;
+pub mod api;
 pub mod chain;
 pub mod changes;
 pub mod cluster_document;

@@ -3,6 +3,7 @@
 //! Unknown keys are refused, so an operator finds a misspelt key at once. This module does no input
 //! or output; the caller reads the file.
 
+use crate::config::api::ApiConfig;
 use crate::config::chain::{ChainConfig, Remote};
 use crate::config::host_names::HostNames;
 use crate::config::pipes::{Pipes, StoreThreads};
@@ -293,6 +294,9 @@ pub struct NodeConfig {
     /// launcher.
     #[serde(default)]
     pub end_with_stdin: bool,
+    /// Where the node serves the REST API and the dashboard. `None`: nowhere.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub api: Option<ApiConfig>,
     /// The seed of the steering hash. It is the same on all nodes and steerers.
     #[serde(default)]
     pub steer_seed: u32,
@@ -433,6 +437,7 @@ impl NodeConfig {
         self.check_paths()?;
         self.check_interfaces()?;
         self.router.as_ref().map_or(Ok(()), RouterConfig::check)?;
+        self.api.as_ref().map_or(Ok(()), ApiConfig::check)?;
         self.check_start()?;
         if self.chain.is_of_cluster() && matches!(self.port, PortConfig::Pcap { .. }) {
             return Err(NodeConfigError::Conflict(
@@ -554,7 +559,7 @@ fn in_range(key: &'static str, value: u32, low: u32, high: u32) -> Result<(), No
     }
 }
 
-fn range(key: &'static str, found: &impl ToString, expected: &str) -> NodeConfigError {
+pub(super) fn range(key: &'static str, found: &impl ToString, expected: &str) -> NodeConfigError {
     NodeConfigError::Range { key, found: found.to_string(), expected: expected.to_owned() }
 }
 

@@ -1,6 +1,5 @@
 //! `nearstate end`: ends a flow, an endpoint or all flows of a host, also while hosts use them.
 
-use super::arguments::{end, protocol};
 use crate::cli::report_text::{silent_shards, success_if_complete};
 use crate::cli::target::TargetOptions;
 use crate::cli::{CommandResult, to_json};
@@ -36,15 +35,15 @@ pub(in crate::cli) struct EndArgs {
     #[arg(long)]
     dry_run: bool,
     /// Protocol: tcp, udp, icmp, icmpv6, gre, esp, ah, sctp, ipip, 6in4 or a protocol number
-    #[arg(value_name = "PROTOCOL", value_parser = protocol)]
+    #[arg(value_name = "PROTOCOL", value_parser = NamedFlow::parse_protocol)]
     #[arg(required_unless_present = "host", requires = "one")]
     protocol: Option<u8>,
     /// One endpoint of the flow, on the inside or the outside of a NAT. For ICMP the port is the
     /// identifier, at both endpoints
-    #[arg(value_name = "IP:PORT", value_parser = end)]
+    #[arg(value_name = "IP:PORT", value_parser = NamedFlow::parse_endpoint)]
     one: Option<SocketAddr>,
     /// The other endpoint
-    #[arg(value_name = "IP:PORT", value_parser = end)]
+    #[arg(value_name = "IP:PORT", value_parser = NamedFlow::parse_endpoint)]
     other: Option<SocketAddr>,
     /// Tenant that the flow belongs to
     #[arg(long, value_name = "N", default_value_t = 0)]

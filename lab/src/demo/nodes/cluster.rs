@@ -118,6 +118,7 @@ fn settings(plan: &ClusterPlan) -> NodeConfig {
         domain: None,
         listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
         metrics: None,
+        api: None,
         key_file: None,
         directory: "".into(),
         start: Start::Form {

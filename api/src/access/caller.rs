@@ -1,0 +1,160 @@
+//! The caller of a request: the token or session that it presents, and its role.
+
+use super::credentials::CredentialKind;
+use super::role::Role;
+use super::secret::SecretHash;
+use crate::clock::now_ms;
+use crate::problem::{Problem, ProblemKind};
+use crate::state::Api;
+use axum::extract::FromRequestParts;
+use axum::http::HeaderMap;
+use axum::http::header::{AUTHORIZATION, COOKIE};
+use axum::http::request::Parts;
+use std::net::IpAddr;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// The cookie with the secret of a session.
+pub(super) const SESSION_COOKIE: &str = "nearstate_session";
+/// Time for which an unknown secret may still arrive from the node that has just issued it.
+const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A client with a valid token or session.
+#[derive(Clone, Debug)]
+pub(crate) struct Caller {
+    /// Name of the token or session.
+    pub(crate) name: String,
+    pub(crate) role: Role,
+    pub(crate) address: IpAddr,
+    pub(super) kind: CredentialKind,
+    pub(super) hash: SecretHash,
+}
+
+impl Caller {
+    /// Finds the caller of a request with these headers.
+    pub(crate) async fn identify(
+        api: &Api,
+        headers: &HeaderMap,
+        address: IpAddr,
+    ) -> Result<Self, Problem> {
+        let Some((kind, secret)) = presented(headers) else {
+            let detail = "send the header `Authorization: Bearer TOKEN`; `nearstate token create` \
+                          makes a token";
+            return Err(Problem::new(ProblemKind::Unauthenticated, detail));
+        };
+        Self::with_secret(api, kind, secret, address).await
+    }
+
+    /// Finds the caller that has the secret of a credential of this kind.
+    pub(super) async fn with_secret(
+        api: &Api,
+        kind: CredentialKind,
+        secret: &str,
+        address: IpAddr,
+    ) -> Result<Self, Problem> {
+        let hash = SecretHash::of(secret);
+        let mut followed = api.follow_records();
+        let arrival = followed.wait_for(|it| it.keyring.get(&hash).is_some());
+        let found = timeout(ARRIVAL_TIMEOUT, arrival).await.ok().and_then(Result::ok);
+        let found = found.and_then(|it| it.keyring.get(&hash).cloned());
+        match found.filter(|it| it.kind == kind) {
+            Some(it) if it.expires_ms > now_ms() => {
+                Ok(Self { name: it.name, role: it.role, address, kind, hash })
+            }
+            None if api.records().revision() == 0 => {
+                let detail = "this node knows no tokens yet: it is starting, or the cluster needs \
+                              `nearstate upgrade confirm`";
+                Err(Problem::new(ProblemKind::Unavailable, detail))
+            }
+            found => Err(invalid(kind, found.is_some())),
+        }
+    }
+
+    /// Checks that the caller has this role or a higher one.
+    pub(crate) fn require(&self, needed: Role) -> Result<(), Problem> {
+        if self.role >= needed {
+            return Ok(());
+        }
+        let Self { name, role, .. } = self;
+        let detail = format_args!("this needs the role {needed}, but {name} has the role {role}");
+        Err(Problem::new(ProblemKind::Forbidden, detail))
+    }
+}
+
+/// The problem of a secret that is unknown or has expired.
+pub(super) fn invalid(kind: CredentialKind, has_expired: bool) -> Problem {
+    let (noun, unknown, command) = match kind {
+        CredentialKind::Token => ("token", "is unknown or was revoked", "token create"),
+        CredentialKind::Login => ("login link", "is unknown or was used already", "login"),
+        CredentialKind::Session => ("session", "has ended", "login"),
+    };
+    let state = if has_expired { "has expired" } else { unknown };
+    let detail = format_args!("the {noun} {state}; `nearstate {command}` makes a new one");
+    Problem::new(ProblemKind::Unauthenticated, detail)
+}
+
+/// Returns the secret in the headers. Beside a bearer token, a cookie does not count.
+fn presented(headers: &HeaderMap) -> Option<(CredentialKind, &str)> {
+    if let Some(authorization) = headers.get(AUTHORIZATION) {
+        let (scheme, token) = authorization.to_str().ok()?.split_once(' ')?;
+        // A proxy in front may use the header for another scheme.
+        if scheme.eq_ignore_ascii_case("bearer") {
+            return Some((CredentialKind::Token, token.trim()));
+        }
+    }
+    // Other sites of this host may set cookies that are not ASCII.
+    let lines = headers.get_all(COOKIE).iter().map(|line| line.as_bytes());
+    let cookies = lines.flat_map(|line| line.split(|byte| *byte == b';'));
+    let mut cookies = cookies.filter_map(|it| str::from_utf8(it).ok()?.trim().split_once('='));
+    let (_, secret) = cookies.find(|(name, _)| *name == SESSION_COOKIE)?;
+    Some((CredentialKind::Session, secret))
+}
+
+impl FromRequestParts<Api> for Caller {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, _: &Api) -> Result<Self, Problem> {
+        parts.extensions.get().cloned().expect("the guard identifies the caller of each request")
+    }
+}
+
+/// Defines an extractor that refuses lower roles before the request is parsed.
+macro_rules! caller_with_role {
+    ($role:ident) => {
+        /// A caller that has at least the role of this name.
+        pub(crate) struct $role(pub(crate) Caller);
+
+        impl FromRequestParts<Api> for $role {
+            type Rejection = Problem;
+
+            async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Self, Problem> {
+                let caller = Caller::from_request_parts(parts, api).await?;
+                caller.require(Role::$role).map(|()| Self(caller))
+            }
+        }
+    };
+}
+
+caller_with_role!(Operator);
+caller_with_role!(Administrator);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use CredentialKind::{Session, Token};
+
+    #[test]
+    fn a_bearer_token_comes_before_the_cookie() {
+        let cookie = (COOKIE, "theme=dünn; nearstate_session=s");
+        for (headers, expected) in [
+            (vec![(AUTHORIZATION, "bearer t"), cookie.clone()], Some((Token, "t"))),
+            (vec![(AUTHORIZATION, "Basic dTpw"), cookie.clone()], Some((Session, "s"))),
+            (vec![cookie], Some((Session, "s"))),
+            (vec![(COOKIE, "x_nearstate_session=s")], None),
+            (vec![(AUTHORIZATION, "Bearer")], None),
+        ] {
+            let headers = headers.into_iter().map(|(name, it)| (name, it.parse().unwrap()));
+            assert_eq!(presented(&headers.collect()), expected);
+        }
+    }
+}

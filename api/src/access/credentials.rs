@@ -1,0 +1,389 @@
+//! Tokens, login links and sessions. Each is one record with a name, a role, an expiry and a hash.
+//!
+//! **Invariant:** A login link becomes a session by a change that expects the link's revision. So
+//! it works once in the whole cluster. Test: `a_login_link_works_once_at_all_nodes_together`.
+
+use super::caller::Caller;
+use super::role::Role;
+use super::secret::{SecretHash, new_secret, new_suffix};
+use crate::audit::AuditEntry;
+use crate::clock::{milliseconds, now_ms};
+use core::fmt;
+use nearstate_control::{ClusterClient, RecordsError, RequestError};
+use nearstate_placement::system::records::{RecordChange, RecordRefusal, Records};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use thiserror::Error;
+use utoipa::ToSchema;
+
+const PREFIX: &str = "api/credentials/";
+/// Valid tokens, login links and sessions of a cluster.
+const CREDENTIALS_MAX: usize = 512;
+/// Bytes of a name that an operator chooses.
+const NAME_BYTES_MAX: usize = 48;
+/// Longest lifetime of a token or a login link.
+const LIFETIME_MAX: Duration = Duration::from_secs(3650 * 86_400);
+/// Lifetime of a session.
+pub(super) const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
+/// Lifetime of a login link, unless the operator gives another one.
+const LOGIN_LIFETIME: Duration = Duration::from_secs(15 * 60);
+/// Tries of a change while other clients change the same records.
+const TRIES_MAX: usize = 4;
+
+/// How a client presents a credential.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum CredentialKind {
+    /// In the header `Authorization`.
+    Token,
+    /// In a link, once.
+    Login,
+    /// In a cookie.
+    Session,
+}
+
+impl fmt::Display for CredentialKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Token => "token",
+            Self::Login => "login",
+            Self::Session => "session",
+        })
+    }
+}
+
+/// A token, a login link or a session, without its secret.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct Credential {
+    /// The name, which the audit log shows.
+    pub name: String,
+    /// How a client presents it.
+    pub kind: CredentialKind,
+    /// What it allows.
+    pub role: Role,
+    /// When it was made, in milliseconds since 1970.
+    pub created_ms: u64,
+    /// When it expires, in milliseconds since 1970.
+    pub expires_ms: u64,
+}
+
+/// A credential as the cluster stores it.
+#[derive(Debug, Serialize, Deserialize)]
+struct Stored {
+    #[serde(flatten)]
+    credential: Credential,
+    hash: SecretHash,
+}
+
+/// A new credential. The cluster cannot show its secret again.
+#[derive(Clone, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct Issued {
+    /// Name, role and expiry.
+    #[serde(flatten)]
+    pub credential: Credential,
+    /// The secret.
+    pub secret: String,
+}
+
+impl fmt::Debug for Issued {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Issued").field("credential", &self.credential).finish_non_exhaustive()
+    }
+}
+
+impl Issued {
+    fn new(name: String, kind: CredentialKind, role: Role, lifetime: Duration) -> Self {
+        let created_ms = now_ms();
+        let expires_ms = created_ms + milliseconds(lifetime);
+        let credential = Credential { name, kind, role, created_ms, expires_ms };
+        Self { credential, secret: new_secret() }
+    }
+
+    /// Returns the link of a login at the server with this URL.
+    #[must_use]
+    pub fn link(&self, url: &str) -> String {
+        format!("{}/login?code={}", url.trim_end_matches('/'), self.secret)
+    }
+
+    /// Returns the change that stores the credential in place of the record that `records` have.
+    fn storing(&self, records: &Records) -> RecordChange {
+        let key = key_of(&self.credential.name);
+        let hash = SecretHash::of(&self.secret);
+        let stored = Stored { credential: self.credential.clone(), hash };
+        RecordChange::new().expect(&key, records.revision_of(&key)).put(&key, &stored)
+    }
+
+    /// Returns the change that adds the credential, and removes the expired ones.
+    fn adding(&self, records: &Records, by: Option<&Caller>) -> Result<RecordChange, AccessError> {
+        let Credential { name, kind, role, created_ms, .. } = &self.credential;
+        let all = records.under::<Stored>(PREFIX).map(|(_, stored)| stored.credential);
+        let (valid, expired): (Vec<_>, Vec<_>) = all.partition(|it| it.expires_ms > *created_ms);
+        if valid.iter().any(|other| other.name == *name) {
+            return Err(AccessError::Taken(name.clone()));
+        }
+        if valid.len() >= CREDENTIALS_MAX {
+            return Err(AccessError::Full);
+        }
+        let mut change = self.storing(records);
+        for key in expired.iter().filter(|it| it.name != *name).map(|it| key_of(&it.name)) {
+            change = change.expect(&key, records.revision_of(&key)).delete(&key);
+        }
+        let action = format!("create the {kind} {name} with the role {role}");
+        Ok(AuditEntry::done(by, &action).append_to(change))
+    }
+}
+
+/// Describes a new token.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct TokenRequest {
+    /// A name that no valid credential has.
+    pub name: String,
+    /// What the token allows.
+    pub role: Role,
+    /// Time until the token expires.
+    pub lifetime: Duration,
+}
+
+impl TokenRequest {
+    /// Describes a token.
+    #[must_use]
+    pub fn new(name: &str, role: Role, lifetime: Duration) -> Self {
+        Self { name: name.to_owned(), role, lifetime }
+    }
+}
+
+/// Describes a new login link.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct LoginRequest {
+    /// The beginning of the session's name, such as that of a person.
+    pub name: String,
+    /// What the session allows.
+    pub role: Role,
+    /// Time until the unused link expires.
+    pub lifetime: Duration,
+}
+
+impl LoginRequest {
+    /// Describes a link that is valid for 15 minutes.
+    #[must_use]
+    pub fn new(role: Role) -> Self {
+        Self { name: "login".to_owned(), role, lifetime: LOGIN_LIFETIME }
+    }
+}
+
+/// Why credentials were not shown or changed.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum AccessError {
+    /// No node answers.
+    #[error("{0}")]
+    Request(#[from] RequestError),
+    /// The cluster does not store the change.
+    #[error("{0}")]
+    Records(#[from] RecordsError),
+    /// The name is invalid.
+    #[error(
+        "a name has 1 to {NAME_BYTES_MAX} letters, digits and the signs - _ . @, and begins with a \
+         letter or digit"
+    )]
+    Name,
+    /// The lifetime is zero or too long.
+    #[error("give a lifetime from one second to {} days", LIFETIME_MAX.as_secs() / 86_400)]
+    Lifetime,
+    /// A valid credential has this name.
+    #[error("the name {0} is in use: revoke that token, or choose another name")]
+    Taken(String),
+    /// The cluster has as many credentials as it may have.
+    #[error("the cluster has {CREDENTIALS_MAX} tokens and sessions: revoke some of them")]
+    Full,
+    /// No credential has this name.
+    #[error("no token or session has the name `{0}`; `nearstate token list` shows their names")]
+    Unknown(String),
+}
+
+fn key_of(name: &str) -> String {
+    format!("{PREFIX}{name}")
+}
+
+fn check(name: &str, lifetime: Duration) -> Result<(), AccessError> {
+    let is_allowed = |symbol: char| symbol.is_ascii_alphanumeric() || "-_.@".contains(symbol);
+    let begins_well = name.starts_with(|symbol: char| symbol.is_ascii_alphanumeric());
+    if !(begins_well && name.len() <= NAME_BYTES_MAX && name.chars().all(is_allowed)) {
+        return Err(AccessError::Name);
+    }
+    let fits = (Duration::from_secs(1)..=LIFETIME_MAX).contains(&lifetime);
+    if fits { Ok(()) } else { Err(AccessError::Lifetime) }
+}
+
+/// Applies the change that `plan` makes of the records. Plans again if they have changed meanwhile.
+/// Returns the new revision.
+async fn change(
+    client: &ClusterClient,
+    plan: impl Fn(&Records) -> Result<RecordChange, AccessError>,
+) -> Result<u64, AccessError> {
+    let mut records = client.records().await?;
+    for _ in 1..TRIES_MAX {
+        match client.change_records(&plan(&records)?).await {
+            Err(RecordsError::Refused(RecordRefusal::Changed(_))) => {
+                records = client.newer_records(records.revision()).await?.unwrap_or(records);
+            }
+            result => return Ok(result?),
+        }
+    }
+    Ok(client.change_records(&plan(&records)?).await?)
+}
+
+/// Creates a token, with the rights of the cluster's key.
+///
+/// # Errors
+/// If the name is invalid or in use, or the cluster has no majority.
+pub async fn create_token(
+    client: &ClusterClient,
+    request: &TokenRequest,
+) -> Result<Issued, AccessError> {
+    issuing_token(client, request, None).await
+}
+
+/// Does [`create_token`] for a caller.
+pub(crate) async fn issuing_token(
+    client: &ClusterClient,
+    request: &TokenRequest,
+    by: Option<&Caller>,
+) -> Result<Issued, AccessError> {
+    let TokenRequest { name, role, lifetime } = request;
+    check(name, *lifetime)?;
+    let issued = Issued::new(name.clone(), CredentialKind::Token, *role, *lifetime);
+    change(client, |records| issued.adding(records, by)).await?;
+    Ok(issued)
+}
+
+/// Creates a login link, with the rights of the cluster's key. [`Issued::link`] returns the link.
+///
+/// # Errors
+/// If the name is invalid, or the cluster has no majority.
+pub async fn create_login(
+    client: &ClusterClient,
+    request: &LoginRequest,
+) -> Result<Issued, AccessError> {
+    let LoginRequest { name, role, lifetime } = request;
+    check(name, *lifetime)?;
+    let name = format!("{name}-{}", new_suffix());
+    let issued = Issued::new(name, CredentialKind::Login, *role, *lifetime);
+    change(client, |records| issued.adding(records, None)).await?;
+    Ok(issued)
+}
+
+/// Returns the valid tokens, login links and sessions, by name.
+///
+/// # Errors
+/// If no node answers.
+pub async fn list_credentials(client: &ClusterClient) -> Result<Vec<Credential>, AccessError> {
+    let (records, now_ms) = (client.records().await?, now_ms());
+    let all = records.under::<Stored>(PREFIX).map(|(_, stored)| stored.credential);
+    Ok(all.filter(|credential| credential.expires_ms > now_ms).collect())
+}
+
+/// Ends a token, a login link or a session at all nodes.
+///
+/// # Errors
+/// If none has the name, or the cluster has no majority.
+pub async fn revoke_credential(client: &ClusterClient, name: &str) -> Result<(), AccessError> {
+    revoking(client, name, None).await.map(drop)
+}
+
+/// Does [`revoke_credential`] for a caller. Returns the revision of the change.
+pub(super) async fn revoking(
+    client: &ClusterClient,
+    name: &str,
+    by: Option<&Caller>,
+) -> Result<u64, AccessError> {
+    let key = key_of(name);
+    let plan = |records: &Records| {
+        let stored = records.get::<Stored>(&key);
+        let kind = stored.ok_or_else(|| AccessError::Unknown(name.to_owned()))?.credential.kind;
+        let entry = AuditEntry::done(by, &format!("revoke the {kind} {name}"));
+        Ok(entry.append_to(RecordChange::new().delete(&key)))
+    };
+    change(client, plan).await
+}
+
+/// Returns the session of a login, and the change that replaces the link by it. Returns `None` if
+/// `records` no longer have the link.
+pub(super) fn redeem(records: &Records, login: &Caller) -> Option<(Issued, RecordChange)> {
+    records.get::<Stored>(&key_of(&login.name)).filter(|stored| stored.hash == login.hash)?;
+    let name = login.name.clone();
+    let session = Issued::new(name, CredentialKind::Session, login.role, SESSION_LIFETIME);
+    let change = AuditEntry::done(Some(login), "log in").append_to(session.storing(records));
+    Some((session, change))
+}
+
+/// The credentials of one revision of the records, by the hashes of their secrets.
+#[derive(Debug, Default)]
+pub(crate) struct Keyring(BTreeMap<SecretHash, Credential>);
+
+impl Keyring {
+    pub(crate) fn of(records: &Records) -> Self {
+        Self(records.under::<Stored>(PREFIX).map(|(_, it)| (it.hash, it.credential)).collect())
+    }
+
+    /// Returns the credential with this hash, even if it has expired.
+    pub(super) fn get(&self, hash: &SecretHash) -> Option<&Credential> {
+        self.0.get(hash)
+    }
+
+    /// Whether the caller's credential is still valid.
+    pub(crate) fn knows(&self, caller: &Caller, now_ms: u64) -> bool {
+        self.get(&caller.hash).is_some_and(|credential| credential.expires_ms > now_ms)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAY: Duration = Duration::from_secs(86_400);
+
+    fn add(records: &mut Records, name: &str, lifetime: Duration) -> Result<Issued, AccessError> {
+        let issued = Issued::new(name.to_owned(), CredentialKind::Token, Role::Reader, lifetime);
+        records.apply(&issued.adding(records, None)?).unwrap();
+        Ok(issued)
+    }
+
+    #[test]
+    fn the_records_have_the_hash_of_a_secret_and_not_the_secret() {
+        let mut records = Records::default();
+        let issued = add(&mut records, "ci", DAY).unwrap();
+        let found = Keyring::of(&records).get(&SecretHash::of(&issued.secret)).cloned();
+        assert_eq!(found.as_ref(), Some(&issued.credential));
+        let shown = format!("{}{issued:?}", serde_json::to_string(&records).unwrap());
+        assert!(!shown.contains(&issued.secret), "{shown}");
+    }
+
+    #[test]
+    fn an_expired_credential_frees_its_name_and_its_record() {
+        let mut records = Records::default();
+        for name in ["old", "again"] {
+            add(&mut records, name, Duration::ZERO).unwrap();
+        }
+        add(&mut records, "again", DAY).unwrap();
+        assert!(records.under::<Stored>(PREFIX).map(|(name, _)| name).eq(["again"]));
+        assert!(matches!(add(&mut records, "again", DAY), Err(AccessError::Taken(_))));
+    }
+
+    #[test]
+    fn names_and_lifetimes_are_checked() {
+        assert!(check("ann@example.com", DAY).is_ok());
+        for name in ["", "..", "a/b", "<b>", "a\nb", "ä", &"a".repeat(49)] {
+            assert!(matches!(check(name, DAY), Err(AccessError::Name)), "{name}");
+        }
+        for lifetime in [Duration::ZERO, Duration::MAX] {
+            assert!(matches!(check("ci", lifetime), Err(AccessError::Lifetime)));
+        }
+    }
+}

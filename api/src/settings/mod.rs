@@ -1,0 +1,236 @@
+//! Changes of the settings for a caller: as a whole or in one part, with a check of the version,
+//! an entry in the audit log, and a rollback unless the caller confirms.
+
+pub(crate) mod parts;
+mod rollback;
+
+pub(crate) use rollback::{
+    PendingRollback, check_confirmation_time, confirm, enforce_deadlines, pending, roll_back,
+};
+
+use crate::access::{Caller, Role};
+use crate::problem::{Problem, ProblemKind};
+use crate::state::Api;
+use nearstate_control::{
+    ApplyOptions, ApplyReport, SettingsDocument, SettingsError, SettingsReport,
+};
+use nearstate_nf_node::config::cluster_document::ClusterDocument;
+use serde::Serialize;
+use similar::TextDiff;
+use std::time::Duration;
+use utoipa::ToSchema;
+
+/// Tries of a change of one part while other nodes change other parts.
+const TRIES_MAX: usize = 4;
+/// Time after which the comparison of two documents settles for a longer difference.
+const DIFF_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// How a change is applied.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ChangeOptions {
+    /// The version that must still be in force.
+    pub(crate) if_match: Option<u64>,
+    /// A note for the history.
+    pub(crate) note: String,
+    /// Whether the cluster only checks and explains the change.
+    pub(crate) dry_run: bool,
+    /// Whether open flows end that the new rules deny.
+    pub(crate) end_denied_flows: bool,
+    /// Time after which the cluster takes the change back, unless a caller has confirmed it.
+    pub(crate) confirm_within_s: Option<u32>,
+}
+
+/// The outcome of a change of the settings.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub(crate) struct ChangeReport {
+    #[serde(flatten)]
+    pub(crate) change: ApplyReport,
+    /// The rollback that follows unless the change is confirmed.
+    pub(crate) rollback: Option<PendingRollback>,
+}
+
+/// How a document differs from the settings in force.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub(crate) struct Difference {
+    /// The version in force.
+    pub(crate) version: u64,
+    /// What the document would change for packets, one line for each effect.
+    pub(crate) effects: Vec<String>,
+    /// Firewall rules of the document that can never match.
+    pub(crate) warnings: Vec<String>,
+    /// The changed lines, as a unified diff.
+    pub(crate) unified: String,
+}
+
+/// Makes a new document of the one in force.
+pub(crate) type Edit<'a> = &'a (dyn Fn(&str) -> Result<String, Problem> + Sync);
+
+/// Where the new document comes from.
+#[derive(Clone, Copy)]
+enum Change<'a> {
+    Document(&'a SettingsDocument),
+    Version(u64),
+    Edit(Edit<'a>),
+}
+
+/// Compares a document with the settings in force.
+pub(crate) async fn diff(api: &Api, text: &str) -> Result<Difference, Problem> {
+    let document = SettingsDocument::parse(text.as_bytes())?;
+    let diff = api.client().diff_settings(&document).await?;
+    let lines =
+        TextDiff::configure().timeout(DIFF_TIMEOUT).diff_lines(&*diff.in_force, document.text());
+    let old = format!("version {}", diff.version);
+    let unified = lines.unified_diff().header(&old, "new").to_string();
+    Ok(Difference {
+        version: diff.version,
+        effects: diff.effects,
+        warnings: diff.warnings,
+        unified,
+    })
+}
+
+/// Replaces the settings by a document.
+pub(crate) async fn apply(
+    api: &Api,
+    caller: &Caller,
+    text: &str,
+    options: &ChangeOptions,
+) -> Result<ChangeReport, Problem> {
+    caller.require(Role::Operator)?;
+    let document = SettingsDocument::parse(text.as_bytes())?;
+    change(api, caller, "apply new settings", Change::Document(&document), options).await
+}
+
+/// Applies a kept version again.
+pub(crate) async fn revert(
+    api: &Api,
+    caller: &Caller,
+    version: u64,
+    options: &ChangeOptions,
+) -> Result<ChangeReport, Problem> {
+    let action = format!("revert the settings to version {version}");
+    change(api, caller, &action, Change::Version(version), options).await
+}
+
+/// Changes a part of the settings.
+pub(crate) async fn edit(
+    api: &Api,
+    caller: &Caller,
+    action: &str,
+    edit: Edit<'_>,
+    options: &ChangeOptions,
+) -> Result<ChangeReport, Problem> {
+    change(api, caller, action, Change::Edit(edit), options).await
+}
+
+async fn change(
+    api: &Api,
+    caller: &Caller,
+    action: &str,
+    change: Change<'_>,
+    options: &ChangeOptions,
+) -> Result<ChangeReport, Problem> {
+    caller.require(Role::Operator)?;
+    check_confirmation_time(options.confirm_within_s)?;
+    let _turn = api.settings_turn().await;
+    if options.dry_run {
+        return attempt(api, caller, change, options).await;
+    }
+    let may_repeat = matches!(change, Change::Edit(_)) && options.if_match.is_none();
+    let attempts = async {
+        for _ in 1..TRIES_MAX {
+            match attempt(api, caller, change, options).await {
+                Err(problem) if may_repeat && problem.kind() == ProblemKind::Outdated => {}
+                result => return result,
+            }
+        }
+        attempt(api, caller, change, options).await
+    };
+    let note = if options.note.is_empty() { String::new() } else { format!(": {}", options.note) };
+    api.audited(caller, &format!("{action}{note}"), attempts).await
+}
+
+/// Applies a change to the version that is in force now.
+async fn attempt(
+    api: &Api,
+    caller: &Caller,
+    change: Change<'_>,
+    options: &ChangeOptions,
+) -> Result<ChangeReport, Problem> {
+    let client = api.client();
+    let base = client.settings(None).await?;
+    if options.if_match.is_some_and(|wanted| !is_named_by(&base, wanted)) {
+        return Err(outdated(base.version));
+    }
+    let document = new_document(api, change, &base).await?;
+    let mut armed = None;
+    if !options.dry_run {
+        rollback::check_none_pending(api)?;
+        if let Some(within_s) = options.confirm_within_s {
+            armed = Some(rollback::arm(api, caller, &base, document.text(), within_s).await?);
+        }
+    }
+    let mut how = ApplyOptions::default();
+    how.dry_run = options.dry_run;
+    how.note.clone_from(&options.note);
+    how.end_denied_flows = options.end_denied_flows;
+    let result = match change {
+        Change::Version(version) => client.revert_settings(version, &how).await,
+        _ => client.apply_settings(&document, &how).await,
+    };
+    let result = match result {
+        Ok(report) => Ok(report),
+        Err(error) => Err(explain(api, error, &document).await),
+    };
+    // After any other failure the change may have taken effect, so its rollback stays.
+    let is_unchanged = match &result {
+        Ok(report) => !report.applied,
+        Err(problem) => problem.status().is_client_error(),
+    };
+    if let Some(armed) = armed.take_if(|_| is_unchanged) {
+        armed.disarm(api).await;
+    }
+    Ok(ChangeReport { change: result?, rollback: armed.map(|armed| armed.pending) })
+}
+
+/// Returns the document of a change. It names the version that the cluster must still have.
+async fn new_document(
+    api: &Api,
+    change: Change<'_>,
+    base: &SettingsReport,
+) -> Result<SettingsDocument, Problem> {
+    let text = match change {
+        Change::Document(document) if document.made_from().is_some() => return Ok(document.clone()),
+        Change::Document(document) => document.text().to_owned(),
+        Change::Edit(edit) => edit(&base.document)?,
+        Change::Version(version) => {
+            let earlier = api.client().settings(Some(version)).await?.document;
+            ClusterDocument::with_adoption(&earlier, &base.document, true)?
+        }
+    };
+    Ok(SettingsDocument::parse(text.as_bytes())?.made_from_version(base))
+}
+
+/// Tells a change that has lost a race from one that the cluster refuses.
+async fn explain(api: &Api, error: SettingsError, document: &SettingsDocument) -> Problem {
+    let problem = Problem::from(error);
+    if problem.kind() == ProblemKind::Refused
+        && let Ok(diff) = api.client().diff_settings(document).await
+        && diff.is_outdated
+    {
+        return outdated(diff.version);
+    }
+    problem
+}
+
+/// Whether a version has or had this number. Its number rises when external addresses close.
+fn is_named_by(version: &SettingsReport, number: u64) -> bool {
+    (version.applied_as..=version.version).contains(&number)
+}
+
+fn outdated(in_force: u64) -> Problem {
+    let detail = format_args!(
+        "version {in_force} of the settings is in force: read them again, and repeat the change"
+    );
+    Problem::new(ProblemKind::Outdated, detail)
+}

@@ -1,0 +1,213 @@
+//! Takes a change of the settings back unless a caller confirms it in time.
+//!
+//! **Invariant:** The record with the deadline is stored before the change, and every server acts
+//! on it. So the rollback outlives the node that took the request. Test:
+//! `another_node_rolls_back_after_the_death_of_the_one_that_took_the_change`.
+//!
+//! **Invariant:** A server claims the record before it rolls back, and a confirmation removes only
+//! an unclaimed one. So a confirmed change is never taken back.
+
+use crate::access::{Caller, Role};
+use crate::audit::AuditEntry;
+use crate::clock::now_ms;
+use crate::problem::{Problem, ProblemKind};
+use crate::server::RETRY_PAUSE;
+use crate::state::Api;
+use core::ops::RangeInclusive;
+use nearstate_control::{ApplyOptions, SettingsReport};
+use nearstate_nf_node::config::cluster_document::ClusterDocument;
+use nearstate_placement::system::records::{RecordChange, Records};
+use nearstate_store::fnv::fnv;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+use utoipa::ToSchema;
+
+const KEY: &str = "api/rollback";
+/// The times that a caller may take for a confirmation.
+const CONFIRM_WITHIN_S: RangeInclusive<u32> = 1..=3600;
+/// Time after which another server takes over a claimed rollback.
+const CLAIM_MS: u64 = 15_000;
+/// Time for which a change that has begun may still take effect.
+const SETTLING_MS: u64 = 15_000;
+
+/// A change of the settings that waits for its confirmation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub(crate) struct PendingRollback {
+    /// The version that returns without a confirmation.
+    pub(crate) restores: u64,
+    /// When it returns, in milliseconds since 1970.
+    pub(crate) deadline_ms: u64,
+    /// Name of the token or session that made the change.
+    pub(crate) by: String,
+}
+
+/// A pending rollback as the cluster stores it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Stored {
+    pending: PendingRollback,
+    /// The hash of the changed document. Another document in force is a later decision, and stays.
+    document: u64,
+    /// When the change began.
+    armed_ms: u64,
+    /// When a server began to roll back.
+    claimed_ms: Option<u64>,
+}
+
+impl Stored {
+    /// When a server is to roll back.
+    fn due_ms(&self) -> u64 {
+        self.claimed_ms.map_or(self.pending.deadline_ms, |claimed_ms| claimed_ms + CLAIM_MS)
+    }
+}
+
+/// The record at one revision.
+struct Found {
+    stored: Stored,
+    revision: u64,
+}
+
+impl Found {
+    fn in_records(records: &Records) -> Option<Self> {
+        Some(Self { stored: records.get(KEY)?, revision: records.revision_of(KEY) })
+    }
+
+    /// Returns the record that a caller may still decide on.
+    async fn undecided(api: &Api, caller: &Caller) -> Result<Self, Problem> {
+        caller.require(Role::Operator)?;
+        api.require_majority().await?;
+        // Another node may have taken the change a moment ago.
+        api.wait_for_records(api.client().records().await?.revision()).await;
+        let found = Self::in_records(&api.records());
+        found.filter(|found| found.stored.claimed_ms.is_none()).ok_or_else(|| {
+            let detail = "no change waits for its confirmation: it was confirmed or rolled back; \
+                          the history of the settings says which";
+            Problem::new(ProblemKind::Conflict, detail)
+        })
+    }
+}
+
+/// A stored rollback of a change that is under way.
+pub(super) struct Armed {
+    pub(super) pending: PendingRollback,
+    revision: u64,
+}
+
+impl Armed {
+    /// Removes the rollback of a change that has not taken effect.
+    pub(super) async fn disarm(self, api: &Api) {
+        // A record that stays has no effect, and ends at its deadline.
+        drop(api.change_records(&removal(self.revision)).await);
+    }
+}
+
+fn removal(revision: u64) -> RecordChange {
+    RecordChange::new().expect(KEY, revision).delete(KEY)
+}
+
+fn hash_of(document: &str) -> u64 {
+    fnv(ClusterDocument::clean(document))
+}
+
+/// Returns the change that waits for its confirmation.
+pub(crate) fn pending(api: &Api) -> Option<PendingRollback> {
+    Found::in_records(&api.records()).map(|found| found.stored.pending)
+}
+
+/// Checks the time that a caller wants to take for its confirmation.
+pub(crate) fn check_confirmation_time(within_s: Option<u32>) -> Result<(), Problem> {
+    if within_s.is_none_or(|within_s| CONFIRM_WITHIN_S.contains(&within_s)) {
+        return Ok(());
+    }
+    let (least, most) = CONFIRM_WITHIN_S.into_inner();
+    let detail = format_args!("give {least} to {most} seconds for the confirmation");
+    Err(Problem::new(ProblemKind::Malformed, detail))
+}
+
+/// Refuses a change while an earlier one is open, because a rollback would take back both.
+pub(super) fn check_none_pending(api: &Api) -> Result<(), Problem> {
+    let Some(PendingRollback { by, .. }) = pending(api) else { return Ok(()) };
+    let detail =
+        format_args!("a change by {by} is not confirmed: confirm it or roll it back first");
+    Err(Problem::new(ProblemKind::Conflict, detail))
+}
+
+/// Stores that `base` returns if `document` is in force and not confirmed in time.
+pub(super) async fn arm(
+    api: &Api,
+    caller: &Caller,
+    base: &SettingsReport,
+    document: &str,
+    within_s: u32,
+) -> Result<Armed, Problem> {
+    let armed_ms = now_ms();
+    let deadline_ms = armed_ms + u64::from(within_s) * 1000;
+    let pending = PendingRollback { restores: base.version, deadline_ms, by: caller.name.clone() };
+    let stored = Stored { pending, document: hash_of(document), armed_ms, claimed_ms: None };
+    let revision =
+        api.change_records(&RecordChange::new().expect(KEY, 0).put(KEY, &stored)).await?;
+    Ok(Armed { pending: stored.pending, revision })
+}
+
+/// Keeps the change that waits for its confirmation.
+pub(crate) async fn confirm(api: &Api, caller: &Caller) -> Result<(), Problem> {
+    let found = Found::undecided(api, caller).await?;
+    let entry = AuditEntry::done(Some(caller), "confirm the new settings");
+    api.change_records(&entry.append_to(removal(found.revision))).await.map(drop)
+}
+
+/// Takes back the change that waits for its confirmation, before its deadline.
+pub(crate) async fn roll_back(api: &Api, caller: &Caller) -> Result<(), Problem> {
+    restore(api, Found::undecided(api, caller).await?, Some(caller)).await
+}
+
+/// Rolls back each change at its deadline. Never ends.
+pub(crate) async fn enforce_deadlines(api: Api) {
+    let mut followed = api.follow_records();
+    loop {
+        let found = Found::in_records(&followed.borrow_and_update().records);
+        let left_ms = found.as_ref().map(|found| found.stored.due_ms().saturating_sub(now_ms()));
+        match (found, left_ms) {
+            (Some(found), Some(0)) => {
+                if let Err(problem) = restore(&api, found, None).await {
+                    // A conflict only says that another server or a confirmation was faster.
+                    if problem.kind() != ProblemKind::Conflict {
+                        tracing::warn!("unconfirmed settings are not rolled back yet: {problem}");
+                    }
+                    sleep(RETRY_PAUSE).await;
+                }
+            }
+            (_, Some(ms)) => drop(timeout(Duration::from_millis(ms), followed.changed()).await),
+            (_, None) => drop(followed.changed().await),
+        }
+    }
+}
+
+/// Claims the record, restores the earlier version, and removes the record.
+async fn restore(api: &Api, found: Found, by: Option<&Caller>) -> Result<(), Problem> {
+    let claimed = Stored { claimed_ms: Some(now_ms()), ..found.stored };
+    let claim = RecordChange::new().expect(KEY, found.revision).put(KEY, &claimed);
+    let revision = api.change_records(&claim).await?;
+    let version = claimed.pending.restores;
+    let mut in_force = api.client().settings(None).await?;
+    // The change may still be on its way, if the time for its confirmation was short.
+    while in_force.applied_as <= version && now_ms() < claimed.armed_ms + SETTLING_MS {
+        sleep(RETRY_PAUSE / 10).await;
+        in_force = api.client().settings(None).await?;
+    }
+    if hash_of(&in_force.document) != claimed.document {
+        let entry = AuditEntry::done(by, "cancel a rollback, because other settings are in force");
+        return api.change_records(&entry.append_to(removal(revision))).await.map(drop);
+    }
+    let mut options = ApplyOptions::default();
+    options.note = if by.is_some() { "rolled back" } else { "not confirmed in time" }.to_owned();
+    let failure = api.client().revert_settings(version, &options).await.err().map(Problem::from);
+    if let Some(problem) = failure.as_ref().filter(|problem| problem.status().is_server_error()) {
+        // The claim expires, and a server tries again.
+        return Err(problem.clone());
+    }
+    let action = format!("roll the unconfirmed settings back to version {version}");
+    let entry = AuditEntry::done(by, &action).ended_by(failure.as_ref());
+    api.change_records(&entry.append_to(removal(revision))).await?;
+    failure.map_or(Ok(()), Err)
+}

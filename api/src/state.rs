@@ -1,0 +1,210 @@
+//! What all requests and background tasks of one server share.
+
+use crate::access::{Caller, Keyring};
+use crate::clock::now_ms;
+use crate::events::Timeline;
+use crate::limits::{Limit, LimitCounts, REQUESTS_MAX, STREAMS_MAX, TURN_TIMEOUT};
+use crate::pace::ScanPace;
+use crate::problem::{Problem, ProblemKind};
+use nearstate_control::{ClusterClient, SettingsDoubt};
+use nearstate_nf_node::config::api::ApiConfig;
+use nearstate_placement::system::records::{RecordChange, Records};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Mutex, MutexGuard, OwnedSemaphorePermit, Semaphore, watch};
+use tokio::time::{Instant, timeout};
+
+/// Time for which the server reuses its finding on the majority.
+const DOUBT_KEPT: Duration = Duration::from_secs(1);
+/// Timeout until the server's copy of the records has a change that the cluster has confirmed.
+const FOLLOW_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How a server runs.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ApiOptions {
+    /// The address and the kind of TLS.
+    pub config: ApiConfig,
+    /// The node that runs the server, if one does.
+    pub(crate) node: Option<HostNode>,
+}
+
+/// The node that runs a server.
+#[derive(Clone, Debug)]
+pub(crate) struct HostNode {
+    pub(crate) name: String,
+    /// The address at which other nodes reach it.
+    pub(crate) address: IpAddr,
+}
+
+impl ApiOptions {
+    /// The options of a server that runs outside the nodes.
+    #[must_use]
+    pub const fn new(config: ApiConfig) -> Self {
+        Self { config, node: None }
+    }
+
+    /// Names the node that runs the server. The certificate then has that name and address, and
+    /// [`crate::server_url`] finds the server.
+    #[must_use]
+    pub fn in_node(self, name: &str, address: IpAddr) -> Self {
+        Self { node: Some(HostNode { name: name.to_owned(), address }), ..self }
+    }
+}
+
+/// The server's copy of the cluster's records.
+#[derive(Debug, Default)]
+pub(crate) struct Followed {
+    pub(crate) records: Arc<Records>,
+    pub(crate) keyring: Keyring,
+}
+
+/// The last finding on the majority.
+#[derive(Clone, Copy)]
+struct Finding {
+    doubt: Option<SettingsDoubt>,
+    at: Instant,
+}
+
+/// The shared state of a server. Clones are cheap.
+#[derive(Clone)]
+pub(crate) struct Api(Arc<Shared>);
+
+struct Shared {
+    options: ApiOptions,
+    client: ClusterClient,
+    followed: watch::Sender<Followed>,
+    finding: Mutex<Option<Finding>>,
+    timeline: Timeline,
+    limits: LimitCounts,
+    pace: ScanPace,
+    requests: Arc<Semaphore>,
+    streams: Arc<Semaphore>,
+    backups: Arc<Semaphore>,
+    settings_turn: Mutex<()>,
+}
+
+impl Api {
+    pub(crate) fn new(options: ApiOptions, client: ClusterClient) -> Self {
+        Self(Arc::new(Shared {
+            options,
+            client,
+            followed: watch::Sender::default(),
+            finding: Mutex::default(),
+            timeline: Timeline::default(),
+            limits: LimitCounts::default(),
+            pace: ScanPace::default(),
+            requests: Arc::new(Semaphore::new(REQUESTS_MAX)),
+            streams: Arc::new(Semaphore::new(STREAMS_MAX)),
+            // A backup has the state of a whole shard in memory.
+            backups: Arc::new(Semaphore::new(1)),
+            settings_turn: Mutex::default(),
+        }))
+    }
+
+    pub(crate) fn options(&self) -> &ApiOptions {
+        &self.0.options
+    }
+
+    pub(crate) fn client(&self) -> &ClusterClient {
+        &self.0.client
+    }
+
+    pub(crate) fn timeline(&self) -> &Timeline {
+        &self.0.timeline
+    }
+
+    pub(crate) fn limits(&self) -> &LimitCounts {
+        &self.0.limits
+    }
+
+    /// Returns the newest records that the server knows.
+    pub(crate) fn records(&self) -> Arc<Records> {
+        self.0.followed.borrow().records.clone()
+    }
+
+    pub(crate) fn follow_records(&self) -> watch::Receiver<Followed> {
+        self.0.followed.subscribe()
+    }
+
+    pub(crate) fn set_records(&self, records: Records) {
+        let keyring = Keyring::of(&records);
+        self.0.followed.send_replace(Followed { records: Arc::new(records), keyring });
+    }
+
+    /// Changes records, and waits until the server's copy has the change. Returns its revision.
+    pub(crate) async fn change_records(&self, change: &RecordChange) -> Result<u64, Problem> {
+        let revision = self.client().change_records(change).await?;
+        self.wait_for_records(revision).await;
+        Ok(revision)
+    }
+
+    /// Waits a while until the server's copy has a revision. The cluster has it in any case.
+    pub(crate) async fn wait_for_records(&self, revision: u64) {
+        let mut followed = self.follow_records();
+        let has_change = followed.wait_for(|it| it.records.revision() >= revision);
+        drop(timeout(FOLLOW_TIMEOUT, has_change).await);
+    }
+
+    /// Whether the caller's token or session has neither expired nor been revoked.
+    pub(crate) fn is_valid(&self, caller: &Caller) -> bool {
+        self.0.followed.borrow().keyring.knows(caller, now_ms())
+    }
+
+    /// Returns why the answers of this server may be outdated.
+    pub(crate) async fn doubt(&self) -> Option<SettingsDoubt> {
+        let mut last = self.0.finding.lock().await;
+        if let Some(finding) = last.filter(|finding| finding.at.elapsed() < DOUBT_KEPT) {
+            return finding.doubt;
+        }
+        let doubt = self.client().settings_doubt().await;
+        *last = Some(Finding { doubt, at: Instant::now() });
+        doubt
+    }
+
+    /// Refuses a change at once that would only wait for its timeout.
+    pub(crate) async fn require_majority(&self) -> Result<(), Problem> {
+        let Some(doubt) = self.doubt().await else { return Ok(()) };
+        Err(Problem::new(ProblemKind::NoMajority, format_args!("nothing has changed: {doubt}")))
+    }
+
+    /// Runs a scan of the tables when the caller's share of the processor allows it.
+    pub(crate) async fn paced<T>(
+        &self,
+        caller: &Caller,
+        scan: impl Future<Output = T>,
+    ) -> Result<T, Problem> {
+        self.0.pace.run(&caller.name, self.limits(), scan).await
+    }
+
+    /// Waits until the server has room for one more request.
+    pub(crate) async fn request_permit(&self) -> Result<OwnedSemaphorePermit, Problem> {
+        let permit = timeout(TURN_TIMEOUT, self.0.requests.clone().acquire_owned()).await;
+        let permit = permit.ok().and_then(Result::ok);
+        permit.ok_or_else(|| self.busy(Limit::Requests, "is busy with other requests"))
+    }
+
+    /// Returns the right to keep an event stream open.
+    pub(crate) fn stream_permit(&self) -> Result<OwnedSemaphorePermit, Problem> {
+        let permit = self.0.streams.clone().try_acquire_owned();
+        permit.map_err(|_| self.busy(Limit::Streams, "has no room for another event stream"))
+    }
+
+    /// Returns the right to make a backup.
+    pub(crate) fn backup_permit(&self) -> Result<OwnedSemaphorePermit, Problem> {
+        let permit = self.0.backups.clone().try_acquire_owned();
+        permit.map_err(|_| self.busy(Limit::Backups, "is making another backup"))
+    }
+
+    fn busy(&self, limit: Limit, state: &str) -> Problem {
+        self.limits().reached(limit);
+        let detail = format_args!("this node {state}: try again, or ask another node");
+        Problem::new(ProblemKind::Busy, detail)
+    }
+
+    /// Waits until no other request to this server changes the settings.
+    pub(crate) async fn settings_turn(&self) -> MutexGuard<'_, ()> {
+        self.0.settings_turn.lock().await
+    }
+}

@@ -1,0 +1,168 @@
+//! Single flows and packets: explain, trace and end.
+
+use super::input::{Object, Query, parse};
+use crate::access::{Caller, Operator};
+use crate::problem::{Problem, ProblemKind};
+use crate::state::Api;
+use axum::Json;
+use axum::extract::State;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use nearstate_control::{EndPreview, EndReport, FlowReport, FlowSelection, NamedFlow, Trace};
+use nearstate_placement::Side;
+use nearstate_store::TenantId;
+use serde::Deserialize;
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+pub(super) fn routes() -> OpenApiRouter<Api> {
+    OpenApiRouter::new()
+        .routes(routes!(explain_flow))
+        .routes(routes!(trace_packet))
+        .routes(routes!(preview_end))
+        .routes(routes!(end_flows))
+}
+
+/// The side on which a packet arrives.
+#[derive(Clone, Copy, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+enum SideName {
+    Inside,
+    Outside,
+}
+
+impl From<SideName> for Side {
+    fn from(name: SideName) -> Self {
+        match name {
+            SideName::Inside => Self::Inside,
+            SideName::Outside => Self::Outside,
+        }
+    }
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct ExplainQuery {
+    /// A name such as `tcp`, `udp` or `icmp`, or a protocol number.
+    #[param(example = "udp")]
+    protocol: String,
+    /// One endpoint as IP:PORT, inside or outside of a NAT. IP for protocols without ports.
+    #[param(example = "10.0.0.7:5000")]
+    source: String,
+    /// The other endpoint. Without it, the report has only the mappings of the first.
+    #[param(example = "192.0.2.1:443")]
+    destination: Option<String>,
+    /// Where the traced packet arrives. Default: the side that entries or routes show.
+    #[param(inline)]
+    side: Option<SideName>,
+    #[serde(default)]
+    #[param(maximum = 65535)]
+    tenant: u16,
+}
+
+/// Shows the entries of a flow, its dropped packets, and traces of its next packet and the reply.
+#[utoipa::path(
+    get, path = "/v1/explain", params(ExplainQuery), responses((status = OK, body = FlowReport))
+)]
+async fn explain_flow(
+    State(api): State<Api>,
+    _: Caller,
+    Query(query): Query<ExplainQuery>,
+) -> Result<Json<FlowReport>, Problem> {
+    let flow = NamedFlow::parse(&query.protocol, &query.source, query.destination.as_deref())?;
+    let flow = flow.with_tenant(TenantId(query.tenant));
+    Ok(Json(api.client().explain_from(flow, query.side.map(Side::from)).await?))
+}
+
+/// A packet, and where it arrives.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct ArrivingPacket {
+    #[schema(inline)]
+    side: SideName,
+    /// The Ethernet frame, in Base64.
+    #[schema(content_encoding = "base64")]
+    #[schema(example = "AgAAAAACAgAAAAABCABFAAAcAAAAAEARrskKAAAHwAACAROIAbsACAAA")]
+    frame: String,
+}
+
+/// Traces one packet through chain and store. No state changes.
+#[utoipa::path(
+    post, path = "/v1/trace", request_body = ArrivingPacket, responses((status = OK, body = Trace))
+)]
+async fn trace_packet(
+    State(api): State<Api>,
+    _: Caller,
+    Object(packet): Object<ArrivingPacket>,
+) -> Result<Json<Trace>, Problem> {
+    let no_base64 = |_| Problem::new(ProblemKind::Refused, "`frame`: give the bytes in Base64");
+    let frame = STANDARD.decode(packet.frame).map_err(no_base64)?;
+    Ok(Json(api.client().trace(packet.side.into(), frame).await?))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct EndQuery {
+    /// All flows of this address. For an external address of a NAT: all its mappings.
+    #[param(example = "10.0.0.7")]
+    host: Option<String>,
+    /// Instead of `host`: the protocol of one flow or endpoint.
+    protocol: Option<String>,
+    /// One endpoint as IP:PORT.
+    source: Option<String>,
+    /// The other endpoint. Without it, all entries of the first end, with its NAT mapping.
+    destination: Option<String>,
+    #[serde(default)]
+    #[param(maximum = 65535)]
+    tenant: u16,
+}
+
+impl EndQuery {
+    /// Returns the selected entries, and words for them.
+    fn selection(&self) -> Result<(FlowSelection, String), Problem> {
+        let tenant = TenantId(self.tenant);
+        match (&self.host, &self.protocol, &self.source) {
+            (Some(host), None, None) if self.destination.is_none() => {
+                Ok((FlowSelection::Host { address: parse("host", host)?, tenant }, host.clone()))
+            }
+            (None, Some(protocol), Some(source)) => {
+                let flow = NamedFlow::parse(protocol, source, self.destination.as_deref())?;
+                Ok((FlowSelection::Flow(flow.with_tenant(tenant)), format!("{protocol} {flow}")))
+            }
+            _ => Err(Problem::new(ProblemKind::Refused, "give `host`, or `protocol` and `source`")),
+        }
+    }
+}
+
+/// Lists the entries that `DELETE /v1/flows` would end.
+#[utoipa::path(
+    get, path = "/v1/plans/end", params(EndQuery), responses((status = OK, body = EndPreview))
+)]
+async fn preview_end(
+    State(api): State<Api>,
+    caller: Caller,
+    Query(query): Query<EndQuery>,
+) -> Result<Json<EndPreview>, Problem> {
+    let (selection, _) = query.selection()?;
+    Ok(Json(api.paced(&caller, api.client().preview_end(selection)).await??))
+}
+
+/// Ends a flow, or all flows of a host, even if they are in use.
+///
+/// Change the firewall's rules first: otherwise the next first packet opens the flow again.
+#[utoipa::path(
+    delete, path = "/v1/flows", security(("token" = ["operator"])),
+    params(EndQuery), responses((status = OK, body = EndReport))
+)]
+async fn end_flows(
+    State(api): State<Api>,
+    Operator(caller): Operator,
+    Query(query): Query<EndQuery>,
+) -> Result<Json<EndReport>, Problem> {
+    let (selection, words) = query.selection()?;
+    let ending = async { Ok(api.client().end_flows(selection).await?) };
+    api.audited(&caller, &format!("end the flows of {words}"), ending).await.map(Json)
+}

@@ -1,0 +1,57 @@
+//! The routes that show flows and the cluster, and those that act on them.
+
+use super::{Served, cluster, eventually, output};
+use crate::sender::Sender;
+use nearstate_store::Endpoint;
+use serde_json::{Value, json};
+
+/// A UDP datagram from 10.0.0.7:5000 to 192.0.2.1:443.
+const FRAME: &str = "AgAAAAACAgAAAAABCABFAAAcAAAAAEARrskKAAAHwAACAROIAbsACAAA";
+
+fn length(list: &Value) -> usize {
+    list.as_array().unwrap().len()
+}
+
+#[test]
+fn flows_are_listed_explained_traced_saved_and_ended() {
+    let scratch = tempfile::tempdir().unwrap();
+    let [Served { node, client }] = cluster(scratch.path());
+    let mut sender = Sender::new(&node);
+    let external = sender.external_of(Endpoint::v4([10, 0, 0, 7], 5000)).to_string();
+    for host in 10..34 {
+        sender.external_of(Endpoint::v4([10, 0, 0, host], 5000));
+    }
+    assert_eq!(client.get("/v1/pools")["pools"][0]["live"]["udp"], 25);
+    assert_eq!(length(&client.get("/v1/subscribers?limit=3")["subscribers"]), 3);
+    let report =
+        client.get("/v1/explain?protocol=udp&source=10.0.0.7:5000&destination=192.0.2.1:443");
+    assert_eq!(report["packets"][0]["leaves"]["source"], external);
+    let trace = client.send("POST /v1/trace", &json!({"side": "inside", "frame": FRAME})).json(200);
+    assert_eq!(trace["leaves"]["source"], external, "{trace}");
+
+    let backup = scratch.path().join("api.backup");
+    std::fs::write(&backup, client.call("POST /v1/backups").bytes(200)).unwrap();
+    let saved = nearstate_control::read_backup(&backup).unwrap();
+    assert!(saved.entries() >= 50, "{saved:?}");
+
+    let preview = client.get("/v1/plans/end?host=10.0.0.7");
+    assert_eq!(
+        client.call("DELETE /v1/flows?host=10.0.0.7").json(200)["ended"].as_array().unwrap().len(),
+        length(&preview["would_end"])
+    );
+    assert_eq!(client.get("/v1/pools")["pools"][0]["live"]["udp"], 24);
+}
+
+#[test]
+fn slots_move_and_the_status_is_that_of_the_command() {
+    let scratch = tempfile::tempdir().unwrap();
+    let [Served { node, client }] = cluster(scratch.path());
+    let keys = |report: &Value| report.as_object().unwrap().keys().cloned().collect::<Vec<_>>();
+    let printed: Value = serde_json::from_str(&output(&node, "status --json")).unwrap();
+    assert_eq!(keys(&client.get("/v1/status")), keys(&printed));
+    assert_eq!(client.get("/v1/members")["members"][0]["replicas"], json!([0, 1, 2]));
+    client.send("POST /v1/slots/moves", &json!({"slots": [0, 2], "to": 9})).is_problem(422, "");
+    client.send("POST /v1/slots/moves", &json!({"slots": [0, 2], "to": 2})).json(202);
+    eventually(|| (client.get("/v1/slots")["shards"][1]["count"] == 34).then_some(()));
+    client.call("DELETE /v1/slots/moves").json(200);
+}
