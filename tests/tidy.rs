@@ -69,7 +69,7 @@ const LAYERS: &[(&str, Layers)] = &[
             ("store", &["client"]),
             ("flow", &["client", "store"]),
             ("nat", &["client", "store"]),
-            ("live", &["client", "store"]),
+            ("live", &["client", "store", "nat"]),
             ("backup", &["client", "store"]),
             ("cluster", &["client", "flow"]),
             ("placement", &["client", "cluster"]),

@@ -75,6 +75,7 @@ pub use live::cursor::{CursorError, DropCursor, FlowCursor};
 pub use live::drops::{DropList, RecentDrop};
 pub use live::flows::{FlowList, LiveFlow};
 pub use live::loads::{ClusterLoad, NodeLoad};
+pub use live::mappings::MappingPage;
 pub use live::top::{TopReport, TopWatch};
 pub use nat::mappings::{MappingFilter, MappingList, MappingPages, NatMapping};
 pub use nat::pools::{BlockUse, ClosingAddress, PoolUse, PoolsReport, PortsByProtocol};

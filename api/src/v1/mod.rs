@@ -7,6 +7,7 @@ mod cluster;
 mod events;
 mod flows;
 mod input;
+mod live;
 mod nat;
 mod parts;
 mod settings;
@@ -45,6 +46,7 @@ fn routes() -> (Router<Api>, utoipa::openapi::OpenApi) {
     let groups = [
         ("cluster", cluster::routes()),
         ("flows", flows::routes()),
+        ("flows", live::routes()),
         ("nat", nat::routes()),
         ("settings", settings::routes()),
         ("rules, forwards and backends", parts::routes()),

@@ -1,12 +1,13 @@
 //! The mappings of a NAT, and the use of its ports.
 
-use super::input::{Query, page_size};
+use super::input::{Query, page_size, parse_optional};
 use crate::access::Caller;
 use crate::problem::Problem;
 use crate::state::Api;
 use axum::Json;
 use axum::extract::State;
-use nearstate_control::{PoolsReport, SubscriberList};
+use axum::response::{IntoResponse, Response};
+use nearstate_control::{MappingFilter, MappingPage, PoolsReport, SubscriberList};
 use serde::Deserialize;
 use std::time::Duration;
 use utoipa::IntoParams;
@@ -14,7 +15,51 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 pub(super) fn routes() -> OpenApiRouter<Api> {
-    OpenApiRouter::new().routes(routes!(get_pools)).routes(routes!(list_subscribers))
+    OpenApiRouter::new()
+        .routes(routes!(list_mappings))
+        .routes(routes!(get_pools))
+        .routes(routes!(list_subscribers))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct MappingQuery {
+    /// Only mappings of this inside address.
+    inside: Option<String>,
+    /// Only mappings with this external address.
+    external: Option<String>,
+    /// Only mappings with this external port.
+    #[param(maximum = 65535)]
+    external_port: Option<u16>,
+    /// The `next` of the page before.
+    cursor: Option<String>,
+    /// Most mappings in the page.
+    #[param(minimum = 1, maximum = 1000, default = 100)]
+    limit: Option<usize>,
+}
+
+/// Lists the mappings of the NAT, one page at a time.
+///
+/// A page may be short or empty before the end. The list has ended when `next` is null.
+#[utoipa::path(
+    get, path = "/v1/mappings", params(MappingQuery), responses((status = OK, body = MappingPage))
+)]
+async fn list_mappings(
+    State(api): State<Api>,
+    caller: Caller,
+    Query(query): Query<MappingQuery>,
+) -> Result<Response, Problem> {
+    let limit = page_size(query.limit)?;
+    let mut filter = MappingFilter::default();
+    filter.inside = parse_optional("inside", query.inside.as_deref())?;
+    filter.external = parse_optional("external", query.external.as_deref())?;
+    filter.external_port = query.external_port;
+    let cursor = parse_optional("cursor", query.cursor.as_deref())?.unwrap_or_default();
+    let page = async {
+        Ok(Json(api.client().nat_mapping_page(filter, cursor, limit).await?).into_response())
+    };
+    api.paced(&caller, page).await?
 }
 
 /// Shows the use of each pool of external ports.

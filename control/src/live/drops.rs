@@ -10,14 +10,16 @@ use nearstate_placement::Member;
 use nearstate_store::host::clock::wall_ms;
 use serde::Serialize;
 use std::net::SocketAddr;
+use utoipa::ToSchema;
 
 /// Dropped packets of all nodes.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct DropList {
     /// The packets, the newest first.
     pub drops: Vec<RecentDrop>,
     /// The cursor that gives only later drops.
+    #[schema(value_type = String)]
     pub next: DropCursor,
     /// Always true: a pipe logs only the first drops of each burst, and keeps its last 1,024.
     pub is_sample: bool,
@@ -28,7 +30,7 @@ pub struct DropList {
 }
 
 /// A dropped packet, before any translation.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct RecentDrop {
     /// Name of the node that dropped it.
@@ -42,8 +44,10 @@ pub struct RecentDrop {
     /// The IP protocol.
     pub protocol: u8,
     /// Its source.
+    #[schema(value_type = String)]
     pub source: SocketAddr,
     /// Its destination.
+    #[schema(value_type = String)]
     pub destination: SocketAddr,
     /// Name of the reason.
     pub reason: String,

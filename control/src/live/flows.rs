@@ -15,31 +15,36 @@ use nearstate_store::ShardId;
 use serde::Serialize;
 use std::net::SocketAddr;
 use tokio::time::Instant;
+use utoipa::ToSchema;
 
 /// One page of flows.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct FlowList {
     /// The flows, in the order of the tables.
     pub flows: Vec<LiveFlow>,
     /// The start of the next page, or `None` at the end. Earlier pages may be short or empty.
+    #[schema(value_type = Option<String>)]
     pub next: Option<FlowCursor>,
     /// Shards that this page has skipped, because their owner did not answer.
     #[serde(serialize_with = "numbers::shards")]
+    #[schema(value_type = Vec<u16>)]
     pub no_answer: Vec<ShardId>,
     /// Shards that it has skipped, because their owner is of an earlier release.
     #[serde(serialize_with = "numbers::shards")]
+    #[schema(value_type = Vec<u16>)]
     pub without_data: Vec<ShardId>,
 }
 
 /// A flow. In a chain with a NAT and no firewall, a mapping stands for all its flows.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct LiveFlow {
     /// Name of the node that owns it.
     pub node: String,
     /// Its shard.
     #[serde(serialize_with = "numbers::shard")]
+    #[schema(value_type = u16)]
     pub shard: ShardId,
     /// Its slot.
     pub slot: u16,
@@ -48,12 +53,16 @@ pub struct LiveFlow {
     /// The side that it was opened from: `inside` or `outside`.
     pub side: &'static str,
     /// The endpoint that opened it.
+    #[schema(value_type = String)]
     pub source: SocketAddr,
     /// The other endpoint. A mapping has none.
+    #[schema(value_type = Option<String>)]
     pub destination: Option<SocketAddr>,
     /// The endpoint that a NAT shows to the outside in place of the inside one.
+    #[schema(value_type = Option<String>)]
     pub external: Option<SocketAddr>,
     /// The backend that a load balancer has chosen.
+    #[schema(value_type = Option<String>)]
     pub backend: Option<SocketAddr>,
     /// `opening`, `established`, `closing` or `reset` for a TCP connection, otherwise `open`.
     pub state: String,

@@ -9,9 +9,10 @@ use nearstate_placement::Member;
 use nearstate_store::NodeId;
 use serde::Serialize;
 use std::collections::BTreeMap;
+use utoipa::ToSchema;
 
 /// The load of all nodes.
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct ClusterLoad {
     /// The nodes that have told their load, in the order of the map.
@@ -23,11 +24,12 @@ pub struct ClusterLoad {
 }
 
 /// The load of one node.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct NodeLoad {
     /// The node's id.
     #[serde(serialize_with = "numbers::node")]
+    #[schema(value_type = u64)]
     pub id: NodeId,
     /// Its name.
     pub name: String,

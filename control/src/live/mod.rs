@@ -7,6 +7,7 @@ pub(crate) mod cursor;
 pub(crate) mod drops;
 pub(crate) mod flows;
 pub(crate) mod loads;
+pub(crate) mod mappings;
 pub(crate) mod top;
 
 use crate::client::{ANSWER_TIMEOUT, ClusterClient, Message, Peer, RequestError, To};

@@ -62,7 +62,7 @@ pub struct MappingList {
 
 impl MappingFilter {
     /// Returns the mapping in an entry, if the entry has one that passes the filter.
-    fn select(&self, held: &HeldEntry) -> Option<NatMapping> {
+    pub(crate) fn select(&self, held: &HeldEntry) -> Option<NatMapping> {
         let (first, second) = held.key.ends();
         let (inside, remote) = match KeyKind::of(&held.key)? {
             KeyKind::NatOut => (first, None),

@@ -47,6 +47,7 @@ impl Client {
     pub(super) fn trusting(&self, pem: &str, name: &str) -> Self {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(pem.as_bytes()).unwrap()).unwrap();
+        #[expect(deprecated, reason = "ring has no post-quantum algorithms")]
         let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
         Self { tls: Some((Arc::new(config), name.to_owned().try_into().unwrap())), ..self.clone() }
     }

@@ -1,15 +1,24 @@
 //! The routes that show flows and the cluster, and those that act on them.
 
+use super::http::Client;
 use super::{Served, cluster, eventually, output};
 use crate::sender::Sender;
 use nearstate_store::Endpoint;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 
 /// A UDP datagram from 10.0.0.7:5000 to 192.0.2.1:443.
 const FRAME: &str = "AgAAAAACAgAAAAABCABFAAAcAAAAAEARrskKAAAHwAACAROIAbsACAAA";
 
 fn length(list: &Value) -> usize {
     list.as_array().unwrap().len()
+}
+
+/// Returns the items of each page of a list.
+fn pages(client: &Client, list: &str, query: &str) -> Vec<Vec<Value>> {
+    let page = |cursor: &str| client.get(&format!("/v1/{list}?{query}&cursor={cursor}"));
+    let all = std::iter::successors(Some(page("")), |last| last["next"].as_str().map(page));
+    all.map(|page| page[list].as_array().unwrap().clone()).collect()
 }
 
 #[test]
@@ -21,6 +30,18 @@ fn flows_are_listed_explained_traced_saved_and_ended() {
     for host in 10..34 {
         sender.external_of(Endpoint::v4([10, 0, 0, host], 5000));
     }
+    for (list, key) in [("flows", "source"), ("mappings", "inside")] {
+        let all = pages(&client, list, "limit=4");
+        assert!(all.iter().all(|page| page.len() <= 4));
+        let ends: Vec<_> = all.iter().flatten().map(|it| it[key].to_string()).collect();
+        assert_eq!((ends.len(), BTreeSet::from_iter(&ends).len()), (25, 25), "{list}");
+    }
+    assert_eq!(pages(&client, "mappings", "inside=10.0.0.7").concat()[0]["external"], external);
+    assert_eq!(pages(&client, "flows", "filter=not+host%3D10.0.0.0/28").concat().len(), 18);
+    client.call("GET /v1/flows?cursor=x").is_problem(422, "`cursor`");
+    sender.be_refused(Endpoint::v4([192, 0, 2, 9], 443), Endpoint::v4([10, 0, 0, 7], 53));
+    eventually(|| client.get("/v1/drops?filter=port%3D53")["drops"].get(0).cloned());
+    eventually(|| (client.get("/v1/load")["nodes"][0]["name"] == "n1").then_some(()));
     assert_eq!(client.get("/v1/pools")["pools"][0]["live"]["udp"], 25);
     assert_eq!(length(&client.get("/v1/subscribers?limit=3")["subscribers"]), 3);
     let report =

@@ -1,0 +1,73 @@
+//! What the cluster does right now: the load of its nodes, its flows, and dropped packets.
+
+use super::input::{Query, page_size, parse};
+use crate::access::Caller;
+use crate::problem::Problem;
+use crate::state::Api;
+use axum::Json;
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use nearstate_control::{ClusterLoad, DropList, FlowList};
+use serde::Deserialize;
+use utoipa::IntoParams;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+pub(super) fn routes() -> OpenApiRouter<Api> {
+    OpenApiRouter::new()
+        .routes(routes!(get_load))
+        .routes(routes!(list_flows))
+        .routes(routes!(list_drops))
+}
+
+/// Shows the busy share of each node's pipes, and its rates of packets and drops.
+#[utoipa::path(get, path = "/v1/load", responses((status = OK, body = ClusterLoad)))]
+async fn get_load(State(api): State<Api>, _: Caller) -> Result<Json<ClusterLoad>, Problem> {
+    Ok(Json(api.client().loads().await?))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct ListQuery {
+    /// Terms that must all hold, as for `nearstate watch`.
+    #[serde(default)]
+    #[param(example = "udp host=10.0.0.0/8 port!=53")]
+    filter: String,
+    /// The `next` of the page before.
+    #[serde(default)]
+    cursor: String,
+    /// Most items in the page.
+    #[param(minimum = 1, maximum = 1000, default = 100)]
+    limit: Option<usize>,
+}
+
+/// Lists the flows, one page at a time.
+///
+/// A page may be short or empty before the end. The list has ended when `next` is null.
+#[utoipa::path(get, path = "/v1/flows", params(ListQuery), responses((status = OK, body = FlowList)))]
+async fn list_flows(
+    State(api): State<Api>,
+    caller: Caller,
+    Query(query): Query<ListQuery>,
+) -> Result<Response, Problem> {
+    let limit = page_size(query.limit)?;
+    let (filter, cursor) = (parse("filter", &query.filter)?, parse("cursor", &query.cursor)?);
+    let page =
+        async { Ok(Json(api.client().flows(&filter, cursor, limit).await?).into_response()) };
+    api.paced(&caller, page).await?
+}
+
+/// Lists a sample of the packets that nodes have dropped last, the newest first.
+///
+/// With the `next` of an answer as its cursor, a request gets only later drops.
+#[utoipa::path(get, path = "/v1/drops", params(ListQuery), responses((status = OK, body = DropList)))]
+async fn list_drops(
+    State(api): State<Api>,
+    caller: Caller,
+    Query(query): Query<ListQuery>,
+) -> Result<Json<DropList>, Problem> {
+    let limit = page_size(query.limit)?;
+    let (filter, cursor) = (parse("filter", &query.filter)?, parse("cursor", &query.cursor)?);
+    Ok(Json(api.paced(&caller, api.client().recent_drops(&filter, &cursor, limit)).await??))
+}

@@ -1,0 +1,87 @@
+//! Lists the mappings of a NAT from a cursor on, for callers that keep no state between pages.
+
+use super::cursor::FlowCursor;
+use super::{SCAN_TIME, owner_of};
+use crate::client::{ClusterClient, RequestError, To};
+use crate::nat::mappings::{MappingFilter, NatMapping};
+use crate::numbers;
+use nearstate_placement::Member;
+use nearstate_placement::limits::SCAN_ENTRIES_MAX;
+use nearstate_placement::messages::store_api::{ScanPiece, StoreRequest, StoreResponse};
+use nearstate_store::ShardId;
+use serde::Serialize;
+use tokio::time::Instant;
+use utoipa::ToSchema;
+
+/// One page of mappings.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct MappingPage {
+    /// The mappings, in the order of the tables.
+    pub mappings: Vec<NatMapping>,
+    /// The start of the next page, or `None` at the end. Earlier pages may be short or empty.
+    #[schema(value_type = Option<String>)]
+    pub next: Option<FlowCursor>,
+    /// Shards that this page has skipped, because their owner did not answer.
+    #[serde(serialize_with = "numbers::shards")]
+    #[schema(value_type = Vec<u16>)]
+    pub no_answer: Vec<ShardId>,
+}
+
+impl ClusterClient {
+    /// Returns the mappings from a cursor on: at most `limit`, and only as many as the owners send
+    /// in a short time.
+    ///
+    /// # Errors
+    /// If no node answers.
+    pub async fn nat_mapping_page(
+        &self,
+        filter: MappingFilter,
+        mut cursor: FlowCursor,
+        limit: usize,
+    ) -> Result<MappingPage, RequestError> {
+        let (map, limit) = (self.map().await?, limit.max(1));
+        let deadline = Instant::now() + SCAN_TIME;
+        let mut page = MappingPage::default();
+        let mut entries = SCAN_ENTRIES_MAX;
+        while map.shard(cursor.shard).is_some() {
+            let is_repetition = entries < SCAN_ENTRIES_MAX;
+            if page.mappings.len() == limit || Instant::now() >= deadline && !is_repetition {
+                page.next = Some(cursor);
+                break;
+            }
+            let shard = cursor.shard;
+            let Some(piece) = self.entries_at(owner_of(&map, shard), cursor, entries).await else {
+                page.no_answer.push(shard);
+                (cursor, entries) = (FlowCursor::after(shard), SCAN_ENTRIES_MAX);
+                continue;
+            };
+            let held = piece.entries.iter().enumerate();
+            let mut found = held.filter_map(|(at, held)| Some((at, filter.select(held)?)));
+            let fitting: Vec<_> = found.by_ref().take(limit - page.mappings.len()).collect();
+            // Only the end of a piece has a cursor, so a piece with too many is read again, shorter.
+            if let Some((surplus, _)) = found.next() {
+                entries = surplus;
+                continue;
+            }
+            page.mappings.extend(fitting.into_iter().map(|(_, mapping)| mapping));
+            cursor = piece.next.map_or(FlowCursor::after(shard), |cell| FlowCursor { shard, cell });
+            entries = SCAN_ENTRIES_MAX;
+        }
+        Ok(page)
+    }
+
+    /// Reads up to this many entries from a cursor on. Returns `None` if the owner does not answer.
+    async fn entries_at(
+        &self,
+        owner: Option<&Member>,
+        FlowCursor { shard, cell: from }: FlowCursor,
+        entries: usize,
+    ) -> Option<ScanPiece> {
+        let request = StoreRequest::Scan { shard, from, entries: entries as u32, slot: None };
+        let reply = self.send(To::member(owner?), &request).await.ok()?;
+        let StoreResponse::Scan(piece) = reply.answer else { return None };
+        // Otherwise the list would never end.
+        piece.filter(|it| it.entries.len() <= entries && it.next.is_none_or(|next| next > from))
+    }
+}
