@@ -2,6 +2,7 @@
 
 use crate::gateway;
 use crate::rig::{CLIENT, NODES, PROGRAM, Rig, SERVER, can_use};
+use nearstate_test_rig::stall::StalledPipe;
 use std::time::{Duration, Instant};
 
 /// Size of a download: large enough for a kill in the middle.
@@ -139,11 +140,20 @@ fn slots_follow_their_packets() {
     assert!(follows(1) || follows(2), "no slot has moved");
 }
 
+/// Returns the node to which the client's switch sends packets for the gateway.
+fn spoke_last(rig: &Rig) -> usize {
+    let neighbour = rig.run(CLIENT, "ip neigh show 10.0.0.1");
+    let gateway = neighbour.split_whitespace().find(|word| word.len() == 17).unwrap();
+    let ports = rig.run(CLIENT, "bridge fdb show br lan");
+    let port = ports.lines().find(|line| line.starts_with(gateway)).unwrap();
+    (1..=3).find(|node| port.contains(&format!("dev n{node} "))).unwrap()
+}
+
 /// A switch sends all packets to the port on which it saw the gateway's address last. When that
 /// node fails, another node announces the address.
 #[test]
 fn a_switch_learns_another_node_when_one_fails() {
-    if !can_use(&["ping", "sysctl", "bridge"]) {
+    if !can_use(&["ping", "sysctl", "bridge", "python3"]) {
         return;
     }
     let rig = Rig::new(3);
@@ -154,21 +164,21 @@ fn a_switch_learns_another_node_when_one_fails() {
     let mut nodes: Vec<_> = [first].into_iter().chain(others).collect();
     until_whole(&rig);
     rig.run(CLIENT, "ping -n -c 1 -w 20 192.0.2.9");
-    let neighbour = rig.run(CLIENT, "ip neigh show 10.0.0.1");
-    let gateway = neighbour.split_whitespace().find(|word| word.len() == 17).unwrap();
-    let spoke_last = || {
-        let ports = rig.run(CLIENT, "bridge fdb show br lan");
-        let port = ports.lines().find(|line| line.starts_with(gateway)).unwrap();
-        (1..=3).find(|node| port.contains(&format!("dev n{node} "))).unwrap()
-    };
     // Only an announcement of a node is fast enough: the host asks again after most of a minute.
     let is_mended = || rig.run(CLIENT, "ping -n -c 1 -i 0.1 -w 10 192.0.2.9");
-    // A live node without a working link counts as failed.
-    let cut_off = spoke_last();
+    // A node with a stalled packet thread counts as failed.
+    let stalled = spoke_last(&rig);
+    let stall = StalledPipe::of(&nodes[stalled - 1].child).unwrap();
+    is_mended();
+    assert_ne!(spoke_last(&rig), stalled);
+    drop(stall);
+    until(&rig, |status| (0..3).all(|node| status["nodes"][node]["state"] == "alive"));
+    // So does a live node without a working link.
+    let cut_off = spoke_last(&rig);
     rig.run(NODES, &format!("ip link set out{cut_off} down"));
     is_mended();
-    assert_ne!(spoke_last(), cut_off);
+    assert_ne!(spoke_last(&rig), cut_off);
     rig.run(NODES, &format!("ip link set out{cut_off} up"));
-    nodes[spoke_last() - 1].child.kill().unwrap();
+    nodes[spoke_last(&rig) - 1].child.kill().unwrap();
     is_mended();
 }
