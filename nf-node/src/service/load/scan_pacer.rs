@@ -15,8 +15,8 @@ use tokio::sync::{Mutex, Semaphore};
 const PARTS: u64 = 40;
 /// Largest credit. An occasional question therefore does not wait.
 const CREDIT_NS_MAX: u64 = 20_000_000;
-/// Credit with which a scan may begin.
-const CREDIT_NS_MIN: u64 = 500_000;
+/// Credit with which a scan may begin. With less, the price of its question would dominate.
+const CREDIT_NS_MIN: u64 = 1_000_000;
 /// Longest wait for that credit. On a busy host a scan takes longer than it works.
 const WAIT_MS_MAX: u64 = 120;
 /// Longest time of one scan.
