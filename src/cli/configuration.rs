@@ -3,7 +3,7 @@
 use super::block_on;
 use nearstate_nf_node::config::node::{NodeConfig, NodeConfigError};
 use nearstate_nf_node::config::text::{self, CHAIN_TABLES, NODE_TABLES, TextError};
-use nearstate_nf_node::config::{dead_rules, warnings};
+use nearstate_nf_node::config::{dead_rules, variables, warnings};
 use nearstate_nf_node::service::{self, NodeError};
 use nearstate_placement::messages::backup_file::is_backup;
 use std::error::Error;
@@ -74,9 +74,10 @@ pub(super) struct Configuration {
 }
 
 impl Configuration {
-    /// Reads a node's configuration.
+    /// Reads a node's configuration, and completes it from the environment.
     pub(super) fn read(path: &Path) -> Result<Self, ConfigurationError> {
-        let text = read_text(path)?;
+        let text = variables::from_environment(&read_text(path)?);
+        let text = text.map_err(|error| unusable(path, None, error))?;
         let node = NodeConfig::parse(&text).map_err(|error: NodeConfigError| {
             let line = error.key().and_then(|key| line_of(&text, key));
             unusable(path, line, error)
@@ -110,7 +111,8 @@ impl Configuration {
 
     /// Warnings about settings that are valid but probably a mistake.
     pub(super) fn warnings(&self) -> Vec<String> {
-        [warnings::of(&self.node), dead_rules::warnings(&self.node.chain)].concat()
+        let of_text = Vec::from_iter(variables::warning(&self.text));
+        [of_text, warnings::of(&self.node), dead_rules::warnings(&self.node.chain)].concat()
     }
 }
 

@@ -31,6 +31,9 @@ pub(super) struct KeyArgs {
     /// The key file; a new one never replaces an existing one
     #[arg(value_name = "FILE", value_hint = ValueHint::FilePath)]
     file: PathBuf,
+    /// Succeed without a change if the file has a key already
+    #[arg(long, conflicts_with = "action")]
+    if_missing: bool,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -48,7 +51,11 @@ enum Action {
 }
 
 /// Runs the command.
-pub(super) fn run(KeyArgs { action, file }: &KeyArgs) -> CommandResult {
+pub(super) fn run(KeyArgs { action, file, if_missing }: &KeyArgs) -> CommandResult {
+    if *if_missing && file.exists() {
+        println!("{}: {}", file.display(), keys_text(&ClusterKey::read(file)?.names()));
+        return Ok(ExitCode::SUCCESS);
+    }
     let Some(action) = action else { return create(file) };
     let before = ClusterKey::read(file)?;
     let keys = match action {

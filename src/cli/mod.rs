@@ -20,6 +20,7 @@ mod lab;
 mod nat;
 mod node;
 mod output;
+mod ready;
 mod reference;
 mod report_text;
 mod signals;
@@ -76,6 +77,8 @@ enum Command {
     Token(api::token::TokenCommand),
     /// Print a link that logs a browser in to the dashboard once
     Login(api::login::LoginArgs),
+    /// Ask whether a node takes packets and its replicas vote; the exit code tells
+    Ready(ready::ReadyArgs),
     /// Show the nodes, shards and counters of a running cluster
     Status(status::StatusArgs),
     /// Show and change the settings of a running cluster, while packets flow
@@ -169,6 +172,7 @@ pub(crate) fn main() -> ExitCode {
         Command::Reload(args) => block_on(reload::run(&args)),
         Command::Token(command) => block_on(api::token::run(&command)),
         Command::Login(args) => block_on(api::login::run(&args)),
+        Command::Ready(args) => ready::run(&args),
         Command::Status(args) => block_on(status::run(&args)),
         Command::Config(command) => block_on(config::run(&command)),
         Command::Upgrade(command) => block_on(upgrade::run(&command)),

@@ -13,6 +13,7 @@ use clap::{Args, ValueEnum, ValueHint};
 use nearstate_nf_node::config::node::NodeConfig;
 use nearstate_nf_node::service::standalone::{Alone, start_alone};
 use nearstate_nf_node::service::{self, Reload};
+use rustix::thread::{CapabilitySets, capabilities, set_capabilities};
 use sd_notify::NotifyState;
 use std::error::Error;
 use std::io::{IsTerminal, Write};
@@ -102,6 +103,7 @@ pub(super) enum NodeError {
 
 /// Runs the command.
 pub(super) fn run(args: &NodeArgs) -> CommandResult {
+    use_permitted_capabilities();
     let log = Output::start(std::io::stderr())?;
     let writer = log.clone();
     start_log(LOG_DEFAULT, SystemTime, move || writer.clone())?;
@@ -114,6 +116,15 @@ pub(super) fn run(args: &NodeArgs) -> CommandResult {
         end_after_timeout(|| std::process::exit(1));
     }
     ended
+}
+
+/// Makes the capabilities of the program's file effective, for this thread and all later ones. The
+/// file in the image only permits them, so that it also starts in a container that lacks some.
+fn use_permitted_capabilities() {
+    if let Ok(sets) = capabilities(None) {
+        // If this fails, the step that needs a capability names it.
+        let _ = set_capabilities(None, CapabilitySets { effective: sets.permitted, ..sets });
+    }
 }
 
 fn run_configured(args: &NodeArgs) -> CommandResult {

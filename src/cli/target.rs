@@ -169,6 +169,11 @@ fn local_target() -> Result<Target, TargetError> {
     if config.node.listen.port() == 0 {
         return Err(TargetError::NoPort(path.to_owned()));
     }
+    if config.node.names.listen_network.is_some() {
+        let invalid =
+            |error| TargetError::Invalid { path: path.clone(), line: None, source: error };
+        config.node.on_this_host().map_err(|error| invalid(error.into()))?;
+    }
     let key_file = config.node.key_file.as_deref().map(|file| find_key_file(file, path));
     Ok(Target::of_node(&config.node).with_key_file(key_file))
 }

@@ -36,7 +36,8 @@ impl Target {
     pub fn of_node(config: &NodeConfig) -> Self {
         let address = match &config.names.listen {
             Some(name) => NodeAddress::from(name),
-            None => NodeAddress::from(config.listen),
+            // A network in `listen` has an address only on the node's own host.
+            None => NodeAddress::from(config.on_this_host().map_or(config.listen, |it| it.listen)),
         };
         let node = NodeAddress { name: Some(config.name.clone()), ..address };
         Self::new(&config.cluster, vec![node]).with_key_file(config.key_file.clone())

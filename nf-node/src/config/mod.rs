@@ -10,6 +10,7 @@ pub mod cluster_document;
 pub mod dead_rules;
 pub mod founding_defaults;
 pub mod host_names;
+mod local_network;
 pub mod node;
 pub mod pipes;
 pub(crate) mod port_tables;
@@ -21,4 +22,7 @@ pub mod static_mapping;
 #[cfg(test)]
 pub(crate) mod test_node;
 pub mod text;
+pub mod variables;
 pub mod warnings;
+
+pub use local_network::LocalNetwork;

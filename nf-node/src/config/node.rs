@@ -238,8 +238,8 @@ pub struct NodeConfig {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub domain: Option<String>,
     /// The address for connections of nodes and clients. Port 0 selects a free port. Addresses
-    /// other than loopback need a key. The address is 0.0.0.0 if [`HostNames::listen`] contains a
-    /// name.
+    /// other than loopback need a key. The address is 0.0.0.0 if [`HostNames`] has a name or a
+    /// network for it.
     pub listen: SocketAddr,
     /// The address at which the node serves its metrics over HTTP, for Prometheus. `None`: nowhere.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -363,7 +363,7 @@ impl NodeConfig {
     pub(crate) fn to_table(&self) -> toml::Table {
         let table = toml::Table::try_from(self);
         let mut table = table.expect("what was read as TOML can be written");
-        self.names.put_back(&mut table);
+        self.names.put_back(&mut table, self.listen.port());
         table
     }
 
@@ -415,7 +415,7 @@ impl NodeConfig {
         check_name("name", &self.name)?;
         self.domain.as_deref().map_or(Ok(()), check_domain)?;
         in_range("tables", self.tables.unwrap_or(1).into(), 1, SHARDS_MAX.into())?;
-        if self.names.listen.is_none() {
+        if self.names.has_listen_address() {
             self.check_address()?;
         }
         in_range("table-capacity", self.table_capacity, 64, CAPACITY_MAX)?;
@@ -476,13 +476,14 @@ impl NodeConfig {
             Some((key, path)) => Err(range(
                 key,
                 &path.display(),
-                "a whole path, as /home/me/nearstate: ~ and $ are not replaced here",
+                "a whole path, as /home/me/nearstate or ${HOME}/nearstate: ~ and $ are not \
+                 replaced here",
             )),
             None => Ok(()),
         }
     }
 
-    fn check_interfaces(&self) -> Result<(), NodeConfigError> {
+    pub(super) fn check_interfaces(&self) -> Result<(), NodeConfigError> {
         match &self.port {
             PortConfig::Auto { inside, outside }
             | PortConfig::AfXdp { inside, outside }
@@ -583,7 +584,8 @@ mod tests {
         let text = good().replace("start = { form = { shards = 3 } }", seeds);
         let config = NodeConfig::parse(&text.replace("127.0.0.1:0", "node1:7001")).unwrap();
         let name = |text: &str| text.parse().unwrap();
-        let names = HostNames { listen: Some(name("node1:7001")), seeds: vec![name("node2:7001")] };
+        let (listen, seeds) = (Some(name("node1:7001")), vec![name("node2:7001")]);
+        let names = HostNames { listen, seeds, listen_network: None };
         assert_eq!(
             (&config.names, config.seeds()),
             (&names, &["127.0.0.1:7".parse().unwrap()][..])

@@ -17,6 +17,7 @@ use rustix::net::netdevice::{index_to_name, name_to_index};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with};
 use std::fs::OpenOptions;
 use std::io;
+use std::net::IpAddr;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::OpenOptionsExt;
 use thiserror::Error;
@@ -114,6 +115,21 @@ pub enum InterfaceError {
          receive none of them: use `kind = \"auto\"` or `\"af-packet\"`"
     )]
     Stacked(String),
+}
+
+/// An address of this host, with its interface.
+pub(crate) struct InterfaceAddress {
+    pub(crate) interface: String,
+    pub(crate) address: IpAddr,
+}
+
+/// Returns the addresses of this host. Primary addresses come before secondary ones.
+pub(crate) fn addresses() -> io::Result<Vec<InterfaceAddress>> {
+    let socket = socket_with(AddressFamily::UNIX, SocketType::DGRAM, SocketFlags::CLOEXEC, None)?;
+    let named = |netlink::AddressReport { index, address }| {
+        Some(InterfaceAddress { interface: index_to_name(&socket, index).ok()?, address })
+    };
+    Ok(netlink::all_addresses()?.into_iter().filter_map(named).collect())
 }
 
 /// A network interface.

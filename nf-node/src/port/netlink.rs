@@ -13,12 +13,15 @@ use rustix::net::{
 };
 use rustix::time::Timespec;
 use std::io;
+use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 
 /// Length of `struct nlmsghdr`.
 const MESSAGE_HEADER_BYTES: usize = 16;
 /// Length of `struct ifinfomsg`.
 const LINK_HEADER_BYTES: usize = 16;
+/// Length of `struct ifaddrmsg`, which has the index at the same offset.
+const ADDRESS_HEADER_BYTES: usize = 8;
 /// Length of `struct rtattr`.
 const ATTRIBUTE_HEADER_BYTES: usize = 4;
 /// Messages and attributes begin at multiples of this.
@@ -127,18 +130,47 @@ fn read_kind(link_info: &[u8]) -> Option<String> {
 
 /// Returns the report of one interface.
 pub(super) fn interface(index: u32) -> io::Result<Report> {
-    ask(index, libc::NLM_F_ACK)?.pop().ok_or_else(|| Errno::NODEV.into())
+    ask(&request(index, libc::NLM_F_ACK), Report::read)?.pop().ok_or_else(|| Errno::NODEV.into())
 }
 
 /// Returns the reports of all interfaces.
 pub(super) fn all_interfaces() -> io::Result<Vec<Report>> {
-    ask(0, libc::NLM_F_DUMP)
+    ask(&request(0, libc::NLM_F_DUMP), Report::read)
+}
+
+/// An address of this host.
+pub(super) struct AddressReport {
+    /// Index of the interface.
+    pub(super) index: u32,
+    pub(super) address: IpAddr,
+}
+
+impl AddressReport {
+    fn read(body: &[u8]) -> Option<Self> {
+        let index = u32::from_ne_bytes(field(body, INDEX_AT)?);
+        let all = body.get(ADDRESS_HEADER_BYTES..)?;
+        let find = |wanted| attributes(all).find(|(kind, _)| *kind == wanted);
+        // On a link between two hosts, `IFA_ADDRESS` is the address of the other one.
+        let (_, value) = find(libc::IFA_LOCAL).or_else(|| find(libc::IFA_ADDRESS))?;
+        let address = match i32::from(*body.first()?) {
+            libc::AF_INET => field::<4>(value, 0)?.into(),
+            libc::AF_INET6 => field::<16>(value, 0)?.into(),
+            _ => return None,
+        };
+        Some(Self { index, address })
+    }
+}
+
+/// Returns the addresses of all interfaces. Primary addresses come before secondary ones.
+pub(super) fn all_addresses() -> io::Result<Vec<AddressReport>> {
+    let request = message(libc::RTM_GETADDR, libc::NLM_F_DUMP, &[0; ADDRESS_HEADER_BYTES]);
+    ask(&request, AddressReport::read)
 }
 
 /// Sends a request, and collects reports until the kernel says that it is done.
-fn ask(index: u32, flags: i32) -> io::Result<Vec<Report>> {
+fn ask<T>(request: &[u8], read: fn(&[u8]) -> Option<T>) -> io::Result<Vec<T>> {
     let socket = open()?;
-    send(&socket, &request(index, flags), SendFlags::empty())?;
+    send(&socket, request, SendFlags::empty())?;
     let mut all = Vec::new();
     let mut datagram = vec![0; DATAGRAM_BYTES];
     loop {
@@ -149,7 +181,7 @@ fn ask(index: u32, flags: i32) -> io::Result<Vec<Report>> {
                 (libc::NLMSG_DONE | libc::NLMSG_ERROR, errno) => {
                     return Err(io::Error::from_raw_os_error(errno));
                 }
-                _ => all.extend(Report::read(body)),
+                _ => all.extend(read(body)),
             }
         }
     }
@@ -220,13 +252,18 @@ fn open() -> io::Result<OwnedFd> {
 }
 
 /// Returns a request for the report of an interface.
-fn request(index: u32, flags: i32) -> [u8; MESSAGE_HEADER_BYTES + LINK_HEADER_BYTES] {
-    let mut bytes = [0; MESSAGE_HEADER_BYTES + LINK_HEADER_BYTES];
+fn request(index: u32, flags: i32) -> Vec<u8> {
+    let mut body = [0; LINK_HEADER_BYTES];
+    body[INDEX_AT..][..4].copy_from_slice(&index.to_ne_bytes());
+    message(libc::RTM_GETLINK, flags, &body)
+}
+
+fn message(kind: u16, flags: i32, body: &[u8]) -> Vec<u8> {
+    let mut bytes = [&[0; MESSAGE_HEADER_BYTES], body].concat();
     let length = bytes.len() as u32;
     bytes[..4].copy_from_slice(&length.to_ne_bytes());
-    bytes[4..6].copy_from_slice(&libc::RTM_GETLINK.to_ne_bytes());
+    bytes[4..6].copy_from_slice(&kind.to_ne_bytes());
     bytes[6..8].copy_from_slice(&((libc::NLM_F_REQUEST | flags) as u16).to_ne_bytes());
-    bytes[MESSAGE_HEADER_BYTES + INDEX_AT..][..4].copy_from_slice(&index.to_ne_bytes());
     bytes
 }
 

@@ -169,7 +169,12 @@ impl Node {
             found = host_wait::wait_for_address(config) => found?,
             () = asked.as_mut() => return Ok(StartOutcome::Stopped),
         };
-        Self::start(&config, nonce, asked).await
+        // A node may wait for others for any length of time, and answers its probes meanwhile.
+        let (show_listener, listener) = watch::channel(None);
+        tokio::select! {
+            outcome = Self::start(&config, nonce, asked, &show_listener) => outcome,
+            never = metrics::serve(listener, None) => match never {},
+        }
     }
 
     /// Starts a node. `nonce` identifies this process. `asked` ends the start until the node has an
@@ -178,6 +183,7 @@ impl Node {
         config: &NodeConfig,
         nonce: u64,
         mut asked: Pin<&mut (dyn Future<Output = ()> + Send)>,
+        show_listener: &watch::Sender<MetricsListener>,
     ) -> Result<StartOutcome, NodeError> {
         let cluster = wanted_cluster(config)?;
         directories::make(config)?;
@@ -187,6 +193,7 @@ impl Node {
         let backup = restore::open(config)?;
         let chain = if restore::has_chain(backup.as_ref()) { None } else { early_chain(config)? };
         let metrics = metrics_listener::bind(config.metrics).await?;
+        show_listener.send_replace(metrics.clone());
         let shown = previous.presence(config, nonce);
         let server = BeforeJoinServer::open(listener, listen, &cluster, shown)?;
         let last = Arc::new(LastSettings::open(config, &previous));
@@ -366,7 +373,7 @@ impl Tasks<'_> {
             () = isolation::watch(store, view, me, &announcer) => Ok(()),
             () = pipe_watch::run(state, half.suspect_after_ms()) => Ok(()),
             () = rivals.keep(&announcer) => Ok(()),
-            () = metrics::serve(listener, sources) => Ok(()),
+            never = metrics::serve(listener, Some(sources)) => match never {},
             () = reloader.run(&control, reloads, &new_listener) => Ok(()),
             () = follow_key_removal => Ok(()),
             () = live_settings.follow_in(state) => Ok(()),

@@ -50,6 +50,7 @@ impl Stages for EmptyChain {
 /// # Errors
 /// If the configuration cannot be used.
 pub fn start_alone(config: &NodeConfig, what: Alone) -> Result<PipeHandle, NodeError> {
+    let config = &config.on_this_host()?;
     let seed = draw_nonce().map_err(NodeError::Random)?;
     let chain = make_chain(config)?;
     let port = open_port(config)?;

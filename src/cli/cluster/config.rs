@@ -12,6 +12,7 @@ use nearstate_control::{
     ApplyOptions, ApplyReport, ClusterClient, SettingsDocument, SettingsHistory, SettingsReport,
     ValueChange, VersionSource,
 };
+use nearstate_nf_node::config::{text, variables};
 use nearstate_text::counted;
 use similar::TextDiff;
 use std::io::Read as _;
@@ -173,7 +174,10 @@ fn read_document(file: &Path) -> Result<SettingsDocument, String> {
     };
     read.map_err(|error| format!("{name} cannot be read: {error}"))?;
     refuse_other_file(&bytes).map_err(|error| format!("{name} cannot be used: {error}"))?;
-    SettingsDocument::parse(&bytes).map_err(|error| format!("{name} cannot be used: {error}"))
+    let text = text::decode(&bytes).and_then(variables::from_environment);
+    let text = text.map_err(|error| format!("{name} cannot be used: {error}"))?;
+    let document = SettingsDocument::parse(text.as_bytes());
+    document.map_err(|error| format!("{name} cannot be used: {error}"))
 }
 
 fn print_history(history: &SettingsHistory) {

@@ -2,9 +2,11 @@
 
 mod client;
 mod client_flows;
+mod environment;
 mod failures;
 mod logs;
 mod many_flows;
+mod probes;
 mod records;
 mod released_json;
 mod service_unit;

@@ -62,12 +62,18 @@ pub(super) fn of_content(
         format!("`{path}` is either {}: write one of them", keys.join(" or "))
     } else {
         let takes_names = path == "listen" || path.ends_with(".seeds");
-        let wrong = value_words(said, takes_names);
+        let mut wrong = value_words(said, takes_names);
+        if path == "listen" && said == NO_SOCKET_ADDRESS {
+            wrong += ", or a network of this host, as 192.0.2.0/24:7001 or %eth0:7001";
+        }
         if path.is_empty() { wrong } else { format!("`{path}`: {wrong}") }
     };
     let byte = span.map_or(0, |span| span.start);
     TextError::at(text, byte, message)
 }
+
+/// What the standard library says about text that is no address with a port.
+const NO_SOCKET_ADDRESS: &str = "invalid socket address syntax";
 
 /// Returns the words between backticks.
 fn quoted(message: &str) -> impl Iterator<Item = &str> {
@@ -119,7 +125,7 @@ fn missing(table: &str, key: &str) -> String {
 
 /// Translates an error about a value.
 fn value_words(said: &str, takes_names: bool) -> String {
-    if said == "invalid socket address syntax" {
+    if said == NO_SOCKET_ADDRESS {
         let names = match takes_names {
             true => ", or HOST:PORT, as node1:7001",
             false => "; host names are not looked up",

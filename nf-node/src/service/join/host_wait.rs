@@ -25,8 +25,11 @@ const LOOK_UP_AGAIN: Duration = Duration::from_secs(1);
 /// with that address. If it is still missing, the first use of the address fails.
 ///
 /// # Errors
-/// If `listen` names a host that has no address, or one where the node must not listen.
+/// If `listen` names a host that has no address, or one where the node must not listen. Also
+/// if the host is not attached to a network that the configuration names.
 pub(crate) async fn wait_for_address(config: &NodeConfig) -> Result<NodeConfig, NodeError> {
+    wait(|| config.on_this_host().err().map(|error| error.to_string())).await;
+    let config = &config.on_this_host()?;
     if let Some(name) = &config.names.listen {
         return wait_for_name(config, name).await;
     }

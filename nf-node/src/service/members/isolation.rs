@@ -28,7 +28,8 @@ pub(crate) fn count_contacts(
     members.filter(|member| member.id == me || has_contact(member.id, now, contacts)).count()
 }
 
-fn is_isolated(map: &Map, me: NodeId, now: Time, contacts: &[(NodeId, Time)]) -> bool {
+/// Whether this node has contact with at most half of the live members.
+pub(crate) fn is_isolated(map: &Map, me: NodeId, now: Time, contacts: &[(NodeId, Time)]) -> bool {
     let all = map.members.iter().filter(|member| member.state.is_live()).count();
     count_contacts(map, me, now, contacts) * 2 <= all
 }

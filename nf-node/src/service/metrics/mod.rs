@@ -1,4 +1,4 @@
-//! The metrics of a node in the text format of Prometheus, and their server.
+//! The metrics of a node in the text format of Prometheus, its probes, and their server.
 //!
 //! Every scrape builds them anew from the counts that the node has anyway, so nothing is counted
 //! twice. `families` defines all metrics, and docs/metrics.md lists them.
@@ -6,6 +6,7 @@
 mod families;
 #[cfg(test)]
 mod manual_test;
+mod probes;
 mod scrape;
 mod server;
 

@@ -18,6 +18,7 @@ use super::before_join::BeforeJoinServer;
 use super::previous_process::PreviousLife;
 use super::seed_addresses::SeedAddresses;
 use crate::config::node::NodeConfig;
+use crate::config::variables;
 use files::SettingsFiles;
 use nearstate_placement::system::settings::Settings;
 use nearstate_store::server::client::Wanted;
@@ -112,7 +113,8 @@ impl LastSettings {
         let read = || {
             // A pipe cannot be read again.
             let path = self.configuration.as_ref().filter(|path| path.is_file())?;
-            NodeConfig::parse(&std::fs::read_to_string(path).ok()?).ok()
+            let text = std::fs::read_to_string(path).ok()?;
+            NodeConfig::parse(&variables::from_environment(&text).ok()?).ok()
         };
         read().map_or(self.chain, |config| Fingerprint::of(&config.chain))
     }

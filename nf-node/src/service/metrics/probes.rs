@@ -1,0 +1,152 @@
+//! Decides whether a node is live and whether it is ready, for container engines and balancers.
+//!
+//! An engine restarts a node that is not live. So liveness depends only on the node's own threads,
+//! never on other nodes. A rolling restart goes on once a node is ready. So readiness includes that
+//! the node's replicas would count if another node ended now.
+
+use super::scrape::Sources;
+use crate::counters::Event;
+use crate::service::members::isolation::is_isolated;
+use crate::service::members::leaderless_shards::has_contact;
+use crate::service::members::other_cluster::presence;
+use crate::service::state::control::{Control, group_status};
+use futures::future::join_all;
+use nearstate_placement::planning::reconcile::{GroupStatus, VOTER_LAG_MAX};
+use nearstate_placement::planning::service::ClusterControl;
+use nearstate_placement::{Map, MemberState, ShardPlacement};
+use nearstate_store::host::clock::boot_now;
+use nearstate_store::{LogIndex, NodeId, ShardId};
+
+impl Sources<'_> {
+    /// Returns why the node is not live. That this function runs shows that the store's thread does.
+    pub(super) fn obstacles_to_life(self) -> Vec<String> {
+        let is_stalled = self.state.load.is_stalled();
+        Vec::from_iter(is_stalled.then(|| "a packet thread has stalled".to_owned()))
+    }
+
+    /// Returns why the node is not ready. It asks the leaders of its shards.
+    pub(super) async fn obstacles_to_readiness(self) -> Vec<String> {
+        let Self { state, other_cluster, .. } = self;
+        let cluster = &state.cluster;
+        let Some(store) = cluster.store() else { return vec!["the node ends".to_owned()] };
+        let me = cluster.me;
+        let map = cluster.view.map();
+        let mut pipes = state.pipes.get().into_iter().flat_map(|pipes| &pipes.counters);
+        let has_link_down = pipes.any(|pipe| pipe.snapshot().event(Event::InterfacesDown) > 0);
+        let is_cut_off = is_isolated(&map, me, boot_now(), &store.peer_contacts());
+        let gives_way = presence(state, other_cluster).gives_way();
+        let mut obstacles = self.obstacles_to_life();
+        for (applies, words) in [
+            (has_link_down, "an interface has no link"),
+            (is_cut_off, "the node hears no majority of the members"),
+            (gives_way, "another cluster of this name serves"),
+        ] {
+            obstacles.extend(applies.then(|| words.to_owned()));
+        }
+        if map.state_of(me) != MemberState::Alive {
+            obstacles.push(format!("the cluster lists the node as {}", map.state_of(me).name()));
+        }
+        let control = Control { me, store, view: cluster.view.clone() };
+        let shards = map.shards.iter().map(|placement| async {
+            let obstacle = if placement.replicas.contains(&me) {
+                Replica::read(&control, placement.shard).await.obstacle(me)?
+            } else {
+                awaits_replica(&map, placement, me).then_some("the node has no replica yet")?
+            };
+            Some(format!("{}: {obstacle}", placement.shard))
+        });
+        obstacles.extend(join_all(shards).await.into_iter().flatten());
+        obstacles
+    }
+}
+
+/// Whether a shard lacks a replica that this node can hold.
+fn awaits_replica(map: &Map, placement: &ShardPlacement, me: NodeId) -> bool {
+    let live = placement.replicas.iter().filter(|node| map.state_of(**node).is_live());
+    live.count() < usize::from(map.replicas_wanted) && map.hosts().any(|host| host.id == me)
+}
+
+/// What is known about a replica of this node.
+#[derive(Default)]
+struct Replica {
+    /// The status of the group at its leader. Only the leader knows how far replicas are behind.
+    at_leader: Option<GroupStatus>,
+    /// Whether this node hears a majority of the voters. A leader keeps its role without one.
+    hears_majority: bool,
+    /// Entries that the replica has in its log, but not in its table yet.
+    unapplied: u64,
+    /// Whether it withholds its vote until other nodes have confirmed its files.
+    is_on_probation: bool,
+}
+
+impl Replica {
+    async fn read(control: &Control, shard: ShardId) -> Self {
+        let Some(own) = control.store.status(shard) else { return Self::default() };
+        let [last, applied] = [own.last_log, own.applied].map(|at| at.unwrap_or(LogIndex(0)).0);
+        let own = group_status(control.me, boot_now(), own);
+        let told = if own.is_leader() { Some(own) } else { control.ask_status(shard).await };
+        let at_leader = told.filter(GroupStatus::is_leader);
+        let voters = at_leader.as_ref().map_or(&[][..], |group| &group.voters);
+        let contacts = control.store.peer_contacts();
+        let is_heard =
+            |id: &&NodeId| **id == control.me || has_contact(**id, boot_now(), &contacts);
+        Self {
+            hears_majority: voters.iter().filter(is_heard).count() * 2 > voters.len(),
+            at_leader,
+            unapplied: last.saturating_sub(applied),
+            is_on_probation: control.store.is_on_probation(shard),
+        }
+    }
+
+    fn obstacle(&self, me: NodeId) -> Option<&'static str> {
+        let Some(group) = &self.at_leader else { return Some("no leader answers") };
+        if !self.hears_majority {
+            return Some("no majority answers");
+        }
+        if self.is_on_probation || !group.voters.contains(&me) {
+            return Some("the replica does not vote yet");
+        }
+        let is_close = |lag: u64| lag.max(self.unapplied) <= VOTER_LAG_MAX;
+        (!group.lag(me).is_some_and(is_close)).then_some("the replica is catching up")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use nearstate_store::Term;
+
+    #[test]
+    fn a_replica_counts_once_it_votes_and_has_caught_up() {
+        let [leader, me] = [NodeId(1), NodeId(2)];
+        let replica = |voters: &[NodeId], matched: Option<u64>| Replica {
+            at_leader: Some(GroupStatus {
+                shard: ShardId(1),
+                me: leader,
+                term: Term(1),
+                leader: Some(leader),
+                is_owner: true,
+                voters: voters.to_vec(),
+                learners: Vec::new(),
+                matched: Vec::from_iter(matched.map(|at| (me, LogIndex(at)))),
+                last: LogIndex(1_000),
+                is_changing: false,
+            }),
+            hears_majority: true,
+            ..Replica::default()
+        };
+        let good = || replica(&[leader, me], Some(990));
+        assert_eq!(good().obstacle(me), None);
+        for (replica, expected) in [
+            (Replica::default(), "no leader answers"),
+            (Replica { hears_majority: false, ..good() }, "no majority answers"),
+            (replica(&[leader], Some(1_000)), "the replica does not vote yet"),
+            (Replica { is_on_probation: true, ..good() }, "the replica does not vote yet"),
+            (replica(&[leader, me], None), "the replica is catching up"),
+            (replica(&[leader, me], Some(500)), "the replica is catching up"),
+            (Replica { unapplied: 500, ..good() }, "the replica is catching up"),
+        ] {
+            assert_eq!(replica.obstacle(me), Some(expected));
+        }
+    }
+}
