@@ -11,7 +11,7 @@ WORKDIR /source
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/cache \
-    cargo build --profile image --features rdma --locked --target-dir /cache \
+    CARGO_TARGET_DIR=/cache packaging/build-image-program \
  && packaging/image-files /cache/image/nearstate /image
 
 FROM scratch AS source

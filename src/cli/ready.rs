@@ -45,11 +45,11 @@ enum ReadyError {
          \"127.0.0.1:9464\" and run `nearstate reload`",
         .0.display()
     )]
-    NoAddress(PathBuf),
+    MissingKey(PathBuf),
     #[error("no node answers at {address}: {source}")]
     NoAnswer { address: SocketAddr, source: io::Error },
     #[error("{0} has no probes: give the `metrics` address of a node that is newer than 0.2.0")]
-    NoProbes(SocketAddr),
+    OtherServer(SocketAddr),
 }
 
 /// The answer of a probe.
@@ -65,7 +65,7 @@ pub(super) fn run(args: &ReadyArgs) -> CommandResult {
         None => {
             let path = target::local_config();
             let address = Configuration::read(&path)?.node.metrics;
-            address.filter(|address| address.port() != 0).ok_or(ReadyError::NoAddress(path))?
+            address.filter(|address| address.port() != 0).ok_or(ReadyError::MissingKey(path))?
         }
     };
     let path = if args.live { "/livez" } else { "/readyz" };
@@ -99,7 +99,7 @@ fn ask(address: SocketAddr, path: &str) -> Result<Answer, ReadyError> {
     let has_passed = match head.split(' ').nth(1) {
         Some("200") if text == "live\n" || text == "ready\n" => true,
         Some("503") => false,
-        _ => return Err(ReadyError::NoProbes(address)),
+        _ => return Err(ReadyError::OtherServer(address)),
     };
     Ok(Answer { has_passed, text: text.to_owned() })
 }

@@ -32,7 +32,8 @@ impl Engine {
     /// Starts the stopped engine, and waits until it answers.
     pub fn resume(&self, arguments: &str) {
         let sockets = format!("-H unix:///run/docker.sock -H unix://{}", self.socket().display());
-        self.host.serve("dockerd", &format!("exec dockerd {sockets} {arguments}"));
+        // Without `--dns`, the engine would name public resolvers to its containers.
+        self.host.serve("dockerd", &format!("exec dockerd --dns 127.0.0.1 {sockets} {arguments}"));
         eventually(|| self.host.attempt("docker version"));
     }
 

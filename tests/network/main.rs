@@ -7,6 +7,7 @@
 mod alerts;
 mod cluster;
 mod conntrack;
+mod containers;
 mod explain;
 mod gateway;
 mod kernel_path;

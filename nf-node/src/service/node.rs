@@ -170,9 +170,9 @@ impl Node {
             () = asked.as_mut() => return Ok(StartOutcome::Stopped),
         };
         // A node may wait for others for any length of time, and answers its probes meanwhile.
-        let (show_listener, listener) = watch::channel(None);
+        let (bound, listener) = watch::channel(None);
         tokio::select! {
-            outcome = Self::start(&config, nonce, asked, &show_listener) => outcome,
+            outcome = Self::start(&config, nonce, asked, &bound) => outcome,
             never = metrics::serve(listener, None) => match never {},
         }
     }
@@ -183,7 +183,7 @@ impl Node {
         config: &NodeConfig,
         nonce: u64,
         mut asked: Pin<&mut (dyn Future<Output = ()> + Send)>,
-        show_listener: &watch::Sender<MetricsListener>,
+        metrics: &watch::Sender<MetricsListener>,
     ) -> Result<StartOutcome, NodeError> {
         let cluster = wanted_cluster(config)?;
         directories::make(config)?;
@@ -192,8 +192,7 @@ impl Node {
         let (listener, listen) = listen(previous.address(config, &port_names(config))?)?;
         let backup = restore::open(config)?;
         let chain = if restore::has_chain(backup.as_ref()) { None } else { early_chain(config)? };
-        let metrics = metrics_listener::bind(config.metrics).await?;
-        show_listener.send_replace(metrics.clone());
+        metrics.send_replace(metrics_listener::bind(config.metrics).await?);
         let shown = previous.presence(config, nonce);
         let server = BeforeJoinServer::open(listener, listen, &cluster, shown)?;
         let last = Arc::new(LastSettings::open(config, &previous));
@@ -248,8 +247,7 @@ impl Node {
         let (stages, chain) = first_stages(half.state(), chain, &config.chain, config.steer_seed)?;
         let parts =
             PipeParts { stages, chain, ports, router, caches, identity: &identity, seed: nonce };
-        let node = Self::with_pipe(config, half, parts, cluster, metrics, heir)?;
-        Ok(StartOutcome::Node(Box::new(node)))
+        Self::with_pipe(config, half, parts, cluster, metrics, heir).map(StartOutcome::Node)
     }
 
     /// Starts the packet threads of a member, so that it takes packets.
@@ -258,9 +256,9 @@ impl Node {
         half: StoreHalf,
         parts: PipeParts<'_>,
         cluster: Wanted,
-        metrics: MetricsListener,
+        metrics: &watch::Sender<MetricsListener>,
         heir: Heir,
-    ) -> Result<Self, NodeError> {
+    ) -> Result<Box<Self>, NodeError> {
         let identity = parts.identity;
         let keeper = identity.map_keeper()?;
         let (pipes, live_settings) = Pipes::start(config, &half, parts)?;
@@ -268,7 +266,19 @@ impl Node {
         let ready = Ready { node, name: config.name.clone(), listen, ports: port_words(config) };
         let keeps_memory = identity.disk.is_some();
         let live_settings = live_settings.saving_to(heir.last.clone());
-        Ok(Self { ready, half, pipes, live_settings, heir, keeper, keeps_memory, cluster, metrics })
+        let metrics = metrics.borrow().clone();
+        let node = Self {
+            ready,
+            half,
+            pipes,
+            live_settings,
+            heir,
+            keeper,
+            keeps_memory,
+            cluster,
+            metrics,
+        };
+        Ok(Box::new(node))
     }
 
     async fn run(self, stop: Stop, reloader: Reloader) -> Result<(), NodeError> {

@@ -1,6 +1,10 @@
 //! One configuration for all nodes, which each completes from its environment and its host.
 
 use crate::process::{PROGRAM, command, form, ready};
+use nearstate_nf_node::config::node::NodeConfig;
+use nearstate_nf_node::config::warnings;
+use nearstate_nf_node::service;
+use nearstate_store::ClusterKey;
 use std::process::Command;
 
 #[test]
@@ -28,6 +32,17 @@ fn a_node_and_its_commands_complete_the_configuration() {
     diff.args(["config", "diff"]).arg(&file).env("NEARSTATE_CONFIG", &file);
     let output = diff.envs(variables).env("PORT", port).output().unwrap();
     assert!(output.status.success(), "{output:?}");
+}
+
+#[test]
+fn the_configuration_of_compose_is_valid_without_warnings() {
+    let scratch = tempfile::tempdir().unwrap();
+    let key = scratch.path().join("cluster.key");
+    ClusterKey::create(&key).unwrap();
+    let text = include_str!("../../../packaging/compose/node.toml");
+    let config = NodeConfig::parse(&text.replace("${HOSTNAME}", "n1")).unwrap();
+    assert_eq!(warnings::of(&config), [""; 0]);
+    service::check(&NodeConfig { key_file: Some(key), ..config }).unwrap();
 }
 
 #[test]

@@ -1,7 +1,8 @@
 //! `/livez`, `/readyz` and `nearstate ready`, while a cluster forms and loses its majority.
 
-use crate::process::{PROGRAM, Starting, closed_address, command, form, own_address};
+use crate::process::{PROGRAM, Starting, closed_address, command, form, own_address, start};
 use nearstate_test_rig::enclosure::eventually;
+use nearstate_test_rig::stall::StalledPipe;
 use serde_json::Value;
 use std::net::TcpStream;
 use std::path::Path;
@@ -16,13 +17,21 @@ fn probe(directory: &Path, node: &str, flags: &str) -> Result<String, String> {
     if output.status.success() { Ok(said) } else { Err(said) }
 }
 
+/// Waits until the probe of n1 fails with these words.
+fn fails_with(directory: &Path, flags: &str, words: &str) {
+    eventually(|| match probe(directory, "n1", flags) {
+        Err(said) if said.contains(words) => Ok(()),
+        Ok(said) | Err(said) => Err(said),
+    });
+}
+
 #[test]
 fn a_node_is_live_without_a_majority_and_ready_only_as_a_voter() {
     let scratch = tempfile::tempdir().unwrap();
     let directory = scratch.path();
     let listens = [closed_address(), closed_address()];
     let metrics = [0, 1].map(|_| format!("{}:9464", own_address()));
-    let start = |index: usize| {
+    let launch = |index: usize| {
         let (name, own, other) = (["n1", "n2"][index], &listens[index], &listens[1 - index]);
         let waits = format!("shards = 2, wait-for-majority = true, seeds = [\"{other}\"]");
         let config = form(directory)
@@ -33,11 +42,11 @@ fn a_node_is_live_without_a_majority_and_ready_only_as_a_voter() {
         let file = format!("{name}.toml");
         Starting::new(directory, &file, command(directory, &file, &config))
     };
-    let first = start(0);
+    let first = launch(0);
     assert_eq!(probe(directory, "n1", "--live --wait 2m").as_deref(), Ok("live\n"));
     assert!(probe(directory, "n1", "").unwrap_err().contains("not ready: the node is starting"));
 
-    let second = start(1);
+    let second = launch(1);
     assert_eq!(probe(directory, "n2", "--wait 2m").as_deref(), Ok("ready\n"));
     let (first, second) = (first.ready(), second.ready());
     let (_, status) = first.json("status");
@@ -52,10 +61,22 @@ fn a_node_is_live_without_a_majority_and_ready_only_as_a_voter() {
 
     drop(second);
     let _idle: Vec<_> = (0..100).map(|_| TcpStream::connect(&metrics[0]).unwrap()).collect();
-    eventually(|| match probe(directory, "n1", "") {
-        Err(said) if said.contains("not ready: the node hears no majority") => Ok(()),
-        Ok(said) | Err(said) => Err(said),
-    });
+    fails_with(directory, "", "not ready: the node hears no majority");
     assert_eq!(probe(directory, "n1", "--live --wait 5s").as_deref(), Ok("live\n"));
     assert!(probe(directory, "n2", "--live").unwrap_err().contains("no node answers at"));
+}
+
+#[test]
+fn a_node_with_a_stalled_pipe_is_not_live() {
+    if !nearstate_test_needs::root() || !nearstate_test_needs::programs(&["python3"]) {
+        return;
+    }
+    let scratch = tempfile::tempdir().unwrap();
+    let directory = scratch.path();
+    let metrics = format!("metrics = \"{}:9464\"\nlisten =", own_address());
+    let node = start(directory, "n1.toml", &form(directory).replace("listen =", &metrics));
+    let stall = StalledPipe::of(&node.child).unwrap();
+    fails_with(directory, "--live", "not live: a packet thread has stalled");
+    drop(stall);
+    assert_eq!(probe(directory, "n1", "--wait 2m").as_deref(), Ok("ready\n"));
 }

@@ -18,7 +18,7 @@ use nearstate_store::host::clock::boot_now;
 use nearstate_store::{LogIndex, NodeId, ShardId};
 
 impl Sources<'_> {
-    /// Returns why the node is not live. That this function runs shows that the store's thread does.
+    /// Returns why the node is not live. The store's thread runs, because it calls this.
     pub(super) fn obstacles_to_life(self) -> Vec<String> {
         let is_stalled = self.state.load.is_stalled();
         Vec::from_iter(is_stalled.then(|| "a packet thread has stalled".to_owned()))

@@ -1,0 +1,56 @@
+{{/* The configuration of all nodes. It does not depend on their number, so scaling restarts none. */}}
+{{- define "nearstate.config" -}}
+{{- $name := include "nearstate.name" . -}}
+cluster = "{{ $name }}"
+name = "${POD_NAME}"
+domain = "${ZONE:-}"
+listen = "{{ .Values.listen }}:7001"
+metrics = "{{ .Values.bindAddress }}:9464"
+key-file = "/run/key/cluster.key"
+directory = "/var/lib/nearstate/node"
+durability = "{{ .Values.durability }}"
+table-capacity = {{ int .Values.cluster.tableCapacity }}
+shared-memory-reads = false
+kernel-path = {{ .Values.kernelPath }}
+pipes = {{ .Values.pipes }}
+port = { kind = "{{ .Values.port.kind }}", inside = "{{ .Values.port.inside }}", outside = "{{ .Values.port.outside }}" }
+{{ .Values.extraConfig }}
+
+[start.form]
+shards = {{ .Values.cluster.shards }}
+replicas = {{ .Values.cluster.replicas }}
+wait-for-majority = true
+seeds = [
+{{- range until 3 }}
+  "{{ $name }}-{{ . }}.{{ $name }}.{{ $.Release.Namespace }}.svc.{{ $.Values.clusterDomain }}.:7001",
+{{- end }}
+]
+{{- if .Values.api.enabled }}
+{{- $service := printf "%s-api.%s.svc" $name .Release.Namespace }}
+
+[api]
+listen = "{{ .Values.bindAddress }}:8443"
+names = {{ concat (list $service (printf "%s.%s" $service .Values.clusterDomain)) .Values.api.names | toJson }}
+{{- end }}
+
+{{ .Values.gateway }}
+{{- end }}
+
+{{/* The number of pods. An autoscaler keeps the present one: without it Kubernetes would go to 1. */}}
+{{- define "nearstate.pods" -}}
+{{- $present := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "nearstate.name" .) | dig "spec" "replicas" 0 | int -}}
+{{- if .Values.autoscaling.enabled -}}
+{{ max $present .Values.autoscaling.minReplicas }}
+{{- else if lt (add1 .Values.replicaCount) $present -}}
+{{ fail (printf "%d pods run, and a shard may lose its majority if several end at once: set replicaCount=%d first, and go on when `nearstate status` no longer lists the ended node as suspected" $present (sub $present 1)) }}
+{{- else -}}
+{{ .Values.replicaCount }}
+{{- end -}}
+{{- end }}
+
+{{- define "nearstate.capabilities" -}}
+{{- $all := prepend .Values.extraCapabilities "NET_RAW" -}}
+{{- if .Values.kernelPath }}{{ $all = concat $all (list "NET_ADMIN" "BPF" "PERFMON") }}{{ end -}}
+{{- if ne .Values.port.kind "af-packet" }}{{ $all = concat $all (list "NET_ADMIN" "BPF" "IPC_LOCK") }}{{ end -}}
+{{ uniq $all | toJson }}
+{{- end }}
