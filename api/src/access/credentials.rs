@@ -10,7 +10,7 @@ use crate::audit::AuditEntry;
 use crate::clock::{milliseconds, now_ms};
 use core::fmt;
 use nearstate_control::{ClusterClient, RecordsError, RequestError};
-use nearstate_placement::system::records::{RecordChange, RecordRefusal, Records};
+use nearstate_placement::system::records::{RecordChange, RecordRefusal, Records, WRITES_MAX};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,6 +20,8 @@ use utoipa::ToSchema;
 const PREFIX: &str = "api/credentials/";
 /// Valid tokens, login links and sessions of a cluster.
 const CREDENTIALS_MAX: usize = 512;
+/// Expired credentials that a new one removes. Its change has other writes too.
+const REMOVALS_MAX: usize = WRITES_MAX / 2;
 /// Bytes of a name that an operator chooses.
 const NAME_BYTES_MAX: usize = 48;
 /// Longest lifetime of a token or a login link.
@@ -117,7 +119,7 @@ impl Issued {
         RecordChange::new().expect(&key, records.revision_of(&key)).put(&key, &stored)
     }
 
-    /// Returns the change that adds the credential, and removes the expired ones.
+    /// Returns the change that adds the credential, and removes expired ones.
     fn adding(&self, records: &Records, by: Option<&Caller>) -> Result<RecordChange, AccessError> {
         let Credential { name, kind, role, created_ms, .. } = &self.credential;
         let all = records.under::<Stored>(PREFIX).map(|(_, stored)| stored.credential);
@@ -129,7 +131,8 @@ impl Issued {
             return Err(AccessError::Full);
         }
         let mut change = self.storing(records);
-        for key in expired.iter().filter(|it| it.name != *name).map(|it| key_of(&it.name)) {
+        let removed = expired.iter().filter(|it| it.name != *name).take(REMOVALS_MAX);
+        for key in removed.map(|it| key_of(&it.name)) {
             change = change.expect(&key, records.revision_of(&key)).delete(&key);
         }
         let action = format!("create the {kind} {name} with the role {role}");

@@ -6,11 +6,11 @@ use crate::state::{Api, ApiOptions};
 use nearstate_control::{ClusterClient, RequestError};
 use nearstate_nf_node::config::api::ApiTls;
 use nearstate_placement::Member;
-use nearstate_placement::system::records::RecordChange;
+use nearstate_placement::system::records::{RecordChange, WRITES_MAX};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use tokio::time::sleep;
 
-const PREFIX: &str = "api/servers/";
+const PREFIX: &str = "transient/api/servers/";
 
 /// Returns the URL of a server: with its first name, or else with its address or its node's.
 pub(super) fn url_of(ApiOptions { config, node, .. }: &ApiOptions, port: u16) -> String {
@@ -40,10 +40,10 @@ async fn store(client: &ClusterClient, name: &str, url: &str) -> Result<(), Prob
     // An orchestrator gives each node a new name, so the URLs of forgotten members must go.
     let map = client.map().await?;
     let mut change = RecordChange::new();
-    for (other, _) in records.under::<String>(PREFIX) {
-        if map.members.iter().all(|member| member.name != other) {
-            change = change.delete(format!("{PREFIX}{other}"));
-        }
+    let names = records.under::<String>(PREFIX).map(|(other, _)| other);
+    let forgotten = names.filter(|other| map.members.iter().all(|member| member.name != *other));
+    for other in forgotten.take(WRITES_MAX - 1) {
+        change = change.delete(format!("{PREFIX}{other}"));
     }
     client.change_records(&change.put(key, &url)).await?;
     Ok(())

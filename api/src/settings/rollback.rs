@@ -23,7 +23,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use utoipa::ToSchema;
 
-const KEY: &str = "api/rollback";
+const KEY: &str = "transient/api/rollback";
 /// The times that a caller may take for a confirmation.
 const CONFIRM_WITHIN_S: RangeInclusive<u32> = 1..=3600;
 /// Time after which another server takes over a claimed rollback.

@@ -17,11 +17,11 @@ use std::collections::{BTreeMap, BTreeSet};
 pub const DOMAIN_BYTES_MAX: usize = 63;
 
 /// Prefix of the records with the domain of each node.
-const DOMAINS: &str = "placement/domains/";
+const DOMAINS: &str = "transient/placement/domains/";
 /// Prefix of the records that mark nodes as drained.
 const DRAINED: &str = "placement/drained/";
 /// Key of the record with the [`ChosenOwners`].
-const OWNERS: &str = "placement/owners";
+const OWNERS: &str = "transient/placement/owners";
 /// Key of the record with the seconds between two measurements of automatic rebalancing.
 const AUTOMATIC: &str = "placement/automatic";
 

@@ -4,6 +4,9 @@
 //! new kind of record needs no new format. Every node follows all records, so services write them
 //! on events, and never periodically.
 //!
+//! A cluster that starts with a backup gets its records, except those with keys that begin with
+//! `transient/`. Such records describe the members of one cluster, or work under way.
+//!
 //! **Invariant:** A change takes effect as a whole or not at all, and only if each record that it
 //! expects is unchanged. Test: `a_refused_change_writes_nothing`.
 
@@ -29,7 +32,11 @@ pub const VALUE_BYTES_MAX: usize = 16 << 10;
 pub const RECORDS_BYTES_MAX: usize = 768 << 10;
 /// Bytes of a change, as JSON text. It fits into one log entry.
 pub const CHANGE_BYTES_MAX: usize = 192 << 10;
+/// Writes of a change. A write may walk all records, on the thread that also renews leases.
+pub const WRITES_MAX: usize = 32;
 
+/// The beginning of the keys that end with their cluster.
+const TRANSIENT: &str = "transient/";
 /// Most bytes that the JSON text of a record has besides its key and value.
 const FRAMING_BYTES: usize = 48;
 /// Digits of the revision in the key of an appended record. They make keys sort by age.
@@ -116,6 +123,9 @@ pub enum RecordRefusal {
     /// A key, a value or the whole change exceeds its limit.
     #[error("a name or text is too long to be stored: shorten it")]
     TooLarge,
+    /// The change has more than [`WRITES_MAX`] writes.
+    #[error("a change may write {WRITES_MAX} records at most: divide it")]
+    TooManyWrites,
     /// The records would exceed their number or their bytes.
     #[error("the cluster has no room for more records: revoke tokens that are no longer used")]
     Full,
@@ -153,11 +163,22 @@ impl Records {
         from.map_while(move |(key, record)| Some((key.strip_prefix(prefix)?, record)))
     }
 
+    /// Returns the records for a new cluster that starts with a backup of these.
+    #[must_use]
+    pub fn lasting(&self) -> Self {
+        let mut lasting = self.clone();
+        lasting.records.retain(|key, _| !key.starts_with(TRANSIENT));
+        lasting
+    }
+
     /// Applies a change, and returns the new revision.
     ///
     /// # Errors
     /// If an expected record has changed, or a limit is exceeded. Nothing has changed then.
     pub fn apply(&mut self, change: &RecordChange) -> Result<u64, RecordRefusal> {
+        if change.writes.len() > WRITES_MAX {
+            return Err(RecordRefusal::TooManyWrites);
+        }
         let mut expected = change.expected.iter();
         if let Some((key, _)) = expected.find(|(key, was)| self.revision_of(key) != **was) {
             return Err(RecordRefusal::Changed(key.clone()));
@@ -179,10 +200,10 @@ impl Records {
             Write::Append { prefix, value, keep } => {
                 let key = format!("{prefix}{revision:0APPENDED_DIGITS$}");
                 self.records.insert(key, Record { revision, value: value.clone() });
+                let surplus = self.range(prefix).count().saturating_sub(*keep);
                 let keys = self.range(prefix).map(|(rest, _)| format!("{prefix}{rest}"));
-                let keys: Vec<String> = keys.collect();
-                for oldest in &keys[..keys.len().saturating_sub(*keep)] {
-                    self.records.remove(oldest);
+                for oldest in keys.take(surplus).collect::<Vec<_>>() {
+                    self.records.remove(&oldest);
                 }
             }
         }

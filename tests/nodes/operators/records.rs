@@ -24,12 +24,14 @@ async fn records_with(node: &Node, count: u32) -> Records {
 }
 
 /// Repeats a change while the cluster is not ready for it.
-async fn change(node: &Node, change: RecordChange) -> Result<u64, RecordRefusal> {
+pub(super) async fn change(node: &Node, change: RecordChange) -> Result<u64, RecordRefusal> {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         match client_of(node).change_records(&change).await {
             Ok(revision) => return Ok(revision),
-            Err(RecordsError::Refused(refusal @ RecordRefusal::Changed(_))) => return Err(refusal),
+            Err(RecordsError::Refused(refusal)) if refusal != RecordRefusal::LevelTooLow => {
+                return Err(refusal);
+            }
             Err(error) => assert!(Instant::now() < deadline, "{error}"),
         }
     }
@@ -46,7 +48,8 @@ fn records_reach_nodes_without_a_replica_and_return_with_a_backup() {
         &form(directory).replace("shards = 2", "shards = 2, replicas = 1"),
     );
     let second = start(directory, "n2.toml", &join(directory, "n2", &first.listen));
-    let count = |value: u32| RecordChange::new().put("count", &value);
+    let count =
+        |value: u32| RecordChange::new().put("count", &value).put("transient/count", &value);
     runtime.block_on(async {
         change(&first, count(1)).await.unwrap();
         let seen = records_with(&second, 1).await.revision_of("count");
@@ -62,5 +65,6 @@ fn records_reach_nodes_without_a_replica_and_return_with_a_backup() {
 
     let new = tempfile::tempdir().unwrap();
     let restoring = restore(new.path(), &form(new.path()), &file).spawn().unwrap();
-    runtime.block_on(records_with(&ready(new.path(), "n1.toml", restoring), 2));
+    let records = runtime.block_on(records_with(&ready(new.path(), "n1.toml", restoring), 2));
+    assert_eq!(records.revision_of("transient/count"), 0);
 }

@@ -119,7 +119,7 @@ pub(crate) async fn install(
     let settings = backup.settings();
     if settings.first().is_some() {
         identity.disk.iter().try_for_each(|disk| disk.save_cluster_settings(&settings))?;
-        let state = SystemMachine::unformed_with_records(settings, backup.file.records().clone());
+        let state = SystemMachine::unformed_with_records(settings, backup.file.records().lasting());
         form(store, ShardId::SYSTEM, state).await?;
     }
     for shard in (1..=backup.shape.shards).map(ShardId) {

@@ -8,7 +8,7 @@ use core::time::Duration;
 use nearstate_placement::Member;
 use nearstate_placement::messages::api::{Request, Response};
 use nearstate_placement::planning::preferences::Preferences;
-use nearstate_placement::system::records::{RECORDS_LEVEL, RecordChange, RecordRefusal};
+use nearstate_placement::system::records::{RECORDS_LEVEL, RecordChange, RecordRefusal, Records};
 use nearstate_placement::system::settings::{
     Settings, SettingsCommand, SettingsRefusal, SettingsReply,
 };
@@ -133,6 +133,10 @@ impl Cluster {
     ) -> Result<Result<u64, RecordRefusal>, Refusal> {
         if self.view.settings().level < RECORDS_LEVEL {
             return Ok(Err(RecordRefusal::LevelTooLow));
+        }
+        // Services repeat their changes, and each refusal of the system shard is a log entry.
+        if Records::clone(&self.view.records()).apply(change) == Err(RecordRefusal::Full) {
+            return Ok(Err(RecordRefusal::Full));
         }
         let store = self.running_store()?;
         let reply = store.propose_within(ShardId::SYSTEM, change.encode(), SETTINGS_TIMEOUT).await;

@@ -14,13 +14,13 @@ fn a_refused_change_writes_nothing() {
     let mut records = Records::default();
     assert_eq!(records.apply(&put("a", 1).expect("a", 0)), Ok(1));
     let before = records.clone();
-    let many = (0..RECORDS_MAX).fold(put("b", 2), |change, key| change.put(key.to_string(), &0));
+    let many = (0..WRITES_MAX).fold(put("b", 2), |change, key| change.put(key.to_string(), &0));
     for (change, refusal) in [
         (put("b", 2).expect("a", 0), RecordRefusal::Changed("a".into())),
         (put("b", 2).expect("a", 1).expect("c", 1), RecordRefusal::Changed("c".into())),
         (put("b", 2).put("c", &"x".repeat(VALUE_BYTES_MAX)), RecordRefusal::TooLarge),
         (put(&"k".repeat(KEY_BYTES_MAX + 1), 2), RecordRefusal::TooLarge),
-        (many, RecordRefusal::Full),
+        (many, RecordRefusal::TooManyWrites),
     ] {
         assert_eq!(records.apply(&change), Err(refusal));
         assert_eq!(records, before);
@@ -40,6 +40,16 @@ fn a_list_keeps_its_newest_records_in_order_and_leaves_others_alone() {
     assert_eq!(kept, [8, 9, 10, 11, 12]);
     assert_eq!(records.under::<u32>("").count(), 8);
     assert_eq!(records.under::<String>("").count(), 0, "the values have another type");
+}
+
+#[test]
+fn the_number_of_records_is_limited() {
+    let mut records = Records::default();
+    for batch in 0..RECORDS_MAX / WRITES_MAX {
+        let keys = (0..WRITES_MAX).map(|key| format!("{batch}/{key}"));
+        records.apply(&keys.fold(RecordChange::new(), |all, key| all.put(key, &0))).unwrap();
+    }
+    assert_eq!(records.apply(&put("a", 1)), Err(RecordRefusal::Full));
 }
 
 #[test]
