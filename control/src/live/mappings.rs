@@ -1,15 +1,17 @@
 //! Lists the mappings of a NAT from a cursor on, for callers that keep no state between pages.
 
 use super::cursor::FlowCursor;
-use super::{SCAN_TIME, owner_of};
-use crate::client::{ClusterClient, RequestError, To};
+use super::{SCAN_TIME, owner_of, refusal};
+use crate::client::{ClusterClient, Message, Peer, RequestError, To};
 use crate::nat::mappings::{MappingFilter, NatMapping};
 use crate::numbers;
+use nearstate_nf_node::service::live::LiveQuestion;
 use nearstate_placement::Member;
 use nearstate_placement::limits::SCAN_ENTRIES_MAX;
 use nearstate_placement::messages::store_api::{ScanPiece, StoreRequest, StoreResponse};
 use nearstate_store::ShardId;
 use serde::Serialize;
+use std::time::Duration;
 use tokio::time::Instant;
 use utoipa::ToSchema;
 
@@ -26,6 +28,29 @@ pub struct MappingPage {
     #[serde(serialize_with = "numbers::shards")]
     #[schema(value_type = Vec<u16>)]
     pub no_answer: Vec<ShardId>,
+}
+
+/// A [`LiveQuestion::TableEntries`], which has the answer of a store.
+struct PacedScan(LiveQuestion);
+
+impl Message for PacedScan {
+    type Answer = StoreResponse;
+
+    fn to_bytes(&self) -> Vec<u8> {
+        self.0.to_bytes()
+    }
+
+    fn read_answer(bytes: &[u8], node: &Peer) -> Result<StoreResponse, RequestError> {
+        StoreRequest::read_answer(bytes, node).map_err(|_| refusal(bytes, node))
+    }
+
+    fn timeout(&self) -> Duration {
+        self.0.timeout()
+    }
+
+    fn is_read_only(&self) -> bool {
+        true
+    }
 }
 
 impl ClusterClient {
@@ -78,9 +103,16 @@ impl ClusterClient {
         FlowCursor { shard, cell: from }: FlowCursor,
         entries: usize,
     ) -> Option<ScanPiece> {
-        let request = StoreRequest::Scan { shard, from, entries: entries as u32, slot: None };
-        let reply = self.send(To::member(owner?), &request).await.ok()?;
-        let StoreResponse::Scan(piece) = reply.answer else { return None };
+        let (owner, count) = (owner?, entries as u32);
+        let paced = PacedScan(LiveQuestion::TableEntries { shard: shard.0, from, entries: count });
+        let reply = match self.send(To::member(owner), &paced).await {
+            Err(RequestError::TooOld(_)) => {
+                let request = StoreRequest::Scan { shard, from, entries: count, slot: None };
+                self.send(To::member(owner), &request).await
+            }
+            reply => reply,
+        };
+        let StoreResponse::Scan(piece) = reply.ok()?.answer else { return None };
         // Otherwise the list would never end.
         piece.filter(|it| it.entries.len() <= entries && it.next.is_none_or(|next| next > from))
     }

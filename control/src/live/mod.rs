@@ -28,11 +28,7 @@ impl Message for LiveQuestion {
     }
 
     fn read_answer(bytes: &[u8], node: &Peer) -> Result<LiveAnswer, RequestError> {
-        LiveAnswer::decode(bytes).ok_or_else(|| match Question::read_answer(bytes, node) {
-            Err(RequestError::Refused { retry: false, .. }) => RequestError::TooOld(node.clone()),
-            Err(error) => error,
-            Ok(_) => RequestError::Unexpected(node.clone()),
-        })
+        LiveAnswer::decode(bytes).ok_or_else(|| refusal(bytes, node))
     }
 
     fn timeout(&self) -> Duration {
@@ -41,6 +37,15 @@ impl Message for LiveQuestion {
 
     fn is_read_only(&self) -> bool {
         true
+    }
+}
+
+/// Reads what a node has sent in place of the answer to a [`LiveQuestion`].
+fn refusal(bytes: &[u8], node: &Peer) -> RequestError {
+    match Question::read_answer(bytes, node) {
+        Err(RequestError::Refused { retry: false, .. }) => RequestError::TooOld(node.clone()),
+        Err(error) => error,
+        Ok(_) => RequestError::Unexpected(node.clone()),
     }
 }
 

@@ -2,8 +2,10 @@
 
 use super::{Gaps, View, Watch, end_word, protocol_word};
 use nearstate_control::{FlowCursor, LIST_MAX, LiveFlow, RequestError};
-use std::collections::HashSet;
-use std::hash::{BuildHasher, RandomState};
+use nearstate_store::ShardId;
+use std::collections::HashMap;
+use std::hash::{BuildHasher, Hash, RandomState};
+use std::mem::take;
 
 const TITLES: [&str; 9] =
     ["node", "side", "proto", "source", "destination", "translated", "state", "packets", "bytes"];
@@ -11,32 +13,47 @@ const TITLES: [&str; 9] =
 /// The flows of the last round. Their hashes are enough, and need little memory.
 #[derive(Default)]
 pub(super) struct NewFlows {
-    known: HashSet<u64>,
+    known: HashMap<u64, Sighting>,
     hasher: RandomState,
+}
+
+/// Where a flow was listed last.
+struct Sighting {
+    shard: ShardId,
+    is_of_this_round: bool,
+}
+
+impl NewFlows {
+    /// Records a listed flow. Returns whether it is new.
+    fn note(&mut self, flow: impl Hash, shard: ShardId) -> bool {
+        let sighting = Sighting { shard, is_of_this_round: true };
+        self.known.insert(self.hasher.hash_one(flow), sighting).is_none()
+    }
+
+    /// Forgets the flows that the round has not listed. Those of silent shards have not ended.
+    fn end_round(&mut self, silent: &[ShardId]) {
+        self.known.retain(|_, it| take(&mut it.is_of_this_round) || silent.contains(&it.shard));
+    }
 }
 
 impl View for NewFlows {
     async fn round(&mut self, watch: &mut Watch<'_>) -> Result<Gaps, RequestError> {
         let titles = columns(TITLES.map(str::to_owned));
         let mut gaps = Gaps::default();
-        let mut open = HashSet::new();
+        let mut silent = Vec::new();
         let mut next = Some(FlowCursor::default());
         while let Some(cursor) = next.filter(|_| !watch.is_done()) {
             let page = watch.client.flows(&watch.filter, cursor, LIST_MAX).await?;
             for flow in &page.flows {
-                let hash = self.hasher.hash_one((flow.protocol, flow.source, flow.destination));
-                open.insert(hash);
-                if self.known.insert(hash) {
+                if self.note((flow.protocol, flow.source, flow.destination), flow.shard) {
                     watch.print(flow, &titles, || line(flow));
                 }
             }
             gaps.add(&page.no_answer, &page.without_data);
+            silent.extend(page.no_answer);
             next = page.next;
         }
-        // The flows of a silent shard have not ended.
-        if gaps.no_answer.is_empty() {
-            self.known = open;
-        }
+        self.end_round(&silent);
         Ok(gaps)
     }
 }
@@ -62,4 +79,21 @@ fn columns(
         "{node:<6} {side:<7} {protocol:<5} {from:<21} {to:<21} {translated:<21} {state:<11} \
          {packets:>7} {bytes:>10}"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ended_flows_are_forgotten_while_those_of_a_silent_shard_are_kept() {
+        let [silent, heard] = [1, 2].map(ShardId);
+        let mut view = NewFlows::default();
+        assert!(view.note("quiet", silent) && view.note("open", heard) && view.note("ends", heard));
+        view.end_round(&[]);
+        assert!(!view.note("open", heard));
+        view.end_round(&[silent]);
+        assert!(!view.note("quiet", silent) && !view.note("open", heard));
+        assert!(view.note("ends", heard), "it has begun again");
+    }
 }

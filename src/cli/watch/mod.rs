@@ -54,7 +54,7 @@ pub(super) struct Options {
     /// Print one line of JSON for each flow, drop or report
     #[arg(long)]
     json: bool,
-    /// Print what there is now, and end. Exit code 1 if a node's part is missing
+    /// Print what there is now, and end. Exit code 1 if a part is missing
     #[arg(long)]
     once: bool,
     /// End after this many flows, drops or reports
@@ -180,7 +180,11 @@ pub(super) async fn run(command: &WatchCommand) -> CommandResult {
         }
     };
     let timed = tokio::time::timeout(options.duration.unwrap_or(Duration::MAX), following);
-    timed.await.unwrap_or(Ok(ExitCode::SUCCESS))
+    match timed.await {
+        Ok(ended) => ended,
+        Err(_) if options.once => Err("the result is incomplete: give `--for` more time".into()),
+        Err(_) => Ok(ExitCode::SUCCESS),
+    }
 }
 
 fn filter_of(command: &WatchCommand, words: &[String]) -> Result<Filter, String> {

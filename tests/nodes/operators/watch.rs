@@ -3,13 +3,14 @@
 use crate::outputs::request;
 use crate::process::{CLUSTER, Node, TIMEOUT, form, own_address, start};
 use crate::sender::Sender;
-use nearstate_control::{ClusterClient, Filter, FlowCursor, Target};
+use nearstate_control::{ClusterClient, Filter, FlowCursor, MappingFilter, Target};
 use nearstate_store::Endpoint;
 use serde_json::Value;
 use std::fmt::Debug;
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 use std::time::Instant;
+use tokio::task::JoinSet;
 
 const STRANGER: Endpoint = Endpoint::v4([203, 0, 113, 9], 53);
 const UNMAPPED: Endpoint = Endpoint::v4([198, 19, 0, 1], 1025);
@@ -69,6 +70,9 @@ fn flows_are_listed_by_filter_and_page_and_each_new_one_is_printed_once() {
     };
     until(read_pages, |sources| sources.iter().copied().eq((1..=20).map(|it| inside(it).ip())));
 
+    let cut_short = node.run("watch top --once --for 0s");
+    assert_eq!(cut_short.status.code(), Some(1), "{cut_short:?}");
+
     let mut command = node.command("watch flows --interval 100ms --count 2 10.0.0.7,10.0.0.99");
     let mut watch = command.stdout(Stdio::piped()).spawn().unwrap();
     let printed = BufReader::new(watch.stdout.take().unwrap()).lines().map(Result::unwrap);
@@ -123,4 +127,24 @@ fn drops_are_shown_with_their_reasons_and_the_load_with_its_rates() {
         let said = String::from_utf8_lossy(&refused.stderr);
         assert!(refused.status.code() == Some(2) && said.contains(advice), "{words}: {said}");
     }
+}
+
+#[test]
+fn pages_of_mappings_wait_for_their_turn_like_other_lists() {
+    let scratch = tempfile::tempdir().unwrap();
+    let node = start(scratch.path(), "n1.toml", &form(scratch.path()));
+    Sender::new(&node).external_of(inside(1));
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let page = || {
+        let client = client_of(&node);
+        let (all, start) = (MappingFilter::default(), FlowCursor::default());
+        async move { client.nat_mapping_page(all, start, 10).await }
+    };
+    until(|| runtime.block_on(page()).unwrap(), |page| page.mappings.len() == 1);
+    let refused = || {
+        runtime
+            .block_on(async { (0..24).map(|_| page()).collect::<JoinSet<_>>().join_all().await });
+        node.json("status").1["nodes"][0]["counters"]["scans_refused"].as_u64()
+    };
+    until(refused, |count| *count > Some(0));
 }

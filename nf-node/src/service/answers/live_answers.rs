@@ -1,6 +1,7 @@
 //! Answers questions about the present load, drops and flows of this node.
 
 use super::flow_scan::{FlowScan, Functions, address};
+use super::store_answers::{scan, table_scan};
 use crate::config::router::side_name;
 use crate::pipe::drop_log::{DropLog, Dropped};
 use crate::service::messages::filter::{Filter, Subject};
@@ -9,6 +10,8 @@ use crate::service::messages::refusal::Refusal;
 use crate::service::state::node_state::NodeState;
 use core::cmp::Reverse;
 use nearstate_placement::Side;
+use nearstate_placement::messages::api::Response;
+use nearstate_placement::messages::store_api::StoreResponse;
 use nearstate_store::host::clock::boot_now;
 use nearstate_store::{ShardId, Time};
 use std::sync::Arc;
@@ -31,6 +34,11 @@ pub(super) async fn answer(state: &NodeState, question: LiveQuestion) -> Result<
         LiveQuestion::TopFlows { filter, shard, from } => {
             let scan = flow_scan(state, ShardId(shard), filter, from)?;
             scans.run(move |end| LiveAnswer::Flows(scan.top(|| boot_now() < end)).encode()).await
+        }
+        LiveQuestion::TableEntries { shard, from, entries } => {
+            let scan = scan(state, ShardId(shard), table_scan(from, entries, None));
+            let list = move || StoreResponse::Scan(scan.map(|scan| scan()));
+            scans.run(move |_| Response::Store(list()).encode()).await
         }
     }
 }

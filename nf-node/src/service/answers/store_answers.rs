@@ -23,7 +23,7 @@ use nearstate_store::flow::upkeep::EntryTimer;
 use nearstate_store::host::clock::boot_now;
 use nearstate_store::server::driver::Store;
 use nearstate_store::{
-    Endpoint, Entry, FlowMachineStats, Key, LogIndex, ShardId, TableReader, TableScan,
+    Endpoint, Entry, FlowMachineStats, Key, LogIndex, ShardId, SlotId, TableReader, TableScan,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -35,9 +35,10 @@ pub(crate) async fn answer(state: &NodeState, request: StoreRequest) -> StoreRes
             StoreResponse::Stat(store_stat(state, shard).await.map(Box::new))
         }
         StoreRequest::Scan { shard, from, entries, slot } => {
-            let entries_max = (entries as usize).min(SCAN_ENTRIES_MAX);
-            let piece = TableScan { from, entries_max, cells_max: SCAN_CELLS_MAX, slot };
-            StoreResponse::Scan(scan(state, shard, piece).await)
+            StoreResponse::Scan(match scan(state, shard, table_scan(from, entries, slot)) {
+                Some(scan) => tokio::task::spawn_blocking(scan).await.ok(),
+                None => None,
+            })
         }
         StoreRequest::Get(keys) => StoreResponse::Get(held(state, keys).await),
         StoreRequest::Hash(shard) => StoreResponse::Hash(state_hash(state, shard).await),
@@ -137,17 +138,28 @@ async fn store_stat(state: &NodeState, shard: ShardId) -> Option<StoreStat> {
     })
 }
 
-async fn scan(state: &NodeState, shard: ShardId, scan: TableScan) -> Option<ScanPiece> {
+/// Returns the scan that a client asks for, within the limits of one answer.
+pub(super) fn table_scan(from: u32, entries: u32, slot: Option<SlotId>) -> TableScan {
+    let entries_max = (entries as usize).min(SCAN_ENTRIES_MAX);
+    TableScan { from, entries_max, cells_max: SCAN_CELLS_MAX, slot }
+}
+
+/// Returns the work of a scan, for another thread. `None` if this node has no replica.
+pub(super) fn scan(
+    state: &NodeState,
+    shard: ShardId,
+    scan: TableScan,
+) -> Option<impl FnOnce() -> ScanPiece + use<>> {
     store_of(&state.cluster, shard)?;
-    let view = state.tables.get(shard)?;
-    let reader = view.reader.clone();
-    let scanned = tokio::task::spawn_blocking(move || scan.run(&reader)).await;
-    let (found, next) = scanned.ok()?;
-    let is_current = view.is_current();
-    let held = |found: nearstate_store::ScannedEntry| {
-        held_entry(shard, is_current, &found.key, found.entry)
-    };
-    Some(ScanPiece { entries: found.into_iter().map(held).collect(), next })
+    let view = state.tables.get(shard)?.clone();
+    Some(move || {
+        let (found, next) = scan.run(&view.reader);
+        let is_current = view.is_current();
+        let held = |found: nearstate_store::ScannedEntry| {
+            held_entry(shard, is_current, &found.key, found.entry)
+        };
+        ScanPiece { entries: found.into_iter().map(held).collect(), next }
+    })
 }
 
 async fn held(state: &NodeState, keys: Vec<Key>) -> Vec<HeldEntry> {

@@ -1,4 +1,4 @@
-//! Asks a node about its present load, drops and flows. All messages are JSON text. A node of an
+//! Asks a node about its present load, drops and flows. The questions are JSON text. A node of an
 //! earlier release refuses the questions.
 
 pub use super::filter::{Filter, FilterError};
@@ -53,6 +53,15 @@ pub enum LiveQuestion {
         shard: u16,
         /// 0, or [`FlowsPiece::next`] of the last answer.
         from: u32,
+    },
+    /// Asks for a part of a table at the pace of lists. The answer is that to a store's `Scan`.
+    TableEntries {
+        /// The shard.
+        shard: u16,
+        /// The first cell.
+        from: u32,
+        /// Most entries to list.
+        entries: u32,
     },
 }
 
