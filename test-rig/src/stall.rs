@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 /// Stops a thread by `ptrace` until its input ends. Rust could call that only in an unsafe block.
 const TRACER: &str = "
-import ctypes, os, sys
+import ctypes, os, sys, threading
 SEIZE, INTERRUPT, ALL_THREADS = 0x4206, 0x4207, 0x40000000
 thread = int(sys.argv[1])
 for request in SEIZE, INTERRUPT:
@@ -14,6 +14,8 @@ for request in SEIZE, INTERRUPT:
         sys.exit('ptrace is refused')
 os.waitpid(thread, ALL_THREADS)
 print('stopped', flush=True)
+# The node's process cannot end before its tracer has seen the end of the thread.
+threading.Thread(target=os.waitpid, args=(thread, ALL_THREADS), daemon=True).start()
 sys.stdin.read()
 ";
 
@@ -27,9 +29,18 @@ impl StalledPipe {
     /// # Errors
     /// If the process has no such thread, or it cannot be traced.
     pub fn of(node: &Child) -> Result<Self, Failure> {
+        Self::numbered(node, 0)
+    }
+
+    /// Stops the packet thread with this number.
+    ///
+    /// # Errors
+    /// If the process has no such thread, or it cannot be traced.
+    pub fn numbered(node: &Child, pipe: usize) -> Result<Self, Failure> {
+        let name = format!("pipe-{pipe}\n");
         let mut threads = std::fs::read_dir(format!("/proc/{}/task", node.id()))?.flatten();
         let is_pipe = |thread: &std::fs::DirEntry| {
-            std::fs::read_to_string(thread.path().join("comm")).is_ok_and(|it| it == "pipe-0\n")
+            std::fs::read_to_string(thread.path().join("comm")).is_ok_and(|it| it == name)
         };
         let thread = threads.find(is_pipe).ok_or("the node has no packet thread")?.file_name();
         let mut command = Command::new("python3");

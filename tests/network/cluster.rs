@@ -142,11 +142,37 @@ fn slots_follow_their_packets() {
 
 /// Returns the node to which the client's switch sends packets for the gateway.
 fn spoke_last(rig: &Rig) -> usize {
+    port_of_gateway(rig).unwrap()
+}
+
+fn port_of_gateway(rig: &Rig) -> Option<usize> {
     let neighbour = rig.run(CLIENT, "ip neigh show 10.0.0.1");
     let gateway = neighbour.split_whitespace().find(|word| word.len() == 17).unwrap();
     let ports = rig.run(CLIENT, "bridge fdb show br lan");
-    let port = ports.lines().find(|line| line.starts_with(gateway)).unwrap();
-    (1..=3).find(|node| port.contains(&format!("dev n{node} "))).unwrap()
+    let port = ports.lines().find(|line| line.starts_with(gateway))?;
+    (1..=3).find(|node| port.contains(&format!("dev n{node} ")))
+}
+
+/// Waits until a node does not answer the client's question for the gateway's address.
+fn until_hidden(rig: &Rig, node: usize) {
+    let set_learning = |setting: &str| {
+        for other in (1..=3).filter(|other| *other != node) {
+            rig.run(CLIENT, &format!("bridge link set dev n{other} learning {setting}"));
+        }
+    };
+    let ask = || {
+        rig.run(CLIENT, "ip link set lan type bridge fdb_flush");
+        rig.run(CLIENT, "ip neigh flush dev lan");
+        rig.run(CLIENT, "ping -n -c 2 -i 0.1 -w 10 10.0.0.1");
+    };
+    // The switch then learns the address only from that node, whichever answer comes last.
+    set_learning("off");
+    until(rig, |_| {
+        ask();
+        port_of_gateway(rig).is_none()
+    });
+    set_learning("on");
+    ask();
 }
 
 /// A switch sends all packets to the port on which it saw the gateway's address last. When that
@@ -156,7 +182,8 @@ fn a_switch_learns_another_node_when_one_fails() {
     if !can_use(&["ping", "sysctl", "bridge", "python3"]) {
         return;
     }
-    let rig = Rig::new(3);
+    let mut rig = Rig::new(3);
+    rig.pipes = 2;
     rig.switch(3);
     let first = rig.form("af-packet");
     let join = "{ join = { seeds = [\"127.0.0.1:7001\"] } }";
@@ -167,12 +194,16 @@ fn a_switch_learns_another_node_when_one_fails() {
     // Only an announcement of a node is fast enough: the host asks again after most of a minute.
     let is_mended = || rig.run(CLIENT, "ping -n -c 1 -i 0.1 -w 10 192.0.2.9");
     // A node with a stalled packet thread counts as failed.
-    let stalled = spoke_last(&rig);
-    let stall = StalledPipe::of(&nodes[stalled - 1].child).unwrap();
-    is_mended();
-    assert_ne!(spoke_last(&rig), stalled);
-    drop(stall);
-    until(&rig, |status| (0..3).all(|node| status["nodes"][node]["state"] == "alive"));
+    for pipe in 0..rig.pipes {
+        let stalled = spoke_last(&rig);
+        let stall = StalledPipe::numbered(&nodes[stalled - 1].child, pipe).unwrap();
+        until(&rig, |_| spoke_last(&rig) != stalled);
+        is_mended();
+        until_hidden(&rig, stalled);
+        assert_ne!(spoke_last(&rig), stalled);
+        drop(stall);
+        until(&rig, |status| (0..3).all(|node| status["nodes"][node]["state"] == "alive"));
+    }
     // So does a live node without a working link.
     let cut_off = spoke_last(&rig);
     rig.run(NODES, &format!("ip link set out{cut_off} down"));

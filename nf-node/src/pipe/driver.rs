@@ -77,6 +77,7 @@ pub struct PipeHandle {
 pub struct Announcer {
     is_requested: Arc<AtomicBool>,
     is_cut_off: Arc<AtomicBool>,
+    is_stalled: Arc<AtomicBool>,
     is_standby: Arc<AtomicBool>,
     bell: Arc<Doorbell>,
     /// The bells of all packet threads.
@@ -86,8 +87,8 @@ pub struct Announcer {
 impl Announcer {
     /// Returns the control of a node, with the bell of the thread that announces.
     pub(super) fn new(bell: Arc<Doorbell>, bells: &[Arc<Doorbell>]) -> Self {
-        let (is_requested, is_cut_off, is_standby) = Default::default();
-        Self { is_requested, is_cut_off, is_standby, bell, bells: bells.into() }
+        let (is_requested, is_cut_off, is_stalled, is_standby) = Default::default();
+        Self { is_requested, is_cut_off, is_stalled, is_standby, bell, bells: bells.into() }
     }
 
     /// Returns the same control with the bell of another packet thread.
@@ -106,9 +107,13 @@ impl Announcer {
     pub fn set_cut_off(&self, is_cut_off: bool) {
         self.is_cut_off.store(is_cut_off, Ordering::Relaxed);
     }
-}
 
-impl Announcer {
+    /// Sets whether this node is suspected for a stall. Its other threads then act as if it were
+    /// cut off, and announce nothing.
+    pub(crate) fn set_stalled(&self, is_stalled: bool) {
+        self.is_stalled.store(is_stalled, Ordering::Relaxed);
+    }
+
     /// Sets whether the node is on standby because another cluster of this name is running. On
     /// standby the node drops all packets, and its router answers for no address.
     pub fn set_standby(&self, is_standby: bool) {
@@ -415,7 +420,10 @@ impl<S: StateAccess, C: Stages> Driver<S, C> {
         links.follow_mtus(&**port, router);
         if !is_standby {
             pipe.refresh_kernel_hops(now, router, pool);
-            let is_passable = down == 0 && !announcer.is_cut_off.load(Ordering::Relaxed);
+            let is_stalled = announcer.is_stalled.load(Ordering::Relaxed);
+            router.set_muted(is_stalled);
+            let is_cut_off = is_stalled || announcer.is_cut_off.load(Ordering::Relaxed);
+            let is_passable = down == 0 && !is_cut_off;
             links.follow_standing(now, Standing { is_passable, has_link_returned }, router, pool);
         }
     }

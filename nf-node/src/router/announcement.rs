@@ -25,9 +25,9 @@ use nearstate_store::{Address, Time};
 const ANNOUNCED_MAX: usize = 64;
 
 impl Router {
-    /// Announces the shared addresses on both sides, unless this node hides itself.
+    /// Announces the shared addresses on both sides, unless this node is hidden or muted.
     pub fn announce(&mut self, pool: &mut FramePool) {
-        if self.presence.is_hidden() {
+        if self.presence.is_hidden() || self.is_muted {
             return;
         }
         let Self { own, external, routes, interfaces, output, .. } = self;

@@ -148,6 +148,8 @@ pub struct Router {
     /// Whether hosts inside may send PCP requests, over IPv4 and IPv6.
     answers_pcp: [bool; 2],
     presence: Presence,
+    /// Whether the router announces nothing, even if it is visible.
+    is_muted: bool,
     routes: Routes,
     /// Counts the changes of preferred gateways and of external addresses.
     route_changes: u64,
@@ -216,6 +218,7 @@ impl Router {
             shares_external,
             answers_pcp: [false; 2],
             presence: Presence::default(),
+            is_muted: false,
             routes,
             route_changes: 0,
             neighbours,
@@ -245,6 +248,7 @@ impl Router {
             shares_external,
             answers_pcp,
             presence: Presence::default(),
+            is_muted: false,
             routes: routes.clone(),
             route_changes: 0,
             neighbours: self.neighbours.fresh(0),

@@ -39,6 +39,12 @@ impl Presence {
 }
 
 impl Router {
+    /// Stops or allows announcements. A node with a stalled thread may miss the answers of other
+    /// nodes, and must not take the address back for that.
+    pub(crate) const fn set_muted(&mut self, is_muted: bool) {
+        self.is_muted = is_muted;
+    }
+
     /// Sets whether the node can forward packets. Call this about once a second: other nodes must
     /// answer before the next call.
     pub fn set_passable(&mut self, is_passable: bool, pool: &mut FramePool) {

@@ -39,6 +39,8 @@ use crate::config::founding_defaults::FoundingDefaults;
 use crate::config::node::NodeConfig;
 use crate::counters::CounterSnapshot;
 use crate::pipe::driver::Announcer;
+use core::future::pending;
+use futures::FutureExt;
 use nearstate_placement::{Map, Member};
 use nearstate_store::consensus::Compaction;
 use nearstate_store::server::client::Wanted;
@@ -319,15 +321,18 @@ impl Node {
         let replays = view.map().member(me).is_some_and(Member::replays_capture);
         let leaves = failed.is_none() && (!keeps_memory || replays);
         let mut handed_over = 0;
+        let at_once = stop.at_once.shared();
         if leaves {
             tokio::select! {
                 count = leaving::hand_over(&control) => handed_over = count,
-                () = stop.at_once => tracing::warn!("told twice to end: nothing is handed over"),
+                () = at_once.clone() => tracing::warn!("told twice to end: nothing is handed over"),
                 _ = &mut serving => {}
             }
         }
         pipe_stop.stop();
-        pipes.all().await;
+        // Pipes that run may finish even after a second signal, because they restore their ports.
+        let is_stalled = half.state().load.is_stalled();
+        pipes.all(if is_stalled { at_once.left_future() } else { pending().right_future() }).await;
         if leaves && (!keeps_memory || leaving::leads_nothing(store)) {
             leaving::report_departure(store, view, me, handed_over).await;
         } else if failed.is_none() {
@@ -367,14 +372,14 @@ impl Tasks<'_> {
         let mut departed_nodes = DepartedNodes::default();
         let mut keep = |map: &Map| {
             keeper.iter().for_each(|keeper| keeper.keep(map));
-            if departed_nodes.update(map) {
+            if departed_nodes.update(map, me) {
                 announcer.announce();
             }
         };
         let sending = async {
             match packet_sender.get() {
                 Some(sender) => sender.run(&state.cluster, store).await,
-                None => core::future::pending().await,
+                None => pending().await,
             }
         };
         tokio::select! {

@@ -30,7 +30,12 @@ use nearstate_store::link::owner_reads::OwnerReads;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
+use std::time::Duration;
 use tokio::task::JoinHandle;
+use tokio::time::timeout;
+
+/// Longest wait for the threads after their stop. A thread that runs needs 1.5 s at most.
+const END_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Everything that the threads get from the node's start.
 pub(super) struct PipeParts<'a> {
@@ -196,9 +201,17 @@ impl EndingPipes {
         self.0.next().await?.ok().and_then(Result::ok).and_then(Result::err)
     }
 
-    /// Resolves when all threads have ended.
-    pub(super) async fn all(&mut self) {
-        while self.0.next().await.is_some() {}
+    /// Waits for all threads after their stop. Leaves those behind that have not ended after
+    /// [`END_TIMEOUT`], or when `gives_up` resolves.
+    pub(super) async fn all(&mut self, gives_up: impl Future<Output = ()>) {
+        let all = async { while self.0.next().await.is_some() {} };
+        tokio::select! {
+            _ = timeout(END_TIMEOUT, all) => {}
+            () = gives_up => {}
+        }
+        if let threads @ 1.. = self.0.len() {
+            tracing::warn!(threads, "ends without waiting for stalled packet threads");
+        }
     }
 }
 

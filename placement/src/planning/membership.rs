@@ -52,6 +52,8 @@ pub struct Membership {
     looked: Option<Time>,
     /// The members that report stalled pipes.
     stalled: Vec<NodeId>,
+    /// Those of them that the last check has heard and suspected.
+    only_stalled: Vec<NodeId>,
 }
 
 impl Membership {
@@ -65,12 +67,18 @@ impl Membership {
             thresholds.suspect_after_ms < thresholds.dead_after_ms,
             "suspicion must come before death"
         );
-        Self { thresholds, heard: BTreeMap::new(), looked: None, stalled: Vec::new() }
+        let (stalled, only_stalled) = Default::default();
+        Self { thresholds, heard: BTreeMap::new(), looked: None, stalled, only_stalled }
     }
 
     /// Sets the members that report stalled pipes, the earliest first.
     pub(super) fn set_stalled(&mut self, stalled: Vec<NodeId>) {
         self.stalled = stalled;
+    }
+
+    /// Returns the members that the last check has suspected only for their stalled pipes.
+    pub(super) fn only_stalled(&self) -> &[NodeId] {
+        &self.only_stalled
     }
 
     /// Returns all changes of state. `contacts` says when each peer was last heard from. `me` is
@@ -95,7 +103,7 @@ impl Membership {
                 *heard = (*heard).max(at.min(now));
             }
         }
-        let stalled = self.stalled_to_suspect(now, map);
+        self.only_stalled = self.stalled_to_suspect(now, map);
         self.heard
             .iter()
             .map(|(&id, &heard)| (id, now.since_ns(heard) / 1_000_000))
@@ -104,7 +112,7 @@ impl Membership {
                     // A death may be refused for a long time. Meanwhile the member must not get
                     // packets.
                     (MemberState::Alive, MemberState::Dead) => MemberState::Suspected,
-                    _ if stalled.contains(&id) => MemberState::Suspected,
+                    _ if self.only_stalled.contains(&id) => MemberState::Suspected,
                     (_, judged) => judged,
                 };
                 MemberChange { id, state, silent_ms }
@@ -124,7 +132,9 @@ impl Membership {
         };
         let staying = self.heard.keys().filter(|id| map.state_of(**id) != MemberState::Leaving);
         let (heard, silent): (Vec<NodeId>, Vec<NodeId>) = staying.copied().partition(is_heard);
-        stalls::to_suspect(&self.stalled, &heard, silent.len())
+        let mut listed = self.stalled.clone();
+        listed.retain(|node| !stalls::must_take_over(map, *node));
+        stalls::to_suspect(&listed, &heard, silent.len())
     }
 
     const fn judge(&self, silent_ms: u64) -> MemberState {

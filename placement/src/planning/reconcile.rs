@@ -84,8 +84,13 @@ impl GroupStatus {
     /// Only a leader can tell. During a membership change the group may need every voter.
     #[must_use]
     pub fn can_spare(&self, node: NodeId, map: &Map) -> bool {
-        let others = self.voters.iter().filter(|id| **id != node);
-        let alive = others.filter(|id| map.state_of(**id) == MemberState::Alive).count();
+        self.can_spare_with(node, map, &[])
+    }
+
+    /// The same with members that are suspected only for stalled pipes. Their replicas work.
+    pub(super) fn can_spare_with(&self, node: NodeId, map: &Map, stalled: &[NodeId]) -> bool {
+        let works = |id: &NodeId| map.state_of(*id) == MemberState::Alive || stalled.contains(id);
+        let alive = self.voters.iter().filter(|id| **id != node && works(id)).count();
         let keeps_majority = !self.is_changing && alive * 2 > self.voters.len();
         self.is_leader() && (keeps_majority || !self.voters.contains(&node))
     }

@@ -403,7 +403,8 @@ impl PlannerLoop {
             let keeps_memory = self.config.keeps_memory;
             changes.retain(|change| {
                 let is_worth_it = !keeps_memory || can_be_replaced(change.id, &map);
-                !dies(change) || is_worth_it && can_spare(&groups, change.id, &map)
+                !dies(change)
+                    || is_worth_it && can_spare(&groups, change.id, &map, judge.only_stalled())
             });
             self.missed.retain(|id| changes.iter().all(|change| change.id != *id));
         }
@@ -428,8 +429,9 @@ impl PlannerLoop {
             return;
         }
         let groups = gather(control, &map).await;
+        let stalled = self.judge.as_ref().map_or(&[][..], |(_, judge)| judge.only_stalled());
         let fact = |status: &GroupStatus| {
-            let can_miss = |node: &&NodeId| status.can_spare(**node, &map);
+            let can_miss = |node: &&NodeId| status.can_spare_with(**node, &map, stalled);
             let missed = self.missed.iter().filter(can_miss).copied().collect();
             ShardFact { missed, ..fact(status) }
         };
@@ -491,10 +493,10 @@ async fn gather(control: &dyn ClusterControl, map: &Map) -> Vec<Option<GroupStat
 ///
 /// Shards without a replica on the node do not count. Otherwise one shard without a leader would
 /// keep dead nodes in the groups of all other shards.
-fn can_spare(groups: &[Option<GroupStatus>], node: NodeId, map: &Map) -> bool {
+fn can_spare(groups: &[Option<GroupStatus>], node: NodeId, map: &Map, stalled: &[NodeId]) -> bool {
     let needy = groups.iter().zip(&map.shards).find(|(group, placement)| {
         let votes = group.as_ref().is_some_and(|group| group.voters.contains(&node));
-        let spares = group.as_ref().is_some_and(|group| group.can_spare(node, map));
+        let spares = group.as_ref().is_some_and(|group| group.can_spare_with(node, map, stalled));
         (votes || placement.replicas.contains(&node)) && !spares
     });
     if let Some((_, ShardPlacement { shard, .. })) = needy {

@@ -8,12 +8,12 @@
 //! probably the traffic, and the others would stall too. Test:
 //! `stalled_and_silent_members_together_stay_a_minority`.
 
-use crate::map::Map;
+use crate::map::{Map, MemberState};
 use crate::system::records::{RecordChange, Records};
 use nearstate_store::NodeId;
 
 /// The key of the record. Its value has the ids, in the order of the reports.
-const KEY: &str = "load/stalled";
+const KEY: &str = "transient/load/stalled";
 
 /// Returns the nodes that ask for traffic to stay away, the earliest first.
 #[must_use]
@@ -34,6 +34,14 @@ pub fn report(records: &Records, map: &Map, node: NodeId, is_listed: bool) -> Op
     let ids: Vec<u64> = nodes.iter().map(|node| node.0).collect();
     let change = RecordChange::new().expect(KEY, records.revision_of(KEY));
     Some(if ids.is_empty() { change.delete(KEY) } else { change.put(KEY, &ids) })
+}
+
+/// Whether a node is in a group that must shrink before its leaving members can go. A group shrinks
+/// only to members that are alive, and its state matters more than a few seconds of traffic.
+pub(super) fn must_take_over(map: &Map, node: NodeId) -> bool {
+    let leaves = |id: &&NodeId| map.state_of(**id) == MemberState::Leaving;
+    let mut groups = map.shards.iter().map(|it| &it.replicas).filter(|it| it.contains(&node));
+    groups.any(|replicas| replicas.iter().filter(leaves).count() * 2 >= replicas.len())
 }
 
 /// Returns the listed nodes to suspect. Of the members that take packets, the detector hears

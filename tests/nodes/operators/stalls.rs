@@ -1,15 +1,20 @@
 //! Stalls the packet thread of a node, while its store goes on answering. Traffic leaves the node
 //! and returns, and no flow is lost.
 
-use super::watch::{lines, until};
-use crate::process::{Node, form, join, start};
+use super::records::change;
+use super::watch::{client_of, lines, until};
+use crate::process::{Node, command, form, join, ready, start};
 use crate::sender::Sender;
+use nearstate_placement::planning::stalls;
+use nearstate_placement::system::records::RecordChange;
 use nearstate_placement::{Map, MemberState, SteeringTable};
 use nearstate_store::{Endpoint, Epoch, NodeId, SlotId};
 use nearstate_test_rig::node_file;
 use nearstate_test_rig::stall::StalledPipe;
+use rustix::process::Signal;
 use serde_json::Value;
 use std::collections::BTreeSet;
+use std::fs::{File, read_to_string};
 use std::net::SocketAddr;
 use std::process::Output;
 
@@ -108,4 +113,34 @@ fn traffic_leaves_a_node_with_a_stalled_pipe_and_returns_without_the_loss_of_a_f
     let is_counted = |load: &Value| load["wrong_suspicions"] == load["suspicions"];
     until(load, |load| load["is_stalled"] == false && is_counted(load));
     assert_eq!(victim.replicas_agree(3), u64::from(HOSTS), "no flow has got a second port");
+}
+
+#[test]
+fn a_stalled_node_waits_for_room_in_the_records_and_ends_on_a_signal() {
+    if !nearstate_test_needs::root() || !nearstate_test_needs::programs(&["python3"]) {
+        return;
+    }
+    let scratch = tempfile::tempdir().unwrap();
+    let (directory, log) = (scratch.path(), scratch.path().join("log"));
+    let mut command = command(directory, "n1.toml", &form(directory));
+    let child = command.stderr(File::create(&log).unwrap()).spawn().unwrap();
+    let mut node = ready(directory, "n1.toml", child);
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let write = |writes| runtime.block_on(change(&node, writes));
+    let mut keys = (0..).map(|key: u32| key.to_string());
+    for bytes in [16_000, 2_000, 200, 0] {
+        while write(RecordChange::new().put(keys.next().unwrap(), &"x".repeat(bytes))).is_ok() {}
+    }
+    let warnings = || read_to_string(&log).unwrap().matches("cannot report the stall").count();
+    let _stall = StalledPipe::of(&node.child).unwrap();
+    until(warnings, |count| *count > 0);
+    write(RecordChange::new().delete("none")).unwrap();
+    write(RecordChange::new().delete("0")).unwrap();
+    let listed = || stalls::listed(&runtime.block_on(client_of(&node).records()).unwrap());
+    until(listed, |listed| *listed == [node.id]);
+    assert_eq!(warnings(), 1);
+
+    node.signal(Signal::TERM);
+    let ended = until(|| node.child.try_wait().unwrap(), Option::is_some);
+    assert!(ended.unwrap().success());
 }

@@ -10,12 +10,13 @@ pub(crate) struct DepartedNodes(BTreeSet<NodeId>);
 
 impl DepartedNodes {
     /// Records a map. Returns whether this node's router must announce its addresses: a member is
-    /// gone since the last map, or this node is the only member in the first map.
-    pub(crate) fn update(&mut self, map: &Map) -> bool {
+    /// gone since the last map, or this node is the only member in the first map. A node that is
+    /// not alive itself must not draw traffic.
+    pub(crate) fn update(&mut self, map: &Map, me: NodeId) -> bool {
         let alive = map.alive().map(|member| member.id).collect();
         let before = core::mem::replace(&mut self.0, alive);
         let begins_alone = before.is_empty() && self.0.len() == 1;
-        begins_alone || !before.is_subset(&self.0)
+        self.0.contains(&me) && (begins_alone || !before.is_subset(&self.0))
     }
 }
 
@@ -41,8 +42,17 @@ mod tests {
         for (alive, expected) in
             [(&[1][..], true), (&[1], false), (&[1, 2], false), (&[1], true), (&[1], false)]
         {
-            assert_eq!(first.update(&map(alive)), expected, "{alive:?}");
+            assert_eq!(first.update(&map(alive), NodeId(1)), expected, "{alive:?}");
         }
-        assert!(!DepartedNodes::default().update(&map(&[1, 2])), "the other one has the address");
+        let joins = DepartedNodes::default().update(&map(&[1, 2]), NodeId(1));
+        assert!(!joins, "the other one has the address");
+    }
+
+    #[test]
+    fn a_node_that_is_not_alive_announces_nothing() {
+        let mut departed = DepartedNodes::default();
+        for alive in [&[2][..], &[1, 2, 3], &[2, 3], &[2]] {
+            assert!(!departed.update(&map(alive), NodeId(1)), "{alive:?}");
+        }
     }
 }

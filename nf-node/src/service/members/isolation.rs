@@ -3,13 +3,14 @@
 //!
 //! An isolated node has contact with at most half of the live members, so its shards have other
 //! owners or none. If the other members have all died, no other router can take the packets, and
-//! this one continues.
+//! this one continues. A node that is suspected for a stall leaves its addresses to the others too.
 
 use super::leaderless_shards::has_contact;
 use crate::pipe::driver::Announcer;
 use crate::service::state::system_view::SystemView;
-use nearstate_placement::Map;
 use nearstate_placement::planning::service::Wake;
+use nearstate_placement::planning::stalls;
+use nearstate_placement::{Map, MemberState};
 use nearstate_store::host::clock::boot_now;
 use nearstate_store::server::driver::Store;
 use nearstate_store::{NodeId, Time};
@@ -34,11 +35,17 @@ pub(crate) fn is_isolated(map: &Map, me: NodeId, now: Time, contacts: &[(NodeId,
     count_contacts(map, me, now, contacts) * 2 <= all
 }
 
-/// Tells the node's router whether the node is isolated. Ends when the node does.
+/// Tells the node's router whether the node is isolated or stalled. Ends when the node does.
 pub(crate) async fn watch(store: &Store, view: &SystemView, me: NodeId, announcer: &Announcer) {
+    let mut is_stalled = false;
     loop {
+        let seen = view.changes();
+        // The suspicion outlasts the node's place on the list.
+        is_stalled = view.map().state_of(me) == MemberState::Suspected
+            && (is_stalled || stalls::listed(&view.records()).contains(&me));
+        announcer.set_stalled(is_stalled);
         announcer.set_cut_off(is_isolated(&view.map(), me, boot_now(), &store.peer_contacts()));
-        if view.wait(view.changes(), CHECK_INTERVAL_MS).await == Wake::Stop {
+        if view.wait(seen, CHECK_INTERVAL_MS).await == Wake::Stop {
             return;
         }
     }
@@ -47,7 +54,7 @@ pub(crate) async fn watch(store: &Store, view: &SystemView, me: NodeId, announce
 #[cfg(test)]
 mod tests {
     use super::*;
-    use nearstate_placement::{Member, MemberState};
+    use nearstate_placement::Member;
 
     #[test]
     fn a_node_without_contact_to_a_majority_is_isolated() {

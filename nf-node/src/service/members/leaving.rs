@@ -12,6 +12,7 @@ use crate::service::state::control::Control;
 use crate::service::state::system_view::SystemView;
 use nearstate_placement::planning::reconcile::HANDOVER_SILENCE_MS_MAX;
 use nearstate_placement::planning::service::ClusterControl;
+use nearstate_placement::planning::stalls;
 use nearstate_placement::system::SystemCommand;
 use nearstate_placement::{Map, MemberState};
 use nearstate_store::consensus::Role;
@@ -133,9 +134,12 @@ async fn is_needed(control: &Control) -> bool {
     let Control { me, store, view } = control;
     let map = view.map();
     let heard = recent_contacts(store);
-    let stays = |node: &&NodeId| {
-        **node != *me && map.state_of(**node) == MemberState::Alive && heard.contains(node)
+    let stalled = stalls::listed(&view.records());
+    let works = |node: &NodeId| match map.state_of(*node) {
+        MemberState::Suspected => stalled.contains(node),
+        state => state == MemberState::Alive,
     };
+    let stays = |node: &&NodeId| **node != *me && works(node) && heard.contains(node);
     for status in (0..).map(ShardId).map_while(|shard| store.status(shard)) {
         let others = status.voters.iter().filter(stays).count();
         let counts = status.voters.contains(me) && others > 0 && others * 2 <= status.voters.len();

@@ -8,7 +8,7 @@ use crate::service::state::cluster::Cluster;
 use crate::service::state::node_state::NodeState;
 use core::time::Duration;
 use nearstate_placement::planning::stalls;
-use nearstate_placement::system::records::RECORDS_LEVEL;
+use nearstate_placement::system::records::{RECORDS_LEVEL, RecordRefusal};
 use nearstate_placement::{Member, MemberState};
 use nearstate_store::host::clock::{boot_now, on_beat};
 
@@ -71,15 +71,27 @@ async fn report_stalls(state: &NodeState) {
     let mut statuses = state.load.stall.subscribe();
     let mut records = view.follow_records();
     let mut settings = view.follow_settings();
+    let mut has_warned = false;
     loop {
         let is_listed = statuses.borrow_and_update().avoids_traffic;
         let known = records.borrow_and_update().clone();
         let has_records = settings.borrow_and_update().level >= RECORDS_LEVEL;
         if has_records && let Some(change) = stalls::report(&known, &view.map(), *me, is_listed) {
-            if !matches!(state.cluster.change_records(&change).await, Ok(Ok(_))) {
-                pause(RETRY).await;
+            match state.cluster.change_records(&change).await {
+                Ok(Ok(_)) => continue,
+                // Only a change of the records makes room.
+                Ok(Err(error @ RecordRefusal::Full)) => {
+                    if !core::mem::replace(&mut has_warned, true) {
+                        tracing::warn!(%error, "cannot report the stall, so traffic stays here");
+                    }
+                }
+                _ => {
+                    pause(RETRY).await;
+                    continue;
+                }
             }
-            continue;
+        } else {
+            has_warned = false;
         }
         // The node's state has the senders, so these waits cannot fail.
         let _ = tokio::select! {

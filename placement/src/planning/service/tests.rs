@@ -3,6 +3,7 @@
 
 mod captures;
 mod replica_counts;
+mod stalled_members;
 
 use super::*;
 use crate::Member;
@@ -37,10 +38,10 @@ struct World {
     waits: u32,
     /// Whether no leader holds its lease at the moment.
     lapsed: bool,
+    records: Arc<Records>,
 }
 
-/// Packet ports of a node. A node with a name that begins with `replay` replays a capture and has
-/// none.
+/// Packet ports of a node. A name that begins with `replay` replays a capture, and has none.
 fn ports(name: &str) -> Vec<String> {
     if name.starts_with("replay") { vec![] } else { vec![format!("{name}.ring")] }
 }
@@ -151,6 +152,10 @@ impl ClusterControl for Control {
 
     fn level(&self) -> u32 {
         self.world.lock().unwrap().machine.settings().level
+    }
+
+    fn records(&self) -> Arc<Records> {
+        self.world.lock().unwrap().records.clone()
     }
 
     fn status(&self, shard: ShardId) -> Option<GroupStatus> {
@@ -305,6 +310,7 @@ impl Cluster {
             nonce: 0,
             waits: 0,
             lapsed: false,
+            records: Arc::default(),
         };
         let member = Member {
             id: founder,
