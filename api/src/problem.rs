@@ -6,7 +6,9 @@ use axum::http::StatusCode;
 use axum::http::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::response::{IntoResponse, Response};
 use core::fmt;
-use nearstate_control::{BackupError, ForgetError, RecordsError, RequestError, SettingsError};
+use nearstate_control::{
+    BackupError, ForgetError, PlacementError, RecordsError, RequestError, SettingsError,
+};
 use nearstate_placement::system::records::RecordRefusal;
 use serde::Serialize;
 use std::error::Error;
@@ -85,11 +87,13 @@ impl ProblemKind {
         if matches!(error.downcast_ref(), Some(SettingsError::NoVersion(_)))
             || matches!(error.downcast_ref(), Some(ForgetError::Unknown(_)))
             || matches!(error.downcast_ref(), Some(AccessError::Unknown(_)))
+            || matches!(error.downcast_ref(), Some(PlacementError::UnknownNode(_)))
         {
             Some(Self::NotFound)
         } else if matches!(error.downcast_ref(), Some(AccessError::Taken(_) | AccessError::Full))
             || matches!(error.downcast_ref(), Some(ForgetError::Answers(_)))
             || matches!(error.downcast_ref(), Some(BackupError::SlotsMove))
+            || matches!(error.downcast_ref(), Some(PlacementError::LastNode(_)))
         {
             Some(Self::Conflict)
         } else if matches!(error.downcast_ref(), Some(SettingsError::NotInForce { .. }))

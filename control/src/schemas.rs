@@ -24,3 +24,59 @@ pub(crate) struct KernelLine {
     /// Time since the last packet in the kernel, or since the line was written.
     idle_ms: u64,
 }
+
+/// What a rebalance changes, and the load that it expects.
+#[derive(ToSchema)]
+pub(crate) struct RebalancePlan {
+    /// The nodes that take work.
+    nodes: Vec<NodeForecast>,
+    /// The owner of each flow shard afterwards, from shard 1 on.
+    owners: Vec<String>,
+    /// Shards that are added for nodes that own none.
+    #[schema(maximum = 65535)]
+    new_shards: Vec<u16>,
+    /// Shards that get another owner.
+    handovers: Vec<Handover>,
+    /// Slots that go to another shard, in the order in which they move.
+    moves: Vec<SlotMoves>,
+    /// What keeps the load from being more even.
+    notes: Vec<String>,
+}
+
+/// What a node owns now, and afterwards if the traffic stays the same.
+#[derive(ToSchema)]
+pub(crate) struct NodeForecast {
+    name: String,
+    now: Share,
+    expected: Share,
+}
+
+/// What a node owns.
+#[derive(ToSchema)]
+pub(crate) struct Share {
+    packets_per_s: u64,
+    entries: u64,
+    slots: u32,
+    #[schema(maximum = 65535)]
+    shards: u16,
+}
+
+/// The ownership or a replica of a shard that goes from one node to another.
+#[derive(ToSchema)]
+pub(crate) struct Handover {
+    #[schema(maximum = 65535)]
+    shard: u16,
+    from: String,
+    to: String,
+}
+
+/// Slots that go from one shard to another.
+#[derive(ToSchema)]
+pub(crate) struct SlotMoves {
+    #[schema(maximum = 65535)]
+    from: u16,
+    #[schema(maximum = 65535)]
+    to: u16,
+    #[schema(maximum = 65535)]
+    slots: Vec<u16>,
+}

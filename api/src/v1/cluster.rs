@@ -142,6 +142,7 @@ async fn get_slots(State(api): State<Api>, _: Caller) -> Result<Json<SlotsReport
 #[serde(deny_unknown_fields)]
 #[schema(examples(json!({"slots": [0, 2], "to": 2})))]
 struct NewMoves {
+    #[schema(maximum = 65535)]
     slots: Vec<u16>,
     /// The flow shard that gets them.
     #[schema(maximum = 65535)]

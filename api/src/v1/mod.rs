@@ -10,6 +10,7 @@ mod input;
 mod live;
 mod nat;
 mod parts;
+mod placement;
 mod settings;
 mod tokens;
 
@@ -45,6 +46,7 @@ struct Head;
 fn routes() -> (Router<Api>, utoipa::openapi::OpenApi) {
     let groups = [
         ("cluster", cluster::routes()),
+        ("placement", placement::routes()),
         ("flows", flows::routes()),
         ("flows", live::routes()),
         ("nat", nat::routes()),

@@ -7,15 +7,17 @@ use super::{PlacementError, name_of};
 use crate::client::{ClusterClient, Wait};
 use crate::cluster::domains::{domain_warnings, shard_list};
 use crate::cluster::status::ClusterStatus;
+use crate::schemas;
 use nearstate_placement::planning::forecast::settled_map;
 use nearstate_placement::planning::preferences::Preferences;
 use nearstate_placement::planning::rebalance::Handover;
 use nearstate_placement::{Map, ShardPlacement};
 use nearstate_store::{NodeId, ShardId};
 use serde::Serialize;
+use utoipa::ToSchema;
 
 /// What is left to do until a node is drained.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct DrainReport {
     /// The node's name.
@@ -25,8 +27,10 @@ pub struct DrainReport {
     /// Whether the node is drained, owns nothing, and has no replica that another node can take.
     pub is_done: bool,
     /// Shards that the node still owns, with their next owners.
+    #[schema(value_type = Vec<schemas::Handover>)]
     pub handovers: Vec<Handover>,
     /// Replicas that the node still has, with their next nodes.
+    #[schema(value_type = Vec<schemas::Handover>)]
     pub replica_moves: Vec<Handover>,
     /// Shards of which the node keeps a replica, because no other node can take it.
     pub kept_replicas: Vec<u16>,

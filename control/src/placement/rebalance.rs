@@ -5,14 +5,18 @@
 
 use super::PlacementError;
 use crate::client::{ClusterClient, RequestError, To, Wait};
+use crate::schemas;
 use nearstate_nf_node::service::placement::{PlacementAnswer, PlacementQuestion, WINDOW_MS_MAX};
 use nearstate_placement::Map;
 use nearstate_placement::planning::preferences::Preferences;
 use nearstate_placement::planning::rebalance::{RebalancePlan, SlotMoves};
 use nearstate_store::{Epoch, ShardId, SlotId};
 use serde::Serialize;
+use std::borrow::Cow;
 use std::time::Duration;
 use tokio::time::sleep;
+use utoipa::openapi::{RefOr, Schema};
+use utoipa::{PartialSchema, ToSchema};
 
 /// How long a measurement counts packets, unless the caller chooses.
 const WINDOW: Duration = Duration::from_secs(2);
@@ -33,6 +37,22 @@ pub struct RebalanceOrder {
     /// Maps of this epoch and later show the order.
     #[serde(skip)]
     pub epoch: Epoch,
+}
+
+impl PartialSchema for RebalanceOrder {
+    fn schema() -> RefOr<Schema> {
+        schemas::RebalancePlan::schema()
+    }
+}
+
+impl ToSchema for RebalanceOrder {
+    fn name() -> Cow<'static, str> {
+        schemas::RebalancePlan::name()
+    }
+
+    fn schemas(all: &mut Vec<(String, RefOr<Schema>)>) {
+        schemas::RebalancePlan::schemas(all);
+    }
 }
 
 /// How far a rebalance is.

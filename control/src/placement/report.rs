@@ -7,9 +7,10 @@ use nearstate_placement::ShardPlacement;
 use nearstate_store::ShardId;
 use serde::Serialize;
 use std::collections::BTreeSet;
+use utoipa::ToSchema;
 
 /// The placement of a cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct PlacementReport {
     /// The live members and the drained nodes, by name.
@@ -25,7 +26,7 @@ pub struct PlacementReport {
 }
 
 /// What a node has.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct NodePlacement {
     /// The node's name.
@@ -47,7 +48,7 @@ pub struct NodePlacement {
 }
 
 /// What a flow shard has, and where it is.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct ShardLoad {
     /// The shard.

@@ -76,3 +76,20 @@ fn slots_move_and_the_status_is_that_of_the_command() {
     eventually(|| (client.get("/v1/slots")["shards"][1]["count"] == 34).then_some(()));
     client.call("DELETE /v1/slots/moves").json(200);
 }
+
+#[test]
+fn a_node_is_drained_and_a_plan_is_carried_out() {
+    let scratch = tempfile::tempdir().unwrap();
+    let [Served { node: _node, client }, _second] = cluster(scratch.path());
+    client.call("GET /v1/plans/drain/n9").is_problem(404, "no node");
+    assert_eq!(client.get("/v1/plans/drain/n1")["is_drained"], false);
+    client.call("PUT /v1/members/n1/drain").json(202);
+    client.call("PUT /v1/members/n2/drain").is_problem(409, "last node");
+    eventually(|| (client.get("/v1/plans/drain/n1")["is_done"] == true).then_some(()));
+    assert_eq!(client.get("/v1/placement")["nodes"][1]["slots"], 64);
+    let outdated = client.get("/v1/plans/rebalance");
+    client.call("DELETE /v1/members/n1/drain").bytes(204);
+    client.send("POST /v1/plans/rebalance", &outdated).is_problem(422, "");
+    client.call("PUT /v1/members/n1/drain").json(202);
+    assert_eq!(client.send("POST /v1/plans/rebalance", &outdated).json(202), outdated);
+}
