@@ -153,7 +153,8 @@ mod tests {
             (vec![(COOKIE, "x_nearstate_session=s")], None),
             (vec![(AUTHORIZATION, "Bearer")], None),
         ] {
-            let headers = headers.into_iter().map(|(name, it)| (name, it.parse().unwrap()));
+            let headers =
+                headers.into_iter().map(|(name, it)| (name, it.as_bytes().try_into().unwrap()));
             assert_eq!(presented(&headers.collect()), expected);
         }
     }

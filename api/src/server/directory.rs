@@ -49,7 +49,7 @@ async fn store(client: &ClusterClient, name: &str, url: &str) -> Result<(), Prob
     Ok(())
 }
 
-/// Returns the URL of a live member's server, if one has a server. The client's own nodes are first.
+/// Returns the URL of a live member's server, if there is one. The client's own nodes are first.
 ///
 /// # Errors
 /// If no node answers.

@@ -115,3 +115,32 @@ async fn read_body(api: &Api, body: Body, bytes_max: usize) -> Result<Bytes, Pro
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::server::room::Room;
+    use crate::{ApiConfig, ApiOptions};
+    use axum::routing::any;
+    use axum::{Router, middleware};
+    use nearstate_control::{ClusterClient, Target};
+    use tokio::time::Instant;
+    use tower::ServiceExt;
+
+    #[tokio::test]
+    async fn a_handler_that_panics_fails_only_its_request() {
+        async fn broken() {
+            panic!("a bug");
+        }
+        let options = ApiOptions::new(ApiConfig::plain(([127, 0, 0, 1], 0).into()));
+        let api = Api::new(options, ClusterClient::new(Target::new("test", Vec::new())));
+        let guard = middleware::from_fn_with_state(api, guard);
+        let router = Router::new().route("/", any(broken)).layer(guard);
+        let client = Room::default().enter([127, 0, 0, 1].into(), Instant::now()).unwrap();
+        for method in ["GET", "POST"] {
+            let request = Request::builder().method(method).extension(client.clone());
+            let response = router.clone().oneshot(request.body(Body::empty()).unwrap()).await;
+            assert_eq!(response.unwrap().status(), 500);
+        }
+    }
+}

@@ -311,6 +311,26 @@ mod tests {
     }
 
     #[test]
+    fn no_layout_of_a_list_lets_a_comment_swallow_a_rule() {
+        let values = |list: String| -> Vec<String> {
+            format!("a = {list}").parse::<toml::Table>().unwrap()["a"].clone().try_into().unwrap()
+        };
+        let gaps = ["", " ", "\n", " # c\n", "\n# c\n  "];
+        for number in 0..gaps.len().pow(4) {
+            let [a, b, c, d] = [1, 5, 25, 125].map(|weight| gaps[number / weight % 5]);
+            let comma = if number % 2 == 0 { "," } else { "" };
+            let list = format!("[{a}'1'{b},{c}'2'{comma}{d}]");
+            for at in 0..=2 {
+                let mut expected = vec!["1", "2"];
+                expected.insert(at, "x");
+                assert_eq!(values(rules(&list, |it| it.insert_rule(Some(at + 1), "x"))), expected);
+            }
+            assert_eq!(values(rules(&list, |it| it.set_rule(1, None))), ["2"], "{list}");
+            assert_eq!(values(rules(&list, |it| it.set_rule(2, None))), ["1"], "{list}");
+        }
+    }
+
+    #[test]
     fn a_rule_stays_one_value_in_each_form_of_the_document() {
         let rule = "a\"]\n[chain.nat]\u{1b}'''";
         let dotted = "chain.functions = ['firewall']\nchain.firewall.rule_epoch = 1";

@@ -45,7 +45,9 @@ struct ListQuery {
 /// Lists the flows, one page at a time.
 ///
 /// A page may be short or empty before the end. The list has ended when `next` is null.
-#[utoipa::path(get, path = "/v1/flows", params(ListQuery), responses((status = OK, body = FlowList)))]
+#[utoipa::path(
+    get, path = "/v1/flows", params(ListQuery), responses((status = OK, body = FlowList))
+)]
 async fn list_flows(
     State(api): State<Api>,
     caller: Caller,
@@ -61,7 +63,9 @@ async fn list_flows(
 /// Lists a sample of the packets that nodes have dropped last, the newest first.
 ///
 /// With the `next` of an answer as its cursor, a request gets only later drops.
-#[utoipa::path(get, path = "/v1/drops", params(ListQuery), responses((status = OK, body = DropList)))]
+#[utoipa::path(
+    get, path = "/v1/drops", params(ListQuery), responses((status = OK, body = DropList))
+)]
 async fn list_drops(
     State(api): State<Api>,
     caller: Caller,

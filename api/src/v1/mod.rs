@@ -76,6 +76,9 @@ fn complete(operation: &mut Operation, tag: &str) {
     let responses = &mut operation.responses.responses;
     for response in responses.values_mut() {
         if let RefOr::T(response) = response {
+            if response.description.is_empty() {
+                "Success".clone_into(&mut response.description);
+            }
             let cause = "Why the answer may be outdated: `no-majority` or `other-cluster`";
             let header = HeaderBuilder::new().description(Some(cause)).build();
             response.headers.insert(STALE.to_owned(), header.into());

@@ -84,7 +84,7 @@ impl ClusterClient {
             let held = piece.entries.iter().enumerate();
             let mut found = held.filter_map(|(at, held)| Some((at, filter.select(held)?)));
             let fitting: Vec<_> = found.by_ref().take(limit - page.mappings.len()).collect();
-            // Only the end of a piece has a cursor, so a piece with too many is read again, shorter.
+            // Only the end of a piece has a cursor, so a shorter piece has to be read.
             if let Some((surplus, _)) = found.next() {
                 entries = surplus;
                 continue;

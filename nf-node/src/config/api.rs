@@ -58,8 +58,8 @@ impl ApiConfig {
     /// Names the wrong setting and its allowed values.
     pub fn check(&self) -> Result<(), NodeConfigError> {
         if self.tls == ApiTls::Off && !self.listen.ip().is_loopback() {
-            let expected = "a loopback address with `tls = \"off\"`, because tokens would cross the \
-                            network unencrypted: remove that key, and the cluster issues a \
+            let expected = "a loopback address with `tls = \"off\"`, because tokens would cross \
+                            the network unencrypted: remove that key, and the cluster issues a \
                             certificate";
             return Err(range("api.listen", &self.listen, expected));
         }

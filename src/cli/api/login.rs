@@ -23,7 +23,8 @@ pub(in crate::cli) struct LoginArgs {
     #[arg(long, value_name = "https://HOST:PORT", value_hint = ValueHint::Url, value_parser = url)]
     url: Option<String>,
     /// Time until the unused link expires
-    #[arg(long, value_name = "TIME", default_value = "15m", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", default_value = "15m")]
+    #[arg(value_parser = humantime::parse_duration)]
     expires: Duration,
     /// Print the certificate of the cluster's own authority instead, for browsers and curl to trust
     #[arg(long, conflicts_with_all = ["role", "name", "url", "expires", "json"])]

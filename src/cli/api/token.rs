@@ -31,7 +31,8 @@ pub(in crate::cli) struct CreateArgs {
     #[arg(long, default_value = "reader")]
     role: Role,
     /// Time until the token expires, such as 12h or 1year
-    #[arg(long, value_name = "TIME", default_value = "90d", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", default_value = "90d")]
+    #[arg(value_parser = humantime::parse_duration)]
     expires: Duration,
     /// Print JSON instead of text
     #[arg(long)]

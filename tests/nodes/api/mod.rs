@@ -4,6 +4,7 @@ mod access;
 mod bad_input;
 mod failures;
 mod http;
+mod many_flows;
 mod reports;
 mod schema;
 mod settings;

@@ -3,11 +3,12 @@
 
 use super::watch::client_of;
 use crate::process::{Node, form, start};
-use nearstate_control::{ClusterClient, Filter, FlowCursor, LIST_MAX};
+use nearstate_control::{Filter, FlowCursor, LIST_MAX};
 use nearstate_nf_node::packet::PacketBuilder;
 use nearstate_nf_node::port::shm::{ShmEvent, ShmPeer};
 use nearstate_placement::Side;
 use nearstate_store::Endpoint;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
@@ -49,64 +50,88 @@ fn send(port: &mut ShmPeer, mut frames: impl Iterator<Item = impl AsRef<[u8]>>) 
     }
 }
 
-/// Lists flows without pause until `stop` is set. Returns the time of each page.
-async fn scan(client: &ClusterClient, filter: &str, stop: &AtomicBool) -> Vec<Duration> {
-    let filter: Filter = filter.parse().unwrap();
-    let (mut times, mut cursor) = (Vec::new(), FlowCursor::default());
-    while !stop.load(Ordering::Relaxed) {
-        let began = Instant::now();
-        cursor = client.flows(&filter, cursor, LIST_MAX).await.unwrap().next.unwrap_or_default();
-        times.push(began.elapsed());
-    }
-    times
+/// The flows of one node, and the port through which their packets go.
+pub(crate) struct Crowd {
+    flows: u32,
+    port: ShmPeer,
 }
 
-fn terms(node: &Node) -> Vec<u64> {
+fn flow_count() -> u32 {
+    std::env::var("NEARSTATE_FLOWS").map_or(1_000_000, |text| text.parse().unwrap())
+}
+
+impl Crowd {
+    /// The configuration of a founder with room for all flows.
+    pub(crate) fn config(directory: &Path) -> String {
+        form(directory)
+            .replace("table-capacity = 1024", &format!("table-capacity = {}", 2 * flow_count()))
+            .replace("ring = 64", "ring = 1024")
+            .replace("0.0/28", "0.0/26")
+    }
+
+    pub(crate) fn open(node: &Node) -> Self {
+        let (flows, mut port) = (flow_count(), ShmPeer::open(&node.ring()).unwrap());
+        let are_open = (0..5).any(|_| send(&mut port, (0..flows).map(frame)) == flows);
+        assert!(are_open, "all flows are open");
+        Self { flows, port }
+    }
+
+    /// Prints the packet rates without and with a client that reads pages without pause.
+    pub(crate) fn print_cost(&mut self, title: &str, mut read_page: impl FnMut() + Send) {
+        let Self { flows, port } = self;
+        let frames: Vec<_> = (0..10_000.min(*flows)).map(frame).collect();
+        let mut round = || {
+            let began = Instant::now();
+            let mut left = 0;
+            while began.elapsed() < ROUND {
+                left += send(port, frames.iter());
+            }
+            f64::from(left) / began.elapsed().as_secs_f64() / f64::from(ROUNDS)
+        };
+        let (mut alone, mut beside, mut times) = (0.0, 0.0, Vec::new());
+        for _ in 0..ROUNDS {
+            alone += round();
+            let stop = AtomicBool::new(false);
+            std::thread::scope(|scope| {
+                scope.spawn(|| {
+                    while !stop.load(Ordering::Relaxed) {
+                        let began = Instant::now();
+                        read_page();
+                        times.push(began.elapsed());
+                    }
+                });
+                beside += round();
+                stop.store(true, Ordering::Relaxed);
+            });
+        }
+        times.sort_unstable();
+        let [median, longest] = [times.len() / 2, times.len() - 1].map(|at| times[at].as_millis());
+        println!(
+            "{flows} flows, {title}: {alone:.0} packets/s alone, {beside:.0} beside a scan; a page \
+             takes {median} ms, at most {longest} ms"
+        );
+    }
+}
+
+pub(crate) fn terms(node: &Node) -> Vec<u64> {
     node.status().unwrap().shards.iter().map(|shard| shard.term.0).collect()
 }
 
 #[test]
 #[ignore = "long: .ci/long programs"]
 fn a_million_flows_are_listed_under_traffic() {
-    let flows = std::env::var("NEARSTATE_FLOWS").map_or(1_000_000, |text| text.parse().unwrap());
     let scratch = tempfile::tempdir().unwrap();
-    let config = form(scratch.path())
-        .replace("table-capacity = 1024", &format!("table-capacity = {}", 2 * flows))
-        .replace("ring = 64", "ring = 1024")
-        .replace("0.0/28", "0.0/26");
-    let node = start(scratch.path(), "n1.toml", &config);
-    let mut port = ShmPeer::open(&node.ring()).unwrap();
-    assert!((0..5).any(|_| send(&mut port, (0..flows).map(frame)) == flows), "all flows are open");
+    let node = start(scratch.path(), "n1.toml", &Crowd::config(scratch.path()));
+    let mut crowd = Crowd::open(&node);
     let (runtime, client) = (Runtime::new().unwrap(), client_of(&node));
     let terms_before = terms(&node);
 
-    let frames: Vec<_> = (0..flows.min(10_000)).map(frame).collect();
-    let mut round = || {
-        let began = Instant::now();
-        let mut left = 0;
-        while began.elapsed() < ROUND {
-            left += send(&mut port, frames.iter());
-        }
-        f64::from(left) / began.elapsed().as_secs_f64() / f64::from(ROUNDS)
-    };
-    for filter in ["", "host=203.0.113.1"] {
-        let (mut alone, mut beside, mut times) = (0.0, 0.0, Vec::new());
-        for _ in 0..ROUNDS {
-            alone += round();
-            let stop = AtomicBool::new(false);
-            std::thread::scope(|scope| {
-                let scanner = scope.spawn(|| runtime.block_on(scan(&client, filter, &stop)));
-                beside += round();
-                stop.store(true, Ordering::Relaxed);
-                times.extend(scanner.join().unwrap());
-            });
-        }
-        times.sort_unstable();
-        let [median, longest] = [times.len() / 2, times.len() - 1].map(|at| times[at].as_millis());
-        println!(
-            "{flows} flows, filter `{filter}`: {alone:.0} packets/s alone, {beside:.0} beside a \
-             scan; a page takes {median} ms, at most {longest} ms"
-        );
+    for text in ["", "host=203.0.113.1"] {
+        let (filter, mut cursor) = (text.parse().unwrap(), FlowCursor::default());
+        crowd.print_cost(&format!("filter `{text}`"), || {
+            let page = runtime.block_on(client.flows(&filter, cursor, LIST_MAX));
+            cursor = page.unwrap().next.unwrap_or_default();
+        });
     }
 
     let (began, mut search) = (Instant::now(), client.top_watch(Filter::default()));

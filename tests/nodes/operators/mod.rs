@@ -5,7 +5,7 @@ mod client_flows;
 mod environment;
 mod failures;
 mod logs;
-mod many_flows;
+pub(crate) mod many_flows;
 mod probes;
 mod records;
 mod released_json;

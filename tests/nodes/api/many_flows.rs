@@ -1,0 +1,32 @@
+//! Reads the lists of a node with a million flows under traffic, and prints what that costs.
+
+use super::{Served, cluster_of, output};
+use crate::operators::many_flows::{Crowd, terms};
+use std::time::Instant;
+
+#[test]
+#[ignore = "long: .ci/long programs"]
+fn a_million_flows_are_listed_through_the_api() {
+    let scratch = tempfile::tempdir().unwrap();
+    let [Served { node, client }] = cluster_of(scratch.path(), &Crowd::config(scratch.path()));
+    let mut crowd = Crowd::open(&node);
+    let terms_before = terms(&node);
+    let lists = [
+        "/v1/flows?limit=1000",
+        "/v1/flows?filter=203.0.113.1",
+        "/v1/mappings?limit=1000",
+        "/v1/mappings?inside=203.0.113.1",
+    ];
+    for (number, list) in lists.iter().enumerate() {
+        // Each list begins with the full credit of a new token.
+        let client = client.with_token(&output(&node, &format!("token create scan-{number}")));
+        let began = Instant::now();
+        let mut next = client.get(list)["next"].take();
+        println!("{list}: the first page takes {} ms", began.elapsed().as_millis());
+        crowd.print_cost(list, || {
+            let cursor = next.as_str().unwrap_or_default();
+            next = client.get(&format!("{list}&cursor={cursor}"))["next"].take();
+        });
+    }
+    assert_eq!(terms(&node), terms_before, "no shard has had an election");
+}
