@@ -13,11 +13,14 @@ use axum::http::request::Parts;
 use core::fmt::Display;
 use core::str::FromStr;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 /// Items of a list in one response.
 const PAGE_MAX: usize = 1000;
 /// The same, unless the client gives a number.
 const PAGE_DEFAULT: usize = 100;
+/// Bytes of a body that is read without its type. That takes many times the memory of its text.
+const UNTYPED_BYTES_MAX: usize = 256 << 10;
 
 fn malformed(detail: impl Display) -> Problem {
     Problem::new(ProblemKind::Malformed, detail)
@@ -89,8 +92,29 @@ impl<T: DeserializeOwned> FromRequest<Api> for Object<T> {
         if !body.trim_ascii_start().starts_with(b"{") {
             return Err(malformed("send a JSON object"));
         }
-        serde_json::from_slice(&body).map(Self).map_err(malformed)
+        let object =
+            serde_json::from_slice(&body).or_else(|error| with_integers(&body).ok_or(error));
+        object.map(Self).map_err(malformed)
     }
+}
+
+/// Reads a text in which integers look like `2.0`. JSON Schema allows that, and serde does not.
+fn with_integers<T: DeserializeOwned>(text: &[u8]) -> Option<T> {
+    fn convert(value: &mut Value) {
+        match value {
+            Value::Array(items) => items.iter_mut().for_each(convert),
+            Value::Object(members) => members.values_mut().for_each(convert),
+            Value::Number(number) if number.is_f64() => {
+                let whole = number.as_f64().filter(|it| (*it as u64) as f64 == *it);
+                *number = whole.map_or(number.clone(), |whole| (whole as u64).into());
+            }
+            _ => {}
+        }
+    }
+    let text = Some(text).filter(|text| text.len() <= UNTYPED_BYTES_MAX)?;
+    let mut value = serde_json::from_slice(text).ok()?;
+    convert(&mut value);
+    serde_json::from_value(value).ok()
 }
 
 /// Returns how deeply the arrays and objects of a JSON text are nested.
@@ -113,6 +137,14 @@ fn nesting(text: &[u8]) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_whole_numbers_become_integers() {
+        assert_eq!(with_integers(b"[2.0, 1e2, -0.0, 7]"), Some(vec![2_u16, 100, 0, 7]));
+        for text in ["2.5", "-1.0", "65536.0", "1e30"] {
+            assert_eq!(with_integers::<u16>(text.as_bytes()), None, "{text}");
+        }
+    }
 
     #[test]
     fn brackets_in_strings_are_no_nesting() {

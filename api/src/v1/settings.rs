@@ -69,7 +69,7 @@ pub(super) struct ChangeQuery {
 #[into_params(parameter_in = Header)]
 pub(super) struct ChangeHeader {
     /// The `ETag` of the settings that the change was made from. Status 412 if they have changed.
-    #[param(rename = "If-Match", nullable = false)]
+    #[param(rename = "If-Match", nullable = false, pattern = r#"^(\*|"?[0-9]{1,18}"?)$"#)]
     if_match: Option<String>,
 }
 
@@ -79,7 +79,7 @@ impl ChangeHeader {
         let Some(tag) = self.if_match.as_deref().filter(|tag| *tag != "*") else { return Ok(None) };
         let detail = "`If-Match` names no version: give the `ETag` of the settings, such as \"7\"";
         let version = tag.trim_matches('"').parse();
-        version.map(Some).map_err(|_| Problem::new(ProblemKind::Outdated, detail))
+        version.map(Some).map_err(|_| Problem::new(ProblemKind::Malformed, detail))
     }
 }
 

@@ -9,6 +9,7 @@ use nearstate_test_needs as needs;
 use std::process::Command;
 
 const CONFIG: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/nodes/api/schemathesis.toml");
+const TOKENS: &str = "GET /v1/tokens";
 
 /// Searches a cluster of three nodes, with further arguments for Schemathesis.
 fn search(founder: impl Fn(&str) -> String, arguments: &[&str]) {
@@ -39,11 +40,13 @@ fn search(founder: impl Fn(&str) -> String, arguments: &[&str]) {
 #[test]
 #[ignore = "long: .ci/long api"]
 fn schemathesis_finds_nothing_with_a_nat() {
-    search(str::to_owned, &["--exclude-path-regex", "^/v1/(events|services)"]);
+    // The stream of events never ends. With the list of tokens, the search would revoke its own.
+    let others = ["--exclude-path-regex", "^/v1/(events|services)", "--exclude-name", TOKENS];
+    search(str::to_owned, &others);
 }
 
 #[test]
 #[ignore = "long: .ci/long api"]
 fn schemathesis_finds_nothing_with_a_load_balancer() {
-    search(balancer, &["--include-path-regex", "^/v1/services"]);
+    search(balancer, &["--include-path-regex", "^/v1/services", "--include-name", TOKENS]);
 }
