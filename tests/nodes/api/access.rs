@@ -18,8 +18,8 @@ fn tokens_that_are_wrong_expired_revoked_or_too_weak_are_refused() {
     let new = json!({"name": "ops", "role": "operator", "lifetime_s": 3600});
     let issued = admin.send("POST /v1/tokens", &new).json(201);
     let operator = admin.with_token(issued["secret"].as_str().unwrap());
-    admin.send("POST /v1/tokens", &new).is_problem(409, "is in use");
-    admin.with_token("guessed").call("GET /v1/status").is_problem(401, "is unknown");
+    admin.send("POST /v1/tokens", &new).assert_problem(409, "is in use");
+    admin.with_token("guessed").call("GET /v1/status").assert_problem(401, "is unknown");
 
     // Each operation refuses exactly the roles below the one that the document names.
     let document = admin.anonymous().get("/v1/openapi.json");
@@ -27,7 +27,7 @@ fn tokens_that_are_wrong_expired_revoked_or_too_weak_are_refused() {
         for (method, operation) in operations.as_object().unwrap() {
             let line =
                 format!("{} {}?unknown", method.to_uppercase(), path.replace(['{', '}'], ""));
-            admin.anonymous().call(&line).is_problem(401, "Authorization");
+            admin.anonymous().call(&line).assert_problem(401, "Authorization");
             let needed = operation["security"][0]["token"][0].as_str().unwrap_or("reader");
             let refused = [&reader, &operator].map(|client| client.call(&line).status == 403);
             assert_eq!(refused, [needed != "reader", needed == "administrator"], "{line}");
@@ -39,10 +39,10 @@ fn tokens_that_are_wrong_expired_revoked_or_too_weak_are_refused() {
     output(&node, "token revoke ops");
     // The stream ends, or this would never return.
     std::io::copy(&mut stream.body, &mut std::io::sink()).unwrap();
-    operator.call("GET /v1/status").is_problem(401, "was revoked");
-    admin.call("DELETE /v1/tokens/ops").is_problem(404, "token list");
+    operator.call("GET /v1/status").assert_problem(401, "was revoked");
+    admin.call("DELETE /v1/tokens/ops").assert_problem(404, "token list");
     let expired = eventually(|| Some(brief.call("GET /v1/server")).filter(|it| it.status != 200));
-    expired.is_problem(401, "");
+    expired.assert_problem(401, "");
     let names = admin.get("/v1/tokens")["tokens"].as_array().unwrap().clone();
     assert!(names.iter().map(|it| &it["name"]).eq([&json!("admin"), &json!("viewer")]));
 }
@@ -57,7 +57,7 @@ fn a_login_link_works_once_at_all_nodes_together() {
     let code = link.split_once("/login?code=").unwrap().1;
     let page = all[0].client.anonymous().call(&format!("GET /login?code={code}")).bytes(200);
     assert!(String::from_utf8(page).unwrap().contains(code), "a look does not use the link up");
-    all[0].client.with_token(code).call("GET /v1/status").is_problem(401, "is unknown");
+    all[0].client.with_token(code).call("GET /v1/status").assert_problem(401, "is unknown");
 
     let mut answers: Vec<Response> = std::thread::scope(|scope| {
         let racing = all.each_ref().map(|it| scope.spawn(|| log_in(&it.client, code)));
@@ -75,8 +75,8 @@ fn a_login_link_works_once_at_all_nodes_together() {
 
     let rule = json!({"rule": "deny in any"});
     let foreign = browsers[0].with("Origin: http://localhost:1");
-    foreign.send("POST /v1/rules", &rule).is_problem(403, "another origin");
-    foreign.call("POST /logout").is_problem(403, "another origin");
+    foreign.send("POST /v1/rules", &rule).assert_problem(403, "another origin");
+    foreign.call("POST /logout").assert_problem(403, "another origin");
     let own = browsers[1].with(&format!("Origin: {url}"));
     assert_eq!(own.send("POST /v1/rules", &rule).json(200)["version"], 2);
     assert_eq!(own.call("POST /logout").header("location"), Some("/login"));
@@ -90,7 +90,7 @@ fn the_audit_log_names_caller_action_and_outcome() {
     let mut stream = client.call("GET /v1/events");
     let note = "%3Cb%3E%22a%22%0Ab";
     client.send(&format!("POST /v1/rules?note={note}"), &json!({"rule": "deny in any"})).json(200);
-    client.send("POST /v1/rules", &json!({"rule": "no rule"})).is_problem(422, "");
+    client.send("POST /v1/rules", &json!({"rule": "no rule"})).assert_problem(422, "");
     client.send("POST /v1/rules?dry_run=true", &json!({"rule": "deny in tcp"})).json(200);
 
     let first = client.get("/v1/audit?limit=2");

@@ -23,7 +23,7 @@ fn each_bad_request_gets_a_clear_answer() {
         ("DELETE /v1/flows", 422, "`host`"),
         ("DELETE /v1/rules/1?confirm_within_s=0", 400, "1 to 3600"),
     ] {
-        client.call(line).is_problem(status, words);
+        client.call(line).assert_problem(status, words);
     }
     assert_eq!(client.call("PATCH /v1/settings").header("allow"), Some("GET,HEAD,PUT"));
     let deep_toml = json!({"document": format!("chain = {}", "[".repeat(100_000))}).to_string();
@@ -35,11 +35,11 @@ fn each_bad_request_gets_a_clear_answer() {
         (&deep_toml, 422, ""),
     ] {
         let sent = client.try_send("PUT /v1/settings", "application/json", body.as_bytes());
-        sent.unwrap().is_problem(status, words);
+        sent.unwrap().assert_problem(status, words);
     }
     // The server answers before the body arrives.
     let huge = client.request("PUT /v1/settings", "application/json", &vec![b' '; 5 << 20]);
-    client.exchange(&huge[..huge.len() - (5 << 20)]).unwrap().is_problem(413, "at most");
+    client.exchange(&huge[..huge.len() - (5 << 20)]).unwrap().assert_problem(413, "at most");
     let long_head = format!("GET /v1/status HTTP/1.1\r\nA: {}", "a".repeat(40 << 10));
     assert_eq!(client.exchange(long_head.as_bytes()).unwrap().status, 431);
     assert_eq!(client.exchange(b"\x16\x03\x01 no HTTP\r\n\r\n").unwrap().status, 400);
@@ -70,7 +70,7 @@ fn a_thousand_idle_connections_lock_no_client_out() {
     Sender::new(&node).external_of(Endpoint::v4([10, 0, 0, 7], 5000));
 
     let streams: Vec<_> = (1..64).map(|_| client.call("GET /v1/events")).collect();
-    client.call("GET /v1/events").is_problem(429, "event stream");
+    client.call("GET /v1/events").assert_problem(429, "event stream");
     drop(streams);
     eventually(|| (client.call("GET /v1/events").status == 200).then_some(()));
 }

@@ -22,7 +22,7 @@ fn a_failover_is_an_event_and_without_a_majority_reads_are_stale_and_writes_refu
     assert_eq!(streams[0].event_with(&format!("from {}", first.node.name))["kind"], "failover");
     assert_eq!(streams[1].event_with(&format!("{} is ", first.node.name))["kind"], "member");
     assert!(client.get("/v1/timeline").to_string().contains("has taken over"));
-    client.call(&format!("DELETE /v1/members/{}", second.node.name)).is_problem(409, "answers");
+    client.call(&format!("DELETE /v1/members/{}", second.node.name)).assert_problem(409, "answers");
     client.call(&format!("DELETE /v1/members/{}", first.node.name)).bytes(204);
 
     second.node.end_by(Signal::KILL);
@@ -30,9 +30,11 @@ fn a_failover_is_an_event_and_without_a_majority_reads_are_stale_and_writes_refu
     let rules = eventually(|| Some(client.call("GET /v1/rules")).filter(is_stale));
     assert_eq!(rules.json(200)["rules"][0]["rule"], "allow out any");
     assert_ne!(client.get("/v1/status")["shards_without_majority"], json!([]));
-    client.send("POST /v1/rules", &json!({"rule": "deny in any"})).is_problem(503, "no majority");
+    client
+        .send("POST /v1/rules", &json!({"rule": "deny in any"}))
+        .assert_problem(503, "no majority");
     for line in ["DELETE /v1/tokens/admin", "POST /v1/backups", "POST /v1/settings/confirm"] {
-        client.call(line).is_problem(503, "nothing has changed");
+        client.call(line).assert_problem(503, "nothing has changed");
     }
 }
 

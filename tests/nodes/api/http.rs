@@ -131,7 +131,7 @@ impl Response {
 
     /// Checks that the response is a problem with this status, and these words in its detail.
     #[track_caller]
-    pub(super) fn is_problem(self, status: u16, words: &str) {
+    pub(super) fn assert_problem(self, status: u16, words: &str) {
         let media_type = self.header("content-type").map(str::to_owned);
         let problem = self.json(status);
         assert_eq!(media_type.as_deref(), Some("application/problem+json"));

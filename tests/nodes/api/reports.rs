@@ -38,7 +38,7 @@ fn flows_are_listed_explained_traced_saved_and_ended() {
     }
     assert_eq!(pages(&client, "mappings", "inside=10.0.0.7").concat()[0]["external"], external);
     assert_eq!(pages(&client, "flows", "filter=not+host%3D10.0.0.0/28").concat().len(), 18);
-    client.call("GET /v1/flows?cursor=x").is_problem(422, "`cursor`");
+    client.call("GET /v1/flows?cursor=x").assert_problem(422, "`cursor`");
     sender.be_refused(Endpoint::v4([192, 0, 2, 9], 443), Endpoint::v4([10, 0, 0, 7], 53));
     eventually(|| client.get("/v1/drops?filter=port%3D53")["drops"].get(0).cloned());
     eventually(|| (client.get("/v1/load")["nodes"][0]["name"] == "n1").then_some(()));
@@ -71,7 +71,7 @@ fn slots_move_and_the_status_is_that_of_the_command() {
     let printed: Value = serde_json::from_str(&output(&node, "status --json")).unwrap();
     assert_eq!(keys(&client.get("/v1/status")), keys(&printed));
     assert_eq!(client.get("/v1/members")["members"][0]["replicas"], json!([0, 1, 2]));
-    client.send("POST /v1/slots/moves", &json!({"slots": [0, 2], "to": 9})).is_problem(422, "");
+    client.send("POST /v1/slots/moves", &json!({"slots": [0, 2], "to": 9})).assert_problem(422, "");
     client.send("POST /v1/slots/moves", &json!({"slots": [0, 2], "to": 2})).json(202);
     eventually(|| (client.get("/v1/slots")["shards"][1]["count"] == 34).then_some(()));
     client.call("DELETE /v1/slots/moves").json(200);
@@ -81,15 +81,15 @@ fn slots_move_and_the_status_is_that_of_the_command() {
 fn a_node_is_drained_and_a_plan_is_carried_out() {
     let scratch = tempfile::tempdir().unwrap();
     let [Served { node: _node, client }, _second] = cluster(scratch.path());
-    client.call("GET /v1/plans/drain/n9").is_problem(404, "no node");
+    client.call("GET /v1/plans/drain/n9").assert_problem(404, "no node");
     assert_eq!(client.get("/v1/plans/drain/n1")["is_drained"], false);
     client.call("PUT /v1/members/n1/drain").json(202);
-    client.call("PUT /v1/members/n2/drain").is_problem(409, "last node");
+    client.call("PUT /v1/members/n2/drain").assert_problem(409, "last node");
     eventually(|| (client.get("/v1/plans/drain/n1")["is_done"] == true).then_some(()));
     assert_eq!(client.get("/v1/placement")["nodes"][1]["slots"], 64);
     let outdated = client.get("/v1/plans/rebalance");
     client.call("DELETE /v1/members/n1/drain").bytes(204);
-    client.send("POST /v1/plans/rebalance", &outdated).is_problem(422, "");
+    client.send("POST /v1/plans/rebalance", &outdated).assert_problem(422, "");
     client.call("PUT /v1/members/n1/drain").json(202);
     assert_eq!(client.send("POST /v1/plans/rebalance", &outdated).json(202), outdated);
 }

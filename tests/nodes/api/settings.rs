@@ -33,17 +33,17 @@ fn settings_change_as_a_whole_and_in_parts_and_keep_their_comments() {
     assert_eq!(unchanged.send("PUT /v1/settings", &new).header("etag"), Some("\"2\""));
     let mut sender = Sender::new(&node);
     sender.be_denied(HOST);
-    unchanged.send("PUT /v1/settings", &json!({"document": old})).is_problem(412, "version 2");
+    unchanged.send("PUT /v1/settings", &json!({"document": old})).assert_problem(412, "version 2");
     let made_from_1 = json!({"document": format!("# nearstate settings, version 1\n{old}")});
-    client.send("PUT /v1/settings", &made_from_1).is_problem(412, "version 2");
-    client.send("PUT /v1/settings", &json!({"document": "[chian]"})).is_problem(422, "chain");
+    client.send("PUT /v1/settings", &made_from_1).assert_problem(412, "version 2");
+    client.send("PUT /v1/settings", &json!({"document": "[chian]"})).assert_problem(422, "chain");
 
     client.send("POST /v1/rules", &json!({"rule": "allow out tcp", "position": 1})).json(200);
     client.send("PUT /v1/rules/1", &json!({"rule": "allow out udp"})).json(200);
     sender.external_of(HOST);
-    unchanged.call("DELETE /v1/rules/2").is_problem(412, "");
+    unchanged.call("DELETE /v1/rules/2").assert_problem(412, "");
     client.call("DELETE /v1/rules/2").json(200);
-    client.call("DELETE /v1/rules/2").is_problem(404, "no such rule");
+    client.call("DELETE /v1/rules/2").assert_problem(404, "no such rule");
     assert_eq!(client.get("/v1/rules")["rules"], json!([{"position": 1, "rule": "allow out udp"}]));
 
     let forward = "/v1/forwards/udp/203.0.113.9:53";
@@ -59,7 +59,7 @@ fn settings_change_as_a_whole_and_in_parts_and_keep_their_comments() {
     sender.be_denied(HOST);
     let history = client.get("/v1/settings/versions");
     assert_eq!(history["versions"].as_array().unwrap().last().unwrap()["restored"], 2);
-    client.call("GET /v1/settings/versions/99").is_problem(404, "no version 99");
+    client.call("GET /v1/settings/versions/99").assert_problem(404, "no version 99");
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn backends_that_two_nodes_add_at_once_are_both_kept() {
     });
     let client = &all[0].client;
     client.call(&format!("DELETE {}", path(1))).json(200);
-    client.call(&format!("DELETE {}", path(1))).is_problem(404, "no such backend");
+    client.call(&format!("DELETE {}", path(1))).assert_problem(404, "no such backend");
     let backends = client.get("/v1/services")["services"][0]["backends"].take();
     assert!(backends.as_array().unwrap().iter().map(|it| &it["weight"]).eq([&json!(2); 2]));
 }
@@ -87,11 +87,11 @@ fn another_node_rolls_back_after_the_death_of_the_one_that_took_the_change() {
     let rule = |rule: &str| json!({"rule": rule, "position": 1});
     let open = "POST /v1/rules?confirm_within_s=3600";
     assert_eq!(first.client.send(open, &rule("deny in tcp")).json(200)["rollback"]["restores"], 1);
-    second.client.send("POST /v1/rules", &rule("deny in udp")).is_problem(409, "not confirmed");
+    second.client.send("POST /v1/rules", &rule("deny in udp")).assert_problem(409, "not confirmed");
     third.client.call("POST /v1/settings/confirm").bytes(204);
     first.client.send(open, &rule("deny in icmp")).json(200);
     second.client.call("POST /v1/settings/rollback").bytes(204);
-    first.client.send(open, &rule("no rule")).is_problem(422, "");
+    first.client.send(open, &rule("no rule")).assert_problem(422, "");
     let confirmed = first.client.get("/v1/rules")["rules"].take();
     assert_eq!((&confirmed[0]["rule"], &confirmed[2]), (&json!("deny in tcp"), &json!(null)));
 
@@ -101,7 +101,7 @@ fn another_node_rolls_back_after_the_death_of_the_one_that_took_the_change() {
     stream.event_with("not confirmed in time");
     eventually(|| (third.client.get("/v1/rules")["rules"] == confirmed).then_some(()));
     Sender::new(&third.node).external_of(HOST);
-    third.client.call("POST /v1/settings/confirm").is_problem(409, "no change waits");
+    third.client.call("POST /v1/settings/confirm").assert_problem(409, "no change waits");
 }
 
 #[test]

@@ -18,7 +18,7 @@ fn one_authority_vouches_for_all_nodes() {
         trusting(served, name).wait_until_served();
     }
     assert!(trusting(&second, "edge.example.com").try_send("GET /v1/server", "", b"").is_err());
-    first.client.call("GET /v1/status").is_problem(400, "https://");
+    first.client.call("GET /v1/status").assert_problem(400, "https://");
 
     let link = output(&first.node, "login --url https://n2:8443/");
     let form = link.strip_prefix("https://n2:8443/login?").unwrap();
