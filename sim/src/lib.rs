@@ -82,6 +82,17 @@ pub fn simulate(seed: u64, options: &Options) -> std::io::Result<Outcome> {
     Ok(cluster::Cluster::new(dice::Dice::new(seed), regions.path(), options).run())
 }
 
+/// Runs a simulation in which operators also change failure domains, drains and chosen owners.
+///
+/// # Errors
+/// As [`simulate`].
+pub fn simulate_with_placement(seed: u64, options: &Options) -> std::io::Result<Outcome> {
+    let regions = tempfile::tempdir()?;
+    let mut cluster = cluster::Cluster::new(dice::Dice::new(seed), regions.path(), options);
+    cluster.changes_placement = true;
+    Ok(cluster.run())
+}
+
 /// Returns the simulation's true time and the running node, for log lines.
 #[must_use]
 pub fn here() -> (nearstate_store::Time, nearstate_store::NodeId) {

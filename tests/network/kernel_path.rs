@@ -151,6 +151,31 @@ fn known_flows_stay_in_the_kernel_and_operators_see_that() {
 }
 
 #[test]
+fn a_rebalance_measures_the_packets_that_stay_in_the_kernel() {
+    let Some(rig) = rig() else { return };
+    let _node = node(&rig, "");
+    let flow = Flow::open(&rig, SERVERS[0]);
+    flow.move_into_kernel(&rig);
+    let counts = || ["kernel_packets", "packets_out"].map(|name| count(&rig, name));
+    let before = counts();
+    let plan = std::thread::scope(|scope| {
+        let command = format!("{PROGRAM} rebalance --dry-run --measure 1 --json {TARGET}");
+        let rig = &rig;
+        let planning = scope.spawn(move || rig.run(NODES, &command));
+        while !planning.is_finished() {
+            flow.passes();
+        }
+        planning.join().unwrap()
+    });
+    let after = counts();
+    let [in_kernel, all] = [0, 1].map(|at| after[at] - before[at]);
+    let plan: serde_json::Value = serde_json::from_str(&plan).unwrap();
+    let measured = plan["nodes"][0]["now"]["packets_per_s"].as_u64().unwrap();
+    // The measurement has lasted a second or longer.
+    assert!(all - in_kernel < measured && measured <= all, "{measured}; {in_kernel} of {all}");
+}
+
+#[test]
 fn nothing_leaves_or_stays_attached_after_the_end_of_a_node() {
     let Some(rig) = rig() else { return };
     // The kernel's own clock would find every lease of this node valid.

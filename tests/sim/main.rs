@@ -1,7 +1,7 @@
 //! Whole clusters in one thread each: the same seed does the same twice, and seeds that once failed
 //! do so no more. `cargo run --release -- sim --seeds 0..300` tries more, and faster.
 
-use nearstate_sim::{Counts, Options, Profile, Recording, simulate};
+use nearstate_sim::{Counts, Options, Profile, Recording, simulate, simulate_with_placement};
 
 /// Seeds that once broke a promise, each with what was wrong.
 const ONCE_BROKEN: &[(Profile, u64, &str)] = &[
@@ -125,6 +125,20 @@ fn the_key_of_a_cluster_may_change_while_everything_else_fails() {
         let asked = Options { key_changes: true, ..options(profile) };
         assert_eq!(simulate(seed, &asked).unwrap().violations, [], "seed {seed}");
     }
+}
+
+#[test]
+#[ignore = "long: .ci/long seeds"]
+fn nodes_may_be_drained_and_change_their_domains_while_everything_else_fails() {
+    let mut drains = 0;
+    for seed in 0..8 {
+        let outcome =
+            simulate_with_placement(seed, &Options { nodes: Some(5), ..Options::default() });
+        let outcome = outcome.unwrap();
+        drains += outcome.lines().filter(|line| line.to_string().contains("is drained")).count();
+        assert_eq!(outcome.violations, [], "seed {seed}");
+    }
+    assert!(drains > 8, "{drains} drains");
 }
 
 /// Seeds that real traffic crosses. One in three has a load balancer, and one in three sends

@@ -42,9 +42,9 @@ pub(crate) fn domain_warnings(
     }
     let majorities = held.iter().map(|(domain, shards)| {
         format!(
-            "The domain {domain} holds a majority of the replicas of {}: if it fails, their flows \
-             stop. The cluster spreads at least three replicas over at least three domains, if it \
-             has them.",
+            "The domain {domain} holds a majority of the replicas of {}: if it fails, these \
+             shards stop. To survive that, a cluster needs three replicas, and three domains with \
+             nodes that are not drained.",
             shard_list(shards)
         )
     });

@@ -38,9 +38,7 @@ pub use join::{
 };
 pub use messages::drained_ports::recode_drained_ports;
 pub use messages::node_steering::NodeSteering;
-#[doc(hidden)]
-pub use messages::placement;
-pub use messages::{dry_run, kernel_flow, live, witness_records};
+pub use messages::{dry_run, kernel_flow, live, placement, witness_records};
 use nearstate_store::{ClusterKey, NodeId};
 use node::run_node;
 use packet_parts::{MTU_DEFAULT, early_slots};

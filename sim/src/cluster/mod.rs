@@ -11,6 +11,7 @@ mod key_changes;
 mod operators;
 mod orchestration;
 mod phases;
+mod placement_changes;
 mod replica_counts;
 mod settings_changes;
 mod slot_moves;
@@ -159,6 +160,8 @@ pub(crate) struct Cluster {
     pub(crate) wanted_nodes: u16,
     /// Wanted number of replicas of each shard.
     pub(crate) wanted_replicas: u16,
+    /// Whether operators change domains, drains and chosen owners.
+    pub(crate) changes_placement: bool,
     pub(crate) flows: TestFlows,
     pub(crate) streams: Streams,
     kernel_packets: u64,
@@ -249,6 +252,7 @@ impl Cluster {
             orchestrators_started: 0,
             wanted_nodes,
             wanted_replicas: REPLICAS,
+            changes_placement: false,
             flows: TestFlows::new(topology, options.recording.clone(), flow_dice),
             streams: Streams::default(),
             kernel_packets: 0,
@@ -391,6 +395,7 @@ impl Cluster {
         self.load_new_nodes();
         self.move_slots();
         self.change_replicas();
+        self.change_placement();
         self.change_settings();
         self.end_entries();
         self.phase = self.go_on();
@@ -457,7 +462,8 @@ impl Cluster {
             return Some(missing);
         }
         let missed =
-            maps::flaw(&map, self.wanted_replicas.into()).or_else(|| self.missing_address());
+            maps::flaw(&map, self.wanted_replicas.into()).or_else(|| self.missing_in_placement());
+        let missed = missed.or_else(|| self.missing_address());
         missed.or_else(|| map.shards.iter().find_map(|placement| self.missing_in_shard(placement)))
     }
 

@@ -133,7 +133,7 @@ fn difference(old: &Map, new: &Map) -> String {
     MapDifference::between(old, new).to_string().trim_end().replace('\n', "; ")
 }
 
-/// Describes why a map is not balanced and complete, or returns `None`.
+/// Describes why a map is not complete, or returns `None`.
 pub(crate) fn flaw(map: &Map, replicas: usize) -> Option<String> {
     let alive: Vec<NodeId> = map.alive().map(|member| member.id).collect();
     let odd = map.members.iter().find(|m| m.state != MemberState::Alive && !m.state.is_past());
@@ -158,6 +158,12 @@ pub(crate) fn flaw(map: &Map, replicas: usize) -> Option<String> {
             ));
         }
     }
+    None
+}
+
+/// Describes why nodes differ in their numbers of shards or replicas, or returns `None`.
+pub(crate) fn unevenness(map: &Map) -> Option<String> {
+    let alive: Vec<NodeId> = map.alive().map(|member| member.id).collect();
     let flow = || map.shards.iter().filter(|shard| shard.shard != ShardId::SYSTEM);
     let uneven = |what: &str, count: &dyn Fn(NodeId) -> usize| {
         let counts: Vec<usize> = alive.iter().map(|node| count(*node)).collect();

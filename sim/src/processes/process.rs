@@ -28,6 +28,7 @@ use nearstate_placement::Map;
 use nearstate_placement::messages::api::Request;
 use nearstate_placement::messages::questions::Question;
 use nearstate_placement::system::SystemMachine;
+use nearstate_placement::system::records::Records;
 use nearstate_placement::system::settings::Settings;
 use nearstate_store::consensus::{Compaction, ShardStatus, Timing};
 use nearstate_store::link::PipeLink;
@@ -258,7 +259,13 @@ impl Process {
         self.send(question.encode());
     }
 
-    fn send(&self, request: Vec<u8>) {
+    /// Returns the records that this node knows, once it has started.
+    pub(crate) fn records(&self) -> Option<Arc<Records>> {
+        Some(self.state.half.get()?.view().records())
+    }
+
+    /// Sends an encoded message to this node and ignores the answer.
+    pub(crate) fn send(&self, request: Vec<u8>) {
         let Some(half) = self.state.half.get().cloned() else { return };
         let asking = async move { drop(half.answer(request).await) };
         log::as_member(self.member(), || self.host.inside(|| drop(tokio::spawn(asking))));

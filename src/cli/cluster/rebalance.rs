@@ -17,7 +17,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 /// Number of lines that report the progress of the slots.
-const PROGRESS_LINES: usize = 10;
+const PROGRESS_LINES: usize = 5;
 
 /// The options of `nearstate rebalance`.
 #[derive(Debug, Args)]

@@ -78,8 +78,29 @@ fn a_cluster_rebalances_by_itself() {
     assert!(nodes[1].json("status").1["rebalance_interval_s"].is_null());
 }
 
+/// Rebalances three nodes with two shards.
+fn add_third_shard(traffic: &Traffic, nodes: &[Node]) {
+    let done = traffic.during(nodes, || printed(&nodes[0], "rebalance --measure 1"));
+    assert!(done.contains("shard-3: is added on "), "{done}");
+    assert_eq!(traffic.send_round(nodes).len(), 3, "each node gets packets");
+}
+
 #[test]
-fn a_new_node_gets_a_new_shard_and_durable_nodes_with_spare_tables_return() {
+fn a_node_without_a_shard_gets_a_new_one_without_a_restart() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut nodes = cluster(scratch.path(), 2, "tables = 3");
+    let traffic = Traffic::open(&nodes[0]);
+    add_third_shard(&traffic, &nodes);
+    // A node that joins now begins with the state with which the cluster was formed.
+    nodes.push(start_with(scratch.path(), &nodes, "n4", 0, ""));
+    nodes[0]
+        .map_with(Epoch(0), |map| map.shards.iter().any(|it| it.replicas.contains(&nodes[3].id)));
+    assert_eq!(nodes[0].replicas_agree(3), 200, "each flow has its port");
+}
+
+#[test]
+#[ignore = "long: .ci/long seeds"]
+fn durable_nodes_with_spare_tables_return_before_and_after_a_shard_is_added() {
     const KEYS: &str = "tables = 4\ndurability = \"disk\"";
     let scratch = tempfile::tempdir().unwrap();
     let directory = scratch.path();
@@ -93,11 +114,7 @@ fn a_new_node_gets_a_new_shard_and_durable_nodes_with_spare_tables_return() {
     let traffic = Traffic::open(&nodes[0]);
     restart(&mut nodes);
     nodes[0].replicas_agree(3);
-    traffic.during(&nodes, || {
-        let done = printed(&nodes[0], "rebalance --measure 1");
-        assert!(done.contains("shard-3: is added on "), "{done}");
-    });
-    assert_eq!(traffic.send_round(&nodes).len(), 3, "each node gets packets");
+    add_third_shard(&traffic, &nodes);
     restart(&mut nodes);
     assert_eq!(nodes[0].replicas_agree(3), 200, "each flow has its port");
 }

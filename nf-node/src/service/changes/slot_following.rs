@@ -97,6 +97,10 @@ async fn follow_packets(cluster: &Cluster, followed: &Followed, last: &mut Vec<V
         // New shards are getting their share of the slots.
         return;
     }
+    if !wanted.is_empty() && cluster.preferences().rebalance_interval_s.is_some() {
+        // Automatic rebalancing would move the slots back.
+        return;
+    }
     for (to, slots) in moves(&map, &wanted) {
         let numbers = slots.iter().map(u16::to_string).collect::<Vec<_>>().join(", ");
         tracing::info!(slots = numbers, %to, "slots move to the node where their packets arrive");

@@ -18,7 +18,7 @@ impl Planner<'_> {
         self.move_replica(at, from, to, "level");
     }
 
-    /// Moves a replica of a group in which all replicas are alive.
+    /// Moves a replica of a group in which all other replicas are alive.
     pub(super) fn move_replica(&mut self, at: usize, from: NodeId, to: NodeId, step: &'static str) {
         // A group cannot lose its owner, nor one of two live voters. It gets one more first, and
         // `shrink` then takes one.

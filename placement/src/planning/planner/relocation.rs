@@ -9,7 +9,7 @@
 
 use super::Planner;
 use crate::limits::REPLICAS_MAX;
-use crate::map::ShardPlacement;
+use crate::map::{MemberState, ShardPlacement};
 use core::cmp::Reverse;
 use nearstate_store::NodeId;
 
@@ -55,9 +55,11 @@ impl Planner<'_> {
         }
         let targets = self.targets();
         let shards = self.map.shards.iter().enumerate();
-        let found = shards.filter(|(_, it)| self.is_complete(it) && self.is_settled(it)).find_map(
-            |(at, shard)| self.best_relocation(shard, &targets).map(|(from, to)| (at, from, to)),
-        );
+        let found = shards
+            .filter(|(_, it)| it.replicas.len() == wanted && self.is_settled(it))
+            .find_map(|(at, shard)| {
+                self.best_relocation(shard, &targets).map(|(from, to)| (at, from, to))
+            });
         let Some((at, from, to)) = found else { return false };
         self.move_replica(at, from, to, "relocate");
         true
@@ -76,7 +78,18 @@ impl Planner<'_> {
                 || self.preferences.neighbours(node, &shard.replicas) > 0
         };
         // A group of the largest size has no room for a replica beside that of its owner.
-        let can_go = |node| shard.replicas.len() < REPLICAS_MAX || !self.owns(shard, node);
+        let has_room = |node| shard.replicas.len() < REPLICAS_MAX || !self.owns(shard, node);
+        // A drained node may be suspected, if the others are a majority without it.
+        let is_spared = |node| {
+            self.map.state_of(node) == MemberState::Suspected
+                && self.preferences.is_drained(node)
+                && shard.replicas.len() > 2
+                && !self.owns(shard, node)
+        };
+        let can_go = |node| {
+            let is_ready = |id: &NodeId| self.is_alive(*id) || *id == node && is_spared(node);
+            has_room(node) && shard.replicas.iter().all(is_ready)
+        };
         let sources = shard.replicas.iter().copied();
         sources
             .filter(|from| (lacks_chosen || is_misplaced(*from)) && Some(*from) != chosen)

@@ -5,7 +5,7 @@
 //! rounds. And a pause follows, which doubles while rebalances come soon after each other.
 //!
 //! **Invariant:** Noise around an even load moves nothing. Test:
-//! `noise_moves_nothing_and_a_lasting_overload_is_ended_once`.
+//! `noise_moves_nothing_and_a_lasting_overload_is_ended_for_good`.
 
 use super::{Measurement, RebalancePlan, plan_rebalance};
 use crate::map::Map;

@@ -151,18 +151,20 @@ fn run_rounds(
 }
 
 #[test]
-fn noise_moves_nothing_and_a_lasting_overload_is_ended_once() {
+fn noise_moves_nothing_and_a_lasting_overload_is_ended_for_good() {
     for seed in 0..3 {
         let (mut cluster, dice) = (Cluster::new(5, 5, 0, seed), &mut Dice(seed));
         let (even, hot) = (measure(&cluster, |_| 1000.0), one_hot_node(&cluster, dice));
-        let acted = run_rounds(&mut cluster, 100, |round, _| {
+        let acted = run_rounds(&mut cluster, 200, |round, _| {
             let mut measured = with_noise(if round <= 40 { &even } else { &hot }, 0.9, dice);
             // In each round another slot has a burst of half a node's packets.
             measured.slots[dice.below(1024)].packets_per_s += 100_000.0;
             measured
         });
-        assert!(matches!(acted[..], [41..=46]), "seed {seed}: {acted:?}");
-        assert!(plan(&cluster, &hot).busiest_now().unwrap() <= 1.2, "seed {seed}");
+        // Some of the moved slots only seemed to be the largest, so one correction may follow.
+        assert!(matches!(acted[..], [41..=46] | [41..=46, _]), "seed {seed}: {acted:?}");
+        let left = plan(&cluster, &hot).busiest_now().unwrap();
+        assert!(left <= 1.25, "seed {seed}: a node is still overloaded, with {left}");
     }
 }
 

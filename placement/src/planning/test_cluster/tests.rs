@@ -134,6 +134,14 @@ fn a_drained_node_keeps_only_the_replicas_that_no_other_node_can_take() {
 }
 
 #[test]
+fn a_suspected_node_can_be_drained() {
+    let mut cluster = Cluster::new(5, 5, 0, 1);
+    cluster.set_state("n2", MemberState::Suspected);
+    cluster.preferences.drained.insert("n2".to_owned());
+    cluster.assert_settles_well();
+}
+
+#[test]
 fn the_only_replica_of_a_shard_leaves_a_drained_node() {
     let mut cluster = Cluster::new(3, 3, 0, 1);
     cluster.map.replicas_wanted = 1;
