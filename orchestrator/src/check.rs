@@ -3,7 +3,7 @@
 
 use crate::inventory::{Inventory, ProcessState};
 use crate::plan::{Plan, PlannedNode, SEEDS_MAX, Start, Wanted};
-use crate::policy::Policy;
+use crate::policy::{Goal, Policy};
 use std::collections::BTreeSet;
 use thiserror::Error;
 
@@ -53,6 +53,16 @@ pub enum Violation {
 /// Returns all rules that the step from `parent` to `plan` breaks.
 #[must_use]
 pub fn check(policy: &Policy, seen: &Inventory, parent: &Plan, plan: &Plan) -> Vec<Violation> {
+    check_for(&Goal::of(policy), seen, parent, plan)
+}
+
+/// Returns all rules that a step towards a goal breaks.
+pub(crate) fn check_for(
+    goal: &Goal,
+    seen: &Inventory,
+    parent: &Plan,
+    plan: &Plan,
+) -> Vec<Violation> {
     let mut found = Vec::new();
     if plan.parent != Some(parent.number) || plan.number != parent.number + 1 {
         found.push(Violation::Lineage(plan.number));
@@ -64,7 +74,7 @@ pub fn check(policy: &Policy, seen: &Inventory, parent: &Plan, plan: &Plan) -> V
         }
         let before = parent.nodes.iter().find(|before| before.name == node.name);
         if Some(node) != before {
-            check_node(policy, seen, before, node, &mut found);
+            check_node(goal, seen, before, node, &mut found);
         }
     }
     for before in parent.nodes.iter().filter(|before| !names.contains(&before.name)) {
@@ -72,13 +82,13 @@ pub fn check(policy: &Policy, seen: &Inventory, parent: &Plan, plan: &Plan) -> V
             found.push(Violation::Forgotten(before.name.clone()));
         }
     }
-    check_forming(seen, plan, &mut found);
-    check_stops(policy, seen, parent, plan, &mut found);
+    check_forming(goal, seen, plan, &mut found);
+    check_stops(goal, seen, parent, plan, &mut found);
     found
 }
 
 fn check_node(
-    policy: &Policy,
+    goal: &Goal,
     seen: &Inventory,
     before: Option<&PlannedNode>,
     node: &PlannedNode,
@@ -107,7 +117,7 @@ fn check_node(
     if node.generation != known + 1 {
         found.push(Violation::Generation(name(), known, node.generation));
     }
-    if !(1..=policy.nodes).any(|number| policy.name(number) == node.name) {
+    if !goal.names.contains(&node.name) {
         found.push(Violation::BeyondPolicy(name()));
     }
     let lives = seen
@@ -132,14 +142,14 @@ fn has_ended(seen: &Inventory, node: &PlannedNode) -> bool {
     })
 }
 
-fn check_forming(seen: &Inventory, plan: &Plan, found: &mut Vec<Violation>) {
+fn check_forming(goal: &Goal, seen: &Inventory, plan: &Plan, found: &mut Vec<Violation>) {
     let forming = plan.nodes.iter().filter(|node| node.wanted == Wanted::Run(Start::Form));
     for (count, node) in forming.enumerate() {
         let launched = seen
             .nodes
             .iter()
             .any(|seen| seen.name == node.name && seen.generation >= node.generation);
-        if count > 0 || (seen.cluster_exists && !launched) {
+        if (count > 0 && !goal.forms_together) || (seen.cluster_exists && !launched) {
             found.push(Violation::SecondCluster(node.name.clone()));
         }
     }
@@ -149,7 +159,7 @@ fn check_forming(seen: &Inventory, plan: &Plan, found: &mut Vec<Violation>) {
 /// nodes that are not ready, do not count. Earlier stop orders stay valid even if other nodes have
 /// died since; they only forbid new ones.
 fn check_stops(
-    policy: &Policy,
+    goal: &Goal,
     seen: &Inventory,
     parent: &Plan,
     plan: &Plan,
@@ -163,7 +173,7 @@ fn check_stops(
         })
     };
     let counts = |node: &&PlannedNode| {
-        let surplus = !(1..=policy.nodes).any(|number| policy.name(number) == node.name);
+        let surplus = !goal.names.contains(&node.name);
         surplus && is_ready(&node.name) && node.wanted == Wanted::Stop
     };
     let is_new = |node: &PlannedNode| !parent.nodes.contains(node);

@@ -329,7 +329,7 @@ fn remove_files(directory: &Path) {
 }
 
 /// Returns the end of a log as text. Empty if the log cannot be read.
-fn log_tail(path: &Path) -> String {
+pub(crate) fn log_tail(path: &Path) -> String {
     let read = || -> std::io::Result<Vec<u8>> {
         let mut file = File::open(path)?;
         let length = file.metadata()?.len();

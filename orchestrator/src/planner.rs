@@ -23,11 +23,11 @@
 //! 5. `replace`: an ended process is started again under its name, as the next generation, unless a
 //!    node of that name runs elsewhere;
 //! 6. `launch`: wanted names without any process yet are started. The first one forms the cluster,
-//!    and the others wait for it.
+//!    and the others wait for it, unless they all form it together.
 
 use crate::inventory::{Inventory, NodeSeen, ProcessState};
 use crate::plan::{Plan, PlannedNode, SEEDS_MAX, Start, Wanted};
-use crate::policy::Policy;
+use crate::policy::{Goal, Policy};
 use core::fmt;
 
 /// One line of a report.
@@ -59,8 +59,14 @@ pub struct Planned {
 /// Plans the next processes.
 #[must_use]
 pub fn plan(policy: &Policy, seen: &Inventory, parent: &Plan) -> Planned {
+    plan_for(&Goal::of(policy), policy, seen, parent)
+}
+
+/// Plans the processes of a goal, with the time limits of a policy.
+pub(crate) fn plan_for(goal: &Goal, policy: &Policy, seen: &Inventory, parent: &Plan) -> Planned {
     let nodes = parent.nodes.clone();
-    let mut planner = Planner { policy, seen, nodes, report: Vec::new(), given_up: Vec::new() };
+    let mut planner =
+        Planner { goal, policy, seen, nodes, report: Vec::new(), given_up: Vec::new() };
     planner.plan_stop_late();
     planner.plan_stop_outcast();
     planner.plan_stop_surplus();
@@ -80,6 +86,7 @@ const fn is_outcast(seen: &NodeSeen) -> bool {
 }
 
 struct Planner<'a> {
+    goal: &'a Goal,
     policy: &'a Policy,
     seen: &'a Inventory,
     nodes: Vec<PlannedNode>,
@@ -99,7 +106,7 @@ impl<'a> Planner<'a> {
     }
 
     fn is_wanted(&self, name: &str) -> bool {
-        self.policy.names().any(|wanted| wanted == name)
+        self.goal.names.iter().any(|wanted| wanted == name)
     }
 
     fn runs(&self, at: usize) -> bool {
@@ -160,14 +167,14 @@ impl<'a> Planner<'a> {
     }
 
     fn plan_clear(&mut self) {
-        let policy = self.policy;
+        let goal = self.goal;
         let seen = self.seen;
         let mut cleared = Vec::new();
         self.nodes.retain(|node| {
             let ended = seen
                 .node(&node.name)
                 .is_some_and(|seen| seen.generation == node.generation && !seen.is_running());
-            let wanted = policy.names().any(|name| name == node.name);
+            let wanted = goal.names.contains(&node.name);
             let keep = wanted || !ended;
             if !keep {
                 cleared.push(node.name.clone());
@@ -211,8 +218,8 @@ impl<'a> Planner<'a> {
     }
 
     fn plan_launch(&mut self) {
-        let policy = self.policy;
-        for name in policy.names() {
+        let goal = self.goal;
+        for name in goal.names.iter().cloned() {
             if self.nodes.iter().any(|node| node.name == name) {
                 continue;
             }
@@ -231,12 +238,12 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// How a process of this name enters the cluster. `None` while it cannot. Only the first name
-    /// forms a cluster, and only if none ever existed: a second cluster of the same name would
-    /// split the state.
+    /// How a process of this name enters the cluster. `None` while it cannot. A cluster is formed
+    /// only if none exists: a second cluster of the same name would split the state.
     fn start_of(&self, name: &str) -> Option<Start> {
         if !self.seen.cluster_exists {
-            return (name == self.policy.name(1)).then_some(Start::Form);
+            let is_first = self.goal.names.first().is_some_and(|first| first == name);
+            return (is_first || self.goal.forms_together).then_some(Start::Form);
         }
         let others = self.seen.ready().filter(|(seen, _)| seen.name != name);
         let others = others.map(|(_, ready)| ready.listen);

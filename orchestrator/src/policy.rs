@@ -79,6 +79,23 @@ impl Policy {
     }
 }
 
+/// The nodes that a plan should run.
+#[derive(Clone, Debug)]
+pub(crate) struct Goal {
+    /// Names of the nodes.
+    pub(crate) names: Vec<String>,
+    /// Whether all nodes may form the cluster, because they wait for a majority of each other.
+    /// Otherwise only the first one may.
+    pub(crate) forms_together: bool,
+}
+
+impl Goal {
+    /// The numbered nodes of a policy.
+    pub(crate) fn of(policy: &Policy) -> Self {
+        Self { names: policy.names().collect(), forms_together: false }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

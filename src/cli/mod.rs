@@ -19,6 +19,7 @@ mod key;
 mod lab;
 mod nat;
 mod node;
+mod orchestrate;
 mod output;
 mod ready;
 mod reference;
@@ -67,6 +68,8 @@ enum Command {
     Demo(demo::DemoArgs),
     /// Run one node of a cluster
     Node(node::NodeArgs),
+    /// Run the nodes of a policy as processes or containers: replace dead ones, and scale by load
+    Orchestrate(orchestrate::OrchestrateArgs),
     /// Create or change the key file that secures the connections between nodes, and from commands
     /// to nodes
     Key(key::KeyArgs),
@@ -167,6 +170,7 @@ pub(crate) fn main() -> ExitCode {
     let ended = match cli.command {
         Command::Demo(args) => demo::run(args),
         Command::Node(args) => node::run(&args),
+        Command::Orchestrate(args) => block_on(orchestrate::run(&args)),
         Command::Lab(args) => lab::run(&args),
         Command::Key(args) => key::run(&args),
         Command::Reload(args) => block_on(reload::run(&args)),

@@ -31,7 +31,7 @@ use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 const LOG_VARIABLE: &str = "NEARSTATE_LOG";
 /// Default log filter. Nearstate logs the events of the consensus library itself, so the library's
 /// own log is off.
-const LOG_DEFAULT: &str = "info,openraft=off";
+pub(super) const LOG_DEFAULT: &str = "info,openraft=off";
 
 /// The example configuration, with the range and default of every key.
 const EXAMPLE: &str = include_str!("../../examples/node.toml");

@@ -252,6 +252,15 @@ pub(crate) const MARKS: Target = Target {
     seal: seal::nothing,
 };
 
+/// Logs of containers, as a Docker Engine sends them to the orchestrator.
+pub(crate) const CONTAINER_LOGS: Target = Target {
+    name: "container_logs",
+    samples: || vec![("two-streams", b"\x01\0\0\0\0\0\0\x03ab\n\x02\0\0\0\0\0\0\x01c".to_vec())],
+    is_fresh: false,
+    read: |bytes| nearstate_orchestrator::container_log_text(bytes).is_some(),
+    seal: seal::nothing,
+};
+
 /// Messages between nodes that may belong to different clusters. The first byte separates questions
 /// from answers.
 pub(crate) const PRESENCES: Target = Target {

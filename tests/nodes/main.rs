@@ -15,6 +15,7 @@ mod locality;
 mod moves;
 mod one_cluster;
 mod operators;
+mod orchestration;
 mod outputs;
 mod placement;
 mod process;

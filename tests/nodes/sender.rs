@@ -6,16 +6,22 @@ use nearstate_nf_node::packet::{PacketBuilder, parse};
 use nearstate_nf_node::port::shm::{ShmEvent, ShmPeer};
 use nearstate_placement::{FlowTuple, Side};
 use nearstate_store::Endpoint;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
-const WEB: Endpoint = Endpoint::v4([192, 0, 2, 1], 443);
+pub(crate) const WEB: Endpoint = Endpoint::v4([192, 0, 2, 1], 443);
 
 /// The test's end of a node's shared-memory port.
 pub(crate) struct Sender(ShmPeer);
 
 impl Sender {
     pub(crate) fn new(node: &Node) -> Self {
-        Self(ShmPeer::open(&node.ring()).unwrap())
+        Self::at(&node.ring())
+    }
+
+    /// Opens the ring in this file.
+    pub(crate) fn at(ring: &Path) -> Self {
+        Self(ShmPeer::open(ring).unwrap())
     }
 
     /// Sends a packet from outside that the node has to drop.

@@ -1,5 +1,10 @@
 //! The interface to start processes. [`process`] starts them as children of this process.
+//!
+//! The nodes of a [`crate::Fleet`] outlive it. Its launchers keep no state, and list their nodes.
 
+mod detached;
+pub(crate) mod docker;
+pub(crate) mod host;
 pub mod process;
 pub mod ready_line;
 

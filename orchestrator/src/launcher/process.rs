@@ -175,7 +175,7 @@ async fn next_order(orders: &mut mpsc::Receiver<Order>) -> Order {
     orders.recv().await.unwrap_or(Order::Kill)
 }
 
-fn exit_of(status: ExitStatus) -> Exit {
+pub(super) fn exit_of(status: ExitStatus) -> Exit {
     match (status.code(), status.signal()) {
         (Some(code), _) => Exit::Code(code),
         (None, Some(signal)) => Exit::Signal(signal),

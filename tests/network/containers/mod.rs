@@ -1,4 +1,4 @@
-//! The image under Docker Compose, and the Helm chart on Kubernetes. Both run in enclosures.
+//! The image under Docker Compose, the orchestrator and Kubernetes. All run in enclosures.
 //!
 //! The image has the program in `NEARSTATE_PROGRAM`, or else that of this build. `NEARSTATE_TOOLS`
 //! names the directory with the programs from conda-forge.
@@ -6,6 +6,7 @@
 mod compose;
 mod echo;
 mod kubernetes;
+mod orchestrator;
 
 use crate::rig::PROGRAM;
 use nearstate_test_needs::{self as needs, Need};

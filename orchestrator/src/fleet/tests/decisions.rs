@@ -1,0 +1,244 @@
+//! Rosters and orders, against a small model of hosts and of the cluster.
+
+use crate::fleet::FleetPolicy;
+use crate::fleet::orders::HostOrder;
+use crate::fleet::roster::{Job, Roster};
+use crate::fleet::scaling::{Demand, Direction};
+use crate::fleet::staffing::Situation;
+use crate::fleet::survey::{Sample, Survey};
+use crate::launcher::host::{Action, Ending, Instance, Listing, Resources};
+use nearstate_placement::{Map, Member, MemberState};
+use nearstate_store::{Epoch, NodeId, Time};
+use proptest::prelude::*;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+/// Hosts a and b share a rack. Host d has no room for a node.
+const HOSTS: [(&str, &str); 5] = [
+    ("a", "domain = 'r1'\ncores = 2"),
+    ("b", "domain = 'r1'\ncores = 4\nnodes-max = 2"),
+    ("c", "domain = 'r2'\ncores = 2"),
+    ("d", "domain = 'r3'\ncores = 64\nmemory-mib = 100"),
+    ("e", "domain = 'r2'\ncores = 2\nmemory-mib = 9000"),
+];
+
+struct Model {
+    policy: FleetPolicy,
+    survey: Survey,
+    roster: Roster,
+    done: Vec<Job>,
+    now: Time,
+    instances: BTreeMap<String, Instance>,
+    map: Map,
+    silent: BTreeSet<usize>,
+    stalled: BTreeSet<String>,
+    is_settled: bool,
+    /// Jobs and orders, in their order.
+    steps: Vec<String>,
+}
+
+impl Model {
+    fn new(min: u16, max: u16) -> Self {
+        let host = |(at, (name, keys))| {
+            format!("[[host]]\nname = '{name}'\naddress = '127.0.{at}.1'\n{keys}\n")
+        };
+        let text = format!(
+            "size = {{ min = {min}, max = {max} }}\nprocess.directory = 'n'\n{}[node]\n\
+             cluster = 'x'\nport = {{ kind = 'shm', path = 'p' }}\n\
+             chain = {{ functions = ['firewall'], firewall.rules = ['allow out any'] }}",
+            HOSTS.into_iter().enumerate().map(host).collect::<String>()
+        );
+        let policy = FleetPolicy::parse(&text, Path::new("/missing")).unwrap();
+        let mut model = Self {
+            survey: Survey::new(&policy),
+            policy,
+            roster: Roster::default(),
+            done: Vec::new(),
+            now: Time(0),
+            instances: BTreeMap::new(),
+            map: Map::unformed(),
+            silent: BTreeSet::new(),
+            stalled: BTreeSet::new(),
+            is_settled: true,
+            steps: Vec::new(),
+        };
+        model.settle();
+        model
+    }
+
+    fn observe(&mut self) {
+        let Self { policy, survey, now, .. } = self;
+        for host in 0..policy.hosts.len() {
+            if self.silent.contains(&host) {
+                survey.on_silence(host, *now);
+                continue;
+            }
+            let is_here = |it: &&Instance| policy.seat(&it.name).unwrap().host == host;
+            let instances = self.instances.values().filter(is_here).cloned().collect();
+            let resources = Resources { cores: 1.0, memory_mib: 8000 };
+            survey.on_listing(host, &Listing { resources, instances }, &self.roster.nodes, *now);
+        }
+        let mut sample = Sample { is_settled: self.is_settled, ..Sample::default() };
+        sample.stalled.clone_from(&self.stalled);
+        for member in self.map.alive() {
+            let instance = &self.instances[&member.name].id;
+            survey.on_ready(&member.name, instance, (member.id, member.address));
+            survey.on_map(self.map.clone(), *now);
+            sample.busy.insert(member.name.clone(), 0.5);
+        }
+        survey.on_sample(sample, *now);
+    }
+
+    /// Lets a second pass, and takes one step.
+    fn step(&mut self, direction: Option<Direction>) {
+        self.now = self.now.plus_ms(1000);
+        self.observe();
+        let Self { policy, survey, roster, done, now, .. } = &*self;
+        let situation = Situation { policy, survey, roster, done, now: *now };
+        let next = situation.staffing(direction.map(|direction| Demand { direction, busy: 0.5 }));
+        let situation = Situation { roster: &next.roster, ..situation };
+        let (orders, job) = (situation.orders(), situation.job());
+        self.roster = next.roster;
+        self.done.retain(|job| self.roster.lists(job));
+        self.steps.extend(job.iter().map(|job| format!("{job:?}").replace('"', "")));
+        self.done.extend(job);
+        orders.into_iter().for_each(|order| self.execute(order));
+    }
+
+    fn execute(&mut self, HostOrder { host, order, .. }: HostOrder) {
+        assert!(!self.silent.contains(&host));
+        let name = order.name.clone();
+        let runs = self.running().contains(&&*name);
+        match order.action {
+            Action::Start(_) => {
+                assert!(!runs && self.roster.nodes.contains(&name));
+                let id = NodeId(self.map.members.len() as u64 + 1);
+                let address = self.policy.seat(&name).unwrap().listen;
+                let (ports, state) = (vec![String::new()], MemberState::Alive);
+                self.map.members.push(Member { id, name: name.clone(), address, ports, state });
+                self.map.epoch = Epoch(self.map.epoch.0 + 1);
+                let instance = Instance { name: name.clone(), id: id.0.to_string(), ending: None };
+                self.instances.insert(name.clone(), instance);
+                self.steps.push(format!("Start({name})"));
+            }
+            Action::Stop(_) | Action::Kill(_) => {
+                self.end(&name);
+                self.steps.push(format!("Stop({name})"));
+            }
+            Action::Remove(_) => assert!(!runs && self.instances.remove(&name).is_some()),
+        }
+        self.survey.on_done(&order, self.now);
+    }
+
+    fn end(&mut self, name: &str) {
+        self.stalled.remove(name);
+        self.instances.entry(name.to_owned()).and_modify(|it| it.ending = Some(Ending::default()));
+        let members = self.map.members.iter_mut().filter(|member| member.name == name);
+        members.for_each(|member| member.state = MemberState::Dead);
+    }
+
+    /// Takes steps for some time, and returns all since the last call.
+    fn settle(&mut self) -> String {
+        (0..20).for_each(|_| self.step(None));
+        core::mem::take(&mut self.steps).join(" ")
+    }
+
+    fn after(&mut self, direction: Direction) -> String {
+        self.step(Some(direction));
+        self.settle()
+    }
+
+    fn running(&self) -> Vec<&str> {
+        self.instances.values().filter(|it| it.ending.is_none()).map(|it| &*it.name).collect()
+    }
+}
+
+#[test]
+fn hosts_are_chosen_by_domain_then_by_free_cores_then_by_free_memory() {
+    assert_eq!(Model::new(6, 6).roster.nodes, ["b", "e", "b-2", "c", "a"]);
+}
+
+#[test]
+fn the_size_follows_the_load_within_its_limits_and_a_drain_comes_before_the_end() {
+    let mut model = Model::new(2, 3);
+    assert_eq!(model.after(Direction::In), "");
+    assert_eq!(model.after(Direction::Out), "Start(b-2) Rebalance");
+    assert_eq!(model.after(Direction::Out), "");
+    assert_eq!(model.after(Direction::In), "Drain(b-2) Stop(b-2) Undrain(b-2) Rebalance");
+    assert_eq!(model.instances.len(), 2);
+}
+
+#[test]
+fn a_durable_cluster_keeps_a_node_for_each_replica() {
+    let mut model = Model::new(1, 3);
+    model.policy.is_durable = true;
+    model.map.replicas_wanted = 2;
+    for direction in [Direction::Out, Direction::Out, Direction::In, Direction::In] {
+        model.after(direction);
+    }
+    assert_eq!(model.running(), ["b", "e"]);
+}
+
+#[test]
+fn the_size_stays_while_a_shard_lacks_a_replica() {
+    let mut model = Model::new(2, 4);
+    model.after(Direction::Out);
+    model.is_settled = false;
+    assert_eq!([model.after(Direction::Out), model.after(Direction::In)], ["", ""]);
+}
+
+#[test]
+fn the_node_of_a_silent_host_is_replaced_only_when_it_stops_serving() {
+    let mut model = Model::new(2, 2);
+    model.silent.insert(4);
+    assert_eq!(model.settle(), "");
+    model.end("e");
+    assert_eq!(model.settle(), "Start(c) Rebalance");
+    model.silent.clear();
+    assert_eq!(model.settle(), "");
+    assert!(!model.instances.contains_key("e"));
+}
+
+#[test]
+fn stalled_nodes_are_restarted_after_a_while_one_at_a_time() {
+    let mut model = Model::new(3, 3);
+    model.stalled.extend(["b".to_owned(), "e".to_owned()]);
+    assert_eq!(model.settle(), "");
+    while model.steps.is_empty() {
+        model.step(None);
+    }
+    model.is_settled = false;
+    assert_eq!(model.settle(), "Stop(b) Start(b)");
+    model.is_settled = true;
+    assert_eq!(model.settle(), "Stop(e) Start(e)");
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
+    /// The steps assert the rules for plans and orders.
+    #[test]
+    fn after_any_faults_exactly_the_roster_runs(
+        events in prop::collection::vec((0..6_u8, 0..HOSTS.len()), 0..60),
+    ) {
+        let mut model = Model::new(2, 4);
+        for (event, host) in events {
+            match event {
+                0 => model.end(HOSTS[host].0),
+                1 => _ = model.silent.insert(host),
+                2 => _ = model.silent.remove(&host),
+                3 => model.step(Some(Direction::Out)),
+                4 => model.step(Some(Direction::In)),
+                _ => model.step(None),
+            }
+        }
+        model.silent.clear();
+        model.settle();
+        prop_assert_eq!(model.settle(), "");
+        let mut wanted = model.roster.nodes.clone();
+        wanted.sort();
+        prop_assert!((2..=4).contains(&wanted.len()));
+        prop_assert_eq!(model.running(), wanted);
+        prop_assert!(model.roster.drained.is_empty() && !model.roster.needs_rebalance);
+    }
+}

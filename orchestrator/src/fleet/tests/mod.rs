@@ -1,0 +1,4 @@
+//! Tests of the pure parts of a fleet.
+
+mod decisions;
+mod policies;

@@ -1,0 +1,6 @@
+//! Runs `nearstate orchestrate` with nodes that are processes.
+
+mod life;
+mod policies;
+mod scaling;
+mod site;
