@@ -139,6 +139,18 @@ fn speed_compares_each_system_with_nftables_on_the_same_route() {
     assert!(lab.steered("inside") > 0 && lab.steered("outside") > 0);
 }
 
+#[test]
+#[ignore = "long: .ci/long programs"]
+fn the_load_adds_and_removes_nodes_and_no_packet_is_lost() {
+    let Some(lab) = Lab::up("lab-elastic", "") else { return };
+    let found = lab.finds("elasticity", &["--check"]);
+    let steps = found["steps"].as_array().unwrap();
+    let of = |cause: &str| steps.iter().find(|step| step["cause"] == cause).unwrap();
+    assert!(of("overload")["serves_after_s"].is_number(), "{found}");
+    assert!(of("death")["serves_after_s"].is_number(), "{found}");
+    assert_eq!([&of("death")["nodes"], &of("low load")["nodes"]], [3, 1], "{found}");
+}
+
 /// Every packet goes to a random node.
 #[test]
 #[ignore = "long: .ci/long programs"]

@@ -90,7 +90,6 @@ enum Request {
     Settle(Sender<Result<(), String>>),
     /// Ends the node of this host in good order. The orchestrator starts another one.
     Restart(u16, Sender<Result<(), String>>),
-    SetNodes(u16, Sender<()>),
     Harm(Accident, Sender<Result<(), String>>),
     Count(Sender<PacketCounts>),
 }
@@ -109,21 +108,9 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Starts a node on each host, and waits until each shard has an owner and all replicas.
     pub(crate) fn start(lab: &Lab) -> Result<Self, LabError> {
-        for number in 1..=lab.config.nodes {
-            lab.ip(Host::Node(number), "link set inside up\nlink set outside up\n")?;
-        }
-        let mut switches = Vec::new();
-        if lab.config.steering == Steering::Switch {
-            for router in [Host::Inner, Host::Outer] {
-                switches.extend(switches::start(lab, router)?);
-            }
-            route_to(lab, Middle::Segment(&[]))?;
-        }
+        let switches = prepare(lab)?;
         let failed = |error: &dyn ToString| LabError::Failed(error.to_string());
         let key = lab.directory().join(KEY_FILE);
-        if !key.exists() {
-            ClusterKey::create(&key).map_err(|error| failed(&error))?;
-        }
         let program = std::env::current_exe().map_err(LabError::file("nearstate"))?;
         let config = lab.config.clone();
         let key_file = key.clone();
@@ -163,12 +150,7 @@ impl Cluster {
         let mut cluster =
             Self { requests, more_settings, controller, steerers, _switches: switches };
         cluster.settle()?;
-        if matches!(lab.config.steering, Steering::Owners | Steering::Switch) {
-            cluster.steerers = vec![
-                start_steerer(lab, Host::Inner, ["inside", "clients"])?,
-                start_steerer(lab, Host::Outer, ["outside", "servers"])?,
-            ];
-        }
+        cluster.steerers = start_steerers(lab, &lab.directory().join("nodes/n1.1/node.toml"))?;
         Ok(cluster)
     }
 
@@ -188,11 +170,6 @@ impl Cluster {
             self.settle()?;
         }
         Ok(())
-    }
-
-    /// Sets the number of nodes, without waiting for the change.
-    pub(crate) fn set_nodes(&self, nodes: u16) -> Result<(), LabError> {
-        self.ask(|answer| Request::SetNodes(nodes, answer))
     }
 
     /// Injects a failure into the node that owns most shards.
@@ -231,11 +208,45 @@ impl Drop for Cluster {
     }
 }
 
+/// Gives the hosts what their nodes need: links, the key, and switches if the lab steers by them.
+/// Returns the processes of the switches.
+pub(super) fn prepare(lab: &Lab) -> Result<Vec<Daemon>, LabError> {
+    for number in 1..=lab.config.nodes {
+        lab.ip(Host::Node(number), "link set inside up\nlink set outside up\n")?;
+    }
+    let mut switches = Vec::new();
+    if lab.config.steering == Steering::Switch {
+        for router in [Host::Inner, Host::Outer] {
+            switches.extend(switches::start(lab, router)?);
+        }
+        route_to(lab, Middle::Segment(&[]))?;
+    }
+    let key = lab.directory().join(KEY_FILE);
+    if !key.exists() {
+        ClusterKey::create(&key).map_err(|error| LabError::Failed(error.to_string()))?;
+    }
+    Ok(switches)
+}
+
+/// Starts the steerers that the lab's steering needs, with the configuration of any node.
+pub(super) fn start_steerers(lab: &Lab, config: &Path) -> Result<Vec<Daemon>, LabError> {
+    if !matches!(lab.config.steering, Steering::Owners | Steering::Switch) {
+        return Ok(Vec::new());
+    }
+    Ok(vec![
+        start_steerer(lab, config, Host::Inner, ["inside", "clients"])?,
+        start_steerer(lab, config, Host::Outer, ["outside", "servers"])?,
+    ])
+}
+
 /// Starts the steerer of a router. Its output goes to a file of the lab.
-fn start_steerer(lab: &Lab, router: Host, [side, from]: [&str; 2]) -> Result<Daemon, LabError> {
+fn start_steerer(
+    lab: &Lab,
+    config: &Path,
+    router: Host,
+    [side, from]: [&str; 2],
+) -> Result<Daemon, LabError> {
     let program = std::env::current_exe().map_err(LabError::file("nearstate"))?;
-    // The steerer reads only settings that are equal in the configurations of all nodes.
-    let config = lab.directory().join("nodes/n1.1/node.toml");
     let mut command = lab.command(router, &program.to_string_lossy());
     command.args(["steer", "--side", side, "--config"]).arg(config);
     if lab.config.steering == Steering::Switch {
@@ -260,7 +271,7 @@ fn start_steerer(lab: &Lab, router: Host, [side, from]: [&str; 2]) -> Result<Dae
 }
 
 /// Creates an empty directory for the cluster's files. Removes the files of an earlier cluster.
-fn fresh_directory(lab: &Lab) -> Result<PathBuf, LabError> {
+pub(super) fn fresh_directory(lab: &Lab) -> Result<PathBuf, LabError> {
     let path = lab.directory().join("nodes");
     // The directory does not exist in a new lab.
     let _ = std::fs::remove_dir_all(&path);
@@ -314,11 +325,6 @@ impl Controller {
                     self.settle_if_ready();
                 }
             },
-            Request::SetNodes(nodes, answer) => {
-                self.wanted = nodes;
-                self.control.order(Order::SetNodes(nodes));
-                let _ = answer.send(());
-            }
             Request::Harm(accident, answer) => drop(answer.send(self.harm(accident))),
             Request::Count(answer) => {
                 self.counting = Some(answer);
@@ -436,11 +442,11 @@ fn ready_hosts(map: &Map, were_ready: &BTreeSet<NodeId>) -> Vec<u16> {
 }
 
 /// The number of a host. Nodes have the names of their hosts: n1, n2, ...
-fn host_of(name: &str) -> Option<u16> {
+pub(super) fn host_of(name: &str) -> Option<u16> {
     name.strip_prefix('n')?.parse().ok()
 }
 
-fn owner_of_most(map: &Map) -> Option<NodeId> {
+pub(super) fn owner_of_most(map: &Map) -> Option<NodeId> {
     let mut counts = BTreeMap::new();
     for (owner, _) in map.shards.iter().skip(1).filter_map(|shard| shard.owner) {
         *counts.entry(owner).or_insert(0) += 1;
@@ -482,7 +488,7 @@ pub(crate) fn lone_configuration(lab: &LabConfig, directory: &Path) -> String {
 }
 
 /// The part of the configuration that is equal on all nodes: together they are one gateway.
-fn gateway(lab: &LabConfig) -> String {
+pub(super) fn gateway(lab: &LabConfig) -> String {
     #[derive(Serialize)]
     struct Chain<'a> {
         chain: &'a nearstate_nf_node::config::chain::ChainConfig,

@@ -21,6 +21,7 @@ mod check;
 mod cluster;
 mod config;
 mod downloads;
+mod elastic_cluster;
 mod error;
 mod experiments;
 mod kernel_share;

@@ -117,6 +117,14 @@ pub(crate) fn until(
     Ok(())
 }
 
+/// Waits until a ping passes through a system.
+pub(crate) fn wait_for_ping(lab: &Lab, system: System) -> Result<(), LabError> {
+    until(&format!("a way through `{}`", system.name()), || {
+        let mut ping = lab.command(Host::Clients, "ping");
+        Ok(expect(ping.args(["-c1", "-W1", SERVER])).is_ok())
+    })
+}
+
 /// A system under test, running between the routers.
 pub(crate) struct Standing<'a> {
     lab: &'a Lab,
@@ -139,10 +147,7 @@ impl<'a> Standing<'a> {
             System::Baseline => standing.start_alone("chain")?,
             System::Cluster => standing.cluster = Some(Cluster::start(lab)?),
         }
-        until(&format!("a way through `{}`", system.name()), || {
-            let mut ping = lab.command(Host::Clients, "ping");
-            Ok(expect(ping.args(["-c1", "-W1", SERVER])).is_ok())
-        })?;
+        wait_for_ping(lab, system)?;
         Ok(standing)
     }
 

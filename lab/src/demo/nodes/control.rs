@@ -88,8 +88,6 @@ pub(crate) enum Order {
     Move(u32),
     /// Kill the process of this node.
     Kill(NodeId),
-    /// Set the number of nodes.
-    SetNodes(u16),
     /// Read the counters of all live nodes.
     Collect,
 }
@@ -267,11 +265,6 @@ impl ControlThread {
                 }
                 self.notify(Notification::Killed);
                 if let Err(error) = self.handle.kill(&name).await {
-                    self.notify(Notification::Failed(error.to_string()));
-                }
-            }
-            Order::SetNodes(nodes) => {
-                if let Err(error) = self.handle.set_nodes(nodes).await {
                     self.notify(Notification::Failed(error.to_string()));
                 }
             }

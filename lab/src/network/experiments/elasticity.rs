@@ -1,133 +1,246 @@
-//! Varies load and number of nodes together, and measures lost packets and broken connections
-//! (figure 4.8 of Kablan's dissertation).
+//! Varies the load while the orchestrator's policy adds and removes nodes, and kills a node. It
+//! measures lost packets, broken connections, and the time until a new node serves (figure 4.8 of
+//! Kablan's dissertation).
+//!
+//! All hosts share this machine's cores, so no load can saturate one node alone. The policy's
+//! target therefore follows from the busy share that one node has at [`RATE`].
 
 use super::Options;
 use crate::network::check::Case;
-use crate::network::cluster::Cluster;
 use crate::network::config::DownloadsConfig;
 use crate::network::downloads::{self, Download};
+use crate::network::elastic_cluster::{ElasticCluster, HOSTS, View};
 use crate::network::error::LabError;
 use crate::network::namespaces::Lab;
 use crate::network::report::LabReport;
 use crate::network::servers::{SLOW_CONTENT, WebServer};
 use crate::network::stream::{BIN_MS, Count, Stream};
-use crate::network::system_under_test::{Standing, System};
+use crate::network::system_under_test::{System, wait_for_ping};
 use crate::plot::{Line, Plot};
 use nearstate_text::{Align, TextTable};
 use serde_json::json;
 use std::time::{Duration, Instant};
+use tokio::time::sleep;
 
-/// Number of nodes in each step.
-const STEPS: [u16; 5] = [1, 2, 3, 2, 1];
-/// Packets per second for each node.
-const RATE: u32 = 5_000;
-/// Duration of a step after the cluster has settled.
+/// Packets per second that one node should carry.
+const RATE: u32 = 1_000;
+/// The policy's target, as a multiple of the busy share at [`RATE`].
+const HEADROOM: f64 = 1.5;
+/// Duration of a step after the cluster has settled. It is longer than the nodes' measurements.
 const STEP_TIME: Duration = Duration::from_secs(3);
 /// Connections that last from the first step to the last, with few packets.
 const CONNECTIONS: DownloadsConfig =
-    DownloadsConfig { count: 32, at_once: 32, size_kb: 600, link_mbit_s: 0 };
+    DownloadsConfig { count: 32, at_once: 32, size_kb: 1800, link_mbit_s: 0 };
 
+/// What begins a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Cause {
+    Start,
+    Overload,
+    Death,
+    LowLoad,
+}
+
+impl Cause {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Start => "start",
+            Self::Overload => "overload",
+            Self::Death => "death",
+            Self::LowLoad => "low load",
+        }
+    }
+}
+
+/// A load, and the number of nodes that the policy should find for it.
+#[derive(Clone, Copy)]
+struct Stage {
+    cause: Cause,
+    rate: u32,
+    nodes: usize,
+}
+
+const START: Stage = Stage { cause: Cause::Start, rate: RATE, nodes: 1 };
+/// The busy share rises more slowly than the packets, so the overload is a large multiple.
+const STAGES: [Stage; 3] = [
+    Stage { cause: Cause::Overload, rate: RATE * 12, nodes: 3 },
+    Stage { cause: Cause::Death, rate: RATE * 12, nodes: 3 },
+    Stage { cause: Cause::LowLoad, rate: RATE / 10, nodes: 1 },
+];
+
+/// What happened in a stage.
 struct Step {
-    nodes: u16,
+    stage: Stage,
     /// When the step began, and how long the cluster took to settle.
     began: Duration,
     settled: Duration,
+    /// The time until the first new node owned slots, if one came.
+    served: Option<Duration>,
+    /// The busy share of the busiest node at the end.
+    busy: f64,
+}
+
+/// The steps, and the policy's target in them.
+struct Course {
+    steps: Vec<Step>,
+    busy_target: f64,
 }
 
 pub(super) fn run(lab: &Lab, _: &Options) -> Result<LabReport, LabError> {
-    if lab.config.nodes < 3 {
+    if lab.config.nodes < HOSTS {
         return Err(LabError::Failed("this needs a lab with `nodes = 3` or more".to_owned()));
     }
+    let mut lab = lab.clone();
+    // Packets in the kernel path are no load of the pipes.
+    lab.config.kernel_path = false;
+    let lab = &lab;
     let server = WebServer::start(lab, u64::from(CONNECTIONS.size_kb) * 1000)?;
-    let standing = Standing::start(lab, System::Cluster)?;
-    let cluster = standing.cluster.as_ref().expect("that is what was started");
-    cluster.set_nodes(STEPS[0])?;
-    cluster.settle()?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| LabError::Failed(error.to_string()))?;
+    let runtime = || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        runtime.map_err(|error| LabError::Failed(error.to_string()))
+    };
+    let (control, clients) = (runtime()?, runtime()?);
+    let mut cluster = ElasticCluster::new(lab)?;
+    let first = cluster.until("the first node", |view| view.serving().len() == 1);
+    control.block_on(cluster.orchestrate(None, first))?;
+    cluster.steer()?;
+    wait_for_ping(lab, System::Cluster)?;
     let mut stream = Stream::start(lab)?;
-    let (steps, connections) = std::thread::scope(|scope| {
-        let connections = scope.spawn(|| {
+    let (course, connections) = std::thread::scope(|scope| {
+        let course = scope.spawn(|| control.block_on(run_course(&cluster, &mut stream)));
+        let mut connections = Vec::new();
+        // A slow machine needs a second round of connections.
+        while !course.is_finished() {
             // The server sends slowly. If the client read slowly instead, it would read from its
             // buffers and no packet would flow for many seconds.
-            runtime.block_on(downloads::run(lab, CONNECTIONS, server.checksum, SLOW_CONTENT, None))
-        });
-        let steps = run_steps(cluster, &mut stream);
-        (steps, connections.join().expect("downloads do not panic"))
-    });
+            let round = downloads::run(lab, CONNECTIONS, server.checksum, SLOW_CONTENT, None);
+            connections.extend(clients.block_on(round)?.each);
+        }
+        Ok((course.join().expect("the steps do not panic"), connections))
+    })?;
     let (counts, bins) = stream.end();
-    Ok(report(&steps?, &counts, &bins, &connections?.each))
+    Ok(report(&course?, &counts, &bins, &connections))
 }
 
-fn run_steps(cluster: &Cluster, stream: &mut Stream) -> Result<Vec<Step>, LabError> {
-    let mut steps = Vec::new();
+async fn run_course(cluster: &ElasticCluster<'_>, stream: &mut Stream) -> Result<Course, LabError> {
     let start = Instant::now();
-    for nodes in STEPS {
-        eprintln!("{nodes} nodes, {} packets/s ...", RATE * u32::from(nodes));
-        let began = start.elapsed();
-        stream.begin_phase(RATE * u32::from(nodes));
-        cluster.set_nodes(nodes)?;
-        cluster.settle()?;
-        steps.push(Step { nodes, began, settled: start.elapsed() - began });
-        std::thread::sleep(STEP_TIME);
-    }
-    Ok(steps)
+    let first = cluster.orchestrate(None, run_step(cluster, stream, START, start)).await?;
+    let busy_target = (first.busy * HEADROOM).clamp(0.001, 0.9);
+    let mut steps = vec![first];
+    let stages = async {
+        for stage in STAGES {
+            steps.push(run_step(cluster, stream, stage, start).await?);
+        }
+        Ok(())
+    };
+    cluster.orchestrate(Some(busy_target), stages).await?;
+    Ok(Course { steps, busy_target })
 }
 
-fn report(steps: &[Step], counts: &[Count], bins: &[u64], connections: &[Download]) -> LabReport {
-    let number = |title| (title, Align::Right);
-    let mut table = TextTable::new(&[
-        number("nodes"),
-        number("began s"),
-        number("settled after s"),
-        number("sent"),
-        number("lost"),
-        number("lost %"),
-    ]);
+async fn run_step(
+    cluster: &ElasticCluster<'_>,
+    stream: &mut Stream,
+    stage: Stage,
+    start: Instant,
+) -> Result<Step, LabError> {
+    let Stage { cause, rate, nodes } = stage;
+    eprintln!("{}: {rate} packets/s ...", cause.name());
+    let before = cluster.view().serving();
+    let began = Instant::now();
+    stream.begin_phase(rate);
+    if cause == Cause::Death {
+        cluster.kill_owner()?;
+    }
+    let mut served = None;
+    if cause == Cause::Death || before.len() < nodes {
+        let is_new = |view: &View| view.serving().iter().any(|node| !before.contains(node));
+        cluster.until("a new node", is_new).await?;
+        served = Some(began.elapsed());
+    }
+    let is_done = |view: &View| view.is_settled() && view.serving().len() == nodes;
+    cluster.until(&format!("a cluster of {nodes}"), is_done).await?;
+    let settled = began.elapsed();
+    sleep(STEP_TIME).await;
+    let loads = cluster.client()?.loads().await;
+    let loads = loads.map_err(|error| LabError::Failed(error.to_string()))?;
+    let busy = loads.nodes.iter().map(|node| node.busy_share).fold(0.0, f64::max);
+    Ok(Step { stage, began: began - start, settled, served, busy })
+}
+
+fn report(course: &Course, counts: &[Count], bins: &[u64], connections: &[Download]) -> LabReport {
+    let titles =
+        ["packets/s", "nodes", "serves after s", "settled after s", "busiest %", "sent", "lost"];
+    let columns =
+        [&[("step", Align::Left)][..], &titles.map(|title| (title, Align::Right))].concat();
+    let mut table = TextTable::new(&columns);
     let mut found = Vec::new();
-    for (step, Count { sent, received }) in steps.iter().zip(counts) {
-        let Step { nodes, began, settled } = step;
-        let began = began.as_secs_f64();
-        let settled = settled.as_secs_f64();
-        let lost = sent.saturating_sub(*received);
-        let share = lost as f64 * 100.0 / (*sent).max(1) as f64;
-        let cells = [nodes.to_string(), format!("{began:.1}"), format!("{settled:.1}")];
-        let counted = [sent.to_string(), lost.to_string(), format!("{share:.3}")];
-        table.row(cells.into_iter().chain(counted).collect(), None);
+    let mut cases = Vec::new();
+    for (step, &Count { sent, received }) in course.steps.iter().zip(counts) {
+        let Stage { cause, rate, nodes } = step.stage;
+        let settled = step.settled.as_secs_f64();
+        let served = step.served.map(|time| time.as_secs_f64());
+        let lost = sent.saturating_sub(received);
+        let row = [
+            cause.name().to_owned(),
+            rate.to_string(),
+            nodes.to_string(),
+            served.map(|seconds| format!("{seconds:.1}")).unwrap_or_default(),
+            format!("{settled:.1}"),
+            format!("{:.1}", step.busy * 100.0),
+            sent.to_string(),
+            lost.to_string(),
+        ];
+        table.row(row.to_vec(), None);
         found.push(json!({
-            "nodes": nodes, "began_s": began, "settled_after_s": settled,
-            "sent": sent, "lost": lost, "lost_percent": share,
+            "cause": cause.name(), "packets_per_s": rate, "nodes": nodes,
+            "began_s": step.began.as_secs_f64(), "serves_after_s": served,
+            "settled_after_s": settled, "busy_share": step.busy,
+            "sent": sent, "lost": lost, "lost_percent": lost as f64 * 100.0 / sent.max(1) as f64,
         }));
+        // The routers send packets to a killed node until the cluster suspects it.
+        if cause != Cause::Death {
+            cases.push(Case::counted(
+                System::Cluster,
+                cause.name(),
+                lost,
+                sent,
+                "packets were lost",
+            ));
+        }
     }
     let failures: Vec<&String> =
         connections.iter().filter_map(|one| one.failure.as_ref()).collect();
-    let broken = failures.len();
+    let (broken, all) = (failures.len() as u64, connections.len() as u64);
     let why = failures.first().map_or_else(String::new, |why| format!("; the first: {why}"));
-    let note = format!("{broken} of {} connections broken{why}", connections.len());
+    let target = course.busy_target * 100.0;
+    let note = format!("target {target:.1} % busy; {broken} of {all} connections broken{why}");
     table.row(vec!["all".to_owned()], Some(note));
+    cases.push(Case::counted(System::Cluster, "cluster", broken, all, "connections broke"));
+    let json = json!({
+        "steps": found, "busy_target": course.busy_target, "connections": all,
+        "connections_broken": broken, "failures": failures,
+    });
+    let plot = Some(plot(&course.steps, bins));
+    LabReport { name: "elasticity", table, json, plot, cases: Some(cases) }
+}
+
+fn plot(steps: &[Step], bins: &[u64]) -> Plot {
     let seconds = BIN_MS as f64 / 1e3;
     let received =
         bins.iter().enumerate().map(|(at, count)| (at as f64 * seconds, *count as f64 / seconds));
     let ideal = steps.iter().enumerate().flat_map(|(at, step)| {
-        let rate = f64::from(RATE * u32::from(step.nodes));
+        let rate = f64::from(step.stage.rate);
         let end = steps.get(at + 1).map_or(seconds * bins.len() as f64, |s| s.began.as_secs_f64());
         [(step.began.as_secs_f64(), rate), (end, rate)]
     });
-    let plot = Plot {
-        title: "1, 2, 3, 2, 1 nodes".to_owned(),
+    Plot {
+        title: "1 node, 3 nodes, a death, 1 node".to_owned(),
         axes: ["seconds", "packets/s"],
         lines: vec![
             Line { name: "sent".to_owned(), points: ideal.collect() },
             Line { name: "received".to_owned(), points: received.collect() },
         ],
-    };
-    let json = json!({
-        "steps": found, "connections": connections.len(), "connections_broken": broken,
-        "failures": failures,
-    });
-    let all = connections.len() as u64;
-    let case = Case::counted(System::Cluster, "cluster", broken as u64, all, "connections broke");
-    LabReport { name: "elasticity", table, json, plot: Some(plot), cases: Some(vec![case]) }
+    }
 }
 
 #[cfg(test)]
@@ -135,12 +248,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_broken_connection_fails_the_check_and_a_lost_packet_does_not() {
-        let steps = [Step { nodes: 1, began: Duration::ZERO, settled: Duration::ZERO }];
-        let counts = [Count { sent: 10, received: 9 }];
-        let failures =
-            |failure| report(&steps, &counts, &[9], &[Download::ended(failure)]).failures();
-        assert!(failures(None).is_empty());
-        assert_eq!(failures(Some("reset")), ["cluster: 1 of 1 connections broke"]);
+    fn a_broken_connection_fails_the_check_and_so_does_a_lost_packet_except_at_a_death() {
+        let failures = |cause, received, failure| {
+            let stage = Stage { cause, ..START };
+            let zero = Duration::ZERO;
+            let step = Step { stage, began: zero, settled: zero, served: None, busy: 0.1 };
+            let course = Course { steps: vec![step], busy_target: 0.1 };
+            let counts = [Count { sent: 10, received }];
+            report(&course, &counts, &[received], &[Download::ended(failure)]).failures()
+        };
+        assert!(failures(Cause::Overload, 10, None).is_empty());
+        assert_eq!(failures(Cause::Overload, 9, None), ["overload: 1 of 10 packets were lost"]);
+        assert!(failures(Cause::Death, 9, None).is_empty());
+        assert_eq!(failures(Cause::Death, 9, Some("reset")), ["cluster: 1 of 1 connections broke"]);
     }
 }
