@@ -28,6 +28,7 @@ mod address_range;
 mod backup;
 mod client;
 mod cluster;
+mod finding;
 mod flow;
 mod live;
 mod nat;
@@ -45,6 +46,7 @@ pub use client::{
 pub use cluster::capacity::{CapacityError, CapacityReport};
 pub use cluster::document::{DocumentError, SettingsDocument};
 pub use cluster::doubt::SettingsDoubt;
+pub use cluster::findings::{GONE_SHOWN_MS, NEARLY_FULL_PERCENT};
 pub use cluster::forget::{ForgetError, ForgetPlan, LastReplica};
 pub use cluster::history::{SettingsHistory, SettingsReport, VersionSource};
 pub use cluster::reload::{FileChanges, NodeReload, ReloadScope, ReloadSummary};
@@ -63,6 +65,7 @@ pub use cluster::status::{
 };
 pub use cluster::upgrade::{MemberRelease, UpgradeReport};
 pub use cluster::value_changes::ValueChange;
+pub use finding::{Finding, Severity, Subject};
 pub use flow::FlowError;
 pub use flow::chain_list::{ChainList, TraceStep};
 pub use flow::end::{EndPreview, EndReport, FlowSelection};

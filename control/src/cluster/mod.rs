@@ -4,6 +4,7 @@ pub(crate) mod capacity;
 pub(crate) mod document;
 pub(crate) mod domains;
 pub(crate) mod doubt;
+pub(crate) mod findings;
 pub(crate) mod forget;
 pub(crate) mod history;
 pub(crate) mod reload;

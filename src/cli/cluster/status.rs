@@ -5,11 +5,6 @@ use super::status_table::as_tables;
 use crate::cli::CommandResult;
 use crate::cli::report_text::{screen_width, success_if};
 use clap::Args;
-use nearstate_control::MemberStatus;
-use nearstate_placement::{Map, Member};
-
-/// Time for which a lost member without a replacement is shown.
-pub(super) const GONE_SHOWN_MS: u64 = 600_000;
 
 /// The options of `nearstate status`.
 #[derive(Debug, Args)]
@@ -37,30 +32,21 @@ pub(in crate::cli) struct StatusArgs {
 pub(in crate::cli) async fn run(args: &StatusArgs) -> CommandResult {
     let mut status = args.query.client()?.status().await?;
     if !args.all && !args.query.json {
-        status.members.retain(|member| is_shown(&status.map, member));
+        status.members.retain(|member| member.is_shown(&status.map));
     }
     args.query.print(&status, |status| print!("{}", as_tables(status, screen_width())));
     Ok(success_if(status.is_healthy()))
-}
-
-/// Whether the default output shows a member: it is live, or the latest node of its name and
-/// recently gone.
-fn is_shown(map: &Map, seen: &MemberStatus) -> bool {
-    let Member { id, name, state, .. } = &seen.member;
-    let is_replaced = || map.members.iter().any(|other| other.name == *name && other.id > *id);
-    let is_recent = || seen.age.is_none_or(|age| age.for_ms < GONE_SHOWN_MS);
-    state.is_live() || (!is_replaced() && is_recent())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::cli::to_json;
-    use nearstate_control::{ClusterStatus, OtherCluster};
-    use nearstate_placement::MemberState;
+    use nearstate_control::{ClusterStatus, GONE_SHOWN_MS, OtherCluster};
     use nearstate_placement::map::ShardPlacement;
     use nearstate_placement::messages::api::{MemberAge, ShardRole, ShardStatus, StatusReport};
     use nearstate_placement::messages::questions::{Neighbour, Presence, Rival};
+    use nearstate_placement::{Map, Member, MemberState};
     use nearstate_store::{Epoch, LogIndex, NodeId, ShardId, Term};
     use serde_json::json;
     use std::net::SocketAddr;
@@ -137,7 +123,7 @@ mod tests {
 
     fn shown() -> ClusterStatus {
         let mut seen = example();
-        seen.members.retain(|member| is_shown(&seen.map, member));
+        seen.members.retain(|member| member.is_shown(&seen.map));
         seen
     }
 
@@ -147,7 +133,7 @@ mod tests {
         let states = [("n1", Alive), ("n2", Retired), ("n2", Dead), ("n2", Departed), ("n3", Left)];
         let mut seen = ClusterStatus::new(map(&states), vec![Ok(report())]);
         assert_eq!(seen.members.len(), states.len(), "all are known");
-        seen.members.retain(|member| is_shown(&seen.map, member));
+        seen.members.retain(|member| member.is_shown(&seen.map));
         let ids: Vec<u64> = seen.members.iter().map(|seen| seen.member.id.0).collect();
         assert_eq!(ids, [1, 4, 5]);
         let text = as_tables(&seen, 100);

@@ -1,9 +1,7 @@
 //! The text output of `nearstate status`.
 
 use super::slots::moves_words;
-use nearstate_control::{
-    ClusterStatus, LaggingReplica, MemberStatus, OtherCluster, SilentNextHop, kernel_path_state,
-};
+use nearstate_control::{ClusterStatus, GONE_SHOWN_MS, MemberStatus, Subject, kernel_path_state};
 use nearstate_nf_node::kernel_path::OffReason;
 use nearstate_placement::messages::api::{ShardStatus, StatusReport};
 use nearstate_placement::{Map, MemberState};
@@ -17,7 +15,9 @@ const ACCESSES: [&str; 4] =
 
 /// The tables of members and shards, with remarks about faults.
 pub(super) fn as_tables(seen: &ClusterStatus, width: usize) -> String {
-    let ClusterStatus { map, members, other_cluster, .. } = seen;
+    let ClusterStatus { map, members, .. } = seen;
+    let findings = seen.findings();
+    let about = |subject| findings.iter().find(|it| it.subject == subject).map(ToString::to_string);
     let mut text = String::new();
     let live = members.iter().filter(|member| member.answer.is_some()).count();
     let shards = map.shards.len().saturating_sub(1);
@@ -34,12 +34,12 @@ pub(super) fn as_tables(seen: &ClusterStatus, width: usize) -> String {
     if let Some(words) = moves_words(&seen.moves()) {
         let _ = writeln!(text, "{}", wrapped(&words, width).join("\n"));
     }
-    for line in other_cluster.iter().map(other_words).flat_map(|words| wrapped(&words, width)) {
+    for line in about(Subject::OtherCluster).iter().flat_map(|words| wrapped(words, width)) {
         let _ = writeln!(text, "{line}");
     }
     text.push('\n');
     text.push_str(&members_table(members).render(width));
-    let remarks = [majority_words(seen), behind_words(seen), key_words(members)];
+    let remarks = [Subject::Majority, Subject::Room, Subject::Lag, Subject::Key].map(about);
     for line in remarks.iter().flatten().flat_map(|words| wrapped(words, width)) {
         let _ = writeln!(text, "{line}");
     }
@@ -50,110 +50,13 @@ pub(super) fn as_tables(seen: &ClusterStatus, width: usize) -> String {
         let kept = format!(
             "Nodes that are gone are listed until a node with the same name joins, or for {}; \
              --all lists all that the cluster remembers.",
-            span(super::status::GONE_SHOWN_MS)
+            span(GONE_SHOWN_MS)
         );
         let _ = writeln!(text, "{}", wrapped(&kept, width).join("\n"));
     }
     text.push('\n');
     text.push_str(&shards_table(seen).render(width));
     text
-}
-
-/// Explains the conflict with another cluster of the same name.
-fn other_words(other_cluster: &OtherCluster) -> String {
-    let others = other_cluster.members.iter();
-    let others: Vec<_> = others.map(|it| format!("{} at {}", it.name, it.address)).collect();
-    let (which, remedy) = if other_cluster.serves {
-        ("this one has stopped serving", "Stop all nodes of this one and start them again")
-    } else {
-        ("only this one serves", "Stop all nodes of the other one and start them again")
-    };
-    format!(
-        "Another cluster of this name is running: {}. Both use the same addresses, so {which}. \
-         {remedy}: they will join.",
-        others.join(", ")
-    )
-}
-
-/// Explains the consequences for shards without a majority, if there are any.
-fn majority_words(seen: &ClusterStatus) -> Option<String> {
-    let lost = seen.without_majority();
-    let names = lost.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-    let meaning = match lost.first()? {
-        &ShardId::SYSTEM => {
-            "member states are the last known ones, and no node can join, be given up or be \
-             replaced"
-        }
-        _ => "packets that change their state are dropped after a timeout",
-    };
-    Some(format!(
-        "No majority of {names} answers: {meaning}. Resume nodes that are paused, and restart the \
-         others; with durability \"disk\" they come back with their state. If their state is lost \
-         for good, `nearstate forget` continues with the remaining replicas."
-    ))
-}
-
-/// Lists the replicas that are behind, if there are any.
-fn behind_words(seen: &ClusterStatus) -> Option<String> {
-    let words = seen.behind().into_iter().map(|LaggingReplica { shard, node, entries, .. }| {
-        let by =
-            entries.map_or(String::new(), |entries| format!(" by {} entries", grouped(entries)));
-        format!("{} in {shard}{by}", seen.map.label(node))
-    });
-    let words = words.collect::<Vec<_>>().join(", ");
-    (!words.is_empty()).then(|| {
-        format!(
-            "Replicas that are behind: {words}. Until they have caught up, their shards may not \
-             survive the loss of another node."
-        )
-    })
-}
-
-/// Names the nodes that accept two cluster keys, if there are any.
-fn key_words(members: &[MemberStatus]) -> Option<String> {
-    let has_two = |report| counter(report, "key_change_unfinished") > 0;
-    let nodes = members.iter().filter(|seen| seen.report().is_some_and(has_two));
-    let nodes = nodes.map(|seen| seen.member.label()).collect::<Vec<_>>().join(", ");
-    (!nodes.is_empty()).then(|| {
-        format!(
-            "A change of the key is unfinished, and the old key is still valid at {nodes}. \
-             `nearstate key show FILE` names the next step."
-        )
-    })
-}
-
-/// Explains why a node with outdated files takes no part.
-fn outdated_words(member: &MemberStatus) -> Option<String> {
-    member.has_outdated_files().then(|| {
-        "its files are an older copy of its state: it takes no part, and joins as a new member \
-         once other nodes own every shard"
-            .to_owned()
-    })
-}
-
-/// Says whether a packet thread has stalled, and what became of the node's traffic.
-fn stall_words(member: &MemberStatus) -> Option<String> {
-    let report = member.report()?;
-    let is_suspected = member.member.state == MemberState::Suspected;
-    let words = match (member.has_stalled_pipes(), is_suspected) {
-        (true, true) => {
-            "a packet thread has stalled, so traffic is steered away: restart it if that lasts"
-        }
-        (true, false) => "a packet thread has stalled, and its packets are lost: restart it",
-        (false, true) if counter(report, "avoids_traffic") > 0 => {
-            "its packet threads run again, and traffic returns if they keep running"
-        }
-        (false, _) => {
-            let wrong = counter(report, "wrong_suspicions");
-            return (wrong > 0)
-                .then(|| format!("wrongly suspected of a stall: {}", grouped(wrong)));
-        }
-    };
-    Some(words.to_owned())
-}
-
-fn unsaved_words(member: &MemberStatus) -> Option<String> {
-    member.has_unsaved_settings().then(|| "it cannot save the settings: see its log".to_owned())
 }
 
 fn members_table(members: &[MemberStatus]) -> TextTable {
@@ -175,20 +78,17 @@ fn members_table(members: &[MemberStatus]) -> TextTable {
                 cells.extend(counts.map(|name| grouped(counter(report, name))));
                 let accesses = ACCESSES.iter().map(|name| counter(report, name)).sum();
                 cells.push(percent(counter(report, ACCESSES[0]), accesses));
-                let down = down_words(counter(report, "interfaces_down"));
                 let threads = thread_words(report).or_else(|| loss_words(report));
+                let domain = seen.domain.as_ref().map(|domain| format!("domain {domain}"));
                 let notes = [
-                    stall_words(seen),
-                    seen.domain.as_ref().map(|domain| format!("domain {domain}")),
-                    outdated_words(seen),
-                    unsaved_words(seen),
-                    down,
-                    next_hop_words(report),
+                    suspicion_words(report),
+                    domain,
                     kernel_words(report),
                     drop_words(report),
                     threads,
                 ];
-                notes.into_iter().flatten().reduce(|one, other| format!("{one}; {other}"))
+                let notes = seen.fault_notes().into_iter().chain(notes.into_iter().flatten());
+                notes.reduce(|one, other| format!("{one}; {other}"))
             }
             Some(Err(error)) => Some(error.clone()),
             None => None,
@@ -198,16 +98,10 @@ fn members_table(members: &[MemberStatus]) -> TextTable {
     table
 }
 
-/// Reports interfaces of a node that are down.
-fn down_words(interfaces: u64) -> Option<String> {
-    let which = match interfaces {
-        0 => return None,
-        1 => "one of its interfaces is",
-        _ => "its interfaces are",
-    };
-    Some(format!(
-        "{which} down: steer no packets to it; run `ip -brief link` on its host for details"
-    ))
+/// Counts the stalls after which the packet threads of a node ran again.
+fn suspicion_words(report: &StatusReport) -> Option<String> {
+    let wrong = counter(report, "wrong_suspicions");
+    (wrong > 0).then(|| format!("wrongly suspected of a stall: {}", grouped(wrong)))
 }
 
 /// Gives the share of a node's packets that stayed in the kernel, or says why there is none.
@@ -229,13 +123,6 @@ fn kernel_words(report: &StatusReport) -> Option<String> {
 fn loss_words(report: &StatusReport) -> Option<String> {
     let lost = counter(report, "port_losses");
     (lost > 0).then(|| format!("lost at the port: {}", grouped(lost)))
-}
-
-/// Names the next hops that do not answer a node.
-fn next_hop_words(report: &StatusReport) -> Option<String> {
-    let words = |hop: &SilentNextHop| format!("next hop {} ({})", hop.address, hop.side);
-    let all: Vec<_> = SilentNextHop::all_in(report).iter().map(words).collect();
-    (!all.is_empty()).then(|| format!("no answer from {}", all.join(", ")))
 }
 
 /// Lists the packets that each packet thread of a node received, if it has several, and names the

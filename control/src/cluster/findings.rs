@@ -1,0 +1,358 @@
+//! Finds the faults in the status of a cluster, and puts them into words. Pure.
+
+use super::status::{ClusterStatus, LaggingReplica, MemberStatus, OtherCluster, SilentNextHop};
+use crate::finding::{Finding, Subject};
+use nearstate_placement::{Map, Member, MemberState};
+use nearstate_store::ShardId;
+use nearstate_text::{counted, grouped};
+
+/// Use of a table or a pool above which it counts as nearly full, as in the alert rules.
+pub const NEARLY_FULL_PERCENT: u64 = 85;
+
+/// Time for which a lost member without a replacement is shown.
+pub const GONE_SHOWN_MS: u64 = 600_000;
+
+impl ClusterStatus {
+    /// Returns all faults, the most urgent first. Empty if all is well.
+    #[must_use]
+    pub fn findings(&self) -> Vec<Finding> {
+        let of_cluster = [
+            self.other_cluster.as_ref().map(other_cluster),
+            self.lost_majorities(),
+            self.missing_owners(),
+            self.full_tables(),
+        ];
+        let of_reserves = [self.missing_replicas(), self.lagging_replicas(), self.key_change()];
+        let mut all: Vec<Finding> = of_cluster.into_iter().flatten().collect();
+        all.extend(self.members.iter().flat_map(MemberStatus::findings));
+        all.extend(of_reserves.into_iter().flatten());
+        all.extend(self.placement_warnings().iter().map(|words| {
+            let (summary, advice) =
+                words.split_at(words.find(". ").map_or(words.len(), |at| at + 1));
+            Finding::warning(Subject::Placement, summary.to_owned(), advice.trim_start())
+        }));
+        all.sort_by_key(|finding| finding.severity);
+        all
+    }
+
+    fn lost_majorities(&self) -> Option<Finding> {
+        let lost = self.without_majority();
+        let meaning = match lost.first()? {
+            &ShardId::SYSTEM => {
+                "member states are the last known ones, and no node can join, be given up or be \
+                 replaced"
+            }
+            _ => "packets that change their state are dropped after a timeout",
+        };
+        Some(Finding::critical(
+            Subject::Majority,
+            format!("No majority of {} answers: {meaning}.", names(&lost)),
+            "Resume nodes that are paused, and restart the others; with durability \"disk\" they \
+             come back with their state. If their state is lost for good, `nearstate forget` \
+             continues with the remaining replicas.",
+        ))
+    }
+
+    fn missing_owners(&self) -> Option<Finding> {
+        let lost = self.without_majority();
+        let shards = self.map.shards.iter().map(|placement| placement.shard);
+        let shards: Vec<_> =
+            shards.filter(|shard| self.owned(*shard).is_none() && !lost.contains(shard)).collect();
+        (!shards.is_empty()).then(|| {
+            Finding::critical(
+                Subject::Owners,
+                format!("No node owns {}.", names(&shards)),
+                "Packets wait while the replicas elect an owner. If that takes more than a few \
+                 seconds, check the network between the nodes, and whether their hosts are \
+                 overloaded.",
+            )
+        })
+    }
+
+    fn full_tables(&self) -> Option<Finding> {
+        let owned = self.map.shards.iter().filter_map(|placement| self.owned(placement.shard));
+        let tables = owned.map(|(_, table)| table).filter(|table| table.capacity > 0);
+        let fullest = tables.max_by_key(|table| table.entries * 100 / table.capacity)?;
+        let percent = fullest.entries * 100 / fullest.capacity;
+        let finding = if percent < 100 { Finding::warning } else { Finding::critical };
+        (percent > NEARLY_FULL_PERCENT).then(|| {
+            finding(
+                Subject::Room,
+                format!("The table of {} is {percent} % full.", fullest.shard),
+                "A full table refuses new flows. `nearstate capacity` makes the tables larger.",
+            )
+        })
+    }
+
+    fn missing_replicas(&self) -> Option<Finding> {
+        let lost = self.without_majority();
+        let mut short = self.short_of_replicas();
+        short.retain(|shard| !lost.contains(shard));
+        let wanted = counted(self.map.replicas_wanted.into(), "replica");
+        (!short.is_empty()).then(|| {
+            Finding::warning(
+                Subject::Replicas,
+                format!("Fewer than {wanted} of {} answer.", names(&short)),
+                "The loss of another node may be one too many. Start the missing nodes, or ask \
+                 for fewer replicas with `nearstate replicas`.",
+            )
+        })
+    }
+
+    fn lagging_replicas(&self) -> Option<Finding> {
+        let words = |LaggingReplica { shard, node, entries }| {
+            let by = entries.map_or(String::new(), |it| format!(" by {} entries", grouped(it)));
+            format!("{} in {shard}{by}", self.map.label(node))
+        };
+        let words = self.behind().into_iter().map(words).collect::<Vec<_>>().join(", ");
+        (!words.is_empty()).then(|| {
+            Finding::warning(
+                Subject::Lag,
+                format!("Replicas that are behind: {words}."),
+                "Until they have caught up, their shards may not survive the loss of another node.",
+            )
+        })
+    }
+
+    fn key_change(&self) -> Option<Finding> {
+        let nodes = self.members.iter().filter(|it| it.counter("key_change_unfinished") > 0);
+        let nodes = nodes.map(|it| it.member.label()).collect::<Vec<_>>().join(", ");
+        (!nodes.is_empty()).then(|| {
+            Finding::warning(
+                Subject::Key,
+                format!(
+                    "A change of the key is unfinished, and the old key is still valid at {nodes}."
+                ),
+                "`nearstate key show FILE` names the next step.",
+            )
+        })
+    }
+}
+
+impl MemberStatus {
+    /// Whether operators still care for the member: it is live, or the latest node of its name and
+    /// recently gone.
+    #[must_use]
+    pub fn is_shown(&self, map: &Map) -> bool {
+        let Member { id, name, state, .. } = &self.member;
+        let is_replaced = || map.members.iter().any(|other| other.name == *name && other.id > *id);
+        let is_recent = || self.age.is_none_or(|age| age.for_ms < GONE_SHOWN_MS);
+        state.is_live() || (!is_replaced() && is_recent())
+    }
+
+    /// The value of a counter, or 0 if the member has not reported it.
+    #[must_use]
+    pub fn counter(&self, name: &str) -> u64 {
+        let mut counters = self.report().into_iter().flat_map(|report| &report.counters);
+        counters.find(|(counter, _)| counter == name).map_or(0, |(_, count)| *count)
+    }
+
+    /// The faults that the member reports of itself, as short notes for a list of members.
+    #[must_use]
+    pub fn fault_notes(&self) -> Vec<String> {
+        self.faults().into_iter().map(|fault| fault.note()).collect()
+    }
+
+    fn faults(&self) -> Vec<NodeFault> {
+        let hops = self.report().map(SilentNextHop::all_in).unwrap_or_default();
+        let down = self.counter("interfaces_down");
+        let is_suspected = self.member.state == MemberState::Suspected;
+        let stall = match (self.has_stalled_pipes(), is_suspected) {
+            (true, true) => Some(NodeFault::Avoided),
+            (true, false) => Some(NodeFault::Stalled),
+            (false, true) if self.counter("avoids_traffic") > 0 => Some(NodeFault::Recovering),
+            (false, _) => None,
+        };
+        let all = [
+            stall,
+            self.has_outdated_files().then_some(NodeFault::OutdatedFiles),
+            self.has_unsaved_settings().then_some(NodeFault::UnsavedSettings),
+            (down > 0).then_some(NodeFault::InterfacesDown(down)),
+            (!hops.is_empty()).then_some(NodeFault::SilentNextHops(hops)),
+        ];
+        all.into_iter().flatten().collect()
+    }
+
+    fn findings(&self) -> Vec<Finding> {
+        let (node, subject) = (self.member.label(), Subject::Node(self.member.id));
+        let faults = self.faults();
+        if let Some(Err(error)) = &self.answer {
+            let advice = format!("Start it again if it has ended, or end it if it hangs. {error}.");
+            return vec![Finding::warning(subject, format!("{node} does not answer."), advice)];
+        }
+        if faults.is_empty() && self.member.state == MemberState::Suspected {
+            let advice = "It gets no packets and owns no shard until they hear it again. Check \
+                          the network between the nodes.";
+            return vec![Finding::warning(subject, format!("Other nodes suspect {node}."), advice)];
+        }
+        let finding = |fault: &NodeFault| {
+            let is_lossy = matches!(fault, NodeFault::Stalled);
+            let finding = if is_lossy { Finding::critical } else { Finding::warning };
+            finding(subject, format!("{node}: {}.", fault.what()), fault.advice())
+        };
+        faults.iter().map(finding).collect()
+    }
+}
+
+/// A fault that a node reports of itself.
+enum NodeFault {
+    /// A pipe has stalled, and still gets packets.
+    Stalled,
+    /// A pipe has stalled, and steerers avoid the node.
+    Avoided,
+    /// Steerers still avoid the node after a stall.
+    Recovering,
+    OutdatedFiles,
+    UnsavedSettings,
+    InterfacesDown(u64),
+    SilentNextHops(Vec<SilentNextHop>),
+}
+
+impl NodeFault {
+    fn what(&self) -> String {
+        match self {
+            Self::Stalled => "a packet thread has stalled, and its packets are lost".to_owned(),
+            Self::Avoided => "a packet thread has stalled, so traffic is steered away".to_owned(),
+            Self::Recovering => "its packet threads run again".to_owned(),
+            Self::OutdatedFiles => "its files are an older copy of its state".to_owned(),
+            Self::UnsavedSettings => "it cannot save the settings".to_owned(),
+            Self::InterfacesDown(1) => "one of its interfaces is down".to_owned(),
+            Self::InterfacesDown(_) => "its interfaces are down".to_owned(),
+            Self::SilentNextHops(hops) => {
+                let hops =
+                    hops.iter().map(|hop| format!("next hop {} ({})", hop.address, hop.side));
+                format!("no answer from {}", hops.collect::<Vec<_>>().join(", "))
+            }
+        }
+    }
+
+    const fn advice(&self) -> &'static str {
+        match self {
+            Self::Stalled => "Restart it.",
+            Self::Avoided => "Restart it if that lasts.",
+            Self::Recovering => "Traffic returns if they keep running.",
+            Self::OutdatedFiles => {
+                "It takes no part, and joins as a new member once other nodes own every shard."
+            }
+            Self::UnsavedSettings => "See its log.",
+            Self::InterfacesDown(_) => {
+                "Steer no packets to it; run `ip -brief link` on its host for details."
+            }
+            Self::SilentNextHops(_) => "Check the gateways of its routes, and the links to them.",
+        }
+    }
+
+    fn note(&self) -> String {
+        if matches!(self, Self::SilentNextHops(_)) {
+            return self.what();
+        }
+        let (first, rest) = self.advice().trim_end_matches('.').split_at(1);
+        format!("{}: {}{rest}", self.what(), first.to_lowercase())
+    }
+}
+
+fn other_cluster(other: &OtherCluster) -> Finding {
+    let members = other.members.iter().map(|it| format!("{} at {}", it.name, it.address));
+    let members = members.collect::<Vec<_>>().join(", ");
+    let (which, remedy) = if other.serves {
+        ("this one has stopped serving", "Stop all nodes of this one and start them again")
+    } else {
+        ("only this one serves", "Stop all nodes of the other one and start them again")
+    };
+    Finding::critical(
+        Subject::OtherCluster,
+        format!("Another cluster of this name is running: {members}."),
+        format!("Both use the same addresses, so {which}. {remedy}: they will join."),
+    )
+}
+
+fn names(shards: &[ShardId]) -> String {
+    shards.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::finding::Severity::{self, Critical, Warning};
+    use nearstate_placement::ShardPlacement;
+    use nearstate_placement::messages::api::{ShardRole, ShardStatus, StatusReport};
+    use nearstate_store::{Epoch, LogIndex, NodeId, Term};
+
+    type Answers = Vec<Result<StatusReport, String>>;
+
+    /// The findings of three nodes with one shard, which n1 owns, after a change of their answers.
+    fn found(change: impl FnOnce(&mut Answers)) -> Vec<(Severity, String)> {
+        let ids = [1, 2, 3].map(NodeId);
+        let member = |id: NodeId| Member {
+            id,
+            name: format!("n{}", id.0),
+            address: ([127, 0, 0, 1], 7001).into(),
+            ports: Vec::new(),
+            state: MemberState::Alive,
+        };
+        let shard = ShardId::SYSTEM;
+        let map = Map {
+            replicas_wanted: 3,
+            shards: vec![ShardPlacement {
+                shard,
+                replicas: ids.into(),
+                preferred: ids[0],
+                owner: None,
+            }],
+            members: ids.map(member).into(),
+            ..Map::unformed()
+        };
+        let replica = |node| ShardStatus {
+            shard,
+            role: if node == ids[0] { ShardRole::Owner } else { ShardRole::Follower },
+            term: Term(1),
+            leader: None,
+            applied: LogIndex(1),
+            last_log: LogIndex(1),
+            lease_left_ms: 0,
+            entries: 85,
+            capacity: 100,
+            voters: ids.into(),
+            changing: false,
+            lag: Vec::new(),
+        };
+        let report = |node| StatusReport {
+            node,
+            name: String::new(),
+            incarnation: 1,
+            uptime_ms: 1,
+            map_epoch: Epoch(1),
+            shards: vec![replica(node)],
+            counters: Vec::new(),
+            members: Vec::new(),
+        };
+        let mut answers = ids.map(report).map(Ok).into();
+        change(&mut answers);
+        let findings = ClusterStatus::new(map, answers).findings();
+        findings.into_iter().map(|it| (it.severity, it.summary)).collect()
+    }
+
+    #[test]
+    fn faults_are_found_and_the_most_urgent_come_first() {
+        let said = |severity, words: &str| (severity, words.to_owned());
+        let silent = || Err("no answer".to_owned());
+        assert_eq!(found(|_| {}), []);
+        assert_eq!(
+            found(|all| all[0] = silent()),
+            [
+                said(Critical, "No node owns shard-0."),
+                said(Warning, "n1 (id 1) does not answer."),
+                said(Warning, "Fewer than 3 replicas of shard-0 answer."),
+            ]
+        );
+        let lost = found(|all| all[..2].fill(silent()));
+        assert!(lost.len() == 3 && lost[0].1.starts_with("No majority of shard-0"), "{lost:?}");
+        for (entries, severity) in [(86, Warning), (100, Critical)] {
+            let full = found(|all| all[0].as_mut().unwrap().shards[0].entries = entries);
+            assert_eq!(full, [(severity, format!("The table of shard-0 is {entries} % full."))]);
+        }
+        let counter = ("interfaces_down".to_owned(), 1);
+        let down = found(|all| all[1].as_mut().unwrap().counters.push(counter));
+        assert_eq!(down, [said(Warning, "n2 (id 2): one of its interfaces is down.")]);
+    }
+}
