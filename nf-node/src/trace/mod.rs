@@ -12,10 +12,11 @@ mod text;
 
 pub use router_steps::TraceRouter;
 
-use crate::chain::Chain;
+use crate::chain::{Chain, Function};
 use crate::frame::Frame;
 use crate::nf::entry_words::entry_words;
 use crate::nf::fragments::{self, Decision, FragmentNames, Joining};
+use crate::nf::rules::{Action, RuleSet};
 use crate::nf::{Changes, NetworkFunction};
 use crate::packet;
 use crate::packet::fragment::{Datagram, Fragment, Piece};
@@ -346,6 +347,13 @@ struct PacketTracer<'a> {
     parsed: &'a Parsed,
 }
 
+/// Returns a line with the rule that denies a new flow, if one does.
+fn denial_words(rules: &RuleSet, side: Side, tuple: &FlowTuple) -> Option<String> {
+    let (number, rule) = (1..).zip(rules.rules()).find(|(_, rule)| rule.matches(side, tuple))?;
+    let is_denied = rules.decide(side, tuple) == Some(Action::Deny);
+    is_denied.then(|| format!("\n  rule    number {number}: {rule}"))
+}
+
 impl PacketTracer<'_> {
     /// Runs all functions. Returns the translated flow, or `None` if the packet is dropped or
     /// waits.
@@ -365,7 +373,10 @@ impl PacketTracer<'_> {
             if let Some(key) = function.key(&packet) {
                 let found = store.read(self.slot, &key);
                 entry = found.and_then(|found| found.entry);
-                let meaning = entry_words(&key, entry.as_ref().map(|entry| &entry.value));
+                let mut meaning = entry_words(&key, entry.as_ref().map(|entry| &entry.value));
+                if let (Function::Firewall(firewall), None) = (function, entry) {
+                    meaning.extend(denial_words(firewall.rules(), packet.side, packet.tuple()));
+                }
                 records.push(TraceRecord::Read { key, found, meaning });
                 if found.is_none() {
                     records.push(TraceRecord::Waits);
