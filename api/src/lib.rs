@@ -22,6 +22,7 @@ pub use access::{
     AccessError, Credential, CredentialKind, Issued, LoginRequest, Role, TokenRequest,
     create_login, create_token, list_credentials, revoke_credential,
 };
+pub use dashboard::{DemoFigures, DemoLink};
 pub use nearstate_nf_node::config::api::{ApiConfig, ApiTls};
 pub use server::{
     ApiServer, StartError, TlsError, authority_certificate, check_tls_files, is_api_thread,

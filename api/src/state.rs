@@ -2,6 +2,7 @@
 
 use crate::access::{Caller, Keyring};
 use crate::clock::now_ms;
+use crate::dashboard::DemoLink;
 use crate::events::Timeline;
 use crate::limits::{Limit, LimitCounts, REQUESTS_MAX, STREAMS_MAX, TURN_TIMEOUT};
 use crate::pace::ScanPace;
@@ -26,6 +27,8 @@ const FOLLOW_TIMEOUT: Duration = Duration::from_secs(3);
 pub struct ApiOptions {
     /// The address and the kind of TLS.
     pub config: ApiConfig,
+    /// The demo that runs the server, if one does. The dashboard then can kill its nodes.
+    pub demo: Option<DemoLink>,
     /// The node that runs the server, if one does.
     pub(crate) node: Option<HostNode>,
 }
@@ -42,7 +45,7 @@ impl ApiOptions {
     /// The options of a server that runs outside the nodes.
     #[must_use]
     pub const fn new(config: ApiConfig) -> Self {
-        Self { config, node: None }
+        Self { config, demo: None, node: None }
     }
 
     /// Names the node that runs the server. The certificate then has that name and address, and

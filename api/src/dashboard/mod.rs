@@ -1,27 +1,60 @@
-//! The pages for browsers.
+//! The dashboard: pages and forms that the server renders, for operators with a browser.
+//!
+//! Each page has a handler that asks the cluster, and pure functions that turn the reports into
+//! HTML. A live page asks for itself again while it is visible; no task runs without a viewer.
+//!
+//! **Invariant:** Text from outside stays text. `maud` escapes it, [`layout`] makes control
+//! characters visible, and the server's policy lets browsers run no inline script.
 
-use crate::problem::Problem;
+mod cached;
+mod demo;
+mod health;
+mod layout;
+mod pages;
+mod parts;
+mod readings;
+mod trend;
+mod viewer;
+
+pub use demo::{DemoFigures, DemoLink};
+pub(crate) use layout::login_page;
+
 use crate::state::Api;
-use axum::Router;
-use maud::{DOCTYPE, Markup, html};
+use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
+use axum::routing::{MethodRouter, get, post};
+use axum::{Extension, Router};
+use pages::{capacity, drops, flows, map, overview, placement, settings, timeline, why};
+use readings::Readings;
+use std::sync::Arc;
 
+const STYLE: &str = include_str!("assets/style.css");
+const SCRIPT: &str = include_str!("assets/script.js");
+const ICON: &str = include_str!("assets/icon.svg");
+
+/// The routes of all pages, forms and files.
 pub(crate) fn router() -> Router<Api> {
     Router::new()
+        .route("/", get(overview::show))
+        .route("/map", get(map::show))
+        .route("/flows", get(flows::show))
+        .route("/drops", get(drops::show))
+        .route("/why", get(why::show))
+        .route("/capacity", get(capacity::show))
+        .route("/timeline", get(timeline::show))
+        .route("/settings", get(settings::show).post(settings::submit))
+        .route("/settings/confirm", post(settings::confirm))
+        .route("/settings/roll-back", post(settings::roll_back))
+        .route("/map/rebalance", get(placement::plan_rebalance).post(placement::rebalance))
+        .route("/map/drain", get(placement::plan_drain).post(placement::drain))
+        .route("/map/undrain", post(placement::undrain))
+        .route("/demo/kill", post(demo::kill))
+        .route("/assets/style.css", asset("text/css; charset=utf-8", STYLE))
+        .route("/assets/script.js", asset("text/javascript; charset=utf-8", SCRIPT))
+        .route("/assets/icon.svg", asset("image/svg+xml", ICON))
+        .layer(Extension(Arc::new(Readings::default())))
 }
 
-/// The page of a login link, or else the way to get one.
-pub(crate) fn login_page(code: Option<&str>, problem: Option<&Problem>) -> Markup {
-    html! {
-        (DOCTYPE)
-        title { "Log in" }
-        @if let Some(problem) = problem { p { (problem) } }
-        @if let Some(code) = code {
-            form method="post" action="/login" {
-                input type="hidden" name="code" value=(code);
-                button { "Log in" }
-            }
-        } @else {
-            p { code { "nearstate login" } " prints a link." }
-        }
-    }
+/// Serves a file. Pages name it with a hash of all files, so browsers may keep it.
+fn asset(kind: &'static str, text: &'static str) -> MethodRouter<Api> {
+    get(move || async move { ([(CONTENT_TYPE, kind), (CACHE_CONTROL, "max-age=86400")], text) })
 }

@@ -1,0 +1,106 @@
+//! The drops: their rates by reason, and the packets that the nodes dropped last.
+
+use super::filters::{ListQuery, ROWS};
+use super::why;
+use crate::dashboard::layout::Page;
+use crate::dashboard::parts::{ago, amount, command, gauge, missing, table};
+use crate::dashboard::viewer::Viewer;
+use crate::problem::Problem;
+use axum::response::Response;
+use maud::{Markup, html};
+use nearstate_control::{DropCursor, DropList, NodeLoad};
+use nearstate_nf_node::DropReason;
+use nearstate_placement::steering::ip_protocol::Named;
+use std::collections::BTreeMap;
+
+const PATH: &str = "/drops";
+const PAGE: Page = Page {
+    section: PATH,
+    title: "Drops",
+    lead: "Every dropped packet has a reason.",
+    is_live: true,
+};
+
+pub(in crate::dashboard) async fn show(viewer: Viewer) -> Response {
+    let query: ListQuery = match viewer.query() {
+        Ok(query) => query,
+        Err(problem) => return viewer.respond(PAGE, Err(problem)),
+    };
+    let form = query.form(PATH, "side=inside reason!=no-state");
+    viewer.respond_below(PAGE, form, content(&viewer, &query).await)
+}
+
+async fn content(viewer: &Viewer, query: &ListQuery) -> Result<Markup, Problem> {
+    let (filter, start) = (query.filter()?, DropCursor::default());
+    let list = viewer.api.client().recent_drops(&filter, &start, ROWS);
+    let (list, snapshot) = tokio::join!(list, viewer.snapshot());
+    Ok(html! {
+        section.card {
+            .row.spread { h2 { "By reason" } span.quiet.small { "all drops, without the filter" } }
+            (reasons(&snapshot?.loads, query))
+        }
+        section.card {
+            .row.spread {
+                h2 { "Last packets" }
+                span.quiet.small { "a sample: each packet thread keeps only its latest drops" }
+            }
+            (packets(&list?, query))
+            (command("nearstate watch drops"))
+        }
+    })
+}
+
+fn reason(name: &str, query: &ListQuery) -> Markup {
+    html! { a.badge.warn href=(query.narrowed(PATH, &format!("reason={name}"))) { (name) } }
+}
+
+fn reasons(loads: &[NodeLoad], query: &ListQuery) -> Markup {
+    let mut rates = BTreeMap::<&str, f64>::new();
+    for (name, rate) in loads.iter().flat_map(|load| &load.drop_rates) {
+        *rates.entry(name).or_default() += rate;
+    }
+    let most = rates.values().copied().fold(0.0, f64::max);
+    if most <= 0.0 {
+        return html! { p.empty { "No packet was dropped in the last seconds." } };
+    }
+    let known = |name: &str| DropReason::ALL.iter().find(|known| known.name() == name);
+    let rows = html! {
+        @for (name, rate) in rates {
+            tr {
+                td { (reason(name, query)) }
+                td.words.quiet { @if let Some(known) = known(name) { (known.meaning()) } }
+                td.wide.warn data-label="packets/s" { (gauge(rate / most, &amount(rate))) }
+            }
+        }
+    };
+    table("Reasons", &["Reason", "Meaning", "Packets per second"], &rows)
+}
+
+fn packets(list: &DropList, query: &ListQuery) -> Markup {
+    let rows = html! {
+        @for drop in &list.drops {
+            @let to = Some(drop.destination);
+            @let details = why::about(drop.protocol, drop.source, to, drop.side);
+            tr {
+                td.quiet { (ago(drop.at_ms, drop.at_ms.saturating_add(drop.ago_ms))) }
+                td { (reason(&drop.reason, query)) }
+                td data-label="from" { (drop.side) }
+                td { (Named(drop.protocol)) }
+                td { (query.endpoint(PATH, drop.source)) }
+                td data-label="to" { (query.endpoint(PATH, drop.destination)) }
+                td data-label="at" { (drop.node) }
+                td { a href=(details) { "Why?" } }
+            }
+        }
+    };
+    let headings =
+        ["When", "Reason", "From", "Protocol", "Source", "Destination", "Node", "Details"];
+    html! {
+        (missing(&list.no_answer, &list.without_data))
+        @if list.drops.is_empty() {
+            p.empty { "No dropped packet matches." }
+        } @else {
+            (table("Dropped packets", &headings, &rows))
+        }
+    }
+}

@@ -1,0 +1,13 @@
+//! The pages: one file for each, and for what several of them show.
+
+pub(super) mod capacity;
+pub(super) mod drops;
+mod filters;
+pub(super) mod flows;
+pub(super) mod map;
+mod nodes;
+pub(super) mod overview;
+pub(super) mod placement;
+pub(super) mod settings;
+pub(super) mod timeline;
+pub(super) mod why;

@@ -1,0 +1,204 @@
+//! The settings: edit them, review the difference, apply it, and confirm it or roll it back.
+//!
+//! Each answer to a form has the operator's text again, so a refusal loses no work.
+
+use crate::clock::now_ms;
+use crate::dashboard::layout::Page;
+use crate::dashboard::parts::{self, Tone, ago, badge, command, listing, notice, points};
+use crate::dashboard::viewer::{Viewer, fields};
+use crate::problem::Problem;
+use crate::settings::{self, ChangeOptions, Difference};
+use axum::body::Bytes;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Redirect, Response};
+use maud::{Markup, html};
+use nearstate_control::SettingsReport;
+use nearstate_placement::system::settings::NOTE_BYTES_MAX;
+use serde::Deserialize;
+
+const PATH: &str = "/settings";
+const PAGE: Page = Page {
+    section: PATH,
+    title: "Settings",
+    lead: "The rules, addresses and services that all nodes share.",
+    is_live: false,
+};
+/// The times for a confirmation that the form offers, in seconds. The first is the default.
+const CONFIRM_WITHIN_S: [u32; 2] = [60, 300];
+/// Most effects of one version that the history shows.
+const EFFECTS_SHOWN_MAX: usize = 5;
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Selection {
+    /// The version for the editor, by default the one in force.
+    version: Option<u64>,
+}
+
+/// The fields of the editor, and of the form that applies its text.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Change {
+    document: String,
+    /// The version with which the difference was shown. The editor has none, and gets a review.
+    reviewed: Option<u64>,
+    note: String,
+    /// 0 if the change needs no confirmation.
+    confirm_within_s: u32,
+    end_denied_flows: bool,
+}
+
+pub(in crate::dashboard) async fn show(viewer: Viewer) -> Response {
+    let is_pending = settings::pending(&viewer.api).is_some();
+    viewer.respond(Page { is_live: is_pending, ..PAGE }, content(&viewer, is_pending).await)
+}
+
+async fn content(viewer: &Viewer, is_pending: bool) -> Result<Markup, Problem> {
+    let (Selection { version }, client) = (viewer.query()?, viewer.api.client());
+    let (shown, history, doubt) =
+        tokio::join!(client.settings(version), client.settings_history(), viewer.api.doubt());
+    let shown = shown?;
+    let state = if shown.is_in_force { (Tone::Good, "in force") } else { (Tone::Warn, "earlier") };
+    Ok(html! {
+        div { @if let Some(doubt) = doubt { (notice(Tone::Warn, &format!("Mind: {doubt}."))) } }
+        section.card {
+            .row { h2 { "Version " (shown.version) } (badge(state.0, state.1)) }
+            @if viewer.may_change() && !is_pending {
+                (editor(&shown.to_editable()))
+            } @else {
+                (listing(shown.document.lines(), |_| None))
+            }
+        }
+        section.card { h2 { "History" } (versions(&history?.versions, now_ms())) }
+    })
+}
+
+pub(in crate::dashboard) async fn submit(viewer: Viewer, body: Bytes) -> Response {
+    let change: Change = match fields(&body) {
+        Ok(change) => change,
+        Err(problem) => return viewer.respond(PAGE, Err(problem)),
+    };
+    // Browsers end the lines of a form with CR LF.
+    let text = change.document.replace("\r\n", "\n");
+    let outcome = match change.reviewed {
+        None => settings::diff(&viewer.api, &text).await.map(|it| review(&it, &text)),
+        Some(version) => {
+            let options = ChangeOptions {
+                if_match: Some(version),
+                note: change.note,
+                dry_run: false,
+                end_denied_flows: change.end_denied_flows,
+                confirm_within_s: Some(change.confirm_within_s).filter(|seconds| *seconds > 0),
+            };
+            match settings::apply(&viewer.api, &viewer.caller, &text, &options).await {
+                Ok(_) => return Redirect::to(PATH).into_response(),
+                Err(problem) => Err(problem),
+            }
+        }
+    };
+    let (status, head) = match outcome {
+        Ok(review) => (StatusCode::OK, review),
+        Err(problem) => (problem.status(), parts::problem(&problem)),
+    };
+    viewer.page(status, PAGE, &html! { (head) section.card { h2 { "Your text" } (editor(&text)) } })
+}
+
+pub(in crate::dashboard) async fn confirm(viewer: Viewer) -> Response {
+    viewer.lead_to(PATH, PAGE, settings::confirm(&viewer.api, &viewer.caller).await)
+}
+
+pub(in crate::dashboard) async fn roll_back(viewer: Viewer) -> Response {
+    viewer.lead_to(PATH, PAGE, settings::roll_back(&viewer.api, &viewer.caller).await)
+}
+
+fn editor(text: &str) -> Markup {
+    let rows = (text.lines().count() + 1).clamp(10, 28);
+    html! {
+        form.stack method="post" action=(PATH) {
+            // Browsers drop a line end after the tag, which must not be one of the text.
+            textarea name="document" rows=(rows) wrap="off" spellcheck="false" autocapitalize="off"
+                aria-label="The settings as TOML" { "\n" (text) }
+            .row.spread {
+                button.solid { "Review the difference" }
+                (command("nearstate config show"))
+            }
+        }
+    }
+}
+
+fn review(difference: &Difference, text: &str) -> Markup {
+    if difference.unified.is_empty() {
+        return notice(Tone::Info, &format!("The text equals version {}.", difference.version));
+    }
+    let tone_of = |line: &str| match line.as_bytes() {
+        [b'+', ..] => Some(Tone::Good),
+        [b'-', ..] => Some(Tone::Bad),
+        [b'@', ..] => Some(Tone::Plain),
+        _ => None,
+    };
+    let lines = difference.unified.lines().skip_while(|line| !line.starts_with("@@"));
+    html! {
+        section.card {
+            h2 { "Difference from version " (difference.version) }
+            (listing(lines, tone_of))
+            h3 { "Effects" }
+            @if difference.effects.is_empty() { p.quiet { "Nothing changes for packets." } }
+            (points(&difference.effects))
+            @for warning in &difference.warnings { (notice(Tone::Warn, warning)) }
+            form.stack method="post" action=(PATH) {
+                input type="hidden" name="document" value=(text);
+                input type="hidden" name="reviewed" value=(difference.version);
+                .fields {
+                    label.field.grow {
+                        span { "Note" }
+                        input name="note" maxlength=(NOTE_BYTES_MAX);
+                    }
+                    label.field {
+                        span { "Roll back unless confirmed" }
+                        select name="confirm_within_s" {
+                            @for seconds in CONFIRM_WITHIN_S {
+                                option value=(seconds) { "within " (seconds / 60) " min" }
+                            }
+                            option value="0" { "never" }
+                        }
+                    }
+                }
+                label.row {
+                    input type="checkbox" name="end_denied_flows" value="true";
+                    span.grow {
+                        "End open flows that the new rules deny, as " code { "--and-open-flows" }
+                        " does. A rollback does not bring them back."
+                    }
+                }
+                .row { button.solid { "Apply" } a.button href=(PATH) { "Discard" } }
+            }
+        }
+    }
+}
+
+fn versions(versions: &[SettingsReport], now_ms: u64) -> Markup {
+    html! {
+        ol.events {
+            @for version in versions.iter().rev() {
+                @let effects = &version.effects;
+                @let (shown, more) = effects.split_at(effects.len().min(EFFECTS_SHOWN_MAX));
+                @let applied_ms = version.applied_s.saturating_mul(1_000);
+                li {
+                    a href={ (PATH) "?version=" (version.version) } { "Version " (version.version) }
+                    span { @if applied_ms > 0 { (ago(applied_ms, now_ms)) } }
+                    div {
+                        @if !version.note.is_empty() { p { (version.note) } }
+                        @if let Some(number) = version.restored {
+                            p { "Restores version " (number) "." }
+                        }
+                        .quiet.small {
+                            @if version.applied_as == 1 { "The first settings of the cluster." }
+                            (points(shown))
+                            @if !more.is_empty() { "and " (more.len()) " more effects" }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
