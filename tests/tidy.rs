@@ -148,11 +148,12 @@ const LAYERS: &[(&str, Layers)] = &[
     (
         "lab/src/demo",
         &[
-            ("", &["packets", "sending", "evaluation", "nodes"]),
+            ("", &["packets", "sending", "evaluation", "nodes", "watch"]),
             ("packets", &[""]),
             ("sending", &["", "packets"]),
             ("evaluation", &["", "packets", "sending"]),
             ("nodes", &["", "packets", "sending", "evaluation"]),
+            ("watch", &["", "packets", "sending", "nodes"]),
         ],
     ),
     (

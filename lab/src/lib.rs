@@ -15,7 +15,7 @@ pub use bench::locality::{ReportFormat, Sweep};
 pub use bench::{machine::machine, packet_path};
 pub use demo::{
     DemoError, DemoPlan, FLOWS_MAX, JsonTo, NODES_FOR_KILL, PACKETS_MAX, Source, Steer,
-    TrafficSpec, run_demo,
+    TrafficSpec, run_demo, watch_demo,
 };
 pub use network::{
     Experiment, Lab, LabConfig, LabConfigError, LabError, LabReport, RunOptions, System, Turn,

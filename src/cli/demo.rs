@@ -6,6 +6,7 @@ use clap::{Args, ValueHint};
 use nearstate_control::ChainList;
 use nearstate_lab::{
     DemoPlan, FLOWS_MAX, JsonTo, NODES_FOR_KILL, PACKETS_MAX, Source, Steer, TrafficSpec, run_demo,
+    watch_demo,
 };
 use nearstate_nf_node::config::pipes::PIPES_MAX;
 use nearstate_nf_node::config::remote::RemoteTransport;
@@ -40,6 +41,15 @@ fn nodes_help() -> String {
 /// The options of `nearstate demo`.
 #[derive(Debug, Args)]
 pub(super) struct DemoArgs {
+    /// Keep the cluster and a light traffic running until Ctrl-C, and serve the dashboard, which
+    /// has a button that kills a node
+    #[arg(long)]
+    #[arg(conflicts_with_all = ["pcap", "flows", "packets", "chain", "kill", "no_kill", "moves"])]
+    #[arg(conflicts_with_all = ["out", "json"])]
+    watch: bool,
+    /// With --watch: the dashboard's port on 127.0.0.1 [default: a free one]
+    #[arg(long, value_name = "PORT", requires = "watch")]
+    port: Option<u16>,
     /// Send the packets of this capture instead of generated ones: pcap or pcapng, also .gz; -
     /// reads standard input. The exit code is 1 if no packet passes
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
@@ -112,6 +122,11 @@ fn parse_transport(word: &str) -> Result<RemoteTransport, String> {
 
 /// Runs the command.
 pub(super) fn run(args: DemoArgs) -> CommandResult {
+    if args.watch {
+        let port = args.port.unwrap_or(0);
+        watch_demo(&plan(args), port)?;
+        return Ok(ExitCode::SUCCESS);
+    }
     let good = run_demo(&plan(args))?;
     Ok(if good { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -205,7 +220,7 @@ mod tests {
         ] {
             assert_eq!(parse(words).unwrap_err().kind(), ErrorKind::ValueValidation, "{words}");
         }
-        for words in ["--pcap a --flows 3", "--kill 5 --no-kill"] {
+        for words in ["--pcap a --flows 3", "--kill 5 --no-kill", "--watch --json -"] {
             assert_eq!(parse(words).unwrap_err().kind(), ErrorKind::ArgumentConflict, "{words}");
         }
     }

@@ -101,6 +101,9 @@ pub enum DemoError {
     /// The orchestrator failed.
     #[error("the orchestrator failed: {0}")]
     Orchestrator(String),
+    /// The dashboard cannot be served, or has no login.
+    #[error("the dashboard cannot be served: {0}")]
+    Dashboard(String),
     /// The user interrupted the demo.
     #[error("interrupted; all nodes have ended and their files are removed")]
     Interrupted,

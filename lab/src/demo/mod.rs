@@ -8,10 +8,12 @@ pub(crate) mod nodes;
 pub(crate) mod packets;
 mod random;
 pub(crate) mod sending;
+mod watch;
 
 pub use error::DemoError;
 pub use packets::traffic::{FLOWS_MAX, PACKETS_MAX, TrafficSpec};
 pub use sending::steerer::Steer;
+pub use watch::watch_demo;
 
 use console::Console;
 use evaluation::report::{Accesses, CaptureReport, Counts, Report};

@@ -23,6 +23,7 @@ use nearstate_orchestrator::launcher::process::ProcessLauncher;
 use nearstate_orchestrator::plan;
 use nearstate_orchestrator::policy::Policy;
 use nearstate_placement::{FlowTuple, Side};
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
@@ -47,6 +48,14 @@ pub(crate) fn steer_seed(plan: &DemoPlan) -> u32 {
     Random::new(plan.seed, 3).next() as u32
 }
 
+/// Returns the steerer for the cluster of a plan.
+pub(crate) fn steerer(plan: &DemoPlan, chain: &Chain) -> Steerer {
+    let steering = chain.steering(steer_seed(plan));
+    let slot_of: SlotOf =
+        Box::new(move |side: Side, tuple: &FlowTuple| steering.slot(DEMO_TENANT, side, tuple));
+    Steerer::new(plan.steer, slot_of, Random::new(plan.seed, 2))
+}
+
 /// The nodes of a cluster on this host, with ports in shared memory.
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterPlan {
@@ -65,7 +74,7 @@ pub(crate) struct ClusterPlan {
 }
 
 impl ClusterPlan {
-    fn of_demo(plan: &DemoPlan, table_capacity: u32) -> Self {
+    pub(crate) fn of_demo(plan: &DemoPlan, table_capacity: u32) -> Self {
         let DemoPlan { nodes, transport, slower, pipes, store_threads, .. } = *plan;
         let chain = plan.chain.clone();
         let steer_seed = steer_seed(plan);
@@ -75,9 +84,21 @@ impl ClusterPlan {
 
 /// Starts the nodes, with their files in `directory`. They end when the result is dropped.
 pub(crate) fn start(plan: &ClusterPlan, directory: &Path) -> Result<Control, DemoError> {
+    start_at(plan, directory, BTreeMap::new())
+}
+
+/// Does [`start`]. The nodes with these names, and their replacements, listen at these addresses.
+pub(crate) fn start_at(
+    plan: &ClusterPlan,
+    directory: &Path,
+    addresses: BTreeMap<String, SocketAddr>,
+) -> Result<Control, DemoError> {
     let program = std::env::current_exe().map_err(DemoError::Start)?;
     let settings = settings(plan);
-    let config = Arc::new(move |life: &NodeLife| configuration(&settings, life));
+    let config = Arc::new(move |life: &NodeLife| {
+        let listen = addresses.get(&life.name).copied().unwrap_or(settings.listen);
+        configuration(&NodeConfig { listen, ..settings.clone() }, life)
+    });
     let template = NodeTemplate::of_program(program, directory.to_owned(), config);
     let mut policy = Policy::of_nodes(plan.nodes.into())
         .map_err(|error| DemoError::Orchestrator(error.to_string()))?;
@@ -95,13 +116,9 @@ pub(crate) fn run(
 ) -> Result<ClusterRun, DemoError> {
     // The directory must outlive the nodes, so it is dropped last.
     let directory = rundir::make().map_err(DemoError::RunDirectory)?;
-    let steering = chain.steering(steer_seed(plan));
-    let slot_of: SlotOf =
-        Box::new(move |side: Side, tuple: &FlowTuple| steering.slot(DEMO_TENANT, side, tuple));
-    let steerer = Steerer::new(plan.steer, slot_of, Random::new(plan.seed, 2));
     let nodes = ClusterPlan::of_demo(plan, table_capacity(script.flows().len()));
     let control = start(&nodes, directory.path())?;
-    let run = Run::new(script, steerer, control, console, plan);
+    let run = Run::new(script, steerer(plan, chain), control, console, plan);
     let ended = run.go(plan);
     if let Some(out) = &plan.out {
         rundir::keep_logs(directory.path(), out).map_err(DemoError::RunDirectory)?;

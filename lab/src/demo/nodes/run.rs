@@ -77,7 +77,7 @@ struct Progress {
 }
 
 /// Returns how to wait for the cluster. Without its connections, the first reads would use TCP.
-fn settling(plan: &DemoPlan) -> Settling {
+pub(crate) fn settling(plan: &DemoPlan) -> Settling {
     let others = if plan.transport == RemoteTransport::Rdma { plan.nodes - 1 } else { 0 };
     Settling {
         timeout: SETTLE_TIMEOUT * plan.slower.into(),

@@ -85,7 +85,7 @@ fn flow_sizes(spec: &TrafficSpec, random: &mut Random) -> Vec<u32> {
 }
 
 /// Chooses the endpoints of flows.
-struct EndpointPairs {
+pub(crate) struct EndpointPairs {
     hosts: u64,
     /// The last used port of each host.
     ports: Vec<u16>,
@@ -94,13 +94,19 @@ struct EndpointPairs {
 }
 
 impl EndpointPairs {
-    fn new(flows: u32) -> Self {
+    /// Makes up inside hosts for this many flows.
+    pub(crate) fn new(flows: u32) -> Self {
         let hosts = (flows / FLOWS_PER_HOST).clamp(1, 60_000);
         Self { hosts: hosts.into(), ports: vec![20_000; hosts as usize], known: BTreeSet::new() }
     }
 
+    /// Allows all earlier pairs again, so that endless traffic needs no endless memory.
+    pub(crate) fn forget_pairs(&mut self) {
+        self.known.clear();
+    }
+
     /// Chooses an unused pair of endpoints.
-    fn new_pair(&mut self, random: &mut Random) -> Conversation {
+    pub(crate) fn new_pair(&mut self, random: &mut Random) -> Conversation {
         loop {
             let host = random.below(self.hosts);
             let transport = match random.below(100) {

@@ -5,6 +5,7 @@ use super::replay::{Answer, Push};
 use super::steerer::NodeIndex;
 use nearstate_nf_node::packet::{Verify, parse_with};
 use nearstate_nf_node::port::shm::{self, PushError, ShmError, ShmEvent, ShmPeer};
+use nearstate_placement::Side;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::Path;
 use std::time::Duration;
@@ -40,6 +41,27 @@ impl Ports {
         Ok(())
     }
 
+    /// Closes the ports of a node that has ended, which frees their memory.
+    pub(crate) fn close(&mut self, node: NodeIndex) {
+        self.peers[node].clear();
+    }
+
+    /// Pushes a frame with a number of the caller's choice. Returns false if the port is full.
+    pub(crate) fn push_frame(
+        &mut self,
+        node: NodeIndex,
+        side: Side,
+        tag: u64,
+        frame: &[u8],
+    ) -> bool {
+        let pipe = self.pipe_of(frame);
+        match self.peers[node][pipe].push(side, tag, frame) {
+            Ok(()) => true,
+            Err(PushError::Full) => false,
+            Err(PushError::TooLong(error)) => unreachable!("the demo sends no such frame: {error}"),
+        }
+    }
+
     /// Returns the packet thread for a frame, as a network card chooses it: by the flow.
     fn pipe_of(&self, frame: &[u8]) -> usize {
         match (self.pipes > 1).then(|| parse_with(frame, Verify::Headers)) {
@@ -56,7 +78,7 @@ impl Ports {
     /// answer ends the wait.
     pub(crate) fn listen(&mut self) {
         for (seen_rings, peer) in self.seen_rings.iter_mut().zip(&self.peers) {
-            *seen_rings = peer[0].bell().count();
+            *seen_rings = peer.first().map_or(0, |first| first.bell().count());
         }
     }
 
@@ -73,14 +95,7 @@ impl Ports {
 
 impl PacketPorts for Ports {
     fn push(&mut self, push: &Push<'_>) -> bool {
-        let pipe = self.pipe_of(push.frame);
-        match self.peers[push.node][pipe].push(push.side, u64::from(push.tag), push.frame) {
-            Ok(()) => true,
-            Err(PushError::Full) => false,
-            Err(PushError::TooLong(error)) => {
-                unreachable!("the script refuses such frames: {error}")
-            }
-        }
+        self.push_frame(push.node, push.side, u64::from(push.tag), push.frame)
     }
 
     fn flush(&mut self) {

@@ -1,0 +1,165 @@
+//! Uses the dashboard in Chromium, by keyboard only, and checks how its pages look.
+
+use super::chromium::Chromium;
+use super::demo::{Demo, NOTE, PAGES};
+use rustix::process::{Signal, kill_process};
+use serde_json::json;
+
+/// Returns the texts of a page with less than the contrast of 4.5 that WCAG asks for.
+const FAINT_TEXTS: &str = r"(() => {
+    const canvas = new OffscreenCanvas(1, 1).getContext('2d', { willReadFrequently: true });
+    const light = (colours) => {
+        for (const colour of colours) { canvas.fillStyle = colour; canvas.fillRect(0, 0, 1, 1); }
+        const [r, g, b] = [...canvas.getImageData(0, 0, 1, 1).data]
+            .map((c) => ((c / 255 + 0.055) / 1.055) ** 2.4);
+        return 0.2126 * r + 0.7152 * g + 0.0722 * b + 0.05;
+    };
+    const ground = (it) =>
+        it ? [...ground(it.parentElement), getComputedStyle(it).backgroundColor] : [];
+    return [...document.querySelectorAll('body *')]
+        .filter((it) => it.checkVisibility() && [...it.childNodes].some((n) => n.data?.trim()))
+        .filter((it) => !(it instanceof SVGElement))
+        .filter((it) => {
+            const ratio = light(ground(it)) / light([getComputedStyle(it).color]);
+            return Math.max(ratio, 1 / ratio) < 4.5;
+        })
+        .map((it) => it.textContent);
+})()";
+/// Returns the fields that a screen reader cannot name.
+const UNNAMED_FIELDS: &str = "[...document.querySelectorAll('input, select, textarea')]
+    .filter((it) => it.type != 'hidden' && !it.labels.length && !it.ariaLabel)
+    .map((it) => it.name)";
+const REQUESTS: &str =
+    "performance.getEntriesByType('resource').filter((it) => it.initiatorType == 'fetch').length";
+const GROUND: &str = "getComputedStyle(document.body).backgroundColor";
+
+#[test]
+#[ignore = "long: .ci/long browser"]
+fn the_dashboard_works_in_a_browser() {
+    if !nearstate_test_needs::programs(&["chromium"]) {
+        return;
+    }
+    let demo = Demo::start();
+    let mut tab = Chromium::start();
+    tab.open(&demo.link);
+    tab.choose("Open the dashboard");
+    tab.sees("All is well");
+    pages_fit_each_screen_and_theme(&mut tab, &demo.url);
+    live_pages_keep_the_input_and_rest_when_unseen(&mut tab, &demo.url);
+    a_drop_is_explained(&mut tab);
+    a_lost_majority_is_explained(&mut tab, &demo);
+    a_change_is_confirmed(&mut tab);
+    nodes_are_rebalanced_drained_and_killed(&mut tab);
+    assert_eq!(tab.errors, [""; 0]);
+
+    let end = demo.interrupt();
+    assert!(end.contains(" 0 connections broke"), "{end}");
+    tab.sees("This server does not answer");
+}
+
+fn pages_fit_each_screen_and_theme(tab: &mut Chromium, url: &str) {
+    let mut grounds = Vec::new();
+    for (width, theme) in [(360, "dark"), (1280, "light")] {
+        let screen =
+            json!({ "width": width, "height": 800, "deviceScaleFactor": 1, "mobile": false });
+        tab.call("Emulation.setDeviceMetricsOverride", screen);
+        let media = json!({ "features": [{ "name": "prefers-color-scheme", "value": theme }] });
+        tab.call("Emulation.setEmulatedMedia", media);
+        for path in PAGES {
+            tab.open(&format!("{url}{path}"));
+            let overflow = "(it => it.scrollWidth - it.clientWidth)(document.documentElement)";
+            assert_eq!(tab.value(overflow), 0, "{path} is wider than {width}");
+            assert_eq!(tab.value(FAINT_TEXTS), json!([]), "{path}, {theme}");
+            assert_eq!(tab.value(UNNAMED_FIELDS), json!([]), "{path}");
+        }
+        grounds.push(tab.value(GROUND));
+    }
+    assert_ne!(grounds[0], grounds[1]);
+    tab.choose("Theme");
+    tab.open(url);
+    assert_eq!(tab.value(GROUND), grounds[0], "the chosen theme stays");
+}
+
+fn live_pages_keep_the_input_and_rest_when_unseen(tab: &mut Chromium, url: &str) {
+    tab.open(&format!("{url}/drops"));
+    tab.tab_to("filter");
+    tab.type_text("reason=rule-denied");
+    tab.value("window.earlier = document.querySelector('main').innerText");
+    tab.wait_for("document.querySelector('main').innerText != earlier");
+    assert_eq!(tab.value("document.activeElement.value"), "reason=rule-denied");
+    tab.press_enter();
+    tab.wait_for("location.search == '?filter=reason%3Drule-denied'");
+
+    // An absence shows only with time: a request may be under way, and none follows it.
+    let later = |ms| format!("new Promise((done) => setTimeout(() => done({REQUESTS}), {ms}))");
+    tab.choose("Pause");
+    assert_eq!(tab.value(&later(2_000)), tab.value(&later(4_000)));
+    tab.choose("Resume");
+    let other = tab.call("Target.createTarget", json!({ "url": "about:blank" }));
+    tab.wait_for("document.hidden");
+    let before = tab.value(&later(2_000));
+    assert_eq!(tab.value(&later(4_000)), before);
+    tab.call("Target.closeTarget", other);
+    tab.call("Page.bringToFront", json!({}));
+    tab.wait_for(&format!("{REQUESTS} > {before}"));
+}
+
+fn a_drop_is_explained(tab: &mut Chromium) {
+    tab.choose("Why?");
+    tab.sees("The packet is dropped: rule-denied");
+}
+
+fn a_lost_majority_is_explained(tab: &mut Chromium, demo: &Demo) {
+    let signal = |signal| demo.pids[..2].iter().for_each(|it| kill_process(*it, signal).unwrap());
+    tab.choose("Overview");
+    tab.sees("All is well");
+    signal(Signal::STOP);
+    for words in ["Traffic is affected", "No majority of", "does not answer", "Resume nodes"] {
+        tab.sees(words);
+    }
+    assert_eq!(tab.value(FAINT_TEXTS), json!([]));
+    signal(Signal::CONT);
+    tab.sees("All is well");
+}
+
+fn a_change_is_confirmed(tab: &mut Chromium) {
+    tab.choose("Settings");
+    tab.tab_to("document");
+    tab.value(
+        "(it => it.setSelectionRange(...[5, 7].map((n) => it.value.indexOf('port 25') + n)))
+        (document.activeElement)",
+    );
+    tab.type_text("587");
+    tab.choose("Review the difference");
+    tab.sees("Difference from version 1");
+    tab.tab_to("note");
+    tab.type_text(NOTE);
+    tab.choose("Apply");
+    tab.sees("The settings return to version 1 in");
+    tab.choose("Keep the change");
+    tab.wait_for("document.querySelector('textarea')?.value.includes('port 587')");
+    tab.sees(NOTE);
+    assert_eq!(tab.value("document.querySelectorAll('main img').length"), 0);
+}
+
+fn nodes_are_rebalanced_drained_and_killed(tab: &mut Chromium) {
+    for (label, then) in [
+        ("Map", "Slots, in the colour of their owner"),
+        ("Drain n2…", "What a drain of n2 would do"),
+        ("Drain n2", "n2 is drained"),
+        ("Back to the map", "Slots, in the colour of their owner"),
+        // One of the two other nodes now owns two shards, so the plan is not empty.
+        ("Rebalance…", "times the mean"),
+        ("Rebalance", "Slots, in the colour of their owner"),
+        ("Undrain n2…", "n2 is drained"),
+        ("Undrain n2", "Drain n2…"),
+        ("Overview", "Open connections"),
+        ("Kill a node", "replaces it"),
+        ("Timeline", "rebalance: "),
+        ("Failovers", "failover"),
+        ("Overview", "All is well"),
+    ] {
+        tab.choose(label);
+        tab.sees(then);
+    }
+}
