@@ -7,9 +7,11 @@ use super::roster::{RECORD, Version};
 use super::survey::Sample;
 use crate::launcher::host::{HostError, HostLauncher, Listing, Order};
 use core::time::Duration;
-use nearstate_control::{ClusterClient, ClusterStatus, MapEvent};
+use nearstate_control::{ClusterClient, ClusterStatus, MapEvent, MemberStatus};
+use nearstate_placement::planning::preferences::Preferences;
 use nearstate_placement::{Map, ShardPlacement};
 use nearstate_store::{Epoch, NodeId};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -42,6 +44,8 @@ pub(super) enum Input {
     Record {
         lineage: u64,
         version: Version,
+        /// All drained names.
+        drained: BTreeSet<String>,
     },
     Sample(Sample),
 }
@@ -125,7 +129,8 @@ impl Observer {
                         revision: records.revision_of(RECORD),
                         stored: records.get(RECORD),
                     };
-                    self.send(Input::Record { lineage, version }).await;
+                    let drained = Preferences::read(&records).drained;
+                    self.send(Input::Record { lineage, version, drained }).await;
                 }
                 Ok(None) => {}
                 Err(_) => sleep(FAILURE_PAUSE).await,
@@ -152,8 +157,9 @@ impl Observer {
     }
 }
 
-/// Whether each shard has its preferred owner and all replicas that the nodes allow.
-fn is_settled(status: &ClusterStatus) -> bool {
+/// Whether each shard has its preferred owner and all replicas that the nodes allow. Stalled
+/// pipes do not matter, because the replicas of their node work.
+pub(super) fn is_settled(status: &ClusterStatus) -> bool {
     let map: &Map = &status.map;
     let is_live = |node: &&NodeId| map.state_of(**node).is_live();
     let nodes = map.members.iter().filter(|it| it.state.is_live() && !it.replays_capture());
@@ -165,5 +171,9 @@ fn is_settled(status: &ClusterStatus) -> bool {
             && it.replicas.iter().filter(is_live).all(|replica| voters.contains(replica))
             && status.live_voters(it.shard) >= wanted
     };
-    status.is_healthy() && map.moves.is_empty() && map.shards.iter().all(is_whole)
+    let takes_part = |it: &MemberStatus| it.report().is_some() && !it.has_outdated_files();
+    status.members.iter().filter(|it| it.member.state.is_live()).all(takes_part)
+        && status.other_cluster.is_none()
+        && map.moves.is_empty()
+        && map.shards.iter().all(is_whole)
 }

@@ -6,7 +6,7 @@
 use super::event::FleetEvent;
 use super::node_file::{self, Entry};
 use super::staffing::Situation;
-use super::survey::Tracked;
+use super::survey::{READY_TIMEOUT_MS, Tracked};
 use crate::check::check_for;
 use crate::inventory::{Exit, Inventory, NodeSeen, ProcessState, ReadyNode, Stranger};
 use crate::launcher::host::{Action, Order};
@@ -15,8 +15,6 @@ use crate::planner::plan_for;
 use crate::policy::{Goal, Policy};
 use nearstate_placement::{Map, MemberState};
 
-/// Time that a node gets to become a member.
-const READY_TIMEOUT_MS: u64 = 60_000;
 /// Time that a node gets to end before it is killed.
 pub(super) const STOP_TIMEOUT_MS: u64 = 8_000;
 /// Pause after the second failed start. It grows by as much with each further one.
@@ -35,8 +33,11 @@ pub(super) struct HostOrder {
 impl Situation<'_> {
     /// Returns the next order for each node that needs one.
     pub(super) fn orders(self) -> Vec<HostOrder> {
-        let draining = self.surplus().filter(|name| self.needs_drain(name));
-        let names = self.roster.nodes.iter().chain(draining).cloned().collect();
+        let next_to_end = self.next_to_end();
+        let waits = |name: &&String| {
+            self.survey.member(name, self.now).is_some() && Some(*name) != next_to_end
+        };
+        let names = self.roster.nodes.iter().chain(self.surplus().filter(waits)).cloned().collect();
         let goal = Goal { names, forms_together: true };
         let limits = Policy {
             ready_timeout_ms: READY_TIMEOUT_MS,
@@ -111,8 +112,8 @@ impl Situation<'_> {
                 ProcessState::Exited { exit: Exit::NotLaunched, at, was_ready: false }
             }
         };
-        let is_stalled = survey.stalled_node(now).is_some_and(|stalled| stalled == name);
-        let is_useless = is_stalled || survey.is_given_up(name, now);
+        let is_stalled = survey.stalled_node(&self.roster.nodes, now).is_some_and(|it| it == name);
+        let is_useless = is_stalled || self.hangs(name) || survey.is_given_up(name, now);
         NodeSeen {
             name: name.to_owned(),
             generation: 1,
@@ -120,6 +121,11 @@ impl Situation<'_> {
             member: is_useless.then_some(MemberState::Dead),
             failed_starts: failures.map_or(0, |it| it.count - 1).min(RETRY_STEPS_MAX),
         }
+    }
+
+    /// Whether a durable node hangs. The cluster gives one up only if another node can replace it.
+    fn hangs(self, name: &str) -> bool {
+        self.policy.is_durable && self.is_wanted(name) && self.survey.hangs(name, self.now)
     }
 
     fn start(self, name: &str, start: &Start) -> Option<HostOrder> {
@@ -153,9 +159,8 @@ impl Situation<'_> {
             None if survey.is_given_up(name, now) => {
                 (Action::Kill(id), "the cluster has given it up")
             }
-            None if !self.roster.nodes.iter().any(|it| it == name) => {
-                (Action::Stop(id), "it is surplus")
-            }
+            None if self.hangs(name) => (Action::Kill(id), "it does not answer the cluster"),
+            None if !self.is_wanted(name) => (Action::Stop(id), "it is surplus"),
             None if node.ready.is_none() => (Action::Stop(id), "it is not ready in time"),
             None => (Action::Stop(id), "its pipes have stalled"),
         };

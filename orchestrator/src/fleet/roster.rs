@@ -18,8 +18,10 @@ pub(super) const TURN_MS: u64 = 4_000;
 #[serde(default)]
 pub(super) struct Roster {
     pub(super) nodes: Vec<String>,
-    /// Nodes that an orchestrator drains. It never ends the drain of an operator.
+    /// Nodes that an orchestrator drains.
     pub(super) drained: Vec<String>,
+    /// Those of them that an operator has drained before. No orchestrator ends such a drain.
+    pub(super) drained_before: Vec<String>,
     pub(super) needs_rebalance: bool,
 }
 

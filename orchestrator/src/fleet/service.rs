@@ -161,7 +161,7 @@ impl<'a> Loop<'a> {
                 self.on_listing(host, listing);
             }
             Input::Ready { name, instance, id, listen } => {
-                if self.survey.on_ready(&name, &instance, (id, listen)) {
+                if self.survey.on_ready(&name, &instance, (id, listen), now) {
                     self.events.push(FleetEvent::Ready { name, id, listen });
                 }
             }
@@ -172,7 +172,10 @@ impl<'a> Loop<'a> {
                 }
             }
             Input::Map(_) => self.survey.confirm_map(now),
-            Input::Record { lineage, version } => self.on_record(lineage, version, now),
+            Input::Record { lineage, version, drained } => {
+                self.survey.on_drains(drained);
+                self.on_record(lineage, version, now);
+            }
             Input::Sample(sample) => {
                 self.survey.on_sample(sample, now);
                 let shares = self.roster.as_ref().and_then(|it| self.situation(it).steady_shares());

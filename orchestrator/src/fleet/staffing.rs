@@ -13,6 +13,7 @@ use super::roster::{Job, Roster};
 use super::scaling::{Demand, Direction};
 use super::seats::Seating;
 use super::survey::Survey;
+use nearstate_placement::{Map, Member};
 use nearstate_store::Time;
 
 /// All that a decision depends on.
@@ -44,15 +45,19 @@ pub(super) fn first_roster(policy: &FleetPolicy, survey: &Survey, now: Time) -> 
 }
 
 impl<'a> Situation<'a> {
+    pub(super) fn is_wanted(self, name: &str) -> bool {
+        self.roster.nodes.iter().any(|wanted| wanted == name)
+    }
+
     /// Nodes that run, and should not.
     pub(super) fn surplus(self) -> impl Iterator<Item = &'a String> {
         let running = self.survey.running().map(|(name, _)| name);
-        running.filter(move |name| !self.roster.nodes.contains(name))
+        running.filter(move |name| !self.is_wanted(name))
     }
 
     /// Returns the busy share of each node, if all of them serve and the cluster is settled.
     fn shares(self) -> Option<Vec<f64>> {
-        let sample = self.survey.settled_sample(self.now)?;
+        let sample = self.survey.settled_sample(self.now).filter(|it| it.stalled.is_empty())?;
         let share = |name: &String| {
             sample.busy.get(name).copied().filter(|_| self.survey.is_alive(name, self.now))
         };
@@ -65,21 +70,64 @@ impl<'a> Situation<'a> {
     }
 
     /// Whether a surplus node may still own something.
-    pub(super) fn needs_drain(self, name: &str) -> bool {
+    fn needs_drain(self, name: &str) -> bool {
         self.survey.member(name, self.now).is_some()
             && self.survey.node(name).is_some_and(|node| node.stopping.is_none())
             && !self.done.contains(&Job::Drain(name.to_owned()))
+    }
+
+    /// Returns the surplus member that may end now. Members end one at a time.
+    pub(super) fn next_to_end(self) -> Option<&'a String> {
+        let is_stopping =
+            |name: &&String| self.survey.node(name).is_some_and(|node| node.stopping.is_some());
+        let may_end = |name: &&String| {
+            self.survey.member(name, self.now).is_some()
+                && !self.needs_drain(name)
+                && self.obstacle(name).is_none()
+        };
+        self.surplus().find(is_stopping).or_else(|| self.surplus().find(may_end))
+    }
+
+    /// Returns why the cluster cannot spare a member now. Its drain may have been long ago.
+    fn obstacle(self, name: &str) -> Option<String> {
+        let map = self.survey.map(self.now)?;
+        let id = map.live_member_named(name)?.id;
+        let shards = map.shards.iter().filter(|shard| shard.replicas.contains(&id));
+        let peers = shards.flat_map(|shard| &shard.replicas).filter(|peer| **peer != id);
+        // With fewer nodes than replicas, the map keeps the replicas of a removed node.
+        let is_missed = |peer: &&Member| {
+            !self.survey.stays(peer) && (peer.state.is_live() || self.is_wanted(&peer.name))
+        };
+        if let Some(peer) = peers.filter_map(|peer| map.member(*peer)).find(is_missed) {
+            return Some(format!("it shares a shard with {}, which is not alive", peer.name));
+        }
+        let is_other = |it: &&Member| it.id != id && !it.replays_capture() && self.survey.stays(it);
+        let others = map.members.iter().filter(is_other).count();
+        // A durable node that ends keeps its votes, unless other nodes can take them.
+        let replicas = usize::from(map.replicas_wanted);
+        (self.policy.is_durable && others < replicas).then(|| {
+            format!(
+                "each shard has {replicas} durable replicas, and only {others} other nodes serve"
+            )
+        })
+    }
+
+    /// Whether a drained node is wanted again, or has left.
+    fn is_drain_over(self, name: &str) -> bool {
+        let runs = self.survey.running().any(|(running, _)| running == name);
+        let has_left = |map: &Map| !runs && map.live_member_named(name).is_none();
+        self.is_wanted(name) || self.survey.map(self.now).is_some_and(has_left)
     }
 
     /// Returns the next job. Drains go first, so that a rebalance sees the final nodes.
     pub(super) fn job(self) -> Option<Job> {
         self.survey.map(self.now)?;
         let of_drained = |name: &String| {
-            let is_surplus = self.surplus().any(|surplus| surplus == name);
-            let has_left = !is_surplus && self.survey.member(name, self.now).is_none();
-            if self.roster.nodes.contains(name) || has_left {
-                return Some(Job::Undrain(name.clone()));
+            if self.is_drain_over(name) {
+                let is_own = !self.roster.drained_before.contains(name);
+                return is_own.then(|| Job::Undrain(name.clone()));
             }
+            let is_surplus = self.surplus().any(|surplus| surplus == name);
             (is_surplus && self.needs_drain(name)).then(|| Job::Drain(name.clone()))
         };
         let is_due = self.roster.needs_rebalance && self.surplus().next().is_none();
@@ -102,17 +150,37 @@ impl<'a> Situation<'a> {
         if next.events.is_empty() && self.steady_shares().is_some() {
             self.scale(demand, &mut next);
         }
+        self.list_drains(&mut next.roster);
         let roster = &mut next.roster;
-        roster.drained.retain(|name| !self.done.contains(&Job::Undrain(name.clone())));
+        roster.needs_rebalance &= !self.done.contains(&Job::Rebalance);
+        roster.needs_rebalance |= !next.events.is_empty() && self.survey.map(self.now).is_some();
+        let mut drained = self.surplus().filter(|name| !self.needs_drain(name));
+        let waits = |name| Some(format!("{name} keeps running, because {}", self.obstacle(name)?));
+        next.shortage = next.shortage.or_else(|| drained.find_map(|name| waits(name.as_str())));
+        next
+    }
+
+    fn list_drains(self, roster: &mut Roster) {
+        let Roster { drained, drained_before, .. } = roster;
+        drained.retain(|name| {
+            let is_left_drained = drained_before.contains(name) && self.is_drain_over(name);
+            !is_left_drained && !self.done.contains(&Job::Undrain(name.clone()))
+        });
+        drained_before.retain(|name| drained.contains(name));
         let surplus = self.survey.running().map(|(name, _)| name);
         for name in surplus.filter(|name| !roster.nodes.contains(name)) {
             if self.needs_drain(name) && !roster.drained.contains(name) {
                 roster.drained.push(name.clone());
+                roster.drained_before.extend(self.survey.drained().get(name).cloned());
             }
         }
-        roster.needs_rebalance &= !self.done.contains(&Job::Rebalance);
-        roster.needs_rebalance |= !next.events.is_empty() && self.survey.map(self.now).is_some();
-        next
+    }
+
+    /// Returns a member that an operator has drained.
+    fn drained_by_operator(self) -> Option<&'a String> {
+        let members = self.survey.drained().iter();
+        let mut members = members.filter(|name| self.survey.member(name, self.now).is_some());
+        members.find(|name| !self.roster.drained.contains(name))
     }
 
     fn keep_or_move(self, name: &str, next: &mut Staffing) {
@@ -165,10 +233,13 @@ impl<'a> Situation<'a> {
         };
         let replicas = self.survey.map(self.now).map_or(0, |map| usize::from(map.replicas_wanted));
         if self.policy.is_durable && nodes <= replicas {
-            // A durable node that ends keeps its votes, unless other nodes can take them.
             next.shortage = Some(format!(
                 "no durable node is removed, because each shard has {replicas} replicas: {why}"
             ));
+        } else if let Some(name) = self.drained_by_operator() {
+            // That node takes no work, and may end at any time.
+            next.shortage =
+                Some(format!("no node is removed until `nearstate undrain {name}`: {why}"));
         } else if self.surplus().next().is_none()
             && let Some(seat) = self.seating(&self.roster.nodes).worst_taken()
         {

@@ -22,6 +22,10 @@ const FAILURES_MAX: u32 = 3;
 const AVOID_MS: u64 = 300_000;
 /// A node with stalled pipes is restarted after this long.
 const STALL_MS_MAX: u64 = 30_000;
+/// A durable node that is suspected for this long hangs.
+const SUSPECTED_MS_MAX: u64 = 30_000;
+/// Time that a node gets to become a member.
+pub(super) const READY_TIMEOUT_MS: u64 = 60_000;
 /// Lines at the end of a node's log in which its error message may begin.
 const LOG_LINES: usize = 5;
 
@@ -76,6 +80,9 @@ pub(super) struct Survey {
     sample: Sample,
     sampled: Time,
     stalled_since: BTreeMap<String, Time>,
+    /// The suspected members, and since when neither a stall nor a start explains that.
+    suspected_since: BTreeMap<String, Time>,
+    drained: BTreeSet<String>,
 }
 
 impl Survey {
@@ -90,6 +97,8 @@ impl Survey {
             sample: Sample::default(),
             sampled: Time(0),
             stalled_since: BTreeMap::new(),
+            suspected_since: BTreeMap::new(),
+            drained: BTreeSet::new(),
         }
     }
 
@@ -191,7 +200,10 @@ impl Survey {
     pub(super) fn on_done(&mut self, order: &Order, now: Time) {
         match (&order.action, self.nodes.get_mut(&order.name)) {
             (Action::Start(_), _) => _ = self.started.insert(order.name.clone()),
-            (Action::Stop(_) | Action::Kill(_), Some(node)) => _ = node.stopping.get_or_insert(now),
+            (Action::Stop(_) | Action::Kill(_), Some(node)) => {
+                node.stopping.get_or_insert(now);
+                self.sample.is_settled = false;
+            }
             _ => {}
         }
     }
@@ -203,14 +215,34 @@ impl Survey {
     }
 
     /// Records the answer of an instance. Returns false if that has ended meanwhile.
-    pub(super) fn on_ready(&mut self, name: &str, id: &str, ready: (NodeId, SocketAddr)) -> bool {
+    pub(super) fn on_ready(
+        &mut self,
+        name: &str,
+        id: &str,
+        ready: (NodeId, SocketAddr),
+        now: Time,
+    ) -> bool {
         let node = self.nodes.get_mut(name).filter(|node| node.id == id && node.ended.is_none());
-        node.map(|node| node.ready = Some(ready)).is_some()
+        let Some(node) = node else { return false };
+        if node.ready.replace(ready).is_none() {
+            self.excuse(name, now);
+        }
+        true
+    }
+
+    /// Lets the suspicion of a member count from now.
+    fn excuse(&mut self, name: &str, now: Time) {
+        if let Some(since) = self.suspected_since.get_mut(name) {
+            *since = now;
+        }
     }
 
     /// Records a map, unless a newer one of its cluster still counts.
     pub(super) fn on_map(&mut self, map: Map, now: Time) {
         if !self.map(now).is_some_and(|it| it.lineage == map.lineage && it.epoch > map.epoch) {
+            let suspected = map.members.iter().filter(|it| it.state == MemberState::Suspected);
+            let since = |name| self.suspected_since.get(name).copied().unwrap_or(now);
+            self.suspected_since = suspected.map(|it| (it.name.clone(), since(&it.name))).collect();
             self.map = Some(map);
             self.map_confirmed = now;
         }
@@ -224,9 +256,19 @@ impl Survey {
         self.stalled_since.retain(|name, _| sample.stalled.contains(name));
         for name in &sample.stalled {
             self.stalled_since.entry(name.clone()).or_insert(now);
+            self.excuse(name, now);
         }
         self.sample = sample;
         self.sampled = now;
+    }
+
+    /// Records the names that are drained, by an operator or by an orchestrator.
+    pub(super) fn on_drains(&mut self, drained: BTreeSet<String>) {
+        self.drained = drained;
+    }
+
+    pub(super) const fn drained(&self) -> &BTreeSet<String> {
+        &self.drained
     }
 
     /// Whether each host has answered or failed once.
@@ -287,6 +329,23 @@ impl Survey {
         self.member(name, now).is_some_and(|member| member.state == MemberState::Alive)
     }
 
+    /// Whether a member is alive, and not about to end. The map learns of an end only later.
+    pub(super) fn stays(&self, member: &Member) -> bool {
+        let ends = |node: &Tracked| node.stopping.or(node.ended).is_some();
+        member.state == MemberState::Alive && !self.node(&member.name).is_some_and(ends)
+    }
+
+    /// Whether an instance has been silent for too long. One that has never answered may still
+    /// read its files, so it gets more time.
+    pub(super) fn hangs(&self, name: &str, now: Time) -> bool {
+        let is_late = |(node, since): (&Tracked, &Time)| {
+            let limit_ms = if node.ready.is_some() { SUSPECTED_MS_MAX } else { READY_TIMEOUT_MS };
+            now >= node.since.max(*since).plus_ms(limit_ms)
+        };
+        self.map(now).is_some()
+            && self.node(name).zip(self.suspected_since.get(name)).is_some_and(is_late)
+    }
+
     /// Whether the cluster has given up a node that was ready. The map may be older than its id.
     pub(super) fn is_given_up(&self, name: &str, now: Time) -> bool {
         let id = self.node(name).and_then(|node| node.ready).map(|(id, _)| id);
@@ -301,11 +360,15 @@ impl Survey {
         counts.then_some(&self.sample)
     }
 
-    /// One node that has stalled for too long, if the shards can spare a replica.
-    pub(super) fn stalled_node(&self, now: Time) -> Option<&String> {
+    /// One of the `wanted` nodes that has stalled for too long, if the shards can spare a replica.
+    pub(super) fn stalled_node(&self, wanted: &[String], now: Time) -> Option<&String> {
         self.settled_sample(now)?;
-        let mut stalled = self.stalled_since.iter();
-        stalled.find(|(_, since)| now >= since.plus_ms(STALL_MS_MAX)).map(|(name, _)| name)
+        let is_long = |since: Time| now >= since.plus_ms(STALL_MS_MAX);
+        let stalled = self.stalled_since.iter().filter(|(name, _)| wanted.contains(name));
+        let mut long = stalled.filter(|(_, since)| is_long(**since));
+        let (name, node) = long.find_map(|(name, _)| Some((name, self.node(name)?)))?;
+        // Otherwise the sample may describe the previous instance.
+        is_long(node.since).then_some(name)
     }
 
     /// Whether a cluster may exist, so that no node must form one.

@@ -54,6 +54,18 @@ fn a_node_that_hangs_is_killed_once_the_cluster_has_given_it_up() {
 
 #[test]
 #[ignore = "long: .ci/long containers"]
+fn a_durable_node_that_hangs_is_killed_and_returns_with_its_files() {
+    let site = Site::new("", "", &format!("durability = 'disk'{NAT}"));
+    let orchestrator = site.orchestrate();
+    site.has_nodes(&ALL);
+    orchestrator.says("c is ready");
+    site.signal("c", Signal::STOP);
+    orchestrator.says("stops c: it does not answer the cluster");
+    assert_eq!(site.has_nodes(&ALL).map.members.len(), 3, "no new member has joined");
+}
+
+#[test]
+#[ignore = "long: .ci/long containers"]
 fn a_durable_cluster_returns_with_its_flows_after_all_processes_were_killed() {
     let site = Site::new("", "", &format!("durability = 'disk'{NAT}"));
     let first = site.orchestrate();

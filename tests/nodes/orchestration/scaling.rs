@@ -11,11 +11,10 @@ const FIREWALL: &str = r#"
     chain.functions = ["firewall"]
     chain.firewall.rules = ["allow out any"]
     "#;
-/// Any traffic is too much for two nodes, and idle nodes are below the target.
-const POLICY: &str = r#"
-    size = { min = 2, max = 3, node-cores = 0 }
-    scaling = { busy-target = 0.004, out-after = "0s", in-after = "1s" }
-    "#;
+const SIZE: &str = "size = { min = 2, max = 3, node-cores = 0 }";
+/// Any traffic is too much for two nodes. On a slow machine, idle pipes may be too.
+const GROWING: &str = "scaling = { busy-target = 0.004, out-after = '0s', in-after = '1h' }";
+const SHRINKING: &str = "scaling = { busy-target = 0.9, out-after = '1h', in-after = '0s' }";
 
 fn client(flow: u16) -> Endpoint {
     Endpoint::v4([10, 0, 0, 1], 1000 + flow)
@@ -35,31 +34,34 @@ fn steer(map: &Map) -> BTreeMap<String, Vec<Endpoint>> {
     flows
 }
 
-fn busiest(map: &Map) -> usize {
-    steer(map).values().map(Vec::len).max().unwrap()
+/// Whether three nodes have about the same number of flows.
+fn is_even(flows: &BTreeMap<String, Vec<Endpoint>>) -> bool {
+    flows.len() == 3 && flows.values().all(|own| own.len() * 5 <= usize::from(FLOWS) * 2)
 }
 
 #[test]
 fn load_adds_a_node_that_relieves_the_others_and_an_idle_one_is_drained_and_ended() {
-    let site = Site::new(POLICY, "", FIREWALL);
-    let orchestrator = site.orchestrate();
-    let two = site.has_nodes(&["a", "b"]).map;
+    let site = Site::new(&format!("{SIZE}\n{GROWING}"), "", FIREWALL);
+    let growing = site.orchestrate();
+    until("two nodes", || site.status().filter(|it| it.is_healthy() && it.replicas_present() > 1));
     let pids = [site.pid("a"), site.pid("b")];
     let mut senders = BTreeMap::new();
-    until("a rebalance", || {
-        for (name, flows) in steer(&site.status()?.map) {
-            let sender = senders.entry(name).or_insert_with_key(|name| site.sender(name));
+    until("an even load on three nodes", || {
+        let steered = steer(&site.status()?.map);
+        for (name, flows) in &steered {
+            let sender = senders.entry(name.clone()).or_insert_with(|| site.sender(name));
             flows.iter().cycle().take(1000).for_each(|flow| _ = sender.external_of(*flow));
         }
-        orchestrator.log().contains("has evened out the load").then_some(())
+        (is_even(&steered) && growing.log().contains("has evened out the load")).then_some(())
     });
-    let three = site.has_nodes(&["a", "b", "c"]).map;
-    orchestrator.says("adds c: the pipes are");
-    assert_eq!(steer(&three).len(), 3, "each node owns slots");
-    assert!(busiest(&three) < busiest(&two) && busiest(&three) * 5 <= usize::from(FLOWS) * 2);
+    growing.says("adds c: the pipes are");
+    site.has_nodes(&["a", "b", "c"]);
+    drop((growing, senders));
 
-    orchestrator.says("c has stopped");
-    let log = orchestrator.log();
+    site.edit("shrinking.toml", GROWING, SHRINKING);
+    let shrinking = site.orchestrate_by("shrinking.toml");
+    shrinking.says("c has stopped");
+    let log = shrinking.log();
     assert!(log.find("c is drained").unwrap() < log.find("stops c").unwrap());
     site.has_nodes(&["a", "b"]);
     assert_eq!([site.pid("a"), site.pid("b")], pids);

@@ -1,14 +1,17 @@
 //! Rosters and orders, against a small model of hosts and of the cluster.
 
 use crate::fleet::FleetPolicy;
+use crate::fleet::observers::is_settled;
 use crate::fleet::orders::HostOrder;
 use crate::fleet::roster::{Job, Roster};
 use crate::fleet::scaling::{Demand, Direction};
 use crate::fleet::staffing::Situation;
 use crate::fleet::survey::{Sample, Survey};
 use crate::launcher::host::{Action, Ending, Instance, Listing, Resources};
-use nearstate_placement::{Map, Member, MemberState};
-use nearstate_store::{Epoch, NodeId, Time};
+use nearstate_control::ClusterStatus;
+use nearstate_placement::messages::api::{ShardRole, ShardStatus, StatusReport};
+use nearstate_placement::{Map, Member, MemberState, ShardPlacement};
+use nearstate_store::{Epoch, LogIndex, NodeId, ShardId, Term, Time};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -32,6 +35,7 @@ struct Model {
     map: Map,
     silent: BTreeSet<usize>,
     stalled: BTreeSet<String>,
+    drained: BTreeSet<String>,
     is_settled: bool,
     /// Jobs and orders, in their order.
     steps: Vec<String>,
@@ -59,6 +63,7 @@ impl Model {
             map: Map::unformed(),
             silent: BTreeSet::new(),
             stalled: BTreeSet::new(),
+            drained: BTreeSet::new(),
             is_settled: true,
             steps: Vec::new(),
         };
@@ -67,13 +72,13 @@ impl Model {
     }
 
     fn observe(&mut self) {
-        let Self { policy, survey, now, .. } = self;
-        for host in 0..policy.hosts.len() {
+        let Self { survey, now, .. } = self;
+        for (host, (host_name, _)) in HOSTS.into_iter().enumerate() {
             if self.silent.contains(&host) {
                 survey.on_silence(host, *now);
                 continue;
             }
-            let is_here = |it: &&Instance| policy.seat(&it.name).unwrap().host == host;
+            let is_here = |it: &&Instance| it.name.starts_with(host_name);
             let instances = self.instances.values().filter(is_here).cloned().collect();
             let resources = Resources { cores: 1.0, memory_mib: 8000 };
             survey.on_listing(host, &Listing { resources, instances }, &self.roster.nodes, *now);
@@ -82,11 +87,12 @@ impl Model {
         sample.stalled.clone_from(&self.stalled);
         for member in self.map.alive() {
             let instance = &self.instances[&member.name].id;
-            survey.on_ready(&member.name, instance, (member.id, member.address));
+            survey.on_ready(&member.name, instance, (member.id, member.address), *now);
             survey.on_map(self.map.clone(), *now);
             sample.busy.insert(member.name.clone(), 0.5);
         }
         survey.on_sample(sample, *now);
+        survey.on_drains(self.drained.clone());
     }
 
     /// Lets a second pass, and takes one step.
@@ -101,6 +107,11 @@ impl Model {
         self.roster = next.roster;
         self.done.retain(|job| self.roster.lists(job));
         self.steps.extend(job.iter().map(|job| format!("{job:?}").replace('"', "")));
+        match &job {
+            Some(Job::Drain(name)) => _ = self.drained.insert(name.clone()),
+            Some(Job::Undrain(name)) => _ = self.drained.remove(name),
+            _ => {}
+        }
         self.done.extend(job);
         orders.into_iter().for_each(|order| self.execute(order));
     }
@@ -133,8 +144,32 @@ impl Model {
     fn end(&mut self, name: &str) {
         self.stalled.remove(name);
         self.instances.entry(name.to_owned()).and_modify(|it| it.ending = Some(Ending::default()));
-        let members = self.map.members.iter_mut().filter(|member| member.name == name);
-        members.for_each(|member| member.state = MemberState::Dead);
+        self.set_state(name, MemberState::Dead);
+    }
+
+    fn set_state(&mut self, name: &str, state: MemberState) {
+        if let Some(member) = self.map.members.iter_mut().rfind(|member| member.name == name) {
+            member.state = state;
+        }
+    }
+
+    /// Adds a shard with a replica on each member. The first one owns it.
+    fn add_shard(&mut self) {
+        let replicas: Vec<_> = self.map.alive().map(|member| member.id).collect();
+        let preferred = replicas[0];
+        self.map.replicas_wanted = replicas.len() as u16;
+        self.map.shards.push(ShardPlacement {
+            shard: ShardId(0),
+            replicas,
+            preferred,
+            owner: None,
+        });
+    }
+
+    /// Keeps only these seats in the policy, as a lower `nodes-max` does.
+    fn keep_seats(&mut self, names: &[&str]) {
+        self.policy.seats.retain(|seat| names.contains(&&*seat.name));
+        self.policy.min = names.len();
     }
 
     /// Takes steps for some time, and returns all since the last call.
@@ -211,6 +246,103 @@ fn stalled_nodes_are_restarted_after_a_while_one_at_a_time() {
     assert_eq!(model.settle(), "Stop(b) Start(b)");
     model.is_settled = true;
     assert_eq!(model.settle(), "Stop(e) Start(e)");
+}
+
+#[test]
+fn a_cluster_with_stalled_pipes_is_settled_while_all_members_take_part() {
+    let mut model = Model::new(3, 3);
+    model.add_shard();
+    model.set_state("e", MemberState::Suspected);
+    let ShardPlacement { shard, replicas, preferred, .. } = &model.map.shards[0];
+    let report = |member: &Member, counter: &str| StatusReport {
+        node: member.id,
+        name: member.name.clone(),
+        incarnation: 1,
+        uptime_ms: 0,
+        map_epoch: model.map.epoch,
+        shards: vec![ShardStatus {
+            shard: *shard,
+            role: if member.id == *preferred { ShardRole::Owner } else { ShardRole::Follower },
+            term: Term(1),
+            leader: Some(*preferred),
+            applied: LogIndex(0),
+            last_log: LogIndex(0),
+            lease_left_ms: 0,
+            entries: 0,
+            capacity: 0,
+            voters: replicas.clone(),
+            changing: false,
+            lag: Vec::new(),
+        }],
+        counters: vec![(counter.to_owned(), u64::from(member.name == "e"))],
+        members: Vec::new(),
+    };
+    let is_settled_with = |counter: Option<&str>| {
+        let answer = |member: &Member| match counter {
+            None if member.name == "e" => Err("no answer".to_owned()),
+            _ => Ok(report(member, counter.unwrap_or_default())),
+        };
+        let answers = model.map.members.iter().map(answer).collect();
+        is_settled(&ClusterStatus::new(model.map.clone(), answers))
+    };
+    assert!(is_settled_with(Some("pipes_stalled")));
+    assert!(!is_settled_with(Some("files_outdated")) && !is_settled_with(None));
+}
+
+#[test]
+fn a_durable_node_without_a_seat_runs_until_another_one_can_take_its_replicas() {
+    let mut model = Model::new(4, 4);
+    model.policy.is_durable = true;
+    model.map.replicas_wanted = 3;
+    let seats = model.policy.seats.clone();
+    model.keep_seats(&["b", "e"]);
+    model.settle();
+    assert_eq!(model.running(), ["b", "c", "e"]);
+    model.policy.seats = seats;
+    model.keep_seats(&["a", "b", "e"]);
+    model.settle();
+    assert_eq!(model.running(), ["a", "b", "e"]);
+}
+
+#[test]
+fn a_drained_node_ends_only_while_the_other_replicas_of_its_shards_are_alive() {
+    let mut model = Model::new(1, 3);
+    model.after(Direction::Out);
+    model.after(Direction::Out);
+    model.add_shard();
+    model.step(Some(Direction::In));
+    model.set_state("e", MemberState::Suspected);
+    assert_eq!(model.settle(), "Drain(b-2)");
+    model.set_state("e", MemberState::Alive);
+    assert_eq!(model.settle(), "Stop(b-2) Undrain(b-2) Rebalance");
+    // The map still has the replica of b-2.
+    assert_eq!(model.after(Direction::In), "Drain(e) Stop(e) Undrain(e) Rebalance");
+}
+
+#[test]
+fn a_durable_node_that_stays_suspected_is_restarted_unless_a_stall_explains_it() {
+    let mut model = Model::new(3, 3);
+    model.policy.is_durable = true;
+    model.is_settled = false;
+    model.stalled.insert("b".to_owned());
+    model.set_state("b", MemberState::Suspected);
+    model.set_state("e", MemberState::Suspected);
+    assert_eq!(model.settle(), "");
+    model.set_state("e", MemberState::Alive);
+    model.step(None);
+    model.set_state("e", MemberState::Suspected);
+    assert_eq!([model.settle(), model.settle()], ["", "Stop(e) Start(e)"]);
+}
+
+#[test]
+fn the_drain_of_an_operator_prevents_scaling_in_and_is_never_ended() {
+    let mut model = Model::new(2, 3);
+    model.after(Direction::Out);
+    model.drained.insert("b-2".to_owned());
+    assert_eq!(model.after(Direction::In), "");
+    model.keep_seats(&["b", "e"]);
+    assert_eq!(model.settle(), "Drain(b-2) Stop(b-2) Rebalance");
+    assert!(model.roster.drained.is_empty() && model.roster.drained_before.is_empty());
 }
 
 proptest! {

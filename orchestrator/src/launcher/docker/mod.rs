@@ -1,8 +1,8 @@
 //! Launches nodes as containers of a Docker Engine, in the network of their host.
 //!
-//! Labels name the cluster, the host and the node. The launcher lists containers by these labels,
-//! and then uses only their ids. The configuration and the key are copied into a container before
-//! it starts, so the host needs no files, and `docker inspect` shows no secret.
+//! Labels name the cluster, the host and the node. The launcher lists containers by labels and by
+//! names, and then uses only their ids. The configuration and the key are copied into a container
+//! before it starts, so the host needs no files, and `docker inspect` shows no secret.
 
 mod engine;
 mod formats;
@@ -66,6 +66,14 @@ impl DockerLaunch {
         format!("nearstate.{}.{node}", self.cluster)
     }
 
+    /// Whether a container has the name of its node. `docker commit` passes labels on to an image.
+    fn has_named(&self, container: &Container) -> bool {
+        container.labels.get(NODE_LABEL).is_some_and(|node| {
+            let name = format!("/{}", self.container_name(node));
+            container.names.iter().flatten().any(|it| *it == name)
+        })
+    }
+
     fn container(&self, node: &str) -> Value {
         let lasting = format!("{}:{LASTING_DIRECTORY}", self.container_name(node));
         let volumes = self.volumes.iter().chain(self.is_durable.then_some(&lasting));
@@ -92,6 +100,8 @@ impl DockerLaunch {
 #[serde(rename_all = "PascalCase")]
 struct Container {
     id: String,
+    /// Each begins with a slash.
+    names: Option<Vec<String>>,
     state: String,
     /// Such as `Exited (137) 2 seconds ago`.
     status: String,
@@ -158,7 +168,9 @@ impl DockerHost {
     async fn containers(&mut self) -> Result<Vec<Container>, HostError> {
         let filters = json!({ "label": [format!("{OWNER_LABEL}={}", self.launch.owner())] });
         let filters: String = filters.to_string().bytes().map(|it| format!("%{it:02x}")).collect();
-        self.engine.get(&format!("/containers/json?all=true&filters={filters}")).await?.json()
+        let path = format!("/containers/json?all=true&filters={filters}");
+        let labelled: Vec<Container> = self.engine.get(&path).await?.json()?;
+        Ok(labelled.into_iter().filter(|container| self.launch.has_named(container)).collect())
     }
 
     /// Returns the end of a container's log. Not all log drivers can tell it.
@@ -226,6 +238,40 @@ impl DockerHost {
         match answer.status() {
             StatusCode::NOT_FOUND | StatusCode::CONFLICT => Ok(()),
             _ => answer.bytes().map(drop),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_container_with_inherited_labels_is_no_node() {
+        let launch = DockerLaunch {
+            endpoint: Endpoint::Unix("docker.sock".into()),
+            cluster: "x".to_owned(),
+            host: "a".to_owned(),
+            image: "nearstate".to_owned(),
+            capabilities: Vec::new(),
+            volumes: Vec::new(),
+            key_file: None,
+            is_durable: false,
+        };
+        let labels = &launch.container("a")["Labels"];
+        for (names, is_node) in [
+            (json!(["/nearstate.x.a"]), true),
+            (json!(["/copy"]), false),
+            (json!(["/nearstate.x.a-2"]), false),
+            (Value::Null, false),
+        ] {
+            let listed =
+                json!({ "Id": "1", "Names": names, "State": "", "Status": "", "Labels": labels });
+            assert_eq!(
+                launch.has_named(&serde_json::from_value(listed).unwrap()),
+                is_node,
+                "{names}"
+            );
         }
     }
 }
