@@ -5,6 +5,7 @@ use super::{printed, shards_with, start_with, status_with};
 use crate::process::Node;
 use nearstate_store::Epoch;
 use rustix::process::Signal;
+use serde_json::Value;
 use std::path::Path;
 
 /// Starts three nodes, and waits until each shard has an owner of its own.
@@ -27,13 +28,27 @@ fn uneven_traffic(nodes: &[Node]) -> Traffic {
         let owns = |node: &Node| map.shards[1..].iter().any(|it| it.owner.unwrap().0 == node.id);
         nodes.iter().all(owns)
     });
-    let of_node = |(node, packets): (&Node, usize)| {
+    let of_node = |node: &Node| {
         let own: Vec<_> = flows.iter().filter(|it| it.owner_in(&map) == node.id).copied().collect();
-        own.into_iter().cycle().take(packets)
+        own.into_iter().cycle()
     };
-    let traffic = Traffic(nodes.iter().zip([300, 100, 100]).flat_map(of_node).collect());
-    assert_eq!(traffic.0.len(), 500);
-    traffic
+    let mut own: Vec<_> = nodes.iter().map(of_node).collect();
+    // The nodes take turns, so that any part of a round has the same shares.
+    let turns = [0, 1, 0, 2, 0].into_iter().cycle().take(500);
+    Traffic(turns.map(|node| own[node].next().unwrap()).collect())
+}
+
+/// Returns the first dry run that has seen enough packets, and the seconds that it has measured.
+fn dry_run(traffic: &Traffic, node: &Node) -> (Value, u64) {
+    let measure = |seconds: u64| {
+        let (_, plan) = node.json(&format!("rebalance --dry-run --measure {seconds}"));
+        let rate = |node: &Value| node["now"]["packets_per_s"].as_u64().unwrap();
+        let rate: u64 = plan["nodes"].as_array().unwrap().iter().map(rate).sum();
+        // A plan ignores fewer than 100 packets per second and node.
+        let is_enough = rate >= 400 && rate * seconds >= 4 * traffic.0.len() as u64;
+        is_enough.then_some((plan, seconds))
+    };
+    [1, 2, 4, 8, 16].into_iter().find_map(measure).expect("the sender is too slow")
 }
 
 /// Sends a round, and returns the packets of the busiest node, divided by the mean.
@@ -50,10 +65,11 @@ fn a_node_with_three_times_the_load_is_evened_out_without_a_lost_packet() {
     let slots = || nodes[0].map_with(Epoch(0), |_| true).slot_to_shard;
     let before = slots();
     traffic.during(&nodes, || {
-        let (_, plan) = nodes[1].json("rebalance --dry-run --measure 1");
+        let (plan, seconds) = dry_run(&traffic, &nodes[1]);
         assert!(!plan["moves"].as_array().unwrap().is_empty(), "{plan:#}");
         assert_eq!(slots(), before, "a dry run changes nothing");
-        assert!(printed(&nodes[1], "rebalance").ends_with("done\n"));
+        let rebalance = format!("rebalance --measure {}", seconds.max(2));
+        assert!(printed(&nodes[1], &rebalance).ends_with("done\n"));
     });
     let after = busiest(&traffic, &nodes);
     println!("the busiest node has {after:.2} times the mean");
