@@ -20,8 +20,11 @@ const ANSWER_BYTES_MAX: u64 = 16 << 10;
 /// The options of `nearstate ready`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-A node is ready if it takes packets, and its replicas have caught up and vote. Another node may then
-end. The exit code is 0 if it is ready. Otherwise it is 1, and the command prints the reasons.
+A node is ready if it takes packets, and its replicas have caught up and vote. The exit code is 0 if
+it is ready. Otherwise it is 1, and the command prints the reasons.
+
+Another node may then end, unless `nearstate status` lists a suspected one. A durable node that was
+removed still counts as a voter for 30 s, while all others are ready.
 
 The command asks /readyz or /livez at the node's `metrics` address, and needs no key.")]
 pub(super) struct ReadyArgs {

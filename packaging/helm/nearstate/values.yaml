@@ -8,7 +8,7 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# The number of nodes. Lower it by one at a time.
+# The number of nodes, at least cluster.replicas. Lower it by one at a time, and change nothing else.
 replicaCount: 3
 
 # These count when the cluster is formed. Later, commands change them (docs/changes.md).

@@ -52,6 +52,10 @@ fn a_connection_survives_restarts_the_end_of_all_pods_and_scaling() {
     connection.survives("scaling out to 5 pods");
     let refusal = upgrade(host, "replicaCount=3").unwrap_err();
     assert!(refusal.contains("set replicaCount=4 first"), "{refusal}");
+    let refusal = upgrade(host, "autoscaling.enabled=true,autoscaling.maxReplicas=3").unwrap_err();
+    assert!(refusal.contains("set autoscaling.maxReplicas=4 first"), "{refusal}");
+    let refusal = upgrade(host, "replicaCount=4,pipes=2").unwrap_err();
+    assert!(refusal.contains("one pod ends while another restarts"), "{refusal}");
     for count in [4, 3] {
         upgrade(host, &format!("replicaCount={count}")).unwrap();
         settle(host, count);
@@ -167,6 +171,8 @@ fn check_autoscaler(host: &Enclosure) {
         let refusal = host.attempt(&helm("template", &format!("--set {wrong}"))).unwrap_err();
         assert!(refusal.contains("schema"), "{refusal}");
     }
+    let refusal = host.attempt(&helm("template", "--set cluster.replicas=5")).unwrap_err();
+    assert!(refusal.contains("set replicaCount to at least 5"), "{refusal}");
 }
 
 /// Kubernetes evicts one pod, and no second one until the first is ready again.

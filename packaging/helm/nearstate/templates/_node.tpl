@@ -38,14 +38,22 @@ names = {{ concat (list $service (printf "%s.%s" $service .Values.clusterDomain)
 
 {{/* The number of pods. An autoscaler keeps the present one: without it Kubernetes would go to 1. */}}
 {{- define "nearstate.pods" -}}
-{{- $present := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "nearstate.name" .) | dig "spec" "replicas" 0 | int -}}
-{{- if .Values.autoscaling.enabled -}}
-{{ max $present .Values.autoscaling.minReplicas }}
-{{- else if lt (add1 .Values.replicaCount) $present -}}
-{{ fail (printf "%d pods run, and a shard may lose its majority if several end at once: set replicaCount=%d first, and go on when `nearstate status` no longer lists the ended node as suspected" $present (sub $present 1)) }}
-{{- else -}}
-{{ .Values.replicaCount }}
+{{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "nearstate.name" .) -}}
+{{- $present := dig "spec" "replicas" 0 $live | int -}}
+{{- $auto := .Values.autoscaling -}}
+{{- $least := ternary $auto.minReplicas .Values.replicaCount $auto.enabled | int -}}
+{{- $most := ternary $auto.maxReplicas .Values.replicaCount $auto.enabled | int -}}
+{{- $leastKey := ternary "autoscaling.minReplicas" "replicaCount" $auto.enabled -}}
+{{- $mostKey := ternary "autoscaling.maxReplicas" "replicaCount" $auto.enabled -}}
+{{- $restarts := ne (dig "metadata" "annotations" "checksum/pod" "" $live) (include "nearstate.pod" . | sha256sum) -}}
+{{- if lt $least (int .Values.cluster.replicas) -}}
+{{ fail (printf "each replica of a shard needs a pod: set %s to at least %d, the value of cluster.replicas" $leastKey (int .Values.cluster.replicas)) }}
+{{- else if lt (add1 $most) $present -}}
+{{ fail (printf "%d pods run, and a shard may lose its majority if several end at once: set %s=%d first, and go on when `nearstate status` no longer lists the ended node as suspected" $present $mostKey (sub $present 1)) }}
+{{- else if and (lt $most $present) $restarts -}}
+{{ fail (printf "a shard may lose its majority if one pod ends while another restarts: lower %s in an upgrade that changes neither the image nor other settings of the pods" $mostKey) }}
 {{- end -}}
+{{ ternary (max $present $least) $least $auto.enabled }}
 {{- end }}
 
 {{- define "nearstate.capabilities" -}}
