@@ -15,6 +15,8 @@ use utoipa::ToSchema;
 const PREFIX: &str = "api/audit/";
 /// Entries that the cluster keeps.
 const ENTRIES_MAX: usize = 400;
+/// Time after which log and timeline get an entry that still has no outcome.
+const OUTCOME_WAIT_MS: u64 = 60_000;
 /// Bytes of an action or an error in an entry.
 const TEXT_BYTES_MAX: usize = 160;
 
@@ -80,7 +82,22 @@ impl AuditEntry {
     pub(crate) fn log(&self) {
         let from = self.from.map(tracing::field::display);
         let (actor, error) = (self.actor.as_deref(), self.error.as_deref());
-        tracing::info!(target: "nearstate::audit", actor, from, error, "{}", self.action);
+        tracing::info!(target: "nearstate::audit", actor, from, error, "{}", self.words());
+    }
+
+    /// Returns the action, with a remark if it has no outcome.
+    pub(crate) fn words(&self) -> String {
+        let is_open = self.outcome == Outcome::Begun;
+        self.action.clone()
+            + if is_open { " (no outcome yet: it may have taken effect)" } else { "" }
+    }
+
+    /// Returns the time until the entry is reported. It waits a while for its outcome.
+    pub(crate) fn report_in_ms(&self, now_ms: u64) -> u64 {
+        match self.outcome {
+            Outcome::Begun => self.time_ms.saturating_add(OUTCOME_WAIT_MS).saturating_sub(now_ms),
+            Outcome::Done | Outcome::Failed => 0,
+        }
     }
 }
 
@@ -129,6 +146,15 @@ mod tests {
     fn a_text_stays_on_one_short_line() {
         assert_eq!(one_line("a\n\u{1b}[0m<b>\"c\""), "a  [0m<b>\"c\"");
         assert_eq!(one_line(&"ü".repeat(81)), "ü".repeat(80) + "…");
+    }
+
+    #[test]
+    fn an_entry_without_an_outcome_is_reported_after_a_while() {
+        let done = AuditEntry { time_ms: 5, ..AuditEntry::done(None, "drain n1") };
+        assert_eq!((done.report_in_ms(0), &*done.words()), (0, "drain n1"));
+        let begun = AuditEntry { outcome: Outcome::Begun, ..done };
+        assert_eq!([5, 5 + OUTCOME_WAIT_MS].map(|it| begun.report_in_ms(it)), [OUTCOME_WAIT_MS, 0]);
+        assert!(begun.words().contains("may have taken effect"));
     }
 
     #[test]

@@ -37,6 +37,7 @@ pub(crate) enum Limit {
     Requests,
     Streams,
     Backups,
+    Diffs,
     Scans,
     ScanPace,
     HeadTime,

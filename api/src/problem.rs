@@ -16,6 +16,8 @@ use utoipa::ToSchema;
 
 /// The media type of a problem.
 pub(crate) const PROBLEM_JSON: &str = "application/problem+json";
+/// Seconds after which a client may repeat a request that has changed nothing.
+pub(crate) const RETRY_AFTER_S: &str = "1";
 /// Bytes of a detail. It may quote a line of the request, which can be far longer.
 const DETAIL_BYTES_MAX: usize = 2048;
 
@@ -96,9 +98,7 @@ impl ProblemKind {
             || matches!(error.downcast_ref(), Some(PlacementError::LastNode(_)))
         {
             Some(Self::Conflict)
-        } else if matches!(error.downcast_ref(), Some(SettingsError::NotInForce { .. }))
-            || matches!(error.downcast_ref(), Some(BackupError::NoOwner(_)))
-        {
+        } else if matches!(error.downcast_ref(), Some(BackupError::NoOwner(_))) {
             Some(Self::Unavailable)
         } else {
             None
@@ -119,6 +119,8 @@ impl ProblemKind {
 pub(crate) struct Problem {
     kind: ProblemKind,
     detail: String,
+    /// Whether a request to the cluster has failed. An order may take effect all the same.
+    is_from_cluster: bool,
 }
 
 /// Why a request has failed (RFC 9457).
@@ -142,7 +144,7 @@ impl Problem {
     pub(crate) fn new(kind: ProblemKind, detail: impl fmt::Display) -> Self {
         let mut detail = detail.to_string();
         detail.truncate(detail.floor_char_boundary(DETAIL_BYTES_MAX));
-        Self { kind, detail }
+        Self { kind, detail, is_from_cluster: false }
     }
 
     pub(crate) const fn kind(&self) -> ProblemKind {
@@ -173,7 +175,8 @@ impl<E: Error + 'static> From<E> for Problem {
     fn from(error: E) -> Self {
         let first: &(dyn Error + 'static) = &error;
         let mut causes = core::iter::successors(Some(first), |error| (*error).source());
-        Self::new(causes.find_map(ProblemKind::of).unwrap_or(ProblemKind::Refused), &error)
+        let kind = causes.find_map(ProblemKind::of).unwrap_or(ProblemKind::Refused);
+        Self { is_from_cluster: true, ..Self::new(kind, &error) }
     }
 }
 
@@ -189,8 +192,10 @@ impl IntoResponse for Problem {
         let mut response = (status, [(CONTENT_TYPE, PROBLEM_JSON)], Json(document)).into_response();
         let advice = match status {
             StatusCode::UNAUTHORIZED => Some((WWW_AUTHENTICATE, "Bearer realm=\"nearstate\"")),
-            StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => {
-                Some((RETRY_AFTER, "1"))
+            StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE
+                if !self.is_from_cluster =>
+            {
+                Some((RETRY_AFTER, RETRY_AFTER_S))
             }
             _ => None,
         };
@@ -216,6 +221,13 @@ mod tests {
         ] {
             assert_eq!(problem.status(), status, "{problem}");
         }
+    }
+
+    #[test]
+    fn only_a_refusal_before_the_change_invites_a_repetition() {
+        let invites = |it: Problem| it.into_response().headers().contains_key(RETRY_AFTER);
+        assert!(invites(Problem::new(ProblemKind::NoMajority, "nothing has changed")));
+        assert!(!invites(RequestError::NoNodes.into()));
     }
 
     #[test]

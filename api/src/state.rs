@@ -85,6 +85,7 @@ struct Shared {
     requests: Arc<Semaphore>,
     streams: Arc<Semaphore>,
     backups: Arc<Semaphore>,
+    diff_turn: Mutex<()>,
     settings_turn: Mutex<()>,
 }
 
@@ -92,7 +93,7 @@ impl Api {
     pub(crate) fn new(options: ApiOptions, client: ClusterClient) -> Self {
         Self(Arc::new(Shared {
             options,
-            client,
+            client: client.caching_settings(),
             followed: watch::Sender::default(),
             finding: Mutex::default(),
             timeline: Timeline::default(),
@@ -102,6 +103,7 @@ impl Api {
             streams: Arc::new(Semaphore::new(STREAMS_MAX)),
             // A backup has the state of a whole shard in memory.
             backups: Arc::new(Semaphore::new(1)),
+            diff_turn: Mutex::default(),
             settings_turn: Mutex::default(),
         }))
     }
@@ -157,8 +159,13 @@ impl Api {
 
     /// Returns why the answers of this server may be outdated.
     pub(crate) async fn doubt(&self) -> Option<SettingsDoubt> {
+        self.probe_unless(|finding| finding.at.elapsed() < DOUBT_KEPT).await
+    }
+
+    /// Asks the members, unless the last finding is recent enough.
+    async fn probe_unless(&self, is_recent: impl Fn(&Finding) -> bool) -> Option<SettingsDoubt> {
         let mut last = self.0.finding.lock().await;
-        if let Some(finding) = last.filter(|finding| finding.at.elapsed() < DOUBT_KEPT) {
+        if let Some(finding) = last.filter(is_recent) {
             return finding.doubt;
         }
         let doubt = self.client().settings_doubt().await;
@@ -168,7 +175,14 @@ impl Api {
 
     /// Refuses a change at once that would only wait for its timeout.
     pub(crate) async fn require_majority(&self) -> Result<(), Problem> {
-        let Some(doubt) = self.doubt().await else { return Ok(()) };
+        if self.doubt().await.is_none() {
+            return Ok(());
+        }
+        // A busy member may miss one probe.
+        let now = Instant::now();
+        let Some(doubt) = self.probe_unless(|finding| finding.at > now).await else {
+            return Ok(());
+        };
         Err(Problem::new(ProblemKind::NoMajority, format_args!("nothing has changed: {doubt}")))
     }
 
@@ -198,6 +212,12 @@ impl Api {
     pub(crate) fn backup_permit(&self) -> Result<OwnedSemaphorePermit, Problem> {
         let permit = self.0.backups.clone().try_acquire_owned();
         permit.map_err(|_| self.busy(Limit::Backups, "is making another backup"))
+    }
+
+    /// Waits until the node checks no other document for a comparison.
+    pub(crate) async fn diff_turn(&self) -> Result<MutexGuard<'_, ()>, Problem> {
+        let turn = timeout(TURN_TIMEOUT, self.0.diff_turn.lock()).await;
+        turn.map_err(|_| self.busy(Limit::Diffs, "is comparing other documents"))
     }
 
     fn busy(&self, limit: Limit, state: &str) -> Problem {

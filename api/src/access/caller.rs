@@ -70,6 +70,15 @@ impl Caller {
         }
     }
 
+    /// Checks that the token or session has not ended while the request has waited.
+    pub(crate) fn require_valid(&self, api: &Api) -> Result<(), Problem> {
+        if api.is_valid(self) {
+            return Ok(());
+        }
+        let is_known = api.follow_records().borrow().keyring.get(&self.hash).is_some();
+        Err(invalid(self.kind, is_known))
+    }
+
     /// Checks that the caller has this role or a higher one.
     pub(crate) fn require(&self, needed: Role) -> Result<(), Problem> {
         if self.role >= needed {

@@ -70,7 +70,7 @@ pub(super) struct Frame<'a> {
 pub(super) fn page(frame: &Frame<'_>, page: Page, content: &Markup) -> Markup {
     let refresh_ms = page.is_live.then_some(frame.interval.as_millis());
     let offline = "This server does not answer, so the page may be outdated. Other nodes serve the \
-                   same dashboard.";
+                   same dashboard, with a link of their own from nearstate login.";
     let body = html! {
         a.skip href="#main" { "Skip to the content" }
         .frame {
@@ -132,6 +132,7 @@ fn rollback(frame: &Frame<'_>, pending: &PendingRollback) -> Markup {
             }
             @if frame.role >= Role::Operator {
                 form.row method="post" action="/settings/confirm" {
+                    input type="hidden" name="deadline_ms" value=(pending.deadline_ms);
                     button.solid.info { "Keep the change" }
                     button formaction="/settings/roll-back" { "Roll back now" }
                 }

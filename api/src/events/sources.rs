@@ -7,8 +7,9 @@ use crate::server::RETRY_PAUSE;
 use crate::state::Api;
 use nearstate_control::SettingsReport;
 use nearstate_placement::Map;
-use std::collections::BTreeSet;
-use tokio::time::sleep;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
 
 /// Effects of a version that its event names.
 const EFFECTS_MAX: usize = 3;
@@ -61,33 +62,38 @@ fn settings_event(report: &SettingsReport) -> Event {
     Event { time_ms, ..Event::new(EventKind::Settings, text) }
 }
 
-/// Adds the kept entries of the audit log, and each new one once it has its outcome. The node's
-/// log gets the new ones too. Never ends.
+/// Adds the kept entries of the audit log, and each new one once it has its outcome or has waited
+/// too long for it. The node's log gets the new ones too. Never ends.
 pub(crate) async fn follow_audit_log(api: Api) {
     let mut followed = api.follow_records();
-    let mut known: Option<BTreeSet<String>> = None;
-    followed.mark_changed();
-    while followed.changed().await.is_ok() {
+    let mut known: Option<BTreeMap<String, Outcome>> = None;
+    loop {
         let records = followed.borrow_and_update().records.clone();
-        let mut ended = BTreeSet::new();
-        let entries = AuditEntry::all_in(&records);
-        for (key, entry) in entries.filter(|(_, entry)| entry.outcome != Outcome::Begun) {
-            match &known {
-                Some(known) if known.contains(key) => {}
-                Some(_) => {
-                    entry.log();
-                    api.timeline().add(audit_event(entry));
-                }
-                None => api.timeline().add(audit_event(entry)),
+        let (mut reported, mut waits_ms) = (BTreeMap::new(), Vec::new());
+        for (key, entry) in AuditEntry::all_in(&records) {
+            if let wait_ms @ 1.. = entry.report_in_ms(now_ms()) {
+                waits_ms.push(wait_ms);
+                continue;
             }
-            ended.insert(key.to_owned());
+            reported.insert(key.to_owned(), entry.outcome);
+            match &known {
+                Some(known) if known.get(key) == Some(&entry.outcome) => continue,
+                Some(_) => entry.log(),
+                None => {}
+            }
+            api.timeline().add(audit_event(entry));
         }
-        known = (records.revision() > 0).then_some(ended);
+        known = (records.revision() > 0).then_some(reported);
+        match waits_ms.into_iter().min() {
+            Some(ms) => drop(timeout(Duration::from_millis(ms), followed.changed()).await),
+            None => drop(followed.changed().await),
+        }
     }
 }
 
 fn audit_event(entry: AuditEntry) -> Event {
-    let AuditEntry { time_ms, actor, mut action, error, .. } = entry;
-    action.extend(error.map(|error| format!(" (failed: {error})")));
-    Event { time_ms, actor, ..Event::new(EventKind::Audit, action) }
+    let mut text = entry.words();
+    let AuditEntry { time_ms, actor, error, .. } = entry;
+    text.extend(error.map(|error| format!(" (failed: {error})")));
+    Event { time_ms, actor, ..Event::new(EventKind::Audit, text) }
 }

@@ -19,6 +19,8 @@ const AUTHORITY_LIFETIME: Duration = Duration::days(20 * 365);
 const SERVER_LIFETIME: Duration = Duration::days(90);
 /// A certificate is valid from this long before its issue, for clients with a late clock.
 const BACKDATING: Duration = Duration::days(1);
+/// Characters of the cluster's name in the common name, which RFC 5280 limits to 64.
+const CLUSTER_CHARS_MAX: usize = 40;
 /// Age at which a server replaces its certificate.
 pub(super) const RENEWAL_MS: u64 = 30 * 86_400_000;
 
@@ -34,7 +36,7 @@ impl Authority {
     fn generate(cluster: &str) -> Result<Self, rcgen::Error> {
         let key = KeyPair::generate()?;
         // Browsers confuse two authorities of one name, as those of a cluster that is formed again.
-        let name = format!("Nearstate {cluster} {}", now_ms() / 1000);
+        let name = format!("Nearstate {cluster:.CLUSTER_CHARS_MAX$} {}", now_ms() / 1000);
         let certificate = authority_parameters(&name).self_signed(&key)?.pem();
         Ok(Self { name, certificate, key: key.serialize_pem() })
     }
@@ -110,4 +112,14 @@ fn names_of(ApiOptions { config, node, .. }: &ApiOptions) -> Vec<String> {
     let address = config.listen.ip();
     names.extend((!address.is_unspecified()).then(|| address.to_string()));
     names.into_iter().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_common_name_fits_with_a_long_name_of_the_cluster() {
+        assert!(Authority::generate(&"c".repeat(64)).unwrap().name.len() <= 64);
+    }
 }

@@ -6,12 +6,13 @@
 use super::room::Client;
 use crate::access::{Caller, origin};
 use crate::limits::{ANONYMOUS_BODY_BYTES_MAX, BODY_BYTES_MAX, BODY_TIMEOUT, Limit};
-use crate::problem::{Problem, ProblemKind};
+use crate::problem::{Problem, ProblemKind, RETRY_AFTER_S};
 use crate::state::Api;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{Extension, Request, State};
+use axum::http::StatusCode;
 use axum::http::header::{
-    CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderName, HeaderValue, REFERRER_POLICY,
+    CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderName, HeaderValue, REFERRER_POLICY, RETRY_AFTER,
     X_CONTENT_TYPE_OPTIONS,
 };
 use axum::middleware::Next;
@@ -53,6 +54,9 @@ pub(super) async fn guard(
     };
     let failed = || Err(Problem::new(ProblemKind::Internal, "see the node's log, and report it"));
     let mut response = served.unwrap_or_else(failed).into_response();
+    if is_read && response.status() == StatusCode::SERVICE_UNAVAILABLE {
+        response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static(RETRY_AFTER_S));
+    }
     for (name, value) in HEADERS {
         response.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
     }
@@ -72,10 +76,10 @@ async fn serve(
         OptionFuture::from(caller.is_ok().then(|| api.request_permit())).await.transpose()?;
     let body = match &caller {
         Ok(_) => read_body(&api, body, BODY_BYTES_MAX).await?,
-        Err(problem) => {
-            read_body(&api, body, ANONYMOUS_BODY_BYTES_MAX).await.map_err(|_| problem.clone())?
-        }
+        // The handler refuses the caller in its own way: a page leads to the login.
+        Err(_) => read_body(&api, body, ANONYMOUS_BODY_BYTES_MAX).await.unwrap_or_default(),
     };
+    let caller = caller.and_then(|caller| caller.require_valid(&api).map(|()| caller));
     if !head.method.is_safe() {
         origin::check(&head.headers)?;
     }

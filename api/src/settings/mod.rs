@@ -28,8 +28,8 @@ const DIFF_TIMEOUT: Duration = Duration::from_millis(200);
 /// How a change is applied.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ChangeOptions {
-    /// The version that must still be in force.
-    pub(crate) if_match: Option<u64>,
+    /// The versions of which one must still be in force.
+    pub(crate) if_match: Option<Vec<u64>>,
     /// A note for the history.
     pub(crate) note: String,
     /// Whether the cluster only checks and explains the change.
@@ -58,6 +58,8 @@ pub(crate) struct Difference {
     pub(crate) effects: Vec<String>,
     /// Firewall rules of the document that can never match.
     pub(crate) warnings: Vec<String>,
+    /// Whether the document's first line names a version that is no longer in force.
+    pub(crate) is_outdated: bool,
     /// The changed lines, as a unified diff.
     pub(crate) unified: String,
 }
@@ -75,6 +77,7 @@ enum Change<'a> {
 
 /// Compares a document with the settings in force.
 pub(crate) async fn diff(api: &Api, text: &str) -> Result<Difference, Problem> {
+    let _turn = api.diff_turn().await?;
     let document = SettingsDocument::parse(text.as_bytes())?;
     let diff = api.client().diff_settings(&document).await?;
     let lines =
@@ -85,6 +88,7 @@ pub(crate) async fn diff(api: &Api, text: &str) -> Result<Difference, Problem> {
         version: diff.version,
         effects: diff.effects,
         warnings: diff.warnings,
+        is_outdated: diff.is_outdated,
         unified,
     })
 }
@@ -133,6 +137,7 @@ async fn change(
     caller.require(Role::Operator)?;
     check_confirmation_time(options.confirm_within_s)?;
     let _turn = api.settings_turn().await;
+    caller.require_valid(api)?;
     if options.dry_run {
         return attempt(api, caller, change, options).await;
     }
@@ -159,7 +164,8 @@ async fn attempt(
 ) -> Result<ChangeReport, Problem> {
     let client = api.client();
     let base = client.settings(None).await?;
-    if options.if_match.is_some_and(|wanted| !is_named_by(&base, wanted)) {
+    let names_base = |numbers: &[u64]| numbers.iter().any(|number| is_named_by(&base, *number));
+    if !options.if_match.as_deref().is_none_or(names_base) {
         return Err(outdated(base.version));
     }
     let document = new_document(api, change, &base).await?;
@@ -170,7 +176,7 @@ async fn attempt(
             armed = Some(rollback::arm(api, caller, &base, document.text(), within_s).await?);
         }
     }
-    let mut how = ApplyOptions::default();
+    let mut how = replacing(&base);
     how.dry_run = options.dry_run;
     how.note.clone_from(&options.note);
     how.end_denied_flows = options.end_denied_flows;
@@ -191,6 +197,15 @@ async fn attempt(
         armed.disarm(api).await;
     }
     Ok(ChangeReport { change: result?, rollback: armed.map(|armed| armed.pending) })
+}
+
+/// Returns the options of a change of this version.
+fn replacing(base: &SettingsReport) -> ApplyOptions {
+    let mut options = ApplyOptions::default();
+    options.replaces = Some(base.version);
+    // After an error, a client or this server would repeat a change that has taken effect.
+    options.warn_once_accepted = true;
+    options
 }
 
 /// Returns the document of a change. It names the version that the cluster must still have.

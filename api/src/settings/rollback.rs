@@ -7,6 +7,7 @@
 //! **Invariant:** A server claims the record before it rolls back, and a confirmation removes only
 //! an unclaimed one. So a confirmed change is never taken back.
 
+use super::replacing;
 use crate::access::{Caller, Role};
 use crate::audit::AuditEntry;
 use crate::clock::now_ms;
@@ -14,9 +15,10 @@ use crate::problem::{Problem, ProblemKind};
 use crate::server::RETRY_PAUSE;
 use crate::state::Api;
 use core::ops::RangeInclusive;
-use nearstate_control::{ApplyOptions, SettingsReport};
+use nearstate_control::SettingsReport;
 use nearstate_nf_node::config::cluster_document::ClusterDocument;
 use nearstate_placement::system::records::{RecordChange, Records};
+use nearstate_placement::system::settings::HISTORY_BYTES_MAX;
 use nearstate_store::fnv::fnv;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -72,18 +74,29 @@ impl Found {
         Some(Self { stored: records.get(KEY)?, revision: records.revision_of(KEY) })
     }
 
-    /// Returns the record that a caller may still decide on.
-    async fn undecided(api: &Api, caller: &Caller) -> Result<Self, Problem> {
+    /// Returns the record that a caller may still decide on. A deadline names one change.
+    async fn undecided(
+        api: &Api,
+        caller: &Caller,
+        deadline_ms: Option<u64>,
+    ) -> Result<Self, Problem> {
         caller.require(Role::Operator)?;
-        api.require_majority().await?;
         // Another node may have taken the change a moment ago.
         api.wait_for_records(api.client().records().await?.revision()).await;
-        let found = Self::in_records(&api.records());
-        found.filter(|found| found.stored.claimed_ms.is_none()).ok_or_else(|| {
-            let detail = "no change waits for its confirmation: it was confirmed or rolled back; \
-                          the history of the settings says which";
-            Problem::new(ProblemKind::Conflict, detail)
-        })
+        let found = Self::in_records(&api.records()).filter(|it| it.stored.claimed_ms.is_none());
+        let state = match found {
+            Some(found) if deadline_ms.is_none_or(|it| it == found.stored.pending.deadline_ms) => {
+                return Ok(found);
+            }
+            Some(_) => "another change waits for its confirmation: this one",
+            None => "no change waits for its confirmation: it",
+        };
+        // Without a majority, this node may only have missed the change.
+        api.require_majority().await?;
+        let detail = format_args!(
+            "{state} was confirmed or rolled back; the history of the settings says which"
+        );
+        Err(Problem::new(ProblemKind::Conflict, detail))
     }
 }
 
@@ -140,6 +153,14 @@ pub(super) async fn arm(
     document: &str,
     within_s: u32,
 ) -> Result<Armed, Problem> {
+    // The history keeps the first version in any case.
+    if base.version != 1 && base.document.len() > HISTORY_BYTES_MAX {
+        let detail = format_args!(
+            "the history cannot keep settings of more than {HISTORY_BYTES_MAX} bytes for a \
+             rollback: save them, and make the change without a time for its confirmation"
+        );
+        return Err(Problem::new(ProblemKind::Conflict, detail));
+    }
     let armed_ms = now_ms();
     let deadline_ms = armed_ms + u64::from(within_s) * 1000;
     let pending = PendingRollback { restores: base.version, deadline_ms, by: caller.name.clone() };
@@ -149,16 +170,27 @@ pub(super) async fn arm(
     Ok(Armed { pending: stored.pending, revision })
 }
 
-/// Keeps the change that waits for its confirmation.
-pub(crate) async fn confirm(api: &Api, caller: &Caller) -> Result<(), Problem> {
-    let found = Found::undecided(api, caller).await?;
+/// Keeps the change that waits for its confirmation. It tries even if the majority is in doubt,
+/// because the deadline does not wait.
+pub(crate) async fn confirm(
+    api: &Api,
+    caller: &Caller,
+    deadline_ms: Option<u64>,
+) -> Result<(), Problem> {
+    let found = Found::undecided(api, caller, deadline_ms).await?;
     let entry = AuditEntry::done(Some(caller), "confirm the new settings");
     api.change_records(&entry.append_to(removal(found.revision))).await.map(drop)
 }
 
 /// Takes back the change that waits for its confirmation, before its deadline.
-pub(crate) async fn roll_back(api: &Api, caller: &Caller) -> Result<(), Problem> {
-    restore(api, Found::undecided(api, caller).await?, Some(caller)).await
+pub(crate) async fn roll_back(
+    api: &Api,
+    caller: &Caller,
+    deadline_ms: Option<u64>,
+) -> Result<(), Problem> {
+    let found = Found::undecided(api, caller, deadline_ms).await?;
+    api.require_majority().await?;
+    restore(api, found, Some(caller)).await
 }
 
 /// Rolls back each change at its deadline. Never ends.
@@ -195,13 +227,17 @@ async fn restore(api: &Api, found: Found, by: Option<&Caller>) -> Result<(), Pro
         sleep(RETRY_PAUSE / 10).await;
         in_force = api.client().settings(None).await?;
     }
-    if hash_of(&in_force.document) != claimed.document {
+    let failure = if in_force.restored == Some(version) {
+        // An earlier try has restored the version, and has failed to remove the record.
+        None
+    } else if hash_of(&in_force.document) == claimed.document {
+        let mut options = replacing(&in_force);
+        options.note = if by.is_some() { "rolled back" } else { "not confirmed in time" }.into();
+        api.client().revert_settings(version, &options).await.err().map(Problem::from)
+    } else {
         let entry = AuditEntry::done(by, "cancel a rollback, because other settings are in force");
         return api.change_records(&entry.append_to(removal(revision))).await.map(drop);
-    }
-    let mut options = ApplyOptions::default();
-    options.note = if by.is_some() { "rolled back" } else { "not confirmed in time" }.to_owned();
-    let failure = api.client().revert_settings(version, &options).await.err().map(Problem::from);
+    };
     if let Some(problem) = failure.as_ref().filter(|problem| problem.status().is_server_error()) {
         // The claim expires, and a server tries again.
         return Err(problem.clone());

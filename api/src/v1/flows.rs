@@ -1,7 +1,7 @@
 //! Single flows and packets: explain, trace and end.
 
 use super::input::{Object, Query, parse};
-use crate::access::{Caller, Operator};
+use crate::access::{Caller, Operator, Role};
 use crate::problem::{Problem, ProblemKind};
 use crate::state::Api;
 use axum::Json;
@@ -138,6 +138,8 @@ impl EndQuery {
 }
 
 /// Lists the entries that `DELETE /v1/flows` would end.
+///
+/// Without `destination` this scans all tables, and needs the role `operator`.
 #[utoipa::path(
     get, path = "/v1/plans/end", params(EndQuery), responses((status = OK, body = EndPreview))
 )]
@@ -147,6 +149,9 @@ async fn preview_end(
     Query(query): Query<EndQuery>,
 ) -> Result<Json<EndPreview>, Problem> {
     let (selection, _) = query.selection()?;
+    if query.destination.is_none() {
+        caller.require(Role::Operator)?;
+    }
     Ok(Json(api.paced(&caller, api.client().preview_end(selection)).await??))
 }
 

@@ -7,9 +7,9 @@ use crate::settings::{self, ChangeOptions, ChangeReport, Difference, PendingRoll
 use crate::state::Api;
 use axum::Json;
 use axum::extract::{FromRequestParts, State};
-use axum::http::StatusCode;
 use axum::http::header::{ETAG, IF_MATCH};
 use axum::http::request::Parts;
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use nearstate_control::{SettingsHistory, SettingsReport};
 use serde::{Deserialize, Serialize};
@@ -69,17 +69,32 @@ pub(super) struct ChangeQuery {
 #[into_params(parameter_in = Header)]
 pub(super) struct ChangeHeader {
     /// The `ETag` of the settings that the change was made from. Status 412 if they have changed.
-    #[param(rename = "If-Match", nullable = false, pattern = r#"^(\*|"?[0-9]{1,18}"?)$"#)]
+    #[param(rename = "If-Match", nullable = false)]
+    #[param(pattern = r#"^(\*|(W/)?"?[0-9]{1,18}"?(, ?(W/)?"?[0-9]{1,18}"?)*)$"#)]
     if_match: Option<String>,
 }
 
 impl ChangeHeader {
-    /// Returns the version that must be in force, if the header names one.
-    fn version(&self) -> Result<Option<u64>, Problem> {
-        let Some(tag) = self.if_match.as_deref().filter(|tag| *tag != "*") else { return Ok(None) };
+    /// Reads the header. Several lines of it are one list.
+    fn of(headers: &HeaderMap) -> Self {
+        let lines = headers.get_all(IF_MATCH).iter();
+        let lines: Vec<_> = lines.map(|line| String::from_utf8_lossy(line.as_bytes())).collect();
+        Self { if_match: (!lines.is_empty()).then(|| lines.join(",")) }
+    }
+
+    /// Returns the versions of which one must be in force, if the header is a condition.
+    fn versions(&self) -> Result<Option<Vec<u64>>, Problem> {
+        let Some(tags) = self.if_match.as_deref().filter(|it| *it != "*") else { return Ok(None) };
         let detail = "`If-Match` names no version: give the `ETag` of the settings, such as \"7\"";
-        let version = tag.trim_matches('"').parse();
-        version.map(Some).map_err(|_| Problem::new(ProblemKind::Malformed, detail))
+        let mut versions = Vec::new();
+        for tag in tags.split(',').map(str::trim) {
+            let weak = tag.strip_prefix("W/");
+            let version = weak.unwrap_or(tag).trim_matches('"').parse::<u64>();
+            let version = version.map_err(|_| Problem::new(ProblemKind::Malformed, detail))?;
+            // A weak tag matches nothing here (RFC 9110, 13.1.1).
+            versions.extend(weak.is_none().then_some(version));
+        }
+        Ok(Some(versions))
     }
 }
 
@@ -90,8 +105,7 @@ impl FromRequestParts<Api> for ChangeOptions {
         let Query(query) = Query::<ChangeQuery>::from_request_parts(parts, api).await?;
         let ChangeQuery { note, dry_run, end_denied_flows, confirm_within_s } = query;
         settings::check_confirmation_time(confirm_within_s)?;
-        let tag = parts.headers.get(IF_MATCH).map(|tag| String::from_utf8_lossy(tag.as_bytes()));
-        let if_match = ChangeHeader { if_match: tag.map(Into::into) }.version()?;
+        let if_match = ChangeHeader::of(&parts.headers).versions()?;
         Ok(Self {
             if_match,
             note: note.unwrap_or_default(),
@@ -201,26 +215,38 @@ async fn revert_settings(
     Ok(settings::revert(&api, &caller, version, &options).await?.into())
 }
 
+/// The query that names an unconfirmed change.
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct DecisionQuery {
+    /// The `deadline_ms` of the change's `rollback`. Status 409 if another change waits.
+    deadline_ms: Option<u64>,
+}
+
 /// Keeps the change that waits for its confirmation. Status 409 if it is too late.
 #[utoipa::path(
     post, path = "/v1/settings/confirm", security(("token" = ["operator"])),
-    responses((status = NO_CONTENT, description = "The change stays"))
+    params(DecisionQuery), responses((status = NO_CONTENT, description = "The change stays"))
 )]
 async fn confirm_settings(
     State(api): State<Api>,
     Operator(caller): Operator,
+    Query(query): Query<DecisionQuery>,
 ) -> Result<StatusCode, Problem> {
-    settings::confirm(&api, &caller).await.map(|()| StatusCode::NO_CONTENT)
+    settings::confirm(&api, &caller, query.deadline_ms).await.map(|()| StatusCode::NO_CONTENT)
 }
 
 /// Takes back the change that waits for its confirmation, at once.
 #[utoipa::path(
     post, path = "/v1/settings/rollback", security(("token" = ["operator"])),
+    params(DecisionQuery),
     responses((status = NO_CONTENT, description = "The change is no longer in force"))
 )]
 async fn roll_back_settings(
     State(api): State<Api>,
     Operator(caller): Operator,
+    Query(query): Query<DecisionQuery>,
 ) -> Result<StatusCode, Problem> {
-    settings::roll_back(&api, &caller).await.map(|()| StatusCode::NO_CONTENT)
+    settings::roll_back(&api, &caller, query.deadline_ms).await.map(|()| StatusCode::NO_CONTENT)
 }

@@ -11,6 +11,7 @@ mod map_watch;
 mod message;
 mod placement;
 mod records;
+mod settings_cache;
 mod target;
 mod wait;
 
@@ -28,6 +29,7 @@ use futures::future::BoxFuture;
 use nearstate_placement::messages::api::{Request, Response};
 use nearstate_placement::{Map, Member};
 use nearstate_store::{Epoch, NodeId, ShardId};
+use settings_cache::SettingsCache;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -53,6 +55,7 @@ pub struct ClusterClient {
     /// Lineage of the last map, or 0. Another cluster may answer at the addresses in that map.
     lineage: Arc<AtomicU64>,
     on_wait: WaitHook,
+    pub(crate) settings_cache: Option<Arc<SettingsCache>>,
 }
 
 /// The recipient of a message.
@@ -83,6 +86,7 @@ impl ClusterClient {
             names: Arc::default(),
             lineage: Arc::default(),
             on_wait: WaitHook(Arc::new(|_| {})),
+            settings_cache: None,
         }
     }
 
@@ -90,6 +94,18 @@ impl ClusterClient {
     #[must_use]
     pub fn on_wait(self, hook: impl Fn(&Wait) + Send + Sync + 'static) -> Self {
         Self { on_wait: WaitHook(Arc::new(hook)), ..self }
+    }
+
+    /// Keeps the settings that the client has read, so that nodes send only newer ones. A node
+    /// compresses the whole history for each answer, which is too much for frequent reads.
+    #[must_use]
+    pub fn caching_settings(self) -> Self {
+        Self { settings_cache: Some(Arc::default()), ..self }
+    }
+
+    /// Returns the lineage of the last map, or 0.
+    pub(crate) fn known_lineage(&self) -> u64 {
+        self.lineage.load(Ordering::Relaxed)
     }
 
     /// Returns a client that reaches the same cluster through other nodes.

@@ -17,6 +17,7 @@ use nearstate_placement::system::settings::{NOTE_BYTES_MAX, Settings};
 use nearstate_placement::system::version_note::{Origin, VersionNote};
 use nearstate_store::ShardId;
 use serde::Serialize;
+use std::sync::Arc;
 use std::time::Duration;
 use thiserror::Error;
 use tokio::time::{Instant, sleep};
@@ -119,6 +120,30 @@ pub struct ApplyOptions {
     pub note: String,
     /// Whether open flows end that the new firewall rules deny.
     pub end_denied_flows: bool,
+    /// The version that must still be in force for an undo or a revert. A document names its own.
+    pub replaces: Option<u64>,
+    /// Whether a failure becomes a warning once the cluster has accepted the change.
+    pub warn_once_accepted: bool,
+}
+
+impl ApplyOptions {
+    /// Returns the result of a step that follows the change, or adds a warning if that is allowed.
+    fn tolerate<T: Default>(
+        &self,
+        step: Result<T, SettingsError>,
+        warnings: &mut Vec<String>,
+    ) -> Result<T, SettingsError> {
+        match step {
+            Err(error) if self.warn_once_accepted => {
+                warnings.push(match error {
+                    SettingsError::NotInForce { .. } | SettingsError::Flows(_) => error.to_string(),
+                    _ => format!("the settings are applied, but a later step has failed: {error}"),
+                });
+                Ok(T::default())
+            }
+            step => step,
+        }
+    }
 }
 
 /// The outcome of a change.
@@ -185,7 +210,7 @@ impl ClusterClient {
     /// # Errors
     /// If the cluster is at level 0, or no node answers.
     pub async fn settings_history(&self) -> Result<SettingsHistory, SettingsError> {
-        Ok(SettingsHistory::of(&self.kept_settings().await?))
+        Ok(SettingsHistory::of(&*self.kept_settings().await?))
     }
 
     /// Compares a document with the settings in force, whichever version it was made from.
@@ -217,7 +242,7 @@ impl ClusterClient {
         document: &SettingsDocument,
         options: &ApplyOptions,
     ) -> Result<ApplyReport, SettingsError> {
-        self.apply_after(&self.kept_settings().await?, document, options, None).await
+        self.apply_after(&*self.kept_settings().await?, document, options, None).await
     }
 
     /// Applies a document to a cluster that has had these settings a moment ago.
@@ -255,23 +280,23 @@ impl ClusterClient {
             restored: None,
             warnings: document.warnings(),
             addresses_wait_for: Vec::new(),
-            in_force: if applied {
-                self.wait_until_in_force(version).await?
-            } else {
-                InForce::default()
-            },
+            in_force: InForce::default(),
             took_ms: began.elapsed().as_millis() as u64,
             flows_ended: 0,
             silent_shards: Vec::new(),
         };
         if applied {
+            let in_force = self.wait_until_in_force(version).await;
+            report.in_force = options.tolerate(in_force, &mut report.warnings)?;
+            report.took_ms = began.elapsed().as_millis() as u64;
             report.warnings.extend(self.unsaved_warnings(&report.in_force.away).await);
         }
         if !report.in_force.away.is_empty() {
             report.addresses_wait_for = self.addresses_wait_for().await;
         }
         if options.end_denied_flows && !options.dry_run {
-            let ended = self.end_denied_flows(document).await?;
+            let ended =
+                options.tolerate(self.end_denied_flows(document).await, &mut report.warnings)?;
             report.flows_ended = ended.found();
             report.silent_shards = ended.no_answer;
         }
@@ -301,7 +326,7 @@ impl ClusterClient {
         version: u64,
         options: &ApplyOptions,
     ) -> Result<ApplyReport, SettingsError> {
-        self.restore(&self.kept_settings().await?, version, Origin::Revert, options).await
+        self.restore(&*self.kept_settings().await?, version, Origin::Revert, options).await
     }
 
     async fn restore(
@@ -314,7 +339,8 @@ impl ClusterClient {
         let earlier = &settings.versions[position_of(settings, version)?].document;
         let text = ClusterDocument::with_adoption(earlier, newest_document(settings), true);
         let text = ClusterDocument::clean(&text.map_err(DocumentError::from)?);
-        let document = SettingsDocument { made_from: settings.number(), base_hash: None, text };
+        let made_from = options.replaces.unwrap_or(settings.number());
+        let document = SettingsDocument { made_from, base_hash: None, text };
         let report = self.apply_after(settings, &document, options, Some(origin(version))).await?;
         Ok(ApplyReport { restored: Some(version), ..report })
     }
@@ -372,14 +398,25 @@ impl ClusterClient {
     }
 
     /// Returns the settings of a cluster that has at least one version.
-    async fn kept_settings(&self) -> Result<Settings, SettingsError> {
-        let settings = self.all_settings().await?.filter(|settings| settings.first().is_some());
-        settings.ok_or(SettingsError::NoSettings)
+    async fn kept_settings(&self) -> Result<Arc<Settings>, SettingsError> {
+        let (cache, lineage) = (self.settings_cache.as_ref(), self.known_lineage());
+        let known = cache.and_then(|cache| cache.get(lineage));
+        let mark = known.as_ref().map_or((0, 0), |known| known.mark());
+        let settings = self.settings_after(mark).await?.map(Arc::new);
+        if let Some((cache, settings)) = cache.zip(settings.clone()) {
+            cache.set(lineage, settings);
+        }
+        settings.or(known).filter(|it| it.first().is_some()).ok_or(SettingsError::NoSettings)
     }
 
     /// Returns the settings as the nodes keep them, or `None` if the cluster is at level 0.
     pub(super) async fn all_settings(&self) -> Result<Option<Settings>, RequestError> {
-        let question = Question::Settings { newer_than: (0, 0), wait_ms: 0 };
+        self.settings_after((0, 0)).await
+    }
+
+    /// Returns the settings if their [`Settings::mark`] is higher than this one.
+    async fn settings_after(&self, mark: (u32, u64)) -> Result<Option<Settings>, RequestError> {
+        let question = Question::Settings { newer_than: mark, wait_ms: 0 };
         let reply = self.send(To::Any, &question).await?;
         match reply.answer {
             Answer::Settings(settings) => Ok(Some(settings)),
@@ -404,4 +441,19 @@ fn position_of(settings: &Settings, version: u64) -> Result<usize, SettingsError
 
 fn newest_document(settings: &Settings) -> &str {
     settings.newest().map_or("", |newest| &newest.document)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_after_the_change_is_a_warning_only_on_request() {
+        let late = || Err::<InForce, _>(SettingsError::NotInForce { version: 2, nodes: vec![] });
+        let (mut options, mut warnings) = (ApplyOptions::default(), Vec::new());
+        assert!(options.tolerate(late(), &mut warnings).is_err() && warnings.is_empty());
+        options.warn_once_accepted = true;
+        assert_eq!(options.tolerate(late(), &mut warnings).unwrap(), InForce::default());
+        assert!(warnings[0].starts_with("version 2 is applied"), "{warnings:?}");
+    }
 }

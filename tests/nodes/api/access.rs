@@ -3,6 +3,8 @@
 use super::http::{Client, Response};
 use super::{Served, cluster, eventually, output};
 use serde_json::json;
+use std::io::{Read, Write};
+use std::net::TcpStream;
 
 fn log_in(client: &Client, code: &str) -> Response {
     let form = "application/x-www-form-urlencoded";
@@ -34,12 +36,22 @@ fn tokens_that_are_wrong_expired_revoked_or_too_weak_are_refused() {
         }
     }
 
+    reader.call("GET /v1/plans/end?host=10.0.0.7").assert_problem(403, "operator");
+    reader.get("/v1/plans/end?protocol=udp&source=10.0.0.7:5000&destination=192.0.2.1:53");
+
+    let request = operator.request("POST /v1/tokens", "application/json", b"{}");
+    let mut waiting = TcpStream::connect(&operator.address).unwrap();
+    waiting.write_all(&request[..request.len() - 1]).unwrap();
     let mut stream = operator.call("GET /v1/events");
     assert!(output(&node, "token list").contains("ops     token  operator"));
     output(&node, "token revoke ops");
     // The stream ends, or this would never return.
     std::io::copy(&mut stream.body, &mut std::io::sink()).unwrap();
     operator.call("GET /v1/status").assert_problem(401, "was revoked");
+    let mut answer = String::new();
+    waiting.write_all(b"}").unwrap();
+    waiting.read_to_string(&mut answer).unwrap();
+    assert!(answer.contains("was revoked"), "{answer}");
     admin.call("DELETE /v1/tokens/ops").assert_problem(404, "token list");
     let expired = eventually(|| Some(brief.call("GET /v1/server")).filter(|it| it.status != 200));
     expired.assert_problem(401, "");
@@ -70,6 +82,7 @@ fn a_login_link_works_once_at_all_nodes_together() {
     let browsers =
         all.each_ref().map(|it| it.client.anonymous().with(&format!("Cookie: {cookie}")));
     for browser in &browsers {
+        browser.wait_until_served();
         assert_eq!(browser.get("/v1/server")["role"], "operator");
     }
 

@@ -22,8 +22,9 @@ fn a_failover_is_an_event_and_without_a_majority_reads_are_stale_and_writes_refu
     assert_eq!(streams[0].event_with(&format!("from {}", first.node.name))["kind"], "failover");
     assert_eq!(streams[1].event_with(&format!("{} is ", first.node.name))["kind"], "member");
     assert!(client.get("/v1/timeline").to_string().contains("has taken over"));
-    client.call(&format!("DELETE /v1/members/{}", second.node.name)).assert_problem(409, "answers");
-    client.call(&format!("DELETE /v1/members/{}", first.node.name)).bytes(204);
+    let forget = |name| client.call_until_available(&format!("DELETE /v1/members/{name}"));
+    forget(&second.node.name).assert_problem(409, "answers");
+    forget(&first.node.name).bytes(204);
 
     second.node.end_by(Signal::KILL);
     let is_stale = |it: &super::http::Response| it.header("nearstate-stale") == Some("no-majority");
@@ -34,7 +35,9 @@ fn a_failover_is_an_event_and_without_a_majority_reads_are_stale_and_writes_refu
         .send("POST /v1/rules", &json!({"rule": "deny in any"}))
         .assert_problem(503, "no majority");
     for line in ["DELETE /v1/tokens/admin", "POST /v1/backups", "POST /v1/settings/confirm"] {
-        client.call(line).assert_problem(503, "nothing has changed");
+        let refusal = client.call(line);
+        assert_eq!(refusal.header("retry-after"), Some("1"));
+        refusal.assert_problem(503, "nothing has changed");
     }
 }
 

@@ -99,6 +99,11 @@ impl Client {
         self.try_send(line, "text/plain", b"").unwrap()
     }
 
+    /// Repeats a request while the cluster cannot serve it, as after the death of a node.
+    pub(super) fn call_until_available(&self, line: &str) -> Response {
+        eventually(|| Some(self.call(line)).filter(|it| it.status != 503))
+    }
+
     pub(super) fn send(&self, line: &str, body: &Value) -> Response {
         self.try_send(line, "application/json", body.to_string().as_bytes()).unwrap()
     }

@@ -8,6 +8,7 @@ use rustix::process::Signal;
 use serde_json::json;
 use std::io::Write;
 use std::net::TcpStream;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 const HOST: Endpoint = Endpoint::v4([10, 0, 0, 7], 5000);
 
@@ -35,6 +36,7 @@ fn settings_change_as_a_whole_and_in_parts_and_keep_their_comments() {
     sender.be_denied(HOST);
     unchanged.send("PUT /v1/settings", &json!({"document": old})).assert_problem(412, "version 2");
     let made_from_1 = json!({"document": format!("# nearstate settings, version 1\n{old}")});
+    assert_eq!(client.send("POST /v1/settings/diff", &made_from_1).json(200)["is_outdated"], true);
     client.send("PUT /v1/settings", &made_from_1).assert_problem(412, "version 2");
     client.send("PUT /v1/settings", &json!({"document": "[chian]"})).assert_problem(422, "chain");
 
@@ -42,7 +44,8 @@ fn settings_change_as_a_whole_and_in_parts_and_keep_their_comments() {
     client.send("PUT /v1/rules/1", &json!({"rule": "allow out udp"})).json(200);
     sender.external_of(HOST);
     unchanged.call("DELETE /v1/rules/2").assert_problem(412, "");
-    client.call("DELETE /v1/rules/2").json(200);
+    client.with("If-Match: W/\"4\"").call("DELETE /v1/rules/2").assert_problem(412, "version 4");
+    client.with("If-Match: \"3\", \"4\"").call("DELETE /v1/rules/2").json(200);
     client.call("DELETE /v1/rules/2").assert_problem(404, "no such rule");
     assert_eq!(client.get("/v1/rules")["rules"], json!([{"position": 1, "rule": "allow out udp"}]));
 
@@ -60,6 +63,10 @@ fn settings_change_as_a_whole_and_in_parts_and_keep_their_comments() {
     let history = client.get("/v1/settings/versions");
     assert_eq!(history["versions"].as_array().unwrap().last().unwrap()["restored"], 2);
     client.call("GET /v1/settings/versions/99").assert_problem(404, "no version 99");
+
+    let large = format!("{}{old}", format!("# {}\n", "a".repeat(1 << 10)).repeat(512));
+    client.send("PUT /v1/settings", &json!({"document": large})).json(200);
+    client.call("DELETE /v1/rules/1?confirm_within_s=60").assert_problem(409, "for a rollback");
 }
 
 #[test]
@@ -86,38 +93,72 @@ fn another_node_rolls_back_after_the_death_of_the_one_that_took_the_change() {
     let [mut first, second, third] = cluster(scratch.path());
     let rule = |rule: &str| json!({"rule": rule, "position": 1});
     let open = "POST /v1/rules?confirm_within_s=3600";
-    assert_eq!(first.client.send(open, &rule("deny in tcp")).json(200)["rollback"]["restores"], 1);
+    let rollback = first.client.send(open, &rule("deny in tcp")).json(200)["rollback"].take();
+    assert_eq!(rollback["restores"], 1);
+    let decide = |verb| format!("POST /v1/settings/{verb}?deadline_ms={}", rollback["deadline_ms"]);
     second.client.send("POST /v1/rules", &rule("deny in udp")).assert_problem(409, "not confirmed");
-    third.client.call("POST /v1/settings/confirm").bytes(204);
+    third.client.call(&decide("confirm")).bytes(204);
     first.client.send(open, &rule("deny in icmp")).json(200);
+    for verb in ["confirm", "rollback"] {
+        first.client.call(&decide(verb)).assert_problem(409, "another change waits");
+    }
     second.client.call("POST /v1/settings/rollback").bytes(204);
     first.client.send(open, &rule("no rule")).assert_problem(422, "");
     let confirmed = first.client.get("/v1/rules")["rules"].take();
     assert_eq!((&confirmed[0]["rule"], &confirmed[2]), (&json!("deny in tcp"), &json!(null)));
 
-    let mut stream = second.client.call("GET /v1/events");
-    first.client.send("POST /v1/rules?confirm_within_s=2", &rule("deny out any")).json(200);
+    let mut within_s = 1;
+    let mut stream = loop {
+        within_s *= 2;
+        let stream = second.client.call("GET /v1/events");
+        let line = format!("POST /v1/rules?confirm_within_s={within_s}");
+        let report = first.client.send(&line, &rule("deny out any")).json(200);
+        first.node.signal(Signal::STOP);
+        let deadline = Duration::from_millis(report["rollback"]["deadline_ms"].as_u64().unwrap());
+        if SystemTime::now() < UNIX_EPOCH + deadline {
+            break stream;
+        }
+        // On a slow machine, the first node may have begun the rollback itself.
+        first.node.signal(Signal::CONT);
+        eventually(|| first.client.get("/v1/settings")["rollback"].is_null().then_some(()));
+    };
     first.node.end_by(Signal::KILL);
     stream.event_with("not confirmed in time");
     eventually(|| (third.client.get("/v1/rules")["rules"] == confirmed).then_some(()));
     Sender::new(&third.node).external_of(HOST);
-    third.client.call("POST /v1/settings/confirm").assert_problem(409, "no change waits");
+    eventually(|| third.client.get("/v1/settings")["rollback"].is_null().then_some(()));
+    third
+        .client
+        .call_until_available("POST /v1/settings/confirm")
+        .assert_problem(409, "no change waits");
 }
 
 #[test]
 fn a_change_runs_to_its_end_after_its_client_has_left() {
     let scratch = tempfile::tempdir().unwrap();
     let [Served { node: _node, client }, _second, third] = cluster(scratch.path());
-    let request =
-        client.request("POST /v1/rules", "application/json", br#"{"rule":"deny in any"}"#);
+    let request = client.with("If-Match: \"1\"").request(
+        "POST /v1/rules",
+        "application/json",
+        br#"{"rule":"deny in any"}"#,
+    );
     TcpStream::connect(&client.address).unwrap().write_all(&request[..request.len() - 5]).unwrap();
     // The change waits a moment for this node, and the client leaves meanwhile.
     third.node.signal(Signal::STOP);
-    let mut leaving = TcpStream::connect(&client.address).unwrap();
-    leaving.write_all(&request).unwrap();
-    let mut log = client.with("Last-Event-ID: 0").call("GET /v1/events");
-    log.event_with("version 2 of the settings");
-    drop(leaving);
-    assert_eq!(log.event_with("add the rule")["text"], "add the rule `deny in any`");
+    eventually(|| {
+        let mut leaving = TcpStream::connect(&client.address).unwrap();
+        leaving.write_all(&request).unwrap();
+        leaving.set_nonblocking(true).unwrap();
+        // An answer without a new version is a refusal, as while the others elect a leader.
+        let is_applied = eventually(|| {
+            let is_answered = leaving.peek(&mut [0]).is_ok();
+            let is_applied = client.get("/v1/settings")["version"] == 2;
+            (is_applied || is_answered).then_some(is_applied)
+        });
+        is_applied.then_some(())
+    });
+    let newest = || client.get("/v1/audit")["entries"][0].take();
+    let entry = eventually(|| Some(newest()).filter(|entry| entry["outcome"] != "begun"));
+    assert_eq!(entry["action"], "add the rule `deny in any`");
     assert_eq!(client.get("/v1/rules")["rules"].as_array().unwrap().len(), 2);
 }

@@ -12,7 +12,7 @@ use axum::body::Bytes;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
-use nearstate_control::SettingsReport;
+use nearstate_control::{ApplyReport, SettingsDocument, SettingsReport};
 use nearstate_placement::system::settings::NOTE_BYTES_MAX;
 use serde::Deserialize;
 
@@ -46,6 +46,12 @@ struct Change {
     /// 0 if the change needs no confirmation.
     confirm_within_s: u32,
     end_denied_flows: bool,
+}
+
+/// The field that names the change which a viewer keeps or takes back.
+#[derive(Debug, Deserialize)]
+struct Decision {
+    deadline_ms: Option<u64>,
 }
 
 pub(in crate::dashboard) async fn show(viewer: Viewer) -> Response {
@@ -84,14 +90,14 @@ pub(in crate::dashboard) async fn submit(viewer: Viewer, body: Bytes) -> Respons
         None => settings::diff(&viewer.api, &text).await.map(|it| review(&it, &text)),
         Some(version) => {
             let options = ChangeOptions {
-                if_match: Some(version),
+                if_match: Some(vec![version]),
                 note: change.note,
                 dry_run: false,
                 end_denied_flows: change.end_denied_flows,
                 confirm_within_s: Some(change.confirm_within_s).filter(|seconds| *seconds > 0),
             };
             match settings::apply(&viewer.api, &viewer.caller, &text, &options).await {
-                Ok(_) => return Redirect::to(PATH).into_response(),
+                Ok(report) => return after_change(&viewer, &text, report.change),
                 Err(problem) => Err(problem),
             }
         }
@@ -103,12 +109,35 @@ pub(in crate::dashboard) async fn submit(viewer: Viewer, body: Bytes) -> Respons
     viewer.page(status, PAGE, &html! { (head) section.card { h2 { "Your text" } (editor(&text)) } })
 }
 
-pub(in crate::dashboard) async fn confirm(viewer: Viewer) -> Response {
-    viewer.lead_to(PATH, PAGE, settings::confirm(&viewer.api, &viewer.caller).await)
+/// Leads to the new settings, unless the change has warnings that its review has not shown.
+fn after_change(viewer: &Viewer, text: &str, mut report: ApplyReport) -> Response {
+    let shown =
+        SettingsDocument::parse(text.as_bytes()).map(|it| it.warnings()).unwrap_or_default();
+    report.warnings.retain(|warning| !shown.contains(warning));
+    if report.warnings.is_empty() {
+        return Redirect::to(PATH).into_response();
+    }
+    let content = html! {
+        @for warning in &report.warnings { (notice(Tone::Warn, warning)) }
+        p { a href=(PATH) { "Show version " (report.version) } }
+    };
+    viewer.page(StatusCode::OK, PAGE, &content)
 }
 
-pub(in crate::dashboard) async fn roll_back(viewer: Viewer) -> Response {
-    viewer.lead_to(PATH, PAGE, settings::roll_back(&viewer.api, &viewer.caller).await)
+pub(in crate::dashboard) async fn confirm(viewer: Viewer, body: Bytes) -> Response {
+    let done = async {
+        let Decision { deadline_ms } = fields(&body)?;
+        settings::confirm(&viewer.api, &viewer.caller, deadline_ms).await
+    };
+    viewer.lead_to(PATH, PAGE, done.await)
+}
+
+pub(in crate::dashboard) async fn roll_back(viewer: Viewer, body: Bytes) -> Response {
+    let done = async {
+        let Decision { deadline_ms } = fields(&body)?;
+        settings::roll_back(&viewer.api, &viewer.caller, deadline_ms).await
+    };
+    viewer.lead_to(PATH, PAGE, done.await)
 }
 
 fn editor(text: &str) -> Markup {
@@ -137,6 +166,18 @@ fn review(difference: &Difference, text: &str) -> Markup {
         _ => None,
     };
     let lines = difference.unified.lines().skip_while(|line| !line.starts_with("@@"));
+    if difference.is_outdated {
+        let advice = "The settings have changed since you opened the editor, and your text would \
+                      undo that. Open them again, and repeat your change.";
+        return html! {
+            (notice(Tone::Warn, advice))
+            section.card {
+                h2 { "Difference from version " (difference.version) }
+                (listing(lines, tone_of))
+                p { a href=(PATH) { "Open version " (difference.version) } }
+            }
+        };
+    }
     html! {
         section.card {
             h2 { "Difference from version " (difference.version) }

@@ -93,13 +93,6 @@ async fn try_change(
     let checked =
         world::compute(async move { check_document(&known, &document, slots, has_flows) });
     let (effects, address_plan) = checked.await.map_err(Refusal::for_now)??;
-    let packed = packed_bytes(&change.document) + packed_bytes(&address_plan);
-    if packed > PACKED_DOCUMENT_BYTES_MAX {
-        return Err(Failure::Other(Refusal::for_good(format!(
-            "the document takes {packed} bytes when it is compressed, more than the limit of \
-             {PACKED_DOCUMENT_BYTES_MAX}"
-        ))));
-    }
     if change.is_trial {
         return Ok(Answer::Change { version: after, effects });
     }
@@ -127,5 +120,13 @@ fn check_document(
     let mut effects = settings_change::effects(&now.newest, &new).map_err(Refusal::for_good)?;
     let planned = plan_for(settings, &now, &new, slots, has_flows)?;
     effects.extend(planned.effects);
-    Ok((effects, planned.tables.text_with(&planned.plan)))
+    let address_plan = planned.tables.text_with(&planned.plan);
+    let packed = packed_bytes(document) + packed_bytes(&address_plan);
+    if packed > PACKED_DOCUMENT_BYTES_MAX {
+        return Err(Refusal::for_good(format!(
+            "the document takes {packed} bytes when it is compressed, more than the limit of \
+             {PACKED_DOCUMENT_BYTES_MAX}"
+        )));
+    }
+    Ok((effects, address_plan))
 }

@@ -32,6 +32,8 @@ fn pages_need_a_session_and_no_other_site(demo: &Demo, operator: &Visitor) {
             assert!(!page.html.contains(outside), "{path} has {outside}: {}", page.html);
         }
     }
+    let long = demo.stranger().post("/settings", &[("document", &"a".repeat(2 << 10))]);
+    assert_eq!(long.says(303, "").header("location"), "/login");
     let style = demo.stranger().get("/login").between("stylesheet\" href=\"", "\"");
     assert!(demo.stranger().get(&style).header("content-type").starts_with("text/css"));
     operator.sees("/", "All is well");
@@ -81,7 +83,10 @@ fn settings_are_reviewed_applied_and_rolled_back(operator: &Visitor) {
     for path in ["/settings", "/timeline"] {
         assert!(!operator.sees(path, "&lt;img src=x").html.contains(NOTE));
     }
-    operator.post("/settings/roll-back", &[]).says(303, "");
+    operator.post("/settings", &[("document", &old)]).says(200, "since you opened the editor");
+    operator.post("/settings/confirm", &[("deadline_ms", "1")]).says(409, "nother change waits");
+    let deadline_ms = operator.get("/map").between("\"deadline_ms\" value=\"", "\"");
+    operator.post("/settings/roll-back", &[("deadline_ms", &deadline_ms)]).says(303, "");
     operator.sees(TO_SSH, "The packet passes");
     operator.post("/settings", &fields).says(412, "port 22");
 }
