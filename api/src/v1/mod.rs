@@ -9,6 +9,7 @@ mod flows;
 mod input;
 mod live;
 mod nat;
+mod no_query;
 mod parts;
 mod placement;
 mod settings;
@@ -20,7 +21,9 @@ use crate::state::Api;
 use axum::Router;
 use axum::body::Bytes;
 use axum::http::header::CONTENT_TYPE;
+use axum::middleware::from_fn_with_state;
 use axum::routing::get;
+use no_query::Operations;
 use utoipa::OpenApi;
 use utoipa::openapi::header::HeaderBuilder;
 use utoipa::openapi::path::Operation;
@@ -98,6 +101,8 @@ fn text_of(document: &utoipa::openapi::OpenApi) -> String {
 
 pub(crate) fn router() -> Router<Api> {
     let (router, document) = routes();
+    let router =
+        router.route_layer(from_fn_with_state(Operations::of(&document), no_query::refuse));
     // The document says nothing about the cluster, so tools may fetch it without a token.
     let response = ([(CONTENT_TYPE, "application/json")], Bytes::from(text_of(&document)));
     router.route("/v1/openapi.json", get(|| async { response }))

@@ -33,6 +33,8 @@ fn tokens_that_are_wrong_expired_revoked_or_too_weak_are_refused() {
             let needed = operation["security"][0]["token"][0].as_str().unwrap_or("reader");
             let refused = [&reader, &operator].map(|client| client.call(&line).status == 403);
             assert_eq!(refused, [needed != "reader", needed == "administrator"], "{line}");
+            // No operation ignores a parameter, which might have asked for a dry run.
+            assert_eq!(admin.call(&line).status, 400, "{line}");
         }
     }
 
