@@ -21,6 +21,7 @@ mod roster;
 mod scaling;
 mod seats;
 mod service;
+mod sockets;
 mod staffing;
 mod survey;
 #[cfg(test)]

@@ -4,6 +4,7 @@
 use super::node_file::{self, Entry};
 use super::policy_file::{FormTable, HostTable, PolicyFile, Scaling, TABLES};
 use super::seats::Seat;
+use super::sockets::Socket;
 use crate::launcher::docker::{DockerLaunch, Endpoint};
 use crate::launcher::host::{Launch, NodePaths, ProcessLaunch, Resources};
 use crate::policy::NODES_MAX;
@@ -163,7 +164,7 @@ impl FleetPolicy {
             );
             return wrong("size.max", why);
         }
-        policy.seats.iter().try_for_each(|seat| policy.check_node(seat, &file.host[seat.host]))?;
+        policy.check_nodes(file)?;
         Ok(policy)
     }
 
@@ -268,32 +269,58 @@ impl FleetPolicy {
         Ok(Launch::Process(ProcessLaunch { directory, program, arguments }))
     }
 
+    /// Checks the configuration of each seat, and that all nodes can listen at the same time.
+    fn check_nodes(&self, file: &PolicyFile) -> Result<(), Wrong> {
+        let mut taken: Vec<Socket<'_>> = Vec::new();
+        for seat in &self.seats {
+            let host = &file.host[seat.host];
+            for socket in Socket::all_of(seat, &self.check_node(seat, host)?) {
+                if let Some(other) = taken.iter().find(|other| other.excludes(&socket)) {
+                    let why = format!(
+                        "`{}` of {} and `{}` of {} are both {}: give each its own port, with \
+                         {{number}} or with the host's `node` keys",
+                        socket.key, seat.name, other.key, other.seat.name, socket.address
+                    );
+                    return wrong(policy_key(socket.key, seat, host), why);
+                }
+                taken.push(socket);
+            }
+        }
+        Ok(())
+    }
+
     /// Checks the configuration of a seat as `nearstate node --check` does.
-    fn check_node(&self, seat: &Seat, host: &HostTable) -> Result<(), Wrong> {
+    fn check_node(&self, seat: &Seat, host: &HostTable) -> Result<NodeConfig, Wrong> {
         let paths = NodePaths { key_file: self.key_file.clone(), ..self.paths(seat) };
         let text = node_file::with_paths(self, seat, &Entry::Form(Vec::new()), &paths);
-        let (key, why) = match NodeConfig::parse(&text).map(|config| service::check(&config)) {
-            Ok(Ok(())) => return Ok(()),
-            Ok(Err(error)) => (error.config_key().unwrap_or_default(), error.to_string()),
+        let (key, why) = match NodeConfig::parse(&text) {
+            Ok(config) => match service::check(&config) {
+                Ok(()) => return Ok(config),
+                Err(error) => (error.config_key().unwrap_or_default(), error.to_string()),
+            },
             // The line is one of the generated text, which the operator never sees.
             Err(NodeConfigError::Text(error)) => {
                 (node_file::key_at(&text, error.line), error.message)
             }
             Err(error) => (error.key().unwrap_or_default().to_owned(), error.to_string()),
         };
-        let at = seat.host;
-        let key = match key.split('.').next().unwrap_or_default() {
-            "start" => key.replacen("start.", "", 1),
-            "listen" => format!("host.{at}.address"),
-            "domain" => format!("host.{at}.domain"),
-            first if host.node.contains_key(first) => format!("host.{at}.node.{key}"),
-            _ => format!("node.{key}"),
-        };
-        wrong(key, format!("the configuration of {}: {why}", seat.name))
+        wrong(policy_key(&key, seat, host), format!("the configuration of {}: {why}", seat.name))
     }
 
     pub(super) fn paths(&self, seat: &Seat) -> NodePaths {
         self.hosts[seat.host].launch.paths(&seat.name, self.key_file.as_deref())
+    }
+}
+
+/// Returns the key of the policy that gives a seat's node this key.
+fn policy_key(key: &str, seat: &Seat, host: &HostTable) -> String {
+    let at = seat.host;
+    match key.split('.').next().unwrap_or_default() {
+        "start" => key.replacen("start.", "", 1),
+        "listen" => format!("host.{at}.address"),
+        "domain" => format!("host.{at}.domain"),
+        first if host.node.contains_key(first) => format!("host.{at}.node.{key}"),
+        _ => format!("node.{key}"),
     }
 }
 

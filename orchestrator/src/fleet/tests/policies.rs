@@ -52,6 +52,8 @@ fn each_error_names_its_line_and_the_correction() {
         ("[process]\ndirectory = \"nodes\"", "", "give this host an `engine`"),
         ("[node]", &second("a-2"), "line 12: two nodes would be called a-2"),
         ("[node]", &second("b"), "line 13: a listens at 127.0.0.1:7001 already"),
+        ("946{number}", "9460", "line 13: `metrics` of a-2 and `metrics` of a are both"),
+        ("946{number}", "7002", "line 8: `listen` of a-2 and `metrics` of a are both"),
         ("cluster = \"edge\"", "", "line 11: [node] needs the cluster's name"),
         ("[node]", "[node]\nlisten = ''", "line 12: remove `listen` here"),
         ("[node]", "[node]\npipez = 1", "line 12: the configuration of a: "),
