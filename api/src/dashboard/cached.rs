@@ -46,15 +46,24 @@ impl<T: Send + Sync + 'static> Cached<T> {
             // A task of its own finishes the question also if this viewer leaves.
             tokio::spawn(store(self.0.clone(), tokio::spawn(ask)));
         }
-        let mut state = self.0.subscribe();
-        let mut arrival = Box::pin(async { state.wait_for(|it| !it.is_asking).await.is_ok() });
-        if timeout(PATIENCE, &mut arrival).await.is_err() {
+        if timeout(PATIENCE, self.arrival()).await.is_err() {
             if let Some(result) = self.younger_than(lifetime + STAND_IN_MAX) {
                 return result;
             }
-            arrival.await;
+            self.arrival().await;
         }
         self.younger_than(Duration::MAX).expect("each question leaves a result")
+    }
+
+    /// Whether a question is under way, so that the newest report only stands in for its answer.
+    pub(super) fn is_late(&self) -> bool {
+        self.0.borrow().is_asking
+    }
+
+    /// Waits until no question is under way.
+    pub(super) async fn arrival(&self) {
+        // This cache has the sender, so the wait cannot fail.
+        let _ = self.0.subscribe().wait_for(|state| !state.is_asking).await;
     }
 
     /// The newest report, whatever its age.
@@ -95,7 +104,9 @@ mod tests {
         let (answer, late) = oneshot::channel();
         let stand_in = cached.get(Duration::ZERO, async { Ok(late.await.unwrap()) }).await;
         assert_eq!((*stand_in.unwrap(), get(Duration::ZERO, 5).await), (4, 4));
+        assert!(cached.is_late());
         answer.send(6).unwrap();
         assert_eq!(get(Duration::ZERO, 7).await, 6);
+        assert!(!cached.is_late());
     }
 }

@@ -89,7 +89,22 @@ impl Readings {
         self.interval().mul_f32(0.9)
     }
 
-    pub(super) async fn snapshot(&self, client: &ClusterClient) -> Result<Arc<Snapshot>, Problem> {
+    /// Returns the newest reading. An older one stands in for a late one, but not to say that all
+    /// is well while the server has a `doubt`.
+    pub(super) async fn snapshot(
+        &self,
+        client: &ClusterClient,
+        doubt: impl Future<Output = bool>,
+    ) -> Result<Arc<Snapshot>, Problem> {
+        let snapshot = self.snapshot_or_stand_in(client).await?;
+        if self.snapshot.is_late() && snapshot.status.is_healthy() && doubt.await {
+            self.snapshot.arrival().await;
+            return self.snapshot_or_stand_in(client).await;
+        }
+        Ok(snapshot)
+    }
+
+    async fn snapshot_or_stand_in(&self, client: &ClusterClient) -> Result<Arc<Snapshot>, Problem> {
         let (client, last) = (client.clone(), self.snapshot.last());
         let ask = async move {
             let (status, load) = tokio::join!(client.status(), client.loads());

@@ -64,7 +64,8 @@ impl Viewer {
     }
 
     pub(super) async fn snapshot(&self) -> Result<Arc<Snapshot>, Problem> {
-        self.readings.snapshot(self.api.client()).await
+        let doubt = async { self.api.doubt().await.is_some() };
+        self.readings.snapshot(self.api.client(), doubt).await
     }
 
     pub(super) async fn pools(&self) -> Result<Arc<Pools>, Problem> {
