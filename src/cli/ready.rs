@@ -43,6 +43,8 @@ pub(super) struct ReadyArgs {
 /// Why the command has no answer of a node.
 #[derive(Debug, Error)]
 enum ReadyError {
+    #[error("there is no {}: give --metrics, or set NEARSTATE_CONFIG", .0.display())]
+    NoConfiguration(PathBuf),
     #[error(
         "{} has no `metrics` with a port, so the node answers no probes: add metrics = \
          \"127.0.0.1:9464\" and run `nearstate reload`",
@@ -67,6 +69,9 @@ pub(super) fn run(args: &ReadyArgs) -> CommandResult {
         Some(address) => address,
         None => {
             let path = target::local_config();
+            if !path.exists() {
+                return Err(ReadyError::NoConfiguration(path).into());
+            }
             let address = Configuration::read(&path)?.node.metrics;
             address.filter(|address| address.port() != 0).ok_or(ReadyError::MissingKey(path))?
         }

@@ -183,6 +183,7 @@ fn a_node_serves_its_metrics_and_refuses_an_address_in_use() {
         assert!(metrics.lines().any(|found| found == line), "{line} is missing: {metrics}");
     }
     assert!(request(&address, "GET /").starts_with("HTTP/1.1 404 "));
+    assert!(request(&address, "HEAD /livez").starts_with("HTTP/1.1 200 "));
     assert!(request(&address, "POST /metrics").starts_with("HTTP/1.1 405 "));
 
     let second = join(directory, "n2", &first.listen);

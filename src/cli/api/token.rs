@@ -7,6 +7,7 @@ use clap::{Args, Subcommand};
 use nearstate_api::{Role, TokenRequest, create_token, list_credentials, revoke_credential};
 use nearstate_text::{Align, TextTable};
 use serde_json::json;
+use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -75,11 +76,15 @@ pub(in crate::cli) async fn run(command: &TokenCommand) -> CommandResult {
 
 async fn create(args: &CreateArgs) -> CommandResult {
     let CreateArgs { name, role, expires, json, target } = args;
-    let issued = create_token(&target.client()?, &TokenRequest::new(name, *role, *expires)).await?;
-    if *json {
-        println!("{:#}", to_json(&issued));
-    } else {
-        println!("{}", issued.secret);
+    let client = target.client()?;
+    let issued = create_token(&client, &TokenRequest::new(name, *role, *expires)).await?;
+    let text = if *json { format!("{:#}", to_json(&issued)) } else { issued.secret.clone() };
+    let printed = writeln!(io::stdout(), "{text}");
+    if let Err(error) = printed {
+        revoke_credential(&client, name).await?;
+        return Err(format!("the token cannot be printed, so it was revoked: {error}").into());
+    }
+    if !json {
         let until = time_text(issued.credential.expires_ms);
         eprintln!("{name} has the role {role} until {until}; the token is shown only now");
     }

@@ -166,6 +166,13 @@ pub(super) async fn run(command: &WatchCommand) -> CommandResult {
     // The named node may fail during the watch.
     let client = options.target.client()?;
     let map = client.map().await?;
+    // A node that is named but not there would give an empty list, which looks like no traffic.
+    let mut names = map.members.iter().map(|member| &member.name);
+    if options.filter.iter().any(|word| word.contains("node="))
+        && !names.any(|name| filter.admits_node(name))
+    {
+        return Err("the filter selects no member: `nearstate status` lists their names".into());
+    }
     let live = map.members.iter().filter(|member| member.state.is_live());
     let client = client.through(live.map(|member| member.address));
     let watch = Watch { options, client, filter, printed: 0 };

@@ -54,6 +54,9 @@ fn tokens_that_are_wrong_expired_revoked_or_too_weak_are_refused() {
     waiting.write_all(b"}").unwrap();
     waiting.read_to_string(&mut answer).unwrap();
     assert!(answer.contains("was revoked"), "{answer}");
+    let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
+    let unseen = node.command("token create unseen").stdout(full).output().unwrap();
+    assert!(String::from_utf8_lossy(&unseen.stderr).contains("it was revoked"), "{unseen:?}");
     admin.call("DELETE /v1/tokens/ops").assert_problem(404, "token list");
     let expired = eventually(|| Some(brief.call("GET /v1/server")).filter(|it| it.status != 200));
     expired.assert_problem(401, "");

@@ -51,8 +51,10 @@ fn flows_are_listed_by_filter_and_page_and_each_new_one_is_printed_once() {
     let listed = |filter: &str, count| {
         until(|| lines(&node, &format!("flows --once {filter}")), |all| all.len() == count)
     };
-    listed("udp not 10.0.0.0/29 src!=10.0.0.20", 12);
+    listed("UDP not 10.0.0.0/29 src!=10.0.0.20", 12);
     listed("node!=n1", 0);
+    let misspelt = node.run("watch flows --once node=m1");
+    assert_eq!(misspelt.status.code(), Some(1), "{misspelt:?}");
     let flow = &listed(&format!("{} port={}", externals[6].ip(), externals[6].port), 1)[0];
     assert_eq!([&flow["source"], &flow["destination"]], ["10.0.0.7:4000", "192.0.2.1:443"]);
 

@@ -118,7 +118,7 @@ impl Term {
 /// Returns the key of a term that has only values.
 fn implied_key(word: &str) -> &'static str {
     let first = word.split(',').next().unwrap_or(word);
-    if ip_protocol::number(first).is_some() {
+    if protocol_named(first).is_some() {
         "proto"
     } else if reason_named(first).is_some() {
         "reason"
@@ -127,6 +127,10 @@ fn implied_key(word: &str) -> &'static str {
     } else {
         ""
     }
+}
+
+fn protocol_named(name: &str) -> Option<u8> {
+    ip_protocol::number(&name.to_ascii_lowercase())
 }
 
 fn reason_named(name: &str) -> Option<DropReason> {
@@ -160,7 +164,7 @@ impl Test {
             "port" => port(Ends::Any),
             "sport" => port(Ends::Source),
             "dport" => port(Ends::Destination),
-            "proto" => (ip_protocol::number(value).or_else(|| value.parse().ok()))
+            "proto" => (protocol_named(value).or_else(|| value.parse().ok()))
                 .map(Self::Protocol)
                 .ok_or_else(|| "give a protocol such as tcp, udp or icmp, or a number".to_owned()),
             "side" => one_of(&["inside", "outside"]).map(Self::Side),

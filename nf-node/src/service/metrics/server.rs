@@ -90,7 +90,9 @@ async fn respond(
     request: Request<Incoming>,
     sources: Option<Sources<'_>>,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
-    let (status, text) = match (request.method(), request.uri().path(), sources) {
+    // Load balancers probe with HEAD. The library leaves the body out then.
+    let method = if request.method() == Method::HEAD { &Method::GET } else { request.method() };
+    let (status, text) = match (method, request.uri().path(), sources) {
         (&Method::GET, "/metrics", Some(sources)) => match sources.scrape().await.text() {
             Ok(text) => (StatusCode::OK, text),
             Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")),
