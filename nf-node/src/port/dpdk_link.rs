@@ -40,7 +40,7 @@ impl DpdkDevice {
     /// Finds a device. The first call starts DPDK with `arguments`.
     pub(super) fn find(
         arguments: &[String],
-        Wanted { name, mtu }: Wanted<'_>,
+        Wanted { name, mtu, .. }: Wanted<'_>,
     ) -> Result<Self, InterfaceError> {
         // Text with a zero byte becomes empty, which names no device.
         let text = |text: &str| CString::new(text).unwrap_or_default();
