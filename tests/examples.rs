@@ -255,6 +255,7 @@ fn all_keys() -> Vec<String> {
             },
             chain: chain.clone(),
             names: HostNames::default(),
+            listen_network: None,
             restore: None,
             file: None,
         };

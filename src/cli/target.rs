@@ -169,7 +169,7 @@ fn local_target() -> Result<Target, TargetError> {
     if config.node.listen.port() == 0 {
         return Err(TargetError::NoPort(path.to_owned()));
     }
-    if config.node.names.listen_network.is_some() {
+    if config.node.listen_network.is_some() {
         let invalid =
             |error| TargetError::Invalid { path: path.clone(), line: None, source: error };
         config.node.on_this_host().map_err(|error| invalid(error.into()))?;

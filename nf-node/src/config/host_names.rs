@@ -3,7 +3,6 @@
 //! The address of a name may change, so callers resolve the name whenever they need the address.
 //! This module only separates names from addresses.
 
-use crate::config::local_network::LocalNetwork;
 use core::fmt;
 use core::str::FromStr;
 use std::net::SocketAddr;
@@ -60,18 +59,18 @@ pub struct HostNames {
     pub listen: Option<HostName>,
     /// The names in `seeds`. The addresses there stay in the configuration.
     pub seeds: Vec<HostName>,
-    /// The subnet or interface in `listen`, until the node has looked for its address there.
-    pub listen_network: Option<LocalNetwork>,
 }
 
 impl HostNames {
     /// Removes the host names from a document, so that only addresses remain.
     pub(crate) fn take_out(document: &mut DeTable<'_>) -> Self {
         let mut names = Self::default();
-        if let Some(DeValue::String(listen)) = document.get_mut("listen").map(|it| it.get_mut())
-            && let Some(port) = names.take_listen(listen)
+        if let Some(listen) = document.get_mut("listen")
+            && let Some(name) = name_of(listen.get_ref())
         {
-            *listen = SocketAddr::from(([0; 4], port)).to_string().into();
+            let no_address = SocketAddr::from(([0; 4], name.port));
+            *listen.get_mut() = DeValue::String(no_address.to_string().into());
+            names.listen = Some(name);
         }
         if let Some(DeValue::Table(start)) = document.get_mut("start").map(|it| it.get_mut()) {
             for (_, way) in start.iter_mut() {
@@ -86,20 +85,6 @@ impl HostNames {
         names
     }
 
-    /// Takes the name or the network in `listen`, if it has one, and returns its port.
-    fn take_listen(&mut self, text: &str) -> Option<u16> {
-        if let Some((network, port)) = LocalNetwork::with_port(text) {
-            self.listen_network = Some(network);
-            return Some(port);
-        }
-        Some(self.listen.insert(text.parse().ok()?).port)
-    }
-
-    /// Whether `listen` is an address, and no name or network.
-    pub(crate) const fn has_listen_address(&self) -> bool {
-        self.listen.is_none() && self.listen_network.is_none()
-    }
-
     fn take_seeds(&mut self, seeds: &mut DeArray<'_>) {
         let (names, others): (Vec<_>, Vec<_>) =
             seeds.iter().cloned().partition(|seed| name_of(seed.get_ref()).is_some());
@@ -107,11 +92,8 @@ impl HostNames {
         *seeds = others.into_iter().collect();
     }
 
-    /// Inserts the names at their original places. `port` is that of `listen`.
-    pub(crate) fn put_back(&self, document: &mut toml::Table, port: u16) {
-        if let Some(network) = &self.listen_network {
-            document.insert("listen".to_owned(), format!("{network}:{port}").into());
-        }
+    /// Inserts the names at their original places.
+    pub(crate) fn put_back(&self, document: &mut toml::Table) {
         if let Some(listen) = &self.listen {
             document.insert("listen".to_owned(), listen.to_string().into());
         }

@@ -7,7 +7,8 @@ use crate::config::node::{NodeConfig, NodeConfigError, PortConfig};
 use crate::packet::prefix::Prefix;
 use crate::port::interface::{self, InterfaceAddress};
 use core::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
+use toml::de::{DeTable, DeValue};
 
 /// A network to which this host is attached.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,6 +21,14 @@ pub enum LocalNetwork {
 }
 
 impl LocalNetwork {
+    /// Removes the network from `listen` in a document, so that an address remains.
+    pub(super) fn take_out(document: &mut DeTable<'_>) -> Option<Self> {
+        let DeValue::String(listen) = document.get_mut("listen")?.get_mut() else { return None };
+        let (network, port) = Self::with_port(listen)?;
+        *listen = SocketAddr::from(([0; 4], port)).to_string().into();
+        Some(network)
+    }
+
     /// Reads a value of `listen`, as `10.0.0.0/24:7001`, `[fd00::/64]:7001` or `%eth0:7001`.
     pub(super) fn with_port(text: &str) -> Option<(Self, u16)> {
         let (network, port) = text.rsplit_once(':')?;
@@ -58,12 +67,17 @@ impl fmt::Display for LocalNetwork {
 }
 
 impl NodeConfig {
+    /// Whether `listen` is an address, and no name or network.
+    pub(crate) const fn has_listen_address(&self) -> bool {
+        self.names.listen.is_none() && self.listen_network.is_none()
+    }
+
     /// Returns this configuration with the address and the interfaces that it means on this host.
     ///
     /// # Errors
     /// If the host is not attached to a network that the configuration names.
     pub fn on_this_host(&self) -> Result<Self, NodeConfigError> {
-        if self.names.listen_network.is_none() && !self.port.names_subnet() {
+        if self.listen_network.is_none() && !self.port.names_subnet() {
             return Ok(self.clone());
         }
         // Without any addresses, the error of a configuration that needs them says so.
@@ -72,7 +86,7 @@ impl NodeConfig {
 
     fn on_host(&self, host: &[InterfaceAddress]) -> Result<Self, NodeConfigError> {
         let mut config = self.clone();
-        if let Some(network) = config.names.listen_network.take() {
+        if let Some(network) = config.listen_network.take() {
             // Other hosts cannot use a link-local address without its interface.
             let is_of_link =
                 |at: &IpAddr| matches!(at, IpAddr::V6(at) if at.is_unicast_link_local());

@@ -6,6 +6,7 @@
 use crate::config::api::ApiConfig;
 use crate::config::chain::{ChainConfig, Remote};
 use crate::config::host_names::HostNames;
+use crate::config::local_network::LocalNetwork;
 use crate::config::pipes::{Pipes, StoreThreads};
 use crate::config::remote::RemoteConfig;
 use crate::config::router::{RouterConfig, RouterConfigError};
@@ -238,7 +239,7 @@ pub struct NodeConfig {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub domain: Option<String>,
     /// The address for connections of nodes and clients. Port 0 selects a free port. Addresses
-    /// other than loopback need a key. The address is 0.0.0.0 if [`HostNames`] has a name or a
+    /// other than loopback need a key. The address is 0.0.0.0 if the file has a name or a
     /// network for it.
     pub listen: SocketAddr,
     /// The address at which the node serves its metrics over HTTP, for Prometheus. `None`: nowhere.
@@ -313,6 +314,9 @@ pub struct NodeConfig {
     /// The host names in `listen` and `seeds`. Only [`NodeConfig::to_text`] writes them.
     #[serde(skip)]
     pub names: HostNames,
+    /// The subnet or interface in `listen`, until the node has looked for its address there.
+    #[serde(skip)]
+    pub listen_network: Option<LocalNetwork>,
     /// The backup with which the node forms a new cluster. An option of the command line sets it
     /// for one start, so files never contain it.
     #[serde(skip)]
@@ -343,9 +347,10 @@ impl NodeConfig {
     /// Names the wrong setting and its allowed values.
     pub fn parse(text: &str) -> Result<Self, NodeConfigError> {
         let tables = &[NODE_TABLES, CHAIN_TABLES][..];
-        let (mut config, names): (Self, _) =
-            text::read_prepared(text, tables, HostNames::take_out)?;
-        config.names = names;
+        let (mut config, taken): (Self, _) = text::read_prepared(text, tables, |document| {
+            (LocalNetwork::take_out(document), HostNames::take_out(document))
+        })?;
+        (config.listen_network, config.names) = taken;
         if let Start::Form { slots: slots @ UNSET_SLOTS, shards, .. } = &mut config.start {
             *slots = config.chain.suitable_slots(*shards);
         }
@@ -363,7 +368,10 @@ impl NodeConfig {
     pub(crate) fn to_table(&self) -> toml::Table {
         let table = toml::Table::try_from(self);
         let mut table = table.expect("what was read as TOML can be written");
-        self.names.put_back(&mut table, self.listen.port());
+        self.names.put_back(&mut table);
+        if let Some(network) = &self.listen_network {
+            table.insert("listen".to_owned(), format!("{network}:{}", self.listen.port()).into());
+        }
         table
     }
 
@@ -415,7 +423,7 @@ impl NodeConfig {
         check_name("name", &self.name)?;
         self.domain.as_deref().map_or(Ok(()), check_domain)?;
         in_range("tables", self.tables.unwrap_or(1).into(), 1, SHARDS_MAX.into())?;
-        if self.names.has_listen_address() {
+        if self.has_listen_address() {
             self.check_address()?;
         }
         in_range("table-capacity", self.table_capacity, 64, CAPACITY_MAX)?;
@@ -585,7 +593,7 @@ mod tests {
         let config = NodeConfig::parse(&text.replace("127.0.0.1:0", "node1:7001")).unwrap();
         let name = |text: &str| text.parse().unwrap();
         let (listen, seeds) = (Some(name("node1:7001")), vec![name("node2:7001")]);
-        let names = HostNames { listen, seeds, listen_network: None };
+        let names = HostNames { listen, seeds };
         assert_eq!(
             (&config.names, config.seeds()),
             (&names, &["127.0.0.1:7".parse().unwrap()][..])

@@ -166,6 +166,7 @@ fn settings(plan: &ClusterPlan) -> NodeConfig {
         timing: timing(plan.slower.into()),
         chain: plan.chain.clone(),
         names: HostNames::default(),
+        listen_network: None,
         restore: None,
         file: None,
     }

@@ -54,7 +54,7 @@ async fn running_member(
     let known = file.read().unwrap_or_default().members.into_iter();
     let mut addresses: BTreeSet<_> =
         known.filter(|member| member.name == config.name).map(|member| member.address).collect();
-    if config.names.has_listen_address() && config.listen.port() != 0 {
+    if config.has_listen_address() && config.listen.port() != 0 {
         addresses.insert(config.listen);
     }
     let question = Question::Presence { from: None };
