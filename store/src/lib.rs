@@ -1,6 +1,7 @@
 //! A Raft-replicated in-memory store of flow state, read in place.
 
 pub mod batch;
+mod bucket;
 mod byte_reader;
 pub mod consensus;
 pub mod disk;
@@ -29,6 +30,7 @@ pub mod types;
 mod write;
 
 pub use batch::{decode_batch, encode_batch};
+pub use bucket::Bucket;
 #[doc(hidden)]
 pub use earlier_paths::*;
 pub use flow::machine::{Machine, Reply};

@@ -3,6 +3,7 @@
 
 use super::FlowMachine;
 use super::plan::Plan;
+use crate::bucket::BUCKET_AT;
 use crate::pools::SlotPool;
 use crate::transaction::{Refusal, Transaction, Write};
 
@@ -36,6 +37,9 @@ impl FlowMachine {
                     plan.put(key, value, *ttl_s, *fill)?;
                 }
                 Write::Delete(key) => plan.delete(key),
+                Write::Add { key, at: BUCKET_AT, amount } => {
+                    self.plan_bucket(&mut plan, key, *amount, time_ms.max(self.time_ms))?;
+                }
                 // These writes need no room.
                 Write::Touch(_) | Write::Add { .. } | Write::Return { .. } => {}
             }

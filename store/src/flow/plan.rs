@@ -5,6 +5,7 @@
 use super::FlowMachine;
 use super::machine::Machine;
 use crate::Entry;
+use crate::bucket::{BUCKET_AT, Bucket};
 use crate::key::{Key, VALUE_BYTES, Value};
 use crate::splitmix::mixed;
 use crate::table::cell::{Content, VERSION_MAX};
@@ -146,6 +147,9 @@ impl FlowMachine {
                     plan.set(planned);
                 }
             }
+            Write::Add { key, at: BUCKET_AT, amount } => {
+                self.plan_bucket(plan, key, *amount, self.time_ms)?;
+            }
             Write::Add { key, at, amount } => {
                 let at = usize::from(*at);
                 if !at.is_multiple_of(8) || at >= VALUE_BYTES {
@@ -168,6 +172,22 @@ impl FlowMachine {
                 plan.returned.push((at, *protocol, *endpoint));
             }
         }
+        Ok(())
+    }
+
+    /// Plans an addition to a bucket.
+    #[inline(never)]
+    pub(super) fn plan_bucket(
+        &self,
+        plan: &mut Plan,
+        key: &Key,
+        amount: i64,
+        time_ms: u64,
+    ) -> Result<(), Refusal> {
+        let Some(mut planned) = self.planned(plan, key) else { return Ok(()) };
+        let value = &mut planned.content.entry.value;
+        *value = Bucket::after(value, amount, time_ms).ok_or(Refusal::QuotaReached)?;
+        plan.set(planned);
         Ok(())
     }
 

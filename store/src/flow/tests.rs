@@ -7,7 +7,7 @@ use crate::table::cell::VERSION_MAX;
 use crate::table::reader::RegionIdentity;
 use crate::transaction::{Batch, Fill, SeenNote, Take, TransactionId, WRITES_MAX, Wish, Write};
 use crate::types::{ShardId, TenantId};
-use crate::{Endpoint, Key, Region, Value};
+use crate::{Bucket, Endpoint, Key, Region, Value};
 use arrayvec::ArrayVec;
 use core::net::Ipv4Addr;
 use proptest::prelude::*;
@@ -105,6 +105,32 @@ fn the_outcome_names_the_first_failed_condition() {
 }
 
 /// Until the holder has all its ports, and until the table is full.
+#[test]
+fn a_bucket_refuses_what_exceeds_its_bound_until_it_has_drained() {
+    let mut machine = machine(1);
+    let create = Write::put(key(1), Bucket::new(10, 2).encode());
+    apply_one(&mut machine, 1, transaction(1, &[], &[create]));
+    // Time, amount, whether it fits, and the level afterwards.
+    let rows = [
+        (100, 10, true, 10),
+        (100, 1, false, 10),
+        (102, 5, false, 10),
+        (102, 4, true, 10),
+        (102, -11, true, 0),
+        (900, 11, false, 0),
+    ];
+    for (index, (time_ms, amount, fits, level)) in (2..).zip(rows) {
+        let other = index as u16;
+        let add = transaction(index, &[], &[put(other, 1), Bucket::add(key(1), amount)]);
+        assert_eq!(machine.predict_outcome(&add, time_ms).is_ok(), fits);
+        let batch = Batch { time_ms, transactions: vec![add], seen: vec![] };
+        let outcome = apply(&mut machine, index, &batch)[0];
+        assert_eq!(outcome != Outcome::Refused(Refusal::QuotaReached), fits);
+        assert_eq!(machine.table.get(&key(other)).is_some(), fits);
+        assert_eq!(Bucket::decode(&machine.table.get(&key(1)).unwrap().value).level, level);
+    }
+}
+
 #[test]
 fn a_dry_run_changes_nothing_and_predicts_the_outcome() {
     let mut machine = machine(1);
