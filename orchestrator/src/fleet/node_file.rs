@@ -20,6 +20,8 @@ pub(super) const OWN_KEYS: &[&str] = &[
 ];
 /// Keys that cannot differ between hosts.
 pub(super) const SHARED_KEYS: &[&str] = &["cluster", "key-file", "durability"];
+/// The words that the orchestrator replaces in texts.
+pub(super) const PLACEHOLDERS: [&str; 4] = ["{name}", "{number}", "{address}", "{directory}"];
 
 /// How a node enters the cluster, with the addresses of other nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,16 +95,23 @@ fn fill_in(value: &mut Value, seat: &Seat, paths: &NodePaths) {
             let listen = seat.listen.to_string();
             // An IPv6 address keeps its brackets, so that a port can follow.
             let address = listen.rsplit_once(':').map_or("", |(address, _)| address);
-            *text = text
-                .replace("{name}", &seat.name)
-                .replace("{number}", &seat.number.to_string())
-                .replace("{address}", address)
-                .replace("{directory}", &paths.directory.to_string_lossy());
+            let (number, directory) = (seat.number.to_string(), paths.directory.to_string_lossy());
+            let values: [&str; PLACEHOLDERS.len()] = [&seat.name, &number, address, &directory];
+            for (placeholder, value) in PLACEHOLDERS.into_iter().zip(values) {
+                *text = text.replace(placeholder, value);
+            }
         }
         Value::Array(values) => values.iter_mut().for_each(|value| fill_in(value, seat, paths)),
         Value::Table(table) => table.iter_mut().for_each(|(_, value)| fill_in(value, seat, paths)),
         _ => {}
     }
+}
+
+/// Returns the first word in braces that is neither a placeholder nor a `${VARIABLE}`.
+pub(super) fn unknown_placeholder(text: &str) -> Option<&str> {
+    let starts = text.match_indices('{').filter(|(at, _)| !text[..*at].ends_with('$'));
+    let mut words = starts.filter_map(|(at, _)| text[at..].split_inclusive('}').next());
+    words.find(|word| !PLACEHOLDERS.contains(word))
 }
 
 /// Returns the shared keys with those of one host. Tables are merged, other values replaced.

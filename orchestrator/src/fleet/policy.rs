@@ -153,6 +153,7 @@ impl FleetPolicy {
             seats: Vec::new(),
         };
         refuse_keys("node", &file.node, node_file::OWN_KEYS, "the orchestrator sets it")?;
+        check_placeholders("node", &file.node)?;
         for host in &file.host {
             policy.add_host(file, host, directory)?;
         }
@@ -183,6 +184,7 @@ impl FleetPolicy {
             node_file::SHARED_KEYS,
             "all hosts share it in [node]",
         )?;
+        check_placeholders(&key("node"), &host.node)?;
         let count = in_range(&key("nodes-max"), host.nodes_max, 1..=NODES_MAX)?;
         let first = in_range(&key("first-port"), host.first_port, 1..=u16::MAX - (count - 1))?;
         host.cores.map(|cores| in_range(&key("cores"), cores, 0.0..=65_536.0)).transpose()?;
@@ -329,6 +331,22 @@ fn refuse_keys(path: &str, table: &toml::Table, keys: &[&str], why: &str) -> Res
         Some(key) => wrong(format!("{path}.{key}"), format!("remove `{key}` here: {why}")),
         None => Ok(()),
     }
+}
+
+/// Refuses mistyped placeholders. The chain is equal at all nodes, and its rules may have braces.
+fn check_placeholders(path: &str, table: &toml::Table) -> Result<(), Wrong> {
+    for (key, value) in table.iter().filter(|(key, _)| *key != "chain") {
+        let path = format!("{path}.{key}");
+        for value in value.as_array().map_or(core::slice::from_ref(value), Vec::as_slice) {
+            if let Some(table) = value.as_table() {
+                check_placeholders(&path, table)?;
+            } else if let Some(word) = value.as_str().and_then(node_file::unknown_placeholder) {
+                let known = node_file::PLACEHOLDERS.join(", ");
+                return wrong(path, format!("{word:?} is no placeholder: write one of {known}"));
+            }
+        }
+    }
+    Ok(())
 }
 
 impl fmt::Display for FleetPolicy {
