@@ -11,7 +11,7 @@ use crate::config::chain::{
 use core::fmt::Debug;
 use core::iter::zip;
 use core::net::SocketAddr;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use thiserror::Error;
 
 /// Why a running cluster cannot take a change. Has one reason for each key.
@@ -161,10 +161,12 @@ fn functions(old: &ChainConfig, new: &ChainConfig, lines: &mut Vec<String>) {
 
 /// Counts the elements that only one of two lists has, as "2 new, 1 gone".
 fn count_changes<T: Ord>(old: impl Iterator<Item = T>, new: impl Iterator<Item = T>) -> String {
-    let old: BTreeSet<T> = old.collect();
-    let new: BTreeSet<T> = new.collect();
-    let added = new.difference(&old).count();
-    let gone = old.difference(&new).count();
+    // Equal elements count one by one, so a duplicate is new.
+    let mut surplus = BTreeMap::<T, isize>::new();
+    old.for_each(|element| *surplus.entry(element).or_default() -= 1);
+    new.for_each(|element| *surplus.entry(element).or_default() += 1);
+    let [added, gone] =
+        [1, -1].map(|sign| surplus.values().map(|count| (sign * count).max(0)).sum::<isize>());
     match (added, gone) {
         (0, 0) => "another order".to_owned(),
         (added, 0) => format!("{added} new"),
@@ -183,7 +185,7 @@ fn firewall(old: Option<&FirewallConfig>, new: Option<&FirewallConfig>, lines: &
         let count = count_changes(old.iter(), new.iter());
         lines.push(format!(
             "firewall rules: {count}; they decide on new flows, and open flows go on \
-             (`--and-open-flows` ends those that the new rules deny)"
+             unless you also end the denied ones"
         ));
     }
 }
@@ -339,6 +341,7 @@ mod tests {
     fn each_change_is_explained_in_a_line() {
         assert_eq!(change("", ""), Ok(vec![]));
         for (from, to, part) in [
+            ("port 25\"", "port 25\", \"deny out tcp port 25\"", "firewall rules: 1 new;"),
             ("port 25", "port 26", "firewall rules: 1 new, 1 gone"),
             (", \"deny out tcp port 25\"", "", "firewall rules: 1 gone"),
             ("\"10.0.0.0/8\"", "\"10.0.0.0/8\", \"172.16.0.0/12\"", "inside: 1 new"),

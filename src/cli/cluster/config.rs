@@ -320,5 +320,9 @@ async fn print_applied(
         if options.end_denied_flows && !options.dry_run {
             println!("{} ended", counted(report.flows_ended, "denied flow"));
         }
+        let has_new_rules = report.effects.iter().any(|line| line.starts_with("firewall rules"));
+        if has_new_rules && !options.end_denied_flows {
+            println!("`--and-open-flows` ends the open flows that the new rules deny");
+        }
     });
 }

@@ -207,8 +207,8 @@ fn review(difference: &Difference, text: &str) -> Markup {
                 label.row {
                     input type="checkbox" name="end_denied_flows" value="true";
                     span.grow {
-                        "End open flows that the new rules deny, as " code { "--and-open-flows" }
-                        " does. A rollback does not bring them back."
+                        "End open flows that the new rules deny. "
+                        "A rollback does not bring them back."
                     }
                 }
                 .row { button.solid { "Apply" } a.button href=(PATH) { "Discard" } }
