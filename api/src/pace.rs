@@ -1,7 +1,8 @@
 //! Limits the processor time that each caller's scans take.
 //!
 //! A caller has a credit of processor time, which refills at a fixed share of a core. A person that
-//! turns pages stays within the credit. A program that scans without pause waits before each page.
+//! turns pages stays within the credit. A program that scans without pause gets short pages, and
+//! waits briefly before each.
 
 use crate::limits::{Limit, LimitCounts, SCANS_MAX, lock};
 use crate::problem::{Problem, ProblemKind};
@@ -16,7 +17,9 @@ use tokio::time::{Instant, sleep};
 /// The scans of one caller take one part in this many of a core.
 const PARTS: u32 = 50;
 /// Processor time that a caller may use without waiting.
-const CREDIT: Duration = Duration::from_millis(250);
+const CREDIT: Duration = Duration::from_millis(60);
+/// Most items in a page after half of the credit is used. A long page would cause a long wait.
+const SHORT_PAGE_MAX: usize = 100;
 
 /// The credit of one caller. Pure.
 #[derive(Clone, Copy, Debug)]
@@ -28,6 +31,10 @@ struct Account {
 impl Account {
     fn wait(self, now: Instant) -> Duration {
         self.full_at.saturating_duration_since(now + CREDIT * PARTS)
+    }
+
+    fn is_low(self, now: Instant) -> bool {
+        self.full_at > now + CREDIT * PARTS / 2
     }
 
     fn charge(&mut self, now: Instant, used: Duration) {
@@ -72,6 +79,16 @@ impl ScanPace {
         Ok(charged.await)
     }
 
+    /// Returns the number of items that the caller's next page may have.
+    pub(crate) fn page_size(&self, caller: &str, wanted: usize) -> usize {
+        let is_ample =
+            |it: &SharedAccount| it.try_lock().is_ok_and(|it| !it.is_low(Instant::now()));
+        match lock(&self.0).get(caller).is_none_or(is_ample) {
+            true => wanted,
+            false => wanted.min(SHORT_PAGE_MAX),
+        }
+    }
+
     /// Returns the caller's account, unless too many of its scans hold it.
     fn account(&self, caller: &str) -> Option<SharedAccount> {
         let now = Instant::now();
@@ -103,9 +120,22 @@ mod tests {
             now += account.wait(now) + page;
             account.charge(now, page);
         }
-        assert_eq!(pages_without_wait, 26);
+        assert_eq!(pages_without_wait, 7);
         assert!(page * 1000 <= (now - began) / PARTS + CREDIT + page);
         assert!(account.wait(now + CREDIT * PARTS).is_zero());
+    }
+
+    #[test]
+    fn pages_become_short_before_the_credit_ends() {
+        let (pace, later) = (ScanPace::default(), Instant::now() + Duration::from_secs(3_600));
+        let shared = pace.account("greedy").unwrap();
+        assert_eq!(pace.page_size("greedy", 1_000), 1_000);
+        let mut account = shared.try_lock().unwrap();
+        account.charge(later, CREDIT * 2 / 3);
+        assert!(account.is_low(later) && account.wait(later).is_zero());
+        drop(account);
+        let sizes = ["greedy", "other"].map(|caller| pace.page_size(caller, 1_000));
+        assert_eq!(sizes, [SHORT_PAGE_MAX, 1_000]);
     }
 
     #[test]

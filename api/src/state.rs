@@ -186,6 +186,11 @@ impl Api {
         Err(Problem::new(ProblemKind::NoMajority, format_args!("nothing has changed: {doubt}")))
     }
 
+    /// Shortens the page of a caller that scans without pause.
+    pub(crate) fn paced_size(&self, caller: &Caller, wanted: usize) -> usize {
+        self.0.pace.page_size(&caller.name, wanted)
+    }
+
     /// Runs a scan of the tables when the caller's share of the processor allows it.
     pub(crate) async fn paced<T>(
         &self,

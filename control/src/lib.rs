@@ -80,10 +80,12 @@ pub use live::flows::{FlowList, LiveFlow};
 pub use live::loads::{ClusterLoad, NodeLoad};
 pub use live::mappings::MappingPage;
 pub use live::top::{TopReport, TopWatch};
-pub use nat::mappings::{MappingFilter, MappingList, MappingPages, NatMapping};
+pub use nat::mappings::{MappingList, MappingPages, NatMapping};
 pub use nat::pools::{BlockUse, ClosingAddress, PoolUse, PoolsReport, PortsByProtocol};
 pub use nat::subscribers::{Subscriber, SubscriberList};
-pub use nearstate_nf_node::service::live::{Filter, FilterError, LIST_MAX, TOP_MAX, TopHost};
+pub use nearstate_nf_node::service::live::{
+    Filter, FilterError, LIST_MAX, MappingFilter, TOP_MAX, TopHost,
+};
 pub use nearstate_placement::planning::rebalance::{
     Handover, NodeForecast, RebalancePlan, Share, SlotMoves,
 };

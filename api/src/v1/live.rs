@@ -53,7 +53,7 @@ async fn list_flows(
     caller: Caller,
     Query(query): Query<ListQuery>,
 ) -> Result<Response, Problem> {
-    let limit = page_size(query.limit)?;
+    let limit = api.paced_size(&caller, page_size(query.limit)?);
     let (filter, cursor) = (parse("filter", &query.filter)?, parse("cursor", &query.cursor)?);
     let page =
         async { Ok(Json(api.client().flows(&filter, cursor, limit).await?).into_response()) };

@@ -50,7 +50,7 @@ async fn list_mappings(
     caller: Caller,
     Query(query): Query<MappingQuery>,
 ) -> Result<Response, Problem> {
-    let limit = page_size(query.limit)?;
+    let limit = api.paced_size(&caller, page_size(query.limit)?);
     let mut filter = MappingFilter::default();
     filter.inside = parse_optional("inside", query.inside.as_deref())?;
     filter.external = parse_optional("external", query.external.as_deref())?;

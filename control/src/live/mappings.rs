@@ -3,11 +3,10 @@
 use super::cursor::FlowCursor;
 use super::{SCAN_TIME, owner_of, refusal};
 use crate::client::{ClusterClient, Message, Peer, RequestError, To};
-use crate::nat::mappings::{MappingFilter, NatMapping};
+use crate::nat::mappings::NatMapping;
 use crate::numbers;
-use nearstate_nf_node::service::live::LiveQuestion;
+use nearstate_nf_node::service::live::{LIST_MAX, LiveQuestion, MappingFilter};
 use nearstate_placement::Member;
-use nearstate_placement::limits::SCAN_ENTRIES_MAX;
 use nearstate_placement::messages::store_api::{ScanPiece, StoreRequest, StoreResponse};
 use nearstate_store::ShardId;
 use serde::Serialize;
@@ -30,7 +29,7 @@ pub struct MappingPage {
     pub no_answer: Vec<ShardId>,
 }
 
-/// A [`LiveQuestion::TableEntries`], which has the answer of a store.
+/// A [`LiveQuestion::Mappings`], which has the answer of a store.
 struct PacedScan(LiveQuestion);
 
 impl Message for PacedScan {
@@ -68,43 +67,36 @@ impl ClusterClient {
         let (map, limit) = (self.map().await?, limit.max(1));
         let deadline = Instant::now() + SCAN_TIME;
         let mut page = MappingPage::default();
-        let mut entries = SCAN_ENTRIES_MAX;
         while map.shard(cursor.shard).is_some() {
-            let is_repetition = entries < SCAN_ENTRIES_MAX;
-            if page.mappings.len() == limit || Instant::now() >= deadline && !is_repetition {
+            if page.mappings.len() == limit || Instant::now() >= deadline {
                 page.next = Some(cursor);
                 break;
             }
-            let shard = cursor.shard;
-            let Some(piece) = self.entries_at(owner_of(&map, shard), cursor, entries).await else {
+            let (shard, room) = (cursor.shard, (limit - page.mappings.len()).min(LIST_MAX));
+            let piece = self.entries_at(owner_of(&map, shard), filter, cursor, room).await;
+            cursor = FlowCursor::after(shard);
+            let Some(ScanPiece { entries, next }) = piece else {
                 page.no_answer.push(shard);
-                (cursor, entries) = (FlowCursor::after(shard), SCAN_ENTRIES_MAX);
                 continue;
             };
-            let held = piece.entries.iter().enumerate();
-            let mut found = held.filter_map(|(at, held)| Some((at, filter.select(held)?)));
-            let fitting: Vec<_> = found.by_ref().take(limit - page.mappings.len()).collect();
-            // Only the end of a piece has a cursor, so a shorter piece has to be read.
-            if let Some((surplus, _)) = found.next() {
-                entries = surplus;
-                continue;
-            }
-            page.mappings.extend(fitting.into_iter().map(|(_, mapping)| mapping));
-            cursor = piece.next.map_or(FlowCursor::after(shard), |cell| FlowCursor { shard, cell });
-            entries = SCAN_ENTRIES_MAX;
+            page.mappings.extend(entries.iter().filter_map(|it| NatMapping::select(&filter, it)));
+            cursor = next.map_or(cursor, |cell| FlowCursor { shard, cell });
         }
         Ok(page)
     }
 
     /// Reads up to this many entries from a cursor on. Returns `None` if the owner does not answer.
+    /// An owner of an earlier release does not apply the filter.
     async fn entries_at(
         &self,
         owner: Option<&Member>,
+        filter: MappingFilter,
         FlowCursor { shard, cell: from }: FlowCursor,
         entries: usize,
     ) -> Option<ScanPiece> {
         let (owner, count) = (owner?, entries as u32);
-        let paced = PacedScan(LiveQuestion::TableEntries { shard: shard.0, from, entries: count });
+        let paced =
+            PacedScan(LiveQuestion::Mappings { filter, shard: shard.0, from, limit: entries });
         let reply = match self.send(To::member(owner), &paced).await {
             Err(RequestError::TooOld(_)) => {
                 let request = StoreRequest::Scan { shard, from, entries: count, slot: None };

@@ -7,26 +7,12 @@ use crate::numbers;
 use crate::store::entry::{Entry, socket_address};
 use crate::store::requests::{OwnedShard, flow_shards};
 use crate::store::scan::{EntryFilter, EntryPages};
-use nearstate_nf_node::nf::nat44::Mapping;
-use nearstate_nf_node::nf::state_key::KeyKind;
+use nearstate_nf_node::service::live::MappingFilter;
 use nearstate_placement::messages::store_api::HeldEntry;
-use nearstate_placement::steering::ip_protocol::has_ports;
 use nearstate_store::{Endpoint, ShardId};
 use serde::Serialize;
 use std::net::{IpAddr, SocketAddr};
 use utoipa::ToSchema;
-
-/// The mappings to list. The default lists all.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct MappingFilter {
-    /// Only mappings of this inside address.
-    pub inside: Option<IpAddr>,
-    /// Only mappings with this external address.
-    pub external: Option<IpAddr>,
-    /// Only mappings with this external port.
-    pub external_port: Option<u16>,
-}
 
 /// A mapping of a NAT.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
@@ -60,23 +46,14 @@ pub struct MappingList {
     pub no_answer: Vec<ShardId>,
 }
 
-impl MappingFilter {
+impl NatMapping {
     /// Returns the mapping in an entry, if the entry has one that passes the filter.
-    pub(crate) fn select(&self, held: &HeldEntry) -> Option<NatMapping> {
-        let (first, second) = held.key.ends();
-        let (inside, remote) = match KeyKind::of(&held.key)? {
-            KeyKind::NatOut => (first, None),
-            KeyKind::BalanceReply if !has_ports(held.key.protocol()) => (second, Some(first.ip())),
-            _ => return None,
-        };
-        let external = Mapping::decode(&held.value).to;
-        let passes = self.inside.is_none_or(|wanted| wanted == inside.ip())
-            && self.external.is_none_or(|wanted| wanted == external.ip())
-            && self.external_port.is_none_or(|wanted| wanted == external.port);
-        passes.then(|| NatMapping {
-            inside: socket_address(inside),
-            external: socket_address(external),
-            remote,
+    pub(crate) fn select(filter: &MappingFilter, held: &HeldEntry) -> Option<Self> {
+        let ends = filter.select(&held.key, &held.value)?;
+        Some(Self {
+            inside: socket_address(ends.inside),
+            external: socket_address(ends.external),
+            remote: ends.remote,
             entry: held.into(),
         })
     }
@@ -105,7 +82,7 @@ impl MappingPages {
             match pages.next_held().await {
                 Ok(Some(held)) => {
                     let page: Vec<_> =
-                        held.iter().filter_map(|it| self.filter.select(it)).collect();
+                        held.iter().filter_map(|it| NatMapping::select(&self.filter, it)).collect();
                     if !page.is_empty() {
                         return Some(page);
                     }
@@ -191,7 +168,7 @@ mod tests {
     #[test]
     fn mappings_of_both_nats_and_of_protocols_without_ports_are_listed() {
         let listed = |key| {
-            let mapping = MappingFilter::default().select(&held(key, EXTERNAL));
+            let mapping = NatMapping::select(&MappingFilter::default(), &held(key, EXTERNAL));
             serde_json::to_value(mapping).unwrap()
         };
         let plain = listed(state_key::nat_out(TenantId(0), 17, INSIDE));
@@ -205,25 +182,5 @@ mod tests {
         assert!(tunnel["inside"] == "10.0.0.1:0" && tunnel["remote"] == "192.0.2.1", "{tunnel}");
         assert!(listed(state_key::balance_reply(TenantId(0), 6, remote, INSIDE)).is_null());
         assert!(listed(state_key::nat_in(TenantId(0), 17, EXTERNAL)).is_null());
-    }
-
-    #[test]
-    fn a_filter_compares_addresses_and_the_external_port() {
-        let mapping = held(state_key::nat_out(TenantId(0), 17, INSIDE), EXTERNAL);
-        let other = Some(IpAddr::from([192, 0, 2, 1]));
-        let exact = MappingFilter {
-            inside: Some(INSIDE.ip()),
-            external: Some(EXTERNAL.ip()),
-            external_port: Some(EXTERNAL.port),
-        };
-        for (filter, passes) in [
-            (exact, true),
-            (MappingFilter { external_port: None, ..exact }, true),
-            (MappingFilter { inside: other, ..exact }, false),
-            (MappingFilter { external: other, ..exact }, false),
-            (MappingFilter { external_port: Some(2051), ..exact }, false),
-        ] {
-            assert_eq!(filter.select(&mapping).is_some(), passes, "{filter:?}");
-        }
     }
 }

@@ -1,8 +1,15 @@
 //! Reads the lists of a node with a million flows under traffic, and prints what that costs.
 
-use super::{Served, cluster_of, output};
+use super::{Client, Served, cluster_of, output};
 use crate::operators::many_flows::{Crowd, terms};
 use std::time::Instant;
+
+/// Reads a page. It parses only the cursor, because this client shares the node's processors.
+fn next_cursor(client: &Client, path: &str) -> String {
+    let page = String::from_utf8(client.call(&format!("GET {path}")).bytes(200)).unwrap();
+    let next = page.rsplit_once("\"next\":").unwrap().1.split(',').next().unwrap();
+    serde_json::from_str::<Option<String>>(next).unwrap().unwrap_or_default()
+}
 
 #[test]
 #[ignore = "long: .ci/long programs"]
@@ -21,12 +28,9 @@ fn a_million_flows_are_listed_through_the_api() {
         // Each list begins with the full credit of a new token.
         let client = client.with_token(&output(&node, &format!("token create scan-{number}")));
         let began = Instant::now();
-        let mut next = client.get(list)["next"].take();
+        let mut next = next_cursor(&client, list);
         println!("{list}: the first page takes {} ms", began.elapsed().as_millis());
-        crowd.print_cost(list, || {
-            let cursor = next.as_str().unwrap_or_default();
-            next = client.get(&format!("{list}&cursor={cursor}"))["next"].take();
-        });
+        crowd.print_cost(list, || next = next_cursor(&client, &format!("{list}&cursor={next}")));
     }
     assert_eq!(terms(&node), terms_before, "no shard has had an election");
 }

@@ -100,6 +100,8 @@ impl Crowd {
                         times.push(began.elapsed());
                     }
                 });
+                // The client first uses up the credit that it has saved during the last round.
+                round();
                 beside += round();
                 stop.store(true, Ordering::Relaxed);
             });

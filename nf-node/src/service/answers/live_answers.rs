@@ -1,13 +1,14 @@
 //! Answers questions about the present load, drops and flows of this node.
 
-use super::flow_scan::{FlowScan, Functions, address};
-use super::store_answers::{scan, table_scan};
+use super::flow_scan::{FlowScan, Functions, address, mappings};
+use super::store_answers::scan_piece;
 use crate::config::router::side_name;
 use crate::pipe::drop_log::{DropLog, Dropped};
 use crate::service::messages::filter::{Filter, Subject};
 use crate::service::messages::live::{DropRecord, DropsPiece, LIST_MAX, LiveAnswer, LiveQuestion};
 use crate::service::messages::refusal::Refusal;
 use crate::service::state::node_state::NodeState;
+use crate::state::cluster::LocalShard;
 use core::cmp::Reverse;
 use nearstate_placement::Side;
 use nearstate_placement::messages::api::Response;
@@ -35,12 +36,23 @@ pub(super) async fn answer(state: &NodeState, question: LiveQuestion) -> Result<
             let scan = flow_scan(state, ShardId(shard), filter, from)?;
             scans.run(move |end| LiveAnswer::Flows(scan.top(|| boot_now() < end)).encode()).await
         }
-        LiveQuestion::TableEntries { shard, from, entries } => {
-            let scan = scan(state, ShardId(shard), table_scan(from, entries, None));
-            let list = move || StoreResponse::Scan(scan.map(|scan| scan()));
-            scans.run(move |_| Response::Store(list()).encode()).await
+        LiveQuestion::Mappings { filter, shard, from, limit } => {
+            let (shard, limit) = (ShardId(shard), limit.clamp(1, LIST_MAX));
+            let local = replica(state, shard)?;
+            let list = move |end| {
+                let has_time = || boot_now() < end;
+                let (found, next) = mappings(&local.reader, &filter, from, limit, has_time);
+                Response::Store(StoreResponse::Scan(Some(scan_piece(shard, &local, found, next))))
+            };
+            scans.run(move |end| list(end).encode()).await
         }
     }
+}
+
+fn replica(state: &NodeState, shard: ShardId) -> Result<LocalShard, Refusal> {
+    let has_replica = state.cluster.store().is_some_and(|store| store.has_part(shard));
+    let local = state.tables.get(shard).filter(|_| has_replica).cloned();
+    local.ok_or_else(|| Refusal::for_now(format!("this node has no replica of {shard}; try again")))
 }
 
 fn flow_scan(
@@ -49,12 +61,9 @@ fn flow_scan(
     filter: Filter,
     from: u32,
 ) -> Result<FlowScan, Refusal> {
-    let has_replica = state.cluster.store().is_some_and(|store| store.has_part(shard));
-    let Some(local) = state.tables.get(shard).filter(|_| has_replica) else {
-        return Err(Refusal::for_now(format!("this node has no replica of {shard}; try again")));
-    };
+    let table = replica(state, shard)?.reader;
     let functions = Functions::of(state.chain.get().chain());
-    Ok(FlowScan { table: local.reader.clone(), functions, filter, from })
+    Ok(FlowScan { table, functions, filter, from })
 }
 
 /// Returns the newest drops between two times.

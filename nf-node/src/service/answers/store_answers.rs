@@ -23,7 +23,8 @@ use nearstate_store::flow::upkeep::EntryTimer;
 use nearstate_store::host::clock::boot_now;
 use nearstate_store::server::driver::Store;
 use nearstate_store::{
-    Endpoint, Entry, FlowMachineStats, Key, LogIndex, ShardId, SlotId, TableReader, TableScan,
+    Endpoint, Entry, FlowMachineStats, Key, LogIndex, ScannedEntry, ShardId, SlotId, TableReader,
+    TableScan,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -139,13 +140,13 @@ async fn store_stat(state: &NodeState, shard: ShardId) -> Option<StoreStat> {
 }
 
 /// Returns the scan that a client asks for, within the limits of one answer.
-pub(super) fn table_scan(from: u32, entries: u32, slot: Option<SlotId>) -> TableScan {
+fn table_scan(from: u32, entries: u32, slot: Option<SlotId>) -> TableScan {
     let entries_max = (entries as usize).min(SCAN_ENTRIES_MAX);
     TableScan { from, entries_max, cells_max: SCAN_CELLS_MAX, slot }
 }
 
 /// Returns the work of a scan, for another thread. `None` if this node has no replica.
-pub(super) fn scan(
+fn scan(
     state: &NodeState,
     shard: ShardId,
     scan: TableScan,
@@ -154,12 +155,20 @@ pub(super) fn scan(
     let view = state.tables.get(shard)?.clone();
     Some(move || {
         let (found, next) = scan.run(&view.reader);
-        let is_current = view.is_current();
-        let held = |found: nearstate_store::ScannedEntry| {
-            held_entry(shard, is_current, &found.key, found.entry)
-        };
-        ScanPiece { entries: found.into_iter().map(held).collect(), next }
+        scan_piece(shard, &view, found, next)
     })
+}
+
+/// Makes the answer to a scan. Call it after the reads, because it checks the lease.
+pub(super) fn scan_piece(
+    shard: ShardId,
+    view: &LocalShard,
+    found: Vec<ScannedEntry>,
+    next: Option<u32>,
+) -> ScanPiece {
+    let is_current = view.is_current();
+    let held = |found: ScannedEntry| held_entry(shard, is_current, &found.key, found.entry);
+    ScanPiece { entries: found.into_iter().map(held).collect(), next }
 }
 
 async fn held(state: &NodeState, keys: Vec<Key>) -> Vec<HeldEntry> {

@@ -2,6 +2,7 @@
 //! earlier release refuses the questions.
 
 pub use super::filter::{Filter, FilterError};
+pub use super::mapping_filter::{MappingEnds, MappingFilter};
 use core::cmp::Reverse;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -54,14 +55,16 @@ pub enum LiveQuestion {
         /// 0, or [`FlowsPiece::next`] of the last answer.
         from: u32,
     },
-    /// Asks for a part of a table at the pace of lists. The answer is that to a store's `Scan`.
-    TableEntries {
+    /// Asks for the entries of mappings in such a part. The answer is that to a store's `Scan`.
+    Mappings {
+        /// The mappings to list.
+        filter: MappingFilter,
         /// The shard.
         shard: u16,
         /// The first cell.
         from: u32,
-        /// Most entries to list.
-        entries: u32,
+        /// Most mappings to list.
+        limit: usize,
     },
 }
 

@@ -6,6 +6,7 @@ pub mod dry_run;
 pub(crate) mod filter;
 pub mod kernel_flow;
 pub mod live;
+pub(crate) mod mapping_filter;
 pub(crate) mod node_steering;
 pub mod placement;
 pub(crate) mod refusal;
