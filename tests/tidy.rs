@@ -78,20 +78,34 @@ const LAYERS: &[(&str, Layers)] = &[
     (
         "nf-node/src",
         &[
-            ("", &[]),
+            // The registry in `extension` is the one way up: parsers, chains and the rules of
+            // entries ask it for functions that are built on them.
+            ("", &["extension"]),
             ("packet", &[]),
-            ("nf", &["packet"]),
+            ("nf", &["packet", "extension"]),
             ("port", &["packet"]),
-            ("config", &["packet", "nf", "port"]),
-            ("chain", &["packet", "nf", "config"]),
+            ("config", &["packet", "nf", "port", "extension"]),
+            ("chain", &["packet", "nf", "config", "extension"]),
+            ("extension", &["packet", "nf", "config", "chain", "functions"]),
+            ("functions", &["packet", "nf", "config", "chain", "extension"]),
             ("router", &["packet", "nf", "config"]),
             ("state", &["packet", "nf", "config"]),
             ("kernel_path", &["packet", "port", "router"]),
             (
                 "pipe",
-                &["packet", "nf", "port", "config", "chain", "router", "state", "kernel_path"],
+                &[
+                    "packet",
+                    "nf",
+                    "port",
+                    "config",
+                    "chain",
+                    "router",
+                    "state",
+                    "kernel_path",
+                    "extension",
+                ],
             ),
-            ("trace", &["packet", "nf", "config", "chain", "router", "pipe"]),
+            ("trace", &["packet", "nf", "config", "chain", "router", "pipe", "extension"]),
             (
                 "service",
                 &[
@@ -105,6 +119,8 @@ const LAYERS: &[(&str, Layers)] = &[
                     "trace",
                     "pipe",
                     "kernel_path",
+                    "extension",
+                    "functions",
                 ],
             ),
         ],

@@ -8,6 +8,7 @@
 
 use crate::activity::Activity;
 use crate::commit_times::CommitTimes;
+use crate::extension::counts::Board;
 use crate::state_access::Access;
 use crate::verdict::DropReason;
 use core::fmt;
@@ -164,6 +165,7 @@ pub struct Counters {
     accesses: [AtomicU64; ACCESSES.len()],
     empty_fill_rings: AtomicU64,
     pub(crate) activity: Activity,
+    pub(crate) functions: Board,
     /// Durations of transactions.
     pub commit_times: CommitTimes,
 }
@@ -176,6 +178,7 @@ impl Default for Counters {
             accesses: [const { AtomicU64::new(0) }; ACCESSES.len()],
             empty_fill_rings: AtomicU64::new(0),
             activity: Activity::default(),
+            functions: Board::default(),
             commit_times: CommitTimes::default(),
         }
     }

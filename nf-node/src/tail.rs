@@ -38,7 +38,12 @@ impl TailSize {
     /// Returns the bytes that the segments have as separate frames.
     #[must_use]
     pub fn frame_bytes(self, head: &Frame) -> u64 {
-        let headers = u64::from(head.len.saturating_sub(self.segment_bytes));
+        self.bytes_behind(head.len)
+    }
+
+    #[inline]
+    fn bytes_behind(self, head_bytes: u16) -> u64 {
+        let headers = u64::from(head_bytes.saturating_sub(self.segment_bytes));
         u64::from(self.payload_bytes) + u64::from(self.segments) * headers
     }
 
@@ -46,10 +51,19 @@ impl TailSize {
     #[inline(always)]
     #[must_use]
     pub fn tally(self, head: &Frame) -> Tally {
+        self.tally_behind(head.len)
+    }
+
+    /// Does the same for a head of this length.
+    #[inline(always)]
+    pub(crate) fn tally_behind(self, head_bytes: u16) -> Tally {
         if self.segments == 0 {
-            return Tally::packet(head.len);
+            return Tally::packet(head_bytes);
         }
-        Tally::new(1 + u64::from(self.segments), u64::from(head.len) + self.frame_bytes(head))
+        Tally::new(
+            1 + u64::from(self.segments),
+            u64::from(head_bytes) + self.bytes_behind(head_bytes),
+        )
     }
 }
 

@@ -10,10 +10,12 @@
 mod addresses;
 pub mod live_pools;
 pub(crate) mod parts;
+mod run;
 #[cfg(test)]
 mod tests;
 
 use crate::config::chain::{ChainConfig, ChainConfigError, FunctionName};
+use crate::extension::Program;
 use crate::frame::Frame;
 use crate::nf::entry_rules::FunctionRules;
 use crate::nf::firewall::Firewall;
@@ -35,6 +37,7 @@ use crate::verdict::{DropReason, Verdict};
 use nearstate_placement::{Affinity, FlowTuple, Side, Steering};
 use nearstate_store::transaction::{CONDITIONS_MAX, WRITES_MAX};
 use nearstate_store::{Endpoint, Entry, Key, PoolId, PoolSpec, SoftTerms, TenantId, Time};
+use std::sync::Arc;
 
 /// The pool of a chain's NAT44.
 const NAT_POOL: PoolId = PoolId(0);
@@ -57,7 +60,7 @@ const _: () =
 const _: () =
     assert!(Firewall::WRITES_MAX + LoadBalancer::WRITES_MAX + Hairpin::WRITES_MAX <= WRITES_MAX);
 
-/// All network functions. The list is closed, so that the packet path makes no indirect call.
+/// The built-in functions. The list is closed, so that the packet path makes no indirect call.
 #[derive(Clone, Debug)]
 // A tag of its own is read faster than one that is hidden in a field.
 #[repr(u8)]
@@ -144,6 +147,8 @@ pub struct Chain {
     sources: SourceCheck,
     /// Answers hosts that request mappings. Chains without a NAT have none.
     pcp: Option<PcpServer>,
+    /// The order of all stages, if the chain has functions of [`crate::extension`].
+    program: Option<Arc<Program>>,
 }
 
 impl Chain {
@@ -236,8 +241,7 @@ impl Chain {
         let nat64 = functions.iter().position(|function| matches!(function, Function::Nat64(_)));
         let balancer =
             functions.iter().position(|function| matches!(function, Function::LoadBalancer(_)));
-        let sources = SourceCheck::new(vec![], &[]);
-        let mut chain = Self {
+        let chain = Self {
             tenant: TenantId(config.tenant),
             slots,
             functions,
@@ -247,13 +251,20 @@ impl Chain {
             nat,
             nat64,
             balancer,
-            sources,
+            sources: SourceCheck::new(vec![], &[]),
             pcp: None,
+            program: None,
         };
-        chain.check_nats()?;
-        chain.pcp = chain.pcp_server(&config.pcp);
-        chain.sources = chain.source_check(&config.inside)?;
-        Ok(chain)
+        chain.completed(config)
+    }
+
+    /// Adds the parts that depend on all built-in functions.
+    fn completed(mut self, config: &ChainConfig) -> Result<Self, ChainConfigError> {
+        self.check_nats()?;
+        self.pcp = self.pcp_server(&config.pcp);
+        self.sources = self.source_check(&config.inside)?;
+        self.program = Program::build(config, &self)?.map(Arc::new);
+        Ok(self)
     }
 
     fn pcp_server(&self, config: &PcpConfig) -> Option<PcpServer> {
@@ -285,13 +296,24 @@ impl Chain {
         }
     }
 
-    /// Returns the number of functions.
+    /// Returns the built-in functions, in the order for packets from inside.
+    #[inline]
+    pub(crate) fn built_in(&self) -> &[Function] {
+        &self.functions
+    }
+
+    /// Returns all stages, if the chain has functions of [`crate::extension`].
+    pub(crate) const fn program(&self) -> Option<&Arc<Program>> {
+        self.program.as_ref()
+    }
+
+    /// Returns the number of built-in functions.
     #[must_use]
     pub fn len(&self) -> usize {
         self.functions.len()
     }
 
-    /// Whether the chain has no functions. A configured chain has at least one.
+    /// Whether the chain has no built-in functions.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.functions.is_empty()
@@ -501,45 +523,5 @@ impl Chain {
         translated: &'a mut Option<FlowTuple>,
     ) -> Packet<'a> {
         Packet::new((frame, side), parsed, self.tenant, translated)
-    }
-
-    /// Runs a packet through all stages. `read` returns an entry of the packet's slot.
-    ///
-    /// Returns the verdict and the translated tuple. After [`Verdict::Commit`], the caller commits
-    /// `changes` and then runs the packet again. After other verdicts, `changes` is empty.
-    pub fn run(
-        &self,
-        now: Time,
-        mut packet: Packet<'_>,
-        read: &mut dyn FnMut(&Key) -> Option<Entry>,
-        changes: &mut Changes,
-    ) -> (Verdict, FlowTuple) {
-        changes.clear();
-        for stage in 0..self.functions.len() {
-            let Some(function) = self.function(packet.side, stage) else { break };
-            let entry = function.key(&packet).and_then(|key| read(&key));
-            match function.process(now, &mut packet, entry.as_ref(), changes) {
-                Verdict::Forward => {}
-                Verdict::Commit => return (Verdict::Commit, *packet.tuple()),
-                Verdict::Choose => {
-                    // The best address depends on a seed that a chain does not know. Any free
-                    // address is correct.
-                    let steering = self.steering(0);
-                    let tuple = *packet.tuple();
-                    let mut is_taken = |key: &Key| read(key).is_some();
-                    let chosen = self.choose(&steering, &tuple, &mut is_taken, changes);
-                    if chosen.is_err() {
-                        changes.clear();
-                    }
-                    return (chosen.map_or_else(Verdict::Drop, |()| Verdict::Commit), tuple);
-                }
-                Verdict::Drop(reason) => {
-                    changes.clear();
-                    return (Verdict::Drop(reason), *packet.tuple());
-                }
-            }
-        }
-        let verdict = if changes.is_empty() { Verdict::Forward } else { Verdict::Commit };
-        (verdict, *packet.tuple())
     }
 }

@@ -39,7 +39,7 @@ pub(crate) fn affinity(functions: &[FunctionName]) -> Affinity {
 
 pub(super) fn check_functions(config: &ChainConfig) -> Result<(), ChainConfigError> {
     let functions = &config.functions;
-    if functions.is_empty() {
+    if functions.is_empty() && config.extensions.is_empty() {
         return Err(ChainConfigError::Empty);
     }
     let has = |function| functions.contains(&function);

@@ -46,28 +46,30 @@
 //! Unknown keys are errors. This module creates no functions. [`crate::chain::Chain::new`] does,
 //! and checks what a single key cannot show.
 
+mod error;
+mod extensions;
+
 use crate::config::address_range;
 pub use crate::config::address_range::AddressRange;
 use crate::config::founding_defaults::FoundingDefaults;
 use crate::config::static_mapping::StaticConfig;
 use crate::duration;
-use crate::nf::load_balancer::{LoadBalancerError, SERVICES_MAX};
+use crate::nf::load_balancer::SERVICES_MAX;
 use crate::nf::maglev::{Maglev, TABLE_SIZE, TABLE_SIZE_MAX};
 use crate::nf::nat_filter::Filtering;
-use crate::nf::nat44::UNTRANSLATED_MAX;
 use crate::nf::pcp::PcpConfig;
-use crate::nf::rules::{Prefix, RuleSetError};
-use crate::nf::source_check::INSIDE_PREFIXES_MAX;
-use crate::nf::timeouts::{LifetimeError, Timeouts};
+use crate::nf::rules::Prefix;
+use crate::nf::timeouts::Timeouts;
 use crate::packet::nat64_prefix::Nat64Prefix;
 use core::fmt;
-use core::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use core::net::{Ipv6Addr, SocketAddr};
 use core::str::FromStr;
-use nearstate_placement::steering::static_map::StaticMapError;
+pub use error::ChainConfigError;
+pub use extensions::Extensions;
+use extensions::Name;
 use nearstate_store::limits::PORT_HOLD_DOWN_MS;
-use nearstate_store::pools::spec::{BLOCKS_PER_ADDRESS, PoolSpecError};
+use nearstate_store::pools::spec::BLOCKS_PER_ADDRESS;
 use serde::{Deserialize, Serialize};
-use thiserror::Error;
 
 /// The name of a function in a chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -140,7 +142,7 @@ pub enum Remote {
 
 /// A chain's configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, remote = "Self")]
 pub struct ChainConfig {
     /// The tenant of the packets.
     #[serde(default)]
@@ -148,6 +150,9 @@ pub struct ChainConfig {
     /// The functions, in the order for packets from inside. Packets from outside pass them in the
     /// reverse order.
     pub functions: Vec<FunctionName>,
+    /// The other functions of that list, and their tables.
+    #[serde(skip)]
+    pub extensions: Extensions,
     /// The prefixes of inside hosts. Packets from inside must have a source in them, and packets
     /// from outside must not (RFC 2827). An empty list allows all sources.
     #[serde(default)]
@@ -377,148 +382,6 @@ const fn weight() -> u16 {
     1
 }
 
-/// Reasons why a chain's configuration is invalid.
-#[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum ChainConfigError {
-    /// No function has this name.
-    #[error("there is no function '{0}'; known are firewall, nat, nat64, load-balancer")]
-    UnknownFunction(String),
-    /// The chain has no functions.
-    #[error("a chain needs at least one function: firewall, nat, nat64 or load-balancer")]
-    Empty,
-    /// The chain lists a function twice.
-    #[error("{0} stands twice in the chain; list it once")]
-    Twice(FunctionName),
-    /// The section of a function is missing.
-    #[error(
-        "the chain lists {0}, so the configuration needs a section {section}",
-        section = .0.section()
-    )]
-    NoSection(FunctionName),
-    /// The chain does not list the function of a section.
-    #[error(
-        "there is a section {section}, but functions does not list {0}",
-        section = .0.section()
-    )]
-    UnusedSection(FunctionName),
-    /// Two functions store their state in different slots.
-    #[error(
-        "{0} and load-balancer cannot be in one chain: a NAT stores state by inside host, a load \
-         balancer by client outside; give each a chain of its own"
-    )]
-    NatWithBalancer(FunctionName),
-    /// A NAT is before the firewall, so it would create a mapping before the firewall decides.
-    #[error(
-        "{0} stands before firewall, so what the firewall denies would get a port first; write \
-         functions = [\"firewall\", \"{0}\"]"
-    )]
-    NatBeforeFirewall(FunctionName),
-    /// Two pools contain the same address.
-    #[error("address {0} is in the pools of both nat and nat64; give it to one of them")]
-    PoolsOverlap(Ipv4Addr),
-    /// The number of slots is invalid.
-    #[error("a cluster has a power of two of slots up to 65536, not {0}")]
-    Slots(u32),
-    /// An address of the pool is invalid.
-    #[error("NAT address '{text}': {why}")]
-    Address {
-        /// The configured text.
-        text: String,
-        /// The reason.
-        why: String,
-    },
-    /// The pool is invalid.
-    #[error("the NAT's pool: {0}")]
-    Pool(#[from] PoolSpecError),
-    /// No host could get a port.
-    #[error("port_blocks_per_subscriber is 0, so no host could have a port; give at least 1")]
-    NoBlocks,
-    /// A static mapping is invalid.
-    #[error("the NAT's static mapping of {external}: {why}")]
-    Static {
-        /// Its external endpoint.
-        external: String,
-        /// The reason.
-        why: String,
-    },
-    /// Static mappings conflict.
-    #[error(transparent)]
-    StaticMap(#[from] StaticMapError),
-    /// There are too many destinations without translation.
-    #[error("untranslated has {0} prefixes; at most {UNTRANSLATED_MAX} are looked through")]
-    Untranslated(usize),
-    /// There are too many prefixes for inside hosts.
-    #[error("inside has {0} prefixes; at most {INSIDE_PREFIXES_MAX} are looked through")]
-    Inside(usize),
-    /// An external address is in a prefix for inside hosts.
-    #[error(
-        "the external address {external} lies in {inside}, which `inside` lists; an address \
-         is on one side only"
-    )]
-    OwnInside {
-        /// The address.
-        external: IpAddr,
-        /// The prefix.
-        inside: Prefix,
-    },
-    /// A lifetime is too short or too long.
-    #[error("[timeouts] {key} is {found}; it must be {least} to {most}")]
-    Timeout {
-        /// The setting.
-        key: &'static str,
-        /// The configured value.
-        found: u32,
-        /// The smallest allowed value.
-        least: u32,
-        /// The largest allowed value.
-        most: u32,
-    },
-    /// A firewall rule is invalid.
-    #[error(transparent)]
-    Rules(#[from] RuleSetError),
-    /// The services are invalid.
-    #[error("the load balancer: {0}")]
-    LoadBalancer(#[from] LoadBalancerError),
-}
-
-impl From<LifetimeError> for ChainConfigError {
-    fn from(LifetimeError { key, found, least, most }: LifetimeError) -> Self {
-        Self::Timeout { key, found, least, most }
-    }
-}
-
-impl ChainConfigError {
-    /// Returns the path of the wrong key below `chain`. Indices in lists start at 0.
-    #[must_use]
-    pub fn key(&self) -> String {
-        match self {
-            Self::UnknownFunction(_)
-            | Self::Empty
-            | Self::Twice(_)
-            | Self::NoSection(_)
-            | Self::NatWithBalancer(_)
-            | Self::NatBeforeFirewall(_) => "functions".to_owned(),
-            Self::UnusedSection(function) => {
-                function.section().trim_matches(['[', ']']).trim_start_matches("chain.").to_owned()
-            }
-            Self::PoolsOverlap(_) => "nat64.addresses".to_owned(),
-            Self::Address { .. } | Self::Pool(_) => "nat.addresses".to_owned(),
-            Self::NoBlocks => "nat.port_blocks_per_subscriber".to_owned(),
-            Self::Static { .. } | Self::StaticMap(_) => "nat.static".to_owned(),
-            Self::Untranslated(_) => "nat.untranslated".to_owned(),
-            Self::Inside(_) | Self::OwnInside { .. } => "inside".to_owned(),
-            Self::Timeout { key, .. } if key.contains('.') => (*key).to_owned(),
-            Self::Timeout { key, .. } => format!("timeouts.{key}"),
-            Self::Rules(RuleSetError::Rule { number, .. }) => {
-                format!("firewall.rules.{}", number - 1)
-            }
-            Self::Rules(RuleSetError::TooMany(_)) => "firewall.rules".to_owned(),
-            Self::LoadBalancer(_) => "load_balancer".to_owned(),
-            Self::Slots(_) => String::new(),
-        }
-    }
-}
-
 impl ChainConfig {
     /// Returns a chain of these functions with the settings of the demo:
     ///
@@ -531,8 +394,12 @@ impl ChainConfig {
     /// # Errors
     /// Returns an error if a name is not that of a function.
     pub fn named<T: AsRef<str>>(functions: &[T]) -> Result<Self, ChainConfigError> {
-        let functions =
-            functions.iter().map(|name| name.as_ref().parse()).collect::<Result<Vec<_>, _>>()?;
+        let find = |name: &str| {
+            Name::find(name).ok_or_else(|| ChainConfigError::UnknownFunction(name.to_owned()))
+        };
+        let names: Result<Vec<_>, _> = functions.iter().map(|name| find(name.as_ref())).collect();
+        let mut extensions = Extensions::default();
+        let functions = extensions.take_names(&names?);
         let nat = NatConfig {
             addresses: vec!["198.19.0.0/24".parse()?],
             port_blocks_per_subscriber: 256,
@@ -571,6 +438,7 @@ impl ChainConfig {
             timeouts: Timeouts::default(),
             pcp: PcpConfig::default(),
             functions,
+            extensions,
         })
     }
 }
@@ -594,6 +462,7 @@ fn demo_balancer() -> LoadBalancerConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use core::net::Ipv4Addr;
 
     const WHOLE: &str = r#"
         tenant = 3

@@ -3,7 +3,9 @@
 //!
 //! The cluster stores the operator's text, so comments stay. This module is pure.
 
-use crate::config::chain::{BLOCKS_UNSET, ChainConfig, ChainConfigError, FunctionName, Remote};
+use crate::config::chain::{
+    BLOCKS_UNSET, ChainConfig, ChainConfigError, Extensions, FunctionName, Remote,
+};
 use crate::config::node::{NodeConfig, NodeConfigError};
 use crate::config::text::{self, CHAIN_TABLES, TextError};
 use crate::nf::pcp::PcpConfig;
@@ -114,6 +116,7 @@ impl ChainConfig {
         Self {
             tenant: 0,
             functions: Vec::new(),
+            extensions: Extensions::default(),
             inside: Vec::new(),
             remote: Remote::default(),
             nat: None,

@@ -31,6 +31,7 @@ pub fn effects(old: &ChainConfig, new: &ChainConfig) -> Result<Vec<String>, Fixe
     }
     let mut lines = Vec::new();
     functions(old, new, &mut lines);
+    lines.extend(old.extensions.effects(&new.extensions));
     firewall(old.firewall.as_ref(), new.firewall.as_ref(), &mut lines);
     prefixes("inside", &old.inside, &new.inside, &mut lines);
     nats(old, new, &mut lines);

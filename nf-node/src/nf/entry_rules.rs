@@ -13,6 +13,7 @@
 //!
 //! This module is pure. The function that writes an entry also reads it.
 
+use crate::extension::registry::{self, TALLIED_KINDS};
 use crate::nf::load_balancer::Choice;
 use crate::nf::mapping::{Ends, Mapping};
 use crate::nf::state_key::{self, KeyKind};
@@ -94,7 +95,8 @@ impl EntryRules for FunctionRules {
                 ending.writes.push(Write::Delete(*key));
             }
             // `nat-in` ends with its `nat-out` entry. PCP clocks and markers never end.
-            Some(KeyKind::NatIn | KeyKind::PcpClock | KeyKind::Settings) | None => {}
+            Some(KeyKind::NatIn | KeyKind::PcpClock | KeyKind::Settings) => {}
+            None => registry::end(key, entry, ending),
         }
     }
 
@@ -117,8 +119,12 @@ impl EntryRules for FunctionRules {
         ends.end_grant(&out.value, idle_s, &mut ending.writes);
     }
 
+    #[inline]
     fn tally(&self, key: &Key) -> Option<usize> {
-        match KeyKind::of(key)? {
+        let Some(kind) = KeyKind::of(key) else {
+            return TALLIED_KINDS.contains(&key.kind()).then_some(TALLY_WORD);
+        };
+        match kind {
             KeyKind::Firewall
             | KeyKind::NatOut
             | KeyKind::NatFilter

@@ -3,6 +3,7 @@
 //! The function that writes a kind of entry also describes it. This module is pure and decides
 //! nothing.
 
+use crate::extension::registry;
 use crate::nf::state_key::KeyKind;
 use crate::nf::{
     firewall, fragments, hairpin, load_balancer, nat_filter, nat44, pcp, settings_marker,
@@ -26,10 +27,15 @@ pub fn entry_words(key: &Key, value: Option<&Value>) -> String {
         Some(KeyKind::Settings) => settings_marker::describe(value),
         Some(KeyKind::HairpinOut | KeyKind::HairpinIn) => hairpin::describe(key, value),
         None => {
+            let state = registry::state(key.kind());
+            if let Some(describe) = state.and_then(|state| state.describe) {
+                return describe(key, value);
+            }
             let bytes = value.into_iter().flat_map(|value| value.to_bytes());
             let hex: String = bytes.map(|byte| format!("{byte:02x}")).collect();
             let hex = if hex.is_empty() { "no entry" } else { &hex };
-            format!("unknown to the network functions of this version: {hex}")
+            let unknown = "unknown to the network functions of this version";
+            format!("{}: {hex}", state.map_or(unknown, |state| state.name))
         }
     }
 }

@@ -19,6 +19,7 @@
 //! 13 settings      slot                  unspecified
 //! ```
 
+use crate::extension::registry;
 use core::fmt;
 use nearstate_placement::steering::ip_protocol::{Named, has_ports};
 use nearstate_placement::{FlowKey, FlowTuple};
@@ -173,12 +174,28 @@ pub fn words(key: &Key) -> String {
         Some(KeyKind::HairpinIn) => {
             format!("the inside {protocol} client that service {b} knows as {a}")
         }
-        None => format!("an entry of kind {} about {protocol} {a} and {b}", key.kind()),
+        None => extension_words(key),
     };
     if key.tenant() != TenantId(0) {
         words.push_str(&format!(" of tenant {}", key.tenant().0));
     }
     words
+}
+
+/// Describes the subject of an entry that a function of the interface has written.
+fn extension_words(key: &Key) -> String {
+    let (a, b) = key.ends();
+    let protocol = Named(key.protocol());
+    let Some(state) = registry::state(key.kind()) else {
+        return format!("an entry of kind {} about {protocol} {a} and {b}", key.kind());
+    };
+    let used = [a, b].into_iter().filter(|end| end.address != Address::default());
+    let ends: Vec<String> = used.map(|end| end_words(key.protocol(), end)).collect();
+    match (ends.join(" and "), key.protocol()) {
+        (ends, _) if ends.is_empty() => format!("the entry {}", state.name),
+        (ends, 0) => format!("the entry {} of {ends}", state.name),
+        (ends, _) => format!("the entry {} of {protocol} {ends}", state.name),
+    }
 }
 
 /// Returns the key of the mapping of an inside endpoint.

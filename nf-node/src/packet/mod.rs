@@ -22,6 +22,7 @@ pub mod parsed;
 pub mod plain;
 pub mod prefix;
 mod quote;
+pub(crate) mod reset;
 pub mod rewrite;
 pub mod translation;
 

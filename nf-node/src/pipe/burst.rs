@@ -16,6 +16,7 @@ use crate::nf::Packet;
 use crate::packet::headers::tcp::flags::RST;
 use crate::packet::parsed::{Parsed, Transport};
 use crate::packet::{Verify, parse_verifying};
+use crate::pipe::extension::Seat;
 use crate::pipe::fast_path::{self, Lookup, ReadLog, rewrite_cached};
 use crate::pipe::flow_cache::NO_LINE;
 use crate::pipe::flow_order::stateless_key;
@@ -40,10 +41,10 @@ pub(super) struct Lane {
     pub(super) key: Option<Key>,
     first_stage: usize,
     /// Whether that stage has named no key, and `key` is that of a later one.
-    is_key_late: bool,
+    pub(super) is_key_late: bool,
     /// Hash of `key`.
-    hash: KeyHash,
-    counted: Counted,
+    pub(super) hash: KeyHash,
+    pub(super) counted: Counted,
     verdict: Result<(), DropReason>,
     /// The translated flow, if the chain changed it.
     pub(super) translated: Option<FlowTuple>,
@@ -80,6 +81,15 @@ impl Lane {
             Some(key) => access.prefetch(self.slot, key),
             None => KeyHash::UNKNOWN,
         };
+    }
+
+    /// Returns the progress of a frame that a burst does not give to the chain.
+    #[inline(always)]
+    pub(super) fn without_chain(&self) -> Option<Progress> {
+        self.malformed.map(|reason| match reason {
+            DropReason::Fragment => Progress::Stopped(Stop::Fragment),
+            reason => Progress::Decided { verdict: Err(reason), valid_until: Time(u64::MAX) },
+        })
     }
 
     /// Prepares a packet after its cache entry has become invalid.
@@ -215,7 +225,12 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             decided.count += taken;
             decided.valid_until = decided.valid_until.min(until);
             let Some(frame) = left.get(taken) else { break };
-            match self.walk_lane(now, at + taken, frame, out.tail_of(frame)) {
+            let tail = out.tail_of(frame);
+            let progress = match self.extension {
+                None => self.walk_lane(now, at + taken, frame, tail),
+                Some(_) => self.walk_extended_lane(now, at + taken, frame, tail),
+            };
+            match progress {
                 Progress::Decided { verdict: Err(reason), .. }
                     if !self.settings.allows_drop(self.lanes.lanes[at + taken].slot, reason) =>
                 {
@@ -243,12 +258,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let Self { access, chain, counters, lanes, changes, parking, flow_order, .. } = self;
         let lookup = &lanes.lookups[at];
         let lane = &mut lanes.lanes[at];
-        match lane.malformed {
-            None => {}
-            Some(DropReason::Fragment) => return Progress::Stopped(Stop::Fragment),
-            Some(reason) => {
-                return Progress::Decided { verdict: Err(reason), valid_until: Time(u64::MAX) };
-            }
+        if let Some(progress) = lane.without_chain() {
+            return progress;
         }
         let tenant = chain.tenant();
         let token = parking.next_token();
@@ -361,6 +372,14 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let Lane { parsed, translated, verdict, .. } = &self.lanes.lanes[at];
         let sent =
             verdict.and_then(|()| self.rewrite_frame(&mut frame, parsed, translated.as_ref()));
+        if self.extension.is_some() {
+            let tuple = parsed.tuple;
+            let Some(edited) = self.conclude(Seat::Lane(at), frame, &tuple, sent.map(drop), out)
+            else {
+                return;
+            };
+            frame = edited;
+        }
         match sent {
             Ok(true) => self.hairpins.push_back((frame, None)),
             Ok(false) => self.send_or_drop(frame, Ok(self.lanes.lookups[at].valid_until), out),
@@ -426,6 +445,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                 let Lane { parsed, slot, counted, .. } = self.lanes.lanes[lane];
                 let arrived = Arrived { frame, parsed, slot, counted, work: Work::Packet };
                 let Some(place) = self.park(now, arrived, out) else { return };
+                if let (Some(extension), Some(_)) = (&mut self.extension, &progress) {
+                    extension.park(lane, place);
+                }
                 match progress {
                     None | Some(Progress::Stopped(Stop::SettingsUnchecked)) => {
                         self.resume(now, place, out);

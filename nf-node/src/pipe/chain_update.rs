@@ -3,12 +3,14 @@
 //! Another thread prepares the new chain and everything that takes long to create. The pipe takes
 //! it between two bursts, and gives the old chain back, so that it frees no memory.
 
+use crate::counters::Counters;
+use crate::pipe::extension::Extension;
 use crate::pipe::flow_cache::{CacheLines, FlowCache};
 use crate::pipe::settings_check::SettingsCheck;
-use crate::pipe::{Pipe, Stages};
+use crate::pipe::{Pipe, PipeSettings, Stages};
 use crate::state_access::StateAccess;
 use core::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 
 /// A chain, and the parts of a pipe that belong to it.
@@ -16,6 +18,7 @@ use tokio::sync::Notify;
 struct Parts<C> {
     chain: C,
     settings: SettingsCheck,
+    extension: Option<Box<Extension>>,
     /// A new flow cache, if decisions of the old chain may be wrong.
     flow_cache: Option<FlowCache>,
 }
@@ -27,20 +30,21 @@ pub struct ChainUpdates<C> {
     /// The new parts until the pipe takes them, then the old ones.
     parts: Mutex<Option<Parts<C>>>,
     taken: Notify,
-    /// Size of the pipe's flow cache.
-    cache_size: usize,
-    /// Seed of the flow cache's hash.
-    cache_seed: u64,
+    pipe: PipeSettings,
+    counters: Arc<Counters>,
+    /// Whether the last chain has functions of the interface.
+    is_extended: AtomicBool,
 }
 
 impl<C: Stages> ChainUpdates<C> {
-    pub(super) fn new(cache_size: usize, cache_seed: u64) -> Self {
+    pub(super) fn new(pipe: PipeSettings, counters: Arc<Counters>, is_extended: bool) -> Self {
         Self {
             is_waiting: AtomicBool::new(false),
             parts: Mutex::default(),
             taken: Notify::new(),
-            cache_size,
-            cache_seed,
+            pipe,
+            counters,
+            is_extended: is_extended.into(),
         }
     }
 
@@ -55,15 +59,19 @@ impl<C: Stages> ChainUpdates<C> {
         let (version, slots) = chain.settings_version();
         let settings = SettingsCheck::new(version, slots);
 
+        let extension = Extension::new(&chain, &self.counters, self.pipe.parked_max);
+        // Cached flows name the key that orders their packets, and such chains use another one.
+        let was_extended = self.is_extended.swap(extension.is_some(), Ordering::Relaxed);
+        let keeps_decisions = keeps_decisions && was_extended == extension.is_some();
         let mut flow_cache =
-            (!keeps_decisions).then(|| FlowCache::new(self.cache_size, self.cache_seed));
+            (!keeps_decisions).then(|| FlowCache::new(self.pipe.shortcuts, self.pipe.seed));
         let mut parts = self.parts();
         if self.is_waiting.load(Ordering::Relaxed)
             && let Some(skipped) = parts.take()
         {
             flow_cache = flow_cache.or(skipped.flow_cache);
         }
-        *parts = Some(Parts { chain, settings, flow_cache });
+        *parts = Some(Parts { chain, settings, extension, flow_cache });
         self.is_waiting.store(true, Ordering::Release);
     }
 
@@ -79,7 +87,7 @@ impl<C: Stages> ChainUpdates<C> {
 impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// Returns the way to replace the chain while the pipe runs.
     #[must_use]
-    pub fn updates(&self) -> std::sync::Arc<ChainUpdates<C>> {
+    pub fn updates(&self) -> Arc<ChainUpdates<C>> {
         self.updates.clone()
     }
 
@@ -110,6 +118,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let Some(new) = parts.as_mut() else { return false };
         core::mem::swap(&mut self.chain, &mut new.chain);
         core::mem::swap(&mut self.settings, &mut new.settings);
+        core::mem::swap(&mut self.extension, &mut new.extension);
         self.parking.forget_chain();
         if let Some(flow_cache) = &mut new.flow_cache {
             self.flow_cache.clear_with(flow_cache);

@@ -253,7 +253,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let entries: Option<ArrayVec<(Spot, Purpose), SPOTS_MAX>> =
             read_log.reads.iter().map(find).collect();
         let Some(entries) = entries else { return };
-        let key_group = match read_log.reads.first() {
+        let key_group = match read_log.reads.first().filter(|_| self.extension.is_none()) {
             Some((key, ..)) => flow_order.group(key),
             None => flow_order.group(&stateless_key(chain.tenant(), from)),
         };

@@ -30,7 +30,7 @@ const GROUPS: usize = 1 << 12;
 const CLAIMS_PER_PARKED: usize = FIRST_KEYS + 2;
 
 /// Returns the key that orders the packets of a flow without state. Only its fragments wait.
-#[cold]
+#[inline]
 pub(super) fn stateless_key(tenant: TenantId, tuple: &FlowTuple) -> Key {
     state_key::firewall(tenant, tuple)
 }

@@ -5,12 +5,13 @@
 //!
 //! Allocates only at creation. Never decides what happens to a packet.
 
+use crate::extension::READS_MAX;
 use crate::frame::Frame;
 use crate::packet::parsed::Parsed;
 use crate::pipe::fragments::Work;
 use crate::pipe::settings_check::MarkerNeed;
 use crate::pipe::walk::Counted;
-use crate::pipe::{COMMIT_GIVE_UP_NS, GIVE_UP_NS, SHARD_SHARE, STAGES_MAX};
+use crate::pipe::{COMMIT_GIVE_UP_NS, GIVE_UP_NS, SHARD_SHARE};
 use crate::state_access::Token;
 use arrayvec::ArrayVec;
 use nearstate_store::{Entry, Key, KeyHash, SlotId, Time};
@@ -79,8 +80,8 @@ pub(super) struct Parked {
     pub(super) marker: MarkerNeed,
 }
 
-/// Completed reads of a packet, so that it does not wait for them again.
-pub(super) type Answers = ArrayVec<Answer, STAGES_MAX>;
+/// Completed reads of a packet, so that it does not wait for them again. One is that of the marker.
+pub(super) type Answers = ArrayVec<Answer, { READS_MAX + 1 }>;
 
 impl Answer {
     /// Adds the read to a packet's answers. If there is no room, the oldest answer is removed.

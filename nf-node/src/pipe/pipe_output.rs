@@ -2,8 +2,10 @@
 //! segments that travel in tails.
 
 use crate::counters::{Counters, Event};
+use crate::extension::Refused;
 use crate::frame::{BURST_MAX, Burst, Frame, FramePool};
 use crate::packet::long_frame::Split;
+use crate::packet::reset;
 use crate::pipe::Output;
 use crate::pipe::driver::SEND_TRIES;
 use crate::pipe::drop_log::{DropLog, DropNotes};
@@ -302,17 +304,27 @@ impl Output for PipeOutput<'_> {
         if self.pool.tails.are_in_use() { self.pool.tails.size_of(frame) } else { TailSize::NONE }
     }
 
-    fn dropped(&mut self, mut frame: Frame, reason: DropReason) {
+    fn dropped(&mut self, frame: Frame, class: DropReason) {
+        self.refused(frame, Refused { class, reason: None, tells_sender: false });
+    }
+
+    #[inline]
+    fn refused(&mut self, mut frame: Frame, refused: Refused) {
+        let reason = refused.class;
         self.sent = true;
         self.drop_tail(&frame, reason);
         self.notes.note(self.now, &frame, reason);
         self.port.report_drop(frame.tag, reason);
-        let mut router = self.router.as_mut();
-        let is_icmp_error =
-            router.as_mut().is_some_and(|router| router.on_dropped(self.now, &mut frame, reason));
-        // If the ICMP error cannot be sent, the host's next packet causes another one.
-        let unsent =
-            if is_icmp_error { self.port.send(frame, self.pool).err() } else { Some(frame) };
+        let router = self.router.as_mut();
+        let is_answer = if refused.tells_sender {
+            reset::answer(&mut frame).unwrap_or_else(|| {
+                router.is_some_and(|router| router.on_rejected(self.now, &mut frame, reason))
+            })
+        } else {
+            router.is_some_and(|router| router.on_dropped(self.now, &mut frame, reason))
+        };
+        // If the answer cannot be sent, the host's next packet causes another one.
+        let unsent = if is_answer { self.port.send(frame, self.pool).err() } else { Some(frame) };
         unsent.into_iter().for_each(|frame| self.pool.give(frame));
     }
 }

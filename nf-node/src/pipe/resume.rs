@@ -11,20 +11,20 @@ use crate::counters::Event;
 use crate::frame::Frame;
 use crate::nf::Packet;
 use crate::packet::{self, Verify};
-use crate::pipe::flow_order::FIRST_KEYS;
+use crate::pipe::extension::Seat;
 use crate::pipe::fragments::{self, FragmentInfo, Work};
 use crate::pipe::parking::{Answer, Arrived, Parked, Phase};
-use crate::pipe::settings_check::{DropCheck, Look, MarkerNeed};
+use crate::pipe::settings_check::{DropCheck, MarkerNeed};
 use crate::pipe::walk::{Counted, Progress, Start, Stop, walk};
 use crate::pipe::{
     End, GIVE_UP_NS, LEASES_OVER_MAX, Output, Pipe, QUICK_TRIES, QUICK_TRY_NS, SLOW_TRY_NS,
     SWEEP_NS, Stages,
 };
-use crate::state_access::{Access, Completion, QueueFull, ReadAnswer, StateAccess, Token};
+use crate::state_access::{Access, Completion, ReadAnswer, StateAccess, Token};
 use crate::verdict::DropReason;
 use nearstate_store::host::region::prefetch_bytes;
 use nearstate_store::link::Undecided;
-use nearstate_store::{Entry, KeyHash, Outcome, Refusal, Time, TransactionId, Write};
+use nearstate_store::{Entry, KeyHash, Outcome, Refusal, Time};
 
 impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// Handles a parked packet that a burst could not decide.
@@ -81,6 +81,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             parked_before,
         };
         let place = self.parking.insert(parked, shard);
+        if let Some(extension) = &mut self.extension {
+            extension.clear(Seat::Parked(place));
+        }
         self.counters.note_parked(self.parking.len());
         Some(place)
     }
@@ -109,6 +112,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                     None => self.park(now, arrived, out),
                     Some(info) => self.park_fragment(now, arrived, info, out),
                 };
+                if let (Some(extension), Some(place)) = (&mut self.extension, place) {
+                    extension.pass(Seat::Parked(place)).lasting.is_hairpin = true;
+                }
                 self.ready.extend(place);
             }
             Err(reason) => self.send_or_drop(frame, Err(reason), out),
@@ -177,6 +183,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let contended = parked.transactions >= work.transactions_max();
         if work == Work::JoinRecord {
             self.note_outcome(place, matches!(outcome, Ok(Outcome::Committed(_))));
+        }
+        if self.extension.is_some() && outcome.is_ok_and(|it| self.tell_functions(place, it)) {
+            return self.resume(now, place, out);
         }
         match outcome {
             Ok(Outcome::Committed(_)) => {
@@ -317,7 +326,10 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     fn walk_parked(&mut self, now: Time, place: u32, out: &impl Output) -> Progress {
         self.translated = None;
         match self.parking.get_mut(place).arrived.work {
-            Work::Packet | Work::FirstFragment => {}
+            Work::Packet | Work::FirstFragment if self.extension.is_none() => {}
+            Work::Packet | Work::FirstFragment => {
+                return self.walk_extended_parked(now, place, out);
+            }
             Work::JoinRecord => {
                 let (progress, tuple) = self.join_record(now, place);
                 self.translated = Some(tuple);
@@ -415,93 +427,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                 unreachable!("only a burst stops so")
             }
             Progress::Changes => self.commit(now, place),
+            Progress::OwnChanges => self.commit_own(now, place),
             Progress::Choice => self.choose(now, place),
-        }
-    }
-
-    /// Requests the first mapping that no other host has. Returns `None` if the packet stays
-    /// parked.
-    fn choose(&mut self, now: Time, place: u32) -> Option<End> {
-        let tuple = self.parking.get_mut(place).arrived.parsed.tuple;
-        for number in 0.. {
-            let Some(candidate) = self.chain.candidate(&tuple, number) else { break };
-            match self.read_record(now, place, candidate.rival()) {
-                Ok((Some(_), _)) => {}
-                Ok((None, _)) => {
-                    candidate.ask(&mut self.changes);
-                    return self.commit(now, place);
-                }
-                Err(stop) => return self.wait_or_commit(now, place, Progress::Stopped(stop)),
-            }
-        }
-        Some(End::Drop(DropReason::AddressTaken))
-    }
-
-    /// Sends the requested changes as a transaction, if the pipe's settings are the newest ones.
-    /// Returns `None` if the packet stays parked.
-    #[inline(always)]
-    fn commit(&mut self, now: Time, place: u32) -> Option<End> {
-        match self.check_settings(now, place) {
-            Look::IsNewest(condition) => self.require_settings(condition),
-            Look::Undecided(end) => return end,
-        }
-        self.submit(now, place)
-    }
-
-    /// Sends the requested changes as a transaction. Returns `None` if the packet stays parked.
-    pub(super) fn submit(&mut self, now: Time, place: u32) -> Option<End> {
-        let token = self.parking.token_of(place);
-        let parked = self.parking.get_mut(place);
-        if parked.transactions >= parked.arrived.work.transactions_max() {
-            return Some(End::Drop(DropReason::Contention));
-        }
-        let serial = self.serial + 1;
-        self.changes.id = TransactionId { client: self.client, serial };
-        self.changes.slot = parked.arrived.slot;
-        for write in &mut self.changes.writes {
-            if let Write::Take(take) = write {
-                take.dice = self.dice.roll();
-            }
-        }
-        match self.access.submit(now, token, &self.changes) {
-            Ok(()) => {
-                self.serial += 1;
-                parked.transactions += 1;
-                parked.phase = Phase::Committing { since: now };
-                self.claim_keys(place);
-                None
-            }
-            Err(QueueFull) => {
-                self.parking.answers_mut(place).clear();
-                self.retry_later(now, place)
-            }
-        }
-    }
-
-    fn claim_first_key(&mut self, place: u32) {
-        if let Some(key) = &self.parking.get_mut(place).first_key {
-            self.flow_order.claim(key, place);
-        }
-    }
-
-    /// Claims the first key, and the keys that will change while there is room to spare. First keys
-    /// have priority, because the order of packets depends on them. Without a claim, another
-    /// packet's condition fails instead.
-    fn claim_keys(&mut self, place: u32) {
-        let reserved = FIRST_KEYS * self.parking.places();
-        let first_key = self.parking.get_mut(place).first_key.as_ref();
-        if let Some(key) = first_key {
-            self.flow_order.claim(key, place);
-        }
-        for write in &self.changes.writes {
-            let key = match write {
-                Write::Put { key, fill, .. } if fill.key_at.is_none() => key,
-                Write::Delete(key) | Write::Touch(key) | Write::Add { key, .. } => key,
-                Write::Put { .. } | Write::Take(_) | Write::Return { .. } => continue,
-            };
-            if first_key != Some(key) && self.flow_order.room() > reserved {
-                self.flow_order.claim(key, place);
-            }
         }
     }
 
@@ -545,25 +472,28 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         if work == Work::PcpRequest {
             return self.send_pcp_reply(place, frame, parsed, end, out);
         }
-        let end = match end {
-            End::Leave(valid_until) => {
-                match (self.rewrite_frame(&mut frame, parsed, self.translated.as_ref()), &fragment)
-                {
-                    (Err(reason), _) => Err(reason),
-                    (Ok(_), Some(fragment)) if work == Work::JoinRecord => {
-                        fragments::finish_frame(&mut frame, parsed, fragment);
-                        Ok(valid_until)
-                    }
-                    (Ok(true), _) => {
-                        return self
-                            .hairpins
-                            .push_back((frame, fragment.map(|fragment| fragment.info)));
-                    }
-                    (Ok(false), _) => Ok(valid_until),
-                }
+        let (sent, valid_until) = match end {
+            End::Leave(until) => {
+                (self.rewrite_frame(&mut frame, parsed, self.translated.as_ref()), until)
             }
-            End::Drop(reason) => Err(reason),
+            End::Drop(reason) => (Err(reason), Time(0)),
         };
+        if self.extension.is_some() {
+            let seat = Seat::Parked(place);
+            let Some(edited) = self.conclude(seat, frame, &parsed.tuple, sent.map(drop), out)
+            else {
+                return;
+            };
+            frame = edited;
+        }
+        match (sent, &fragment) {
+            (Ok(_), Some(fragment)) if work == Work::JoinRecord => {
+                fragments::finish_frame(&mut frame, parsed, fragment);
+            }
+            (Ok(true), _) => return self.hairpins.push_back((frame, fragment.map(|it| it.info))),
+            _ => {}
+        }
+        let end = sent.map(|_| valid_until);
         self.send_or_drop(frame, end, out);
     }
 

@@ -23,6 +23,8 @@ pub(super) enum Progress {
     },
     /// The packet requests changes, which are in `changes`.
     Changes,
+    /// One function of the interface requests a transaction of its own, which is in `changes`.
+    OwnChanges,
     /// The packet requests one of several mappings, in addition to the changes.
     Choice,
     /// A read could not be completed.
@@ -52,7 +54,7 @@ pub(super) enum Stop {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Purpose {
     /// Number of functions before the one that reads.
-    stage: usize,
+    pub(super) stage: usize,
     /// Whether the packet keeps the entry alive.
     pub(super) keeps_alive: bool,
 }

@@ -213,6 +213,12 @@ impl Router {
             && matches!(self.reject(now, frame, IcmpError::Prohibited, reason), Arrival::Refused(_))
     }
 
+    /// Turns a packet that a function has rejected into "port unreachable". Returns whether it did.
+    #[cold]
+    pub(crate) fn on_rejected(&mut self, now: Time, frame: &mut Frame, reason: DropReason) -> bool {
+        matches!(self.reject(now, frame, IcmpError::PortUnreachable, reason), Arrival::Refused(_))
+    }
+
     /// Replaces a frame with the ICMP error for its sender, if the sender may get one.
     fn reject(
         &mut self,

@@ -6,6 +6,7 @@
 //! would wait for a commit, the commit is simulated, so the trace also shows the packet that leaves
 //! afterwards.
 
+mod extended;
 mod router_steps;
 mod simulated_commit;
 mod text;
@@ -13,6 +14,7 @@ mod text;
 pub use router_steps::TraceRouter;
 
 use crate::chain::{Chain, Function};
+use crate::extension::pass::Pass;
 use crate::frame::Frame;
 use crate::nf::entry_words::entry_words;
 use crate::nf::fragments::{self, Decision, FragmentNames, Joining};
@@ -98,7 +100,7 @@ pub enum TraceRecord {
         /// Name of the function.
         function: &'static str,
     },
-    /// A function reads state.
+    /// A function reads state. With a key of kind 0, `meaning` is a remark of the function.
     Read {
         /// The key that it reads for this packet.
         key: Key,
@@ -249,7 +251,7 @@ impl ChainTracer<'_> {
         {
             return vec![received(side, frame), TraceRecord::Dropped(reason)];
         }
-        trace_checked(self, side, frame, router, store)
+        trace_checked(self, side, frame, false, router, store)
     }
 }
 
@@ -277,10 +279,11 @@ fn trace_checked(
     chain_tracer: &ChainTracer<'_>,
     side: Side,
     frame: &[u8],
+    is_hairpin: bool,
     router: Option<&mut TraceRouter>,
     store: &mut dyn TraceStore,
 ) -> Vec<TraceRecord> {
-    let ChainTracer { chain, steering, .. } = *chain_tracer;
+    let ChainTracer { chain, steering, now } = *chain_tracer;
     let (parsed, fragment) = match parse(frame) {
         Ok(found) => found,
         Err(reason) => return vec![received(side, frame), TraceRecord::Dropped(reason)],
@@ -288,7 +291,7 @@ fn trace_checked(
     let slot = steering.slot(chain.tenant(), side, &parsed.tuple);
     let mut records = vec![received(side, frame), TraceRecord::Steered { slot }];
     let tracer =
-        PacketTracer { chain, steering, now: chain_tracer.now, slot, side, frame, parsed: &parsed };
+        PacketTracer { chain, steering, now, slot, side, frame, parsed: &parsed, is_hairpin };
     if let Some(fragment) = fragment {
         let Fragment { datagram, piece, .. } = fragment;
         let slot = steering.slot(chain.tenant(), side, &datagram.tuple);
@@ -307,15 +310,12 @@ fn trace_checked(
             return records;
         }
     }
-    let mut changes = Changes::default();
-    let Some(mut tuple) = tracer.walk(&mut changes, store, &mut records) else { return records };
-    let mut after_commit = None;
-    if !changes.is_empty() {
-        let Some(committed) = tracer.commit(&changes, store, &mut records) else { return records };
-        let Some(again) = tracer.walk_after_commit(&committed, store) else { return records };
-        (tuple, after_commit) = (again, Some(committed.allocated()));
-    }
-    match tracer.rewritten(tuple) {
+    let passed = match chain.program() {
+        Some(program) => tracer.follow_program(program, fragment.is_some(), store, &mut records),
+        None => tracer.follow(store, &mut records),
+    };
+    let Some(Passed { tuple, after_commit, pass }) = passed else { return records };
+    match tracer.rewritten(tuple, &pass) {
         Err(reason) => records.push(TraceRecord::Dropped(reason)),
         Ok(frame) if chain.turns_round(side, &tuple) => {
             records.push(TraceRecord::TurnsRound);
@@ -324,6 +324,7 @@ fn trace_checked(
                 chain_tracer,
                 side.opposite(),
                 frame.as_slice(),
+                true,
                 router,
                 store,
             ));
@@ -345,6 +346,15 @@ struct PacketTracer<'a> {
     side: Side,
     frame: &'a [u8],
     parsed: &'a Parsed,
+    is_hairpin: bool,
+}
+
+/// A packet that the chain forwards.
+struct Passed {
+    tuple: FlowTuple,
+    /// As in [`Departure`].
+    after_commit: Option<Option<Endpoint>>,
+    pass: Pass,
 }
 
 /// Returns a line with the rule that denies a new flow, if one does.
@@ -355,6 +365,31 @@ fn denial_words(rules: &RuleSet, side: Side, tuple: &FlowTuple) -> Option<String
 }
 
 impl PacketTracer<'_> {
+    /// Follows a packet through built-in functions. Returns `None` if it is dropped or waits.
+    fn follow(&self, store: &mut dyn TraceStore, records: &mut Vec<TraceRecord>) -> Option<Passed> {
+        let mut changes = Changes::default();
+        let tuple = self.walk(&mut changes, store, records)?;
+        let mut passed = Passed { tuple, after_commit: None, pass: Pass::default() };
+        if !changes.is_empty() {
+            let committed = self.commit(&changes, store, records)?;
+            passed.tuple = self.walk_after_commit(&committed, store)?;
+            passed.after_commit = Some(committed.allocated());
+        }
+        Some(passed)
+    }
+
+    /// Requests the first mapping without ports that no other host has.
+    fn choose(
+        &self,
+        tuple: &FlowTuple,
+        changes: &mut Changes,
+        store: &mut dyn TraceStore,
+    ) -> Result<(), DropReason> {
+        let mut is_taken =
+            |key: &Key| store.read(self.slot, key).is_some_and(|it| it.entry.is_some());
+        self.chain.choose(self.steering, tuple, &mut is_taken, changes)
+    }
+
     /// Runs all functions. Returns the translated flow, or `None` if the packet is dropped or
     /// waits.
     fn walk(
@@ -394,12 +429,7 @@ impl PacketTracer<'_> {
                 Verdict::Forward => {}
                 Verdict::Commit => break,
                 Verdict::Choose => {
-                    let mut is_taken = |key: &Key| {
-                        store.read(self.slot, key).is_some_and(|found| found.entry.is_some())
-                    };
-                    if let Err(reason) =
-                        self.chain.choose(self.steering, &after, &mut is_taken, changes)
-                    {
+                    if let Err(reason) = self.choose(&after, changes, store) {
                         records.push(TraceRecord::Dropped(reason));
                         return None;
                     }
@@ -515,7 +545,7 @@ impl PacketTracer<'_> {
             Decision::Drop(reason) => Err(Some(reason)),
         };
         let left = ends.and_then(|(departs, after_commit)| {
-            let frame = self.rewritten(departs.tuple).map_err(Some)?;
+            let frame = self.rewritten(departs.tuple, &Pass::default()).map_err(Some)?;
             let mut departure = self.departure(&frame, after_commit);
             if departs.is_turned {
                 departure.side = self.side;
@@ -527,10 +557,11 @@ impl PacketTracer<'_> {
         left.map_err(|dropped| records.push(end(dropped))).ok()
     }
 
-    fn rewritten(&self, tuple: FlowTuple) -> Result<Frame, DropReason> {
+    fn rewritten(&self, tuple: FlowTuple, pass: &Pass) -> Result<Frame, DropReason> {
         let mut frame = Frame::new();
         frame.copy_from(self.frame).map_err(|_| DropReason::FrameTooLong)?;
         self.chain.rewrite(&mut frame, self.parsed, &tuple)?;
+        self.chain.program().map_or(Ok(()), |program| program.edit(pass, &mut frame))?;
         Ok(frame)
     }
 
@@ -665,8 +696,17 @@ mod tests {
         let frame = &long[..];
         let chain = &chain;
         let steering = &steering;
-        let tracer = PacketTracer { chain, steering, now, slot, side, frame, parsed: &parsed };
-        assert_eq!(tracer.rewritten(tuple).err(), Some(DropReason::FrameTooLong));
+        let tracer = PacketTracer {
+            chain,
+            steering,
+            now,
+            slot,
+            side,
+            frame,
+            parsed: &parsed,
+            is_hairpin: false,
+        };
+        assert_eq!(tracer.rewritten(tuple, &Pass::default()).err(), Some(DropReason::FrameTooLong));
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Text for the records of a trace: one line or more each.
 
+use super::extended::NO_KEY;
 use super::{Departure, TraceRecord, router_steps};
 use crate::nf::state_key::words as key_words;
 use crate::packet::fragment::{Datagram, Piece, UNIT_BYTES};
@@ -153,6 +154,7 @@ impl fmt::Display for TraceRecord {
             Self::Routed(arrival) => write!(f, "router    {}", router_steps::words(*arrival)),
             Self::Steered { slot } => write!(f, "state     in {slot}"),
             Self::Step { number, of, function } => write!(f, "step {number}/{of}  {function}"),
+            Self::Read { key, meaning, .. } if *key == NO_KEY => f.write_str(meaning),
             Self::Read { key, found: None, .. } => {
                 write!(f, "  wants   {}\n  finds   no answer from the owner", key_words(key))
             }

@@ -93,6 +93,24 @@ pub(crate) fn read_prepared<T: DeserializeOwned, U>(
     Ok((read, taken))
 }
 
+/// An error in a table that was read apart from its text.
+pub(crate) struct WrongKey {
+    /// The path in the table, as for [`line_of`].
+    pub(crate) key: String,
+    pub(crate) message: String,
+}
+
+/// Reads the table of a function.
+pub(crate) fn read_table<T: DeserializeOwned>(table: toml::Table) -> Result<T, WrongKey> {
+    serde_path_to_error::deserialize(table).map_err(|error| {
+        let path = error.path().to_string().replace('[', ".").replace(']', "");
+        WrongKey {
+            key: path.trim_matches('.').to_owned(),
+            message: words::of_table(error.inner().message()),
+        }
+    })
+}
+
 /// Returns the line of a path of keys, such as `chain.firewall.rules.1`. Indices in lists start at
 /// 0. If the document contains only the first keys of the path, returns their line.
 #[must_use]
@@ -106,7 +124,9 @@ pub fn line_of(text: &str, path: &str, tables: &[&[Table]]) -> Option<usize> {
     for key in keys {
         let next = match value.get_ref() {
             DeValue::Table(table) => {
-                table.get_key_value(key).map(|(key, value)| (key.span(), value))
+                let dashed = key.replace('_', "-");
+                let found = table.get_key_value(key).or_else(|| table.get_key_value(&*dashed));
+                found.map(|(key, value)| (key.span(), value))
             }
             DeValue::Array(array) => {
                 let entry = key.parse().ok().and_then(|index: usize| array.get(index));

@@ -72,6 +72,21 @@ pub(super) fn of_content(
     TextError::at(text, byte, message)
 }
 
+/// Translates an error in the table of a function. The caller names the key.
+pub(super) fn of_table(said: &str) -> String {
+    if let Some(key) = quoted_after(said, "unknown field ") {
+        let known: Vec<_> = quoted(said).skip(1).collect();
+        return match nearest(key, &known) {
+            Some(likely) => format!("there is no such key; did you mean `{likely}`?"),
+            None => format!("there is no such key; its table may have {}", known.join(", ")),
+        };
+    }
+    match quoted_after(said, "missing field ") {
+        Some(key) => format!("`{key}` is missing"),
+        None => value_words(said, false),
+    }
+}
+
 /// What the standard library says about text that is no address with a port.
 const NO_SOCKET_ADDRESS: &str = "invalid socket address syntax";
 

@@ -1,0 +1,111 @@
+//! The counters and log lines of functions. A pipe writes them, and any thread reads them.
+//!
+//! A counter keeps its value over new settings as long as these have its name and label.
+
+use super::definition::Term;
+use crate::config::router::side_name;
+use crate::counters::raise;
+use core::fmt;
+use core::sync::atomic::{AtomicU64, Ordering};
+use crossbeam::queue::ArrayQueue;
+use nearstate_placement::{FlowTuple, Side};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// Most log lines of a pipe that wait for their reader.
+const LOG_LINES_MAX: usize = 256;
+
+/// A counter of a function, from [`super::Setup::counter`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Counter(pub(crate) u32);
+
+/// What identifies a counter on all pipes and nodes.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct CounterName {
+    /// The function as chains list it.
+    pub(crate) function: &'static str,
+    /// Whether it counts the drops for a reason.
+    pub(crate) is_reason: bool,
+    pub(crate) term: Term,
+    /// Tells counters of one term apart, such as the name of a rule. It is a user's text.
+    pub(crate) label: String,
+}
+
+/// A packet that a function wants in the node's log.
+#[derive(Clone, Debug)]
+pub(crate) struct LogLine {
+    pub(crate) counter: Arc<CounterName>,
+    pub(crate) side: Side,
+    /// The flow as it came in.
+    pub(crate) tuple: FlowTuple,
+}
+
+impl fmt::Display for LogLine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let CounterName { function, term, label, .. } = &*self.counter;
+        write!(f, "{function} {}", term.name)?;
+        if !label.is_empty() {
+            write!(f, " {label:?}")?;
+        }
+        write!(f, ": {} from {}", self.tuple, side_name(self.side))
+    }
+}
+
+type Values = BTreeMap<Arc<CounterName>, Arc<AtomicU64>>;
+
+/// What other threads see of the functions of one pipe.
+#[derive(Debug)]
+pub(crate) struct Board {
+    /// The pipe never takes this lock while it runs.
+    values: Mutex<Values>,
+    pub(crate) log: ArrayQueue<LogLine>,
+    /// Log lines for which the queue had no room.
+    pub(crate) lines_lost: AtomicU64,
+    /// Counts beyond [`super::COUNTS_MAX`].
+    pub(crate) counts_lost: AtomicU64,
+}
+
+impl Default for Board {
+    fn default() -> Self {
+        Self {
+            values: Mutex::default(),
+            log: ArrayQueue::new(LOG_LINES_MAX),
+            lines_lost: AtomicU64::new(0),
+            counts_lost: AtomicU64::new(0),
+        }
+    }
+}
+
+impl Board {
+    fn values(&self) -> MutexGuard<'_, Values> {
+        // The guarded value is complete after every statement.
+        self.values.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the counters with these names, and forgets all others.
+    pub(crate) fn keep_only(&self, names: &[Arc<CounterName>]) -> PipeCounts {
+        let mut values = self.values();
+        let kept = |name: &Arc<CounterName>| values.get(name).cloned().unwrap_or_default();
+        *values = names.iter().map(|name| (name.clone(), kept(name))).collect();
+        PipeCounts(names.iter().map(|name| values[name].clone()).collect())
+    }
+
+    /// Returns the present counts, sorted by name.
+    pub(crate) fn snapshot(&self) -> Vec<(Arc<CounterName>, u64)> {
+        let values = self.values();
+        values.iter().map(|(name, value)| (name.clone(), value.load(Ordering::Relaxed))).collect()
+    }
+}
+
+/// The counters of a chain's functions in one pipe, by number.
+#[derive(Debug)]
+pub(crate) struct PipeCounts(Box<[Arc<AtomicU64>]>);
+
+impl PipeCounts {
+    #[inline]
+    pub(crate) fn add(&self, counter: Counter, amount: u64) {
+        if let Some(value) = self.0.get(counter.0 as usize) {
+            raise(value, amount);
+        }
+    }
+}

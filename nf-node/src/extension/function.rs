@@ -1,0 +1,70 @@
+//! The trait that a function implements for packets.
+
+use super::call::Call;
+use super::counts::{Counter, PipeCounts};
+use super::halt::Halt;
+use crate::frame::Frame;
+use crate::packet::parsed::Parsed;
+use crate::tail::TailSize;
+use core::fmt::Debug;
+use core::panic::RefUnwindSafe;
+use nearstate_store::Time;
+
+/// What a function tells itself about a packet or flow, for a later call.
+pub type Note = [u64; 4];
+
+/// A network function with its settings. All pipes of a node share it.
+///
+/// No method may block, allocate, read a clock or draw a random number.
+pub trait PacketFunction: Debug + Send + Sync + RefUnwindSafe + 'static {
+    /// Decides on a packet. With `Ok` the packet goes on to the next function.
+    ///
+    /// After each commit and each slow read, the packet passes the chain again from its start. So
+    /// a packet must request no change that it finds done. The flow cache repeats the decision for
+    /// later packets while the entries of [`Call::read`] are unchanged, except SYN, FIN and RST.
+    ///
+    /// # Errors
+    /// Returns a [`Halt`] if the packet is dropped, or must wait.
+    fn process(&self, call: &mut Call<'_>) -> Result<(), Halt>;
+
+    /// Returns the length of [`Call::memory`].
+    fn memory_words(&self) -> usize {
+        0
+    }
+
+    /// Changes a frame that leaves, as [`Call::edit`] has requested. The frame has its new
+    /// addresses and ports. The function must keep lengths and checksums right.
+    fn edit(&self, _note: &Note, _frame: &mut Frame, _parsed: &Parsed) {}
+
+    /// Whether a packet of a flow with [`Call::watch`] may leave by the flow cache. If not, it
+    /// passes the chain.
+    fn passes_cached(&self, _packet: &mut CachedPacket<'_>) -> bool {
+        false
+    }
+}
+
+/// A plain TCP or UDP packet for which the flow cache has a valid decision.
+#[derive(Debug)]
+pub struct CachedPacket<'a> {
+    /// The time of the burst, by this node's clock.
+    pub now: Time,
+    /// The frame as it came in.
+    pub frame: &'a Frame,
+    /// Offset of the transport header in the frame.
+    pub transport_at: usize,
+    /// The segments behind the frame, if it is the head of a long one.
+    pub tail: TailSize,
+    /// The note of [`Call::watch`]. Changes last while the flow stays in this pipe's cache.
+    pub note: &'a mut Note,
+    /// The words of [`Call::memory`].
+    pub memory: &'a mut [u64],
+    pub(crate) counts: &'a PipeCounts,
+}
+
+impl CachedPacket<'_> {
+    /// Adds to a counter.
+    #[inline]
+    pub fn count(&self, counter: Counter, amount: u64) {
+        self.counts.add(counter, amount);
+    }
+}

@@ -1,0 +1,109 @@
+//! Sends the changes of a parked packet to the store, and claims their keys.
+
+use crate::pipe::extension::Seat;
+use crate::pipe::flow_order::FIRST_KEYS;
+use crate::pipe::parking::Phase;
+use crate::pipe::settings_check::Look;
+use crate::pipe::walk::Progress;
+use crate::pipe::{End, Pipe, Stages};
+use crate::state_access::{QueueFull, StateAccess};
+use crate::verdict::DropReason;
+use nearstate_store::{SlotId, Time, TransactionId, Write};
+
+impl<S: StateAccess, C: Stages> Pipe<S, C> {
+    /// Requests the first mapping that no other host has. Returns `None` if the packet stays
+    /// parked.
+    pub(super) fn choose(&mut self, now: Time, place: u32) -> Option<End> {
+        let tuple = self.parking.get_mut(place).arrived.parsed.tuple;
+        for number in 0.. {
+            let Some(candidate) = self.chain.candidate(&tuple, number) else { break };
+            match self.read_record(now, place, candidate.rival()) {
+                Ok((Some(_), _)) => {}
+                Ok((None, _)) => {
+                    candidate.ask(&mut self.changes);
+                    return self.commit(now, place);
+                }
+                Err(stop) => return self.wait_or_commit(now, place, Progress::Stopped(stop)),
+            }
+        }
+        Some(End::Drop(DropReason::AddressTaken))
+    }
+
+    /// Sends the requested changes as a transaction, if the pipe's settings are the newest ones.
+    /// Returns `None` if the packet stays parked.
+    #[inline(always)]
+    pub(super) fn commit(&mut self, now: Time, place: u32) -> Option<End> {
+        match self.check_settings(now, place) {
+            Look::IsNewest(condition) => self.require_settings(condition),
+            Look::Undecided(end) => return end,
+        }
+        if let Some(extension) = &mut self.extension {
+            extension.pass(Seat::Parked(place)).is_submitted = true;
+        }
+        self.submit(now, place)
+    }
+
+    /// Sends the requested changes as a transaction. Returns `None` if the packet stays parked.
+    #[inline(always)]
+    pub(super) fn submit(&mut self, now: Time, place: u32) -> Option<End> {
+        let slot = self.parking.get_mut(place).arrived.slot;
+        self.submit_in(slot, now, place)
+    }
+
+    /// Does the same for changes in any slot.
+    pub(super) fn submit_in(&mut self, slot: SlotId, now: Time, place: u32) -> Option<End> {
+        let token = self.parking.token_of(place);
+        let parked = self.parking.get_mut(place);
+        if parked.transactions >= parked.arrived.work.transactions_max() {
+            return Some(End::Drop(DropReason::Contention));
+        }
+        let serial = self.serial + 1;
+        self.changes.id = TransactionId { client: self.client, serial };
+        self.changes.slot = slot;
+        for write in &mut self.changes.writes {
+            if let Write::Take(take) = write {
+                take.dice = self.dice.roll();
+            }
+        }
+        match self.access.submit(now, token, &self.changes) {
+            Ok(()) => {
+                self.serial += 1;
+                parked.transactions += 1;
+                parked.phase = Phase::Committing { since: now };
+                self.claim_keys(place);
+                None
+            }
+            Err(QueueFull) => {
+                self.parking.answers_mut(place).clear();
+                self.retry_later(now, place)
+            }
+        }
+    }
+
+    pub(super) fn claim_first_key(&mut self, place: u32) {
+        if let Some(key) = &self.parking.get_mut(place).first_key {
+            self.flow_order.claim(key, place);
+        }
+    }
+
+    /// Claims the first key, and the keys that will change while there is room to spare. First keys
+    /// have priority, because the order of packets depends on them. Without a claim, another
+    /// packet's condition fails instead.
+    fn claim_keys(&mut self, place: u32) {
+        let reserved = FIRST_KEYS * self.parking.places();
+        let first_key = self.parking.get_mut(place).first_key.as_ref();
+        if let Some(key) = first_key {
+            self.flow_order.claim(key, place);
+        }
+        for write in &self.changes.writes {
+            let key = match write {
+                Write::Put { key, fill, .. } if fill.key_at.is_none() => key,
+                Write::Delete(key) | Write::Touch(key) | Write::Add { key, .. } => key,
+                Write::Put { .. } | Write::Take(_) | Write::Return { .. } => continue,
+            };
+            if first_key != Some(key) && self.flow_order.room() > reserved {
+                self.flow_order.claim(key, place);
+            }
+        }
+    }
+}
