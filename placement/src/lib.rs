@@ -22,6 +22,7 @@ pub use earlier_paths::*;
 pub use map::{Map, Member, MemberState, ShardPlacement};
 pub use moves::{MovePhase, SlotMove};
 pub use steering::flow::{FlowKey, FlowTuple, Side};
-pub use steering::static_map::{StaticMap, StaticMapping};
+pub use steering::service_map::{Balanced, ServiceMap};
+pub use steering::static_map::{StaticMap, StaticMapping, StaticRange};
 pub use steering::steer::{Affinity, Steering, steer_hash};
 pub use steering::steering_table::SteeringTable;

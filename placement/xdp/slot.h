@@ -52,6 +52,9 @@ struct range {
 	__u16 addresses;
 };
 
+/* What an endpoint is to the load balancer: see steering/service_map.rs. */
+enum role { SERVICE, BACKEND, SOURCE };
+
 /* Protocol 0 stands for all protocols. */
 static inline __u64 range_key(__u32 protocol, const struct end *end)
 {
@@ -115,6 +118,13 @@ static inline __u32 slot_of_endpoint(const struct steering *steering, const stru
 	return finished(hash, 6) & (steering->slots - 1);
 }
 
+static inline __u32 slot_of_outer_end(const struct steering *steering, const struct tuple *tuple)
+{
+	return slot_of_endpoint(steering,
+				steering->side == INSIDE ? &tuple->destination : &tuple->source,
+				tuple->protocol);
+}
+
 static inline __u32 in_order(__u32 word)
 {
 	return __builtin_bswap32(word);
@@ -172,9 +182,7 @@ static inline __u32 slot_of(const struct steering *steering, const struct tuple 
 	if (steering->affinity == FIVE_TUPLE || (range && range->rule == BY_FLOW))
 		return slot_of_flow(steering, tuple);
 	if (steering->affinity == OUTSIDE_ENDPOINT || !has_ports(tuple->protocol))
-		return slot_of_endpoint(steering,
-					from_inside ? &tuple->destination : &tuple->source,
-					tuple->protocol);
+		return slot_of_outer_end(steering, tuple);
 	if (!range)
 		return slot_of_host(steering, from_inside ? &tuple->source : &tuple->destination);
 	if (range->rule == ONE_SLOT)

@@ -56,6 +56,7 @@ INLINE void *element(struct map *map, __u32 key)
 #define TCP_DATA_OFFSET_AT 12
 #define RANGES_BITS 16
 #define RANGES_MAX (1 << RANGES_BITS)
+#define ROLES_MAX 65536
 #define AF_INET 2
 #define AF_INET6 10
 #define FRAGMENT_OFFSET 0x1fff
@@ -64,7 +65,7 @@ INLINE void *element(struct map *map, __u32 key)
 
 struct settings {
 	struct steering steering;
-	/* The valid halves of `owners` and of `ranges`. */
+	/* The valid halves of `owners`, and of `ranges` and `roles`. */
 	__u32 owners_half, ranges_half;
 	/* Numbers of ranges for all protocols, and of those for one protocol, which follow them. */
 	__u32 common_ranges, forwards;
@@ -73,7 +74,14 @@ struct settings {
 	/* The Ethernet address that all nodes share, if `has_gateway` is set. */
 	__u8 gateway[ETH_ALEN];
 	__u8 has_gateway;
-	__u8 padding;
+	/* Whether the valid half of `roles` has entries. */
+	__u8 has_roles;
+};
+
+/* An endpoint with a role. An address of source NAT has port 0 and protocol 0. */
+struct role_key {
+	struct end end;
+	__u8 protocol, role, half, zero;
 };
 
 struct host {
@@ -84,14 +92,16 @@ struct host {
 
 enum count { STEERED, STEERED_BY_OLD_MAP, LEFT_TO_KERNEL, COUNTS };
 
-/* The steerer writes the unused halves of `versions`, `owners` and `ranges`. Then it changes
- * `current`, the index of the valid settings. */
+/* The steerer writes the unused halves of `versions`, `owners`, `ranges` and `roles`. Then it
+ * changes `current`, the index of the valid settings. */
 MAP(current, BPF_MAP_TYPE_ARRAY, 1, __u32);
 MAP(versions, BPF_MAP_TYPE_ARRAY, 2, struct settings);
 /* Slot -> host, 0 for none. */
 MAP(owners, BPF_MAP_TYPE_ARRAY, 2 * SLOTS_MAX, __u32);
 /* Sorted by their first keys. */
 MAP(ranges, BPF_MAP_TYPE_ARRAY, 2 * RANGES_MAX, struct range);
+struct map roles SECTION("maps") = { BPF_MAP_TYPE_HASH, sizeof(struct role_key), 1, 2 * ROLES_MAX,
+				     BPF_F_NO_PREALLOC };
 MAP(hosts, BPF_MAP_TYPE_ARRAY, HOSTS_MAX, struct host);
 MAP(cables, BPF_MAP_TYPE_DEVMAP, HOSTS_MAX, __u32);
 /* Interfaces that lead to nodes. */
@@ -221,12 +231,46 @@ INLINE struct range *find_range(__u32 at, __u32 count, __u64 key)
 	return range;
 }
 
+INLINE int has_role(const struct settings *settings, enum role role, __u32 protocol,
+		    const struct end *end)
+{
+	struct role_key key = { *end, protocol, role, settings->ranges_half, 0 };
+
+	if (role == SOURCE)
+		key.end.port = key.protocol = 0;
+	return bpf_map_lookup_elem(&roles, &key) != 0;
+}
+
+/* Returns the slot of a packet that belongs to the load balancer, or else SLOTS_MAX. Answers to
+ * clients inside turn round in a node, and never come from outside. */
+INLINE __u32 slot_at_balancer(const struct settings *settings, const struct tuple *tuple)
+{
+	const struct steering *steering = &settings->steering;
+	const struct end *to = &tuple->destination;
+	__u32 protocol = tuple->protocol;
+
+	if (!settings->has_roles || !to->port || (protocol != IPPROTO_TCP && protocol != IPPROTO_UDP))
+		return SLOTS_MAX;
+	if (!has_role(settings, SERVICE, protocol, to)) {
+		if (steering->side == OUTSIDE)
+			return SLOTS_MAX;
+		if (has_role(settings, SOURCE, protocol, to))
+			return to->port & (steering->slots - 1);
+		if (!has_role(settings, BACKEND, protocol, &tuple->source))
+			return SLOTS_MAX;
+	}
+	return slot_of_outer_end(steering, tuple);
+}
+
 INLINE __u32 slot_of_packet(const struct settings *settings, const struct tuple *tuple)
 {
 	__u32 first = settings->ranges_half * RANGES_MAX, common = settings->common_ranges;
 	const struct end *to = &tuple->destination;
+	__u32 balanced = slot_at_balancer(settings, tuple);
 	struct range *range = 0;
 
+	if (balanced < SLOTS_MAX)
+		return balanced;
 	if (needs_range(&settings->steering, tuple)) {
 		range = find_range(first + common, settings->forwards, range_key(tuple->protocol, to));
 		if (!range)

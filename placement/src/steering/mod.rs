@@ -2,6 +2,7 @@
 
 pub mod flow;
 pub mod ip_protocol;
+pub(crate) mod service_map;
 pub mod static_map;
 pub mod steer;
 pub mod steering_table;

@@ -8,6 +8,7 @@
 //! Each external endpoint has exactly one inside endpoint, and vice versa.
 
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use core::ops::RangeInclusive;
 use nearstate_store::{Address, Endpoint};
 use thiserror::Error;
 
@@ -23,6 +24,31 @@ pub struct StaticMapping {
     pub inside: IpAddr,
     /// Protocol, external port and inside port. `None` maps the whole address, for all protocols.
     pub port: Option<(u8, u16, u16)>,
+}
+
+/// A static mapping that also covers the ports after its first ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StaticRange {
+    /// The mapping of the first port, or of a whole address.
+    pub first: StaticMapping,
+    /// The number of ports after the first one.
+    pub further_ports: u16,
+}
+
+impl StaticRange {
+    /// Extends a mapping of a port. The range ends where either side reaches the last port.
+    #[must_use]
+    pub fn new(first: StaticMapping, further_ports: u16) -> Self {
+        let room = first.port.map_or(0, |(_, external, inside)| u16::MAX - external.max(inside));
+        Self { first, further_ports: further_ports.min(room) }
+    }
+
+    /// The external ports. A whole address has all.
+    #[must_use]
+    pub fn external_ports(&self) -> RangeInclusive<u16> {
+        self.first.port.map_or(0..=u16::MAX, |(_, port, _)| port..=port + self.further_ports)
+    }
 }
 
 /// Why a list of static mappings is refused.
@@ -43,6 +69,23 @@ pub enum StaticMapError {
 /// for the whole address.
 type End = (u128, u8, u16);
 
+/// One direction of a range.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Row {
+    from: End,
+    to: End,
+    further_ports: u16,
+}
+
+impl Row {
+    /// Whether the row maps an endpoint that does not sort before its first one.
+    const fn covers(&self, (address, protocol, port): End) -> bool {
+        let (own_address, own_protocol, first) = self.from;
+        address == own_address
+            && (own_protocol == 0 || protocol == own_protocol && port - first <= self.further_ports)
+    }
+}
+
 fn address_bits(address: IpAddr) -> u128 {
     Address::from(address).bits()
 }
@@ -51,9 +94,9 @@ fn address_bits(address: IpAddr) -> u128 {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StaticMap {
     /// External to inside endpoint, sorted.
-    inwards: Vec<(End, End)>,
+    inwards: Vec<Row>,
     /// Inside to external endpoint, sorted.
-    outwards: Vec<(End, End)>,
+    outwards: Vec<Row>,
 }
 
 impl StaticMap {
@@ -62,16 +105,26 @@ impl StaticMap {
     /// # Errors
     /// If there are too many mappings, or two overlap.
     pub fn new(mappings: &[StaticMapping]) -> Result<Self, StaticMapError> {
-        if mappings.len() > STATIC_MAPPINGS_MAX {
-            return Err(StaticMapError::TooMany(mappings.len()));
+        Self::of_ranges(&Vec::from_iter(mappings.iter().map(|one| StaticRange::new(*one, 0))))
+    }
+
+    /// Builds the lookup tables of a list of ranges. Each counts as one mapping.
+    ///
+    /// # Errors
+    /// If there are too many ranges, or two overlap.
+    pub fn of_ranges(ranges: &[StaticRange]) -> Result<Self, StaticMapError> {
+        if ranges.len() > STATIC_MAPPINGS_MAX {
+            return Err(StaticMapError::TooMany(ranges.len()));
         }
-        let ends = mappings.iter().map(|mapping| {
-            let (protocol, external, inside) = mapping.port.unwrap_or_default();
+        let rows = ranges.iter().map(|&StaticRange { first, further_ports }| {
+            let (protocol, external, inside) = first.port.unwrap_or_default();
             let end = |address, port| (address_bits(address), protocol, port);
-            (end(mapping.external.into(), external), end(mapping.inside, inside))
+            let from = end(first.external.into(), external);
+            Row { from, to: end(first.inside, inside), further_ports }
         });
-        let mut inwards: Vec<(End, End)> = ends.collect();
-        let mut outwards: Vec<(End, End)> = inwards.iter().map(|(a, b)| (*b, *a)).collect();
+        let mut inwards: Vec<Row> = rows.collect();
+        let reversed = |row: &Row| Row { from: row.to, to: row.from, ..*row };
+        let mut outwards: Vec<Row> = inwards.iter().map(reversed).collect();
         inwards.sort_unstable();
         outwards.sort_unstable();
         if let Some(address) = overlap(&inwards) {
@@ -104,40 +157,38 @@ impl StaticMap {
         find(&self.outwards, protocol, inside)
     }
 
-    /// All mappings.
+    /// All mappings. A range appears with its first port.
     pub fn mappings(&self) -> impl Iterator<Item = StaticMapping> + '_ {
-        self.inwards.iter().map(|((external, protocol, outer), (inside, _, inner))| StaticMapping {
-            external: Ipv4Addr::from_bits(*external as u32),
-            inside: Ipv6Addr::from_bits(*inside).to_canonical(),
-            port: (*protocol != 0).then_some((*protocol, *outer, *inner)),
+        self.ranges().map(|range| range.first)
+    }
+
+    /// All mappings with their ranges.
+    pub fn ranges(&self) -> impl Iterator<Item = StaticRange> + '_ {
+        self.inwards.iter().map(|&Row { from, to, further_ports }| {
+            let (external, protocol, outer) = from;
+            let (inside, _, inner) = to;
+            let first = StaticMapping {
+                external: Ipv4Addr::from_bits(external as u32),
+                inside: Ipv6Addr::from_bits(inside).to_canonical(),
+                port: (protocol != 0).then_some((protocol, outer, inner)),
+            };
+            StaticRange { first, further_ports }
         })
     }
 }
 
-/// Finds an address with two equal endpoints, or one that is mapped both as a whole and by port.
-fn overlap(ends: &[(End, End)]) -> Option<u128> {
-    let clash = ends.windows(2).find(|pair| {
-        let (a, a_protocol, _) = pair[0].0;
-        let (b, ..) = pair[1].0;
-        // A whole address sorts before its endpoints.
-        pair[0].0 == pair[1].0 || (a == b && a_protocol == 0)
-    });
-    clash.map(|pair| pair[0].0.0)
+/// Finds an address with an endpoint in two rows. A whole address sorts before its endpoints.
+fn overlap(rows: &[Row]) -> Option<u128> {
+    let clash = rows.windows(2).find(|pair| pair[0].covers(pair[1].from));
+    clash.map(|pair| pair[0].from.0)
 }
 
-fn find(ends: &[(End, End)], protocol: u8, end: &Endpoint) -> Option<Endpoint> {
-    if ends.is_empty() {
-        return None;
-    }
-    let address = end.address.bits();
-    let at = |wanted: End| {
-        let place = ends.binary_search_by_key(&wanted, |(end, _)| *end).ok()?;
-        Some(ends[place].1)
-    };
-    let (address, port) = match at((address, protocol, end.port)) {
-        Some((address, _, port)) => (address, port),
-        None => (at((address, 0, 0))?.0, end.port),
-    };
+fn find(rows: &[Row], protocol: u8, end: &Endpoint) -> Option<Endpoint> {
+    let wanted = (end.address.bits(), protocol, end.port);
+    let before = &rows[..rows.partition_point(|row| row.from <= wanted)];
+    let row = before.last().filter(|row| row.covers(wanted))?;
+    let (address, _, first) = row.to;
+    let port = first + (end.port - row.from.2);
     Some(Endpoint { address: Address::from_octets(address.to_be_bytes()), port })
 }
 
@@ -201,6 +252,27 @@ mod tests {
         assert!(map.mappings().all(|mapping| mappings.contains(&mapping)));
         assert!(StaticMap::default().is_empty() && !map.is_empty());
         assert_eq!(StaticMap::default().inside_of(6, &outer(1, 7)), None);
+    }
+
+    #[test]
+    fn a_range_is_like_a_mapping_for_each_of_its_ports() {
+        let one = |step| port((1, 65_526 + step), (1, 100 + step), 17);
+        let range = StaticRange::new(one(0), 50);
+        assert_eq!(range.external_ports(), 65_526..=u16::MAX);
+        let map = StaticMap::of_ranges(&[range]).unwrap();
+        let single = StaticMap::new(&Vec::from_iter((0..10).map(one))).unwrap();
+        for (protocol, port) in (0..=u16::MAX).flat_map(|port| [(6, port), (17, port)]) {
+            let ends = |map: &StaticMap| {
+                (
+                    map.inside_of(protocol, &outer(1, port)),
+                    map.external_of(protocol, &inner(1, port)),
+                )
+            };
+            assert_eq!(ends(&map), ends(&single));
+        }
+        let with = |other| StaticMap::of_ranges(&[range, StaticRange::new(other, 1)]).is_ok();
+        assert!(with(port((1, 65_524), (1, 110), 17)) && with(port((1, 65_530), (1, 100), 6)));
+        assert!(!with(port((1, 65_525), (2, 1), 17)) && !with(port((2, 1), (1, 109), 17)));
     }
 
     #[test]

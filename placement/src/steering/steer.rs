@@ -10,9 +10,11 @@
 //! `without_ports_both_directions_have_the_slot_of_the_outside_host`.
 
 use crate::steering::flow::{FlowKey, FlowTuple, Side};
+use crate::steering::service_map::{Balanced, ServiceMap};
 use crate::steering::static_map::StaticMap;
 use nearstate_store::{Address, Endpoint, PoolSpec, SlotId, TenantId};
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 
 /// Largest number of slots of a cluster.
 pub const SLOTS_MAX: u32 = 65_536;
@@ -56,6 +58,8 @@ pub struct Steering {
     affinity: Affinity,
     pools: Vec<PoolSpec>,
     static_map: StaticMap,
+    /// Exceptions from the affinity, for a load balancer beside a NAT or with source NAT.
+    service_map: Option<Arc<ServiceMap>>,
     /// The bits of an IPv6 address that identify the subscriber. All packets of a subscriber have
     /// one slot.
     subscriber_mask: [u32; 4],
@@ -72,13 +76,27 @@ impl Steering {
         assert!(slots <= SLOTS_MAX, "a slot number has 16 bits");
         let mask = pools.iter().map(PoolSpec::subscriber_mask).min().unwrap_or(u128::MAX);
         let subscriber_mask = words_of(&Address::from_octets(mask.to_be_bytes()));
-        Self { seed, slots, affinity, pools, static_map: StaticMap::default(), subscriber_mask }
+        let static_map = StaticMap::default();
+        Self { seed, slots, affinity, pools, static_map, service_map: None, subscriber_mask }
     }
 
     /// Adds the static mappings of a NAT.
     #[must_use]
     pub fn with_static_map(self, static_map: StaticMap) -> Self {
         Self { static_map, ..self }
+    }
+
+    /// Sets the endpoints of a load balancer that the affinity alone does not serve.
+    #[must_use]
+    pub fn with_service_map(self, service_map: Option<Arc<ServiceMap>>) -> Self {
+        Self { service_map, ..self }
+    }
+
+    /// The endpoints of [`Steering::with_service_map`].
+    #[must_use]
+    #[inline]
+    pub fn service_map(&self) -> Option<&ServiceMap> {
+        self.service_map.as_deref()
     }
 
     /// Seed of the hash.
@@ -125,6 +143,32 @@ impl Steering {
     #[must_use]
     #[inline(always)]
     pub fn slot(&self, tenant: TenantId, side: Side, tuple: &FlowTuple) -> SlotId {
+        match &self.service_map {
+            None => self.slot_by_affinity(tenant, side, tuple),
+            Some(map) => self.slot_in_branch(map.classify(side, tuple), tenant, side, tuple),
+        }
+    }
+
+    /// The slot of a packet that belongs to the load balancer for this reason, or else to the NAT.
+    #[must_use]
+    #[inline(never)]
+    pub fn slot_in_branch(
+        &self,
+        balanced: Option<Balanced>,
+        tenant: TenantId,
+        side: Side,
+        tuple: &FlowTuple,
+    ) -> SlotId {
+        let outer = if side == Side::Inside { &tuple.destination } else { &tuple.source };
+        match balanced {
+            None => self.slot_by_affinity(tenant, side, tuple),
+            Some(Balanced::SourcePort) => self.mask(outer.port.into()),
+            Some(_) => self.slot_of_endpoint(tenant, tuple.protocol, outer),
+        }
+    }
+
+    #[inline(always)]
+    fn slot_by_affinity(&self, tenant: TenantId, side: Side, tuple: &FlowTuple) -> SlotId {
         let affinity = match self.affinity {
             Affinity::InsideHost if !tuple.has_ports() => Affinity::OutsideEndpoint,
             affinity => affinity,
