@@ -65,6 +65,8 @@ static long (*const csum_update)(struct __sk_buff *, __u32) = (void *)BPF_FUNC_c
 
 #define NEW_SOURCE 1
 #define NEW_DESTINATION 2
+/* Only for IPv4. */
+#define NEW_BOTH 3
 
 struct node {
 	/* Turns the kernel's clock into the node's, which may be in a time namespace. */
@@ -125,7 +127,7 @@ struct line {
 	__u8 pipe;
 	__u32 new_ipv4;
 	__u16 new_port;
-	/* NEW_SOURCE, NEW_DESTINATION or 0. */
+	/* NEW_SOURCE, NEW_DESTINATION, NEW_BOTH or 0. */
 	__u8 change;
 	/* The number of entries, and from bit 4 on those that packets keep alive. */
 	__u8 entries;
@@ -133,7 +135,11 @@ struct line {
 	__u64 more_stamps[SPOTS_MAX - 1];
 	__u32 more_cells[SPOTS_MAX - 1];
 	__u64 more_address_words[3];
-	__u64 new_ipv6[2];
+	union {
+		__u64 new_ipv6[2];
+		/* With NEW_BOTH: the destination's address, and above it its port. */
+		__u64 second_end;
+	};
 };
 
 /* The soft state beside a cell of a table (store/src/table/lifetimes.rs). */
@@ -416,6 +422,7 @@ INLINE __u64 fingerprint(const struct packet *packet)
 struct decision {
 	__u64 stamps[SPOTS_MAX];
 	struct cell *cells[SPOTS_MAX];
+	/* With NEW_BOTH, the second word is `second_end`. */
 	__u64 new_address[2];
 	/* The earlier of the pipe's deadline and the end of the lease. */
 	__u64 until_ns;
@@ -484,6 +491,8 @@ INLINE int read_line(const struct line *line, const struct packet *packet,
 		decision->new_address[1] = READ(line->new_ipv6[1]);
 	} else {
 		decision->new_address[0] = READ(line->new_ipv4);
+		if (decision->change == NEW_BOTH)
+			decision->new_address[1] = READ(line->second_end);
 	}
 	return !(decision->entries & 3) || check_entries(line, packet->node, decision);
 }
@@ -517,17 +526,17 @@ struct change {
 };
 
 /* Replaces the address and the port of one end. */
-INLINE struct change replace_end(const struct packet *packet, const struct decision *decision,
-				 int end)
+INLINE struct change replace_end(const struct packet *packet, int end, const __u64 *new_address,
+				 __u32 new_port)
 {
 	__u32 *address = (__u32 *)addresses(packet) + end * address_words(packet);
 	__u16 *port = (__u16 *)(packet->ip + ip_bytes(packet)) + end;
-	struct change change = { .old_port = *port, .new_port = decision->new_port };
+	struct change change = { .old_port = *port, .new_port = new_port };
 	__u64 difference = 0;
 
 #pragma unroll
 	for (int at = 0; at < 4; at++) {
-		__u32 word = decision->new_address[at / 2] >> 32 * (at % 2);
+		__u32 word = new_address[at / 2] >> 32 * (at % 2);
 
 		if (at < address_words(packet)) {
 			difference += (__u64)~address[at] + word;
@@ -537,6 +546,18 @@ INLINE struct change replace_end(const struct packet *packet, const struct decis
 	*port = change.new_port;
 	change.of_address = fold(difference);
 	return change;
+}
+
+/* Replaces both ends of an IPv4 packet. For a checksum, the sum of two ports is like one port. */
+INLINE struct change replace_both(const struct packet *packet, const struct decision *decision)
+{
+	const __u64 *words = decision->new_address;
+	struct change source = replace_end(packet, 0, words, decision->new_port);
+	struct change destination = replace_end(packet, 1, words + 1, (__u16)(words[1] >> 32));
+
+	return (struct change){ fold(source.of_address + destination.of_address),
+				fold(source.old_port + destination.old_port),
+				fold(source.new_port + destination.new_port) };
 }
 
 /* Whether a card may be yet to complete the checksum of a datagram: it is the sum of the pseudo
@@ -588,13 +609,16 @@ INLINE void rewrite(const struct packet *packet, const struct decision *decision
 
 	AT(__u64, ip - ETH_HLEN, 0) = decision->hop_mac | own_mac << 48;
 	AT(__u32, ip - ETH_HLEN, 8) = own_mac >> 16;
-	/* The two statements keep the compiler from computing one offset for both cases. */
+	/* The statements keep the compiler from computing one offset for all cases. */
 	if (decision->change == NEW_SOURCE) {
-		change = replace_end(packet, decision, 0);
+		change = replace_end(packet, 0, decision->new_address, decision->new_port);
 		asm volatile("/* source */" ::: "memory");
 	} else if (decision->change == NEW_DESTINATION) {
-		change = replace_end(packet, decision, 1);
+		change = replace_end(packet, 1, decision->new_address, decision->new_port);
 		asm volatile("/* destination */" ::: "memory");
+	} else if (!packet->is_v6 && decision->change == NEW_BOTH) {
+		change = replace_both(packet, decision);
+		asm volatile("/* both */" ::: "memory");
 	}
 	/* The constants subtract one hop from its word (RFC 1624). */
 	if (packet->is_v6) {

@@ -24,11 +24,30 @@ pub(crate) struct Reads {
     pub(crate) alive: u8,
 }
 
-/// The end of a flow that the chain replaces.
+/// The new ends of a flow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Change {
-    pub(super) end: End,
-    pub(super) to: Endpoint,
+pub(super) enum Change {
+    Source(Endpoint),
+    Destination(Endpoint),
+    /// Only for IPv4: a line has no room for two new IPv6 addresses.
+    Both {
+        source: Endpoint,
+        destination: Endpoint,
+    },
+}
+
+/// The program's numbers for changes.
+const NEW_SOURCE: u8 = 1;
+const NEW_DESTINATION: u8 = 2;
+const NEW_BOTH: u8 = 3;
+
+/// A change, as the fields of a line hold it.
+#[derive(Default)]
+struct ChangeFields {
+    kind: u8,
+    port: u16,
+    /// The new address. With two, the second end fills the first word, which is 0 for IPv4.
+    words: [u64; 2],
 }
 
 /// The decision for a flow.
@@ -49,20 +68,59 @@ pub(super) struct Line {
 pub(super) struct Unsupported;
 
 impl Change {
-    /// Returns the difference of two flows. The program replaces at most one end, in one IP
-    /// version.
+    /// Returns the difference of two flows. The program keeps the IP version.
     pub(super) fn between(from: &Flow, to: &Flow) -> Result<Option<Self>, Unsupported> {
-        let change = |end| (from.get(end) != to.get(end)).then(|| Self { end, to: to.get(end) });
-        match (change(End::Source), change(End::Destination)) {
-            (one, None) | (None, one) if from.is_v6 == to.is_v6 => Ok(one),
-            _ => Err(Unsupported),
+        let new = |end| Some(to.get(end)).filter(|new| *new != from.get(end));
+        match (new(End::Source), new(End::Destination)) {
+            _ if from.is_v6 != to.is_v6 => Err(Unsupported),
+            (source, None) => Ok(source.map(Self::Source)),
+            (None, destination) => Ok(destination.map(Self::Destination)),
+            _ if from.is_v6 => Err(Unsupported),
+            (Some(source), Some(destination)) => Ok(Some(Self::Both { source, destination })),
         }
     }
 
     /// Returns a flow after a change.
     pub(super) fn apply(change: Option<Self>, mut flow: Flow) -> Flow {
-        change.into_iter().for_each(|Self { end, to }| flow.set(end, to));
+        if let Some(Self::Source(source) | Self::Both { source, .. }) = change {
+            flow.set(End::Source, source);
+        }
+        if let Some(Self::Destination(destination) | Self::Both { destination, .. }) = change {
+            flow.set(End::Destination, destination);
+        }
         flow
+    }
+
+    fn encode(self) -> ChangeFields {
+        let one =
+            |kind, to: Endpoint| ChangeFields { kind, port: to.port, words: to.address.words() };
+        match self {
+            Self::Source(to) => one(NEW_SOURCE, to),
+            Self::Destination(to) => one(NEW_DESTINATION, to),
+            Self::Both { source, destination } => {
+                let [.., a, b, c, d, high, low] = destination.to_bytes();
+                let mut fields = one(NEW_BOTH, source);
+                fields.words[0] = u64::from_le_bytes([a, b, c, d, high, low, 0, 0]);
+                fields
+            }
+        }
+    }
+
+    fn decode(ChangeFields { kind, port, words: [first, second] }: ChangeFields) -> Option<Self> {
+        let end = |first: u64| {
+            let octets = (u128::from(first) | u128::from(second) << 64).to_le_bytes();
+            Endpoint { address: Address::from_octets(octets), port }
+        };
+        match kind {
+            NEW_SOURCE => Some(Self::Source(end(first))),
+            NEW_DESTINATION => Some(Self::Destination(end(first))),
+            NEW_BOTH => {
+                let [a, b, c, d, high, low, ..] = first.to_le_bytes();
+                let destination = Endpoint::v4([a, b, c, d], u16::from_be_bytes([high, low]));
+                Some(Self::Both { source: end(0), destination })
+            }
+            _ => None,
+        }
     }
 }
 
@@ -72,10 +130,9 @@ impl Line {
         let Reads { shard, ref spots, alive } = self.reads;
         let [a, b, c] = core::array::from_fn(|at| spots.get(at).copied().unwrap_or_default());
         let [first_address, second, third, fourth] = self.flow.address_words();
-        let octets = self.change.map_or([0; 16], |change| change.to.address.octets());
-        let new_address = u128::from_le_bytes(octets);
-        let [high, low] = self.change.map_or(0, |change| change.to.port).to_be_bytes();
-        let change = self.change.map_or(0, |change| change.end as u8 + 1);
+        let ChangeFields { kind, port, words: [new_low, new_high] } =
+            self.change.map(Change::encode).unwrap_or_default();
+        let [high, low] = port.to_be_bytes();
         let entries = spots.len() as u8 | alive << ALIVE;
         let [hop_low, hop_high] = self.hop.to_le_bytes();
         let places = [hop_low, hop_high, (shard.0 - 1) as u8, self.pipe];
@@ -88,15 +145,15 @@ impl Line {
             a.stamp,
             pair(a.cell, u32::from_le_bytes(places)),
             // An IPv4 address is the end of its IPv6 form.
-            pair((new_address >> 96) as u32, u32::from_le_bytes([high, low, change, entries])),
+            pair((new_high >> 32) as u32, u32::from_le_bytes([high, low, kind, entries])),
             b.stamp,
             c.stamp,
             pair(b.cell, c.cell),
             second,
             third,
             fourth,
-            new_address as u64,
-            (new_address >> 64) as u64,
+            new_low,
+            new_high,
         ]
     }
 
@@ -105,17 +162,14 @@ impl Line {
         let [head, _, _, rest_of_key, first_address, stamp, place, form, ..] = *words;
         let [.., b, c, cells, second, third, fourth, new_low, new_high] = *words;
         let [.., hop_low, hop_high, table, pipe] = place.to_le_bytes();
-        let [.., high, low, change, entries] = form.to_le_bytes();
-        let octets = (u128::from(new_low) | u128::from(new_high) << 64).to_le_bytes();
-        let address = Address::from_octets(octets);
-        let to = Endpoint { address, port: u16::from_be_bytes([high, low]) };
-        let end = [End::Source, End::Destination].into_iter().find(|end| *end as u8 + 1 == change);
+        let [.., high, low, kind, entries] = form.to_le_bytes();
+        let port = u16::from_be_bytes([high, low]);
         let spot = |cell: u64, stamp| Spot { cell: cell as u32, stamp };
         let mut spots = ArrayVec::from([spot(place, stamp), spot(cells, b), spot(cells >> 32, c)]);
         spots.truncate(usize::from(entries) % (1 << ALIVE));
         Self {
             flow: Flow::from_words([first_address, second, third, fourth], rest_of_key),
-            change: end.map(|end| Change { end, to }),
+            change: Change::decode(ChangeFields { kind, port, words: [new_low, new_high] }),
             reads: Reads { shard: ShardId(u16::from(table) + 1), spots, alive: entries >> ALIVE },
             pipe,
             epoch: (head >> 32) as u32,

@@ -12,9 +12,9 @@
 //!       new address      new port, changes of the checksums, form
 //! ```
 //!
-//! A flow with IPv6 on either side has a second line, its [`Addresses`]. If its packets arrive as
-//! IPv6, word 0 is only a hash, and the second line confirms the key. The high half of word 6 then
-//! holds both new ports.
+//! A flow with IPv6 on either side, or with two new ends, has a second line: its [`Addresses`]. The
+//! high half of word 6 then holds both new ports. If packets arrive as IPv6, word 0 is only a hash,
+//! and the second line confirms the key.
 //!
 //! For a TCP connection the entry also holds the sequence number of the sender's next segment, in
 //! the place of the third cell. It tells a genuine reset from a forged one. This is soft state of
@@ -41,8 +41,8 @@ const WORDS: usize = 8;
 /// A line of the flow cache.
 pub(super) type Line = [[u8; 8]; WORDS];
 
-/// Source and destination address of a flow with IPv6, before and after its translation. IPv4
-/// addresses fill the first eight bytes of their half.
+/// Source and destination address of a flow, before and after its translation. IPv4 addresses
+/// fill the first eight bytes of their half.
 pub(super) type Addresses = [[u8; 32]; 2];
 
 /// Identifies a flow and the side that its packets come from.
@@ -113,12 +113,12 @@ pub(super) struct NewEntry {
     pub(super) addresses: Option<Addresses>,
 }
 
-/// The lowest three bits of the 16-bit form: how frames change. The first three are for IPv4, and
-/// the others have [`Addresses`].
+/// The lowest three bits of the 16-bit form: how frames change. The first four are for IPv4.
+/// All from the fourth on have [`Addresses`].
 const SAME: u64 = 0;
 const NEW_SOURCE: u64 = 1;
 const NEW_DESTINATION: u64 = 2;
-const HAS_ADDRESSES: u64 = 4;
+const NEW_BOTH: u64 = 3;
 const SAME_V6: u64 = 4;
 const NEW_V6: u64 = 5;
 const TO_V4: u64 = 6;
@@ -155,6 +155,9 @@ impl Change {
     fn of(from: &FlowTuple, to: &FlowTuple) -> Option<Self> {
         let is_v4 = |tuple: &FlowTuple| tuple.source.ipv4().is_some();
         let kind = match (is_v4(from), is_v4(to)) {
+            (true, true) if from.source != to.source && from.destination != to.destination => {
+                NEW_BOTH
+            }
             (true, true) => return Self::of_v4(from, to),
             (false, false) if from == to => SAME_V6,
             (false, false) => NEW_V6,
@@ -168,9 +171,8 @@ impl Change {
     fn of_v4(from: &FlowTuple, to: &FlowTuple) -> Option<Self> {
         let (kind, end) = match (from.source == to.source, from.destination == to.destination) {
             (true, true) => (SAME, to.source),
-            (false, true) => (NEW_SOURCE, to.source),
+            (false, _) => (NEW_SOURCE, to.source),
             (true, false) => (NEW_DESTINATION, to.destination),
-            (false, false) => return None,
         };
         let word = u32::from_le_bytes(end.ipv4()?.octets());
         Some(Self { kind, word, port: end.port.swap_bytes(), addresses: None })
@@ -280,7 +282,7 @@ impl CachedFlow<'_> {
     /// Whether the entry has [`Addresses`].
     #[inline(always)]
     pub(super) const fn has_addresses(&self) -> bool {
-        self.kind() & HAS_ADDRESSES != 0
+        self.kind() >= NEW_BOTH
     }
 
     /// Whether packets leave with the other IP version.
@@ -293,7 +295,8 @@ impl CachedFlow<'_> {
     pub(super) fn serves(&self, addresses: &Addresses, frame: &Frame, ip: u8) -> bool {
         let ip = usize::from(ip);
         if self.kind() != TO_V6 {
-            return frame.bytes[ip + ipv6::field::SOURCE.start..][..32] == addresses[0];
+            return frame.bytes[ip + ipv6::field::SOURCE.start..][..32] == addresses[0]
+                || self.kind() == NEW_BOTH;
         }
         // The chain computes a missing checksum, and drops a frame that would get too long.
         let checksum = get_array(&*frame.bytes, ip + ipv4::HEADER_BYTES + udp::field::CHECKSUM);
@@ -380,8 +383,8 @@ impl CachedFlow<'_> {
         let end = kind.wrapping_sub(NEW_SOURCE) as usize;
         if end > 1 {
             cold_path();
-            if kind > SAME_V6 {
-                self.apply_with_v6(frame, ip, &addresses()[1]);
+            if !matches!(kind, SAME | SAME_V6) {
+                self.apply_to_both(frame, ip, &addresses()[1]);
             }
             return;
         }
@@ -396,10 +399,16 @@ impl CachedFlow<'_> {
         self.adjust_transport_checksum(transport);
     }
 
-    /// Rewrites a frame that arrives or leaves as IPv6. `new` are its new addresses.
+    /// Rewrites both ends of a frame. `new` are its new addresses.
     #[inline(never)]
-    fn apply_with_v6(&self, frame: &mut Frame, ip: u8, new: &[u8; 32]) {
+    fn apply_to_both(&self, frame: &mut Frame, ip: u8, new: &[u8; 32]) {
         let header_bytes = match self.kind() {
+            NEW_BOTH => {
+                let packet = &mut frame.bytes[usize::from(ip)..];
+                packet[ipv4::field::SOURCE.start..][..8].copy_from_slice(&new[..8]);
+                adjust_checksum(packet, ipv4::field::CHECKSUM, self.quarter(OF_HEADER));
+                ipv4::HEADER_BYTES
+            }
             TO_V4 => {
                 translation::plain_to_v4(frame, ip, get_array(new, 0));
                 ipv4::HEADER_BYTES
