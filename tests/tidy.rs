@@ -145,9 +145,16 @@ const LAYERS: &[(&str, Layers)] = &[
             ("join", &["messages", "state"]),
             ("members", &["messages", "load", "state", "join"]),
             ("changes", &["messages", "state", "join", "members"]),
-            ("answers", &["messages", "load", "state", "join", "members", "changes"]),
-            ("metrics", &["state", "members", "answers"]),
-            ("", &["messages", "state", "join", "members", "changes", "answers", "metrics"]),
+            ("backends", &["messages", "state"]),
+            ("answers", &["messages", "load", "state", "join", "members", "changes", "backends"]),
+            ("metrics", &["messages", "state", "members", "backends", "answers"]),
+            (
+                "",
+                &[
+                    "messages", "state", "join", "members", "changes", "backends", "answers",
+                    "metrics",
+                ],
+            ),
         ],
     ),
     (

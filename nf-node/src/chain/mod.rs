@@ -345,7 +345,7 @@ impl Chain {
         }
     }
 
-    fn balancer(&self) -> Option<&LoadBalancer> {
+    pub(crate) fn balancer(&self) -> Option<&LoadBalancer> {
         match self.functions.get(self.balancer?)? {
             Function::LoadBalancer(balancer) => Some(balancer),
             _ => None,

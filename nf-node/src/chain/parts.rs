@@ -202,7 +202,7 @@ pub(super) fn load_balancer(config: &ChainConfig) -> Result<LoadBalancer, ChainC
     });
     let balancing =
         Balancing { seed: section.seed, epoch: section.epoch, table_size: section.table_size };
-    Ok(LoadBalancer::new(services.collect(), balancing)?.with_timeouts(config.timeouts))
+    Ok(LoadBalancer::of_chain(services.collect(), balancing)?.with_timeouts(config.timeouts))
 }
 
 /// Creates the outermost function of a chain with a load balancer.

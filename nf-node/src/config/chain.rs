@@ -46,6 +46,7 @@
 //! Unknown keys are errors. This module creates no functions. [`crate::chain::Chain::new`] does,
 //! and checks what a single key cannot show.
 
+mod balancing;
 mod error;
 mod extensions;
 
@@ -61,6 +62,7 @@ use crate::nf::pcp::PcpConfig;
 use crate::nf::rules::Prefix;
 use crate::nf::timeouts::Timeouts;
 use crate::packet::nat64_prefix::Nat64Prefix;
+pub use balancing::{BalancingMethod, CheckConfig, CheckKind, ProbeBytes, Statuses, WhenAllDown};
 use core::fmt;
 use core::net::{Ipv6Addr, SocketAddr};
 use core::str::FromStr;
@@ -204,6 +206,12 @@ impl ChainConfig {
         fewer.take_while(|slots| *slots > least).find(suits).unwrap_or(least)
     }
 
+    /// Returns the services of the load balancer, if the chain has one.
+    #[must_use]
+    pub fn services(&self) -> &[ServiceConfig] {
+        self.load_balancer.as_ref().map_or(&[], |section| &section.service)
+    }
+
     /// Returns the size in bytes of the tables for all services.
     #[must_use]
     pub fn table_bytes(&self) -> u64 {
@@ -344,6 +352,24 @@ pub struct ServiceConfig {
     pub address: SocketAddr,
     /// The backends that serve it.
     pub backends: Vec<BackendConfig>,
+    /// How a new flow gets its backend.
+    #[serde(default, skip_serializing_if = "BalancingMethod::is_default")]
+    pub method: BalancingMethod,
+    /// The health check of the backends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub check: Option<CheckConfig>,
+}
+
+impl ServiceConfig {
+    /// Creates a service with the defaults of all other keys.
+    #[must_use]
+    pub fn new(
+        protocol: ServiceProtocol,
+        address: SocketAddr,
+        backends: Vec<BackendConfig>,
+    ) -> Self {
+        Self { protocol, address, backends, method: BalancingMethod::default(), check: None }
+    }
 }
 
 /// The protocol of a service.
@@ -357,6 +383,15 @@ pub enum ServiceProtocol {
 }
 
 impl ServiceProtocol {
+    /// Returns the name in configurations.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Tcp => "tcp",
+            Self::Udp => "udp",
+        }
+    }
+
     /// Returns the IP protocol number.
     #[must_use]
     pub const fn number(self) -> u8 {
@@ -451,11 +486,11 @@ fn demo_prefix() -> Nat64Prefix {
 fn demo_balancer() -> LoadBalancerConfig {
     let backend =
         |last| BackendConfig { endpoint: SocketAddr::from(([10, 0, 1, last], 8080)), weight: 1 };
-    let service = ServiceConfig {
-        protocol: ServiceProtocol::Tcp,
-        address: SocketAddr::from(([203, 0, 113, 80], 80)),
-        backends: (1..=4).map(backend).collect(),
-    };
+    let service = ServiceConfig::new(
+        ServiceProtocol::Tcp,
+        SocketAddr::from(([203, 0, 113, 80], 80)),
+        (1..=4).map(backend).collect(),
+    );
     LoadBalancerConfig { seed: 0, epoch: 0, table_size: TABLE_SIZE, service: vec![service] }
 }
 

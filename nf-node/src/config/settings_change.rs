@@ -279,6 +279,7 @@ fn services(old: &ChainConfig, new: &ChainConfig, lines: &mut Vec<String>) {
     }
     for service in &new.service {
         let before = old.service.iter().find(|other| name(other) == name(service));
+        lines.extend(before.into_iter().flat_map(|old| service.effects_on_choices(old)));
         let Some(before) = before.filter(|before| before.backends != service.backends) else {
             continue;
         };

@@ -1,5 +1,6 @@
 //! The shipped functions, as the interface in [`crate::extension`] knows them.
 
+pub(crate) mod balancer;
 mod built_in;
 
 use crate::extension::Definition;
@@ -12,4 +13,5 @@ pub(crate) static SHIPPED: &[&Definition] = &[
     &built_in::NAT64,
     &built_in::LOAD_BALANCER,
     // Parts of the load balancer.
+    &balancer::SELECTOR,
 ];

@@ -11,6 +11,7 @@
 //! No reset is final. One that is known not to be its sender's next segment changes nothing (RFC
 //! 5961 section 3.2). After any other, the backend's next segment shows that the connection lives.
 
+use crate::nf::load_balancer::entries::REVISION_WORD;
 use crate::nf::load_balancer::{Choice, Phase, segment};
 use crate::nf::timeouts::Timeouts;
 use crate::nf::{Changes, Packet};
@@ -53,13 +54,22 @@ impl End {
         Self(phase, memo)
     }
 
-    fn put(self, place: Place, epoch: u64, timeouts: &Timeouts) -> Write {
+    /// Returns the write of this state. It keeps the epoch and the revision of the `old` value.
+    fn put(self, place: Place, old: &Value, timeouts: &Timeouts) -> Write {
+        let epoch = Choice::decode(old).epoch;
         let mut write = Choice { to: place.to, phase: self.0, epoch }.put(place.key, timeouts);
         if let Write::Put { value, .. } = &mut write {
             value.0[MEMO_WORD] |= (self.1 as u64) << MEMO_SHIFT;
+            value.0[REVISION_WORD] = old.0[REVISION_WORD];
         }
         write
     }
+}
+
+/// Whether both ends of a connection with these entries have closed it, or one has reset it.
+pub(crate) fn has_ended(client: &Value, backend: &Value) -> bool {
+    let [client, backend] = [client, backend].map(|it| End::decode(Choice::decode(it).phase, it));
+    backend == BROKEN || (backend == CLOSED && client.0 != Phase::Opening)
 }
 
 /// The new state of a segment's sender, and that of the other end if it changes too.
@@ -77,6 +87,10 @@ pub(crate) struct Place {
 }
 
 impl Turn {
+    /// The change of a client that the balancer resets.
+    pub(crate) const RESET: Self =
+        Self { sender: End(Phase::Reset, Memo::Nothing), other: Some(BROKEN) };
+
     /// Returns the change after a packet of the client, which has found this entry.
     #[inline]
     pub(crate) fn of_client(packet: &Packet<'_>, phase: Phase, entry: &Entry) -> Option<Self> {
@@ -122,9 +136,9 @@ impl Turn {
         timeouts: &Timeouts,
         changes: &mut Changes,
     ) {
-        let Choice { to, epoch, .. } = Choice::decode(&entry.value);
+        let to = Choice::decode(&entry.value).to;
         changes.conditions.push(Condition::Version(own, entry.version));
-        changes.writes.push(self.sender.put(Place { key: own, to }, epoch, timeouts));
-        changes.writes.extend(self.other.map(|end| end.put(other, epoch, timeouts)));
+        changes.writes.push(self.sender.put(Place { key: own, to }, &entry.value, timeouts));
+        changes.writes.extend(self.other.map(|end| end.put(other, &entry.value, timeouts)));
     }
 }

@@ -18,19 +18,22 @@
 //! from a backend.
 //!
 //! ```text
-//! byte  0                 16         18     19     20     24           32
-//!       address           port       phase  memo   zero   epoch        zero
-//!       16, IPv4-mapped   2, network 1      1      4      8, LE        32
+//! byte  0                 16         18     19     20     24      32         40
+//!       address           port       phase  memo   zero   epoch   revision   zero
+//!       16, IPv4-mapped   2, network 1      1      4      8, LE   8, LE      24
 //! ```
 //!
 //! In `balance` the endpoint is the backend, in `balance-reply` the virtual endpoint. The epoch is
-//! that of the configuration that made the choice.
+//! that of the configuration that made the choice, and the revision that of the verdicts of health
+//! checks. `functions/balancer` makes the choices of services that have checks or a method.
 //!
 //! Phase and memo track a TCP connection, and determine the lifetime (`balanced_life`). A SYN from
 //! a client that had closed its connection opens another one. That one stays at the same backend,
 //! because the SYN may be an old one that arrives late. Only a drained backend gets no more
 //! connections this way.
 
+pub(crate) mod entries;
+pub(crate) mod standing;
 #[cfg(test)]
 mod tests;
 
@@ -43,12 +46,13 @@ use crate::packet::headers::tcp::Segment;
 use crate::packet::parsed::Transport;
 use crate::siphash::{HashKey, siphash};
 use crate::verdict::{DropReason, Verdict};
+use entries::{Chosen, ClientFlow};
 use nearstate_placement::{FlowTuple, Side};
 use nearstate_store::key::VALUE_BYTES;
 use nearstate_store::mutant::{self, Mutant};
-use nearstate_store::{
-    Address, Condition, Endpoint, Entry, Fill, Key, Time, Value, Version, Write,
-};
+use nearstate_store::{Address, Endpoint, Entry, Fill, Key, Time, Value, Write};
+use standing::Standing;
+use std::sync::Arc;
 use thiserror::Error;
 
 /// The largest number of services of one balancer.
@@ -102,8 +106,10 @@ pub enum LoadBalancerError {
     /// Two services have the same virtual endpoint.
     #[error("two services have the address {0} and one protocol")]
     ServiceTwice(Endpoint),
-    /// A backend belongs to two services, so the balancer could not assign its answers.
-    #[error("backend {0} is listed twice; its answers could not be told apart: use another port")]
+    /// A service lists a backend twice, or two services of a balancer without a chain do.
+    #[error(
+        "backend {0} is listed twice; list it once, with a higher weight if it should get more"
+    )]
     BackendTwice(Endpoint),
     /// Backend and service have different IP versions. The balancer translates no IP versions.
     #[error("backend {backend} and service {service} have different IP versions")]
@@ -202,13 +208,24 @@ impl Choice {
     }
 }
 
+/// A service with its Maglev table.
 #[derive(Clone, Debug)]
-struct Table {
+pub(crate) struct Table {
     protocol: u8,
     address: Endpoint,
     /// Sorted by endpoint.
-    backends: Vec<Share>,
-    maglev: Maglev,
+    pub(crate) backends: Vec<Share>,
+    /// In the same order. Copies of the balancer share them.
+    pub(crate) standings: Arc<[Standing]>,
+    pub(crate) maglev: Maglev,
+}
+
+impl Table {
+    /// Returns the place of a backend in the lists.
+    #[inline]
+    pub(crate) fn number_of(&self, backend: &Endpoint) -> Option<usize> {
+        self.backends.binary_search_by_key(backend, |share| share.endpoint).ok()
+    }
 }
 
 /// The load balancer.
@@ -233,7 +250,16 @@ impl LoadBalancer {
     ///
     /// # Errors
     /// Returns the first reason why the services are invalid.
-    pub fn new(
+    pub fn new(services: Vec<Service>, balancing: Balancing) -> Result<Self, LoadBalancerError> {
+        let balancer = Self::of_chain(services, balancing)?;
+        match balancer.backends.windows(2).find(|pair| pair[0] == pair[1]) {
+            Some(pair) => Err(LoadBalancerError::BackendTwice(pair[0].1)),
+            None => Ok(balancer),
+        }
+    }
+
+    /// Does the same, but services may share backends. A chain adds the stage that this needs.
+    pub(crate) fn of_chain(
         mut services: Vec<Service>,
         balancing: Balancing,
     ) -> Result<Self, LoadBalancerError> {
@@ -256,6 +282,7 @@ impl LoadBalancer {
         let table = |(Service { protocol, address, backends }, maglev)| Table {
             protocol,
             address,
+            standings: backends.iter().map(|_| Standing::default()).collect(),
             backends,
             maglev,
         };
@@ -296,7 +323,16 @@ impl LoadBalancer {
         self.service(protocol, end).is_some()
     }
 
-    fn service(&self, protocol: u8, address: &Endpoint) -> Option<&Table> {
+    /// Returns the version of the services.
+    pub(crate) const fn epoch(&self) -> u64 {
+        self.epoch
+    }
+
+    pub(crate) const fn timeouts(&self) -> &Timeouts {
+        &self.timeouts
+    }
+
+    pub(crate) fn service(&self, protocol: u8, address: &Endpoint) -> Option<&Table> {
         let wanted = (protocol, *address);
         let at =
             self.services.binary_search_by_key(&wanted, |table| (table.protocol, table.address));
@@ -309,12 +345,10 @@ impl LoadBalancer {
 
     /// Whether a choice is still valid.
     fn holds(&self, service: &Table, choice: Choice) -> bool {
-        let backends = &service.backends;
         if choice.epoch != self.epoch && mutant::is(Mutant::Rehashes) {
             return false;
         }
-        choice.epoch > self.epoch
-            || backends.binary_search_by_key(&choice.to, |share| share.endpoint).is_ok()
+        choice.epoch > self.epoch || service.number_of(&choice.to).is_some()
     }
 
     /// Whether this node's configuration drains the backend.
@@ -334,15 +368,17 @@ impl LoadBalancer {
         else {
             return Verdict::Forward;
         };
-        let old = state.map(|entry| (Choice::decode(&entry.value), entry.version));
+        let old = state.map(|entry| (Choice::decode(&entry.value), entry));
         let segment = segment(packet);
         let opens_another =
             |choice: Choice| segment == Some(Segment::Syn) && choice.phase != Phase::Opening;
-        if let Some(((choice, _), entry)) = old.zip(state)
+        if let Some((choice, entry)) = old
             && self.holds(service, choice)
             && !(opens_another(choice) && self.is_drained(service, choice))
         {
-            self.follow_client(packet, choice, entry, changes);
+            if let Some(turn) = Turn::of_client(packet, choice.phase, entry) {
+                ClientFlow::of(packet).turn(turn, entry, &self.timeouts, changes);
+            }
             packet.tuple_mut().destination = choice.to;
             return Verdict::Forward;
         }
@@ -352,62 +388,15 @@ impl LoadBalancer {
         if segment == Some(Segment::Reset) {
             return Verdict::Drop(DropReason::TcpMidstream);
         }
-        let mut flow = [0; 37];
-        flow[0] = packet.tuple().protocol;
-        flow[1..19].copy_from_slice(&packet.tuple().source.to_bytes());
-        flow[19..].copy_from_slice(&packet.tuple().destination.to_bytes());
-        let Some(chosen) = service.maglev.choose(siphash(self.hash_key, &flow)) else {
+        let flow = ClientFlow::of(packet);
+        let Some(number) = service.maglev.choose(siphash(self.hash_key, &flow.to_bytes())) else {
             return Verdict::Drop(DropReason::NoBackend);
         };
-        self.keep(packet, service.backends[chosen].endpoint, old, changes);
-        packet.tuple_mut().destination = service.backends[chosen].endpoint;
+        let backend = service.backends[number].endpoint;
+        let chosen = Chosen { backend, segment, epoch: self.epoch, revision: 0 };
+        flow.open(chosen, state, &self.timeouts, changes);
+        packet.tuple_mut().destination = backend;
         Verdict::Forward
-    }
-
-    /// Requests the two entries of a new choice. They replace those of an older choice, if there is
-    /// one.
-    fn keep(
-        &self,
-        packet: &Packet<'_>,
-        backend: Endpoint,
-        old: Option<(Choice, Version)>,
-        changes: &mut Changes,
-    ) {
-        let tenant = packet.tenant;
-        let protocol = packet.tuple().protocol;
-        let client = packet.tuple().source;
-        let service = packet.tuple().destination;
-        let key = state_key::balance(tenant, protocol, client, service);
-        let reply = |backend| state_key::balance_reply(tenant, protocol, client, backend);
-        match old {
-            None => changes.conditions.push(Condition::Absent(key)),
-            Some((choice, version)) => {
-                changes.conditions.push(Condition::Version(key, version));
-                changes.writes.push(Write::Delete(reply(choice.to)));
-            }
-        }
-        let (client_phase, backend_phase) = Phase::at_first(segment(packet));
-        for (key, to, phase) in
-            [(key, backend, client_phase), (reply(backend), service, backend_phase)]
-        {
-            let choice = Choice { to, phase, epoch: self.epoch };
-            changes.writes.push(choice.put(key, &self.timeouts));
-        }
-    }
-
-    /// Updates the connection's phase after a segment of the client.
-    fn follow_client(
-        &self,
-        packet: &Packet<'_>,
-        choice: Choice,
-        entry: &Entry,
-        changes: &mut Changes,
-    ) {
-        let Some(turn) = Turn::of_client(packet, choice.phase, entry) else { return };
-        let FlowTuple { protocol, source: client, destination: service } = *packet.tuple();
-        let own = state_key::balance(packet.tenant, protocol, client, service);
-        let key = state_key::balance_reply(packet.tenant, protocol, client, choice.to);
-        turn.request(own, entry, Place { key, to: service }, &self.timeouts, changes);
     }
 
     /// Updates the connection's phase after a segment of the backend.
@@ -506,6 +495,10 @@ fn check(services: &[Service]) -> Result<Vec<(u8, Endpoint)>, LoadBalancerError>
         if count > BACKENDS_MAX {
             return Err(LoadBalancerError::Backends { service: service_address, count });
         }
+        let mut neighbours = service.backends.windows(2);
+        if let Some(pair) = neighbours.find(|pair| pair[0].endpoint == pair[1].endpoint) {
+            return Err(LoadBalancerError::BackendTwice(pair[0].endpoint));
+        }
         for Share { endpoint, .. } in &service.backends {
             if endpoint.ipv4().is_some() != service_address.ipv4().is_some() {
                 return Err(LoadBalancerError::Family {
@@ -521,8 +514,5 @@ fn check(services: &[Service]) -> Result<Vec<(u8, Endpoint)>, LoadBalancerError>
         }
     }
     all.sort_unstable();
-    match all.windows(2).find(|pair| pair[0] == pair[1]) {
-        Some(pair) => Err(LoadBalancerError::BackendTwice(pair[0].1)),
-        None => Ok(all),
-    }
+    Ok(all)
 }

@@ -12,7 +12,7 @@
 //! same packet requests no more changes. So retransmissions, and packets that are sent again after
 //! a node failed, are harmless. Test: `any_packets_in_any_chain_keep_the_invariants`.
 
-mod balanced_life;
+pub(crate) mod balanced_life;
 pub mod entry_rules;
 pub mod entry_words;
 pub mod firewall;

@@ -1,10 +1,11 @@
 //! Starts a whole node, runs it until it is told to stop, and shuts it down.
 //!
 //! The files of this folder connect the folders below and decide nothing. Each folder imports only
-//! from those that follow it: `metrics`, `answers`, `changes`, `members`, [`join`], `state`,
-//! `load` and `messages`.
+//! from those that follow it: `metrics`, `answers`, `backends`, `changes`, `members`, [`join`],
+//! `state`, `load` and `messages`.
 
 mod answers;
+mod backends;
 mod changes;
 mod directories;
 pub mod join;

@@ -394,6 +394,7 @@ impl Tasks<'_> {
             () = live_settings.follow_in(state) => Ok(()),
             () = heir.offer_own(&state.cluster) => Ok(()),
             () = shard_count::run(state) => Ok(()),
+            () = super::backends::run(state) => Ok(()),
             () = own_domain::run(state) => Ok(()),
             () = rebalancing::run(state) => Ok(()),
             error = timing_change::watch(view, state.profile.timing) => Err(error),

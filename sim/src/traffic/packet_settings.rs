@@ -113,7 +113,7 @@ fn serve_streams(config: &mut ChainConfig) {
         let allow = |to: SocketAddr| format!("allow in udp to {}", to.ip());
         firewall.rules.extend([address, endpoint].map(allow));
         let backends = vec![BackendConfig { endpoint, weight: 1 }];
-        balancer.service.push(ServiceConfig { protocol: ServiceProtocol::Udp, address, backends });
+        balancer.service.push(ServiceConfig::new(ServiceProtocol::Udp, address, backends));
     }
 }
 

@@ -128,6 +128,9 @@ fn keys_of_reader(table: &str) -> BTreeSet<String> {
             let above = list.strip_suffix(".backends").map(|above| format!("[[{above}]]\n"));
             format!("{}[[{list}]]\n", above.unwrap_or_default())
         }
+        "chain.load_balancer.service.check" => {
+            format!("[[chain.load_balancer.service]]\n[{table}]\n")
+        }
         table => format!("[{table}]\n"),
     };
     let kinds: &[&str] = match table {

@@ -8,7 +8,7 @@ use crate::config::chain::{
 use crate::nf::test_store::{ACK, FIN, RST, SYN, SYN_ACK, TestStore, echo, end, error, tcp, udp};
 use crate::packet::parsed::Parsed;
 use nearstate_placement::FlowTuple;
-use nearstate_store::TenantId;
+use nearstate_store::{Condition, TenantId};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,11 +22,8 @@ fn config(backends: &[(u8, u16)], epoch: u64) -> ChainConfig {
         endpoint: ([10, 0, 1, *last], 8080).into(),
         weight: *weight,
     });
-    let service = ServiceConfig {
-        protocol: ServiceProtocol::Tcp,
-        address: VIRTUAL.parse().unwrap(),
-        backends: backends.collect(),
-    };
+    let service =
+        ServiceConfig::new(ServiceProtocol::Tcp, VIRTUAL.parse().unwrap(), backends.collect());
     let mut config = ChainConfig::named(&["load-balancer"]).unwrap();
     config.load_balancer =
         Some(LoadBalancerConfig { seed: 11, epoch, table_size: 1009, service: vec![service] });

@@ -4,6 +4,7 @@ use super::flow_scan::{FlowScan, Functions, address, mappings};
 use super::store_answers::scan_piece;
 use crate::config::router::side_name;
 use crate::pipe::drop_log::{DropLog, Dropped};
+use crate::service::backends::census;
 use crate::service::messages::filter::{Filter, Subject};
 use crate::service::messages::live::{DropRecord, DropsPiece, LIST_MAX, LiveAnswer, LiveQuestion};
 use crate::service::messages::refusal::Refusal;
@@ -22,6 +23,12 @@ pub(super) async fn answer(state: &NodeState, question: LiveQuestion) -> Result<
     let scans = &state.load.scans;
     match question {
         LiveQuestion::PipeLoad {} => Ok(LiveAnswer::PipeLoad(state.pipe_load(boot_now())).encode()),
+        LiveQuestion::BackendFindings {} => {
+            Ok(LiveAnswer::BackendFindings(state.backends.findings.borrow().clone()).encode())
+        }
+        LiveQuestion::BackendCensus {} => {
+            Ok(LiveAnswer::BackendCensus(census::own(state).await).encode())
+        }
         LiveQuestion::RecentDrops { filter, after_ns, limit } => {
             let logs = state.pipes.get().map(|pipes| pipes.drops.clone()).unwrap_or_default();
             let list = move || recent_drops(&logs, &filter, Time(after_ns), boot_now(), limit);

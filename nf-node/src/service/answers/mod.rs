@@ -31,6 +31,7 @@ use crate::service::load::LoadState;
 use crate::service::members::other_cluster::OtherCluster;
 use crate::service::members::outdated_files::Witnesses;
 use crate::service::messages::node_steering::NodeSteering;
+use crate::service::state::backend_state::BackendState;
 use crate::service::state::cluster::Cluster;
 use crate::service::state::node_state::{CurrentChain, NodeState, Profile, Tables};
 use crate::service::state::system_view::SystemView;
@@ -93,6 +94,7 @@ impl Answers {
             measuring: tokio::sync::Mutex::default(),
             pipes: OnceLock::new(),
             load: LoadState::default(),
+            backends: BackendState::default(),
         };
         Self {
             state,

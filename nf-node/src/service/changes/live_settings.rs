@@ -1,4 +1,4 @@
-//! Applies new versions of the cluster's settings to the running pipes.
+//! Applies new versions of the cluster's settings, and verdicts on backends, to the running pipes.
 //!
 //! A node saves a version before it uses it. So a version that all nodes use survives their end.
 //!
@@ -9,16 +9,18 @@
 use crate::chain::Chain;
 use crate::config::chain::ChainConfig;
 use crate::config::settings_change::keeps_decisions;
+use crate::functions::balancer::verdicts::{BackendId, Verdicts};
 use crate::pipe::{ChainUpdates, SteeredChain};
 use crate::service::join::durable_files::NodeDirectory;
 use crate::service::join::identify::Identity;
 use crate::service::join::last_settings::LastSettings;
 use crate::service::state::error::NodeError;
 use crate::service::state::in_force::InForce;
-use crate::service::state::node_state::{CurrentChain, NodeState};
+use crate::service::state::node_state::NodeState;
 use nearstate_placement::system::settings::Settings;
 use nearstate_store::Doorbell;
 use nearstate_store::host::world;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -39,6 +41,8 @@ pub struct LiveSettings {
     /// Gets the newest document, for the next cluster.
     last: Option<Arc<LastSettings>>,
     lineage: u64,
+    /// The backends that the pipes avoid.
+    avoided: BTreeSet<BackendId>,
 }
 
 impl LiveSettings {
@@ -47,7 +51,14 @@ impl LiveSettings {
     #[must_use]
     pub fn new(pipes: Vec<WayToPipe>, config: ChainConfig, identity: &Identity) -> Self {
         let lineage = identity.life.lineage;
-        Self { pipes, config, disk: identity.disk.clone(), last: None, lineage }
+        Self {
+            pipes,
+            config,
+            disk: identity.disk.clone(),
+            last: None,
+            lineage,
+            avoided: BTreeSet::new(),
+        }
     }
 
     /// Saves each new document there.
@@ -70,15 +81,68 @@ impl LiveSettings {
             }
             let known = node.chain.get();
             if settings.number() > known.version() {
-                self.load(&known, settings, &node.chain).await;
+                self.load(&known, settings, node).await;
             }
-            let changed = match saved {
-                Ok(()) => all.changed().await,
-                Err(_) => tokio::time::timeout(SAVE_PAUSE, all.changed()).await.unwrap_or(Ok(())),
+            let changed = async {
+                match saved {
+                    Ok(()) => all.changed().await,
+                    Err(_) => {
+                        tokio::time::timeout(SAVE_PAUSE, all.changed()).await.unwrap_or(Ok(()))
+                    }
+                }
             };
-            if changed.is_err() {
+            if self.follow_verdicts_until(node, changed).await.is_err() {
                 return core::future::pending().await;
             }
+        }
+    }
+
+    /// Gives the present chain each new verdict on its backends, until `end` resolves.
+    async fn follow_verdicts_until<T>(
+        &mut self,
+        node: &NodeState,
+        end: impl Future<Output = T>,
+    ) -> T {
+        let mut end = core::pin::pin!(end);
+        let mut records = node.cluster.view.follow_records();
+        let has_checks = self.config.services().iter().any(|service| service.check.is_some());
+        loop {
+            let verdicts = Verdicts::read(&records.borrow_and_update());
+            self.impose(&verdicts, &node.chain.get()).await;
+            tokio::select! {
+                biased;
+                ended = &mut end => return ended,
+                _ = records.changed(), if has_checks => {}
+            }
+        }
+    }
+
+    async fn impose(&mut self, verdicts: &Verdicts, stages: &SteeredChain) {
+        let avoided = verdicts.impose(self.config.services(), stages.chain());
+        for backend in avoided.symmetric_difference(&self.avoided) {
+            match verdicts.down.get(backend).filter(|_| avoided.contains(backend)) {
+                Some(outage) => {
+                    tracing::warn!(%backend, reason = %outage.reason, "a backend is down")
+                }
+                None => tracing::info!(%backend, "a backend is no longer avoided"),
+            }
+        }
+        // Flow caches and the kernel would go on sending to the backend.
+        if !avoided.is_subset(&self.avoided) {
+            self.give(stages, false).await;
+        }
+        self.avoided = avoided;
+    }
+
+    /// Gives all pipes a chain, and waits until they have it.
+    async fn give(&self, stages: &SteeredChain, keeps_decisions: bool) {
+        for (updates, bell) in &self.pipes {
+            updates.put(stages.clone(), keeps_decisions);
+            // An idle pipe sleeps.
+            bell.ring();
+        }
+        for (updates, _) in &self.pipes {
+            updates.taken().await;
         }
     }
 
@@ -95,12 +159,7 @@ impl LiveSettings {
         for_node.map_err(|error| error.to_string())
     }
 
-    async fn load(
-        &mut self,
-        known: &SteeredChain,
-        settings: Arc<Settings>,
-        current: &CurrentChain,
-    ) {
+    async fn load(&mut self, known: &SteeredChain, settings: Arc<Settings>, node: &NodeState) {
         let version = settings.number();
         let slots = known.chain().slots();
         let seed = known.steering().seed();
@@ -117,16 +176,12 @@ impl LiveSettings {
             }
         };
         let steered = SteeredChain::new(Arc::new(chain), seed).with_version(version);
-        for (updates, bell) in &self.pipes {
-            updates.put(steered.clone(), keeps_decisions(&self.config, &config));
-            // An idle pipe sleeps.
-            bell.ring();
-        }
-        for (updates, _) in &self.pipes {
-            updates.taken().await;
-        }
+        let verdicts = Verdicts::read(&node.cluster.view.records());
+        self.avoided = &self.avoided & &verdicts.impose(config.services(), steered.chain());
+        self.give(&steered, keeps_decisions(&self.config, &config)).await;
+        node.backends.services.send_replace(config.services().into());
         self.config = config;
-        current.set(steered);
+        node.chain.set(steered);
         tracing::info!(version, "new settings decide on packets");
     }
 }
@@ -152,6 +207,8 @@ pub(crate) fn first_stages(
         }
     };
     let stages = SteeredChain::new(chain, steer_seed).with_version(version);
+    Verdicts::read(&node.cluster.view.records()).impose(used.services(), stages.chain());
+    node.backends.services.send_replace(used.services().into());
     node.chain.set(stages.clone());
     Ok((stages, used))
 }

@@ -1,6 +1,9 @@
 //! Asks a node about its present load, drops and flows. The questions are JSON text. A node of an
 //! earlier release refuses the questions.
 
+pub use super::backends::{
+    BackendId, Census, Connections, Finding, Findings, Outage, ProbeFailure, Verdicts,
+};
 pub use super::filter::{Filter, FilterError};
 pub use super::mapping_filter::{MappingEnds, MappingFilter};
 use core::cmp::Reverse;
@@ -26,6 +29,10 @@ const ANSWER_BYTES_MAX: usize = 512 * LIST_MAX;
 pub enum LiveQuestion {
     /// Asks for the load of the pipes.
     PipeLoad {},
+    /// Asks what the node's probes have found out about backends.
+    BackendFindings {},
+    /// Asks for the connections of backends in the shards that the node owns.
+    BackendCensus {},
     /// Asks for the newest packets in the logs of dropped packets.
     RecentDrops {
         /// The packets to list.
@@ -75,6 +82,10 @@ pub enum LiveQuestion {
 pub enum LiveAnswer {
     /// Answers [`LiveQuestion::PipeLoad`], once the pipes run.
     PipeLoad(Option<PipeLoad>),
+    /// Answers [`LiveQuestion::BackendFindings`].
+    BackendFindings(Findings),
+    /// Answers [`LiveQuestion::BackendCensus`].
+    BackendCensus(Census),
     /// Answers [`LiveQuestion::RecentDrops`].
     Drops(DropsPiece),
     /// Answers [`LiveQuestion::Flows`] and [`LiveQuestion::TopFlows`].
@@ -258,6 +269,7 @@ impl LiveAnswer {
     pub fn decode(text: &[u8]) -> Option<Self> {
         let is_plain = |name: &str| name.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'-');
         decode(text, ANSWER_BYTES_MAX).filter(|answer| match answer {
+            Self::BackendFindings(_) | Self::BackendCensus(_) => true,
             Self::PipeLoad(load) => load.iter().flat_map(|it| &it.drops).all(|it| is_plain(it.0)),
             Self::Drops(piece) => piece.drops.iter().all(|drop| is_plain(&drop.reason)),
             Self::Flows(piece) => piece.flows.iter().all(|flow| is_plain(&flow.state)),

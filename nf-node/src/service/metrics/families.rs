@@ -106,6 +106,17 @@ families! {
     OtherCluster: Gauge "nearstate_other_cluster" [],
     /// Time since the process started.
     Uptime: Gauge "nearstate_uptime_seconds" [],
+    /// Whether a backend with a health check is up, by the cluster's verdict.
+    BackendUp: Gauge "nearstate_backend_up" ["service", "backend"],
+    /// Present while this node's own probes of a backend fail: refused, unreachable, timeout,
+    /// closed, handshake, status or wrong-answer. With no-route and no-socket it cannot send them.
+    ProbesFailing: Gauge "nearstate_backend_probes_failing" ["service", "backend", "reason"],
+    /// Open connections of a backend, in the shards that this node owns.
+    BackendConnections: Gauge "nearstate_backend_connections" ["service", "backend"],
+    /// Weight of a backend. With 0 it drains.
+    BackendWeight: Gauge "nearstate_backend_weight" ["service", "backend"],
+    /// Whether all backends of a service that have a weight are down.
+    ServiceDown: Gauge "nearstate_service_down" ["service"],
     /// Blocks of external ports in the shards that this node owns.
     PortBlocks: Gauge "nearstate_port_blocks" ["pool", "shard"],
     /// Blocks of external ports that hosts have, in the shards that this node owns.

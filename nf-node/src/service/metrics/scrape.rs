@@ -59,6 +59,7 @@ impl Sources<'_> {
             }
         }
         scrape.add_map(&map, is_heard);
+        super::backends::add_to(&mut scrape, state).await;
         let (level, newest) = state.cluster.view.settings().mark();
         scrape.add(Family::Level, &[], level.into());
         scrape.add(Family::SettingsVersion, &[&"newest"], newest);
@@ -91,7 +92,7 @@ pub(super) struct Scrape {
 }
 
 impl Scrape {
-    fn add(&mut self, family: Family, labels: &[&dyn Display], value: u64) {
+    pub(super) fn add(&mut self, family: Family, labels: &[&dyn Display], value: u64) {
         self.add_real(family, labels, value as f64);
     }
 

@@ -2,6 +2,7 @@
 //!
 //! [`node_state::NodeState`] holds the parts. A task that needs only one of them gets only that.
 
+pub(crate) mod backend_state;
 pub(crate) mod chain_steering;
 pub(crate) mod cluster;
 pub(crate) mod cluster_shape;

@@ -1,5 +1,6 @@
 //! The state that the tasks of a running node share.
 
+use super::backend_state::BackendState;
 use super::cluster::Cluster;
 use super::kernel::KernelView;
 use crate::config::shared_settings::SharedSettings;
@@ -34,6 +35,7 @@ pub(crate) struct NodeState {
     /// Set once the packet threads run. The node answers others before that.
     pub(crate) pipes: OnceLock<PipeViews>,
     pub(crate) load: LoadState,
+    pub(crate) backends: BackendState,
 }
 
 impl NodeState {

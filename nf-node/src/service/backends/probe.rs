@@ -1,0 +1,114 @@
+//! Sends one probe to a backend, through the network stack of the node's host.
+//!
+//! The gateway's addresses cannot be the source: all nodes share them, so any node could get the
+//! answer.
+#![expect(clippy::disallowed_methods, reason = "the edge: sockets to backends")]
+
+use super::tls;
+use crate::config::chain::{CheckConfig, CheckKind};
+use crate::service::messages::backends::{Finding, ProbeFailure};
+use core::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use core::time::Duration;
+use hyper::Request;
+use hyper::client::conn::http1;
+use hyper::header::{CONNECTION, HOST, USER_AGENT};
+use hyper_util::rt::TokioIo;
+use std::io::{self, ErrorKind};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::net::{TcpStream, UdpSocket};
+
+/// Most bytes of an answer that are read: the head of an HTTP response, or a datagram.
+const ANSWER_BYTES_MAX: usize = 32 << 10;
+
+pub(super) async fn probe(to: SocketAddr, check: &CheckConfig) -> Finding {
+    let timeout = Duration::from_millis(check.timeout_ms.into());
+    tokio::time::timeout(timeout, exchange(to, check)).await.unwrap_or(Err(ProbeFailure::Timeout))
+}
+
+async fn exchange(to: SocketAddr, check: &CheckConfig) -> Finding {
+    let secured = async || tls::connect(connect(to).await?, to, check.host.as_deref()).await;
+    match check.kind {
+        CheckKind::Tcp => connect(to).await.map(drop),
+        CheckKind::Tls => {
+            // A server logs an error if its client just goes away.
+            let _ = secured().await?.shutdown().await;
+            Ok(())
+        }
+        CheckKind::Http => get(connect(to).await?, to, check).await,
+        CheckKind::Https => get(secured().await?, to, check).await,
+        CheckKind::Udp => datagram(to, check).await,
+    }
+}
+
+/// Opens a UDP socket to a backend. That sends nothing, but fails if this host has no route.
+async fn routed_socket(to: SocketAddr) -> Result<UdpSocket, ProbeFailure> {
+    let any: IpAddr =
+        if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).await.map_err(|_| ProbeFailure::NoSocket)?;
+    socket.connect(to).await.map_err(|_| ProbeFailure::NoRoute)?;
+    Ok(socket)
+}
+
+async fn connect(to: SocketAddr) -> Result<TcpStream, ProbeFailure> {
+    // TCP reports the same error for a missing route here as for one at a router on the way.
+    routed_socket(to).await?;
+    TcpStream::connect(to).await.map_err(|error| failure(&error))
+}
+
+fn failure(error: &io::Error) -> ProbeFailure {
+    use libc::{EADDRNOTAVAIL, EMFILE, ENFILE, ENOBUFS, ENOMEM, EPERM};
+    match (error.kind(), error.raw_os_error()) {
+        (ErrorKind::ConnectionRefused, _) => ProbeFailure::Refused,
+        (ErrorKind::ConnectionReset, _) => ProbeFailure::Closed,
+        (ErrorKind::TimedOut, _) => ProbeFailure::Timeout,
+        (_, Some(EADDRNOTAVAIL | EMFILE | ENFILE | ENOBUFS | ENOMEM | EPERM)) => {
+            ProbeFailure::NoSocket
+        }
+        _ => ProbeFailure::Unreachable,
+    }
+}
+
+/// Judges the status of one request. It follows no redirection, and waits for no body.
+async fn get(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    to: SocketAddr,
+    check: &CheckConfig,
+) -> Finding {
+    let failure = |error: hyper::Error| match error.is_parse() {
+        true => ProbeFailure::WrongAnswer,
+        false => ProbeFailure::Closed,
+    };
+    let request = Request::get(check.path.as_deref().unwrap_or("/"))
+        .header(HOST, check.host.clone().unwrap_or_else(|| to.to_string()))
+        .header(USER_AGENT, "nearstate-check")
+        .header(CONNECTION, "close")
+        .body(String::new())
+        .expect("path and host were checked with the settings");
+    let mut client = http1::Builder::new();
+    client.max_buf_size(ANSWER_BYTES_MAX).title_case_headers(true);
+    let (mut sender, connection) = client.handshake(TokioIo::new(stream)).await.map_err(failure)?;
+    // A connection that ends passes its response or its error to the request.
+    let driven = async {
+        let _ = connection.await;
+        core::future::pending().await
+    };
+    let response = tokio::select! {
+        response = sender.send_request(request) => response,
+        never = driven => never,
+    };
+    let status = response.map_err(failure)?.status().as_u16();
+    let passes =
+        check.status.as_ref().map_or((200..400).contains(&status), |it| it.contains(status));
+    if passes { Ok(()) } else { Err(ProbeFailure::Status(status)) }
+}
+
+async fn datagram(to: SocketAddr, check: &CheckConfig) -> Finding {
+    let [send, expect] =
+        [&check.send, &check.expect].map(|bytes| bytes.as_ref().map_or(&[][..], |bytes| &bytes.0));
+    let socket = routed_socket(to).await?;
+    socket.send(send).await.map_err(|error| failure(&error))?;
+    let mut answer = vec![0; ANSWER_BYTES_MAX];
+    let length = socket.recv(&mut answer).await.map_err(|error| failure(&error))?;
+    let passes = expect.is_empty() || answer[..length].windows(expect.len()).any(|it| it == expect);
+    if passes { Ok(()) } else { Err(ProbeFailure::WrongAnswer) }
+}

@@ -1,0 +1,106 @@
+//! Probes against servers on the loopback interface.
+#![expect(clippy::disallowed_methods, reason = "the tests open sockets")]
+
+use super::probe::probe;
+use crate::service::messages::backends::{Finding, ProbeFailure::*};
+use core::net::SocketAddr;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use std::sync::Arc;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpSocket, UdpSocket};
+
+const LOCAL: &str = "127.0.0.1:0";
+
+async fn check(to: SocketAddr, keys: &str) -> Finding {
+    let patience = if keys.contains("timeout") { "" } else { "timeout_ms = '60s'" };
+    probe(to, &toml::from_str(&format!("{keys}\n{patience}")).unwrap()).await
+}
+
+/// Answers one request, and returns it.
+async fn serve(mut stream: impl AsyncRead + AsyncWrite + Unpin, answer: &str) -> String {
+    let mut request = [0; 4096];
+    let length = stream.read(&mut request).await.unwrap_or(0);
+    let _ = stream.write_all(answer.as_bytes()).await;
+    let _ = stream.shutdown().await;
+    String::from_utf8_lossy(&request[..length]).into_owned()
+}
+
+#[tokio::test]
+async fn a_probe_over_tcp_names_what_is_wrong_with_the_answer() {
+    let status = |code| format!("HTTP/1.1 {code} Text\r\nContent-Length: 100\r\n\r\n");
+    let endless = format!("HTTP/1.1 200 OK\r\nLong: {}", "x".repeat(100_000));
+    let listener = TcpListener::bind(LOCAL).await.unwrap();
+    let to = listener.local_addr().unwrap();
+    for (keys, answer, expected) in [
+        ("kind = 'tcp'", String::new(), Ok(())),
+        ("kind = 'http'", status(302), Ok(())),
+        ("kind = 'http'", "HTTP/1.0 200 OK\n\n".into(), Ok(())),
+        ("kind = 'http'", status(503), Err(Status(503))),
+        ("kind = 'http'\nstatus = ['2xx', 401]", status(401), Ok(())),
+        ("kind = 'http'\nstatus = 204", status(200), Err(Status(200))),
+        ("kind = 'http'", "220 mail is ready\r\n".into(), Err(WrongAnswer)),
+        ("kind = 'http'", endless, Err(WrongAnswer)),
+        ("kind = 'http'", String::new(), Err(Closed)),
+        ("kind = 'tls'", status(400), Err(Handshake)),
+    ] {
+        let served = async { serve(listener.accept().await.unwrap().0, &answer).await };
+        assert_eq!(tokio::join!(check(to, keys), served).0, expected, "{keys}: {answer:.30}");
+    }
+    assert_eq!(check(to, "kind = 'http'\ntimeout_ms = 10").await, Err(Timeout));
+    let deaf = TcpSocket::new_v4().unwrap();
+    deaf.bind(LOCAL.parse().unwrap()).unwrap();
+    assert_eq!(check(deaf.local_addr().unwrap(), "kind = 'tcp'").await, Err(Refused));
+}
+
+#[tokio::test]
+async fn a_probe_over_tls_sends_its_host_and_accepts_any_certificate() {
+    if !nearstate_test_needs::programs(&["openssl"]) {
+        return;
+    }
+    let words = "req -x509 -newkey ed25519 -nodes -subj /CN=other -keyout -".split(' ');
+    let pem = std::process::Command::new("openssl").args(words).output().unwrap().stdout;
+    let chain = vec![CertificateDer::from_pem_slice(&pem).unwrap()];
+    #[expect(
+        deprecated,
+        reason = "ring has no post-quantum algorithms, but the nodes link it anyway"
+    )]
+    let config = rustls::ServerConfig::builder().with_no_client_auth();
+    let config = config.with_single_cert(chain, PrivateKeyDer::from_pem_slice(&pem).unwrap());
+    let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config.unwrap()));
+    let listener = TcpListener::bind(LOCAL).await.unwrap();
+    let to = listener.local_addr().unwrap();
+    let accept = async || acceptor.accept(listener.accept().await.unwrap().0).await;
+    assert_eq!(tokio::join!(check(to, "kind = 'tls'"), accept()).0, Ok(()));
+    let served = async {
+        let stream = accept().await.unwrap();
+        assert_eq!(stream.get_ref().1.server_name(), Some("shop.test"));
+        serve(stream, "HTTP/1.1 500 Broken\r\n\r\n").await
+    };
+    let keys = "kind = 'https'\nhost = 'shop.test'\npath = '/up?deep'";
+    let (finding, request) = tokio::join!(check(to, keys), served);
+    assert_eq!(finding, Err(Status(500)));
+    assert!(request.starts_with("GET /up?deep HTTP/1.1\r\nHost: shop.test\r\n"), "{request}");
+}
+
+#[tokio::test]
+async fn a_probe_over_udp_needs_the_expected_answer() {
+    let server = UdpSocket::bind(LOCAL).await.unwrap();
+    let to = server.local_addr().unwrap();
+    for (keys, expected) in [
+        ("kind = 'udp'", Ok(())),
+        ("kind = 'udp'\nsend = 'HEX: 00 6f6B ff'\nexpect = 'ok'", Ok(())),
+        ("kind = 'udp'\nsend = 'ping'\nexpect = 'pong'", Err(WrongAnswer)),
+    ] {
+        let echo = async {
+            let mut bytes = [0; 16];
+            let (length, from) = server.recv_from(&mut bytes).await.unwrap();
+            server.send_to(&bytes[..length], from).await.unwrap();
+        };
+        assert_eq!(tokio::join!(check(to, keys), echo).0, expected, "{keys}");
+    }
+    assert_eq!(check(to, "kind = 'udp'\ntimeout_ms = 10").await, Err(Timeout));
+    // The socket keeps its port, and the kernel refuses all other senders.
+    server.connect(to).await.unwrap();
+    assert_eq!(check(to, "kind = 'udp'").await, Err(Refused));
+}
