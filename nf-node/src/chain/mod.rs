@@ -331,7 +331,7 @@ impl Chain {
         self.tenant
     }
 
-    fn nat(&self) -> Option<&Nat44> {
+    pub(crate) fn nat(&self) -> Option<&Nat44> {
         match self.functions.get(self.nat?)? {
             Function::Nat44(nat) => Some(nat),
             _ => None,

@@ -2,6 +2,9 @@
 
 pub(crate) mod balancer;
 mod built_in;
+mod expected;
+mod ftp;
+mod tftp;
 
 use crate::extension::Definition;
 
@@ -9,6 +12,9 @@ use crate::extension::Definition;
 pub(crate) static SHIPPED: &[&Definition] = &[
     &built_in::FIREWALL,
     // Parts of the firewall.
+    // The helpers overrule the firewall's rules, but not its limits, so they stand between them.
+    &ftp::FTP,
+    &tftp::TFTP,
     &built_in::NAT,
     &built_in::NAT64,
     &built_in::LOAD_BALANCER,

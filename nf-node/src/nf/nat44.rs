@@ -39,6 +39,7 @@
 
 pub mod by_address;
 mod hosts;
+mod listener;
 #[cfg(test)]
 mod tests;
 

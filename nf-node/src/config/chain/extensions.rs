@@ -78,6 +78,8 @@ impl Extensions {
         let lists = |all: &Self, name| all.names().any(|listed| listed == name);
         let line = |name: &'static str| {
             let effect = match (lists(self, name), lists(new, name)) {
+                (false, true) if name == "ftp" => "added; it helps new control connections",
+                (true, false) if name == "ftp" => "removed; rewritten control connections may hang",
                 (false, true) => "added; it also sees the packets of open flows",
                 (true, false) => "removed; its entries end with their lifetimes",
                 _ if self.table(name) == new.table(name) => return None,
