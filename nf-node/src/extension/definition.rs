@@ -143,6 +143,7 @@ pub struct State {
     /// When an entry ends, for operators.
     pub lifetime: &'static str,
     pub(crate) describe: Option<fn(&Key, Option<&Value>) -> String>,
+    pub(crate) subject: Option<fn(&Key) -> String>,
     pub(crate) end: fn(&Key, &Entry, &mut Ending),
 }
 
@@ -150,7 +151,16 @@ impl State {
     /// Declares hard state. An entry is deleted when no packet has read it for its lifetime.
     pub const fn new(kind: u8, name: &'static str, meaning: &'static str) -> Self {
         let lifetime = "until no packet has used it for a time";
-        Self { kind, name, meaning, class: StateClass::Hard, lifetime, describe: None, end: delete }
+        Self {
+            kind,
+            name,
+            meaning,
+            class: StateClass::Hard,
+            lifetime,
+            describe: None,
+            subject: None,
+            end: delete,
+        }
     }
 
     /// Declares that the content is soft state.
@@ -166,6 +176,11 @@ impl State {
     /// Sets the text for an entry, or for its absence, in `explain`, `trace` and listings.
     pub const fn described_by(self, describe: fn(&Key, Option<&Value>) -> String) -> Self {
         Self { describe: Some(describe), ..self }
+    }
+
+    /// Sets the words for a key, if it holds more than addresses and ports.
+    pub const fn named_by(self, subject: fn(&Key) -> String) -> Self {
+        Self { subject: Some(subject), ..self }
     }
 
     /// Sets the timer's action: the writes in the entry's slot when its lifetime is over, or an

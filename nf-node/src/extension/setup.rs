@@ -59,6 +59,20 @@ enum Place {
     Around(&'static str),
 }
 
+impl Definition {
+    /// Reads this function's table as [`Setup::settings`] does, for other functions and tools.
+    ///
+    /// # Errors
+    /// Names the key that does not fit the type.
+    pub fn settings_in<T: DeserializeOwned>(
+        &self,
+        chain: &ChainConfig,
+    ) -> Result<T, SettingsError> {
+        let table = chain.extensions.table(&self.section()).cloned().unwrap_or_default();
+        text::read_table(table).map_err(|wrong| SettingsError::new(wrong.key, wrong.message))
+    }
+}
+
 impl<'a> Setup<'a> {
     /// Reads the function's table. A missing table counts as empty. Dashes in keys become
     /// underscores.
@@ -66,9 +80,7 @@ impl<'a> Setup<'a> {
     /// # Errors
     /// Names the key that does not fit the type.
     pub fn settings<T: DeserializeOwned>(&self) -> Result<T, SettingsError> {
-        let section = self.definition.section();
-        let table = self.config.extensions.table(&section).cloned().unwrap_or_default();
-        text::read_table(table).map_err(|wrong| SettingsError::new(wrong.key, wrong.message))
+        self.definition.settings_in(self.config)
     }
 
     /// Returns the settings of the whole chain.

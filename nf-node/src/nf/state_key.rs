@@ -189,6 +189,9 @@ fn extension_words(key: &Key) -> String {
     let Some(state) = registry::state(key.kind()) else {
         return format!("an entry of kind {} about {protocol} {a} and {b}", key.kind());
     };
+    if let Some(subject) = state.subject {
+        return subject(key);
+    }
     let used = [a, b].into_iter().filter(|end| end.address != Address::default());
     let ends: Vec<String> = used.map(|end| end_words(key.protocol(), end)).collect();
     match (ends.join(" and "), key.protocol()) {
