@@ -121,6 +121,14 @@ impl<'a> Call<'a> {
         self.desk.pass.lasting.is_hairpin
     }
 
+    /// Whether this function's [`super::PacketFunction::passes_cached`] has accepted the packet,
+    /// and a later watcher or a changed entry has sent it through the chain.
+    #[must_use]
+    #[inline]
+    pub const fn has_passed_cached(&self) -> bool {
+        self.desk.pass.lasting.passed_cached >> self.running.number & 1 == 1
+    }
+
     /// Returns the size of the segments behind the frame, if it is the head of a long one.
     #[must_use]
     #[inline]

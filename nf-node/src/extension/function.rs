@@ -43,7 +43,8 @@ pub trait PacketFunction: Debug + Send + Sync + RefUnwindSafe + 'static {
     }
 }
 
-/// A plain TCP or UDP packet for which the flow cache has a valid decision.
+/// A plain TCP or UDP packet for which the flow cache has a decision. The pipe checks the
+/// entries of that decision afterwards: see [`Call::has_passed_cached`].
 #[derive(Debug)]
 pub struct CachedPacket<'a> {
     /// The time of the burst, by this node's clock.
@@ -54,7 +55,7 @@ pub struct CachedPacket<'a> {
     pub transport_at: usize,
     /// The segments behind the frame, if it is the head of a long one.
     pub tail: TailSize,
-    /// The note of [`Call::watch`]. Changes last while the flow stays in this pipe's cache.
+    /// The note of [`Call::watch`]. Changes last until the chain renews the cached decision.
     pub note: &'a mut Note,
     /// The words of [`Call::memory`].
     pub memory: &'a mut [u64],

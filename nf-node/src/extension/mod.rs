@@ -22,6 +22,8 @@ mod setup;
 mod test_cluster;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod watch_tests;
 
 pub use call::{Call, READS_MAX};
 pub use counts::Counter;

@@ -56,7 +56,11 @@ pub(crate) struct Lasting {
     /// The outcome that each function has not taken yet.
     pub(crate) outcomes: [Option<Result<(), DropReason>>; FUNCTIONS_MAX],
     pub(crate) is_hairpin: bool,
+    /// A bit for each function that has let the packet pass in the flow cache.
+    pub(crate) passed_cached: u16,
 }
+
+const _: () = assert!(FUNCTIONS_MAX <= u16::BITS as usize);
 
 /// The outputs of a packet's latest pass.
 #[derive(Clone, Debug, Default)]

@@ -2,13 +2,16 @@
 
 use super::halt::Refused;
 use crate::chain::Chain;
+use crate::config::chain::ChainConfig;
 use crate::config::cluster_document::ClusterDocument;
+use crate::config::settings_change::{keeps_decisions, number_parts};
 use crate::counters::CounterSnapshot;
 use crate::frame::{BURST_MAX, Burst, Frame};
 use crate::packet::reset;
 use crate::pipe::{Output, Pipe, PipeSettings, SteeredChain};
 use crate::state::baseline::{Baseline, BaselineConfig};
 use crate::state_access::{Access, Completion, QueueFull, ReadAnswer, StateAccess, Token};
+use crate::tail::TailSize;
 use crate::verdict::DropReason;
 use core::cell::RefCell;
 use nearstate_placement::Side;
@@ -43,6 +46,8 @@ pub struct TestCluster {
     store: Rc<RefCell<Baseline>>,
     pipes: Vec<Pipe<Link>>,
     starts: u64,
+    config: ChainConfig,
+    tail: TailSize,
     now: Time,
 }
 
@@ -55,7 +60,7 @@ impl TestCluster {
     /// # Errors
     /// Returns the message for invalid settings.
     pub fn new(settings: &str) -> Result<Self, String> {
-        let chain = chain_of(settings, 1)?;
+        let (config, chain) = chain_of(settings, 1)?;
         let store = Baseline::new(BaselineConfig {
             capacity: ENTRIES_MAX,
             slots: SLOTS,
@@ -65,7 +70,8 @@ impl TestCluster {
         });
         let store = Rc::new(RefCell::new(store.map_err(|error| error.to_string())?));
         let now = Time(0).plus_ms(1_000);
-        let mut cluster = Self { chain, store, pipes: Vec::new(), starts: 0, now };
+        let mut cluster =
+            Self { chain, store, pipes: Vec::new(), starts: 0, config, tail: TailSize::NONE, now };
         cluster.pipes = (0..Self::NODES).map(|node| cluster.start(node)).collect();
         Ok(cluster)
     }
@@ -85,9 +91,11 @@ impl TestCluster {
     /// # Errors
     /// Returns the message for invalid settings.
     pub fn apply(&mut self, settings: &str) -> Result<(), String> {
-        self.chain = chain_of(settings, self.chain.version() + 1)?;
+        let (config, chain) = chain_of(settings, self.chain.version() + 1)?;
+        let keeps_decisions = keeps_decisions(&self.config, &config);
+        (self.config, self.chain) = (config, chain);
         for pipe in &mut self.pipes {
-            pipe.updates().put(self.chain.clone(), false);
+            pipe.updates().put(self.chain.clone(), keeps_decisions);
             pipe.take_update();
         }
         Ok(())
@@ -98,13 +106,19 @@ impl TestCluster {
         self.pipes[node] = self.start(node);
     }
 
-    /// Lets time pass, and entries expire.
+    /// Lets time pass, and entries expire. Before that, entries get their packet counts.
     pub fn advance_ms(&mut self, span_ms: u64) {
+        self.store.borrow_mut().store_tallies(self.now);
         let end = self.now.plus_ms(span_ms);
         while self.now < end {
             self.now = end.min(self.now.plus_ms(1_000));
             self.store.borrow_mut().poll(self.now);
         }
+    }
+
+    /// Makes each further frame the head of a long frame with this tail.
+    pub const fn set_tail(&mut self, tail: TailSize) {
+        self.tail = tail;
     }
 
     /// Gives a frame to a node, and returns its fate.
@@ -117,7 +131,7 @@ impl TestCluster {
     /// # Panics
     /// If a frame is too long, or a function uses a key with two slots.
     pub fn send_all(&mut self, frames: &[(usize, Side, impl AsRef<[u8]>)]) -> Vec<Fate> {
-        let mut fates = Fates { now: self.now, all: vec![None; frames.len()] };
+        let mut fates = Fates { now: self.now, tail: self.tail, all: vec![None; frames.len()] };
         for (node, pipe) in self.pipes.iter_mut().enumerate() {
             let own = (0..).zip(frames).filter(|(_, (to, ..))| to % Self::NODES == node);
             let mut own = own.map(|(tag, (_, side, bytes))| {
@@ -184,16 +198,17 @@ impl TestCluster {
     }
 }
 
-fn chain_of(settings: &str, version: u64) -> Result<SteeredChain, String> {
+fn chain_of(settings: &str, version: u64) -> Result<(ChainConfig, SteeredChain), String> {
     let mut config = ClusterDocument::parse(settings).map_err(|error| error.to_string())?.chain;
-    crate::config::settings_change::number_parts(&mut config, version);
+    number_parts(&mut config, version);
     let chain = Chain::new(&config, SLOTS).map_err(|error| error.to_string())?;
-    Ok(SteeredChain::new(Arc::new(chain), SEED).with_version(version))
+    Ok((config, SteeredChain::new(Arc::new(chain), SEED).with_version(version)))
 }
 
 /// The fates of frames, by their tags.
 struct Fates {
     now: Time,
+    tail: TailSize,
     all: Vec<Option<Fate>>,
 }
 
@@ -205,6 +220,10 @@ impl Output for Fates {
     fn leave(&mut self, frame: Frame, _: Time) -> Result<(), (Frame, DropReason)> {
         self.all[frame.tag as usize] = Some(Fate::Left(frame.side, frame.as_slice().to_vec()));
         Ok(())
+    }
+
+    fn tail_of(&self, _: &Frame) -> TailSize {
+        self.tail
     }
 
     fn dropped(&mut self, frame: Frame, reason: DropReason) {

@@ -131,7 +131,9 @@ const STAGES: u32 = ALIVE + SPOTS_MAX as u32;
 /// ([`CachedFlow::simple_spot`]).
 const NUMBERED: u32 = STAGES + STAGES_MAX as u32;
 const SIMPLE: u32 = NUMBERED + 1;
-const _: () = assert!(SIMPLE < 16);
+/// The highest bit of the form: whether functions watch the flow.
+const WATCHED: u32 = 15;
+const _: () = assert!(SIMPLE < WATCHED);
 /// Positions in the last word: the new port, the changes of both checksums, and the form.
 const PORT: u32 = 0;
 const OF_HEADER: u32 = 16;
@@ -346,6 +348,12 @@ impl CachedFlow<'_> {
         spots
     }
 
+    /// Whether functions must see each packet of the flow.
+    #[inline(always)]
+    pub(super) const fn is_watched(&self) -> bool {
+        self.form() >> WATCHED == 1
+    }
+
     /// Whether the cache entry has a sequence number.
     #[inline]
     pub(super) const fn is_numbered(&self) -> bool {
@@ -452,6 +460,11 @@ impl CachedFlow<'_> {
 fn adjust_checksum(bytes: &mut [u8], at: usize, difference: u16) {
     let (rest, borrow) = u16::from_le_bytes(get_array(bytes, at)).overflowing_sub(difference);
     bytes[at..at + 2].copy_from_slice(&rest.wrapping_sub(borrow.into()).to_le_bytes());
+}
+
+/// Marks an entry as that of a watched flow.
+pub(super) const fn set_watched(line: &mut Line) {
+    line[7] = (u64::from_le_bytes(line[7]) | 1 << (FORM + WATCHED)).to_le_bytes();
 }
 
 /// Stores the sequence number of the next segment in an entry.

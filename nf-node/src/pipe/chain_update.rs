@@ -59,7 +59,7 @@ impl<C: Stages> ChainUpdates<C> {
         let (version, slots) = chain.settings_version();
         let settings = SettingsCheck::new(version, slots);
 
-        let extension = Extension::new(&chain, &self.counters, self.pipe.parked_max);
+        let extension = Extension::new(&chain, &self.counters, &self.pipe);
         // Cached flows name the key that orders their packets, and such chains use another one.
         let was_extended = self.is_extended.swap(extension.is_some(), Ordering::Relaxed);
         let keeps_decisions = keeps_decisions && was_extended == extension.is_some();

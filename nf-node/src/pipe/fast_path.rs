@@ -11,10 +11,12 @@
 use crate::counters::Counters;
 use crate::frame::{Burst, Frame};
 use crate::kernel_path::FlowWriter;
-use crate::packet::headers::{ethernet, tcp};
+use crate::packet::headers::{ethernet, ipv4, ipv6, tcp};
 use crate::packet::integers::get_array;
 use crate::packet::plain::{self, Plain, PlainV6};
-use crate::pipe::cached_flow::{Addresses, CacheKey, CachedFlow, NewFlow, set_next_number};
+use crate::pipe::cached_flow::{
+    Addresses, CacheKey, CachedFlow, NewFlow, set_next_number, set_watched,
+};
 use crate::pipe::flow_cache::{FlowCache, Home, NO_LINE, Sets};
 use crate::pipe::flow_order::stateless_key;
 use crate::pipe::kernel_offers::NUMBER_IN_KERNEL;
@@ -49,6 +51,12 @@ impl Lookup {
     /// A lookup that has found nothing.
     pub(super) fn empty() -> Self {
         Self { line: NO_LINE, ..Self::default() }
+    }
+
+    /// Returns the offset of a plain packet's transport header.
+    #[inline(always)]
+    pub(super) const fn transport_at(&self) -> usize {
+        self.ip as usize + if self.key.is_v6() { ipv6::HEADER_BYTES } else { ipv4::HEADER_BYTES }
     }
 
     /// Checks a frame, computes its cache key and prefetches the tags of its set.
@@ -167,7 +175,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// Looks up all packets of a burst. Returns whether any of them has no cache entry.
     #[inline]
     pub(super) fn look_up_flows(&mut self, frames: &Burst) -> bool {
-        let Self { access, flow_cache, lanes, .. } = self;
+        let Self { access, flow_cache, lanes, extension, .. } = self;
         if flow_cache.is_none() {
             return true;
         }
@@ -177,12 +185,15 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let lookups = &mut lanes.lookups[..frames.len()];
         begin_all(lookups, frames, &sets);
         guess_all(lookups, &sets);
+        if let Some(extension) = extension {
+            extension.prepare_notes(lookups, &sets);
+        }
         confirm_all(lookups, &sets, access)
     }
 
     /// Decides packets by their cache entries, from lane `from` up to the first that cannot use
     /// one. Returns their number and the earliest end of their leases.
-    #[inline(never)]
+    #[inline(always)]
     pub(super) fn take_fast_path(
         &mut self,
         now: Time,
@@ -190,10 +201,26 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         from: usize,
         out: &impl Output,
     ) -> (usize, Time) {
-        let Self { access, chain, counters, lanes, flow_order, flow_cache, .. } = self;
+        match self.extension {
+            None => self.take_cached::<false>(now, frames, from, out),
+            Some(_) => self.take_cached::<true>(now, frames, from, out),
+        }
+    }
+
+    /// Has two copies, so that the loop of built-in chains knows nothing of watchers.
+    #[inline(never)]
+    fn take_cached<const MAY_WATCH: bool>(
+        &mut self,
+        now: Time,
+        frames: &[Frame],
+        from: usize,
+        out: &impl Output,
+    ) -> (usize, Time) {
+        let Self { access, chain, counters, lanes, flow_order, flow_cache, extension, .. } = self;
         let (lines, addresses) = flow_cache.lines_mut();
         let mut taken = 0_usize;
         let mut all_until = Time(u64::MAX);
+        let mut passed = 0;
         let counters = &**counters;
         for (lookup, frame) in lanes.lookups[from..].iter_mut().zip(frames) {
             let Some(line) = lines.get_mut(lookup.line) else { break };
@@ -202,6 +229,15 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                 break;
             }
             let tail = out.tail_of(frame);
+            // Watchers come first: entries must not count a packet that a watcher keeps from them.
+            if MAY_WATCH
+                && cached.is_watched()
+                && let Some(extension) = extension
+                && !(is_served(cached, addresses, lookup, frame)
+                    && extension.passes_watchers(now, lookup, frame, tail, &mut passed))
+            {
+                break;
+            }
             let seen = (now, tail.tally(frame));
             let until = if let Some(spot) = cached.simple_spot() {
                 let Some(until) = revalidate_spots(&[spot], cached, access, counters, seen) else {
@@ -218,6 +254,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             if cached.is_numbered() {
                 set_next_number(line, next_number(frame, lookup, tail));
             }
+            passed = 0;
             lookup.valid_until = until;
             all_until = all_until.min(until);
             taken = taken.wrapping_add(1);
@@ -225,8 +262,11 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         if let Some(frame) = frames.get(taken)
             && core::mem::replace(&mut lanes.lookups[from + taken].line, NO_LINE) != NO_LINE
         {
-            // The entry is no longer valid, so the packet is parsed.
+            // The entry is no longer valid or a watcher objects, so the packet is parsed.
             lanes.lanes[from + taken].prepare_after_miss(frame, chain, access);
+            if let Some(extension) = extension {
+                extension.passed_cached = passed;
+            }
         }
         (taken, all_until)
     }
@@ -260,7 +300,10 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let is_tcp = from.protocol == tcp::PROTOCOL;
         let next_number = is_tcp.then(|| next_number(frame, lookup, tail));
         let new_flow = NewFlow { key_group, entries: &entries, from, to, next_number };
-        if let Some(entry) = new_flow.encode(lookup.key) {
+        if let Some(mut entry) = new_flow.encode(lookup.key) {
+            if self.extension.as_mut().is_some_and(|it| it.keep_notes(at, lookup.key)) {
+                set_watched(&mut entry.line);
+            }
             flow_cache.insert_later(entry);
         }
     }

@@ -47,6 +47,11 @@ fn sets_for(count: usize) -> usize {
     count.clamp(CACHED_FLOWS_MIN, CACHED_FLOWS_MAX).div_ceil(WAYS)
 }
 
+/// Returns the number of lines in a cache for `count` flows.
+pub(super) fn lines_for(count: usize) -> usize {
+    sets_for(count) * WAYS
+}
+
 /// Returns the memory size of a flow cache for `count` IPv4 flows, when all of it is in use. Flows
 /// with IPv6 need up to twice as much.
 #[must_use]
@@ -69,7 +74,7 @@ pub(super) struct FlowCache {
 }
 
 /// Allocates zeroed memory that is aligned to cache lines. Uses huge pages if the kernel has some.
-fn memory(bytes: usize) -> Option<MmapMut> {
+pub(super) fn memory(bytes: usize) -> Option<MmapMut> {
     let map = MmapOptions::new().len(bytes).map_anon().ok()?;
     // Without huge pages the cache only is slower.
     let _ = map.advise(Advice::HugePage);
@@ -86,7 +91,7 @@ pub(crate) struct CacheLines(Option<MmapMut>);
 impl CacheLines {
     /// Allocates the lines for `count` flows. This takes long for a large cache.
     pub(crate) fn allocate(count: usize) -> Self {
-        let lines = memory(sets_for(count) * WAYS * size_of::<Line>());
+        let lines = memory(lines_for(count) * size_of::<Line>());
         if let Some(lines) = &lines {
             // Kernels before Linux 5.14 refuse this, and allocate on first use.
             let _ = lines.advise(Advice::PopulateWrite);
@@ -102,7 +107,7 @@ impl FlowCache {
             let addresses = memory(lines * size_of::<Addresses>())?;
             Some([memory(lines)?, memory(lines * size_of::<Line>())?, addresses])
         };
-        let memory = if count == 0 { None } else { all(sets_for(count) * WAYS) };
+        let memory = if count == 0 { None } else { all(lines_for(count)) };
         // Differs from the seed of `flow_order`.
         let seed = (seed ^ 0x94d0_49bb_1331_11eb).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         Self { memory, seed, evictions: 0, pending: ArrayVec::new() }

@@ -73,6 +73,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         for (lookup, frame) in lanes.lookups[from..].iter().zip(frames) {
             let Some(line) = lines.get_mut(lookup.line) else { continue };
             let cached = CachedFlow(line);
+            if cached.is_watched() {
+                continue;
+            }
             let spots = cached.spots();
             let shard = spots.first().map(|spot| ShardId(access.shard(spot.slot()).0 as u16));
             if cached.changes_version() || shard.is_some_and(|shard| !kernel.owns(now, shard)) {

@@ -225,7 +225,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let cached_flows = if chain.is_steady() { settings.shortcuts } else { 0 };
         let (version, slots) = chain.settings_version();
         let counters = Arc::<Counters>::default();
-        let extension = Extension::new(&chain, &counters, places);
+        let extension = Extension::new(&chain, &counters, &settings);
         let used = PipeSettings { shortcuts: cached_flows, ..settings };
         let updates = ChainUpdates::new(used, counters.clone(), extension.is_some());
         Self {

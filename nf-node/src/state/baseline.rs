@@ -14,10 +14,11 @@ use nearstate_store::flow::upkeep::{Upkeep, UpkeepClock};
 use nearstate_store::flow::{FlowMachine, FlowMachineConfig};
 use nearstate_store::slot_set::SlotSet;
 use nearstate_store::table::lifetimes::MARK_NS;
+use nearstate_store::transaction::Batch;
 use nearstate_store::{
     Entry, Key, KeyHash, LogIndex, Machine, Outcome, PoolSpec, Region, RegionError, RegionIdentity,
     ShardId, SlotId, Spot, Table, TableError, TableReader, Tally, Term, Time, Transaction,
-    TransactionId,
+    TransactionId, encode_batch,
 };
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -122,6 +123,19 @@ impl Baseline {
     #[must_use]
     pub const fn machine(&self) -> &FlowMachine {
         &self.machine
+    }
+
+    /// Adds the counted packets to the values of their entries, as the reports of an owner do.
+    pub(crate) fn store_tallies(&mut self, now: Time) {
+        let clock = UpkeepClock { time_ms: now.as_ms(), now, term: Term(1) };
+        let mut work = Upkeep { tells_all_from: Some(0), is_more: true, ..Upkeep::default() };
+        while core::mem::take(&mut work.is_more) {
+            self.machine.upkeep(&clock, &mut work);
+            let seen = core::mem::take(&mut work.seen);
+            let batch = Batch { time_ms: clock.time_ms, transactions: Vec::new(), seen };
+            self.transactions += 1;
+            self.machine.apply(LogIndex(self.transactions), &encode_batch(&batch));
+        }
     }
 
     /// Decides the waiting transactions in order.

@@ -1,17 +1,18 @@
 //! Runs packets through a chain that has functions of the interface ([`crate::extension`]).
 //!
 //! Such functions may read any keys, so the flow's own key orders the packets. `walk` runs a pass,
-//! and `outputs` handles its transaction and its end.
+//! and `outputs` handles its transaction and its end. `watch` shows cached packets to functions.
 
 mod outputs;
 mod walk;
+mod watch;
 
 use crate::counters::Counters;
 use crate::extension::counts::PipeCounts;
 use crate::extension::pass::{Lasting, Pass};
 use crate::extension::program::Program;
 use crate::frame::BURST_MAX;
-use crate::pipe::{Stages, SteeredChain};
+use crate::pipe::{PipeSettings, Stages, SteeredChain};
 use crate::state_access::Token;
 use nearstate_store::Key;
 use std::sync::Arc;
@@ -52,6 +53,9 @@ pub(super) struct Extension {
     /// The latest pass of each packet, by [`Seat::index`].
     passes: Box<[Pass]>,
     writers: Box<[Option<Writer>]>,
+    notes: watch::Notes,
+    /// [`Lasting::passed_cached`] of the packet that the fast path has just given up.
+    pub(super) passed_cached: u16,
 }
 
 impl Extension {
@@ -59,7 +63,7 @@ impl Extension {
     pub(super) fn new(
         chain: &impl Stages,
         counters: &Counters,
-        places: usize,
+        pipe: &PipeSettings,
     ) -> Option<Box<Self>> {
         let chain = chain.steered()?;
         let program = chain.chain().program();
@@ -70,8 +74,10 @@ impl Extension {
             memory: program.new_memory(),
             program,
             counts,
-            passes: vec![Pass::default(); BURST_MAX + places].into(),
+            passes: vec![Pass::default(); BURST_MAX + pipe.parked_max].into(),
             writers: vec![None; WRITERS].into(),
+            notes: watch::Notes::new(pipe.shortcuts),
+            passed_cached: 0,
         }))
     }
 

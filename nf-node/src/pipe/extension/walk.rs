@@ -151,6 +151,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let Some(extension) = extension else { unreachable!("the caller has checked it") };
         let seat = Seat::Lane(at);
         extension.clear(seat);
+        extension.pass(seat).lasting.passed_cached = core::mem::take(&mut extension.passed_cached);
         let lane = &mut lanes.lanes[at];
         if let Some(progress) = lane.without_chain() {
             return progress;
@@ -186,7 +187,6 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let is_cacheable = is_plain
             && pass.decision == Some(Ok(()))
             && !pass.avoids_cache
-            && pass.watches.is_empty()
             && !chain.turns_round(frame.side, translated.as_ref().unwrap_or(&parsed.tuple));
         if is_cacheable {
             self.cache_flow(at, frame, tail, &log);

@@ -1,0 +1,129 @@
+//! The notes of watched flows ([`crate::extension::Call::watch`]), beside the flow cache.
+//!
+//! Each line of the cache has one record for each of its watchers. The first records of all lines
+//! lie together, then the second ones. So the kernel allocates only as many as flows have watchers.
+//!
+//! **Invariant:** A function gets only notes that it wrote under the same settings. A new chain has
+//! no records, so its watched flows pass it once. Test: `notes_end_with_their_chain`.
+
+use super::Extension;
+use crate::extension::pass::Noted;
+use crate::extension::{CachedPacket, NOTES_MAX};
+use crate::frame::{BURST_MAX, Frame};
+use crate::pipe::cached_flow::CacheKey;
+use crate::pipe::fast_path::Lookup;
+use crate::pipe::flow_cache::{self, Sets};
+use crate::tail::TailSize;
+use arrayvec::ArrayVec;
+use core::hint::cold_path;
+use memmap2::MmapMut;
+use nearstate_store::Time;
+use nearstate_store::host::region::prefetch_bytes;
+
+/// A note in four words, and the words named below. It fills a line of the processor's cache.
+type Record = [[u8; 8]; 8];
+/// The function's number plus 1, or 0 if the record was never written.
+const FUNCTION: usize = 4;
+/// The index of the flow's next record, or 0.
+const NEXT: usize = 5;
+
+/// A watched flow that is not in the cache yet.
+#[derive(Debug)]
+struct Pending {
+    key: CacheKey,
+    watches: ArrayVec<Noted, NOTES_MAX>,
+}
+
+/// The notes of one pipe for one chain.
+#[derive(Debug)]
+pub(super) struct Notes {
+    /// `None` if the kernel has refused the memory. Watched flows then pass the chain.
+    records: Option<MmapMut>,
+    /// Number of lines in the flow cache.
+    lines: usize,
+    pending: ArrayVec<Pending, BURST_MAX>,
+    is_used: bool,
+}
+
+impl Notes {
+    pub(super) fn new(cached_flows: usize) -> Self {
+        let lines = flow_cache::lines_for(cached_flows);
+        let records = flow_cache::memory(NOTES_MAX * lines * size_of::<Record>());
+        Self { records, lines, pending: ArrayVec::new(), is_used: false }
+    }
+}
+
+#[inline(always)]
+fn records_in(memory: &mut Option<MmapMut>) -> &mut [Record] {
+    memory.as_deref_mut().unwrap_or_default().as_chunks_mut().0.as_chunks_mut().0
+}
+
+impl Extension {
+    /// Keeps the notes of a lane's packet for its new cache entry. Returns whether it has any.
+    pub(in crate::pipe) fn keep_notes(&mut self, lane: usize, key: CacheKey) -> bool {
+        let watches = &self.passes[lane].watches;
+        if !watches.is_empty() {
+            self.notes.is_used = true;
+            // There is room, because each packet of a burst creates at most one entry.
+            let _ = self.notes.pending.try_push(Pending { key, watches: watches.clone() });
+        }
+        !watches.is_empty()
+    }
+
+    /// Stores the notes of the entries that the cache has just stored. Prefetches those of a burst.
+    #[inline(never)]
+    pub(in crate::pipe) fn prepare_notes(&mut self, lookups: &[Lookup], sets: &Sets<'_>) {
+        let Notes { records, lines, pending, is_used: true, .. } = &mut self.notes else { return };
+        let records = records_in(records);
+        for Pending { key, watches } in pending.drain(..) {
+            let Some(line) = sets.find(key).filter(|_| !records.is_empty()) else { continue };
+            let mut next = 0;
+            for (rank, Noted { function, note: [a, b, c, d] }) in
+                watches.into_iter().enumerate().rev()
+            {
+                let at = rank * *lines + line;
+                let function = u64::from(function) + 1;
+                records[at] = [a, b, c, d, function, next, 0, 0].map(u64::to_ne_bytes);
+                next = at as u64;
+            }
+        }
+        for record in lookups.iter().filter_map(|lookup| records.get(lookup.line)) {
+            prefetch_bytes(&record[0]);
+        }
+    }
+
+    /// Shows a cached packet to its watchers, in their order. Returns whether all let it pass.
+    /// `passed` gets a bit for each function that does.
+    #[inline(always)]
+    pub(in crate::pipe) fn passes_watchers(
+        &mut self,
+        now: Time,
+        lookup: &Lookup,
+        frame: &Frame,
+        tail: TailSize,
+        passed: &mut u16,
+    ) -> bool {
+        let records = records_in(&mut self.notes.records);
+        let (transport_at, counts) = (lookup.transport_at(), &self.counts);
+        let mut at = lookup.line;
+        while let Some(record) = records.get_mut(at) {
+            let number = u64::from_ne_bytes(record[FUNCTION]).wrapping_sub(1) as usize;
+            let Some(added) = self.program.functions.get(number) else { break };
+            let note = &mut core::array::from_fn(|word| u64::from_ne_bytes(record[word]));
+            let memory = &mut self.memory[added.words.clone()];
+            let mut packet = CachedPacket { now, frame, transport_at, tail, note, memory, counts };
+            let passes = added.function.passes_cached(&mut packet);
+            record[..FUNCTION].copy_from_slice(&note.map(u64::to_ne_bytes));
+            if !passes {
+                break;
+            }
+            *passed |= 1_u16.wrapping_shl(number as u32);
+            at = u64::from_ne_bytes(record[NEXT]) as usize;
+            if at == 0 {
+                return true;
+            }
+        }
+        cold_path();
+        false
+    }
+}
