@@ -203,13 +203,14 @@ impl Chain {
         let timeouts = config.timeouts;
         timeouts.check()?;
         config.pcp.check()?;
+        let rules = config.rule_set()?;
         let mut functions = Vec::with_capacity(config.functions.len() + 1);
         let mut pools = vec![];
         for name in &config.functions {
             let missing = || ChainConfigError::NoSection(*name);
             let function = match name {
                 FunctionName::Firewall => {
-                    let firewall = parts::firewall(config.firewall.as_ref())?;
+                    let firewall = parts::firewall(config.firewall.as_ref(), rules.clone());
                     Function::Firewall(firewall.with_timeouts(timeouts))
                 }
                 FunctionName::Nat => {

@@ -72,13 +72,9 @@ pub(super) fn check_functions(config: &ChainConfig) -> Result<(), ChainConfigErr
     Ok(())
 }
 
-pub(super) fn firewall(section: Option<&FirewallConfig>) -> Result<Firewall, ChainConfigError> {
-    let Some(section) = section else {
-        return Ok(Firewall::new(RuleSet::default(), 0));
-    };
-    let adopts = section.adopts_open_flows == Some(true);
-    let firewall = Firewall::new(RuleSet::parse(&section.rules)?, section.rule_epoch);
-    Ok(firewall.with_adoption(adopts))
+pub(super) fn firewall(section: Option<&FirewallConfig>, rules: RuleSet) -> Firewall {
+    let Some(section) = section else { return Firewall::new(rules, 0) };
+    Firewall::new(rules, section.rule_epoch).with_adoption(section.adopts_open_flows == Some(true))
 }
 
 pub(super) fn nat(

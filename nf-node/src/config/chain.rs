@@ -49,9 +49,12 @@
 mod balancing;
 mod error;
 mod extensions;
+mod rules;
+mod sets;
 
 use crate::config::address_range;
 pub use crate::config::address_range::AddressRange;
+use crate::config::files::SettingsFile;
 use crate::config::founding_defaults::FoundingDefaults;
 use crate::config::static_mapping::StaticConfig;
 use crate::duration;
@@ -72,6 +75,7 @@ use extensions::Name;
 use nearstate_store::limits::PORT_HOLD_DOWN_MS;
 use nearstate_store::pools::spec::BLOCKS_PER_ADDRESS;
 use serde::{Deserialize, Serialize};
+pub use sets::{SetConfig, SetContent};
 
 /// The name of a function in a chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -162,6 +166,9 @@ pub struct ChainConfig {
     /// How a node handles a packet if another node owns its state.
     #[serde(default)]
     pub remote: Remote,
+    /// Named sets of addresses and ports, for the rules of all functions.
+    #[serde(default, rename = "set", skip_serializing_if = "Vec::is_empty")]
+    pub sets: Vec<SetConfig>,
     /// The section for NAT44.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nat: Option<NatConfig>,
@@ -312,6 +319,12 @@ pub struct FirewallConfig {
     /// The rules; the first one that matches decides. See [`crate::nf::rules`].
     #[serde(default)]
     pub rules: Vec<String>,
+    /// A file with further rules, one in each line. They follow those of `rules`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rules_file: Option<SettingsFile>,
+    /// Whether nodes count the decisions of each rule, even if no rule has a name.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub count_rules: bool,
     /// The version of the rules. Increase it with every change of them.
     #[serde(default)]
     pub rule_epoch: u64,
@@ -465,6 +478,7 @@ impl ChainConfig {
         Ok(Self {
             tenant: 0,
             inside: vec![],
+            sets: vec![],
             remote: Remote::Read,
             nat: has(FunctionName::Nat).then_some(nat),
             nat64: has(FunctionName::Nat64).then_some(nat64),

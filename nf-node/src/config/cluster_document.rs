@@ -118,6 +118,7 @@ impl ChainConfig {
             functions: Vec::new(),
             extensions: Extensions::default(),
             inside: Vec::new(),
+            sets: Vec::new(),
             remote: Remote::default(),
             nat: None,
             nat64: None,

@@ -1,6 +1,6 @@
 //! Finds firewall rules that can never match, so that operators get a warning.
 //!
-//! For each IP version, the flows that a rule names are a box with five dimensions: protocol,
+//! For each IP version, the flows that a rule names are boxes with five dimensions: protocol,
 //! addresses and ports. A rule is dead if other boxes cover its own: those of earlier rules, and
 //! those of flows that never reach the firewall. This module is pure.
 //!
@@ -8,55 +8,102 @@
 //! `exactly_the_rules_that_decide_on_no_flow_are_reported`.
 
 use crate::config::chain::{ChainConfig, FunctionName};
-use crate::nf::rules::{Rule, RuleEnd, RuleProtocol, RuleSet};
+use crate::nf::rules::selector::{DESTINATION, DESTINATION_PORT, PROTOCOL, SOURCE};
+use crate::nf::rules::{Element, FullRule, IPV4, Point, Selector, Span};
 use crate::packet::prefix::Prefix;
 use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 use nearstate_placement::Side;
+use nearstate_store::Address;
 use std::collections::BTreeSet;
 
 /// Comparisons of boxes for one rule and IP version. The search can take exponential time, so a
 /// rule that needs more counts as alive.
-const COMPARISONS_MAX: usize = 1 << 16;
+const COMPARISONS_MAX: usize = 1 << 21;
 /// Earlier rules that one warning names.
 const NAMED_MAX: usize = 5;
+/// Comparisons of boxes for all rules. The rules after that count as alive.
+const ALL_COMPARISONS_MAX: usize = 1 << 24;
+/// Boxes of one rule and IP version. A rule with more is not judged.
+const BOXES_MAX: usize = 32;
+/// Warnings for one list of rules.
+const WARNINGS_MAX: usize = 100;
 
-const PROTOCOL: usize = 0;
-const SOURCE: usize = 1;
-const DESTINATION: usize = 2;
-const SOURCE_PORT: usize = 3;
-const DESTINATION_PORT: usize = 4;
-
-/// Returns a warning for each firewall rule that can never match. Returns none for invalid rules.
+/// Returns a warning for each firewall rule that can never match, up to 100. Returns none for
+/// invalid rules.
 #[must_use]
 pub fn warnings(chain: &ChainConfig) -> Vec<String> {
-    let Some(firewall) = &chain.firewall else { return Vec::new() };
-    let Ok(rules) = RuleSet::parse(&firewall.rules) else { return Vec::new() };
+    let Ok(rules) = chain.rule_set() else { return Vec::new() };
     let mut covers = unreachable_flows(chain);
+    let unreachable = covers.len();
     let mut warnings = Vec::new();
-    for (number, (rule, text)) in (1..).zip(rules.rules().iter().zip(&firewall.rules)) {
-        let boxes: Vec<Flows> = Family::ALL.iter().filter_map(|it| it.flows_of(rule)).collect();
-        match why_dead(&boxes, &covers) {
-            Some(why) => {
-                let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
-                warnings.push(format!("firewall rule {number} ('{text}') can never match: {why}"));
-            }
-            None => {
-                let cause = Cause::Rule(number);
-                covers.extend(boxes.into_iter().map(|flows| Cover { flows, cause }));
-            }
+    let mut spent = 0;
+    for (at, rule) in rules.all().iter().enumerate() {
+        let Some(Shape { boxes, is_exact }) = Shape::of(rule) else { continue };
+        // The index shows for most rules that they decide on a flow, without a look at the others.
+        let is_decided = |flow: Flows| {
+            rules.position(&flow.first_point()) == Some(at)
+                && flow.overlapping(&covers[..unreachable]).is_empty()
+        };
+        let is_alive = boxes.iter().flat_map(|flows| flows.corners()).any(is_decided);
+        let number = at + 1;
+        if !is_alive && let Some(why) = why_dead(&boxes, &covers, &mut spent) {
+            let text = rule.text();
+            warnings.push(format!("firewall rule {number} ('{text}') can never match: {why}"));
+        } else if is_exact {
+            let cause = Cause::Rule(number);
+            covers.extend(boxes.into_iter().map(|flows| Cover { flows, cause }));
+        }
+        if warnings.len() == WARNINGS_MAX || spent > ALL_COMPARISONS_MAX {
+            break;
         }
     }
     warnings
 }
 
+/// Boxes with all flows that a rule names.
+struct Shape {
+    boxes: Vec<Flows>,
+    /// Whether they have no other flows. Those of a large set do.
+    is_exact: bool,
+}
+
+impl Shape {
+    /// Returns `None` for a rule that is not judged, such as one with a set that is still empty.
+    fn of(rule: &FullRule) -> Option<Self> {
+        let selector: &Selector = &rule.selector;
+        let outlines = selector.outlines();
+        let is_exact = outlines.iter().all(|outline| outline.is_exact);
+        let spans = outlines.map(|outline| outline.spans);
+        let count: usize = spans.iter().map(Vec::len).product();
+        if count == 0 && rule.plain.is_some() {
+            // A single prefix is empty only if it is IPv4-mapped.
+            let mapped = Family::V6.all(selector.side()).with(SOURCE, IPV4);
+            return Some(Self { boxes: vec![mapped], is_exact });
+        }
+        if !(1..=BOXES_MAX).contains(&count) || selector.names_answers() {
+            return None;
+        }
+        let mut boxes = Family::ALL.map(|family| family.all(selector.side())).to_vec();
+        for (dimension, spans) in spans.iter().enumerate() {
+            let pairs = boxes.iter().flat_map(|flows| spans.iter().map(move |span| (flows, span)));
+            boxes = pairs.filter_map(|(flows, span)| flows.narrowed(dimension, *span)).collect();
+        }
+        Some(Self { boxes, is_exact })
+    }
+}
+
 /// Returns why no flow of these boxes reaches their rule, or `None` if one may.
-fn why_dead(boxes: &[Flows], covers: &[Cover]) -> Option<String> {
+fn why_dead(boxes: &[Flows], covers: &[Cover], spent: &mut usize) -> Option<String> {
     if boxes.is_empty() {
         return Some("its source and its destination have different IP versions".to_owned());
     }
     let mut causes = BTreeSet::new();
     for flows in boxes {
-        causes.append(&mut covering(*flows, covers)?);
+        causes.append(&mut covering(*flows, covers, spent)?);
+    }
+    if causes.len() > 1 {
+        // Rules for `::/0` leave this gap, which no operator means.
+        causes.remove(&Cause::MappedAddress);
     }
     let mut reasons: Vec<String> = causes.iter().filter_map(Cause::words).map(From::from).collect();
     let rules = causes.iter().filter_map(|cause| match cause {
@@ -76,9 +123,10 @@ fn why_dead(boxes: &[Flows], covers: &[Cover]) -> Option<String> {
 }
 
 /// Returns the causes of boxes that together contain all of these flows, if it finds some.
-fn covering(flows: Flows, covers: &[Cover]) -> Option<BTreeSet<Cause>> {
+fn covering(flows: Flows, covers: &[Cover], spent: &mut usize) -> Option<BTreeSet<Cause>> {
     let mut causes = BTreeSet::new();
-    let mut comparisons = 0;
+    *spent += covers.len();
+    let give_up = *spent + COMPARISONS_MAX;
     let mut pieces = vec![(flows, flows.overlapping(covers))];
     while let Some((piece, near)) = pieces.pop() {
         if let Some(whole) = near.iter().find(|cover| cover.flows.contains(&piece)) {
@@ -87,8 +135,8 @@ fn covering(flows: Flows, covers: &[Cover]) -> Option<BTreeSet<Cause>> {
         }
         // The box in the middle halves a sorted list of ports or prefixes.
         let parts = piece.split_by(&near.get(near.len() / 2)?.flows)?;
-        comparisons += 3 * near.len();
-        if comparisons > COMPARISONS_MAX {
+        *spent += 3 * near.len();
+        if *spent > give_up {
             return None;
         }
         pieces.extend(parts.map(|part| (part, part.overlapping(near.iter().copied()))));
@@ -134,8 +182,7 @@ fn unreachable_flows(chain: &ChainConfig) -> Vec<Cover> {
     let mut add = |cause, flows| covers.push(Cover { flows, cause });
     for side in [Side::Inside, Side::Outside] {
         for end in [SOURCE, DESTINATION] {
-            let mapped = Span { first: 0xffff << 32, last: (1 << 48) - 1 };
-            add(Cause::MappedAddress, Family::V6.all(side).with(end, mapped));
+            add(Cause::MappedAddress, Family::V6.all(side).with(end, IPV4));
         }
     }
     // Packets from inside pass the functions in their order, and the others in the reverse one.
@@ -145,12 +192,9 @@ fn unreachable_flows(chain: &ChainConfig) -> Vec<Cover> {
         let inside = chain.inside.iter().filter(|it| Family::of(it.address()) == family);
         // NAT64 gives packets from outside a source with its prefix after the check of sources.
         for prefix in inside.clone().filter(|it| translated.is_none_or(|one| !it.holds(&one))) {
-            add(
-                Cause::SourceInside,
-                family.all(Side::Outside).with(SOURCE, Span::of_prefix(prefix)),
-            );
+            add(Cause::SourceInside, family.all(Side::Outside).with(SOURCE, span_of(prefix)));
         }
-        let inside: Vec<Span> = inside.map(Span::of_prefix).collect();
+        let inside: Vec<Span> = inside.map(span_of).collect();
         // Without a prefix of an IP version, all its sources pass.
         if is_innermost && !inside.is_empty() {
             for gap in family.addresses().without(inside) {
@@ -162,7 +206,7 @@ fn unreachable_flows(chain: &ChainConfig) -> Vec<Cover> {
     let nat64 = chain.nat64.iter().map(|nat| (&nat.addresses, &nat.static_mappings));
     for (addresses, mappings) in nat.chain(nat64) {
         for range in addresses {
-            let span = Span::of_prefix(&range.prefix());
+            let span = span_of(&range.prefix());
             add(Cause::ExternalAddress, Family::V4.all(Side::Outside).with(DESTINATION, span));
         }
         for mapping in mappings.iter().filter(|it| it.external != it.inside) {
@@ -198,7 +242,7 @@ impl Family {
     }
 
     fn addresses(self) -> Span {
-        Span::up_to(if self == Self::V4 { u32::MAX.into() } else { u128::MAX })
+        if self == Self::V4 { IPV4 } else { Span::ALL }
     }
 
     /// Returns all flows of this IP version that begin on a side.
@@ -207,81 +251,10 @@ impl Family {
         let spans = [Span::up_to(u8::MAX.into()), self.addresses(), self.addresses(), ports, ports];
         Flows { side, family: self, spans }
     }
-
-    /// Returns the flows of this IP version that a rule names, if there are any.
-    fn flows_of(self, rule: &Rule) -> Option<Flows> {
-        let mut flows = self.all(rule.side);
-        match rule.protocol {
-            RuleProtocol::Any => {}
-            RuleProtocol::Tcp => flows.spans[PROTOCOL] = Span::one(6),
-            RuleProtocol::Udp => flows.spans[PROTOCOL] = Span::one(17),
-            // No rule tells ICMPv6 from ICMP.
-            RuleProtocol::Icmp => flows.spans[PROTOCOL] = Span::one(1),
-            RuleProtocol::Other(number) => flows.spans[PROTOCOL] = Span::one(number.into()),
-        }
-        let ends =
-            [(rule.source, SOURCE, SOURCE_PORT), (rule.destination, DESTINATION, DESTINATION_PORT)];
-        for (RuleEnd { prefix, ports }, address, port) in ends {
-            if let Some(prefix) = prefix {
-                if Self::of(prefix.address()) != self {
-                    return None;
-                }
-                flows.spans[address] = Span::of_prefix(&prefix);
-            }
-            if let Some((first, last)) = ports {
-                flows.spans[port] = Span { first: first.into(), last: last.into() };
-            }
-        }
-        Some(flows)
-    }
 }
 
-/// A range of numbers, with both ends.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Span {
-    first: u128,
-    last: u128,
-}
-
-impl Span {
-    const fn one(number: u128) -> Self {
-        Self { first: number, last: number }
-    }
-
-    const fn up_to(last: u128) -> Self {
-        Self { first: 0, last }
-    }
-
-    fn of_prefix(prefix: &Prefix) -> Self {
-        let all = Family::of(prefix.address()).addresses().last;
-        let first = bits(prefix.address());
-        Self { first, last: first | all.checked_shr(prefix.length().into()).unwrap_or(0) }
-    }
-
-    /// Returns the parts of this range that none of the others contains.
-    fn without(self, mut others: Vec<Self>) -> Vec<Self> {
-        others.sort_unstable();
-        let mut gaps = Vec::new();
-        let mut first = self.first;
-        for other in others {
-            if other.first > first {
-                gaps.push(Self { first, last: other.first - 1 });
-            }
-            if other.last >= self.last {
-                return gaps;
-            }
-            first = first.max(other.last + 1);
-        }
-        gaps.push(Self { first, last: self.last });
-        gaps
-    }
-}
-
-fn bits(address: IpAddr) -> u128 {
-    match address {
-        IpAddr::V4(address) => address.to_bits().into(),
-        IpAddr::V6(address) => address.to_bits(),
-    }
+fn span_of(prefix: &Prefix) -> Span {
+    Element::Prefix(*prefix).span()
 }
 
 /// A box of flows.
@@ -296,7 +269,7 @@ impl Flows {
     /// Returns the flows from outside to an endpoint. `None` stands for any protocol or port.
     fn inbound(protocol: Option<u8>, address: IpAddr, port: Option<u16>) -> Self {
         let all = Family::of(address).all(Side::Outside);
-        let flows = all.with(DESTINATION, Span::one(bits(address)));
+        let flows = all.with(DESTINATION, Span::one(Address::from(address).bits()));
         let flows = protocol.map_or(flows, |it| flows.with(PROTOCOL, Span::one(it.into())));
         port.map_or(flows, |port| flows.with(DESTINATION_PORT, Span::one(port.into())))
     }
@@ -304,6 +277,24 @@ impl Flows {
     const fn with(mut self, dimension: usize, span: Span) -> Self {
         self.spans[dimension] = span;
         self
+    }
+
+    /// Returns the flows of this box in a range, if there are any.
+    fn narrowed(self, dimension: usize, span: Span) -> Option<Self> {
+        let is_foreign = self.family == Family::V6 && span.within(IPV4) == Some(span);
+        span.within(self.spans[dimension])
+            .filter(|_| !is_foreign)
+            .map(|it| self.with(dimension, it))
+    }
+
+    /// Returns the first and the last flow.
+    fn corners(self) -> [Self; 2] {
+        let ends = [self.spans.map(|span| span.first), self.spans.map(|span| span.last)];
+        ends.map(|numbers| Self { spans: numbers.map(Span::one), ..self })
+    }
+
+    fn first_point(self) -> Point {
+        Point { side: self.side, numbers: self.spans.map(|span| span.first) }
     }
 
     /// Whether this box contains one that overlaps it.
@@ -341,9 +332,9 @@ impl Flows {
 mod tests {
     use super::*;
     use crate::config::cluster_document::ClusterDocument;
-    use crate::nf::rules::RULES_MAX;
+    use crate::nf::rules::{RULES_MAX, RuleSet};
     use nearstate_placement::FlowTuple;
-    use nearstate_store::{Address, Endpoint};
+    use nearstate_store::Endpoint;
     use proptest::prelude::*;
     use proptest::sample::select;
 

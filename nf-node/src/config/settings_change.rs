@@ -33,6 +33,7 @@ pub fn effects(old: &ChainConfig, new: &ChainConfig) -> Result<Vec<String>, Fixe
     functions(old, new, &mut lines);
     lines.extend(old.extensions.effects(&new.extensions));
     firewall(old.firewall.as_ref(), new.firewall.as_ref(), &mut lines);
+    sets(old, new, &mut lines);
     prefixes("inside", &old.inside, &new.inside, &mut lines);
     nats(old, new, &mut lines);
     services(old, new, &mut lines);
@@ -176,18 +177,40 @@ fn count_changes<T: Ord>(old: impl Iterator<Item = T>, new: impl Iterator<Item =
     }
 }
 
+/// The flows that other rules and sets apply to.
+const NEW_FLOWS: &str = "new flows, and open flows go on unless you also end the denied ones";
+
+fn sets(old: &ChainConfig, new: &ChainConfig, lines: &mut Vec<String>) {
+    let mut before: BTreeMap<_, _> = old.sets.iter().map(|set| (&set.name, set)).collect();
+    for set in &new.sets {
+        let change = match before.remove(&set.name) {
+            None => "added".to_owned(),
+            Some(old) if old.file != set.file => "another file".to_owned(),
+            Some(old) if old.except != set.except => "other exceptions".to_owned(),
+            Some(old) if old == set => continue,
+            Some(old) => count_changes(old.elements.iter(), set.elements.iter()),
+        };
+        lines.push(format!("set {}: {change}; rules apply it to {NEW_FLOWS}", set.name));
+    }
+    lines.extend(before.keys().map(|name| format!("set {name}: removed")));
+}
+
 fn firewall(old: Option<&FirewallConfig>, new: Option<&FirewallConfig>, lines: &mut Vec<String>) {
     let rules = |section: Option<&FirewallConfig>| {
         section.map(|section| section.rules.clone()).unwrap_or_default()
     };
+    let file = |section: Option<&FirewallConfig>| section?.rules_file.as_ref()?.digest();
+    if file(old) != file(new) {
+        lines.push(format!("firewall rules: another file; they decide on {NEW_FLOWS}"));
+    }
+    if old.is_some_and(|it| it.count_rules) != new.is_some_and(|it| it.count_rules) {
+        lines.push("firewall: `count_rules` changes no verdict".to_owned());
+    }
     let old = rules(old);
     let new = rules(new);
     if old != new {
         let count = count_changes(old.iter(), new.iter());
-        lines.push(format!(
-            "firewall rules: {count}; they decide on new flows, and open flows go on \
-             unless you also end the denied ones"
-        ));
+        lines.push(format!("firewall rules: {count}; they decide on {NEW_FLOWS}"));
     }
 }
 

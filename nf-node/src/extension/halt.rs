@@ -75,6 +75,12 @@ impl Reason {
         Self { class, ..self }
     }
 
+    /// Returns the counter of these drops, for [`super::Call::log`].
+    #[must_use]
+    pub const fn counter(self) -> Counter {
+        self.counter
+    }
+
     /// Drops the packet silently, and discards the changes that its pass has requested.
     #[inline]
     pub const fn drop(self) -> Halt {

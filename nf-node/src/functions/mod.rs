@@ -4,6 +4,7 @@ pub(crate) mod balancer;
 mod built_in;
 mod expected;
 mod ftp;
+mod rules;
 mod tftp;
 
 use crate::extension::Definition;
@@ -12,6 +13,7 @@ use crate::extension::Definition;
 pub(crate) static SHIPPED: &[&Definition] = &[
     &built_in::FIREWALL,
     // Parts of the firewall.
+    &rules::RULES,
     // The helpers overrule the firewall's rules, but not its limits, so they stand between them.
     &ftp::FTP,
     &tftp::TFTP,

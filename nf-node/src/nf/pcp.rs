@@ -35,7 +35,7 @@ use crate::nf::rules::{Action, RuleSet};
 use crate::nf::timeouts::LifetimeError;
 use crate::nf::{Changes, state_key};
 use crate::packet::headers::pcp::{ErrorCode, Map, Reply};
-use nearstate_placement::{FlowTuple, Side};
+use nearstate_placement::FlowTuple;
 use nearstate_store::table::lifetimes::TTL_MAX_S;
 use nearstate_store::{
     Address, Condition, Endpoint, Entry, Key, SlotId, TenantId, Value, Wish, Write,
@@ -316,7 +316,7 @@ impl PcpServer {
         let any = if ask.host.ipv4().is_some() { Address::v4([0; 4]) } else { any };
         let source = Endpoint { address: any, port: 0 };
         let tuple = FlowTuple { protocol: ask.map.protocol, source, destination: ask.inside() };
-        let decide = |rules: &RuleSet| rules.decide(Side::Outside, &tuple);
+        let decide = |rules: &RuleSet| rules.decide_for_any_source(&tuple);
         self.rules.as_ref().and_then(decide) == Some(Action::Deny)
     }
 }

@@ -1,39 +1,48 @@
 //! Firewall rules: an ordered list with one rule in each line. The first rule that matches decides.
 //!
 //! ```text
-//! allow|deny  in|out  PROTOCOL  [from ADDRESSES] [port PORTS] [to ADDRESSES] [port PORTS]
+//! allow|deny|reject  in|out  PROTOCOLS [type TYPES]
+//!     [from ADDRESSES] [port PORTS] [to ADDRESSES] [port PORTS]  [log] [name NAME]
 //!
-//! allow out tcp from 10.0.0.0/8 to any port 80-443
-//! allow in icmp
-//! allow in esp from 192.0.2.0/24
+//! allow out tcp from 10.0.0.0/8 to any port 80,443
+//! reject in tcp from not @office to any port 22 log name ssh
 //! deny in any
 //! ```
 //!
-//! PROTOCOL is `any`, `tcp`, `udp`, `icmp`, `gre`, `esp`, `ah`, `sctp`, `ipip`, `6in4`, or `proto`
-//! and a number. `icmp` matches echo packets of both IP versions. ICMP errors need no rule: they
-//! are allowed with the flow that they quote. ADDRESSES is `any`, an address, or a prefix such as
-//! `10.0.0.0/8` or `2001:db8::/32`. `port` belongs to the endpoint before it, or to the destination
-//! if there is none before it.
+//! `docs/rules.md` describes the language. [`FullRule`] has all of it, and [`Rule`] the part
+//! without lists, sets and options.
 //!
 //! Rules decide on the first packet of a flow; the flow's state decides on later packets. This
-//! module reads no state. It searches the list from the start for each new flow, so [`RULES_MAX`]
-//! limits the cost.
+//! module reads no state.
 
+mod element;
+mod index;
+mod list;
+mod parse;
+mod ranges;
+pub(crate) mod selector;
+mod sets;
 #[cfg(test)]
 mod tests;
+mod words;
 
 pub use crate::packet::prefix::{Prefix, PrefixError};
 use core::fmt;
 use core::str::FromStr;
-use nearstate_placement::steering::ip_protocol::{self, Named};
+pub(crate) use element::{Element, Kind};
+pub use list::{FullRule, RuleSet};
+use nearstate_placement::steering::ip_protocol::Named;
 use nearstate_placement::{FlowTuple, Side};
 use nearstate_store::Endpoint;
+pub(crate) use ranges::{IPV4, Span};
+pub(crate) use selector::{IcmpAnswer, Point, Selector};
+pub(crate) use sets::{Set, SetBuilder, Sets, check_count, elements_of};
 use thiserror::Error;
 
 /// The largest number of rules of one firewall.
-pub const RULES_MAX: usize = 1024;
+pub const RULES_MAX: usize = 16_384;
 /// The largest length of a rule's text in bytes.
-pub const RULE_TEXT_MAX: usize = 256;
+pub const RULE_TEXT_MAX: usize = 1024;
 
 /// The decision of a rule on packets that it matches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,7 +133,7 @@ impl RuleEnd {
     }
 }
 
-/// A firewall rule.
+/// A firewall rule without lists, sets and options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rule {
     /// The decision.
@@ -190,129 +199,20 @@ pub enum RuleError {
     /// The line is too long.
     #[error("the rule has {0} bytes, more than the limit of {RULE_TEXT_MAX}")]
     TooLong(usize),
-}
-
-/// The words of a line, and the number of the current one.
-struct Words<'a> {
-    words: core::str::SplitWhitespace<'a>,
-    at: usize,
-}
-
-impl<'a> Words<'a> {
-    fn next(&mut self, expected: &'static str) -> Result<&'a str, RuleError> {
-        let word = self.words.next().ok_or(RuleError::Ends { after: self.at, expected })?;
-        self.at += 1;
-        Ok(word)
-    }
-
-    fn next_if_any(&mut self) -> Option<&'a str> {
-        let word = self.words.next();
-        self.at += usize::from(word.is_some());
-        word
-    }
-
-    fn wrong(&self, word: &str, why: impl Into<String>) -> RuleError {
-        RuleError::Word { at: self.at, word: word.to_owned(), why: why.into() }
-    }
-
-    fn addresses(&mut self) -> Result<Option<Prefix>, RuleError> {
-        match self.next("'any', an address or a prefix")? {
-            "any" => Ok(None),
-            word => word.parse().map(Some).map_err(|why: String| self.wrong(word, why)),
-        }
-    }
-
-    fn protocol(&mut self) -> Result<RuleProtocol, RuleError> {
-        let number = match self.next("a protocol")? {
-            "any" => return Ok(RuleProtocol::Any),
-            "proto" => {
-                let word = self.next("the number of a protocol")?;
-                word.parse().map_err(|_| self.wrong(word, "protocols are 0 to 255"))?
-            }
-            word => ip_protocol::number(word).or_else(|| word.parse().ok()).ok_or_else(|| {
-                self.wrong(
-                    word,
-                    "the protocol is 'any', 'tcp', 'udp', 'icmp', 'gre', 'esp', 'ah', 'sctp', \
-                     'ipip', '6in4', or 'proto' and a number",
-                )
-            })?,
-        };
-        Ok(RuleProtocol::of(number))
-    }
-
-    fn ports(&mut self) -> Result<(u16, u16), RuleError> {
-        let word = self.next("a port or a range of ports")?;
-        let (first, last) = word.split_once('-').unwrap_or((word, word));
-        match (first.parse::<u16>(), last.parse::<u16>()) {
-            (Ok(first), Ok(last)) if 0 < first && first <= last => Ok((first, last)),
-            _ if word.contains(',') => {
-                Err(self.wrong(word, "a rule has one port or one range: write a rule for each"))
-            }
-            _ => Err(self.wrong(word, "ports are 1 to 65535, a range is written 80-443")),
-        }
-    }
+    /// The rule with this number has the same name.
+    #[error("rule {0} has this name too: rename one")]
+    NameTaken(usize),
+    /// The line is valid, but a [`Rule`] cannot express it.
+    #[error("the rule has lists or options: parse it with `RuleSet::parse`")]
+    NotPlain,
 }
 
 impl FromStr for Rule {
     type Err = RuleError;
 
     fn from_str(text: &str) -> Result<Self, RuleError> {
-        if text.len() > RULE_TEXT_MAX {
-            return Err(RuleError::TooLong(text.len()));
-        }
-        let mut words = Words { words: text.split_whitespace(), at: 0 };
-        let action = match words.next("'allow' or 'deny'")? {
-            "allow" => Action::Allow,
-            "deny" => Action::Deny,
-            word => return Err(words.wrong(word, "a rule begins with 'allow' or 'deny'")),
-        };
-        let side = match words.next("'in' or 'out'")? {
-            "in" => Side::Outside,
-            "out" => Side::Inside,
-            word => return Err(words.wrong(word, "the direction is 'in' or 'out'")),
-        };
-        let protocol = words.protocol()?;
-        let (source, destination) = parse_ends(&mut words, protocol)?;
-        Ok(Self { action, side, protocol, source, destination })
+        FullRule::parse(text, &Sets::default())?.plain.map(|rule| *rule).ok_or(RuleError::NotPlain)
     }
-}
-
-fn parse_ends(
-    words: &mut Words<'_>,
-    protocol: RuleProtocol,
-) -> Result<(RuleEnd, RuleEnd), RuleError> {
-    let has_ports = matches!(protocol, RuleProtocol::Tcp | RuleProtocol::Udp);
-    let mut source = RuleEnd::default();
-    let mut destination = RuleEnd::default();
-    let mut from_seen = false;
-    let mut to_seen = false;
-    while let Some(word) = words.next_if_any() {
-        match word {
-            "from" if !from_seen && !to_seen => {
-                from_seen = true;
-                source.prefix = words.addresses()?;
-            }
-            "to" if !to_seen => {
-                to_seen = true;
-                destination.prefix = words.addresses()?;
-            }
-            "port" if !has_ports => {
-                return Err(words.wrong(word, "only 'tcp' and 'udp' have ports"));
-            }
-            "port" => {
-                let end = if from_seen && !to_seen { &mut source } else { &mut destination };
-                if end.ports.is_some() {
-                    return Err(words.wrong(word, "this end already has ports"));
-                }
-                end.ports = Some(words.ports()?);
-            }
-            "from" | "to" => {
-                return Err(words.wrong(word, "use 'from' and 'to' once each, 'from' before 'to'"));
-            }
-            _ => return Err(words.wrong(word, "expected 'from', 'to' or 'port'")),
-        }
-    }
-    Ok((source, destination))
 }
 
 /// Reasons why a list of rules is invalid.
@@ -331,44 +231,4 @@ pub enum RuleSetError {
     /// There are too many rules.
     #[error("a firewall has at most {RULES_MAX} rules, this one has {0}")]
     TooMany(usize),
-}
-
-/// Rules in the order in which they are checked.
-#[derive(Clone, Debug, PartialEq, Eq, Default)]
-pub struct RuleSet {
-    rules: Vec<Rule>,
-}
-
-impl RuleSet {
-    /// Parses the lines of a list.
-    ///
-    /// # Errors
-    /// Names the first wrong line, and the wrong word in it.
-    pub fn parse<T: AsRef<str>>(lines: &[T]) -> Result<Self, RuleSetError> {
-        if lines.len() > RULES_MAX {
-            return Err(RuleSetError::TooMany(lines.len()));
-        }
-        let rules = lines.iter().enumerate().map(|(at, line)| {
-            let text = line.as_ref();
-            text.parse().map_err(|error| RuleSetError::Rule {
-                number: at + 1,
-                text: text.chars().take(RULE_TEXT_MAX).collect(),
-                error,
-            })
-        });
-        Ok(Self { rules: rules.collect::<Result<_, _>>()? })
-    }
-
-    /// Returns the decision of the first rule that matches this packet, or `None` if no rule
-    /// matches.
-    #[must_use]
-    pub fn decide(&self, side: Side, tuple: &FlowTuple) -> Option<Action> {
-        self.rules.iter().find(|rule| rule.matches(side, tuple)).map(|rule| rule.action)
-    }
-
-    /// Returns the rules in order.
-    #[must_use]
-    pub fn rules(&self) -> &[Rule] {
-        &self.rules
-    }
 }

@@ -18,7 +18,7 @@ use crate::extension::pass::Pass;
 use crate::frame::Frame;
 use crate::nf::entry_words::entry_words;
 use crate::nf::fragments::{self, Decision, FragmentNames, Joining};
-use crate::nf::rules::{Action, RuleSet};
+use crate::nf::rules::{Action, Point, RuleSet};
 use crate::nf::{Changes, NetworkFunction};
 use crate::packet;
 use crate::packet::fragment::{Datagram, Fragment, Piece};
@@ -359,9 +359,10 @@ struct Passed {
 
 /// Returns a line with the rule that denies a new flow, if one does.
 fn denial_words(rules: &RuleSet, side: Side, tuple: &FlowTuple) -> Option<String> {
-    let (number, rule) = (1..).zip(rules.rules()).find(|(_, rule)| rule.matches(side, tuple))?;
-    let is_denied = rules.decide(side, tuple) == Some(Action::Deny);
-    is_denied.then(|| format!("\n  rule    number {number}: {rule}"))
+    let at = rules.position(&Point::of_flow(side, tuple))?;
+    let rule = Some(&rules.all()[at]).filter(|rule| rule.action == Action::Deny)?;
+    let text = rule.plain.as_ref().map_or_else(|| rule.text().to_owned(), ToString::to_string);
+    Some(format!("\n  rule    number {}: {text}", at + 1))
 }
 
 impl PacketTracer<'_> {

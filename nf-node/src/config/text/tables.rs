@@ -75,6 +75,7 @@ pub const CHAIN_TABLES: &[Table] = &[
             "functions",
             "inside",
             "remote",
+            "set",
             "nat",
             "nat64",
             "firewall",
@@ -95,6 +96,7 @@ pub const CHAIN_TABLES: &[Table] = &[
             "static",
         ],
     ),
+    ("chain.set", &["name", "elements", "file", "except"]),
     ("chain.nat.static", &["external", "inside", "protocol"]),
     (
         "chain.nat64",
@@ -110,7 +112,7 @@ pub const CHAIN_TABLES: &[Table] = &[
         ],
     ),
     ("chain.nat64.static", &["external", "inside", "protocol"]),
-    ("chain.firewall", &["rules", "rule_epoch", "adopts_open_flows"]),
+    ("chain.firewall", &["rules", "rules_file", "count_rules", "rule_epoch", "adopts_open_flows"]),
     ("chain.load_balancer", &["seed", "epoch", "table_size", "service"]),
     ("chain.load_balancer.service", &["protocol", "address", "backends", "method", "check"]),
     (

@@ -21,7 +21,7 @@ const R: &str = "192.0.2.1:80";
 fn chain(rules: &[&str]) -> Chain {
     let mut config = ChainConfig::named(&["firewall"]).unwrap();
     let rules = rules.iter().map(|rule| (*rule).to_owned()).collect();
-    config.firewall = Some(FirewallConfig { rules, rule_epoch: 5, adopts_open_flows: None });
+    config.firewall = Some(FirewallConfig { rules, rule_epoch: 5, ..FirewallConfig::default() });
     Chain::new(&config, 16).unwrap()
 }
 

@@ -46,8 +46,8 @@ fn a_parsed_rule_prints_in_its_standard_form() {
 #[test]
 fn an_error_names_the_wrong_word() {
     let rows = [
-        ("", "the rule ends after word 0; 'allow' or 'deny' is missing"),
-        ("permit in any", "word 1, 'permit', is wrong: a rule begins with 'allow' or 'deny'"),
+        ("", "the rule ends after word 0; 'allow', 'deny' or 'reject' is missing"),
+        ("permit in any", "word 1, 'permit', is wrong: a rule begins with 'allow', 'deny'"),
         ("allow", "the rule ends after word 1; 'in' or 'out' is missing"),
         ("allow through any", "word 2, 'through', is wrong: the direction is 'in' or 'out'"),
         ("allow in", "the rule ends after word 2; a protocol is missing"),

@@ -1,0 +1,164 @@
+//! The named sets of a chain: their tables, their content, and changes of single elements.
+
+use super::{ChainConfig, ChainConfigError};
+use crate::config::files::SettingsFile;
+use crate::nf::rules::{Element, Kind, Set, SetBuilder, Sets, check_count, elements_of};
+use serde::{Deserialize, Deserializer, Serialize};
+
+/// Most sets of a chain.
+const SETS_MAX: usize = 4096;
+
+/// A named set of addresses or of ports.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct SetConfig {
+    /// The name, which rules write behind `@`.
+    pub name: String,
+    /// Addresses, prefixes and ranges of addresses; or ports and ranges of ports.
+    #[serde(default, deserialize_with = "texts", skip_serializing_if = "Vec::is_empty")]
+    pub elements: Vec<String>,
+    /// A file with further elements.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub file: Option<SettingsFile>,
+    /// Elements that the set does not have, whatever `elements` and the file say.
+    #[serde(default, deserialize_with = "texts", skip_serializing_if = "Vec::is_empty")]
+    pub except: Vec<String>,
+}
+
+fn texts<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
+    let text = |value| match value {
+        toml::Value::String(text) => text,
+        port => port.to_string(),
+    };
+    Ok(Vec::deserialize(from)?.into_iter().map(text).collect())
+}
+
+/// An error at a key of a set's table.
+struct WrongKey {
+    key: String,
+    message: String,
+}
+
+fn wrong(key: impl Into<String>, message: String) -> WrongKey {
+    WrongKey { key: key.into(), message }
+}
+
+/// What a set has, after its file and its exceptions.
+#[derive(Debug)]
+pub struct SetContent(Set);
+
+impl SetContent {
+    /// Returns `addresses` or `ports`, and `None` if the set lists nothing.
+    #[must_use]
+    pub fn kind(&self) -> Option<&'static str> {
+        self.0.kind.map(Kind::name)
+    }
+
+    /// Returns the elements in order. Those that overlap or touch are joined.
+    pub fn elements(&self) -> impl Iterator<Item = impl core::fmt::Display> {
+        self.0.elements()
+    }
+
+    /// Whether the set has all of an element.
+    ///
+    /// # Errors
+    /// If the text is no element.
+    pub fn contains(&self, element: &str) -> Result<bool, String> {
+        Ok(self.0.covers(element.trim().parse()?))
+    }
+}
+
+impl SetConfig {
+    fn build(&self) -> Result<Set, WrongKey> {
+        let mut set = SetBuilder::default();
+        if let Some(file) = &self.file {
+            for (number, line) in file.lines().map_err(|why| wrong("file", why))? {
+                let at_line = |why| wrong("file", format!("{}, line {number}: {why}", file.path()));
+                set.include(line).map_err(at_line)?;
+            }
+        }
+        for (at, text) in self.elements.iter().enumerate() {
+            let added = text.lines().try_for_each(|line| set.include(line));
+            added.map_err(|why| wrong(format!("elements.{at}"), why))?;
+        }
+        for (at, text) in self.except.iter().enumerate() {
+            let added = text.lines().try_for_each(|line| set.except(line));
+            added.map_err(|why| wrong(format!("except.{at}"), why))?;
+        }
+        Ok(set.finish())
+    }
+
+    /// Returns what the set has.
+    ///
+    /// # Errors
+    /// If an element is wrong, or the content of the file is missing.
+    pub fn content(&self) -> Result<SetContent, String> {
+        self.build().map(SetContent).map_err(|wrong| wrong.message)
+    }
+
+    /// Adds elements, and ends exceptions for them. They stay when the file changes.
+    ///
+    /// # Errors
+    /// If an element is wrong.
+    pub fn add(&mut self, texts: &[String]) -> Result<(), String> {
+        let listed = Self { elements: self.elements.clone(), ..Self::default() }.content()?;
+        let added = Self { elements: texts.to_vec(), ..Self::default() }.content()?;
+        cut_out(&mut self.except, &added.0)?;
+        let new = added.0.elements().filter(|element| !listed.0.covers(*element));
+        self.elements.extend(new.map(|element| element.to_string()));
+        Ok(())
+    }
+
+    /// Removes elements. Those in the file become exceptions, which stay when the file changes.
+    ///
+    /// # Errors
+    /// As [`SetConfig::content`].
+    pub fn remove(&mut self, texts: &[String]) -> Result<(), String> {
+        let removed = Self { elements: texts.to_vec(), ..Self::default() }.content()?;
+        cut_out(&mut self.elements, &removed.0)?;
+        let left = self.content()?;
+        let in_file = removed.0.elements().filter(|element| left.0.overlaps(*element));
+        self.except.extend(in_file.map(|element| element.to_string()));
+        Ok(())
+    }
+}
+
+/// Takes a set out of a list. Entries that have no part of it keep their text.
+fn cut_out(list: &mut Vec<String>, cut: &Set) -> Result<(), String> {
+    let mut kept = Vec::new();
+    for text in &*list {
+        let all: Vec<Element> = text.lines().flat_map(elements_of).collect::<Result<_, _>>()?;
+        if all.iter().any(|element| cut.overlaps(*element)) {
+            kept.extend(all.into_iter().flat_map(|it| cut.rest_of(it)).map(|it| it.to_string()));
+        } else {
+            kept.push(text.clone());
+        }
+    }
+    *list = kept;
+    Ok(())
+}
+
+impl ChainConfig {
+    /// Builds the chain's sets.
+    pub(crate) fn sets(&self) -> Result<Sets, ChainConfigError> {
+        if self.sets.len() > SETS_MAX {
+            let message = format!("a chain has at most {SETS_MAX} sets: join some");
+            return Err(ChainConfigError::Function { key: "set".to_owned(), message });
+        }
+        let mut sets = Sets::default();
+        let mut listed = 0;
+        for (at, config) in self.sets.iter().enumerate() {
+            let added = config.build().and_then(|set| {
+                listed += set.listed;
+                let added = check_count(listed).and_then(|()| sets.insert(&config.name, set));
+                added.map_err(|why| wrong("name", why))
+            });
+            added.map_err(|WrongKey { key, message }| ChainConfigError::Function {
+                key: format!("set.{at}.{key}"),
+                message: format!("set '{}': {message}", config.name),
+            })?;
+        }
+        Ok(sets)
+    }
+}

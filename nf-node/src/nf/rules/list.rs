@@ -1,0 +1,157 @@
+//! The ordered rules of a firewall, and the search for the first one that matches.
+
+use super::index::Index;
+use super::selector::{Point, Selector};
+use super::sets::Sets;
+use super::words::without_comment;
+use super::{Action, RULES_MAX, Rule, RuleError, RuleSetError};
+use nearstate_placement::{FlowTuple, Side};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Most plain rules for which a search from the start is faster than the index.
+const SHORT_MAX: usize = 16;
+/// Most characters of a wrong rule that an error quotes.
+const QUOTED_MAX: usize = 256;
+
+/// A rule with everything that the language can say.
+#[derive(Debug, PartialEq, Eq)]
+pub struct FullRule {
+    pub(crate) selector: Selector,
+    pub(crate) action: Action,
+    /// Whether the sender of a denied packet gets an answer.
+    pub(crate) rejects: bool,
+    pub(crate) logs: bool,
+    pub(super) name: Option<String>,
+    pub(super) text: String,
+    pub(crate) plain: Option<Box<Rule>>,
+}
+
+impl FullRule {
+    /// Returns the rule as it was written, without its comment and with single spaces.
+    #[must_use]
+    pub fn text(&self) -> &str {
+        &self.text
+    }
+
+    /// Returns the word behind `name`.
+    #[must_use]
+    pub fn name(&self) -> Option<&str> {
+        self.name.as_deref()
+    }
+
+    /// Returns the label of the rule's counter: its name, or else its text.
+    #[must_use]
+    pub fn label(&self) -> &str {
+        self.name().unwrap_or(&self.text)
+    }
+}
+
+/// Rules in the order in which they are checked.
+#[derive(Clone, Debug, PartialEq, Eq, Default)]
+pub struct RuleSet {
+    plain: Vec<Rule>,
+    /// Whether `plain` is too long for a search, or lacks rules.
+    needs_index: bool,
+    shared: Arc<Indexed>,
+}
+
+#[derive(Debug, Default)]
+struct Indexed {
+    rules: Vec<FullRule>,
+    index: Index,
+}
+
+impl PartialEq for Indexed {
+    /// Ignores how the rules are spelled.
+    fn eq(&self, other: &Self) -> bool {
+        fn meaning(rule: &FullRule) -> impl PartialEq {
+            (&rule.selector, rule.action, rule.rejects, rule.logs, &rule.name)
+        }
+        self.rules.iter().map(meaning).eq(other.rules.iter().map(meaning))
+    }
+}
+
+impl Eq for Indexed {}
+
+impl RuleSet {
+    /// Parses the lines of a list that names no sets. [`crate::ChainConfig::rule_set`] knows sets.
+    ///
+    /// # Errors
+    /// Names the first wrong line, and the wrong word in it.
+    pub fn parse<T: AsRef<str>>(lines: &[T]) -> Result<Self, RuleSetError> {
+        Self::parse_with(lines, &Sets::default())
+    }
+
+    pub(crate) fn parse_with<T: AsRef<str>>(
+        lines: &[T],
+        sets: &Sets,
+    ) -> Result<Self, RuleSetError> {
+        if lines.len() > RULES_MAX {
+            return Err(RuleSetError::TooMany(lines.len()));
+        }
+        let mut rules = Vec::with_capacity(lines.len());
+        let mut names = BTreeMap::new();
+        for (number, line) in (1..).zip(lines.iter().map(AsRef::as_ref)) {
+            let wrong = |error| RuleSetError::Rule {
+                number,
+                text: line.chars().take(QUOTED_MAX).collect(),
+                error,
+            };
+            let rule = FullRule::parse(line, sets).map_err(wrong)?;
+            if let Some(other) = rule.name.clone().and_then(|name| names.insert(name, number)) {
+                return Err(wrong(RuleError::NameTaken(other)));
+            }
+            rules.push(rule);
+        }
+        let index = Index::new(&rules.iter().map(|rule| &rule.selector).collect::<Vec<_>>());
+        let plain: Vec<Rule> = rules.iter().filter_map(|it| it.plain.as_deref().copied()).collect();
+        let needs_index = rules.len() > plain.len().min(SHORT_MAX);
+        Ok(Self { plain, needs_index, shared: Arc::new(Indexed { rules, index }) })
+    }
+
+    /// Whether a line of a file has a rule, and not only a comment.
+    pub(crate) fn is_rule(line: &str) -> bool {
+        !without_comment(line).trim().is_empty()
+    }
+
+    /// Returns the decision of the first rule that matches this packet, or `None` if no rule
+    /// matches.
+    #[must_use]
+    pub fn decide(&self, side: Side, tuple: &FlowTuple) -> Option<Action> {
+        if self.needs_index {
+            return self.decide_by_index(side, tuple);
+        }
+        self.plain.iter().find(|rule| rule.matches(side, tuple)).map(|rule| rule.action)
+    }
+
+    #[inline(never)]
+    fn decide_by_index(&self, side: Side, tuple: &FlowTuple) -> Option<Action> {
+        self.position(&Point::of_flow(side, tuple)).map(|at| self.all()[at].action)
+    }
+
+    /// Returns the position of the first rule that matches.
+    pub(crate) fn position(&self, point: &Point) -> Option<usize> {
+        self.shared.index.first(point, |at| self.all()[at].selector.holds(point))
+    }
+
+    /// Decides on a flow from outside by those rules that apply to every source.
+    pub(crate) fn decide_for_any_source(&self, tuple: &FlowTuple) -> Option<Action> {
+        let point = Point::of_flow(Side::Outside, tuple);
+        let applies = |it: &Selector| it.holds(&point) && it.has_any_source();
+        let found = self.shared.index.first(&point, |at| applies(&self.all()[at].selector));
+        found.map(|at| self.all()[at].action)
+    }
+
+    /// Returns the rules that a [`Rule`] can express, in order. [`RuleSet::all`] has all.
+    #[must_use]
+    pub fn rules(&self) -> &[Rule] {
+        &self.plain
+    }
+
+    /// Returns all rules in order.
+    #[must_use]
+    pub fn all(&self) -> &[FullRule] {
+        &self.shared.rules
+    }
+}

@@ -1,0 +1,175 @@
+//! Named sets of addresses or ports, and the lines that list their elements.
+
+use super::element::{Element, Kind};
+use super::ranges::{IPV4, Ranges, Span};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Most elements of all sets of a chain.
+pub(crate) const ELEMENTS_MAX: usize = 1_000_000;
+/// Most bytes of an element. A range of IPv6 addresses has 91 at most.
+const ELEMENT_BYTES_MAX: usize = 96;
+/// Most bytes of the name of a set or a rule.
+const NAME_BYTES_MAX: usize = 64;
+
+/// A set with its elements.
+#[derive(Debug)]
+pub(crate) struct Set {
+    /// `None` for a set without elements, which fits every place in a rule.
+    pub(crate) kind: Option<Kind>,
+    /// The number of listed elements and exceptions.
+    pub(crate) listed: usize,
+    pub(super) ranges: Arc<Ranges>,
+}
+
+impl Set {
+    /// Whether the set has all of an element.
+    pub(crate) fn covers(&self, element: Element) -> bool {
+        self.kind == Some(element.kind())
+            && element.spans().all(|span| self.ranges.within(span).next() == Some(span))
+    }
+
+    /// Whether the set has a part of an element.
+    pub(crate) fn overlaps(&self, element: Element) -> bool {
+        self.kind == Some(element.kind())
+            && element.spans().any(|span| self.ranges.within(span).next().is_some())
+    }
+
+    /// Returns the parts of an element that the set does not have.
+    pub(crate) fn rest_of(&self, element: Element) -> impl Iterator<Item = Element> {
+        let rests =
+            element.spans().flat_map(|span| span.without(self.ranges.within(span).collect()));
+        rests.map(move |span| Element::of_span(element.kind(), span))
+    }
+
+    /// Returns the content in order. Elements that overlap or touch are joined.
+    pub(crate) fn elements(&self) -> impl Iterator<Item = Element> {
+        let kind = self.kind.unwrap_or(Kind::Addresses);
+        let by_version =
+            |span: &Span| span.within(IPV4).into_iter().chain(span.without(vec![IPV4]));
+        self.ranges.spans.iter().flat_map(by_version).map(move |span| Element::of_span(kind, span))
+    }
+}
+
+/// The sets of a chain. Letter case does not count in their names.
+#[derive(Debug, Default)]
+pub(crate) struct Sets(BTreeMap<String, Set>);
+
+impl Sets {
+    pub(crate) fn insert(&mut self, name: &str, set: Set) -> Result<(), String> {
+        check_name(name)?;
+        match self.0.insert(name.to_ascii_lowercase(), set) {
+            Some(_) => Err(format!("two sets have the name '{name}': rename one")),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn get(&self, name: &str) -> Result<&Set, String> {
+        let name = name.to_ascii_lowercase();
+        self.0.get(&name).ok_or_else(|| {
+            match self.0.keys().find(|known| strsim::damerau_levenshtein(known, &name) <= 2) {
+                Some(near) => format!("there is no set '{name}'; did you mean @{near}?"),
+                None => format!("there is no set '{name}': add a [[chain.set]] with this name"),
+            }
+        })
+    }
+}
+
+/// Checks the name of a set or a rule.
+pub(super) fn check_name(name: &str) -> Result<(), String> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed) {
+        return Ok(());
+    }
+    Err(format!("a name has 1 to {NAME_BYTES_MAX} letters, digits, dashes, underscores or dots"))
+}
+
+/// Collects the elements of a set.
+#[derive(Default)]
+pub(crate) struct SetBuilder {
+    kind: Option<Kind>,
+    listed: usize,
+    included: Vec<Span>,
+    excepted: Vec<Span>,
+}
+
+impl SetBuilder {
+    /// Adds the elements of a line.
+    pub(crate) fn include(&mut self, line: &str) -> Result<(), String> {
+        for element in elements_of(line) {
+            let element = self.admit(element?)?;
+            self.included.extend(element.spans());
+        }
+        Ok(())
+    }
+
+    /// Keeps the elements of a line out of the set.
+    pub(crate) fn except(&mut self, line: &str) -> Result<(), String> {
+        for element in elements_of(line) {
+            let element = self.admit(element?)?;
+            self.excepted.extend(element.spans());
+        }
+        Ok(())
+    }
+
+    fn admit(&mut self, element: Element) -> Result<Element, String> {
+        let kind = *self.kind.get_or_insert(element.kind());
+        if kind != element.kind() {
+            let [has, other] = [kind, element.kind()].map(Kind::name);
+            return Err(format!("the set has {has}, so '{element}' needs a set of {other}"));
+        }
+        self.listed += 1;
+        check_count(self.listed).map(|()| element)
+    }
+
+    pub(crate) fn finish(self) -> Set {
+        let Self { kind, listed, mut included, mut excepted } = self;
+        if !excepted.is_empty() {
+            excepted.extend(Span::ALL.without(included));
+            included = Span::ALL.without(excepted);
+        }
+        Set { kind, listed, ranges: Arc::new(Ranges::new(included)) }
+    }
+}
+
+/// Checks a number of elements against the limit.
+pub(crate) fn check_count(elements: usize) -> Result<(), String> {
+    if elements > ELEMENTS_MAX {
+        return Err(format!("all sets have at most {ELEMENTS_MAX} elements: use wider prefixes"));
+    }
+    Ok(())
+}
+
+/// Parses the elements of a line. Commas, semicolons and spaces separate them.
+pub(crate) fn elements_of(line: &str) -> impl Iterator<Item = Result<Element, String>> {
+    let mut follows_address = false;
+    words_of(without_comment(line)).map(move |word| {
+        if word.len() > ELEMENT_BYTES_MAX {
+            return Err(format!("a word of {} bytes is no address or port", word.len()));
+        }
+        let is_address = !word.contains(['/', '-']);
+        let is_mask = word.starts_with("255.") || word.starts_with("0.") && word.ends_with(".255");
+        if core::mem::replace(&mut follows_address, is_address) && is_address && is_mask {
+            return Err(format!("'{word}' looks like a mask: write a length, as in 10.0.0.0/8"));
+        }
+        word.parse()
+    })
+}
+
+fn words_of(text: &str) -> impl Iterator<Item = &str> {
+    let separates =
+        |it: char| it.is_whitespace() || matches!(it, ',' | ';' | '"' | '\'' | '\u{feff}');
+    text.split(separates).filter(|word| !word.is_empty())
+}
+
+/// Removes a comment. Block lists begin one with `;`, but spreadsheets put that between elements.
+fn without_comment(line: &str) -> &str {
+    let line = line.split('#').next().unwrap_or_default();
+    let Some((before, after)) = line.split_once(';') else { return line };
+    let is_element = |word: &str| {
+        word.starts_with(|it: char| it.is_ascii_digit()) || word.parse::<Element>().is_ok()
+    };
+    let goes_on =
+        words_of(before).next().is_some() && words_of(after).next().is_some_and(is_element);
+    if goes_on { line } else { before }
+}
