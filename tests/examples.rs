@@ -79,6 +79,7 @@ fn the_examples_are_valid_configurations() {
         ("n3", "n3"),
         ("pcap", "n4"),
         ("gateway", "n1"),
+        ("gateway-balancer", "n1"),
         ("node", "n1"),
     ] {
         let config = NodeConfig::parse(&example(file)).unwrap();
@@ -107,7 +108,10 @@ fn gateway_with(block: &str) -> NodeConfig {
 
 #[test]
 fn the_examples_of_the_manual_fit_into_the_example_of_a_gateway() {
-    for block in ["ftp.md", "rules.md", "load-balancer.md"].into_iter().flat_map(toml_blocks) {
+    for block in ["ftp.md", "rules.md", "load-balancer.md", "nat-and-balancer.md"]
+        .into_iter()
+        .flat_map(toml_blocks)
+    {
         let checked = nearstate_nf_node::service::check(&gateway_with(&block));
         checked.unwrap_or_else(|error| panic!("{error}: {block}"));
     }
@@ -201,6 +205,7 @@ fn all_keys() -> Vec<String> {
     chain.load_balancer = ChainConfig::named(&["load-balancer"]).unwrap().load_balancer;
     chain.nat64 = ChainConfig::named(&["nat64"]).unwrap().nat64;
     chain.nat.as_mut().unwrap().static_mappings = vec![StaticConfig {
+        further_ports: 0,
         external: "198.19.0.1:443".parse().unwrap(),
         inside: "10.0.0.5:8443".parse().unwrap(),
         protocol: Some(ServiceProtocol::Tcp),

@@ -3,20 +3,22 @@
 //! A switch can compare fields but not compute a slot. Therefore each inside host and each range
 //! of external ports gets a rule with its owner. Packets without such a rule (IPv6 hosts, echoes,
 //! fragments, chains that steer by both endpoints) go to any live node, all packets of a flow to
-//! the same one.
+//! the same one. So do balanced flows, except that a port of source NAT shows its slot.
 
 use super::ranges::{self, Range};
+use super::roles::{self, Role, RoleEnd};
 use nearstate_nf_node::packet::headers::{tcp::PROTOCOL as TCP, udp::PROTOCOL as UDP};
 use nearstate_nf_node::packet::prefix::Prefix;
 use nearstate_nf_node::service::ChainSteering;
+use nearstate_placement::steering::ip_protocol::Named;
 use nearstate_placement::{Affinity, Side};
-use nearstate_store::SlotId;
+use nearstate_store::{Endpoint, SlotId};
 use std::fmt::Write as _;
 use std::ops::RangeInclusive;
 
 /// Cookie of the rules that count all packets for nodes.
 pub(super) const COUNTER: &str = "cookie=0x1";
-/// Largest number of inside hosts with rules of their own.
+/// Largest number of inside hosts, and of endpoints of a balancer, with rules of their own.
 const HOSTS_MAX: usize = 4096;
 
 /// The settings that do not depend on the map.
@@ -55,10 +57,9 @@ impl Wiring {
             return text;
         }
         let any = any.join(",");
-        let _ = writeln!(
-            text,
-            "table=1,priority=0,actions=bundle(symmetric_l4,0,hrw,ofport,members:{any})"
-        );
+        let to_any = format!("bundle(symmetric_l4,0,hrw,ofport,members:{any})");
+        let _ = writeln!(text, "table=1,priority=0,actions={to_any}");
+        self.write_balancer(owners, &to_any, &mut text);
         if self.chain.steering.affinity() == Affinity::InsideHost {
             self.write_hosts(owners, &mut text);
             for range in ranges::of(&self.chain, self.side) {
@@ -85,6 +86,39 @@ impl Wiring {
             if let Some(port) = self.owner(owners, ranges::slot_of_host(&self.chain, host.into())) {
                 let _ =
                     writeln!(text, "table=1,priority=10,ip,{word}={host},actions=output:{port}");
+            }
+        }
+    }
+
+    /// Keeps balanced packets from the rules of hosts and ranges, which would send all flows of a
+    /// backend to one node. Table 2 has the slots of source NAT's ports.
+    fn write_balancer(&self, owners: &[u32], to_any: &str, text: &mut String) {
+        let mut ends = roles::of(&self.chain, self.side);
+        ends.retain(|it| it.end.ipv4().is_some());
+        for RoleEnd { role, protocol, end } in ends.iter().take(HOSTS_MAX) {
+            let protocol = Named(*protocol);
+            let Endpoint { address, port } = end;
+            let _ = match role {
+                Role::Source => {
+                    writeln!(text, "table=1,priority=50,ip,nw_dst={address},actions=resubmit(,2)")
+                }
+                Role::Service | Role::Backend => {
+                    let end = if *role == Role::Service { "dst" } else { "src" };
+                    let fields = format!("{protocol},nw_{end}={address},tp_{end}={port}");
+                    writeln!(text, "table=1,priority=40,{fields},actions={to_any}")
+                }
+            };
+        }
+        if ends.iter().all(|it| it.role != Role::Source) {
+            return;
+        }
+        let _ = writeln!(text, "table=2,priority=0,actions={to_any}");
+        let mask = self.chain.steering.slots() - 1;
+        for (slot, owner) in owners.iter().enumerate() {
+            let Some(port) = self.port(*owner) else { continue };
+            for protocol in ["tcp", "udp"] {
+                let fields = format!("{protocol},tp_dst={slot:#x}/{mask:#x}");
+                let _ = writeln!(text, "table=2,priority=10,{fields},actions=output:{port}");
             }
         }
     }
@@ -128,9 +162,8 @@ fn masks(ports: RangeInclusive<u16>) -> impl Iterator<Item = (u16, u16)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::steerer::tests::{Numbers, chain};
+    use crate::steerer::tests::{Numbers, chain, with_balancer};
     use nearstate_placement::FlowTuple;
-    use nearstate_store::Endpoint;
     use std::net::Ipv4Addr;
 
     const NODES: [&str; 3] = ["n1", "n2", "n3"];
@@ -204,6 +237,23 @@ mod tests {
                 assert_eq!(sent(&rules, &tuple), owner.filter(|_| has_rule), "{tuple}");
             }
         }
+    }
+
+    #[test]
+    fn balanced_packets_are_spread_and_ports_of_source_nat_lead_to_their_owners() {
+        let mut wiring = wiring(Side::Inside, Affinity::InsideHost);
+        wiring.chain = with_balancer(wiring.chain, &Numbers(5));
+        let flows = wiring.flows(&[1, 3, 0]);
+        let map = wiring.chain.steering.service_map().unwrap();
+        let (_, Endpoint { address, port }) = map.backends()[0];
+        for rule in [
+            &format!("priority=40,tcp,nw_src={address},tp_src={port},actions=bundle"),
+            &format!("priority=50,ip,nw_dst={},actions=resubmit(,2)", map.sources()[0]),
+            "table=2,priority=10,udp,tp_dst=0x1/0x3ff,actions=output:n3",
+        ] {
+            assert!(flows.contains(rule), "{rule}");
+        }
+        assert!(!flows.contains("tp_dst=0x2/0x3ff"), "a slot without an owner has no rule");
     }
 
     #[test]

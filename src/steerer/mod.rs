@@ -16,6 +16,7 @@ mod links;
 mod obstacles;
 mod program;
 mod ranges;
+mod roles;
 mod settings_follower;
 mod switch;
 #[cfg(test)]

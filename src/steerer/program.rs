@@ -5,6 +5,7 @@
 
 use super::links::{Fault, Faults, Interface};
 use super::ranges::{self, Range, Rule};
+use super::roles::{self, RoleEnd};
 use super::settings_follower::Rules;
 use super::{SteerError, SteererPlan};
 use aya::Ebpf;
@@ -25,6 +26,9 @@ use std::{fmt, io};
 const RANGES_HALF: u32 = 1 << 16;
 const _: () = assert!(ranges::RANGES_MAX <= RANGES_HALF as usize);
 
+/// Number of entries in each half of the table of roles. No document of settings names as many.
+const ROLES_HALF: usize = 1 << 16;
+
 /// The program's `struct settings`.
 #[derive(Clone, Copy, Debug, Default)]
 struct Settings {
@@ -34,6 +38,7 @@ struct Settings {
     ranges_half: u32,
     common_ranges: u32,
     forwards: u32,
+    has_roles: bool,
     is_old: bool,
     gateway: Option<MacAddress>,
 }
@@ -44,6 +49,7 @@ impl Settings {
         let [gateway, rest] = self.gateway.map_or([0; 2], |MacAddress([a, b, c, d, e, f])| {
             [u32::from_le_bytes([a, b, c, d]), u32::from_le_bytes([e, f, 1, 0])]
         });
+        let rest = rest | u32::from(self.has_roles) << 24;
         let own =
             [owners_half, ranges_half, common_ranges, forwards, self.is_old.into(), gateway, rest];
         [&self.steering[..], &own].concat().try_into().expect("nine and seven words")
@@ -74,6 +80,15 @@ fn range_words(range: &Range) -> [u16; 8] {
     let [low, high] = [address as u16, (address >> 16) as u16];
     let protocol = range.protocol.unwrap_or(0).into();
     [*range.ports.start(), low, high, protocol, *range.ports.end(), rule, number, addresses]
+}
+
+/// The program's `struct role_key`.
+type RoleKey = [u64; 3];
+
+fn role_key(&RoleEnd { role, protocol, end }: &RoleEnd, half: u32) -> RoleKey {
+    let [first, second] = end.address.words();
+    let [low, high] = end.port.to_le_bytes();
+    [first, second, u64::from_le_bytes([low, high, 0, 0, protocol, role as u8, half as u8, 0])]
 }
 
 /// Packet counters.
@@ -122,6 +137,8 @@ pub(super) struct Program {
     settings: Settings,
     /// The half of the table `versions` that has these settings.
     settings_half: u32,
+    /// The keys in each half of the table of roles.
+    roles: [Vec<RoleKey>; 2],
 }
 
 impl Program {
@@ -129,7 +146,8 @@ impl Program {
     fn new(side: Side) -> Result<Self, SteerError> {
         let ebpf = Ebpf::load(xdp::OBJECT)?;
         let (connected, hook) = (BTreeMap::new(), Hook::TrafficControl);
-        Ok(Self { connected, ebpf, hook, side, settings: Settings::default(), settings_half: 0 })
+        let (settings, roles) = Default::default();
+        Ok(Self { connected, ebpf, hook, side, settings, settings_half: 0, roles })
     }
 
     pub(super) fn start(plan: &SteererPlan, rules: &Rules) -> Result<Self, SteerError> {
@@ -281,7 +299,10 @@ impl Program {
             table.set(at, range_words(range), 0)?;
         }
         let common = ranges.partition_point(|range| range.protocol.is_none());
+        let ends = roles::of(&rules.chain, self.side);
+        self.set_roles(&ends, ranges_half)?;
         self.publish(Settings {
+            has_roles: !ends.is_empty(),
             steering: steering_words(rules, self.side),
             ranges_half,
             common_ranges: common as u32,
@@ -289,6 +310,20 @@ impl Program {
             gateway: rules.gateway,
             ..self.settings
         })
+    }
+
+    /// Replaces the unused half of the table of roles.
+    fn set_roles(&mut self, ends: &[RoleEnd], half: u32) -> Result<(), SteerError> {
+        let mut table: HashMap<&mut MapData, RoleKey, u8> = table(&mut self.ebpf, "roles")?;
+        let keys = &mut self.roles[half as usize];
+        while let Some(key) = keys.pop() {
+            table.remove(&key)?;
+        }
+        for key in ends.iter().take(ROLES_HALF).map(|end| role_key(end, half)) {
+            table.insert(key, 0, 0)?;
+            keys.push(key);
+        }
+        Ok(())
     }
 
     /// Sets whether the map may be old.

@@ -2,6 +2,7 @@
 //!
 //! A packet from outside gets its slot from the first range that contains its destination: a port
 //! forward, else a range for all protocols. Without a range, the destination is an inside host.
+//! The endpoints of a load balancer come before all ranges (`roles`).
 //!
 //! **Invariant:** The ranges give each packet the slot that [`Steering::slot`] gives it. Test:
 //! `the_program_agrees_with_the_nodes_on_every_kind_of_steering`.
@@ -71,15 +72,12 @@ pub(super) fn of(chain: &ChainSteering, side: Side) -> Vec<Range> {
     }
     let mut ranges = Vec::new();
     let mut mapped = BTreeSet::new();
-    for mapping in chain.steering.static_map().mappings() {
+    for range in chain.steering.static_map().ranges() {
+        let mapping = range.first;
         let address = mapping.external;
-        let (protocol, ports) = match mapping.port {
-            Some((protocol, port, _)) => (Some(protocol), port..=port),
-            None => {
-                mapped.insert(address);
-                (None, 0..=u16::MAX)
-            }
-        };
+        let protocol = mapping.port.map(|(protocol, ..)| protocol);
+        mapped.extend(protocol.is_none().then_some(address));
+        let ports = range.external_ports();
         let rule = Rule::OneSlot(slot_of_host(chain, mapping.inside));
         ranges.push(Range { protocol, address, ports, rule });
     }

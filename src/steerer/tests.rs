@@ -8,7 +8,7 @@ use nearstate_control::{ApplyOptions, SettingsDocument};
 use nearstate_nf_node::packet::headers::ipv4::Ipv4Packet;
 use nearstate_nf_node::packet::{PacketBuilder, parse, parse_fragment};
 use nearstate_nf_node::service::{self, ChainSteering, Ready, Stop};
-use nearstate_placement::{Affinity, StaticMap, StaticMapping, Steering};
+use nearstate_placement::{Affinity, ServiceMap, StaticMap, StaticMapping, StaticRange, Steering};
 use nearstate_store::pools::{PORTS_PER_ADDRESS, PortRun};
 use nearstate_store::splitmix::splitmix64;
 use nearstate_store::{Endpoint, PoolId, PoolSpec, SlotId, TenantId};
@@ -100,9 +100,24 @@ pub(super) fn chain(affinity: Affinity, numbers: &mut Numbers) -> ChainSteering 
         mapping(7, "10.0.0.5", Some((17, 8443, 443))),
         mapping(13, "10.0.0.6", Some((17, 443, 443))),
     ];
+    let ranges =
+        mappings.map(|first| StaticRange::new(first, [0, 1, 9000][numbers.below(3) as usize]));
     let steering = Steering::new(numbers.below(u32::MAX), SLOTS, affinity, pools.into())
-        .with_static_map(StaticMap::new(&mappings).unwrap());
+        .with_static_map(StaticMap::of_ranges(&ranges).unwrap());
     ChainSteering::new(steering, TenantId(7), vec!["10.0.0.0/27".parse().unwrap()])
+}
+
+/// Adds services, backends and source NAT, at the endpoints of some of the next frames.
+pub(super) fn with_balancer(mut chain: ChainSteering, numbers: &Numbers) -> ChainSteering {
+    let mut ahead = Numbers(numbers.0);
+    let tuples = (0..900).filter_map(|_| Some(parse(&ahead.frame()).ok()?.tuple));
+    let tuples: Vec<_> = tuples.filter(|it| [6, 17].contains(&it.protocol)).collect();
+    let services = tuples.iter().step_by(3).map(|it| (it.protocol, it.destination));
+    let backends = tuples.iter().step_by(2).map(|it| (it.protocol, it.source));
+    let sources = tuples.iter().step_by(50).map(|it| it.destination.address);
+    let map = ServiceMap::new(services, backends).with_sources(sources);
+    chain.steering = chain.steering.with_service_map(Some(map.into()));
+    chain
 }
 
 #[test]
@@ -115,8 +130,13 @@ fn the_program_agrees_with_the_nodes_on_every_kind_of_steering() {
         let mut program = Program::for_slots(side);
         assert_eq!(program.slot_of(&numbers.frame()), None, "it has no rules yet");
         let nat = Affinity::InsideHost;
-        for affinity in [nat, Affinity::FiveTuple, nat, nat, Affinity::OutsideEndpoint, nat] {
-            let chain = chain(affinity, &mut numbers);
+        let balancer = Affinity::OutsideEndpoint;
+        let affinities = [nat, Affinity::FiveTuple, balancer, nat, nat, nat, balancer, nat];
+        for (round, affinity) in affinities.into_iter().enumerate() {
+            let mut chain = chain(affinity, &mut numbers);
+            if (3..7).contains(&round) {
+                chain = with_balancer(chain, &numbers);
+            }
             let rules = Rules { chain: chain.clone(), gateway: None, version: None };
             program.set_rules(&rules).unwrap();
             // A new map leaves the rules as they are.
@@ -126,6 +146,10 @@ fn the_program_agrees_with_the_nodes_on_every_kind_of_steering() {
                 let whole = parse(&frame).or_else(|_| parse_fragment(&frame).map(|it| it.parsed));
                 // Nodes drop some packets, such as those with port 0.
                 let Ok(parsed) = whole else { continue };
+                // Only a hairpin inside a node has one address at both ends.
+                if parsed.tuple.source.address == parsed.tuple.destination.address && round >= 3 {
+                    continue;
+                }
                 let expected = chain.steering.slot(chain.tenant, side, &parsed.tuple);
                 assert_eq!(program.slot_of(&frame), Some(expected), "{}", parsed.tuple);
             }

@@ -29,7 +29,7 @@ pub(crate) fn until(rig: &Rig, is_so: impl Fn(&serde_json::Value) -> bool) {
 }
 
 /// Waits until every shard has three voters.
-fn until_whole(rig: &Rig) {
+pub(crate) fn until_whole(rig: &Rig) {
     until(rig, |status| {
         let nodes = status["nodes"].as_array().map_or(&[][..], Vec::as_slice);
         let shards =

@@ -5,6 +5,7 @@
 //! skipped.
 
 mod alerts;
+mod branches;
 mod cluster;
 mod conntrack;
 mod containers;

@@ -7,7 +7,7 @@ use crate::problem::{Problem, ProblemKind};
 use core::fmt;
 use nearstate_nf_node::config::chain::{ChainConfig, FunctionName, ServiceProtocol};
 use nearstate_nf_node::config::cluster_document::ClusterDocument;
-use nearstate_nf_node::config::static_mapping::{StaticConfig, StaticEnd};
+use nearstate_nf_node::config::static_mapping::{StaticConfig, StaticPorts};
 use std::net::SocketAddr;
 use toml_edit::{Array, ArrayOfTables, DocumentMut, InlineTable, Item, Table, TableLike, Value};
 
@@ -15,7 +15,7 @@ use toml_edit::{Array, ArrayOfTables, DocumentMut, InlineTable, Item, Table, Tab
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ForwardName {
     pub(crate) protocol: Option<ServiceProtocol>,
-    pub(crate) external: StaticEnd,
+    pub(crate) external: StaticPorts,
 }
 
 impl fmt::Display for ForwardName {
@@ -111,10 +111,11 @@ impl Editor {
     pub(crate) fn set_forward(
         &mut self,
         name: ForwardName,
-        inside: Option<StaticEnd>,
+        inside: Option<StaticPorts>,
     ) -> Result<(), Problem> {
-        let is_named =
-            |it: &StaticConfig| (it.protocol, it.external) == (name.protocol, name.external);
+        let is_named = |it: &StaticConfig| {
+            (it.protocol, it.external_ports()) == (name.protocol, name.external)
+        };
         let found = forwards(&self.chain)
             .iter()
             .find_map(|(nat, all)| Some((*nat, all.iter().position(is_named)?)));
@@ -127,7 +128,8 @@ impl Editor {
             set(table_at(self.list(nat, "static")?, at)?, "inside", inside.to_string().into());
             return Ok(());
         }
-        let nat = if inside.address.is_ipv4() { FunctionName::Nat } else { FunctionName::Nat64 };
+        let nat =
+            if inside.first.address.is_ipv4() { FunctionName::Nat } else { FunctionName::Nat64 };
         self.require(nat)?;
         let mut forward = InlineTable::new();
         forward.insert("external", name.external.to_string().into());
@@ -349,14 +351,16 @@ mod tests {
     fn forwards_are_added_changed_and_removed_in_both_forms_of_a_list() {
         let head = "[chain]\nfunctions = ['nat']\n[chain.nat]\naddresses = ['198.19.0.1']\n";
         let table = "[[chain.nat.static]]\nexternal = '203.0.113.9'\ninside = '10.0.0.9' # mail\n";
-        let end = |text: &str| text.parse::<StaticEnd>().unwrap();
-        let name =
-            ForwardName { protocol: Some(ServiceProtocol::Tcp), external: end("198.19.0.1:443") };
+        let end = |text: &str| text.parse::<StaticPorts>().unwrap();
+        let name = ForwardName {
+            protocol: Some(ServiceProtocol::Tcp),
+            external: end("198.19.0.1:443-444"),
+        };
         for (mut document, others) in [(head.to_owned(), 0), (format!("{head}{table}"), 1)] {
-            for inside in [Some(end("10.0.0.5:443")), Some(end("10.0.0.6:8443")), None] {
+            for inside in [Some(end("10.0.0.5:443-444")), Some(end("10.0.0.6:8443-8444")), None] {
                 document = Editor::edit(&document, |it| it.set_forward(name, inside)).unwrap();
                 let all = ClusterDocument::parse(&document).unwrap().chain.nat.unwrap();
-                assert_eq!(all.static_mappings.get(others).map(|it| it.inside), inside);
+                assert_eq!(all.static_mappings.get(others).map(StaticConfig::inside_ports), inside);
             }
             assert_eq!(document.matches("# mail").count(), others);
         }

@@ -170,7 +170,7 @@ struct ForwardPath {
     /// `any` is for a whole address.
     #[param(inline, example = "tcp")]
     protocol: ForwardProtocol,
-    /// The external endpoint as IP:PORT, or a whole address.
+    /// The external ports as IP:PORT or IP:FIRST-LAST, or an address.
     #[param(example = "198.19.0.1:443")]
     external: String,
 }
@@ -189,7 +189,7 @@ impl ForwardPath {
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct ForwardTarget {
-    /// The inside endpoint as IP:PORT, or a whole address. An IPv6 address selects NAT64.
+    /// The inside ports as IP:PORT or IP:FIRST-LAST, or an address. An IPv6 address selects NAT64.
     #[schema(example = "10.0.0.5:8443")]
     inside: String,
 }
@@ -206,8 +206,8 @@ async fn list_forwards(
     let (version, chain) = in_force(&api).await?;
     let all = forwards(&chain).into_iter().flat_map(|(_, all)| all).map(|forward| Forward {
         protocol: forward.protocol.map_or("any", protocol_name),
-        external: forward.external.to_string(),
-        inside: forward.inside.to_string(),
+        external: forward.external_ports().to_string(),
+        inside: forward.inside_ports().to_string(),
     });
     Ok(Versioned(version, ForwardList { version, forwards: all.collect() }))
 }

@@ -82,7 +82,6 @@ mod tests {
             ("", "''"),
             ("nat,firewall", "nat stands before firewall"),
             ("nat,nat", "nat stands twice"),
-            ("nat,load-balancer", "cannot be in one chain"),
         ] {
             let error = text.parse::<ChainList>().unwrap_err().to_string();
             assert!(error.contains(said), "{text:?}: {error}");

@@ -3,7 +3,7 @@
 use super::named_flow::{NamedFlow, endpoint};
 use nearstate_nf_node::nf::entry_rules::FunctionRules;
 use nearstate_nf_node::nf::firewall::Flow;
-use nearstate_nf_node::nf::state_key::KeyKind;
+use nearstate_nf_node::nf::state_key::{KeyKind, SOURCE_PORT};
 use nearstate_placement::Side;
 use nearstate_placement::messages::store_api::HeldEntry;
 use nearstate_store::flow::upkeep::{Ending, EntryRules};
@@ -26,6 +26,9 @@ impl Sender {
     /// Returns the sender that an entry tells of. That is the client, or else the inside host.
     fn of(held: &HeldEntry) -> Option<Self> {
         let (first, second) = held.key.ends();
+        if held.key.kind() == SOURCE_PORT {
+            return Some(Self { end: second, side: Side::Inside });
+        }
         let (end, side) = match KeyKind::of(&held.key)? {
             KeyKind::NatOut | KeyKind::NatFilter | KeyKind::HairpinOut => (first, Side::Inside),
             KeyKind::Balance => (first, Side::Outside),

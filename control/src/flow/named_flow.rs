@@ -130,6 +130,8 @@ impl NamedFlow {
             }
             keys.push(state_key::balance(tenant, protocol, client, server));
             keys.push(state_key::balance_reply(tenant, protocol, client, server));
+            keys.push(state_key::source_of_client(tenant, protocol, client, server));
+            keys.push(state_key::source_port(tenant, protocol, client, server));
             keys.push(state_key::hairpin_out(tenant, protocol, client, server));
             keys.push(state_key::hairpin_in(tenant, protocol, client, server));
         }

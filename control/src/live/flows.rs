@@ -58,7 +58,7 @@ pub struct LiveFlow {
     /// The other endpoint. A mapping has none.
     #[schema(value_type = Option<String>)]
     pub destination: Option<SocketAddr>,
-    /// The endpoint that a NAT shows to the outside in place of the inside one.
+    /// The endpoint that a NAT shows to the outside, or source NAT to the backend.
     #[schema(value_type = Option<String>)]
     pub external: Option<SocketAddr>,
     /// The backend that a load balancer has chosen.

@@ -225,7 +225,11 @@ impl ClusterClient {
             pools,
             no_answer: now.counts.silent,
             closing: self.closing(&map, &closing).await,
-            waiting_forwards: plan.waiting.iter().map(|one| one.external.to_string()).collect(),
+            waiting_forwards: plan
+                .waiting
+                .iter()
+                .map(|one| one.external_ports().to_string())
+                .collect(),
             addresses_wait_for: self.addresses_wait_for().await,
         })
     }

@@ -3,11 +3,12 @@
 
 use super::Chain;
 use crate::config::chain::ChainConfigError;
+use crate::config::static_mapping::one_of_each_block;
 use crate::nf::load_balancer::LoadBalancer;
 use crate::nf::source_check::{INSIDE_PREFIXES_MAX, SourceCheck};
 use crate::packet::prefix::Prefix;
 use core::net::Ipv4Addr;
-use nearstate_placement::{StaticMap, StaticMapping};
+use nearstate_placement::{StaticMap, StaticRange};
 use nearstate_store::pools::spec::PoolSpecError;
 use nearstate_store::{Address, PoolSpec};
 
@@ -40,9 +41,15 @@ impl Chain {
         self.balancer().into_iter().flat_map(LoadBalancer::addresses).collect()
     }
 
+    /// Returns the addresses of services and of their source NAT. The router answers pings to them.
+    pub(crate) fn balancer_addresses(&self) -> Vec<Address> {
+        let sources = self.service_map.iter().flat_map(|map| map.sources()).copied();
+        sources.chain(self.service_addresses()).collect()
+    }
+
     fn nat_addresses(&self) -> Vec<Address> {
         let pools = self.pools.iter().flat_map(PoolSpec::own_addresses);
-        let fixed = self.static_mappings().map(|mapping| mapping.external);
+        let fixed = self.static_ranges().map(|range| range.first.external);
         pools.chain(fixed).map(|address| Address::v4(address.octets())).collect()
     }
 
@@ -60,9 +67,11 @@ impl Chain {
                 });
             }
         }
-        for mapping in self.static_mappings() {
+        for range in self.static_ranges() {
+            let mapping = range.first;
             let gives_out = |pool: &PoolSpec| match mapping.port {
-                Some((_, external, _)) => pool.gives_port(mapping.external, external),
+                Some(_) => one_of_each_block(range.external_ports())
+                    .any(|port| pool.gives_port(mapping.external, port)),
                 None => pool.holds(mapping.external),
             };
             if self.pools.iter().any(gives_out) {
@@ -77,16 +86,16 @@ impl Chain {
         self.static_map().map(drop)
     }
 
-    fn static_mappings(&self) -> impl Iterator<Item = StaticMapping> + '_ {
-        let of_nat = self.nat().into_iter().flat_map(|nat| nat.static_map().mappings());
-        let of_nat64 = self.nat64().into_iter().flat_map(|nat| nat.static_map().mappings());
+    pub(crate) fn static_ranges(&self) -> impl Iterator<Item = StaticRange> + '_ {
+        let of_nat = self.nat().into_iter().flat_map(|nat| nat.static_map().ranges());
+        let of_nat64 = self.nat64().into_iter().flat_map(|nat| nat.static_map().ranges());
         of_nat.chain(of_nat64)
     }
 
     /// Returns the static mappings of all NATs.
     pub(super) fn static_map(&self) -> Result<StaticMap, ChainConfigError> {
-        let all: Vec<StaticMapping> = self.static_mappings().collect();
-        Ok(StaticMap::new(&all)?)
+        let all: Vec<StaticRange> = self.static_ranges().collect();
+        Ok(StaticMap::of_ranges(&all)?)
     }
 
     /// Returns the pools of all NATs.

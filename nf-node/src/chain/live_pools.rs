@@ -4,7 +4,7 @@
 //! Both have the same rows. The shards keep all addresses that a NAT ever had. A chain does not
 //! know the lost ones, so packets to them are routed.
 
-use super::Chain;
+use super::{Chain, parts};
 use crate::config::address_plan::{AddressPlan, NAT_POOL, addresses_of, section};
 use crate::config::chain::{ChainConfig, ChainConfigError};
 use crate::config::founding_defaults::FoundingDefaults;
@@ -116,12 +116,8 @@ impl PoolParts<'_> {
     /// Returns the rows of all NATs, each NAT's first row before its others.
     pub(crate) fn rows(&self, slots: u32) -> Result<Vec<PoolSpec>, LivePoolsError> {
         let mut pools = Vec::new();
-        let first = self.settings.first;
-        // The chain of a load balancer takes long to create.
-        if first.nat.is_none() && first.nat64.is_none() {
-            return Ok(pools);
-        }
-        for pool in Chain::new(first, slots)?.pools() {
+        // The rest of the first chain takes long to create, and is not needed.
+        for pool in &parts::first_pools(self.settings.first, slots)? {
             let later = self.settings.plan.rows.iter().filter(|row| row.nat == pool.id().0);
             let later = later.map(|row| {
                 pool.another_row(PoolId(row.pool), addresses_of(&row.addresses).collect())

@@ -11,6 +11,7 @@ mod addresses;
 pub mod live_pools;
 pub(crate) mod parts;
 mod run;
+pub(crate) mod services;
 #[cfg(test)]
 mod tests;
 
@@ -34,7 +35,7 @@ use crate::packet::parsed::Parsed;
 use crate::packet::rewrite;
 use crate::packet::translation;
 use crate::verdict::{DropReason, Verdict};
-use nearstate_placement::{Affinity, FlowTuple, Side, Steering};
+use nearstate_placement::{Affinity, FlowTuple, ServiceMap, Side, Steering};
 use nearstate_store::transaction::{CONDITIONS_MAX, WRITES_MAX};
 use nearstate_store::{Endpoint, Entry, Key, PoolId, PoolSpec, SoftTerms, TenantId, Time};
 use std::sync::Arc;
@@ -45,7 +46,7 @@ const NAT_POOL: PoolId = PoolId(0);
 const NAT64_POOL: PoolId = PoolId(1);
 
 // A packet requests at most the changes of the firewall and of one other function with its filter:
-// a chain never has both a NAT and a load balancer, and of two NATs only one translates a packet.
+// it passes either the NATs or the load balancer, and of two NATs only one translates it.
 const _: () = assert!(
     Firewall::CONDITIONS_MAX + NatFilter::CONDITIONS_MAX + Nat44::CONDITIONS_MAX <= CONDITIONS_MAX
 );
@@ -144,6 +145,7 @@ pub struct Chain {
     nat64: Option<usize>,
     /// The index of the load balancer in `functions`.
     balancer: Option<usize>,
+    service_map: Option<Arc<ServiceMap>>,
     sources: SourceCheck,
     /// Answers hosts that request mappings. Chains without a NAT have none.
     pcp: Option<PcpServer>,
@@ -215,7 +217,8 @@ impl Chain {
                 }
                 FunctionName::Nat => {
                     let section = config.nat.as_ref().ok_or_else(missing)?;
-                    let nat = parts::nat(section, slots, given_pools)?.with_timeouts(timeouts);
+                    let nat = parts::nat(section, config.services(), slots, given_pools)?
+                        .with_timeouts(timeouts);
                     pools.extend(nat.rows().cloned());
                     let filter = NatFilter::new(&nat, section.filtering, timeouts);
                     functions.extend(filter.map(Function::NatFilter));
@@ -252,6 +255,7 @@ impl Chain {
             nat,
             nat64,
             balancer,
+            service_map: services::service_map(config),
             sources: SourceCheck::new(vec![], &[]),
             pcp: None,
             program: None,
@@ -262,6 +266,7 @@ impl Chain {
     /// Adds the parts that depend on all built-in functions.
     fn completed(mut self, config: &ChainConfig) -> Result<Self, ChainConfigError> {
         self.check_nats()?;
+        self.check_services(config)?;
         self.pcp = self.pcp_server(&config.pcp);
         self.sources = self.source_check(&config.inside)?;
         self.program = Program::build(config, &self)?.map(Arc::new);
@@ -512,6 +517,7 @@ impl Chain {
         let static_map = self.static_map().unwrap_or_default();
         Steering::new(seed, self.slots, self.affinity, self.pools.clone())
             .with_static_map(static_map)
+            .with_service_map(self.service_map.clone())
     }
 
     /// Creates a packet that enters this chain. Functions write its translation to `translated`.

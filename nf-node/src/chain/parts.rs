@@ -2,9 +2,10 @@
 //! fit together.
 
 use super::{Function, NAT_POOL, NAT64_POOL};
+use crate::config::address_plan::Section;
 use crate::config::chain::{
     AddressRange, ChainConfig, ChainConfigError, FirewallConfig, FunctionName, Nat64Config,
-    NatConfig,
+    NatConfig, ServiceConfig,
 };
 use crate::config::founding_defaults::FoundingDefaults;
 use crate::config::static_mapping::StaticConfig;
@@ -17,15 +18,18 @@ use crate::nf::nat64::{Ipv6Inside, Nat64};
 use crate::nf::rules::RuleSet;
 use crate::nf::timeouts::Timeouts;
 use crate::packet::parsed::IpVersion;
-use core::net::IpAddr;
-use nearstate_placement::{Affinity, StaticMap, StaticMapping};
+use nearstate_placement::{Affinity, StaticMap, StaticMapping, StaticRange};
+use nearstate_store::pools::pool_set::RESERVED_BLOCKS_MAX;
+use nearstate_store::pools::spec::BLOCK_PORTS;
 use nearstate_store::{Endpoint, PoolId, PoolSpec};
+use std::collections::BTreeSet;
 
 /// The functions that translate the addresses of inside hosts.
 const NATS: [FunctionName; 2] = [FunctionName::Nat, FunctionName::Nat64];
 
 /// Returns the affinity for these functions. A NAT stores its state in the slot of the inside host,
-/// because its mappings contain no other endpoint of a flow.
+/// because its mappings contain no other endpoint of a flow. A balancer beside it is an exception
+/// ([`super::services`]).
 pub(crate) fn affinity(functions: &[FunctionName]) -> Affinity {
     let is_nat = |function: &FunctionName| NATS.contains(function);
     if functions.iter().any(is_nat) {
@@ -58,9 +62,6 @@ pub(super) fn check_functions(config: &ChainConfig) -> Result<(), ChainConfigErr
         }
     }
     for nat in NATS {
-        if has(nat) && has(FunctionName::LoadBalancer) {
-            return Err(ChainConfigError::NatWithBalancer(nat));
-        }
         // A NAT that needs a port ends a packet's pass. Functions behind it would request their
         // changes in a second transaction, but all functions must share one.
         let position = |function| functions.iter().position(|other| *other == function);
@@ -79,6 +80,7 @@ pub(super) fn firewall(section: Option<&FirewallConfig>, rules: RuleSet) -> Fire
 
 pub(super) fn nat(
     section: &NatConfig,
+    services: &[ServiceConfig],
     slots: u32,
     given: &[PoolSpec],
 ) -> Result<Nat44, ChainConfigError> {
@@ -91,7 +93,7 @@ pub(super) fn nat(
             let blocks = section.port_blocks_per_subscriber;
             let pool = pool(NAT_POOL, &section.addresses, slots, blocks, section.port_hold_down_s)?
                 .with_second_address(has_second_address(section.second_address));
-            vec![without_static(&section.static_mappings, pool)?]
+            vec![without_forwarded(&section.static_mappings, services, pool)?]
         }
     };
     let static_map = static_map(&section.static_mappings, &rows, IpVersion::V4)?;
@@ -112,7 +114,7 @@ pub(super) fn nat64(
                 pool(NAT64_POOL, &section.addresses, slots, blocks, section.port_hold_down_s)?
                     .with_second_address(has_second_address(section.second_address))
                     .with_subscriber_bits(section.subscriber_bits)?;
-            vec![without_static(&section.static_mappings, pool)?]
+            vec![without_forwarded(&section.static_mappings, &[], pool)?]
         }
     };
     let static_map = static_map(&section.static_mappings, &rows, IpVersion::V6)?;
@@ -128,6 +130,26 @@ pub(super) fn nat64(
     }
     let nat = Nat64::of(Ipv6Inside { prefix }, rows[0].clone()).with_rows(rows[1..].to_vec());
     Ok(nat.with_exceptions(static_map, vec![]))
+}
+
+/// Returns the pools with which a cluster of this chain is formed, in the order of its NATs.
+pub(super) fn first_pools(
+    config: &ChainConfig,
+    slots: u32,
+) -> Result<Vec<PoolSpec>, ChainConfigError> {
+    let mut pools = Vec::new();
+    for name in &config.functions {
+        match (name, &config.nat, &config.nat64) {
+            (FunctionName::Nat, Some(section), _) => {
+                pools.push(nat(section, config.services(), slots, &[])?.pool().clone());
+            }
+            (FunctionName::Nat64, _, Some(section)) => {
+                pools.push(nat64(section, slots, &[])?.pool().clone());
+            }
+            _ => {}
+        }
+    }
+    Ok(pools)
 }
 
 /// Returns the given rows of a NAT, the first one first.
@@ -159,13 +181,25 @@ fn pool(
     Ok(pool.with_hold_down(u64::from(hold_down_s) * 1000)?)
 }
 
-/// Excludes the port blocks of static mappings from a pool.
-fn without_static(mappings: &[StaticConfig], pool: PoolSpec) -> Result<PoolSpec, ChainConfigError> {
-    let ports = mappings.iter().filter_map(|mapping| match mapping.external.address {
-        IpAddr::V4(address) => Some((address, mapping.external.port?)),
-        IpAddr::V6(_) => None,
-    });
-    Ok(pool.without_ports(ports)?)
+/// Excludes the port blocks of static mappings and services from a pool.
+fn without_forwarded(
+    mappings: &[StaticConfig],
+    services: &[ServiceConfig],
+    pool: PoolSpec,
+) -> Result<PoolSpec, ChainConfigError> {
+    let section = Section { addresses: &[], mappings, services };
+    let taken = section.forwarded().filter(|(address, port)| pool.gives_port(*address, *port));
+    let blocks: BTreeSet<_> = taken.map(|(address, port)| (address, port / BLOCK_PORTS)).collect();
+    if let Some((address, _)) = blocks.iter().nth(RESERVED_BLOCKS_MAX) {
+        return Err(ChainConfigError::Static {
+            external: address.to_string(),
+            why: format!(
+                "forwards take over {RESERVED_BLOCKS_MAX} blocks of {BLOCK_PORTS} ports from the \
+                 pool; give large ranges an address that is not in the pool"
+            ),
+        });
+    }
+    Ok(pool.without_ports(section.forwarded())?)
 }
 
 /// Creates the static mappings. The rows must not give out their ports.
@@ -178,9 +212,9 @@ fn static_map(
     for mapping in mappings {
         let found: Result<Vec<_>, _> =
             rows.iter().map(|row| mapping.checked(row, family)).collect();
-        checked.extend(found?.pop());
+        checked.extend(found?.pop().map(|first| StaticRange::new(first, mapping.further_ports)));
     }
-    Ok(StaticMap::new(&checked)?)
+    Ok(StaticMap::of_ranges(&checked)?)
 }
 
 pub(super) fn load_balancer(config: &ChainConfig) -> Result<LoadBalancer, ChainConfigError> {

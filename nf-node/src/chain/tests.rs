@@ -59,7 +59,6 @@ fn invalid_configurations_are_refused() {
     let rows = [
         (base(&[]), 64, "a chain needs at least one function"),
         (base(&["nat", "nat"]), 64, "nat stands twice in the chain"),
-        (base(&["nat", "load-balancer"]), 64, "nat and load-balancer cannot be in one chain"),
         (base(&["nat", "firewall"]), 64, "write functions = [\"firewall\", \"nat\"]"),
         (change(base(&["nat"]), &|c| c.nat = None), 64, "needs a section [chain.nat]"),
         (
@@ -126,7 +125,6 @@ fn invalid_chains_with_a_nat64_are_refused() {
     let mut overlapping = base(&["nat", "nat64"]);
     overlapping.nat64.as_mut().unwrap().addresses = vec!["198.19.0.128/25".parse().unwrap()];
     let rows = [
-        (base(&["nat64", "load-balancer"]), "nat64 and load-balancer cannot be in one chain"),
         (base(&["nat64", "firewall"]), "write functions = [\"firewall\", \"nat64\"]"),
         (without_section, "needs a section [chain.nat64]"),
         (overlapping, "address 198.19.0.128 is in the pools of both nat and nat64"),
@@ -147,6 +145,7 @@ fn invalid_exceptions_of_a_nat_are_refused() {
     let said = refusal(&|nat| nat.untranslated = vec!["10.0.0.0/8".parse().unwrap(); 65]);
     assert!(said.contains("untranslated has 65 prefixes; at most 64 are looked through"), "{said}");
     let mapping = StaticConfig {
+        further_ports: 0,
         external: "203.0.113.9".parse().unwrap(),
         inside: "10.0.0.9".parse().unwrap(),
         protocol: None,

@@ -9,7 +9,7 @@
 //! on, tables beside the plan say which slot has which ports (`config/port_tables`).
 //!
 //! A new port forward *waits* while a mapping uses its external port. Meanwhile the port is
-//! reserved.
+//! reserved. A service on an address of the NAT counts as a forward to itself.
 //!
 //! The plan is stored with each version of the settings, because it depends on all earlier ones.
 //! The plan also has the size and number of tables, and the timing of the members, which change in
@@ -17,9 +17,9 @@
 //! This module is pure.
 
 use crate::config::address_range::{AddressRange, covering};
-use crate::config::chain::ChainConfig;
+use crate::config::chain::{ChainConfig, ServiceConfig};
 use crate::config::port_tables::PortTables;
-use crate::config::static_mapping::StaticConfig;
+use crate::config::static_mapping::{StaticConfig, StaticEnd, one_of_each_block};
 use core::net::{IpAddr, Ipv4Addr};
 use nearstate_placement::timing_bounds::TimingBounds;
 use nearstate_store::pools::spec::FIRST_PORT;
@@ -119,6 +119,8 @@ pub(crate) fn addresses_of(ranges: &[AddressRange]) -> impl Iterator<Item = Ipv4
 pub(crate) struct Section<'a> {
     pub(crate) addresses: &'a [AddressRange],
     pub(crate) mappings: &'a [StaticConfig],
+    /// The services, which may have ports of the addresses.
+    pub(crate) services: &'a [ServiceConfig],
 }
 
 impl Section<'_> {
@@ -126,13 +128,26 @@ impl Section<'_> {
         addresses_of(self.addresses).collect()
     }
 
-    /// Returns the external endpoints of the port forwards.
-    pub(crate) fn forwarded(&self) -> impl Iterator<Item = (Ipv4Addr, u16)> {
-        self.mappings.iter().filter_map(|mapping| match mapping.external.address {
-            IpAddr::V4(address) => Some((address, mapping.external.port?)),
-            IpAddr::V6(_) => None,
-        })
+    /// Returns the static mappings, and the services with ports that a pool could give out.
+    fn forwards(self) -> impl Iterator<Item = StaticConfig> {
+        let services = self.services.iter().filter(|it| it.address.port() >= FIRST_PORT);
+        self.mappings.iter().copied().chain(services.map(as_forward))
     }
+
+    /// Returns an external endpoint of each port forward in each of its port blocks.
+    pub(crate) fn forwarded(&self) -> impl Iterator<Item = (Ipv4Addr, u16)> {
+        let ends = |forward: StaticConfig| {
+            let IpAddr::V4(address) = forward.external.address else { return None };
+            let ports = one_of_each_block(forward.external_ports().ports()?);
+            Some(ports.map(move |port| (address, port)))
+        };
+        self.forwards().filter_map(ends).flatten()
+    }
+}
+
+const fn as_forward(service: &ServiceConfig) -> StaticConfig {
+    let end = StaticEnd { address: service.address.ip(), port: Some(service.address.port()) };
+    StaticConfig { external: end, inside: end, protocol: Some(service.protocol), further_ports: 0 }
 }
 
 /// Returns the addresses and static mappings of a NAT in a configuration.
@@ -140,11 +155,14 @@ pub(crate) fn section(config: &ChainConfig, nat: u8) -> Section<'_> {
     let nat44 = config.nat.as_ref().map(|nat| (&nat.addresses, &nat.static_mappings));
     let nat64 = config.nat64.as_ref().map(|nat| (&nat.addresses, &nat.static_mappings));
     let section = if nat == NAT_POOL { nat44 } else { nat64 };
-    section.map(|(addresses, mappings)| Section { addresses, mappings }).unwrap_or_default()
+    let services = if nat == NAT_POOL { config.services() } else { &[] };
+    section
+        .map(|(addresses, mappings)| Section { addresses, mappings, services })
+        .unwrap_or_default()
 }
 
-fn all_mappings(config: &ChainConfig) -> impl Iterator<Item = &StaticConfig> {
-    NATS.into_iter().flat_map(|nat| section(config, nat).mappings)
+pub(super) fn all_mappings(config: &ChainConfig) -> impl Iterator<Item = StaticConfig> {
+    NATS.into_iter().flat_map(|nat| section(config, nat).forwards())
 }
 
 impl AddressPlan {
@@ -258,20 +276,18 @@ impl AddressPlan {
     ) -> Vec<StaticConfig> {
         let has_mappings = |mapping: &StaticConfig| match mapping.external.address {
             IpAddr::V4(address) => {
-                mapping.external.port.is_some_and(|port| port >= FIRST_PORT)
+                mapping.external_ports().ports().is_some_and(|ports| *ports.end() >= FIRST_PORT)
                     && addresses.contains(&address)
             }
             IpAddr::V6(_) => false,
         };
-        let end = |mapping: &StaticConfig| (mapping.external, mapping.protocol);
         let was_forwarded = |mapping: &StaticConfig| {
-            all_mappings(old).any(|before| {
-                end(before) == end(mapping)
-                    && !self.waiting.iter().any(|one| end(one) == end(before))
-            })
+            all_mappings(old)
+                .any(|before| before.covers(mapping) && !self.waiting.contains(&before))
         };
-        let new = all_mappings(new).filter(|mapping| has_mappings(mapping));
-        new.filter(|mapping| !was_forwarded(mapping)).copied().collect()
+        all_mappings(new)
+            .filter(|mapping| has_mappings(mapping) && !was_forwarded(mapping))
+            .collect()
     }
 
     /// Returns the plan after addresses without mappings and ports without holders were found.
@@ -301,6 +317,9 @@ impl AddressPlan {
         for mappings in nat.into_iter().chain(nat64) {
             mappings.retain(|mapping| !self.waiting.contains(mapping));
         }
+        if let Some(balancer) = &mut config.load_balancer {
+            balancer.service.retain(|service| !self.waiting.contains(&as_forward(service)));
+        }
         config
     }
 }
@@ -311,10 +330,9 @@ fn rules_of_pools(config: &ChainConfig) -> impl PartialEq {
     let nat64 =
         config.nat64.as_ref().map(|nat| (nat.port_blocks_per_subscriber, nat.second_address));
     let sections = NATS.map(|nat| {
-        let Section { addresses, mappings } = section(config, nat);
-        let ends = mappings.iter().map(|mapping| mapping.external);
-        let ports: BTreeSet<_> = ends.map(|end| (end.address, end.port)).collect();
-        (addresses_of(addresses).collect::<Addresses>(), ports)
+        let section = section(config, nat);
+        let ports = |it: StaticConfig| (it.external.address, it.external.port, it.further_ports);
+        (section.all_addresses(), section.forwards().map(ports).collect::<BTreeSet<_>>())
     });
     (nat, nat64, sections)
 }

@@ -47,6 +47,7 @@
 //! and checks what a single key cannot show.
 
 mod balancing;
+mod branches;
 mod error;
 mod extensions;
 mod rules;
@@ -67,7 +68,7 @@ use crate::nf::timeouts::Timeouts;
 use crate::packet::nat64_prefix::Nat64Prefix;
 pub use balancing::{BalancingMethod, CheckConfig, CheckKind, ProbeBytes, Statuses, WhenAllDown};
 use core::fmt;
-use core::net::{Ipv6Addr, SocketAddr};
+use core::net::{IpAddr, Ipv6Addr, SocketAddr};
 use core::str::FromStr;
 pub use error::ChainConfigError;
 pub use extensions::Extensions;
@@ -371,6 +372,10 @@ pub struct ServiceConfig {
     /// The health check of the backends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub check: Option<CheckConfig>,
+    /// The addresses that backends see in place of the clients'. Without any they see the clients.
+    #[serde(default, deserialize_with = "branches::addresses")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub source_nat: Vec<IpAddr>,
 }
 
 impl ServiceConfig {
@@ -381,7 +386,8 @@ impl ServiceConfig {
         address: SocketAddr,
         backends: Vec<BackendConfig>,
     ) -> Self {
-        Self { protocol, address, backends, method: BalancingMethod::default(), check: None }
+        let (method, check, source_nat) = Default::default();
+        Self { protocol, address, backends, method, check, source_nat }
     }
 }
 

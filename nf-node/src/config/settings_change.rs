@@ -37,6 +37,7 @@ pub fn effects(old: &ChainConfig, new: &ChainConfig) -> Result<Vec<String>, Fixe
     prefixes("inside", &old.inside, &new.inside, &mut lines);
     nats(old, new, &mut lines);
     services(old, new, &mut lines);
+    branches(old, new, &mut lines);
     if old.timeouts != new.timeouts {
         lines.push(
             "timeouts: flows get the new lifetimes when their state changes next, new flows at \
@@ -92,15 +93,17 @@ fn fixed_keys(old: &ChainConfig, new: &ChainConfig) -> Vec<String> {
         "chain.timeouts.seen_within_ms",
         "all replicas need the same",
     );
-    let is_translating = |chain: &ChainConfig| {
-        [FunctionName::Nat, FunctionName::Nat64, FunctionName::LoadBalancer]
-            .map(|function| chain.functions.contains(&function))
+    // Beside a NAT, the balancer only adds a branch.
+    let steering = |chain: &ChainConfig| {
+        let has = |function| chain.functions.contains(&function);
+        let only_balances = has(FunctionName::LoadBalancer) && !chain.has_nat();
+        [has(FunctionName::Nat), has(FunctionName::Nat64), only_balances]
     };
     check(
-        is_translating(old) != is_translating(new),
+        steering(old) != steering(new),
         "chain.functions",
-        "only the firewall can be added or removed: with other functions nearly every flow would \
-         belong to another node",
+        "nearly every flow would belong to another node if a NAT came or went, or a load balancer \
+         without a NAT",
     );
     let rests = |chain: &ChainConfig| {
         let nat = chain.nat.as_ref().map(|nat| nat.port_hold_down_s);
@@ -310,6 +313,31 @@ fn services(old: &ChainConfig, new: &ChainConfig, lines: &mut Vec<String>) {
     }
     if (old.seed, old.table_size) != (new.seed, new.table_size) {
         lines.push("load balancer: new flows are spread anew, open flows keep backends".to_owned());
+    }
+}
+
+/// Explains a balancer that comes or goes, and changes of source NAT.
+fn branches(old: &ChainConfig, new: &ChainConfig, lines: &mut Vec<String>) {
+    match (&old.load_balancer, &new.load_balancer) {
+        (None, Some(_)) => lines.push("load-balancer: added; flows of the NAT go on".to_owned()),
+        (Some(_), None) => lines.push(
+            "WARNING: load-balancer: removed; its flows are cut, and those of the NAT go on"
+                .to_owned(),
+        ),
+        _ => {}
+    }
+    for ServiceConfig { protocol, address, source_nat, .. } in new.services() {
+        let is_same = |it: &&ServiceConfig| it.protocol == *protocol && it.address == *address;
+        let Some(had) = old.services().iter().find(is_same).map(|it| &it.source_nat) else {
+            continue;
+        };
+        if had.iter().any(|source| !source_nat.contains(source)) {
+            lines.push(format!(
+                "WARNING: source NAT of {address}: flows of removed addresses are cut"
+            ));
+        } else if had != source_nat {
+            lines.push(format!("source NAT of {address}: open TCP connections keep their sources"));
+        }
     }
 }
 

@@ -5,6 +5,10 @@
 //! external = "198.19.0.1:443"
 //! inside = "10.0.0.5:8443"
 //! protocol = "tcp"
+//! [[nat.static]]                  # a range of ports
+//! external = "198.19.0.1:5000-5099"
+//! inside = "10.0.0.6:6000-6099"   # or only the first port
+//! protocol = "udp"
 //! [[nat.static]]                  # a whole address, for all protocols
 //! external = "203.0.113.9"
 //! inside = "10.0.0.9"
@@ -21,9 +25,11 @@ use crate::config::chain::{ChainConfigError, ServiceProtocol};
 use crate::packet::parsed::IpVersion;
 use core::fmt;
 use core::net::{IpAddr, SocketAddr};
+use core::ops::RangeInclusive;
 use core::str::FromStr;
 use nearstate_placement::StaticMapping;
 use nearstate_store::PoolSpec;
+use nearstate_store::pools::spec::BLOCK_PORTS;
 use serde::{Deserialize, Serialize};
 
 /// An address, or one of its ports.
@@ -76,20 +82,139 @@ impl From<StaticEnd> for String {
     }
 }
 
+/// An address, one of its ports, or a range of them such as `10.0.0.5:5000-5099`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+#[non_exhaustive]
+pub struct StaticPorts {
+    /// The address, with the first port.
+    pub first: StaticEnd,
+    /// The number of ports after the first one.
+    pub further_ports: u16,
+}
+
+impl StaticPorts {
+    /// Returns the ports, or `None` for a whole address.
+    #[must_use]
+    pub fn ports(self) -> Option<RangeInclusive<u16>> {
+        self.first.port.map(|first| first..=first.saturating_add(self.further_ports))
+    }
+}
+
+impl FromStr for StaticPorts {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let Some((first, last)) = text.split_once('-') else {
+            return Ok(Self { first: text.parse()?, further_ports: 0 });
+        };
+        let wrong =
+            || format!("'{text}' is no address with a range of ports, as 10.0.0.5:5000-5099");
+        let first: StaticEnd = first.trim().parse().map_err(|_| wrong())?;
+        let last: u16 = last.trim().parse().map_err(|_| wrong())?;
+        let further_ports = last.checked_sub(first.port.ok_or_else(wrong)?);
+        let further_ports =
+            further_ports.ok_or_else(|| format!("'{text}': put the lower port first"))?;
+        Ok(Self { first, further_ports })
+    }
+}
+
+impl TryFrom<String> for StaticPorts {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        text.parse()
+    }
+}
+
+impl fmt::Display for StaticPorts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.ports().filter(|_| self.further_ports > 0) {
+            Some(ports) => write!(f, "{}-{}", self.first, ports.end()),
+            None => self.first.fmt(f),
+        }
+    }
+}
+
+impl From<StaticPorts> for String {
+    fn from(ports: StaticPorts) -> Self {
+        ports.to_string()
+    }
+}
+
+/// Returns the first port of a range in each port block that it touches.
+pub(crate) fn one_of_each_block(ports: RangeInclusive<u16>) -> impl Iterator<Item = u16> {
+    let (first, last) = ports.into_inner();
+    (first / BLOCK_PORTS..=last / BLOCK_PORTS).map(move |block| first.max(block * BLOCK_PORTS))
+}
+
 /// A static mapping.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(try_from = "Written", into = "Written")]
 pub struct StaticConfig {
     /// The external endpoint.
     pub external: StaticEnd,
     /// The inside endpoint that it belongs to.
     pub inside: StaticEnd,
     /// The protocol of the ports. A mapping of a whole address has none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub protocol: Option<ServiceProtocol>,
+    /// The number of ports after these two that are mapped alike.
+    pub further_ports: u16,
+}
+
+/// A static mapping as a configuration has it.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Written {
+    external: StaticPorts,
+    inside: StaticPorts,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    protocol: Option<ServiceProtocol>,
+}
+
+impl TryFrom<Written> for StaticConfig {
+    type Error = String;
+
+    fn try_from(Written { external, inside, protocol }: Written) -> Result<Self, String> {
+        let further_ports = external.further_ports;
+        if ![0, further_ports].contains(&inside.further_ports) {
+            return Err(format!(
+                "{external} and {inside} have different numbers of ports; give both the same"
+            ));
+        }
+        Ok(Self { external: external.first, inside: inside.first, protocol, further_ports })
+    }
+}
+
+impl From<StaticConfig> for Written {
+    fn from(config: StaticConfig) -> Self {
+        let mut inside = config.inside_ports();
+        // The first port says all, also about a range that `checked` refuses.
+        inside.further_ports = 0;
+        Self { external: config.external_ports(), inside, protocol: config.protocol }
+    }
 }
 
 impl StaticConfig {
+    /// Returns the external endpoint with its range.
+    #[must_use]
+    pub const fn external_ports(&self) -> StaticPorts {
+        StaticPorts { first: self.external, further_ports: self.further_ports }
+    }
+
+    /// Returns the inside endpoint with its range.
+    #[must_use]
+    pub const fn inside_ports(&self) -> StaticPorts {
+        StaticPorts { first: self.inside, further_ports: self.further_ports }
+    }
+
+    /// Whether this mapping has all external ports of another one.
+    pub(crate) fn covers(&self, other: &Self) -> bool {
+        let both = self.external_ports().ports().zip(other.external_ports().ports());
+        (self.external.address, self.protocol) == (other.external.address, other.protocol)
+            && both.is_some_and(|(own, it)| own.contains(it.start()) && own.contains(it.end()))
+    }
+
     /// Checks a mapping against the NAT's pool and the IP version of its inside hosts.
     ///
     /// # Errors
@@ -99,12 +224,16 @@ impl StaticConfig {
         pool: &PoolSpec,
         family: IpVersion,
     ) -> Result<StaticMapping, ChainConfigError> {
-        let Self { external, inside, protocol } = *self;
+        let Self { external, inside, protocol, further_ports } = *self;
         let wrong = |why: &str| {
-            Err(ChainConfigError::Static { external: external.to_string(), why: why.to_owned() })
+            let external = self.external_ports().to_string();
+            Err(ChainConfigError::Static { external, why: why.to_owned() })
         };
         let port = match (external.port, inside.port, protocol) {
             (None, None, None) => None,
+            (Some(outer), Some(inner), _) if further_ports > u16::MAX - outer.max(inner) => {
+                return wrong("its ports would end above 65535; begin at a lower one");
+            }
             (Some(outer), Some(inner), Some(protocol)) => Some((protocol.number(), outer, inner)),
             (Some(_), Some(_), None) => return wrong("ports need a protocol, \"tcp\" or \"udp\""),
             (None, None, Some(_)) => {
@@ -148,7 +277,7 @@ mod tests {
 
     fn config(external: &str, inside: &str, protocol: Option<ServiceProtocol>) -> StaticConfig {
         let end = |text: &str| text.parse().unwrap();
-        StaticConfig { external: end(external), inside: end(inside), protocol }
+        StaticConfig { external: end(external), inside: end(inside), protocol, further_ports: 0 }
     }
 
     #[test]

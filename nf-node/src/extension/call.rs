@@ -5,7 +5,7 @@ use super::function::Note;
 use super::halt::{Cause, Halt};
 use super::pass::{Count, Noted, OwnCommit, When};
 use super::program::{Desk, Program, Scene, Sight, Stage, Wanted};
-use crate::chain::Function;
+use crate::chain::{Chain, Function};
 use crate::nf::{Changes, NetworkFunction, Packet};
 use crate::packet::headers::tcp::TcpSegment;
 use crate::packet::headers::udp;
@@ -27,6 +27,7 @@ pub struct Call<'a> {
     packet: Packet<'a>,
     desk: Desk<'a>,
     running: Running<'a>,
+    skipped: Skipped,
     reads: usize,
     /// A read had no answer. The packet then waits, whatever the function returns.
     must_wait: bool,
@@ -37,6 +38,20 @@ pub struct Call<'a> {
 struct Running<'a> {
     number: u8,
     inner: Option<&'a Stage>,
+}
+
+/// Built-in functions that a packet does not pass: bit `n` stands for function `n`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Skipped(u8);
+
+impl Skipped {
+    pub(crate) fn of(chain: &Chain, is_skipped: impl Fn(&Function) -> bool) -> Self {
+        Self(chain.built_in().iter().rfold(0, |bits, it| bits << 1 | u8::from(is_skipped(it))))
+    }
+
+    const fn has(self, at: usize) -> bool {
+        self.0 >> at & 1 == 1
+    }
 }
 
 /// The packet.
@@ -151,6 +166,13 @@ impl<'a> Call<'a> {
     #[inline]
     pub const fn slot(&self) -> SlotId {
         self.scene.slot
+    }
+
+    /// Gives the flow another slot than steering did. No function may have used the slot yet.
+    #[inline]
+    pub(crate) const fn move_to(&mut self, slot: SlotId) {
+        self.scene.slot = slot;
+        self.desk.pass.moved_to = Some(slot);
     }
 
     /// Returns the slot for an entry that several flows share. It depends only on the key.
@@ -361,6 +383,12 @@ impl<'a> Call<'a> {
         self.running.inner.map_or(Ok(()), |inner| self.run_stage(inner))
     }
 
+    /// Leaves built-in functions out of the rest of this pass. Their wrappers still run.
+    #[inline]
+    pub(crate) const fn skip(&mut self, skipped: Skipped) {
+        self.skipped = skipped;
+    }
+
     /// Runs a function with one entry in the flow's slot. Its changes join those of the built-in
     /// functions, and all of them must fit into one transaction.
     ///
@@ -396,7 +424,16 @@ impl<'a> Call<'a> {
         desk: Desk<'a>,
     ) -> Self {
         let running = Running { number: 0, inner: None };
-        Self { program, scene, packet, desk, running, reads: 0, must_wait: false }
+        Self {
+            program,
+            scene,
+            packet,
+            desk,
+            running,
+            skipped: Skipped(0),
+            reads: 0,
+            must_wait: false,
+        }
     }
 
     /// Ends the pass. Returns `None` if the packet waits for a read.
@@ -413,6 +450,7 @@ impl<'a> Call<'a> {
     #[inline(always)]
     fn enter(&mut self, stage: &'a Stage) -> Result<(), Halt> {
         match stage {
+            Stage::BuiltIn(at) if self.skipped.has(*at) => Ok(()),
             Stage::BuiltIn(at) => self.run_built_in(*at),
             Stage::Row(stages) => self.run_row(stages),
             Stage::Added { number, inner } => {

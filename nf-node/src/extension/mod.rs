@@ -25,6 +25,7 @@ mod tests;
 #[cfg(test)]
 mod watch_tests;
 
+pub(crate) use call::Skipped;
 pub use call::{Call, READS_MAX};
 pub use counts::Counter;
 pub use definition::{Definition, Loss, State, StateClass, Term};

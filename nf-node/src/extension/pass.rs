@@ -72,6 +72,8 @@ pub(crate) struct Pass {
     pub(crate) watches: ArrayVec<Noted, NOTES_MAX>,
     pub(crate) avoids_cache: bool,
     pub(crate) own_commit: Option<OwnCommit>,
+    /// The flow's slot, if a function has set it.
+    pub(crate) moved_to: Option<SlotId>,
     /// The decision, if the pass has reached one.
     pub(crate) decision: Option<Result<(), Dropping>>,
     /// Whether the store has the transaction of this pass.
@@ -88,6 +90,7 @@ impl Pass {
         self.watches.clear();
         self.avoids_cache = false;
         self.own_commit = None;
+        self.moved_to = None;
         self.decision = None;
         self.is_submitted = false;
     }

@@ -1,10 +1,12 @@
 //! The shipped functions, as the interface in [`crate::extension`] knows them.
 
 pub(crate) mod balancer;
+mod branches;
 mod built_in;
 mod expected;
 mod ftp;
 mod rules;
+mod source_nat;
 mod tftp;
 
 use crate::extension::Definition;
@@ -22,4 +24,7 @@ pub(crate) static SHIPPED: &[&Definition] = &[
     &built_in::LOAD_BALANCER,
     // Parts of the load balancer.
     &balancer::SELECTOR,
+    // These two lie around all others, which must see the client and the slot of its flow.
+    &source_nat::SOURCE_NAT,
+    &branches::BRANCHES,
 ];

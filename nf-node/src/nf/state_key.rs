@@ -201,6 +201,33 @@ fn extension_words(key: &Key) -> String {
     }
 }
 
+/// The kind of [`source_of_client`].
+pub const SOURCE_OF_CLIENT: u8 = 56;
+/// The kind of [`source_port`].
+pub const SOURCE_PORT: u8 = 57;
+
+/// Returns the key of the source under which a backend sees a client.
+#[must_use]
+pub const fn source_of_client(
+    tenant: TenantId,
+    protocol: u8,
+    client: Endpoint,
+    backend: Endpoint,
+) -> Key {
+    Key::new(SOURCE_OF_CLIENT, protocol, tenant, (client, backend))
+}
+
+/// Returns the key of the client that holds a port of source NAT at a backend.
+#[must_use]
+pub const fn source_port(
+    tenant: TenantId,
+    protocol: u8,
+    source: Endpoint,
+    backend: Endpoint,
+) -> Key {
+    Key::new(SOURCE_PORT, protocol, tenant, (source, backend))
+}
+
 /// Returns the key of the mapping of an inside endpoint.
 #[must_use]
 #[inline]

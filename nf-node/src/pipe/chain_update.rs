@@ -53,7 +53,7 @@ impl<C: Stages> ChainUpdates<C> {
         self.parts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Gives the pipe a new chain, which must steer packets to the same slots. `keeps_decisions`
+    /// Gives the pipe a new chain, which must leave open flows in their slots. `keeps_decisions`
     /// says whether the new chain treats all packets of known flows like the old one.
     pub fn put(&self, chain: C, keeps_decisions: bool) {
         let (version, slots) = chain.settings_version();
@@ -119,7 +119,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         core::mem::swap(&mut self.chain, &mut new.chain);
         core::mem::swap(&mut self.settings, &mut new.settings);
         core::mem::swap(&mut self.extension, &mut new.extension);
-        self.parking.forget_chain();
+        self.parking.forget_chain(|it| self.chain.slot(it.frame.side, &it.parsed.tuple));
         if let Some(flow_cache) = &mut new.flow_cache {
             self.flow_cache.clear_with(flow_cache);
             self.kernel.iter_mut().for_each(|kernel| kernel.begin_epoch());

@@ -80,6 +80,15 @@ pub(super) struct Parked {
     pub(super) marker: MarkerNeed,
 }
 
+impl Parked {
+    /// Sets the packet's slot. What it knows of another slot's marker does not hold there.
+    pub(super) fn move_to(&mut self, slot: SlotId) {
+        if core::mem::replace(&mut self.arrived.slot, slot) != slot {
+            self.marked_version = 0;
+        }
+    }
+}
+
 /// Completed reads of a packet, so that it does not wait for them again. One is that of the marker.
 pub(super) type Answers = ArrayVec<Answer, { READS_MAX + 1 }>;
 
@@ -223,9 +232,14 @@ impl Parking {
     }
 
     /// Forgets what the packets know about the chain, when the pipe takes another one.
-    pub(super) fn forget_chain(&mut self) {
-        let all = self.places.iter_mut().filter_map(|place| place.parked.as_mut());
-        all.for_each(|parked| parked.first_stage = None);
+    pub(super) fn forget_chain(&mut self, slot_of: impl Fn(&Arrived) -> SlotId) {
+        for parked in self.places.iter_mut().filter_map(|place| place.parked.as_mut()) {
+            parked.first_stage = None;
+            // Services, backends and forwards decide on slots.
+            if matches!(parked.arrived.work, Work::Packet | Work::FirstFragment) {
+                parked.move_to(slot_of(&parked.arrived));
+            }
+        }
     }
 
     /// Returns the answers of the packet in a place.

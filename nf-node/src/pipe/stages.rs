@@ -192,7 +192,7 @@ impl Stages for SteeredChain {
     fn router_addresses(&self) -> ChainAddresses {
         ChainAddresses {
             external: self.chain.external_addresses(),
-            services: self.chain.service_addresses(),
+            services: self.chain.balancer_addresses(),
             answers_pcp: self.chain.pcp().map_or([false; 2], PcpServer::families),
         }
     }

@@ -80,7 +80,7 @@ impl Router {
         let is_icmp = packet.protocol() == ipv4::PROTOCOL_ICMP;
         if packet.ttl() > 1 && self.is_forwarded(side, &to) {
             packet.take_hop();
-            return if is_icmp { self.on_icmp(now, frame, &to) } else { Arrival::ForPipe };
+            return self.on_forwarded(now, frame, &to, is_icmp);
         }
         self.on_not_forwarded(now, frame, &to)
     }
@@ -108,9 +108,27 @@ impl Router {
         let to = Address::from_octets(to.octets());
         if hops > 1 && self.is_forwarded(frame.side, &to) {
             Ipv6Packet::new_unchecked(&mut frame.bytes[IP_AT..]).set_hop_limit(hops - 1);
-            return if is_icmp { self.on_icmp(now, frame, &to) } else { Arrival::ForPipe };
+            return self.on_forwarded(now, frame, &to, is_icmp);
         }
         self.on_not_forwarded(now, frame, &to)
+    }
+
+    /// Keeps pings and PCP requests from the pipe, if they go to an address of the chain.
+    #[inline(always)]
+    fn on_forwarded(
+        &mut self,
+        now: Time,
+        frame: &mut Frame,
+        to: &Address,
+        is_icmp: bool,
+    ) -> Arrival {
+        if is_icmp {
+            return self.on_icmp(now, frame, to);
+        }
+        if self.shares_inside && self.is_own(to) && is_to_pcp_port(frame) {
+            return self.on_packet_to_router(now, frame);
+        }
+        Arrival::ForPipe
     }
 
     /// Processes an ICMP packet. The router answers pings to service addresses, and to addresses
@@ -233,6 +251,14 @@ impl Router {
         messages::return_to_sender(frame, self.interface(frame.side).shared_mac);
         Arrival::Refused(reason)
     }
+}
+
+/// Whether a frame from inside goes to the port of PCP, which source NAT never uses.
+#[inline(never)]
+fn is_to_pcp_port(frame: &Frame) -> bool {
+    frame.side == Side::Inside
+        && packet::parse_with(frame.as_slice(), Verify::Headers)
+            .is_ok_and(|parsed| parsed.tuple.destination.port == pcp::PORT)
 }
 
 /// Whether a frame is an ICMP echo request.

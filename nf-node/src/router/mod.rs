@@ -145,6 +145,8 @@ pub struct Router {
     services: Vec<Address>,
     /// Whether an address of the router is also an external address of the chain.
     shares_external: bool,
+    /// Whether source NAT uses one of the router's addresses.
+    shares_inside: bool,
     /// Whether hosts inside may send PCP requests, over IPv4 and IPv6.
     answers_pcp: [bool; 2],
     presence: Presence,
@@ -216,6 +218,7 @@ impl Router {
             external,
             services: Vec::new(),
             shares_external,
+            shares_inside: false,
             answers_pcp: [false; 2],
             presence: Presence::default(),
             is_muted: false,
@@ -246,6 +249,7 @@ impl Router {
             external,
             services: self.services.clone(),
             shares_external,
+            shares_inside: self.shares_inside,
             answers_pcp,
             presence: Presence::default(),
             is_muted: false,
@@ -282,9 +286,11 @@ impl Router {
 
     /// Makes the router answer pings to these addresses of the chain's services.
     #[must_use]
-    pub fn with_services(self, mut services: Vec<Address>) -> Self {
-        services.sort_unstable();
-        Self { services, ..self }
+    pub fn with_services(mut self, services: Vec<Address>) -> Self {
+        let Self { ref external, answers_pcp, .. } = self;
+        let external = external.clone();
+        self.set_chain_addresses(ChainAddresses { external, services, answers_pcp });
+        self
     }
 
     /// Replaces the addresses of the chain after a change of the settings. The router announces the
@@ -293,6 +299,12 @@ impl Router {
         let ChainAddresses { mut external, mut services, answers_pcp } = chain;
         external.sort_unstable();
         services.sort_unstable();
+        // Source NAT has addresses on the inside, which may be those of the router.
+        let is_inside = |address: &&Address| external.binary_search(address).is_err();
+        let sources: Vec<Address> = services.iter().filter(is_inside).copied().collect();
+        self.shares_inside = sources.iter().any(|source| self.is_own(source));
+        external.extend(sources);
+        external.sort_unstable();
         if external != self.external {
             self.route_changes += 1;
             self.groups = Groups::new(&self.own, &external, &self.interfaces);

@@ -100,7 +100,7 @@ pub(super) fn make_router(
     let answers_pcp = chain.and_then(Chain::pcp).map_or([false; 2], PcpServer::families);
     let made = Router::new(router, external, settings)?
         .with_pcp(answers_pcp)
-        .with_services(chain.map(Chain::service_addresses).unwrap_or_default());
+        .with_services(chain.map(Chain::balancer_addresses).unwrap_or_default());
     for side in SIDES {
         let link = mtu[side as usize];
         if let Some(wanted) = router.side(side).mtu.filter(|wanted| *wanted > link) {

@@ -156,7 +156,7 @@ impl PacketTracer<'_> {
     fn commit_pass(&self, journey: &mut Journey<'_>) -> Option<()> {
         let Journey { recorder: Recorder { store, records, commits, .. }, changes, pass, .. } =
             journey;
-        let slot = pass.own_commit.map_or(self.slot, |own| own.slot);
+        let slot = pass.own_commit.map(|own| own.slot).or(pass.moved_to).unwrap_or(self.slot);
         if let Some(commit) = (Self { slot, ..*self }).commit(changes, *store, records) {
             commits.push(commit);
             pass.keep_outcome(Ok(()));

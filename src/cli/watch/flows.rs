@@ -65,7 +65,7 @@ fn line(flow: &LiveFlow) -> String {
         protocol_word(flow.protocol),
         end_word(flow.protocol, flow.source),
         end_word(flow.protocol, flow.destination),
-        end_word(flow.protocol, flow.external.or(flow.backend)),
+        end_word(flow.protocol, flow.backend.or(flow.external)),
         flow.state.clone(),
         flow.packets.to_string(),
         flow.bytes.to_string(),

@@ -107,7 +107,7 @@ fn flows(flows: &[LiveFlow], query: &ListQuery) -> Markup {
                 td { (Named(flow.protocol)) }
                 td { (end(Some(flow.source))) }
                 td data-label="to" { (end(flow.destination)) }
-                td data-label="as" { (end(flow.external.or(flow.backend))) }
+                td data-label="as" { (end(flow.backend.or(flow.external))) }
                 td { (flow.state) }
                 td.number data-label="packets" { (grouped(flow.packets)) }
                 td.number { (bytes(flow.bytes)) }

@@ -37,7 +37,7 @@ pub enum ChainConfigError {
         section = .0.section()
     )]
     UnusedSection(FunctionName),
-    /// Two functions store their state in different slots.
+    /// No longer returned: a chain may have both.
     #[error(
         "{0} and load-balancer cannot be in one chain: a NAT stores state by inside host, a load \
          balancer by client outside; give each a chain of its own"

@@ -116,6 +116,9 @@ impl ChainConfig {
             ("firewall.rules", self.firewall.iter().any(|it| !it.has_rules_of_level_1())),
             ("firewall.rules_file", self.firewall.iter().any(|it| it.rules_file.is_some())),
             ("firewall.count_rules", self.firewall.iter().any(|it| it.count_rules)),
+            (FUNCTIONS, self.has_nat() && self.load_balancer.is_some()),
+            ("load_balancer.service.source_nat", self.has_source_nat()),
+            ("nat.static", self.has_port_ranges()),
         ];
         keys.into_iter().find_map(|(key, is_used)| is_used.then_some(key))
     }

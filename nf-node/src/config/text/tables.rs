@@ -114,7 +114,10 @@ pub const CHAIN_TABLES: &[Table] = &[
     ("chain.nat64.static", &["external", "inside", "protocol"]),
     ("chain.firewall", &["rules", "rules_file", "count_rules", "rule_epoch", "adopts_open_flows"]),
     ("chain.load_balancer", &["seed", "epoch", "table_size", "service"]),
-    ("chain.load_balancer.service", &["protocol", "address", "backends", "method", "check"]),
+    (
+        "chain.load_balancer.service",
+        &["protocol", "address", "backends", "method", "check", "source_nat"],
+    ),
     (
         "chain.load_balancer.service.check",
         &[

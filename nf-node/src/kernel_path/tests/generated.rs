@@ -81,6 +81,13 @@ fn chains() -> Vec<(String, Vec<Case>)> {
         cases(BOTH, "192.0.2.1:4000", "203.0.113.9:5000", true),
         cases(BOTH, "10.0.0.6:4000", "203.0.113.9:5000", false),
     ];
+    let source_nat = balancer()
+        .replace("20:8080' }]", "20:8080' }]\nsource_nat = '10.0.0.2'")
+        .replace("20]:8080' }]", "20]:8080' }]\nsource_nat = '2001:db8:1::2'");
+    let mut hidden = clients_of_balancer();
+    hidden
+        .iter_mut()
+        .for_each(|it| it.is_for_kernel = it.talk.tuple(THERE).source.ipv4().is_some());
     let hairpins = cases(BOTH, host, "203.0.113.80:80", false);
     vec![
         ("functions = ['firewall']".to_owned(), [out(BOTH), out_v6].concat()),
@@ -90,6 +97,7 @@ fn chains() -> Vec<(String, Vec<Case>)> {
         (THREE_ENTRIES.to_owned(), out(&[udp::PROTOCOL])),
         (balancer(), [clients_of_balancer(), hairpins].concat()),
         (NAT64.to_owned(), cases(BOTH, host_v6, "[64:ff9b::808:808]:5000", false)),
+        (source_nat, hidden),
     ]
 }
 

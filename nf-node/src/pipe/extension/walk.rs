@@ -184,6 +184,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let packet = Packet::new((frame.as_slice(), frame.side), parsed, tenant, translated);
         let progress = extension.walk(seat, packet, changes, walker);
         let pass = extension.pass(seat);
+        *slot = pass.moved_to.unwrap_or(*slot);
         let is_cacheable = is_plain
             && pass.decision == Some(Ok(()))
             && !pass.avoids_cache
@@ -232,6 +233,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let progress = extension.walk(Seat::Parked(place), packet, changes, walker);
         if matches!(progress, Progress::Stopped(Stop::ReadPending(_))) {
             *parked_before = parked_total;
+        }
+        if let Some(slot) = extension.pass(Seat::Parked(place)).moved_to {
+            parking.get_mut(place).move_to(slot);
         }
         progress
     }

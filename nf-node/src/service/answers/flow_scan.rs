@@ -151,7 +151,17 @@ impl FlowScan {
                 }
             }
         }
+        if let Some(backend) = listed.backend {
+            let backend = Endpoint::new(backend.ip(), backend.port());
+            listed.external = self.source_at(&found.key, source, backend);
+        }
         Some(listed)
+    }
+
+    /// Returns the endpoint that source NAT shows a backend. `key` is any of the flow.
+    fn source_at(&self, key: &Key, client: Endpoint, backend: Endpoint) -> Option<SocketAddr> {
+        let key = state_key::source_of_client(key.tenant(), key.protocol(), client, backend);
+        Some(address(Choice::decode(&self.table.get(&key)?.value).to))
     }
 
     fn balanced_flow(&self, found: &ScannedEntry) -> FlowRecord {
@@ -161,6 +171,7 @@ impl FlowScan {
         let backend = Some(address(choice.to));
         let mut flow =
             FlowRecord { inside: false, backend, ..record(found, client, Some(service)) };
+        flow.external = self.source_at(key, client, choice.to);
         let reply_key = state_key::balance_reply(key.tenant(), key.protocol(), client, choice.to);
         let Some(reply) = self.table.get(&reply_key) else { return flow };
         let (packets, bytes) = counted(&reply_key, &reply.value).unwrap_or_default();
@@ -222,7 +233,7 @@ fn subject(flow: &FlowRecord) -> Subject<'_> {
         side: side_name(if flow.inside { Side::Inside } else { Side::Outside }),
         source: flow.source,
         destination: flow.destination,
-        translated: flow.external.or(flow.backend),
+        translated: flow.backend.or(flow.external),
         state: Some(&flow.state),
         reason: None,
     }

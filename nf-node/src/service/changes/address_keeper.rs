@@ -32,6 +32,7 @@ use nearstate_placement::limits::{SCAN_CELLS_MAX, SCAN_ENTRIES_MAX};
 use nearstate_placement::messages::questions::{
     Answer, ClosingMappings, PortsLeft, Question, RESERVED_PORTS_TOLD_MAX,
 };
+use nearstate_placement::steering::ip_protocol::has_ports;
 use nearstate_placement::system::settings::{Settings, SettingsCommand, SettingsReply};
 use nearstate_store::host::clock::{boot_now, wall_ms};
 use nearstate_store::host::world;
@@ -238,7 +239,7 @@ async fn look_for_ended(
     }))
 }
 
-/// Returns protocol and external endpoint of a port forward.
+/// Returns protocol and first external endpoint of a port forward, which stand for all its ports.
 fn port_of(mapping: &StaticConfig) -> Option<(u8, SocketAddrV4)> {
     let IpAddr::V4(address) = mapping.external.address else { return None };
     Some((mapping.protocol?.number(), SocketAddrV4::new(address, mapping.external.port?)))
@@ -296,18 +297,20 @@ pub(crate) async fn ports_left(state: &NodeState, shard: ShardId) -> Option<Port
         closing
     });
     let closing = counted.await.ok()?.into_iter();
-    let waiting = plan.waiting.iter().filter_map(port_of);
-    let is_in_use = |(protocol, end): &(u8, SocketAddrV4)| {
-        let [a, b, c, d] = end.ip().octets();
-        let [high, low] = end.port().to_be_bytes();
-        port_class(*protocol)
-            .is_some_and(|class| left.reserved.contains(&(class, [a, b, c, d, high, low])))
-    };
+    let held = BTreeSet::from_iter(left.reserved);
+    let blocked = plan.waiting.iter().filter_map(|forward| {
+        let (protocol, first) = port_of(forward)?;
+        let class = port_class(protocol)?;
+        let [a, b, c, d] = first.ip().octets();
+        let key = |port: u16| (class, [a, b, c, d, (port >> 8) as u8, port as u8]);
+        let last = *forward.external_ports().ports()?.end();
+        held.range(key(first.port())..=key(last)).next().map(|_| (protocol, first))
+    });
     // Check the lease after the reads.
     (boot_now() < replica.lease.until()).then(|| PortsLeft {
         is_owner: true,
         closing: closing.map(|(address, mappings)| ClosingMappings { address, mappings }).collect(),
-        reserved: waiting.filter(is_in_use).take(RESERVED_PORTS_TOLD_MAX).collect(),
+        reserved: blocked.take(RESERVED_PORTS_TOLD_MAX).collect(),
     })
 }
 
@@ -318,7 +321,9 @@ fn count_by_address(reader: &TableReader, closing: &mut BTreeMap<Ipv4Addr, u64>)
         let entries_max = SCAN_ENTRIES_MAX;
         let cells_max = SCAN_CELLS_MAX;
         let (found, after) = TableScan { from, entries_max, cells_max, slot: None }.run(reader);
-        let by_address = found.iter().filter(|one| KeyKind::of(&one.key) == Some(KeyKind::Balance));
+        let by_address = found.iter().filter(|one| {
+            KeyKind::of(&one.key) == Some(KeyKind::Balance) && !has_ports(one.key.protocol())
+        });
         for external in by_address.filter_map(|one| one.key.ends().1.ipv4()) {
             if let Some(mappings) = closing.get_mut(&external) {
                 *mappings += 1;

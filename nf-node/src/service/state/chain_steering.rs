@@ -1,7 +1,7 @@
 //! Gives steerers the steering of a chain, from the same code that makes the chains of nodes.
 
 use super::in_force::InForce;
-use crate::chain::{Chain, parts};
+use crate::chain::{Chain, parts, services};
 use crate::config::chain::{ChainConfig, ChainConfigError};
 use crate::packet::prefix::Prefix;
 use nearstate_placement::system::settings::Settings;
@@ -66,6 +66,7 @@ impl ChainSteering {
         // A load balancer takes long to create, and has neither pools nor static mappings.
         let steering = if affinity == Affinity::OutsideEndpoint && map.slots.is_power_of_two() {
             Steering::new(seed, map.slots, affinity, Vec::new())
+                .with_service_map(services::service_map(config))
         } else {
             chain()?.steering(seed)
         };

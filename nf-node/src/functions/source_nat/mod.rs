@@ -1,0 +1,201 @@
+//! Source NAT for services: backends see an address of the cluster in place of each client's, so
+//! they need no route through the cluster.
+//!
+//! The function lies between the backends and the whole chain, so rules and limits see the client.
+//! Its changes join the balancer's transaction if that has room, and otherwise follow it.
+//!
+//! **Invariant:** At each backend a source has one holder (P5), because its entry is written only
+//! if it is absent. Test: `each_source_has_one_holder_as_in_the_model`.
+
+mod entries;
+mod ports;
+mod settings;
+#[cfg(test)]
+mod tests;
+
+use crate::extension::{
+    Call, Counter, Definition, Halt, Loss, PacketFunction, Reason, SettingsError, Setup, Term,
+};
+use crate::nf::Changes;
+use crate::nf::balanced_life::{Place, Turn};
+use crate::nf::load_balancer::{Choice, Phase, segment};
+use crate::nf::state_key;
+use crate::nf::timeouts::Timeouts;
+use crate::packet::headers::tcp::Segment;
+use crate::packet::parsed::Transport;
+use crate::verdict::DropReason;
+use entries::partner;
+use nearstate_placement::{FlowTuple, Side};
+use nearstate_store::{Address, Condition, Endpoint, Entry, Key, Write};
+use std::collections::BTreeMap;
+
+const GIVEN: Term = Term::new("source-ports-given", "Flows that got a port of source NAT.");
+const EXHAUSTED: Term =
+    Term::new("no-source-port", "Source NAT found no free port: give the service more addresses.");
+
+pub(super) static SOURCE_NAT: Definition =
+    Definition::new("source-nat", "Shows backends an address of the cluster as the client.", build)
+        .part_of("load-balancer")
+        .states(entries::STATES)
+        .counters(&[GIVEN])
+        .reasons(&[EXHAUSTED])
+        .losses(&[Loss::of_node("no port of source NAT")]);
+
+fn build(setup: &mut Setup<'_>) -> Result<(), SettingsError> {
+    let Some(section) = &setup.chain().load_balancer else { return Ok(()) };
+    if !setup.chain().has_source_nat() {
+        return Ok(());
+    }
+    let in_use = settings::addresses_in_use(setup);
+    let mut services = BTreeMap::new();
+    let numbered = section.service.iter().enumerate();
+    for (number, service) in numbered.filter(|(_, it)| !it.source_nat.is_empty()) {
+        let addresses = settings::addresses(service, &in_use, setup.built().slots())
+            .map_err(|why| SettingsError::new(format!("service.{number}.source_nat"), why))?;
+        let protocol = service.protocol.number();
+        let label = format!("{} {}", service.protocol.name(), service.address);
+        let given = setup.counter(&GIVEN, &label);
+        let exhausted =
+            setup.labelled_reason(&EXHAUSTED, &label).of_class(DropReason::PortsExhausted);
+        let end = Endpoint::new(service.address.ip(), service.address.port());
+        services.insert((protocol, end), Sources { addresses, given, exhausted });
+    }
+    let timeouts = setup.chain().timeouts;
+    setup.wrap("chain", SourceNat { services, seed: section.seed, timeouts });
+    Ok(())
+}
+
+/// The source NAT of one service.
+#[derive(Debug)]
+struct Sources {
+    addresses: Vec<Address>,
+    given: Counter,
+    exhausted: Reason,
+}
+
+#[derive(Debug)]
+struct SourceNat {
+    /// By protocol and endpoint.
+    services: BTreeMap<(u8, Endpoint), Sources>,
+    seed: u64,
+    timeouts: Timeouts,
+}
+
+impl PacketFunction for SourceNat {
+    fn process(&self, call: &mut Call<'_>) -> Result<(), Halt> {
+        let FlowTuple { protocol, source, destination } = call.tuple();
+        let map = call.steering().service_map();
+        let is_own = |end: Endpoint| map.is_some_and(|map| map.is_source(&end.address));
+        match call.side() {
+            _ if is_own(source) => Err(DropReason::NatSource.into()),
+            Side::Inside if is_own(destination) => self.answer(call),
+            Side::Inside => call.inner(),
+            Side::Outside if is_own(destination) => Err(without_flow(call)),
+            Side::Outside => {
+                call.inner()?;
+                let Some(sources) = self.services.get(&(protocol, destination)) else {
+                    return Ok(());
+                };
+                let choice = state_key::balance(call.tenant(), protocol, source, destination);
+                self.request(call, sources, choice)
+            }
+        }
+    }
+}
+
+impl SourceNat {
+    /// Replaces the source of a packet that goes to its backend. `choice` is the balancer's key.
+    fn request(&self, call: &mut Call<'_>, sources: &Sources, choice: Key) -> Result<(), Halt> {
+        let FlowTuple { protocol, source: client, destination: backend } = call.tuple();
+        let key = state_key::source_of_client(call.tenant(), protocol, client, backend);
+        let Some(entry) = call.read(call.slot(), &key)? else {
+            return self.open(call, sources, key, choice);
+        };
+        let Choice { to: source, phase, .. } = Choice::decode(&entry.value);
+        if !sources.addresses.contains(&source.address) {
+            ports::begin_search(call);
+            if let Some(changes) = with_room(call, 1) {
+                changes.conditions.push(Condition::Version(key, entry.version));
+                changes.writes.extend([key, partner(&key, source)].map(Write::Delete));
+            }
+            return Ok(());
+        }
+        let turn = Turn::of_client(call.packet(), phase, &entry);
+        self.follow(call, turn, key, &entry);
+        call.packet_mut().tuple_mut().source = source;
+        Ok(())
+    }
+
+    /// Requests a source for a flow without one. A connection from before source NAT gets none.
+    fn open(
+        &self,
+        call: &mut Call<'_>,
+        sources: &Sources,
+        key: Key,
+        choice: Key,
+    ) -> Result<(), Halt> {
+        let segment = segment(call.packet());
+        let Changes { conditions, writes, .. } = call.chain_changes();
+        let is_new = conditions.contains(&Condition::Absent(choice));
+        let leaves_backend = writes.iter().any(|write| matches!(write, Write::Delete(_)));
+        let opens =
+            segment == Some(Segment::Syn) || call.packet().parsed.transport == Transport::Udp;
+        if !(opens || is_new || leaves_backend || ports::is_searching(call)) {
+            return Ok(());
+        }
+        ports::begin_search(call);
+        let source = ports::search(call, &key, &sources.addresses, self.seed)?;
+        let source = source.ok_or(sources.exhausted.drop())?;
+        let port = partner(&key, source);
+        // Of two first packets only one writes the choice, which saves the second condition.
+        let absent = &[port, key][..if is_new { 1 } else { 2 }];
+        let Some(changes) = with_room(call, absent.len()) else { return Ok(()) };
+        changes.conditions.extend(absent.iter().copied().map(Condition::Absent));
+        let (of_client, of_backend) = Phase::at_first(segment);
+        for (key, to, phase) in [(key, source, of_client), (port, key.ends().0, of_backend)] {
+            changes.writes.push(Choice { to, phase, epoch: 0 }.put(key, &self.timeouts));
+        }
+        call.count_commit(sources.given, 1);
+        Ok(())
+    }
+
+    /// Gives a backend's answer the client as its destination, and runs the chain.
+    fn answer(&self, call: &mut Call<'_>) -> Result<(), Halt> {
+        let FlowTuple { protocol, source: backend, destination: source } = call.tuple();
+        let key = state_key::source_port(call.tenant(), protocol, source, backend);
+        let entry = call.read(call.slot(), &key)?.ok_or_else(|| without_flow(call))?;
+        let Choice { to: client, phase, .. } = Choice::decode(&entry.value);
+        call.packet_mut().tuple_mut().destination = client;
+        call.inner()?;
+        // The flow has left this backend, so the balancer has not translated the answer.
+        if call.tuple().source == backend {
+            return Err(without_flow(call));
+        }
+        let turn = Turn::of_backend(call.packet(), phase, &entry);
+        self.follow(call, turn, key, &entry);
+        Ok(())
+    }
+
+    /// Requests the next phase of a connection. `entry` is that of the packet's sender.
+    fn follow(&self, call: &mut Call<'_>, turn: Option<Turn>, key: Key, entry: &Entry) {
+        let Some((turn, changes)) = turn.zip(with_room(call, 1)) else { return };
+        let other = Place { key: partner(&key, Choice::decode(&entry.value).to), to: key.ends().0 };
+        turn.request(key, entry, other, &self.timeouts, changes);
+    }
+}
+
+/// Returns the chain's transaction if it has room for two writes, these conditions and that of the
+/// settings. Otherwise it is not empty, so the packet passes again after its commit.
+fn with_room<'c>(call: &'c mut Call<'_>, conditions: usize) -> Option<&'c mut Changes> {
+    Some(call.chain_changes()).filter(|changes| {
+        changes.conditions.remaining_capacity() > conditions
+            && changes.writes.remaining_capacity() >= 2
+    })
+}
+
+fn without_flow(call: &Call<'_>) -> Halt {
+    match call.packet().parsed.transport {
+        Transport::IcmpError { .. } => DropReason::IcmpUnrelated.into(),
+        _ => DropReason::NoState.into(),
+    }
+}

@@ -1,0 +1,150 @@
+//! Source NAT on three nodes, beside a model of its ports.
+
+use crate::counters::Event;
+use crate::extension::TestCluster;
+use crate::functions::branches::hosts::{Hosts, TCP, UDP, Way, arrival, service, settings};
+use crate::nf::state_key::{SOURCE_OF_CLIENT, SOURCE_PORT};
+use crate::nf::test_store::{ACK, FIN, SYN, end};
+use std::collections::BTreeMap;
+
+const WEB: &str = "203.0.113.80:80";
+const BACKEND: &str = "10.0.1.1:8080";
+const CHAINS: [&str; 3] = ["load-balancer", "load-balancer firewall", "firewall nat load-balancer"];
+
+fn with_sources(functions: &str, sources: &str) -> String {
+    let v6 = service("[2001:db8::80]:80", &["[fd00::2]:80"], "source_nat = 'FD00::1'");
+    settings(functions, &(service(WEB, &[BACKEND], &format!("source_nat = {sources}")) + &v6))
+}
+
+fn entries(hosts: &Hosts) -> [usize; 2] {
+    [SOURCE_OF_CLIENT, SOURCE_PORT].map(|kind| hosts.cluster.entries(kind).len())
+}
+
+#[test]
+fn backends_see_the_cluster_in_packets_errors_and_fragments_and_rules_see_the_client() {
+    for (functions, protocol) in CHAINS.into_iter().flat_map(|it| [(it, TCP), (it, UDP)]) {
+        let mut hosts = Hosts::new(&with_sources(functions, "'10.0.0.1'"));
+        for client in ["192.0.2.1:4000", "10.0.1.1:4000"] {
+            let way = Way::new(protocol, client, WEB);
+            let seen = hosts.open(way).unwrap();
+            assert_eq!(seen.tuple.source.ip().to_string(), "10.0.0.1");
+            for (sent, expected) in [(way, seen), (seen.reversed(), way.reversed())] {
+                assert_eq!(hosts.send_error(sent), Ok(expected));
+                assert_eq!(hosts.send_fragments(sent), Ok(expected));
+            }
+            let stranger = Way::new(protocol, "10.0.1.9:8080", &seen.tuple.source.to_string());
+            assert_eq!(hosts.send(stranger, ACK), Err("no-state"));
+        }
+        for (client, to) in [("192.0.2.2:4000", WEB), ("[2001:db8:7::1]:4000", "[2001:db8::80]:80")]
+        {
+            let way = Way::new(protocol, client, to);
+            let seen = hosts.open(way).unwrap();
+            assert_ne!(seen.tuple.source, way.tuple.source);
+            hosts.assert_cached(way, seen);
+        }
+        let denied = hosts.send(Way::new(protocol, "192.0.2.66:4000", WEB), SYN);
+        assert_eq!(denied.is_err(), functions.contains("firewall"));
+        assert_eq!(entries(&hosts), [4 + usize::from(denied.is_ok()); 2]);
+    }
+}
+
+/// All clients have one slot, so they use up its 4,032 ports. Three nodes get them at once.
+#[test]
+fn each_source_has_one_holder_as_in_the_model() {
+    let mut hosts = Hosts::new(&with_sources(CHAINS[0], "['10.0.0.1']"));
+    let chain = hosts.cluster.chain().clone();
+    let slot = |way: &Way| chain.steering().slot(chain.chain().tenant(), way.side, &way.tuple);
+    let clients = (1..=u16::MAX).map(|port| Way::new(UDP, &format!("192.0.2.1:{port}"), WEB));
+    let clients: Vec<_> = clients.filter(|way| slot(way).0 == 7).take(3900).collect();
+    let mut holders = BTreeMap::new();
+    let mut refused = 0;
+    for some in clients.chunks(20) {
+        // Four of the packets come twice.
+        let sent = || some.iter().cycle().take(24);
+        let frames = sent().map(|way| (hosts.roll(3), way.side, way.packet(0).build()));
+        let frames: Vec<_> = frames.collect();
+        for (way, fate) in sent().zip(hosts.cluster.send_all(&frames)) {
+            match arrival(&fate) {
+                Ok(seen) => assert_eq!(holders.entry(seen.tuple).or_insert((*way, seen)).0, *way),
+                Err(reason) => {
+                    assert!(reason == "no-source-port" && holders.len() > 2400, "{reason}");
+                    refused += 1;
+                }
+            }
+        }
+    }
+    let counts = ["source-ports-given", "no-source-port"];
+    let counts = counts.map(|name| hosts.cluster.count(name, "udp 203.0.113.80:80") as usize);
+    assert!(refused > 0 && counts == [holders.len(), refused], "{counts:?}");
+    assert_eq!(entries(&hosts), [holders.len(); 2]);
+    assert!(holders.keys().all(|it| it.source.port >= 1024 && it.source.port != 5351));
+    hosts.cluster.kill(0);
+    holders.into_values().step_by(9).for_each(|(way, seen)| hosts.talk(way, seen));
+}
+
+#[test]
+fn a_port_costs_no_transaction_of_its_own_and_lives_as_long_as_its_connection() {
+    let way = Way::new(TCP, "192.0.2.1:4000", WEB);
+    let commits = [("[]", 0), ("'10.0.0.1'", 1)].map(|(sources, held)| {
+        let mut hosts = Hosts::new(&with_sources(CHAINS[2], sources));
+        let seen = hosts.open(way).unwrap();
+        hosts.cluster.advance_ms(400_000);
+        assert_eq!(hosts.send(way, FIN | ACK), Ok(seen));
+        assert_eq!(hosts.send(seen.reversed(), FIN | ACK), Ok(way.reversed()));
+        assert_eq!(entries(&hosts), [held; 2]);
+        hosts.cluster.advance_ms(300_000);
+        assert_eq!(entries(&hosts), [0; 2]);
+        hosts.cluster.pipe_counts().event(Event::Commits)
+    });
+    assert_eq!(commits[0], commits[1]);
+}
+
+#[test]
+fn open_flows_follow_changes_of_sources_and_backends() {
+    let with = |sources| with_sources(CHAINS[2], sources);
+    let mut hosts = Hosts::new(&with("[]"));
+    let [early, late] = [TCP, UDP].map(|protocol| Way::new(protocol, "192.0.2.1:4000", WEB));
+    let unchanged = hosts.open(early).unwrap();
+    hosts.cluster.apply(&with("'10.0.0.1'")).unwrap();
+    let seen = hosts.open(late).unwrap();
+    hosts.cluster.apply(&with("'10.0.0.2, 10.0.0.1, 10.0.0.2,'")).unwrap();
+    hosts.talk(early, unchanged);
+    hosts.talk(late, seen);
+    hosts.cluster.apply(&with("'10.0.0.2'")).unwrap();
+    let seen = hosts.open(late).unwrap();
+    assert_eq!((seen.tuple.source.ip().to_string(), entries(&hosts)), ("10.0.0.2".into(), [1; 2]));
+    hosts.cluster.apply(&with("'10.0.0.2'").replace(BACKEND, "10.0.1.5:80")).unwrap();
+    assert_eq!(hosts.open(late).unwrap().tuple.destination, end("10.0.1.5:80"));
+    assert_eq!(hosts.send(seen.reversed(), ACK), Err("no-state"));
+}
+
+/// The balancer's further condition leaves no room in the first transaction.
+#[test]
+fn services_with_and_without_source_nat_share_a_backend() {
+    let other = "203.0.113.81:80";
+    let hiding = service(WEB, &[BACKEND], "source_nat = '10.0.0.1'\nmethod = 'least-connections'");
+    let mut hosts = Hosts::new(&settings(CHAINS[2], &(hiding + &service(other, &[BACKEND], ""))));
+    for (client, to) in [("192.0.2.1:4000", WEB), ("192.0.2.1:4001", other)] {
+        let way = Way::new(TCP, client, to);
+        let seen = hosts.open(way).unwrap();
+        assert_eq!(seen.tuple.source == way.tuple.source, to == other);
+        hosts.assert_cached(way, seen);
+    }
+}
+
+#[test]
+fn addresses_that_cannot_work_are_refused() {
+    let many = format!("{:?}", Vec::from_iter((1..=65).map(|host| format!("10.0.9.{host}"))));
+    for (sources, reason) in [
+        ("true", "give one address or a list"),
+        ("'10.0.0.0/30'", "is no single address"),
+        ("'fd00::9'", "another IP version"),
+        ("'127.0.0.1'", "no answers"),
+        ("'10.0.1.1'", "belongs to"),
+        ("'198.19.0.1'", "belongs to"),
+        (&many, "at most 64"),
+    ] {
+        let error = TestCluster::new(&with_sources(CHAINS[2], sources)).map(drop).unwrap_err();
+        assert!(error.contains(reason), "{sources}: {error}");
+    }
+}
