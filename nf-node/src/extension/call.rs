@@ -214,6 +214,12 @@ impl<'a> Call<'a> {
         Ok(self.fetch(wanted, &mut entry)?.then_some(entry))
     }
 
+    /// Renews the lifetime of an entry in any slot, if it exists. The packet does not wait for it.
+    #[inline]
+    pub fn renew(&mut self, slot: SlotId, key: &Key) {
+        self.desk.reader.renew(slot, key);
+    }
+
     #[inline(always)]
     fn binding<'k>(&self, slot: SlotId, key: &'k Key) -> Wanted<'k> {
         Wanted { slot, key, keeps_alive: self.packet.keeps_alive(key), binds: true }
@@ -332,6 +338,12 @@ impl Call<'_> {
         if pass.counts.try_push(count).is_err() {
             pass.counts_lost = pass.counts_lost.saturating_add(1);
         }
+    }
+
+    /// Whether the packet only serves a trace, and never leaves.
+    #[inline]
+    pub(crate) const fn is_traced(&self) -> bool {
+        self.scene.is_traced
     }
 
     /// Adds a line to the packet's trace. Only `nearstate trace` calls `text`.

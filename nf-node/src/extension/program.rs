@@ -64,6 +64,9 @@ pub(crate) trait Reader {
     /// Reads an entry, and returns whether it exists. `None` if the packet must wait.
     fn read(&mut self, wanted: Wanted<'_>, into: &mut Entry) -> Option<bool>;
 
+    /// Tells the owner of an entry that a packet has used it.
+    fn renew(&mut self, _slot: SlotId, _key: &Key) {}
+
     /// Tells a trace what the functions do.
     fn observe(&mut self, _sight: Sight) {}
 }

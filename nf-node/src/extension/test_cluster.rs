@@ -294,9 +294,7 @@ impl StateAccess for Link {
     }
 
     fn saw(&mut self, seen: (Time, Tally), slot: SlotId, key: &Key) {
-        let mut entry = Entry::BLANK;
-        let wanted = (key, KeyHash::UNKNOWN);
-        self.store.borrow_mut().read_seen(seen, (Token(0), slot), wanted, &mut entry);
+        self.store.borrow_mut().saw(seen, slot, key);
     }
 
     fn spot(&self, key: &Key, stamp: u64) -> Option<Spot> {

@@ -218,6 +218,11 @@ impl StateAccess for Baseline {
         }
     }
 
+    fn saw(&mut self, seen: (Time, Tally), _: SlotId, key: &Key) {
+        let mut entry = Entry::BLANK;
+        self.reader.get_seen(key, KeyHash::UNKNOWN, seen, &mut entry);
+    }
+
     fn spot(&self, key: &Key, stamp: u64) -> Option<Spot> {
         self.reader.spot(key, stamp)
     }

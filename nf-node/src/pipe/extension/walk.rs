@@ -93,6 +93,10 @@ impl<S: StateAccess> Walker<'_, S> {
 }
 
 impl<S: StateAccess> Reader for Walker<'_, S> {
+    fn renew(&mut self, slot: SlotId, key: &Key) {
+        self.access.saw((self.now, Tally::ZERO), slot, key);
+    }
+
     fn read(&mut self, wanted: Wanted<'_>, into: &mut Entry) -> Option<bool> {
         let purpose = self.purpose(wanted);
         let asked = self.ask(wanted, self.counted.tally(purpose, self.tally), into);
