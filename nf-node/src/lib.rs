@@ -31,6 +31,7 @@ pub use counters::{CounterSnapshot, Counters, Event};
 #[doc(hidden)]
 pub use earlier_paths::*;
 pub use frame::{Burst, Frame, FramePool};
+pub use functions::guards::LimitUnit;
 pub use nf::{Changes, NetworkFunction, Packet};
 pub use pipe::{Pipe, PipeSettings, Stages, SteeredChain};
 pub use port::Port;

@@ -57,6 +57,7 @@ use crate::config::address_range;
 pub use crate::config::address_range::AddressRange;
 use crate::config::files::SettingsFile;
 use crate::config::founding_defaults::FoundingDefaults;
+use crate::config::guards::{HalfOpenConfig, LimitConfig, TcpWindowConfig};
 use crate::config::static_mapping::StaticConfig;
 use crate::duration;
 use crate::nf::load_balancer::SERVICES_MAX;
@@ -333,6 +334,15 @@ pub struct FirewallConfig {
     /// change that adds a firewall must contain this key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adopts_open_flows: Option<bool>,
+    /// The limits of connections and of their rates.
+    #[serde(default, rename = "limit", skip_serializing_if = "Vec::is_empty")]
+    pub limits: Vec<LimitConfig>,
+    /// The budget of half-open TCP connections.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub half_open: Option<HalfOpenConfig>,
+    /// The checks of TCP windows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tcp_window: Option<TcpWindowConfig>,
 }
 
 /// The configuration of the load balancer.

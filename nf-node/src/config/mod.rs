@@ -10,6 +10,7 @@ pub mod cluster_document;
 pub mod dead_rules;
 pub mod files;
 pub mod founding_defaults;
+pub mod guards;
 pub mod host_names;
 mod local_network;
 pub mod node;

@@ -8,6 +8,7 @@ use crate::config::address_plan::{NAT_POOL, NAT64_POOL, Section, addresses_of, s
 use crate::config::chain::{
     BackendConfig, ChainConfig, FirewallConfig, FunctionName, ServiceConfig,
 };
+use crate::config::guards;
 use core::fmt::Debug;
 use core::iter::zip;
 use core::net::SocketAddr;
@@ -34,6 +35,7 @@ pub fn effects(old: &ChainConfig, new: &ChainConfig) -> Result<Vec<String>, Fixe
     lines.extend(old.extensions.effects(&new.extensions));
     firewall(old.firewall.as_ref(), new.firewall.as_ref(), &mut lines);
     sets(old, new, &mut lines);
+    lines.extend(guards::effects(old.firewall.as_ref(), new.firewall.as_ref()));
     prefixes("inside", &old.inside, &new.inside, &mut lines);
     nats(old, new, &mut lines);
     services(old, new, &mut lines);
@@ -72,6 +74,7 @@ pub fn keeps_decisions(old: &ChainConfig, new: &ChainConfig) -> bool {
         ChainConfig { firewall, timeouts, pcp, ..chain.clone() }
     };
     without_rules(old) == without_rules(new)
+        && guards::effects(old.firewall.as_ref(), new.firewall.as_ref()).is_empty()
 }
 
 /// Returns the changed keys that must stay, each with its reason.

@@ -5,6 +5,7 @@ mod branches;
 mod built_in;
 mod expected;
 mod ftp;
+pub(crate) mod guards;
 mod rules;
 mod source_nat;
 mod tftp;
@@ -19,12 +20,15 @@ pub(crate) static SHIPPED: &[&Definition] = &[
     // The helpers overrule the firewall's rules, but not its limits, so they stand between them.
     &ftp::FTP,
     &tftp::TFTP,
+    &guards::LIMITS,
+    &guards::TCP_WINDOW,
     &built_in::NAT,
     &built_in::NAT64,
     &built_in::LOAD_BALANCER,
     // Parts of the load balancer.
     &balancer::SELECTOR,
-    // These two lie around all others, which must see the client and the slot of its flow.
+    // These lie around all others, which must see the client and the slot of its flow.
     &source_nat::SOURCE_NAT,
+    &guards::HALF_OPEN,
     &branches::BRANCHES,
 ];

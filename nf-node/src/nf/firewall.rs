@@ -12,17 +12,17 @@
 //!
 //! The firewall creates no state for a TCP segment in the middle of an unknown connection, nor for
 //! a packet that it drops. It drops ICMP errors that quote no known flow, and other errors change
-//! no state (RFC 5508 REQ-4 to REQ-6). It handles IPv6 like IPv4. Sequence numbers decide no
-//! verdict, because only some nodes know them (P4). A reset that is known to have a wrong number
-//! changes the state like any other, but the connection keeps its long lifetime.
+//! no state (RFC 5508 REQ-4 to REQ-6). It handles IPv6 like IPv4. Only the optional window checks
+//! (`functions::guards`) drop segments by their numbers. A reset that a node knows to have a wrong
+//! number changes the state like any other (P4), but the connection keeps its long lifetime.
 //!
 //! A firewall that is added to a running cluster can adopt open flows: it then creates state in the
 //! middle of a connection, if the packet comes from inside or another function has translated it.
 //!
 //! ```text
-//! byte  0       1          2      3        4        5       6      8             16
-//!       state   opened by  side   called   before   stray   zero   rule epoch    zero
-//!       1       1          1      1        1        1       2      8, LE         48
+//! byte  0       1          2      3        4        5       6      8             16        48
+//!       state   opened by  side   called   before   stray   zero   rule epoch    windows   counts
+//!       1       1          1      1        1        1       2      8, LE         32        16
 //!
 //! state      1 to 7: TCP, numbers of TcpState; 16: any other
 //! opened by  0: the key's endpoint a (the smaller), 1: endpoint b
@@ -30,6 +30,7 @@
 //! called     1: opened from outside to the inside host's own address, past every NAT
 //! before     after a reset: the state before it; release 0.2.0 writes 0
 //! stray      after a reset: 1 if all resets so far had wrong sequence numbers
+//! windows    zero, unless the window checks follow the connection
 //! ```
 
 #[cfg(test)]
@@ -126,7 +127,7 @@ impl Flow {
     }
 
     /// Whether this packet comes from the end that opened the flow.
-    fn is_from_initiator(&self, packet: &Packet<'_>) -> bool {
+    pub(crate) fn is_from_initiator(&self, packet: &Packet<'_>) -> bool {
         is_from_high(packet) == self.opened_by_high
     }
 }
@@ -152,6 +153,44 @@ impl Reset {
     }
 }
 
+/// The part of an entry that belongs to the window checks. The last word is 0 without them.
+pub(crate) type WindowWords = [u64; 4];
+
+/// Returns that part of a flow's value.
+pub(crate) const fn windows(value: &Value) -> WindowWords {
+    let [_, _, windows @ .., _, _] = value.0;
+    windows
+}
+
+/// Replaces that part of a flow's value.
+pub(crate) const fn with_windows(mut value: Value, new: WindowWords) -> Value {
+    let [_, _, windows @ .., _, _] = &mut value.0;
+    *windows = new;
+    value
+}
+
+/// Returns the state of a connection, or the one before its reset if `ignores` accepts the reset.
+fn state_ignoring(value: &Value, ignores: impl Fn(Reset) -> bool) -> Option<TcpState> {
+    let reset = Reset::decode(value);
+    match Flow::decode(value)?.state {
+        FlowState::Tcp(TcpState::Reset) if ignores(reset) => Some(reset.before),
+        FlowState::Tcp(state) => Some(state),
+        FlowState::Open => None,
+    }
+}
+
+/// Whether a flow is a TCP connection that has never finished its handshake. It may be reset.
+pub(crate) fn is_half_open(value: &Value) -> bool {
+    matches!(state_ignoring(value, |_| true), Some(TcpState::SynSent | TcpState::SynReceived))
+}
+
+/// Returns the write of a TCP connection's value, with the lifetime of its state.
+pub(crate) fn rewrite(key: Key, value: Value, timeouts: &Timeouts) -> Write {
+    let is_open = state_ignoring(&value, |reset| reset.is_stray).is_some_and(TcpState::is_open);
+    let ttl_s = if is_open { timeouts.tcp_established_s } else { timeouts.tcp_transitory_s };
+    Write::Put { key, value, fill: Fill::default(), ttl_s }
+}
+
 /// The firewall.
 #[derive(Clone, Debug)]
 pub struct Firewall {
@@ -160,6 +199,8 @@ pub struct Firewall {
     timeouts: Timeouts,
     /// Whether flows count as open that began before the firewall was added.
     adopts: bool,
+    /// Whether window checks keep the windows in the entries up to date.
+    has_window_checks: bool,
 }
 
 impl Firewall {
@@ -172,7 +213,13 @@ impl Firewall {
     /// The entries of allowed flows contain it.
     #[must_use]
     pub fn new(rules: RuleSet, rule_epoch: u64) -> Self {
-        Self { rules, rule_epoch, timeouts: Timeouts::default(), adopts: false }
+        Self {
+            rules,
+            rule_epoch,
+            timeouts: Timeouts::default(),
+            adopts: false,
+            has_window_checks: false,
+        }
     }
 
     /// Returns the rules.
@@ -185,6 +232,11 @@ impl Firewall {
     #[must_use]
     pub fn with_adoption(self, adopts: bool) -> Self {
         Self { adopts, ..self }
+    }
+
+    /// Returns this firewall for a chain with or without window checks.
+    pub(crate) fn with_window_checks(self, has_window_checks: bool) -> Self {
+        Self { has_window_checks, ..self }
     }
 
     /// Whether this packet may belong to a flow that began before the firewall was added.
@@ -247,15 +299,8 @@ impl Firewall {
     ) -> Verdict {
         let state = FlowState::Tcp(TcpState::Reset);
         let value = reset.put_into(Flow { state, ..flow }.encode());
-        let lives_as = if reset.is_stray { FlowState::Tcp(reset.before) } else { state };
-        let ttl_s = self.ttl_s(lives_as, packet.tuple());
         changes.conditions.push(condition);
-        changes.writes.push(Write::Put {
-            key: key_of(packet),
-            value,
-            fill: Fill::default(),
-            ttl_s,
-        });
+        changes.writes.push(rewrite(key_of(packet), value, &self.timeouts));
         Verdict::Forward
     }
 
@@ -345,6 +390,10 @@ impl Firewall {
                 let Some(state) = next.map(FlowState::Tcp) else { return Verdict::Forward };
                 self.write(packet, Flow { state, ..flow }, unchanged, changes)
             }
+            // The windows would grow stale, and cut the connection when the checks return.
+            Step::Stay if windows(&entry.value)[3] != 0 && !self.has_window_checks => {
+                self.write(packet, flow, unchanged, changes)
+            }
             Step::Stay => Verdict::Forward,
             Step::To(TcpState::Reset) => {
                 // After a FIN the expected number is less certain.
@@ -429,8 +478,10 @@ pub(crate) fn describe(key: &Key, value: Option<&Value>) -> String {
         FlowState::Tcp(state) => state.name(),
         FlowState::Open => "open",
     };
+    let checks = if windows(value)[3] == 0 { "" } else { ", with window checks" };
     format!(
-        "{opener} opened the flow to {other} from {from} under rules {rule_epoch}; it is {state}"
+        "{opener} opened the flow to {other} from {from} under rules {rule_epoch}; it is \
+         {state}{checks}"
     )
 }
 

@@ -205,8 +205,10 @@ impl Steering {
         }
     }
 
+    /// Returns the slot that the flows of an inside host have behind a NAT.
+    #[must_use]
     #[inline(always)]
-    fn slot_of_host(&self, tenant: TenantId, address: &Address) -> SlotId {
+    pub fn slot_of_host(&self, tenant: TenantId, address: &Address) -> SlotId {
         let [a, b, c, d] = words_of(address);
         let mask = &self.subscriber_mask;
         let hash = |[a, b, c, d]: [u32; 4]| steer_hash(self.seed, &[a, b, c, d, tenant.0.into()]);

@@ -124,7 +124,10 @@ fn a_path_of_keys_is_found_in_its_line() {
 fn keys_of_reader(table: &str) -> BTreeSet<String> {
     let header = match table {
         "" => String::new(),
-        list if ["set", "static", "service", "backends"].iter().any(|end| list.ends_with(end)) => {
+        list if ["limit", "set", "static", "service", "backends"]
+            .iter()
+            .any(|end| list.ends_with(end)) =>
+        {
             let above = list.strip_suffix(".backends").map(|above| format!("[[{above}]]\n"));
             format!("{}[[{list}]]\n", above.unwrap_or_default())
         }

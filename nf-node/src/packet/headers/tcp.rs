@@ -78,6 +78,7 @@ pub(crate) mod field {
 
 const OPTION_END: u8 = 0;
 const OPTION_NOP: u8 = 1;
+const OPTION_WINDOW_SCALE: u8 = 3;
 /// The start of the most common options: two NOPs and a timestamp of 10 bytes (RFC 7323 appendix
 /// A).
 const TIMESTAMP_OPTIONS: [u8; 4] = [OPTION_NOP, OPTION_NOP, 8, 10];
@@ -211,6 +212,24 @@ impl<T: AsRef<[u8]>> TcpSegment<T> {
     #[inline]
     pub fn options(&self) -> &[u8] {
         &self.0.as_ref()[HEADER_BYTES..self.header_len()]
+    }
+
+    /// The largest window scale in the options (RFC 7323 section 2.2).
+    pub fn window_scale(&self) -> Option<u8> {
+        let mut rest = self.options();
+        let mut scale = None;
+        loop {
+            let length = match *rest {
+                [OPTION_NOP, ..] => 1,
+                [OPTION_WINDOW_SCALE, length @ 3, found, ..] => {
+                    scale = scale.max(Some(found));
+                    length
+                }
+                [kind, length @ 2..=u8::MAX, ..] if kind != OPTION_END => length,
+                _ => return scale,
+            };
+            rest = rest.get(length.into()..).unwrap_or_default();
+        }
     }
 
     /// The data.
