@@ -11,6 +11,7 @@ mod clock;
 mod dashboard;
 mod events;
 mod limits;
+mod line_diff;
 mod pace;
 mod problem;
 mod server;
@@ -23,6 +24,7 @@ pub use access::{
     create_login, create_token, list_credentials, revoke_credential,
 };
 pub use dashboard::{DemoFigures, DemoLink};
+pub use line_diff::unified_diff;
 pub use nearstate_nf_node::config::api::{ApiConfig, ApiTls};
 pub use server::{
     ApiServer, StartError, TlsError, authority_certificate, check_tls_files, is_api_thread,

@@ -9,6 +9,7 @@ pub(crate) use rollback::{
 };
 
 use crate::access::{Caller, Role};
+use crate::line_diff::unified_diff;
 use crate::problem::{Problem, ProblemKind};
 use crate::state::Api;
 use nearstate_control::{
@@ -16,7 +17,6 @@ use nearstate_control::{
 };
 use nearstate_nf_node::config::cluster_document::ClusterDocument;
 use serde::Serialize;
-use similar::TextDiff;
 use std::time::Duration;
 use utoipa::ToSchema;
 
@@ -80,10 +80,9 @@ pub(crate) async fn diff(api: &Api, text: &str) -> Result<Difference, Problem> {
     let _turn = api.diff_turn().await?;
     let document = SettingsDocument::parse(text.as_bytes())?;
     let diff = api.client().diff_settings(&document).await?;
-    let lines =
-        TextDiff::configure().timeout(DIFF_TIMEOUT).diff_lines(&*diff.in_force, document.text());
     let old = format!("version {}", diff.version);
-    let unified = lines.unified_diff().header(&old, "new").to_string();
+    let unified =
+        unified_diff([&old, "new"], [&diff.in_force, document.text()], Some(DIFF_TIMEOUT));
     Ok(Difference {
         version: diff.version,
         effects: diff.effects,

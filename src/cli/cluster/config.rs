@@ -8,13 +8,13 @@ use crate::cli::CommandResult;
 use crate::cli::configuration::refuse_other_file;
 use crate::cli::report_text::{addresses_wait, silent_shards};
 use clap::{Args, Subcommand, ValueHint};
+use nearstate_api::unified_diff;
 use nearstate_control::{
     ApplyOptions, ApplyReport, ClusterClient, SettingsDocument, SettingsHistory, SettingsReport,
     ValueChange, VersionSource,
 };
 use nearstate_nf_node::config::{text, variables};
 use nearstate_text::counted;
-use similar::TextDiff;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -262,9 +262,9 @@ async fn diff(FileArgs { query, file }: &FileArgs) -> CommandResult {
     warn_of_doubt(&client).await;
     print_warnings(&diff.warnings);
     query.print(&diff, |diff| {
-        let lines = TextDiff::from_lines(diff.in_force.as_str(), document.text());
+        let texts = [&diff.in_force, document.text()];
         let version = format!("version {}", diff.version);
-        print!("{}", lines.unified_diff().header(&version, &file.display().to_string()));
+        print!("{}", unified_diff([&version, &file.to_string_lossy()], texts, None));
         print_effects(&diff.effects);
     });
     Ok(ExitCode::SUCCESS)
