@@ -146,6 +146,9 @@ enum Command {
 /// Result of a command.
 type CommandResult = Result<ExitCode, Box<dyn Error>>;
 
+/// The container image is built without demo, lab and simulator, which are a sixth of the program.
+const HAS_LAB: bool = option_env!("NEARSTATE_WITHOUT_LAB").is_none();
+
 /// Exit code after a usage error, as clap has it.
 const EXIT_USAGE: u8 = 2;
 
@@ -168,6 +171,10 @@ pub(crate) fn main() -> ExitCode {
         std::process::exit(message.exit_code())
     });
     let ended = match cli.command {
+        Command::Demo(_) | Command::Lab(_) | Command::Sim(_) | Command::Bench(_) if !HAS_LAB => {
+            Err("the container image leaves this command out: install the package, or use Cargo"
+                .into())
+        }
         Command::Demo(args) => demo::run(args),
         Command::Node(args) => node::run(&args),
         Command::Orchestrate(args) => block_on(orchestrate::run(&args)),
