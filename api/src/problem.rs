@@ -8,6 +8,7 @@ use axum::response::{IntoResponse, Response};
 use core::fmt;
 use nearstate_control::{
     BackupError, ForgetError, PlacementError, RecordsError, RequestError, SettingsError,
+    UnknownFunction,
 };
 use nearstate_placement::system::records::RecordRefusal;
 use serde::Serialize;
@@ -87,6 +88,7 @@ impl ProblemKind {
             None => {}
         }
         if matches!(error.downcast_ref(), Some(SettingsError::NoVersion(_)))
+            || error.is::<UnknownFunction>()
             || matches!(error.downcast_ref(), Some(ForgetError::Unknown(_)))
             || matches!(error.downcast_ref(), Some(AccessError::Unknown(_)))
             || matches!(error.downcast_ref(), Some(PlacementError::UnknownNode(_)))

@@ -30,6 +30,7 @@ mod client;
 mod cluster;
 mod finding;
 mod flow;
+mod functions;
 mod live;
 mod nat;
 mod numbers;
@@ -74,6 +75,10 @@ pub use flow::explain::{FlowDrop, FlowReport, PortBlock, TracedPacket};
 pub use flow::kernel::NodeLine;
 pub use flow::named_flow::NamedFlow;
 pub use flow::trace::{LeavingPacket, Trace};
+pub use functions::{
+    FunctionList, FunctionLoss, FunctionReport, FunctionState, FunctionTerm, UnknownFunction,
+};
+pub use live::counters::{CounterPage, FunctionCounter};
 pub use live::cursor::{CursorError, DropCursor, FlowCursor};
 pub use live::drops::{DropList, RecentDrop};
 pub use live::flows::{FlowList, LiveFlow};
@@ -84,7 +89,8 @@ pub use nat::mappings::{MappingList, MappingPages, NatMapping};
 pub use nat::pools::{BlockUse, ClosingAddress, PoolUse, PoolsReport, PortsByProtocol};
 pub use nat::subscribers::{Subscriber, SubscriberList};
 pub use nearstate_nf_node::service::live::{
-    Filter, FilterError, LIST_MAX, MappingFilter, TOP_MAX, TopHost,
+    CounterFilter, CounterKey, Filter, FilterError, LIST_MAX, MappingFilter, NodeFunctions,
+    TOP_MAX, TopHost,
 };
 pub use nearstate_placement::planning::rebalance::{
     Handover, NodeForecast, RebalancePlan, Share, SlotMoves,

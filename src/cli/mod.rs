@@ -18,6 +18,7 @@ mod hints;
 mod key;
 mod lab;
 mod nat;
+mod nf;
 mod node;
 mod orchestrate;
 mod output;
@@ -113,6 +114,9 @@ enum Command {
     /// Show the use of external ports, and list NAT mappings
     #[command(subcommand)]
     Nat(nat::NatCommand),
+    /// Describe the network functions, and show their counters
+    #[command(subcommand)]
+    Nf(nf::NfCommand),
     /// Follow new flows, dropped packets, or the busiest nodes, flows and hosts
     #[command(subcommand)]
     Watch(watch::WatchCommand),
@@ -196,6 +200,7 @@ pub(crate) fn main() -> ExitCode {
         Command::Shards(args) => block_on(shards::run(&args)),
         Command::Steer(args) => block_on(steer::run(args)),
         Command::Store(command) => block_on(store::run(&command)),
+        Command::Nf(command) => block_on(nf::run(&command)),
         Command::Nat(command) => block_on(nat::run(&command)),
         Command::Watch(command) => block_on(watch::run(&command)),
         Command::Explain(args) => block_on(explain::run(&args)),

@@ -3,7 +3,7 @@
 use crate::engine::Target;
 use crate::node_targets::read_twice;
 use crate::seal;
-use nearstate_control::{DropCursor, Filter, FlowCursor};
+use nearstate_control::{CounterKey, DropCursor, Filter, FlowCursor};
 use nearstate_nf_node::service::live::{LiveAnswer, LiveQuestion};
 
 type Samples = Vec<(&'static str, Vec<u8>)>;
@@ -28,7 +28,16 @@ fn message_samples() -> Samples {
     let flow = format!(r#"{{"slot":3,{ends},"external":"198.19.0.1:9","state":"open",{counts}}}"#);
     let host = format!(r#"{{"address":"10.0.0.7","flows":1,{counts}}}"#);
     let drop = format!(r#"{{"ago_ms":5,{ends},"reason":"no-state"}}"#);
+    let key = r#"{"function":"firewall","is_reason":false,"name":"hits","label":"web"}"#;
+    let filter = r#""filter":{"function":"firewall","text":"web","zeros":true}"#;
+    let of_flow = r#"{"tenant":0,"protocol":17,"ends":["10.0.0.1:22","192.0.2.9:4000"]}"#;
     let texts = [
+        ("ask-keys", format!(r#"{{"function-keys":{of_flow}}}"#)),
+        (
+            "ask-counters",
+            format!(r#"{{"function-counts":{{{filter},"after":{key},"limit":100}}}}"#),
+        ),
+        ("counters", format!(r#"{{"function-counts":[{{"key":{key},"value":7}}]}}"#)),
         ("ask-load", r#"{"pipe-load":{}}"#.to_owned()),
         ("ask-drops", r#"{"recent-drops":{"filter":"udp","after_ns":7,"limit":9}}"#.to_owned()),
         ("ask-flows", r#"{"flows":{"filter":"port!=53","shard":1,"from":8,"limit":9}}"#.to_owned()),
@@ -57,10 +66,16 @@ fn recode_filter(bytes: &[u8]) -> Option<Vec<u8>> {
     let flows = text.parse::<FlowCursor>().ok().map(|cursor| cursor.to_string());
     let drops = || text.parse::<DropCursor>().ok().map(|cursor| cursor.to_string());
     let filter = text.parse::<Filter>().ok().map(|filter| filter.to_string());
-    filter.or(flows).or_else(drops).map(String::into_bytes)
+    let counters = || text.parse::<CounterKey>().ok().map(|cursor| cursor.to_string());
+    filter.or(flows).or_else(drops).or_else(counters).map(String::into_bytes)
 }
 
 fn filter_samples() -> Samples {
     let filter = "udp not 10.0.0.0/8,2001:db8::1 dport!=53,1024-2047 node=n1 state=open no-state";
-    vec![("filter", filter.into()), ("flows", "2.4096".into()), ("drops", "1.50-3.70".into())]
+    vec![
+        ("filter", filter.into()),
+        ("flows", "2.4096".into()),
+        ("drops", "1.50-3.70".into()),
+        ("counters", "firewall.0.hits.776562".into()),
+    ]
 }

@@ -19,7 +19,7 @@ struct Section {
     icon: &'static str,
 }
 
-const SECTIONS: [Section; 8] = [
+const SECTIONS: &[Section] = &[
     Section { path: "/", name: "Overview", icon: "M3 12h4l3-8 4 16 3-8h4" },
     Section {
         path: "/map",
@@ -33,6 +33,7 @@ const SECTIONS: [Section; 8] = [
         name: "Why dropped?",
         icon: "M4 10a6 6 0 1 0 12 0 6 6 0 1 0-12 0M14.5 14.5 20 20",
     },
+    Section { path: "/functions", name: "Functions", icon: "M3 8h6v8H3zM15 8h6v8h-6zM9 12h6" },
     Section { path: "/capacity", name: "Capacity", icon: "M5 20v-6M12 20V9M19 20V4" },
     Section {
         path: "/timeline",
@@ -95,7 +96,7 @@ fn side(frame: &Frame<'_>, page: Page) -> Markup {
     html! {
         a.brand href="/" { (brand(Some(frame.cluster))) }
         nav aria-label="Pages" {
-            @for section in &SECTIONS {
+            @for section in SECTIONS {
                 @let current = (section.path == page.section).then_some("page");
                 a href=(section.path) aria-current=[current] {
                     (icon(section.icon)) (section.name)

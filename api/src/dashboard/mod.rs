@@ -23,7 +23,7 @@ use crate::state::Api;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::routing::{MethodRouter, get, post};
 use axum::{Extension, Router};
-use pages::{capacity, drops, flows, map, overview, placement, settings, timeline, why};
+use pages::{capacity, drops, flows, functions, map, overview, placement, settings, timeline, why};
 use readings::Readings;
 use std::sync::Arc;
 
@@ -39,6 +39,7 @@ pub(crate) fn router() -> Router<Api> {
         .route("/flows", get(flows::show))
         .route("/drops", get(drops::show))
         .route("/why", get(why::show))
+        .route("/functions", get(functions::show))
         .route("/capacity", get(capacity::show))
         .route("/timeline", get(timeline::show))
         .route("/settings", get(settings::show).post(settings::submit))

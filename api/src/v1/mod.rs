@@ -6,6 +6,7 @@ mod backups;
 mod cluster;
 mod events;
 mod flows;
+mod functions;
 mod input;
 mod live;
 mod nat;
@@ -52,6 +53,7 @@ fn routes() -> (Router<Api>, utoipa::openapi::OpenApi) {
         ("placement", placement::routes()),
         ("flows", flows::routes()),
         ("flows", live::routes()),
+        ("functions", functions::routes()),
         ("nat", nat::routes()),
         ("settings", settings::routes()),
         ("rules, forwards and backends", parts::routes()),

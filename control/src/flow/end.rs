@@ -12,6 +12,7 @@ use crate::client::{ClusterClient, To};
 use crate::numbers;
 use crate::store::requests::{OwnedShard, Survey, flow_shards};
 use crate::store::scan::{EntryFilter, EntryPages};
+use nearstate_nf_node::extension::OWN_KINDS;
 use nearstate_nf_node::nf::firewall;
 use nearstate_nf_node::nf::nat44::Mapping;
 use nearstate_nf_node::nf::rules::{Action, RuleSet};
@@ -203,7 +204,9 @@ impl ClusterClient {
         };
         // The keys of one flow are known. For everything else the whole shard is listed.
         if let FlowSelection::Flow(flow @ NamedFlow { other: Some(_), .. }) = selection {
-            for keys in flow.keys().chunks(GET_KEYS_MAX) {
+            let mut wanted = flow.ends(None).keys();
+            wanted.retain(|key| OWN_KINDS.contains(&key.kind()));
+            for keys in [flow.keys(), wanted].concat().chunks(GET_KEYS_MAX) {
                 let request = StoreRequest::Get(keys.to_vec());
                 let reply = self.send(To::Node(owner), &request).await.ok()?;
                 let StoreResponse::Get(held) = reply.answer else { return None };
@@ -250,6 +253,9 @@ impl FlowSelection {
 fn ends_of(held: &HeldEntry) -> Option<[Endpoint; 2]> {
     use KeyKind::{Balance, BalanceReply, Firewall, HairpinIn, HairpinOut, NatFilter, NatOut};
     let (first, second) = held.key.ends();
+    if OWN_KINDS.contains(&held.key.kind()) {
+        return Some([first, second]);
+    }
     match KeyKind::of(&held.key)? {
         NatOut => Some([first, Mapping::decode(&held.value).to]),
         NatFilter | Firewall | Balance | BalanceReply | HairpinOut | HairpinIn => {

@@ -6,6 +6,7 @@ use crate::store::StoreError;
 use crate::store::entry::Entry;
 use crate::store::requests::Survey;
 use crate::store::stopped::StoppedStore;
+use nearstate_nf_node::service::live::{FlowEnds, LiveAnswer, LiveQuestion};
 use nearstate_placement::limits::GET_KEYS_MAX;
 use nearstate_placement::messages::store_api::{HeldEntry, StoreRequest, StoreResponse};
 use nearstate_store::Key;
@@ -89,6 +90,17 @@ impl FlowEntries {
         found
     }
 
+    /// Adds the entries of other than the built-in functions. Only the nodes know all their kinds.
+    pub(super) async fn read_of_functions(&mut self, survey: &mut Survey<'_>, ends: FlowEnds) {
+        let mut keys = Vec::new();
+        for (_, answer) in survey.ask_newer(&LiveQuestion::FunctionKeys(ends)).await {
+            if let LiveAnswer::FunctionKeys(held) = answer {
+                keys.extend(held.into_iter().map(Key));
+            }
+        }
+        self.read_more(survey, keys).await;
+    }
+
     /// Adds the entries of those keys that were not looked up yet.
     pub(super) async fn read_more(&mut self, survey: &mut Survey<'_>, keys: Vec<Key>) {
         let known = self.keys.len();
@@ -110,13 +122,16 @@ impl FlowEntries {
 }
 
 impl ClusterClient {
-    /// Returns the entries of a flow at all live members. One endpoint has only entries of a NAT.
+    /// Returns the entries of a flow, its endpoints and their hosts at all live members.
     ///
     /// # Errors
     /// If no node answers.
     pub async fn flow_entries(&self, flow: NamedFlow) -> Result<FlowEntries, RequestError> {
         let map = self.map().await?;
-        Ok(FlowEntries::read(&mut Survey::new(self, &map), flow.keys()).await)
+        let mut survey = Survey::new(self, &map);
+        let mut found = FlowEntries::read(&mut survey, flow.keys()).await;
+        found.read_of_functions(&mut survey, flow.ends(None)).await;
+        Ok(found)
     }
 }
 
@@ -126,7 +141,7 @@ impl StoppedStore {
     /// # Errors
     /// If the files cannot be used, or a running node uses them.
     pub fn flow_entries(&self, flow: NamedFlow) -> Result<FlowEntries, StoreError> {
-        let keys = flow.keys();
+        let keys = [flow.keys(), flow.ends(None).keys()].concat();
         let held = self.node.get(&keys)?.into_iter();
         let entries = held.map(|held| NodeEntry::new(self.node.label(), held)).collect();
         Ok(FlowEntries { entries, no_answer: Vec::new(), keys })

@@ -14,6 +14,7 @@ use crate::client::ClusterClient;
 use crate::store::requests::Survey;
 use core::fmt;
 use core::ops::RangeInclusive;
+use nearstate_nf_node::extension::reason_named;
 use nearstate_nf_node::nf::nat44::Mapping;
 use nearstate_nf_node::nf::state_key::KeyKind;
 use nearstate_nf_node::verdict::DropReason;
@@ -109,11 +110,10 @@ pub struct FlowDrop {
 }
 
 impl FlowDrop {
-    /// The drop reason in words, unless only another release knows it.
+    /// The drop reason in words, unless only another program knows it.
     #[must_use]
     pub fn meaning(&self) -> Option<&'static str> {
-        let known = DropReason::ALL.iter().find(|known| known.name() == self.reason);
-        known.map(|known| known.meaning())
+        reason_named(&self.reason).map(|term| term.meaning)
     }
 }
 
@@ -199,6 +199,8 @@ impl ClusterClient {
             ports = Some(self.port_block(&map, flow.one.ip(), external).await);
         }
         let packets = self.follow_flow(&mut survey, &direction, &mut found).await?;
+        let left = packets.first().and_then(|packet| packet.leaves);
+        found.read_of_functions(&mut survey, flow.ends(left)).await;
         let dropped = drops(&mut survey, flow.protocol, flow_ends(&flow, external, &packets)).await;
         Ok(FlowReport { behind_nat, inside, epoch: map.epoch.0, found, ports, dropped, packets })
     }

@@ -6,6 +6,7 @@ use crate::store::entry::socket_address;
 use core::fmt;
 use nearstate_nf_node::nf::nat44::Mapping;
 use nearstate_nf_node::nf::state_key;
+use nearstate_nf_node::service::live::FlowEnds;
 use nearstate_placement::FlowTuple;
 use nearstate_placement::messages::store_api::HeldEntry;
 use nearstate_placement::steering::ip_protocol::{self, has_ports};
@@ -111,18 +112,29 @@ impl NamedFlow {
         state_key::nat_in(self.tenant, without_ip_version(self.protocol), end)
     }
 
-    /// All keys under which network functions may keep state of the flow.
+    /// ICMP over IPv6 is ICMPv6, whichever name the operator used.
+    const fn protocol_in_packets(&self) -> u8 {
+        match without_ip_version(self.protocol) {
+            ICMP if self.one.is_ipv6() => ICMPV6,
+            protocol => protocol,
+        }
+    }
+
+    /// The endpoints that functions see: the flow's own, and those of its translated packet.
+    pub(super) fn ends(&self, left: Option<LeavingPacket>) -> FlowEnds {
+        let translated = left.into_iter().flat_map(|left| [left.source, left.destination]);
+        let ends = translated.chain([self.one]).chain(self.other);
+        FlowEnds::new(self.tenant, self.protocol_in_packets(), ends)
+    }
+
+    /// All keys under which the built-in functions may keep state of the flow.
     pub(super) fn keys(&self) -> Vec<Key> {
         let mappings = self.endpoints().map(|end| [self.inside_key(end), self.external_key(end)]);
         let mut keys: Vec<Key> = mappings.flatten().collect();
         let Some(destination) = self.other.map(endpoint) else { return keys };
         let source = endpoint(self.one);
         let tenant = self.tenant;
-        // ICMP over IPv6 is ICMPv6, whichever name the operator used.
-        let protocol = match without_ip_version(self.protocol) {
-            ICMP if self.one.is_ipv6() => ICMPV6,
-            protocol => protocol,
-        };
+        let protocol = self.protocol_in_packets();
         keys.push(state_key::firewall(tenant, &FlowTuple { protocol, source, destination }));
         for (client, server) in [(source, destination), (destination, source)] {
             for server in [server, Endpoint { port: 0, ..server }] {

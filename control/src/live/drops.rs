@@ -4,7 +4,7 @@ use super::cursor::DropCursor;
 use super::{Gap, side_name};
 use crate::client::{ClusterClient, RequestError};
 use futures::future::join_all;
-use nearstate_nf_node::DropReason;
+use nearstate_nf_node::extension::reason_named;
 use nearstate_nf_node::service::live::{DropRecord, Filter, LIST_MAX, LiveAnswer, LiveQuestion};
 use nearstate_placement::Member;
 use nearstate_store::host::clock::wall_ms;
@@ -49,7 +49,7 @@ pub struct RecentDrop {
     /// Its destination.
     #[schema(value_type = String)]
     pub destination: SocketAddr,
-    /// Name of the reason.
+    /// Name of the reason: a function's own one, or else a fixed one.
     pub reason: String,
 }
 
@@ -60,10 +60,10 @@ impl RecentDrop {
         Self { node, at_ms, ago_ms, side: side_name(inside), protocol, source, destination, reason }
     }
 
-    /// The reason in one sentence, unless only another release knows it.
+    /// The reason in one sentence, unless only another program knows it.
     #[must_use]
     pub fn meaning(&self) -> Option<&'static str> {
-        DropReason::ALL.iter().find(|it| it.name() == self.reason).map(|it| it.meaning())
+        reason_named(&self.reason).map(|term| term.meaning)
     }
 }
 

@@ -1,8 +1,9 @@
-//! What a cluster does right now: the load of its nodes, dropped packets, and flows.
+//! What a cluster does right now: the load of its nodes, dropped packets, flows and counters.
 //!
 //! No operation changes anything, and each call causes a bounded amount of work. Nodes of earlier
 //! releases refuse the questions, and reports name them as without data.
 
+pub(crate) mod counters;
 pub(crate) mod cursor;
 pub(crate) mod drops;
 pub(crate) mod flows;

@@ -1,6 +1,7 @@
 //! An entry of the store, decoded for reports.
 
 use crate::numbers;
+use nearstate_nf_node::extension::definitions;
 use nearstate_nf_node::nf::entry_rules;
 use nearstate_nf_node::nf::entry_words::entry_words;
 use nearstate_nf_node::nf::state_key::{self, KeyKind};
@@ -20,7 +21,7 @@ pub struct Entry {
     pub shard: ShardId,
     /// The slot of the entry.
     pub slot: u16,
-    /// Name of the key's kind, such as `nat-out`. `None` for a kind of a later release.
+    /// Name of the key's kind, such as `nat-out`. `None` for a kind that this program lacks.
     pub kind: Option<&'static str>,
     /// IP protocol number of the key.
     pub protocol: u8,
@@ -52,7 +53,10 @@ impl From<&HeldEntry> for Entry {
         Self {
             shard: held.shard,
             slot: held.slot.0,
-            kind: KeyKind::of(key).map(KeyKind::name),
+            kind: KeyKind::of(key).map(KeyKind::name).or_else(|| {
+                let mut states = definitions().flat_map(|definition| definition.states);
+                states.find(|state| state.kind == key.kind()).map(|state| state.name)
+            }),
             protocol: key.protocol(),
             tenant: key.tenant().0,
             endpoints: <[Endpoint; 2]>::from(key.ends()).map(socket_address),

@@ -10,6 +10,7 @@ use nearstate_placement::limits::SCAN_ENTRIES_MAX;
 use nearstate_placement::messages::store_api::{HeldEntry, ScanPiece, StoreRequest, StoreResponse};
 use nearstate_store::{ShardId, SlotId, TableScan};
 use serde::Serialize;
+use std::net::IpAddr;
 
 /// The entries to list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,19 +20,26 @@ pub struct EntryFilter {
     pub shard: ShardId,
     /// Only entries of this slot.
     pub slot: Option<SlotId>,
+    /// Only entries with this address in their key.
+    pub host: Option<IpAddr>,
 }
 
 impl EntryFilter {
     /// All entries of a flow shard.
     #[must_use]
     pub const fn shard(shard: ShardId) -> Self {
-        Self { shard, slot: None }
+        Self { shard, slot: None, host: None }
     }
 
     /// Narrows the list to one slot.
     #[must_use]
     pub const fn with_slot(self, slot: Option<SlotId>) -> Self {
         Self { slot, ..self }
+    }
+
+    fn admits(&self, held: &HeldEntry) -> bool {
+        let (a, b) = held.key.ends();
+        self.host.is_none_or(|host| a.ip() == host || b.ip() == host)
     }
 }
 
@@ -81,7 +89,7 @@ impl EntryPages {
     /// Does [`Self::next_page`] without decoding the entries.
     pub(crate) async fn next_held(&mut self) -> Result<Option<Vec<HeldEntry>>, StoreError> {
         let Some(from) = self.from else { return Ok(None) };
-        let EntryFilter { shard, slot } = self.filter;
+        let EntryFilter { shard, slot, .. } = self.filter;
         let request = StoreRequest::Scan { shard, from, entries: SCAN_ENTRIES_MAX as u32, slot };
         let Reply { node, answer } =
             self.client.send(To::Node(self.node.address), &request).await?;
@@ -89,7 +97,7 @@ impl EntryPages {
             // Without progress the list would never end.
             StoreResponse::Scan(Some(piece)) if piece.next.is_none_or(|next| next > from) => {
                 self.from = piece.next;
-                Ok(Some(piece.entries))
+                Ok(Some(piece.entries.into_iter().filter(|it| self.filter.admits(it)).collect()))
             }
             StoreResponse::Scan(None) if self.client.map().await?.shard(shard).is_none() => {
                 Err(StoreError::NoSuchShard)
@@ -138,10 +146,11 @@ impl StoppedStore {
     /// # Errors
     /// If the shard's files cannot be used, or a running node uses them.
     pub fn entries(&self, filter: EntryFilter, limit: usize) -> Result<EntryList, StoreError> {
-        let scan =
-            TableScan { from: 0, entries_max: limit, cells_max: u32::MAX, slot: filter.slot };
+        let entries_max = if filter.host.is_some() { usize::MAX } else { limit };
+        let scan = TableScan { from: 0, entries_max, cells_max: u32::MAX, slot: filter.slot };
         let ScanPiece { entries, next } = self.node.scan(filter.shard, scan)?;
-        let entries = entries.iter().map(Entry::from).collect();
-        Ok(EntryList { node: None, entries, is_all: next.is_none() })
+        let mut wanted = entries.iter().filter(|held| filter.admits(held));
+        let entries = wanted.by_ref().take(limit).map(Entry::from).collect();
+        Ok(EntryList { node: None, entries, is_all: next.is_none() && wanted.next().is_none() })
     }
 }

@@ -9,11 +9,14 @@ use core::fmt;
 use core::sync::atomic::{AtomicU64, Ordering};
 use crossbeam::queue::ArrayQueue;
 use nearstate_placement::{FlowTuple, Side};
+use nearstate_store::fnv::fnv;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Most log lines of a pipe that wait for their reader.
 const LOG_LINES_MAX: usize = 256;
+/// Most bytes of a label. A page of counters must fit into one message.
+pub(crate) const LABEL_BYTES_MAX: usize = 128;
 
 /// A counter of a function, from [`super::Setup::counter`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +32,16 @@ pub(crate) struct CounterName {
     pub(crate) term: Term,
     /// Tells counters of one term apart, such as the name of a rule. It is a user's text.
     pub(crate) label: String,
+}
+
+/// Makes a label fit into messages and terminals. A hash keeps long ones apart.
+pub(super) fn short_label(text: &str) -> String {
+    let mut label = text.replace(char::is_control, " ");
+    if label.len() > LABEL_BYTES_MAX {
+        let end = format!("... {:016x}", fnv(text));
+        label.replace_range(label.floor_char_boundary(LABEL_BYTES_MAX - end.len()).., &end);
+    }
+    label
 }
 
 /// A packet that a function wants in the node's log.
@@ -107,5 +120,25 @@ impl PipeCounts {
         if let Some(value) = self.0.get(counter.0 as usize) {
             raise(value, amount);
         }
+    }
+}
+
+#[cfg(test)]
+impl CounterName {
+    /// Returns a counter of the firewall with this label.
+    pub(crate) fn sample(label: &str) -> Arc<Self> {
+        let (term, label) = (Term::new("hits", "Hits."), label.to_owned());
+        Arc::new(Self { function: "firewall", is_reason: false, term, label })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_labels_become_short_and_stay_different() {
+        let [one, other] = ["a", "b"].map(|end| short_label(&format!("\n{}{end}", "ü".repeat(99))));
+        assert!(one != other && one.len() <= LABEL_BYTES_MAX && one.starts_with(" ü"));
     }
 }

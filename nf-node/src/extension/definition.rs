@@ -1,6 +1,7 @@
 //! What a function declares: its name, state, counters, drop reasons, and losses in failures.
 
 use super::setup::{SettingsError, Setup};
+use crate::verdict::DropReason;
 use nearstate_store::flow::upkeep::Ending;
 use nearstate_store::{Endpoint, Entry, Key, TenantId, Value, Write};
 
@@ -84,6 +85,11 @@ impl Term {
     #[must_use]
     pub const fn new(name: &'static str, meaning: &'static str) -> Self {
         Self { name, meaning }
+    }
+
+    /// Describes a fixed drop reason.
+    pub(crate) const fn of_reason(reason: DropReason) -> Self {
+        Self::new(reason.name(), reason.meaning())
     }
 }
 

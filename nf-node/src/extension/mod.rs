@@ -34,6 +34,6 @@ pub use halt::{Halt, Reason, Refused};
 pub use pass::{COUNTS_MAX, NOTES_MAX};
 pub use program::FUNCTIONS_MAX;
 pub(crate) use program::Program;
-pub use registry::{OWN_KINDS, RegisterError, definitions, register};
+pub use registry::{OWN_KINDS, RegisterError, definitions, reason_named, register};
 pub use setup::{SettingsError, Setup};
 pub use test_cluster::{Fate, TestCluster};

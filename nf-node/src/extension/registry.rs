@@ -3,7 +3,7 @@
 //! The registry belongs to the process, because parsers, stores and commands all need it. It only
 //! grows, and readers take no lock.
 
-use super::definition::{Definition, State, delete};
+use super::definition::{Definition, State, Term, delete};
 use crate::config::text::CHAIN_TABLES;
 use crate::functions::SHIPPED;
 use crate::verdict::DropReason;
@@ -76,15 +76,12 @@ fn check_names(definition: &Definition) -> Result<(), RegisterError> {
     if is_key || definitions().any(|known| known.name == name) {
         return Err(RegisterError::NameTaken(name));
     }
-    let is_taken = |name: &&str| {
-        DropReason::ALL.iter().any(|reason| reason.name() == *name)
-            || definitions().flat_map(|known| known.reasons).any(|term| term.name == *name)
-    };
-    let taken = reasons.iter().map(|term| term.name).find(is_taken);
+    let taken = reasons.iter().map(|term| term.name).find(|name| reason_named(name).is_some());
     taken.map_or(Ok(()), |name| Err(RegisterError::NameTaken(name)))
 }
 
-fn is_name(name: &str) -> bool {
+/// Whether a text may name a function, a counter or a reason.
+pub(crate) fn is_name(name: &str) -> bool {
     (1..=NAME_BYTES_MAX).contains(&name.len())
         && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
 }
@@ -97,6 +94,18 @@ pub fn definitions() -> impl Iterator<Item = &'static Definition> {
 /// Returns the functions that a chain can list.
 pub(crate) fn listable() -> impl Iterator<Item = &'static Definition> {
     definitions().filter(|definition| definition.whole.is_none())
+}
+
+/// Returns the drop reasons of all functions. A reason keeps its position while the process runs.
+pub(crate) fn reasons() -> impl Iterator<Item = Term> {
+    definitions().flat_map(|definition| definition.reasons).copied()
+}
+
+/// Finds a drop reason by its name: a fixed one, or that of a function of this process.
+#[must_use]
+pub fn reason_named(name: &str) -> Option<Term> {
+    let fixed = DropReason::ALL.iter().map(|reason| Term::of_reason(*reason));
+    fixed.chain(reasons()).find(|term| term.name == name)
 }
 
 /// Returns the declaration of a kind of keys.

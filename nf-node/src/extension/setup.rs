@@ -1,6 +1,6 @@
 //! Builds the functions of a chain from their settings, and gives them their places.
 
-use super::counts::{Counter, CounterName};
+use super::counts::{Counter, CounterName, short_label};
 use super::definition::{Definition, Term};
 use super::function::PacketFunction;
 use super::halt::Reason;
@@ -95,7 +95,8 @@ impl<'a> Setup<'a> {
         self.built
     }
 
-    /// Returns a counter. `label` tells several of one term apart, and may be empty.
+    /// Returns a counter. `label` tells several of one term apart, and may be empty. A label of
+    /// more than 128 bytes is shortened.
     ///
     /// # Panics
     /// If the definition does not declare the term.
@@ -122,7 +123,8 @@ impl<'a> Setup<'a> {
     }
 
     fn new_counter(&mut self, term: Term, label: &str, is_reason: bool) -> Counter {
-        let name = CounterName { function: self.listed(), is_reason, term, label: label.into() };
+        let label = short_label(label);
+        let name = CounterName { function: self.listed(), is_reason, term, label };
         self.parts.counters.push(Arc::new(name));
         Counter(self.parts.counters.len() as u32 - 1)
     }
@@ -190,6 +192,14 @@ impl Program {
             }
         }
         count(&self.root)
+    }
+}
+
+impl Chain {
+    /// Whether packets pass the function or the part with this name.
+    pub(crate) fn runs(&self, name: &str) -> bool {
+        let added = self.program().into_iter().flat_map(|it| &it.functions).map(|it| it.name);
+        self.built_in().iter().map(listed_as).chain(added).any(|running| running == name)
     }
 }
 

@@ -6,6 +6,7 @@
 //!
 //! The log affects no decision, and losing entries does no harm.
 
+use crate::extension::{Term, registry};
 use crate::frame::Frame;
 use crate::packet::{self, Verify};
 use crate::verdict::DropReason;
@@ -17,8 +18,8 @@ use nearstate_store::{Address, Endpoint, Time};
 pub const DROPS_KEPT: usize = 1024;
 /// Most drops that are logged in one round.
 const DROPS_A_ROUND: u32 = 4;
-/// Words of a line: number, time, flow (protocol, side, reason, ports), two addresses, and one word
-/// of padding.
+/// Words of a line: number, time, flow (protocol, side, reason, ports), two addresses, and the
+/// position of a function's reason in the registry.
 const WORDS: usize = 8;
 
 /// A packet that was dropped.
@@ -32,6 +33,14 @@ pub struct Dropped {
     pub tuple: FlowTuple,
     /// The reason for the drop.
     pub reason: DropReason,
+}
+
+/// A dropped packet, with the most exact name of its reason.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct NamedDrop {
+    pub(crate) packet: Dropped,
+    /// The function's own reason, or else the fixed one.
+    pub(crate) reason: &'static str,
 }
 
 /// The log of dropped packets. See the module documentation.
@@ -52,6 +61,10 @@ impl Default for DropLog {
 impl DropLog {
     /// Logs a dropped packet if it can be parsed. Only the pipe's thread may call this.
     pub fn note(&self, now: Time, frame: &Frame, reason: DropReason) {
+        self.note_own(now, frame, reason, None);
+    }
+
+    fn note_own(&self, now: Time, frame: &Frame, reason: DropReason, own: Option<Term>) {
         let Ok(parsed) = packet::parse_with(frame.as_slice(), Verify::Headers) else { return };
         let number = self.noted.load(Ordering::Relaxed) + 1;
         let line = &self.lines[number as usize % DROPS_KEPT];
@@ -61,6 +74,8 @@ impl DropLog {
         for (word, value) in line[1..].iter().zip(words(now, frame.side, &parsed.tuple, reason)) {
             word.store(value, Ordering::Relaxed);
         }
+        let own = own.and_then(|own| registry::reasons().position(|term| term.name == own.name));
+        line[WORDS - 1].store(own.map_or(u64::MAX, |at| at as u64), Ordering::Relaxed);
         line[0].store(number, Ordering::Release);
         self.noted.store(number, Ordering::Relaxed);
     }
@@ -68,7 +83,12 @@ impl DropLog {
     /// Returns the logged drops, the latest first.
     #[must_use]
     pub fn last(&self) -> Vec<Dropped> {
-        let mut all: Vec<(u64, Dropped)> = self.lines.iter().filter_map(read).collect();
+        self.last_named().into_iter().map(|named| named.packet).collect()
+    }
+
+    /// Does [`Self::last`], with the reasons of functions.
+    pub(crate) fn last_named(&self) -> Vec<NamedDrop> {
+        let mut all: Vec<(u64, NamedDrop)> = self.lines.iter().filter_map(read).collect();
         all.sort_by_key(|(number, _)| core::cmp::Reverse(*number));
         all.into_iter().map(|(_, dropped)| dropped).collect()
     }
@@ -91,26 +111,38 @@ impl<'a> DropNotes<'a> {
     /// Logs a dropped packet if it is one of the first in this round.
     #[inline]
     pub fn note(&mut self, now: Time, frame: &Frame, reason: DropReason) {
+        self.note_own(now, frame, reason, None);
+    }
+
+    /// Does [`Self::note`], with the reason of a function.
+    #[inline]
+    pub(crate) fn note_own(
+        &mut self,
+        now: Time,
+        frame: &Frame,
+        reason: DropReason,
+        own: Option<Term>,
+    ) {
         if let Some(left) = self.left.checked_sub(1) {
             self.left = left;
-            self.log.note(now, frame, reason);
+            self.log.note_own(now, frame, reason, own);
         }
     }
 }
 
-fn words(now: Time, side: Side, tuple: &FlowTuple, reason: DropReason) -> [u64; WORDS - 1] {
+fn words(now: Time, side: Side, tuple: &FlowTuple, reason: DropReason) -> [u64; WORDS - 2] {
     let FlowTuple { protocol, source, destination } = tuple;
     let ports = u64::from(source.port) << 16 | u64::from(destination.port);
     let side = u64::from(side == Side::Outside);
     let flow = u64::from(*protocol) << 48 | side << 40 | (reason as u64) << 32 | ports;
     let from = source.address.bits();
     let to = destination.address.bits();
-    [now.0, flow, (from >> 64) as u64, from as u64, (to >> 64) as u64, to as u64, 0]
+    [now.0, flow, (from >> 64) as u64, from as u64, (to >> 64) as u64, to as u64]
 }
 
-fn read(line: &[AtomicU64; WORDS]) -> Option<(u64, Dropped)> {
+fn read(line: &[AtomicU64; WORDS]) -> Option<(u64, NamedDrop)> {
     let number = line[0].load(Ordering::Acquire);
-    let [at, flow, a, b, c, d, _] =
+    let [at, flow, a, b, c, d, own] =
         core::array::from_fn(|word| line[word + 1].load(Ordering::Relaxed));
     fence(Ordering::Acquire);
     if number == 0 || line[0].load(Ordering::Relaxed) != number {
@@ -125,7 +157,9 @@ fn read(line: &[AtomicU64; WORDS]) -> Option<(u64, Dropped)> {
     let tuple = FlowTuple { protocol: (flow >> 48) as u8, source, destination };
     let side = if flow >> 40 & 1 == 1 { Side::Outside } else { Side::Inside };
     let reason = *DropReason::ALL.get((flow >> 32) as usize & 0xff)?;
-    Some((number, Dropped { at: Time(at), side, tuple, reason }))
+    let packet = Dropped { at: Time(at), side, tuple, reason };
+    let reason = registry::reasons().nth(own as usize).map_or(reason.name(), |own| own.name);
+    Some((number, NamedDrop { packet, reason }))
 }
 
 #[cfg(test)]

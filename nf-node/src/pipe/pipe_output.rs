@@ -313,7 +313,7 @@ impl Output for PipeOutput<'_> {
         let reason = refused.class;
         self.sent = true;
         self.drop_tail(&frame, reason);
-        self.notes.note(self.now, &frame, reason);
+        self.notes.note_own(self.now, &frame, reason, refused.reason);
         self.port.report_drop(frame.tag, reason);
         let router = self.router.as_mut();
         let is_answer = if refused.tells_sender {

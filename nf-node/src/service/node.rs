@@ -387,6 +387,7 @@ impl Tasks<'_> {
             () = sending => Ok(()),
             () = isolation::watch(store, view, me, &announcer) => Ok(()),
             () = pipe_watch::run(state, half.suspect_after_ms()) => Ok(()),
+            () = state.load.function_log.run(state.pipe_counters()) => Ok(()),
             () = rivals.keep(&announcer) => Ok(()),
             never = metrics::serve(listener, Some(sources)) => match never {},
             () = reloader.run(&control, reloads, &new_listener) => Ok(()),

@@ -12,6 +12,7 @@ use nearstate_control::{FlowEntries, NodeEntry};
 #[command(
     after_help = "With one endpoint, the command shows its NAT entries, as an inside and as an \
     external endpoint. With two, it also shows the entries of the firewall and the load balancer. \
+    It adds the entries that other functions have for these endpoints and their hosts. \
     Exit code 1 if no owner holds an entry of the flow (with --directory: if the node holds none). \
     The counters count the packets and bytes that kept the entry alive. A copy gets them from the \
     owner with a delay of up to eight times `seen_within_ms`."

@@ -6,6 +6,7 @@ use crate::cli::{CommandResult, to_json};
 use clap::Args;
 use nearstate_control::{Entry, EntryFilter};
 use nearstate_store::{ShardId, SlotId};
+use std::net::IpAddr;
 use std::process::ExitCode;
 
 /// The options of `nearstate store scan`.
@@ -26,11 +27,15 @@ pub(in crate::cli) struct ScanArgs {
     /// Only entries of this slot
     #[arg(long, value_name = "N")]
     slot: Option<u16>,
+    /// Only entries with this address in their key, of any function
+    #[arg(long, value_name = "IP")]
+    host: Option<IpAddr>,
 }
 
 /// Runs the command.
 pub(super) async fn run(args: &ScanArgs) -> CommandResult {
-    let filter = EntryFilter::shard(ShardId(args.shard)).with_slot(args.slot.map(SlotId));
+    let mut filter = EntryFilter::shard(ShardId(args.shard)).with_slot(args.slot.map(SlotId));
+    filter.host = args.host;
     let source = args.source.open()?;
     let list = match &source {
         Source::Running(client) => client.entries(filter, args.limit as usize).await?,

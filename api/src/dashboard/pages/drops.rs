@@ -83,7 +83,7 @@ fn packets(list: &DropList, query: &ListQuery) -> Markup {
             @let details = why::about(drop.protocol, drop.source, to, drop.side);
             tr {
                 td.quiet { (ago(drop.at_ms, drop.at_ms.saturating_add(drop.ago_ms))) }
-                td { (reason(&drop.reason, query)) }
+                td title=[drop.meaning()] { (reason(&drop.reason, query)) }
                 td data-label="from" { (drop.side) }
                 td { (Named(drop.protocol)) }
                 td { (query.endpoint(PATH, drop.source)) }

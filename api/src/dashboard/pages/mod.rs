@@ -4,6 +4,7 @@ pub(super) mod capacity;
 pub(super) mod drops;
 mod filters;
 pub(super) mod flows;
+pub(super) mod functions;
 pub(super) mod map;
 mod nodes;
 pub(super) mod overview;

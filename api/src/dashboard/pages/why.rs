@@ -10,6 +10,7 @@ use axum::response::Response;
 use maud::{Markup, html};
 use nearstate_control::{FlowDrop, FlowError, FlowReport, NamedFlow, TracedPacket};
 use nearstate_nf_node::DropReason;
+use nearstate_nf_node::extension::reason_named;
 use nearstate_placement::Side;
 use nearstate_placement::steering::ip_protocol::Named;
 use serde::Deserialize;
@@ -140,13 +141,17 @@ fn trace(packet: &TracedPacket, is_first: bool) -> Markup {
     let reason = drop_reason(lines());
     let rule = lines().find_map(|line| line.strip_prefix("  rule    number "));
     let rule = rule.filter(|_| reason == Some(DropReason::RuleDenied));
+    let own = lines().find_map(|line| line.strip_prefix("  reason  ")?.split([' ', ':']).next());
+    let term = own.and_then(reason_named).or_else(|| reason_named(reason?.name()));
     let tone = match (packet.leaves, reason) {
         (Some(_), _) => Tone::Good,
         (None, Some(_)) => Tone::Bad,
         (None, None) => Tone::Warn,
     };
     let tone_of = |line: &str| match line.split_whitespace().take(2).collect::<Vec<_>>()[..] {
-        ["dropped" | "rule", ..] | ["says", "drop,"] | ["owner", "refuses"] => Some(Tone::Bad),
+        ["dropped" | "reason" | "rule", ..] | ["says", "drop,"] | ["owner", "refuses"] => {
+            Some(Tone::Bad)
+        }
         ["leaves", ..] => Some(Tone::Good),
         _ => None,
     };
@@ -157,13 +162,13 @@ fn trace(packet: &TracedPacket, is_first: bool) -> Markup {
                 div {
                     h2 {
                         @if is_first { "The packet " } @else { "The reply " }
-                        @match (packet.leaves, reason) {
+                        @match (packet.leaves, term) {
                             (Some(_), _) => "passes",
-                            (None, Some(reason)) => { "is dropped: " (reason.name()) }
+                            (None, Some(term)) => { "is dropped: " (term.name) }
                             (None, None) => "does not leave",
                         }
                     }
-                    @if let Some(reason) = reason { p { (reason.meaning()) } }
+                    @if let Some(term) = term { p { (term.meaning) } }
                     @if let Some(rule) = rule { p { "It is rule " code { (rule) } } }
                     p.quiet.small { "Traced: " (packet.packet) }
                 }

@@ -1,12 +1,15 @@
 //! Answers questions about the present load, drops and flows of this node.
 
 use super::flow_scan::{FlowScan, Functions, address, mappings};
+use super::function_answers;
 use super::store_answers::scan_piece;
 use crate::config::router::side_name;
-use crate::pipe::drop_log::{DropLog, Dropped};
+use crate::pipe::drop_log::{DropLog, NamedDrop};
 use crate::service::backends::census;
 use crate::service::messages::filter::{Filter, Subject};
-use crate::service::messages::live::{DropRecord, DropsPiece, LIST_MAX, LiveAnswer, LiveQuestion};
+use crate::service::messages::live::{
+    DropRecord, DropsPiece, LIST_MAX, LiveAnswer, LiveQuestion, NodeFunctions,
+};
 use crate::service::messages::refusal::Refusal;
 use crate::service::state::node_state::NodeState;
 use crate::state::cluster::LocalShard;
@@ -42,6 +45,17 @@ pub(super) async fn answer(state: &NodeState, question: LiveQuestion) -> Result<
         LiveQuestion::TopFlows { filter, shard, from } => {
             let scan = flow_scan(state, ShardId(shard), filter, from)?;
             scans.run(move |end| LiveAnswer::Flows(scan.top(|| boot_now() < end)).encode()).await
+        }
+        LiveQuestion::Functions {} => {
+            Ok(LiveAnswer::Functions(NodeFunctions::of(state.chain.get().chain())).encode())
+        }
+        LiveQuestion::FunctionCounts { filter, after, limit } => {
+            let pipes = state.pipe_counters().to_vec();
+            let list = move || function_answers::counts(&pipes, &filter, after.as_ref(), limit);
+            scans.run(move |_| LiveAnswer::FunctionCounts(list()).encode()).await
+        }
+        LiveQuestion::FunctionKeys(ends) => {
+            Ok(LiveAnswer::FunctionKeys(function_answers::keys(state, ends).await?).encode())
         }
         LiveQuestion::Mappings { filter, shard, from, limit } => {
             let (shard, limit) = (ShardId(shard), limit.clamp(1, LIST_MAX));
@@ -83,22 +97,26 @@ fn recent_drops(
 ) -> DropsPiece {
     // A durable node keeps its id when its host starts again, with an earlier clock.
     let after = if after > now { Time(0) } else { after };
-    let is_wanted = |drop: &Dropped| after < drop.at && drop.at <= now;
-    let mut drops: Vec<_> = logs.iter().flat_map(|log| log.last()).filter(is_wanted).collect();
+    let is_wanted = |drop: &NamedDrop| after < drop.packet.at && drop.packet.at <= now;
+    let mut drops: Vec<_> =
+        logs.iter().flat_map(|log| log.last_named()).filter(is_wanted).collect();
     drops.retain(|drop| filter.admits(&subject(drop)));
-    drops.sort_by_key(|drop| Reverse(drop.at));
-    let records = drops.iter().take(limit.min(LIST_MAX)).map(|drop| DropRecord {
-        ago_ms: now.since_ns(drop.at) / 1_000_000,
-        inside: drop.side == Side::Inside,
-        protocol: drop.tuple.protocol,
-        source: address(drop.tuple.source),
-        destination: address(drop.tuple.destination),
-        reason: drop.reason.name().to_owned(),
-    });
+    drops.sort_by_key(|drop| Reverse(drop.packet.at));
+    let records =
+        drops.iter().take(limit.min(LIST_MAX)).map(|&NamedDrop { packet: drop, reason }| {
+            DropRecord {
+                ago_ms: now.since_ns(drop.at) / 1_000_000,
+                inside: drop.side == Side::Inside,
+                protocol: drop.tuple.protocol,
+                source: address(drop.tuple.source),
+                destination: address(drop.tuple.destination),
+                reason: reason.to_owned(),
+            }
+        });
     DropsPiece { drops: records.collect(), now_ns: now.0 }
 }
 
-fn subject(drop: &Dropped) -> Subject<'static> {
+fn subject(NamedDrop { packet: drop, reason }: &NamedDrop) -> Subject<'static> {
     Subject {
         protocol: drop.tuple.protocol,
         side: side_name(drop.side),
@@ -106,7 +124,7 @@ fn subject(drop: &Dropped) -> Subject<'static> {
         destination: Some(address(drop.tuple.destination)),
         translated: None,
         state: None,
-        reason: Some(drop.reason),
+        reason: Some([drop.reason.name(), reason]),
     }
 }
 

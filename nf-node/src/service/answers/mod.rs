@@ -5,6 +5,7 @@
 pub(crate) mod counts;
 pub(crate) mod dispatcher;
 mod flow_scan;
+mod function_answers;
 mod joining;
 mod kernel_lines;
 mod live_answers;

@@ -6,7 +6,7 @@
 
 use super::replica_messages::{held_entry, named, port_use, table_stat};
 use crate::chain::Chain;
-use crate::pipe::drop_log::Dropped;
+use crate::pipe::drop_log::NamedDrop;
 use crate::service::state::cluster::Cluster;
 use crate::service::state::node_state::NodeState;
 use crate::state::cluster::LocalShard;
@@ -64,26 +64,26 @@ pub(crate) async fn answer(state: &NodeState, request: StoreRequest) -> StoreRes
 /// Returns the last packets between these ends that the pipe dropped.
 fn dropped(state: &NodeState, protocol: u8, ends: &[FlowEnd]) -> Vec<DroppedPacket> {
     let now = boot_now();
-    let is_asked = |dropped: &Dropped| {
+    let is_asked = |NamedDrop { packet: dropped, .. }: &NamedDrop| {
         let FlowTuple { source, destination, .. } = &dropped.tuple;
         let [from, to] = [source, destination].map(|end| ends.contains(&flow_end(end)));
         dropped.tuple.protocol == protocol && if ends.len() == 1 { from || to } else { from && to }
     };
-    let mut all: Vec<Dropped> = state
+    let mut all: Vec<NamedDrop> = state
         .pipes
         .get()
         .into_iter()
         .flat_map(|pipes| &pipes.drops)
-        .flat_map(|drops| drops.last())
+        .flat_map(|drops| drops.last_named())
         .collect();
-    all.sort_by_key(|dropped| core::cmp::Reverse(dropped.at));
+    all.sort_by_key(|dropped| core::cmp::Reverse(dropped.packet.at));
     let asked = all.into_iter().filter(is_asked).take(DROPS_MAX);
-    let told = asked.map(|Dropped { at, side, tuple, reason }| DroppedPacket {
-        ago_ms: now.since_ns(at) / 1_000_000,
-        side,
-        source: flow_end(&tuple.source),
-        destination: flow_end(&tuple.destination),
-        reason: reason.name().to_owned(),
+    let told = asked.map(|NamedDrop { packet, reason }| DroppedPacket {
+        ago_ms: now.since_ns(packet.at) / 1_000_000,
+        side: packet.side,
+        source: flow_end(&packet.tuple.source),
+        destination: flow_end(&packet.tuple.destination),
+        reason: reason.to_owned(),
     });
     told.collect()
 }

@@ -1,11 +1,13 @@
 //! Watches the pipes of a node from outside: how busy they are, and whether they have stalled.
-//! Also limits the time that the node spends on lists for operators.
+//! Also limits the time that the node spends on lists for operators, and on log lines of functions.
 
+mod function_log;
 pub(crate) mod readings;
 pub(crate) mod scan_pacer;
 pub(crate) mod stall_judge;
 
 use super::messages::live::PipeLoad;
+use function_log::FunctionLog;
 use readings::{Reading, Readings};
 use scan_pacer::ScanPacer;
 use stall_judge::StallStatus;
@@ -18,6 +20,7 @@ pub(crate) struct LoadState {
     readings: Mutex<Readings>,
     pub(crate) stall: watch::Sender<StallStatus>,
     pub(crate) scans: ScanPacer,
+    pub(crate) function_log: FunctionLog,
 }
 
 impl LoadState {

@@ -1,7 +1,7 @@
 //! Selects flows and dropped packets by a line of text, such as `udp host=10.0.0.0/8 port!=53`.
 
+use crate::extension::reason_named;
 use crate::packet::prefix::Prefix;
-use crate::verdict::DropReason;
 use core::fmt;
 use core::ops::RangeInclusive;
 use core::str::FromStr;
@@ -40,7 +40,8 @@ pub(crate) struct Subject<'a> {
     /// The external endpoint of a NAT, or the backend of a load balancer.
     pub(crate) translated: Option<SocketAddr>,
     pub(crate) state: Option<&'a str>,
-    pub(crate) reason: Option<DropReason>,
+    /// The names of a drop's fixed reason, and of its function's own one.
+    pub(crate) reason: Option<[&'a str; 2]>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,7 +58,7 @@ enum Test {
     Protocol(u8),
     Side(&'static str),
     State(&'static str),
-    Reason(DropReason),
+    Reason(&'static str),
     Node(String),
 }
 
@@ -133,10 +134,6 @@ fn protocol_named(name: &str) -> Option<u8> {
     ip_protocol::number(&name.to_ascii_lowercase())
 }
 
-fn reason_named(name: &str) -> Option<DropReason> {
-    DropReason::ALL.iter().copied().find(|reason| reason.name() == name)
-}
-
 fn ports(text: &str) -> Option<RangeInclusive<u16>> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     Some(first.parse().ok()?..=last.parse().ok()?).filter(|range| !range.is_empty())
@@ -169,8 +166,9 @@ impl Test {
                 .ok_or_else(|| "give a protocol such as tcp, udp or icmp, or a number".to_owned()),
             "side" => one_of(&["inside", "outside"]).map(Self::Side),
             "state" => one_of(&STATES).map(Self::State),
-            "reason" => reason_named(value).map(Self::Reason).ok_or_else(|| {
-                "give a reason such as rule-denied; the manual of metrics lists all".to_owned()
+            "reason" => reason_named(value).map(|term| Self::Reason(term.name)).ok_or_else(|| {
+                "give a reason such as rule-denied; see `nf show` and the manual of metrics"
+                    .to_owned()
             }),
             "node" if !value.is_empty() => Ok(Self::Node(value.to_owned())),
             "node" => Err("give the name of a node".to_owned()),
@@ -190,7 +188,7 @@ impl Test {
             Self::Protocol(number) => *number == subject.protocol,
             Self::Side(side) => *side == subject.side,
             Self::State(state) => Some(*state) == subject.state,
-            Self::Reason(reason) => Some(*reason) == subject.reason,
+            Self::Reason(reason) => subject.reason.is_some_and(|names| names.contains(reason)),
             Self::Node(_) => false,
         }
     }
@@ -294,7 +292,7 @@ mod tests {
             assert_eq!(filter(text).admits(&flow), is_admitted, "{text}");
             assert_eq!(filter(text).to_string(), text);
         }
-        let drop = Subject { protocol: 58, reason: Some(DropReason::NoState), ..flow };
+        let drop = Subject { protocol: 58, reason: Some(["no-state"; 2]), ..flow };
         assert!(filter("icmp no-state reason!=rule-denied").admits(&drop));
     }
 

@@ -1,10 +1,11 @@
-//! Asks a node about its present load, drops and flows. The questions are JSON text. A node of an
-//! earlier release refuses the questions.
+//! Asks a node about its present load, drops, flows and functions. The questions are JSON text. A
+//! node of an earlier release refuses them.
 
 pub use super::backends::{
     BackendId, Census, Connections, Finding, Findings, Outage, ProbeFailure, Verdicts,
 };
 pub use super::filter::{Filter, FilterError};
+pub use super::functions::{CounterFilter, CounterKey, CounterValue, FlowEnds, NodeFunctions};
 pub use super::mapping_filter::{MappingEnds, MappingFilter};
 use core::cmp::Reverse;
 use serde::de::DeserializeOwned;
@@ -73,6 +74,19 @@ pub enum LiveQuestion {
         /// Most mappings to list.
         limit: usize,
     },
+    /// Asks for the functions of the node's program and of its chain.
+    Functions {},
+    /// Asks for the counters of functions, in the order of their keys.
+    FunctionCounts {
+        /// The counters to list.
+        filter: CounterFilter,
+        /// The last key of the page before.
+        after: Option<CounterKey>,
+        /// Most counters in the page. The node adds one, which shows whether more follow.
+        limit: usize,
+    },
+    /// Asks for the keys of the entries that functions have for a flow and its hosts.
+    FunctionKeys(FlowEnds),
 }
 
 /// The answer to a [`LiveQuestion`].
@@ -90,6 +104,12 @@ pub enum LiveAnswer {
     Drops(DropsPiece),
     /// Answers [`LiveQuestion::Flows`] and [`LiveQuestion::TopFlows`].
     Flows(FlowsPiece),
+    /// Answers [`LiveQuestion::Functions`].
+    Functions(NodeFunctions),
+    /// Answers [`LiveQuestion::FunctionCounts`].
+    FunctionCounts(Vec<CounterValue>),
+    /// Answers [`LiveQuestion::FunctionKeys`] with the words of each key.
+    FunctionKeys(Vec<[u64; 5]>),
 }
 
 /// What the pipes and the kernel path of a node have done in the last seconds.
@@ -273,6 +293,9 @@ impl LiveAnswer {
             Self::PipeLoad(load) => load.iter().flat_map(|it| &it.drops).all(|it| is_plain(it.0)),
             Self::Drops(piece) => piece.drops.iter().all(|drop| is_plain(&drop.reason)),
             Self::Flows(piece) => piece.flows.iter().all(|flow| is_plain(&flow.state)),
+            Self::Functions(it) => it.known.iter().chain(&it.running).all(|name| is_plain(name)),
+            Self::FunctionCounts(all) => all.iter().all(|counter| counter.key.is_valid()),
+            Self::FunctionKeys(_) => true,
         })
     }
 }

@@ -5,6 +5,7 @@ pub(crate) mod control_message;
 pub(crate) mod drained_ports;
 pub mod dry_run;
 pub(crate) mod filter;
+pub(crate) mod functions;
 pub mod kernel_flow;
 pub mod live;
 pub(crate) mod mapping_filter;

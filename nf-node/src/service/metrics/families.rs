@@ -49,6 +49,15 @@ families! {
     Bytes: Counter "nearstate_bytes_total" ["direction"],
     /// Packets that the node has dropped, by reason.
     DroppedPackets: Counter "nearstate_dropped_packets_total" ["reason"],
+    /// Counters of the chain's functions. `nearstate nf show` explains them.
+    FunctionEvents: Counter "nearstate_function_events_total" ["function", "counter", "label"],
+    /// Packets that functions have dropped for reasons of their own. Each also counts in
+    /// `nearstate_dropped_packets_total`, under a fixed reason.
+    FunctionDrops: Counter "nearstate_function_dropped_packets_total"
+        ["function", "reason", "label"],
+    /// Log lines of functions beyond the node's rate (line), and counts beyond the limit for one
+    /// packet (count).
+    FunctionOutputsLost: Counter "nearstate_function_outputs_lost_total" ["output"],
     /// Packets that each packet thread has received (in), sent (out), dropped, and lost at its
     /// port, if there are several.
     PipePackets: Counter "nearstate_pipe_packets_total" ["pipe", "outcome"],

@@ -5,6 +5,7 @@
 
 mod backends;
 mod families;
+mod function_series;
 #[cfg(test)]
 mod manual_test;
 mod probes;

@@ -4,6 +4,7 @@
 //! nodes. Metrics therefore count only the nodes that this one hears.
 
 use super::families::{Definition, Family, Kind};
+use super::function_series;
 use crate::commit_times::{self, BOUNDS_NS, Cumulative};
 use crate::config::router::side_name;
 use crate::counters::{CountKind, EMPTY_FILL_RINGS, Event};
@@ -41,6 +42,7 @@ impl Sources<'_> {
         let now = boot_now();
         let mut scrape = Scrape::default();
         scrape.add_counts(&NodeCounts::read(state, witnesses));
+        scrape.add_functions(state).await;
         for (pipe, share) in state.pipe_load(now).unwrap_or_default().busy_shares().enumerate() {
             scrape.add_real(Family::PipeBusy, &[&pipe], share);
         }
@@ -149,6 +151,20 @@ impl Scrape {
         }
         for (reason, times) in &counts.fallbacks {
             self.add(Family::RdmaFallbacks, &[&reason.name()], *times);
+        }
+    }
+
+    async fn add_functions(&mut self, state: &NodeState) {
+        let pipes = state.pipe_counters().to_vec();
+        let counts_lost = pipes.iter().map(|it| it.functions.counts_lost.load(Ordering::Relaxed));
+        self.add(Family::FunctionOutputsLost, &[&"count"], counts_lost.sum());
+        self.add(Family::FunctionOutputsLost, &[&"line"], state.load.function_log.lost(&pipes));
+        // Thousands of rules would delay the store's thread.
+        let series = tokio::task::spawn_blocking(move || function_series::of(&pipes)).await;
+        for (name, value) in series.unwrap_or_default() {
+            let family =
+                if name.is_reason { Family::FunctionDrops } else { Family::FunctionEvents };
+            self.add(family, &[&name.function, &name.term.name, &name.label], value);
         }
     }
 

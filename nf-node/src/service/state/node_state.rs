@@ -39,6 +39,11 @@ pub(crate) struct NodeState {
 }
 
 impl NodeState {
+    /// Returns the counters of each packet thread, once they run.
+    pub(crate) fn pipe_counters(&self) -> &[Arc<Counters>] {
+        self.pipes.get().map_or(&[], |pipes| &pipes.counters)
+    }
+
     /// Returns the load of the last seconds, once the packet threads run.
     pub(crate) fn pipe_load(&self, now: Time) -> Option<PipeLoad> {
         Some(self.load.until(&self.pipes.get()?.reading(now)))

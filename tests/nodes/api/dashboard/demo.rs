@@ -8,7 +8,7 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// The address of each page that needs no input.
-pub(super) const PAGES: [&str; 11] = [
+pub(super) const PAGES: [&str; 13] = [
     "/",
     "/map",
     "/flows",
@@ -16,6 +16,8 @@ pub(super) const PAGES: [&str; 11] = [
     "/flows?view=hosts",
     "/drops",
     "/why",
+    "/functions",
+    "/functions?function=firewall&zeros=1",
     "/capacity",
     "/timeline",
     "/settings",
