@@ -66,6 +66,9 @@ pub(super) fn of_content(
         if path == "listen" && said == NO_SOCKET_ADDRESS {
             wrong += ", or a network of this host, as 192.0.2.0/24:7001 or %eth0:7001";
         }
+        if path.ends_with("functions") && said.starts_with("unknown") && !wrong.ends_with('?') {
+            wrong += "; if another program adds this function, run the command with that program";
+        }
         if path.is_empty() { wrong } else { format!("`{path}`: {wrong}") }
     };
     let byte = span.map_or(0, |span| span.start);

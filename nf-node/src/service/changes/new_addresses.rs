@@ -1,5 +1,6 @@
 //! Plans the external addresses of new settings, in the way that the cluster's level allows.
 
+use super::new_functions::check_level;
 use crate::chain::live_pools::{LivePoolsError, PoolParts, SettingsInForce};
 use crate::config::chain::ChainConfig;
 use crate::config::port_tables::{self, AddressChange, Planned, SLOTS_WITH_TABLES_MAX};
@@ -20,7 +21,8 @@ pub(crate) fn plan_for(
 ) -> Result<Planned, Refusal> {
     let InForce { first, newest: old, plan, tables, .. } = now;
     let number = settings.number() + 1;
-    let has_tables = port_tables::are_possible(settings.level, slots);
+    let level = settings.level;
+    let has_tables = port_tables::are_possible(level, slots);
     let planned = if has_tables {
         let rows = &now.parts().rows(slots).map_err(Refusal::for_good)?;
         tables.next(AddressChange { rows, plan, old, new, number, has_flows })
@@ -31,7 +33,7 @@ pub(crate) fn plan_for(
     let planned = planned.map_err(Refusal::for_good)?;
     let settings = SettingsInForce { newest: new, plan: &planned.plan, ..now.parts().settings };
     match (PoolParts { settings, tables: &planned.tables }).chain(slots) {
-        Ok(_) => Ok(planned),
+        Ok(chain) => check_level(level, new, &chain).map(|()| planned),
         Err(error) if has_tables => Err(Refusal::for_good(error)),
         Err(error) => Err(Refusal::for_good(with_way_out(&error, slots))),
     }

@@ -1,6 +1,7 @@
 //! Checks a new document of settings, and applies it to a running cluster.
 
 use super::new_addresses::plan_for;
+use super::new_functions;
 use crate::config::cluster_document::ClusterDocument;
 use crate::config::settings_change;
 use crate::service::messages::refusal::Refusal;
@@ -92,7 +93,8 @@ async fn try_change(
     let has_flows = cluster.view.map().is_formed();
     let checked =
         world::compute(async move { check_document(&known, &document, slots, has_flows) });
-    let (effects, address_plan) = checked.await.map_err(Refusal::for_now)??;
+    let Checked { effects, address_plan, added } = checked.await.map_err(Refusal::for_now)??;
+    new_functions::check_members(cluster, &added).await?;
     if change.is_trial {
         return Ok(Answer::Change { version: after, effects });
     }
@@ -105,14 +107,22 @@ async fn try_change(
     }
 }
 
-/// Checks a new document against the settings in force. Returns the effects of the change, and the
-/// text of the new plan for external addresses.
+/// What follows from a valid document.
+struct Checked {
+    effects: Vec<String>,
+    /// The text of the new plan for external addresses.
+    address_plan: String,
+    /// The new functions that a member's program may lack.
+    added: Vec<&'static str>,
+}
+
+/// Checks a new document against the settings in force.
 fn check_document(
     settings: &Settings,
     document: &str,
     slots: u32,
     has_flows: bool,
-) -> Result<(Vec<String>, String), Refusal> {
+) -> Result<Checked, Refusal> {
     let now = InForce::read(settings).map_err(Refusal::for_good)?;
     let new = ClusterDocument::parse_after(document, &now.first).map_err(Refusal::for_good)?;
     // The plan would take a missing table for the removal of all addresses.
@@ -128,5 +138,5 @@ fn check_document(
              {PACKED_DOCUMENT_BYTES_MAX}"
         )));
     }
-    Ok((effects, address_plan))
+    Ok(Checked { effects, address_plan, added: new_functions::added(&now.newest, &new) })
 }

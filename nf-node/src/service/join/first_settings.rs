@@ -11,6 +11,7 @@ use crate::config::cluster_document::ClusterDocument;
 use crate::config::founding_defaults::FoundingDefaults;
 use crate::config::node::NodeConfig;
 use crate::service::state::error::NodeError;
+use crate::service::state::foreign_functions;
 use crate::service::state::in_force::{check_room, first_chain};
 use nearstate_placement::Map;
 use nearstate_placement::messages::api::Response;
@@ -93,11 +94,12 @@ pub(crate) fn with_first_chain(
 /// decides on packets.
 ///
 /// # Errors
-/// As [`with_first_chain`], and if the node's tables are too small for the cluster.
+/// As [`with_first_chain`], and if the node lacks a function, or its tables are too small.
 pub(crate) fn adopt_first_chain(
     config: &NodeConfig,
     settings: &Settings,
 ) -> Result<NodeConfig, NodeError> {
+    foreign_functions::check(settings)?;
     if is_unused(&config.chain, settings) {
         tracing::warn!(
             "`[chain]` in this node's configuration differs from the cluster's settings, version \

@@ -1,5 +1,6 @@
 //! Gives steerers the steering of a chain, from the same code that makes the chains of nodes.
 
+use super::foreign_functions;
 use super::in_force::InForce;
 use crate::chain::{Chain, parts, services};
 use crate::config::chain::{ChainConfig, ChainConfigError};
@@ -42,7 +43,9 @@ impl ChainSteering {
         map: &Map,
         seed: u32,
     ) -> Result<Self, UnusableSettings> {
-        let in_force = InForce::read(settings).map_err(UnusableSettings)?;
+        let in_force = InForce::read(settings)
+            .or_else(|_| InForce::read(&foreign_functions::without(settings)))
+            .map_err(UnusableSettings)?;
         let chain = || in_force.parts().chain(map.slots);
         Self::of_chain(&in_force.newest, map, seed, chain)
             .map_err(|error| UnusableSettings(error.to_string()))

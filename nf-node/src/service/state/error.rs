@@ -139,6 +139,18 @@ pub enum NodeError {
          release that the other nodes run"
     )]
     Settings(String),
+    /// The cluster's settings list functions that this program does not have.
+    #[error(
+        "version {version} of the cluster's settings lists functions that this program lacks: {}; \
+         start the program that the other nodes run",
+        names.join(", ")
+    )]
+    LacksFunctions {
+        /// The version of the settings.
+        version: u64,
+        /// The names of the functions.
+        names: Vec<String>,
+    },
     /// The node's tables are too small for the cluster.
     #[error(
         "`table-capacity` is {room}, and the cluster's shards may have {needed} entries: set it to \

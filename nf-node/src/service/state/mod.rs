@@ -11,6 +11,7 @@ pub(crate) mod error;
 pub(crate) mod fetch_maps;
 pub(crate) mod fetch_settings;
 pub mod file_keeper;
+pub(crate) mod foreign_functions;
 pub(crate) mod found_addresses;
 pub(crate) mod in_force;
 pub(crate) mod kernel;

@@ -1,0 +1,96 @@
+//! Refuses settings that some member could not use. Its packets would wait for them in vain.
+//!
+//! The cluster's level vouches for the shipped functions. For other ones, each member is asked.
+
+use crate::chain::Chain;
+use crate::config::chain::ChainConfig;
+use crate::functions::SHIPPED;
+use crate::service::messages::live::{LiveAnswer, LiveQuestion};
+use crate::service::messages::refusal::Refusal;
+use crate::service::state::cluster::Cluster;
+use core::time::Duration;
+use futures::future::try_join_all;
+use nearstate_placement::Member;
+
+/// The level from which chains have functions of the interface.
+const FUNCTIONS_LEVEL: u32 = 2;
+/// Timeout for a member's answer.
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Checks that a cluster of this level may have a chain.
+pub(super) fn check_level(level: u32, config: &ChainConfig, chain: &Chain) -> Result<(), Refusal> {
+    if level >= FUNCTIONS_LEVEL {
+        return Ok(());
+    }
+    let stage = || Some(format!("the function {}", chain.program()?.functions.first()?.name));
+    let key = config.needs_level_2().map(|key| format!("the new value of `{key}`"));
+    let Some(novelty) = key.or_else(stage) else { return Ok(()) };
+    Err(Refusal::for_good(format!(
+        "{novelty} needs level {FUNCTIONS_LEVEL}, and the cluster is at level {level}: install \
+         this release on all nodes, and run `nearstate upgrade confirm`"
+    )))
+}
+
+/// Returns the functions that a change adds, except the shipped ones.
+pub(super) fn added(old: &ChainConfig, new: &ChainConfig) -> Vec<&'static str> {
+    let (old, mut names) = (old.function_names(), new.function_names());
+    names.retain(|name| !old.contains(name) && SHIPPED.iter().all(|it| it.name != *name));
+    names
+}
+
+/// Checks that all members that may return have these functions.
+pub(super) async fn check_members(cluster: &Cluster, names: &[&str]) -> Result<(), Refusal> {
+    if names.is_empty() {
+        return Ok(());
+    }
+    let map = cluster.view.map();
+    let others = map.members.iter().filter(|it| it.state.is_live() && it.id != cluster.me);
+    try_join_all(others.map(|member| check_member(cluster, member, names))).await.map(drop)
+}
+
+async fn check_member(cluster: &Cluster, member: &Member, names: &[&str]) -> Result<(), Refusal> {
+    let answer = cluster.call(member.id, LiveQuestion::Functions {}.encode(), TIMEOUT).await;
+    let member = member.label();
+    let Some(LiveAnswer::Functions(has)) = answer.as_deref().and_then(LiveAnswer::decode) else {
+        return Err(Refusal::for_now(format!(
+            "{member} does not answer, and may lack {}: start it, or wait until the cluster has \
+             given it up",
+            names.join(", ")
+        )));
+    };
+    match names.iter().find(|name| has.known.iter().all(|known| known != *name)) {
+        Some(name) => Err(Refusal::for_good(format!(
+            "{member} lacks the function {name}: first start it with a program that has it"
+        ))),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::extension::{Definition, register};
+    use crate::service::changes::new_addresses::plan_for;
+    use crate::service::state::in_force::InForce;
+    use nearstate_placement::system::settings::{Settings, SettingsVersion};
+
+    static IDLER: Definition = Definition::new("idler", "Does nothing.", |_| Ok(()));
+
+    #[test]
+    fn a_new_function_needs_level_2_and_a_question_to_the_members() {
+        register(&IDLER).unwrap();
+        let document = "[chain]\nfunctions = ['firewall']".to_owned();
+        let versions = vec![SettingsVersion { number: 1, document, ..SettingsVersion::default() }];
+        let settings = Settings { versions, table_capacity: 1024, ..Settings::default() };
+        let now = InForce::read(&settings).unwrap();
+        let new: ChainConfig = toml::from_str("functions = ['firewall', 'idler']").unwrap();
+        let plan = |level, chain| {
+            plan_for(&Settings { level, ..settings.clone() }, &now, chain, 16, true).map(drop)
+        };
+        assert!(plan(1, &now.newest).is_ok() && plan(2, &new).is_ok());
+        let said = format!("{:?}", plan(1, &new));
+        assert!(said.contains("`functions` needs level 2") && said.contains("confirm"), "{said}");
+        assert_eq!(added(&now.newest, &new), ["idler"]);
+        assert!(added(&new, &new).is_empty());
+    }
+}
