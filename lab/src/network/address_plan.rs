@@ -43,6 +43,9 @@ pub(crate) const OUTER_V6: &str = "2001:db8:b::fe";
 /// Addresses of the router `inner` for the clients, and of `outer` for the servers.
 pub(crate) const CLIENTS_ROUTER: &str = "10.1.0.1";
 pub(crate) const SERVERS_ROUTER: &str = "192.0.2.1";
+/// The control network, and the address of the router `inner` in it.
+pub(crate) const CONTROL: &str = "172.31.0.0/24";
+pub(crate) const INNER_CONTROL: &str = "172.31.0.253";
 
 /// One namespace of a lab.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

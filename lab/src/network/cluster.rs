@@ -5,8 +5,8 @@
 //! place, and communicate over the control network with a cluster key.
 
 use super::address_plan::{
-    GATEWAY_INSIDE, GATEWAY_INSIDE_V6, GATEWAY_OUTSIDE, GATEWAY_OUTSIDE_V6, Host, INNER, INNER_V6,
-    INSIDE, INSIDE_V6, OUTER, OUTER_V6, control,
+    GATEWAY_INSIDE, GATEWAY_INSIDE_V6, GATEWAY_OUTSIDE, GATEWAY_OUTSIDE_V6, Host, INNER,
+    INNER_CONTROL, INNER_V6, INSIDE, INSIDE_V6, OUTER, OUTER_V6, control,
 };
 use super::config::LabConfig;
 use super::error::LabError;
@@ -213,6 +213,11 @@ impl Drop for Cluster {
 pub(super) fn prepare(lab: &Lab) -> Result<Vec<Daemon>, LabError> {
     for number in 1..=lab.config.nodes {
         lab.ip(Host::Node(number), "link set inside up\nlink set outside up\n")?;
+        // Health checks take the control network. The routes of other systems have a lower metric.
+        lab.ip(
+            Host::Node(number),
+            &format!("route replace {INSIDE} via {INNER_CONTROL} metric 999\n"),
+        )?;
     }
     let mut switches = Vec::new();
     if lab.config.steering == Steering::Switch {

@@ -34,9 +34,7 @@ impl WebServer {
         let path = root.join(CONTENT);
         let checksum = write_content(&path, bytes).map_err(LabError::file(&path))?;
         let place = directory.display();
-        let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
-            .map(|kind| format!("  {kind}_temp_path {place}/nginx.{kind};\n"))
-            .concat();
+        let temporary = nginx_temporary_paths(lab);
         // A single process has no children that could outlive it.
         let text = format!(
             "daemon off;\nmaster_process off;\nuser root;\npid {place}/nginx.pid;\n\
@@ -62,6 +60,13 @@ impl WebServer {
         })?;
         Ok(Self { _daemon: daemon, checksum })
     }
+}
+
+/// Returns the lines that keep the temporary files of nginx in the lab's directory.
+pub(crate) fn nginx_temporary_paths(lab: &Lab) -> String {
+    ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
+        .map(|kind| format!("  {kind}_temp_path {}/nginx.{kind};\n", lab.directory().display()))
+        .concat()
 }
 
 /// Size of the file that test clients download.

@@ -6,8 +6,8 @@
 //! or one complete rule set.
 
 use super::address_plan::{
-    GATEWAY_INSIDE, GATEWAY_INSIDE_V6, GATEWAY_OUTSIDE, GATEWAY_OUTSIDE_V6, Host, INNER, INNER_V6,
-    INSIDE, INSIDE_V6, OUTER, OUTER_V6, POOL_NETWORK,
+    CONTROL, GATEWAY_INSIDE, GATEWAY_INSIDE_V6, GATEWAY_OUTSIDE, GATEWAY_OUTSIDE_V6, Host, INNER,
+    INNER_V6, INSIDE, INSIDE_V6, OUTER, OUTER_V6, POOL_NETWORK,
 };
 use core::fmt;
 use serde::{Deserialize, Serialize};
@@ -91,6 +91,8 @@ pub(crate) fn tables(router: Host, nodes: u16) -> String {
     let mut text = String::new();
     for number in 1..=nodes {
         let table = TABLES + number;
+        // Answers to health checks go to the node that has asked.
+        let _ = writeln!(text, "route add throw {CONTROL} table {table}");
         for any in ["0.0.0.0/0", "::/0"] {
             let _ = writeln!(text, "rule add from {any} fwmark {number} lookup {table}");
         }

@@ -4,8 +4,8 @@
 //! Interfaces are created inside their namespaces, so the host never sees them.
 
 use super::address_plan::{
-    CLIENTS_ROUTER, Host, INNER, INNER_V6, OUTER, OUTER_V6, SERVER, SERVER_DEAF, SERVER_SECOND,
-    SERVER_V6, SERVERS_ROUTER, client, client_v6, control,
+    CLIENTS_ROUTER, Host, INNER, INNER_CONTROL, INNER_V6, OUTER, OUTER_V6, SERVER, SERVER_DEAF,
+    SERVER_SECOND, SERVER_V6, SERVERS_ROUTER, client, client_v6, control,
 };
 use super::config::LabConfig;
 
@@ -84,7 +84,7 @@ pub(crate) fn settings_of(host: Host, config: &LabConfig) -> String {
             add(format!("addr add {CLIENTS_ROUTER}/24 dev clients"));
             add("addr add 2001:db8:1::1/64 dev clients nodad".to_owned());
             add("link set control up".to_owned());
-            add("addr add 172.31.0.253/24 dev control".to_owned());
+            add(format!("addr add {INNER_CONTROL}/24 dev control"));
             router_links(config.nodes, INNER, INNER_V6, &mut lines);
         }
         Host::Outer => {

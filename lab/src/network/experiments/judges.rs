@@ -2,7 +2,7 @@
 //! cases, and a faulty host must fail them: a case that it passes proves nothing. A cluster is
 //! tested twice, the second time while the node that owns most slots is killed.
 
-use super::Options;
+use super::{Options, dying_backend};
 use crate::network::address_plan::{
     GATEWAY_INSIDE, Host, SERVER, SERVER_DEAF, SERVER_SECOND, SERVER_V6, client, client_v6,
 };
@@ -201,10 +201,11 @@ pub(super) fn run(lab: &Lab, options: &Options) -> Result<LabReport, LabError> {
         let by_system: Map<String, Value> = by_system.collect();
         found.push(json!({ "case": case.name, "judge": case.judge, "systems": by_system }));
     }
+    let dying_backend = dying_backend::judge(lab, &runs, &mut table, &mut cases)?;
     Ok(LabReport {
         name: "judges",
         table,
-        json: json!({ "cases": found }),
+        json: json!({ "cases": found, "dying_backend": dying_backend }),
         plot: None,
         cases: Some(cases),
     })

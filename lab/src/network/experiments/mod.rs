@@ -2,6 +2,7 @@
 //! and links, and returns a [`LabReport`].
 
 mod changes;
+mod dying_backend;
 mod elasticity;
 mod failure;
 mod filtering;
