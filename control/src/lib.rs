@@ -44,6 +44,7 @@ pub use client::{
     ClusterClient, DEFAULT_CLUSTER, LostMajority, MapEvent, MapWatch, NodeAddress,
     NodeAddressError, Peer, RecordsError, RequestError, Target, Wait,
 };
+pub use cluster::backends::{BackendHealth, BackendStatus, BackendsReport, ServiceStatus};
 pub use cluster::capacity::{CapacityError, CapacityReport};
 pub use cluster::document::{DocumentError, SettingsDocument};
 pub use cluster::doubt::SettingsDoubt;

@@ -128,3 +128,25 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} still accepts the old cluster key"
           description: "Complete the change: `nearstate key show FILE` names the next step."
+      - alert: NearstateServiceDown
+        expr: max by (job, service) (nearstate_service_down) == 1
+        for: 10s
+        labels: {severity: critical}
+        annotations:
+          summary: "All backends of {{ $labels.service }} fail their health check"
+          description: "`nearstate backends` shows why, and what happens to clients."
+      - alert: NearstateBackendDown
+        # A backend with the weight 0 may be down for maintenance.
+        expr: max by (job, service, backend) (nearstate_backend_up and nearstate_backend_weight > 0) == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Backend {{ $labels.backend }} of {{ $labels.service }} fails its health check"
+          description: "`nearstate backends` shows why."
+      - alert: NearstateProbesFailing
+        expr: count by (job, instance) (nearstate_backend_probes_failing and ignoring (reason) nearstate_backend_up == 1)
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The probes of {{ $labels.instance }} fail for backends that count as up"
+          description: "Its host needs an address and a route of its own to the backends. `nearstate backends` shows the reason."

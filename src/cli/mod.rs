@@ -35,7 +35,8 @@ mod watch;
 
 use clap::{Parser, Subcommand};
 use cluster::{
-    capacity, config, drain, forget, rebalance, reload, replicas, shards, slots, status, upgrade,
+    backends, capacity, config, drain, forget, rebalance, reload, replicas, shards, slots, status,
+    upgrade,
 };
 use flow::{end, explain, trace};
 use serde::Serialize;
@@ -117,6 +118,8 @@ enum Command {
     /// Describe the network functions, and show their counters
     #[command(subcommand)]
     Nf(nf::NfCommand),
+    /// Show the health and the open connections of the load balancer's backends
+    Backends(backends::BackendsArgs),
     /// Follow new flows, dropped packets, or the busiest nodes, flows and hosts
     #[command(subcommand)]
     Watch(watch::WatchCommand),
@@ -202,6 +205,7 @@ pub(crate) fn main() -> ExitCode {
         Command::Store(command) => block_on(store::run(&command)),
         Command::Nf(command) => block_on(nf::run(&command)),
         Command::Nat(command) => block_on(nat::run(&command)),
+        Command::Backends(args) => block_on(backends::run(&args)),
         Command::Watch(command) => block_on(watch::run(&command)),
         Command::Explain(args) => block_on(explain::run(&args)),
         Command::End(args) => block_on(end::run(&args)),

@@ -1,9 +1,10 @@
-//! Fuzz targets of the questions about load, drops and flows, and of their filters.
+//! Fuzz targets of the questions about what nodes do now, and of filters and checks.
 
 use crate::engine::Target;
 use crate::node_targets::read_twice;
 use crate::seal;
 use nearstate_control::{CounterKey, DropCursor, Filter, FlowCursor};
+use nearstate_nf_node::config::chain::CheckConfig;
 use nearstate_nf_node::service::live::{LiveAnswer, LiveQuestion};
 
 type Samples = Vec<(&'static str, Vec<u8>)>;
@@ -31,6 +32,7 @@ fn message_samples() -> Samples {
     let key = r#"{"function":"firewall","is_reason":false,"name":"hits","label":"web"}"#;
     let filter = r#""filter":{"function":"firewall","text":"web","zeros":true}"#;
     let of_flow = r#"{"tenant":0,"protocol":17,"ends":["10.0.0.1:22","192.0.2.9:4000"]}"#;
+    let id = r#""6/203.0.113.80:80/10.0.1.1:8080""#;
     let texts = [
         ("ask-keys", format!(r#"{{"function-keys":{of_flow}}}"#)),
         (
@@ -38,6 +40,8 @@ fn message_samples() -> Samples {
             format!(r#"{{"function-counts":{{{filter},"after":{key},"limit":100}}}}"#),
         ),
         ("counters", format!(r#"{{"function-counts":[{{"key":{key},"value":7}}]}}"#)),
+        ("findings", format!(r#"{{"backend-findings":{{{id}:{{"Err":{{"status":503}}}}}}}}"#)),
+        ("census", format!(r#"{{"backend-census":{{"connections":{{{id}:12}},"shards":[1]}}}}"#)),
         ("ask-load", r#"{"pipe-load":{}}"#.to_owned()),
         ("ask-drops", r#"{"recent-drops":{"filter":"udp","after_ns":7,"limit":9}}"#.to_owned()),
         ("ask-flows", r#"{"flows":{"filter":"port!=53","shard":1,"from":8,"limit":9}}"#.to_owned()),
@@ -50,6 +54,27 @@ fn message_samples() -> Samples {
         ),
     ];
     texts.map(|(name, text)| (name, text.into_bytes())).into()
+}
+
+/// The table of a health check, with its statuses and bytes.
+pub(crate) const HEALTH_CHECKS: Target = Target {
+    name: "health-checks",
+    samples: check_samples,
+    is_fresh: false,
+    read: |bytes| read_twice(recode_check, bytes),
+    seal: seal::nothing,
+};
+
+fn recode_check(bytes: &[u8]) -> Option<Vec<u8>> {
+    let check: CheckConfig = toml::from_str(str::from_utf8(bytes).ok()?).ok()?;
+    Some(toml::to_string(&check).expect("a check can be written").into_bytes())
+}
+
+fn check_samples() -> Samples {
+    vec![
+        ("http", "kind='HTTP'\nstatus=['2xx, 301-302', 401]\ninterval_ms='1s'".into()),
+        ("udp", "kind='udp'\nsend='hex: 00 ff 1a2B'\nexpect='pong'".into()),
+    ]
 }
 
 /// Filters and cursors, as operators and their programs write them.

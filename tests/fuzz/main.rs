@@ -62,6 +62,7 @@ targets! {
     records: record_targets::RECORDS;
     live_messages: live_targets::LIVE_MESSAGES;
     filters: live_targets::FILTERS;
+    health_checks: live_targets::HEALTH_CHECKS;
     container_logs: node_targets::CONTAINER_LOGS;
     rings: node_targets::RINGS;
     backups: backup_targets::BACKUPS;

@@ -16,6 +16,8 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const TIMING: &str = "timing = { heartbeat-ms = 100, election-min-ms = 1500, \
                       election-max-ms = 2000, lease-ms = 1000 }";
 const TARGET: &str = "--node 127.0.0.1:7001 --cluster network --key-file cluster.key";
+/// A port without a server in the namespace of the nodes.
+const CLOSED_PORT: &str = "127.0.0.1:9";
 /// Sends one UDP packet of each of some flows, from up to 4,000 hosts in turn.
 const SEND_FLOWS: &str = "
 import socket, sys, time
@@ -62,6 +64,9 @@ faults! {
     exhausted_ports(ONE.with(&[("0.0/28", "0.0/32")])) => ["PortsNearlyUsed", "FlowsRefused"];
     a_link_down(ONE) => ["InterfaceDown"];
     a_stalled_pipe(ONE) => ["PipeStalled"];
+    a_dead_backend(BALANCER) => ["BackendDown"];
+    a_service_without_live_backends(BALANCER) => ["BackendDown", "ServiceDown"];
+    a_backend_out_of_reach(BALANCER) => ["ProbesFailing"];
     a_silent_gateway(ONE) => ["NextHopSilent"];
     settings_that_cannot_be_saved(ONE) => ["SettingsUnsaved"];
     frames_lost_before_the_node(ONE) => ["FramesLost"];
@@ -126,6 +131,19 @@ fn a_stalled_pipe(cluster: &mut Cluster) {
     cluster.stall = Some(StalledPipe::of(&cluster.nodes[0].child).unwrap());
 }
 
+fn a_dead_backend(cluster: &mut Cluster) {
+    cluster.check_backends(&[CLOSED_PORT, &metrics_address(1)]);
+}
+
+fn a_service_without_live_backends(cluster: &mut Cluster) {
+    cluster.check_backends(&[CLOSED_PORT]);
+}
+
+fn a_backend_out_of_reach(cluster: &mut Cluster) {
+    // The nodes' host has no route to the inside host.
+    cluster.check_backends(&["10.0.0.7:80"]);
+}
+
 fn a_silent_gateway(cluster: &mut Cluster) {
     cluster.rig.run(SERVER, "ip link set n1 arp off");
 }
@@ -188,6 +206,14 @@ struct Setup {
 
 const ONE: Setup = Setup { nodes: 1, edits: &[] };
 const THREE: Setup = Setup { nodes: 3, edits: &[] };
+const BALANCER: Setup = ONE.with(&[
+    ("\"nat\"]", "\"load-balancer\"]"),
+    ("[chain.nat]", "[chain.load_balancer]"),
+    ("addresses = [\"198.19.0.0/28\"]", "service = []"),
+    ("[[chain.nat.static]]", ""),
+    ("external = \"198.19.1.1\"", ""),
+    ("inside = \"10.0.0.8\"", ""),
+]);
 
 impl Setup {
     const fn with(self, edits: &'static [(&'static str, &'static str)]) -> Self {
@@ -258,6 +284,18 @@ impl Cluster<'_> {
 
     fn kill(&self, node: usize) {
         self.signal(node, Signal::KILL);
+    }
+
+    /// Gives the balancer a service with these backends and a health check.
+    fn check_backends(&self, backends: &[&str]) {
+        let backends: String =
+            backends.iter().map(|it| format!("{{ endpoint = '{it}' }},")).collect();
+        let document = format!(
+            "[chain]\nfunctions = ['load-balancer']\n[[chain.load_balancer.service]]\n\
+             protocol = 'tcp'\naddress = '198.19.0.80:80'\nbackends = [{backends}]\ncheck = {{}}"
+        );
+        std::fs::write(self.rig.directory.path().join("checked"), document).unwrap();
+        self.rig.run(NODES, &format!("{PROGRAM} config apply checked {TARGET}"));
     }
 
     fn send_flows(&self, flows: usize) {

@@ -5,6 +5,7 @@
 //! skipped.
 
 mod alerts;
+mod backends;
 mod branches;
 mod cluster;
 mod conntrack;

@@ -149,7 +149,8 @@ impl Rig {
         }
     }
 
-    fn name(&self, host: &str) -> String {
+    /// The name of a host's namespace.
+    pub(crate) fn name(&self, host: &str) -> String {
         format!("{}{host}", self.prefix)
     }
 

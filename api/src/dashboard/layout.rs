@@ -34,6 +34,7 @@ const SECTIONS: &[Section] = &[
         icon: "M4 10a6 6 0 1 0 12 0 6 6 0 1 0-12 0M14.5 14.5 20 20",
     },
     Section { path: "/functions", name: "Functions", icon: "M3 8h6v8H3zM15 8h6v8h-6zM9 12h6" },
+    Section { path: "/backends", name: "Backends", icon: "M3 12h18M9 12l5-7h7M9 12l5 7h7" },
     Section { path: "/capacity", name: "Capacity", icon: "M5 20v-6M12 20V9M19 20V4" },
     Section {
         path: "/timeline",

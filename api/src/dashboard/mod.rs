@@ -23,7 +23,9 @@ use crate::state::Api;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::routing::{MethodRouter, get, post};
 use axum::{Extension, Router};
-use pages::{capacity, drops, flows, functions, map, overview, placement, settings, timeline, why};
+use pages::{
+    backends, capacity, drops, flows, functions, map, overview, placement, settings, timeline, why,
+};
 use readings::Readings;
 use std::sync::Arc;
 
@@ -40,6 +42,7 @@ pub(crate) fn router() -> Router<Api> {
         .route("/drops", get(drops::show))
         .route("/why", get(why::show))
         .route("/functions", get(functions::show))
+        .route("/backends", get(backends::show))
         .route("/capacity", get(capacity::show))
         .route("/timeline", get(timeline::show))
         .route("/settings", get(settings::show).post(settings::submit))

@@ -4,7 +4,9 @@ use super::cached::Cached;
 use super::trend::Trend;
 use crate::clock::now_ms;
 use crate::problem::Problem;
-use nearstate_control::{ClusterClient, ClusterLoad, ClusterStatus, NodeLoad, PoolsReport};
+use nearstate_control::{
+    BackendsReport, ClusterClient, ClusterLoad, ClusterStatus, NodeLoad, PoolsReport,
+};
 use nearstate_store::{NodeId, ShardId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -75,6 +77,7 @@ pub(super) struct Pools {
 pub(super) struct Readings {
     snapshot: Cached<Snapshot>,
     pools: Cached<Pools>,
+    backends: Cached<BackendsReport>,
 }
 
 impl Readings {
@@ -113,6 +116,14 @@ impl Readings {
             Ok(Snapshot::new(now_ms(), status?, loads, trends))
         };
         self.snapshot.get(self.lifetime(), ask).await
+    }
+
+    pub(super) async fn backends(
+        &self,
+        client: &ClusterClient,
+    ) -> Result<Arc<BackendsReport>, Problem> {
+        let client = client.clone();
+        self.backends.get(self.lifetime(), async move { Ok(client.backends().await?) }).await
     }
 
     pub(super) async fn pools(&self, client: &ClusterClient) -> Result<Arc<Pools>, Problem> {

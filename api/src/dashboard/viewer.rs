@@ -13,6 +13,7 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
+use nearstate_control::BackendsReport;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,6 +67,10 @@ impl Viewer {
     pub(super) async fn snapshot(&self) -> Result<Arc<Snapshot>, Problem> {
         let doubt = async { self.api.doubt().await.is_some() };
         self.readings.snapshot(self.api.client(), doubt).await
+    }
+
+    pub(super) async fn backends(&self) -> Result<Arc<BackendsReport>, Problem> {
+        self.readings.backends(self.api.client()).await
     }
 
     pub(super) async fn pools(&self) -> Result<Arc<Pools>, Problem> {

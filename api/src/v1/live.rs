@@ -1,4 +1,4 @@
-//! What the cluster does right now: the load of its nodes, its flows, and dropped packets.
+//! What the cluster does right now: its load, its backends, its flows, and dropped packets.
 
 use super::input::{Query, page_size, parse};
 use crate::access::Caller;
@@ -7,7 +7,7 @@ use crate::state::Api;
 use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use nearstate_control::{ClusterLoad, DropList, FlowList};
+use nearstate_control::{BackendsReport, ClusterLoad, DropList, FlowList};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
@@ -16,6 +16,7 @@ use utoipa_axum::routes;
 pub(super) fn routes() -> OpenApiRouter<Api> {
     OpenApiRouter::new()
         .routes(routes!(get_load))
+        .routes(routes!(list_backends))
         .routes(routes!(list_flows))
         .routes(routes!(list_drops))
 }
@@ -24,6 +25,12 @@ pub(super) fn routes() -> OpenApiRouter<Api> {
 #[utoipa::path(get, path = "/v1/load", responses((status = OK, body = ClusterLoad)))]
 async fn get_load(State(api): State<Api>, _: Caller) -> Result<Json<ClusterLoad>, Problem> {
     Ok(Json(api.client().loads().await?))
+}
+
+/// Shows the health and the open connections of the load balancer's backends.
+#[utoipa::path(get, path = "/v1/backends", responses((status = OK, body = BackendsReport)))]
+async fn list_backends(State(api): State<Api>, _: Caller) -> Result<Json<BackendsReport>, Problem> {
+    Ok(Json(api.client().backends().await?))
 }
 
 #[derive(Deserialize, IntoParams)]

@@ -1,5 +1,6 @@
 //! Operations on the cluster as a whole: its status, settings, size and members.
 
+pub(crate) mod backends;
 pub(crate) mod capacity;
 pub(crate) mod document;
 pub(crate) mod domains;

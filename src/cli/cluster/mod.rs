@@ -1,5 +1,6 @@
 //! Commands about a running cluster as a whole: its status, settings, size and members.
 
+pub(super) mod backends;
 pub(super) mod capacity;
 pub(super) mod config;
 pub(super) mod drain;

@@ -8,7 +8,7 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// The address of each page that needs no input.
-pub(super) const PAGES: [&str; 13] = [
+pub(super) const PAGES: [&str; 14] = [
     "/",
     "/map",
     "/flows",
@@ -18,6 +18,7 @@ pub(super) const PAGES: [&str; 13] = [
     "/why",
     "/functions",
     "/functions?function=firewall&zeros=1",
+    "/backends",
     "/capacity",
     "/timeline",
     "/settings",

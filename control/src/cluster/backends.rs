@@ -1,0 +1,221 @@
+//! The services of the load balancer, with the health and the connections of their backends.
+
+use super::document::DocumentError;
+use super::settings::SettingsError;
+use crate::client::{ClusterClient, To};
+use crate::numbers;
+use futures::future::{join, join_all};
+use nearstate_nf_node::config::chain::{BackendConfig, ServiceConfig, WhenAllDown};
+use nearstate_nf_node::config::cluster_document::ClusterDocument;
+use nearstate_nf_node::service::live::{
+    BackendId, Census, Findings, LiveAnswer, LiveQuestion, Verdicts,
+};
+use nearstate_placement::Member;
+use nearstate_store::ShardId;
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use utoipa::ToSchema;
+
+/// The backends of all services.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct BackendsReport {
+    /// The services, in the order of the settings.
+    pub services: Vec<ServiceStatus>,
+    /// Shards that are missing in the counts, because their owner did not answer.
+    #[serde(serialize_with = "numbers::shards")]
+    #[schema(value_type = Vec<u16>)]
+    pub no_answer: Vec<ShardId>,
+}
+
+/// A service with its backends.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct ServiceStatus {
+    /// `tcp` or `udp`.
+    pub protocol: &'static str,
+    /// The endpoint that clients connect to.
+    #[schema(value_type = String)]
+    pub address: SocketAddr,
+    /// `hash`, `client-address` or `least-connections`.
+    pub method: &'static str,
+    /// The kind of its health check, if it has one.
+    pub check: Option<&'static str>,
+    /// What happens to its clients, while no backend with a weight is up.
+    pub problem: Option<&'static str>,
+    /// Its backends, in the order of the settings.
+    pub backends: Vec<BackendStatus>,
+}
+
+/// A backend of one service.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct BackendStatus {
+    /// The endpoint that it listens on.
+    #[schema(value_type = String)]
+    pub endpoint: SocketAddr,
+    /// Its share of new connections. With 0 it drains.
+    pub weight: u16,
+    /// The cluster's verdict.
+    pub health: BackendHealth,
+    /// Why it is down.
+    pub reason: Option<String>,
+    /// When it was found down, in seconds since 1970.
+    pub down_since_s: Option<u64>,
+    /// Its UDP flows, or the TCP connections that it has not closed.
+    pub connections: u32,
+    /// Why probes fail now, by the name of the node that sends them.
+    pub failing_probes: BTreeMap<String, String>,
+}
+
+/// The cluster's verdict on a backend. Only one that is down gets no connections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum BackendHealth {
+    /// It passes its check.
+    Up,
+    /// Most probers have seen it fail.
+    Down,
+    /// The check has only begun, or no node can send its probes.
+    Unknown,
+    /// Its service has no check.
+    Unchecked,
+}
+
+impl BackendHealth {
+    /// Returns the word in reports.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Up => "up",
+            Self::Down => "down",
+            Self::Unknown => "unknown",
+            Self::Unchecked => "unchecked",
+        }
+    }
+}
+
+impl BackendsReport {
+    /// Returns `draining` or `drained` for a backend with the weight 0.
+    #[must_use]
+    pub fn drain_of(&self, backend: &BackendStatus) -> Option<&'static str> {
+        let is_empty = backend.connections == 0 && self.no_answer.is_empty();
+        (backend.weight == 0).then_some(if is_empty { "drained" } else { "draining" })
+    }
+}
+
+impl ServiceStatus {
+    /// Names the method and the check.
+    #[must_use]
+    pub fn summary(&self) -> String {
+        format!("method {}, {} check", self.method, self.check.unwrap_or("no"))
+    }
+}
+
+impl BackendStatus {
+    /// Says why the backend is down, or else which nodes see its probes fail.
+    #[must_use]
+    pub fn trouble(&self) -> Option<String> {
+        let failing = self.failing_probes.iter().map(|(node, why)| format!("from {node}: {why}"));
+        self.reason.clone().or_else(|| failing.reduce(|all, one| format!("{all}; {one}")))
+    }
+}
+
+/// What the nodes have answered.
+#[derive(Default)]
+struct Answers<'a> {
+    verdicts: Verdicts,
+    census: Census,
+    /// By the name of the node.
+    findings: BTreeMap<&'a str, Findings>,
+}
+
+impl Answers<'_> {
+    fn service(&self, service: &ServiceConfig) -> ServiceStatus {
+        let failed_check = service.check.as_ref().filter(|_| self.verdicts.are_all_down(service));
+        let is_drained = service.backends.iter().all(|backend| backend.weight == 0);
+        let problem = match failed_check.map(|check| check.when_all_down) {
+            Some(WhenAllDown::Reject) => {
+                Some("All backends in use are down, so clients are rejected.")
+            }
+            Some(_) => Some("All backends in use are down, so the balancer tries all of them."),
+            None => is_drained.then_some("No backend has a weight, so new connections fail."),
+        };
+        ServiceStatus {
+            protocol: service.protocol.name(),
+            address: service.address,
+            method: service.method.name(),
+            check: service.check.as_ref().map(|check| check.kind.name()),
+            problem,
+            backends: service.backends.iter().map(|it| self.backend(service, it)).collect(),
+        }
+    }
+
+    fn backend(&self, service: &ServiceConfig, backend: &BackendConfig) -> BackendStatus {
+        let id = BackendId::new(service, backend);
+        let findings =
+            || self.findings.iter().filter_map(|(node, all)| Some((*node, *all.get(&id)?)));
+        let failures = || findings().filter_map(|(node, finding)| Some((node, finding.err()?)));
+        let outage = self.verdicts.outage(service, backend);
+        let health = match outage {
+            Some(_) => BackendHealth::Down,
+            None if service.check.is_none() => BackendHealth::Unchecked,
+            None if findings().any(|(_, finding)| finding.is_ok()) => BackendHealth::Up,
+            None => BackendHealth::Unknown,
+        };
+        // The reason may have changed since the verdict.
+        let newest = failures().map(|(_, failure)| failure).find(|failure| !failure.is_local());
+        BackendStatus {
+            endpoint: backend.endpoint,
+            weight: backend.weight,
+            health,
+            reason: outage.map(|outage| newest.unwrap_or(outage.reason).to_string()),
+            down_since_s: outage.map(|outage| outage.since_s),
+            connections: self.census.connections.of(id),
+            failing_probes: failures().map(|(node, why)| (node.into(), why.to_string())).collect(),
+        }
+    }
+}
+
+impl ClusterClient {
+    /// Returns the health and the open connections of all backends.
+    ///
+    /// # Errors
+    /// If the cluster is at level 0, or no node answers.
+    pub async fn backends(&self) -> Result<BackendsReport, SettingsError> {
+        let document = self.settings(None).await?.document;
+        let chain = ClusterDocument::parse(&document).map_err(DocumentError::from)?.chain;
+        if chain.services().is_empty() {
+            return Ok(BackendsReport { services: Vec::new(), no_answer: Vec::new() });
+        }
+        let map = self.map().await?;
+        let members: Vec<_> = map.members.iter().filter(|it| it.state.is_live()).collect();
+        let asked: Vec<_> = members.iter().map(|member| self.ask_about_backends(member)).collect();
+        let mut all = Answers::default();
+        for (member, answers) in members.iter().zip(join_all(asked).await) {
+            for answer in answers {
+                match answer {
+                    LiveAnswer::BackendCensus(census) => all.census.merge(&census),
+                    LiveAnswer::BackendFindings(own) => {
+                        drop(all.findings.insert(&member.name, own))
+                    }
+                    _ => {}
+                }
+            }
+        }
+        all.verdicts = Verdicts::read(&self.records().await?);
+        let services = chain.services().iter().map(|service| all.service(service)).collect();
+        Ok(BackendsReport { services, no_answer: all.census.missing(&map) })
+    }
+
+    async fn ask_about_backends(&self, member: &Member) -> Vec<LiveAnswer> {
+        let (census, findings) = join(
+            self.send(To::member(member), &LiveQuestion::BackendCensus {}),
+            self.send(To::member(member), &LiveQuestion::BackendFindings {}),
+        )
+        .await;
+        census.into_iter().chain(findings).map(|reply| reply.answer).collect()
+    }
+}

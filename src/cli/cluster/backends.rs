@@ -1,0 +1,142 @@
+//! `nearstate backends`: shows the health and the open connections of the balancer's backends.
+
+use crate::cli::report_text::{screen_width, silent_shards, success_if, success_if_complete};
+use crate::cli::target::TargetOptions;
+use crate::cli::{CommandResult, to_json};
+use clap::Args;
+use nearstate_control::{BackendsReport, ClusterClient, ServiceStatus};
+use nearstate_store::host::clock::wall_ms;
+use nearstate_text::{Align, TextTable, counted, grouped, span};
+use std::error::Error;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+/// Pause between two looks at backends that drain.
+const DRAIN_PAUSE: Duration = Duration::from_millis(500);
+
+/// The options of `nearstate backends`.
+#[derive(Debug, Args)]
+#[command(after_help = "A backend with the weight 0 drains: it keeps its connections, and gets \
+    no new ones. Exit code 1 if a listed service has no backend that is up and has a weight, or if \
+    the owner of a shard does not answer.")]
+pub(in crate::cli) struct BackendsArgs {
+    /// Show only the services or backends with this IP or IP:PORT
+    #[arg(value_parser = Selection::parse)]
+    address: Option<Selection>,
+    #[command(flatten)]
+    target: TargetOptions,
+    /// First wait until the listed backends with the weight 0 have no connections
+    #[arg(long)]
+    wait_drained: bool,
+    /// Print JSON instead of text
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Selection {
+    Host(IpAddr),
+    Endpoint(SocketAddr),
+}
+
+impl Selection {
+    fn parse(text: &str) -> Result<Self, &'static str> {
+        let found = text.parse().map(Self::Host).or_else(|_| text.parse().map(Self::Endpoint));
+        found.map_err(|_| "write an IP address, or IP:PORT")
+    }
+
+    fn contains(self, other: SocketAddr) -> bool {
+        match self {
+            Self::Host(host) => host == other.ip(),
+            Self::Endpoint(endpoint) => endpoint == other,
+        }
+    }
+}
+
+/// Runs the command.
+pub(in crate::cli) async fn run(args: &BackendsArgs) -> CommandResult {
+    let client = args.target.client()?;
+    let report = match args.wait_drained {
+        true => when_drained(&client, args.address).await?,
+        false => selected(&client, args.address).await?,
+    };
+    if args.json {
+        println!("{:#}", to_json(&report));
+    } else if report.services.is_empty() {
+        println!("the chain has no services of a load balancer");
+    } else {
+        let texts: Vec<_> = report.services.iter().map(|it| service_text(&report, it)).collect();
+        print!("{}{}", texts.join("\n"), silent_shards(&report.no_answer));
+    }
+    if !report.no_answer.is_empty() {
+        return Ok(success_if_complete(&client, false).await);
+    }
+    Ok(success_if(args.wait_drained || report.services.iter().all(|it| it.problem.is_none())))
+}
+
+async fn selected(
+    client: &ClusterClient,
+    selection: Option<Selection>,
+) -> Result<BackendsReport, Box<dyn Error>> {
+    let mut report = client.backends().await?;
+    let Some(selection) = selection else { return Ok(report) };
+    report.services.retain_mut(|service| {
+        let is_named = selection.contains(service.address);
+        service.backends.retain(|backend| is_named || selection.contains(backend.endpoint));
+        is_named || !service.backends.is_empty()
+    });
+    if report.services.is_empty() {
+        return Err("no service or backend has this address; `nearstate backends` lists all".into());
+    }
+    Ok(report)
+}
+
+async fn when_drained(
+    client: &ClusterClient,
+    selection: Option<Selection>,
+) -> Result<BackendsReport, Box<dyn Error>> {
+    let mut told = None;
+    loop {
+        let report = selected(client, selection).await?;
+        let backends = report.services.iter().flat_map(|service| &service.backends);
+        let open = backends.filter(|it| it.weight == 0).map(|it| it.connections as usize);
+        let open = open.reduce(usize::saturating_add).ok_or(
+            "no listed backend drains: first give it the weight 0, by `nearstate config apply`",
+        )?;
+        if open == 0 && report.no_answer.is_empty() {
+            return Ok(report);
+        }
+        if told.replace(open) != Some(open) {
+            let silent = silent_shards(&report.no_answer);
+            eprint!("waiting for {}\n{silent}", counted(open, "connection"));
+        }
+        tokio::time::sleep(DRAIN_PAUSE).await;
+    }
+}
+
+fn service_text(report: &BackendsReport, service: &ServiceStatus) -> String {
+    let mut table = TextTable::new(&[
+        ("backend", Align::Left),
+        ("health", Align::Left),
+        ("weight", Align::Right),
+        ("connections", Align::Right),
+    ]);
+    for backend in &service.backends {
+        let mut health = backend.health.name().to_owned();
+        if let Some(since_s) = backend.down_since_s {
+            health += &format!(" for {}", span((wall_ms() / 1000).saturating_sub(since_s) * 1000));
+        }
+        health.extend(report.drain_of(backend).map(|drain| format!(", {drain}")));
+        let connections = grouped(backend.connections.into());
+        let cells =
+            vec![backend.endpoint.to_string(), health, backend.weight.to_string(), connections];
+        table.row(cells, backend.trouble());
+    }
+    let ServiceStatus { protocol, address, problem, .. } = service;
+    let problem = problem.map(|problem| format!("{problem}\n")).unwrap_or_default();
+    format!(
+        "{protocol} {address}: {}\n{}{problem}",
+        service.summary(),
+        table.render(screen_width())
+    )
+}

@@ -1,0 +1,183 @@
+//! Nodes probe real servers, and real clients follow their verdicts and counts.
+//!
+//! The rig's inside host has the backends, and its outside host the clients.
+
+use crate::cluster::until_whole;
+use crate::ports::{FORM, counters};
+use crate::rig::{CLIENT, NODES, PROGRAM, Rig, Running, SERVER, can_use};
+use nearstate_test_rig::node_file;
+use serde_json::{Value, json};
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::TcpStream;
+use std::time::{Duration, Instant};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const TARGET: &str = "--node 127.0.0.1:7001 --cluster network";
+/// The checks have a port of their own, so a backend can fail them and still answer its clients.
+const CHAIN: &str = r#"[chain]
+functions = ["load-balancer"]
+[[chain.load_balancer.service]]
+protocol = "tcp"
+address = "198.19.0.80:80"
+method = "least-connections"
+backends = [{ endpoint = "10.0.0.7:7000" }, { endpoint = "10.0.0.8:7000", weight = 1 }]
+check = { kind = "http", path = "/up", port = 8000, interval_ms = 100, when_all_down = "reject" }
+"#;
+/// Answers each byte with the last byte of its address. It is up while a file has that number.
+const BACKENDS: &str = r"
+import os, socketserver as s, threading
+class Backend(s.BaseRequestHandler):
+    def handle(self):
+        address, port = self.request.getsockname()
+        while self.request.recv(999):
+            status = b'HTTP/1.0 %d X\r\n\r\n' % (200 if os.path.exists(address[-1]) else 503)
+            self.request.send(status if port == 8000 else bytes([int(address[-1])]))
+s.ThreadingTCPServer.request_queue_size = 64
+s.ThreadingTCPServer.handle_error = lambda *reset: None
+for port in 7000, 8000:
+    threading.Thread(target=s.ThreadingTCPServer(('', port), Backend).serve_forever).start()
+print('ready', flush=True)
+threading.Event().wait()
+";
+
+struct Site {
+    nodes: Vec<Running>,
+    _backends: Running,
+    rig: Rig,
+}
+
+impl Site {
+    fn start(nodes: usize) -> Self {
+        let rig = Rig::new(nodes);
+        std::fs::write(rig.directory.path().join("backends.py"), BACKENDS).unwrap();
+        let start = |node| {
+            let start = if node == 1 { FORM.into() } else { node_file::join("127.0.0.1:7001") };
+            let command = rig.configure(node, "af-packet", &start);
+            let file = rig.directory.path().join(format!("n{node}.toml"));
+            let text = std::fs::read_to_string(&file).unwrap();
+            let api = format!("[api]\nlisten = '127.0.0.1:844{node}'\ntls = 'off'\n");
+            std::fs::write(file, [text.split_once("[chain]").unwrap().0, &api, CHAIN].concat())
+                .unwrap();
+            rig.start(NODES, &command)
+        };
+        let nodes = (1..=nodes).map(start).collect();
+        Self { nodes, _backends: rig.start(CLIENT, "python3 backends.py"), rig }
+    }
+
+    /// Gives the nodes' host a link of its own to the backends.
+    fn connect_probers(&self) {
+        let (rig, peer) = (&self.rig, self.rig.name(CLIENT));
+        rig.run(NODES, &format!("ip link add probes type veth peer name probes netns {peer}"));
+        for (host, address) in [(NODES, "10.9.0.1/24"), (CLIENT, "10.9.0.2/24")] {
+            rig.run(host, &format!("ip addr add {address} dev probes"));
+            rig.run(host, "ip link set probes up");
+        }
+        rig.run(NODES, "ip route add 10.0.0.0/24 via 10.9.0.2");
+    }
+
+    fn backends(&self, flags: &str) -> (bool, String) {
+        self.rig.attempt(NODES, &format!("{PROGRAM} backends {flags} {TARGET}"))
+    }
+
+    /// Waits until the backends have these values under a key.
+    fn until(&self, key: &str, expected: &Value) {
+        let began = Instant::now();
+        loop {
+            let (_, said) = self.backends("--json");
+            let report: Value = serde_json::from_str(&said).unwrap_or_default();
+            if json!([0, 1].map(|at| &report["services"][0]["backends"][at][key])) == *expected {
+                return;
+            }
+            assert!(began.elapsed() < TIMEOUT, "{key} is not {expected}: {said}");
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    }
+
+    fn connect(&self) -> io::Result<TcpStream> {
+        let stream = self.rig.inside(SERVER, || TcpStream::connect("198.19.0.80:80"))?;
+        stream.set_read_timeout(Some(TIMEOUT)).map(|()| stream)
+    }
+}
+
+/// Returns the number of a connection's backend.
+fn backend_of(mut stream: &TcpStream) -> io::Result<u8> {
+    let mut answer = [0];
+    stream.write_all(b"?")?;
+    stream.read_exact(&mut answer).map(|()| answer[0])
+}
+
+fn until_reset(stream: &TcpStream) {
+    let began = Instant::now();
+    let mut answers =
+        core::iter::from_fn(|| (began.elapsed() < TIMEOUT).then(|| backend_of(stream)));
+    assert_eq!(answers.find_map(Result::err).unwrap().kind(), ErrorKind::ConnectionReset);
+}
+
+#[test]
+fn a_connection_in_the_kernel_is_reset_when_its_backend_fails() {
+    if !can_use(&["python3", "sysctl", "curl"]) || !nearstate_test_needs::tcx() {
+        return;
+    }
+    let site = Site::start(1);
+    let blind = json!({ "n1": "the node's host has no route to it" });
+    site.until("failing_probes", &json!([blind, blind]));
+    site.until("health", &json!(["unknown", "unknown"]));
+    site.rig.run(CLIENT, "touch 7");
+    site.connect_probers();
+    site.until("health", &json!(["up", "down"]));
+    let (stream, began) = (site.connect().unwrap(), Instant::now());
+    while counters(&site.rig)["kernel_packets"].as_u64() < Some(100) {
+        (0..50).for_each(|_| assert_eq!(backend_of(&stream).unwrap(), 7));
+        assert!(began.elapsed() < TIMEOUT);
+    }
+    site.rig.run(CLIENT, "rm 7");
+    until_reset(&stream);
+    assert_eq!(site.connect().unwrap_err().kind(), ErrorKind::ConnectionRefused);
+    let (is_good, said) = site.backends("");
+    assert!(!is_good && said.contains("HTTP status 503") && said.contains("rejected"), "{said}");
+    let mut create =
+        site.rig.command(NODES, &format!("{PROGRAM} token create test --role reader {TARGET}"));
+    let token = String::from_utf8(create.output().unwrap().stdout).unwrap();
+    for path in ["v1/backends", "backends"] {
+        let said = site
+            .rig
+            .run(NODES, &format!("curl -sS --oauth2-bearer {token} http://127.0.0.1:8441/{path}"));
+        assert!(said.contains("HTTP status 503") && said.contains("rejected"), "{said}");
+    }
+}
+
+#[test]
+fn verdicts_counts_and_drains_outlast_a_prober() {
+    if !can_use(&["python3", "sysctl"]) {
+        return;
+    }
+    let mut site = Site::start(3);
+    site.rig.run(CLIENT, "touch 7");
+    site.connect_probers();
+    until_whole(&site.rig);
+    site.until("health", &json!(["up", "down"]));
+    let open = |site: &Site, count| (0..count).map(|_| site.connect().unwrap()).collect::<Vec<_>>();
+    let old = open(&site, 24);
+    site.until("connections", &json!([24, 0]));
+
+    site.rig.steer(&[1, 2]);
+    site.nodes.pop();
+    site.rig.run(CLIENT, "touch 8");
+    site.until("health", &json!(["up", "up"]));
+    site.until("connections", &json!([24, 0]));
+    let new = open(&site, 4);
+    site.until("connections", &json!([24, 4]));
+    site.rig.run(CLIENT, "rm 7");
+    old.iter().for_each(until_reset);
+
+    assert!(site.backends("--wait-drained").1.contains("first give it the weight 0"));
+    let drained = CHAIN.replace("weight = 1", "weight = 0");
+    std::fs::write(site.rig.directory.path().join("drained"), drained).unwrap();
+    site.rig.run(NODES, &format!("{PROGRAM} config apply drained {TARGET}"));
+    site.until("connections", &json!([0, 4]));
+    assert!(site.backends("10.0.0.8").1.contains("up, draining"));
+    new.into_iter().for_each(|stream| assert_eq!(backend_of(&stream).unwrap(), 8));
+    site.until("connections", &json!([0, 0]));
+    let (is_good, said) = site.backends("10.0.0.8:7000 --wait-drained");
+    assert!(is_good && said.contains("up, drained") && !said.contains("10.0.0.7"), "{said}");
+}
