@@ -9,6 +9,7 @@ mod backup_targets;
 mod capture_targets;
 mod disk_targets;
 mod engine;
+mod ftp_targets;
 mod live_targets;
 mod node_targets;
 mod packet_targets;
@@ -45,6 +46,8 @@ targets! {
     segments: disk_targets::SEGMENTS;
     snapshot_files: disk_targets::SNAPSHOT_FILES;
     packets: packet_targets::PACKETS;
+    ftp: ftp_targets::FTP;
+    tftp: ftp_targets::TFTP;
     captures: capture_targets::CAPTURES;
     routers: router_targets::ROUTERS;
     questions: router_targets::QUESTIONS;
