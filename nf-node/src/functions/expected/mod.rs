@@ -152,10 +152,8 @@ impl Expectations {
             Side::Outside => (peer, expected.listener),
         };
         // Behind a NAT this is the slot of the host's flows, so their owner reads in place.
-        let host = Endpoint { port: 0, ..inside };
-        let flow = FlowTuple { protocol: self.protocol, source: host, destination: host };
         Place {
-            slot: call.steering().slot(call.tenant(), Side::Inside, &flow),
+            slot: call.steering().slot_of_host(call.tenant(), &inside.address),
             key: EXPECTATION.key(call.tenant(), self.protocol, inside, outside),
         }
     }

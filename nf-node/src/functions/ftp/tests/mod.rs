@@ -4,13 +4,15 @@ mod model;
 mod session;
 
 use super::CONTROL;
-use crate::extension::TestCluster;
+use crate::extension::{Fate, TestCluster};
 use crate::functions::expected::EXPECTATION;
 use crate::functions::expected::test_network::{FILTERINGS, Network, end, settings};
 use crate::nf::state_key::KeyKind;
+use crate::packet::cutter::cut;
 use crate::packet::headers::tcp::flags::{ACK, FIN, SYN};
 use crate::packet::integers::get_u32;
 use crate::packet::{PacketBuilder, Transport, parse};
+use crate::tail::TailSize;
 use nearstate_placement::Side::{Inside, Outside};
 use session::{Host, Mode, Session, segment_of};
 
@@ -184,6 +186,64 @@ fn commands_through_a_nat64_stay_as_they_are() {
     assert_eq!(session.command(&line), line);
     assert_eq!(session.network.cluster.count("ignored", "untranslatable"), 1);
     session.transfer(&[Mode::Epsv]);
+}
+
+#[test]
+fn a_forwarded_range_of_data_ports_admits_only_expected_connections() {
+    let range =
+        "{ protocol = 'tcp', external = '198.51.100.1:7000-7009', inside = '10.0.0.9:2000' }";
+    let more = FORWARD.replace(']', &format!(", {range}]")) + ALLOW;
+    let mut session = Session::open(Network::new(ALL, &more), visitor("198.51.100.1:2121"));
+    let mut opener = session.announce(Mode::Epsv, 2003);
+    assert_eq!(opener.peer, end("198.51.100.1:7003"));
+    opener.connect(&mut session.network).unwrap();
+    assert!(visitor("198.51.100.1:7004").connect(&mut session.network).is_err());
+}
+
+#[test]
+fn beside_a_load_balancer_only_the_connections_of_the_nat_get_help() {
+    let functions = "nat load-balancer ftp";
+    let service = "[[chain.load_balancer.service]]\nprotocol = 'tcp'\n\
+                   address = '198.51.100.1:21'\nbackends = [{ endpoint = '10.0.0.9:21' }]";
+    client_inside(functions, service).transfer(&Mode::ALL);
+    let mut session = Session::open(Network::new(functions, service), visitor("198.51.100.1:21"));
+    assert_eq!(session.announce(Mode::Epsv, 2000).peer.port, 2000);
+    assert_eq!(session.network.cluster.count("ignored", "untranslatable"), 1);
+}
+
+#[test]
+fn data_connections_overrule_rules_but_no_limits_or_window_checks() {
+    let more = "ftp.before_rules = true\n[chain.firewall]\nrules = ['reject in any']\n\
+                tcp_window.slack_bytes = 0\nhalf_open.budget = 9\n\
+                limit = [{ name = 'one', match = 'in any', per = 'source', connections = 1 }]";
+    let mut session = client_inside(ALL, more);
+    let mut opener = session.announce(Mode::Port, 2000);
+    opener.connect(&mut session.network).unwrap();
+    assert!(session.network.send(Outside, &opener.packet().seq(1 << 30)).is_err());
+    assert!(session.announce(Mode::Port, 2001).connect(&mut session.network).is_err());
+}
+
+#[test]
+fn long_frames_pass_only_where_the_helper_needs_none_of_their_text() {
+    let mut session = client_inside(ALL, "");
+    let old = session.client.packet().payload(b"PORT 10,");
+    session.announce(Mode::Port, 2000);
+    let new = session.client.packet().payload(b"RETR abc");
+    session.network.cluster.set_tail(TailSize { segments: 1, payload_bytes: 8, segment_bytes: 8 });
+    assert_eq!(session.network.send(Inside, &new), Err("ftp-long-frame"));
+    session.reply("211-Text");
+    session.command("\x16\x03\x01hello");
+    assert_eq!(session.network.send(Inside, &old), Err("ftp-long-frame"));
+}
+
+#[test]
+fn a_command_in_fragments_passes_and_opens_nothing() {
+    let Session { mut network, client, .. } = client_inside(ALL, "");
+    let whole = client.packet().ident(7).payload(b"PORT 10,0,0,1,8,0\r\nLIST\r\n").build();
+    for (node, fragment) in cut(&whole, 7, &[5]).iter().enumerate() {
+        assert!(matches!(network.cluster.send(node, Inside, fragment), Fate::Left(..)));
+    }
+    assert_eq!(["unreadable", "expected"].map(|it| network.cluster.count(it, "")), [1, 0]);
 }
 
 /// R5382-6.
