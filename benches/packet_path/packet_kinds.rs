@@ -1,9 +1,9 @@
-//! Compares IPv6, NAT64 and fragments with whole IPv4 packets. Both sides of a ratio take turns.
+//! Compares IPv6, NAT64, source NAT and fragments with plain IPv4. The sides of a ratio take turns.
 
 use crate::measured::{Candidate, assert_open, measure};
 use crate::rows::Rows;
 use nearstate_lab::packet_path::cluster::{Cluster, RemoteWay};
-use nearstate_lab::packet_path::function::{FUNCTIONS, Function, NAT44};
+use nearstate_lab::packet_path::function::{FUNCTIONS, Function, NAT44, Packets};
 use nearstate_lab::packet_path::loopback::{Loopback, open, push_all};
 use nearstate_lab::packet_path::tables::{baseline, shape};
 use nearstate_lab::packet_path::traffic::{Traffic, shuffled};
@@ -18,7 +18,17 @@ use std::error::Error;
 
 const FLOWS: u32 = 1 << 16;
 /// The compared functions, by their names.
-const PAIRS: [[&str; 2]; 2] = [["nat64", "nat44"], ["firewall6", "firewall"]];
+const PAIRS: [[&str; 2]; 4] =
+    [["nat64", "nat44"], ["firewall6", "firewall"], ["source_nat", "lb"], ["branch", "nat44"]];
+/// A NAT beside a balancer with source NAT.
+const BOTH: &str = "functions = ['nat', 'load-balancer']\nnat.addresses = ['POOL']\n\
+    [[load_balancer.service]]\nprotocol = 'udp'\naddress = '203.0.113.80:53'\n\
+    backends = [{ endpoint = '10.9.0.1:53' }, { endpoint = '10.9.0.2:53' }]\n\
+    source_nat = ['10.9.1.1', '10.9.1.2', '10.9.1.3', '10.9.1.4']";
+const BRANCHES: [Function; 2] = [
+    Function { name: "source_nat", chain: BOTH, packets: Packets::Outside, entries: 4 },
+    Function { name: "branch", chain: BOTH, packets: Packets::Inside, entries: 2 },
+];
 const FRAGMENTS: &str = "nat44_fragments";
 /// Starts of the later fragments of a datagram, in units of eight bytes.
 const CUTS: [u16; 3] = [4, 8, 12];
@@ -53,7 +63,8 @@ fn with_flows(function: &Function) -> Result<(Loopback<ClusterAccess>, Traffic, 
 }
 
 fn ratio(names: [&'static str; 2], count: usize) -> Result<f64, Failure> {
-    let named = |name| FUNCTIONS.iter().find(|function| function.name == name).expect("it exists");
+    let named =
+        |name| FUNCTIONS.iter().chain(&BRANCHES).find(|it| it.name == name).expect("it exists");
     let mut both = [with_flows(named(names[0]))?, with_flows(named(names[1]))?];
     let candidates = both.iter_mut().zip(names);
     let candidates = candidates

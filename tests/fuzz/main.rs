@@ -9,6 +9,7 @@ mod backup_targets;
 mod capture_targets;
 mod disk_targets;
 mod engine;
+mod forward_targets;
 mod ftp_targets;
 mod live_targets;
 mod node_targets;
@@ -38,6 +39,7 @@ targets! {
     frames: wire_targets::FRAMES;
     wire: wire_targets::WIRE;
     control: wire_targets::CONTROL;
+    forwards: forward_targets::FORWARDS;
     ways: way_targets::WAYS;
     presences: node_targets::PRESENCES;
     batches: store_targets::BATCHES;
