@@ -211,8 +211,11 @@ fn unreachable_flows(chain: &ChainConfig) -> Vec<Cover> {
         }
         for mapping in mappings.iter().filter(|it| it.external != it.inside) {
             let protocol = mapping.protocol.map(|protocol| protocol.number());
-            let flows = Flows::inbound(protocol, mapping.external.address, mapping.external.port);
-            add(Cause::ExternalAddress, flows);
+            let flows = Flows::inbound(protocol, mapping.external.address, None);
+            let (first, last) =
+                mapping.external_ports().ports().unwrap_or(0..=u16::MAX).into_inner();
+            let ports = Span { first: first.into(), last: last.into() };
+            add(Cause::ExternalAddress, flows.with(DESTINATION_PORT, ports));
         }
     }
     if let Some(balancer) = chain.load_balancer.as_ref().filter(|_| is_innermost) {
