@@ -16,6 +16,8 @@ use thiserror::Error;
 
 /// The name by which a function wraps all others.
 const CHAIN: &str = "chain";
+/// The place around those wrappers. No function has such a name.
+const EDGE: &str = "edge of the chain";
 /// The stage for clients inside a balancer. It follows all listed functions.
 const HAIRPIN: &str = "hairpin";
 
@@ -144,6 +146,11 @@ impl<'a> Setup<'a> {
         self.place(Place::Around(name), Box::new(function));
     }
 
+    /// Puts a function around the chain and its wrappers, also those of other programs.
+    pub(crate) fn wrap_all(&mut self, function: impl PacketFunction) {
+        self.place(Place::Around(EDGE), Box::new(function));
+    }
+
     fn place(&mut self, place: Place, function: Box<dyn PacketFunction>) {
         let Parts { functions, places, .. } = self.parts;
         let from = functions.last().map_or(0, |last| last.words.end);
@@ -178,7 +185,7 @@ impl Program {
             count => return Err(ChainConfigError::Stages(count)),
         }
         let stages = names.into_iter().chain([HAIRPIN]).filter_map(|name| parts.stage(name, built));
-        let root = parts.wrapped(CHAIN, row(stages.collect()));
+        let root = parts.wrapped(EDGE, parts.wrapped(CHAIN, row(stages.collect())));
         Ok(Some(Self { root, functions: parts.functions, counters: parts.counters }))
     }
 

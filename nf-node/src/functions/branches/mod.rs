@@ -31,7 +31,7 @@ fn build(setup: &mut Setup<'_>) -> Result<(), SettingsError> {
             |it: &Function| matches!(it, Function::LoadBalancer(_) | Function::Hairpin(_));
         let translates = |it: &Function| !balances(it) && !matches!(it, Function::Firewall(_));
         let nats = Skipped::of(chain, translates);
-        setup.wrap("chain", Branches { nats, balancer: Skipped::of(chain, balances) });
+        setup.wrap_all(Branches { nats, balancer: Skipped::of(chain, balances) });
     }
     Ok(())
 }

@@ -115,6 +115,17 @@ fn flows_of_a_nat_go_on_while_a_balancer_comes_and_goes() {
 }
 
 #[test]
+fn the_ftp_helper_takes_no_port_of_the_nat_for_an_inside_client_of_a_service() {
+    let text = settings(ALL, &service("198.19.0.1:21", &["10.0.1.1:21"], ""));
+    let mut hosts = Hosts::new(&text.replacen("[\"firewall\"", "['ftp', 'firewall'", 1));
+    let way = Way::new(TCP, "10.0.0.7:4000", "198.19.0.1:21");
+    hosts.open(way).unwrap();
+    let command = way.packet(ACK).seq(1).payload(b"PORT 10,0,0,7,200,1\r\n");
+    hosts.cluster.send(0, way.side, &command.build());
+    assert_eq!(hosts.cluster.count("ignored", "untranslatable"), 1);
+}
+
+#[test]
 fn a_range_forwards_exactly_its_ports_and_the_pool_gives_out_none_of_them() {
     let mut hosts = Hosts::new(&settings(ALL, &services()));
     for (port, inside) in [(4999, None), (5000, Some(8000)), (5199, Some(8199)), (5200, None)] {

@@ -96,10 +96,12 @@ impl DataPorts {
         call: &mut Call<'_>,
         data: &FlowTuple,
     ) -> Result<Option<SocketAddrV4>, Halt> {
-        // A service of the load balancer may have an address of the NAT.
+        // A service of the load balancer may have an address of the NAT, as its clients inside do.
         let answer = call.tuple().reversed();
         let services = call.steering().service_map();
-        let is_balanced = services.is_some_and(|it| it.classify(Side::Outside, &answer).is_some());
+        let is_balanced = [answer, call.tuple()]
+            .iter()
+            .any(|flow| services.is_some_and(|it| it.classify(Side::Outside, flow).is_some()));
         let translates =
             |nat: &&Nat44| !is_balanced && nat.is_own(data.protocol, &answer.destination);
         let Some(nat) = self.nat.as_ref().filter(translates) else { return Ok(None) };

@@ -31,7 +31,7 @@ pub(super) fn build(setup: &mut Setup<'_>) -> Result<(), SettingsError> {
         return Err(SettingsError::new("half_open", message));
     }
     let timeout_s = within("half_open.timeout_s", config.timeout_s, TIMEOUT_S_MIN..=transitory_s)?;
-    setup.wrap("chain", ShortLives { timeout_s, transitory_s });
+    setup.wrap_all(ShortLives { timeout_s, transitory_s });
     Ok(())
 }
 

@@ -19,7 +19,7 @@ use crate::extension::{
 use crate::nf::Changes;
 use crate::nf::balanced_life::{Place, Turn};
 use crate::nf::load_balancer::{Choice, Phase, segment};
-use crate::nf::state_key;
+use crate::nf::state_key::{self, KeyKind};
 use crate::nf::timeouts::Timeouts;
 use crate::packet::headers::tcp::Segment;
 use crate::packet::parsed::Transport;
@@ -61,7 +61,7 @@ fn build(setup: &mut Setup<'_>) -> Result<(), SettingsError> {
         services.insert((protocol, end), Sources { addresses, given, exhausted });
     }
     let timeouts = setup.chain().timeouts;
-    setup.wrap("chain", SourceNat { services, seed: section.seed, timeouts });
+    setup.wrap_all(SourceNat { services, seed: section.seed, timeouts });
     Ok(())
 }
 
@@ -137,7 +137,9 @@ impl SourceNat {
         let segment = segment(call.packet());
         let Changes { conditions, writes, .. } = call.chain_changes();
         let is_new = conditions.contains(&Condition::Absent(choice));
-        let leaves_backend = writes.iter().any(|write| matches!(write, Write::Delete(_)));
+        let is_reply = |key: &Key| KeyKind::of(key) == Some(KeyKind::BalanceReply);
+        let leaves_backend =
+            writes.iter().any(|it| matches!(it, Write::Delete(key) if is_reply(key)));
         let opens =
             segment == Some(Segment::Syn) || call.packet().parsed.transport == Transport::Udp;
         if !(opens || is_new || leaves_backend || ports::is_searching(call)) {

@@ -133,6 +133,20 @@ fn services_with_and_without_source_nat_share_a_backend() {
 }
 
 #[test]
+fn limits_count_the_connections_of_each_client() {
+    let guards = "[chain.firewall.half_open]\nbudget = 100\n[[chain.firewall.limit]]\n\
+                  name = 'web'\nmatch = 'in tcp'\nper = 'source'\nconnections = 1";
+    let mut hosts = Hosts::new(&(with_sources(CHAINS[2], "'10.0.0.1'") + guards));
+    let ways =
+        ["192.0.2.1:1", "192.0.2.2:1", "10.0.0.7:1"].map(|client| Way::new(TCP, client, WEB));
+    let open = ways.map(|way| (way, hosts.open(way).unwrap()));
+    assert!(hosts.open(Way::new(TCP, "192.0.2.1:2", WEB)).is_err());
+    hosts.cluster.advance_ms(300_000);
+    open.into_iter().for_each(|(way, seen)| hosts.talk(way, seen));
+    assert_eq!(entries(&hosts), [3; 2]);
+}
+
+#[test]
 fn addresses_that_cannot_work_are_refused() {
     let many = format!("{:?}", Vec::from_iter((1..=65).map(|host| format!("10.0.9.{host}"))));
     for (sources, reason) in [
