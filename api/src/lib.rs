@@ -30,4 +30,5 @@ pub use server::{
     ApiServer, StartError, TlsError, authority_certificate, check_tls_files, is_api_thread,
     server_url,
 };
+pub use settings::parts::{SetChange, SetEdit};
 pub use state::ApiOptions;

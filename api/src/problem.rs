@@ -90,6 +90,7 @@ impl ProblemKind {
         if matches!(error.downcast_ref(), Some(SettingsError::NoVersion(_)))
             || error.is::<UnknownFunction>()
             || matches!(error.downcast_ref(), Some(ForgetError::Unknown(_)))
+            || matches!(error.downcast_ref(), Some(SettingsError::NoSet(_)))
             || matches!(error.downcast_ref(), Some(AccessError::Unknown(_)))
             || matches!(error.downcast_ref(), Some(PlacementError::UnknownNode(_)))
         {

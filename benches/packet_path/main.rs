@@ -26,6 +26,7 @@ mod replica;
 #[path = "../report/mod.rs"]
 mod report;
 mod rows;
+mod rules;
 mod store_threads;
 mod trace;
 mod two_pipes;
@@ -80,6 +81,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     packet_kinds::run(&mut rows)?;
     new_flows::run(&mut rows)?;
     store_threads::run(&mut rows)?;
+    rules::run(&mut rows)?;
     imix::run(&mut rows)?;
     ports::run(&mut rows)?;
     trace::run(&mut rows)?;

@@ -26,6 +26,7 @@
 
 mod address_range;
 mod backup;
+mod blocking;
 mod client;
 mod cluster;
 mod finding;
@@ -53,6 +54,8 @@ pub use cluster::forget::{ForgetError, ForgetPlan, LastReplica};
 pub use cluster::history::{SettingsHistory, SettingsReport, VersionSource};
 pub use cluster::reload::{FileChanges, NodeReload, ReloadScope, ReloadSummary};
 pub use cluster::replicas::{ReplicasError, ReplicasOrder, ReplicasProgress};
+pub use cluster::rules::{ListedRule, RuleList};
+pub use cluster::sets::{NamedSet, SetElements, SetList, SetSummary};
 pub use cluster::settings::{
     AcceptedChange, ApplyOptions, ApplyReport, InForce, SettingsDiff, SettingsError,
 };

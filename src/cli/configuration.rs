@@ -85,6 +85,13 @@ impl Configuration {
         Ok(Self { path: path.to_owned(), text, node })
     }
 
+    /// Does [`Self::read`], and reads the files that the chain names.
+    pub(super) fn read_with_files(path: &Path) -> Result<Self, ConfigurationError> {
+        let mut all = Self::read(path)?;
+        all.node.chain.read_files(path).map_err(|error| all.explain(error.into()))?;
+        Ok(all)
+    }
+
     /// The file that the configuration was read from.
     pub(super) fn path(&self) -> &Path {
         &self.path
@@ -127,7 +134,7 @@ pub(super) fn read_text(path: &Path) -> Result<String, ConfigurationError> {
     }
 }
 
-fn line_of(text: &str, key: &str) -> Option<usize> {
+pub(super) fn line_of(text: &str, key: &str) -> Option<usize> {
     text::line_of(text, key, &[NODE_TABLES, CHAIN_TABLES])
 }
 

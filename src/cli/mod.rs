@@ -35,8 +35,8 @@ mod watch;
 
 use clap::{Parser, Subcommand};
 use cluster::{
-    backends, capacity, config, drain, forget, rebalance, reload, replicas, shards, slots, status,
-    upgrade,
+    backends, capacity, config, drain, forget, rebalance, reload, replicas, rules, sets, shards,
+    slots, status, upgrade,
 };
 use flow::{end, explain, trace};
 use serde::Serialize;
@@ -89,6 +89,11 @@ enum Command {
     /// Show and change the settings of a running cluster, while packets flow
     #[command(subcommand)]
     Config(config::ConfigCommand),
+    /// List the firewall's rules with their counters
+    Rules(rules::RulesArgs),
+    /// Show and change the named sets of addresses and ports, while packets flow
+    #[command(subcommand)]
+    Sets(sets::SetsCommand),
     /// Show which releases the nodes run, and confirm an upgrade
     #[command(subcommand)]
     Upgrade(upgrade::UpgradeCommand),
@@ -193,6 +198,8 @@ pub(crate) fn main() -> ExitCode {
         Command::Ready(args) => ready::run(&args),
         Command::Status(args) => block_on(status::run(&args)),
         Command::Config(command) => block_on(config::run(&command)),
+        Command::Rules(args) => block_on(rules::run(&args)),
+        Command::Sets(command) => block_on(sets::run(&command)),
         Command::Upgrade(command) => block_on(upgrade::run(&command)),
         Command::Slots(args) => block_on(slots::run(&args)),
         Command::Rebalance(args) => block_on(rebalance::run(&args)),

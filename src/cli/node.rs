@@ -128,7 +128,7 @@ fn use_permitted_capabilities() {
 }
 
 fn run_configured(args: &NodeArgs) -> CommandResult {
-    let mut configuration = Configuration::read(&args.config)?;
+    let mut configuration = Configuration::read_with_files(&args.config)?;
     let backup = args.restore.as_deref().map(|path| open_backup(path, &configuration.node));
     let backup = backup.transpose()?;
     configuration.node.restore = backup.as_ref().map(BackupInput::path);
@@ -221,7 +221,7 @@ fn run_in_cluster(configuration: Configuration, mut output: Output) -> CommandRe
 /// Reads and checks the configuration of a running node.
 fn read_again(path: &Path) -> Result<NodeConfig, String> {
     let read = || {
-        let configuration = Configuration::read(path)?;
+        let configuration = Configuration::read_with_files(path)?;
         configuration.check()?;
         Ok(configuration.node)
     };

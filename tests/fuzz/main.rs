@@ -16,6 +16,7 @@ mod node_targets;
 mod packet_targets;
 mod record_targets;
 mod router_targets;
+mod rule_targets;
 mod seal;
 mod store_targets;
 mod way_targets;
@@ -69,6 +70,9 @@ targets! {
     filters: live_targets::FILTERS;
     health_checks: live_targets::HEALTH_CHECKS;
     container_logs: node_targets::CONTAINER_LOGS;
+    rules: rule_targets::RULES;
+    sets: rule_targets::SETS;
+    file_messages: rule_targets::FILE_MESSAGES;
     rings: node_targets::RINGS;
     backups: backup_targets::BACKUPS;
     state_copies: backup_targets::STATE_COPIES;

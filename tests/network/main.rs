@@ -16,6 +16,7 @@ mod kernel_path;
 mod lab;
 mod links;
 mod neighbours;
+mod nftables;
 mod offload;
 mod order;
 mod ports;

@@ -24,7 +24,8 @@ use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::routing::{MethodRouter, get, post};
 use axum::{Extension, Router};
 use pages::{
-    backends, capacity, drops, flows, functions, map, overview, placement, settings, timeline, why,
+    backends, capacity, drops, flows, functions, map, overview, placement, rules, settings,
+    timeline, why,
 };
 use readings::Readings;
 use std::sync::Arc;
@@ -43,6 +44,7 @@ pub(crate) fn router() -> Router<Api> {
         .route("/why", get(why::show))
         .route("/functions", get(functions::show))
         .route("/backends", get(backends::show))
+        .route("/rules", get(rules::show))
         .route("/capacity", get(capacity::show))
         .route("/timeline", get(timeline::show))
         .route("/settings", get(settings::show).post(settings::submit))

@@ -3,11 +3,14 @@
 //! The rest of the text stays as the operator wrote it, with its comments. The cluster checks the
 //! result as it checks any document.
 
+mod sets;
+
 use crate::problem::{Problem, ProblemKind};
 use core::fmt;
 use nearstate_nf_node::config::chain::{ChainConfig, FunctionName, ServiceProtocol};
 use nearstate_nf_node::config::cluster_document::ClusterDocument;
 use nearstate_nf_node::config::static_mapping::{StaticConfig, StaticPorts};
+pub use sets::{SetChange, SetEdit};
 use std::net::SocketAddr;
 use toml_edit::{Array, ArrayOfTables, DocumentMut, InlineTable, Item, Table, TableLike, Value};
 

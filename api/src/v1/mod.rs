@@ -13,6 +13,7 @@ mod nat;
 mod no_query;
 mod parts;
 mod placement;
+mod sets;
 mod settings;
 mod tokens;
 
@@ -57,6 +58,7 @@ fn routes() -> (Router<Api>, utoipa::openapi::OpenApi) {
         ("nat", nat::routes()),
         ("settings", settings::routes()),
         ("rules, forwards and backends", parts::routes()),
+        ("sets", sets::routes()),
         ("backups", backups::routes()),
         ("events", events::routes()),
         ("tokens", tokens::routes()),

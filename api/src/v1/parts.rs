@@ -11,6 +11,7 @@ use crate::settings::{self, ChangeOptions, ChangeReport};
 use crate::state::Api;
 use axum::extract::State;
 use core::num::NonZeroUsize;
+use nearstate_control::RuleList;
 use nearstate_nf_node::config::chain::{ChainConfig, ServiceProtocol};
 use nearstate_nf_node::config::cluster_document::ClusterDocument;
 use serde::{Deserialize, Serialize};
@@ -34,7 +35,7 @@ async fn in_force(api: &Api) -> Result<(u64, ChainConfig), Problem> {
     Ok((settings.version, ClusterDocument::parse(&settings.document)?.chain))
 }
 
-async fn change(
+pub(super) async fn change(
     api: &Api,
     caller: &Caller,
     action: &str,
@@ -43,21 +44,6 @@ async fn change(
 ) -> Changed {
     let edit = |document: &str| Editor::edit(document, edit);
     Ok(settings::edit(api, caller, action, &edit, options).await?.into())
-}
-
-/// The firewall's rules. The first one that matches decides.
-#[derive(Serialize, ToSchema)]
-struct RuleList {
-    /// The version of the settings.
-    version: u64,
-    rules: Vec<Rule>,
-}
-
-#[derive(Serialize, ToSchema)]
-struct Rule {
-    /// The place in the list, from 1. It changes when earlier rules come or go.
-    position: usize,
-    rule: String,
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -77,15 +63,13 @@ struct RuleText {
     rule: String,
 }
 
-/// Lists the firewall's rules.
+/// Lists the firewall's rules with their counts.
 #[utoipa::path(
     get, path = "/v1/rules", responses((status = OK, body = RuleList, headers(("ETag" = String))))
 )]
 async fn list_rules(State(api): State<Api>, _: Caller) -> Result<Versioned<RuleList>, Problem> {
-    let (version, chain) = in_force(&api).await?;
-    let rules = (1..).zip(chain.firewall.unwrap_or_default().rules);
-    let rules = rules.map(|(position, rule)| Rule { position, rule }).collect();
-    Ok(Versioned(version, RuleList { version, rules }))
+    let list = api.client().rules().await?;
+    Ok(Versioned(list.version, list))
 }
 
 /// Adds a rule.

@@ -1,10 +1,12 @@
 //! Writes the states of all shards to a writer, and checks that they fit together.
 
 use super::fetch::ShardState;
-use super::{BackupError, BackupReport, blocking};
+use super::{BackupError, BackupReport};
+use crate::blocking::blocking;
 use crate::client::ClusterClient;
 use crate::numbers;
 use crate::store::requests::flow_shards;
+use nearstate_nf_node::config::files::{FileContent, digests_in};
 use nearstate_placement::messages::backup_file::{BackupFacts, BackupWriter, ShardFacts};
 use nearstate_placement::system::SystemMachine;
 use nearstate_store::ShardId;
@@ -50,6 +52,7 @@ impl Unfinished {
     fn finish(
         mut self,
         system: ShardState,
+        files: &[FileContent],
         cluster: String,
         began: SystemTime,
     ) -> Result<BackupReport, BackupError> {
@@ -70,8 +73,9 @@ impl Unfinished {
             settings,
             shards: Vec::new(),
         };
+        let texts: Vec<&str> = files.iter().map(FileContent::text).collect();
         let (_, facts) =
-            self.writer.finish_with_records(facts, &records).map_err(BackupError::Write)?;
+            self.writer.finish_with_files(facts, &records, &texts).map_err(BackupError::Write)?;
         Ok(BackupReport::new(&facts))
     }
 }
@@ -100,7 +104,13 @@ impl ClusterClient {
         }
         // Flows refer to versions of the settings. So the settings are copied last.
         let system = self.shard_state(ShardId::SYSTEM).await?;
+        let (_, settings) = SystemMachine::read_snapshot(&system.bytes)
+            .map_err(|source| BackupError::State { node: system.owner.clone(), source })?;
+        let mut files = Vec::new();
+        for digest in digests_in(settings.newest().map_or("", |newest| &newest.document)) {
+            files.push(self.fetch_file(digest).await?);
+        }
         let cluster = self.target().cluster.clone();
-        blocking(move || backup.finish(system, cluster, began)).await
+        blocking(move || backup.finish(system, &files, cluster, began)).await
     }
 }

@@ -1,7 +1,8 @@
 //! Backups in files. A file has no name until it is complete, so the kernel removes it if the
 //! process ends before, even by SIGKILL.
 
-use super::{BackupError, BackupProgress, BackupReport, blocking};
+use super::{BackupError, BackupProgress, BackupReport};
+use crate::blocking::blocking;
 use crate::client::ClusterClient;
 use nearstate_placement::messages::backup_file::{BackupFileError, BackupReader};
 use rustix::fs::{AtFlags, CWD, linkat};
@@ -47,6 +48,7 @@ pub fn read_backup(path: &Path) -> Result<BackupReport, BackupError> {
     for place in 0..file.facts().shards.len() {
         file.state(place).map_err(unreadable)?;
     }
+    file.files().map_err(unreadable)?;
     Ok(BackupReport::new(file.facts()))
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 /// Timeout for each step of a connection, and for an answer that a node has at hand.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for the answer to a question, which may include a change that all replicas store.
-pub(super) const QUESTION_TIMEOUT: Duration = Duration::from_secs(8);
+pub(crate) const QUESTION_TIMEOUT: Duration = Duration::from_secs(8);
 /// Timeout for a node that reads its files again. It also checks them, which takes a while with a
 /// large load balancer.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(20);

@@ -18,7 +18,7 @@ mod wait;
 pub use error::RequestError;
 pub use majority::LostMajority;
 pub use map_watch::{MapEvent, MapWatch};
-pub(crate) use message::{ANSWER_TIMEOUT, Message, Reply};
+pub(crate) use message::{ANSWER_TIMEOUT, Message, QUESTION_TIMEOUT, Reply};
 pub use records::RecordsError;
 pub use target::{DEFAULT_CLUSTER, NodeAddress, NodeAddressError, Peer, Target};
 pub use wait::Wait;

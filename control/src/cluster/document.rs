@@ -5,12 +5,15 @@
 //! hash of that version, because the numbers begin again in each new cluster.
 
 use super::history::SettingsReport;
+use nearstate_nf_node::config::chain::{ChainConfig, ChainConfigError};
 use nearstate_nf_node::config::cluster_document::ClusterDocument;
 use nearstate_nf_node::config::dead_rules;
+use nearstate_nf_node::config::files::{FileContent, with_digests};
 use nearstate_nf_node::config::node::NodeConfigError;
 use nearstate_nf_node::config::text::{self, TextError};
 use nearstate_placement::system::settings::{DOCUMENT_BYTES_MAX, Settings};
 use nearstate_store::fnv::fnv;
+use std::path::Path;
 use thiserror::Error;
 
 /// The comment that names the version, up to its number.
@@ -26,6 +29,8 @@ pub struct SettingsDocument {
     /// The hash of that version's document. Release 0.2.0 has printed none.
     pub(super) base_hash: Option<String>,
     pub(super) text: String,
+    /// The files that were read for it.
+    pub(super) files: Vec<FileContent>,
 }
 
 /// Why a text is not a document with settings.
@@ -38,8 +43,13 @@ pub enum DocumentError {
     /// The document, or the configuration that contains it, is invalid.
     #[error(transparent)]
     Config(#[from] NodeConfigError),
+    /// A rule or a set is invalid, or its file cannot be read.
+    #[error(transparent)]
+    Chain(#[from] ChainConfigError),
     /// The document has this many bytes, which is too many.
-    #[error("{0} bytes are more than the limit of {DOCUMENT_BYTES_MAX}")]
+    #[error(
+        "{0} bytes are more than the limit of {DOCUMENT_BYTES_MAX}: put rules and sets in files"
+    )]
     TooLong(usize),
 }
 
@@ -56,7 +66,28 @@ impl SettingsDocument {
         if text.len() > DOCUMENT_BYTES_MAX {
             return Err(DocumentError::TooLong(text.len()));
         }
-        Ok(Self { made_from, base_hash, text })
+        Ok(Self { made_from, base_hash, text, files: Vec::new() })
+    }
+
+    /// Reads the files that the document names without a digest, and checks its sets and rules.
+    /// Paths count from the directory of `own_path`. The files go to the cluster with the document.
+    ///
+    /// # Errors
+    /// If a file cannot be read, or has an error.
+    pub fn read_files(self, own_path: &Path) -> Result<Self, DocumentError> {
+        let mut chain = self.chain()?;
+        chain.read_files(own_path)?;
+        if chain.files().all(|file| file.content().is_some()) {
+            chain.rule_set()?;
+        }
+        Ok(Self { text: with_digests(&self.text, &chain), files: chain.file_contents(), ..self })
+    }
+
+    /// Returns the chain, with the files that were read.
+    pub(super) fn chain(&self) -> Result<ChainConfig, DocumentError> {
+        let mut chain = ClusterDocument::parse(&self.text)?.chain;
+        chain.supply_files(&self.files);
+        Ok(chain)
     }
 
     /// The version that the document was made from, if it names one.
@@ -95,8 +126,7 @@ impl SettingsDocument {
     /// Returns a warning for each firewall rule that can never match.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
-        let document = ClusterDocument::parse(&self.text);
-        document.map(|document| dead_rules::warnings(&document.chain)).unwrap_or_default()
+        self.chain().map(|chain| dead_rules::warnings(&chain)).unwrap_or_default()
     }
 }
 

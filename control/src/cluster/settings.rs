@@ -6,12 +6,14 @@
 use super::document::{DocumentError, SettingsDocument};
 use super::history::{KeptVersions, SettingsHistory, SettingsReport};
 use super::status::has_unsaved_settings;
+use crate::blocking::blocking;
 use crate::client::{ClusterClient, RequestError, To, Wait};
 use crate::flow::FlowError;
 use crate::flow::end::{EndReport, FlowSelection};
 use futures::future::join_all;
 use nearstate_nf_node::config::cluster_document::ClusterDocument;
-use nearstate_nf_node::nf::rules::{RuleSet, RuleSetError};
+use nearstate_nf_node::config::dead_rules;
+use nearstate_nf_node::nf::rules::RuleSetError;
 use nearstate_placement::messages::questions::{Answer, Question, SettingsChange};
 use nearstate_placement::system::settings::{NOTE_BYTES_MAX, Settings};
 use nearstate_placement::system::version_note::{Origin, VersionNote};
@@ -44,6 +46,12 @@ pub enum SettingsError {
     /// The history does not have the version.
     #[error("there is no version {0}; `nearstate config history` lists the versions that are kept")]
     NoVersion(u64),
+    /// The settings have no set with this name.
+    #[error("there is no set {0:?}; `nearstate sets list` lists the sets")]
+    NoSet(String),
+    /// This release cannot read a set that the cluster has accepted.
+    #[error("a set cannot be read: {0}; use the release that the nodes run")]
+    Set(String),
     /// There is no earlier version.
     #[error("there is nothing to undo: these are the settings with which the cluster was formed")]
     NothingToUndo,
@@ -222,12 +230,13 @@ impl ClusterClient {
         document: &SettingsDocument,
     ) -> Result<SettingsDiff, SettingsError> {
         let settings = self.kept_settings().await?;
+        self.send_files(document).await?;
         let text = document.text.clone();
         let trial = SettingsChange { document: text, is_trial: true, ..SettingsChange::default() };
         Ok(SettingsDiff {
             version: settings.number(),
             effects: self.change_settings(trial).await?.effects,
-            warnings: document.warnings(),
+            warnings: self.warnings_of(document).await,
             is_outdated: document.made_from().is_some() && !document.follows(&settings),
             in_force: ClusterDocument::clean(newest_document(&settings)),
         })
@@ -271,6 +280,7 @@ impl ClusterClient {
             document: if is_present { present } else { &document.text }.to_owned(),
             is_trial: options.dry_run,
         };
+        self.send_files(document).await?;
         let AcceptedChange { version, effects } = self.change_settings(change).await?;
         let applied = version > settings.number() && !options.dry_run;
         let mut report = ApplyReport {
@@ -278,7 +288,7 @@ impl ClusterClient {
             applied,
             effects,
             restored: None,
-            warnings: document.warnings(),
+            warnings: self.warnings_of(document).await,
             addresses_wait_for: Vec::new(),
             in_force: InForce::default(),
             took_ms: began.elapsed().as_millis() as u64,
@@ -340,7 +350,7 @@ impl ClusterClient {
         let text = ClusterDocument::with_adoption(earlier, newest_document(settings), true);
         let text = ClusterDocument::clean(&text.map_err(DocumentError::from)?);
         let made_from = options.replaces.unwrap_or(settings.number());
-        let document = SettingsDocument { made_from, base_hash: None, text };
+        let document = SettingsDocument { made_from, base_hash: None, text, files: Vec::new() };
         let report = self.apply_after(settings, &document, options, Some(origin(version))).await?;
         Ok(ApplyReport { restored: Some(version), ..report })
     }
@@ -429,9 +439,26 @@ impl ClusterClient {
         &self,
         document: &SettingsDocument,
     ) -> Result<EndReport, SettingsError> {
-        let chain = ClusterDocument::parse(&document.text).map_err(DocumentError::from)?.chain;
-        let rules = chain.firewall.map(|firewall| firewall.rules).unwrap_or_default();
-        Ok(self.end_flows(FlowSelection::Denied(RuleSet::parse(&rules)?)).await?)
+        let mut chain = document.chain()?;
+        self.fetch_files(&mut chain).await?;
+        let rules = blocking(move || chain.rule_set()).await.map_err(DocumentError::from)?;
+        Ok(self.end_flows(FlowSelection::Denied(rules)).await?)
+    }
+
+    async fn send_files(&self, document: &SettingsDocument) -> Result<(), RequestError> {
+        for content in &document.files {
+            self.send_file(content).await?;
+        }
+        Ok(())
+    }
+
+    /// Does [`SettingsDocument::warnings`] with the files that the cluster has.
+    async fn warnings_of(&self, document: &SettingsDocument) -> Vec<String> {
+        let Ok(mut chain) = document.chain() else { return Vec::new() };
+        match self.fetch_files(&mut chain).await {
+            Ok(()) => blocking(move || dead_rules::warnings(&chain)).await,
+            Err(_) => Vec::new(),
+        }
     }
 }
 

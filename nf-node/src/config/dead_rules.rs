@@ -335,7 +335,7 @@ impl Flows {
 mod tests {
     use super::*;
     use crate::config::cluster_document::ClusterDocument;
-    use crate::nf::rules::{RULES_MAX, RuleSet};
+    use crate::nf::rules::RuleSet;
     use nearstate_placement::FlowTuple;
     use nearstate_store::Endpoint;
     use proptest::prelude::*;
@@ -399,13 +399,14 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_lists_are_checked() {
-        let last = RULES_MAX - 1;
+    fn long_lists_are_checked() {
+        const RULES: usize = 2048;
+        let last = RULES - 1;
         let ports = (1..=last).map(|port| format!("allow in tcp port {port}"));
         let found = check(ALONE, ports.chain([format!("deny in tcp port 1-{last}")]));
         assert!(found.len() == 1 && found[0].contains("1, 2, 3, 4, 5 and others"), "{found:?}");
         // Each rule crosses three quarters of the others, which cuts it into very many pieces.
-        let crossing = (1..=RULES_MAX / 4).flat_map(|at| {
+        let crossing = (1..=RULES / 4).flat_map(|at| {
             let ends = ["from any port", "to any port", "from 2001:db8::", "to 2001:db8::"];
             ends.map(|end| format!("deny in tcp {}{at}", end.replace("port", "port ")))
         });

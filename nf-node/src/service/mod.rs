@@ -38,6 +38,7 @@ pub use join::{
     previous_process as past,
 };
 pub use messages::drained_ports::recode_drained_ports;
+pub use messages::file_transfer::{FileMessage, FilePart, PartialFile};
 pub use messages::node_steering::NodeSteering;
 pub use messages::{dry_run, kernel_flow, live, placement, witness_records};
 use nearstate_store::{ClusterKey, NodeId};

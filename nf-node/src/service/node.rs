@@ -11,6 +11,7 @@ use super::answers::Answers;
 use super::changes::inherited_settings::Heir;
 use super::changes::live_settings::{LiveSettings, first_stages};
 use super::changes::reload::{Reload, Reloader};
+use super::changes::shared_files;
 use super::changes::{old_key, own_domain, rebalancing, shard_count, timing_change};
 use super::join::before_join::BeforeJoinServer;
 use super::join::first_settings::adopt_first_chain;
@@ -210,6 +211,8 @@ impl Node {
         };
         let offer = last.find_newest(config, &cluster, &previous, &server).await;
         let settings = restore::settings_of(backup.as_ref(), &previous);
+        let files = restore::files_of(backup.as_ref(), config);
+        let shelf = previous.earlier.file.shelf(config);
         let config = &adopt_first_chain(config, &settings)?;
         let chain = first_chain(config, chain, &settings, shape.slots)?;
         let view = SystemView::new(Map::unformed());
@@ -230,22 +233,17 @@ impl Node {
         view.publish(Arc::new(identity.map.clone()));
         view.publish_settings(Arc::new(settings));
         let answers = answers(config, &identity, view, &replicas, chain.clone());
+        shared_files::stock(&answers.state.cluster, shelf, &files).await;
         let answering = (answers, identity.slot_map(used));
         let half = start_store(config, &identity, &cluster, server, replicas, answering).await?;
         restore::install(backup, &half.store, &identity).await?;
         identity.save_with(config)?;
-        half.meet_members();
-        tokio::select! {
-            is_lost = identity.set_aside_old_files(&half) => if is_lost? {
-                return Ok(StartOutcome::Outdated);
-            },
-            () = asked => {
-                half.store.shutdown().await;
-                return Ok(StartOutcome::Stopped);
-            }
+        if let Some(outcome) = meet_members(&identity, &half, asked).await? {
+            return Ok(outcome);
         }
         let heir = Heir { last, lineage: identity.life.lineage, slots: shape.slots };
         identity.form_after(config, &half, heir.found(half.state(), config, offer)).await?;
+        shared_files::wait_for_all(&half.state().cluster).await?;
         let (stages, chain) = first_stages(half.state(), chain, &config.chain, config.steer_seed)?;
         let parts =
             PipeParts { stages, chain, ports, router, caches, identity: &identity, seed: nonce };
@@ -399,6 +397,24 @@ impl Tasks<'_> {
             () = own_domain::run(state) => Ok(()),
             () = rebalancing::run(state) => Ok(()),
             error = timing_change::watch(view, state.profile.timing) => Err(error),
+        }
+    }
+}
+
+/// Connects to the other members. Returns an outcome if the start ends here.
+async fn meet_members(
+    identity: &Identity,
+    half: &StoreHalf,
+    asked: Pin<&mut (dyn Future<Output = ()> + Send)>,
+) -> Result<Option<StartOutcome>, NodeError> {
+    half.meet_members();
+    tokio::select! {
+        is_lost = identity.set_aside_old_files(half) => {
+            Ok(is_lost?.then_some(StartOutcome::Outdated))
+        }
+        () = asked => {
+            half.store.shutdown().await;
+            Ok(Some(StartOutcome::Stopped))
         }
     }
 }

@@ -60,7 +60,8 @@ pub(super) fn first_chain(
     slots: u32,
 ) -> Result<Arc<Chain>, NodeError> {
     let chain = match early {
-        _ if settings.first().is_some() => Chain::new(&config.chain, slots)?,
+        // The pipes get another chain if this one has files.
+        _ if settings.first().is_some() => Chain::new(&config.chain.with_empty_files(), slots)?,
         Some(chain) => chain.for_slots(&config.chain, slots)?,
         None => return Err(NodeError::NoChain),
     };

@@ -47,7 +47,7 @@ impl StoppedNode {
     /// If the directory is not that of a durable node of this version.
     pub fn open(directory: &Path) -> Result<Self, StoppedError> {
         let (life, config) = read_identity(directory)?;
-        let chain = Chain::new(&config.chain, life.slots)?;
+        let chain = Chain::new(&config.chain.with_empty_files(), life.slots)?;
         let shape = ClusterShape { slots: life.slots, shards: life.shards };
         Ok(Self { directory: directory.to_owned(), config, node: life.node, shape, chain })
     }

@@ -4,6 +4,7 @@
 //! ```text
 //! magic 8, format version 4
 //! the state of each flow shard, one after the other
+//! the files of the settings, from level 2 on
 //! description, as JSON text
 //! length of the description 8, its CRC-32 4
 //! ```
@@ -106,11 +107,22 @@ struct Description<'a> {
     facts: &'a BackupFacts,
     #[serde(skip_serializing_if = "Option::is_none")]
     records: Option<&'a Records>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    files: Vec<FileFacts>,
+}
+
+/// Describes a file of the settings.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct FileFacts {
+    bytes: u32,
+    crc: u32,
 }
 
 /// The part of a description that [`BackupFacts`] lacks.
 #[derive(Deserialize)]
-struct DescribedRecords {
+struct Additions {
+    #[serde(default)]
+    files: Vec<FileFacts>,
     #[serde(default)]
     records: Records,
 }
@@ -162,10 +174,29 @@ impl<W: Write> BackupWriter<W> {
         facts: BackupFacts,
         records: &Records,
     ) -> io::Result<(W, BackupFacts)> {
+        self.finish_with_files(facts, records, &[])
+    }
+
+    /// The same for settings that name files with these texts.
+    ///
+    /// # Errors
+    /// If the file cannot be written.
+    pub fn finish_with_files(
+        self,
+        facts: BackupFacts,
+        records: &Records,
+        texts: &[&str],
+    ) -> io::Result<(W, BackupFacts)> {
         let Self { mut to, shards } = self;
+        let mut files = Vec::new();
+        for text in texts {
+            let bytes = text.len().try_into().map_err(io::Error::other)?;
+            files.push(FileFacts { bytes, crc: crc32fast::hash(text.as_bytes()) });
+            to.write_all(text.as_bytes())?;
+        }
         let facts = BackupFacts { shards, ..facts };
         let records = (records.revision() > 0).then_some(records);
-        let text = serde_json::to_vec(&Description { facts: &facts, records })?;
+        let text = serde_json::to_vec(&Description { facts: &facts, records, files })?;
         to.write_all(&text)?;
         to.write_all(&(text.len() as u64).to_le_bytes())?;
         to.write_all(&crc32fast::hash(&text).to_le_bytes())?;
@@ -180,6 +211,7 @@ pub struct BackupReader<R> {
     from: R,
     facts: BackupFacts,
     records: Records,
+    files: Vec<FileFacts>,
 }
 
 impl<R: Read + Seek> BackupReader<R> {
@@ -220,11 +252,28 @@ impl<R: Read + Seek> BackupReader<R> {
         }
         let facts: BackupFacts =
             serde_json::from_slice(&text).map_err(|_| Damaged("its description is not valid"))?;
-        facts.check(states - text_bytes).map_err(Damaged)?;
-        let records =
-            serde_json::from_slice(&text).ok().map(|DescribedRecords { records }| records);
-        let records = records.filter(|records| records.validate().is_ok());
-        Ok(Self { from, facts, records: records.ok_or(Damaged("its records are not valid"))? })
+        let additions = serde_json::from_slice::<Additions>(&text).ok();
+        let additions = additions.filter(|it| it.records.validate().is_ok());
+        let Additions { files, records } = additions.ok_or(Damaged("its records are not valid"))?;
+        let file_bytes: u64 = files.iter().map(|file| u64::from(file.bytes)).sum();
+        let states = states.checked_sub(text_bytes + file_bytes);
+        facts.check(states.ok_or(Damaged("a file is missing"))?).map_err(Damaged)?;
+        Ok(Self { from, facts, records, files })
+    }
+
+    /// Reads and checks the texts of the files that the settings name.
+    ///
+    /// # Errors
+    /// If one is damaged or cannot be read.
+    pub fn files(&mut self) -> Result<Vec<String>, BackupFileError> {
+        let states: u64 = self.facts.shards.iter().map(|shard| shard.bytes).sum();
+        self.from.seek(SeekFrom::Start(HEAD_BYTES + states))?;
+        let texts = self.files.iter().map(|file| {
+            let text = String::from_utf8(read(&mut self.from, file.bytes.into())?).ok();
+            text.filter(|text| crc32fast::hash(text.as_bytes()) == file.crc)
+                .ok_or(BackupFileError::Damaged("the checksum of a file is wrong"))
+        });
+        texts.collect()
     }
 
     /// The records of the cluster.

@@ -5,13 +5,13 @@
 
 use super::Query;
 use crate::cli::CommandResult;
-use crate::cli::configuration::refuse_other_file;
+use crate::cli::configuration::{line_of, refuse_other_file};
 use crate::cli::report_text::{addresses_wait, silent_shards};
 use clap::{Args, Subcommand, ValueHint};
 use nearstate_api::unified_diff;
 use nearstate_control::{
-    ApplyOptions, ApplyReport, ClusterClient, SettingsDocument, SettingsHistory, SettingsReport,
-    ValueChange, VersionSource,
+    ApplyOptions, ApplyReport, ClusterClient, DocumentError, SettingsDocument, SettingsHistory,
+    SettingsReport, ValueChange, VersionSource,
 };
 use nearstate_nf_node::config::{text, variables};
 use nearstate_text::counted;
@@ -63,7 +63,7 @@ pub(in crate::cli) struct FileArgs {
 
 /// How a change is applied.
 #[derive(Debug, Args)]
-struct ApplyFlags {
+pub(super) struct ApplyFlags {
     /// Check and explain the change, and apply nothing
     #[arg(long)]
     dry_run: bool,
@@ -117,7 +117,7 @@ pub(in crate::cli) struct RevertArgs {
 }
 
 impl ApplyFlags {
-    fn options(&self) -> ApplyOptions {
+    pub(super) fn options(&self) -> ApplyOptions {
         let mut options = ApplyOptions::default();
         options.dry_run = self.dry_run;
         options.note.clone_from(&self.note);
@@ -177,7 +177,14 @@ fn read_document(file: &Path) -> Result<SettingsDocument, String> {
     let text = text::decode(&bytes).and_then(variables::from_environment);
     let text = text.map_err(|error| format!("{name} cannot be used: {error}"))?;
     let document = SettingsDocument::parse(text.as_bytes());
-    document.map_err(|error| format!("{name} cannot be used: {error}"))
+    document.and_then(|document| document.read_files(file)).map_err(|error| {
+        let line = match &error {
+            DocumentError::Chain(wrong) => line_of(&text, &format!("chain.{}", wrong.key())),
+            _ => None,
+        };
+        let place = line.map(|line| format!("line {line}: ")).unwrap_or_default();
+        format!("{name} cannot be used: {place}{error}")
+    })
 }
 
 fn print_history(history: &SettingsHistory) {
@@ -239,7 +246,7 @@ fn print_change(ValueChange { key, removed, added, .. }: &ValueChange) {
 }
 
 /// Escapes what a terminal would not show as text, so that a note cannot imitate other lines.
-fn printable(note: &str) -> String {
+pub(super) fn printable(note: &str) -> String {
     let escape = |symbol: char| match symbol {
         '\'' | '"' => symbol.to_string(),
         _ => symbol.escape_debug().to_string(),
@@ -287,7 +294,7 @@ fn print_effects(effects: &[String]) {
     effects.iter().for_each(|line| println!("- {line}"));
 }
 
-async fn print_applied(
+pub(super) async fn print_applied(
     client: &ClusterClient,
     query: &Query,
     options: &ApplyOptions,

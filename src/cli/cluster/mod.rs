@@ -8,6 +8,8 @@ pub(super) mod forget;
 pub(super) mod rebalance;
 pub(super) mod reload;
 pub(super) mod replicas;
+pub(super) mod rules;
+pub(super) mod sets;
 pub(super) mod shards;
 pub(super) mod slots;
 pub(super) mod status;

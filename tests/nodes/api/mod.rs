@@ -7,6 +7,7 @@ mod failures;
 mod http;
 mod many_flows;
 mod reports;
+mod rules;
 mod schema;
 mod settings;
 mod tls;

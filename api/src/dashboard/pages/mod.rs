@@ -10,6 +10,7 @@ pub(super) mod map;
 mod nodes;
 pub(super) mod overview;
 pub(super) mod placement;
+pub(super) mod rules;
 pub(super) mod settings;
 pub(super) mod timeline;
 pub(super) mod why;

@@ -70,6 +70,12 @@ impl SetContent {
 }
 
 impl SetConfig {
+    /// Whether the set has this name, with or without `@` and in any letter case.
+    #[must_use]
+    pub fn is_named(&self, name: &str) -> bool {
+        self.name.eq_ignore_ascii_case(name.strip_prefix('@').unwrap_or(name))
+    }
+
     fn build(&self) -> Result<Set, WrongKey> {
         let mut set = SetBuilder::default();
         if let Some(file) = &self.file {

@@ -7,10 +7,12 @@
 //! `a_chain_needs_the_content_of_its_files`.
 
 mod content;
+mod reading;
 
 use crate::config::chain::ChainConfig;
 pub use content::{Digest, FILE_BYTES_MAX, FileContent};
 use core::fmt;
+pub use reading::{digests_in, with_digests};
 use serde::{Deserialize, Serialize};
 
 /// Stands between the path and the digest.
@@ -48,6 +50,13 @@ impl SettingsFile {
     #[must_use]
     pub const fn content(&self) -> Option<&FileContent> {
         self.content.as_ref()
+    }
+
+    /// Takes its content, if that is among these.
+    pub fn supply(&mut self, contents: &[FileContent]) {
+        if let Some(own) = contents.iter().find(|it| Some(it.digest()) == self.digest) {
+            self.content = Some(own.clone());
+        }
     }
 
     /// Returns the lines with their numbers, or says how to supply the content.
@@ -113,9 +122,18 @@ impl ChainConfig {
 
     /// Gives each file its content, if that is among these.
     pub fn supply_files(&mut self, contents: &[FileContent]) {
-        for (_, file) in self.files_mut().filter(|(_, file)| file.content.is_none()) {
-            file.content = contents.iter().find(|it| Some(it.digest()) == file.digest).cloned();
-        }
+        self.files_mut().for_each(|(_, file)| file.supply(contents));
+    }
+
+    /// Returns the contents that the chain's files have.
+    #[must_use]
+    pub fn file_contents(&self) -> Vec<FileContent> {
+        self.files().filter_map(SettingsFile::content).cloned().collect()
+    }
+
+    /// Leaves only the paths of the files, as an operator writes them.
+    pub(crate) fn forget_digests(&mut self) {
+        self.files_mut().for_each(|(_, file)| (file.digest, file.content) = (None, None));
     }
 
     /// Returns the chain as if its files were empty. It has the same pools and steering, but must

@@ -2,6 +2,9 @@
 //!
 //! The firewall decides on new flows by itself. This stage wraps it only if the rules need that.
 
+#[cfg(test)]
+mod tests;
+
 use crate::chain::Function;
 use crate::extension::{
     Call, Counter, Definition, Halt, Loss, PacketFunction, Reason, SettingsError, Setup, Term,

@@ -1,5 +1,8 @@
 //! Tests of firewall rules: parsing, errors and matching.
 
+mod language;
+mod model;
+
 use super::*;
 use core::net::IpAddr;
 use proptest::prelude::*;

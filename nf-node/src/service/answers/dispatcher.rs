@@ -9,7 +9,7 @@ use super::{
 };
 use crate::service::changes::{
     address_keeper, cluster_level, new_document, port_passing, rebalancing, replica_count,
-    shard_count, table_capacity, timing_change,
+    shard_count, shared_files, table_capacity, timing_change,
 };
 use crate::service::join::move_member::NewAddress;
 use crate::service::members::{admission, lost_members, other_cluster};
@@ -74,6 +74,9 @@ async fn dispatch(
             }
             _ => return Err(Refusal::for_good(NO_WITNESS)),
         },
+        ControlMessage::File(message) => {
+            shared_files::answer(&state.cluster, caller.node(), message).await?.encode()
+        }
         ControlMessage::DryRun { shard, transaction } => {
             dry_run::answer(tracer::dry_run_here(&state.cluster, shard, *transaction).await)
         }

@@ -6,8 +6,10 @@
 //! on this node, the old chain stays, and packets that need the new one wait. Test:
 //! `a_version_that_a_node_cannot_use_gives_no_chain`.
 
+use super::shared_files::{self, newest_document};
 use crate::chain::Chain;
 use crate::config::chain::ChainConfig;
+use crate::config::files::{FileContent, digests_in};
 use crate::config::settings_change::keeps_decisions;
 use crate::functions::balancer::verdicts::{BackendId, Verdicts};
 use crate::pipe::{ChainUpdates, SteeredChain};
@@ -71,7 +73,11 @@ impl LiveSettings {
         let mut all = node.cluster.view.follow_settings();
         loop {
             let settings = all.borrow_and_update().clone();
-            let saved = self.save(&settings).await;
+            let files = shared_files::gather(&node.cluster, newest_document(&settings)).await;
+            let saved = match &files {
+                Ok(files) => self.save(&settings, files, node).await,
+                Err(refusal) => Err(refusal.to_string()),
+            };
             match (&saved, node.has_unsaved_settings.swap(saved.is_err(), Ordering::Relaxed)) {
                 (Err(error), false) => tracing::error!(
                     "cannot save the cluster's settings, and tries again every second: {error}"
@@ -80,8 +86,15 @@ impl LiveSettings {
                 _ => {}
             }
             let known = node.chain.get();
-            if settings.number() > known.version() {
-                self.load(&known, settings, node).await;
+            if settings.number() > known.version()
+                && let Ok(files) = files
+            {
+                self.load(&known, settings.clone(), files, node).await;
+            }
+            if let Some(last) = self.last.as_ref().filter(|_| saved.is_ok()) {
+                // This node may still offer the settings of an earlier cluster.
+                let offered = last.at_start().map(|saved| digests_in(&saved.document));
+                shared_files::sweep(&node.cluster, settings, offered.unwrap_or_default()).await;
             }
             let changed = async {
                 match saved {
@@ -147,7 +160,13 @@ impl LiveSettings {
     }
 
     /// Saves the settings for the next start of this node, and for the next cluster.
-    async fn save(&self, settings: &Arc<Settings>) -> Result<(), String> {
+    async fn save(
+        &self,
+        settings: &Arc<Settings>,
+        files: &[FileContent],
+        node: &NodeState,
+    ) -> Result<(), String> {
+        shared_files::save(&node.cluster, files).await.map_err(|refusal| refusal.to_string())?;
         let disk = self.disk.as_ref().filter(|_| settings.first().is_some());
         let for_node = disk.map_or(Ok(()), |disk| disk.save_cluster_settings(settings));
         if let Some(last) = self.last.clone() {
@@ -159,11 +178,17 @@ impl LiveSettings {
         for_node.map_err(|error| error.to_string())
     }
 
-    async fn load(&mut self, known: &SteeredChain, settings: Arc<Settings>, node: &NodeState) {
+    async fn load(
+        &mut self,
+        known: &SteeredChain,
+        settings: Arc<Settings>,
+        files: Vec<FileContent>,
+        node: &NodeState,
+    ) {
         let version = settings.number();
         let slots = known.chain().slots();
         let seed = known.steering().seed();
-        let made = world::compute(async move { make_chain(&settings, slots) }).await;
+        let made = world::compute(async move { make_chain(&settings, &files, slots) }).await;
         let made = made.map_err(|error| error.to_string()).and_then(|made| made);
         let (config, chain) = match made {
             Ok(made) => made,
@@ -199,10 +224,12 @@ pub(crate) fn first_stages(
 ) -> Result<(SteeredChain, ChainConfig), NodeError> {
     let settings = node.cluster.view.settings();
     let (chain, used, version) = match settings.number() {
-        0 | 1 => (first, config.clone(), 1),
+        0 | 1 if config.files().all(|file| file.content().is_some()) => (first, config.clone(), 1),
         version => {
+            let named = digests_in(newest_document(&settings)).into_iter();
+            let files: Vec<_> = named.filter_map(|it| node.cluster.shelf.get(it)).collect();
             let (used, chain) =
-                make_chain(&settings, first.slots()).map_err(NodeError::Settings)?;
+                make_chain(&settings, &files, first.slots()).map_err(NodeError::Settings)?;
             (Arc::new(chain), used, version)
         }
     };
@@ -214,8 +241,13 @@ pub(crate) fn first_stages(
 }
 
 /// Creates the chain of the settings in force.
-fn make_chain(settings: &Settings, slots: u32) -> Result<(ChainConfig, Chain), String> {
-    let in_force = InForce::read(settings)?;
+fn make_chain(
+    settings: &Settings,
+    files: &[FileContent],
+    slots: u32,
+) -> Result<(ChainConfig, Chain), String> {
+    let mut in_force = InForce::read(settings)?;
+    in_force.newest.supply_files(files);
     let chain = in_force.parts().chain(slots).map_err(|error| error.to_string())?;
     Ok((in_force.plan.without_waiting(&in_force.newest), chain))
 }
@@ -240,11 +272,11 @@ mod tests {
     #[test]
     fn a_version_that_a_node_cannot_use_gives_no_chain() {
         let changed = FIRST.replace("[]", "[\"deny in any\"]");
-        let (config, _) = make_chain(&settings(&changed), 16).unwrap();
+        let (config, _) = make_chain(&settings(&changed), &[], 16).unwrap();
         assert_eq!(config.firewall.unwrap().rules, ["deny in any"]);
         // A key and a rule of a later release.
         for (from, to) in [("rules", "zones"), ("[]", "[\"limit in any\"]")] {
-            let later = make_chain(&settings(&FIRST.replace(from, to)), 16);
+            let later = make_chain(&settings(&FIRST.replace(from, to)), &[], 16);
             assert!(later.is_err(), "{to}");
         }
     }

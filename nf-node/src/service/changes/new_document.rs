@@ -2,7 +2,9 @@
 
 use super::new_addresses::plan_for;
 use super::new_functions;
+use super::shared_files;
 use crate::config::cluster_document::ClusterDocument;
+use crate::config::files::FileContent;
 use crate::config::settings_change;
 use crate::service::messages::refusal::Refusal;
 use crate::service::state::cluster::Cluster;
@@ -89,15 +91,20 @@ async fn try_change(
     }
     let known = settings.clone();
     let document = change.document.clone();
+    let files = shared_files::gather(cluster, &document).await?;
+    let contents = files.clone();
     // A founder takes saved settings before it writes the first map.
     let has_flows = cluster.view.map().is_formed();
     let checked =
-        world::compute(async move { check_document(&known, &document, slots, has_flows) });
+        world::compute(
+            async move { check_document(&known, &document, &contents, slots, has_flows) },
+        );
     let Checked { effects, address_plan, added } = checked.await.map_err(Refusal::for_now)??;
     new_functions::check_members(cluster, &added).await?;
     if change.is_trial {
         return Ok(Answer::Change { version: after, effects });
     }
+    shared_files::spread(cluster, &files, settings).await?;
     let SettingsChange { note, document, .. } = change.clone();
     let applied_s = wall_ms() / 1000;
     let command = SettingsCommand::Apply { after, applied_s, note, document, address_plan };
@@ -120,11 +127,13 @@ struct Checked {
 fn check_document(
     settings: &Settings,
     document: &str,
+    files: &[FileContent],
     slots: u32,
     has_flows: bool,
 ) -> Result<Checked, Refusal> {
     let now = InForce::read(settings).map_err(Refusal::for_good)?;
-    let new = ClusterDocument::parse_after(document, &now.first).map_err(Refusal::for_good)?;
+    let mut new = ClusterDocument::parse_after(document, &now.first).map_err(Refusal::for_good)?;
+    new.supply_files(files);
     // The plan would take a missing table for the removal of all addresses.
     new.check_sections().map_err(Refusal::for_good)?;
     let mut effects = settings_change::effects(&now.newest, &new).map_err(Refusal::for_good)?;
@@ -135,7 +144,7 @@ fn check_document(
     if packed > PACKED_DOCUMENT_BYTES_MAX {
         return Err(Refusal::for_good(format!(
             "the document takes {packed} bytes when it is compressed, more than the limit of \
-             {PACKED_DOCUMENT_BYTES_MAX}"
+             {PACKED_DOCUMENT_BYTES_MAX}: move rules and elements of sets into files"
         )));
     }
     Ok(Checked { effects, address_plan, added: new_functions::added(&now.newest, &new) })

@@ -25,6 +25,14 @@ pub(crate) struct StateFile {
 }
 
 impl StateFile {
+    /// Returns the directory for the files of the settings. Beside the logs it moves with them.
+    pub(crate) fn shelf(&self, config: &NodeConfig) -> PathBuf {
+        if self.directory == config.lasting_directory() {
+            return self.directory.join(format!("{}.{}.files", config.cluster, config.name));
+        }
+        self.directory.join(&self.name).with_extension("files")
+    }
+
     /// Finds the location of a node's file: beside its marks if they are on a disk, otherwise in
     /// the state directory. There, nodes of the same name have different files if their directories
     /// differ.

@@ -14,6 +14,7 @@ use super::last_settings::succession::mark_as_restored;
 use super::previous_process::PreviousLife;
 use crate::chain::Chain;
 use crate::config::address_plan::AddressPlan;
+use crate::config::files::FileContent;
 use crate::config::node::{NodeConfig, Start};
 use crate::config::shared_settings::SharedSettings;
 use crate::service::state::error::{NodeError, RestoreError};
@@ -33,6 +34,8 @@ use std::path::{Path, PathBuf};
 pub(crate) struct Backup {
     path: PathBuf,
     file: BackupReader<File>,
+    /// The files of its newest settings.
+    files: Vec<FileContent>,
     shape: ClusterShape,
     pools: Vec<PoolSpec>,
     /// The largest number of entries in a shard.
@@ -72,7 +75,9 @@ pub(crate) fn open(config: &NodeConfig) -> Result<Option<Backup>, NodeError> {
     let Start::Form { slots, shards, .. } = config.start else {
         return Err(RestoreError::Joins.into());
     };
-    let file = open_file(path)?;
+    let mut file = open_file(path)?;
+    let texts = file.files().map_err(|source| unusable(path, source))?;
+    let files = texts.iter().map(|text| FileContent::new(text)).collect();
     let facts = file.facts();
     if facts.slots != slots {
         return Err(RestoreError::Slots { were: facts.slots, are: slots }.into());
@@ -85,11 +90,11 @@ pub(crate) fn open(config: &NodeConfig) -> Result<Option<Backup>, NodeError> {
     if facts.settings.newest().is_some() {
         InForce::read(&facts.settings).map_err(NodeError::Settings)?;
     }
-    let pools = Chain::new(&first.chain, slots)?.pools().to_vec();
+    let pools = Chain::new(&first.chain.with_empty_files(), slots)?.pools().to_vec();
     let shape = ClusterShape { slots, shards };
     let path = path.clone();
     let capacity = config.table_capacity;
-    let mut backup = Backup { path, file, shape, pools, capacity, opened_ms: wall_ms() };
+    let mut backup = Backup { path, file, files, shape, pools, capacity, opened_ms: wall_ms() };
     for shard in (1..=shards).map(ShardId) {
         backup.first_state(shard)?;
     }
@@ -104,6 +109,11 @@ pub(crate) fn has_chain(backup: Option<&Backup>) -> bool {
 /// Returns the settings of the cluster that the node is about to form, join or return to.
 pub(crate) fn settings_of(backup: Option<&Backup>, previous: &PreviousLife) -> Settings {
     backup.map_or_else(|| previous.settings.clone(), Backup::settings)
+}
+
+/// Returns the files of the settings that a starting node brings along.
+pub(crate) fn files_of(backup: Option<&Backup>, config: &NodeConfig) -> Vec<FileContent> {
+    backup.map_or_else(|| config.chain.file_contents(), |backup| backup.files.clone())
 }
 
 /// Forms the groups of the shards with their parts of the backup.

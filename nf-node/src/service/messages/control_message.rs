@@ -5,6 +5,7 @@
 //! | `{` | JSON text: a [`BackupRequest`], a [`Question`], or another small question |
 //! | [`FILE_STATE_BYTE`] | the state of a durable node's files |
 //! | [`dry_run::DRY_RUN_BYTE`] | a dry run of a transaction |
+//! | 0xac | a [`FileMessage`] |
 //! | [`API_VERSION`](nearstate_placement::messages::api::API_VERSION) | a [`Request`] |
 //!
 //! **Invariant:** A message that cannot be read is refused in a form that its sender reads. Test:
@@ -12,6 +13,7 @@
 
 use super::drained_ports::DrainQuestion;
 use super::dry_run;
+use super::file_transfer::FileMessage;
 use super::kernel_flow::KernelQuestion;
 use super::live::LiveQuestion;
 use super::node_steering::NodeSteering;
@@ -81,6 +83,8 @@ pub(crate) enum ControlMessage {
     Live(LiveQuestion),
     /// A durable node reports what its files hold.
     FileState(FileState),
+    /// A part of a file of the settings, or a question about one.
+    File(FileMessage),
     /// A trace asks what would become of a transaction.
     DryRun { shard: ShardId, transaction: Box<Transaction> },
 }
@@ -128,6 +132,9 @@ impl ControlMessage {
             let state = FileState::of_question(message).map(Self::FileState);
             return state.ok_or_else(|| unreadable(NO_WITNESS.to_owned(), RefusalForm::Archive));
         }
+        if let Some(message) = FileMessage::decode(message) {
+            return Ok(Self::File(message));
+        }
         if let Some((shard, transaction)) = dry_run::read_question(message) {
             return Ok(Self::DryRun { shard, transaction: Box::new(transaction) });
         }
@@ -147,7 +154,9 @@ impl ControlMessage {
             | Self::Kernel(_) => RefusalForm::Text,
             Self::Placement(_) => RefusalForm::Text,
             Self::Backup(_) => RefusalForm::Backup,
-            Self::Request(_) | Self::FileState(_) | Self::DryRun { .. } => RefusalForm::Archive,
+            Self::Request(_) | Self::File(_) | Self::FileState(_) | Self::DryRun { .. } => {
+                RefusalForm::Archive
+            }
         }
     }
 }

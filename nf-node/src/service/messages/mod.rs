@@ -4,6 +4,7 @@ pub(crate) mod backends;
 pub(crate) mod control_message;
 pub(crate) mod drained_ports;
 pub mod dry_run;
+pub(crate) mod file_transfer;
 pub(crate) mod filter;
 pub(crate) mod functions;
 pub mod kernel_flow;

@@ -46,6 +46,7 @@ impl ChainSteering {
         let in_force = InForce::read(settings)
             .or_else(|_| InForce::read(&foreign_functions::without(settings)))
             .map_err(UnusableSettings)?;
+        let in_force = InForce { newest: in_force.newest.with_empty_files(), ..in_force };
         let chain = || in_force.parts().chain(map.slots);
         Self::of_chain(&in_force.newest, map, seed, chain)
             .map_err(|error| UnusableSettings(error.to_string()))
@@ -56,7 +57,7 @@ impl ChainSteering {
     /// # Errors
     /// If the chain is invalid.
     pub fn of_config(config: &ChainConfig, map: &Map, seed: u32) -> Result<Self, ChainConfigError> {
-        Self::of_chain(config, map, seed, || Chain::new(config, map.slots))
+        Self::of_chain(config, map, seed, || Chain::new(&config.with_empty_files(), map.slots))
     }
 
     fn of_chain<E>(

@@ -1,6 +1,7 @@
 //! A node's way to its cluster: the newest map, calls to other members, and commands to the system
 //! shard.
 
+use super::shelf::Shelf;
 use super::system_view::SystemView;
 use crate::config::address_plan::AddressPlan;
 use crate::service::messages::refusal::Refusal;
@@ -34,14 +35,16 @@ pub(crate) struct Cluster {
     pub(crate) me: NodeId,
     /// The newest map and settings.
     pub(crate) view: SystemView,
+    /// The files of the settings.
+    pub(crate) shelf: Arc<Shelf>,
     /// The store keeps the handler of control messages, and that keeps this. So the reference is
     /// weak, and set after the store has started.
     store: OnceLock<Weak<Store>>,
 }
 
 impl Cluster {
-    pub(crate) const fn new(me: NodeId, view: SystemView) -> Self {
-        Self { me, view, store: OnceLock::new() }
+    pub(crate) fn new(me: NodeId, view: SystemView) -> Self {
+        Self { me, view, shelf: Arc::default(), store: OnceLock::new() }
     }
 
     /// Connects to the node's store, once that has started.

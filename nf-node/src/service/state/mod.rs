@@ -19,5 +19,6 @@ pub(crate) mod metrics_listener;
 pub(crate) mod node_state;
 pub(crate) mod nonce;
 pub(crate) mod replicas;
+pub(crate) mod shelf;
 pub(crate) mod stopped_error;
 pub(crate) mod system_view;

@@ -26,6 +26,8 @@ impl Fingerprint {
     pub(crate) fn of(chain: &ChainConfig) -> Option<Self> {
         let mut chain = chain.clone();
         chain.fill_in(FoundingDefaults::Current);
+        // A job that renews a block list does not edit the chain.
+        chain.forget_digests();
         (!chain.is_of_cluster()).then(|| Self(fnv(ClusterDocument::text_of(&chain))))
     }
 

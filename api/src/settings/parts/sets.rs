@@ -1,0 +1,101 @@
+//! Changes one named set in a document. Comments stay.
+
+use super::{Editor, insert, not_found, remove, set, table_at};
+use crate::problem::{Problem, ProblemKind};
+use nearstate_control::{ClusterClient, SettingsError};
+use nearstate_nf_node::config::files::{FileContent, SettingsFile};
+use std::collections::BTreeSet;
+use toml_edit::{Array, Item, TableLike};
+
+/// A change of one set.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct SetChange {
+    /// Elements that the set loses.
+    pub remove: Vec<String>,
+    /// Elements that it gets after that.
+    pub add: Vec<String>,
+    /// Its new file.
+    pub file: Option<SettingsFile>,
+}
+
+/// A change of a set that has exchanged its files with the cluster.
+#[derive(Clone, Debug)]
+pub struct SetEdit {
+    name: String,
+    change: SetChange,
+    /// The set's present file, in which removed elements may be.
+    present: Option<FileContent>,
+}
+
+impl SetChange {
+    /// Sends the new file to the cluster, or fetches the present one.
+    ///
+    /// # Errors
+    /// If there is no such set, or no node answers.
+    pub async fn prepare(
+        self,
+        client: &ClusterClient,
+        name: &str,
+    ) -> Result<SetEdit, SettingsError> {
+        let mut present = None;
+        match self.file.as_ref().and_then(SettingsFile::content) {
+            Some(content) => client.send_file(content).await?,
+            None => {
+                let file = client.named_set(name).await?.config.file;
+                present = file.and_then(|file| file.content().cloned());
+            }
+        }
+        Ok(SetEdit { name: name.to_owned(), change: self, present })
+    }
+}
+
+impl SetEdit {
+    /// Returns a document with the change.
+    ///
+    /// # Errors
+    /// If the document lacks the set, or an element is wrong.
+    pub fn apply_to(&self, document: &str) -> Result<String, String> {
+        Editor::edit(document, |it| it.change_set(self)).map_err(|it| it.detail().to_owned())
+    }
+}
+
+impl Editor {
+    pub(crate) fn change_set(&mut self, edit: &SetEdit) -> Result<(), Problem> {
+        let SetEdit { name, change, present } = edit;
+        self.chain.supply_files(present.as_slice());
+        let at = self.chain.sets.iter().position(|it| it.is_named(name));
+        let at = at.ok_or_else(|| not_found("set"))?;
+        let old = &self.chain.sets[at];
+        let mut new = old.clone();
+        new.file = change.file.clone().or(new.file);
+        let changed = new.remove(&change.remove).and_then(|()| new.add(&change.add));
+        changed.map_err(|why| Problem::new(ProblemKind::Refused, why))?;
+        let table = table_at(&mut self.text["chain"]["set"], at)?;
+        if let Some(file) = &change.file {
+            set(table, "file", file.to_string().into());
+        }
+        update(table, "elements", &old.elements, &new.elements);
+        update(table, "except", &old.except, &new.except);
+        Ok(())
+    }
+}
+
+/// Removes the entries that a list has lost, and appends its new ones.
+fn update(table: &mut dyn TableLike, key: &str, old: &[String], new: &[String]) {
+    if old != new && !table.contains_key(key) {
+        table.insert(key, toml_edit::value(Array::new()));
+    }
+    let Some(list) = table.get_mut(key).and_then(Item::as_array_mut) else { return };
+    let [before, after] = [old, new].map(BTreeSet::from_iter);
+    for (at, _) in old.iter().enumerate().rev().filter(|(_, text)| !after.contains(text)) {
+        remove(list, at);
+    }
+    let mut added = new.iter().filter(|text| !before.contains(text));
+    let Some(first) = added.next() else { return };
+    insert(list, list.len(), first.into());
+    // `insert` examines the whole list, so the others copy the layout of the first one.
+    let gap = super::gap(list, list.len() - 1);
+    let gap = gap.rfind('\n').map_or(" ", |line_end| &gap[line_end..]);
+    added.for_each(|text| list.push_formatted(toml_edit::Value::from(text).decorated(gap, "")));
+}

@@ -1,0 +1,121 @@
+//! The named sets of addresses and ports. Each change is a new version of the settings.
+
+use super::input::{Object, Path, Query, page_size};
+use super::parts::change;
+use super::settings::{ChangeHeader, ChangeQuery, Changed, Versioned};
+use crate::access::{Caller, Operator};
+use crate::problem::{Problem, ProblemKind};
+use crate::settings::parts::SetChange;
+use crate::settings::{ChangeOptions, ChangeReport};
+use crate::state::Api;
+use axum::extract::State;
+use nearstate_control::{SetElements, SetList};
+use nearstate_nf_node::config::files::{FileContent, SettingsFile};
+use serde::Deserialize;
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+pub(super) fn routes() -> OpenApiRouter<Api> {
+    OpenApiRouter::new()
+        .routes(routes!(list_sets))
+        .routes(routes!(list_elements, change_elements))
+        .routes(routes!(put_set_file))
+}
+
+/// Lists the sets.
+#[utoipa::path(
+    get, path = "/v1/sets", responses((status = OK, body = SetList, headers(("ETag" = String))))
+)]
+async fn list_sets(State(api): State<Api>, caller: Caller) -> Result<Versioned<SetList>, Problem> {
+    let list = api.paced(&caller, api.client().sets()).await??;
+    Ok(Versioned(list.version, list))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct ElementQuery {
+    /// The number of elements to skip.
+    offset: Option<u32>,
+    /// Most elements in the response.
+    #[param(minimum = 1, maximum = 1000)]
+    limit: Option<usize>,
+}
+
+/// Lists the elements of a set in order. Those that overlap or touch are joined.
+#[utoipa::path(
+    get, path = "/v1/sets/{name}",
+    params(("name" = String, Path, example = "office"), ElementQuery),
+    responses((status = OK, body = SetElements, headers(("ETag" = String))))
+)]
+async fn list_elements(
+    State(api): State<Api>,
+    caller: Caller,
+    Path(name): Path<String>,
+    Query(query): Query<ElementQuery>,
+) -> Result<Versioned<SetElements>, Problem> {
+    let limit = page_size(query.limit)?;
+    let set = api.paced(&caller, api.client().named_set(&name)).await??;
+    Ok(Versioned(set.version, set.elements(query.offset.unwrap_or(0) as usize, limit)))
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct ElementChange {
+    /// Elements that the set loses.
+    #[serde(default)]
+    remove: Vec<String>,
+    /// Elements that it gets after that, such as `192.0.2.0/24` or `8000-8099`.
+    #[serde(default)]
+    add: Vec<String>,
+}
+
+/// Removes and adds elements in one step.
+#[utoipa::path(
+    post, path = "/v1/sets/{name}", security(("token" = ["operator"])),
+    params(("name" = String, Path, example = "office"), ChangeQuery, ChangeHeader),
+    request_body = ElementChange,
+    responses((status = OK, body = ChangeReport, headers(("ETag" = String))))
+)]
+async fn change_elements(
+    State(api): State<Api>,
+    Operator(caller): Operator,
+    Path(name): Path<String>,
+    options: ChangeOptions,
+    Object(ElementChange { remove, add }): Object<ElementChange>,
+) -> Changed {
+    let action = format!("change the set `{name}`: remove {remove:?}, add {add:?}");
+    let edit = SetChange { remove, add, file: None }.prepare(api.client(), &name).await?;
+    change(&api, &caller, &action, &options, &|it| it.change_set(&edit)).await
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct SetFile {
+    /// The text of the file.
+    #[schema(example = "192.0.2.0/24\n198.51.100.7\n")]
+    content: String,
+}
+
+/// Replaces the file of a set. Its `elements` and `except` stay.
+#[utoipa::path(
+    put, path = "/v1/sets/{name}/file", security(("token" = ["operator"])),
+    params(("name" = String, Path, example = "office"), ChangeQuery, ChangeHeader),
+    request_body = SetFile,
+    responses((status = OK, body = ChangeReport, headers(("ETag" = String))))
+)]
+async fn put_set_file(
+    State(api): State<Api>,
+    Operator(caller): Operator,
+    Path(name): Path<String>,
+    options: ChangeOptions,
+    Object(SetFile { content }): Object<SetFile>,
+) -> Changed {
+    let content = FileContent::decode(content.as_bytes());
+    let content = content.map_err(|why| Problem::new(ProblemKind::Refused, why))?;
+    let file = Some(SettingsFile::new(format!("{name}.txt"), content));
+    let edit = SetChange { file, ..SetChange::default() }.prepare(api.client(), &name).await?;
+    let action = format!("replace the file of the set `{name}`");
+    change(&api, &caller, &action, &options, &|it| it.change_set(&edit)).await
+}

@@ -1,0 +1,97 @@
+//! Sends files of the settings to a cluster, and fetches them.
+
+use super::document::DocumentError;
+use super::settings::SettingsError;
+use crate::client::{ClusterClient, Message, Peer, QUESTION_TIMEOUT, RequestError, To};
+use nearstate_nf_node::config::chain::ChainConfig;
+use nearstate_nf_node::config::cluster_document::ClusterDocument;
+use nearstate_nf_node::config::files::{Digest, FileContent, SettingsFile};
+use nearstate_nf_node::service::{FileMessage, FilePart, PartialFile};
+use nearstate_placement::messages::api::Request;
+use std::time::Duration;
+
+/// Times that an upload may go back, as it does when another node takes it over.
+const SETBACKS_MAX: usize = 8;
+
+impl Message for FileMessage {
+    type Answer = Self;
+
+    fn to_bytes(&self) -> Vec<u8> {
+        self.encode()
+    }
+
+    fn read_answer(bytes: &[u8], node: &Peer) -> Result<Self, RequestError> {
+        Self::decode(bytes).ok_or_else(|| {
+            let refusal = Request::read_answer(bytes, node).err();
+            refusal.unwrap_or_else(|| RequestError::Unexpected(node.clone()))
+        })
+    }
+
+    fn timeout(&self) -> Duration {
+        QUESTION_TIMEOUT
+    }
+
+    /// A file changes nothing until a version names it.
+    fn is_read_only(&self) -> bool {
+        true
+    }
+}
+
+impl ClusterClient {
+    /// Gives a node a file. For two minutes, a new version of the settings may name its digest.
+    ///
+    /// # Errors
+    /// If no node takes it.
+    pub async fn send_file(&self, content: &FileContent) -> Result<(), RequestError> {
+        let mut offset = 0;
+        let mut setbacks = 0;
+        while let Some(part) = FilePart::of(content, offset) {
+            let reply = self.send(To::Any, &FileMessage::Part(part)).await?;
+            match reply.answer {
+                FileMessage::Held(_) => break,
+                FileMessage::Get(_, next) if setbacks < SETBACKS_MAX => {
+                    setbacks += usize::from(next <= offset);
+                    offset = next;
+                }
+                _ => return Err(RequestError::Unexpected(reply.node)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the file of the settings with this digest.
+    ///
+    /// # Errors
+    /// If no node that answers has it.
+    pub async fn fetch_file(&self, digest: Digest) -> Result<FileContent, RequestError> {
+        let mut file = PartialFile::new(digest);
+        let mut question = FileMessage::Get(digest, 0);
+        loop {
+            let reply = self.send(To::Any, &question).await?;
+            if !matches!(&reply.answer, FileMessage::Part(part) if file.add(part)) {
+                return Err(RequestError::Unexpected(reply.node));
+            }
+            match file.question() {
+                Some(next) => question = next,
+                None => return file.finish().ok_or(RequestError::Unexpected(reply.node)),
+            }
+        }
+    }
+
+    /// Gives a chain the contents that its files lack.
+    pub(super) async fn fetch_files(&self, chain: &mut ChainConfig) -> Result<(), RequestError> {
+        for digest in lacking(chain) {
+            chain.supply_files(&[self.fetch_file(digest).await?]);
+        }
+        Ok(())
+    }
+}
+
+fn lacking(chain: &ChainConfig) -> Vec<Digest> {
+    chain.files().filter(|it| it.content().is_none()).filter_map(SettingsFile::digest).collect()
+}
+
+/// Returns the chain of a document that the cluster has accepted, without the content of files.
+pub(super) fn chain_of(document: &str) -> Result<ChainConfig, SettingsError> {
+    Ok(ClusterDocument::parse(document).map_err(DocumentError::from)?.chain)
+}

@@ -1,0 +1,114 @@
+//! Lists the named sets of addresses and ports, and their elements.
+
+use super::files::chain_of;
+use super::settings::SettingsError;
+use crate::blocking::blocking;
+use crate::client::ClusterClient;
+use nearstate_nf_node::config::chain::{SetConfig, SetContent};
+use serde::Serialize;
+use utoipa::ToSchema;
+
+/// The sets of the settings in force.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct SetList {
+    /// The version of the settings.
+    pub version: u64,
+    /// The sets, in the order of the document.
+    pub sets: Vec<SetSummary>,
+}
+
+/// A set without its elements.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct SetSummary {
+    /// The name, which rules write behind `@`.
+    pub name: String,
+    /// `addresses`, `ports` or `empty`.
+    pub kind: &'static str,
+    /// The number of elements. Those that overlap or touch count as one.
+    pub size: usize,
+    /// The path from which its file was read.
+    pub file: Option<String>,
+}
+
+/// A set in force.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct NamedSet {
+    /// The version of the settings.
+    pub version: u64,
+    /// Its table, with the content of its file.
+    pub config: SetConfig,
+    /// What it has.
+    pub content: SetContent,
+}
+
+/// Elements of a set.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct SetElements {
+    /// The set.
+    #[serde(flatten)]
+    pub summary: SetSummary,
+    /// The elements in order.
+    pub elements: Vec<String>,
+}
+
+impl NamedSet {
+    fn summary(&self) -> SetSummary {
+        SetSummary {
+            name: self.config.name.clone(),
+            kind: self.content.kind().unwrap_or("empty"),
+            size: self.content.elements().count(),
+            file: self.config.file.as_ref().map(|file| file.path().to_owned()),
+        }
+    }
+
+    /// Returns at most `limit` elements, after the first `offset`.
+    #[must_use]
+    pub fn elements(&self, offset: usize, limit: usize) -> SetElements {
+        let elements = self.content.elements().skip(offset).take(limit).map(|it| it.to_string());
+        SetElements { summary: self.summary(), elements: elements.collect() }
+    }
+}
+
+impl ClusterClient {
+    /// Returns the sets in force.
+    ///
+    /// # Errors
+    /// If the cluster has no settings, or no node answers.
+    pub async fn sets(&self) -> Result<SetList, SettingsError> {
+        let settings = self.settings(None).await?;
+        let mut sets = Vec::new();
+        for config in chain_of(&settings.document)?.sets {
+            sets.push(self.with_content(settings.version, config).await?.summary());
+        }
+        Ok(SetList { version: settings.version, sets })
+    }
+
+    /// Returns the set with this name.
+    ///
+    /// # Errors
+    /// If there is none, or no node answers.
+    pub async fn named_set(&self, name: &str) -> Result<NamedSet, SettingsError> {
+        let settings = self.settings(None).await?;
+        let config = chain_of(&settings.document)?.sets.into_iter().find(|it| it.is_named(name));
+        let config = config.ok_or_else(|| SettingsError::NoSet(name.to_owned()))?;
+        self.with_content(settings.version, config).await
+    }
+
+    async fn with_content(
+        &self,
+        version: u64,
+        mut config: SetConfig,
+    ) -> Result<NamedSet, SettingsError> {
+        if let Some(file) = &mut config.file
+            && let Some(digest) = file.digest()
+        {
+            file.supply(&[self.fetch_file(digest).await?]);
+        }
+        let build = move || config.content().map(|content| NamedSet { version, config, content });
+        blocking(build).await.map_err(SettingsError::Set)
+    }
+}

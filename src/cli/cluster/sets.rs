@@ -1,0 +1,149 @@
+//! `nearstate sets`: shows and changes the named sets of addresses and ports.
+
+use super::Query;
+use super::config::{ApplyFlags, print_applied, printable};
+use crate::cli::CommandResult;
+use crate::cli::report_text::screen_width;
+use clap::{Args, Subcommand, ValueHint};
+use nearstate_api::SetChange;
+use nearstate_control::{RequestError, SetList, SettingsDocument, SettingsError};
+use nearstate_nf_node::config::files::{FileContent, SettingsFile};
+use nearstate_text::{Align, TextTable, grouped};
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+/// Tries of a change while other operators change the settings.
+const TRIES_MAX: usize = 16;
+
+/// The subcommands of `nearstate sets`.
+#[derive(Debug, Subcommand)]
+pub(in crate::cli) enum SetsCommand {
+    /// List the sets with their sizes
+    List(ListArgs),
+    /// Print the elements of a set in order; those that overlap or touch are joined
+    Show(SetArgs),
+    /// Ask whether a set has an address, a prefix or a port; the exit code tells
+    Test(TestArgs),
+    /// Add elements to a set, while packets flow
+    Add(ElementArgs),
+    /// Remove elements from a set, also if they are in its file or part of a prefix
+    Remove(ElementArgs),
+    /// Replace the file of a set; added and removed elements stay so
+    Load(LoadArgs),
+}
+
+/// The options of `nearstate sets list`.
+#[derive(Debug, Args)]
+pub(in crate::cli) struct ListArgs {
+    #[command(flatten)]
+    query: Query,
+}
+
+/// The options that name a set.
+#[derive(Debug, Args)]
+pub(in crate::cli) struct SetArgs {
+    #[command(flatten)]
+    query: Query,
+    /// The name of the set
+    #[arg(value_name = "SET")]
+    name: String,
+}
+
+/// The options of `nearstate sets test`.
+#[derive(Debug, Args)]
+pub(in crate::cli) struct TestArgs {
+    #[command(flatten)]
+    set: SetArgs,
+    /// An address, a prefix, a port or a range
+    element: String,
+}
+
+/// The options of `nearstate sets add` and `remove`.
+#[derive(Debug, Args)]
+pub(in crate::cli) struct ElementArgs {
+    #[command(flatten)]
+    set: SetArgs,
+    /// Addresses, prefixes, ports or ranges
+    #[arg(value_name = "ELEMENT", required = true)]
+    elements: Vec<String>,
+    #[command(flatten)]
+    how: ApplyFlags,
+}
+
+/// The options of `nearstate sets load`.
+#[derive(Debug, Args)]
+pub(in crate::cli) struct LoadArgs {
+    #[command(flatten)]
+    set: SetArgs,
+    /// A text file with elements
+    #[arg(value_hint = ValueHint::FilePath)]
+    file: PathBuf,
+    #[command(flatten)]
+    how: ApplyFlags,
+}
+
+/// Runs the command.
+pub(in crate::cli) async fn run(command: &SetsCommand) -> CommandResult {
+    let mut change = SetChange::default();
+    match command {
+        SetsCommand::List(ListArgs { query }) => {
+            query.print(&query.client()?.sets().await?, print_list);
+            Ok(ExitCode::SUCCESS)
+        }
+        SetsCommand::Show(SetArgs { query, name }) => {
+            let all = query.client()?.named_set(name).await?.elements(0, usize::MAX);
+            query.print(&all, |all| all.elements.iter().for_each(|element| println!("{element}")));
+            Ok(ExitCode::SUCCESS)
+        }
+        SetsCommand::Test(TestArgs { set: SetArgs { query, name }, element }) => {
+            let contains = query.client()?.named_set(name).await?.content.contains(element)?;
+            let text = format!("{element} is {}in {name}", if contains { "" } else { "not " });
+            query.print_line(&serde_json::json!({ "contains": contains }), &text);
+            Ok(if contains { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+        }
+        SetsCommand::Add(ElementArgs { set, elements, how }) => {
+            change.add.clone_from(elements);
+            apply(set, change, how).await
+        }
+        SetsCommand::Remove(ElementArgs { set, elements, how }) => {
+            change.remove.clone_from(elements);
+            apply(set, change, how).await
+        }
+        SetsCommand::Load(LoadArgs { set, file, how }) => {
+            change.file = Some(SettingsFile::new(file.to_string_lossy(), FileContent::read(file)?));
+            apply(set, change, how).await
+        }
+    }
+}
+
+async fn apply(set: &SetArgs, change: SetChange, how: &ApplyFlags) -> CommandResult {
+    let client = set.query.client()?;
+    let options = how.options();
+    for _ in 0..TRIES_MAX {
+        let base = client.settings(None).await?;
+        let text = change.clone().prepare(&client, &set.name).await?.apply_to(&base.document)?;
+        let document = SettingsDocument::parse(text.as_bytes())?.made_from_version(&base);
+        let applied = client.apply_settings(&document, &options).await;
+        let is_refused =
+            matches!(applied, Err(SettingsError::Request(RequestError::Refused { .. })));
+        if !is_refused || client.settings(None).await?.version == base.version {
+            print_applied(&client, &set.query, &options, &applied?).await;
+            return Ok(ExitCode::SUCCESS);
+        }
+    }
+    Err("the settings keep changing; try again".into())
+}
+
+fn print_list(list: &SetList) {
+    use Align::{Left, Right};
+    if list.sets.is_empty() {
+        return println!("no sets: add a [[chain.set]] with `nearstate config apply`");
+    }
+    let mut table =
+        TextTable::new(&[("set", Left), ("kind", Left), ("elements", Right), ("file", Left)]);
+    for set in &list.sets {
+        let file = printable(set.file.as_deref().unwrap_or("-"));
+        table.row(vec![set.name.clone(), set.kind.into(), grouped(set.size as u64), file], None);
+    }
+    print!("{}", table.render(screen_width()));
+}

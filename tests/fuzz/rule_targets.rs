@@ -1,0 +1,75 @@
+//! Files with firewall rules and with elements of sets, and the messages that carry files.
+
+use crate::engine::Target;
+use crate::seal;
+use nearstate_nf_node::config::chain::{ChainConfig, SetConfig};
+use nearstate_nf_node::config::dead_rules;
+use nearstate_nf_node::config::files::{FileContent, SettingsFile};
+use nearstate_nf_node::service::{FileMessage, FilePart};
+
+const RULE_LINES: &str = "# head\n\
+    reject in tcp,udp from not @a to ::/0 port { 1, 5-9 } log name x\n\
+    deny out icmp type !echo-reply to 10.0.0.1-10.0.0.9\nallow in proto 47 from 10.0.0.0/8\n";
+const ADDRESSES: &str = "10.0.0.0/8 ; one\r\n::/1, 192.0.2.1-192.0.2.9 # two\n";
+
+pub(crate) const RULES: Target = Target {
+    name: "rules",
+    samples: || vec![("rules", RULE_LINES.into())],
+    is_fresh: false,
+    read: read_rules,
+    seal: seal::nothing,
+};
+
+pub(crate) const SETS: Target = Target {
+    name: "sets",
+    samples: || vec![("addresses", ADDRESSES.into()), ("ports", "80;443\n1000-2000\n".into())],
+    read: read_set,
+    ..RULES
+};
+
+pub(crate) const FILE_MESSAGES: Target =
+    Target { name: "file-messages", samples: messages, read: read_message, ..RULES };
+
+fn file(bytes: &[u8]) -> Option<SettingsFile> {
+    FileContent::decode(bytes).ok().map(|content| SettingsFile::new("file", content))
+}
+
+fn set(bytes: &[u8]) -> SetConfig {
+    let mut set = SetConfig::default();
+    set.name = "a".to_owned();
+    set.file = file(bytes);
+    set
+}
+
+fn read_rules(bytes: &[u8]) -> bool {
+    let mut chain = ChainConfig::named(&["firewall"]).unwrap();
+    chain.sets.push(set(ADDRESSES.as_bytes()));
+    chain.firewall.get_or_insert_default().rules_file = file(bytes);
+    let Ok(rules) = chain.rule_set() else { return false };
+    assert!(dead_rules::warnings(&chain).len() <= rules.all().len());
+    !rules.all().is_empty()
+}
+
+fn read_set(bytes: &[u8]) -> bool {
+    let shown = |bytes: &[u8]| -> Option<String> {
+        Some(set(bytes).content().ok()?.elements().map(|it| it.to_string() + "\n").collect())
+    };
+    let Some(text) = shown(bytes) else { return false };
+    assert_eq!(shown(text.as_bytes()).as_ref(), Some(&text));
+    !text.is_empty()
+}
+
+fn messages() -> Vec<(&'static str, Vec<u8>)> {
+    let content = FileContent::new(ADDRESSES);
+    vec![
+        ("get", FileMessage::Get(content.digest(), 7).encode()),
+        ("part", FileMessage::Part(FilePart::of(&content, 7).unwrap()).encode()),
+        ("hold", FileMessage::Hold(content.digest()).encode()),
+    ]
+}
+
+fn read_message(bytes: &[u8]) -> bool {
+    let Some(message) = FileMessage::decode(bytes) else { return false };
+    assert_eq!(FileMessage::decode(&message.encode()), Some(message));
+    true
+}

@@ -1,0 +1,135 @@
+//! Large sets and many rules on real nodes: by commands and API, and over joins, restarts and
+//! backups.
+
+use super::{Client, cluster, cluster_of, output};
+use crate::backup::restore;
+use crate::process::{Node, Starting, form, join, start};
+use crate::sender::Sender;
+use crate::settings::{edit, host, refusal};
+use rustix::process::Signal;
+use serde_json::json;
+use std::fs;
+use std::net::Ipv4Addr;
+use std::path::Path;
+
+const SET: &str = "\n[[chain.set]]\nname = 'blocked' # by a job\nfile = 'blocked.txt'\n";
+
+fn address(number: u8) -> String {
+    host(number).address.ip().to_string()
+}
+
+/// Writes a list with one inside host, and this many other prefixes.
+fn write_list(directory: &Path, number: u8, others: u32) -> String {
+    let others =
+        (0..others).map(|at| format!("{}/24\n", Ipv4Addr::from_bits((64 << 24) + at * 512)));
+    let path = directory.join("blocked.txt");
+    fs::write(&path, others.collect::<String>() + &address(number)).unwrap();
+    path.display().to_string()
+}
+
+/// Returns the configuration of a founder that blocks host 1 by a file.
+fn founder(directory: &Path) -> String {
+    write_list(directory, 1, 0);
+    form(directory).replace("\"allow out any\"", "'deny out any from @blocked name list'") + SET
+}
+
+fn assert_blocks(node: &Node, number: u8) {
+    let mut sender = Sender::new(node);
+    sender.external_of(host(9));
+    sender.be_denied(host(number));
+}
+
+#[test]
+fn large_sets_and_many_rules_change_on_all_nodes() {
+    let scratch = tempfile::tempdir().unwrap();
+    let directory = scratch.path();
+    let all = cluster_of::<3>(directory, &founder(directory));
+    all.iter().for_each(|it| assert_blocks(&it.node, 1));
+    let node = &all[1].node;
+    Sender::new(node).external_of(host(2));
+    output(node, &format!("sets add blocked {} --and-open-flows", address(2)));
+    output(node, &format!("sets remove @Blocked {}", address(1)));
+    assert_blocks(&all[2].node, 2);
+    Sender::new(node).external_of(host(1));
+    assert_eq!(output(node, "sets show blocked"), address(2));
+    assert_eq!(node.run(&format!("sets test blocked {}", address(1))).status.code(), Some(1));
+    assert!(refusal(node, "sets add blocked 80").contains("needs a set of ports"));
+    assert_eq!(node.json("rules --used").1["rules"][0]["count"], 4);
+    let explained = node.run(&format!("explain udp {}:9 192.0.2.1:9 --side inside", address(2)));
+    let explained = String::from_utf8(explained.stdout).unwrap();
+    assert!(explained.contains("number 1: deny out any from @blocked"), "{explained}");
+    change_by_api(&all[2].client);
+
+    output(node, &format!("sets load blocked {}", write_list(directory, 3, 100_000)));
+    let rules = (1..10_000).map(|port| format!("deny out tcp port {port}\n"));
+    let last = format!("reject out udp from {} name last", address(4));
+    fs::write(directory.join("more"), rules.collect::<String>() + &last).unwrap();
+    let file = directory.join("edited");
+    edit(node, &file, "[chain.firewall]", "[chain.firewall]\nrules_file = 'more'");
+    output(node, &format!("config apply {}", file.display()));
+    for served in &all {
+        assert_blocks(&served.node, 3);
+        assert_blocks(&served.node, 4);
+    }
+    let listed = json!({ "position": 10_001, "rule": last, "name": "last", "count": 3 });
+    assert_eq!(node.json("rules last").1["rules"], json!([listed]));
+    assert!(output(node, "sets list").contains("100,001"));
+    output(node, "config revert 1");
+    assert_eq!(output(&all[2].node, "sets show blocked"), address(1));
+}
+
+fn change_by_api(client: &Client) {
+    let file = |content| client.send("PUT /v1/sets/blocked/file", &json!({ "content": content }));
+    file("192.0.2.0/30\nhost").assert_problem(422, "blocked.txt, line 2");
+    file("192.0.2.0/30\r\n").json(200);
+    client.send("POST /v1/sets/blocked", &json!({ "remove": ["192.0.2.2/31"] })).json(200);
+    assert_eq!(client.get("/v1/sets/blocked?offset=1")["elements"], json!(["192.0.2.0/31"]));
+    assert_eq!(client.get("/v1/sets")["sets"][0]["size"], 2);
+    assert_eq!(client.get("/v1/rules")["rules"][0]["name"], "list");
+    client.call("GET /v1/sets/other").assert_problem(404, "no set");
+    let page = String::from_utf8(client.call("GET /rules?filter=LIST").bytes(200)).unwrap();
+    assert!(page.contains("name list") && page.contains("blocked.txt"), "{page}");
+}
+
+#[test]
+fn files_survive_restarts_joins_and_backups() {
+    for durability in ["memory", "disk"] {
+        let scratch = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let [here, elsewhere] = scratch.each_ref().map(|it| it.path());
+        let config = format!("durability = '{durability}'\n{}", founder(here));
+        let mut node = start(here, "n1.toml", &config);
+        output(&node, &format!("sets load blocked {}", write_list(here, 2, 20_000)));
+        write_list(here, 3, 0);
+        node.end_by(Signal::TERM);
+        let node = start(here, "n1.toml", &config);
+        assert_blocks(&node, 2);
+        let backup = elsewhere.join("backup");
+        output(&node, &format!("backup {}", backup.display()));
+        drop(node);
+        let command = restore(elsewhere, &form(elsewhere), &backup);
+        let first = Starting::new(elsewhere, "n1.toml", command).ready();
+        assert_blocks(&start(elsewhere, "n2.toml", &join(elsewhere, "n2", &first.listen)), 2);
+    }
+}
+
+#[test]
+fn a_version_needs_its_files_on_a_majority() {
+    let scratch = tempfile::tempdir().unwrap();
+    let directory = scratch.path();
+    let all = cluster::<3>(directory);
+    let node = &all[0].node;
+    let cluster = crate::process::CLUSTER;
+    let obstacles = ["n2", "n3"].map(|name| directory.join(format!("{cluster}.{name}.files")));
+    obstacles.iter().for_each(|path| fs::write(path, "no directory").unwrap());
+    write_list(directory, 1, 0);
+    let file = directory.join("edited");
+    fs::write(&file, output(node, "config show") + SET).unwrap();
+    let apply = format!("config apply {}", file.display());
+    assert!(refusal(node, &apply).contains("cannot save a file"));
+    fs::remove_file(&obstacles[0]).unwrap();
+    let report = node.json(&apply).1;
+    assert!(report["version"] == 2 && report["warnings"].to_string().contains("n3"), "{report}");
+    output(node, "sets add blocked 192.0.2.1 192.0.2.9");
+    let shown = output(node, "config show");
+    assert!(shown.contains("# by a job") && shown.contains(r#"["192.0.2.1", "192.0.2.9"]"#));
+}
