@@ -8,12 +8,13 @@ use crate::extension::counts::LogLine;
 use crate::extension::pass::When;
 use crate::frame::Frame;
 use crate::packet::reset;
+use crate::pipe::fragments::Work;
 use crate::pipe::parking::Phase;
 use crate::pipe::{End, Output, Pipe, Stages, reason_of};
 use crate::state_access::StateAccess;
 use crate::verdict::DropReason;
 use nearstate_placement::{FlowTuple, Side};
-use nearstate_store::{Condition, Outcome, Time};
+use nearstate_store::{Condition, Outcome, Refusal, Time};
 
 impl Extension {
     /// Adds the counts of a pass, and writes its log lines.
@@ -69,6 +70,10 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let seat = Seat::Parked(place);
         let Some(extension) = &mut self.extension else { return false };
         let pass = extension.pass(seat);
+        // New settings have replaced the function that asked, so the packet asks again.
+        if !pass.is_submitted && outcome == Outcome::Refused(Refusal::QuotaReached) {
+            return self.parking.get_mut(place).arrived.work != Work::PcpRequest;
+        }
         // A decided pass belongs to a first fragment, which now changes the record of its datagram.
         if !core::mem::take(&mut pass.is_submitted) || pass.decision.is_some() {
             return false;
