@@ -88,6 +88,7 @@ pub use live::drops::{DropList, RecentDrop};
 pub use live::flows::{FlowList, LiveFlow};
 pub use live::loads::{ClusterLoad, NodeLoad};
 pub use live::mappings::MappingPage;
+pub use live::meter::{MeterCount, MeterReport};
 pub use live::top::{TopReport, TopWatch};
 pub use nat::mappings::{MappingList, MappingPages, NatMapping};
 pub use nat::pools::{BlockUse, ClosingAddress, PoolUse, PoolsReport, PortsByProtocol};

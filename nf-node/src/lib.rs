@@ -32,6 +32,7 @@ pub use counters::{CounterSnapshot, Counters, Event};
 pub use earlier_paths::*;
 pub use frame::{Burst, Frame, FramePool};
 pub use functions::guards::LimitUnit;
+pub use functions::meter::MeterReading;
 pub use nf::{Changes, NetworkFunction, Packet};
 pub use pipe::{Pipe, PipeSettings, Stages, SteeredChain};
 pub use port::Port;

@@ -125,6 +125,8 @@ enum Command {
     Nf(nf::NfCommand),
     /// Show the health and the open connections of the load balancer's backends
     Backends(backends::BackendsArgs),
+    /// Show the packets and bytes that the meter has counted, by class and host
+    Meter(flow::meter::MeterArgs),
     /// Follow new flows, dropped packets, or the busiest nodes, flows and hosts
     #[command(subcommand)]
     Watch(watch::WatchCommand),
@@ -213,6 +215,7 @@ pub(crate) fn main() -> ExitCode {
         Command::Nf(command) => block_on(nf::run(&command)),
         Command::Nat(command) => block_on(nat::run(&command)),
         Command::Backends(args) => block_on(backends::run(&args)),
+        Command::Meter(args) => block_on(flow::meter::run(&args)),
         Command::Watch(command) => block_on(watch::run(&command)),
         Command::Explain(args) => block_on(explain::run(&args)),
         Command::End(args) => block_on(end::run(&args)),

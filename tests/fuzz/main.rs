@@ -18,6 +18,7 @@ mod record_targets;
 mod router_targets;
 mod rule_targets;
 mod seal;
+mod small_function_targets;
 mod store_targets;
 mod way_targets;
 mod wire_targets;
@@ -64,6 +65,7 @@ targets! {
     node_steering: node_targets::NODE_STEERING;
     drained_ports: node_targets::DRAINED_PORTS;
     placement: node_targets::PLACEMENT;
+    rates: small_function_targets::RATES;
     kernel_flows: node_targets::KERNEL_FLOWS;
     records: record_targets::RECORDS;
     live_messages: live_targets::LIVE_MESSAGES;

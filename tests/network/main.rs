@@ -21,6 +21,7 @@ mod offload;
 mod order;
 mod ports;
 mod prometheus;
+mod rate_limit;
 mod refusals;
 mod rig;
 mod steering;

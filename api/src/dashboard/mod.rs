@@ -46,6 +46,7 @@ pub(crate) fn router() -> Router<Api> {
         .route("/backends", get(backends::show))
         .route("/rules", get(rules::show))
         .route("/capacity", get(capacity::show))
+        .route("/meter", get(pages::meter::show))
         .route("/timeline", get(timeline::show))
         .route("/settings", get(settings::show).post(settings::submit))
         .route("/settings/confirm", post(settings::confirm))

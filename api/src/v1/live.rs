@@ -1,13 +1,13 @@
 //! What the cluster does right now: its load, its backends, its flows, and dropped packets.
 
-use super::input::{Query, page_size, parse};
+use super::input::{Query, page_size, parse, parse_optional};
 use crate::access::Caller;
 use crate::problem::Problem;
 use crate::state::Api;
 use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use nearstate_control::{BackendsReport, ClusterLoad, DropList, FlowList};
+use nearstate_control::{BackendsReport, ClusterLoad, DropList, FlowList, MeterReport};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
@@ -19,6 +19,7 @@ pub(super) fn routes() -> OpenApiRouter<Api> {
         .routes(routes!(list_backends))
         .routes(routes!(list_flows))
         .routes(routes!(list_drops))
+        .routes(routes!(get_meter))
 }
 
 /// Shows the busy share of each node's pipes, and its rates of packets and drops.
@@ -81,4 +82,29 @@ async fn list_drops(
     let limit = page_size(query.limit)?;
     let (filter, cursor) = (parse("filter", &query.filter)?, parse("cursor", &query.cursor)?);
     Ok(Json(api.paced(&caller, api.client().recent_drops(&filter, &cursor, limit)).await??))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct MeterQuery {
+    /// Only this host.
+    #[param(example = "10.0.0.7")]
+    host: Option<String>,
+    /// Most hosts in the report.
+    #[param(minimum = 1, maximum = 1000, default = 100)]
+    limit: Option<usize>,
+}
+
+/// Shows the packets and bytes that the meter has counted, by class and host.
+#[utoipa::path(
+    get, path = "/v1/meter", params(MeterQuery), responses((status = OK, body = MeterReport))
+)]
+async fn get_meter(
+    State(api): State<Api>,
+    caller: Caller,
+    Query(query): Query<MeterQuery>,
+) -> Result<Json<MeterReport>, Problem> {
+    let (host, limit) = (parse_optional("host", query.host.as_deref())?, page_size(query.limit)?);
+    Ok(Json(api.paced(&caller, api.client().meter()).await??.narrowed(host, limit)))
 }

@@ -29,8 +29,8 @@ pub struct MappingPage {
     pub no_answer: Vec<ShardId>,
 }
 
-/// A [`LiveQuestion::Mappings`], which has the answer of a store.
-struct PacedScan(LiveQuestion);
+/// A [`LiveQuestion`] that has the answer of a store.
+pub(super) struct PacedScan(pub(super) LiveQuestion);
 
 impl Message for PacedScan {
     type Answer = StoreResponse;

@@ -1,7 +1,7 @@
 //! What a cluster does right now: the load of its nodes, dropped packets, flows and counters.
 //!
-//! No operation changes anything, and each call causes a bounded amount of work. Nodes of earlier
-//! releases refuse the questions, and reports name them as without data.
+//! Apart from `meter`, no call changes anything, and each causes a bounded amount of work. Nodes of
+//! earlier releases refuse the questions, and reports name them as without data.
 
 pub(crate) mod counters;
 pub(crate) mod cursor;
@@ -9,6 +9,7 @@ pub(crate) mod drops;
 pub(crate) mod flows;
 pub(crate) mod loads;
 pub(crate) mod mappings;
+pub(crate) mod meter;
 pub(crate) mod top;
 
 use crate::client::{ANSWER_TIMEOUT, ClusterClient, Message, Peer, RequestError, To};

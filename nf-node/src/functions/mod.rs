@@ -3,9 +3,12 @@
 pub(crate) mod balancer;
 mod branches;
 mod built_in;
+pub(crate) mod classifier;
 mod expected;
 mod ftp;
 pub(crate) mod guards;
+pub(crate) mod meter;
+mod rate_limiter;
 mod rules;
 mod source_nat;
 mod tftp;
@@ -31,4 +34,8 @@ pub(crate) static SHIPPED: &[&Definition] = &[
     &source_nat::SOURCE_NAT,
     &guards::HALF_OPEN,
     &branches::BRANCHES,
+    // The small functions wrap nothing.
+    &classifier::CLASSIFIER,
+    &rate_limiter::RATE_LIMITER,
+    &meter::METER,
 ];

@@ -4,6 +4,7 @@ mod arguments;
 mod capture_packet;
 pub(super) mod end;
 pub(super) mod explain;
+pub(super) mod meter;
 pub(super) mod trace;
 
 pub(super) use arguments::FlowArgs;

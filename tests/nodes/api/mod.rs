@@ -6,6 +6,7 @@ mod dashboard;
 mod failures;
 mod http;
 mod many_flows;
+mod meter;
 mod reports;
 mod rules;
 mod schema;

@@ -184,6 +184,7 @@ fn description(report: &FunctionReport) -> Markup {
         section.card {
             .row.spread { h2 { (report.name) } a.button.small href=(PATH) { "All functions" } }
             p { (prose(report.summary)) " Its settings are " code { "[" (report.table) "]" } "." }
+            @if report.name == "meter" { p { a href="/meter" { "Packets and bytes by class" } } }
             (command(&format!("nearstate nf show {}", report.name)))
         }
         (terms("Parts", &report.parts))

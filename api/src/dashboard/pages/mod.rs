@@ -7,6 +7,7 @@ mod filters;
 pub(super) mod flows;
 pub(super) mod functions;
 pub(super) mod map;
+pub(super) mod meter;
 mod nodes;
 pub(super) mod overview;
 pub(super) mod placement;

@@ -13,7 +13,7 @@ use crate::nf::mapping_life::Life;
 use crate::nf::state_key::{self, KeyKind};
 use crate::nf::tcp_state::TcpState;
 use crate::service::messages::filter::{Filter, Subject};
-use crate::service::messages::live::{FlowRecord, FlowsPiece, MappingFilter, TOP_MAX, TopHost};
+use crate::service::messages::live::{FlowRecord, FlowsPiece, TOP_MAX, TopHost};
 use core::cmp::Reverse;
 use nearstate_placement::Side;
 use nearstate_placement::steering::ip_protocol::has_ports;
@@ -184,21 +184,20 @@ impl FlowScan {
     }
 }
 
-/// Returns the entries of the first mappings, up to a limit above 0, and the next part's start.
-pub(super) fn mappings(
+/// Returns the first wanted entries, up to a limit above 0, and the next part's start.
+pub(super) fn entries(
     table: &TableReader,
-    filter: &MappingFilter,
+    is_wanted: impl Fn(&ScannedEntry) -> bool,
     mut from: u32,
     limit: usize,
     has_time: impl Fn() -> bool,
 ) -> (Vec<ScannedEntry>, Option<u32>) {
-    let is_wanted = |it: &ScannedEntry| filter.select(&it.key, &it.entry.value).is_some();
     let mut found = Vec::new();
     loop {
         let entries_max = STEP_ENTRIES.min(limit - found.len());
         let scan = TableScan { from, entries_max, cells_max: STEP_CELLS, slot: None };
         let (entries, next) = scan.run(table);
-        found.extend(entries.into_iter().filter(is_wanted));
+        found.extend(entries.into_iter().filter(&is_wanted));
         match next {
             Some(next) if found.len() < limit && has_time() => from = next,
             _ => return (found, next),

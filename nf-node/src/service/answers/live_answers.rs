@@ -1,9 +1,10 @@
 //! Answers questions about the present load, drops and flows of this node.
 
-use super::flow_scan::{FlowScan, Functions, address, mappings};
+use super::flow_scan::{FlowScan, Functions, address, entries};
 use super::function_answers;
 use super::store_answers::scan_piece;
 use crate::config::router::side_name;
+use crate::functions::meter::MeterReading;
 use crate::pipe::drop_log::{DropLog, NamedDrop};
 use crate::service::backends::census;
 use crate::service::messages::filter::{Filter, Subject};
@@ -18,7 +19,7 @@ use nearstate_placement::Side;
 use nearstate_placement::messages::api::Response;
 use nearstate_placement::messages::store_api::StoreResponse;
 use nearstate_store::host::clock::boot_now;
-use nearstate_store::{ShardId, Time};
+use nearstate_store::{ScannedEntry, ShardId, Time};
 use std::sync::Arc;
 
 /// Returns the encoded answer.
@@ -58,16 +59,32 @@ pub(super) async fn answer(state: &NodeState, question: LiveQuestion) -> Result<
             Ok(LiveAnswer::FunctionKeys(function_answers::keys(state, ends).await?).encode())
         }
         LiveQuestion::Mappings { filter, shard, from, limit } => {
-            let (shard, limit) = (ShardId(shard), limit.clamp(1, LIST_MAX));
-            let local = replica(state, shard)?;
-            let list = move |end| {
-                let has_time = || boot_now() < end;
-                let (found, next) = mappings(&local.reader, &filter, from, limit, has_time);
-                Response::Store(StoreResponse::Scan(Some(scan_piece(shard, &local, found, next))))
-            };
-            scans.run(move |end| list(end).encode()).await
+            let is_wanted =
+                move |it: &ScannedEntry| filter.select(&it.key, &it.entry.value).is_some();
+            scan_entries(state, ShardId(shard), from, limit.clamp(1, LIST_MAX), is_wanted).await
+        }
+        LiveQuestion::Meter { shard, from } => {
+            let is_wanted =
+                |it: &ScannedEntry| MeterReading::of(&it.key, &it.entry.value).is_some();
+            scan_entries(state, ShardId(shard), from, LIST_MAX, is_wanted).await
         }
     }
+}
+
+/// Answers with the wanted entries in the next part of a table.
+async fn scan_entries(
+    state: &NodeState,
+    shard: ShardId,
+    from: u32,
+    limit: usize,
+    is_wanted: impl Fn(&ScannedEntry) -> bool + Send + 'static,
+) -> Result<Vec<u8>, Refusal> {
+    let local = replica(state, shard)?;
+    let list = move |end| {
+        let (found, next) = entries(&local.reader, is_wanted, from, limit, || boot_now() < end);
+        Response::Store(StoreResponse::Scan(Some(scan_piece(shard, &local, found, next))))
+    };
+    state.load.scans.run(move |end| list(end).encode()).await
 }
 
 fn replica(state: &NodeState, shard: ShardId) -> Result<LocalShard, Refusal> {

@@ -63,6 +63,13 @@ pub enum LiveQuestion {
         /// 0, or [`FlowsPiece::next`] of the last answer.
         from: u32,
     },
+    /// Asks for the entries of the meter in such a part. The answer is that to a store's `Scan`.
+    Meter {
+        /// The shard.
+        shard: u16,
+        /// The first cell.
+        from: u32,
+    },
     /// Asks for the entries of mappings in such a part. The answer is that to a store's `Scan`.
     Mappings {
         /// The mappings to list.

@@ -126,6 +126,10 @@ families! {
     BackendWeight: Gauge "nearstate_backend_weight" ["service", "backend"],
     /// Whether all backends of a service that have a weight are down.
     ServiceDown: Gauge "nearstate_service_down" ["service"],
+    /// Packets that a meter by class has counted, in the shards that this node owns.
+    MeterPackets: Counter "nearstate_meter_packets_total" ["class", "direction", "shard"],
+    /// The bytes of the packets that the meter has counted.
+    MeterBytes: Counter "nearstate_meter_bytes_total" ["class", "direction", "shard"],
     /// Blocks of external ports in the shards that this node owns.
     PortBlocks: Gauge "nearstate_port_blocks" ["pool", "shard"],
     /// Blocks of external ports that hosts have, in the shards that this node owns.

@@ -8,6 +8,7 @@ mod families;
 mod function_series;
 #[cfg(test)]
 mod manual_test;
+mod meter_series;
 mod probes;
 mod scrape;
 mod server;

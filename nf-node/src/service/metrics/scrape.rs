@@ -8,6 +8,7 @@ use super::function_series;
 use crate::commit_times::{self, BOUNDS_NS, Cumulative};
 use crate::config::router::side_name;
 use crate::counters::{CountKind, EMPTY_FILL_RINGS, Event};
+use crate::functions::classifier::direction_of;
 use crate::kernel_path::OffReason;
 use crate::service::answers::counts::{KERNEL_COUNTS, NodeCounts, PIPE_COUNTS};
 use crate::service::answers::{status, store_answers};
@@ -59,6 +60,11 @@ impl Sources<'_> {
             {
                 held.pools.iter().for_each(|pool| scrape.add_pool(shard.shard, pool));
             }
+        }
+        for (shard, total) in super::meter_series::of(state).await {
+            let labels: [&dyn Display; 3] = [&total.class, &direction_of(total.side), &shard.0];
+            scrape.add(Family::MeterPackets, &labels, total.packets);
+            scrape.add(Family::MeterBytes, &labels, total.bytes);
         }
         scrape.add_map(&map, is_heard);
         super::backends::add_to(&mut scrape, state).await;

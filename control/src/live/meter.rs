@@ -1,0 +1,158 @@
+//! Reads and resets the counts of the meter. Both search all tables, at the pace of their owners.
+
+use super::mappings::PacedScan;
+use super::owner_of;
+use crate::client::{ClusterClient, RequestError, To};
+use crate::numbers;
+use crate::store::requests::{OwnedShard, flow_shards};
+use core::cmp::Reverse;
+use nearstate_nf_node::MeterReading;
+use nearstate_nf_node::service::live::LiveQuestion;
+use nearstate_placement::limits::END_KEYS_MAX;
+use nearstate_placement::messages::store_api::{StoreRequest, StoreResponse};
+use nearstate_placement::{Member, Side};
+use nearstate_store::{Key, ShardId};
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use utoipa::ToSchema;
+
+/// The traffic of a class, or of one host in it. Packets from inside go out.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct MeterCount {
+    /// The name of the class.
+    pub class: String,
+    /// The host, or `None` for the whole class.
+    #[schema(value_type = Option<String>)]
+    pub host: Option<IpAddr>,
+    /// Packets from inside.
+    pub packets_out: u64,
+    /// Their bytes, with the Ethernet headers.
+    pub bytes_out: u64,
+    /// Packets from outside.
+    pub packets_in: u64,
+    /// Their bytes, with the Ethernet headers.
+    pub bytes_in: u64,
+}
+
+/// What the meter has counted, up to about 8 s ago.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct MeterReport {
+    /// The totals of the classes, by name.
+    pub classes: Vec<MeterCount>,
+    /// The hosts, with the most bytes first.
+    pub hosts: Vec<MeterCount>,
+    /// Whether the list of hosts is complete.
+    pub is_all: bool,
+    /// Shards for which the owner did not answer.
+    #[serde(serialize_with = "numbers::shards")]
+    #[schema(value_type = Vec<u16>)]
+    pub no_answer: Vec<ShardId>,
+}
+
+type Readings = BTreeMap<Key, MeterReading>;
+
+impl MeterCount {
+    const fn add(&mut self, reading: &MeterReading) {
+        let (packets, bytes) = match reading.side {
+            Side::Inside => (&mut self.packets_out, &mut self.bytes_out),
+            Side::Outside => (&mut self.packets_in, &mut self.bytes_in),
+        };
+        *packets = packets.saturating_add(reading.packets);
+        *bytes = bytes.saturating_add(reading.bytes);
+    }
+}
+
+impl MeterReport {
+    fn new(readings: &Readings, no_answer: Vec<ShardId>) -> Self {
+        let mut sums = BTreeMap::new();
+        for reading in readings.values() {
+            for host in [None].into_iter().chain(reading.host.map(Some)) {
+                let new =
+                    || MeterCount { class: reading.class.clone(), host, ..Default::default() };
+                sums.entry((&reading.class, host)).or_insert_with(new).add(reading);
+            }
+        }
+        let (classes, mut hosts): (Vec<_>, _) =
+            sums.into_values().partition(|it| it.host.is_none());
+        hosts.sort_by_key(|it| Reverse(it.bytes_out.saturating_add(it.bytes_in)));
+        Self { classes, hosts, is_all: true, no_answer }
+    }
+
+    /// Keeps only the counts of one host, if given, and at most `limit` counts of hosts.
+    #[must_use]
+    pub fn narrowed(mut self, host: Option<IpAddr>, limit: usize) -> Self {
+        self.hosts.retain(|count| host.is_none() || count.host == host);
+        self.is_all &= self.hosts.len() <= limit;
+        self.hosts.truncate(limit);
+        self
+    }
+}
+
+impl ClusterClient {
+    /// Returns the counts of all classes and hosts.
+    ///
+    /// # Errors
+    /// If no node answers.
+    pub async fn meter(&self) -> Result<MeterReport, RequestError> {
+        self.collect_meter(false).await
+    }
+
+    /// Returns the counts, and deletes them. Packets of the last seconds are then in no report.
+    ///
+    /// # Errors
+    /// If no node answers.
+    pub async fn reset_meter(&self) -> Result<MeterReport, RequestError> {
+        self.collect_meter(true).await
+    }
+
+    async fn collect_meter(&self, resets: bool) -> Result<MeterReport, RequestError> {
+        let map = self.map().await?;
+        let (mut all, mut no_answer) = (Readings::new(), Vec::new());
+        for OwnedShard { shard, .. } in flow_shards(&map) {
+            let mut is_done = false;
+            if let Some(owner) = owner_of(&map, shard)
+                && let Some(readings) = self.readings_at(owner, shard).await
+            {
+                is_done = !resets || self.end_readings(owner, shard, &readings).await;
+                all.extend(readings);
+            }
+            no_answer.extend((!is_done).then_some(shard));
+        }
+        Ok(MeterReport::new(&all, no_answer))
+    }
+
+    async fn readings_at(&self, owner: &Member, shard: ShardId) -> Option<Readings> {
+        let (mut readings, mut next) = (Readings::new(), Some(0));
+        while let Some(from) = next {
+            let question = PacedScan(LiveQuestion::Meter { shard: shard.0, from });
+            let reply = self.send(To::member(owner), &question).await.ok()?;
+            let StoreResponse::Scan(Some(piece)) = reply.answer else { return None };
+            for held in piece.entries {
+                readings.insert(held.key, MeterReading::of(&held.key, &held.value)?);
+            }
+            next = piece.next.filter(|next| *next > from);
+        }
+        Some(readings)
+    }
+
+    /// Returns whether the owner has taken all requests.
+    async fn end_readings(&self, owner: &Member, shard: ShardId, readings: &Readings) -> bool {
+        let (hosts, classes): (Vec<Key>, _) =
+            readings.keys().partition(|key| readings[*key].host.is_some());
+        // An ending host adds to its class. One that has returned meanwhile must end once more, so
+        // that it creates the entry of its class again.
+        for keys in [&hosts, &classes, &hosts] {
+            for keys in keys.chunks(END_KEYS_MAX) {
+                let request = StoreRequest::End { shard, keys: keys.to_vec() };
+                let reply = self.send(To::member(owner), &request).await;
+                if !reply.is_ok_and(|reply| reply.answer == StoreResponse::Ended(true)) {
+                    return false;
+                }
+            }
+        }
+        true
+    }
+}

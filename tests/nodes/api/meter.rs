@@ -1,0 +1,43 @@
+//! Reads the meter of a real node by command, API, dashboard and metrics.
+
+use super::{Client, eventually, output};
+use crate::outputs::request;
+use crate::process::{form, own_address, start};
+use crate::sender::Sender;
+use crate::settings::edit;
+use nearstate_store::Endpoint;
+
+#[test]
+fn counts_are_seen_everywhere_until_their_reset() {
+    let (scratch, ip) = (tempfile::tempdir().unwrap(), own_address());
+    let chain = form(scratch.path()).replace(r#"["firewall""#, r#"["meter", "firewall""#);
+    let config = format!(
+        "metrics = '{ip}:9464'\n{chain}\n[chain.meter]\nper = 'inside-host'\n\
+         [api]\nlisten = '{ip}:8443'\ntls = 'off'"
+    );
+    let node = start(scratch.path(), "n1.toml", &config);
+    let mut sender = Sender::new(&node);
+    let send = |host| sender.external_of(Endpoint::v4([10, 0, 0, host], 4000));
+    let external = [1, 2, 2].map(send)[0];
+    let file = scratch.path().join("settings.toml");
+    edit(&node, &file, "inside-host", "class");
+    output(&node, &format!("config apply {}", file.display()));
+    eventually(|| sender.answer(external).ok());
+
+    // A sender repeats a packet that a busy node has dropped, perhaps after counting it.
+    let report = eventually(|| {
+        let report = node.json("meter --limit 1").1;
+        let has = |key, least| report["classes"][0][key].as_u64() >= Some(least);
+        (has("packets_out", 3) && has("packets_in", 1)).then_some(report)
+    });
+    assert!(report["hosts"][1].is_null() && report["is_all"] == false, "{report}");
+    let client = Client::new(&format!("{ip}:8443")).with_token(&output(&node, "token create eye"));
+    client.wait_until_served();
+    assert_eq!(client.get("/v1/meter?host=10.0.0.1")["hosts"][0]["host"], "10.0.0.1");
+    assert!(String::from_utf8_lossy(&client.call("GET /meter").bytes(200)).contains("10.0.0.2"));
+    let series = r#"nearstate_meter_packets_total{class="all",direction="in",shard="#;
+    eventually(|| request(&format!("{ip}:9464"), "GET /metrics").contains(series).then_some(()));
+
+    assert!(output(&node, "meter --reset").contains("10.0.0.2"));
+    assert!(output(&node, "meter").starts_with("no counts"));
+}
