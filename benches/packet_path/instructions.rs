@@ -8,6 +8,7 @@
 //! because reading it is not part of a packet and callgrind cannot run every clock. At its owner
 //! the store only adds a check of the lease.
 
+use crate::interface::{BEHIND, FIREWALL, LIMITED};
 use crate::report::Report;
 use nearstate_lab::packet_path::function::{Function, NAT44};
 use nearstate_lab::packet_path::loopback::{Loopback, open, push_all};
@@ -51,7 +52,7 @@ pub(crate) fn probe(
     let others = function.packets(others);
     let (chain, shape) = function.chain(most, shape)?;
     let mut loopback = Loopback::new(&chain, baseline(&shape)?, shape.capacity, standing_still);
-    open(&mut loopback, &traffic, 0, traffic.len());
+    push_all(&mut loopback, &traffic, 0, traffic.len());
     open(&mut loopback, &others, 0, flows.saturating_sub(FLOWS) as usize);
     push_all(&mut loopback, &traffic, 0, packets as usize);
     Ok(())
@@ -69,8 +70,18 @@ pub(crate) fn hold(report: &mut Report, functions: &[Function]) -> Result<(), Bo
         (name, function, PACKETS, most.expect("each function has a limit").1)
     });
     let new = ("nat44_new_instructions".to_owned(), NAT44, NEW_FLOWS, NEW_MAX);
+    // These rows are for comparisons, and have no limit.
+    let compared = [
+        (LIMITED, "", PACKETS),
+        (BEHIND, "", PACKETS),
+        (FIREWALL, "_new", NEW_FLOWS),
+        (BEHIND, "_new", NEW_FLOWS),
+    ];
+    let compared = compared.map(|(function, kind, probes)| {
+        (format!("{}{kind}_instructions", function.name), function, probes, f64::INFINITY)
+    });
     let mut over = vec![];
-    for (name, function, [few, many], most) in each.chain([new]) {
+    for (name, function, [few, many], most) in each.chain([new]).chain(compared) {
         if !report.wants(&name) {
             continue;
         }

@@ -7,7 +7,8 @@
 //!
 //! Each kind of traffic has its own file: 64-byte packets of uniform flows (`uniform`), new flows
 //! (`new_flows`), three packet lengths (`imix`), IPv6 and fragments (`packet_kinds`), a capture
-//! (`trace`), and frames that wait in the ring of a port (`ports`).
+//! (`trace`), and frames that wait in the ring of a port (`ports`). `interface` has the rate
+//! limiter, and a function behind the public interface.
 //!
 //! `cargo bench --bench packet_path [-- --quick] [--only nat44_64k] [--json FILE]`. With
 //! `--instructions` it counts instructions per packet instead, and fails if they exceed their limit
@@ -17,6 +18,7 @@ mod allocations;
 mod calibration;
 mod imix;
 mod instructions;
+mod interface;
 mod measured;
 mod memory;
 mod new_flows;
@@ -47,6 +49,7 @@ const INSTRUCTIONS: (&str, &str) =
     ("--instructions", "count instructions a packet instead, and fail if they are too many");
 
 fn main() -> Result<(), Box<dyn Error>> {
+    nearstate_nf_node::extension::register(&interface::OWN_FIREWALL)?;
     let mut arguments = std::env::args().skip(1).peekable();
     if arguments.next_if(|first| first == replica::ARGUMENT).is_some() {
         return replica::run(arguments);
@@ -82,6 +85,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     new_flows::run(&mut rows)?;
     store_threads::run(&mut rows)?;
     rules::run(&mut rows)?;
+    interface::run(&mut rows)?;
     imix::run(&mut rows)?;
     ports::run(&mut rows)?;
     trace::run(&mut rows)?;
@@ -96,7 +100,8 @@ fn probe(mut arguments: impl Iterator<Item = String>) -> Result<(), Box<dyn Erro
     let mut number =
         || Ok::<_, Box<dyn Error>>(arguments.next().ok_or("a number is missing")?.parse()?);
     let counts = [number()?, number()?];
-    let function = FUNCTIONS.iter().find(|function| function.name == name);
+    let mut all = FUNCTIONS.iter().chain([interface::LIMITED, interface::BEHIND]);
+    let function = all.find(|function| function.name == name);
     let function = function.ok_or("there is no such function")?;
     let directory = Rows::directory()?;
     instructions::probe(function, tables::shape(directory.path().join("probe")), counts)

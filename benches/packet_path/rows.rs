@@ -17,6 +17,8 @@ const AIMS: &[(&str, f64)] = &[
     ("nat44_new_baseline_mops", 1.5),
     ("nat44_new_3r_kops", 500.0),
 ];
+/// Minimum targets for all rows with these beginnings.
+const GROUP_AIMS: [(&str, f64); 2] = [("limiter_", 0.85), ("interface_", 0.9)];
 /// Target for the ratio of each owner-local NAT44 row to its baseline.
 const OF_BASELINE: f64 = 0.95;
 /// Speeds of VPP's NAT44-ED on an AMD EPYC, and the factors by which these rows aim to exceed them
@@ -109,5 +111,6 @@ impl Rows {
 fn aim_of(name: &str) -> Option<f64> {
     let is_ratio = name.starts_with("nat44_") && name.ends_with("_of_baseline");
     let found = AIMS.iter().find(|(row, _)| *row == name).map(|(_, aim)| *aim);
-    found.or(is_ratio.then_some(OF_BASELINE))
+    let of_group = GROUP_AIMS.iter().find(|(start, _)| name.starts_with(start));
+    found.or(of_group.map(|(_, aim)| *aim)).or(is_ratio.then_some(OF_BASELINE))
 }
