@@ -133,7 +133,8 @@ const LAYERS: &[(&str, Layers)] = &[
             ("world", &[]),
             ("traffic", &["evidence"]),
             ("processes", &["evidence", "world", "traffic"]),
-            ("cluster", &["evidence", "world", "traffic", "processes"]),
+            ("functions", &["evidence", "traffic"]),
+            ("cluster", &["evidence", "world", "traffic", "processes", "functions"]),
         ],
     ),
     (

@@ -20,4 +20,4 @@ pub use demo::{
 pub use network::{
     Experiment, Lab, LabConfig, LabConfigError, LabError, LabReport, RunOptions, System, Turn,
 };
-pub use simulations::{Totals, open_recording, simulate_all};
+pub use simulations::{Totals, open_recording, simulate_all, simulate_each};

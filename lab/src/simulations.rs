@@ -84,6 +84,18 @@ pub fn simulate_all(
     options: &Options,
     report: &(dyn Fn(u64, &Outcome, &Totals) + Sync),
 ) -> std::io::Result<Totals> {
+    simulate_each(seeds, &|seed| simulate(seed, options), report)
+}
+
+/// Does [`simulate_all`] with any simulation of a seed.
+///
+/// # Errors
+/// If a simulation fails.
+pub fn simulate_each(
+    seeds: Range<u64>,
+    simulate: &(dyn Fn(u64) -> std::io::Result<Outcome> + Sync),
+    report: &(dyn Fn(u64, &Outcome, &Totals) + Sync),
+) -> std::io::Result<Totals> {
     let next = AtomicU64::new(seeds.start);
     let totals = Mutex::new(Ok(Totals::default()));
     let work = || {
@@ -92,7 +104,7 @@ pub fn simulate_all(
             if !seeds.contains(&seed) {
                 return;
             }
-            let simulated = catch_unwind(AssertUnwindSafe(|| simulate(seed, options)));
+            let simulated = catch_unwind(AssertUnwindSafe(|| simulate(seed)));
             let outcome = simulated.unwrap_or_else(|panic| {
                 println!("seed {seed}: a process panicked");
                 resume_unwind(panic)

@@ -13,6 +13,7 @@ pub mod client;
 mod cluster;
 pub mod dice;
 pub mod evidence;
+mod functions;
 mod log;
 mod processes;
 pub mod replica;
@@ -22,6 +23,7 @@ mod world;
 
 use client::Habits;
 pub use cluster::Outcome;
+pub use functions::FunctionScenario;
 pub use traffic::recording::Recording;
 pub use world::fault_targets::Aim;
 pub use world::faults::{Counts, Kind};
@@ -79,7 +81,7 @@ impl Default for Options {
 /// Fails if no temporary directory can be created for the tables.
 pub fn simulate(seed: u64, options: &Options) -> std::io::Result<Outcome> {
     let regions = tempfile::tempdir()?;
-    Ok(cluster::Cluster::new(dice::Dice::new(seed), regions.path(), options).run())
+    Ok(cluster::Cluster::new(dice::Dice::new(seed), regions.path(), options, None).run())
 }
 
 /// Runs a simulation in which operators also change failure domains, drains and chosen owners.
@@ -88,9 +90,27 @@ pub fn simulate(seed: u64, options: &Options) -> std::io::Result<Outcome> {
 /// As [`simulate`].
 pub fn simulate_with_placement(seed: u64, options: &Options) -> std::io::Result<Outcome> {
     let regions = tempfile::tempdir()?;
-    let mut cluster = cluster::Cluster::new(dice::Dice::new(seed), regions.path(), options);
+    let mut cluster = cluster::Cluster::new(dice::Dice::new(seed), regions.path(), options, None);
     cluster.changes_placement = true;
     Ok(cluster.run())
+}
+
+/// Runs a simulation with the settings and packets of a function's scenario.
+///
+/// The options `profile` and `recording` have no effect. [`Aim::Upgrades`] becomes
+/// [`Aim::Anything`], and [`Aim::Operators`] gets durable nodes.
+///
+/// # Errors
+/// As [`simulate`].
+pub fn simulate_function(
+    seed: u64,
+    options: &Options,
+    scenario: FunctionScenario,
+) -> std::io::Result<Outcome> {
+    let regions = tempfile::tempdir()?;
+    let options = cluster::options_for_functions(seed, options);
+    let play = functions::Play::new(scenario, dice::Dice::new(!seed));
+    Ok(cluster::Cluster::new(dice::Dice::new(seed), regions.path(), &options, Some(play)).run())
 }
 
 /// Returns the simulation's true time and the running node, for log lines.

@@ -3,12 +3,14 @@
 
 use super::CommandResult;
 use super::node::start_log;
-use clap::builder::PossibleValue;
+use clap::builder::{PossibleValue, PossibleValuesParser};
 use clap::{Args, ValueEnum, ValueHint};
 use core::ops::Range;
-use nearstate_lab::{Totals, open_recording, simulate_all};
+use nearstate_lab::{Totals, open_recording, simulate_each};
 use nearstate_sim::evidence::Violation;
-use nearstate_sim::{Aim, Options, Outcome, Profile, simulate};
+use nearstate_sim::{
+    Aim, FunctionScenario, Options, Outcome, Profile, simulate, simulate_function,
+};
 use std::io::{BufWriter, Write as _};
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
@@ -54,6 +56,10 @@ pub(super) struct SimArgs {
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     #[arg(conflicts_with = "profile")]
     pcap: Option<PathBuf>,
+    /// Run the scenario of a network function; with `all`, the seeds take them in turn
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["profile", "pcap"])]
+    #[arg(value_parser = function_names())]
+    function: Option<String>,
     /// Moments that faults aim at [default: chosen by the seed]
     #[arg(long, value_enum)]
     aim: Option<AimName>,
@@ -65,15 +71,28 @@ pub(super) struct SimArgs {
     trace: bool,
 }
 
+fn function_names() -> PossibleValuesParser {
+    let names = FunctionScenario::all().iter().map(FunctionScenario::name);
+    PossibleValuesParser::new(names.chain(["all"]))
+}
+
 impl SimArgs {
+    /// Returns the scenario of a seed, if the user has asked for one.
+    fn scenario(&self, seed: u64) -> Option<FunctionScenario> {
+        let (name, all) = (self.function.as_ref()?, FunctionScenario::all());
+        let in_turn = all[(seed % all.len() as u64) as usize];
+        Some(all.iter().copied().find(|scenario| scenario.name() == name).unwrap_or(in_turn))
+    }
+
     /// The given options that change what a seed does.
-    fn given(&self) -> String {
+    fn given(&self, seed: u64) -> String {
         let name = |value: Option<PossibleValue>| Some(value?.get_name().to_owned());
         let options = [
             ("nodes", self.nodes.map(|nodes| nodes.to_string())),
             ("faulty", (self.faulty != FAULTY_S).then(|| self.faulty.to_string())),
             ("profile", name(self.profile.as_ref().and_then(ValueEnum::to_possible_value))),
             ("pcap", self.pcap.as_ref().map(|path| path.display().to_string())),
+            ("function", self.scenario(seed).map(|scenario| scenario.name().to_owned())),
             ("aim", name(self.aim.as_ref().and_then(ValueEnum::to_possible_value))),
             ("key-changes", self.key_changes.then(String::new)),
         ];
@@ -186,6 +205,9 @@ impl FormatTime for SimulationTime {
 pub(super) fn run(args: &SimArgs) -> CommandResult {
     // Logs of nodes under faults are off unless the operator asks for them.
     start_log("off", SimulationTime, std::io::stderr)?;
+    if args.function.is_some() && matches!(args.aim, Some(AimName::Upgrades)) {
+        return Err("release 0.1.0 lacks these functions: choose another --aim".into());
+    }
     let recording = args.pcap.as_deref().map(open_recording).transpose()?;
     let crossed = recording.is_some().then_some(Profile::Packets);
     let options = Options {
@@ -198,19 +220,22 @@ pub(super) fn run(args: &SimArgs) -> CommandResult {
         ..Options::default()
     };
     let began = Instant::now();
-    let given = args.given();
+    let simulate = |seed| match args.scenario(seed) {
+        Some(scenario) => simulate_function(seed, &options, scenario),
+        None => simulate(seed, &options),
+    };
     let totals = match &args.seeds {
-        Some(seeds) => simulate_all(seeds.clone(), &options, &|seed, outcome, totals| {
-            report(seed, outcome, totals, &given)
+        Some(seeds) => simulate_each(seeds.clone(), &simulate, &|seed, outcome, totals| {
+            report(seed, outcome, totals, &args.given(seed))
         })?,
         None => {
-            let outcome = simulate(args.seed, &options)?;
+            let outcome = simulate(args.seed)?;
             if args.trace {
                 return trace(&outcome);
             }
             let mut totals = Totals::default();
             totals.add(&outcome);
-            report(args.seed, &outcome, &totals, &given);
+            report(args.seed, &outcome, &totals, &args.given(args.seed));
             println!("trace {:016x} (equal for the same program, seed and options)", outcome.hash);
             totals
         }
@@ -254,12 +279,13 @@ mod tests {
                 "sim --faulty 5 --aim leases --profile packets",
                 " --faulty 5 --profile packets --aim leases",
             ),
+            ("sim --function meter", " --function meter"),
             ("sim --pcap x.pcap", " --pcap x.pcap"),
             ("sim --aim leases --key-changes", " --aim leases --key-changes"),
         ];
         for (line, given) in rows {
             let line = Line::try_parse_from(line.split(' ')).map_err(|e| e.to_string());
-            assert_eq!(line.map(|line| line.args.given()), Ok(given.to_owned()));
+            assert_eq!(line.map(|line| line.args.given(0)), Ok(given.to_owned()));
         }
     }
 }

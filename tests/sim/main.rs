@@ -1,7 +1,10 @@
 //! Whole clusters in one thread each: the same seed does the same twice, and seeds that once failed
 //! do so no more. `cargo run --release -- sim --seeds 0..300` tries more, and faster.
 
-use nearstate_sim::{Counts, Options, Profile, Recording, simulate, simulate_with_placement};
+use nearstate_sim::{
+    Counts, FunctionScenario, Options, Profile, Recording, simulate, simulate_function,
+    simulate_with_placement,
+};
 
 /// Seeds that once broke a promise, each with what was wrong.
 const ONCE_BROKEN: &[(Profile, u64, &str)] = &[
@@ -77,6 +80,16 @@ fn a_kernel_path_forwards_a_fair_share_of_the_packets() {
         let (all, forwarded) = (outcome.packets, outcome.kernel_packets);
         assert!(forwarded > all / 20, "seed {seed}: {forwarded} of {all} packets");
         assert_eq!(outcome.violations, [], "seed {seed}");
+    }
+}
+
+/// The nodes of this seed have the kernel path.
+#[test]
+fn each_function_keeps_its_promises_under_faults() {
+    for scenario in FunctionScenario::all() {
+        let outcome = simulate_function(6, &brief(Profile::Packets), *scenario).unwrap();
+        assert_eq!(outcome.violations, [], "{}", scenario.name());
+        assert!(outcome.packets > 100, "{}: {} packets", scenario.name(), outcome.packets);
     }
 }
 

@@ -13,6 +13,7 @@ mod orchestration;
 mod phases;
 mod placement_changes;
 mod replica_counts;
+mod scripted;
 mod settings_changes;
 mod slot_moves;
 mod steering;
@@ -21,6 +22,7 @@ mod upgrades;
 
 use crate::dice::Dice;
 use crate::evidence::{self, Contents, History, SHARDS, Violation};
+use crate::functions::Play;
 use crate::log::{self, Line};
 use crate::processes::maps::{self, Maps};
 use crate::processes::orchestrator::SimulatedOrchestrator;
@@ -41,7 +43,9 @@ use nearstate_store::consensus::{Role, ShardStatus};
 use nearstate_store::link::rdma::soft_network::SoftNetwork;
 use nearstate_store::{LogIndex, NodeId, ShardId, Term, Time};
 use operators::Operators;
+pub(crate) use scripted::options_for_functions;
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use timed_faults::PendingFaults;
 use upgrades::Releases;
 
@@ -81,6 +85,8 @@ pub(crate) enum Order {
     SendPacket(Turn, u32),
     /// Sends the next packet of a stream.
     SendStream,
+    /// Sends the packet of a function's scenario with this number.
+    SendScripted(usize),
 }
 
 /// The phases of a simulation.
@@ -164,6 +170,8 @@ pub(crate) struct Cluster {
     pub(crate) changes_placement: bool,
     pub(crate) flows: TestFlows,
     pub(crate) streams: Streams,
+    /// The scenario of a function, which replaces flows and streams.
+    play: Option<Play>,
     kernel_packets: u64,
     /// Average time between the starts of two flows.
     pub(crate) flow_interval_ns: u64,
@@ -189,30 +197,55 @@ pub(crate) fn all_shards() -> impl Iterator<Item = ShardId> {
 }
 
 /// Draws the chain between the hosts, and its settings if the workload is packets.
-fn draw_packets(dice: &mut Dice, asked: Option<Profile>) -> (Topology, Option<PacketSettings>) {
+fn draw_packets(
+    dice: &mut Dice,
+    asked: Option<Profile>,
+    play: Option<&Play>,
+) -> (Topology, Option<PacketSettings>) {
     let drawn = if dice.below(3) == 0 { Profile::Packets } else { Profile::Registers };
     let topology = if dice.below(3) == 0 { Topology::LoadBalancer } else { Topology::Nat };
-    let packets = match asked.unwrap_or(drawn) {
-        Profile::Registers => None,
-        Profile::Packets => Some(PacketSettings::new(topology, dice.word() as u32)),
+    let packets = match (play, asked.unwrap_or(drawn)) {
+        (Some(play), _) => Some(PacketSettings::scripted(&play.documents(), dice.word() as u32)),
+        (None, Profile::Registers) => None,
+        (None, Profile::Packets) => Some(PacketSettings::new(topology, dice.word() as u32)),
     };
     (topology, packets)
 }
 
+/// Creates the hosts, with their clocks, keys and releases.
+fn prepare_hosts(
+    common: Common,
+    scenario: &Scenario,
+    options: &Options,
+    dice: &mut Dice,
+) -> Simulation<Order> {
+    let host_count = common.hosts.len() + usize::from(scenario.happens(Kind::Visit));
+    let rates: Vec<_> = (0..host_count).map(|_| draw_rate(scenario.aim, dice)).collect();
+    let mut simulation = Simulation::new(common, &rates, Dice::new(dice.word()));
+    operators::give_keys(&mut simulation, scenario, options.key_changes);
+    upgrades::install_old_release(&mut simulation.hosts, scenario);
+    simulation
+}
+
 impl Cluster {
     /// Creates hosts with one process each, which have no cluster yet.
-    pub(crate) fn new(mut dice: Dice, regions: &std::path::Path, options: &Options) -> Self {
+    pub(crate) fn new(
+        mut dice: Dice,
+        tables: &Path,
+        options: &Options,
+        play: Option<Play>,
+    ) -> Self {
         let scenario = Scenario::draw(&mut dice, options.durable, options.aim);
         log::note_for(NodeId(0), scenario.to_string());
         let network = Network::new(dice.word(), scenario.link_conditions);
-        let (topology, packets) = draw_packets(&mut dice, options.profile);
+        let (topology, packets) = draw_packets(&mut dice, options.profile, play.as_ref());
         let hosts = replica_counts::draw_hosts(&mut dice, &scenario, options.nodes);
         // Software cards read the tables of other hosts in one of three simulations.
         let has_cards = packets.as_ref().is_some_and(|packets| packets.steer_seed % 3 == 0);
         let common = Common {
             network,
             cards: has_cards.then(SoftNetwork::default),
-            regions: regions.to_owned(),
+            regions: tables.to_owned(),
             timing: scenario.timing,
             habits: options.habits,
             clients: 3,
@@ -225,15 +258,9 @@ impl Cluster {
             settings_log: SettingsLog::default(),
             background_delay_ns: scenario.background_delay_ns,
         };
-        let host_count = hosts.len() + usize::from(scenario.happens(Kind::Visit));
-        let rates: Vec<_> = (0..host_count).map(|_| draw_rate(scenario.aim, &mut dice)).collect();
-        let mut simulation = Simulation::new(common, &rates, Dice::new(dice.word()));
-        operators::give_keys(&mut simulation, &scenario, options.key_changes);
-        upgrades::install_old_release(&mut simulation.hosts, &scenario);
-        let wanted_nodes = hosts.len() as u16;
-        for host in hosts.into_iter().filter(|_| !scenario.has_orchestrators) {
-            let origin = if host == HostId(1) { Origin::Forms } else { Origin::Joins };
-            simulation.begin(host, origin);
+        let mut simulation = prepare_hosts(common, &scenario, options, &mut dice);
+        for &host in hosts.iter().filter(|_| !scenario.has_orchestrators) {
+            simulation.begin(host, if host == HostId(1) { Origin::Forms } else { Origin::Joins });
         }
         simulation.order(Time(0), Order::Step);
         let flow_dice = Dice::new(dice.word());
@@ -250,11 +277,12 @@ impl Cluster {
             pending_faults: PendingFaults::default(),
             orchestrators: Vec::new(),
             orchestrators_started: 0,
-            wanted_nodes,
+            wanted_nodes: hosts.len() as u16,
             wanted_replicas: REPLICAS,
             changes_placement: false,
             flows: TestFlows::new(topology, options.recording.clone(), flow_dice),
             streams: Streams::default(),
+            play,
             kernel_packets: 0,
             flow_interval_ns: options.faulty_ns / FLOWS,
             last_steered: HostId(0),
@@ -300,6 +328,7 @@ impl Cluster {
                 Some(Order::BeginFlow) => self.begin_flow(),
                 Some(Order::SendPacket(turn, time)) => self.send_packet(turn, time),
                 Some(Order::SendStream) => self.send_stream(),
+                Some(Order::SendScripted(packet)) => self.send_scripted(packet),
             }
             self.collect_packets();
             self.repeat_power_loss();
@@ -308,6 +337,7 @@ impl Cluster {
     }
 
     fn finish(mut self) -> Outcome {
+        let scripted = self.finish_script();
         let carries_packets = self.carries_packets();
         let voters = shards().filter_map(|shard| Some((shard, self.leader(shard)?.voters)));
         let voters: BTreeMap<ShardId, Vec<NodeId>> = voters.collect();
@@ -353,7 +383,7 @@ impl Cluster {
             faults: self.faults,
             traffic,
             operations: histories.values().map(History::operations).sum(),
-            packets: through + self.streams.through,
+            packets: through + self.streams.through + scripted,
             kernel_packets: self.kernel_packets,
             unknown: histories.values().map(History::unknown).sum(),
             lasted,

@@ -48,12 +48,12 @@ impl Cluster {
                 Phase::Failed
             }
             // Port mappings live for minutes, so this phase does not wait for their expiry.
-            Phase::Draining(_) if self.carries_packets() => {
-                if self.flows.are_finished() {
-                    Phase::Done
-                } else {
-                    self.phase
-                }
+            Phase::Draining(since) if self.carries_packets() => {
+                let is_over = match &self.play {
+                    Some(play) => play.is_over(now, since) && self.owned_entries().is_some(),
+                    None => self.flows.are_finished(),
+                };
+                if is_over { Phase::Done } else { self.phase }
             }
             Phase::Draining(_) => {
                 let processes = self.simulation.processes_mut();

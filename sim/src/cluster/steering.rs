@@ -11,7 +11,7 @@ use crate::words;
 use crate::world::network::HostId;
 
 /// Longest delay between an end host and a node.
-const HOST_DELAY_NS: u64 = 2 * MS;
+pub(super) const HOST_DELAY_NS: u64 = 2 * MS;
 /// Shortest time after which a host retransmits; the longest is twice that.
 const RESEND_NS: u64 = 200 * MS;
 /// Average time between two packets of the streams.
@@ -25,10 +25,15 @@ impl Cluster {
         if !matches!(self.phase, Phase::Faults | Phase::Recovering(_) | Phase::Healthy(_)) {
             return;
         }
-        let turn = self.flows.begin();
-        self.send_packet(turn, 0);
-        let uncalled = [self.flows.unsolicited(), self.flows.forged_reset()];
-        uncalled.into_iter().flatten().for_each(|sent| self.steer(sent));
+        if let Some(play) = &mut self.play {
+            play.begin_talk(matches!(self.phase, Phase::Healthy(_)));
+            self.schedule_scripted(self.simulation.now);
+        } else {
+            let turn = self.flows.begin();
+            self.send_packet(turn, 0);
+            let uncalled = [self.flows.unsolicited(), self.flows.forged_reset()];
+            uncalled.into_iter().flatten().for_each(|sent| self.steer(sent));
+        }
         let pause = self.dice.below(2 * self.flow_interval_ns);
         self.simulation.order(self.simulation.now.plus_ns(pause), Order::BeginFlow);
     }
@@ -40,8 +45,13 @@ impl Cluster {
             return;
         }
         sent.into_iter().for_each(|sent| self.steer(sent));
+        self.order_repetition(Order::SendPacket(turn, time + 1));
+    }
+
+    /// Schedules an order for the time at which a host retransmits.
+    pub(super) fn order_repetition(&mut self, order: Order) {
         let again = self.simulation.now.plus_ns(RESEND_NS + self.dice.below(RESEND_NS));
-        self.simulation.order(again, Order::SendPacket(turn, time + 1));
+        self.simulation.order(again, order);
     }
 
     /// Sends a packet of a stream, and schedules the next one.
@@ -83,7 +93,7 @@ impl Cluster {
     }
 
     /// Gives a packet to a node: first to its kernel path, then to a pipe.
-    fn steer(&mut self, sent: SentPacket) {
+    pub(super) fn steer(&mut self, sent: SentPacket) {
         let Some((host, interface)) = self.choose_host(&sent) else { return };
         self.last_steered = host;
         let Interface { member, process, .. } = interface;
@@ -131,6 +141,9 @@ impl Cluster {
 
     /// Checks the outcomes of packets, and schedules the next packets of their flows.
     fn judge(&mut self, outcomes: Vec<Ended>) {
+        if self.play.is_some() {
+            return outcomes.into_iter().for_each(|ended| self.judge_scripted(ended));
+        }
         self.flows.versions = self.rule_versions();
         for (at, tag, version, outcome) in outcomes {
             if stream_of(tag).is_some() {

@@ -6,6 +6,7 @@ use crate::log;
 use crate::traffic::frame_view::{FrameView, Ipv4Endpoint, parse};
 use crate::traffic::test_flows::{PacketOutcome, SentPacket, name};
 use crate::words;
+use nearstate_nf_node::extension::Refused;
 use nearstate_nf_node::frame::BURST_MAX;
 use nearstate_nf_node::kernel_path::StandIn;
 use nearstate_nf_node::pipe::{ChainUpdates, Output};
@@ -73,6 +74,12 @@ impl Output for Exit<'_> {
     fn dropped(&mut self, frame: Frame, reason: DropReason) {
         log::note(format!("{} dropped: {reason}", name(frame.tag)));
         self.0.push((log::now(), frame.tag, self.1, PacketOutcome::Dropped(reason)));
+    }
+
+    fn refused(&mut self, frame: Frame, refused: Refused) {
+        let reason = refused.reason.map_or(refused.class.to_string(), |term| term.name.to_owned());
+        log::note(format!("{} dropped: {reason}", name(frame.tag)));
+        self.0.push((log::now(), frame.tag, self.1, PacketOutcome::Refused(refused)));
     }
 }
 

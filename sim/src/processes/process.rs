@@ -36,7 +36,9 @@ use nearstate_store::link::owner_reads::OwnerReads;
 use nearstate_store::link::rdma::soft_network::SoftNetwork;
 use nearstate_store::mutant::{self, Mutant};
 use nearstate_store::server::driver::{ShardSetup, Store, StoreConfig};
-use nearstate_store::{Doorbell, LogIndex, NodeId, Outcome, ShardId, SlotId, SlotMap, Time};
+use nearstate_store::{
+    Doorbell, Entry, Key, LogIndex, NodeId, Outcome, ShardId, SlotId, SlotMap, TableScan, Time,
+};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -422,6 +424,14 @@ impl Process {
         }
         self.stood_since = until;
         busy
+    }
+
+    /// Returns the entries in the slots that the node's replica of a flow shard holds.
+    pub(crate) fn entries(&self, shard: ShardId) -> Vec<(Key, Entry)> {
+        let reader = &self.replicas[usize::from(shard.0) - 1].reader;
+        let scan = TableScan { from: 0, entries_max: usize::MAX, cells_max: u32::MAX, slot: None };
+        let all = scan.run(reader).0.into_iter();
+        all.filter(|it| reader.holds(it.entry.slot)).map(|it| (it.key, it.entry)).collect()
     }
 
     /// Returns the end of the lease of each shard.

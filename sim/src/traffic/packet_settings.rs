@@ -10,6 +10,8 @@ use nearstate_nf_node::config::chain::{
     BackendConfig, LoadBalancerConfig, ServiceConfig, ServiceProtocol,
 };
 use nearstate_nf_node::config::cluster_document::ClusterDocument;
+use nearstate_nf_node::config::founding_defaults::FoundingDefaults;
+use nearstate_nf_node::config::settings_change::effects;
 use nearstate_nf_node::{Chain, ChainConfig};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -52,7 +54,7 @@ pub(crate) struct PacketSettings {
     /// The documents for operators to apply.
     prepared: Arc<[String]>,
     /// [`Topology::denying_rule`], and its offset in a document that has it.
-    denial: (&'static str, usize),
+    denial: Option<(&'static str, usize)>,
 }
 
 impl PacketSettings {
@@ -76,8 +78,38 @@ impl PacketSettings {
         let rule = topology.denying_rule();
         let at = prepared.iter().find_map(|text| text.find(rule)).expect("a document has the rule");
         let first = Arc::new(first);
-        let denial = (rule, at);
+        let denial = Some((rule, at));
         Self { first, config, steer_seed, has_kernel_path, has_streams, prepared, denial }
+    }
+
+    /// Prepares the documents of a function's scenario.
+    pub(crate) fn scripted(documents: &[String], steer_seed: u32) -> Self {
+        let parse = |text: &String| {
+            let mut config = ClusterDocument::parse(text).expect("it is a document").chain;
+            config.fill_in(FoundingDefaults::Current);
+            config
+        };
+        let build = |config: &_| Chain::new(config, SLOTS).expect("the settings are valid");
+        let config = parse(&documents[0]);
+        // The cluster would refuse a bad document, and no check would notice that.
+        for later in documents[1..].iter().map(parse) {
+            build(&later);
+            effects(&config, &later).expect("a running cluster can take the settings");
+        }
+        Self {
+            first: Arc::new(build(&config)),
+            config,
+            steer_seed,
+            has_kernel_path: steer_seed % 2 == 1,
+            has_streams: false,
+            prepared: documents.iter().map(|text| ClusterDocument::clean(text)).collect(),
+            denial: None,
+        }
+    }
+
+    /// Returns the number of the prepared document with this text.
+    pub(crate) fn number_of(&self, document: &str) -> Option<usize> {
+        self.prepared.iter().position(|prepared| prepared == document)
     }
 
     /// Returns the contents of the cluster's tables.
@@ -101,7 +133,7 @@ impl PacketSettings {
 
     /// Returns whether a document is the prepared one that denies some flows.
     pub(crate) fn denies(&self, document: &str) -> bool {
-        let (rule, at) = self.denial;
+        let Some((rule, at)) = self.denial else { return false };
         document.get(at..).is_some_and(|rest| rest.starts_with(rule))
     }
 }
@@ -153,7 +185,6 @@ fn prepare(topology: Topology, first: &ChainConfig) -> Vec<String> {
 mod tests {
     use super::*;
     use crate::traffic::streams::Streams;
-    use nearstate_nf_node::config::settings_change::effects;
 
     #[test]
     fn a_running_cluster_can_take_every_prepared_document_after_any_other() {

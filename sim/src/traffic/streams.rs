@@ -113,6 +113,7 @@ impl Streams {
             PacketOutcome::Left(side, frame) => (side, frame),
             PacketOutcome::Dropped(reason) if is_passing(reason) => return,
             PacketOutcome::Dropped(reason) => return report("P1", format!("dropped: {reason}")),
+            PacketOutcome::Refused(_) => unreachable!("streams meet only built-in functions"),
         };
         let sent = frame_of(stream, tag);
         let sent = parse(&sent).expect("sent packets are valid");

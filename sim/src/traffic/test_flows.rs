@@ -19,7 +19,9 @@ use crate::traffic::frame_view::{FrameView, Ipv4Endpoint, TCP, UDP, parse, set_e
 use crate::traffic::recording::{self, Conversation, Recording};
 use crate::traffic::streams::stream_of;
 use crate::words;
+use core::ops::Range;
 use nearstate_nf_node::DropReason;
+use nearstate_nf_node::extension::Refused;
 use nearstate_nf_node::packet::PacketBuilder;
 use nearstate_nf_node::packet::headers::tcp::flags;
 use nearstate_placement::Side;
@@ -53,6 +55,8 @@ pub(crate) enum PacketOutcome {
     /// It left on this side, with these bytes.
     Left(Side, Vec<u8>),
     Dropped(DropReason),
+    /// A chain with functions of the interface has dropped it.
+    Refused(Refused),
 }
 
 /// The chain between the hosts.
@@ -152,6 +156,8 @@ pub(crate) type Turn = (usize, u64);
 /// The tag of a flow's packet contains its turn. Other packets have one of these tags.
 const UNSOLICITED: u64 = u64::MAX;
 const FORGED: u64 = u64::MAX - 1;
+/// The tags of the packets in a function's scenario.
+pub(crate) const SCRIPTED: Range<u64> = 1 << 38..1 << 39;
 const NUMBER_BITS: u32 = 8;
 const _: () = assert!(PACKETS_MAX < 1 << NUMBER_BITS);
 const _: () = assert!(recording::PACKETS_MAX < 1 << NUMBER_BITS);
@@ -180,6 +186,7 @@ pub(crate) fn name(tag: u64) -> String {
     match tag {
         UNSOLICITED => "an unsolicited packet".into(),
         FORGED => "a forged reset".into(),
+        _ if SCRIPTED.contains(&tag) => format!("packet {}", tag - SCRIPTED.start),
         _ if fragment > 0 => format!("packet {flow}.{number} fragment {fragment}"),
         _ => format!("packet {flow}.{number}"),
     }
@@ -435,7 +442,8 @@ impl TestFlows {
             return None;
         }
         let (side, frame) = match outcome {
-            PacketOutcome::Dropped(reason) => {
+            PacketOutcome::Dropped(reason)
+            | PacketOutcome::Refused(Refused { class: reason, .. }) => {
                 self.on_drop(at, tag, version, reason);
                 return None;
             }

@@ -1,0 +1,66 @@
+//! Carries the packets of a function's scenario ([`crate::functions`]).
+
+use super::steering::HOST_DELAY_NS;
+use super::{Cluster, Order, Phase, shards};
+use crate::Options;
+use crate::dice::Dice;
+use crate::functions::{Play, Sending};
+use crate::processes::packet_half::Ended;
+use crate::world::fault_targets::Aim;
+use crate::world::faults::Scenario;
+use nearstate_store::{Entry, Key, Time};
+
+/// Changes options so that the seed's cluster has the present release, and keeps its state.
+pub(crate) fn options_for_functions(seed: u64, options: &Options) -> Options {
+    let options = options.clone();
+    match Scenario::draw(&mut Dice::new(seed), options.durable, options.aim).aim {
+        Aim::Upgrades => Options { aim: Some(Aim::Anything), ..options },
+        // These operators restart all nodes at once.
+        Aim::Operators => Options { durable: Some(true), ..options },
+        _ => options,
+    }
+}
+
+impl Cluster {
+    /// Schedules the packets that the script has sent at this time.
+    pub(super) fn schedule_scripted(&mut self, at: Time) {
+        for Sending { packet, delay_ms } in self.play.iter_mut().flat_map(Play::take_unscheduled) {
+            let there = at.plus_ms(delay_ms).plus_ns(self.dice.below(HOST_DELAY_NS));
+            self.simulation.order(there, Order::SendScripted(packet));
+        }
+    }
+
+    /// Sends a copy of a packet, and schedules the next one.
+    pub(super) fn send_scripted(&mut self, packet: usize) {
+        let now = self.simulation.now;
+        if let Some(sent) = self.play.as_mut().and_then(|play| play.copy_of(now, packet)) {
+            self.steer(sent);
+            self.order_repetition(Order::SendScripted(packet));
+        }
+    }
+
+    pub(super) fn judge_scripted(&mut self, (at, tag, version, outcome): Ended) {
+        let common = &self.simulation.common;
+        let (Some(play), Some(settings)) = (&mut self.play, &common.packets) else { return };
+        let documents = common.settings_log.documents(common.maps.cluster());
+        // The founder writes the first version in its own words.
+        let document = documents.get(&version).and_then(|text| settings.number_of(text));
+        play.on_outcome(at, tag, document.unwrap_or(0), outcome);
+        self.schedule_scripted(at);
+    }
+
+    /// Runs the last checks of the script. Returns the number of its checked packets.
+    pub(super) fn finish_script(&mut self) -> u64 {
+        let Some(play) = self.play.take() else { return 0 };
+        let decided = play.decided() as u64;
+        let entries = self.owned_entries().filter(|_| self.phase == Phase::Done);
+        self.broken.extend(play.finish(entries.as_deref()));
+        decided
+    }
+
+    /// Returns the entries of all shards, or `None` while one has no leader.
+    pub(super) fn owned_entries(&self) -> Option<Vec<(Key, Entry)>> {
+        let of_shard = |shard| Some(self.process_of(self.leader(shard)?.leader?)?.entries(shard));
+        Some(shards().map(of_shard).collect::<Option<Vec<_>>>()?.concat())
+    }
+}

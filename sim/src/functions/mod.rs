@@ -1,0 +1,68 @@
+//! Scenarios of network functions. Each has settings, hosts that send packets, and a check.
+//!
+//! A scenario replaces the flows of [`crate::traffic`], and knows nothing of nodes or faults. Its
+//! cluster never loses its state. To add one, implement [`Script`] and list it in [`SCENARIOS`].
+
+mod hosts;
+mod meter;
+mod rate_limiter;
+
+use hosts::{Fate, Hosts, Step, Verdict};
+pub(crate) use hosts::{Play, Sending};
+use nearstate_store::{Entry, Key};
+
+/// All scenarios, sorted by name.
+const SCENARIOS: &[FunctionScenario] = &[
+    FunctionScenario::of::<meter::Metered>("meter"),
+    FunctionScenario::of::<rate_limiter::Limited>("rate-limiter"),
+];
+
+/// The settings, packets and checks for one network function.
+#[derive(Clone, Copy, Debug)]
+pub struct FunctionScenario {
+    name: &'static str,
+    script: fn() -> Box<dyn Script>,
+}
+
+impl FunctionScenario {
+    const fn of<S: Script + Default + 'static>(name: &'static str) -> Self {
+        Self { name, script: || Box::new(S::default()) }
+    }
+
+    /// Returns all scenarios.
+    #[must_use]
+    pub const fn all() -> &'static [Self] {
+        SCENARIOS
+    }
+
+    /// Returns the name for `nearstate sim --function`.
+    #[must_use]
+    pub const fn name(&self) -> &'static str {
+        self.name
+    }
+}
+
+/// What the hosts of a scenario do and expect.
+trait Script {
+    /// Returns documents of settings. The cluster forms with the first one. During the faults an
+    /// operator applies any of them, and each pipe follows at its own time.
+    fn documents(&self) -> Vec<String>;
+
+    /// Begins the talk with this number, from 0. About 500 begin during the faults, and more until
+    /// the cluster has been healthy for a second.
+    fn begin(&mut self, hosts: &mut Hosts, talk: usize);
+
+    /// Checks the first verdict on a packet, and sends the next packets of its talk.
+    fn on_verdict(&mut self, hosts: &mut Hosts, verdict: &Verdict);
+
+    /// Checks the verdict on another copy of a repeated packet. It may come seconds late.
+    fn on_duplicate(&mut self, _hosts: &mut Hosts, _verdict: &Verdict) {}
+
+    /// Returns the time from the last new talk to [`Script::finish`], at most 15 s.
+    fn rest_ms(&self) -> u64 {
+        0
+    }
+
+    /// Checks the whole run, and the entries that the owners have at its end.
+    fn finish(&mut self, _hosts: &mut Hosts, _entries: &[(Key, Entry)]) {}
+}
