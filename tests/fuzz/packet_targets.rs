@@ -5,11 +5,11 @@ use crate::seal;
 use nearstate_nf_node::DropReason;
 use nearstate_nf_node::frame::FRAME_BYTES;
 use nearstate_nf_node::packet::cutter::cut;
-use nearstate_nf_node::packet::headers::tcp::flags;
+use nearstate_nf_node::packet::headers::tcp::{TcpSegment, flags};
 use nearstate_nf_node::packet::nat64_prefix::Nat64Prefix;
 use nearstate_nf_node::packet::translation::translated;
 use nearstate_nf_node::packet::{
-    IpVersion, PacketBuilder, Parsed, Verify, parse, parse_fragment, parse_with,
+    IpVersion, PacketBuilder, Parsed, Transport, Verify, parse, parse_fragment, parse_with,
 };
 use nearstate_placement::FlowTuple;
 use nearstate_store::Endpoint;
@@ -64,6 +64,10 @@ fn read_packet(bytes: &[u8]) -> bool {
     assert!(strict.is_err() || lenient.is_ok(), "the strict parser accepts less");
     if let Ok(parsed) = &lenient {
         cross(bytes, parsed, strict.is_ok());
+        if let Transport::Tcp { .. } = parsed.transport {
+            let segment = TcpSegment::new_unchecked(&bytes[parsed.transport_at.into()..]);
+            assert!(segment.window_scale().is_none_or(|scale| segment.options().contains(&scale)));
+        }
     }
     lenient.is_ok()
 }

@@ -12,6 +12,7 @@ mod conntrack;
 mod containers;
 mod explain;
 mod gateway;
+mod guards;
 mod kernel_path;
 mod lab;
 mod links;

@@ -12,6 +12,8 @@ use crate::client::{ClusterClient, To};
 use crate::numbers;
 use crate::store::requests::{OwnedShard, Survey, flow_shards};
 use crate::store::scan::{EntryFilter, EntryPages};
+use nearstate_nf_node::LimitUnit;
+use nearstate_nf_node::config::cluster_document::ClusterDocument;
 use nearstate_nf_node::extension::OWN_KINDS;
 use nearstate_nf_node::nf::firewall;
 use nearstate_nf_node::nf::nat44::Mapping;
@@ -180,8 +182,9 @@ impl ClusterClient {
 
     async fn search(&self, map: &Map, selection: &FlowSelection) -> Search {
         let mut search = Search::default();
+        let known = self.known_keys(selection).await;
         for shard in flow_shards(map) {
-            match self.search_shard(shard, selection).await {
+            match self.search_shard(shard, selection, known.as_deref()).await {
                 Some(found) if found.keys.is_empty() => {}
                 Some(found) => search.found.push(found),
                 None => search.silent.push(shard.shard),
@@ -190,11 +193,27 @@ impl ClusterClient {
         search
     }
 
+    /// Returns all keys that the selection can have, if it is one flow.
+    async fn known_keys(&self, selection: &FlowSelection) -> Option<Vec<Key>> {
+        let FlowSelection::Flow(flow @ NamedFlow { other: Some(_), .. }) = selection else {
+            return None;
+        };
+        // A cluster without versions of its settings has no limits.
+        let settings = self.settings(None).await.ok();
+        let document = settings.and_then(|it| ClusterDocument::parse(&it.document).ok());
+        let firewall = document.and_then(|it| it.chain.firewall).unwrap_or_default();
+        let keys = flow.keys();
+        let units = keys.iter().flat_map(|key| LimitUnit::possible_keys(&firewall, key));
+        let own = flow.ends(None).keys().into_iter().filter(|key| OWN_KINDS.contains(&key.kind()));
+        Some(keys.iter().copied().chain(own).chain(units).collect())
+    }
+
     /// Finds the selected entries of a shard. Returns `None` if its owner does not answer.
     async fn search_shard(
         &self,
         OwnedShard { shard, owner }: OwnedShard,
         selection: &FlowSelection,
+        known: Option<&[Key]>,
     ) -> Option<ShardKeys> {
         let owner = owner?;
         let mut keys = Vec::new();
@@ -203,10 +222,8 @@ impl ClusterClient {
             keys.extend(selected.map(|held| held.key));
         };
         // The keys of one flow are known. For everything else the whole shard is listed.
-        if let FlowSelection::Flow(flow @ NamedFlow { other: Some(_), .. }) = selection {
-            let mut wanted = flow.ends(None).keys();
-            wanted.retain(|key| OWN_KINDS.contains(&key.kind()));
-            for keys in [flow.keys(), wanted].concat().chunks(GET_KEYS_MAX) {
+        if let Some(known) = known {
+            for keys in known.chunks(GET_KEYS_MAX) {
                 let request = StoreRequest::Get(keys.to_vec());
                 let reply = self.send(To::Node(owner), &request).await.ok()?;
                 let StoreResponse::Get(held) = reply.answer else { return None };
@@ -227,6 +244,10 @@ impl FlowSelection {
     /// Whether this entry is to end. Entries that end together with another entry are left out.
     fn holds(&self, held: &HeldEntry) -> bool {
         let key = &held.key;
+        if let Some(unit) = LimitUnit::decode(key, &held.value) {
+            let value = unit.flow().encode();
+            return self.holds(&HeldEntry { key: unit.flow_key(), value, ..*held });
+        }
         match self {
             Self::Denied(rules) => denies(rules, held),
             Self::Host { address, tenant } => {
