@@ -184,6 +184,13 @@ pub(crate) fn is_half_open(value: &Value) -> bool {
     matches!(state_ignoring(value, |_| true), Some(TcpState::SynSent | TcpState::SynReceived))
 }
 
+/// Returns the value of a TCP connection after a reset, or `None` if it is not open.
+pub(crate) fn aborted(value: &Value) -> Option<Value> {
+    let before = state_ignoring(value, |_| false).filter(|state| state.is_open())?;
+    let flow = Flow { state: FlowState::Tcp(TcpState::Reset), ..Flow::decode(value)? };
+    Some(with_windows(Reset { before, is_stray: false }.put_into(flow.encode()), windows(value)))
+}
+
 /// Returns the write of a TCP connection's value, with the lifetime of its state.
 pub(crate) fn rewrite(key: Key, value: Value, timeouts: &Timeouts) -> Write {
     let is_open = state_ignoring(&value, |reset| reset.is_stray).is_some_and(TcpState::is_open);

@@ -162,6 +162,22 @@ fn a_client_of_a_dead_backend_gets_a_reset_and_then_another_backend() {
 }
 
 #[test]
+fn the_reset_frees_a_limit_of_the_firewall() {
+    let limit = "[[chain.firewall.limit]]\nname = 'one'\nmatch = 'in tcp'\nper = 'all'\n\
+                 connections = 1\naction = 'reject'";
+    for order in ["'firewall', 'load-balancer'", "'load-balancer', 'firewall'"] {
+        let mut site = Site::new(&(service(WEB, &[1, 1], CHECK) + limit));
+        site.document = site.document.replace("'firewall', 'load-balancer'", order);
+        site.restart_with(&Records::default());
+        let dead = site.connect(client(1, 0), WEB).unwrap();
+        site.set_up(dead, false);
+        assert_eq!(site.connect(client(2, 0), WEB), Err("connection-limit"));
+        assert_eq!(site.request(ACK, client(1, 0), WEB), Err("backend-down"));
+        assert_eq!(site.connect(client(2, 0), WEB), Ok(1 - dead));
+    }
+}
+
+#[test]
 fn a_client_inside_gets_its_reset_too() {
     let mut site = Site::new(&service(WEB, &[1, 1], CHECK));
     let client = Endpoint::v4([10, 0, 0, 7], 4000);

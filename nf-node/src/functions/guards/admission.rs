@@ -7,6 +7,7 @@
 //! the rate. Test: `nodes_that_race_admit_exactly_the_limit`.
 
 use super::claim::{self, Claim, RENEWAL_S};
+use super::dead_backend::DeadBackend;
 use super::ledger::Identity;
 use super::limit::Limit;
 use super::passage::{Passage, Turn};
@@ -18,6 +19,7 @@ use crate::nf::firewall;
 use crate::nf::rules::Selector;
 use arrayvec::ArrayVec;
 use nearstate_placement::Side;
+use std::sync::Arc;
 
 /// Most limits of a firewall.
 const LIMITS_MAX: usize = 64;
@@ -45,7 +47,12 @@ pub(super) fn build(setup: &mut Setup<'_>) -> Result<(), SettingsError> {
     }
     let limits = selected_limits(&section.limits, setup)?;
     let skipped = setup.counter(&SKIPPED, "");
-    setup.wrap("firewall", Admission { limits, budget, skipped });
+    let admission = Admission { limits: limits.into(), budget, skipped };
+    if !section.limits.is_empty() && chain.services().iter().any(|it| it.check.is_some()) {
+        let transitory_s = chain.timeouts.tcp_transitory_s;
+        setup.wrap("chain", DeadBackend { admission: admission.clone(), transitory_s });
+    }
+    setup.wrap("firewall", admission);
     Ok(())
 }
 
@@ -86,16 +93,16 @@ struct Selected {
     limit: Limit,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Budget {
     inside: Limit,
     outside: Limit,
     timeout_s: u32,
 }
 
-#[derive(Debug)]
-struct Admission {
-    limits: Vec<Selected>,
+#[derive(Clone, Debug)]
+pub(super) struct Admission {
+    limits: Arc<[Selected]>,
     budget: Option<Budget>,
     skipped: Counter,
 }
@@ -145,7 +152,11 @@ impl Admission {
         self.limits.iter().filter(is_selected).map(|selected| &selected.limit)
     }
 
-    fn claims(&self, turn: &Turn, call: &Call<'_>) -> ArrayVec<Claim, { APPLIED_MAX + 1 }> {
+    pub(super) fn claims(
+        &self,
+        turn: &Turn,
+        call: &Call<'_>,
+    ) -> ArrayVec<Claim, { APPLIED_MAX + 1 }> {
         let budget = self.budget.as_ref().map(|budget| match turn.opened_from {
             Side::Inside => &budget.inside,
             Side::Outside => &budget.outside,

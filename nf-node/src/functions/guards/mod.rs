@@ -5,6 +5,7 @@
 
 mod admission;
 mod claim;
+mod dead_backend;
 mod half_open;
 mod ledger;
 mod limit;

@@ -7,7 +7,7 @@ const GUARDS: &str = "half_open = { budget = 20, timeout_s = 5 }";
 const FULL: &str = "half-open-budget";
 
 fn all_entries(network: &Network) -> usize {
-    network.entries((1..=6).chain(72..=74))
+    network.entries((1..=6).chain(56..=57).chain(72..=74))
 }
 
 #[test]

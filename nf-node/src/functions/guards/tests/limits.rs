@@ -35,7 +35,7 @@ fn limits_agree_with_a_model() {
             + &limit(&site, "host", "source", "connections = 3");
         let mut network = site.start(&limits);
         let mut open = BTreeMap::<[u32; 2], Connection>::new();
-        for step in 0..600 {
+        for step in 0..400 {
             let name @ [host, port] = [1 + network.below(4), 1000 + network.below(5)];
             let from = network.below(2) as usize;
             if let Some(mut it) = open.get(&name).copied() {

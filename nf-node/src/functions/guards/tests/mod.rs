@@ -48,9 +48,21 @@ const BALANCER: Site = Site {
                backends = [{ endpoint = '10.0.1.1:80' }]",
     ..FIREWALL
 };
+const SOURCE_NAT: Site = Site {
+    sections: "nat.addresses = ['198.19.0.0/28']\nload_balancer.table_size = 1009\n\
+               [[chain.load_balancer.service]]\nprotocol = 'tcp'\naddress = '203.0.113.80:80'\n\
+               backends = [{ endpoint = '10.0.1.1:80' }]\nsource_nat = '10.0.0.1'",
+    functions: "'firewall', 'nat', 'load-balancer'",
+    ..FIREWALL
+};
 /// All affinities, and both orders of firewall and balancer.
-const SITES: [Site; 4] =
-    [FIREWALL, NAT, BALANCER, Site { functions: "'load-balancer', 'firewall'", ..BALANCER }];
+const SITES: [Site; 5] = [
+    FIREWALL,
+    NAT,
+    BALANCER,
+    Site { functions: "'load-balancer', 'firewall'", ..BALANCER },
+    SOURCE_NAT,
+];
 
 impl Site {
     fn settings(&self, guards: &str) -> String {

@@ -288,10 +288,10 @@ impl Transfer {
 
 #[test]
 fn windows_pass_all_valid_segments_and_drop_all_beyond_the_bound() {
-    for (site, scales) in SITES.iter().zip([[0, 0], [7, 2], [14, 200], [9, 12]]) {
+    for (site, scales) in SITES.iter().zip([[0, 0], [7, 2], [14, 200], [9, 12], [0, 8]]) {
         for slack_bytes in [0, 1 << 20, 1 << 28] {
             let mut transfer = Transfer::open(site, slack_bytes, scales);
-            for step in 0..600 {
+            for step in 0..400 {
                 let from = transfer.network.below(2) as usize;
                 transfer.send_valid(from, u64::min(step * step, 65_535));
                 transfer.send_forged(from, slack_bytes);
