@@ -12,7 +12,7 @@ use nearstate_store::host::clock::boot_now;
 use tokio::sync::{Mutex, Semaphore};
 
 /// The credit grows by one part in so many of the time.
-const PARTS: u64 = 40;
+const PARTS: u64 = 60;
 /// Largest credit. An occasional question therefore does not wait.
 const CREDIT_NS_MAX: u64 = 20_000_000;
 /// Credit with which a scan may begin. With less, the price of its question would dominate.
@@ -107,7 +107,7 @@ mod tests {
         let (mut credit, mut now, mut paid_ns) = (Credit::default(), start, 0);
         while now < start.plus_ms(100_000) {
             now = now.plus_ns(credit.wait_ns(now));
-            let cost_ns = credit.at(now).clamp(CREDIT_NS_MIN, SCAN_NS_MAX) + 2_000_000;
+            let cost_ns = credit.at(now).clamp(CREDIT_NS_MIN, SCAN_NS_MAX) + 1_000_000;
             now = now.plus_ns(cost_ns);
             credit.pay(now, cost_ns);
             paid_ns += cost_ns;

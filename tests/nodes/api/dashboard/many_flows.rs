@@ -5,11 +5,11 @@ use crate::operators::many_flows::{Crowd, terms};
 use crate::process::Node;
 use std::time::{Duration, Instant};
 
-/// Pause between two rounds without a page.
-const PAUSE: Duration = Duration::from_secs(3);
 const ROUNDS: u32 = 4;
 
 /// Repeats a request after the time that it returns. Returns the node's share of a core in percent.
+///
+/// Only work during requests counts: the upkeep of the tables varies by more than a page costs.
 fn cost(node: &Node, mut request: impl FnMut() -> Duration) -> f64 {
     let used_ns = || -> u64 {
         let threads = std::fs::read_dir(format!("/proc/{}/task", node.child.id())).unwrap();
@@ -19,11 +19,15 @@ fn cost(node: &Node, mut request: impl FnMut() -> Duration) -> f64 {
         };
         threads.flatten().filter_map(read).sum()
     };
-    let (began, before_ns) = (Instant::now(), used_ns());
+    let (mut work_ns, mut time) = (0, Duration::ZERO);
     for _ in 0..ROUNDS {
-        std::thread::sleep(request());
+        let before_ns = used_ns();
+        let pause = request();
+        work_ns += used_ns().saturating_sub(before_ns);
+        std::thread::sleep(pause);
+        time += pause;
     }
-    used_ns().saturating_sub(before_ns) as f64 / began.elapsed().as_nanos() as f64 * 100.0
+    work_ns as f64 / time.as_nanos() as f64 * 100.0
 }
 
 #[test]
@@ -32,13 +36,9 @@ fn the_pages_of_a_million_flows_are_open() {
     let scratch = tempfile::tempdir().unwrap();
     let [Served { node, client }] = cluster_of(scratch.path(), &Crowd::config(scratch.path()));
     let _crowd = Crowd::open(&node);
-    // The node still stores the counts of the first packets.
-    cost(&node, || PAUSE);
     let terms_before = terms(&node);
-    let closed = cost(&node, || PAUSE);
-    println!("without a page the node uses {closed:.2} % of a core");
     let lists = ["/flows", "/flows?filter=203.0.113.1", "/flows?view=top", "/drops"];
-    for path in ["/", "/map", "/capacity"].iter().chain(&lists) {
+    for path in ["/", "/map", "/capacity", "/functions"].iter().chain(&lists) {
         let mut longest = Duration::ZERO;
         let open = cost(&node, || {
             let began = Instant::now();
@@ -47,7 +47,7 @@ fn the_pages_of_a_million_flows_are_open() {
             let rest = html.split_once("data-refresh-ms=\"").unwrap().1;
             Duration::from_millis(rest.split('"').next().unwrap().parse().unwrap())
         });
-        println!("{path}: {:.2} % more; at most {} ms", open - closed, longest.as_millis());
+        println!("{path}: {open:.2} % of a core; at most {} ms", longest.as_millis());
     }
     assert_eq!(terms(&node), terms_before, "no shard has had an election");
 }
