@@ -8,6 +8,8 @@
 
 mod name;
 mod scope;
+#[cfg(test)]
+pub(super) mod tests;
 
 use crate::config::chain::ChainConfig;
 use crate::extension::{Call, Definition, Halt, Loss, PacketFunction, SettingsError, Setup};

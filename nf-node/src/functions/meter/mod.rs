@@ -7,6 +7,8 @@
 //! expired. Test: `counts_equal_those_of_a_model`.
 
 mod reading;
+#[cfg(test)]
+mod tests;
 
 use super::classifier::{Class, Classes, Per, Scope};
 use crate::config::chain::ChainConfig;

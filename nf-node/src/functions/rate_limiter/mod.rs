@@ -9,6 +9,8 @@
 mod account;
 mod limit;
 mod rate;
+#[cfg(test)]
+mod tests;
 
 use super::classifier::{Class, Classes, Per};
 use crate::extension::{
