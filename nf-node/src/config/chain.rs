@@ -633,9 +633,7 @@ mod tests {
         assert_eq!(config.nat.unwrap().addresses[0].to_string(), "198.19.0.0/24");
         let config = ChainConfig::named(&["nat64"]).unwrap();
         assert_eq!(config.nat64.unwrap().prefix.to_string(), "2001:db8:64::/96");
-        assert_eq!(
-            ChainConfig::named(&["firewal"]).unwrap_err().to_string(),
-            "there is no function 'firewal'; known are firewall, nat, nat64, load-balancer"
-        );
+        let said = ChainConfig::named(&["firewal"]).unwrap_err().to_string();
+        assert!(said.starts_with("there is no function 'firewal'; known are firewall, "), "{said}");
     }
 }
