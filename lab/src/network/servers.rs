@@ -159,7 +159,7 @@ fn prepare_ssh(lab: &Lab) -> Result<String, LabError> {
 }
 
 /// Writes the configuration of an anonymous FTP server with one file.
-fn prepare_ftp(lab: &Lab) -> Result<String, LabError> {
+pub(crate) fn prepare_ftp(lab: &Lab) -> Result<String, LabError> {
     let place = lab.directory();
     for name in ["ftp", "empty"] {
         let path = place.join(name);
@@ -178,7 +178,7 @@ fn prepare_ftp(lab: &Lab) -> Result<String, LabError> {
 }
 
 /// Writes pseudo-random bytes, so that missing or swapped parts change the checksum.
-fn write_content(path: &std::path::Path, bytes: u64) -> std::io::Result<u32> {
+pub(crate) fn write_content(path: &std::path::Path, bytes: u64) -> std::io::Result<u32> {
     let mut file = std::io::BufWriter::new(std::fs::File::create(path)?);
     let mut hasher = crc32fast::Hasher::new();
     let mut state = 0;

@@ -2,6 +2,8 @@
 //! cases, and a faulty host must fail them: a case that it passes proves nothing. A cluster is
 //! tested twice, the second time while the node that owns most slots is killed.
 
+mod transfers;
+
 use super::{Options, dying_backend};
 use crate::network::address_plan::{
     GATEWAY_INSIDE, Host, SERVER, SERVER_DEAF, SERVER_SECOND, SERVER_V6, client, client_v6,
@@ -176,22 +178,21 @@ pub(super) fn run(lab: &Lab, options: &Options) -> Result<LabReport, LabError> {
     let _narrow = NarrowLink::set(lab)?;
     let mut columns = vec![("case", Align::Left)];
     columns.extend(runs.iter().map(|(name, ..)| (*name, Align::Left)));
-    let mut verdicts = vec![Vec::new(); CASES.len()];
+    let all_cases = || CASES.iter().chain(transfers::CASES);
+    let mut verdicts = vec![Vec::new(); all_cases().count()];
     let mut cases = Vec::new();
     for (name, system, accident) in &runs {
-        // New servers for each run, because old ones may still have broken connections.
-        let _servers = JudgeServers::start(lab)?;
-        let standing = &Standing::start(lab, *system)?;
-        eprintln!("{name}: {} judges ...", CASES.len());
-        let happen = || accident.map_or(Ok(()), |accident| standing.harm(accident));
-        for ((all, case), verdict) in verdicts.iter_mut().zip(CASES).zip(judge(lab, happen)?) {
+        eprintln!("{name}: {} judges ...", verdicts.len());
+        let mut judged = run_cases(lab, *system, *accident)?;
+        judged.extend(transfers::run(lab, *system, *accident)?);
+        for ((all, case), verdict) in verdicts.iter_mut().zip(all_cases()).zip(judged) {
             cases.extend(verdict.checked(*system, &format!("{name}, {}", case.name)));
             all.push(verdict);
         }
     }
     let mut table = TextTable::new(&columns);
     let mut found = Vec::new();
-    for (case, verdicts) in CASES.iter().zip(&verdicts) {
+    for (case, verdicts) in all_cases().zip(&verdicts) {
         let words = verdicts.iter().map(|verdict| verdict.word().to_owned());
         table.row(std::iter::once(case.name.to_owned()).chain(words).collect(), None);
         let by_system = runs.iter().zip(verdicts).map(|((name, ..), verdict)| {
@@ -245,14 +246,27 @@ impl Verdict {
     }
 }
 
-/// Runs all cases at the same time. Calls `happen` as soon as the first one has ended.
+/// Runs [`CASES`] through one system.
+fn run_cases(
+    lab: &Lab,
+    system: System,
+    accident: Option<Accident>,
+) -> Result<Vec<Verdict>, LabError> {
+    // New servers for each run, because old ones may still have broken connections.
+    let _servers = JudgeServers::start(lab)?;
+    let standing = Standing::start(lab, system)?;
+    judge(lab, CASES, || accident.map_or(Ok(()), |accident| standing.harm(accident)))
+}
+
+/// Runs cases at the same time. Calls `happen` as soon as the first one has ended.
 fn judge(
     lab: &Lab,
+    cases: &[Case],
     happen: impl FnOnce() -> Result<(), LabError>,
 ) -> Result<Vec<Verdict>, LabError> {
     let (over, is_over) = channel();
     std::thread::scope(|scope| {
-        let started = CASES.iter().map(|case| {
+        let started = cases.iter().map(|case| {
             let over = over.clone();
             scope.spawn(move || {
                 let verdict = put(lab, case);
