@@ -3,6 +3,7 @@
 //! A scenario replaces the flows of [`crate::traffic`], and knows nothing of nodes or faults. Its
 //! cluster never loses its state. To add one, implement [`Script`] and list it in [`SCENARIOS`].
 
+mod ftp;
 mod hosts;
 mod meter;
 mod rate_limiter;
@@ -13,6 +14,7 @@ use nearstate_store::{Entry, Key};
 
 /// All scenarios, sorted by name.
 const SCENARIOS: &[FunctionScenario] = &[
+    FunctionScenario::of::<ftp::Transfers>("ftp"),
     FunctionScenario::of::<meter::Metered>("meter"),
     FunctionScenario::of::<rate_limiter::Limited>("rate-limiter"),
 ];
