@@ -7,6 +7,7 @@ mod ftp;
 mod hosts;
 mod meter;
 mod rate_limiter;
+mod rules;
 
 use hosts::{Fate, Hosts, Step, Verdict};
 pub(crate) use hosts::{Play, Sending};
@@ -17,6 +18,7 @@ const SCENARIOS: &[FunctionScenario] = &[
     FunctionScenario::of::<ftp::Transfers>("ftp"),
     FunctionScenario::of::<meter::Metered>("meter"),
     FunctionScenario::of::<rate_limiter::Limited>("rate-limiter"),
+    FunctionScenario::of::<rules::Listed>("rules"),
 ];
 
 /// The settings, packets and checks for one network function.
