@@ -5,6 +5,7 @@ use super::files::chain_of;
 use super::settings::SettingsError;
 use crate::blocking::blocking;
 use crate::client::{ClusterClient, RequestError};
+use nearstate_nf_node::extension::short_label;
 use nearstate_nf_node::service::live::{CounterFilter, LIST_MAX};
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -12,8 +13,6 @@ use utoipa::ToSchema;
 
 /// The names under which the firewall counts the decisions of rules.
 const COUNTERS: [&str; 2] = ["allowed", "denied"];
-/// Counters in one answer. A label may be a whole rule.
-const PAGE: usize = LIST_MAX / 4;
 
 /// The firewall's rules. The first one that matches decides.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
@@ -75,7 +74,9 @@ impl ClusterClient {
             rule: firewall.rules.get(at).map_or(rule.text(), String::as_str).to_owned(),
             name: rule.name().map(str::to_owned),
             // Of two equal rules, only the first one can match.
-            count: counts.as_mut().map(|counts| counts.remove(rule.label()).unwrap_or(0)),
+            count: counts
+                .as_mut()
+                .map(|counts| counts.remove(&short_label(rule.label())).unwrap_or(0)),
         });
         Ok(RuleList { version: settings.version, rules: rules.collect(), no_answer })
     }
@@ -89,7 +90,7 @@ impl ClusterClient {
         let mut counts = BTreeMap::new();
         let mut after = None;
         loop {
-            let page = self.function_counters(&filter, after, PAGE).await?;
+            let page = self.function_counters(&filter, after, LIST_MAX).await?;
             let own = page.counters.into_iter().filter(|it| COUNTERS.contains(&&*it.name));
             counts.extend(own.map(|counter| (counter.label, counter.value)));
             no_answer.retain(|name| !page.no_answer.contains(name));

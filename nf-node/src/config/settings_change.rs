@@ -71,7 +71,11 @@ pub fn keeps_decisions(old: &ChainConfig, new: &ChainConfig) -> bool {
     let without_rules = |chain: &ChainConfig| {
         let firewall = None::<FirewallConfig>;
         let (timeouts, pcp) = Default::default();
-        ChainConfig { firewall, timeouts, pcp, ..chain.clone() }
+        // Rules ask a set only for a new flow. Limits and other functions also do for known ones.
+        let has_limits = chain.firewall.iter().any(|firewall| !firewall.limits.is_empty());
+        let matter = has_limits || !chain.extensions.is_empty();
+        let sets = if matter { chain.sets.clone() } else { Vec::new() };
+        ChainConfig { firewall, sets, timeouts, pcp, ..chain.clone() }
     };
     without_rules(old) == without_rules(new)
         && guards::effects(old.firewall.as_ref(), new.firewall.as_ref()).is_empty()

@@ -6,6 +6,7 @@ use super::halt::{Cause, Halt};
 use super::pass::{Count, Noted, OwnCommit, When};
 use super::program::{Desk, Program, Scene, Sight, Stage, Wanted};
 use crate::chain::{Chain, Function};
+use crate::nf::rules::Point;
 use crate::nf::{Changes, NetworkFunction, Packet};
 use crate::packet::headers::tcp::TcpSegment;
 use crate::packet::headers::udp;
@@ -512,6 +513,13 @@ impl<'a> Call<'a> {
         let asks = self.chain_changes().writes.len() > writes;
         let after = self.tuple();
         self.desk.reader.observe(Sight::Ends { verdict, asks, before, after });
+        if let Stage::BuiltIn(at) = stage
+            && let Function::Firewall(firewall) = &self.built_in()[*at]
+            && verdict == Verdict::Drop(DropReason::RuleDenied)
+            && let Some(rule) = firewall.rules().position(&Point::of_flow(self.side(), &before))
+        {
+            self.remark(|| firewall.rules().words_for(rule));
+        }
         ended
     }
 }

@@ -35,7 +35,8 @@ pub(crate) struct CounterName {
 }
 
 /// Makes a label fit into messages and terminals. A hash keeps long ones apart.
-pub(super) fn short_label(text: &str) -> String {
+#[must_use]
+pub fn short_label(text: &str) -> String {
     let mut label = text.replace(char::is_control, " ");
     if label.len() > LABEL_BYTES_MAX {
         let end = format!("... {:016x}", fnv(text));

@@ -27,7 +27,7 @@ mod watch_tests;
 
 pub(crate) use call::Skipped;
 pub use call::{Call, READS_MAX};
-pub use counts::Counter;
+pub use counts::{Counter, short_label};
 pub use definition::{Definition, Loss, State, StateClass, Term};
 pub use function::{CachedPacket, Note, PacketFunction};
 pub use halt::{Halt, Reason, Refused};

@@ -62,7 +62,8 @@ fn large_sets_and_many_rules_change_on_all_nodes() {
 
     output(node, &format!("sets load blocked {}", write_list(directory, 3, 100_000)));
     let rules = (1..10_000).map(|port| format!("deny out tcp port {port}\n"));
-    let last = format!("reject out udp from {} name last", address(4));
+    // The text is longer than a label of a counter.
+    let last = format!("reject out udp from {}", vec![address(4); 16].join(","));
     fs::write(directory.join("more"), rules.collect::<String>() + &last).unwrap();
     let file = directory.join("edited");
     edit(node, &file, "[chain.firewall]", "[chain.firewall]\nrules_file = 'more'");
@@ -71,8 +72,8 @@ fn large_sets_and_many_rules_change_on_all_nodes() {
         assert_blocks(&served.node, 3);
         assert_blocks(&served.node, 4);
     }
-    let listed = json!({ "position": 10_001, "rule": last, "name": "last", "count": 3 });
-    assert_eq!(node.json("rules last").1["rules"], json!([listed]));
+    let listed = json!({ "position": 10_001, "rule": last, "count": 3 });
+    assert_eq!(node.json("rules reject").1["rules"], json!([listed]));
     assert!(output(node, "sets list").contains("100,001"));
     output(node, "config revert 1");
     assert_eq!(output(&all[2].node, "sets show blocked"), address(1));
@@ -81,6 +82,7 @@ fn large_sets_and_many_rules_change_on_all_nodes() {
 fn change_by_api(client: &Client) {
     let file = |content| client.send("PUT /v1/sets/blocked/file", &json!({ "content": content }));
     file("192.0.2.0/30\nhost").assert_problem(422, "blocked.txt, line 2");
+    file("").assert_problem(422, "the file is empty");
     file("192.0.2.0/30\r\n").json(200);
     client.send("POST /v1/sets/blocked", &json!({ "remove": ["192.0.2.2/31"] })).json(200);
     assert_eq!(client.get("/v1/sets/blocked?offset=1")["elements"], json!(["192.0.2.0/31"]));

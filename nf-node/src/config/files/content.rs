@@ -47,10 +47,14 @@ impl FileContent {
     /// Takes the bytes of an operator's file, without a byte order mark and with plain line ends.
     ///
     /// # Errors
-    /// If the file is too long, or is not UTF-8.
+    /// If the file is empty or too long, or is not UTF-8.
     pub fn decode(bytes: &[u8]) -> Result<Self, String> {
         if bytes.len() > FILE_BYTES_MAX {
             return Err(format!("a file has at most {FILE_BYTES_MAX} bytes: shorten it"));
+        }
+        // A failed download must not empty a block list.
+        if bytes.is_empty() {
+            return Err("the file is empty: if you mean that, write a comment into it".to_owned());
         }
         let text = text::decode(bytes).map_err(|it| format!("line {}: {}", it.line, it.message))?;
         Ok(Self::new(

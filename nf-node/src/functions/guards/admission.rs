@@ -65,6 +65,10 @@ fn selected_limits(
             format!("there are {} limits; use sets to stay at {LIMITS_MAX}", configs.len());
         return Err(SettingsError::new(format!("limit.{LIMITS_MAX}"), message));
     }
+    if configs.is_empty() {
+        // Large sets take long to build.
+        return Ok(Vec::new());
+    }
     let sets = setup.chain().sets().map_err(|error| SettingsError::new("", error.to_string()))?;
     let mut names = [Side::Inside, Side::Outside].map(Identity::budget_name).to_vec();
     let mut limits = Vec::new();

@@ -73,14 +73,18 @@ impl PacketFunction for RuleOutcomes {
             (Err(halt), _) if halt.dropped_as() == Some(DropReason::RuleDenied) => flow(),
             _ => return verdict,
         };
-        self.rules.position(&point).map_or(verdict, |at| self.carry_out(at, opens, call))
+        let Some(at) = self.rules.position(&point) else { return verdict };
+        // The trace itself names the rule by which the firewall drops a packet.
+        if verdict.is_ok() {
+            call.remark(|| self.rules.words_for(at));
+        }
+        self.carry_out(at, opens, call)
     }
 }
 
 impl RuleOutcomes {
     fn carry_out(&self, at: usize, opens: bool, call: &mut Call<'_>) -> Result<(), Halt> {
         let rule = &self.rules.all()[at];
-        call.remark(|| format!("rule number {}: {}", at + 1, rule.text()));
         match self.outcomes[at] {
             // Of two nodes that open one flow, only one commits.
             Outcome::Allowed(counter) if opens => {

@@ -135,6 +135,11 @@ impl RuleSet {
         self.shared.index.first(point, |at| self.all()[at].selector.holds(point))
     }
 
+    /// Names the rule at a position, for a trace.
+    pub(crate) fn words_for(&self, at: usize) -> String {
+        format!("rule number {}: {}", at + 1, self.all()[at].text)
+    }
+
     /// Decides on a flow from outside by those rules that apply to every source.
     pub(crate) fn decide_for_any_source(&self, tuple: &FlowTuple) -> Option<Action> {
         let point = Point::of_flow(Side::Outside, tuple);

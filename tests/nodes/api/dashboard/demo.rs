@@ -8,7 +8,7 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// The address of each page that needs no input.
-pub(super) const PAGES: [&str; 14] = [
+pub(super) const PAGES: [&str; 15] = [
     "/",
     "/map",
     "/flows",
@@ -19,6 +19,7 @@ pub(super) const PAGES: [&str; 14] = [
     "/functions",
     "/functions?function=firewall&zeros=1",
     "/backends",
+    "/rules",
     "/capacity",
     "/timeline",
     "/settings",
