@@ -3,6 +3,7 @@
 //! A scenario replaces the flows of [`crate::traffic`], and knows nothing of nodes or faults. Its
 //! cluster never loses its state. To add one, implement [`Script`] and list it in [`SCENARIOS`].
 
+mod branches;
 mod ftp;
 mod hosts;
 mod meter;
@@ -15,6 +16,7 @@ use nearstate_store::{Entry, Key};
 
 /// All scenarios, sorted by name.
 const SCENARIOS: &[FunctionScenario] = &[
+    FunctionScenario::of::<branches::Branched>("branches"),
     FunctionScenario::of::<ftp::Transfers>("ftp"),
     FunctionScenario::of::<meter::Metered>("meter"),
     FunctionScenario::of::<rate_limiter::Limited>("rate-limiter"),
