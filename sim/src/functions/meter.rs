@@ -42,7 +42,7 @@ impl Script for Metered {
     fn begin(&mut self, hosts: &mut Hosts, talk: usize) {
         (0..2).for_each(|_| send(hosts, 0, Step { talk, number: 0 }));
         if hosts.is_healthy && !core::mem::replace(&mut self.has_recovered, true) {
-            // No slot moves by then. A pipe would hold back the count of a packet that follows closely.
+            // No slot moves by then. A pipe holds back the count of a packet that follows closely.
             (4..10).for_each(|turn| send(hosts, 500 * turn, Step { talk, number: 1 }));
         }
     }
