@@ -158,7 +158,8 @@ fn prepare_ssh(lab: &Lab) -> Result<String, LabError> {
     Ok(format!("-D -e -f {}", lab.write("sshd.conf", &text)?.display()))
 }
 
-/// Writes the configuration of an anonymous FTP server with one file.
+/// Writes the configuration of an anonymous FTP server with one file. Its sessions stay in the
+/// namespace of their host, where `lab down` finds them.
 pub(crate) fn prepare_ftp(lab: &Lab) -> Result<String, LabError> {
     let place = lab.directory();
     for name in ["ftp", "empty"] {
@@ -172,7 +173,7 @@ pub(crate) fn prepare_ftp(lab: &Lab) -> Result<String, LabError> {
         "listen=YES\nlisten_address={SERVER}\nbackground=NO\nanonymous_enable=YES\n\
          local_enable=NO\nanon_root={place}/ftp\nsecure_chroot_dir={place}/empty\n\
          ftp_username=daemon\nxferlog_enable=NO\nseccomp_sandbox=NO\n\
-         anon_max_rate={FTP_RATE}\n"
+         isolate_network=NO\nanon_max_rate={FTP_RATE}\n"
     );
     Ok(lab.write("vsftpd.conf", &text)?.display().to_string())
 }
