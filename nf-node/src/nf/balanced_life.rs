@@ -8,8 +8,9 @@
 //! backend sends more than the answer to a SYN. So forged SYNs cannot fill the table for hours. It
 //! has the short lifetime again once the backend closes the connection, or either end resets it.
 //!
-//! No reset is final. One that is known not to be its sender's next segment changes nothing (RFC
-//! 5961 section 3.2). After any other, the backend's next segment shows that the connection lives.
+//! Only the balancer's own reset is final. One that is known not to be its sender's next segment
+//! changes nothing (RFC 5961 section 3.2). After any other, the backend's next segment shows that
+//! the connection lives.
 
 use crate::nf::load_balancer::entries::REVISION_WORD;
 use crate::nf::load_balancer::{Choice, Phase, segment};
@@ -28,6 +29,8 @@ enum Memo {
     Answered = 1,
     /// A reset has closed the backend's end.
     Reset = 2,
+    /// The balancer has reset the connection, because its backend was down.
+    Aborted = 3,
 }
 
 /// The state of one end.
@@ -38,6 +41,7 @@ const OPEN: End = End(Phase::Opening, Memo::Nothing);
 const ANSWERED: End = End(Phase::Opening, Memo::Answered);
 const ESTABLISHED: End = End(Phase::Plain, Memo::Nothing);
 const CLOSED: End = End(Phase::Closed, Memo::Nothing);
+const ABORTED: End = End(Phase::Closed, Memo::Aborted);
 const BROKEN: End = End(Phase::Closed, Memo::Reset);
 
 /// The word of a value with the memo, which is byte 19.
@@ -49,6 +53,7 @@ impl End {
         let memo = match (value.0[MEMO_WORD] >> MEMO_SHIFT) as u8 {
             1 => Memo::Answered,
             2 => Memo::Reset,
+            3 => Memo::Aborted,
             _ => Memo::Nothing,
         };
         Self(phase, memo)
@@ -66,10 +71,15 @@ impl End {
     }
 }
 
+/// Whether the balancer has reset the connection of this entry.
+pub(crate) fn is_aborted(value: &Value) -> bool {
+    End::decode(Choice::decode(value).phase, value).1 == Memo::Aborted
+}
+
 /// Whether both ends of a connection with these entries have closed it, or one has reset it.
 pub(crate) fn has_ended(client: &Value, backend: &Value) -> bool {
     let [client, backend] = [client, backend].map(|it| End::decode(Choice::decode(it).phase, it));
-    backend == BROKEN || (backend == CLOSED && client.0 != Phase::Opening)
+    matches!(backend, BROKEN | ABORTED) || (backend == CLOSED && client.0 != Phase::Opening)
 }
 
 /// The new state of a segment's sender, and that of the other end if it changes too.
@@ -88,8 +98,8 @@ pub(crate) struct Place {
 
 impl Turn {
     /// The change of a client that the balancer resets.
-    pub(crate) const RESET: Self =
-        Self { sender: End(Phase::Reset, Memo::Nothing), other: Some(BROKEN) };
+    pub(crate) const ABORT: Self =
+        Self { sender: End(Phase::Reset, Memo::Aborted), other: Some(ABORTED) };
 
     /// Returns the change after a packet of the client, which has found this entry.
     #[inline]

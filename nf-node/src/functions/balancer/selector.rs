@@ -130,6 +130,9 @@ struct Request<'a> {
 impl Request<'_> {
     /// Whether the flow goes on with the backend in its entry. Halts if the client gets a reset.
     fn keeps_backend(&self, call: &mut Call<'_>, entry: &Entry) -> Result<bool, Halt> {
+        if balanced_life::is_aborted(&entry.value) && self.segment != Some(Segment::Syn) {
+            return Err(self.policy.backend_down.reject());
+        }
         let choice = Choice::decode(&entry.value);
         if choice.epoch > self.balancer.epoch() {
             return Ok(true);
@@ -159,7 +162,7 @@ impl Request<'_> {
                 Ok(keeps && self.backend_phase(call, choice)? == Some(Phase::Plain))
             }
             Some(_) if keeps => Ok(true),
-            Some(_) => Err(self.reset(call, entry)),
+            Some(_) => Err(self.abort(call, entry)),
         }
     }
 
@@ -168,13 +171,10 @@ impl Request<'_> {
         Ok(reply.map(|reply| Choice::decode(&reply.value).phase))
     }
 
-    /// Marks the connection as reset, so that its entries end soon. Then tells the client.
-    fn reset(&self, call: &mut Call<'_>, entry: &Entry) -> Halt {
-        if Choice::decode(&entry.value).phase == Phase::Reset {
-            return self.policy.backend_down.reject();
-        }
+    /// Ends the connection for all nodes. The packet's next pass tells the client.
+    fn abort(&self, call: &mut Call<'_>, entry: &Entry) -> Halt {
         let timeouts = self.balancer.timeouts();
-        call.commit(call.slot(), |changes| self.flow.turn(Turn::RESET, entry, timeouts, changes))
+        call.commit(call.slot(), |changes| self.flow.turn(Turn::ABORT, entry, timeouts, changes))
     }
 
     /// Gives the flow a backend, in place of that in its `old` entry.

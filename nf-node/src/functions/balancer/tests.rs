@@ -178,6 +178,36 @@ fn the_reset_frees_a_limit_of_the_firewall() {
 }
 
 #[test]
+fn a_late_segment_of_the_backend_revives_no_connection_that_was_reset() {
+    let mut site = Site::new(&service(WEB, &[1], REJECTING));
+    site.connect(client(1, 0), WEB).unwrap();
+    for is_up in [false, true] {
+        site.set_up(0, is_up);
+        assert_eq!(site.request(ACK, client(1, 0), WEB), Err("backend-down"));
+        site.answer(ACK, 0, client(1, 0));
+        assert_eq!(site.count(), [0]);
+    }
+    assert_eq!((site.connect(client(1, 0), WEB), site.count()), (Ok(0), vec![1]));
+}
+
+#[test]
+fn checks_and_shared_backends_work_with_source_nat() {
+    let keys = format!("source_nat = ['10.0.9.1']\nmethod = 'least-connections'\n{CHECK}");
+    let mut site = Site::new(&[WEB, SHOP].map(|address| service(address, &[1, 1], &keys)).concat());
+    for dead in [0, 1] {
+        site.set_up(dead, false);
+        let fate = site.send(Outside, &tcp(SYN, client(1, 0), WEB));
+        let Fate::Left(_, syn) = fate else { panic!("{fate:?}") };
+        let source = packet::parse(&syn).unwrap().tuple.source;
+        assert_eq!(source.ipv4(), Some([10, 0, 9, 1].into()));
+        assert_eq!(site.answer(SYN_ACK, 1 - dead, source), WEB);
+        site.set_up(dead, true);
+        site.set_up(1 - dead, false);
+        assert_eq!(site.request(ACK, client(1, 0), WEB), Err("backend-down"));
+    }
+}
+
+#[test]
 fn a_client_inside_gets_its_reset_too() {
     let mut site = Site::new(&service(WEB, &[1, 1], CHECK));
     let client = Endpoint::v4([10, 0, 0, 7], 4000);
