@@ -34,7 +34,9 @@ const DEATHS: usize = 4;
 /// Time from the start of `wrk` to the death.
 const LEAD: Duration = Duration::from_millis(500);
 /// The pause gives both balancers the same rate of requests, whatever their speed.
+/// The script removes a file to tell that it has begun.
 const SCRIPT: &str = "wrk.headers.Connection = 'close'
+function init(arguments) os.remove(arguments[1]) end
 function delay() return math.random(60, 140) end
 function done(summary)
   local e = summary.errors
@@ -149,10 +151,13 @@ fn measure(
     for death in 1..=DEATHS {
         let victim = start_backends(lab, &PORTS[..1])?;
         wait_for_all_backends(lab)?;
+        let starting = lab.write("wrk.starting", "")?;
         let mut wrk = lab.command(Host::Servers, "wrk");
         wrk.args(["-t1", "-c50", "-d4s", "--timeout", "4s", "-s"]).arg(&script);
         let output = std::thread::scope(|scope| {
-            let running = scope.spawn(|| expect(wrk.arg(format!("http://{SERVICE}/"))));
+            let running =
+                scope.spawn(|| expect(wrk.arg(format!("http://{SERVICE}/")).arg(&starting)));
+            until("wrk", || Ok(!starting.exists() || running.is_finished()))?;
             std::thread::sleep(LEAD);
             drop(victim);
             if death == DEATHS {
