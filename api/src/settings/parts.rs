@@ -23,7 +23,7 @@ pub(crate) struct ForwardName {
 
 impl fmt::Display for ForwardName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.protocol.map_or("any", protocol_name), self.external)
+        write!(f, "{} {}", self.protocol.map_or("any", ServiceProtocol::name), self.external)
     }
 }
 
@@ -37,7 +37,7 @@ pub(crate) struct BackendName {
 
 impl fmt::Display for BackendName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} of {} {}", self.endpoint, protocol_name(self.protocol), self.service)
+        write!(f, "{} of {} {}", self.endpoint, self.protocol.name(), self.service)
     }
 }
 
@@ -54,13 +54,6 @@ fn not_found(what: &str) -> Problem {
 fn lacks(function: FunctionName) -> Problem {
     let detail = format_args!("the chain has no {function}: add it to the settings as a whole");
     Problem::new(ProblemKind::Conflict, detail)
-}
-
-pub(crate) const fn protocol_name(protocol: ServiceProtocol) -> &'static str {
-    match protocol {
-        ServiceProtocol::Tcp => "tcp",
-        ServiceProtocol::Udp => "udp",
-    }
 }
 
 /// Returns the forwards of each NAT, with the key of its table.
@@ -137,7 +130,7 @@ impl Editor {
         let mut forward = InlineTable::new();
         forward.insert("external", name.external.to_string().into());
         forward.insert("inside", inside.to_string().into());
-        forward.extend(name.protocol.map(|protocol| ("protocol", protocol_name(protocol))));
+        forward.extend(name.protocol.map(|protocol| ("protocol", protocol.name())));
         push_table(self.list(nat.name(), "static")?, forward);
         Ok(())
     }

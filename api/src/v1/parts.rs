@@ -6,7 +6,7 @@ use super::input::{Object, Path, parse};
 use super::settings::{ChangeHeader, ChangeQuery, Changed, Versioned};
 use crate::access::{Caller, Operator};
 use crate::problem::Problem;
-use crate::settings::parts::{BackendName, Editor, ForwardName, forwards, protocol_name};
+use crate::settings::parts::{BackendName, Editor, ForwardName, forwards};
 use crate::settings::{self, ChangeOptions, ChangeReport};
 use crate::state::Api;
 use axum::extract::State;
@@ -189,7 +189,7 @@ async fn list_forwards(
 ) -> Result<Versioned<ForwardList>, Problem> {
     let (version, chain) = in_force(&api).await?;
     let all = forwards(&chain).into_iter().flat_map(|(_, all)| all).map(|forward| Forward {
-        protocol: forward.protocol.map_or("any", protocol_name),
+        protocol: forward.protocol.map_or("any", ServiceProtocol::name),
         external: forward.external_ports().to_string(),
         inside: forward.inside_ports().to_string(),
     });
@@ -302,7 +302,7 @@ async fn list_services(
         let backends =
             backends.map(|it| Backend { endpoint: it.endpoint.to_string(), weight: it.weight });
         Service {
-            protocol: protocol_name(service.protocol),
+            protocol: service.protocol.name(),
             address: service.address.to_string(),
             backends: backends.collect(),
         }
