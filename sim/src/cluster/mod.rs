@@ -427,6 +427,7 @@ impl Cluster {
         self.change_replicas();
         self.change_placement();
         self.change_settings();
+        self.change_scripted_records();
         self.end_entries();
         self.phase = self.go_on();
         self.check_operator_properties();

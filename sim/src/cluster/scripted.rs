@@ -49,6 +49,18 @@ impl Cluster {
         self.schedule_scripted(at);
     }
 
+    /// Gives the script's change of the records to the first node that runs.
+    pub(super) fn change_scripted_records(&mut self) {
+        let mut processes = self.simulation.processes().map(|(_, process)| process);
+        if self.phase == Phase::Faults
+            && let Some(play) = &mut self.play
+            && let Some(process) = processes.find(|process| process.has_started())
+            && let Some(change) = process.records().and_then(|known| play.change_records(&known))
+        {
+            process.send(change.encode());
+        }
+    }
+
     /// Runs the last checks of the script. Returns the number of its checked packets.
     pub(super) fn finish_script(&mut self) -> u64 {
         let Some(play) = self.play.take() else { return 0 };

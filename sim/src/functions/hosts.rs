@@ -8,6 +8,7 @@ use crate::words;
 use core::fmt;
 use nearstate_nf_node::extension::Refused;
 use nearstate_placement::Side;
+use nearstate_placement::system::records::{RecordChange, Records};
 use nearstate_store::{Entry, Key, Time};
 
 /// A script's name for a packet.
@@ -113,6 +114,10 @@ impl Play {
 
     pub(crate) fn documents(&self) -> Vec<String> {
         self.script.documents()
+    }
+
+    pub(crate) fn change_records(&mut self, known: &Records) -> Option<RecordChange> {
+        self.script.change_records(&mut self.hosts, known)
     }
 
     pub(crate) fn begin_talk(&mut self, is_healthy: bool) {

@@ -3,6 +3,7 @@
 //! A scenario replaces the flows of [`crate::traffic`], and knows nothing of nodes or faults. Its
 //! cluster never loses its state. To add one, implement [`Script`] and list it in [`SCENARIOS`].
 
+mod balancer;
 mod branches;
 mod ftp;
 mod hosts;
@@ -12,12 +13,14 @@ mod rules;
 
 use hosts::{Fate, Hosts, Step, Verdict};
 pub(crate) use hosts::{Play, Sending};
+use nearstate_placement::system::records::{RecordChange, Records};
 use nearstate_store::{Entry, Key};
 
 /// All scenarios, sorted by name.
 const SCENARIOS: &[FunctionScenario] = &[
     FunctionScenario::of::<branches::Branched>("branches"),
     FunctionScenario::of::<ftp::Transfers>("ftp"),
+    FunctionScenario::of::<balancer::Balanced>("load-balancer"),
     FunctionScenario::of::<meter::Metered>("meter"),
     FunctionScenario::of::<rate_limiter::Limited>("rate-limiter"),
     FunctionScenario::of::<rules::Listed>("rules"),
@@ -53,6 +56,12 @@ trait Script {
     /// Returns documents of settings. The cluster forms with the first one. During the faults an
     /// operator applies any of them, and each pipe follows at its own time.
     fn documents(&self) -> Vec<String>;
+
+    /// Returns a change of the records that a node knows. The operator asks at each of its steps
+    /// during the faults, and the change may be lost.
+    fn change_records(&mut self, _hosts: &mut Hosts, _known: &Records) -> Option<RecordChange> {
+        None
+    }
 
     /// Begins the talk with this number, from 0. About 500 begin during the faults, and more until
     /// the cluster has been healthy for a second.
