@@ -3,16 +3,19 @@
 use crate::rig::{CLIENT, NODES, Rig, SERVER, can_use};
 use nearstate_test_rig::node_file;
 use std::io::{self, Read as _};
-use std::net::{TcpListener, TcpStream};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 const BITS_PER_S: u64 = 20_000_000;
+const PIECE_BYTES: u64 = 8_192;
 /// The payload of a full segment, and the length of its frame, at the rig's MTU.
 const PAYLOAD_SHARE: f64 = 1348.0 / 1414.0;
 
 /// Downloads what the limit allows in some seconds. Returns the reached share of the rate.
 fn download(rig: &Rig, connections: u64, seconds: u64) -> f64 {
-    let each = BITS_PER_S / 8 * seconds / connections;
+    let wanted = BITS_PER_S / 8 * seconds;
     let listener = rig.inside(SERVER, || TcpListener::bind("192.0.2.9:0")).unwrap();
     let connect = |_| {
         let client = rig.inside(CLIENT, || TcpStream::connect(listener.local_addr()?)).unwrap();
@@ -20,14 +23,30 @@ fn download(rig: &Rig, connections: u64, seconds: u64) -> f64 {
         (client, listener.accept().unwrap().0)
     };
     let pairs: Vec<_> = (0..connections).map(connect).collect();
-    let began = Instant::now();
-    std::thread::scope(|scope| {
-        for (mut client, mut server) in pairs {
-            scope.spawn(move || io::copy(&mut io::repeat(7).take(each), &mut server).unwrap());
-            scope.spawn(move || assert_eq!(io::copy(&mut client, &mut io::sink()).unwrap(), each));
+    let (began, received) = (Instant::now(), &AtomicU64::new(0));
+    let receive = |client: TcpStream| {
+        while received.load(Relaxed) < wanted {
+            let piece = io::copy(&mut (&client).take(PIECE_BYTES), &mut io::sink()).unwrap();
+            assert_eq!(piece, PIECE_BYTES);
+            received.fetch_add(piece, Relaxed);
         }
+        began.elapsed()
+    };
+    let took = std::thread::scope(|scope| {
+        let start = |(client, server): (TcpStream, TcpStream)| {
+            let mut sender = server.try_clone().unwrap();
+            scope.spawn(move || io::copy(&mut io::repeat(7).take(2 * wanted), &mut sender));
+            scope.spawn(move || {
+                let took = receive(client);
+                // Ends the sender, unless the client's reset has done so.
+                let _ = server.shutdown(Shutdown::Both);
+                took
+            })
+        };
+        let receivers: Vec<_> = pairs.into_iter().map(start).collect();
+        receivers.into_iter().map(|it| it.join().unwrap()).min().unwrap()
     });
-    seconds as f64 / PAYLOAD_SHARE / began.elapsed().as_secs_f64()
+    seconds as f64 / PAYLOAD_SHARE / took.as_secs_f64()
 }
 
 /// `NEARSTATE_LIMITED_S` sets the length of each download, for the figures of the manual.
