@@ -12,7 +12,6 @@ use nearstate_nf_node::config::pipes::{Pipes, StoreThreads};
 use nearstate_nf_node::config::remote::{RemoteConfig, RemoteTransport};
 use nearstate_nf_node::config::router::{RouterConfig, RouterSide};
 use nearstate_nf_node::config::static_mapping::StaticConfig;
-use nearstate_test_needs::{Need, skip};
 use std::path::Path;
 use std::process::Command;
 
@@ -26,12 +25,7 @@ fn example(name: &str) -> String {
 /// Runs an example program, and returns its output. `None` if it was not built: `cargo test` for
 /// the whole workspace builds it, but not for this test alone.
 fn run_example(name: &str) -> Option<Result<String, String>> {
-    let tests = std::env::current_exe().unwrap();
-    let program = tests.ancestors().nth(2).unwrap().join("examples").join(name);
-    if !program.exists() {
-        skip(Need::Examples, format!("{name} is not built; `cargo test --workspace` builds it"));
-        return None;
-    }
+    let program = nearstate_test_needs::example(name)?;
     let output = Command::new(program).output().unwrap();
     let said = String::from_utf8(output.stdout).unwrap();
     let told = String::from_utf8_lossy(&output.stderr);

@@ -53,6 +53,18 @@ impl Need {
     }
 }
 
+/// Returns the path of an example program. Reports the test as skipped if it is not built.
+#[must_use]
+pub fn example(name: &str) -> Option<std::path::PathBuf> {
+    let test = std::env::current_exe().unwrap_or_default();
+    let program = test.ancestors().nth(2).map(|profile| profile.join("examples").join(name));
+    let program = program.filter(|program| program.exists());
+    if program.is_none() {
+        skip(Need::Examples, format!("{name} is not built; `cargo test --workspace` builds it"));
+    }
+    program
+}
+
 /// Reports that the running test skips its checks, or some of them.
 ///
 /// # Panics

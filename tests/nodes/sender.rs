@@ -76,7 +76,13 @@ impl Sender {
         self.pass(Side::Outside, WEB, external).map(|tuple| tuple.destination)
     }
 
-    fn pass(&mut self, side: Side, from: Endpoint, to: Endpoint) -> Result<FlowTuple, DropReason> {
+    /// Sends a datagram. Returns its flow as it leaves, or the drop reason.
+    pub(crate) fn pass(
+        &mut self,
+        side: Side,
+        from: Endpoint,
+        to: Endpoint,
+    ) -> Result<FlowTuple, DropReason> {
         let frame = PacketBuilder::udp(from, to).payload(b"?").build();
         self.0.push(side, 0, &frame).unwrap();
         self.0.flush();

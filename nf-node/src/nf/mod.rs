@@ -1,4 +1,5 @@
-//! The interface of a network function: one pure call for each packet.
+//! The built-in network functions: one pure call for each packet. Other programs add functions by
+//! [`crate::extension`].
 //!
 //! **Invariant:** A function never changes the frame. It reads the packet's *current* tuple, may
 //! change that tuple (a translation), and may request changes of state.

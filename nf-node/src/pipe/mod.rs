@@ -19,7 +19,7 @@
 //! **Invariant:** No packet leaves before all changes that it requested are committed, or after the
 //! end of a lease for its reads. Test: `no_parked_packet_leaves_after_its_lease`.
 //!
-//! **Invariant:** A packet reads and writes one slot at a time. A hairpin and a first fragment need
+//! **Invariant:** Built-in functions use one slot at a time. A hairpin and a first fragment need
 //! two slots, so they take two steps, each under its own leases. Test:
 //! `any_packets_in_any_chain_keep_the_invariants`.
 //!

@@ -6,6 +6,7 @@ mod environment;
 mod failures;
 mod logs;
 pub(crate) mod many_flows;
+mod own_function;
 mod probes;
 mod records;
 mod released_json;
