@@ -4,6 +4,7 @@ mod access;
 mod bad_input;
 mod dashboard;
 mod failures;
+mod functions;
 mod http;
 mod many_flows;
 mod meter;
