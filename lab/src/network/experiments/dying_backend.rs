@@ -33,11 +33,13 @@ const RISE: u32 = 2;
 const DEATHS: usize = 4;
 /// Time from the start of `wrk` to the death.
 const LEAD: Duration = Duration::from_millis(500);
-/// The pause gives both balancers the same rate of requests, whatever their speed.
+/// The pause limits both balancers to one rate of answers. The `delay` of `wrk` does not.
 /// The script removes a file to tell that it has begun.
 const SCRIPT: &str = "wrk.headers.Connection = 'close'
 function init(arguments) os.remove(arguments[1]) end
-function delay() return math.random(60, 140) end
+local ffi = require('ffi')
+ffi.cdef('int usleep(unsigned)')
+function response() ffi.C.usleep(3000) end
 function done(summary)
   local e = summary.errors
   print('counts', summary.requests, e.connect + e.read + e.write + e.status + e.timeout)
@@ -98,8 +100,11 @@ pub(super) fn judge(
         }
         let requests = through_cluster(lab, accident)?;
         let ratio = requests.ratio_to(haproxy);
-        let passes = ratio <= RATIO_MAX;
-        let said = format!("{requests}, {ratio:.2} times haproxy's share");
+        // A cluster that stalls has few failed requests too.
+        let keeps_up = requests.answered * 2 >= haproxy.answered;
+        let passes = keeps_up && ratio <= RATIO_MAX;
+        let doubt = if keeps_up { "" } else { ", but too few requests" };
+        let said = format!("{requests}, {ratio:.2} times haproxy's share{doubt}");
         note += &format!("; {name}: {said}");
         row.push(if passes { "passed" } else { "failed" }.to_owned());
         cases.push(Case::new(system, &format!("{name}, {NAME}"), (!passes).then_some(said)));
@@ -153,7 +158,7 @@ fn measure(
         wait_for_all_backends(lab)?;
         let starting = lab.write("wrk.starting", "")?;
         let mut wrk = lab.command(Host::Servers, "wrk");
-        wrk.args(["-t1", "-c50", "-d4s", "--timeout", "4s", "-s"]).arg(&script);
+        wrk.args(["-t1", "-c20", "-d4s", "--timeout", "4s", "-s"]).arg(&script);
         let output = std::thread::scope(|scope| {
             let running =
                 scope.spawn(|| expect(wrk.arg(format!("http://{SERVICE}/")).arg(&starting)));
