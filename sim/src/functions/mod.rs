@@ -6,6 +6,7 @@
 mod balancer;
 mod branches;
 mod ftp;
+mod guards;
 mod hosts;
 mod meter;
 mod rate_limiter;
@@ -20,6 +21,7 @@ use nearstate_store::{Entry, Key};
 const SCENARIOS: &[FunctionScenario] = &[
     FunctionScenario::of::<branches::Branched>("branches"),
     FunctionScenario::of::<ftp::Transfers>("ftp"),
+    FunctionScenario::of::<guards::Guarded>("limits"),
     FunctionScenario::of::<balancer::Balanced>("load-balancer"),
     FunctionScenario::of::<meter::Metered>("meter"),
     FunctionScenario::of::<rate_limiter::Limited>("rate-limiter"),
