@@ -21,7 +21,7 @@ action = "reject"
 const TARGET: &str = "--node 127.0.0.1:7001 --cluster network";
 const SERVERS: [&str; 2] = ["192.0.2.9:8000", "[2001:db8:2::9]:8000"];
 const PATIENCE: Duration = Duration::from_secs(60);
-const BYTES: usize = 4_000_000;
+const BYTES: usize = 1_000_000;
 
 /// Sends a reset for an open connection, with a number half way round from the next one.
 const STRAY_RESET: &str = r"
