@@ -219,6 +219,10 @@ impl Expectations {
     /// Takes the expectation for the packet's flow. Returns whether the flow has one.
     fn take(&self, call: &mut Call<'_>) -> Result<bool, Halt> {
         let FlowTuple { source, destination: listener, .. } = call.tuple();
+        // In an entry, port 0 means that no flow has taken it.
+        if source.port == 0 {
+            return Ok(false);
+        }
         let listener_side = call.side().opposite();
         let expected = Expected { listener, listener_side, peer: source.address };
         let Place { slot, key } = self.place(call, expected);
