@@ -17,9 +17,10 @@ use nearstate_placement::steering::steer::steer_hash;
 use nearstate_placement::{FlowTuple, Side, Steering};
 use nearstate_store::{Condition, Entry, Fill, Key, SlotId, Tally, TenantId, Time, Value, Write};
 
-/// Most entries that all functions read for one packet. With more, it is dropped as
-/// `store-refused`.
-pub const READS_MAX: usize = 15;
+/// Most reads of all functions in one pass. With more, the packet is dropped as `store-refused`.
+pub const READS_MAX: usize = 40;
+/// Most transactions of all functions for one packet. With more, it is dropped as `contention`.
+pub const COMMITS_MAX: u8 = 32;
 
 /// One pass of a packet through a function.
 pub struct Call<'a> {

@@ -26,7 +26,7 @@ mod tests;
 mod watch_tests;
 
 pub(crate) use call::Skipped;
-pub use call::{Call, READS_MAX};
+pub use call::{COMMITS_MAX, Call, READS_MAX};
 pub use counts::{Counter, short_label};
 pub use definition::{Definition, Loss, State, StateClass, Term};
 pub use function::{CachedPacket, Note, PacketFunction};

@@ -57,10 +57,10 @@ pub(crate) struct Lasting {
     pub(crate) outcomes: [Option<Result<(), DropReason>>; FUNCTIONS_MAX],
     pub(crate) is_hairpin: bool,
     /// A bit for each function that has let the packet pass in the flow cache.
-    pub(crate) passed_cached: u16,
+    pub(crate) passed_cached: u32,
 }
 
-const _: () = assert!(FUNCTIONS_MAX <= u16::BITS as usize);
+const _: () = assert!(FUNCTIONS_MAX <= u32::BITS as usize);
 
 /// The outputs of a packet's latest pass.
 #[derive(Clone, Debug, Default)]

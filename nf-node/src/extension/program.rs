@@ -19,7 +19,7 @@ use nearstate_store::{Entry, Key, SlotId, Time};
 use std::sync::Arc;
 
 /// Most functions of the interface in one chain, with the parts of firewall and balancer.
-pub const FUNCTIONS_MAX: usize = 16;
+pub const FUNCTIONS_MAX: usize = 24;
 
 /// A part of a chain.
 #[derive(Debug)]

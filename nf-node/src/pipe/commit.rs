@@ -54,7 +54,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     pub(super) fn submit_in(&mut self, slot: SlotId, now: Time, place: u32) -> Option<End> {
         let token = self.parking.token_of(place);
         let parked = self.parking.get_mut(place);
-        if parked.transactions >= parked.arrived.work.transactions_max() {
+        if parked.transactions >= parked.arrived.work.transactions_max(self.extension.is_some()) {
             return Some(End::Drop(DropReason::Contention));
         }
         let serial = self.serial + 1;

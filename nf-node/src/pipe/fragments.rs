@@ -87,9 +87,10 @@ pub(super) enum Work {
 
 impl Work {
     /// Returns the most transactions that may be sent for this work.
-    pub(super) const fn transactions_max(self) -> u8 {
+    pub(super) const fn transactions_max(self, is_extended: bool) -> u8 {
         match self {
             Self::JoinRecord => JOIN_TRANSACTIONS_MAX,
+            Self::Packet | Self::FirstFragment if is_extended => crate::extension::COMMITS_MAX,
             Self::Packet | Self::FirstFragment | Self::PcpRequest => super::TRANSACTIONS_MAX,
         }
     }

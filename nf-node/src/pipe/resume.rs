@@ -180,7 +180,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         // Earlier reads are outdated, whatever the outcome.
         answers.clear();
         let work = parked.arrived.work;
-        let contended = parked.transactions >= work.transactions_max();
+        let contended = parked.transactions >= work.transactions_max(self.extension.is_some());
         if work == Work::JoinRecord {
             self.note_outcome(place, matches!(outcome, Ok(Outcome::Committed(_))));
         }

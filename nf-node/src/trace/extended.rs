@@ -5,11 +5,11 @@
 
 use super::simulated_commit::SimulatedCommit;
 use super::{Found, PacketTracer, Passed, TraceRecord, TraceStore};
+use crate::extension::COMMITS_MAX;
 use crate::extension::pass::{Pass, When};
 use crate::extension::program::{Desk, Program, Reader, Scene, Sight, Wanted};
 use crate::nf::Changes;
 use crate::nf::entry_words::entry_words;
-use crate::pipe::TRANSACTIONS_MAX;
 use crate::tail::TailSize;
 use crate::verdict::{DropReason, Verdict};
 use nearstate_placement::FlowTuple;
@@ -99,7 +99,7 @@ impl PacketTracer<'_> {
         let mut journey = Journey { program, recorder, changes, pass, memory, is_fragment };
         journey.pass.lasting.is_hairpin = self.is_hairpin;
         let mut end = TraceRecord::Dropped(DropReason::Contention);
-        for round in 0..=TRANSACTIONS_MAX {
+        for round in 0..=COMMITS_MAX {
             let shown = journey.recorder.records.len();
             match self.pass(&mut journey) {
                 Some((Verdict::Forward, tuple)) => {

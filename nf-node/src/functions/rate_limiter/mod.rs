@@ -28,7 +28,7 @@ use serde::Deserialize;
 
 /// Most limits of a chain.
 const LIMITS_MAX: usize = 256;
-/// Most limits of one packet. Each may need two of the packet's eight transactions.
+/// Most limits of one packet. Each may need two of the packet's transactions.
 const STACKED_MAX: usize = 3;
 
 const BUCKET: State = State::new(64, "rate-bucket", "The used burst of a limit in one direction.")

@@ -55,7 +55,7 @@ pub(super) struct Extension {
     writers: Box<[Option<Writer>]>,
     notes: watch::Notes,
     /// [`Lasting::passed_cached`] of the packet that the fast path has just given up.
-    pub(super) passed_cached: u16,
+    pub(super) passed_cached: u32,
 }
 
 impl Extension {

@@ -101,7 +101,7 @@ impl Extension {
         lookup: &Lookup,
         frame: &Frame,
         tail: TailSize,
-        passed: &mut u16,
+        passed: &mut u32,
     ) -> bool {
         let records = records_in(&mut self.notes.records);
         let (transport_at, counts) = (lookup.transport_at(), &self.counts);
@@ -117,7 +117,7 @@ impl Extension {
             if !passes {
                 break;
             }
-            *passed |= 1_u16.wrapping_shl(number as u32);
+            *passed |= 1_u32.wrapping_shl(number as u32);
             at = u64::from_ne_bytes(record[NEXT]) as usize;
             if at == 0 {
                 return true;

@@ -1,5 +1,6 @@
 //! Tests of the FTP helper with whole conversations through real pipes.
 
+mod full_chain;
 mod model;
 mod session;
 
@@ -59,6 +60,15 @@ fn all_modes_pass_a_firewall_in_both_ip_versions() {
         open("203.0.113.1:4000", "192.0.2.1:21").transfer(&Mode::ALL);
         open("[2001:db8:1::1]:4000", "[2001:db8:2::1]:21").transfer(&[Mode::Eprt, Mode::Epsv]);
     }
+}
+
+#[test]
+fn a_connection_from_port_0_takes_no_expectation() {
+    let mut session = client_inside(ALL, "");
+    let mut opener = session.announce(Mode::Port, 2000);
+    opener.calling(0, opener.peer).connect(&mut session.network).unwrap_err();
+    assert_eq!(session.network.cluster.count("admitted", ""), 0);
+    opener.connect(&mut session.network).unwrap();
 }
 
 #[test]
