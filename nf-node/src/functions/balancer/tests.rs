@@ -8,7 +8,7 @@ use crate::chain::Chain;
 use crate::config::chain::ServiceConfig;
 use crate::config::cluster_document::ClusterDocument;
 use crate::extension::{Fate, TestCluster};
-use crate::nf::state_key::KeyKind;
+use crate::nf::state_key::{KeyKind, SOURCE_PORT};
 use crate::nf::test_store::{ACK, FIN, RST, SYN, SYN_ACK};
 use crate::packet::parsed::Transport;
 use crate::packet::{self, PacketBuilder};
@@ -205,6 +205,26 @@ fn checks_and_shared_backends_work_with_source_nat() {
         site.set_up(1 - dead, false);
         assert_eq!(site.request(ACK, client(1, 0), WEB), Err("backend-down"));
     }
+}
+
+#[test]
+fn the_reset_frees_a_port_of_source_nat_unless_the_client_connects_again() {
+    let mut site = Site::new(&service(WEB, &[1], &format!("source_nat = '10.0.9.1'\n{REJECTING}")));
+    let connect = |site: &mut Site, client| {
+        let fate = site.send(Outside, &tcp(SYN, client, WEB));
+        let Fate::Left(_, syn) = fate else { panic!("{fate:?}") };
+        site.answer(SYN_ACK, 0, packet::parse(&syn).unwrap().tuple.source);
+        assert_eq!(site.request(ACK, client, WEB), Ok(0));
+    };
+    for client in [client(1, 0), client(2, 0)] {
+        connect(&mut site, client);
+        site.set_up(0, false);
+        assert_eq!(site.request(ACK, client, WEB), Err("backend-down"));
+        site.set_up(0, true);
+    }
+    connect(&mut site, client(2, 0));
+    site.cluster.advance_ms(300_000);
+    assert_eq!(site.cluster.entries(SOURCE_PORT).len(), 1);
 }
 
 #[test]

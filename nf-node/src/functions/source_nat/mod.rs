@@ -17,7 +17,7 @@ use crate::extension::{
     Call, Counter, Definition, Halt, Loss, PacketFunction, Reason, SettingsError, Setup, Term,
 };
 use crate::nf::Changes;
-use crate::nf::balanced_life::{Place, Turn};
+use crate::nf::balanced_life::{Place, Turn, is_aborted};
 use crate::nf::load_balancer::{Choice, Phase, segment};
 use crate::nf::state_key::{self, KeyKind};
 use crate::nf::timeouts::Timeouts;
@@ -92,11 +92,15 @@ impl PacketFunction for SourceNat {
             Side::Inside => call.inner(),
             Side::Outside if is_own(destination) => Err(without_flow(call)),
             Side::Outside => {
-                call.inner()?;
+                let ended = call.inner();
                 let Some(sources) = self.services.get(&(protocol, destination)) else {
-                    return Ok(());
+                    return ended;
                 };
                 let choice = state_key::balance(call.tenant(), protocol, source, destination);
+                if ended.is_err_and(|halt| halt.dropped_as() == Some(DropReason::NoBackend)) {
+                    self.follow_abort(call, choice)?;
+                }
+                ended?;
                 self.request(call, sources, choice)
             }
         }
@@ -140,9 +144,9 @@ impl SourceNat {
         let is_reply = |key: &Key| KeyKind::of(key) == Some(KeyKind::BalanceReply);
         let leaves_backend =
             writes.iter().any(|it| matches!(it, Write::Delete(key) if is_reply(key)));
-        let opens =
-            segment == Some(Segment::Syn) || call.packet().parsed.transport == Transport::Udp;
-        if !(opens || is_new || leaves_backend || ports::is_searching(call)) {
+        let is_udp = call.packet().parsed.transport == Transport::Udp;
+        let is_chosen = is_new || leaves_backend || ports::is_searching(call);
+        if !(is_udp || is_chosen || segment == Some(Segment::Syn) && !is_established(call)?) {
             return Ok(());
         }
         ports::begin_search(call);
@@ -181,9 +185,27 @@ impl SourceNat {
     /// Requests the next phase of a connection. `entry` is that of the packet's sender.
     fn follow(&self, call: &mut Call<'_>, turn: Option<Turn>, key: Key, entry: &Entry) {
         let Some((turn, changes)) = turn.zip(with_room(call, 1)) else { return };
-        let other = Place { key: partner(&key, Choice::decode(&entry.value).to), to: key.ends().0 };
-        turn.request(key, entry, other, &self.timeouts, changes);
+        turn.request(key, entry, other_place(&key, entry), &self.timeouts, changes);
     }
+
+    /// Closes a connection that the balancer has reset. It would hold its port for hours.
+    fn follow_abort(&self, call: &mut Call<'_>, choice: Key) -> Result<(), Halt> {
+        let aborted = call.peek(call.slot(), &choice)?.filter(|it| is_aborted(&it.value));
+        let Some(aborted) = aborted else { return Ok(()) };
+        let (client, backend) = (choice.ends().0, Choice::decode(&aborted.value).to);
+        let key = state_key::source_of_client(call.tenant(), choice.protocol(), client, backend);
+        let open = call.peek(call.slot(), &key)?.filter(|it| !is_aborted(&it.value));
+        let Some(open) = open else { return Ok(()) };
+        Err(call.commit(call.slot(), |changes| {
+            // A SYN may open the next connection meanwhile.
+            changes.conditions.push(Condition::Version(choice, aborted.version));
+            Turn::ABORT.request(key, &open, other_place(&key, &open), &self.timeouts, changes);
+        }))
+    }
+}
+
+fn other_place(key: &Key, entry: &Entry) -> Place {
+    Place { key: partner(key, Choice::decode(&entry.value).to), to: key.ends().0 }
 }
 
 /// Returns the chain's transaction if it has room for two writes, these conditions and that of the
@@ -193,6 +215,14 @@ fn with_room<'c>(call: &'c mut Call<'_>, conditions: usize) -> Option<&'c mut Ch
         changes.conditions.remaining_capacity() > conditions
             && changes.writes.remaining_capacity() >= 2
     })
+}
+
+/// Whether a client's packet belongs to an established connection, as a late copy of its SYN does.
+fn is_established(call: &mut Call<'_>) -> Result<bool, Halt> {
+    let FlowTuple { protocol, source: client, destination: backend } = call.tuple();
+    let key = state_key::balance_reply(call.tenant(), protocol, client, backend);
+    let reply = call.peek(call.slot(), &key)?;
+    Ok(reply.is_some_and(|reply| Choice::decode(&reply.value).phase == Phase::Plain))
 }
 
 fn without_flow(call: &Call<'_>) -> Halt {

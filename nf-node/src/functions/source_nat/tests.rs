@@ -108,11 +108,15 @@ fn open_flows_follow_changes_of_sources_and_backends() {
     hosts.cluster.apply(&with("'10.0.0.1'")).unwrap();
     let seen = hosts.open(late).unwrap();
     hosts.cluster.apply(&with("'10.0.0.2, 10.0.0.1, 10.0.0.2,'")).unwrap();
+    assert_eq!(hosts.send(early, SYN), Ok(unchanged), "a late copy of the SYN");
     hosts.talk(early, unchanged);
+    hosts.send(early, FIN | ACK).unwrap();
+    hosts.send(unchanged.reversed(), FIN | ACK).unwrap();
+    assert_ne!(hosts.open(early).unwrap(), unchanged);
     hosts.talk(late, seen);
     hosts.cluster.apply(&with("'10.0.0.2'")).unwrap();
     let seen = hosts.open(late).unwrap();
-    assert_eq!((seen.tuple.source.ip().to_string(), entries(&hosts)), ("10.0.0.2".into(), [1; 2]));
+    assert_eq!((seen.tuple.source.ip().to_string(), entries(&hosts)), ("10.0.0.2".into(), [2; 2]));
     hosts.cluster.apply(&with("'10.0.0.2'").replace(BACKEND, "10.0.1.5:80")).unwrap();
     assert_eq!(hosts.open(late).unwrap().tuple.destination, end("10.0.1.5:80"));
     assert_eq!(hosts.send(seen.reversed(), ACK), Err("no-state"));
