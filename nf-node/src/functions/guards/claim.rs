@@ -114,16 +114,18 @@ impl Claim {
         Ok(())
     }
 
-    /// Requests the unit and the draw on the rate. Returns `Ok` if the packet needs neither.
+    /// Whether the packet must pay. Another packet of its flow may have done that.
+    fn is_due(&self, call: &mut Call<'_>) -> Result<bool, Halt> {
+        match self.takes {
+            Some(_) => Ok(self.stored_unit(call)?.is_none()),
+            None => Ok(self.draws.is_some()),
+        }
+    }
+
+    /// Requests the unit and the draw on the rate.
     fn pay(&self, call: &mut Call<'_>) -> Result<(), Halt> {
         let account = self.unit.account;
-        let has_count = match self.takes {
-            // Another packet of this flow has paid.
-            Some(_) if self.stored_unit(call)?.is_some() => return Ok(()),
-            Some(_) => self.stored_count(call)?.is_some(),
-            None if self.draws.is_none() => return Ok(()),
-            None => false,
-        };
+        let has_count = self.takes.is_some() && self.stored_count(call)?.is_some();
         let has_rate = match self.draws {
             Some(bound) => call.read(self.slot, &account.rate_key(bound.most))?.is_some(),
             None => false,
@@ -209,10 +211,13 @@ impl Payment {
         if self.paid == 0 {
             // Most refusals need no transaction.
             claims.iter().try_for_each(|claim| claim.check_pause(call))?;
-            claims.iter().try_for_each(|claim| claim.check_room(call))?;
         }
         for (number, claim) in (0..).zip(claims) {
-            if !self.has_paid(number) {
+            if !self.has_paid(number) && claim.is_due(call)? {
+                if self.paid == 0 {
+                    // A pass has too few reads for the counts of units that the flow already holds.
+                    claims[number.into()..].iter().try_for_each(|claim| claim.check_room(call))?;
+                }
                 self.tried = number;
                 claim.pay(call)?;
             }

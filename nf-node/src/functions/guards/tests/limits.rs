@@ -116,6 +116,35 @@ fn a_unit_without_a_flow_expires() {
 }
 
 #[test]
+fn a_repeated_syn_uses_the_last_units_that_a_lost_one_has_taken() {
+    let site = SITES[3];
+    let limits = ["a", "b", "c", "d"].map(|name| limit(&site, name, "all", "connections = 1"));
+    let settings = site.settings(&format!("half_open.budget = 1\n{}", limits.concat()));
+    let mut network = site.start("");
+    network.cluster.apply(&settings.replace(":80' }", ":80', weight = 0 }")).unwrap();
+    assert_eq!(network.open(&mut site.connection(1, 1000)), "no-backend");
+    network.cluster.apply(&settings).unwrap();
+    assert_eq!(network.open(&mut site.connection(1, 1000)), PASSES);
+    assert_eq!(units(&network), 4);
+}
+
+#[test]
+fn four_limits_and_all_guards_fit_into_each_chain() {
+    for site in SITES {
+        let bounds = "connections = 1\nrate = 99";
+        let limits = ["a", "b", "c", "d"].map(|name| limit(&site, name, "all", bounds)).concat();
+        let mut network = site.start(&format!("half_open.budget = 1\ntcp_window = {{}}\n{limits}"));
+        let mut it = site.connection(1, 1000);
+        let attempt = [(OPENER, SYN), (RESPONDER, SYN | ACK), (OPENER, RST)];
+        for (from, flags) in [&attempt[..], &attempt[..2], &[(OPENER, ACK)]].concat() {
+            let segment = it.segment(from, flags).seq(u32::from(flags & SYN == 0)).ack(1);
+            assert_eq!(network.deliver(&mut it, from, &segment), PASSES, "{site:?}");
+        }
+        assert_eq!(units(&network), 4, "{site:?}");
+    }
+}
+
+#[test]
 fn a_reset_that_the_ends_ignore_gains_no_connection() {
     let mut network = FIREWALL.start(&limit(&FIREWALL, "one", "source", "connections = 1"));
     let [mut first, mut second] = [1000, 1001].map(|port| FIREWALL.connection(1, port));
