@@ -256,7 +256,7 @@ mod tests {
 
     #[test]
     fn a_range_is_like_a_mapping_for_each_of_its_ports() {
-        let one = |step| port((1, 65_526 + step), (1, 100 + step), 17);
+        let one = |step: u16| port((1, 65_526 + step), (1, 100 + step), 17);
         let range = StaticRange::new(one(0), 50);
         assert_eq!(range.external_ports(), 65_526..=u16::MAX);
         let map = StaticMap::of_ranges(&[range]).unwrap();
