@@ -137,12 +137,13 @@ fn the_annotated_example_shows_the_defaults() {
     // Some parts are commented out, because they exclude others.
     let text = example("node").replace("# [chain.load_balancer]", "[chain.load_balancer]");
     let commented = text.split_once("[chain.load_balancer]").unwrap().1;
-    let keys = |line: &&str| line.contains(" = ") || line.starts_with("# [[");
+    let keys = |line: &&str| line.contains(" = ") || line.starts_with("# [");
     let lines = commented.lines().filter(keys).map(|line| line.trim_start_matches("# "));
     let balancer: Vec<&str> = lines.collect();
-    let balancer = balancer.join("\n").replace("[[chain.load_balancer.", "[[");
+    let balancer = balancer.join("\n").replace("[chain.load_balancer.", "[");
     let shown = toml::from_str(&balancer).unwrap_or_else(|error| panic!("{error}: {balancer}"));
-    whole.chain.load_balancer = Some(shown);
+    let services = &mut whole.chain.load_balancer.insert(shown).service;
+    assert!(services[0].check.take().is_some(), "a check is shown, but is no default");
     let (_, commented) = text.split_once("# [chain.nat64]").unwrap();
     let commented = commented.split_once("\n\n").unwrap().0;
     let lines = commented.lines().filter(keys).map(|line| line.trim_start_matches("# "));
