@@ -1,0 +1,10 @@
+//! Finds signatures in packets and streams, by rules in Suricata's syntax.
+//!
+//! The crate is pure. Its caller reassembles streams and stores the small state of each flow. All
+//! else is derived from these, so any node can go on where another one has stopped.
+
+mod buffer;
+mod input;
+
+pub use buffer::{Application, Buffer};
+pub use input::{Arrival, Direction, Header, Packet, STREAM_READ_BYTES_MAX, Stream};
