@@ -25,6 +25,14 @@ pub mod tail;
 pub mod trace;
 pub mod verdict;
 
+/// Ordered streams for functions of other programs: see [`streams::Reassembler`].
+pub mod streams {
+    pub use crate::functions::reassembly::{
+        Interest, Reading, Reassembler, Ruling, STATE_BYTES_MAX, StoredState, StreamReader,
+    };
+    pub use nearstate_inspect::{Arrival, Direction, Header, Packet, Stream};
+}
+
 pub use chain::{Chain, Function};
 pub use config::chain::{ChainConfig, ChainConfigError};
 pub use counters::{CounterSnapshot, Counters, Event};

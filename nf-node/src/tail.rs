@@ -164,6 +164,13 @@ impl Tails {
         self.attached(frame).map_or(TailSize::NONE, |attached| attached.size)
     }
 
+    /// Returns the payload of the segments behind a frame.
+    pub(crate) fn payload_behind(&self, frame: &Frame) -> &[u8] {
+        self.attached(frame).map_or(&[], |Attached { tail, .. }| {
+            &tail.bytes[tail.payload.start + tail.segment_bytes..tail.payload.end]
+        })
+    }
+
     /// Returns the tail of a frame, if it has one.
     #[inline]
     pub fn of(&mut self, frame: &Frame) -> Option<&mut Tail> {

@@ -3,6 +3,7 @@
 use super::Chain;
 use crate::extension::pass::Pass;
 use crate::extension::program::{Desk, Program, Reader, Scene, Wanted};
+use crate::extension::workshop::Alone;
 use crate::nf::{Changes, NetworkFunction, Packet};
 use crate::tail::TailSize;
 use crate::verdict::{DropReason, Verdict};
@@ -86,6 +87,7 @@ impl Chain {
             tail: TailSize::NONE,
             is_fragment: false,
             is_traced: false,
+            surroundings: &Alone,
         };
         let memory = &mut program.new_memory();
         let desk = Desk { reader: &mut reader, changes, pass: &mut Pass::default(), memory };

@@ -1,5 +1,9 @@
 //! A function's view of one packet, of the store and of its outputs.
 
+mod bytes;
+
+pub use bytes::LOADS_MAX;
+
 use super::counts::Counter;
 use super::function::Note;
 use super::halt::{Cause, Halt};
@@ -274,7 +278,8 @@ impl<'a> Call<'a> {
 
     fn begin_commit(&mut self, slot: SlotId, wants_outcome: bool) -> &mut Changes {
         let Desk { pass, changes, .. } = &mut self.desk;
-        pass.own_commit = Some(OwnCommit { slot, function: self.running.number, wants_outcome });
+        let function = self.running.number;
+        pass.own_commit = Some(OwnCommit { slot, function, wants_outcome, has_edit: false });
         // The built-in functions request their changes again in the next pass.
         changes.clear();
         changes

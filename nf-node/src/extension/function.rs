@@ -3,12 +3,15 @@
 use super::call::Call;
 use super::counts::{Counter, PipeCounts};
 use super::halt::Halt;
+use super::workshop::Local;
 use crate::frame::Frame;
 use crate::packet::parsed::Parsed;
 use crate::tail::TailSize;
+use core::any::Any;
 use core::fmt::Debug;
 use core::panic::RefUnwindSafe;
 use nearstate_store::Time;
+use nearstate_store::large::LargeAnswer;
 
 /// What a function tells itself about a packet or flow, for a later call.
 pub type Note = [u64; 4];
@@ -30,6 +33,21 @@ pub trait PacketFunction: Debug + Send + Sync + RefUnwindSafe + 'static {
     /// Returns the length of [`Call::memory`].
     fn memory_words(&self) -> usize {
         0
+    }
+
+    /// Creates the memory for [`Call::with_local`], once for each pipe and version of the settings.
+    /// Only this method may allocate.
+    fn local(&self) -> Option<Box<dyn Local>> {
+        None
+    }
+
+    /// Takes the answer to [`Call::load`] into that memory.
+    fn loaded(&self, _local: &mut dyn Any, _answer: &LargeAnswer) {}
+
+    /// Whether `process` also gets the later fragments of datagrams, after their first one. Such a
+    /// fragment has no ports, is not translated, and passes no other function.
+    fn sees_later_fragments(&self) -> bool {
+        false
     }
 
     /// Changes a frame that leaves, as [`Call::edit`] has requested. The frame has its new

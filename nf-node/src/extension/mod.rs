@@ -24,9 +24,10 @@ mod test_cluster;
 mod tests;
 #[cfg(test)]
 mod watch_tests;
+pub(crate) mod workshop;
 
 pub(crate) use call::Skipped;
-pub use call::{COMMITS_MAX, Call, READS_MAX};
+pub use call::{COMMITS_MAX, Call, LOADS_MAX, READS_MAX};
 pub use counts::{Counter, short_label};
 pub use definition::{Definition, Loss, State, StateClass, Term};
 pub use function::{CachedPacket, Note, PacketFunction};
@@ -37,3 +38,4 @@ pub(crate) use program::Program;
 pub use registry::{OWN_KINDS, RegisterError, definitions, reason_named, register};
 pub use setup::{SettingsError, Setup};
 pub use test_cluster::{Fate, TestCluster};
+pub use workshop::{Local, Waiting};

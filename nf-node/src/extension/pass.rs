@@ -47,6 +47,8 @@ pub(crate) struct OwnCommit {
     pub(crate) function: u8,
     /// Whether the function handles a refusal.
     pub(crate) wants_outcome: bool,
+    /// Whether the edit of the pipe's workshop belongs to it.
+    pub(crate) has_edit: bool,
 }
 
 /// What a packet keeps over all its passes.
@@ -56,6 +58,9 @@ pub(crate) struct Lasting {
     /// The outcome that each function has not taken yet.
     pub(crate) outcomes: [Option<Result<(), DropReason>>; FUNCTIONS_MAX],
     pub(crate) is_hairpin: bool,
+    /// Number of loads of large values, and the function that gets the next answer.
+    pub(crate) loads: u8,
+    pub(crate) loader: Option<u8>,
     /// A bit for each function that has let the packet pass in the flow cache.
     pub(crate) passed_cached: u32,
 }

@@ -7,14 +7,16 @@ use super::counts::{Counter, CounterName};
 use super::function::PacketFunction;
 use super::halt::{Cause, Halt};
 use super::pass::Pass;
+use super::workshop::{Surroundings, Workshop};
 use crate::chain::Function;
 use crate::frame::Frame;
 use crate::nf::{Changes, Packet};
-use crate::packet::{self, Verify};
+use crate::packet::{self, Transport, Verify};
 use crate::tail::TailSize;
 use crate::verdict::{DropReason, Verdict};
 use core::ops::Range;
 use nearstate_placement::{FlowTuple, Steering};
+use nearstate_store::large::{LargeEdit, LargeRequest};
 use nearstate_store::{Entry, Key, SlotId, Time};
 use std::sync::Arc;
 
@@ -45,6 +47,8 @@ pub(crate) struct Added {
 #[derive(Debug)]
 pub(crate) struct Program {
     pub(super) root: Stage,
+    /// The functions that see later fragments, if there are any.
+    pub(super) for_fragments: Option<Stage>,
     pub(crate) functions: Vec<Added>,
     pub(crate) counters: Vec<Arc<CounterName>>,
 }
@@ -67,6 +71,14 @@ pub(crate) trait Reader {
     /// Tells the owner of an entry that a packet has used it.
     fn renew(&mut self, _slot: SlotId, _key: &Key) {}
 
+    /// Returns the pipe's memory for functions that work on bytes.
+    fn workshop(&mut self) -> Option<&mut Workshop> {
+        None
+    }
+
+    /// Requests bytes of a large value. The packet then waits.
+    fn load(&mut self, _request: &LargeRequest) {}
+
     /// Tells a trace what the functions do.
     fn observe(&mut self, _sight: Sight) {}
 }
@@ -80,7 +92,7 @@ pub(crate) enum Sight {
 }
 
 /// The circumstances of a pass.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy)]
 pub(crate) struct Scene<'a> {
     pub(crate) built_in: &'a [Function],
     pub(crate) steering: &'a Steering,
@@ -89,6 +101,7 @@ pub(crate) struct Scene<'a> {
     pub(crate) tail: TailSize,
     pub(crate) is_fragment: bool,
     pub(crate) is_traced: bool,
+    pub(crate) surroundings: &'a dyn Surroundings,
 }
 
 /// What a pass writes to.
@@ -105,6 +118,17 @@ impl Program {
         vec![0; self.functions.last().map_or(0, |last| last.words.end)].into()
     }
 
+    /// Returns the workshop of one pipe, if a function needs it. No other pipe has this seed.
+    pub(crate) fn new_workshop(&self, seed: u64) -> Option<Box<Workshop>> {
+        let locals: Box<[_]> = self.functions.iter().map(|it| it.function.local()).collect();
+        let is_used = locals.iter().any(Option::is_some);
+        is_used.then(|| Box::new(Workshop { locals, edit: LargeEdit::new(), uniques: seed }))
+    }
+
+    pub(crate) const fn sees_later_fragments(&self) -> bool {
+        self.for_fragments.is_some()
+    }
+
     pub(crate) fn name_of(&self, counter: Counter) -> Option<&Arc<CounterName>> {
         self.counters.get(counter.0 as usize)
     }
@@ -119,8 +143,10 @@ impl Program {
     ) -> Option<Verdict> {
         desk.changes.clear();
         desk.pass.begin();
+        let is_later = scene.is_fragment && packet.parsed.transport == Transport::LaterFragment;
+        let stage = self.for_fragments.as_ref().filter(|_| is_later).unwrap_or(&self.root);
         let mut call = Call::new(self, scene, packet, desk);
-        let ended = call.run_stage(&self.root);
+        let ended = call.run_stage(stage);
         let Desk { changes, pass, .. } = call.finish()?;
         let decision = match ended {
             Ok(()) if changes.is_empty() => Ok(()),

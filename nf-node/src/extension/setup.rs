@@ -131,6 +131,11 @@ impl<'a> Setup<'a> {
         Counter(self.parts.counters.len() as u32 - 1)
     }
 
+    /// Returns the setup of a shipped function that this one builds on, for its table and terms.
+    pub(crate) const fn borrowing(&mut self, definition: &'static Definition) -> Setup<'_> {
+        Setup { config: self.config, built: self.built, definition, parts: self.parts }
+    }
+
     fn listed(&self) -> &'static str {
         self.definition.whole.unwrap_or(self.definition.name)
     }
@@ -186,7 +191,11 @@ impl Program {
         }
         let stages = names.into_iter().chain([HAIRPIN]).filter_map(|name| parts.stage(name, built));
         let root = parts.wrapped(EDGE, parts.wrapped(CHAIN, row(stages.collect())));
-        Ok(Some(Self { root, functions: parts.functions, counters: parts.counters }))
+        let Parts { functions, counters, .. } = parts;
+        let seeing = (0..).zip(&functions).filter(|(_, it)| it.function.sees_later_fragments());
+        let seeing: Vec<_> = seeing.map(|(number, _)| Stage::Added { number, inner: None }).collect();
+        let for_fragments = (!seeing.is_empty()).then(|| row(seeing));
+        Ok(Some(Self { root, for_fragments, functions, counters }))
     }
 
     /// Returns the number of steps in a trace.

@@ -7,8 +7,10 @@ pub(crate) mod classifier;
 mod expected;
 mod ftp;
 pub(crate) mod guards;
+pub(crate) mod ips;
 pub(crate) mod meter;
 mod rate_limiter;
+pub(crate) mod reassembly;
 mod rules;
 mod source_nat;
 mod tftp;
@@ -25,6 +27,9 @@ pub(crate) static SHIPPED: &[&Definition] = &[
     &tftp::TFTP,
     &guards::LIMITS,
     &guards::TCP_WINDOW,
+    // These lie around the firewall and its guards, so they get only what those let pass.
+    &reassembly::REASSEMBLY,
+    &ips::IPS,
     &built_in::NAT,
     &built_in::NAT64,
     &built_in::LOAD_BALANCER,

@@ -21,7 +21,7 @@
 //!
 //! ```text
 //! byte  0       1          2      3        4        5       6      8             16        48
-//!       state   opened by  side   called   before   stray   zero   rule epoch    windows   counts
+//!       state   opened by  side   called   before   stray   mark   rule epoch    windows   counts
 //!       1       1          1      1        1        1       2      8, LE         32        16
 //!
 //! state      1 to 7: TCP, numbers of TcpState; 16: any other
@@ -30,6 +30,7 @@
 //! called     1: opened from outside to the inside host's own address, past every NAT
 //! before     after a reset: the state before it; release 0.2.0 writes 0
 //! stray      after a reset: 1 if all resets so far had wrong sequence numbers
+//! mark       1 if the flow needs no more reassembly or inspection
 //! windows    zero, unless the window checks follow the connection
 //! ```
 
@@ -50,6 +51,9 @@ use nearstate_store::{Condition, Entry, Fill, Key, Time, Value, Write};
 
 /// The state number of flows without TCP.
 const OPEN: u8 = 16;
+
+/// The bit of the first word by which reassembly marks a flow that needs it no more.
+pub(crate) const RELEASED: u64 = 1 << 48;
 
 /// Protocol number of Encapsulating Security Payload.
 const ESP: u8 = 50;

@@ -228,7 +228,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             let tail = out.tail_of(frame);
             let progress = match self.extension {
                 None => self.walk_lane(now, at + taken, frame, tail),
-                Some(_) => self.walk_extended_lane(now, at + taken, frame, tail),
+                Some(_) => self.walk_extended_lane(now, at + taken, frame, tail, out),
             };
             match progress {
                 Progress::Decided { verdict: Err(reason), .. }

@@ -119,6 +119,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         core::mem::swap(&mut self.chain, &mut new.chain);
         core::mem::swap(&mut self.settings, &mut new.settings);
         core::mem::swap(&mut self.extension, &mut new.extension);
+        self.has_loaded |= self.extension.as_ref().is_some_and(|it| it.has_workshop());
         self.parking.forget_chain(|it| self.chain.slot(it.frame.side, &it.parsed.tuple));
         if let Some(flow_cache) = &mut new.flow_cache {
             self.flow_cache.clear_with(flow_cache);

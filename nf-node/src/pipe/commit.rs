@@ -47,11 +47,11 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     #[inline(always)]
     pub(super) fn submit(&mut self, now: Time, place: u32) -> Option<End> {
         let slot = self.parking.get_mut(place).arrived.slot;
-        self.submit_in(slot, now, place)
+        self.submit_in(slot, false, now, place)
     }
 
-    /// Does the same for changes in any slot.
-    pub(super) fn submit_in(&mut self, slot: SlotId, now: Time, place: u32) -> Option<End> {
+    /// Does the same for changes in any slot, with or without the edit of a function.
+    pub(super) fn submit_in(&mut self, slot: SlotId, has_edit: bool, now: Time, place: u32) -> Option<End> {
         let token = self.parking.token_of(place);
         let parked = self.parking.get_mut(place);
         if parked.transactions >= parked.arrived.work.transactions_max(self.extension.is_some()) {
@@ -65,7 +65,11 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                 take.dice = self.dice.roll();
             }
         }
-        match self.access.submit(now, token, &self.changes) {
+        let submitted = match self.extension.as_ref().filter(|_| has_edit).and_then(|it| it.edit()) {
+            Some(edit) => self.access.submit_large(now, token, &self.changes, edit),
+            None => self.access.submit(now, token, &self.changes),
+        };
+        match submitted {
             Ok(()) => {
                 self.serial += 1;
                 parked.transactions += 1;

@@ -217,6 +217,11 @@ impl FlowOrder {
         core::iter::successors(first.and_then(existing), next)
     }
 
+    /// Returns the packet behind a waiting one in its queue.
+    pub(super) fn waiter_behind(&self, waiter: u32) -> Option<u32> {
+        Some(self.next_waiter[waiter as usize]).filter(|next| *next != NONE)
+    }
+
     /// Releases all claims of a packet. The first packet in the queue of each claim takes it over
     /// and is passed to `next_holder`.
     #[inline(always)]

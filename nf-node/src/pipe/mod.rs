@@ -151,6 +151,11 @@ pub trait Output {
         TailSize::NONE
     }
 
+    /// Returns the payload of those segments.
+    fn tail_payload(&self, _frame: &Frame) -> &[u8] {
+        &[]
+    }
+
     /// Takes a dropped packet.
     fn dropped(&mut self, frame: Frame, reason: DropReason);
 
@@ -197,6 +202,8 @@ pub struct Pipe<S, C = SteeredChain> {
     /// Gives flows of the cache to the kernel path, if the node has one.
     kernel: Option<Box<FlowWriter>>,
     extension: Option<Box<Extension>>,
+    /// Whether a chain of this pipe has had functions that load large values.
+    has_loaded: bool,
     /// Changes that the current packet requests.
     changes: Changes,
     /// The flow of the current parked packet, if the chain has translated it.
@@ -230,6 +237,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let updates = ChainUpdates::new(used, counters.clone(), extension.is_some());
         Self {
             access,
+            has_loaded: extension.as_ref().is_some_and(|it| it.has_workshop()),
             extension,
             chain,
             client: settings.client,
@@ -281,7 +289,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
 
     /// Processes answers of the store, at most [`COMPLETIONS_AT_ONCE`]. Returns their number.
     pub fn on_completions(&mut self, now: Time, out: &mut impl Output) -> usize {
-        let mut taken = 0;
+        let mut taken = if self.has_loaded { self.on_loads(now, out) } else { 0 };
         while taken < COMPLETIONS_AT_ONCE {
             let mut answers = ArrayVec::<Completion, ANSWERS_AT_ONCE>::new();
             while !answers.is_full()

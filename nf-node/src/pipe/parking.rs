@@ -231,6 +231,17 @@ impl Parking {
         self.places[place as usize].parked.as_mut().expect("an occupied place")
     }
 
+    /// Does the same without the right to change it.
+    #[inline]
+    pub(super) fn get(&self, place: u32) -> &Parked {
+        self.places[place as usize].parked.as_ref().expect("an occupied place")
+    }
+
+    /// Returns the answers of the packet in a place.
+    pub(super) fn answers(&self, place: u32) -> &Answers {
+        &self.answers[place as usize]
+    }
+
     /// Forgets what the packets know about the chain, when the pipe takes another one.
     pub(super) fn forget_chain(&mut self, slot_of: impl Fn(&Arrived) -> SlotId) {
         for parked in self.places.iter_mut().filter_map(|place| place.parked.as_mut()) {

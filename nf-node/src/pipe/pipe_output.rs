@@ -304,6 +304,10 @@ impl Output for PipeOutput<'_> {
         if self.pool.tails.are_in_use() { self.pool.tails.size_of(frame) } else { TailSize::NONE }
     }
 
+    fn tail_payload(&self, frame: &Frame) -> &[u8] {
+        self.pool.tails.payload_behind(frame)
+    }
+
     fn dropped(&mut self, frame: Frame, class: DropReason) {
         self.refused(frame, Refused { class, reason: None, tells_sender: false });
     }

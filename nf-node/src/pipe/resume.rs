@@ -250,7 +250,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         }
     }
 
-    fn retry_or_end(&mut self, now: Time, place: u32, out: &mut impl Output) {
+    pub(super) fn retry_or_end(&mut self, now: Time, place: u32, out: &mut impl Output) {
         if let Some(end) = self.retry_later(now, place) {
             self.finish(place, end, out);
             self.run_ready(now, out);
@@ -333,7 +333,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             Work::JoinRecord => {
                 let (progress, tuple) = self.join_record(now, place);
                 self.translated = Some(tuple);
-                return progress;
+                return self.show_fragment(now, place, progress, out);
             }
             Work::PcpRequest => return self.process_pcp_request(now, place),
         }

@@ -8,6 +8,7 @@ use super::{Found, PacketTracer, Passed, TraceRecord, TraceStore};
 use crate::extension::COMMITS_MAX;
 use crate::extension::pass::{Pass, When};
 use crate::extension::program::{Desk, Program, Reader, Scene, Sight, Wanted};
+use crate::extension::workshop::Alone;
 use crate::nf::Changes;
 use crate::nf::entry_words::entry_words;
 use crate::tail::TailSize;
@@ -136,6 +137,7 @@ impl PacketTracer<'_> {
             tail: TailSize::NONE,
             is_fragment: *is_fragment,
             is_traced: true,
+            surroundings: &Alone,
         };
         recorder.step = 0;
         let mut translated = None;

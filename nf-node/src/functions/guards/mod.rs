@@ -9,7 +9,7 @@ mod dead_backend;
 mod half_open;
 mod ledger;
 mod limit;
-mod passage;
+pub(super) mod passage;
 #[cfg(test)]
 mod tests;
 mod window;
@@ -54,8 +54,8 @@ pub(super) static TCP_WINDOW: Definition = Definition::new(
 .reasons(&[window_check::OUTSIDE])
 .losses(&[Loss::of_node("nothing: the windows are a part of the firewall's entries")]);
 
-/// Checks the number under a key of `[chain.firewall]`.
-fn within(key: &str, found: u32, range: RangeInclusive<u32>) -> Result<u32, SettingsError> {
+/// Checks the number under a key of a function's table.
+pub(super) fn within<N: PartialOrd + core::fmt::Display>(key: &str, found: N, range: RangeInclusive<N>) -> Result<N, SettingsError> {
     if range.contains(&found) {
         return Ok(found);
     }

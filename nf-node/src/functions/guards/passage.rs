@@ -16,8 +16,8 @@ pub(super) struct Passage {
 
 /// The value and lifetime that the firewall wants to write.
 #[derive(Debug)]
-pub(super) struct Requested<'a> {
-    pub(super) value: &'a mut Value,
+pub(crate) struct Requested<'a> {
+    pub(crate) value: &'a mut Value,
     pub(super) ttl_s: u32,
 }
 
@@ -97,7 +97,7 @@ pub(super) const fn key_of(condition: &Condition) -> Key {
 }
 
 /// Returns what the changes write under a key.
-pub(super) fn requested<'a>(changes: &'a mut Changes, wanted: &Key) -> Option<Requested<'a>> {
+pub(crate) fn requested<'a>(changes: &'a mut Changes, wanted: &Key) -> Option<Requested<'a>> {
     changes.writes.iter_mut().find_map(|write| match write {
         Write::Put { key, value, ttl_s, .. } if key == wanted => {
             Some(Requested { value, ttl_s: *ttl_s })

@@ -2,8 +2,11 @@
 //!
 //! Such functions may read any keys, so the flow's own key orders the packets. `walk` runs a pass,
 //! and `outputs` handles its transaction and its end. `watch` shows cached packets to functions.
+//! `surroundings` and `loads` serve functions that work on bytes.
 
+mod loads;
 mod outputs;
+mod surroundings;
 mod walk;
 mod watch;
 
@@ -11,11 +14,15 @@ use crate::counters::Counters;
 use crate::extension::counts::PipeCounts;
 use crate::extension::pass::{Lasting, Pass};
 use crate::extension::program::Program;
+use crate::extension::workshop::Workshop;
 use crate::frame::BURST_MAX;
 use crate::pipe::{PipeSettings, Stages, SteeredChain};
 use crate::state_access::Token;
 use nearstate_store::Key;
+use nearstate_store::large::LargeEdit;
+use nearstate_store::splitmix::mix;
 use std::sync::Arc;
+use surroundings::Writers;
 
 /// Number of places for the keys that transactions of functions are changing.
 const WRITERS: usize = 256;
@@ -52,7 +59,8 @@ pub(super) struct Extension {
     counts: PipeCounts,
     /// The latest pass of each packet, by [`Seat::index`].
     passes: Box<[Pass]>,
-    writers: Box<[Option<Writer>]>,
+    writers: Writers,
+    workshop: Option<Box<Workshop>>,
     notes: watch::Notes,
     /// [`Lasting::passed_cached`] of the packet that the fast path has just given up.
     pub(super) passed_cached: u32,
@@ -69,16 +77,30 @@ impl Extension {
         let program = chain.chain().program();
         let counts = counters.functions.keep_only(program.map_or(&[], |it| &it.counters));
         let program = program?.clone();
+        let workshop = program.new_workshop(mix(mix(pipe.client) ^ chain.version()) ^ pipe.seed);
+        if workshop.is_some() {
+            counters.functions.alerts.open();
+        }
         Some(Box::new(Self {
             chain: chain.clone(),
             memory: program.new_memory(),
+            workshop,
             program,
             counts,
             passes: vec![Pass::default(); BURST_MAX + pipe.parked_max].into(),
-            writers: vec![None; WRITERS].into(),
+            writers: Writers::new(),
             notes: watch::Notes::new(pipe.shortcuts),
             passed_cached: 0,
         }))
+    }
+
+    pub(super) const fn has_workshop(&self) -> bool {
+        self.workshop.is_some()
+    }
+
+    /// Returns the edit of a large value that a function has requested last.
+    pub(super) fn edit(&self) -> Option<&LargeEdit> {
+        self.workshop.as_ref().map(|workshop| &workshop.edit)
     }
 
     #[inline]

@@ -1,7 +1,7 @@
 //! Carries out what the functions of the interface have requested: transactions, counts, log
 //! lines, edits and drops.
 
-use super::{Extension, Seat, WRITERS, Writer};
+use super::{Extension, Seat, Writer};
 use crate::counters::{Counters, Event, raise};
 use crate::extension::Refused;
 use crate::extension::counts::LogLine;
@@ -9,7 +9,6 @@ use crate::extension::pass::When;
 use crate::frame::Frame;
 use crate::packet::reset;
 use crate::pipe::fragments::Work;
-use crate::pipe::parking::Phase;
 use crate::pipe::{End, Output, Pipe, Stages, reason_of};
 use crate::state_access::StateAccess;
 use crate::verdict::DropReason;
@@ -51,17 +50,14 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         if let Some(Condition::Absent(key) | Condition::Version(key, _)) =
             changes.conditions.first()
         {
-            let writer = &mut extension.writers[usize::from(flow_order.group(key)) % WRITERS];
-            let rival = writer.filter(|it| it.key == *key).and_then(|it| parking.find(it.token));
-            let phase = rival.filter(|rival| *rival != place).map(|at| parking.get_mut(at).phase);
-            if matches!(phase, Some(Phase::Committing { .. })) {
+            if extension.writers.of(key, flow_order, parking).is_some_and(|rival| rival != place) {
                 parking.answers_mut(place).clear();
                 return self.retry_later(now, place);
             }
-            *writer = Some(Writer { key: *key, token: parking.token_of(place) });
+            extension.writers.note(Writer { key: *key, token: parking.token_of(place) }, flow_order);
         }
         extension.pass(Seat::Parked(place)).is_submitted = true;
-        self.submit_in(own.slot, now, place)
+        self.submit_in(own.slot, own.has_edit, now, place)
     }
 
     /// Gives the functions the outcome of a transaction. Returns whether one handles its refusal.

@@ -1,21 +1,27 @@
 //! One pass of a packet through a chain with functions of the interface.
 
+use super::surroundings::{Around, TailSource};
 use super::{Extension, Seat};
 use crate::counters::Counters;
-use crate::extension::program::{Desk, Reader, Scene, Wanted};
+use crate::extension::pass::Pass;
+use crate::extension::program::{Desk, Program, Reader, Scene, Wanted};
+use crate::extension::workshop::Workshop;
 use crate::frame::Frame;
 use crate::nf::entry_rules::FunctionRules;
 use crate::nf::{Changes, Packet};
+use crate::packet::Transport;
 use crate::pipe::burst::Lane;
 use crate::pipe::fast_path::ReadLog;
 use crate::pipe::flow_order::stateless_key;
 use crate::pipe::fragments::Work;
-use crate::pipe::parking::{Answer, Answers, Arrived, Parked};
+use crate::pipe::parking::{Answer, Answers, Arrived};
 use crate::pipe::walk::{Counted, Progress, Purpose, Stop};
-use crate::pipe::{Output, Pipe, STAGES_MAX, Stages};
+use crate::pipe::{Output, Pipe, STAGES_MAX, Stages, SteeredChain};
 use crate::state_access::{ReadAnswer, StateAccess, Token};
 use crate::tail::TailSize;
 use crate::verdict::Verdict;
+use nearstate_placement::FlowTuple;
+use nearstate_store::large::LargeRequest;
 use nearstate_store::{Entry, EntryRules, Key, KeyHash, SlotId, Tally, Time};
 
 /// A packet that begins a pass.
@@ -35,6 +41,7 @@ struct Walker<'a, S> {
     prefetched: Option<(&'a Key, KeyHash)>,
     log: &'a mut ReadLog,
     reads: Reads,
+    workshop: Option<&'a mut Workshop>,
 }
 
 /// What the reads of a pass have given so far.
@@ -97,6 +104,16 @@ impl<S: StateAccess> Reader for Walker<'_, S> {
         self.access.saw((self.now, Tally::ZERO), slot, key);
     }
 
+    fn workshop(&mut self) -> Option<&mut Workshop> {
+        self.workshop.as_deref_mut()
+    }
+
+    fn load(&mut self, request: &LargeRequest) {
+        if self.access.load_large(self.now, self.token, request).is_ok() {
+            self.reads.stop = Stop::ReadPending(request.key());
+        }
+    }
+
     fn read(&mut self, wanted: Wanted<'_>, into: &mut Entry) -> Option<bool> {
         let purpose = self.purpose(wanted);
         let asked = self.ask(wanted, self.counted.tally(purpose, self.tally), into);
@@ -114,22 +131,29 @@ impl<S: StateAccess> Reader for Walker<'_, S> {
     }
 }
 
-impl Extension {
+/// The parts of an [`Extension`] for one pass.
+struct Way<'a> {
+    chain: &'a SteeredChain,
+    program: &'a Program,
+    pass: &'a mut Pass,
+    memory: &'a mut [u64],
+    around: &'a Around<'a>,
+}
+
+impl Way<'_> {
     #[inline(always)]
     fn walk<S: StateAccess>(
-        &mut self,
-        seat: Seat,
+        self,
         packet: Packet<'_>,
         changes: &mut Changes,
         mut walker: Walker<'_, S>,
     ) -> Progress {
+        let Self { chain, program, pass, memory, around: surroundings } = self;
         let Walker { now, slot, tail, is_fragment, .. } = walker;
-        let built_in = self.chain.chain().built_in();
-        let steering = self.chain.steering();
-        let scene = Scene { built_in, steering, now, slot, tail, is_fragment, is_traced: false };
-        let pass = &mut self.passes[seat.index()];
-        let desk = Desk { reader: &mut walker, changes, pass, memory: &mut self.memory };
-        let verdict = match self.program.run(scene, packet, desk) {
+        let (built_in, steering, is_traced) = (chain.chain().built_in(), chain.steering(), false);
+        let scene = Scene { built_in, steering, now, slot, tail, is_fragment, is_traced, surroundings };
+        let desk = Desk { reader: &mut walker, changes, pass, memory };
+        let verdict = match program.run(scene, packet, desk) {
             None => return Progress::Stopped(walker.reads.stop),
             Some(Verdict::Commit) if pass.own_commit.is_some() => return Progress::OwnChanges,
             Some(Verdict::Commit) => return Progress::Changes,
@@ -150,6 +174,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         at: usize,
         frame: &Frame,
         tail: TailSize,
+        tails: &dyn TailSource,
     ) -> Progress {
         let Self { access, chain, counters, lanes, changes, flow_order, extension, .. } = self;
         let Some(extension) = extension else { unreachable!("the caller has checked it") };
@@ -170,11 +195,14 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         }
         let is_plain = lanes.lookups[at].is_plain;
         let mut log = ReadLog::new(is_plain);
+        let Extension { chain: steered, program, passes, memory, writers, workshop, .. } = &mut **extension;
+        let parking = &self.parking;
+        let around = &Around { frame, place: None, parking, flow_order, tails, counters, writers };
         let walker = Walker {
             access,
             counters,
             now,
-            token: self.parking.next_token(),
+            token: parking.next_token(),
             slot: *slot,
             tail,
             tally: tail.tally(frame),
@@ -184,10 +212,11 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             prefetched: prefetched.as_ref().map(|key| (key, *hash)),
             log: &mut log,
             reads: Reads::NONE,
+            workshop: workshop.as_deref_mut(),
         };
         let packet = Packet::new((frame.as_slice(), frame.side), parsed, tenant, translated);
-        let progress = extension.walk(seat, packet, changes, walker);
-        let pass = extension.pass(seat);
+        let pass = &mut passes[seat.index()];
+        let progress = Way { chain: steered, program, pass, memory, around }.walk(packet, changes, walker);
         *slot = pass.moved_to.unwrap_or(*slot);
         let is_cacheable = is_plain
             && pass.decision == Some(Ok(()))
@@ -210,36 +239,76 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         if let Some(key) = self.claimed_stateless_key(place) {
             return Progress::Stopped(Stop::KeyClaimed(key));
         }
-        let Self { access, chain, counters, changes, parking, translated, extension, .. } = self;
+        let mut translated = None;
+        let progress = self.walk_in_place(now, place, &mut translated, out);
+        self.translated = translated;
+        progress
+    }
+
+    /// Lets functions decide on a later fragment that its record lets leave.
+    #[inline(never)]
+    pub(in crate::pipe) fn show_fragment(
+        &mut self,
+        now: Time,
+        place: u32,
+        joined: Progress,
+        out: &impl Output,
+    ) -> Progress {
+        let Progress::Decided { verdict: Ok(()), valid_until: until } = joined else { return joined };
+        let is_later = self.parking.get(place).arrived.parsed.transport == Transport::LaterFragment;
+        if !is_later || !self.extension.as_ref().is_some_and(|it| it.program.sees_later_fragments()) {
+            return joined;
+        }
+        match self.walk_in_place(now, place, &mut None, out) {
+            Progress::Decided { verdict, valid_until } => {
+                Progress::Decided { verdict, valid_until: valid_until.min(until) }
+            }
+            undecided => undecided,
+        }
+    }
+
+    fn walk_in_place(
+        &mut self,
+        now: Time,
+        place: u32,
+        translated: &mut Option<FlowTuple>,
+        out: &impl Output,
+    ) -> Progress {
+        let Self { access, counters, changes, parking, flow_order, extension, .. } = self;
         let Some(extension) = extension else { unreachable!("the caller has checked it") };
-        let token = parking.token_of(place);
-        let parked_total = parking.parked_total();
-        let (Parked { arrived, parked_before, .. }, answers) = parking.both_mut(place);
-        let Arrived { frame, parsed, slot, counted, work } = arrived;
+        let Extension { chain, program, passes, memory, writers, workshop, .. } = &mut **extension;
+        let Arrived { ref frame, ref parsed, slot, mut counted, work } = parking.get(place).arrived;
         let tail = out.tail_of(frame);
         let walker = Walker {
             access,
             counters,
             now,
-            token,
-            slot: *slot,
+            token: parking.token_of(place),
+            slot,
             tail,
             tally: tail.tally(frame),
-            is_fragment: *work == Work::FirstFragment,
-            counted,
-            answers: Some(answers),
+            is_fragment: work != Work::Packet,
+            counted: &mut counted,
+            answers: Some(parking.answers(place)),
             prefetched: None,
             log: &mut ReadLog::new(false),
             reads: Reads::NONE,
+            workshop: workshop.as_deref_mut(),
         };
         let packet =
             Packet::new((frame.as_slice(), frame.side), parsed, chain.tenant(), translated);
-        let progress = extension.walk(Seat::Parked(place), packet, changes, walker);
+        let tails = out;
+        let around = &Around { frame, place: Some(place), parking, flow_order, tails, counters, writers };
+        let pass = &mut passes[Seat::Parked(place).index()];
+        let progress = Way { chain, program, pass, memory, around }.walk(packet, changes, walker);
+        let parked_total = parking.parked_total();
+        let parked = parking.get_mut(place);
+        parked.arrived.counted = counted;
         if matches!(progress, Progress::Stopped(Stop::ReadPending(_))) {
-            *parked_before = parked_total;
+            parked.parked_before = parked_total;
         }
-        if let Some(slot) = extension.pass(Seat::Parked(place)).moved_to {
-            parking.get_mut(place).move_to(slot);
+        if let Some(slot) = pass.moved_to {
+            parked.move_to(slot);
         }
         progress
     }

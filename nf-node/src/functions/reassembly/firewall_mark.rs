@@ -1,0 +1,46 @@
+//! Marks released flows in their entry at the firewall.
+//!
+//! The flow cache checks three entries, and a firewall with a filtering NAT reads all of them. With
+//! the mark a released flow needs no further entry, and costs as much as without the reassembler.
+
+use super::storage::Found;
+use crate::extension::{Call, Halt};
+use crate::functions::guards::passage::requested;
+use crate::nf::firewall::{Flow, FlowState, RELEASED};
+use crate::nf::state_key;
+use crate::nf::tcp_state::TcpState;
+use nearstate_placement::FlowTuple;
+use nearstate_store::{Condition, SlotId, Value, Write};
+
+/// Whether a flow is released. A write that the firewall has requested keeps the mark, unless it
+/// begins another connection.
+pub(super) fn is_set(call: &mut Call<'_>, slot: SlotId, tuple: &FlowTuple) -> Result<bool, Halt> {
+    let key = state_key::firewall(call.tenant(), tuple);
+    let Some(old) = call.peek(slot, &key)?.filter(|entry| entry.value.0[0] & RELEASED != 0) else {
+        return Ok(false);
+    };
+    let is_opening =
+        |value: &Value| Flow::decode(value).is_some_and(|it| it.state == FlowState::Tcp(TcpState::SynSent));
+    if let Some(write) = requested(call.chain_changes(), &key) {
+        write.value.0[0] &= !RELEASED;
+        if is_opening(&old.value) || !is_opening(write.value) {
+            write.value.0[0] |= RELEASED;
+        }
+    }
+    Ok(true)
+}
+
+/// Requests the mark in the place of the flow's own entry. Returns `None` if the firewall has no
+/// entry without the mark.
+pub(super) fn set(call: &mut Call<'_>, own: &Found, tuple: &FlowTuple) -> Result<Option<Halt>, Halt> {
+    let key = state_key::firewall(call.tenant(), tuple);
+    let unmarked = call.peek(own.slot, &key)?.filter(|entry| entry.value.0[0] & RELEASED == 0);
+    Ok(unmarked.map(|entry| {
+        call.try_commit(own.slot, |changes| {
+            changes.conditions.extend([own.unchanged(), Condition::Version(key, entry.version)]);
+            // Unlike a put, an addition keeps the lifetime.
+            let mark = Write::Add { key, at: 0, amount: RELEASED as i64 };
+            changes.writes.extend([mark, Write::Delete(own.key)]);
+        })
+    }))
+}
