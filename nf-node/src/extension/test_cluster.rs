@@ -48,6 +48,7 @@ pub struct TestCluster {
     starts: u64,
     config: ChainConfig,
     tail: TailSize,
+    tail_payload: Vec<u8>,
     now: Time,
 }
 
@@ -71,7 +72,7 @@ impl TestCluster {
         let store = Rc::new(RefCell::new(store.map_err(|error| error.to_string())?));
         let now = Time(0).plus_ms(1_000);
         let mut cluster =
-            Self { chain, store, pipes: Vec::new(), starts: 0, config, tail: TailSize::NONE, now };
+            Self { chain, store, pipes: Vec::new(), starts: 0, config, tail: TailSize::NONE, tail_payload: Vec::new(), now };
         cluster.pipes = (0..Self::NODES).map(|node| cluster.start(node)).collect();
         Ok(cluster)
     }
@@ -121,6 +122,14 @@ impl TestCluster {
         self.tail = tail;
     }
 
+    /// Does the same with a tail that has these bytes, for heads with so many bytes of payload.
+    pub fn set_tail_payload(&mut self, payload: &[u8], segment_bytes: u16) {
+        let payload_bytes = payload.len() as u16;
+        let segments = payload_bytes.div_ceil(segment_bytes);
+        self.set_tail(TailSize { segments, payload_bytes, segment_bytes });
+        self.tail_payload = payload.to_vec();
+    }
+
     /// Gives a frame to a node, and returns its fate.
     pub fn send(&mut self, node: usize, side: Side, frame: &[u8]) -> Fate {
         self.send_all(&[(node, side, frame)]).remove(0)
@@ -131,7 +140,7 @@ impl TestCluster {
     /// # Panics
     /// If a frame is too long, or a function uses a key with two slots.
     pub fn send_all(&mut self, frames: &[(usize, Side, impl AsRef<[u8]>)]) -> Vec<Fate> {
-        let mut fates = Fates { now: self.now, tail: self.tail, all: vec![None; frames.len()] };
+        let mut fates = Fates { now: self.now, tail: self.tail, tail_payload: self.tail_payload.clone(), all: vec![None; frames.len()] };
         for (node, pipe) in self.pipes.iter_mut().enumerate() {
             let own = (0..).zip(frames).filter(|(_, (to, ..))| to % Self::NODES == node);
             let mut own = own.map(|(tag, (_, side, bytes))| {
@@ -177,6 +186,16 @@ impl TestCluster {
         lines.map(|line| line.to_string()).collect()
     }
 
+    /// Takes the alerts of all nodes. A killed node's are lost, so take them before.
+    pub fn take_alerts(&mut self) -> Vec<nearstate_inspect::Alert> {
+        self.pipes.iter().flat_map(|pipe| pipe.counters().take_alerts()).collect()
+    }
+
+    #[cfg(test)]
+    pub(crate) fn counters(&self, node: usize) -> Arc<crate::Counters> {
+        self.pipes[node].counters()
+    }
+
     /// Returns the entries of one kind.
     #[must_use]
     pub fn entries(&self, kind: u8) -> Vec<(Key, Entry)> {
@@ -209,6 +228,7 @@ fn chain_of(settings: &str, version: u64) -> Result<(ChainConfig, SteeredChain),
 struct Fates {
     now: Time,
     tail: TailSize,
+    tail_payload: Vec<u8>,
     all: Vec<Option<Fate>>,
 }
 
@@ -224,6 +244,10 @@ impl Output for Fates {
 
     fn tail_of(&self, _: &Frame) -> TailSize {
         self.tail
+    }
+
+    fn tail_payload(&self, _: &Frame) -> &[u8] {
+        &self.tail_payload
     }
 
     fn dropped(&mut self, frame: Frame, reason: DropReason) {

@@ -97,7 +97,7 @@ fn a_signature_in_fragments_is_found_in_any_order() {
                 talk.connect();
                 ident += 1;
                 let whole = if is_tcp { talk.at(CLIENT, 0).payload(text) } else { datagram(&talk, text) };
-                let fragments = cutter::cut(&whole.build(), ident, &[4, 5]);
+                let fragments = cutter::cut(&whole.ident(ident as u16).build(), ident, &[4, 5]);
                 let frames = order.map(|at| (talk.below(TestCluster::NODES), SIDES[CLIENT], &fragments[at]));
                 let fates: Vec<_> = talk.cluster.send_all(&frames).iter().map(name).collect();
                 assert_eq!(fates.iter().filter(|it| **it == "signature").count(), dropped, "{fates:?}");
