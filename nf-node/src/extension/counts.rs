@@ -3,6 +3,7 @@
 //! A counter keeps its value over new settings as long as these have its name and label.
 
 use super::definition::Term;
+use super::outbox::Outbox;
 use crate::config::router::side_name;
 use crate::counters::raise;
 use core::fmt;
@@ -77,6 +78,7 @@ pub(crate) struct Board {
     pub(crate) lines_lost: AtomicU64,
     /// Counts beyond [`super::COUNTS_MAX`].
     pub(crate) counts_lost: AtomicU64,
+    pub(crate) alerts: Outbox,
 }
 
 impl Default for Board {
@@ -86,6 +88,7 @@ impl Default for Board {
             log: ArrayQueue::new(LOG_LINES_MAX),
             lines_lost: AtomicU64::new(0),
             counts_lost: AtomicU64::new(0),
+            alerts: Outbox::default(),
         }
     }
 }

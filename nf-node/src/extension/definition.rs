@@ -22,6 +22,8 @@ pub struct Definition {
     pub reasons: &'static [Term],
     /// What it loses in which failure.
     pub losses: &'static [Loss],
+    /// The keys of its table that name files.
+    pub files: &'static [&'static str],
     /// The function that this one is a part of. Chains do not list parts.
     pub whole: Option<&'static str>,
     pub(crate) build: fn(&mut Setup<'_>) -> Result<(), SettingsError>,
@@ -34,8 +36,8 @@ impl Definition {
         summary: &'static str,
         build: fn(&mut Setup<'_>) -> Result<(), SettingsError>,
     ) -> Self {
-        let whole = None;
-        Self { name, summary, states: &[], counters: &[], reasons: &[], losses: &[], whole, build }
+        let (whole, files, losses) = (None, &[], &[]);
+        Self { name, summary, states: &[], counters: &[], reasons: &[], losses, files, whole, build }
     }
 
     /// Declares the kinds of the function's entries.
@@ -56,6 +58,12 @@ impl Definition {
     /// Declares what the function loses in which failure.
     pub const fn losses(self, losses: &'static [Loss]) -> Self {
         Self { losses, ..self }
+    }
+
+    /// Declares the keys of its table that name a file, or a list of files. Each key ends in
+    /// `file`. The files reach all nodes and backups, and [`Setup::file`] returns their content.
+    pub const fn files(self, files: &'static [&'static str]) -> Self {
+        Self { files, ..self }
     }
 
     /// Makes this a part of another function. Every chain with that function builds the part.

@@ -15,6 +15,7 @@ pub(crate) mod counts;
 mod definition;
 mod function;
 mod halt;
+pub(crate) mod outbox;
 pub(crate) mod pass;
 pub(crate) mod program;
 pub(crate) mod registry;

@@ -39,6 +39,9 @@ pub enum RegisterError {
     /// A kind of keys is reserved or in use.
     #[error("the kind {0} of keys is reserved or in use: choose a free one from 128 to 255")]
     Kind(u8),
+    /// A key for files has a name by which nodes would not find them.
+    #[error("`{0}` cannot name files: use a key with underscores that ends in `file`")]
+    FileKey(&'static str),
     /// The program has too many functions.
     #[error("a program registers at most {REGISTERED_MAX} functions")]
     TooMany,
@@ -70,6 +73,9 @@ fn check_names(definition: &Definition) -> Result<(), RegisterError> {
     let mut names = terms.chain(states.iter().map(|state| state.name)).chain([name]);
     if let Some(bad) = names.find(|name| !is_name(name)) {
         return Err(RegisterError::BadName(bad));
+    }
+    if let Some(bad) = definition.files.iter().find(|it| !it.ends_with("file") || it.contains('-')) {
+        return Err(RegisterError::FileKey(bad));
     }
     let (chain, keys) = CHAIN_TABLES[0];
     let is_key = name == chain || keys.contains(&definition.section().as_str());

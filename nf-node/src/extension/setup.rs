@@ -8,6 +8,7 @@ use super::program::{Added, FUNCTIONS_MAX, Program, Stage};
 use super::registry::definitions;
 use crate::chain::{Chain, Function};
 use crate::config::chain::{ChainConfig, ChainConfigError};
+use crate::config::files::{FileContent, SettingsFile};
 use crate::config::text;
 use crate::verdict::DropReason;
 use serde::de::DeserializeOwned;
@@ -83,6 +84,17 @@ impl<'a> Setup<'a> {
     /// Names the key that does not fit the type.
     pub fn settings<T: DeserializeOwned>(&self) -> Result<T, SettingsError> {
         self.definition.settings_in(self.config)
+    }
+
+    /// Returns the content of a file that the table names at a key of [`Definition::files`].
+    ///
+    /// [`crate::config::files::raw_byte`] finds the bytes that were not UTF-8. The text is empty in
+    /// chains that never see packets, such as those of steerers. The function must accept that.
+    ///
+    /// # Errors
+    /// If this process lacks the content.
+    pub fn file(&self, file: &SettingsFile) -> Result<&'a FileContent, SettingsError> {
+        self.config.content_of(file).map_err(|message| SettingsError::new("", message))
     }
 
     /// Returns the settings of the whole chain.

@@ -5,6 +5,7 @@
 //! before the derived code sees them, and the writer puts them back.
 
 use crate::config::chain::{ChainConfig, ChainConfigError, FunctionName};
+use crate::config::files::{SettingsFile, TableFile};
 use crate::extension::registry::listable;
 use core::fmt;
 use serde::de::value::{MapAccessDeserializer, SeqDeserializer, StrDeserializer};
@@ -20,6 +21,10 @@ const FUNCTIONS: &str = "functions";
 pub struct Extensions {
     listed: Vec<Listed>,
     tables: BTreeMap<String, Table>,
+    /// The files that the tables name.
+    files: Vec<TableFile>,
+    /// Whether the chain only serves for steering, so that functions may skip costly work.
+    pub(crate) has_empty_files: bool,
 }
 
 // A table with `nan` differs from itself, which only makes it count as changed.
@@ -46,6 +51,19 @@ impl Extensions {
     /// Returns the table of a function.
     pub(crate) fn table(&self, name: &str) -> Option<&Table> {
         self.tables.get(&name.replace('-', "_"))
+    }
+
+    /// Returns the files that the tables name.
+    pub(crate) fn files(&self) -> impl Iterator<Item = &SettingsFile> {
+        self.files.iter().map(|named| &named.file)
+    }
+
+    /// Lets `change` see each file with the path of its key, and keeps the tables up to date.
+    pub(crate) fn change_files(&mut self, mut change: impl FnMut(String, &mut SettingsFile)) {
+        for named in &mut self.files {
+            change(named.path(), &mut named.file);
+            named.write_to(&mut self.tables);
+        }
     }
 
     /// Takes the names of a list. Returns the built-in ones.
@@ -198,6 +216,7 @@ impl<'de> Visitor<'de> for ChainVisitor {
     fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<ChainConfig, A::Error> {
         let mut sieve = Sieve { map, extensions: Extensions::default(), is_at_functions: false };
         let config = ChainConfig::deserialize(MapAccessDeserializer::new(&mut sieve))?;
+        sieve.extensions.files = TableFile::all_in(&sieve.extensions.tables);
         Ok(ChainConfig { extensions: sieve.extensions, ..config })
     }
 }

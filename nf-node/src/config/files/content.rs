@@ -1,5 +1,6 @@
 //! The content of a file of the settings, and the digest that names it.
 
+use super::raw_bytes;
 use crate::config::text;
 use core::fmt;
 use core::str::FromStr;
@@ -60,6 +61,15 @@ impl FileContent {
         Ok(Self::new(
             &text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n"),
         ))
+    }
+
+    /// Does the same for a function's file, and keeps bytes that are not UTF-8.
+    pub(super) fn decode_any(bytes: &[u8]) -> Result<Self, String> {
+        // Zeros are a sign of UTF-16 or of an archive.
+        if bytes.contains(&0) {
+            return Self::decode(bytes);
+        }
+        Self::decode(raw_bytes::to_text(bytes).as_bytes())
     }
 
     /// Takes bytes from a disk or another process, if they have this digest.

@@ -7,11 +7,15 @@
 //! `a_chain_needs_the_content_of_its_files`.
 
 mod content;
+mod of_functions;
+mod raw_bytes;
 mod reading;
 
 use crate::config::chain::ChainConfig;
 pub use content::{Digest, FILE_BYTES_MAX, FileContent};
 use core::fmt;
+pub(crate) use of_functions::TableFile;
+pub use raw_bytes::raw_byte;
 pub use reading::{digests_in, with_digests};
 use serde::{Deserialize, Serialize};
 
@@ -59,16 +63,20 @@ impl SettingsFile {
         }
     }
 
-    /// Returns the lines with their numbers, or says how to supply the content.
-    pub(crate) fn lines(&self) -> Result<impl Iterator<Item = (usize, &str)>, String> {
-        let content = self.content.as_ref().ok_or_else(|| {
+    /// Returns the content, or says how to supply it.
+    fn supplied(&self) -> Result<&FileContent, String> {
+        self.content.as_ref().ok_or_else(|| {
             format!(
                 "the content of {} is missing: name the file without a digest, and send it with \
                  `nearstate config apply`",
                 self.path
             )
-        })?;
-        Ok((1..).zip(content.text().lines()))
+        })
+    }
+
+    /// Returns the lines with their numbers, or says how to supply the content.
+    pub(crate) fn lines(&self) -> Result<impl Iterator<Item = (usize, &str)>, String> {
+        Ok((1..).zip(self.supplied()?.text().lines()))
     }
 }
 
@@ -108,21 +116,43 @@ impl From<SettingsFile> for String {
 impl ChainConfig {
     /// Returns the files that the chain names.
     pub fn files(&self) -> impl Iterator<Item = &SettingsFile> {
+        self.firewall_files().chain(self.extensions.files())
+    }
+
+    /// Returns the files of the sets and of the firewall's rules.
+    pub fn firewall_files(&self) -> impl Iterator<Item = &SettingsFile> {
         let of_rules = self.firewall.iter().flat_map(|firewall| &firewall.rules_file);
         self.sets.iter().flat_map(|set| &set.file).chain(of_rules)
     }
 
-    /// Returns the same files, each with the path of its key below `chain`.
-    fn files_mut(&mut self) -> impl Iterator<Item = (String, &mut SettingsFile)> {
+    /// Returns the files in the tables of other functions.
+    pub fn function_files(&self) -> impl Iterator<Item = &SettingsFile> {
+        self.extensions.files()
+    }
+
+    /// Returns the content of a file in the table of a function, or says how to supply it.
+    pub(crate) fn content_of(&self, file: &SettingsFile) -> Result<&FileContent, String> {
+        let named = self.function_files().find(|named| *named == file);
+        named.ok_or("the function must declare this key by `Definition::files`")?.supplied()
+    }
+
+    /// Lets `change` see each of [`ChainConfig::firewall_files`], with the path of its key.
+    fn change_firewall_files(&mut self, mut change: impl FnMut(String, &mut SettingsFile)) {
+        for (at, set) in self.sets.iter_mut().enumerate() {
+            set.file.iter_mut().for_each(|file| change(format!("set.{at}.file"), file));
+        }
         let of_rules = self.firewall.iter_mut().flat_map(|firewall| &mut firewall.rules_file);
-        let sets = self.sets.iter_mut().enumerate();
-        sets.filter_map(|(at, set)| Some((format!("set.{at}.file"), set.file.as_mut()?)))
-            .chain(of_rules.map(|file| ("firewall.rules_file".to_owned(), file)))
+        of_rules.for_each(|file| change("firewall.rules_file".to_owned(), file));
+    }
+
+    fn change_files(&mut self, mut change: impl FnMut(&mut SettingsFile)) {
+        self.change_firewall_files(|_, file| change(file));
+        self.extensions.change_files(|_, file| change(file));
     }
 
     /// Gives each file its content, if that is among these.
     pub fn supply_files(&mut self, contents: &[FileContent]) {
-        self.files_mut().for_each(|(_, file)| file.supply(contents));
+        self.change_files(|file| file.supply(contents));
     }
 
     /// Returns the contents that the chain's files have.
@@ -133,7 +163,7 @@ impl ChainConfig {
 
     /// Leaves only the paths of the files, as an operator writes them.
     pub(crate) fn forget_digests(&mut self) {
-        self.files_mut().for_each(|(_, file)| (file.digest, file.content) = (None, None));
+        self.change_files(|file| (file.digest, file.content) = (None, None));
     }
 
     /// Returns the chain as if its files were empty. It has the same pools and steering, but must
@@ -141,7 +171,13 @@ impl ChainConfig {
     #[must_use]
     pub fn with_empty_files(&self) -> Self {
         let mut chain = self.clone();
-        chain.files_mut().for_each(|(_, file)| file.content = Some(FileContent::new("")));
+        chain.change_files(|file| file.content = Some(FileContent::new("")));
+        chain.extensions.has_empty_files = self.function_files().next().is_some();
         chain
+    }
+
+    /// Whether [`ChainConfig::with_empty_files`] has emptied files of functions.
+    pub(crate) const fn has_empty_files(&self) -> bool {
+        self.extensions.has_empty_files
     }
 }

@@ -7,17 +7,23 @@ use std::io::Read;
 use std::path::Path;
 use toml::de::{DeTable, DeValue};
 
+type Decoder = fn(&[u8]) -> Result<FileContent, String>;
+
 impl FileContent {
     /// Reads an operator's file, as [`FileContent::decode`] does.
     ///
     /// # Errors
     /// Names the file and the cause.
     pub fn read(path: &Path) -> Result<Self, String> {
+        Self::read_by(path, Self::decode)
+    }
+
+    fn read_by(path: &Path, decode: Decoder) -> Result<Self, String> {
         let mut bytes = Vec::new();
         std::fs::File::open(path)
             .and_then(|file| file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes))
             .map_err(|error| format!("{} cannot be read: {error}", path.display()))?;
-        Self::decode(&bytes).map_err(|why| format!("{}, {why}", path.display()))
+        decode(&bytes).map_err(|why| format!("{}, {why}", path.display()))
     }
 }
 
@@ -28,12 +34,17 @@ impl ChainConfig {
     /// Names the first file that cannot be read.
     pub fn read_files(&mut self, document: &Path) -> Result<(), ChainConfigError> {
         let directory = document.parent().unwrap_or(document);
-        for (key, file) in self.files_mut().filter(|(_, file)| file.digest.is_none()) {
-            let content = FileContent::read(&directory.join(&file.path));
-            let content = content.map_err(|message| ChainConfigError::Function { key, message })?;
-            *file = SettingsFile::new(&file.path, content);
-        }
-        Ok(())
+        let mut outcome = Ok(());
+        let mut read = |key, file: &mut SettingsFile, decode: Decoder| {
+            if outcome.is_ok() && file.digest.is_none() {
+                outcome = FileContent::read_by(&directory.join(&file.path), decode)
+                    .map(|content| *file = SettingsFile::new(&file.path, content))
+                    .map_err(|message| ChainConfigError::Function { key, message });
+            }
+        };
+        self.change_firewall_files(|key, file| read(key, file, FileContent::decode));
+        self.extensions.change_files(|key, file| read(key, file, FileContent::decode_any));
+        outcome
     }
 }
 

@@ -69,6 +69,9 @@ impl Extension {
         let program = chain.chain().program();
         let counts = counters.functions.keep_only(program.map_or(&[], |it| &it.counters));
         let program = program?.clone();
+        if chain.chain().runs("ips") {
+            counters.functions.alerts.open();
+        }
         Some(Box::new(Self {
             chain: chain.clone(),
             memory: program.new_memory(),
