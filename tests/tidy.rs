@@ -142,18 +142,19 @@ const LAYERS: &[(&str, Layers)] = &[
         &[
             ("messages", &[]),
             ("load", &["messages"]),
-            ("state", &["messages", "load"]),
+            ("alerts", &["messages"]),
+            ("state", &["messages", "load", "alerts"]),
             ("join", &["messages", "state"]),
             ("members", &["messages", "load", "state", "join"]),
-            ("changes", &["messages", "state", "join", "members"]),
+            ("changes", &["messages", "alerts", "state", "join", "members"]),
             ("backends", &["messages", "state"]),
             ("answers", &["messages", "load", "state", "join", "members", "changes", "backends"]),
-            ("metrics", &["messages", "state", "members", "backends", "answers"]),
+            ("metrics", &["messages", "alerts", "state", "members", "backends", "answers"]),
             (
                 "",
                 &[
                     "messages", "state", "join", "members", "changes", "backends", "answers",
-                    "metrics",
+                    "metrics", "alerts",
                 ],
             ),
         ],

@@ -82,8 +82,9 @@ pub use flow::trace::{LeavingPacket, Trace};
 pub use functions::{
     FunctionList, FunctionLoss, FunctionReport, FunctionState, FunctionTerm, UnknownFunction,
 };
+pub use live::alerts::{AlertList, RecentAlert, SignatureReport};
 pub use live::counters::{CounterPage, FunctionCounter};
-pub use live::cursor::{CursorError, DropCursor, FlowCursor};
+pub use live::cursor::{AlertCursor, CursorError, DropCursor, FlowCursor};
 pub use live::drops::{DropList, RecentDrop};
 pub use live::flows::{FlowList, LiveFlow};
 pub use live::loads::{ClusterLoad, NodeLoad};
@@ -95,7 +96,7 @@ pub use nat::pools::{BlockUse, ClosingAddress, PoolUse, PoolsReport, PortsByProt
 pub use nat::subscribers::{Subscriber, SubscriberList};
 pub use nearstate_nf_node::service::live::{
     CounterFilter, CounterKey, Filter, FilterError, LIST_MAX, MappingFilter, NodeFunctions,
-    TOP_MAX, TopHost,
+    Signatures, SkippedSignature, TOP_MAX, TopHost,
 };
 pub use nearstate_placement::planning::rebalance::{
     Handover, NodeForecast, RebalancePlan, Share, SlotMoves,

@@ -80,3 +80,27 @@ pub(crate) struct SlotMoves {
     #[schema(maximum = 65535)]
     slots: Vec<u16>,
 }
+
+/// The rules of the function `ips`.
+#[derive(ToSchema)]
+pub(crate) struct Signatures {
+    /// The number of rules that apply.
+    loaded: u64,
+    /// The number of rules that do not.
+    skipped: u64,
+    /// The first 500 of those.
+    first_skipped: Vec<SkippedSignature>,
+    /// The memory that the loaded rules take on each node.
+    memory_bytes: u64,
+}
+
+/// A rule that does not apply.
+#[derive(ToSchema)]
+pub(crate) struct SkippedSignature {
+    file: String,
+    line: u64,
+    column: u64,
+    #[schema(format = Int64)]
+    sid: Option<u32>,
+    reason: String,
+}

@@ -121,6 +121,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot save the cluster's settings"
           description: "A restart of all nodes may lose them. The node's log names the file and the error."
+      - alert: NearstateAlertFileFailing
+        expr: nearstate_alert_file_failing == 1
+        for: 10s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot write its alerts"
+          description: "Packets go on. Alerts wait in memory, and are lost beyond 16 MiB. The node's log names the file and the error."
       - alert: NearstateKeyChangeUnfinished
         expr: nearstate_conditions{condition="key_change_unfinished"} > 0
         for: 1h

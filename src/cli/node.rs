@@ -11,6 +11,7 @@ use super::output::{Output, end_after_timeout};
 use super::{CommandResult, api, signals, with_causes};
 use clap::{Args, ValueEnum, ValueHint};
 use nearstate_nf_node::config::node::NodeConfig;
+use nearstate_nf_node::service::signatures_of;
 use nearstate_nf_node::service::standalone::{Alone, start_alone};
 use nearstate_nf_node::service::{self, Reload};
 use rustix::thread::{CapabilitySets, capabilities, set_capabilities};
@@ -138,6 +139,10 @@ fn run_configured(args: &NodeArgs) -> CommandResult {
         configuration.node.api.iter().try_for_each(nearstate_api::check_tls_files)?;
         configuration.names()?.iter().for_each(|name| println!("{name}"));
         configuration.warnings().iter().for_each(|warning| eprintln!("warning: {warning}"));
+        if let Some(signatures) = signatures_of(&configuration.node.chain) {
+            signatures.warnings().iter().for_each(|warning| eprintln!("warning: {warning}"));
+            println!("{signatures}");
+        }
         println!("{} can be used", args.config.display());
         return Ok(ExitCode::SUCCESS);
     }

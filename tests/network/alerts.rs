@@ -18,6 +18,8 @@ const TIMING: &str = "timing = { heartbeat-ms = 100, election-min-ms = 1500, \
 const TARGET: &str = "--node 127.0.0.1:7001 --cluster network --key-file cluster.key";
 /// A port without a server in the namespace of the nodes.
 const CLOSED_PORT: &str = "127.0.0.1:9";
+/// Names a file of alerts in a directory that does not exist.
+const NO_ALERT_FILE: (&str, &str) = ("cluster =", "alerts-file = 'missing/eve.json'\ncluster =");
 /// Sends one UDP packet of each of some flows, from up to 4,000 hosts in turn.
 const SEND_FLOWS: &str = "
 import socket, sys, time
@@ -69,6 +71,7 @@ faults! {
     a_backend_out_of_reach(BALANCER) => ["ProbesFailing"];
     a_silent_gateway(ONE) => ["NextHopSilent"];
     settings_that_cannot_be_saved(ONE) => ["SettingsUnsaved"];
+    alerts_that_cannot_be_written(ONE.with(&[NO_ALERT_FILE])) => ["AlertFileFailing"];
     frames_lost_before_the_node(ONE) => ["FramesLost"];
     a_second_cluster(ONE.with(&[("1 }", "1, seeds = [\"127.0.0.1:7002\"] }")])) => ["OtherCluster"];
     an_unfinished_key_change(ONE) => ["KeyChangeUnfinished"];
@@ -160,6 +163,16 @@ fn settings_that_cannot_be_saved(cluster: &mut Cluster) {
     let saved = paths.find(|path| path.to_str().unwrap().ends_with(".settings.toml")).unwrap();
     std::fs::create_dir(saved.with_extension("toml.tmp")).unwrap();
     change("allow in tcp", "allow in udp");
+}
+
+fn alerts_that_cannot_be_written(cluster: &mut Cluster) {
+    let shown = cluster.rig.run(NODES, &format!("{PROGRAM} config show {TARGET}"));
+    let rules = "\n[chain.ips]\nrules = ['alert udp any any -> any 9 (sid:1;)']";
+    let edited = shown.replace("functions = [", "functions = ['ips', ") + rules;
+    std::fs::write(cluster.rig.directory.path().join("edited"), edited).unwrap();
+    cluster.rig.run(NODES, &format!("{PROGRAM} config apply edited {TARGET}"));
+    cluster.send_flows(3);
+    cluster.prometheus.until("nearstate_alerts_waiting >= 3");
 }
 
 fn frames_lost_before_the_node(cluster: &mut Cluster) {

@@ -33,6 +33,7 @@ const SECTIONS: &[Section] = &[
         name: "Why dropped?",
         icon: "M4 10a6 6 0 1 0 12 0 6 6 0 1 0-12 0M14.5 14.5 20 20",
     },
+    Section { path: "/alerts", name: "Alerts", icon: "M12 4 3 20h18zM12 10v4M12 17v.5" },
     Section { path: "/functions", name: "Functions", icon: "M3 8h6v8H3zM15 8h6v8h-6zM9 12h6" },
     Section { path: "/backends", name: "Backends", icon: "M3 12h18M9 12l5-7h7M9 12l5 7h7" },
     Section { path: "/rules", name: "Rules", icon: "M4 6h2M9 6h11M4 12h2M9 12h11M4 18h2M9 18h11" },

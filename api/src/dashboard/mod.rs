@@ -41,6 +41,7 @@ pub(crate) fn router() -> Router<Api> {
         .route("/map", get(map::show))
         .route("/flows", get(flows::show))
         .route("/drops", get(drops::show))
+        .route("/alerts", get(pages::alerts::show))
         .route("/why", get(why::show))
         .route("/functions", get(functions::show))
         .route("/backends", get(backends::show))

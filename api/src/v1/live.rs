@@ -1,4 +1,4 @@
-//! What the cluster does right now: its load, its backends, its flows, and dropped packets.
+//! What the cluster does right now: its load, its backends, its flows, drops and alerts.
 
 use super::input::{Query, page_size, parse, parse_optional};
 use crate::access::Caller;
@@ -7,7 +7,7 @@ use crate::state::Api;
 use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use nearstate_control::{BackendsReport, ClusterLoad, DropList, FlowList, MeterReport};
+use nearstate_control::{AlertList, BackendsReport, ClusterLoad, DropList, FlowList, MeterReport, SignatureReport};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
@@ -19,6 +19,8 @@ pub(super) fn routes() -> OpenApiRouter<Api> {
         .routes(routes!(list_backends))
         .routes(routes!(list_flows))
         .routes(routes!(list_drops))
+        .routes(routes!(list_alerts))
+        .routes(routes!(get_signatures))
         .routes(routes!(get_meter))
 }
 
@@ -82,6 +84,32 @@ async fn list_drops(
     let limit = page_size(query.limit)?;
     let (filter, cursor) = (parse("filter", &query.filter)?, parse("cursor", &query.cursor)?);
     Ok(Json(api.paced(&caller, api.client().recent_drops(&filter, &cursor, limit)).await??))
+}
+
+/// Lists the alerts that nodes have raised last, the newest first.
+///
+/// With the `next` of an answer as its cursor, a request gets only later alerts. After a failure a
+/// later answer may repeat an alert, with the same `id`.
+#[utoipa::path(
+    get, path = "/v1/alerts", params(ListQuery), responses((status = OK, body = AlertList))
+)]
+async fn list_alerts(
+    State(api): State<Api>,
+    caller: Caller,
+    Query(query): Query<ListQuery>,
+) -> Result<Json<AlertList>, Problem> {
+    let limit = page_size(query.limit)?;
+    let (filter, cursor) = (parse("filter", &query.filter)?, parse("cursor", &query.cursor)?);
+    Ok(Json(api.paced(&caller, api.client().recent_alerts(&filter, &cursor, limit)).await??))
+}
+
+/// Shows how many rules the intrusion prevention has loaded, and which ones it skips.
+#[utoipa::path(get, path = "/v1/signatures", responses((status = OK, body = SignatureReport)))]
+async fn get_signatures(
+    State(api): State<Api>,
+    _: Caller,
+) -> Result<Json<SignatureReport>, Problem> {
+    Ok(Json(api.client().signatures().await?))
 }
 
 #[derive(Deserialize, IntoParams)]

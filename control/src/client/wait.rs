@@ -28,6 +28,11 @@ pub enum Wait {
         /// The new version.
         version: u64,
     },
+    /// A node that fetches the files of new settings, or compiles their rules.
+    Files {
+        /// The node's name and id.
+        node: String,
+    },
     /// The owner of a shard that does not use a new table capacity yet.
     Capacity {
         /// The node's name and id.
@@ -62,6 +67,7 @@ impl fmt::Display for Wait {
             Self::Answer(node) => write!(f, "{node}"),
             Self::Owner(shard) => write!(f, "an owner of {shard}"),
             Self::Settings { node, version } => write!(f, "{node} to use version {version}"),
+            Self::Files { node } => write!(f, "{node} to load the files of the settings"),
             Self::Capacity { node } => write!(f, "{node} to use the new capacity"),
             Self::Replicas { node } => write!(f, "the new replicas on {node}"),
             Self::Move { node, shard } => write!(f, "{node} to move a slot of {shard}"),

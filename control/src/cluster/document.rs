@@ -77,7 +77,7 @@ impl SettingsDocument {
     pub fn read_files(self, own_path: &Path) -> Result<Self, DocumentError> {
         let mut chain = self.chain()?;
         chain.read_files(own_path)?;
-        if chain.files().all(|file| file.content().is_some()) {
+        if chain.firewall_files().all(|file| file.content().is_some()) {
             chain.rule_set()?;
         }
         Ok(Self { text: with_digests(&self.text, &chain), files: chain.file_contents(), ..self })

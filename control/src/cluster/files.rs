@@ -78,7 +78,7 @@ impl ClusterClient {
         }
     }
 
-    /// Gives a chain the contents that its files lack.
+    /// Gives the sets and the firewall of a chain the contents that their files lack.
     pub(super) async fn fetch_files(&self, chain: &mut ChainConfig) -> Result<(), RequestError> {
         for digest in lacking(chain) {
             chain.supply_files(&[self.fetch_file(digest).await?]);
@@ -88,7 +88,8 @@ impl ClusterClient {
 }
 
 fn lacking(chain: &ChainConfig) -> Vec<Digest> {
-    chain.files().filter(|it| it.content().is_none()).filter_map(SettingsFile::digest).collect()
+    let files = chain.firewall_files();
+    files.filter(|it| it.content().is_none()).filter_map(SettingsFile::digest).collect()
 }
 
 /// Returns the chain of a document that the cluster has accepted, without the content of files.

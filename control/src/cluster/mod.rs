@@ -9,6 +9,7 @@ mod files;
 pub(crate) mod findings;
 pub(crate) mod forget;
 pub(crate) mod history;
+mod preparation;
 pub(crate) mod reload;
 pub(crate) mod replicas;
 pub(crate) mod rules;

@@ -14,6 +14,7 @@ use futures::future::join_all;
 use nearstate_nf_node::config::cluster_document::ClusterDocument;
 use nearstate_nf_node::config::dead_rules;
 use nearstate_nf_node::nf::rules::RuleSetError;
+use nearstate_nf_node::service::live::Signatures;
 use nearstate_placement::messages::questions::{Answer, Question, SettingsChange};
 use nearstate_placement::system::settings::{NOTE_BYTES_MAX, Settings};
 use nearstate_placement::system::version_note::{Origin, VersionNote};
@@ -108,7 +109,7 @@ pub struct SettingsDiff {
     pub version: u64,
     /// What the document would change for packets, one line for each effect.
     pub effects: Vec<String>,
-    /// Firewall rules of the document that can never match, one line for each.
+    /// Rules of the document that can never match or are skipped, one line for each.
     pub warnings: Vec<String>,
     /// Whether the settings have changed since the version that the document was made from.
     #[serde(skip)]
@@ -166,7 +167,7 @@ pub struct ApplyReport {
     pub effects: Vec<String>,
     /// The version that an undo or a revert restores.
     pub restored: Option<u64>,
-    /// Rules that can never match, and members that cannot save the settings, one line for each.
+    /// Rules that can never match or are skipped, and members that cannot save the settings.
     pub warnings: Vec<String>,
     /// Silent members without which a change of external addresses cannot begin.
     pub addresses_wait_for: Vec<String>,
@@ -230,13 +231,13 @@ impl ClusterClient {
         document: &SettingsDocument,
     ) -> Result<SettingsDiff, SettingsError> {
         let settings = self.kept_settings().await?;
-        self.send_files(document).await?;
+        let signatures = self.prepare(document, true).await?;
         let text = document.text.clone();
         let trial = SettingsChange { document: text, is_trial: true, ..SettingsChange::default() };
         Ok(SettingsDiff {
             version: settings.number(),
-            effects: self.change_settings(trial).await?.effects,
-            warnings: self.warnings_of(document).await,
+            effects: with_rules(self.change_settings(trial).await?.effects, signatures.as_ref()),
+            warnings: self.warnings_of(document, signatures.as_ref()).await,
             is_outdated: document.made_from().is_some() && !document.follows(&settings),
             in_force: ClusterDocument::clean(newest_document(&settings)),
         })
@@ -280,15 +281,15 @@ impl ClusterClient {
             document: if is_present { present } else { &document.text }.to_owned(),
             is_trial: options.dry_run,
         };
-        self.send_files(document).await?;
+        let signatures = self.prepare(document, options.dry_run).await?;
         let AcceptedChange { version, effects } = self.change_settings(change).await?;
         let applied = version > settings.number() && !options.dry_run;
         let mut report = ApplyReport {
             version,
             applied,
-            effects,
+            effects: with_rules(effects, signatures.as_ref()),
             restored: None,
-            warnings: self.warnings_of(document).await,
+            warnings: self.warnings_of(document, signatures.as_ref()).await,
             addresses_wait_for: Vec::new(),
             in_force: InForce::default(),
             took_ms: began.elapsed().as_millis() as u64,
@@ -445,21 +446,28 @@ impl ClusterClient {
         Ok(self.end_flows(FlowSelection::Denied(rules)).await?)
     }
 
-    async fn send_files(&self, document: &SettingsDocument) -> Result<(), RequestError> {
-        for content in &document.files {
-            self.send_file(content).await?;
+    /// Does [`SettingsDocument::warnings`] with the cluster's files, and adds the skipped signatures.
+    async fn warnings_of(
+        &self,
+        document: &SettingsDocument,
+        signatures: Option<&Signatures>,
+    ) -> Vec<String> {
+        let mut warnings = signatures.map(Signatures::warnings).unwrap_or_default();
+        if let Ok(mut chain) = document.chain()
+            && self.fetch_files(&mut chain).await.is_ok()
+        {
+            warnings.extend(blocking(move || dead_rules::warnings(&chain)).await);
         }
-        Ok(())
+        warnings
     }
+}
 
-    /// Does [`SettingsDocument::warnings`] with the files that the cluster has.
-    async fn warnings_of(&self, document: &SettingsDocument) -> Vec<String> {
-        let Ok(mut chain) = document.chain() else { return Vec::new() };
-        match self.fetch_files(&mut chain).await {
-            Ok(()) => blocking(move || dead_rules::warnings(&chain)).await,
-            Err(_) => Vec::new(),
-        }
+/// Adds the numbers of the signatures to the effects of a change of `ips`.
+fn with_rules(mut effects: Vec<String>, signatures: Option<&Signatures>) -> Vec<String> {
+    if let Some(at) = effects.iter().position(|line| line.starts_with("ips:")) {
+        effects.splice(at + 1..at + 1, signatures.map(Signatures::to_string));
     }
+    effects
 }
 
 fn position_of(settings: &Settings, version: u64) -> Result<usize, SettingsError> {

@@ -25,6 +25,9 @@ pub struct FlowCursor {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DropCursor(pub(super) BTreeMap<NodeId, u64>);
 
+/// The same for the alerts of each node.
+pub type AlertCursor = DropCursor;
+
 impl FlowCursor {
     /// The start of the shard after this one.
     pub(super) const fn after(shard: ShardId) -> Self {

@@ -1,13 +1,11 @@
 //! A sample of the packets that the nodes have dropped last.
 
 use super::cursor::DropCursor;
-use super::{Gap, side_name};
+use super::{Gap, Recent, side_name};
 use crate::client::{ClusterClient, RequestError};
-use futures::future::join_all;
 use nearstate_nf_node::extension::reason_named;
 use nearstate_nf_node::service::live::{DropRecord, Filter, LIST_MAX, LiveAnswer, LiveQuestion};
 use nearstate_placement::Member;
-use nearstate_store::host::clock::wall_ms;
 use serde::Serialize;
 use std::net::SocketAddr;
 use utoipa::ToSchema;
@@ -80,26 +78,16 @@ impl ClusterClient {
         limit: usize,
     ) -> Result<DropList, RequestError> {
         let limit = limit.min(LIST_MAX);
-        let map = self.map().await?;
         let mut list = DropList { next: cursor.clone(), is_sample: true, ..DropList::default() };
-        list.next.0.retain(|node, _| map.state_of(*node).is_live());
-        let mut asked = Vec::new();
-        for member in &map.members {
-            if member.state.is_live() && filter.admits_node(&member.name) {
-                let after_ns = cursor.0.get(&member.id).copied().unwrap_or(0);
-                let question =
-                    LiveQuestion::RecentDrops { filter: filter.clone(), after_ns, limit };
-                asked.push(
-                    async move { (member, self.ask_live(member, &question).await, wall_ms()) },
-                );
-            }
-        }
-        for (member, answer, answered_ms) in join_all(asked).await {
+        let question =
+            |after_ns| LiveQuestion::RecentDrops { filter: filter.clone(), after_ns, limit };
+        let answers = self.ask_recent(filter, &mut list.next, question).await?;
+        for Recent { member, answer, answered_ms } in answers {
             match answer {
                 Ok(LiveAnswer::Drops(piece)) => {
                     list.next.0.insert(member.id, piece.now_ns);
                     let drops = piece.drops.into_iter();
-                    list.drops.extend(drops.map(|it| RecentDrop::new(member, answered_ms, it)));
+                    list.drops.extend(drops.map(|it| RecentDrop::new(&member, answered_ms, it)));
                 }
                 Ok(_) | Err(Gap::WithoutData) => list.without_data.push(member.name.clone()),
                 Err(Gap::NoAnswer) => list.no_answer.push(member.name.clone()),

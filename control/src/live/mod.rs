@@ -1,8 +1,9 @@
-//! What a cluster does right now: the load of its nodes, dropped packets, flows and counters.
+//! What a cluster does right now: the load of its nodes, drops, alerts, flows and counters.
 //!
 //! Apart from `meter`, no call changes anything, and each causes a bounded amount of work. Nodes of
 //! earlier releases refuse the questions, and reports name them as without data.
 
+pub(crate) mod alerts;
 pub(crate) mod counters;
 pub(crate) mod cursor;
 pub(crate) mod drops;
@@ -13,14 +14,19 @@ pub(crate) mod meter;
 pub(crate) mod top;
 
 use crate::client::{ANSWER_TIMEOUT, ClusterClient, Message, Peer, RequestError, To};
-use nearstate_nf_node::service::live::{LiveAnswer, LiveQuestion};
+use cursor::DropCursor;
+use futures::future::join_all;
+use nearstate_nf_node::service::live::{Filter, LiveAnswer, LiveQuestion};
 use nearstate_placement::messages::questions::Question;
 use nearstate_placement::{Map, Member};
 use nearstate_store::ShardId;
+use nearstate_store::host::clock::wall_ms;
 use std::time::Duration;
 
 /// Time after which a call asks for no further part of a table.
 const SCAN_TIME: Duration = Duration::from_millis(50);
+/// Timeout for a node that fetches large files and compiles their rules.
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(300);
 
 impl Message for LiveQuestion {
     type Answer = LiveAnswer;
@@ -34,7 +40,7 @@ impl Message for LiveQuestion {
     }
 
     fn timeout(&self) -> Duration {
-        ANSWER_TIMEOUT
+        if matches!(self, Self::Prepare { .. }) { PREPARE_TIMEOUT } else { ANSWER_TIMEOUT }
     }
 
     fn is_read_only(&self) -> bool {
@@ -60,7 +66,37 @@ enum Gap {
     WithoutData,
 }
 
+/// The answer of a member about its newest drops or alerts.
+struct Recent {
+    member: Member,
+    answer: Result<LiveAnswer, Gap>,
+    answered_ms: u64,
+}
+
 impl ClusterClient {
+    /// Asks the selected members what has happened since their time in the cursor. The cursor loses
+    /// the members that are gone.
+    async fn ask_recent(
+        &self,
+        filter: &Filter,
+        cursor: &mut DropCursor,
+        question: impl Fn(u64) -> LiveQuestion,
+    ) -> Result<Vec<Recent>, RequestError> {
+        let map = self.map().await?;
+        cursor.0.retain(|node, _| map.state_of(*node).is_live());
+        let mut asked = Vec::new();
+        for member in map.members {
+            if member.state.is_live() && filter.admits_node(&member.name) {
+                let question = question(cursor.0.get(&member.id).copied().unwrap_or(0));
+                asked.push(async move {
+                    let answer = self.ask_live(&member, &question).await;
+                    Recent { member, answer, answered_ms: wall_ms() }
+                });
+            }
+        }
+        Ok(join_all(asked).await)
+    }
+
     async fn ask_live(&self, member: &Member, question: &LiveQuestion) -> Result<LiveAnswer, Gap> {
         match self.send(To::member(member), question).await {
             Ok(reply) => Ok(reply.answer),

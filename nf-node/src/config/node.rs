@@ -263,6 +263,14 @@ pub struct NodeConfig {
     /// after its host restarts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state_directory: Option<PathBuf>,
+    /// The file for the alerts of the function `ips`, or `-` for the standard output. By default
+    /// it lies beside the node's other files on a disk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub alerts_file: Option<PathBuf>,
+    /// The size from which the node begins a new file of alerts, and keeps one earlier file. The
+    /// default is 256 MiB. With 0 another program must rotate the file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub alerts_file_bytes: Option<u64>,
     /// How packets reach the node.
     pub port: PortConfig,
     /// Whether the kernel forwards known flows, if the node has packet sockets and a router.
@@ -468,6 +476,7 @@ impl NodeConfig {
         let mut paths = vec![("directory", &self.directory)];
         paths.extend(self.log_directory.iter().map(|path| ("log-directory", path)));
         paths.extend(self.key_file.iter().map(|path| ("key-file", path)));
+        paths.extend(self.alerts_file.iter().map(|path| ("alerts-file", path)));
         match &self.port {
             PortConfig::Shm { path, .. } => paths.push(("port.path", path)),
             PortConfig::Pcap { input, inside_output, outside_output } => paths.extend([

@@ -2,8 +2,9 @@
 //!
 //! The files of this folder connect the folders below and decide nothing. Each folder imports only
 //! from those that follow it: `metrics`, `answers`, `backends`, `changes`, `members`, [`join`],
-//! `state`, `load` and `messages`.
+//! `state`, `alerts`, `load` and `messages`.
 
+mod alerts;
 mod answers;
 mod backends;
 mod changes;
@@ -26,6 +27,7 @@ use crate::chain::Chain;
 use crate::config::node::{NodeConfig, PortConfig};
 use crate::port::interface::InterfaceError;
 use crate::router::{Router, RouterSettings};
+pub use alerts::signatures::signatures_of;
 pub use changes::reload::Reload;
 use futures::future::BoxFuture;
 pub use join::last_settings::exchange::recode_saved_settings;

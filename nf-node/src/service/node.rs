@@ -7,9 +7,10 @@
 //! The node has its id before any replica votes, and a port is open before it reports that it is
 //! ready.
 
+use super::alerts::Destination;
 use super::answers::Answers;
 use super::changes::inherited_settings::Heir;
-use super::changes::live_settings::{LiveSettings, first_stages};
+use super::changes::live_settings::{LiveSettings, load_first_stages};
 use super::changes::reload::{Reload, Reloader};
 use super::changes::shared_files;
 use super::changes::{old_key, own_domain, rebalancing, shard_count, timing_change};
@@ -213,6 +214,7 @@ impl Node {
         let settings = restore::settings_of(backup.as_ref(), &previous);
         let files = restore::files_of(backup.as_ref(), config);
         let shelf = previous.earlier.file.shelf(config);
+        let alerts = Destination::of(config, previous.earlier.file.directory());
         let config = &adopt_first_chain(config, &settings)?;
         let chain = first_chain(config, chain, &settings, shape.slots)?;
         let view = SystemView::new(Map::unformed());
@@ -243,10 +245,9 @@ impl Node {
         }
         let heir = Heir { last, lineage: identity.life.lineage, slots: shape.slots };
         identity.form_after(config, &half, heir.found(half.state(), config, offer)).await?;
-        shared_files::wait_for_all(&half.state().cluster).await?;
-        let (stages, chain) = first_stages(half.state(), chain, &config.chain, config.steer_seed)?;
-        let parts =
-            PipeParts { stages, chain, ports, router, caches, identity: &identity, seed: nonce };
+        let (stages, chain) = load_first_stages(half.state(), chain, config).await?;
+        let (identity, seed) = (&identity, nonce);
+        let parts = PipeParts { stages, chain, ports, router, caches, alerts, identity, seed };
         Self::with_pipe(config, half, parts, cluster, metrics, heir).map(StartOutcome::Node)
     }
 

@@ -4,6 +4,8 @@
 //! node of its own. All of them read the same tables. So a packet may arrive at any thread.
 
 use super::NodeError;
+use super::alerts::Destination;
+use super::alerts::writer::AlertWriter;
 use super::answers::packet_sender::{PacketSender, PipeEnd};
 use super::changes::live_settings::LiveSettings;
 use super::join::identify::Identity;
@@ -46,6 +48,7 @@ pub(super) struct PipeParts<'a> {
     pub(super) ports: Vec<Box<dyn Port>>,
     pub(super) router: Option<Router>,
     pub(super) caches: FlowCaches,
+    pub(super) alerts: Destination,
     pub(super) identity: &'a Identity,
     /// Random number of this process.
     pub(super) seed: u64,
@@ -84,7 +87,8 @@ impl Pipes {
         half: &StoreHalf,
         parts: PipeParts<'_>,
     ) -> Result<(Self, LiveSettings), NodeError> {
-        let PipeParts { stages, chain, ports, mut router, caches, identity, seed } = parts;
+        let PipeParts { stages, chain, ports, mut router, caches, alerts, identity, seed } = parts;
+        let mut alerts = AlertWriter::new(half.state().alerts.clone(), &config.name, alerts)?;
         let FlowCaches { flows, mut lines, kernel } = caches;
         if let Some(router) = &mut router {
             router.set_chain_addresses(stages.router_addresses());
@@ -128,6 +132,7 @@ impl Pipes {
             if number == 0 {
                 super::ports::report_shortage(config, count as usize, &pipe.counters());
             }
+            alerts.add_pipe(pipe.counters(), bell.clone());
             updates.push((pipe.updates(), bell));
             let next = router.as_ref().filter(|_| number + 1 < count);
             let next = next.map(|router| router.beside(seed.wrapping_add(number + 1)));
@@ -136,17 +141,15 @@ impl Pipes {
             let started = spawn_sibling(&name, pipe, wires, sibling, pipes.stop.clone());
             pipes.all.push(started.map_err(NodeError::Thread)?);
         }
-        let drops = pipes.all.iter().map(|pipe| pipe.drops().clone()).collect();
-        let mtus = pipes.all[0].mtus.clone();
-        let views = PipeViews {
-            counters: pipes.counters(),
-            drops,
-            router: router_copy,
-            mtus,
-            kernel: pipes.kernel(),
-        };
-        half.state().pipes.get_or_init(|| views);
-        Ok((pipes, LiveSettings::new(updates, chain, identity)))
+        alerts.serve(&chain).map_err(NodeError::Thread)?;
+        half.state().pipes.get_or_init(|| pipes.views(router_copy));
+        Ok((pipes, LiveSettings::new(updates, chain, identity).with_alerts(alerts)))
+    }
+
+    fn views(&self, router: Option<Router>) -> PipeViews {
+        let drops = self.all.iter().map(|pipe| pipe.drops().clone()).collect();
+        let mtus = self.all[0].mtus.clone();
+        PipeViews { counters: self.counters(), drops, router, mtus, kernel: self.kernel() }
     }
 
     /// Returns the counters of each thread.

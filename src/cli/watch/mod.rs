@@ -1,10 +1,12 @@
-//! `nearstate watch`: follows new flows, dropped packets, or the busiest nodes, flows and hosts.
+//! `nearstate watch`: follows new flows, drops, alerts, or the busiest nodes, flows and hosts.
 //!
 //! Standard output has only the data, and remarks go to standard error. A watch outlasts failures
 //! of nodes once the cluster has answered.
 
+mod alerts;
 mod drops;
 mod flows;
+mod place;
 mod top;
 
 use super::target::TargetOptions;
@@ -15,10 +17,11 @@ use nearstate_control::{ClusterClient, Filter, RequestError};
 use nearstate_nf_node::nf::state_key::end_words;
 use nearstate_placement::steering::ip_protocol::Named;
 use nearstate_store::Endpoint;
+use place::Place;
 use std::fmt::Display;
 use std::net::SocketAddr;
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 /// Shortest time between two rounds.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
@@ -36,6 +39,11 @@ pub(super) enum WatchCommand {
   nearstate watch drops side=inside not no-state
   nearstate watch drops --count 1 --for 30s host=10.0.0.7")]
     Drops(Options),
+    /// Print the alerts of the intrusion prevention, as they occur
+    #[command(after_help = "Examples:
+  nearstate watch alerts action=blocked severity=1,2
+  nearstate watch alerts --once --json sid=1000001 host=10.0.0.7")]
+    Alerts(Options),
     /// Show the load of each node, and the flows and hosts with the most bytes
     Top {
         #[command(flatten)]
@@ -51,13 +59,13 @@ pub(super) enum WatchCommand {
 pub(super) struct Options {
     #[arg(value_name = "FILTER", help = Filter::HELP)]
     filter: Vec<String>,
-    /// Print one line of JSON for each flow, drop or report
+    /// Print one line of JSON for each flow, drop, alert or report
     #[arg(long)]
     json: bool,
     /// Print what there is now, and end. Exit code 1 if a part is missing
     #[arg(long)]
     once: bool,
-    /// End after this many flows, drops or reports
+    /// End after this many flows, drops, alerts or reports
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
     /// End after this time, such as 30s
@@ -86,7 +94,7 @@ struct Watch<'a> {
     options: &'a Options,
     client: ClusterClient,
     filter: Filter,
-    /// Number of flows, drops or reports so far.
+    /// Number of flows, drops, alerts or reports so far.
     printed: u64,
 }
 
@@ -118,7 +126,12 @@ impl Watch<'_> {
         self.options.count.is_some_and(|count| self.printed >= count)
     }
 
-    /// Prints a flow or a drop, unless there were enough. The first line of text gets the titles.
+    /// Returns how many of the newest items of a round are wanted.
+    fn newest_wanted(&self) -> usize {
+        self.options.count.filter(|_| self.options.once).map_or(usize::MAX, |count| count as usize)
+    }
+
+    /// Prints an item, unless there were enough. The first line of text gets the titles.
     fn print(&mut self, item: &impl serde::Serialize, titles: &str, line: impl Fn() -> String) {
         match (self.is_done(), self.options.json, self.printed) {
             (true, ..) => return,
@@ -155,6 +168,7 @@ impl Watch<'_> {
 pub(super) async fn run(command: &WatchCommand) -> CommandResult {
     let (WatchCommand::Flows(options)
     | WatchCommand::Drops(options)
+    | WatchCommand::Alerts(options)
     | WatchCommand::Top { options, .. }) = command;
     let filter = match filter_of(command, &options.filter) {
         Ok(filter) => filter,
@@ -180,6 +194,7 @@ pub(super) async fn run(command: &WatchCommand) -> CommandResult {
         match command {
             WatchCommand::Flows(_) => watch.follow(flows::NewFlows::default()).await,
             WatchCommand::Drops(_) => watch.follow(drops::NewDrops::begin()).await,
+            WatchCommand::Alerts(_) => watch.follow(alerts::NewAlerts::begin()).await,
             WatchCommand::Top { limit, .. } => {
                 let view = top::Top::new(&watch, *limit);
                 watch.follow(view).await
@@ -196,11 +211,26 @@ pub(super) async fn run(command: &WatchCommand) -> CommandResult {
 
 fn filter_of(command: &WatchCommand, words: &[String]) -> Result<Filter, String> {
     let filter = words.join(" ").parse::<Filter>().map_err(|error| error.to_string())?;
-    match matches!(command, WatchCommand::Drops(_)) {
-        true if filter.names_state() => Err("a dropped packet has no state: use reason=".into()),
-        false if filter.names_reason() => Err("a flow has no reason: use `watch drops`".into()),
-        _ => Ok(filter),
-    }
+    let error = match command {
+        WatchCommand::Alerts(_) if filter.excludes_alerts() => {
+            "an alert has no side, state or reason: use sid=, severity= or action="
+        }
+        WatchCommand::Alerts(_) => return Ok(filter),
+        _ if filter.names_alert() => "only alerts have sid, severity and action: use `watch alerts`",
+        WatchCommand::Drops(_) if filter.names_state() => {
+            "a dropped packet has no state: use reason="
+        }
+        WatchCommand::Flows(_) | WatchCommand::Top { .. } if filter.names_reason() => {
+            "a flow has no reason: use `watch drops`"
+        }
+        _ => return Ok(filter),
+    };
+    Err(error.to_owned())
+}
+
+/// A time in UTC, as one word.
+fn time_word(at_ms: u64) -> String {
+    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(at_ms)).to_string()
 }
 
 /// The name or the number of a protocol, as one word.

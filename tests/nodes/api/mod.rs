@@ -1,6 +1,7 @@
 //! Uses the REST API of real nodes, as clients with tokens, sessions and bad manners do.
 
 mod access;
+mod alerts;
 mod bad_input;
 mod dashboard;
 mod failures;

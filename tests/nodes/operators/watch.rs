@@ -123,6 +123,8 @@ fn drops_are_shown_with_their_reasons_and_the_load_with_its_rates() {
         ("flows port=\x1b[2J", "`port=\\u{1b}[2J` is invalid: give a port"),
         ("flows no-state", "use `watch drops`"),
         ("drops state=open", "use reason="),
+        ("drops sid=7", "use `watch alerts`"),
+        ("alerts side=inside", "use sid="),
         ("top --interval 0s", "at least 100ms"),
     ] {
         let refused = node.run(&format!("watch {words}"));

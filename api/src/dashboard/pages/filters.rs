@@ -1,4 +1,4 @@
-//! The filter of the lists of flows and drops. It is part of the address, so links can pass it on.
+//! The filter of the lists of flows, drops and alerts. It is part of the address, so links keep it.
 
 use crate::dashboard::parts::{address, prose};
 use crate::problem::{Problem, ProblemKind};

@@ -1,5 +1,6 @@
 //! The pages: one file for each, and for what several of them show.
 
+pub(super) mod alerts;
 pub(super) mod backends;
 pub(super) mod capacity;
 pub(super) mod drops;

@@ -137,6 +137,8 @@ fn settings(plan: &ClusterPlan) -> NodeConfig {
         metrics: None,
         api: None,
         key_file: None,
+        alerts_file: None,
+        alerts_file_bytes: None,
         directory: "".into(),
         start: Start::Form {
             slots: SLOTS,

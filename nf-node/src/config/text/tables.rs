@@ -22,6 +22,8 @@ pub const NODE_TABLES: &[Table] = &[
             "durability",
             "log-directory",
             "state-directory",
+            "alerts-file",
+            "alerts-file-bytes",
             "port",
             "kernel-path",
             "pipes",

@@ -132,9 +132,9 @@ impl IpsSettings {
     fn variables(&self) -> Result<Variables, SettingsError> {
         let mut variables = Variables::default();
         for (name, value) in &self.variables {
-            let wrong = |message| SettingsError::new(format!("variables.{name}"), message);
-            let text = group(value).ok_or("give addresses or ports, as a string or a list".into());
-            variables.set(name, &text.map_err(wrong)?).map_err(|why| wrong(why.to_string()))?;
+            let advice = "give addresses or ports, as a string or a list";
+            let wrong = || SettingsError::new(format!("variables.{name}"), advice);
+            variables.set(name, &group(value).ok_or_else(wrong)?);
         }
         Ok(variables)
     }
@@ -154,14 +154,76 @@ fn group(value: &Value) -> Option<String> {
 
 fn build(sources: &[(&str, &FileContent)], variables: &Variables) -> Built {
     let texts: Vec<_> = sources.iter().map(|(_, it)| foreign_bytes::spelled(it.text())).collect();
-    let files = sources.iter().zip(&texts).map(|((name, _), text)| RuleFile { name, text });
+    let files = sources.iter().zip(&texts).map(|((name, _), text)| RuleFile::new(name, &**text));
     let rules = RuleSet::parse(&files.collect::<Vec<_>>(), variables);
     let rules = rules.map_err(|error| error.to_string())?;
-    if let Some((name, _)) = sources.first().filter(|_| rules.is_empty()) {
-        return Err(match rules.skipped().first() {
-            Some(first) => format!("no rule can be loaded; the first one is {first}"),
-            None => format!("{name} has no rules: name a file with rules in Suricata's syntax"),
-        });
+    for (name, content) in sources {
+        let skipped = || rules.skipped().iter().filter(|rule| rule.file == *name);
+        if let Some(first) = skipped().next()
+            && (rules.is_empty() || skipped().count() >= count_rules(content.text()))
+        {
+            return Err(format!("no rule of {name} can be loaded: {first}"));
+        }
     }
-    Ok(Arc::new(Engine::new(rules)))
+    match sources.first().filter(|_| rules.is_empty()) {
+        Some((name, _)) => Err(format!("{name} has no rules: give rules in Suricata's syntax")),
+        None => Ok(Arc::new(Engine::new(rules))),
+    }
+}
+
+/// Counts the lines that end a rule.
+fn count_rules(text: &str) -> usize {
+    let ends_rule = |line: &&str| !(line.is_empty() || line.starts_with('#') || line.ends_with('\\'));
+    text.lines().map(str::trim).filter(ends_rule).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::chain::Chain;
+    use crate::config::cluster_document::ClusterDocument;
+
+    const GOOD: &str = "alert tcp $A any -> any $B (content:\"a\"; \\\n sid:1;)\n";
+    const ODD: &str = "alert tcp any any -> any any (unheard_of; sid:2;)\n";
+
+    fn chain(texts: &[&str], keys: &str) -> ChainConfig {
+        let contents: Vec<_> = texts.iter().map(|text| FileContent::new(text)).collect();
+        let name = |(at, it): (usize, &FileContent)| format!("f{at}@sha256:{}", it.digest());
+        let names: Vec<_> = contents.iter().enumerate().map(name).collect();
+        let text = format!(
+            "[chain]\nfunctions = ['ips']\n[chain.ips]\nrules_file = {names:?}\n\
+             variables.A = ['10.0.0.0/8', '!10.0.0.1']\nvariables.B = 80\n{keys}"
+        );
+        let mut chain = ClusterDocument::parse(&text).unwrap().chain;
+        chain.supply_files(&contents);
+        chain
+    }
+
+    #[test]
+    fn settings_without_usable_rules_are_refused() {
+        let both = format!("{GOOD}{ODD}");
+        for (texts, keys, said) in [
+            (&[&*both, "# none"][..], "", ""),
+            (&[], "", ""),
+            (&[&both], "unsupported = 'refuse'", "f0:3:"),
+            (&[GOOD, ODD], "", "no rule of f1 can be loaded: f1:1:"),
+            (&["# none"], "", "f0 has no rules"),
+            (&[GOOD], "rules = ['alert']", "no rule of rules can"),
+            (&[GOOD], "variables.C = true", "give addresses or ports"),
+            (&[GOOD], "mode = 'off'", "alert-only"),
+        ] {
+            let error = Chain::new(&chain(texts, keys), 2).err().map(|it| it.to_string());
+            let error = error.unwrap_or_default();
+            assert!(error.contains(said) && error.is_empty() == said.is_empty(), "{keys}: {error}");
+        }
+    }
+
+    #[test]
+    fn only_rules_and_variables_give_another_engine_and_steerers_get_an_empty_one() {
+        let engine = |keys| engine_of(&chain(&[GOOD], keys)).unwrap();
+        let first = engine("");
+        assert!(Arc::ptr_eq(&first, &engine("mode = 'alert-only'\ndepth-bytes = 0")));
+        assert!(!Arc::ptr_eq(&first, &engine("variables.C = 1")));
+        assert_eq!(engine_of(&chain(&[GOOD], "").with_empty_files()).unwrap().rules().len(), 0);
+    }
 }

@@ -235,6 +235,7 @@ fn subject(flow: &FlowRecord) -> Subject<'_> {
         translated: flow.backend.or(flow.external),
         state: Some(&flow.state),
         reason: None,
+        alert: None,
     }
 }
 

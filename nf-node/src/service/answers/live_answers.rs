@@ -7,6 +7,7 @@ use crate::config::router::side_name;
 use crate::functions::meter::MeterReading;
 use crate::pipe::drop_log::{DropLog, NamedDrop};
 use crate::service::backends::census;
+use crate::service::changes::preparation;
 use crate::service::messages::filter::{Filter, Subject};
 use crate::service::messages::live::{
     DropRecord, DropsPiece, LIST_MAX, LiveAnswer, LiveQuestion, NodeFunctions,
@@ -37,6 +38,18 @@ pub(super) async fn answer(state: &NodeState, question: LiveQuestion) -> Result<
             let logs = state.pipes.get().map(|pipes| pipes.drops.clone()).unwrap_or_default();
             let list = move || recent_drops(&logs, &filter, Time(after_ns), boot_now(), limit);
             scans.run(move |_| LiveAnswer::Drops(list()).encode()).await
+        }
+        LiveQuestion::RecentAlerts { filter, after_ns, limit } => {
+            let alerts = state.alerts.clone();
+            let list = move || alerts.recent().list(&filter, Time(after_ns), boot_now(), limit);
+            scans.run(move |_| LiveAnswer::Alerts(list()).encode()).await
+        }
+        LiveQuestion::Signatures {} => {
+            Ok(LiveAnswer::Signatures(state.alerts.signatures().as_deref().cloned()).encode())
+        }
+        LiveQuestion::Prepare { digest, is_trial } => {
+            let signatures = preparation::prepare(&state.cluster, &digest, is_trial).await?;
+            Ok(LiveAnswer::Signatures(signatures).encode())
         }
         LiveQuestion::Flows { filter, shard, from, limit } => {
             let scan = flow_scan(state, ShardId(shard), filter, from)?;
@@ -142,6 +155,7 @@ fn subject(NamedDrop { packet: drop, reason }: &NamedDrop) -> Subject<'static> {
         translated: None,
         state: None,
         reason: Some([drop.reason.name(), reason]),
+        alert: None,
     }
 }
 

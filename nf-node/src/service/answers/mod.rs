@@ -96,6 +96,7 @@ impl Answers {
             pipes: OnceLock::new(),
             load: LoadState::default(),
             backends: BackendState::default(),
+            alerts: Arc::default(),
         };
         Self {
             state,

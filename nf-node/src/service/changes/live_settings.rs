@@ -10,9 +10,12 @@ use super::shared_files::{self, newest_document};
 use crate::chain::Chain;
 use crate::config::chain::ChainConfig;
 use crate::config::files::{FileContent, digests_in};
+use crate::config::node::NodeConfig;
 use crate::config::settings_change::keeps_decisions;
 use crate::functions::balancer::verdicts::{BackendId, Verdicts};
 use crate::pipe::{ChainUpdates, SteeredChain};
+use crate::service::alerts::signatures::signatures_of;
+use crate::service::alerts::writer::AlertWriter;
 use crate::service::join::durable_files::NodeDirectory;
 use crate::service::join::identify::Identity;
 use crate::service::join::last_settings::LastSettings;
@@ -45,6 +48,8 @@ pub struct LiveSettings {
     lineage: u64,
     /// The backends that the pipes avoid.
     avoided: BTreeSet<BackendId>,
+    /// A simulated node has none.
+    alerts: Option<AlertWriter>,
 }
 
 impl LiveSettings {
@@ -60,12 +65,18 @@ impl LiveSettings {
             last: None,
             lineage,
             avoided: BTreeSet::new(),
+            alerts: None,
         }
     }
 
     /// Saves each new document there.
     pub(crate) fn saving_to(self, last: Arc<LastSettings>) -> Self {
         Self { last: Some(last), ..self }
+    }
+
+    /// Starts this writer before the pipes get a chain that raises alerts.
+    pub(crate) fn with_alerts(self, alerts: AlertWriter) -> Self {
+        Self { alerts: Some(alerts), ..self }
     }
 
     /// Gives the pipes each new version. Never ends.
@@ -188,9 +199,15 @@ impl LiveSettings {
         let version = settings.number();
         let slots = known.chain().slots();
         let seed = known.steering().seed();
-        let made = world::compute(async move { make_chain(&settings, &files, slots) }).await;
-        let made = made.map_err(|error| error.to_string()).and_then(|made| made);
-        let (config, chain) = match made {
+        let made = world::compute(async move {
+            let (config, chain) = make_chain(&settings, &files, slots)?;
+            Ok((signatures_of(&config), config, chain))
+        });
+        let made = made.await.map_err(|error| error.to_string()).flatten().and_then(|made| {
+            let served = self.alerts.iter_mut().try_for_each(|alerts| alerts.serve(&made.1));
+            served.map(|()| made).map_err(|error| format!("no thread for alerts starts: {error}"))
+        });
+        let (signatures, config, chain) = match made {
             Ok(made) => made,
             Err(error) => {
                 tracing::error!(
@@ -206,8 +223,34 @@ impl LiveSettings {
         self.give(&steered, keeps_decisions(&self.config, &config)).await;
         node.backends.services.send_replace(config.services().into());
         self.config = config;
+        node.alerts.set_signatures(signatures);
         node.chain.set(steered);
         tracing::info!(version, "new settings decide on packets");
+    }
+}
+
+/// Does [`first_stages`] once the node has the files. Another thread compiles the signatures first,
+/// because the store already runs on this one.
+pub(crate) async fn load_first_stages(
+    node: &NodeState,
+    first: Arc<Chain>,
+    config: &NodeConfig,
+) -> Result<(SteeredChain, ChainConfig), NodeError> {
+    loop {
+        shared_files::wait_for_all(&node.cluster).await?;
+        let (settings, own) = (node.cluster.view.settings(), config.chain.clone());
+        let (mark, shelf) = (settings.mark(), node.cluster.shelf.clone());
+        let signatures = world::compute(async move {
+            let mut chain = InForce::read(&settings).map_or(own, |in_force| in_force.newest);
+            let named = digests_in(newest_document(&settings)).into_iter();
+            chain.supply_files(&named.filter_map(|it| shelf.get(it)).collect::<Vec<_>>());
+            signatures_of(&chain)
+        });
+        let signatures = signatures.await.map_err(NodeError::Thread)?;
+        if node.cluster.view.settings().mark() == mark {
+            node.alerts.set_signatures(signatures);
+            return first_stages(node, first, &config.chain, config.steer_seed);
+        }
     }
 }
 

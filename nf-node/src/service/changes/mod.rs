@@ -12,6 +12,7 @@ mod new_functions;
 pub(crate) mod old_key;
 pub(crate) mod own_domain;
 pub(crate) mod port_passing;
+pub(crate) mod preparation;
 pub(crate) mod rebalancing;
 pub(crate) mod reload;
 pub(crate) mod replica_count;

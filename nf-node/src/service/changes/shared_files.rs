@@ -82,7 +82,7 @@ async fn own(cluster: &Cluster, digest: Digest) -> Option<FileContent> {
 }
 
 /// Returns a file of this node, or else fetches it: from `likely` first, and from suspects last.
-async fn find(
+pub(super) async fn find(
     cluster: &Cluster,
     digest: Digest,
     likely: Option<NodeId>,

@@ -33,6 +33,11 @@ impl StateFile {
         self.directory.join(&self.name).with_extension("files")
     }
 
+    /// Returns the directory, which is on a disk if the node has any there.
+    pub(crate) fn directory(&self) -> &Path {
+        &self.directory
+    }
+
     /// Finds the location of a node's file: beside its marks if they are on a disk, otherwise in
     /// the state directory. There, nodes of the same name have different files if their directories
     /// differ.

@@ -1,5 +1,6 @@
-//! Selects flows and dropped packets by a line of text, such as `udp host=10.0.0.0/8 port!=53`.
+//! Selects flows, drops and alerts by a line of text, such as `udp host=10.0.0.0/8 port!=53`.
 
+use super::alerts::action_name;
 use crate::extension::reason_named;
 use crate::packet::prefix::Prefix;
 use core::fmt;
@@ -17,7 +18,7 @@ const STATES: [&str; 5] = ["opening", "established", "closing", "reset", "open"]
 /// The numbers of ICMP for IPv4 and for IPv6, which have one name.
 const ICMP: [u8; 2] = [1, 58];
 
-/// A selection of flows or dropped packets. The default selects all. See [`Filter::HELP`].
+/// A selection of flows, drops or alerts. The default selects all. See [`Filter::HELP`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Filter {
@@ -30,7 +31,7 @@ pub struct Filter {
 #[error("{0}")]
 pub struct FilterError(String);
 
-/// What a filter sees of a flow or of a dropped packet.
+/// What a filter sees of a flow, a dropped packet or an alert.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Subject<'a> {
     pub(crate) protocol: u8,
@@ -42,6 +43,15 @@ pub(crate) struct Subject<'a> {
     pub(crate) state: Option<&'a str>,
     /// The names of a drop's fixed reason, and of its function's own one.
     pub(crate) reason: Option<[&'a str; 2]>,
+    pub(crate) alert: Option<AlertSubject>,
+}
+
+/// What only an alert has.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct AlertSubject {
+    pub(crate) sid: u32,
+    pub(crate) severity: u8,
+    pub(crate) action: &'static str,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,6 +70,9 @@ enum Test {
     State(&'static str),
     Reason(&'static str),
     Node(String),
+    Sid(RangeInclusive<u32>),
+    Severity(RangeInclusive<u8>),
+    Action(&'static str),
 }
 
 /// The endpoints that a test looks at.
@@ -73,8 +86,9 @@ enum Ends {
 impl Filter {
     /// Describes the syntax to operators.
     pub const HELP: &str = "All terms must hold: host=, src= and dst= take addresses or prefixes; \
-        port=, sport= and dport= take ports or ranges; also proto=, side=, node=, state= for flows \
-        and reason= for drops. Commas separate alternatives, and != or `not` negates a term.";
+        port=, sport= and dport= take ports or ranges; also proto=, side=, node=, state= for flows, \
+        reason= for drops, and sid=, severity= and action= for alerts. Commas separate \
+        alternatives, and != or `not` negates a term.";
 
     /// Whether the filter allows flows and drops of the node with this name.
     #[must_use]
@@ -94,6 +108,20 @@ impl Filter {
     #[must_use]
     pub fn names_state(&self) -> bool {
         self.terms.iter().any(|term| matches!(term.tests[..], [Test::State(_), ..]))
+    }
+
+    /// Whether the filter has a term that only alerts can meet.
+    #[must_use]
+    pub fn names_alert(&self) -> bool {
+        let mut tests = self.terms.iter().flat_map(|term| &term.tests);
+        tests.any(|test| matches!(test, Test::Sid(_) | Test::Severity(_) | Test::Action(_)))
+    }
+
+    /// Whether the filter has a term that alerts cannot meet.
+    #[must_use]
+    pub fn excludes_alerts(&self) -> bool {
+        let mut tests = self.terms.iter().flat_map(|term| &term.tests);
+        tests.any(|test| matches!(test, Test::Side(_) | Test::State(_) | Test::Reason(_)))
     }
 
     /// Whether all terms hold. The client selects the nodes, so their terms do not count.
@@ -134,7 +162,7 @@ fn protocol_named(name: &str) -> Option<u8> {
     ip_protocol::number(&name.to_ascii_lowercase())
 }
 
-fn ports(text: &str) -> Option<RangeInclusive<u16>> {
+fn numbers<T: FromStr + PartialOrd>(text: &str) -> Option<RangeInclusive<T>> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     Some(first.parse().ok()?..=last.parse().ok()?).filter(|range| !range.is_empty())
 }
@@ -147,7 +175,7 @@ impl Test {
             test.map_err(|_| "give an address, or a network such as 10.0.0.0/8".to_owned())
         };
         let port = |ends| {
-            let test = ports(value).map(|range| Self::Port(ends, range));
+            let test = numbers(value).map(|range| Self::Port(ends, range));
             test.ok_or_else(|| "give a port, or a range such as 1024-65535".to_owned())
         };
         let one_of = |words: &[&'static str]| {
@@ -170,10 +198,14 @@ impl Test {
                 "give a reason such as rule-denied; see `nf show` and the manual of metrics"
                     .to_owned()
             }),
+            "sid" => numbers(value).map(Self::Sid).ok_or_else(|| "give a rule's number".to_owned()),
+            "severity" => (numbers(value).map(Self::Severity))
+                .ok_or_else(|| "give a number, or a range such as 1-2".to_owned()),
+            "action" => one_of(&[true, false].map(action_name)).map(Self::Action),
             "node" if !value.is_empty() => Ok(Self::Node(value.to_owned())),
             "node" => Err("give the name of a node".to_owned()),
             _ => Err("write KEY=VALUE or KEY!=VALUE with the key host, src, dst, port, sport, \
-                      dport, proto, side, node, state or reason"
+                      dport, proto, side, node, state, reason, sid, severity or action"
                 .to_owned()),
         }
     }
@@ -190,6 +222,9 @@ impl Test {
             Self::State(state) => Some(*state) == subject.state,
             Self::Reason(reason) => subject.reason.is_some_and(|names| names.contains(reason)),
             Self::Node(_) => false,
+            Self::Sid(range) => subject.alert.is_some_and(|it| range.contains(&it.sid)),
+            Self::Severity(range) => subject.alert.is_some_and(|it| range.contains(&it.severity)),
+            Self::Action(action) => subject.alert.is_some_and(|it| it.action == *action),
         }
     }
 }
@@ -270,6 +305,7 @@ mod tests {
             translated: "198.19.0.1:2050".parse().ok(),
             state: Some("open"),
             reason: None,
+            alert: None,
         };
         for (text, is_admitted) in [
             ("", true),

@@ -1,6 +1,7 @@
 //! Asks a node about its present load, drops, flows and functions. The questions are JSON text. A
 //! node of an earlier release refuses them.
 
+pub use super::alerts::{AlertRecord, AlertsPiece, Signatures, SkippedSignature};
 pub use super::backends::{
     BackendId, Census, Connections, Finding, Findings, Outage, ProbeFailure, Verdicts,
 };
@@ -94,6 +95,24 @@ pub enum LiveQuestion {
     },
     /// Asks for the keys of the entries that functions have for a flow and its hosts.
     FunctionKeys(FlowEnds),
+    /// Asks for the newest alerts.
+    RecentAlerts {
+        /// The alerts to list.
+        filter: Filter,
+        /// 0, or [`AlertsPiece::now_ns`] of the last answer.
+        after_ns: u64,
+        /// Most alerts to list.
+        limit: usize,
+    },
+    /// Asks for the loaded and the skipped rules of the function `ips`.
+    Signatures {},
+    /// Asks the node to fetch the files of a document and to compile its rules. That takes long.
+    Prepare {
+        /// The digest of the document, which a member has got as a file.
+        digest: String,
+        /// Whether the files need not reach the disk.
+        is_trial: bool,
+    },
 }
 
 /// The answer to a [`LiveQuestion`].
@@ -117,6 +136,10 @@ pub enum LiveAnswer {
     FunctionCounts(Vec<CounterValue>),
     /// Answers [`LiveQuestion::FunctionKeys`] with the words of each key.
     FunctionKeys(Vec<[u64; 5]>),
+    /// Answers [`LiveQuestion::RecentAlerts`]. The texts are those of users and packets.
+    Alerts(AlertsPiece),
+    /// Answers [`LiveQuestion::Signatures`] and [`LiveQuestion::Prepare`], if there are rules.
+    Signatures(Option<Signatures>),
 }
 
 /// What the pipes and the kernel path of a node have done in the last seconds.
@@ -302,7 +325,8 @@ impl LiveAnswer {
             Self::Flows(piece) => piece.flows.iter().all(|flow| is_plain(&flow.state)),
             Self::Functions(it) => it.known.iter().chain(&it.running).all(|name| is_plain(name)),
             Self::FunctionCounts(all) => all.iter().all(|counter| counter.key.is_valid()),
-            Self::FunctionKeys(_) => true,
+            Self::FunctionKeys(_) | Self::Alerts(_) => true,
+            Self::Signatures(signatures) => signatures.iter().all(Signatures::is_plain),
         })
     }
 }

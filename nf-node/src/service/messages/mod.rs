@@ -1,5 +1,6 @@
 //! The control messages that a node gets, and its refusals. This folder only encodes and decodes.
 
+pub(crate) mod alerts;
 pub(crate) mod backends;
 pub(crate) mod control_message;
 pub(crate) mod drained_ports;

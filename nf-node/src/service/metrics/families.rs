@@ -130,6 +130,23 @@ families! {
     MeterPackets: Counter "nearstate_meter_packets_total" ["class", "direction", "shard"],
     /// The bytes of the packets that the meter has counted.
     MeterBytes: Counter "nearstate_meter_bytes_total" ["class", "direction", "shard"],
+    /// Alerts that the node has raised. The action is blocked or allowed. Severities above 4 count
+    /// as 4.
+    Alerts: Counter "nearstate_alerts_total" ["severity", "action"],
+    /// Alerts of each of the first 250 rules that have raised any, and of all (others).
+    SignatureAlerts: Counter "nearstate_signature_alerts_total" ["sid"],
+    /// Whether the node cannot write its file of alerts, and lets packets go on without that.
+    AlertFileFailing: Gauge "nearstate_alert_file_failing" [],
+    /// Alerts that wait in memory for their file.
+    AlertsWaiting: Gauge "nearstate_alerts_waiting" [],
+    /// Alerts that never reach their file, because it has failed for too long.
+    AlertsLost: Counter "nearstate_alerts_lost_total" [],
+    /// Times that a packet thread had no room for another alert.
+    AlertQueueFull: Counter "nearstate_alert_queue_full_total" [],
+    /// Rules of the function ips that are loaded or skipped.
+    Signatures: Gauge "nearstate_signatures" ["state"],
+    /// Memory of the loaded rules.
+    SignatureMemory: Gauge "nearstate_signature_memory_bytes" [],
     /// Blocks of external ports in the shards that this node owns.
     PortBlocks: Gauge "nearstate_port_blocks" ["pool", "shard"],
     /// Blocks of external ports that hosts have, in the shards that this node owns.

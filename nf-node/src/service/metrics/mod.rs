@@ -3,6 +3,7 @@
 //! Every scrape builds them anew from the counts that the node has anyway, so nothing is counted
 //! twice. `families` defines all metrics, and docs/metrics.md lists them.
 
+mod alerts;
 mod backends;
 mod families;
 mod function_series;

@@ -68,6 +68,7 @@ impl Sources<'_> {
         }
         scrape.add_map(&map, is_heard);
         super::backends::add_to(&mut scrape, state).await;
+        super::alerts::add_to(&mut scrape, state);
         let (level, newest) = state.cluster.view.settings().mark();
         scrape.add(Family::Level, &[], level.into());
         scrape.add(Family::SettingsVersion, &[&"newest"], newest);

@@ -9,6 +9,7 @@ use crate::pipe::SteeredChain;
 use crate::pipe::drop_log::DropLog;
 use crate::pipe::link_follower::LinkMtus;
 use crate::router::Router;
+use crate::service::alerts::AlertState;
 use crate::service::load::LoadState;
 use crate::service::load::readings::Reading;
 use crate::service::messages::live::PipeLoad;
@@ -36,6 +37,7 @@ pub(crate) struct NodeState {
     pub(crate) pipes: OnceLock<PipeViews>,
     pub(crate) load: LoadState,
     pub(crate) backends: BackendState,
+    pub(crate) alerts: Arc<AlertState>,
 }
 
 impl NodeState {

@@ -8,7 +8,7 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// The address of each page that needs no input.
-pub(super) const PAGES: [&str; 15] = [
+pub(super) const PAGES: [&str; 16] = [
     "/",
     "/map",
     "/flows",
@@ -16,6 +16,7 @@ pub(super) const PAGES: [&str; 15] = [
     "/flows?view=hosts",
     "/drops",
     "/why",
+    "/alerts",
     "/functions",
     "/functions?function=firewall&zeros=1",
     "/backends",

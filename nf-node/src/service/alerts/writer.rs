@@ -1,0 +1,168 @@
+//! Takes the alerts of all pipes as soon as there are any, because packets wait for them. The edge.
+//!
+//! **Invariant:** A pipe learns that an alert is written only after the file has its line, unless
+//! the file fails. Test: `a_confirmed_alert_is_in_the_file`.
+
+use super::file::AlertFile;
+use super::{AlertState, Destination, TARGET};
+use crate::config::chain::ChainConfig;
+use crate::counters::Counters;
+use crate::functions::ips::settings::is_listed;
+use core::sync::atomic::{AtomicBool, Ordering};
+use core::time::Duration;
+use nearstate_store::host::clock::{boot_now, wall_ms};
+use nearstate_store::{Doorbell, RegionError};
+use std::sync::Arc;
+use std::time::SystemTime;
+use std::{io, thread};
+
+/// The writer of a node's alerts. Its threads end with it.
+#[derive(Debug)]
+pub(crate) struct AlertWriter {
+    collector: Collector,
+    destination: Destination,
+    /// The number of its two threads that run.
+    threads: u8,
+}
+
+#[derive(Clone, Debug)]
+struct Collector {
+    state: Arc<AlertState>,
+    /// The node's name in the lines.
+    host: String,
+    pipes: Vec<Source>,
+    bell: Doorbell,
+    has_ended: Arc<AtomicBool>,
+}
+
+#[derive(Clone, Debug)]
+struct Source {
+    counters: Arc<Counters>,
+    bell: Arc<Doorbell>,
+}
+
+impl AlertWriter {
+    /// Prepares a writer for the node with this name. It opens no file yet.
+    pub(crate) fn new(
+        state: Arc<AlertState>,
+        host: &str,
+        destination: Destination,
+    ) -> Result<Self, RegionError> {
+        let (host, bell, has_ended) = (host.to_owned(), Doorbell::new()?, Arc::default());
+        let collector = Collector { state, host, pipes: Vec::new(), bell, has_ended };
+        Ok(Self { collector, destination, threads: 0 })
+    }
+
+    /// Makes the alerts of a pipe wait for this writer. `bell` wakes the pipe.
+    pub(crate) fn add_pipe(&mut self, counters: Arc<Counters>, bell: Arc<Doorbell>) {
+        assert!(self.threads == 0, "the threads know all pipes from their start");
+        counters.functions.alerts.attach(self.collector.bell.clone());
+        self.collector.pipes.push(Source { counters, bell });
+    }
+
+    /// Starts the threads if this chain needs them and they do not run yet.
+    pub(crate) fn serve(&mut self, chain: &ChainConfig) -> io::Result<()> {
+        if is_listed(chain) { self.start() } else { Ok(()) }
+    }
+
+    fn start(&mut self) -> io::Result<()> {
+        let named = |name: &str| thread::Builder::new().name(name.to_owned());
+        if self.threads == 0 {
+            let state = self.collector.state.clone();
+            let file = AlertFile::new(self.destination.clone());
+            named("alert-file").spawn(move || state.spool.run(file))?;
+            self.threads += 1;
+        }
+        if self.threads == 1 {
+            let collector = self.collector.clone();
+            named("alerts").spawn(move || collector.run())?;
+            self.threads += 1;
+            let path = self.destination.path.display();
+            tracing::info!(target: TARGET, %path, "writes alerts as EVE JSON");
+        }
+        Ok(())
+    }
+}
+
+impl Drop for AlertWriter {
+    fn drop(&mut self) {
+        self.collector.has_ended.store(true, Ordering::SeqCst);
+        self.collector.bell.ring();
+        self.collector.state.spool.end();
+        let status = self.collector.state.spool.status();
+        if status.is_failing && status.waiting > 0 {
+            let alerts = status.waiting;
+            tracing::error!(target: TARGET, alerts, "ends with alerts that are not in their file");
+        }
+    }
+}
+
+impl Collector {
+    fn run(&self) {
+        let mut rings = self.bell.count();
+        while !self.has_ended.load(Ordering::SeqCst) {
+            self.write_waiting();
+            rings = self.bell.wait(rings, Duration::MAX);
+        }
+    }
+
+    /// Writes the alerts that wait now, and then lets their packets go.
+    #[expect(clippy::disallowed_methods, reason = "the edge: lines have microseconds")]
+    fn write_waiting(&self) {
+        let (at, at_ms) = (SystemTime::now(), wall_ms());
+        let (mut alerts, mut counts, mut lines) = (Vec::new(), Vec::new(), String::new());
+        for pipe in &self.pipes {
+            let before = alerts.len();
+            for alert in pipe.counters.functions.alerts.take() {
+                let line = alert.to_eve(at, Some(&self.host));
+                lines.extend([&line, "\n"]);
+                alerts.push((alert, line));
+            }
+            counts.push(alerts.len() - before);
+        }
+        if alerts.is_empty() {
+            return;
+        }
+        self.state.spool.write(lines.as_bytes());
+        for (pipe, count) in self.pipes.iter().zip(counts).filter(|(_, count)| *count > 0) {
+            pipe.counters.functions.alerts.confirm(count);
+            pipe.bell.ring();
+        }
+        let mut recent = self.state.recent();
+        // A reader takes its time under the same lock, so its cursor skips no alert.
+        let now = boot_now();
+        alerts.into_iter().for_each(|(alert, line)| recent.add(now, at_ms, &alert, line));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::extension::outbox::sample;
+
+    #[test]
+    fn a_confirmed_alert_is_in_the_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("eve");
+        let destination = Destination { path: path.clone(), bytes_max: 0 };
+        let mut writer = AlertWriter::new(Arc::default(), "n1", destination).unwrap();
+        let bell = Arc::new(Doorbell::new().unwrap());
+        let pipes = [(); 2].map(|()| Arc::new(Counters::default()));
+        pipes.iter().for_each(|pipe| writer.add_pipe(pipe.clone(), bell.clone()));
+        writer.serve(&ChainConfig::named(&["firewall"]).unwrap()).unwrap();
+        assert!(writer.threads == 0 && !path.exists());
+
+        writer.start().unwrap();
+        for id in 0..50 {
+            let outbox = &pipes[id as usize % 2].functions.alerts;
+            let mut rings = bell.count();
+            let ticket = outbox.offer(sample(id, 1)).unwrap();
+            while !outbox.is_written(ticket) {
+                rings = bell.wait(rings, Duration::MAX);
+            }
+            let text = std::fs::read_to_string(&path).unwrap();
+            assert_eq!(text.lines().count() as u64, id + 1);
+            assert!(text.lines().last().unwrap().contains(&format!("\"{id:016x}\"")));
+        }
+    }
+}
