@@ -3,8 +3,10 @@
 //! The crate is pure. Its caller reassembles streams and stores the small state of each flow. All
 //! else is derived from these, so any node can go on where another one has stopped.
 
+mod alert;
 mod buffer;
 mod input;
 
+pub use alert::{Action, Alert, Detail, RuleInfo, Target, Threshold, ThresholdKind, Track};
 pub use buffer::{Application, Buffer};
 pub use input::{Arrival, Direction, Header, Packet, STREAM_READ_BYTES_MAX, Stream};
