@@ -23,6 +23,7 @@ const ROOTS: &[&str] = &[
     "store",
     "nf-node",
     "placement",
+    "inspect",
     "control",
     "api",
     "orchestrator",
@@ -45,13 +46,14 @@ const UNFINISHED: &[&str] =
 ///
 /// These are the table's memory, the benchmark's counting allocator, system calls for interfaces
 /// and for BPF programs, DPDK, and RDMA cards.
-/// Checksums choose their vector instructions at run time.
+/// Checksums and the search for literals choose their vector instructions at run time.
 const UNSAFE_FILES: &[&str] = &[
     "store/src/host/mapping.rs",
     "store/src/host/region.rs",
     "store/src/link/rdma/verbs/memory.rs",
     "store/src/link/rdma/verbs/removal.rs",
     "benches/packet_path/allocations.rs",
+    "inspect/src/literals/vector.rs",
     "nf-node/src/packet/checksum/vector.rs",
     "nf-node/src/port/interface.rs",
     "nf-node/src/bpf.rs",

@@ -6,6 +6,7 @@
 mod alert;
 mod buffer;
 mod input;
+mod literals;
 
 pub use alert::{Action, Alert, Detail, RuleInfo, Target, Threshold, ThresholdKind, Track};
 pub use buffer::{Application, Buffer};
