@@ -5,9 +5,11 @@
 
 mod alert;
 mod buffer;
+mod generate;
 mod input;
 mod literals;
 
 pub use alert::{Action, Alert, Detail, RuleInfo, Target, Threshold, ThresholdKind, Track};
 pub use buffer::{Application, Buffer};
+pub use generate::generate_rules;
 pub use input::{Arrival, Direction, Header, Packet, STREAM_READ_BYTES_MAX, Stream};
