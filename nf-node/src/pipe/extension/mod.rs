@@ -78,7 +78,7 @@ impl Extension {
         let counts = counters.functions.keep_only(program.map_or(&[], |it| &it.counters));
         let program = program?.clone();
         let workshop = program.new_workshop(mix(mix(pipe.client) ^ chain.version()) ^ pipe.seed);
-        if workshop.is_some() {
+        if chain.chain().runs("ips") {
             counters.functions.alerts.open();
         }
         Some(Box::new(Self {
