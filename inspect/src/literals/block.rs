@@ -17,8 +17,8 @@ pub(super) struct Block<'a> {
     /// The haystack up to the end of the block.
     head: &'a [u8],
     start: usize,
-    /// The history, the block, and room for a load at its last byte. Missing bytes are arbitrary.
-    pub(super) bytes: [u8; HISTORY_BYTES + BLOCK_BYTES + STEP_BYTES],
+    /// The history and the block. Missing bytes are arbitrary.
+    pub(super) bytes: [u8; HISTORY_BYTES + BLOCK_BYTES],
 }
 
 impl<'a> Block<'a> {
@@ -85,7 +85,7 @@ impl Marks {
         }
     }
 
-    /// Calls `visit` with the position and the number of each bit in the first `len` positions.
+    /// Calls `visit` with each marked position below `len`, and its classes.
     #[inline]
     pub(super) fn for_each(&self, len: usize, mut visit: impl FnMut(u8, u8)) {
         for (index, mut positions) in self.positions.into_iter().enumerate() {
@@ -95,11 +95,7 @@ impl Marks {
                     return;
                 }
                 positions &= positions - 1;
-                let mut classes = self.classes[usize::from(at)];
-                while classes != 0 {
-                    visit(at, classes.trailing_zeros() as u8);
-                    classes &= classes - 1;
-                }
+                visit(at, self.classes[usize::from(at)]);
             }
         }
     }

@@ -18,6 +18,17 @@ const ENTRIES_MIN: usize = 1 << 8;
 const ENTRIES_MAX: usize = 1 << 16;
 const ENTRIES_PER_PATTERN: usize = 2;
 
+/// The vetoes before a haystack: no pattern ends before its own length.
+pub(super) const FIRST_CARRY: u64 = {
+    let (mut carry, mut bit) = (0, 0);
+    while bit < 64 {
+        let is_too_long = Class::FIRST_LONG.plus(bit % 8).bytes_min() > bit as usize / 8 + 1;
+        carry |= (is_too_long as u64) << bit;
+        bit += 1;
+    }
+    carry
+};
+
 /// The vetoes of all grams.
 pub(super) struct Grams {
     /// The length is a power of two.

@@ -3,7 +3,7 @@
 //! Three stages look at the end of a pattern. Each is slower and more exact than the one before:
 //!
 //! 1. A filter tells for each byte which classes of lengths may have a pattern that ends there.
-//!    `grams` does that for long patterns, and `pairs` for short ones.
+//!    `grams` does that for long patterns, and `pairs` for short ones. `runs` corrects both.
 //! 2. `slots` hashes as many bytes as all patterns of the class have, and finds a few patterns.
 //! 3. `dictionary` compares these with the haystack.
 //!
@@ -14,6 +14,7 @@ mod class;
 mod dictionary;
 mod grams;
 mod pairs;
+mod runs;
 mod slots;
 #[cfg(test)]
 mod tests;
@@ -25,6 +26,7 @@ use class::Class;
 use dictionary::Dictionary;
 use grams::Grams;
 use pairs::Pairs;
+use runs::Runs;
 use slots::Slots;
 
 /// A pattern. An empty one never occurs.
@@ -39,6 +41,7 @@ pub(crate) struct Literal<'a> {
 pub(crate) struct Literals {
     grams: Option<Grams>,
     pairs: Option<Pairs>,
+    runs: Runs,
     slots: Slots,
     dictionary: Dictionary,
 }
@@ -49,7 +52,13 @@ impl Literals {
         let mut dictionary = Dictionary::default();
         let slots = Slots::new(patterns, |members| dictionary.add_group(patterns, members));
         dictionary.shrink_to_fit();
-        Self { grams: Grams::new(patterns), pairs: Pairs::new(patterns), slots, dictionary }
+        Self {
+            grams: Grams::new(patterns),
+            pairs: Pairs::new(patterns),
+            runs: Runs::new(patterns),
+            slots,
+            dictionary,
+        }
     }
 
     /// Calls `found` with the index of the pattern and the end of each occurrence.
@@ -63,6 +72,7 @@ impl Literals {
     pub(crate) fn memory_bytes(&self) -> usize {
         self.grams.as_ref().map_or(0, Grams::memory_bytes)
             + self.pairs.as_ref().map_or(0, Pairs::memory_bytes)
+            + self.runs.memory_bytes()
             + self.slots.memory_bytes()
             + self.dictionary.memory_bytes()
     }
@@ -70,7 +80,7 @@ impl Literals {
     fn search(&self, haystack: &[u8], found: &mut dyn FnMut(u32, usize)) {
         let mut block = Block::new();
         let mut marks = Marks::new();
-        let mut carry = 0;
+        let mut carry = grams::FIRST_CARRY;
         for start in (0..haystack.len()).step_by(BLOCK_BYTES) {
             block.advance(haystack, start);
             if let Some(grams) = &self.grams {
@@ -92,10 +102,19 @@ impl Literals {
         first: Class,
         found: &mut dyn FnMut(u32, usize),
     ) {
-        marks.for_each(block.len(), |at, bit| {
-            if let Some(group) = self.slots.group(first.plus(bit), block.last(at)) {
-                let head = block.haystack_through(at);
-                self.dictionary.find_suffixes(group, head, found);
+        let mut run = 0..0;
+        marks.for_each(block.len(), |at, mut classes| {
+            let last_four = u32::from_le_bytes(*block.last(at));
+            if last_four == last_four.rotate_left(8) {
+                let possible = self.runs.classes(block.haystack_through(at), &mut run);
+                classes &= (possible >> first.index()) as u8;
+            }
+            while classes != 0 {
+                let class = first.plus(classes.trailing_zeros() as u8);
+                classes &= classes - 1;
+                if let Some(group) = self.slots.group(class, block.last(at)) {
+                    self.dictionary.find_suffixes(group, block.haystack_through(at), found);
+                }
             }
         });
     }

@@ -9,8 +9,8 @@ use super::class::Class;
 #[cfg(target_arch = "x86_64")]
 use super::vector::Avx2;
 
-/// One entry for each pair, and room for a load of four bytes at the last one.
-pub(super) type PairTable = [u8; (1 << 16) + 3];
+/// One entry for each pair.
+pub(super) type PairTable = [u8; 1 << 16];
 /// Patterns of one or two bytes do not depend on the pair before their last one.
 const ANY_EARLIER_PAIR: u8 = 0b011 << 4;
 

@@ -92,6 +92,18 @@ fn only_letters_have_two_cases() {
     assert_eq!(found(&patterns, &haystack), expected(&patterns, &haystack));
 }
 
+#[test]
+fn patterns_are_found_at_each_depth_of_a_run() {
+    let haystack = [&b"xaA"[..], &[b'a'; 600], b"x", &[0; 600], b"x", &[0; 9]].concat();
+    for len in [2, 4, 5, 10, 33, 254, 255, 300] {
+        let pieces = [0, 1, 603, 604].map(|start| &haystack[start..start + len]);
+        for bytes in pieces {
+            let patterns = [Literal { bytes, is_caseless: true }, exact(bytes)];
+            assert_eq!(found(&patterns, &haystack), expected(&patterns, &haystack), "{bytes:?}");
+        }
+    }
+}
+
 /// A search that tried each similar pattern at each byte would compare 600 million times.
 #[test]
 fn similar_patterns_do_not_slow_down_a_run_of_one_byte() {

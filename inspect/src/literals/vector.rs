@@ -1,6 +1,7 @@
 //! Runs both filters with AVX2, on 32 positions in each step.
 //!
-//! The marks equal those of the portable loops in `grams` and `pairs`.
+//! The marks equal those of the portable loops in `grams` and `pairs`. Tables are read with
+//! plain loads, because the microcode of many processors makes a gather several times slower.
 
 #![allow(unsafe_code)]
 
@@ -8,6 +9,7 @@ use super::block::{BLOCK_BYTES, Block, FOLD, HISTORY_BYTES, Marks, STEP_BYTES};
 use super::grams::{GRAM_BYTES, MULTIPLIER};
 use super::pairs::PairTable;
 use core::arch::x86_64::*;
+use core::hint::black_box;
 
 /// Proves that the processor has AVX2.
 #[derive(Clone, Copy)]
@@ -52,15 +54,24 @@ fn mark_grams(entries: &[u64], block: &Block<'_>, carry: u64, marks: &mut Marks)
     let mut carry = _mm256_set_epi64x(0, 0, 0, carry as i64);
     marks.positions = [0; _];
     for start in steps(block) {
+        // Row `r` has the indexes of the positions `r`, `r + 4`, `r + 8` and so on.
+        let rows: [[u32; 8]; 4] = core::array::from_fn(|row| {
+            let bytes = load(&block.bytes, HISTORY_BYTES + start + row + 1 - GRAM_BYTES);
+            let grams = _mm256_or_si256(bytes, _mm256_set1_epi64x(FOLD as i64));
+            let hashes = _mm256_mullo_epi32(grams, _mm256_set1_epi32(MULTIPLIER as i32));
+            // SAFETY: both types have 32 bytes, and all their values are valid.
+            unsafe { core::mem::transmute(_mm256_srlv_epi32(hashes, unused_bits)) }
+        });
+        // Loads from memory are cheaper than the extraction from registers.
+        let rows = black_box(&rows);
+        let entry = |at: usize| {
+            // SAFETY: an index has at most as many bits left as the logarithm of the length.
+            unsafe { *entries.get_unchecked(rows[at % 4][at / 4] as usize) as i64 }
+        };
         let (mut own, mut late) = (_mm256_setzero_si256(), _mm256_setzero_si256());
         for at in 0..8 {
-            let bytes = load(block, HISTORY_BYTES + start + at + 1 - GRAM_BYTES);
-            let grams = _mm256_or_si256(bytes, _mm256_set1_epi64x(FOLD as i64));
-            let hashes = _mm256_mullo_epi32(grams, _mm256_set1_epi64x(MULTIPLIER.into()));
-            let indexes = _mm256_srlv_epi32(hashes, unused_bits);
-            // SAFETY: the upper half of each lane was multiplied by 0. The lower half has at most
-            // as many bits left as the logarithm of the length, so each index is in `entries`.
-            let vetoes = unsafe { _mm256_i64gather_epi64::<8>(entries.as_ptr().cast(), indexes) };
+            let vetoes =
+                _mm256_setr_epi64x(entry(at), entry(at + 8), entry(at + 16), entry(at + 24));
             let bits = 8 * at as i32;
             own = _mm256_or_si256(own, _mm256_sll_epi64(vetoes, _mm_cvtsi32_si128(bits)));
             late = _mm256_or_si256(late, _mm256_srl_epi64(vetoes, _mm_cvtsi32_si128(64 - bits)));
@@ -73,20 +84,19 @@ fn mark_grams(entries: &[u64], block: &Block<'_>, carry: u64, marks: &mut Marks)
     _mm256_extract_epi64::<0>(carry) as u64
 }
 
-/// Each of the eight lanes works on four positions.
+/// Looks up all entries first, and then joins each with the one before.
 #[target_feature(enable = "avx2")]
 fn mark_pairs(entries: &PairTable, block: &Block<'_>, earlier: u8, marks: &mut Marks) {
+    for start in steps(block) {
+        for at in start..start + STEP_BYTES {
+            let pair = u16::from_le_bytes(*block.last(at as u8));
+            marks.classes[at] = entries[usize::from(pair)];
+        }
+    }
     let mut before = _mm256_set1_epi8(earlier as i8);
     marks.positions = [0; _];
     for start in steps(block) {
-        let mut own = _mm256_setzero_si256();
-        for at in 0..4 {
-            let bytes = load(block, HISTORY_BYTES + start + at - 1);
-            let pairs = _mm256_and_si256(bytes, _mm256_set1_epi32(0xffff));
-            // SAFETY: each index has 16 bits, and the table has four bytes from each such index.
-            let words = unsafe { _mm256_i32gather_epi32::<1>(entries.as_ptr().cast(), pairs) };
-            own = _mm256_or_si256(_mm256_srli_epi32::<8>(own), _mm256_slli_epi32::<24>(words));
-        }
+        let own = load(&marks.classes, start);
         let earlier = _mm256_alignr_epi8::<15>(own, _mm256_permute2x128_si256::<0x21>(before, own));
         let allowed = _mm256_and_si256(_mm256_srli_epi16::<4>(earlier), _mm256_set1_epi8(0xf));
         before = own;
@@ -101,8 +111,8 @@ fn steps(block: &Block<'_>) -> impl Iterator<Item = usize> {
 
 #[inline]
 #[target_feature(enable = "avx2")]
-fn load(block: &Block<'_>, start: usize) -> __m256i {
-    let bytes = &block.bytes[start..start + STEP_BYTES];
+fn load(bytes: &[u8], start: usize) -> __m256i {
+    let bytes = &bytes[start..start + STEP_BYTES];
     // SAFETY: the slice has 32 bytes, and the load needs no alignment.
     unsafe { _mm256_loadu_si256(bytes.as_ptr().cast()) }
 }
