@@ -1,0 +1,120 @@
+//! Reads the questions of DNS messages (RFC 1035), over UDP and TCP.
+
+use arrayvec::ArrayVec;
+
+use super::ProtocolScratch;
+use super::context::{Context, Cursor, Next, Parser};
+use super::detect::Answer;
+use super::limits::{Limit, NAME_BYTES_MAX, QUESTIONS_MAX};
+use super::message::{Content, Message, bit};
+use crate::buffer::{Application, Buffer};
+
+const HEADER_BYTES: usize = 12;
+/// The parser skips the rest of a longer response, because its questions come first.
+const RESPONSE_BYTES_MAX: usize = 512;
+/// Most pointers in a name. They may form a loop.
+const POINTERS_MAX: usize = 128;
+
+/// One byte more than rules see, which shows that a name is too long.
+type Name = ArrayVec<u8, { NAME_BYTES_MAX + 1 }>;
+
+fn is_response(message: &[u8]) -> bool {
+    message.get(2).is_some_and(|flags| flags & 0x80 != 0)
+}
+
+/// Returns the number of questions, if a message of this length can hold them.
+fn questions(header: &[u8], message_bytes: usize) -> Option<usize> {
+    let header: &[u8; HEADER_BYTES] = header.first_chunk()?;
+    let count = usize::from(u16::from_be_bytes([header[4], header[5]]));
+    let opcode = header[2] >> 3 & 15;
+    (opcode <= 6 && HEADER_BYTES + 5 * count <= message_bytes).then_some(count)
+}
+
+/// Returns whether a datagram looks like DNS.
+pub(super) fn is_plausible(message: &[u8]) -> bool {
+    let has_name = || read_name(message, HEADER_BYTES, &mut Name::new()).is_some();
+    questions(message, message.len()).is_some_and(|count| count == 0 || has_name())
+}
+
+/// Tests whether a stream begins with a length and a header. No text passes the test.
+pub(super) fn probe_stream(bytes: &[u8]) -> Answer {
+    match bytes.split_first_chunk() {
+        Some((length, header)) if header.len() >= HEADER_BYTES => {
+            questions(header, u16::from_be_bytes(*length).into()).is_some().into()
+        }
+        _ => Answer::Open,
+    }
+}
+
+/// Reads the name at `at` with dots between its labels, and returns its end.
+fn read_name(message: &[u8], mut at: usize, name: &mut Name) -> Option<usize> {
+    let (mut end, mut pointers) = (None, 0);
+    while !name.is_full() || end.is_none() {
+        match usize::from(*message.get(at)?) {
+            0 => break,
+            length @ 1..64 => {
+                let dot = (!name.is_empty()).then_some(b'.');
+                let label = message.get(at + 1..at + 1 + length)?.iter().copied();
+                name.extend(dot.into_iter().chain(label).take(name.remaining_capacity()));
+                at += 1 + length;
+            }
+            high @ 192.. if pointers < POINTERS_MAX => {
+                end = end.or(Some(at + 2));
+                at = (high - 192) << 8 | usize::from(*message.get(at + 1)?);
+                pointers += 1;
+            }
+            _ => return None,
+        }
+    }
+    end.or(Some(at + 1))
+}
+
+/// Shows the questions of a message, as far as they are readable.
+pub(super) fn show(
+    message: &[u8],
+    offset: u64,
+    scratch: &mut ProtocolScratch,
+    visit: &mut dyn FnMut(&mut Message<'_>),
+) {
+    let ProtocolScratch { names, limits, .. } = scratch;
+    let Some(&[high, low]) = message.get(4..6) else { return };
+    let count = usize::from(u16::from_be_bytes([high, low]));
+    names.clear();
+    let mut at = HEADER_BYTES;
+    for index in 0..count {
+        let mut name = Name::new();
+        let Some(end) = read_name(message, at, &mut name) else { break };
+        if index == QUESTIONS_MAX {
+            limits.reach(Limit::DnsQuestions);
+            break;
+        }
+        names.push(&name, limits);
+        // The type and the class follow.
+        at = end + 4;
+    }
+    if !names.is_empty() {
+        let buffer = Buffer::DnsQuery;
+        let present = if is_response(message) { 0 } else { bit(buffer) };
+        let content = Content::Names { buffer, names };
+        visit(&mut Message { application: Application::Dns, offset, present, content });
+    }
+}
+
+/// Parses the next message of a stream, once it has arrived.
+pub(super) fn step(cursor: &mut Cursor, context: &mut Context<'_>) -> Next {
+    let Some([high, low, header @ ..]) = context.input.array::<5>(cursor.at) else {
+        return Next::Wait;
+    };
+    let length = usize::from(u16::from_be_bytes([high, low]));
+    if length < HEADER_BYTES {
+        cursor.at += 1;
+        return Next::Switch(Parser::Lost);
+    }
+    let wanted = if is_response(&header) { length.min(RESPONSE_BYTES_MAX) } else { length };
+    if context.input.after(cursor.at + 2) < wanted as u64 {
+        return Next::Wait;
+    }
+    show(context.input.peek(cursor.at + 2, wanted), cursor.at, context.scratch, context.visit);
+    cursor.skip_bytes = 2 + length as u64;
+    Next::Again
+}

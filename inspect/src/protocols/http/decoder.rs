@@ -1,0 +1,59 @@
+//! Derives a body from its raw bytes: without chunks, and decompressed.
+
+use super::framing::Framing;
+use super::head::Head;
+use super::inflate::Inflater;
+use super::multipart::Multipart;
+use crate::protocols::context::Input;
+use crate::protocols::limits::{BODY_BYTES_MAX, Limit};
+
+/// The decoded prefix of one body. It depends only on the raw bytes, not on their split.
+pub(super) struct Decoder {
+    /// The next raw byte in the stream.
+    at: u64,
+    framing: Framing,
+    inflater: Inflater,
+    multipart: Option<Multipart>,
+}
+
+impl Decoder {
+    pub(super) fn new() -> Self {
+        Self { at: 0, framing: Framing::length(0), inflater: Inflater::new(), multipart: None }
+    }
+
+    /// Begins the body of `head`, whose first raw byte is `at`.
+    pub(super) fn begin(&mut self, head: &Head, at: u64) {
+        (self.at, self.framing) = (at, head.framing());
+        self.inflater.begin(head.coding());
+        self.multipart = head.boundary().map(Multipart::new);
+    }
+
+    pub(super) fn at(&self) -> u64 {
+        self.at
+    }
+
+    /// Decodes the raw bytes before `end`.
+    pub(super) fn advance(&mut self, input: &mut Input<'_>, end: u64) {
+        let bytes = end.saturating_sub(self.at);
+        self.at +=
+            self.framing.advance(input, self.at, bytes, |raw| self.inflater.push(raw.read()));
+    }
+
+    /// Returns the body so far, and the parser of its parts if it has some.
+    pub(super) fn output(&mut self) -> (&[u8], Option<&mut Multipart>) {
+        (self.inflater.output(), self.multipart.as_mut())
+    }
+
+    /// Returns why more raw bytes will add nothing.
+    pub(super) fn limit(&self) -> Option<Limit> {
+        if self.inflater.output().len() == BODY_BYTES_MAX {
+            return Some(Limit::HttpBody);
+        }
+        self.inflater.is_broken().then_some(Limit::HttpEncoding)
+    }
+
+    /// Returns whether the output still has a compression that is not supported.
+    pub(super) fn is_undecoded(&self) -> bool {
+        self.inflater.is_undecoded()
+    }
+}

@@ -1,0 +1,190 @@
+//! Follows the records of TLS: the name in a ClientHello, and the end of the handshake.
+//!
+//! The handshake is over when one end has sent a ClientHello, the other a ServerHello, and after
+//! that each an encrypted record. So neither end can stop the inspection alone.
+
+use super::ProtocolScratch;
+use super::context::{Context, Cursor, Greeting, Next, Parser};
+use super::limits::{Limit, MESSAGE_BYTES_MAX, append};
+use super::message::{Content, Message, bit};
+use crate::buffer::{Application, Buffer};
+
+const CHANGE_CIPHER_SPEC: u8 = 20;
+const HANDSHAKE: u8 = 22;
+const APPLICATION_DATA: u8 = 23;
+const HEARTBEAT: u8 = 24;
+const CLIENT_HELLO: u8 = 1;
+const SERVER_HELLO: u8 = 2;
+const SERVER_NAME: &[u8] = &[0, 0];
+const HEADER_BYTES: usize = 5;
+/// The longest record of RFC 5246.
+const RECORD_BYTES_MAX: usize = (16 << 10) + 2048;
+
+/// The parser of one direction. Its cursor is at the header of a record.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Tls {
+    /// The bytes of a hello in the held records.
+    pub(super) hello_bytes: u32,
+    /// The first four of these bytes: type and length.
+    pub(super) hello_header: [u8; 4],
+    /// Whether this end has sent ChangeCipherSpec.
+    pub(super) has_changed_cipher: bool,
+}
+
+impl Tls {
+    pub(super) fn forget_hello(&mut self) {
+        (self.hello_bytes, self.hello_header) = (0, [0; 4]);
+    }
+
+    /// Handles the next record.
+    pub(super) fn step(&mut self, cursor: &mut Cursor, context: &mut Context<'_>) -> Next {
+        let Some([kind, major, _, high, low]) = context.input.array(cursor.at) else {
+            return Next::Wait;
+        };
+        let length = usize::from(u16::from_be_bytes([high, low]));
+        let is_held = cursor.held_bytes > 0;
+        // Some servers ignore the version of the records of a hello.
+        let is_known = (CHANGE_CIPHER_SPEC..=HEARTBEAT).contains(&kind) && (major == 3 || is_held);
+        if !is_known || length > RECORD_BYTES_MAX {
+            cursor.at += 1;
+            return Next::Switch(Parser::Lost);
+        }
+        let mut is_hello = is_held && kind != APPLICATION_DATA;
+        if !is_held && kind == HANDSHAKE && length > 0 {
+            let Some([message]) = context.input.array(cursor.at + HEADER_BYTES as u64) else {
+                return Next::Wait;
+            };
+            is_hello = matches!(message, CLIENT_HELLO | SERVER_HELLO);
+        }
+        if is_hello {
+            return self.collect(kind, length, cursor, context);
+        }
+        self.has_changed_cipher |= kind == CHANGE_CIPHER_SPEC;
+        // Up to TLS 1.2, Finished is a handshake record. TLS 1.3 calls it application data.
+        let is_ciphered =
+            kind == APPLICATION_DATA || (kind == HANDSHAKE && self.has_changed_cipher);
+        if is_ciphered && have_greeted(context.shared.greetings) {
+            context.shared.is_ciphered[context.side()] = true;
+            return Next::Switch(Parser::Off);
+        }
+        self.forget_hello();
+        cursor.held_bytes = 0;
+        cursor.skip_bytes = (HEADER_BYTES + length) as u64;
+        Next::Again
+    }
+
+    /// Holds a record of a hello once it is whole, and shows the hello after its last one.
+    fn collect(
+        &mut self,
+        kind: u8,
+        length: usize,
+        cursor: &mut Cursor,
+        context: &mut Context<'_>,
+    ) -> Next {
+        let record_bytes = HEADER_BYTES + length;
+        if cursor.held_bytes as usize + record_bytes + HEADER_BYTES > MESSAGE_BYTES_MAX {
+            context.scratch.limits.reach(Limit::TlsHello);
+        } else if context.input.after(cursor.at) < record_bytes as u64 {
+            return Next::Wait;
+        } else {
+            if kind == HANDSHAKE {
+                let first = context.input.peek(cursor.at + HEADER_BYTES as u64, length.min(4));
+                let missing = self.hello_header.iter_mut().skip(self.hello_bytes as usize);
+                missing.zip(first).for_each(|(place, byte)| *place = *byte);
+                self.hello_bytes = self.hello_bytes.saturating_add(length as u32);
+            }
+            cursor.hold(record_bytes);
+            if self.hello_bytes < 4 + (u32::from_be_bytes(self.hello_header) & 0xff_ffff) {
+                return Next::Again;
+            }
+        }
+        show_hello(cursor, context);
+        self.forget_hello();
+        cursor.held_bytes = 0;
+        Next::Again
+    }
+}
+
+fn have_greeted(greetings: [Option<Greeting>; 2]) -> bool {
+    greetings.contains(&Some(Greeting::ClientHello))
+        && greetings.contains(&Some(Greeting::ServerHello))
+}
+
+/// Joins the held records, notes the greeting, and shows a ClientHello.
+fn show_hello(cursor: &Cursor, context: &mut Context<'_>) {
+    let side = context.side();
+    let ProtocolScratch { hello, names, limits, .. } = context.scratch;
+    hello.clear();
+    let mut records = Reader(context.input.peek(cursor.start(), cursor.held_bytes as usize));
+    while let (Some(header), Some(payload)) = (records.take(3), records.vector(2)) {
+        if header[0] == HANDSHAKE {
+            append(hello, payload.0);
+        }
+    }
+    let Some((greeting, extensions)) = parse_hello(Reader(hello)) else { return };
+    context.shared.greetings[side].get_or_insert(greeting);
+    if have_greeted(context.shared.greetings) {
+        context.shared.application = Some(Application::Tls);
+    }
+    if greeting == Greeting::ClientHello {
+        names.clear();
+        if let Some(name) = server_name(extensions) {
+            names.push(name, limits);
+        }
+        let buffer = Buffer::TlsSni;
+        let present = if names.is_empty() { 0 } else { bit(buffer) };
+        let (offset, content) = (cursor.start(), Content::Names { buffer, names });
+        (context.visit)(&mut Message { application: Application::Tls, offset, present, content });
+    }
+}
+
+/// Checks the fixed part of a hello, and returns its kind and its extensions.
+fn parse_hello(mut message: Reader<'_>) -> Option<(Greeting, Reader<'_>)> {
+    let kind = message.take(1)?[0];
+    let mut hello = message.vector(3)?;
+    let version_and_random = hello.take(34)?;
+    let session = hello.vector(1)?;
+    if version_and_random[0] < 3 || session.0.len() > 32 {
+        return None;
+    }
+    // A client lists its cipher suites and compressions. A server names one of each.
+    let greeting = if kind == CLIENT_HELLO {
+        hello.vector(2)?;
+        hello.vector(1)?;
+        Greeting::ClientHello
+    } else {
+        hello.take(3)?;
+        Greeting::ServerHello
+    };
+    Some((greeting, hello.vector(2).unwrap_or(Reader(&[]))))
+}
+
+/// Returns the first host name of the extension of RFC 6066.
+fn server_name(mut extensions: Reader<'_>) -> Option<&[u8]> {
+    let mut list = loop {
+        let (kind, mut extension) = (extensions.take(2)?, extensions.vector(2)?);
+        if kind == SERVER_NAME {
+            break extension.vector(2)?;
+        }
+    };
+    loop {
+        if let ([0], name) = (list.take(1)?, list.vector(2)?) {
+            return Some(name.0);
+        }
+    }
+}
+
+/// The unread bytes of a structure.
+struct Reader<'a>(&'a [u8]);
+
+impl<'a> Reader<'a> {
+    fn take(&mut self, bytes: usize) -> Option<&'a [u8]> {
+        self.0.split_off(..bytes)
+    }
+
+    /// Reads a length and that many bytes. It returns fewer if the structure is cut off.
+    fn vector(&mut self, length_bytes: usize) -> Option<Self> {
+        let length = self.take(length_bytes)?.iter().fold(0, |sum, &low| sum << 8 | low as usize);
+        self.take(length.min(self.0.len())).map(Self)
+    }
+}
