@@ -7,8 +7,6 @@
 pub(super) const BLOCK_BYTES: usize = 256;
 /// The bytes before a block that stay readable.
 pub(super) const HISTORY_BYTES: usize = 32;
-/// The bytes that the filters mark in one step.
-pub(super) const STEP_BYTES: usize = 32;
 /// Setting these bits makes both cases of a letter equal. Other bytes join too, as filters allow.
 pub(super) const FOLD: u64 = u64::from_le_bytes([0x20; 8]);
 

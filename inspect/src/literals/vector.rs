@@ -5,11 +5,14 @@
 
 #![allow(unsafe_code)]
 
-use super::block::{BLOCK_BYTES, Block, FOLD, HISTORY_BYTES, Marks, STEP_BYTES};
+use super::block::{BLOCK_BYTES, Block, FOLD, HISTORY_BYTES, Marks};
 use super::grams::{GRAM_BYTES, MULTIPLIER};
 use super::pairs::PairTable;
 use core::arch::x86_64::*;
 use core::hint::black_box;
+
+/// The bytes that the filters mark in one step.
+const STEP_BYTES: usize = 32;
 
 /// Proves that the processor has AVX2.
 #[derive(Clone, Copy)]
