@@ -61,8 +61,8 @@ proptest! {
 
     #[test]
     fn any_samples_give_lines_of_text(rest in vec(any::<u8>(), 0..200), cut in 0..40_usize) {
-        let samples =
-            [QUESTION, HELLO, REQUEST].map(|start| [&start[..cut.min(start.len())], &rest].concat());
+        let spoiled = |start: &[u8]| [&start[..cut.min(start.len())], &rest].concat();
+        let samples = [QUESTION, HELLO, REQUEST].map(spoiled);
         let rules = generate_rules(&samples.each_ref().map(Vec::as_slice), 50, cut as u64);
         prop_assert_eq!(rules.lines().count(), 50);
         prop_assert!(rules.bytes().all(|byte| matches!(byte, b'\n' | b' '..=b'~')));
