@@ -5,11 +5,16 @@
 
 mod alert;
 mod buffer;
+mod engine;
 mod generate;
 mod input;
 mod literals;
+mod protocols;
+mod rules;
 
 pub use alert::{Action, Alert, Detail, RuleInfo, Target, Threshold, ThresholdKind, Track};
 pub use buffer::{Application, Buffer};
+pub use engine::{CONTEXT_BYTES, Engine, FlowState, LIMIT_NAMES, Match, Scratch};
 pub use generate::generate_rules;
 pub use input::{Arrival, Direction, Header, Packet, STREAM_READ_BYTES_MAX, Stream};
+pub use rules::{RuleFile, RuleSet, RulesError, Skipped, Variables};

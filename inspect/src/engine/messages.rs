@@ -1,0 +1,243 @@
+//! Tries the rules that test the buffers of messages.
+//!
+//! Their matches wait until the rules for the packet have set their flowbits, and until the parser
+//! has given back the stream.
+
+use super::Inspection;
+use super::candidates::Source;
+use super::flow::mix;
+use super::index::{Stage, Table};
+use super::matcher::{Text, Window};
+use super::report::Place;
+use crate::alert::Detail;
+use crate::buffer::{Application, Buffer};
+use crate::input::{Direction, STREAM_READ_BYTES_MAX, Stream};
+use crate::protocols::{BodyWindow, Message};
+use crate::rules::rule::{Rule, Section, application_bit};
+
+/// Most matches, and most messages with matches, that wait. With more, all are reported at once.
+const MATCHES_MAX: usize = 256;
+const MESSAGES_MAX: usize = 32;
+/// A rule that more bytes could undo waits for the end of a body, or for this many bytes.
+const BODY_WAIT_BYTES: u64 = 4 << 10;
+
+struct PendingMessage {
+    offset: u64,
+    /// The state of the body, if the message is a piece of one.
+    body: Option<BodyWindow>,
+    detail: Detail,
+}
+
+#[derive(Clone, Copy)]
+struct PendingMatch {
+    rule: u32,
+    message: usize,
+}
+
+pub(super) struct Pending {
+    messages: Vec<PendingMessage>,
+    matches: Vec<PendingMatch>,
+}
+
+impl Pending {
+    pub(super) fn new() -> Self {
+        Self {
+            messages: Vec::with_capacity(MESSAGES_MAX),
+            matches: Vec::with_capacity(MATCHES_MAX),
+        }
+    }
+
+    pub(super) fn detail(&self, message: Option<usize>) -> Detail {
+        let message = message.and_then(|index| self.messages.get(index));
+        message.map(|message| message.detail.clone()).unwrap_or_default()
+    }
+}
+
+fn has(message: &Message<'_>, buffer: Buffer) -> bool {
+    message.present() >> buffer as u32 & 1 == 1
+}
+
+fn instances<'a>(message: &'a Message<'_>, buffer: Buffer) -> impl Iterator<Item = &'a [u8]> {
+    (0..).map_while(move |instance| message.get(buffer, instance))
+}
+
+fn detail_of(message: &mut Message<'_>) -> Detail {
+    type Setter = fn(&mut Detail, &[u8]);
+    let parts: &[(Buffer, Setter)] = match message.application() {
+        Application::Dns => &[(Buffer::DnsQuery, Detail::set_dns_rrname)],
+        Application::Tls => &[(Buffer::TlsSni, Detail::set_tls_sni)],
+        _ => &[
+            (Buffer::HttpHost, Detail::set_http_hostname),
+            (Buffer::HttpUriRaw, Detail::set_http_url),
+            (Buffer::HttpMethod, Detail::set_http_method),
+            (Buffer::HttpUserAgent, Detail::set_http_user_agent),
+            (Buffer::HttpStatCode, Detail::set_http_status),
+        ],
+    };
+    let mut detail = Detail::default();
+    for &(buffer, set) in parts {
+        message.prepare(buffer);
+        if let Some(bytes) = message.get(buffer, 0) {
+            set(&mut detail, bytes);
+        }
+    }
+    detail
+}
+
+impl Inspection<'_> {
+    pub(super) fn try_message(&mut self, message: &mut Message<'_>) {
+        if message.present() == 0 {
+            return;
+        }
+        let engine = self.engine;
+        self.view.application = application_bit(Some(message.application()));
+        let stage = if message.is_body() { Stage::Body } else { Stage::Head };
+        let shelf = engine.index.shelf(stage, &self.view);
+        self.work.candidates.begin(&shelf.groups, &self.view, &engine.set.rules);
+        for table in &shelf.tables {
+            self.search_buffer(table, message);
+        }
+        let indices = self.work.candidates.take();
+        let mut is_pending = false;
+        for &index in &indices {
+            if !self.matches_message(engine.rule(index), message) {
+                continue;
+            }
+            let Pending { messages, matches } = &self.work.pending;
+            if matches.len() == MATCHES_MAX || (!is_pending && messages.len() == MESSAGES_MAX) {
+                self.report_pending(None);
+                is_pending = false;
+            }
+            let Pending { messages, matches } = &mut self.work.pending;
+            if !core::mem::replace(&mut is_pending, true) {
+                let offset =
+                    self.view.arrival.map_or_else(|| self.view.stamp(), |_| message.offset());
+                let body = message.is_body().then(|| message.window());
+                messages.push(PendingMessage { offset, body, detail: detail_of(message) });
+            }
+            matches.push(PendingMatch { rule: index, message: messages.len() - 1 });
+        }
+        self.work.candidates.give_back(indices);
+    }
+
+    fn search_buffer(&mut self, table: &Table, message: &mut Message<'_>) {
+        let Some(buffer) = table.buffer.filter(|&buffer| has(message, buffer)) else { return };
+        message.prepare(buffer);
+        let direction = self.view.packet.direction;
+        // The files of an upload share their message, so the cache could not tell them apart.
+        let body = match direction {
+            Direction::ToServer => Buffer::HttpRequestBody,
+            Direction::ToClient => Buffer::FileData,
+        };
+        match (self.view.arrival, message.get(buffer, 0)) {
+            (Some(arrival), Some(bytes)) if buffer == body => {
+                let BodyWindow { offset, seen_bytes, .. } = message.window();
+                let window =
+                    Window { bytes, offset, fresh: seen_bytes.min(bytes.len())..bytes.len() };
+                let (cache_id, message) = (arrival.cache_id, Some(message.offset()));
+                let source = Source { cache_id, direction: direction as u8, message };
+                self.work.candidates.search_window(table, source, &window, &self.view);
+            }
+            _ => self.work.candidates.search(table, instances(message, buffer), &self.view),
+        }
+    }
+
+    /// Tests all but the flowbits and the payload.
+    fn matches_message(&mut self, rule: &Rule, message: &mut Message<'_>) -> bool {
+        let buffers = || rule.sections.iter().filter_map(|it| Some((it, it.buffer?)));
+        if !buffers().all(|(_, buffer)| has(message, buffer)) || !self.view.has_fields_of(rule) {
+            return false;
+        }
+        let mut bodies = 0;
+        buffers().all(|(section, buffer)| {
+            message.prepare(buffer);
+            if section.is_body() {
+                bodies += 1;
+                let is_only = bodies == 1
+                    && rule.sections.last().is_some_and(|it| core::ptr::eq(it, section));
+                let bytes = message.get(buffer, 0).unwrap_or_default();
+                return self.matches_body(section, bytes, message.window(), is_only);
+            }
+            let (matcher, expressions) = (&mut self.work.matcher, &self.engine.set.expressions);
+            instances(message, buffer)
+                .any(|it| matcher.find(expressions, section, Text::whole(it)).is_some())
+        })
+    }
+
+    /// Tests a piece. The only section for the body must also match anew.
+    fn matches_body(
+        &mut self,
+        section: &Section,
+        bytes: &[u8],
+        piece: BodyWindow,
+        is_only: bool,
+    ) -> bool {
+        let is_waiting =
+            |length: usize| section.needs_end && piece.offset + length as u64 <= BODY_WAIT_BYTES;
+        if !piece.is_complete && is_waiting(bytes.len()) {
+            return false;
+        }
+        let text = Text { bytes, missing_bytes: piece.offset, has_end: piece.is_complete };
+        let (matcher, expressions) = (&mut self.work.matcher, &self.engine.set.expressions);
+        if !is_only || !section.transforms.is_empty() || is_waiting(piece.seen_bytes) {
+            return matcher.find(expressions, section, text).is_some();
+        }
+        let seen = bytes.get(..piece.seen_bytes).unwrap_or(bytes);
+        let before = Text { bytes: seen, has_end: false, ..text };
+        matcher.find_new(expressions, section, [before, text], bytes.len()).is_some()
+    }
+
+    /// Tests the rest of each waiting rule, and reports it.
+    pub(super) fn report_pending(&mut self, mut stream: Option<&mut dyn Stream>) {
+        for index in 0..self.work.pending.matches.len() {
+            let PendingMatch { rule, message } = self.work.pending.matches[index];
+            let PendingMessage { offset, body, .. } = self.work.pending.messages[message];
+            let rule = self.engine.rule(rule);
+            if self.marks.has_flowbits_of(rule)
+                && rule
+                    .payload()
+                    .is_none_or(|section| self.matches_raw(section, offset, &mut stream))
+                && body.is_none_or(|body| self.is_first_in_body(rule, offset, body))
+            {
+                self.report(rule, Place { offset, is_of_flow: true, message: Some(message) });
+            }
+        }
+        self.work.pending.matches.clear();
+        self.work.pending.messages.clear();
+    }
+
+    /// Tests the stream from the start of a message on, or else the payload.
+    fn matches_raw(
+        &mut self,
+        section: &Section,
+        offset: u64,
+        stream: &mut Option<&mut dyn Stream>,
+    ) -> bool {
+        let bytes = match (stream, self.view.arrival) {
+            (Some(stream), Some(arrival)) => {
+                let start = offset.max(arrival.run.start).min(arrival.run.end);
+                let most = start.saturating_add(STREAM_READ_BYTES_MAX as u64);
+                stream.bytes(start..arrival.ordered.end.min(arrival.run.end).clamp(start, most))
+            }
+            _ => self.view.packet.payload,
+        };
+        self.work.matcher.find(&self.engine.set.expressions, section, Text::whole(bytes)).is_some()
+    }
+
+    /// Returns whether the rule has not matched in an earlier piece, and notes that it has now.
+    fn is_first_in_body(&mut self, rule: &Rule, offset: u64, body: BodyWindow) -> bool {
+        let direction = self.view.packet.direction as u64;
+        let hash = mix([rule.info.gid.into(), rule.info.sid.into(), direction, offset]) as u32;
+        let known = &mut self.marks.body_matches;
+        if known.contains(&hash) {
+            return false;
+        }
+        if !body.is_complete {
+            if known.is_full() {
+                known.remove(0);
+            }
+            known.push(hash);
+        }
+        true
+    }
+}
