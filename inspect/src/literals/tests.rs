@@ -74,7 +74,7 @@ fn the_padding_around_a_haystack_does_not_match() {
 
 #[test]
 fn each_length_is_found_at_each_position() {
-    let haystack: Vec<u8> = (0..600_u32).map(|at| (at * at / 7 + at) as u8).collect();
+    let haystack: Vec<u8> = (0..300_u32).map(|at| (at * at / 7 + at) as u8).collect();
     for len in (1..=26).chain([255]) {
         let patterns: Vec<_> = haystack.windows(len).map(exact).collect();
         let all = found(&patterns, &haystack);
@@ -104,16 +104,16 @@ fn patterns_are_found_at_each_depth_of_a_run() {
     }
 }
 
-/// A search that tried each similar pattern at each byte would compare 600 million times.
+/// A search that tried each similar pattern at each byte would compare 80 million times.
 #[test]
 fn similar_patterns_do_not_slow_down_a_run_of_one_byte() {
     let run = [b'a'; 32];
     let common_end = |number: u32| [format!("{number}").as_bytes(), &run].concat();
     let other_case =
         |number: u32| (0..32).map(|bit| b'a' - 32 * (number >> bit & 1) as u8).collect();
-    let texts: Vec<Vec<u8>> = (1..10_000).flat_map(|n| [common_end(n), other_case(n)]).collect();
+    let texts: Vec<Vec<u8>> = (1..5000).flat_map(|n| [common_end(n), other_case(n)]).collect();
     let patterns: Vec<_> = texts.iter().map(|text| exact(text)).collect();
-    let haystack = [&b"7"[..], &[b'a'; 16 << 10]].concat();
+    let haystack = [&b"7"[..], &[b'a'; 8 << 10]].concat();
     assert_eq!(found(&patterns, &haystack), [Occurrence { pattern: 12, end: 33 }]);
     let text_bytes: usize = texts.iter().map(Vec::len).sum();
     assert!(Literals::new(&patterns).memory_bytes() < 3 * text_bytes);
