@@ -30,7 +30,7 @@ const FINDINGS_MAX: usize = 64;
 /// Most thresholds that one frame counts in the store. Further alerts are written without theirs.
 const THRESHOLDS_MAX: usize = 8;
 /// The names of these limits among those of the engine.
-const OWN_LIMITS: [&str; 2] = ["alerts-per-frame", "thresholds-per-frame"];
+const OWN_LIMITS: [&str; 2] = ["frame_alerts", "frame_thresholds"];
 
 const LIMITED: Term =
     Term::new("limits-reached", "Packets that met a limit of the inspection, by limit.");
@@ -122,8 +122,7 @@ impl Inspector {
             _ => Ruling::Pass,
         };
         let rule = u64::from(found.rule.gid) << 32 | u64::from(found.rule.sid);
-        let place = if is_of_stream { found.offset } else { fingerprint(packet) ^ found.offset };
-        let id = mix(mix(mix(flow_id << 1 | packet.direction as u64) ^ rule) ^ place);
+        let id = mix(mix(mix(flow_id << 1 | packet.direction as u64) ^ rule) ^ found.offset);
         let mut alert = Alert::new(id, flow_id, found.rule.clone(), packet);
         alert.application = state.application();
         alert.is_blocked = ruling != Ruling::Pass;
@@ -162,16 +161,6 @@ struct Sighting<'a> {
 struct Turn {
     attempt: u32,
     has_threshold: bool,
-}
-
-/// Tells the packets of a flow apart that have no place in a stream.
-fn fingerprint(packet: &Packet<'_>) -> u64 {
-    let header = &packet.header;
-    let numbers = u64::from(header.tcp_seq) << 32 | u64::from(header.tcp_ack);
-    let rest = u64::from(crc32c::crc32c(packet.payload)) << 32
-        | u64::from(header.ip_id) << 8
-        | u64::from(header.tcp_flags);
-    mix(mix(numbers ^ u64::from_le_bytes(header.icmp)) ^ rest)
 }
 
 /// Adds to a counter, whether this pass commits or decides.
