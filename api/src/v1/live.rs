@@ -7,7 +7,9 @@ use crate::state::Api;
 use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use nearstate_control::{AlertList, BackendsReport, ClusterLoad, DropList, FlowList, MeterReport, SignatureReport};
+use nearstate_control::{
+    AlertList, BackendsReport, ClusterLoad, DropList, FlowList, MeterReport, SignatureReport,
+};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;

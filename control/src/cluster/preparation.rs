@@ -16,7 +16,7 @@ const LOOK_PAUSE: Duration = Duration::from_secs(1);
 
 impl ClusterClient {
     /// Sends the files of a document, and prepares the members. Returns the rules of `ips`.
-    pub(super) async fn prepare(
+    pub(super) async fn prepare_members(
         &self,
         document: &SettingsDocument,
         is_trial: bool,
@@ -45,7 +45,11 @@ impl ClusterClient {
         }))
     }
 
-    async fn ask_while_alive(&self, member: &Member, question: &LiveQuestion) -> Option<LiveAnswer> {
+    async fn ask_while_alive(
+        &self,
+        member: &Member,
+        question: &LiveQuestion,
+    ) -> Option<LiveAnswer> {
         let mut waiting = self.begin_waiting();
         let mut asked = self.send(To::member(member), question);
         loop {

@@ -231,7 +231,7 @@ impl ClusterClient {
         document: &SettingsDocument,
     ) -> Result<SettingsDiff, SettingsError> {
         let settings = self.kept_settings().await?;
-        let signatures = self.prepare(document, true).await?;
+        let signatures = self.prepare_members(document, true).await?;
         let text = document.text.clone();
         let trial = SettingsChange { document: text, is_trial: true, ..SettingsChange::default() };
         Ok(SettingsDiff {
@@ -281,7 +281,7 @@ impl ClusterClient {
             document: if is_present { present } else { &document.text }.to_owned(),
             is_trial: options.dry_run,
         };
-        let signatures = self.prepare(document, options.dry_run).await?;
+        let signatures = self.prepare_members(document, options.dry_run).await?;
         let AcceptedChange { version, effects } = self.change_settings(change).await?;
         let applied = version > settings.number() && !options.dry_run;
         let mut report = ApplyReport {

@@ -1,7 +1,7 @@
 //! The newest alerts of the nodes, and the rules that raise them.
 
-use super::{Gap, Recent};
 use super::cursor::AlertCursor;
+use super::{Gap, Recent};
 use crate::client::{ClusterClient, RequestError, To};
 use nearstate_nf_node::service::live::{
     AlertRecord, Filter, LIST_MAX, LiveAnswer, LiveQuestion, Signatures,

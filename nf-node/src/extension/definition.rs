@@ -37,7 +37,17 @@ impl Definition {
         build: fn(&mut Setup<'_>) -> Result<(), SettingsError>,
     ) -> Self {
         let (whole, files, losses) = (None, &[], &[]);
-        Self { name, summary, states: &[], counters: &[], reasons: &[], losses, files, whole, build }
+        Self {
+            name,
+            summary,
+            states: &[],
+            counters: &[],
+            reasons: &[],
+            losses,
+            files,
+            whole,
+            build,
+        }
     }
 
     /// Declares the kinds of the function's entries.

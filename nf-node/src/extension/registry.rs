@@ -74,7 +74,8 @@ fn check_names(definition: &Definition) -> Result<(), RegisterError> {
     if let Some(bad) = names.find(|name| !is_name(name)) {
         return Err(RegisterError::BadName(bad));
     }
-    if let Some(bad) = definition.files.iter().find(|it| !it.ends_with("file") || it.contains('-')) {
+    if let Some(bad) = definition.files.iter().find(|it| !it.ends_with("file") || it.contains('-'))
+    {
         return Err(RegisterError::FileKey(bad));
     }
     let (chain, keys) = CHAIN_TABLES[0];

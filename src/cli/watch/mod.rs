@@ -216,7 +216,9 @@ fn filter_of(command: &WatchCommand, words: &[String]) -> Result<Filter, String>
             "an alert has no side, state or reason: use sid=, severity= or action="
         }
         WatchCommand::Alerts(_) => return Ok(filter),
-        _ if filter.names_alert() => "only alerts have sid, severity and action: use `watch alerts`",
+        _ if filter.names_alert() => {
+            "only alerts have sid, severity and action: use `watch alerts`"
+        }
         WatchCommand::Drops(_) if filter.names_state() => {
             "a dropped packet has no state: use reason="
         }

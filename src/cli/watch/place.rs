@@ -37,7 +37,12 @@ impl Place {
     }
 
     /// Moves behind a list. Returns the nodes that the list lacks.
-    pub(super) fn advance(&mut self, next: DropCursor, silent: Vec<String>, old: &[String]) -> Gaps {
+    pub(super) fn advance(
+        &mut self,
+        next: DropCursor,
+        silent: Vec<String>,
+        old: &[String],
+    ) -> Gaps {
         let mut gaps = Gaps::default();
         gaps.add(&silent, old);
         (self.cursor, self.silent) = (Some(next), silent);

@@ -27,7 +27,9 @@ fn write_rules(directory: &Path) -> u64 {
     let count = std::env::var("NEARSTATE_SIGNATURES").map_or(500, |it| it.parse().unwrap());
     let rule = |sid: u64| {
         let (word, message) = (sid.wrapping_mul(0x9e37_79b9_7f4a_7c15), "m".repeat(420));
-        format!("alert tcp any any -> any any (msg:\"{message}\"; content:\"{word:x}\"; sid:{sid};)\n")
+        format!(
+            "alert tcp any any -> any any (msg:\"{message}\"; content:\"{word:x}\"; sid:{sid};)\n"
+        )
     };
     fs::write(directory.join("many.rules"), (100..100 + count).map(rule).collect::<String>())
         .unwrap();
@@ -71,7 +73,8 @@ fn alerts_of_new_rules_are_seen_everywhere_and_outlast_their_node() {
     let scratch = tempfile::tempdir().unwrap();
     let (directory, metrics) = (scratch.path(), format!("{}:9464", own_address()));
     let loaded = write_rules(directory);
-    let mut all = cluster_of::<3>(directory, &format!("metrics = '{metrics}'\n{}", form(directory)));
+    let mut all =
+        cluster_of::<3>(directory, &format!("metrics = '{metrics}'\n{}", form(directory)));
     apply_under_traffic(directory, &all, loaded);
 
     // The file has the line as soon as the packet has left.

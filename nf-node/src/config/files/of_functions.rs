@@ -19,7 +19,8 @@ impl TableFile {
     /// Finds the files in these tables. A wrong value is left to its function, which refuses it.
     pub(crate) fn all_in(tables: &BTreeMap<String, Table>) -> Vec<Self> {
         let mut found = Vec::new();
-        for (definition, key) in definitions().flat_map(|it| it.files.iter().map(move |k| (it, k))) {
+        for (definition, key) in definitions().flat_map(|it| it.files.iter().map(move |k| (it, k)))
+        {
             let section = definition.section();
             let values = match tables.get(&section).and_then(|table| table.get(*key)) {
                 Some(Value::Array(list)) => (0..).map(Some).zip(list).collect(),

@@ -78,7 +78,13 @@ impl Recent {
     }
 
     /// Returns the newest alerts after a time.
-    pub(crate) fn list(&self, filter: &Filter, after: Time, now: Time, limit: usize) -> AlertsPiece {
+    pub(crate) fn list(
+        &self,
+        filter: &Filter,
+        after: Time,
+        now: Time,
+        limit: usize,
+    ) -> AlertsPiece {
         // A durable node keeps its id when its host starts again, with an earlier clock.
         let after = if after > now { Time(0) } else { after };
         let later = self.kept.iter().rev().take_while(|kept| kept.at > after);
