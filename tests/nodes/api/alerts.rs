@@ -2,8 +2,9 @@
 //! dashboard and metrics, also after a kill.
 
 use super::{Served, cluster_of, eventually, output};
+use crate::backup::restore;
 use crate::outputs::request;
-use crate::process::{CLUSTER, command, form, own_address};
+use crate::process::{CLUSTER, Starting, command, form, own_address};
 use crate::sender::Sender;
 use crate::settings::{host, refusal};
 use rustix::process::Signal;
@@ -117,7 +118,7 @@ fn alerts_of_new_rules_are_seen_everywhere_and_outlast_their_node() {
 }
 
 #[test]
-fn a_founder_checks_its_rules_and_a_node_that_joins_gets_them() {
+fn the_rules_of_a_founder_are_checked_and_reach_joining_nodes_and_backups() {
     let scratch = tempfile::tempdir().unwrap();
     let directory = scratch.path();
     let loaded = write_rules(directory);
@@ -126,10 +127,20 @@ fn a_founder_checks_its_rules_and_a_node_that_joins_gets_them() {
     assert!(String::from_utf8_lossy(&checked.stdout).contains(&format!("{loaded} rules loaded")));
     assert!(String::from_utf8_lossy(&checked.stderr).contains("warning: own.rules:1:"));
     // The founder cannot write its alerts, which stops no packet.
-    for Served { node, .. } in &cluster_of::<2>(directory, &founder) {
+    let all = cluster_of::<2>(directory, &founder);
+    for Served { node, .. } in &all {
         let mut sender = Sender::new(node);
         sender.external_of(host(3));
         sender.be_denied(host(2));
     }
     assert!(written(directory, "n2").iter().any(|line| line["alert"]["action"] == "blocked"));
+
+    let (elsewhere, backup) = (tempfile::tempdir().unwrap(), directory.join("backup"));
+    output(&all[1].node, &format!("backup {}", backup.display()));
+    drop(all);
+    let command = restore(elsewhere.path(), &form(elsewhere.path()), &backup);
+    let restored = Starting::new(elsewhere.path(), "n1.toml", command).ready();
+    let mut sender = Sender::new(&restored);
+    sender.external_of(host(4));
+    sender.be_denied(host(2));
 }

@@ -53,7 +53,7 @@ impl Spool {
         lock(&self.state).status
     }
 
-    /// Adds whole lines. Returns once they are written, or the file counts as failing.
+    /// Adds whole lines. Returns once they are written, the file counts as failing, or the node ends.
     pub(super) fn write(&self, lines: &[u8]) {
         let mut state = lock(&self.state);
         if state.status.is_failing && state.waiting_bytes + lines.len() > BACKLOG_BYTES_MAX {
@@ -64,7 +64,7 @@ impl Spool {
         state.waiting_bytes += lines.len();
         state.status.waiting += count(lines);
         self.changed.notify_all();
-        let waits = |state: &mut State| state.waiting_bytes > 0 && !state.status.is_failing;
+        let waits = |it: &mut State| it.waiting_bytes > 0 && !it.status.is_failing && !it.has_ended;
         let mut state = self.wait(state, WRITE_TIMEOUT, waits);
         if waits(&mut state) {
             state.status.is_failing = true;

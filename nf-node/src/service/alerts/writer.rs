@@ -124,6 +124,10 @@ impl Collector {
             return;
         }
         self.state.spool.write(lines.as_bytes());
+        // The lines may be unwritten now, so their packets must end with the node.
+        if self.has_ended.load(Ordering::SeqCst) {
+            return;
+        }
         for (pipe, count) in self.pipes.iter().zip(counts).filter(|(_, count)| *count > 0) {
             pipe.counters.functions.alerts.confirm(count);
             pipe.bell.ring();
