@@ -8,7 +8,7 @@ pub(super) const MESSAGE_BYTES_MAX: usize = STREAM_READ_BYTES_MAX;
 pub(super) const HEAD_BYTES_MAX: usize = 64 << 10;
 /// Most bytes of a body that rules see, after decompression. Suricata has the same default.
 pub(super) const BODY_BYTES_MAX: usize = 100 << 10;
-/// Most unanswered requests whose method the parser remembers.
+/// Most unanswered requests for which the parser remembers the method.
 pub(super) const PENDING_REQUESTS_MAX: u16 = 32;
 /// Most questions of a DNS message that rules see.
 pub(super) const QUESTIONS_MAX: usize = 64;

@@ -21,7 +21,7 @@ impl Decoder {
         Self { at: 0, framing: Framing::length(0), inflater: Inflater::new(), multipart: None }
     }
 
-    /// Begins the body of `head`, whose first raw byte is `at`.
+    /// Begins the body of `head`. Its first raw byte is `at`.
     pub(super) fn begin(&mut self, head: &Head, at: u64) {
         (self.at, self.framing) = (at, head.framing());
         self.inflater.begin(head.coding());

@@ -37,7 +37,7 @@ impl Multipart {
         Self { delimiter, section: Section::Other, start: 0, at: 0, known_bytes: 0 }
     }
 
-    /// Moves to the end of `shown`, whose files the rules have seen.
+    /// Moves to the end of `shown`. The rules have seen its files.
     pub(super) fn catch_up(&mut self, shown: &[u8]) {
         if self.known_bytes > shown.len() {
             (self.section, self.start, self.at) = (Section::Other, 0, 0);

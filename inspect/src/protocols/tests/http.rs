@@ -35,7 +35,6 @@ fn encoded(coding: &str, body: &[u8]) -> [Turn; 2] {
     [client(GET), server(sized(&format!("HTTP/1.1 200 OK\r\nContent-Encoding: {coding}"), body))]
 }
 
-#[rustfmt::skip]
 fn requests() -> Vec<Case> {
     let upload = "POST / HTTP/1.1\r\nContent-Type: multipart/form-data; boundary=\"b\"";
     let chunks = "PUT / HTTP/1.1\nContent-Length: 1\nTransfer-Encoding: x, Chunked\n\n";
@@ -54,8 +53,18 @@ fn requests() -> Vec<Case> {
         case("absolute", [client("GET http://u@A.b.:8/ HTTP/1.1\nHost: c\n\n")], HttpHost, "a.b"),
         case("IPv6", [client("GET / HTTP/1.1\nHost: [::A]:80\n\n")], HttpHost, "[::a]"),
         case("junk between", [client([GET, "a b\r\n{}\r\n", NEXT].concat())], HttpUri, "/|/next"),
-        case("body", [client(sized("POST / HTTP/1.1", NEXT.as_bytes())), client(GET)], HttpUri, "/|/"),
-        case("chunks win", [client([chunks, " 2;x=y\nab\n1\r\nc\r\n0\n\n"].concat())], FileData, "abc"),
+        case(
+            "body",
+            [client(sized("POST / HTTP/1.1", NEXT.as_bytes())), client(GET)],
+            HttpUri,
+            "/|/",
+        ),
+        case(
+            "chunks win",
+            [client([chunks, " 2;x=y\nab\n1\r\nc\r\n0\n\n"].concat())],
+            FileData,
+            "abc",
+        ),
         case("trailer", [client([chunks, "0\r\nA: b\r\n\r\n", NEXT].concat())], HttpUri, "/|/next"),
         case("files", [client(sized(upload, UPLOAD.as_bytes()))], FileData, "one\r\n--\r|two"),
         case("upload", [client(sized(upload, UPLOAD.as_bytes()))], HttpRequestBody, UPLOAD),
@@ -66,7 +75,6 @@ fn requests() -> Vec<Case> {
     ]
 }
 
-#[rustfmt::skip]
 fn responses() -> Vec<Case> {
     let status = |code| format!("HTTP/1.1 {code} X\r\nContent-Length: 9\r\n\r\n{OK}");
     let head = "HEAD / HTTP/1.1\r\n\r\n";
@@ -75,18 +83,48 @@ fn responses() -> Vec<Case> {
     let zipped = "HTTP/1.1 200\nTransfer-Encoding: chunked\nContent-Encoding: gzip\n\n";
     let zipped = [zipped.as_bytes(), &chunked(&gzip(b"text text text"), 5), OK.as_bytes()].concat();
     vec![
-        case("HEAD", [client([GET, head, GET].concat()), server(OK), server(status(200))], FileData, "ok|ok"),
-        case("100", [client(head), server("HTTP/1.1 100\n\n"), server(status(200))], FileData, "ok"),
+        case(
+            "HEAD",
+            [client([GET, head, GET].concat()), server(OK), server(status(200))],
+            FileData,
+            "ok|ok",
+        ),
+        case(
+            "100",
+            [client(head), server("HTTP/1.1 100\n\n"), server(status(200))],
+            FileData,
+            "ok",
+        ),
         case("204", [client(GET), server(status(204))], FileData, "ok"),
         case("304", [client(GET), server(status(304))], FileData, "ok"),
         case("until close", [client(GET), server("HTTP/1.0 200\n\n"), server(OK)], FileData, OK),
-        case("junk before", [client(GET), server("\0\0http/1.1 404 No such\n\n")], HttpStatMsg, "No such"),
-        case("broken chunks", [client(GET), server([CHUNKED, "1\nx\n", OK].concat())], FileData, "x|ok"),
+        case(
+            "junk before",
+            [client(GET), server("\0\0http/1.1 404 No such\n\n")],
+            HttpStatMsg,
+            "No such",
+        ),
+        case(
+            "broken chunks",
+            [client(GET), server([CHUNKED, "1\nx\n", OK].concat())],
+            FileData,
+            "x|ok",
+        ),
         case("tunnel", [connect(), server("HTTP/1.1 200\n\n"), hello()], TlsSni, "a"),
         case("early tunnel", [connect(), hello()], TlsSni, "a"),
-        case("no tunnel", [connect(), server("HTTP/1.1 407\n\n"), client(NEXT)], HttpUriRaw, "a:443|/next"),
+        case(
+            "no tunnel",
+            [connect(), server("HTTP/1.1 407\n\n"), client(NEXT)],
+            HttpUriRaw,
+            "a:443|/next",
+        ),
         case("101", [client(GET), server("HTTP/1.1 101\n\n\x01\x02hi")], FileData, ""),
-        case("gzip in chunks", [client(GET), server(zipped)], HttpResponseBody, "text text text|ok"),
+        case(
+            "gzip in chunks",
+            [client(GET), server(zipped)],
+            HttpResponseBody,
+            "text text text|ok",
+        ),
         case("members", encoded("x-gzip", &[gzip(b"a"), gzip(b"b")].concat()), FileData, "ab"),
         case("zlib", encoded("deflate", &compress_to_vec_zlib(b"text", 6)), FileData, "text"),
         case("raw deflate", encoded("Deflate", &compress_to_vec(b"text", 6)), FileData, "text"),

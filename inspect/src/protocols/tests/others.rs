@@ -46,7 +46,6 @@ fn detections() -> Vec<Case> {
     ]
 }
 
-#[rustfmt::skip]
 fn handshakes() -> Vec<Case> {
     let hello = || client(client_hello("a", 7));
     let answer = || server(server_hello());
@@ -57,12 +56,29 @@ fn handshakes() -> Vec<Case> {
     vec![
         encrypted([hello(), answer(), client(finished()), server(finished())], Tls),
         encrypted([hello(), answer(), server(ciphertext()), client(ciphertext())], Tls),
-        encrypted([mail(), server("220 go\r\n"), hello(), answer(), client(finished()), server(finished())], Tls),
-        encrypted([server(ssh()), client(ssh()), server(ssh_packet(21)), client(ssh_packet(21))], Ssh),
+        encrypted(
+            [
+                mail(),
+                server("220 go\r\n"),
+                hello(),
+                answer(),
+                client(finished()),
+                server(finished()),
+            ],
+            Tls,
+        ),
+        encrypted(
+            [server(ssh()), client(ssh()), server(ssh_packet(21)), client(ssh_packet(21))],
+            Ssh,
+        ),
         // Early data does not end the handshake.
         open(9, [hello(), client(ciphertext()), answer(), server(ciphertext())], Tls),
         open(9, [client(&forged), server("HTTP/1.1 400 No\r\n\r\n")], Tls),
-        open(9, [client(&forged), server(&forged), client(ciphertext()), server(ciphertext())], Tls),
+        open(
+            9,
+            [client(&forged), server(&forged), client(ciphertext()), server(ciphertext())],
+            Tls,
+        ),
         open(9, [mail(), server("500 no\r\n"), client(&forged)], Smtp),
         open(9, [client("GET / HTTP/1.1\n\n"), server(&forged)], Http),
         open(9, [server(ssh()), client(ssh()), client(ssh_packet(21))], Ssh),

@@ -101,7 +101,8 @@ fn damaged_conversations_and_states_do_no_harm() {
     )| {
         let (port, mut turns) = choice.get(&conversations).clone();
         turns.iter_mut().zip(&changes).for_each(|(turn, changes)| damage(&mut turn.1, changes));
-        let mut flow = spare.take().unwrap_or_else(|| Flow::new(0)).next(port).play(&turns, || segment_bytes);
+        let flow = spare.take().unwrap_or_else(|| Flow::new(0));
+        let mut flow = flow.next(port).play(&turns, || segment_bytes);
         let mut stored = ArrayVec::<u8, { ProtocolState::BYTES_MAX }>::new();
         flow.state.encode(&mut stored);
         let mut stored = stored.to_vec();
@@ -110,7 +111,8 @@ fn damaged_conversations_and_states_do_no_harm() {
             for (direction, stream) in [ToServer, ToClient].into_iter().zip(&flow.streams) {
                 let bytes = stream.bytes.repeat(2);
                 let (run, ordered) = (0..bytes.len() as u64, stream.from..bytes.len() as u64);
-                let arrival = Arrival { cache_id: !flow.cache_id, run, ordered, ..Arrival::default() };
+                let cache_id = !flow.cache_id;
+                let arrival = Arrival { cache_id, run, ordered, ..Arrival::default() };
                 let (packet, visit) = (packet(direction, port, &[]), &mut |_: &mut Message<'_>| {});
                 state.on_stream(&mut flow.scratch, &packet, &arrival, &mut &bytes[..], visit);
             }
