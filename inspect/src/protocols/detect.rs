@@ -88,7 +88,9 @@ type Probe = fn(&[u8], &Packet<'_>) -> Answer;
 /// The signatures of streams. The first that does not say `No` decides.
 const SIGNATURES: &[(Application, Proof, Probe)] = &[
     (Application::Tls, Proof::Anywhere, |bytes, _| {
-        binary(bytes, &[22, 23], |[_, major, minor, high]| major == 3 && minor <= 4 && high <= 0x48)
+        binary(bytes, &[21, 22, 23], |[_, major, minor, high]| {
+            major == 3 && minor <= 4 && high <= 0x48
+        })
     }),
     (Application::Dns, Proof::Anywhere, |bytes, packet| {
         if has_port(packet, 53) { dns::probe_stream(bytes) } else { Answer::No }

@@ -42,6 +42,7 @@ fn detections() -> Vec<Case> {
         open(3389, [client(b"\x03\0\0\x13\x0e\xe0")], Rdp),
         open(9, [client(b"\x80\x2e\x01\x03\x01")], Tls),
         open(9, [client(b"\x16\x03\x01\0\0")], Tls),
+        open(9, [server(records(21, &[2, 40], 9))], Tls),
         open(9, [client(ciphertext()), server(ciphertext())], Tls),
     ]
 }
