@@ -7,8 +7,6 @@
 pub(super) const BLOCK_BYTES: usize = 256;
 /// The bytes before a block that stay readable.
 pub(super) const HISTORY_BYTES: usize = 32;
-/// The bytes that the filters mark in one step.
-pub(super) const STEP_BYTES: usize = 32;
 /// Setting these bits makes both cases of a letter equal. Other bytes join too, as filters allow.
 pub(super) const FOLD: u64 = u64::from_le_bytes([0x20; 8]);
 
@@ -17,8 +15,8 @@ pub(super) struct Block<'a> {
     /// The haystack up to the end of the block.
     head: &'a [u8],
     start: usize,
-    /// The history, the block, and room for a load at its last byte. Missing bytes are arbitrary.
-    pub(super) bytes: [u8; HISTORY_BYTES + BLOCK_BYTES + STEP_BYTES],
+    /// The history and the block. Missing bytes are arbitrary.
+    pub(super) bytes: [u8; HISTORY_BYTES + BLOCK_BYTES],
 }
 
 impl<'a> Block<'a> {
@@ -85,7 +83,7 @@ impl Marks {
         }
     }
 
-    /// Calls `visit` with the position and the number of each bit in the first `len` positions.
+    /// Calls `visit` with each marked position below `len`, and its classes.
     #[inline]
     pub(super) fn for_each(&self, len: usize, mut visit: impl FnMut(u8, u8)) {
         for (index, mut positions) in self.positions.into_iter().enumerate() {
@@ -95,11 +93,7 @@ impl Marks {
                     return;
                 }
                 positions &= positions - 1;
-                let mut classes = self.classes[usize::from(at)];
-                while classes != 0 {
-                    visit(at, classes.trailing_zeros() as u8);
-                    classes &= classes - 1;
-                }
+                visit(at, self.classes[usize::from(at)]);
             }
         }
     }
