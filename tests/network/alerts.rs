@@ -227,7 +227,8 @@ fn check(setup: &Setup, fault: fn(&mut Cluster), alerts: &[&str], patience: Dura
         return;
     }
     let Setup { nodes, edits } = *setup;
-    let rig = Rig::new(3);
+    let mut rig = Rig::new(3);
+    rig.timing = TIMING;
     rig.steer(&(1..=nodes).collect::<Vec<_>>());
     rig.run(CLIENT, "ip route add local 10.0.128.0/20 dev lo");
     rig.run(CLIENT, "sysctl -qw net.ipv4.conf.all.arp_announce=2");
@@ -267,7 +268,7 @@ impl Cluster<'_> {
             config = config.replacen(from, to, 1);
         }
         let metrics = metrics_address(node);
-        let own = format!("metrics = \"{metrics}\"\nkey-file = \"cluster.key\"\n{TIMING}");
+        let own = format!("metrics = \"{metrics}\"\nkey-file = \"cluster.key\"\n");
         std::fs::write(file, own + &config).unwrap();
         self.nodes.push(self.rig.start(NODES, &words));
     }

@@ -107,10 +107,15 @@ fn backend_of(mut stream: &TcpStream) -> io::Result<u8> {
 }
 
 fn until_reset(stream: &TcpStream) {
+    // The verdict may fall between an ACK and its answer. Only a further segment gets the reset.
+    stream.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
     let began = Instant::now();
-    let mut answers =
-        core::iter::from_fn(|| (began.elapsed() < TIMEOUT).then(|| backend_of(stream)));
-    assert_eq!(answers.find_map(Result::err).unwrap().kind(), ErrorKind::ConnectionReset);
+    let answers = core::iter::from_fn(|| (began.elapsed() < TIMEOUT).then(|| backend_of(stream)));
+    let mut errors = answers.filter_map(|answer| Some(answer.err()?.kind()));
+    assert_eq!(
+        errors.find(|kind| *kind != ErrorKind::WouldBlock),
+        Some(ErrorKind::ConnectionReset)
+    );
 }
 
 #[test]

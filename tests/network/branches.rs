@@ -196,9 +196,11 @@ fn a_running_nat_gets_a_balancer_and_ranges_of_ports() {
     assert!(site.command("nat pools --json").contains(&range));
 
     site.command("end udp 10.0.0.11:5300");
-    site.until_served("udp", &mapped.to_string(), "10.0.0.30:6099");
     for step in [0, 50, 99] {
-        let host = site.socket(CLIENT, &format!("10.0.0.30:{}", 6099 - step));
-        exchange(&remote, &format!("{}:{}", mapped.ip(), mapped.port() - step), &host, 100);
+        let inside = format!("10.0.0.30:{}", 6099 - step);
+        let external = format!("{}:{}", mapped.ip(), mapped.port() - step);
+        // The ports lie in several blocks, and each block's slot takes the range by itself.
+        site.until_served("udp", &external, &inside);
+        exchange(&remote, &external, &site.socket(CLIENT, &inside), 100);
     }
 }

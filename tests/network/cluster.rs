@@ -1,7 +1,7 @@
 //! Three nodes are one gateway, and two of them after a failure.
 
 use crate::gateway;
-use crate::rig::{CLIENT, NODES, PROGRAM, Rig, SERVER, can_use};
+use crate::rig::{CLIENT, DEFAULT_TIMING, NODES, PROGRAM, Rig, SERVER, can_use};
 use nearstate_test_rig::stall::StalledPipe;
 use std::time::{Duration, Instant};
 
@@ -58,6 +58,7 @@ fn downloads_survive_the_death_of_a_node() {
 
 fn outlives_a_node(remote: &'static str) {
     let mut rig = Rig::new(3);
+    rig.timing = DEFAULT_TIMING;
     rig.remote = remote;
     let _first = rig.form("auto");
     let join = "{ join = { seeds = [\"127.0.0.1:7001\"] } }";
@@ -107,6 +108,7 @@ fn slots_follow_their_packets() {
         return;
     }
     let mut rig = Rig::new(3);
+    rig.timing = DEFAULT_TIMING;
     rig.remote = "auto";
     let _first = rig.form("auto");
     let join = "{ join = { seeds = [\"127.0.0.1:7001\"] } }";
@@ -183,6 +185,7 @@ fn a_switch_learns_another_node_when_one_fails() {
         return;
     }
     let mut rig = Rig::new(3);
+    rig.timing = DEFAULT_TIMING;
     rig.pipes = 2;
     rig.switch(3);
     let first = rig.form("af-packet");

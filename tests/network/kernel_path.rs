@@ -3,7 +3,7 @@
 use crate::cluster::until;
 use crate::gateway::downloads_from;
 use crate::ports::{FORM, SERVERS, counters, line_with, with_log};
-use crate::rig::{CLIENT, NODES, PROGRAM, Rig, Running, SERVER, can_use};
+use crate::rig::{CLIENT, DEFAULT_TIMING, NODES, PROGRAM, Rig, Running, SERVER, can_use};
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
 use std::net::{SocketAddr, UdpSocket};
@@ -177,7 +177,8 @@ fn a_rebalance_measures_the_packets_that_stay_in_the_kernel() {
 
 #[test]
 fn nothing_leaves_or_stays_attached_after_the_end_of_a_node() {
-    let Some(rig) = rig() else { return };
+    let Some(mut rig) = rig() else { return };
+    rig.timing = DEFAULT_TIMING;
     // The kernel's own clock would find every lease of this node valid.
     let node = node(&rig, "unshare --time --boottime 100000");
     let flows = SERVERS.map(|server| Flow::open(&rig, server));

@@ -20,6 +20,11 @@ pub(crate) const CLIENT: &str = "client";
 pub(crate) const SERVER: &str = "server";
 /// Namespace of all nodes, which communicate over its loopback interface.
 pub(crate) const NODES: &str = "nodes";
+/// Leases that outlast the pauses of a busy host. When one lapses, commands find no owner.
+const LONG_LEASES: &str = "timing = { heartbeat-ms = 30, election-min-ms = 500, \
+                           election-max-ms = 700, lease-ms = 400 }";
+/// For tests of leases and of failovers.
+pub(crate) const DEFAULT_TIMING: &str = "";
 
 static RIGS: AtomicU32 = AtomicU32::new(0);
 
@@ -36,6 +41,8 @@ pub(crate) struct Rig {
     pub(crate) remote: &'static str,
     /// Number of packet threads of each node.
     pub(crate) pipes: usize,
+    /// The nodes' line with `timing`.
+    pub(crate) timing: &'static str,
     pub(crate) directory: tempfile::TempDir,
 }
 
@@ -83,7 +90,7 @@ impl Rig {
         remove_orphans();
         let prefix = format!("{PREFIX}{}-{number}-", std::process::id());
         let directory = tempfile::tempdir().unwrap();
-        let rig = Self { prefix, remote: "read", pipes: 1, directory };
+        let rig = Self { prefix, remote: "read", pipes: 1, timing: LONG_LEASES, directory };
         for host in [CLIENT, SERVER, NODES] {
             expect(Command::new("ip").args(["netns", "add", &rig.name(host)]));
             rig.run(host, "ip link set lo up");
@@ -192,10 +199,11 @@ impl Rig {
 
     /// Writes the configuration of a node with this kind of port, and returns its command.
     pub(crate) fn configure(&self, node: usize, kind: &str, start: &str) -> String {
-        let Self { remote, pipes, .. } = self;
+        let Self { remote, pipes, timing, .. } = self;
         let rest = format!(
             r#"
             pipes = {pipes}
+            {timing}
             [router.inside]
             addresses = ["10.0.0.1/24", "2001:db8:1::1/64"]
             [router.outside]
