@@ -7,6 +7,7 @@
 //! **Invariant:** Cluster, baseline and simulator run the same pipe. Only the implementation of
 //! [`StateAccess`] differs. A pipe is generic over it, so the packet path makes no indirect calls.
 
+use nearstate_store::large::{LargeAnswer, LargeEdit, LargeRequest};
 use nearstate_store::link::Undecided;
 use nearstate_store::{
     Entry, Key, KeyHash, Outcome, ShardId, SlotId, Spot, Tally, Time, Transaction,
@@ -178,6 +179,43 @@ pub trait StateAccess {
 
     /// Returns the next completion, if there is one.
     fn poll(&mut self, now: Time) -> Option<Completion>;
+
+    /// Sends a transaction with an edit of a large value, like [`StateAccess::submit`]. The
+    /// transaction must put the edit's key. An edit without steps is left out.
+    ///
+    /// # Errors
+    /// If too many requests or bytes are under way. The default has no large values.
+    fn submit_large(
+        &mut self,
+        _now: Time,
+        _token: Token,
+        _transaction: &Transaction,
+        _edit: &LargeEdit,
+    ) -> Result<(), QueueFull> {
+        Err(QueueFull)
+    }
+
+    /// Asks for an entry and parts of its large value. The answer has no lease, so the caller must
+    /// compare versions. Exactly one answer follows, but none after `QueueFull`.
+    ///
+    /// # Errors
+    /// If too many loads are under way. The default has no large values.
+    fn load_large(
+        &mut self,
+        _now: Time,
+        _token: Token,
+        _request: &LargeRequest,
+    ) -> Result<(), QueueFull> {
+        Err(QueueFull)
+    }
+
+    /// Returns the next answer to a load, if there is one. The answer is `None` if the load failed.
+    fn poll_large(&mut self, _now: Time) -> Option<(Token, Option<LargeAnswer>)> {
+        None
+    }
+
+    /// Takes back the memory of a used answer.
+    fn recycle_large(&mut self, _answer: LargeAnswer) {}
 
     /// Whether a completion will come without a ring of the doorbell, so that the thread must not
     /// sleep.

@@ -4,6 +4,7 @@
 //! batch        format 5, time_ms 8, notes 2, transactions 4, then each note and each transaction:
 //! note         key, age_ms v, packets v, bytes v
 //! transaction  client v, serial v, slot 2, conditions << 4 | writes 1, then each:
+//! edit         only if bit 7 of the counts is set, from level 2 on: as in `large_edit.rs`
 //! condition    kind 1, key, version 8 (only of kinds Version and Expired)
 //! write        kind 1, then its fields
 //! key          0..10: the key of that number in this transaction; else 0xf0 | form, and the key:
@@ -16,9 +17,12 @@
 //! fixed-size form. The size matters because every replica copies, checks and keeps each batch. The
 //! decoder returns a transaction or an error for any input, and checks counts before it uses them.
 
+use crate::byte_reader::ByteReader;
+use crate::consensus::LOGGED_PAYLOAD_BYTES_MAX;
 use crate::key::{
     ENDPOINT_V4, Endpoint, KEY_BYTES, KEY_ENDPOINT_A, KEY_ENDPOINT_B, Key, VALUE_BYTES, Value,
 };
+use crate::large_edit::{ENCODED_BYTES_MAX, EditView, LargeEdit};
 use crate::limits::{BATCH_BYTES_MAX, BATCH_TRANSACTIONS_MAX, SEEN_NOTES_MAX, TIME_MS_MAX};
 use crate::payload::PayloadError;
 use crate::tally::Tally;
@@ -41,6 +45,8 @@ const NEW_KEY: u8 = 0xf0;
 /// The first bytes of an endpoint that has an IPv4 address.
 const V4_HEAD: [u8; ENDPOINT_V4] = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff];
 const NO_FILL: u8 = 0xff;
+/// The bit in the counts of a transaction that has an edit of a large value.
+const HAS_EDIT: u8 = 0x80;
 
 /// The longest encoded transaction: two numbers, the slot, the counts, and the most conditions with
 /// a version and the most puts, each with a key of its own.
@@ -49,6 +55,10 @@ pub(crate) const TRANSACTION_BYTES_MAX: usize = 2 * 10
     + 1
     + CONDITIONS_MAX * (2 + KEY_BYTES + 8)
     + WRITES_MAX * (2 + KEY_BYTES + 1 + VALUE_BYTES + 2 + 5);
+
+/// The longest encoded transaction with an edit.
+pub(crate) const LARGE_TRANSACTION_BYTES_MAX: usize = TRANSACTION_BYTES_MAX + ENCODED_BYTES_MAX;
+const _: () = assert!(HEADER + LARGE_TRANSACTION_BYTES_MAX <= LOGGED_PAYLOAD_BYTES_MAX);
 
 type Keys = ArrayVec<Key, { CONDITIONS_MAX + WRITES_MAX }>;
 
@@ -135,6 +145,14 @@ pub fn encode_batch(batch: &Batch) -> Vec<u8> {
     out
 }
 
+/// Encodes a batch of transactions with their edits. The limits of [`encode_batch`] apply.
+#[must_use]
+pub fn encode_large_batch(time_ms: u64, transactions: &[(&Transaction, &LargeEdit)]) -> Vec<u8> {
+    let mut out = batch_header(time_ms, 0, transactions.len()).to_vec();
+    transactions.iter().for_each(|(one, edit)| encode_with_edit(one, Some(edit), &mut out));
+    out
+}
+
 /// Encodes the header of a batch. The stated numbers of notes and transactions must follow.
 pub(crate) fn batch_header(time_ms: u64, notes: usize, transactions: usize) -> [u8; HEADER] {
     let mut header = [FORMAT; HEADER];
@@ -161,12 +179,28 @@ pub(crate) fn stamp(payload: &mut [u8], time_ms: u64) {
 
 /// Appends one encoded transaction.
 pub(crate) fn encode_transaction(transaction: &Transaction, out: &mut Vec<u8>) {
+    encode_with_edit(transaction, None, out);
+}
+
+/// Appends one encoded transaction, with its edit if that has steps.
+pub(crate) fn encode_with_edit(
+    transaction: &Transaction,
+    edit: Option<&LargeEdit>,
+    out: &mut Vec<u8>,
+) {
     let Transaction { id, slot, conditions, writes } = transaction;
     let mut encoder = Encoder { out, keys: Keys::new() };
     encoder.number(id.client);
     encoder.number(id.serial);
     encoder.out.extend_from_slice(&slot.0.to_le_bytes());
-    encoder.out.push((conditions.len() << 4 | writes.len()) as u8);
+    let counts = (conditions.len() << 4 | writes.len()) as u8;
+    match edit.filter(|edit| !edit.is_empty()) {
+        None => encoder.out.push(counts),
+        Some(edit) => {
+            encoder.out.push(counts | HAS_EDIT);
+            edit.encode(encoder.out);
+        }
+    }
     conditions.iter().for_each(|condition| encoder.condition(condition));
     writes.iter().for_each(|write| encoder.write(write));
 }
@@ -343,11 +377,20 @@ impl<'a> BatchReader<'a> {
     }
 
     /// Reads the next transaction into `into`, after all notes were read. Returns `false` after the
-    /// last one.
+    /// last one. An edit of a large value is checked and skipped.
     ///
     /// # Errors
     /// If the bytes are not a valid transaction, or bytes follow the last one.
     pub fn read_into(&mut self, into: &mut Transaction) -> Result<bool, PayloadError> {
+        self.read_with_edit(into, &mut |_| {})
+    }
+
+    /// Reads like [`BatchReader::read_into`], and passes the transaction's edit to `found`.
+    pub(crate) fn read_with_edit(
+        &mut self,
+        into: &mut Transaction,
+        found: &mut dyn FnMut(EditView<'a>),
+    ) -> Result<bool, PayloadError> {
         assert!(self.notes == 0, "notes are read first");
         if self.left == 0 {
             let ends = self.rest.is_empty();
@@ -357,7 +400,10 @@ impl<'a> BatchReader<'a> {
         into.id = TransactionId { client: self.number()?, serial: self.number()? };
         into.slot = SlotId(u16::from_le_bytes(self.take()?));
         let [counts] = self.take()?;
-        let conditions = usize::from(counts >> 4);
+        if counts & HAS_EDIT != 0 {
+            self.edit(found)?;
+        }
+        let conditions = usize::from((counts & !HAS_EDIT) >> 4);
         let writes = usize::from(counts & 0xf);
         bounded(conditions, CONDITIONS_MAX)?;
         bounded(writes, WRITES_MAX)?;
@@ -384,6 +430,14 @@ impl<'a> BatchReader<'a> {
             }
         }
         Ok(into.len())
+    }
+
+    #[cold]
+    fn edit(&mut self, found: &mut dyn FnMut(EditView<'a>)) -> Result<(), Flaw> {
+        let mut reader = ByteReader(self.rest);
+        found(EditView::read(&mut reader)?);
+        self.rest = reader.0;
+        Ok(())
     }
 
     fn check_rest(mut self) -> Result<(), PayloadError> {
@@ -523,7 +577,7 @@ pub fn check_batch(payload: &[u8]) -> Result<(), PayloadError> {
     reader.check_rest()
 }
 
-/// Decodes a whole batch.
+/// Decodes a whole batch, without the edits of large values.
 ///
 /// # Errors
 /// Describes the error in the batch.

@@ -11,8 +11,10 @@ use thiserror::Error;
 pub(crate) const BEAT_MS: u64 = 12;
 /// Most nodes in one shard's group, voters and learners together.
 pub const GROUP_NODES_MAX: usize = 64;
-/// Largest payload of one log entry.
+/// Largest payload of a proposal, and of a log entry before level 2.
 pub const PAYLOAD_BYTES_MAX: usize = 256 << 10;
+/// Largest payload of one log entry. Only a transaction with the largest edits needs so much.
+pub(crate) const LOGGED_PAYLOAD_BYTES_MAX: usize = PAYLOAD_BYTES_MAX + (8 << 10);
 /// Largest snapshot that is taken or sent.
 pub const SNAPSHOT_BYTES_MAX: usize = 4 << 30;
 

@@ -10,6 +10,8 @@ pub mod flow;
 pub mod fnv;
 pub mod host;
 pub mod key;
+pub mod large;
+mod large_edit;
 pub mod limits;
 pub mod link;
 pub mod mutant;

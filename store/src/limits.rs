@@ -15,6 +15,9 @@ pub const BATCH_TRANSACTIONS_MAX: usize = 4096;
 /// Largest encoded batch, in bytes.
 pub const BATCH_BYTES_MAX: usize = 4 << 20;
 
+/// Most bytes of large values in one shard, whatever the quotas of its transactions allow.
+pub const LARGE_BYTES_MAX: u64 = 2 << 30;
+
 /// Outcomes remembered for each client. It limits how old a retry may be, and how many transactions
 /// a pipe may have in flight.
 pub const OUTCOMES_PER_CLIENT: usize = 4096;

@@ -11,6 +11,7 @@ mod disk_targets;
 mod engine;
 mod forward_targets;
 mod ftp_targets;
+mod large_targets;
 mod live_targets;
 mod node_targets;
 mod packet_targets;
@@ -46,6 +47,7 @@ targets! {
     presences: node_targets::PRESENCES;
     batches: store_targets::BATCHES;
     snapshots: store_targets::SNAPSHOTS;
+    large_loads: large_targets::LOADS;
     regions: store_targets::REGIONS;
     segments: disk_targets::SEGMENTS;
     snapshot_files: disk_targets::SNAPSHOT_FILES;

@@ -2,9 +2,9 @@
 //! process.
 
 use crate::engine::Target;
-use crate::seal;
+use crate::{large_targets, seal};
 use core::net::Ipv4Addr;
-use nearstate_store::flow::move_steps::{MoveEntry, MovedEntry, Piece, Step};
+use nearstate_store::flow::move_steps::{LargePiece, MoveEntry, MovedEntry, Piece, Step};
 use nearstate_store::flow::pool_change::{decode_pools, encode_pools};
 use nearstate_store::flow::{FlowMachine, FlowMachineConfig};
 use nearstate_store::pools::PortRun;
@@ -24,7 +24,7 @@ type Samples = Vec<(&'static str, Vec<u8>)>;
 const CAPACITY: u32 = 64;
 const IDENTITY: RegionIdentity = RegionIdentity { cluster: 1, shard: ShardId(1) };
 
-fn key(number: u16) -> Key {
+pub(crate) fn key(number: u16) -> Key {
     let ends = (Endpoint::v4([10, 0, 0, 1], number), Endpoint::v4([192, 0, 2, 1], 53));
     Key::new(3, 17, TenantId(0), ends)
 }
@@ -100,6 +100,8 @@ fn batch_samples() -> Samples {
         ("move-drop", step(2, Step::Drop { keys: vec![key(2)], is_last: true })),
         ("move-unseal", step(2, Step::Unseal { slot: GOES })),
         ("move-give-up", step(1, Step::GiveUp { slot: COMES })),
+        ("large-edit", large_targets::batch_with_edit(GOES)),
+        ("move-large", large_targets::piece(COMES)),
         ("pools", encode_pools(&pools())),
         ("pool-tables", encode_pools(&pools_with_a_table())),
     ]
@@ -132,6 +134,8 @@ fn read_batch(bytes: &[u8]) -> bool {
     }
     if let Ok(entry) = MoveEntry::decode(bytes) {
         assert_eq!(MoveEntry::decode(&entry.encode()), Ok(entry));
+    } else if let Ok(piece) = LargePiece::decode(bytes) {
+        assert_eq!(piece.encode(), bytes);
     } else if let Ok((_, pools)) = decode_pools(bytes) {
         assert_eq!(decode_pools(&encode_pools(&pools)), Ok((0, pools)));
     } else {
@@ -141,10 +145,16 @@ fn read_batch(bytes: &[u8]) -> bool {
     let begin = MoveEntry::new(1, Step::Begin { attempt: 1, slot: COMES }).encode();
     let seal = MoveEntry::new(2, Step::Seal { slot: GOES, to: ShardId(3) }).encode();
     let writes = encode_batch(&batch());
+    let moved = MovedEntry { key: key(5), value: Value::ZERO, version: Version(1), ttl_s: 0 };
+    let piece = Piece { mutations: 1, entries: vec![moved], ..Piece::default() };
+    let piece = MoveEntry::new(1, Step::Piece { attempt: 1, place: 0, piece }).encode();
+    // A piece of large values follows the piece with its entries.
+    let second = if LargePiece::decode(bytes).is_ok() { &piece[..] } else { &[] };
     for first in [&begin, &seal] {
         let mut machine = machine_without(COMES);
         // Applies steps of two moves in any order, also steps that drop half a slot.
-        let entries = [&writes[..], first, bytes, &begin, &seal, bytes, &writes];
+        let entries = [&writes[..], first, second, bytes, &begin, &seal, bytes, &writes];
+        let entries = entries.into_iter().filter(|entry| !entry.is_empty());
         for (index, entry) in (1..).map(LogIndex).zip(entries) {
             machine.apply(index, entry);
             let mut other = machine_without(COMES);
@@ -172,7 +182,15 @@ fn snapshot_samples() -> Samples {
     machine.apply(LogIndex(2), &encode_pools(&pools()));
     let pools = machine.snapshot();
     machine.apply(LogIndex(3), &encode_pools(&pools_with_a_table()));
-    vec![("empty", empty), ("five", five), ("pools", pools), ("pool-tables", machine.snapshot())]
+    let tables = machine.snapshot();
+    machine.apply(LogIndex(4), &large_targets::batch_with_edit(GOES));
+    vec![
+        ("empty", empty),
+        ("five", five),
+        ("pools", pools),
+        ("pool-tables", tables),
+        ("large", machine.snapshot()),
+    ]
 }
 
 fn read_snapshot(bytes: &[u8]) -> bool {

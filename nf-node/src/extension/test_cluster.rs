@@ -15,6 +15,7 @@ use crate::tail::TailSize;
 use crate::verdict::DropReason;
 use core::cell::RefCell;
 use nearstate_placement::Side;
+use nearstate_store::large::{LargeAnswer, LargeEdit, LargeRequest};
 use nearstate_store::{Entry, Key, KeyHash, SlotId, Spot, TableScan, Tally, Time, Transaction};
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -81,8 +82,9 @@ impl TestCluster {
         let client = self.starts;
         let settings =
             PipeSettings { client, parked_max: PARKED_MAX, seed: client, shortcuts: 1024 };
-        let (answers, waiting) = Default::default();
-        let link = Link { store: self.store.clone(), is_far: node == FAR_NODE, answers, waiting };
+        let (answers, waiting, loads) = Default::default();
+        let link =
+            Link { store: self.store.clone(), is_far: node == FAR_NODE, answers, waiting, loads };
         Pipe::new(self.chain.clone(), link, settings)
     }
 
@@ -246,7 +248,8 @@ struct Link {
     store: Rc<RefCell<Baseline>>,
     is_far: bool,
     answers: VecDeque<Completion>,
-    waiting: VecDeque<(Token, Transaction)>,
+    waiting: VecDeque<(Token, Transaction, Option<LargeEdit>)>,
+    loads: VecDeque<(Token, LargeRequest)>,
 }
 
 impl Link {
@@ -311,15 +314,50 @@ impl StateAccess for Link {
     }
 
     fn submit(&mut self, _: Time, token: Token, changes: &Transaction) -> Result<(), QueueFull> {
-        self.waiting.push_back((token, changes.clone()));
+        self.waiting.push_back((token, changes.clone(), None));
         Ok(())
+    }
+
+    fn submit_large(
+        &mut self,
+        _: Time,
+        token: Token,
+        transaction: &Transaction,
+        edit: &LargeEdit,
+    ) -> Result<(), QueueFull> {
+        self.waiting.push_back((token, transaction.clone(), Some(edit.clone())));
+        Ok(())
+    }
+
+    fn load_large(
+        &mut self,
+        _: Time,
+        token: Token,
+        request: &LargeRequest,
+    ) -> Result<(), QueueFull> {
+        self.loads.push_back((token, request.clone()));
+        Ok(())
+    }
+
+    fn poll_large(&mut self, now: Time) -> Option<(Token, Option<LargeAnswer>)> {
+        let (token, request) = self.loads.pop_front()?;
+        let mut store = self.store.borrow_mut();
+        store.load_large(now, token, &request).ok()?;
+        store.poll_large(now)
+    }
+
+    fn recycle_large(&mut self, answer: LargeAnswer) {
+        self.store.borrow_mut().recycle_large(answer);
     }
 
     fn poll(&mut self, now: Time) -> Option<Completion> {
         self.answers.pop_front().or_else(|| {
-            let (token, changes) = self.waiting.pop_front()?;
+            let (token, changes, edit) = self.waiting.pop_front()?;
             let mut store = self.store.borrow_mut();
-            store.submit(now, token, &changes).ok()?;
+            match edit {
+                Some(edit) => store.submit_large(now, token, &changes, &edit).ok()?,
+                None => store.submit(now, token, &changes).ok()?,
+            }
             store.poll(now)
         })
     }

@@ -12,6 +12,7 @@ use crate::nf::entry_rules::FunctionRules;
 use crate::state_access::{Access, Completion, QueueFull, ReadAnswer, StateAccess, Token};
 use nearstate_store::flow::upkeep::{Upkeep, UpkeepClock};
 use nearstate_store::flow::{FlowMachine, FlowMachineConfig};
+use nearstate_store::large::{LargeAnswer, LargeEdit, LargeRequest};
 use nearstate_store::slot_set::SlotSet;
 use nearstate_store::table::lifetimes::MARK_NS;
 use nearstate_store::transaction::Batch;
@@ -26,6 +27,8 @@ use thiserror::Error;
 
 /// Most upkeep steps in one call.
 const UPKEEP_PIECES: u32 = 4;
+/// Most answers to loads that wait for a poll.
+const LOADS_MAX: usize = 256;
 /// Client number of expiries. Pipes have other numbers.
 const EXPIRY_CLIENT: u64 = u64::MAX;
 const IDENTITY: RegionIdentity = RegionIdentity { cluster: 0, shard: ShardId(1) };
@@ -65,6 +68,9 @@ pub struct Baseline {
     waiting: Vec<Transaction>,
     tokens: Vec<Token>,
     outcomes: VecDeque<(Token, Outcome)>,
+    loaded: VecDeque<(Token, Option<LargeAnswer>)>,
+    /// Used answers, as buffers for the next ones.
+    used: Vec<LargeAnswer>,
     transactions: u64,
     upkeep: Upkeep,
     next_upkeep: Time,
@@ -112,6 +118,8 @@ impl Baseline {
             waiting: vec![Transaction::default(); config.pending_max],
             tokens: Vec::with_capacity(config.pending_max),
             outcomes: VecDeque::with_capacity(config.pending_max),
+            loaded: VecDeque::with_capacity(LOADS_MAX),
+            used: Vec::with_capacity(LOADS_MAX),
             transactions: 0,
             upkeep: Upkeep::new(),
             next_upkeep: Time(0),
@@ -258,6 +266,51 @@ impl StateAccess for Baseline {
         self.waiting[at].copy_from(transaction);
         self.tokens.push(token);
         Ok(())
+    }
+
+    fn submit_large(
+        &mut self,
+        now: Time,
+        token: Token,
+        transaction: &Transaction,
+        edit: &LargeEdit,
+    ) -> Result<(), QueueFull> {
+        if self.tokens.len() + self.outcomes.len() >= self.waiting.len() {
+            return Err(QueueFull);
+        }
+        // Deciding at once saves a copy of the edit. Earlier transactions come first.
+        self.decide(now);
+        self.transactions += 1;
+        let index = LogIndex(self.transactions);
+        let outcome = self.machine.apply_large(index, now.as_ms(), transaction, edit);
+        self.outcomes.push_back((token, outcome));
+        Ok(())
+    }
+
+    fn load_large(
+        &mut self,
+        _: Time,
+        token: Token,
+        request: &LargeRequest,
+    ) -> Result<(), QueueFull> {
+        if self.loaded.len() >= LOADS_MAX {
+            return Err(QueueFull);
+        }
+        let mut answer = self.used.pop().unwrap_or_default();
+        let is_loaded = self.machine.load_large(request, &mut answer);
+        self.loaded.push_back((token, is_loaded.then_some(answer)));
+        Ok(())
+    }
+
+    #[inline]
+    fn poll_large(&mut self, _: Time) -> Option<(Token, Option<LargeAnswer>)> {
+        self.loaded.pop_front()
+    }
+
+    fn recycle_large(&mut self, answer: LargeAnswer) {
+        if self.used.len() < LOADS_MAX {
+            self.used.push(answer);
+        }
     }
 
     #[inline]

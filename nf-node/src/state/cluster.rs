@@ -10,6 +10,7 @@
 use super::remote_choice::{RemoteChoice, Way};
 use super::usual_shard::UsualShard;
 use crate::state_access::{Access, Completion, QueueFull, Reach, ReadAnswer, StateAccess, Token};
+use nearstate_store::large::{LargeAnswer, LargeEdit, LargeRequest};
 use nearstate_store::link::PipeLink;
 use nearstate_store::link::owner_reads::{AnsweredBy, OwnerReads};
 use nearstate_store::link::remote_read::{
@@ -305,6 +306,38 @@ impl StateAccess for ClusterAccess {
         self.link
             .submit(token.0, shard, transaction, now.plus_ms(STORE_PATIENCE_MS))
             .map_err(|_| QueueFull)
+    }
+
+    fn submit_large(
+        &mut self,
+        now: Time,
+        token: Token,
+        transaction: &Transaction,
+        edit: &LargeEdit,
+    ) -> Result<(), QueueFull> {
+        let shard = self.shard_of(transaction.slot);
+        let deadline = now.plus_ms(STORE_PATIENCE_MS);
+        self.link.submit_large(token.0, shard, transaction, edit, deadline).map_err(|_| QueueFull)
+    }
+
+    fn load_large(
+        &mut self,
+        now: Time,
+        token: Token,
+        request: &LargeRequest,
+    ) -> Result<(), QueueFull> {
+        let shard = self.shard_of(request.slot());
+        let deadline = now.plus_ms(STORE_PATIENCE_MS);
+        self.link.load_large(token.0, shard, request, deadline).map_err(|_| QueueFull)
+    }
+
+    #[inline]
+    fn poll_large(&mut self, _: Time) -> Option<(Token, Option<LargeAnswer>)> {
+        self.link.poll_large().map(|(token, answer)| (Token(token), answer))
+    }
+
+    fn recycle_large(&mut self, answer: LargeAnswer) {
+        self.link.recycle_large(answer);
     }
 
     fn poll(&mut self, now: Time) -> Option<Completion> {

@@ -6,7 +6,7 @@ use core::net::Ipv4Addr;
 use nearstate_store::batch::BatchReader;
 use nearstate_store::flow::machine::{PayloadError, SnapshotBegun, SnapshotError};
 use nearstate_store::flow::move_board::MoveBoard;
-use nearstate_store::flow::move_steps::{TakeOut, TakenOut};
+use nearstate_store::flow::move_steps::{LargeTakenOut, TakeOut, TakenOut};
 use nearstate_store::flow::upkeep::{Ending, PoolPort, SoftTerms, Upkeep, UpkeepClock};
 use nearstate_store::{
     Condition, Entry, EntryRules, FlowMachine, FlowMachineConfig, Key, LogIndex, Machine, Outcome,
@@ -210,6 +210,10 @@ impl Machine for RecordingMachine {
 
     fn take_out(&mut self, ask: TakeOut) -> TakenOut {
         self.inner.take_out(ask)
+    }
+
+    fn take_out_large(&mut self) -> LargeTakenOut {
+        self.inner.take_out_large()
     }
 
     fn moves(&self) -> Arc<MoveBoard> {

@@ -19,7 +19,7 @@
 //! Decoding any bytes returns a value or an error, and allocates no more memory than the input has.
 
 use crate::byte_reader::ByteReader;
-use crate::consensus::{GROUP_NODES_MAX, PAYLOAD_BYTES_MAX};
+use crate::consensus::{GROUP_NODES_MAX, LOGGED_PAYLOAD_BYTES_MAX};
 use crate::net::messages::{Ballot, Members, Position};
 use crate::types::{NodeId, ShardId};
 use rkyv::util::AlignedVec;
@@ -35,7 +35,7 @@ pub(crate) const RECORD_HEAD: usize = 25;
 /// Records start at multiples of this number of bytes.
 pub(crate) const ALIGNMENT: usize = 8;
 /// Longest body of a record: a payload and its position.
-pub(crate) const BODY_BYTES_MAX: usize = PAYLOAD_BYTES_MAX + 64;
+pub(crate) const BODY_BYTES_MAX: usize = LOGGED_PAYLOAD_BYTES_MAX + 64;
 
 const _: () = assert!(3 * (1 + 8 * GROUP_NODES_MAX) + 32 < BODY_BYTES_MAX);
 

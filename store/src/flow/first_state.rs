@@ -10,10 +10,12 @@
 //! **Invariant:** Each slot of the shard comes from exactly one copy. Test:
 //! `shards_of_another_cluster_become_any_number_of_new_ones`.
 
+use super::large_values::large_bytes_max;
 use super::machine::SnapshotError;
 use super::moves::MoveState;
-use super::snapshot_format::{self, Meta};
+use super::snapshot_format::{self, Meta, Sections};
 use crate::byte_reader::ByteReader;
+use crate::large::area::LargeArea;
 use crate::limits::TIME_MS_MAX;
 use crate::pools::SlotPool;
 use crate::pools::pool_set::PoolSet;
@@ -37,7 +39,7 @@ impl CopyFacts {
     /// # Errors
     /// If the copy is damaged or of another version.
     pub fn read(copy: &[u8]) -> Result<Self, SnapshotError> {
-        let ([meta, entries, ..], _) = snapshot_format::split_sections(copy)?;
+        let [meta, entries, ..] = snapshot_format::split_sections(copy)?.fixed;
         let slots = snapshot_format::read_meta(meta)?.slots;
         // The table may also contain entries of a slot that has just moved.
         let held = snapshot_format::read_entries(entries)?
@@ -63,6 +65,9 @@ pub struct FirstState {
     entry_count: u64,
     pools: Vec<u8>,
     pool_count: u32,
+    /// The section with the large values, and the bytes that they count for.
+    large: Vec<u8>,
+    large_cost: u64,
 }
 
 impl FirstState {
@@ -81,6 +86,8 @@ impl FirstState {
             entry_count: 0,
             pools: Vec::new(),
             pool_count: 0,
+            large: Vec::new(),
+            large_cost: 0,
         }
     }
 
@@ -95,7 +102,9 @@ impl FirstState {
     /// # Errors
     /// If the copy is damaged, of another version, or contains a slot that was added before.
     pub fn add(&mut self, copy: &[u8]) -> Result<(), SnapshotError> {
-        let ([meta, entries, pools, ..], specs) = snapshot_format::split_sections(copy)?;
+        let Sections { fixed: [meta, entries, pools, ..], specs, large } =
+            snapshot_format::split_sections(copy)?;
+        let large = LargeArea::read(large)?;
         let theirs = snapshot_format::read_meta(meta)?;
         if theirs.slots.slot_count() != self.meta.slots.slot_count() {
             return Err("made for another number of slots".into());
@@ -114,6 +123,11 @@ impl FirstState {
             let life = Life::new(ttl_s, self.meta.time_ms);
             snapshot_format::write_entry(&mut self.entries, &key, &entry, life);
             self.entry_count += 1;
+            large.write_value(&key, &mut self.large);
+            self.large_cost += large.get(&key).map_or(0, |value| value.runs.cost());
+        }
+        if self.large_cost > large_bytes_max(self.entries_max) {
+            return Err("more large values than one shard can have: use more shards".into());
         }
         let specs = snapshot_format::read_specs(specs, &self.founding, theirs.slots.slot_count())?;
         self.add_pools(pools, specs.pools(), theirs.time_ms, &taken)?;
@@ -177,8 +191,10 @@ impl FirstState {
             specs.write(&mut content);
             sections.push(content);
         }
+        let has_large = !self.large.is_empty();
+        sections.extend(has_large.then_some(self.large));
         let mut out = Vec::with_capacity(sections.iter().map(Vec::len).sum::<usize>() + 128);
-        snapshot_format::write_head(&mut out, &specs);
+        snapshot_format::write_head(&mut out, &specs, has_large);
         for (number, section) in (1..).zip(sections) {
             snapshot_format::write_section(&mut out, number, &section);
         }

@@ -7,7 +7,7 @@
 //! `three_stores_elect_an_owner_and_commit_through_any_node`.
 
 use super::move_board::MoveBoard;
-use super::move_steps::{TakeOut, TakenOut};
+use super::move_steps::{LargeTakenOut, TakeOut, TakenOut};
 use super::pool_check::{PoolLeak, PoolReport};
 use super::pool_use::PoolUsage;
 use super::upkeep::{EntryTimer, Expiry, Upkeep, UpkeepClock};
@@ -139,6 +139,11 @@ pub trait Machine: Send + 'static {
     fn take_out(&mut self, ask: TakeOut) -> TakenOut {
         let _ = ask;
         TakenOut::Lost
+    }
+
+    /// Returns the next large values of the entries that [`Machine::take_out`] has returned.
+    fn take_out_large(&mut self) -> LargeTakenOut {
+        LargeTakenOut::Lost
     }
 
     /// The place where the machine publishes its part in moves. It stays empty for a machine

@@ -20,6 +20,7 @@ mod drained_ports;
 mod dry_run;
 pub(crate) mod expiry;
 pub mod first_state;
+mod large_values;
 pub mod machine;
 pub mod move_board;
 pub mod move_steps;
@@ -37,6 +38,8 @@ mod state_hash;
 pub mod upkeep;
 
 use crate::batch::{BatchReader, check_batch};
+use crate::large::area::LargeArea;
+use crate::large_edit::EditView;
 use crate::limits::POOLS_MAX;
 use crate::mutant::{self, Mutant};
 use crate::pools::block_journal::{BlockJournal, BlockRecord, BlockShare};
@@ -57,6 +60,7 @@ use machine::{Machine, PayloadError, Reply, SnapshotBegun, SnapshotError};
 use move_board::MoveBoard;
 use move_steps::{MoveEntry, TakeOut, TakenOut};
 use moves::MoveState;
+use moves::large::{LargePiece, LargeTakenOut};
 use outcome_memory::{OutcomeMemory, Recall};
 use plan::{Change, Plan, Planned};
 use snapshot::SnapshotInProgress;
@@ -117,10 +121,11 @@ impl FlowMachineStats {
     }
 }
 
-/// The state of a flow shard: entries, pools and outcomes.
+/// The state of a flow shard: entries, large values, pools and outcomes.
 #[derive(Debug)]
 pub struct FlowMachine {
     pub(crate) table: Table,
+    pub(crate) large: LargeArea,
     pub(crate) slots: SlotSet,
     /// The pools and the largest number of entries. The log changes them.
     pub(crate) specs: PoolSet,
@@ -164,6 +169,7 @@ impl FlowMachine {
         moves.publish_pools(0, table.capacity());
         Self {
             table,
+            large: LargeArea::default(),
             slots,
             resting: founding.pools().iter().map(|_| VecDeque::new()).collect(),
             specs: founding.clone(),
@@ -235,7 +241,7 @@ impl FlowMachine {
         transaction: &Transaction,
     ) -> Outcome {
         self.advance_time(time_ms);
-        self.transact(index, transaction)
+        self.transact(index, transaction, None)
     }
 
     /// Decides several transactions at consecutive indexes, like [`FlowMachine::apply_one`].
@@ -252,7 +258,7 @@ impl FlowMachine {
         for group in transactions.chunks(GROUP) {
             self.prefetch(group);
             for transaction in group {
-                give(self.transact(index, transaction));
+                give(self.transact(index, transaction, None));
                 index = LogIndex(index.0 + 1);
             }
         }
@@ -299,7 +305,38 @@ impl FlowMachine {
         self.journal.push(record);
     }
 
-    fn transact(&mut self, index: LogIndex, transaction: &Transaction) -> Outcome {
+    /// Decides the transactions of a checked batch.
+    fn transact_all(&mut self, index: LogIndex, mut reader: BatchReader<'_>) -> Vec<Outcome> {
+        let mut outcomes = Vec::with_capacity(reader.left());
+        let mut buffer = core::mem::take(&mut self.group);
+        buffer.resize_with(GROUP, Transaction::default);
+        // The edits of a group, with the positions of their transactions.
+        let mut edits = arrayvec::ArrayVec::<_, GROUP>::new();
+        while reader.left() > 0 {
+            let group = &mut buffer[..reader.left().min(GROUP)];
+            for (at, place) in group.iter_mut().enumerate() {
+                let read = reader.read_with_edit(place, &mut |edit| edits.push((at, edit)));
+                read.expect("the payload was checked");
+            }
+            self.prefetch(group);
+            let mut from = 0;
+            for (at, edit) in edits.drain(..) {
+                outcomes.extend(group[from..at].iter().map(|it| self.transact(index, it, None)));
+                outcomes.push(self.transact(index, &group[at], Some(&edit)));
+                from = at + 1;
+            }
+            outcomes.extend(group[from..].iter().map(|it| self.transact(index, it, None)));
+        }
+        self.group = buffer;
+        outcomes
+    }
+
+    fn transact(
+        &mut self,
+        index: LogIndex,
+        transaction: &Transaction,
+        edit: Option<&EditView<'_>>,
+    ) -> Outcome {
         if transaction.id.serial == 0 {
             self.stats.refused += 1;
             return Outcome::Refused(Refusal::Malformed);
@@ -315,7 +352,7 @@ impl FlowMachine {
             }
             Recall::New => {}
         }
-        let outcome = self.decide(index, transaction);
+        let outcome = self.decide(index, transaction, edit);
         match outcome {
             Outcome::Committed(_) => self.stats.committed += 1,
             Outcome::ConditionFailed(_) => self.stats.condition_failed += 1,
@@ -331,7 +368,12 @@ impl FlowMachine {
         outcome
     }
 
-    fn decide(&mut self, index: LogIndex, transaction: &Transaction) -> Outcome {
+    fn decide(
+        &mut self,
+        index: LogIndex,
+        transaction: &Transaction,
+        edit: Option<&EditView<'_>>,
+    ) -> Outcome {
         if let Some(to) = self.moving.moving_to(transaction.slot) {
             return Outcome::Elsewhere(to);
         }
@@ -358,10 +400,14 @@ impl FlowMachine {
                 return Outcome::ConditionFailed(number);
             }
         }
+        if let Some(Err(refusal)) = edit.map(|edit| self.admit_edit(transaction, edit)) {
+            return Outcome::Refused(refusal);
+        }
         let mut plan = Plan::default();
         match self.plan(transaction, &mut plan) {
             Ok(()) => {
                 self.execute(transaction.slot, &mut plan);
+                self.change_large(transaction, &plan, edit);
                 self.stats.expired += u64::from(is_expiry);
                 Outcome::Committed(index)
             }
@@ -431,6 +477,9 @@ impl Machine for FlowMachine {
         if pool_change::is_pool_change(payload) {
             return pool_change::decode_pools(payload).map(drop);
         }
+        if LargePiece::is_one(payload) {
+            return LargePiece::decode(payload).map(drop);
+        }
         check_batch(payload)
     }
 
@@ -448,23 +497,20 @@ impl Machine for FlowMachine {
             self.advance_time(time_ms);
             return Reply::System(self.change_pools(pools).encode());
         }
+        if LargePiece::is_one(payload) {
+            let piece = LargePiece::decode(payload).expect("the payload was checked");
+            self.advance_time(piece.time_ms);
+            let reply = self.import_large(&piece);
+            self.publish_moves();
+            return Reply::System(reply.encode());
+        }
         let mut reader = BatchReader::new(payload).expect("the payload was checked");
         self.advance_time(reader.time_ms());
         while let Some(note) = reader.read_note().expect("the payload was checked") {
             self.note_seen(note);
         }
-        let mut outcomes = Vec::with_capacity(reader.left());
-        let mut group = core::mem::take(&mut self.group);
-        group.resize_with(GROUP, Transaction::default);
-        loop {
-            let read = reader.read_group(&mut group).expect("the payload was checked");
-            if read == 0 {
-                break;
-            }
-            self.prefetch(&group[..read]);
-            outcomes.extend(group[..read].iter().map(|asked| self.transact(index, asked)));
-        }
-        self.group = group;
+        let outcomes = self.transact_all(index, reader);
+        self.moves.publish_large_bytes(self.large.cost());
         Reply::Outcomes(outcomes.into())
     }
 
@@ -473,7 +519,7 @@ impl Machine for FlowMachine {
     }
 
     fn snapshot_bytes(&self) -> usize {
-        snapshot_format::entries_bytes(self.table.len())
+        snapshot_format::entries_bytes(self.table.len()) + self.large.section_bytes()
     }
 
     fn begin_snapshot(&mut self) -> SnapshotBegun {
@@ -494,6 +540,10 @@ impl Machine for FlowMachine {
 
     fn take_out(&mut self, ask: TakeOut) -> TakenOut {
         self.export_slot(ask)
+    }
+
+    fn take_out_large(&mut self) -> LargeTakenOut {
+        self.export_large()
     }
 
     fn moves(&self) -> Arc<MoveBoard> {

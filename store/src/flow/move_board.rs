@@ -6,7 +6,7 @@
 //! all decisions.
 
 use crate::types::SlotId;
-use core::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use core::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use tokio::sync::Notify;
 
 /// The slot that moves to this shard, and the move that has sealed a slot here.
@@ -20,6 +20,10 @@ pub struct MoveBoard {
     pools: AtomicU64,
     /// The largest number of entries.
     entries_max: AtomicU32,
+    /// The bytes that all large values count for.
+    large_bytes: AtomicU64,
+    /// Whether the entries that were last taken out of the machine have large values to follow.
+    is_large_due: AtomicBool,
     changed: Notify,
 }
 
@@ -42,6 +46,22 @@ impl MoveBoard {
     pub(crate) fn publish_pools(&self, version: u64, entries_max: u32) {
         self.entries_max.store(entries_max, Ordering::SeqCst);
         self.pools.store(version, Ordering::SeqCst);
+    }
+
+    pub(crate) fn publish_large_bytes(&self, bytes: u64) {
+        self.large_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn large_bytes(&self) -> u64 {
+        self.large_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn publish_large_due(&self, is_due: bool) {
+        self.is_large_due.store(is_due, Ordering::SeqCst);
+    }
+
+    pub(crate) fn is_large_due(&self) -> bool {
+        self.is_large_due.load(Ordering::SeqCst)
     }
 
     /// The largest number of entries of the shard.

@@ -27,6 +27,7 @@
 //! decoder is bounded and returns a step or an error for any input.
 
 use super::machine::PayloadError;
+pub use super::moves::large::{LargePiece, LargeTakenOut};
 use super::snapshot_format::{read_outcome, write_outcome};
 use crate::Entry;
 use crate::batch::{self, STAMP_AT, check_time};

@@ -27,6 +27,8 @@
 //! A replica can also record the changes of a slot while it copies the slot ([`Watch`]). This
 //! record is not replicated.
 
+pub(super) mod large;
+
 use super::FlowMachine;
 use super::move_steps::{
     GIVE_UP_MAX, MoveEntry, MoveReply, MovedEntry, Obstacle, PIECE_KEYS_MAX, PIECE_OUTCOMES_MAX,
@@ -83,6 +85,7 @@ struct Watch {
     is_lost: bool,
     /// Entries found by the scan that do not fill a piece yet.
     found: Vec<MovedEntry>,
+    large: large::DueValues,
 }
 
 /// The moves that a machine takes part in.
@@ -133,6 +136,12 @@ impl MoveState {
     pub(crate) fn is_in_transit(&self, slot: SlotId) -> bool {
         self.moving_to(slot).is_some()
             || self.coming.as_ref().is_some_and(|coming| coming.slot == slot)
+    }
+
+    /// Whether a slot that moves from or to this shard is readable here.
+    pub(crate) fn is_read(&self, slot: SlotId) -> bool {
+        self.out.is_some_and(|out| out.slot == slot && out.is_read)
+            || self.coming.as_ref().is_some_and(|coming| coming.slot == slot && coming.is_read)
     }
 
     /// Whether the changes of a slot are being recorded.
@@ -187,7 +196,9 @@ impl FlowMachine {
         }
         match step {
             Step::Begin { attempt, slot } => self.begin_import(number, attempt, slot),
-            Step::Piece { attempt, place, piece } => self.import(number, attempt, place, &piece),
+            Step::Piece { attempt, place, piece } => {
+                self.import(number, attempt, place, |it, coming| it.import_piece(coming, &piece))
+            }
             Step::Show { attempt, pieces, last } => self.show_slot(number, attempt, pieces, &last),
             Step::Adopt { attempt } => self.adopt(number, attempt),
             Step::GiveUp { .. } => self.give_up(number),
@@ -240,7 +251,14 @@ impl FlowMachine {
         MoveReply::Done
     }
 
-    fn import(&mut self, number: u64, attempt: u64, place: u32, piece: &Piece) -> MoveReply {
+    /// Calls `import` if the piece at this place is the next one.
+    fn import(
+        &mut self,
+        number: u64,
+        attempt: u64,
+        place: u32,
+        import: impl FnOnce(&mut Self, &mut Incoming) -> MoveReply,
+    ) -> MoveReply {
         let Some(mut coming) = self.moving.coming.take() else { return MoveReply::OtherAttempt };
         let reply = if coming.number != number || coming.attempt != attempt || place > coming.pieces
         {
@@ -252,7 +270,7 @@ impl FlowMachine {
             // No piece can follow the last one.
             MoveReply::OtherAttempt
         } else {
-            self.import_piece(&mut coming, piece)
+            import(self, &mut coming)
         };
         self.moving.coming = Some(coming);
         reply
@@ -281,7 +299,7 @@ impl FlowMachine {
         }
         for key in &piece.removed {
             if coming.keys.remove(key) {
-                self.table.remove(key);
+                self.remove_moved(key);
             }
         }
         let forgets = mutant::is(Mutant::MovesEntriesOnly);
@@ -392,7 +410,7 @@ impl FlowMachine {
         coming.attempt = 0;
         for _ in 0..GIVE_UP_MAX {
             let Some(key) = coming.keys.pop_first() else { break };
-            self.table.remove(&key);
+            self.remove_moved(&key);
         }
         coming.keys.is_empty()
     }
@@ -439,7 +457,7 @@ impl FlowMachine {
         let Some(out) = self.moving.out.filter(ours) else { return MoveReply::OutOfTurn };
         for key in keys {
             if self.table.get(key).is_some_and(|entry| entry.slot == out.slot) {
-                self.table.remove(key);
+                self.remove_moved(key);
             }
         }
         // The caller learns that it has missed some entries.
@@ -493,6 +511,7 @@ impl FlowMachine {
     pub(crate) fn publish_moves(&self) {
         let coming = self.moving.coming.as_ref().map(|coming| coming.slot);
         self.moves.publish(coming, self.moving.out.map(|out| out.number));
+        self.moves.publish_large_bytes(self.large.cost());
     }
 
     /// Returns a part of a slot; see [`super::machine::Machine::take_out`].
@@ -500,10 +519,8 @@ impl FlowMachine {
         match ask {
             TakeOut::Watch(slot) => {
                 let outcomes = self.memory.of_slot(slot).collect();
-                let changed = BTreeSet::new();
-                let is_lost = false;
-                let found = Vec::new();
-                self.moving.watch = Some(Watch { slot, changed, outcomes, is_lost, found });
+                let (changed, is_lost, found, large) = Default::default();
+                self.moving.watch = Some(Watch { slot, changed, outcomes, is_lost, found, large });
                 self.table.begin_scan(slot);
                 TakenOut::Watching
             }
@@ -551,6 +568,7 @@ impl FlowMachine {
                 }
             }
         }
+        self.moves.publish_large_due(watch.large.follow(&piece.entries, &self.large));
         let outcomes = watch.outcomes.len().min(PIECE_OUTCOMES_MAX);
         piece.outcomes.extend(watch.outcomes.drain(..outcomes));
         let is_all = is_scanned && watch.changed.is_empty() && watch.outcomes.is_empty();

@@ -9,11 +9,12 @@
 
 use super::machine::SnapshotError;
 use super::moves::MoveState;
-use super::snapshot_format::{self, Meta, Section};
+use super::snapshot_format::{self, Meta, Section, Sections};
 use super::{FlowMachine, GROUP};
 use crate::Entry;
 use crate::byte_reader::ByteReader;
 use crate::key::Key;
+use crate::large::area::LargeArea;
 use crate::pools::SlotPool;
 use crate::pools::pool_index::PoolIndex;
 use crate::pools::spec::PoolSpec;
@@ -41,12 +42,16 @@ pub(crate) struct SnapshotInProgress {
     pools_bytes: usize,
     /// The sections after the one in progress.
     rest: Vec<u8>,
+    /// The number of the last section, and the length of the large values in it, if there are any.
+    sections: u32,
+    large_bytes: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Part {
     Entries,
     Pools,
+    Large,
 }
 
 impl FlowMachine {
@@ -55,7 +60,8 @@ impl FlowMachine {
         let mut front = Vec::new();
         let pools = self.share_used_pools();
         let changed_pools = (self.specs.version() > 0).then_some(&self.specs);
-        snapshot_format::write_head(&mut front, &self.specs);
+        let large_bytes = self.large.section_bytes();
+        let sections = snapshot_format::write_head(&mut front, &self.specs, large_bytes > 0);
         snapshot_format::write_section(&mut front, 1, &snapshot_format::write_meta(&self.meta()));
         let entries_bytes = snapshot_format::entries_bytes(self.table.len());
         let mut section = Section::begin(&mut front, 2, entries_bytes);
@@ -63,6 +69,7 @@ impl FlowMachine {
         front.extend_from_slice(&u64::from(self.table.len()).to_le_bytes());
         section.add(&front, from);
         self.table.begin_copy();
+        self.large.begin_copy();
 
         let pools_bytes =
             4 + pools.iter().map(|(_, _, pool)| snapshot_format::pool_bytes(pool)).sum::<usize>();
@@ -83,9 +90,17 @@ impl FlowMachine {
         let bytes = from + entries_bytes + pools_bytes + rest.len() + Section::FRAME_BYTES + 4;
         let part = Part::Entries;
         let pools = pools.into_iter();
-        self.snapshot_in_progress =
-            Some(SnapshotInProgress { front, section, part, pools, pools_bytes, rest });
-        bytes
+        self.snapshot_in_progress = Some(SnapshotInProgress {
+            front,
+            section,
+            part,
+            pools,
+            pools_bytes,
+            rest,
+            sections,
+            large_bytes,
+        });
+        if large_bytes > 0 { bytes + Section::FRAME_BYTES + large_bytes } else { bytes }
     }
 
     /// Appends the next piece. Returns whether there is more.
@@ -106,6 +121,7 @@ impl FlowMachine {
                 }
                 snapshot.pools.len() == 0
             }
+            Part::Large => self.large.continue_copy(out),
         };
         snapshot.section.add(out, from);
         match snapshot.part {
@@ -118,7 +134,14 @@ impl FlowMachine {
                 core::mem::replace(&mut snapshot.section, pools).end(out);
                 snapshot.part = Part::Pools;
             }
-            Part::Pools => {
+            Part::Pools if snapshot.large_bytes > 0 => {
+                snapshot.front = core::mem::take(&mut snapshot.rest);
+                let large =
+                    Section::begin(&mut snapshot.front, snapshot.sections, snapshot.large_bytes);
+                core::mem::replace(&mut snapshot.section, large).end(out);
+                snapshot.part = Part::Large;
+            }
+            Part::Pools | Part::Large => {
                 snapshot.section.end(out);
                 out.append(&mut snapshot.rest);
                 return false;
@@ -132,11 +155,12 @@ impl FlowMachine {
     pub(crate) fn cancel_snapshot(&mut self) {
         self.snapshot_in_progress = None;
         self.table.end_copy();
+        self.large.end_copy();
     }
 
     /// Installs a snapshot; see [`Machine::install`](super::machine::Machine::install).
     pub(crate) fn install_snapshot(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
-        let ([meta, entries, pools, memory, moves], specs) =
+        let Sections { fixed: [meta, entries, pools, memory, moves], specs, large } =
             snapshot_format::split_sections(bytes)?;
         let specs = snapshot_format::read_specs(specs, &self.founding, self.slots.slot_count())?;
         let meta = snapshot_format::read_meta(meta)?;
@@ -145,7 +169,13 @@ impl FlowMachine {
         }
         let moving = snapshot_format::read_moves(moves, &meta.slots)?;
         let entries = snapshot_format::read_entries(entries)?;
+        let large = LargeArea::read(large)?;
         check_entries(entries.clone(), &meta, &moving, &self.table)?;
+        // The keys of the entries differ from each other.
+        let with_values = entries.clone().filter(|(key, ..)| large.get(key).is_some());
+        if !large.is_empty() && with_values.count() != large.keys().count() {
+            return Err("a large value without an entry".into());
+        }
         let may_have = |slot| meta.slots.contains(slot) || moving.moving_to(slot).is_some();
         let pools = read_pools(specs.pools(), pools, may_have)?;
         let remembered = snapshot_format::read_memory(memory)?;
@@ -159,7 +189,7 @@ impl FlowMachine {
         self.schedule_resting(&pools);
         (self.pools, self.memory, self.slots) = (pools, remembered, meta.slots);
         (self.mutations, self.time_ms) = (meta.mutations, meta.time_ms);
-        self.moving = moving;
+        (self.moving, self.large) = (moving, large);
         self.moves_installed();
         Ok(())
     }

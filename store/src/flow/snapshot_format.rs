@@ -1,4 +1,4 @@
-//! The format of a flow machine's snapshot: a header, then five or six sections with checksums.
+//! The format of a flow machine's snapshot: a header, then five to seven sections with checksums.
 //!
 //! ```text
 //! head      magic 8, format version 4, sections 4
@@ -12,11 +12,13 @@
 //!           incoming slot: flag 1, then number 8, attempt 8, slot 2, pieces 4, read 1, pools:
 //!           length 4, bytes
 //! 6 set     the list of pools and the largest number of entries, as in `pools/pool_set.rs`
+//! last      the large values, as in `large/section.rs`
 //! ```
 //!
 //! The sixth section exists only if the pools have changed since the cluster was founded. Release
 //! 0.1 reads only snapshots without it, which have version 5. With it they have version 6, or 7 if
-//! a pool has a table of its ports, which release 0.2 cannot read.
+//! a pool has a table of its ports, which release 0.2 cannot read. The last section exists only
+//! if there are large values. Such a snapshot has version 8, with or without the sixth section.
 //!
 //! All numbers are little-endian. The reader returns a value or an error for any input. It
 //! allocates no more memory than the input justifies, and only accepts the exact form that the
@@ -44,7 +46,9 @@ const MAGIC: &[u8; 8] = b"NSFLOWS\0";
 /// Version of the format of a snapshot without changed pools.
 pub const SNAPSHOT_VERSION: u32 = 5;
 /// The newest version of the format. It rises with every change.
-pub const SNAPSHOT_VERSION_MAX: u32 = 7;
+pub const SNAPSHOT_VERSION_MAX: u32 = 8;
+/// Version of the format of a snapshot with large values.
+const LARGE_VERSION: u32 = 8;
 /// Sections of every snapshot.
 const SECTIONS: u32 = 5;
 const ENTRY_BYTES: usize = 120;
@@ -64,11 +68,14 @@ fn version_for(pools: &PoolSet) -> u32 {
     SNAPSHOT_VERSION + u32::from(pools.version() > 0) + u32::from(pools.has_tables())
 }
 
-/// Writes the header of a snapshot of a shard with these pools.
-pub(crate) fn write_head(out: &mut Vec<u8>, pools: &PoolSet) {
+/// Writes the header of a snapshot of a shard with these pools. Returns the number of sections.
+pub(crate) fn write_head(out: &mut Vec<u8>, pools: &PoolSet, has_large: bool) -> u32 {
+    let version = if has_large { LARGE_VERSION } else { version_for(pools) };
+    let sections = SECTIONS + u32::from(pools.version() > 0) + u32::from(has_large);
     out.extend_from_slice(MAGIC);
-    out.extend_from_slice(&version_for(pools).to_le_bytes());
-    out.extend_from_slice(&(SECTIONS + u32::from(pools.version() > 0)).to_le_bytes());
+    out.extend_from_slice(&version.to_le_bytes());
+    out.extend_from_slice(&sections.to_le_bytes());
+    sections
 }
 
 /// The section with the changed pools.
@@ -79,8 +86,15 @@ pub(crate) struct ChangedPools<'a> {
     version: u32,
 }
 
-/// The sections of a snapshot, and that of the changed pools.
-type Sections<'a> = ([ByteReader<'a>; SECTIONS as usize], Option<ChangedPools<'a>>);
+/// The sections of a snapshot.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Sections<'a> {
+    /// The sections that every snapshot has.
+    pub(crate) fixed: [ByteReader<'a>; SECTIONS as usize],
+    pub(crate) specs: Option<ChangedPools<'a>>,
+    /// Empty without large values.
+    pub(crate) large: ByteReader<'a>,
+}
 
 /// A section that is written in pieces.
 #[derive(Debug)]
@@ -137,13 +151,17 @@ pub(crate) fn split_sections(bytes: &[u8]) -> Result<Sections<'_>, SnapshotError
     if !(SNAPSHOT_VERSION..=SNAPSHOT_VERSION_MAX).contains(&found) {
         return Err(SnapshotError::Version { found, expected: SNAPSHOT_VERSION_MAX });
     }
-    let has_pools = found > SNAPSHOT_VERSION;
-    if reader.u32()? != SECTIONS + u32::from(has_pools) {
+    let count = reader.u32()?;
+    let has_large = found == LARGE_VERSION;
+    let has_pools = if has_large { count > SECTIONS + 1 } else { found > SNAPSHOT_VERSION };
+    if count != SECTIONS + u32::from(has_pools) + u32::from(has_large) {
         return Err("wrong number of sections".into());
     }
     let mut sections = [ByteReader(&[]); SECTIONS as usize];
     let mut pools = has_pools.then_some(ByteReader(&[]));
-    for (number, section) in (1_u32..).zip(sections.iter_mut().chain(&mut pools)) {
+    let mut large = has_large.then_some(ByteReader(&[]));
+    let all = sections.iter_mut().chain(&mut pools).chain(&mut large);
+    for (number, section) in (1_u32..).zip(all) {
         let whole = reader.0;
         let found = reader.u32()?;
         let length = usize::try_from(reader.u64()?).unwrap_or(usize::MAX);
@@ -154,7 +172,11 @@ pub(crate) fn split_sections(bytes: &[u8]) -> Result<Sections<'_>, SnapshotError
         }
     }
     reader.end()?;
-    Ok((sections, pools.map(|reader| ChangedPools { reader, version: found })))
+    if large.is_some_and(|large| large.0.is_empty()) {
+        return Err("an empty section of large values".into());
+    }
+    let specs = pools.map(|reader| ChangedPools { reader, version: found });
+    Ok(Sections { fixed: sections, specs, large: large.unwrap_or(ByteReader(&[])) })
 }
 
 pub(crate) fn write_meta(meta: &Meta) -> Vec<u8> {
@@ -287,7 +309,7 @@ pub(crate) fn read_specs(
     let Some(ChangedPools { mut reader, version }) = section else { return Ok(founding.clone()) };
     let specs = PoolSet::read(&mut reader)?;
     reader.end()?;
-    if version != version_for(&specs) {
+    if version != version_for(&specs) && (version != LARGE_VERSION || specs.version() == 0) {
         return Err("pools of another version of the format");
     }
     let fits = |spec: &PoolSpec| spec.slots() == slots;

@@ -30,7 +30,7 @@ pub(super) const fn hash([a, b, c, d, e]: [u64; 5]) -> u64 {
 
 impl FlowMachine {
     /// Scans the entries and sums their hashes, independent of their order. Adds the hash of the
-    /// other state in its snapshot format.
+    /// other state and of each large value, in their snapshot format.
     pub(super) fn hash_state(&self) -> u64 {
         let mut sum = 0_u64;
         for (key, entry, life) in self.table.iter_living() {
@@ -52,6 +52,6 @@ impl FlowMachine {
         for bytes in rest.into_iter().chain(pools) {
             sum = hash([sum, u64::from(crc32fast::hash(&bytes)), 0, 0, 0]);
         }
-        sum
+        self.large.checksums().fold(sum, |sum, crc| hash([sum, crc.into(), 1, 0, 0]))
     }
 }

@@ -508,7 +508,7 @@ fn a_snapshot_with_outcomes_in_a_wrong_order_is_refused() {
         apply_one(&mut good, index, Transaction { id, ..transaction(1, &[], &[]) });
     }
     let bytes = good.snapshot();
-    let (sections, _) = snapshot_format::split_sections(&bytes).unwrap();
+    let sections = snapshot_format::split_sections(&bytes).unwrap().fixed;
     let mut sections = sections.map(|section| section.0.to_vec());
     let written = sections[3].clone();
     // The least recently active client comes first, with rising serials: 8/1, 7/1, 7/2.
@@ -518,7 +518,7 @@ fn a_snapshot_with_outcomes_in_a_wrong_order_is_refused() {
         outcomes.swap(one, other);
         sections[3] = [&written[..8], &outcomes.concat()].concat();
         let mut whole = Vec::new();
-        snapshot_format::write_head(&mut whole, &PoolSet::founding(0, vec![]));
+        snapshot_format::write_head(&mut whole, &PoolSet::founding(0, vec![]), false);
         for (number, section) in (1..).zip(&sections) {
             snapshot_format::write_section(&mut whole, number, section);
         }

@@ -2,7 +2,7 @@
 //!
 //! The thread's side ([`PipeLink`]) never waits, locks or allocates, with two exceptions. It takes
 //! a lock and a new path when a shard's read lease comes from a new owner. It allocates a buffer
-//! when more transactions are in flight than ever before.
+//! when more transactions of a size are in flight than ever before.
 //!
 //! The store's side (`run_link`) takes all queued requests at once. Transactions of one shard go
 //! into one message, or directly into the group commit if this node owns the shard. Reads go into
@@ -15,6 +15,7 @@
 //! reserved when the request is accepted.
 
 mod grant_loop;
+mod large;
 pub mod late_reads;
 mod note_backlog;
 pub mod owner_reads;
@@ -29,6 +30,7 @@ use crate::Entry;
 use crate::consensus::CallError;
 use crate::host::clock::boot_now;
 use crate::host::doorbell::Doorbell;
+use crate::large::LargeAnswer;
 use crate::net::connection::Pending;
 use crate::net::messages::{
     KEYS_MAX, NotServed, Reading, Request, Response, TRANSACTIONS_MAX, Transactions,
@@ -50,7 +52,7 @@ use slot_map::SlotMap;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use thiserror::Error;
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, sleep_until};
 
 /// Requests of one link that may be in flight.
@@ -64,6 +66,8 @@ const _: () = assert!(LINK_CAPACITY <= crate::limits::OUTCOMES_PER_CLIENT);
 const RETRY: Duration = Duration::from_millis(2);
 /// Delay between two attempts for requests that wait for the move of their slot, which is short.
 const MOVE_RETRY: Duration = Duration::from_micros(500);
+/// Bytes of transactions in one message, unless it has only one. They fit into a log entry.
+const MESSAGE_BYTES_MAX: usize = 192 << 10;
 /// Timeout for one attempt.
 const ATTEMPT_NS: u64 = 500_000_000;
 
@@ -113,6 +117,8 @@ impl From<NotServed> for Undecided {
 enum Attempt {
     Transactions(Vec<Submit>, Result<Vec<Outcome>, Undecided>),
     Reads(Vec<Read>, Option<(Vec<Reading>, Time)>),
+    /// The token and the end of a load, which makes its own further attempts.
+    Load(u64, Option<LargeAnswer>),
 }
 
 /// Everything that the store's side of links uses.
@@ -153,6 +159,7 @@ pub(crate) async fn run_link(context: LinkContext, queues: Arc<Queues>, bell: Ar
     let mut fresh = Requests::default();
     let mut again = Requests::default();
     let mut again_at = Instant::now();
+    let load_turns = Arc::new(Semaphore::new(large::ASKED_LOADS_MAX));
     loop {
         let had_failures = !again.is_empty();
         tokio::select! {
@@ -177,6 +184,13 @@ pub(crate) async fn run_link(context: LinkContext, queues: Arc<Queues>, bell: Ar
             bell.ring();
         }
         context.send(&mut fresh, &in_flight);
+        while queues.used.pop().is_some() {}
+        while let Some(load) = queues.loads.pop() {
+            let (context, turns) = (context.clone(), load_turns.clone());
+            let loaded =
+                async move { Attempt::Load(load.token, context.load(&load, &turns).await) };
+            in_flight.push(Box::pin(loaded));
+        }
         if Arc::strong_count(&queues) == 1 && in_flight.is_empty() && again.is_empty() {
             return;
         }
@@ -236,6 +250,7 @@ fn finish(
             }
         }
         Attempt::Reads(group, _) => again.reads.extend(group),
+        Attempt::Load(token, answer) => queues.complete_load(token, answer),
     }
 }
 
@@ -294,7 +309,15 @@ impl LinkContext {
         let Requests { submits, reads, .. } = requests;
         while !submits.is_empty() {
             let way_of = |submit: &Submit| (submit.shard, submit.redirected);
-            let group = take_group(submits, way_of, TRANSACTIONS_MAX);
+            let way = way_of(&submits[0]);
+            let mut bytes = 0;
+            let same = submits.iter().filter(|submit| way_of(submit) == way).take(TRANSACTIONS_MAX);
+            let fitting = same.take_while(|submit| {
+                bytes += submit.encoded.len();
+                bytes <= MESSAGE_BYTES_MAX
+            });
+            let count = fitting.count().max(1);
+            let group = take_group(submits, way_of, count);
             in_flight.push(self.send_transactions(group));
         }
         while !reads.is_empty() {

@@ -1,12 +1,14 @@
 //! The packet thread's side of a link: it sends transactions and reads, and polls for completions.
 
+use super::large::{EditBuffers, LOADS_MAX, Load};
 use super::queues::{Decided, FoundEntry, Queues, Read, Submit};
 use super::remote_read::Found;
 use super::seen_notes::{NoteQueue, RecentFlows};
 use super::{LINK_CAPACITY, LinkCompletion, LinkFull, ReadGrant, Undecided};
-use crate::batch::{TRANSACTION_BYTES_MAX, encode_transaction};
+use crate::batch::{TRANSACTION_BYTES_MAX, encode_with_edit};
 use crate::host::clock::boot_now;
 use crate::host::lock::lock;
+use crate::large::{LargeAnswer, LargeEdit, LargeRequest};
 use crate::shard::{Shard, ShardView};
 use crate::splitmix::fold;
 use crate::table::reader::TableReader;
@@ -32,6 +34,9 @@ pub struct PipeLink {
     windows: Vec<Window>,
     /// Buffers for transactions. They return with the completions.
     buffers: Vec<Vec<u8>>,
+    edit_buffers: EditBuffers,
+    /// Loads that were accepted and have no answer yet.
+    loads: usize,
 }
 
 /// The transactions of one shard that are in flight.
@@ -89,6 +94,8 @@ impl PipeLink {
             recent_flows: RecentFlows::new(noted_entries, boot_now().0),
             windows,
             buffers: Vec::with_capacity(LINK_CAPACITY),
+            edit_buffers: EditBuffers::new(),
+            loads: 0,
         };
         (link, queues, notes)
     }
@@ -105,6 +112,33 @@ impl PipeLink {
         transaction: &Transaction,
         deadline: Time,
     ) -> Result<(), LinkFull> {
+        self.submit_with(token, shard, transaction, None, deadline)
+    }
+
+    /// Sends a transaction with an edit of a large value, like [`PipeLink::submit`].
+    ///
+    /// # Errors
+    /// Also if too many bytes of edits are in flight.
+    pub fn submit_large(
+        &mut self,
+        token: u64,
+        shard: ShardId,
+        transaction: &Transaction,
+        edit: &LargeEdit,
+        deadline: Time,
+    ) -> Result<(), LinkFull> {
+        self.submit_with(token, shard, transaction, Some(edit), deadline)
+    }
+
+    #[inline(always)]
+    fn submit_with(
+        &mut self,
+        token: u64,
+        shard: ShardId,
+        transaction: &Transaction,
+        edit: Option<&LargeEdit>,
+        deadline: Time,
+    ) -> Result<(), LinkFull> {
         if self.in_flight >= LINK_CAPACITY {
             return Err(LinkFull);
         }
@@ -116,8 +150,11 @@ impl PipeLink {
         // The number of buffers is the largest number of transactions ever in flight. Each fits any
         // transaction.
         let new = || Vec::with_capacity(TRANSACTION_BYTES_MAX);
-        let mut encoded = self.buffers.pop().unwrap_or_else(new);
-        encode_transaction(transaction, &mut encoded);
+        let mut encoded = match edit.map(LargeEdit::encoded_bytes) {
+            None => self.buffers.pop().unwrap_or_else(new),
+            Some(bytes) => self.edit_buffers.take(TRANSACTION_BYTES_MAX + bytes).ok_or(LinkFull)?,
+        };
+        encode_with_edit(transaction, edit, &mut encoded);
         let slot = transaction.slot;
         let redirected = false;
         let why = Undecided::Silence;
@@ -156,6 +193,45 @@ impl PipeLink {
         self.in_flight += 1;
         self.queues.wake.notify_one();
         Ok(())
+    }
+
+    /// Asks for parts of a large value: this node's replica of the shard first, then the owner.
+    ///
+    /// # Errors
+    /// If too many loads are in flight. Then there is no answer.
+    pub fn load_large(
+        &mut self,
+        token: u64,
+        shard: ShardId,
+        request: &LargeRequest,
+        deadline: Time,
+    ) -> Result<(), LinkFull> {
+        if self.loads >= LOADS_MAX {
+            return Err(LinkFull);
+        }
+        let load = Load { token, shard, deadline, request: request.clone() };
+        self.queues.loads.push(load).map_err(|_| LinkFull)?;
+        self.loads += 1;
+        self.queues.wake.notify_one();
+        Ok(())
+    }
+
+    /// Returns the token and the answer of the next completed load, if there is one. The answer is
+    /// `None` if no replica answered in time.
+    #[inline]
+    pub fn poll_large(&mut self) -> Option<(u64, Option<LargeAnswer>)> {
+        if self.loads == 0 {
+            return None;
+        }
+        let loaded = self.queues.loaded.pop()?;
+        self.loads -= 1;
+        Some(loaded)
+    }
+
+    /// Gives a used answer to the store's side, so that this thread need not free its memory.
+    pub fn recycle_large(&mut self, answer: LargeAnswer) {
+        // The store's side empties the queue before it starts a load, so it is hardly ever full.
+        drop(self.queues.used.push(answer));
     }
 
     /// Reports to the owner of a shard that a packet has found an entry there, with its packet
@@ -214,7 +290,11 @@ impl PipeLink {
         self.in_flight -= 1;
         *self.windows[window].at(serial) = 0;
         encoded.clear();
-        self.buffers.push(encoded);
+        if encoded.capacity() > TRANSACTION_BYTES_MAX {
+            self.edit_buffers.give_back(encoded);
+        } else {
+            self.buffers.push(encoded);
+        }
         Some((token, outcome))
     }
 

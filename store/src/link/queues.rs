@@ -3,6 +3,8 @@
 //!
 //! Each queue has room for all requests that may be in flight, so a push never waits.
 
+use crate::large::LargeAnswer;
+use crate::link::large::{LOADS_MAX, Load};
 use crate::link::{LINK_CAPACITY, Undecided};
 use crate::transaction::Outcome;
 use crate::types::{ShardId, SlotId, Time};
@@ -41,6 +43,11 @@ pub(crate) struct Queues {
     pub(crate) reads: ArrayQueue<Read>,
     pub(crate) decided: ArrayQueue<Decided>,
     pub(crate) found: ArrayQueue<FoundEntry>,
+    pub(crate) loads: ArrayQueue<Load>,
+    /// Tokens and answers of loads.
+    pub(crate) loaded: ArrayQueue<(u64, Option<LargeAnswer>)>,
+    /// Answers that the packet thread has used. The store's side frees them.
+    pub(crate) used: ArrayQueue<LargeAnswer>,
     pub(crate) wake: Notify,
 }
 
@@ -73,6 +80,9 @@ impl Queues {
             reads: ArrayQueue::new(LINK_CAPACITY),
             decided: ArrayQueue::new(LINK_CAPACITY),
             found: ArrayQueue::new(LINK_CAPACITY),
+            loads: ArrayQueue::new(LOADS_MAX),
+            loaded: ArrayQueue::new(LOADS_MAX),
+            used: ArrayQueue::new(LOADS_MAX),
             wake: Notify::new(),
         }
     }
@@ -80,6 +90,10 @@ impl Queues {
     pub(crate) fn complete_submit(&self, submit: Submit, outcome: Result<Outcome, Undecided>) {
         let Submit { token, serial, window, encoded, .. } = submit;
         complete(&self.decided, Decided { token, outcome, serial, window, encoded });
+    }
+
+    pub(crate) fn complete_load(&self, token: u64, answer: Option<LargeAnswer>) {
+        complete(&self.loaded, (token, answer));
     }
 
     pub(crate) fn complete_read(&self, token: u64, answer: Option<(Option<Entry>, Time)>) {

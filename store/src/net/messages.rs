@@ -8,7 +8,9 @@ use super::frame::FRAME_BODY_MAX;
 pub use super::hello::{Hello, Refused, Welcome};
 use crate::Entry;
 pub use crate::batch::Transactions;
-use crate::consensus::{GROUP_NODES_MAX, PAYLOAD_BYTES_MAX, SNAPSHOT_BYTES_MAX};
+use crate::consensus::{
+    GROUP_NODES_MAX, LOGGED_PAYLOAD_BYTES_MAX, PAYLOAD_BYTES_MAX, SNAPSHOT_BYTES_MAX,
+};
 use crate::key::{Key, Value};
 use crate::limits::SEEN_NOTES_MAX;
 pub use crate::payload::Payload;
@@ -39,7 +41,7 @@ pub const APP_BYTES_MAX: usize = FRAME_BODY_MAX - 1024;
 /// Length of the path of a region.
 pub const PATH_BYTES_MAX: usize = 4096;
 
-const _: () = assert!(APPEND_BYTES + PAYLOAD_BYTES_MAX + (64 << 10) < FRAME_BODY_MAX);
+const _: () = assert!(APPEND_BYTES + LOGGED_PAYLOAD_BYTES_MAX + (64 << 10) < FRAME_BODY_MAX);
 const _: () = assert!(CHUNK_BYTES + (64 << 10) < FRAME_BODY_MAX);
 
 /// A term and its candidate or leader.
@@ -414,7 +416,7 @@ impl Append {
             match &entry.body {
                 EntryBody::Blank => {}
                 EntryBody::Payload(payload) => {
-                    bound(payload.0.len() <= PAYLOAD_BYTES_MAX, "payload")?
+                    bound(payload.0.len() <= LOGGED_PAYLOAD_BYTES_MAX, "payload")?
                 }
                 EntryBody::Members(members) => {
                     bound(!members.configs.is_empty(), "group")?;

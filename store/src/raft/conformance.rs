@@ -123,3 +123,16 @@ async fn a_snapshot_never_coexists_with_entries_that_it_contradicts() {
         assert_eq!(state.unwrap().log_ids.last(), Some(&position(2, 15)), "seed {seed}");
     }
 }
+
+#[tokio::test]
+async fn the_entries_that_are_kept_after_a_snapshot_are_limited_in_bytes() {
+    let mut log = LogStore::default();
+    let entry = |index| EntryOf::<Types> {
+        log_id: convert::log_id(Position { term: 1, index }),
+        payload: EntryPayload::Normal(crate::payload::Payload::copy_of(&[0; 100])),
+    };
+    log.blocking_append((0..20).map(entry)).await.unwrap();
+    assert_eq!(log.excess(10, 4, 500), None, "the library removes older entries");
+    assert_eq!(log.excess(15, 10, 399), Some(12));
+    assert_eq!(log.excess(15, 10, 399), None, "once for each snapshot");
+}

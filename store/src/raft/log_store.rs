@@ -48,6 +48,8 @@ struct Inner {
     first: u64,
     vote: Option<VoteOf<Types>>,
     committed: Option<LogIdOf<Types>>,
+    /// The last index of the snapshot for which the kept entries were measured.
+    measured: u64,
 }
 
 impl Inner {
@@ -106,8 +108,25 @@ impl LogStore {
             vote: state.vote.as_ref().map(convert::vote),
             // Entries of a torn tail were never acknowledged, so they cannot be committed.
             committed: state.committed.filter(reached).map(convert::log_id),
+            measured: 0,
         };
         Ok(Self { inner: Arc::new(Mutex::new(inner)), disk: Some(disk) })
+    }
+
+    /// Returns the index up to which entries must go, so that the last `count` entries of a
+    /// snapshot have at most `bytes_max`. Answers once for each snapshot.
+    pub(super) fn excess(&self, snapshot: u64, count: u64, bytes_max: usize) -> Option<u64> {
+        let mut inner = lock(&self.inner);
+        if core::mem::replace(&mut inner.measured, snapshot) == snapshot {
+            return None;
+        }
+        let mut bytes = 0;
+        let kept = inner.entries.range(inner.places(&(snapshot.saturating_sub(count)..=snapshot)));
+        let first_too_many = kept.rev().find(|entry| {
+            bytes += payload_bytes(entry);
+            bytes > bytes_max
+        });
+        first_too_many.map(|entry| entry.log_id.index)
     }
 
     /// Writes a change to the disk without waiting for it.

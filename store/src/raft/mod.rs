@@ -114,6 +114,7 @@ pub(crate) struct Replica {
     shard: ShardId,
     node: NodeId,
     raft: Raft<Types, StateMachine>,
+    log: LogStore,
     check: PayloadCheck,
     assembly: Mutex<Option<IncomingSnapshot>>,
     files: Option<(DiskLog, DiskSnapshots)>,
@@ -241,7 +242,7 @@ impl Replica {
                 (store, machine, Some((log, snapshots)))
             }
         };
-        let handle = machine.handle();
+        let (handle, kept) = (machine.handle(), log.clone());
         let raft =
             SeededRuntime::scope(seed, Raft::new(node.0, Arc::new(config), network, log, machine))
                 .await
@@ -250,6 +251,7 @@ impl Replica {
             shard,
             node,
             raft,
+            log: kept,
             check,
             assembly: Mutex::new(None),
             files,
@@ -265,14 +267,6 @@ impl Replica {
             full: full_members,
             absent,
         })
-    }
-
-    /// Makes a snapshot if the log has become long enough.
-    pub(crate) async fn compact(&self) {
-        if self.machine.take_due(&self.compaction) {
-            // An error means that the group has stopped, which is reported elsewhere.
-            let _ = self.raft.trigger().snapshot().await;
-        }
     }
 
     /// Returns the vote and the log end that this node's disk holds; `None` without a disk.

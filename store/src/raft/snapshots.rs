@@ -11,15 +11,19 @@
 //! own restart.
 
 use super::convert::{self, StoredGroup};
-use super::{Replica, Types};
+use super::{KEEP_LOGS, Replica, Types};
 use crate::flow::machine::{Machine, SnapshotBegun};
 use crate::host::lock::lock;
 use crate::host::world::compute;
 use crate::net::messages::{Ballot, Members, Position};
 use crate::types::LogIndex;
 use openraft::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf};
+use openraft::async_runtime::watch::WatchReceiver;
 use std::io;
 use std::sync::{Arc, Mutex};
+
+/// Most bytes of the log entries that are kept after a snapshot.
+const KEEP_BYTES: usize = 64 << 20;
 
 /// A machine, and the last entry that it has applied.
 pub(super) struct Applied {
@@ -179,6 +183,20 @@ impl SnapshotInProgress {
 const FIRST: Position = Position { term: 1, index: 0 };
 
 impl Replica {
+    /// Makes a snapshot if the log has become long enough. Removes kept entries that are too large
+    /// together, because the library only counts them.
+    pub(crate) async fn compact(&self) {
+        // An error means that the group has stopped, which is reported elsewhere.
+        if self.machine.take_due(&self.compaction) {
+            let _ = self.raft.trigger().snapshot().await;
+        }
+        let snapshot = self.raft.data_metrics().borrow_watched().snapshot;
+        let excess = snapshot.and_then(|last| self.log.excess(last.index, KEEP_LOGS, KEEP_BYTES));
+        if let Some(upto) = excess {
+            let _ = self.raft.trigger().purge_log(upto).await;
+        }
+    }
+
     /// Copies the machine's state between two log entries. Returns `None` if `is_current` does not
     /// hold right after that moment.
     pub(crate) async fn copy_state(

@@ -9,14 +9,15 @@
 //! **Invariant:** Nothing long runs on the store's runtime thread, because heartbeats must
 //! continue. Snapshots are taken and installed on other threads. An installation may take a second.
 
-use super::Types;
 use super::convert::{self, StoredGroup};
 use super::shard_time::ShardTime;
 use super::snapshots::{Applied, Content, SnapshotInProgress, Source, Turn};
+use super::{Replica, Types};
 use crate::consensus::{Compaction, LOGGED_BYTES};
 use crate::disk::{DiskSnapshots, SnapshotHead};
+use crate::flow::FlowMachine;
 use crate::flow::machine::{Machine, Reply};
-use crate::flow::move_steps::{TakeOut, TakenOut};
+use crate::flow::move_steps::{LargeTakenOut, TakeOut, TakenOut};
 use crate::flow::upkeep::{Upkeep, UpkeepClock};
 use crate::host::clock::boot_now;
 use crate::host::lock::lock;
@@ -152,6 +153,23 @@ impl MachineHandle {
             Some(asks.map(|ask| applied.machine.take_out(ask)))
         });
         taken.await.ok()?
+    }
+}
+
+impl Replica {
+    /// Reads in the flow machine between two entries, on the caller's thread. `read` must be short.
+    /// Returns `None` for another machine, or one that has stopped.
+    pub(crate) async fn read_flows<T>(&self, read: impl FnOnce(&FlowMachine) -> T) -> Option<T> {
+        let source = &self.machine.source;
+        let _turn = source.turn.lock().await;
+        source.applied.lock().ok()?.machine.flows().map(read)
+    }
+
+    /// Runs [`Machine::take_out_large`] between two entries.
+    pub(crate) async fn take_out_large(&self) -> LargeTakenOut {
+        let source = &self.machine.source;
+        let _turn = source.turn.lock().await;
+        source.applied.lock().map_or(LargeTakenOut::Lost, |mut it| it.machine.take_out_large())
     }
 }
 

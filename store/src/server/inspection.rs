@@ -39,6 +39,13 @@ impl Store {
         matches!(self.config.durability, Durability::Disk(_))
     }
 
+    /// Returns the bytes that the large values of this node's replica of a flow shard count for.
+    #[must_use]
+    pub fn large_bytes(&self, shard: ShardId) -> Option<u64> {
+        let parts = &self.shards.get(&shard)?.parts;
+        parts.reads.as_ref().map(|_| parts.moves.large_bytes())
+    }
+
     /// Returns the use of a shard's port pools, with at most `holders_max` holders.
     pub async fn pool_usage(&self, shard: ShardId, holders_max: usize) -> Option<PoolUsage> {
         let replica = &self.shards.get(&shard)?.replica;

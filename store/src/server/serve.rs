@@ -7,6 +7,7 @@
 #![expect(clippy::disallowed_methods, reason = "starts the tasks that answer")]
 
 use super::driver::AppHandler;
+use crate::large::LargeRequest;
 use crate::link::rdma::card_room::CardRoom;
 use crate::net::connection::{Caller, Responder, Serve};
 use crate::net::messages::{Appended, Ballot, NotServed, Request, Response};
@@ -50,6 +51,10 @@ impl Serve for Server {
                 tokio::spawn(accept_card(self.cards.clone(), bytes, answer));
                 return;
             }
+            if let Some((shard, request)) = node.and_then(|_| LargeRequest::decode(&bytes)) {
+                let shard = self.shards.get(&shard).cloned();
+                return proceed(Box::pin(load_large(shard, request)), answer, None);
+            }
             let handled = self.app.handle(node, bytes);
             tokio::spawn(async move { answer.send(&Response::App(handled.await)) });
             return;
@@ -72,6 +77,14 @@ impl Serve for Server {
             Ok(Some((response, answer))) => proceed(response, answer, ballot),
         }
     }
+}
+
+async fn load_large(
+    shard: Option<Arc<Shard>>,
+    request: LargeRequest,
+) -> Result<Response, NotServed> {
+    let answer = shard.ok_or(NotServed::NoSuchShard)?.load_large(&request).await?;
+    Ok(Response::App(answer.encode()))
 }
 
 /// Lets the network card of another node read this node's memory, as long as the connection.

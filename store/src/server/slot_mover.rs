@@ -15,8 +15,8 @@
 use super::driver::Store;
 use crate::consensus::ProposeError;
 use crate::flow::move_steps::{
-    MoveEntry, MoveReply, Obstacle, PIECE_KEYS_MAX, PIECE_POOL_BYTES_MAX, Piece, Step, TakeOut,
-    TakenOut,
+    LargePiece, LargeTakenOut, MoveEntry, MoveReply, Obstacle, PIECE_KEYS_MAX,
+    PIECE_POOL_BYTES_MAX, Piece, Step, TakeOut, TakenOut,
 };
 use crate::host::clock::boot_now;
 use crate::payload::Reply;
@@ -249,7 +249,8 @@ impl Store {
         let (mut piece, mut is_all) = piece_of(next)?;
         loop {
             piece.pools = parts.next().unwrap_or_default().to_vec();
-            if is_all && parts.peek().is_none() {
+            // Large values follow their entries, so these cannot be in the last piece.
+            if is_all && parts.peek().is_none() && !self.source(order)?.parts.moves.is_large_due() {
                 return Ok((copied, piece));
             }
             self.send(order, &mut copied, piece).await?;
@@ -288,6 +289,7 @@ impl Store {
         piece_of(next)
     }
 
+    /// Sends a piece, and then the large values of its entries.
     async fn send(
         &self,
         order: &SlotOrder,
@@ -296,7 +298,27 @@ impl Store {
     ) -> Result<(), MoveError> {
         debug_assert!(piece.entries.len() <= PIECE_KEYS_MAX);
         let step = Step::Piece { attempt: copied.attempt, place: copied.pieces, piece };
-        match self.step(order.to, order.number, step).await? {
+        self.send_encoded(order, copied, MoveEntry::new(order.number, step).encode()).await?;
+        let source = self.source(order)?;
+        while source.parts.moves.is_large_due() {
+            let edits = match source.replica.take_out_large().await {
+                LargeTakenOut::Edits(edits) => edits,
+                LargeTakenOut::Done => break,
+                LargeTakenOut::Lost => return Err(again("changes were not recorded")),
+            };
+            let piece = LargePiece::new(order.number, copied.attempt, copied.pieces, &edits);
+            self.send_encoded(order, copied, piece.encode()).await?;
+        }
+        Ok(())
+    }
+
+    async fn send_encoded(
+        &self,
+        order: &SlotOrder,
+        copied: &mut Copied,
+        piece: Vec<u8>,
+    ) -> Result<(), MoveError> {
+        match self.propose_step(order.to, order.number, piece).await? {
             MoveReply::Done => {
                 copied.pieces += 1;
                 Ok(())
@@ -325,7 +347,15 @@ impl Store {
 
     /// Writes a step to a shard's log. A repeated step changes nothing.
     async fn step(&self, shard: ShardId, number: u64, step: Step) -> Result<MoveReply, MoveError> {
-        let payload = MoveEntry::new(number, step).encode();
+        self.propose_step(shard, number, MoveEntry::new(number, step).encode()).await
+    }
+
+    async fn propose_step(
+        &self,
+        shard: ShardId,
+        number: u64,
+        payload: Vec<u8>,
+    ) -> Result<MoveReply, MoveError> {
         match self.propose_within(shard, payload, STEP_TIMEOUT).await {
             Ok(Reply::System(bytes)) => {
                 MoveReply::decode(&bytes).ok_or_else(|| again("an invalid reply"))

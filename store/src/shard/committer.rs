@@ -6,7 +6,7 @@
 #![expect(clippy::disallowed_methods, reason = "stamps entries, and waits")]
 
 use super::group_commit::{GroupCommit, GroupLimits, Weight};
-use crate::batch::{Transactions, batch_header};
+use crate::batch::{LARGE_TRANSACTION_BYTES_MAX, Transactions, batch_header};
 use crate::host::clock::{boot_now, wall_ms};
 use crate::mutant::{self, Mutant};
 use crate::net::connection::Responder;
@@ -77,7 +77,8 @@ impl CommitRequest {
 impl Shard {
     /// Runs the second task: group commit.
     pub(crate) async fn commit_loop(self: Arc<Self>, mut received: mpsc::Receiver<CommitRequest>) {
-        let mut group = GroupCommit::new(GroupLimits::default());
+        let mut group =
+            GroupCommit::new(GroupLimits::default()).with_single_bytes(LARGE_TRANSACTION_BYTES_MAX);
         let mut in_flight = FuturesUnordered::new();
         let mut arrived = Vec::new();
         loop {

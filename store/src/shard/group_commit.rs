@@ -12,6 +12,9 @@
 use crate::types::Time;
 use std::collections::VecDeque;
 
+/// Bytes of proposals that may wait.
+const WAITING_BYTES_MAX: usize = 64 << 20;
+
 /// Limits of a batch and of the queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupLimits {
@@ -49,6 +52,9 @@ pub struct GroupCommit<P> {
     limits: GroupLimits,
     waiting: VecDeque<(Time, Weight, P)>,
     waiting_units: usize,
+    waiting_bytes: usize,
+    /// Bytes of a proposal that is a batch by itself.
+    single_bytes_max: usize,
     in_flight: usize,
 }
 
@@ -60,7 +66,19 @@ impl<P> GroupCommit<P> {
     #[must_use]
     pub fn new(limits: GroupLimits) -> Self {
         assert!(limits.units > 0 && limits.bytes > 0 && limits.in_flight > 0, "{limits:?}");
-        Self { limits, waiting: VecDeque::new(), waiting_units: 0, in_flight: 0 }
+        Self {
+            limits,
+            waiting: VecDeque::new(),
+            waiting_units: 0,
+            waiting_bytes: 0,
+            single_bytes_max: limits.bytes,
+            in_flight: 0,
+        }
+    }
+
+    /// Accepts larger proposals up to this size. Each is sent as a batch by itself.
+    pub(crate) fn with_single_bytes(self, single_bytes_max: usize) -> Self {
+        Self { single_bytes_max, ..self }
     }
 
     /// Adds a proposal.
@@ -68,11 +86,13 @@ impl<P> GroupCommit<P> {
     /// # Errors
     /// Returns the proposal if the queue is full or the proposal exceeds a batch.
     pub fn offer(&mut self, now: Time, weight: Weight, proposal: P) -> Result<(), P> {
-        let fits = weight.units <= self.limits.units && weight.bytes <= self.limits.bytes;
-        if !fits || self.waiting_units + weight.units > self.limits.waiting {
+        let fits = weight.units <= self.limits.units && weight.bytes <= self.single_bytes_max;
+        let is_crowded = self.waiting_bytes + weight.bytes > WAITING_BYTES_MAX;
+        if !fits || is_crowded || self.waiting_units + weight.units > self.limits.waiting {
             return Err(proposal);
         }
         self.waiting_units += weight.units;
+        self.waiting_bytes += weight.bytes;
         self.waiting.push_back((now, weight, proposal));
         Ok(())
     }
@@ -94,10 +114,11 @@ impl<P> GroupCommit<P> {
         let mut bytes = 0;
         while let Some((_, weight, _)) = self.waiting.front() {
             (units, bytes) = (units + weight.units, bytes + weight.bytes);
-            if units > self.limits.units || bytes > self.limits.bytes {
+            if units > self.limits.units || bytes > self.limits.bytes && !batch.is_empty() {
                 break;
             }
             self.waiting_units -= weight.units;
+            self.waiting_bytes -= weight.bytes;
             batch.extend(self.waiting.pop_front().map(|(_, _, proposal)| proposal));
         }
         debug_assert!(!batch.is_empty(), "an accepted proposal fits into a batch");
@@ -136,12 +157,7 @@ impl<P> GroupCommit<P> {
     }
 
     fn is_full(&self) -> bool {
-        let mut bytes = 0;
-        self.waiting_units >= self.limits.units
-            || self.waiting.iter().any(|(_, weight, _)| {
-                bytes += weight.bytes;
-                bytes >= self.limits.bytes
-            })
+        self.waiting_units >= self.limits.units || self.waiting_bytes >= self.limits.bytes
     }
 }
 
@@ -213,6 +229,21 @@ mod tests {
             group.offer(Time(0), ONE, n).unwrap();
         }
         assert_eq!(group.offer(Time(0), ONE, 11), Err(11));
+    }
+
+    #[test]
+    fn a_large_proposal_is_a_batch_by_itself_and_waiting_bytes_are_limited() {
+        let large = Weight { units: 1, bytes: WAITING_BYTES_MAX / 2 };
+        let mut group = GroupCommit::new(LIMITS).with_single_bytes(large.bytes);
+        for (number, weight) in [ONE, large, ONE].into_iter().enumerate() {
+            group.offer(Time(0), weight, number).unwrap();
+        }
+        assert_eq!(group.offer(Time(0), large, 3), Err(3));
+        for number in 0..3 {
+            assert_eq!(group.take(Time(0)), Some(vec![number]));
+            group.done();
+        }
+        assert_eq!(group.offer(Time(0), large, 3), Ok(()));
     }
 
     proptest! {

@@ -23,6 +23,7 @@ pub(crate) mod committer;
 pub(crate) mod failover;
 pub mod group_commit;
 pub(crate) mod heartbeat;
+mod large_loads;
 pub mod lease;
 pub(crate) mod local_reads;
 pub(crate) mod lost_majority;
@@ -534,7 +535,9 @@ impl Shard {
     fn stamped(&self, payload: Payload) -> Payload {
         // In the log of another machine, a payload that starts like a batch is not one.
         let is_flow = self.parts.reads.is_some();
-        let has_time = move_steps::is_move(&payload.0) || pool_change::is_pool_change(&payload.0);
+        let has_time = move_steps::is_move(&payload.0)
+            || pool_change::is_pool_change(&payload.0)
+            || move_steps::LargePiece::is_one(&payload.0);
         if !is_flow || !(has_time || is_batch(&payload.0)) {
             return payload;
         }

@@ -6,6 +6,7 @@ mod contacts;
 mod durable;
 mod expiry;
 mod keyed;
+mod large_values;
 mod links;
 mod membership;
 mod move_driver;

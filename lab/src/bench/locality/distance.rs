@@ -10,6 +10,7 @@ use nearstate_nf_node::state_access::{
     Access, Completion, QueueFull, Reach, ReadAnswer, StateAccess, Token,
 };
 use nearstate_store::host::clock;
+use nearstate_store::large::{LargeAnswer, LargeEdit, LargeRequest};
 use nearstate_store::{Entry, Key, KeyHash, SlotId, Spot, Tally, Time, Transaction};
 use std::collections::VecDeque;
 
@@ -141,6 +142,34 @@ impl<S: StateAccess> StateAccess for Distant<S> {
         transaction: &Transaction,
     ) -> Result<(), QueueFull> {
         self.inner.submit(now, token, transaction)
+    }
+
+    fn submit_large(
+        &mut self,
+        now: Time,
+        token: Token,
+        transaction: &Transaction,
+        edit: &LargeEdit,
+    ) -> Result<(), QueueFull> {
+        self.inner.submit_large(now, token, transaction, edit)
+    }
+
+    fn load_large(
+        &mut self,
+        now: Time,
+        token: Token,
+        request: &LargeRequest,
+    ) -> Result<(), QueueFull> {
+        self.inner.load_large(now, token, request)
+    }
+
+    #[inline]
+    fn poll_large(&mut self, now: Time) -> Option<(Token, Option<LargeAnswer>)> {
+        self.inner.poll_large(now)
+    }
+
+    fn recycle_large(&mut self, answer: LargeAnswer) {
+        self.inner.recycle_large(answer);
     }
 
     fn poll(&mut self, now: Time) -> Option<Completion> {

@@ -94,6 +94,8 @@ families! {
     ShardEntries: Gauge "nearstate_shard_entries" ["shard"],
     /// Largest number of entries in the shard's table.
     ShardCapacity: Gauge "nearstate_shard_capacity_entries" ["shard"],
+    /// Bytes of the shard's large values, such as TCP streams, as its quotas count them.
+    ShardLargeBytes: Gauge "nearstate_shard_large_value_bytes" ["shard"],
     /// Log entries that a replica of a shard led by this node has not confirmed. Absent until the
     /// replica has answered this leader.
     ReplicaLag: Gauge "nearstate_replica_lag_entries" ["shard", "node"],

@@ -53,7 +53,8 @@ impl Sources<'_> {
         // A node may have tables for shards that the cluster has yet to add.
         let shards = status::of_shards(state, now).into_iter();
         for shard in shards.filter(|status| map.shard(status.shard).is_some()) {
-            scrape.add_shard(&shard, is_heard);
+            let large_bytes = state.cluster.store().and_then(|it| it.large_bytes(shard.shard));
+            scrape.add_shard(&shard, large_bytes.unwrap_or(0), is_heard);
             if shard.role == ShardRole::Owner
                 && let Some(held) = store_answers::held_pools(state, shard.shard).await
                 && held.is_current
@@ -174,7 +175,12 @@ impl Scrape {
         }
     }
 
-    fn add_shard(&mut self, status: &ShardStatus, is_heard: impl Fn(NodeId) -> bool) {
+    fn add_shard(
+        &mut self,
+        status: &ShardStatus,
+        large_bytes: u64,
+        is_heard: impl Fn(NodeId) -> bool,
+    ) {
         let shard = status.shard.0;
         let voters = status.voters.iter().filter(|voter| is_heard(**voter)).count();
         let has_leader = match status.role {
@@ -189,6 +195,7 @@ impl Scrape {
         self.add(Family::ShardVotersConfigured, &[&shard], status.voters.len() as u64);
         self.add(Family::ShardEntries, &[&shard], status.entries);
         self.add(Family::ShardCapacity, &[&shard], status.capacity);
+        self.add(Family::ShardLargeBytes, &[&shard], large_bytes);
         // The largest number stands for a lag that the leader does not know.
         for (node, entries) in status.lag.iter().filter(|(_, entries)| *entries < u64::MAX) {
             self.add(Family::ReplicaLag, &[&shard, &node.0], *entries);
@@ -344,7 +351,7 @@ mod tests {
         let commit_times = Some(pipe.commit_times.cumulative());
         let mut scrape = Scrape { commit_times, ..Scrape::default() };
         scrape.add_counts(&counts);
-        scrape.add_shard(&owned_shard(), |_| true);
+        scrape.add_shard(&owned_shard(), 700, |_| true);
         scrape.add_pool(ShardId(1), &pool);
         scrape.add_map(&Map::unformed(), |_| true);
         scrape
@@ -364,6 +371,7 @@ mod tests {
             "nearstate_conditions{condition=\"interfaces_down\"} 1",
             "nearstate_shard_owned{shard=\"1\"} 1",
             "nearstate_shard_entries{shard=\"1\"} 10",
+            "nearstate_shard_large_value_bytes{shard=\"1\"} 700",
             "nearstate_replica_lag_entries{node=\"2\",shard=\"1\"} 3",
             "nearstate_members{state=\"alive\"} 0",
             "nearstate_pipe_packets_total{outcome=\"in\",pipe=\"1\"} 5",
@@ -403,7 +411,7 @@ mod tests {
         ] {
             let is_heard = |node: NodeId| heard.contains(&node.0);
             let mut scrape = Scrape::default();
-            scrape.add_shard(&ShardStatus { role, ..owned_shard() }, is_heard);
+            scrape.add_shard(&ShardStatus { role, ..owned_shard() }, 0, is_heard);
             scrape.add_map(&map, is_heard);
             let text = scrape.text().unwrap();
             for line in [

@@ -152,7 +152,7 @@ fn numbers_out_of_bounds_are_refused() {
         (
             append_with(|a| {
                 a.entries[1].body =
-                    EntryBody::Payload(Payload::copy_of(&[0; PAYLOAD_BYTES_MAX + 1]))
+                    EntryBody::Payload(Payload::copy_of(&[0; LOGGED_PAYLOAD_BYTES_MAX + 1]))
             }),
             "payload",
         ),
