@@ -148,6 +148,11 @@ impl Members {
         Set::union(outside).complement(kind)
     }
 
+    /// Joins repeated members, so that variables inside one another do not multiply them.
+    fn merged(self) -> Self {
+        Self { plain: Set::union(self.plain).0, negated: Set::union(self.negated).0, ..self }
+    }
+
     /// Adds an inner list. One that only negates takes its members out of this list.
     fn add(&mut self, inner: Self, is_negated: bool, kind: Kind) {
         if is_negated && inner.has_plain {
@@ -263,12 +268,14 @@ impl<'a> Sets<'a> {
             None => {
                 let missing = || Problem::syntax(format!("{} is not a variable", quoted(name)));
                 let text = variables.get(name).ok_or_else(missing)?;
-                let members = self.whole(text, kind, depth + 1).map_err(|mut problem| {
-                    if problem.cause == Cause::Syntax && !problem.reason.starts_with("in ") {
-                        problem.reason = format!("in {}: {}", quoted(name), problem.reason);
-                    }
-                    problem
-                });
+                let members = self.whole(text, kind, depth + 1).map(Members::merged).map_err(
+                    |mut problem| {
+                        if problem.cause == Cause::Syntax && !problem.reason.starts_with("in ") {
+                            problem.reason = format!("in {}: {}", quoted(name), problem.reason);
+                        }
+                        problem
+                    },
+                );
                 self.by_variable[kind as usize].insert(name.to_owned(), members.clone());
                 members
             }
