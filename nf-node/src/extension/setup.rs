@@ -205,7 +205,8 @@ impl Program {
         let root = parts.wrapped(EDGE, parts.wrapped(CHAIN, row(stages.collect())));
         let Parts { functions, counters, .. } = parts;
         let seeing = (0..).zip(&functions).filter(|(_, it)| it.function.sees_later_fragments());
-        let seeing: Vec<_> = seeing.map(|(number, _)| Stage::Added { number, inner: None }).collect();
+        let seeing: Vec<_> =
+            seeing.map(|(number, _)| Stage::Added { number, inner: None }).collect();
         let for_fragments = (!seeing.is_empty()).then(|| row(seeing));
         Ok(Some(Self { root, for_fragments, functions, counters }))
     }

@@ -72,8 +72,16 @@ impl TestCluster {
         });
         let store = Rc::new(RefCell::new(store.map_err(|error| error.to_string())?));
         let now = Time(0).plus_ms(1_000);
-        let mut cluster =
-            Self { chain, store, pipes: Vec::new(), starts: 0, config, tail: TailSize::NONE, tail_payload: Vec::new(), now };
+        let mut cluster = Self {
+            chain,
+            store,
+            pipes: Vec::new(),
+            starts: 0,
+            config,
+            tail: TailSize::NONE,
+            tail_payload: Vec::new(),
+            now,
+        };
         cluster.pipes = (0..Self::NODES).map(|node| cluster.start(node)).collect();
         Ok(cluster)
     }
@@ -142,7 +150,12 @@ impl TestCluster {
     /// # Panics
     /// If a frame is too long, or a function uses a key with two slots.
     pub fn send_all(&mut self, frames: &[(usize, Side, impl AsRef<[u8]>)]) -> Vec<Fate> {
-        let mut fates = Fates { now: self.now, tail: self.tail, tail_payload: self.tail_payload.clone(), all: vec![None; frames.len()] };
+        let mut fates = Fates {
+            now: self.now,
+            tail: self.tail,
+            tail_payload: self.tail_payload.clone(),
+            all: vec![None; frames.len()],
+        };
         for (node, pipe) in self.pipes.iter_mut().enumerate() {
             let own = (0..).zip(frames).filter(|(_, (to, ..))| to % Self::NODES == node);
             let mut own = own.map(|(tag, (_, side, bytes))| {

@@ -51,7 +51,13 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     }
 
     /// Does the same for changes in any slot, with or without the edit of a function.
-    pub(super) fn submit_in(&mut self, slot: SlotId, has_edit: bool, now: Time, place: u32) -> Option<End> {
+    pub(super) fn submit_in(
+        &mut self,
+        slot: SlotId,
+        has_edit: bool,
+        now: Time,
+        place: u32,
+    ) -> Option<End> {
         let token = self.parking.token_of(place);
         let parked = self.parking.get_mut(place);
         if parked.transactions >= parked.arrived.work.transactions_max(self.extension.is_some()) {
@@ -65,7 +71,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                 take.dice = self.dice.roll();
             }
         }
-        let submitted = match self.extension.as_ref().filter(|_| has_edit).and_then(|it| it.edit()) {
+        let submitted = match self.extension.as_ref().filter(|_| has_edit).and_then(|it| it.edit())
+        {
             Some(edit) => self.access.submit_large(now, token, &self.changes, edit),
             None => self.access.submit(now, token, &self.changes),
         };

@@ -17,7 +17,10 @@ pub const LOADS_MAX: u8 = 64;
 /// Large values. These calls need a function with a [`crate::extension::PacketFunction::local`].
 impl<'a> Call<'a> {
     /// Lends the function its memory in this pipe. Returns `None` outside a pipe, as in a trace.
-    pub fn with_local<L: Local, T>(&mut self, work: impl FnOnce(&mut Self, &mut L) -> T) -> Option<T> {
+    pub fn with_local<L: Local, T>(
+        &mut self,
+        work: impl FnOnce(&mut Self, &mut L) -> T,
+    ) -> Option<T> {
         let number = usize::from(self.running.number);
         let mut local = self.desk.reader.workshop()?.locals[number].take()?;
         let any: &mut dyn Any = &mut *local;

@@ -55,7 +55,11 @@ pub(super) static TCP_WINDOW: Definition = Definition::new(
 .losses(&[Loss::of_node("nothing: the windows are a part of the firewall's entries")]);
 
 /// Checks the number under a key of a function's table.
-pub(super) fn within<N: PartialOrd + core::fmt::Display>(key: &str, found: N, range: RangeInclusive<N>) -> Result<N, SettingsError> {
+pub(super) fn within<N: PartialOrd + core::fmt::Display>(
+    key: &str,
+    found: N,
+    range: RangeInclusive<N>,
+) -> Result<N, SettingsError> {
     if range.contains(&found) {
         return Ok(found);
     }

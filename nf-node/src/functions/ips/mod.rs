@@ -13,9 +13,7 @@ mod thresholds;
 use super::reassembly::{
     Interest, Reading, Reassembler, Ruling, STATE_BYTES_MAX, STREAMS, StoredState, StreamReader,
 };
-use crate::extension::{
-    Call, Counter, Definition, Halt, Loss, Reason, SettingsError, Setup, Term,
-};
+use crate::extension::{Call, Counter, Definition, Halt, Loss, Reason, SettingsError, Setup, Term};
 use arrayvec::ArrayVec;
 use nearstate_inspect::{
     Action, Alert, Direction, Engine, FlowState, LIMIT_NAMES, Match, Packet, Scratch, ThresholdKind,
@@ -35,18 +33,22 @@ const OWN_LIMITS: [&str; 2] = ["frame_alerts", "frame_thresholds"];
 const LIMITED: Term =
     Term::new("limits-reached", "Packets that met a limit of the inspection, by limit.");
 const WITHHELD: Term = Term::new("alerts-withheld", "Alerts that a threshold has withheld.");
-const SIGNATURE: Term = Term::new("signature", "A rule with the action drop or reject has matched.");
+const SIGNATURE: Term =
+    Term::new("signature", "A rule with the action drop or reject has matched.");
 
-pub(super) static IPS: Definition =
-    Definition::new("ips", "Finds the signatures of rules in Suricata's syntax, also across nodes.", build)
-        .files(settings::FILE_KEYS)
-        .states(&[thresholds::THRESHOLD])
-        .counters(&[LIMITED, WITHHELD])
-        .reasons(&[SIGNATURE])
-        .losses(&[
-            Loss::of_node("its waiting packets; their repeats may raise an alert again, with its id"),
-            Loss::of_majority("flows in the shard stop while they are inspected"),
-        ]);
+pub(super) static IPS: Definition = Definition::new(
+    "ips",
+    "Finds the signatures of rules in Suricata's syntax, also across nodes.",
+    build,
+)
+.files(settings::FILE_KEYS)
+.states(&[thresholds::THRESHOLD])
+.counters(&[LIMITED, WITHHELD])
+.reasons(&[SIGNATURE])
+.losses(&[
+    Loss::of_node("its waiting packets; their repeats may raise an alert again, with its id"),
+    Loss::of_majority("flows in the shard stop while they are inspected"),
+]);
 
 fn build(setup: &mut Setup<'_>) -> Result<(), SettingsError> {
     let (settings, engine) = settings::load(setup)?;
@@ -131,7 +133,13 @@ impl Inspector {
     }
 
     /// Returns whether a finding takes effect, and offers its alert to the writer once.
-    fn raise(&self, call: &mut Call<'_>, recent: &mut Recent, finding: &Finding, turn: Turn) -> Result<Progress, Halt> {
+    fn raise(
+        &self,
+        call: &mut Call<'_>,
+        recent: &mut Recent,
+        finding: &Finding,
+        turn: Turn,
+    ) -> Result<Progress, Halt> {
         let name = mix(finding.alert.id ^ u64::from(turn.attempt));
         let mut progress = recent.get(name);
         if progress == Progress::Unknown {
@@ -198,7 +206,8 @@ impl StreamReader for Inspector {
         }
         for found in memory.scratch.matches() {
             let finding = self.finding(found, state, &sighting);
-            let is_filtered = found.rule.threshold.is_some_and(|it| it.kind == ThresholdKind::DetectionFilter);
+            let is_filtered =
+                found.rule.threshold.is_some_and(|it| it.kind == ThresholdKind::DetectionFilter);
             let is_full = memory.findings.len() == FINDINGS_MAX;
             if !is_filtered || is_full {
                 memory.ruling = memory.ruling.max(finding.ruling);
@@ -209,12 +218,18 @@ impl StreamReader for Inspector {
         !memory.findings.is_empty() || memory.limits != 0
     }
 
-    fn settle(&self, memory: &mut Memory, call: &mut Call<'_>, attempt: u32) -> Result<Ruling, Halt> {
+    fn settle(
+        &self,
+        memory: &mut Memory,
+        call: &mut Call<'_>,
+        attempt: u32,
+    ) -> Result<Ruling, Halt> {
         let Memory { findings, ruling, limits, recent, .. } = memory;
         let (mut thresholds, mut withheld, mut must_wait) = (0, 0, false);
         for finding in &*findings {
             thresholds += usize::from(finding.alert.rule.threshold.is_some());
-            let has_threshold = finding.alert.rule.threshold.is_some() && thresholds <= THRESHOLDS_MAX;
+            let has_threshold =
+                finding.alert.rule.threshold.is_some() && thresholds <= THRESHOLDS_MAX;
             match self.raise(call, recent, finding, Turn { attempt, has_threshold })? {
                 Progress::Withheld => {
                     withheld += 1;

@@ -154,7 +154,8 @@ fn group(value: &Value) -> Option<String> {
 
 fn build(sources: &[(&str, &FileContent)], variables: &Variables) -> Built {
     let texts: Vec<_> = sources.iter().map(|(_, it)| foreign_bytes::spelled(it.text())).collect();
-    let files = sources.iter().zip(&texts).map(|((name, _), text)| RuleFile::new(name, text.as_bytes()));
+    let files =
+        sources.iter().zip(&texts).map(|((name, _), text)| RuleFile::new(name, text.as_bytes()));
     let rules = RuleSet::parse(&files.collect::<Vec<_>>(), variables);
     let rules = rules.map_err(|error| error.to_string())?;
     for (name, content) in sources {
@@ -173,7 +174,8 @@ fn build(sources: &[(&str, &FileContent)], variables: &Variables) -> Built {
 
 /// Counts the lines that end a rule.
 fn count_rules(text: &str) -> usize {
-    let ends_rule = |line: &&str| !(line.is_empty() || line.starts_with('#') || line.ends_with('\\'));
+    let ends_rule =
+        |line: &&str| !(line.is_empty() || line.starts_with('#') || line.ends_with('\\'));
     text.lines().map(str::trim).filter(ends_rule).count()
 }
 

@@ -13,7 +13,8 @@ const DROP: &str = "drop ip any any -> any any (msg:\"m\"; content:\"a bad \"; c
 const TEXT: &[u8] = b"some text with a bad and long word in it";
 /// The end of the signature in the text.
 const MATCH_END: usize = 34;
-const NAT: &str = "nat = { addresses = ['198.19.0.0/28'], filtering = 'address-and-port-dependent' }";
+const NAT: &str =
+    "nat = { addresses = ['198.19.0.0/28'], filtering = 'address-and-port-dependent' }";
 
 fn start(functions: &str, tables: &str, rules: &[&str]) -> Talk {
     let rules: Vec<_> = rules.iter().map(|rule| format!("'{rule}'")).collect();
@@ -37,9 +38,13 @@ fn datagram(talk: &Talk, payload: &[u8]) -> PacketBuilder {
 
 #[test]
 fn a_signature_is_found_at_every_split_across_nodes_and_kills() {
-    for (functions, tables, from) in [("'ips'", "", CLIENT), ("'firewall', 'nat', 'ips'", NAT, SERVER)] {
+    for (functions, tables, from) in
+        [("'ips'", "", CLIENT), ("'firewall', 'nat', 'ips'", NAT, SERVER)]
+    {
         let mut talk = start(functions, tables, &[DROP]);
-        for (split, is_reversed) in (16..MATCH_END).flat_map(|split| [(split, false), (split, true)]) {
+        for (split, is_reversed) in
+            (16..MATCH_END).flat_map(|split| [(split, false), (split, true)])
+        {
             talk.connect();
             let mut parts = [(0, &TEXT[..split]), (split, &TEXT[split..])];
             parts.rotate_left(usize::from(is_reversed));
@@ -50,7 +55,11 @@ fn a_signature_is_found_at_every_split_across_nodes_and_kills() {
             let [alert] = &alerts(&mut talk)[..] else { panic!("one alert at {split}") };
             assert!(alert.is_blocked);
             // Rules see the address inside.
-            assert!([alert.source, alert.destination].iter().any(|it| it.ip().to_string() == "10.0.0.1"));
+            assert!(
+                [alert.source, alert.destination]
+                    .iter()
+                    .any(|it| it.ip().to_string() == "10.0.0.1")
+            );
             assert_eq!(talk.data(from, TEXT.len(), "more"), "flow-blocked");
             assert_eq!(talk.send(1 - from, &talk.at(1 - from, 0).flags(RST)), PASSES);
         }
@@ -61,7 +70,8 @@ fn a_signature_is_found_at_every_split_across_nodes_and_kills() {
 fn waiting_packets_leave_up_to_the_one_with_the_signature() {
     let mut talk = start("'ips'", "", &[DROP]);
     talk.connect();
-    let byte = |at: usize| (1, SIDES[CLIENT], talk.at(CLIENT, at as u32).payload(&TEXT[at..=at]).build());
+    let byte =
+        |at: usize| (1, SIDES[CLIENT], talk.at(CLIENT, at as u32).payload(&TEXT[at..=at]).build());
     let frames: Vec<_> = (0..TEXT.len()).map(byte).collect();
     let fates: Vec<_> = talk.cluster.send_all(&frames).iter().map(name).collect();
     assert_eq!(fates[..MATCH_END], [[PASSES; MATCH_END - 1].as_slice(), &["signature"]].concat());
@@ -81,7 +91,10 @@ fn a_long_frame_is_read_with_all_its_segments() {
 #[test]
 fn data_in_a_syn_is_the_start_of_the_stream() {
     let mut talk = start("'ips'", "", &[DROP]);
-    assert_eq!(talk.send(CLIENT, &talk.at(CLIENT, u32::MAX).flags(SYN).payload(&TEXT[..20])), PASSES);
+    assert_eq!(
+        talk.send(CLIENT, &talk.at(CLIENT, u32::MAX).flags(SYN).payload(&TEXT[..20])),
+        PASSES
+    );
     talk.shake_hands();
     assert_eq!(talk.data(CLIENT, 20, &TEXT[20..]), "signature");
 }
@@ -90,18 +103,32 @@ fn data_in_a_syn_is_the_start_of_the_stream() {
 fn a_signature_in_fragments_is_found_in_any_order() {
     let mut talk = start("'firewall', 'ips'", "", &[DROP]);
     let mut ident = 0;
-    for hosts in [["10.0.0.1:1000", "203.0.113.80:80"], ["[2001:db8::1]:1000", "[2001:db8:1::1]:80"]] {
+    for hosts in
+        [["10.0.0.1:1000", "203.0.113.80:80"], ["[2001:db8::1]:1000", "[2001:db8:1::1]:80"]]
+    {
         talk.ends[CLIENT] = hosts.map(end);
-        for (order, is_tcp) in [[0, 1, 2], [2, 1, 0], [0, 2, 1]].into_iter().flat_map(|it| [(it, false), (it, true)]) {
+        for (order, is_tcp) in
+            [[0, 1, 2], [2, 1, 0], [0, 2, 1]].into_iter().flat_map(|it| [(it, false), (it, true)])
+        {
             for (text, dropped) in [(TEXT, 1), (&TEXT.to_ascii_uppercase()[..], 0)] {
                 talk.connect();
                 ident += 1;
-                let whole = if is_tcp { talk.at(CLIENT, 0).payload(text) } else { datagram(&talk, text) };
+                let whole =
+                    if is_tcp { talk.at(CLIENT, 0).payload(text) } else { datagram(&talk, text) };
                 let fragments = cutter::cut(&whole.ident(ident as u16).build(), ident, &[4, 5]);
-                let frames = order.map(|at| (talk.below(TestCluster::NODES), SIDES[CLIENT], &fragments[at]));
+                let frames =
+                    order.map(|at| (talk.below(TestCluster::NODES), SIDES[CLIENT], &fragments[at]));
                 let fates: Vec<_> = talk.cluster.send_all(&frames).iter().map(name).collect();
-                assert_eq!(fates.iter().filter(|it| **it == "signature").count(), dropped, "{fates:?}");
-                assert_eq!(fates.iter().filter(|it| **it == PASSES).count(), 3 - dropped, "{fates:?}");
+                assert_eq!(
+                    fates.iter().filter(|it| **it == "signature").count(),
+                    dropped,
+                    "{fates:?}"
+                );
+                assert_eq!(
+                    fates.iter().filter(|it| **it == PASSES).count(),
+                    3 - dropped,
+                    "{fates:?}"
+                );
                 assert_eq!(sids(&mut talk).len(), dropped);
             }
         }
@@ -111,7 +138,9 @@ fn a_signature_in_fragments_is_found_in_any_order() {
 #[test]
 fn a_released_flow_returns_to_the_fast_path_until_its_ports_are_used_again() {
     let pass = "pass tcp any any -> any any (content:\"trusted\"; sid:2;)";
-    for (functions, tables) in [("'ips'", ""), ("'ips', 'nat'", NAT), ("'firewall', 'nat', 'ips'", NAT)] {
+    for (functions, tables) in
+        [("'ips'", ""), ("'ips', 'nat'", NAT), ("'firewall', 'nat', 'ips'", NAT)]
+    {
         let mut talk = start(functions, &format!("{tables}\nips.depth_bytes = 100"), &[DROP, pass]);
         talk.connect();
         assert_eq!(talk.data(SERVER, 0, [b'-'; 100]), PASSES);
@@ -149,7 +178,10 @@ fn flowbits_and_messages_survive_their_nodes() {
                 talk.kill_all();
             }
         }
-        let fate = talk.fate(SERVER, &talk.at(SERVER, response.len() as u32).payload(b"y\r\n0\r\n\r\n").build());
+        let fate = talk.fate(
+            SERVER,
+            &talk.at(SERVER, response.len() as u32).payload(b"y\r\n0\r\n\r\n").build(),
+        );
         assert_eq!(name(&fate), last);
         assert_eq!(matches!(fate, Fate::Rejected(_, Some(_))), last != PASSES);
     }
@@ -159,7 +191,9 @@ fn flowbits_and_messages_survive_their_nodes() {
 #[test]
 fn thresholds_count_the_matches_of_all_nodes() {
     let rule = |action, sid, option| {
-        format!("{action} udp any any -> any any (content:\"x{sid}\"; {option}, track by_src, count 3, seconds 5; sid:{sid};)")
+        format!(
+            "{action} udp any any -> any any (content:\"x{sid}\"; {option}, track by_src, count 3, seconds 5; sid:{sid};)"
+        )
     };
     let rules = [
         rule("alert", 1, "threshold: type limit"),
@@ -169,7 +203,8 @@ fn thresholds_count_the_matches_of_all_nodes() {
     ];
     let mut talk = start("'ips'", "", &rules.each_ref().map(String::as_str));
     for _period in 0..2 {
-        let fates: Vec<_> = (0..7).map(|_| talk.send(CLIENT, &datagram(&talk, b"x1 x2 x3 x4"))).collect();
+        let fates: Vec<_> =
+            (0..7).map(|_| talk.send(CLIENT, &datagram(&talk, b"x1 x2 x3 x4"))).collect();
         assert_eq!(fates, [[PASSES; 3].as_slice(), &["signature"; 4]].concat());
         assert_eq!(sids(&mut talk), [1, 1, 1, 2, 2, 3, 4, 4, 4, 4]);
         talk.cluster.advance_ms(20_000);

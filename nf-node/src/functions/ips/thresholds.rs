@@ -11,11 +11,14 @@ use nearstate_store::{Address, Condition, Endpoint, Entry, Fill, Key, Value, Wri
 /// The words behind the count.
 const TICKETS: u64 = 7;
 
-pub(super) const THRESHOLD: State =
-    State::new(89, "threshold", "The recent matches of a rule with a threshold, for one host or flow.")
-        .lifetime("the threshold's seconds, from the first match")
-        .named_by(subject)
-        .described_by(describe);
+pub(super) const THRESHOLD: State = State::new(
+    89,
+    "threshold",
+    "The recent matches of a rule with a threshold, for one host or flow.",
+)
+.lifetime("the threshold's seconds, from the first match")
+.named_by(subject)
+.described_by(describe);
 
 /// Whether the match with this number in its period takes effect.
 const fn fires(threshold: &Threshold, number: u64) -> bool {
@@ -50,7 +53,8 @@ pub(super) fn count(call: &mut Call<'_>, alert: &Alert, ticket: u64) -> Result<b
     let (word, ticket) = (count % TICKETS, ticket & !1 | u64::from(result));
     Err(call.try_commit(slot, |changes| match found {
         None => {
-            let (value, ttl_s) = (Value([1, ticket, 0, 0, 0, 0, 0, 0]), threshold.seconds.clamp(1, TTL_MAX_S));
+            let (value, ttl_s) =
+                (Value([1, ticket, 0, 0, 0, 0, 0, 0]), threshold.seconds.clamp(1, TTL_MAX_S));
             changes.conditions.push(Condition::Absent(key));
             changes.writes.push(Write::Put { key, value, fill: Fill::default(), ttl_s });
         }
@@ -66,7 +70,8 @@ pub(super) fn count(call: &mut Call<'_>, alert: &Alert, ticket: u64) -> Result<b
 
 /// The ports hold the rule's sid, and the protocol its gid.
 fn key_of(call: &Call<'_>, alert: &Alert, track: Track) -> Key {
-    let [source, destination] = [alert.source, alert.destination].map(|it| Endpoint::new(it.ip(), 0).address);
+    let [source, destination] =
+        [alert.source, alert.destination].map(|it| Endpoint::new(it.ip(), 0).address);
     let none = Address::default();
     let (a, b) = match track {
         Track::BySource => (source, none),
@@ -76,7 +81,10 @@ fn key_of(call: &Call<'_>, alert: &Alert, track: Track) -> Key {
         _ => (none, none),
     };
     let sid = alert.rule.sid;
-    let (a, b) = (Endpoint { address: a, port: (sid >> 16) as u16 }, Endpoint { address: b, port: sid as u16 });
+    let (a, b) = (
+        Endpoint { address: a, port: (sid >> 16) as u16 },
+        Endpoint { address: b, port: sid as u16 },
+    );
     THRESHOLD.key(call.tenant(), alert.rule.gid as u8, a, b)
 }
 

@@ -218,7 +218,12 @@ impl View<'_> {
     /// Returns a direction for a reader. The caller has checked that the cache has its bytes.
     pub(super) fn stream(&mut self, direction: Direction) -> impl Stream + '_ {
         let copy = self.line().copy;
-        CachedStream { pages: &mut self.cache.pages, staging: &mut self.cache.staging, copy, direction }
+        CachedStream {
+            pages: &mut self.cache.pages,
+            staging: &mut self.cache.staging,
+            copy,
+            direction,
+        }
     }
 }
 

@@ -48,7 +48,8 @@ impl StoredState for Origin {
     fn decode(bytes: &[u8]) -> Option<Self> {
         let (source, rest) = bytes.split_first_chunk()?;
         let (destination, &[low, high, protocol]) = rest.split_first_chunk()? else { return None };
-        let (source, destination) = (Endpoint::from_bytes(source), Endpoint::from_bytes(destination));
+        let (source, destination) =
+            (Endpoint::from_bytes(source), Endpoint::from_bytes(destination));
         let slot = SlotId(u16::from_le_bytes([low, high]));
         Some(Self(Some((FlowTuple { protocol, source, destination }, slot))))
     }
@@ -56,14 +57,20 @@ impl StoredState for Origin {
 
 impl<R: StreamReader> Reassembler<R> {
     /// Decides on a fragment.
-    pub(super) fn collect(&self, call: &mut Call<'_>, local: &mut PipeMemory<R::Memory>) -> Result<Ruling, Halt> {
+    pub(super) fn collect(
+        &self,
+        call: &mut Call<'_>,
+        local: &mut PipeMemory<R::Memory>,
+    ) -> Result<Ruling, Halt> {
         call.keep_from_cache();
         let frame = call.packet().frame;
         let fragment = parse_fragment(frame)?;
         if Memo::of(call).stores_fragment {
             Memo::change(call, |memo| memo.stores_fragment = false);
             match call.take_outcome() {
-                Some(Err(_)) if Memo::of(call).ruling == Ruling::Pass => return self.fail(call, Fault::Full),
+                Some(Err(_)) if Memo::of(call).ruling == Ruling::Pass => {
+                    return self.fail(call, Fault::Full);
+                }
                 Some(_) => return Ok(Memo::of(call).ruling),
                 None => {}
             }
@@ -76,7 +83,8 @@ impl<R: StreamReader> Reassembler<R> {
         }
         let line = local.cache.find(&key);
         let found = Found { slot, key, entry: local.cache.update(line, read) };
-        let old: Connection<Origin> = found.open(call, &mut local.cache.view(line), Some(STREAM))?.unwrap_or_default();
+        let old: Connection<Origin> =
+            found.open(call, &mut local.cache.view(line), Some(STREAM))?.unwrap_or_default();
         let mut new = old.clone();
         if let Err(fault) = self.identify(call, &mut new, &fragment)? {
             return self.fail(call, fault);
@@ -95,7 +103,9 @@ impl<R: StreamReader> Reassembler<R> {
             return Ok(Ruling::Pass);
         }
         let half = new.half(STREAM);
-        if let (Some(length), Some((tuple, slot))) = (half.end.filter(|end| *end == half.ordered), new.record.state.0) {
+        if let (Some(length), Some((tuple, slot))) =
+            (half.end.filter(|end| *end == half.ordered), new.record.state.0)
+        {
             let mut filled = 0;
             let copied = local.cache.view(line).read(STREAM, 0..length, |piece| {
                 local.datagram[filled..][..piece.len()].copy_from_slice(piece);
@@ -105,7 +115,9 @@ impl<R: StreamReader> Reassembler<R> {
             let whole = Segment::new(frame, &fragment.parsed, tuple, &local.datagram[..filled]);
             let Some(head) = whole else { return self.fail(call, Fault::Misplaced) };
             let arrived = Arrived { head, tail: &[], slot };
-            if self.follow_unless_marked(call, &mut local.cache, &mut local.reader, arrived)? != Ruling::Pass {
+            if self.follow_unless_marked(call, &mut local.cache, &mut local.reader, arrived)?
+                != Ruling::Pass
+            {
                 new.end_as(Phase::Blocked);
             }
         }
@@ -113,7 +125,12 @@ impl<R: StreamReader> Reassembler<R> {
     }
 
     /// Gives a datagram the flow of its first fragment.
-    fn identify(&self, call: &mut Call<'_>, datagram: &mut Connection<Origin>, fragment: &Fragment) -> Result<Result<(), Fault>, Halt> {
+    fn identify(
+        &self,
+        call: &mut Call<'_>,
+        datagram: &mut Connection<Origin>,
+        fragment: &Fragment,
+    ) -> Result<Result<(), Fault>, Halt> {
         let own = Origin(Some((call.tuple(), call.slot())));
         Ok(match (datagram.record.state, fragment.piece.is_first()) {
             _ if datagram.summary.phase == Phase::Blocked => Err(Fault::Blocked),
@@ -122,8 +139,8 @@ impl<R: StreamReader> Reassembler<R> {
             (Origin(None), true) => {
                 datagram.record.state = own;
                 if self.is_released(call)? {
- datagram.summary.phase = Phase::Released;
-}
+                    datagram.summary.phase = Phase::Released;
+                }
                 Ok(())
             }
             (stored, true) if stored != own => Err(Fault::Conflict),
@@ -159,7 +176,8 @@ impl<R: StreamReader> Reassembler<R> {
         datagram: &Datagram,
     ) -> Halt {
         let is_v4 = datagram.tuple.source.ipv4().is_some();
-        let tuple = old.record.state.0.or(new.record.state.0).map_or(datagram.tuple, |(tuple, _)| tuple);
+        let tuple =
+            old.record.state.0.or(new.record.state.0).map_or(datagram.tuple, |(tuple, _)| tuple);
         let change = Change {
             old,
             new,
@@ -175,7 +193,11 @@ impl<R: StreamReader> Reassembler<R> {
 
     /// The ports hold the identification, and for IPv4 the protocol.
     fn datagram_key(&self, call: &Call<'_>, Datagram { tuple, ident }: &Datagram) -> Key {
-        let high = if tuple.protocol == ipv6::FRAGMENT { (ident >> 16) as u16 } else { tuple.protocol.into() };
+        let high = if tuple.protocol == ipv6::FRAGMENT {
+            (ident >> 16) as u16
+        } else {
+            tuple.protocol.into()
+        };
         let source = Endpoint { port: high, ..tuple.source };
         let destination = Endpoint { port: *ident as u16, ..tuple.destination };
         self.kind.key(call.tenant(), ipv6::FRAGMENT, source, destination)
@@ -190,7 +212,8 @@ fn add(
     Fragment { parsed, piece, .. }: &Fragment,
 ) -> Result<Result<(), Fault>, core::ops::Range<u64>> {
     let bytes = frame.get(parsed.transport_at.into()..parsed.end.into()).unwrap_or_default();
-    let data = Placed { direction: STREAM, start: u64::from(piece.from) * UNIT_BYTES as u64, bytes };
+    let data =
+        Placed { direction: STREAM, start: u64::from(piece.from) * UNIT_BYTES as u64, bytes };
     let half = &mut datagram.record.halves[STREAM as usize];
     let end = half.end.or(piece.is_last.then_some(data.range().end));
     let has_other_end = end.is_some_and(|end| {

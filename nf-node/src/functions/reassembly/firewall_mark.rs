@@ -19,8 +19,9 @@ pub(super) fn is_set(call: &mut Call<'_>, slot: SlotId, tuple: &FlowTuple) -> Re
     let Some(old) = call.peek(slot, &key)?.filter(|entry| entry.value.0[0] & RELEASED != 0) else {
         return Ok(false);
     };
-    let is_opening =
-        |value: &Value| Flow::decode(value).is_some_and(|it| it.state == FlowState::Tcp(TcpState::SynSent));
+    let is_opening = |value: &Value| {
+        Flow::decode(value).is_some_and(|it| it.state == FlowState::Tcp(TcpState::SynSent))
+    };
     if let Some(write) = requested(call.chain_changes(), &key) {
         write.value.0[0] &= !RELEASED;
         if is_opening(&old.value) || !is_opening(write.value) {
@@ -32,7 +33,11 @@ pub(super) fn is_set(call: &mut Call<'_>, slot: SlotId, tuple: &FlowTuple) -> Re
 
 /// Requests the mark in the place of the flow's own entry. Returns `None` if the firewall has no
 /// entry without the mark.
-pub(super) fn set(call: &mut Call<'_>, own: &Found, tuple: &FlowTuple) -> Result<Option<Halt>, Halt> {
+pub(super) fn set(
+    call: &mut Call<'_>,
+    own: &Found,
+    tuple: &FlowTuple,
+) -> Result<Option<Halt>, Halt> {
     let key = state_key::firewall(call.tenant(), tuple);
     let unmarked = call.peek(own.slot, &key)?.filter(|entry| entry.value.0[0] & RELEASED == 0);
     Ok(unmarked.map(|entry| {

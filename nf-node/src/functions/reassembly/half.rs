@@ -74,7 +74,8 @@ impl Half {
     pub(super) fn add(&mut self, new: Range<u64>) -> Result<Range<u64>, TooManyHoles> {
         let first = self.early.partition_point(|run| run.end < new.start);
         let behind = self.early.partition_point(|run| run.start <= new.end);
-        let join = |all: Range<u64>, run: Range<u64>| all.start.min(run.start)..all.end.max(run.end);
+        let join =
+            |all: Range<u64>, run: Range<u64>| all.start.min(run.start)..all.end.max(run.end);
         let joined = self.early.drain(first..behind).fold(new, join);
         if joined.start <= self.ordered {
             self.ordered = self.ordered.max(joined.end);

@@ -55,7 +55,8 @@ impl<S: StoredState> Connection<S> {
         let words = [source.address.words(), destination.address.words()];
         let start = mix(u64::from(number) << 32 | ports) ^ u64::from(protocol);
         let flow_id = words.as_flattened().iter().fold(start, |id, word| mix(id ^ word)) >> 16;
-        let summary = Summary { is_client_high: source > destination, flow_id, ..Summary::default() };
+        let summary =
+            Summary { is_client_high: source > destination, flow_id, ..Summary::default() };
         Self { summary, ..Self::default() }
     }
 
@@ -79,7 +80,12 @@ impl<S: StoredState> Connection<S> {
         if is_passive { Standing::Restarts } else { Standing::Apart }
     }
 
-    fn on_syn_ack(&mut self, direction: Direction, segment: &Segment<'_>, is_passive: bool) -> Standing {
+    fn on_syn_ack(
+        &mut self,
+        direction: Direction,
+        segment: &Segment<'_>,
+        is_passive: bool,
+    ) -> Standing {
         let (base, ack) = (segment.first_number(), segment.header.tcp_ack);
         let answered = Reopening { direction: opposite(direction), base: ack };
         if self.summary.reopening == Some(answered) {
@@ -107,7 +113,12 @@ impl<S: StoredState> Connection<S> {
         Standing::Apart
     }
 
-    fn on_other(&mut self, direction: Direction, segment: &Segment<'_>, is_passive: bool) -> Standing {
+    fn on_other(
+        &mut self,
+        direction: Direction,
+        segment: &Segment<'_>,
+        is_passive: bool,
+    ) -> Standing {
         let [a, b] = &mut self.record.halves;
         let (own, peer) = if direction == Direction::ToServer { (a, b) } else { (b, a) };
         if segment.has(ACK) && !segment.has(RST) && core::mem::take(&mut peer.is_ambiguous) {

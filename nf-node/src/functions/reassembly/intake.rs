@@ -86,7 +86,11 @@ impl<'a> Placed<'a> {
     }
 
     /// Returns the first stored byte that differs from this copy.
-    pub(super) fn difference(&self, half: &Half, view: &mut View<'_>) -> Result<Option<u8>, Range<u64>> {
+    pub(super) fn difference(
+        &self,
+        half: &Half,
+        view: &mut View<'_>,
+    ) -> Result<Option<u8>, Range<u64>> {
         let mut first = None;
         for stored in half.stored(self.range()) {
             let mut own = self.part(&stored);
@@ -110,7 +114,12 @@ impl<'a> Placed<'a> {
 
 impl<R: StreamReader> Intake<'_, R> {
     /// Takes the segments of a frame into the draft of their flow.
-    pub(super) fn take_frame(&mut self, flow: &mut Connection<R::State>, head: Segment<'_>, tail: &[u8]) -> Result<(), Stop> {
+    pub(super) fn take_frame(
+        &mut self,
+        flow: &mut Connection<R::State>,
+        head: Segment<'_>,
+        tail: &[u8],
+    ) -> Result<(), Stop> {
         head.with_tail(tail).try_for_each(|segment| self.take(flow, &segment))
     }
 
@@ -134,7 +143,8 @@ impl<R: StreamReader> Intake<'_, R> {
             Phase::Followed => self.review(flow),
             Phase::Released => {}
             // Resets let both ends clean up, and a SYN may begin another connection.
-            Phase::Blocked if segment.payload.is_empty() && (segment.has(RST) || segment.is_bare_syn()) => {}
+            Phase::Blocked
+                if segment.payload.is_empty() && (segment.has(RST) || segment.is_bare_syn()) => {}
             Phase::Blocked => self.refuse(Fault::Blocked)?,
         }
         Ok(())
@@ -145,7 +155,11 @@ impl<R: StreamReader> Intake<'_, R> {
         if self.reader.is_passive() { Ok(()) } else { Err(Stop::Fault(fault)) }
     }
 
-    fn take_tcp(&mut self, flow: &mut Connection<R::State>, segment: &Segment<'_>) -> Result<(), Stop> {
+    fn take_tcp(
+        &mut self,
+        flow: &mut Connection<R::State>,
+        segment: &Segment<'_>,
+    ) -> Result<(), Stop> {
         let is_passive = self.reader.is_passive();
         let mut standing = flow.shake_hands(segment, is_passive);
         if standing == Standing::Restarts {
@@ -170,7 +184,11 @@ impl<R: StreamReader> Intake<'_, R> {
         Ok(())
     }
 
-    fn take_into_streams(&mut self, flow: &mut Connection<R::State>, segment: &Segment<'_>) -> Result<(), Stop> {
+    fn take_into_streams(
+        &mut self,
+        flow: &mut Connection<R::State>,
+        segment: &Segment<'_>,
+    ) -> Result<(), Stop> {
         let direction = flow.summary.direction_of(&segment.tuple);
         flow.summary.has_spoken[direction as usize] |= !segment.has(RST) && !segment.is_bare_syn();
         self.take_ack(flow, segment);
@@ -182,7 +200,9 @@ impl<R: StreamReader> Intake<'_, R> {
         }
         match start {
             // Receivers take no data from a reset.
-            Some(start) if !segment.has(RST) && (segment.has(FIN) || !segment.payload.is_empty()) => {
+            Some(start)
+                if !segment.has(RST) && (segment.has(FIN) || !segment.payload.is_empty()) =>
+            {
                 self.take_data(flow, segment, start)
             }
             _ => {
@@ -201,7 +221,12 @@ impl<R: StreamReader> Intake<'_, R> {
         }
     }
 
-    fn take_data(&mut self, flow: &mut Connection<R::State>, segment: &Segment<'_>, start: i64) -> Result<(), Stop> {
+    fn take_data(
+        &mut self,
+        flow: &mut Connection<R::State>,
+        segment: &Segment<'_>,
+        start: i64,
+    ) -> Result<(), Stop> {
         let direction = flow.summary.direction_of(&segment.tuple);
         let half = &mut flow.record.halves[direction as usize];
         let before_stream = start.min(0).unsigned_abs() as usize;
@@ -232,7 +257,12 @@ impl<R: StreamReader> Intake<'_, R> {
     }
 
     /// Adds data to its stream. Returns what is new, and has checked that the cache has its run.
-    fn place(&mut self, flow: &mut Connection<R::State>, data: Placed<'_>, is_last: bool) -> Result<Option<Arrival>, Stop> {
+    fn place(
+        &mut self,
+        flow: &mut Connection<R::State>,
+        data: Placed<'_>,
+        is_last: bool,
+    ) -> Result<Option<Arrival>, Stop> {
         let Range { start, end } = data.range();
         let half = flow.half(data.direction);
         let is_full = end > half.high() && end - half.kept_from > self.direction_bytes
@@ -265,7 +295,8 @@ impl<R: StreamReader> Intake<'_, R> {
         arrival.ordered = ordered_from..half.ordered;
         arrival.follows_gap = resumed_at.is_some();
         arrival.is_last = half.end == Some(half.ordered) && (!was_complete || is_last);
-        let mut needed = arrival.fresh.start.saturating_sub(CONTEXT_BYTES)..arrival.fresh.end + CONTEXT_BYTES;
+        let mut needed =
+            arrival.fresh.start.saturating_sub(CONTEXT_BYTES)..arrival.fresh.end + CONTEXT_BYTES;
         if run.end == half.ordered {
             needed = needed.start.min(keep_from.unwrap_or(u64::MAX)).min(ordered_from)..run.end;
         }
@@ -281,12 +312,19 @@ impl<R: StreamReader> Intake<'_, R> {
         self.show(&mut Connection::begun_by(segment), segment, None);
     }
 
-    fn show(&mut self, flow: &mut Connection<R::State>, segment: &Segment<'_>, arrival: Option<&Arrival>) {
+    fn show(
+        &mut self,
+        flow: &mut Connection<R::State>,
+        segment: &Segment<'_>,
+        arrival: Option<&Arrival>,
+    ) {
         let direction = flow.summary.direction_of(&segment.tuple);
         let halves = &flow.record.halves;
         let is_established = match segment.is_tcp() {
             true if segment.has(SYN) => false,
-            true => halves.iter().all(|it| it.base.is_some()) || halves.iter().any(|it| it.is_midstream),
+            true => {
+                halves.iter().all(|it| it.base.is_some()) || halves.iter().any(|it| it.is_midstream)
+            }
             false => flow.summary.has_spoken == [true; 2],
         };
         let packet = &segment.packet(direction, is_established);
@@ -300,7 +338,11 @@ impl<R: StreamReader> Intake<'_, R> {
     pub(super) fn trim(&self, flow: &mut Connection<R::State>) {
         let record = &mut flow.record;
         for direction in BOTH {
-            let wanted = self.needed_from(record.halves[direction as usize].ordered, &record.state, direction);
+            let wanted = self.needed_from(
+                record.halves[direction as usize].ordered,
+                &record.state,
+                direction,
+            );
             let half = &mut record.halves[direction as usize];
             half.kept_from = half.kept_from.max(wanted.min(half.acked));
         }
@@ -318,7 +360,8 @@ impl<R: StreamReader> Intake<'_, R> {
         let [a, b] = &record.halves;
         let is_settled = |[to_a, to_b]: [u64; 2]| a.settled() >= to_a && b.settled() >= to_b;
         let is_closed = a.is_closed() && b.is_closed();
-        if is_closed || interest == Interest::Nothing || record.released_at.is_some_and(is_settled) {
+        if is_closed || interest == Interest::Nothing || record.released_at.is_some_and(is_settled)
+        {
             flow.end_as(Phase::Released);
         }
     }

@@ -117,7 +117,11 @@ impl<R: StreamReader> Reassembler<R> {
     ///
     /// # Errors
     /// Names a bound that is invalid.
-    pub fn add(setup: &mut Setup<'_>, kind: &'static State, reader: R) -> Result<(), SettingsError> {
+    pub fn add(
+        setup: &mut Setup<'_>,
+        kind: &'static State,
+        reader: R,
+    ) -> Result<(), SettingsError> {
         let own = &mut setup.borrowing(&REASSEMBLY);
         let mut settings = own.settings::<Settings>()?.checked()?;
         if reader.is_passive() {
@@ -131,7 +135,11 @@ impl<R: StreamReader> Reassembler<R> {
         let marks_firewall = wraps_firewall && kind.kind == STREAMS.kind;
         let timeouts = setup.chain().timeouts;
         let function = Self { reader, kind, settings, timeouts, counts, marks_firewall };
-        if wraps_firewall { setup.wrap("firewall", function) } else { setup.add(function) }
+        if wraps_firewall {
+            setup.wrap("firewall", function)
+        } else {
+            setup.add(function)
+        }
         Ok(())
     }
 
@@ -146,7 +154,9 @@ impl<R: StreamReader> Reassembler<R> {
         let to_server = summary.direction_of(tuple) == nearstate_inspect::Direction::ToServer;
         let server = if to_server { tuple.destination } else { tuple.source };
         match tuple.protocol {
-            tcp::PROTOCOL if is_open && (!summary.is_closing || summary.phase == Phase::Blocked) => {
+            tcp::PROTOCOL
+                if is_open && (!summary.is_closing || summary.phase == Phase::Blocked) =>
+            {
                 self.timeouts.tcp_established_s
             }
             tcp::PROTOCOL => self.timeouts.tcp_transitory_s,
@@ -158,7 +168,11 @@ impl<R: StreamReader> Reassembler<R> {
     fn quota(&self, call: &Call<'_>, tuple: &FlowTuple, fills_hole: bool) -> LargeQuota {
         let host = if call.side() == Side::Inside { tuple.source } else { tuple.destination };
         let bound = |bytes: u64| bytes + if fills_hole { bytes / RESERVE_ONE_OF } else { 0 };
-        LargeQuota::new(host.address, bound(self.settings.subscriber_bytes), bound(self.settings.shard_bytes))
+        LargeQuota::new(
+            host.address,
+            bound(self.settings.subscriber_bytes),
+            bound(self.settings.shard_bytes),
+        )
     }
 
     fn intake<'a>(&'a self, memory: &'a mut R::Memory, view: View<'a>) -> Intake<'a, R> {
@@ -184,7 +198,11 @@ impl<R: StreamReader> Reassembler<R> {
         Ok(ruling)
     }
 
-    fn decide(&self, call: &mut Call<'_>, local: &mut PipeMemory<R::Memory>) -> Result<Ruling, Halt> {
+    fn decide(
+        &self,
+        call: &mut Call<'_>,
+        local: &mut PipeMemory<R::Memory>,
+    ) -> Result<Ruling, Halt> {
         let (frame, parsed) = (call.packet().frame, call.packet().parsed);
         if call.is_fragment() {
             // Later fragments do not come again when their first one turns round.
@@ -198,7 +216,12 @@ impl<R: StreamReader> Reassembler<R> {
         let head = head.ok_or_else(|| self.counts.reason(Fault::Misplaced).drop())?;
         let PipeMemory { cache, reader, .. } = local;
         if !is_error {
-            return self.follow_unless_marked(call, cache, reader, Arrived { head, tail, slot: call.slot() });
+            return self.follow_unless_marked(
+                call,
+                cache,
+                reader,
+                Arrived { head, tail, slot: call.slot() },
+            );
         }
         let memo = Memo::of(call);
         if memo.step == Step::Decided {
@@ -219,7 +242,9 @@ impl<R: StreamReader> Reassembler<R> {
         let found = Found { slot, key, entry: call.peek(slot, &key)? };
         match found.head().map_or(Phase::Followed, |head| head.summary.phase) {
             Phase::Blocked => return Err(self.counts.reason(Fault::Blocked).drop()),
-            Phase::Followed => call.remark(|| "a real packet is inspected here, and may be dropped".to_owned()),
+            Phase::Followed => {
+                call.remark(|| "a real packet is inspected here, and may be dropped".to_owned())
+            }
             Phase::Released => {}
         }
         Ok(Ruling::Pass)
@@ -275,5 +300,9 @@ fn outer_tuple(frame: &[u8], parsed: &Parsed) -> FlowTuple {
         let ip = Ipv6Packet::new_unchecked(ip);
         (PROTOCOL_ICMPV6, ip.source().into(), ip.destination().into())
     };
-    FlowTuple { protocol, source: Endpoint::new(source, 0), destination: Endpoint::new(destination, 0) }
+    FlowTuple {
+        protocol,
+        source: Endpoint::new(source, 0),
+        destination: Endpoint::new(destination, 0),
+    }
 }

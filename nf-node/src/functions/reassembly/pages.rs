@@ -119,7 +119,12 @@ impl Pages {
     ///
     /// # Errors
     /// As [`Pages::read`].
-    pub(super) fn copy(&mut self, copy: CopyId, at: u64, into: &mut [u8]) -> Result<(), Range<u64>> {
+    pub(super) fn copy(
+        &mut self,
+        copy: CopyId,
+        at: u64,
+        into: &mut [u8],
+    ) -> Result<(), Range<u64>> {
         let mut filled = 0;
         self.read(copy, at..at + into.len() as u64, |piece| {
             into[filled..][..piece.len()].copy_from_slice(piece);

@@ -138,7 +138,11 @@ impl<R: StreamReader> Passage<'_, '_, R> {
         if Memo::of(self.call).step == Step::GivingUp {
             return self.give_up(&old);
         }
-        if is_new && head.is_tcp() && !head.has(SYN) && let Some(ruling) = self.pick_up(&old)? {
+        if is_new
+            && head.is_tcp()
+            && !head.has(SYN)
+            && let Some(ruling) = self.pick_up(&old)?
+        {
             return Ok(ruling);
         }
         let mut new = old.clone();
@@ -196,7 +200,9 @@ impl<R: StreamReader> Passage<'_, '_, R> {
             Stop::Lacks(bytes) => Err(self.found.load(self.call, bytes)),
             Stop::Fault(Fault::Full) if settings.when_full == WhenFull::Pass => self.give_up(old),
             Stop::Fault(fault) => Err(counts.reason(fault).drop()),
-            Stop::Repair(_) if !self.arrived.tail.is_empty() => Err(counts.reason(Fault::Conflict).drop()),
+            Stop::Repair(_) if !self.arrived.tail.is_empty() => {
+                Err(counts.reason(Fault::Conflict).drop())
+            }
             Stop::Repair(byte) => {
                 self.call.count(counts.conflicts, 1);
                 edits::request_byte(self.call, byte).map(|()| Ruling::Pass)
@@ -226,7 +232,11 @@ impl<R: StreamReader> Passage<'_, '_, R> {
         let counts = &self.function.counts;
         let Events { has_skipped, has_conflict, .. } = self.intake.events;
         let has_loaded = Memo::of(self.call).has_loaded;
-        let events = [(has_skipped, counts.gaps), (has_conflict, counts.conflicts), (has_loaded, counts.loads)];
+        let events = [
+            (has_skipped, counts.gaps),
+            (has_conflict, counts.conflicts),
+            (has_loaded, counts.loads),
+        ];
         for (_, counter) in events.into_iter().filter(|(has_happened, _)| *has_happened) {
             count(self.call, counter, 1);
         }
@@ -281,7 +291,13 @@ impl<R: StreamReader> Passage<'_, '_, R> {
         Segment::of_frame(waiting.frame, waiting.parsed, tuple?)
     }
 
-    fn commit(&mut self, old: &Connection<R::State>, new: &Connection<R::State>, step: Step, ruling: Ruling) -> Halt {
+    fn commit(
+        &mut self,
+        old: &Connection<R::State>,
+        new: &Connection<R::State>,
+        step: Step,
+        ruling: Ruling,
+    ) -> Halt {
         let (function, tuple) = (self.function, self.arrived.head.tuple);
         if !self.arrived.writes() {
             if self.call.is_being_changed(&self.found.key) {
@@ -293,15 +309,19 @@ impl<R: StreamReader> Passage<'_, '_, R> {
         self.count_events(Call::count_commit);
         if new.summary.phase == Phase::Released && old.summary.phase != Phase::Released {
             self.call.count_commit(function.counts.released, 1);
-            match function.marks_firewall.then(|| firewall_mark::set(self.call, &self.found, &tuple)) {
+            match function
+                .marks_firewall
+                .then(|| firewall_mark::set(self.call, &self.found, &tuple))
+            {
                 Some(Ok(Some(halt)) | Err(halt)) => return halt,
                 Some(Ok(None)) | None => {}
             }
         }
-        let needed_from = BOTH.map(|it| self.intake.needed_from(new.half(it).ordered, &new.record.state, it));
-        let fills_hole = BOTH.into_iter().any(|it| {
-            old.half(it).ordered < new.half(it).ordered.min(old.half(it).high())
-        });
+        let needed_from =
+            BOTH.map(|it| self.intake.needed_from(new.half(it).ordered, &new.record.state, it));
+        let fills_hole = BOTH
+            .into_iter()
+            .any(|it| old.half(it).ordered < new.half(it).ordered.min(old.half(it).high()));
         let change = Change {
             old,
             new,

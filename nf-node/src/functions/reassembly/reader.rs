@@ -85,7 +85,12 @@ pub trait StreamReader: Debug + Send + Sync + RefUnwindSafe + 'static {
 
     /// Reads one segment of a frame, unless it only repeats known bytes. Returns whether it has
     /// left findings for [`StreamReader::settle`].
-    fn read(&self, memory: &mut Self::Memory, state: &mut Self::State, reading: Reading<'_>) -> bool;
+    fn read(
+        &self,
+        memory: &mut Self::Memory,
+        state: &mut Self::State,
+        reading: Reading<'_>,
+    ) -> bool;
 
     /// Decides on a frame with findings, before its bytes are committed. `attempt` is the same in
     /// all passes of this frame, and differs for a repeat of it.

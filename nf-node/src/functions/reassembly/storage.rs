@@ -41,7 +41,8 @@ impl Found {
 
     /// Returns the condition that the entry is still the same.
     pub(super) fn unchanged(&self) -> Condition {
-        self.entry.map_or(Condition::Absent(self.key), |it| Condition::Version(self.key, it.version))
+        self.entry
+            .map_or(Condition::Absent(self.key), |it| Condition::Version(self.key, it.version))
     }
 
     /// Returns the flow, if it exists. `sent` is the direction of a packet with data.
@@ -124,7 +125,9 @@ impl<S: StoredState> Change<'_, S> {
                 let mut at = Some(place(direction, part.clone()).start);
                 written += part.end - part.start;
                 let append = |piece: &[u8]| {
-                    at = at.filter(|at| edit.write(*at, piece).is_ok()).map(|at| at + piece.len() as u64);
+                    at = at
+                        .filter(|at| edit.write(*at, piece).is_ok())
+                        .map(|at| at + piece.len() as u64);
                 };
                 view.read(direction, part, append).ok().and(at)?;
             }

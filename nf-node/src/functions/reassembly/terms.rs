@@ -17,16 +17,21 @@ pub(crate) const STREAMS: State = State::new(
 
 const STORED: Term = Term::new("stored-bytes", "Bytes of streams that were committed.");
 const LOADS: Term = Term::new("stream-loads", "Packets that had to fetch bytes from the store.");
-const PICKED_UP: Term = Term::new("picked-up", "TCP connections that had begun without the function.");
-const GAPS: Term = Term::new("gaps", "Holes in streams that the receiver has confirmed, and that stay.");
+const PICKED_UP: Term =
+    Term::new("picked-up", "TCP connections that had begun without the function.");
+const GAPS: Term =
+    Term::new("gaps", "Holes in streams that the receiver has confirmed, and that stay.");
 const CONFLICTS: Term =
     Term::new("conflicts-passed", "Repeats with other bytes that were corrected, or only watched.");
 const RELEASED: Term = Term::new("released", "Flows that have ended, or need no more inspection.");
-const UNSEEN: Term = Term::new("passed-unseen", "Flows and datagrams that a bound has let pass unseen.");
+const UNSEEN: Term =
+    Term::new("passed-unseen", "Flows and datagrams that a bound has let pass unseen.");
 pub(super) const COUNTERS: &[Term] = &[STORED, LOADS, PICKED_UP, GAPS, CONFLICTS, RELEASED, UNSEEN];
 
-const CONFLICT: Term =
-    Term::new("stream-conflict", "The packet repeats bytes of its stream or datagram with other content.");
+const CONFLICT: Term = Term::new(
+    "stream-conflict",
+    "The packet repeats bytes of its stream or datagram with other content.",
+);
 const MISPLACED: Term = Term::new(
     "stream-misplaced",
     "The packet contradicts the handshake, or its data lies outside of its stream or datagram.",
@@ -37,7 +42,8 @@ const FULL: Term = Term::new(
 );
 const MIDSTREAM: Term =
     Term::new("stream-unknown", "The reassembler has not seen the start of the TCP connection.");
-const BLOCKED: Term = Term::new("flow-blocked", "An earlier packet has made a rule drop the whole flow.");
+const BLOCKED: Term =
+    Term::new("flow-blocked", "An earlier packet has made a rule drop the whole flow.");
 pub(super) const REASONS: &[Term] = &[CONFLICT, MISPLACED, FULL, MIDSTREAM, BLOCKED];
 
 /// The counters and reasons of one chain.
@@ -88,7 +94,8 @@ impl Counts {
 fn describe(key: &Key, value: Option<&Value>) -> String {
     let is_datagram = key.protocol() == ipv6::FRAGMENT;
     let subject = if is_datagram { "the datagram" } else { "the flow" };
-    let Some(Head { summary, ordered: [to_server, to_client], .. }) = value.map(Head::decode) else {
+    let Some(Head { summary, ordered: [to_server, to_client], .. }) = value.map(Head::decode)
+    else {
         return format!("no bytes of {subject} are stored");
     };
     match summary.phase {

@@ -54,7 +54,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                 parking.answers_mut(place).clear();
                 return self.retry_later(now, place);
             }
-            extension.writers.note(Writer { key: *key, token: parking.token_of(place) }, flow_order);
+            extension
+                .writers
+                .note(Writer { key: *key, token: parking.token_of(place) }, flow_order);
         }
         extension.pass(Seat::Parked(place)).is_submitted = true;
         self.submit_in(own.slot, own.has_edit, now, place)

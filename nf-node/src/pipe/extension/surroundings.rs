@@ -5,10 +5,10 @@ use crate::counters::Counters;
 use crate::extension::outbox::Outbox;
 use crate::extension::workshop::{Surroundings, Waiting};
 use crate::frame::Frame;
+use crate::pipe::Output;
 use crate::pipe::flow_order::FlowOrder;
 use crate::pipe::fragments::Work;
 use crate::pipe::parking::{Arrived, Parking, Phase};
-use crate::pipe::Output;
 use nearstate_store::Key;
 
 /// The part of an [`Output`] that has the tails.
@@ -47,7 +47,8 @@ impl Writers {
     /// Returns the place of the packet that waits for a transaction on a key.
     pub(super) fn of(&self, key: &Key, order: &FlowOrder, parking: &Parking) -> Option<u32> {
         let writer = self.0[usize::from(order.group(key)) % WRITERS].filter(|it| it.key == *key)?;
-        let is_committing = |place: &u32| matches!(parking.get(*place).phase, Phase::Committing { .. });
+        let is_committing =
+            |place: &u32| matches!(parking.get(*place).phase, Phase::Committing { .. });
         parking.find(writer.token).filter(is_committing)
     }
 

@@ -151,7 +151,8 @@ impl Way<'_> {
         let Self { chain, program, pass, memory, around: surroundings } = self;
         let Walker { now, slot, tail, is_fragment, .. } = walker;
         let (built_in, steering, is_traced) = (chain.chain().built_in(), chain.steering(), false);
-        let scene = Scene { built_in, steering, now, slot, tail, is_fragment, is_traced, surroundings };
+        let scene =
+            Scene { built_in, steering, now, slot, tail, is_fragment, is_traced, surroundings };
         let desk = Desk { reader: &mut walker, changes, pass, memory };
         let verdict = match program.run(scene, packet, desk) {
             None => return Progress::Stopped(walker.reads.stop),
@@ -195,7 +196,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         }
         let is_plain = lanes.lookups[at].is_plain;
         let mut log = ReadLog::new(is_plain);
-        let Extension { chain: steered, program, passes, memory, writers, workshop, .. } = &mut **extension;
+        let Extension { chain: steered, program, passes, memory, writers, workshop, .. } =
+            &mut **extension;
         let parking = &self.parking;
         let around = &Around { frame, place: None, parking, flow_order, tails, counters, writers };
         let walker = Walker {
@@ -216,7 +218,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         };
         let packet = Packet::new((frame.as_slice(), frame.side), parsed, tenant, translated);
         let pass = &mut passes[seat.index()];
-        let progress = Way { chain: steered, program, pass, memory, around }.walk(packet, changes, walker);
+        let progress =
+            Way { chain: steered, program, pass, memory, around }.walk(packet, changes, walker);
         *slot = pass.moved_to.unwrap_or(*slot);
         let is_cacheable = is_plain
             && pass.decision == Some(Ok(()))
@@ -254,9 +257,12 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         joined: Progress,
         out: &impl Output,
     ) -> Progress {
-        let Progress::Decided { verdict: Ok(()), valid_until: until } = joined else { return joined };
+        let Progress::Decided { verdict: Ok(()), valid_until: until } = joined else {
+            return joined;
+        };
         let is_later = self.parking.get(place).arrived.parsed.transport == Transport::LaterFragment;
-        if !is_later || !self.extension.as_ref().is_some_and(|it| it.program.sees_later_fragments()) {
+        if !is_later || !self.extension.as_ref().is_some_and(|it| it.program.sees_later_fragments())
+        {
             return joined;
         }
         match self.walk_in_place(now, place, &mut None, out) {
@@ -298,7 +304,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let packet =
             Packet::new((frame.as_slice(), frame.side), parsed, chain.tenant(), translated);
         let tails = out;
-        let around = &Around { frame, place: Some(place), parking, flow_order, tails, counters, writers };
+        let around =
+            &Around { frame, place: Some(place), parking, flow_order, tails, counters, writers };
         let pass = &mut passes[Seat::Parked(place).index()];
         let progress = Way { chain, program, pass, memory, around }.walk(packet, changes, walker);
         let parked_total = parking.parked_total();

@@ -57,7 +57,9 @@ impl Talk {
         self.received = [0; 2];
         let syn = self.at(CLIENT, u32::MAX).flags(SYN).ack(0).build();
         let node = self.below(TestCluster::NODES);
-        let Fate::Left(_, left) = self.cluster.send(node, Side::Inside, &syn) else { panic!("no SYN") };
+        let Fate::Left(_, left) = self.cluster.send(node, Side::Inside, &syn) else {
+            panic!("no SYN")
+        };
         let answer = packet::parse(&left).unwrap().tuple.reversed();
         self.ends[SERVER] = [answer.source, answer.destination];
         assert_eq!(self.send(SERVER, &self.at(SERVER, u32::MAX).flags(SYN | ACK)), PASSES);
@@ -68,7 +70,10 @@ impl Talk {
     pub(crate) fn at(&self, from: usize, offset: u32) -> PacketBuilder {
         let [source, destination] = self.ends[from];
         let ack = self.bases[1 - from].wrapping_add(self.received[from]);
-        PacketBuilder::tcp(source, destination).flags(ACK).seq(self.bases[from].wrapping_add(offset)).ack(ack)
+        PacketBuilder::tcp(source, destination)
+            .flags(ACK)
+            .seq(self.bases[from].wrapping_add(offset))
+            .ack(ack)
     }
 
     pub(crate) fn fate(&mut self, from: usize, frame: &[u8]) -> Fate {
@@ -80,7 +85,12 @@ impl Talk {
         name(&self.fate(from, &packet.build()))
     }
 
-    pub(crate) fn data(&mut self, from: usize, offset: usize, bytes: impl AsRef<[u8]>) -> &'static str {
+    pub(crate) fn data(
+        &mut self,
+        from: usize,
+        offset: usize,
+        bytes: impl AsRef<[u8]>,
+    ) -> &'static str {
         self.send(from, &self.at(from, offset as u32).payload(bytes.as_ref()))
     }
 

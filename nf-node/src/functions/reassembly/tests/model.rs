@@ -5,7 +5,9 @@ use crate::extension::{Definition, State, TestCluster, register};
 use crate::functions::reassembly::encoding::{Bytes, Encoded};
 use crate::functions::reassembly::half::Half;
 use crate::functions::reassembly::pages::{CopyId, Pages};
-use crate::functions::reassembly::{Reading, Reassembler, STATE_BYTES_MAX, StoredState, StreamReader};
+use crate::functions::reassembly::{
+    Reading, Reassembler, STATE_BYTES_MAX, StoredState, StreamReader,
+};
 use nearstate_store::splitmix::splitmix64;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -42,7 +44,8 @@ fn pages_return_what_was_written_or_say_what_they_lack() {
             model.extend((at..at + length).map(|at| ((copy, at), round as u8)));
             continue;
         }
-        let expected: Option<Vec<u8>> = (at..at + length).map(|at| model.get(&(copy, at)).copied()).collect();
+        let expected: Option<Vec<u8>> =
+            (at..at + length).map(|at| model.get(&(copy, at)).copied()).collect();
         let mut found = vec![0; length as usize];
         assert_eq!(pages.copy(CopyId(copy), at, &mut found).ok().map(|()| found), expected);
     }
@@ -92,9 +95,10 @@ impl StreamReader for Digester {
 }
 
 const DIGESTED: State = State::new(240, "digested", "A stream with its checksum.");
-static DIGESTER: Definition =
-    Definition::new("digester", "Sums up streams.", |setup| Reassembler::add(setup, &DIGESTED, Digester))
-        .states(&[DIGESTED]);
+static DIGESTER: Definition = Definition::new("digester", "Sums up streams.", |setup| {
+    Reassembler::add(setup, &DIGESTED, Digester)
+})
+.states(&[DIGESTED]);
 
 /// Sends random segments in groups that race at random nodes. `copies` is the number of different
 /// contents. Returns the number of segments that were dropped as conflicts.
@@ -111,16 +115,20 @@ fn race(first_port: u16, copies: usize, is_killing: bool) -> usize {
             let Some(hole) = received.iter().position(Option::is_none) else { break };
             let mut group = Vec::new();
             for _ in 0..=talk.below(6) {
-                let start = (hole + talk.below(3) * talk.below(900)).saturating_sub(talk.below(2) * 50).min(LENGTH - 2);
+                let start = (hole + talk.below(3) * talk.below(900))
+                    .saturating_sub(talk.below(2) * 50)
+                    .min(LENGTH - 2);
                 let copy = talk.below(copies);
                 let bytes = start..(start + 2 + talk.below(700)).min(LENGTH);
                 // A sender that gets nothing through repeats what the receiver has.
                 let known = |at: usize| received[at].filter(|_| round % 2 == 1);
-                let bytes: Vec<u8> = bytes.map(|at| known(at).unwrap_or((at * 7 + copy) as u8)).collect();
+                let bytes: Vec<u8> =
+                    bytes.map(|at| known(at).unwrap_or((at * 7 + copy) as u8)).collect();
                 let frame = talk.at(CLIENT, start as u32).payload(&bytes).build();
                 group.push((talk.below(TestCluster::NODES), frame, start, bytes));
             }
-            let frames: Vec<_> = group.iter().map(|(node, frame, ..)| (*node, SIDES[CLIENT], frame)).collect();
+            let frames: Vec<_> =
+                group.iter().map(|(node, frame, ..)| (*node, SIDES[CLIENT], frame)).collect();
             for (fate, (.., start, bytes)) in talk.cluster.send_all(&frames).iter().zip(&group) {
                 if name(fate) != PASSES {
                     assert_eq!(name(fate), "stream-conflict");

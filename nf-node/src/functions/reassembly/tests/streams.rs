@@ -16,7 +16,10 @@ fn connected(tables: &str) -> Talk {
 
 /// Sends segments of 1,000 bytes from an offset on. Returns the offset of the first dropped one.
 fn fill(talk: &mut Talk, from: usize) -> usize {
-    (from..2 << 20).step_by(1_000).find(|at| talk.data(CLIENT, *at, [7; 1_000]) != PASSES).unwrap_or(0)
+    (from..2 << 20)
+        .step_by(1_000)
+        .find(|at| talk.data(CLIENT, *at, [7; 1_000]) != PASSES)
+        .unwrap_or(0)
 }
 
 #[test]
@@ -45,10 +48,14 @@ fn keep_alives_and_urgent_bytes_leave_as_the_stream_has_them() {
 #[test]
 fn the_packets_of_a_burst_share_commits_and_load_nothing() {
     let mut talk = connected("");
-    let segment = |number: u32| (0, SIDES[CLIENT], talk.at(CLIENT, number * 1_000).payload(&[1; 1_000]).build());
+    let segment = |number: u32| {
+        (0, SIDES[CLIENT], talk.at(CLIENT, number * 1_000).payload(&[1; 1_000]).build())
+    };
     let frames: Vec<_> = (0..100).map(segment).collect();
     talk.cluster.send_all(&frames[..1]);
-    let counts = |talk: &Talk| (talk.cluster.pipe_counts().event(Event::Commits), talk.cluster.count("stream-loads", ""));
+    let counts = |talk: &Talk| {
+        (talk.cluster.pipe_counts().event(Event::Commits), talk.cluster.count("stream-loads", ""))
+    };
     let (commits, loads) = counts(&talk);
     assert!(talk.cluster.send_all(&frames[1..]).iter().all(|fate| name(fate) == PASSES));
     assert_eq!(counts(&talk), (commits + 2, loads));
@@ -106,7 +113,10 @@ fn one_end_alone_cannot_restart_or_end_a_stream() {
         assert_eq!(talk.send(CLIENT, &talk.at(CLIENT, 5).flags(flags)), PASSES);
         assert_eq!(talk.data(CLIENT, 0, "other"), "stream-conflict");
     }
-    assert_eq!(talk.send(CLIENT, &talk.at(CLIENT, 77).flags(SYN).payload(b"x")), "stream-misplaced");
+    assert_eq!(
+        talk.send(CLIENT, &talk.at(CLIENT, 77).flags(SYN).payload(b"x")),
+        "stream-misplaced"
+    );
     // With the answer of the server, the ports have a new connection.
     talk.bases = [1_000, 2_000];
     talk.shake_hands();
@@ -138,10 +148,16 @@ fn a_closed_connection_keeps_no_bytes_and_soon_no_entry() {
 
 #[test]
 fn a_connection_without_its_start_follows_the_policy() {
-    for (policy, first, other) in
-        [("inspect", PASSES, "stream-conflict"), ("pass", PASSES, PASSES), ("drop", "stream-unknown", "stream-unknown")]
-    {
+    for (policy, first, other) in [
+        ("inspect", PASSES, "stream-conflict"),
+        ("pass", PASSES, PASSES),
+        ("drop", "stream-unknown", "stream-unknown"),
+    ] {
         let mut talk = Talk::new("'reassembly'", &format!("reassembly.midstream = '{policy}'"));
-        assert_eq!([talk.data(CLIENT, 9, "first"), talk.data(CLIENT, 9, "other")], [first, other], "{policy}");
+        assert_eq!(
+            [talk.data(CLIENT, 9, "first"), talk.data(CLIENT, 9, "other")],
+            [first, other],
+            "{policy}"
+        );
     }
 }
