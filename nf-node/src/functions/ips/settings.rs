@@ -154,7 +154,7 @@ fn group(value: &Value) -> Option<String> {
 
 fn build(sources: &[(&str, &FileContent)], variables: &Variables) -> Built {
     let texts: Vec<_> = sources.iter().map(|(_, it)| foreign_bytes::spelled(it.text())).collect();
-    let files = sources.iter().zip(&texts).map(|((name, _), text)| RuleFile::new(name, text.as_bytes()));
+    let files = sources.iter().zip(&texts).map(|((name, _), text)| RuleFile { name, text });
     let rules = RuleSet::parse(&files.collect::<Vec<_>>(), variables);
     let rules = rules.map_err(|error| error.to_string())?;
     for (name, content) in sources {
