@@ -90,6 +90,8 @@ pub enum AnyMutant {
     KernelSkipsStamps,
     /// 35: the kernel path does not check the epoch of the settings.
     KernelSkipsEpoch,
+    /// 36: a segment leaves although the commit of its bytes has lost against another one.
+    LeavesUncommitted,
 }
 
 #[cfg(debug_assertions)]

@@ -7,7 +7,7 @@
 use nearstate::store::mutant::AnyMutant::{self, Early};
 use nearstate::store::mutant::Mutant;
 use nearstate_sim::evidence::Violation;
-use nearstate_sim::{Aim, Options, Profile, simulate};
+use nearstate_sim::{Aim, FunctionScenario, Options, Profile, simulate, simulate_function};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,20 +15,28 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// What a bug needs to do harm: whether nodes have disks, what the cluster is used for, and what
 /// faults aim at.
 #[derive(Clone, Copy, Debug)]
-struct Needs(bool, Profile, Aim);
+struct Needs(bool, Load, Aim);
 
-const REGISTERS: Needs = Needs(false, Profile::Registers, Aim::Anything);
-const DISKS: Needs = Needs(true, Profile::Registers, Aim::Anything);
-const PACKETS: Needs = Needs(false, Profile::Packets, Aim::Anything);
-const VOTES: Needs = Needs(true, Profile::Registers, Aim::Votes);
-const LEASES: Needs = Needs(true, Profile::Registers, Aim::Leases);
-const DISTANCE: Needs = Needs(true, Profile::Registers, Aim::Distance);
-const LIFETIMES: Needs = Needs(true, Profile::Registers, Aim::Lifetimes);
-const MOVES: Needs = Needs(false, Profile::Registers, Aim::Moves);
-const NAMES: Needs = Needs(true, Profile::Registers, Aim::Names);
-const OPERATORS: Needs = Needs(false, Profile::Registers, Aim::Operators);
-const UPGRADES: Needs = Needs(false, Profile::Packets, Aim::Upgrades);
-const RESTORED: Needs = Needs(true, Profile::Registers, Aim::Operators);
+#[derive(Clone, Copy, Debug)]
+enum Load {
+    Of(Profile),
+    /// The scenario with this name.
+    Function(&'static str),
+}
+
+const REGISTERS: Needs = Needs(false, Load::Of(Profile::Registers), Aim::Anything);
+const DISKS: Needs = Needs(true, Load::Of(Profile::Registers), Aim::Anything);
+const PACKETS: Needs = Needs(false, Load::Of(Profile::Packets), Aim::Anything);
+const VOTES: Needs = Needs(true, Load::Of(Profile::Registers), Aim::Votes);
+const LEASES: Needs = Needs(true, Load::Of(Profile::Registers), Aim::Leases);
+const DISTANCE: Needs = Needs(true, Load::Of(Profile::Registers), Aim::Distance);
+const LIFETIMES: Needs = Needs(true, Load::Of(Profile::Registers), Aim::Lifetimes);
+const MOVES: Needs = Needs(false, Load::Of(Profile::Registers), Aim::Moves);
+const NAMES: Needs = Needs(true, Load::Of(Profile::Registers), Aim::Names);
+const OPERATORS: Needs = Needs(false, Load::Of(Profile::Registers), Aim::Operators);
+const UPGRADES: Needs = Needs(false, Load::Of(Profile::Packets), Aim::Upgrades);
+const RESTORED: Needs = Needs(true, Load::Of(Profile::Registers), Aim::Operators);
+const SIGNATURES: Needs = Needs(false, Load::Function("ips"), Aim::Anything);
 
 /// A bug, where it stands in the list of faults that they were chosen from, what it needs, and a
 /// seed that found it.
@@ -67,6 +75,7 @@ const MUTANTS: &[(u8, AnyMutant, Needs, u64)] = &[
     (33, AnyMutant::KernelSkipsLease, PACKETS, 2),
     (34, AnyMutant::KernelSkipsStamps, PACKETS, 2),
     (35, AnyMutant::KernelSkipsEpoch, PACKETS, 2),
+    (36, AnyMutant::LeavesUncommitted, SIGNATURES, 1),
 ];
 /// Seeds within which each has to be found once the one above finds it no more, unless
 /// `NEARSTATE_MUTANT_SEEDS` says otherwise.
@@ -93,19 +102,24 @@ fn found_by(mutant: AnyMutant, needs: Needs, seed: u64) -> Option<Violation> {
 /// What is broken in a seed, with a bug or without.
 fn broken_with(
     mutant: Option<AnyMutant>,
-    Needs(disks, profile, aim): Needs,
+    Needs(disks, load, aim): Needs,
     seed: u64,
 ) -> Option<Violation> {
     let options = Options {
         durable: Some(disks),
-        profile: Some(profile),
         aim: Some(aim),
         faulty_ns: 5_000_000_000,
         ..Options::default()
     };
     let simulated = catch_unwind(AssertUnwindSafe(|| {
         AnyMutant::set(mutant);
-        simulate(seed, &options)
+        match load {
+            Load::Of(profile) => simulate(seed, &Options { profile: Some(profile), ..options }),
+            Load::Function(name) => {
+                let scenario = FunctionScenario::all().iter().find(|it| it.name() == name);
+                simulate_function(seed, &options, *scenario.expect("the scenario exists"))
+            }
+        }
     }));
     AnyMutant::set(None);
     match simulated {

@@ -66,7 +66,8 @@ impl Cluster {
         let Some(play) = self.play.take() else { return 0 };
         let decided = play.decided() as u64;
         let entries = self.owned_entries().filter(|_| self.phase == Phase::Done);
-        self.broken.extend(play.finish(entries.as_deref()));
+        let alerts = self.simulation.common.packets.as_ref().map(|packets| packets.alerts.take());
+        self.broken.extend(play.finish(entries.as_deref(), alerts.unwrap_or_default()));
         decided
     }
 

@@ -3,6 +3,7 @@
 use super::{FunctionScenario, Script};
 use crate::dice::Dice;
 use crate::evidence::Violation;
+use crate::traffic::alerts::WrittenAlert;
 use crate::traffic::test_flows::{PacketOutcome, SCRIPTED, SentPacket, is_passing};
 use crate::words;
 use core::fmt;
@@ -73,6 +74,8 @@ pub(super) struct Hosts {
     pub(super) dice: Dice,
     /// Whether the cluster has recovered from its last fault.
     pub(super) is_healthy: bool,
+    /// The alerts of all nodes. It is empty before [`Script::finish`].
+    pub(super) alerts: Vec<WrittenAlert>,
     packets: Vec<Packet>,
     unscheduled: Vec<Sending>,
     broken: Vec<Violation>,
@@ -107,8 +110,8 @@ pub(crate) struct Play {
 
 impl Play {
     pub(crate) fn new(scenario: FunctionScenario, dice: Dice) -> Self {
-        let (packets, unscheduled, broken) = Default::default();
-        let hosts = Hosts { dice, is_healthy: false, packets, unscheduled, broken };
+        let (alerts, packets, unscheduled, broken) = Default::default();
+        let hosts = Hosts { dice, is_healthy: false, alerts, packets, unscheduled, broken };
         Self { script: (scenario.script)(), hosts, talks: 0 }
     }
 
@@ -165,7 +168,12 @@ impl Play {
     }
 
     /// Returns all violations. `entries` is `None` if the simulation has ended early.
-    pub(crate) fn finish(mut self, entries: Option<&[(Key, Entry)]>) -> Vec<Violation> {
+    pub(crate) fn finish(
+        mut self,
+        entries: Option<&[(Key, Entry)]>,
+        alerts: Vec<WrittenAlert>,
+    ) -> Vec<Violation> {
+        self.hosts.alerts = alerts;
         if let Some(entries) = entries {
             self.script.finish(&mut self.hosts, entries);
         }

@@ -11,6 +11,7 @@ mod hosts;
 mod meter;
 mod rate_limiter;
 mod rules;
+mod signatures;
 
 use hosts::{Fate, Hosts, Step, Verdict};
 pub(crate) use hosts::{Play, Sending};
@@ -21,6 +22,7 @@ use nearstate_store::{Entry, Key};
 const SCENARIOS: &[FunctionScenario] = &[
     FunctionScenario::of::<branches::Branched>("branches"),
     FunctionScenario::of::<ftp::Transfers>("ftp"),
+    FunctionScenario::of::<signatures::Inspected>("ips"),
     FunctionScenario::of::<guards::Guarded>("limits"),
     FunctionScenario::of::<balancer::Balanced>("load-balancer"),
     FunctionScenario::of::<meter::Metered>("meter"),

@@ -3,6 +3,7 @@
 
 use crate::dice::Dice;
 use crate::log;
+use crate::traffic::alerts::AlertLog;
 use crate::traffic::frame_view::{FrameView, Ipv4Endpoint, parse};
 use crate::traffic::test_flows::{PacketOutcome, SentPacket, name};
 use crate::words;
@@ -50,6 +51,7 @@ pub(crate) struct PacketHalf {
     seen: u32,
     waiting: VecDeque<SentPacket>,
     ended: Vec<Ended>,
+    alerts: AlertLog,
     /// When the pipe next looks for new settings.
     looks_at: Time,
     dice: Dice,
@@ -91,6 +93,7 @@ impl PacketHalf {
         client: u64,
         seed: u64,
         bell: Arc<Doorbell>,
+        alerts: AlertLog,
     ) -> Self {
         let settings = PipeSettings { client, parked_max: PARKED_MAX, seed, shortcuts: SHORTCUTS };
         let pipe = Pipe::new(chain, access, settings);
@@ -107,6 +110,7 @@ impl PacketHalf {
             seen: 0,
             waiting,
             ended,
+            alerts,
             looks_at,
             dice,
         }
@@ -145,6 +149,9 @@ impl PacketHalf {
     pub(crate) fn turn(&mut self) -> bool {
         let now = clock::boot_now();
         let has_worked = self.work(now);
+        if has_worked {
+            self.alerts.collect(&self.pipe.counters());
+        }
         self.pipe.settle_stand_in(now);
         has_worked
     }

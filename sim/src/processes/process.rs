@@ -340,7 +340,7 @@ impl Process {
     fn carry_packets(&mut self, settings: &PacketSettings) {
         self.use_card();
         let seed = self.dice.word();
-        let PacketSettings { first, config, steer_seed, .. } = settings;
+        let PacketSettings { first, config, steer_seed, alerts, .. } = settings;
         let (Some(half), Some(identity)) = (self.state.half.get(), self.state.identity.get())
         else {
             return;
@@ -359,7 +359,8 @@ impl Process {
                 let (client, link, bell) = self.link(1 + client);
                 let access = self.access(link, &bell, seed.is_multiple_of(2));
                 let seed = seed.wrapping_add(pipe);
-                let mut half = PacketHalf::new(stages.clone(), access, client, seed, bell);
+                let mut half =
+                    PacketHalf::new(stages.clone(), access, client, seed, bell, alerts.clone());
                 self.kernel.iter().for_each(|kernel| half.use_kernel(kernel, pipe as u8));
                 half
             })

@@ -2,6 +2,7 @@
 //! operators apply later.
 
 use crate::evidence::{Contents, Release, SLOTS};
+use crate::traffic::alerts::AlertLog;
 use crate::traffic::frame_view::Ipv4Endpoint;
 use crate::traffic::streams::{FIRST_BACKEND, SERVICE};
 use crate::traffic::test_flows::Topology;
@@ -51,6 +52,8 @@ pub(crate) struct PacketSettings {
     pub(crate) has_kernel_path: bool,
     /// Whether hosts send streams ([`super::streams`]), which test the kernel path.
     pub(crate) has_streams: bool,
+    /// Where all pipes write their alerts.
+    pub(crate) alerts: AlertLog,
     /// The documents for operators to apply.
     prepared: Arc<[String]>,
     /// [`Topology::denying_rule`], and its offset in a document that has it.
@@ -79,7 +82,8 @@ impl PacketSettings {
         let at = prepared.iter().find_map(|text| text.find(rule)).expect("a document has the rule");
         let first = Arc::new(first);
         let denial = Some((rule, at));
-        Self { first, config, steer_seed, has_kernel_path, has_streams, prepared, denial }
+        let alerts = AlertLog::default();
+        Self { first, config, steer_seed, has_kernel_path, has_streams, alerts, prepared, denial }
     }
 
     /// Prepares the documents of a function's scenario.
@@ -102,6 +106,7 @@ impl PacketSettings {
             steer_seed,
             has_kernel_path: steer_seed % 2 == 1,
             has_streams: false,
+            alerts: AlertLog::default(),
             prepared: documents.iter().map(|text| ClusterDocument::clean(text)).collect(),
             denial: None,
         }

@@ -15,6 +15,7 @@ use super::{Reassembler, edits, firewall_mark};
 use crate::extension::{Call, Counter, Halt, Waiting};
 use crate::packet::headers::tcp::flags::{FIN, RST, SYN, URG};
 use nearstate_store::SlotId;
+use nearstate_store::mutant::AnyMutant;
 
 /// A commit takes the bytes of waiting packets up to this number.
 const JOINT_BYTES_MAX: usize = 160 << 10;
@@ -89,6 +90,7 @@ impl<R: StreamReader> Reassembler<R> {
             Step::Unread | Step::Decided => step,
             Step::Committing | Step::GivingUp => match call.take_outcome() {
                 None if step == Step::GivingUp => step,
+                None if AnyMutant::LeavesUncommitted.is_present() => Step::Decided,
                 None => Step::Unread,
                 Some(Ok(())) => Step::Decided,
                 Some(Err(_)) if ruling != Ruling::Pass => Step::Decided,
