@@ -11,6 +11,7 @@ mod disk_targets;
 mod engine;
 mod forward_targets;
 mod ftp_targets;
+mod inspect_targets;
 mod live_targets;
 mod node_targets;
 mod packet_targets;
@@ -20,6 +21,7 @@ mod rule_targets;
 mod seal;
 mod small_function_targets;
 mod store_targets;
+mod stream_targets;
 mod way_targets;
 mod wire_targets;
 
@@ -52,6 +54,10 @@ targets! {
     packets: packet_targets::PACKETS;
     ftp: ftp_targets::FTP;
     tftp: ftp_targets::TFTP;
+    signatures: inspect_targets::SIGNATURES;
+    protocols: inspect_targets::PROTOCOLS;
+    inspected_flows: inspect_targets::INSPECTED_FLOWS;
+    streams: stream_targets::STREAMS;
     captures: capture_targets::CAPTURES;
     routers: router_targets::ROUTERS;
     questions: router_targets::QUESTIONS;
