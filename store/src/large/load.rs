@@ -44,6 +44,12 @@ impl LargeRequest {
         Self { slot, key, version, ranges: ranges.iter().take(Self::RANGES_MAX).cloned().collect() }
     }
 
+    /// The key of the entry.
+    #[must_use]
+    pub const fn key(&self) -> Key {
+        self.key
+    }
+
     /// The slot of the entry.
     #[must_use]
     pub const fn slot(&self) -> SlotId {

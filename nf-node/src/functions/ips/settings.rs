@@ -173,7 +173,8 @@ fn build(sources: &[(&str, &FileContent)], variables: &Variables) -> Built {
 
 /// Counts the lines that end a rule.
 fn count_rules(text: &str) -> usize {
-    let ends_rule = |line: &&str| !(line.is_empty() || line.starts_with('#') || line.ends_with('\\'));
+    let ends_rule =
+        |line: &&str| !(line.is_empty() || line.starts_with('#') || line.ends_with('\\'));
     text.lines().map(str::trim).filter(ends_rule).count()
 }
 

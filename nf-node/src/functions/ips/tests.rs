@@ -4,7 +4,7 @@ use crate::extension::{Fate, TestCluster};
 use crate::functions::reassembly::STREAMS;
 use crate::functions::reassembly::tests::{CLIENT, PASSES, SERVER, SIDES, Talk, name};
 use crate::nf::test_store::end;
-use crate::packet::headers::tcp::flags::{RST, SYN};
+use crate::packet::headers::tcp::flags::{ACK, RST, SYN};
 use crate::packet::{PacketBuilder, cutter};
 use nearstate_inspect::Alert;
 use nearstate_store::Doorbell;
@@ -158,6 +158,10 @@ fn a_released_flow_returns_to_the_fast_path_until_its_ports_are_used_again() {
         talk.connect();
         assert_eq!(talk.data(CLIENT, 0, "trusted"), PASSES);
         assert!(talk.is_cached(), "{functions}");
+        // The firewall has seen no end of that connection.
+        talk.bases = [7_000, 8_000];
+        talk.shake_hands();
+        assert_eq!(talk.data(SERVER, 0, TEXT), "signature", "{functions}");
     }
 }
 
@@ -236,4 +240,20 @@ fn a_packet_waits_until_its_alert_is_written() {
     assert_eq!(name(&talk.cluster.send(2, SIDES[CLIENT], &frame)), PASSES);
     assert_eq!(alerts(&mut talk).iter().map(|alert| alert.id).collect::<Vec<_>>(), unwritten);
     assert_eq!(unwritten.len(), 1);
+}
+
+#[test]
+fn packets_that_the_receiver_ignores_neither_block_nor_free_a_flow() {
+    let pass = "pass tcp any any -> any any (content:\"trusted\"; sid:2;)";
+    let mut talk = start("'ips'", "", &[DROP, pass]);
+    talk.connect();
+    for ignored in [talk.at(CLIENT, u32::MAX - 100), talk.at(CLIENT, 9).flags(RST)] {
+        assert_eq!(talk.send(CLIENT, &ignored.clone().payload(TEXT)), "signature");
+        assert_eq!(talk.send(CLIENT, &ignored.payload(b"trusted")), PASSES);
+    }
+    assert_eq!(talk.data(CLIENT, 0, &TEXT[..20]), PASSES);
+    assert_eq!(talk.data(CLIENT, 20, &TEXT[20..]), "signature");
+    assert_eq!(talk.send(CLIENT, &talk.at(CLIENT, u32::MAX).flags(SYN)), PASSES);
+    assert_eq!(talk.send(SERVER, &talk.at(SERVER, u32::MAX).flags(SYN | ACK)), "flow-blocked");
+    assert_eq!(talk.data(CLIENT, 20, &TEXT[20..]), "flow-blocked");
 }

@@ -33,6 +33,8 @@ pub(super) struct Line {
     pending: Option<u64>,
     /// The commit's record lies in the other one of two pages.
     is_record_second: bool,
+    /// The copy is that of a new connection, which no commit has confirmed yet.
+    is_restarted: bool,
     copy: CopyId,
     /// Names the bytes for the caches of readers, which also see bytes that are never committed.
     pub(super) reading_id: u64,
@@ -48,6 +50,7 @@ impl Line {
             entry: None,
             pending: None,
             is_record_second: false,
+            is_restarted: false,
             copy: CopyId(id),
             reading_id: id,
             acked: [0; 2],
@@ -113,6 +116,7 @@ impl Cache {
         }
         if tag.is_some() && tag == line.pending {
             (line.pending, line.is_record_second) = (None, !line.is_record_second);
+            line.is_restarted = false;
         } else if tag != line.entry.as_ref().map(tag_of) {
             self.forget(at);
         }
@@ -165,7 +169,9 @@ impl View<'_> {
 
     /// Marks the line before bytes are added. Until [`View::expect`], no commit confirms them.
     pub(super) fn begin_draft(&mut self) {
-        if self.line().pending.is_some() {
+        if self.line().is_restarted {
+            self.begin_copy();
+        } else if self.line().pending.is_some() {
             self.abandon();
         }
     }
@@ -177,6 +183,11 @@ impl View<'_> {
 
     /// Begins a new copy for another connection under the same key.
     pub(super) fn restart(&mut self) {
+        self.begin_copy();
+        self.line().is_restarted = true;
+    }
+
+    fn begin_copy(&mut self) {
         let entry = self.line().entry;
         self.cache.forget(self.at);
         self.line().entry = entry;

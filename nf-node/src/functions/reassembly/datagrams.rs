@@ -100,6 +100,8 @@ impl<R: StreamReader> Reassembler<R> {
             }
         }
         if new == old {
+            // The receiver may keep this copy as long as a first one.
+            call.renew(slot, &key);
             return Ok(Ruling::Pass);
         }
         let half = new.half(STREAM);

@@ -3,14 +3,16 @@
 //! The flow cache checks three entries, and a firewall with a filtering NAT reads all of them. With
 //! the mark a released flow needs no further entry, and costs as much as without the reassembler.
 
+use super::connection::{Connection, Head, Phase};
+use super::segment::Segment;
 use super::storage::Found;
 use crate::extension::{Call, Halt};
 use crate::functions::guards::passage::requested;
-use crate::nf::firewall::{Flow, FlowState, RELEASED};
+use crate::nf::firewall::{self, Flow, FlowState, RELEASED};
 use crate::nf::state_key;
 use crate::nf::tcp_state::TcpState;
 use nearstate_placement::FlowTuple;
-use nearstate_store::{Condition, SlotId, Value, Write};
+use nearstate_store::{Condition, Fill, Key, SlotId, Value, Write};
 
 /// Whether a flow is released. A write that the firewall has requested keeps the mark, unless it
 /// begins another connection.
@@ -47,5 +49,28 @@ pub(super) fn set(
             let mark = Write::Add { key, at: 0, amount: RELEASED as i64 };
             changes.writes.extend([mark, Write::Delete(own.key)]);
         })
+    }))
+}
+
+/// Gives a marked flow its own entry back, when a SYN comes that the firewall takes for a part of
+/// the old connection. That entry notices if the SYN is answered.
+pub(super) fn withdraw(
+    call: &mut Call<'_>,
+    own: Key,
+    syn: &Segment<'_>,
+    ttl_s: u32,
+) -> Result<(), Halt> {
+    let (slot, key) = (call.slot(), state_key::firewall(call.tenant(), &syn.tuple));
+    let is_old = |value: &Value| value.0[0] & RELEASED != 0 && !firewall::is_half_open(value);
+    let Some(entry) = call.peek(slot, &key)?.filter(|entry| is_old(&entry.value)) else {
+        return Ok(());
+    };
+    let mut flow = Connection::<()>::begun_by(syn);
+    flow.end_as(Phase::Released);
+    let value = Head { tag: call.unique() | 1, summary: flow.summary, ..Head::default() }.encode();
+    Err(call.commit(slot, |changes| {
+        changes.conditions.push(Condition::Version(key, entry.version));
+        changes.writes.push(Write::Add { key, at: 0, amount: -(RELEASED as i64) });
+        changes.writes.push(Write::Put { key: own, value, fill: Fill::default(), ttl_s });
     }))
 }

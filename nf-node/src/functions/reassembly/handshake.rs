@@ -97,7 +97,9 @@ impl<S: StoredState> Connection<S> {
         let [a, b] = &mut self.record.halves;
         let (own, peer) = if direction == Direction::ToServer { (a, b) } else { (b, a) };
         peer.base.get_or_insert(ack);
-        let fits = peer.offset_of(ack).is_some_and(|at| (0..=peer.high() as i64 + 1).contains(&at));
+        // After several SYNs, the data of the first one may belong to none that has arrived.
+        let data_bytes = if self.summary.reopening.is_some() { 0 } else { peer.high() as i64 };
+        let fits = peer.offset_of(ack).is_some_and(|at| (0..=data_bytes).contains(&at));
         if !fits {
             let is_empty = own.high() == 0 && peer.high() == 0;
             return if is_passive && is_empty { Standing::Restarts } else { Standing::Contradicts };

@@ -54,6 +54,8 @@ pub(super) struct Events {
     pub(super) has_findings: bool,
     pub(super) has_restarted: bool,
     pub(super) has_skipped: bool,
+    /// The reader has seen a packet that must not block the flow.
+    pub(super) is_apart: bool,
     /// A passive function has seen a [`Fault::Conflict`].
     pub(super) has_conflict: bool,
 }
@@ -163,7 +165,12 @@ impl<R: StreamReader> Intake<'_, R> {
         let is_passive = self.reader.is_passive();
         let mut standing = flow.shake_hands(segment, is_passive);
         if standing == Standing::Restarts {
-            *flow = Connection::begun_by(segment);
+            let new = Connection::begun_by(segment);
+            // Late copies of its own handshake must not free a blocked connection.
+            if flow.summary.phase == Phase::Blocked && flow.summary.flow_id == new.summary.flow_id {
+                return Ok(());
+            }
+            *flow = new;
             self.view.restart();
             self.events.has_restarted = true;
             standing = flow.shake_hands(segment, is_passive);
@@ -179,8 +186,11 @@ impl<R: StreamReader> Intake<'_, R> {
         if standing == Standing::Contradicts || !segment.payload.is_empty() {
             self.refuse(Fault::Misplaced)?;
         }
-        let mut stranger = Connection::begun_by(segment);
-        self.show(if segment.is_bare_syn() { &mut stranger } else { flow }, segment, None);
+        if segment.is_bare_syn() {
+            self.show_alone(segment)
+        } else {
+            self.show_apart(flow, segment)
+        }
         Ok(())
     }
 
@@ -197,19 +207,32 @@ impl<R: StreamReader> Intake<'_, R> {
         if segment.has(RST) {
             let next = own.high() as i64;
             flow.summary.is_closing |= start.is_none_or(|at| (next..=next + 1).contains(&at));
-        }
-        match start {
             // Receivers take no data from a reset.
-            Some(start)
-                if !segment.has(RST) && (segment.has(FIN) || !segment.payload.is_empty()) =>
-            {
-                self.take_data(flow, segment, start)
-            }
-            _ => {
-                self.show(flow, segment, None);
-                Ok(())
-            }
+            self.show_apart(flow, segment);
+            return Ok(());
         }
+        match start.filter(|_| segment.has(FIN) || !segment.payload.is_empty()) {
+            Some(start) => self.take_data(flow, segment, start)?,
+            None => self.show(flow, segment, None),
+        }
+        flow.summary.is_closing = flow.record.halves.iter().all(|half| half.end.is_some());
+        Ok(())
+    }
+
+    /// Whether a receiver could take data with these numbers. Otherwise one forged segment could
+    /// spoil a stream without knowing them (RFC 5961 section 5).
+    fn is_plausible(&self, flow: &Connection<R::State>, segment: &Segment<'_>, start: i64) -> bool {
+        let direction = flow.summary.direction_of(&segment.tuple);
+        let (own, peer) = (flow.half(direction), flow.half(opposite(direction)));
+        let (end, reach) = (start + segment.payload.len() as i64, self.direction_bytes as i64);
+        let is_near = (-reach..=own.high().max(own.acked) as i64 + reach).contains(&start);
+        // The reader has been told of an end, so it would miss what follows.
+        let fits_end = own.end.is_none_or(|known| end <= known as i64);
+        let acks = peer.acked as i64 - reach..=peer.high() as i64 + 1;
+        let ack = peer.offset_of(segment.header.tcp_ack).filter(|_| !peer.is_midstream);
+        let fits_ack =
+            segment.has(SYN) || segment.has(ACK) && ack.is_none_or(|at| acks.contains(&at));
+        is_near && (self.reader.is_passive() || fits_end && fits_ack)
     }
 
     /// A function in the path has seen all that a receiver has, so it believes no more than that.
@@ -228,16 +251,16 @@ impl<R: StreamReader> Intake<'_, R> {
         start: i64,
     ) -> Result<(), Stop> {
         let direction = flow.summary.direction_of(&segment.tuple);
-        let half = &mut flow.record.halves[direction as usize];
+        let half = flow.half(direction);
         let before_stream = start.min(0).unsigned_abs() as usize;
         let bytes = segment.payload.get(before_stream..).unwrap_or_default();
         let data = Placed { direction, start: start.max(0) as u64, bytes };
-        let is_far = data.start > half.high().max(half.acked) + self.direction_bytes;
-        if is_far {
+        let is_implausible = !self.is_plausible(flow, segment, start);
+        if is_implausible {
             self.refuse(Fault::Misplaced)?;
         }
-        if is_far || (start < 0 && bytes.is_empty()) {
-            self.show(flow, segment, None);
+        if is_implausible || (start < 0 && bytes.is_empty()) {
+            self.show_apart(flow, segment);
             return Ok(());
         }
         let conflict = data.difference(half, &mut self.view)?;
@@ -250,7 +273,7 @@ impl<R: StreamReader> Intake<'_, R> {
         }
         match self.place(flow, data, segment.has(FIN))? {
             Some(arrival) => self.show(flow, segment, Some(&arrival)),
-            None if conflict.is_some() || start < 0 => self.show(flow, segment, None),
+            None if conflict.is_some() || start < 0 => self.show_apart(flow, segment),
             None => {}
         }
         Ok(())
@@ -286,7 +309,8 @@ impl<R: StreamReader> Intake<'_, R> {
         };
         // An end that the sender has passed was not meant for the receiver.
         let old_end = half.end;
-        half.end = is_last.then_some(end).or(old_end).filter(|end| *end >= half.high());
+        let ends = [old_end, is_last.then_some(end)];
+        half.end = ends.into_iter().flatten().find(|end| *end >= half.high());
         if fresh.is_none() && resumed_at.is_none() && half.end == old_end {
             return Ok(None);
         }
@@ -303,13 +327,19 @@ impl<R: StreamReader> Intake<'_, R> {
         arrival.run = within(&run, &needed);
         self.view.read(data.direction, arrival.run.clone(), |_| {})?;
         self.events.has_skipped |= arrival.follows_gap;
-        flow.summary.is_closing = flow.record.halves.iter().all(|half| half.end.is_some());
         Ok(Some(arrival))
     }
 
     /// Shows the reader a packet that belongs to no flow.
     pub(super) fn show_alone(&mut self, segment: &Segment<'_>) {
         self.show(&mut Connection::begun_by(segment), segment, None);
+    }
+
+    /// Shows the reader a packet that its receiver ignores. Anyone can send such a packet, so it
+    /// changes nothing in the flow.
+    fn show_apart(&mut self, flow: &Connection<R::State>, segment: &Segment<'_>) {
+        self.events.is_apart = true;
+        self.show(&mut flow.clone(), segment, None);
     }
 
     fn show(

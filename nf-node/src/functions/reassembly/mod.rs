@@ -188,7 +188,12 @@ impl<R: StreamReader> Reassembler<R> {
         memory: &mut R::Memory,
         arrived: Arrived<'_>,
     ) -> Result<Ruling, Halt> {
-        if self.marks_firewall && firewall_mark::is_set(call, arrived.slot, &arrived.head.tuple)? {
+        let Arrived { head, slot, .. } = arrived;
+        if self.marks_firewall && firewall_mark::is_set(call, slot, &head.tuple)? {
+            if head.is_bare_syn() && slot == call.slot() {
+                let key = self.key(call, &head.tuple);
+                firewall_mark::withdraw(call, key, &head, self.timeouts.tcp_established_s)?;
+            }
             return Ok(Ruling::Pass);
         }
         let ruling = self.follow(call, cache, memory, arrived)?;

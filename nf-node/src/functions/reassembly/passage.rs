@@ -129,7 +129,7 @@ impl<R: StreamReader> Reassembler<R> {
     }
 }
 
-impl<R: StreamReader> Passage<'_, '_, R> {
+impl<'c, R: StreamReader> Passage<'_, 'c, R> {
     fn run(mut self) -> Result<Ruling, Halt> {
         let head = self.arrived.head;
         let summary = self.found.head().map(|it| it.summary);
@@ -156,7 +156,9 @@ impl<R: StreamReader> Passage<'_, '_, R> {
         match ruling {
             Ruling::Pass => {}
             // The rule drops each repeat of a SYN too, so a scan leaves no state.
-            Ruling::Block | Ruling::BlockAndReject if !head.is_bare_syn() => {
+            Ruling::Block | Ruling::BlockAndReject
+                if !head.is_bare_syn() && !self.intake.events.is_apart =>
+            {
                 new.end_as(Phase::Blocked);
             }
             _ => return self.decide(ruling),
@@ -230,7 +232,7 @@ impl<R: StreamReader> Passage<'_, '_, R> {
         Ok(ruling)
     }
 
-    fn count_events(&mut self, count: fn(&mut Call<'_>, Counter, u64)) {
+    fn count_events(&mut self, count: fn(&mut Call<'c>, Counter, u64)) {
         let counts = &self.function.counts;
         let Events { has_skipped, has_conflict, .. } = self.intake.events;
         let has_loaded = Memo::of(self.call).has_loaded;

@@ -73,7 +73,7 @@ fn a_full_direction_goes_on_when_its_hole_is_filled_and_acknowledged() {
     assert_eq!(talk.data(CLIENT, stopped, [7; 1_000]), "stream-full");
     assert_eq!(talk.data(CLIENT, 0, [7; 1_000]), PASSES);
     talk.acknowledge(SERVER, stopped);
-    assert_eq!(fill(&mut talk, stopped), 2 * stopped - 1_000);
+    assert_eq!(fill(&mut talk, stopped), 2 * stopped);
 }
 
 #[test]
@@ -117,6 +117,7 @@ fn one_end_alone_cannot_restart_or_end_a_stream() {
         talk.send(CLIENT, &talk.at(CLIENT, 77).flags(SYN).payload(b"x")),
         "stream-misplaced"
     );
+    assert_eq!(talk.data(CLIENT, 5, "behind the FIN"), "stream-misplaced");
     // With the answer of the server, the ports have a new connection.
     talk.bases = [1_000, 2_000];
     talk.shake_hands();
@@ -160,4 +161,34 @@ fn a_connection_without_its_start_follows_the_policy() {
             "{policy}"
         );
     }
+}
+
+#[test]
+fn data_needs_both_numbers_of_its_connection() {
+    let mut talk = connected("");
+    let forged = talk.at(CLIENT, 0).ack(1 << 30).payload(b"forged");
+    assert_eq!(talk.send(CLIENT, &forged), "stream-misplaced");
+    assert_eq!(talk.data(CLIENT, 3 << 30, "forged"), "stream-misplaced");
+    assert_eq!(talk.data(CLIENT, 0, "honest"), PASSES);
+}
+
+#[test]
+fn a_third_syn_does_not_shift_the_stream() {
+    let mut talk = Talk::new("'reassembly'", "");
+    assert_eq!(talk.send(CLIENT, &talk.at(CLIENT, u32::MAX).flags(SYN).payload(b"junk")), PASSES);
+    for offset in [3, 900] {
+        assert_eq!(talk.send(CLIENT, &talk.at(CLIENT, offset).flags(SYN)), PASSES);
+    }
+    talk.received[SERVER] = 4;
+    assert_eq!(talk.send(SERVER, &talk.at(SERVER, u32::MAX).flags(SYN | ACK)), "stream-misplaced");
+}
+
+#[test]
+fn a_connection_that_goes_on_after_a_reset_keeps_its_bytes() {
+    let mut talk = connected("");
+    assert_eq!(talk.data(CLIENT, 0, "first"), PASSES);
+    assert_eq!(talk.send(CLIENT, &talk.at(CLIENT, 5).flags(RST)), PASSES);
+    talk.acknowledge(CLIENT, 0);
+    talk.cluster.advance_ms(400_000);
+    assert_eq!(talk.data(CLIENT, 0, "other"), "stream-conflict");
 }
