@@ -1,4 +1,4 @@
-//! Finds firewall rules that can never match, so that operators get a warning.
+//! Finds firewall rules and limits that can never match, so that operators get a warning.
 //!
 //! For each IP version, the flows that a rule names are boxes with five dimensions: protocol,
 //! addresses and ports. A rule is dead if other boxes cover its own: those of earlier rules, and
@@ -6,6 +6,8 @@
 //!
 //! **Invariant:** A rule that can match gets no warning. Test:
 //! `exactly_the_rules_that_decide_on_no_flow_are_reported`.
+
+mod limits;
 
 use crate::config::chain::{ChainConfig, FunctionName};
 use crate::nf::rules::selector::{DESTINATION, DESTINATION_PORT, PROTOCOL, SOURCE};
@@ -28,8 +30,8 @@ const BOXES_MAX: usize = 32;
 /// Warnings for one list of rules.
 const WARNINGS_MAX: usize = 100;
 
-/// Returns a warning for each firewall rule that can never match, up to 100. Returns none for
-/// invalid rules.
+/// Returns a warning for each firewall rule that can never match, up to 100, and for each such
+/// limit. Returns none for invalid rules.
 #[must_use]
 pub fn warnings(chain: &ChainConfig) -> Vec<String> {
     let Ok(rules) = chain.rule_set() else { return Vec::new() };
@@ -57,6 +59,7 @@ pub fn warnings(chain: &ChainConfig) -> Vec<String> {
             break;
         }
     }
+    warnings.extend(limits::warnings(chain, rules.all()));
     warnings
 }
 
@@ -70,12 +73,15 @@ struct Shape {
 impl Shape {
     /// Returns `None` for a rule that is not judged, such as one with a set that is still empty.
     fn of(rule: &FullRule) -> Option<Self> {
-        let selector: &Selector = &rule.selector;
+        Self::of_selector(&rule.selector, rule.plain.is_some())
+    }
+
+    fn of_selector(selector: &Selector, is_plain: bool) -> Option<Self> {
         let outlines = selector.outlines();
         let is_exact = outlines.iter().all(|outline| outline.is_exact);
         let spans = outlines.map(|outline| outline.spans);
         let count: usize = spans.iter().map(Vec::len).product();
-        if count == 0 && rule.plain.is_some() {
+        if count == 0 && is_plain {
             // A single prefix is empty only if it is IPv4-mapped.
             let mapped = Family::V6.all(selector.side()).with(SOURCE, IPV4);
             return Some(Self { boxes: vec![mapped], is_exact });
@@ -157,6 +163,7 @@ enum Cause {
     ExternalAddress,
     Service,
     MappedAddress,
+    NotAllowed,
     /// An earlier rule, counted from 1.
     Rule(usize),
 }
@@ -171,6 +178,7 @@ impl Cause {
             }
             Self::Service => "the firewall sees the backend of a flow, and not its service",
             Self::MappedAddress => "rules see an IPv4 address as such, and not in ::ffff:0:0/96",
+            Self::NotAllowed => "no rule lets its flows in",
             Self::Rule(_) => return None,
         })
     }
@@ -395,6 +403,28 @@ mod tests {
             (&reversed, "allow in tcp to 203.0.113.80 port 443"),
         ] {
             assert_eq!(check(head, rules.split(", ")), [""; 0], "{rules}");
+        }
+    }
+
+    #[test]
+    fn a_dead_limit_is_named_with_its_cause() {
+        let helped = "functions = ['firewall', 'ftp']";
+        for (head, rules, selector, cause) in [
+            (BALANCER, "allow in tcp", "in tcp to 203.0.113.80 port 443", "not its service"),
+            (NAT, "allow in tcp", "in tcp to 198.19.0.1", "external ones"),
+            (ALONE, "deny out tcp port 25, allow out any", "out tcp port 25", "rule 1 decides"),
+            (ALONE, "allow in tcp port 443", "in tcp port 22", "no rule lets"),
+            (ALONE, "allow in tcp from 192.0.2.1, deny in any", "in tcp port 22", ""),
+            (ALONE, "deny out tcp port 25", "out tcp", ""),
+            (ALONE, "allow in tcp", "in udp port 500", ""),
+            (BALANCER, "allow in tcp", "in tcp to 10.0.1.1 port 8443", ""),
+            (helped, "allow in tcp port 21", "in tcp port 2000", ""),
+        ] {
+            let limit = format!("name = 'a'\nmatch = '{selector}'\nper = 'all'\nconnections = 1");
+            let head = format!("{head}\n[[chain.firewall.limit]]\n{limit}");
+            let found = check(&head, rules.split(", ")).concat();
+            assert_eq!(found.starts_with("firewall limit \"a\""), !cause.is_empty(), "{selector}");
+            assert!(found.contains(cause), "{selector}: {found}");
         }
     }
 

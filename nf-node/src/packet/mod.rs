@@ -34,5 +34,7 @@ pub use headers::{
     multicast_listener as listener, neighbour, pcp, tcp, udp,
 };
 pub use parse::{Verify, parse, parse_into, parse_with};
-pub(crate) use parse::{checked_ipv4, checked_ipv6, is_martian_source_v4, parse_verifying};
+pub(crate) use parse::{
+    checked_ipv4, checked_ipv6, is_martian_source_v4, is_martian_source_v6, parse_verifying,
+};
 pub use parsed::{IpVersion, Parsed, Transport};

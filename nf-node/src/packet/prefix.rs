@@ -80,6 +80,17 @@ impl Prefix {
         self.length
     }
 
+    /// Whether no host of this network may have the address: its first one, or its broadcast.
+    pub(crate) fn reserves(&self, address: IpAddr) -> bool {
+        match (self.address(), address) {
+            (IpAddr::V4(first), IpAddr::V4(address)) if self.length() < 31 => {
+                address == first || address.to_bits() == first.to_bits() | u32::MAX >> self.length()
+            }
+            (IpAddr::V6(first), IpAddr::V6(address)) => self.length() < 127 && address == first,
+            _ => false,
+        }
+    }
+
     /// Returns whether the prefix contains an address. IPv4 addresses are given IPv4-mapped, and no
     /// IPv6 prefix contains them.
     #[must_use]

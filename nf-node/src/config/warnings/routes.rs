@@ -47,7 +47,27 @@ pub(super) fn of(router: &RouterConfig, chain: &ChainConfig) -> Vec<String> {
         }
     }
     all.extend(missing_routes(router, chain));
+    let sources: BTreeSet<_> = chain.services().iter().flat_map(|it| &it.source_nat).collect();
+    all.extend(sources.into_iter().filter_map(|source| {
+        let why = why_unanswered(router, source.to_canonical())?;
+        Some(format!(
+            "`source_nat`: {source} {why}; give the inside address, or a free one beside it"
+        ))
+    }));
     all
+}
+
+/// Returns why the answers of backends may miss an address of source NAT.
+fn why_unanswered(router: &RouterConfig, source: IpAddr) -> Option<&'static str> {
+    let RouterSide { addresses, routes, neighbours, .. } = &router.inside;
+    let mut hosts = routes.iter().map(|it| it.via).chain(neighbours.iter().map(|it| it.address));
+    if !addresses.iter().any(|own| own.network.holds(&source.into())) {
+        Some("is in no network of `router.inside`, so backends need a route to it")
+    } else if addresses.iter().any(|own| own.address != source && own.network.reserves(source)) {
+        Some("is the first or the broadcast address of its network")
+    } else {
+        hosts.any(|host| host == source).then_some("belongs to a gateway or a neighbour")
+    }
 }
 
 fn is_external(chain: &ChainConfig, address: IpAddr) -> bool {
@@ -98,10 +118,7 @@ fn networks(router: &RouterConfig) -> impl Iterator<Item = Prefix> {
 }
 
 fn is_broadcast(network: Prefix, address: IpAddr) -> bool {
-    let (IpAddr::V4(first), IpAddr::V4(address)) = (network.address(), address) else {
-        return false;
-    };
-    network.length() < 31 && address.to_bits() == first.to_bits() | u32::MAX >> network.length()
+    network.reserves(address) && address != network.address()
 }
 
 fn is_link_local(prefix: &Prefix) -> bool {
@@ -177,6 +194,26 @@ mod tests {
         let router: RouterConfig = toml::from_str(&ROUTER.replace(from, to)).unwrap();
         router.check().unwrap();
         of(&router, &toml::from_str(&CHAIN.replace(from, to)).unwrap())
+    }
+
+    #[test]
+    fn a_source_of_the_balancer_needs_a_free_address_on_the_inside_link() {
+        let with = |source| {
+            let service = format!(
+                "load_balancer.service = [{{ protocol = 'tcp', address = '203.0.113.80:80', \
+                 backends = [], source_nat = '{source}' }}]\n[nat]"
+            );
+            after("[nat]", &service).concat()
+        };
+        assert_eq!(["10.0.0.1", "10.0.0.3"].map(with), ["", ""]);
+        for (source, said) in [
+            ("192.0.2.2", "need a route"),
+            ("10.0.0.255", "broadcast"),
+            ("10.0.0.2", "a gateway"),
+            ("10.0.0.9", "a neighbour"),
+        ] {
+            assert!(with(source).contains(said), "{source}");
+        }
     }
 
     #[test]

@@ -50,7 +50,7 @@ fn build(setup: &mut Setup<'_>) -> Result<(), SettingsError> {
     let mut services = BTreeMap::new();
     let numbered = section.service.iter().enumerate();
     for (number, service) in numbered.filter(|(_, it)| !it.source_nat.is_empty()) {
-        let addresses = settings::addresses(service, &in_use, setup.built().slots())
+        let addresses = settings::addresses(service, setup.chain(), &in_use, setup.built().slots())
             .map_err(|why| SettingsError::new(format!("service.{number}.source_nat"), why))?;
         let protocol = service.protocol.number();
         let label = format!("{} {}", service.protocol.name(), service.address);

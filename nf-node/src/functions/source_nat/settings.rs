@@ -1,8 +1,9 @@
 //! Checks the addresses of a service's source NAT.
 
 use super::ports::SLOTS_MAX;
-use crate::config::chain::ServiceConfig;
+use crate::config::chain::{ChainConfig, ServiceConfig};
 use crate::extension::Setup;
+use crate::packet::{is_martian_source_v4, is_martian_source_v6};
 use core::net::IpAddr;
 use nearstate_store::Address;
 use std::collections::BTreeSet;
@@ -22,6 +23,7 @@ pub(super) fn addresses_in_use(setup: &Setup<'_>) -> BTreeSet<Address> {
 /// Returns the distinct addresses of a service, or what is wrong with them.
 pub(super) fn addresses(
     service: &ServiceConfig,
+    chain: &ChainConfig,
     in_use: &BTreeSet<Address>,
     slots: u32,
 ) -> Result<Vec<Address>, String> {
@@ -40,6 +42,8 @@ pub(super) fn addresses(
             "has another IP version than the service"
         } else if !is_routed(address) {
             "can get no answers through a router"
+        } else if chain.inside.iter().any(|network| network.reserves(address.to_canonical())) {
+            "is the first or the broadcast address of a network in `chain.inside`"
         } else if in_use.contains(&address.into()) {
             "belongs to a NAT, a service or a host"
         } else {
@@ -51,9 +55,8 @@ pub(super) fn addresses(
 }
 
 const fn is_routed(address: IpAddr) -> bool {
-    let is_of_link = match address {
-        IpAddr::V4(address) => address.is_link_local() || address.is_broadcast(),
-        IpAddr::V6(address) => address.is_unicast_link_local(),
-    };
-    !(is_of_link || address.is_unspecified() || address.is_loopback() || address.is_multicast())
+    !match address.to_canonical() {
+        IpAddr::V4(it) => it.is_link_local() || is_martian_source_v4(it.octets()),
+        IpAddr::V6(it) => it.is_unicast_link_local() || is_martian_source_v6(it.octets()),
+    }
 }

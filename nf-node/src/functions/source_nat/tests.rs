@@ -158,11 +158,20 @@ fn addresses_that_cannot_work_are_refused() {
         ("'10.0.0.0/30'", "is no single address"),
         ("'fd00::9'", "another IP version"),
         ("'127.0.0.1'", "no answers"),
+        ("'::ffff:127.0.0.1'", "no answers"),
+        ("'0.1.2.3'", "no answers"),
+        ("'10.0.0.0'", "the first or the broadcast"),
+        ("'10.255.255.255'", "the first or the broadcast"),
         ("'10.0.1.1'", "belongs to"),
         ("'198.19.0.1'", "belongs to"),
         (&many, "at most 64"),
     ] {
-        let error = TestCluster::new(&with_sources(CHAINS[2], sources)).map(drop).unwrap_err();
+        let settings = with_sources(CHAINS[2], sources).replacen(
+            "[chain]\n",
+            "[chain]\ninside = ['10.0.0.0/8']\n",
+            1,
+        );
+        let error = TestCluster::new(&settings).map(drop).unwrap_err();
         assert!(error.contains(reason), "{sources}: {error}");
     }
 }
