@@ -34,8 +34,10 @@ pub(super) enum Phase {
     /// The inside host has answered a SYN.
     Accepting = 1,
     Open = 2,
-    /// The inside host has closed the connection, or an end has reset it.
+    /// The inside host has closed the connection, or has reset it.
     Closed = 3,
+    /// A reset has come from outside. It may be forged, so any further segment from inside counts.
+    Reset = 4,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,10 +80,13 @@ impl Connection {
             _ if acknowledges => self.acknowledge(side, number),
             _ => {}
         }
-        // A reset from outside may be forged, so further data from inside cancels it.
-        let lives = self.phase == Phase::Accepting || !segment.payload().is_empty();
+        let lives =
+            matches!(self.phase, Phase::Accepting | Phase::Reset) || !segment.payload().is_empty();
         match (Segment::of(segment.flags()), side) {
-            (Segment::Reset, _) | (Segment::Fin, Side::Inside) => self.phase = Phase::Closed,
+            (Segment::Reset | Segment::Fin, Side::Inside) => self.phase = Phase::Closed,
+            (Segment::Reset, Side::Outside) if self.phase == Phase::Open => {
+                self.phase = Phase::Reset;
+            }
             (Segment::Other, Side::Inside) if lives => self.phase = Phase::Open,
             _ => {}
         }
@@ -121,6 +126,7 @@ impl Connection {
                 0 => Phase::Calling,
                 1 => Phase::Accepting,
                 2 => Phase::Open,
+                4 => Phase::Reset,
                 _ => Phase::Closed,
             },
             server_side: if bytes[1] == 1 { Side::Inside } else { Side::Outside },

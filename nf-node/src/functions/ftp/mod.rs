@@ -74,6 +74,7 @@ fn build(setup: &mut Setup<'_>) -> Result<(), SettingsError> {
     let helper = Ftp {
         settings,
         timeouts: setup.chain().timeouts,
+        has_firewall: setup.chain().function_names().contains(&"firewall"),
         data_ports: DataPorts::new(setup, expectations),
         malformed: setup.counter(&IGNORED, "malformed"),
         unreadable: setup.counter(&UNREADABLE, ""),
@@ -92,6 +93,7 @@ fn is_syn(call: &Call<'_>) -> bool {
 struct Ftp {
     settings: Settings,
     timeouts: Timeouts,
+    has_firewall: bool,
     data_ports: DataPorts,
     malformed: Counter,
     unreadable: Counter,
@@ -129,7 +131,7 @@ impl Ftp {
         else {
             return Ok(());
         };
-        if let Some(segment) = call.tcp() {
+        if let Some(segment) = call.tcp().filter(|it| !self.is_doubtful_reset(call, it)) {
             let reads_outside = self.data_ports.expectations.help(Side::Outside);
             connection.follow(call.side(), &segment, reads_outside);
             self.read(call, flow, &segment, &mut connection)?;
@@ -142,6 +144,14 @@ impl Ftp {
             _ => self.timeouts.tcp_transitory_s,
         };
         Err(call.put(call.slot(), key, entry.as_ref(), connection.encode(), ttl_s))
+    }
+
+    /// Whether a segment is a reset from outside that shortens no flow of a firewall. Any host can
+    /// forge one, and a session that outlives its entry hangs.
+    fn is_doubtful_reset(&self, call: &Call<'_>, segment: &TcpSegment<&[u8]>) -> bool {
+        call.side() == Side::Outside
+            && Segment::of(segment.flags()) == Segment::Reset
+            && (call.packet().parsed.is_stray || !self.has_firewall)
     }
 
     /// Returns the connection that the packet begins, if it is the inside host's SYN.

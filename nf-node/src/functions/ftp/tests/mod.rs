@@ -10,7 +10,7 @@ use crate::functions::expected::EXPECTATION;
 use crate::functions::expected::test_network::{FILTERINGS, Network, end, settings};
 use crate::nf::state_key::KeyKind;
 use crate::packet::cutter::cut;
-use crate::packet::headers::tcp::flags::{ACK, FIN, SYN};
+use crate::packet::headers::tcp::flags::{ACK, FIN, RST, SYN};
 use crate::packet::integers::get_u32;
 use crate::packet::{PacketBuilder, Transport, parse};
 use crate::tail::TailSize;
@@ -267,6 +267,22 @@ fn the_ftp_helper_leaves_connections_alone_that_went_on_without_it() {
             session.reply("200 Good\r\n");
             assert_eq!(session.command(line), line);
         }
+    }
+}
+
+#[test]
+fn a_forged_reset_ends_no_entry_before_its_session() {
+    let forwarded = Session::open(Network::new("nat ftp", FORWARD), visitor("198.51.100.1:2121"));
+    for (mut session, mode) in [(client_inside(ALL, ""), Mode::Port), (forwarded, Mode::Pasv)] {
+        session.announce(mode, 2000);
+        let outside = if mode == Mode::Port { session.server } else { session.client };
+        session.network.send(Outside, &outside.packet().flags(RST).seq(77)).unwrap();
+        if mode == Mode::Port {
+            // The firewall needs this segment too.
+            session.command("");
+        }
+        session.network.cluster.advance_ms(300_000);
+        session.announce(mode, 2001).connect(&mut session.network).unwrap();
     }
 }
 
