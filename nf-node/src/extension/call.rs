@@ -5,6 +5,7 @@ use super::function::Note;
 use super::halt::{Cause, Halt};
 use super::pass::{Count, Noted, OwnCommit, When};
 use super::program::{Desk, Program, Scene, Sight, Stage, Wanted};
+use super::shared_changes::append;
 use crate::chain::{Chain, Function};
 use crate::nf::rules::Point;
 use crate::nf::{Changes, NetworkFunction, Packet};
@@ -404,7 +405,7 @@ impl<'a> Call<'a> {
     }
 
     /// Runs a function with one entry in the flow's slot. Its changes join those of the built-in
-    /// functions, and all of them must fit into one transaction.
+    /// functions. If they exceed one transaction, the packet is dropped as `store-refused`.
     ///
     /// # Errors
     /// If the function ends the pass.
@@ -416,7 +417,8 @@ impl<'a> Call<'a> {
             None => false,
         };
         let state = is_there.then_some(&entry);
-        match function.process(self.scene.now, &mut self.packet, state, self.desk.changes) {
+        let (now, packet) = (self.scene.now, &mut self.packet);
+        match append(self.desk.changes, |changes| function.process(now, packet, state, changes))? {
             Verdict::Forward => Ok(()),
             Verdict::Commit => Err(Halt(Cause::Commit)),
             Verdict::Choose => Err(Halt(Cause::Choose)),

@@ -19,6 +19,7 @@ pub(crate) mod pass;
 pub(crate) mod program;
 pub(crate) mod registry;
 mod setup;
+pub(crate) mod shared_changes;
 mod test_cluster;
 #[cfg(test)]
 mod tests;

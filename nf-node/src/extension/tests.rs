@@ -4,13 +4,15 @@ use super::*;
 use crate::config::cluster_document::ClusterDocument;
 use crate::counters::Event;
 use crate::frame::Frame;
+use crate::nf::{Changes, NetworkFunction, Packet};
 use crate::packet::headers::ipv4::Ipv4Packet;
 use crate::packet::headers::tcp::flags::{RST, SYN};
 use crate::packet::{PacketBuilder, Parsed, Transport, parse};
 use crate::trace::{Found, trace_packet};
+use crate::verdict::Verdict;
 use nearstate_placement::Side::{Inside, Outside};
 use nearstate_store::flow::upkeep::Ending;
-use nearstate_store::{Bucket, Endpoint, Entry, Key, ShardId, TenantId, Value, Write};
+use nearstate_store::{Bucket, Endpoint, Entry, Key, ShardId, TenantId, Time, Value, Write};
 use serde::Deserialize;
 
 const TICKET: State = State::new(250, "ticket", "A flow that may pass.")
@@ -190,6 +192,57 @@ fn settings_keep_their_order_and_errors_name_their_key() {
     ] {
         let error = TestCluster::new(&good.replace(from, to)).unwrap_err();
         assert!(error.contains(words), "{error}");
+    }
+}
+
+/// Requests six writes for each packet, so that no other function has room.
+#[derive(Debug)]
+struct Greedy;
+
+impl NetworkFunction for Greedy {
+    fn name(&self) -> &'static str {
+        "greedy"
+    }
+
+    fn key(&self, _: &Packet<'_>) -> Option<Key> {
+        None
+    }
+
+    fn process(
+        &self,
+        _: Time,
+        _: &mut Packet<'_>,
+        _: Option<&Entry>,
+        all: &mut Changes,
+    ) -> Verdict {
+        all.writes.extend([Write::Delete(only(CLOSED)); 6]);
+        Verdict::Forward
+    }
+}
+
+impl PacketFunction for Greedy {
+    fn process(&self, call: &mut Call<'_>) -> Result<(), Halt> {
+        call.run(self)
+    }
+}
+
+#[test]
+fn changes_beyond_one_transaction_drop_their_packet() {
+    static GREEDY: Definition = Definition::new("greedy", "Fills the transaction.", |setup| {
+        setup.add(Greedy);
+        Ok(())
+    });
+    register(&GREEDY).unwrap();
+    let balancer = "load_balancer.service = [{ protocol = 'udp', address = '192.0.2.1:80', \
+                    method = 'client-address', backends = [{ endpoint = '10.0.1.1:80' }] }]";
+    for (functions, side, more) in [
+        ("'firewall', 'greedy'", Inside, ""),
+        ("'greedy', 'firewall'", Inside, ""),
+        ("'load-balancer', 'greedy'", Outside, balancer),
+    ] {
+        let settings = format!("[chain]\nfunctions = [{functions}]\n{more}");
+        let fate = TestCluster::new(&settings).unwrap().send(0, side, &datagram(1));
+        assert_eq!(fate, Fate::Dropped("store-refused"), "{functions}");
     }
 }
 

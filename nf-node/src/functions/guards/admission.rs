@@ -120,12 +120,12 @@ impl PacketFunction for Admission {
             && firewall::is_half_open(&turn.after)
         {
             // `half_open` finds the flow by this condition.
-            passage.require_unchanged(call.chain_changes());
+            passage.require_unchanged(call.chain_changes())?;
             turn.ttl_s = turn.ttl_s.map(|_| budget.timeout_s);
         }
         let claims = self.claims(&turn, call);
         if turn.ttl_s.is_some() {
-            passage.require_unchanged(call.chain_changes());
+            passage.require_unchanged(call.chain_changes())?;
             claim::pay_all(&claims, call)?;
             claims.iter().try_for_each(|claim| claim.settle(call))?;
         }

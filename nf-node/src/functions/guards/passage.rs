@@ -1,5 +1,6 @@
 //! The firewall's entry of a flow before a packet, and the write that the packet requests.
 
+use crate::extension::shared_changes::append;
 use crate::extension::{Call, Halt};
 use crate::nf::firewall::{self, Flow, FlowState};
 use crate::nf::tcp_state::TcpState;
@@ -36,14 +37,15 @@ impl Passage {
     /// Lets the packet's changes fail if the entry has changed since [`Passage::begin`].
     ///
     /// This replaces the firewall's own condition, which comes from a later read.
-    pub(super) fn require_unchanged(&self, changes: &mut Changes) {
+    pub(super) fn require_unchanged(&self, changes: &mut Changes) -> Result<(), Halt> {
         let Self { key, before } = *self;
         let unchanged =
             before.map_or(Condition::Absent(key), |entry| Condition::Version(key, entry.version));
         match changes.conditions.iter_mut().find(|condition| key_of(condition) == key) {
             Some(condition) => *condition = unchanged,
-            None => changes.conditions.push(unchanged),
+            None => append(changes, |changes| changes.conditions.push(unchanged))?,
         }
+        Ok(())
     }
 }
 

@@ -11,7 +11,7 @@
 //! ```text
 //! word 0, 1   opener, responder: number of its last SYN (4 bytes), acknowledged number (4)
 //! word 2      for each of them: scale in that SYN plus 1 or 0, scale in use, bits of its window,
-//!             and 1 if the SYN awaits its answer plus 2 if it may have data
+//!             and 1 if the SYN awaits its answer, plus 2 if it may have data, plus 4 for a rival
 //! word 3      slack (4 bytes), 1 before an answered SYN or 2 after it; 0 without checks
 //! ```
 
@@ -73,6 +73,9 @@ struct Syn {
     awaits_answer: bool,
     /// Data may come with it, or before its acknowledgement (RFC 7413).
     has_data: bool,
+    /// It is a further answer with another number, as SYN cookies can give. The other end may use
+    /// either, so the windows stay at the first until its acknowledgement shows the choice.
+    is_rival: bool,
 }
 
 impl Syn {
@@ -97,6 +100,7 @@ impl End {
             scale: offer.checked_sub(1),
             awaits_answer: flags & 1 != 0,
             has_data: flags & 2 != 0,
+            is_rival: flags & 4 != 0,
         };
         Self { syn, acknowledged: (numbers >> 32) as u32, scale, window_bits }
     }
@@ -107,13 +111,14 @@ impl End {
 
     fn details(self) -> u64 {
         let offer = self.syn.scale.map_or(0, |scale| scale + 1);
-        let flags = u8::from(self.syn.awaits_answer) | u8::from(self.syn.has_data) << 1;
+        let Syn { awaits_answer, has_data, is_rival, .. } = self.syn;
+        let flags = u8::from(awaits_answer) | u8::from(has_data) << 1 | u8::from(is_rival) << 2;
         u32::from_le_bytes([offer, self.scale, self.window_bits, flags]).into()
     }
 
     /// Returns an end after the exchange of SYNs.
     fn answered(syn: Syn) -> Self {
-        let syn = Syn { awaits_answer: false, ..syn };
+        let syn = Syn { awaits_answer: false, is_rival: false, ..syn };
         Self {
             syn,
             acknowledged: syn.number.wrapping_add(1),
@@ -137,7 +142,13 @@ pub(super) struct Arrival<'a> {
 impl Arrival<'_> {
     fn syn(&self) -> Syn {
         let scale = self.segment.window_scale().map(|scale| scale.min(SCALE_MAX));
-        Syn { number: self.segment.sequence(), scale, awaits_answer: true, has_data: self.has_data }
+        Syn {
+            number: self.segment.sequence(),
+            scale,
+            awaits_answer: true,
+            has_data: self.has_data,
+            is_rival: false,
+        }
     }
 }
 
@@ -146,8 +157,6 @@ impl Arrival<'_> {
 pub(super) enum Finding {
     Inside,
     Outside,
-    /// A SYN got two different answers, as with SYN cookies. Its sender may use either.
-    Ambiguous,
 }
 
 /// The segments without SYN, FIN and RST that pass and change nothing.
@@ -213,10 +222,11 @@ impl Windows {
         self.ahead().extended_back(self.back_bytes())
     }
 
-    /// Returns `None` before the numbers are known.
+    /// Returns `None` before the numbers are known, and while a rival may replace them.
     pub(super) fn calm(&self) -> Option<Calm> {
         let slack = Span { first: self.receiver.acknowledged, reach: self.slack_bytes };
-        self.is_synchronized.then(|| Calm {
+        let has_rival = self.sender.syn.is_rival || self.receiver.syn.is_rival;
+        (self.is_synchronized && !has_rival).then(|| Calm {
             sequence: self.around(),
             acknowledgement: slack.extended_back(self.reversed().back_bytes()),
             window_below: 1 << (self.sender.window_bits - self.sender.scale),
@@ -244,14 +254,32 @@ impl Windows {
                 self.is_synchronized && !arrival.ends_handshake && self.holds(segment)
             }
             Segment::Other | Segment::Fin => {
-                let passes = self.holds(segment) && (answers || !arrival.ends_handshake);
+                let mut next = self.after_choice(answers);
+                let passes = next.holds(segment)
+                    && (next.receiver.syn.is_acknowledged_by(segment) || !arrival.ends_handshake);
                 if passes {
-                    self.advance(segment);
+                    next.advance(segment);
+                    *self = next;
                 }
                 passes
             }
         };
         if passes { Finding::Inside } else { Finding::Outside }
+    }
+
+    /// Returns the windows after the sender has chosen the receiver's rival, or its first answer.
+    fn after_choice(mut self, takes_rival: bool) -> Self {
+        let End { syn, acknowledged, scale, .. } = self.receiver;
+        if syn.is_rival && takes_rival {
+            self.receiver = End::answered(syn);
+            self.sender = End::answered(self.sender.syn);
+            self.agree_on_scales();
+        } else if syn.is_rival {
+            let scale = (scale.max(self.sender.scale) > 0).then_some(scale);
+            let number = acknowledged.wrapping_sub(1);
+            self.receiver.syn = Syn { number, scale, is_rival: false, ..syn };
+        }
+        self
     }
 
     fn holds(&self, segment: &TcpSegment<&[u8]>) -> bool {
@@ -279,14 +307,21 @@ impl Windows {
             self.is_synchronized = true;
         } else if self.sender.syn.number == syn.number {
             self.sender.syn.merge(syn);
-        } else {
-            return Finding::Ambiguous;
+        } else if self.sender.acknowledged != syn.number.wrapping_add(1) {
+            syn.has_data |= self.sender.syn.has_data;
+            self.sender.syn = Syn { awaits_answer: false, is_rival: true, ..syn };
         }
-        // Windows are scaled only if both ends offer it (RFC 7323 section 2.2).
+        if self.sender.syn.number == syn.number && !self.sender.syn.is_rival {
+            self.agree_on_scales();
+        }
+        Finding::Inside
+    }
+
+    /// Windows are scaled only if both ends offer it (RFC 7323 section 2.2).
+    const fn agree_on_scales(&mut self) {
         if let (Some(own), Some(other)) = (self.sender.syn.scale, self.receiver.syn.scale) {
             (self.sender.scale, self.receiver.scale) = (own, other);
         }
-        Finding::Inside
     }
 
     fn advance(&mut self, segment: &TcpSegment<&[u8]>) {

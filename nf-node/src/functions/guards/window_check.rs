@@ -6,6 +6,7 @@
 use super::passage::{Passage, requested};
 use super::window::{Arrival, Calm, Finding, SLACK_BYTES_MAX, Span, Windows};
 use super::within;
+use crate::extension::shared_changes::append;
 use crate::extension::{
     CachedPacket, Call, Counter, Halt, PacketFunction, Reason, SettingsError, Setup, Term,
 };
@@ -68,13 +69,13 @@ impl PacketFunction for WindowCheck {
             *write.value = firewall::with_windows(*write.value, words);
         } else if passage.before.is_some() && words != firewall::windows(&before) {
             let value = firewall::with_windows(before, words);
-            call.chain_changes().writes.push(firewall::rewrite(passage.key, value, &self.timeouts));
+            let write = firewall::rewrite(passage.key, value, &self.timeouts);
+            append(call.chain_changes(), |changes| changes.writes.push(write))?;
             call.count_commit(self.moves, 1);
         } else {
             return Ok(());
         }
-        passage.require_unchanged(call.chain_changes());
-        Ok(())
+        passage.require_unchanged(call.chain_changes())
     }
 
     fn passes_cached(&self, packet: &mut CachedPacket<'_>) -> bool {
@@ -122,7 +123,7 @@ impl WindowCheck {
                 Ok(windows.encode(is_from_opener))
             }
             Finding::Outside if flow.rule_epoch >= self.trusted_epoch => Err(self.outside.drop()),
-            Finding::Outside | Finding::Ambiguous => {
+            Finding::Outside => {
                 call.count_commit(self.given_up, 1);
                 Ok(UNCHECKED)
             }

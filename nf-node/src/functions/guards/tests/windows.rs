@@ -138,13 +138,25 @@ fn data_may_come_with_a_syn_and_before_the_end_of_the_handshake() {
 
 #[test]
 fn a_client_may_use_either_of_two_syn_cookies() {
-    for cookie in [0, FAR] {
+    for (cookie, unused) in [(0, FAR), (FAR, 0)] {
         let mut network = FIREWALL.start(EXACT);
-        play(&mut network, &HANDSHAKE[..2]);
-        let rows =
-            [(RESPONDER, SYN | ACK, FAR, 101, PASSES), (OPENER, ACK, 101, cookie + 1, PASSES)];
+        let answer = |number| (RESPONDER, SYN | ACK, number, 101, PASSES);
+        let rows = [
+            HANDSHAKE[0],
+            answer(0),
+            answer(FAR),
+            answer(0),
+            (OPENER, ACK, 101, cookie + 2, OUTSIDE),
+            (OPENER, ACK, FAR, cookie + 1, OUTSIDE),
+            (OPENER, ACK, 101, cookie + 1, PASSES),
+            (OPENER, ACK, 101, unused + 1, OUTSIDE),
+            answer(unused),
+            (RESPONDER, ACK, cookie + 1, 101, PASSES),
+            (OPENER, ACK, 101, cookie + 500, PASSES),
+            (RESPONDER, RST, unused + 1, 0, OUTSIDE),
+        ];
         play(&mut network, &rows);
-        assert_eq!(network.cluster.count("windows-given-up", ""), 1);
+        assert!(state(&network).ends_with("established, with window checks"));
     }
 }
 
