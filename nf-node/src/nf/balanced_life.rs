@@ -71,6 +71,13 @@ impl End {
     }
 }
 
+/// Returns the write that gives an entry another revision of the verdicts, and keeps its state.
+pub(crate) fn revise(key: Key, mut value: Value, revision: u64, timeouts: &Timeouts) -> Write {
+    let Choice { to, phase, .. } = Choice::decode(&value);
+    value.0[REVISION_WORD] = revision;
+    End::decode(phase, &value).put(Place { key, to }, &value, timeouts)
+}
+
 /// Whether the balancer has reset the connection of this entry.
 pub(crate) fn is_aborted(value: &Value) -> bool {
     End::decode(Choice::decode(value).phase, value).1 == Memo::Aborted

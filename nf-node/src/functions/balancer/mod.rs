@@ -7,6 +7,7 @@
 mod choice;
 pub(crate) mod connections;
 pub(crate) mod findings;
+pub(crate) mod outages;
 mod selector;
 mod settings;
 #[cfg(test)]

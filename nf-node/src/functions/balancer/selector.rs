@@ -10,6 +10,7 @@ use super::choice::Candidates;
 use super::{BACKEND_DOWN, BACKEND_TAKEN, SERVICE_DOWN, settings};
 use crate::chain::Function;
 use crate::config::chain::{BalancingMethod, ServiceConfig};
+use crate::extension::shared_changes::append;
 use crate::extension::{Call, Halt, PacketFunction, Reason, SettingsError, Setup};
 use crate::nf::balanced_life::{self, Turn};
 use crate::nf::load_balancer::entries::{Chosen, ClientFlow, REVISION_WORD};
@@ -144,6 +145,10 @@ impl Request<'_> {
         }
         let health = self.table.standings[backend].health();
         if !health.is_avoided {
+            if self.segment == Some(Segment::Syn) && entry.value.0[REVISION_WORD] < health.revision
+            {
+                return Err(self.confirm(call, entry, health.revision)?);
+            }
             // Without this, a client that reuses its ports would never follow the method.
             let may_move = opens_another && self.policy.method != BalancingMethod::Hash;
             return Ok(!(may_move && self.backend_phase(call, choice)? == Some(Phase::Closed)));
@@ -164,6 +169,20 @@ impl Request<'_> {
             Some(_) if keeps => Ok(true),
             Some(_) => Err(self.abort(call, entry)),
         }
+    }
+
+    /// Notes that the backend is up by this revision. Otherwise a node that has missed the verdict
+    /// would reset the connection that a SYN opens with the old entries.
+    fn confirm(&self, call: &mut Call<'_>, entry: &Entry, revision: u64) -> Result<Halt, Halt> {
+        let reply_key = self.flow.reply_key(Choice::decode(&entry.value).to);
+        let reply = call.peek(call.slot(), &reply_key)?.map(|reply| (reply_key, reply));
+        let timeouts = self.balancer.timeouts();
+        Ok(call.commit(call.slot(), |changes| {
+            for (key, found) in [(self.flow.key(), *entry)].into_iter().chain(reply) {
+                changes.conditions.push(Condition::Version(key, found.version));
+                changes.writes.push(balanced_life::revise(key, found.value, revision, timeouts));
+            }
+        }))
     }
 
     fn backend_phase(&self, call: &mut Call<'_>, choice: Choice) -> Result<Option<Phase>, Halt> {
@@ -188,12 +207,12 @@ impl Request<'_> {
         let revision = self.table.standings[number].health().revision;
         let chosen =
             Chosen { backend, segment: self.segment, epoch: self.balancer.epoch(), revision };
-        let changes = call.chain_changes();
-        self.flow.open(chosen, old, self.balancer.timeouts(), changes);
-        if self.policy.shares_backends {
-            let is_free = Condition::Absent(self.flow.reply_key(backend));
-            changes.conditions.try_push(is_free).map_err(|_| DropReason::StoreRefused)?;
-        }
+        append(call.chain_changes(), |changes| {
+            self.flow.open(chosen, old, self.balancer.timeouts(), changes);
+            if self.policy.shares_backends {
+                changes.conditions.push(Condition::Absent(self.flow.reply_key(backend)));
+            }
+        })?;
         call.packet_mut().tuple_mut().destination = backend;
         Ok(())
     }

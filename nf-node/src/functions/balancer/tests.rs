@@ -2,10 +2,11 @@
 
 use super::connections::Connections;
 use super::findings::ProbeFailure;
+use super::outages::{News, Outages};
 use super::settings::CHECKED_MAX;
 use super::verdicts::{BackendId, Verdicts};
 use crate::chain::Chain;
-use crate::config::chain::ServiceConfig;
+use crate::config::chain::{ServiceConfig, WhenAllDown};
 use crate::config::cluster_document::ClusterDocument;
 use crate::extension::{Fate, TestCluster};
 use crate::nf::state_key::{KeyKind, SOURCE_PORT};
@@ -269,6 +270,43 @@ fn a_node_with_an_old_verdict_leaves_newer_connections_alone() {
     assert_eq!(site.request(ACK, client(1, 0), WEB), Ok(0));
     site.set_up(0, false);
     assert_eq!(site.request(ACK, client(1, 0), WEB), Err("backend-down"));
+}
+
+#[test]
+fn a_node_with_an_old_verdict_leaves_reopened_connections_alone() {
+    for method in ["hash", "least-connections"] {
+        for end in [FIN, RST] {
+            let mut site =
+                Site::new(&service(WEB, &[1], &format!("method = '{method}'\n{REJECTING}")));
+            site.connect(client(1, 0), WEB).unwrap();
+            site.request(if end == FIN { FIN } else { ACK }, client(1, 0), WEB).unwrap();
+            site.answer(end, 0, client(1, 0));
+            site.set_up(0, false);
+            let old = site.records.clone();
+            site.set_up(0, true);
+            site.connect(client(1, 0), WEB).unwrap();
+            site.restart_with(&old);
+            assert_eq!(site.request(ACK, client(1, 0), WEB), Ok(0), "{method} {end}");
+        }
+    }
+}
+
+#[test]
+fn a_total_outage_is_no_recovery() {
+    let mut site = Site::new(&service(WEB, &[1, 1], CHECK));
+    let down = [0, 1].map(|backend| News::Down(site.id(backend), ProbeFailure::Refused));
+    let all = News::AllDown("tcp 203.0.113.80:80".into(), WhenAllDown::UseAll);
+    let mut outages = Outages::default();
+    for (backend, is_up, expected) in [
+        (0, false, vec![down[0].clone()]),
+        (1, false, vec![down[1].clone(), all]),
+        (1, false, vec![]),
+        (0, true, vec![News::Up(site.id(0))]),
+    ] {
+        site.set_up(backend, is_up);
+        assert_eq!(outages.update(&Verdicts::read(&site.records), &site.services), expected);
+    }
+    assert_eq!(outages.update(&Verdicts::read(&site.records), &[]), []);
 }
 
 #[test]

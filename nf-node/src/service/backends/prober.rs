@@ -102,13 +102,16 @@ impl Drop for Probing {
     }
 }
 
-/// Keeps a task for each target. Targets with an unchanged check keep their findings.
-async fn follow_orders(mut orders: watch::Receiver<Targets>, findings: watch::Sender<Findings>) {
+/// Keeps a task for each target. A finding stays until a changed check has given the next one.
+pub(super) async fn follow_orders(
+    mut orders: watch::Receiver<Targets>,
+    findings: watch::Sender<Findings>,
+) {
     let mut running = BTreeMap::<BackendId, Probing>::new();
     while orders.changed().await.is_ok() {
         let wanted = orders.borrow_and_update().clone();
         running.retain(|backend, probing| wanted.get(backend) == Some(&probing.check));
-        findings.send_modify(|all| all.retain(|backend, _| running.contains_key(backend)));
+        findings.send_modify(|all| all.retain(|backend, _| wanted.contains_key(backend)));
         for (backend, check) in wanted {
             running.entry(backend).or_insert_with(|| {
                 let task = tokio::spawn(keep_probing(backend, check.clone(), findings.clone()));

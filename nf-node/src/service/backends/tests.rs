@@ -2,13 +2,16 @@
 #![expect(clippy::disallowed_methods, reason = "the tests open sockets")]
 
 use super::probe::probe;
-use crate::service::messages::backends::{Finding, ProbeFailure::*};
+use super::prober::follow_orders;
+use crate::service::messages::backends::{BackendId, Finding, ProbeFailure::*};
 use core::net::SocketAddr;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, UdpSocket};
+use tokio::sync::watch;
 
 const LOCAL: &str = "127.0.0.1:0";
 
@@ -103,4 +106,20 @@ async fn a_probe_over_udp_needs_the_expected_answer() {
     // The socket keeps its port, and the kernel refuses all other senders.
     server.connect(to).await.unwrap();
     assert_eq!(check(to, "kind = 'udp'").await, Err(Refused));
+}
+
+#[tokio::test]
+async fn a_finding_outlasts_a_change_of_its_check() {
+    let listener = TcpListener::bind(LOCAL).await.unwrap();
+    let to = listener.local_addr().unwrap();
+    let ids = [80, 81].map(|port| BackendId::try_from(format!("6/192.0.2.1:{port}/{to}")).unwrap());
+    let check = |keys| toml::from_str(&format!("kind = 'tcp'\n{keys}")).unwrap();
+    let (orders, received) = watch::channel(BTreeMap::new());
+    let (findings, mut found) = watch::channel(BTreeMap::new());
+    tokio::spawn(follow_orders(received, findings));
+    orders.send_replace(ids.map(|id| (id, check("interval_ms = 100\nrise = 1"))).into());
+    found.wait_for(|all| all.len() == 2).await.unwrap();
+    orders.send_replace([(ids[0], check("interval_ms = 60000"))].into());
+    let left = found.wait_for(|all| all.len() < 2).await.unwrap().clone();
+    assert_eq!(left, [(ids[0], Ok(()))].into());
 }

@@ -8,9 +8,10 @@
 
 use super::shared_files::{self, newest_document};
 use crate::chain::Chain;
-use crate::config::chain::ChainConfig;
+use crate::config::chain::{ChainConfig, WhenAllDown};
 use crate::config::files::{FileContent, digests_in};
 use crate::config::settings_change::keeps_decisions;
+use crate::functions::balancer::outages::{News, Outages};
 use crate::functions::balancer::verdicts::{BackendId, Verdicts};
 use crate::pipe::{ChainUpdates, SteeredChain};
 use crate::service::join::durable_files::NodeDirectory;
@@ -45,6 +46,7 @@ pub struct LiveSettings {
     lineage: u64,
     /// The backends that the pipes avoid.
     avoided: BTreeSet<BackendId>,
+    outages: Outages,
 }
 
 impl LiveSettings {
@@ -60,6 +62,7 @@ impl LiveSettings {
             last: None,
             lineage,
             avoided: BTreeSet::new(),
+            outages: Outages::default(),
         }
     }
 
@@ -132,14 +135,7 @@ impl LiveSettings {
 
     async fn impose(&mut self, verdicts: &Verdicts, stages: &SteeredChain) {
         let avoided = verdicts.impose(self.config.services(), stages.chain());
-        for backend in avoided.symmetric_difference(&self.avoided) {
-            match verdicts.down.get(backend).filter(|_| avoided.contains(backend)) {
-                Some(outage) => {
-                    tracing::warn!(%backend, reason = %outage.reason, "a backend is down")
-                }
-                None => tracing::info!(%backend, "a backend is no longer avoided"),
-            }
-        }
+        self.outages.update(verdicts, self.config.services()).into_iter().for_each(log);
         // Flow caches and the kernel would go on sending to the backend.
         if !avoided.is_subset(&self.avoided) {
             self.give(stages, false).await;
@@ -208,6 +204,19 @@ impl LiveSettings {
         self.config = config;
         node.chain.set(steered);
         tracing::info!(version, "new settings decide on packets");
+    }
+}
+
+fn log(news: News) {
+    match news {
+        News::Down(backend, reason) => tracing::warn!(%backend, %reason, "a backend is down"),
+        News::Up(backend) => tracing::info!(%backend, "a backend is up again"),
+        News::AllDown(service, WhenAllDown::Reject) => {
+            tracing::error!(%service, "all backends are down, so clients are rejected");
+        }
+        News::AllDown(service, _) => {
+            tracing::error!(%service, "all backends are down, so the balancer tries all of them");
+        }
     }
 }
 
