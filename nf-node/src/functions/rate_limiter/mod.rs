@@ -3,8 +3,8 @@
 //! Each limit and direction has a bucket in the store (`limit`). Pipes draw slices of tokens from
 //! it, and pay for packets from their own accounts (`account`), also in the flow cache.
 //!
-//! **Invariant:** A packet leaves only on tokens that a bucket has granted, and pays once. Test:
-//! `three_nodes_pass_as_much_as_one_exact_bucket`.
+//! **Invariant:** A packet leaves only on tokens that a bucket has granted, and pays once under one
+//! version of the settings. Test: `three_nodes_pass_as_much_as_one_exact_bucket`.
 
 mod account;
 mod limit;
