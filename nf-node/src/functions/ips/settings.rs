@@ -133,8 +133,9 @@ impl IpsSettings {
         let mut variables = Variables::default();
         for (name, value) in &self.variables {
             let advice = "give addresses or ports, as a string or a list";
-            let wrong = || SettingsError::new(format!("variables.{name}"), advice);
-            variables.set(name, &group(value).ok_or_else(wrong)?);
+            let wrong = |why: &str| SettingsError::new(format!("variables.{name}"), why);
+            let text = group(value).ok_or_else(|| wrong(advice))?;
+            variables.set(name, &text).map_err(|why| wrong(&why.to_string()))?;
         }
         Ok(variables)
     }

@@ -8,10 +8,11 @@
 
 use super::shared_files::{self, newest_document};
 use crate::chain::Chain;
-use crate::config::chain::ChainConfig;
+use crate::config::chain::{ChainConfig, WhenAllDown};
 use crate::config::files::{FileContent, digests_in};
 use crate::config::node::NodeConfig;
 use crate::config::settings_change::keeps_decisions;
+use crate::functions::balancer::outages::{News, Outages};
 use crate::functions::balancer::verdicts::{BackendId, Verdicts};
 use crate::pipe::{ChainUpdates, SteeredChain};
 use crate::service::alerts::signatures::signatures_of;
@@ -50,6 +51,7 @@ pub struct LiveSettings {
     avoided: BTreeSet<BackendId>,
     /// A simulated node has none.
     alerts: Option<AlertWriter>,
+    outages: Outages,
 }
 
 impl LiveSettings {
@@ -66,6 +68,7 @@ impl LiveSettings {
             lineage,
             avoided: BTreeSet::new(),
             alerts: None,
+            outages: Outages::default(),
         }
     }
 
@@ -143,14 +146,7 @@ impl LiveSettings {
 
     async fn impose(&mut self, verdicts: &Verdicts, stages: &SteeredChain) {
         let avoided = verdicts.impose(self.config.services(), stages.chain());
-        for backend in avoided.symmetric_difference(&self.avoided) {
-            match verdicts.down.get(backend).filter(|_| avoided.contains(backend)) {
-                Some(outage) => {
-                    tracing::warn!(%backend, reason = %outage.reason, "a backend is down")
-                }
-                None => tracing::info!(%backend, "a backend is no longer avoided"),
-            }
-        }
+        self.outages.update(verdicts, self.config.services()).into_iter().for_each(log);
         // Flow caches and the kernel would go on sending to the backend.
         if !avoided.is_subset(&self.avoided) {
             self.give(stages, false).await;
@@ -250,6 +246,19 @@ pub(crate) async fn load_first_stages(
         if node.cluster.view.settings().mark() == mark {
             node.alerts.set_signatures(signatures);
             return first_stages(node, first, &config.chain, config.steer_seed);
+        }
+    }
+}
+
+fn log(news: News) {
+    match news {
+        News::Down(backend, reason) => tracing::warn!(%backend, %reason, "a backend is down"),
+        News::Up(backend) => tracing::info!(%backend, "a backend is up again"),
+        News::AllDown(service, WhenAllDown::Reject) => {
+            tracing::error!(%service, "all backends are down, so clients are rejected");
+        }
+        News::AllDown(service, _) => {
+            tracing::error!(%service, "all backends are down, so the balancer tries all of them");
         }
     }
 }
