@@ -3,6 +3,7 @@
 
 use crate::process::{Node, TIMEOUT, form, join, own_address, start};
 use crate::sender::Sender;
+use nearstate_placement::Side;
 use nearstate_store::{Endpoint, Epoch};
 use rustix::process::Signal;
 use std::path::Path;
@@ -98,6 +99,34 @@ fn rules_change_at_all_nodes_and_open_flows_go_on() {
     let notes: Vec<_> =
         history["versions"].as_array().unwrap().iter().map(|v| &v["note"]).collect();
     assert_eq!(notes, ["", "web", "", ""]);
+}
+
+#[test]
+fn a_denied_flow_ends_at_the_load_balancer_too() {
+    let scratch = tempfile::tempdir().unwrap();
+    let file = scratch.path().join("settings.toml");
+    let chain = "[chain]\nfunctions = ['firewall', 'load-balancer']\n\
+                 firewall.rules = ['allow in any']\n[[chain.load_balancer.service]]\n\
+                 protocol = 'udp'\naddress = '203.0.113.80:53'\nsource_nat = '10.0.0.1'\n\
+                 backends = [{ endpoint = '10.0.1.1:53' }]";
+    let config = form(scratch.path()).split_once("[chain]").unwrap().0.to_owned() + chain;
+    let node = start(scratch.path(), "n1.toml", &config);
+    let mut sender = Sender::new(&node);
+    let deadline = Instant::now() + TIMEOUT;
+    for client in [1, 2].map(|host| Endpoint::v4([192, 0, 2, host], 4000)) {
+        while sender.pass(Side::Outside, client, Endpoint::v4([203, 0, 113, 80], 53)).is_err() {
+            assert!(Instant::now() < deadline, "no packet of {client} passes");
+        }
+    }
+    std::fs::write(&file, chain.replace("['allow", "['deny in any from 192.0.2.1', 'allow"))
+        .unwrap();
+    let (_, report) = node.json(&format!("config apply {} --and-open-flows", file.display()));
+    assert_eq!(report["flows_ended"], 1, "{report:#}");
+    let left = [1, 2]
+        .map(|shard| node.json(&format!("store scan --shard {shard}")).1.to_string())
+        .concat();
+    assert!(left.contains("192.0.2.2:") && !left.contains("192.0.2.1:"), "{left}");
+    assert_eq!(node.json("backends").1["services"][0]["backends"][0]["connections"], 1);
 }
 
 #[test]

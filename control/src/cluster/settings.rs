@@ -307,7 +307,7 @@ impl ClusterClient {
         if options.end_denied_flows && !options.dry_run {
             let ended =
                 options.tolerate(self.end_denied_flows(document).await, &mut report.warnings)?;
-            report.flows_ended = ended.found();
+            report.flows_ended = ended.flows;
             report.silent_shards = ended.no_answer;
         }
         Ok(report)

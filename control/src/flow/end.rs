@@ -6,6 +6,7 @@
 //! flow.
 
 use super::FlowError;
+use super::companions::{Companion, DeniedFlows};
 use super::entries::FlowEntries;
 use super::named_flow::{NamedFlow, without_ip_version};
 use crate::client::{ClusterClient, To};
@@ -44,7 +45,7 @@ pub enum FlowSelection {
     },
     /// The entries of a flow without its NAT mapping, or all entries of one endpoint.
     Flow(NamedFlow),
-    /// The flows that these firewall rules deny.
+    /// The flows that these firewall rules deny, with their entries at the load balancer.
     Denied(RuleSet),
 }
 
@@ -74,6 +75,9 @@ pub struct EndReport {
     #[serde(serialize_with = "numbers::shards")]
     #[schema(value_type = Vec<u16>)]
     pub no_answer: Vec<ShardId>,
+    /// Number of the firewall's flows among the entries that were told to end.
+    #[serde(skip)]
+    pub(crate) flows: usize,
 }
 
 impl EndReport {
@@ -99,7 +103,9 @@ impl EndReport {
             list.push(state_key::words(key));
         }
         let still_there = left.into_iter().map(state_key::words).collect();
-        Self { still_there, no_answer: last.silent, ..report }
+        let flows =
+            requested.keys().filter(|it| KeyKind::of(it) == Some(KeyKind::Firewall)).count();
+        Self { still_there, flows, no_answer: last.silent, ..report }
     }
 }
 
@@ -123,6 +129,8 @@ struct ShardKeys {
     shard: ShardId,
     owner: SocketAddr,
     keys: Vec<Key>,
+    /// Entries that are selected if their flow is denied, which another shard may show.
+    companions: Vec<Companion>,
 }
 
 impl ClusterClient {
@@ -132,7 +140,7 @@ impl ClusterClient {
     /// If the ports of a flow do not fit its protocol, or no node answers.
     pub async fn preview_end(&self, mut selection: FlowSelection) -> Result<EndPreview, FlowError> {
         let map = self.prepare(&mut selection).await?;
-        let search = self.search(&map, &selection).await;
+        let search = self.search(&map, &selection, &mut DeniedFlows::default()).await;
         let would_end = search.keys().map(state_key::words).collect();
         Ok(EndPreview { would_end, no_answer: search.silent })
     }
@@ -144,12 +152,13 @@ impl ClusterClient {
     pub async fn end_flows(&self, mut selection: FlowSelection) -> Result<EndReport, FlowError> {
         let mut map = self.prepare(&mut selection).await?;
         let mut requested = BTreeMap::new();
-        let mut search = self.search(&map, &selection).await;
+        let mut denied = DeniedFlows::default();
+        let mut search = self.search(&map, &selection, &mut denied).await;
         for _ in 0..ROUNDS_MAX {
             if search.found.is_empty() {
                 break;
             }
-            for ShardKeys { shard, owner, keys } in search.found {
+            for ShardKeys { shard, owner, keys, .. } in search.found {
                 requested.extend(keys.iter().map(|key| (*key, shard)));
                 for keys in keys.chunks(END_KEYS_MAX) {
                     // The next search shows whether this request took effect.
@@ -158,7 +167,7 @@ impl ClusterClient {
             }
             // Ownership of a shard may have changed.
             map = self.map().await.unwrap_or(map);
-            search = self.search(&map, &selection).await;
+            search = self.search(&map, &selection, &mut denied).await;
         }
         Ok(EndReport::new(&requested, search))
     }
@@ -180,16 +189,26 @@ impl ClusterClient {
         reply.is_ok_and(|reply| reply.answer == StoreResponse::Ended(true))
     }
 
-    async fn search(&self, map: &Map, selection: &FlowSelection) -> Search {
+    async fn search(
+        &self,
+        map: &Map,
+        selection: &FlowSelection,
+        denied: &mut DeniedFlows,
+    ) -> Search {
         let mut search = Search::default();
         let known = self.known_keys(selection).await;
         for shard in flow_shards(map) {
             match self.search_shard(shard, selection, known.as_deref()).await {
-                Some(found) if found.keys.is_empty() => {}
                 Some(found) => search.found.push(found),
                 None => search.silent.push(shard.shard),
             }
         }
+        denied.add(search.keys(), &search.found.iter().flat_map(|shard| &shard.companions));
+        for ShardKeys { keys, companions, .. } in &mut search.found {
+            // They end last, because a flow that still passes the firewall would write them again.
+            keys.extend(companions.drain(..).filter(|it| denied.have(it)).map(|it| it.key));
+        }
+        search.found.retain(|shard| !shard.keys.is_empty());
         search
     }
 
@@ -216,10 +235,15 @@ impl ClusterClient {
         known: Option<&[Key]>,
     ) -> Option<ShardKeys> {
         let owner = owner?;
-        let mut keys = Vec::new();
+        let (mut keys, mut companions) = (Vec::new(), Vec::new());
         let mut select = |held: Vec<HeldEntry>| {
-            let selected = held.iter().filter(|held| held.shard == shard && selection.holds(held));
-            keys.extend(selected.map(|held| held.key));
+            for held in held.iter().filter(|held| held.shard == shard) {
+                if selection.holds(held) {
+                    keys.push(held.key);
+                } else if matches!(selection, FlowSelection::Denied(_)) {
+                    companions.extend(Companion::of(held));
+                }
+            }
         };
         // The keys of one flow are known. For everything else the whole shard is listed.
         if let Some(known) = known {
@@ -236,7 +260,12 @@ impl ClusterClient {
             }
         }
         // An empty result counts only if the node owns the shard.
-        self.end_keys(owner, shard, &[]).await.then_some(ShardKeys { shard, owner, keys })
+        self.end_keys(owner, shard, &[]).await.then_some(ShardKeys {
+            shard,
+            owner,
+            keys,
+            companions,
+        })
     }
 }
 
@@ -347,7 +376,12 @@ mod tests {
             [1, 2, 3].map(|port| state_key::nat_out(TenantId(0), 6, Endpoint { port, ..HOST }));
         let requested = keys.into_iter().zip([1, 1, 2].map(ShardId)).collect();
         let owner = socket_address(WEB);
-        let found = vec![ShardKeys { shard: ShardId(1), owner, keys: vec![keys[1]] }];
+        let found = vec![ShardKeys {
+            shard: ShardId(1),
+            owner,
+            keys: vec![keys[1]],
+            companions: Vec::new(),
+        }];
         let report = EndReport::new(&requested, Search { found, silent: vec![ShardId(2)] });
         assert!(report.found() == 3 && !report.is_complete());
         let words = keys.map(|key| vec![state_key::words(&key)]);

@@ -1,6 +1,7 @@
 //! Operations on single flows and packets: find their entries, explain, trace and end them.
 
 pub(crate) mod chain_list;
+mod companions;
 mod direction;
 pub(crate) mod end;
 pub(crate) mod entries;
