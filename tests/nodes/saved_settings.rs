@@ -132,6 +132,31 @@ fn the_newest_settings_come_from_a_node_that_starts_before_or_after_the_founder(
 }
 
 #[test]
+fn a_founder_gets_the_files_of_the_settings_from_a_starting_node() {
+    let scratch = tempfile::tempdir().unwrap();
+    let directory = scratch.path();
+    let address = own_address();
+    let [first, second] = [7001, 7002].map(|port| format!("{address}:{port}"));
+    let founder = form(directory).replace("127.0.0.1:0", &first);
+    let founder = founder.replace("shards = 2", &format!("shards = 2, seeds = [\"{second}\"]"));
+    let joiner = join(directory, "n2", &first).replace("127.0.0.1:0", &second);
+    let nodes = [start(directory, "n1.toml", &founder), start(directory, "n2.toml", &joiner)];
+    fs::write(directory.join("more"), "# more than one part\n".repeat(10_000)).unwrap();
+    change(&nodes[0], directory, "[chain.firewall]", "[chain.firewall]\nrules_file = 'more'");
+    drop(nodes);
+    fs::remove_dir_all(directory.join(format!("{}.n1.files", crate::process::CLUSTER))).unwrap();
+    forget_cluster(directory);
+
+    // Each member would offer its saved settings itself, so only the founder's log is a proof.
+    let _early = Starting::new(directory, "n2.toml", command(directory, "n2.toml", &joiner));
+    wait_until("n2 listens", || std::net::TcpStream::connect(&second).is_ok());
+    let starting = Starting::new(directory, "n1.toml", command(directory, "n1.toml", &founder));
+    let line = starting.says("the saved settings of an earlier one");
+    assert!(line.contains("the cluster takes"), "{line}");
+    assert!(shown(&starting.ready()).contains("more@sha256"));
+}
+
+#[test]
 fn a_failed_save_is_reported_and_repeated() {
     let scratch = tempfile::tempdir().unwrap();
     let directory = scratch.path();

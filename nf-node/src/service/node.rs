@@ -199,7 +199,8 @@ impl Node {
         let shown = previous.presence(config, nonce);
         let server = BeforeJoinServer::open(listener, listen, &cluster, shown)?;
         let last = Arc::new(LastSettings::open(config, &previous));
-        server.show_saved(last.at_start());
+        let shelf = previous.earlier.file.shelf(config);
+        server.show_saved(last.at_start(), shelf.clone());
         let Some(ports) = wait_for_ports(config, asked.as_mut()).await? else {
             return Ok(StartOutcome::Stopped);
         };
@@ -212,7 +213,6 @@ impl Node {
         let offer = last.find_newest(config, &cluster, &previous, &server).await;
         let settings = restore::settings_of(backup.as_ref(), &previous);
         let files = restore::files_of(backup.as_ref(), config);
-        let shelf = previous.earlier.file.shelf(config);
         let config = &adopt_first_chain(config, &settings)?;
         let chain = first_chain(config, chain, &settings, shape.slots)?;
         let view = SystemView::new(Map::unformed());

@@ -48,6 +48,7 @@ impl Heir {
                 record_restore(cluster).await;
             }
             if let Some(offer) = &offer {
+                offer.files.iter().for_each(|content| cluster.shelf.put(content.clone()));
                 self.settle(cluster, offer).await;
             }
             // Otherwise the first flows could get an address that the settings no longer have. And

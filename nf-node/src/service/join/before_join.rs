@@ -8,8 +8,10 @@
 use super::last_settings::exchange;
 use super::last_settings::saved::SavedSettings;
 use crate::service::messages::control_message::ControlMessage;
+use crate::service::messages::file_transfer::FileMessage;
 use crate::service::messages::refusal::{Refusal, RefusalForm};
 use crate::service::state::error::NodeError;
+use crate::service::state::shelf::Shelf;
 use nearstate_placement::limits::MEMBERS_MAX;
 use nearstate_placement::messages::questions::{Answer, Presence, Question};
 use nearstate_placement::system::settings::LEVEL;
@@ -21,6 +23,7 @@ use nearstate_store::server::driver::AppHandler;
 use std::collections::VecDeque;
 use std::future::Future;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -42,6 +45,8 @@ struct Exchanged {
     callers: VecDeque<SocketAddr>,
     /// The answer with the node's saved settings, if it has some.
     saved: Option<Vec<u8>>,
+    /// The files that the node has saved with them.
+    shelf: Arc<Shelf>,
 }
 
 impl Exchanged {
@@ -70,6 +75,13 @@ impl AppHandler for SharedPresence {
         request: Vec<u8>,
     ) -> Pin<Box<dyn Future<Output = Vec<u8>> + Send>> {
         const STARTING: &str = "this node is only starting and in no cluster yet; try again";
+        if let Some(FileMessage::Get(digest, offset)) = FileMessage::decode(&request) {
+            let shelf = self.lock().shelf.clone();
+            let refusal = Refusal::for_now(STARTING).encode(RefusalForm::for_bytes(&request));
+            return Box::pin(async move {
+                exchange::answer_part(shelf, digest, offset).await.unwrap_or(refusal)
+            });
+        }
         let answer = match ControlMessage::decode(&request, LEVEL) {
             Ok(ControlMessage::Question(Question::Presence { from })) => {
                 let mut exchanged = self.lock();
@@ -97,7 +109,12 @@ impl BeforeJoinServer {
         cluster: &Wanted,
         shown: Presence,
     ) -> Result<Self, NodeError> {
-        let exchanged = Exchanged { presence: shown, callers: VecDeque::new(), saved: None };
+        let exchanged = Exchanged {
+            presence: shown,
+            callers: VecDeque::new(),
+            saved: None,
+            shelf: Arc::default(),
+        };
         let shown = SharedPresence(Arc::new(Mutex::new(exchanged)));
         let identity = (cluster.cluster, cluster.key.clone());
         let server = before_join::Lobby::open(listener, identity, Arc::new(shown.clone()));
@@ -115,9 +132,15 @@ impl BeforeJoinServer {
         self.shown.lock().callers.iter().copied().collect()
     }
 
-    /// Lets a founder get the settings that this node has saved.
-    pub(crate) fn show_saved(&self, saved: Option<&SavedSettings>) {
+    /// Lets a founder get the settings that this node has saved, and their files in `directory`.
+    pub(crate) fn show_saved(&self, saved: Option<&SavedSettings>, directory: PathBuf) {
         self.shown.lock().saved = saved.map(exchange::answer);
+        self.shelf().place_in(directory);
+    }
+
+    /// Returns the files that this node has saved.
+    pub(super) fn shelf(&self) -> Arc<Shelf> {
+        self.shown.lock().shelf.clone()
     }
 
     /// Returns the name of this node and the random number of its process.

@@ -24,7 +24,7 @@ const SPARE_BYTES_MAX: usize = 4 * FILE_BYTES_MAX;
 const UPLOADS_MAX: usize = 4;
 
 /// The files of one node. All methods but [`Shelf::in_memory`] may take long.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(crate) struct Shelf {
     /// A simulated node has none. The lock lets one thread at a time change it.
     directory: OnceLock<Mutex<PathBuf>>,
@@ -32,12 +32,13 @@ pub(crate) struct Shelf {
     uploads: Mutex<VecDeque<PartialFile>>,
 }
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct Memory {
     files: BTreeMap<Digest, Held>,
     in_force: BTreeSet<Digest>,
 }
 
+#[derive(Debug)]
 struct Held {
     content: FileContent,
     used: Time,

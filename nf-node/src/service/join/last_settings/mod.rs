@@ -78,10 +78,13 @@ impl LastSettings {
         let seeds = SeedAddresses::of(config, own).look_up().await.addresses();
         let known = previous.earlier.others().map(|other| other.address).chain(server.callers());
         let others = seeds.into_iter().chain(known).filter(|at| *at != own).collect();
-        let theirs = exchange::ask_all(cluster, others).await;
+        let (theirs, clients): (_, Vec<_>) =
+            exchange::ask_all(cluster, others).await.into_iter().unzip();
         let modified_ms = self.configuration.as_deref().and_then(modified_ms);
         let chain = FounderChain { fingerprint: self.chain?, modified_ms };
-        Offer::of_founder(chain, self.at_start(), theirs)
+        let mut offer = Offer::of_founder(chain, self.at_start(), theirs)?;
+        offer.files = exchange::files_of(&offer.saved.document, server.shelf(), &clients).await;
+        Some(offer)
     }
 
     /// Saves the settings in force of the cluster with this lineage, unless the file has them or

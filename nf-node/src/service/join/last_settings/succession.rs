@@ -8,6 +8,7 @@
 //! replace newer ones. Test: `settings_that_were_taken_over_do_not_hide_newer_ones`.
 
 use super::saved::{Fingerprint, SavedSettings};
+use crate::config::files::FileContent;
 use nearstate_placement::system::settings::Settings;
 use nearstate_placement::system::version_note::{Origin, SavedStamp, VersionNote};
 
@@ -26,6 +27,8 @@ pub(crate) struct FounderChain {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Offer {
     pub(crate) saved: SavedSettings,
+    /// The files of the settings that a founder has found. A member gets them from its cluster.
+    pub(crate) files: Vec<FileContent>,
     /// Whether the founder's `[chain]` was edited after the settings were saved.
     is_edited: bool,
 }
@@ -66,14 +69,14 @@ impl Offer {
             [None, None] => chain.modified_ms.is_none_or(|modified| modified > saved.stamp.rank),
             earlier => !earlier.contains(&now),
         };
-        Some(Self { saved, is_edited })
+        Some(Self { saved, files: Vec::new(), is_edited })
     }
 
     /// Offers the saved settings of a member to a cluster with these settings.
     pub(crate) fn of_member(saved: SavedSettings, settings: &Settings) -> Self {
         let first = founded(settings);
         let unedited = [saved.founded, saved.configured, Fingerprint::of_document(&saved.document)];
-        Self { is_edited: !unedited.contains(&first), saved }
+        Self { is_edited: !unedited.contains(&first), saved, files: Vec::new() }
     }
 
     /// Decides on the offer to the cluster with these settings and this lineage.
@@ -225,7 +228,7 @@ mod tests {
     fn a_founder_offers_the_highest_version_of_the_last_cluster() {
         let others = vec![saved(OLD, 9, 20), saved(NEW, 3, 10), saved(NEW, 2, 21)];
         let offer = Offer::of_founder(chain(1), Some(&saved(OLD, 4, 20)), others).unwrap();
-        assert_eq!(offer, Offer { saved: saved(NEW, 3, 21), is_edited: false });
+        assert_eq!(offer, Offer { saved: saved(NEW, 3, 21), files: Vec::new(), is_edited: false });
         assert_eq!(Offer::of_founder(chain(1), None, Vec::new()), None);
     }
 
