@@ -233,6 +233,8 @@ fn all_keys() -> Vec<String> {
             directory: path(),
             log_directory: Some(path()),
             state_directory: Some(path()),
+            alerts_file: Some(path()),
+            alerts_file_bytes: Some(0),
             start,
             durability: Durability::Disk,
             port,
