@@ -246,8 +246,6 @@ fn all_keys() -> Vec<String> {
             pipes: Pipes::Number(2),
             store_threads: StoreThreads(Some(2)),
             end_with_stdin: true,
-            alerts_file: Some(path()),
-            alerts_file_bytes: Some(1),
             api: Some(api()),
             steer_seed: 1,
             timing: TimingConfig {
