@@ -2,8 +2,9 @@
 
 use super::index::Member;
 use super::view::View;
-use crate::rules::rule::Gate;
-use crate::rules::{Set, SetId};
+use crate::rules::rule::{Field, FieldTest, Gate, Interval, Rule, Scope};
+use crate::rules::{RuleSet, Set, SetId};
+use std::collections::BTreeMap;
 
 /// Most ports under which a rule is listed, and most networks beyond one for each of its ranges.
 const SPARE_KEYS_MAX: usize = 16;
@@ -78,17 +79,34 @@ struct Listing {
     member: u32,
 }
 
+/// Rules that one test of a field can refuse together.
+struct Bunch {
+    test: Option<FieldTest>,
+    members: Vec<Member>,
+}
+
+/// Returns a test of the rule that many rules share.
+fn shared_test(rule: &Rule) -> Option<FieldTest> {
+    let interval = Interval { low: 1, high: u32::MAX, is_negated: false };
+    let has_payload = FieldTest { field: Field::PayloadBytes, mask: u32::MAX, interval };
+    let needs_payload =
+        !rule.sections.is_empty() && !matches!(rule.scope, Scope::Head | Scope::Body);
+    rule.fields.first().copied().or(needs_payload.then_some(has_payload))
+}
+
 #[derive(Default)]
 pub(super) struct Groups {
     /// The rules that no key narrows.
-    general: Vec<Member>,
+    general: Vec<Bunch>,
     listed: Vec<Member>,
     /// For each part, sorted.
     listings: [Vec<Listing>; Part::ALL.len()],
 }
 
 impl Groups {
-    pub(super) fn new(members: Vec<Member>, sets: &[Set]) -> Self {
+    pub(super) fn new(members: Vec<Member>, set: &RuleSet) -> Self {
+        let RuleSet { rules, sets, .. } = set;
+        let mut general = BTreeMap::<_, Vec<_>>::new();
         let mut groups = Self::default();
         let mut room = KEYS_MAX;
         for member in members {
@@ -98,7 +116,7 @@ impl Groups {
                 Some((part, part.keys(set)?))
             };
             let Some((part, keys)) = Part::ALL.into_iter().find_map(&mut keys_of) else {
-                groups.general.push(member);
+                general.entry(shared_test(&rules[member.rule as usize])).or_default().push(member);
                 continue;
             };
             room = room.saturating_sub(keys.len());
@@ -110,6 +128,7 @@ impl Groups {
             groups.listings[part as usize].extend(listings);
             groups.listed.push(member);
         }
+        groups.general.extend(general.into_iter().map(|(test, members)| Bunch { test, members }));
         for listings in &mut groups.listings {
             listings.sort_unstable();
             listings.dedup();
@@ -120,7 +139,9 @@ impl Groups {
 
     /// Visits the rules that may fit the packet. A symmetric rule may come twice.
     pub(super) fn for_each(&self, view: &View<'_>, mut visit: impl FnMut(&Member)) {
-        self.general.iter().for_each(&mut visit);
+        for bunch in self.general.iter().filter(|it| it.test.is_none_or(|test| view.has(&test))) {
+            bunch.members.iter().for_each(&mut visit);
+        }
         for (part, listings) in Part::ALL.into_iter().zip(&self.listings) {
             let key = part.key(part.of(view));
             let from = &listings[listings.partition_point(|listing| listing.key < key)..];
@@ -132,6 +153,7 @@ impl Groups {
 
     pub(super) fn memory_bytes(&self) -> usize {
         let listings = self.listings.iter().map(|listings| size_of_val(&**listings));
-        size_of_val(&*self.general) + size_of_val(&*self.listed) + listings.sum::<usize>()
+        let general = self.general.iter().map(|it| size_of::<Bunch>() + size_of_val(&*it.members));
+        size_of_val(&*self.listed) + listings.chain(general).sum::<usize>()
     }
 }

@@ -124,10 +124,7 @@ impl Index {
             }
             entries.sort_by_key(|entry| entry.pattern);
             let buffers = entries.chunk_by(|one, other| one.pattern.buffer == other.pattern.buffer);
-            Shelf {
-                tables: buffers.map(Table::new).collect(),
-                groups: Groups::new(others, &set.sets),
-            }
+            Shelf { tables: buffers.map(Table::new).collect(), groups: Groups::new(others, set) }
         };
         let directions = [Direction::ToServer, Direction::ToClient];
         let of_streams = || set.rules.iter().filter(|rule| rule.scope.is_of_streams());

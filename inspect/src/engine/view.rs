@@ -2,7 +2,9 @@
 
 use super::flow::mix;
 use crate::input::{Arrival, Packet};
-use crate::rules::rule::{End, Field, Gate, Rule, application_bit, direction_trait, traits};
+use crate::rules::rule::{
+    End, Field, FieldTest, Gate, Rule, application_bit, direction_trait, traits,
+};
 use crate::rules::{Set, SetId, number_of};
 
 const SCTP: u8 = 132;
@@ -81,10 +83,11 @@ impl<'a> View<'a> {
     }
 
     pub(super) fn has_fields_of(&self, rule: &Rule) -> bool {
-        rule.fields.iter().all(|test| {
-            self.field(test.field)
-                .is_some_and(|number| test.interval.contains((number & test.mask).into()))
-        })
+        rule.fields.iter().all(|test| self.has(test))
+    }
+
+    pub(super) fn has(&self, test: &FieldTest) -> bool {
+        self.field(test.field).is_some_and(|it| test.interval.contains((it & test.mask).into()))
     }
 
     fn field(&self, field: Field) -> Option<u32> {

@@ -65,7 +65,7 @@ impl Gate {
 }
 
 /// Accepts the numbers from `low` to `high`, or all others.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Interval {
     pub(crate) low: u32,
     pub(crate) high: u32,
@@ -83,7 +83,7 @@ impl Interval {
 }
 
 /// A number that a packet has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Field {
     PayloadBytes,
     IpVersion,
@@ -105,7 +105,7 @@ pub(crate) enum Field {
 }
 
 /// Tests the bits `mask` of a field.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct FieldTest {
     pub(crate) field: Field,
     pub(crate) mask: u32,

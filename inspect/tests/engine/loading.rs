@@ -18,7 +18,8 @@ fn load(text: &str, variables: &Variables) -> Result<RuleSet, RulesError> {
 #[test]
 fn a_rule_keeps_its_description() {
     let engine = engine(
-        "\u{FEFF}# a comment \\\r\n\r\n  reject tcp any any -> any any (msg:\"a \\\"b\\\"\\; ü\"; \\\r\n\
+        "\u{FEFF}# a comment \\\r\n\r\n  reject tcp any any -> any any \
+         (msg:\"a \\\"b\\\"\\; ü\"; \\\r\n\
          classtype:trojan-activity; reference:url,example.org/a; metadata:a b c, d e; gid:2; \\\n\
          detection_filter:track by_dst, count 3, seconds 9; sid:5; rev:6)\r\n\
          alert ip any any -> any any (priority:4; classtype:misc-attack; sid:7;)",
@@ -134,6 +135,7 @@ proptest! {
         let rules = parse(&String::from_iter(chars));
         prop_assert!(rules.len() + rules.skipped_total() <= 1);
         let (engine, packet) = (Engine::new(rules), packet(6, Direction::ToServer, &payload));
-        prop_assert!(Flow::new().inspect(&engine, &mut engine.scratch(), &packet, Some(0)).len() <= 1);
+        let found = Flow::new().inspect(&engine, &mut engine.scratch(), &packet, Some(0));
+        prop_assert!(found.len() <= 1);
     }
 }

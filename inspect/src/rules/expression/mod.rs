@@ -12,6 +12,8 @@ use std::collections::BTreeMap;
 const AUTOMATON_BYTES_MAX: usize = 256 << 10;
 /// Most bytes of all automata. Those that were too large count too, because they took time.
 const TOTAL_BYTES_MAX: usize = 256 << 20;
+/// What a byte of text adds to the total. It stands for the time that the parser takes.
+const TEXT_COST_BYTES: usize = 64;
 /// Most bytes of the states that a scratch keeps for one expression of ordinary size.
 const CACHE_BYTES_MAX: usize = 32 << 10;
 /// Most groups and repetitions inside one another.
@@ -56,6 +58,7 @@ impl Expressions {
         if let Some(known) = self.by_text.get(&text) {
             return known.clone();
         }
+        self.total_bytes += TEXT_COST_BYTES * pattern.len();
         let index = self.compile(pattern, flags).map(|expression| {
             self.total_bytes += expression.memory_bytes();
             self.compiled.push(expression);

@@ -66,7 +66,8 @@ fn check_variables(steps: &[Step]) -> Parsed<bool> {
             Check::DataAt(position) => [Some(*position), None],
             Check::Expression(_) | Check::Size(_) => [None; 2],
         };
-        let is_foreign = |operand| matches!(operand, Some(Operand::Variable(index)) if !defined.contains(&index));
+        let is_foreign =
+            |operand| matches!(operand, Some(Operand::Variable(it)) if !defined.contains(&it));
         if operands.into_iter().any(is_foreign) {
             return Err(Problem::unsupported("a variable from another buffer"));
         }
