@@ -27,6 +27,7 @@ use crate::nf::nat44::Nat44;
 use crate::nf::nat44::by_address::{self, Candidate};
 use crate::nf::nat64::{Ipv6Inside, Nat64};
 use crate::nf::pcp::{PcpConfig, PcpServer};
+use crate::nf::rules::RuleSet;
 use crate::nf::source_check::SourceCheck;
 use crate::nf::timeouts::Timeouts;
 use crate::nf::{Changes, NetworkFunction, Packet};
@@ -306,6 +307,15 @@ impl Chain {
     #[inline]
     pub(crate) fn built_in(&self) -> &[Function] {
         &self.functions
+    }
+
+    /// Returns the rules of the firewall, if the chain has one.
+    #[inline]
+    pub(crate) fn firewall_rules(&self) -> Option<&RuleSet> {
+        self.functions.iter().find_map(|function| match function {
+            Function::Firewall(firewall) => Some(firewall.rules()),
+            _ => None,
+        })
     }
 
     /// Returns all stages, if the chain has functions of [`crate::extension`].

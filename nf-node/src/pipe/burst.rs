@@ -13,6 +13,7 @@
 use crate::counters::Event;
 use crate::frame::{BURST_MAX, Burst, Frame};
 use crate::nf::Packet;
+use crate::nf::rules::Point;
 use crate::packet::headers::tcp::flags::RST;
 use crate::packet::parsed::{Parsed, Transport};
 use crate::packet::{Verify, parse_verifying};
@@ -208,6 +209,11 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             if lane.malformed.is_none() {
                 lane.hash = access.prefetch_entry(lane.slot, lane.hash);
             }
+        }
+        if let Some(rules) = chain.steered().and_then(|it| it.chain().firewall_rules()) {
+            let unknown = all().filter(|(_, (lookup, _))| lookup.line == NO_LINE);
+            let point = |at: usize, side| Point::of_flow(side, &lanes[at].parsed.tuple);
+            rules.warm(unknown.map(|(at, (_, frame))| point(at, frame.side)));
         }
     }
 

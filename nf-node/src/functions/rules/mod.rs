@@ -5,7 +5,6 @@
 #[cfg(test)]
 mod tests;
 
-use crate::chain::Function;
 use crate::extension::{
     Call, Counter, Definition, Halt, Loss, PacketFunction, Reason, SettingsError, Setup, Term,
 };
@@ -31,10 +30,7 @@ pub(super) static RULES: Definition =
         .losses(&[Loss::of_node("its share of the rules' counters")]);
 
 fn build(setup: &mut Setup<'_>) -> Result<(), SettingsError> {
-    let rules = setup.built().built_in().iter().find_map(|function| match function {
-        Function::Firewall(firewall) => Some(firewall.rules()),
-        _ => None,
-    });
+    let rules = setup.built().firewall_rules();
     if let Some((section, rules)) = setup.chain().firewall.as_ref().zip(rules)
         && section.counts(rules)
     {

@@ -26,13 +26,30 @@ const WORK_PER_RULE_MAX: usize = 160;
 pub(super) struct Index {
     inside: Node,
     outside: Node,
+    branches: Vec<Branch>,
 }
 
-#[derive(Debug, Default)]
-enum Node {
-    #[default]
-    Empty,
-    One(u32),
+/// No rule, one rule, or a [`Branch`]. It is small, so that the processor's cache holds all cells.
+#[derive(Clone, Copy, Debug)]
+struct Node(u32);
+
+impl Node {
+    /// The numbers below this one are rules, and those above it branches.
+    const EMPTY: u32 = 1 << 30;
+
+    const fn branch(self) -> Option<usize> {
+        (self.0 as usize).checked_sub(Self::EMPTY as usize + 1)
+    }
+}
+
+impl Default for Node {
+    fn default() -> Self {
+        Self(Self::EMPTY)
+    }
+}
+
+#[derive(Debug)]
+enum Branch {
     List(Box<[u32]>),
     Cut(Box<Cut>),
 }
@@ -50,38 +67,44 @@ struct Cut {
 impl Index {
     pub(super) fn new(selectors: &[&Selector]) -> Self {
         let outlines: Vec<_> = selectors.iter().map(|selector| selector.outlines()).collect();
+        let mut builder = Builder { outlines: &outlines, work_left: 0, branches: Vec::new() };
         let [inside, outside] = [Side::Inside, Side::Outside].map(|side| {
             let own = (0..).zip(selectors).filter(|(_, selector)| selector.side == side);
             let rules: Vec<u32> = own.map(|(rule, _)| rule).collect();
-            let work_left = rules.len() * WORK_PER_RULE_MAX;
-            Builder { outlines: &outlines, work_left }.node(rules)
+            builder.work_left = rules.len() * WORK_PER_RULE_MAX;
+            builder.node(rules)
         });
-        Self { inside, outside }
+        Self { inside, outside, branches: builder.branches }
     }
 
     /// Returns the first rule that may have the point, and that `matches` accepts.
     #[inline]
     pub(super) fn first(&self, point: &Point, matches: impl Fn(usize) -> bool) -> Option<usize> {
-        let root = if point.side == Side::Inside { &self.inside } else { &self.outside };
-        let found = root.first_before(u32::MAX, point, &matches);
-        (found != u32::MAX).then_some(found as usize)
+        let root = if point.side == Side::Inside { self.inside } else { self.outside };
+        let found = self.first_before(root, Node::EMPTY, point, &matches);
+        (found != Node::EMPTY).then_some(found as usize)
     }
-}
 
-impl Node {
-    /// Returns the first matching rule before `best`, or else `best`.
-    fn first_before(&self, mut best: u32, point: &Point, matches: &impl Fn(usize) -> bool) -> u32 {
-        let mut node = self;
+    /// Returns the first matching rule of a node before `best`, or else `best`.
+    fn first_before(
+        &self,
+        mut node: Node,
+        mut best: u32,
+        point: &Point,
+        matches: &impl Fn(usize) -> bool,
+    ) -> u32 {
         let rules = loop {
-            match node {
-                Self::Cut(cut) if cut.first < best => {
-                    let cell = &cut.cells[cut.cuts.cell_of(point.numbers[cut.dimension])];
-                    best = cell.first_before(best, point, matches);
-                    node = &cut.wide;
+            match node.branch().map(|at| &self.branches[at]) {
+                Some(Branch::Cut(cut)) if cut.first < best => {
+                    let cell = cut.cells[cut.cuts.cell_of(point.numbers[cut.dimension])];
+                    if cell.0 != Node::EMPTY {
+                        best = self.first_before(cell, best, point, matches);
+                    }
+                    node = cut.wide;
                 }
-                Self::Cut(_) | Self::Empty => return best,
-                Self::One(rule) => break core::slice::from_ref(rule),
-                Self::List(rules) => break &rules[..],
+                Some(Branch::Cut(_)) => return best,
+                Some(Branch::List(rules)) => break &rules[..],
+                None => break core::slice::from_ref(&node.0),
             }
         };
         let mut earlier = rules.iter().copied().take_while(|rule| *rule < best);
@@ -92,6 +115,7 @@ impl Node {
 struct Builder<'a> {
     outlines: &'a [[Outline; DIMENSIONS]],
     work_left: usize,
+    branches: Vec<Branch>,
 }
 
 /// A possible cut.
@@ -106,9 +130,9 @@ impl Builder<'_> {
     fn node(&mut self, rules: Vec<u32>) -> Node {
         let Some(Plan { dimension, cuts, .. }) = self.best_plan(&rules) else {
             return match rules[..] {
-                [] => Node::Empty,
-                [only] => Node::One(only),
-                _ => Node::List(rules.into()),
+                [] => Node::default(),
+                [only] => Node(only),
+                _ => self.add(Branch::List(rules.into())),
             };
         };
         let mut cells = vec![Vec::new(); cuts.cells()];
@@ -116,7 +140,12 @@ impl Builder<'_> {
         // Every search visits the wide rules, so they get their share of the work first.
         let wide = self.node(wide);
         let cells = cells.into_iter().map(|rules| self.node(rules)).collect();
-        Node::Cut(Box::new(Cut { first: rules[0], dimension, cuts, cells, wide }))
+        self.add(Branch::Cut(Box::new(Cut { first: rules[0], dimension, cuts, cells, wide })))
+    }
+
+    fn add(&mut self, branch: Branch) -> Node {
+        self.branches.push(branch);
+        Node(Node::EMPTY + self.branches.len() as u32)
     }
 
     /// Returns the cut that saves most, if one saves an eighth. That also limits the depth.

@@ -1,7 +1,7 @@
 //! The ordered rules of a firewall, and the search for the first one that matches.
 
 use super::index::Index;
-use super::selector::{Point, Selector};
+use super::selector::{LargeSet, Point, Selector};
 use super::sets::Sets;
 use super::words::without_comment;
 use super::{Action, RULES_MAX, Rule, RuleError, RuleSetError};
@@ -11,6 +11,8 @@ use std::sync::Arc;
 
 /// Most plain rules for which a search from the start is faster than the index.
 const SHORT_MAX: usize = 16;
+/// Most large sets for which a burst prepares its searches. The first rules get them.
+const WARMED_MAX: usize = 4;
 /// Most characters of a wrong rule that an error quotes.
 const QUOTED_MAX: usize = 256;
 
@@ -60,6 +62,7 @@ pub struct RuleSet {
 struct Indexed {
     rules: Vec<FullRule>,
     index: Index,
+    large_sets: Vec<LargeSet>,
 }
 
 impl PartialEq for Indexed {
@@ -107,7 +110,13 @@ impl RuleSet {
         let index = Index::new(&rules.iter().map(|rule| &rule.selector).collect::<Vec<_>>());
         let plain: Vec<Rule> = rules.iter().filter_map(|it| it.plain.as_deref().copied()).collect();
         let needs_index = rules.len() > plain.len().min(SHORT_MAX);
-        Ok(Self { plain, needs_index, shared: Arc::new(Indexed { rules, index }) })
+        let mut large_sets = Vec::new();
+        for set in rules.iter().flat_map(|rule| rule.selector.large_sets()) {
+            if large_sets.len() < WARMED_MAX && !large_sets.contains(&set) {
+                large_sets.push(set);
+            }
+        }
+        Ok(Self { plain, needs_index, shared: Arc::new(Indexed { rules, index, large_sets }) })
     }
 
     /// Whether a line of a file has a rule, and not only a comment.
@@ -128,6 +137,14 @@ impl RuleSet {
     #[inline(never)]
     fn decide_by_index(&self, side: Side, tuple: &FlowTuple) -> Option<Action> {
         self.position(&Point::of_flow(side, tuple)).map(|at| self.all()[at].action)
+    }
+
+    /// Loads the parts of large sets that these flows need, so that their waits for memory overlap.
+    #[inline]
+    pub(crate) fn warm(&self, flows: impl Iterator<Item = Point> + Clone) {
+        for set in &self.shared.large_sets {
+            flows.clone().for_each(|point| set.warm(&point));
+        }
     }
 
     /// Returns the position of the first rule that matches.

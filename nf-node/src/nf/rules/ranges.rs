@@ -2,10 +2,17 @@
 //!
 //! An address is its 128 bits, and an IPv4 address is IPv4-mapped.
 
+use core::hint::black_box;
+use core::ops::Range;
+
 /// The numbers of all IPv4 addresses.
 pub(crate) const IPV4: Span = Span { first: 0xffff << 32, last: (1 << 48) - 1 };
 /// Most numbers that a search examines without a directory.
 const UNDIRECTED_MAX: usize = 8;
+/// Most numbers that get a bucket each. A larger directory would leave the processor's cache.
+const FINE_MAX: usize = 1 << 13;
+/// Numbers in a bucket of a long list. Most such buckets lie in one or two cache lines.
+const BUCKET_NUMBERS: usize = 8;
 
 /// A range of numbers, with both ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -89,7 +96,8 @@ impl<N: Copy + Ord + Into<u128>> Sorted<N> {
         }
         let least = numbers[0].into();
         let width = numbers[numbers.len() - 1].into() - least;
-        let shift = (width.ilog2() + 1).saturating_sub(numbers.len().ilog2());
+        let buckets = numbers.len().min(FINE_MAX).max(numbers.len() / BUCKET_NUMBERS);
+        let shift = (width.ilog2() + 1).saturating_sub(buckets.ilog2());
         let mut directory = Vec::new();
         for (at, number) in (0..).zip(&numbers) {
             directory.resize((((*number).into() - least) >> shift) as usize + 1, at);
@@ -98,15 +106,28 @@ impl<N: Copy + Ord + Into<u128>> Sorted<N> {
         Self { numbers, directory: directory.into(), least, shift }
     }
 
-    /// Counts the numbers up to this one.
-    #[inline]
-    fn rank(&self, number: N) -> usize {
-        let near = self.directory.len().checked_sub(2).map_or(0..self.numbers.len(), |last| {
+    /// Returns the positions of the numbers in the bucket of this one.
+    #[inline(always)]
+    fn near(&self, number: N) -> Range<usize> {
+        self.directory.len().checked_sub(2).map_or(0..self.numbers.len(), |last| {
             let bucket = number.into().saturating_sub(self.least) >> self.shift;
             let bucket = bucket.min(last as u128) as usize;
             self.directory[bucket] as usize..self.directory[bucket + 1] as usize
-        });
+        })
+    }
+
+    /// Counts the numbers up to this one.
+    #[inline]
+    fn rank(&self, number: N) -> usize {
+        let near = self.near(number);
         near.start + self.numbers[near].partition_point(|other| *other <= number)
+    }
+
+    /// Loads both ends of a number's bucket. No branch waits for them.
+    #[inline(always)]
+    fn warm(&self, number: N) {
+        let Range { start, end } = self.near(number);
+        black_box([start, end.wrapping_sub(1)].map(|at| self.numbers.get(at).copied()));
     }
 }
 
@@ -160,6 +181,18 @@ impl Ranges {
     #[inline]
     pub(super) fn holds(&self, number: u128) -> bool {
         self.edges.cell_of(number) % 2 == 1
+    }
+
+    /// Whether a search is likely to wait for memory.
+    pub(super) fn is_large(&self) -> bool {
+        self.edges.cells() > FINE_MAX
+    }
+
+    /// Brings into the processor's cache what [`Ranges::holds`] will read.
+    #[inline(always)]
+    pub(super) fn warm(&self, number: u128) {
+        let Cuts { ipv4, others, .. } = &self.edges;
+        if IPV4.holds(number) { ipv4.warm(number as u32) } else { others.warm(number) }
     }
 
     /// Returns the parts of the set in a range.

@@ -123,6 +123,24 @@ pub(crate) struct Outline {
     pub(crate) is_exact: bool,
 }
 
+/// A large set, and the number that a rule looks up in it.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct LargeSet {
+    side: Side,
+    dimension: usize,
+    ranges: Arc<Ranges>,
+}
+
+impl LargeSet {
+    /// Prepares the search for a packet, if that comes from the rule's side.
+    #[inline(always)]
+    pub(super) fn warm(&self, point: &Point) {
+        if point.side == self.side {
+            self.ranges.warm(point.numbers[self.dimension]);
+        }
+    }
+}
+
 /// A rule without its action, such as `in tcp from @office to any port 80,443`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Selector {
@@ -146,6 +164,15 @@ impl Selector {
     pub(super) fn holds(&self, point: &Point) -> bool {
         self.side == point.side
             && self.fields.iter().zip(&point.numbers).all(|(field, number)| field.holds(*number))
+    }
+
+    /// Returns the large sets that this names.
+    pub(super) fn large_sets(&self) -> impl Iterator<Item = LargeSet> {
+        self.fields.iter().enumerate().flat_map(move |(dimension, field)| {
+            let parts = if let Field::Union { parts, .. } = field { &parts[..] } else { &[] };
+            let large = parts.iter().filter(|part| part.is_large()).cloned();
+            large.map(move |ranges| LargeSet { side: self.side, dimension, ranges })
+        })
     }
 
     pub(crate) fn outlines(&self) -> [Outline; DIMENSIONS] {
