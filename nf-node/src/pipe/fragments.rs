@@ -481,7 +481,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     ) -> Result<(Option<Entry>, Time), Stop> {
         let token = self.parking.token_of(place);
         let parked_total = self.parking.parked_total();
-        let (parked, answers) = self.parking.both_mut(place);
+        let (parked, mut answers) = self.parking.both_mut(place);
         let Parked { arrived, first_key, parked_before, .. } = parked;
         if first_key.is_none() {
             *first_key = Some(*key);
@@ -491,7 +491,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                 return Err(Stop::KeyClaimed(*key));
             }
         }
-        if let Some(answer) = Answer::find(answers, now, key) {
+        if let Some(answer) = Answer::find(&answers, now, key) {
             return Ok((answer.entry, answer.valid_until));
         }
         let mut into = Entry::BLANK;

@@ -13,7 +13,6 @@ use crate::pipe::settings_check::MarkerNeed;
 use crate::pipe::walk::Counted;
 use crate::pipe::{COMMIT_GIVE_UP_NS, GIVE_UP_NS, SHARD_SHARE};
 use crate::state_access::Token;
-use arrayvec::ArrayVec;
 use nearstate_store::{Entry, Key, KeyHash, SlotId, Time};
 
 /// What a parked packet waits for.
@@ -89,22 +88,53 @@ impl Parked {
     }
 }
 
-/// Completed reads of a packet, so that it does not wait for them again. One is that of the marker.
-pub(super) type Answers = ArrayVec<Answer, { READS_MAX + 1 }>;
+/// Most answers of a packet. One is that of the marker.
+const ANSWERS_MAX: usize = READS_MAX + 1;
+
+/// Row `n` has answer `n` of each place. A row grows within its capacity when a packet needs it, so
+/// the kernel allocates no pages for answers that no packet has had.
+type AnswerRows = [Vec<Answer>; ANSWERS_MAX];
+
+/// Completed reads of a packet, oldest first, so that it does not wait for them again.
+#[derive(Debug)]
+pub(super) struct Answers<'a> {
+    rows: &'a mut AnswerRows,
+    place: usize,
+    count: &'a mut u8,
+}
+
+impl Answers<'_> {
+    #[inline]
+    pub(super) const fn clear(&mut self) {
+        *self.count = 0;
+    }
+
+    #[inline]
+    fn iter(&self) -> impl Iterator<Item = &Answer> {
+        self.rows.iter().take((*self.count).into()).map(|row| &row[self.place])
+    }
+}
 
 impl Answer {
     /// Adds the read to a packet's answers. If there is no room, the oldest answer is removed.
-    pub(super) fn keep_in(&self, answers: &mut Answers) {
-        answers.retain(|kept| kept.key != self.key);
-        if answers.is_full() {
-            answers.remove(0);
+    pub(super) fn keep_in(&self, answers: Answers<'_>) {
+        let same = answers.iter().position(|kept| kept.key == self.key);
+        let Answers { rows, place, count } = answers;
+        if let Some(removed) = same.or((usize::from(*count) == ANSWERS_MAX).then_some(0)) {
+            *count -= 1;
+            (removed..usize::from(*count)).for_each(|at| rows[at][place] = rows[at + 1][place]);
         }
-        answers.push(*self);
+        let row = &mut rows[usize::from(*count)];
+        if row.len() <= place {
+            row.resize(place + 1, *self);
+        }
+        row[place] = *self;
+        *count += 1;
     }
 
     /// Returns the answer for a key if its lease is still valid.
     #[inline]
-    pub(super) fn find<'a>(answers: &'a Answers, now: Time, key: &Key) -> Option<&'a Self> {
+    pub(super) fn find<'a>(answers: &'a Answers<'_>, now: Time, key: &Key) -> Option<&'a Self> {
         answers.iter().find(|kept| kept.key == *key && kept.valid_until >= now)
     }
 }
@@ -114,6 +144,8 @@ struct Place {
     generation: u32,
     /// Shard of the parked packet when it was inserted.
     shard: u16,
+    /// Number of its [`Answers`].
+    answers: u8,
     parked: Option<Parked>,
 }
 
@@ -121,9 +153,7 @@ struct Place {
 #[derive(Debug)]
 pub(super) struct Parking {
     places: Box<[Place]>,
-    /// Answers of the packet in each place. Separate from `places`, because they are large and
-    /// mostly empty.
-    answers: Box<[Answers]>,
+    answers: Box<AnswerRows>,
     free: Vec<u32>,
     /// Number of packets of each shard.
     of_shard: Box<[u32; SHARD_COUNTERS]>,
@@ -141,10 +171,10 @@ pub(super) const NO_TOKEN: Token = Token(u64::MAX);
 impl Parking {
     pub(super) fn new(places: usize) -> Self {
         assert!(places < u32::MAX as usize, "place numbers have 32 bits");
-        let place = |_| Place { generation: 0, shard: 0, parked: None };
+        let place = |_| Place { generation: 0, shard: 0, answers: 0, parked: None };
         Self {
             places: (0..places).map(place).collect(),
-            answers: (0..places).map(|_| Answers::new()).collect(),
+            answers: Box::new(core::array::from_fn(|_| Vec::with_capacity(places))),
             free: (0..places as u32).rev().collect(),
             of_shard: Box::new([0; SHARD_COUNTERS]),
             parked_total: 0,
@@ -210,8 +240,7 @@ impl Parking {
         let shard = shard % SHARD_COUNTERS;
         self.of_shard[shard] += 1;
         let slot = &mut self.places[place as usize];
-        (slot.shard, slot.parked) = (shard as u16, Some(parked));
-        self.answers[place as usize].clear();
+        (slot.shard, slot.answers, slot.parked) = (shard as u16, 0, Some(parked));
         place
     }
 
@@ -243,15 +272,19 @@ impl Parking {
     }
 
     /// Returns the answers of the packet in a place.
-    pub(super) fn answers_mut(&mut self, place: u32) -> &mut Answers {
-        &mut self.answers[place as usize]
+    #[inline]
+    pub(super) fn answers_mut(&mut self, place: u32) -> Answers<'_> {
+        let place = place as usize;
+        Answers { rows: &mut self.answers, place, count: &mut self.places[place].answers }
     }
 
     /// Returns the packet in a place and its answers.
     #[inline]
-    pub(super) fn both_mut(&mut self, place: u32) -> (&mut Parked, &mut Answers) {
-        let parked = self.places[place as usize].parked.as_mut().expect("an occupied place");
-        (parked, &mut self.answers[place as usize])
+    pub(super) fn both_mut(&mut self, place: u32) -> (&mut Parked, Answers<'_>) {
+        let place = place as usize;
+        let Place { parked, answers: count, .. } = &mut self.places[place];
+        let parked = parked.as_mut().expect("an occupied place");
+        (parked, Answers { rows: &mut self.answers, place, count })
     }
 
     /// Copies the answers of a packet that leaves to the packet that waited for it. Copies only
@@ -259,10 +292,11 @@ impl Parking {
     /// state.
     pub(super) fn inherit_answers(&mut self, waiter: u32, from: u32) {
         let number = self.get_mut(waiter).number;
-        let both = self.answers.get_disjoint_mut([waiter as usize, from as usize]);
-        let [own, others] = both.expect("two different places");
-        for answer in others.iter().filter(|answer| answer.parked_before >= number) {
-            answer.keep_in(own);
+        for row in 0..usize::from(self.places[from as usize].answers) {
+            let answer = self.answers[row][from as usize];
+            if answer.parked_before >= number {
+                answer.keep_in(self.answers_mut(waiter));
+            }
         }
     }
 
@@ -294,6 +328,25 @@ impl Parking {
 mod tests {
     use super::*;
     use crate::packet::parsed::Parsed;
+
+    #[test]
+    fn a_place_keeps_its_newest_answers_and_fills_only_their_rows() {
+        let mut parking = Parking::new(4);
+        let mut keep = |place, numbers: &[u64]| {
+            for number in numbers.iter().copied() {
+                let key = Key([number; 5]);
+                let answer = Answer { key, entry: None, valid_until: Time(0), parked_before: 0 };
+                answer.keep_in(parking.answers_mut(place));
+            }
+            let kept: Vec<u64> = parking.answers_mut(place).iter().map(|it| it.key.0[0]).collect();
+            (kept, parking.answers.iter().map(Vec::len).sum::<usize>())
+        };
+        assert_eq!(keep(1, &[]), (vec![], 0));
+        assert_eq!(keep(1, &[5, 6, 7, 5]), (vec![6, 7, 5], 6));
+        let many: Vec<u64> = (0..=ANSWERS_MAX as u64).collect();
+        assert_eq!(keep(0, &many).0, many[1..]);
+        assert_eq!(keep(1, &[]).0, [6, 7, 5]);
+    }
 
     #[test]
     fn packets_of_one_shard_leave_room_for_other_shards() {

@@ -173,7 +173,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let Some(place) = place.filter(|at| is_committing(self.parking.get_mut(*at).phase)) else {
             return self.counters.add(Event::StaleCompletions, 1);
         };
-        let (parked, answers) = self.parking.both_mut(place);
+        let (parked, mut answers) = self.parking.both_mut(place);
         if let Phase::Committing { since } = parked.phase {
             self.counters.commit_times.add(now.since_ns(since));
         }
@@ -362,7 +362,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             }
             let seen = (now, counted.tally(purpose, out.tail_of(frame).tally(frame)));
             let wanted = (key, core::mem::replace(&mut hash, KeyHash::UNKNOWN));
-            if let Some(answer) = Answer::find(answers, now, key) {
+            if let Some(answer) = Answer::find(&answers, now, key) {
                 if purpose.keeps_alive && answer.entry.is_some() && !seen.1.is_zero() {
                     access.saw(seen, slot, key);
                     counted.note(purpose);

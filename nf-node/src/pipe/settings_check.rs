@@ -143,7 +143,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         if let Look::Undecided(end) = self.check_settings(now, place) {
             return DropCheck::Undecided(end);
         }
-        let (parked, answers) = self.parking.both_mut(place);
+        let (parked, mut answers) = self.parking.both_mut(place);
         if parked.marked_version == self.settings.version {
             return DropCheck::Allowed;
         }

@@ -30,7 +30,7 @@ struct Walker<'a, S> {
     is_fragment: bool,
     counted: &'a mut Counted,
     /// The answers that a parked packet has got.
-    answers: Option<&'a Answers>,
+    answers: Option<&'a Answers<'a>>,
     /// The key that the burst has prefetched, and its hash.
     prefetched: Option<(&'a Key, KeyHash)>,
     log: &'a mut ReadLog,
@@ -227,7 +227,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             tally: tail.tally(frame),
             is_fragment: *work == Work::FirstFragment,
             counted,
-            answers: Some(answers),
+            answers: Some(&answers),
             prefetched: None,
             log: &mut ReadLog::new(false),
             reads: Reads::NONE,
