@@ -23,6 +23,7 @@ pub(crate) mod shared_changes;
 mod test_cluster;
 #[cfg(test)]
 mod tests;
+pub(crate) mod ticket;
 #[cfg(test)]
 mod watch_tests;
 

@@ -39,6 +39,8 @@ pub(crate) struct Added {
     pub(crate) function: Box<dyn PacketFunction>,
     /// Its part of a pipe's memory.
     pub(crate) words: Range<usize>,
+    /// See [`super::Setup::add_with_tickets`].
+    pub(crate) has_tickets: bool,
 }
 
 /// The functions of the interface in one chain, and their places among the built-in ones.

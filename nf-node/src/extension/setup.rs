@@ -140,6 +140,13 @@ impl<'a> Setup<'a> {
         self.place(Place::At(self.listed()), Box::new(function));
     }
 
+    /// Does [`Setup::add`] for a function whose notes list tickets. If a flow has one ticket and no
+    /// other watcher, the pipe pays by [`super::ticket::Ticket::pay`] and omits the call.
+    pub(crate) fn add_with_tickets(&mut self, function: impl PacketFunction) {
+        self.add(function);
+        self.parts.functions.last_mut().expect("it was just added").has_tickets = true;
+    }
+
     /// Puts a function around the listed one with this name, or around the whole `"chain"`. It
     /// runs that by [`super::Call::inner`]. It never runs if the chain lacks the name.
     pub fn wrap(&mut self, name: &'static str, function: impl PacketFunction) {
@@ -155,7 +162,7 @@ impl<'a> Setup<'a> {
         let Parts { functions, places, .. } = self.parts;
         let from = functions.last().map_or(0, |last| last.words.end);
         let words = from..from + function.memory_words();
-        functions.push(Added { name: self.definition.name, function, words });
+        functions.push(Added { name: self.definition.name, function, words, has_tickets: false });
         places.push(place);
     }
 }

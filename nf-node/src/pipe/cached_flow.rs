@@ -20,7 +20,10 @@
 //! the place of the third cell. It tells a genuine reset from a forged one. This is soft state of
 //! one pipe: a pipe that has not seen the direction lately accepts any reset. The next segment
 //! corrects the effect of a forged one ([`crate::nf::mapping_life`]).
+//!
+//! The [`Ticket`] of a limited flow takes the place of the third stamp.
 
+use crate::extension::ticket::Ticket;
 use crate::frame::{FRAME_BYTES, Frame};
 use crate::packet::checksum::Sum;
 use crate::packet::headers::{ipv4, ipv6, tcp, udp};
@@ -131,9 +134,10 @@ const STAGES: u32 = ALIVE + SPOTS_MAX as u32;
 /// ([`CachedFlow::simple_spot`]).
 const NUMBERED: u32 = STAGES + STAGES_MAX as u32;
 const SIMPLE: u32 = NUMBERED + 1;
-/// The highest bit of the form: whether functions watch the flow.
+/// The highest bits of the form: whether the line has a ticket, and whether the flow is watched.
+const TICKET: u32 = 14;
 const WATCHED: u32 = 15;
-const _: () = assert!(SIMPLE < WATCHED);
+const _: () = assert!(SIMPLE < TICKET);
 /// Positions in the last word: the new port, the changes of both checksums, and the form.
 const PORT: u32 = 0;
 const OF_HEADER: u32 = 16;
@@ -344,6 +348,7 @@ impl CachedFlow<'_> {
         let [_, _, a, b, c, cells, cell, _] = self.0.map(u64::from_le_bytes);
         let all = [(cells, a), (cells >> 32, b), (cell, c)];
         let mut spots = ArrayVec::from(all.map(|(cell, stamp)| Spot { cell: cell as u32, stamp }));
+        let c = if self.ticket().is_some() { 0 } else { c };
         spots.truncate([a, b, c].into_iter().filter(|stamp| *stamp != 0).count());
         spots
     }
@@ -352,6 +357,12 @@ impl CachedFlow<'_> {
     #[inline(always)]
     pub(super) const fn is_watched(&self) -> bool {
         self.form() >> WATCHED == 1
+    }
+
+    /// Returns the ticket of a watched flow that needs no notes.
+    #[inline(always)]
+    pub(super) const fn ticket(&self) -> Option<Ticket> {
+        if self.form() >> TICKET & 1 == 1 { Some(Ticket(self.word(4))) } else { None }
     }
 
     /// Whether the cache entry has a sequence number.
@@ -465,6 +476,16 @@ fn adjust_checksum(bytes: &mut [u8], at: usize, difference: u16) {
 /// Marks an entry as that of a watched flow.
 pub(super) const fn set_watched(line: &mut Line) {
     line[7] = (u64::from_le_bytes(line[7]) | 1 << (FORM + WATCHED)).to_le_bytes();
+}
+
+/// Stores a ticket in a new entry. Returns whether it has room.
+pub(super) fn set_ticket(line: &mut Line, ticket: Ticket) -> bool {
+    let has_room = line[4] == [0; 8];
+    if has_room {
+        line[4] = ticket.0.to_le_bytes();
+        line[7] = (u64::from_le_bytes(line[7]) | 1 << (FORM + TICKET)).to_le_bytes();
+    }
+    has_room
 }
 
 /// Stores the sequence number of the next segment in an entry.

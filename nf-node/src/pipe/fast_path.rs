@@ -14,9 +14,7 @@ use crate::kernel_path::FlowWriter;
 use crate::packet::headers::{ethernet, ipv4, ipv6, tcp};
 use crate::packet::integers::get_array;
 use crate::packet::plain::{self, Plain, PlainV6};
-use crate::pipe::cached_flow::{
-    Addresses, CacheKey, CachedFlow, NewFlow, set_next_number, set_watched,
-};
+use crate::pipe::cached_flow::{Addresses, CacheKey, CachedFlow, NewFlow, set_next_number};
 use crate::pipe::flow_cache::{FlowCache, Home, NO_LINE, Sets};
 use crate::pipe::flow_order::stateless_key;
 use crate::pipe::kernel_offers::NUMBER_IN_KERNEL;
@@ -229,16 +227,20 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                 break;
             }
             let tail = out.tail_of(frame);
+            let size = tail.tally(frame);
             // Watchers come first: entries must not count a packet that a watcher keeps from them.
             if MAY_WATCH
                 && cached.is_watched()
                 && let Some(extension) = extension
                 && !(is_served(cached, addresses, lookup, frame)
-                    && extension.passes_watchers(now, lookup, frame, tail, &mut passed))
+                    && match cached.ticket() {
+                        Some(ticket) => extension.pays(ticket, size, &mut passed),
+                        None => extension.passes_watchers(now, lookup, frame, tail, &mut passed),
+                    })
             {
                 break;
             }
-            let seen = (now, tail.tally(frame));
+            let seen = (now, size);
             let until = if let Some(spot) = cached.simple_spot() {
                 let Some(until) = revalidate_spots(&[spot], cached, access, counters, seen) else {
                     break;
@@ -301,8 +303,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let next_number = is_tcp.then(|| next_number(frame, lookup, tail));
         let new_flow = NewFlow { key_group, entries: &entries, from, to, next_number };
         if let Some(mut entry) = new_flow.encode(lookup.key) {
-            if self.extension.as_mut().is_some_and(|it| it.keep_notes(at, lookup.key)) {
-                set_watched(&mut entry.line);
+            if let Some(extension) = &mut self.extension {
+                extension.keep_notes(at, &mut entry);
             }
             flow_cache.insert_later(entry);
         }

@@ -1,7 +1,7 @@
 //! The tokens that one pipe has drawn from each bucket. They lie in the function's memory.
 
 use super::limit::Limit;
-use super::rate::Unit;
+use crate::extension::ticket::{ACCOUNT_WORDS, Ticket, Unit};
 use nearstate_store::splitmix::mix;
 use nearstate_store::{Key, Tally, Time};
 
@@ -9,24 +9,12 @@ use nearstate_store::{Key, Tally, Time};
 pub(super) const HOST_ACCOUNTS_MAX: usize = 1 << 16;
 /// The account of a host is in one of so many places.
 const WAYS: usize = 4;
-/// Words of an account.
-pub(super) const WORDS: usize = 8;
 /// Time after which a pipe no longer expects the slice that a packet has ordered.
 const ORDER_TIMEOUT_MS: u64 = 100;
 /// The slice grows by one of so many drawn tokens. So a pipe with little traffic hoards little.
 const GROWTH_ONE_OF: u64 = 4;
 
-/// Names an account: a hash of its bucket's key, the unit, and its place. It is never 0.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Ticket(pub(super) u64);
-
 impl Ticket {
-    const PLACE_BITS: u32 = 17;
-
-    const fn new(hash: u64, unit: Unit, place: usize) -> Self {
-        Self(((hash | 1) << 1 | unit as u64) << Self::PLACE_BITS | place as u64)
-    }
-
     /// Returns the ticket of an account that has a place of its own.
     pub(super) const fn fixed(unit: Unit, place: usize) -> Self {
         Self::new(0, unit, place)
@@ -36,37 +24,13 @@ impl Ticket {
     pub(super) fn of_host(memory: &[u64], seed: u32, key: &Key, unit: Unit) -> Self {
         let hash = key.0.iter().fold(seed.into(), |hash, word| mix(hash ^ word));
         let set = (hash >> 48) as usize % (HOST_ACCOUNTS_MAX / WAYS);
-        let first = memory.len() / WORDS - HOST_ACCOUNTS_MAX + set * WAYS;
+        let first = memory.len() / ACCOUNT_WORDS - HOST_ACCOUNTS_MAX + set * WAYS;
         let ways = (first..first + WAYS).map(|place| Self::new(hash, unit, place));
         let rank = |ticket: &Self| {
             let account = Account::at(memory, ticket.place());
             (account.ticket != *ticket, account.used_at)
         };
         ways.min_by_key(rank).unwrap_or(Self::new(hash, unit, first))
-    }
-
-    #[inline(always)]
-    const fn place(self) -> usize {
-        self.0 as usize & ((1 << Self::PLACE_BITS) - 1)
-    }
-
-    #[inline(always)]
-    const fn cost(self, tally: Tally) -> u64 {
-        let unit = if self.0 >> Self::PLACE_BITS & 1 == 0 { Unit::Bits } else { Unit::Packets };
-        unit.cost(tally)
-    }
-
-    /// Pays for packets, if that leaves the account's reserve. Returns whether it did.
-    #[inline(always)]
-    pub(super) fn pay(self, memory: &mut [u64], tally: Tally) -> bool {
-        let account = memory.as_chunks_mut::<WORDS>().0.get_mut(self.place());
-        let Some([ticket, balance, reserve, ..]) = account else { return false };
-        let Some(left) = balance.checked_sub(self.cost(tally)) else { return false };
-        let can_pay = *ticket == self.0 && left >= *reserve;
-        if can_pay {
-            *balance = left;
-        }
-        can_pay
     }
 
     /// Returns the tokens for packets that another limit has stopped.
@@ -115,7 +79,7 @@ impl Account {
         Self::decode(memory.as_chunks().0[place])
     }
 
-    fn decode([ticket, balance, reserve, slice, times @ .., _]: [u64; WORDS]) -> Self {
+    fn decode([ticket, balance, reserve, slice, times @ .., _]: [u64; ACCOUNT_WORDS]) -> Self {
         let [used_at, orders_at, scarce_until] = times.map(Time);
         Self { ticket: Ticket(ticket), balance, reserve, slice, used_at, orders_at, scarce_until }
     }
@@ -123,7 +87,7 @@ impl Account {
     /// Returns the account of a ticket, or an empty one.
     pub(super) fn open(memory: &[u64], ticket: Ticket, now: Time) -> Self {
         let found = Self::at(memory, ticket.place());
-        let own = if found.ticket == ticket { found } else { Self::decode([0; WORDS]) };
+        let own = if found.ticket == ticket { found } else { Self::decode([0; ACCOUNT_WORDS]) };
         Self { ticket, used_at: now, ..own }
     }
 

@@ -13,6 +13,7 @@ mod rate;
 mod tests;
 
 use super::classifier::{Class, Classes, Per};
+use crate::extension::ticket::{ACCOUNT_WORDS, Ticket};
 use crate::extension::{
     CachedPacket, Call, Counter, Definition, Halt, Loss, Note, PacketFunction, SettingsError,
     Setup, State, Term,
@@ -20,7 +21,7 @@ use crate::extension::{
 use crate::packet::headers::udp::{self, UdpDatagram};
 use crate::packet::parsed::Transport;
 use crate::verdict::DropReason;
-use account::{Account, HOST_ACCOUNTS_MAX, Step, Ticket};
+use account::{Account, HOST_ACCOUNTS_MAX, Step};
 use limit::{Limit, LimitSettings};
 use nearstate_placement::Side;
 use nearstate_store::Tally;
@@ -91,7 +92,7 @@ fn build(setup: &mut Setup<'_>) -> Result<(), SettingsError> {
         stacks.push(sides);
     }
     let displaced = setup.counter(&DISPLACED, "");
-    setup.add(RateLimiter { classes, limits, stacks, displaced });
+    setup.add_with_tickets(RateLimiter { classes, limits, stacks, displaced });
     Ok(())
 }
 
@@ -193,7 +194,7 @@ impl PacketFunction for RateLimiter {
 
     fn memory_words(&self) -> usize {
         let has_hosts = self.limits.iter().any(|limit| limit.scope.per != Per::Class);
-        account::WORDS * (2 * self.limits.len() + if has_hosts { HOST_ACCOUNTS_MAX } else { 0 })
+        ACCOUNT_WORDS * (2 * self.limits.len() + if has_hosts { HOST_ACCOUNTS_MAX } else { 0 })
     }
 
     fn passes_cached(&self, packet: &mut CachedPacket<'_>) -> bool {

@@ -1,30 +1,10 @@
-//! Rates as operators write them, and the price of packets in tokens.
+//! Rates as operators write them.
 
+use crate::extension::ticket::Unit;
 use core::str::FromStr;
-use nearstate_store::Tally;
 
-/// Tokens for a bit or a packet. So a rate per second equals its tokens per millisecond.
-const TOKENS_EACH: u64 = 1_000;
 /// The highest rate. Its longest burst still fits into 63 bits.
 const RATE_MAX: f64 = 1e13;
-
-/// What a rate counts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Unit {
-    Bits = 0,
-    Packets = 1,
-}
-
-impl Unit {
-    /// Returns the tokens that these packets cost.
-    #[inline(always)]
-    pub(super) const fn cost(self, tally: Tally) -> u64 {
-        match self {
-            Self::Bits => tally.bytes() * 8 * TOKENS_EACH,
-            Self::Packets => tally.packets() * TOKENS_EACH,
-        }
-    }
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Rate {

@@ -1,7 +1,8 @@
 //! Tests of the rate limiter in real pipes.
 
-use super::rate::{Rate, Unit};
+use super::rate::Rate;
 use crate::counters::Event;
+use crate::extension::ticket::Unit;
 use crate::extension::{Fate, TestCluster};
 use crate::functions::classifier::tests::{CLASSES, datagram};
 use crate::packet::PacketBuilder;
@@ -69,6 +70,23 @@ fn traffic_below_its_limit_stays_in_the_cache_and_commits_rarely() {
     assert_eq!(passed(&mut cluster, Inside, &datagram(1, 53, 100), 2_000), 2_000);
     assert!(cluster.count("draws", "all") < 40);
     assert!(cluster.pipe_counts().event(Event::Shortcuts) > 1_950);
+}
+
+#[test]
+fn cached_flows_pay_also_after_new_settings() {
+    let limit = "{ name = 'all', rate = '4000 pps' }";
+    let (mut cluster, frame) = (cluster(limit), datagram(1, 53, 60));
+    assert_eq!(passed(&mut cluster, Inside, &frame, 500), 500);
+    // The flow cache outlasts these settings, and the accounts do not.
+    cluster.apply(&format!("{}\ntimeouts.udp_s = 400", settings(limit))).unwrap();
+    for shortcuts in [0, 1] {
+        // Each grant lets the slice grow, so the flow soon returns to the cache.
+        let before = cluster.pipe_counts().event(Event::Shortcuts);
+        passed(&mut cluster, Inside, &frame, 1 + 99 * shortcuts as usize);
+        assert_eq!((cluster.pipe_counts().event(Event::Shortcuts) - before).min(1), shortcuts);
+    }
+    let rest = passed(&mut cluster, Inside, &frame, 900);
+    assert!((270..=470).contains(&rest), "{rest}");
 }
 
 #[test]

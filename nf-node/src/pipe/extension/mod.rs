@@ -72,11 +72,11 @@ impl Extension {
         Some(Box::new(Self {
             chain: chain.clone(),
             memory: program.new_memory(),
+            notes: watch::Notes::new(pipe.shortcuts, &program),
             program,
             counts,
             passes: vec![Pass::default(); BURST_MAX + pipe.parked_max].into(),
             writers: vec![None; WRITERS].into(),
-            notes: watch::Notes::new(pipe.shortcuts),
             passed_cached: 0,
         }))
     }

@@ -2,23 +2,26 @@
 //!
 //! Each line of the cache has one record for each of its watchers. The first records of all lines
 //! lie together, then the second ones. So the kernel allocates only as many as flows have watchers.
+//! A flow that only pays by one [`Ticket`] has it in its line, and needs no record.
 //!
 //! **Invariant:** A function gets only notes that it wrote under the same settings. A new chain has
 //! no records, so its watched flows pass it once. Test: `notes_end_with_their_chain`.
 
 use super::Extension;
 use crate::extension::pass::Noted;
-use crate::extension::{CachedPacket, NOTES_MAX};
+use crate::extension::ticket::Ticket;
+use crate::extension::{CachedPacket, NOTES_MAX, Program};
 use crate::frame::{BURST_MAX, Frame};
-use crate::pipe::cached_flow::CacheKey;
+use crate::pipe::cached_flow::{CacheKey, NewEntry, set_ticket, set_watched};
 use crate::pipe::fast_path::Lookup;
 use crate::pipe::flow_cache::{self, Sets};
 use crate::tail::TailSize;
 use arrayvec::ArrayVec;
 use core::hint::cold_path;
+use core::ops::Range;
 use memmap2::MmapMut;
-use nearstate_store::Time;
 use nearstate_store::host::region::prefetch_bytes;
+use nearstate_store::{Tally, Time};
 
 /// A note in four words, and the words named below. It fills a line of the processor's cache.
 type Record = [[u8; 8]; 8];
@@ -43,13 +46,26 @@ pub(super) struct Notes {
     lines: usize,
     pending: ArrayVec<Pending, BURST_MAX>,
     is_used: bool,
+    accounts: Accounts,
+}
+
+/// The function with tickets. All is 0 if the chain has none.
+#[derive(Debug, Default)]
+struct Accounts {
+    /// The function's number, as one bit.
+    bit: u32,
+    /// Its part of the pipe's memory.
+    words: Range<usize>,
 }
 
 impl Notes {
-    pub(super) fn new(cached_flows: usize) -> Self {
+    pub(super) fn new(cached_flows: usize, program: &Program) -> Self {
         let lines = flow_cache::lines_for(cached_flows);
         let records = flow_cache::memory(NOTES_MAX * lines * size_of::<Record>());
-        Self { records, lines, pending: ArrayVec::new(), is_used: false }
+        let found = (0..).zip(&program.functions).find(|(_, added)| added.has_tickets);
+        let accounts = found.map(|(at, it)| Accounts { bit: 1 << at, words: it.words.clone() });
+        let accounts = accounts.unwrap_or_default();
+        Self { records, lines, pending: ArrayVec::new(), is_used: false, accounts }
     }
 }
 
@@ -59,15 +75,33 @@ fn records_in(memory: &mut Option<MmapMut>) -> &mut [Record] {
 }
 
 impl Extension {
-    /// Keeps the notes of a lane's packet for its new cache entry. Returns whether it has any.
-    pub(in crate::pipe) fn keep_notes(&mut self, lane: usize, key: CacheKey) -> bool {
+    /// Keeps the notes of a lane's packet for its new cache entry, and marks that as watched.
+    pub(in crate::pipe) fn keep_notes(&mut self, lane: usize, entry: &mut NewEntry) {
         let watches = &self.passes[lane].watches;
-        if !watches.is_empty() {
-            self.notes.is_used = true;
-            // There is room, because each packet of a burst creates at most one entry.
-            let _ = self.notes.pending.try_push(Pending { key, watches: watches.clone() });
+        if watches.is_empty() {
+            return;
         }
-        !watches.is_empty()
+        set_watched(&mut entry.line);
+        if let [Noted { function, note: [ticket, 0, 0, 0] }] = watches[..]
+            && self.notes.accounts.bit == 1 << function
+            && set_ticket(&mut entry.line, Ticket(ticket))
+        {
+            return;
+        }
+        self.notes.is_used = true;
+        // There is room, because each packet of a burst creates at most one entry.
+        let _ = self.notes.pending.try_push(Pending { key: entry.key, watches: watches.clone() });
+    }
+
+    /// Does [`Extension::passes_watchers`] for a flow with a ticket in its line.
+    #[inline(always)]
+    pub(in crate::pipe) fn pays(&mut self, ticket: Ticket, size: Tally, passed: &mut u32) -> bool {
+        let Accounts { bit, words } = &self.notes.accounts;
+        let has_paid = self.memory.get_mut(words.clone()).is_some_and(|it| ticket.pay(it, size));
+        if has_paid {
+            *passed = *bit;
+        }
+        has_paid
     }
 
     /// Stores the notes of the entries that the cache has just stored. Prefetches those of a burst.
