@@ -140,8 +140,8 @@ impl<'a> Setup<'a> {
         self.place(Place::At(self.listed()), Box::new(function));
     }
 
-    /// Does [`Setup::add`] for a function whose notes list tickets. If a flow has one ticket and no
-    /// other watcher, the pipe pays by [`super::ticket::Ticket::pay`] and omits the call.
+    /// Does [`Setup::add`] for a function with tickets as its notes. If a flow has one ticket and
+    /// no other watcher, the pipe pays by [`super::ticket::Ticket::pay`] and omits the call.
     pub(crate) fn add_with_tickets(&mut self, function: impl PacketFunction) {
         self.add(function);
         self.parts.functions.last_mut().expect("it was just added").has_tickets = true;
