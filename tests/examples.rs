@@ -192,9 +192,8 @@ fn add_keys(value: &toml::Value, keys: &mut Vec<String>) {
     }
 }
 
-/// Returns all keys that a configuration can have. The code uses no `..`, so that a new key cannot
-/// be forgotten here.
-fn all_keys() -> Vec<String> {
+/// Returns a chain with the tables of all built-in functions.
+fn full_chain() -> ChainConfig {
     let names = ["firewall", "nat"];
     let mut chain = ChainConfig::named(&names).unwrap();
     chain.load_balancer = ChainConfig::named(&["load-balancer"]).unwrap().load_balancer;
@@ -206,6 +205,13 @@ fn all_keys() -> Vec<String> {
         protocol: Some(ServiceProtocol::Tcp),
     }];
     chain.fill_in(FoundingDefaults::Current);
+    chain
+}
+
+/// Returns all keys that a configuration can have. The code uses no `..`, so that a new key cannot
+/// be forgotten here.
+fn all_keys() -> Vec<String> {
+    let chain = full_chain();
     let path = || "p".into();
     let ports = [
         PortConfig::Shm { path: path(), ring: 2 },

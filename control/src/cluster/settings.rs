@@ -446,7 +446,7 @@ impl ClusterClient {
         Ok(self.end_flows(FlowSelection::Denied(rules)).await?)
     }
 
-    /// Does [`SettingsDocument::warnings`] with the cluster's files, and adds the skipped signatures.
+    /// Does [`SettingsDocument::warnings`] with the cluster's files, and adds skipped signatures.
     async fn warnings_of(
         &self,
         document: &SettingsDocument,

@@ -136,7 +136,7 @@ impl ClusterClient {
         Ok(list)
     }
 
-    /// Returns the numbers of loaded and skipped rules, and the first skipped ones with their lines.
+    /// Returns the numbers of loaded and skipped rules, and the first skipped ones.
     ///
     /// # Errors
     /// If no node answers.

@@ -119,6 +119,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         core::mem::swap(&mut self.chain, &mut new.chain);
         core::mem::swap(&mut self.settings, &mut new.settings);
         core::mem::swap(&mut self.extension, &mut new.extension);
+        if let (Some(extension), Some(old)) = (&mut self.extension, &new.extension) {
+            extension.inherit(old);
+        }
         self.has_loaded |= self.extension.as_ref().is_some_and(|it| it.has_workshop());
         self.parking.forget_chain(|it| self.chain.slot(it.frame.side, &it.parsed.tuple));
         if let Some(flow_cache) = &mut new.flow_cache {

@@ -1,4 +1,4 @@
-//! Finds limits of the firewall whose flows never reach it, or are all denied.
+//! Finds limits of the firewall for flows that never reach it, or are all denied.
 
 use super::{ALL_COMPARISONS_MAX, Cause, Cover, Family, Flows, Shape, unreachable_flows, why_dead};
 use crate::config::chain::ChainConfig;

@@ -9,7 +9,8 @@ use crate::packet::{PacketBuilder, cutter};
 use nearstate_inspect::Alert;
 use nearstate_store::Doorbell;
 
-const DROP: &str = "drop ip any any -> any any (msg:\"m\"; content:\"a bad \"; content:\"word\"; distance:0; sid:1;)";
+const DROP: &str = "drop ip any any -> any any (msg:\"m\"; content:\"a bad \"; \
+                    content:\"word\"; distance:0; sid:1;)";
 const TEXT: &[u8] = b"some text with a bad and long word in it";
 /// The end of the signature in the text.
 const MATCH_END: usize = 34;
@@ -168,7 +169,8 @@ fn a_released_flow_returns_to_the_fast_path_until_its_ports_are_used_again() {
 #[test]
 fn flowbits_and_messages_survive_their_nodes() {
     let rules = [
-        "alert http any any -> any any (http.uri; content:\"/secret\"; flowbits:set,asked; flowbits:noalert; sid:1;)",
+        "alert http any any -> any any (http.uri; content:\"/secret\"; \
+         flowbits:set,asked; flowbits:noalert; sid:1;)",
         "reject http any any -> any any (flowbits:isset,asked; file.data; content:\"key\"; sid:2;)",
     ];
     let mut talk = start("'ips'", "", &rules);
@@ -196,7 +198,8 @@ fn flowbits_and_messages_survive_their_nodes() {
 fn thresholds_count_the_matches_of_all_nodes() {
     let rule = |action, sid, option| {
         format!(
-            "{action} udp any any -> any any (content:\"x{sid}\"; {option}, track by_src, count 3, seconds 5; sid:{sid};)"
+            "{action} udp any any -> any any (content:\"x{sid}\"; {option}, \
+             track by_src, count 3, seconds 5; sid:{sid};)"
         )
     };
     let rules = [

@@ -101,7 +101,7 @@ fn describe(key: &Key, value: Option<&Value>) -> String {
     match summary.phase {
         Phase::Followed if is_datagram => format!("{subject} has {to_server} bytes without a hole"),
         Phase::Followed => format!(
-            "{subject} is inspected: {to_server} ordered bytes to the server, {to_client} to the client"
+            "{subject} is inspected: {to_server} bytes to the server, {to_client} to the client"
         ),
         Phase::Released => format!("{subject} passes without inspection"),
         Phase::Blocked => format!("a rule has dropped {subject}"),

@@ -85,11 +85,12 @@ impl Extension {
             chain: chain.clone(),
             memory: program.new_memory(),
             workshop,
+            notes: watch::Notes::new(pipe.shortcuts, &program),
             program,
             counts,
             passes: vec![Pass::default(); BURST_MAX + pipe.parked_max].into(),
             writers: Writers::new(),
-            notes: watch::Notes::new(pipe.shortcuts),
+
             passed_cached: 0,
         }))
     }
@@ -106,6 +107,14 @@ impl Extension {
     #[inline]
     pub(super) fn pass(&mut self, seat: Seat) -> &mut Pass {
         &mut self.passes[seat.index()]
+    }
+
+    /// Takes over which parked packets are hairpins. All else of their passes belongs to the old
+    /// functions.
+    pub(super) fn inherit(&mut self, old: &Self) {
+        for (new, old) in self.passes.iter_mut().zip(&old.passes) {
+            new.lasting.is_hairpin = old.lasting.is_hairpin;
+        }
     }
 
     /// Prepares a seat for another packet.

@@ -14,7 +14,7 @@ use crate::pipe::burst::Lane;
 use crate::pipe::fast_path::ReadLog;
 use crate::pipe::flow_order::stateless_key;
 use crate::pipe::fragments::Work;
-use crate::pipe::parking::{Answer, Answers, Arrived};
+use crate::pipe::parking::{Arrived, KnownAnswers};
 use crate::pipe::walk::{Counted, Progress, Purpose, Stop};
 use crate::pipe::{Output, Pipe, STAGES_MAX, Stages, SteeredChain};
 use crate::state_access::{ReadAnswer, StateAccess, Token};
@@ -36,7 +36,7 @@ struct Walker<'a, S> {
     is_fragment: bool,
     counted: &'a mut Counted,
     /// The answers that a parked packet has got.
-    answers: Option<&'a Answers>,
+    answers: Option<KnownAnswers<'a>>,
     /// The key that the burst has prefetched, and its hash.
     prefetched: Option<(&'a Key, KeyHash)>,
     log: &'a mut ReadLog,
@@ -75,7 +75,7 @@ impl<S: StateAccess> Walker<'_, S> {
         tally: Tally,
         into: &mut Entry,
     ) -> Result<(bool, Time), Stop> {
-        if let Some(answer) = self.answers.and_then(|all| Answer::find(all, self.now, key)) {
+        if let Some(answer) = self.answers.and_then(|all| all.find(self.now, key)) {
             if keeps_alive && answer.entry.is_some() {
                 self.access.saw((self.now, tally), slot, key);
             }

@@ -53,7 +53,7 @@ impl Spool {
         lock(&self.state).status
     }
 
-    /// Adds whole lines. Returns once they are written, the file counts as failing, or the node ends.
+    /// Adds whole lines. Returns once they are written, the file is failing, or the node ends.
     pub(super) fn write(&self, lines: &[u8]) {
         let mut state = lock(&self.state);
         if state.status.is_failing && state.waiting_bytes + lines.len() > BACKLOG_BYTES_MAX {

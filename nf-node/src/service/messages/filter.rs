@@ -86,8 +86,8 @@ enum Ends {
 impl Filter {
     /// Describes the syntax to operators.
     pub const HELP: &str = "All terms must hold: host=, src= and dst= take addresses or prefixes; \
-        port=, sport= and dport= take ports or ranges; also proto=, side=, node=, state= for flows, \
-        reason= for drops, and sid=, severity= and action= for alerts. Commas separate \
+        port=, sport= and dport= take ports or ranges; also proto=, side=, node=, state= for \
+        flows, reason= for drops, and sid=, severity= and action= for alerts. Commas separate \
         alternatives, and != or `not` negates a term.";
 
     /// Whether the filter allows flows and drops of the node with this name.
