@@ -52,6 +52,8 @@ pub(crate) fn probe(
     let others = function.packets(others);
     let (chain, shape) = function.chain(most, shape)?;
     let mut loopback = Loopback::new(&chain, baseline(&shape)?, shape.capacity, standing_still);
+    // One packet creates a limiter's bucket. Rivals would wait for a retry, which needs the clock.
+    push_all(&mut loopback, &traffic, 0, 1);
     push_all(&mut loopback, &traffic, 0, traffic.len());
     open(&mut loopback, &others, 0, flows.saturating_sub(FLOWS) as usize);
     push_all(&mut loopback, &traffic, 0, packets as usize);
