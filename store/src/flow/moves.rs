@@ -568,7 +568,7 @@ impl FlowMachine {
                 }
             }
         }
-        self.moves.publish_large_due(watch.large.follow(&piece.entries, &self.large));
+        self.moves.publish_large_due(watch.large.follow(&piece, &self.large));
         let outcomes = watch.outcomes.len().min(PIECE_OUTCOMES_MAX);
         piece.outcomes.extend(watch.outcomes.drain(..outcomes));
         let is_all = is_scanned && watch.changed.is_empty() && watch.outcomes.is_empty();

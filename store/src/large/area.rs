@@ -3,7 +3,8 @@
 //! **Invariant:** Quotas count only what all replicas share: values, runs and bytes, and never the
 //! room of a buffer. Test: `large_values_agree_with_the_model_through_edits_and_snapshots`.
 
-use super::runs::{Ring, Runs};
+use super::earlier::Earlier;
+use super::runs::{Ring, Runs, change_spans};
 use super::section::SectionCopy;
 use crate::key::{Address, Key};
 use crate::large_edit::{EditView, LargeEdit, LargeQuota};
@@ -12,6 +13,11 @@ use crate::types::TenantId;
 use core::ops::Range;
 use std::collections::BTreeMap;
 
+/// Most edited ranges that a value records. Further ones join them all into one range.
+const EDITED_RANGES_MAX: usize = 64;
+// One edit clears them all at the target of a move.
+const _: () = assert!(EDITED_RANGES_MAX <= LargeEdit::STEPS_MAX);
+
 /// The large value of one entry. It has at least one run.
 #[derive(Debug)]
 pub(crate) struct LargeValue {
@@ -19,6 +25,21 @@ pub(crate) struct LargeValue {
     pub(crate) runs: Runs,
     /// The number of the last snapshot that has this value, or must not get it. Not replicated.
     pub(super) copied: u64,
+    /// The ranges edited since [`LargeArea::take_edited`]; `None` before it. Not replicated.
+    edited: Option<Vec<Range<u64>>>,
+}
+
+impl LargeValue {
+    fn note_edit(&mut self, edit: &EditView<'_>) {
+        let Some(edited) = &mut self.edited else { return };
+        for step in edit.steps() {
+            change_spans(edited, step.range, true);
+            if edited.len() > EDITED_RANGES_MAX {
+                let all = edited[0].start..edited[EDITED_RANGES_MAX].end;
+                change_spans(edited, all, true);
+            }
+        }
+    }
 }
 
 /// The large values of a shard.
@@ -49,6 +70,12 @@ impl LargeArea {
         self.values.keys()
     }
 
+    /// Returns the ranges of a value that were edited since the last call. `None` if the value is
+    /// newer than that call, or absent.
+    pub(crate) fn take_edited(&mut self, key: &Key) -> Option<Vec<Range<u64>>> {
+        self.values.get_mut(key)?.edited.replace(Vec::new())
+    }
+
     /// The bytes that all values count for in quotas.
     pub(crate) fn cost(&self) -> u64 {
         let values = self.values.len() as u64;
@@ -77,32 +104,45 @@ impl LargeArea {
 
     /// Applies an edit, whatever its bounds.
     pub(crate) fn apply(&mut self, edit: &EditView<'_>) {
-        self.change(&edit.key, edit.quota.holder, |runs, spare| runs.apply(edit, spare));
+        self.change(&edit.key, edit.quota.holder, |value, spare, earlier| {
+            if let Some(earlier) = earlier {
+                earlier.save(&mut value.runs, edit);
+            }
+            value.runs.apply(edit, spare);
+            value.note_edit(edit);
+        });
     }
 
     /// Frees the value of a removed entry, if it has one.
     pub(crate) fn remove(&mut self, key: &Key) {
         if let Some(holder) = self.values.get(key).map(|value| value.holder) {
-            self.change(key, holder, |runs, _| *runs = Runs::default());
+            self.change(key, holder, |value, _, earlier| {
+                let runs = core::mem::take(&mut value.runs);
+                if let Some(earlier) = earlier {
+                    earlier.removed = Some(runs);
+                }
+            });
         }
     }
 
-    /// Changes a value, and keeps all counts and the snapshot in progress right.
+    /// Changes a value, and keeps all counts right. `change` must save what a snapshot lacks.
     pub(super) fn change(
         &mut self,
         key: &Key,
         holder: Address,
-        change: impl FnOnce(&mut Runs, &mut Ring),
+        change: impl FnOnce(&mut LargeValue, &mut Ring, Option<&mut Earlier>),
     ) {
-        let new = || LargeValue { holder, runs: Runs::default(), copied: self.copy.number() };
+        let copied = self.copy.number();
+        let new = || LargeValue { holder, runs: Runs::default(), copied, edited: None };
         let value = self.values.entry(*key).or_insert_with(new);
-        self.copy.save(key, value);
+        let earlier = self.copy.earlier_of(key, value);
         let holder = (key.tenant(), value.holder);
         let held = self.holders.entry(holder).or_default();
-        let runs = &mut value.runs;
+        let runs = &value.runs;
         *held -= runs.cost();
         (self.runs, self.bytes) = (self.runs - runs.count(), self.bytes - runs.bytes());
-        change(runs, &mut self.spare);
+        change(value, &mut self.spare, earlier);
+        let runs = &value.runs;
         *held += runs.cost();
         (self.runs, self.bytes) = (self.runs + runs.count(), self.bytes + runs.bytes());
         if *held == 0 {

@@ -159,6 +159,10 @@ impl LargeAnswer {
         }
     }
 
+    pub(crate) const fn message_bytes(&self) -> usize {
+        self.message.len()
+    }
+
     /// Returns the answer as a message.
     #[must_use]
     pub fn encode(self) -> Vec<u8> {

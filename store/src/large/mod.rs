@@ -8,6 +8,7 @@
 //! `large_values_agree_with_the_model_through_edits_and_snapshots`.
 
 pub(crate) mod area;
+mod earlier;
 pub(crate) mod load;
 pub(crate) mod runs;
 pub(crate) mod section;

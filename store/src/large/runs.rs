@@ -35,6 +35,11 @@ impl Stored<'_> {
         self.parts[0].len() + self.parts[1].len()
     }
 
+    /// The offset behind the last byte.
+    pub(crate) const fn end(&self) -> u64 {
+        self.offset + self.len() as u64
+    }
+
     /// Returns the first bytes, up to this number.
     pub(crate) fn cut(self, bytes_max: usize) -> Self {
         let [front, back] = self.parts;
@@ -178,6 +183,25 @@ impl Runs {
         }
     }
 
+    /// Removes the bytes of a range that is not empty, and passes them to `give` with their
+    /// offsets. Only the shorter side of a divided run is copied.
+    pub(super) fn take(&mut self, range: Range<u64>, mut give: impl FnMut(u64, Ring)) {
+        for offset in [range.start, range.end] {
+            if let Some((&start, ring)) = self.rings.range_mut(..offset).next_back()
+                && end_of(start, ring) > offset
+            {
+                let at = (offset - start) as usize;
+                let back = split(ring, at..at);
+                self.rings.insert(offset, back);
+            }
+        }
+        while let Some((&start, _)) = self.rings.range(range.clone()).next() {
+            let ring = self.rings.remove(&start).unwrap_or_default();
+            self.bytes -= ring.len() as u64;
+            give(start, ring);
+        }
+    }
+
     fn clear(&mut self, range: Range<u64>, spare: &mut Ring) {
         if let Some((&start, ring)) = self.rings.range_mut(..range.start).next_back() {
             let (end, kept) = (end_of(start, ring), range.start - start);
@@ -204,7 +228,7 @@ impl Runs {
 }
 
 /// Adds a range to sorted spans that do not touch, or removes it.
-fn change_spans(spans: &mut Vec<Range<u64>>, range: Range<u64>, is_added: bool) {
+pub(super) fn change_spans(spans: &mut Vec<Range<u64>>, range: Range<u64>, is_added: bool) {
     let first = spans.partition_point(|span| span.end < range.start);
     let last = spans.partition_point(|span| span.start <= range.end);
     let touched = &spans[first..last];

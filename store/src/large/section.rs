@@ -5,15 +5,17 @@
 //! value    key 40, holder 16, runs 4, then offset 8, length 4 and the bytes of each run
 //! ```
 //!
-//! **Invariant:** The section has each value as it was when the snapshot began. A value that is
-//! about to change is copied first. Test:
+//! **Invariant:** The section has each value as it was when the snapshot began. A value that
+//! changes before its visit keeps the difference ([`Earlier`]). Test:
 //! `large_values_agree_with_the_model_through_edits_and_snapshots`.
 
 use super::area::{LargeArea, LargeValue};
-use super::runs::STORED_HEAD_BYTES;
+use super::earlier::Earlier;
+use super::runs::{STORED_HEAD_BYTES, Stored};
 use crate::byte_reader::ByteReader;
 use crate::key::{Address, KEY_BYTES, Key};
 use core::ops::Bound;
+use std::collections::BTreeMap;
 
 const VALUE_HEAD_BYTES: usize = KEY_BYTES + 20;
 /// Bytes after which a piece gets no further value. Values of this crate's tests are small.
@@ -29,8 +31,8 @@ pub(super) struct SectionCopy {
     is_running: bool,
     /// The last key that the snapshot has visited.
     visited: Option<Key>,
-    /// Encoded values that have changed before their visit.
-    saved: Vec<Vec<u8>>,
+    /// Values that have changed before their visit, and are not written yet.
+    pub(super) earlier: BTreeMap<Key, Earlier>,
 }
 
 impl SectionCopy {
@@ -38,22 +40,36 @@ impl SectionCopy {
         self.number
     }
 
-    /// Keeps a value that is about to change, if the snapshot in progress lacks it.
-    pub(super) fn save(&mut self, key: &Key, value: &mut LargeValue) {
+    /// Returns the record for the changes of a value, if the snapshot in progress lacks the value.
+    pub(super) fn earlier_of(&mut self, key: &Key, value: &mut LargeValue) -> Option<&mut Earlier> {
         if self.is_running && value.copied != self.number {
             value.copied = self.number;
-            let mut encoded = Vec::new();
-            write_value(&mut encoded, key, value);
-            self.saved.push(encoded);
+            self.earlier.insert(*key, Earlier::new(value.holder));
         }
+        self.earlier.get_mut(key).filter(|earlier| earlier.removed.is_none())
     }
 }
 
-fn write_value(out: &mut Vec<u8>, key: &Key, value: &LargeValue) {
+fn write_head(out: &mut Vec<u8>, key: &Key, holder: Address, runs: u32) {
     out.extend_from_slice(&key.to_bytes());
-    out.extend_from_slice(&value.holder.octets());
-    out.extend_from_slice(&(value.runs.count() as u32).to_le_bytes());
+    out.extend_from_slice(&holder.octets());
+    out.extend_from_slice(&runs.to_le_bytes());
+}
+
+fn write_value(out: &mut Vec<u8>, key: &Key, value: &LargeValue) {
+    write_head(out, key, value.holder, value.runs.count() as u32);
     value.runs.within(0..u64::MAX).for_each(|stored| stored.encode(out));
+}
+
+fn write_earlier(out: &mut Vec<u8>, key: &Key, earlier: &Earlier, present: Option<&LargeValue>) {
+    let pieces = earlier.pieces(present.map(|value| &value.runs));
+    let runs = || pieces.chunk_by(|piece, next| piece.end() == next.offset);
+    write_head(out, key, earlier.holder, runs().count() as u32);
+    for run in runs() {
+        out.extend_from_slice(&run[0].offset.to_le_bytes());
+        out.extend_from_slice(&(run.iter().map(Stored::len).sum::<usize>() as u32).to_le_bytes());
+        run.iter().flat_map(|piece| piece.parts).for_each(|part| out.extend_from_slice(part));
+    }
 }
 
 /// Reads one run of a value or an answer.
@@ -87,9 +103,9 @@ impl LargeArea {
     pub(crate) fn continue_copy(&mut self, out: &mut Vec<u8>) -> bool {
         let full = out.len() + PIECE_BYTES;
         while out.len() < full
-            && let Some(saved) = self.copy.saved.pop()
+            && let Some((key, earlier)) = self.copy.earlier.pop_first()
         {
-            out.extend_from_slice(&saved);
+            write_earlier(out, &key, &earlier, self.values.get(&key));
         }
         let after = self.copy.visited.map_or(Bound::Unbounded, Bound::Excluded);
         let mut rest = self.values.range_mut((after, Bound::Unbounded));
@@ -130,7 +146,7 @@ impl LargeArea {
                 if end.replace(offset + bytes.len() as u64).is_some_and(|end| end >= offset) {
                     return Err("runs of a large value in an invalid order");
                 }
-                area.change(&key, holder, |runs, spare| runs.write(offset, bytes, spare));
+                area.change(&key, holder, |value, spare, _| value.runs.write(offset, bytes, spare));
             }
         }
         Ok(area)

@@ -14,7 +14,11 @@ use tokio::sync::Semaphore;
 /// Loads of one link that may be in flight.
 pub(super) const LOADS_MAX: usize = 256;
 /// Loads of one link that other nodes may be answering. Their answers delay heartbeats.
-pub(super) const ASKED_LOADS_MAX: usize = 8;
+const ASKED_LOADS_MAX: usize = 8;
+/// Long answers that one link may copy from this node's replicas before other tasks run.
+const LOCAL_LOADS_MAX: usize = 4;
+/// Bytes from which an answer is long.
+const LONG_ANSWER_BYTES: usize = 8 << 10;
 /// Bytes of the buffers that the transactions with edits of one link may have in flight.
 const EDIT_BYTES_IN_FLIGHT_MAX: usize = 4 << 20;
 /// The smallest buffer. Each further size is twice the previous one.
@@ -67,17 +71,41 @@ pub(crate) struct Load {
     pub(crate) request: LargeRequest,
 }
 
+/// Limits the loads of one link, so that heartbeats continue.
+pub(super) struct LoadTurns {
+    local: Semaphore,
+    asked: Semaphore,
+}
+
+impl LoadTurns {
+    pub(super) const fn new() -> Self {
+        Self {
+            local: Semaphore::const_new(LOCAL_LOADS_MAX),
+            asked: Semaphore::const_new(ASKED_LOADS_MAX),
+        }
+    }
+}
+
+async fn load_here(shard: &Shard, load: &Load, turns: &Semaphore) -> Option<LargeAnswer> {
+    let _turn = turns.acquire().await.ok()?;
+    let answer = shard.load_large(&load.request).await.ok()?;
+    if answer.message_bytes() >= LONG_ANSWER_BYTES {
+        // All loads of a link share one task, so the turn stays taken until other tasks have run.
+        tokio::task::yield_now().await;
+    }
+    Some(answer)
+}
+
 impl LinkContext {
-    /// Tries a load until it is answered or its deadline has passed. `turns` limits the questions
-    /// to other nodes.
-    pub(super) async fn load(&self, load: &Load, turns: &Semaphore) -> Option<LargeAnswer> {
+    /// Tries a load until it is answered or its deadline has passed.
+    pub(super) async fn load(&self, load: &Load, turns: &LoadTurns) -> Option<LargeAnswer> {
         let mut id = load.shard;
         while boot_now() < load.deadline {
             let shard = self.shards.get(&id)?;
-            if let Ok(answer) = shard.load_large(&load.request).await {
+            if let Some(answer) = load_here(shard, load, &turns.local).await {
                 return Some(answer);
             }
-            if let Some(answer) = self.load_from_owner(shard, load, turns).await {
+            if let Some(answer) = self.load_from_owner(shard, load, &turns.asked).await {
                 return Some(answer);
             }
             tokio::time::sleep(RETRY).await;

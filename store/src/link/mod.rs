@@ -52,7 +52,7 @@ use slot_map::SlotMap;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use thiserror::Error;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
 /// Requests of one link that may be in flight.
@@ -159,7 +159,7 @@ pub(crate) async fn run_link(context: LinkContext, queues: Arc<Queues>, bell: Ar
     let mut fresh = Requests::default();
     let mut again = Requests::default();
     let mut again_at = Instant::now();
-    let load_turns = Arc::new(Semaphore::new(large::ASKED_LOADS_MAX));
+    let load_turns = Arc::new(large::LoadTurns::new());
     loop {
         let had_failures = !again.is_empty();
         tokio::select! {

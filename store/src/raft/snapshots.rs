@@ -60,6 +60,8 @@ pub(crate) struct Source {
     pub(super) turn: Turn,
     /// Locked while a snapshot is taken or installed.
     pub(super) taking: Turn,
+    /// Locked while a snapshot is installed, for readers that can ask another replica.
+    pub(super) installing: Turn,
 }
 
 /// The contents of a snapshot.

@@ -11,7 +11,7 @@
 
 use super::convert::{self, StoredGroup};
 use super::shard_time::ShardTime;
-use super::snapshots::{Applied, Content, SnapshotInProgress, Source, Turn};
+use super::snapshots::{Applied, Content, SnapshotInProgress, Source};
 use super::{Replica, Types};
 use crate::consensus::{Compaction, LOGGED_BYTES};
 use crate::disk::{DiskSnapshots, SnapshotHead};
@@ -62,7 +62,8 @@ impl StateMachine {
         let group = StoredGroup::default();
         let applied = Applied { machine, last: None, group, logged: 0, snapshot: 0 };
         let applied = Arc::new(Mutex::new(applied));
-        let source = Source { applied, turn: Turn::default(), taking: Turn::default() };
+        let (turn, taking, installing) = Default::default();
+        let source = Source { applied, turn, taking, installing };
         Self { source, current: Arc::default(), disk: None, time }
     }
 
@@ -158,9 +159,10 @@ impl MachineHandle {
 
 impl Replica {
     /// Reads in the flow machine between two entries, on the caller's thread. `read` must be short.
-    /// Returns `None` for another machine, or one that has stopped.
+    /// Returns `None` for another machine, or one that has stopped or installs a snapshot.
     pub(crate) async fn read_flows<T>(&self, read: impl FnOnce(&FlowMachine) -> T) -> Option<T> {
         let source = &self.machine.source;
+        drop(source.installing.try_lock().ok()?);
         let _turn = source.turn.lock().await;
         source.applied.lock().ok()?.machine.flows().map(read)
     }
@@ -306,7 +308,10 @@ impl RaftStateMachine<Types> for StateMachine {
         let time = self.time.clone();
         let of = meta.clone();
         let content = bytes.clone();
+        let installing = self.source.installing.clone().lock_owned().await;
+        let turn = self.source.turn.clone().lock_owned().await;
         let installed = compute(async move {
+            let _held = (turn, installing);
             let mut applied = lock(&applied);
             applied.machine.install(&content).map_err(io::Error::other)?;
             applied.reset_logged_bytes(content.len());

@@ -33,6 +33,9 @@ const STEP_TIMEOUT: Duration = Duration::from_millis(1_000);
 const ROUNDS_MAX: u32 = 16;
 /// Number of remaining entries that are copied after the seal.
 const REST_ITEMS: usize = 32;
+/// Most bytes of large values in the last round before the seal. A longer round leaves more
+/// changes, for which the slot's writes would wait.
+const REST_LARGE_BYTES: usize = 512 << 10;
 
 /// An order to move a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,16 +109,18 @@ impl Store {
             }
         }
         self.share_pools(order, &mut copied).await?;
-        let mut rounds = 0;
+        let (mut rounds, mut large_bytes) = (0, 0);
         while rounds < ROUNDS_MAX {
             let (piece, is_all) = self.next_piece(order).await?;
             let items = piece.items();
             if items > 0 {
-                self.send(order, &mut copied, piece).await?;
+                large_bytes += self.send(order, &mut copied, piece).await?;
             }
-            rounds += u32::from(is_all);
-            if is_all && items <= REST_ITEMS {
-                break;
+            if is_all {
+                if items <= REST_ITEMS && large_bytes <= REST_LARGE_BYTES {
+                    break;
+                }
+                (rounds, large_bytes) = (rounds + 1, 0);
             }
         }
         Ok(copied)
@@ -289,17 +294,18 @@ impl Store {
         piece_of(next)
     }
 
-    /// Sends a piece, and then the large values of its entries.
+    /// Sends a piece, and then the large values of its entries. Returns the bytes of the latter.
     async fn send(
         &self,
         order: &SlotOrder,
         copied: &mut Copied,
         piece: Piece,
-    ) -> Result<(), MoveError> {
+    ) -> Result<usize, MoveError> {
         debug_assert!(piece.entries.len() <= PIECE_KEYS_MAX);
         let step = Step::Piece { attempt: copied.attempt, place: copied.pieces, piece };
         self.send_encoded(order, copied, MoveEntry::new(order.number, step).encode()).await?;
         let source = self.source(order)?;
+        let mut large_bytes = 0;
         while source.parts.moves.is_large_due() {
             let edits = match source.replica.take_out_large().await {
                 LargeTakenOut::Edits(edits) => edits,
@@ -308,8 +314,9 @@ impl Store {
             };
             let piece = LargePiece::new(order.number, copied.attempt, copied.pieces, &edits);
             self.send_encoded(order, copied, piece.encode()).await?;
+            large_bytes += edits.len();
         }
-        Ok(())
+        Ok(large_bytes)
     }
 
     async fn send_encoded(

@@ -3,6 +3,7 @@
 //! **Invariant:** A new line never continues a torn one. Test:
 //! `lines_follow_a_torn_line_and_a_rotation`.
 
+use super::TARGET;
 use crate::config::node::NodeConfig;
 use rustix::fs::OFlags;
 use std::fs::{File, Metadata, OpenOptions};
@@ -54,6 +55,8 @@ pub(super) struct Failure {
 pub(super) struct AlertFile {
     pub(super) destination: Destination,
     open: Option<Opened>,
+    /// Whether the last rotation has failed, which the log then has.
+    is_overfull: bool,
 }
 
 #[derive(Debug)]
@@ -64,7 +67,7 @@ struct Opened {
 
 impl AlertFile {
     pub(super) const fn new(destination: Destination) -> Self {
-        Self { destination, open: None }
+        Self { destination, open: None, is_overfull: false }
     }
 
     /// Appends whole lines. One system call writes them all, unless the disk fails.
@@ -100,8 +103,20 @@ impl AlertFile {
         let Destination { path, bytes_max } = &self.destination;
         if !self.destination.is_standard_output() {
             let mut found = path.symlink_metadata().ok();
-            if found.take_if(|it| it.is_file() && (1..=it.len()).contains(bytes_max)).is_some() {
-                std::fs::rename(path, path.with_added_extension("1"))?;
+            if found.as_ref().is_some_and(|it| it.is_file() && (1..=it.len()).contains(bytes_max)) {
+                let renamed = std::fs::rename(path, path.with_added_extension("1"));
+                match &renamed {
+                    Ok(()) => found = None,
+                    Err(_) if self.is_overfull => {}
+                    Err(error) => tracing::warn!(
+                        target: TARGET,
+                        "the full file of alerts {} cannot be renamed, and keeps growing: {error}; \
+                         let the node write its directory, or set alerts-file-bytes = 0 and rotate \
+                         it with another program",
+                        path.display()
+                    ),
+                }
+                self.is_overfull = renamed.is_err();
             }
             let place = |metadata: &Metadata| (metadata.dev(), metadata.ino());
             self.open.take_if(|open| found.as_ref().map(place) != Some(place(&open.metadata)));
@@ -164,5 +179,20 @@ mod tests {
         fs::remove_file(at("eve")).unwrap();
         std::os::unix::fs::symlink(at("moved"), at("eve")).unwrap();
         assert!(file.append(b"d\n").unwrap_err().error.to_string().contains("symbolic link"));
+    }
+
+    #[test]
+    fn a_full_file_that_cannot_be_renamed_gets_further_lines() {
+        let directory = tempfile::tempdir().unwrap();
+        let at = |name: &str| directory.path().join(name);
+        let read = |name| fs::read_to_string(at(name)).unwrap();
+        let mut file = AlertFile::new(Destination { path: at("eve"), bytes_max: 2 });
+        fs::create_dir(at("eve.1")).unwrap();
+        for line in [b"a\n", b"b\n", b"c\n"] {
+            file.append(line).unwrap();
+        }
+        fs::remove_dir(at("eve.1")).unwrap();
+        file.append(b"d\n").unwrap();
+        assert_eq!([read("eve.1"), read("eve")], ["a\nb\nc\n", "d\n"]);
     }
 }

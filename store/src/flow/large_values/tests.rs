@@ -318,6 +318,24 @@ fn large_values_move_with_their_slot_while_they_change() {
 }
 
 #[test]
+fn a_move_repeats_only_the_edited_ranges_of_a_busy_value() {
+    let mut source = whole(1);
+    source.apply_large(LogIndex(1), 1, &transaction(1, 1, &[put(1)]), &writing(1, 0, &[7; 9000]));
+    let mut target = Target::begin(&mut source);
+    let mut serial = 1;
+    target.copy(&mut source, |source| {
+        serial += 1;
+        let mut edit = writing(1, 8998 + serial, b"x");
+        edit.clear(0..serial).unwrap();
+        source.apply_large(LogIndex(1), 1, &transaction(serial, 1, &[put(1)]), &edit);
+    });
+    let before = target.pieces;
+    target.copy(&mut source, |_| {});
+    assert_eq!(target.pieces - before, 2, "the entry, and one piece of edits");
+    assert!(target.machine.large.checksums().eq(source.large.checksums()));
+}
+
+#[test]
 fn a_cancelled_move_frees_its_values_and_a_value_needs_its_entry() {
     let mut source = whole(1);
     source.apply_large(LogIndex(1), 1, &transaction(1, 1, &[put(1)]), &writing(1, 0, &[7; 900]));

@@ -4,9 +4,9 @@
 //! piece  format 9, time 8, number of the move 8, attempt 8, place 4, then edits
 //! ```
 //!
-//! The target counts such a piece like any other. The first edit of a value removes what the target
-//! has of it. A value that changes during its copy is left incomplete, and is sent again after its
-//! entry.
+//! The target counts such a piece like any other. The first edit of a value clears the ranges that
+//! follow: all of them at first, and later those that were edited since the last copy began. Each
+//! edit puts its entry, so the value becomes due again.
 //!
 //! **Invariant:** The driver sends all due values before it asks for the next piece of entries. So
 //! the target has every value when it shows the slot. Test:
@@ -18,12 +18,13 @@ use crate::byte_reader::ByteReader;
 use crate::consensus::PAYLOAD_BYTES_MAX;
 use crate::flow::large_values::large_bytes_max;
 use crate::flow::machine::PayloadError;
-use crate::flow::move_steps::{MoveReply, MovedEntry, Obstacle};
+use crate::flow::move_steps::{MoveReply, Obstacle, Piece};
 use crate::key::{Address, Key};
 use crate::large::area::LargeArea;
 use crate::large::{LargeEdit, LargeQuota};
 use crate::large_edit::EditView;
-use std::collections::BTreeSet;
+use core::ops::Range;
+use std::collections::{BTreeSet, VecDeque};
 
 /// The first byte of a piece of large values. Other entries of a flow shard's log have another one.
 const FORMAT: u8 = 9;
@@ -37,52 +38,77 @@ const _: () = assert!(PIECE_BYTES + (16 << 10) <= PAYLOAD_BYTES_MAX);
 #[derive(Debug, Default)]
 pub(super) struct DueValues {
     due: BTreeSet<Key>,
-    /// The offset at which the first due value continues, if its copy has begun.
-    offset: Option<u64>,
+    /// The value whose copy has begun.
+    begun: Option<Begun>,
     /// Keys for which the target may have a value.
     sent: BTreeSet<Key>,
 }
 
+/// The rest of the copy of one value.
+#[derive(Debug)]
+struct Begun {
+    key: Key,
+    /// These never grow, so the copy of a busy value ends.
+    ranges: VecDeque<Range<u64>>,
+}
+
 impl DueValues {
-    /// Makes the values of these entries due. Returns whether any value is due.
-    pub(super) fn follow(&mut self, entries: &[MovedEntry], area: &LargeArea) -> bool {
-        let keys = entries.iter().map(|moved| moved.key);
+    /// Makes the values of a piece's entries due. Returns whether any value is due.
+    pub(super) fn follow(&mut self, piece: &Piece, area: &LargeArea) -> bool {
+        for key in &piece.removed {
+            self.sent.remove(key);
+        }
+        let keys = piece.entries.iter().map(|moved| moved.key);
         self.due.extend(keys.filter(|key| area.get(key).is_some() || self.sent.contains(key)));
-        self.offset = None;
-        !self.due.is_empty()
+        self.is_any_due()
     }
 
-    /// Writes the next part of a value into `edit`. Returns the offset of the rest, if any.
-    fn next_edit(
-        &self,
-        key: Key,
-        area: &LargeArea,
-        room: usize,
-        edit: &mut LargeEdit,
-    ) -> Option<u64> {
-        let value = area.get(&key);
-        let holder = value.map_or(Address::default(), |value| value.holder);
-        edit.begin(key, LargeQuota::new(holder, u64::MAX, u64::MAX));
-        if self.offset.is_none() {
-            edit.clear(0..u64::MAX).expect("an edit has room for its first step");
-            // An empty value forgets its holder, so the bytes follow in the next edit.
-            return value.map(|_| 0);
-        }
-        let mut room = room;
-        for whole in value?.runs.within(self.offset?..u64::MAX) {
-            let stored = whole.cut(room.min(edit.room()));
-            let mut offset = stored.offset;
-            for part in stored.parts {
-                edit.write(offset, part).expect("the bytes were cut to the room");
-                offset += part.len() as u64;
-            }
-            if stored.len() < whole.len() {
-                return Some(offset);
-            }
-            room -= stored.len();
-        }
-        None
+    fn is_any_due(&self) -> bool {
+        self.begun.is_some() || !self.due.is_empty()
     }
+
+    /// Begins the copy of a value with an edit that clears what the target must replace. An empty
+    /// value forgets its holder, so the bytes follow in the next edit.
+    fn begin(&mut self, key: Key, area: &mut LargeArea, edit: &mut LargeEdit) -> Begun {
+        let is_known = !self.sent.insert(key);
+        let edited = area.take_edited(&key).filter(|_| is_known);
+        let mut ranges = VecDeque::new();
+        begin_edit(key, area, edit);
+        for range in edited.unwrap_or_else(|| core::iter::once(0..u64::MAX).collect()) {
+            edit.clear(range.clone()).expect("an edit has room for all edited ranges");
+            if let Some(value) = area.get(&key) {
+                ranges.extend(value.runs.within(range).map(|run| run.offset..run.end()));
+            }
+        }
+        Begun { key, ranges }
+    }
+}
+
+impl Begun {
+    /// Writes the next bytes into `edit`, up to `room`.
+    fn advance(&mut self, area: &LargeArea, mut room: usize, edit: &mut LargeEdit) {
+        begin_edit(self.key, area, edit);
+        let Some(value) = area.get(&self.key) else { return self.ranges.clear() };
+        while let Some(range) = self.ranges.pop_front() {
+            for whole in value.runs.within(range.clone()) {
+                let stored = whole.cut(room.min(edit.room()));
+                let mut offset = stored.offset;
+                for part in stored.parts {
+                    edit.write(offset, part).expect("the bytes were cut to the room");
+                    offset += part.len() as u64;
+                }
+                if stored.len() < whole.len() {
+                    return self.ranges.push_front(offset..range.end);
+                }
+                room -= stored.len();
+            }
+        }
+    }
+}
+
+fn begin_edit(key: Key, area: &LargeArea, edit: &mut LargeEdit) {
+    let holder = area.get(&key).map_or(Address::default(), |value| value.holder);
+    edit.begin(key, LargeQuota::new(holder, u64::MAX, u64::MAX));
 }
 
 /// The next large values of a slot that moves to another shard.
@@ -159,29 +185,25 @@ impl<'a> LargePiece<'a> {
 impl FlowMachine {
     /// Returns the next due values; see [`crate::flow::machine::Machine::take_out_large`].
     pub(crate) fn export_large(&mut self) -> LargeTakenOut {
-        let Some(Watch { changed, large, is_lost: false, .. }) = &mut self.moving.watch else {
+        let Some(Watch { large, is_lost: false, .. }) = &mut self.moving.watch else {
             return LargeTakenOut::Lost;
         };
         let (mut out, mut edit) = (Vec::new(), LargeEdit::new());
-        while out.len() < PIECE_BYTES
-            && let Some(&key) = large.due.first()
-        {
-            // The entry of a changed value will be sent again, and the value with it.
-            if changed.contains(&key) {
-                large.offset = None;
+        while out.len() < PIECE_BYTES {
+            let begun = if let Some(mut begun) = large.begun.take() {
+                begun.advance(&self.large, PIECE_BYTES - out.len(), &mut edit);
+                begun
+            } else if let Some(key) = large.due.pop_first() {
+                large.begin(key, &mut self.large, &mut edit)
             } else {
-                large.sent.insert(key);
-                large.offset =
-                    large.next_edit(key, &self.large, PIECE_BYTES - out.len(), &mut edit);
-                if !edit.is_empty() {
-                    edit.encode(&mut out);
-                }
+                break;
+            };
+            if !edit.is_empty() {
+                edit.encode(&mut out);
             }
-            if large.offset.is_none() {
-                large.due.pop_first();
-            }
+            large.begun = Some(begun).filter(|begun| !begun.ranges.is_empty());
         }
-        self.moves.publish_large_due(!large.due.is_empty());
+        self.moves.publish_large_due(large.is_any_due());
         if out.is_empty() { LargeTakenOut::Done } else { LargeTakenOut::Edits(out) }
     }
 
