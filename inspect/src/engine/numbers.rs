@@ -2,6 +2,9 @@
 
 use crate::rules::rule::{Encoding, Operator, Reading};
 
+/// Most bytes of a number in digits whose rule gives 0 as its length.
+const OPEN_TEXT_BYTES_MAX: usize = 256;
+
 pub(super) struct Number {
     pub(super) value: u64,
     /// How many bytes the number has. Digits may end before the bytes that the rule allows.
@@ -10,7 +13,11 @@ pub(super) struct Number {
 
 /// Reads a number at the start of the bytes, and masks, multiplies and aligns it.
 pub(super) fn read(reading: &Reading, bytes: &[u8]) -> Option<Number> {
-    let bytes = bytes.get(..reading.bytes.into())?;
+    let length = match (reading.bytes, reading.encoding) {
+        (0, Encoding::Text(_)) => bytes.len().min(OPEN_TEXT_BYTES_MAX),
+        (length, _) => length.into(),
+    };
+    let bytes = bytes.get(..length)?;
     let add = |value: u64, byte: &u8| value << 8 | u64::from(*byte);
     let number = match reading.encoding {
         Encoding::BigEndian => Number { value: bytes.iter().fold(0, add), bytes: bytes.len() },

@@ -109,7 +109,7 @@ pub(super) fn content_bytes(text: &str) -> Parsed<Box<[u8]>> {
 fn hexadecimal<'a>(text: &'a [u8], bytes: &mut Vec<u8>) -> Parsed<&'a [u8]> {
     let wrong = || Problem::syntax("expected pairs of hexadecimal digits between two bars");
     let end = memchr::memchr(b'|', text).ok_or_else(wrong)?;
-    let digits = text[..end].iter().filter(|&&byte| byte != b' ');
+    let digits = text[..end].iter().filter(|byte| !matches!(byte, b' ' | b','));
     let mut digits = digits.map(|&byte| char::from(byte).to_digit(16));
     while let Some(high) = digits.next() {
         let (high, low) = high.zip(digits.next().flatten()).ok_or_else(wrong)?;
