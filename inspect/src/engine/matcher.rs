@@ -13,6 +13,8 @@ use regex_automata::Input;
 
 /// Most steps that one test of a buffer takes. Suricata has the same default.
 const STEPS_MAX: u32 = 3000;
+/// The slow search for the start of an expression's match takes a step for so many bytes.
+const SLOW_STEP_BYTES: usize = 128;
 /// A position far outside of all bytes, to which a few others can be added.
 const FAR: i64 = 1 << 56;
 
@@ -278,7 +280,7 @@ impl<'a> Run<'a> {
             }
             let start = match &step.check {
                 Check::Content(content) => Some(end - content.bytes.len()),
-                Check::Expression(index) => self.expression_start(*index, from, floor),
+                Check::Expression(index) => self.expression_start(*index, from, floor..end),
                 _ => None,
             };
             floor = start.ok_or(Miss::Here)? + 1;
@@ -326,8 +328,11 @@ impl<'a> Run<'a> {
         Some(start + self.searcher.end(self.expressions, index, &input)?)
     }
 
-    fn expression_start(&mut self, index: u32, from: i64, floor: usize) -> Option<usize> {
-        let (input, start) = self.input(from, floor)?;
+    fn expression_start(&mut self, index: u32, from: i64, span: Range<usize>) -> Option<usize> {
+        let (mut input, start) = self.input(from, span.start)?;
+        input.set_end(span.end - start);
+        let steps = input.get_span().len() / SLOW_STEP_BYTES;
+        self.steps_left = self.steps_left.saturating_sub(steps as u32);
         Some(start + self.searcher.start(&self.expressions[index as usize], input)?)
     }
 

@@ -95,6 +95,15 @@ fn limits_are_reported_and_never_hide_a_drop() {
 }
 
 #[test]
+fn second_tries_of_a_long_expression_count_by_their_bytes() {
+    let engine = engine_of(r#"pcre:"/a+b/"; content:"x"; within:1;"#);
+    let payload = [&b"x"[..], &[b'a'; 1400], b"b"].concat();
+    let mut scratch = engine.scratch();
+    Flow::new().inspect(&engine, &mut scratch, &packet(6, ToServer, &payload), None);
+    assert_eq!(scratch.limits_reached().collect::<Vec<_>>(), ["rule_steps"]);
+}
+
+#[test]
 fn each_of_many_requests_in_a_segment_matches() {
     let engine = engine_of(r#"http.uri; content:"/x";"#);
     let requests = b"GET /x HTTP/1.1\r\n\r\n".repeat(40);
