@@ -99,12 +99,8 @@ const SIGNATURES: &[(Application, Proof, Probe)] = &[
     (Application::Sip, Proof::Anywhere, |bytes, _| sip(bytes)),
     (Application::Http, Proof::Anywhere, |bytes, _| begins_any(bytes, &["HTTP/1.", "HTTP/0.9"])),
     (Application::Http, Proof::AtStart, |bytes, _| http::known_method(bytes.trim_ascii_start())),
-    (Application::Http, Proof::Anywhere, |bytes, _| {
-        let is_request = |line: &[u8]| {
-            has(line, " HTTP/1.") || (line.len() == PROBE_BYTES_MAX && has(&line[..40], " /"))
-        };
-        line(bytes, http::any_method(bytes), is_request)
-    }),
+    (Application::Http, Proof::Anywhere, |bytes, _| request(bytes)),
+    (Application::Http, Proof::AtStart, |bytes, _| request(bytes.trim_ascii_start())),
     (Application::Ssh, Proof::AtStart, |bytes, _| begins(bytes, "SSH-")),
     (Application::Smtp, Proof::AtStart, |bytes, _| begins_any(bytes, &["EHLO", "HELO"])),
     (Application::Smtp, Proof::Anywhere, |bytes, _| begins(bytes, "MAIL FROM:")),
@@ -139,6 +135,10 @@ const SIGNATURES: &[(Application, Proof, Probe)] = &[
     (Application::Rdp, Proof::AtStart, |bytes, packet| {
         binary(bytes, &[3], |[_, reserved]| reserved == 0 && has_port(packet, 3389))
     }),
+    // A ClientHello in a record of any version. Servers ignore that (RFC 8446, section 5.1).
+    (Application::Tls, Proof::AtStart, |bytes, _| {
+        binary(bytes, &[22], |[_, _, _, high, _, message]| high <= 0x48 && message == 1)
+    }),
     // A ClientHello in the format of SSL 2.
     (Application::Tls, Proof::AtStart, |bytes, _| {
         binary(bytes, &[0x80, 0x81], |[_, _, rest @ ..]: [u8; 5]| {
@@ -146,6 +146,14 @@ const SIGNATURES: &[(Application, Proof, Probe)] = &[
         })
     }),
 ];
+
+/// Tests for a request line with any method.
+fn request(bytes: &[u8]) -> Answer {
+    let is_request = |line: &[u8]| {
+        has(line, " HTTP/1.") || (line.len() == PROBE_BYTES_MAX && has(&line[..40], " /"))
+    };
+    line(bytes, http::any_method(bytes), is_request)
+}
 
 fn sip(bytes: &[u8]) -> Answer {
     let method_bytes = bytes.iter().take_while(|byte| byte.is_ascii_uppercase()).count();
@@ -240,12 +248,17 @@ pub(super) fn step_lost(cursor: &mut Cursor, input: &Input<'_>) -> Next {
     Next::Wait
 }
 
+/// Returns whether a UDP packet has the port and the look of DNS.
+pub(super) fn is_dns(packet: &Packet<'_>) -> bool {
+    has_port(packet, 53) && dns::is_plausible(packet.payload)
+}
+
 /// Returns the protocol of a UDP packet. Those with weak signatures need their port too.
 pub(super) fn datagram(packet: &Packet<'_>) -> Option<Application> {
     let bytes = packet.payload;
     let on = |port| has_port(packet, port);
     Some(match bytes {
-        _ if on(53) && dns::is_plausible(bytes) => Application::Dns,
+        _ if is_dns(packet) => Application::Dns,
         [1 | 2, ..] if bytes.get(236..240) == Some(&[99, 130, 83, 99]) => Application::Dhcp,
         [first, ..] if on(123) && bytes.len() >= 48 && matches!(first >> 3 & 7, 1..=4) => {
             Application::Ntp

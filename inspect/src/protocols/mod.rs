@@ -133,7 +133,10 @@ impl ProtocolState {
     ) {
         scratch.limits = Limits::default();
         let application = &mut self.shared.application;
-        *application = application.or_else(|| detect::datagram(packet));
+        // A server of DNS ignores junk, and answers the query behind it.
+        if application.is_none() || detect::is_dns(packet) {
+            *application = detect::datagram(packet);
+        }
         if *application == Some(Application::Dns) {
             dns::show(packet.payload, 0, scratch, visit);
         }

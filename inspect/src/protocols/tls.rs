@@ -44,7 +44,8 @@ impl Tls {
         let length = usize::from(u16::from_be_bytes([high, low]));
         let is_held = cursor.held_bytes > 0;
         // Some servers ignore the version of the records of a hello.
-        let is_known = (CHANGE_CIPHER_SPEC..=HEARTBEAT).contains(&kind) && (major == 3 || is_held);
+        let has_version = major == 3 || is_held || kind == HANDSHAKE;
+        let is_known = (CHANGE_CIPHER_SPEC..=HEARTBEAT).contains(&kind) && has_version;
         if !is_known || length > RECORD_BYTES_MAX {
             cursor.at += 1;
             return Next::Switch(Parser::Lost);

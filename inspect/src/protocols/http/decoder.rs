@@ -12,18 +12,22 @@ pub(super) struct Decoder {
     /// The next raw byte in the stream.
     at: u64,
     framing: Framing,
+    /// Both at the start of the body.
+    start: (u64, Framing),
     inflater: Inflater,
     multipart: Option<Multipart>,
 }
 
 impl Decoder {
     pub(super) fn new() -> Self {
-        Self { at: 0, framing: Framing::length(0), inflater: Inflater::new(), multipart: None }
+        let (at, framing) = (0, Framing::length(0));
+        Self { at, framing, start: (at, framing), inflater: Inflater::new(), multipart: None }
     }
 
     /// Begins the body of `head`. Its first raw byte is `at`.
     pub(super) fn begin(&mut self, head: &Head, at: u64) {
-        (self.at, self.framing) = (at, head.framing());
+        self.start = (at, head.framing());
+        (self.at, self.framing) = self.start;
         self.inflater.begin(head.coding());
         self.multipart = head.boundary().map(Multipart::new);
     }
@@ -37,6 +41,12 @@ impl Decoder {
         let bytes = end.saturating_sub(self.at);
         self.at +=
             self.framing.advance(input, self.at, bytes, |raw| self.inflater.push(raw.read()));
+        // The receiver may ignore the coding, so rules see the bytes as they are too.
+        if self.inflater.is_broken() {
+            self.inflater.give_up();
+            (self.at, self.framing) = self.start;
+            self.advance(input, end);
+        }
     }
 
     /// Returns the body so far, and the parser of its parts if it has some.
@@ -46,13 +56,10 @@ impl Decoder {
 
     /// Returns why more raw bytes will add nothing.
     pub(super) fn limit(&self) -> Option<Limit> {
-        if self.inflater.output().len() == BODY_BYTES_MAX {
-            return Some(Limit::HttpBody);
-        }
-        self.inflater.is_broken().then_some(Limit::HttpEncoding)
+        (self.inflater.output().len() == BODY_BYTES_MAX).then_some(Limit::HttpBody)
     }
 
-    /// Returns whether the output still has a compression that is not supported.
+    /// Returns whether the output still has a compression that is broken or not supported.
     pub(super) fn is_undecoded(&self) -> bool {
         self.inflater.is_undecoded()
     }

@@ -77,6 +77,11 @@ impl Inflater {
         self.stage == Stage::Broken
     }
 
+    /// Copies all further bytes behind the output so far.
+    pub(super) fn give_up(&mut self) {
+        (self.coding, self.stage) = (Coding::Unsupported, Stage::Copy);
+    }
+
     pub(super) fn is_undecoded(&self) -> bool {
         self.coding == Coding::Unsupported
     }

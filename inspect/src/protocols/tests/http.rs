@@ -38,6 +38,7 @@ fn encoded(coding: &str, body: &[u8]) -> [Turn; 2] {
 fn requests() -> Vec<Case> {
     let upload = "POST / HTTP/1.1\r\nContent-Type: multipart/form-data; boundary=\"b\"";
     let chunks = "PUT / HTTP/1.1\nContent-Length: 1\nTransfer-Encoding: x, Chunked\n\n";
+    let deflated = "POST / HTTP/1.1\r\nContent-Encoding: deflate";
     let upgrade = "GET /up HTTP/1.1\r\nUpgrade: websocket\r\n\r\n";
     vec![
         case("pipelined", [client([GET, "\r\n", NEXT].concat())], HttpUri, "/|/next"),
@@ -45,6 +46,7 @@ fn requests() -> Vec<Case> {
         case("odd spaces", [client("\r\n get \t/a b \x0bHTTP/1.1 \r\n\r\n")], HttpUri, "/a b"),
         case("many empty lines", [client("\r\n".repeat(255) + NEXT)], HttpUri, "/next"),
         case("unknown method", [client("BREW /tea HTTP/1.1\r\n\r\n")], HttpMethod, "BREW"),
+        case("late method", [client("\r\nBREW /tea HTTP/1.1\r\n\r\n")], HttpUri, "/tea"),
         case("other version", [client("OPTIONS * RTSP/1.0\nCookie: a\n\n")], HttpCookie, "a"),
         case("folded", [client("GET / HTTP/1.1\nCookie : a\n\t b\n\n")], HttpCookie, "a b"),
         case("no colon", [client("GET / HTTP/1.1\nx\0\nA:1\n\n")], HttpHeader, ": x\0\r\nA: 1\r\n"),
@@ -68,6 +70,7 @@ fn requests() -> Vec<Case> {
         case("trailer", [client([chunks, "0\r\nA: b\r\n\r\n", NEXT].concat())], HttpUri, "/|/next"),
         case("files", [client(sized(upload, UPLOAD.as_bytes()))], FileData, "one\r\n--\r|two"),
         case("upload", [client(sized(upload, UPLOAD.as_bytes()))], HttpRequestBody, UPLOAD),
+        case("false coding", [client(sized(deflated, b"word=1"))], HttpRequestBody, "word=1"),
         case("no upgrade", [client(upgrade), server(OK), client(NEXT)], HttpUri, "/up|/next"),
         case("midstream", [client("\0\0"), server(OK), client(NEXT)], HttpUri, "/next"),
         case("confused ends", [client(OK), server(NEXT)], HttpUri, "/next"),
@@ -207,7 +210,7 @@ fn bodies_are_cut_off_and_the_next_message_is_seen() {
         (bomb.1, BODY_BYTES_MAX, "http_body_bytes"),
         (tiny_chunks, 21_837, "http_raw_body_bytes"),
         (encoded("br", b"text")[1].1.clone(), 4, "http_encoding"),
-        (encoded("deflate", b"\0\x01\0\xfe\xffa\x07")[1].1.clone(), 1, "http_encoding"),
+        (encoded("deflate", b"\0\x01\0\xfe\xffa\x07")[1].1.clone(), 1 + 7, "http_encoding"),
     ] {
         for segment_bytes in [1400, usize::MAX] {
             let turns = [client(GET), server(&response), server(OK)];

@@ -141,6 +141,14 @@ fn only_queries_have_questions_for_rules() {
 }
 
 #[test]
+fn another_protocol_does_not_hide_later_queries() {
+    let mut flow = Flow::new(53);
+    datagram(&mut flow, b"INVITE sip:a SIP/2.0\r\n");
+    datagram(&mut flow, &dns_query());
+    assert_eq!(flow.all(Buffer::DnsQuery), "www.Example.org|ftp.Example.org");
+}
+
+#[test]
 fn questions_are_bounded() {
     let query = |count: u8, questions: &[u8]| {
         let message = [&[0, 0, 1, 0, 0, count, 0, 0, 0, 0, 0, 0], questions].concat();
@@ -158,6 +166,15 @@ fn a_name_is_found_in_records_of_any_size() {
     for record_bytes in 1..80 {
         let flow = Flow::of(443, &[client(client_hello("Example.org", record_bytes))]);
         assert_eq!(flow.all(Buffer::TlsSni), "Example.org", "{record_bytes}");
+    }
+}
+
+#[test]
+fn a_name_is_found_in_a_record_of_any_version() {
+    for version in [[3, 9], [0, 0], [4, 1]] {
+        let mut hello = client_hello("a", 999);
+        hello[1..3].copy_from_slice(&version);
+        assert_eq!(Flow::of(443, &[client(hello)]).all(Buffer::TlsSni), "a", "{version:?}");
     }
 }
 
