@@ -23,13 +23,13 @@ impl Searcher {
         Self { slots: (0..expression_count.min(CACHES_MAX)).map(|_| None).collect(), threads: None }
     }
 
-    /// Returns the end of the first match.
+    /// Returns the end of the first match, and how many bytes the search has read at most.
     pub(super) fn end(
         &mut self,
         all: &[Expression],
         index: u32,
         input: &Input<'_>,
-    ) -> Option<usize> {
+    ) -> (Option<usize>, usize) {
         let automaton = &all[index as usize].automaton;
         let slot = self.slots[index as usize % CACHES_MAX].get_or_insert_with(|| {
             Box::new(Slot { expression: index, cache: automaton.create_cache() })
@@ -38,8 +38,17 @@ impl Searcher {
             slot.expression = index;
             slot.cache.reset(automaton);
         }
+        let cache = &mut slot.cache;
+        let (clears, total_bytes) = (cache.clear_count(), cache.search_total_len());
         // The automaton has no byte at which it quits, and never gives up.
-        automaton.try_search_fwd(&mut slot.cache, input).ok()?.map(|found| found.offset())
+        let found = automaton.try_search_fwd(cache, input).ok().flatten();
+        // A cache that is cleared loses its count.
+        let read_bytes = if cache.clear_count() == clears {
+            cache.search_total_len().saturating_sub(total_bytes)
+        } else {
+            input.get_span().len()
+        };
+        (found.map(|found| found.offset()), read_bytes)
     }
 
     /// Returns the start of the first match. That is slow, and only a second try needs it.

@@ -13,6 +13,8 @@ use regex_automata::Input;
 
 /// Most steps that one test of a buffer takes. Suricata has the same default.
 const STEPS_MAX: u32 = 3000;
+/// The search for an expression takes a further step for so many bytes.
+const STEP_BYTES: usize = 1 << 10;
 /// The slow search for the start of an expression's match takes a step for so many bytes.
 const SLOW_STEP_BYTES: usize = 128;
 /// A position far outside of all bytes, to which a few others can be added.
@@ -325,7 +327,9 @@ impl<'a> Run<'a> {
 
     fn expression(&mut self, index: u32, from: i64, floor: usize) -> Option<usize> {
         let (input, start) = self.input(from, floor)?;
-        Some(start + self.searcher.end(self.expressions, index, &input)?)
+        let (end, read_bytes) = self.searcher.end(self.expressions, index, &input);
+        self.steps_left = self.steps_left.saturating_sub((read_bytes / STEP_BYTES) as u32);
+        Some(start + end?)
     }
 
     fn expression_start(&mut self, index: u32, from: i64, span: Range<usize>) -> Option<usize> {

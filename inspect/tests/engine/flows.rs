@@ -96,11 +96,17 @@ fn limits_are_reported_and_never_hide_a_drop() {
 
 #[test]
 fn second_tries_of_a_long_expression_count_by_their_bytes() {
-    let engine = engine_of(r#"pcre:"/a+b/"; content:"x"; within:1;"#);
-    let payload = [&b"x"[..], &[b'a'; 1400], b"b"].concat();
-    let mut scratch = engine.scratch();
-    Flow::new().inspect(&engine, &mut scratch, &packet(6, ToServer, &payload), None);
-    assert_eq!(scratch.limits_reached().collect::<Vec<_>>(), ["rule_steps"]);
+    let payload = [&b"x"[..], &[b'a'; 1400], b"b", &[b'.'; 9000]].concat();
+    for (options, is_limited) in [
+        (r#"pcre:"/a+b/"; content:"x"; within:1;"#, true),
+        (r#"content:"a"; pcre:"/x/R";"#, true),
+        (r#"content:"a"; pcre:"/^x/R";"#, false),
+    ] {
+        let engine = engine_of(options);
+        let mut scratch = engine.scratch();
+        Flow::new().inspect(&engine, &mut scratch, &packet(6, ToServer, &payload), None);
+        assert_eq!(scratch.limits_reached().eq(["rule_steps"]), is_limited, "{options}");
+    }
 }
 
 #[test]
