@@ -53,6 +53,19 @@ fn a_kill_in_the_middle_of_a_nat64_loses_no_state_and_no_packet() {
 }
 
 #[test]
+fn a_signature_is_found_across_a_kill_and_its_second_half_never_leaves() {
+    let words = "--chain firewall,nat,ips --flows 100 --packets 2000 --steer random --json -";
+    let report = report(&demo(words).output().unwrap());
+    let signature = &report["signature"];
+    assert_eq!((&report["mismatches"], &report["state_lost"]), (&0.into(), &0.into()));
+    assert_eq!(report["drops"], serde_json::json!({ "rule-denied": 2 }), "{report:#}");
+    assert_eq!(signature["first_half_at"], report["kills"][0]["name"], "{report:#}");
+    assert!(signature["killed_between"] == true && signature["second_half_left"] == false);
+    let alert: Value = serde_json::from_str(signature["alert"].as_str().unwrap()).unwrap();
+    assert_eq!(alert["alert"]["action"], "blocked");
+}
+
+#[test]
 fn slot_moves_under_load_lose_no_state_and_no_packet() {
     let threads = "random --pipes 2 --store-threads 2";
     for (steer, kill) in [(threads, "--no-kill"), ("owner", "--no-kill"), ("random", "--kill 60")] {

@@ -171,7 +171,16 @@ const LAYERS: &[(&str, Layers)] = &[
             ("messages", &["steering", "system"]),
         ],
     ),
-    ("lab/src", &[("", &[]), ("demo", &[]), ("network", &["demo"]), ("bench", &["demo"])]),
+    (
+        "lab/src",
+        &[
+            ("", &[]),
+            ("demo", &[]),
+            ("inspection", &["demo"]),
+            ("network", &["demo"]),
+            ("bench", &["demo", "inspection"]),
+        ],
+    ),
     (
         "lab/src/demo",
         &[

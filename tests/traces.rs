@@ -5,6 +5,13 @@
 //! These tests compare the runs with each other: the packets that pass and the reasons of drops.
 //! The traces are not part of the project; a test without its trace is skipped.
 
+#[path = "traces/replayed.rs"]
+mod replayed;
+#[path = "traces/signatures.rs"]
+mod signatures;
+#[path = "traces/streams.rs"]
+mod streams;
+
 use nearstate_nf_node::port::capture::CaptureReader;
 use nearstate_test_needs::capture;
 use serde_json::Value;

@@ -1,10 +1,11 @@
 //! `nearstate bench`: measures this machine.
 
-use super::CommandResult;
 use super::signals::clean_up_when_interrupted;
+use super::{CommandResult, to_json};
 use clap::{Args, Subcommand, ValueHint};
-use nearstate_lab::{ReportFormat, Sweep};
-use std::path::PathBuf;
+use nearstate_lab::{InspectionBench, ReportFormat, Sweep};
+use nearstate_store::host::own_files::{self, BY_UMASK};
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 /// The page of a full run without `--html`.
@@ -15,6 +16,38 @@ pub(super) enum BenchCommand {
     /// Measure the cost of packets with state at another node, and predict the speed for any
     /// accuracy of steering
     Locality(LocalityArgs),
+    /// Compare the speed, the memory and the alerts of `ips` with those of Suricata
+    Inspection(InspectionArgs),
+}
+
+/// The options of `nearstate bench inspection`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+The command draws rules from the payload of the capture, and starts its own nodes. It needs no \
+root. It compares with Suricata 7 if that is installed. End other programs first.
+
+  nearstate bench inspection --pcap capture.pcap --out results")]
+pub(super) struct InspectionArgs {
+    /// A capture of ordinary traffic: pcap or pcapng, also .gz
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    pcap: PathBuf,
+    /// Number of generated rules
+    #[arg(long, value_name = "N", default_value_t = 20_000)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    rule_count: u32,
+    /// Megabytes of bulk HTTP, which is inspected without a depth
+    #[arg(long, value_name = "MB", default_value_t = 200)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=2_000))]
+    bulk_mb: u32,
+    /// Do not run Suricata
+    #[arg(long)]
+    no_suricata: bool,
+    /// Keep the rules, the captures and the alerts of both systems in this directory
+    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
+    out: Option<PathBuf>,
+    /// Write all figures as JSON
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    json: Option<PathBuf>,
 }
 
 /// The options of `nearstate bench locality`.
@@ -50,7 +83,34 @@ pub(super) struct LocalityArgs {
 
 /// Runs the command.
 pub(super) fn run(command: &BenchCommand) -> CommandResult {
-    let BenchCommand::Locality(args) = command;
+    match command {
+        BenchCommand::Locality(args) => locality(args),
+        BenchCommand::Inspection(args) => inspection(args),
+    }
+}
+
+fn inspection(args: &InspectionArgs) -> CommandResult {
+    let unwritable = |path: &Path, error| format!("{} cannot be written: {error}", path.display());
+    let scratch = tempfile::tempdir()?;
+    let directory = args.out.as_deref().unwrap_or(scratch.path());
+    std::fs::create_dir_all(directory).map_err(|error| unwritable(directory, error))?;
+    let mut bench = InspectionBench::new(args.pcap.clone(), directory.to_owned());
+    (bench.rule_count, bench.bulk_mb) = (args.rule_count, args.bulk_mb);
+    bench.compares = !args.no_suricata;
+    let temporary = scratch.path().to_owned();
+    clean_up_when_interrupted(move || drop(std::fs::remove_dir_all(&temporary)))?;
+    let figures = bench.run()?;
+    drop(scratch);
+    print!("{figures}");
+    if let Some(path) = &args.json {
+        let json = format!("{:#}\n", to_json(&figures));
+        own_files::write(path, BY_UMASK, json.as_bytes())
+            .map_err(|error| unwritable(path, error))?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn locality(args: &LocalityArgs) -> CommandResult {
     let page = args.html.clone().or_else(|| (!args.quick).then(|| PAGE.into()));
     let files = [
         (ReportFormat::Json, &args.json),

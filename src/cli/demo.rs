@@ -21,7 +21,7 @@ const PACKETS: u32 = 600_000;
 const KILL_PERCENT: u8 = 50;
 
 /// Largest number of nodes.
-const NODES_MAX: i64 = 9;
+pub(super) const NODES_MAX: i64 = 9;
 
 fn flows_help() -> String {
     format!("Number of flows to generate, 1 to {FLOWS_MAX} [default: {FLOWS}]")

@@ -27,7 +27,7 @@ shell at the clients. The lab needs root and changes nothing outside its namespa
 const CHECK_HELP: &str = "\
 Exit with 1 if a case fails, or if no case has run.
 
-A case fails if a download fails or a connection breaks (failure, changes, elasticity), a client \
+A case fails if a download fails or a connection breaks (failure, changes, elasticity, loss), a client \
 fails (judges), a NAT differs from its configuration (filtering), a packet is lost (latency; \
 elasticity, except at the kill), or no packet gets through (throughput, speed). idle and hold have \
 no cases.

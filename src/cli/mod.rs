@@ -15,6 +15,7 @@ mod configuration;
 mod demo;
 mod flow;
 mod hints;
+mod inspect;
 mod key;
 mod lab;
 mod nat;
@@ -146,6 +147,8 @@ enum Command {
     Lab(lab::LabArgs),
     /// Trace one packet through chain and store, step by step; no state changes
     Trace(trace::TraceArgs),
+    /// Run rules in Suricata's syntax over a capture, and print the alerts as EVE JSON
+    Inspect(inspect::InspectArgs),
     /// Simulate clusters under faults, each from one seed, and check every promise
     Sim(sim::SimArgs),
     /// Measure on this machine what packets cost
@@ -223,6 +226,7 @@ pub(crate) fn main() -> ExitCode {
         Command::StartAnew(args) => block_on(start_anew::run(&args)),
         Command::Backup(args) => block_on(backup::run(&args)),
         Command::Trace(args) => block_on(trace::run(&args)),
+        Command::Inspect(args) => inspect::run(args),
         Command::Sim(args) => sim::run(&args),
         Command::Bench(command) => bench::run(&command),
         Command::Completion(args) => reference::print_completion(&args),

@@ -141,6 +141,14 @@ fn speed_compares_each_system_with_nftables_on_the_same_route() {
 
 #[test]
 #[ignore = "long: .ci/long programs"]
+fn inspected_downloads_survive_lost_packets() {
+    let Some(lab) = Lab::up("lab-loss", "") else { return };
+    let found = lab.finds("loss", &["--downloads=2", "--at-once=1", "--size-kb=3000", "--check"]);
+    assert_eq!(found["runs"][1]["chain"], "firewall,nat,ips", "{found}");
+}
+
+#[test]
+#[ignore = "long: .ci/long programs"]
 fn the_load_adds_and_removes_nodes_and_no_packet_is_lost() {
     let Some(lab) = Lab::up("lab-elastic", "") else { return };
     let found = lab.finds("elasticity", &["--check"]);

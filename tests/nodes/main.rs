@@ -9,6 +9,7 @@ mod captures;
 mod commands;
 mod durability;
 mod files;
+mod inspect;
 mod key_change;
 mod life;
 mod locality;

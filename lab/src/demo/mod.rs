@@ -1,13 +1,14 @@
 //! The demo: sends packets through a cluster of real node processes, kills a node, and compares
 //! every packet with a run through a single node.
 
-mod console;
+pub(crate) mod console;
 mod error;
-mod evaluation;
+pub(crate) mod evaluation;
 pub(crate) mod nodes;
 pub(crate) mod packets;
 mod random;
 pub(crate) mod sending;
+mod signature;
 mod watch;
 
 pub use error::DemoError;
@@ -26,7 +27,7 @@ use nearstate_nf_node::port::capture::Restored;
 use nearstate_placement::Side;
 use nearstate_store::Endpoint;
 use nodes::cluster;
-use nodes::run::ClusterRun;
+use nodes::run::{ClusterRun, Staging};
 use packets::frames::Frames;
 use packets::script::{FlowRoles, Ipv6Prefixes, Script};
 use packets::{capture, traffic};
@@ -142,10 +143,14 @@ impl DemoPlan {
 pub fn run_demo(plan: &DemoPlan) -> Result<bool, DemoError> {
     // Errors in the plan are reported before anything starts.
     plan.check()?;
+    let staged = signature::staged(plan);
+    let plan = staged.as_ref().unwrap_or(plan);
     let chain = Chain::new(&plan.chain, SLOTS)?;
     results::check(plan)?;
     let mut console = Console::begin(plan.json == Some(JsonTo::Stdout));
     let (frames, restored) = load_packets(plan, &console)?;
+    let (frames, staging) =
+        if staged.is_some() { signature::around(&frames) } else { (frames, Staging::default()) };
     let script = Script::new(frames, &roles(&plan.chain));
     console.log_event(&format!("{} packets of {} flows", script.len(), script.flow_count()));
     if plan.nodes < NODES_FOR_KILL {
@@ -153,13 +158,15 @@ pub fn run_demo(plan: &DemoPlan) -> Result<bool, DemoError> {
             .log_event(&format!("no node is killed: a kill needs at least {NODES_FOR_KILL} nodes"));
     }
     let capacity = cluster::table_capacity(script.flows().len());
-    let run = cluster::run(plan, &script, &chain, &mut console)?;
+    let run = cluster::run(plan, &script, &chain, staging, &mut console)?;
     console.log_event("the same packets now go through a single node");
     let alone = baseline::run(&script, chain, cluster::steer_seed(plan), capacity)?;
     let mut report = evaluate(plan, &script, &run, &alone, &console);
     report.capture = restored.as_ref().map(CaptureReport::from);
+    report.signature = staged.is_some().then(|| signature::report(&run));
     write_outputs(plan, &script, &run.outcomes, &report)?;
     console.print(&report.table());
+    report.signature.iter().for_each(|signature| console.print(&signature.text()));
     let faults = report.faults();
     match faults.as_slice() {
         [] => console.print(&report.verdict()),
@@ -240,6 +247,7 @@ fn evaluate(
         nodes: run.nodes.clone(),
         kills: run.kills.clone(),
         capture: None,
+        signature: None,
         advice: advice::advise(script, &run.outcomes, alone.commits),
     };
     report.sum_up_nodes();

@@ -34,8 +34,6 @@ const LOCK_FILE: &str = "lock";
 const NAME_BYTES_MAX: usize = 24;
 /// Maximum number of attempts to kill the processes in a namespace.
 const KILL_ROUNDS: usize = 50;
-/// Unit of process times in `/proc`; 100 on all common machines.
-pub(crate) const TICKS_A_SECOND: u64 = 100;
 
 /// An existing lab.
 #[derive(Clone, Debug)]
@@ -304,16 +302,11 @@ impl Lab {
 
     /// Total processor time of all processes on a host.
     pub(crate) fn processor_time(&self, host: Host) -> Result<Duration, LabError> {
-        let mut ticks = 0;
-        for process in self.processes(host)? {
-            let path = format!("/proc/{}/stat", process.pid);
-            let text = std::fs::read_to_string(&path).map_err(LabError::file(path))?;
-            // The 12th and 13th field after the process name. The name may contain any character.
-            let after = text.rsplit(')').next().unwrap_or_default();
-            let times = after.split_whitespace().skip(11).take(2);
-            ticks += times.filter_map(|time| time.parse::<u64>().ok()).sum::<u64>();
-        }
-        Ok(Duration::from_millis(ticks * 1000 / TICKS_A_SECOND))
+        let time = |Process { pid, .. }| {
+            crate::usage::ticked_time(pid as u32)
+                .map_err(LabError::file(format!("/proc/{pid}/stat")))
+        };
+        self.processes(host)?.into_iter().map(time).sum()
     }
 
     /// The processes on a host.

@@ -127,6 +127,15 @@ impl PipeCounts {
     }
 }
 
+impl crate::counters::Counters {
+    /// Returns a counter of the functions, summed over its labels.
+    #[must_use]
+    pub fn function_count(&self, name: &str) -> u64 {
+        let all = self.functions.snapshot().into_iter();
+        all.filter(|(counter, _)| counter.term.name == name).map(|(_, count)| count).sum()
+    }
+}
+
 #[cfg(test)]
 impl CounterName {
     /// Returns a counter of the firewall with this label.

@@ -15,7 +15,7 @@ use thiserror::Error;
 
 /// Help text of every option that takes a chain.
 pub(in crate::cli) const CHAIN_HELP: &str = "Network functions that packets from the inside pass, \
-    in this order, separated by commas: firewall, nat, nat64, load-balancer";
+    in this order, separated by commas: firewall, nat, nat64, load-balancer, ips";
 
 /// The options of `nearstate trace`.
 #[derive(Debug, Args)]

@@ -103,6 +103,43 @@ impl From<&Restored> for CaptureReport {
     }
 }
 
+/// The way of a signature in two segments.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct SignatureReport {
+    /// The node that got the first half.
+    pub(crate) first_half_at: String,
+    pub(crate) first_half_left: bool,
+    /// Whether that node was killed before the second half was sent.
+    pub(crate) killed_between: bool,
+    /// The node that got the second half.
+    pub(crate) second_half_at: String,
+    /// Whether the second half or its repeat has left.
+    pub(crate) second_half_left: bool,
+    /// The line of EVE.
+    pub(crate) alert: Option<String>,
+}
+
+impl SignatureReport {
+    /// The report in words.
+    pub(crate) fn text(&self) -> String {
+        let fate = |has_left| if has_left { "has left" } else { "was dropped" };
+        format!(
+            "a signature was sent in two segments\n  the first {} at {}{}\n  the second, sent twice, {} at \
+             {}\n{}\n",
+            fate(self.first_half_left),
+            self.first_half_at,
+            if self.killed_between { ", which was then killed" } else { "" },
+            fate(self.second_half_left),
+            self.second_half_at,
+            self.alert.as_deref().unwrap_or("no node has written an alert"),
+        )
+    }
+
+    fn is_good(&self) -> bool {
+        self.first_half_left && !self.second_half_left && self.alert.is_some()
+    }
+}
+
 /// Result of a run. The keys are stable.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(crate) struct Report {
@@ -140,6 +177,9 @@ pub(crate) struct Report {
     pub(crate) kills: Vec<KillReport>,
     /// How the packets of a capture were restored.
     pub(crate) capture: Option<CaptureReport>,
+    /// With `ips` and generated traffic: what has become of the split signature.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) signature: Option<SignatureReport>,
     /// If the run has tested little: the most common reason, and what to try.
     pub(crate) advice: Option<String>,
 }
@@ -186,6 +226,10 @@ impl Report {
         }
         if self.state_lost != 0 {
             faults.push(format!("{} flows lost their state", self.state_lost));
+        }
+        if self.signature.as_ref().is_some_and(|signature| !signature.is_good()) {
+            faults
+                .push("the signature was not stopped at its second half with an alert".to_owned());
         }
         faults
     }
@@ -295,6 +339,7 @@ pub(crate) mod tests {
             nodes: Vec::new(),
             kills: Vec::new(),
             capture: None,
+            signature: None,
             advice: None,
         }
     }

@@ -1,10 +1,11 @@
 //! Configures and starts the demo's cluster, and runs the script through it.
 
 use super::control::Control;
-use super::run::{ClusterRun, Run};
+use super::run::{ClusterRun, Run, Staging};
 use super::rundir;
 use crate::demo::console::Console;
 use crate::demo::error::DemoError;
+use crate::demo::evaluation::alerts;
 use crate::demo::packets::script::{DEMO_TENANT, Script};
 use crate::demo::random::Random;
 use crate::demo::sending::steerer::{SlotOf, Steerer};
@@ -112,6 +113,7 @@ pub(crate) fn run(
     plan: &DemoPlan,
     script: &Script,
     chain: &Chain,
+    staging: Staging,
     console: &mut Console,
 ) -> Result<ClusterRun, DemoError> {
     // The directory must outlive the nodes, so it is dropped last.
@@ -119,7 +121,10 @@ pub(crate) fn run(
     let nodes = ClusterPlan::of_demo(plan, table_capacity(script.flows().len()));
     let control = start(&nodes, directory.path())?;
     let run = Run::new(script, steerer(plan, chain), control, console, plan);
-    let ended = run.go(plan);
+    let ended = run.staged(staging).go(plan).and_then(|run| {
+        let alerts = alerts::collect(directory.path()).map_err(DemoError::RunDirectory)?;
+        Ok(ClusterRun { alerts, ..run })
+    });
     if let Some(out) = &plan.out {
         rundir::keep_logs(directory.path(), out).map_err(DemoError::RunDirectory)?;
     }
@@ -196,6 +201,12 @@ fn configuration(settings: &NodeConfig, life: &NodeLife) -> String {
         port: PortConfig::Shm { path: life.directory.join("port"), ring: RING },
         ..settings.clone()
     };
+    if config.chain.function_names().contains(&"ips") {
+        // The orchestrator empties the directory of a dead node, so its alerts lie beside it.
+        let name = format!("{}.{}{}", life.name, life.generation, alerts::FILE_ENDING);
+        config.alerts_file = Some(life.directory.with_file_name(name));
+        config.alerts_file_bytes = Some(0);
+    }
     if let plan::Start::Join(seeds) = &life.start {
         config.start = Start::Join { seeds: seeds.clone() };
     }

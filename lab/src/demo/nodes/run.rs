@@ -10,6 +10,7 @@ use super::node_table::NodeTable;
 use crate::demo::DemoError;
 use crate::demo::DemoPlan;
 use crate::demo::console::Console;
+use crate::demo::evaluation::alerts::NodeAlert;
 use crate::demo::evaluation::report::{KillReport, NodeReport};
 use crate::demo::packets::script::Script;
 use crate::demo::sending::driver::Driver;
@@ -17,7 +18,8 @@ use crate::demo::sending::measure::Meter;
 use crate::demo::sending::outcome::Outcomes;
 use crate::demo::sending::ports::Ports;
 use crate::demo::sending::replay::Replay;
-use crate::demo::sending::steerer::Steerer;
+use crate::demo::sending::steerer::{NodeIndex, Steerer};
+use crate::usage::{private_bytes, processor_time};
 use nearstate_nf_node::config::remote::RemoteTransport;
 use nearstate_orchestrator::event::Event;
 use nearstate_orchestrator::inventory::ReadyNode;
@@ -59,6 +61,40 @@ pub(crate) struct ClusterRun {
     pub(crate) unexpected: u64,
     /// Slots that moved while packets flowed.
     pub(crate) slots_moved: u64,
+    /// The node that has answered each packet, as an index into `nodes`.
+    pub(crate) answerers: Vec<Option<NodeIndex>>,
+    /// The alerts of all nodes.
+    pub(crate) alerts: Vec<NodeAlert>,
+    pub(crate) usage: Usage,
+}
+
+/// What the nodes of a run without a kill have used together.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Usage {
+    /// Processor time from the first packet to the last answer.
+    pub(crate) processor_time: Duration,
+    /// Memory before the first packet.
+    pub(crate) private_bytes: u64,
+}
+
+/// When packets go in, and which node is killed.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Staging {
+    /// So many packets at the end wait until the killed node is dead.
+    pub(crate) after_kill: usize,
+    /// The node that has answered this packet is killed, instead of the busiest one.
+    pub(crate) witness: Option<u32>,
+    /// See [`Replay::send_ahead`].
+    pub(crate) ahead: usize,
+}
+
+impl Staging {
+    /// Keeps half of the packets behind the kill for the survivors. A short script would otherwise
+    /// end before the signal arrives.
+    pub(crate) fn with_packets_after_kill(packets: usize, kill_percent: Option<u8>) -> Self {
+        let before = (packets * usize::from(kill_percent.unwrap_or(100))).div_ceil(100);
+        Self { after_kill: (packets - before).div_ceil(2), ..Self::default() }
+    }
 }
 
 /// Progress of the run.
@@ -74,6 +110,10 @@ struct Progress {
     moves_left: u32,
     began: Option<Time>,
     owned: Vec<(String, usize)>,
+    /// Packets that wait for the death of a node.
+    awaiting_death: usize,
+    pids: Vec<u32>,
+    usage: Usage,
 }
 
 /// Returns how to wait for the cluster. Without its connections, the first reads would use TCP.
@@ -93,6 +133,7 @@ pub(crate) struct Run<'a> {
     console: &'a mut Console,
     progress: Progress,
     packets: usize,
+    staging: Staging,
 }
 
 impl<'a> Run<'a> {
@@ -113,7 +154,14 @@ impl<'a> Run<'a> {
             console,
             progress: Progress::default(),
             packets: script.len(),
+            staging: Staging::default(),
         }
+    }
+
+    /// Changes when packets go in, and which node is killed.
+    pub(crate) fn staged(mut self, staging: Staging) -> Self {
+        self.driver.replay.send_ahead(staging.ahead);
+        Self { staging, ..self }
     }
 
     /// Waits for the nodes, and sends all packets. Meanwhile it moves slots and kills a node, as
@@ -134,12 +182,14 @@ impl<'a> Run<'a> {
         self.console
             .log_event(&format!("every shard has an owner; {} packets go in", self.packets));
         self.console.begin_bar(self.packets as u64);
+        self.progress.awaiting_death = plan.kill_percent.map_or(0, |_| self.staging.after_kill);
+        self.hold_back();
         if let Some(slots) = plan.moves {
             self.progress.moves = slots;
             self.handle_moves_left(slots);
             self.control.order(Order::Move(slots));
         }
-        let moved = self.move_packets(plan.kill_percent);
+        let moved = self.measured(|run| run.move_packets(plan.kill_percent));
         self.console.end_bar();
         moved?;
         self.console.log_event("every packet has left or was dropped");
@@ -164,6 +214,17 @@ impl<'a> Run<'a> {
         Ok(self.finish(slots_moved))
     }
 
+    /// Does the work, and notes what the nodes have used for it.
+    fn measured<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
+        let pids = self.progress.pids.clone();
+        let time = || pids.iter().copied().map(processor_time).sum::<Duration>();
+        let (private_bytes, before) = (pids.iter().copied().map(private_bytes).sum(), time());
+        let result = work(self);
+        self.progress.usage =
+            Usage { processor_time: time().saturating_sub(before), private_bytes };
+        result
+    }
+
     fn finish(self, slots_moved: u64) -> ClusterRun {
         let Driver { replay, meter, .. } = self.driver;
         let nodes = self.node_table.node_reports(|node| replay.answered(node));
@@ -173,6 +234,9 @@ impl<'a> Run<'a> {
             retransmitted: replay.retransmitted(),
             unexpected: replay.unexpected(),
             slots_moved,
+            answerers: (0..self.packets as u32).map(|tag| replay.answerer(tag)).collect(),
+            alerts: Vec::new(),
+            usage: self.progress.usage,
             outcomes: replay.into_outcomes(),
             meter,
         }
@@ -209,7 +273,7 @@ impl<'a> Run<'a> {
             let done = self.driver.replay.done();
             if let Some(percent) = kill_percent
                 && !self.progress.kill_ordered
-                && done * 100 >= self.packets * usize::from(percent)
+                && self.is_kill_due(percent)
             {
                 self.kill();
             }
@@ -230,22 +294,36 @@ impl<'a> Run<'a> {
     /// Spreads the packets over the moves, so that packets flow during every move.
     fn handle_moves_left(&mut self, left: u32) {
         self.progress.moves_left = left;
-        let [left, all] = [left, self.progress.moves + SLOTS_AT_ONCE].map(|slots| slots as usize);
-        self.driver.replay.hold_back(self.packets * left / all);
+        self.hold_back();
+    }
+
+    fn hold_back(&mut self) {
+        let Progress { moves, moves_left, awaiting_death, .. } = self.progress;
+        let [left, all] = [moves_left, moves + SLOTS_AT_ONCE].map(|slots| slots as usize);
+        self.driver.replay.hold_back(awaiting_death.max(self.packets * left / all));
+    }
+
+    fn is_kill_due(&self, percent: u8) -> bool {
+        let replay = &self.driver.replay;
+        let share = (self.packets * usize::from(percent)).div_ceil(100);
+        replay.done() >= share.min(self.packets - self.progress.awaiting_death)
+            && self.staging.witness.is_none_or(|tag| replay.answerer(tag).is_some())
     }
 
     fn kill(&mut self) {
         self.progress.kill_ordered = true;
         let replay = &self.driver.replay;
-        let Some(victim) = self.node_table.busiest(|node| replay.answered(node)) else { return };
+        let witness = self.staging.witness.and_then(|tag| replay.answerer(tag));
+        let busiest = || self.node_table.busiest(|node| replay.answered(node));
+        let Some(victim) = witness.or_else(busiest) else { return };
+        let why = witness.map_or("the busiest node", |_| "which saw half of a signature");
         let done = replay.done() as u64;
         let began = self.progress.began.unwrap_or_default();
         let at_ms = crate::demo::sending::measure::round3(boot_now().since_ns(began) as f64 / 1e6);
         self.node_table.handle_kill(victim, done, at_ms);
         self.control.order(Order::Kill(self.node_table.id(victim)));
         let name = self.node_table.name(victim);
-        self.console
-            .log_event(&format!("{done} packets are done: killing {name}, the busiest node"));
+        self.console.log_event(&format!("{done} packets are done: killing {name}, {why}"));
     }
 
     fn on_notification(&mut self, notification: Notification) -> Result<(), DemoError> {
@@ -272,11 +350,14 @@ impl<'a> Run<'a> {
     fn on_event(&mut self, event: Event) -> Result<(), DemoError> {
         self.console.log_event(&event.to_string());
         match event {
+            Event::Launched { pid, .. } => self.progress.pids.push(pid),
             Event::Ready { name, node, .. } => self.on_ready(&name, &node)?,
             Event::Died { name, node: Some(id), .. } => {
                 let Some(node) = self.node_table.handle_died(id) else { return Ok(()) };
                 let inside = self.driver.handle_node_death(node, boot_now());
                 self.node_table.record_lost_packets(node, inside);
+                self.progress.awaiting_death = 0;
+                self.hold_back();
                 self.console.log_event(&format!(
                     "{inside} packets were inside {name} and are sent again to other nodes"
                 ));

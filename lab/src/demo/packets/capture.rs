@@ -26,9 +26,7 @@ pub(crate) fn load(path: &Path, console: &Console) -> Result<(Frames, Restored),
             Err(error @ CaptureError::CutOff { .. }) => console.log_event(&format!("{error}")),
             Err(error) => return Err(error.into()),
         }
-        if frames.len() > PACKETS_MAX || frames.bytes() > BYTES_MAX {
-            return Err(DemoError::CaptureTooLarge { most: PACKETS_MAX, bytes_max: BYTES_MAX });
-        }
+        check_size(&frames)?;
     }
     if frames.len() == 0 {
         return Err(DemoError::NoPackets(path.to_owned()));
@@ -36,6 +34,14 @@ pub(crate) fn load(path: &Path, console: &Console) -> Result<(Frames, Restored),
     let restored = reader.restored().clone();
     restored.sentences().iter().for_each(|done| console.log_event(&format!("capture: {done}")));
     Ok((frames, restored))
+}
+
+/// Refuses more packets than a run keeps in memory.
+pub(crate) fn check_size(frames: &Frames) -> Result<(), DemoError> {
+    if frames.len() > PACKETS_MAX || frames.bytes() > BYTES_MAX {
+        return Err(DemoError::CaptureTooLarge { most: PACKETS_MAX, bytes_max: BYTES_MAX });
+    }
+    Ok(())
 }
 
 #[cfg(test)]

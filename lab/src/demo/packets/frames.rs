@@ -25,6 +25,11 @@ impl Frames {
         self.records.push(Record { place: start..self.bytes.len(), wire_length, at_us });
     }
 
+    /// Appends a frame that lacks no byte.
+    pub(crate) fn push_whole(&mut self, frame: &[u8], at_us: u64) {
+        self.push(frame, frame.len() as u32, at_us);
+    }
+
     /// Number of frames.
     pub(crate) fn len(&self) -> usize {
         self.records.len()

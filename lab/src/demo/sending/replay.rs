@@ -12,8 +12,8 @@
 //! their order, so they are sent one at a time.
 //!
 //! **Invariant:** Each sequence has at most one packet under way (waiting, deferred or inside a
-//! node), not counting later fragments that delay nothing. Test:
-//! `a_flow_waits_for_the_flow_that_opens_its_mapping`.
+//! node), not counting later fragments that delay nothing and those of [`Replay::send_ahead`].
+//! Test: `a_flow_waits_for_the_flow_that_opens_its_mapping`.
 
 use super::outcome::Outcomes;
 use super::steerer::{NodeIndex, Steerer};
@@ -68,8 +68,12 @@ pub(crate) enum AnswerResult {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Waiting,
-    Inside { node: NodeIndex, since: Time },
-    Done,
+    Inside {
+        node: NodeIndex,
+        since: Time,
+    },
+    /// The node has answered. A refused packet has none.
+    Done(Option<NodeIndex>),
 }
 
 #[derive(Clone, Debug, Default)]
@@ -94,6 +98,8 @@ pub(crate) struct Replay<'a> {
     script: &'a Script,
     steerer: Steerer,
     window: usize,
+    /// Packets of a sequence that may follow one without an outcome.
+    ahead: usize,
     ready: BinaryHeap<Reverse<u32>>,
     /// Number of packets at the end of the script that may not go in yet.
     held_back: usize,
@@ -124,7 +130,7 @@ impl<'a> Replay<'a> {
         for (number, state) in (0u32..).zip(&mut states) {
             if let Step::Refuse(reason) = script.step(number) {
                 outcomes.dropped(number, reason);
-                *state = State::Done;
+                *state = State::Done(None);
             }
         }
         let sequences = script.sequences().len();
@@ -132,6 +138,7 @@ impl<'a> Replay<'a> {
             script,
             steerer,
             window,
+            ahead: 0,
             ready: BinaryHeap::new(),
             held_back: 0,
             states,
@@ -151,12 +158,19 @@ impl<'a> Replay<'a> {
         replay
     }
 
+    /// Lets so many packets of a sequence follow one that has no outcome yet, as a window of TCP
+    /// does. They keep their order only at one node, and replies need a chain without a NAT.
+    pub(crate) fn send_ahead(&mut self, packets: usize) {
+        self.ahead = packets;
+        (0..self.sequences.len()).for_each(|sequence| self.start_packets(sequence));
+    }
+
     /// Starts as many packets of a sequence as may be under way.
     fn start_packets(&mut self, sequence: usize) {
         loop {
             let state = &self.sequences[sequence];
             let Some(next) = self.script.sequences().packet(sequence, state.begun) else { return };
-            if state.under_way.iter().any(|&tag| self.is_waited_for(tag)) {
+            if state.under_way.iter().filter(|tag| self.is_waited_for(**tag)).count() > self.ahead {
                 return;
             }
             let state = &mut self.sequences[sequence];
@@ -272,7 +286,7 @@ impl<'a> Replay<'a> {
             }
         };
         let since = self.resent.remove(&tag).unwrap_or(since);
-        self.states[tag as usize] = State::Done;
+        self.states[tag as usize] = State::Done(Some(node));
         let state = &mut self.nodes[node];
         state.inside -= 1;
         state.full = false;
@@ -388,6 +402,11 @@ impl<'a> Replay<'a> {
     /// Number of packets that a node has answered.
     pub(crate) fn answered(&self, node: NodeIndex) -> u64 {
         self.nodes.get(node).map_or(0, |state| state.answered)
+    }
+
+    /// The node that has answered a packet, if one has.
+    pub(crate) fn answerer(&self, tag: u32) -> Option<NodeIndex> {
+        if let State::Done(node) = self.states[tag as usize] { node } else { None }
     }
 
     /// The nodes that take packets.

@@ -10,6 +10,7 @@ mod hold;
 mod idle;
 mod judges;
 mod latency;
+mod loss;
 mod speed;
 mod throughput;
 
@@ -46,6 +47,8 @@ pub enum Experiment {
     Hold,
     /// Compare throughput and processor time of one node and of a cluster with those of nftables
     Speed,
+    /// Download files over a link that loses 1 % of the packets, with and without `ips`
+    Loss,
 }
 
 /// Options of an experiment.
@@ -71,6 +74,7 @@ impl Experiment {
             Self::Idle => idle::run(lab, options),
             Self::Judges => judges::run(lab, options),
             Self::Latency => latency::run(lab, options),
+            Self::Loss => loss::run(lab, options),
             Self::Speed => speed::run(lab, options),
             Self::Throughput => throughput::run(lab, options),
         }

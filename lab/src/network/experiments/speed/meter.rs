@@ -4,7 +4,7 @@
 //! nothing about a gateway.
 
 use crate::network::error::LabError;
-use crate::network::namespaces::TICKS_A_SECOND;
+use crate::usage::TICKS_A_SECOND;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 

@@ -1,0 +1,117 @@
+//! The shipped pipe on a local table, in this process. Its caller owns the clock.
+
+use nearstate_nf_node::chain::Chain;
+use nearstate_nf_node::frame::{BURST_MAX, Burst, Frame};
+use nearstate_nf_node::pipe::{Output, PARKED_MAX, Pipe, PipeSettings, SteeredChain};
+use nearstate_nf_node::state::baseline::{Baseline, BaselineConfig, BaselineError};
+use nearstate_nf_node::{Counters, DropReason};
+use nearstate_placement::Side;
+use nearstate_store::Time;
+use std::sync::Arc;
+
+/// Entries of the table. Further flows pass unseen, and are counted.
+const ENTRIES_MAX: u32 = 1 << 20;
+const CACHED_FLOWS: usize = 1 << 16;
+const SEED: u32 = 1;
+/// The table gets time for its upkeep so often.
+const STEP_MS: u64 = 1_000;
+/// A longer pause counts as this one, after which every entry has expired.
+const PAUSE_MAX_MS: u64 = 3 * 3_600_000;
+
+/// One node without a store.
+pub(crate) struct LocalNode {
+    pipe: Pipe<Baseline, SteeredChain>,
+    burst: Burst,
+    ends: Ends,
+    pub(crate) counters: Arc<Counters>,
+}
+
+/// Takes the frames back from the pipe.
+struct Ends {
+    now: Time,
+    free: Vec<Frame>,
+}
+
+impl Output for Ends {
+    fn clock(&mut self) -> Time {
+        self.now
+    }
+
+    fn leave(&mut self, frame: Frame, _: Time) -> Result<(), (Frame, DropReason)> {
+        self.free.push(frame);
+        Ok(())
+    }
+
+    fn dropped(&mut self, frame: Frame, _: DropReason) {
+        self.free.push(frame);
+    }
+}
+
+impl LocalNode {
+    pub(crate) fn new(chain: Chain) -> Result<Self, BaselineError> {
+        let access = Baseline::new(BaselineConfig {
+            capacity: ENTRIES_MAX,
+            slots: chain.slots(),
+            pools: chain.pools().to_vec(),
+            hash_key: SEED.into(),
+            pending_max: PARKED_MAX,
+        })?;
+        let (parked_max, shortcuts) = (PARKED_MAX, CACHED_FLOWS);
+        let settings = PipeSettings { client: 1, parked_max, seed: SEED.into(), shortcuts };
+        let pipe = Pipe::new(SteeredChain::new(Arc::new(chain), SEED), access, settings);
+        let ends = Ends { now: Time(0).plus_ms(STEP_MS), free: Vec::new() };
+        Ok(Self { counters: pipe.counters(), pipe, burst: Burst::new(), ends })
+    }
+
+    /// Adds a frame to the next burst, and sends a full one.
+    #[inline]
+    pub(crate) fn push(&mut self, side: Side, bytes: &[u8]) {
+        let mut frame = self.ends.free.pop().unwrap_or_default();
+        if frame.copy_from(bytes).is_err() {
+            self.ends.free.push(frame);
+            return self.counters.add_drop(DropReason::FrameTooLong);
+        }
+        frame.side = side;
+        self.burst.push(frame);
+        if self.burst.len() == BURST_MAX {
+            self.flush();
+        }
+    }
+
+    /// Sends the burst, and lets the pipe do all that needs no time.
+    pub(crate) fn flush(&mut self) {
+        self.pipe.on_burst(self.ends.now, &mut self.burst, &mut self.ends);
+        self.work();
+    }
+
+    fn work(&mut self) {
+        let now = self.ends.now;
+        if self.pipe.next_deadline().is_some_and(|at| at <= now) {
+            self.pipe.on_deadline(now, &mut self.ends);
+        }
+        while self.pipe.on_completions(now, &mut self.ends) > 0 {}
+    }
+
+    /// Lets time pass, so that entries expire and waiting fragments give up.
+    pub(crate) fn pass_ns(&mut self, span_ns: u64) {
+        let end = self.ends.now.plus_ns(span_ns.min(PAUSE_MAX_MS * 1_000_000));
+        while self.ends.now < end {
+            let due = self.pipe.next_deadline().filter(|at| *at > self.ends.now);
+            self.ends.now = end.min(self.ends.now.plus_ms(STEP_MS)).min(due.unwrap_or(end));
+            self.work();
+        }
+    }
+
+    /// Lets time pass until no packet waits.
+    pub(crate) fn finish(&mut self) {
+        self.flush();
+        while self.pipe.parked() > 0 {
+            self.pass_ns(STEP_MS * 1_000_000);
+        }
+    }
+
+    /// Returns the frame that has left last, or was dropped last.
+    pub(crate) fn last_frame(&self) -> &[u8] {
+        self.ends.free.last().map_or(&[], Frame::as_slice)
+    }
+}

@@ -1,0 +1,199 @@
+//! `nearstate inspect`: runs rules over a capture, in the pipe of one node or on a cluster.
+//!
+//! The lines of EVE go to the caller's sink, and all else to standard error. [`inspect`] needs
+//! nothing of the demo, so the container image has it.
+
+pub(crate) mod local_node;
+pub(crate) mod mending;
+mod on_cluster;
+pub(crate) mod settings;
+
+pub use mending::Mender;
+pub use on_cluster::{InspectCluster, inspect_on_cluster};
+pub use settings::{InspectSettings, Midstream};
+
+use crate::demo::DemoError;
+use local_node::LocalNode;
+use nearstate_nf_node::chain::Chain;
+use nearstate_nf_node::frame::FRAME_BYTES;
+use nearstate_nf_node::port::capture::{CaptureError, CaptureReader, CapturedPacket, Restoring};
+use nearstate_nf_node::service::signatures_of;
+use nearstate_nf_node::state::baseline::BaselineError;
+use nearstate_nf_node::{Counters, DropReason};
+use nearstate_placement::Side;
+use nearstate_text::counted;
+use std::collections::BTreeSet;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
+use thiserror::Error;
+
+/// Counters of the functions that mean that bytes were not inspected, with their words.
+const BLIND_SPOTS: [(&str, &str); 3] = [
+    ("gaps", "holes in streams, whose bytes the capture lacks"),
+    ("passed-unseen", "flows or datagrams that a bound of memory has left unseen"),
+    ("limits-reached", "packets that reached a limit of the inspection"),
+];
+
+/// Why an inspection has failed.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum InspectError {
+    /// The rules or the variables cannot be used.
+    #[error("{0}")]
+    Rules(String),
+    /// The nodes of a cluster cannot read a rule file for themselves.
+    #[error("--nodes needs rules in a regular file, which {} is not: save them first", .0.display())]
+    NoFile(PathBuf),
+    /// The capture cannot be read.
+    #[error(transparent)]
+    Capture(#[from] CaptureError),
+    /// There is no memory for the table of flows.
+    #[error(transparent)]
+    Table(#[from] BaselineError),
+    /// The cluster has failed.
+    #[error(transparent)]
+    Cluster(#[from] DemoError),
+    /// The sink takes no line.
+    #[error("the alerts cannot be written: {0}")]
+    Output(io::Error),
+}
+
+/// An alert with its line of EVE.
+pub(crate) struct Line {
+    pub(crate) id: u64,
+    pub(crate) text: String,
+}
+
+/// Inspects a capture at one node, and writes each alert as soon as it is raised.
+///
+/// # Errors
+/// If the rules or the capture cannot be used, or the sink fails.
+pub fn inspect(
+    settings: &InspectSettings,
+    capture: &Path,
+    sink: &mut dyn Write,
+) -> Result<(), InspectError> {
+    let mut source = Source::open(capture, FRAME_BYTES, settings.verifies_checksums)?;
+    let mut replay = LocalReplay::new(load_rules(settings)?)?;
+    let mut write = |lines: Vec<Line>, mender: &Mender| {
+        let mut texts = lines.into_iter().map(|line| mender.with_originals(line.text));
+        texts.try_for_each(|text| writeln!(sink, "{text}")).map_err(InspectError::Output)
+    };
+    while let Some((side, packet)) = source.next()? {
+        write(replay.send(side, &packet.bytes, packet.time_ns), &source.mender)?;
+    }
+    write(replay.finish(), &source.mender)?;
+    sink.flush().map_err(InspectError::Output)?;
+    source.tell();
+    tell_blind_spots(&replay.node.counters);
+    tell_totals(source.reader.packets(), replay.ids.len());
+    Ok(())
+}
+
+/// Builds the chain, and tells which rules it skips.
+fn load_rules(settings: &InspectSettings) -> Result<Chain, InspectError> {
+    let (config, chain) = settings::built(settings.chain())?;
+    if let Some(rules) = signatures_of(&config) {
+        rules.first_skipped.iter().for_each(|rule| eprintln!("{rule}"));
+        if let more @ 1.. = rules.skipped - rules.first_skipped.len() as u64 {
+            eprintln!("ips skips {more} more");
+        }
+        eprintln!("{rules}");
+    }
+    Ok(chain)
+}
+
+fn tell_blind_spots(counters: &Counters) {
+    tell_drops(counters.snapshot().drop_reasons());
+    for (name, words) in BLIND_SPOTS {
+        if let count @ 1.. = counters.function_count(name) {
+            eprintln!("{words}: {count}");
+        }
+    }
+}
+
+fn tell_drops(drops: impl Iterator<Item = (DropReason, u64)>) {
+    for (reason, count) in drops.filter(|(_, count)| *count > 0) {
+        let packets = counted(count as usize, "packet");
+        eprintln!("not inspected, {}: {packets} ({})", reason.name(), reason.meaning());
+    }
+}
+
+fn tell_totals(packets: u64, alerts: usize) {
+    eprintln!("{}, {}", counted(packets as usize, "packet"), counted(alerts, "alert"));
+}
+
+/// The mended packets of a capture.
+pub(crate) struct Source {
+    reader: CaptureReader,
+    mender: Mender,
+}
+
+impl Source {
+    pub(crate) fn open(
+        path: &Path,
+        frame_bytes_max: usize,
+        verifies: bool,
+    ) -> Result<Self, CaptureError> {
+        let restoring = Restoring { frame_bytes_max, fills_payload: true };
+        let reader = CaptureReader::open(path)?.restoring(restoring);
+        Ok(Self { reader, mender: Mender::new(verifies) })
+    }
+
+    /// Returns the next packet. A capture that ends in the middle of a record is read up to there.
+    pub(crate) fn next(&mut self) -> Result<Option<(Side, CapturedPacket)>, CaptureError> {
+        match self.reader.next().transpose() {
+            Ok(packet) => Ok(packet.map(|mut it| (self.mender.mend(&mut it.bytes), it))),
+            Err(error @ CaptureError::CutOff { .. }) => {
+                eprintln!("{error}");
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    fn tell(&self) {
+        let all = [self.reader.restored().sentences(), self.mender.sentences()].concat();
+        all.iter().for_each(|sentence| eprintln!("capture: {sentence}"));
+    }
+}
+
+/// Sends packets through one node, at the times of their capture.
+pub(crate) struct LocalReplay {
+    pub(crate) node: LocalNode,
+    /// The latest time of the capture so far.
+    time_ns: Option<u64>,
+    /// The time of the last packet, which may be earlier.
+    packet_ns: u64,
+    ids: BTreeSet<u64>,
+}
+
+impl LocalReplay {
+    pub(crate) fn new(chain: Chain) -> Result<Self, BaselineError> {
+        Ok(Self { node: LocalNode::new(chain)?, time_ns: None, packet_ns: 0, ids: BTreeSet::new() })
+    }
+
+    /// Sends a packet, and returns the new alerts.
+    pub(crate) fn send(&mut self, side: Side, frame: &[u8], time_ns: u64) -> Vec<Line> {
+        let latest = self.time_ns.get_or_insert(time_ns);
+        self.node.pass_ns(time_ns.saturating_sub(*latest));
+        (*latest, self.packet_ns) = (time_ns.max(*latest), time_ns);
+        self.node.push(side, frame);
+        self.node.flush();
+        self.take_lines()
+    }
+
+    /// Ends the replay, and returns the last alerts.
+    pub(crate) fn finish(&mut self) -> Vec<Line> {
+        self.node.finish();
+        self.take_lines()
+    }
+
+    fn take_lines(&mut self) -> Vec<Line> {
+        let at = UNIX_EPOCH + Duration::from_nanos(self.packet_ns);
+        let alerts = self.node.counters.take_alerts().into_iter();
+        let new = alerts.filter(|alert| self.ids.insert(alert.id));
+        new.map(|alert| Line { id: alert.id, text: alert.to_eve(at, None) }).collect()
+    }
+}

@@ -1,0 +1,86 @@
+//! Turns the options of an inspection into a chain.
+
+use super::InspectError;
+use super::mending::with_stand_ins;
+use crate::demo::SLOTS;
+use nearstate_nf_node::chain::Chain;
+use nearstate_nf_node::config::chain::{ChainConfig, ChainConfigError};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use toml::Table;
+
+/// The largest bound of stored bytes. One host may have all flows of a capture.
+const STORED_BYTES_MAX: i64 = 1 << 30;
+
+/// What happens to a TCP connection whose start the capture lacks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+#[non_exhaustive]
+pub enum Midstream {
+    /// Rules see it from its first data on
+    #[default]
+    Inspect,
+    /// Rules do not see it
+    Pass,
+}
+
+/// The rules of an inspection, and how they apply.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct InspectSettings {
+    /// The rule files.
+    pub rules: Vec<PathBuf>,
+    /// The values of variables, by their names without `$`.
+    pub variables: BTreeMap<String, String>,
+    /// What happens to a connection without a start.
+    pub midstream: Midstream,
+    /// Inspected bytes of each direction; 0 for all. `None` is the default of a node.
+    pub depth_bytes: Option<u32>,
+    /// Whether the inspection goes on after the handshake of TLS or SSH.
+    pub inspects_encrypted: bool,
+    /// Whether packets with a wrong checksum are left out.
+    pub verifies_checksums: bool,
+}
+
+impl InspectSettings {
+    /// Returns a chain that only watches. Its files are not read yet.
+    pub(crate) fn chain(&self) -> ChainConfig {
+        self.chain_of(&["ips"], "alert-only")
+    }
+
+    /// Returns a chain of these functions, whose `ips` has this mode.
+    pub(crate) fn chain_of(&self, functions: &[&str], mode: &str) -> ChainConfig {
+        let files: Vec<_> = self.rules.iter().map(|it| it.to_string_lossy().into_owned()).collect();
+        let variable =
+            |(name, value): (&String, &String)| (name.clone(), with_stand_ins(value).into());
+        let variables: Table = self.variables.iter().map(variable).collect();
+        let encrypted = if self.inspects_encrypted { "inspect" } else { "skip" };
+        let mut ips = toml::toml! {
+            rules_file = files
+            variables = variables
+            mode = mode
+            encrypted = encrypted
+        };
+        ips.extend(self.depth_bytes.map(|bytes| ("depth_bytes".to_owned(), bytes.into())));
+        let midstream = if self.midstream == Midstream::Pass { "pass" } else { "inspect" };
+        let reassembly = toml::toml! {
+            midstream = midstream
+            subscriber_bytes = STORED_BYTES_MAX
+            shard_bytes = STORED_BYTES_MAX
+        };
+        let names = [functions, &["reassembly"]].concat();
+        let chain = ChainConfig::named(&names).expect("the functions are shipped");
+        crate::with_tables(&chain, [("ips", ips), ("reassembly", reassembly)])
+    }
+}
+
+/// Reads the files of a chain, and builds it. Paths count from the working directory.
+pub(crate) fn built(mut config: ChainConfig) -> Result<(ChainConfig, Chain), InspectError> {
+    let chain = config.read_files(Path::new("")).and_then(|()| Chain::new(&config, SLOTS));
+    let chain = chain.map_err(|error| {
+        InspectError::Rules(match error {
+            ChainConfigError::Function { message, .. } => message,
+            other => other.to_string(),
+        })
+    })?;
+    Ok((config, chain))
+}
