@@ -303,8 +303,8 @@ impl Lab {
     /// Total processor time of all processes on a host.
     pub(crate) fn processor_time(&self, host: Host) -> Result<Duration, LabError> {
         let time = |Process { pid, .. }| {
-            crate::usage::ticked_time(pid as u32)
-                .map_err(LabError::file(format!("/proc/{pid}/stat")))
+            let pid = pid.as_raw_nonzero().get().cast_unsigned();
+            crate::usage::ticked_time(pid).map_err(LabError::file(format!("/proc/{pid}/stat")))
         };
         self.processes(host)?.into_iter().map(time).sum()
     }
