@@ -15,6 +15,7 @@ use crate::tail::TailSize;
 use crate::verdict::DropReason;
 use core::cell::RefCell;
 use nearstate_placement::Side;
+use nearstate_store::large::{LargeAnswer, LargeEdit, LargeRequest};
 use nearstate_store::{Entry, Key, KeyHash, SlotId, Spot, TableScan, Tally, Time, Transaction};
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -48,6 +49,7 @@ pub struct TestCluster {
     starts: u64,
     config: ChainConfig,
     tail: TailSize,
+    tail_payload: Vec<u8>,
     now: Time,
 }
 
@@ -70,8 +72,16 @@ impl TestCluster {
         });
         let store = Rc::new(RefCell::new(store.map_err(|error| error.to_string())?));
         let now = Time(0).plus_ms(1_000);
-        let mut cluster =
-            Self { chain, store, pipes: Vec::new(), starts: 0, config, tail: TailSize::NONE, now };
+        let mut cluster = Self {
+            chain,
+            store,
+            pipes: Vec::new(),
+            starts: 0,
+            config,
+            tail: TailSize::NONE,
+            tail_payload: Vec::new(),
+            now,
+        };
         cluster.pipes = (0..Self::NODES).map(|node| cluster.start(node)).collect();
         Ok(cluster)
     }
@@ -81,8 +91,9 @@ impl TestCluster {
         let client = self.starts;
         let settings =
             PipeSettings { client, parked_max: PARKED_MAX, seed: client, shortcuts: 1024 };
-        let (answers, waiting) = Default::default();
-        let link = Link { store: self.store.clone(), is_far: node == FAR_NODE, answers, waiting };
+        let (answers, waiting, loads) = Default::default();
+        let link =
+            Link { store: self.store.clone(), is_far: node == FAR_NODE, answers, waiting, loads };
         Pipe::new(self.chain.clone(), link, settings)
     }
 
@@ -121,6 +132,14 @@ impl TestCluster {
         self.tail = tail;
     }
 
+    /// Does the same with a tail that has these bytes, for heads with so many bytes of payload.
+    pub fn set_tail_payload(&mut self, payload: &[u8], segment_bytes: u16) {
+        let payload_bytes = payload.len() as u16;
+        let segments = payload_bytes.div_ceil(segment_bytes);
+        self.set_tail(TailSize { segments, payload_bytes, segment_bytes });
+        self.tail_payload = payload.to_vec();
+    }
+
     /// Gives a frame to a node, and returns its fate.
     pub fn send(&mut self, node: usize, side: Side, frame: &[u8]) -> Fate {
         self.send_all(&[(node, side, frame)]).remove(0)
@@ -131,7 +150,12 @@ impl TestCluster {
     /// # Panics
     /// If a frame is too long, or a function uses a key with two slots.
     pub fn send_all(&mut self, frames: &[(usize, Side, impl AsRef<[u8]>)]) -> Vec<Fate> {
-        let mut fates = Fates { now: self.now, tail: self.tail, all: vec![None; frames.len()] };
+        let mut fates = Fates {
+            now: self.now,
+            tail: self.tail,
+            tail_payload: self.tail_payload.clone(),
+            all: vec![None; frames.len()],
+        };
         for (node, pipe) in self.pipes.iter_mut().enumerate() {
             let own = (0..).zip(frames).filter(|(_, (to, ..))| to % Self::NODES == node);
             let mut own = own.map(|(tag, (_, side, bytes))| {
@@ -177,6 +201,16 @@ impl TestCluster {
         lines.map(|line| line.to_string()).collect()
     }
 
+    /// Takes the alerts of all nodes. A killed node's are lost, so take them before.
+    pub fn take_alerts(&mut self) -> Vec<nearstate_inspect::Alert> {
+        self.pipes.iter().flat_map(|pipe| pipe.counters().take_alerts()).collect()
+    }
+
+    #[cfg(test)]
+    pub(crate) fn counters(&self, node: usize) -> Arc<crate::Counters> {
+        self.pipes[node].counters()
+    }
+
     /// Returns the entries of one kind.
     #[must_use]
     pub fn entries(&self, kind: u8) -> Vec<(Key, Entry)> {
@@ -209,6 +243,7 @@ fn chain_of(settings: &str, version: u64) -> Result<(ChainConfig, SteeredChain),
 struct Fates {
     now: Time,
     tail: TailSize,
+    tail_payload: Vec<u8>,
     all: Vec<Option<Fate>>,
 }
 
@@ -224,6 +259,10 @@ impl Output for Fates {
 
     fn tail_of(&self, _: &Frame) -> TailSize {
         self.tail
+    }
+
+    fn tail_payload(&self, _: &Frame) -> &[u8] {
+        &self.tail_payload
     }
 
     fn dropped(&mut self, frame: Frame, reason: DropReason) {
@@ -246,7 +285,8 @@ struct Link {
     store: Rc<RefCell<Baseline>>,
     is_far: bool,
     answers: VecDeque<Completion>,
-    waiting: VecDeque<(Token, Transaction)>,
+    waiting: VecDeque<(Token, Transaction, Option<LargeEdit>)>,
+    loads: VecDeque<(Token, LargeRequest)>,
 }
 
 impl Link {
@@ -311,15 +351,50 @@ impl StateAccess for Link {
     }
 
     fn submit(&mut self, _: Time, token: Token, changes: &Transaction) -> Result<(), QueueFull> {
-        self.waiting.push_back((token, changes.clone()));
+        self.waiting.push_back((token, changes.clone(), None));
         Ok(())
+    }
+
+    fn submit_large(
+        &mut self,
+        _: Time,
+        token: Token,
+        transaction: &Transaction,
+        edit: &LargeEdit,
+    ) -> Result<(), QueueFull> {
+        self.waiting.push_back((token, transaction.clone(), Some(edit.clone())));
+        Ok(())
+    }
+
+    fn load_large(
+        &mut self,
+        _: Time,
+        token: Token,
+        request: &LargeRequest,
+    ) -> Result<(), QueueFull> {
+        self.loads.push_back((token, request.clone()));
+        Ok(())
+    }
+
+    fn poll_large(&mut self, now: Time) -> Option<(Token, Option<LargeAnswer>)> {
+        let (token, request) = self.loads.pop_front()?;
+        let mut store = self.store.borrow_mut();
+        store.load_large(now, token, &request).ok()?;
+        store.poll_large(now)
+    }
+
+    fn recycle_large(&mut self, answer: LargeAnswer) {
+        self.store.borrow_mut().recycle_large(answer);
     }
 
     fn poll(&mut self, now: Time) -> Option<Completion> {
         self.answers.pop_front().or_else(|| {
-            let (token, changes) = self.waiting.pop_front()?;
+            let (token, changes, edit) = self.waiting.pop_front()?;
             let mut store = self.store.borrow_mut();
-            store.submit(now, token, &changes).ok()?;
+            match edit {
+                Some(edit) => store.submit_large(now, token, &changes, &edit).ok()?,
+                None => store.submit(now, token, &changes).ok()?,
+            }
             store.poll(now)
         })
     }
