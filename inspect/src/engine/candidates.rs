@@ -1,7 +1,8 @@
 //! Collects the rules that are worth a full test: their literal occurs and their gate fits.
 //!
 //! A cache remembers the literals in the last window of a stream or body. So a small segment costs
-//! a search of its own bytes only. The cache never changes which rules match.
+//! a search of its own bytes only. It also remembers the literals in the head of a body. The cache
+//! never changes which rules match.
 
 use super::flow::mix;
 use super::groups::Groups;
@@ -9,6 +10,7 @@ use super::index::Table;
 use super::matcher::Window;
 use super::patterns::PATTERN_BYTES_MAX;
 use super::view::View;
+use crate::buffer::Buffer;
 use crate::rules::rule::Rule;
 use arrayvec::ArrayVec;
 use core::ops::Range;
@@ -38,6 +40,8 @@ pub(super) struct Source {
 #[derive(Clone, Default)]
 struct Searched {
     source: Source,
+    /// The buffer of the message's head, if the hits are not those of a window.
+    head_buffer: Option<Buffer>,
     range: Range<u64>,
     hits: ArrayVec<Hit, HITS_MAX>,
 }
@@ -113,6 +117,30 @@ impl Candidates {
         for text in texts.into_iter().filter(|text| !text.is_empty()) {
             self.hits.search(table, text, 0);
         }
+        self.add_members(table, view);
+    }
+
+    /// Repeats a remembered search in the head of a body. Returns whether there is one.
+    pub(super) fn recall_head(&mut self, table: &Table, source: Source, view: &View<'_>) -> bool {
+        let searched = &self.cache[head_slot(table, source)];
+        let is_known = searched.source == source && searched.head_buffer == table.buffer;
+        if is_known {
+            self.hits.list.clear();
+            self.hits.list.extend(&searched.hits);
+            self.add_members(table, view);
+        }
+        is_known
+    }
+
+    /// Remembers the last search, which was in the head of a body.
+    pub(super) fn remember_head(&mut self, table: &Table, source: Source) {
+        if let Ok(hits) = self.hits.list.as_slice().try_into() {
+            let searched = Searched { source, head_buffer: table.buffer, range: 0..0, hits };
+            self.cache[head_slot(table, source)] = searched;
+        }
+    }
+
+    fn add_members(&mut self, table: &Table, view: &View<'_>) {
         for hit in &self.hits.list {
             let members = table.members(hit.literal).iter();
             self.rules.extend(members.filter(|it| view.passes(&it.gate)).map(|it| it.rule));
@@ -132,7 +160,7 @@ impl Candidates {
         self.hits.list.clear();
         let missing = searched.recall(source, window, &mut self.hits);
         self.hits.search(table, &window.bytes[missing.clone()], missing.start);
-        searched.source = source;
+        (searched.source, searched.head_buffer) = (source, None);
         searched.range = window.offset..window.offset + window.bytes.len() as u64;
         searched.hits.clear();
         for hit in &self.hits.list {
@@ -160,6 +188,11 @@ impl Candidates {
     pub(super) fn give_back(&mut self, rules: Vec<u32>) {
         self.rules = rules;
     }
+}
+
+fn head_slot(table: &Table, source: Source) -> usize {
+    let buffer = table.buffer.map_or(0, |buffer| buffer as u64);
+    mix([source.cache_id, source.direction.into(), 2 + buffer]) as usize % WINDOWS
 }
 
 impl Searched {

@@ -122,23 +122,34 @@ impl Inspection<'_> {
 
     fn search_buffer(&mut self, table: &Table, message: &mut Message<'_>) {
         let Some(buffer) = table.buffer.filter(|&buffer| has(message, buffer)) else { return };
+        let (candidates, view) = (&mut self.work.candidates, &self.view);
+        let direction = view.packet.direction;
+        let source = view.arrival.map(|arrival| Source {
+            cache_id: arrival.cache_id,
+            direction: direction as u8,
+            message: Some(message.offset()),
+        });
+        let head = source.filter(|_| message.repeats(buffer));
+        if head.is_some_and(|head| candidates.recall_head(table, head, view)) {
+            return;
+        }
         message.prepare(buffer);
-        let direction = self.view.packet.direction;
         // The files of an upload share their message, so the cache could not tell them apart.
         let body = match direction {
             Direction::ToServer => Buffer::HttpRequestBody,
             Direction::ToClient => Buffer::FileData,
         };
-        match (self.view.arrival, message.get(buffer, 0)) {
-            (Some(arrival), Some(bytes)) if buffer == body => {
-                let BodyWindow { offset, seen_bytes, .. } = message.window();
-                let window =
-                    Window { bytes, offset, fresh: seen_bytes.min(bytes.len())..bytes.len() };
-                let (cache_id, message) = (arrival.cache_id, Some(message.offset()));
-                let source = Source { cache_id, direction: direction as u8, message };
-                self.work.candidates.search_window(table, source, &window, &self.view);
+        match (source, message.get(buffer, 0)) {
+            (Some(source), Some(bytes)) if buffer == body => {
+                let piece = message.window();
+                let start = if piece.is_review() { 0 } else { piece.seen_bytes.min(bytes.len()) };
+                let window = Window { bytes, offset: piece.offset, fresh: start..bytes.len() };
+                candidates.search_window(table, source, &window, view);
             }
-            _ => self.work.candidates.search(table, instances(message, buffer), &self.view),
+            _ => candidates.search(table, instances(message, buffer), view),
+        }
+        if let Some(head) = head {
+            candidates.remember_head(table, head);
         }
     }
 
@@ -148,20 +159,28 @@ impl Inspection<'_> {
         if !buffers().all(|(_, buffer)| has(message, buffer)) || !self.view.has_fields_of(rule) {
             return false;
         }
-        let mut bodies = 0;
-        buffers().all(|(section, buffer)| {
-            message.prepare(buffer);
-            if section.is_body() {
-                bodies += 1;
-                let is_only = bodies == 1
-                    && rule.sections.last().is_some_and(|it| core::ptr::eq(it, section));
+        let bodies = || buffers().filter(|(section, _)| section.is_body());
+        let is_only = bodies().count() == 1;
+        let matches_bodies = |this: &mut Self, message: &Message<'_>| {
+            bodies().all(|(section, buffer)| {
                 let bytes = message.get(buffer, 0).unwrap_or_default();
-                return self.matches_body(section, bytes, message.window(), is_only);
-            }
+                this.matches_body(section, bytes, message.window(), is_only)
+            })
+        };
+        // A head may have left its cache, and few pieces are worth parsing a large one again.
+        let is_body_first = message.has_large_head();
+        if (message.is_body() && self.has_matched_body(rule, message.offset()))
+            || (is_body_first && !matches_bodies(self, message))
+        {
+            return false;
+        }
+        let matches_head = buffers().filter(|(it, _)| !it.is_body()).all(|(section, buffer)| {
+            message.prepare(buffer);
             let (matcher, expressions) = (&mut self.work.matcher, &self.engine.set.expressions);
             instances(message, buffer)
                 .any(|it| matcher.find(expressions, section, Text::whole(it)).is_some())
-        })
+        });
+        matches_head && (is_body_first || matches_bodies(self, message))
     }
 
     /// Tests a piece. The only section for the body must also match anew.
@@ -179,7 +198,9 @@ impl Inspection<'_> {
         }
         let text = Text { bytes, missing_bytes: piece.offset, has_end: piece.is_complete };
         let (matcher, expressions) = (&mut self.work.matcher, &self.engine.set.expressions);
-        if !is_only || !section.transforms.is_empty() || is_waiting(piece.seen_bytes) {
+        let may_be_unseen = is_waiting(piece.seen_bytes)
+            || (piece.is_review() && section.plain_content().is_none());
+        if !is_only || !section.transforms.is_empty() || may_be_unseen {
             return matcher.find(expressions, section, text).is_some();
         }
         let seen = bytes.get(..piece.seen_bytes).unwrap_or(bytes);
@@ -224,10 +245,19 @@ impl Inspection<'_> {
         self.work.matcher.find(&self.engine.set.expressions, section, Text::whole(bytes)).is_some()
     }
 
+    fn body_hash(&self, rule: &Rule, offset: u64) -> u32 {
+        let direction = self.view.packet.direction as u64;
+        mix([rule.info.gid.into(), rule.info.sid.into(), direction, offset]) as u32
+    }
+
+    fn has_matched_body(&self, rule: &Rule, offset: u64) -> bool {
+        let known = &self.marks.body_matches;
+        !known.is_empty() && known.contains(&self.body_hash(rule, offset))
+    }
+
     /// Returns whether the rule has not matched in an earlier piece, and notes that it has now.
     fn is_first_in_body(&mut self, rule: &Rule, offset: u64, body: BodyWindow) -> bool {
-        let direction = self.view.packet.direction as u64;
-        let hash = mix([rule.info.gid.into(), rule.info.sid.into(), direction, offset]) as u32;
+        let hash = self.body_hash(rule, offset);
         let known = &mut self.marks.body_matches;
         if known.contains(&hash) {
             return false;

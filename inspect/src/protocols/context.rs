@@ -74,7 +74,10 @@ pub(super) enum Next {
 pub(super) enum Greeting {
     ClientHello,
     ServerHello,
+    /// KEXINIT of SSH. The end's first message of the exchange replaces it.
     KeyExchange,
+    KeyRequest,
+    KeyReply,
 }
 
 /// What both directions know. Arrays have an element for each direction.

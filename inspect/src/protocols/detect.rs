@@ -40,7 +40,7 @@ pub(super) fn begins(bytes: &[u8], prefix: &str) -> Answer {
     }
 }
 
-fn begins_any(bytes: &[u8], prefixes: &[&str]) -> Answer {
+pub(super) fn begins_any(bytes: &[u8], prefixes: &[&str]) -> Answer {
     prefixes.iter().map(|prefix| begins(bytes, prefix)).max().unwrap_or(Answer::No)
 }
 
@@ -87,6 +87,12 @@ type Probe = fn(&[u8], &Packet<'_>) -> Answer;
 
 /// The signatures of streams. The first that does not say `No` decides.
 const SIGNATURES: &[(Application, Proof, Probe)] = &[
+    // The length and the identifier of a message can look like a record of TLS.
+    (Application::Dns, Proof::Anywhere, |bytes, packet| {
+        let is_to_server = packet.direction == Direction::ToServer;
+        let server = if is_to_server { packet.destination } else { packet.source };
+        if server.port() == 53 && !is_hello(bytes) { dns::probe_stream(bytes) } else { Answer::No }
+    }),
     (Application::Tls, Proof::Anywhere, |bytes, _| {
         binary(bytes, &[21, 22, 23], |[_, major, minor, high]| {
             major == 3 && minor <= 4 && high <= 0x48
@@ -146,6 +152,14 @@ const SIGNATURES: &[(Application, Proof, Probe)] = &[
         })
     }),
 ];
+
+/// Tests for a record that begins with a whole hello of TLS. Only a ServerHello may share it.
+fn is_hello(bytes: &[u8]) -> bool {
+    let &[22, 3, _, high, low, kind, 0, hello_high, hello_low, 3, ..] = bytes else { return false };
+    let record_bytes = usize::from(u16::from_be_bytes([high, low]));
+    let hello_bytes = 4 + usize::from(u16::from_be_bytes([hello_high, hello_low]));
+    (kind == 1 && hello_bytes == record_bytes) || (kind == 2 && hello_bytes <= record_bytes)
+}
 
 /// Tests for a request line with any method.
 fn request(bytes: &[u8]) -> Answer {

@@ -12,6 +12,8 @@ use crate::buffer::{Application, Buffer};
 const WINDOW_START_BYTES_MAX: usize = 4 << 10;
 /// A later window has this many bytes before the new ones.
 const WINDOW_CONTEXT_BYTES: usize = 1 << 10;
+/// One window begins with the body again: when that has ended, or has reached this size.
+const REVIEW_BYTES: usize = 40 << 10;
 
 /// Returns the bit of a buffer in [`Message::present`].
 pub(super) const fn bit(buffer: Buffer) -> u64 {
@@ -30,11 +32,17 @@ pub(crate) struct BodyWindow {
 }
 
 impl BodyWindow {
-    /// Creates the window for the bytes that follow `shown_bytes`.
-    pub(super) fn behind(shown_bytes: usize, is_complete: bool) -> Self {
-        let is_early = shown_bytes <= WINDOW_START_BYTES_MAX;
-        let seen_bytes = if is_early { shown_bytes } else { WINDOW_CONTEXT_BYTES };
-        Self { offset: (shown_bytes - seen_bytes) as u64, seen_bytes, is_complete }
+    /// Creates the window for the `new` bytes of a body.
+    pub(super) fn around(new: Range<usize>, is_complete: bool) -> Self {
+        let is_review = new.start < REVIEW_BYTES && (is_complete || new.end >= REVIEW_BYTES);
+        let is_whole = new.start <= WINDOW_START_BYTES_MAX || is_review;
+        let seen_bytes = if is_whole { new.start } else { WINDOW_CONTEXT_BYTES };
+        Self { offset: (new.start - seen_bytes) as u64, seen_bytes, is_complete }
+    }
+
+    /// Returns whether the seen bytes may have a match that no earlier window had as a whole.
+    pub(crate) fn is_review(&self) -> bool {
+        self.seen_bytes > WINDOW_START_BYTES_MAX
     }
 }
 
@@ -109,6 +117,18 @@ impl Message<'_> {
     /// Returns whether the message is a piece of a body.
     pub(crate) fn is_body(&self) -> bool {
         matches!(self.content, Content::Http { piece: Some(_), .. })
+    }
+
+    /// Returns whether the message is a piece of a body, and the buffer is one of its head.
+    pub(crate) fn repeats(&self, buffer: Buffer) -> bool {
+        matches!(&self.content,
+            Content::Http { piece: Some(piece), .. } if piece.buffers & bit(buffer) == 0)
+    }
+
+    /// Returns whether the message has a head that costs more to parse than a window to search.
+    pub(crate) fn has_large_head(&self) -> bool {
+        matches!(&self.content,
+            Content::Http { head, .. } if head.raw_bytes() > WINDOW_START_BYTES_MAX)
     }
 
     /// Returns the bit `buffer as u32` for each buffer that rules may search.

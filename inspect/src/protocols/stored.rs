@@ -117,7 +117,7 @@ fields!(Http: is_server, phase);
 fields!(Body: framing, head_bytes, shown_bytes, present, is_plain);
 fields!(Framing: step, remaining_bytes);
 variants!(Direction: 0 ToServer, 1 ToClient);
-variants!(Greeting: 0 ClientHello, 1 ServerHello, 2 KeyExchange);
+variants!(Greeting: 0 ClientHello, 1 ServerHello, 2 KeyExchange, 3 KeyRequest, 4 KeyReply);
 variants!(Application: 0 Http, 1 Http2, 2 Tls, 3 Dns, 4 Ssh, 5 Smtp, 6 Ftp, 7 Imap, 8 Pop3, 9 Smb,
     10 Dcerpc, 11 Rdp, 12 Sip, 13 Dhcp, 14 Ntp, 15 Snmp, 16 Tftp);
 variants!(Parser: 0 Detect { is_late }, 1 Lost, 2 Http(http), 3 Tls(tls), 4 Dns, 5 SshBanner,

@@ -117,6 +117,60 @@ fn each_of_many_requests_in_a_segment_matches() {
 }
 
 #[test]
+fn distant_parts_in_a_body_match_once() {
+    let engine = numbered([
+        ("alert", r#"file.data; content:"one"; content:"two";"#),
+        ("alert", r#"file.data; content:"one"; fast_pattern; content:"two"; distance:4000;"#),
+        ("alert", r#"file.data; content:"on"; content:"e"; within:1;"#),
+        ("alert", r#"file.data; content:"two";"#),
+    ]);
+    let mut scratch = engine.scratch();
+    for (gap_bytes, rest_bytes) in [(5000, 0), (5000, 5000), (39_000, 30_000)] {
+        let body = format!("one{}two{}", ".".repeat(gap_bytes), ".".repeat(rest_bytes));
+        let upload = format!("--b\r\nA: filename=a\r\n\r\n{body}\r\n--b--\r\n");
+        let multipart = "Content-Type: multipart/form-data; boundary=b";
+        for rest in [
+            format!("Content-Length: {}\n\n{body}", body.len()),
+            format!("Transfer-Encoding: chunked\n\n{:x}\n{body}\n0\n\n", body.len()),
+            format!("{multipart}\nContent-Length: {}\n\n{upload}", upload.len()),
+        ] {
+            let (request, mut flow) = (format!("POST / HTTP/1.1\n{rest}"), Flow::new());
+            let mut found = Vec::new();
+            for (index, segment) in request.as_bytes().chunks(1400).enumerate() {
+                let (packet, at) = (packet(6, ToServer, segment), Some(index * 1400));
+                found.extend(sids(&flow.inspect(&engine, &mut scratch, &packet, at)));
+            }
+            found.sort_unstable();
+            assert_eq!(found, [1, 2, 3, 4], "{gap_bytes} {}", &rest[..20]);
+        }
+    }
+}
+
+#[test]
+fn single_bytes_of_many_bodies_do_not_parse_their_large_heads_again() {
+    let engine = numbered([
+        ("alert", r#"http.uri; content:"/a-rare-path"; http.request_body; content:"z";"#),
+        ("alert", r#"http.method; content:"POST"; http.request_body; content:"a";"#),
+    ]);
+    let filler = "v".repeat(55_000);
+    let head = format!("POST /a-rare-path HTTP/1.1\nA: {filler}\nContent-Length: 99\n\n");
+    let (mut flows, mut scratch) = ([(); 6].map(|()| Flow::new()), engine.scratch());
+    let body = [vec![b'a'; 50], vec![b'z']].concat();
+    let (mut at, mut found) = (0, Vec::new());
+    for segment in [head.as_bytes()].into_iter().chain(body.chunks(1)) {
+        for flow in &mut flows {
+            let packet = packet(6, ToServer, segment);
+            found.extend(sids(&flow.inspect(&engine, &mut scratch, &packet, Some(at))));
+        }
+        at += segment.len();
+    }
+    assert_eq!(found, [[2; 6], [1; 6]].concat());
+    // An entry of the cache may displace another, but few do.
+    let is_cheap = |flow: &&Flow| flow.read_bytes < 10 * head.len() as u64;
+    assert!(flows.iter().filter(is_cheap).count() >= 3);
+}
+
+#[test]
 fn a_scratch_of_another_engine_is_replaced() {
     let mut scratch = engine("").scratch();
     let engine = engine_of(r#"pcre:"/a/";"#);

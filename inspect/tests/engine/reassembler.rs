@@ -21,11 +21,13 @@ struct Half {
 struct Readable<'a> {
     bytes: &'a [u8],
     run: Range<u64>,
+    read_bytes: &'a mut u64,
 }
 
 impl Stream for Readable<'_> {
     fn bytes(&mut self, range: Range<u64>) -> &[u8] {
         assert!(self.run.start <= range.start && range.end <= self.run.end, "{range:?}");
+        *self.read_bytes += range.end - range.start;
         &self.bytes[range.start as usize..range.end as usize]
     }
 }
@@ -57,13 +59,19 @@ impl Half {
 
 pub(crate) struct Flow {
     pub(crate) state: FlowState,
+    pub(crate) read_bytes: u64,
     cache_id: u64,
     halves: [Half; 2],
 }
 
 impl Flow {
     pub(crate) fn new() -> Self {
-        Self { state: FlowState::default(), cache_id: unique(), halves: Default::default() }
+        Self {
+            state: FlowState::default(),
+            read_bytes: 0,
+            cache_id: unique(),
+            halves: Default::default(),
+        }
     }
 
     /// Makes all caches useless, as if the next packet came to a fresh scratch.
@@ -90,7 +98,11 @@ impl Flow {
         });
         match arrival.filter(|arrival| !arrival.fresh.is_empty() || arrival.is_last) {
             Some(arrival) => {
-                let mut stream = Readable { bytes: &half.bytes, run: arrival.run.clone() };
+                let mut stream = Readable {
+                    bytes: &half.bytes,
+                    run: arrival.run.clone(),
+                    read_bytes: &mut self.read_bytes,
+                };
                 engine.inspect(scratch, &mut self.state, packet, Some((&arrival, &mut stream)));
             }
             None => {

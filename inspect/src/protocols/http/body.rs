@@ -2,14 +2,17 @@
 //!
 //! A plain body is a range of the stream. Any other goes through a cached [`Decoder`].
 
+use memchr::memchr;
+
 use super::decoder::Decoder;
 use super::framing::{Framing, Step};
 use super::head::{Head, LazyHead};
 use super::inflate::Coding;
-use super::{Caches, key};
+use super::{Caches, key, start_line};
 use crate::buffer::{Application, Buffer};
 use crate::protocols::cache::{Cache, Key};
-use crate::protocols::context::{Context, Cursor, Input};
+use crate::protocols::context::{Context, Cursor, Input, SCAN_BYTES};
+use crate::protocols::detect::Answer;
 use crate::protocols::limits::{BODY_BYTES_MAX, Limit, MESSAGE_BYTES_MAX, append};
 use crate::protocols::message::{BodyWindow, Content, Message, Piece, bit};
 
@@ -72,7 +75,7 @@ impl Pieces<'_, '_> {
     fn show_decoded(&mut self, decoder: &mut Decoder, shown_bytes: usize, is_complete: bool) {
         let (body, multipart) = decoder.output();
         let shown_bytes = shown_bytes.min(body.len());
-        let window = BodyWindow::behind(shown_bytes, is_complete);
+        let window = BodyWindow::around(shown_bytes..body.len(), is_complete);
         let file = if multipart.is_some() { 0 } else { bit(Buffer::FileData) };
         let buffers = self.body_buffer() | file;
         self.show(Piece { window, bytes: &body[window.offset as usize..], buffers });
@@ -86,6 +89,7 @@ impl Pieces<'_, '_> {
 impl Body {
     pub(super) fn new(head: &Head, framing: Framing, head_bytes: u32) -> Self {
         let is_plain = matches!(framing.step, Step::Length | Step::UntilClose)
+            && !head.is_chunked()
             && head.coding() == Coding::Identity
             && head.boundary().is_none();
         Self { framing, head_bytes, shown_bytes: 0, present: head.present(), is_plain }
@@ -110,9 +114,17 @@ impl Body {
         let raw_room = MESSAGE_BYTES_MAX - cursor.held_bytes as usize;
         let room =
             if self.is_plain { raw_room.min(BODY_BYTES_MAX - shown_bytes) } else { raw_room };
-        let taken = self.framing.advance(input, cursor.at, room as u64, |_| {}) as usize;
-        cursor.hold(taken);
-        let is_over = self.framing.is_over() || (input.is_last && input.after(cursor.at) == 0);
+        let start = cursor.at;
+        cursor.hold(self.framing.advance(input, start, room as u64, |_| {}) as usize);
+        let is_broken = self.framing.step == Step::Broken;
+        let has_ended = if is_broken {
+            scratch.limits.reach(Limit::HttpSyntax);
+            hold_junk(is_response, cursor, input)
+        } else {
+            self.framing.is_over()
+        };
+        let taken = (cursor.at - start) as usize;
+        let is_over = has_ended || (input.is_last && input.after(cursor.at) == 0);
         if taken == 0 && room > 0 && !is_over {
             return false;
         }
@@ -121,7 +133,8 @@ impl Body {
         if self.is_plain {
             self.shown_bytes += taken as u32;
             limit = limit.or((!is_over && taken == room).then_some(Limit::HttpBody));
-            let window = BodyWindow::behind(shown_bytes, is_over || limit.is_some());
+            let new = shown_bytes..shown_bytes + taken;
+            let window = BodyWindow::around(new, is_over || limit.is_some());
             let bytes = window.seen_bytes + taken;
             copy.clear();
             append(copy, pieces.input.peek(cursor.at - bytes as u64, bytes));
@@ -130,6 +143,9 @@ impl Body {
         } else {
             let index = pieces.decode(decoders, cursor.at);
             let decoder = decoders.get_mut(index);
+            if is_over || limit.is_some() {
+                decoder.finish(pieces.input, cursor.at, is_over);
+            }
             limit = decoder.limit().or(limit);
             pieces.show_decoded(decoder, shown_bytes, is_over || limit.is_some());
             self.shown_bytes = decoder.output().0.len() as u32;
@@ -141,5 +157,27 @@ impl Body {
             }
         }
         limit.inspect(|&limit| scratch.limits.reach(limit)).is_some() || is_over
+    }
+}
+
+/// Adds the bytes behind broken chunks to the body. Returns whether a start line ends them.
+fn hold_junk(is_response: bool, cursor: &mut Cursor, input: &mut Input<'_>) -> bool {
+    loop {
+        let room = MESSAGE_BYTES_MAX - cursor.held_bytes as usize;
+        let is_last = input.is_last;
+        let is_line_start = input.peek(cursor.at.saturating_sub(1), 1) == b"\n";
+        let bytes = input.peek(cursor.at, room.min(SCAN_BYTES));
+        if bytes.is_empty() {
+            return false;
+        }
+        if is_line_start {
+            let first = &bytes[..bytes.len().min(start_line::PROBE_BYTES_MAX)];
+            match start_line::probe(first, is_response, true) {
+                Answer::Yes => return true,
+                Answer::Open if !is_last && bytes.len() < room => return false,
+                Answer::Open | Answer::No => {}
+            }
+        }
+        cursor.hold(memchr(b'\n', bytes).map_or(bytes.len(), |end| end + 1));
     }
 }

@@ -77,7 +77,7 @@ impl Framing {
         while at < end && !self.is_over() {
             let data_bytes = self.data_bytes().min(end - at);
             if data_bytes > 0 {
-                on_data(Data { input, range: at..at + data_bytes });
+                on_data(Data { input, range: at..at + data_bytes, follows_junk: false });
                 self.consume_data(data_bytes);
                 at += data_bytes;
                 continue;
@@ -86,7 +86,9 @@ impl Framing {
             if bytes.is_empty() {
                 break;
             }
+            let mut has_junk = false;
             for &byte in bytes {
+                has_junk |= self.is_junk(byte);
                 self.consume_control(byte);
                 // The byte that breaks the chunks may begin the next message.
                 at += u64::from(self.step != Step::Broken);
@@ -94,8 +96,20 @@ impl Framing {
                     break;
                 }
             }
+            if has_junk {
+                on_data(Data { input, range: at..at, follows_junk: true });
+            }
         }
         at - from
+    }
+
+    /// Returns whether the parser skips a control byte that must not be there.
+    fn is_junk(&self, byte: u8) -> bool {
+        !byte.is_ascii_whitespace()
+            && match self.step {
+                Step::Size => !byte.is_ascii_hexdigit() && byte != b';',
+                step => step == Step::ChunkEnd,
+            }
     }
 
     fn consume_control(&mut self, byte: u8) {
@@ -122,6 +136,8 @@ impl Framing {
 pub(super) struct Data<'a, 'b> {
     input: &'a mut Input<'b>,
     range: Range<u64>,
+    /// Whether the parser has just skipped bytes that a receiver may take for data.
+    pub(super) follows_junk: bool,
 }
 
 impl<'a> Data<'a, '_> {

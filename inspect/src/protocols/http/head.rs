@@ -352,9 +352,12 @@ impl Head {
 
     /// Returns how the body ends, if the method and the status allow one.
     pub(super) fn framing(&self) -> Framing {
-        let encoding = self.value(TRANSFER_ENCODING).unwrap_or_default();
-        if tokens(encoding).any(|token| token.eq_ignore_ascii_case(b"chunked")) {
-            return Framing::CHUNKED;
+        if self.is_chunked() {
+            return if self.has_doubtful_chunks() {
+                Framing::UNTIL_CLOSE
+            } else {
+                Framing::CHUNKED
+            };
         }
         match self.value(CONTENT_LENGTH).and_then(first_number) {
             None if self.is_response => Framing::UNTIL_CLOSE,
@@ -362,18 +365,27 @@ impl Head {
         }
     }
 
+    pub(super) fn is_chunked(&self) -> bool {
+        let encoding = self.value(TRANSFER_ENCODING).unwrap_or_default();
+        tokens(encoding).any(|token| token.eq_ignore_ascii_case(b"chunked"))
+    }
+
+    /// Returns whether a response announces chunks that its version lacks. Clients differ then.
+    pub(super) fn has_doubtful_chunks(&self) -> bool {
+        let version = &self.text[self.span(Buffer::HttpProtocol)];
+        self.is_response && !version.eq_ignore_ascii_case(b"HTTP/1.1") && self.is_chunked()
+    }
+
+    /// Returns the content coding and the transfer coding.
+    pub(super) fn codings(&self) -> [Coding; 2] {
+        [CONTENT_ENCODING, TRANSFER_ENCODING].map(|it| coding(self.value(it).unwrap_or_default()))
+    }
+
+    /// Returns the coding to undo. The content coding wins, because browsers ignore the other.
     pub(super) fn coding(&self) -> Coding {
-        let names = tokens(self.value(CONTENT_ENCODING).unwrap_or_default());
-        names.fold(Coding::Identity, |inner, name| {
-            let is =
-                |known: [&str; 2]| known.iter().any(|k| name.eq_ignore_ascii_case(k.as_bytes()));
-            match inner {
-                _ if is(["identity", "none"]) => inner,
-                Coding::Identity if is(["gzip", "x-gzip"]) => Coding::Gzip,
-                Coding::Identity if is(["deflate", "x-deflate"]) => Coding::Deflate,
-                _ => Coding::Unsupported,
-            }
-        })
+        match self.codings() {
+            [Coding::Identity, coding] | [coding, _] => coding,
+        }
     }
 
     /// Returns the boundary of a multipart upload.
@@ -395,6 +407,18 @@ fn without_line_end(line: &[u8]) -> &[u8] {
 
 fn tokens(list: &[u8]) -> impl Iterator<Item = &[u8]> {
     list.split(|byte| b",; \t".contains(byte)).filter(|token| !token.is_empty())
+}
+
+fn coding(names: &[u8]) -> Coding {
+    tokens(names).fold(Coding::Identity, |inner, name| {
+        let is = |known: &[&str]| known.iter().any(|it| name.eq_ignore_ascii_case(it.as_bytes()));
+        match inner {
+            _ if is(&["identity", "none", "chunked"]) => inner,
+            Coding::Identity if is(&["gzip", "x-gzip"]) => Coding::Gzip,
+            Coding::Identity if is(&["deflate", "x-deflate"]) => Coding::Deflate,
+            _ => Coding::Unsupported,
+        }
+    })
 }
 
 /// Returns the first decimal number in a text, unless the text begins with a minus.
@@ -425,6 +449,10 @@ impl<'a> LazyHead<'a> {
         is_response: bool,
     ) -> Self {
         Self { heads, stream, key, is_response, index: None }
+    }
+
+    pub(in crate::protocols) fn raw_bytes(&self) -> usize {
+        self.key.head_bytes as usize
     }
 
     pub(super) fn load(&mut self) -> &mut Head {

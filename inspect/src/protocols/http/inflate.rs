@@ -14,6 +14,7 @@ const GZIP_FIRST: u8 = 0x1f;
 const GZIP_FLAGS_AT: u16 = 3;
 const GZIP_HEADER_BYTES: u16 = 10;
 const GZIP_TRAILER_BYTES: u16 = 8;
+const ZLIB_TRAILER_BYTES: u16 = 4;
 const HAS_CHECKSUM: u8 = 2;
 const HAS_EXTRA: u8 = 4;
 const HAS_NAME: u8 = 8;
@@ -54,6 +55,8 @@ pub(super) struct Inflater {
     stage: Stage,
     /// The optional parts of the gzip header that are still to come.
     flags: u8,
+    /// The bytes that belong behind the compressed data.
+    trailer_bytes: u16,
     core: Box<DecompressorOxide>,
     buffer: Box<[u8]>,
     filled: usize,
@@ -62,11 +65,30 @@ pub(super) struct Inflater {
 impl Inflater {
     pub(super) fn new() -> Self {
         let (core, buffer) = (Box::default(), vec![0; BODY_BYTES_MAX].into());
-        Self { coding: Coding::Identity, stage: Stage::Done, flags: 0, core, buffer, filled: 0 }
+        Self {
+            coding: Coding::Identity,
+            stage: Stage::Done,
+            flags: 0,
+            trailer_bytes: 0,
+            core,
+            buffer,
+            filled: 0,
+        }
     }
 
     pub(super) fn begin(&mut self, coding: Coding) {
-        (self.coding, self.stage, self.flags, self.filled) = (coding, Stage::First, 0, 0);
+        (self.coding, self.filled) = (coding, 0);
+        self.restart();
+    }
+
+    /// Expects a first byte again, and keeps the output so far.
+    pub(super) fn restart(&mut self) {
+        (self.stage, self.flags, self.trailer_bytes) = (Stage::First, 0, 0);
+    }
+
+    /// Returns whether the raw bytes end inside a compressed stream.
+    pub(super) fn is_unfinished(&self) -> bool {
+        !matches!(self.stage, Stage::First | Stage::Copy | Stage::Header(0) | Stage::Done)
     }
 
     pub(super) fn output(&self) -> &[u8] {
@@ -115,9 +137,11 @@ impl Inflater {
         match (self.coding, byte) {
             (Coding::Identity, _) => Stage::Copy,
             (_, GZIP_FIRST) => Stage::Header(0),
-            // The header of zlib has two bytes.
-            (Coding::Gzip, 0x78) => Stage::Skip(2),
-            (Coding::Deflate, ..=0x78) if byte & 15 == 8 => Stage::Skip(2),
+            (Coding::Gzip, 0x78) | (Coding::Deflate, ..=0x78) if byte & 15 == 8 => {
+                self.trailer_bytes = ZLIB_TRAILER_BYTES;
+                // The header of zlib has two bytes.
+                Stage::Skip(2)
+            }
             (Coding::Deflate, _) => self.next_part(),
             _ => Stage::Copy,
         }
@@ -125,10 +149,9 @@ impl Inflater {
 
     fn behind_wrapper_byte(&mut self, byte: u8) -> Stage {
         match self.stage {
-            // Clients ignore other bytes behind a member.
-            Stage::Header(0) if byte != GZIP_FIRST => Stage::Done,
+            Stage::Header(0) if byte != GZIP_FIRST => Stage::Broken,
             Stage::Header(GZIP_FLAGS_AT) => {
-                self.flags = byte;
+                (self.flags, self.trailer_bytes) = (byte, GZIP_TRAILER_BYTES);
                 Stage::Skip(GZIP_HEADER_BYTES - GZIP_FLAGS_AT - 1)
             }
             Stage::Header(index) => Stage::Header(index + 1),
@@ -168,7 +191,8 @@ impl Inflater {
         self.filled += made;
         self.stage = match status {
             TINFLStatus::NeedsMoreInput => return raw.len(),
-            TINFLStatus::Done => Stage::Trailer(GZIP_TRAILER_BYTES),
+            TINFLStatus::Done if self.trailer_bytes == 0 => Stage::Header(0),
+            TINFLStatus::Done => Stage::Trailer(self.trailer_bytes),
             TINFLStatus::HasMoreOutput => Stage::Done,
             _ => Stage::Broken,
         };

@@ -5,6 +5,7 @@ use memchr::memchr_iter;
 
 use super::head::find_caseless;
 use crate::buffer::Buffer;
+use crate::protocols::detect::{Answer, begins_any};
 use crate::protocols::message::{BodyWindow, Piece, bit};
 
 /// The parser compares this much of a boundary. Valid ones have at most 70 bytes.
@@ -63,7 +64,8 @@ impl Multipart {
             }
             let (end, next) = self.find_end(body, is_last);
             if self.section == Section::File {
-                let window = BodyWindow::behind(self.at - self.start, next.is_some() || is_last);
+                let new = self.at - self.start..end - self.start;
+                let window = BodyWindow::around(new, next.is_some() || is_last);
                 let bytes = &body[self.start + window.offset as usize..end];
                 show(Piece { window, bytes, buffers: bit(Buffer::FileData) });
             }
@@ -90,16 +92,32 @@ impl Multipart {
         true
     }
 
+    /// Tests the bytes around a delimiter. If a strict receiver reads on, the file must go on.
+    fn ends_file(&self, before: &[u8], behind: &[u8]) -> Answer {
+        if before[..self.start].ends_with(b"\r\n") {
+            begins_any(behind, &["\r\n", "--\r\n"]).min(before.ends_with(b"\r").into())
+        } else {
+            begins_any(behind, &["\r\n", "--\r\n", "\n", "--\n"])
+        }
+    }
+
     /// Returns how far the section surely goes, and the end of its delimiter if that is whole.
     fn find_end(&self, body: &[u8], is_last: bool) -> (usize, Option<usize>) {
         let before_return = |end| end - usize::from(end > self.at && body[end - 1] == b'\r');
         for line_feed in memchr_iter(b'\n', &body[self.at..]).map(|index| self.at + index) {
             let rest = &body[line_feed..];
-            if rest.starts_with(&self.delimiter) {
-                return (before_return(line_feed), Some(line_feed + self.delimiter.len()));
-            }
-            if !is_last && self.delimiter.starts_with(rest) {
-                return (before_return(line_feed), None);
+            let end = line_feed + self.delimiter.len();
+            let answer = if !rest.starts_with(&self.delimiter) {
+                Answer::from(self.delimiter.starts_with(rest)).min(Answer::Open)
+            } else if self.section != Section::File || (is_last && body[end..] == *b"--") {
+                Answer::Yes
+            } else {
+                self.ends_file(&body[..line_feed], &body[end..])
+            };
+            match answer {
+                Answer::Yes => return (before_return(line_feed), Some(end)),
+                Answer::Open if !is_last => return (before_return(line_feed), None),
+                Answer::Open | Answer::No => {}
             }
         }
         (if is_last { body.len() } else { before_return(body.len()) }, None)

@@ -12,7 +12,7 @@ const OK: &str = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
 const CHUNKED: &str = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
 const UPLOAD: &str = "--b\r\nContent-Disposition: form-data; name=\"a\"\r\n\r\nfield\r\n\
     --b\r\nContent-Disposition: form-data; filename=\"a\"\r\n\r\none\r\n--\r\r\n\
-    --b\nContent-Disposition: form-data; FILENAME=b\n\ntwo\n--b--\r\n";
+    --b\r\nContent-Disposition: form-data; FILENAME=b\n\ntwo\n--b--\r\n";
 
 /// A conversation, and all instances of one buffer in it.
 pub(super) struct Case {
@@ -136,8 +136,42 @@ fn responses() -> Vec<Case> {
     ]
 }
 
+/// Bodies that receivers read in different ways.
+fn ambiguous_bodies() -> Vec<Case> {
+    let get = |head: &str, body: &[u8]| [client(GET), server([head.as_bytes(), body].concat())];
+    let old = "HTTP/1.0 200\r\nTransfer-Encoding: chunked\r\n\r\n";
+    let old_zipped = "HTTP/1.0 200\nTransfer-Encoding: chunked\nContent-Encoding: gzip\n\n";
+    let zipped = "HTTP/1.1 200\nTransfer-Encoding: gzip, chunked\n\n";
+    let put = "PUT / HTTP/1.1\nTransfer-Encoding: chunked\n\n<p>\nevil\n";
+    let post = |body: &[u8]| [client(sized("POST / HTTP/1.1\nContent-Encoding: deflate", body))];
+    let upload = |file: &str| {
+        let head = "POST / HTTP/1.1\r\nContent-Type: multipart/form-data; boundary=b";
+        [client(sized(head, format!("--b\r\nA: filename=a\r\n\r\n{file}\r\n--b--").as_bytes()))]
+    };
+    let mut cases = vec![
+        case("1.0, no chunks", get(old, b"<p>evil"), FileData, "<p>evil"),
+        case("1.0, like a size", get(old, b"face evil"), FileData, "face evil"),
+        case("1.0, like an end", get(old, b"0\n\nevil"), FileData, "0\n\nevil"),
+        case("1.0, chunks", get(old, b"1\na\n0\n\n"), FileData, "a1\na\n0\n\n"),
+        case("1.0, gzip", get(old_zipped, &gzip(b"evil")), FileData, "evil"),
+        case("no chunks", get(CHUNKED, b"<p>\nevil"), FileData, "<p>\nevil"),
+        case("no second chunk", get(CHUNKED, b"1\na\n<evil"), FileData, "a1\na\n<evil"),
+        case("long chunk", get(CHUNKED, b"1\nevil\n0\n\n"), FileData, "e1\nevil\n0\n\n"),
+        case("junk in a size", get(CHUNKED, b"evil\n"), FileData, "evil\n"),
+        case("broken request", [client([put, NEXT].concat())], FileData, "<p>\nevil\n"),
+        case("behind a broken request", [client([put, NEXT].concat())], HttpUri, "/|/next"),
+        case("behind deflate", post(b"\x03\0&a=evil"), FileData, "\x03\0&a=evil"),
+        case("behind zlib", post(b"x\x01\x03\0sum.evil"), FileData, "x\x01\x03\0sum.evil"),
+        case("unfinished deflate", post(b"\x04evil"), FileData, "\x04evil"),
+        case("transfer coding", get(zipped, &chunked(&gzip(b"evil"), 7)), FileData, "evil"),
+    ];
+    let files = ["a\r\n--bX\r\n\r\nevil", "a\r\n--b--X\r\n\r\nevil", "a\n--b\r\n\r\nevil"];
+    cases.extend(files.map(|file| case("false delimiter", upload(file), FileData, file)));
+    cases
+}
+
 pub(super) fn cases() -> Vec<Case> {
-    requests().into_iter().chain(responses()).collect()
+    requests().into_iter().chain(responses()).chain(ambiguous_bodies()).collect()
 }
 
 #[test]
@@ -204,11 +238,14 @@ fn bodies_are_cut_off_and_the_next_message_is_seen() {
     let zeros = vec![0; 3 * BODY_BYTES_MAX];
     let tiny_chunks = [CHUNKED.as_bytes(), &chunked(&zeros[..30_000], 1)].concat();
     let [_, bomb] = encoded("gzip", &gzip(&[0; 1 << 20]).repeat(100));
+    let twice = "HTTP/1.1 200\nContent-Encoding: gzip\nTransfer-Encoding: gzip, chunked\n\n";
+    let twice = [twice.as_bytes(), &chunked(&gzip(&gzip(b"text")), 99)].concat();
     for (response, body_bytes, limit) in [
         (sized("HTTP/1.1 200", &zeros), BODY_BYTES_MAX, "http_body_bytes"),
         ([CHUNKED.as_bytes(), &chunked(&zeros, 999)].concat(), BODY_BYTES_MAX, "http_body_bytes"),
         (bomb.1, BODY_BYTES_MAX, "http_body_bytes"),
         (tiny_chunks, 21_837, "http_raw_body_bytes"),
+        (twice, gzip(b"text").len(), "http_encoding"),
         (encoded("br", b"text")[1].1.clone(), 4, "http_encoding"),
         (encoded("deflate", b"\0\x01\0\xfe\xffa\x07")[1].1.clone(), 1 + 7, "http_encoding"),
     ] {

@@ -53,6 +53,8 @@ fn handshakes() -> Vec<Case> {
     let finished = || [records(20, &[1], 9), records(22, &[0xee; 40], 99)].concat();
     let forged = [client_hello("a", 99), server_hello(), finished(), ciphertext()].concat();
     let ssh = || [b"SSH-2.0-x\r\n".to_vec(), ssh_packet(20)].concat();
+    let keys = |code| [ssh_packet(code), ssh_packet(21)].concat();
+    let echo = [ssh(), ssh_packet(30), keys(31), ssh_packet(21)].concat();
     let mail = || client("EHLO a\r\nSTARTTLS\r\n");
     vec![
         encrypted([hello(), answer(), client(finished()), server(finished())], Tls),
@@ -69,7 +71,13 @@ fn handshakes() -> Vec<Case> {
             Tls,
         ),
         encrypted(
-            [server(ssh()), client(ssh()), server(ssh_packet(21)), client(ssh_packet(21))],
+            [
+                server(ssh()),
+                client(ssh()),
+                client(ssh_packet(30)),
+                server(keys(31)),
+                client(ssh_packet(21)),
+            ],
             Ssh,
         ),
         // Early data does not end the handshake.
@@ -82,7 +90,9 @@ fn handshakes() -> Vec<Case> {
         ),
         open(9, [mail(), server("500 no\r\n"), client(&forged)], Smtp),
         open(9, [client("GET / HTTP/1.1\n\n"), server(&forged)], Http),
-        open(9, [server(ssh()), client(ssh()), client(ssh_packet(21))], Ssh),
+        open(9, [server(ssh()), client(ssh()), client(keys(30))], Ssh),
+        open(9, [client(ssh()), server(ssh()), client(keys(30)), server(keys(30))], Ssh),
+        open(9, [client(&echo), server(&echo), client(keys(31)), server(keys(31))], Ssh),
     ]
 }
 
@@ -146,6 +156,20 @@ fn another_protocol_does_not_hide_later_queries() {
     datagram(&mut flow, b"INVITE sip:a SIP/2.0\r\n");
     datagram(&mut flow, &dns_query());
     assert_eq!(flow.all(Buffer::DnsQuery), "www.Example.org|ftp.Example.org");
+}
+
+#[test]
+fn a_query_that_begins_like_a_record_is_dns() {
+    for length in [0x1503, 0x1603, 0x1703] {
+        let mut query = dns_query();
+        query[..2].copy_from_slice(&[1, 0]);
+        query.resize(length, 0);
+        let flow = Flow::new(53).play(&[client(vector(2, &query))], || 3);
+        assert_eq!(flow.all(Buffer::DnsQuery), "www.Example.org|ftp.Example.org");
+    }
+    for name in (1..99).map(|bytes| "a".repeat(bytes)) {
+        assert_eq!(Flow::of(53, &[client(client_hello(&name, 999))]).all(Buffer::TlsSni), name);
+    }
 }
 
 #[test]
