@@ -139,7 +139,8 @@ fn the_benchmark_has_a_figure_for_each_system() {
     let found = std::fs::read(files.path().join("out.json")).unwrap();
     let found: Value = serde_json::from_slice(&found).unwrap();
     for cost in [&found["capture"]["one_node"], &found["bulk"]["three_replicas"]] {
-        assert!(cost["processor_s"].as_f64().unwrap() > 0.0 && cost["dropped"] == 0, "{found:#}");
+        assert!(cost["processor_s"].as_f64().unwrap() > 0.0, "{found:#}");
+        assert_eq!(cost["drops"], serde_json::json!({}));
     }
     assert_eq!(found["released"].as_array().unwrap().len(), 3);
     assert_eq!(found["alerts"].is_object(), found["suricata"].is_string(), "{found:#}");

@@ -2,7 +2,7 @@
 
 use nearstate_lab::Mender;
 use nearstate_nf_node::extension::TestCluster;
-use nearstate_nf_node::port::capture::CaptureReader;
+use nearstate_nf_node::port::capture::{CaptureReader, CapturedPacket};
 use nearstate_store::splitmix::mix;
 use std::path::Path;
 
@@ -15,26 +15,28 @@ pub(crate) enum Way {
     Killed,
 }
 
-impl Way {
-    pub(crate) const ALL: [Self; 3] = [Self::One, Self::Random, Self::Killed];
-}
-
 /// A capture has about so many kills at most.
 const KILLS: usize = 16;
 
-/// Sends each packet at its time. `after` then gets the cluster and the packet's number, from 1.
+/// A packet with its number in the capture, from 1.
+pub(crate) type Numbered = (u64, CapturedPacket);
+
+pub(crate) fn read(path: &Path) -> Vec<Numbered> {
+    let mut reader = CaptureReader::open(path).unwrap();
+    let next = || reader.next().map(|packet| (reader.packets(), packet.unwrap()));
+    std::iter::from_fn(next).collect()
+}
+
+/// Sends each packet at its time. `after` then gets the cluster and the packet's number.
 pub(crate) fn send(
-    path: &Path,
+    packets: &[Numbered],
     cluster: &mut TestCluster,
     way: Way,
     mut after: impl FnMut(&mut TestCluster, u64),
 ) {
-    let mut reader = CaptureReader::open(path).unwrap();
-    let next = || reader.next().map(|packet| (reader.packets(), packet.unwrap()));
-    let packets: Vec<_> = std::iter::from_fn(next).collect();
     let packets_per_kill = packets.len().div_ceil(KILLS) as u64;
     let mut time_ms = packets[0].1.time_ns / 1_000_000;
-    for (number, mut packet) in packets {
+    for (number, mut packet) in packets.iter().cloned() {
         let pause_ms = (packet.time_ns / 1_000_000).saturating_sub(time_ms);
         if pause_ms >= 1_000 {
             cluster.advance_ms(pause_ms);

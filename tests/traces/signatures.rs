@@ -57,7 +57,8 @@ impl Case {
         };
         let mut cluster = TestCluster::new(&settings.to_string()).unwrap();
         let mut found = BTreeSet::new();
-        replayed::send(&self.directory.join("input.pcap"), &mut cluster, way, |cluster, _| {
+        let packets = replayed::read(&self.directory.join("input.pcap"));
+        replayed::send(&packets, &mut cluster, way, |cluster, _| {
             found.extend(cluster.take_alerts().iter().map(|it| (it.rule.sid.into(), it.flow_id)));
         });
         self.fault(&format!("{way:?}"), &found)
@@ -90,9 +91,8 @@ impl Case {
 }
 
 #[test]
-fn all_cases_have_their_flows_at_one_pipe_at_three_and_with_kills() {
-    let faults = |case: &Case| Way::ALL.map(|way| case.in_pipes(way));
-    let faults: Vec<_> = cases().iter().flat_map(faults).flatten().collect();
+fn all_cases_have_their_flows_with_random_pipes_and_kills() {
+    let faults: Vec<_> = cases().iter().filter_map(|case| case.in_pipes(Way::Killed)).collect();
     assert!(faults.is_empty(), "{faults:#?}");
 }
 

@@ -13,11 +13,16 @@ use std::net::SocketAddr;
 
 /// The directions that differ from the list: the first frame of the connection, the sender's port,
 /// and the cause. The list applies no test of windows, acknowledgements or resets.
-const EXCEPTIONS: &[(u64, u16, &str)] = &[];
+const EXCEPTIONS: &[(u64, u16, &str)] = &[
+    (252, 0, "the parser refuses port 0"),
+    (292, 80, "without a SYN the stream begins at the first segment, and an earlier one follows"),
+    (312, 443, "the list counts from a later SYN-ACK, but the client has confirmed the first one"),
+    (328, 443, "the same"),
+];
 
-/// The capture uses the same ports again after ten minutes.
-const SETTINGS: &str = "[chain]\nfunctions = ['recorder']\n\
-    [chain.timeouts]\ntcp_established_s = 400\n";
+const SETTINGS: &str = "[chain]\nfunctions = ['recorder']";
+/// The capture joins separate recordings with longer pauses than this, and they share ports.
+const PAUSE_MAX_NS: u64 = 400_000_000_000;
 
 const RECORDED: State = State::new(200, "recorded-streams", "The streams of the test's reader.");
 static RECORDER: Definition =
@@ -93,8 +98,10 @@ fn check(way: Way) {
         return;
     };
     register(&RECORDER).unwrap();
-    let mut all = listed(&std::fs::read_to_string(list).unwrap());
-    replayed::send(&path, &mut TestCluster::new(SETTINGS).unwrap(), way, |_, number| {
+    // The reader sees the stand-in of the loopback address.
+    let list = std::fs::read_to_string(list).unwrap().replace("\t127.0.0.1", "\t247.0.0.1");
+    let mut all = listed(&list);
+    let mut record = |_: &mut TestCluster, number| {
         for Piece { ends, offset, bytes } in PIECES.take() {
             let same = all.get_mut(&ends).into_iter().flatten();
             let own = same.rev().find(|listed| listed.first_frame <= number);
@@ -102,7 +109,10 @@ fn check(way: Way) {
                 own.bytes.extend(bytes);
             }
         }
-    });
+    };
+    for part in replayed::read(&path).chunk_by(|a, b| b.1.time_ns < a.1.time_ns + PAUSE_MAX_NS) {
+        replayed::send(part, &mut TestCluster::new(SETTINGS).unwrap(), way, &mut record);
+    }
     let mut differing = BTreeMap::new();
     for ([source, _], Listed { first_frame, length, hash, bytes }) in
         all.iter().flat_map(|(ends, same)| same.iter().map(move |listed| (ends, listed)))

@@ -3,6 +3,7 @@
 use super::differences::Differences;
 use nearstate_text::{Align, TextTable, grouped};
 use serde::Serialize;
+use std::collections::BTreeMap;
 use std::fmt;
 
 const WIDTH: usize = 100;
@@ -33,12 +34,13 @@ pub(super) struct Costs {
     pub(super) three_replicas: Cost,
 }
 
-#[derive(Clone, Copy, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 pub(super) struct Cost {
     /// The time of all threads of all processes of the system.
     pub(super) processor_s: f64,
     pub(super) alerts: usize,
-    pub(super) dropped: Option<u64>,
+    /// Dropped packets by reason. Suricata does not tell them.
+    pub(super) drops: BTreeMap<&'static str, u64>,
 }
 
 /// The time for a packet of a flow whose inspection has ended.
@@ -73,14 +75,14 @@ fn table(first: &'static str, others: &[&'static str]) -> TextTable {
 
 impl InspectionFigures {
     fn speeds(&self) -> TextTable {
-        let titles = ["processor s", "packets per processor s", "of Suricata", "alerts", "dropped"];
+        let titles = ["processor s", "packets per processor s", "of Suricata", "alerts"];
         let mut table = table("inline", &titles);
         for (load, costs) in [("capture", &self.capture), ("bulk HTTP", &self.bulk)] {
             let systems = [
-                ("Suricata", costs.suricata),
-                ("pipe without a store", costs.pipe),
-                ("one node", costs.one_node),
-                ("three replicas", Some(costs.three_replicas)),
+                ("Suricata", costs.suricata.as_ref()),
+                ("pipe without a store", costs.pipe.as_ref()),
+                ("one node", costs.one_node.as_ref()),
+                ("three replicas", Some(&costs.three_replicas)),
             ];
             for (system, cost) in systems.into_iter().filter_map(|(name, it)| Some((name, it?))) {
                 let rate =
@@ -89,11 +91,12 @@ impl InspectionFigures {
                     format!("{load}, {system}"),
                     format!("{:.3}", cost.processor_s),
                     rate.map_or("-".to_owned(), |rate| grouped(rate as u64)),
-                    ratio(costs.suricata.map(|it| it.processor_s), Some(cost.processor_s)),
+                    ratio(costs.suricata.as_ref().map(|it| it.processor_s), Some(cost.processor_s)),
                     grouped(cost.alerts as u64),
-                    cost.dropped.map_or("-".to_owned(), grouped),
                 ];
-                table.row(cells, None);
+                let drops = cost.drops.iter().map(|(reason, count)| format!("{count} {reason}"));
+                let drops = drops.collect::<Vec<_>>().join(", ");
+                table.row(cells, (!drops.is_empty()).then(|| format!("dropped: {drops}")));
             }
         }
         table

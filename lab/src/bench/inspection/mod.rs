@@ -13,11 +13,11 @@ pub use figures::InspectionFigures;
 
 use super::machine::machine;
 use crate::demo::console::Console;
+use crate::demo::evaluation::report::Counts;
 use crate::demo::nodes::cluster;
 use crate::demo::nodes::run::{ClusterRun, Staging};
 use crate::demo::packets::frames::Frames;
 use crate::demo::packets::script::{FlowRoles, Script};
-use crate::demo::sending::outcome::Outcome;
 use crate::demo::{self, DemoPlan, NODES_FOR_KILL};
 use crate::inspection::mending::payload;
 use crate::inspection::{InspectSettings, LocalReplay, settings};
@@ -144,9 +144,10 @@ impl Load {
         }
         lines.extend(replay.finish());
         let processor_s = (own_processor_time() - before).as_secs_f64();
-        let dropped = Some(replay.node.counters.snapshot().drops_total());
+        let counts = replay.node.counters.snapshot();
+        let drops = counts.drop_reasons().map(|(reason, count)| (reason.name(), count)).collect();
         let text = lines.iter().flat_map(|line| [&line.text, "\n"]).collect();
-        Ok((Cost { processor_s, alerts: lines.len(), dropped }, text))
+        Ok((Cost { processor_s, alerts: lines.len(), drops }, text))
     }
 
     fn on_nodes(&self, nodes: u8) -> Result<ClusterRun, Failure> {
@@ -163,12 +164,10 @@ impl Load {
 
 impl Cost {
     fn of(run: &ClusterRun) -> Self {
-        let is_dropped = |number: &u32| matches!(run.outcomes.get(*number), Outcome::Dropped(_));
-        let dropped = Some((0..run.outcomes.len() as u32).filter(is_dropped).count() as u64);
         Self {
             processor_s: run.usage.processor_time.as_secs_f64(),
             alerts: run.alerts.len(),
-            dropped,
+            drops: Counts::of(&run.outcomes).drops,
         }
     }
 }

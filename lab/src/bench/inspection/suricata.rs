@@ -77,7 +77,7 @@ impl Suricata {
         };
         let alerts = String::from_utf8_lossy(&std::fs::read(file("suricata.json"))?).into_owned();
         let processor_s = after?.saturating_sub(before?).as_secs_f64();
-        let cost = Cost { processor_s, alerts: alerts.lines().count(), dropped: None };
+        let cost = Cost { processor_s, alerts: alerts.lines().count(), drops: Default::default() };
         Ok(Run { cost, private_bytes, alerts })
     }
 }
