@@ -30,7 +30,7 @@ pub(super) struct InspectArgs {
     /// [default: Suricata's usual groups]
     #[arg(long = "var", value_name = "NAME=VALUE", value_parser = parse_variable)]
     variables: Vec<(String, String)>,
-    /// What happens to a TCP connection whose start the capture lacks
+    /// What happens to a TCP connection that has begun before the capture
     #[arg(long, value_enum, default_value_t = Midstream::Inspect)]
     #[arg(num_args = 0..=1, default_missing_value = "inspect")]
     midstream: Midstream,

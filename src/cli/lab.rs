@@ -27,10 +27,10 @@ shell at the clients. The lab needs root and changes nothing outside its namespa
 const CHECK_HELP: &str = "\
 Exit with 1 if a case fails, or if no case has run.
 
-A case fails if a download fails or a connection breaks (failure, changes, elasticity, loss), a client \
-fails (judges), a NAT differs from its configuration (filtering), a packet is lost (latency; \
-elasticity, except at the kill), or no packet gets through (throughput, speed). idle and hold have \
-no cases.
+A case fails if a download fails or a connection breaks (failure, changes, elasticity, loss), a \
+client fails (judges), a NAT differs from its configuration (filtering), a packet is lost \
+(latency; elasticity, except at the kill), or no packet gets through (throughput, speed). idle \
+and hold have no cases.
 
 Only the systems `cluster` and `baseline` count, because the others run for comparison. If \
 --systems names neither, all named systems count; `wrong` must then fail every judge. A client \

@@ -119,7 +119,7 @@ fn errors_say_what_is_wrong_and_print_no_line() {
         ("--rules a.rules --pcap in.pcap --kill 50 --nodes 2", 1, "no majority"),
         ("--rules none.rules --pcap in.pcap", 1, "none.rules cannot be read"),
         ("--rules empty.rules --pcap in.pcap", 1, "empty.rules has no rules"),
-        ("--rules a.rules --pcap in.pcap --var HOME_NET=home", 1, "a.rules:1:"),
+        ("--rules a.rules --pcap in.pcap --var HOME_NET=home", 1, "--var HOME_NET: "),
         ("--rules in.pcap --pcap a.rules", 1, "a.rules is not a capture"),
         ("--rules a.rules --pcap none.pcap", 1, "does not exist"),
     ] {

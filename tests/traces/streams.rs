@@ -16,8 +16,8 @@ use std::net::SocketAddr;
 const EXCEPTIONS: &[(u64, u16, &str)] = &[
     (252, 0, "the parser refuses port 0"),
     (292, 80, "without a SYN the stream begins at the first segment, and an earlier one follows"),
-    (312, 443, "the list counts from a later SYN-ACK, but the client has confirmed the first one"),
-    (328, 443, "the same"),
+    (312, 443, "the list counts from a SYN-ACK that the client has not confirmed"),
+    (328, 443, "the list counts from a SYN-ACK that the client has not confirmed"),
 ];
 
 const SETTINGS: &str = "[chain]\nfunctions = ['recorder']";

@@ -30,7 +30,7 @@ use thiserror::Error;
 
 /// Counters of the functions that mean that bytes were not inspected, with their words.
 const BLIND_SPOTS: [(&str, &str); 3] = [
-    ("gaps", "holes in streams, whose bytes the capture lacks"),
+    ("gaps", "holes in streams that the capture never fills"),
     ("passed-unseen", "flows or datagrams that a bound of memory has left unseen"),
     ("limits-reached", "packets that reached a limit of the inspection"),
 ];
@@ -43,7 +43,7 @@ pub enum InspectError {
     #[error("{0}")]
     Rules(String),
     /// The nodes of a cluster cannot read a rule file for themselves.
-    #[error("--nodes needs rules in a regular file, which {} is not: save them first", .0.display())]
+    #[error("--nodes needs a regular file, which {} is not: save the rules first", .0.display())]
     NoFile(PathBuf),
     /// The capture cannot be read.
     #[error(transparent)]

@@ -63,6 +63,7 @@ pub fn inspect_on_cluster(
     let (frames, alone) = read(&mut source, LocalReplay::new(chain.clone())?)?;
     let script = Script::new(frames, &FlowRoles::inside_initiators());
     let staging = Staging::with_packets_after_kill(script.len(), plan.kill_percent);
+    let staging = Staging { is_persistent: true, ..staging };
     let run = cluster::run(&plan, &script, &chain, staging, &mut Console::begin(true))?;
     let merged = merge(&run.alerts, &alone);
     let mut lines = merged.lines.iter().map(|line| source.mender.with_originals(line.clone()));
@@ -126,9 +127,9 @@ impl Merged {
             return "a single node raises the same alerts".to_owned();
         }
         format!(
-            "a single node raises {} that the cluster does not, and lacks {}, which stand last with \
-             their node's time. The cluster does not keep the capture's pauses, so thresholds and \
-             timeouts may differ",
+            "a single node raises {} that the cluster does not, and lacks {}, which stand last \
+             with their node's time. The cluster does not keep the capture's pauses, so \
+             thresholds and timeouts may differ",
             counted(self.only_alone, "alert"),
             self.only_cluster
         )

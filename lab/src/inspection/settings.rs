@@ -12,7 +12,7 @@ use toml::Table;
 /// The largest bound of stored bytes. One host may have all flows of a capture.
 const STORED_BYTES_MAX: i64 = 1 << 30;
 
-/// What happens to a TCP connection whose start the capture lacks.
+/// What happens to a TCP connection that has begun before the capture.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 #[non_exhaustive]
 pub enum Midstream {
@@ -47,7 +47,7 @@ impl InspectSettings {
         self.chain_of(&["ips"], "alert-only")
     }
 
-    /// Returns a chain of these functions, whose `ips` has this mode.
+    /// Returns a chain of these functions, with `ips` in this mode.
     pub(crate) fn chain_of(&self, functions: &[&str], mode: &str) -> ChainConfig {
         let files: Vec<_> = self.rules.iter().map(|it| it.to_string_lossy().into_owned()).collect();
         let variable =
@@ -78,7 +78,10 @@ pub(crate) fn built(mut config: ChainConfig) -> Result<(ChainConfig, Chain), Ins
     let chain = config.read_files(Path::new("")).and_then(|()| Chain::new(&config, SLOTS));
     let chain = chain.map_err(|error| {
         InspectError::Rules(match error {
-            ChainConfigError::Function { message, .. } => message,
+            ChainConfigError::Function { key, message } => match key.split_once("variables.") {
+                Some((_, name)) => format!("--var {name}: {message}"),
+                None => message,
+            },
             other => other.to_string(),
         })
     })?;

@@ -43,7 +43,7 @@ pub(super) struct Cost {
     pub(super) drops: BTreeMap<&'static str, u64>,
 }
 
-/// The time for a packet of a flow whose inspection has ended.
+/// The time for a packet of a flow after its inspection.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Released {
     pub(super) chain: String,

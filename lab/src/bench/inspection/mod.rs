@@ -43,7 +43,7 @@ const LONE_RULE: &str = "alert tcp any any -> any any (content:\"one rule only\"
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct InspectionBench {
-    /// The capture, from whose payload the rules are drawn.
+    /// The capture. The rules are drawn from its payload.
     pub capture: PathBuf,
     /// Number of generated rules.
     pub rule_count: u32,

@@ -1,4 +1,4 @@
-//! Measures flows whose inspection has ended, beside the same chain without `ips`.
+//! Measures flows after their inspection, beside the same chain without `ips`.
 
 use super::Failure;
 use super::figures::Released;
@@ -15,7 +15,7 @@ use nearstate_nf_node::packet::parse;
 use nearstate_placement::Side;
 use std::path::Path;
 
-/// The chains: with a firewall, whose entry tells that the inspection is over, and without one.
+/// The chains. A firewall's entry tells that the inspection is over, so one chain has none.
 const CHAINS: [&[&str]; 3] = [&["firewall"], &["firewall", "nat"], &["nat"]];
 const FLOWS: usize = 2_048;
 const DEPTH_BYTES: usize = 256;

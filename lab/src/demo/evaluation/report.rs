@@ -124,8 +124,8 @@ impl SignatureReport {
     pub(crate) fn text(&self) -> String {
         let fate = |has_left| if has_left { "has left" } else { "was dropped" };
         format!(
-            "a signature was sent in two segments\n  the first {} at {}{}\n  the second, sent twice, {} at \
-             {}\n{}\n",
+            "a signature was sent in two segments\n  the first {} at {}{}\n  \
+             the second, sent twice, {} at {}\n{}\n",
             fate(self.first_half_left),
             self.first_half_at,
             if self.killed_between { ", which was then killed" } else { "" },

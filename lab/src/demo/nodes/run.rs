@@ -86,6 +86,8 @@ pub(crate) struct Staging {
     pub(crate) witness: Option<u32>,
     /// See [`Replay::send_ahead`].
     pub(crate) ahead: usize,
+    /// See [`Replay::persist`].
+    pub(crate) is_persistent: bool,
 }
 
 impl Staging {
@@ -161,6 +163,7 @@ impl<'a> Run<'a> {
     /// Changes when packets go in, and which node is killed.
     pub(crate) fn staged(mut self, staging: Staging) -> Self {
         self.driver.replay.send_ahead(staging.ahead);
+        self.driver.replay.persist(staging.is_persistent);
         Self { staging, ..self }
     }
 

@@ -61,6 +61,8 @@ pub(crate) enum AnswerResult {
         /// Nanoseconds from the first push to the answer, including time in nodes that died.
         latency_ns: u64,
     },
+    /// The packet goes in again.
+    Repeated,
     /// The packet already has an outcome, or is not inside this node.
     Unexpected,
 }
@@ -100,6 +102,7 @@ pub(crate) struct Replay<'a> {
     window: usize,
     /// Packets of a sequence that may follow one without an outcome.
     ahead: usize,
+    is_persistent: bool,
     ready: BinaryHeap<Reverse<u32>>,
     /// Number of packets at the end of the script that may not go in yet.
     held_back: usize,
@@ -139,6 +142,7 @@ impl<'a> Replay<'a> {
             steerer,
             window,
             ahead: 0,
+            is_persistent: false,
             ready: BinaryHeap::new(),
             held_back: 0,
             states,
@@ -163,6 +167,11 @@ impl<'a> Replay<'a> {
     pub(crate) fn send_ahead(&mut self, packets: usize) {
         self.ahead = packets;
         (0..self.sequences.len()).for_each(|sequence| self.start_packets(sequence));
+    }
+
+    /// Sends a packet again if its node has dropped it because the store did not answer in time.
+    pub(crate) const fn persist(&mut self, is_persistent: bool) {
+        self.is_persistent = is_persistent;
     }
 
     /// Starts as many packets of a sequence as may be under way.
@@ -286,10 +295,17 @@ impl<'a> Replay<'a> {
             }
         };
         let since = self.resent.remove(&tag).unwrap_or(since);
-        self.states[tag as usize] = State::Done(Some(node));
         let state = &mut self.nodes[node];
         state.inside -= 1;
         state.full = false;
+        if self.is_persistent && answer == Answer::Dropped(DropReason::StoreUnavailable) {
+            self.resent.insert(tag, since);
+            self.states[tag as usize] = State::Waiting;
+            self.ready.push(Reverse(tag));
+            self.retransmitted += 1;
+            return AnswerResult::Repeated;
+        }
+        self.states[tag as usize] = State::Done(Some(node));
         state.answered += 1;
         match answer {
             Answer::Left(side, frame) => self.outcomes.left(tag, side, frame),
@@ -590,6 +606,18 @@ mod tests {
             AnswerResult::First { latency_ns: 9 },
             "the latency counts from the first push"
         );
+    }
+
+    #[test]
+    fn a_persistent_replay_repeats_a_packet_that_has_found_no_store() {
+        let script = question_answer_twice();
+        let mut replay = replay(&script);
+        replay.persist(true);
+        for (reason, next) in [(DropReason::StoreUnavailable, 0), (DropReason::RuleDenied, 1)] {
+            replay.poll_output(Time(0));
+            replay.handle_answer(Time(0), 0, 0, Answer::Dropped(reason));
+            assert_eq!(replay.poll_output(Time(0)).map(|push| push.tag), Some(next));
+        }
     }
 
     /// A last fragment, the first of its datagram, and ten minutes later another last one.

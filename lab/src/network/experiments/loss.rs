@@ -112,7 +112,8 @@ impl<'a> Loss<'a> {
         let rules = format!(
             "table {TABLE}\ndelete table {TABLE}\ntable {TABLE} {{\n chain link {{\n\
              type filter hook prerouting priority raw\n\
-             ip saddr {SERVER} tcp sport 80 numgen random mod 100 < {LOSS_PERCENT} counter drop\n}}\n}}\n"
+             ip saddr {SERVER} tcp sport 80 \
+             numgen random mod 100 < {LOSS_PERCENT} counter drop\n}}\n}}\n"
         );
         lab.nft(Host::Outer, &rules).map(|()| Self(lab))
     }
