@@ -112,8 +112,8 @@ app-layer:
       libhtp:
         default-config:
           personality: IDS
-          request-body-limit: {depth_bytes}
-          response-body-limit: {depth_bytes}
+          request-body-limit: 102400
+          response-body-limit: 102400
 ",
         name = load.name
     )

@@ -260,3 +260,30 @@ fn packets_that_the_receiver_ignores_neither_block_nor_free_a_flow() {
     assert_eq!(talk.send(SERVER, &talk.at(SERVER, u32::MAX).flags(SYN | ACK)), "flow-blocked");
     assert_eq!(talk.data(CLIENT, 20, &TEXT[20..]), "flow-blocked");
 }
+
+#[test]
+fn the_client_of_a_connection_without_its_start_is_guessed() {
+    let rule = r#"alert tcp any any -> any any (flow:to_server; content:"x"; sid:1;)"#;
+    let cases = [
+        (8_871, 31_600, "GET /x", 1),
+        (8_871, 31_600, "HTTP/1.1 x", 0),
+        (80, 2_000, "x", 0),
+        (8_080, 50_000, "x", 0),
+    ];
+    for (source, destination, text, count) in cases {
+        let mut talk = start("'ips'", "", &[rule]);
+        (talk.ends[CLIENT][0].port, talk.ends[CLIENT][1].port) = (source, destination);
+        assert_eq!(talk.data(CLIENT, 0, text), PASSES);
+        assert_eq!(sids(&mut talk).len(), count, "{source} {text}");
+    }
+}
+
+#[test]
+fn a_rule_for_fragments_matches_once_for_each_datagram() {
+    let mut talk = start("'ips'", "", &["alert ip any any -> any any (fragbits:M; sid:1;)"]);
+    let whole = datagram(&talk, TEXT).build();
+    for frame in cutter::cut(&whole, 1, &[2, 4]).iter().chain([&whole]) {
+        assert_eq!(name(&talk.fate(CLIENT, frame)), PASSES);
+    }
+    assert_eq!(sids(&mut talk), [1]);
+}

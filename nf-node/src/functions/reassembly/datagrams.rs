@@ -17,7 +17,7 @@ use super::storage::{Change, Found};
 use super::{PipeMemory, Reassembler, firewall_mark};
 use crate::extension::{Call, Halt};
 use crate::packet::fragment::{Datagram, Fragment, UNIT_BYTES};
-use crate::packet::headers::ipv6;
+use crate::packet::headers::{ipv4, ipv6};
 use crate::packet::parse_fragment;
 use nearstate_inspect::Direction;
 use nearstate_placement::FlowTuple;
@@ -115,7 +115,9 @@ impl<R: StreamReader> Reassembler<R> {
             });
             copied.map_err(|lacking| found.load(call, lacking))?;
             let whole = Segment::new(frame, &fragment.parsed, tuple, &local.datagram[..filled]);
-            let Some(head) = whole else { return self.fail(call, Fault::Misplaced) };
+            let Some(mut head) = whole else { return self.fail(call, Fault::Misplaced) };
+            // Rules that look for fragments must match, whichever one has come last.
+            head.header.ip_fragment |= ipv4::MORE_FRAGMENTS;
             let arrived = Arrived { head, tail: &[], slot };
             if self.follow_unless_marked(call, &mut local.cache, &mut local.reader, arrived)?
                 != Ruling::Pass

@@ -31,13 +31,19 @@ pub(super) const fn opposite(direction: Direction) -> Direction {
     }
 }
 
+/// Guesses whether a segment in the middle of a connection comes from the server.
+fn seems_to_answer(segment: &Segment<'_>) -> bool {
+    // Servers have the lowest ports, and clients the highest. Between them, ports tell nothing.
+    let rank = |port: u16| u8::from(port >= 1024) + u8::from(port >= 32_768);
+    let FlowTuple { source, destination, .. } = segment.tuple;
+    segment.payload.starts_with(b"HTTP/") || rank(source.port) < rank(destination.port)
+}
+
 /// Returns a flow as its client sends it, from the first packet that the function sees.
 fn as_of_client(first: &Segment<'_>) -> FlowTuple {
-    let FlowTuple { source, destination, .. } = first.tuple;
     let is_answer = match first.has(SYN) {
         true => first.has(ACK),
-        // Servers mostly have the lower port.
-        false => first.is_tcp() && source.port < destination.port,
+        false => first.is_tcp() && seems_to_answer(first),
     };
     if is_answer { first.tuple.reversed() } else { first.tuple }
 }
