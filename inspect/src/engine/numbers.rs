@@ -2,7 +2,7 @@
 
 use crate::rules::rule::{Encoding, Operator, Reading};
 
-/// Most bytes of a number in digits whose rule gives 0 as its length.
+/// Most bytes of a number in digits, if its rule gives 0 as its length.
 const OPEN_TEXT_BYTES_MAX: usize = 256;
 
 pub(super) struct Number {

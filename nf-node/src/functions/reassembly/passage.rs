@@ -313,12 +313,11 @@ impl<'c, R: StreamReader> Passage<'_, 'c, R> {
         self.count_events(Call::count_commit);
         if new.summary.phase == Phase::Released && old.summary.phase != Phase::Released {
             self.call.count_commit(function.counts.released, 1);
-            match function
-                .marks_firewall
-                .then(|| firewall_mark::set(self.call, &self.found, &tuple))
+            if function.marks_firewall
+                && let Ok(Some(halt)) | Err(halt) =
+                    firewall_mark::set(self.call, &self.found, &tuple)
             {
-                Some(Ok(Some(halt)) | Err(halt)) => return halt,
-                Some(Ok(None)) | None => {}
+                return halt;
             }
         }
         let needed_from =

@@ -38,7 +38,7 @@ const _: () = assert!(PIECE_BYTES + (16 << 10) <= PAYLOAD_BYTES_MAX);
 #[derive(Debug, Default)]
 pub(super) struct DueValues {
     due: BTreeSet<Key>,
-    /// The value whose copy has begun.
+    /// The value that is being copied.
     begun: Option<Begun>,
     /// Keys for which the target may have a value.
     sent: BTreeSet<Key>,
