@@ -59,7 +59,7 @@ fn apply_under_traffic(directory: &Path, all: &[Served; 3], loaded: u64) {
     let mut sender = Sender::new(&all[1].node);
     let report = std::thread::scope(|scope| {
         let applying = scope.spawn(|| node.json(&apply).1);
-        for port in (5000..6000).cycle().take_while(|_| !applying.is_finished()) {
+        for port in (5000..5100).cycle().take_while(|_| !applying.is_finished()) {
             sender.external_of(nearstate_store::Endpoint { port, ..host(9) });
         }
         applying.join().unwrap()
