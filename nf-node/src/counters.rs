@@ -11,6 +11,7 @@ use crate::commit_times::CommitTimes;
 use crate::extension::counts::Board;
 use crate::state_access::Access;
 use crate::verdict::DropReason;
+use CountKind::{Bytes, Counter, Gauge, Packets};
 use core::fmt;
 use core::sync::atomic::{AtomicU64, Ordering};
 
@@ -28,13 +29,16 @@ pub(crate) enum CountKind {
 }
 
 macro_rules! events {
-    ($($(#[doc = $doc:literal])+ $name:ident = $text:literal, $kind:expr;)*) => {
-        /// Events that a pipe counts, apart from drops and accesses. The names are stable.
+    (
+        $(#[$attribute:meta])+ enum $events:ident;
+        $($(#[doc = $doc:literal])+ $name:ident = $text:literal, $kind:expr;)*
+    ) => {
+        $(#[$attribute])+
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[repr(u8)]
-        pub enum Event { $($(#[doc = $doc])+ $name,)* }
+        pub enum $events { $($(#[doc = $doc])+ $name,)* }
 
-        impl Event {
+        impl $events {
             /// All events in the order of their numbers.
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
@@ -51,7 +55,6 @@ macro_rules! events {
             }
 
             pub(crate) const fn kind(self) -> CountKind {
-                use CountKind::{Bytes, Counter, Gauge, Packets};
                 match self { $(Self::$name => $kind,)* }
             }
         }
@@ -59,6 +62,8 @@ macro_rules! events {
 }
 
 events! {
+    /// Events that a pipe counts, apart from drops and accesses. The names are stable.
+    enum Event;
     /// Packets received.
     PacketsIn = "packets_in", Packets { direction: "in" };
     /// Packets sent.
@@ -124,8 +129,20 @@ events! {
     PipesWithoutProcessor = "pipes_without_processor", Gauge;
 }
 
-/// Stable name of the count of empty fill rings. It is no [`Event`], because that enum is released.
-pub(crate) const EMPTY_FILL_RINGS: &str = "empty_fill_rings";
+events! {
+    /// Further events that a pipe counts. [`Event`] cannot grow, because programs match all of it.
+    #[non_exhaustive]
+    enum ExtraEvent;
+    /// Times that a driver found no free buffer of an XDP socket. The node was too slow, and the
+    /// card may have lost frames.
+    EmptyFillRings = "empty_fill_rings", Counter;
+    /// Local reads that a follower's replica answered, under a replica lease.
+    ReplicaReads = "replica_reads", Counter;
+    /// Packets sent to the Ethernet address of the node that owns their state.
+    Detoured = "detoured", Counter;
+    /// Packets that another node sent to this node's own Ethernet address.
+    DetoursReceived = "detours_received", Counter;
+}
 
 /// A way of access, as reports name it.
 pub(crate) struct Way {
@@ -155,6 +172,7 @@ pub(crate) const ACCESSES: [Way; 4] = [
 ];
 
 const EVENTS: usize = Event::ALL.len();
+const EXTRA_EVENTS: usize = ExtraEvent::ALL.len();
 const REASONS: usize = DropReason::ALL.len();
 
 /// The counters of a pipe. Any thread may read them; only the pipe's thread raises them.
@@ -163,7 +181,7 @@ pub struct Counters {
     events: [AtomicU64; EVENTS],
     drops: [AtomicU64; REASONS],
     accesses: [AtomicU64; ACCESSES.len()],
-    empty_fill_rings: AtomicU64,
+    extra_events: [AtomicU64; EXTRA_EVENTS],
     pub(crate) activity: Activity,
     pub(crate) functions: Board,
     /// Durations of transactions.
@@ -176,7 +194,7 @@ impl Default for Counters {
             events: [const { AtomicU64::new(0) }; EVENTS],
             drops: [const { AtomicU64::new(0) }; REASONS],
             accesses: [const { AtomicU64::new(0) }; ACCESSES.len()],
-            empty_fill_rings: AtomicU64::new(0),
+            extra_events: [const { AtomicU64::new(0) }; EXTRA_EVENTS],
             activity: Activity::default(),
             functions: Board::default(),
             commit_times: CommitTimes::default(),
@@ -212,9 +230,10 @@ impl Counters {
         self.events[Event::InterfacesDown as usize].store(interfaces, Ordering::Relaxed);
     }
 
-    /// Counts times that a driver found no free buffer. Only the pipe's thread may call this.
-    pub(crate) fn add_empty_fill_rings(&self, count: u64) {
-        raise(&self.empty_fill_rings, count);
+    /// Adds to a further event's counter. Only the pipe's thread may call this.
+    #[inline]
+    pub(crate) fn add_extra(&self, event: ExtraEvent, count: u64) {
+        raise(&self.extra_events[event as usize], count);
     }
 
     /// Counts a dropped packet. Only the pipe's thread may call this.
@@ -242,7 +261,7 @@ impl Counters {
             events: core::array::from_fn(|i| load(&self.events[i])),
             drops: core::array::from_fn(|i| load(&self.drops[i])),
             accesses: core::array::from_fn(|i| load(&self.accesses[i])),
-            empty_fill_rings: load(&self.empty_fill_rings),
+            extra_events: core::array::from_fn(|i| load(&self.extra_events[i])),
         }
     }
 }
@@ -253,7 +272,7 @@ pub struct CounterSnapshot {
     events: [u64; EVENTS],
     drops: [u64; REASONS],
     accesses: [u64; ACCESSES.len()],
-    pub(crate) empty_fill_rings: u64,
+    extra_events: [u64; EXTRA_EVENTS],
 }
 
 impl Default for CounterSnapshot {
@@ -262,7 +281,7 @@ impl Default for CounterSnapshot {
             events: [0; EVENTS],
             drops: [0; REASONS],
             accesses: [0; ACCESSES.len()],
-            empty_fill_rings: 0,
+            extra_events: [0; EXTRA_EVENTS],
         }
     }
 }
@@ -272,6 +291,12 @@ impl CounterSnapshot {
     #[must_use]
     pub const fn event(&self, event: Event) -> u64 {
         self.events[event as usize]
+    }
+
+    /// Returns the count of a further event.
+    #[must_use]
+    pub const fn extra(&self, event: ExtraEvent) -> u64 {
+        self.extra_events[event as usize]
     }
 
     /// Returns the number of packets dropped for a reason.
@@ -312,7 +337,8 @@ impl CounterSnapshot {
         let events = Event::ALL.iter().map(|event| ("", event.name(), self.event(*event)));
         let accesses = self.access_counts().map(|(name, count)| ("access:", name, count));
         let drops = self.drop_reasons().map(|(reason, count)| ("drop:", reason.name(), count));
-        events.chain([("", EMPTY_FILL_RINGS, self.empty_fill_rings)]).chain(accesses).chain(drops)
+        let extra = ExtraEvent::ALL.iter().map(|event| ("", event.name(), self.extra(*event)));
+        events.chain(extra).chain(accesses).chain(drops)
     }
 
     /// Returns the counts of a node with these pipes. All of them use the same interfaces.
@@ -329,10 +355,10 @@ impl CounterSnapshot {
     pub fn merge(&mut self, other: &Self) {
         let pairs = self.events.iter_mut().zip(other.events);
         let pairs = pairs.chain(self.drops.iter_mut().zip(other.drops));
+        let pairs = pairs.chain(self.extra_events.iter_mut().zip(other.extra_events));
         for (ours, theirs) in pairs.chain(self.accesses.iter_mut().zip(other.accesses)) {
             *ours = ours.wrapping_add(theirs);
         }
-        self.empty_fill_rings = self.empty_fill_rings.wrapping_add(other.empty_fill_rings);
     }
 }
 

@@ -11,7 +11,7 @@
 //! **Invariant:** A packet that waited for a full port leaves only if its lease is still valid
 //! then. Test: `no_frame_leaves_a_full_port_after_the_end_of_its_lease`.
 
-use crate::counters::{Counters, Event};
+use crate::counters::{Counters, Event, ExtraEvent};
 use crate::frame::{BURST_MAX, Burst, FramePool};
 use crate::pipe::drop_log::DropLog;
 use crate::pipe::kernel_offers::RoundEnd;
@@ -439,7 +439,7 @@ impl<S: StateAccess, C: Stages> Driver<S, C> {
         let queues = port.take_new_queues();
         counters.add(Event::QueuesAdded, queues.added);
         counters.add(Event::QueuesUndrained, queues.undrained);
-        counters.add_empty_fill_rings(port.empty_fill_rings());
+        counters.add_extra(ExtraEvent::EmptyFillRings, port.empty_fill_rings());
         count_refused(&mut **port, counters);
     }
 

@@ -1,7 +1,7 @@
 //! Keeps the tables of docs/metrics.md equal to the definitions. `UPDATE_GOLDEN=1` writes them.
 
 use super::families::{Definition, Family, Kind};
-use crate::counters::{ACCESSES, CountKind, EMPTY_FILL_RINGS, Event};
+use crate::counters::{ACCESSES, CountKind, Event, ExtraEvent};
 use crate::kernel_path::OffReason;
 use crate::service::answers::counts::{KERNEL_COUNTS, LOAD_COUNTS, STORE_COUNTS};
 use crate::verdict::DropReason;
@@ -40,9 +40,8 @@ fn label_values(heading: &str, family: Family, rows: Vec<(&str, String)>) -> Str
 
 fn counts_of(wanted: CountKind) -> Vec<(&'static str, String)> {
     let events = Event::ALL.iter().map(|event| (event.name(), event.kind(), event.meaning()));
-    let help = "Times that a driver found no free buffer of an XDP socket. The node was too slow, \
-                and the card may have lost frames.";
-    let events = events.chain([(EMPTY_FILL_RINGS, CountKind::Counter, help)]);
+    let events =
+        events.chain(ExtraEvent::ALL.iter().map(|it| (it.name(), it.kind(), it.meaning())));
     let events =
         events.chain(KERNEL_COUNTS.iter().map(|it| (it.name, CountKind::Counter, it.help)));
     let events = events.chain(LOAD_COUNTS.iter().map(|it| (it.name, it.kind, it.help)));

@@ -7,7 +7,7 @@ use super::families::{Definition, Family, Kind};
 use super::function_series;
 use crate::commit_times::{self, BOUNDS_NS, Cumulative};
 use crate::config::router::side_name;
-use crate::counters::{CountKind, EMPTY_FILL_RINGS, Event};
+use crate::counters::{CountKind, Event, ExtraEvent};
 use crate::functions::classifier::direction_of;
 use crate::kernel_path::OffReason;
 use crate::service::answers::counts::{KERNEL_COUNTS, NodeCounts, PIPE_COUNTS};
@@ -125,7 +125,9 @@ impl Scrape {
             for event in Event::ALL {
                 self.add_count(event.name(), event.kind(), all.event(*event));
             }
-            self.add_count(EMPTY_FILL_RINGS, CountKind::Counter, all.empty_fill_rings);
+            for event in ExtraEvent::ALL {
+                self.add_count(event.name(), event.kind(), all.extra(*event));
+            }
             for count in KERNEL_COUNTS {
                 self.add_count(count.name, CountKind::Counter, (count.read)(&counts.kernel));
             }
