@@ -175,7 +175,14 @@ fn starts() -> [Start; 2] {
 fn remote() -> RemoteConfig {
     let transport = RemoteTransport::Rdma;
     let rdma_card = Some("c".into());
-    RemoteConfig { transport, rdma_card, rdma_despite_key: true, forward_despite_shm: true }
+    let replica_reads = false;
+    RemoteConfig {
+        transport,
+        rdma_card,
+        rdma_despite_key: true,
+        forward_despite_shm: true,
+        replica_reads,
+    }
 }
 
 /// Adds the keys of a value and of all values in it.

@@ -153,7 +153,11 @@ pub(crate) struct Way {
 }
 
 pub(crate) const ACCESSES: [Way; 4] = [
-    Way { access: Access::Local, name: "local", meaning: "In this node's memory, as the owner." },
+    Way {
+        access: Access::Local,
+        name: "local",
+        meaning: "In this node's memory, as the owner or as a follower.",
+    },
     Way {
         access: Access::RemoteShm,
         name: "remote_shm",

@@ -20,7 +20,7 @@ pub struct Token(pub u64);
 /// The way in which a read was answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// Read in this node's memory, under its own lease.
+    /// Read in this node's memory, under its lease as the owner or as a follower.
     Local,
     /// Read one-sided in another process's memory on this host, under a read lease.
     RemoteShm,
@@ -33,7 +33,7 @@ pub enum Access {
 /// The way in which this node can read a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
-    /// This node owns the slot.
+    /// This node owns the slot, or reads its own replica of it.
     Here,
     /// The owner's memory is mapped, or a network card reads it.
     Mapped(ShardId),
@@ -216,6 +216,11 @@ pub trait StateAccess {
 
     /// Takes back the memory of a used answer.
     fn recycle_large(&mut self, _answer: LargeAnswer) {}
+
+    /// Returns how many local reads since the last call were reads at a follower.
+    fn take_replica_reads(&mut self) -> u64 {
+        0
+    }
 
     /// Whether a completion will come without a ring of the doorbell, so that the thread must not
     /// sleep.

@@ -47,6 +47,7 @@ pub use net::refusal_counts::{RefusalCounts, RefusalReason};
 pub use pools::spec::PoolSpec;
 pub use server::embedded::{Embedded, EmbeddedConfig};
 pub use server::inspection::Inspection;
+pub use server::replica_leases::ReplicaLeases;
 pub use shard::lease::LeaseCell;
 pub use shard::periodic_work::UpkeepCounts;
 pub use slot_set::SlotSet;

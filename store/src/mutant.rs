@@ -92,6 +92,30 @@ pub enum AnyMutant {
     KernelSkipsEpoch,
     /// 36: a segment leaves although the commit of its bytes has lost against another one.
     LeavesUncommitted,
+    /// 37: followers may apply an entry before their owner.
+    NoClamp,
+    /// 38: an owner applies changes without waiting for the holders of replica leases.
+    NoGate,
+    /// 39: a replica lease counts before the follower has applied the earlier changes.
+    NoFloor,
+    /// 40: an owner forgets the holders when its leadership ends.
+    GateEndsWithRole,
+    /// 41: a follower notes a change only after it has acknowledged the change.
+    MarksAfterAnswer,
+    /// 42: the writer gives a changing key its stamp.
+    WriteIgnoresMarks,
+    /// 43: a follower does not tell that it has not noted the changes before its first lease.
+    RestartForgotten,
+    /// 44: a follower answers that a key is absent.
+    MissesAnswered,
+    /// 45: steps of moves do not wait for holders, and do not close them.
+    MovesNotGated,
+    /// 46: the gate takes a replica lease as over without the margin for drifting clocks.
+    GateWithoutMargin,
+    /// 47: a replica lease counts from the answer instead of the request.
+    ReplicaLeaseFromAnswer,
+    /// 48: holders do not report the entries that their packets have seen.
+    HoldersSendNoNotes,
 }
 
 #[cfg(debug_assertions)]

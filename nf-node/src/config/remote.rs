@@ -18,7 +18,7 @@ pub enum RemoteTransport {
 }
 
 /// The table `remote` of a configuration.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default, rename_all = "kebab-case")]
 pub struct RemoteConfig {
     /// The way to the tables of other owners.
@@ -33,6 +33,21 @@ pub struct RemoteConfig {
     /// Whether packets of a shared-memory port may leave at other nodes. The program behind the
     /// ports must then read those of all nodes.
     pub forward_despite_shm: bool,
+    /// Whether the node reads its own replicas of shards that other nodes own.
+    #[serde(skip_serializing_if = "Clone::clone")]
+    pub replica_reads: bool,
+}
+
+impl Default for RemoteConfig {
+    fn default() -> Self {
+        Self {
+            transport: RemoteTransport::default(),
+            rdma_card: None,
+            rdma_despite_key: false,
+            forward_despite_shm: false,
+            replica_reads: true,
+        }
+    }
 }
 
 impl RemoteConfig {

@@ -110,7 +110,7 @@ impl FlowWriter {
         self
     }
 
-    /// Whether this node owns a shard. The flows of other owners stay in the pipe.
+    /// Whether this node has a lease for its table of a shard. Other flows stay in the pipe.
     #[inline]
     pub(crate) fn owns(&self, now: Time, shard: ShardId) -> bool {
         self.memory.export(shard).is_some_and(|export| now < export.lease_end())

@@ -440,6 +440,7 @@ impl<S: StateAccess, C: Stages> Driver<S, C> {
         counters.add(Event::QueuesAdded, queues.added);
         counters.add(Event::QueuesUndrained, queues.undrained);
         counters.add_extra(ExtraEvent::EmptyFillRings, port.empty_fill_rings());
+        counters.add_extra(ExtraEvent::ReplicaReads, pipe.access_mut().take_replica_reads());
         count_refused(&mut **port, counters);
     }
 

@@ -248,5 +248,6 @@ fn access(
     let maps = config.shared_memory_reads && config.remote.maps_tables();
     let remote = OwnerReads::new(config.cluster_id(), local.len(), reads, maps)
         .with_cards(half.store.card_reads(bell.clone()));
-    ClusterAccess::new(half.slots.clone(), local, link, remote)
+    let reads_replicas = config.remote.replica_reads && config.chain.remote != Remote::Forward;
+    ClusterAccess::new(half.slots.clone(), local, link, remote).with_replica_reads(reads_replicas)
 }

@@ -1,8 +1,9 @@
 //! Flow state in a cluster, for one pipe: reads this node's tables in place, and the other tables
 //! at their owners ([`nearstate_store::link::owner_reads`]).
 //!
-//! A local read needs the owner's lease; a one-sided read needs a read lease. Both also need the
-//! shard to hold the slot after the value was read. The end of the lease is returned as
+//! A local read needs the owner's lease, or a replica lease, under which a follower answers only
+//! hits. A one-sided read needs a read lease. All of them also need the shard to hold the slot
+//! after the value was read. The end of the lease is returned as
 //! `valid_until`, and the pipe sends no dependent packet later. An owner that gives up its lease
 //! early first waits until all `valid_until` times have passed, so they stay true. No call blocks.
 //! Memory is mapped and allocated only after a change of owner.
@@ -16,6 +17,7 @@ use nearstate_store::link::owner_reads::{AnsweredBy, OwnerReads};
 use nearstate_store::link::remote_read::{
     Found, MappedTable, RemoteAnswer, RemoteFull, RemoteReads as _,
 };
+use nearstate_store::mutant::AnyMutant;
 use nearstate_store::shard::lease::LeaseCell;
 use nearstate_store::{
     Entry, Key, KeyHash, ShardId, SlotId, SlotMap, Spot, TableReader, Tally, Time, Transaction,
@@ -47,6 +49,9 @@ pub struct ClusterAccess {
     link: PipeLink,
     /// Chooses which packets other nodes get. Without one, owners without mapped memory get them.
     choice: Option<RemoteChoice>,
+    reads_replicas: bool,
+    /// Reads under a replica lease that the pipe has not counted yet.
+    replica_reads: u64,
 }
 
 impl ClusterAccess {
@@ -59,7 +64,30 @@ impl ClusterAccess {
         link: PipeLink,
         remote: OwnerReads,
     ) -> Self {
-        Self { slots, local, usual: UsualShard::NONE, remote, link, choice: None }
+        Self {
+            slots,
+            local,
+            usual: UsualShard::NONE,
+            remote,
+            link,
+            choice: None,
+            reads_replicas: false,
+            replica_reads: 0,
+        }
+    }
+
+    /// Sets whether the pipe reads this node's replicas of shards that other nodes own.
+    #[must_use]
+    pub fn with_replica_reads(self, reads_replicas: bool) -> Self {
+        Self { reads_replicas, ..self }
+    }
+
+    /// Returns whether this node reads its replica of a shard, or will as soon as packets need it.
+    #[inline]
+    #[must_use]
+    pub fn serves_as_follower(&self, shard: ShardId) -> bool {
+        let local = self.local.get(usize::from(shard.0)).and_then(Option::as_ref);
+        self.reads_replicas && local.is_some_and(|local| local.reader.may_get_replica_lease())
     }
 
     /// Adds the choice between reads and forwarded packets by measured delays.
@@ -77,7 +105,8 @@ impl ClusterAccess {
     #[inline]
     fn probable_table(&self, shard: ShardId) -> Option<&TableReader> {
         let local = self.local.get(usize::from(shard.0))?.as_ref()?;
-        (local.lease.until() > Time(0)).then_some(&local.reader)
+        (local.lease.until().max(local.reader.replica_lease_end()) > Time(0))
+            .then_some(&local.reader)
     }
 
     /// Reads in this node's memory. Returns `None` unless this node owns the shard.
@@ -101,6 +130,46 @@ impl ClusterAccess {
             access: Access::Local,
             valid_until,
         })
+    }
+
+    /// Reads an entry of a shard that this node does not own: in its replica, or at the owner.
+    /// With `seen`, the packet keeps the entry alive.
+    #[inline]
+    fn read_elsewhere(
+        &mut self,
+        (now, seen): (Time, Option<Tally>),
+        (token, slot): (Token, SlotId),
+        wanted: (&Key, KeyHash),
+        into: &mut Entry,
+    ) -> ReadAnswer {
+        let shard = self.shard_of(slot);
+        let replica = self.local.get(usize::from(shard.0)).and_then(Option::as_ref);
+        let replica = replica.map(|replica| &replica.reader).filter(|_| self.reads_replicas);
+        if let Some(replica) = replica {
+            if let Some(valid_until) = replica.get_as_follower(now, slot, wanted, seen, into) {
+                replica.want_replica_lease();
+                self.replica_reads += 1;
+                return ReadAnswer::Here { found: true, access: Access::Local, valid_until };
+            }
+            let valid_until = replica.replica_lease_end();
+            if AnyMutant::MissesAnswered.is_present()
+                && now < valid_until
+                && replica.get(wanted.0).is_none()
+            {
+                return ReadAnswer::Here { found: false, access: Access::Local, valid_until };
+            }
+            // Shared memory also answers misses, and no change waits for its readers.
+            if !self.remote.mapped(shard).is_some_and(|table| is_current(table, now)) {
+                replica.want_replica_lease();
+            }
+        }
+        let times = (now, now.plus_ms(STORE_PATIENCE_MS));
+        let answer = answer_of(self.remote.post(token.0, (shard, slot), wanted, times), into);
+        self.note_read(now, shard, token, &answer);
+        if let (ReadAnswer::Here { found: true, .. }, Some(tally)) = (answer, seen) {
+            self.link.note_seen(shard, wanted.0, (now, tally));
+        }
+        answer
     }
 
     /// Measures the delay of a read that is answered later.
@@ -128,6 +197,11 @@ impl ClusterAccess {
         }
         Some((Access::RemoteShm, until))
     }
+}
+
+/// Whether a mapped table is the owner's. It stays mapped after the shard has left this host.
+fn is_current(table: &MappedTable, now: Time) -> bool {
+    now < table.grant().valid_until().plus_ms(LAPSE_MS)
 }
 
 /// Returns the answer to a read at another owner. Copies an entry that was found at once.
@@ -174,13 +248,7 @@ impl StateAccess for ClusterAccess {
         let shard = self.shard_of(slot);
         match self.read_local(now, shard, slot, |reader| reader.get_hashed(key, hash, into)) {
             Some(answer) => answer,
-            None => {
-                let times = (now, now.plus_ms(STORE_PATIENCE_MS));
-                let answer =
-                    answer_of(self.remote.post(token.0, (shard, slot), (key, hash), times), into);
-                self.note_read(now, shard, token, &answer);
-                answer
-            }
+            None => self.read_elsewhere((now, None), (token, slot), (key, hash), into),
         }
     }
 
@@ -197,16 +265,7 @@ impl StateAccess for ClusterAccess {
             .read_local(now, shard, slot, |reader| reader.get_seen(key, hash, (now, tally), into))
         {
             Some(answer) => answer,
-            None => {
-                let times = (now, now.plus_ms(STORE_PATIENCE_MS));
-                let answer =
-                    answer_of(self.remote.post(token.0, (shard, slot), (key, hash), times), into);
-                self.note_read(now, shard, token, &answer);
-                if let ReadAnswer::Here { found: true, .. } = answer {
-                    self.link.note_seen(shard, key, (now, tally));
-                }
-                answer
-            }
+            None => self.read_elsewhere((now, Some(tally)), (token, slot), (key, hash), into),
         }
     }
 
@@ -249,12 +308,16 @@ impl StateAccess for ClusterAccess {
         let shard = self.shard_of(slot);
         let local = self.local.get(usize::from(shard.0))?.as_ref();
         self.usual.note(now, shard, local);
-        let Some((local, until)) =
-            local.map(|local| (local, local.lease.until())).filter(|(_, until)| now < *until)
-        else {
+        // No branch on the role, because packets of several shards come in random order. The stamps
+        // keep a follower from changing entries.
+        let owns_until = local.map_or(Time(0), |local| local.lease.until());
+        let until = |local: &LocalShard| owns_until.max(local.reader.replica_lease_end());
+        let Some((local, until)) = local.map(|it| (it, until(it))).filter(|it| now < it.1) else {
             return self.look_again_elsewhere(shard, now, tally, spots, alive);
         };
         let stand = local.reader.look_again(slot, (spots, alive), (now, tally));
+        let by_replica = u64::from(stand & (now >= owns_until)).wrapping_mul(spots.len() as u64);
+        self.replica_reads = self.replica_reads.wrapping_add(by_replica);
         stand.then_some((Access::Local, until))
     }
 
@@ -274,12 +337,10 @@ impl StateAccess for ClusterAccess {
     fn reach(&mut self, now: Time, slot: SlotId) -> Reach {
         let shard = self.shard_of(slot);
         let local = self.local.get(usize::from(shard.0)).and_then(Option::as_ref);
-        if local.is_some_and(|local| now < local.lease.until()) {
+        if local.is_some_and(|local| now < local.lease.until()) || self.serves_as_follower(shard) {
             return Reach::Here;
         }
-        // The old owner's table stays mapped after the shard has moved to another host.
-        let is_current = |table: &MappedTable| now < table.grant().valid_until().plus_ms(LAPSE_MS);
-        let reads = self.remote.at_hand(shard).is_some_and(is_current) || {
+        let reads = self.remote.at_hand(shard).is_some_and(|table| is_current(table, now)) || {
             let has_card = self.remote.has_card(shard);
             match &mut self.choice {
                 Some(choice) => choice.choose(now, (shard, slot), has_card) == Way::Read,
@@ -355,6 +416,10 @@ impl StateAccess for ClusterAccess {
         }
         let (token, outcome) = self.link.poll_transaction()?;
         Some(Completion::Transaction { token: Token(token), outcome })
+    }
+
+    fn take_replica_reads(&mut self) -> u64 {
+        core::mem::take(&mut self.replica_reads)
     }
 
     #[inline]

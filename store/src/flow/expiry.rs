@@ -17,7 +17,8 @@
 //! The owner adds to each deadline the time within which other nodes report packets. A new owner
 //! does not know the last packets of the previous owner. It therefore counts every entry as seen at
 //! the start of its own ownership. An unused entry expires one lifetime after the change of owner
-//! at the latest.
+//! at the latest. If a holder of a replica lease ends without its last report, the owner adds up to
+//! an eighth of the lifetime to the entries of that time ([`super::holder_notes`]).
 //!
 //! *Bounded.* Each call checks a limited number of timers and cells, and returns a limited number
 //! of proposals. It changes no replicated state and reads no clock.
@@ -78,6 +79,8 @@ struct OwnerView {
     clock: UpkeepClock,
     /// The shard's time at the start of the ownership.
     since_ms: u64,
+    /// Until this time of the shard, a lost follower may have seen entries without a report.
+    unreported_ms: u64,
     soft: SoftTerms,
 }
 
@@ -98,7 +101,9 @@ impl OwnerView {
         }
         let marked_ms = mark.map_or(0, |mark| self.marked_ms(mark));
         let seen = marked_ms.max(life.seen_ms()).max(self.since_ms);
-        seen + life.ttl_ms() + self.soft.within_ms
+        // The follower would have reported a later packet.
+        let unreported_ms = seen + self.soft.worth_ms(life.ttl_ms()) + self.soft.within_ms;
+        seen.max(unreported_ms.min(self.unreported_ms)) + life.ttl_ms() + self.soft.within_ms
     }
 }
 
@@ -184,7 +189,12 @@ impl FlowMachine {
             _ => clock.time_ms,
         };
         self.upkeep_state.ownership = Some((clock.term, since_ms));
-        let known = OwnerView { clock, since_ms, soft: self.upkeep_state.soft };
+        let mut known =
+            OwnerView { clock, since_ms, unreported_ms: 0, soft: self.upkeep_state.soft };
+        let unreported_until = self.table.following().unreported_until();
+        if unreported_until > Time(0) {
+            known.unreported_ms = known.marked_ms(unreported_until);
+        }
         if let Some(from) = work.tells_all_from {
             return self.report_all(known, from, work);
         }

@@ -16,10 +16,12 @@
 //! Outcomes are replicated state, part of snapshots and of [`Machine::state_hash`]: replicas that
 //! remember different outcomes would answer retries differently.
 
+pub(crate) mod changes;
 mod drained_ports;
 mod dry_run;
 pub(crate) mod expiry;
 pub mod first_state;
+pub(crate) mod holder_notes;
 mod large_values;
 pub mod machine;
 pub mod move_board;
@@ -305,6 +307,37 @@ impl FlowMachine {
         self.journal.push(record);
     }
 
+    fn apply_payload(&mut self, index: LogIndex, payload: &[u8]) -> Reply {
+        if move_steps::is_move(payload) {
+            let entry = MoveEntry::decode(payload).expect("the payload was checked");
+            self.advance_time(entry.time_ms);
+            let reply = self.move_step(entry);
+            self.publish_moves();
+            return Reply::System(reply.encode());
+        }
+        if pool_change::is_pool_change(payload) {
+            let (time_ms, pools) =
+                pool_change::decode_pools(payload).expect("the payload was checked");
+            self.advance_time(time_ms);
+            return Reply::System(self.change_pools(pools).encode());
+        }
+        if LargePiece::is_one(payload) {
+            let piece = LargePiece::decode(payload).expect("the payload was checked");
+            self.advance_time(piece.time_ms);
+            let reply = self.import_large(&piece);
+            self.publish_moves();
+            return Reply::System(reply.encode());
+        }
+        let mut reader = BatchReader::new(payload).expect("the payload was checked");
+        self.advance_time(reader.time_ms());
+        while let Some(note) = reader.read_note().expect("the payload was checked") {
+            self.note_seen(note);
+        }
+        let outcomes = self.transact_all(index, reader);
+        self.moves.publish_large_bytes(self.large.cost());
+        Reply::Outcomes(outcomes.into())
+    }
+
     /// Decides the transactions of a checked batch.
     fn transact_all(&mut self, index: LogIndex, mut reader: BatchReader<'_>) -> Vec<Outcome> {
         let mut outcomes = Vec::with_capacity(reader.left());
@@ -484,34 +517,12 @@ impl Machine for FlowMachine {
     }
 
     fn apply(&mut self, index: LogIndex, payload: &[u8]) -> Reply {
-        if move_steps::is_move(payload) {
-            let entry = MoveEntry::decode(payload).expect("the payload was checked");
-            self.advance_time(entry.time_ms);
-            let reply = self.move_step(entry);
-            self.publish_moves();
-            return Reply::System(reply.encode());
-        }
-        if pool_change::is_pool_change(payload) {
-            let (time_ms, pools) =
-                pool_change::decode_pools(payload).expect("the payload was checked");
-            self.advance_time(time_ms);
-            return Reply::System(self.change_pools(pools).encode());
-        }
-        if LargePiece::is_one(payload) {
-            let piece = LargePiece::decode(payload).expect("the payload was checked");
-            self.advance_time(piece.time_ms);
-            let reply = self.import_large(&piece);
-            self.publish_moves();
-            return Reply::System(reply.encode());
-        }
-        let mut reader = BatchReader::new(payload).expect("the payload was checked");
-        self.advance_time(reader.time_ms());
-        while let Some(note) = reader.read_note().expect("the payload was checked") {
-            self.note_seen(note);
-        }
-        let outcomes = self.transact_all(index, reader);
-        self.moves.publish_large_bytes(self.large.cost());
-        Reply::Outcomes(outcomes.into())
+        let following = self.table.following().clone();
+        let mut state = following.lock();
+        self.table.swap_changing(&mut state);
+        let reply = self.apply_payload(index, payload);
+        self.table.swap_changing(&mut state);
+        reply
     }
 
     fn time_ms(&self) -> u64 {

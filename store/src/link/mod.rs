@@ -23,6 +23,7 @@ mod pipe_link;
 pub(crate) mod queues;
 pub mod rdma;
 pub mod remote_read;
+mod replica_loop;
 pub(crate) mod seen_notes;
 pub mod slot_map;
 

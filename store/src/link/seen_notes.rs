@@ -226,15 +226,20 @@ impl RecentFlows {
 
 /// The notes for one shard that its owner has not confirmed yet.
 #[derive(Debug, Default)]
-struct Outbox {
-    flows: VecDeque<SeenFlow>,
+pub(super) struct Outbox {
+    pub(super) flows: VecDeque<SeenFlow>,
     /// The time of the first message without an answer.
     silent_since: Option<Time>,
 }
 
 impl Outbox {
-    /// Sends the oldest notes. Gives all of them up if no owner has answered for too long.
-    async fn send(&mut self, context: &LinkContext, shard: ShardId, queue: &NoteQueue) {
+    pub(super) const fn is_unanswered(&self) -> bool {
+        self.silent_since.is_some()
+    }
+
+    /// Sends the oldest notes. Gives all of them up if no owner has answered for too long, and
+    /// returns their number.
+    pub(super) async fn send(&mut self, context: &LinkContext, shard: ShardId) -> usize {
         let now = boot_now();
         let note = |&SeenFlow { key, at, tally, .. }: &SeenFlow| {
             let age_ms = u32::try_from(now.since_ns(at) / 1_000_000).unwrap_or(u32::MAX);
@@ -246,9 +251,9 @@ impl Outbox {
             self.flows.drain(..count);
             self.silent_since = None;
         } else if now.since_ns(*self.silent_since.get_or_insert(now)) >= SILENCE_NS_MAX {
-            queue.count_lost(self.flows.len());
-            self.flows.clear();
+            return self.flows.drain(..).count();
         }
+        0
     }
 }
 
@@ -272,10 +277,10 @@ pub(crate) async fn run_note_sender(
         if is_behind {
             bell.ring();
         }
-        join_all(outboxes.iter_mut().map(|(shard, outbox)| outbox.send(&context, *shard, &queue)))
-            .await;
+        let sent = outboxes.iter_mut().map(|(shard, outbox)| outbox.send(&context, *shard));
+        queue.count_lost(join_all(sent).await.into_iter().sum());
         outboxes.retain(|_, outbox| !outbox.flows.is_empty());
-        is_behind |= outboxes.values().any(|outbox| outbox.silent_since.is_none());
+        is_behind |= outboxes.values().any(|outbox| !outbox.is_unanswered());
         if is_last && outboxes.is_empty() {
             return;
         }

@@ -13,6 +13,7 @@ pub(crate) mod node_names;
 mod peer;
 pub mod refusal_counts;
 pub(crate) mod refusal_log;
+pub(crate) mod replica_lease;
 pub(crate) mod seal;
 pub mod transport;
 pub mod ways;

@@ -3,16 +3,19 @@
 //! A [`Replica`] is this node's member of one shard's group. It exchanges the messages of
 //! [`crate::net::messages`], so other folders do not depend on the library's types.
 
+mod clamp;
 mod commit_updates;
 #[cfg(test)]
 mod conformance;
 mod convert;
 mod full_members;
+pub(crate) mod holders;
 mod log_store;
 pub(crate) mod lost_members;
 mod network;
 mod pipeline;
 mod repeated_heartbeats;
+mod replica_reads;
 pub(crate) mod shard_time;
 mod snapshots;
 mod state_machine;
@@ -22,6 +25,7 @@ mod voting_tests;
 
 use crate::consensus::{ChangeError, Compaction, GROUP_NODES_MAX, Role, ShardStatus, Timing};
 use crate::disk::{self, DiskLog, DiskSnapshots};
+use crate::flow::FlowMachine;
 use crate::flow::machine::{Machine, PayloadError, Reply};
 use crate::flow::move_steps::{TakeOut, TakenOut};
 use crate::flow::upkeep::{Upkeep, UpkeepClock};
@@ -34,7 +38,7 @@ use crate::types::{LogIndex, NodeId, ShardId, Term, Time};
 use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
 use full_members::FullMembers;
-use network::{IncomingSnapshot, PeerFactory};
+use network::{IncomingSnapshot, PeerClient};
 use openraft::alias::{SnapshotOf, WatchReceiverOf};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{
@@ -49,6 +53,7 @@ use openraft::{
     StepDownPolicy,
 };
 use repeated_heartbeats::{AcceptedHeartbeat, RepeatedHeartbeats};
+use replica_reads::ReplicaReads;
 use shard_time::ShardTime;
 use snapshots::Content;
 use state_machine::{MachineHandle, StateMachine};
@@ -133,6 +138,8 @@ pub(crate) struct Replica {
     full: FullMembers,
     /// Members that an operator has declared lost.
     pub(crate) absent: LostMembers,
+    /// Only a flow shard has reads at followers.
+    pub(crate) reads: Option<Arc<ReplicaReads>>,
 }
 
 /// The facts from which a leader's lease is calculated.
@@ -212,24 +219,21 @@ impl Replica {
         let voting = Voting::default();
         // The previous process may have acknowledged a heartbeat just before it ended.
         voting.last_contact.store(boot_now().0, Ordering::SeqCst);
-        let lost_leader_term = voting.lost_leader_term.clone();
-        let is_paused = Arc::new(AtomicBool::new(false));
-        let paused = is_paused.clone();
-        let full = FullMembers::default();
-        let full_members = full.clone();
-        let absent = LostMembers::default();
-        let repeats = RepeatedHeartbeats::new(transport.clone(), shard);
-        let network = PeerFactory {
+        let table = machine.flows().map(FlowMachine::reader);
+        let network = PeerClient {
+            reads: table.map(|it| ReplicaReads::new(shard, it, transport.clone(), timing.lease_ms)),
+            repeats: RepeatedHeartbeats::new(transport.clone(), shard),
             transport,
-            repeats: repeats.clone(),
             shard,
             node,
+            target: node,
             timing,
-            lost_leader_term,
-            is_paused,
-            full,
-            absent: absent.clone(),
+            lost_leader_term: voting.lost_leader_term.clone(),
+            is_paused: Arc::default(),
+            full: FullMembers::default(),
+            absent: LostMembers::default(),
         };
+        let PeerClient { reads, repeats, is_paused, full, absent, .. } = network.clone();
         let time = Arc::new(ShardTime::default());
         let (log, machine, files) = match files {
             None => (LogStore::default(), StateMachine::new(machine, time.clone()), None),
@@ -242,6 +246,7 @@ impl Replica {
                 (store, machine, Some((log, snapshots)))
             }
         };
+        let machine = machine.with_reads(reads.clone());
         let (handle, kept) = (machine.handle(), log.clone());
         let raft =
             SeededRuntime::scope(seed, Raft::new(node.0, Arc::new(config), network, log, machine))
@@ -263,9 +268,10 @@ impl Replica {
             repeats,
             compaction,
             voting,
-            paused,
-            full: full_members,
+            paused: is_paused,
+            full,
             absent,
+            reads,
         })
     }
 
@@ -349,6 +355,7 @@ impl Replica {
         if !append.entries.is_empty() && self.refuses_writes() {
             return Err(NotServed::DiskFull);
         }
+        self.reads.iter().for_each(|reads| reads.before_appending(&append.entries));
         let request = convert::append_request(append).ok_or(NotServed::Malformed)?;
         for entry in &request.entries {
             if let EntryPayload::Normal(payload) = &entry.payload {

@@ -7,6 +7,7 @@ use super::commit_updates::merge_commit_updates;
 use super::full_members::FullMembers;
 use super::pipeline::{InFlight, pipelined};
 use super::repeated_heartbeats::RepeatedHeartbeats;
+use super::replica_reads::ReplicaReads;
 use super::snapshots::Content;
 use super::{Types, call_timeout, convert};
 use crate::consensus::{CallError, Timing};
@@ -38,54 +39,32 @@ const INSTALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 static TRANSFERS: AtomicU64 = AtomicU64::new(1);
 
-/// Makes a [`PeerClient`] for each member.
-pub(super) struct PeerFactory {
-    pub(super) transport: Arc<Transport>,
-    pub(super) repeats: RepeatedHeartbeats,
-    pub(super) shard: ShardId,
-    pub(super) node: NodeId,
-    pub(super) timing: Timing,
-    pub(super) lost_leader_term: Arc<AtomicU64>,
-    pub(super) is_paused: Arc<AtomicBool>,
-    pub(super) full: FullMembers,
-    pub(super) absent: LostMembers,
-}
+/// The library gets a client without a target, and makes one for each member from it.
+impl RaftNetworkFactory<Types> for PeerClient {
+    type Network = Self;
 
-impl RaftNetworkFactory<Types> for PeerFactory {
-    type Network = PeerClient;
-
-    async fn new_client(&mut self, target: u64, _node: &EmptyNode) -> PeerClient {
-        PeerClient {
-            transport: self.transport.clone(),
-            repeats: self.repeats.clone(),
-            shard: self.shard,
-            node: self.node,
-            target: NodeId(target),
-            timing: self.timing,
-            lost_leader_term: self.lost_leader_term.clone(),
-            is_paused: self.is_paused.clone(),
-            full: self.full.clone(),
-            absent: self.absent.clone(),
-        }
+    async fn new_client(&mut self, target: u64, _node: &EmptyNode) -> Self {
+        Self { target: NodeId(target), ..self.clone() }
     }
 }
 
 /// Sends messages to one member of the group.
 #[derive(Clone)]
 pub(super) struct PeerClient {
-    transport: Arc<Transport>,
-    repeats: RepeatedHeartbeats,
-    shard: ShardId,
-    node: NodeId,
-    target: NodeId,
-    timing: Timing,
+    pub(super) transport: Arc<Transport>,
+    pub(super) repeats: RepeatedHeartbeats,
+    pub(super) shard: ShardId,
+    pub(super) node: NodeId,
+    pub(super) target: NodeId,
+    pub(super) timing: Timing,
     /// The term of the last lost leader that this node stood for election to replace.
-    lost_leader_term: Arc<AtomicU64>,
+    pub(super) lost_leader_term: Arc<AtomicU64>,
     /// Whether this node sends nothing as a leader (see [`crate::shard::check_quorum`]).
-    is_paused: Arc<AtomicBool>,
-    full: FullMembers,
+    pub(super) is_paused: Arc<AtomicBool>,
+    pub(super) full: FullMembers,
     /// Lost members get no requests, and count as agreeing (see [`crate::shard::lost_majority`]).
-    absent: LostMembers,
+    pub(super) absent: LostMembers,
+    pub(super) reads: Option<Arc<ReplicaReads>>,
 }
 
 fn rpc_error(error: &CallError) -> RPCError<Types> {
@@ -177,20 +156,25 @@ impl PeerClient {
         rpc: &AppendEntriesRequest<Types>,
         ttl: Duration,
     ) -> impl Future<Output = Result<AppendEntriesResponse<Types>, RPCError<Types>>> + use<> {
+        let (mut sent, mut heartbeat) = (None, None);
         let asked = (!self.absent.contains(self.target)).then(|| {
             self.check_not_paused()?;
-            let request = Request::Append(self.shard, convert::append_to_wire(rpc));
-            self.transport.begin(self.target, &request)
+            let mut append = convert::append_to_wire(rpc);
+            sent = self.reads.as_ref().map(|reads| reads.before_sending(self.target, &mut append));
+            heartbeat = append.entries.is_empty().then(|| append.clone());
+            self.transport.begin(self.target, &Request::Append(self.shard, append))
         });
         let full = self.full.clone();
         let target = self.target;
         let repeats = self.repeats.clone();
-        let heartbeat = rpc.entries.is_empty().then(|| convert::append_to_wire(rpc));
         async move {
             match asked {
                 None => Ok(AppendEntriesResponse::Success),
                 Some(Ok(pending)) => {
                     let answer = pending.within(ttl).await;
+                    if let (Some(sent), Ok(Response::Append(appended))) = (sent, &answer) {
+                        sent.note_answer(*appended);
+                    }
                     match (heartbeat, &answer) {
                         // A member with a full disk also answers heartbeats, so they tell nothing
                         // about its room.

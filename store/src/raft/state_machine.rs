@@ -10,6 +10,7 @@
 //! continue. Snapshots are taken and installed on other threads. An installation may take a second.
 
 use super::convert::{self, StoredGroup};
+use super::replica_reads::ReplicaReads;
 use super::shard_time::ShardTime;
 use super::snapshots::{Applied, Content, SnapshotInProgress, Source};
 use super::{Replica, Types};
@@ -22,6 +23,7 @@ use crate::flow::upkeep::{Upkeep, UpkeepClock};
 use crate::host::clock::boot_now;
 use crate::host::lock::lock;
 use crate::host::world::compute;
+use crate::net::messages::Position;
 use crate::types::{LogIndex, Term};
 use futures::{Stream, StreamExt};
 use openraft::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
@@ -52,6 +54,7 @@ pub(crate) struct StateMachine {
     current: Current,
     disk: Option<DiskSnapshots>,
     time: Arc<ShardTime>,
+    reads: Option<Arc<ReplicaReads>>,
 }
 
 /// The newest snapshot.
@@ -64,7 +67,12 @@ impl StateMachine {
         let applied = Arc::new(Mutex::new(applied));
         let (turn, taking, installing) = Default::default();
         let source = Source { applied, turn, taking, installing };
-        Self { source, current: Arc::default(), disk: None, time }
+        Self { source, current: Arc::default(), disk: None, time, reads: None }
+    }
+
+    /// Adds the steps for reads at followers.
+    pub(super) fn with_reads(self, reads: Option<Arc<ReplicaReads>>) -> Self {
+        Self { reads, ..self }
     }
 
     /// Returns access to the machine for periodic work.
@@ -237,6 +245,14 @@ impl RaftStateMachine<Types> for StateMachine {
     {
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
+            let position = convert::position(&entry.log_id);
+            if let Some(reads) = &self.reads {
+                let payload = match &entry.payload {
+                    EntryPayload::Normal(payload) => Some(&payload.0[..]),
+                    _ => None,
+                };
+                reads.before_applying(LogIndex(position.index), payload).await;
+            }
             let reply = {
                 let _turn = self.source.turn.lock().await;
                 let mut applied = lock(&self.source.applied);
@@ -257,6 +273,7 @@ impl RaftStateMachine<Types> for StateMachine {
                     }
                 }
             };
+            self.reads.iter().for_each(|reads| reads.after_applying(position));
             if let Some(responder) = responder {
                 responder.send(reply);
             }
@@ -303,6 +320,9 @@ impl RaftStateMachine<Types> for StateMachine {
     ) -> Result<(), io::Error> {
         let (meta, bytes) = snapshot.take(meta).await?;
         let _taking = self.source.taking.lock().await;
+        if let Some(reads) = &self.reads {
+            reads.before_installing().await;
+        }
         let at_hand = lock(&self.current).as_ref().is_some_and(|at_hand| at_hand.meta == meta);
         let applied = self.source.applied.clone();
         let time = self.time.clone();
@@ -320,6 +340,9 @@ impl RaftStateMachine<Types> for StateMachine {
             Ok::<_, io::Error>(())
         });
         installed.await??;
+        let last =
+            meta.last_log_id.as_ref().map_or(Position { term: 0, index: 0 }, convert::position);
+        self.reads.iter().for_each(|reads| reads.after_applying(last));
         if let Some(disk) = self.disk.as_ref().filter(|_| !at_hand) {
             disk.save(head(&meta), bytes).await?;
         }

@@ -230,6 +230,11 @@ impl Store {
         for shard in shards.values().filter(|shard| shard.maps_regions()) {
             tasks.push(tokio::spawn(context.clone().grant_loop(shard.clone())));
         }
+        for shard in shards.values() {
+            let following = shard.replica.reads.as_ref().map(|it| it.table.following().clone());
+            let kept = following.map(|it| context.clone().replica_loop(shard.clone(), it));
+            tasks.extend(kept.map(tokio::spawn));
+        }
         if matches!(config.durability, Durability::Disk(_)) {
             for shard in shards.values() {
                 tasks.push(tokio::spawn(context.clone().hand_over_when_full(shard.clone())));

@@ -9,6 +9,7 @@ pub(crate) mod full_disk;
 pub mod inspection;
 mod operations;
 pub mod pool_changes;
+pub(crate) mod replica_leases;
 pub(crate) mod serve;
 mod shard_start;
 mod shard_threads;

@@ -13,6 +13,7 @@ use crate::net::connection::{Caller, Responder, Serve};
 use crate::net::messages::{Appended, Ballot, NotServed, Request, Response};
 use crate::net::node_names::NodeNames;
 use crate::net::refusal_counts::RefusalReason;
+use crate::net::replica_lease::{Answer, Question};
 use crate::net::ways;
 use crate::payload::Payload;
 use crate::raft::WriteError;
@@ -46,6 +47,10 @@ impl Serve for Server {
                 let lease = self.shards.get(&shard).and_then(|shard| shard.lease_ways());
                 answer.send(&Response::App(lease.map_or_else(Vec::new, |lease| lease.encode())));
                 return;
+            }
+            if let Some((node, (shard, question))) = node.zip(Question::decode(&bytes)) {
+                let given = self.shards.get(&shard).and_then(|it| it.replica_lease(node, question));
+                return answer.send(&Response::App(given.unwrap_or(Answer::NotNow).encode()));
             }
             if node.is_some() && ways::read_connection(&bytes).is_some() {
                 tokio::spawn(accept_card(self.cards.clone(), bytes, answer));

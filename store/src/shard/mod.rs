@@ -30,6 +30,7 @@ pub(crate) mod lost_majority;
 pub(crate) mod owner_lease;
 pub(crate) mod periodic_work;
 pub(crate) mod read_grants;
+mod replica_grants;
 pub(crate) mod wait_for_slot;
 
 use crate::Key;
@@ -237,6 +238,7 @@ impl Shard {
     /// Ends the lease. Called when the tasks that extend it have ended.
     pub(crate) fn end_lease(&self) {
         self.owner_lease.end();
+        self.replica.reads.iter().for_each(|reads| reads.table.following().stop());
     }
 
     /// Sets whether the cluster wants a replica here. A removed replica gets no messages from the
@@ -394,6 +396,7 @@ impl Shard {
     }
 
     fn publish(&self, status: ShardStatus) {
+        self.publish_role(status.role);
         let moved = self.view.set_leader(status.leader);
         let now = boot_now();
         self.status.send_if_modified(|old| {
@@ -450,6 +453,7 @@ impl Shard {
         self.owner_lease.end();
         if announced.take().is_some() {
             self.announce(0);
+            self.after_ownership();
         }
     }
 

@@ -19,6 +19,7 @@ use super::lease::{LeaseCell, LeaseTerms, owner_lease_end, read_lease_grant_ns};
 use crate::host::lock::lock;
 use crate::host::suspension::ClockCheck;
 use crate::raft::LeaderState;
+use crate::raft::holders::Promise;
 use crate::types::{Term, Time};
 use core::time::Duration;
 use std::sync::{Arc, Mutex};
@@ -125,6 +126,11 @@ impl OwnerLease {
 
     /// Grants a read lease and returns its length in nanoseconds; `None` without a lease.
     pub(crate) fn grant(&self, clock: impl FnOnce() -> Time) -> Option<u64> {
+        self.promise(clock).map(|promise| promise.left_ns)
+    }
+
+    /// Grants a read lease, and also tells when it is certainly over; `None` without a lease.
+    pub(crate) fn promise(&self, clock: impl FnOnce() -> Time) -> Option<Promise> {
         let mut state = lock(&self.state);
         let now = clock();
         let left = read_lease_grant_ns(state.lease.until(), now, self.terms).min(GRANT_MAX_NS);
@@ -132,7 +138,8 @@ impl OwnerLease {
             return None;
         }
         state.granted = state.granted.max(now.plus_ns(left));
-        Some(left)
+        // The second limit matters only if the grant is much shorter than the lease.
+        Some(Promise { left_ns: left, over_at: state.lease.until().min(now.plus_ns(2 * left)) })
     }
 
     /// Stops all extensions of the lease, in any term, until [`OwnerLease::finish_hand_over`].

@@ -152,6 +152,7 @@ impl Shard {
             sleep(until_next(boot_now(), EVERY)).await;
             self.replica.compact().await;
             if let Some(term) = self.owned_term() {
+                self.note_lost_holders();
                 work.wants_seen = notes.must_write(self.is_busy());
                 if !work.wants_seen {
                     count(&self.upkeep.waited, 1);

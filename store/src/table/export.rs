@@ -5,8 +5,8 @@
 //! the lease and of the held slots:
 //!
 //! ```text
-//! word  0                  8 to 1031
-//!       end of the lease   one bit for each slot
+//! word  0                  1                                 8 to 1031
+//!       end of the lease   1 if that is a replica lease      one bit for each slot
 //! ```
 //!
 //! **Invariant:** The copy never allows more than the original: it loses a slot first, and gets it
@@ -15,13 +15,15 @@
 use super::layout::Layout;
 use super::lifetimes::{CellMarks, Marks, mark_and_count, stamp};
 use super::spot::Spot;
+use crate::host::lock::lock;
 use crate::host::region::Region;
 use crate::tally::Tally;
 use crate::types::{SlotId, Time};
 use core::sync::atomic::{AtomicU64, Ordering};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 const LEASE: usize = 0;
+const IS_REPLICA: usize = 1;
 /// The slots begin in the next cache line, because the lease changes with each heartbeat.
 const SLOTS: usize = 8;
 
@@ -31,6 +33,14 @@ const SLOTS: usize = 8;
 pub struct TableExport {
     standing: Arc<Region>,
     marks: Marks,
+    ends: Arc<Mutex<LeaseEnds>>,
+}
+
+/// The ends of both kinds of leases. The kernel gets the later one.
+#[derive(Debug, Default)]
+struct LeaseEnds {
+    of_owner: Time,
+    of_follower: Time,
 }
 
 impl TableExport {
@@ -52,14 +62,14 @@ impl TableExport {
     #[must_use]
     pub fn new(standing: Region, marks: Region) -> Self {
         assert!(standing.words().len() >= Self::STANDING_WORDS, "the standing has all slots");
-        Self { standing: Arc::new(standing), marks: Marks::in_region(marks) }
+        Self { standing: Arc::new(standing), marks: Marks::in_region(marks), ends: Arc::default() }
     }
 
     pub(super) const fn marks(&self) -> &Marks {
         &self.marks
     }
 
-    /// Returns the end of the replica's lease.
+    /// Returns the end of the replica's lease, as the owner or as a follower.
     #[inline]
     #[must_use]
     pub fn lease_end(&self) -> Time {
@@ -67,7 +77,24 @@ impl TableExport {
     }
 
     pub(crate) fn set_lease_end(&self, until: Time) {
-        self.standing.words()[LEASE].store(until.0, Ordering::SeqCst);
+        self.change_ends(|ends| ends.of_owner = until);
+    }
+
+    pub(super) fn set_replica_lease_end(&self, until: Time) {
+        self.change_ends(|ends| ends.of_follower = until);
+    }
+
+    fn change_ends(&self, change: impl FnOnce(&mut LeaseEnds)) {
+        let (mut ends, words) = (lock(&self.ends), self.standing.words());
+        change(&mut ends);
+        words[IS_REPLICA].store((ends.of_follower > ends.of_owner).into(), Ordering::Relaxed);
+        words[LEASE].store(ends.of_owner.max(ends.of_follower).0, Ordering::SeqCst);
+    }
+
+    /// Whether [`TableExport::lease_end`] is that of a replica lease. Only for counters.
+    #[must_use]
+    pub fn is_replica_lease(&self) -> bool {
+        self.standing.words()[IS_REPLICA].load(Ordering::Relaxed) != 0
     }
 
     /// Whether the shard holds a slot. Must follow the check of the entries.

@@ -14,7 +14,7 @@
 //!
 //! ```text
 //! word  0       1       2      3
-//!       stamp   tally   mark   unused
+//!       stamp   tally   mark   the last mark that a follower has reported
 //! ```
 //!
 //! When an entry is moved, this data moves along. A mark that a reader stores during the move is
@@ -123,6 +123,7 @@ const WORDS: usize = 4;
 const STAMP: usize = 0;
 const TALLY: usize = 1;
 const MARK: usize = 2;
+const REPORTED: usize = 3;
 
 /// The soft state beside a cell.
 pub(crate) type CellMarks = [AtomicU64; WORDS];
@@ -237,6 +238,20 @@ impl Marks {
         }
     }
 
+    /// The last mark of a cell that this follower has reported; 0 if there is none.
+    pub(crate) fn reported(&self, cell: u32) -> Time {
+        Time(self.words(cell)[REPORTED].load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn set_reported(&self, cell: u32, mark: Time) {
+        self.words(cell)[REPORTED].store(mark.0, Ordering::Relaxed);
+    }
+
+    /// Sets a stamp beside the writer, and before all that this thread does next.
+    pub(super) fn set_stamp(&self, cell: u32, stamp: u64) {
+        self.words(cell)[STAMP].store(stamp, Ordering::SeqCst);
+    }
+
     /// The first cell with a mark from `first` on and before `end`, or `end` if there is none.
     pub(crate) fn first_marked(&self, first: u32, end: u32) -> u32 {
         let cells = &self.all()[first as usize..end as usize];
@@ -246,6 +261,7 @@ impl Marks {
 
     fn clear(&self, cell: u32) {
         self.words(cell)[MARK].store(0, Ordering::Relaxed);
+        self.set_reported(cell, Time(0));
         if !self.tally(cell).is_zero() {
             self.take_tally(cell);
         }

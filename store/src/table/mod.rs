@@ -9,8 +9,10 @@
 //! `invalid_proposals_are_refused_and_a_minority_commits_nothing`.
 
 pub mod cell;
+mod changing;
 pub(crate) mod copy;
 pub mod export;
+pub(crate) mod following;
 pub mod layout;
 pub mod lifetimes;
 pub mod location_cache;
@@ -34,8 +36,9 @@ use crate::types::{ShardId, SlotId, Time, Version};
 use cell::Content;
 use core::sync::atomic::Ordering;
 use export::TableExport;
+use following::{FollowerState, Following};
 use layout::{LAYOUT_VERSION, Layout, SlotState, header};
-use lifetimes::{EXTRA_BYTES_PER_CELL, Life, Lifetimes};
+use lifetimes::{EXTRA_BYTES_PER_CELL, Life, Lifetimes, Marks};
 use reader::{RegionIdentity, TableError, TableReader};
 use stats::TableStats;
 use std::sync::Arc;
@@ -137,7 +140,8 @@ impl Table {
         }
         words[header::MAGIC].store(MAGIC, Ordering::Release);
         let lives = new_lifetimes(layout.cells(), export.as_ref())?;
-        let reader = TableReader::open(region, identity)?.with_marks(lives.marks().cloned());
+        let mut reader = TableReader::open(region, identity)?.with_marks(lives.marks().cloned());
+        reader.following = Arc::new(Following::new(export.clone()));
         let mut writer = Writer::new(reader.view().clone());
         writer.lives = lives;
         Ok(Self { reader, writer, export })
@@ -164,6 +168,19 @@ impl Table {
     #[must_use]
     pub fn reader(&self) -> TableReader {
         self.reader.clone()
+    }
+
+    pub(crate) const fn following(&self) -> &Arc<Following> {
+        self.reader.following()
+    }
+
+    /// Lends the changing keys to the writer, or takes them back.
+    pub(crate) const fn swap_changing(&mut self, state: &mut FollowerState) {
+        core::mem::swap(&mut self.writer.changing, &mut state.changing);
+    }
+
+    pub(crate) fn marks(&self) -> Option<&Marks> {
+        self.writer.lives.marks()
     }
 
     /// Number of entries.

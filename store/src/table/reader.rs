@@ -9,6 +9,7 @@
 //! header or cell can therefore cause wrong answers, but never an access out of bounds.
 
 use super::cell::Torn;
+use super::following::Following;
 use super::layout::{Hasher, KeyHash, LAYOUT_VERSION, Layout, SlotState, header};
 use super::lifetimes::Marks;
 use super::location_cache::LocationCache;
@@ -130,6 +131,8 @@ pub struct TableReader {
     view: View<Region>,
     /// Marks of seen entries, available in the writer's process only.
     marks: Option<Marks>,
+    /// Has no lease outside the writer's process.
+    pub(super) following: Arc<Following>,
 }
 
 impl TableReader {
@@ -168,7 +171,8 @@ impl TableReader {
             return Err(TableError::TooSmall { needed, found: region.len_bytes() as u64 });
         }
         let hasher = Hasher::new(word(header::HASH_KEY));
-        Ok(Self { view: View { memory: region, layout, hasher }, marks: None })
+        let view = View { memory: region, layout, hasher };
+        Ok(Self { view, marks: None, following: Arc::default() })
     }
 
     pub(crate) fn with_marks(self, marks: Option<Marks>) -> Self {
@@ -183,7 +187,7 @@ impl TableReader {
     }
 
     #[inline]
-    fn resolve(&self, key: &Key, hash: KeyHash) -> u64 {
+    pub(super) fn resolve(&self, key: &Key, hash: KeyHash) -> u64 {
         if hash.hasher == self.view.hasher.id() {
             debug_assert_eq!(hash.hash, self.view.hash(key), "the hash of another key");
             return hash.hash;

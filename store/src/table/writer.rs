@@ -12,6 +12,7 @@
 //! the home's counter odd, write the copy, remove the original, make the counter even.
 
 use super::cell::{self, Content};
+use super::changing::ChangingKeys;
 use super::copy::TableCopy;
 use super::layout::{Layout, NEIGHBOURHOOD, bytes_equal, header, tag};
 use super::lifetimes::Lifetimes;
@@ -20,6 +21,7 @@ use super::shared_words::{Word, Words};
 use crate::Entry;
 use crate::host::region::prefetch_bytes;
 use crate::key::Key;
+use crate::mutant::AnyMutant;
 use crate::table::TableFull;
 use crate::types::SlotId;
 use arrayvec::ArrayVec;
@@ -65,6 +67,8 @@ pub(crate) struct Writer<M> {
     pub(crate) copy: Option<TableCopy>,
     /// Number of entries in each slot, up to the highest slot that ever had one.
     pub(crate) entries_by_slot: Vec<u32>,
+    /// Keys that get no stamp. The writer has them only while it applies a log entry.
+    pub(super) changing: ChangingKeys,
 }
 
 impl<M: Words> Writer<M> {
@@ -84,6 +88,7 @@ impl<M: Words> Writer<M> {
             scan: None,
             copy: None,
             entries_by_slot: Vec::new(),
+            changing: ChangingKeys::default(),
         }
     }
 
@@ -452,7 +457,9 @@ impl<M: Words> Writer<M> {
     #[inline(always)]
     pub(crate) fn write(&mut self, cell: u32, content: &Content) {
         self.save_for_copy(cell);
-        self.lives.stamp(cell, content.entry.stamp());
+        let is_changing =
+            self.changing.contains(&content.key) && !AnyMutant::WriteIgnoresMarks.is_present();
+        self.lives.stamp(cell, if is_changing { 0 } else { content.entry.stamp() });
         cell::write(self.view.cell(cell), content);
     }
 

@@ -78,6 +78,7 @@ async fn two_appends_are_in_flight_and_the_next_waits_for_an_answer() {
     let absent = LostMembers::default();
     let repeats = RepeatedHeartbeats::new(transport.clone(), shard);
     let mut client = PeerClient {
+        reads: None,
         transport,
         repeats,
         shard,
