@@ -67,6 +67,9 @@ static long (*const csum_update)(struct __sk_buff *, __u32) = (void *)BPF_FUNC_c
 #define NEW_DESTINATION 2
 /* Only for IPv4. */
 #define NEW_BOTH 3
+/* The frame goes to the owner of the slot in `new_port`. */
+#define DETOUR 4
+#define MEMBER_WAYS 4
 
 struct node {
 	/* Turns the kernel's clock into the node's, which may be in a time namespace. */
@@ -127,7 +130,7 @@ struct line {
 	__u8 pipe;
 	__u32 new_ipv4;
 	__u16 new_port;
-	/* NEW_SOURCE, NEW_DESTINATION, NEW_BOTH or 0. */
+	/* NEW_SOURCE, NEW_DESTINATION, NEW_BOTH, DETOUR or 0. */
 	__u8 change;
 	/* The number of entries, and from bit 4 on those that packets keep alive. */
 	__u8 entries;
@@ -159,7 +162,23 @@ struct counts {
 	__u64 returned;
 	/* Frames of protocols that the kernel will probably count as dropped. */
 	__u64 foreign;
-	__u64 unused[2];
+	__u64 detoured;
+	/* Forwarded packets that another member had sent. */
+	__u64 detours_received;
+};
+
+/* Own addresses of other members, with the side above them (router/detours/table.rs). */
+struct member_set {
+	__u64 addresses[MEMBER_WAYS];
+};
+
+/* The way to the owner of a shard. */
+struct way {
+	__u64 until_ns;
+	/* 0 on a side without detours. */
+	__u64 inside_mac;
+	__u64 outside_mac;
+	__u64 since_ns;
 };
 
 /* An array that the node maps into its memory. The node sets the number of entries. */
@@ -182,6 +201,10 @@ ARRAY(cells, struct cell);
 ARRAY(arrivals, __u64);
 /* One for each processor. */
 ARRAY(counts, struct counts);
+ARRAY(members, struct member_set);
+/* The shard of each slot, and the way of each shard. */
+ARRAY(shards, __u64);
+ARRAY(ways, struct way);
 
 INLINE void *element(void *array, __u32 index)
 {
@@ -636,11 +659,33 @@ INLINE void rewrite(const struct packet *packet, const struct decision *decision
 		csum_update(packet->skb, of_packet);
 }
 
+/* Whether another member has sent the frame to this node's own address. */
+INLINE int is_detoured(const struct packet *packet)
+{
+	const __u8 *frame = packet->ip - ETH_HLEN;
+	const struct member_set *set;
+	__u64 sender;
+
+	if ((AT(__u64, frame, 0) & MAC_BITS) != packet->in->node_mac)
+		return 0;
+	sender = AT(__u64, frame, 4) >> 16 | (__u64)packet->is_outside << 48;
+	set = element(&members, sender * MIX >> 56);
+	if (!set || !sender)
+		return 0;
+#pragma unroll
+	for (int way = 0; way < MEMBER_WAYS; way++)
+		if (READ(set->addresses[way]) == sender)
+			return 1;
+	return 0;
+}
+
 INLINE void count(const struct packet *packet, const struct decision *decision, __u64 segments,
 		  __u64 bytes)
 {
 	packet->counts->packets += segments;
 	packet->counts->bytes += bytes;
+	if (is_detoured(packet))
+		packet->counts->detours_received += segments;
 	packet->counts->long_frames += segments > 1;
 	packet->counts->reads += decision->entries & 3;
 	if (packet->node->counts_arrivals && decision->entries & 3) {
@@ -681,6 +726,36 @@ INLINE int forward_by(struct line *line, __u32 version, const struct packet *pac
 	return 1;
 }
 
+/* Addresses a plain packet to the owner of its slot, if there is a way. Returns whether it did. */
+INLINE int detour_by(struct line *line, __u32 version, const struct packet *packet)
+{
+	const struct pipe *pipe = element(&pipes, READ(line->pipe));
+	const __u64 *shard = element(&shards, BIG16(READ(line->new_port)));
+	__u64 own_mac = packet->in->node_mac, now_ns, to;
+	__u32 segment_bytes = packet->skb->gso_size;
+	const struct way *way;
+
+	if (version & 1 || !pipe || !shard || READ(pipe->epoch) != READ(line->epoch) ||
+	    READ(line->version) != version || is_detoured(packet))
+		return 0;
+	way = element(&ways, READ(*shard));
+	if (!way)
+		return 0;
+	now_ns = ktime_get_boot_ns() + packet->node->clock_offset_ns;
+	if (now_ns >= READ(way->until_ns) || now_ns >= READ(pipe->deadline_ns))
+		return 0;
+	to = packet->is_outside ? READ(way->outside_mac) : READ(way->inside_mac);
+	if (!to)
+		return 0;
+	WRITE(line->recent, ((now_ns >> MARK_BITS) + 1) << 32 | next_number(packet));
+	if (segment_bytes && packet->payload_bytes > segment_bytes)
+		packet->counts->detoured += (packet->payload_bytes - 1) / segment_bytes;
+	packet->counts->detoured += 1;
+	AT(__u64, packet->ip - ETH_HLEN, 0) = to | own_mac << 48;
+	AT(__u32, packet->ip - ETH_HLEN, 8) = own_mac >> 16;
+	return 1;
+}
+
 /* Points at the headers, if the fixed IP header and the shortest transport header are there. */
 INLINE int find_headers(struct packet *packet)
 {
@@ -689,8 +764,8 @@ INLINE int find_headers(struct packet *packet)
 	return packet->ip + ip_bytes(packet) + UDP_BYTES <= packet->end;
 }
 
-/* Serves an IP packet. Returns whether it is ready to leave. Otherwise it is for a pipe. */
-INLINE int serve(struct packet *packet)
+/* Serves an IP packet. Returns the interface by which it is ready to leave, or 0 for a pipe. */
+INLINE __u32 serve(struct packet *packet)
 {
 	__u32 protocol, ports = 0, version;
 	__u64 rest_of_key;
@@ -726,8 +801,14 @@ INLINE int serve(struct packet *packet)
 		WRITE(line->gate, GATE_CLOSED);
 		return 0;
 	}
-	if (READ(line->gate) == GATE_OPEN && forward_by(line, version, packet))
-		return 1;
+	if (READ(line->gate) == GATE_OPEN) {
+		if (READ(line->change) != DETOUR) {
+			if (forward_by(line, version, packet))
+				return packet->out->interface;
+		} else if (detour_by(line, version, packet)) {
+			return packet->in->interface;
+		}
+	}
 	WRITE(line->recent, (READ(line->recent) & ~0xffffffffULL) | next_number(packet));
 	WRITE(line->gate, fingerprint(packet));
 	return 0;
@@ -740,7 +821,7 @@ int forward(struct __sk_buff *skb)
 {
 	struct packet packet = { .skb = skb, .node = element(&nodes, 0) };
 	__u32 protocol = skb->protocol;
-	int is_ready = 0;
+	__u32 leaves_by = 0;
 	__u8 *frame, *end;
 	__u64 to;
 
@@ -767,13 +848,13 @@ int forward(struct __sk_buff *skb)
 	if (to != packet.in->shared_mac && to != packet.in->node_mac)
 		return NEXT;
 	if (protocol == BIG16(ETH_P_IP)) {
-		is_ready = serve(&packet);
+		leaves_by = serve(&packet);
 	} else if (protocol == BIG16(ETH_P_IPV6)) {
 		packet.is_v6 = 1;
-		is_ready = serve(&packet);
+		leaves_by = serve(&packet);
 	}
-	if (is_ready)
-		return redirect(packet.out->interface, 0);
+	if (leaves_by)
+		return redirect(leaves_by, 0);
 	packet.counts->returned += 1;
 	skb->mark = RETURNED_MARK;
 	skb->tc_index = packet.in->token;

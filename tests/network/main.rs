@@ -10,6 +10,7 @@ mod branches;
 mod cluster;
 mod conntrack;
 mod containers;
+mod detours;
 mod explain;
 mod gateway;
 mod guards;

@@ -15,7 +15,7 @@ pub(crate) mod services;
 #[cfg(test)]
 mod tests;
 
-use crate::config::chain::{ChainConfig, ChainConfigError, FunctionName};
+use crate::config::chain::{ChainConfig, ChainConfigError, FunctionName, Remote};
 use crate::extension::Program;
 use crate::frame::Frame;
 use crate::nf::entry_rules::FunctionRules;
@@ -152,6 +152,8 @@ pub struct Chain {
     pcp: Option<PcpServer>,
     /// The order of all stages, if the chain has functions of [`crate::extension`].
     program: Option<Arc<Program>>,
+    remote: Remote,
+    takes_detours: bool,
 }
 
 impl Chain {
@@ -189,6 +191,16 @@ impl Chain {
         }
         let balancer = self.balancer.map(|at| self.functions.swap_remove(at));
         Self::build(config, &[], slots, balancer)
+    }
+
+    /// Returns how a node handles a packet if another node owns its state.
+    pub(crate) const fn remote(&self) -> Remote {
+        self.remote
+    }
+
+    /// Whether such packets go to the owner's own Ethernet address.
+    pub(crate) const fn takes_detours(&self) -> bool {
+        self.takes_detours
     }
 
     /// Creates a chain. `balancer` is the load balancer of this configuration, if it exists
@@ -259,6 +271,8 @@ impl Chain {
             service_map: services::service_map(config),
             sources: SourceCheck::new(vec![], &[]),
             pcp: None,
+            remote: config.remote,
+            takes_detours: config.detours,
             program: None,
         };
         chain.completed(config)

@@ -168,6 +168,9 @@ pub struct ChainConfig {
     /// How a node handles a packet if another node owns its state.
     #[serde(default)]
     pub remote: Remote,
+    /// Whether a node sends such a packet to the owner's own Ethernet address, where it can.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub detours: bool,
     /// Named sets of addresses and ports, for the rules of all functions.
     #[serde(default, rename = "set", skip_serializing_if = "Vec::is_empty")]
     pub sets: Vec<SetConfig>,
@@ -496,6 +499,7 @@ impl ChainConfig {
             inside: vec![],
             sets: vec![],
             remote: Remote::Read,
+            detours: false,
             nat: has(FunctionName::Nat).then_some(nat),
             nat64: has(FunctionName::Nat64).then_some(nat64),
             firewall: has(FunctionName::Firewall).then_some(firewall),

@@ -120,6 +120,7 @@ impl ChainConfig {
             inside: Vec::new(),
             sets: Vec::new(),
             remote: Remote::default(),
+            detours: false,
             nat: None,
             nat64: None,
             firewall: None,

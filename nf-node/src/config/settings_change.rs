@@ -47,6 +47,10 @@ pub fn effects(old: &ChainConfig, new: &ChainConfig) -> Result<Vec<String>, Fixe
                 .to_owned(),
         );
     }
+    if old.detours != new.detours {
+        let effect = if new.detours { "on; nodes probe each other first" } else { "off" };
+        lines.push(format!("detours: {effect}; open flows go on"));
+    }
     if old.pcp != new.pcp {
         lines.push("pcp: applies to the next requests; existing grants go on".to_owned());
     }
@@ -75,7 +79,7 @@ pub fn keeps_decisions(old: &ChainConfig, new: &ChainConfig) -> bool {
         let has_limits = chain.firewall.iter().any(|firewall| !firewall.limits.is_empty());
         let matter = has_limits || !chain.extensions.is_empty();
         let sets = if matter { chain.sets.clone() } else { Vec::new() };
-        ChainConfig { firewall, sets, timeouts, pcp, ..chain.clone() }
+        ChainConfig { firewall, sets, timeouts, pcp, detours: false, ..chain.clone() }
     };
     without_rules(old) == without_rules(new)
         && guards::effects(old.firewall.as_ref(), new.firewall.as_ref()).is_empty()

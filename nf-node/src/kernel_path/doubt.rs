@@ -24,4 +24,6 @@ named_reasons! {
     Stamp = "entry",
     /// The shard no longer holds the flow's slot.
     Slot = "slot",
+    /// The detour to the flow's owner has ended, or the packet has already taken one.
+    Detour = "detour",
 }

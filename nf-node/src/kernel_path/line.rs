@@ -8,7 +8,7 @@ use super::flow_map::LINE_WORDS;
 use super::memory::pair;
 use arrayvec::ArrayVec;
 use nearstate_store::table::spot::SPOTS_MAX;
-use nearstate_store::{Address, Endpoint, ShardId, Spot};
+use nearstate_store::{Address, Endpoint, ShardId, SlotId, Spot};
 
 const _: () = assert!(SPOTS_MAX == 3, "a line has room for three entries");
 /// Position of the bits of the entries that packets keep alive, above the number of entries.
@@ -34,12 +34,15 @@ pub(super) enum Change {
         source: Endpoint,
         destination: Endpoint,
     },
+    /// The packet stays as it is, and goes to the owner of this slot.
+    Detour(SlotId),
 }
 
 /// The program's numbers for changes.
 const NEW_SOURCE: u8 = 1;
 const NEW_DESTINATION: u8 = 2;
 const NEW_BOTH: u8 = 3;
+const DETOUR: u8 = 4;
 
 /// A change, as the fields of a line hold it.
 #[derive(Default)]
@@ -97,6 +100,7 @@ impl Change {
         match self {
             Self::Source(to) => one(NEW_SOURCE, to),
             Self::Destination(to) => one(NEW_DESTINATION, to),
+            Self::Detour(slot) => ChangeFields { kind: DETOUR, port: slot.0, words: [0; 2] },
             Self::Both { source, destination } => {
                 let [.., a, b, c, d, high, low] = destination.to_bytes();
                 let mut fields = one(NEW_BOTH, source);
@@ -114,6 +118,7 @@ impl Change {
         match kind {
             NEW_SOURCE => Some(Self::Source(end(first))),
             NEW_DESTINATION => Some(Self::Destination(end(first))),
+            DETOUR => Some(Self::Detour(SlotId(port))),
             NEW_BOTH => {
                 let [a, b, c, d, high, low, ..] = first.to_le_bytes();
                 let destination = Endpoint::v4([a, b, c, d], u16::from_be_bytes([high, low]));

@@ -4,13 +4,15 @@
 
 use super::flow_map::{LINE_WORDS, WAYS};
 use super::hops::HOPS_PER_PIPE;
-use crate::counters::{CounterSnapshot, Counters, Event};
+use crate::counters::{CounterSnapshot, Counters, Event, ExtraEvent};
 use crate::packet::headers::ethernet::MacAddress;
+use crate::router::detours::{DetourRegions, DetourTable, MEMBER_SETS, MEMBER_WAYS, WAY_WORDS};
 use crate::state_access::Access;
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use nearstate_placement::Side;
 use nearstate_store::{Region, ShardId, SlotId, TableExport, Time};
 use std::io;
+use std::sync::Arc;
 
 /// Most lines of the flow map. They take 32 MiB. The pipe is faster with more flows than these,
 /// because it fetches the memory of a whole burst at once.
@@ -83,7 +85,7 @@ impl Shape {
     }
 
     /// Returns all arrays, for a host with this number of processors.
-    pub(super) fn arrays(self, processors: usize) -> [Array; 10] {
+    pub(super) fn arrays(self, processors: usize) -> [Array; 13] {
         let tables = usize::from(self.tables);
         let of_words =
             |name, words, entries| Array { name, value_bytes: words * WORD_BYTES, entries };
@@ -98,6 +100,9 @@ impl Shape {
             of_words("counts", COUNT_WORDS, processors),
             of_words("standings", 1, tables * STANDING_WORDS),
             of_words("cells", TableExport::CELL_BYTES / WORD_BYTES, tables * self.cells()),
+            of_words("members", MEMBER_WAYS, MEMBER_SETS),
+            of_words("shards", 1, self.slots as usize),
+            of_words("ways", WAY_WORDS, tables + 1),
         ]
     }
 }
@@ -147,6 +152,9 @@ pub(crate) struct KernelCounts {
     pub(crate) returned: u64,
     /// Frames that are neither IP nor ARP.
     pub(crate) foreign: u64,
+    /// Packets sent to their owner, and forwarded ones that a member had sent.
+    pub(crate) detoured: u64,
+    pub(crate) detours_received: u64,
     pub(crate) lines_added: u64,
     pub(crate) map_full: u64,
     pub(crate) hops_full: u64,
@@ -163,6 +171,8 @@ impl KernelCounts {
         counters.add(Event::BytesOut, self.bytes);
         counters.add(Event::LongFrames, self.long_frames);
         counters.add_accesses(Access::Local, self.reads);
+        counters.add_extra(ExtraEvent::Detoured, self.detoured);
+        counters.add_extra(ExtraEvent::DetoursReceived, self.detours_received);
         counters.snapshot()
     }
 }
@@ -181,6 +191,7 @@ pub(crate) struct Memory {
     /// By shard, from shard 1 on.
     tables: Vec<TableExport>,
     pub(super) map_counts: MapCounts,
+    pub(crate) detours: Arc<DetourTable>,
     /// Set when the program no longer sees the node's frames.
     pub(super) is_displaced: AtomicBool,
     pub(super) shape: Shape,
@@ -211,13 +222,15 @@ impl Memory {
         seed: u64,
         map: impl Fn(Part) -> io::Result<Region>,
     ) -> io::Result<Self> {
-        let [node, sides, pipes, hops, tags, lines, arrivals, counts, standings, cells] =
+        let [node, sides, pipes, hops, tags, lines, arrivals, counts, standings, cells, rest @ ..] =
             shape.arrays(processors);
         let part = |array: Array, number: usize, parts: usize| {
             let bytes = array.value_bytes * array.entries / parts;
             map(Part { array: array.name, offset: number * bytes, bytes })
         };
         let whole = |array| part(array, 0, 1);
+        let [members, slots, ways] = rest.map(whole);
+        let detours = DetourRegions { members: members?, slots: slots?, ways: ways? };
         let count = usize::from(shape.tables);
         let export =
             |at| Ok(TableExport::new(part(standings, at, count)?, part(cells, at, count)?));
@@ -232,6 +245,7 @@ impl Memory {
             counts: whole(counts)?,
             tables: (0..count).map(export).collect::<io::Result<_>>()?,
             map_counts: MapCounts::default(),
+            detours: Arc::new(DetourTable::new(detours)),
             is_displaced: AtomicBool::new(false),
             shape,
             seed,
@@ -331,7 +345,8 @@ impl Memory {
         let load = |word: &AtomicU64| word.load(Ordering::Relaxed);
         let processors = self.counts.words().as_chunks::<COUNT_WORDS>().0;
         let sum = |at: usize| processors.iter().map(|words| load(&words[at])).sum();
-        let [packets, bytes, long_frames, reads, returned, foreign] = core::array::from_fn(sum);
+        let [packets, bytes, long_frames, reads, returned, foreign, detoured, detours_received] =
+            core::array::from_fn(sum);
         let MapCounts { lines_added, map_full, hops_full, overtakings } = &self.map_counts;
         KernelCounts {
             packets,
@@ -340,6 +355,8 @@ impl Memory {
             reads,
             returned,
             foreign,
+            detoured,
+            detours_received,
             lines_added: load(lines_added),
             map_full: load(map_full),
             hops_full: load(hops_full),

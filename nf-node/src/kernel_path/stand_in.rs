@@ -42,7 +42,8 @@ impl StandIn {
     /// # Errors
     /// If the frame is for a pipe. It is unchanged then.
     pub fn forward(&self, now: Time, frame: &mut Frame) -> Result<(), Doubt> {
-        twin::translate(&self.0, now, frame, true).map(drop)
+        let arrived = twin::Arrived { is_routed: true, is_detoured: false };
+        twin::translate(&self.0, now, frame, arrived).map(drop)
     }
 
     /// Runs `end`, which drops the node, and leaves the memory as a killed process would. Such a

@@ -30,6 +30,7 @@ const FRAGMENT_HEADER: u8 = 44;
 pub(super) struct Cleared {
     pub(super) hop: MacAddress,
     mtu: usize,
+    is_detour: bool,
 }
 
 fn require(holds: bool, doubt: Doubt) -> Result<(), Doubt> {
@@ -48,6 +49,12 @@ pub(super) fn check(memory: &Memory, now: Time, line: &Line) -> Result<Cleared, 
     let deadline = Time(memory.deadline(line.pipe).load(Ordering::Acquire));
     let terms = memory.terms(line.pipe);
     require(terms.epoch == line.epoch, Doubt::Epoch)?;
+    if let Some(Change::Detour(slot)) = line.change {
+        require(now < deadline, Doubt::Deadline)?;
+        let detour = memory.detours.detour(now, slot, line.flow.side).ok_or(Doubt::Detour)?;
+        // The frame returns to the link that has carried it.
+        return Ok(Cleared { hop: detour.to, mtu: usize::MAX, is_detour: true });
+    }
     require(hop != 0, Doubt::Hop)?;
     require(now < deadline, Doubt::Deadline)?;
     if let Some(first) = line.reads.spots.first() {
@@ -56,13 +63,15 @@ pub(super) fn check(memory: &Memory, now: Time, line: &Line) -> Result<Cleared, 
         require(line.reads.spots.iter().all(|spot| table.stands(*spot)), Doubt::Stamp)?;
         require(table.holds(first.slot()), Doubt::Slot)?;
     }
-    Ok(Cleared { hop: mac_of(hop), mtu: terms.mtus[line.flow.side.opposite() as usize].into() })
+    let mtu = terms.mtus[line.flow.side.opposite() as usize].into();
+    Ok(Cleared { hop: mac_of(hop), mtu, is_detour: false })
 }
 
 /// Does to a frame what the program does. After an error the frame is unchanged.
 #[cfg(test)]
 pub(super) fn forward(memory: &Memory, now: Time, frame: &mut Frame) -> Result<(), Doubt> {
     use crate::packet::headers::ethernet::EthernetFrame;
+    use crate::router::detours::MemberAddress;
     let link = memory.link(frame.side);
     let own = [link.shared_mac, link.node_mac];
     let packet = IpPacket::of(frame).ok_or(Doubt::NoLine)?;
@@ -71,25 +80,39 @@ pub(super) fn forward(memory: &Memory, now: Time, frame: &mut Frame) -> Result<(
     let is_v6 = packet.is_v6;
     let hops = packet.ip[if is_v6 { ipv6::field::HOP_LIMIT } else { ipv4::field::TTL }];
     let is_routed = hops > 1 && !own.contains(&header.source());
-    let Cleared { hop, .. } = translate(memory, now, frame, is_routed)?;
-    if is_v6 {
+    let sender = MemberAddress { side: frame.side, mac: header.source() };
+    let is_detoured = header.destination() == link.node_mac && memory.detours.is_member(sender);
+    let Cleared { hop, is_detour, .. } =
+        translate(memory, now, frame, Arrived { is_routed, is_detoured })?;
+    let source = if is_detour { link.node_mac } else { memory.link(frame.side).shared_mac };
+    if is_detour {
+        // The owner takes the hop.
+    } else if is_v6 {
         frame.bytes[IP_AT + ipv6::field::HOP_LIMIT] -= 1;
     } else {
         Ipv4Packet::new_unchecked(&mut frame.bytes[IP_AT..]).take_hop();
     }
-    let source = memory.link(frame.side).shared_mac;
     let mut header = EthernetFrame::new_unchecked(frame.as_mut_slice());
     header.set_destination(hop);
     header.set_source(source);
     Ok(())
 }
 
-/// Does the chain's part of the program. `is_routed` says whether a router would forward the frame.
+/// What a router knows about a frame.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Arrived {
+    /// Whether it would forward the frame.
+    pub(super) is_routed: bool,
+    /// Whether another member has sent the frame.
+    pub(super) is_detoured: bool,
+}
+
+/// Does the chain's part of the program.
 pub(super) fn translate(
     memory: &Memory,
     now: Time,
     frame: &mut Frame,
-    is_routed: bool,
+    Arrived { is_routed, is_detoured }: Arrived,
 ) -> Result<Cleared, Doubt> {
     let packet = IpPacket::of(frame).ok_or(Doubt::NoLine)?;
     let is_usual = has_usual_header(&packet);
@@ -104,6 +127,7 @@ pub(super) fn translate(
     let fingerprint = packet.fingerprint(0);
     let cleared = require(place.gate() == Gate::Open, Doubt::Gate).and_then(|()| {
         let cleared = check(memory, now, &line)?;
+        require(!(cleared.is_detour && is_detoured), Doubt::Detour)?;
         require(packet.ip.len() <= cleared.mtu, Doubt::TooLong)?;
         require(note_seen(memory, now, &line, Tally::packet(frame.len)), Doubt::Stamp)?;
         Ok(cleared)
@@ -112,6 +136,9 @@ pub(super) fn translate(
     place.set_recent(next_number, cleared.is_ok().then_some(now));
     if cleared.is_err() {
         place.set_gate(Gate::Behind(fingerprint));
+        return cleared;
+    }
+    if let Some(Change::Detour(_)) = line.change {
         return cleared;
     }
     memory.hop(line.pipe, line.hop).is_used.store(1, Ordering::Relaxed);
@@ -131,7 +158,7 @@ fn note_seen(memory: &Memory, now: Time, line: &Line, tally: Tally) -> bool {
     kept.all(|(_, spot)| table.is_some_and(|table| table.note_seen(*spot, now, tally)))
 }
 
-fn has_usual_header(packet: &IpPacket<'_>) -> bool {
+pub(super) fn has_usual_header(packet: &IpPacket<'_>) -> bool {
     match packet.is_v6 {
         true => {
             packet.ip[0] >> 4 == 6 && matches!(packet.protocol(), tcp::PROTOCOL | udp::PROTOCOL)
@@ -164,7 +191,7 @@ fn flow_of_unusual(packet: &IpPacket<'_>) -> Option<Flow> {
     Some(packet.flow_with(protocol, *packet.ip.get(at..)?.first_chunk()?))
 }
 
-fn is_plain(packet: &IpPacket<'_>) -> bool {
+pub(super) fn is_plain(packet: &IpPacket<'_>) -> bool {
     let (transport, length) = (packet.transport(), packet.length());
     let header_bytes = if packet.protocol() == tcp::PROTOCOL {
         plain_tcp_bytes(transport)

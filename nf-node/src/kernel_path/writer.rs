@@ -8,8 +8,9 @@ use super::flow::{End, Flow, IpPacket};
 use super::flow_map::{FlowMap, Found, Home, WAYS};
 use super::gate::{self, Fingerprint, Gate, Opening, Queueing};
 use super::hops::{Hop, Hops};
-use super::line::{Change, Line, Reads};
+use super::line::{Change, Line, Reads, Unsupported};
 use super::memory::{Memory, Terms};
+use super::twin;
 use crate::frame::{BURST_MAX, Frame};
 use crate::packet::headers::{ethernet, ipv6, tcp};
 use crate::router::Router;
@@ -18,7 +19,7 @@ use crate::tail::TailSize;
 use arrayvec::ArrayVec;
 use core::sync::atomic::{AtomicU64, Ordering};
 use nearstate_placement::Side;
-use nearstate_store::{Address, ShardId, Time};
+use nearstate_store::{Address, ShardId, SlotId, Time};
 use std::sync::Arc;
 
 /// Packets of a flow in the fast path from which it gets a line. Short flows stay out of the map.
@@ -119,6 +120,32 @@ impl FlowWriter {
     /// Notes a packet that is about to leave. `translate` rewrites its headers. Returns whether the
     /// flow's line has the sender's next sequence number from now on.
     pub(crate) fn offer(&mut self, sent: Sent<'_>, translate: impl FnOnce(&mut Frame)) -> bool {
+        self.offer_change(sent, |headers, frame, flow| {
+            let _ = headers.copy_from(&frame.as_slice()[..HEADERS_BYTES.min(frame.len.into())]);
+            translate(headers);
+            let translated = IpPacket::of(headers).ok_or(Unsupported)?.flow();
+            Change::between(flow, &translated)
+        })
+    }
+
+    /// Notes a packet that is about to go to the owner of its slot.
+    pub(crate) fn offer_detour(&mut self, frame: &Frame, tail: TailSize, slot: SlotId) {
+        if IpPacket::of(frame).is_some_and(|it| twin::has_usual_header(&it) && twin::is_plain(&it))
+        {
+            let reads = Reads { shard: ShardId(1), spots: ArrayVec::new(), alive: 0 };
+            self.offer_change(Sent { frame, tail, reads }, |_, _, _| {
+                Ok(Some(Change::Detour(slot)))
+            });
+        }
+    }
+
+    /// Does [`Self::offer`]. `find_change` gets a spare frame, the packet and its flow.
+    #[inline]
+    fn offer_change(
+        &mut self,
+        sent: Sent<'_>,
+        find_change: impl FnOnce(&mut Frame, &Frame, &Flow) -> Result<Option<Change>, Unsupported>,
+    ) -> bool {
         // Without the program, the sequence numbers in the lines stand still.
         if self.memory.is_displaced() {
             return false;
@@ -135,13 +162,7 @@ impl FlowWriter {
         if gate.is_none() && !self.is_busy(home, 1 + tail.segments) {
             return false;
         }
-        let headers = &frame.as_slice()[..HEADERS_BYTES.min(frame.len.into())];
-        let _ = self.headers.copy_from(headers);
-        translate(&mut self.headers);
-        let translated = IpPacket::of(&self.headers).map(|packet| packet.flow());
-        let Some(Ok(change)) = translated.map(|to| Change::between(&flow, &to)) else {
-            return false;
-        };
+        let Ok(change) = find_change(&mut self.headers, frame, &flow) else { return false };
         // With a closed gate, the program may not have understood the packet.
         let is_seen = gate.is_some_and(|gate| gate != Gate::Closed);
         let packet = is_seen.then(|| packet.fingerprint(tail.payload_bytes.into()));
@@ -178,7 +199,9 @@ impl FlowWriter {
         }
         for offer in self.offers.take() {
             let to = Change::apply(offer.change, offer.flow).get(End::Destination);
-            if let Some(hop) = hop_towards(offer.flow.side.opposite(), to.address) {
+            if let Some(Change::Detour(_)) = offer.change {
+                self.write_line(now, offer, 0);
+            } else if let Some(hop) = hop_towards(offer.flow.side.opposite(), to.address) {
                 self.settle_one(now, offer, hop);
             }
         }
@@ -189,6 +212,10 @@ impl FlowWriter {
             count(&self.memory.map_counts.hops_full);
             return self.begin_epoch();
         };
+        self.write_line(now, offer, hop);
+    }
+
+    fn write_line(&mut self, now: Time, offer: Offer, hop: u16) {
         let Offer { flow, home, change, reads, packet } = offer;
         let new = Line { flow, change, reads, pipe: self.pipe, epoch: self.terms.epoch, hop };
         let (map, counts) = (FlowMap(&self.memory), &self.memory.map_counts);

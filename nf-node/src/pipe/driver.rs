@@ -378,6 +378,7 @@ impl<S: StateAccess, C: Stages> Driver<S, C> {
             output.drop_all(burst);
         } else if !burst.is_empty() {
             output.on_arrivals(burst);
+            output.send_detours(pipe, burst);
             if let Some(forwarding) = forwarding {
                 forwarding.on_arrivals(now, burst, (pipe.access_mut(), output.pool), counters);
             }
@@ -420,6 +421,7 @@ impl<S: StateAccess, C: Stages> Driver<S, C> {
         links.follow_mtus(&**port, router);
         if !is_standby {
             pipe.refresh_kernel_hops(now, router, pool);
+            router.probe_members(now, pool);
             let is_stalled = announcer.is_stalled.load(Ordering::Relaxed);
             router.set_muted(is_stalled);
             let is_cut_off = is_stalled || announcer.is_cut_off.load(Ordering::Relaxed);

@@ -30,6 +30,7 @@ mod burst;
 mod cached_flow;
 mod chain_update;
 mod commit;
+mod detours;
 pub mod driver;
 pub mod drop_log;
 mod extension;
@@ -223,6 +224,8 @@ pub struct Pipe<S, C = SteeredChain> {
     settings: SettingsCheck,
     updates: Arc<ChainUpdates<C>>,
     sweep_at: Option<Time>,
+    /// When a fragment last stayed here, while its flow may take a detour.
+    last_fragment: Time,
 }
 
 impl<S: StateAccess, C: Stages> Pipe<S, C> {
@@ -261,6 +264,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             settings: SettingsCheck::new(version, slots),
             updates: Arc::new(updates),
             sweep_at: None,
+            last_fragment: Time(0),
         }
     }
 

@@ -1,16 +1,17 @@
 //! Carries frames between a pipe, its router and its port during one round, and counts the
 //! segments that travel in tails.
 
-use crate::counters::{Counters, Event};
+use crate::counters::{Counters, Event, ExtraEvent};
 use crate::extension::Refused;
 use crate::frame::{BURST_MAX, Burst, Frame, FramePool};
 use crate::packet::long_frame::Split;
 use crate::packet::reset;
-use crate::pipe::Output;
 use crate::pipe::driver::SEND_TRIES;
 use crate::pipe::drop_log::{DropLog, DropNotes};
+use crate::pipe::{Output, Pipe, Stages};
 use crate::port::Port;
 use crate::router::{self, Arrival, Router};
+use crate::state_access::StateAccess;
 use crate::tail::TailSize;
 use crate::verdict::DropReason;
 use nearstate_store::Time;
@@ -93,6 +94,38 @@ impl<'a> PipeOutput<'a> {
         self.send_ready();
     }
 
+    /// Sends those frames of a burst to their owners that take a detour.
+    #[inline]
+    pub(super) fn send_detours<S: StateAccess, C: Stages>(
+        &mut self,
+        pipe: &mut Pipe<S, C>,
+        burst: &mut Burst,
+    ) {
+        let Some(router) = self.router.as_deref().filter(|it| it.detours().is_some()) else {
+            return;
+        };
+        let mut leaving = Burst::new();
+        pipe.take_detours(self.now, router, &self.pool.tails, burst, &mut leaving);
+        for frame in leaving {
+            self.sent = true;
+            let packets = 1 + u64::from(self.tail_of(&frame).segments);
+            match self.offer_until_room(frame, Time(u64::MAX)) {
+                Ok(()) => self.counters.add_extra(ExtraEvent::Detoured, packets),
+                Err((frame, reason)) => self.end_at_router(frame, Arrival::Dropped(reason)),
+            }
+        }
+    }
+
+    /// Sends an error or a reset to the sender of a packet. After a detour it takes the route.
+    /// If it cannot be sent, the host's next packet causes another one.
+    fn send_error(&mut self, frame: Frame) {
+        let unsent = match self.router.as_ref().is_some_and(|router| router.is_to_member(&frame)) {
+            true => self.route(frame, Time(u64::MAX)).err().map(|(frame, _)| frame),
+            false => self.port.send(frame, self.pool).err(),
+        };
+        unsent.into_iter().for_each(|frame| self.pool.give(frame));
+    }
+
     /// Sends the frames that the router has ready, so that later packets do not overtake them.
     #[inline]
     pub(super) fn send_ready(&mut self) {
@@ -121,8 +154,11 @@ impl<'a> PipeOutput<'a> {
         } else {
             self.counters.add(Event::RouterMessages, 1);
         }
-        let answer = matches!(arrival, Arrival::Answered | Arrival::Refused(_));
         self.sent = true;
+        if let Arrival::Refused(_) = arrival {
+            return self.send_error(frame);
+        }
+        let answer = arrival == Arrival::Answered;
         // If the answer cannot be sent, the host repeats its request.
         let unsent = if answer { self.port.send(frame, self.pool).err() } else { Some(frame) };
         unsent.into_iter().for_each(|frame| self.pool.give(frame));
@@ -327,8 +363,6 @@ impl Output for PipeOutput<'_> {
         } else {
             router.is_some_and(|router| router.on_dropped(self.now, &mut frame, reason))
         };
-        // If the answer cannot be sent, the host's next packet causes another one.
-        let unsent = if is_answer { self.port.send(frame, self.pool).err() } else { Some(frame) };
-        unsent.into_iter().for_each(|frame| self.pool.give(frame));
+        if is_answer { self.send_error(frame) } else { self.pool.give(frame) }
     }
 }

@@ -1,5 +1,6 @@
 //! Decides what happens to a frame that arrives at the router.
 
+use super::detours::TYPE_PROBE;
 use super::errors::IcmpError;
 use super::{Arrival, Router, destination, is_link_local, messages};
 use crate::frame::Frame;
@@ -40,6 +41,7 @@ impl Router {
             ethernet::TYPE_ARP => self.on_arp(now, frame),
             ethernet::TYPE_VLAN => self.on_tagged(now, frame),
             ethernet::TYPE_SERVICE_VLAN => Arrival::Dropped(DropReason::OtherVlan),
+            TYPE_PROBE => self.on_probe(now, frame),
             _ => Arrival::ForPipe,
         }
     }

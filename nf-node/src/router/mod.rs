@@ -28,6 +28,7 @@
 mod announcement;
 mod arp;
 mod arrival;
+pub(crate) mod detours;
 mod errors;
 mod fragmentation;
 mod gateways;
@@ -56,6 +57,7 @@ use crate::packet::{self, Verify};
 use crate::router::neighbours::Station;
 use crate::verdict::DropReason;
 use core::net::Ipv6Addr;
+use detours::DetourTable;
 use errors::{ErrorLimit, IcmpError};
 use gateways::Gateways;
 pub(crate) use gateways::NextHop;
@@ -69,6 +71,7 @@ use presence::Presence;
 use requests::Requests;
 use routes::Routes;
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 /// The usual MTU of Ethernet.
 const MTU_USUAL: usize = 1500;
@@ -167,6 +170,7 @@ pub struct Router {
     /// MTU to which the MSS of TCP connections is clamped, if it is clamped.
     clamp_mss_to: Option<usize>,
     output: VecDeque<Output>,
+    detours: Option<Arc<DetourTable>>,
 }
 
 impl Router {
@@ -232,6 +236,7 @@ impl Router {
             error_limit: ErrorLimit::new(settings.seed.rotate_left(32)),
             clamp_mss_to: Some(shorter).filter(|it| config.clamp_mss && *it < MTU_USUAL),
             output: VecDeque::with_capacity(OUTPUT_ROOM),
+            detours: None,
         })
     }
 
@@ -263,6 +268,7 @@ impl Router {
             error_limit: ErrorLimit::new(0),
             clamp_mss_to,
             output: VecDeque::new(),
+            detours: self.detours.clone(),
         }
     }
 

@@ -39,6 +39,7 @@ pub use join::{
     cluster_mark as mark, identify as identity, identity_file as life, map_keeper,
     previous_process as past,
 };
+pub use messages::detours::{DetourQuestion, DetourReport, DetourState, ShardDetours};
 pub use messages::drained_ports::recode_drained_ports;
 pub use messages::file_transfer::{FileMessage, FilePart, PartialFile};
 pub use messages::node_steering::NodeSteering;

@@ -22,6 +22,7 @@ use crate::pipe::{CacheLines, PARKED_MAX, Pipe, PipeSettings, Stages as _, Steer
 use crate::port::Port;
 use crate::port::interface::InterfaceError;
 use crate::router::Router;
+use crate::router::detours::DetourTable;
 use crate::state::cluster::ClusterAccess;
 use crate::state::rdma_card;
 use futures::StreamExt;
@@ -90,9 +91,8 @@ impl Pipes {
         let PipeParts { stages, chain, ports, mut router, caches, alerts, identity, seed } = parts;
         let mut alerts = AlertWriter::new(half.state().alerts.clone(), &config.name, alerts)?;
         let FlowCaches { flows, mut lines, kernel } = caches;
-        if let Some(router) = &mut router {
-            router.set_chain_addresses(stages.router_addresses());
-        }
+        let detours = router.as_mut().map(|router| prepare_router(router, &stages, half, &kernel));
+        let detours = detours.transpose()?;
         let router_copy = router.as_ref().map(Router::fresh);
         let bells = ports.iter().map(|port| port.bell().map_or_else(new_bell, Ok));
         let bells: Vec<_> = bells.collect::<Result<_, _>>()?;
@@ -142,14 +142,28 @@ impl Pipes {
             pipes.all.push(started.map_err(NodeError::Thread)?);
         }
         alerts.serve(&chain).map_err(NodeError::Thread)?;
-        half.state().pipes.get_or_init(|| pipes.views(router_copy));
+        half.state().pipes.get_or_init(|| pipes.views(config, router_copy, detours));
         Ok((pipes, LiveSettings::new(updates, chain, identity).with_alerts(alerts)))
     }
 
-    fn views(&self, router: Option<Router>) -> PipeViews {
+    fn views(
+        &self,
+        config: &NodeConfig,
+        router: Option<Router>,
+        detours: Option<Arc<DetourTable>>,
+    ) -> PipeViews {
         let drops = self.all.iter().map(|pipe| pipe.drops().clone()).collect();
         let mtus = self.all[0].mtus.clone();
-        PipeViews { counters: self.counters(), drops, router, mtus, kernel: self.kernel() }
+        PipeViews {
+            counters: self.counters(),
+            drops,
+            router,
+            mtus,
+            kernel: self.kernel(),
+            detours,
+            detour_report: Default::default(),
+            reads_replicas: config.remote.replica_reads,
+        }
     }
 
     /// Returns the counters of each thread.
@@ -216,6 +230,23 @@ impl EndingPipes {
             tracing::warn!(threads, "ends without waiting for stalled packet threads");
         }
     }
+}
+
+/// Gives a router the chain's addresses and a table for detours. Returns that table.
+fn prepare_router(
+    router: &mut Router,
+    stages: &SteeredChain,
+    half: &StoreHalf,
+    kernel: &Kernel,
+) -> Result<Arc<DetourTable>, NodeError> {
+    router.set_chain_addresses(stages.router_addresses());
+    let private = || DetourTable::private(stages.chain().slots(), half.state().tables.count());
+    let table = match kernel.memory() {
+        Some(memory) => memory.detours.clone(),
+        None => Arc::new(private().map_err(NodeError::Thread)?),
+    };
+    router.set_detours(table.clone());
+    Ok(table)
 }
 
 fn new_bell() -> Result<Arc<Doorbell>, NodeError> {

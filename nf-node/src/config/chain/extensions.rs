@@ -130,6 +130,7 @@ impl ChainConfig {
         let keys = [
             // Each key, and whether the chain uses it in a way that level 1 does not know.
             (FUNCTIONS, !self.extensions.is_empty()),
+            ("detours", self.detours),
             ("set", !self.sets.is_empty()),
             ("firewall.rules", self.firewall.iter().any(|it| !it.has_rules_of_level_1())),
             ("firewall.rules_file", self.firewall.iter().any(|it| it.rules_file.is_some())),

@@ -135,7 +135,8 @@ impl Kernel {
         assert_eq!(result.unwrap(), if is_for_node { REDIRECT } else { NEXT }, "{packet:02x?}");
         // Only frames on their way to a pipe have a mark.
         let has_left = is_for_node && context[MARK] == 0;
-        if has_left {
+        // A detour has the node's own address as its source.
+        if has_left && !packet.bytes[6..].starts_with(&node_mac.0) {
             packet.side = packet.side.opposite();
         }
         has_left

@@ -4,6 +4,7 @@
 mod captures;
 mod checks;
 pub(crate) mod comparison;
+mod detours;
 mod flow_map;
 mod gates;
 mod generated;

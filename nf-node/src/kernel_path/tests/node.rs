@@ -322,6 +322,9 @@ impl Node {
         let Self { pipe, links, .. } = self;
         let now = links.now;
         let mut burst: Burst = packets.iter().filter_map(|packet| links.arrive(packet)).collect();
+        let mut detoured = Burst::new();
+        pipe.take_detours(now, &links.router, &links.pool.tails, &mut burst, &mut detoured);
+        detoured.into_iter().for_each(|frame| links.transmit(frame));
         pipe.on_deadline(now, links);
         loop {
             pipe.on_burst(now, &mut burst, links);

@@ -247,6 +247,15 @@ impl<T: AsRef<[u8]> + AsMut<[u8]>> Ipv4Packet<T> {
         update_at(bytes, field::CHECKSUM, Sum::ZERO.change_word(old, new));
     }
 
+    /// Undoes [`Self::take_hop`].
+    pub(crate) fn return_hop(&mut self) {
+        let bytes = self.0.as_mut();
+        let old = get_u16(bytes, field::TTL);
+        bytes[field::TTL] = bytes[field::TTL].saturating_add(1);
+        let new = get_u16(bytes, field::TTL);
+        update_at(bytes, field::CHECKSUM, Sum::ZERO.change_word(old, new));
+    }
+
     /// Sets the protocol of the payload.
     pub fn set_protocol(&mut self, protocol: u8) {
         self.0.as_mut()[field::PROTOCOL] = protocol;

@@ -7,6 +7,7 @@ use super::tracer::{self, Tracer};
 use super::{
     Answers, joining, kernel_lines, live_answers, records, state_copies, status, store_answers,
 };
+use crate::router::Router;
 use crate::service::changes::{
     address_keeper, cluster_level, new_document, port_passing, rebalancing, replica_count,
     shard_count, shared_files, table_capacity, timing_change,
@@ -14,8 +15,10 @@ use crate::service::changes::{
 use crate::service::join::move_member::NewAddress;
 use crate::service::members::{admission, lost_members, other_cluster};
 use crate::service::messages::control_message::{Caller, ControlMessage, NO_WITNESS, Unreadable};
+use crate::service::messages::detours::{self, DetourQuestion, OwnAddresses};
 use crate::service::messages::dry_run;
 use crate::service::messages::refusal::Refusal;
+use crate::service::state::node_state::NodeState;
 use futures::future::BoxFuture;
 use nearstate_placement::messages::api::{Request, Response};
 use nearstate_placement::messages::questions::{Answer, Question};
@@ -67,6 +70,7 @@ async fn dispatch(
         ControlMessage::Placement(question) => rebalancing::answer(state, question).await?.encode(),
         ControlMessage::Steering => state.profile.steering.encode(),
         ControlMessage::Kernel(question) => kernel_lines::answer(state, question).encode(),
+        ControlMessage::Detours(question) => answer_detours(state, question),
         ControlMessage::Live(question) => live_answers::answer(state, question).await?,
         ControlMessage::FileState(files) => match (caller, witnesses) {
             (Caller::Node(node), Some(witnesses)) => {
@@ -81,6 +85,20 @@ async fn dispatch(
             dry_run::answer(tracer::dry_run_here(&state.cluster, shard, *transaction).await)
         }
     })
+}
+
+fn answer_detours(state: &NodeState, question: DetourQuestion) -> Vec<u8> {
+    let pipes = state.pipes.get();
+    match question {
+        DetourQuestion::OwnAddresses {} => {
+            let own_macs = pipes.and_then(|pipes| pipes.router.as_ref()).map(Router::own_macs);
+            detours::encode(&OwnAddresses { own_macs: own_macs.unwrap_or_default() })
+        }
+        DetourQuestion::Detours {} => {
+            let report = pipes.map(|pipes| pipes.detour_report.borrow().clone());
+            detours::encode(&report.unwrap_or_default())
+        }
+    }
 }
 
 async fn answer_request(

@@ -11,6 +11,7 @@
 //! **Invariant:** A message that cannot be read is refused in a form that its sender reads. Test:
 //! `an_unreadable_message_is_refused_in_the_form_of_its_sender`.
 
+use super::detours::{self, DetourQuestion};
 use super::drained_ports::DrainQuestion;
 use super::dry_run;
 use super::file_transfer::FileMessage;
@@ -79,6 +80,8 @@ pub(crate) enum ControlMessage {
     Steering,
     /// `explain` asks what the kernel path does with a flow.
     Kernel(KernelQuestion),
+    /// A member asks for this node's own addresses, or an operator for its detours.
+    Detours(DetourQuestion),
     /// An operator asks about the present load, drops or flows.
     Live(LiveQuestion),
     /// A durable node reports what its files hold.
@@ -120,6 +123,9 @@ impl ControlMessage {
             if let Some(question) = KernelQuestion::decode(message) {
                 return Ok(Self::Kernel(question));
             }
+            if let Some(question) = detours::decode(message) {
+                return Ok(Self::Detours(question));
+            }
             if let Some(question) = LiveQuestion::decode(message) {
                 return Ok(Self::Live(question));
             }
@@ -151,6 +157,7 @@ impl ControlMessage {
             | Self::Records(_)
             | Self::Live(_)
             | Self::Steering
+            | Self::Detours(_)
             | Self::Kernel(_) => RefusalForm::Text,
             Self::Placement(_) => RefusalForm::Text,
             Self::Backup(_) => RefusalForm::Backup,

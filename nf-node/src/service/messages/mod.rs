@@ -3,6 +3,7 @@
 pub(crate) mod alerts;
 pub(crate) mod backends;
 pub(crate) mod control_message;
+pub(crate) mod detours;
 pub(crate) mod drained_ports;
 pub mod dry_run;
 pub(crate) mod file_transfer;

@@ -9,9 +9,11 @@ use crate::pipe::SteeredChain;
 use crate::pipe::drop_log::DropLog;
 use crate::pipe::link_follower::LinkMtus;
 use crate::router::Router;
+use crate::router::detours::DetourTable;
 use crate::service::alerts::AlertState;
 use crate::service::load::LoadState;
 use crate::service::load::readings::Reading;
+use crate::service::messages::detours::DetourReport;
 use crate::service::messages::live::PipeLoad;
 use crate::service::messages::node_steering::NodeSteering;
 use crate::state::cluster::LocalShard;
@@ -85,6 +87,11 @@ pub(crate) struct PipeViews {
     /// The present MTU of the links.
     pub(crate) mtus: Arc<LinkMtus>,
     pub(crate) kernel: KernelView,
+    /// The ways to other owners, if the node has a router.
+    pub(crate) detours: Option<Arc<DetourTable>>,
+    pub(crate) detour_report: tokio::sync::watch::Sender<DetourReport>,
+    /// Whether the configuration lets the threads read this node's replicas as a follower.
+    pub(crate) reads_replicas: bool,
 }
 
 impl PipeViews {
