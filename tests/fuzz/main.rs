@@ -74,6 +74,7 @@ targets! {
     drained_ports: node_targets::DRAINED_PORTS;
     placement: node_targets::PLACEMENT;
     rates: small_function_targets::RATES;
+    detours: node_targets::DETOURS;
     kernel_flows: node_targets::KERNEL_FLOWS;
     records: record_targets::RECORDS;
     live_messages: live_targets::LIVE_MESSAGES;

@@ -14,7 +14,9 @@ use nearstate_nf_node::service::placement::{PlacementAnswer, PlacementQuestion};
 use nearstate_nf_node::service::witness_records::{
     self, FileState, Process, ShardState, WitnessRecords,
 };
-use nearstate_nf_node::service::{NodeSteering, recode_drained_ports, recode_saved_settings};
+use nearstate_nf_node::service::{
+    DetourReport, NodeSteering, recode_drained_ports, recode_saved_settings,
+};
 use nearstate_nf_node::trace::DryRun;
 use nearstate_placement::messages::questions::{Answer, Neighbour, Presence, Question, Rival};
 use nearstate_placement::messages::reload::ReloadReport;
@@ -496,6 +498,24 @@ fn kernel_flow_samples() -> Samples {
     let line = format!(r#"{{"fails":"lease",{ends},"next_hop":null,"idle_ms":67}}"#);
     let answer = format!(r#"{{"is-on":true,"line":{line}}}"#);
     vec![("question", question.into_bytes()), ("answer", answer.into_bytes())]
+}
+
+/// The report of a node on its detours.
+pub(crate) const DETOURS: Target = Target {
+    name: "detours",
+    samples: detour_samples,
+    is_fresh: false,
+    read: |bytes| read_twice(recode_detours, bytes),
+    seal: seal::nothing,
+};
+
+fn recode_detours(text: &[u8]) -> Option<Vec<u8>> {
+    serde_json::to_vec(&DetourReport::decode(text)?).ok()
+}
+
+fn detour_samples() -> Samples {
+    let shard = r#"{"shard":1,"owner":2,"inside":"used","outside":"probe-unanswered"}"#;
+    vec![("report", format!(r#"{{"is-on":true,"shards":[{shard}]}}"#).into_bytes())]
 }
 
 /// The shared memory of a packet port, with anything that the other process may have written.

@@ -15,7 +15,7 @@ pub(crate) mod services;
 #[cfg(test)]
 mod tests;
 
-use crate::config::chain::{ChainConfig, ChainConfigError, FunctionName, Remote};
+use crate::config::chain::{ChainConfig, ChainConfigError, FunctionName};
 use crate::extension::Program;
 use crate::frame::Frame;
 use crate::nf::entry_rules::FunctionRules;
@@ -152,7 +152,6 @@ pub struct Chain {
     pcp: Option<PcpServer>,
     /// The order of all stages, if the chain has functions of [`crate::extension`].
     program: Option<Arc<Program>>,
-    remote: Remote,
     takes_detours: bool,
 }
 
@@ -193,12 +192,7 @@ impl Chain {
         Self::build(config, &[], slots, balancer)
     }
 
-    /// Returns how a node handles a packet if another node owns its state.
-    pub(crate) const fn remote(&self) -> Remote {
-        self.remote
-    }
-
-    /// Whether such packets go to the owner's own Ethernet address.
+    /// Whether packets of other owners go to the owner's own Ethernet address.
     pub(crate) const fn takes_detours(&self) -> bool {
         self.takes_detours
     }
@@ -253,7 +247,6 @@ impl Chain {
             functions.push(function);
         }
         functions.extend(parts::hairpin(&functions, timeouts));
-        let affinity = parts::affinity(&config.functions);
         let nat = functions.iter().position(|function| matches!(function, Function::Nat44(_)));
         let nat64 = functions.iter().position(|function| matches!(function, Function::Nat64(_)));
         let balancer =
@@ -263,7 +256,7 @@ impl Chain {
             slots,
             functions,
             pools,
-            affinity,
+            affinity: parts::affinity(&config.functions),
             timeouts,
             nat,
             nat64,
@@ -271,7 +264,6 @@ impl Chain {
             service_map: services::service_map(config),
             sources: SourceCheck::new(vec![], &[]),
             pcp: None,
-            remote: config.remote,
             takes_detours: config.detours,
             program: None,
         };

@@ -162,7 +162,7 @@ impl Pipes {
             kernel: self.kernel(),
             detours,
             detour_report: Default::default(),
-            reads_replicas: config.remote.replica_reads,
+            reads_replicas: reads_replicas(config),
         }
     }
 
@@ -266,6 +266,10 @@ fn warn_of_many_pipes(identity: &Identity, pipes: usize) {
     }
 }
 
+fn reads_replicas(config: &NodeConfig) -> bool {
+    config.remote.replica_reads && config.chain.remote != Remote::Forward
+}
+
 /// Returns the access of a thread to the state.
 fn access(
     config: &NodeConfig,
@@ -279,6 +283,6 @@ fn access(
     let maps = config.shared_memory_reads && config.remote.maps_tables();
     let remote = OwnerReads::new(config.cluster_id(), local.len(), reads, maps)
         .with_cards(half.store.card_reads(bell.clone()));
-    let reads_replicas = config.remote.replica_reads && config.chain.remote != Remote::Forward;
-    ClusterAccess::new(half.slots.clone(), local, link, remote).with_replica_reads(reads_replicas)
+    ClusterAccess::new(half.slots.clone(), local, link, remote)
+        .with_replica_reads(reads_replicas(config))
 }

@@ -3,7 +3,6 @@
 //! A way ends one lease after this node last heard the owner. So a dead owner swallows packets only
 //! for about as long as its shard has no other owner, also if this task stands still.
 
-use crate::config::chain::Remote;
 use crate::packet::headers::ethernet::MacAddress;
 use crate::router::detours::{DetourTable, MemberAddress, Way};
 use crate::service::messages::detours::{
@@ -152,7 +151,7 @@ impl Keeper<'_> {
     }
 
     fn way_to(&self, now: Time, map: &Map, placement: &ShardPlacement) -> (Way, ShardDetours) {
-        let NodeState { cluster, profile, tables, chain, .. } = self.state;
+        let NodeState { cluster, profile, tables, .. } = self.state;
         let has_replica = placement.replicas.contains(&cluster.me);
         // A replica knows of a new leader before the map does.
         let status = has_replica.then(|| self.store.status(placement.shard)).flatten();
@@ -161,8 +160,7 @@ impl Keeper<'_> {
         let is_owner =
             owner == Some(cluster.me) || table.is_some_and(|table| now < table.lease.until());
         let reads_replica = self.pipes.reads_replicas
-            && table.is_some_and(|table| table.reader.may_get_replica_lease())
-            && chain.get().chain().remote() != Remote::Forward;
+            && table.is_some_and(|table| table.reader.may_get_replica_lease());
         let peer = owner.and_then(|owner| self.peers.get(&owner));
         let is_alive = owner.is_some_and(|owner| map.state_of(owner) == MemberState::Alive);
         let heard = peer.filter(|_| is_alive).map(|peer| peer.heard);
