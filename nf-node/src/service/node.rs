@@ -332,6 +332,7 @@ impl Node {
         // Pipes that run may finish even after a second signal, because they restore their ports.
         let is_stalled = half.state().load.is_stalled();
         pipes.all(if is_stalled { at_once.left_future() } else { pending().right_future() }).await;
+        store.report_replica_reads().await;
         if leaves && (!keeps_memory || leaving::leads_nothing(store)) {
             leaving::report_departure(store, view, me, handed_over).await;
         } else if failed.is_none() {

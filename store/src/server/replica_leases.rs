@@ -4,7 +4,12 @@ use super::driver::Store;
 use crate::flow::holder_notes::HolderPass;
 use crate::host::clock::boot_now;
 use crate::types::{NodeId, ShardId, Time};
+use core::time::Duration;
 use futures::future::join_all;
+use tokio::time::timeout;
+
+/// Longest time by which the last report delays the end of a node.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The replica leases of one flow shard, as one node sees them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -50,6 +55,7 @@ impl Store {
         let report = async |shard| {
             context.report(shard, &mut HolderPass { is_last: true, ..HolderPass::default() }).await
         };
-        join_all(holds.map(|shard| report(shard))).await;
+        // Counts that no owner takes in time are lost, as if this node had died.
+        let _ = timeout(REPORT_TIMEOUT, join_all(holds.map(|shard| report(shard)))).await;
     }
 }

@@ -1,6 +1,6 @@
 //! Leases: calculates how long an owner may answer alone, and shares the result with pipes.
 //!
-//! Promise P2: two nodes never answer reads of a slot as current at the same time. A voter that has
+//! Promise P2: all answers for a slot rest on the lease of one owner at a time. A voter that has
 //! answered a heartbeat grants no vote for one lease length after it *received* the heartbeat. If a
 //! quorum has answered heartbeats that the owner *sent* at one time, no other node is elected until
 //! one lease length after that time, by the voters' clocks. Clocks of different hosts run at

@@ -5,6 +5,7 @@ mod cluster;
 mod contacts;
 mod durable;
 mod expiry;
+mod followers;
 mod keyed;
 mod large_values;
 mod links;

@@ -19,6 +19,7 @@ use proptest::prelude::*;
 use std::collections::BTreeMap;
 
 mod blocks;
+mod holders;
 mod tallies;
 
 const SOFT: SoftTerms = SoftTerms { within_ms: 500 };
