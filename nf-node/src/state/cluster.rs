@@ -30,6 +30,9 @@ pub const STORE_PATIENCE_MS: u64 = 2_000;
 /// Time for which the renewal of a read lease may be late on a busy host.
 const LAPSE_MS: u64 = 1_000;
 
+/// Time in which an owner on this host is mapped after the first read.
+const MAPPING_MS: u64 = 100;
+
 /// This node's replica of a shard.
 #[derive(Clone)]
 pub struct LocalShard {
@@ -50,6 +53,8 @@ pub struct ClusterAccess {
     /// Chooses which packets other nodes get. Without one, owners without mapped memory get them.
     choice: Option<RemoteChoice>,
     reads_replicas: bool,
+    /// For each shard, the first of the latest reads that found the owner's table not mapped.
+    unmapped_since: Vec<Option<Time>>,
     /// Reads under a replica lease that the pipe has not counted yet.
     replica_reads: u64,
 }
@@ -72,6 +77,7 @@ impl ClusterAccess {
             link,
             choice: None,
             reads_replicas: false,
+            unmapped_since: Vec::new(),
             replica_reads: 0,
         }
     }
@@ -79,7 +85,7 @@ impl ClusterAccess {
     /// Sets whether the pipe reads this node's replicas of shards that other nodes own.
     #[must_use]
     pub fn with_replica_reads(self, reads_replicas: bool) -> Self {
-        Self { reads_replicas, ..self }
+        Self { reads_replicas, unmapped_since: vec![None; self.local.len()], ..self }
     }
 
     /// Returns whether this node reads its replica of a shard, or will as soon as packets need it.
@@ -159,7 +165,10 @@ impl ClusterAccess {
                 return ReadAnswer::Here { found: false, access: Access::Local, valid_until };
             }
             // Shared memory also answers misses, and no change waits for its readers.
-            if !self.remote.mapped(shard).is_some_and(|table| is_current(table, now)) {
+            let since = &mut self.unmapped_since[usize::from(shard.0)];
+            if self.remote.mapped(shard).is_some_and(|table| is_current(table, now)) {
+                *since = None;
+            } else if !self.remote.maps() || now >= since.get_or_insert(now).plus_ms(MAPPING_MS) {
                 replica.want_replica_lease();
             }
         }

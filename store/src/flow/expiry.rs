@@ -101,7 +101,7 @@ impl OwnerView {
         }
         let marked_ms = mark.map_or(0, |mark| self.marked_ms(mark));
         let seen = marked_ms.max(life.seen_ms()).max(self.since_ms);
-        // The follower would have reported a later packet.
+        // The follower has reported any later packet, except those since its last pass.
         let unreported_ms = seen + self.soft.worth_ms(life.ttl_ms()) + self.soft.within_ms;
         seen.max(unreported_ms.min(self.unreported_ms)) + life.ttl_ms() + self.soft.within_ms
     }

@@ -87,6 +87,12 @@ impl OwnerReads {
         Self { cards, ..self }
     }
 
+    /// Whether memory of other processes may be mapped.
+    #[must_use]
+    pub const fn maps(&self) -> bool {
+        self.maps
+    }
+
     /// Whether a network card can read from a shard's owner.
     pub fn has_card(&mut self, shard: ShardId) -> bool {
         let Some(cards) = &self.cards else { return false };

@@ -138,6 +138,8 @@ impl LinkContext {
 
     /// Makes one pass over the table. Returns whether the owner has got all its notes.
     pub(crate) async fn report(&self, shard: &Shard, pass: &mut HolderPass) -> bool {
+        let Some(reads) = &shard.replica.reads else { return true };
+        let following = reads.table.following();
         let (mut notes, mut outbox) = (Vec::new(), Outbox::default());
         let mut is_whole = true;
         loop {
@@ -155,7 +157,9 @@ impl LinkContext {
             let is_sent = |_: &SeenNote| !AnyMutant::HoldersSendNoNotes.is_present();
             outbox.flows.extend(notes.drain(..).filter(is_sent).map(flow));
             while !outbox.flows.is_empty() {
-                is_whole &= outbox.send(self, shard.id).await == 0;
+                let lost = outbox.send(self, shard.id).await as u64;
+                following.notes_lost.fetch_add(lost, Ordering::Relaxed);
+                is_whole &= lost == 0;
                 if outbox.is_unanswered() {
                     sleep(RETRY).await;
                 }

@@ -35,14 +35,18 @@ impl Clamp {
         let mut state = lock(&self.0);
         let commit = append.commit;
         let end = append.entries.last().map(|entry| entry.at).or(append.prev);
-        if state.owed.get(&to).is_some_and(|owed| index_of(owed.prev) <= index_of(end)) {
+        // The library reports the commit of later entries.
+        let is_replaced = |owed: &Append| {
+            index_of(owed.prev) < index_of(end)
+                || owed.prev == end && index_of(end) <= index_of(commit)
+        };
+        if state.owed.get(&to).is_some_and(is_replaced) {
             state.owed.remove(&to);
         }
         if index_of(commit) <= index_of(state.applied) || AnyMutant::NoClamp.is_present() {
             return;
         }
         append.commit = state.applied;
-        // The commit of later entries brings another report.
         if index_of(state.applied) < index_of(end) && index_of(end) <= index_of(commit) {
             let report = Append { ballot: append.ballot, prev: end, entries: vec![], commit: end };
             state.owed.entry(to).or_insert(report);

@@ -54,6 +54,8 @@ struct Follower {
     /// The last entry that it has acknowledged in this term.
     acked: Option<LogIndex>,
     lease_end: Time,
+    /// The last change that has waited for it. It gets no lease until it has acknowledged that one.
+    awaited: LogIndex,
     /// Whether it may have marks that the owner lacks.
     owes_notes: bool,
     debt_ns: u64,
@@ -176,6 +178,7 @@ impl Holders {
         }
         self.counts.long_waits += 1;
         for (node, follower) in self.followers.iter_mut().filter(|it| wait.awaited.contains(it.0)) {
+            follower.awaited = wait.index;
             if follower.charge(waited_ns, now, self.lease_ns) {
                 self.counts.refusals += 1;
                 self.refused.push((*node, follower.refusal_ms));
@@ -203,7 +206,9 @@ impl Holders {
             follower.acked < Some(wait.index)
                 && now.since_ns(wait.since) >= self.lease_ns / LONG_WAIT_PART
         };
-        let is_near = follower.acked.is_some_and(|at| at.0 + LAG_ENTRIES_MAX >= self.passed.0);
+        let is_near =
+            |at: LogIndex| at >= follower.awaited && at.0 + LAG_ENTRIES_MAX >= self.passed.0;
+        let is_near = follower.acked.is_some_and(is_near);
         if !is_near || self.wait.as_ref().is_some_and(is_late) {
             return Answer::NotNow;
         }

@@ -4,6 +4,7 @@ use super::driver::Store;
 use crate::flow::holder_notes::HolderPass;
 use crate::host::clock::boot_now;
 use crate::types::{NodeId, ShardId, Time};
+use core::sync::atomic::Ordering;
 use core::time::Duration;
 use futures::future::join_all;
 use tokio::time::timeout;
@@ -21,6 +22,8 @@ pub struct ReplicaLeases {
     pub is_refused: bool,
     /// Times that this node has paused its reads, because too many changes waited for their apply.
     pub backlog_pauses: u64,
+    /// Reports of seen entries that this node has given up, because no owner answered.
+    pub notes_lost: u64,
     /// The followers that have a lease from this node.
     pub holders: Vec<NodeId>,
     /// Changes that waited for a holder for an eighth of a lease or more.
@@ -40,6 +43,7 @@ impl Store {
             is_held: now < reads.table.replica_lease_end(),
             is_refused: following.is_refused(),
             backlog_pauses: following.closings(),
+            notes_lost: following.notes_lost.load(Ordering::Relaxed),
             holders: holders.holders(now),
             long_waits: holders.counts().long_waits,
             refusals: holders.counts().refusals,

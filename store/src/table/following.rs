@@ -82,6 +82,8 @@ pub(crate) struct FollowerState {
 pub(crate) struct Following {
     /// The end of the replica lease; 0 without one, and while the follower is closed.
     until: AtomicU64,
+    /// Whether there is a [`Holding`]. Without one, appends need not wait for the lock.
+    is_holding: AtomicBool,
     is_follower: AtomicBool,
     is_refused: AtomicBool,
     is_wanted: AtomicBool,
@@ -89,6 +91,8 @@ pub(crate) struct Following {
     /// At an owner: a holder may have seen entries until then, and has ended without a report.
     unreported_until: AtomicU64,
     closings: AtomicU64,
+    /// Notes of seen entries that no owner has taken.
+    pub(crate) notes_lost: AtomicU64,
     export: Option<TableExport>,
     /// The writer has this lock during each log entry, so stamps have one writer at a time.
     state: Mutex<FollowerState>,
@@ -112,6 +116,7 @@ impl Following {
             }
             if applied < holding.closed_through { Time(0) } else { holding.until }
         });
+        self.is_holding.store(state.holding.is_some(), Ordering::SeqCst);
         state.served_until = state.served_until.max(until);
         if self.until.load(Ordering::Relaxed) != until.0 {
             self.export.iter().for_each(|export| export.set_replica_lease_end(until));
@@ -127,6 +132,7 @@ impl Following {
         }
         state.holdings += u64::from(state.holding.is_none());
         let has_floor = state.holding.get_or_insert_default().has_floor;
+        self.publish(&mut state);
         let is_first = !has_floor && !AnyMutant::RestartForgotten.is_present();
         Some(LeaseRequest { holding: state.holdings, is_first })
     }
@@ -233,15 +239,18 @@ impl TableReader {
 
     /// Returns the way to note changes, or `None` if this node neither has a lease nor asks for it.
     pub(crate) fn change_notes(&self) -> Option<ChangeNotes<'_>> {
-        let state = self.following.lock();
+        let state =
+            self.following.is_holding.load(Ordering::SeqCst).then(|| self.following.lock())?;
         state.holding.is_some().then_some(ChangeNotes { table: self, state })
     }
 
     /// Gives stamps and lease back as far as an applied entry or an installed snapshot allows.
     pub(crate) fn note_applied(&self, index: LogIndex) {
         let mut state = self.following.lock();
+        // A snapshot has given all keys their stamps. The next floor covers their changes.
+        let settled = if state.is_installing { LogIndex(u64::MAX) } else { index };
         (state.applied, state.is_installing) = (index, false);
-        while let Some(key) = state.changing.pop_settled(index) {
+        while let Some(key) = state.changing.pop_settled(settled) {
             self.restamp(&key, Entry::stamp);
         }
         self.following.publish(&mut state);

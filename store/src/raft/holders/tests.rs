@@ -73,10 +73,14 @@ fn a_holder_that_renews_without_acknowledging_stops_the_gate_for_one_lease() {
         change(&mut holders, 11, *now_ms).is_ok()
     });
     assert!(passed_ms.is_some_and(|ms| (32..LEASE_MS).contains(&ms)), "{passed_ms:?}");
+    assert_eq!(ask(&mut holders, Question::Renewal, 50), Answer::NotNow);
+    assert_eq!(change(&mut holders, 12, 51), Ok(()));
+    holders.note_acked(HOLDER, TERM, LogIndex(11));
+    assert_eq!(floor(ask(&mut holders, Question::Renewal, 52)), Some(12));
     assert_eq!(holders.counts(), GateCounts { long_waits: 1, refusals: 0 });
 }
 
-/// The follower acknowledges each change `late_ms` late, or never. Returns the time that changes
+/// The follower acknowledges each change `late_ms` late, or after its wait. Returns the time that changes
 /// have waited in ten minutes, and the lengths of the refusals.
 fn run_with_slow_holder(late_ms: Option<u64>) -> (u64, Vec<u64>) {
     let mut holders = owner();

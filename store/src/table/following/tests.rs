@@ -138,3 +138,18 @@ fn too_many_waiting_changes_close_the_follower() {
     follower.apply(2, 1);
     assert_eq!(follower.serves(0), Some(1));
 }
+
+#[test]
+fn a_key_that_was_changing_before_a_snapshot_is_taken_out_of_service_again() {
+    let mut follower = Follower::new();
+    follower.apply(1, 0);
+    follower.lease(1, END);
+    follower.append(5, 0);
+    follower.reader.following().begin_install();
+    follower.table.put(&key(0), &Value::ZERO, Version(3), SLOT).unwrap();
+    follower.reader.note_applied(LogIndex(3));
+    follower.lease(5, END);
+    follower.append(6, 0);
+    follower.apply(5, 1);
+    assert_eq!([0, 1].map(|number| follower.serves(number)), [None, Some(5)]);
+}
