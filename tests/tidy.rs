@@ -203,7 +203,7 @@ const LAYERS: &[(&str, Layers)] = &[
             ("net", &["host"]),
             ("disk", &["host", "net"]),
             ("flow", &["pools", "table", "large"]),
-            ("raft", &["host", "net", "disk", "flow"]),
+            ("raft", &["host", "net", "table", "disk", "flow"]),
             ("shard", &["host", "net", "table", "large", "flow", "raft"]),
             ("link", &["host", "net", "table", "large", "flow", "shard"]),
             ("server", &["host", "net", "table", "large", "disk", "flow", "raft", "shard", "link"]),

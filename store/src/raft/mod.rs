@@ -10,6 +10,7 @@ mod conformance;
 mod convert;
 mod full_members;
 pub(crate) mod holders;
+mod library_config;
 mod log_store;
 pub(crate) mod lost_members;
 mod network;
@@ -48,10 +49,7 @@ use openraft::impls::TokioRuntime;
 use openraft::metrics::{RaftDataMetrics, RaftServerMetrics};
 use openraft::raft::TransferLeaderRequest;
 use openraft::rt::deterministic_rng::DeterministicRng;
-use openraft::{
-    ChangeMembers, Config, EmptyNode, EntryPayload, Instant, Raft, ServerState, SnapshotPolicy,
-    StepDownPolicy,
-};
+use openraft::{ChangeMembers, EmptyNode, EntryPayload, Instant, Raft, ServerState};
 use repeated_heartbeats::{AcceptedHeartbeat, RepeatedHeartbeats};
 use replica_reads::ReplicaReads;
 use shard_time::ShardTime;
@@ -78,9 +76,6 @@ openraft::declare_raft_types!(
         LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>,
         AsyncRuntime = SeededRuntime,
 );
-
-/// Largest number of log entries kept after a snapshot, for followers that are slightly behind.
-const KEEP_LOGS: u64 = 1_000;
 
 /// Settings and parts of a new [`Replica`].
 pub(crate) struct ReplicaSetup {
@@ -175,46 +170,13 @@ impl Watch {
     }
 }
 
-fn config(setup: &ReplicaSetup) -> Result<Config, openraft::ConfigError> {
-    let Timing { heartbeat_ms, election_min_ms, election_max_ms, .. } = setup.timing;
-    Config {
-        cluster_name: setup.shard.to_string(),
-        // Heartbeats are sent on request only. This interval limits how late an answer may arrive.
-        heartbeat_interval: heartbeat_ms.max(repeat_period(&setup.timing).as_millis() as u64),
-        election_timeout_min: election_min_ms,
-        election_timeout_max: election_max_ms,
-        install_snapshot_timeout: 10_000,
-        max_payload_entries: crate::net::messages::ENTRIES_MAX as u64,
-        replication_lag_threshold: setup.compaction.entries.saturating_mul(2).max(KEEP_LOGS),
-        // [`Replica::compact`] also applies the limit in bytes, which the library does not count.
-        snapshot_policy: SnapshotPolicy::LogsSinceLast(setup.compaction.entries),
-        max_in_snapshot_log_to_keep: KEEP_LOGS.min(setup.compaction.entries),
-        purge_batch_size: 64,
-        api_channel_size: Some(4096),
-        enable_pre_vote: Some(true),
-        broadcast_submitted_on_append: Some(true),
-        // A restarted leader must not continue in its old term. Followers may have entries of that
-        // term that never reached its own disk, and it would write different ones at their
-        // positions.
-        enable_leader_restore: Some(false),
-        // If a follower has lost log entries, the leader sends them again instead of stopping.
-        allow_log_reversion: Some(true),
-        // A removed leader would otherwise hand over by itself, without waiting for its lease.
-        // `change_voters` never removes a node that leads.
-        removed_leader_step_down: StepDownPolicy::Never,
-        backoff: "20ms".to_string(),
-        ..Config::default()
-    }
-    .validate()
-}
-
 impl Replica {
     /// Starts this node's replica with the contents of its files, or empty as a member of no group.
     pub(crate) async fn start(
         setup: ReplicaSetup,
         transport: Arc<Transport>,
     ) -> Result<Self, String> {
-        let config = config(&setup).map_err(|error| error.to_string())?;
+        let config = library_config::of(&setup).map_err(|error| error.to_string())?;
         let ReplicaSetup { shard, node, timing, seed, compaction, machine, check, files } = setup;
         let voting = Voting::default();
         // The previous process may have acknowledged a heartbeat just before it ended.

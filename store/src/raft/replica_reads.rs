@@ -1,7 +1,7 @@
 //! The steps that reads at followers add to the replication of a flow shard.
 //!
-//! [`crate::table::following`] states the protocol. A leader lowers the commit of its appends, notes
-//! the answers, and waits at the gate before its apply. A follower notes changes before it answers.
+//! [`crate::table::following`] states the protocol. A leader lowers the commit of its appends,
+//! notes the answers, and waits at the gate. A follower notes changes before it answers.
 
 #![expect(clippy::disallowed_methods, reason = "waits for the end of leases")]
 
@@ -127,7 +127,8 @@ impl ReplicaReads {
         }
         let refused = self.holders().take_refused();
         for (node, for_ms) in refused {
-            tracing::warn!(shard = %self.shard, follower = %self.transport.names.label(node), for_ms,
+            let follower = self.transport.names.label(node);
+            tracing::warn!(shard = %self.shard, %follower, for_ms,
                 "a follower has delayed writes too often, so it may not read its replica for a \
                  while: check its load, its disk and the network to it");
         }

@@ -11,7 +11,8 @@
 //! own restart.
 
 use super::convert::{self, StoredGroup};
-use super::{KEEP_LOGS, Replica, Types};
+use super::library_config::KEEP_LOGS;
+use super::{Replica, Types};
 use crate::flow::machine::{Machine, SnapshotBegun};
 use crate::host::lock::lock;
 use crate::host::world::compute;

@@ -10,7 +10,7 @@ use crate::types::NodeId;
 impl Shard {
     /// Answers a follower's question; `None` unless this is a flow shard.
     pub(crate) fn replica_lease(&self, from: NodeId, question: Question) -> Option<Answer> {
-        // The grant is made under the lock of the gate, so no entry passes between it and its floor.
+        // This is the lock of the gate, so no entry passes between the grant and its floor.
         let mut holders = self.replica.reads.as_ref()?.holders();
         Some(holders.answer(from, question, boot_now(), || self.owner_lease.promise(boot_now)))
     }

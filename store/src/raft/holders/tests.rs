@@ -80,8 +80,8 @@ fn a_holder_that_renews_without_acknowledging_stops_the_gate_for_one_lease() {
     assert_eq!(holders.counts(), GateCounts { long_waits: 1, refusals: 0 });
 }
 
-/// The follower acknowledges each change `late_ms` late, or after its wait. Returns the time that changes
-/// have waited in ten minutes, and the lengths of the refusals.
+/// The follower acknowledges each change `late_ms` late, or after its wait. Returns the time that
+/// changes have waited in ten minutes, and the lengths of the refusals.
 fn run_with_slow_holder(late_ms: Option<u64>) -> (u64, Vec<u64>) {
     let mut holders = owner();
     let (mut index, mut since_ms, mut waited_ms) = (11, 0, 0);
