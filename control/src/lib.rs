@@ -38,6 +38,7 @@ mod numbers;
 mod placement;
 mod schemas;
 mod store;
+mod ways;
 
 pub use address_range::AddressRange;
 pub use backup::{BackupError, BackupProgress, BackupReport, BackupShard, read_backup};
@@ -79,6 +80,7 @@ pub use flow::explain::{FlowDrop, FlowReport, PortBlock, TracedPacket};
 pub use flow::kernel::NodeLine;
 pub use flow::named_flow::NamedFlow;
 pub use flow::trace::{LeavingPacket, Trace};
+pub use flow::ways::NodeWay;
 pub use functions::{
     FunctionList, FunctionLoss, FunctionReport, FunctionState, FunctionTerm, UnknownFunction,
 };
@@ -116,3 +118,4 @@ pub use store::hash::{
 pub use store::scan::{EntryFilter, EntryList, EntryPages};
 pub use store::stat::{NamedCounts, ReplicaStats, StoreStats, TableUse};
 pub use store::stopped::StoppedStore;
+pub use ways::{ReplicaLease, WayShares};

@@ -23,6 +23,25 @@ pub(crate) struct KernelLine {
     next_hop: Option<String>,
     /// Time since the last packet in the kernel, or since the line was written.
     idle_ms: u64,
+    /// Whether the next hop is the flow's owner.
+    #[schema(required = false)]
+    is_detour: bool,
+    /// Whether the node is a follower, and the line holds under its replica lease.
+    #[schema(required = false)]
+    is_at_replica: bool,
+}
+
+/// How one node serves a packet.
+#[derive(ToSchema)]
+pub(crate) struct PacketWay {
+    /// `owner`, `replica`, `detour`, `forwarding`, `remote-read` or `waiting`.
+    way: String,
+    /// Why the node reads no replica of its own: `no-replica`, `switched-off`, `refused`,
+    /// `no-lease`, `key-absent` or `key-changing`.
+    no_replica_read: Option<String>,
+    /// Why it takes no detour, although detours are on: `no-owner`, `no-address`, `owner-silent` or
+    /// `probe-unanswered`.
+    no_detour: Option<String>,
 }
 
 /// What a rebalance changes, and the load that it expects.

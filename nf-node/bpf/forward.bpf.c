@@ -53,6 +53,7 @@ static long (*const csum_update)(struct __sk_buff *, __u32) = (void *)BPF_FUNC_c
 #define SPOTS_MAX 3
 #define HOPS_PER_PIPE 16384
 #define STANDING_WORDS 1536
+#define STANDING_IS_REPLICA 1
 #define STANDING_SLOTS 8
 #define MARK_BITS 26
 #define TALLY_BYTES_BITS 36
@@ -160,11 +161,15 @@ struct counts {
 	__u64 reads;
 	/* Frames for the node that went to a pipe. */
 	__u64 returned;
-	/* Frames of protocols that the kernel will probably count as dropped. */
-	__u64 foreign;
+	/* The part of `reads` under a replica lease. */
+	__u64 replica_reads;
 	__u64 detoured;
 	/* Forwarded packets that another member had sent. */
 	__u64 detours_received;
+
+	/* Frames of protocols that the kernel will probably count as dropped. */
+	__u64 foreign;
+	__u64 unused[7];
 };
 
 /* Own addresses of other members, with the side above them (router/detours/table.rs). */
@@ -455,6 +460,7 @@ struct decision {
 	__u32 new_port;
 	__u32 change;
 	__u32 entries;
+	__u32 table;
 };
 
 INLINE int stands(struct decision *decision, int at, __u64 stamp, __u32 cell)
@@ -476,6 +482,7 @@ INLINE int check_entries(const struct line *line, const struct node *node,
 	if (!word)
 		return 0;
 	lease_end_ns = READ(*word);
+	decision->table = table;
 	if (lease_end_ns < decision->until_ns)
 		decision->until_ns = lease_end_ns;
 	if (!stands(decision, 0, READ(line->first_stamp), first + READ(line->first_cell)))
@@ -682,12 +689,18 @@ INLINE int is_detoured(const struct packet *packet)
 INLINE void count(const struct packet *packet, const struct decision *decision, __u64 segments,
 		  __u64 bytes)
 {
+	/* It is in the cache line of the lease. */
+	const __u64 *is_replica =
+		element(&standings, decision->table * STANDING_WORDS + STANDING_IS_REPLICA);
+
 	packet->counts->packets += segments;
 	packet->counts->bytes += bytes;
 	if (is_detoured(packet))
 		packet->counts->detours_received += segments;
 	packet->counts->long_frames += segments > 1;
 	packet->counts->reads += decision->entries & 3;
+	if (is_replica)
+		packet->counts->replica_reads += decision->entries & 3 & -READ(*is_replica);
 	if (packet->node->counts_arrivals && decision->entries & 3) {
 		__u64 *of_slot = element(&arrivals, (__u16)decision->stamps[0]);
 

@@ -58,6 +58,15 @@ groups:
         annotations:
           summary: "Node {{ $labels.node }} does not catch up with shard {{ $labels.shard }}"
           description: "Check the node with this id in `nearstate status`, its disk and its network."
+      - alert: NearstateFollowerRefused
+        # Owners of earlier releases refuse all followers, but count no refusals.
+        expr: >
+          max_over_time(nearstate_replica_lease_refused[10m]) == 1
+          and on (job, shard) sum by (job, shard) (increase(nearstate_replica_lease_refusals_total[10m])) >= 3
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} delays the writes of shard {{ $labels.shard }} again and again"
+          description: "It loses its replica lease, and asks the owner meanwhile. Check its processors, disk and network, or give it `replica-reads = false`."
       - alert: NearstateTableNearlyFull
         expr: max by (job, shard) (nearstate_shard_entries / (nearstate_shard_capacity_entries > 0)) > 0.85
         for: 1m

@@ -35,7 +35,10 @@ fn packets_help() -> String {
 }
 
 fn nodes_help() -> String {
-    format!("Number of nodes, 1 to {NODES_MAX}; killing one needs at least {NODES_FOR_KILL}")
+    format!(
+        "Number of nodes, 1 to {NODES_MAX}; killing one needs at least {NODES_FOR_KILL}. With \
+         --transport rdma the default is 4, so that each shard has a node without a replica"
+    )
 }
 
 /// The options of `nearstate demo`.
@@ -62,6 +65,7 @@ pub(super) struct DemoArgs {
     #[arg(value_parser = clap::value_parser!(u32).range(1..=PACKETS_MAX as i64))]
     packets: Option<u32>,
     #[arg(long, value_name = "N", default_value_t = 3, help = nodes_help())]
+    #[arg(default_value_if("transport", "rdma", "4"))]
     #[arg(value_parser = clap::value_parser!(u8).range(1..=NODES_MAX))]
     nodes: u8,
     #[arg(long, value_name = "LIST", default_value = "firewall,nat", help = CHAIN_HELP)]
@@ -193,6 +197,9 @@ mod tests {
         assert_eq!(planned("--nodes 1").unwrap().kill_percent, None);
         let plan = planned("--transport rdma --slower 5 --pipes 4").unwrap();
         assert_eq!((plan.transport, plan.slower, plan.pipes), (RemoteTransport::Rdma, 5, 4));
+        let nodes = |words| planned(words).unwrap().nodes;
+        assert_eq!(["--transport rdma --nodes 3", "--transport tcp"].map(nodes), [3, 3]);
+        assert_eq!(plan.nodes, 4, "followers would read their own replicas");
         assert!(parse("--transport udp").is_err() && parse("--slower 0").is_err());
         assert!(parse("--pipes 0").is_err() && parse("--pipes 17").is_err());
         let spec = TrafficSpec::new(900_000, 900_000, 7);

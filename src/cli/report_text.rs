@@ -1,6 +1,6 @@
 //! Words, widths and exit codes that several commands use for their reports.
 
-use nearstate_control::ClusterClient;
+use nearstate_control::{ClusterClient, WayShares};
 use nearstate_store::ShardId;
 use nearstate_text::counted;
 use std::process::ExitCode;
@@ -59,4 +59,9 @@ pub(super) fn addresses_wait(members: &[String]) -> String {
 pub(super) fn list_end(count: usize, noun: &str, is_all: bool) -> String {
     let more = if is_all { "" } else { "; there may be more: raise --limit" };
     format!("{}{more}\n", counted(count, noun))
+}
+
+/// Lists the ways of a node's packets, unless the node has owned the state of them all.
+pub(super) fn way_words(ways: WayShares) -> Option<String> {
+    (!ways.is_only_owner()).then(|| format!("ways: {ways}"))
 }

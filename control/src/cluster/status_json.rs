@@ -6,6 +6,7 @@ use super::status::{
     kernel_path_state,
 };
 use crate::numbers;
+use crate::ways::{ReplicaLease, WayShares};
 use nearstate_placement::MemberState;
 use nearstate_placement::messages::api::{ShardStatus, StatusReport};
 use nearstate_store::{NodeId, ShardId};
@@ -69,6 +70,8 @@ struct NodeReport<'a> {
     #[schema(required = false)]
     silent_next_hops: Vec<SilentNextHop>,
     kernel_path: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ways: Option<WayShares>,
     #[schema(required = false)]
     shards: Vec<Replica>,
 }
@@ -85,6 +88,8 @@ struct Replica {
     capacity: u64,
     voters: Vec<u64>,
     lag: Vec<Lag>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    replica_lease: Option<ReplicaLease>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -141,12 +146,12 @@ fn node(status: &MemberStatus) -> Node<'_> {
         ),
         address: member.address,
         ports: &member.ports,
-        report: status.report().map(node_report),
+        report: status.report().map(|report| node_report(status, report)),
         error: status.answer.as_ref().and_then(|answer| answer.as_ref().err()),
     }
 }
 
-fn node_report(report: &StatusReport) -> NodeReport<'_> {
+fn node_report<'a>(member: &MemberStatus, report: &'a StatusReport) -> NodeReport<'a> {
     NodeReport {
         incarnation: report.incarnation,
         uptime_ms: report.uptime_ms,
@@ -154,11 +159,12 @@ fn node_report(report: &StatusReport) -> NodeReport<'_> {
         counters: report.counters.iter().map(|(name, count)| (name.as_str(), *count)).collect(),
         silent_next_hops: SilentNextHop::all_in(report),
         kernel_path: kernel_path_state(report),
-        shards: report.shards.iter().map(replica).collect(),
+        ways: member.ways(),
+        shards: report.shards.iter().map(|status| replica(member, status)).collect(),
     }
 }
 
-fn replica(status: &ShardStatus) -> Replica {
+fn replica(member: &MemberStatus, status: &ShardStatus) -> Replica {
     let lag = |(node, lag): &(NodeId, u64)| Lag { node: node.0, entries: entries_behind(*lag) };
     Replica {
         shard: status.shard.0,
@@ -171,5 +177,6 @@ fn replica(status: &ShardStatus) -> Replica {
         capacity: status.capacity,
         voters: status.voters.iter().map(|id| id.0).collect(),
         lag: status.lag.iter().map(lag).collect(),
+        replica_lease: member.replica_lease(status.shard),
     }
 }

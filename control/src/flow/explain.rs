@@ -9,11 +9,13 @@ use super::kernel::{self, NodeLine};
 use super::named_flow::{NamedFlow, endpoint};
 use super::probe::Probe;
 use super::trace::{LeavingPacket, Trace, address_of};
+use super::ways::{self, NodeWay};
 use super::{FlowError, TCP};
 use crate::client::ClusterClient;
 use crate::store::requests::Survey;
 use core::fmt;
 use core::ops::RangeInclusive;
+use futures::future::join;
 use nearstate_nf_node::extension::reason_named;
 use nearstate_nf_node::nf::nat44::Mapping;
 use nearstate_nf_node::nf::state_key::KeyKind;
@@ -130,6 +132,9 @@ pub struct TracedPacket {
     /// The lines of the packet's flow in the kernel paths. `None` if no node has such a path.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kernel: Option<Vec<NodeLine>>,
+    /// How each node would serve the packet. Nodes of earlier releases are missing.
+    #[schema(required = false)]
+    pub ways: Vec<NodeWay>,
 }
 
 /// How much of a flow the owners hold.
@@ -305,11 +310,12 @@ impl ClusterClient {
         tuple: FlowTuple,
     ) -> Result<Option<TracedPacket>, FlowError> {
         let Some(frame) = probe.frame(&tuple) else { return Ok(None) };
-        let Trace { lines, leaves } = self.trace(side, frame).await?;
+        let Trace { lines, leaves } = self.trace(side, frame.clone()).await?;
         let from = if side == Side::Inside { "inside" } else { "outside" };
         let packet = format!("{words}, from the {from}: {} -> {}", tuple.source, tuple.destination);
-        let kernel = kernel::lines(survey, side, &tuple).await;
-        Ok(Some(TracedPacket { packet, trace: lines, leaves, kernel }))
+        let (kernel, ways) =
+            join(kernel::lines(survey, side, &tuple), ways::of(survey, side, frame)).await;
+        Ok(Some(TracedPacket { packet, trace: lines, leaves, kernel, ways }))
     }
 }
 

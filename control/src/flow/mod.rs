@@ -10,6 +10,7 @@ pub(crate) mod kernel;
 pub(crate) mod named_flow;
 mod probe;
 pub(crate) mod trace;
+pub(crate) mod ways;
 
 use crate::client::RequestError;
 use nearstate_nf_node::frame::FRAME_BYTES;

@@ -3,6 +3,7 @@
 use super::Gap;
 use crate::client::{ClusterClient, RequestError};
 use crate::numbers;
+use crate::ways::WayShares;
 use futures::future::join_all;
 use nearstate_nf_node::service::live::{LiveAnswer, LiveQuestion, PipeLoad};
 use nearstate_placement::Member;
@@ -51,6 +52,9 @@ pub struct NodeLoad {
     pub drop_rates: BTreeMap<String, f64>,
     /// The share of reads of flow state in the node's own memory, if there were any.
     pub locality: Option<f64>,
+    /// The ways of the packets, if any has needed state. Earlier releases do not tell them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ways: Option<WayShares>,
     /// Whether a pipe has stopped running.
     pub is_stalled: bool,
     /// Times since its start that traffic was steered away from the node because of a stall.
@@ -76,6 +80,7 @@ impl NodeLoad {
             losses_per_s: rate(load.losses),
             drop_rates,
             locality: (load.reads > 0).then(|| load.local_reads as f64 / load.reads as f64),
+            ways: load.ways.as_ref().and_then(WayShares::of),
             is_stalled: load.is_stalled,
             suspicions: load.suspicions,
             wrong_suspicions: load.wrong_suspicions,

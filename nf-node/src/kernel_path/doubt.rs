@@ -18,9 +18,9 @@ named_reasons! {
     Hop = "next-hop",
     /// The packet is too long for the other link.
     TooLong = "too-long",
-    /// The node has no lease for the flow's shard.
+    /// The node has no lease for the flow's shard, neither as its owner nor as a follower.
     Lease = "lease",
-    /// An entry of the flow has changed, moved or ended.
+    /// An entry of the flow has changed, moved or ended, or a change of it is under way.
     Stamp = "entry",
     /// The shard no longer holds the flow's slot.
     Slot = "slot",

@@ -18,6 +18,10 @@ pub(crate) struct Inspection {
     pub(crate) leaves_as: FlowTuple,
     /// The next hop of a plain packet, or why the pipe would get it.
     pub(crate) next_hop: Result<MacAddress, Doubt>,
+    /// Whether that hop is the flow's owner.
+    pub(crate) is_detour: bool,
+    /// Whether the line holds under a replica lease.
+    pub(crate) is_at_replica: bool,
     pub(crate) idle_ns: u64,
 }
 
@@ -30,9 +34,12 @@ impl Memory {
         let (source, destination) = (to.get(End::Source), to.get(End::Destination));
         // A failed check closes the gate, so the gate is the least telling reason.
         let is_open = |hop| if place.gate() == Gate::Open { Ok(hop) } else { Err(Doubt::Gate) };
+        let cleared = twin::check(self, now, &line);
         Some(Inspection {
             leaves_as: FlowTuple { source, destination, ..*tuple },
-            next_hop: twin::check(self, now, &line).map(|cleared| cleared.hop).and_then(is_open),
+            next_hop: cleared.map(|cleared| cleared.hop).and_then(is_open),
+            is_detour: cleared.is_ok_and(|cleared| cleared.is_detour),
+            is_at_replica: cleared.is_ok_and(|cleared| cleared.is_at_replica),
             idle_ns: place.idle_ns(now),
         })
     }

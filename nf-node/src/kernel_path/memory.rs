@@ -38,7 +38,7 @@ const SIDE_WORDS: usize = 4;
 const IGNORES_DROPS: usize = 3;
 const PIPE_WORDS: usize = 8;
 const HOP_WORDS: usize = 2;
-const COUNT_WORDS: usize = 8;
+const COUNT_WORDS: usize = 16;
 
 /// What the sizes of the arrays depend on.
 #[derive(Clone, Copy, Debug)]
@@ -148,6 +148,8 @@ pub(crate) struct KernelCounts {
     pub(crate) bytes: u64,
     pub(crate) long_frames: u64,
     pub(crate) reads: u64,
+    /// The part of them under a replica lease.
+    pub(crate) replica_reads: u64,
     /// Frames to the node's addresses that went to a pipe.
     pub(crate) returned: u64,
     /// Frames that are neither IP nor ARP.
@@ -171,6 +173,7 @@ impl KernelCounts {
         counters.add(Event::BytesOut, self.bytes);
         counters.add(Event::LongFrames, self.long_frames);
         counters.add_accesses(Access::Local, self.reads);
+        counters.add_extra(ExtraEvent::ReplicaReads, self.replica_reads);
         counters.add_extra(ExtraEvent::Detoured, self.detoured);
         counters.add_extra(ExtraEvent::DetoursReceived, self.detours_received);
         counters.snapshot()
@@ -345,14 +348,16 @@ impl Memory {
         let load = |word: &AtomicU64| word.load(Ordering::Relaxed);
         let processors = self.counts.words().as_chunks::<COUNT_WORDS>().0;
         let sum = |at: usize| processors.iter().map(|words| load(&words[at])).sum();
-        let [packets, bytes, long_frames, reads, returned, foreign, detoured, detours_received] =
+        let [packets, bytes, long_frames, reads, returned, rest @ ..]: [u64; 9] =
             core::array::from_fn(sum);
+        let [replica_reads, detoured, detours_received, foreign] = rest;
         let MapCounts { lines_added, map_full, hops_full, overtakings } = &self.map_counts;
         KernelCounts {
             packets,
             bytes,
             long_frames,
             reads,
+            replica_reads,
             returned,
             foreign,
             detoured,

@@ -30,7 +30,9 @@ const FRAGMENT_HEADER: u8 = 44;
 pub(super) struct Cleared {
     pub(super) hop: MacAddress,
     mtu: usize,
-    is_detour: bool,
+    pub(super) is_detour: bool,
+    /// Whether the entries stand under a replica lease.
+    pub(super) is_at_replica: bool,
 }
 
 fn require(holds: bool, doubt: Doubt) -> Result<(), Doubt> {
@@ -53,18 +55,25 @@ pub(super) fn check(memory: &Memory, now: Time, line: &Line) -> Result<Cleared, 
         require(now < deadline, Doubt::Deadline)?;
         let detour = memory.detours.detour(now, slot, line.flow.side).ok_or(Doubt::Detour)?;
         // The frame returns to the link that has carried it.
-        return Ok(Cleared { hop: detour.to, mtu: usize::MAX, is_detour: true });
+        return Ok(Cleared {
+            hop: detour.to,
+            mtu: usize::MAX,
+            is_detour: true,
+            is_at_replica: false,
+        });
     }
     require(hop != 0, Doubt::Hop)?;
     require(now < deadline, Doubt::Deadline)?;
+    let mut is_at_replica = false;
     if let Some(first) = line.reads.spots.first() {
         let table = memory.export(line.reads.shard).ok_or(Doubt::Lease)?;
         require(now < table.lease_end(), Doubt::Lease)?;
         require(line.reads.spots.iter().all(|spot| table.stands(*spot)), Doubt::Stamp)?;
         require(table.holds(first.slot()), Doubt::Slot)?;
+        is_at_replica = table.is_replica_lease();
     }
     let mtu = terms.mtus[line.flow.side.opposite() as usize].into();
-    Ok(Cleared { hop: mac_of(hop), mtu, is_detour: false })
+    Ok(Cleared { hop: mac_of(hop), mtu, is_detour: false, is_at_replica })
 }
 
 /// Does to a frame what the program does. After an error the frame is unchanged.

@@ -113,7 +113,7 @@ impl FlowWriter {
 
     /// Whether this node has a lease for its table of a shard. Other flows stay in the pipe.
     #[inline]
-    pub(crate) fn owns(&self, now: Time, shard: ShardId) -> bool {
+    pub(crate) fn has_lease(&self, now: Time, shard: ShardId) -> bool {
         self.memory.export(shard).is_some_and(|export| now < export.lease_end())
     }
 

@@ -78,7 +78,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             }
             let spots = cached.spots();
             let shard = spots.first().map(|spot| ShardId(access.shard(spot.slot()).0 as u16));
-            if cached.changes_version() || shard.is_some_and(|shard| !kernel.owns(now, shard)) {
+            if cached.changes_version() || shard.is_some_and(|shard| !kernel.has_lease(now, shard))
+            {
                 continue;
             }
             let reads = Reads { shard: shard.unwrap_or(ShardId(1)), spots, alive: cached.alive() };

@@ -17,7 +17,11 @@ use clap::Args;
     given up and has been replaced in every shard.
 
 Packets and commits are counted since the node started. `local reads` is the share of accesses to \
-    flow state in the node's own memory. `log entries` is the log index that the owner has \
+    flow state in the node's own memory. `ways` divides the packets of a node that got some for \
+    other owners: it served them as owner or at its replica, detoured them to the owner's Ethernet \
+    address, read the owner's memory one-sided, asked the owner over TCP, or forwarded them over \
+    TCP. Followers hold a `replica lease` while they read their replica; an owner refuses those \
+    that delay its writes. `log entries` is the log index that the owner has \
     applied; `table entries` are flow entries, and the entries for which the table has room."
 )]
 pub(in crate::cli) struct StatusArgs {
@@ -161,6 +165,37 @@ mod tests {
         let words = "packets by thread: 12,000, 345, 1; thread 2 was too slow for 7,000; thread 0 \
                      was saturated for 12 s";
         assert!(text.contains(words), "{text}");
+    }
+
+    #[test]
+    fn ways_and_replica_leases_are_shown() {
+        let follower = |counters: &[(&str, u64)]| {
+            let mut told = report();
+            told.shards[0].role = ShardRole::Follower;
+            told.counters.extend(counters.iter().map(|(name, count)| ((*name).to_owned(), *count)));
+            Ok(told)
+        };
+        let answers = vec![
+            Ok(report()),
+            follower(&[
+                ("replica_reads", 3),
+                ("access:remote_tcp", 1),
+                ("replica_lease_held:1", 1),
+            ]),
+            follower(&[("replica_lease_refused:1", 1)]),
+        ];
+        let states = ["n1", "n2", "n3"].map(|name| (name, MemberState::Alive));
+        let seen = ClusterStatus::new(map(&states), answers);
+        let text = as_tables(&seen, 60);
+        assert!(text.lines().all(|line| line.chars().count() <= 60), "{text}");
+        let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(words.contains("ways: 75.0 % at its replica, 25.0 % asked over TCP"), "{text}");
+        assert!(words.contains("replica lease held by n2 (id 2); refused to n3 (id 3)"), "{text}");
+        assert_eq!(words.matches("ways:").count(), 1, "{text}");
+        let nodes = &to_json(&seen)["nodes"];
+        assert_eq!([&nodes[0]["ways"]["owner"], &nodes[1]["ways"]["replica"]], [1.0, 0.75]);
+        let leases = [0, 1, 2].map(|node| nodes[node]["shards"][0]["replica_lease"].as_str());
+        assert_eq!(leases, [None, Some("held"), Some("refused")]);
     }
 
     #[test]

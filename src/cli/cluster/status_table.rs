@@ -1,7 +1,10 @@
 //! The text output of `nearstate status`.
 
 use super::slots::moves_words;
-use nearstate_control::{ClusterStatus, GONE_SHOWN_MS, MemberStatus, Subject, kernel_path_state};
+use crate::cli::report_text::way_words;
+use nearstate_control::{
+    ClusterStatus, GONE_SHOWN_MS, MemberStatus, ReplicaLease, Subject, kernel_path_state,
+};
 use nearstate_nf_node::kernel_path::OffReason;
 use nearstate_placement::messages::api::{ShardStatus, StatusReport};
 use nearstate_placement::{Map, MemberState};
@@ -83,6 +86,7 @@ fn members_table(members: &[MemberStatus]) -> TextTable {
                 let notes = [
                     suspicion_words(report),
                     domain,
+                    seen.ways().and_then(way_words),
                     kernel_words(report),
                     drop_words(report),
                     threads,
@@ -203,7 +207,7 @@ fn shards_table(seen: &ClusterStatus) -> TextTable {
         let slots = map.slot_to_shard.iter().filter(|&&of| of == shard.0).count();
         let slots = if shard == ShardId::SYSTEM { "system".to_owned() } else { slots.to_string() };
         let mut cells = vec![shard.to_string(), slots];
-        let mut note = None;
+        let mut note = lease_words(seen, shard);
         match seen.owned(shard) {
             Some((owner, seen)) => {
                 let voters = nodes(map, &seen.voters);
@@ -219,6 +223,17 @@ fn shards_table(seen: &ClusterStatus) -> TextTable {
         table.row(cells, note);
     }
     table
+}
+
+/// Names the followers that read their replica of a shard, and those that its owner refuses.
+fn lease_words(seen: &ClusterStatus, shard: ShardId) -> Option<String> {
+    let states = [(ReplicaLease::Held, "held by"), (ReplicaLease::Refused, "refused to")];
+    let parts = states.into_iter().filter_map(|(lease, words)| {
+        let followers = seen.followers_with(shard, lease);
+        (!followers.is_empty()).then(|| format!("{words} {}", nodes(&seen.map, &followers)))
+    });
+    let parts: Vec<_> = parts.collect();
+    (!parts.is_empty()).then(|| format!("replica lease {}", parts.join("; ")))
 }
 
 fn table_words(seen: &ShardStatus) -> String {

@@ -12,7 +12,8 @@ use nearstate_control::{EntryCopies, FlowDrop, FlowReport, NodeEntry, NodeLine, 
 #[command(
     after_help = "Give the endpoints in any order, as either side sees them. The flow's entries, \
     or else the node's routes, show on which side each endpoint is. The command traces one packet \
-    and its reply. For a NAT64 with a 96-bit prefix the remote endpoint is the address behind the \
+    and its reply, and says how each node would serve them. \
+    For a NAT64 with a 96-bit prefix the remote endpoint is the address behind the \
     prefix, and the reply comes from the IPv4 address in it. With one endpoint, only its entries \
     are shown. Exit code 1 if no owner holds an entry of the flow."
 )]
@@ -62,9 +63,10 @@ fn print_report(report: &FlowReport) {
         println!("\npackets of this flow that were dropped last");
         report.dropped.iter().for_each(|packet| println!("    {}", drop_line(packet)));
     }
-    for TracedPacket { packet, trace, kernel, .. } in &report.packets {
+    for TracedPacket { packet, trace, kernel, ways, .. } in &report.packets {
         println!("\n{packet}");
         trace.iter().for_each(|line| println!("    {line}"));
+        ways.iter().for_each(|way| println!("    arrival   {way}"));
         if kernel.as_ref().is_some_and(Vec::is_empty) {
             println!("    kernel    no node has a line for it, so a packet thread gets it");
         }
@@ -79,6 +81,12 @@ fn print_kernel_line(at_node: &NodeLine) {
             "leaves it to a packet thread: {check}: {}",
             at_node.meaning().unwrap_or("a check of another version")
         ),
+        (None, Some(hop)) if line.is_detour => {
+            format!("sends it on a detour in the kernel, to the owner at {hop}")
+        }
+        (None, Some(hop)) if line.is_at_replica => {
+            format!("forwards it in the kernel under its replica lease, to the next hop {hop}")
+        }
         (None, Some(hop)) => format!("forwards it in the kernel, to the next hop {hop}"),
         (None, None) => "forwards it in the kernel".to_owned(),
     };

@@ -1,7 +1,7 @@
 //! `nearstate watch top`: shows the load of each node, and the largest flows and hosts.
 
 use super::{Gaps, View, Watch, end_word, protocol_word};
-use crate::cli::report_text::screen_width;
+use crate::cli::report_text::{screen_width, way_words};
 use crate::cli::to_json;
 use nearstate_control::{
     ClusterLoad, LiveFlow, NodeLoad, RequestError, TopHost, TopReport, TopWatch,
@@ -102,7 +102,7 @@ fn nodes_table(nodes: &[NodeLoad]) -> TextTable {
             rate(node.losses_per_s),
             node.locality.map_or_else(|| "-".to_owned(), share),
         ];
-        table.row(cells, None);
+        table.row(cells, node.ways.and_then(way_words));
     }
     table
 }

@@ -7,7 +7,7 @@ use crate::dashboard::readings::Snapshot;
 use crate::dashboard::viewer::Viewer;
 use axum::response::Response;
 use maud::{Markup, html};
-use nearstate_control::Subject;
+use nearstate_control::{ReplicaLease, Subject};
 use nearstate_store::ShardId;
 use nearstate_text::{counted, grouped};
 use std::fmt::Write as _;
@@ -64,7 +64,9 @@ fn view(snapshot: &Snapshot, may_change: bool) -> Markup {
 fn shards(snapshot: &Snapshot, nodes: &Nodes<'_>) -> Markup {
     let status = &snapshot.status;
     let behind = status.behind();
+    let has = |shard, node, lease| status.followers_with(shard, lease).contains(&node);
     let fault = |shard, node| match status.answers(node) {
+        true if has(shard, node, ReplicaLease::Refused) => Some("refused a lease"),
         true => behind.iter().any(|it| it.shard == shard && it.node == node).then_some("behind"),
         false => Some("silent"),
     };
@@ -85,6 +87,7 @@ fn shards(snapshot: &Snapshot, nodes: &Nodes<'_>) -> Markup {
                         span.chip.absent[fault.is_some()] {
                             (nodes.name(node))
                             @if let Some(fault) = fault { ", " (fault) }
+                            @else if has(shard, node, ReplicaLease::Held) { ", holds a lease" }
                         }
                     }
                 } }

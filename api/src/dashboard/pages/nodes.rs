@@ -87,6 +87,9 @@ impl<'a> Nodes<'a> {
                     span.quiet { "Busy" }
                     .grow { (gauge(busy.unwrap_or(0.0), &figure(busy, percent))) }
                 }
+                @if let Some(ways) = load.and_then(|load| load.ways) {
+                    p.quiet.small { "Packets: " (ways) }
+                }
                 .chips {
                     @for shard in shards {
                         @let role = if owns(shard) { "owner" } else { "replica" };

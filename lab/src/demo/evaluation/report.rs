@@ -13,6 +13,8 @@ use std::fmt::Write as _;
 pub(crate) struct Accesses {
     /// In the memory of the packet's own node.
     pub(crate) local: u64,
+    /// The part of the local ones that a follower has served from its replica.
+    pub(crate) local_at_replica: u64,
     /// In the owner's shared memory.
     pub(crate) remote_shm: u64,
     /// By a request to the owner over TCP.
@@ -39,6 +41,7 @@ impl Accesses {
     /// Adds the accesses of another node.
     pub(crate) fn add(&mut self, other: &Self) {
         self.local += other.local;
+        self.local_at_replica += other.local_at_replica;
         self.remote_shm += other.remote_shm;
         self.remote_tcp += other.remote_tcp;
         self.remote_rdma += other.remote_rdma;
@@ -262,6 +265,9 @@ impl Report {
                 accesses.local, accesses.remote_shm, accesses.remote_tcp, accesses.remote_rdma
             ),
         );
+        if accesses.local_at_replica > 0 {
+            row("  local at followers", accesses.local_at_replica.to_string());
+        }
         row("locality", format!("{:.4}", self.locality));
         row("commits", self.commits.to_string());
         row("sent again", self.retransmitted.to_string());
@@ -353,9 +359,10 @@ pub(crate) mod tests {
                         mismatches mpps nodes outage_ms packets_in packets_out retransmitted \
                         slots_moved state_lost";
         assert_eq!(keys.join(" "), promised);
-        for (key, members) in
-            [("accesses", "local remote_rdma remote_shm remote_tcp"), ("latency_us", "max p50 p99")]
-        {
+        for (key, members) in [
+            ("accesses", "local local_at_replica remote_rdma remote_shm remote_tcp"),
+            ("latency_us", "max p50 p99"),
+        ] {
             let mut found: Vec<&str> =
                 json[key].as_object().unwrap().keys().map(String::as_str).collect();
             found.sort_unstable();

@@ -71,6 +71,7 @@ impl NodeTable {
         seen.commits = count("commits");
         seen.accesses = Accesses {
             local: count("access:local"),
+            local_at_replica: count("replica_reads"),
             remote_shm: count("access:remote_shm"),
             remote_tcp: count("access:remote_tcp"),
             remote_rdma: count("access:remote_rdma"),

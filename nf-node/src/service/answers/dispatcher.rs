@@ -71,7 +71,10 @@ async fn dispatch(
         ControlMessage::Steering => state.profile.steering.encode(),
         ControlMessage::Kernel(question) => kernel_lines::answer(state, question).encode(),
         ControlMessage::Detours(question) => answer_detours(state, question),
-        ControlMessage::Live(question) => live_answers::answer(state, question).await?,
+        ControlMessage::Live(question) => {
+            let tracer = Tracer { state, packet_sender: answers.packet_sender.get() };
+            live_answers::answer(&tracer, question).await?
+        }
         ControlMessage::FileState(files) => match (caller, witnesses) {
             (Caller::Node(node), Some(witnesses)) => {
                 witnesses.answer(state.cluster.store().as_deref(), node, &files).encode()

@@ -23,6 +23,8 @@ pub(super) fn answer(state: &NodeState, question: KernelQuestion) -> KernelAnswe
         destination: address(found.leaves_as.destination),
         next_hop: found.next_hop.ok().map(|mac| mac.to_string()),
         idle_ms: found.idle_ns / 1_000_000,
+        is_detour: found.is_detour,
+        is_at_replica: found.is_at_replica,
     });
     KernelAnswer { is_on: memory.is_some(), line }
 }

@@ -3,6 +3,7 @@
 use super::flow_scan::{FlowScan, Functions, address, entries};
 use super::function_answers;
 use super::store_answers::scan_piece;
+use super::tracer::Tracer;
 use crate::config::router::side_name;
 use crate::functions::meter::MeterReading;
 use crate::pipe::drop_log::{DropLog, NamedDrop};
@@ -24,7 +25,11 @@ use nearstate_store::{ScannedEntry, ShardId, Time};
 use std::sync::Arc;
 
 /// Returns the encoded answer.
-pub(super) async fn answer(state: &NodeState, question: LiveQuestion) -> Result<Vec<u8>, Refusal> {
+pub(super) async fn answer(
+    tracer: &Tracer<'_>,
+    question: LiveQuestion,
+) -> Result<Vec<u8>, Refusal> {
+    let state = tracer.state;
     let scans = &state.load.scans;
     match question {
         LiveQuestion::PipeLoad {} => Ok(LiveAnswer::PipeLoad(state.pipe_load(boot_now())).encode()),
@@ -43,6 +48,10 @@ pub(super) async fn answer(state: &NodeState, question: LiveQuestion) -> Result<
             let alerts = state.alerts.clone();
             let list = move || alerts.recent().list(&filter, Time(after_ns), boot_now(), limit);
             scans.run(move |_| LiveAnswer::Alerts(list()).encode()).await
+        }
+        LiveQuestion::PacketWay { inside, frame } => {
+            let side = if inside { Side::Inside } else { Side::Outside };
+            Ok(LiveAnswer::PacketWay(tracer.way(side, &frame).await).encode())
         }
         LiveQuestion::Signatures {} => {
             Ok(LiveAnswer::Signatures(state.alerts.signatures().as_deref().cloned()).encode())

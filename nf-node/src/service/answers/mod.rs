@@ -10,6 +10,7 @@ mod joining;
 mod kernel_lines;
 mod live_answers;
 pub(crate) mod packet_sender;
+mod packet_way;
 mod records;
 pub(crate) mod replica_messages;
 mod state_copies;

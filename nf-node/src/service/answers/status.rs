@@ -20,6 +20,7 @@ pub(super) fn report(state: &NodeState, counts: &NodeCounts) -> StatusReport {
         counters.push(("drained".to_owned(), 1));
     }
     counters.extend(pools_version(state).map(|version| ("pools_version".to_owned(), version)));
+    counters.extend(replica_leases(state).map(|name| (name, 1)));
     StatusReport {
         node: cluster.me,
         name: profile.name.clone(),
@@ -30,6 +31,15 @@ pub(super) fn report(state: &NodeState, counts: &NodeCounts) -> StatusReport {
         counters,
         members: cluster.view.member_ages(),
     }
+}
+
+/// Names the shards of which this node holds a replica lease, or is refused one.
+fn replica_leases(state: &NodeState) -> impl Iterator<Item = String> {
+    let store = state.cluster.store();
+    state.tables.shards().filter_map(move |shard| match store.as_ref()?.replica_leases(shard)? {
+        leases if leases.is_refused => Some(format!("replica_lease_refused:{}", shard.0)),
+        leases => leases.is_held.then(|| format!("replica_lease_held:{}", shard.0)),
+    })
 }
 
 /// Returns the oldest version of the pools in this node's replicas, if pools have ever changed.

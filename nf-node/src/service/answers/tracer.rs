@@ -11,11 +11,13 @@
 
 use super::counts::NodeCounts;
 use super::packet_sender::PacketSender;
+use super::packet_way::{self, WayFacts};
 use crate::config::chain::Remote;
 use crate::counters::Event;
 use crate::nf::Changes;
 use crate::packet;
 use crate::service::messages::dry_run;
+use crate::service::messages::ways::{PacketWay, ServedBy};
 use crate::service::state::cluster::Cluster;
 use crate::service::state::node_state::NodeState;
 use crate::state_access::Access;
@@ -103,11 +105,46 @@ impl Tracer<'_> {
         if let Some((owner, shard)) = owner
             && !passed_on
             && self.hands_over(&map, owner, shard)
-            && let Some(told) = self.ask_owner(owner, side, frame.clone()).await
+            && let Some((mut lines, leaves)) = self.ask_owner(owner, side, frame.clone()).await
         {
-            return told;
+            let way = self.way_to(&map, shard, side, &KnownAnswers::default());
+            lines.insert(0, self.way_line(&map, way));
+            return (lines, leaves);
         }
         self.tell(side, &frame, &map).await
+    }
+
+    /// Returns the way of a frame at this node, unless the frame ends before the chain.
+    pub(super) async fn way(&self, side: Side, frame: &[u8]) -> Option<PacketWay> {
+        let map = self.state.cluster.view.map();
+        let (records, known) = self.follow(side, frame, &map).await;
+        let slot = records.iter().find_map(|record| match record {
+            TraceRecord::Steered { slot } => Some(*slot),
+            _ => None,
+        })?;
+        Some(self.way_to(&map, map.shard_of(slot)?, side, &known))
+    }
+
+    /// Returns the way of a packet that reads the known entries.
+    fn way_to(&self, map: &Map, shard: ShardId, side: Side, known: &KnownAnswers) -> PacketWay {
+        let plain = |way| PacketWay { way, no_replica_read: None, no_detour: None };
+        if self.state.tables.get(shard).is_some_and(|table| boot_now() < table.lease.until()) {
+            return plain(ServedBy::Owner);
+        }
+        let Some(owner) = self.owner(map, shard).filter(|it| *it != self.state.cluster.me) else {
+            return plain(ServedBy::Waiting);
+        };
+        let reads = known.entries.iter().filter_map(|(key, found)| {
+            found.filter(|found| found.shard == shard).map(|found| (key, found.entry))
+        });
+        let replica = packet_way::usable_replica(self.state, shard)
+            .and_then(|replica| packet_way::read_as_follower(replica, reads));
+        let detour = packet_way::detour(self.state, shard, side);
+        WayFacts { replica, detour, hands_over: self.hands_over(map, owner, shard) }.way()
+    }
+
+    fn way_line(&self, map: &Map, way: PacketWay) -> String {
+        format!("way       {} {way}", map.label(self.state.cluster.me))
     }
 
     /// Whether packets go to this owner. Otherwise this node reads the owner's state.
@@ -120,7 +157,11 @@ impl Tracer<'_> {
         match sender.rule {
             Remote::Read => false,
             Remote::Forward => true,
-            Remote::Auto => !is_near() && !sender.delays.favour_reads(shard),
+            Remote::Auto => {
+                packet_way::usable_replica(self.state, shard).is_err()
+                    && !is_near()
+                    && !sender.delays.favour_reads(shard)
+            }
         }
     }
 
@@ -156,23 +197,33 @@ impl Tracer<'_> {
         Response::decode(&answer).ok()
     }
 
-    /// Describes the packet's way by the rules of this node.
-    async fn tell(&self, side: Side, frame: &[u8], map: &Map) -> Description {
+    /// Traces a frame by the rules of this node.
+    async fn follow(
+        &self,
+        side: Side,
+        frame: &[u8],
+        map: &Map,
+    ) -> (Vec<TraceRecord>, KnownAnswers) {
         let current = self.state.chain.get();
         let chain = current.chain();
         let steering = current.steering();
         let tracer = ChainTracer { chain, steering, now: boot_now() };
         let mut known = KnownAnswers::default();
-        let records = loop {
+        loop {
             known.used = 0;
             let router = self.state.pipes.get().and_then(|pipes| pipes.present_router());
             let mut router = router.as_ref().map(TraceRouter::copy_of);
             let records = tracer.trace((side, frame), router.as_mut(), &mut known);
             match known.wanted.take() {
                 Some(wanted) => self.fetch(wanted, &mut known, map).await,
-                None => break records,
+                None => return (records, known),
             }
-        };
+        }
+    }
+
+    /// Describes the packet's way by the rules of this node.
+    async fn tell(&self, side: Side, frame: &[u8], map: &Map) -> Description {
+        let (records, known) = self.follow(side, frame, map).await;
         // Read the clock after the entries. Only then does the lease prove that they were the
         // owner's.
         let now = boot_now();
@@ -183,6 +234,10 @@ impl Tracer<'_> {
             match record {
                 TraceRecord::Steered { slot } => {
                     lines.extend(self.describe_copy(now, map, &known, *slot));
+                    let way = map.shard_of(*slot).map(|it| self.way_to(map, it, side, &known));
+                    // The line before has named the owner.
+                    let way = way.filter(|way| way.way != ServedBy::Owner);
+                    lines.extend(way.map(|way| self.way_line(map, way)));
                 }
                 TraceRecord::Leaves(Departure { side, packet: Some((_, tuple)), .. }) => {
                     let end =

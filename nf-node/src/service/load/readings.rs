@@ -1,10 +1,10 @@
 //! Keeps the counts of the last seconds, so that one question gives rates. Pure.
 
 use crate::counters::{CounterSnapshot, Event};
-use crate::service::messages::live::PipeLoad;
+use crate::service::messages::live::{PipeLoad, WayCounts};
 use crate::state_access::Access;
 use nearstate_store::Time;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 /// Shortest time between two readings that are kept.
 const INTERVAL_MS: u64 = 500;
@@ -47,6 +47,11 @@ impl Readings {
         let drops = drops.map(|(reason, _)| (reason, rise(&|it| it.drops(reason))));
         let drops = drops.filter(|(_, count)| *count > 0);
         let busy = present.busy_ns.iter().zip(&past.busy_ns);
+        let named = [present, past].map(|it| BTreeMap::from_iter(it.counts.named()));
+        let named_rise = |name: &str| {
+            let [present, past] = named.each_ref().map(|it| it.get(name).copied().unwrap_or(0));
+            present.saturating_sub(past)
+        };
         PipeLoad {
             window_ns: present.at.since_ns(past.at),
             busy_ns: busy.map(|(present, past)| present.saturating_sub(*past)).collect(),
@@ -57,6 +62,7 @@ impl Readings {
             losses: rise(&|it| it.event(Event::PortLosses)),
             reads: rise(&|it| it.access_counts().map(|(_, reads)| reads).sum()),
             local_reads: rise(&|it| it.accesses(Access::Local)),
+            ways: Some(WayCounts::of(named_rise)),
             ..PipeLoad::default()
         }
     }
@@ -65,7 +71,7 @@ impl Readings {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::counters::Counters;
+    use crate::counters::{Counters, ExtraEvent};
     use crate::verdict::DropReason;
 
     /// A node with one packet a millisecond, a pipe that is busy for a quarter of the time, and one
@@ -76,6 +82,8 @@ mod tests {
         counters.add_drop(DropReason::NoState);
         counters.add_accesses(Access::Local, ms);
         counters.add_accesses(Access::RemoteTcp, ms);
+        counters.add_extra(ExtraEvent::ReplicaReads, ms / 4);
+        counters.add_extra(ExtraEvent::Detoured, ms / 5);
         let at = Time::from_ms(ms);
         let busy_ns = vec![at.0 / 4, at.0];
         Reading { at, counts: counters.snapshot(), kernel_packets: ms / 2, busy_ns }
@@ -91,6 +99,9 @@ mod tests {
         let load = readings.until(&reading(10_000));
         assert_eq!((load.window_ns, load.packets, load.kernel_packets), (2e9 as u64, 2_000, 1_000));
         assert_eq!((load.local_reads, load.reads), (2_000, 4_000));
+        let ways = load.ways.unwrap();
+        assert_eq!([ways.owner_reads, ways.replica_reads, ways.asked_reads], [1_500, 500, 2_000]);
+        assert_eq!([ways.processed, ways.detoured], [2_000, 400]);
         assert!(load.busy_shares().eq([0.25, 1.0]) && load.drops.is_empty(), "{load:?}");
     }
 }

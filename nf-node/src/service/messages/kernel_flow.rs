@@ -51,6 +51,12 @@ pub struct KernelLine {
     pub next_hop: Option<String>,
     /// Time since the last packet in the kernel, or since the line was written.
     pub idle_ms: u64,
+    /// Whether the next hop is the flow's owner.
+    #[serde(default)]
+    pub is_detour: bool,
+    /// Whether the node is a follower, and the line holds under its replica lease.
+    #[serde(default)]
+    pub is_at_replica: bool,
 }
 
 fn encode(message: &impl Serialize) -> Vec<u8> {

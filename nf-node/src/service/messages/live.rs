@@ -8,6 +8,7 @@ pub use super::backends::{
 pub use super::filter::{Filter, FilterError};
 pub use super::functions::{CounterFilter, CounterKey, CounterValue, FlowEnds, NodeFunctions};
 pub use super::mapping_filter::{MappingEnds, MappingFilter};
+pub use super::ways::{PacketWay, ReplicaObstacle, ServedBy, WayCounts};
 use core::cmp::Reverse;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -95,6 +96,13 @@ pub enum LiveQuestion {
     },
     /// Asks for the keys of the entries that functions have for a flow and its hosts.
     FunctionKeys(FlowEnds),
+    /// Asks how the node would serve a short frame.
+    PacketWay {
+        /// Whether the frame arrives on the inside.
+        inside: bool,
+        /// The frame.
+        frame: Vec<u8>,
+    },
     /// Asks for the newest alerts.
     RecentAlerts {
         /// The alerts to list.
@@ -136,6 +144,8 @@ pub enum LiveAnswer {
     FunctionCounts(Vec<CounterValue>),
     /// Answers [`LiveQuestion::FunctionKeys`] with the words of each key.
     FunctionKeys(Vec<[u64; 5]>),
+    /// Answers [`LiveQuestion::PacketWay`], if the frame reaches the chain.
+    PacketWay(Option<PacketWay>),
     /// Answers [`LiveQuestion::RecentAlerts`]. The texts are those of users and packets.
     Alerts(AlertsPiece),
     /// Answers [`LiveQuestion::Signatures`] and [`LiveQuestion::Prepare`], if there are rules.
@@ -165,6 +175,8 @@ pub struct PipeLoad {
     pub reads: u64,
     /// Those of them in the node's own memory.
     pub local_reads: u64,
+    /// The counts of each way. Earlier releases do not tell them.
+    pub ways: Option<WayCounts>,
     /// Whether a pipe has stopped running.
     pub is_stalled: bool,
     /// Times since its start that traffic was steered away from the node because of a stall.

@@ -15,4 +15,5 @@ pub(crate) mod mapping_filter;
 pub(crate) mod node_steering;
 pub mod placement;
 pub(crate) mod refusal;
+pub(crate) mod ways;
 pub mod witness_records;

@@ -64,8 +64,8 @@ families! {
     /// Share of the last 2 s in which the packet thread had work, from 0 to 1. Polling and sleeping
     /// do not count, nor do packets of the kernel path.
     PipeBusy: Gauge "nearstate_pipe_busy_ratio" ["pipe"],
-    /// Reads of flow state, by the way they were answered. Local reads are packets that arrived at
-    /// the owner of their state.
+    /// Reads of flow state, by the way they were answered. Local reads are those of an owner and those
+    /// of a follower, which also count as the event `replica_reads`.
     StateReads: Counter "nearstate_state_reads_total" ["way"],
     /// Times that reads from another node began to go over TCP although this node uses RDMA, by
     /// reason.
@@ -99,6 +99,19 @@ families! {
     /// Log entries that a replica of a shard led by this node has not confirmed. Absent until the
     /// replica has answered this leader.
     ReplicaLag: Gauge "nearstate_replica_lag_entries" ["shard", "node"],
+    /// Whether this node reads its replica of the shard under a replica lease.
+    ReplicaLeaseHeld: Gauge "nearstate_replica_lease_held" ["shard"],
+    /// Whether the owner refuses this node a replica lease: the node has delayed writes, or the
+    /// owner's release is older.
+    ReplicaLeaseRefused: Gauge "nearstate_replica_lease_refused" ["shard"],
+    /// Followers that hold a replica lease from this node.
+    ReplicaLeaseHolders: Gauge "nearstate_replica_lease_holders" ["shard"],
+    /// Changes at this owner that waited for a holder for an eighth of a lease or more.
+    ReplicaLeaseLongWaits: Counter "nearstate_replica_lease_long_waits_total" ["shard"],
+    /// Times that this owner has refused a follower for such waits.
+    ReplicaLeaseRefusals: Counter "nearstate_replica_lease_refusals_total" ["shard"],
+    /// Times that this follower has paused its reads, because it had too many changes to apply.
+    ReplicaBacklogPauses: Counter "nearstate_replica_backlog_pauses_total" ["shard"],
     /// Members of the cluster, by state: alive, suspected or leaving. A member that this node does
     /// not hear counts as suspected.
     Members: Gauge "nearstate_members" ["state"],

@@ -23,7 +23,7 @@ use nearstate_placement::messages::api::{ShardRole, ShardStatus};
 use nearstate_placement::messages::store_api::HeldPool;
 use nearstate_placement::{Map, Member, MemberState};
 use nearstate_store::host::clock::boot_now;
-use nearstate_store::{NodeId, ShardId};
+use nearstate_store::{NodeId, ReplicaLeases, ShardId};
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::{Bucket, Histogram, Metric, MetricFamily, MetricType};
 use prometheus::{CounterVec, GaugeVec, Opts, Registry, TextEncoder};
@@ -55,6 +55,11 @@ impl Sources<'_> {
         for shard in shards.filter(|status| map.shard(status.shard).is_some()) {
             let large_bytes = state.cluster.store().and_then(|it| it.large_bytes(shard.shard));
             scrape.add_shard(&shard, large_bytes.unwrap_or(0), is_heard);
+            if let Some(leases) =
+                state.cluster.store().and_then(|it| it.replica_leases(shard.shard))
+            {
+                scrape.add_leases(shard.shard, &leases);
+            }
             if shard.role == ShardRole::Owner
                 && let Some(held) = store_answers::held_pools(state, shard.shard).await
                 && held.is_current
@@ -203,6 +208,15 @@ impl Scrape {
         for (node, entries) in status.lag.iter().filter(|(_, entries)| *entries < u64::MAX) {
             self.add(Family::ReplicaLag, &[&shard, &node.0], *entries);
         }
+    }
+
+    fn add_leases(&mut self, ShardId(shard): ShardId, leases: &ReplicaLeases) {
+        self.add(Family::ReplicaLeaseHeld, &[&shard], leases.is_held.into());
+        self.add(Family::ReplicaLeaseRefused, &[&shard], leases.is_refused.into());
+        self.add(Family::ReplicaLeaseHolders, &[&shard], leases.holders.len() as u64);
+        self.add(Family::ReplicaLeaseLongWaits, &[&shard], leases.long_waits);
+        self.add(Family::ReplicaLeaseRefusals, &[&shard], leases.refusals);
+        self.add(Family::ReplicaBacklogPauses, &[&shard], leases.backlog_pauses);
     }
 
     fn add_pool(&mut self, ShardId(shard): ShardId, held: &HeldPool) {
@@ -356,6 +370,9 @@ mod tests {
         scrape.add_counts(&counts);
         scrape.add_shard(&owned_shard(), 700, |_| true);
         scrape.add_pool(ShardId(1), &pool);
+        let mut leases = ReplicaLeases::default();
+        (leases.holders, leases.long_waits, leases.refusals) = (vec![NodeId(2), NodeId(3)], 9, 4);
+        scrape.add_leases(ShardId(1), &leases);
         scrape.add_map(&Map::unformed(), |_| true);
         scrape
     }
@@ -376,6 +393,10 @@ mod tests {
             "nearstate_shard_entries{shard=\"1\"} 10",
             "nearstate_shard_large_value_bytes{shard=\"1\"} 700",
             "nearstate_replica_lag_entries{node=\"2\",shard=\"1\"} 3",
+            "nearstate_replica_lease_held{shard=\"1\"} 0",
+            "nearstate_replica_lease_holders{shard=\"1\"} 2",
+            "nearstate_replica_lease_long_waits_total{shard=\"1\"} 9",
+            "nearstate_replica_lease_refusals_total{shard=\"1\"} 4",
             "nearstate_members{state=\"alive\"} 0",
             "nearstate_pipe_packets_total{outcome=\"in\",pipe=\"1\"} 5",
             "nearstate_pipe_packets_total{outcome=\"lost\",pipe=\"1\"} 8",
