@@ -20,6 +20,8 @@ const TARGET: &str = "--node 127.0.0.1:7001 --cluster network --key-file cluster
 const CLOSED_PORT: &str = "127.0.0.1:9";
 /// Names a file of alerts in a directory that does not exist.
 const NO_ALERT_FILE: (&str, &str) = ("cluster =", "alerts-file = 'missing/eve.json'\ncluster =");
+/// Lets followers read their own replicas, instead of the owner's memory.
+const NO_SHARED_MEMORY: (&str, &str) = ("cluster =", "shared-memory-reads = false\ncluster =");
 /// Sends one UDP packet of each of some flows, from up to 4,000 hosts in turn.
 const SEND_FLOWS: &str = "
 import socket, sys, time
@@ -62,6 +64,7 @@ faults! {
     two_nodes_down(THREE) => ["NodeDown", "ReplicaMissing", "ShardWithoutLeader"];
     all_nodes_down(THREE) => ["NodeDown", "AllNodesDown"];
     a_replica_behind(THREE) => ["NodeDown", "ReplicaMissing", "ReplicaLagging"];
+    a_follower_that_delays_writes(THREE.with(&[NO_SHARED_MEMORY])) => ["FollowerRefused"];
     a_full_table(ONE.with(&[("= 65536", "= 64")])) => ["TableNearlyFull", "FlowsRefused"];
     exhausted_ports(ONE.with(&[("0.0/28", "0.0/32")])) => ["PortsNearlyUsed", "FlowsRefused"];
     a_link_down(ONE) => ["InterfaceDown"];
@@ -115,6 +118,27 @@ fn a_replica_behind(cluster: &mut Cluster) {
         !cluster.prometheus.query("nearstate_replica_lag_entries > 1000").is_empty()
     });
     assert!(is_behind);
+}
+
+fn a_follower_that_delays_writes(cluster: &mut Cluster) {
+    let is_refused_often = (0..60).any(|_| {
+        let owner = cluster.owner();
+        let follower = owner % 3 + 1;
+        cluster.rig.steer(&[follower]);
+        // Packets make the follower ask for a lease, for longer than these refusals last.
+        cluster.send_flows(3);
+        let instance = metrics_address(follower);
+        cluster
+            .prometheus
+            .until(&format!("nearstate_replica_lease_held{{instance='{instance}'}} == 1"));
+        cluster.rig.steer(&[owner]);
+        cluster.signal(follower, Signal::STOP);
+        // The server's reset changes an entry, which waits for the end of the follower's lease.
+        cluster.rig.attempt(CLIENT, "curl -s --noproxy * --max-time 5 http://192.0.2.9:9/");
+        cluster.signal(follower, Signal::CONT);
+        !cluster.prometheus.query("ALERTS{alertname='NearstateFollowerRefused'}").is_empty()
+    });
+    assert!(is_refused_often);
 }
 
 fn a_full_table(cluster: &mut Cluster) {

@@ -12,6 +12,7 @@ mod conntrack;
 mod containers;
 mod detours;
 mod explain;
+mod followers;
 mod gateway;
 mod guards;
 mod kernel_path;

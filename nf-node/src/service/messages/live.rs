@@ -338,6 +338,7 @@ impl LiveAnswer {
             Self::Functions(it) => it.known.iter().chain(&it.running).all(|name| is_plain(name)),
             Self::FunctionCounts(all) => all.iter().all(|counter| counter.key.is_valid()),
             Self::FunctionKeys(_) | Self::Alerts(_) => true,
+            Self::PacketWay(_) => true,
             Self::Signatures(signatures) => signatures.iter().all(Signatures::is_plain),
         })
     }
