@@ -2,7 +2,7 @@
 
 use core::fmt;
 use core::ops::Range;
-use nearstate_sim::{Counts, Options, Outcome, Recording, simulate};
+use nearstate_sim::{Counts, FollowerHits, Options, Outcome, Recording, simulate};
 use std::error::Error;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::Path;
@@ -24,6 +24,7 @@ pub struct Totals {
     pub simulated: Duration,
     packets: u64,
     kernel_packets: u64,
+    follower_hits: FollowerHits,
     unknown: usize,
     faults: Counts,
 }
@@ -36,6 +37,7 @@ impl Totals {
         self.operations += outcome.operations;
         self.packets += outcome.packets;
         self.kernel_packets += outcome.kernel_packets;
+        self.follower_hits.add_all(&outcome.follower_hits);
         self.unknown += outcome.unknown;
         self.simulated += Duration::from_nanos(outcome.lasted.0);
         self.faults.add_all(&outcome.faults);
@@ -49,6 +51,7 @@ impl fmt::Display for Totals {
         writeln!(f, "{seeds} {them}, {broken} with broken promises")?;
         writeln!(f, "{operations} operations checked, the outcome of {unknown} unknown")?;
         writeln!(f, "{packets} packets checked, {kernel_packets} forwarded by a kernel path")?;
+        writeln!(f, "{}", self.follower_hits)?;
         write!(f, "{faults}")
     }
 }

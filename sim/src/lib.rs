@@ -22,8 +22,9 @@ mod words;
 mod world;
 
 use client::Habits;
-pub use cluster::Outcome;
+pub use cluster::{Followers, Outcome};
 pub use functions::FunctionScenario;
+pub use processes::follower_checks::FollowerHits;
 pub use traffic::recording::Recording;
 pub use world::fault_targets::Aim;
 pub use world::faults::{Counts, Kind};
@@ -81,7 +82,20 @@ impl Default for Options {
 /// Fails if no temporary directory can be created for the tables.
 pub fn simulate(seed: u64, options: &Options) -> std::io::Result<Outcome> {
     let regions = tempfile::tempdir()?;
-    Ok(cluster::Cluster::new(dice::Dice::new(seed), regions.path(), options, None).run())
+    Ok(cluster::Cluster::new(dice::Dice::new(seed), regions.path(), options, None, None).run())
+}
+
+/// Runs the simulation of a seed with followers that behave as given, whatever the seed draws.
+///
+/// # Errors
+/// As [`simulate`].
+pub fn simulate_with_followers(
+    seed: u64,
+    options: &Options,
+    followers: Followers,
+) -> std::io::Result<Outcome> {
+    let (regions, dice) = (tempfile::tempdir()?, dice::Dice::new(seed));
+    Ok(cluster::Cluster::new(dice, regions.path(), options, None, Some(followers)).run())
 }
 
 /// Runs a simulation in which operators also change failure domains, drains and chosen owners.
@@ -90,7 +104,8 @@ pub fn simulate(seed: u64, options: &Options) -> std::io::Result<Outcome> {
 /// As [`simulate`].
 pub fn simulate_with_placement(seed: u64, options: &Options) -> std::io::Result<Outcome> {
     let regions = tempfile::tempdir()?;
-    let mut cluster = cluster::Cluster::new(dice::Dice::new(seed), regions.path(), options, None);
+    let mut cluster =
+        cluster::Cluster::new(dice::Dice::new(seed), regions.path(), options, None, None);
     cluster.changes_placement = true;
     Ok(cluster.run())
 }
@@ -110,7 +125,8 @@ pub fn simulate_function(
     let regions = tempfile::tempdir()?;
     let options = cluster::options_for_functions(seed, options);
     let play = functions::Play::new(scenario, dice::Dice::new(!seed));
-    Ok(cluster::Cluster::new(dice::Dice::new(seed), regions.path(), &options, Some(play)).run())
+    Ok(cluster::Cluster::new(dice::Dice::new(seed), regions.path(), &options, Some(play), None)
+        .run())
 }
 
 /// Returns the simulation's true time and the running node, for log lines.

@@ -3,6 +3,7 @@
 
 use crate::client::{CLUSTER, Replica, WINDOW_KEYS, key_at};
 use crate::evidence::{Contents, Record, Recorder, RecordingMachine, SLOTS, shard_of, writer_of};
+use crate::processes::follower_checks::Witness;
 use core::time::Duration;
 use nearstate_store::consensus::{ChangeError, Role};
 use nearstate_store::server::driver::{RegionAddress, ShardSetup, Store};
@@ -47,16 +48,18 @@ pub fn replica(
     contents: &Contents,
     recorder: &Recorder,
 ) -> Result<(ShardSetup, Replica), ReplicaError> {
-    exported_replica((shard, node), memory, contents, recorder, None)
+    exported_replica((shard, node), memory, contents, recorder, None, None)
 }
 
-/// Does [`replica`] for a table that a kernel path may read through `export`.
+/// Does [`replica`] for a table that a kernel path may read through `export`. `witness` gets
+/// its changes.
 pub(crate) fn exported_replica(
     (shard, node): (ShardId, NodeId),
     Memory { path, capacity }: Memory,
     contents: &Contents,
     recorder: &Recorder,
     export: Option<TableExport>,
+    witness: Option<Witness>,
 ) -> Result<(ShardSetup, Replica), ReplicaError> {
     let region = Region::create_shared(&path, Table::bytes_for(capacity)?)?;
     let identity = RegionIdentity { cluster: CLUSTER, shard };
@@ -73,7 +76,7 @@ pub(crate) fn exported_replica(
     let owner = recorder.clone();
     let setup = ShardSetup {
         id: shard,
-        machine: Box::new(machine),
+        machine: Box::new(machine.with_witness(witness)),
         check: RecordingMachine::check,
         reads: Some(Arc::new(reader.clone())),
         region: Some(RegionAddress { path }),

@@ -98,7 +98,7 @@ pub enum AnyMutant {
     NoGate,
     /// 39: a replica lease counts before the follower has applied the earlier changes.
     NoFloor,
-    /// 40: an owner forgets the holders when its leadership ends.
+    /// 40: an owner forgets the holders when it gives up or loses its leadership.
     GateEndsWithRole,
     /// 41: a follower notes a change only after it has acknowledged the change.
     MarksAfterAnswer,

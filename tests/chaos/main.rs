@@ -140,6 +140,7 @@ impl Trial {
         }
         assert!(violations.is_empty(), "promises were broken (seed {seed}), see above");
         assert!(history.every_way_was_taken(), "reads of every kind: {}", history.summary());
+        assert!(history.reads_at_followers() > 0, "followers read: {}", history.summary());
         let unknown = history.unknown();
         let operations = history.operations();
         assert!(unknown * UNKNOWN_ONE_OF <= operations, "{unknown} of {operations} are unknown");

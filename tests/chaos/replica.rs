@@ -267,7 +267,7 @@ impl Node {
             origin: self.origin,
             habits: HABITS,
         };
-        Ok((Client::new(place, (number, number), link), bell))
+        Ok((Client::new(place, (number, number), link).that_reads_replicas(), bell))
     }
 
     /// Proposes an empty log entry. Returns whether there was disk space for it.

@@ -7,7 +7,10 @@
 use nearstate::store::mutant::AnyMutant::{self, Early};
 use nearstate::store::mutant::Mutant;
 use nearstate_sim::evidence::Violation;
-use nearstate_sim::{Aim, FunctionScenario, Options, Profile, simulate, simulate_function};
+use nearstate_sim::{
+    Aim, Followers, FunctionScenario, Options, Profile, simulate, simulate_function,
+    simulate_with_followers,
+};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -19,7 +22,9 @@ struct Needs(bool, Load, Aim);
 
 #[derive(Clone, Copy, Debug)]
 enum Load {
+    /// Followers read at their owners, so the other ways of reading get all the load.
     Of(Profile),
+    AtFollowers(Profile, Followers),
     /// The scenario with this name.
     Function(&'static str),
 }
@@ -37,6 +42,14 @@ const OPERATORS: Needs = Needs(false, Load::Of(Profile::Registers), Aim::Operato
 const UPGRADES: Needs = Needs(false, Load::Of(Profile::Packets), Aim::Upgrades);
 const RESTORED: Needs = Needs(true, Load::Of(Profile::Registers), Aim::Operators);
 const SIGNATURES: Needs = Needs(false, Load::Function("ips"), Aim::Anything);
+const TROUBLED: Load = Load::AtFollowers(Profile::Registers, Followers::Troubled);
+const HOLDERS: Needs = Needs(false, TROUBLED, Aim::Anything);
+const DRIFTING_HOLDERS: Needs = Needs(true, TROUBLED, Aim::Leases);
+const MOVING_HOLDERS: Needs = Needs(false, TROUBLED, Aim::Moves);
+const CALM_HOLDERS: Needs =
+    Needs(false, Load::AtFollowers(Profile::Registers, Followers::Reading), Aim::Lifetimes);
+const HOLDING_PIPES: Needs =
+    Needs(false, Load::AtFollowers(Profile::Packets, Followers::Reading), Aim::Anything);
 
 /// A bug, where it stands in the list of faults that they were chosen from, what it needs, and a
 /// seed that found it.
@@ -76,6 +89,18 @@ const MUTANTS: &[(u8, AnyMutant, Needs, u64)] = &[
     (34, AnyMutant::KernelSkipsStamps, PACKETS, 2),
     (35, AnyMutant::KernelSkipsEpoch, PACKETS, 2),
     (36, AnyMutant::LeavesUncommitted, SIGNATURES, 1),
+    (37, AnyMutant::NoClamp, HOLDERS, 1),
+    (38, AnyMutant::NoGate, HOLDERS, 1),
+    (39, AnyMutant::NoFloor, HOLDERS, 1),
+    (40, AnyMutant::GateEndsWithRole, HOLDERS, 1),
+    (41, AnyMutant::MarksAfterAnswer, HOLDERS, 1),
+    (42, AnyMutant::WriteIgnoresMarks, HOLDERS, 1),
+    (43, AnyMutant::RestartForgotten, HOLDERS, 1),
+    (44, AnyMutant::MissesAnswered, HOLDING_PIPES, 1),
+    (45, AnyMutant::MovesNotGated, MOVING_HOLDERS, 1),
+    (46, AnyMutant::GateWithoutMargin, DRIFTING_HOLDERS, 1),
+    (47, AnyMutant::ReplicaLeaseFromAnswer, HOLDERS, 1),
+    (48, AnyMutant::HoldersSendNoNotes, CALM_HOLDERS, 1),
 ];
 /// Seeds within which each has to be found once the one above finds it no more, unless
 /// `NEARSTATE_MUTANT_SEEDS` says otherwise.
@@ -113,8 +138,13 @@ fn broken_with(
     };
     let simulated = catch_unwind(AssertUnwindSafe(|| {
         AnyMutant::set(mutant);
+        let with = |profile, followers| {
+            let options = Options { profile: Some(profile), ..options.clone() };
+            simulate_with_followers(seed, &options, followers)
+        };
         match load {
-            Load::Of(profile) => simulate(seed, &Options { profile: Some(profile), ..options }),
+            Load::Of(profile) => with(profile, Followers::Idle),
+            Load::AtFollowers(profile, followers) => with(profile, followers),
             Load::Function(name) => {
                 let scenario = FunctionScenario::all().iter().find(|it| it.name() == name);
                 simulate_function(seed, &options, *scenario.expect("the scenario exists"))

@@ -2,8 +2,8 @@
 //! do so no more. `cargo run --release -- sim --seeds 0..300` tries more, and faster.
 
 use nearstate_sim::{
-    Counts, FunctionScenario, Options, Profile, Recording, simulate, simulate_function,
-    simulate_with_placement,
+    Counts, Followers, FunctionScenario, Options, Profile, Recording, simulate, simulate_function,
+    simulate_with_followers, simulate_with_placement,
 };
 
 /// Seeds that once broke a promise, each with what was wrong.
@@ -81,6 +81,15 @@ fn a_kernel_path_forwards_a_fair_share_of_the_packets() {
         assert!(forwarded > all / 20, "seed {seed}: {forwarded} of {all} packets");
         assert_eq!(outcome.violations, [], "seed {seed}");
     }
+}
+
+#[test]
+fn followers_serve_clients_under_faults_that_aim_at_them() {
+    let outcome = simulate_with_followers(1, &brief(Profile::Registers), Followers::Troubled);
+    let outcome = outcome.unwrap();
+    assert_eq!(outcome.violations, []);
+    assert!(outcome.follower_hits.reads > 100, "{}", outcome.follower_hits);
+    assert!(outcome.faults.at_holders > 0, "{}", outcome.faults);
 }
 
 /// The nodes of this seed have the kernel path.

@@ -3,6 +3,8 @@
 //!
 //! Simulated nodes have no router. So frames keep their Ethernet addresses and their hop count.
 
+use super::flow::IpPacket;
+use super::flow_map::FlowMap;
 use super::hops::Hop;
 use super::memory::{Memory, Part, Shape};
 use super::twin::{self, Doubt};
@@ -11,7 +13,7 @@ use crate::frame::{FRAME_BYTES, Frame};
 use crate::packet::headers::ethernet::MacAddress;
 use crate::router::neighbours::Station;
 use core::sync::atomic::Ordering;
-use nearstate_store::{Address, LeaseCell, Region, ShardId, TableExport, Time};
+use nearstate_store::{Address, LeaseCell, Region, ShardId, Spot, TableExport, Time};
 use std::io;
 use std::sync::Arc;
 
@@ -44,6 +46,14 @@ impl StandIn {
     pub fn forward(&self, now: Time, frame: &mut Frame) -> Result<(), Doubt> {
         let arrived = twin::Arrived { is_routed: true, is_detoured: false };
         twin::translate(&self.0, now, frame, arrived).map(drop)
+    }
+
+    /// Returns the shard and the entries that the program checks for a frame that it forwards.
+    #[must_use]
+    pub fn entries_for(&self, frame: &Frame) -> Option<(ShardId, Vec<Spot>)> {
+        let (map, flow) = (FlowMap(&self.0), IpPacket::of(frame)?.flow());
+        let reads = map.find(map.home_of(&flow), &flow)?.line.reads;
+        Some((reads.shard, reads.spots.to_vec()))
     }
 
     /// Runs `end`, which drops the node, and leaves the memory as a killed process would. Such a

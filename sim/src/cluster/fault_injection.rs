@@ -298,7 +298,7 @@ impl Cluster {
         }
     }
 
-    fn hand_over(&mut self, shard: ShardId) -> bool {
+    pub(super) fn hand_over(&mut self, shard: ShardId) -> bool {
         let Some(status) = self.leader(shard) else { return false };
         let slowest = status.voters.iter().copied().min_by_key(|voter| {
             self.host_of(*voter)

@@ -7,6 +7,7 @@
 mod containers;
 mod end_entries;
 mod fault_injection;
+mod follower_faults;
 mod key_changes;
 mod operators;
 mod orchestration;
@@ -24,10 +25,12 @@ use crate::dice::Dice;
 use crate::evidence::{self, Contents, History, SHARDS, Violation};
 use crate::functions::Play;
 use crate::log::{self, Line};
+use crate::processes::follower_checks::{FollowerChecks, FollowerHits};
 use crate::processes::maps::{self, Maps};
 use crate::processes::orchestrator::SimulatedOrchestrator;
-use crate::processes::process::{Common, Process};
+use crate::processes::process::Process;
 use crate::processes::settings_log::SettingsLog;
+use crate::processes::shared_settings::Common;
 use crate::processes::simulation::Simulation;
 use crate::processes::startup::{Origin, REPLICAS};
 use crate::traffic::packet_settings::PacketSettings;
@@ -38,6 +41,7 @@ use crate::world::faults::{Counts, HoldUps, Kind, Scenario, draw_rate};
 use crate::world::network::{HostId, Link, Network, Traffic};
 use crate::{Options, Profile};
 use core::fmt;
+pub use follower_faults::Followers;
 use nearstate_placement::{Map, ShardPlacement};
 use nearstate_store::consensus::{Role, ShardStatus};
 use nearstate_store::link::rdma::soft_network::SoftNetwork;
@@ -78,6 +82,11 @@ pub(crate) enum Order {
     ChangeKey(u64),
     /// Stops a visitor, a node that only replays a capture.
     StopVisitor(HostId),
+    /// Injects a fault at a follower that holds a replica lease.
+    TroubleHolder,
+    KillOwner(ShardId),
+    /// Ends the extra delay of a link.
+    EndDelay(Link),
     EndFaults,
     /// Begins a new flow through the cluster.
     BeginFlow,
@@ -127,6 +136,8 @@ pub struct Outcome {
     pub packets: u64,
     /// Number of packets that a kernel path forwarded.
     pub kernel_packets: u64,
+    /// Numbers of checked hits at followers.
+    pub follower_hits: FollowerHits,
     /// Number of writes with an unknown outcome.
     pub unknown: usize,
     /// Duration in simulated time.
@@ -148,6 +159,7 @@ impl Outcome {
 pub(crate) struct Cluster {
     pub(crate) simulation: Simulation<Order>,
     pub(crate) scenario: Scenario,
+    followers: Followers,
     pub(crate) dice: Dice,
     /// A generator of its own, so that the other faults of a seed do not depend on containers.
     container_dice: Dice,
@@ -212,6 +224,36 @@ fn draw_packets(
     (topology, packets)
 }
 
+/// Returns the settings of all processes, without reads at followers.
+fn common_of(
+    scenario: &Scenario,
+    options: &Options,
+    network: Network,
+    tables: &Path,
+    packets: Option<PacketSettings>,
+    hosts: &[HostId],
+) -> Common {
+    // Software cards read the tables of other hosts in one of three simulations.
+    let has_cards = packets.as_ref().is_some_and(|packets| packets.steer_seed % 3 == 0);
+    Common {
+        network,
+        cards: has_cards.then(SoftNetwork::default),
+        regions: tables.to_owned(),
+        timing: scenario.timing,
+        habits: options.habits,
+        clients: 3,
+        contents: packets.as_ref().map_or_else(Contents::registers, PacketSettings::contents),
+        packets,
+        hold_ups: HoldUps::NEVER,
+        is_durable: scenario.is_durable,
+        hosts: hosts.to_vec(),
+        maps: Maps::default(),
+        settings_log: SettingsLog::default(),
+        background_delay_ns: scenario.background_delay_ns,
+        followers: None,
+    }
+}
+
 /// Creates the hosts, with their clocks, keys and releases.
 fn prepare_hosts(
     common: Common,
@@ -234,30 +276,17 @@ impl Cluster {
         tables: &Path,
         options: &Options,
         play: Option<Play>,
+        followers: Option<Followers>,
     ) -> Self {
         let scenario = Scenario::draw(&mut dice, options.durable, options.aim);
-        log::note_for(NodeId(0), scenario.to_string());
+        let followers = followers.unwrap_or_else(|| Followers::draw(&dice, &scenario));
+        log::note_for(NodeId(0), format!("{scenario}; {}", followers.name()));
         let network = Network::new(dice.word(), scenario.link_conditions);
         let (topology, packets) = draw_packets(&mut dice, options.profile, play.as_ref());
         let hosts = replica_counts::draw_hosts(&mut dice, &scenario, options.nodes);
-        // Software cards read the tables of other hosts in one of three simulations.
-        let has_cards = packets.as_ref().is_some_and(|packets| packets.steer_seed % 3 == 0);
-        let common = Common {
-            network,
-            cards: has_cards.then(SoftNetwork::default),
-            regions: tables.to_owned(),
-            timing: scenario.timing,
-            habits: options.habits,
-            clients: 3,
-            contents: packets.as_ref().map_or_else(Contents::registers, PacketSettings::contents),
-            packets,
-            hold_ups: HoldUps::NEVER,
-            is_durable: scenario.is_durable,
-            hosts: hosts.clone(),
-            maps: Maps::default(),
-            settings_log: SettingsLog::default(),
-            background_delay_ns: scenario.background_delay_ns,
-        };
+        let mut common = common_of(&scenario, options, network, tables, packets, &hosts);
+        common.followers = (followers != Followers::Idle)
+            .then(|| FollowerChecks::new(common.contents.rules.clone()));
         let mut simulation = prepare_hosts(common, &scenario, options, &mut dice);
         for &host in hosts.iter().filter(|_| !scenario.has_orchestrators) {
             simulation.begin(host, if host == HostId(1) { Origin::Forms } else { Origin::Joins });
@@ -267,6 +296,7 @@ impl Cluster {
         let mut cluster = Self {
             simulation,
             scenario,
+            followers,
             container_dice: Dice::new(!dice.clone().word()),
             dice,
             phase: Phase::Forms,
@@ -324,6 +354,9 @@ impl Cluster {
                 Some(Order::RestoreKey(host)) => self.restore_key(host),
                 Some(Order::ChangeKey(changes)) => self.change_key(changes),
                 Some(Order::StopVisitor(host)) => self.stop_visitor(host),
+                Some(Order::TroubleHolder) => self.trouble_a_holder(),
+                Some(Order::KillOwner(shard)) => self.kill_owner(shard),
+                Some(Order::EndDelay(link)) => self.simulation.common.network.slow(link, 0),
                 Some(Order::EndFaults) => self.end_faults(),
                 Some(Order::BeginFlow) => self.begin_flow(),
                 Some(Order::SendPacket(turn, time)) => self.send_packet(turn, time),
@@ -358,6 +391,8 @@ impl Cluster {
         let histories = log::histories(&lines);
         self.faults.ended = histories.values().map(History::ended).sum();
         let mut violations = self.broken;
+        let followers = self.simulation.common.followers.as_ref();
+        violations.extend(followers.into_iter().flat_map(FollowerChecks::take_violations));
         // Nodes report their table contents only if the simulation reaches its last phase.
         let told = if self.phase == Phase::Done { maps.cluster() } else { 0 };
         let TestFlows { broken, releases, through, .. } = self.flows;
@@ -385,6 +420,7 @@ impl Cluster {
             operations: histories.values().map(History::operations).sum(),
             packets: through + self.streams.through + scripted,
             kernel_packets: self.kernel_packets,
+            follower_hits: followers.map(FollowerChecks::hits).unwrap_or_default(),
             unknown: histories.values().map(History::unknown).sum(),
             lasted,
             recovered_ns: self.recovered_ns,
@@ -430,10 +466,20 @@ impl Cluster {
         self.change_scripted_records();
         self.end_entries();
         self.phase = self.go_on();
+        self.check_followers();
         self.check_operator_properties();
         self.go_on_with_upgrade();
         self.simulation.order(next, Order::Step);
         self.simulation.collect_arrivals();
+    }
+
+    /// Ends the simulation if a follower has broken a property. All else would follow from that.
+    fn check_followers(&mut self) {
+        let checks = self.simulation.common.followers.iter();
+        for violation in checks.flat_map(FollowerChecks::take_violations) {
+            self.broken.push(violation);
+            self.phase = Phase::Failed;
+        }
     }
 
     /// Starts the load on new nodes.

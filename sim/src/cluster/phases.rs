@@ -1,6 +1,6 @@
 //! Leads a cluster from one phase to the next: forming, faults, recovery and the final writes.
 
-use super::{Cluster, MS, Order, Phase};
+use super::{Cluster, Followers, MS, Order, Phase};
 use crate::evidence::{SHARDS, Violation};
 use crate::processes::process::Process;
 use crate::world::faults::HoldUps;
@@ -84,6 +84,9 @@ impl Cluster {
         }
         self.delay_last_host();
         self.schedule_next_fault();
+        if self.followers == Followers::Troubled {
+            self.simulation.order(now, Order::TroubleHolder);
+        }
         if self.scenario.has_orchestrators {
             // A second orchestrator wants the same number of nodes.
             self.start_orchestrator(&self.simulation.common.maps.newest());

@@ -5,7 +5,7 @@
 use super::Voters;
 use super::history::LogPosition;
 use super::history::{Entry, Held, History};
-use super::record::{Kind, OpId, SHARDS, Seen, Way};
+use super::record::{Kind, OpId, ReadRecord, SHARDS, Seen, Way};
 use super::replay::{Decision, Replayed, is_redirected};
 use crate::words;
 use nearstate_store::Version;
@@ -309,7 +309,8 @@ pub(crate) fn one_owner(history: &History) -> Vec<Violation> {
         }
     }
     found.extend(written_by_owners(history, &owners));
-    for (node, read) in history.reads.iter().filter(|(_, read)| read.term != Term(0)) {
+    let has_term = |read: &ReadRecord| ![Term(0), ReadRecord::AT_FOLLOWER].contains(&read.term);
+    for (node, read) in history.reads.iter().filter(|(_, read)| has_term(read)) {
         let owner = owners.get(&(read.shard, read.term));
         let fits = if read.way == Way::Local { owner == Some(node) } else { owner.is_some() };
         if !fits {

@@ -233,7 +233,19 @@ impl History {
     /// Returns whether clients used every way to read.
     #[must_use]
     pub fn every_way_was_taken(&self) -> bool {
-        Way::ALL.iter().all(|way| self.reads.iter().any(|(_, read)| read.way == *way))
+        Way::ALL.into_iter().all(|way| self.reads_of_owners(way) > 0)
+    }
+
+    /// Counts the reads that an owner's table has answered in one way.
+    fn reads_of_owners(&self, way: Way) -> usize {
+        let is_one = |read: &ReadRecord| read.way == way && read.term != ReadRecord::AT_FOLLOWER;
+        self.reads.iter().filter(|(_, read)| is_one(read)).count()
+    }
+
+    /// Counts the reads that followers have answered from their own replicas.
+    #[must_use]
+    pub fn reads_at_followers(&self) -> usize {
+        self.reads.iter().filter(|(_, read)| read.term == ReadRecord::AT_FOLLOWER).count()
     }
 
     /// Describes the number of operations of each kind.
@@ -250,9 +262,9 @@ impl History {
         count("expiries", &|op| matches!(op.action, Action::Expire(_)));
         count("ends", &|op| matches!(op.action, Action::End(_)));
         for way in Way::ALL {
-            let reads = self.reads.iter().filter(|(_, read)| read.way == way).count();
-            let _ = write!(text, "reads {way} {reads}, ");
+            let _ = write!(text, "reads {way} {}, ", self.reads_of_owners(way));
         }
+        let _ = write!(text, "reads at followers {}, ", self.reads_at_followers());
         let _ = write!(text, "unknown {}, ", self.unknown());
         let keys: std::collections::BTreeSet<_> = self.ops.values().map(|op| op.key).collect();
         let _ = write!(text, "keys {}, log entries {}", keys.len(), self.log.len());

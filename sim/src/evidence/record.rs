@@ -214,8 +214,14 @@ pub struct ReadRecord {
     pub way: Way,
     /// The result.
     pub seen: Seen,
-    /// The owner's term if the way of the read provides it, otherwise 0.
+    /// The owner's term if the way of the read provides it, otherwise 0. See also
+    /// [`ReadRecord::AT_FOLLOWER`].
     pub term: Term,
+}
+
+impl ReadRecord {
+    /// Stands in the place of the term if a follower has read in place, under its replica lease.
+    pub const AT_FOLLOWER: Term = Term(u64::MAX);
 }
 
 /// A record; see the module documentation.

@@ -65,7 +65,9 @@ impl Display for ReadRecord {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let Self { from, to, key, shard, way, seen, term } = *self;
         write!(f, "read {key} of {shard} {way}, {} to {}", seconds(from), seconds(to))?;
-        if term.0 > 0 {
+        if term == Self::AT_FOLLOWER {
+            f.write_str(", as a follower")?;
+        } else if term.0 > 0 {
             write!(f, ", in {term}")?;
         }
         write!(f, ": {seen}")

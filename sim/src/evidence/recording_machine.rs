@@ -2,6 +2,7 @@
 
 use super::record::{KeyNumber, Kind, OpId, Record, SLOTS, payload_name, port_of};
 use super::recorder::Recorder;
+use crate::processes::follower_checks::{Before, Witness};
 use core::net::Ipv4Addr;
 use nearstate_store::batch::BatchReader;
 use nearstate_store::flow::machine::{PayloadError, SnapshotBegun, SnapshotError};
@@ -61,6 +62,7 @@ pub struct RecordingMachine {
     given: fn(&Key, &Entry) -> Option<(KeyNumber, u64)>,
     recorder: Recorder,
     term: Term,
+    witness: Option<Witness>,
 }
 
 impl RecordingMachine {
@@ -76,7 +78,21 @@ impl RecordingMachine {
         let Contents { pools, rules, soft, given } = contents.clone();
         let inner = FlowMachine::new(FlowMachineConfig { table, slots, pools });
         let inner = inner.with_rules(rules).with_soft_state(soft);
-        Self { shard, inner, given, recorder, term: Term(0) }
+        Self { shard, inner, given, recorder, term: Term(0), witness: None }
+    }
+
+    /// Makes the machine tell its changes to the checks of followers.
+    pub(crate) fn with_witness(self, witness: Option<Witness>) -> Self {
+        Self { witness, ..self }
+    }
+
+    fn apply_witnessed(&mut self, index: LogIndex, payload: &[u8]) -> Reply {
+        let Some(witness) = &self.witness else { return self.inner.apply(index, payload) };
+        let table = self.inner.reader();
+        let before = Before::of(&table, payload);
+        let reply = self.inner.apply(index, payload);
+        witness.applied((self.shard, index), before, &table);
+        reply
     }
 
     /// Appends the records of a transaction.
@@ -163,7 +179,7 @@ impl Machine for RecordingMachine {
     fn apply(&mut self, index: LogIndex, payload: &[u8]) -> Reply {
         let (_, at) = self.recorder.look();
         self.recorder.write(&[Record::Entered { at, shard: self.shard, index }]);
-        let reply = self.inner.apply(index, payload);
+        let reply = self.apply_witnessed(index, payload);
         let shard = self.shard;
         let term = self.term;
         let payload_name = payload_name(payload);

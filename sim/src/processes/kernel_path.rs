@@ -1,10 +1,11 @@
 //! The kernel path of a simulated node. It belongs to the host, so it also forwards while the
 //! process is paused or held up, and for a moment after a kill.
 //!
-//! K2: it forwards nothing after the last lease of its node.
+//! K2: it forwards nothing after the last lease of its node, as an owner or as a follower.
 
-use crate::evidence::Violation;
+use crate::evidence::{SHARDS, Violation};
 use crate::log::{self, Member};
+use crate::processes::follower_checks::Witness;
 use crate::processes::packet_half::{Ended, frame};
 use crate::traffic::test_flows::{PacketOutcome, SentPacket, name};
 use crate::words;
@@ -25,7 +26,10 @@ pub(crate) struct Interface {
     pub(crate) version: u64,
     /// The end of the node's last lease, by its host's clock.
     pub(crate) lease_end: Time,
+    /// The end of the owner's lease of each flow shard.
+    pub(crate) owned_until: [Time; SHARDS as usize],
     pub(crate) kernel: Option<StandIn>,
+    pub(crate) witness: Option<Witness>,
 }
 
 impl Interface {
@@ -34,11 +38,22 @@ impl Interface {
         let kernel = self.kernel.as_ref()?;
         let mut frame = frame(sent);
         kernel.forward(clock.shows(now), &mut frame).ok()?;
+        self.check_entries(kernel, clock.shows(now), sent);
         let text =
             format!("{} leaves to {} in the kernel", name(sent.tag), words::side(frame.side));
         log::note_for(self.member, text);
         let left = PacketOutcome::Left(frame.side, frame.as_slice().to_vec());
         Some((now, sent.tag, self.version, left))
+    }
+
+    /// Checks H1 for a packet that the kernel path has forwarded, if it did so as a follower.
+    fn check_entries(&self, kernel: &StandIn, shown: Time, sent: &SentPacket) {
+        if let Some(witness) = &self.witness
+            && let Some((shard, spots)) = kernel.entries_for(&frame(sent))
+            && shown >= self.owned_until[usize::from(shard.0) - 1]
+        {
+            witness.in_kernel(self.member, shard, &spots);
+        }
     }
 
     /// Checks K2 for a packet that the kernel path has forwarded.

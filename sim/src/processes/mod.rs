@@ -1,5 +1,7 @@
 //! Nodes and orchestrators on simulated hosts, and the event loop that runs them.
 
+pub(crate) mod checked_access;
+pub(crate) mod follower_checks;
 pub(crate) mod kernel_path;
 pub(crate) mod maps;
 pub(crate) mod old_release;
@@ -7,5 +9,6 @@ pub(crate) mod orchestrator;
 pub(crate) mod packet_half;
 pub(crate) mod process;
 pub(crate) mod settings_log;
+pub(crate) mod shared_settings;
 pub(crate) mod simulation;
 pub(crate) mod startup;

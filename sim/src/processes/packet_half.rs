@@ -3,6 +3,7 @@
 
 use crate::dice::Dice;
 use crate::log;
+use crate::processes::checked_access::CheckedAccess;
 use crate::traffic::alerts::AlertLog;
 use crate::traffic::frame_view::{FrameView, Ipv4Endpoint, parse};
 use crate::traffic::test_flows::{PacketOutcome, SentPacket, name};
@@ -11,7 +12,6 @@ use nearstate_nf_node::extension::Refused;
 use nearstate_nf_node::frame::BURST_MAX;
 use nearstate_nf_node::kernel_path::StandIn;
 use nearstate_nf_node::pipe::{ChainUpdates, Output};
-use nearstate_nf_node::state::cluster::ClusterAccess;
 use nearstate_nf_node::state_access::StateAccess as _;
 use nearstate_nf_node::{Burst, DropReason, Event, Frame, Pipe, PipeSettings, SteeredChain};
 use nearstate_placement::FlowTuple;
@@ -41,7 +41,7 @@ pub(crate) type Ended = (Time, u64, u64, PacketOutcome);
 
 /// The packet half; see the module documentation.
 pub(crate) struct PacketHalf {
-    pipe: Pipe<ClusterAccess>,
+    pipe: Pipe<CheckedAccess>,
     /// The pipe's client number, and its commits that were taken.
     commits: (u64, u64),
     bell: Arc<Doorbell>,
@@ -89,7 +89,7 @@ impl PacketHalf {
     /// Creates the packet half of a node. `client` is unique in the cluster.
     pub(crate) fn new(
         chain: SteeredChain,
-        access: ClusterAccess,
+        access: CheckedAccess,
         client: u64,
         seed: u64,
         bell: Arc<Doorbell>,

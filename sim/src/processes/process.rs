@@ -1,137 +1,48 @@
 //! One process of a node on a simulated host, with its own store and its clients.
 
-use crate::client::{CLUSTER, Client, Habits, Place, Replica, key_at};
+use crate::client::{CLUSTER, Client, Place, Replica, key_at};
 use crate::dice::{Dice, mix};
-use crate::evidence::{Contents, KeyNumber, Recorder, SHARDS, SLOTS, shard_of};
+use crate::evidence::{KeyNumber, SHARDS, SLOTS, shard_of};
 use crate::log::{self, Here, Member};
+use crate::processes::checked_access::CheckedAccess;
+use crate::processes::follower_checks::Witness;
 use crate::processes::kernel_path::Interface;
-use crate::processes::maps::Maps;
-use crate::processes::old_release::check_as_old_release;
 use crate::processes::packet_half::PacketHalf;
-use crate::processes::settings_log::SettingsLog;
+use crate::processes::shared_settings::{CAPACITY, Common};
 use crate::processes::simulation::HostState;
 use crate::processes::startup::{ExitReason, Origin, ProcessState, Startup, local_shards};
-use crate::replica::{Memory, exported_replica, held};
+use crate::replica::held;
 use crate::traffic::packet_settings::PacketSettings;
 use crate::world::faults::HoldUps;
 use crate::world::host::{BackgroundTask, Host};
-use crate::world::network::{HostId, Network, Port};
+use crate::world::network::Port;
 use nearstate_nf_node::SteeredChain;
 use nearstate_nf_node::kernel_path::StandIn;
 use nearstate_nf_node::service::join::identify::Identity;
 use nearstate_nf_node::service::join::identity_file::Life as NodeLife;
-use nearstate_nf_node::service::store_half::{
-    LiveSettings, SystemView, first_stages, replica_of_system,
-};
+use nearstate_nf_node::service::store_half::{LiveSettings, SystemView, first_stages};
 use nearstate_nf_node::state::cluster::ClusterAccess;
 use nearstate_placement::Map;
 use nearstate_placement::messages::api::Request;
 use nearstate_placement::messages::questions::Question;
-use nearstate_placement::system::SystemMachine;
 use nearstate_placement::system::records::Records;
-use nearstate_placement::system::settings::Settings;
-use nearstate_store::consensus::{Compaction, ShardStatus, Timing};
+use nearstate_store::consensus::ShardStatus;
 use nearstate_store::link::PipeLink;
 use nearstate_store::link::owner_reads::OwnerReads;
-use nearstate_store::link::rdma::soft_network::SoftNetwork;
 use nearstate_store::mutant::{self, Mutant};
-use nearstate_store::server::driver::{ShardSetup, Store, StoreConfig};
+use nearstate_store::server::driver::Store;
 use nearstate_store::{
     Doorbell, Entry, Key, LogIndex, NodeId, Outcome, ShardId, SlotId, SlotMap, TableScan, Time,
 };
-use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Table capacity. It covers every key ever used, up to three entries per flow and one for each
-/// fragmented datagram.
-const CAPACITY: u32 = 1 << 13;
 /// Most pipes of a node.
 const PIPES_MAX: usize = 2;
 /// Shortest gap between two runs of a process that counts as a pause. Only paused or held-up
 /// processes stand still that long.
 const STOOD_NS: u64 = 5_000_000;
-/// Entries between two snapshots: few enough that new replicas get a snapshot instead of the log.
-const SNAPSHOT_EVERY: u64 = 400;
-
-/// Settings that all processes of a simulation share.
-#[derive(Clone)]
-pub(crate) struct Common {
-    pub(crate) network: Network,
-    /// Connects the network cards of the hosts, if they have some.
-    pub(crate) cards: Option<SoftNetwork>,
-    /// Directory of the tables that other processes may map.
-    pub(crate) regions: PathBuf,
-    pub(crate) timing: Timing,
-    pub(crate) habits: Habits,
-    /// Number of clients in each process.
-    pub(crate) clients: u64,
-    /// Contents of the tables.
-    pub(crate) contents: Contents,
-    /// The settings for packets; `None` if clients are the workload.
-    pub(crate) packets: Option<PacketSettings>,
-    pub(crate) hold_ups: HoldUps,
-    /// Whether nodes keep their logs on disk and use them after a restart.
-    pub(crate) is_durable: bool,
-    /// Hosts on which nodes may run.
-    pub(crate) hosts: Vec<HostId>,
-    pub(crate) maps: Maps,
-    pub(crate) settings_log: SettingsLog,
-    /// Longest delay of background tasks.
-    pub(crate) background_delay_ns: u64,
-}
-
-impl Common {
-    /// Returns whether the nodes of the present release have the kernel path.
-    pub(crate) fn has_kernel_path(&self) -> bool {
-        self.packets.as_ref().is_some_and(|packets| packets.has_kernel_path)
-    }
-
-    /// Creates the replicas of one process.
-    fn replicas(
-        &self,
-        number: u64,
-        is_old: bool,
-        view: &SystemView,
-        kernel: Option<&StandIn>,
-    ) -> (Vec<ShardSetup>, Arc<[Replica]>) {
-        let recorder: Recorder = Arc::new(Here);
-        let maps = self.maps.clone();
-        let publish = view.publisher();
-        let publish_map = Arc::new(move |map: Arc<Map>| {
-            maps.note(number, &map);
-            publish(map);
-        });
-        let settings_log = self.settings_log.clone();
-        let publish_settings = view.settings_publisher();
-        let publish_settings = Arc::new(move |settings: Arc<Settings>| {
-            settings_log.note(number, &settings);
-            publish_settings(settings);
-        });
-        let machine = SystemMachine::new(publish_map).with_settings(publish_settings);
-        let mut system = replica_of_system(machine.with_records(view.records_publisher()));
-        if is_old {
-            system.check = check_as_old_release;
-        }
-        let replicas = (1..=SHARDS).map(|shard| {
-            let path = self.regions.join(format!("{number:05}-{shard}"));
-            let memory = Memory { path, capacity: CAPACITY };
-            let export = kernel.and_then(|kernel| kernel.export(ShardId(shard)));
-            // Each process uses its own hash key for its tables.
-            let place = (ShardId(shard), NodeId(number));
-            let replica = exported_replica(place, memory, &self.contents, &recorder, export);
-            replica.expect("there is memory for a small table")
-        });
-        let (setups, replicas): (Vec<_>, Vec<_>) = replicas.unzip();
-        (core::iter::once(system).chain(setups).collect(), replicas.into())
-    }
-
-    /// Returns the store settings that do not depend on the node's identity.
-    fn config(&self) -> StoreConfig {
-        let compaction = Compaction::after(SNAPSHOT_EVERY);
-        let timing = self.timing;
-        StoreConfig { compaction, timing, ..StoreConfig::new(CLUSTER, NodeId(0), 0) }
-    }
-}
+/// Longest time until clients begin to read replicas. So first leases begin amid changes.
+const FIRST_REPLICA_READ_NS: u64 = 1_000_000_000;
 
 /// A client and the doorbell that wakes it.
 struct ClientTask {
@@ -159,6 +70,7 @@ pub(crate) struct Process {
     /// The packet pipe, once it runs.
     pub(crate) packet_halves: Vec<PacketHalf>,
     kernel: Option<StandIn>,
+    witness: Option<Witness>,
     common: Common,
     dice: Dice,
     /// Clock of the host when the process last ran.
@@ -188,7 +100,9 @@ impl Process {
         let kernel = (common.has_kernel_path() && !hardware.is_old).then(|| {
             StandIn::new(SHARDS, CAPACITY, PIPES_MAX, mix(number)).expect("a flow map is small")
         });
-        let (setups, replicas) = common.replicas(number, hardware.is_old, &view, kernel.as_ref());
+        let witness = common.followers.as_ref().map(|it| it.witness(number, hardware.rate));
+        let (setups, replicas) =
+            common.replicas(number, hardware.is_old, &view, kernel.as_ref(), witness.as_ref());
         let slots = SlotMap::new((0..SLOTS as u16).map(|slot| shard_of(SlotId(slot)).0));
         let others = common.hosts.iter().filter(|other| **other != host);
         let startup = Startup {
@@ -199,7 +113,7 @@ impl Process {
             is_old: hardware.is_old,
             packets: common.packets.clone(),
             key: hardware.key.clone(),
-            store: common.config(),
+            store: common.config(hardware.is_old),
             port: Port { network: common.network.clone(), host },
             setups,
             replicas: replicas.clone(),
@@ -220,6 +134,7 @@ impl Process {
             clients: Vec::new(),
             packet_halves: Vec::new(),
             kernel,
+            witness,
             common,
             dice,
             stood_since: Time(0),
@@ -287,8 +202,18 @@ impl Process {
 
     /// Returns whether the process holds a lease at this moment of true time.
     pub(crate) fn serves(&self, now: Time) -> bool {
-        let shown = self.host.shown_at(now);
-        self.leases().iter().any(|until| *until > shown)
+        self.host.shown_at(now) < self.last_lease_end()
+    }
+
+    /// Returns whether the process holds a replica lease at this moment of true time.
+    pub(crate) fn is_holder(&self, shard: ShardId, now: Time) -> bool {
+        self.host.shown_at(now) < self.replicas[usize::from(shard.0) - 1].reader.replica_lease_end()
+    }
+
+    /// Returns the end of the last lease, as an owner or as a follower.
+    fn last_lease_end(&self) -> Time {
+        let end = |it: &Replica| it.lease.until().max(it.reader.replica_lease_end());
+        self.replicas.iter().map(end).fold(Time(0), Time::max)
     }
 
     /// Returns whether the node may vote in a shard's group. It may not while others check whether
@@ -321,7 +246,11 @@ impl Process {
             habits: self.common.habits,
         };
         let client = Client::new(place, (number, self.dice.word()), link);
-        let client = if only_reads { client.that_only_reads() } else { client };
+        let mut client = if only_reads { client.that_only_reads() } else { client };
+        if let Some(witness) = self.witness.clone().filter(|_| !self.is_old) {
+            let from = log::now().plus_ns(mix(self.number) % FIRST_REPLICA_READ_NS);
+            client = client.that_reads_replicas_from(from, witness);
+        }
         self.clients.push(ClientTask { client, bell, seen: 0, due: Time(0) });
     }
 
@@ -378,13 +307,19 @@ impl Process {
     /// Returns the node's interface, once its pipes run.
     pub(crate) fn interface(&self) -> Option<Interface> {
         let version = self.packet_halves.iter().map(PacketHalf::settings_version).min()?;
-        let lease_end = self.leases().into_iter().max()?;
-        let kernel = self.kernel.clone();
-        Some(Interface { member: self.member(), process: self.number, version, lease_end, kernel })
+        Some(Interface {
+            member: self.member(),
+            process: self.number,
+            version,
+            lease_end: self.last_lease_end(),
+            owned_until: self.leases(),
+            kernel: self.kernel.clone(),
+            witness: self.witness.clone(),
+        })
     }
 
     /// Returns a pipe's access to the state. `maps` tells whether it may map other nodes' tables.
-    fn access(&self, link: PipeLink, bell: &Arc<Doorbell>, maps: bool) -> ClusterAccess {
+    fn access(&self, link: PipeLink, bell: &Arc<Doorbell>, maps: bool) -> CheckedAccess {
         let reads = self.with_store(|store| {
             let cards = store.card_reads(bell.clone()).filter(|_| !self.is_old);
             (store.read_link(bell.clone()), cards)
@@ -392,7 +327,10 @@ impl Process {
         let (reads, cards) = reads.expect("packets arrive after the store has started");
         let local = local_shards(&self.replicas);
         let remote = OwnerReads::new(CLUSTER, local.len(), reads, maps).with_cards(cards);
-        ClusterAccess::new(self.slots.clone(), local, link, remote)
+        let inner = ClusterAccess::new(self.slots.clone(), local, link, remote)
+            .with_replica_reads(self.witness.is_some() && !self.is_old);
+        let leases = self.replicas.iter().map(|replica| replica.lease.clone()).collect();
+        CheckedAccess { inner, leases, witness: self.witness.clone() }
     }
 
     /// Gives the node a network card, if the hosts have some. Release 0.1.0 uses none.
@@ -416,6 +354,7 @@ impl Process {
             }
             busy
         });
+        self.witness.iter().for_each(|it| it.after_turn(self.member(), &self.replicas, busy));
         let since = self.stood_since;
         let until = self.host.shown();
         if until.since_ns(since) >= STOOD_NS {
@@ -547,6 +486,7 @@ impl Process {
     /// simulations.
     pub(crate) fn end(self) {
         let member = self.member();
+        self.witness.iter().for_each(Witness::end);
         let Self { host, state, view, clients, packet_halves, replicas, .. } = self;
         log::as_member(member, || {
             host.end(move || {

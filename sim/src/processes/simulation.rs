@@ -7,7 +7,8 @@
 use crate::dice::Dice;
 use crate::log;
 use crate::processes::kernel_path::{Interface, Remains};
-use crate::processes::process::{Common, Process};
+use crate::processes::process::Process;
+use crate::processes::shared_settings::Common;
 use crate::processes::startup::Origin;
 use crate::world::host::{BackgroundTask, ClockRate, Disk, Hardware};
 use crate::world::network::{Arrival, HostId};

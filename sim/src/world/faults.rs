@@ -151,6 +151,8 @@ pub struct Counts {
     pub containers: u64,
     /// Number of restarts of all nodes with new addresses.
     pub address_changes: u64,
+    /// Number of faults that aimed at a follower with a replica lease.
+    pub at_holders: u64,
 }
 
 impl Counts {
@@ -179,6 +181,7 @@ impl Counts {
         self.orphans += other.orphans;
         self.containers += other.containers;
         self.address_changes += other.address_changes;
+        self.at_holders += other.at_holders;
     }
 }
 
@@ -190,6 +193,7 @@ impl fmt::Display for Counts {
         write!(f, "{} long hold-ups, {} moved slots, ", self.hold_ups, self.moves)?;
         write!(f, "{} ended entries, {} new containers, ", self.ended, self.containers)?;
         write!(f, "{} changes of addresses, ", self.address_changes)?;
+        write!(f, "{} faults at reading followers, ", self.at_holders)?;
         write!(f, "{} changes of replicas, ", self.replica_orders)?;
         write!(f, "{} changes of settings, {} upgraded hosts, ", self.settings, self.upgraded)?;
         writeln!(f, "{} changes of size, {} orchestrators that ended", self.wishes, self.orphans)?;

@@ -43,7 +43,8 @@ impl Lobby {
         let transport = Transport::new(identity);
         let shards = Arc::new(BTreeMap::new());
         let cards = Arc::default();
-        let server = Arc::new(Server { shards, app, cards, names: Arc::default() });
+        let names = Arc::default();
+        let server = Arc::new(Server { shards, app, cards, names, grants_replica_leases: true });
         let serve: Weak<Server> = Arc::downgrade(&server);
         let accepting = transport.run(Box::new(listener), serve)?;
         Ok(Self { transport, _server: server, accepting })

@@ -86,6 +86,8 @@ pub struct StoreConfig {
     pub compaction: Compaction,
     /// The cluster's key. Without one, connections are not encrypted.
     pub key: Option<ClusterKey>,
+    /// Whether followers may read their replicas. If not, the store refuses them as 0.2.0 does.
+    pub grants_replica_leases: bool,
 }
 
 impl StoreConfig {
@@ -95,7 +97,17 @@ impl StoreConfig {
         let timing = Timing::default();
         let durability = Durability::Memory;
         let compaction = Compaction::default();
-        Self { cluster, lineage: 0, node, timing, nonce, durability, compaction, key: None }
+        Self {
+            cluster,
+            lineage: 0,
+            node,
+            timing,
+            nonce,
+            durability,
+            compaction,
+            key: None,
+            grants_replica_leases: true,
+        }
     }
 
     /// Returns a start that spreads the shards over this many threads, including the caller's.
@@ -216,7 +228,13 @@ impl Store {
         let shards = Arc::new(shards);
         let cards: Arc<CardRoom> = Arc::default();
         let names = transport.names.clone();
-        let server = Arc::new(Server { shards: shards.clone(), app, cards: cards.clone(), names });
+        let server = Arc::new(Server {
+            shards: shards.clone(),
+            app,
+            cards: cards.clone(),
+            names,
+            grants_replica_leases: config.grants_replica_leases,
+        });
         let serve: std::sync::Weak<Server> = Arc::downgrade(&server);
         drop(transport.run(listener, serve)?);
         let slots: Arc<OnceLock<SlotMap>> = Arc::default();

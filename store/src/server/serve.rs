@@ -34,6 +34,7 @@ pub(crate) struct Server {
     pub(crate) app: Arc<dyn AppHandler>,
     pub(crate) cards: Arc<CardRoom>,
     pub(crate) names: Arc<NodeNames>,
+    pub(crate) grants_replica_leases: bool,
 }
 
 impl Serve for Server {
@@ -48,7 +49,8 @@ impl Serve for Server {
                 answer.send(&Response::App(lease.map_or_else(Vec::new, |lease| lease.encode())));
                 return;
             }
-            if let Some((node, (shard, question))) = node.zip(Question::decode(&bytes)) {
+            let follower = node.filter(|_| self.grants_replica_leases);
+            if let Some((node, (shard, question))) = follower.zip(Question::decode(&bytes)) {
                 let given = self.shards.get(&shard).and_then(|it| it.replica_lease(node, question));
                 return answer.send(&Response::App(given.unwrap_or(Answer::NotNow).encode()));
             }

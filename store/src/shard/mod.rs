@@ -367,6 +367,7 @@ impl Shard {
         }
         self.log_all_seen_notes().await;
         self.owner_lease.start_hand_over(leading.term).map_err(|_| ChangeError::InProgress)?;
+        self.after_ownership();
         let mut guard = HandOverGuard { owner_lease: &self.owner_lease, term: None };
         loop {
             let left = self.owner_lease.promised_until().since_ns(boot_now());

@@ -29,7 +29,8 @@ impl Shard {
         }
     }
 
-    /// Keeps the holders, because entries may still be applied under their leases.
+    /// Follows a deposition, and the start of a hand-over. Keeps the holders, because entries may
+    /// still be applied under their leases.
     pub(super) fn after_ownership(&self) {
         if AnyMutant::GateEndsWithRole.is_present() {
             self.replica.reads.iter().for_each(|reads| reads.holders().forget());

@@ -11,12 +11,15 @@
 //! A read counts only if its lease is still valid once the value is available, as for a packet that
 //! leaves. Otherwise the client discards it without a record.
 
+mod at_follower;
+
 use crate::dice::Dice;
 use crate::evidence::{
     Action, KeyNumber, Kind, OpId, POOL, PORT_AT, ReadRecord, Record, Recorder, Seen, TTL_S, Way,
     give_back, port_of, value_of, writer_of,
 };
 use arrayvec::ArrayVec;
+use at_follower::AtFollower;
 use nearstate_store::flow::upkeep::{PoolPort, SOFT_STATE_MS};
 use nearstate_store::link::late_reads::LateReads;
 use nearstate_store::link::remote_read::{MappedReads, MappedTable, RemoteReads as _};
@@ -157,6 +160,7 @@ pub struct Client {
     /// Expiring entries that this client wrote, with their expected expiry.
     ending: ArrayVec<(Time, KeyNumber, OpId), RENEWED>,
     last: Option<(OpId, Option<Outcome>)>,
+    at_follower: AtFollower,
 }
 
 fn index_of(shard: ShardId) -> usize {
@@ -177,10 +181,19 @@ impl Client {
     pub fn new(place: Place, (number, seed): (u64, u64), link: PipeLink) -> Self {
         let mapped = place.replicas.iter().map(|_| None).collect();
         let doing = Doing::Rests(Time(0));
-        let dice = Dice::new(seed);
-        let ending = ArrayVec::new();
-        let only_reads = false;
-        Self { link, place, number, serial: 0, mapped, dice, doing, only_reads, ending, last: None }
+        Self {
+            link,
+            place,
+            number,
+            serial: 0,
+            mapped,
+            dice: Dice::new(seed),
+            doing,
+            only_reads: false,
+            ending: ArrayVec::new(),
+            last: None,
+            at_follower: AtFollower::default(),
+        }
     }
 
     /// Makes a client that only reads in memory and never waits for an answer.
@@ -268,9 +281,10 @@ impl Client {
     }
 
     fn begin(&mut self) {
-        let (now, _) = self.place.recorder.look();
+        let (now, at) = self.place.recorder.look();
         let key = self.draw_key();
         self.rest();
+        self.keep_alive(at);
         if let Some((_, key, op)) = self.ending.first().copied().filter(|(ends, ..)| *ends <= now) {
             self.ending.remove(0);
             return self.read(key, Then::Renew(op));
@@ -356,8 +370,14 @@ impl Client {
 
     /// Reads a key once or several times, in a way that is possible now.
     fn read(&mut self, key: KeyNumber, then: Then) {
-        let (now, _) = self.place.recorder.look();
+        let (now, at) = self.place.recorder.look();
         let owns = now < self.place.replicas[index_of(self.shard_of(key))].lease.until();
+        if !owns
+            && self.tries_replica(at)
+            && let Some(entry) = self.read_replica(key)
+        {
+            return self.follow(key, Some(entry), then);
+        }
         let found = match (owns, self.dice.below(4)) {
             (_, 0) if !self.only_reads => return self.ask(key, owns, then),
             (true, _) if self.only_reads => self.read_local(key),
