@@ -8,13 +8,16 @@ mod bench;
 mod chain_tables;
 mod demo;
 mod inspection;
+mod median;
 mod network;
 mod plot;
 mod simulations;
 mod usage;
 
 use chain_tables::with_tables;
+use median::median;
 
+pub use bench::commits::CommitFigures;
 pub use bench::inspection::{InspectionBench, InspectionFigures};
 pub use bench::locality::{ReportFormat, Sweep};
 #[doc(hidden)]
@@ -29,6 +32,7 @@ pub use inspection::{
     InspectCluster, InspectError, InspectSettings, Midstream, inspect, inspect_on_cluster,
 };
 pub use network::{
-    Experiment, Lab, LabConfig, LabConfigError, LabError, LabReport, RunOptions, System, Turn,
+    Experiment, Lab, LabConfig, LabConfigError, LabError, LabReport, RunOptions, Spread, System,
+    Turn,
 };
 pub use simulations::{Totals, open_recording, simulate_all, simulate_each};

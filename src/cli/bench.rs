@@ -3,7 +3,7 @@
 use super::signals::clean_up_when_interrupted;
 use super::{CommandResult, to_json};
 use clap::{Args, Subcommand, ValueHint};
-use nearstate_lab::{InspectionBench, ReportFormat, Sweep};
+use nearstate_lab::{CommitFigures, InspectionBench, ReportFormat, Sweep};
 use nearstate_store::host::own_files::{self, BY_UMASK};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -18,6 +18,25 @@ pub(super) enum BenchCommand {
     Locality(LocalityArgs),
     /// Compare the speed, the memory and the alerts of `ips` with those of Suricata
     Inspection(InspectionArgs),
+    /// Compare commits and failovers with and without followers that read their replicas
+    Commits(CommitsArgs),
+}
+
+/// The options of `nearstate bench commits`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+The command needs neither root nor a running cluster: it starts its own stores. End other \
+programs first.
+
+  nearstate bench commits --json commits.json")]
+pub(super) struct CommitsArgs {
+    /// Number of rounds in which stores with and without replica leases take turns
+    #[arg(long, value_name = "N", default_value_t = 21)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=100))]
+    rounds: u32,
+    /// Write all figures as JSON
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    json: Option<PathBuf>,
 }
 
 /// The options of `nearstate bench inspection`.
@@ -59,7 +78,7 @@ other programs first, and leave it two processors. A full run writes its page to
   nearstate bench locality --quick
   nearstate bench locality --only \"nat tcp\" --csv nat.csv")]
 pub(super) struct LocalityArgs {
-    /// Measure fewer distances and burst sizes, in less than a minute
+    /// Measure fewer distances and burst sizes, in about a minute
     #[arg(long)]
     quick: bool,
     /// Write all figures as JSON
@@ -86,7 +105,19 @@ pub(super) fn run(command: &BenchCommand) -> CommandResult {
     match command {
         BenchCommand::Locality(args) => locality(args),
         BenchCommand::Inspection(args) => inspection(args),
+        BenchCommand::Commits(args) => commits(args),
     }
+}
+
+fn commits(args: &CommitsArgs) -> CommandResult {
+    let figures = CommitFigures::measure(args.rounds)?;
+    print!("{figures}");
+    if let Some(path) = &args.json {
+        let json = format!("{:#}\n", to_json(&figures));
+        own_files::write(path, BY_UMASK, json.as_bytes())
+            .map_err(|error| format!("{} cannot be written: {error}", path.display()))?;
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 fn inspection(args: &InspectionArgs) -> CommandResult {

@@ -4,7 +4,7 @@ use super::CommandResult;
 use super::configuration::read_text;
 use super::signals::clean_up_when_interrupted;
 use clap::{Args, Subcommand, ValueHint};
-use nearstate_lab::{Experiment, Lab, LabConfig, LabError, RunOptions, System};
+use nearstate_lab::{Experiment, Lab, LabConfig, LabError, RunOptions, Spread, System};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -76,6 +76,11 @@ struct RunArgs {
     /// experiment supports]
     #[arg(long, value_enum, value_delimiter = ',', value_name = "LIST")]
     systems: Vec<System>,
+    /// Compare steering to owners with these spreads of packets over the nodes: with reads at
+    /// replicas, with detours, and with neither (latency, speed and failure)
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "LIST")]
+    #[arg(conflicts_with = "systems")]
+    ways: Vec<Spread>,
     /// Number of downloads [default: from the lab's configuration]
     #[arg(long, value_name = "N")]
     downloads: Option<u32>,
@@ -92,7 +97,7 @@ struct RunArgs {
     /// Capture whose flows and packet sizes the experiment `throughput` sends too
     #[arg(long, value_name = "PCAP", value_hint = ValueHint::FilePath)]
     mix: Option<PathBuf>,
-    /// Number of rounds in which the systems of the experiment `speed` take turns [default: 3]
+    /// Number of rounds in which the systems of `speed`, or the ways, take turns [default: 3]
     #[arg(long, value_name = "N")]
     rounds: Option<u32>,
     /// Duration of each measurement of the experiment `speed`, from 0.1 to 60 [default: 1]
@@ -136,6 +141,7 @@ fn read(path: Option<&PathBuf>) -> Result<LabConfig, Box<dyn std::error::Error>>
 fn run_experiment(lab: &Lab, wanted: &RunArgs) -> CommandResult {
     let mut options = RunOptions::default();
     options.systems.clone_from(&wanted.systems);
+    options.ways.clone_from(&wanted.ways);
     options.downloads = wanted.downloads;
     options.at_once = wanted.at_once;
     options.size_kb = wanted.size_kb;

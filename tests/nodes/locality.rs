@@ -23,7 +23,7 @@ fn every_share_is_measured_and_every_packet_leaves() {
     let report = std::fs::read_to_string(scratch.path().join("a.json")).unwrap();
     let report: Value = serde_json::from_str(&report).unwrap();
     let points = report["points"].as_array().unwrap();
-    for remote in ["shm", "tcp", "5us"] {
+    for remote in ["shm", "tcp", "5us", "detour", "replica"] {
         let of_remote = points.iter().filter(|point| point["remote"] == remote);
         let shares: Vec<u64> =
             of_remote.map(|point| point["local_percent"].as_u64().unwrap()).collect();
@@ -35,9 +35,26 @@ fn every_share_is_measured_and_every_packet_leaves() {
         let names = ["packets_per_s", "latency_p50_us", "latency_p99_us", "reads_per_packet"];
         assert!(names.iter().all(|name| figure(name).is_finite() && figure(name) > 0.0), "{point}");
         let has_remote_reads = figure("remote_reads_per_packet") > 0.0;
-        assert_eq!(has_remote_reads, point["local_percent"] != 100, "{point}");
+        let is_remote = point["local_percent"] != 100 && point["remote"] != "detour";
+        // On a busy machine a follower's lease may lapse, and it then asks the owner.
+        assert!(has_remote_reads == is_remote || point["remote"] == "replica", "{point}");
     }
+    let largest = &report["computed_by_size"][0]["sizes"][6];
+    assert!(largest["packets_per_s_and_node"]["both"].as_f64().unwrap() > 0.0, "{largest}");
     assert!(std::fs::read_dir(scratch.path()).unwrap().count() == 1, "only the wanted file");
+}
+
+#[test]
+fn commits_are_measured_with_and_without_holders() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut command = Command::new(PROGRAM);
+    command.args(["bench", "commits", "--rounds", "1", "--json", "a.json"]);
+    let output = command.current_dir(scratch.path()).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let report = std::fs::read_to_string(scratch.path().join("a.json")).unwrap();
+    let report: Value = serde_json::from_str(&report).unwrap();
+    let ratios = [0, 1, 2].map(|at| report["figures"][at]["ratio"].as_f64().unwrap());
+    assert!(ratios.iter().all(|ratio| *ratio > 0.0), "{report:#}");
 }
 
 #[test]

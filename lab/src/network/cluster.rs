@@ -15,6 +15,7 @@ use super::namespaces::Lab;
 use super::steering::{Middle, Steering};
 use super::switches;
 use super::system_under_test::{Daemon, route_to, until};
+use super::topology::segment;
 use crate::demo::nodes::control::{Control, Notification, Order, Settling};
 use nearstate_control::DEFAULT_CLUSTER;
 use nearstate_orchestrator::event::Event;
@@ -225,6 +226,10 @@ pub(super) fn prepare(lab: &Lab) -> Result<Vec<Daemon>, LabError> {
             switches.extend(switches::start(lab, router)?);
         }
         route_to(lab, Middle::Segment(&[]))?;
+    } else if lab.config.chain.detours {
+        for router in [Host::Inner, Host::Outer] {
+            lab.nft(router, &segment::rules(router, lab.config.nodes))?;
+        }
     }
     let key = lab.directory().join(KEY_FILE);
     if !key.exists() {
@@ -478,7 +483,7 @@ fn configuration(lab: &LabConfig, key: &Path, life: &NodeLife) -> String {
          key-file = \"{key}\"\ndirectory = \"{directory}\"\n\
          state-directory = \"{directory}\"\nshared-memory-reads = false\n\
          end-with-stdin = true\nstart = {start}\n{}",
-        gateway(lab)
+        gateway_at(lab, lab.chain.detours.then_some(host))
     )
 }
 
@@ -494,6 +499,11 @@ pub(crate) fn lone_configuration(lab: &LabConfig, directory: &Path) -> String {
 
 /// The part of the configuration that is equal on all nodes: together they are one gateway.
 pub(super) fn gateway(lab: &LabConfig) -> String {
+    gateway_at(lab, None)
+}
+
+/// Returns that part, with the Ethernet addresses of [`segment`] if there is a host.
+fn gateway_at(lab: &LabConfig, host: Option<u16>) -> String {
     #[derive(Serialize)]
     struct Chain<'a> {
         chain: &'a nearstate_nf_node::config::chain::ChainConfig,
@@ -501,11 +511,19 @@ pub(super) fn gateway(lab: &LabConfig) -> String {
     let chain = toml::to_string(&Chain { chain: &lab.chain }).expect("it was read as TOML");
     let port = lab.port.name();
     let kernel_path = if lab.kernel_path { "" } else { "kernel-path = false\n" };
+    let remote = if lab.replica_reads { "" } else { "remote = { replica-reads = false }\n" };
+    let [inside_mac, outside_mac] = [Host::Inner, Host::Outer].map(|router| {
+        let mac = host.map(|host| segment::node_mac(router, host));
+        mac.map_or_else(String::new, |mac| format!("node-mac = \"{mac}\"\n"))
+    });
     format!(
-        "{kernel_path}port = {{ kind = \"{port}\", inside = \"inside\", outside = \"outside\" }}\n\
-         [router.inside]\naddresses = [\"{GATEWAY_INSIDE}/24\", \"{GATEWAY_INSIDE_V6}/64\"]\n\
+        "{kernel_path}{remote}\
+         port = {{ kind = \"{port}\", inside = \"inside\", outside = \"outside\" }}\n\
+         [router.inside]\n{inside_mac}\
+         addresses = [\"{GATEWAY_INSIDE}/24\", \"{GATEWAY_INSIDE_V6}/64\"]\n\
          routes = [\"{INSIDE} via {INNER}\", \"{INSIDE_V6} via {INNER_V6}\"]\n\
-         [router.outside]\naddresses = [\"{GATEWAY_OUTSIDE}/24\", \"{GATEWAY_OUTSIDE_V6}/64\"]\n\
+         [router.outside]\n{outside_mac}\
+         addresses = [\"{GATEWAY_OUTSIDE}/24\", \"{GATEWAY_OUTSIDE_V6}/64\"]\n\
          routes = [\"default via {OUTER}\", \"default via {OUTER_V6}\"]\n{chain}"
     )
 }

@@ -57,6 +57,9 @@ pub struct LabConfig {
     /// Whether nodes may forward known flows in the kernel. `lab run` sets it for one experiment.
     #[serde(skip)]
     pub(crate) kernel_path: bool,
+    /// Whether followers read their replicas. `lab run --ways` compares both values.
+    #[serde(skip)]
+    pub(crate) replica_reads: bool,
     /// Downloads of the experiment `failure`.
     pub(crate) downloads: DownloadsConfig,
     /// The network functions of the cluster. Linux hosts get equivalent rules.
@@ -116,6 +119,7 @@ impl Default for LabConfig {
             port: PortKind::Auto,
             large_packets: false,
             kernel_path: true,
+            replica_reads: true,
             downloads: DownloadsConfig::default(),
             chain: default_chain(),
         }

@@ -9,13 +9,24 @@ pub(crate) struct PacketCounts {
     all: u64,
     /// The part of them that the kernel path has forwarded.
     in_kernel: u64,
+    /// The part of them that took a detour to their owner.
+    pub(crate) detoured: u64,
+    /// Reads of state for them: in a follower's replica, and by asking the owner.
+    pub(crate) replica_reads: u64,
+    pub(crate) tcp_reads: u64,
 }
 
 impl PacketCounts {
     /// Reads the named counters of a node. A missing counter is 0.
     pub(crate) fn of_node(counters: &[(String, u64)]) -> Self {
         let count = |wanted| counters.iter().find(|(name, _)| name == wanted).map_or(0, |it| it.1);
-        Self { all: count("packets_in"), in_kernel: count("kernel_packets") }
+        Self {
+            all: count("packets_in"),
+            in_kernel: count("kernel_packets"),
+            detoured: count("detoured"),
+            replica_reads: count("replica_reads"),
+            tcp_reads: count("access:remote_tcp"),
+        }
     }
 
     /// The packets after an earlier reading.
@@ -23,15 +34,23 @@ impl PacketCounts {
         Self {
             all: self.all.saturating_sub(earlier.all),
             in_kernel: self.in_kernel.saturating_sub(earlier.in_kernel),
+            detoured: self.detoured.saturating_sub(earlier.detoured),
+            replica_reads: self.replica_reads.saturating_sub(earlier.replica_reads),
+            tcp_reads: self.tcp_reads.saturating_sub(earlier.tcp_reads),
         }
     }
 
     /// The share of the kernel path; `None` if no node has received a packet.
     pub(crate) fn kernel_percent(self) -> Option<f64> {
-        (self.all > 0).then(|| self.in_kernel as f64 * 100.0 / self.all as f64)
+        self.percent(self.in_kernel)
     }
 
-    /// That share as a cell of a table.
+    /// A count for 100 received packets.
+    pub(crate) fn percent(self, count: u64) -> Option<f64> {
+        (self.all > 0).then(|| count as f64 * 100.0 / self.all as f64)
+    }
+
+    /// The share of the kernel path as a cell of a table.
     pub(crate) fn kernel_percent_text(self) -> String {
         self.kernel_percent().map_or_else(String::new, |percent| format!("{percent:.2}"))
     }
@@ -42,6 +61,9 @@ impl Sum for PacketCounts {
         counts.fold(Self::default(), |sum, one| Self {
             all: sum.all + one.all,
             in_kernel: sum.in_kernel + one.in_kernel,
+            detoured: sum.detoured + one.detoured,
+            replica_reads: sum.replica_reads + one.replica_reads,
+            tcp_reads: sum.tcp_reads + one.tcp_reads,
         })
     }
 }

@@ -44,7 +44,7 @@ mod turn;
 
 pub use config::{LabConfig, LabConfigError};
 pub use error::LabError;
-pub use experiments::Experiment;
+pub use experiments::{Experiment, Spread};
 pub use namespaces::Lab;
 pub use report::LabReport;
 pub use system_under_test::System;

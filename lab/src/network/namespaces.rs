@@ -12,7 +12,7 @@ use super::config::LabConfig;
 use super::error::LabError;
 use super::linux_systems::BARE;
 use super::steering::{self, Steering};
-use super::topology::{SETTINGS, cables, settings_of, wiring};
+use super::topology::{SETTINGS, cables, segment, settings_of, wiring};
 use rustix::fs::{FlockOperation, flock};
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
@@ -251,6 +251,8 @@ impl Lab {
         for router in [Host::Inner, Host::Outer] {
             // The segment exists only after a test of a pair.
             let _ = self.ip(router, &steering::segment(router, &[], false));
+            // Only detours need a kernel with such rules.
+            let _ = self.nft(router, segment::NO_RULES);
         }
         Ok(())
     }

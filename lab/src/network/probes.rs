@@ -52,6 +52,15 @@ pub(crate) enum Flows {
 
 /// Sends one packet at a time to a server that returns it.
 pub(crate) fn round_trips(lab: &Lab, flows: Flows, count: u32) -> Result<RoundTrips, LabError> {
+    round_trips_in_flows(lab, if flows == Flows::Short { 1 } else { u32::MAX }, count)
+}
+
+/// Does [`round_trips`], and begins a new flow after each `per_flow` packets.
+pub(crate) fn round_trips_in_flows(
+    lab: &Lab,
+    per_flow: u32,
+    count: u32,
+) -> Result<RoundTrips, LabError> {
     let ended = AtomicBool::new(false);
     let server = lab.open_udp(Host::Servers, SERVER, ECHO_PORT)?;
     server.set_read_timeout(Some(LOST_AFTER)).map_err(LabError::socket)?;
@@ -65,22 +74,22 @@ pub(crate) fn round_trips(lab: &Lab, flows: Flows, count: u32) -> Result<RoundTr
                 }
             }
         });
-        let measured = measure_round_trips(lab, flows, count);
+        let measured = measure_round_trips(lab, per_flow, count);
         ended.store(true, Ordering::Relaxed);
         echo.join().expect("the echo does not panic");
         measured
     })
 }
 
-fn measure_round_trips(lab: &Lab, flows: Flows, count: u32) -> Result<RoundTrips, LabError> {
+fn measure_round_trips(lab: &Lab, per_flow: u32, count: u32) -> Result<RoundTrips, LabError> {
     let times = Histogram::new_with_bounds(1, LONGEST_NS, 3).expect("the bounds are good");
     let mut found = RoundTrips { times, lost: 0 };
     let server: SocketAddr = format!("{SERVER}:{ECHO_PORT}").parse().expect("an address");
     let mut socket = None;
     for number in 0..count {
-        if flows == Flows::Short || socket.is_none() {
+        if number.is_multiple_of(per_flow) {
             // Uses the clients in turn, because a NAT limits the ports of a host.
-            let from = client((number % u32::from(lab.config.clients)) as u16);
+            let from = client((number / per_flow % u32::from(lab.config.clients)) as u16);
             let fresh = lab.open_udp(Host::Clients, &from, 0)?;
             fresh.set_read_timeout(Some(LOST_AFTER)).map_err(LabError::socket)?;
             socket = Some(fresh);

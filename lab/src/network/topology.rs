@@ -3,6 +3,8 @@
 //!
 //! Interfaces are created inside their namespaces, so the host never sees them.
 
+pub(super) mod segment;
+
 use super::address_plan::{
     CLIENTS_ROUTER, Host, INNER, INNER_CONTROL, INNER_V6, OUTER, OUTER_V6, SERVER, SERVER_DEAF,
     SERVER_SECOND, SERVER_V6, SERVERS_ROUTER, client, client_v6, control,

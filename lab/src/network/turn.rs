@@ -1,7 +1,7 @@
 //! The use of a lab by one experiment, and the lab's state for operators.
 
 use super::error::LabError;
-use super::experiments::{Experiment, Options, Rounds};
+use super::experiments::{Experiment, Options, Rounds, Spread};
 use super::namespaces::{Lab, RunLock};
 use super::report::LabReport;
 use super::system_under_test::System;
@@ -31,6 +31,8 @@ pub struct RunOptions {
     pub measuring_time: Option<Duration>,
     /// Whether the nodes run with `kernel-path = false`.
     pub no_kernel_path: bool,
+    /// If not empty, the experiment compares the ways of packets under each of these spreads.
+    pub ways: Vec<Spread>,
 }
 
 /// The right to run an experiment in a lab. Only one process has it at a time.
@@ -61,7 +63,13 @@ impl Lab {
         let invalid = |source| LabError::Config { path: "(options of `lab run`)".into(), source };
         downloads.check().map_err(invalid)?;
         let rounds = Rounds::new(wanted.rounds, wanted.measuring_time).map_err(invalid)?;
-        let options = Options { systems: wanted.systems, downloads, mix: wanted.mix, rounds };
+        let options = Options {
+            systems: wanted.systems,
+            downloads,
+            mix: wanted.mix,
+            rounds,
+            ways: wanted.ways,
+        };
         Ok(Turn { lab: self, options, kernel_path: !wanted.no_kernel_path, _lock: self.enter()? })
     }
 

@@ -3,6 +3,10 @@
 //! Fragments stay, and so do packets that would overtake parked ones of their flow. A busy flow
 //! always has parked packets while it reads at another node. So that rule ends after a while.
 
+mod pair;
+
+pub use pair::DetourPair;
+
 use crate::counters::ExtraEvent;
 use crate::frame::{BURST_MAX, Burst, Frame};
 use crate::nf::Packet;

@@ -55,6 +55,7 @@ mod tests;
 mod walk;
 
 pub use chain_update::ChainUpdates;
+pub use detours::DetourPair;
 #[doc(hidden)]
 pub use flow_cache::CACHED_FLOWS_MAX as SHORTCUTS_MAX;
 pub(crate) use flow_cache::CacheLines;

@@ -90,13 +90,15 @@ pub(super) fn measure(
 fn plan(via: Remote, flows: u32) -> Result<ClusterPlan, Failure> {
     let transport = match via {
         Remote::Shm => RemoteTransport::Shm,
-        Remote::Tcp => RemoteTransport::Tcp,
+        Remote::Tcp | Remote::Detour | Remote::Replica => RemoteTransport::Tcp,
         Remote::Rdma | Remote::Distance(_) => RemoteTransport::Rdma,
     };
     Ok(ClusterPlan {
         nodes: NODES.len() as u8,
         chain: NAT44.config(flows)?,
         transport,
+        // Both nodes have all replicas, and would not use the measured way.
+        replica_reads: false,
         slower: 1,
         pipes: 1,
         store_threads: 1,

@@ -59,8 +59,8 @@ impl Sweep {
             let hint = if is_quick { ", or omit --quick, which leaves out some" } else { "" };
             return Err(format!(
                 "no part of the measurement has \"{only}\" in its name; names are a function (nat, \
-                 firewall, balancer, chain), a way to read (shm, tcp, rdma, 2us, 5us, 20us, 100us) \
-                 and a burst size (1, 8, 32), or auto and a way to read{hint}"
+                 firewall, balancer, chain), a way to read (shm, tcp, rdma, 2us, 5us, 20us, 100us, \
+                 detour, replica) and a burst size (1, 8, 32), or auto and a way to read{hint}"
             )
             .into());
         }

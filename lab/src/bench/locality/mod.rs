@@ -5,7 +5,8 @@
 //! of which a given share has local state. [`sweep`] measures each share for some functions,
 //! ways to read remote state and burst sizes, and the same functions without a store in turn.
 //! [`choices`] compares reading with forwarding, in clusters of whole nodes.
-//! [`model`] fits a curve to the results. [`results`], [`text`] and [`page`] show them.
+//! [`model`] fits a curve to the results, and [`sizes`] computes the cost by cluster size.
+//! [`results`], [`text`] and [`page`] show them.
 
 mod choices;
 mod distance;
@@ -16,6 +17,7 @@ mod path;
 mod plan;
 mod results;
 mod selection;
+mod sizes;
 mod sweep;
 mod text;
 

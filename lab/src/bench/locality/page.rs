@@ -2,6 +2,7 @@
 
 use super::plan::{KINDS, Kind};
 use super::results::{Cost, FIGURES, Report, STATELESS_NF, Series};
+use super::sizes::{self, LINK_WAYS, Size, Sizes, WAYS};
 use super::text::{CHOICE_COLUMNS, CHOICES_NOTE, CHOICES_TITLE, choice_cells};
 use super::text::{EXAMPLE, WANTED, notes, short, speed};
 use crate::plot::{Line, Plot};
@@ -81,7 +82,9 @@ impl Report {
             if !series.is_empty() {
                 text += &section(kind, &series);
             }
+            text.extend(Sizes::of(self, kind).as_ref().map(by_size));
         }
+        text.extend(self.sizes().first().map(link_loads));
         text += &self.choices();
         let _ = writeln!(text, "<h2>For comparison</h2>\n<p>{}</p>", escaped(STATELESS_NF));
         text + &self.all_points() + "<script>" + SCRIPT + "</script>\n</html>\n"
@@ -140,6 +143,44 @@ fn section((_, title, _): Kind, series: &[&Series]) -> String {
         let _ = writeln!(text, "<div class=\"wide\">{svg}</div>");
     }
     text + &models(series)
+}
+
+/// Returns a line for each of these ways with figures, over the sizes of a cluster.
+fn size_lines(sizes: &Sizes<'_>, ways: &[&str], of: fn(&Size, usize) -> Option<f64>) -> Vec<Line> {
+    let rows = sizes.rows();
+    let line = |(at, name): (usize, &&str)| Line {
+        name: (*name).to_owned(),
+        points: rows.iter().filter_map(|size| Some((size.nodes.into(), of(size, at)?))).collect(),
+    };
+    ways.iter().enumerate().map(line).filter(|line| !line.points.is_empty()).collect()
+}
+
+/// Returns the plot and the table of a function's costs by cluster size.
+fn by_size(sizes: &Sizes<'_>) -> String {
+    let plot = Plot {
+        title: format!("{}: speed by cluster size (computed)", sizes.kind.1),
+        axes: ["nodes", "million packets per second and node"],
+        lines: size_lines(sizes, &WAYS, |size, way| size.mpps[way]),
+    };
+    format!(
+        "<h3>{}: {}</h3>\n<p>{}</p>\n<div class=\"wide\">{}</div>\n\
+         <div class=\"wide\"><table>\n<tr><th>{}\n<tr><td>{}\n</table></div>\n",
+        sizes.kind.1,
+        sizes::TITLE,
+        escaped(&sizes.verdict()),
+        plot.draw(),
+        sizes::COLUMNS.join("<th>"),
+        sizes.rows().map(|size| size.cells().join("<td>")).join("\n<tr><td>")
+    )
+}
+
+/// Returns the plot of the load of the links, which is the same for all functions.
+fn link_loads(sizes: &Sizes<'_>) -> String {
+    let mut lines = size_lines(sizes, &LINK_WAYS, |size, way| Some(size.link_loads()[way]));
+    lines.extend(size_lines(sizes, &["all other ways"], |_, _| Some(1.0)));
+    let title = "Load of the links by cluster size (computed)".to_owned();
+    let plot = Plot { title, axes: ["nodes", "frames per packet"], lines };
+    format!("<h2>Links</h2>\n<div class=\"wide\">{}</div>\n", plot.draw())
 }
 
 /// Returns a line for each way to read remote state, and one for the function without a store.
@@ -205,7 +246,7 @@ mod tests {
                 assert!(page.contains(&row), "{row}");
             }
         }
-        assert_eq!(page.matches("<svg").count(), 3 * KINDS.len());
+        assert_eq!(page.matches("<svg").count(), 4 * KINDS.len() + 1);
         let links = ["src=", "href=", "url(", "@import"];
         assert!(links.iter().all(|link| !page.contains(link)));
     }

@@ -30,6 +30,10 @@ pub(crate) enum Remote {
     Rdma,
     /// By an emulated card, at a distance in microseconds.
     Distance(u8),
+    /// At the owner, to which the frame takes a detour.
+    Detour,
+    /// In the replica of a follower.
+    Replica,
 }
 
 impl fmt::Display for Remote {
@@ -39,6 +43,8 @@ impl fmt::Display for Remote {
             Self::Tcp => f.write_str("tcp"),
             Self::Rdma => f.write_str("rdma"),
             Self::Distance(us) => write!(f, "{us}us"),
+            Self::Detour => f.write_str("detour"),
+            Self::Replica => f.write_str("replica"),
         }
     }
 }
@@ -78,7 +84,8 @@ pub(crate) fn parts(is_quick: bool, only: &str) -> Vec<Part> {
     let mut found = vec![];
     for kind in KINDS {
         let near = [Remote::Shm, Remote::Tcp, Remote::Rdma].into_iter();
-        for remote in near.chain(distances.iter().copied().map(Remote::Distance)) {
+        let distant = distances.iter().copied().map(Remote::Distance);
+        for remote in near.chain(distant).chain([Remote::Detour, Remote::Replica]) {
             found.extend(bursts.iter().map(|&burst| Part { kind, remote, burst }));
         }
     }
@@ -99,8 +106,8 @@ mod tests {
 
     #[test]
     fn parts_are_selected_by_their_name() {
-        assert_eq!(parts(false, "").len(), 4 * 7 * 3);
-        assert_eq!(parts(true, "").len(), 4 * 4);
+        assert_eq!(parts(false, "").len(), 4 * 9 * 3);
+        assert_eq!(parts(true, "").len(), 4 * 6);
         let names: Vec<_> = parts(false, "nat 5us").iter().map(Part::to_string).collect();
         assert_eq!(names, ["nat 5us 1", "nat 5us 8", "nat 5us 32"]);
         assert!(parts(true, "100us").is_empty() && parts(false, "auto").is_empty());

@@ -1,7 +1,8 @@
 //! The results of a sweep, as JSON and as CSV.
 
 use super::model::Model;
-use super::plan::{Part, Remote};
+use super::plan::{KINDS, Part, Remote};
+use super::sizes::Sizes;
 use serde_json::{Map, Value, json};
 use std::fmt::Write as _;
 
@@ -77,6 +78,16 @@ impl Series {
         0.0
     }
 
+    /// Returns the nanoseconds per packet at a share of local packets from 0 to 1. They are taken
+    /// as linear between two measured points.
+    pub(crate) fn ns_at(&self, share: f64) -> f64 {
+        let point = |at: usize| (f64::from(self.points[at].0) / 100.0, self.points[at].1.ns);
+        let last = self.points.len() - 1;
+        let upper = (1..last).find(|at| point(*at).0 >= share).unwrap_or(last);
+        let ((from, from_ns), (to, to_ns)) = (point(upper - 1), point(upper));
+        from_ns + (to_ns - from_ns) * (share - from) / (to - from)
+    }
+
     /// Fits the model to the points.
     pub(crate) fn model(&self) -> Model {
         let points =
@@ -134,6 +145,11 @@ NSDI 2017. That was other hardware: two hosts with 2 x 12 cores, and two more fo
 10 Gbit/s.";
 
 impl Report {
+    /// Returns the costs by cluster size, for each function with the series for them.
+    pub(super) fn sizes(&self) -> Vec<Sizes<'_>> {
+        KINDS.into_iter().filter_map(|kind| Sizes::of(self, kind)).collect()
+    }
+
     /// Returns the report as JSON.
     pub(crate) fn json(&self) -> Value {
         let points = self.series.iter().flat_map(|series| {
@@ -162,6 +178,7 @@ impl Report {
             "points": points.collect::<Vec<_>>(),
             "models": models.collect::<Vec<_>>(),
             "choices": self.choices.iter().map(Choice::json).collect::<Vec<_>>(),
+            "computed_by_size": self.sizes().iter().map(Sizes::json).collect::<Vec<_>>(),
             "remarks": self.remarks,
             "stateless_nf": STATELESS_NF,
         })
@@ -248,8 +265,8 @@ pub(super) mod tests {
         let json = report.json();
         let csv = report.csv();
         let points = json["points"].as_array().unwrap();
-        assert_eq!(points.len(), 16 * SHARES.len());
-        assert_eq!(json["models"].as_array().unwrap().len(), 16);
+        assert_eq!(points.len(), 24 * SHARES.len());
+        assert_eq!(json["models"].as_array().unwrap().len(), 24);
         assert_eq!(csv.lines().count(), 1 + points.len());
         for (point, line) in points.iter().zip(csv.lines().skip(1)) {
             let fields: Vec<&str> = line.split(',').collect();

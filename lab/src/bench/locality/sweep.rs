@@ -6,23 +6,25 @@
 use super::choices;
 use super::distance::Distant;
 use super::path::{Flow, Path as MeasuredPath};
-use super::plan::{Kind, Part, Remote, SHARES};
+use super::plan::{Part, Remote, SHARES};
 use super::results::{Cost, Report, Series};
 use super::selection::{Flows, SHARDS, slot_of};
 use crate::bench::machine::machine;
-use crate::bench::packet_path::cluster::{Cluster, RemoteWay};
+use crate::bench::packet_path::cluster::{Cluster, RemoteWay, shard_of};
 use crate::bench::packet_path::loopback::{Loopback, Passed};
 use crate::bench::packet_path::tables::{Shape, baseline, shape};
 use crate::bench::packet_path::traffic::Traffic;
 use hdrhistogram::Histogram;
 use indicatif::ProgressBar;
-use nearstate_nf_node::DropReason;
+use nearstate_nf_node::counters::ExtraEvent;
 use nearstate_nf_node::frame::BURST_MAX;
-use nearstate_nf_node::pipe::SteeredChain;
+use nearstate_nf_node::pipe::{DetourPair, SteeredChain};
 use nearstate_nf_node::state::baseline::Baseline;
 use nearstate_nf_node::state_access::{Access, StateAccess};
+use nearstate_nf_node::{CounterSnapshot, DropReason};
 use nearstate_store::host::clock;
 use nearstate_store::link::rdma::Cards;
+use nearstate_store::{ShardId, SlotId};
 use std::error::Error;
 use std::path::Path;
 use std::sync::Arc;
@@ -83,8 +85,9 @@ pub(crate) fn run(
     let choices: Vec<Remote> = choices.iter().copied().filter(is_possible).collect();
     let size = usize::from(!is_quick);
     bar.set_length((parts.len() * CHUNKS[size] + choices.len() * choices::CHUNKS[size]) as u64);
-    for parts in parts.chunk_by(|one, other| one.kind.0 == other.kind.0) {
-        let setup = Setup::start(parts[0].kind, *flows, directory).map_err(|error| {
+    let stores = |part: &Part| (part.kind.0, part.remote == Remote::Replica);
+    for parts in parts.chunk_by(|one, other| stores(one) == stores(other)) {
+        let setup = Setup::start(parts[0], *flows, directory).map_err(|error| {
             format!("{error} (this is for --flows {flows}; fewer flows need less memory)")
         })?;
         card.iter().for_each(|card| setup.cluster.use_card(card));
@@ -130,18 +133,18 @@ fn open_card() -> Result<Arc<dyn Cards>, String> {
 
 /// Sends packets with remote state until all reads go the measured way.
 fn settle(path: &mut dyn MeasuredPath, traffic: &Traffic, remote: Remote) -> Result<(), String> {
-    let access = match remote {
-        Remote::Shm => Access::RemoteShm,
-        Remote::Tcp => Access::RemoteTcp,
-        Remote::Rdma | Remote::Distance(_) => Access::RemoteRdma,
+    let count = |counts: &CounterSnapshot| match remote {
+        Remote::Shm => counts.accesses(Access::RemoteShm),
+        Remote::Tcp => counts.accesses(Access::RemoteTcp),
+        Remote::Rdma | Remote::Distance(_) => counts.accesses(Access::RemoteRdma),
+        Remote::Detour => counts.extra(ExtraEvent::DetoursReceived),
+        Remote::Replica => counts.accesses(Access::Local),
     };
     let until = Instant::now() + SETTLE;
     while Instant::now() < until {
         let before = path.counts();
         path.push(traffic, 0, BURST_MAX);
-        let after = path.counts();
-        let reads = after.accesses(access) - before.accesses(access);
-        if reads >= BURST_MAX as u64 {
+        if count(&path.counts()) - count(&before) >= BURST_MAX as u64 {
             return Ok(());
         }
     }
@@ -160,15 +163,19 @@ struct Setup {
 }
 
 impl Setup {
-    fn start((name, _, function): Kind, flows: u32, directory: &Path) -> Result<Self, Failure> {
-        let (chain, shape) = function.chain(flows, shape(directory.join(name)))?;
+    /// Starts the stores for a part. Only reads at a replica get stores that replicate.
+    fn start(part: Part, flows: u32, directory: &Path) -> Result<Self, Failure> {
+        let (name, _, function) = part.kind;
+        let follows = part.remote == Remote::Replica;
+        let tables = directory.join(format!("{name}-{}", part.remote));
+        let (chain, shape) = function.chain(flows, shape(tables))?;
         let selected = Flows::select(flows as usize, |flow| slot_of(function, &chain, flow));
         let mixed = |percent| function.packets(&selected.mixed(percent));
         let traffic: Vec<Traffic> = SHARES.into_iter().map(mixed).collect();
         let alone = Loopback::new(&chain, baseline(&shape)?, shape.capacity, clock::boot_now);
         let mut alone = alone.with_window(WINDOW);
         send_all(&mut alone, traffic.last().expect("there are shares"))?;
-        let cluster = Cluster::start(&shape, SHARDS)?;
+        let cluster = Cluster::start_with(&shape, SHARDS, follows)?;
         let setup = Self { chain, shape, cluster, alone, traffic };
         send_all(&mut *setup.path(Remote::Shm)?, &function.packets(&selected.all()))?;
         Ok(setup)
@@ -178,27 +185,39 @@ impl Setup {
     fn path(&self, remote: Remote) -> Result<Box<dyn MeasuredPath>, Failure> {
         let way = match remote {
             Remote::Shm | Remote::Distance(_) => RemoteWay::Mapped,
-            Remote::Tcp => RemoteWay::Asked,
+            Remote::Tcp | Remote::Replica => RemoteWay::Asked,
+            Remote::Detour => return self.path_with_detours(),
             Remote::Rdma => RemoteWay::Card,
         };
         let (access, bell) = self.cluster.owner_access(way)?;
         Ok(match remote {
             Remote::Distance(us) => {
-                self.path_over(Distant::new(access, u64::from(us) * 1_000, WINDOW), bell)
+                Box::new(self.path_over(Distant::new(access, u64::from(us) * 1_000, WINDOW), bell))
             }
-            _ => self.path_over(access, bell),
+            _ => {
+                Box::new(self.path_over(access.with_replica_reads(remote == Remote::Replica), bell))
+            }
         })
     }
 
-    fn path_over<S: StateAccess + 'static>(
+    /// Creates a pipe that does the work of both nodes: in a cluster, each node has both roles.
+    fn path_with_detours(&self) -> Result<Box<dyn MeasuredPath>, Failure> {
+        let shard = |slot| shard_of(SlotId(slot), SHARDS).0;
+        let shards: Vec<u16> = (0..self.shape.slots as u16).map(shard).collect();
+        let detours = DetourPair::new(&shards, ShardId(SHARDS))?;
+        let (access, bell) = self.cluster.access_of_both()?;
+        Ok(Box::new(self.path_over(access, bell).with_detours(detours)))
+    }
+
+    fn path_over<S: StateAccess>(
         &self,
         access: S,
         bell: Arc<nearstate_store::Doorbell>,
-    ) -> Box<dyn MeasuredPath> {
+    ) -> Loopback<S> {
         // The pipe remembers flows of both shards.
         let capacity = self.shape.capacity * u32::from(SHARDS);
         let path = Loopback::new(&self.chain, access, capacity, clock::boot_now);
-        Box::new(path.with_bell(bell).with_window(WINDOW))
+        path.with_bell(bell).with_window(WINDOW)
     }
 
     /// Adds the results of this function's parts to the report, and ends the stores.
@@ -248,6 +267,9 @@ impl Setup {
             bar.inc(1);
         }
         let points = SHARES.into_iter().zip(courses.into_iter().map(Course::cost)).collect();
+        if part.remote == Remote::Replica && !self.cluster.has_first_owners() {
+            return Err("the follower has become the owner; end other programs".into());
+        }
         Ok(Series { part, points, alone: without.cost() })
     }
 }

@@ -2,6 +2,7 @@
 
 use super::plan::{KINDS, SHARES};
 use super::results::{Choice, Report, STATELESS_NF, Series};
+use super::sizes::{self, Sizes};
 use super::sweep::WINDOW;
 use nearstate_text::{Align, TextTable, wrapped};
 use std::fmt::Write as _;
@@ -66,6 +67,11 @@ pub(super) fn notes(report: &Report) -> Vec<String> {
          RDMA card (rdma), or by an emulated card that answers after 2 us, 5 us and so on. Both \
          nodes run in one process, so tcp has no network between them."
             .to_owned(),
+        "Detour: the frame goes to its owner. The thread does the work of both nodes, without their \
+         ports and without a link. Replica: the node is a follower of the other, and reads its own \
+         replica under a lease."
+            .to_owned(),
+        sizes::NOTE.to_owned(),
         "Latency: the time from the arrival of a burst until a packet of it leaves, with one burst \
          under way. CPU: processor time of the forwarding thread / of the whole process with both \
          stores. The thread polls while an emulated card reads."
@@ -89,7 +95,7 @@ impl Report {
             if !series.is_empty() {
                 let _ = write!(
                     text,
-                    "\n{}: million packets per second, by the share of local packets\n\n{}\n\
+                    "\n{}: million packets per second, by the share of local packets (measured)\n\n{}\n\
                      {}: latency in us (median/99th percentile), then reads and CPU ns per packet\n\
                      \n{}",
                     kind.1,
@@ -98,6 +104,7 @@ impl Report {
                     costs(&series)
                 );
             }
+            text.extend(Sizes::of(self, kind).as_ref().map(by_size));
         }
         if !self.choices.is_empty() {
             let align = |title| (title, if title == "via" { Align::Left } else { Align::Right });
@@ -115,14 +122,22 @@ impl Report {
     }
 }
 
-/// Returns the cells that name a series.
+/// Returns the table of the costs by cluster size, and what follows from it.
+fn by_size(sizes: &Sizes<'_>) -> String {
+    let mut table = TextTable::new(&sizes::COLUMNS.map(|title| (title, Align::Right)));
+    sizes.rows().iter().for_each(|size| table.row(size.cells(), None));
+    let verdict = wrapped(&sizes.verdict(), WIDTH).join("\n");
+    format!("\n{}: {}\n\n{}\n{verdict}\n", sizes.kind.1, sizes::TITLE, table.render(WIDTH))
+}
+
+/// Returns the cell that names a series. Two cells would make the tables too wide.
 fn name(series: &Series) -> Vec<String> {
-    vec![series.part.remote.to_string(), series.part.burst.to_string()]
+    vec![format!("{:<7} {:>2}", series.part.remote.to_string(), series.part.burst)]
 }
 
 /// Returns the table of speeds, with the model at the end of each row.
 fn speeds(series: &[&Series]) -> String {
-    let mut columns = vec![("via", Align::Left), ("burst", Align::Right)];
+    let mut columns = vec![("via, burst", Align::Left)];
     columns.extend(SHARE_TITLES.map(|title| (title, Align::Right)));
     let model = ["alone", "a", "b", "error", "~97 %", "needs"];
     columns.extend(model.map(|title| (title, Align::Right)));
@@ -147,8 +162,7 @@ fn speeds(series: &[&Series]) -> String {
 /// Returns the table of latencies, reads and processor times.
 fn costs(series: &[&Series]) -> String {
     let columns = [
-        ("via", Align::Left),
-        ("burst", Align::Right),
+        ("via, burst", Align::Left),
         ("0 %", Align::Right),
         ("90 %", Align::Right),
         ("99 %", Align::Right),
@@ -188,11 +202,13 @@ mod tests {
         assert!(text.lines().skip(1).all(|line| line.chars().count() <= WIDTH), "{text}");
         for part in parts(true, "") {
             let row = format!("{} ", part.remote);
-            let rows = text.lines().filter(|line| line.starts_with(&row)).count();
+            let rests = text.lines().filter_map(|line| line.strip_prefix(&row));
+            let rows = rests.filter(|rest| rest.trim().starts_with(char::is_numeric)).count();
             let choices = report.choices.iter().filter(|choice| choice.via == part.remote).count();
             assert_eq!(rows, 2 * KINDS.len() + choices, "{text}");
         }
         assert!(!text.contains('…'), "{text}");
+        assert_eq!(text.matches("Steering pays").count(), KINDS.len(), "{text}");
         report.series.truncate(1);
         assert!(!report.text().contains("Firewall"));
     }

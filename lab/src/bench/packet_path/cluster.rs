@@ -4,7 +4,7 @@
 //! commits with three replicas. Shard 1 belongs to the first node. Shard 2, if there is one,
 //! belongs to the second. A node reads the other's table as any node does: with a read lease
 //! through its own mapping, over TCP, or by network card. Pipes use all of that through
-//! [`ClusterAccess`].
+//! [`ClusterAccess`]. For reads at a follower, the first node can be a second voter of shard 2.
 
 use super::tables::Shape;
 use nearstate_nf_node::nf::entry_rules::FunctionRules;
@@ -19,7 +19,7 @@ use nearstate_store::server::driver::{
 };
 use nearstate_store::{
     Doorbell, LeaseCell, Machine as _, NodeId, Region, RegionIdentity, ShardId, SlotId, SlotMap,
-    SlotSet, Table,
+    SlotSet, Table, TableReader,
 };
 use std::error::Error;
 use std::future::Future;
@@ -84,10 +84,20 @@ pub const fn shard_of(slot: SlotId, shards: u16) -> ShardId {
 impl Cluster {
     /// Starts both nodes with one or two flow shards, and waits until each shard has its owner.
     pub fn start(shape: &Shape, shards: u16) -> Result<Self, Box<dyn Error>> {
+        Self::start_with(shape, shards, false)
+    }
+
+    /// Does [`Cluster::start`]. If `follows`, the first node also has a replica of shard 2.
+    pub(crate) fn start_with(
+        shape: &Shape,
+        shards: u16,
+        follows: bool,
+    ) -> Result<Self, Box<dyn Error>> {
         let runtime = runtime()?;
         let nodes = runtime.block_on(async {
             let capacities = |node| -> Vec<u32> {
-                let of = |shard| if shard == node { shape.capacity } else { CAPACITY_MIN };
+                let is_used = |shard| shard == node || follows && node == 1;
+                let of = |shard| if is_used(shard) { shape.capacity } else { CAPACITY_MIN };
                 (1..=shards).map(of).collect()
             };
             let nodes = [
@@ -97,7 +107,9 @@ impl Cluster {
             nodes[0].store.set_peers(&[(NodeId(2), nodes[1].address)]);
             nodes[1].store.set_peers(&[(NodeId(1), nodes[0].address)]);
             for (shard, Node { store, .. }) in (1..=shards).map(ShardId).zip(&nodes) {
-                store.initialize(shard, &[store.node()]).await?;
+                let follower = (follows && shard != SHARD).then_some(NodeId(1));
+                let voters: Vec<NodeId> = follower.into_iter().chain([store.node()]).collect();
+                store.initialize(shard, &voters).await?;
                 let mut status = store.watch(shard).ok_or("the shard is there")?;
                 let owns = status.wait_for(|status| status.owns(clock::boot_now()));
                 tokio::time::timeout(PATIENCE, owns).await??;
@@ -113,6 +125,20 @@ impl Cluster {
         way: RemoteWay,
     ) -> Result<(ClusterAccess, Arc<Doorbell>), Box<dyn Error>> {
         self.access(&self.nodes[0], way)
+    }
+
+    /// Returns an access that reads each shard in place, as its owner does, and its doorbell.
+    pub(crate) fn access_of_both(&self) -> Result<(ClusterAccess, Arc<Doorbell>), Box<dyn Error>> {
+        let bell = Arc::new(Doorbell::new()?);
+        let owned = self.nodes.iter().enumerate().filter_map(|(at, node)| node.tables.get(at));
+        let owned: Vec<LocalShard> = owned.cloned().collect();
+        Ok((self.nodes[0].access_over(&owned, &self.runtime, bell.clone(), RemoteWay::Asked), bell))
+    }
+
+    /// Whether the second node still leads shard 2. With two voters, the first could replace it.
+    pub(crate) fn has_first_owners(&self) -> bool {
+        let store = &self.nodes[1].store;
+        store.status(ShardId(2)).is_some_and(|status| status.leader == Some(store.node()))
     }
 
     /// Returns the access of the second node, which reads shard 1 in the memory of the first.
@@ -197,10 +223,24 @@ impl Node {
         self.tables[0].reader.capacity()
     }
 
+    /// Returns the first table.
+    pub(crate) fn table(&self) -> &TableReader {
+        &self.tables[0].reader
+    }
+
     /// Creates the access to the flow shards for a pipe with this doorbell.
     pub fn access(&self, runtime: &Runtime, bell: Arc<Doorbell>, way: RemoteWay) -> ClusterAccess {
-        let local: Vec<_> =
-            [None].into_iter().chain(self.tables.iter().cloned().map(Some)).collect();
+        self.access_over(&self.tables, runtime, bell, way)
+    }
+
+    fn access_over(
+        &self,
+        tables: &[LocalShard],
+        runtime: &Runtime,
+        bell: Arc<Doorbell>,
+        way: RemoteWay,
+    ) -> ClusterAccess {
+        let local: Vec<_> = [None].into_iter().chain(tables.iter().cloned().map(Some)).collect();
         let link = self.link(runtime, bell.clone());
         let _inside = runtime.enter();
         let reads = self.store.read_link(bell.clone());

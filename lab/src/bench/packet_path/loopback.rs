@@ -5,7 +5,7 @@
 use super::traffic::Traffic;
 use nearstate_nf_node::frame::{BURST_MAX, Burst, Frame, FramePool};
 use nearstate_nf_node::pipe::driver::IDLE_ROUNDS;
-use nearstate_nf_node::pipe::{Output, PARKED_MAX, Pipe, PipeSettings, SteeredChain};
+use nearstate_nf_node::pipe::{DetourPair, Output, PARKED_MAX, Pipe, PipeSettings, SteeredChain};
 use nearstate_nf_node::state_access::StateAccess;
 use nearstate_nf_node::{CounterSnapshot, Counters, DropReason, Event};
 use nearstate_store::link::LINK_CAPACITY;
@@ -64,6 +64,7 @@ pub struct Loopback<S> {
     sink: Sink,
     /// Doorbell that the store rings for answers. Without one the thread never sleeps.
     bell: Option<Arc<Doorbell>>,
+    detours: Option<Box<DetourPair>>,
 }
 
 /// A measured path with any access to state.
@@ -119,12 +120,17 @@ impl<S: StateAccess> Loopback<S> {
         // full.
         let pool = FramePool::new(LINK_CAPACITY);
         let sink = Sink { clock, pool, passed: Passed::default() };
-        Self { pipe: Pipe::new(chain.clone(), access, settings), sink, bell: None }
+        Self { pipe: Pipe::new(chain.clone(), access, settings), sink, bell: None, detours: None }
     }
 
     /// Lets the thread sleep at this doorbell when it is idle, as a node's pipe does.
     pub fn with_bell(self, bell: Arc<Doorbell>) -> Self {
         Self { bell: Some(bell), ..self }
+    }
+
+    /// Adds the work of two nodes for detours. The access must read the state as both owners do.
+    pub(crate) fn with_detours(self, detours: DetourPair) -> Self {
+        Self { detours: Some(Box::new(detours)), ..self }
     }
 
     /// Limits the number of packets that are under way.
@@ -155,7 +161,7 @@ impl<S: StateAccess> Loopback<S> {
         count: usize,
         watch: &mut impl Watch,
     ) -> Passed {
-        let Self { pipe, sink, bell } = self;
+        let Self { pipe, sink, bell, detours } = self;
         sink.passed = Passed::default();
         let mut next = from % traffic.len();
         let mut coming = count;
@@ -177,6 +183,9 @@ impl<S: StateAccess> Loopback<S> {
             }
             let now = (sink.clock)();
             let came = burst.len();
+            if let Some(detours) = detours {
+                detours.carry(now, pipe, &mut burst);
+            }
             // This must be the only call, as in a node: a second caller changes the compiler's
             // inlining.
             pipe.on_burst(now, &mut burst, sink);

@@ -64,6 +64,8 @@ pub(crate) struct ClusterPlan {
     pub(crate) chain: ChainConfig,
     /// How nodes read the tables of other nodes.
     pub(crate) transport: RemoteTransport,
+    /// Whether followers read their own replicas.
+    pub(crate) replica_reads: bool,
     /// Factor for the times of elections and leases.
     pub(crate) slower: u8,
     /// Number of packet threads of each node.
@@ -79,7 +81,17 @@ impl ClusterPlan {
         let DemoPlan { nodes, transport, slower, pipes, store_threads, .. } = *plan;
         let chain = plan.chain.clone();
         let steer_seed = steer_seed(plan);
-        Self { nodes, chain, transport, slower, pipes, store_threads, table_capacity, steer_seed }
+        Self {
+            nodes,
+            chain,
+            transport,
+            replica_reads: true,
+            slower,
+            pipes,
+            store_threads,
+            table_capacity,
+            steer_seed,
+        }
     }
 }
 
@@ -165,6 +177,7 @@ fn settings(plan: &ClusterPlan) -> NodeConfig {
         kernel_path: true,
         remote: RemoteConfig {
             transport: plan.transport,
+            replica_reads: plan.replica_reads,
             forward_despite_shm: plan.chain.remote != Remote::Read,
             ..RemoteConfig::default()
         },

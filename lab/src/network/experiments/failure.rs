@@ -2,6 +2,7 @@
 //! (figure 4.7 of Kablan's dissertation).
 
 use super::Options;
+use super::ways::{self, Figure, Measured, Spread, Target, Variant, Way};
 use crate::network::check::Case;
 use crate::network::cluster::Accident;
 use crate::network::config::LabConfig;
@@ -51,6 +52,39 @@ pub(super) fn run(lab: &Lab, options: &Options) -> Result<LabReport, LabError> {
         rows.push(Row { system, name, all, packets: standing.packet_counts()? });
     }
     Ok(report(&rows, &lab.config))
+}
+
+/// Compares the ways of packets by the time of all downloads: undisturbed, and then with a kill.
+pub(super) fn compare_ways(lab: &Lab, options: &Options) -> Result<LabReport, LabError> {
+    let wanted = options.downloads;
+    let server = WebServer::start(lab, u64::from(wanted.size_kb) * 1000)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|error| LabError::Failed(error.to_string()))?;
+    let _slow = SlowLink::set(lab, wanted)?;
+    let download = |lab: &Lab, standing: &Standing<'_>, accident: Option<Accident>| {
+        let mut inject = accident.map(|accident| move || standing.harm(accident));
+        let accident = inject.as_mut().map(|inject| inject as &mut InjectFailure<'_>);
+        let all =
+            runtime.block_on(downloads::run(lab, wanted, server.checksum, CONTENT, accident))?;
+        let failed = all.failures().count();
+        let failure = all.failures().next().map(|why| format!("{failed} downloads failed ({why})"));
+        Ok(Measured { value: all.took.as_secs_f64(), failure })
+    };
+    let figures = [
+        Figure {
+            name: "downloads, s",
+            decimals: 2,
+            targets: &[(Variant::Unsteered(Spread::Packets, Way::Replicas), Target::AtMost(1.3))],
+            measure: &|lab, standing| download(lab, standing, None),
+        },
+        Figure {
+            name: "with a kill, s",
+            decimals: 2,
+            targets: &[],
+            measure: &|lab, standing| download(lab, standing, Some(Accident::Kill)),
+        },
+    ];
+    Ok(ways::compare(lab, options, "failure-ways", &figures))
 }
 
 /// The downloads through one system.

@@ -2,10 +2,11 @@
 //! of Kablan's dissertation).
 
 use super::Options;
+use super::ways::{self, Figure, Measured, Spread, Target, Variant, Way};
 use crate::network::check::Case;
 use crate::network::error::LabError;
 use crate::network::namespaces::Lab;
-use crate::network::probes::{Flows, RoundTrips, round_trips};
+use crate::network::probes::{Flows, RoundTrips, round_trips, round_trips_in_flows};
 use crate::network::report::LabReport;
 use crate::network::steering::Steering;
 use crate::network::system_under_test::{Standing, System};
@@ -18,6 +19,10 @@ const SYSTEMS: &[System] =
     &[System::Forwarding, System::Nftables, System::Plain, System::Baseline, System::Cluster];
 const KNOWN: u32 = 20_000;
 const NEW: u32 = 2_000;
+/// Flows, and packets of each, when ways are compared. One flow could meet its owner by chance.
+const COMPARED_FLOWS: u32 = 64;
+const COMPARED_PACKETS: u32 = 150;
+const COMPARED_NEW: u32 = 500;
 /// Percentile up to which the plot goes. The slowest packets would hide the others.
 const SHOWN: f64 = 99.0;
 
@@ -33,6 +38,33 @@ pub(super) fn run(lab: &Lab, options: &Options) -> Result<LabReport, LabError> {
         }
     }
     Ok(report(&rows))
+}
+
+/// Compares the ways of packets by the medians of their round trips.
+pub(super) fn compare_ways(lab: &Lab, options: &Options) -> LabReport {
+    let median = |lab: &Lab, per_flow, count| {
+        let RoundTrips { times, lost } = round_trips_in_flows(lab, per_flow, count)?;
+        let failure = (lost > 0).then(|| format!("{lost} of {count} packets were lost"));
+        Ok(Measured { value: times.value_at_percentile(50.0) as f64 / 1e3, failure })
+    };
+    let figures = [
+        Figure {
+            name: "known flows, us",
+            decimals: 1,
+            targets: &[
+                (Variant::Unsteered(Spread::Flows, Way::Replicas), Target::AtMost(1.2)),
+                (Variant::Unsteered(Spread::Flows, Way::Detours), Target::AtMost(1.6)),
+            ],
+            measure: &|lab, _| median(lab, COMPARED_PACKETS, COMPARED_FLOWS * COMPARED_PACKETS),
+        },
+        Figure {
+            name: "new flows, us",
+            decimals: 1,
+            targets: &[],
+            measure: &|lab, _| median(lab, 1, COMPARED_NEW),
+        },
+    ];
+    ways::compare(lab, options, "latency-ways", &figures)
 }
 
 fn measure(lab: &Lab, system: System, name: String, rows: &mut Vec<Row>) -> Result<(), LabError> {

@@ -13,8 +13,10 @@ mod latency;
 mod loss;
 mod speed;
 mod throughput;
+mod ways;
 
 pub(crate) use speed::Rounds;
+pub use ways::Spread;
 
 use super::config::DownloadsConfig;
 use super::error::LabError;
@@ -60,12 +62,15 @@ pub(crate) struct Options {
     /// A capture whose flows are sent too.
     pub(crate) mix: Option<PathBuf>,
     pub(crate) rounds: Rounds,
+    /// If not empty, only clusters are compared, by the ways of their packets.
+    pub(crate) ways: Vec<Spread>,
 }
 
 impl Experiment {
     /// Runs the experiment.
     pub(crate) fn run(self, lab: &Lab, options: &Options) -> Result<LabReport, LabError> {
         match self {
+            _ if !options.ways.is_empty() => self.compare_ways(lab, options),
             Self::Failure => failure::run(lab, options),
             Self::Changes => changes::run(lab, options),
             Self::Elasticity => elasticity::run(lab, options),
@@ -77,6 +82,17 @@ impl Experiment {
             Self::Loss => loss::run(lab, options),
             Self::Speed => speed::run(lab, options),
             Self::Throughput => throughput::run(lab, options),
+        }
+    }
+
+    fn compare_ways(self, lab: &Lab, options: &Options) -> Result<LabReport, LabError> {
+        match self {
+            Self::Failure => failure::compare_ways(lab, options),
+            Self::Latency => Ok(latency::compare_ways(lab, options)),
+            Self::Speed => speed::compare_ways(lab, options),
+            _ => Err(LabError::Failed(
+                "only the experiments `latency`, `speed` and `failure` take --ways".to_owned(),
+            )),
         }
     }
 }

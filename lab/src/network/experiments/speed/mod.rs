@@ -11,6 +11,7 @@ mod report;
 mod route;
 
 use super::Options;
+use super::ways::{self, Figure, Measured, Spread, Target, Variant, Way};
 use crate::network::address_plan::Host;
 use crate::network::config::{LabConfigError, in_range};
 use crate::network::error::LabError;
@@ -30,7 +31,7 @@ const SYSTEMS: [System; 3] = [System::Forwarding, System::Nftables, System::Clus
 /// How often and how long each load is measured with each system.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rounds {
-    count: u32,
+    pub(super) count: u32,
     time: Duration,
 }
 
@@ -120,6 +121,35 @@ struct Sample {
     reading: Reading,
     /// The nodes' packets of the whole load, with the start of its flows.
     packets: PacketCounts,
+}
+
+/// Compares the ways of packets under the loads with frames of up to 1500 bytes.
+pub(super) fn compare_ways(lab: &Lab, options: &Options) -> Result<LabReport, LabError> {
+    let rate = |lab: &Lab, load: Load, factor: f64| {
+        let Reading { rate, .. } = load.measure(lab, Route::Routed, options.rounds.time)?;
+        let failure = (rate <= 0.0).then(|| "nothing passed".to_owned());
+        Ok(Measured { value: rate * factor, failure })
+    };
+    let figures = [
+        Figure {
+            name: "UDP, 64 B, Mpps",
+            decimals: 3,
+            targets: &[
+                (Variant::Unsteered(Spread::Flows, Way::Replicas), Target::AtLeast(0.9)),
+                (Variant::Unsteered(Spread::Flows, Way::Detours), Target::AtLeast(0.6)),
+            ],
+            measure: &|lab, _| rate(lab, Load::Udp, 1e-6),
+        },
+        Figure {
+            name: "TCP, 1500 B, Gbit/s",
+            decimals: 2,
+            targets: &[],
+            measure: &|lab, _| rate(lab, Load::Tcp, 8e-9),
+        },
+    ];
+    let report = ways::compare(lab, options, "speed-ways", &figures);
+    lab.set_long_frames(lab.config.large_packets)?;
+    Ok(report)
 }
 
 pub(super) fn run(lab: &Lab, options: &Options) -> Result<LabReport, LabError> {

@@ -2,6 +2,7 @@
 
 use super::route::Route;
 use super::{Candidate, Load, Rounds, Sample, bulk, datagrams};
+use crate::median;
 use crate::network::check::Case;
 use crate::network::config::LabConfig;
 use crate::network::kernel_share::{self, PacketCounts};
@@ -72,13 +73,6 @@ impl Series {
         let spread = rounds().reduce(f64::max)? - rounds().reduce(f64::min)?;
         ratio(Some(spread * 100.0), median(&self.throughputs))
     }
-}
-
-fn median(values: &[f64]) -> Option<f64> {
-    let mut values = values.to_vec();
-    values.sort_unstable_by(f64::total_cmp);
-    let upper = values.get(values.len() / 2)?;
-    Some(upper.midpoint(values[(values.len() - 1) / 2]))
 }
 
 fn ratio(value: Option<f64>, base: Option<f64>) -> Option<f64> {
