@@ -19,8 +19,8 @@ use crate::world::host::ClockRate;
 use core::fmt;
 use nearstate_store::flow::upkeep::SOFT_STATE_MS;
 use nearstate_store::{
-    Batch, Condition, Entry, EntryRules, Key, LogIndex, NodeId, ShardId, SlotId, Spot, TableReader,
-    Time, Write, decode_batch,
+    Condition, Entry, EntryRules, Key, LogIndex, NodeId, ShardId, SlotId, Spot, TableReader, Time,
+    Write, decode_batch,
 };
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -296,11 +296,11 @@ pub(crate) struct Before {
 impl Before {
     pub(crate) fn of(table: &TableReader, payload: &[u8]) -> Self {
         let mut before = Self { written: Vec::new(), expiring: Vec::new(), held: Vec::new() };
-        let Ok(Batch { transactions, .. }) = decode_batch(payload) else {
+        let Ok(batch) = decode_batch(payload) else {
             before.held.extend((0..SLOTS as u16).map(|slot| table.holds(SlotId(slot))));
             return before;
         };
-        for transaction in transactions {
+        for transaction in batch.transactions {
             for write in &transaction.writes {
                 if let Write::Put { key, .. }
                 | Write::Add { key, .. }

@@ -7,7 +7,7 @@
 
 use crate::dice::Dice;
 use crate::log;
-use crate::processes::process::Common;
+use crate::processes::shared_settings::Common;
 use crate::world::host::{ClockRate, Disk, Hardware, Host};
 use crate::world::network::HostId;
 use futures::FutureExt as _;

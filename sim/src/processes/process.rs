@@ -113,7 +113,7 @@ impl Process {
             is_old: hardware.is_old,
             packets: common.packets.clone(),
             key: hardware.key.clone(),
-            store: common.config(hardware.is_old),
+            store: common.config(),
             port: Port { network: common.network.clone(), host },
             setups,
             replicas: replicas.clone(),

@@ -106,10 +106,9 @@ impl Common {
     }
 
     /// Returns the store settings that do not depend on the node's identity.
-    pub(super) fn config(&self, is_old: bool) -> StoreConfig {
+    pub(super) fn config(&self) -> StoreConfig {
         let compaction = Compaction::after(SNAPSHOT_EVERY);
         let timing = self.timing;
-        let plain = StoreConfig::new(CLUSTER, NodeId(0), 0);
-        StoreConfig { compaction, timing, grants_replica_leases: !is_old, ..plain }
+        StoreConfig { compaction, timing, ..StoreConfig::new(CLUSTER, NodeId(0), 0) }
     }
 }

@@ -183,7 +183,8 @@ impl Startup {
             .of_level(if is_old { 0 } else { LEVEL });
         // From now on other nodes may ask it for its vote.
         Here.write(&[Record::Promoted { at: log::now(), node }]);
-        let half = Arc::new(StoreHalf::start(store, listener, setups, (answers, slots)).await?);
+        let start = store.on_threads(1).granting_replica_leases(!is_old);
+        let half = Arc::new(StoreHalf::start(start, listener, setups, (answers, slots)).await?);
         identity.save_with(&config)?;
         half.meet_members();
         if identity.set_aside_old_files(&half).await? {

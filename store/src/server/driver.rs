@@ -86,8 +86,6 @@ pub struct StoreConfig {
     pub compaction: Compaction,
     /// The cluster's key. Without one, connections are not encrypted.
     pub key: Option<ClusterKey>,
-    /// Whether followers may read their replicas. If not, the store refuses them as 0.2.0 does.
-    pub grants_replica_leases: bool,
 }
 
 impl StoreConfig {
@@ -97,23 +95,13 @@ impl StoreConfig {
         let timing = Timing::default();
         let durability = Durability::Memory;
         let compaction = Compaction::default();
-        Self {
-            cluster,
-            lineage: 0,
-            node,
-            timing,
-            nonce,
-            durability,
-            compaction,
-            key: None,
-            grants_replica_leases: true,
-        }
+        Self { cluster, lineage: 0, node, timing, nonce, durability, compaction, key: None }
     }
 
     /// Returns a start that spreads the shards over this many threads, including the caller's.
     #[must_use]
     pub const fn on_threads(self, threads: usize) -> StoreStart {
-        StoreStart { config: self, threads, on_probation: false }
+        StoreStart { config: self, threads, on_probation: false, grants_replica_leases: true }
     }
 
     /// Opens the files of a shard if the store is durable.
@@ -233,7 +221,7 @@ impl Store {
             app,
             cards: cards.clone(),
             names,
-            grants_replica_leases: config.grants_replica_leases,
+            grants_replica_leases: start.grants_replica_leases,
         });
         let serve: std::sync::Weak<Server> = Arc::downgrade(&server);
         drop(transport.run(listener, serve)?);

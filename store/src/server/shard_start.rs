@@ -22,6 +22,16 @@ pub struct StoreStart {
     /// Number of threads for the shards, including the caller's. Each shard stays on one of them.
     pub(super) threads: usize,
     pub(super) on_probation: bool,
+    pub(super) grants_replica_leases: bool,
+}
+
+impl StoreStart {
+    /// Sets whether the store grants replica leases. The simulator's nodes of old releases do not.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn granting_replica_leases(self, grants_replica_leases: bool) -> Self {
+        Self { grants_replica_leases, ..self }
+    }
 }
 
 impl From<StoreConfig> for StoreStart {

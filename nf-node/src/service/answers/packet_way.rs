@@ -1,6 +1,5 @@
 //! Tells which way the pipes of this node would take with a packet.
 
-use crate::config::chain::Remote;
 use crate::service::messages::detours::DetourState;
 use crate::service::messages::ways::{PacketWay, ReplicaObstacle, ServedBy};
 use crate::service::state::node_state::NodeState;
@@ -49,7 +48,7 @@ pub(super) fn usable_replica(
     let leases = store.and_then(|store| store.replica_leases(shard));
     let (leases, table) = leases.zip(state.tables.get(shard)).ok_or(ReplicaObstacle::NoReplica)?;
     let is_on = state.pipes.get().is_some_and(|pipes| pipes.reads_replicas);
-    if !is_on || state.chain.get().chain().remote() == Remote::Forward {
+    if !is_on {
         Err(ReplicaObstacle::SwitchedOff)
     } else if leases.is_refused {
         Err(ReplicaObstacle::Refused)
