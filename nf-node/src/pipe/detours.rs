@@ -25,6 +25,24 @@ use nearstate_store::{SlotId, Time};
 /// Time after a new way or a fragment in which packets stay behind parked ones of their flow.
 const ORDER_WAIT_MS: u64 = 100;
 
+/// Groups of slots. Fragments keep only the busy flows of their own group from detours.
+const FRAGMENT_GROUPS: usize = 256;
+
+/// When the last first fragment of each group of slots has arrived.
+#[derive(Debug)]
+pub(super) struct LastFragments(Box<[Time; FRAGMENT_GROUPS]>);
+
+impl LastFragments {
+    pub(super) fn new() -> Self {
+        Self(Box::new([Time(0); FRAGMENT_GROUPS]))
+    }
+
+    #[inline]
+    fn of(&mut self, slot: SlotId) -> &mut Time {
+        &mut self.0[usize::from(slot.0) % FRAGMENT_GROUPS]
+    }
+}
+
 /// The slots of a burst's packets that stay although they have a way, and are not parked yet.
 type Staying = ArrayVec<SlotId, BURST_MAX>;
 
@@ -70,16 +88,19 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let parsed = match parse_with(frame.as_slice(), Verify::Headers) {
             Ok(parsed) => parsed,
             Err(DropReason::Fragment) => {
-                self.last_fragment = now;
-                let first = parse_fragment(frame.as_slice()).ok().filter(|it| it.piece.is_first());
-                staying.extend(first.map(|it| self.chain.slot(frame.side, &it.parsed.tuple)));
+                let first =
+                    parse_fragment(frame.as_slice()).ok().filter(|it| it.piece.is_first())?;
+                let slot = self.chain.slot(frame.side, &first.parsed.tuple);
+                *self.last_fragments.of(slot) = now;
+                staying.push(slot);
                 return None;
             }
             Err(_) => return None,
         };
         let slot = self.chain.slot(frame.side, &parsed.tuple);
         let detour = router.detours()?.detour(now, slot, frame.side)?;
-        let keeps_order = now < detour.since.max(self.last_fragment).plus_ms(ORDER_WAIT_MS);
+        let last_fragment = *self.last_fragments.of(slot);
+        let keeps_order = now < detour.since.max(last_fragment).plus_ms(ORDER_WAIT_MS);
         if keeps_order && (staying.contains(&slot) || self.has_parked(frame, &parsed)) {
             return None;
         }

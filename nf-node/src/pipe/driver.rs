@@ -340,6 +340,8 @@ impl<S: StateAccess, C: Stages> Driver<S, C> {
         if now >= self.next_link_check {
             self.counters.activity.beat();
             self.check_links(now, is_standby);
+            let replica_reads = self.pipe.access_mut().take_replica_reads();
+            self.counters.add_extra(ExtraEvent::ReplicaReads, replica_reads);
             if now >= self.next_port_check {
                 self.check_port(now);
                 self.check_load();
@@ -442,7 +444,6 @@ impl<S: StateAccess, C: Stages> Driver<S, C> {
         counters.add(Event::QueuesAdded, queues.added);
         counters.add(Event::QueuesUndrained, queues.undrained);
         counters.add_extra(ExtraEvent::EmptyFillRings, port.empty_fill_rings());
-        counters.add_extra(ExtraEvent::ReplicaReads, pipe.access_mut().take_replica_reads());
         count_refused(&mut **port, counters);
     }
 

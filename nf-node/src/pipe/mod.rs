@@ -225,8 +225,7 @@ pub struct Pipe<S, C = SteeredChain> {
     settings: SettingsCheck,
     updates: Arc<ChainUpdates<C>>,
     sweep_at: Option<Time>,
-    /// When a fragment last stayed here, while its flow may take a detour.
-    last_fragment: Time,
+    last_fragments: detours::LastFragments,
 }
 
 impl<S: StateAccess, C: Stages> Pipe<S, C> {
@@ -265,7 +264,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             settings: SettingsCheck::new(version, slots),
             updates: Arc::new(updates),
             sweep_at: None,
-            last_fragment: Time(0),
+            last_fragments: detours::LastFragments::new(),
         }
     }
 

@@ -1,8 +1,8 @@
 //! Detours at layer 2: a node sends a frame to the own Ethernet address of its slot's owner.
 //!
 //! Each node probes the addresses of the other members on both sides. A node answers only the
-//! probes of members that it knows, and only while it can forward packets. So an answer shows that
-//! the segment delivers the address, and that the receiver recognizes this node's frames.
+//! probes of members that it knows, and refuses while it cannot forward packets. So an answer shows
+//! that the segment delivers the address, and that the receiver recognizes this node's frames.
 //!
 //! **Invariant:** A frame from a member takes no further detour, whatever the maps say. Test:
 //! `program_twin_and_pipe_take_the_same_detours`.
@@ -28,9 +28,11 @@ pub(super) const TYPE_PROBE: u16 = 0x88b5;
 /// Shortest interval between the probes of an address.
 const PROBE_MS: u64 = 90;
 /// The shortest Ethernet frame.
-const PROBE_BYTES: usize = 60;
+const FRAME_BYTES_MIN: usize = 60;
+/// A question is as long as the link allows, and its text ends with the sender's MTU.
 const QUESTION: &[u8] = b"nearstate detour?";
 const ANSWER: &[u8] = b"nearstate detour!";
+const REFUSAL: &[u8] = b"nearstate detour-";
 
 impl Router {
     /// Lets the router take part in detours.
@@ -57,7 +59,9 @@ impl Router {
     pub(crate) fn is_to_member(&self, frame: &Frame) -> bool {
         let mac = EthernetFrame::new_unchecked(&frame.bytes[..]).destination();
         let receiver = MemberAddress { side: frame.side, mac };
-        self.detours.as_ref().is_some_and(|table| table.is_member(receiver))
+        // A detoured frame of this node can return to it over TCP.
+        let is_own = || Some(mac) == self.own_macs()[frame.side as usize];
+        self.detours.as_ref().is_some_and(|table| table.is_member(receiver) || is_own())
     }
 
     /// Addresses an IP packet that was for the pipe to a member, and gives it its hop back.
@@ -80,7 +84,7 @@ impl Router {
         }
         for member in table.members() {
             let Some(mut frame) = self.take_frame(member.side, pool) else { return };
-            self.write_probe(&mut frame, member.mac, QUESTION);
+            self.write_question(&mut frame, member.mac);
             self.output.push_back(Output::Send(frame, Time(u64::MAX)));
         }
     }
@@ -91,9 +95,16 @@ impl Router {
         [Side::Inside, Side::Outside].map(own)
     }
 
+    /// Fills the link's MTU, because a segment with a smaller one would drop only long frames.
+    fn write_question(&self, frame: &mut Frame, destination: MacAddress) {
+        let mtu = u16::try_from(self.interface(frame.side).mtu).unwrap_or(u16::MAX);
+        frame.len = (IP_AT + usize::from(mtu)).min(frame.bytes.len()) as u16;
+        self.write_probe(frame, destination, QUESTION);
+        frame.bytes[IP_AT + QUESTION.len()..][..2].copy_from_slice(&mtu.to_be_bytes());
+    }
+
     fn write_probe(&self, frame: &mut Frame, destination: MacAddress, text: &[u8]) {
         let ends = Ends { source: self.station(frame.side), destination };
-        frame.len = PROBE_BYTES as u16;
         frame.as_mut_slice().fill(0);
         messages::write_ethernet_header(frame, ends, TYPE_PROBE);
         frame.bytes[IP_AT..][..text.len()].copy_from_slice(text);
@@ -103,21 +114,24 @@ impl Router {
     #[cold]
     pub(super) fn on_probe(&self, now: Time, frame: &mut Frame) -> Arrival {
         let text = &frame.as_slice()[IP_AT..];
-        let asks = text.starts_with(QUESTION);
-        if !asks && !text.starts_with(ANSWER) {
+        let asked_mtu = text.strip_prefix(QUESTION).and_then(|rest| rest.first_chunk().copied());
+        let is_answer = text.starts_with(ANSWER);
+        if asked_mtu.is_none() && !is_answer && !text.starts_with(REFUSAL) {
             return Arrival::ForPipe;
         }
         let Some(table) = self.detours().filter(|_| self.is_detoured(frame)) else {
             return Arrival::Taken;
         };
         let mac = EthernetFrame::new_unchecked(frame.as_slice()).source();
-        if !asks {
-            table.note_answer(now, MemberAddress { side: frame.side, mac });
-        } else if self.presence == Presence::Visible {
-            self.write_probe(frame, mac, ANSWER);
-            return Arrival::Answered;
-        }
-        Arrival::Taken
+        let Some(asked_mtu) = asked_mtu.map(u16::from_be_bytes) else {
+            table.note_answer(is_answer.then_some(now), MemberAddress { side: frame.side, mac });
+            return Arrival::Taken;
+        };
+        let accepts = self.presence == Presence::Visible
+            && usize::from(asked_mtu) <= self.interface(frame.side).mtu;
+        frame.len = FRAME_BYTES_MIN as u16;
+        self.write_probe(frame, mac, if accepts { ANSWER } else { REFUSAL });
+        Arrival::Answered
     }
 }
 
@@ -148,15 +162,20 @@ mod tests {
             let now = Time::from_ms(ms);
             asker.probe_members(now, &mut FramePool::new(4));
             let (mut frame, _) = asker.poll_leaving().unwrap();
+            assert_eq!(frame.len, 1514);
             if owner.on_arrival(now, &mut frame) == Arrival::Answered {
                 assert_eq!(asker.on_arrival(now, &mut frame), Arrival::Taken);
             }
-            asker.detours().unwrap().answered(of_owner) == Some(now)
+            asker.detours().unwrap().answered(of_owner).is_some()
         };
         assert!(!probe(100, &mut owner), "the sender is unknown");
         owner.detours().unwrap().add_member(of_asker);
         assert!(probe(200, &mut owner));
+        owner.set_link_mtu(SIDE, 1499);
+        assert!(!probe(300, &mut owner), "the owner cannot receive the longest frames");
+        owner.set_link_mtu(SIDE, 1500);
+        assert!(probe(400, &mut owner));
         owner.set_passable(false, &mut FramePool::new(4));
-        assert!(!probe(300, &mut owner), "a link is down");
+        assert!(!probe(500, &mut owner), "a link is down");
     }
 }

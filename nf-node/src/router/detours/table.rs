@@ -145,9 +145,10 @@ impl DetourTable {
         self.next_probe.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
     }
 
-    pub(super) fn note_answer(&self, now: Time, address: MemberAddress) {
+    /// Notes the time of an answer. A refusal has none, and cancels the answers before it.
+    pub(super) fn note_answer(&self, at: Option<Time>, address: MemberAddress) {
         if let Some(place) = self.place_of(address) {
-            self.answered[place].store(now.0, Ordering::Relaxed);
+            self.answered[place].store(at.map_or(0, |at| at.0), Ordering::Relaxed);
         }
     }
 

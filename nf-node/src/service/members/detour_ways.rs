@@ -25,6 +25,8 @@ const SIDES: [Side; 2] = [Side::Inside, Side::Outside];
 const ANSWER_MS: u64 = 500;
 /// Interval between questions for the addresses of a member, and their timeout.
 const ASK_MS: u64 = 1_000;
+/// That interval while a member tells no address.
+const ASK_AGAIN_MS: u64 = 200;
 /// Interval between looks at the settings while detours are off.
 const OFF_MS: u64 = 500;
 /// Time for which a state must last before the log has it.
@@ -109,7 +111,12 @@ pub(crate) async fn run(state: &NodeState, store: &Store) {
         loop {
             tokio::select! {
                 wake = &mut pause => if wake == Wake::Stop { return } else { break },
-                Some((node, answer)) = questions.next() => keeper.on_answer(node, answer),
+                Some((node, answer)) = questions.next() => {
+                    // An answer extends a way, which must not wait for the next heartbeat.
+                    let is_heard = answer.is_some();
+                    keeper.on_answer(boot_now(), node, answer);
+                    if is_heard { break }
+                }
             }
         }
     }
@@ -123,7 +130,7 @@ impl Keeper<'_> {
             self.follow(&map);
         }
         for (node, heard) in self.store.peer_contacts() {
-            self.peers.entry(node).and_modify(|peer| peer.heard = heard);
+            self.peers.entry(node).and_modify(|peer| peer.heard = peer.heard.max(heard));
         }
         let mut report = DetourReport { is_on, shards: Vec::new() };
         for placement in map.shards.iter().skip(1) {
@@ -162,7 +169,8 @@ impl Keeper<'_> {
         let reads_replica = self.pipes.reads_replicas
             && table.is_some_and(|table| table.reader.may_get_replica_lease());
         let peer = owner.and_then(|owner| self.peers.get(&owner));
-        let is_alive = owner.is_some_and(|owner| map.state_of(owner) == MemberState::Alive);
+        let state = owner.map(|owner| map.state_of(owner));
+        let is_alive = matches!(state, Some(MemberState::Alive | MemberState::Leaving));
         let heard = peer.filter(|_| is_alive).map(|peer| peer.heard);
         let heard_until = heard.map_or(Time(0), |at| at.plus_ms(profile.timing.waited_ms));
         let verdicts = SIDES.map(|side| match peer {
@@ -203,11 +211,16 @@ impl Keeper<'_> {
         due
     }
 
-    fn on_answer(&mut self, node: NodeId, answer: Option<Vec<u8>>) {
+    fn on_answer(&mut self, now: Time, node: NodeId, answer: Option<Vec<u8>>) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         peer.is_asked = false;
         let Some(answer) = answer else { return };
+        peer.heard = now;
         let mut told: OwnAddresses = decode(&answer).unwrap_or_default();
+        if told == OwnAddresses::default() {
+            // A member tells no address until its pipes have started.
+            peer.next_question = now.plus_ms(ASK_AGAIN_MS);
+        }
         told.own_macs = told.own_macs.map(|mac| mac.filter(|mac| !mac.is_group()));
         if told != peer.told {
             peer.addresses().for_each(|address| self.table.remove_member(address));
