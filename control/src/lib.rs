@@ -38,7 +38,6 @@ mod numbers;
 mod placement;
 mod schemas;
 mod store;
-mod ways;
 
 pub use address_range::AddressRange;
 pub use backup::{BackupError, BackupProgress, BackupReport, BackupShard, read_backup};
@@ -71,6 +70,7 @@ pub use cluster::status::{
 };
 pub use cluster::upgrade::{MemberRelease, UpgradeReport};
 pub use cluster::value_changes::ValueChange;
+pub use cluster::ways::{ReplicaLease, WayShares};
 pub use finding::{Finding, Severity, Subject};
 pub use flow::FlowError;
 pub use flow::chain_list::{ChainList, TraceStep};
@@ -118,4 +118,3 @@ pub use store::hash::{
 pub use store::scan::{EntryFilter, EntryList, EntryPages};
 pub use store::stat::{NamedCounts, ReplicaStats, StoreStats, TableUse};
 pub use store::stopped::StoppedStore;
-pub use ways::{ReplicaLease, WayShares};

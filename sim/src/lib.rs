@@ -23,8 +23,8 @@ mod world;
 
 use client::Habits;
 pub use cluster::{Followers, Outcome};
+pub use evidence::follower_checks::FollowerHits;
 pub use functions::FunctionScenario;
-pub use processes::follower_checks::FollowerHits;
 pub use traffic::recording::Recording;
 pub use world::fault_targets::Aim;
 pub use world::faults::{Counts, Kind};

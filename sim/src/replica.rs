@@ -1,9 +1,9 @@
 //! Creates a node's replicas of flow shards, for simulated and for real processes. Everything is
 //! production code except the machine, which records its input.
 
-use crate::client::{CLUSTER, Replica, WINDOW_KEYS, key_at};
+use crate::client::{CLUSTER, WINDOW_KEYS, key_at};
+use crate::evidence::follower_checks::Witness;
 use crate::evidence::{Contents, Record, Recorder, RecordingMachine, SLOTS, shard_of, writer_of};
-use crate::processes::follower_checks::Witness;
 use core::time::Duration;
 use nearstate_store::consensus::{ChangeError, Role};
 use nearstate_store::server::driver::{RegionAddress, ShardSetup, Store};
@@ -14,6 +14,15 @@ use nearstate_store::{
 use std::path::PathBuf;
 use std::sync::Arc;
 use thiserror::Error;
+
+/// The local replica of a shard, as pipes see it.
+#[derive(Clone, Debug)]
+pub struct Replica {
+    /// Reads the replica's table.
+    pub reader: TableReader,
+    /// The lease that says until when reads are current.
+    pub lease: Arc<LeaseCell>,
+}
 
 /// Time limit for a new replica to catch up, after which the change is tried again.
 const CATCH_UP: Duration = Duration::from_secs(10);

@@ -23,3 +23,4 @@ mod status_json;
 mod steering;
 pub(crate) mod upgrade;
 pub(crate) mod value_changes;
+pub(crate) mod ways;

@@ -5,8 +5,8 @@ use super::status::{
     ClusterStatus, LaggingReplica, MemberStatus, OtherCluster, SilentNextHop, entries_behind,
     kernel_path_state,
 };
+use crate::cluster::ways::{ReplicaLease, WayShares};
 use crate::numbers;
-use crate::ways::{ReplicaLease, WayShares};
 use nearstate_placement::MemberState;
 use nearstate_placement::messages::api::{ShardStatus, StatusReport};
 use nearstate_store::{NodeId, ShardId};

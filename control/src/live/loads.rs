@@ -2,8 +2,8 @@
 
 use super::Gap;
 use crate::client::{ClusterClient, RequestError};
+use crate::cluster::ways::WayShares;
 use crate::numbers;
-use crate::ways::WayShares;
 use futures::future::join_all;
 use nearstate_nf_node::service::live::{LiveAnswer, LiveQuestion, PipeLoad};
 use nearstate_placement::Member;

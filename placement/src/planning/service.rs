@@ -265,10 +265,12 @@ async fn take_turn(control: &dyn ClusterControl, shard: ShardId) -> bool {
         let report = SystemCommand::ReportOwner { shard, node: status.me, term: status.term };
         propose(control, &report).await;
     }
-    if !status.is_leader() {
-        if is_removed(control, shard).await {
-            control.leave_group(shard);
-        }
+    let may_be_removed = !status.is_leader() || placement.is_some_and(|it| is_deposed(&status, it));
+    let leaves = may_be_removed && is_removed(control, shard).await;
+    if leaves {
+        control.leave_group(shard);
+    }
+    if leaves || !status.is_leader() {
         return placement.is_some_and(|it| it.replicas.contains(&status.me));
     }
     let action = next_action_with(&map, &status, &Preferences::read(&control.records()));
@@ -295,6 +297,12 @@ async fn take_turn(control: &dyn ClusterControl, shard: ShardId) -> bool {
         }
     }
     false
+}
+
+/// Whether the map knows an owner of a later term. A leader that is removed during its handover
+/// sends and receives nothing, so only the map can tell it.
+fn is_deposed(status: &GroupStatus, placement: &ShardPlacement) -> bool {
+    placement.owner.is_some_and(|(_, term)| term > status.term)
 }
 
 /// Whether a node has to form the group of a new shard: only this node has a replica, and no owner
@@ -479,7 +487,7 @@ async fn gather(control: &dyn ClusterControl, map: &Map) -> Vec<Option<GroupStat
         let shard = placement.shard;
         let here = control.status(shard);
         match here {
-            Some(status) if status.is_leader() => Some(status),
+            Some(status) if status.is_leader() && !is_deposed(&status, placement) => Some(status),
             // The leader knows more than a follower: how far behind each replica is.
             other => control.ask_status(shard).await.or(other),
         }

@@ -1,8 +1,8 @@
 //! A client's reads in its own node's replica, while another node owns the shard.
 
 use super::{Client, index_of, seen};
+use crate::evidence::follower_checks::Witness;
 use crate::evidence::{KeyNumber, Kind, ReadRecord, Way};
-use crate::processes::follower_checks::Witness;
 use nearstate_store::{Entry, Tally, Time};
 
 /// Time for which a client keeps an entry alive: well beyond its lifetime and the owner's patience.

@@ -13,6 +13,8 @@
 
 mod at_follower;
 
+pub use crate::replica::Replica;
+
 use crate::dice::Dice;
 use crate::evidence::{
     Action, KeyNumber, Kind, OpId, POOL, PORT_AT, ReadRecord, Record, Recorder, Seen, TTL_S, Way,
@@ -76,15 +78,6 @@ pub struct Habits {
     pub rest_ns: u64,
     /// Timeout of a write.
     pub patience_ms: u64,
-}
-
-/// The local replica of a shard, as pipes see it.
-#[derive(Clone, Debug)]
-pub struct Replica {
-    /// Reads the replica's table.
-    pub reader: TableReader,
-    /// The lease that says until when reads are current.
-    pub lease: Arc<LeaseCell>,
 }
 
 /// Data that all clients of a process share.

@@ -22,10 +22,10 @@ mod timed_faults;
 mod upgrades;
 
 use crate::dice::Dice;
+use crate::evidence::follower_checks::{FollowerChecks, FollowerHits};
 use crate::evidence::{self, Contents, History, SHARDS, Violation};
 use crate::functions::Play;
 use crate::log::{self, Line};
-use crate::processes::follower_checks::{FollowerChecks, FollowerHits};
 use crate::processes::maps::{self, Maps};
 use crate::processes::orchestrator::SimulatedOrchestrator;
 use crate::processes::process::Process;

@@ -11,6 +11,7 @@
 #[cfg(test)]
 mod check_tests;
 mod checks;
+pub(crate) mod follower_checks;
 mod history;
 mod lifetimes;
 mod linear;

@@ -2,7 +2,7 @@
 
 use super::record::{KeyNumber, Kind, OpId, Record, SLOTS, payload_name, port_of};
 use super::recorder::Recorder;
-use crate::processes::follower_checks::{Before, Witness};
+use crate::evidence::follower_checks::{Before, Witness};
 use core::net::Ipv4Addr;
 use nearstate_store::batch::BatchReader;
 use nearstate_store::flow::machine::{PayloadError, SnapshotBegun, SnapshotError};

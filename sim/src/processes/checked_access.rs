@@ -1,6 +1,6 @@
 //! A pipe's access to the state, with a check of each answer that it gives as a follower.
 
-use crate::processes::follower_checks::Witness;
+use crate::evidence::follower_checks::Witness;
 use nearstate_nf_node::state::cluster::ClusterAccess;
 use nearstate_nf_node::state_access::{
     Access, Completion, QueueFull, Reach, ReadAnswer, StateAccess, Token,

@@ -3,9 +3,9 @@
 //!
 //! K2: it forwards nothing after the last lease of its node, as an owner or as a follower.
 
+use crate::evidence::follower_checks::Witness;
 use crate::evidence::{SHARDS, Violation};
 use crate::log::{self, Member};
-use crate::processes::follower_checks::Witness;
 use crate::processes::packet_half::{Ended, frame};
 use crate::traffic::test_flows::{PacketOutcome, SentPacket, name};
 use crate::words;

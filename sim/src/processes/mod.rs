@@ -1,7 +1,6 @@
 //! Nodes and orchestrators on simulated hosts, and the event loop that runs them.
 
 pub(crate) mod checked_access;
-pub(crate) mod follower_checks;
 pub(crate) mod kernel_path;
 pub(crate) mod maps;
 pub(crate) mod old_release;

@@ -2,10 +2,10 @@
 
 use crate::client::{CLUSTER, Client, Place, Replica, key_at};
 use crate::dice::{Dice, mix};
+use crate::evidence::follower_checks::Witness;
 use crate::evidence::{KeyNumber, SHARDS, SLOTS, shard_of};
 use crate::log::{self, Here, Member};
 use crate::processes::checked_access::CheckedAccess;
-use crate::processes::follower_checks::Witness;
 use crate::processes::kernel_path::Interface;
 use crate::processes::packet_half::PacketHalf;
 use crate::processes::shared_settings::{CAPACITY, Common};

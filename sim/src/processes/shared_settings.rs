@@ -1,9 +1,9 @@
 //! The settings that all processes of a simulation share, and the replicas that follow from them.
 
 use crate::client::{CLUSTER, Habits, Replica};
+use crate::evidence::follower_checks::{FollowerChecks, Witness};
 use crate::evidence::{Contents, Recorder, SHARDS};
 use crate::log::Here;
-use crate::processes::follower_checks::{FollowerChecks, Witness};
 use crate::processes::maps::Maps;
 use crate::processes::old_release::check_as_old_release;
 use crate::processes::settings_log::SettingsLog;

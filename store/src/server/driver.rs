@@ -233,22 +233,18 @@ impl Store {
             slots: slots.clone(),
             cards: cards.clone(),
         };
-        for shard in shards.values().filter(|shard| shard.maps_regions()) {
-            tasks.push(tokio::spawn(context.clone().grant_loop(shard.clone())));
-        }
         for shard in shards.values() {
+            if shard.maps_regions() {
+                tasks.push(tokio::spawn(context.clone().grant_loop(shard.clone())));
+            }
             let following = shard.replica.reads.as_ref().map(|it| it.table.following().clone());
             let kept = following.map(|it| context.clone().replica_loop(shard.clone(), it));
             tasks.extend(kept.map(tokio::spawn));
-        }
-        if matches!(config.durability, Durability::Disk(_)) {
-            for shard in shards.values() {
+            if matches!(config.durability, Durability::Disk(_)) {
                 tasks.push(tokio::spawn(context.clone().hand_over_when_full(shard.clone())));
             }
         }
-        let tasks = Mutex::new(tasks);
-        let _server = server;
-        let _threads = threads;
+        let (tasks, _server, _threads) = (Mutex::new(tasks), server, threads);
         Ok(Arc::new(Self {
             config,
             transport,

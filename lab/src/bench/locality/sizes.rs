@@ -166,7 +166,8 @@ impl<'a> Sizes<'a> {
             _ => format!(" RDMA pays {}.", sizes(WITH_CARD)),
         });
         format!(
-            "Steering pays {}.{card} Pays: a node has less than {WANTED} % of that speed otherwise.",
+            "Steering pays {}.{card} Pays: a node has less than {WANTED} % of that speed \
+             otherwise.",
             sizes(STEERED)
         )
     }

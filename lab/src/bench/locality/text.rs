@@ -67,9 +67,9 @@ pub(super) fn notes(report: &Report) -> Vec<String> {
          RDMA card (rdma), or by an emulated card that answers after 2 us, 5 us and so on. Both \
          nodes run in one process, so tcp has no network between them."
             .to_owned(),
-        "Detour: the frame goes to its owner. The thread does the work of both nodes, without their \
-         ports and without a link. Replica: the node is a follower of the other, and reads its own \
-         replica under a lease."
+        "Detour: the frame goes to its owner. The thread does the work of both nodes, without \
+         their ports and without a link. Replica: the node is a follower of the other, and reads \
+         its own replica under a lease."
             .to_owned(),
         sizes::NOTE.to_owned(),
         "Latency: the time from the arrival of a burst until a packet of it leaves, with one burst \
@@ -95,7 +95,8 @@ impl Report {
             if !series.is_empty() {
                 let _ = write!(
                     text,
-                    "\n{}: million packets per second, by the share of local packets (measured)\n\n{}\n\
+                    "\n{}: million packets per second, by the share of local packets (measured)\n\
+                     \n{}\n\
                      {}: latency in us (median/99th percentile), then reads and CPU ns per packet\n\
                      \n{}",
                     kind.1,

@@ -26,9 +26,9 @@ const PROBING: Duration = Duration::from_secs(1);
 
 const NOTE: &str = "\
 flows, packets: the routers choose a random node for each of them. replicas: followers read their \
-replicas. detours: they send the frame to the owner. neither: they ask the owner over TCP. The last \
-columns count the packets in the kernel path, those on a detour, and the reads over TCP, each for \
-100 packets.";
+replicas. detours: they send the frame to the owner. neither: they ask the owner over TCP. The \
+last columns count the packets in the kernel path, those on a detour, and the reads over TCP, each \
+for 100 packets.";
 
 /// How routers without steering spread packets over the nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]

@@ -64,8 +64,8 @@ families! {
     /// Share of the last 2 s in which the packet thread had work, from 0 to 1. Polling and sleeping
     /// do not count, nor do packets of the kernel path.
     PipeBusy: Gauge "nearstate_pipe_busy_ratio" ["pipe"],
-    /// Reads of flow state, by the way they were answered. Local reads are those of an owner and those
-    /// of a follower, which also count as the event `replica_reads`.
+    /// Reads of flow state, by the way they were answered. Local reads are those of an owner and
+    /// those of a follower, which also count as the event `replica_reads`.
     StateReads: Counter "nearstate_state_reads_total" ["way"],
     /// Times that reads from another node began to go over TCP although this node uses RDMA, by
     /// reason.

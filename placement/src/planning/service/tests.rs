@@ -39,6 +39,8 @@ struct World {
     /// Whether no leader holds its lease at the moment.
     lapsed: bool,
     records: Arc<Records>,
+    /// The status of a removed leader that has not learned of its successor.
+    deposed: Option<GroupStatus>,
 }
 
 /// Packet ports of a node. A name that begins with `replay` replays a capture, and has none.
@@ -160,6 +162,10 @@ impl ClusterControl for Control {
 
     fn status(&self, shard: ShardId) -> Option<GroupStatus> {
         let world = self.world.lock().unwrap();
+        if let Some(old) = world.deposed.clone().filter(|it| (it.me, it.shard) == (self.me, shard))
+        {
+            return Some(old);
+        }
         let group = world.groups.get(usize::from(shard.0))?;
         if !group.voters.contains(&self.me) && !group.learners.contains(&self.me) {
             return None;
@@ -244,6 +250,7 @@ impl ClusterControl for Control {
         let left =
             self.world.lock().unwrap().groups[usize::from(shard.0)].voters.contains(&self.me);
         assert!(!left, "{} votes in {shard}", self.me);
+        self.world.lock().unwrap().deposed.take_if(|it| (it.me, it.shard) == (self.me, shard));
     }
 
     fn transfer_leader(
@@ -311,6 +318,7 @@ impl Cluster {
             waits: 0,
             lapsed: false,
             records: Arc::default(),
+            deposed: None,
         };
         let member = Member {
             id: founder,
@@ -449,6 +457,27 @@ fn a_node_that_was_only_slow_gets_its_share_back_under_the_same_id() {
 }
 
 /// On a busy host a lease lapses again and again. Dead members must be given up even then.
+#[test]
+fn a_removed_leader_that_hears_nothing_believes_the_map_and_leaves_its_group() {
+    let mut cluster = Cluster::form(3);
+    let shards = [1, 2, 3].map(ShardId);
+    let statuses = shards.map(|shard| cluster.control(NodeId(1)).status(shard).unwrap());
+    for name in ["n2", "n3", "n4", "n5"] {
+        cluster.join(name);
+    }
+    cluster.turns(300);
+    let control = cluster.control(NodeId(1));
+    let old = statuses.into_iter().find(|it| control.status(it.shard).is_none()).unwrap();
+    let shard = old.shard;
+    assert!(old.is_leader());
+    cluster.world.lock().unwrap().deposed = Some(GroupStatus { is_owner: false, ..old });
+
+    let groups = block_on(gather(&control, &control.map()));
+    assert_ne!(groups[usize::from(shard.0)].as_ref().unwrap().me, control.me);
+    block_on(group_turn(&control, shard));
+    assert_eq!(control.status(shard), None);
+}
+
 #[test]
 fn a_lapsing_lease_does_not_reset_the_failure_detector() {
     let mut cluster = Cluster::form(3);

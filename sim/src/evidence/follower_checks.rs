@@ -11,9 +11,9 @@
 //! A process that is held up works ahead of the others within one turn. So each change counts from
 //! its own true time, never from the moment at which the simulation has executed it.
 
-use crate::client::Replica;
 use crate::evidence::{SLOTS, TTL_S, Violation};
 use crate::log;
+use crate::replica::Replica;
 use crate::words::seconds;
 use crate::world::host::ClockRate;
 use core::fmt;
