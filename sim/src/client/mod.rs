@@ -29,7 +29,7 @@ use nearstate_store::link::{LinkCompletion, PipeLink, ReadGrant};
 use nearstate_store::mutant::{self, Mutant};
 use nearstate_store::transaction::{Take, Wish};
 use nearstate_store::{
-    Condition, Entry, Fill, KeyHash, LeaseCell, Outcome, Region, RegionIdentity, ShardId, SlotMap,
+    Condition, Entry, Fill, KeyHash, Outcome, Region, RegionIdentity, ShardId, SlotMap,
     TableReader, Term, Time, Transaction, TransactionId, Write,
 };
 use std::sync::Arc;
