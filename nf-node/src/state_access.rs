@@ -217,6 +217,10 @@ pub trait StateAccess {
     /// Takes back the memory of a used answer.
     fn recycle_large(&mut self, _answer: LargeAnswer) {}
 
+    /// Reports the counts that no later packet has taken to their owner. The driver calls it a few
+    /// times a second.
+    fn report_old_counts(&mut self, _now: Time) {}
+
     /// Returns how many local reads since the last call were reads at a follower.
     fn take_replica_reads(&mut self) -> u64 {
         0

@@ -85,7 +85,7 @@ fn a_kernel_path_forwards_a_fair_share_of_the_packets() {
 
 #[test]
 fn followers_serve_clients_under_faults_that_aim_at_them() {
-    let outcome = simulate_with_followers(1, &brief(Profile::Registers), Followers::Troubled);
+    let outcome = simulate_with_followers(3, &brief(Profile::Registers), Followers::Troubled);
     let outcome = outcome.unwrap();
     assert_eq!(outcome.violations, []);
     assert!(outcome.follower_hits.reads > 100, "{}", outcome.follower_hits);

@@ -340,6 +340,7 @@ impl<S: StateAccess, C: Stages> Driver<S, C> {
         if now >= self.next_link_check {
             self.counters.activity.beat();
             self.check_links(now, is_standby);
+            self.pipe.access_mut().report_old_counts(now);
             let replica_reads = self.pipe.access_mut().take_replica_reads();
             self.counters.add_extra(ExtraEvent::ReplicaReads, replica_reads);
             if now >= self.next_port_check {

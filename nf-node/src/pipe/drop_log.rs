@@ -66,12 +66,22 @@ impl DropLog {
 
     fn note_own(&self, now: Time, frame: &Frame, reason: DropReason, own: Option<Term>) {
         let Ok(parsed) = packet::parse_with(frame.as_slice(), Verify::Headers) else { return };
+        self.note_flow(words(now, frame.side, &parsed.tuple, reason), own);
+    }
+
+    /// Logs the packet that an ICMP error is about. The error has taken its place in the frame.
+    fn note_refused(&self, now: Time, error: &Frame, reason: DropReason) {
+        let Ok(parsed) = packet::parse_with(error.as_slice(), Verify::Headers) else { return };
+        self.note_flow(words(now, error.side, &parsed.tuple.reversed(), reason), None);
+    }
+
+    fn note_flow(&self, words: [u64; WORDS - 2], own: Option<Term>) {
         let number = self.noted.load(Ordering::Relaxed) + 1;
         let line = &self.lines[number as usize % DROPS_KEPT];
         line[0].store(0, Ordering::Relaxed);
         // A reader that sees a word of the new drop also sees the number 0.
         fence(Ordering::Release);
-        for (word, value) in line[1..].iter().zip(words(now, frame.side, &parsed.tuple, reason)) {
+        for (word, value) in line[1..].iter().zip(words) {
             word.store(value, Ordering::Relaxed);
         }
         let own = own.and_then(|own| registry::reasons().position(|term| term.name == own.name));
@@ -112,6 +122,14 @@ impl<'a> DropNotes<'a> {
     #[inline]
     pub fn note(&mut self, now: Time, frame: &Frame, reason: DropReason) {
         self.note_own(now, frame, reason, None);
+    }
+
+    /// Does [`Self::note`] for a packet that has become an error for its sender.
+    pub(crate) fn note_refused(&mut self, now: Time, error: &Frame, reason: DropReason) {
+        if let Some(left) = self.left.checked_sub(1) {
+            self.left = left;
+            self.log.note_refused(now, error, reason);
+        }
     }
 
     /// Does [`Self::note`], with the reason of a function.
@@ -176,6 +194,23 @@ mod tests {
         frame.copy_from(&PacketBuilder::udp(source, destination).build()).unwrap();
         frame.side = side;
         (frame, FlowTuple { protocol: 17, source, destination })
+    }
+
+    #[test]
+    fn a_refused_packet_is_logged_in_its_own_direction() {
+        use crate::router::{Arrival, Router, RouterSettings};
+        let config = "inside.addresses = ['2001:db8::1/126']\noutside.addresses = ['3fff::2/64']";
+        let settings = RouterSettings { cluster: "test", node: "n1", mtu: [1500; 2], seed: 9 };
+        let config: crate::config::router::RouterConfig = toml::from_str(config).unwrap();
+        let mut router = Router::new(&config, vec![], settings).unwrap();
+        let (mut frame, tuple) = frame(7, Side::Inside);
+        frame.bytes[..6].copy_from_slice(&config.shared_mac("test", Side::Inside).0);
+        frame.bytes[21] = 1;
+        let now = Time::from_ms(1_000);
+        assert_eq!(router.on_arrival(now, &mut frame), Arrival::Refused(DropReason::TtlExpired));
+        let log = DropLog::default();
+        log.note_refused(now, &frame, DropReason::TtlExpired);
+        assert_eq!(log.last()[0].tuple, tuple);
     }
 
     #[test]

@@ -145,7 +145,10 @@ impl<'a> PipeOutput<'a> {
             self.counters.add(Event::PacketsIn, 1);
             self.counters.add_drop(reason);
             self.drop_arrived_tail(&frame, reason);
-            self.notes.note(self.now, &frame, reason);
+            match arrival {
+                Arrival::Refused(_) => self.notes.note_refused(self.now, &frame, reason),
+                _ => self.notes.note(self.now, &frame, reason),
+            }
             self.port.report_drop(frame.tag, reason);
         } else if let (Arrival::Question, Some(router)) = (arrival, &mut self.router) {
             self.pool.tails.discard(&frame);

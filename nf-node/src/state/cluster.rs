@@ -427,6 +427,10 @@ impl StateAccess for ClusterAccess {
         Some(Completion::Transaction { token: Token(token), outcome })
     }
 
+    fn report_old_counts(&mut self, now: Time) {
+        self.link.report_old_counts(now);
+    }
+
     fn take_replica_reads(&mut self) -> u64 {
         core::mem::take(&mut self.replica_reads)
     }

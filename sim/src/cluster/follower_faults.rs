@@ -61,7 +61,11 @@ impl Cluster {
         let lease_ns = self.scenario.timing.lease_ms * MS;
         let holders = self.holders();
         if let Some(holder) = holders.get(self.dice.below(holders.len() as u64) as usize) {
-            self.trouble(*holder, lease_ns);
+            if self.scenario.aim == Aim::Leases && self.dice.below(2) == 0 {
+                self.silence_slowest(&holders, lease_ns);
+            } else {
+                self.trouble(*holder, lease_ns);
+            }
             self.faults.at_holders += 1;
             self.simulation.collect_arrivals();
         }
@@ -107,6 +111,15 @@ impl Cluster {
                 let soon = self.soon(lease_ns / 16..=lease_ns / 2);
                 self.simulation.order(soon, Order::KillOwner(shard));
             }
+        }
+    }
+
+    /// Cuts off the holder with the slowest clock against its owner's, so that its lease runs out.
+    fn silence_slowest(&mut self, holders: &[Holder], lease_ns: u64) {
+        let mut drift = |host| self.simulation.host_state(host).hardware.rate.drift_ppm;
+        let slowest = holders.iter().min_by_key(|it| drift(it.host) - drift(it.owner));
+        if let Some(&Holder { host, owner, .. }) = slowest {
+            self.cut_for(vec![(host, owner), (owner, host)], lease_ns..=2 * lease_ns);
         }
     }
 

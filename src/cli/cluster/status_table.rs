@@ -87,6 +87,7 @@ fn members_table(members: &[MemberStatus]) -> TextTable {
                     suspicion_words(report),
                     domain,
                     seen.ways().and_then(way_words),
+                    detour_words(report),
                     kernel_words(report),
                     drop_words(report),
                     threads,
@@ -106,6 +107,12 @@ fn members_table(members: &[MemberStatus]) -> TextTable {
 fn suspicion_words(report: &StatusReport) -> Option<String> {
     let wrong = counter(report, "wrong_suspicions");
     (wrong > 0).then(|| format!("wrongly suspected of a stall: {}", grouped(wrong)))
+}
+
+/// Counts the shards that a node's frames cannot reach by a detour.
+fn detour_words(report: &StatusReport) -> Option<String> {
+    let shards = counter(report, "detours_blocked");
+    (shards > 0).then(|| format!("shards with blocked detours: {shards} (its log says why)"))
 }
 
 /// Gives the share of a node's packets that stayed in the kernel, or says why there is none.

@@ -240,6 +240,11 @@ impl PipeLink {
         self.recent_flows.note(&self.notes, shard, key, now, tally);
     }
 
+    /// Reports the counts that no later packet has taken along. Call it a few times a second.
+    pub fn report_old_counts(&mut self, now: Time) {
+        self.recent_flows.report_old_counts(&self.notes, now);
+    }
+
     /// Does [`PipeLink::note_seen`] for an unchanged entry in the mapped table of a shard.
     #[inline]
     pub fn note_spot(

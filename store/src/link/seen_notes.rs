@@ -102,6 +102,8 @@ pub(crate) struct RecentFlows {
     hashes: Box<[u64]>,
     /// The position that is checked next for uncounted packets.
     hand: usize,
+    /// Whether a place may have packets that no note has reported.
+    has_counts: bool,
     backlog: NoteBacklog,
 }
 
@@ -114,6 +116,7 @@ impl RecentFlows {
             places: vec![RecentFlow { tick: 0, since }; REMEMBERED].into_boxed_slice(),
             hashes: vec![0; REMEMBERED].into_boxed_slice(),
             hand: 0,
+            has_counts: false,
             backlog: NoteBacklog::new(entries, seed),
         }
     }
@@ -155,6 +158,7 @@ impl RecentFlows {
                 (hash, 0, shard, key);
         }
         let place = &mut self.places[at];
+        self.has_counts = true;
         place.since.at = now;
         place.since.tally = place.since.tally.plus(tally);
         if place.tick != tick || place.since.tally.is_large() {
@@ -171,6 +175,20 @@ impl RecentFlows {
         self.hand = (self.hand + 1) % REMEMBERED;
         if self.places[self.hand].tick != tick {
             self.push_remaining(queue, self.hand);
+        }
+    }
+
+    /// Reports the counts of all flows without a recent note, however few packets have followed.
+    pub(crate) fn report_old_counts(&mut self, queue: &NoteQueue, now: Time) {
+        if !core::mem::take(&mut self.has_counts) {
+            return;
+        }
+        let tick = (now.0 >> TICK_BITS) + 1;
+        for at in 0..REMEMBERED {
+            match self.places[at].tick == tick {
+                true => self.has_counts = true,
+                false => self.push_remaining(queue, at),
+            }
         }
     }
 
@@ -330,6 +348,21 @@ mod tests {
         assert_eq!(queue.notes.pop(), Some(first));
         (100..100 + SEEN_NOTES_MAX as u64 + 3).for_each(|number| note(number, 3_000));
         assert_eq!((queue.notes.len(), queue.lost()), (SEEN_NOTES_MAX, 2));
+    }
+
+    #[test]
+    fn the_last_counts_are_reported_although_no_packet_follows() {
+        let (queue, mut recent_flows) = (NoteQueue::new(), RecentFlows::new(0, 0));
+        let (key, now) = (Key([1, 7, 0, 0, 0]), Time::from_ms(1_000));
+        for bytes in [100, 200] {
+            recent_flows.note(&queue, ShardId(1), &key, now, Tally::packet(bytes));
+        }
+        recent_flows.report_old_counts(&queue, now);
+        assert_eq!(queue.notes.pop().map(|flow| flow.tally), Some(Tally::packet(100)));
+        assert_eq!(queue.notes.pop(), None);
+        recent_flows.report_old_counts(&queue, now.plus_ms(300));
+        assert_eq!(queue.notes.pop().map(|flow| flow.tally), Some(Tally::packet(200)));
+        assert!(!recent_flows.has_counts);
     }
 
     /// Every packet is counted once, whichever flows share a position and however long they pause.

@@ -4,10 +4,12 @@ use crate::config::chain::{AddressRange, ChainConfig, Remote};
 use crate::config::node::{Durability, NodeConfig, PortConfig, Start};
 use crate::config::pipes::Pipes;
 use crate::config::remote::RemoteTransport;
+use crate::config::router::side_name;
 use crate::nf::pcp::PcpConfig;
 use crate::packet::is_martian_source_v4;
 use crate::packet::prefix::Prefix;
 use core::net::IpAddr;
+use nearstate_placement::Side;
 
 /// Returns a warning for each key without an effect.
 pub(super) fn of(config: &NodeConfig) -> Vec<String> {
@@ -16,6 +18,7 @@ pub(super) fn of(config: &NodeConfig) -> Vec<String> {
     unused.add_remote(config);
     if !config.chain.is_of_cluster() {
         unused.add_pcp(config);
+        unused.add_detours(config);
         unused.add_nats(&config.chain);
         unused.add_inside(&config.chain);
     }
@@ -56,6 +59,21 @@ impl Unused {
     fn add(&mut self, applies: bool, key: &str, reason: &str) {
         if applies {
             self.0.push(format!("`{key}` has no effect: {reason}"));
+        }
+    }
+
+    fn add_detours(&mut self, config: &NodeConfig) {
+        if !config.chain.detours {
+            return;
+        }
+        let Some(router) = &config.router else {
+            return self.add(true, "chain.detours", "the node has no `[router]`");
+        };
+        for side in [Side::Inside, Side::Outside] {
+            let has_one =
+                router.side(side).node_mac == Some(router.shared_mac(&config.cluster, side));
+            let reason = format!("`router.{}.node-mac` is the shared address", side_name(side));
+            self.add(has_one, "chain.detours", &reason);
         }
     }
 
@@ -187,6 +205,7 @@ mod tests {
         let capture = "\"pcap\", input = \"a\", inside_output = \"b\", outside_output = \"c\" }";
         for ((from, to), said) in [
             (top("log-directory = \"logs\""), "`log-directory` gets no logs"),
+            (chain("detours = true"), "`chain.detours` has no effect"),
             (top("store-threads = 5"), "`store-threads` is 5"),
             (("\"shm\", path = \"ring\" }", format!("{capture}\npipes = 2")), "`pipes` has no"),
             (top("remote = { transport = \"tcp\", rdma-card = \"c\" }"), "allows no RDMA"),

@@ -20,6 +20,8 @@ pub(super) fn report(state: &NodeState, counts: &NodeCounts) -> StatusReport {
         counters.push(("drained".to_owned(), 1));
     }
     counters.extend(pools_version(state).map(|version| ("pools_version".to_owned(), version)));
+    let blocked = state.pipes.get().map_or(0, |pipes| pipes.detour_report.borrow().blocked());
+    counters.extend((blocked > 0).then(|| ("detours_blocked".to_owned(), blocked)));
     counters.extend(replica_leases(state).map(|name| (name, 1)));
     StatusReport {
         node: cluster.me,

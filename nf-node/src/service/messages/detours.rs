@@ -109,7 +109,20 @@ impl DetourQuestion {
     }
 }
 
+impl ShardDetours {
+    /// Whether the owner lives, but frames of at least one side cannot take a detour to it.
+    pub(crate) fn is_blocked(&self) -> bool {
+        let blocks = |state| matches!(state, DetourState::NoAddress | DetourState::ProbeUnanswered);
+        blocks(self.inside) || blocks(self.outside)
+    }
+}
+
 impl DetourReport {
+    /// Returns the number of shards with blocked detours.
+    pub(crate) fn blocked(&self) -> u64 {
+        self.shards.iter().filter(|shard| shard.is_blocked()).count() as u64
+    }
+
     /// Reads a node's answer. Returns `None` for a refusal.
     #[must_use]
     pub fn decode(text: &[u8]) -> Option<Self> {
@@ -120,6 +133,14 @@ impl DetourReport {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_living_owner_without_a_way_counts_as_blocked() {
+        use DetourState::{OwnerSilent, ProbeUnanswered, Replica, Used};
+        let shard = |outside| ShardDetours { shard: 1, owner: Some(2), inside: Used, outside };
+        let shards = [Used, Replica, OwnerSilent, ProbeUnanswered].map(shard).to_vec();
+        assert_eq!(DetourReport { is_on: true, shards }.blocked(), 1);
+    }
 
     #[test]
     fn the_messages_keep_their_text_and_a_refusal_is_no_answer() {

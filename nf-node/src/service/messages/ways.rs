@@ -92,9 +92,9 @@ impl ReplicaObstacle {
     const fn meaning(self) -> &'static str {
         match self {
             Self::NoReplica => "it has no replica",
-            Self::SwitchedOff => "`replica-reads` or `remote` switches reads at its replica off",
+            Self::SwitchedOff => "it has `replica-reads = false`, or `remote` is \"forward\"",
             Self::Refused => "the owner refuses it a replica lease",
-            Self::NoLease => "it has no replica lease yet, and needs none for mapped memory",
+            Self::NoLease => "it has no replica lease at the moment",
             Self::KeyAbsent => "only the owner can tell that a key is absent",
             Self::KeyChanging => "a key is changing",
             Self::Unknown => "a reason of a later release keeps it from its replica",

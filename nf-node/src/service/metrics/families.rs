@@ -104,6 +104,8 @@ families! {
     /// Whether the owner refuses this node a replica lease: the node has delayed writes, or the
     /// owner's release is older.
     ReplicaLeaseRefused: Gauge "nearstate_replica_lease_refused" ["shard"],
+    /// Shards with a living owner that frames cannot reach by a detour. Absent without detours.
+    DetoursBlocked: Gauge "nearstate_detours_blocked_shards" [],
     /// Followers that hold a replica lease from this node.
     ReplicaLeaseHolders: Gauge "nearstate_replica_lease_holders" ["shard"],
     /// Changes at this owner that waited for a holder for an eighth of a lease or more.

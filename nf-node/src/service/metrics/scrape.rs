@@ -50,6 +50,10 @@ impl Sources<'_> {
         let map = state.cluster.view.map();
         let contacts = state.cluster.store().map(|store| store.peer_contacts()).unwrap_or_default();
         let is_heard = |node| node == state.cluster.me || has_contact(node, now, &contacts);
+        let detours = state.pipes.get().map(|pipes| pipes.detour_report.borrow().clone());
+        if let Some(detours) = detours.filter(|report| report.is_on) {
+            scrape.add(Family::DetoursBlocked, &[], detours.blocked());
+        }
         // A node may have tables for shards that the cluster has yet to add.
         let shards = status::of_shards(state, now).into_iter();
         for shard in shards.filter(|status| map.shard(status.shard).is_some()) {
