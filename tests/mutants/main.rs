@@ -98,7 +98,7 @@ const MUTANTS: &[(u8, AnyMutant, Needs, u64)] = &[
     (43, AnyMutant::RestartForgotten, HOLDERS, 3),
     (44, AnyMutant::MissesAnswered, HOLDING_PIPES, 1),
     (45, AnyMutant::MovesNotGated, MOVING_HOLDERS, 1),
-    (46, AnyMutant::GateWithoutMargin, DRIFTING_HOLDERS, 1),
+    (46, AnyMutant::GateWithoutMargin, DRIFTING_HOLDERS, 13),
     (47, AnyMutant::ReplicaLeaseFromAnswer, HOLDERS, 2),
     (48, AnyMutant::HoldersSendNoNotes, CALM_HOLDERS, 1),
 ];

@@ -2,6 +2,7 @@
 //! threads. The test moves the time.
 
 mod captures;
+mod deposed_leaders;
 mod replica_counts;
 mod stalled_members;
 
@@ -457,27 +458,6 @@ fn a_node_that_was_only_slow_gets_its_share_back_under_the_same_id() {
 }
 
 /// On a busy host a lease lapses again and again. Dead members must be given up even then.
-#[test]
-fn a_removed_leader_that_hears_nothing_believes_the_map_and_leaves_its_group() {
-    let mut cluster = Cluster::form(3);
-    let shards = [1, 2, 3].map(ShardId);
-    let statuses = shards.map(|shard| cluster.control(NodeId(1)).status(shard).unwrap());
-    for name in ["n2", "n3", "n4", "n5"] {
-        cluster.join(name);
-    }
-    cluster.turns(300);
-    let control = cluster.control(NodeId(1));
-    let old = statuses.into_iter().find(|it| control.status(it.shard).is_none()).unwrap();
-    let shard = old.shard;
-    assert!(old.is_leader());
-    cluster.world.lock().unwrap().deposed = Some(GroupStatus { is_owner: false, ..old });
-
-    let groups = block_on(gather(&control, &control.map()));
-    assert_ne!(groups[usize::from(shard.0)].as_ref().unwrap().me, control.me);
-    block_on(group_turn(&control, shard));
-    assert_eq!(control.status(shard), None);
-}
-
 #[test]
 fn a_lapsing_lease_does_not_reset_the_failure_detector() {
     let mut cluster = Cluster::form(3);
