@@ -2,7 +2,7 @@
 //! threads. The test moves the time.
 
 mod captures;
-mod deposed_leaders;
+mod lapsed_leases;
 mod replica_counts;
 mod stalled_members;
 
@@ -458,20 +458,6 @@ fn a_node_that_was_only_slow_gets_its_share_back_under_the_same_id() {
 }
 
 /// On a busy host a lease lapses again and again. Dead members must be given up even then.
-#[test]
-fn a_lapsing_lease_does_not_reset_the_failure_detector() {
-    let mut cluster = Cluster::form(3);
-    cluster.join("n2");
-    cluster.join("n3");
-    cluster.turns(60);
-    let dead = cluster.kill("n3");
-    for turn in 0..200 {
-        cluster.world.lock().unwrap().lapsed = turn % 2 == 0;
-        cluster.turns(1);
-    }
-    assert_eq!(cluster.world.lock().unwrap().machine.map().state_of(dead), MemberState::Dead);
-}
-
 /// Two of a shard's three replicas fall silent, one of them only for a while. Without the memory of
 /// that one, the shard would lose its majority for good.
 #[test]

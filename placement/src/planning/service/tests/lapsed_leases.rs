@@ -1,4 +1,4 @@
-//! Leaders that have not learned of their successor.
+//! Leaders without a lease: for a moment, or because they have not learned of their successor.
 
 use super::*;
 
@@ -21,4 +21,18 @@ fn a_removed_leader_that_hears_nothing_believes_the_map_and_leaves_its_group() {
     assert_ne!(groups[usize::from(shard.0)].as_ref().unwrap().me, control.me);
     block_on(group_turn(&control, shard));
     assert_eq!(control.status(shard), None);
+}
+
+#[test]
+fn a_lapsing_lease_does_not_reset_the_failure_detector() {
+    let mut cluster = Cluster::form(3);
+    cluster.join("n2");
+    cluster.join("n3");
+    cluster.turns(60);
+    let dead = cluster.kill("n3");
+    for turn in 0..200 {
+        cluster.world.lock().unwrap().lapsed = turn % 2 == 0;
+        cluster.turns(1);
+    }
+    assert_eq!(cluster.world.lock().unwrap().machine.map().state_of(dead), MemberState::Dead);
 }
