@@ -84,12 +84,11 @@ impl Site {
         serde_json::from_str(&self.text(&format!("{words} --json"))).unwrap()
     }
 
-    /// Returns the owner's copy of the entry that counts a flow's packets most, if it has one.
+    /// Returns the owner's copy of a flow's mapping, if it has one.
     fn entry(&self, client: &UdpSocket) -> Option<Value> {
         let mut report = self.json(&explain(client));
-        let entries = report["entries"].as_array_mut().unwrap().drain(..);
-        let owned = entries.filter(|entry| entry["ttl_s"].is_number());
-        owned.max_by_key(|entry| entry["packets"].as_u64())
+        let mut entries = report["entries"].as_array_mut().unwrap().drain(..);
+        entries.find(|entry| entry["kind"] == "nat-out" && entry["ttl_s"].is_number())
     }
 
     /// Sends rounds through the followers until both have their lease and the counters of a round
