@@ -24,6 +24,7 @@ const ROOTS: &[&str] = &[
     "nf-node",
     "placement",
     "inspect",
+    "routing",
     "control",
     "api",
     "orchestrator",
@@ -170,6 +171,18 @@ const LAYERS: &[(&str, Layers)] = &[
             ("system", &[]),
             ("planning", &["system"]),
             ("messages", &["steering", "system"]),
+        ],
+    ),
+    (
+        "routing/src",
+        &[
+            ("", &[]),
+            ("fib", &[]),
+            ("bfd", &[]),
+            ("tcp", &[]),
+            ("bgp", &[]),
+            ("rib", &["fib", "bgp"]),
+            ("speaker", &["fib", "tcp", "bgp", "rib"]),
         ],
     ),
     (

@@ -1,0 +1,143 @@
+//! The OPEN message and its capabilities (RFC 4271, 5492, 6286, 9072).
+
+use super::{AS_TRANS, Notification, UNICAST, afi, decode, take_field};
+use crate::neighbour::Family;
+use netgauze_bgp_pkt::BgpMessage;
+use netgauze_bgp_pkt::capabilities::{
+    BgpCapability, ExtendedNextHopEncoding, ExtendedNextHopEncodingCapability,
+    FourOctetAsCapability, MultiProtocolExtensionsCapability,
+};
+use netgauze_bgp_pkt::open::{BgpOpenMessage, BgpOpenMessageParameter};
+use netgauze_iana::address_family::{AddressFamily, AddressType};
+use netgauze_parse_utils::WritablePdu;
+use netgauze_parse_utils::reader::SliceReader;
+use netgauze_parse_utils::traits::ParseFrom;
+use std::net::Ipv4Addr;
+
+const VERSION: u8 = 4;
+const CAPABILITIES: u8 = 2;
+const LONG_PARAMETERS: u8 = 255;
+
+const MULTIPROTOCOL: u8 = 1;
+const ROUTE_REFRESH: u8 = 2;
+const EXTENDED_NEXT_HOP: u8 = 5;
+const LONG_AS: u8 = 65;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Open {
+    pub(crate) asn: u32,
+    pub(crate) hold_time_s: u16,
+    pub(crate) router_id: Ipv4Addr,
+    pub(crate) families: Vec<Family>,
+    pub(crate) has_long_as: bool,
+    pub(crate) has_refresh: bool,
+    /// Whether the sender takes IPv4 routes with IPv6 next hops (RFC 8950).
+    pub(crate) has_extended_next_hop: bool,
+}
+
+fn address_type(family: Family) -> AddressType {
+    match family {
+        Family::Ipv4 => AddressType::Ipv4Unicast,
+        Family::Ipv6 => AddressType::Ipv6Unicast,
+    }
+}
+
+impl Open {
+    pub(crate) fn parse(body: &[u8]) -> Result<Self, Notification> {
+        let malformed = || Notification::MALFORMED_OPEN;
+        let (head, mut rest) = body.split_first_chunk::<9>().ok_or_else(malformed)?;
+        let [version, as_high, as_low, hold_high, hold_low, router_id @ ..] = *head;
+        if version != VERSION {
+            return Err(Notification::BAD_VERSION.with(&[0, VERSION]));
+        }
+        let mut open = Self {
+            asn: u16::from_be_bytes([as_high, as_low]).into(),
+            hold_time_s: u16::from_be_bytes([hold_high, hold_low]),
+            router_id: router_id.into(),
+            families: Vec::new(),
+            has_long_as: false,
+            has_refresh: false,
+            has_extended_next_hop: false,
+        };
+        let is_long = matches!(rest, [1..=255, LONG_PARAMETERS, ..]);
+        rest = &rest[if is_long { 2 } else { 0 }..];
+        let parameters = take_field(&mut rest, is_long).filter(|_| rest.is_empty());
+        let mut parameters = parameters.ok_or_else(malformed)?;
+        let mut names_families = false;
+        while let Some(kind) = parameters.split_off_first() {
+            let mut list = take_field(&mut parameters, is_long).ok_or_else(malformed)?;
+            if *kind != CAPABILITIES {
+                return Err(Notification::BAD_PARAMETER);
+            }
+            while let Some(&code) = list.split_off_first() {
+                let value = take_field(&mut list, false).ok_or_else(malformed)?;
+                names_families |= code == MULTIPROTOCOL;
+                open.read_capability(code, value)?;
+            }
+        }
+        if !names_families {
+            open.families.push(Family::Ipv4);
+        }
+        match open {
+            Self { hold_time_s: 1 | 2, .. } => Err(Notification::BAD_HOLD_TIME),
+            Self { router_id: Ipv4Addr::UNSPECIFIED, .. } => Err(Notification::BAD_IDENTIFIER),
+            open => Ok(open),
+        }
+    }
+
+    /// Notes a capability. The codec sees only those that matter, so it cannot refuse others.
+    fn read_capability(&mut self, code: u8, value: &[u8]) -> Result<(), Notification> {
+        if code == EXTENDED_NEXT_HOP {
+            // The codec would refuse the whole list for one family that it does not know.
+            let wanted = [0, afi(Family::Ipv4), 0, UNICAST, 0, afi(Family::Ipv6)];
+            self.has_extended_next_hop |= value.as_chunks().0.contains(&wanted);
+        }
+        if ![MULTIPROTOCOL, ROUTE_REFRESH, LONG_AS].contains(&code) {
+            return Ok(());
+        }
+        let whole = [&[code, value.len() as u8], value].concat();
+        match decode(|| BgpCapability::parse(&mut SliceReader::new(&whole))) {
+            Some(BgpCapability::MultiProtocolExtensions(found)) => {
+                let is_found = |family: &Family| address_type(*family) == found.address_type();
+                self.families.extend(Family::ALL.into_iter().find(is_found));
+            }
+            Some(BgpCapability::RouteRefresh) => self.has_refresh = true,
+            Some(BgpCapability::FourOctetAs(found)) => {
+                (self.asn, self.has_long_as) = (found.asn4(), true);
+            }
+            None if code == LONG_AS => return Err(Notification::MALFORMED_OPEN),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    pub(crate) fn to_message(&self) -> Vec<u8> {
+        let families = self.families.iter().map(|family| address_type(*family));
+        let mut list: Vec<_> = families
+            .map(MultiProtocolExtensionsCapability::new)
+            .map(BgpCapability::MultiProtocolExtensions)
+            .collect();
+        list.extend(self.has_refresh.then_some(BgpCapability::RouteRefresh));
+        if self.has_long_as {
+            list.push(BgpCapability::FourOctetAs(FourOctetAsCapability::new(self.asn)));
+        }
+        if self.has_extended_next_hop {
+            let kind = ExtendedNextHopEncoding::new(AddressType::Ipv4Unicast, AddressFamily::IPv6);
+            let kinds = ExtendedNextHopEncodingCapability::new([kind]);
+            list.push(BgpCapability::ExtendedNextHopEncoding(kinds));
+        }
+        let parameters = [BgpOpenMessageParameter::new_capabilities(list)];
+        let short_as = u16::try_from(self.asn).unwrap_or(AS_TRANS);
+        let open = BgpOpenMessage::new(short_as, self.hold_time_s, self.router_id, parameters);
+        let mut bytes = Vec::new();
+        BgpMessage::Open(open).write(&mut bytes).expect("an OPEN is short");
+        bytes
+    }
+
+    /// Returns the notification for a peer that has none of this sender's families.
+    pub(crate) fn missing_families(&self) -> Notification {
+        let capability = |family: &Family| [MULTIPROTOCOL, 4, 0, afi(*family), 0, UNICAST];
+        let data: Vec<u8> = self.families.iter().flat_map(capability).collect();
+        Notification::BAD_CAPABILITY.with(&data)
+    }
+}

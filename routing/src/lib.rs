@@ -1,0 +1,26 @@
+//! Routing for a node: a BGP speaker with its own TCP, BFD, and the forwarding table.
+//!
+//! The crate is pure. Its caller passes packets, the time and a seed, and sends what it gets back.
+//! A [`Speaker`] runs on a thread of its own, and writes the table that packet threads read.
+
+pub mod bfd;
+mod bgp;
+mod config;
+pub mod fib;
+mod neighbour;
+mod policy;
+mod random;
+mod report;
+mod rib;
+mod speaker;
+mod tcp;
+mod time;
+
+pub use config::{COMMUNITIES_MAX, Md5Key, Offer, PeerConfig, SpeakerConfig};
+pub use fib::{Fib, FibFull, FibWriter};
+pub use ipnet::IpNet;
+pub use neighbour::{Family, LinkId, Neighbour};
+pub use policy::{Announce, Community, PrefixRule};
+pub use report::{Event, PEER_COUNTS, PeerReport, RouteQuery, RouteReport};
+pub use speaker::{BGP_PORT, Speaker, fuzzing};
+pub use time::Instant;

@@ -1,0 +1,233 @@
+//! The accepted routes of all peers, and the choice among them.
+//!
+//! Each prefix has a list of paths, at most one from each session. Each change of a list is
+//! written to the forwarding table at once. Changes of a whole session take effect in a sweep over
+//! all prefixes, a few at a time.
+
+mod choice;
+mod import;
+mod store;
+
+use crate::bgp::Attributes;
+use crate::fib::FibWriter;
+use crate::neighbour::Family;
+use choice::Ranked;
+use ipnet::IpNet;
+use prefix_trie::joint::JointPrefixMap;
+use std::net::IpAddr;
+use store::{Key, Set, Sets, Slab};
+
+pub(crate) use import::Import;
+
+/// The prefixes of one step of a sweep, which takes about a millisecond.
+const SWEEP_PREFIXES: usize = 1024;
+
+/// Names a session in the RIB.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct SourceId(Key);
+
+/// What the RIB has refused of a session's routes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Refusals {
+    pub(crate) filtered: u64,
+    pub(crate) unusable: u64,
+    pub(crate) table_full: u64,
+}
+
+struct Source {
+    import: Import,
+    is_internal: bool,
+    is_alive: bool,
+    paths: u64,
+    refusals: Refusals,
+}
+
+#[derive(Clone, Copy)]
+struct Path {
+    set: Key,
+    next: Option<Key>,
+}
+
+struct Sweep {
+    /// The last prefix that is done.
+    after: Option<IpNet>,
+    /// Whether settings have changed. Else the sweep ends with the last path of a dead session.
+    checks_settings: bool,
+    /// Whether a change came while the sweep ran, so that another one must follow.
+    repeats: bool,
+}
+
+pub(crate) struct Rib {
+    fib: FibWriter,
+    /// The first path of each prefix.
+    prefixes: JointPrefixMap<IpNet, Key>,
+    paths: Slab<Path>,
+    sets: Sets,
+    sources: Slab<Source>,
+    sweep: Option<Sweep>,
+    scratch: Vec<Ranked>,
+}
+
+impl Rib {
+    pub(crate) fn new(fib: FibWriter, seed: u64) -> Self {
+        Self {
+            fib,
+            prefixes: JointPrefixMap::new(),
+            paths: Slab::new(),
+            sets: Sets::new(seed),
+            sources: Slab::new(),
+            sweep: None,
+            scratch: Vec::new(),
+        }
+    }
+
+    pub(crate) fn add_source(&mut self, import: Import, is_internal: bool) -> SourceId {
+        let refusals = Refusals::default();
+        let source = Source { import, is_internal, is_alive: true, paths: 0, refusals };
+        SourceId(self.sources.insert(source))
+    }
+
+    /// Begins to remove the routes of a session. The number is invalid from now on.
+    pub(crate) fn end_source(&mut self, id: SourceId) {
+        self.sources[id.0].is_alive = false;
+        match self.sources[id.0].paths {
+            0 => drop(self.sources.remove(id.0)),
+            _ => self.start_sweep(false),
+        }
+    }
+
+    pub(crate) fn import(&self, id: SourceId) -> &Import {
+        &self.sources[id.0].import
+    }
+
+    /// Begins to apply new settings to the routes that a session has.
+    pub(crate) fn set_import(&mut self, id: SourceId, import: Import) {
+        if self.sources[id.0].import != import {
+            self.sources[id.0].import = import;
+            self.start_sweep(true);
+        }
+    }
+
+    pub(crate) fn accepted(&self, id: SourceId) -> u64 {
+        self.sources[id.0].paths
+    }
+
+    /// Returns the refusals since the last call.
+    pub(crate) fn take_refusals(&mut self, id: SourceId) -> Refusals {
+        std::mem::take(&mut self.sources[id.0].refusals)
+    }
+
+    /// Returns the number of paths from running sessions.
+    pub(crate) fn path_count(&self) -> u64 {
+        self.sources.iter().filter(|source| source.is_alive).map(|source| source.paths).sum()
+    }
+
+    /// Sets a session's path to each prefix that its filter accepts, and withdraws the others.
+    pub(crate) fn announce(
+        &mut self,
+        source: SourceId,
+        prefixes: impl Iterator<Item = IpNet>,
+        via: IpAddr,
+        attributes: Attributes,
+    ) {
+        let set = self.sets.intern(Set { source, via, attributes });
+        for prefix in prefixes {
+            if !self.import(source).accepts(prefix) {
+                self.sources[source.0].refusals.filtered += 1;
+                self.withdraw(source, prefix);
+                continue;
+            }
+            let first = self.prefixes.get(&prefix).copied();
+            let next = self.without(first, |_, other| other.source == source);
+            self.sets.share(set);
+            self.sources[source.0].paths += 1;
+            let first = self.paths.insert(Path { set, next });
+            if !self.publish(prefix, Some(first)) {
+                self.sources[source.0].refusals.table_full += 1;
+            }
+        }
+        self.sets.release(set);
+    }
+
+    pub(crate) fn withdraw(&mut self, source: SourceId, prefix: IpNet) {
+        if let Some(first) = self.prefixes.get(&prefix).copied() {
+            let first = self.without(Some(first), |_, set| set.source == source);
+            self.publish(prefix, first);
+        }
+    }
+
+    /// Removes the chosen paths of a list, and those of dead sessions. Returns the rest.
+    fn without(
+        &mut self,
+        first: Option<Key>,
+        mut is_chosen: impl FnMut(&mut Source, &Set) -> bool,
+    ) -> Option<Key> {
+        let (mut rest, mut kept) = (first, None);
+        while let Some(key) = rest {
+            let path = self.paths[key];
+            rest = path.next;
+            let set = &self.sets[path.set];
+            let id = set.source;
+            let source = &mut self.sources[id.0];
+            if source.is_alive && !is_chosen(source, set) {
+                self.paths[key].next = kept.replace(key);
+                continue;
+            }
+            source.paths -= 1;
+            if source.paths == 0 && !source.is_alive {
+                self.sources.remove(id.0);
+            }
+            self.paths.remove(key);
+            self.sets.release(path.set);
+        }
+        kept
+    }
+
+    pub(crate) fn is_sweeping(&self) -> bool {
+        self.sweep.is_some()
+    }
+
+    fn start_sweep(&mut self, checks_settings: bool) {
+        let sweep =
+            self.sweep.get_or_insert(Sweep { after: None, checks_settings, repeats: false });
+        sweep.checks_settings |= checks_settings;
+        sweep.repeats |= sweep.after.is_some();
+    }
+
+    /// Does one step of the sweep, if one runs.
+    pub(crate) fn sweep(&mut self) {
+        let Some(mut sweep) = self.sweep.take() else { return };
+        let batch: Vec<_> = self.after(sweep.after).take(SWEEP_PREFIXES).collect();
+        for &(prefix, first) in &batch {
+            let first = self.without(Some(first), |source, set| {
+                let is_filtered = sweep.checks_settings && !source.import.accepts(prefix);
+                let is_unusable = sweep.checks_settings && !source.import.reaches(set.via);
+                source.refusals.filtered += u64::from(is_filtered);
+                source.refusals.unusable += u64::from(is_unusable);
+                is_filtered || is_unusable
+            });
+            self.publish(prefix, first);
+        }
+        sweep.after = batch.get(SWEEP_PREFIXES - 1).map(|(prefix, _)| *prefix);
+        let goes_on = sweep.after.is_some() || std::mem::take(&mut sweep.repeats);
+        let is_needed = sweep.checks_settings || self.sources.iter().any(|it| !it.is_alive);
+        self.sweep = (goes_on && is_needed).then_some(sweep);
+    }
+
+    /// Returns the prefixes after this one, or all, each with its first path. IPv4 comes first.
+    fn after(&self, last: Option<IpNet>) -> impl Iterator<Item = (IpNet, Key)> {
+        let JointPrefixMap { t1: ipv4, t2: ipv6 } = &self.prefixes;
+        let (ipv4, ipv6) = match last.unwrap_or(Family::Ipv4.default_route()) {
+            IpNet::V4(from) => (Some(ipv4.iter_from(&from, last.is_none())), ipv6.iter()),
+            IpNet::V6(from) => (None, ipv6.iter_from(&from, false)),
+        };
+        let ipv4 = ipv4.into_iter().flatten().map(|(prefix, key)| (prefix.into(), *key));
+        ipv4.chain(ipv6.map(|(prefix, key)| (prefix.into(), *key)))
+    }
+
+    #[cfg(test)]
+    pub(crate) fn is_empty(&self) -> bool {
+        let records = self.paths.iter().count() + self.sources.iter().count();
+        self.prefixes.len() + self.sets.len() + records == 0
+    }
+}

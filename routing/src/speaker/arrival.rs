@@ -1,0 +1,214 @@
+//! What a peer does with a segment, and with the messages in it.
+
+use super::ending::Ending;
+use super::exchange::Exchange;
+use super::peer::{Backoff, Peer};
+use super::session::{Agreement, Session, Stage};
+use super::{BGP_PORT, Shared};
+use crate::bgp::{self, HEADER_BYTES, Kind, Message, Notification, Open};
+use crate::report::Count;
+use crate::tcp::{ACK, Connection, Phase, RST, SYN, Segment, Signature, mss_for};
+use crate::time::Instant;
+
+/// The most connections with one peer. A further one replaces the least advanced of the peer's.
+const CONNECTIONS_MAX: usize = 4;
+
+impl Peer {
+    pub(super) fn on_segment(&mut self, now: Instant, segment: &Segment, shared: &mut Shared) {
+        if !self.is_authentic(segment, shared) {
+            return;
+        }
+        let Some(index) = self.sessions.iter().position(|it| it.tcp.ends == segment.ends) else {
+            return self.on_stray(now, segment, shared);
+        };
+        let session = &mut self.sessions[index];
+        if session.tcp.phase == Phase::SynReceived && session.tcp.is_other_syn(segment) {
+            self.sessions.remove(index);
+            return self.on_stray(now, segment, shared);
+        }
+        if !session.tcp.on_segment(now, segment) {
+            self.journal.add(Count::SegmentsRefused, 1);
+        }
+        if matches!(session.stage, Stage::Connect) && session.tcp.phase == Phase::Open {
+            session.send_open(now, &self.config, shared);
+        }
+        // The session is outside the list meanwhile, so that it can end the others.
+        let mut session = self.sessions.remove(index);
+        let result = self.read(now, &mut session, shared);
+        self.sessions.push(session);
+        if let Err(ending) = result {
+            self.end(now, self.sessions.len() - 1, &ending, shared);
+        }
+    }
+
+    fn is_authentic(&mut self, segment: &Segment, shared: &mut Shared) -> bool {
+        let (count, text) = match segment.signature(self.config.key.as_ref()) {
+            _ if self.config.checks_ttl && segment.ttl != u8::MAX => {
+                (Count::WrongTtl, "segments come with a TTL below 255: enable TTL security there")
+            }
+            Signature::Good => return true,
+            Signature::Wrong => (Count::WrongKey, "wrong key: set the same key on both sides"),
+            Signature::Missing => {
+                (Count::WrongKey, "the peer uses no key: set the same key on both sides")
+            }
+            Signature::Unexpected => {
+                (Count::WrongKey, "the peer uses a key, and this node none: set it here too")
+            }
+        };
+        // Kernels answer for closed sockets without their key and their TTL.
+        if segment.header.has(RST) || !(segment.header.has(SYN) || self.knows(segment)) {
+            self.journal.add(Count::SegmentsRefused, 1);
+        } else {
+            self.journal.add(count, 1);
+            self.journal.report(&mut shared.events, true, text.to_owned());
+        }
+        false
+    }
+
+    fn knows(&self, segment: &Segment) -> bool {
+        self.sessions.iter().any(|session| session.tcp.ends == segment.ends)
+    }
+
+    /// Takes an authentic segment that belongs to no connection.
+    fn on_stray(&mut self, now: Instant, segment: &Segment, shared: &mut Shared) {
+        let config = &self.config;
+        let is_call = segment.header.has(SYN) && !segment.header.has(ACK | RST);
+        let is_for_speaker = segment.ends.local == (config.local, BGP_PORT).into();
+        if !is_call || !is_for_speaker || !self.is_enabled(shared) {
+            shared.closing.refuse_peer(now, config.neighbour, config.key.as_ref(), segment);
+            if !segment.payload.is_empty() {
+                // This reset ends a session from before a restart, which blocked a new one.
+                self.retry.hurry(now, shared);
+            }
+            return;
+        }
+        if now < self.idle.until {
+            // TCP repeats the SYN soon. After a reset, the peer would wait for minutes.
+            return;
+        }
+        let (sequence, mss) = (shared.random.next() as u32, mss_for(config.mtu, config.local));
+        let tcp = Connection::accept(segment, sequence, mss, config.key.is_some());
+        if self.sessions.len() >= CONNECTIONS_MAX {
+            let spare = (0..self.sessions.len()).min_by_key(|index| {
+                let session = &self.sessions[*index];
+                let is_connected = !matches!(session.stage, Stage::Connect);
+                (session.agreement().is_some(), session.is_outbound, is_connected)
+            });
+            self.end(now, spare.unwrap_or(0), &Ending::Collision, shared);
+        }
+        if let Some(index) = self.established() {
+            // If the peer has restarted, this draws the reset that makes room for its call.
+            self.sessions[index].send_keepalive(now, shared);
+        }
+        self.sessions.push(Session::new(now, tcp));
+    }
+
+    /// Handles all complete messages of a session, and then the end of its stream.
+    fn read(
+        &mut self,
+        now: Instant,
+        session: &mut Session,
+        shared: &mut Shared,
+    ) -> Result<(), Ending> {
+        let mut stream = std::mem::take(session.tcp.received());
+        let mut start = 0;
+        while let Some(message) = bgp::first_message(&stream[start..]).map_err(Ending::Violation)? {
+            start += HEADER_BYTES + message.body.len();
+            self.on_message(now, session, &message, shared)?;
+        }
+        stream.drain(..start);
+        *session.tcp.received() = stream;
+        match session.agreement() {
+            _ if !session.tcp.has_ended() => Ok(()),
+            Some(_) => Err(Ending::ConnectionLost),
+            None => Err(Ending::Refused),
+        }
+    }
+
+    fn on_message(
+        &mut self,
+        now: Instant,
+        session: &mut Session,
+        message: &Message,
+        shared: &mut Shared,
+    ) -> Result<(), Ending> {
+        match (&mut session.stage, message.kind) {
+            (_, Kind::Notification) => {
+                return Err(match Notification::parse(message.body) {
+                    notification if notification.is(&Notification::COLLISION) => Ending::Collision,
+                    notification => Ending::Notified(notification),
+                });
+            }
+            (Stage::OpenSent(own), Kind::Open) => {
+                let open = Open::parse(message.body).map_err(Ending::Violation)?;
+                let agreement = Agreement::new(own, &open, self.config.asn)?;
+                self.resolve_collisions(now, session.is_outbound, &open, shared)?;
+                session.confirm(now, agreement, shared);
+                return Ok(());
+            }
+            (Stage::OpenConfirm(agreement), Kind::Keepalive) => {
+                session.stage = Stage::Established(self.establish(now, agreement.clone(), shared));
+            }
+            (Stage::Established(_), Kind::Keepalive) => {}
+            (Stage::Established(exchange), Kind::Update) => {
+                exchange.on_update(message.body, &self.config, &mut self.journal, shared)?;
+            }
+            (Stage::Established(exchange), Kind::RouteRefresh) => {
+                exchange.on_refresh(bgp::refreshed_family(message.body));
+            }
+            (_, kind) => return Err(session.unexpected(kind)),
+        }
+        session.restart_hold_timer(now);
+        Ok(())
+    }
+
+    /// Chooses between the session that got an OPEN and the others (RFC 4271, 6.8; RFC 6286).
+    ///
+    /// It does not wait for the second OPEN, since the peer may decide before that one arrives.
+    fn resolve_collisions(
+        &mut self,
+        now: Instant,
+        is_outbound: bool,
+        open: &Open,
+        shared: &mut Shared,
+    ) -> Result<(), Ending> {
+        let keeps_outbound = (shared.router_id, shared.asn) > (open.router_id, open.asn);
+        let wins = |other: &Session| match other.stage {
+            Stage::Connect => false,
+            Stage::Established(_) => true,
+            _ => other.is_outbound != is_outbound && other.is_outbound == keeps_outbound,
+        };
+        if self.sessions.iter().any(wins) {
+            return Err(Ending::Collision);
+        }
+        // A call of the peer that is under way stays, since the peer may prefer it.
+        let loses = |other: &Session| other.is_outbound || !matches!(other.stage, Stage::Connect);
+        while let Some(index) = self.sessions.iter().position(loses) {
+            let mut tcp = self.sessions.remove(index).tcp;
+            if tcp.phase == Phase::Open {
+                self.journal.add(Count::Collisions, 1);
+                tcp.send(now, &Notification::COLLISION.to_message());
+            }
+            tcp.close(now);
+            shared.closing.add(now, self.config.neighbour, self.config.key.clone(), tcp);
+        }
+        Ok(())
+    }
+
+    fn establish(&mut self, now: Instant, agreement: Agreement, shared: &mut Shared) -> Exchange {
+        let families: Vec<_> = agreement.families.iter().map(|family| family.name()).collect();
+        let text = format!(
+            "session established with AS {}, router id {}, for {}",
+            self.config.asn,
+            agreement.router_id,
+            families.join(" and ")
+        );
+        (self.since, self.retry) = (now, Backoff::default());
+        self.journal.add(Count::SessionsEstablished, 1);
+        self.journal.forget();
+        self.journal.report(&mut shared.events, false, text);
+        let mut exchange = Exchange::new(agreement, &self.config, shared);
+        exchange.plan(&self.config, &mut self.journal, shared);
+        exchange
+    }
+}

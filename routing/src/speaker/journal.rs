@@ -1,0 +1,51 @@
+//! The counters and events of one peer. A fault that repeats is reported once.
+
+use crate::neighbour::Neighbour;
+use crate::report::{Count, Event, PEER_COUNTS};
+use std::collections::{BTreeMap, VecDeque};
+
+/// The most events that wait for the caller.
+const EVENTS_MAX: usize = 4096;
+/// The most different faults of a peer that are reported until something changes.
+const FAULTS_MAX: usize = 32;
+
+pub(super) struct Journal {
+    peer: Neighbour,
+    counts: [u64; PEER_COUNTS.len()],
+    reported: Vec<String>,
+    pub(super) last_error: Option<String>,
+}
+
+impl Journal {
+    pub(super) fn new(peer: Neighbour) -> Self {
+        Self { peer, counts: [0; PEER_COUNTS.len()], reported: Vec::new(), last_error: None }
+    }
+
+    pub(super) fn add(&mut self, count: Count, amount: u64) {
+        self.counts[count as usize] += amount;
+    }
+
+    pub(super) fn counts(&self) -> BTreeMap<String, u64> {
+        PEER_COUNTS.iter().map(|name| name.to_string()).zip(self.counts).collect()
+    }
+
+    /// Reports an event, unless it is a repetition.
+    pub(super) fn report(&mut self, events: &mut VecDeque<Event>, is_fault: bool, text: String) {
+        if is_fault {
+            self.last_error = Some(text.clone());
+        }
+        if self.reported.contains(&text) {
+            return;
+        }
+        if events.len() >= EVENTS_MAX || self.reported.len() >= FAULTS_MAX {
+            return self.add(Count::EventsLost, 1);
+        }
+        self.reported.push(text.clone());
+        events.push_back(Event { peer: self.peer, is_fault, text });
+    }
+
+    /// Notes that the session or its settings have changed, so that all events are news again.
+    pub(super) fn forget(&mut self) {
+        self.reported.clear();
+    }
+}

@@ -1,0 +1,274 @@
+//! One peer: when to connect, how sessions end, and what new settings change.
+//!
+//! A peer can have several connections while they open. At most one of them is established.
+
+use super::ending::Ending;
+use super::exchange::Exchange;
+use super::journal::Journal;
+use super::session::{Session, Stage, families_of};
+use super::{BGP_PORT, Shared};
+use crate::config::PeerConfig;
+use crate::neighbour::Neighbour;
+use crate::report::PeerReport;
+use crate::tcp::{Connection, Ends, mss_for};
+use crate::time::Instant;
+use std::time::Duration;
+
+/// The wait after the first failure. Each further failure doubles it.
+const RETRY_FIRST: Duration = Duration::from_millis(200);
+/// The longest wait after a failure to connect, which costs the peer next to nothing.
+const RETRY_MAX: Duration = Duration::from_secs(4);
+/// The longest wait after a failed session, during which the peer cannot connect either.
+const IDLE_MAX: Duration = Duration::from_secs(30);
+/// A session that has lasted this long ends the backoff.
+const STABLE_TIME: Duration = Duration::from_secs(60);
+
+/// A wait that doubles.
+#[derive(Default)]
+pub(super) struct Backoff {
+    failures: u32,
+    pub(super) until: Instant,
+}
+
+impl Backoff {
+    fn fail(&mut self, now: Instant, longest: Duration, shared: &mut Shared) {
+        let wait = (RETRY_FIRST * (1 << self.failures.min(16))).min(longest);
+        self.until = now + shared.random.jitter(wait);
+        self.failures = self.failures.saturating_add(1);
+    }
+
+    /// Begins again with the shortest wait, because the cause of the failures may be gone.
+    pub(super) fn hurry(&mut self, now: Instant, shared: &mut Shared) {
+        self.until = self.until.min(now + shared.random.jitter(RETRY_FIRST));
+        self.failures = 0;
+    }
+}
+
+pub(super) struct Peer {
+    pub(super) config: PeerConfig,
+    pub(super) sessions: Vec<Session>,
+    pub(super) journal: Journal,
+    /// Holds back the own connections.
+    pub(super) retry: Backoff,
+    /// Holds back connections in both directions.
+    pub(super) idle: Backoff,
+    pub(super) since: Instant,
+    is_bfd_up: bool,
+}
+
+impl Peer {
+    pub(super) fn new(now: Instant, config: PeerConfig) -> Self {
+        Self {
+            journal: Journal::new(config.neighbour),
+            config,
+            sessions: Vec::new(),
+            retry: Backoff::default(),
+            idle: Backoff::default(),
+            since: now,
+            is_bfd_up: false,
+        }
+    }
+
+    pub(super) fn established(&self) -> Option<usize> {
+        self.sessions.iter().position(|session| session.exchange().is_some())
+    }
+
+    pub(super) fn is_enabled(&self, shared: &Shared) -> bool {
+        let Neighbour { link, address } = self.config.neighbour;
+        let is_one_family = address.is_ipv4() == self.config.local.is_ipv4();
+        is_one_family && !shared.is_shut_down && !shared.closing.down_links.contains(&link)
+    }
+
+    fn connects_at(&self, shared: &Shared) -> Instant {
+        let is_under_way = |it: &Session| it.is_outbound || it.agreement().is_some();
+        let waits = self.config.is_passive || self.sessions.iter().any(is_under_way);
+        if waits || !self.is_enabled(shared) {
+            return Instant::NEVER;
+        }
+        self.retry.until.max(self.idle.until)
+    }
+
+    fn connect(&mut self, now: Instant, shared: &mut Shared) {
+        let PeerConfig { neighbour, local, mtu, ref key, .. } = self.config;
+        let remote = (neighbour.address, BGP_PORT).into();
+        let ends = Ends { local: (local, shared.random.port()).into(), remote };
+        let sequence = shared.random.next() as u32;
+        let tcp = Connection::connect(ends, sequence, mss_for(mtu, local), key.is_some());
+        self.sessions.push(Session::new(now, tcp));
+    }
+
+    pub(super) fn poll(&mut self, now: Instant, shared: &mut Shared) {
+        for index in (0..self.sessions.len()).rev() {
+            let session = &mut self.sessions[index];
+            let mut result = session.run_timers(now, shared);
+            if let Stage::Established(exchange) = &mut session.stage {
+                exchange.count_refusals(&mut self.journal, shared);
+                if !shared.rib.is_sweeping() {
+                    result = result.and(exchange.check_limit(&self.config, shared));
+                }
+            }
+            if let Err(ending) = result {
+                self.end(now, index, &ending, shared);
+            }
+        }
+        if now >= self.connects_at(shared) {
+            self.connect(now, shared);
+        }
+    }
+
+    /// Writes the next packet. Returns false if there is none.
+    pub(super) fn poll_packet(&mut self, now: Instant, buffer: &mut Vec<u8>) -> bool {
+        let segment = self.sessions.iter_mut().find_map(|session| {
+            session.write_updates(now, &mut self.journal);
+            session.tcp.poll_segment(now)
+        });
+        segment.map(|segment| segment.write(self.config.key.as_ref(), buffer)).is_some()
+    }
+
+    pub(super) fn next_deadline(&self, shared: &Shared) -> Instant {
+        let sessions = self.sessions.iter().map(Session::next_deadline);
+        sessions.fold(self.connects_at(shared), Instant::min)
+    }
+
+    pub(super) fn end_all(&mut self, now: Instant, ending: &Ending, shared: &mut Shared) {
+        while !self.sessions.is_empty() {
+            self.end(now, 0, ending, shared);
+        }
+    }
+
+    /// Ends one session: tells the peer, gives up its routes, and reports the reason.
+    pub(super) fn end(&mut self, now: Instant, index: usize, ending: &Ending, shared: &mut Shared) {
+        let Session { mut tcp, stage, .. } = self.sessions.remove(index);
+        match ending.notification().filter(|_| !matches!(stage, Stage::Connect)) {
+            Some(notification) => {
+                tcp.send(now, &notification.to_message());
+                tcp.close(now);
+            }
+            None if tcp.has_ended() || matches!(ending, Ending::Notified(_)) => tcp.close(now),
+            None => tcp.abort(),
+        }
+        shared.closing.add(now, self.config.neighbour, self.config.key.clone(), tcp);
+        let mut text = ending.text(shared.asn, &self.config);
+        let was_established = matches!(stage, Stage::Established(_));
+        if let Stage::Established(exchange) = stage {
+            shared.rib.end_source(exchange.source);
+            if now.since(self.since) >= STABLE_TIME {
+                self.idle = Backoff::default();
+            }
+            self.since = now;
+            self.journal.forget();
+            text = format!("session closed: {text}");
+        }
+        let is_passing = matches!(ending, Ending::NoAnswer | Ending::Refused | Ending::Collision);
+        // The loss of a spare connection is no news, and must not hold back the other one.
+        let has_other = self.sessions.iter().any(|it| !matches!(it.stage, Stage::Connect));
+        let is_spare =
+            !was_established && has_other && (is_passing || self.established().is_some());
+        if let Some(count) = ending.count().filter(|_| !is_spare || *ending == Ending::Collision) {
+            self.journal.add(count, 1);
+        }
+        if was_established || !(is_spare || ending.is_own_wish()) {
+            self.journal.report(&mut shared.events, ending.is_fault(), text);
+        }
+        if is_spare || (!was_established && (is_passing || matches!(ending, Ending::Notified(_)))) {
+            self.retry.fail(now, RETRY_MAX, shared);
+        } else if ending.is_own_wish() || !ending.is_fault() {
+            // The peer needs a moment to clear its side.
+            self.retry.fail(now, RETRY_FIRST, shared);
+        } else {
+            self.idle.fail(now, IDLE_MAX, shared);
+        }
+    }
+
+    pub(super) fn on_bfd(&mut self, now: Instant, is_up: bool, shared: &mut Shared) {
+        let was_up = std::mem::replace(&mut self.is_bfd_up, is_up);
+        if is_up && !was_up {
+            self.retry = Backoff::default();
+        } else if was_up && !is_up && self.config.has_bfd {
+            self.end_all(now, &Ending::BfdDown, shared);
+        }
+    }
+
+    /// Takes new settings. `is_new_speaker` says that the own AS or router id has changed.
+    pub(super) fn reconfigure(
+        &mut self,
+        now: Instant,
+        config: PeerConfig,
+        is_new_speaker: bool,
+        shared: &mut Shared,
+    ) {
+        if config == self.config && !is_new_speaker {
+            return;
+        }
+        let identity = |it: &PeerConfig| (it.asn, it.local, families_of(it), it.key.clone());
+        let is_new_session = is_new_speaker || identity(&config) != identity(&self.config);
+        // The operator may have mended the cause of the last failures.
+        (self.retry, self.idle) = Default::default();
+        self.journal.forget();
+        if is_new_session {
+            self.end_all(now, &Ending::Reconfigured, shared);
+        }
+        self.is_bfd_up &= config.has_bfd || !self.config.has_bfd;
+        self.config = config;
+        if let Some(index) = self.established()
+            && let Stage::Established(exchange) = &mut self.sessions[index].stage
+            && let Err(ending) = exchange.set_import(&self.config, shared)
+        {
+            self.end(now, index, &ending, shared);
+        }
+        self.plan(shared);
+        self.poll(now, shared);
+    }
+
+    /// Brings the announcements in line with the settings and the offer.
+    pub(super) fn plan(&mut self, shared: &mut Shared) {
+        for session in &mut self.sessions {
+            if let Stage::Established(exchange) = &mut session.stage {
+                exchange.plan(&self.config, &mut self.journal, shared);
+            }
+        }
+    }
+
+    pub(super) fn is_flushed(&self) -> bool {
+        self.sessions.iter().all(|session| {
+            session.exchange().is_none_or(|it| !it.has_output() && session.tcp.queued_bytes() == 0)
+        })
+    }
+
+    fn state(&self, now: Instant, shared: &Shared) -> &'static str {
+        let progress = self.sessions.iter().map(|session| match session.stage {
+            Stage::Connect => (0, "connect"),
+            Stage::OpenSent(_) => (1, "open-sent"),
+            Stage::OpenConfirm(_) => (2, "open-confirm"),
+            Stage::Established(_) => (3, "established"),
+        });
+        match progress.max() {
+            Some((_, name)) => name,
+            None if self.is_enabled(shared) && now >= self.idle.until => "active",
+            None => "idle",
+        }
+    }
+
+    pub(super) fn report(&self, now: Instant, shared: &Shared) -> PeerReport {
+        let config = &self.config;
+        let exchange = self.sessions.iter().find_map(Session::exchange);
+        let agreement = exchange.map(|exchange| &exchange.agreement);
+        let families = agreement.map_or_else(|| families_of(config), |it| it.families.clone());
+        let announced = exchange.into_iter().flat_map(Exchange::announced);
+        PeerReport {
+            link: config.neighbour.link.0,
+            address: config.neighbour.address,
+            asn: config.asn,
+            local: config.local,
+            state: self.state(now, shared).to_owned(),
+            since_s: now.since(self.since).as_secs(),
+            router_id: agreement.map(|agreement| agreement.router_id),
+            hold_time_s: agreement.map_or(config.hold_time, |it| it.hold_time).as_secs(),
+            families: families.iter().map(ToString::to_string).collect(),
+            accepted: exchange.map_or(0, |exchange| shared.rib.accepted(exchange.source)),
+            announced: announced.map(ToString::to_string).collect(),
+            last_error: self.journal.last_error.clone(),
+            counts: self.journal.counts(),
+        }
+    }
+}

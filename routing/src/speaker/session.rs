@@ -1,0 +1,194 @@
+//! One connection with a peer: its stage in BGP's state machine, and its timers.
+
+use super::Shared;
+use super::ending::Ending;
+use super::exchange::Exchange;
+use super::journal::Journal;
+use crate::bgp::{self, Dialect, Kind, Notification, Open};
+use crate::config::PeerConfig;
+use crate::neighbour::Family;
+use crate::tcp::{Connection, Phase};
+use crate::time::Instant;
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+/// A handshake of TCP gets five tries in this time.
+const CONNECT_TIME: Duration = Duration::from_secs(4);
+/// The longest wait for the peer's OPEN, and for its KEEPALIVE if there is no hold time.
+const OPEN_TIME: Duration = Duration::from_secs(30);
+/// Without a hold time, a peer may stop reading for this long (RFC 9687). Else for two hold times.
+const SEND_HOLD_TIME: Duration = Duration::from_secs(480);
+/// Updates are written only while TCP's queue is shorter than this.
+const QUEUE_BYTES_MAX: usize = 32 << 10;
+
+/// What both OPEN messages have agreed on.
+#[derive(Clone, Debug)]
+pub(super) struct Agreement {
+    pub(super) router_id: Ipv4Addr,
+    pub(super) hold_time: Duration,
+    pub(super) families: Vec<Family>,
+    pub(super) dialect: Dialect,
+    pub(super) has_refresh: bool,
+    pub(super) has_extended_next_hop: bool,
+}
+
+impl Agreement {
+    pub(super) fn new(own: &Open, open: &Open, peer_as: u32) -> Result<Self, Ending> {
+        if open.asn != peer_as {
+            return Err(Ending::WrongAs(open.asn));
+        }
+        let is_internal = open.asn == own.asn;
+        if is_internal && open.router_id == own.router_id {
+            return Err(Ending::SameRouterId);
+        }
+        let mut families = own.families.clone();
+        families.retain(|family| open.families.contains(family));
+        if families.is_empty() {
+            return Err(Ending::NoCommonFamily(own.missing_families()));
+        }
+        Ok(Self {
+            router_id: open.router_id,
+            hold_time: Duration::from_secs(own.hold_time_s.min(open.hold_time_s).into()),
+            families,
+            dialect: Dialect { has_long_as: open.has_long_as, is_internal },
+            has_refresh: open.has_refresh,
+            has_extended_next_hop: own.has_extended_next_hop && open.has_extended_next_hop,
+        })
+    }
+}
+
+/// Returns the configured families, each once and in order.
+pub(super) fn families_of(config: &PeerConfig) -> Vec<Family> {
+    Family::ALL.into_iter().filter(|family| config.families.contains(family)).collect()
+}
+
+pub(super) enum Stage {
+    /// The handshake of TCP runs.
+    Connect,
+    /// This OPEN was sent.
+    OpenSent(Open),
+    OpenConfirm(Agreement),
+    Established(Exchange),
+}
+
+pub(super) struct Session {
+    pub(super) tcp: Connection,
+    pub(super) is_outbound: bool,
+    pub(super) stage: Stage,
+    expires_at: Instant,
+    keepalive_at: Instant,
+}
+
+impl Session {
+    pub(super) fn new(now: Instant, tcp: Connection) -> Self {
+        Self {
+            is_outbound: tcp.phase == Phase::SynSent,
+            tcp,
+            stage: Stage::Connect,
+            expires_at: now + CONNECT_TIME,
+            keepalive_at: Instant::NEVER,
+        }
+    }
+
+    pub(super) fn exchange(&self) -> Option<&Exchange> {
+        if let Stage::Established(exchange) = &self.stage { Some(exchange) } else { None }
+    }
+
+    pub(super) fn agreement(&self) -> Option<&Agreement> {
+        match &self.stage {
+            Stage::Connect | Stage::OpenSent(_) => None,
+            Stage::OpenConfirm(agreement) => Some(agreement),
+            Stage::Established(exchange) => Some(&exchange.agreement),
+        }
+    }
+
+    fn hold_time(&self) -> Option<Duration> {
+        self.agreement().map(|agreement| agreement.hold_time).filter(|time| !time.is_zero())
+    }
+
+    pub(super) fn send_open(&mut self, now: Instant, config: &PeerConfig, shared: &Shared) {
+        let families = families_of(config);
+        let hold_time_s = match config.hold_time {
+            Duration::ZERO => 0,
+            time => time.as_secs().clamp(3, u16::MAX.into()) as u16,
+        };
+        let open = Open {
+            asn: shared.asn,
+            hold_time_s,
+            router_id: shared.router_id,
+            has_long_as: true,
+            has_refresh: true,
+            has_extended_next_hop: config.local.is_ipv6() && families.contains(&Family::Ipv4),
+            families,
+        };
+        self.tcp.send(now, &open.to_message());
+        self.stage = Stage::OpenSent(open);
+        self.expires_at = now + OPEN_TIME;
+    }
+
+    pub(super) fn confirm(&mut self, now: Instant, agreement: Agreement, shared: &mut Shared) {
+        self.stage = Stage::OpenConfirm(agreement);
+        self.expires_at = now + self.hold_time().unwrap_or(OPEN_TIME);
+        self.send_keepalive(now, shared);
+    }
+
+    pub(super) fn restart_hold_timer(&mut self, now: Instant) {
+        self.expires_at = self.hold_time().map_or(Instant::NEVER, |time| now + time);
+    }
+
+    pub(super) fn send_keepalive(&mut self, now: Instant, shared: &mut Shared) {
+        if self.tcp.queued_bytes() < QUEUE_BYTES_MAX {
+            self.tcp.send(now, &bgp::message(Kind::Keepalive, &[]));
+        }
+        let interval = self.hold_time().map(|time| shared.random.jitter(time / 3));
+        self.keepalive_at = interval.map_or(Instant::NEVER, |interval| now + interval);
+    }
+
+    /// Returns the end for a message that this stage does not allow.
+    pub(super) fn unexpected(&self, kind: Kind) -> Ending {
+        let notification = match self.stage {
+            Stage::Connect | Stage::OpenSent(_) => Notification::UNEXPECTED_IN_OPEN_SENT,
+            Stage::OpenConfirm(_) => Notification::UNEXPECTED_IN_OPEN_CONFIRM,
+            Stage::Established(_) => Notification::UNEXPECTED_IN_ESTABLISHED,
+        };
+        Ending::Violation(notification.with(&[kind as u8]))
+    }
+
+    fn stalls_at(&self) -> Instant {
+        let limit = self.hold_time().map_or(SEND_HOLD_TIME, |time| 2 * time);
+        self.tcp.waits_since().map_or(Instant::NEVER, |since| since + limit)
+    }
+
+    pub(super) fn run_timers(&mut self, now: Instant, shared: &mut Shared) -> Result<(), Ending> {
+        if now >= self.expires_at {
+            let is_connected = !matches!(self.stage, Stage::Connect);
+            return Err(if is_connected { Ending::HoldExpired } else { Ending::NoAnswer });
+        }
+        if now >= self.stalls_at() {
+            return Err(Ending::SendStalled);
+        }
+        if now >= self.keepalive_at {
+            self.send_keepalive(now, shared);
+        }
+        self.tcp.run_timer(now);
+        Ok(())
+    }
+
+    /// Passes waiting updates to TCP while it has room.
+    pub(super) fn write_updates(&mut self, now: Instant, journal: &mut Journal) {
+        while let Stage::Established(exchange) = &mut self.stage
+            && self.tcp.queued_bytes() < QUEUE_BYTES_MAX
+            && let Some(message) = exchange.next_message(journal)
+        {
+            self.tcp.send(now, &message);
+        }
+    }
+
+    pub(super) fn next_deadline(&self) -> Instant {
+        let has_room = self.tcp.queued_bytes() < QUEUE_BYTES_MAX;
+        if has_room && self.exchange().is_some_and(Exchange::has_output) {
+            return Instant::PAST;
+        }
+        self.expires_at.min(self.keepalive_at).min(self.stalls_at()).min(self.tcp.next_deadline())
+    }
+}
