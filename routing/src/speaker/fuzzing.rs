@@ -118,14 +118,18 @@ impl Script {
 }
 
 /// Passes bytes to a speaker as the stream of a new connection, from the OPEN on.
-pub fn stream(bytes: &[u8]) {
+///
+/// Returns true if they establish a session.
+pub fn stream(bytes: &[u8]) -> bool {
     let mut script = Script::connected();
     script.send(bytes);
+    let sessions = script.speaker.peers(script.now)[0].counts["sessions-established"];
     script.finish();
+    sessions > 0
 }
 
-/// Returns good inputs for [`stream`].
-pub fn streams() -> Vec<Vec<u8>> {
+/// Returns good inputs for [`stream`], each with a name.
+pub fn streams() -> Vec<(&'static str, Vec<u8>)> {
     let mut config = Script::config().peers.remove(0);
     config.local = PEER.into();
     config.next_hop_link_local = Some(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 2));
@@ -146,26 +150,33 @@ pub fn streams() -> Vec<Vec<u8>> {
         bytes
     };
     let goodbye = Notification::SHUTDOWN.with_text("goodbye").to_message();
-    vec![stream(true), [stream(true), goodbye].concat(), stream(false)]
+    vec![
+        ("routes", stream(true)),
+        ("shutdown", [stream(true), goodbye].concat()),
+        ("short-as", stream(false)),
+    ]
 }
 
 /// Passes bytes to a speaker as an IP packet from the peer of an established session.
-pub fn packet(bytes: &[u8]) {
+///
+/// Returns true if they are a TCP segment.
+pub fn packet(bytes: &[u8]) -> bool {
     let mut script = Script::established(&Script::open());
     script.speaker.on_packet(script.now, LinkId(0), bytes);
     script.send(&bgp::message(Kind::Keepalive, &[]));
     script.finish();
+    Segment::parse(bytes).is_some()
 }
 
-/// Returns good inputs for [`packet`].
-pub fn packets() -> Vec<Vec<u8>> {
+/// Returns good inputs for [`packet`], each with a name.
+pub fn packets() -> Vec<(&'static str, Vec<u8>)> {
     let header = Script::established(&Script::open()).header;
     let early = Header { sequence: header.sequence.wrapping_add(19), ..header };
     let syn = Header { flags: SYN, mss: Some(1460), scale: Some(7), ..header };
     let payload = bgp::route_refresh(Family::Ipv4);
     vec![
-        Script::packet(header, &payload),
-        Script::packet(early, &payload),
-        Script::packet(syn, &[]),
+        ("data", Script::packet(header, &payload)),
+        ("early", Script::packet(early, &payload)),
+        ("syn", Script::packet(syn, &[])),
     ]
 }
