@@ -12,10 +12,12 @@ use crate::time::Instant;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
-pub(super) const OWN_AS: u32 = 65001;
-pub(super) const OWN: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
+const OWN_AS: u32 = 65001;
+const OWN: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 const PEER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 2);
-const PEER_AS: u32 = 4_200_000_002;
+const PEER_AS: u32 = 65002;
+/// A session without long AS numbers needs an AS4_PATH for this one.
+const PATH_AS: u32 = 4_200_000_002;
 
 /// A passive speaker, and a peer that sends it whatever it is told to.
 pub(super) struct Script {
@@ -142,7 +144,7 @@ pub fn streams() -> Vec<(&'static str, Vec<u8>)> {
             let prefixes = [24, 32].map(|length| ipnet::IpNet::new_assert(address, length).trunc());
             let (family, dialect) =
                 (Family::of(address), Dialect { has_long_as, is_internal: false });
-            let export = Export::new(PEER_AS, &config, dialect, family, false);
+            let export = Export::new(PATH_AS, &config, dialect, family, false);
             bytes.extend(export.iter().flat_map(|export| export.announcement(&prefixes)));
             bytes.extend(bgp::withdrawal(family, &prefixes[1..]));
             bytes.extend(bgp::route_refresh(family));

@@ -171,7 +171,7 @@ fn unacceptable_starts_get_their_notifications() {
 
 #[test]
 fn mutated_streams_packets_and_texts_cause_no_panic() {
-    let rounds = std::env::var("NEARSTATE_MUTATIONS").map_or(300, |text| text.parse().unwrap());
+    let rounds = 300;
     let texts =
         ["deny 10.0.0.0/8 ge 16 le 24", "65000:1:2", "::/0"].map(|text| (text, text.into()));
     let parse = |bytes: &[u8]| {
