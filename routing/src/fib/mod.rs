@@ -198,7 +198,8 @@ impl Fib {
             .unwrap_or_else(|| self.hop(group, 0))
     }
 
-    #[inline]
+    // A call would return the neighbour through memory, in pieces that are slow to read back.
+    #[inline(always)]
     fn hop(&self, group: usize, index: usize) -> Neighbour {
         let word = |offset| self.groups.get(group + 1 + index * HOP_WORDS + offset);
         let head = word(0);
