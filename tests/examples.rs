@@ -10,7 +10,7 @@ use nearstate_nf_node::config::node::{
 };
 use nearstate_nf_node::config::pipes::{Pipes, StoreThreads};
 use nearstate_nf_node::config::remote::{RemoteConfig, RemoteTransport};
-use nearstate_nf_node::config::router::{RouterConfig, RouterSide};
+use nearstate_nf_node::config::router::RouterConfig;
 use nearstate_nf_node::config::static_mapping::StaticConfig;
 use std::path::Path;
 use std::process::Command;
@@ -74,6 +74,7 @@ fn the_examples_are_valid_configurations() {
         ("pcap", "n4"),
         ("gateway", "n1"),
         ("gateway-balancer", "n1"),
+        ("dmz", "n1"),
         ("node", "n1"),
     ] {
         let config = NodeConfig::parse(&example(file)).unwrap();
@@ -102,7 +103,7 @@ fn gateway_with(block: &str) -> NodeConfig {
 
 #[test]
 fn the_examples_of_the_manual_fit_into_the_example_of_a_gateway() {
-    for block in ["ftp.md", "rules.md", "load-balancer.md", "nat-and-balancer.md"]
+    for block in ["ftp.md", "rules.md", "zones.md", "load-balancer.md", "nat-and-balancer.md"]
         .into_iter()
         .flat_map(toml_blocks)
     {
@@ -225,15 +226,7 @@ fn all_keys() -> Vec<String> {
         PortConfig::Shm { path: path(), ring: 2 },
         PortConfig::Pcap { input: path(), inside_output: path(), outside_output: path() },
     ];
-    let side = RouterSide {
-        addresses: vec!["10.0.0.1/24".parse().unwrap()],
-        routes: vec!["default via 10.0.0.2".parse().unwrap()],
-        mtu: Some(1500),
-        mac: Some("02:00:00:00:00:01".parse().unwrap()),
-        node_mac: Some("02:00:00:00:00:02".parse().unwrap()),
-        neighbours: vec!["10.0.0.2 at 02:00:00:00:00:03".parse().unwrap()],
-    };
-    let router = RouterConfig { inside: side.clone(), outside: side, clamp_mss: false };
+    let router = router();
     let mut keys = Vec::new();
     for (start, port) in starts().into_iter().zip(ports) {
         let config = NodeConfig {
@@ -278,6 +271,23 @@ fn all_keys() -> Vec<String> {
         add_keys(&toml::Value::try_from(&config).unwrap(), &mut keys);
     }
     keys
+}
+
+fn router() -> RouterConfig {
+    let attachment = "{ name = 'n', zone = 'z', interface = 'i', vlan = 1, mtu = 1500, \
+        addresses = ['10.0.0.1/24'], routes = ['default via 10.0.0.2'], mac = '02:00:00:00:00:01', \
+        node-mac = '02:00:00:00:00:02', neighbours = ['10.0.0.2 at 02:00:00:00:00:03'], \
+        node-addresses = ['10.0.0.3'], advertisements = { prefixes = [], dns = ['::1'], \
+        search = ['s'], nat64-prefix = '64:ff9b::/96' } }";
+    let peer = "{ address = '::1', as = 1, attachment = 'a', families = [], key-file = 'k', \
+        announce = ['pools'], communities = ['1:1'], med = 1, local-preference = 1, \
+        accept = ['all'], prefixes-max = 1, needed = true }";
+    toml::from_str(&format!(
+        "inside = {attachment}\noutside = {attachment}\nattachment = [{attachment}]\n\
+         clamp-mss = false\nbfd.multiplier = 1\n\
+         bgp = {{ as = 1, router-id = '1.1.1.1', peer = [{peer}] }}"
+    ))
+    .unwrap()
 }
 
 fn api() -> ApiConfig {

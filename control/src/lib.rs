@@ -92,6 +92,11 @@ pub use live::flows::{FlowList, LiveFlow};
 pub use live::loads::{ClusterLoad, NodeLoad};
 pub use live::mappings::MappingPage;
 pub use live::meter::{MeterCount, MeterReport};
+pub use live::routing::{
+    AskedNodes, BgpReport, NeighboursReport, NodeBgp, RoutesReport, SharedAttachment,
+    SharedNeighbour, SharedRoute,
+};
+pub use live::routing_tables::{RoutingLine, RoutingTable};
 pub use live::top::{TopReport, TopWatch};
 pub use nat::mappings::{MappingList, MappingPages, NatMapping};
 pub use nat::pools::{BlockUse, ClosingAddress, PoolUse, PoolsReport, PortsByProtocol};
@@ -99,6 +104,9 @@ pub use nat::subscribers::{Subscriber, SubscriberList};
 pub use nearstate_nf_node::service::live::{
     CounterFilter, CounterKey, Filter, FilterError, LIST_MAX, MappingFilter, NodeFunctions,
     Signatures, SkippedSignature, TOP_MAX, TopHost,
+};
+pub use nearstate_nf_node::service::routing_state::{
+    AttachmentRow, BgpState, Destination, NeighbourRow, PeerRow, ROWS_MAX, RouteRow,
 };
 pub use nearstate_placement::planning::rebalance::{
     Handover, NodeForecast, RebalancePlan, Share, SlotMoves,

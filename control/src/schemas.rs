@@ -1,6 +1,7 @@
 //! Describes the parts of reports that come from other crates, for the OpenAPI document.
 #![expect(dead_code, reason = "only the schemas of these types are used")]
 
+use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
 /// A member and its address.
@@ -122,4 +123,87 @@ pub(crate) struct SkippedSignature {
     #[schema(format = Int64)]
     sid: Option<u32>,
     reason: String,
+}
+
+/// One route of a node.
+#[derive(ToSchema)]
+pub(crate) struct RouteRow {
+    prefix: String,
+    /// `connected`, `static` or `learned`.
+    origin: String,
+    attachment: String,
+    /// The next hop, unless the destination is on the link.
+    via: Option<String>,
+    /// `up`, `idle`, `link-down`, `silent` or `bfd-down`.
+    state: String,
+    /// Whether the router prefers it for its prefix, or takes it to the address in the request.
+    is_used: bool,
+    /// The autonomous systems on the way of a learned route.
+    as_path: Option<String>,
+}
+
+/// One attachment of a node.
+#[derive(ToSchema)]
+pub(crate) struct AttachmentRow {
+    name: String,
+    zone: String,
+    /// The name of its interface, or `port.inside` or `port.outside`.
+    interface: String,
+    #[schema(maximum = 4094)]
+    vlan: Option<u16>,
+    mtu: u64,
+    /// `up`, `link-down`, or `idle` if the chain lacks its zone.
+    state: String,
+}
+
+/// One neighbour of a node.
+#[derive(ToSchema)]
+pub(crate) struct NeighbourRow {
+    attachment: String,
+    address: String,
+    mac: Option<String>,
+    /// `static`, `reachable`, `stale` or `unresolved`.
+    kind: String,
+    /// Time since it last told its Ethernet address, if the node knows that.
+    age_s: Option<u64>,
+    /// For a gateway or a peer: `up`, `idle`, `link-down`, `silent` or `bfd-down`.
+    gateway: Option<String>,
+    /// With BFD: `up`, `down` or `admin-down`.
+    bfd: Option<String>,
+}
+
+/// The BGP speaker of a node.
+#[derive(ToSchema)]
+pub(crate) struct BgpState {
+    asn: u64,
+    router_id: String,
+    /// Why the node announces nothing.
+    obstacle: Option<String>,
+    /// The number of learned routes.
+    routes: u64,
+    peers: Vec<PeerRow>,
+}
+
+/// One BGP peer of a node.
+#[derive(ToSchema)]
+pub(crate) struct PeerRow {
+    attachment: String,
+    address: String,
+    asn: u64,
+    /// `idle`, `connect`, `active`, `open-sent`, `open-confirm` or `established`.
+    state: String,
+    /// Time since a session last began or ended.
+    since_s: u64,
+    /// With BFD: `up`, `down` or `admin-down`.
+    bfd: Option<String>,
+    /// The number of routes that the node has accepted from it.
+    accepted: u64,
+    /// The number of prefixes that the node announces to it.
+    announced: u64,
+    /// The first 16 of those.
+    first_announced: Vec<String>,
+    /// The latest fault, which may be over.
+    last_error: Option<String>,
+    /// Its counters that are not 0.
+    counts: BTreeMap<String, u64>,
 }

@@ -18,6 +18,48 @@ pub const BURST_MAX: usize = 32;
 
 const _: () = assert!(FRAME_BYTES <= u16::MAX as usize, "offsets in a frame are 16 bits");
 
+/// Where the notes about a frame begin in its buffer. A frame with one tag ends before them.
+pub(crate) const NOTES_AT: usize = FRAME_BYTES - 4;
+
+/// Names an attachment of the router. The numbers of inside and outside are those of their sides.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct AttachmentId(pub(crate) u16);
+
+impl From<Side> for AttachmentId {
+    #[inline]
+    fn from(side: Side) -> Self {
+        Self(side as u16)
+    }
+}
+
+/// The largest number of interfaces of a port.
+pub const LINKS_MAX: usize = 16;
+
+/// Names an interface of a port. The numbers of the first two are those of their sides.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub struct LinkNumber(pub(crate) u8);
+
+impl From<Side> for LinkNumber {
+    #[inline]
+    fn from(side: Side) -> Self {
+        Self(side as u8)
+    }
+}
+
+impl LinkNumber {
+    /// Returns the side that names this interface, if it is one of the first two.
+    #[inline]
+    #[must_use]
+    pub const fn side(self) -> Option<Side> {
+        match self.0 {
+            0 => Some(Side::Inside),
+            1 => Some(Side::Outside),
+            _ => None,
+        }
+    }
+}
+
 /// The frames of one receive call.
 pub type Burst = ArrayVec<Frame, BURST_MAX>;
 
@@ -77,6 +119,32 @@ impl Frame {
         room.copy_from_slice(bytes);
         self.len = bytes.len() as u16;
         Ok(())
+    }
+}
+
+/// The notes lie at the end of the buffer, because programs build a `Frame` from all its fields.
+/// They cost a cache line, so a node with two untagged interfaces uses only `side`.
+impl Frame {
+    /// Returns the attachment that the router has noted.
+    #[inline]
+    pub(crate) fn noted_attachment(&self) -> AttachmentId {
+        AttachmentId(u16::from_ne_bytes([self.bytes[NOTES_AT], self.bytes[NOTES_AT + 1]]))
+    }
+
+    #[inline]
+    pub(crate) fn note_attachment(&mut self, attachment: AttachmentId) {
+        self.bytes[NOTES_AT..NOTES_AT + 2].copy_from_slice(&attachment.0.to_ne_bytes());
+    }
+
+    /// Returns the interface that port or router have noted, if the port has more than two.
+    #[inline]
+    pub(crate) fn noted_link(&self) -> LinkNumber {
+        LinkNumber(self.bytes[NOTES_AT + 2])
+    }
+
+    #[inline]
+    pub(crate) fn note_link(&mut self, link: LinkNumber) {
+        self.bytes[NOTES_AT + 2] = link.0;
     }
 }
 

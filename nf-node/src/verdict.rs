@@ -40,8 +40,8 @@ drop_reasons! {
     CutShort = "cut-short",
     /// The frame has too many VLAN tags, or its last tag is incomplete.
     BadVlan = "bad-vlan",
-    /// The frame belongs to a VLAN that the router does not serve. Configure the VLAN's own
-    /// interface as the port.
+    /// The frame belongs to a VLAN that the router does not serve: no attachment has the VLAN, or
+    /// the chain lacks the attachment's zone.
     OtherVlan = "other-vlan",
     /// The frame is addressed to the Ethernet address of another station.
     OtherStation = "other-station",

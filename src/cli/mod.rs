@@ -36,8 +36,8 @@ mod watch;
 
 use clap::{Parser, Subcommand};
 use cluster::{
-    backends, capacity, config, drain, forget, rebalance, reload, replicas, rules, sets, shards,
-    slots, status, upgrade,
+    backends, capacity, config, drain, forget, rebalance, reload, replicas, routing, rules, sets,
+    shards, slots, status, upgrade,
 };
 use flow::{end, explain, trace};
 use serde::Serialize;
@@ -126,6 +126,13 @@ enum Command {
     Nf(nf::NfCommand),
     /// Show the health and the open connections of the load balancer's backends
     Backends(backends::BackendsArgs),
+    /// Show the connected, static and learned routes of the nodes, or the route to an address
+    Routes(routing::RoutesArgs),
+    /// Show the attachments of the nodes, and the gateways, peers and hosts on them
+    #[command(alias = "neighbors")]
+    Neighbours(routing::NeighboursArgs),
+    /// Show the BGP sessions of the nodes, and whether each node announces its routes
+    Bgp(routing::BgpArgs),
     /// Show the packets and bytes that the meter has counted, by class and host
     Meter(flow::meter::MeterArgs),
     /// Follow new flows, dropped packets, or the busiest nodes, flows and hosts
@@ -218,6 +225,9 @@ pub(crate) fn main() -> ExitCode {
         Command::Nf(command) => block_on(nf::run(&command)),
         Command::Nat(command) => block_on(nat::run(&command)),
         Command::Backends(args) => block_on(backends::run(&args)),
+        Command::Routes(args) => block_on(routing::routes(&args)),
+        Command::Neighbours(args) => block_on(routing::neighbours(&args)),
+        Command::Bgp(args) => block_on(routing::bgp(&args)),
         Command::Meter(args) => block_on(flow::meter::run(&args)),
         Command::Watch(command) => block_on(watch::run(&command)),
         Command::Explain(args) => block_on(explain::run(&args)),
@@ -232,16 +242,19 @@ pub(crate) fn main() -> ExitCode {
         Command::Completion(args) => reference::print_completion(&args),
         Command::Manual(args) => reference::write_manual(&args),
     };
-    ended.unwrap_or_else(|error| {
-        // Commands that buffer their output return the error of the write.
-        if error.downcast_ref().is_some_and(|it: &io::Error| it.kind() == ErrorKind::BrokenPipe) {
-            return ExitCode::from(output::EXIT_SIGPIPE);
-        }
-        // The exit code tells of the failure even if standard error takes no message.
-        let _ = print_error(&*error);
-        let is_usage = error.downcast_ref().is_some_and(target::TargetError::is_usage);
-        if is_usage { ExitCode::from(EXIT_USAGE) } else { ExitCode::FAILURE }
-    })
+    ended.unwrap_or_else(|error| fail(&*error))
+}
+
+/// Prints the error of a command, and returns its exit code.
+fn fail(error: &(dyn Error + 'static)) -> ExitCode {
+    // Commands that buffer their output return the error of the write.
+    if error.downcast_ref().is_some_and(|it: &io::Error| it.kind() == ErrorKind::BrokenPipe) {
+        return ExitCode::from(output::EXIT_SIGPIPE);
+    }
+    // The exit code tells of the failure even if standard error takes no message.
+    let _ = print_error(error);
+    let is_usage = error.downcast_ref().is_some_and(target::TargetError::is_usage);
+    if is_usage { ExitCode::from(EXIT_USAGE) } else { ExitCode::FAILURE }
 }
 
 fn print_error(error: &(dyn Error + 'static)) -> io::Result<()> {

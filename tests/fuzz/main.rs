@@ -63,6 +63,8 @@ targets! {
     captures: capture_targets::CAPTURES;
     routers: router_targets::ROUTERS;
     questions: router_targets::QUESTIONS;
+    bgp_streams: router_targets::BGP_STREAMS;
+    bgp_segments: router_targets::BGP_SEGMENTS;
     system: node_targets::SYSTEM;
     system_snapshots: node_targets::SYSTEM_SNAPSHOTS;
     identities: node_targets::IDENTITIES;
@@ -75,6 +77,7 @@ targets! {
     placement: node_targets::PLACEMENT;
     rates: small_function_targets::RATES;
     detours: node_targets::DETOURS;
+    routing_state: node_targets::ROUTING_STATE;
     kernel_flows: node_targets::KERNEL_FLOWS;
     records: record_targets::RECORDS;
     live_messages: live_targets::LIVE_MESSAGES;

@@ -11,6 +11,7 @@ use nearstate_nf_node::service::join::cluster_mark;
 use nearstate_nf_node::service::join::identity_file::Life;
 use nearstate_nf_node::service::kernel_flow::{KernelAnswer, KernelQuestion};
 use nearstate_nf_node::service::placement::{PlacementAnswer, PlacementQuestion};
+use nearstate_nf_node::service::routing_state::{RoutingQuestion, RoutingState};
 use nearstate_nf_node::service::witness_records::{
     self, FileState, Process, ShardState, WitnessRecords,
 };
@@ -516,6 +517,28 @@ fn recode_detours(text: &[u8]) -> Option<Vec<u8>> {
 fn detour_samples() -> Samples {
     let shard = r#"{"shard":1,"owner":2,"inside":"used","outside":"probe-unanswered"}"#;
     vec![("report", format!(r#"{{"is-on":true,"shards":[{shard}]}}"#).into_bytes())]
+}
+
+/// The questions about a node's routing, and their answers.
+pub(crate) const ROUTING_STATE: Target = Target {
+    name: "routing-state",
+    samples: routing_samples,
+    is_fresh: false,
+    read: |bytes| read_twice(recode_routing, bytes),
+    seal: seal::nothing,
+};
+
+fn recode_routing(text: &[u8]) -> Option<Vec<u8>> {
+    let question = RoutingQuestion::decode(text).map(|question| question.encode());
+    question.or_else(|| serde_json::to_vec(&RoutingState::decode(text)?).ok())
+}
+
+fn routing_samples() -> Samples {
+    let question = r#"{"routes":{"to":{"within":"10.0.0.0/8"},"limit":5}}"#;
+    let lists = r#""routes":[],"attachments":[],"neighbours":[]"#;
+    let bgp = r#"{"asn":65001,"router_id":"192.0.2.11","obstacle":null,"routes":7,"peers":[]}"#;
+    let answer = format!(r#"{{"has_router":true,"is_cut":false,{lists},"bgp":{bgp}}}"#);
+    vec![("question", question.as_bytes().to_vec()), ("answer", answer.into_bytes())]
 }
 
 /// The shared memory of a packet port, with anything that the other process may have written.

@@ -16,6 +16,7 @@ use nearstate_nf_node::packet::offload::{Segments, complete_partial_checksum};
 use nearstate_nf_node::packet::{PacketBuilder, parse};
 use nearstate_nf_node::router::{Arrival, Output, Router, RouterSettings};
 use nearstate_placement::Side;
+use nearstate_routing::fuzzing;
 use nearstate_store::{Address, Endpoint, Time};
 use std::sync::Mutex;
 
@@ -29,6 +30,24 @@ pub(crate) const QUESTIONS: Target = Target {
     samples: questions,
     is_fresh: false,
     read: read_question,
+    seal: seal::nothing,
+};
+
+/// The bytes that a BGP peer sends over its connection.
+pub(crate) const BGP_STREAMS: Target = Target {
+    name: "bgp_streams",
+    samples: fuzzing::streams,
+    is_fresh: false,
+    read: fuzzing::stream,
+    seal: seal::nothing,
+};
+
+/// A packet of that connection.
+pub(crate) const BGP_SEGMENTS: Target = Target {
+    name: "bgp_segments",
+    samples: fuzzing::packets,
+    is_fresh: false,
+    read: fuzzing::packet,
     seal: seal::nothing,
 };
 

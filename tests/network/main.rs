@@ -6,6 +6,7 @@
 
 mod alerts;
 mod backends;
+mod bgp;
 mod branches;
 mod cluster;
 mod conntrack;

@@ -36,6 +36,11 @@ const SECTIONS: &[Section] = &[
     Section { path: "/alerts", name: "Alerts", icon: "M12 4 3 20h18zM12 10v4M12 17v.5" },
     Section { path: "/functions", name: "Functions", icon: "M3 8h6v8H3zM15 8h6v8h-6zM9 12h6" },
     Section { path: "/backends", name: "Backends", icon: "M3 12h18M9 12l5-7h7M9 12l5 7h7" },
+    Section {
+        path: "/routing",
+        name: "Routing",
+        icon: "M12 21v-8L5 5M12 13l7-8M5 9V5h4M19 9V5h-4",
+    },
     Section { path: "/rules", name: "Rules", icon: "M4 6h2M9 6h11M4 12h2M9 12h11M4 18h2M9 18h11" },
     Section { path: "/capacity", name: "Capacity", icon: "M5 20v-6M12 20V9M19 20V4" },
     Section {

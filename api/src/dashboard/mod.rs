@@ -45,6 +45,7 @@ pub(crate) fn router() -> Router<Api> {
         .route("/why", get(why::show))
         .route("/functions", get(functions::show))
         .route("/backends", get(backends::show))
+        .route("/routing", get(pages::routing::show))
         .route("/rules", get(rules::show))
         .route("/capacity", get(capacity::show))
         .route("/meter", get(pages::meter::show))

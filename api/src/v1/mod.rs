@@ -13,6 +13,7 @@ mod nat;
 mod no_query;
 mod parts;
 mod placement;
+mod routing;
 mod sets;
 mod settings;
 mod tokens;
@@ -56,6 +57,7 @@ fn routes() -> (Router<Api>, utoipa::openapi::OpenApi) {
         ("flows", live::routes()),
         ("functions", functions::routes()),
         ("nat", nat::routes()),
+        ("routing", routing::routes()),
         ("settings", settings::routes()),
         ("rules, forwards and backends", parts::routes()),
         ("sets", sets::routes()),

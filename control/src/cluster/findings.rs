@@ -156,6 +156,7 @@ impl MemberStatus {
     fn faults(&self) -> Vec<NodeFault> {
         let hops = self.report().map(SilentNextHop::all_in).unwrap_or_default();
         let down = self.counter("interfaces_down");
+        let sessions = self.counter("bgp_sessions_down");
         let is_suspected = self.member.state == MemberState::Suspected;
         let stall = match (self.has_stalled_pipes(), is_suspected) {
             (true, true) => Some(NodeFault::Avoided),
@@ -169,6 +170,8 @@ impl MemberStatus {
             self.has_unsaved_settings().then_some(NodeFault::UnsavedSettings),
             (down > 0).then_some(NodeFault::InterfacesDown(down)),
             (!hops.is_empty()).then_some(NodeFault::SilentNextHops(hops)),
+            (self.counter("bgp_announces_nothing") > 0).then_some(NodeFault::AnnouncesNothing),
+            (sessions > 0).then_some(NodeFault::SessionsDown(sessions)),
         ];
         all.into_iter().flatten().collect()
     }
@@ -206,6 +209,8 @@ enum NodeFault {
     UnsavedSettings,
     InterfacesDown(u64),
     SilentNextHops(Vec<SilentNextHop>),
+    AnnouncesNothing,
+    SessionsDown(u64),
 }
 
 impl NodeFault {
@@ -218,6 +223,8 @@ impl NodeFault {
             Self::UnsavedSettings => "it cannot save the settings".to_owned(),
             Self::InterfacesDown(1) => "one of its interfaces is down".to_owned(),
             Self::InterfacesDown(_) => "its interfaces are down".to_owned(),
+            Self::AnnouncesNothing => "it announces no routes by BGP".to_owned(),
+            Self::SessionsDown(peers) => format!("it has no BGP session with {peers} of its peers"),
             Self::SilentNextHops(hops) => {
                 let hops =
                     hops.iter().map(|hop| format!("next hop {} ({})", hop.address, hop.side));
@@ -238,6 +245,7 @@ impl NodeFault {
             Self::InterfacesDown(_) => {
                 "Steer no packets to it; run `ip -brief link` on its host for details."
             }
+            Self::AnnouncesNothing | Self::SessionsDown(_) => "Run `nearstate bgp` for the reason.",
             Self::SilentNextHops(_) => "Check the gateways of its routes, and the links to them.",
         }
     }

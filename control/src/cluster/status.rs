@@ -65,7 +65,7 @@ pub struct LaggingReplica {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct SilentNextHop {
-    /// The side of the route: `inside` or `outside`.
+    /// The name of the gateway's attachment, such as `inside` or `outside`.
     pub side: String,
     /// The gateway's address.
     #[schema(value_type = String)]

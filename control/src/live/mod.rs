@@ -11,6 +11,8 @@ pub(crate) mod flows;
 pub(crate) mod loads;
 pub(crate) mod mappings;
 pub(crate) mod meter;
+pub(crate) mod routing;
+pub(crate) mod routing_tables;
 pub(crate) mod top;
 
 use crate::client::{ANSWER_TIMEOUT, ClusterClient, Message, Peer, RequestError, To};

@@ -47,7 +47,8 @@ impl Chain {
         sources.chain(self.service_addresses()).collect()
     }
 
-    fn nat_addresses(&self) -> Vec<Address> {
+    /// Returns the addresses of the pools and of the static mappings.
+    pub(crate) fn nat_addresses(&self) -> Vec<Address> {
         let pools = self.pools.iter().flat_map(PoolSpec::own_addresses);
         let fixed = self.static_ranges().map(|range| range.first.external);
         pools.chain(fixed).map(|address| Address::v4(address.octets())).collect()

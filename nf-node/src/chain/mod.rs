@@ -30,6 +30,7 @@ use crate::nf::pcp::{PcpConfig, PcpServer};
 use crate::nf::rules::RuleSet;
 use crate::nf::source_check::SourceCheck;
 use crate::nf::timeouts::Timeouts;
+use crate::nf::topology::Topology;
 use crate::nf::{Changes, NetworkFunction, Packet};
 use crate::packet::nat64_prefix::Nat64Prefix;
 use crate::packet::parsed::Parsed;
@@ -153,6 +154,7 @@ pub struct Chain {
     /// The order of all stages, if the chain has functions of [`crate::extension`].
     program: Option<Arc<Program>>,
     takes_detours: bool,
+    topology: Topology,
 }
 
 impl Chain {
@@ -197,6 +199,11 @@ impl Chain {
         self.takes_detours
     }
 
+    /// Returns the zones and uplinks.
+    pub(crate) const fn topology(&self) -> &Topology {
+        &self.topology
+    }
+
     /// Creates a chain. `balancer` is the load balancer of this configuration, if it exists
     /// already.
     fn build(
@@ -205,13 +212,8 @@ impl Chain {
         slots: u32,
         mut balancer: Option<Function>,
     ) -> Result<Self, ChainConfigError> {
-        if !slots.is_power_of_two() || slots > 65_536 {
-            return Err(ChainConfigError::Slots(slots));
-        }
-        parts::check_functions(config)?;
+        parts::check(config, slots)?;
         let timeouts = config.timeouts;
-        timeouts.check()?;
-        config.pcp.check()?;
         let rules = config.rule_set()?;
         let mut functions = Vec::with_capacity(config.functions.len() + 1);
         let mut pools = vec![];
@@ -225,6 +227,7 @@ impl Chain {
                 FunctionName::Nat => {
                     let section = config.nat.as_ref().ok_or_else(missing)?;
                     let nat = parts::nat(section, config.services(), slots, given_pools)?
+                        .with_zones(rules.zones())
                         .with_timeouts(timeouts);
                     pools.extend(nat.rows().cloned());
                     let filter = NatFilter::new(&nat, section.filtering, timeouts);
@@ -234,6 +237,7 @@ impl Chain {
                 FunctionName::Nat64 => {
                     let section = config.nat64.as_ref().ok_or_else(missing)?;
                     let nat = parts::nat64(section, slots, given_pools)?.with_timeouts(timeouts);
+                    let nat = nat.with_zones(rules.zones());
                     pools.extend(nat.rows().cloned());
                     let filter = NatFilter::new(&nat, section.filtering, timeouts);
                     functions.extend(filter.map(Function::Nat64Filter));
@@ -266,6 +270,7 @@ impl Chain {
             pcp: None,
             takes_detours: config.detours,
             program: None,
+            topology: Topology::default(),
         };
         chain.completed(config)
     }
@@ -274,6 +279,8 @@ impl Chain {
     fn completed(mut self, config: &ChainConfig) -> Result<Self, ChainConfigError> {
         self.check_nats()?;
         self.check_services(config)?;
+        self.topology.zones = self.firewall_rules().and_then(RuleSet::zones).cloned();
+        self.topology.uplinks = config.built_uplinks()?.into();
         self.pcp = self.pcp_server(&config.pcp);
         self.sources = self.source_check(&config.inside)?;
         self.program = Program::build(config, &self)?.map(Arc::new);
@@ -431,7 +438,13 @@ impl Chain {
         if self.sources.is_clear(side, parsed) {
             return None;
         }
-        self.sources.judge(side, (frame, parsed), |protocol, end| self.is_own(protocol, end))
+        let is_own = |protocol: u8, end: &Endpoint| self.is_own(protocol, end);
+        let reason = self.sources.judge(side, (frame, parsed), is_own)?;
+        // The router has checked the source of a lateral packet against its attachment.
+        let (from, to) = (&parsed.tuple.source.address, &parsed.tuple.destination.address);
+        let is_excused =
+            reason == DropReason::SpoofedSource && self.topology.is_lateral_from(side, from, to);
+        (!is_excused).then_some(reason)
     }
 
     /// Whether this endpoint is one of the chain's external endpoints.

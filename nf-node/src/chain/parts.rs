@@ -41,7 +41,18 @@ pub(crate) fn affinity(functions: &[FunctionName]) -> Affinity {
     }
 }
 
-pub(super) fn check_functions(config: &ChainConfig) -> Result<(), ChainConfigError> {
+/// Checks the parts of a configuration that belong to no single function.
+pub(super) fn check(config: &ChainConfig, slots: u32) -> Result<(), ChainConfigError> {
+    if !slots.is_power_of_two() || slots > 65_536 {
+        return Err(ChainConfigError::Slots(slots));
+    }
+    check_functions(config)?;
+    config.timeouts.check()?;
+    config.pcp.check()?;
+    Ok(())
+}
+
+fn check_functions(config: &ChainConfig) -> Result<(), ChainConfigError> {
     let functions = &config.functions;
     if functions.is_empty() && config.extensions.is_empty() {
         return Err(ChainConfigError::Empty);

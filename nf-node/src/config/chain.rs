@@ -52,6 +52,7 @@ mod error;
 mod extensions;
 mod rules;
 mod sets;
+mod zones;
 
 use crate::config::address_range;
 pub use crate::config::address_range::AddressRange;
@@ -78,6 +79,7 @@ use nearstate_store::limits::PORT_HOLD_DOWN_MS;
 use nearstate_store::pools::spec::BLOCKS_PER_ADDRESS;
 use serde::{Deserialize, Serialize};
 pub use sets::{SetConfig, SetContent};
+pub use zones::{UplinkConfig, ZoneConfig, ZoneSide};
 
 /// The name of a function in a chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -174,6 +176,12 @@ pub struct ChainConfig {
     /// Named sets of addresses and ports, for the rules of all functions.
     #[serde(default, rename = "set", skip_serializing_if = "Vec::is_empty")]
     pub sets: Vec<SetConfig>,
+    /// The zones. Without any, a chain knows only its two sides.
+    #[serde(default, rename = "zone", skip_serializing_if = "Vec::is_empty")]
+    pub zones: Vec<ZoneConfig>,
+    /// The attachments that alone carry the packets from some addresses.
+    #[serde(default, rename = "uplink", skip_serializing_if = "Vec::is_empty")]
+    pub uplinks: Vec<UplinkConfig>,
     /// The section for NAT44.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nat: Option<NatConfig>,
@@ -498,6 +506,8 @@ impl ChainConfig {
             tenant: 0,
             inside: vec![],
             sets: vec![],
+            zones: vec![],
+            uplinks: vec![],
             remote: Remote::Read,
             detours: false,
             nat: has(FunctionName::Nat).then_some(nat),

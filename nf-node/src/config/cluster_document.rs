@@ -119,6 +119,8 @@ impl ChainConfig {
             extensions: Extensions::default(),
             inside: Vec::new(),
             sets: Vec::new(),
+            zones: Vec::new(),
+            uplinks: Vec::new(),
             remote: Remote::default(),
             detours: false,
             nat: None,

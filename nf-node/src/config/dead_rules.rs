@@ -11,7 +11,7 @@ mod limits;
 
 use crate::config::chain::{ChainConfig, FunctionName};
 use crate::nf::rules::selector::{DESTINATION, DESTINATION_PORT, PROTOCOL, SOURCE};
-use crate::nf::rules::{Element, FullRule, IPV4, Point, Selector, Span};
+use crate::nf::rules::{Element, FullRule, IPV4, Passage, Point, Selector, Span};
 use crate::packet::prefix::Prefix;
 use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 use nearstate_placement::Side;
@@ -81,15 +81,17 @@ impl Shape {
         let is_exact = outlines.iter().all(|outline| outline.is_exact);
         let spans = outlines.map(|outline| outline.spans);
         let count: usize = spans.iter().map(Vec::len).product();
+        let passages = selector.passages();
         if count == 0 && is_plain {
             // A single prefix is empty only if it is IPv4-mapped.
-            let mapped = Family::V6.all(selector.side()).with(SOURCE, IPV4);
-            return Some(Self { boxes: vec![mapped], is_exact });
+            let mapped = passages.iter().map(|it| Family::V6.passing(*it).with(SOURCE, IPV4));
+            return Some(Self { boxes: mapped.collect(), is_exact });
         }
         if !(1..=BOXES_MAX).contains(&count) || selector.names_answers() {
             return None;
         }
-        let mut boxes = Family::ALL.map(|family| family.all(selector.side())).to_vec();
+        let of_passage = |passage: Passage| Family::ALL.map(|family| family.passing(passage));
+        let mut boxes: Vec<Flows> = passages.into_iter().flat_map(of_passage).collect();
         for (dimension, spans) in spans.iter().enumerate() {
             let pairs = boxes.iter().flat_map(|flows| spans.iter().map(move |span| (flows, span)));
             boxes = pairs.filter_map(|(flows, span)| flows.narrowed(dimension, *span)).collect();
@@ -256,11 +258,15 @@ impl Family {
         if self == Self::V4 { IPV4 } else { Span::ALL }
     }
 
-    /// Returns all flows of this IP version that begin on a side.
+    /// Returns all flows of this IP version that go from a side to the other one.
     fn all(self, side: Side) -> Flows {
+        self.passing(Passage::From(side))
+    }
+
+    fn passing(self, passage: Passage) -> Flows {
         let ports = Span::up_to(u16::MAX.into());
         let spans = [Span::up_to(u8::MAX.into()), self.addresses(), self.addresses(), ports, ports];
-        Flows { side, family: self, spans }
+        Flows { passage, family: self, spans }
     }
 }
 
@@ -271,7 +277,7 @@ fn span_of(prefix: &Prefix) -> Span {
 /// A box of flows.
 #[derive(Clone, Copy)]
 struct Flows {
-    side: Side,
+    passage: Passage,
     family: Family,
     spans: [Span; 5],
 }
@@ -305,7 +311,9 @@ impl Flows {
     }
 
     fn first_point(self) -> Point {
-        Point { side: self.side, numbers: self.spans.map(|span| span.first) }
+        // No rule tells the sides of lateral flows apart.
+        let side = if let Passage::From(side) = self.passage { side } else { Side::Inside };
+        Point { side, numbers: self.spans.map(|span| span.first) }
     }
 
     /// Whether this box contains one that overlaps it.
@@ -317,7 +325,7 @@ impl Flows {
     fn overlapping<'a>(&self, covers: impl IntoIterator<Item = &'a Cover>) -> Vec<&'a Cover> {
         let overlaps = |Cover { flows, .. }: &&Cover| {
             let mut pairs = self.spans.iter().zip(&flows.spans);
-            (self.side, self.family) == (flows.side, flows.family)
+            (self.passage, self.family) == (flows.passage, flows.family)
                 && pairs.all(|(own, other)| own.first <= other.last && other.first <= own.last)
         };
         covers.into_iter().filter(overlaps).collect()

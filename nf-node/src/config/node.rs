@@ -9,7 +9,7 @@ use crate::config::host_names::HostNames;
 use crate::config::local_network::LocalNetwork;
 use crate::config::pipes::{Pipes, StoreThreads};
 use crate::config::remote::RemoteConfig;
-use crate::config::router::{RouterConfig, RouterConfigError};
+use crate::config::router::{PortNames, RouterConfig, RouterConfigError};
 use crate::config::text::{self, CHAIN_TABLES, NODE_TABLES, TextError};
 use crate::duration;
 use nearstate_placement::planning::preferences::DOMAIN_BYTES_MAX;
@@ -452,7 +452,15 @@ impl NodeConfig {
         }
         self.check_paths()?;
         self.check_interfaces()?;
-        self.router.as_ref().map_or(Ok(()), RouterConfig::check)?;
+        if let Some(router) = &self.router {
+            router.check_attachments(self.port_names())?;
+            router.check()?;
+            router.check_sessions()?;
+        } else if !self.chain.zones.is_empty() {
+            return Err(NodeConfigError::Conflict(
+                "[[chain.zone]] needs [router], which checks each source against its zone",
+            ));
+        }
         self.api.as_ref().map_or(Ok(()), ApiConfig::check)?;
         self.check_start()?;
         if self.chain.is_of_cluster() && matches!(self.port, PortConfig::Pcap { .. }) {
@@ -501,17 +509,27 @@ impl NodeConfig {
     }
 
     pub(super) fn check_interfaces(&self) -> Result<(), NodeConfigError> {
+        let has_vlans = self.router.as_ref().is_some_and(|it| it.inside.vlan != it.outside.vlan);
+        match self.port_names() {
+            Some(PortNames { inside, outside }) if inside == outside && !has_vlans => Err(range(
+                "port.outside",
+                &outside,
+                "another interface than `port.inside`, unless `router.inside.vlan` and \
+                 `router.outside.vlan` differ",
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the names of the port's interfaces, if it has some.
+    pub(crate) fn port_names(&self) -> Option<PortNames<'_>> {
         match &self.port {
             PortConfig::Auto { inside, outside }
             | PortConfig::AfXdp { inside, outside }
             | PortConfig::AfPacket { inside, outside }
             | PortConfig::Tap { inside, outside }
-            | PortConfig::Dpdk { inside, outside, .. }
-                if inside == outside =>
-            {
-                Err(range("port.outside", outside, "another interface than `port.inside`"))
-            }
-            _ => Ok(()),
+            | PortConfig::Dpdk { inside, outside, .. } => Some(PortNames { inside, outside }),
+            PortConfig::Shm { .. } | PortConfig::Pcap { .. } => None,
         }
     }
 

@@ -37,6 +37,7 @@ pub fn effects(old: &ChainConfig, new: &ChainConfig) -> Result<Vec<String>, Fixe
     sets(old, new, &mut lines);
     lines.extend(guards::effects(old.firewall.as_ref(), new.firewall.as_ref()));
     prefixes("inside", &old.inside, &new.inside, &mut lines);
+    topology(old, new, &mut lines);
     nats(old, new, &mut lines);
     services(old, new, &mut lines);
     branches(old, new, &mut lines);
@@ -235,6 +236,17 @@ fn prefixes<T: Debug>(key: &str, old: &[T], new: &[T], lines: &mut Vec<String>) 
         let count = count_changes(old.iter(), new.iter());
         lines.push(format!("{key}: {count}; applies to all packets, also those of open flows"));
     }
+}
+
+fn topology(old: &ChainConfig, new: &ChainConfig, lines: &mut Vec<String>) {
+    if old.zones != new.zones {
+        let count = count_changes(old.zones.iter().map(text), new.zones.iter().map(text));
+        lines.push(format!(
+            "zones: {count}; rules apply them to {NEW_FLOWS}. Open flows break if their NAT \
+             changes, or the side or the order of their zones"
+        ));
+    }
+    prefixes("uplinks", &old.uplinks, &new.uplinks, lines);
 }
 
 fn nats(old: &ChainConfig, new: &ChainConfig, lines: &mut Vec<String>) {

@@ -82,7 +82,7 @@ impl StandIn {
     /// Ends a round of a pipe that has sent all its packets. Each side has one next hop.
     pub(crate) fn settle(writer: &mut FlowWriter, now: Time) {
         writer.renew(now);
-        let station = |side| Station { side, address: Address::v4([0; 4]) };
+        let station = |side| Station::new(side, Address::v4([0; 4]));
         writer.settle(now, |side, _| {
             Some(Hop { station: station(side), mac: MacAddress::BROADCAST })
         });

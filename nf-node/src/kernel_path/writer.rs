@@ -12,6 +12,7 @@ use super::line::{Change, Line, Reads, Unsupported};
 use super::memory::{Memory, Terms};
 use super::twin;
 use crate::frame::{BURST_MAX, Frame};
+use crate::packet::ends::Ends;
 use crate::packet::headers::{ethernet, ipv6, tcp};
 use crate::router::Router;
 use crate::router::neighbours::{ChangedNeighbours, Station};
@@ -191,17 +192,25 @@ impl FlowWriter {
     }
 
     /// Writes the lines of the offers, and opens their gates. `hop_towards` is the router's choice
-    /// for a side and a destination.
+    /// for a side and the addresses with which a packet leaves.
     #[inline]
-    pub(crate) fn settle(&mut self, now: Time, hop_towards: impl Fn(Side, Address) -> Option<Hop>) {
+    pub(crate) fn settle(
+        &mut self,
+        now: Time,
+        hop_towards: impl Fn(Side, Ends<Address>) -> Option<Hop>,
+    ) {
         if self.offers.is_empty() {
             return;
         }
         for offer in self.offers.take() {
-            let to = Change::apply(offer.change, offer.flow).get(End::Destination);
+            let changed = Change::apply(offer.change, offer.flow);
+            let [source, destination] =
+                [End::Source, End::Destination].map(|end| changed.get(end).address);
             if let Some(Change::Detour(_)) = offer.change {
                 self.write_line(now, offer, 0);
-            } else if let Some(hop) = hop_towards(offer.flow.side.opposite(), to.address) {
+            } else if let Some(hop) =
+                hop_towards(offer.flow.side.opposite(), Ends { source, destination })
+            {
                 self.settle_one(now, offer, hop);
             }
         }

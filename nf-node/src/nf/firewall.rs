@@ -4,7 +4,8 @@
 //! it. So the firewall always sees inside addresses. It stores one entry for each flow, under the
 //! canonical tuple, and with this entry any node can decide on either direction. If no rule
 //! matches, hosts inside may open a flow. Hosts outside may open one only if it is IPsec over IPv6,
-//! or goes to a mapping that its host requested ([`crate::nf::pcp`]).
+//! or goes to a mapping that its host requested ([`crate::nf::pcp`]). A lateral flow
+//! ([`crate::nf::topology`]) needs a rule, unless it stays within one zone.
 //!
 //! The firewall writes flows of UDP, echo and protocols without ports once; whether an answer came
 //! is no hard state. It writes a TCP connection whenever its state changes
@@ -317,7 +318,13 @@ impl Firewall {
 
     /// Returns why this packet must not open a flow, or `None` if it may.
     fn refusal(&self, packet: &Packet<'_>) -> Option<DropReason> {
-        match (self.rules.decide(packet.side, packet.tuple()), packet.side) {
+        let decision = self.rules.decide(packet.side, packet.tuple());
+        if decision.is_none()
+            && let Some(stays) = self.rules.stays_in_zone(packet.tuple())
+        {
+            return (!stays).then_some(DropReason::NoState);
+        }
+        match (decision, packet.side) {
             (Some(Action::Allow), _) | (None, Side::Inside) => None,
             (None, Side::Outside) if packet.is_invited || is_ipsec_v6(packet) => None,
             (None, Side::Outside) if self.adopts(packet) => None,

@@ -37,6 +37,7 @@ pub mod tcp_state;
 #[cfg(test)]
 pub(crate) mod test_store;
 pub mod timeouts;
+pub mod topology;
 
 use crate::nf::state_key::KeyKind;
 use crate::packet::headers::tcp::flags::RST;

@@ -48,6 +48,7 @@ pub use crate::nf::mapping::{Mapping, Remote};
 use crate::nf::mapping_life::{self, Life};
 use crate::nf::state_key::{self, KeyKind};
 use crate::nf::timeouts::{DNS_PORT, Timeouts};
+use crate::nf::topology::Zones;
 use crate::nf::{Changes, NetworkFunction, Packet};
 use crate::packet::headers::tcp::Segment;
 use crate::packet::headers::udp;
@@ -59,6 +60,7 @@ use nearstate_placement::{FlowTuple, Side, StaticMap};
 use nearstate_store::{
     Condition, Endpoint, Entry, Fill, Key, PoolSpec, Take, TenantId, Time, Value, Wish, Write,
 };
+use std::sync::Arc;
 
 /// How the NAT handles a packet, as far as that is known without state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -128,6 +130,7 @@ pub struct Nat<I> {
     static_map: StaticMap,
     /// Destinations of packets that the NAT does not translate.
     untranslated: Vec<Prefix>,
+    pub(super) zones: Option<Arc<Zones>>,
 }
 
 /// The largest number of destination prefixes without translation.
@@ -167,7 +170,23 @@ impl<I: Inside> Nat<I> {
         let static_map = StaticMap::default();
         let later_rows = vec![];
         let untranslated = vec![];
-        Self { inside, pool, later_rows, lowest, highest, timeouts, static_map, untranslated }
+        let zones = None;
+        Self {
+            inside,
+            pool,
+            later_rows,
+            lowest,
+            highest,
+            timeouts,
+            static_map,
+            untranslated,
+            zones,
+        }
+    }
+
+    /// Returns this NAT for a chain with these zones.
+    pub(crate) fn with_zones(self, zones: Option<&Arc<Zones>>) -> Self {
+        Self { zones: zones.cloned(), ..self }
     }
 
     /// Returns this NAT with further rows of addresses.

@@ -32,7 +32,7 @@ use crate::packet::parsed::IpVersion;
 use crate::verdict::DropReason;
 use core::net::Ipv4Addr;
 use nearstate_placement::{FlowTuple, Side};
-use nearstate_store::Endpoint;
+use nearstate_store::{Address, Endpoint};
 
 /// Inside hosts with IPv6 addresses. A prefix represents IPv4 addresses to them.
 #[derive(Clone, Copy, Debug)]
@@ -71,7 +71,14 @@ impl Ipv6Inside {
         let Some(to) = prefix.extract(&tuple.destination.address) else {
             return Way::Refused(DropReason::MartianAddress);
         };
-        nat.inside().refusal(to).map_or_else(|| nat.way_out(tuple), Way::Refused)
+        let way = nat.inside().refusal(to).map_or_else(|| nat.way_out(tuple), Way::Refused);
+        let Some(zones) = &nat.zones else { return way };
+        // Rules see the prefix as outside, so it must not lead into another zone.
+        let leads_outside = zones.of(&Address::v4(to.octets())) == zones.outside();
+        if !leads_outside || way == Way::Out && !zones.has_nat(&tuple.source.address) {
+            return Way::Refused(DropReason::NoTranslation);
+        }
+        way
     }
 
     fn way_of_outside_v6(&self, tuple: &FlowTuple) -> Way {

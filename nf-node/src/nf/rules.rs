@@ -6,6 +6,7 @@
 //!
 //! allow out tcp from 10.0.0.0/8 to any port 80,443
 //! reject in tcp from not @office to any port 22 log name ssh
+//! allow from zone guests to zone dmz tcp port 443
 //! deny in any
 //! ```
 //!
@@ -25,6 +26,7 @@ mod sets;
 #[cfg(test)]
 mod tests;
 mod words;
+mod zones;
 
 pub use crate::packet::prefix::{Prefix, PrefixError};
 use core::fmt;
@@ -38,6 +40,7 @@ pub(crate) use ranges::{IPV4, Span};
 pub(crate) use selector::{IcmpAnswer, Point, Selector};
 pub(crate) use sets::{Set, SetBuilder, Sets, check_count, elements_of};
 use thiserror::Error;
+pub(crate) use zones::Passage;
 
 /// The largest number of rules of one firewall.
 pub const RULES_MAX: usize = 16_384;

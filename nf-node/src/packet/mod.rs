@@ -21,6 +21,7 @@ mod parse;
 pub mod parsed;
 pub mod plain;
 pub mod prefix;
+pub(crate) mod prefix_ranges;
 mod quote;
 pub(crate) mod reset;
 pub mod rewrite;

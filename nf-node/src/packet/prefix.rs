@@ -80,6 +80,16 @@ impl Prefix {
         self.length
     }
 
+    /// Returns the bits of its first and last address, in the form of [`Address::bits`].
+    pub(crate) const fn span(&self) -> core::ops::RangeInclusive<u128> {
+        self.bits..=self.bits | !self.mask
+    }
+
+    /// Whether an address is in both prefixes.
+    pub(crate) fn overlaps(&self, other: &Self) -> bool {
+        self.holds(&other.address.into()) || other.holds(&self.address.into())
+    }
+
     /// Whether no host of this network may have the address: its first one, or its broadcast.
     pub(crate) fn reserves(&self, address: IpAddr) -> bool {
         match (self.address(), address) {

@@ -65,6 +65,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             if router.is_detoured(&frame) {
                 self.counters.add_extra(ExtraEvent::DetoursReceived, 1 + u64::from(tail.segments));
             } else if has_ways
+                && router.may_detour(&frame)
                 && let Some((slot, to)) = self.detour_of(now, router, &frame, &mut staying)
             {
                 router.address_detour(&mut frame, to);

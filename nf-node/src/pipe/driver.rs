@@ -11,11 +11,17 @@
 //! **Invariant:** A packet that waited for a full port leaves only if its lease is still valid
 //! then. Test: `no_frame_leaves_a_full_port_after_the_end_of_its_lease`.
 
+mod announcer;
+pub(crate) mod errands;
+
+pub use announcer::Announcer;
+pub(crate) use announcer::Trouble;
+
 use crate::counters::{Counters, Event, ExtraEvent};
 use crate::frame::{BURST_MAX, Burst, FramePool};
 use crate::pipe::drop_log::DropLog;
 use crate::pipe::kernel_offers::RoundEnd;
-use crate::pipe::link_follower::{LinkFollower, LinkMtus, Standing};
+use crate::pipe::link_follower::{self, LinkFollower, Standing};
 use crate::pipe::load_watch::{Load, LoadWatch};
 use crate::pipe::next_hop_log;
 use crate::pipe::pipe_output::{FromRouter, Ledger, PipeOutput};
@@ -29,6 +35,7 @@ use crate::state_access::StateAccess;
 use crate::tail::TAILS_MAX;
 use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
+use errands::{Edge, Errands};
 use nearstate_store::host::clock;
 use nearstate_store::{Doorbell, Time};
 use std::io;
@@ -68,62 +75,7 @@ pub struct PipeHandle {
     bell: Arc<Doorbell>,
     stop: Arc<AtomicBool>,
     announcer: Announcer,
-    pub(crate) mtus: Arc<LinkMtus>,
-}
-
-/// Controls how a node's router announces its addresses. All packet threads of a node share the
-/// requests.
-#[derive(Clone, Debug)]
-pub struct Announcer {
-    is_requested: Arc<AtomicBool>,
-    is_cut_off: Arc<AtomicBool>,
-    is_stalled: Arc<AtomicBool>,
-    is_standby: Arc<AtomicBool>,
-    bell: Arc<Doorbell>,
-    /// The bells of all packet threads.
-    bells: Arc<[Arc<Doorbell>]>,
-}
-
-impl Announcer {
-    /// Returns the control of a node, with the bell of the thread that announces.
-    pub(super) fn new(bell: Arc<Doorbell>, bells: &[Arc<Doorbell>]) -> Self {
-        let (is_requested, is_cut_off, is_stalled, is_standby) = Default::default();
-        Self { is_requested, is_cut_off, is_stalled, is_standby, bell, bells: bells.into() }
-    }
-
-    /// Returns the same control with the bell of another packet thread.
-    pub(super) fn for_thread(&self, bell: Arc<Doorbell>) -> Self {
-        Self { bell, ..self.clone() }
-    }
-
-    /// Requests an announcement. Pending requests are merged.
-    pub fn announce(&self) {
-        self.is_requested.store(true, Ordering::Release);
-        self.bell.ring();
-    }
-
-    /// Sets whether this node is cut off from all other nodes. The router of such a node leaves its
-    /// addresses to them.
-    pub fn set_cut_off(&self, is_cut_off: bool) {
-        self.is_cut_off.store(is_cut_off, Ordering::Relaxed);
-    }
-
-    /// Sets whether this node is suspected for a stall. Its other threads then act as if it were
-    /// cut off, and announce nothing.
-    pub(crate) fn set_stalled(&self, is_stalled: bool) {
-        self.is_stalled.store(is_stalled, Ordering::Relaxed);
-    }
-
-    /// Sets whether the node is on standby because another cluster of this name is running. On
-    /// standby the node drops all packets, and its router answers for no address.
-    pub fn set_standby(&self, is_standby: bool) {
-        match (self.is_standby.swap(is_standby, Ordering::Relaxed), is_standby) {
-            (true, false) => self.announce(),
-            // A thread sleeps while the kernel forwards its flows.
-            (false, true) => self.bells.iter().for_each(|bell| bell.ring()),
-            _ => {}
-        }
-    }
+    pub(crate) errands: Arc<Errands>,
 }
 
 impl PipeHandle {
@@ -217,8 +169,7 @@ where
     let announcer = sibling.announcer().clone();
     let bell = announcer.bell.clone();
     let tails = if port.carries_tails() { TAILS_MAX } else { 0 };
-    let links = LinkFollower::default();
-    let mtus = links.mtus.clone();
+    let errands = Arc::<Errands>::default();
     let mut driver = Driver {
         pool: FramePool::new(pipe.places() + FRAMES_MOVING).with_tails(tails),
         burst: Burst::new(),
@@ -231,7 +182,8 @@ where
         stop: stop.clone(),
         next_port_check: Time(0),
         next_link_check: Time(0),
-        links,
+        links: LinkFollower::default(),
+        errands: errands.clone(),
         load: LoadWatch::new(),
         announcer: announcer.clone(),
         sibling,
@@ -239,7 +191,7 @@ where
         drops: drops.clone(),
     };
     let thread = thread::Builder::new().name(name.to_owned()).spawn(move || driver.run())?;
-    Ok(PipeHandle { thread, counters, drops, bell, stop, announcer, mtus })
+    Ok(PipeHandle { thread, counters, drops, bell, stop, announcer, errands })
 }
 
 struct Driver<S, C> {
@@ -258,6 +210,7 @@ struct Driver<S, C> {
     /// Time of the next read of the state of its links.
     next_link_check: Time,
     links: LinkFollower,
+    errands: Arc<Errands>,
     load: LoadWatch,
     /// Requests of other threads for the router.
     announcer: Announcer,
@@ -421,7 +374,9 @@ impl<S: StateAccess, C: Stages> Driver<S, C> {
         let down = port.down();
         counters.note_down(down);
         let Some(router) = router else { return };
-        links.follow_mtus(&**port, router);
+        self.errands.run(&mut Edge { now, router });
+        link_follower::follow_links(&**port, router);
+        router.follow(now);
         if !is_standby {
             pipe.refresh_kernel_hops(now, router, pool);
             router.probe_members(now, pool);
@@ -479,6 +434,7 @@ impl<S: StateAccess, C: Stages> Driver<S, C> {
     fn update_router(&mut self) {
         if let Some(router) = &mut self.router {
             router.set_chain_addresses(self.pipe.chain().router_addresses());
+            router.set_topology(self.pipe.chain().topology());
             self.announcer.is_requested.store(true, Ordering::Relaxed);
         }
     }

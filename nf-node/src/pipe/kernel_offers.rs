@@ -105,8 +105,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         if end == RoundEnd::Behind {
             return kernel.withdraw();
         }
-        kernel.settle(now, |side, to| {
-            let station = router.hop_towards(side, to)?;
+        kernel.settle(now, |side, ends| {
+            let station = router.hop_towards(side, ends)?;
             Some(Hop { station, mac: router.mac_of(station)? })
         });
     }

@@ -3,32 +3,12 @@
 use crate::frame::FramePool;
 use crate::port::Port;
 use crate::router::Router;
-use core::sync::atomic::{AtomicUsize, Ordering};
-use nearstate_placement::Side;
 use nearstate_store::Time;
-use std::sync::Arc;
 
 /// Interval at which the router learns whether the node can forward. Other nodes answer meanwhile.
 const PRESENCE_MS: u64 = 1000;
 /// Announcements after a link has returned. A switch may not yet forward the first one.
 const ANNOUNCEMENTS: u8 = 2;
-
-const SIDES: [Side; 2] = [Side::Inside, Side::Outside];
-
-/// The MTU of both links, for other threads; 0 until a port has told it.
-#[derive(Debug, Default)]
-pub(crate) struct LinkMtus([AtomicUsize; 2]);
-
-impl LinkMtus {
-    /// Gives a router the present MTUs.
-    pub(crate) fn apply(&self, router: &mut Router) {
-        for (side, mtu) in SIDES.into_iter().zip(&self.0) {
-            if let mtu @ 1.. = mtu.load(Ordering::Relaxed) {
-                router.set_link_mtu(side, mtu);
-            }
-        }
-    }
-}
 
 /// What a node knows about its ability to forward packets.
 #[derive(Clone, Copy, Debug)]
@@ -42,21 +22,22 @@ pub(super) struct Standing {
 /// The links of one packet thread, as its router knows them.
 #[derive(Debug, Default)]
 pub(super) struct LinkFollower {
-    pub(super) mtus: Arc<LinkMtus>,
     is_blocked: bool,
     next_presence: Time,
     announcements_left: u8,
 }
 
-impl LinkFollower {
-    /// Gives the router the port's present MTUs.
-    pub(super) fn follow_mtus(&self, port: &dyn Port, router: &mut Router) {
-        for (side, mtu) in SIDES.into_iter().zip(&self.mtus.0) {
-            mtu.store(port.mtu(side).unwrap_or(0), Ordering::Relaxed);
-        }
-        self.mtus.apply(router);
+/// Gives the router, and the node's other threads, the present state of the port's interfaces.
+pub(super) fn follow_links(port: &dyn Port, router: &mut Router) {
+    let layout = router.layout().clone();
+    for link in layout.link_numbers() {
+        let status = port.link_status(link);
+        layout.board.set_link(link, status);
+        router.set_link(link, status);
     }
+}
 
+impl LinkFollower {
     /// Lets the router hide or announce itself: at once after a change, otherwise once a second.
     pub(super) fn follow_standing(
         &mut self,
@@ -90,6 +71,7 @@ mod tests {
     use crate::config::router::RouterConfig;
     use crate::packet::headers::ethernet::EthernetFrame;
     use crate::router::{Output, RouterSettings};
+    use nearstate_placement::Side;
 
     #[test]
     fn a_link_that_returns_is_announced_twice_once_the_node_can_forward() {

@@ -1,22 +1,22 @@
 //! Logs gateways that stop answering, and their return.
 
-use crate::config::router::side_name;
 use crate::router::{NextHop, Router};
 
 /// Logs each change since the last call.
 #[cold]
 pub(super) fn log_changes(router: &mut Router) {
     while let Some(NextHop { station, is_silent }) = router.take_next_hop_change() {
-        let side = side_name(station.side);
+        let side = router.layout().name_of(station.attachment);
+        let table = if station.attachment.0 < 2 { side } else { "attachment" };
         let next_hop = station.address.ip();
         if is_silent {
             tracing::warn!(
                 %side,
                 %next_hop,
                 "a next hop does not answer ARP or neighbour discovery. Its packets take another \
-                 route to the same prefix, or are dropped: check it and `router.{side}.routes`. If \
+                 route to the same prefix, or are dropped: check it and `router.{table}.routes`. If \
                  the link delivers only the interface's own Ethernet address, give that as \
-                 `router.{side}.mac`"
+                 `router.{table}.mac`"
             );
         } else {
             tracing::info!(%side, %next_hop, "a next hop answers again");

@@ -118,12 +118,13 @@ impl<'a> PipeOutput<'a> {
 
     /// Sends an error or a reset to the sender of a packet. After a detour it takes the route.
     /// If it cannot be sent, the host's next packet causes another one.
-    fn send_error(&mut self, frame: Frame) {
-        let unsent = match self.router.as_ref().is_some_and(|router| router.is_to_member(&frame)) {
-            true => self.route(frame, Time(u64::MAX)).err().map(|(frame, _)| frame),
-            false => self.port.send(frame, self.pool).err(),
+    fn send_error(&mut self, frame: Frame, must_route: bool) {
+        let is_to_member = self.router.as_ref().is_some_and(|router| router.is_to_member(&frame));
+        let sent = match must_route || is_to_member {
+            true => self.route(frame, Time(u64::MAX)),
+            false => self.send(frame),
         };
-        unsent.into_iter().for_each(|frame| self.pool.give(frame));
+        sent.unwrap_or_else(|(frame, _)| self.pool.give(frame));
     }
 
     /// Sends the frames that the router has ready, so that later packets do not overtake them.
@@ -140,7 +141,7 @@ impl<'a> PipeOutput<'a> {
     }
 
     /// Handles a received frame that is not for the pipe.
-    fn end_at_router(&mut self, frame: Frame, arrival: Arrival) {
+    fn end_at_router(&mut self, mut frame: Frame, arrival: Arrival) {
         if let Arrival::Dropped(reason) | Arrival::Refused(reason) = arrival {
             self.counters.add(Event::PacketsIn, 1);
             self.counters.add_drop(reason);
@@ -156,15 +157,33 @@ impl<'a> PipeOutput<'a> {
             return router.keep_question(frame).into_iter().for_each(|frame| self.pool.give(frame));
         } else {
             self.counters.add(Event::RouterMessages, 1);
+            if arrival == Arrival::Taken && self.tail_of(&frame).segments > 0 {
+                self.pass_tail_to_router(&mut frame);
+            }
         }
         self.sent = true;
         if let Arrival::Refused(_) = arrival {
-            return self.send_error(frame);
+            return self.send_error(frame, false);
         }
         let answer = arrival == Arrival::Answered;
         // If the answer cannot be sent, the host repeats its request.
-        let unsent = if answer { self.port.send(frame, self.pool).err() } else { Some(frame) };
+        let unsent = if answer { self.send(frame).err().map(|it| it.0) } else { Some(frame) };
         unsent.into_iter().for_each(|frame| self.pool.give(frame));
+    }
+
+    /// Gives the router the further segments of a long frame of BGP. It has taken the first one.
+    #[cold]
+    fn pass_tail_to_router(&mut self, head: &mut Frame) {
+        let Some((router, mut split)) = self.router.as_mut().zip(Split::of(head, self.pool)) else {
+            return;
+        };
+        split.cut(head);
+        while !split.is_at_last() {
+            split.cut(head);
+            router.on_session_packet(self.now, head);
+        }
+        split.finish(head, self.pool);
+        router.on_session_packet(self.now, head);
     }
 
     /// Counts the tails of a burst that goes to the pipe, which counts their heads.
@@ -316,7 +335,19 @@ impl<'a> PipeOutput<'a> {
         if self.waited && clock::boot_now() > valid_until {
             return Err((frame, DropReason::LeaseOver));
         }
-        self.port.send(frame, self.pool).map_err(|frame| (frame, DropReason::OutputFull))
+        self.send(frame)
+    }
+
+    /// Sends a frame to the port, with the tag of its attachment.
+    #[inline(always)]
+    fn send(&mut self, mut frame: Frame) -> Result<(), (Frame, DropReason)> {
+        if let Some(Err(reason)) = self.router.as_ref().map(|router| router.to_wire(&mut frame)) {
+            return Err((frame, reason));
+        }
+        self.port.send(frame, self.pool).map_err(|mut frame| {
+            self.router.iter().for_each(|router| router.undo_wire(&mut frame));
+            (frame, DropReason::OutputFull)
+        })
     }
 }
 
@@ -366,6 +397,10 @@ impl Output for PipeOutput<'_> {
         } else {
             router.is_some_and(|router| router.on_dropped(self.now, &mut frame, reason))
         };
-        if is_answer { self.send_error(frame) } else { self.pool.give(frame) }
+        if !is_answer {
+            return self.pool.give(frame);
+        }
+        let must_route = self.router.as_ref().is_some_and(|router| router.routes_late_answers());
+        self.send_error(frame, must_route);
     }
 }

@@ -5,7 +5,7 @@
 //! gives copies to the routers of the other threads. Test:
 //! `the_answer_of_a_neighbour_reaches_all_packet_threads`.
 
-use crate::frame::{Burst, FramePool};
+use crate::frame::{Burst, FramePool, LinkNumber};
 use crate::pipe::driver::Announcer;
 use crate::router::neighbours::REQUESTS_MAX;
 use crate::router::{Router, is_neighbour_message};
@@ -23,6 +23,7 @@ const MESSAGE_BYTES_MAX: usize = 128;
 #[derive(Debug)]
 struct Message {
     side: Side,
+    link: LinkNumber,
     bytes: ArrayVec<u8, MESSAGE_BYTES_MAX>,
 }
 
@@ -72,8 +73,9 @@ impl Sibling {
         }
         for frame in burst.iter().filter(|frame| is_neighbour_message(frame.as_slice())) {
             let Ok(bytes) = ArrayVec::try_from(frame.as_slice()) else { continue };
+            let link = frame.noted_link();
             for (queue, bell) in &self.others {
-                let _ = queue.push(Message { side: frame.side, bytes: bytes.clone() });
+                let _ = queue.push(Message { side: frame.side, link, bytes: bytes.clone() });
                 bell.ring();
             }
         }
@@ -86,8 +88,9 @@ impl Sibling {
             return false;
         }
         let Some(mut frame) = pool.take() else { return false };
-        while let Some(Message { side, bytes }) = self.heard.pop() {
+        while let Some(Message { side, link, bytes }) = self.heard.pop() {
             frame.side = side;
+            frame.note_link(link);
             if frame.copy_from(&bytes).is_ok() {
                 let _ = router.on_arrival(now, &mut frame);
             }

@@ -5,6 +5,7 @@ use crate::frame::Frame;
 use crate::nf::fragments::FragmentNames;
 use crate::nf::nat44::by_address::Candidate;
 use crate::nf::pcp::PcpServer;
+use crate::nf::topology::Topology;
 use crate::nf::{NetworkFunction, Packet};
 use crate::packet::nat64_prefix::Nat64Prefix;
 use crate::packet::parsed::Parsed;
@@ -51,6 +52,11 @@ pub trait Stages {
     /// Returns the addresses that the node's router answers for.
     fn router_addresses(&self) -> ChainAddresses {
         ChainAddresses::default()
+    }
+
+    /// Returns the zones and uplinks that the router must follow.
+    fn topology(&self) -> Topology {
+        Topology::default()
     }
 
     /// Whether the flow cache can be used. This requires that the functions treat plain packets
@@ -195,6 +201,10 @@ impl Stages for SteeredChain {
             services: self.chain.balancer_addresses(),
             answers_pcp: self.chain.pcp().map_or([false; 2], PcpServer::families),
         }
+    }
+
+    fn topology(&self) -> Topology {
+        self.chain.topology().clone()
     }
 
     fn is_steady(&self) -> bool {

@@ -1,7 +1,7 @@
-//! A port with two network interfaces, one for each side. This code is common to all kinds of
-//! links.
+//! A port with network interfaces: one for each side, one trunk for both, or more. This code is
+//! common to all kinds of links.
 //!
-//! A link receives and sends the frames of one interface. The port receives from both links in
+//! A link receives and sends the frames of one interface. The port receives from all links in
 //! turn. An idle port waits until a frame arrives, the store rings the doorbell, or the timeout
 //! ends.
 //!
@@ -9,13 +9,13 @@
 //! waits for it. If an interface is removed, the port ends with an error, and the node leaves its
 //! cluster in good order.
 
-use crate::frame::{BURST_MAX, Burst, Frame, FramePool};
+use crate::frame::{BURST_MAX, Burst, Frame, FramePool, LINKS_MAX, LinkNumber};
 use crate::port::intake::{Intake, PacketSockets};
 use crate::port::interface::InterfaceError;
 use crate::port::link_watch::{self, LinkState, SharedState};
 use crate::port::open_interface::OpenInterface;
 use crate::port::xdp_link::QUEUES_MAX;
-use crate::port::{NewQueues, Port};
+use crate::port::{LinkStatus, NewQueues, Port};
 use crate::verdict::DropReason;
 use arrayvec::ArrayVec;
 use core::time::Duration;
@@ -115,7 +115,10 @@ pub enum LinkError {
         source: InterfaceError,
     },
     /// Both settings name the same interface.
-    #[error("`port.inside` and `port.outside` are one interface: a node has one for each side")]
+    #[error(
+        "`port.inside` and `port.outside` are one interface: a node has one for each side, unless \
+         both sides have VLANs"
+    )]
     OneForBoth,
     /// The doorbell that wakes the pipe cannot be created.
     #[error("no descriptor for the doorbell of the pipe: {0}")]
@@ -131,6 +134,7 @@ pub enum LinkError {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Wanted<'a> {
     pub(crate) name: &'a str,
+    pub(crate) number: LinkNumber,
     /// The configured MTU. Only a DPDK device gets it; the kernel's interfaces have their own.
     #[cfg_attr(not(feature = "dpdk"), expect(dead_code, reason = "only DPDK devices take it"))]
     pub(crate) mtu: Option<usize>,
@@ -138,19 +142,33 @@ pub(crate) struct Wanted<'a> {
     pub(crate) has_kernel_path: bool,
 }
 
-/// A port with one link for each side.
+impl Wanted<'_> {
+    /// Returns the setting that names the interface.
+    const fn key(&self) -> &'static str {
+        match self.number.side() {
+            Some(Side::Inside) => "port.inside",
+            Some(Side::Outside) => "port.outside",
+            None => "router.attachment.interface",
+        }
+    }
+}
+
+/// A port with a link for each of its interfaces.
 pub struct LinkPort {
-    /// Inside, then outside.
-    links: [Box<dyn Link>; 2],
-    names: [String; 2],
+    /// Inside, outside unless that is on the same trunk, then further ones.
+    links: Vec<Box<dyn Link>>,
+    names: Vec<String>,
+    numbers: Vec<LinkNumber>,
+    /// Whether there are further links, so that the side of a frame cannot name its link.
+    notes_links: bool,
     /// What the watch knows about the interfaces.
-    watched: Arc<[SharedState; 2]>,
+    watched: Arc<[SharedState]>,
     /// The state that the links have adapted to.
-    states: [LinkState; 2],
+    states: Vec<LinkState>,
     /// Whether this port reports the interfaces' own drops. Only the first one of a node does.
     counts_drops: bool,
     bell: Arc<Doorbell>,
-    /// The side to receive from first in the next call.
+    /// The link to receive from first in the next call.
     next: usize,
     has_ended: bool,
     failure: Option<InterfaceError>,
@@ -158,9 +176,8 @@ pub struct LinkPort {
 
 /// Interval at which the port polls a link without descriptors.
 const POLL_INTERVAL: Duration = Duration::from_micros(50);
-/// Maximum number of descriptors: the doorbell, and each queue of two interfaces.
-const DESCRIPTORS_MAX: usize = 1 + 2 * QUEUES_MAX;
-const SIDES: [Side; 2] = [Side::Inside, Side::Outside];
+/// Maximum number of descriptors: the doorbell, and each queue of each interface.
+const DESCRIPTORS_MAX: usize = 1 + LINKS_MAX * QUEUES_MAX;
 
 impl LinkPort {
     /// Opens both interfaces.
@@ -181,38 +198,45 @@ impl LinkPort {
         names: [&str; 2],
         pipes: usize,
     ) -> Result<Vec<Self>, LinkError> {
-        Self::open_wanted(
-            kind,
-            names.map(|name| Wanted { name, mtu: None, has_kernel_path: false }),
-            pipes,
-        )
+        let wanted = [Side::Inside, Side::Outside].map(|side| Wanted {
+            name: names[side as usize],
+            number: side.into(),
+            mtu: None,
+            has_kernel_path: false,
+        });
+        Self::open_wanted(kind, &wanted, pipes)
     }
 
-    /// Does the same as [`LinkPort::open_all`] for interfaces with a configured MTU.
+    /// Does the same as [`LinkPort::open_all`] for any interfaces, with a configured MTU.
     pub(crate) fn open_wanted(
         kind: LinkKind<'_>,
-        [inside, outside]: [Wanted<'_>; 2],
+        wanted: &[Wanted<'_>],
         pipes: usize,
     ) -> Result<Vec<Self>, LinkError> {
-        if inside.name == outside.name {
+        if matches!(wanted, [first, second, ..] if first.name == second.name) {
             return Err(LinkError::OneForBoth);
         }
-        let names = [inside.name, outside.name];
-        let of = |key| move |source| LinkError::Interface { key, source };
-        let inside = OpenInterface::open(kind, inside, pipes).map_err(of("port.inside"))?;
-        let outside = OpenInterface::open(kind, outside, pipes).map_err(of("port.outside"))?;
-        let ports = pipes.min(inside.links_max()).min(outside.links_max());
-        let inside = inside.deal(ports).map_err(of("port.inside"))?;
-        let outside = outside.deal(ports).map_err(of("port.outside"))?;
-        let watched =
-            link_watch::start([inside.watched, outside.watched]).map_err(LinkError::Watch)?;
-        let port = |(number, (inside, outside))| {
-            let mut links: [Box<dyn Link>; 2] = [inside, outside];
-            let states = watched.each_ref().map(SharedState::read);
-            links.iter_mut().zip(states).for_each(|(link, state)| link.follow(state));
+        let of = |it: &Wanted<'_>, source| LinkError::Interface { key: it.key(), source };
+        let open = |it: &Wanted<'_>| {
+            OpenInterface::open(kind, *it, pipes).map_err(|source| of(it, source))
+        };
+        let opened: Vec<OpenInterface> = wanted.iter().map(open).collect::<Result<_, _>>()?;
+        let ports = opened.iter().map(OpenInterface::links_max).fold(pipes, usize::min);
+        let (mut links, mut watched) = (Vec::new(), Vec::new());
+        for (interface, it) in opened.into_iter().zip(wanted) {
+            let dealt = interface.deal(ports).map_err(|source| of(it, source))?;
+            links.push(dealt.links.into_iter());
+            watched.push(dealt.watched);
+        }
+        let watched = link_watch::start(watched).map_err(LinkError::Watch)?;
+        let port = |(number, mut links): (usize, Vec<Box<dyn Link>>)| {
+            let states: Vec<LinkState> = watched.iter().map(SharedState::read).collect();
+            links.iter_mut().zip(&states).for_each(|(link, state)| link.follow(*state));
             Ok(Self {
                 links,
-                names: names.map(str::to_owned),
+                names: wanted.iter().map(|it| it.name.to_owned()).collect(),
+                numbers: wanted.iter().map(|it| it.number).collect(),
+                notes_links: wanted.iter().any(|it| it.number.side().is_none()),
                 watched: watched.clone(),
                 states,
                 counts_drops: number == 0,
@@ -222,11 +246,28 @@ impl LinkPort {
                 failure: None,
             })
         };
-        inside.links.into_iter().zip(outside.links).enumerate().map(port).collect()
+        let one_of_each = || links.iter_mut().map(Iterator::next).collect::<Option<Vec<_>>>();
+        core::iter::from_fn(one_of_each).take(ports).enumerate().map(port).collect()
     }
 
-    fn link(&mut self, side: Side) -> &mut dyn Link {
-        &mut *self.links[side as usize]
+    #[inline]
+    fn place_of(&self, link: LinkNumber) -> Option<usize> {
+        self.numbers.iter().position(|number| *number == link)
+    }
+
+    /// Adds up to `room` frames of the link at a place to a burst.
+    #[inline]
+    fn receive_from(&mut self, at: usize, pool: &mut FramePool, burst: &mut Burst, room: usize) {
+        let (from, number) = (burst.len(), self.numbers[at]);
+        let room = room.min(burst.remaining_capacity());
+        self.links[at].receive(pool, burst, room);
+        for frame in &mut burst[from..] {
+            frame.side = number.side().unwrap_or(Side::Inside);
+            // The router refuses a frame that reaches into the note.
+            if self.notes_links {
+                frame.note_link(number);
+            }
+        }
     }
 
     /// Ends the port if an interface was removed.
@@ -250,23 +291,23 @@ impl Port for LinkPort {
             return 0;
         }
         let before = burst.len();
-        let first = self.next;
-        self.next ^= 1;
-        // The first side gets half of the burst, so that neither side starves the other. Then both
-        // fill the rest.
-        for (at, room) in [(first, BURST_MAX / 2), (first ^ 1, BURST_MAX), (first, BURST_MAX)] {
-            let from = burst.len();
-            let room = room.min(burst.remaining_capacity());
-            self.links[at].receive(pool, burst, room);
-            for frame in &mut burst[from..] {
-                frame.side = SIDES[at];
-            }
+        let (first, count) = (self.next, self.links.len());
+        self.next = if first + 1 == count { 0 } else { first + 1 };
+        // The first link gets half of the burst, so that no link starves the others. Then all fill
+        // the rest.
+        self.receive_from(first, pool, burst, BURST_MAX / 2);
+        for at in (first + 1..count).chain(0..=first) {
+            self.receive_from(at, pool, burst, BURST_MAX);
         }
         burst.len() - before
     }
 
     fn send(&mut self, frame: Frame, pool: &mut FramePool) -> Result<(), Frame> {
-        self.link(frame.side).send(frame, pool)
+        let link = if self.notes_links { frame.noted_link() } else { frame.side.into() };
+        match self.place_of(link) {
+            Some(at) => self.links[at].send(frame, pool),
+            None => Err(frame),
+        }
     }
 
     fn flush(&mut self) {
@@ -285,12 +326,11 @@ impl Port for LinkPort {
 
     fn wait(&mut self, bell: &Doorbell, seen: u32, timeout: Duration) {
         let mut has_error = false;
-        let [inside, outside] = &self.links;
-        let needs_polling = [inside, outside].iter().any(|link| link.descriptor(0).is_none());
+        let needs_polling = self.links.iter().any(|link| link.descriptor(0).is_none());
         let timeout = if needs_polling { timeout.min(POLL_INTERVAL) } else { timeout };
         bell.wait_by(seen, |rung| {
-            let all =
-                core::iter::once(rung).chain(descriptors(&**inside)).chain(descriptors(&**outside));
+            let of_links = self.links.iter().flat_map(|link| descriptors(&**link));
+            let all = core::iter::once(rung).chain(of_links);
             let ready = |descriptor| PollFd::from_borrowed_fd(descriptor, PollFlags::IN);
             let waited = all.map(ready);
             let mut all = ArrayVec::<_, DESCRIPTORS_MAX>::new();
@@ -324,7 +364,12 @@ impl Port for LinkPort {
     }
 
     fn mtu(&self, side: Side) -> Option<usize> {
-        Some(self.watched[side as usize].read().mtu)
+        Some(self.watched[self.place_of(side.into()).unwrap_or(0)].read().mtu)
+    }
+
+    fn link_status(&self, link: LinkNumber) -> LinkStatus {
+        let state = self.place_of(link).map(|at| self.watched[at].read());
+        LinkStatus { mtu: state.map(|it| it.mtu), is_down: state.is_none_or(|it| it.is_down) }
     }
 
     fn lost(&mut self) -> u64 {
@@ -357,8 +402,8 @@ impl Port for LinkPort {
     }
 
     fn packet_sockets(&self) -> Option<PacketSockets> {
-        let [inside, outside] = &self.links;
-        Some(PacketSockets([inside.intake()?, outside.intake()?]))
+        let [inside, outside] = &self.links[..] else { return None };
+        (!self.notes_links).then_some(PacketSockets([inside.intake()?, outside.intake()?]))
     }
 
     fn down(&self) -> u64 {

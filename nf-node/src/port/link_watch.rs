@@ -210,12 +210,12 @@ impl Follower {
 /// The watch of both interfaces of a port.
 struct LinkWatch {
     kernel: Subscription,
-    followers: [Follower; 2],
+    followers: Vec<Follower>,
 }
 
 impl LinkWatch {
     /// Asks about both interfaces. The kernel's answers arrive among its announcements.
-    fn ask(&mut self, shared: &[SharedState; 2]) -> io::Result<()> {
+    fn ask(&mut self, shared: &[SharedState]) -> io::Result<()> {
         for (follower, shared) in self.followers.iter_mut().zip(shared) {
             match &mut follower.watched.source {
                 Source::Kernel { index, .. } => self.kernel.ask(*index)?,
@@ -228,7 +228,7 @@ impl LinkWatch {
     }
 
     /// Takes all changes that have arrived.
-    fn take_changes(&mut self, shared: &[SharedState; 2]) {
+    fn take_changes(&mut self, shared: &[SharedState]) {
         for change in self.kernel.take_changes() {
             for (follower, shared) in self.followers.iter_mut().zip(shared) {
                 follower.on_change(&change, shared);
@@ -237,7 +237,7 @@ impl LinkWatch {
     }
 
     /// Watches until no packet thread is left.
-    fn run(mut self, shared: &Weak<[SharedState; 2]>) {
+    fn run(mut self, shared: &Weak<[SharedState]>) {
         let mut next_question = clock::boot_now().plus_ms(INTERVAL_MS);
         loop {
             self.kernel.wait(Duration::from_nanos(next_question.since_ns(clock::boot_now())));
@@ -253,12 +253,14 @@ impl LinkWatch {
 }
 
 /// Reads the state of both interfaces, and watches them until the result is dropped.
-pub(super) fn start(interfaces: [Watched; 2]) -> io::Result<Arc<[SharedState; 2]>> {
-    let shared = Arc::new(interfaces.each_ref().map(|watched| SharedState {
+pub(super) fn start(interfaces: Vec<Watched>) -> io::Result<Arc<[SharedState]>> {
+    let state = |watched: &Watched| SharedState {
         mtu: watched.mtu.min(watched.mtu_max).into(),
         ..SharedState::default()
-    }));
-    let followers = interfaces.map(|watched| Follower { watched, last: None });
+    };
+    let shared: Arc<[SharedState]> = interfaces.iter().map(state).collect();
+    let followers =
+        interfaces.into_iter().map(|watched| Follower { watched, last: None }).collect();
     let mut watch = LinkWatch { kernel: Subscription::open()?, followers };
     watch.ask(&shared)?;
     watch.take_changes(&shared);

@@ -30,7 +30,7 @@ mod tap_link;
 mod virtio;
 mod xdp_link;
 
-use crate::frame::{Burst, Frame, FramePool};
+use crate::frame::{Burst, Frame, FramePool, LinkNumber};
 use crate::port::intake::PacketSockets;
 use crate::port::interface::InterfaceError;
 use crate::verdict::DropReason;
@@ -48,6 +48,16 @@ pub struct NewQueues {
     pub added: u64,
     /// Those of them that no packet thread drains.
     pub undrained: u64,
+}
+
+/// The state of one interface of a port.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LinkStatus {
+    /// The MTU, if the port knows it.
+    pub mtu: Option<usize>,
+    /// Whether the interface passes no frames.
+    pub is_down: bool,
 }
 
 /// A source and sink of frames, owned by one thread.
@@ -93,6 +103,11 @@ pub trait Port: Send {
     /// Returns the MTU of a side, if the port knows it.
     fn mtu(&self, _side: Side) -> Option<usize> {
         None
+    }
+
+    /// Returns the state of an interface.
+    fn link_status(&self, link: LinkNumber) -> LinkStatus {
+        LinkStatus { mtu: link.side().and_then(|side| self.mtu(side)), is_down: false }
     }
 
     /// Returns the number of frames lost since the last call because the node or the link was too

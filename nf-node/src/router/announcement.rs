@@ -10,40 +10,88 @@
 //! Ethernet address of an earlier gateway, and would send packets there for minutes. They remember
 //! each IP address separately, so the node announces each one.
 
-use crate::frame::{Frame, FramePool};
+use crate::frame::{AttachmentId, Frame, FramePool};
 use crate::packet::ends::Ends;
 use crate::packet::headers::ethernet::{self, MacAddress};
 use crate::packet::headers::neighbour::{self, NeighbourMessage};
 use crate::router::messages;
-use crate::router::{OUTPUT_MAX, Output, Router};
+use crate::router::neighbours::Station;
+use crate::router::{OUTPUT_MAX, Output, Role, Router};
+use arrayvec::ArrayVec;
 use core::net::Ipv6Addr;
 use nearstate_placement::Side;
 use nearstate_store::{Address, Time};
 
-/// Announced addresses per side, the router's own first. Large NAT pools are usually routed to the
+/// Announced addresses per attachment, the router's own first. Large NAT pools are usually routed to the
 /// gateway, so neighbours do not resolve their addresses.
 const ANNOUNCED_MAX: usize = 64;
 
 impl Router {
-    /// Announces the shared addresses on both sides, unless this node is hidden or muted.
+    /// Announces the shared addresses on all attachments, unless this node is hidden or muted.
     pub fn announce(&mut self, pool: &mut FramePool) {
-        if self.presence.is_hidden() || self.is_muted {
-            return;
-        }
-        let Self { own, external, routes, interfaces, output, .. } = self;
-        let own = own.iter().map(|(own, _)| own);
-        let others = external.iter().filter(|other| own.clone().all(|own| own != *other));
-        for side in [Side::Inside, Side::Outside] {
-            let all = own.clone().chain(others.clone());
-            let on_link = all.filter(|address| routes.is_on_link(side, address));
-            for address in on_link.take(ANNOUNCED_MAX) {
-                let has_room = output.len() < OUTPUT_MAX;
-                let Some(mut frame) = has_room.then(|| pool.take()).flatten() else { return };
-                frame.side = side;
-                write(&mut frame, interfaces[side as usize].shared_mac, address);
-                output.push_back(Output::Send(frame, Time(u64::MAX)));
+        self.announcing = Some(AttachmentId(0));
+        self.go_on_announcing(pool);
+    }
+
+    /// Announces on as many attachments as the output queue has room for.
+    pub(super) fn go_on_announcing(&mut self, pool: &mut FramePool) {
+        while let Some(id) = self.announcing {
+            let is_over = usize::from(id.0) >= self.interfaces.len();
+            if is_over || self.presence.is_hidden() || self.is_muted {
+                self.announcing = None;
+            } else if self.output.len() + ANNOUNCED_MAX > OUTPUT_MAX || !self.has_room(pool) {
+                return;
+            } else {
+                self.announce_on(id, pool);
+                self.announcing = Some(AttachmentId(id.0 + 1));
             }
         }
+    }
+
+    fn announce_on(&mut self, id: AttachmentId, pool: &mut FramePool) {
+        let layout = self.layout.clone();
+        let Some(attachment) = layout.attachment(id) else { return };
+        let addresses = &attachment.config.addresses;
+        let mut all = ArrayVec::<Address, ANNOUNCED_MAX>::new();
+        let own = addresses.iter().map(|own| Address::from(own.address));
+        let others = addresses.iter().flat_map(|own| {
+            let below = |it: &Address| it.bits() < *own.network.span().start();
+            let from = self.external.partition_point(below);
+            self.external[from..].iter().copied().take_while(|it| own.network.holds(it))
+        });
+        for address in own.chain(others) {
+            let is_new =
+                !all.contains(&address) && layout.routes.is_on_link(Station::new(id, address));
+            if is_new && all.try_push(address).is_err() {
+                break;
+            }
+        }
+        all.iter().for_each(|address| {
+            self.announce_one(id, self.interface(id).shared_mac, address, pool)
+        });
+    }
+
+    /// Announces the addresses that only this node has. A node with another name, and so with
+    /// another Ethernet address, may have had them before.
+    pub(super) fn announce_node_addresses(&mut self, id: AttachmentId, pool: &mut FramePool) {
+        let layout = self.layout.clone();
+        let attachment =
+            layout.attachment(id).filter(|_| self.role == Role::First && !self.is_standby);
+        for address in attachment.iter().flat_map(|it| &it.config.node_addresses) {
+            self.announce_one(id, self.interface(id).node_mac, &(*address).into(), pool);
+        }
+    }
+
+    fn announce_one(
+        &mut self,
+        on: AttachmentId,
+        mac: MacAddress,
+        address: &Address,
+        pool: &mut FramePool,
+    ) {
+        let Some(mut frame) = self.take_frame(on, pool) else { return };
+        write(&mut frame, mac, address);
+        self.output.push_back(Output::Send(frame, Time(u64::MAX)));
     }
 
     /// Sends a request for the router's own address on a side. Every other visible node answers.

@@ -4,7 +4,7 @@
 //! An ARP reply to the shared Ethernet address reaches one node, and another node may have asked.
 //! So a node relays such a reply to all nodes, even if it waits for the same neighbour itself.
 
-use super::{Arrival, Router, errors, messages};
+use super::{Arrival, Router, errors, link_local, messages};
 use crate::frame::Frame;
 use crate::packet::headers::arp::{self, ArpMessage};
 use crate::packet::headers::ethernet::{EthernetFrame, HEADER_BYTES as IP_AT, MacAddress};
@@ -26,12 +26,13 @@ impl Router {
         let mac = message.sender_mac();
         let target = Address::v4(message.target().octets());
         let asks = message.operation() == arp::REQUEST;
-        let answer = self.mac_for(frame.side, &target).filter(|_| asks);
-        let interface = *self.interface(frame.side);
+        let interface = *self.interface_of(frame);
+        let target = Station::new(interface.id, target);
+        let answer = self.mac_for(target).filter(|_| asks);
         if messages::is_probe(&message, interface.shared_mac) && answer.is_none() {
-            self.neighbours.record_probe(now, Station { side: frame.side, address: target }, mac);
+            self.neighbours.record_probe(now, target, mac);
         }
-        let sender = Station { side: frame.side, address: sender };
+        let sender = Station::new(interface.id, sender);
         let must_relay = message.operation() == arp::REPLY
             && self.note_receiver(frame) == interface.shared_mac
             && !interface.has_one_mac()
@@ -53,10 +54,10 @@ impl Router {
     /// Processes a neighbour discovery message. Returns `None` if the frame is none.
     pub(super) fn on_neighbour(&mut self, now: Time, frame: &mut Frame) -> Option<Arrival> {
         let (from, message) = read_neighbour_message(frame)?;
-        let target = Address::from_octets(message.target.octets());
+        let attachment = self.interface_of(frame).id;
+        let station = Station::new(attachment, Address::from_octets(message.target.octets()));
         if !message.asks {
             self.note_receiver(frame);
-            let station = Station { side: frame.side, address: target };
             // The answer to a unicast solicitation may omit the address (RFC 4861 section 4.4).
             let is_solicited = message.flags & neighbour::SOLICITED != 0;
             let confirmed = self.neighbours.last_mac(station).filter(|_| is_solicited);
@@ -65,10 +66,10 @@ impl Router {
             }
             return Some(Arrival::Taken);
         }
-        let answer = self.mac_for(frame.side, &target);
+        let answer = self.mac_for(station);
         if let Some(mac) = message.mac.filter(|_| !from.is_unspecified()) {
             let sender = Address::from_octets(from.octets());
-            self.learn(now, Station { side: frame.side, address: sender }, mac, answer.is_some());
+            self.learn(now, Station::new(attachment, sender), mac, answer.is_some());
         }
         let Some(mac) = answer else { return Some(Arrival::Taken) };
         messages::answer_neighbour(frame, mac, message.target);
@@ -76,19 +77,31 @@ impl Router {
     }
 
     /// Returns the Ethernet address to answer with, if the router or the chain has this IP address.
-    fn mac_for(&self, side: Side, target: &Address) -> Option<MacAddress> {
-        if self.presence.is_hidden() {
-            return None;
+    fn mac_for(&self, target: Station) -> Option<MacAddress> {
+        let interface = self.interface(target.attachment);
+        // Hosts of one VLAN learn nothing about the addresses of another one.
+        let is_here = self.is_plain || self.layout.routes.is_on_link(target);
+        let own = self.layout.own(&target.address).filter(|own| {
+            is_here
+                || [interface.shared_mac, interface.node_mac].map(link_local).contains(&own.address)
+        });
+        match own {
+            Some(own) if own.is_of_node => Some(own.mac),
+            _ if self.presence.is_hidden() => None,
+            Some(own) => Some(own.mac),
+            None => {
+                let is_served = is_here || interface.side == Some(Side::Outside);
+                (is_served && self.is_external(&target.address)).then_some(interface.shared_mac)
+            }
         }
-        let own = self.own.iter().find(|(own, _)| own == target).map(|(_, mac)| *mac);
-        let is_external = || self.is_external(target);
-        own.or_else(|| is_external().then_some(self.interface(side).shared_mac))
     }
 
     /// Returns the Ethernet destination of an answer, and notes if it is the node's own address.
     fn note_receiver(&mut self, frame: &Frame) -> MacAddress {
         let to = EthernetFrame::new_unchecked(frame.as_slice()).destination();
-        self.is_node_mac_delivered[frame.side as usize] |= to == self.station(frame.side);
+        let at = usize::from(self.interface_of(frame).id.0);
+        let interface = &mut self.interfaces[at];
+        interface.is_node_mac_delivered |= to == interface.node_mac;
         to
     }
 }

@@ -1,8 +1,10 @@
 //! Decides what happens to a frame that arrives at the router.
 
+use super::choice::Scope;
 use super::detours::TYPE_PROBE;
 use super::errors::IcmpError;
-use super::{Arrival, Router, destination, is_link_local, messages};
+use super::layout::UnknownVlan;
+use super::{Arrival, Router, destination, is_link_local, messages, source, wire};
 use crate::frame::Frame;
 use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT};
 use crate::packet::headers::ipv4::{self, Ipv4Packet};
@@ -19,13 +21,23 @@ impl Router {
     /// count by one.
     #[inline]
     pub fn on_arrival(&mut self, now: Time, frame: &mut Frame) -> Arrival {
+        if !self.is_plain
+            && let Err(reason) = self.attach(frame)
+        {
+            return Arrival::Dropped(reason);
+        }
+        self.on_attached(now, frame)
+    }
+
+    #[inline(always)]
+    fn on_attached(&mut self, now: Time, frame: &mut Frame) -> Arrival {
         let Some(header) = frame.as_slice().first_chunk::<IP_AT>() else {
             return Arrival::ForPipe;
         };
         let header = EthernetFrame::new_unchecked(header);
         let to = header.destination();
         let from = header.source();
-        let interface = self.interface(frame.side);
+        let interface = self.interface_of(frame);
         if from == interface.shared_mac || from == interface.node_mac {
             if from == interface.shared_mac {
                 self.presence.on_other_node();
@@ -55,13 +67,14 @@ impl Router {
         };
         let [priority, number, next @ ..] = *tag;
         let has_another = ethernet::is_tag(u16::from_be_bytes(next));
-        if priority & 0xf != 0 || number != 0 || has_another {
+        if has_another || !self.is_plain {
             return Arrival::Dropped(DropReason::OtherVlan);
         }
-        // The last two bytes of the tag are the EtherType of the untagged frame.
-        let from = IP_AT + ethernet::TAG_BYTES - 2;
-        frame.bytes.copy_within(from..frame.len.into(), IP_AT - 2);
-        frame.len -= ethernet::TAG_BYTES as u16;
+        if let vlan @ 1.. = u16::from_be_bytes([priority & 0xf, number]) {
+            let unknown = UnknownVlan { link: frame.side.into(), vlan };
+            return Arrival::Dropped(self.on_unknown_vlan(unknown));
+        }
+        wire::remove_tag(frame);
         self.on_arrival(now, frame)
     }
 
@@ -76,10 +89,13 @@ impl Router {
         let mut packet = Ipv4Packet::new_unchecked(header);
         let to = packet.destination();
         if is_group || to.is_multicast() || to.is_broadcast() || to.is_link_local() {
-            return Arrival::Dropped(DropReason::NotRouted);
+            return self.on_unroutable(now, frame, is_group);
         }
         let to = Address::v4(to.octets());
         let is_icmp = packet.protocol() == ipv4::PROTOCOL_ICMP;
+        if self.topology.zones.is_some() {
+            return self.on_zoned(now, frame, &to, is_icmp);
+        }
         if packet.ttl() > 1 && self.is_forwarded(side, &to) {
             packet.take_hop();
             return self.on_forwarded(now, frame, &to, is_icmp);
@@ -108,11 +124,77 @@ impl Router {
             return arrival;
         }
         let to = Address::from_octets(to.octets());
+        if self.topology.zones.is_some() {
+            return self.on_zoned(now, frame, &to, is_icmp);
+        }
         if hops > 1 && self.is_forwarded(frame.side, &to) {
             Ipv6Packet::new_unchecked(&mut frame.bytes[IP_AT..]).set_hop_limit(hops - 1);
             return self.on_forwarded(now, frame, &to, is_icmp);
         }
         self.on_not_forwarded(now, frame, &to)
+    }
+
+    /// Processes an IPv4 packet to an address that routers do not forward to. Sessions may use
+    /// link-local addresses.
+    #[cold]
+    fn on_unroutable(&mut self, now: Time, frame: &Frame, is_group: bool) -> Arrival {
+        let is_own = !is_group && self.is_own(&destination(frame));
+        let taken = is_own.then(|| self.on_session_packet(now, frame)).flatten();
+        taken.unwrap_or(Arrival::Dropped(DropReason::NotRouted))
+    }
+
+    /// Processes a packet in a chain with zones. It may stay on its side.
+    #[inline(never)]
+    fn on_zoned(&mut self, now: Time, frame: &mut Frame, to: &Address, is_icmp: bool) -> Arrival {
+        let is_external = self.is_external(to);
+        if !is_external && self.is_own(to) {
+            return self.on_packet_to_router(now, frame);
+        }
+        let side = match self.side_in_chain(frame, to, is_icmp) {
+            Ok(side) => side,
+            Err(reason) => return Arrival::Dropped(reason),
+        };
+        let bytes = &mut frame.as_mut_slice()[IP_AT..];
+        let hops_at = if to.ipv4().is_some() { ipv4::field::TTL } else { ipv6::field::HOP_LIMIT };
+        if bytes[hops_at] <= 1 {
+            return self.on_last_hop(now, frame, to, false);
+        }
+        match to.ipv4() {
+            Some(_) => Ipv4Packet::new_unchecked(bytes).take_hop(),
+            None => bytes[hops_at] -= 1,
+        }
+        let arrival = self.on_forwarded(now, frame, to, is_icmp);
+        if arrival == Arrival::ForPipe {
+            frame.side = side;
+        }
+        arrival
+    }
+
+    /// Checks the source of a packet against its attachment's zone, and returns the side that the
+    /// chain sees it come from.
+    fn side_in_chain(
+        &self,
+        frame: &Frame,
+        to: &Address,
+        is_icmp: bool,
+    ) -> Result<Side, DropReason> {
+        let Some(zones) = &self.topology.zones else { return Ok(frame.side) };
+        let interface = self.interface_of(frame);
+        // For an ICMP error the quoted packet counts, because routers may have any address.
+        let quoted = is_icmp.then(|| packet::parse_with(frame.as_slice(), Verify::Headers).ok());
+        let from = quoted.flatten().map_or_else(|| source(frame), |it| it.tuple.source.address);
+        if interface.zone != Some(zones.of(&from)) {
+            return Err(DropReason::SpoofedSource);
+        }
+        let zone = zones.of(to);
+        if self.is_external(to) || zones.get(zone).side != frame.side {
+            return Ok(frame.side);
+        }
+        let stays =
+            || self.best(Scope::Zone(zone), to).is_some_and(|it| it.hop.attachment == interface.id);
+        let side =
+            zones.lateral_side(&from, to).filter(|_| interface.zone != Some(zone) || !stays());
+        side.ok_or(DropReason::SameSide)
     }
 
     /// Keeps pings and PCP requests from the pipe, if they go to an address of the chain.
@@ -151,13 +233,24 @@ impl Router {
     /// or that lead back to their own side. It gets all packets to external addresses.
     #[inline]
     fn is_forwarded(&self, side: Side, to: &Address) -> bool {
-        self.routes.side_of(to) != Some(side) && !self.is_own(to) || self.is_external(to)
+        self.is_external(to) || !self.leads_back(side, to) && !self.is_own(to)
     }
 
     /// Processes a packet that is not forwarded: it is for the router, has no hops left, or leads
     /// back to its own side.
     #[cold]
     fn on_not_forwarded(&mut self, now: Time, frame: &mut Frame, to: &Address) -> Arrival {
+        self.on_last_hop(now, frame, to, !self.is_forwarded(frame.side, to))
+    }
+
+    #[cold]
+    fn on_last_hop(
+        &mut self,
+        now: Time,
+        frame: &mut Frame,
+        to: &Address,
+        leads_back: bool,
+    ) -> Arrival {
         let is_own = self.is_own(to);
         if is_own && !self.is_external(to) || (is_own || self.is_service(to)) && is_ping(frame) {
             return self.on_packet_to_router(now, frame);
@@ -170,14 +263,18 @@ impl Router {
         if checked.is_err() {
             return Arrival::ForPipe;
         }
-        if !self.is_forwarded(frame.side, to) {
+        if leads_back {
             return Arrival::Dropped(DropReason::SameSide);
         }
         self.reject(now, frame, IcmpError::TimeExceeded, DropReason::TtlExpired)
     }
 
-    /// Processes a packet to the router itself. The router answers pings and rejects TCP and UDP.
+    /// Processes a packet to the router itself. Besides its sessions it answers pings, and rejects
+    /// TCP and UDP.
     fn on_packet_to_router(&mut self, now: Time, frame: &mut Frame) -> Arrival {
+        if let Some(arrival) = self.on_session_packet(now, frame) {
+            return arrival;
+        }
         if self.presence.is_hidden() {
             return Arrival::Dropped(DropReason::ToRouter);
         }
@@ -187,7 +284,7 @@ impl Router {
         };
         match parsed.transport {
             Transport::Echo { request: true } => {
-                let mac = self.interface(frame.side).shared_mac;
+                let mac = self.interface_of(frame).shared_mac;
                 messages::answer_echo(frame, &parsed, mac);
                 Arrival::Answered
             }
@@ -211,14 +308,15 @@ impl Router {
     /// Processes packets that must stay on their link: neighbour discovery, pings to the router,
     /// and multicast listener queries.
     fn on_link_local(&mut self, now: Time, frame: &mut Frame, to_group: bool) -> Arrival {
-        if let Some(arrival) = self.on_neighbour(now, frame) {
+        let arrival = self.on_neighbour(now, frame).or_else(|| self.on_solicitation(now, frame));
+        if let Some(arrival) = arrival {
             return arrival;
         }
         if !to_group && self.is_own(&destination(frame)) {
             return self.on_packet_to_router(now, frame);
         }
         if to_group && multicast_listener::is_query(&frame.as_slice()[IP_AT..]) {
-            self.groups.on_query(frame.side);
+            self.groups.on_query(self.interface_of(frame).id);
             return Arrival::Taken;
         }
         Arrival::Dropped(DropReason::NotRouted)
@@ -230,13 +328,25 @@ impl Router {
     #[inline]
     pub fn on_dropped(&mut self, now: Time, frame: &mut Frame, reason: DropReason) -> bool {
         reason == DropReason::AddressTaken
-            && matches!(self.reject(now, frame, IcmpError::Prohibited, reason), Arrival::Refused(_))
+            && self.reject_late(now, frame, IcmpError::Prohibited, reason)
     }
 
     /// Turns a packet that a function has rejected into "port unreachable". Returns whether it did.
     #[cold]
     pub(crate) fn on_rejected(&mut self, now: Time, frame: &mut Frame, reason: DropReason) -> bool {
-        matches!(self.reject(now, frame, IcmpError::PortUnreachable, reason), Arrival::Refused(_))
+        self.reject_late(now, frame, IcmpError::PortUnreachable, reason)
+    }
+
+    #[cold]
+    fn reject_late(
+        &mut self,
+        now: Time,
+        frame: &mut Frame,
+        error: IcmpError,
+        reason: DropReason,
+    ) -> bool {
+        self.note_any_attachment(frame);
+        matches!(self.reject(now, frame, error, reason), Arrival::Refused(_))
     }
 
     /// Replaces a frame with the ICMP error for its sender, if the sender may get one.
@@ -250,7 +360,7 @@ impl Router {
         if !self.write_error(now, frame, error) {
             return Arrival::Dropped(reason);
         }
-        messages::return_to_sender(frame, self.interface(frame.side).shared_mac);
+        messages::return_to_sender(frame, self.interface_of(frame).shared_mac);
         Arrival::Refused(reason)
     }
 }

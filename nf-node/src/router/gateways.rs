@@ -1,11 +1,12 @@
-//! The gateways of the routes, and whether they answer.
+//! The gateways of the routes and the BGP peers, and whether they answer.
 //!
 //! The router requests the address of each gateway at its start, and then regularly, also without
-//! traffic. A gateway is silent after a request has failed, and until its next message. Gateways
-//! with a static Ethernet address are not watched.
+//! traffic. A gateway is silent after a request has failed, and until its next message. It is *cut*
+//! while its link or its BFD session is down. Gateways with a static Ethernet address get no
+//! requests.
 
+use super::layout::{self, GatewayStatus};
 use super::neighbours::Station;
-use core::sync::atomic::{AtomicBool, Ordering};
 use nearstate_store::Time;
 use std::sync::Arc;
 
@@ -13,6 +14,7 @@ use std::sync::Arc;
 pub(super) const FAILOVER_CHECK_MS: u64 = 1000;
 /// Interval between the checks of other gateways. Their result is only reported.
 pub(super) const CHECK_MS: u64 = 5000;
+const NEVER: Time = Time(u64::MAX);
 
 /// What the router knows about a gateway, the best first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,65 +31,89 @@ pub(crate) struct NextHop {
     pub(crate) is_silent: bool,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 struct Gateway {
     station: Station,
     reach: Reach,
+    is_cut: bool,
     interval_ms: u64,
     check_at: Time,
+    status: Arc<GatewayStatus>,
+}
+
+impl Gateway {
+    const fn reach(&self) -> Reach {
+        if self.is_cut { Reach::Silent } else { self.reach }
+    }
 }
 
 /// The watched gateways of a router.
 #[derive(Debug, Default)]
 pub(super) struct Gateways {
+    /// Sorted by station.
     all: Vec<Gateway>,
     /// The earliest time of a check.
     next_check: Option<Time>,
-    /// Whether each gateway was last reported as silent. All copies of a router share this.
-    reported: Arc<[AtomicBool]>,
-    /// Whether this is the original. It hears all answers, so the copies report nothing.
-    reports: bool,
+    /// Whether any gateway is silent or cut.
+    has_dead: bool,
 }
 
 impl Gateways {
-    /// Watches these gateways. `has_rival` tells whether one shares a prefix with another.
-    pub(super) fn new(
-        stations: impl Iterator<Item = Station>,
-        has_rival: impl Fn(Station) -> bool,
-    ) -> Self {
-        let mut all: Vec<Gateway> = Vec::new();
-        for station in stations {
-            if all.iter().all(|other| other.station != station) {
-                let interval_ms = if has_rival(station) { FAILOVER_CHECK_MS } else { CHECK_MS };
-                let reach = Reach::Unknown;
-                all.push(Gateway { station, reach, interval_ms, check_at: Time(0) });
+    /// Watches the gateways of a layout, and keeps what is known about those that stay.
+    pub(super) fn adopt(&mut self, wanted: &[layout::Gateway]) {
+        let next = |wanted: &layout::Gateway| {
+            let known = self.find(wanted.station).filter(|known| known.check_at != NEVER);
+            let (reach, check_at) = match known {
+                _ if wanted.is_fixed => (Reach::Answers, NEVER),
+                Some(known) => (known.reach, known.check_at),
+                None => (Reach::Unknown, Time(0)),
+            };
+            Gateway {
+                station: wanted.station,
+                reach,
+                is_cut: self.find(wanted.station).is_some_and(|known| known.is_cut),
+                interval_ms: if wanted.has_rival { FAILOVER_CHECK_MS } else { CHECK_MS },
+                check_at,
+                status: wanted.status.clone(),
             }
-        }
-        let reported = all.iter().map(|_| AtomicBool::new(false)).collect();
-        Self { next_check: all.first().map(|_| Time(0)), all, reported, reports: true }
+        };
+        self.all = wanted.iter().map(next).collect();
+        self.plan();
     }
 
-    /// Returns a copy that knows nothing about the gateways yet.
-    pub(super) fn fresh(&self) -> Self {
-        let fresh = |one: &Gateway| Gateway { reach: Reach::Unknown, check_at: Time(0), ..*one };
-        Self {
-            all: self.all.iter().map(fresh).collect(),
-            next_check: self.all.first().map(|_| Time(0)),
-            reported: self.reported.clone(),
-            reports: false,
-        }
+    #[inline]
+    fn position(&self, station: Station) -> Option<usize> {
+        self.all.binary_search_by_key(&station, |one| one.station).ok()
+    }
+
+    #[inline]
+    fn find(&self, station: Station) -> Option<&Gateway> {
+        self.all.get(self.position(station)?)
     }
 
     /// Returns what is known about a gateway. One that is not watched counts as answering.
+    #[inline]
     pub(super) fn reach(&self, station: Station) -> Reach {
-        self.all.iter().find(|one| one.station == station).map_or(Reach::Answers, |one| one.reach)
+        self.find(station).map_or(Reach::Answers, Gateway::reach)
+    }
+
+    /// Whether a gateway is silent or cut.
+    #[inline]
+    pub(super) fn is_dead(&self, station: Station) -> bool {
+        self.has_dead && self.reach(station) == Reach::Silent
+    }
+
+    /// Whether a gateway has not answered its last request.
+    pub(super) fn is_silent(&self, station: Station) -> bool {
+        self.find(station).is_some_and(|one| one.reach == Reach::Silent)
     }
 
     /// Records a message of a neighbour, or a failed request. Returns whether a gateway changed.
     pub(super) fn record(&mut self, now: Time, station: Station, reach: Reach) -> bool {
-        let Some(gateway) = self.all.iter_mut().find(|one| one.station == station) else {
+        let Some(at) = self.position(station).filter(|at| self.all[*at].check_at != NEVER) else {
             return false;
         };
+        let gateway = &mut self.all[at];
         let pause_ms = if reach == Reach::Answers { gateway.interval_ms } else { 0 };
         gateway.check_at = now.plus_ms(pause_ms);
         let before = core::mem::replace(&mut gateway.reach, reach);
@@ -95,8 +121,30 @@ impl Gateways {
         before != reach
     }
 
+    /// Sets which gateways are cut. Returns whether a gateway changed.
+    pub(super) fn cut(&mut self, is_cut: impl Fn(Station) -> bool) -> bool {
+        let mut has_changed = false;
+        for gateway in &mut self.all {
+            let is_cut = is_cut(gateway.station);
+            has_changed |= core::mem::replace(&mut gateway.is_cut, is_cut) != is_cut;
+        }
+        if has_changed {
+            self.plan();
+        }
+        has_changed
+    }
+
+    /// Takes over what the first router has reported, for a copy that hears no answers.
+    pub(super) fn believe_reports(&mut self) {
+        for gateway in &mut self.all {
+            gateway.reach = if gateway.status.is_silent() { Reach::Silent } else { Reach::Answers };
+        }
+        self.plan();
+    }
+
     fn plan(&mut self) {
-        self.next_check = self.all.iter().map(|one| one.check_at).min();
+        self.next_check = self.all.iter().map(|one| one.check_at).filter(|at| *at != NEVER).min();
+        self.has_dead = self.all.iter().any(|one| one.reach() == Reach::Silent);
     }
 
     /// Returns when to call [`Gateways::next_due`].
@@ -106,6 +154,7 @@ impl Gateways {
 
     /// Returns a gateway that the caller must check now.
     pub(super) fn next_due(&mut self, now: Time) -> Option<Station> {
+        self.next_check.filter(|at| *at <= now)?;
         let gateway = self.all.iter_mut().find(|one| one.check_at <= now)?;
         gateway.check_at = now.plus_ms(gateway.interval_ms);
         let station = gateway.station;
@@ -113,21 +162,12 @@ impl Gateways {
         Some(station)
     }
 
-    /// Returns a gateway that fell silent or returned since its last report.
-    pub(super) fn take_change(&mut self) -> Option<NextHop> {
-        let mut all = self.all.iter().zip(&*self.reported).filter(|_| self.reports);
-        all.find_map(|(gateway, reported)| {
+    /// Reports and returns a gateway that fell silent or returned since its last report.
+    pub(super) fn take_change(&self) -> Option<NextHop> {
+        self.all.iter().find_map(|gateway| {
             let is_silent = gateway.reach == Reach::Silent;
-            let has_changed = reported.swap(is_silent, Ordering::Relaxed) != is_silent;
-            has_changed.then_some(NextHop { station: gateway.station, is_silent })
-        })
-    }
-
-    /// Returns all gateways as the original has last reported them.
-    pub(super) fn reported(&self) -> impl Iterator<Item = NextHop> {
-        self.all.iter().zip(&*self.reported).map(|(gateway, reported)| NextHop {
-            station: gateway.station,
-            is_silent: reported.load(Ordering::Relaxed),
+            let is_news = gateway.status.report_silence(is_silent);
+            is_news.then_some(NextHop { station: gateway.station, is_silent })
         })
     }
 }

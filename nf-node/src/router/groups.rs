@@ -1,17 +1,18 @@
-//! IPv6 multicast groups that a node joins on each side. Neighbours send their solicitations for
-//! the node's addresses to these groups (RFC 4291 section 2.7.1).
+//! IPv6 multicast groups that a node joins on each attachment. Neighbours send their solicitations
+//! for the node's addresses to these groups (RFC 4291 section 2.7.1).
 //!
 //! A switch with multicast snooping (RFC 4541) forwards a solicitation only to group members. So
 //! the node reports its groups when it starts, and after each query (RFC 3810). It reports twice at
 //! the start, because one report may be lost. Each node reports for itself, from its own Ethernet
 //! address. A node never sends queries.
 
-use crate::packet::headers::ethernet::MacAddress;
+use super::advertising::ALL_ROUTERS;
+use super::layout::Layout;
+use super::link_local;
+use crate::frame::AttachmentId;
 use crate::packet::headers::multicast_listener::ReportReason;
 use crate::packet::headers::neighbour;
-use crate::router::interface::Interface;
 use core::net::Ipv6Addr;
-use nearstate_placement::Side;
 use nearstate_store::{Address, Time};
 
 /// Reports that a starting node sends.
@@ -19,9 +20,7 @@ const FIRST_REPORTS: u8 = 2;
 /// Minimum interval between two reports, however many queries arrive.
 pub(super) const REPORT_MS: u64 = 1000;
 
-const SIDES: [Side; 2] = [Side::Inside, Side::Outside];
-
-/// Groups and pending reports of one side.
+/// Groups and pending reports of one attachment.
 #[derive(Debug, Default)]
 struct Membership {
     groups: Vec<Ipv6Addr>,
@@ -32,68 +31,84 @@ struct Membership {
     not_before: Time,
 }
 
-/// The groups of both sides.
+impl Membership {
+    fn due_at(&self) -> Option<Time> {
+        (self.first_reports > 0 || self.is_queried).then_some(self.not_before)
+    }
+}
+
+/// The groups of all attachments.
 #[derive(Debug, Default)]
-pub(super) struct Groups([Membership; 2]);
+pub(super) struct Groups {
+    /// By the number of the attachment.
+    all: Vec<Membership>,
+    due_at: Option<Time>,
+}
 
 impl Groups {
-    /// Collects the groups of the router's own addresses and of the chain's external addresses. The
-    /// router answers for external addresses on both sides.
-    pub(super) fn new(
-        own: &[(Address, MacAddress)],
-        external: &[Address],
-        interfaces: &[Interface; 2],
-    ) -> Self {
-        Self(interfaces.each_ref().map(|interface| {
-            let own = own
-                .iter()
-                .filter(|(_, mac)| *mac == interface.shared_mac || *mac == interface.node_mac);
-            let all = own.map(|(address, _)| address).chain(external);
-            let all = all.filter(|address| address.ipv4().is_none());
-            let group = |address: &Address| neighbour::solicited_node(address.octets().into());
-            let mut groups: Vec<_> = all.map(group).collect();
+    /// Collects the groups of the router's own addresses and of the chain's external addresses.
+    pub(super) fn new(layout: &Layout, external: &[Address]) -> Self {
+        let is_v6 = |address: &Address| address.ipv4().is_none();
+        let external: Vec<Address> = external.iter().copied().filter(is_v6).collect();
+        let membership = |id| {
+            let attachment = layout.attachment(id)?;
+            let (config, link) = (&attachment.config, layout.link(attachment.link)?);
+            let own = config.addresses.iter().map(|own| own.address);
+            let own = own.chain(config.node_addresses.iter().copied()).map(Address::from);
+            let own = own.filter(is_v6).chain([link.shared_mac, link.node_mac].map(link_local));
+            let group = |address: Address| neighbour::solicited_node(address.octets().into());
+            let mut groups: Vec<_> = own.chain(external.iter().copied()).map(group).collect();
+            groups.extend(config.advertisements.as_ref().map(|_| ALL_ROUTERS));
             groups.sort_unstable();
             groups.dedup();
-            let first_reports = if groups.is_empty() { 0 } else { FIRST_REPORTS };
-            Membership { groups, first_reports, ..Membership::default() }
-        }))
+            Some(Membership { groups, ..Membership::default() })
+        };
+        let all = layout.ids().map(|id| membership(id).unwrap_or_default()).collect();
+        let mut groups = Self { all, due_at: None };
+        groups.report_again();
+        groups
     }
 
-    /// Returns the groups of a side.
-    pub(super) fn of(&self, side: Side) -> &[Ipv6Addr] {
-        &self.0[side as usize].groups
+    /// Returns the groups of an attachment.
+    pub(super) fn of(&self, attachment: AttachmentId) -> &[Ipv6Addr] {
+        self.all.get(usize::from(attachment.0)).map_or(&[], |one| &one.groups)
     }
 
     /// Schedules the reports of the start once more.
     pub(super) fn report_again(&mut self) {
-        let with_groups = self.0.iter_mut().filter(|side| !side.groups.is_empty());
-        with_groups.for_each(|side| side.first_reports = FIRST_REPORTS);
+        let with_groups = self.all.iter_mut().filter(|one| !one.groups.is_empty());
+        with_groups.for_each(|one| one.first_reports = FIRST_REPORTS);
+        self.plan();
     }
 
     /// Schedules a report, because a query has arrived.
-    pub(super) fn on_query(&mut self, side: Side) {
-        let membership = &mut self.0[side as usize];
-        membership.is_queried = !membership.groups.is_empty();
+    pub(super) fn on_query(&mut self, attachment: AttachmentId) {
+        if let Some(membership) = self.all.get_mut(usize::from(attachment.0)) {
+            membership.is_queried = !membership.groups.is_empty();
+            self.due_at = self.due_at.into_iter().chain(membership.due_at()).min();
+        }
+    }
+
+    fn plan(&mut self) {
+        self.due_at = self.all.iter().filter_map(Membership::due_at).min();
     }
 
     /// Returns when to call [`Groups::next_due`].
-    pub(super) fn next_deadline(&self) -> Option<Time> {
-        let due = self.0.iter().filter(|side| side.first_reports > 0 || side.is_queried);
-        due.map(|side| side.not_before).min()
+    #[inline]
+    pub(super) const fn next_deadline(&self) -> Option<Time> {
+        self.due_at
     }
 
-    /// Returns one due report: its side and its reason.
-    pub(super) fn next_due(&mut self, now: Time) -> Option<(Side, ReportReason)> {
-        SIDES.into_iter().zip(&mut self.0).find_map(|(side, membership)| {
-            let Membership { first_reports, is_queried, not_before, .. } = membership;
-            if *not_before > now || *first_reports == 0 && !*is_queried {
-                return None;
-            }
-            let reason =
-                if *first_reports > 0 { ReportReason::Begins } else { ReportReason::Asked };
-            (*first_reports, *is_queried) = (first_reports.saturating_sub(1), false);
-            *not_before = now.plus_ms(REPORT_MS);
-            Some((side, reason))
-        })
+    /// Returns one due report: its attachment and its reason.
+    pub(super) fn next_due(&mut self, now: Time) -> Option<(AttachmentId, ReportReason)> {
+        self.due_at.filter(|at| *at <= now)?;
+        let is_due = |one: &Membership| one.due_at().is_some_and(|at| at <= now);
+        let at = self.all.iter().position(is_due)?;
+        let Membership { first_reports, is_queried, not_before, .. } = &mut self.all[at];
+        let reason = if *first_reports > 0 { ReportReason::Begins } else { ReportReason::Asked };
+        (*first_reports, *is_queried) = (first_reports.saturating_sub(1), false);
+        *not_before = now.plus_ms(REPORT_MS);
+        self.plan();
+        Some((AttachmentId(at as u16), reason))
     }
 }

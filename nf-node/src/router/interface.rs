@@ -1,33 +1,44 @@
-//! The router's addresses and MTU on one side.
+//! An attachment as one router knows it: its addresses, its present MTU, its side and its zone.
 
-use crate::config::router::{MTU_MIN, RouterConfig, node_mac};
-use crate::frame::Frame;
+use super::layout::{Layout, UNTAGGED};
+use super::link_local;
+use crate::config::router::MTU_MIN;
+use crate::frame::{AttachmentId, Frame, LinkNumber};
+use crate::nf::topology::{Topology, ZoneId};
 use crate::packet::headers::ethernet::MacAddress;
-use crate::packet::headers::neighbour;
-use crate::router::RouterSettings;
 use nearstate_placement::Side;
 use nearstate_store::Address;
 
 /// The smallest MTU of IPv4 (RFC 791 section 3.2).
 const IPV4_MTU_MIN: usize = 68;
 
-/// The router on one side.
+/// The router on one attachment.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Interface {
+pub(crate) struct Interface {
+    pub(crate) id: AttachmentId,
+    pub(crate) link: LinkNumber,
+    pub(crate) vlan: u16,
+    /// `None` if the attachment carries nothing: it was removed, or the chain lacks its zone.
+    pub(crate) side: Option<Side>,
+    /// The zone, if the chain has zones.
+    pub(super) zone: Option<ZoneId>,
     /// Ethernet address that all nodes share.
-    pub(super) shared_mac: MacAddress,
+    pub(crate) shared_mac: MacAddress,
     /// Ethernet address that only this node uses.
-    pub(super) node_mac: MacAddress,
+    pub(crate) node_mac: MacAddress,
     /// MTU of the link.
-    pub(super) mtu: usize,
+    pub(crate) mtu: usize,
     /// Longest IPv6 packet that is sent unfragmented if it was translated from IPv4 without "don't
     /// fragment". This is the minimum MTU of IPv6, unless the operator has configured an MTU (RFC
     /// 7915 section 4.1).
     pub(super) mtu_from_ipv4: usize,
     /// The MTU in the configuration.
-    mtu_wanted: Option<usize>,
-    /// Whether the MSS of TCP connections is lowered for a narrow link.
-    pub(super) clamps_mss: bool,
+    pub(super) mtu_wanted: Option<usize>,
+    /// MTU to which the MSS of TCP connections that leave here is clamped, if it is clamped.
+    pub(super) clamp_mss_to: Option<usize>,
+    pub(crate) is_down: bool,
+    /// Whether an answer has arrived at the node's own Ethernet address.
+    pub(super) is_node_mac_delivered: bool,
     /// Source address of ICMP errors, for IPv4 and IPv6.
     pub(super) v4: Option<Address>,
     pub(super) v6: Address,
@@ -52,27 +63,30 @@ impl Interface {
         self.mtu_from_ipv4 = self.mtu_wanted.unwrap_or(MTU_MIN).min(link);
     }
 
-    pub(super) fn new(config: &RouterConfig, side: Side, settings: RouterSettings<'_>) -> Self {
-        let part = config.side(side);
-        let RouterSettings { cluster, node, mtu, .. } = settings;
-        let shared_mac = config.shared_mac(cluster, side);
-        let node_mac = part.node_mac.unwrap_or_else(|| node_mac(cluster, side, node));
-        let addresses = part.addresses.iter().map(|own| Address::from(own.address));
+    /// Returns the attachment with a number of the layout. Its MTU is not set yet.
+    pub(super) fn new(id: AttachmentId, layout: &Layout, topology: &Topology) -> Self {
+        let attachment = layout.attachment(id);
+        let link = attachment.and_then(|it| layout.link(it.link));
+        let shared_mac = link.map_or(MacAddress([0; 6]), |link| link.shared_mac);
+        let addresses = attachment.iter().flat_map(|it| &it.config.addresses);
+        let mut addresses = addresses.map(|own| Address::from(own.address));
         let is_v4 = |address: &Address| address.ipv4().is_some();
-        let v4 = addresses.clone().find(is_v4);
-        let v6 = addresses.clone().find(|address| !is_v4(address));
-        let link_local = Address::from_octets(neighbour::link_local(shared_mac).octets());
-        let mut interface = Self {
+        Self {
+            id,
+            link: attachment.map_or(LinkNumber(0), |it| it.link),
+            vlan: attachment.map_or(UNTAGGED, |it| it.vlan),
+            side: attachment.and_then(|it| topology.side_of(&it.zone)),
+            zone: attachment.and_then(|it| topology.zones.as_ref()?.named(&it.zone)),
             shared_mac,
-            node_mac,
+            node_mac: link.map_or(shared_mac, |link| link.node_mac),
             mtu: 0,
             mtu_from_ipv4: 0,
-            mtu_wanted: part.mtu,
-            clamps_mss: config.clamp_mss,
-            v4,
-            v6: v6.unwrap_or(link_local),
-        };
-        interface.set_link_mtu(mtu[side as usize]);
-        interface
+            mtu_wanted: attachment.and_then(|it| it.config.mtu),
+            clamp_mss_to: None,
+            is_down: false,
+            is_node_mac_delivered: false,
+            v4: addresses.clone().find(is_v4),
+            v6: addresses.find(|address| !is_v4(address)).unwrap_or(link_local(shared_mac)),
+        }
     }
 }

@@ -3,14 +3,15 @@
 use super::neighbours::{ChangedNeighbours, Lookup, Station};
 use super::{MacAddress, Router};
 use crate::frame::FramePool;
+use crate::packet::ends::Ends;
 use nearstate_placement::Side;
 use nearstate_store::{Address, Time};
 
 impl Router {
     /// Returns the neighbour that gets the packets to a destination, unless they are dropped.
-    pub(crate) fn hop_towards(&self, side: Side, to: Address) -> Option<Station> {
-        let address = self.routes.next_hop(side, to).filter(|_| !self.is_external(&to))?;
-        Some(Station { side, address })
+    pub(crate) fn hop_towards(&self, side: Side, ends: Ends<Address>) -> Option<Station> {
+        let choice = self.choose(side, || ends.source, &ends.destination)?;
+        (self.is_plain && !self.is_external(&ends.destination)).then_some(choice.hop)
     }
 
     /// Returns the Ethernet address that packets to a neighbour get now.
@@ -18,7 +19,7 @@ impl Router {
         self.neighbours.last_mac(station)
     }
 
-    pub(crate) const fn mtu(&self, side: Side) -> usize {
+    pub(crate) fn mtu(&self, side: Side) -> usize {
         self.interface(side).mtu
     }
 

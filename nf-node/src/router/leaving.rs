@@ -1,21 +1,22 @@
 //! Sends a packet that has left the pipe to its next hop.
 
+use super::choice::Choice;
 use super::errors::{self, IcmpError};
+use super::interface::Interface;
 use super::neighbours::Lookup;
-use super::{Output, Router, destination, fragmentation, write_macs};
+use super::{Output, Router, destination, fragmentation, source, write_macs};
 use crate::frame::{Frame, FramePool};
 use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT};
 use crate::packet::headers::ipv4::{self, Ipv4Packet};
 use crate::packet::headers::ipv6::Ipv6Packet;
 use crate::packet::parsed::Transport;
 use crate::packet::{self, Verify, mss};
-use crate::router::neighbours::Station;
 use crate::verdict::DropReason;
-use nearstate_store::{Address, Time};
+use nearstate_store::Time;
 
 impl Router {
     /// Returns a packet ready to be sent, or `None` if it waits for its next hop or leaves in
-    /// fragments.
+    /// fragments. With VLANs or further attachments it needs [`Router::to_wire`] as the last step.
     ///
     /// # Errors
     /// Returns the dropped frame and the reason. Its sender gets an ICMP error if there is a buffer
@@ -27,21 +28,11 @@ impl Router {
         (mut frame, valid_until): (Frame, Time),
         pool: &mut FramePool,
     ) -> Result<Option<Frame>, (Frame, DropReason)> {
-        let side = frame.side;
-        if usize::from(frame.len) > IP_AT + self.interface(side).longest_for(&frame) {
-            return self.on_oversized(now, frame, valid_until, pool);
-        }
-        if frame.is_own {
-            self.use_address_of_side(&mut frame);
-        }
-        if let Some(longest) = self.clamp_mss_to {
-            mss::clamp(&mut frame.as_mut_slice()[IP_AT..], longest);
-        }
         let to = destination(&frame);
         if self.is_external(&to) {
             return Err(self.reject_unserved(now, frame, pool));
         }
-        let Some(hop) = self.routes.next_hop(side, to) else {
+        let Some(Choice { hop, .. }) = self.choose(frame.side, || source(&frame), &to) else {
             return Err(self.report_failure(
                 now,
                 frame,
@@ -50,7 +41,17 @@ impl Router {
                 pool,
             ));
         };
-        let hop = Station { side, address: hop };
+        let interface = self.interface(hop.attachment);
+        let (mtu, own_mac) = (interface.longest_for(&frame), interface.shared_mac);
+        if usize::from(frame.len) > IP_AT + mtu {
+            return self.on_oversized(now, (frame, valid_until), mtu, pool);
+        }
+        if frame.is_own {
+            self.use_address_of(interface, &mut frame);
+        }
+        if let Some(longest) = interface.clamp_mss_to {
+            mss::clamp(&mut frame.as_mut_slice()[IP_AT..], longest);
+        }
         let mac = match self.neighbours.look_up(now, hop) {
             Lookup::Found(mac) => mac,
             Lookup::Stale(mac) => {
@@ -61,7 +62,10 @@ impl Router {
                 return self.wait_for_neighbour(now, hop, frame, pool).map(|()| None);
             }
         };
-        write_macs(&mut frame, self.mac(side), mac);
+        write_macs(&mut frame, own_mac, mac);
+        if !self.is_plain {
+            frame.note_attachment(hop.attachment);
+        }
         Ok(Some(frame))
     }
 
@@ -69,33 +73,34 @@ impl Router {
     #[must_use]
     pub fn will_fragment(&self, frame: &Frame) -> bool {
         let (bytes, may_be_cut) = length(frame);
-        may_be_cut && bytes > self.interface(frame.side).longest_for(frame)
+        let choice = || self.choose(frame.side, || source(frame), &destination(frame));
+        may_be_cut
+            && choice()
+                .is_some_and(|it| bytes > self.interface(it.hop.attachment).longest_for(frame))
     }
 
-    /// Gives an ICMP error the router's address on the side where it leaves (RFC 1812 section
+    /// Gives an ICMP error the router's address where it leaves (RFC 1812 section
     /// 4.3.2.4). Networks drop packets from private addresses.
     ///
-    /// The error was written with the address of the other side, where the packet could not leave.
-    /// If a NAT has changed the source since then, it stays.
+    /// The error was written with the address of another attachment. If
+    /// a NAT has changed the source since then, it stays.
     #[cold]
-    fn use_address_of_side(&self, frame: &mut Frame) {
-        let leaving = *self.interface(frame.side);
-        let other = *self.interface(frame.side.opposite());
+    fn use_address_of(&self, leaving: &Interface, frame: &mut Frame) {
+        let from = source(frame);
+        let has_it = |other: &Interface| other.v4 == Some(from) || other.v6 == from;
+        if !self.interfaces.iter().any(|other| other.id != leaving.id && has_it(other)) {
+            return;
+        }
         let is_v4 =
             EthernetFrame::new_unchecked(frame.as_slice()).ether_type() == ethernet::TYPE_IPV4;
         let bytes = &mut frame.as_mut_slice()[IP_AT..];
         if is_v4 {
-            let mut packet = Ipv4Packet::new_unchecked(bytes);
-            let source = Address::v4(packet.source().octets());
-            if other.v4 == Some(source)
-                && let Some(own) = leaving.v4.and_then(|own| own.ipv4())
-            {
+            if let Some(own) = leaving.v4.and_then(|own| own.ipv4()) {
+                let mut packet = Ipv4Packet::new_unchecked(bytes);
                 packet.set_source(own);
                 packet.fill_checksum();
             }
-        } else if Address::from_octets(Ipv6Packet::new_unchecked(&*bytes).source().octets())
-            == other.v6
-        {
+        } else {
             Ipv6Packet::new_unchecked(&mut *bytes).set_source(leaving.v6.octets().into());
             errors::fill_checksum_v6(bytes);
         }
@@ -129,11 +134,10 @@ impl Router {
     fn on_oversized(
         &mut self,
         now: Time,
-        mut frame: Frame,
-        valid_until: Time,
+        (mut frame, valid_until): (Frame, Time),
+        mtu: usize,
         pool: &mut FramePool,
     ) -> Result<Option<Frame>, (Frame, DropReason)> {
-        let mtu = self.interface(frame.side).longest_for(&frame);
         let (length, may_be_cut) = length(&frame);
         if length <= mtu {
             // Only the padding after the packet exceeds the MTU.

@@ -11,20 +11,25 @@
 //! the node sends no probes for such an address for a while.
 
 use crate::frame::Frame;
+use crate::packet::checksum::pseudo_header;
 use crate::packet::ends::Ends;
 use crate::packet::headers::arp::{self, ArpMessage};
 use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT, MacAddress};
 use crate::packet::headers::icmp::{self, IcmpMessage};
 use crate::packet::headers::icmpv6::{self, Icmpv6Message};
-use crate::packet::headers::ipv4::Ipv4Packet;
+use crate::packet::headers::ipv4::{self, Ipv4Packet};
 use crate::packet::headers::ipv6::{self, Ipv6Packet};
 use crate::packet::headers::multicast_listener::{self, ReportReason};
 use crate::packet::headers::neighbour::{self, NeighbourMessage};
+use crate::packet::headers::udp::{self, UdpDatagram};
 use crate::packet::parsed::{IpVersion, Parsed};
 use crate::router::errors::{TTL, fill_checksum_v6};
 use core::net::{Ipv4Addr, Ipv6Addr};
+use nearstate_routing::bfd;
 use nearstate_store::Address;
 
+/// The class of service CS6 (RFC 4594).
+const NETWORK_CONTROL: u8 = 0xc0;
 const ARP_BYTES: usize = IP_AT + arp::MESSAGE_BYTES;
 const NEIGHBOUR_BYTES: usize = IP_AT + ipv6::HEADER_BYTES + neighbour::MESSAGE_BYTES;
 
@@ -142,17 +147,61 @@ pub(super) fn write_neighbour(
 ) {
     frame.len = NEIGHBOUR_BYTES as u16;
     let bytes = &mut frame.bytes[IP_AT..NEIGHBOUR_BYTES];
-    let mut packet = Ipv6Packet::new_unchecked(&mut *bytes);
-    packet.set_version();
-    packet.set_payload_len(neighbour::MESSAGE_BYTES as u16);
-    packet.set_next_header(ipv6::PROTOCOL_ICMPV6);
-    packet.set_hop_limit(neighbour::HOP_LIMIT);
-    packet.set_source(from);
-    packet.set_destination(to);
+    write_ipv6_header(bytes, Ends { source: from, destination: to }, ipv6::PROTOCOL_ICMPV6);
     if let Some(place) = bytes[ipv6::HEADER_BYTES..].first_chunk_mut() {
         message.write(place);
     }
     fill_checksum_v6(bytes);
+}
+
+/// Writes the header of an IPv6 packet for the link that fills all of `bytes`.
+pub(super) fn write_ipv6_header(bytes: &mut [u8], ends: Ends<Ipv6Addr>, protocol: u8) {
+    let payload_bytes = bytes.len() - ipv6::HEADER_BYTES;
+    bytes[..ipv6::HEADER_BYTES].fill(0);
+    let mut packet = Ipv6Packet::new_unchecked(bytes);
+    packet.set_version();
+    packet.set_payload_len(payload_bytes as u16);
+    packet.set_next_header(protocol);
+    packet.set_hop_limit(neighbour::HOP_LIMIT);
+    packet.set_source(ends.source);
+    packet.set_destination(ends.destination);
+}
+
+/// Writes a packet of BFD behind the Ethernet header (RFC 5881).
+pub(super) fn write_bfd(frame: &mut Frame, ends: Ends<Address>, source_port: u16, payload: &[u8]) {
+    let v4 = ends.source.ipv4().zip(ends.destination.ipv4());
+    let ip_bytes = if v4.is_some() { ipv4::HEADER_BYTES } else { ipv6::HEADER_BYTES };
+    let udp_bytes = udp::HEADER_BYTES + payload.len();
+    frame.len = (IP_AT + ip_bytes + udp_bytes) as u16;
+    let bytes = &mut frame.as_mut_slice()[IP_AT..];
+    bytes.fill(0);
+    let [source, destination] = [ends.source, ends.destination].map(|address| address.octets());
+    let sum = if let Some((from, to)) = v4 {
+        let mut packet = Ipv4Packet::new_unchecked(&mut *bytes);
+        packet.set_header_len(ipv4::HEADER_BYTES);
+        packet.set_service(NETWORK_CONTROL);
+        packet.set_total_len((ip_bytes + udp_bytes) as u16);
+        packet.set_ttl(neighbour::HOP_LIMIT);
+        packet.set_protocol(udp::PROTOCOL);
+        packet.set_source(from);
+        packet.set_destination(to);
+        packet.fill_checksum();
+        pseudo_header(&from.octets(), &to.octets(), udp::PROTOCOL, udp_bytes)
+    } else {
+        let ends = Ends { source: source.into(), destination: destination.into() };
+        write_ipv6_header(bytes, ends, udp::PROTOCOL);
+        // The traffic class begins in the middle of the first byte.
+        bytes[0] |= NETWORK_CONTROL >> 4;
+        pseudo_header(&source, &destination, udp::PROTOCOL, udp_bytes)
+    };
+    let bytes = &mut bytes[ip_bytes..];
+    bytes[udp::HEADER_BYTES..].copy_from_slice(payload);
+    let mut datagram = UdpDatagram::new_unchecked(&mut *bytes);
+    datagram.set_source_port(source_port);
+    datagram.set_destination_port(bfd::PORT);
+    datagram.set_length(udp_bytes as u16);
+    let checksum = sum.bytes(bytes).checksum();
+    UdpDatagram::new_unchecked(bytes).set_checksum(if checksum == 0 { u16::MAX } else { checksum });
 }
 
 /// Writes a report of the multicast groups that a node has joined.

@@ -3,7 +3,7 @@
 //! This code is pure. It takes frames and the time, and returns frames and decisions. The driver
 //! ([`crate::pipe::driver`]) sends the frames and counts the drops.
 //!
-//! All nodes of a cluster form one router. On each side they share an Ethernet address and IP
+//! All nodes of a cluster form one router. On each attachment they share an Ethernet address and IP
 //! addresses. Every node answers ARP requests and neighbour solicitations for these addresses and
 //! for the chain's external addresses. Each node has its own table of neighbours ([`neighbours`]).
 //!
@@ -25,9 +25,12 @@
 //! the packet as the chain has changed it, and the chain translates it for the original sender.
 //! Test: `errors_about_translated_packets_go_through_the_pipe`.
 
+mod advertising;
 mod announcement;
 mod arp;
 mod arrival;
+mod changes;
+mod choice;
 pub(crate) mod detours;
 mod errors;
 mod fragmentation;
@@ -35,27 +38,34 @@ mod gateways;
 mod groups;
 mod interface;
 mod kernel_view;
+pub(crate) mod layout;
 mod leaving;
-mod link_change;
 mod lists;
 mod messages;
 pub mod neighbours;
+pub(crate) mod peers;
 mod presence;
+pub(crate) mod report;
 mod requests;
 mod resolution;
 mod routes;
 #[cfg(test)]
 mod tests;
+mod wire;
 
 use crate::config::router::{RouterConfig, RouterConfigError};
-use crate::frame::{Frame, FramePool};
+use crate::frame::{AttachmentId, Frame, FramePool, LINKS_MAX};
+use crate::nf::topology::Topology;
 use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT, MacAddress};
 use crate::packet::headers::ipv4::Ipv4Packet;
 use crate::packet::headers::ipv6::{self, Ipv6Packet};
+use crate::packet::headers::multicast_listener::ReportReason;
 use crate::packet::headers::neighbour;
 use crate::packet::{self, Verify};
-use crate::router::neighbours::Station;
+use crate::port::LinkStatus;
 use crate::verdict::DropReason;
+use advertising::Advertising;
+use changes::LearnedChanges;
 use core::net::Ipv6Addr;
 use detours::DetourTable;
 use errors::{ErrorLimit, IcmpError};
@@ -63,13 +73,14 @@ use gateways::Gateways;
 pub(crate) use gateways::NextHop;
 use groups::Groups;
 use interface::Interface;
+use layout::{Layout, LayoutParts};
 use nearstate_placement::Side;
 use nearstate_store::pools::spec::BLOCK_PORTS;
 use nearstate_store::{Address, Time};
 use neighbours::{Neighbours, WAITING_MAX};
+use peers::Sessions;
 use presence::Presence;
 use requests::Requests;
-use routes::Routes;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -79,6 +90,9 @@ const MTU_USUAL: usize = 1500;
 const OUTPUT_MAX: usize = 256;
 /// Capacity of the output queue. All waiting packets may enter it at once.
 const OUTPUT_ROOM: usize = OUTPUT_MAX + WAITING_MAX;
+
+/// Room that the router wants before it begins a step of a few frames.
+const STEP_FRAMES: usize = 4;
 
 /// Decision about a frame that has arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -135,17 +149,43 @@ pub struct ChainAddresses {
     pub answers_pcp: [bool; 2],
 }
 
+/// Which of a node's routers this is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Role {
+    /// That of the first packet thread. It runs BFD, advertises, and reports for all.
+    First,
+    /// That of another packet thread.
+    Further,
+    /// A copy that only shows what would happen.
+    Copy,
+}
+
 /// The router of one node.
 #[derive(Debug)]
 pub struct Router {
-    /// Inside, then outside.
-    interfaces: [Interface; 2],
-    /// IP addresses of the router, each with its Ethernet address.
-    own: Vec<(Address, MacAddress)>,
+    layout: Arc<Layout>,
+    topology: Topology,
+    role: Role,
+    /// By the number of the attachment: inside, outside, then the further ones.
+    interfaces: Vec<Interface>,
+    /// By the number of the link.
+    links: [LinkStatus; LINKS_MAX],
+    /// Whether the side of a frame names its attachment, and no frame has a tag.
+    is_plain: bool,
+    /// Whether the port notes the interface of each frame.
+    notes_links: bool,
+    /// Whether the chain has zones or uplinks.
+    has_topology: bool,
+    /// The attachment of each uplink of the chain, if the node has it.
+    uplinks: Vec<Option<AttachmentId>>,
+    /// Whether BGP may have routes, inside and outside.
+    learns: [bool; 2],
     /// External addresses of the chain, sorted.
     external: Vec<Address>,
     /// Addresses of services, sorted. The router answers pings to them.
     services: Vec<Address>,
+    /// The addresses of source NAT among them.
+    sources: Vec<Address>,
     /// Whether an address of the router is also an external address of the chain.
     shares_external: bool,
     /// Whether source NAT uses one of the router's addresses.
@@ -155,20 +195,20 @@ pub struct Router {
     presence: Presence,
     /// Whether the router announces nothing, even if it is visible.
     is_muted: bool,
-    routes: Routes,
-    /// Counts the changes of preferred gateways and of external addresses.
+    /// The attachment with which an announcement goes on when there is room again.
+    announcing: Option<AttachmentId>,
+    /// Counts the changes of routes, preferred gateways and external addresses.
     route_changes: u64,
+    learned_changes: LearnedChanges,
     neighbours: Neighbours,
     requests: Requests,
     gateways: Gateways,
-    /// Whether an answer has arrived at the node's own Ethernet address, inside and outside.
-    is_node_mac_delivered: [bool; 2],
+    sessions: Sessions,
+    advertising: Advertising,
     /// Whether another cluster has the shared addresses.
     is_standby: bool,
     groups: Groups,
     error_limit: ErrorLimit,
-    /// MTU to which the MSS of TCP connections is clamped, if it is clamped.
-    clamp_mss_to: Option<usize>,
     output: VecDeque<Output>,
     detours: Option<Arc<DetourTable>>,
 }
@@ -183,105 +223,100 @@ impl Router {
     /// If an inside address of the router is an external address of the chain.
     pub fn new(
         config: &RouterConfig,
-        mut external: Vec<Address>,
+        external: Vec<Address>,
         settings: RouterSettings<'_>,
     ) -> Result<Self, RouterConfigError> {
-        external.sort_unstable();
-        let interfaces =
-            [Side::Inside, Side::Outside].map(|side| Interface::new(config, side, settings));
-        let mut own = Vec::new();
-        for (side, interface) in [Side::Inside, Side::Outside].into_iter().zip(&interfaces) {
-            let addresses = config.side(side).addresses.iter().map(|own| own.address.into());
-            own.extend(addresses.map(|address| (address, interface.shared_mac)));
-            for mac in [interface.shared_mac, interface.node_mac] {
-                own.push((Address::from_octets(neighbour::link_local(mac).octets()), mac));
-            }
-        }
-        let is_shared = |address: &&Address| external.binary_search(address).is_ok();
-        let mut shared = own.iter().map(|(own, _)| own).filter(is_shared).peekable();
-        let shares_external = shared.peek().is_some();
-        let inside = &config.inside.addresses;
-        if let Some(both) = shared.find(|one| inside.iter().any(|own| own.address == one.ip())) {
-            return Err(RouterConfigError::OfChain(both.ip()));
-        }
-        let mut routes = Routes::new(config);
-        let mut neighbours = Neighbours::new(settings.seed);
+        let RouterSettings { cluster, node, .. } = settings;
+        let parts = LayoutParts { config, cluster, node, port: None, before: None, exchange: None };
+        Self::with_layout(Arc::new(Layout::new(parts)), external, settings)
+    }
+
+    /// Does the same as [`Router::new`] for a layout.
+    pub(crate) fn with_layout(
+        layout: Arc<Layout>,
+        external: Vec<Address>,
+        settings: RouterSettings<'_>,
+    ) -> Result<Self, RouterConfigError> {
+        layout.check_external(&external)?;
+        let mut router = Self::blank(layout, Role::First, settings.seed);
         for side in [Side::Inside, Side::Outside] {
-            for fixed in &config.side(side).neighbours {
-                neighbours.add_static(Station { side, address: fixed.address.into() }, fixed.mac);
-            }
+            let mtu = Some(settings.mtu[side as usize]);
+            router.set_link(side.into(), LinkStatus { mtu, is_down: false });
         }
-        let watched = routes.gateways().filter(|gateway| neighbours.last_mac(*gateway).is_none());
-        let gateways = Gateways::new(watched, |gateway| routes.has_rival(gateway));
-        routes.prefer(|gateway| gateways.reach(gateway));
-        let shorter = interfaces[0].mtu.min(interfaces[1].mtu);
-        Ok(Self {
-            groups: Groups::new(&own, &external, &interfaces),
-            interfaces,
-            own,
-            external,
+        router.set_chain_addresses(ChainAddresses { external, ..ChainAddresses::default() });
+        Ok(router)
+    }
+
+    /// Creates a router that knows neither its chain nor its links.
+    fn blank(layout: Arc<Layout>, role: Role, seed: u64) -> Self {
+        let mut router = Self {
+            layout: layout.clone(),
+            topology: Topology::default(),
+            role,
+            interfaces: Vec::new(),
+            links: [LinkStatus::default(); LINKS_MAX],
+            is_plain: true,
+            notes_links: false,
+            has_topology: false,
+            uplinks: Vec::new(),
+            learns: [false; 2],
+            external: Vec::new(),
             services: Vec::new(),
-            shares_external,
+            sources: Vec::new(),
+            shares_external: false,
             shares_inside: false,
             answers_pcp: [false; 2],
             presence: Presence::default(),
             is_muted: false,
-            routes,
+            announcing: None,
             route_changes: 0,
-            neighbours,
-            requests: Requests::new(settings.seed),
-            gateways,
-            is_node_mac_delivered: [false; 2],
+            learned_changes: LearnedChanges::default(),
+            neighbours: Neighbours::new(seed),
+            requests: Requests::new(seed),
+            gateways: Gateways::default(),
+            sessions: Sessions::new(seed),
+            advertising: Advertising::new(seed),
             is_standby: false,
-            error_limit: ErrorLimit::new(settings.seed.rotate_left(32)),
-            clamp_mss_to: Some(shorter).filter(|it| config.clamp_mss && *it < MTU_USUAL),
-            output: VecDeque::with_capacity(OUTPUT_ROOM),
+            groups: Groups::default(),
+            error_limit: ErrorLimit::new(seed.rotate_left(32)),
+            output: VecDeque::with_capacity(if role == Role::Copy { 0 } else { OUTPUT_ROOM }),
             detours: None,
-        })
+        };
+        router.adopt(layout);
+        router
+    }
+
+    fn copy(&self, role: Role, seed: u64) -> Self {
+        let mut copy = Self::blank(self.layout.clone(), role, seed);
+        self.layout.link_numbers().for_each(|it| copy.set_link(it, self.links[usize::from(it.0)]));
+        let is_external = |address: &&Address| self.sources.binary_search(address).is_err();
+        copy.set_chain_addresses(ChainAddresses {
+            external: self.external.iter().filter(is_external).copied().collect(),
+            services: self.services.clone(),
+            answers_pcp: self.answers_pcp,
+        });
+        copy.set_topology(self.topology.clone());
+        copy.detours.clone_from(&self.detours);
+        copy
     }
 
     /// Returns a router with the same settings, without learned neighbours and pending frames.
     #[must_use]
     pub fn fresh(&self) -> Self {
-        let Self { interfaces, shares_external, answers_pcp, clamp_mss_to, .. } = *self;
-        let own = self.own.clone();
-        let external = self.external.clone();
-        let routes = &self.routes;
-        Self {
-            groups: Groups::new(&own, &external, &interfaces),
-            interfaces,
-            own,
-            external,
-            services: self.services.clone(),
-            shares_external,
-            shares_inside: self.shares_inside,
-            answers_pcp,
-            presence: Presence::default(),
-            is_muted: false,
-            routes: routes.clone(),
-            route_changes: 0,
-            neighbours: self.neighbours.fresh(0),
-            requests: Requests::new(0),
-            gateways: self.gateways.fresh(),
-            is_node_mac_delivered: [false; 2],
-            is_standby: false,
-            error_limit: ErrorLimit::new(0),
-            clamp_mss_to,
-            output: VecDeque::new(),
-            detours: self.detours.clone(),
-        }
+        let mut copy = self.copy(Role::Copy, 0);
+        copy.gateways.believe_reports();
+        copy
     }
 
     /// Returns the router of another packet thread, with other random numbers. It has the same
     /// settings, and resolves the addresses of the gateways by itself.
     #[must_use]
     pub fn beside(&self, seed: u64) -> Self {
-        let mut other = self.fresh();
-        other.neighbours = self.neighbours.fresh(seed);
-        other.requests = Requests::new(seed);
-        other.error_limit = ErrorLimit::new(seed.rotate_left(32));
-        other.output = VecDeque::with_capacity(OUTPUT_ROOM);
-        other
+        self.copy(Role::Further, seed)
+    }
+
+    pub(crate) const fn layout(&self) -> &Arc<Layout> {
+        &self.layout
     }
 
     /// Lets the pipe answer PCP requests, over IPv4 and IPv6.
@@ -299,41 +334,21 @@ impl Router {
         self
     }
 
-    /// Replaces the addresses of the chain after a change of the settings. The router announces the
-    /// new ones.
-    pub fn set_chain_addresses(&mut self, chain: ChainAddresses) {
-        let ChainAddresses { mut external, mut services, answers_pcp } = chain;
-        external.sort_unstable();
-        services.sort_unstable();
-        // Source NAT has addresses on the inside, which may be those of the router.
-        let is_inside = |address: &&Address| external.binary_search(address).is_err();
-        let sources: Vec<Address> = services.iter().filter(is_inside).copied().collect();
-        self.shares_inside = sources.iter().any(|source| self.is_own(source));
-        external.extend(sources);
-        external.sort_unstable();
-        if external != self.external {
-            self.route_changes += 1;
-            self.groups = Groups::new(&self.own, &external, &self.interfaces);
-            self.shares_external =
-                self.own.iter().any(|(own, _)| external.binary_search(own).is_ok());
-        }
-        (self.external, self.services, self.answers_pcp) = (external, services, answers_pcp);
-    }
-
     /// Returns the Ethernet address that all nodes share on a side.
     #[must_use]
     pub const fn mac(&self, side: Side) -> MacAddress {
-        self.interfaces[side as usize].shared_mac
+        self.interfaces.as_slice()[side as usize].shared_mac
     }
 
     /// Returns the Ethernet address that only this node uses on a side.
     #[must_use]
     pub const fn station(&self, side: Side) -> MacAddress {
-        self.interfaces[side as usize].node_mac
+        self.interfaces.as_slice()[side as usize].node_mac
     }
 
-    const fn interface(&self, side: Side) -> &Interface {
-        &self.interfaces[side as usize]
+    #[inline(always)]
+    pub(crate) fn interface(&self, attachment: impl Into<AttachmentId>) -> &Interface {
+        &self.interfaces[usize::from(attachment.into().0)]
     }
 
     /// Whether this is an external address of the chain. The first two comparisons exclude most
@@ -347,8 +362,9 @@ impl Router {
             && self.external.binary_search(address).is_ok()
     }
 
+    #[inline]
     fn is_own(&self, address: &Address) -> bool {
-        self.own.iter().any(|(own, _)| own == address)
+        self.layout.own(address).is_some()
     }
 
     /// Queues a PCP request for the pipe. Returns the frame if the queue is full.
@@ -361,7 +377,7 @@ impl Router {
     }
 
     fn write_error(&mut self, now: Time, frame: &mut Frame, error: IcmpError) -> bool {
-        let interface = *self.interface(frame.side);
+        let interface = *self.interface_of(frame);
         let ether_type = EthernetFrame::new_unchecked(frame.as_slice()).ether_type();
         let bytes = &frame.as_slice()[IP_AT..];
         if ether_type == ethernet::TYPE_IPV4 {
@@ -375,6 +391,18 @@ impl Router {
             let to = Address::from_octets(Ipv6Packet::new_unchecked(bytes).source().octets());
             self.error_limit.allows(now, &to, 0) && errors::write_v6(frame, interface.v6, error)
         }
+    }
+
+    /// Prepares a packet that has been in the pipe for an error from any attachment of its side.
+    /// The error gets the right source when it leaves.
+    fn note_any_attachment(&self, frame: &mut Frame) {
+        if self.is_plain {
+            return;
+        }
+        let fits = |it: &&Interface| it.side == Some(frame.side) && it.v4.is_some();
+        let found = self.interfaces.iter().find(fits).unwrap_or(self.interface(frame.side));
+        frame.note_attachment(found.id);
+        frame.is_own = true;
     }
 
     /// Sends an ICMP error about a dropped packet to its sender, through the pipe.
@@ -392,6 +420,7 @@ impl Router {
         {
             copy.bytes[..frame.len.into()].copy_from_slice(frame.as_slice());
             (copy.len, copy.side, copy.is_own) = (frame.len, frame.side, true);
+            self.note_any_attachment(&mut copy);
             if self.write_error(now, &mut copy, error) {
                 self.output.push_back(Output::ForPipe(copy));
             } else {
@@ -401,11 +430,19 @@ impl Router {
         (frame, reason)
     }
 
-    /// Takes a buffer for a frame that the router sends itself, if the output queue has room.
-    fn take_frame(&self, side: Side, pool: &mut FramePool) -> Option<Frame> {
-        let has_room = self.output.len() < OUTPUT_MAX;
-        let mut frame = has_room.then(|| pool.take()).flatten()?;
+    /// Whether there is room for a few frames that the router sends itself.
+    fn has_room(&self, pool: &FramePool) -> bool {
+        self.output.len() + STEP_FRAMES <= OUTPUT_MAX && pool.free() >= STEP_FRAMES
+    }
+
+    /// Takes a buffer for a frame that the router sends itself, if the output queue has room and
+    /// the attachment carries frames.
+    fn take_frame(&self, on: impl Into<AttachmentId>, pool: &mut FramePool) -> Option<Frame> {
+        let interface = self.interface(on);
+        let side = interface.side.filter(|_| self.output.len() < OUTPUT_MAX)?;
+        let mut frame = pool.take()?;
         frame.side = side;
+        self.direct(&mut frame, interface.id);
         Some(frame)
     }
 
@@ -432,21 +469,37 @@ impl Router {
     /// Returns when to call [`Router::on_deadline`]; `None` for never.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Time> {
-        let due = [self.requests.next_deadline(), self.gateways.next_deadline()];
-        due.into_iter().chain([self.groups.next_deadline()]).flatten().min()
+        let due = [
+            self.requests.next_deadline(),
+            self.gateways.next_deadline(),
+            self.groups.next_deadline(),
+            self.advertising.next_deadline(),
+            self.announcing.map(|_| Time(0)),
+            self.peers_due(),
+        ];
+        due.into_iter().flatten().min()
     }
 
-    /// Sends due group reports and address requests, and drops packets with an unreachable next
-    /// hop.
+    /// Sends due reports, requests, advertisements and packets of sessions, and drops packets with
+    /// an unreachable next hop.
     pub fn on_deadline(&mut self, now: Time, pool: &mut FramePool) {
-        while let Some((side, reason)) = self.groups.next_due(now) {
-            if let Some(mut frame) = self.take_frame(side, pool) {
-                let groups = self.groups.of(side);
-                messages::write_report(&mut frame, self.station(side), groups, reason);
+        self.serve_peers(now, pool);
+        while self.has_room(pool)
+            && let Some((attachment, reason)) = self.groups.next_due(now)
+        {
+            if let Some(mut frame) = self.take_frame(attachment, pool) {
+                let (groups, node) =
+                    (self.groups.of(attachment), self.interface(attachment).node_mac);
+                messages::write_report(&mut frame, node, groups, reason);
                 self.output.push_back(Output::Send(frame, Time(u64::MAX)));
+            }
+            if reason == ReportReason::Begins {
+                self.announce_node_addresses(attachment, pool);
             }
         }
         self.resolve_due(now, pool);
+        self.go_on_announcing(pool);
+        self.advertise(now, pool);
     }
 }
 
@@ -474,19 +527,31 @@ fn destination(frame: &Frame) -> Address {
     }
 }
 
-/// Whether a frame tells or asks for the Ethernet address of a neighbour. All packet threads of a
-/// node need it.
+#[inline]
+fn source(frame: &Frame) -> Address {
+    let bytes = &frame.as_slice()[IP_AT..];
+    if EthernetFrame::new_unchecked(frame.as_slice()).ether_type() == ethernet::TYPE_IPV4 {
+        Address::v4(Ipv4Packet::new_unchecked(bytes).source().octets())
+    } else {
+        Address::from_octets(Ipv6Packet::new_unchecked(bytes).source().octets())
+    }
+}
+
+/// Whether the other packet threads of a node need a frame: it tells or asks for the Ethernet
+/// address of a neighbour, or belongs to BFD.
 #[inline]
 pub(crate) fn is_neighbour_message(frame: &[u8]) -> bool {
     let Some((header, packet)) = frame.split_first_chunk::<IP_AT>() else { return false };
     let (kind, packet) = match EthernetFrame::new_unchecked(header).ether_type() {
-        // A tag with VLAN 0 carries only a priority.
         ethernet::TYPE_VLAN => match packet {
             [_, _, high, low, packet @ ..] => (u16::from_be_bytes([*high, *low]), packet),
             _ => return false,
         },
         kind => (kind, packet),
     };
+    if peers::is_bfd(kind, packet) {
+        return true;
+    }
     match packet.first_chunk::<{ ipv6::HEADER_BYTES }>() {
         Some(header) if kind == ethernet::TYPE_IPV6 => {
             let header = Ipv6Packet::new_unchecked(header);
@@ -499,4 +564,8 @@ pub(crate) fn is_neighbour_message(frame: &[u8]) -> bool {
 
 fn is_link_local(address: &Address) -> bool {
     Ipv6Addr::from(address.octets()).is_unicast_link_local()
+}
+
+fn link_local(mac: MacAddress) -> Address {
+    Address::from_octets(neighbour::link_local(mac).octets())
 }

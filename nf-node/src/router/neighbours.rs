@@ -9,14 +9,14 @@
 //! An entry is valid for [`REACHABLE_MS`]. If it is still in use then, the node requests the
 //! address again, and removes the entry if no answer comes. Static entries never change.
 
+use crate::frame::AttachmentId;
 use crate::packet::headers::ethernet::MacAddress;
 use arrayvec::ArrayVec;
 use hashbrown::HashTable;
-use nearstate_placement::Side;
 use nearstate_store::{Address, Time};
 use std::collections::VecDeque;
 
-/// Capacity of the table, for both sides together.
+/// Capacity of the table, for all attachments together.
 pub const NEIGHBOURS_MAX: usize = 1 << 14;
 /// Time for which an entry is valid.
 pub const REACHABLE_MS: u64 = 30_000;
@@ -52,20 +52,25 @@ pub use self::{
     RETRY_MS as ASK_AGAIN_MS,
 };
 
-/// Side and IP address of a neighbour.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Attachment and IP address of a neighbour.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Station {
-    pub(crate) side: Side,
+    pub(crate) attachment: AttachmentId,
     pub(crate) address: Address,
 }
 
 impl Station {
+    #[inline]
+    pub(crate) fn new(attachment: impl Into<AttachmentId>, address: Address) -> Self {
+        Self { attachment: attachment.into(), address }
+    }
+
     /// Multiplies two keyed words. This is enough for a hash that only selects a place in a table.
     #[inline]
     pub(crate) fn hash(self, key: u64) -> u64 {
         let bits = self.address.bits();
         let high = (bits >> 64) as u64 ^ key;
-        let low = bits as u64 ^ key.rotate_left(32) ^ self.side as u64;
+        let low = bits as u64 ^ key.rotate_left(32) ^ u64::from(self.attachment.0) << 40;
         let product = u128::from(high | 1) * u128::from(low | 1 << 63);
         (product >> 64) as u64 ^ product as u64 ^ high
     }
@@ -87,6 +92,16 @@ struct Neighbour {
     kind: Kind,
     /// Time from which a use of the entry causes a request.
     refresh_at: Time,
+}
+
+/// What the table has about a station, for reports.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct KnownNeighbour {
+    pub(crate) station: Station,
+    pub(crate) mac: Option<MacAddress>,
+    /// `static`, `reachable`, `stale` or `unresolved`.
+    pub(crate) kind: &'static str,
+    pub(crate) age_s: Option<u64>,
 }
 
 /// Result of a lookup in the table.
@@ -130,19 +145,19 @@ impl Neighbours {
         }
     }
 
-    /// Returns a table with another key and only the static entries of this one.
-    pub(super) fn fresh(&self, key: u64) -> Self {
-        let mut fresh = Self::new(key);
-        let fixed = self.table.iter().filter(|one| one.kind == Kind::Static);
-        fixed.for_each(|one| fresh.insert(*one));
-        fresh
+    /// Removes the static entries, and all entries of attachments that do not stay.
+    pub(super) fn keep_learned(&mut self, stays: impl Fn(AttachmentId) -> bool) {
+        let before = self.table.len();
+        self.table.retain(|one| one.kind != Kind::Static && stays(one.station.attachment));
+        if self.table.len() < before {
+            self.changed = Some(ChangedNeighbours::Many);
+        }
     }
 
-    /// Adds an entry that never changes, unless the neighbour has one.
+    /// Adds an entry that never changes, in the place of a learned one.
     pub(super) fn add_static(&mut self, station: Station, mac: MacAddress) {
-        if self.last_mac(station).is_none() {
-            self.insert(Neighbour { station, mac, kind: Kind::Static, refresh_at: Time(u64::MAX) });
-        }
+        self.remove_if(station, |_| true);
+        self.insert(Neighbour { station, mac, kind: Kind::Static, refresh_at: Time(u64::MAX) });
     }
 
     /// Records that a host has probed for this address.
@@ -178,6 +193,25 @@ impl Neighbours {
     /// Returns the Ethernet address of a neighbour, however old its entry is.
     pub(super) fn last_mac(&self, station: Station) -> Option<MacAddress> {
         self.table.find(station.hash(self.key), |one| one.station == station).map(|one| one.mac)
+    }
+
+    pub(super) fn stations(&self) -> impl Iterator<Item = Station> {
+        self.table.iter().map(|one| one.station)
+    }
+
+    pub(super) fn known(&self, now: Time, station: Station) -> KnownNeighbour {
+        let found = self.table.find(station.hash(self.key), |one| one.station == station);
+        let kind = match found {
+            None => "unresolved",
+            Some(one) if one.kind == Kind::Static => "static",
+            Some(one) if one.kind == Kind::Learned && now < one.refresh_at => "reachable",
+            Some(_) => "stale",
+        };
+        // A request or a doubt overwrites the time that tells the age.
+        let dated = found.filter(|one| one.kind == Kind::Learned && one.refresh_at != Time(0));
+        let age_ns = dated.map(|one| now.plus_ms(REACHABLE_MS).since_ns(one.refresh_at));
+        let age_s = age_ns.map(|ns| ns / 1_000_000_000);
+        KnownNeighbour { station, mac: found.map(|one| one.mac), kind, age_s }
     }
 
     /// Stores the Ethernet address of a neighbour. An unknown neighbour is added only if `may_add`.
@@ -253,12 +287,13 @@ impl Neighbours {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use nearstate_placement::Side;
 
     const MAC: MacAddress = MacAddress([2, 0, 0, 0, 0, 7]);
 
     fn station(number: u32) -> Station {
         let [.., c, d] = number.to_be_bytes();
-        Station { side: Side::Inside, address: Address::v4([10, 0, c, d]) }
+        Station::new(Side::Inside, Address::v4([10, 0, c, d]))
     }
 
     fn at_ms(ms: u64) -> Time {

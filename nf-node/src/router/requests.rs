@@ -14,7 +14,7 @@ use super::lists::{List, Lists, Place};
 use super::neighbours::{
     ATTEMPTS_MAX, REQUESTS_MAX, RETRY_MS, Station, TURN_MS, WAITING_EACH_MAX, WAITING_MAX,
 };
-use crate::config::router::ROUTES_MAX;
+use crate::config::router::GATEWAYS_MAX;
 use crate::frame::Frame;
 use hashbrown::HashTable;
 use nearstate_store::Time;
@@ -25,8 +25,8 @@ pub(super) const OTHER_FORM_MS: u64 = 20;
 pub(super) const RESOLUTION_MS: u64 = ATTEMPTS_MAX as u64 * RETRY_MS;
 /// Requests that newer ones may replace within [`TURN_MS`].
 const REPLACED_MAX: u64 = 64;
-/// Places for requests. The gateways of both sides have their own.
-const PLACES: usize = REQUESTS_MAX + 2 * ROUTES_MAX;
+/// Places for requests. The gateways have their own.
+const PLACES: usize = REQUESTS_MAX + GATEWAYS_MAX;
 
 /// The occasion for sending a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -229,24 +229,28 @@ impl Requests {
         packet
     }
 
-    /// Gives `take` those packets of a request for which `select` returns a value, in their order.
-    pub(super) fn extract<T>(
+    /// Returns the first packet of a request for which `select` returns a value. The search begins
+    /// at `from`, or else at the first packet.
+    pub(super) fn find_packet<T>(
+        &self,
+        station: Station,
+        from: Option<Place>,
+        select: impl Fn(&Frame) -> Option<T>,
+    ) -> Option<(Place, T)> {
+        let first = from.or(self.requests[self.find(station)?].packets.first());
+        let mut places = core::iter::successors(first, |place| self.packets.after(*place));
+        places.find_map(|place| Some((place, select(&self.packets[place].frame)?)))
+    }
+
+    /// Removes a packet from a request. Returns it with the place of the next one.
+    pub(super) fn take_packet(
         &mut self,
         station: Station,
-        select: impl Fn(&Frame) -> Option<T>,
-        mut take: impl FnMut(Waiting, T),
-    ) {
-        let Some(request) = self.find(station) else { return };
-        let list = &mut self.requests[request].packets;
-        let mut next = list.first();
-        while let Some(place) = next {
-            next = self.packets.after(place);
-            if let Some(value) = select(&self.packets[place].frame)
-                && let Some(packet) = self.packets.remove(list, place)
-            {
-                take(packet, value);
-            }
-        }
+        place: Place,
+    ) -> Option<(Waiting, Option<Place>)> {
+        let request = self.find(station)?;
+        let next = self.packets.after(place);
+        Some((self.packets.remove(&mut self.requests[request].packets, place)?, next))
     }
 
     /// Returns when a request is to be sent or fails.
@@ -288,7 +292,7 @@ mod tests {
 
     fn host(number: usize) -> Target {
         let address = Address::v4((0x0a00_0000 + number as u32).to_be_bytes());
-        Target { station: Station { side: Side::Inside, address }, is_gateway: false }
+        Target { station: Station::new(Side::Inside, address), is_gateway: false }
     }
 
     /// Queues a packet with a tag. Returns the tags of the lost packets, or `None` without room.

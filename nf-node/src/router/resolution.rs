@@ -16,11 +16,13 @@
 
 use super::errors::IcmpError;
 use super::gateways::{NextHop, Reach};
+use super::interface::Interface;
+use super::layout::Conflict;
 use super::neighbours::{RETRY_MS, Station};
 use super::requests::{Attempt, RESOLUTION_MS, Target, Waiting};
-use super::{OUTPUT_MAX, Output, Router, destination, is_link_local, messages};
+use super::{OUTPUT_MAX, Output, Role, Router, destination, is_link_local, messages, source};
 use crate::frame::{BURST_MAX, Frame, FramePool};
-use crate::packet::headers::ethernet::MacAddress;
+use crate::packet::headers::ethernet::{HEADER_BYTES as IP_AT, MacAddress};
 use crate::verdict::DropReason;
 use nearstate_store::Time;
 use nearstate_store::limits::PORT_HOLD_DOWN_MS;
@@ -40,14 +42,17 @@ fn lost(packet: Waiting) -> Output {
 impl Router {
     /// Whether a neighbour can have this address: it is on the link, or a route names it.
     pub(super) fn may_be_neighbour(&self, station: Station) -> bool {
-        let Station { side, address } = &station;
-        is_link_local(address)
-            || self.routes.is_on_link(*side, address)
-            || self.routes.is_gateway(station)
+        is_link_local(&station.address)
+            || self.layout.routes.is_on_link(station)
+            || self.is_gateway(station)
+    }
+
+    fn is_gateway(&self, station: Station) -> bool {
+        self.layout.gateway(station).is_some()
     }
 
     fn target(&self, station: Station) -> Target {
-        Target { station, is_gateway: self.routes.is_gateway(station) }
+        Target { station, is_gateway: self.is_gateway(station) }
     }
 
     /// Queues a packet until the address of its next hop is resolved.
@@ -109,7 +114,7 @@ impl Router {
             let Some((station, attempt)) = self.requests.next_to_send(now) else { return };
             // Retries go to all hosts, because the neighbour may have another Ethernet address now.
             let last = self.neighbours.last_mac(station).filter(|_| attempt != Attempt::Retry);
-            if self.interface(station.side).has_one_mac() {
+            if self.interface(station.attachment).has_one_mac() {
                 if attempt != Attempt::OtherForm {
                     self.send_shared_request(station, last, pool);
                 }
@@ -118,7 +123,7 @@ impl Router {
             // A gateway that starts takes a probe for a conflict of addresses (RFC 5227 section
             // 2.1.1). Packets still need one, because nodes of release 0.2.0 relay no replies.
             let may_start = station.address.ipv4().is_some()
-                && self.gateways.reach(station) == Reach::Silent
+                && self.gateways.is_silent(station)
                 && !self.requests.has_packets(station);
             if attempt != Attempt::OtherForm
                 && !may_start
@@ -134,29 +139,30 @@ impl Router {
 
     /// Sends a request in the first form, from the node's own address.
     fn send_own_request(&mut self, hop: Station, last: Option<MacAddress>, pool: &mut FramePool) {
-        let Station { side, address } = hop;
-        let Some(mut frame) = self.take_frame(side, pool) else { return };
-        messages::write_request(&mut frame, self.station(side), self.mac(side), address, last);
+        let Some(mut frame) = self.take_frame(hop.attachment, pool) else { return };
+        let Interface { node_mac, shared_mac, .. } = *self.interface(hop.attachment);
+        messages::write_request(&mut frame, node_mac, shared_mac, hop.address, last);
         self.output.push_back(Output::Send(frame, Time(u64::MAX)));
     }
 
     /// Sends a request in the second form, with the shared addresses.
     fn send_shared_request(&mut self, hop: Station, to: Option<MacAddress>, pool: &mut FramePool) {
-        let Station { side, address } = hop;
-        let interface = *self.interface(side);
+        let Station { attachment, address } = hop;
+        let interface = *self.interface(attachment);
         let shared = interface.shared_mac;
         // A frame from the shared address draws a switch's traffic to this node. So the node sends
         // it only if the link may need that.
-        let stays_own = self.is_node_mac_delivered[side as usize] || self.presence.is_hidden();
+        let stays_own = interface.is_node_mac_delivered || self.presence.is_hidden();
         let source = if stays_own { interface.node_mac } else { shared };
-        let own = self.routes.own_address_towards(hop).or(interface.v4).and_then(|own| own.ipv4());
+        let own = self.layout.routes.own_address_towards(hop).or(interface.v4);
+        let own = own.and_then(|own| own.ipv4());
         let ends = own.zip(address.ipv4());
         // Proxies answer the first form of a neighbour solicitation.
         let is_useful = if address.ipv4().is_some() { ends.is_some() } else { source == shared };
         if !is_useful || self.is_standby {
             return;
         }
-        let Some(mut frame) = self.take_frame(side, pool) else { return };
+        let Some(mut frame) = self.take_frame(attachment, pool) else { return };
         match ends {
             Some((own, wanted)) => {
                 messages::write_arp_request(&mut frame, source, (own, shared), wanted, to);
@@ -169,17 +175,22 @@ impl Router {
     /// Stores the Ethernet address of a neighbour, and sends the packets that waited for it. An
     /// unknown neighbour is added only if it was requested, is a gateway, or has asked the router.
     pub(super) fn learn(&mut self, now: Time, station: Station, mac: MacAddress, has_asked: bool) {
-        if mac.is_group() || !self.may_be_neighbour(station) || self.is_own(&station.address) {
+        if let Some(own) = self.layout.own(&station.address) {
+            if own.is_of_node && own.mac != mac && self.role == Role::First {
+                self.layout.board.note_conflict(Conflict { address: own.address, by: mac });
+            }
             return;
         }
-        let is_needed = self.requests.is_open(station) || self.routes.is_gateway(station);
+        if mac.is_group() || !self.may_be_neighbour(station) {
+            return;
+        }
+        let is_needed = self.requests.is_open(station) || self.is_gateway(station);
         self.neighbours.learn(now, station, mac, has_asked || is_needed);
         if self.gateways.record(now, station, Reach::Answers) {
             self.choose_gateways();
         }
-        let shared = self.mac(station.side);
         while let Some(packet) = self.requests.drain(station) {
-            self.output.push_back(addressed(packet, shared, mac));
+            self.send_waiting(packet, station, mac);
         }
     }
 
@@ -199,31 +210,40 @@ impl Router {
     }
 
     /// Lets each prefix use its best gateway. Packets that wait for another one leave by that.
-    fn choose_gateways(&mut self) {
+    pub(super) fn choose_gateways(&mut self) {
         self.route_changes += 1;
-        let Self { routes, gateways, requests, neighbours, interfaces, output, .. } = self;
-        routes.prefer(|gateway| gateways.reach(gateway));
-        for old in routes.gateways() {
-            let side = old.side;
-            let new_mac = |frame: &Frame| {
-                let address = routes.next_hop(side, destination(frame))?;
-                neighbours.last_mac(Station { side, address }).filter(|_| address != old.address)
-            };
-            let shared = interfaces[side as usize].shared_mac;
-            requests.extract(old, new_mac, |packet, mac| {
-                output.push_back(addressed(packet, shared, mac));
-            });
+        let layout = self.layout.clone();
+        for old in layout.gateways.iter().map(|gateway| gateway.station) {
+            let mut from = None;
+            while let Some((place, (hop, mac))) =
+                self.requests.find_packet(old, from, |frame| self.other_hop(frame, old))
+            {
+                let Some((packet, next)) = self.requests.take_packet(old, place) else { break };
+                self.send_waiting(packet, hop, mac);
+                let Some(next) = next else { break };
+                from = Some(next);
+            }
         }
     }
 
-    /// Returns a gateway that fell silent or returned. Only the first router of a node reports.
-    pub(crate) fn take_next_hop_change(&mut self) -> Option<NextHop> {
-        self.gateways.take_change()
+    /// Returns the next hop of a waiting packet with its address, if that is known and not `old`.
+    fn other_hop(&self, frame: &Frame, old: Station) -> Option<(Station, MacAddress)> {
+        let hop = self.choose(frame.side, || source(frame), &destination(frame))?.hop;
+        let fits = usize::from(frame.len) <= IP_AT + self.interface(hop.attachment).mtu;
+        self.neighbours.last_mac(hop).filter(|_| hop != old && fits).map(|mac| (hop, mac))
     }
 
-    /// Returns the gateways as the first router of the node has last reported them.
-    pub(crate) fn next_hops(&self) -> impl Iterator<Item = NextHop> {
-        self.gateways.reported()
+    /// Sends a packet that has waited.
+    fn send_waiting(&mut self, mut packet: Waiting, hop: Station, mac: MacAddress) {
+        super::write_macs(&mut packet.frame, self.interface(hop.attachment).shared_mac, mac);
+        self.direct(&mut packet.frame, hop.attachment);
+        self.output.push_back(Output::Send(packet.frame, packet.valid_until));
+    }
+
+    /// Returns a gateway that fell silent or returned. Only the first router of a node reports,
+    /// because it hears all answers.
+    pub(crate) fn take_next_hop_change(&mut self) -> Option<NextHop> {
+        (self.role == Role::First).then(|| self.gateways.take_change())?
     }
 
     /// Sets whether another cluster has the shared addresses. The router then does not use them.
@@ -231,10 +251,4 @@ impl Router {
     pub(crate) const fn set_standby(&mut self, is_standby: bool) {
         self.is_standby = is_standby;
     }
-}
-
-/// Returns the order to send a packet that has waited.
-fn addressed(mut packet: Waiting, source: MacAddress, to: MacAddress) -> Output {
-    super::write_macs(&mut packet.frame, source, to);
-    Output::Send(packet.frame, packet.valid_until)
 }

@@ -1,13 +1,17 @@
 //! Tests of a router with its neighbours, frame by frame.
 
+mod advertising;
+mod attachments;
 mod edges;
 mod link_changes;
 mod next_hops;
 mod resolution;
+mod routes;
+mod sessions;
 mod siblings;
 
 use super::arp::read_neighbour_message;
-use super::neighbours::Lookup;
+use super::neighbours::{Lookup, Station};
 use super::*;
 use crate::packet::PacketBuilder;
 use crate::packet::ends::Ends;
@@ -132,7 +136,7 @@ impl World {
 
 impl World {
     fn add_neighbour(&mut self, side: Side, address: &str) {
-        let station = Station { side, address: end(address).address };
+        let station = Station::new(side, end(address).address);
         self.router.neighbours.learn(self.now, station, HOST, true);
     }
 }

@@ -18,6 +18,7 @@ mod node;
 mod packet_parts;
 mod pipe_start;
 mod ports;
+mod routing;
 pub mod standalone;
 mod state;
 pub mod stopped;
@@ -43,7 +44,7 @@ pub use messages::detours::{DetourQuestion, DetourReport, DetourState, ShardDeto
 pub use messages::drained_ports::recode_drained_ports;
 pub use messages::file_transfer::{FileMessage, FilePart, PartialFile};
 pub use messages::node_steering::NodeSteering;
-pub use messages::{dry_run, kernel_flow, live, placement, witness_records};
+pub use messages::{dry_run, kernel_flow, live, placement, routing_state, witness_records};
 use nearstate_store::{ClusterKey, NodeId};
 use node::run_node;
 use packet_parts::{MTU_DEFAULT, early_slots};
@@ -99,7 +100,8 @@ pub fn check(config: &NodeConfig) -> Result<(), NodeError> {
     if let Some(router) = &config.router {
         let NodeConfig { cluster, name: node, .. } = config;
         let settings = RouterSettings { cluster, node, mtu: [MTU_DEFAULT; 2], seed: 0 };
-        Router::new(router, external, settings)?;
+        Router::with_layout(routing::layout_of(config, router).into(), external, settings)?;
+        routing::check_keys(router)?;
     }
     if cfg!(not(feature = "dpdk")) && matches!(config.port, PortConfig::Dpdk { .. }) {
         let reason = InterfaceError::NoDpdk.to_string();

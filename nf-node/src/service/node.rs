@@ -24,10 +24,11 @@ use super::join::spare_tables::{self, Shapes};
 use super::join::{host_wait, previous_process, restore};
 use super::members::departed_nodes::DepartedNodes;
 use super::members::other_cluster::Watch;
-use super::members::{detour_ways, isolation, leaving, pipe_watch};
+use super::members::{attraction, detour_ways, isolation, leaving, pipe_watch};
 use super::packet_parts::{early_chain, first_chain, make_router};
 use super::pipe_start::{FlowCaches, PipeParts, Pipes};
 use super::ports::{self, port_words, wait_for_ports};
+use super::routing::Routing;
 use super::state::control::Control;
 use super::state::kernel::Kernel;
 use super::state::metrics_listener::{self, MetricsListener};
@@ -43,6 +44,7 @@ use crate::counters::CounterSnapshot;
 use crate::pipe::driver::Announcer;
 use core::future::pending;
 use futures::FutureExt;
+use futures::future::OptionFuture;
 use nearstate_placement::{Map, Member};
 use nearstate_store::consensus::Compaction;
 use nearstate_store::server::client::Wanted;
@@ -321,13 +323,20 @@ impl Node {
         let leaves = failed.is_none() && (!keeps_memory || replays);
         let mut handed_over = 0;
         let at_once = stop.at_once.shared();
-        if leaves {
+        let routing = half.state().routing();
+        if failed.is_none() {
+            let handing_over = async {
+                OptionFuture::from(routing.map(Routing::withdraw)).await;
+                OptionFuture::from(leaves.then(|| leaving::hand_over(&control))).await
+            };
             tokio::select! {
-                count = leaving::hand_over(&control) => handed_over = count,
+                biased;
+                count = handing_over => handed_over = count.unwrap_or(0),
                 () = at_once.clone() => tracing::warn!("told twice to end: nothing is handed over"),
                 _ = &mut serving => {}
             }
         }
+        OptionFuture::from(routing.map(Routing::close)).await;
         pipe_stop.stop();
         // Pipes that run may finish even after a second signal, because they restore their ports.
         let is_stalled = half.state().load.is_stalled();
@@ -386,12 +395,13 @@ impl Tasks<'_> {
             ended = half.run(&mut keep) => ended,
             () = sending => Ok(()),
             () = isolation::watch(store, view, me, &announcer) => Ok(()),
+            () = attraction::run(state) => Ok(()),
             () = detour_ways::run(state, store) => Ok(()),
             () = pipe_watch::run(state, half.suspect_after_ms()) => Ok(()),
             () = state.load.function_log.run(state.pipe_counters()) => Ok(()),
             () = rivals.keep(&announcer) => Ok(()),
             never = metrics::serve(listener, Some(sources)) => match never {},
-            () = reloader.run(&control, reloads, &new_listener) => Ok(()),
+            () = reloader.run(&control, state, reloads, &new_listener) => Ok(()),
             () = follow_key_removal => Ok(()),
             () = live_settings.follow_in(state) => Ok(()),
             () = heir.offer_own(&state.cluster) => Ok(()),

@@ -1,6 +1,6 @@
 //! Builds the chain and the router of a node from its configuration.
 
-use super::NodeError;
+use super::{NodeError, routing};
 use crate::chain::Chain;
 use crate::config::node::{NodeConfig, Start};
 use crate::config::router::side_name;
@@ -99,7 +99,8 @@ pub(super) fn make_router(
     // Without a chain, the addresses follow as soon as the node knows that of the cluster.
     let external = chain.map(Chain::external_addresses).unwrap_or_default();
     let answers_pcp = chain.and_then(Chain::pcp).map_or([false; 2], PcpServer::families);
-    let made = Router::new(router, external, settings)?
+    routing::check_keys(router)?;
+    let made = Router::with_layout(routing::layout_of(config, router).into(), external, settings)?
         .with_pcp(answers_pcp)
         .with_services(chain.map(Chain::balancer_addresses).unwrap_or_default());
     for side in SIDES {

@@ -9,6 +9,7 @@ use super::alerts::writer::AlertWriter;
 use super::answers::packet_sender::{PacketSender, PipeEnd};
 use super::changes::live_settings::LiveSettings;
 use super::join::identify::Identity;
+use super::routing::Routing;
 use super::state::kernel::{Kernel, KernelView};
 use super::state::node_state::PipeViews;
 use super::store_half::StoreHalf;
@@ -142,7 +143,7 @@ impl Pipes {
             pipes.all.push(started.map_err(NodeError::Thread)?);
         }
         alerts.serve(&chain).map_err(NodeError::Thread)?;
-        half.state().pipes.get_or_init(|| pipes.views(config, router_copy, detours));
+        half.state().pipes.get_or_init(|| pipes.views(config, router_copy, detours, seed));
         Ok((pipes, LiveSettings::new(updates, chain, identity).with_alerts(alerts)))
     }
 
@@ -151,14 +152,19 @@ impl Pipes {
         config: &NodeConfig,
         router: Option<Router>,
         detours: Option<Arc<DetourTable>>,
+        seed: u64,
     ) -> PipeViews {
         let drops = self.all.iter().map(|pipe| pipe.drops().clone()).collect();
-        let mtus = self.all[0].mtus.clone();
+        let routing = router.as_ref().map(|router| {
+            let errands = self.all.iter().map(|pipe| pipe.errands.clone()).collect();
+            let (layout, first_bell) = (router.layout().clone(), self.bells[0].clone());
+            Routing::new(layout, errands, first_bell, self.announcer(), seed)
+        });
         PipeViews {
             counters: self.counters(),
             drops,
             router,
-            mtus,
+            routing,
             kernel: self.kernel(),
             detours,
             detour_report: Default::default(),
@@ -240,6 +246,7 @@ fn prepare_router(
     kernel: &Kernel,
 ) -> Result<Arc<DetourTable>, NodeError> {
     router.set_chain_addresses(stages.router_addresses());
+    router.set_topology(stages.topology());
     let private = || DetourTable::private(stages.chain().slots(), half.state().tables.count());
     let table = match kernel.memory() {
         Some(memory) => memory.detours.clone(),

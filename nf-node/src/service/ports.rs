@@ -1,11 +1,12 @@
 //! Opens the ports of a configuration, through which packets come.
 
-use super::NodeError;
 use super::join::host_wait;
 use super::join::identify::port_names;
+use super::{NodeError, routing};
 use crate::config::node::{NodeConfig, PortConfig};
 use crate::config::pipes::Pipes;
 use crate::counters::{Counters, Event};
+use crate::frame::LinkNumber;
 use crate::kernel_path::is_offered_on;
 use crate::port::Port;
 use crate::port::capture::{CaptureError, CaptureReader};
@@ -14,6 +15,7 @@ use crate::port::capture_port::{Outputs, PcapPort, SideRule};
 use crate::port::interface::Interface;
 use crate::port::link::{LinkError, LinkKind, LinkPort, Wanted};
 use crate::port::shm::{self, ShmPort};
+use crate::router::layout::Layout;
 use nearstate_placement::Side;
 use nearstate_store::host::own_files::RunFiles;
 use std::future::Future;
@@ -110,16 +112,22 @@ fn open(config: &NodeConfig, pipes: usize) -> Result<Vec<Box<dyn Port>>, NodeErr
         PortConfig::Dpdk { eal, inside, outside } => (LinkKind::Dpdk(eal), inside, outside),
         PortConfig::Tap { inside, outside } => (LinkKind::Tap, inside, outside),
     };
-    let wants_kernel_path = config.kernel_path && config.router.is_some();
+    let layout = config.router.as_ref().map(|router| routing::layout_of(config, router));
+    let wants_kernel_path = config.kernel_path && layout.as_ref().is_some_and(Layout::is_plain);
     let is_offered = |name| Interface::find(name).is_ok_and(|it| is_offered_on(it.index).is_ok());
     let has_kernel_path = kind == LinkKind::Best && wants_kernel_path && is_offered(inside);
-    let wanted = |name, side| Wanted {
-        name,
-        has_kernel_path,
-        mtu: config.router.as_ref().and_then(|router| router.side(side).mtu),
+    let wanted = |number: LinkNumber| {
+        let further = layout.as_ref().and_then(|it| it.link(number)?.name.as_deref());
+        let name =
+            further.unwrap_or(if number.side() == Some(Side::Inside) { inside } else { outside });
+        let on_link = layout.iter().flat_map(Layout::attachments).filter(|it| it.link == number);
+        Wanted { name, number, has_kernel_path, mtu: on_link.filter_map(|it| it.config.mtu).max() }
     };
-    let interfaces = [wanted(inside, Side::Inside), wanted(outside, Side::Outside)];
-    match LinkPort::open_wanted(kind, interfaces, pipes) {
+    let interfaces: Vec<Wanted<'_>> = match &layout {
+        Some(layout) => layout.link_numbers().map(wanted).collect(),
+        None => [Side::Inside, Side::Outside].map(|side| wanted(side.into())).into(),
+    };
+    match LinkPort::open_wanted(kind, &interfaces, pipes) {
         Ok(ports) => Ok(ports.into_iter().map(|port| Box::new(port) as _).collect()),
         Err(error) => {
             let key = if let LinkError::Interface { key, .. } = &error { key } else { "port" };

@@ -223,11 +223,15 @@ impl ChainTracer<'_> {
         }
         frame.side = side;
         let mut router_records = Vec::new();
-        router_records.extend(router.readdress(&mut frame).map(TraceRecord::Readdressed));
+        let on = router.attach(&mut frame);
+        router_records.extend(router.readdress(&mut frame, on).map(TraceRecord::Readdressed));
         let arrival = router.arrive(self.now, &mut frame);
         router_records.push(TraceRecord::Routed(arrival));
         let mut records = match arrival {
-            Arrival::ForPipe => self.trace_routed(side, frame.as_slice(), Some(router), store),
+            // The router gives a lateral packet the side that the chain sees.
+            Arrival::ForPipe => {
+                self.trace_routed(frame.side, frame.as_slice(), Some(router), store)
+            }
             _ => vec![received(side, bytes)],
         };
         if let Arrival::Dropped(reason) | Arrival::Refused(reason) = arrival {

@@ -2,9 +2,10 @@
 //!
 //! A copy of the production router decides. The copy has no neighbours and sends nothing.
 
-use crate::frame::{Frame, FramePool};
+use crate::frame::{AttachmentId, Frame, FramePool};
 use crate::packet::builder::DESTINATION_MAC;
 use crate::packet::headers::ethernet::{EthernetFrame, HEADER_BYTES, MacAddress};
+use crate::router::report::NamedRoute;
 use crate::router::{Arrival, Output, Router};
 use crate::verdict::DropReason;
 use nearstate_store::Time;
@@ -17,20 +18,32 @@ const FRAMES: usize = 32;
 pub struct TraceRouter {
     router: Router,
     pool: FramePool,
+    /// The route of the last packet that has left the chain.
+    route: Option<NamedRoute>,
 }
 
 impl TraceRouter {
     /// Copies the configuration of a router.
     #[must_use]
     pub fn copy_of(router: &Router) -> Self {
-        Self { router: router.fresh(), pool: FramePool::new(FRAMES) }
+        Self { router: router.fresh(), pool: FramePool::new(FRAMES), route: None }
+    }
+
+    /// Returns the route of the last packet that has left the chain.
+    pub(crate) fn into_route(self) -> Option<NamedRoute> {
+        self.route
+    }
+
+    /// Chooses the attachment by which a frame arrives, and gives the frame its tag.
+    pub(super) fn attach(&self, frame: &mut Frame) -> AttachmentId {
+        self.router.place_on_wire(frame)
     }
 
     /// Addresses a frame to the router if it is for another station, and returns that station.
     /// Frames that were typed in or captured elsewhere do not contain this router's address.
-    pub(super) fn readdress(&self, frame: &mut Frame) -> Option<MacAddress> {
-        let router = self.router.mac(frame.side);
-        let station = self.router.station(frame.side);
+    pub(super) fn readdress(&self, frame: &mut Frame, on: AttachmentId) -> Option<MacAddress> {
+        let router = self.router.interface(on).shared_mac;
+        let station = self.router.interface(on).node_mac;
         if frame.as_slice().len() < HEADER_BYTES {
             return None;
         }
@@ -50,6 +63,7 @@ impl TraceRouter {
 
     /// Processes a packet that leaves the chain.
     pub(super) fn leave(&mut self, now: Time, frame: Frame) -> Arrival {
+        self.route = self.router.route_of(&frame);
         let left = self.router.on_leaving(now, (frame, Time(u64::MAX)), &mut self.pool);
         let mut drop_reason = left.err().map(|(_, reason)| reason);
         let mut sends_error = false;

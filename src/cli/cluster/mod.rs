@@ -8,6 +8,7 @@ pub(super) mod forget;
 pub(super) mod rebalance;
 pub(super) mod reload;
 pub(super) mod replicas;
+pub(super) mod routing;
 pub(super) mod rules;
 pub(super) mod sets;
 pub(super) mod shards;

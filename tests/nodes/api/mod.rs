@@ -10,6 +10,7 @@ mod http;
 mod many_flows;
 mod meter;
 mod reports;
+mod routing;
 mod rules;
 mod schema;
 mod settings;

@@ -12,6 +12,7 @@ pub(super) mod meter;
 mod nodes;
 pub(super) mod overview;
 pub(super) mod placement;
+pub(super) mod routing;
 pub(super) mod rules;
 pub(super) mod settings;
 pub(super) mod timeline;

@@ -132,6 +132,8 @@ impl ChainConfig {
             (FUNCTIONS, !self.extensions.is_empty()),
             ("detours", self.detours),
             ("set", !self.sets.is_empty()),
+            ("zone", !self.zones.is_empty()),
+            ("uplink", !self.uplinks.is_empty()),
             ("firewall.rules", self.firewall.iter().any(|it| !it.has_rules_of_level_1())),
             ("firewall.rules_file", self.firewall.iter().any(|it| it.rules_file.is_some())),
             ("firewall.count_rules", self.firewall.iter().any(|it| it.count_rules)),

@@ -15,7 +15,9 @@ impl ChainConfig {
     /// Names the first wrong rule or element of a set, or a file without its content.
     pub fn rule_set(&self) -> Result<RuleSet, ChainConfigError> {
         let sets = self.sets()?;
-        let Some(firewall) = &self.firewall else { return Ok(RuleSet::default()) };
+        let Some(firewall) = &self.firewall else {
+            return Ok(RuleSet::parse_with::<&str>(&[], &sets)?);
+        };
         let Some(file) = &firewall.rules_file else {
             return Ok(RuleSet::parse_with(&firewall.rules, &sets)?);
         };

@@ -146,13 +146,13 @@ fn cut_out(list: &mut Vec<String>, cut: &Set) -> Result<(), String> {
 }
 
 impl ChainConfig {
-    /// Builds the chain's sets.
+    /// Builds the chain's sets, with its zones.
     pub(crate) fn sets(&self) -> Result<Sets, ChainConfigError> {
         if self.sets.len() > SETS_MAX {
             let message = format!("a chain has at most {SETS_MAX} sets: join some");
             return Err(ChainConfigError::Function { key: "set".to_owned(), message });
         }
-        let mut sets = Sets::default();
+        let mut sets = Sets::of_zones(self.built_zones()?);
         let mut listed = 0;
         for (at, config) in self.sets.iter().enumerate() {
             let added = config.build().and_then(|set| {

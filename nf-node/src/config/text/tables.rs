@@ -62,14 +62,59 @@ pub const NODE_TABLES: &[Table] = &[
         &["transport", "rdma-card", "rdma-despite-key", "forward-despite-shm", "replica-reads"],
     ),
     ("api", &["listen", "tls", "certificate-file", "key-file", "names"]),
-    ("router", &["inside", "outside", "clamp-mss"]),
-    ("router.inside", &["addresses", "routes", "mtu", "mac", "node-mac", "neighbours"]),
-    ("router.outside", &["addresses", "routes", "mtu", "mac", "node-mac", "neighbours"]),
+    ("router", &["inside", "outside", "clamp-mss", "attachment", "bgp", "bfd"]),
+    ("router.inside", ATTACHMENT_KEYS),
+    ("router.outside", ATTACHMENT_KEYS),
+    ("router.attachment", ATTACHMENT_KEYS),
+    ("router.inside.advertisements", ADVERTISEMENT_KEYS),
+    ("router.outside.advertisements", ADVERTISEMENT_KEYS),
+    ("router.attachment.advertisements", ADVERTISEMENT_KEYS),
+    ("router.bfd", &["interval-ms", "multiplier"]),
+    ("router.bgp", &["as", "router-id", "drain-ms", "withdraw-dead-services", "peer"]),
+    (
+        "router.bgp.peer",
+        &[
+            "address",
+            "as",
+            "attachment",
+            "families",
+            "key-file",
+            "bfd",
+            "hold-time-s",
+            "passive",
+            "check-ttl",
+            "announce",
+            "communities",
+            "prepend",
+            "med",
+            "local-preference",
+            "accept",
+            "prefixes-max",
+            "needed",
+        ],
+    ),
     (
         "timing",
         &["heartbeat-ms", "election-min-ms", "election-max-ms", "lease-ms", "lease-margin-ms"],
     ),
 ];
+
+const ATTACHMENT_KEYS: &[&str] = &[
+    "name",
+    "zone",
+    "interface",
+    "vlan",
+    "addresses",
+    "routes",
+    "mtu",
+    "mac",
+    "node-mac",
+    "neighbours",
+    "node-addresses",
+    "advertisements",
+];
+const ADVERTISEMENT_KEYS: &[&str] =
+    &["prefixes", "dns", "search", "nat64-prefix", "managed", "other", "interval-s", "lifetime-s"];
 
 /// The tables of a chain. A node's and a lab's configuration share them.
 pub const CHAIN_TABLES: &[Table] = &[
@@ -82,6 +127,8 @@ pub const CHAIN_TABLES: &[Table] = &[
             "remote",
             "detours",
             "set",
+            "zone",
+            "uplink",
             "nat",
             "nat64",
             "firewall",
@@ -103,6 +150,8 @@ pub const CHAIN_TABLES: &[Table] = &[
         ],
     ),
     ("chain.set", &["name", "elements", "file", "except"]),
+    ("chain.zone", &["name", "side", "networks", "nat"]),
+    ("chain.uplink", &["attachment", "addresses"]),
     ("chain.nat.static", &["external", "inside", "protocol"]),
     (
         "chain.nat64",
@@ -195,6 +244,7 @@ pub(super) fn example(key: &str) -> Option<&'static str> {
         "chain" => "[chain]",
         "functions" => "functions = [\"firewall\", \"nat\"]",
         "addresses" => "addresses = [\"198.51.100.0/28\"]",
+        "networks" => "networks = [\"10.0.1.0/24\"]",
         "match" => "match = \"in tcp port 22\"",
         "per" => "per = \"source\"",
         "budget" => "budget = 10000",

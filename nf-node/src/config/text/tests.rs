@@ -124,9 +124,19 @@ fn a_path_of_keys_is_found_in_its_line() {
 fn keys_of_reader(table: &str) -> BTreeSet<String> {
     let header = match table {
         "" => String::new(),
-        list if ["limit", "set", "static", "service", "backends"]
-            .iter()
-            .any(|end| list.ends_with(end)) =>
+        list if [
+            "limit",
+            "set",
+            "zone",
+            "uplink",
+            "static",
+            "service",
+            "backends",
+            "attachment",
+            "peer",
+        ]
+        .iter()
+        .any(|end| list.ends_with(end)) =>
         {
             let above = list.strip_suffix(".backends").map(|above| format!("[[{above}]]\n"));
             format!("{}[[{list}]]\n", above.unwrap_or_default())
@@ -134,6 +144,7 @@ fn keys_of_reader(table: &str) -> BTreeSet<String> {
         "chain.load_balancer.service.check" => {
             format!("[[chain.load_balancer.service]]\n[{table}]\n")
         }
+        "router.attachment.advertisements" => format!("[[router.attachment]]\n[{table}]\n"),
         table => format!("[{table}]\n"),
     };
     let kinds: &[&str] = match table {

@@ -2,8 +2,9 @@
 
 use super::unused::{is_martian, named_hosts};
 use crate::config::address_plan::{NATS, addresses_of, section};
-use crate::config::chain::ChainConfig;
+use crate::config::chain::{ChainConfig, ZoneSide};
 use crate::config::router::{Route, RouterConfig, RouterSide, side_name};
+use crate::nf::topology::OUTSIDE;
 use crate::packet::prefix::Prefix;
 use core::net::IpAddr;
 use nearstate_placement::Side;
@@ -133,6 +134,13 @@ fn reached(side: &RouterSide) -> impl Iterator<Item = Prefix> {
     side.addresses.iter().map(|own| own.network).chain(side.routes.iter().map(|route| route.to))
 }
 
+/// Returns the side of a further attachment.
+fn side_of(attachment: &RouterSide, chain: &ChainConfig) -> Side {
+    let name = attachment.zone.as_deref().unwrap_or_default();
+    let is_outer = chain.zones.iter().any(|it| it.name == name && it.side == ZoneSide::Outside);
+    if is_outer || name == OUTSIDE { Side::Outside } else { Side::Inside }
+}
+
 /// Warns about parts of the chain that no packet can reach.
 fn missing_routes(router: &RouterConfig, chain: &ChainConfig) -> Vec<String> {
     let mut all = Vec::new();
@@ -144,14 +152,18 @@ fn missing_routes(router: &RouterConfig, chain: &ChainConfig) -> Vec<String> {
         ));
     };
     let holds = |prefix: &Prefix, address: IpAddr| prefix.holds(&address.into());
+    let of_side = |side: Side| {
+        let further = router.attachments.iter().filter(move |it| side_of(it, chain) == side);
+        reached(router.side(side)).chain(further.flat_map(reached))
+    };
     for prefix in chain.inside.iter().filter(|prefix| !is_martian(prefix)) {
         let overlaps = |to: Prefix| holds(&to, prefix.address()) || holds(prefix, to.address());
-        if !reached(&router.inside).any(overlaps) {
+        if !of_side(Side::Inside).any(overlaps) {
             warn("chain.inside", prefix.to_string(), Side::Inside);
         }
     }
     for (key, host) in named_hosts(chain) {
-        if !reached(&router.inside).any(|to| holds(&to, host)) {
+        if !of_side(Side::Inside).any(|to| holds(&to, host)) {
             warn(key, host.to_string(), Side::Inside);
         }
     }
@@ -161,7 +173,7 @@ fn missing_routes(router: &RouterConfig, chain: &ChainConfig) -> Vec<String> {
         ("chain.nat64", chain.nat64.is_some(), Side::Inside, false),
         ("chain.nat64", chain.nat64.is_some(), Side::Outside, true),
     ] {
-        if is_used && !reached(router.side(side)).any(|to| to.is_ipv4() == is_ipv4) {
+        if is_used && !of_side(side).any(|to| to.is_ipv4() == is_ipv4) {
             warn(key, if is_ipv4 { "IPv4" } else { "IPv6" }.to_owned(), side);
         }
     }

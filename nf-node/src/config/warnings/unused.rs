@@ -19,6 +19,7 @@ pub(super) fn of(config: &NodeConfig) -> Vec<String> {
     if !config.chain.is_of_cluster() {
         unused.add_pcp(config);
         unused.add_detours(config);
+        unused.add_topology(config);
         unused.add_nats(&config.chain);
         unused.add_inside(&config.chain);
     }
@@ -75,6 +76,12 @@ impl Unused {
             let reason = format!("`router.{}.node-mac` is the shared address", side_name(side));
             self.add(has_one, "chain.detours", &reason);
         }
+    }
+
+    fn add_topology(&mut self, config: &NodeConfig) {
+        let is_bare = config.router.is_none();
+        let has_uplinks = !config.chain.uplinks.is_empty();
+        self.add(is_bare && has_uplinks, "chain.uplink", "the node has no `[router]`");
     }
 
     fn add_node(&mut self, config: &NodeConfig) {

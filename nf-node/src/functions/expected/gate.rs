@@ -53,13 +53,19 @@ impl Gate {
             _ => return Err(halt),
         };
         let may_be_expected = call.tuple().destination.port >= PORT_MIN && (self.may_begin)(call);
-        if !may_be_expected || !self.expectations.take(call)? {
+        if !may_be_expected || is_lateral(call) || !self.expectations.take(call)? {
             return Err(halt);
         }
         call.remark(|| "the connection is expected, so it passes".to_owned());
         call.packet_mut().is_invited = true;
         if is_of_firewall { call.run(&self.without_rules) } else { Ok(()) }
     }
+}
+
+/// Whether a flow stays on its side. Only rules open such flows.
+fn is_lateral(call: &Call<'_>) -> bool {
+    let Some(Function::Firewall(firewall)) = call.built_in().first() else { return false };
+    firewall.rules().stays_in_zone(&call.tuple()).is_some()
 }
 
 impl PacketFunction for Gate {

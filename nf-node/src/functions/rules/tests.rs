@@ -1,5 +1,7 @@
 //! Counts, log lines, answers and types of ICMP, on three nodes.
 
+mod zones;
+
 use crate::extension::{Fate, TestCluster};
 use crate::packet::PacketBuilder;
 use crate::packet::headers::tcp::flags::{ACK, RST, SYN};

@@ -25,7 +25,7 @@ pub(super) fn datagram(number: u32) -> Packet {
 /// Returns the next hop with this number.
 pub(super) fn hop(number: u32) -> Hop {
     let [a, b, c, d] = number.to_be_bytes();
-    let station = Station { side: Side::Outside, address: Address::v4([a, b, c, d]) };
+    let station = Station::new(Side::Outside, Address::v4([a, b, c, d]));
     Hop { station, mac: MacAddress([2, 0, a, b, c, d]) }
 }
 

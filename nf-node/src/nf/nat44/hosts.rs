@@ -3,6 +3,7 @@
 
 use super::{Inside, Ipv4Inside, Nat44, Remote, Way};
 use crate::nf::Packet;
+use crate::nf::topology::Zones;
 use crate::packet::parsed::IpVersion;
 use crate::verdict::DropReason;
 use nearstate_placement::{FlowTuple, Side};
@@ -26,7 +27,10 @@ impl Inside for Ipv4Inside {
             // A packet from inside with an address of the pool is forged or in a loop.
             Side::Inside if nat.in_pool(source) => Way::Refused(DropReason::NatSource),
             Side::Inside if nat.is_untranslated(tuple) => Way::Pass,
-            Side::Inside => nat.way_out(tuple),
+            Side::Inside => match &nat.zones {
+                Some(zones) => way_out_of_zone(nat, zones, tuple),
+                None => nat.way_out(tuple),
+            },
             Side::Outside => nat.way_in(packet, tuple, destination),
         }
     }
@@ -57,6 +61,20 @@ impl Inside for Ipv4Inside {
         if is_icmp(packet) {
             packet.tuple_mut().source.port = inside.port;
         }
+    }
+}
+
+/// Returns how the NAT of a chain with zones handles a packet from inside.
+///
+/// Hairpins need an external source in every zone, and a static mapping also holds without `nat`.
+#[inline(never)]
+fn way_out_of_zone(nat: &Nat44, zones: &Zones, tuple: &FlowTuple) -> Way {
+    let (from, to) = (&tuple.source.address, &tuple.destination.address);
+    match nat.way_out(tuple) {
+        way if nat.is_own(tuple.protocol, &tuple.destination) => way,
+        _ if zones.lateral_side(from, to).is_some() => Way::Pass,
+        Way::Out if !zones.has_nat(from) || !zones.has_nat(to) => Way::Pass,
+        way => way,
     }
 }
 

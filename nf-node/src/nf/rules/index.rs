@@ -69,7 +69,9 @@ impl Index {
         let outlines: Vec<_> = selectors.iter().map(|selector| selector.outlines()).collect();
         let mut builder = Builder { outlines: &outlines, work_left: 0, branches: Vec::new() };
         let [inside, outside] = [Side::Inside, Side::Outside].map(|side| {
-            let own = (0..).zip(selectors).filter(|(_, selector)| selector.side == side);
+            let own = (0..)
+                .zip(selectors)
+                .filter(|(_, selector)| selector.direction.side() != Some(side.opposite()));
             let rules: Vec<u32> = own.map(|(rule, _)| rule).collect();
             builder.work_left = rules.len() * WORK_PER_RULE_MAX;
             builder.node(rules)

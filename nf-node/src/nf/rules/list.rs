@@ -5,6 +5,7 @@ use super::selector::{LargeSet, Point, Selector};
 use super::sets::Sets;
 use super::words::without_comment;
 use super::{Action, RULES_MAX, Rule, RuleError, RuleSetError};
+use crate::nf::topology::Zones;
 use nearstate_placement::{FlowTuple, Side};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -53,8 +54,9 @@ impl FullRule {
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct RuleSet {
     plain: Vec<Rule>,
-    /// Whether `plain` is too long for a search, or lacks rules.
+    /// Whether `plain` is too long for a search, lacks rules, or would have to know zones.
     needs_index: bool,
+    zones: Option<Arc<Zones>>,
     shared: Arc<Indexed>,
 }
 
@@ -109,14 +111,30 @@ impl RuleSet {
         }
         let index = Index::new(&rules.iter().map(|rule| &rule.selector).collect::<Vec<_>>());
         let plain: Vec<Rule> = rules.iter().filter_map(|it| it.plain.as_deref().copied()).collect();
-        let needs_index = rules.len() > plain.len().min(SHORT_MAX);
+        let zones = sets.zones().map(|it| Arc::clone(&it.zones));
+        let needs_index = zones.is_some() || rules.len() > plain.len().min(SHORT_MAX);
         let mut large_sets = Vec::new();
         for set in rules.iter().flat_map(|rule| rule.selector.large_sets()) {
             if large_sets.len() < WARMED_MAX && !large_sets.contains(&set) {
                 large_sets.push(set);
             }
         }
-        Ok(Self { plain, needs_index, shared: Arc::new(Indexed { rules, index, large_sets }) })
+        let shared = Arc::new(Indexed { rules, index, large_sets });
+        Ok(Self { plain, needs_index, zones, shared })
+    }
+
+    /// Returns the zones of the chain, if it has any.
+    #[inline]
+    pub(crate) const fn zones(&self) -> Option<&Arc<Zones>> {
+        self.zones.as_ref()
+    }
+
+    /// Returns whether a lateral flow stays within one zone, or `None` for other flows.
+    #[inline]
+    pub(crate) fn stays_in_zone(&self, tuple: &FlowTuple) -> Option<bool> {
+        let zones = self.zones.as_ref()?;
+        let (from, to) = (&tuple.source.address, &tuple.destination.address);
+        zones.lateral_side(from, to).map(|_| zones.of(from) == zones.of(to))
     }
 
     /// Whether a line of a file has a rule, and not only a comment.

@@ -6,6 +6,7 @@ use super::ranges::{Ranges, Span};
 use super::selector::{Field, IcmpAnswer, PROTOCOLS, Selector, protocol_number};
 use super::sets::{Sets, check_name};
 use super::words::{Words, without_comment};
+use super::zones::{Direction, ZoneList, ZoneSets};
 use super::{Action, Rule, RuleEnd, RuleError, RuleProtocol};
 use crate::packet::headers::ipv4::PROTOCOL_ICMP;
 use crate::packet::headers::{tcp, udp};
@@ -52,7 +53,8 @@ impl FullRule {
         logs |= parser.words.take("log");
         parser.words.finish("expected 'from', 'to' or 'port', and at the end 'log' or 'name'")?;
         let is_plain = parser.is_plain && !rejects && !logs && name.is_none();
-        let plain = is_plain.then(|| Box::new(conditions.plain(action)));
+        let side = conditions.direction.side().filter(|_| is_plain);
+        let plain = side.map(|side| Box::new(conditions.plain(action, side)));
         let text = without_comment(text).split_whitespace().collect::<Vec<_>>().join(" ");
         Ok(Self { selector: conditions.selector(), action, rejects, logs, name, text, plain })
     }
@@ -113,7 +115,7 @@ impl End {
 }
 
 struct Conditions {
-    side: Side,
+    direction: Direction,
     protocols: Vec<Span>,
     source: End,
     destination: End,
@@ -129,16 +131,16 @@ impl Conditions {
             field(self.source.ports),
             field(self.destination.ports),
         ];
-        Selector { side: self.side, fields }
+        Selector { direction: self.direction, fields }
     }
 
-    fn plain(&self, action: Action) -> Rule {
+    fn plain(&self, action: Action, side: Side) -> Rule {
         let protocol = match self.protocols[..] {
             [one] if one != PROTOCOLS => RuleProtocol::of(one.first as u8),
             _ => RuleProtocol::Any,
         };
         let [source, destination] = [&self.source, &self.destination].map(End::plain);
-        Rule { action, side: self.side, protocol, source, destination }
+        Rule { action, side, protocol, source, destination }
     }
 }
 
@@ -152,11 +154,14 @@ struct Parser<'a> {
 impl Parser<'_> {
     fn conditions(&mut self) -> Result<Conditions, RuleError> {
         const ORDER: &str = "use 'from' and 'to' once each, 'from' before 'to'";
-        let sides = [("in", Side::Outside), ("out", Side::Inside)];
-        let side = self.words.choose(&sides, "'in' or 'out'", "the direction is")?;
+        let direction = self.direction()?;
         let protocols = self.protocols()?;
-        let mut all =
-            Conditions { side, protocols, source: End::default(), destination: End::default() };
+        let mut all = Conditions {
+            direction,
+            protocols,
+            source: End::default(),
+            destination: End::default(),
+        };
         let mut last_end = None;
         loop {
             let keyword = ["from", "to", "port", "type"].into_iter().find(|it| self.words.take(it));
@@ -173,6 +178,35 @@ impl Parser<'_> {
             }
             last_end = keyword.filter(|word| matches!(*word, "from" | "to")).or(last_end);
         }
+    }
+
+    fn direction(&mut self) -> Result<Direction, RuleError> {
+        const NO_ZONES: &str = "the direction is 'in' or 'out'; 'from zone' needs [[chain.zone]]";
+        let sets = self.sets;
+        if self.words.take("from") {
+            let zones = sets.zones().ok_or_else(|| self.words.wrong("from", NO_ZONES))?;
+            let from = self.zone_list(zones)?;
+            self.words.choose(&[("to", ())], "'to zone'", "after the first zones comes")?;
+            let to = self.zone_list(zones)?;
+            return Ok(zones.between(&[from, to]));
+        }
+        let sides = [("in", Side::Outside), ("out", Side::Inside)];
+        let Some(zones) = sets.zones() else {
+            let side = self.words.choose(&sides, "'in' or 'out'", "the direction is")?;
+            return Ok(Direction::From(side));
+        };
+        let side = self.words.choose(&sides, "'in', 'out' or 'from zone'", "the direction is")?;
+        Ok(Direction::Across(side, Arc::clone(&zones.zones)))
+    }
+
+    fn zone_list(&mut self, zones: &ZoneSets) -> Result<ZoneList, RuleError> {
+        self.words.choose(&[("zone", ())], "'zone'", "before the names of zones comes")?;
+        if self.words.take("any") {
+            return Ok(ZoneList { listed: Vec::new(), is_negated: true });
+        }
+        let is_negated = self.words.take_negation();
+        let listed = self.words.list("'any' or the name of a zone", |word| zones.named(word))?;
+        Ok(ZoneList { listed, is_negated })
     }
 
     fn protocols(&mut self) -> Result<Vec<Span>, RuleError> {

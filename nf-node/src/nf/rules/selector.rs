@@ -1,6 +1,7 @@
 //! The packets that a rule names: a set of numbers in each of five dimensions.
 
 use super::ranges::{IPV4, Ranges, Span, merged};
+use super::zones::{Direction, Passage};
 use crate::packet::headers::ipv4::PROTOCOL_ICMP;
 use crate::packet::headers::ipv6::PROTOCOL_ICMPV6;
 use nearstate_placement::{FlowTuple, Side};
@@ -85,7 +86,7 @@ impl Field {
     }
 
     #[inline]
-    fn holds(&self, number: u128) -> bool {
+    pub(super) fn holds(&self, number: u128) -> bool {
         match self {
             Self::Span(span) => span.holds(number),
             Self::Union { parts, is_negated } => {
@@ -123,10 +124,21 @@ pub(crate) struct Outline {
     pub(crate) is_exact: bool,
 }
 
+impl Outline {
+    /// Returns the outline of the numbers that both have.
+    fn within(&self, other: &Self) -> Self {
+        let mut spans = Vec::new();
+        for own in &self.spans {
+            spans.extend(other.spans.iter().filter_map(|span| own.within(*span)));
+        }
+        Self { spans, is_exact: self.is_exact && other.is_exact }
+    }
+}
+
 /// A large set, and the number that a rule looks up in it.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct LargeSet {
-    side: Side,
+    side: Option<Side>,
     dimension: usize,
     ranges: Arc<Ranges>,
 }
@@ -135,7 +147,7 @@ impl LargeSet {
     /// Prepares the search for a packet, if that comes from the rule's side.
     #[inline(always)]
     pub(super) fn warm(&self, point: &Point) {
-        if point.side == self.side {
+        if self.side.is_none_or(|side| side == point.side) {
             self.ranges.warm(point.numbers[self.dimension]);
         }
     }
@@ -144,14 +156,14 @@ impl LargeSet {
 /// A rule without its action, such as `in tcp from @office to any port 80,443`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Selector {
-    pub(super) side: Side,
+    pub(super) direction: Direction,
     pub(super) fields: [Field; DIMENSIONS],
 }
 
 impl Selector {
-    /// Returns the side that selected packets come from.
-    pub(crate) const fn side(&self) -> Side {
-        self.side
+    /// Returns the ways by which selected flows may pass the chain.
+    pub(crate) fn passages(&self) -> Vec<Passage> {
+        self.direction.passages()
     }
 
     /// Whether this selects a packet that came in on this side with this tuple.
@@ -162,7 +174,7 @@ impl Selector {
 
     #[inline]
     pub(super) fn holds(&self, point: &Point) -> bool {
-        self.side == point.side
+        self.direction.holds(point)
             && self.fields.iter().zip(&point.numbers).all(|(field, number)| field.holds(*number))
     }
 
@@ -171,12 +183,18 @@ impl Selector {
         self.fields.iter().enumerate().flat_map(move |(dimension, field)| {
             let parts = if let Field::Union { parts, .. } = field { &parts[..] } else { &[] };
             let large = parts.iter().filter(|part| part.is_large()).cloned();
-            large.map(move |ranges| LargeSet { side: self.side, dimension, ranges })
+            large.map(move |ranges| LargeSet { side: self.direction.side(), dimension, ranges })
         })
     }
 
     pub(crate) fn outlines(&self) -> [Outline; DIMENSIONS] {
-        self.fields.each_ref().map(Field::outline)
+        let mut outlines = self.fields.each_ref().map(Field::outline);
+        if let Direction::Between(pair) = &self.direction {
+            for (dimension, zones) in [SOURCE, DESTINATION].into_iter().zip(&pair.ends) {
+                outlines[dimension] = outlines[dimension].within(&zones.outline());
+            }
+        }
+        outlines
     }
 
     /// Whether this names a type of ICMP that belongs to open flows.

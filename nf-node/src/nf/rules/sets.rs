@@ -2,6 +2,8 @@
 
 use super::element::{Element, Kind};
 use super::ranges::{IPV4, Ranges, Span};
+use super::zones::ZoneSets;
+use crate::nf::topology::Zones;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -51,14 +53,26 @@ impl Set {
     }
 }
 
-/// The sets of a chain. Letter case does not count in their names.
+/// The sets and zones of a chain. Letter case does not count in the names of sets.
 #[derive(Debug, Default)]
-pub(crate) struct Sets(BTreeMap<String, Set>);
+pub(crate) struct Sets {
+    named: BTreeMap<String, Set>,
+    zones: Option<ZoneSets>,
+}
 
 impl Sets {
+    /// Creates a list that has only these zones.
+    pub(crate) fn of_zones(zones: Option<Zones>) -> Self {
+        Self { named: BTreeMap::new(), zones: zones.map(ZoneSets::new) }
+    }
+
+    pub(super) const fn zones(&self) -> Option<&ZoneSets> {
+        self.zones.as_ref()
+    }
+
     pub(crate) fn insert(&mut self, name: &str, set: Set) -> Result<(), String> {
         check_name(name)?;
-        match self.0.insert(name.to_ascii_lowercase(), set) {
+        match self.named.insert(name.to_ascii_lowercase(), set) {
             Some(_) => Err(format!("two sets have the name '{name}': rename one")),
             None => Ok(()),
         }
@@ -66,8 +80,8 @@ impl Sets {
 
     pub(super) fn get(&self, name: &str) -> Result<&Set, String> {
         let name = name.to_ascii_lowercase();
-        self.0.get(&name).ok_or_else(|| {
-            match self.0.keys().find(|known| strsim::damerau_levenshtein(known, &name) <= 2) {
+        self.named.get(&name).ok_or_else(|| {
+            match self.named.keys().find(|known| strsim::damerau_levenshtein(known, &name) <= 2) {
                 Some(near) => format!("there is no set '{name}'; did you mean @{near}?"),
                 None => format!("there is no set '{name}': add a [[chain.set]] with this name"),
             }

@@ -55,6 +55,12 @@ impl Router {
             && self.detours.as_ref().is_some_and(|table| table.is_member(sender))
     }
 
+    /// Whether a frame that has arrived may take a detour. Members probe only inside and outside.
+    #[inline]
+    pub(crate) fn may_detour(&self, frame: &Frame) -> bool {
+        self.interface_of(frame).id == frame.side.into()
+    }
+
     /// Whether an answer would return to a member. It must then take the route to the real sender.
     pub(crate) fn is_to_member(&self, frame: &Frame) -> bool {
         let mac = EthernetFrame::new_unchecked(&frame.bytes[..]).destination();

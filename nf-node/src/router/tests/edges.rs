@@ -64,7 +64,7 @@ fn the_mss_is_clamped_to_the_smaller_mtu() {
     assert_eq!(left.as_slice()[left.as_slice().len() - 2..], 1360_u16.to_be_bytes());
     packet::parse(left.as_slice()).unwrap();
 
-    world.router.clamp_mss_to = None;
+    world.router.interfaces.iter_mut().for_each(|it| it.clamp_mss_to = None);
     let left = world.leaves(Side::Inside, &syn.build()).unwrap().unwrap();
     assert_eq!(left.as_slice()[IP_AT..], syn.build()[IP_AT..]);
 }
@@ -175,10 +175,9 @@ fn each_shared_address_is_announced_on_its_side() {
 
 #[test]
 fn derived_ethernet_addresses_are_those_of_earlier_releases() {
-    let addresses = named("n1")
-        .router
-        .interfaces
-        .map(|interface| [interface.shared_mac.to_string(), interface.node_mac.to_string()]);
+    let router = named("n1").router;
+    let addresses = [Side::Inside, Side::Outside]
+        .map(|side| [router.mac(side).to_string(), router.station(side).to_string()]);
     let inside = ["02:0a:32:f6:a7:2b", "06:36:b3:12:4a:bf"];
     let outside = ["02:d1:3e:71:f9:67", "06:f7:10:5b:cb:1d"];
     assert_eq!(addresses, [inside, outside]);

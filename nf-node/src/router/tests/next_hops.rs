@@ -226,7 +226,7 @@ fn a_prefix_uses_its_first_gateway_that_answers() {
         assert_eq!((world.way_out(), world.changes()), (Some(used), changes));
     }
     let mut copy = world.router.fresh();
-    assert!(copy.next_hops().map(|hop| hop.is_silent).eq([false, true]));
+    assert!(copy.layout.next_hops().map(|hop| hop.is_silent).eq([false, true]));
     assert_eq!(copy.take_next_hop_change(), None);
 }
 

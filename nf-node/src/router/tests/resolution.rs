@@ -101,7 +101,7 @@ fn a_node_learns_the_address_of_a_host_that_requests_the_gateway() {
             world
                 .router
                 .neighbours
-                .look_up(world.now, Station { side: Side::Inside, address: end(address).address }),
+                .look_up(world.now, Station::new(Side::Inside, end(address).address)),
             Lookup::Unknown
         );
     }

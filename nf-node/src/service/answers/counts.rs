@@ -1,13 +1,16 @@
 //! Everything that a node counts, as typed values. Status reports and metrics are made from them.
 
-use crate::config::router::side_name;
+use super::routing_answers;
 use crate::counters::{CountKind, CounterSnapshot, Event};
 use crate::kernel_path::{KernelCounts, OffReason};
-use crate::router::{NextHop, Router};
+use crate::router::NextHop;
+use crate::router::layout::Layout;
 use crate::service::load::LoadState;
 use crate::service::members::outdated_files::Witnesses;
+use crate::service::messages::routing_state::BgpState;
 use crate::service::state::kernel::KernelView;
 use crate::service::state::node_state::NodeState;
+use core::net::IpAddr;
 use core::sync::atomic::{AtomicU64, Ordering};
 use nearstate_store::ShardId;
 use nearstate_store::link::rdma::card_status::CardFallback;
@@ -223,10 +226,28 @@ pub(crate) struct NodeCounts {
     /// How often reads began to go over TCP instead of RDMA, for each reason.
     pub(crate) fallbacks: Vec<(CardFallback, u64)>,
     /// The gateways of the node's routes.
-    pub(crate) next_hops: Vec<NextHop>,
+    pub(crate) next_hops: Vec<NamedHop>,
+    /// The state of BGP, if the node has peers.
+    pub(crate) bgp: Option<BgpState>,
     pub(crate) kernel: KernelCounts,
     /// Why the node has no kernel path.
     pub(crate) kernel_off: Option<OffReason>,
+}
+
+/// A gateway or a BGP peer, and whether it answers address requests.
+pub(crate) struct NamedHop {
+    pub(crate) attachment: String,
+    pub(crate) address: IpAddr,
+    pub(crate) is_silent: bool,
+}
+
+fn next_hops(layout: &Layout) -> Vec<NamedHop> {
+    let named = |NextHop { station, is_silent }| NamedHop {
+        attachment: layout.name_of(station.attachment).to_owned(),
+        address: station.address.ip(),
+        is_silent,
+    };
+    layout.next_hops().map(named).collect()
 }
 
 impl NodeCounts {
@@ -242,9 +263,9 @@ impl NodeCounts {
         let Some(store) = state.cluster.store() else { return of_packets };
         let counts = STORE_COUNTS.iter().map(|count| (count, (count.read)(&store, witnesses)));
         let fallbacks = CardFallback::ALL.map(|why| (why, store.card_status().fallbacks(why)));
-        let router = state.pipes.get().and_then(|pipes| pipes.router.as_ref());
-        let next_hops = router.into_iter().flat_map(Router::next_hops).collect();
-        Self { store: counts.collect(), fallbacks: fallbacks.into(), next_hops, ..of_packets }
+        let next_hops = state.routing().map(|it| next_hops(&it.layout())).unwrap_or_default();
+        let bgp = state.routing().and_then(routing_answers::bgp);
+        Self { store: counts.collect(), fallbacks: fallbacks.into(), next_hops, bgp, ..of_packets }
     }
 
     /// Returns the counts of all pipes and the kernel path together, once the pipes run.
@@ -284,9 +305,14 @@ impl NodeCounts {
         for (reason, value) in self.fallbacks.iter().filter(|(_, value)| *value > 0) {
             named.push((format!("rdma_fallback:{}", reason.name()), *value));
         }
-        for NextHop { station, .. } in self.next_hops.iter().filter(|hop| hop.is_silent) {
-            let (side, address) = (side_name(station.side), station.address.ip());
-            named.push((format!("next_hop_silent:{side}:{address}"), 1));
+        for NamedHop { attachment, address, .. } in self.next_hops.iter().filter(|it| it.is_silent)
+        {
+            named.push((format!("next_hop_silent:{attachment}:{address}"), 1));
+        }
+        if let Some(bgp) = &self.bgp {
+            named.extend(bgp.obstacle.as_ref().map(|_| ("bgp_announces_nothing".to_owned(), 1)));
+            let down = bgp.peers.iter().filter(|peer| !peer.is_established()).count() as u64;
+            named.extend((down > 0).then(|| ("bgp_sessions_down".to_owned(), down)));
         }
         named
     }

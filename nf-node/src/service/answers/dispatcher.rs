@@ -5,7 +5,8 @@ use super::counts::NodeCounts;
 use super::packet_sender::PacketSender;
 use super::tracer::{self, Tracer};
 use super::{
-    Answers, joining, kernel_lines, live_answers, records, state_copies, status, store_answers,
+    Answers, joining, kernel_lines, live_answers, records, routing_answers, state_copies, status,
+    store_answers,
 };
 use crate::router::Router;
 use crate::service::changes::{
@@ -74,6 +75,9 @@ async fn dispatch(
         ControlMessage::Live(question) => {
             let tracer = Tracer { state, packet_sender: answers.packet_sender.get() };
             live_answers::answer(&tracer, question).await?
+        }
+        ControlMessage::Routing(question) => {
+            detours::encode(&routing_answers::answer(state, question).await?)
         }
         ControlMessage::FileState(files) => match (caller, witnesses) {
             (Caller::Node(node), Some(witnesses)) => {

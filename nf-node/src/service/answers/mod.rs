@@ -13,6 +13,7 @@ pub(crate) mod packet_sender;
 mod packet_way;
 mod records;
 pub(crate) mod replica_messages;
+pub(crate) mod routing_answers;
 mod state_copies;
 pub(crate) mod status;
 pub(crate) mod store_answers;

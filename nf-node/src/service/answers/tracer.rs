@@ -16,6 +16,7 @@ use crate::config::chain::Remote;
 use crate::counters::Event;
 use crate::nf::Changes;
 use crate::packet;
+use crate::router::report::NamedRoute;
 use crate::service::messages::dry_run;
 use crate::service::messages::ways::{PacketWay, ServedBy};
 use crate::service::state::cluster::Cluster;
@@ -40,6 +41,8 @@ const OWNER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Answers that a trace has got so far.
 #[derive(Default)]
 struct KnownAnswers {
+    /// The route of the packet that leaves, if the node has a router.
+    route: Option<NamedRoute>,
     entries: BTreeMap<Key, Option<Found>>,
     dry_runs: Vec<DryRun>,
     /// Number of dry runs that this pass of the trace has used.
@@ -211,9 +214,10 @@ impl Tracer<'_> {
         let mut known = KnownAnswers::default();
         loop {
             known.used = 0;
-            let router = self.state.pipes.get().and_then(|pipes| pipes.present_router());
+            let router = self.state.present_router();
             let mut router = router.as_ref().map(TraceRouter::copy_of);
             let records = tracer.trace((side, frame), router.as_mut(), &mut known);
+            known.route = router.and_then(TraceRouter::into_route);
             match known.wanted.take() {
                 Some(wanted) => self.fetch(wanted, &mut known, map).await,
                 None => return (records, known),
@@ -230,6 +234,9 @@ impl Tracer<'_> {
         let mut lines = Vec::new();
         let mut leaves = None;
         for record in &records {
+            if let (TraceRecord::Leaves(_), Some(route)) = (record, &known.route) {
+                lines.push(format!("route     {route}"));
+            }
             lines.extend(record.to_string().lines().map(str::to_owned));
             match record {
                 TraceRecord::Steered { slot } => {
@@ -245,7 +252,7 @@ impl Tracer<'_> {
                     let source = end(tuple.source);
                     let destination = end(tuple.destination);
                     leaves = Some(Leaving { side: *side, source, destination });
-                    lines.extend(self.obstacles(*side));
+                    lines.extend(self.obstacles(known.route.as_ref()));
                 }
                 _ => {}
             }
@@ -253,13 +260,13 @@ impl Tracer<'_> {
         (lines, leaves)
     }
 
-    /// Names what may keep a packet from leaving on this side. The copy of the router lacks that.
-    fn obstacles(&self, side: Side) -> Vec<String> {
+    /// Names what may keep a packet from leaving by its route.
+    fn obstacles(&self, route: Option<&NamedRoute>) -> Vec<String> {
         let counts = NodeCounts::read(self.state, None);
+        let attachment = route.map(|route| &route.attachment);
         let silent =
-            counts.next_hops.iter().filter(|hop| hop.is_silent && hop.station.side == side);
-        let silent = silent
-            .map(|hop| format!("note: the gateway {} does not answer", hop.station.address.ip()));
+            counts.next_hops.iter().filter(|it| it.is_silent && Some(&it.attachment) == attachment);
+        let silent = silent.map(|hop| format!("note: the gateway {} does not answer", hop.address));
         let is_down = counts.pipes.iter().any(|pipe| pipe.event(Event::InterfacesDown) > 0);
         silent
             .chain(is_down.then(|| "note: an interface of this node is down".to_owned()))

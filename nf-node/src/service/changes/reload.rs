@@ -10,8 +10,11 @@ use crate::config::changes::{changed_keys, is_of_cluster};
 use crate::config::node::{NodeConfig, Start};
 use crate::config::warnings;
 use crate::service::messages::refusal::Refusal;
+use crate::service::routing::RoutingError;
 use crate::service::state::control::Control;
 use crate::service::state::metrics_listener::{self, MetricsListener};
+use crate::service::state::node_state::NodeState;
+use futures::future::OptionFuture;
 use nearstate_placement::messages::reload::ReloadReport;
 use nearstate_store::ClusterKey;
 use std::sync::{Arc, OnceLock};
@@ -64,9 +67,15 @@ impl Reloader {
     pub(crate) async fn run(
         mut self,
         control: &Control,
+        state: &NodeState,
         requests: &ReloadRequests,
         metrics: &watch::Sender<MetricsListener>,
     ) {
+        if self.current.router.as_ref().is_some_and(|router| router.bgp.is_some())
+            && let Err(error) = apply_router(&self.current, state).await
+        {
+            tracing::error!("BGP does not start until a reload succeeds: {error}");
+        }
         let (sender, mut askers) = mpsc::channel(WAITING_MAX);
         requests.0.get_or_init(|| sender);
         loop {
@@ -75,7 +84,7 @@ impl Reloader {
                 () = signalled(&mut self.reload) => None,
             };
             let mut report = ReloadReport { name: self.current.name.clone(), ..<_>::default() };
-            if let Err(mut error) = self.apply(control, metrics, &mut report).await {
+            if let Err(mut error) = self.apply(control, state, metrics, &mut report).await {
                 error.truncate(error.floor_char_boundary(ERROR_BYTES_MAX));
                 report.error = Some(error);
             }
@@ -91,6 +100,7 @@ impl Reloader {
     async fn apply(
         &mut self,
         control: &Control,
+        state: &NodeState,
         metrics: &watch::Sender<MetricsListener>,
         report: &mut ReloadReport,
     ) -> Result<(), String> {
@@ -99,10 +109,14 @@ impl Reloader {
         let key = newer.key_file.as_deref().map(ClusterKey::read).transpose();
         let key = key.map_err(|error| error.to_string())?;
         key.iter().try_for_each(|key| old_key::check_file(key, &control.store.key_names()))?;
-        if newer.metrics != self.current.metrics {
-            let bound = metrics_listener::bind(newer.metrics).await;
-            metrics.send_replace(bound.map_err(|error| error.to_string())?);
-            // Nothing fails from here on.
+        let bound =
+            (newer.metrics != self.current.metrics).then(|| metrics_listener::bind(newer.metrics));
+        let bound =
+            OptionFuture::from(bound).await.transpose().map_err(|error| error.to_string())?;
+        self.change_router(&newer, state, report).await?;
+        // Nothing fails from here on.
+        if let Some(bound) = bound {
+            metrics.send_replace(bound);
             self.current.metrics = newer.metrics;
             report.applied.push("metrics".to_owned());
         }
@@ -127,6 +141,28 @@ impl Reloader {
         Ok(())
     }
 
+    /// Applies a new `[router]`, unless a part of it needs a restart. Keys of BGP are read again.
+    async fn change_router(
+        &mut self,
+        newer: &NodeConfig,
+        state: &NodeState,
+        report: &mut ReloadReport,
+    ) -> Result<(), String> {
+        let Some((old, new)) = self.current.router.as_ref().zip(newer.router.as_ref()) else {
+            return Ok(());
+        };
+        let next = NodeConfig { router: newer.router.clone(), ..self.current.clone() };
+        let is_possible = self.current.port == newer.port
+            && state.routing().is_some_and(|routing| routing.can_apply(&next));
+        if !is_possible || old == new && new.bgp.is_none() {
+            return Ok(());
+        }
+        apply_router(&next, state).await.map_err(|error| error.to_string())?;
+        report.applied.extend(changed_keys(&self.current, &next));
+        self.current = next;
+        Ok(())
+    }
+
     async fn read(&self) -> Result<NodeConfig, String> {
         let Some(reload) = &self.reload else {
             return Err("the program that runs this node has no configuration file".to_owned());
@@ -136,6 +172,12 @@ impl Reloader {
         let read = tokio::task::spawn_blocking(move || read()).await;
         read.map_err(|error| error.to_string())?
     }
+}
+
+async fn apply_router(config: &NodeConfig, state: &NodeState) -> Result<(), RoutingError> {
+    let Some(routing) = state.routing() else { return Ok(()) };
+    let external = state.chain.get().chain().external_addresses();
+    routing.apply(config, &external).await
 }
 
 fn has_default_slots(config: &NodeConfig) -> bool {

@@ -2,6 +2,7 @@
 //! off, returns at another address or with older files, or meets another cluster.
 
 pub(crate) mod admission;
+pub(crate) mod attraction;
 pub(crate) mod departed_nodes;
 pub(crate) mod detour_ways;
 pub(crate) mod isolation;

@@ -20,6 +20,7 @@ use super::live::LiveQuestion;
 use super::node_steering::NodeSteering;
 use super::placement::PlacementQuestion;
 use super::refusal::{Refusal, RefusalForm};
+use super::routing_state::RoutingQuestion;
 use super::witness_records::{FILE_STATE_BYTE, FileState};
 use nearstate_placement::Map;
 use nearstate_placement::messages::api::Request;
@@ -84,6 +85,8 @@ pub(crate) enum ControlMessage {
     Detours(DetourQuestion),
     /// An operator asks about the present load, drops or flows.
     Live(LiveQuestion),
+    /// An operator asks for routes, neighbours or BGP sessions.
+    Routing(RoutingQuestion),
     /// A durable node reports what its files hold.
     FileState(FileState),
     /// A part of a file of the settings, or a question about one.
@@ -129,6 +132,9 @@ impl ControlMessage {
             if let Some(question) = LiveQuestion::decode(message) {
                 return Ok(Self::Live(question));
             }
+            if let Some(question) = RoutingQuestion::decode(message) {
+                return Ok(Self::Routing(question));
+            }
             return Question::decode(message).map(Self::Question).map_err(|error| {
                 let reason = format!("this release cannot answer the question: {error}");
                 unreadable(reason, RefusalForm::Text)
@@ -156,6 +162,7 @@ impl ControlMessage {
             | Self::Drain(_)
             | Self::Records(_)
             | Self::Live(_)
+            | Self::Routing(_)
             | Self::Steering
             | Self::Detours(_)
             | Self::Kernel(_) => RefusalForm::Text,

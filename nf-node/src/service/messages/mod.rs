@@ -15,5 +15,6 @@ pub(crate) mod mapping_filter;
 pub(crate) mod node_steering;
 pub mod placement;
 pub(crate) mod refusal;
+pub mod routing_state;
 pub(crate) mod ways;
 pub mod witness_records;

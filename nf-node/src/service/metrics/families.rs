@@ -76,8 +76,33 @@ families! {
     /// Interfaces that are down, packet threads without a queue or a processor, the most packets
     /// ever parked, and other present states of the node.
     Conditions: Gauge "nearstate_conditions" ["condition"],
-    /// Whether the gateway of a route does not answer ARP or neighbour discovery.
+    /// Whether the gateway of a route does not answer ARP or neighbour discovery. The label `side`
+    /// has the name of its attachment.
     NextHopSilent: Gauge "nearstate_next_hop_silent" ["side", "address"],
+    /// Whether the attachment carries packets: its link is up, and the chain has its zone.
+    AttachmentUp: Gauge "nearstate_attachment_up" ["attachment", "zone"],
+    /// Messages in which another station has claimed one of the `node-addresses`.
+    AddressConflicts: Counter "nearstate_address_conflicts_total" [],
+    /// Whether the BFD session with a gateway or a peer is up.
+    BfdUp: Gauge "nearstate_bfd_up" ["attachment", "peer"],
+    /// Times that the BFD session has gone from up to down.
+    BfdFailures: Counter "nearstate_bfd_failures_total" ["attachment", "peer"],
+    /// BFD packets that the node has discarded as invalid.
+    BfdInvalidPackets: Counter "nearstate_bfd_invalid_packets_total" [],
+    /// Whether the node can forward, and so offers its routes to its BGP peers.
+    BgpAnnouncing: Gauge "nearstate_bgp_announcing" [],
+    /// Routes that the node has learned by BGP.
+    BgpRoutes: Gauge "nearstate_bgp_learned_routes" [],
+    /// TCP segments that found no room in the queue of the BGP speaker.
+    BgpSegmentsLost: Counter "nearstate_bgp_segments_lost_total" [],
+    /// Whether the BGP session is established.
+    BgpSessionUp: Gauge "nearstate_bgp_session_up" ["attachment", "peer"],
+    /// Routes that the node has accepted from the peer.
+    BgpAccepted: Gauge "nearstate_bgp_accepted_routes" ["attachment", "peer"],
+    /// Prefixes that the node announces to the peer.
+    BgpAnnounced: Gauge "nearstate_bgp_announced_prefixes" ["attachment", "peer"],
+    /// Sessions, updates and faults of a BGP peer, such as sessions-established or wrong-key.
+    BgpEvents: Counter "nearstate_bgp_peer_events_total" ["attachment", "peer", "event"],
     /// Whether the kernel path is off for this reason. All values are 0 while it is on.
     KernelPathOff: Gauge "nearstate_kernel_path_off" ["reason"],
     /// Time from a packet's request for a change of state to its outcome.

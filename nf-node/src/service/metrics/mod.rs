@@ -11,6 +11,7 @@ mod function_series;
 mod manual_test;
 mod meter_series;
 mod probes;
+mod routing_series;
 mod scrape;
 mod server;
 

@@ -6,7 +6,6 @@
 use super::families::{Definition, Family, Kind};
 use super::function_series;
 use crate::commit_times::{self, BOUNDS_NS, Cumulative};
-use crate::config::router::side_name;
 use crate::counters::{CountKind, Event, ExtraEvent};
 use crate::functions::classifier::direction_of;
 use crate::kernel_path::OffReason;
@@ -79,6 +78,7 @@ impl Sources<'_> {
         scrape.add_map(&map, is_heard);
         super::backends::add_to(&mut scrape, state).await;
         super::alerts::add_to(&mut scrape, state);
+        super::routing_series::add_to(&mut scrape, state);
         let (level, newest) = state.cluster.view.settings().mark();
         scrape.add(Family::Level, &[], level.into());
         scrape.add(Family::SettingsVersion, &[&"newest"], newest);
@@ -159,8 +159,7 @@ impl Scrape {
             }
         }
         for hop in &counts.next_hops {
-            let (side, address) = (side_name(hop.station.side), hop.station.address.ip());
-            self.add(Family::NextHopSilent, &[&side, &address], hop.is_silent.into());
+            self.add(Family::NextHopSilent, &[&hop.attachment, &hop.address], hop.is_silent.into());
         }
         for (count, value) in &counts.store {
             self.add_count(count.name, count.kind, *value);

@@ -61,6 +61,9 @@ fn try_start(
     shape: ClusterShape,
 ) -> Result<KernelPath, Off> {
     let sockets = ports[0].packet_sockets().ok_or(OffReason::Port)?;
+    if router.is_some_and(|router| !router.layout().is_plain()) {
+        return Err(OffReason::Port.into());
+    }
     if !config.kernel_path {
         return Err(OffReason::Setting.into());
     }

@@ -5,9 +5,8 @@ use super::cluster::Cluster;
 use super::kernel::KernelView;
 use crate::config::shared_settings::SharedSettings;
 use crate::counters::Counters;
-use crate::pipe::SteeredChain;
 use crate::pipe::drop_log::DropLog;
-use crate::pipe::link_follower::LinkMtus;
+use crate::pipe::{Stages as _, SteeredChain};
 use crate::router::Router;
 use crate::router::detours::DetourTable;
 use crate::service::alerts::AlertState;
@@ -16,6 +15,7 @@ use crate::service::load::readings::Reading;
 use crate::service::messages::detours::DetourReport;
 use crate::service::messages::live::PipeLoad;
 use crate::service::messages::node_steering::NodeSteering;
+use crate::service::routing::Routing;
 use crate::state::cluster::LocalShard;
 use nearstate_placement::timing_bounds::TimingBounds;
 use nearstate_store::{ShardId, Time};
@@ -46,6 +46,21 @@ impl NodeState {
     /// Returns the counters of each packet thread, once they run.
     pub(crate) fn pipe_counters(&self) -> &[Arc<Counters>] {
         self.pipes.get().map_or(&[], |pipes| &pipes.counters)
+    }
+
+    /// Returns the routing of a node with a router, once the packet threads run.
+    pub(crate) fn routing(&self) -> Option<&Routing> {
+        self.pipes.get()?.routing.as_ref()
+    }
+
+    /// Returns a copy of the node's router for the chain, the routes and the links as they are now.
+    pub(crate) fn present_router(&self) -> Option<Router> {
+        let mut router = self.pipes.get()?.router.as_ref()?.fresh();
+        let chain = self.chain.get();
+        router.set_chain_addresses(chain.router_addresses());
+        router.set_topology(chain.topology());
+        router.catch_up(self.routing()?.layout());
+        Some(router)
     }
 
     /// Returns the load of the last seconds, once the packet threads run.
@@ -82,10 +97,9 @@ pub(crate) struct PipeViews {
     pub(crate) counters: Vec<Arc<Counters>>,
     /// The last packets that each thread dropped.
     pub(crate) drops: Vec<Arc<DropLog>>,
-    /// A copy of the node's router, if it has one.
+    /// A copy of the node's router as it has started, if it has one.
     pub(crate) router: Option<Router>,
-    /// The present MTU of the links.
-    pub(crate) mtus: Arc<LinkMtus>,
+    pub(crate) routing: Option<Routing>,
     pub(crate) kernel: KernelView,
     /// The ways to other owners, if the node has a router.
     pub(crate) detours: Option<Arc<DetourTable>>,
@@ -102,13 +116,6 @@ impl PipeViews {
         self.counters.iter().for_each(|pipe| counts.merge(&pipe.snapshot()));
         let busy_ns = self.counters.iter().map(|pipe| pipe.activity.busy_ns(now)).collect();
         Reading { at: now, counts, kernel_packets: kernel.packets, busy_ns }
-    }
-
-    /// Returns a copy of the node's router for the links as they are now.
-    pub(crate) fn present_router(&self) -> Option<Router> {
-        let mut router = self.router.as_ref()?.fresh();
-        self.mtus.apply(&mut router);
-        Some(router)
     }
 }
 

@@ -95,6 +95,26 @@ fn a_trace_ends_where_the_router_drops_the_packet() {
 }
 
 #[test]
+fn a_trace_finds_the_vlan_of_its_source_and_names_the_route() {
+    let chain = Chain::new(&toml::from_str(CHAIN).unwrap(), 1024).unwrap();
+    let steering = chain.steering(7);
+    let scene = ChainTracer { chain: &chain, steering: &steering, now: Time::from_ms(5) };
+    let settings = RouterSettings { cluster: "c", node: "n1", mtu: [1500; 2], seed: 1 };
+    let config = toml::from_str(&ROUTER.replace("[inside]", "[inside]\nvlan = 7")).unwrap();
+    let router = Router::new(&config, chain.external_addresses(), settings).unwrap();
+    let route = "0.0.0.0/0 (static) on the attachment outside, next hop 192.0.2.1";
+    for (packet, expected) in [
+        (question(WEB), Some(route)),
+        (question(WEB).vlan(7), Some(route)),
+        (question(WEB).vlan(8), None),
+    ] {
+        let (mut copy, mut store) = (TraceRouter::copy_of(&router), Empty(DryRun::Commits(None)));
+        let records = scene.trace((Side::Inside, &packet.build()[..]), Some(&mut copy), &mut store);
+        assert_eq!(copy.into_route().map(|it| it.to_string()).as_deref(), expected, "{records:?}");
+    }
+}
+
+#[test]
 fn a_trace_shows_the_owners_refusal_or_the_allocated_port() {
     let frame = question(WEB).build();
     for (refusal, reason) in [

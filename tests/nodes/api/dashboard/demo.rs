@@ -8,7 +8,7 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// The address of each page that needs no input.
-pub(super) const PAGES: [&str; 16] = [
+pub(super) const PAGES: [&str; 17] = [
     "/",
     "/map",
     "/flows",
@@ -20,6 +20,7 @@ pub(super) const PAGES: [&str; 16] = [
     "/functions",
     "/functions?function=firewall&zeros=1",
     "/backends",
+    "/routing",
     "/rules",
     "/capacity",
     "/timeline",

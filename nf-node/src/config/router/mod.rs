@@ -1,7 +1,18 @@
 //! The router's section of a node's configuration: its addresses on each side, and its routes.
 //!
 //! All nodes of a cluster have the same addresses, so a host has one gateway, whichever nodes are
-//! alive. Each node may have its own routes.
+//! alive. Each node may have its own routes, and addresses of its own for BGP and BFD.
+
+mod advertisements;
+mod attachments;
+mod bgp;
+#[cfg(test)]
+mod error_tests;
+
+pub use advertisements::Advertisements;
+pub use attachments::{ATTACHMENTS_MAX, GATEWAYS_MAX};
+pub(crate) use attachments::{LinkName, Named, PortNames};
+pub use bgp::{BfdConfig, BgpConfig, BgpPeer};
 
 use crate::frame::FRAME_BYTES;
 use crate::packet::headers::ethernet::MacAddress;
@@ -17,7 +28,7 @@ use thiserror::Error;
 
 /// The largest number of addresses on a side.
 pub const ADDRESSES_MAX: usize = 16;
-/// The largest number of routes on a side. The router compares each packet with all of them.
+/// The largest number of static routes of an attachment.
 pub const ROUTES_MAX: usize = 64;
 /// The largest number of static neighbours on a side.
 pub(crate) const STATIC_NEIGHBOURS_MAX: usize = 1024;
@@ -36,6 +47,15 @@ pub struct RouterConfig {
     /// Whether the router lowers the segment size of new TCP connections to fit the smaller link.
     #[serde(default = "yes", skip_serializing_if = "is_yes")]
     pub clamp_mss: bool,
+    /// Further interfaces and VLANs, each with a name and a zone.
+    #[serde(default, rename = "attachment", skip_serializing_if = "Vec::is_empty")]
+    pub attachments: Vec<RouterSide>,
+    /// The sessions by which the node attracts its traffic and learns routes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bgp: Option<BgpConfig>,
+    /// The timing of all BFD sessions.
+    #[serde(default, skip_serializing_if = "BfdConfig::is_default")]
+    pub bfd: BfdConfig,
 }
 
 const fn yes() -> bool {
@@ -47,10 +67,22 @@ const fn is_yes(value: &bool) -> bool {
     *value
 }
 
-/// One side of the router.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// An attachment of the router: an interface, or one VLAN on it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub struct RouterSide {
+    /// The name of a further attachment.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// The zone of a further attachment: `inside`, `outside`, or one of the chain.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
+    /// The interface of a further attachment. `inside` and `outside` stand for those of the port.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub interface: Option<String>,
+    /// The VLAN (IEEE 802.1Q). Without one the frames have no tag.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub vlan: Option<u16>,
     /// The router's addresses, each with its network.
     pub addresses: Vec<InterfaceAddress>,
     /// The routes to other networks. Of several to one prefix, the first with an answering gateway
@@ -70,6 +102,12 @@ pub struct RouterSide {
     /// The neighbours with a fixed Ethernet address.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub neighbours: Vec<StaticNeighbour>,
+    /// The addresses that only this node has, for BGP and BFD: at most one of each IP version.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub node_addresses: Vec<IpAddr>,
+    /// The IPv6 router advertisements for the hosts on the link.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub advertisements: Option<Advertisements>,
 }
 
 /// A neighbour with a fixed Ethernet address, which the router never asks for.
@@ -103,6 +141,8 @@ pub struct Route {
     pub via: IpAddr,
     /// Whether the next router is on the link although it is in none of the link's networks.
     pub is_onlink: bool,
+    /// Whether a BFD session watches the next router.
+    pub has_bfd: bool,
 }
 
 /// Reasons why the router's configuration is invalid.
@@ -199,7 +239,8 @@ impl RouterConfig {
     /// Returns the first error in it.
     pub fn check(&self) -> Result<(), RouterConfigError> {
         self.inside.check("inside")?;
-        self.outside.check("outside")
+        self.outside.check("outside")?;
+        self.attachments.iter().try_for_each(|further| further.check("attachment"))
     }
 }
 
@@ -214,6 +255,13 @@ pub(crate) const fn side_name(side: Side) -> &'static str {
 /// Returns the Ethernet address that only one node uses on a side.
 pub(crate) fn node_mac(cluster: &str, side: Side, node: &str) -> MacAddress {
     MacAddress::drawn(0x06, &format!("{}/{node}", link_name(cluster, side)))
+}
+
+/// Returns the shared address and the node's own on interfaces beyond the port's two. The names of
+/// these interfaces may differ between nodes, so the addresses do not depend on them.
+pub(crate) fn further_macs(cluster: &str, node: &str) -> [MacAddress; 2] {
+    let name = format!("{cluster}/Further");
+    [MacAddress::drawn(0x02, &name), MacAddress::drawn(0x06, &format!("{name}/{node}"))]
 }
 
 /// Returns the text from which the Ethernet addresses of a side are derived. Neighbours remember
@@ -259,7 +307,7 @@ impl RouterSide {
     }
 
     /// Whether a host is in a network of this side. Link-local addresses are on every link.
-    pub(super) fn is_on_link(&self, host: IpAddr) -> bool {
+    pub(crate) fn is_on_link(&self, host: IpAddr) -> bool {
         let is_link_local = match host {
             IpAddr::V4(four) => four.is_link_local(),
             IpAddr::V6(six) => six.is_unicast_link_local(),
@@ -342,12 +390,14 @@ impl FromStr for Route {
     fn from_str(text: &str) -> Result<Self, String> {
         let example = "write 10.1.0.0/16 via 10.0.0.2, or default via 10.0.0.2";
         let (to, via) = text.split_once(" via ").ok_or(example)?;
-        let onlink = via.trim_end().strip_suffix(" onlink");
-        let via = onlink.unwrap_or(via);
-        let via: IpAddr = via
-            .trim()
-            .parse()
-            .map_err(|_| format!("'{}' is not an IP address; {example}", via.trim()))?;
+        let mut words: Vec<&str> = via.split_whitespace().collect();
+        let flags = words.split_off(words.len().min(1));
+        if let Some(word) = flags.iter().find(|word| !["onlink", "bfd"].contains(word)) {
+            return Err(format!("'{word}' is neither `onlink` nor `bfd`; {example}"));
+        }
+        let via = words.concat();
+        let via: IpAddr =
+            via.parse().map_err(|_| format!("'{via}' is not an IP address; {example}"))?;
         let to = match to.trim() {
             "default" => Prefix::around(via, 0).map_err(|error| error.to_string())?,
             prefix => prefix.parse::<Prefix>()?,
@@ -355,7 +405,7 @@ impl FromStr for Route {
         if to.is_ipv4() != via.is_ipv4() {
             return Err(format!("{to} and {via} have different IP versions"));
         }
-        Ok(Self { to, via, is_onlink: onlink.is_some() })
+        Ok(Self { to, via, is_onlink: flags.contains(&"onlink"), has_bfd: flags.contains(&"bfd") })
     }
 }
 
@@ -365,7 +415,8 @@ impl fmt::Display for Route {
             0 => write!(f, "default via {}", self.via)?,
             _ => write!(f, "{} via {}", self.to, self.via)?,
         }
-        f.write_str(if self.is_onlink { " onlink" } else { "" })
+        f.write_str(if self.is_onlink { " onlink" } else { "" })?;
+        f.write_str(if self.has_bfd { " bfd" } else { "" })
     }
 }
 

@@ -1,0 +1,40 @@
+//! Rare work that another thread has a packet thread do with its router: a new layout,
+//! or a look at its neighbours. The thread looks for such work ten times a second.
+
+use crate::router::Router;
+use crossbeam::queue::ArrayQueue;
+use nearstate_store::Time;
+
+/// Errands that may wait for one thread.
+const ERRANDS_MAX: usize = 32;
+
+/// What a packet thread lends to an errand.
+pub(crate) struct Edge<'a> {
+    pub(crate) now: Time,
+    pub(crate) router: &'a mut Router,
+}
+
+type Errand = Box<dyn FnOnce(&mut Edge<'_>) + Send>;
+
+/// The errands of one packet thread.
+#[derive(Debug)]
+pub(crate) struct Errands(ArrayQueue<Errand>);
+
+impl Default for Errands {
+    fn default() -> Self {
+        Self(ArrayQueue::new(ERRANDS_MAX))
+    }
+}
+
+impl Errands {
+    /// Adds an errand. Returns `false` if too many wait, because the thread is stalled.
+    pub(crate) fn add(&self, errand: impl FnOnce(&mut Edge<'_>) + Send + 'static) -> bool {
+        self.0.push(Box::new(errand)).is_ok()
+    }
+
+    pub(super) fn run(&self, edge: &mut Edge<'_>) {
+        while let Some(errand) = self.0.pop() {
+            errand(edge);
+        }
+    }
+}

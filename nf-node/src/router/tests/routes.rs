@@ -1,0 +1,135 @@
+//! The choice among connected, static and learned routes.
+
+use super::attachments::{address, layout};
+use super::*;
+use crate::nf::topology::Uplink;
+use crate::router::choice::Origin;
+use crate::router::peers::Exchange;
+use nearstate_routing::{FibWriter, Neighbour};
+use nearstate_store::Doorbell;
+
+const STATIC: &str = r#"
+    [inside]
+    addresses = ["10.0.0.1/24", "2001:db8:1::1/64"]
+    routes = ["10.1.0.0/16 via 10.0.0.2"]
+    [outside]
+    addresses = ["192.0.2.2/28", "2001:db8:2::2/64"]
+    routes = ["default via 192.0.2.1", "default via 2001:db8:2::1", "10.1.9.0/24 via 192.0.2.3"]
+"#;
+const TWO_UPLINKS: &str = r#"
+    inside.addresses = ["10.0.0.1/24"]
+    [outside]
+    addresses = ["192.0.2.2/24"]
+    node-addresses = ["192.0.2.11"]
+    routes = ["default via 192.0.2.1", "203.0.113.0/24 via 192.0.2.1"]
+    [[attachment]]
+    name = "second"
+    zone = "outside"
+    interface = "eth3"
+    addresses = ["198.51.100.2/24"]
+    node-addresses = ["198.51.100.11"]
+    [bgp]
+    as = 65001
+    peer = [{ address = "198.51.100.1", as = 65000, accept = ["all"] }]
+"#;
+const SECOND: AttachmentId = AttachmentId(2);
+
+fn hop(router: &Router, side: Side, from: &str, to: &str) -> Option<Address> {
+    router.choose(side, || address(from), &address(to)).map(|choice| choice.hop.address)
+}
+
+#[test]
+fn the_longest_prefix_wins() {
+    let router = configured(STATIC, "n1").router;
+    for (to, side, inside, outside) in [
+        ("10.0.0.7", Side::Inside, Some("10.0.0.7"), "192.0.2.1"),
+        ("10.1.8.1", Side::Inside, Some("10.0.0.2"), "192.0.2.1"),
+        ("10.1.9.1", Side::Outside, Some("10.0.0.2"), "192.0.2.3"),
+        ("8.8.8.8", Side::Outside, None, "192.0.2.1"),
+        ("2001:db8:1::7", Side::Inside, Some("2001:db8:1::7"), "2001:db8:2::1"),
+        ("2001:db8:9::7", Side::Outside, None, "2001:db8:2::1"),
+    ] {
+        assert!(router.leads_back(side, &address(to)), "{to}");
+        assert!(!router.leads_back(side.opposite(), &address(to)), "{to}");
+        assert_eq!(hop(&router, Side::Inside, to, to), inside.map(address), "{to}");
+        assert_eq!(hop(&router, Side::Outside, to, to), Some(address(outside)), "{to}");
+    }
+}
+
+#[test]
+fn a_destination_with_a_default_route_on_both_sides_has_no_side() {
+    let config = "inside = { addresses = ['10.0.0.1/24'], routes = ['default via 10.0.0.2'] }\n\
+                  outside = { addresses = ['192.0.2.2/31'], routes = ['default via 192.0.2.3'] }";
+    let router = configured(config, "n1").router;
+    for side in [Side::Inside, Side::Outside] {
+        assert!(!router.leads_back(side, &address("8.8.8.8")));
+    }
+    let gateway = Station::new(Side::Outside, address("192.0.2.3"));
+    assert!(router.layout.routes.is_on_link(gateway), "a /31 has two hosts");
+}
+
+#[test]
+fn network_and_broadcast_addresses_are_not_on_link() {
+    let router = configured(STATIC, "n1").router;
+    let is_on_link = |side, to| router.layout.routes.is_on_link(Station::new(side, address(to)));
+    for (to, expected) in [
+        ("10.0.0.0", false),
+        ("10.0.0.1", true),
+        ("10.0.0.255", false),
+        ("10.1.0.9", false),
+        ("2001:db8:1::", true),
+    ] {
+        assert_eq!(is_on_link(Side::Inside, to), expected, "{to}");
+    }
+    assert!(!is_on_link(Side::Outside, "10.0.0.9"));
+}
+
+/// Returns a router with two uplinks, and the table with routes of the second one.
+fn learning(prefixes: &[&str]) -> (Router, FibWriter) {
+    let mut fib = FibWriter::new();
+    let via = Neighbour::from(Station::new(SECOND, address("198.51.100.1")));
+    prefixes.iter().for_each(|prefix| fib.insert(prefix.parse().unwrap(), &[via], 1).unwrap());
+    let exchange = Arc::new(Exchange::new(fib.reader(), Arc::new(Doorbell::new().unwrap())));
+    let mut router = world().router;
+    router.adopt(layout(TWO_UPLINKS, None, Some(&exchange)));
+    (router, fib)
+}
+
+#[test]
+fn a_learned_route_wins_if_it_is_longer_or_the_static_gateway_is_dead() {
+    let (mut router, _fib) = learning(&["0.0.0.0/0", "8.8.8.0/24", "203.0.0.0/16", "192.0.2.8/29"]);
+    let origin = |router: &Router, to| {
+        router.choose(Side::Outside, || address("10.0.0.7"), &address(to)).unwrap().origin
+    };
+    for (to, expected) in [
+        ("8.8.8.8", Origin::Learned),
+        ("9.9.9.9", Origin::Static),
+        ("203.0.113.1", Origin::Static),
+        ("192.0.2.9", Origin::Connected),
+    ] {
+        assert_eq!(origin(&router, to), expected, "{to}");
+    }
+    assert_eq!(hop(&router, Side::Inside, "9.9.9.9", "8.8.8.8"), None);
+    router.set_link(Side::Outside.into(), LinkStatus { mtu: None, is_down: true });
+    router.follow(Time(0));
+    assert_eq!(origin(&router, "9.9.9.9"), Origin::Learned);
+}
+
+#[test]
+fn the_addresses_of_an_uplink_leave_only_by_it() {
+    let (mut router, mut fib) = learning(&["0.0.0.0/0", "8.8.8.0/24"]);
+    let uplink = |name: &str, pool: &str| Uplink::new(name.to_owned(), vec![pool.parse().unwrap()]);
+    let uplinks: Arc<[Uplink]> =
+        [uplink("outside", "198.19.0.0/24"), uplink("second", "198.19.1.0/24")].into();
+    router.set_topology(Topology { uplinks: uplinks.clone(), ..Topology::default() });
+    for to in ["8.8.8.8", "9.9.9.9", "203.0.113.1"] {
+        assert_eq!(hop(&router, Side::Outside, "198.19.0.1", to), Some(address("192.0.2.1")));
+        assert_eq!(hop(&router, Side::Outside, "198.19.1.1", to), Some(address("198.51.100.1")));
+    }
+    assert!(uplinks.iter().all(|uplink| !uplink.is_down()));
+    let before = router.route_changes();
+    fib.remove("0.0.0.0/0".parse().unwrap());
+    router.follow(Time(0));
+    assert!(uplinks.iter().map(Uplink::is_down).eq([false, true]));
+    assert!(router.route_changes() > before, "the kernel path must forget its lines");
+}

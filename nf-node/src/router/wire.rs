@@ -1,0 +1,129 @@
+//! Between the port's frames and the attachments: finds the attachment of a frame that arrives and
+//! removes its tag, and gives a frame that leaves its tag and its interface.
+//!
+//! Between these two steps a frame has no tag, and a note names its attachment.
+
+use super::Router;
+use super::interface::Interface;
+use super::layout::{UNTAGGED, UnknownVlan};
+use crate::frame::{AttachmentId, Frame, NOTES_AT};
+use crate::packet::headers::ethernet::{self, HEADER_BYTES as IP_AT, TAG_BYTES};
+use crate::verdict::DropReason;
+use nearstate_placement::Side;
+
+/// Offset of the EtherType, and of a tag.
+const TYPE_AT: usize = IP_AT - 2;
+const VLAN_BITS: u16 = 0xfff;
+
+impl Router {
+    /// Gives a frame that has arrived its attachment and its side, and removes its tag.
+    #[inline(never)]
+    pub(super) fn attach(&self, frame: &mut Frame) -> Result<(), DropReason> {
+        if usize::from(frame.len) > NOTES_AT {
+            return Err(DropReason::FrameTooLong);
+        }
+        let link = if self.notes_links { frame.noted_link() } else { frame.side.into() };
+        let tag = match frame.as_slice().get(TYPE_AT..IP_AT + TAG_BYTES) {
+            Some(&[a, b, c, d, ..]) if u16::from_be_bytes([a, b]) == ethernet::TYPE_VLAN => {
+                Some(u16::from_be_bytes([c, d]) & VLAN_BITS)
+            }
+            _ => None,
+        };
+        let vlan = tag.unwrap_or(UNTAGGED);
+        let Some(id) = self.layout.attachment_at(link, vlan) else {
+            return Err(self.on_unknown_vlan(UnknownVlan { link, vlan }));
+        };
+        frame.side = self.interface(id).side.ok_or(DropReason::OtherVlan)?;
+        frame.note_attachment(id);
+        if tag.is_some() {
+            remove_tag(frame);
+        }
+        Ok(())
+    }
+
+    #[cold]
+    pub(super) fn on_unknown_vlan(&self, unknown: UnknownVlan) -> DropReason {
+        let waiting = &self.layout.board.unknown_vlans;
+        if self.role != super::Role::Copy && !waiting.is_full() {
+            let _ = waiting.push(unknown);
+        }
+        DropReason::OtherVlan
+    }
+
+    /// Prepares a frame of this router for the port: adds its tag, and names its interface. Call
+    /// it once, for each answer and each frame to send. Without VLANs and further attachments it
+    /// does nothing.
+    ///
+    /// # Errors
+    /// If the frame's attachment carries nothing any longer.
+    #[inline(always)]
+    pub fn to_wire(&self, frame: &mut Frame) -> Result<(), DropReason> {
+        if self.is_plain { Ok(()) } else { self.detach(frame) }
+    }
+
+    #[inline(never)]
+    fn detach(&self, frame: &mut Frame) -> Result<(), DropReason> {
+        let Interface { link, vlan, side, .. } = *self.interface_of(frame);
+        let length = usize::from(frame.len);
+        if side.is_none() {
+            return Err(DropReason::NoRoute);
+        }
+        if vlan != UNTAGGED {
+            if !(IP_AT..=NOTES_AT - TAG_BYTES).contains(&length) {
+                return Err(DropReason::FrameTooLong);
+            }
+            frame.bytes.copy_within(TYPE_AT..length, TYPE_AT + TAG_BYTES);
+            let tag = u32::from(ethernet::TYPE_VLAN) << 16 | u32::from(vlan);
+            frame.bytes[TYPE_AT..][..TAG_BYTES].copy_from_slice(&tag.to_be_bytes());
+            frame.len += TAG_BYTES as u16;
+        }
+        frame.side = link.side().unwrap_or(Side::Inside);
+        frame.note_link(link);
+        Ok(())
+    }
+
+    /// Takes the tag from a frame again that the port has not accepted.
+    #[cold]
+    pub(crate) fn undo_wire(&self, frame: &mut Frame) {
+        if self.is_plain {
+            return;
+        }
+        let Interface { vlan, side, .. } = *self.interface_of(frame);
+        frame.side = side.unwrap_or(frame.side);
+        if vlan != UNTAGGED {
+            remove_tag(frame);
+        }
+    }
+
+    /// Returns the attachment that a frame has come by, or that it will leave by once it is routed.
+    #[inline(always)]
+    pub(crate) fn interface_of(&self, frame: &Frame) -> &Interface {
+        let of_side = self.interface(frame.side);
+        if self.is_plain {
+            return of_side;
+        }
+        self.interfaces.get(usize::from(frame.noted_attachment().0)).unwrap_or(of_side)
+    }
+
+    /// Lets a frame leave by an attachment.
+    #[inline(always)]
+    pub(super) fn direct(&self, frame: &mut Frame, attachment: AttachmentId) {
+        if self.is_plain {
+            frame.side = if attachment.0 == 0 { Side::Inside } else { Side::Outside };
+        } else {
+            frame.note_attachment(attachment);
+        }
+    }
+
+    /// Whether an answer to a packet that has been in the pipe must take the routes. Such a packet
+    /// may have come from another node, so its attachment is not known.
+    pub(crate) fn routes_late_answers(&self) -> bool {
+        !self.is_plain
+    }
+}
+
+/// Removes the first tag of a frame that has one.
+pub(super) fn remove_tag(frame: &mut Frame) {
+    frame.bytes.copy_within(TYPE_AT + TAG_BYTES..frame.len.into(), TYPE_AT);
+    frame.len -= TAG_BYTES as u16;
+}

@@ -1,0 +1,206 @@
+//! The node's routing beside its packet threads: new layouts for their routers, and the BGP speaker.
+//!
+//! The start and each reload take the same way, so a node starts its sessions only when its packet
+//! threads run.
+#![expect(clippy::disallowed_methods, reason = "the edge: waits for threads and for routers")]
+
+mod faults;
+pub(crate) mod offer;
+mod settings;
+mod speaker_thread;
+
+pub(crate) use faults::FaultLog;
+pub(crate) use settings::check_keys;
+pub(crate) use speaker_thread::{BgpStatus, Desk};
+
+use crate::config::node::{NodeConfig, NodeConfigError};
+use crate::config::router::RouterConfig;
+use crate::pipe::driver::Announcer;
+use crate::pipe::driver::errands::{Edge, Errands};
+use crate::router::layout::{Layout, LayoutParts};
+use core::time::Duration;
+use futures::future::join_all;
+use nearstate_store::{Address, Doorbell};
+use offer::Stock;
+use settings::SpeakerSettings;
+use speaker_thread::{SpeakerThread, Wiring};
+use std::sync::{Arc, OnceLock};
+use thiserror::Error;
+use tokio::sync::{oneshot, watch};
+use tokio::time::{sleep, timeout};
+
+/// Longest wait for a packet thread or the speaker's thread. Both answer within a tenth of it.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Longest wait until the peers have acknowledged the withdrawals of a node that leaves.
+const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Longest wait until they have acknowledged the end of their sessions.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Why a node cannot use the `[router]` of a configuration.
+#[derive(Debug, Error)]
+pub(crate) enum RoutingError {
+    #[error(transparent)]
+    Config(#[from] NodeConfigError),
+    #[error("the thread of the BGP speaker does not start: {0}")]
+    Thread(std::io::Error),
+}
+
+/// Returns the layout of a node's router.
+pub(crate) fn layout_of(config: &NodeConfig, router: &RouterConfig) -> Layout {
+    Layout::new(parts(config, router))
+}
+
+fn parts<'a>(config: &'a NodeConfig, router: &'a RouterConfig) -> LayoutParts<'a> {
+    let NodeConfig { cluster, name: node, .. } = config;
+    let port = config.port_names();
+    LayoutParts { config: router, cluster, node, port, before: None, exchange: None }
+}
+
+/// The routing of a node with a router.
+pub(crate) struct Routing {
+    /// The layout in use.
+    layout: watch::Sender<Arc<Layout>>,
+    pipes: Vec<Arc<Errands>>,
+    announcer: Announcer,
+    /// Wakes the first packet thread.
+    first_bell: Arc<Doorbell>,
+    /// Starts with the first configuration that has BGP, and runs until the node ends.
+    speaker: OnceLock<SpeakerThread>,
+    stock: watch::Sender<Stock>,
+    seed: u64,
+}
+
+impl Routing {
+    /// `pipes` and `first_bell` lead to the packet threads, which all have this layout.
+    pub(crate) fn new(
+        layout: Arc<Layout>,
+        pipes: Vec<Arc<Errands>>,
+        first_bell: Arc<Doorbell>,
+        announcer: Announcer,
+        seed: u64,
+    ) -> Self {
+        let (layout, stock) = (watch::Sender::new(layout), watch::Sender::default());
+        Self { layout, pipes, announcer, first_bell, speaker: OnceLock::new(), stock, seed }
+    }
+
+    pub(crate) fn layout(&self) -> Arc<Layout> {
+        self.layout.borrow().clone()
+    }
+
+    /// Returns the state of BGP, if the node has or had a speaker.
+    pub(crate) fn bgp(&self) -> Option<Arc<BgpStatus>> {
+        self.speaker.get().map(|speaker| speaker.status.borrow().clone())
+    }
+
+    /// Whether the node can follow a configuration without a restart.
+    pub(crate) fn can_apply(&self, config: &NodeConfig) -> bool {
+        let before = self.layout();
+        let port = before.port_names();
+        config.router.as_ref().is_some_and(|router| {
+            // The file may name the port's interfaces by their networks.
+            router.check_attachments(port).is_ok()
+                && Layout::new(LayoutParts { port, ..parts(config, router) }).has_links_of(&before)
+        })
+    }
+
+    /// Lets routers and speaker follow a configuration. After an error nothing has changed.
+    /// `external` are the chain's addresses.
+    pub(crate) async fn apply(
+        &self,
+        config: &NodeConfig,
+        external: &[Address],
+    ) -> Result<(), RoutingError> {
+        let Some(router) = &config.router else { return Ok(()) };
+        let keys = settings::read_keys(router)?;
+        if router.bgp.is_some() && self.speaker.get().is_none() {
+            let wiring = Wiring {
+                first_pipe: self.first_bell.clone(),
+                announcer: self.announcer.clone(),
+                stock: self.stock.subscribe(),
+                layout: self.layout(),
+            };
+            let started = SpeakerThread::start(wiring, self.seed).map_err(RoutingError::Thread)?;
+            self.speaker.get_or_init(|| started);
+        }
+        let before = self.layout();
+        let exchange = self.speaker.get().map(|speaker| &speaker.exchange);
+        let parts = LayoutParts {
+            before: Some(&before),
+            port: before.port_names(),
+            exchange,
+            ..parts(config, router)
+        };
+        let layout = Arc::new(Layout::new(parts));
+        layout.check_external(external).map_err(NodeConfigError::from)?;
+        self.layout.send_replace(layout.clone());
+        // The routers come first, because they must know each attachment that a route names.
+        let adopt = |pipe| {
+            let layout = layout.clone();
+            run_errand(pipe, move |edge| edge.router.adopt(layout))
+        };
+        join_all(self.pipes.iter().map(Arc::as_ref).map(adopt)).await;
+        let settings = SpeakerSettings::new(config, router, &layout, keys);
+        self.ask_speaker(move |desk| desk.reconfigure(layout, settings)).await;
+        Ok(())
+    }
+
+    /// Sets what the chain has to offer.
+    pub(crate) fn set_stock(&self, stock: Stock) {
+        self.stock.send_replace(stock);
+        self.speaker.get().iter().for_each(|speaker| speaker.exchange.bell.ring());
+    }
+
+    /// Has the first packet thread answer a question. Returns `None` if the thread is stalled.
+    pub(crate) async fn ask_pipe<T: Send + 'static>(
+        &self,
+        question: impl FnOnce(&mut Edge<'_>) -> T + Send + 'static,
+    ) -> Option<T> {
+        run_errand(self.pipes.first()?, question).await
+    }
+
+    /// Has the speaker's thread answer a question. Returns `None` if there is none, or it is busy.
+    pub(crate) async fn ask_speaker<T: Send + 'static>(
+        &self,
+        question: impl FnOnce(&mut Desk) -> T + Send + 'static,
+    ) -> Option<T> {
+        let (sender, answer) = oneshot::channel();
+        self.speaker.get()?.order(move |desk| drop(sender.send(question(desk))));
+        timeout(ANSWER_TIMEOUT, answer).await.ok()?.ok()
+    }
+
+    /// Withdraws all routes, and resolves when the routers should have stopped sending packets.
+    pub(crate) async fn withdraw(&self) {
+        let Some(drain) = self.ask_speaker(Desk::leave).await.flatten() else { return };
+        if !self.wait_for(WITHDRAWAL_TIMEOUT, |status| status.is_flushed).await {
+            tracing::warn!("not all BGP peers have acknowledged that this node leaves");
+        }
+        sleep(drain).await;
+    }
+
+    /// Ends the sessions of BGP and BFD. The packet threads must still run.
+    pub(crate) async fn close(&self) {
+        if self.ask_speaker(Desk::shut_down).await.is_some() {
+            self.wait_for(CLOSE_TIMEOUT, |status| status.is_closed).await;
+        }
+        if self.layout().gateways.iter().any(|gateway| gateway.has_bfd) {
+            self.ask_pipe(|edge| edge.router.end_sessions()).await;
+        }
+    }
+
+    /// Returns whether the speaker has reached a state in time.
+    async fn wait_for(&self, limit: Duration, is_reached: impl Fn(&BgpStatus) -> bool) -> bool {
+        let Some(mut status) = self.speaker.get().map(|it| it.status.clone()) else { return true };
+        let reached = async { status.wait_for(|status| is_reached(status)).await.is_ok() };
+        timeout(limit, reached).await.unwrap_or(false)
+    }
+}
+
+/// A stalled thread runs the errand when it goes on.
+async fn run_errand<T: Send + 'static>(
+    pipe: &Errands,
+    errand: impl FnOnce(&mut Edge<'_>) -> T + Send + 'static,
+) -> Option<T> {
+    let (sender, answer) = oneshot::channel();
+    pipe.add(move |edge| drop(sender.send(errand(edge)))).then_some(())?;
+    timeout(ANSWER_TIMEOUT, answer).await.ok()?.ok()
+}

@@ -1,0 +1,141 @@
+//! Decides what a node announces: the prefixes of its chain, and only while it can forward.
+
+use crate::chain::Chain;
+use crate::config::chain::ServiceConfig;
+use crate::config::router::side_name;
+use crate::functions::balancer::verdicts::Verdicts;
+use crate::nf::topology::Topology;
+use crate::packet::prefix::Prefix;
+use crate::pipe::driver::Trouble;
+use crate::router::layout::{BfdStanding, Gateway, Layout};
+use crate::router::neighbours::Station;
+use core::fmt;
+use nearstate_placement::Side;
+use nearstate_routing::IpNet;
+use std::collections::BTreeSet;
+
+pub(super) fn network(prefix: &Prefix) -> IpNet {
+    IpNet::new_assert(prefix.address(), prefix.length())
+}
+
+/// What the chain has to offer.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Stock {
+    /// The external addresses of the NATs, as few prefixes.
+    pub(super) pools: Vec<IpNet>,
+    pub(super) services: Vec<IpNet>,
+    /// Those of the services' addresses with a backend that is not known to be down.
+    pub(super) live_services: Vec<IpNet>,
+    pub(super) topology: Topology,
+}
+
+impl Stock {
+    pub(crate) fn of(chain: &Chain, topology: Topology) -> Self {
+        let hosts = chain.nat_addresses().into_iter().map(|address| IpNet::from(address.ip()));
+        Self { pools: IpNet::aggregate(&hosts.collect()), topology, ..Self::default() }
+    }
+
+    /// Sets the services. Each address is a prefix of its own, so that it can go alone.
+    pub(crate) fn set_services(&mut self, services: &[ServiceConfig], verdicts: &Verdicts) {
+        let addresses = |is_wanted: &dyn Fn(&&ServiceConfig) -> bool| {
+            let wanted = services.iter().filter(is_wanted).map(|it| IpNet::from(it.address.ip()));
+            wanted.collect::<BTreeSet<_>>().into_iter().collect()
+        };
+        self.services = addresses(&|_| true);
+        self.live_services = addresses(&|service| !verdicts.are_all_down(service));
+    }
+}
+
+/// Why a node announces nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Obstacle {
+    Leaving,
+    Cluster(Trouble),
+    /// All interfaces of this side are down.
+    LinksDown(Side),
+    /// The side has needed peers, but neither their routes nor a default gateway that answers.
+    NoRoutes(Side),
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Leaving => f.write_str("it leaves its cluster"),
+            Self::Cluster(Trouble::Standby) => f.write_str("another cluster has its addresses"),
+            Self::Cluster(Trouble::Stalled) => f.write_str("a packet thread is stalled"),
+            Self::Cluster(Trouble::CutOff) => f.write_str("it does not reach most other nodes"),
+            Self::LinksDown(side) => write!(f, "its links {} are down", side_name(*side)),
+            Self::NoRoutes(side) => write!(
+                f,
+                "it has no routes {}: no needed peer there has sent any, and no default gateway \
+                 answers",
+                side_name(*side)
+            ),
+        }
+    }
+}
+
+/// Returns why a node cannot pass packets between its sides. `has_routes` tells of a needed peer
+/// whether the node has routes from it.
+pub(super) fn obstacle_on_links(
+    layout: &Layout,
+    topology: &Topology,
+    needed: &[Station],
+    has_routes: impl Fn(Station) -> bool,
+) -> Option<Obstacle> {
+    let side_of =
+        |station: &Station| topology.side_of(&layout.attachment(station.attachment)?.zone);
+    let works = |gateway: &Gateway| {
+        let link =
+            layout.attachment(gateway.station.attachment).map(|it| layout.board.link(it.link));
+        let has_failed = gateway.has_bfd && gateway.status.bfd() == BfdStanding::Down;
+        !gateway.status.is_silent() && !has_failed && link.is_some_and(|link| !link.is_down)
+    };
+    [Side::Outside, Side::Inside].into_iter().find_map(|side| {
+        let mut own = layout.attachments().filter(|it| topology.side_of(&it.zone) == Some(side));
+        if own.all(|attachment| layout.board.link(attachment.link).is_down) {
+            return Some(Obstacle::LinksDown(side));
+        }
+        let mut peers = needed.iter().filter(|peer| side_of(peer) == Some(side)).peekable();
+        let mut defaults =
+            layout.gateways.iter().filter(|it| it.is_default && side_of(&it.station) == Some(side));
+        let has_way =
+            peers.peek().is_none() || peers.any(|it| has_routes(*it)) || defaults.any(works);
+        (!has_way).then_some(Obstacle::NoRoutes(side))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::frame::LinkNumber;
+    use crate::port::LinkStatus;
+    use crate::router::layout::LayoutParts;
+    use nearstate_store::Address;
+
+    fn layout(routes: &str) -> Layout {
+        let text = format!(
+            "inside.addresses = ['10.0.0.1/24']\n\
+             [outside]\naddresses = ['192.0.2.2/24']\nroutes = [{routes}]\n"
+        );
+        let config = &toml::from_str(&text).unwrap();
+        let (port, before, exchange) = (None, None, None);
+        Layout::new(LayoutParts { config, cluster: "c", node: "n", port, before, exchange })
+    }
+
+    #[test]
+    fn a_node_needs_a_link_on_each_side_and_routes_where_it_learns_them() {
+        let peers = [1, 3].map(|host| Station::new(Side::Outside, Address::v4([192, 0, 2, host])));
+        let obstacle = |layout: &Layout, needed: &[Station], with_routes: &[Station]| {
+            obstacle_on_links(layout, &Topology::default(), needed, |it| with_routes.contains(&it))
+        };
+        let (bare, no_routes) = (layout(""), Some(Obstacle::NoRoutes(Side::Outside)));
+        assert_eq!(obstacle(&bare, &[], &[]), None);
+        assert_eq!(obstacle(&bare, &peers, &[]), no_routes);
+        assert_eq!(obstacle(&bare, &peers, &peers[1..]), None);
+        assert_eq!(obstacle(&layout("'default via 192.0.2.9'"), &peers, &[]), None);
+        assert_eq!(obstacle(&layout("'10.9.0.0/16 via 192.0.2.9'"), &peers, &[]), no_routes);
+        bare.board.set_link(LinkNumber(0), LinkStatus { mtu: None, is_down: true });
+        assert_eq!(obstacle(&bare, &[], &[]), Some(Obstacle::LinksDown(Side::Inside)));
+    }
+}

@@ -1,0 +1,119 @@
+//! `nearstate routes`, `neighbours` and `bgp`: show the routers of all nodes.
+
+use super::Query;
+use crate::cli::CommandResult;
+use crate::cli::report_text::{screen_width, success_if, success_if_complete};
+use clap::Args;
+use nearstate_control::{AskedNodes, ClusterClient, Destination, ROWS_MAX, RoutingTable};
+use nearstate_text::{Align, TextTable};
+
+/// The options that the three commands share.
+#[derive(Debug, Args)]
+struct Nodes {
+    /// Show only the node with this name
+    #[arg(long, value_name = "NAME")]
+    only: Option<String>,
+    #[command(flatten)]
+    query: Query,
+}
+
+/// The options of `nearstate routes`.
+#[derive(Debug, Args)]
+#[command(after_help = "A route that is equal on several nodes appears once. Packets from the \
+    pool of an uplink take only the routes of its attachment; `nearstate explain` shows the route \
+    of a flow. Exit code 1 if a node does not answer.")]
+pub(in crate::cli) struct RoutesArgs {
+    /// Show the route that packets to this address take, or the routes within this prefix
+    #[arg(value_name = "ADDRESS|PREFIX")]
+    to: Option<Destination>,
+    /// Most routes of each node, up to 1000
+    #[arg(long, default_value_t = 100, value_parser = parse_limit)]
+    limit: usize,
+    #[command(flatten)]
+    nodes: Nodes,
+}
+
+/// The options of `nearstate neighbours`.
+#[derive(Debug, Args)]
+#[command(after_help = "An attachment is idle if the chain lacks its zone. A stale neighbour is \
+    asked again when a packet needs it. Exit code 1 if a node does not answer.")]
+pub(in crate::cli) struct NeighboursArgs {
+    /// Most neighbours of each node, up to 1000; gateways and peers are chosen first
+    #[arg(long, default_value_t = 100, value_parser = parse_limit)]
+    limit: usize,
+    #[command(flatten)]
+    nodes: Nodes,
+}
+
+/// The options of `nearstate bgp`.
+#[derive(Debug, Args)]
+#[command(after_help = "With --json, each peer also has its counters and its first announced \
+    prefixes. Exit code 1 if a session is down, or a node announces nothing or does not answer.")]
+pub(in crate::cli) struct BgpArgs {
+    #[command(flatten)]
+    nodes: Nodes,
+}
+
+fn parse_limit(text: &str) -> Result<usize, String> {
+    let limit = text.parse::<usize>().ok().filter(|limit| (1..=ROWS_MAX).contains(limit));
+    limit.ok_or_else(|| format!("give a number from 1 to {ROWS_MAX}"))
+}
+
+/// Runs `nearstate routes`.
+pub(in crate::cli) async fn routes(args: &RoutesArgs) -> CommandResult {
+    let Nodes { only, query } = &args.nodes;
+    let client = query.client()?;
+    let report = client.routes(only.as_deref(), args.to, args.limit).await?;
+    check_named(&report.nodes)?;
+    query.print(&report, |report| print_tables(&report.tables(), &report.nodes));
+    end(&client, &report.nodes, true).await
+}
+
+/// Runs `nearstate neighbours`.
+pub(in crate::cli) async fn neighbours(args: &NeighboursArgs) -> CommandResult {
+    let Nodes { only, query } = &args.nodes;
+    let client = query.client()?;
+    let report = client.neighbours(only.as_deref(), args.limit).await?;
+    check_named(&report.nodes)?;
+    query.print(&report, |report| print_tables(&report.tables(), &report.nodes));
+    end(&client, &report.nodes, true).await
+}
+
+/// Runs `nearstate bgp`.
+pub(in crate::cli) async fn bgp(args: &BgpArgs) -> CommandResult {
+    let Nodes { only, query } = &args.nodes;
+    let client = query.client()?;
+    let report = client.bgp(only.as_deref()).await?;
+    check_named(&report.nodes)?;
+    query.print(&report, |report| print_tables(&report.tables(), &report.nodes));
+    end(&client, &report.nodes, report.is_healthy()).await
+}
+
+fn check_named(nodes: &AskedNodes) -> Result<(), &'static str> {
+    if nodes.is_empty() {
+        return Err("no live node has this name; `nearstate status` lists all");
+    }
+    Ok(())
+}
+
+async fn end(client: &ClusterClient, nodes: &AskedNodes, is_good: bool) -> CommandResult {
+    if nodes.no_answer.is_empty() {
+        return Ok(success_if(is_good));
+    }
+    Ok(success_if_complete(client, false).await)
+}
+
+fn table_text(table: &RoutingTable) -> String {
+    if table.rows.is_empty() {
+        return format!("{}\n", table.title);
+    }
+    let columns: Vec<_> = table.columns.iter().map(|title| (*title, Align::Left)).collect();
+    let mut text = TextTable::new(&columns);
+    table.rows.iter().for_each(|row| text.row(row.cells.clone(), row.note.clone()));
+    format!("{}\n{}", table.title, text.render(screen_width()))
+}
+
+fn print_tables(tables: &[RoutingTable], nodes: &AskedNodes) {
+    print!("{}", tables.iter().map(table_text).collect::<Vec<_>>().join("\n"));
+    nodes.notes().iter().for_each(|note| println!("{note}"));
+}
