@@ -36,6 +36,8 @@ const PREFERRED_S: u32 = 2700;
 /// The first advertisements after a change come at most this far apart.
 const FIRST_INTERVAL_MS: u64 = 16_000;
 const FIRST_ADVERTISEMENTS: u8 = 3;
+/// Removed prefixes that an advertisement names.
+const FORMER_MAX: usize = 8;
 const INTERVAL_MS_MIN: u64 = 3000;
 
 /// The advertisement of an attachment.
@@ -44,7 +46,9 @@ pub(super) struct Advertisement {
     /// The ICMPv6 message without its checksum.
     message: Vec<u8>,
     prefixes: Vec<Prefix>,
-    /// The prefixes that the last change of them has removed. Hosts are told to give them up.
+    /// Whether the attachment has no advertisements any longer.
+    is_last: bool,
+    /// The prefixes that reloads have removed. Hosts are told to give them up.
     former: Vec<Prefix>,
     interval_ms: u64,
 }
@@ -94,12 +98,14 @@ fn push_services(message: &mut Vec<u8>, config: &Advertisements) {
 impl Advertisement {
     /// Returns the advertisement of an attachment, if it has one.
     pub(super) fn new(on: &RouterSide, mac: MacAddress, before: Option<&Self>) -> Option<Self> {
-        let config = on.advertisements.as_ref()?;
+        // Until the next reload, a router that has stopped advertising tells the hosts to forget it.
+        let last = Advertisements { prefixes: Some(Vec::new()), lifetime_s: 0, ..<_>::default() };
+        let config =
+            on.advertisements.as_ref().or(before.filter(|it| !it.is_last).map(|_| &last))?;
         let prefixes = config.prefixes_on(on);
-        let former =
-            before.map(|it| if it.prefixes == prefixes { &it.former } else { &it.prefixes });
+        let earlier = before.iter().flat_map(|it| it.prefixes.iter().chain(&it.former));
         let former: Vec<Prefix> =
-            former.into_iter().flatten().filter(|old| !prefixes.contains(old)).copied().collect();
+            earlier.filter(|old| !prefixes.contains(old)).take(FORMER_MAX).copied().collect();
         let flags = u8::from(config.managed) << 7 | u8::from(config.other) << 6;
         let mut message = vec![ADVERTISEMENT, 0, 0, 0, super::errors::TTL, flags];
         message.extend(config.lifetime_s.to_be_bytes());
@@ -118,7 +124,14 @@ impl Advertisement {
         prefixes.iter().for_each(|it| push_prefix(&mut message, it, flags_of(it), lifetimes_s));
         former.iter().for_each(|it| push_prefix(&mut message, it, flags_of(it), [0; 2]));
         push_services(&mut message, config);
-        Some(Self { message, prefixes, former, interval_ms: u64::from(config.interval_s) * 1000 })
+        let is_last = on.advertisements.is_none();
+        Some(Self {
+            message,
+            prefixes,
+            is_last,
+            former,
+            interval_ms: u64::from(config.interval_s) * 1000,
+        })
     }
 
     fn write(&self, frame: &mut Frame, macs: Ends<MacAddress>, to: Ipv6Addr) {
@@ -167,6 +180,14 @@ impl Advertising {
         let advertised = layout.ids().filter(|id| advertisement(layout, *id).is_some());
         self.timers = advertised.map(timer).collect();
         self.due_at = self.timers.iter().map(|timer| timer.due_at).min();
+    }
+
+    /// Repeats the first advertisements, because the hosts may have missed those before.
+    pub(super) fn begin_again(&mut self) {
+        for timer in self.timers.iter_mut().filter(|timer| timer.first_left == 0) {
+            (timer.due_at, timer.first_left) = (Time(0), FIRST_ADVERTISEMENTS);
+            self.due_at = Some(Time(0));
+        }
     }
 
     #[inline]

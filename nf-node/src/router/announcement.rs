@@ -19,7 +19,6 @@ use crate::router::neighbours::Station;
 use crate::router::{OUTPUT_MAX, Output, Role, Router};
 use arrayvec::ArrayVec;
 use core::net::Ipv6Addr;
-use nearstate_placement::Side;
 use nearstate_store::{Address, Time};
 
 /// Announced addresses per attachment, the router's own first. Large NAT pools are usually routed to the
@@ -30,10 +29,11 @@ impl Router {
     /// Announces the shared addresses on all attachments, unless this node is hidden or muted.
     pub fn announce(&mut self, pool: &mut FramePool) {
         self.announcing = Some(AttachmentId(0));
+        self.advertising.begin_again();
         self.go_on_announcing(pool);
     }
 
-    /// Announces on as many attachments as the output queue has room for.
+    /// Announces, and looks for other nodes, on as many attachments as the output queue has room for.
     pub(super) fn go_on_announcing(&mut self, pool: &mut FramePool) {
         while let Some(id) = self.announcing {
             let is_over = usize::from(id.0) >= self.interfaces.len();
@@ -45,6 +45,11 @@ impl Router {
                 self.announce_on(id, pool);
                 self.announcing = Some(AttachmentId(id.0 + 1));
             }
+        }
+        while let Some(id) = self.probing.filter(|_| self.has_room(pool)) {
+            self.look_for_other_nodes(id, pool);
+            let next = AttachmentId(id.0 + 1);
+            self.probing = (usize::from(next.0) < self.interfaces.len()).then_some(next);
         }
     }
 
@@ -94,14 +99,14 @@ impl Router {
         self.output.push_back(Output::Send(frame, Time(u64::MAX)));
     }
 
-    /// Sends a request for the router's own address on a side. Every other visible node answers.
-    pub(super) fn look_for_other_nodes(&mut self, side: Side, pool: &mut FramePool) {
-        let interface = *self.interface(side);
+    /// Sends a request for the router's own address. Every other visible node answers.
+    fn look_for_other_nodes(&mut self, on: AttachmentId, pool: &mut FramePool) {
+        let interface = *self.interface(on);
         // From the shared address, the request would draw the traffic to this node.
         if interface.has_one_mac() {
             return;
         }
-        let Some(mut frame) = self.take_frame(side, pool) else { return };
+        let Some(mut frame) = self.take_frame(on, pool) else { return };
         let own = interface.v4.unwrap_or(interface.v6);
         messages::write_request(&mut frame, interface.node_mac, interface.shared_mac, own, None);
         self.output.push_back(Output::Send(frame, Time(u64::MAX)));

@@ -9,7 +9,7 @@ use crate::frame::Frame;
 use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT};
 use crate::packet::headers::ipv4::{self, Ipv4Packet};
 use crate::packet::headers::ipv6::{self, Ipv6Packet};
-use crate::packet::headers::{multicast_listener, neighbour, pcp};
+use crate::packet::headers::{multicast_listener, neighbour, pcp, tcp, udp};
 use crate::packet::parsed::{Parsed, Transport};
 use crate::packet::{self, Verify};
 use crate::verdict::DropReason;
@@ -181,9 +181,12 @@ impl Router {
         let Some(zones) = &self.topology.zones else { return Ok(frame.side) };
         let interface = self.interface_of(frame);
         // For an ICMP error the quoted packet counts, because routers may have any address.
-        let quoted = is_icmp.then(|| packet::parse_with(frame.as_slice(), Verify::Headers).ok());
+        let next_header = frame.bytes[IP_AT + ipv6::field::NEXT_HEADER];
+        let may_quote = is_icmp
+            || to.ipv4().is_none() && ![tcp::PROTOCOL, udp::PROTOCOL].contains(&next_header);
+        let quoted = may_quote.then(|| packet::parse_with(frame.as_slice(), Verify::Headers).ok());
         let from = quoted.flatten().map_or_else(|| source(frame), |it| it.tuple.source.address);
-        if interface.zone != Some(zones.of(&from)) {
+        if !self.is_of_zone(frame, &from) {
             return Err(DropReason::SpoofedSource);
         }
         let zone = zones.of(to);
@@ -195,6 +198,12 @@ impl Router {
         let side =
             zones.lateral_side(&from, to).filter(|_| interface.zone != Some(zone) || !stays());
         side.ok_or(DropReason::SameSide)
+    }
+
+    /// Whether a source belongs to the zone of a frame's attachment. Without zones it does.
+    #[inline]
+    fn is_of_zone(&self, frame: &Frame, from: &Address) -> bool {
+        self.interface_of(frame).zone == self.topology.zones.as_ref().map(|zones| zones.of(from))
     }
 
     /// Keeps pings and PCP requests from the pipe, if they go to an address of the chain.
@@ -288,7 +297,12 @@ impl Router {
                 messages::answer_echo(frame, &parsed, mac);
                 Arrival::Answered
             }
-            Transport::Udp if self.is_pcp_request(frame.side, &parsed) => Arrival::Question,
+            Transport::Udp if self.is_pcp_request(frame.side, &parsed) => {
+                match self.is_of_zone(frame, &parsed.tuple.source.address) {
+                    true => Arrival::Question,
+                    false => Arrival::Dropped(DropReason::SpoofedSource),
+                }
+            }
             Transport::Tcp { .. } | Transport::Udp => {
                 self.reject(now, frame, IcmpError::PortUnreachable, DropReason::ToRouter)
             }

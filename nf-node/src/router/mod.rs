@@ -197,6 +197,8 @@ pub struct Router {
     is_muted: bool,
     /// The attachment with which an announcement goes on when there is room again.
     announcing: Option<AttachmentId>,
+    /// The same for the search for other nodes.
+    probing: Option<AttachmentId>,
     /// Counts the changes of routes, preferred gateways and external addresses.
     route_changes: u64,
     learned_changes: LearnedChanges,
@@ -269,6 +271,7 @@ impl Router {
             presence: Presence::default(),
             is_muted: false,
             announcing: None,
+            probing: None,
             route_changes: 0,
             learned_changes: LearnedChanges::default(),
             neighbours: Neighbours::new(seed),
@@ -474,7 +477,7 @@ impl Router {
             self.gateways.next_deadline(),
             self.groups.next_deadline(),
             self.advertising.next_deadline(),
-            self.announcing.map(|_| Time(0)),
+            self.announcing.or(self.probing).map(|_| Time(0)),
             self.peers_due(),
         ];
         due.into_iter().flatten().min()

@@ -7,9 +7,8 @@
 //! requests until it can forward again. If no node answers, or the other node stops answering, this
 //! node stays visible.
 
-use crate::frame::FramePool;
+use crate::frame::{AttachmentId, FramePool};
 use crate::router::Router;
-use nearstate_placement::Side;
 
 /// Visibility of this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -63,9 +62,8 @@ impl Router {
                     // No other node has answered, so this node takes the address back.
                     self.announce(pool);
                 }
-                for side in [Side::Inside, Side::Outside] {
-                    self.look_for_other_nodes(side, pool);
-                }
+                self.probing = Some(AttachmentId(0));
+                self.go_on_announcing(pool);
             }
         }
     }

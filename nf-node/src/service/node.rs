@@ -323,7 +323,8 @@ impl Node {
         let leaves = failed.is_none() && (!keeps_memory || replays);
         let mut handed_over = 0;
         let at_once = stop.at_once.shared();
-        let routing = half.state().routing();
+        // Without its port the node reaches no peer.
+        let routing = half.state().routing().filter(|_| lost.is_none());
         if failed.is_none() {
             let handing_over = async {
                 OptionFuture::from(routing.map(Routing::withdraw)).await;

@@ -32,6 +32,11 @@ impl Errands {
         self.0.push(Box::new(errand)).is_ok()
     }
 
+    /// Whether a question may wait. Questions leave half of the places to new layouts.
+    pub(crate) fn has_room(&self) -> bool {
+        self.0.len() < ERRANDS_MAX / 2
+    }
+
     pub(super) fn run(&self, edge: &mut Edge<'_>) {
         while let Some(errand) = self.0.pop() {
             errand(edge);

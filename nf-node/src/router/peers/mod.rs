@@ -128,7 +128,7 @@ impl Router {
         pool: &mut FramePool,
         write: impl FnOnce(&mut Frame),
     ) {
-        if self.is_standby || self.layout.gateway(to).is_none() {
+        if self.is_standby {
             return;
         }
         let destination = match self.neighbours.look_up(now, to) {

@@ -7,12 +7,17 @@ use nearstate_routing::{Instant, bfd};
 use nearstate_store::Address;
 use std::sync::Arc;
 
+/// Packets that tell a peer of the end of its session.
+const LAST_PACKETS: u8 = 3;
+
 #[derive(Debug)]
 struct Session {
     peer: Station,
     source: Address,
     state: bfd::Session,
     status: Arc<GatewayStatus>,
+    /// The packets that a session still sends after its removal, so that its peer sees no failure.
+    last_packets: Option<u8>,
 }
 
 impl Session {
@@ -59,8 +64,19 @@ impl Sessions {
                 bfd::Session::new(layout.bfd_timing, peer.hash(self.seed))
             });
             state.set_timing(layout.bfd_timing);
-            self.all.push(Session { peer, source, state, status: gateway.status.clone() });
+            state.set_admin_down(false);
+            let status = gateway.status.clone();
+            self.all.push(Session { peer, source, state, status, last_packets: None });
         }
+        for mut removed in before {
+            removed.state.set_admin_down(true);
+            removed.last_packets.get_or_insert(LAST_PACKETS);
+            removed.report();
+            if self.all.iter().all(|session| session.peer != removed.peer) {
+                self.all.push(removed);
+            }
+        }
+        self.all.sort_by_key(|session| session.peer);
         self.due_at = self.all.first().map(|_| Instant(0));
     }
 
@@ -79,10 +95,12 @@ impl Sessions {
     /// Runs the timers, and returns the next packet to send.
     pub(super) fn poll(&mut self, now: Instant) -> Option<Due> {
         self.due_at.filter(|at| *at <= now)?;
+        self.all.retain(|session| session.last_packets != Some(0));
         for session in self.all.iter_mut().filter(|session| session.state.next_deadline() <= now) {
             let payload = session.state.poll(now);
             self.has_news |= session.report();
             if let Some(payload) = payload {
+                session.last_packets = session.last_packets.map(|left| left - 1);
                 let ends = Ends { source: session.source, destination: session.peer.address };
                 let source_port = session.state.source_port();
                 return Some(Due { to: session.peer, ends, source_port, payload });

@@ -45,6 +45,10 @@ fn a_visible_node_advertises_and_ends_a_removed_prefix() {
     let before = world.router.layout.clone();
     world.router.adopt(layout(&config("2001:db8:2"), Some(&before), None));
     assert_eq!(advertised(&mut world, 1), [[(2, true), (1, false)]]);
+    let (before, without) = (world.router.layout.clone(), "addresses = ['2001:db8:2::1/64']");
+    let text = format!("outside.addresses = ['192.0.2.2/24']\ninside.{without}");
+    world.router.adopt(layout(&text, Some(&before), None));
+    assert_eq!(advertised(&mut world, 1), [[(2, false), (1, false)]]);
     world.router.presence = Presence::Hidden;
     assert!(advertised(&mut world, 100).is_empty());
     world.router = world.router.beside(1);

@@ -144,6 +144,27 @@ fn packets_pass_between_any_two_attachments() {
 }
 
 #[test]
+fn neither_a_request_for_a_mapping_nor_an_error_may_speak_for_another_zone() {
+    let mut world = zoned();
+    world.router.answers_pcp = [true; 2];
+    let gateway = Endpoint { port: pcp::PORT, ..end("10.0.2.1") };
+    let request = |from| PacketBuilder::udp(end(from), gateway).payload(&[2; 60]).build();
+    let error = |to| {
+        let quoted = udp("8.8.8.8", to).build();
+        PacketBuilder::icmp_error(end("10.0.2.7"), (3, 3), &quoted).build()
+    };
+    let spoofed = Arrival::Dropped(DropReason::SpoofedSource);
+    for (bytes, expected) in [
+        (request("10.0.2.7"), Arrival::Question),
+        (request("10.0.0.7"), spoofed),
+        (error("10.0.2.9"), Arrival::ForPipe),
+        (error("10.0.0.7"), spoofed),
+    ] {
+        assert_eq!(world.receives(AT_DMZ, bytes).0, expected);
+    }
+}
+
+#[test]
 fn without_zones_attachments_reach_only_the_other_side() {
     let mut world = zoned();
     world.router.set_topology(Topology::default());

@@ -65,9 +65,13 @@ fn a_route_fails_over_within_the_detection_time_of_bfd() {
         first.now = node1.now;
         run(&mut [&mut node1, &mut first, &mut second], 5000);
         assert_eq!(state(&node1), (2, BfdStanding::Up, 1));
-        first.router.end_sessions();
+        // A reload without BFD is no failure for the peer.
+        first.router.adopt(node("first", network, length, 2, &[]).router.layout);
         run(&mut [&mut node1, &mut first, &mut second], 400);
         assert_eq!(state(&node1), (2, BfdStanding::Off, 1));
+        second.router.end_sessions();
+        run(&mut [&mut node1, &mut first, &mut second], 400);
+        assert_eq!(node1.router.layout.gateways[1].status.bfd(), BfdStanding::Off);
     }
 }
 

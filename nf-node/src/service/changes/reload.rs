@@ -10,7 +10,7 @@ use crate::config::changes::{changed_keys, is_of_cluster};
 use crate::config::node::{NodeConfig, Start};
 use crate::config::warnings;
 use crate::service::messages::refusal::Refusal;
-use crate::service::routing::RoutingError;
+use crate::service::routing::{Routing, RoutingError};
 use crate::service::state::control::Control;
 use crate::service::state::metrics_listener::{self, MetricsListener};
 use crate::service::state::node_state::NodeState;
@@ -158,6 +158,7 @@ impl Reloader {
             return Ok(());
         }
         apply_router(&next, state).await.map_err(|error| error.to_string())?;
+        state.routing().filter(|_| old != new).into_iter().for_each(Routing::announce);
         report.applied.extend(changed_keys(&self.current, &next));
         self.current = next;
         Ok(())

@@ -144,6 +144,11 @@ impl Routing {
         Ok(())
     }
 
+    /// Announces the shared addresses, because neighbours may remember another gateway for new ones.
+    pub(crate) fn announce(&self) {
+        self.announcer.announce();
+    }
+
     /// Sets what the chain has to offer.
     pub(crate) fn set_stock(&self, stock: Stock) {
         self.stock.send_replace(stock);
@@ -155,7 +160,7 @@ impl Routing {
         &self,
         question: impl FnOnce(&mut Edge<'_>) -> T + Send + 'static,
     ) -> Option<T> {
-        run_errand(self.pipes.first()?, question).await
+        run_errand(self.pipes.first().filter(|pipe| pipe.has_room())?, question).await
     }
 
     /// Has the speaker's thread answer a question. Returns `None` if there is none, or it is busy.
