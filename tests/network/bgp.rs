@@ -1,4 +1,4 @@
-//! BIRD is the router on both sides of the nodes. They attract their traffic, and learn their routes.
+//! BIRD is the router on both sides of the nodes. They attract their traffic, and learn routes.
 
 use crate::rig::{CLIENT, NODES, PROGRAM, Rig, Running, SERVER, can_use};
 use nearstate_test_rig::node_file;

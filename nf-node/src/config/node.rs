@@ -452,15 +452,7 @@ impl NodeConfig {
         }
         self.check_paths()?;
         self.check_interfaces()?;
-        if let Some(router) = &self.router {
-            router.check_attachments(self.port_names())?;
-            router.check()?;
-            router.check_sessions()?;
-        } else if !self.chain.zones.is_empty() {
-            return Err(NodeConfigError::Conflict(
-                "[[chain.zone]] needs [router], which checks each source against its zone",
-            ));
-        }
+        self.check_router()?;
         self.api.as_ref().map_or(Ok(()), ApiConfig::check)?;
         self.check_start()?;
         if self.chain.is_of_cluster() && matches!(self.port, PortConfig::Pcap { .. }) {

@@ -14,8 +14,8 @@ pub(super) fn log_changes(router: &mut Router) {
                 %side,
                 %next_hop,
                 "a next hop does not answer ARP or neighbour discovery. Its packets take another \
-                 route to the same prefix, or are dropped: check it and `router.{table}.routes`. If \
-                 the link delivers only the interface's own Ethernet address, give that as \
+                 route to the same prefix, or are dropped: check it and `router.{table}.routes`. \
+                 If the link delivers only the interface's own Ethernet address, give that as \
                  `router.{table}.mac`"
             );
         } else {

@@ -98,7 +98,7 @@ fn push_services(message: &mut Vec<u8>, config: &Advertisements) {
 impl Advertisement {
     /// Returns the advertisement of an attachment, if it has one.
     pub(super) fn new(on: &RouterSide, mac: MacAddress, before: Option<&Self>) -> Option<Self> {
-        // Until the next reload, a router that has stopped advertising tells the hosts to forget it.
+        // Until the next reload, a router that has stopped advertising says so to the hosts.
         let last = Advertisements { prefixes: Some(Vec::new()), lifetime_s: 0, ..<_>::default() };
         let config =
             on.advertisements.as_ref().or(before.filter(|it| !it.is_last).map(|_| &last))?;
@@ -233,7 +233,7 @@ impl Router {
         }
     }
 
-    /// Answers a router solicitation. Returns `None` if the frame is none, or gets no advertisement.
+    /// Answers a router solicitation. Returns `None` for other frames, and without advertisements.
     pub(super) fn on_solicitation(&mut self, now: Time, frame: &mut Frame) -> Option<Arrival> {
         let interface = self.interface_of(frame);
         let source = interface.shared_mac;

@@ -21,8 +21,8 @@ use arrayvec::ArrayVec;
 use core::net::Ipv6Addr;
 use nearstate_store::{Address, Time};
 
-/// Announced addresses per attachment, the router's own first. Large NAT pools are usually routed to the
-/// gateway, so neighbours do not resolve their addresses.
+/// Announced addresses per attachment, the router's own first. Large NAT pools are usually routed
+/// to the gateway, so neighbours do not resolve their addresses.
 const ANNOUNCED_MAX: usize = 64;
 
 impl Router {
@@ -33,7 +33,7 @@ impl Router {
         self.go_on_announcing(pool);
     }
 
-    /// Announces, and looks for other nodes, on as many attachments as the output queue has room for.
+    /// Announces, and looks for other nodes, on as many attachments as there is room for.
     pub(super) fn go_on_announcing(&mut self, pool: &mut FramePool) {
         while let Some(id) = self.announcing {
             let is_over = usize::from(id.0) >= self.interfaces.len();

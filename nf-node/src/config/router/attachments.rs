@@ -1,7 +1,7 @@
 //! Lists the attachments of a router, and checks that they fit together.
 
 use super::{RouterConfig, RouterSide, side_name};
-use crate::config::node::{NAME_BYTES_MAX, NodeConfigError, range};
+use crate::config::node::{NAME_BYTES_MAX, NodeConfig, NodeConfigError, range};
 use crate::frame::LINKS_MAX;
 use crate::nf::topology::{INSIDE, OUTSIDE};
 use crate::packet::headers::ethernet::MacAddress;
@@ -86,6 +86,22 @@ impl<'a> Named<'a> {
             return Err(self.wrong("node-addresses", own, expected));
         }
         advertisements.iter().try_for_each(|it| it.check(self.name, self.config))
+    }
+}
+
+impl NodeConfig {
+    /// Checks `[router]`, and that the node has one if its chain needs it.
+    pub(in crate::config) fn check_router(&self) -> Result<(), NodeConfigError> {
+        if let Some(router) = &self.router {
+            router.check_attachments(self.port_names())?;
+            router.check()?;
+            router.check_sessions()?;
+        } else if !self.chain.zones.is_empty() {
+            return Err(NodeConfigError::Conflict(
+                "[[chain.zone]] needs [router], which checks each source against its zone",
+            ));
+        }
+        Ok(())
     }
 }
 

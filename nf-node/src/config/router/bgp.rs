@@ -20,7 +20,8 @@ const AS_TRANS: u32 = 23_456;
 
 /// The timing of BFD sessions (RFC 5880).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
+// Health checks have `interval_ms` too, and a key has one usual spelling. Files may use both.
+#[serde(deny_unknown_fields, default)]
 #[non_exhaustive]
 pub struct BfdConfig {
     /// The shortest time between two packets, in both directions.

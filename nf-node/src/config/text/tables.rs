@@ -69,7 +69,7 @@ pub const NODE_TABLES: &[Table] = &[
     ("router.inside.advertisements", ADVERTISEMENT_KEYS),
     ("router.outside.advertisements", ADVERTISEMENT_KEYS),
     ("router.attachment.advertisements", ADVERTISEMENT_KEYS),
-    ("router.bfd", &["interval-ms", "multiplier"]),
+    ("router.bfd", &["interval_ms", "multiplier"]),
     ("router.bgp", &["as", "router-id", "drain-ms", "withdraw-dead-services", "peer"]),
     (
         "router.bgp.peer",

@@ -1,5 +1,5 @@
-//! Tells the node's BGP speaker which pools and services the chain has now, and logs the faults that
-//! the routers find.
+//! Tells the node's BGP speaker which pools and services the chain has now, and logs the faults
+//! that the routers find.
 #![expect(clippy::disallowed_methods, reason = "the edge: looks at the routers once a second")]
 
 use crate::functions::balancer::verdicts::Verdicts;

@@ -1,4 +1,4 @@
-//! The node's routing beside its packet threads: new layouts for their routers, and the BGP speaker.
+//! The routing beside the packet threads: new layouts for their routers, and the BGP speaker.
 //!
 //! The start and each reload take the same way, so a node starts its sessions only when its packet
 //! threads run.
@@ -144,7 +144,7 @@ impl Routing {
         Ok(())
     }
 
-    /// Announces the shared addresses, because neighbours may remember another gateway for new ones.
+    /// Announces the shared addresses. Neighbours may remember another gateway for new ones.
     pub(crate) fn announce(&self) {
         self.announcer.announce();
     }

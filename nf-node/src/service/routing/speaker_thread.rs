@@ -122,7 +122,7 @@ impl Desk {
         self.look(now());
     }
 
-    /// Withdraws all routes for good. Returns how long packets may still come, if any were announced.
+    /// Withdraws all routes for good. If it had announced any, returns how long packets may come.
     pub(super) fn leave(&mut self) -> Option<Duration> {
         let has_announced = self.speaker.peers(now()).iter().any(|it| !it.announced.is_empty());
         self.is_leaving = true;
@@ -137,7 +137,7 @@ impl Desk {
     }
 
     fn run(mut self, inbox: &Receiver<Order>) {
-        // Without the right to do so the thread keeps its priority, which is only slower for others.
+        // If this fails, the thread keeps its priority and still works.
         let _ = rustix::process::nice(NICENESS);
         let bell = self.exchange.bell.clone();
         loop {
