@@ -30,3 +30,4 @@ mod refusals;
 mod rig;
 mod steering;
 mod walk;
+mod zones;
