@@ -23,6 +23,7 @@ const ONCE_BROKEN: &[(Profile, u64, &str)] = &[
     (Profile::Packets, 211, "a table had no room for all datagrams in pieces"),
     (Profile::Packets, 610, "the map gave up a living replica just after another one had died"),
     (Profile::Packets, 424, "a packet was denied on a read that was older than the marker"),
+    (Profile::Registers, 1247, "the system shard shrank to a voter with outdated files"),
     (Profile::Registers, 5791, "what a cut way had held came before it was sent"),
 ];
 

@@ -268,8 +268,18 @@ impl Group<'_> {
         let target = self.target()?;
         let mut voters = self.status.voters.clone();
         voters.sort_unstable();
-        (target != voters && self.has_majority(&target))
+        (target != voters && self.has_majority(&target) && self.may_shrink_to(&target))
             .then_some(GroupAction::ChangeVoters(target))
+    }
+
+    /// The log of the system shard grows slowly, so a voter that takes no part any longer stays
+    /// within [`VOTER_LAG_MAX`]. It may also still be heard, as with outdated files. So that shard
+    /// shrinks only to voters of which a majority has all entries.
+    fn may_shrink_to(&self, target: &[NodeId]) -> bool {
+        let complete = target.iter().filter(|node| self.status.lag_is_within(**node, 0));
+        self.status.shard != ShardId::SYSTEM
+            || target.len() >= self.status.voters.len()
+            || complete.count() * 2 > target.len()
     }
 
     /// Finishes a membership change that an earlier leader began. Such a change has two steps

@@ -334,3 +334,18 @@ proptest! {
         prop_assert_eq!((model.leader, waiting), (NodeId(preferred), Waiting::Settled));
     }
 }
+
+#[test]
+fn the_system_shard_does_not_shrink_to_a_voter_that_misses_its_last_entries() {
+    let mut map = sample();
+    map.shards[0].replicas = vec![NodeId(1), NodeId(2)];
+    map.shards[0].preferred = NodeId(1);
+    let mut group = Model::new(&[1, 2, 3], &[]);
+    let action = |group: &Model| {
+        next_action(&map, &GroupStatus { shard: ShardId::SYSTEM, ..group.status(NodeId(1)) })
+    };
+    group.matched.insert(NodeId(2), group.last - 1);
+    assert_eq!(action(&group), GroupAction::Nothing(Waiting::Majority));
+    group.tick();
+    assert_eq!(action(&group), GroupAction::ChangeVoters(vec![NodeId(1), NodeId(2)]));
+}
