@@ -9,6 +9,7 @@
 //! (`Member`), because a simulation may have several clusters, one after the other.
 
 use crate::dice::mix;
+use crate::evidence::memory_times::MemoryTimes;
 use crate::evidence::{History, Record, Scribe};
 use core::cell::{Cell, RefCell};
 use core::fmt;
@@ -185,9 +186,11 @@ pub(crate) fn hash(lines: &[Line]) -> u64 {
 /// Returns the history of each cluster.
 pub(crate) fn histories(lines: &[Line]) -> BTreeMap<u8, History> {
     let mut records: BTreeMap<Member, Vec<Record>> = BTreeMap::new();
-    for line in lines {
-        if let Event::Record(record) = &line.event {
-            records.entry(line.member).or_default().push(*record);
+    let mut memories: BTreeMap<u8, MemoryTimes> = BTreeMap::new();
+    for Line { member, event, .. } in lines {
+        if let Event::Record(record) = event {
+            let record = memories.entry(member.cluster).or_default().date(member.node, *record);
+            records.entry(*member).or_default().push(record);
         }
     }
     let mut histories: BTreeMap<u8, History> = BTreeMap::new();

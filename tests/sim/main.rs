@@ -24,6 +24,9 @@ const ONCE_BROKEN: &[(Profile, u64, &str)] = &[
     (Profile::Packets, 610, "the map gave up a living replica just after another one had died"),
     (Profile::Packets, 424, "a packet was denied on a read that was older than the marker"),
     (Profile::Registers, 1247, "the system shard shrank to a voter with outdated files"),
+    (Profile::Packets, 1669, "new moves kept the check from seeing a recovered cluster"),
+    (Profile::Registers, 3509, "a one-sided read ended before the change that it found"),
+    (Profile::Registers, 3668, "the same, beside a read at a follower"),
     (Profile::Registers, 5791, "what a cut way had held came before it was sent"),
 ];
 

@@ -11,7 +11,13 @@ impl Cluster {
     /// Occasionally requests a move while the cluster is under load, if no other move is in
     /// progress.
     pub(crate) fn move_slots(&mut self) {
-        let orders = matches!(self.phase, Phase::Faults | Phase::Healthy(_)) && self.scenario.moves;
+        let is_loaded = match self.phase {
+            Phase::Faults => true,
+            // After its time this phase waits for a moment without a move.
+            Phase::Healthy(until) => self.simulation.now < until,
+            _ => false,
+        };
+        let orders = is_loaded && self.scenario.moves;
         let map = self.simulation.common.maps.newest();
         if !orders || !map.moves.is_empty() || self.dice.below(4) > 0 {
             return;

@@ -15,6 +15,7 @@ pub(crate) mod follower_checks;
 mod history;
 mod lifetimes;
 mod linear;
+pub(crate) mod memory_times;
 mod record;
 mod record_text;
 mod recorder;
