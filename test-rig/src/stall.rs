@@ -1,6 +1,7 @@
 //! Stops one packet thread of a node, while its other threads run. Needs root and `python3`.
 
 use crate::Failure;
+use crate::enclosure::eventually;
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 
@@ -27,7 +28,10 @@ impl StalledPipe {
     /// Stops the first packet thread of a node's process.
     ///
     /// # Errors
-    /// If the process has no such thread, or it cannot be traced.
+    /// If the thread cannot be traced.
+    ///
+    /// # Panics
+    /// If the process gets no such thread.
     pub fn of(node: &Child) -> Result<Self, Failure> {
         Self::numbered(node, 0)
     }
@@ -35,14 +39,22 @@ impl StalledPipe {
     /// Stops the packet thread with this number.
     ///
     /// # Errors
-    /// If the process has no such thread, or it cannot be traced.
+    /// If the thread cannot be traced.
+    ///
+    /// # Panics
+    /// If the process gets no such thread.
     pub fn numbered(node: &Child, pipe: usize) -> Result<Self, Failure> {
         let name = format!("pipe-{pipe}\n");
-        let mut threads = std::fs::read_dir(format!("/proc/{}/task", node.id()))?.flatten();
         let is_pipe = |thread: &std::fs::DirEntry| {
             std::fs::read_to_string(thread.path().join("comm")).is_ok_and(|it| it == name)
         };
-        let thread = threads.find(is_pipe).ok_or("the node has no packet thread")?.file_name();
+        let tasks = format!("/proc/{}/task", node.id());
+        // A thread names itself when it first runs, which may be after the node is ready.
+        let thread = eventually(|| {
+            let threads = std::fs::read_dir(&tasks).map_err(|error| error.to_string())?;
+            threads.flatten().find(is_pipe).ok_or("the node has no packet thread".to_owned())
+        })
+        .file_name();
         let mut command = Command::new("python3");
         command.args(["-c", TRACER]).arg(thread).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut stalled = Self(command.spawn()?);
