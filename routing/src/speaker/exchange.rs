@@ -97,13 +97,15 @@ pub(super) struct Exchange {
     /// Whether the session has refused routes, which only the peer can bring back.
     has_filtered: bool,
     has_unusable: bool,
+    /// The routes from before a change of settings, which the running sweep may still remove.
+    unswept: u64,
 }
 
 impl Exchange {
     pub(super) fn new(agreement: Agreement, config: &PeerConfig, shared: &mut Shared) -> Self {
         let source = shared.rib.add_source(Import::new(config), agreement.dialect.is_internal);
         let outboxes = agreement.families.iter().copied().map(Outbox::new).collect();
-        Self { agreement, source, outboxes, has_filtered: false, has_unusable: false }
+        Self { agreement, source, outboxes, has_filtered: false, has_unusable: false, unswept: 0 }
     }
 
     /// Marks the prefixes that differ from the present settings and offer.
@@ -145,6 +147,9 @@ impl Exchange {
             }
         } else if (accepts_more && self.has_filtered) || reaches_more {
             return Err(Ending::Reconfigured);
+        }
+        if new != *old {
+            self.unswept = shared.rib.accepted(self.source);
         }
         shared.rib.set_import(self.source, new);
         Ok(())
@@ -191,12 +196,9 @@ impl Exchange {
             );
             journal.report(&mut shared.events, true, text);
         }
-        let before = shared.rib.accepted(self.source);
         self.apply(&update, journal, shared);
         self.count_refusals(journal, shared);
-        // A running sweep may still bring the number below a new, lower limit.
-        let accepted = shared.rib.accepted(self.source);
-        if accepted > before { self.check_limit(config, shared) } else { Ok(()) }
+        self.check_limit(config, shared)
     }
 
     fn apply(&mut self, update: &Update, journal: &mut Journal, shared: &mut Shared) {
@@ -239,8 +241,16 @@ impl Exchange {
         }
     }
 
-    pub(super) fn check_limit(&self, config: &PeerConfig, shared: &Shared) -> Result<(), Ending> {
-        let is_over = shared.rib.accepted(self.source) > u64::from(config.prefixes_max);
+    pub(super) fn check_limit(
+        &mut self,
+        config: &PeerConfig,
+        shared: &Shared,
+    ) -> Result<(), Ending> {
+        if !shared.rib.is_sweeping() {
+            self.unswept = 0;
+        }
+        let limit = u64::from(config.prefixes_max) + self.unswept;
+        let is_over = shared.rib.accepted(self.source) > limit;
         if is_over { Err(Ending::TooManyPrefixes) } else { Ok(()) }
     }
 }

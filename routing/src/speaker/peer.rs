@@ -103,9 +103,7 @@ impl Peer {
             let mut result = session.run_timers(now, shared);
             if let Stage::Established(exchange) = &mut session.stage {
                 exchange.count_refusals(&mut self.journal, shared);
-                if !shared.rib.is_sweeping() {
-                    result = result.and(exchange.check_limit(&self.config, shared));
-                }
+                result = result.and(exchange.check_limit(&self.config, shared));
             }
             if let Err(ending) = result {
                 self.end(now, index, &ending, shared);

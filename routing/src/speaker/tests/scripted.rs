@@ -203,3 +203,19 @@ fn mutated_streams_packets_and_texts_cause_no_panic() {
     mutate(fuzzing::packet, &fuzzing::packets());
     mutate(parse, &texts);
 }
+
+#[test]
+fn routes_that_a_new_filter_refuses_do_not_count_towards_the_limit() {
+    for (new_routes, wanted) in [(10, "established"), (11, "idle")] {
+        let mut script = established();
+        let routes = |first: u32, count: u32| -> String {
+            (first..first + count).map(|number| format!("18 {number:06x}")).collect()
+        };
+        (0..4).for_each(|part| script.send(&update_of("OPH", &routes((11 + part) << 16, 999))));
+        script.change(|peer| (peer.accept, peer.prefixes_max) = (list("10.0.0.0/8 le 24"), 10));
+        assert!(script.speaker.shared.rib.is_sweeping());
+        script.send(&update_of("OPH", &routes(10 << 16, new_routes)));
+        (0..4).for_each(|_| script.send(&[]));
+        assert_eq!(script.peer().state, wanted);
+    }
+}
