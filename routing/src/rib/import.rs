@@ -66,8 +66,13 @@ impl Import {
 
     /// Tells whether these settings may use a next hop that the old ones could not.
     pub(crate) fn reaches_more_than(&self, old: &Self) -> bool {
-        let is_known = |network| old.on_link.iter().any(|known| known.contains(network));
-        !self.on_link.iter().all(is_known)
+        self.has_network_beyond(old)
             || !old.own_addresses.iter().all(|address| self.is_own(*address))
+    }
+
+    /// Tells whether these settings have addresses on the link that the other ones lack.
+    pub(crate) fn has_network_beyond(&self, other: &Self) -> bool {
+        let is_known = |network| other.on_link.iter().any(|known| known.contains(network));
+        !self.on_link.iter().all(is_known)
     }
 }

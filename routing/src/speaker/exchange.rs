@@ -142,8 +142,10 @@ impl Exchange {
         let accepts_more = new.accepts_more_than(old);
         let reaches_more = self.has_unusable && new.reaches_more_than(old);
         if self.agreement.has_refresh {
+            // The RIB keeps one address of a next hop. Its link-local one may still be usable.
+            let loses_hops = old.has_network_beyond(&new) && shared.rib.accepted(self.source) > 0;
             for outbox in &mut self.outboxes {
-                outbox.owes_refresh |= accepts_more || reaches_more;
+                outbox.owes_refresh |= accepts_more || reaches_more || loses_hops;
             }
         } else if (accepts_more && self.has_filtered) || reaches_more {
             return Err(Ending::Reconfigured);

@@ -151,3 +151,18 @@ fn a_sweep_works_in_steps_and_spares_the_next_session() {
     network.run(10);
     assert_eq!(network.nodes[0].speaker.route_count(), 6000);
 }
+
+#[test]
+fn a_route_takes_its_link_local_next_hop_when_the_network_of_the_other_one_goes() {
+    let mut network = Network::pair(|node, peer| {
+        (peer.families, peer.on_link) = (Family::ALL.to_vec(), list("2001:db8::/64"));
+        peer.next_hop_v6 = format!("2001:db8::{}", node + 1).parse().ok();
+        peer.next_hop_link_local = format!("fe80::{}", node + 1).parse().ok();
+    });
+    network.offer(1, list("2000::/3"));
+    network.run(1);
+    assert_eq!(network.routes(0)[0].via.to_string(), "2001:db8::2");
+    network.change(0, |peer| peer.on_link.clear());
+    assert_eq!(network.routes(0)[0].via.to_string(), "fe80::2");
+    assert_eq!(network.count(0, "sessions-established"), 1);
+}
