@@ -115,17 +115,21 @@ pub(crate) struct Reach<'a> {
     pub(crate) prefixes: Prefixes<'a>,
 }
 
-/// Why the routes of an update count as withdrawn.
+/// What is wrong with an attribute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Flaw {
     Malformed(u8),
     Missing(u8),
+    Repeated(u8),
 }
 
 impl fmt::Display for Flaw {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (Self::Malformed(code) | Self::Missing(code)) = *self;
-        let state = if matches!(self, Self::Missing(_)) { "missing" } else { "malformed" };
+        let (code, state) = match *self {
+            Self::Malformed(code) => (code, "malformed"),
+            Self::Missing(code) => (code, "missing"),
+            Self::Repeated(code) => (code, "repeated"),
+        };
         match rule(code) {
             Some(rule) => write!(f, "{} is {state}", rule.name),
             None => write!(f, "attribute {code} is {state}"),
@@ -140,7 +144,12 @@ pub(crate) struct Update<'a> {
     pub(crate) reached: ArrayVec<Reach<'a>, 2>,
     pub(crate) attributes: Attributes,
     pub(crate) originator: Option<Ipv4Addr>,
+    /// Why the routes count as withdrawn.
     pub(crate) flaw: Option<Flaw>,
+    /// The first flaw that cost only its attribute.
+    pub(crate) minor_flaw: Option<Flaw>,
+    /// The first prefix that the peer meant to announce.
+    pub(crate) first_prefix: Option<IpNet>,
     /// The number of attributes that were ignored for an error.
     pub(crate) discarded: u64,
 }
@@ -213,17 +222,24 @@ impl<'a> Reader<'a> {
                 let read = self.read_multiprotocol(code, value);
                 let read = read.filter(|()| flags & BOTH == OPTIONAL);
                 read.ok_or_else(|| Notification::BAD_OPTIONAL_ATTRIBUTE.with(whole))?;
-            } else if is_repeated || self.is_out_of_place(code) {
+            } else if self.is_out_of_place(code) {
                 self.update.discarded += 1;
+            } else if is_repeated {
+                self.discard(Flaw::Repeated(code));
             } else if self.read(flags, code, value).is_none() {
                 if matches!(code, ATOMIC_AGGREGATE | AGGREGATOR | AS4_PATH | AS4_AGGREGATOR) {
-                    self.update.discarded += 1;
+                    self.discard(Flaw::Malformed(code));
                 } else {
                     self.update.flaw.get_or_insert(Flaw::Malformed(code));
                 }
             }
         }
         Ok(())
+    }
+
+    fn discard(&mut self, flaw: Flaw) {
+        self.update.discarded += 1;
+        self.update.minor_flaw.get_or_insert(flaw);
     }
 
     fn is_out_of_place(&self, code: u8) -> bool {
@@ -336,6 +352,7 @@ impl<'a> Reader<'a> {
             let next_hop = NextHop { address: self.next_hop.into(), link_local: None };
             update.reached.push(Reach { next_hop, prefixes });
         }
+        update.first_prefix = update.reached.iter().find_map(|reach| reach.prefixes.iter().next());
         update.flaw = update.flaw.or(missing);
         if update.flaw.is_some() {
             update.withdrawn.extend(update.reached.drain(..).map(|reach| reach.prefixes));

@@ -34,7 +34,7 @@ impl Import {
         }
     }
 
-    pub(super) fn accepts(&self, prefix: IpNet) -> bool {
+    pub(crate) fn accepts(&self, prefix: IpNet) -> bool {
         policy::accepts(&self.accept, prefix)
     }
 

@@ -16,6 +16,9 @@ use crate::rib::{Import, Refusals, SourceId};
 use ipnet::IpNet;
 use std::collections::BTreeSet;
 
+const UNUSABLE: &str = "the node ignores routes with a next hop that is off the link or its own: \
+                        let the peer name itself as their next hop";
+
 /// The own routes of one family.
 struct Outbox {
     family: Family,
@@ -196,7 +199,13 @@ impl Exchange {
             let text = format!(
                 "malformed update, {flaw}: its routes count as withdrawn; check their origin"
             );
-            journal.report(&mut shared.events, true, text);
+            journal.report_routes(&mut shared.events, text, update.first_prefix);
+        } else if let Some(flaw) = update.minor_flaw {
+            let text = format!(
+                "malformed update, {flaw}: the node ignores that attribute; check the origin of \
+                 the routes"
+            );
+            journal.report_routes(&mut shared.events, text, update.first_prefix);
         }
         self.apply(&update, journal, shared);
         self.count_refusals(journal, shared);
@@ -223,7 +232,15 @@ impl Exchange {
                     continue;
                 }
             };
-            self.has_unusable |= refusal == Count::RoutesUnusable;
+            if refusal == Count::RoutesUnusable {
+                self.has_unusable = true;
+                // The next hop of a route that the filter refuses anyway is no fault.
+                let import = rib.import(self.source);
+                if let Some(prefix) = reach.prefixes.iter().find(|it| import.accepts(*it)) {
+                    let example = format!("{prefix} via {}", reach.next_hop.address);
+                    journal.report_routes(&mut shared.events, UNUSABLE.to_owned(), Some(example));
+                }
+            }
             for prefix in prefixes {
                 journal.add(refusal, 1);
                 rib.withdraw(self.source, prefix);

@@ -3,6 +3,7 @@
 use crate::neighbour::Neighbour;
 use crate::report::{Count, Event, PEER_COUNTS};
 use std::collections::{BTreeMap, VecDeque};
+use std::fmt::Display;
 
 /// The most events that wait for the caller.
 const EVENTS_MAX: usize = 4096;
@@ -31,16 +32,37 @@ impl Journal {
 
     /// Reports an event, unless it is a repetition.
     pub(super) fn report(&mut self, events: &mut VecDeque<Event>, is_fault: bool, text: String) {
+        self.report_kind(events, is_fault, text.clone(), text);
+    }
+
+    /// Reports a fault of routes with an example. Another example makes no new event.
+    pub(super) fn report_routes(
+        &mut self,
+        events: &mut VecDeque<Event>,
+        kind: String,
+        example: Option<impl Display>,
+    ) {
+        let text = example.map_or_else(|| kind.clone(), |it| format!("{kind} (such as {it})"));
+        self.report_kind(events, true, kind, text);
+    }
+
+    fn report_kind(
+        &mut self,
+        events: &mut VecDeque<Event>,
+        is_fault: bool,
+        kind: String,
+        text: String,
+    ) {
         if is_fault {
             self.last_error = Some(text.clone());
         }
-        if self.reported.contains(&text) {
+        if self.reported.contains(&kind) {
             return;
         }
         if events.len() >= EVENTS_MAX || self.reported.len() >= FAULTS_MAX {
             return self.add(Count::EventsLost, 1);
         }
-        self.reported.push(text.clone());
+        self.reported.push(kind);
         events.push_back(Event { peer: self.peer, is_fault, text });
     }
 

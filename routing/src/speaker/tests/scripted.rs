@@ -219,3 +219,28 @@ fn routes_that_a_new_filter_refuses_do_not_count_towards_the_limit() {
         assert_eq!(script.peer().state, wanted);
     }
 }
+
+#[test]
+fn each_fault_of_routes_gets_one_line_that_names_a_route() {
+    for (attributes, accepted, words) in [
+        ("OPH c00800", 0, "COMMUNITIES is malformed"),
+        ("OPH c00701 00", 2, "AGGREGATOR is malformed: the node ignores that attribute"),
+        ("OPHO", 2, "ORIGIN is repeated"),
+        ("OP 400304 c6336401", 0, "via 198.51.100.1"),
+    ] {
+        let mut script = established();
+        script.send(&[update_of(attributes, "08 0a"), update_of(attributes, "08 0b")].concat());
+        let events: Vec<_> = std::iter::from_fn(|| script.speaker.poll_event()).collect();
+        assert_eq!((events.len(), script.peer().accepted), (2, accepted), "{events:?}");
+        assert!(events[1].text.contains(words) && events[1].text.contains("10.0.0.0/8"));
+    }
+}
+
+#[test]
+fn unwanted_routes_and_needless_attributes_get_no_line() {
+    let mut script = established();
+    script.change(|peer| peer.accept = list("default"));
+    script.send(&update_of("OP 400304 c6336401", "08 0a"));
+    script.send(&update_of("OPH 400504 00000001", "00"));
+    assert_eq!((script.peer().accepted, script.peer().last_error), (1, None));
+}
