@@ -92,6 +92,7 @@ fn the_long_path_replaces_the_end_of_the_short_one() {
     for (attributes, wanted) in [
         (format!("{short} {long}"), "1 65536 {3 4}"),
         (format!("{short} {long} c00706 0001 01020304 c01208 00010000 01020304"), "1 23456 {3 4}"),
+        (format!("{short} {long} c00706 0001 01020304 c01201 00"), "1 65536 {3 4}"),
         (format!("OH 400204 0201 0001 {long}"), "1"),
     ] {
         let message = update_of(&attributes, PREFIX);

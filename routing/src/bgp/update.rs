@@ -180,6 +180,7 @@ struct Reader<'a> {
     long_path: Option<AsPath>,
     /// Whether a router without long AS numbers has aggregated the route.
     has_short_aggregator: bool,
+    has_long_aggregator: bool,
 }
 
 impl<'a> Reader<'a> {
@@ -195,6 +196,7 @@ impl<'a> Reader<'a> {
             next_hop: Ipv4Addr::UNSPECIFIED,
             long_path: None,
             has_short_aggregator: false,
+            has_long_aggregator: false,
         }
     }
 
@@ -263,7 +265,10 @@ impl<'a> Reader<'a> {
         match code {
             // The speaker has no use for the items, and unknown kinds of them are no error.
             CLUSTER_LIST | 16 | 25 => return Some(()),
-            AS4_AGGREGATOR => return (value.len() == 8 && value[..4] != [0; 4]).then_some(()),
+            AS4_AGGREGATOR => {
+                self.has_long_aggregator = value.len() == 8 && value[..4] != [0; 4];
+                return self.has_long_aggregator.then_some(());
+            }
             _ => {}
         }
         // The codec would refuse a needless Partial flag, which RFC 7606 allows.
@@ -343,7 +348,7 @@ impl<'a> Reader<'a> {
         let mut needed =
             [ORIGIN, AS_PATH].into_iter().chain(self.has_plain_prefixes.then_some(NEXT_HOP));
         let missing = needed.find(|code| !self.has_seen(*code)).map(Flaw::Missing);
-        let is_long_path_stale = self.has_short_aggregator && self.has_seen(AS4_AGGREGATOR);
+        let is_long_path_stale = self.has_short_aggregator && self.has_long_aggregator;
         let update = &mut self.update;
         if let Some(long) = self.long_path.filter(|_| !is_long_path_stale) {
             update.attributes.path.merge(&long);
