@@ -99,7 +99,10 @@ pub(crate) struct Attributes {
 impl Attributes {
     pub(crate) fn communities(&self) -> impl Iterator<Item = Community> {
         let standard = self.standard_communities.iter().copied().map(Community::Standard);
-        standard.chain(self.large_communities.iter().copied().map(Community::Large))
+        // A repeated large community counts once (RFC 8092).
+        let large = self.large_communities.iter().enumerate();
+        let large = large.filter(|(at, value)| !self.large_communities[..*at].contains(value));
+        standard.chain(large.map(|(_, value)| Community::Large(*value)))
     }
 
     /// Tells whether the peer is about to shut the path down (RFC 8326).

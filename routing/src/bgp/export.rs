@@ -120,8 +120,10 @@ fn values(asn: u32, config: &PeerConfig, dialect: Dialect, next_hop: IpAddr) -> 
         values.push(Value::LocalPreference(LocalPreference::new(preference)));
     }
     let (mut standard, mut large) = (Vec::new(), Vec::new());
-    for community in config.communities.iter().take(COMMUNITIES_MAX) {
+    for (at, community) in config.communities.iter().enumerate().take(COMMUNITIES_MAX) {
         match *community {
+            // RFC 8092 forbids repetitions.
+            _ if config.communities[..at].contains(community) => {}
             Community::Standard(value) => standard.push(community::Community::new(value)),
             Community::Large([a, b, c]) => large.push(LargeCommunity::new(a, b, c)),
         }

@@ -146,3 +146,17 @@ fn bad_headers_are_refused_before_their_bodies_arrive() {
     }
     assert_eq!(first_message(&[0; HEADER_BYTES]).err(), Some(Notification::NOT_SYNCHRONIZED));
 }
+
+#[test]
+fn a_repeated_large_community_is_sent_and_shown_once() {
+    let address = "192.0.2.1".parse().unwrap();
+    let mut config = PeerConfig::new(Neighbour { link: LinkId(0), address }, 1, address);
+    let [once, twice] = [1, 2].map(|count| {
+        config.communities = vec![Community::Large([1, 2, 3]); count];
+        Export::new(1, &config, EXTERNAL, Family::Ipv4, false)
+    });
+    assert_eq!(once, twice);
+    let message = update_of(&format!("OPH c02018 {}", "00000007".repeat(6)), PREFIX);
+    let update = Update::parse(&message[HEADER_BYTES..], EXTERNAL).unwrap();
+    assert!(update.attributes.communities().eq([Community::Large([7; 3])]));
+}
