@@ -42,6 +42,14 @@ impl FibWriter {
         }
     }
 
+    /// Returns an empty table with room for this many groups.
+    #[cfg(test)]
+    pub(crate) fn with_groups(count: usize) -> Self {
+        let mut writer = Self::new();
+        writer.groups.numbers = Numbers::new(count + 1);
+        writer
+    }
+
     /// Returns the side for packet threads.
     pub fn reader(&self) -> Arc<Fib> {
         Arc::clone(&self.fib)

@@ -80,12 +80,13 @@ impl Rib {
 
     /// Stores the list of a prefix, and writes its best paths to the forwarding table.
     ///
-    /// Returns false if that table is full. It then lacks the prefix until its next change.
-    pub(super) fn publish(&mut self, prefix: IpNet, first: Option<Key>) -> bool {
+    /// A full table lacks the prefix until its next change. A removed path can also cause that,
+    /// since the remaining next hops may need a new group.
+    pub(super) fn publish(&mut self, prefix: IpNet, first: Option<Key>) {
         let Some(first) = first else {
             self.prefixes.remove(&prefix);
             self.fib.remove(prefix);
-            return true;
+            return;
         };
         self.prefixes.insert(prefix, first);
         let mut ranked = std::mem::take(&mut self.scratch);
@@ -97,7 +98,11 @@ impl Rib {
             }
         }
         self.scratch = ranked;
-        self.fib.insert(prefix, &hops, equal).inspect_err(|_| self.fib.remove(prefix)).is_ok()
+        if self.fib.insert(prefix, &hops, equal).is_err() {
+            self.fib.remove(prefix);
+            let source = self.sets[self.paths[first].set].source;
+            self.sources[source.0].refusals.table_full += 1;
+        }
     }
 
     pub(crate) fn routes(&self, query: &RouteQuery) -> Vec<RouteReport> {

@@ -142,9 +142,7 @@ impl Rib {
             self.sets.share(set);
             self.sources[source.0].paths += 1;
             let first = self.paths.insert(Path { set, next });
-            if !self.publish(prefix, Some(first)) {
-                self.sources[source.0].refusals.table_full += 1;
-            }
+            self.publish(prefix, Some(first));
         }
         self.sets.release(set);
     }

@@ -166,3 +166,20 @@ fn a_route_takes_its_link_local_next_hop_when_the_network_of_the_other_one_goes(
     assert_eq!(network.routes(0)[0].via.to_string(), "fe80::2");
     assert_eq!(network.count(0, "sessions-established"), 1);
 }
+
+#[test]
+fn a_withdrawal_that_finds_the_table_full_is_reported() {
+    let mut network = Network::new(star(&[1, 2, 3]), 1);
+    let node = &mut network.nodes[0];
+    node.speaker = Speaker::new(node.config.clone(), FibWriter::with_groups(2), 1, network.now);
+    for (node, pools) in [
+        (1, "10.0.0.0/8,11.0.0.0/8"),
+        (2, "10.0.0.0/8,11.0.0.0/8,12.0.0.0/8"),
+        (2, "11.0.0.0/8,12.0.0.0/8"),
+    ] {
+        assert_eq!(network.told(0, "table is full"), 0);
+        network.offer(node, list(pools));
+        network.run(11);
+    }
+    assert_eq!((network.told(0, "table is full"), network.count(0, "table-full")), (1, 1));
+}
