@@ -6,7 +6,7 @@
 //! most the entries of one node.
 //!
 //! The writer raises a counter before it reuses freed nodes or groups. A reader that sees the
-//! counter change repeats its look-up.
+//! counter change repeats its look-up. So does a reader that finds nothing while routes change.
 
 mod groups;
 #[cfg(test)]
@@ -149,6 +149,7 @@ impl Fib {
         let bits = bits_of(destination);
         for _ in 0..TRIES_MAX {
             let reuses = self.reuses.load(Ordering::Acquire);
+            let changes = self.changes();
             let leaf = match destination {
                 IpAddr::V4(_) => self.ipv4.leaf::<IPV4_STRIDE>(bits),
                 IpAddr::V6(_) => self.ipv6.leaf::<IPV6_STRIDE>(bits),
@@ -158,7 +159,9 @@ impl Fib {
                 via: self.choose((leaf >> LENGTH_BITS) as usize * GROUP_WORDS, bits, &is_usable),
             });
             fence(Ordering::Acquire);
-            if self.reuses.load(Ordering::Relaxed) == reuses {
+            // The reader may have passed a new prefix before it came, and an old one after it went.
+            let is_sure = found.is_some() || self.changes() == changes;
+            if is_sure && self.reuses.load(Ordering::Relaxed) == reuses {
                 return found;
             }
         }

@@ -134,3 +134,25 @@ fn a_reader_never_gets_the_hop_of_another_prefix() {
     });
     assert!(fib.reuses.load(Ordering::Relaxed) > 100);
 }
+
+#[test]
+fn a_reader_finds_a_route_while_a_short_and_a_long_prefix_replace_each_other() {
+    let (short, long) = (net("::/0"), net("2001:db8::1/128"));
+    let mut writer = FibWriter::new();
+    // This prefix keeps the nodes, so that no reuse makes the reader repeat its look-up.
+    writer.insert(net("2001:db8::2/128"), &[hop(1)], 1).unwrap();
+    writer.insert(long, &[hop(1)], 1).unwrap();
+    let (fib, is_done) = (writer.reader(), AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                assert!(fib.look_up(long.addr(), |_| true).is_some());
+            }
+        });
+        for (new, old) in [(short, long), (long, short)].repeat(10_000) {
+            _ = writer.insert(new, &[hop(1)], 1);
+            writer.remove(old);
+        }
+        is_done.store(true, Ordering::Relaxed);
+    });
+}
