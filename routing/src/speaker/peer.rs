@@ -208,6 +208,8 @@ impl Peer {
         }
         self.is_bfd_up &= config.has_bfd || !self.config.has_bfd;
         self.config = config;
+        let mss = mss_for(self.config.mtu, self.config.local);
+        self.sessions.iter_mut().for_each(|session| session.tcp.limit_mss(mss));
         if let Some(index) = self.established()
             && let Stage::Established(exchange) = &mut self.sessions[index].stage
             && let Err(ending) = exchange.set_import(&self.config, shared)

@@ -74,13 +74,22 @@ impl Connection {
 
     fn read_syn(&mut self, syn: &Header) {
         let mss = usize::from(syn.mss.unwrap_or(MSS_DEFAULT).max(MSS_MIN).min(self.own_mss));
-        let options = if self.is_signed { SIGNATURE_BYTES } else { 0 };
-        self.sender = Sender::new(self.sender.oldest, mss - options);
+        self.sender = Sender::new(self.sender.oldest, mss - self.option_bytes());
         self.sender.set_window(usize::from(syn.window));
         self.scale = syn.scale;
         self.window_sequence = syn.sequence;
         self.receiver.next = syn.sequence.wrapping_add(1);
         self.receiver.window = if syn.scale.is_some() { WINDOW_BYTES } else { u16::MAX.into() };
+    }
+
+    fn option_bytes(&self) -> usize {
+        if self.is_signed { SIGNATURE_BYTES } else { 0 }
+    }
+
+    /// Shortens further segments if the link no longer carries the agreed ones.
+    pub(crate) fn limit_mss(&mut self, mss: u16) {
+        self.own_mss = self.own_mss.min(mss);
+        self.sender.mss = self.sender.mss.min(usize::from(mss) - self.option_bytes());
     }
 
     /// Takes a segment with a good signature. Returns false if it looks forged or stale.

@@ -244,3 +244,13 @@ fn unwanted_routes_and_needless_attributes_get_no_line() {
     script.send(&update_of("OPH 400504 00000001", "00"));
     assert_eq!((script.peer().accepted, script.peer().last_error), (1, None));
 }
+
+#[test]
+fn a_running_session_follows_a_lower_mtu() {
+    let mut script = established();
+    script.change(|peer| peer.mtu = 400);
+    let offer = Offer { can_forward: true, pools: many_prefixes(500), services: vec![] };
+    script.speaker.set_offer(script.now, offer);
+    let headers = script.wait(Duration::ZERO);
+    assert_eq!(headers[1].sequence.wrapping_sub(headers[0].sequence), 360);
+}
