@@ -274,7 +274,7 @@ impl Connection {
         }
         let shift = if self.scale.is_some() { WINDOW_SCALE } else { 0 };
         let mut header = Header {
-            sequence: self.sender.sequence(self.sender.sent),
+            sequence: self.sender.bare_sequence(),
             acknowledged: self.receiver.next,
             flags: ACK,
             window: (self.receiver.window >> shift) as u16,

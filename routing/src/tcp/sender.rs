@@ -83,6 +83,11 @@ impl Sender {
         self.oldest.wrapping_add(offset as u32)
     }
 
+    /// Returns the sequence number of a segment without data. The peer drops one beyond its window.
+    pub(super) fn bare_sequence(&self) -> u32 {
+        self.sequence(self.sent.min(self.window))
+    }
+
     pub(super) fn end(&self) -> usize {
         self.queue.len() + usize::from(self.has_fin)
     }

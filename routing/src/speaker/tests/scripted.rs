@@ -254,3 +254,13 @@ fn a_running_session_follows_a_lower_mtu() {
     let headers = script.wait(Duration::ZERO);
     assert_eq!(headers[1].sequence.wrapping_sub(headers[0].sequence), 360);
 }
+
+#[test]
+fn acknowledgements_stay_within_a_window_that_has_shrunk() {
+    let mut script = established();
+    let closed = Header { window: 0, ..script.header };
+    let offer = Offer { can_forward: true, pools: many_prefixes(500), services: vec![] };
+    script.speaker.set_offer(script.now, offer);
+    assert!(!script.wait(Duration::ZERO).is_empty());
+    assert_eq!(script.inject(closed, &keepalive())[0].sequence, closed.acknowledged);
+}
