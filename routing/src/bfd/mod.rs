@@ -286,6 +286,10 @@ impl Session {
         self.state = state;
         self.diagnostic = diagnostic;
         self.sent_at = None;
+        if state != State::Up {
+            // The answer to a poll comes first, and must already have the slow interval.
+            self.advertise();
+        }
     }
 
     /// Takes up the wanted intervals. Those that could cause a false alarm wait for the peer.

@@ -135,3 +135,13 @@ fn mutated_packets_never_make_a_session_spin() {
         assert!(std::iter::from_fn(|| own.poll(now)).take(3).count() < 3);
     }
 }
+
+#[test]
+fn the_answer_to_a_poll_that_ends_the_session_has_the_slow_interval() {
+    let Pair { sessions: [mut own, mut peer], now, .. } = Pair::up();
+    peer.state = State::Down;
+    own.on_packet(now, &peer.packet(POLL)).unwrap();
+    let answer = Remote::parse(&own.poll(now).unwrap(), peer.discriminator).unwrap();
+    assert_eq!((answer.state, answer.flags & FINAL), (State::Down, FINAL));
+    assert_eq!(answer.intervals.send_us, SLOW_US);
+}
