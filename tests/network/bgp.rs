@@ -1,5 +1,6 @@
 //! BIRD is the router on both sides of the nodes. They attract their traffic, and learn routes.
 
+use crate::cluster::until_whole;
 use crate::rig::{CLIENT, NODES, PROGRAM, Rig, Running, SERVER, can_use};
 use nearstate_test_rig::node_file;
 use rustix::process::{Pid, Signal, kill_process};
@@ -88,6 +89,7 @@ fn routers_follow_nodes_that_start_reload_end_and_die() {
     let _outer = start_bird(&rig, SERVER, ["192.0.2.9", "192.0.2.0/24", "203.0.113.0/24"]);
     let mut nodes = [1, 2, 3].map(|node| rig.start(NODES, &configure(&rig, node, ROUTER)));
     until_next_hops(&rig, &[1, 2, 3]);
+    until_whole(&rig);
     let ping = format!("ping -n -c 1 -W 5 {FAR}");
     until("a ping passes", || rig.attempt(CLIENT, &ping).0);
 
@@ -108,6 +110,8 @@ fn routers_follow_nodes_that_start_reload_end_and_die() {
 
     nodes[2] = rig.start(NODES, &configure(&rig, 3, ROUTER));
     until_next_hops(&rig, &[1, 2, 3]);
+    // A node forwards before its replicas vote.
+    until_whole(&rig);
     nodes[1].child.kill().unwrap();
     until_next_hops(&rig, &[1, 3]);
     until("a ping passes again", || rig.attempt(CLIENT, &ping).0);
