@@ -33,6 +33,9 @@ static long (*const skb_load_bytes)(struct __sk_buff *, __u32, void *,
 static long (*const l4_csum_replace)(struct __sk_buff *, __u32, __u64, __u64,
 				     __u64) = (void *)BPF_FUNC_l4_csum_replace;
 static long (*const csum_update)(struct __sk_buff *, __u32) = (void *)BPF_FUNC_csum_update;
+static long (*const skb_vlan_pop)(struct __sk_buff *) = (void *)BPF_FUNC_skb_vlan_pop;
+static long (*const skb_vlan_push)(struct __sk_buff *, __u16,
+				   __u16) = (void *)BPF_FUNC_skb_vlan_push;
 
 /* The next program of the interface gets the frame, and then the kernel. */
 #define NEXT TC_ACT_UNSPEC
@@ -48,6 +51,11 @@ static long (*const csum_update)(struct __sk_buff *, __u32) = (void *)BPF_FUNC_c
 #define EXTENSIONS_MAX 4
 /* A fingerprint covers the first bytes of a UDP payload, and the last word of a longer one. */
 #define FINGERPRINT_BYTES 32
+
+/* A wire has the number of an interface, and above it that of a VLAN or 0 (`frame.rs`). */
+#define LINK_BITS 4
+#define LINKS_MAX (1 << LINK_BITS)
+#define VLAN_MASK 0xfff
 
 #define WAYS 4
 #define SPOTS_MAX 3
@@ -80,19 +88,21 @@ struct node {
 	__u64 seed;
 	__u32 set_mask;
 	__u32 cells_per_table;
-	__u32 outside_interface;
-	__u32 counts_arrivals;
+	__u64 counts_arrivals;
 	__u64 unused[3];
 };
 
-struct side {
+struct link {
 	__u64 shared_mac;
 	__u64 node_mac;
+	/* 0 if the node has no interface with this number. */
 	__u32 interface;
 	/* Tells the frames that have come back to this interface from all others. Never 0. */
 	__u32 token;
 	/* Whether the node ignores the kernel's count of dropped frames here. */
-	__u64 ignores_drops;
+	__u32 ignores_drops;
+	/* The place in the array. As a constant it would make the verifier check all code for each. */
+	__u32 number;
 };
 
 struct pipe {
@@ -100,16 +110,15 @@ struct pipe {
 	__u64 deadline_ns;
 	/* Only lines of this epoch count. */
 	__u32 epoch;
-	__u16 inside_mtu;
-	__u16 outside_mtu;
-	__u64 unused[6];
+	__u32 unused[13];
 };
 
 struct hop {
-	/* 0 while the pipe's router knows none. */
-	__u64 mac;
+	/* The Ethernet address, and above it the wire. 0 while the pipe's router knows no way. */
+	__u64 way;
 	/* Tells the pipe to keep the address fresh. */
-	__u64 is_used;
+	__u32 is_used;
+	__u32 mtu;
 };
 
 /* The decision of a pipe for one direction of a flow. Usual IPv4 flows need only the first half. */
@@ -121,7 +130,7 @@ struct line {
 	__u64 gate;
 	/* The sender's next TCP sequence number, and above it the mark of the last packet. */
 	__u64 recent;
-	/* Ports, protocol, side and IP version. */
+	/* Ports, protocol, IP version and wire. */
 	__u64 rest_of_key;
 	__u64 first_address_word;
 	__u64 first_stamp;
@@ -133,7 +142,8 @@ struct line {
 	__u16 new_port;
 	/* NEW_SOURCE, NEW_DESTINATION, NEW_BOTH, DETOUR or 0. */
 	__u8 change;
-	/* The number of entries, and from bit 4 on those that packets keep alive. */
+	/* The number of entries, from bit 4 on those that packets keep alive, and in bit 7 whether
+	 * the chain sees the packets come from outside. */
 	__u8 entries;
 
 	__u64 more_stamps[SPOTS_MAX - 1];
@@ -193,7 +203,7 @@ struct way {
 	} name SEC("maps") = { BPF_MAP_TYPE_ARRAY, 4, sizeof(value), 0, BPF_F_MMAPABLE }
 
 ARRAY(nodes, struct node);
-ARRAY(sides, struct side);
+ARRAY(links, struct link);
 ARRAY(pipes, struct pipe);
 ARRAY(hops, struct hop);
 /* For each set of lines, 16 bits of the hash of each key. */
@@ -220,13 +230,11 @@ INLINE void *element(void *array, __u32 index)
 struct packet {
 	struct __sk_buff *skb;
 	const struct node *node;
-	const struct side *in;
-	const struct side *out;
+	const struct link *in;
 	struct counts *counts;
 	/* The IP header, and the end of the bytes that can be read in place. */
 	__u8 *ip;
 	__u8 *end;
-	__u32 is_outside;
 	__u32 is_v6;
 	__u32 is_tcp;
 	__u32 payload_bytes;
@@ -381,8 +389,8 @@ INLINE int is_plain(struct packet *packet)
 	__u64 source_mac = AT(__u64, ip - ETH_HLEN, 4) >> 16;
 	__u32 length, header;
 
-	if (skb->vlan_present || source_mac == packet->in->shared_mac ||
-	    source_mac == packet->in->node_mac || ip[packet->is_v6 ? 7 : 8] < 2)
+	if (source_mac == packet->in->shared_mac || source_mac == packet->in->node_mac ||
+	    ip[packet->is_v6 ? 7 : 8] < 2)
 		return 0;
 	if (packet->is_v6) {
 		length = IPV6_BYTES + BIG16(AT(__u16, ip, 4));
@@ -455,8 +463,7 @@ struct decision {
 	/* The earlier of the pipe's deadline and the end of the lease. */
 	__u64 until_ns;
 	struct hop *hop;
-	__u64 hop_mac;
-	__u32 mtu;
+	__u64 way;
 	__u32 new_port;
 	__u32 change;
 	__u32 entries;
@@ -508,11 +515,10 @@ INLINE int read_line(const struct line *line, const struct packet *packet,
 	if (!pipe || !decision->hop)
 		return 0;
 	/* Before the epoch: a new epoch may give the place to another neighbour. */
-	decision->hop_mac = READ(decision->hop->mac);
+	decision->way = READ(decision->hop->way);
 	decision->until_ns = READ(pipe->deadline_ns);
-	if (!decision->hop_mac || READ(pipe->epoch) != READ(line->epoch))
+	if (!decision->way || READ(pipe->epoch) != READ(line->epoch))
 		return 0;
-	decision->mtu = packet->is_outside ? READ(pipe->inside_mtu) : READ(pipe->outside_mtu);
 	decision->new_port = READ(line->new_port);
 	decision->change = READ(line->change);
 	decision->entries = READ(line->entries);
@@ -637,7 +643,7 @@ INLINE void rewrite(const struct packet *packet, const struct decision *decision
 	__u32 of_packet = 0;
 	__u8 *ip = packet->ip;
 
-	AT(__u64, ip - ETH_HLEN, 0) = decision->hop_mac | own_mac << 48;
+	AT(__u64, ip - ETH_HLEN, 0) = (decision->way & MAC_BITS) | own_mac << 48;
 	AT(__u32, ip - ETH_HLEN, 8) = own_mac >> 16;
 	/* The statements keep the compiler from computing one offset for all cases. */
 	if (decision->change == NEW_SOURCE) {
@@ -666,8 +672,18 @@ INLINE void rewrite(const struct packet *packet, const struct decision *decision
 		csum_update(packet->skb, of_packet);
 }
 
+/* Gives the frame the tag of a wire, or none. The kernel keeps it beside the frame, so this cannot
+ * fail. */
+INLINE void set_tag(struct __sk_buff *skb, __u32 wire)
+{
+	if (skb->vlan_present)
+		skb_vlan_pop(skb);
+	if (wire >> LINK_BITS)
+		skb_vlan_push(skb, BIG16(ETH_P_8021Q), wire >> LINK_BITS);
+}
+
 /* Whether another member has sent the frame to this node's own address. */
-INLINE int is_detoured(const struct packet *packet)
+INLINE int is_detoured(const struct packet *packet, __u64 is_outside)
 {
 	const __u8 *frame = packet->ip - ETH_HLEN;
 	const struct member_set *set;
@@ -675,7 +691,7 @@ INLINE int is_detoured(const struct packet *packet)
 
 	if ((AT(__u64, frame, 0) & MAC_BITS) != packet->in->node_mac)
 		return 0;
-	sender = AT(__u64, frame, 4) >> 16 | (__u64)packet->is_outside << 48;
+	sender = AT(__u64, frame, 4) >> 16 | is_outside << 48;
 	set = element(&members, sender * MIX >> 56);
 	if (!set || !sender)
 		return 0;
@@ -695,7 +711,7 @@ INLINE void count(const struct packet *packet, const struct decision *decision, 
 
 	packet->counts->packets += segments;
 	packet->counts->bytes += bytes;
-	if (is_detoured(packet))
+	if (is_detoured(packet, decision->entries >> 7))
 		packet->counts->detours_received += segments;
 	packet->counts->long_frames += segments > 1;
 	packet->counts->reads += decision->entries & 3;
@@ -709,12 +725,13 @@ INLINE void count(const struct packet *packet, const struct decision *decision, 
 	}
 }
 
-/* Rewrites a plain packet, if its line still holds. Returns whether it did. */
-INLINE int forward_by(struct line *line, __u32 version, const struct packet *packet)
+/* Rewrites a plain packet, if its line still holds. Returns the interface to leave by, or 0. */
+INLINE __u32 forward_by(struct line *line, __u32 version, const struct packet *packet)
 {
 	__u64 bytes = packet->skb->len, longest = bytes, segments = 1, now_ns, mark;
-	__u32 segment_bytes = packet->skb->gso_size;
+	__u32 segment_bytes = packet->skb->gso_size, interface;
 	struct decision decision = {};
+	const struct link *out;
 
 	if (version & 1 || !read_line(line, packet, &decision) || READ(line->version) != version)
 		return 0;
@@ -723,7 +740,11 @@ INLINE int forward_by(struct line *line, __u32 version, const struct packet *pac
 		bytes += (segments - 1) * packet->header_bytes;
 		longest = packet->header_bytes + segment_bytes;
 	}
-	if (longest > ETH_HLEN + decision.mtu)
+	out = element(&links, (decision.way >> 48) % LINKS_MAX);
+	if (!out || longest > ETH_HLEN + READ(decision.hop->mtu))
+		return 0;
+	interface = READ(out->interface);
+	if (!interface)
 		return 0;
 	/* The clock comes after all reads (P2). */
 	now_ns = ktime_get_boot_ns() + packet->node->clock_offset_ns;
@@ -735,8 +756,9 @@ INLINE int forward_by(struct line *line, __u32 version, const struct packet *pac
 	if (!READ(decision.hop->is_used))
 		WRITE(decision.hop->is_used, 1);
 	count(packet, &decision, segments, bytes);
-	rewrite(packet, &decision, packet->out->shared_mac);
-	return 1;
+	rewrite(packet, &decision, out->shared_mac);
+	set_tag(packet->skb, decision.way >> 48);
+	return interface;
 }
 
 /* Addresses a plain packet to the owner of its slot, if there is a way. Returns whether it did. */
@@ -744,12 +766,12 @@ INLINE int detour_by(struct line *line, __u32 version, const struct packet *pack
 {
 	const struct pipe *pipe = element(&pipes, READ(line->pipe));
 	const __u64 *shard = element(&shards, BIG16(READ(line->new_port)));
-	__u64 own_mac = packet->in->node_mac, now_ns, to;
+	__u64 own_mac = packet->in->node_mac, is_outside = READ(line->entries) >> 7, now_ns, to;
 	__u32 segment_bytes = packet->skb->gso_size;
 	const struct way *way;
 
 	if (version & 1 || !pipe || !shard || READ(pipe->epoch) != READ(line->epoch) ||
-	    READ(line->version) != version || is_detoured(packet))
+	    READ(line->version) != version || is_detoured(packet, is_outside))
 		return 0;
 	way = element(&ways, READ(*shard));
 	if (!way)
@@ -757,7 +779,7 @@ INLINE int detour_by(struct line *line, __u32 version, const struct packet *pack
 	now_ns = ktime_get_boot_ns() + packet->node->clock_offset_ns;
 	if (now_ns >= READ(way->until_ns) || now_ns >= READ(pipe->deadline_ns))
 		return 0;
-	to = packet->is_outside ? READ(way->outside_mac) : READ(way->inside_mac);
+	to = is_outside ? READ(way->outside_mac) : READ(way->inside_mac);
 	if (!to)
 		return 0;
 	WRITE(line->recent, ((now_ns >> MARK_BITS) + 1) << 32 | next_number(packet));
@@ -780,11 +802,16 @@ INLINE int find_headers(struct packet *packet)
 /* Serves an IP packet. Returns the interface by which it is ready to leave, or 0 for a pipe. */
 INLINE __u32 serve(struct packet *packet)
 {
-	__u32 protocol, ports = 0, version;
+	__u32 protocol, ports = 0, version, wire = packet->in->number, leaves_by;
 	__u64 rest_of_key;
 	struct line *line;
 	int is_usual;
 
+	if (packet->skb->vlan_present) {
+		if (packet->skb->vlan_proto != BIG16(ETH_P_8021Q))
+			return 0;
+		wire |= (packet->skb->vlan_tci & VLAN_MASK) << LINK_BITS;
+	}
 	if (!find_headers(packet)) {
 		/* Some drivers leave the headers in the pages of the payload. */
 		__u32 wanted = ETH_HLEN + ip_bytes(packet) + TCP_BYTES_READ;
@@ -803,7 +830,7 @@ INLINE __u32 serve(struct packet *packet)
 	if (protocol != IPPROTO_TCP && protocol != IPPROTO_UDP)
 		return 0;
 	packet->is_tcp = protocol == IPPROTO_TCP;
-	rest_of_key = ports | (__u64)(protocol | packet->is_outside << 8 | packet->is_v6 << 16) << 32;
+	rest_of_key = ports | (__u64)(protocol | packet->is_v6 << 8 | wire << 16) << 32;
 	line = find_line(packet, rest_of_key);
 	if (!line)
 		return 0;
@@ -816,14 +843,27 @@ INLINE __u32 serve(struct packet *packet)
 	}
 	if (READ(line->gate) == GATE_OPEN) {
 		if (READ(line->change) != DETOUR) {
-			if (forward_by(line, version, packet))
-				return packet->out->interface;
+			leaves_by = forward_by(line, version, packet);
+			if (leaves_by)
+				return leaves_by;
 		} else if (detour_by(line, version, packet)) {
-			return packet->in->interface;
+			return packet->skb->ifindex;
 		}
 	}
 	WRITE(line->recent, (READ(line->recent) & ~0xffffffffULL) | next_number(packet));
 	WRITE(line->gate, fingerprint(packet));
+	return 0;
+}
+
+INLINE const struct link *find_link(__u32 interface)
+{
+#pragma unroll
+	for (int number = 0; number < LINKS_MAX; number++) {
+		const struct link *link = element(&links, number);
+
+		if (link && READ(link->interface) == interface)
+			return link;
+	}
 	return 0;
 }
 
@@ -840,13 +880,11 @@ int forward(struct __sk_buff *skb)
 
 	if (!packet.node)
 		return NEXT;
-	packet.is_outside = skb->ifindex == packet.node->outside_interface;
-	packet.in = element(&sides, packet.is_outside);
-	packet.out = element(&sides, !packet.is_outside);
+	packet.in = find_link(skb->ifindex);
 	packet.counts = element(&counts, get_smp_processor_id());
 	frame = (__u8 *)(long)skb->data;
 	end = (__u8 *)(long)skb->data_end;
-	if (!packet.in || !packet.out || !packet.counts || frame + ETH_HLEN > end)
+	if (!packet.in || !packet.counts || frame + ETH_HLEN > end)
 		return NEXT;
 	/* Another program may have replaced the mark, so it cannot end the circle. */
 	if (skb->tc_index == packet.in->token) {

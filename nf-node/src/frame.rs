@@ -60,6 +60,35 @@ impl LinkNumber {
     }
 }
 
+/// An interface with one of its VLANs, or with 0 for its frames without a tag.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Wire(pub(crate) u16);
+
+impl Wire {
+    const LINK_BITS: u32 = LINKS_MAX.ilog2();
+
+    pub(crate) const fn new(link: LinkNumber, vlan: u16) -> Self {
+        Self(link.0 as u16 | vlan << Self::LINK_BITS)
+    }
+
+    pub(crate) const fn link(self) -> LinkNumber {
+        LinkNumber((self.0 % LINKS_MAX as u16) as u8)
+    }
+
+    pub(crate) const fn vlan(self) -> u16 {
+        self.0 >> Self::LINK_BITS
+    }
+}
+
+const _: () = assert!(LINKS_MAX == 16, "a wire has 16 bits, and the kernel path has this number");
+
+impl From<Side> for Wire {
+    #[inline]
+    fn from(side: Side) -> Self {
+        Self(side as u16)
+    }
+}
+
 /// The frames of one receive call.
 pub type Burst = ArrayVec<Frame, BURST_MAX>;
 

@@ -12,15 +12,16 @@ use super::memory::{Link, Memory, Shape};
 use super::off::{Off, OffReason};
 use super::program::{self, Program};
 use crate::bpf;
+use crate::frame::LinkNumber;
 use crate::port::intake::{Intake, PacketSockets};
-use crate::router::Router;
+use crate::router::layout::Layout;
 use core::sync::atomic::Ordering;
 use core::time::Duration;
-use nearstate_placement::Side;
 use nearstate_store::host::region::require_memory;
+use std::collections::BTreeMap;
 use std::os::fd::{AsFd, OwnedFd};
-use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::{self, JoinHandle};
 
 /// Interval between two looks at the programs of the interfaces.
@@ -29,7 +30,7 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 /// What a node gives its kernel path.
 pub(crate) struct Setup<'a> {
     pub(crate) sockets: PacketSockets,
-    pub(crate) router: &'a Router,
+    pub(crate) layout: &'a Layout,
     pub(crate) shape: Shape,
     /// The memory that the node needs without the kernel path, and has not taken yet.
     pub(crate) other_bytes: u64,
@@ -39,6 +40,7 @@ pub(crate) struct Setup<'a> {
 }
 
 /// The program on one interface.
+#[derive(Debug)]
 struct Attached {
     intake: Arc<Intake>,
     link: Option<OwnedFd>,
@@ -64,10 +66,69 @@ impl Drop for Attached {
     }
 }
 
+/// The program, and the interfaces that it is attached to.
+#[derive(Debug)]
+pub(crate) struct Hooks {
+    program: Program,
+    attached: Mutex<BTreeMap<LinkNumber, Attached>>,
+}
+
+impl Hooks {
+    fn attached(&self) -> MutexGuard<'_, BTreeMap<LinkNumber, Attached>> {
+        // The guarded value is complete after every statement.
+        self.attached.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Attaches the program to an interface of a layout, in place of an earlier one of its number.
+    pub(crate) fn attach(
+        &self,
+        layout: &Layout,
+        number: LinkNumber,
+        intake: Arc<Intake>,
+    ) -> Result<(), Off> {
+        let (mut attached, memory) = (self.attached(), &self.program.memory);
+        let Some(link) = layout.link(number).filter(|_| !memory.is_displaced()) else {
+            return Ok(());
+        };
+        let link = Link {
+            shared_mac: link.shared_mac,
+            node_mac: link.node_mac,
+            interface: intake.interface.index,
+            // A stacked interface counts frames of its members, so the node reads no drops there.
+            ignores_drops: intake.interface.is_stacked().unwrap_or(false),
+        };
+        attached.remove(&number);
+        memory.set_link(number, Some(link));
+        let hook = Attached::new(&self.program, intake, link);
+        attached.insert(number, hook.inspect_err(|_| memory.set_link(number, None))?);
+        Ok(())
+    }
+
+    pub(crate) fn detach(&self, number: LinkNumber) {
+        self.attached().remove(&number);
+        self.program.memory.set_link(number, None);
+    }
+
+    /// Ends the path if the program `id` is not the first of each interface. Returns whether it is.
+    fn check_order(&self, id: u32) -> bool {
+        let mut attached = self.attached();
+        let mut interfaces = attached.values().map(|one| &one.intake.interface);
+        // The query fails for an interface that was removed, and the port reports that.
+        let lost =
+            interfaces.find(|it| bpf::first_program(it.index).is_ok_and(|it| it != Some(id)));
+        let Some(interface) = lost else { return true };
+        let reason = OffReason::Displaced.meaning();
+        tracing::warn!(interface = interface.name, "the kernel path has ended. {reason}");
+        self.program.memory.is_displaced.store(true, Ordering::Relaxed);
+        attached.clear();
+        false
+    }
+}
+
 /// The kernel path of a running node. It ends when this is dropped.
 #[derive(Debug)]
 pub(crate) struct KernelPath {
-    memory: Arc<Memory>,
+    hooks: Arc<Hooks>,
     /// The watching thread, which ends when the sender is dropped.
     watch: Option<(mpsc::Sender<()>, JoinHandle<()>)>,
 }
@@ -86,15 +147,10 @@ pub(crate) fn is_offered_on(interface: u32) -> Result<(), Off> {
 }
 
 impl KernelPath {
-    /// Loads the program and attaches it to both interfaces. It has no lines yet.
+    /// Loads the program and attaches it to all interfaces. It has no lines yet.
     pub(crate) fn start(setup: Setup<'_>) -> Result<Self, Off> {
-        let Setup { sockets, router, shape, other_bytes, counts_arrivals, seed } = setup;
-        let links = [Side::Inside, Side::Outside].map(|side| Link {
-            shared_mac: router.mac(side),
-            node_mac: router.station(side),
-            interface: sockets.0[side as usize].interface.index,
-        });
-        is_offered_on(links[0].interface)?;
+        let Setup { sockets, layout, shape, other_bytes, counts_arrivals, seed } = setup;
+        sockets.0.values().take(1).try_for_each(|first| is_offered_on(first.interface.index))?;
         // Without CAP_PERFMON the kernel rounds the length of each array up to a power of two.
         let arrays = shape.arrays(program::processors()?);
         let bytes = arrays.map(|array| array.entries.next_power_of_two() * array.value_bytes);
@@ -102,25 +158,31 @@ impl KernelPath {
         require_memory(wanted.saturating_sub(shape.marks_bytes()))
             .map_err(|_| OffReason::Memory)?;
         let program = Program::load(shape, seed)?;
-        program.memory.set_links(links, counts_arrivals);
-        for side in [Side::Inside, Side::Outside] {
-            // A stacked interface counts frames of its members, so the node reads no drops there.
-            if sockets.0[side as usize].interface.is_stacked().unwrap_or(false) {
-                program.memory.ignore_drops(side);
-            }
+        if counts_arrivals {
+            program.memory.count_arrivals();
         }
-        let attach = |(intake, link)| Attached::new(&program, intake, link);
-        let attached = sockets.0.into_iter().zip(links).map(attach).collect::<Result<_, _>>()?;
         let id = bpf::program_id(program.forward.as_fd())?;
+        let hooks = Arc::new(Hooks { program, attached: Mutex::default() });
+        for (number, intake) in sockets.0 {
+            hooks.attach(layout, number, intake)?;
+        }
         let (sender, ended) = mpsc::channel();
-        let memory = program.memory.clone();
-        let thread = thread::Builder::new().name("kernel-path".to_owned());
-        let thread = thread.spawn(move || watch(attached, id, &ended, &memory))?;
-        Ok(Self { memory: program.memory, watch: Some((sender, thread)) })
+        let watched = hooks.clone();
+        let watch = move || {
+            while ended.recv_timeout(WATCH_INTERVAL) == Err(RecvTimeoutError::Timeout)
+                && watched.check_order(id)
+            {}
+        };
+        let thread = thread::Builder::new().name("kernel-path".to_owned()).spawn(watch)?;
+        Ok(Self { hooks, watch: Some((sender, thread)) })
     }
 
-    pub(crate) const fn memory(&self) -> &Arc<Memory> {
-        &self.memory
+    pub(crate) fn memory(&self) -> &Arc<Memory> {
+        &self.hooks.program.memory
+    }
+
+    pub(crate) fn hooks(&self) -> Weak<Hooks> {
+        Arc::downgrade(&self.hooks)
     }
 }
 
@@ -130,21 +192,6 @@ impl Drop for KernelPath {
             drop(sender);
             // A thread that panicked has logged it.
             let _ = thread.join();
-        }
-    }
-}
-
-/// Keeps the program attached until the node ends, or until the program `id` is not the first.
-fn watch(attached: Vec<Attached>, id: u32, ended: &mpsc::Receiver<()>, memory: &Memory) {
-    while ended.recv_timeout(WATCH_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-        let mut interfaces = attached.iter().map(|one| &one.intake.interface);
-        // The query fails for an interface that was removed, and the node ends for that reason.
-        let lost =
-            interfaces.find(|it| bpf::first_program(it.index).is_ok_and(|it| it != Some(id)));
-        if let Some(interface) = lost {
-            let reason = OffReason::Displaced.meaning();
-            tracing::warn!(interface = interface.name, "the kernel path has ended. {reason}");
-            return memory.is_displaced.store(true, Ordering::Relaxed);
         }
     }
 }

@@ -14,7 +14,7 @@ named_reasons! {
     /// The packet thread that wrote the line has stopped, a link is down, or the node is on
     /// standby.
     Deadline = "deadline",
-    /// The router has no Ethernet address for the next hop.
+    /// The router has no Ethernet address for the next hop, or its link is down.
     Hop = "next-hop",
     /// The packet is too long for the other link.
     TooLong = "too-long",

@@ -1,11 +1,12 @@
 //! The key of a line, and what the program and a pipe both read from a plain packet.
 
 use super::gate::Fingerprint;
-use crate::frame::Frame;
+use crate::frame::{Frame, Wire};
+use crate::packet::ends::Ends;
 use crate::packet::headers::ethernet::{self, HEADER_BYTES as IP_AT};
 use crate::packet::headers::{ipv4, ipv6, tcp, udp};
 use crate::packet::integers::{get_array, get_u16};
-use nearstate_placement::{FlowTuple, Side};
+use nearstate_placement::FlowTuple;
 use nearstate_store::{Address, Endpoint};
 
 const MIX: u64 = 0x9e37_79b9_7f4a_7c15;
@@ -26,8 +27,8 @@ pub(crate) struct Flow {
     pub(super) addresses: [u8; 32],
     pub(super) ports: [u8; 4],
     pub(super) protocol: u8,
-    /// The side on which the packets arrive.
-    pub(super) side: Side,
+    /// Where the packets arrive.
+    pub(super) wire: Wire,
     pub(super) is_v6: bool,
 }
 
@@ -40,10 +41,10 @@ pub(super) enum End {
 
 impl Flow {
     /// Returns the flow of packets with this tuple.
-    pub(crate) fn of_tuple(side: Side, tuple: &FlowTuple) -> Self {
+    pub(crate) fn of_tuple(wire: Wire, tuple: &FlowTuple) -> Self {
         let is_v6 = tuple.source.ipv4().is_none();
         let FlowTuple { protocol, source, destination } = *tuple;
-        let mut flow = Self { addresses: [0; 32], ports: [0; 4], protocol, side, is_v6 };
+        let mut flow = Self { addresses: [0; 32], ports: [0; 4], protocol, wire, is_v6 };
         flow.set(End::Source, source);
         flow.set(End::Destination, destination);
         flow
@@ -67,6 +68,12 @@ impl Flow {
         Endpoint { address, port: get_u16(&self.ports, end as usize * 2) }
     }
 
+    pub(super) fn ends(&self) -> Ends<Address> {
+        let [source, destination] =
+            [End::Source, End::Destination].map(|end| self.get(end).address);
+        Ends { source, destination }
+    }
+
     pub(super) fn set(&mut self, end: End, Endpoint { address, port }: Endpoint) {
         let bytes = self.address_bytes();
         let octets = &address.octets()[16 - bytes..];
@@ -82,21 +89,21 @@ impl Flow {
         [0, 8, 16, 24].map(|at| u64::from_le_bytes(get_array(&self.addresses, at)))
     }
 
-    /// Returns ports, protocol, side and IP version as one word.
+    /// Returns ports, protocol, IP version and wire as one word.
     pub(super) fn rest_of_key(&self) -> u64 {
         let [a, b, c, d] = self.ports;
-        let is_outside = (self.side == Side::Outside).into();
-        u64::from_le_bytes([a, b, c, d, self.protocol, is_outside, self.is_v6.into(), 0])
+        let [low, high] = self.wire.0.to_le_bytes();
+        u64::from_le_bytes([a, b, c, d, self.protocol, self.is_v6.into(), low, high])
     }
 
     /// Reads the results of [`Self::address_words`] and [`Self::rest_of_key`] back.
     pub(super) fn from_words(address_words: [u64; 4], rest_of_key: u64) -> Self {
-        let [a, b, c, d, protocol, is_outside, is_v6, _] = rest_of_key.to_le_bytes();
+        let [a, b, c, d, protocol, is_v6, low, high] = rest_of_key.to_le_bytes();
         Self {
             addresses: get_array(address_words.map(u64::to_le_bytes).as_flattened(), 0),
             ports: [a, b, c, d],
             protocol,
-            side: if is_outside == 1 { Side::Outside } else { Side::Inside },
+            wire: Wire(u16::from_le_bytes([low, high])),
             is_v6: is_v6 == 1,
         }
     }
@@ -115,10 +122,11 @@ pub(crate) struct IpPacket<'a> {
     /// The bytes from the IP header on.
     pub(super) ip: &'a [u8],
     pub(super) is_v6: bool,
-    side: Side,
+    wire: Wire,
 }
 
 impl<'a> IpPacket<'a> {
+    /// Returns the packet of a frame that has come by the interface of its side, without a tag.
     #[inline]
     pub(crate) fn of(frame: &'a Frame) -> Option<Self> {
         let (header, ip) = frame.as_slice().split_first_chunk::<IP_AT>()?;
@@ -127,8 +135,14 @@ impl<'a> IpPacket<'a> {
             ethernet::TYPE_IPV6 => true,
             _ => return None,
         };
-        let packet = Self { ip, is_v6, side: frame.side };
+        let packet = Self { ip, is_v6, wire: frame.side.into() };
         (ip.len() >= packet.ip_bytes() + udp::HEADER_BYTES).then_some(packet)
+    }
+
+    /// Returns the same packet from another wire.
+    #[inline]
+    pub(super) const fn at(self, wire: Wire) -> Self {
+        Self { wire, ..self }
     }
 
     pub(super) const fn ip_bytes(&self) -> usize {
@@ -167,7 +181,7 @@ impl<'a> IpPacket<'a> {
         let both = &self.ip[self.addresses_at()..self.ip_bytes()];
         let mut addresses = [0; 32];
         addresses[..both.len()].copy_from_slice(both);
-        Flow { addresses, ports, protocol, side: self.side, is_v6: self.is_v6 }
+        Flow { addresses, ports, protocol, wire: self.wire, is_v6: self.is_v6 }
     }
 
     /// Returns the fingerprint of a plain packet. `tail_bytes` is the payload of further segments.

@@ -1,8 +1,8 @@
-//! The next hops of a pipe's lines. A line names a place, which holds the hop's Ethernet address.
+//! The next hops of a pipe's lines. A line names a place, which holds the way to the hop.
 //! So one store moves or stops all flows of a neighbour.
 
-use super::memory::{Memory, mac_word};
-use crate::packet::headers::ethernet::MacAddress;
+use super::memory::Memory;
+use crate::router::Hop;
 use crate::router::neighbours::{NEIGHBOURS_MAX, Station};
 use core::sync::atomic::Ordering;
 use hashbrown::HashTable;
@@ -10,13 +10,6 @@ use hashbrown::HashTable;
 /// Places of a pipe. When all are taken, the pipe starts again with a new epoch.
 pub(super) const HOPS_PER_PIPE: usize = NEIGHBOURS_MAX;
 const _: () = assert!(HOPS_PER_PIPE == 16_384, "the program has this number");
-
-/// A next hop with its address.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Hop {
-    pub(crate) station: Station,
-    pub(crate) mac: MacAddress,
-}
 
 /// The places of one pipe.
 #[derive(Debug)]
@@ -38,8 +31,9 @@ impl Hops {
         self.places.find(station.hash(memory.seed), is_it).copied()
     }
 
-    /// Returns the place of a hop, and stores its address there. `None` if all places are taken.
-    pub(super) fn place(&mut self, memory: &Memory, Hop { station, mac }: Hop) -> Option<u16> {
+    /// Returns the place of a hop, and stores its way there. `None` if all places are taken.
+    pub(super) fn place(&mut self, memory: &Memory, hop: Hop) -> Option<u16> {
+        let station = hop.station;
         let place = self.find(memory, station).or_else(|| {
             let Self { stations, places, .. } = self;
             let place = (stations.len() < HOPS_PER_PIPE).then_some(stations.len() as u16)?;
@@ -48,31 +42,21 @@ impl Hops {
             places.insert_unique(hash(&place), place, hash);
             Some(place)
         })?;
-        self.store(memory, place, Some(mac));
+        memory.hop(self.pipe, place).store(Some(hop));
         Some(place)
     }
 
-    fn store(&self, memory: &Memory, place: u16, mac: Option<MacAddress>) {
-        let (word, value) = (memory.hop(self.pipe, place).mac, mac.map_or(0, mac_word));
-        // A store would take the cache line from the processors that run the program.
-        if word.load(Ordering::Relaxed) != value {
-            word.store(value, Ordering::Release);
+    /// Stores the new way to a neighbour, if lines name it.
+    pub(super) fn update(&self, memory: &Memory, station: Station, hop: Option<Hop>) {
+        if let Some(place) = self.find(memory, station) {
+            memory.hop(self.pipe, place).store(hop);
         }
     }
 
-    /// Stores the new address of a neighbour, if lines name it.
-    pub(super) fn update(&self, memory: &Memory, station: Station, mac: Option<MacAddress>) {
-        self.find(memory, station).into_iter().for_each(|place| self.store(memory, place, mac));
-    }
-
-    /// Stores the present addresses of all hops.
-    pub(super) fn update_all(
-        &self,
-        memory: &Memory,
-        mac_of: impl Fn(Station) -> Option<MacAddress>,
-    ) {
+    /// Stores the present ways to all hops.
+    pub(super) fn update_all(&self, memory: &Memory, hop_at: impl Fn(Station) -> Option<Hop>) {
         for (place, station) in (0..).zip(&self.stations) {
-            self.store(memory, place, mac_of(*station));
+            memory.hop(self.pipe, place).store(hop_at(*station));
         }
     }
 

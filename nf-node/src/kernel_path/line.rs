@@ -7,12 +7,15 @@ use super::flow::{End, Flow};
 use super::flow_map::LINE_WORDS;
 use super::memory::pair;
 use arrayvec::ArrayVec;
+use nearstate_placement::Side;
 use nearstate_store::table::spot::SPOTS_MAX;
 use nearstate_store::{Address, Endpoint, ShardId, SlotId, Spot};
 
 const _: () = assert!(SPOTS_MAX == 3, "a line has room for three entries");
 /// Position of the bits of the entries that packets keep alive, above the number of entries.
 const ALIVE: u8 = 4;
+/// The bit above them.
+const FROM_OUTSIDE: u8 = 1 << 7;
 
 /// The entries that a decision depends on.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,6 +60,8 @@ struct ChangeFields {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Line {
     pub(super) flow: Flow,
+    /// The side that the chain sees the packets come from.
+    pub(super) side: Side,
     pub(super) change: Option<Change>,
     pub(super) reads: Reads,
     /// The pipe that has decided, and its epoch at that time.
@@ -138,7 +143,8 @@ impl Line {
         let ChangeFields { kind, port, words: [new_low, new_high] } =
             self.change.map(Change::encode).unwrap_or_default();
         let [high, low] = port.to_be_bytes();
-        let entries = spots.len() as u8 | alive << ALIVE;
+        let side = if self.side == Side::Outside { FROM_OUTSIDE } else { 0 };
+        let entries = spots.len() as u8 | alive << ALIVE | side;
         let [hop_low, hop_high] = self.hop.to_le_bytes();
         let places = [hop_low, hop_high, (shard.0 - 1) as u8, self.pipe];
         [
@@ -172,10 +178,12 @@ impl Line {
         let spot = |cell: u64, stamp| Spot { cell: cell as u32, stamp };
         let mut spots = ArrayVec::from([spot(place, stamp), spot(cells, b), spot(cells >> 32, c)]);
         spots.truncate(usize::from(entries) % (1 << ALIVE));
+        let alive = (entries & !FROM_OUTSIDE) >> ALIVE;
         Self {
             flow: Flow::from_words([first_address, second, third, fourth], rest_of_key),
+            side: if entries & FROM_OUTSIDE == 0 { Side::Inside } else { Side::Outside },
             change: Change::decode(ChangeFields { kind, port, words: [new_low, new_high] }),
-            reads: Reads { shard: ShardId(u16::from(table) + 1), spots, alive: entries >> ALIVE },
+            reads: Reads { shard: ShardId(u16::from(table) + 1), spots, alive },
             pipe,
             epoch: (head >> 32) as u32,
             hop: u16::from_le_bytes([hop_low, hop_high]),

@@ -5,11 +5,12 @@
 use super::flow_map::{LINE_WORDS, WAYS};
 use super::hops::HOPS_PER_PIPE;
 use crate::counters::{CounterSnapshot, Counters, Event, ExtraEvent};
+use crate::frame::{LINKS_MAX, LinkNumber, Wire};
 use crate::packet::headers::ethernet::MacAddress;
+use crate::router::Hop;
 use crate::router::detours::{DetourRegions, DetourTable, MEMBER_SETS, MEMBER_WAYS, WAY_WORDS};
 use crate::state_access::Access;
-use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use nearstate_placement::Side;
+use core::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use nearstate_store::{Region, ShardId, SlotId, TableExport, Time};
 use std::io;
 use std::sync::Arc;
@@ -32,12 +33,13 @@ const PROBED_CLOCK: usize = 1;
 const SEED: usize = 2;
 /// The mask of sets, and the cells of each table.
 const SIZES: usize = 3;
-/// The outside interface, and whether the program counts the packets of each slot.
-const OUTSIDE: usize = 4;
-const SIDE_WORDS: usize = 4;
-const IGNORES_DROPS: usize = 3;
+/// Whether the program counts the packets of each slot.
+const COUNTS_ARRIVALS: usize = 4;
+const LINK_WORDS: usize = 4;
 const PIPE_WORDS: usize = 8;
 const HOP_WORDS: usize = 2;
+/// Position of the wire in the word of a next hop, above the Ethernet address.
+const WIRE_AT: u32 = 48;
 const COUNT_WORDS: usize = 16;
 
 /// What the sizes of the arrays depend on.
@@ -91,7 +93,7 @@ impl Shape {
             |name, words, entries| Array { name, value_bytes: words * WORD_BYTES, entries };
         [
             of_words("nodes", NODE_WORDS, 1),
-            of_words("sides", SIDE_WORDS, 2),
+            of_words("links", LINK_WORDS, LINKS_MAX),
             of_words("pipes", PIPE_WORDS, self.pipes),
             of_words("hops", HOP_WORDS, self.pipes * HOPS_PER_PIPE),
             of_words("tags", 1, self.lines() / WAYS),
@@ -113,22 +115,45 @@ pub(super) struct Link {
     pub(super) shared_mac: MacAddress,
     pub(super) node_mac: MacAddress,
     pub(super) interface: u32,
-}
-
-/// What all lines of a pipe depend on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Terms {
-    pub(super) epoch: u32,
-    /// The MTU inside and outside.
-    pub(super) mtus: [u16; 2],
+    /// Whether foreign frames here are no part of the port's losses.
+    pub(super) ignores_drops: bool,
 }
 
 /// The words of a next hop.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct HopWords<'a> {
-    /// The Ethernet address, or 0.
-    pub(super) mac: &'a AtomicU64,
-    pub(super) is_used: &'a AtomicU64,
+    /// The Ethernet address and the wire, or 0.
+    way: &'a AtomicU64,
+    pub(super) is_used: &'a AtomicU32,
+    mtu: &'a AtomicU32,
+}
+
+/// The way to a next hop, as the program reads it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct HopWay {
+    pub(super) mac: MacAddress,
+    pub(super) wire: Wire,
+    pub(super) mtu: usize,
+}
+
+impl HopWords<'_> {
+    pub(super) fn load(self) -> Option<HopWay> {
+        let way = self.way.load(Ordering::Acquire);
+        let mtu = self.mtu.load(Ordering::Acquire) as usize;
+        (way != 0).then_some(HopWay { mac: mac_of(way), wire: Wire((way >> WIRE_AT) as u16), mtu })
+    }
+
+    /// Stores only what differs. A store takes the cache line from the program's processors.
+    pub(super) fn store(self, hop: Option<Hop>) {
+        let way = hop.map_or(0, |hop| mac_word(hop.mac) | u64::from(hop.wire.0) << WIRE_AT);
+        let mtu = hop.map_or(0, |hop| hop.mtu as u32);
+        if self.mtu.load(Ordering::Relaxed) != mtu {
+            self.mtu.store(mtu, Ordering::Release);
+        }
+        if self.way.load(Ordering::Relaxed) != way {
+            self.way.store(way, Ordering::Release);
+        }
+    }
 }
 
 /// Counts of the pipes' work on the flow map.
@@ -184,7 +209,7 @@ impl KernelCounts {
 #[derive(Debug)]
 pub(crate) struct Memory {
     node: Region,
-    sides: Region,
+    links: Region,
     pipes: Region,
     hops: Region,
     pub(super) tags: Region,
@@ -202,12 +227,12 @@ pub(crate) struct Memory {
     pub(super) seed: u64,
 }
 
-pub(super) fn mac_word(mac: MacAddress) -> u64 {
+fn mac_word(mac: MacAddress) -> u64 {
     let [a, b, c, d, e, f] = mac.0;
     u64::from_le_bytes([a, b, c, d, e, f, 0, 0])
 }
 
-pub(super) const fn mac_of(word: u64) -> MacAddress {
+const fn mac_of(word: u64) -> MacAddress {
     let [a, b, c, d, e, f, ..] = word.to_le_bytes();
     MacAddress([a, b, c, d, e, f])
 }
@@ -225,7 +250,7 @@ impl Memory {
         seed: u64,
         map: impl Fn(Part) -> io::Result<Region>,
     ) -> io::Result<Self> {
-        let [node, sides, pipes, hops, tags, lines, arrivals, counts, standings, cells, rest @ ..] =
+        let [node, links, pipes, hops, tags, lines, arrivals, counts, standings, cells, rest @ ..] =
             shape.arrays(processors);
         let part = |array: Array, number: usize, parts: usize| {
             let bytes = array.value_bytes * array.entries / parts;
@@ -239,7 +264,7 @@ impl Memory {
             |at| Ok(TableExport::new(part(standings, at, count)?, part(cells, at, count)?));
         let memory = Self {
             node: whole(node)?,
-            sides: whole(sides)?,
+            links: whole(links)?,
             pipes: whole(pipes)?,
             hops: whole(hops)?,
             tags: whole(tags)?,
@@ -280,29 +305,32 @@ impl Memory {
         self.node.words()[CLOCK_OFFSET].store(offset_ns.cast_unsigned(), Ordering::Release);
     }
 
-    /// Describes the interfaces, inside and outside.
-    pub(super) fn set_links(&self, links: [Link; 2], counts_arrivals: bool) {
-        for (words, link) in self.sides.words().as_chunks::<SIDE_WORDS>().0.iter().zip(links) {
-            let shared = mac_word(link.shared_mac);
-            // Equal in all nodes that take the same frames, so that none returns a frame twice.
-            let token = (shared >> 32) as u16 ^ (link.interface as u16) << 1 | 1;
-            let values = [shared, mac_word(link.node_mac), pair(link.interface, token.into())];
-            words.iter().zip(values).for_each(|(word, value)| word.store(value, Ordering::Release));
-        }
-        let outside = pair(links[Side::Outside as usize].interface, counts_arrivals.into());
-        self.node.words()[OUTSIDE].store(outside, Ordering::Release);
+    /// Lets the program count the packets of each slot.
+    pub(super) fn count_arrivals(&self) {
+        self.node.words()[COUNTS_ARRIVALS].store(1, Ordering::Release);
     }
 
+    fn link_words(&self, number: LinkNumber) -> &[AtomicU64; LINK_WORDS] {
+        &self.links.words().as_chunks().0[usize::from(number.0)]
+    }
+
+    /// Describes an interface, or says that the node has none with this number.
+    pub(super) fn set_link(&self, number: LinkNumber, link: Option<Link>) {
+        let [shared_mac, node_mac, interface, rest] = self.link_words(number);
+        let Some(link) = link else { return interface.store(0, Ordering::Release) };
+        let shared = mac_word(link.shared_mac);
+        // Equal in all nodes that take the same frames, so that none returns a frame twice.
+        let token = (shared >> 32) as u16 ^ (link.interface as u16) << 1 | 1;
+        shared_mac.store(shared, Ordering::Release);
+        node_mac.store(mac_word(link.node_mac), Ordering::Release);
+        rest.store(pair(link.ignores_drops.into(), number.0.into()), Ordering::Release);
+        interface.store(pair(link.interface, token.into()), Ordering::Release);
+    }
+
+    /// Returns the shared and the node's own Ethernet address on an interface.
     #[cfg(test)]
-    pub(super) fn link(&self, side: Side) -> Link {
-        let word =
-            |at: usize| self.sides.words()[side as usize * SIDE_WORDS + at].load(Ordering::Acquire);
-        Link { shared_mac: mac_of(word(0)), node_mac: mac_of(word(1)), interface: word(2) as u32 }
-    }
-
-    /// Tells the program that foreign frames on a side are no part of the port's losses.
-    pub(super) fn ignore_drops(&self, side: Side) {
-        self.sides.words()[side as usize * SIDE_WORDS + IGNORES_DROPS].store(1, Ordering::Release);
+    pub(super) fn macs(&self, number: LinkNumber) -> [MacAddress; 2] {
+        [0, 1].map(|at| mac_of(self.link_words(number)[at].load(Ordering::Acquire)))
     }
 
     /// Whether the path has ended because the program was detached or is not the first one.
@@ -316,24 +344,15 @@ impl Memory {
         &self.pipes.words()[usize::from(pipe) * PIPE_WORDS]
     }
 
-    fn terms_word(&self, pipe: u8) -> &AtomicU64 {
+    /// Returns the word with the only epoch in which the lines of a pipe count.
+    pub(super) fn epoch(&self, pipe: u8) -> &AtomicU64 {
         &self.pipes.words()[usize::from(pipe) * PIPE_WORDS + 1]
     }
 
-    pub(super) fn terms(&self, pipe: u8) -> Terms {
-        let word = self.terms_word(pipe).load(Ordering::Acquire);
-        Terms { epoch: word as u32, mtus: [(word >> 32) as u16, (word >> 48) as u16] }
-    }
-
-    pub(super) fn set_terms(&self, pipe: u8, Terms { epoch, mtus: [inside, outside] }: Terms) {
-        let mtus = u32::from(inside) | u32::from(outside) << 16;
-        self.terms_word(pipe).store(pair(epoch, mtus), Ordering::SeqCst);
-    }
-
     pub(super) fn hop(&self, pipe: u8, hop: u16) -> HopWords<'_> {
-        let at = usize::from(pipe) * HOPS_PER_PIPE + usize::from(hop);
-        let [mac, is_used] = &self.hops.words().as_chunks::<HOP_WORDS>().0[at];
-        HopWords { mac, is_used }
+        let at = (usize::from(pipe) * HOPS_PER_PIPE + usize::from(hop)) * HOP_WORDS;
+        let [is_used, mtu] = [2, 3].map(|half| self.hops.half(2 * at + half));
+        HopWords { way: &self.hops.words()[at], is_used, mtu }
     }
 
     /// Returns the slots with forwarded packets since the last call, and their numbers.

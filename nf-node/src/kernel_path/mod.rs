@@ -72,9 +72,8 @@ pub(crate) mod tests;
 mod twin;
 mod writer;
 
-pub(crate) use attachment::{KernelPath, Setup, is_offered_on};
+pub(crate) use attachment::{Hooks, KernelPath, Setup, is_offered_on};
 pub use doubt::Doubt;
-pub(crate) use hops::Hop;
 pub(crate) use line::Reads;
 pub(crate) use memory::{KernelCounts, Memory, Shape};
 pub(crate) use off::Off;

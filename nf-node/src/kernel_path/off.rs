@@ -9,7 +9,7 @@ named_reasons! {
     OffReason:
     /// The configuration has `kernel-path = false`.
     Setting = "setting",
-    /// The node does not use packet sockets on both interfaces.
+    /// The node does not use packet sockets on all interfaces.
     Port = "port",
     /// The configuration has no `[router]`.
     NoRouter = "no-router",

@@ -5,12 +5,12 @@
 
 use super::flow::IpPacket;
 use super::flow_map::FlowMap;
-use super::hops::Hop;
 use super::memory::{Memory, Part, Shape};
 use super::twin::{self, Doubt};
 use super::writer::FlowWriter;
 use crate::frame::{FRAME_BYTES, Frame};
 use crate::packet::headers::ethernet::MacAddress;
+use crate::router::Hop;
 use crate::router::neighbours::Station;
 use core::sync::atomic::Ordering;
 use nearstate_store::{Address, LeaseCell, Region, ShardId, Spot, TableExport, Time};
@@ -44,7 +44,8 @@ impl StandIn {
     /// # Errors
     /// If the frame is for a pipe. It is unchanged then.
     pub fn forward(&self, now: Time, frame: &mut Frame) -> Result<(), Doubt> {
-        let arrived = twin::Arrived { is_routed: true, is_detoured: false };
+        let arrived =
+            twin::Arrived { wire: frame.side.into(), is_routed: true, is_detoured: false };
         twin::translate(&self.0, now, frame, arrived).map(drop)
     }
 
@@ -74,17 +75,16 @@ impl StandIn {
     }
 
     pub(crate) fn writer(&self, pipe: u8) -> FlowWriter {
-        let mut writer = FlowWriter::new(self.0.clone(), pipe).eager();
-        writer.set_mtus([FRAME_BYTES as u16; 2]);
-        writer
+        FlowWriter::new(self.0.clone(), pipe).eager()
     }
 
     /// Ends a round of a pipe that has sent all its packets. Each side has one next hop.
     pub(crate) fn settle(writer: &mut FlowWriter, now: Time) {
         writer.renew(now);
-        let station = |side| Station::new(side, Address::v4([0; 4]));
-        writer.settle(now, |side, _| {
-            Some(Hop { station: station(side), mac: MacAddress::BROADCAST })
+        writer.settle(now, |passage| {
+            let side = passage.side.opposite();
+            let station = Station::new(side, Address::v4([0; 4]));
+            Some(Hop { station, mac: MacAddress::BROADCAST, wire: side.into(), mtu: FRAME_BYTES })
         });
     }
 }

@@ -8,10 +8,10 @@ use super::flow::{Flow, IpPacket};
 use super::flow_map::{FlowMap, Found};
 use super::gate::Gate;
 use super::line::{Change, Line};
-use super::memory::{Memory, mac_of};
-use crate::frame::Frame;
+use super::memory::{HopWay, Memory};
+use crate::frame::{Frame, Wire};
 use crate::packet::checksum::{Sum, update_at};
-use crate::packet::headers::ethernet::{HEADER_BYTES as IP_AT, MacAddress};
+use crate::packet::headers::ethernet::HEADER_BYTES as IP_AT;
 use crate::packet::headers::ipv4::{self, Ipv4Packet};
 use crate::packet::headers::{ipv6, tcp, udp};
 use crate::packet::integers::{get_array, get_u16, set_u16};
@@ -28,8 +28,7 @@ const FRAGMENT_HEADER: u8 = 44;
 /// A line that holds, and what it names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Cleared {
-    pub(super) hop: MacAddress,
-    mtu: usize,
+    pub(super) hop: HopWay,
     pub(super) is_detour: bool,
     /// Whether the entries stand under a replica lease.
     pub(super) is_at_replica: bool,
@@ -47,22 +46,18 @@ fn require(holds: bool, doubt: Doubt) -> Result<(), Doubt> {
 
 /// Checks everything that a line depends on, in the program's order.
 pub(super) fn check(memory: &Memory, now: Time, line: &Line) -> Result<Cleared, Doubt> {
-    let hop = memory.hop(line.pipe, line.hop).mac.load(Ordering::Acquire);
+    let hop = memory.hop(line.pipe, line.hop).load();
     let deadline = Time(memory.deadline(line.pipe).load(Ordering::Acquire));
-    let terms = memory.terms(line.pipe);
-    require(terms.epoch == line.epoch, Doubt::Epoch)?;
+    let epoch = memory.epoch(line.pipe).load(Ordering::Acquire);
+    require(epoch == u64::from(line.epoch), Doubt::Epoch)?;
     if let Some(Change::Detour(slot)) = line.change {
         require(now < deadline, Doubt::Deadline)?;
-        let detour = memory.detours.detour(now, slot, line.flow.side).ok_or(Doubt::Detour)?;
+        let detour = memory.detours.detour(now, slot, line.side).ok_or(Doubt::Detour)?;
         // The frame returns to the link that has carried it.
-        return Ok(Cleared {
-            hop: detour.to,
-            mtu: usize::MAX,
-            is_detour: true,
-            is_at_replica: false,
-        });
+        let hop = HopWay { mac: detour.to, wire: line.flow.wire, mtu: usize::MAX };
+        return Ok(Cleared { hop, is_detour: true, is_at_replica: false });
     }
-    require(hop != 0, Doubt::Hop)?;
+    let hop = hop.ok_or(Doubt::Hop)?;
     require(now < deadline, Doubt::Deadline)?;
     let mut is_at_replica = false;
     if let Some(first) = line.reads.spots.first() {
@@ -72,17 +67,21 @@ pub(super) fn check(memory: &Memory, now: Time, line: &Line) -> Result<Cleared, 
         require(table.holds(first.slot()), Doubt::Slot)?;
         is_at_replica = table.is_replica_lease();
     }
-    let mtu = terms.mtus[line.flow.side.opposite() as usize].into();
-    Ok(Cleared { hop: mac_of(hop), mtu, is_detour: false, is_at_replica })
+    Ok(Cleared { hop, is_detour: false, is_at_replica })
 }
 
-/// Does to a frame what the program does. After an error the frame is unchanged.
+/// Does to a frame what the program does, and returns the wire that it leaves by. As in the kernel,
+/// the tag is not in the frame. After an error the frame is unchanged.
 #[cfg(test)]
-pub(super) fn forward(memory: &Memory, now: Time, frame: &mut Frame) -> Result<(), Doubt> {
+pub(super) fn forward(
+    memory: &Memory,
+    now: Time,
+    wire: Wire,
+    frame: &mut Frame,
+) -> Result<Wire, Doubt> {
     use crate::packet::headers::ethernet::EthernetFrame;
     use crate::router::detours::MemberAddress;
-    let link = memory.link(frame.side);
-    let own = [link.shared_mac, link.node_mac];
+    let own @ [_, node_mac] = memory.macs(wire.link());
     let packet = IpPacket::of(frame).ok_or(Doubt::NoLine)?;
     let header = EthernetFrame::new_unchecked(frame.as_slice());
     require(own.contains(&header.destination()), Doubt::NoLine)?;
@@ -90,10 +89,10 @@ pub(super) fn forward(memory: &Memory, now: Time, frame: &mut Frame) -> Result<(
     let hops = packet.ip[if is_v6 { ipv6::field::HOP_LIMIT } else { ipv4::field::TTL }];
     let is_routed = hops > 1 && !own.contains(&header.source());
     let sender = MemberAddress { side: frame.side, mac: header.source() };
-    let is_detoured = header.destination() == link.node_mac && memory.detours.is_member(sender);
+    let is_detoured = header.destination() == node_mac && memory.detours.is_member(sender);
     let Cleared { hop, is_detour, .. } =
-        translate(memory, now, frame, Arrived { is_routed, is_detoured })?;
-    let source = if is_detour { link.node_mac } else { memory.link(frame.side).shared_mac };
+        translate(memory, now, frame, Arrived { wire, is_routed, is_detoured })?;
+    let source = if is_detour { node_mac } else { memory.macs(hop.wire.link())[0] };
     if is_detour {
         // The owner takes the hop.
     } else if is_v6 {
@@ -102,14 +101,15 @@ pub(super) fn forward(memory: &Memory, now: Time, frame: &mut Frame) -> Result<(
         Ipv4Packet::new_unchecked(&mut frame.bytes[IP_AT..]).take_hop();
     }
     let mut header = EthernetFrame::new_unchecked(frame.as_mut_slice());
-    header.set_destination(hop);
+    header.set_destination(hop.mac);
     header.set_source(source);
-    Ok(())
+    Ok(hop.wire)
 }
 
 /// What a router knows about a frame.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Arrived {
+    pub(super) wire: Wire,
     /// Whether it would forward the frame.
     pub(super) is_routed: bool,
     /// Whether another member has sent the frame.
@@ -121,9 +121,9 @@ pub(super) fn translate(
     memory: &Memory,
     now: Time,
     frame: &mut Frame,
-    Arrived { is_routed, is_detoured }: Arrived,
+    Arrived { wire, is_routed, is_detoured }: Arrived,
 ) -> Result<Cleared, Doubt> {
-    let packet = IpPacket::of(frame).ok_or(Doubt::NoLine)?;
+    let packet = IpPacket::of(frame).ok_or(Doubt::NoLine)?.at(wire);
     let is_usual = has_usual_header(&packet);
     let flow = if is_usual { Some(packet.flow()) } else { flow_of_unusual(&packet) };
     let flow = flow.ok_or(Doubt::NoLine)?;
@@ -137,7 +137,7 @@ pub(super) fn translate(
     let cleared = require(place.gate() == Gate::Open, Doubt::Gate).and_then(|()| {
         let cleared = check(memory, now, &line)?;
         require(!(cleared.is_detour && is_detoured), Doubt::Detour)?;
-        require(packet.ip.len() <= cleared.mtu, Doubt::TooLong)?;
+        require(packet.ip.len() <= cleared.hop.mtu, Doubt::TooLong)?;
         require(note_seen(memory, now, &line, Tally::packet(frame.len)), Doubt::Stamp)?;
         Ok(cleared)
     });
@@ -156,7 +156,7 @@ pub(super) fn translate(
         let ip = &mut frame.as_mut_slice()[IP_AT..];
         rewrite(ip, addresses_at, &flow, &Change::apply(line.change, flow));
     }
-    frame.side = frame.side.opposite();
+    frame.side = line.side.opposite();
     cleared
 }
 

@@ -4,23 +4,23 @@
 //! the port has sent their packets. Only then may the kernel take over, and only then has the
 //! router chosen the next hop. Nothing here allocates or calls the system.
 
-use super::flow::{End, Flow, IpPacket};
+use super::flow::{Flow, IpPacket};
 use super::flow_map::{FlowMap, Found, Home, WAYS};
 use super::gate::{self, Fingerprint, Gate, Opening, Queueing};
-use super::hops::{Hop, Hops};
+use super::hops::Hops;
 use super::line::{Change, Line, Reads, Unsupported};
-use super::memory::{Memory, Terms};
+use super::memory::Memory;
 use super::twin;
 use crate::frame::{BURST_MAX, Frame};
-use crate::packet::ends::Ends;
 use crate::packet::headers::{ethernet, ipv6, tcp};
-use crate::router::Router;
+use crate::router::layout::Layout;
 use crate::router::neighbours::{ChangedNeighbours, Station};
+use crate::router::{Hop, Passage, Router};
 use crate::tail::TailSize;
 use arrayvec::ArrayVec;
 use core::sync::atomic::{AtomicU64, Ordering};
 use nearstate_placement::Side;
-use nearstate_store::{Address, ShardId, SlotId, Time};
+use nearstate_store::{ShardId, SlotId, Time};
 use std::sync::Arc;
 
 /// Packets of a flow in the fast path from which it gets a line. Short flows stay out of the map.
@@ -47,6 +47,7 @@ pub(crate) struct Sent<'a> {
 #[derive(Debug)]
 struct Offer {
     flow: Flow,
+    side: Side,
     home: Home,
     change: Option<Change>,
     reads: Reads,
@@ -59,7 +60,9 @@ struct Offer {
 pub(crate) struct FlowWriter {
     memory: Arc<Memory>,
     pipe: u8,
-    terms: Terms,
+    epoch: u32,
+    /// The router's layout, unless the side of a frame names its wire.
+    layout: Option<Arc<Layout>>,
     hops: Hops,
     offers: ArrayVec<Offer, BURST_MAX>,
     /// Counts the packets of flows without a line, by set.
@@ -86,12 +89,12 @@ impl FlowWriter {
     /// Creates the writer of a pipe, and allocates all its memory.
     pub(crate) fn new(memory: Arc<Memory>, pipe: u8) -> Self {
         let lines = memory.shape.lines();
-        let terms = Terms { epoch: 1, mtus: [0; 2] };
-        memory.set_terms(pipe, terms);
+        memory.epoch(pipe).store(1, Ordering::SeqCst);
         Self {
             memory,
             pipe,
-            terms,
+            epoch: 1,
+            layout: None,
             hops: Hops::new(pipe),
             offers: ArrayVec::new(),
             candidates: vec![[0; WAYS]; lines / WAYS].into_boxed_slice(),
@@ -152,7 +155,7 @@ impl FlowWriter {
             return false;
         }
         let Sent { frame, tail, reads } = sent;
-        let Some(packet) = IpPacket::of(frame) else { return false };
+        let Some(packet) = self.packet_of(frame) else { return false };
         let flow = packet.flow();
         if self.offers.is_full() || !flow.is_tcp() && tail.segments > 0 {
             return false;
@@ -167,8 +170,16 @@ impl FlowWriter {
         // With a closed gate, the program may not have understood the packet.
         let is_seen = gate.is_some_and(|gate| gate != Gate::Closed);
         let packet = is_seen.then(|| packet.fingerprint(tail.payload_bytes.into()));
-        self.offers.push(Offer { flow, home, change, reads, packet });
+        self.offers.push(Offer { flow, side: frame.side, home, change, reads, packet });
         is_seen
+    }
+
+    /// Returns the packet of a frame that has arrived, with its wire.
+    #[inline]
+    fn packet_of<'a>(&self, frame: &'a Frame) -> Option<IpPacket<'a>> {
+        let packet = IpPacket::of(frame)?;
+        let Some(layout) = &self.layout else { return Some(packet) };
+        Some(packet.at(layout.attachment(frame.noted_attachment())?.wire()))
     }
 
     /// Counts packets of a flow without a line. Returns whether they are enough for one.
@@ -191,26 +202,19 @@ impl FlowWriter {
         self.offers.clear();
     }
 
-    /// Writes the lines of the offers, and opens their gates. `hop_towards` is the router's choice
-    /// for a side and the addresses with which a packet leaves.
+    /// Writes the lines of the offers, and opens their gates. `hop_towards` is the router's choice.
     #[inline]
-    pub(crate) fn settle(
-        &mut self,
-        now: Time,
-        hop_towards: impl Fn(Side, Ends<Address>) -> Option<Hop>,
-    ) {
+    pub(crate) fn settle(&mut self, now: Time, hop_towards: impl Fn(Passage) -> Option<Hop>) {
         if self.offers.is_empty() {
             return;
         }
         for offer in self.offers.take() {
-            let changed = Change::apply(offer.change, offer.flow);
-            let [source, destination] =
-                [End::Source, End::Destination].map(|end| changed.get(end).address);
-            if let Some(Change::Detour(_)) = offer.change {
+            let Offer { flow, side, change, .. } = offer;
+            let leaves = Change::apply(change, flow).ends();
+            let passage = Passage { wire: flow.wire, side, arrives: flow.ends(), leaves };
+            if let Some(Change::Detour(_)) = change {
                 self.write_line(now, offer, 0);
-            } else if let Some(hop) =
-                hop_towards(offer.flow.side.opposite(), Ends { source, destination })
-            {
+            } else if let Some(hop) = hop_towards(passage) {
                 self.settle_one(now, offer, hop);
             }
         }
@@ -225,8 +229,8 @@ impl FlowWriter {
     }
 
     fn write_line(&mut self, now: Time, offer: Offer, hop: u16) {
-        let Offer { flow, home, change, reads, packet } = offer;
-        let new = Line { flow, change, reads, pipe: self.pipe, epoch: self.terms.epoch, hop };
+        let Offer { flow, side, home, change, reads, packet } = offer;
+        let new = Line { flow, side, change, reads, pipe: self.pipe, epoch: self.epoch, hop };
         let (map, counts) = (FlowMap(&self.memory), &self.memory.map_counts);
         let Some(Found { place, line }) = map.find(home, &flow) else {
             let is_added = map.add(now, home, &new);
@@ -259,8 +263,8 @@ impl FlowWriter {
     #[cold]
     pub(crate) fn begin_epoch(&mut self) {
         // Empty lines have epoch 0.
-        self.terms.epoch = self.terms.epoch.wrapping_add(1).max(1);
-        self.memory.set_terms(self.pipe, self.terms);
+        self.epoch = self.epoch.wrapping_add(1).max(1);
+        self.memory.epoch(self.pipe).store(self.epoch.into(), Ordering::SeqCst);
         self.hops.clear();
         self.offers.clear();
     }
@@ -281,31 +285,22 @@ impl FlowWriter {
         }
     }
 
-    /// Sets the MTU inside and outside.
-    #[inline]
-    pub(super) fn set_mtus(&mut self, mtus: [u16; 2]) {
-        if mtus != self.terms.mtus {
-            self.terms.mtus = mtus;
-            self.memory.set_terms(self.pipe, self.terms);
-        }
-    }
-
-    /// Takes over what has changed in the router: routes, MTUs and the addresses of neighbours.
+    /// Takes over what has changed in the router: routes, links and the addresses of neighbours.
     #[inline]
     pub(crate) fn follow(&mut self, router: &mut Router) {
         if router.route_changes() != self.route_changes {
             self.route_changes = router.route_changes();
+            self.layout = router.layout_unless_plain().cloned();
             self.begin_epoch();
         }
-        self.set_mtus([Side::Inside, Side::Outside].map(|side| router.mtu(side) as u16));
         match router.take_changed_neighbours() {
             None => {}
             Some(ChangedNeighbours::Few(stations)) => {
-                let update = |it: &Station| self.hops.update(&self.memory, *it, router.mac_of(*it));
+                let update = |it: &Station| self.hops.update(&self.memory, *it, router.hop_at(*it));
                 stations.iter().for_each(update);
             }
             Some(ChangedNeighbours::Many) => {
-                self.hops.update_all(&self.memory, |station| router.mac_of(station));
+                self.hops.update_all(&self.memory, |station| router.hop_at(station));
             }
         }
     }
@@ -332,7 +327,7 @@ impl FlowWriter {
     /// Returns the sequence number of the next segment of a TCP flow, if its line has it.
     #[cold]
     pub(crate) fn next_number(&self, frame: &Frame) -> Option<u32> {
-        let (map, flow) = (FlowMap(&self.memory), IpPacket::of(frame)?.flow());
+        let (map, flow) = (FlowMap(&self.memory), self.packet_of(frame)?.flow());
         // A new line has no number yet.
         let number = map.find(map.home_of(&flow), &flow)?.place.next_number();
         (number != 0 && !self.memory.is_displaced()).then_some(number)

@@ -312,8 +312,10 @@ impl<S: StateAccess, C: Stages> Driver<S, C> {
 
     fn settle_kernel(&mut self, now: Time, is_standby: bool) {
         let Some(router) = &mut self.router else { return };
-        // The kernel would lose the packets for a link that is down without a count.
-        let end = match is_standby || self.port.down() > 0 {
+        // The kernel would lose the packets for a link that is down without a count. With further
+        // attachments others may still work, and the router stops only the next hops on that link.
+        let is_cut = router.layout_unless_plain().is_none() && self.port.down() > 0;
+        let end = match is_standby || is_cut {
             true => RoundEnd::Standby,
             false if self.port.is_behind() => RoundEnd::Behind,
             false => RoundEnd::Sent,
@@ -374,7 +376,7 @@ impl<S: StateAccess, C: Stages> Driver<S, C> {
         let down = port.down();
         counters.note_down(down);
         let Some(router) = router else { return };
-        self.errands.run(&mut Edge { now, router });
+        self.errands.run(&mut Edge { now, router, port: &mut **port });
         link_follower::follow_links(&**port, router);
         router.follow(now);
         if !is_standby {

@@ -1,7 +1,7 @@
 //! Gives the flows of the fast path to the kernel path ([`crate::kernel_path`]).
 
 use crate::frame::{Burst, Frame, FramePool};
-use crate::kernel_path::{DEADLINE_MS, FlowWriter, Hop, Reads, Sent, StandIn};
+use crate::kernel_path::{DEADLINE_MS, FlowWriter, Reads, Sent, StandIn};
 use crate::pipe::cached_flow::{CachedFlow, set_next_number};
 use crate::pipe::driver::SLEEP_MAX;
 use crate::pipe::{Output, Pipe, Stages};
@@ -105,10 +105,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         if end == RoundEnd::Behind {
             return kernel.withdraw();
         }
-        kernel.settle(now, |side, ends| {
-            let station = router.hop_towards(side, ends)?;
-            Some(Hop { station, mac: router.mac_of(station)? })
-        });
+        kernel.settle(now, |passage| router.hop_towards(passage));
     }
 
     /// Lets the router keep the addresses fresh that only the kernel path uses.

@@ -5,6 +5,7 @@
 //! Ethernet addresses. The program marks those that it leaves to a pipe, and returns them to the
 //! interface's ingress, where the sockets take them.
 
+use crate::frame::LinkNumber;
 use crate::packet::headers::ethernet::MacAddress;
 use crate::port::fanout_program::{if_equal, step};
 use crate::port::interface::{self, Interface};
@@ -12,6 +13,7 @@ use libc::{
     BPF_ABS, BPF_H, BPF_LD, BPF_RET, BPF_W, PACKET_OUTGOING, SKF_AD_MARK, SKF_AD_OFF,
     SKF_AD_PKTTYPE, sock_filter,
 };
+use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -23,10 +25,10 @@ pub(crate) const RETURNED_MARK: u32 = 0x4e53_5452;
 const TAKE: sock_filter = step(BPF_RET, u32::MAX);
 const IGNORE: sock_filter = step(BPF_RET, 0);
 
-/// The packet sockets of a port, inside and outside.
+/// The packet sockets of a port, for each interface.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
-pub struct PacketSockets(pub(crate) [Arc<Intake>; 2]);
+pub struct PacketSockets(pub(crate) BTreeMap<LinkNumber, Arc<Intake>>);
 
 /// The receiving sockets of one interface, for all pipes.
 #[derive(Debug)]

@@ -6,14 +6,14 @@
 //! ends.
 //!
 //! The port follows changes of its interfaces (`link_watch`). If an interface goes down, the port
-//! waits for it. If an interface is removed, the port ends with an error, and the node leaves its
-//! cluster in good order.
+//! waits for it. If the interface of a side is removed, the port ends with an error, and the node
+//! leaves its cluster in good order. A further interface then only counts as down.
 
 use crate::frame::{BURST_MAX, Burst, Frame, FramePool, LINKS_MAX, LinkNumber};
 use crate::port::intake::{Intake, PacketSockets};
 use crate::port::interface::InterfaceError;
-use crate::port::link_watch::{self, LinkState, SharedState};
-use crate::port::open_interface::OpenInterface;
+use crate::port::link_watch::LinkState;
+use crate::port::open_interface::{OpenInterface, PortLink};
 use crate::port::xdp_link::QUEUES_MAX;
 use crate::port::{LinkStatus, NewQueues, Port};
 use crate::verdict::DropReason;
@@ -143,28 +143,25 @@ pub(crate) struct Wanted<'a> {
 }
 
 impl Wanted<'_> {
-    /// Returns the setting that names the interface.
-    const fn key(&self) -> &'static str {
-        match self.number.side() {
+    /// Adds the setting that names the interface to an error.
+    pub(super) const fn error(&self, source: InterfaceError) -> LinkError {
+        let key = match self.number.side() {
             Some(Side::Inside) => "port.inside",
             Some(Side::Outside) => "port.outside",
             None => "router.attachment.interface",
-        }
+        };
+        LinkError::Interface { key, source }
     }
 }
 
 /// A port with a link for each of its interfaces.
 pub struct LinkPort {
     /// Inside, outside unless that is on the same trunk, then further ones.
-    links: Vec<Box<dyn Link>>,
-    names: Vec<String>,
-    numbers: Vec<LinkNumber>,
+    links: Vec<PortLink>,
     /// Whether there are further links, so that the side of a frame cannot name its link.
     notes_links: bool,
-    /// What the watch knows about the interfaces.
-    watched: Arc<[SharedState]>,
-    /// The state that the links have adapted to.
-    states: Vec<LinkState>,
+    /// Frames for a link that the port does not have, since the last report.
+    unsent: u64,
     /// Whether this port reports the interfaces' own drops. Only the first one of a node does.
     counts_drops: bool,
     bell: Arc<Doorbell>,
@@ -216,29 +213,18 @@ impl LinkPort {
         if matches!(wanted, [first, second, ..] if first.name == second.name) {
             return Err(LinkError::OneForBoth);
         }
-        let of = |it: &Wanted<'_>, source| LinkError::Interface { key: it.key(), source };
-        let open = |it: &Wanted<'_>| {
-            OpenInterface::open(kind, *it, pipes).map_err(|source| of(it, source))
-        };
+        let open = |it: &Wanted<'_>| OpenInterface::open(kind, *it, pipes).map_err(|e| it.error(e));
         let opened: Vec<OpenInterface> = wanted.iter().map(open).collect::<Result<_, _>>()?;
         let ports = opened.iter().map(OpenInterface::links_max).fold(pipes, usize::min);
-        let (mut links, mut watched) = (Vec::new(), Vec::new());
+        let mut dealt = Vec::new();
         for (interface, it) in opened.into_iter().zip(wanted) {
-            let dealt = interface.deal(ports).map_err(|source| of(it, source))?;
-            links.push(dealt.links.into_iter());
-            watched.push(dealt.watched);
+            dealt.push(interface.into_links(*it, ports)?.into_iter());
         }
-        let watched = link_watch::start(watched).map_err(LinkError::Watch)?;
-        let port = |(number, mut links): (usize, Vec<Box<dyn Link>>)| {
-            let states: Vec<LinkState> = watched.iter().map(SharedState::read).collect();
-            links.iter_mut().zip(&states).for_each(|(link, state)| link.follow(*state));
+        let port = |(number, links): (usize, Vec<PortLink>)| {
             Ok(Self {
+                notes_links: has_further(&links),
                 links,
-                names: wanted.iter().map(|it| it.name.to_owned()).collect(),
-                numbers: wanted.iter().map(|it| it.number).collect(),
-                notes_links: wanted.iter().any(|it| it.number.side().is_none()),
-                watched: watched.clone(),
-                states,
+                unsent: 0,
                 counts_drops: number == 0,
                 bell: Arc::new(Doorbell::with_event().map_err(LinkError::Bell)?),
                 next: 0,
@@ -246,21 +232,25 @@ impl LinkPort {
                 failure: None,
             })
         };
-        let one_of_each = || links.iter_mut().map(Iterator::next).collect::<Option<Vec<_>>>();
+        let one_of_each = || dealt.iter_mut().map(Iterator::next).collect::<Option<Vec<_>>>();
         core::iter::from_fn(one_of_each).take(ports).enumerate().map(port).collect()
+    }
+
+    fn each_link(&mut self) -> impl Iterator<Item = &mut Box<dyn Link>> {
+        self.links.iter_mut().map(|it| &mut it.link)
     }
 
     #[inline]
     fn place_of(&self, link: LinkNumber) -> Option<usize> {
-        self.numbers.iter().position(|number| *number == link)
+        self.links.iter().position(|it| it.number == link)
     }
 
     /// Adds up to `room` frames of the link at a place to a burst.
     #[inline]
     fn receive_from(&mut self, at: usize, pool: &mut FramePool, burst: &mut Burst, room: usize) {
-        let (from, number) = (burst.len(), self.numbers[at]);
+        let (from, number) = (burst.len(), self.links[at].number);
         let room = room.min(burst.remaining_capacity());
-        self.links[at].receive(pool, burst, room);
+        self.links[at].link.receive(pool, burst, room);
         for frame in &mut burst[from..] {
             frame.side = number.side().unwrap_or(Side::Inside);
             // The router refuses a frame that reaches into the note.
@@ -270,15 +260,26 @@ impl LinkPort {
         }
     }
 
-    /// Ends the port if an interface was removed.
+    /// Ends the port if the interface of a side was removed, and reports other removed ones.
     fn check_existence(&mut self) {
-        if !self.has_ended
-            && let Some(at) = self.watched.iter().position(SharedState::is_removed)
-        {
-            self.has_ended = true;
-            self.failure = Some(InterfaceError::Vanished(self.names[at].clone()));
+        for link in self.links.iter_mut().filter(|it| !it.is_gone && it.watched.is_removed()) {
+            link.is_gone = true;
+            if link.number.side().is_some() && !self.has_ended {
+                self.has_ended = true;
+                self.failure = Some(InterfaceError::Vanished(link.name.clone()));
+            } else if self.counts_drops && !self.has_ended {
+                tracing::warn!(
+                    interface = link.name,
+                    "the interface was removed and counts as down: create it again or remove its \
+                     attachments, then run `nearstate reload`"
+                );
+            }
         }
     }
+}
+
+fn has_further(links: &[PortLink]) -> bool {
+    links.iter().any(|link| link.number.side().is_none())
 }
 
 fn descriptors(link: &dyn Link) -> impl Iterator<Item = BorrowedFd<'_>> {
@@ -304,18 +305,21 @@ impl Port for LinkPort {
 
     fn send(&mut self, frame: Frame, pool: &mut FramePool) -> Result<(), Frame> {
         let link = if self.notes_links { frame.noted_link() } else { frame.side.into() };
-        match self.place_of(link) {
-            Some(at) => self.links[at].send(frame, pool),
-            None => Err(frame),
-        }
+        let Some(at) = self.place_of(link) else {
+            // The caller would wait for room if it got the frame back.
+            self.unsent += 1;
+            pool.give(frame);
+            return Ok(());
+        };
+        self.links[at].link.send(frame, pool)
     }
 
     fn flush(&mut self) {
-        self.links.iter_mut().for_each(|link| link.flush());
+        self.each_link().for_each(|link| link.flush());
     }
 
     fn is_behind(&self) -> bool {
-        self.links.iter().any(|link| link.is_behind())
+        self.links.iter().any(|it| it.link.is_behind())
     }
 
     fn report_drop(&mut self, _: u64, _: DropReason) {}
@@ -326,10 +330,12 @@ impl Port for LinkPort {
 
     fn wait(&mut self, bell: &Doorbell, seen: u32, timeout: Duration) {
         let mut has_error = false;
-        let needs_polling = self.links.iter().any(|link| link.descriptor(0).is_none());
+        // The descriptor of a removed interface may end each wait at once.
+        let present = self.links.iter().filter(|it| !it.is_gone);
+        let needs_polling = present.clone().any(|it| it.link.descriptor(0).is_none());
         let timeout = if needs_polling { timeout.min(POLL_INTERVAL) } else { timeout };
         bell.wait_by(seen, |rung| {
-            let of_links = self.links.iter().flat_map(|link| descriptors(&**link));
+            let of_links = present.flat_map(|it| descriptors(&*it.link));
             let all = core::iter::once(rung).chain(of_links);
             let ready = |descriptor| PollFd::from_borrowed_fd(descriptor, PollFlags::IN);
             let waited = all.map(ready);
@@ -342,72 +348,75 @@ impl Port for LinkPort {
             has_error = all.iter().any(|one| one.revents().intersects(errors));
         });
         if has_error {
-            self.links.iter_mut().for_each(|link| link.clear_errors());
+            self.each_link().for_each(|link| link.clear_errors());
             self.check_existence();
         }
     }
 
     fn follow_links(&mut self) -> bool {
         self.check_existence();
-        let mut has_returned = false;
-        for ((link, known), watched) in
-            self.links.iter_mut().zip(&mut self.states).zip(&*self.watched)
-        {
-            let state = watched.read();
-            if state != *known {
-                has_returned |= state.returns != known.returns;
-                *known = state;
-                link.follow(state);
-            }
-        }
-        has_returned
+        self.links.iter_mut().fold(false, |has_returned, link| link.follow() | has_returned)
     }
 
     fn mtu(&self, side: Side) -> Option<usize> {
-        Some(self.watched[self.place_of(side.into()).unwrap_or(0)].read().mtu)
+        Some(self.links[self.place_of(side.into()).unwrap_or(0)].watched.read().mtu)
     }
 
     fn link_status(&self, link: LinkNumber) -> LinkStatus {
-        let state = self.place_of(link).map(|at| self.watched[at].read());
+        let state = self.place_of(link).map(|at| self.links[at].watched.read());
         LinkStatus { mtu: state.map(|it| it.mtu), is_down: state.is_none_or(|it| it.is_down) }
+    }
+
+    fn replace_link(&mut self, number: LinkNumber, link: Option<PortLink>) -> Option<PortLink> {
+        assert!(number.side().is_none(), "the interfaces of the sides stay");
+        self.flush();
+        let old = self.place_of(number).map(|at| self.links.remove(at));
+        self.links.extend(link);
+        (self.notes_links, self.next) = (has_further(&self.links), 0);
+        old
+    }
+
+    fn is_link_gone(&self, number: LinkNumber) -> bool {
+        self.place_of(number).is_some_and(|at| self.links[at].watched.is_removed())
     }
 
     fn lost(&mut self) -> u64 {
         self.check_existence();
-        let counted = self.watched.iter().filter(|_| self.counts_drops);
-        let before_node: u64 = counted.map(SharedState::take_dropped).sum();
-        before_node + self.links.iter_mut().map(|link| link.lost()).sum::<u64>()
+        let counted = self.links.iter().filter(|_| self.counts_drops);
+        let before_node: u64 = counted.map(|it| it.watched.take_dropped()).sum();
+        let unsent = core::mem::take(&mut self.unsent);
+        before_node + unsent + self.each_link().map(|link| link.lost()).sum::<u64>()
     }
 
     fn empty_fill_rings(&mut self) -> u64 {
-        self.links.iter_mut().map(|link| link.empty_fill_rings()).sum()
+        self.each_link().map(|link| link.empty_fill_rings()).sum()
     }
 
     fn take_refused(&mut self) -> Option<(DropReason, u64)> {
-        self.links.iter_mut().find_map(|link| link.take_refused())
+        self.each_link().find_map(|link| link.take_refused())
     }
 
     fn reopened(&mut self) -> u64 {
-        self.links.iter_mut().map(|link| link.reopened()).sum()
+        self.each_link().map(|link| link.reopened()).sum()
     }
 
     fn take_new_queues(&mut self) -> NewQueues {
         let mut queues = NewQueues::default();
-        self.links.iter_mut().for_each(|link| link.count_new_queues(&mut queues));
+        self.each_link().for_each(|link| link.count_new_queues(&mut queues));
         queues
     }
 
     fn carries_tails(&self) -> bool {
-        self.links.iter().all(|link| link.carries_tails())
+        self.links.iter().all(|it| it.link.carries_tails())
     }
 
     fn packet_sockets(&self) -> Option<PacketSockets> {
-        let [inside, outside] = &self.links[..] else { return None };
-        (!self.notes_links).then_some(PacketSockets([inside.intake()?, outside.intake()?]))
+        let intakes = self.links.iter().map(|it| Some((it.number, it.intake()?)));
+        intakes.collect::<Option<_>>().map(PacketSockets)
     }
 
     fn down(&self) -> u64 {
-        self.watched.iter().filter(|watched| watched.read().is_down).count() as u64
+        self.links.iter().filter(|it| it.watched.read().is_down).count() as u64
     }
 
     fn exhausted(&self) -> bool {

@@ -1,4 +1,4 @@
-//! Follows the MTU, the carrier and the drop counters of a port's interfaces while the node runs.
+//! Follows the MTU, the carrier and the drop counters of an interface while the node runs.
 //!
 //! The kernel announces most changes at once. It announces a lost carrier up to a second late, and
 //! counters never, so the watch also asks at intervals. Asking may block, so a thread of its own
@@ -149,6 +149,7 @@ impl Follower {
                 }
             }
             Change::Removed(removed) if *removed == index => {
+                shared.is_down.store(true, Ordering::Relaxed);
                 shared.is_removed.store(true, Ordering::Relaxed);
             }
             _ => {}
@@ -207,41 +208,37 @@ impl Follower {
     }
 }
 
-/// The watch of both interfaces of a port.
+/// The watch of an interface.
 struct LinkWatch {
     kernel: Subscription,
-    followers: Vec<Follower>,
+    follower: Follower,
 }
 
 impl LinkWatch {
-    /// Asks about both interfaces. The kernel's answers arrive among its announcements.
-    fn ask(&mut self, shared: &[SharedState]) -> io::Result<()> {
-        for (follower, shared) in self.followers.iter_mut().zip(shared) {
-            match &mut follower.watched.source {
-                Source::Kernel { index, .. } => self.kernel.ask(*index)?,
-                Source::Device(read) => {
-                    read().into_iter().for_each(|reading| follower.on_reading(reading, shared));
-                }
+    /// Asks about the interface. The kernel's answer arrives among its announcements.
+    fn ask(&mut self, shared: &SharedState) -> io::Result<()> {
+        match &mut self.follower.watched.source {
+            Source::Kernel { index, .. } => self.kernel.ask(*index)?,
+            Source::Device(read) => {
+                read().into_iter().for_each(|reading| self.follower.on_reading(reading, shared));
             }
         }
         Ok(())
     }
 
     /// Takes all changes that have arrived.
-    fn take_changes(&mut self, shared: &[SharedState]) {
+    fn take_changes(&mut self, shared: &SharedState) {
         for change in self.kernel.take_changes() {
-            for (follower, shared) in self.followers.iter_mut().zip(shared) {
-                follower.on_change(&change, shared);
-            }
+            self.follower.on_change(&change, shared);
         }
     }
 
-    /// Watches until no packet thread is left.
-    fn run(mut self, shared: &Weak<[SharedState]>) {
+    /// Watches until no packet thread uses the interface.
+    fn run(mut self, shared: &Weak<SharedState>) {
         let mut next_question = clock::boot_now().plus_ms(INTERVAL_MS);
         loop {
             self.kernel.wait(Duration::from_nanos(next_question.since_ns(clock::boot_now())));
-            let Some(shared) = shared.upgrade() else { return };
+            let Some(shared) = shared.upgrade().filter(|it| !it.is_removed()) else { return };
             if clock::boot_now() >= next_question {
                 next_question = clock::boot_now().plus_ms(INTERVAL_MS);
                 // If the kernel has no memory for a question, the next one takes its place.
@@ -252,16 +249,12 @@ impl LinkWatch {
     }
 }
 
-/// Reads the state of both interfaces, and watches them until the result is dropped.
-pub(super) fn start(interfaces: Vec<Watched>) -> io::Result<Arc<[SharedState]>> {
-    let state = |watched: &Watched| SharedState {
-        mtu: watched.mtu.min(watched.mtu_max).into(),
-        ..SharedState::default()
-    };
-    let shared: Arc<[SharedState]> = interfaces.iter().map(state).collect();
-    let followers =
-        interfaces.into_iter().map(|watched| Follower { watched, last: None }).collect();
-    let mut watch = LinkWatch { kernel: Subscription::open()?, followers };
+/// Reads the state of an interface, and watches it until the result is dropped.
+pub(super) fn start(watched: Watched) -> io::Result<Arc<SharedState>> {
+    let mtu = watched.mtu.min(watched.mtu_max).into();
+    let shared = Arc::new(SharedState { mtu, ..SharedState::default() });
+    let follower = Follower { watched, last: None };
+    let mut watch = LinkWatch { kernel: Subscription::open()?, follower };
     watch.ask(&shared)?;
     watch.take_changes(&shared);
     let weak = Arc::downgrade(&shared);

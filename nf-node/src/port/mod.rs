@@ -39,6 +39,7 @@ pub use capture_port as pcap;
 use core::time::Duration;
 use nearstate_placement::Side;
 use nearstate_store::Doorbell;
+pub use open_interface::PortLink;
 use std::sync::Arc;
 
 /// Numbers of receive queues that an interface got while the node ran.
@@ -110,6 +111,17 @@ pub trait Port: Send {
         LinkStatus { mtu: link.side().and_then(|side| self.mtu(side)), is_down: false }
     }
 
+    /// Adds, replaces or removes one of the interfaces beyond the port's two. Returns the link that
+    /// the port does not use. Closing it may take milliseconds.
+    fn replace_link(&mut self, _number: LinkNumber, link: Option<PortLink>) -> Option<PortLink> {
+        link
+    }
+
+    /// Whether an interface of the port no longer exists.
+    fn is_link_gone(&self, _number: LinkNumber) -> bool {
+        false
+    }
+
     /// Returns the number of frames lost since the last call because the node or the link was too
     /// slow. It includes frames that the kernel or the card dropped before the node.
     fn lost(&mut self) -> u64 {
@@ -149,7 +161,7 @@ pub trait Port: Send {
         false
     }
 
-    /// Returns the packet sockets of the node, if it has some on both sides.
+    /// Returns the packet sockets of the node, if all its interfaces have some.
     fn packet_sockets(&self) -> Option<PacketSockets> {
         None
     }

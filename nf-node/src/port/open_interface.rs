@@ -1,11 +1,14 @@
 //! Opens an interface with the wanted kind of link, and deals its queues out to packet threads.
 
+use crate::frame::LinkNumber;
+use crate::port::intake::Intake;
 use crate::port::interface::{Interface, InterfaceError, MTU_MAX};
-use crate::port::link::{Link, LinkKind, Wanted};
-use crate::port::link_watch::{DropCounters, Watched};
+use crate::port::link::{Link, LinkError, LinkKind, Wanted};
+use crate::port::link_watch::{self, DropCounters, LinkState, SharedState, Watched};
 use crate::port::packet_link::PacketLink;
 use crate::port::tap_link::TapLink;
 use crate::port::xdp_link::XdpLink;
+use std::sync::Arc;
 
 /// Drivers of interfaces that lead to senders on this host. With an XDP program the kernel cuts
 /// each long frame, and copies each segment once more.
@@ -36,6 +39,47 @@ pub(super) struct Dealt {
 impl Dealt {
     pub(super) fn new(links: impl IntoIterator<Item: Link + 'static>, watched: Watched) -> Self {
         Self { links: links.into_iter().map(|link| Box::new(link) as _).collect(), watched }
+    }
+}
+
+/// An open interface, as one packet thread uses it.
+#[non_exhaustive]
+pub struct PortLink {
+    pub(super) link: Box<dyn Link>,
+    pub(super) name: String,
+    pub(super) number: LinkNumber,
+    /// What the watch knows about the interface.
+    pub(super) watched: Arc<SharedState>,
+    /// The state that the link has adapted to.
+    pub(super) state: LinkState,
+    /// Whether the port has noticed that the interface was removed.
+    pub(super) is_gone: bool,
+}
+
+impl PortLink {
+    /// Opens an interface for packet threads. Returns fewer links if it has fewer queues.
+    pub(crate) fn open_for(
+        kind: LinkKind<'_>,
+        wanted: Wanted<'_>,
+        pipes: usize,
+    ) -> Result<Vec<Self>, LinkError> {
+        let opened = OpenInterface::open(kind, wanted, pipes).map_err(|it| wanted.error(it))?;
+        let count = opened.links_max().min(pipes);
+        opened.into_links(wanted, count)
+    }
+
+    /// Returns what selects the frames of the interface's packet sockets, if it has some.
+    pub(crate) fn intake(&self) -> Option<Arc<Intake>> {
+        self.link.intake()
+    }
+
+    /// Adapts the link to changes of its interface. Returns whether the interface has come back.
+    pub(super) fn follow(&mut self) -> bool {
+        let before = core::mem::replace(&mut self.state, self.watched.read());
+        if self.state != before {
+            self.link.follow(self.state);
+        }
+        self.state.returns != before.returns
     }
 }
 
@@ -107,8 +151,24 @@ impl OpenInterface {
         }
     }
 
-    /// Returns this number of links.
-    pub(super) fn deal(self, links: usize) -> Result<Dealt, InterfaceError> {
+    /// Returns this number of links, and starts the watch of the interface.
+    pub(super) fn into_links(
+        self,
+        wanted: Wanted<'_>,
+        count: usize,
+    ) -> Result<Vec<PortLink>, LinkError> {
+        let Dealt { links, watched } = self.deal(count).map_err(|source| wanted.error(source))?;
+        let watched = link_watch::start(watched).map_err(LinkError::Watch)?;
+        let Wanted { name, number, .. } = wanted;
+        let complete = |mut link: Box<dyn Link>| {
+            let (name, watched, state) = (name.to_owned(), watched.clone(), watched.read());
+            link.follow(state);
+            PortLink { link, name, number, watched, state, is_gone: false }
+        };
+        Ok(links.into_iter().map(complete).collect())
+    }
+
+    fn deal(self, links: usize) -> Result<Dealt, InterfaceError> {
         Ok(match self {
             Self::Packet(interface) => {
                 // A stacked interface also counts the frames of other protocols that its members

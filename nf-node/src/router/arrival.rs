@@ -3,9 +3,11 @@
 use super::choice::Scope;
 use super::detours::TYPE_PROBE;
 use super::errors::IcmpError;
+use super::interface::Interface;
 use super::layout::UnknownVlan;
 use super::{Arrival, Router, destination, is_link_local, messages, source, wire};
 use crate::frame::Frame;
+use crate::packet::ends::Ends;
 use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT};
 use crate::packet::headers::ipv4::{self, Ipv4Packet};
 use crate::packet::headers::ipv6::{self, Ipv6Packet};
@@ -178,32 +180,53 @@ impl Router {
         to: &Address,
         is_icmp: bool,
     ) -> Result<Side, DropReason> {
-        let Some(zones) = &self.topology.zones else { return Ok(frame.side) };
-        let interface = self.interface_of(frame);
         // For an ICMP error the quoted packet counts, because routers may have any address.
         let next_header = frame.bytes[IP_AT + ipv6::field::NEXT_HEADER];
         let may_quote = is_icmp
             || to.ipv4().is_none() && ![tcp::PROTOCOL, udp::PROTOCOL].contains(&next_header);
         let quoted = may_quote.then(|| packet::parse_with(frame.as_slice(), Verify::Headers).ok());
         let from = quoted.flatten().map_or_else(|| source(frame), |it| it.tuple.source.address);
-        if !self.is_of_zone(frame, &from) {
+        self.side_between(self.interface_of(frame), &from, to)
+    }
+
+    #[inline]
+    fn side_between(
+        &self,
+        interface: &Interface,
+        from: &Address,
+        to: &Address,
+    ) -> Result<Side, DropReason> {
+        let own_side = interface.side.ok_or(DropReason::OtherVlan)?;
+        let Some(zones) = &self.topology.zones else { return Ok(own_side) };
+        if !self.is_of_zone(interface, from) {
             return Err(DropReason::SpoofedSource);
         }
         let zone = zones.of(to);
-        if self.is_external(to) || zones.get(zone).side != frame.side {
-            return Ok(frame.side);
+        if self.is_external(to) || zones.get(zone).side != own_side {
+            return Ok(own_side);
         }
         let stays =
             || self.best(Scope::Zone(zone), to).is_some_and(|it| it.hop.attachment == interface.id);
         let side =
-            zones.lateral_side(&from, to).filter(|_| interface.zone != Some(zone) || !stays());
+            zones.lateral_side(from, to).filter(|_| interface.zone != Some(zone) || !stays());
         side.ok_or(DropReason::SameSide)
     }
 
-    /// Whether a source belongs to the zone of a frame's attachment. Without zones it does.
+    /// Returns the side from which the pipe gets TCP and UDP packets of an attachment, if it does.
+    pub(super) fn side_for_pipe(&self, interface: &Interface, ends: Ends<Address>) -> Option<Side> {
+        let Ends { source, destination: to } = &ends;
+        let side = self.side_between(interface, source, to).ok()?;
+        let is_forwarded = match self.topology.zones {
+            Some(_) => self.is_external(to) || !self.is_own(to),
+            None => self.is_forwarded(side, to),
+        };
+        is_forwarded.then_some(side)
+    }
+
+    /// Whether a source belongs to the zone of an attachment. Without zones it does.
     #[inline]
-    fn is_of_zone(&self, frame: &Frame, from: &Address) -> bool {
-        self.interface_of(frame).zone == self.topology.zones.as_ref().map(|zones| zones.of(from))
+    fn is_of_zone(&self, interface: &Interface, from: &Address) -> bool {
+        interface.zone == self.topology.zones.as_ref().map(|zones| zones.of(from))
     }
 
     /// Keeps pings and PCP requests from the pipe, if they go to an address of the chain.
@@ -298,7 +321,7 @@ impl Router {
                 Arrival::Answered
             }
             Transport::Udp if self.is_pcp_request(frame.side, &parsed) => {
-                match self.is_of_zone(frame, &parsed.tuple.source.address) {
+                match self.is_of_zone(self.interface_of(frame), &parsed.tuple.source.address) {
                     true => Arrival::Question,
                     false => Arrival::Dropped(DropReason::SpoofedSource),
                 }

@@ -117,6 +117,7 @@ impl Router {
         let status = LinkStatus { mtu: status.mtu.or(known.mtu), ..status };
         if core::mem::replace(known, status) != status {
             self.derive_mtus();
+            self.neighbours.change_all();
         }
     }
 

@@ -73,6 +73,7 @@ use gateways::Gateways;
 pub(crate) use gateways::NextHop;
 use groups::Groups;
 use interface::Interface;
+pub(crate) use kernel_view::{Hop, Passage};
 use layout::{Layout, LayoutParts};
 use nearstate_placement::Side;
 use nearstate_store::pools::spec::BLOCK_PORTS;

@@ -240,6 +240,11 @@ impl Neighbours {
         }
     }
 
+    /// Notes that the ways to all neighbours may be others.
+    pub(super) fn change_all(&mut self) {
+        self.changed = Some(ChangedNeighbours::Many);
+    }
+
     /// Returns the neighbours that have changed or lost their address since the last call.
     #[inline]
     pub(super) fn take_changed(&mut self) -> Option<ChangedNeighbours> {

@@ -9,7 +9,7 @@ use super::alerts::writer::AlertWriter;
 use super::answers::packet_sender::{PacketSender, PipeEnd};
 use super::changes::live_settings::LiveSettings;
 use super::join::identify::Identity;
-use super::routing::Routing;
+use super::routing::{Opener, Routing};
 use super::state::kernel::{Kernel, KernelView};
 use super::state::node_state::PipeViews;
 use super::store_half::StoreHalf;
@@ -80,6 +80,7 @@ pub(super) struct Pipes {
     stop: Arc<AtomicBool>,
     bells: Vec<Arc<Doorbell>>,
     kernel: Kernel,
+    opener: Opener,
 }
 
 impl Pipes {
@@ -106,8 +107,9 @@ impl Pipes {
             }
         };
         rdma_card::use_card(config, &half.store, &half.state().tables.0);
+        let opener = Opener::new(&config.port, &ports, kernel.hooks());
         let mut pipes =
-            Self { all: Vec::new(), stop: Arc::default(), bells: bells.clone(), kernel };
+            Self { all: Vec::new(), stop: Arc::default(), bells: bells.clone(), kernel, opener };
         let mut updates = Vec::new();
         let count = ports.len() as u64;
         warn_of_many_pipes(identity, ports.len());
@@ -158,7 +160,7 @@ impl Pipes {
         let routing = router.as_ref().map(|router| {
             let errands = self.all.iter().map(|pipe| pipe.errands.clone()).collect();
             let (layout, first_bell) = (router.layout().clone(), self.bells[0].clone());
-            Routing::new(layout, errands, first_bell, self.announcer(), seed)
+            Routing::new(layout, errands, first_bell, self.announcer(), self.opener.clone(), seed)
         });
         PipeViews {
             counters: self.counters(),

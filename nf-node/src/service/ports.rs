@@ -113,7 +113,7 @@ fn open(config: &NodeConfig, pipes: usize) -> Result<Vec<Box<dyn Port>>, NodeErr
         PortConfig::Tap { inside, outside } => (LinkKind::Tap, inside, outside),
     };
     let layout = config.router.as_ref().map(|router| routing::layout_of(config, router));
-    let wants_kernel_path = config.kernel_path && layout.as_ref().is_some_and(Layout::is_plain);
+    let wants_kernel_path = config.kernel_path && layout.is_some();
     let is_offered = |name| Interface::find(name).is_ok_and(|it| is_offered_on(it.index).is_ok());
     let has_kernel_path = kind == LinkKind::Best && wants_kernel_path && is_offered(inside);
     let wanted = |number: LinkNumber| {

@@ -4,6 +4,7 @@ use super::kernel::{Kernel, Reader, with_each_reader, with_program};
 use super::node::{FOREVER, Node, Packet, START};
 use super::talk::{THERE, Talk};
 use super::writer_rig::{CAPACITY, Decider, WriterRig, datagram, hop};
+use crate::frame::Wire;
 use crate::kernel_path::flow::{Flow, IpPacket};
 use crate::kernel_path::flow_map::{FlowMap, Home, IDLE_NS, LINE_WORDS, WAYS};
 use crate::kernel_path::gate::Gate;
@@ -39,7 +40,8 @@ fn a_line_is_read_as_it_was_written() {
         let both = to.ipv4().map(|_| Change::Both { source: to, destination: source });
         let changes = [None, Some(Change::Source(to)), Some(Change::Destination(to)), both];
         let line = Line {
-            flow: Flow::of_tuple([Side::Inside, Side::Outside][number % 5 % 2], &tuple),
+            flow: Flow::of_tuple(Wire(random() as u16), &tuple),
+            side: [Side::Inside, Side::Outside][number % 5 % 2],
             change: changes[number / 8 % 4],
             reads: Reads { shard: ShardId(1 + number as u16), spots, alive: random() as u8 % 8 },
             pipe: random() as u8,

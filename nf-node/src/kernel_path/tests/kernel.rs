@@ -78,11 +78,14 @@ impl Kernel {
         let shape = Shape { tables: 2, table_capacity, slots: SLOTS, pipes: 2 };
         if reader == Reader::Program {
             let Program { forward, memory } = Program::load(shape, SEED).unwrap();
+            memory.count_arrivals();
             return Self { memory, program: Some(forward) };
         }
         let map = |part: Part| Ok(Region::anonymous(part.bytes).unwrap());
         let memory = Memory::map(shape, 1, SEED, map).unwrap();
-        memory.set_links(*LINKS, true);
+        for side in [Side::Inside, Side::Outside] {
+            memory.set_link(side.into(), Some(LINKS[side as usize]));
+        }
         Self { memory: Arc::new(memory), program: None }
     }
 
@@ -103,8 +106,8 @@ impl Kernel {
         let has_left = match &self.program {
             Some(program) => self.run_program(program, &mut after),
             None => {
-                let mut frame = packet.frame();
-                let has_left = twin::forward(&self.memory, now, &mut frame).is_ok();
+                let (mut frame, wire) = (packet.frame(), packet.side.into());
+                let has_left = twin::forward(&self.memory, now, wire, &mut frame).is_ok();
                 after = Packet::of(&frame);
                 has_left
             }
@@ -118,7 +121,9 @@ impl Kernel {
             let interface = if side == packet.side { LOOPBACK } else { LOOPBACK + 1 };
             Link { interface, ..LINKS[side as usize] }
         };
-        self.memory.set_links([Side::Inside, Side::Outside].map(link), true);
+        for side in [Side::Inside, Side::Outside] {
+            self.memory.set_link(side.into(), Some(link(side)));
+        }
         let Link { shared_mac, node_mac, .. } = link(packet.side);
         let is_for_node = [shared_mac, node_mac].iter().any(|to| packet.bytes.starts_with(&to.0));
         let mut context = [0; CONTEXT_WORDS];

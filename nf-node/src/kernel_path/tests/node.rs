@@ -57,6 +57,7 @@ pub(super) static LINKS: LazyLock<[Link; 2]> = LazyLock::new(|| {
         shared_mac: router.mac(side),
         node_mac: router.station(side),
         interface: side as u32,
+        ignores_drops: false,
     };
     [Side::Inside, Side::Outside].map(link)
 });

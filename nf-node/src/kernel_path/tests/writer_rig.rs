@@ -3,9 +3,10 @@
 use super::kernel::{Kernel, Reader};
 use super::node::{Packet, START};
 use super::talk::WARMING_MAX;
-use crate::kernel_path::{FlowWriter, Hop, Reads, Sent};
+use crate::kernel_path::{FlowWriter, Reads, Sent};
 use crate::packet::PacketBuilder;
 use crate::packet::headers::ethernet::MacAddress;
+use crate::router::Hop;
 use crate::router::neighbours::Station;
 use crate::tail::TailSize;
 use arrayvec::ArrayVec;
@@ -26,7 +27,7 @@ pub(super) fn datagram(number: u32) -> Packet {
 pub(super) fn hop(number: u32) -> Hop {
     let [a, b, c, d] = number.to_be_bytes();
     let station = Station::new(Side::Outside, Address::v4([a, b, c, d]));
-    Hop { station, mac: MacAddress([2, 0, a, b, c, d]) }
+    Hop { station, mac: MacAddress([2, 0, a, b, c, d]), wire: Side::Outside.into(), mtu: 1500 }
 }
 
 /// A writer with the decision that it gives to each flow.
@@ -39,7 +40,6 @@ pub(super) struct Decider {
 impl Decider {
     pub(super) fn new(kernel: &Kernel, pipe: u8) -> Self {
         let mut writer = FlowWriter::new(kernel.memory.clone(), pipe).eager();
-        writer.set_mtus([1500; 2]);
         writer.renew(START);
         let reads = Reads { shard: ShardId(1), spots: ArrayVec::new(), alive: 0 };
         Self { writer, reads, hop: hop(1) }
@@ -49,7 +49,7 @@ impl Decider {
     pub(super) fn decide(&mut self, now: Time, packet: &Packet, translated: &Packet) {
         let sent = Sent { frame: &packet.frame(), tail: TailSize::NONE, reads: self.reads.clone() };
         self.writer.offer(sent, |headers| headers.copy_from(&translated.bytes).unwrap());
-        self.writer.settle(now, |_, _| Some(self.hop));
+        self.writer.settle(now, |_| Some(self.hop));
     }
 }
 

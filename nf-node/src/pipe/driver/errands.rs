@@ -1,6 +1,7 @@
-//! Rare work that another thread has a packet thread do with its router: a new layout,
-//! or a look at its neighbours. The thread looks for such work ten times a second.
+//! Rare work that another thread has a packet thread do with its router and its port: a new
+//! layout, or a look at its neighbours. The thread looks for such work ten times a second.
 
+use crate::port::Port;
 use crate::router::Router;
 use crossbeam::queue::ArrayQueue;
 use nearstate_store::Time;
@@ -12,6 +13,7 @@ const ERRANDS_MAX: usize = 32;
 pub(crate) struct Edge<'a> {
     pub(crate) now: Time,
     pub(crate) router: &'a mut Router,
+    pub(crate) port: &'a mut dyn Port,
 }
 
 type Errand = Box<dyn FnOnce(&mut Edge<'_>) + Send>;

@@ -17,7 +17,7 @@ use super::neighbours::Station;
 use super::peers::Exchange;
 use super::routes::Routes;
 use crate::config::router::{PortNames, RouterConfigError, RouterSide};
-use crate::frame::{AttachmentId, LinkNumber};
+use crate::frame::{AttachmentId, LINKS_MAX, LinkNumber, Wire};
 use crate::nf::topology::INSIDE;
 use crate::packet::headers::ethernet::MacAddress;
 use nearstate_routing::bfd;
@@ -38,6 +38,12 @@ pub(crate) struct Attachment {
     pub(crate) vlan: u16,
     pub(crate) config: RouterSide,
     pub(super) advertisement: Option<Advertisement>,
+}
+
+impl Attachment {
+    pub(crate) const fn wire(&self) -> Wire {
+        Wire::new(self.link, self.vlan)
+    }
 }
 
 /// An interface of the port.
@@ -103,14 +109,20 @@ impl Layout {
         self.port.as_ref().map(|[inside, outside]| PortNames { inside, outside })
     }
 
-    /// Whether another layout has the same interfaces with the same Ethernet addresses. The port
-    /// has opened them, and neighbours, steerers and other nodes remember the addresses.
-    pub(crate) fn has_links_of(&self, other: &Self) -> bool {
-        let describe = |layout: &Self| -> BTreeSet<_> {
-            let links = layout.links.iter().flatten();
-            links.map(|it| (it.name.clone(), it.shared_mac.0, it.node_mac.0)).collect()
-        };
-        describe(self) == describe(other)
+    /// Whether this layout can follow another one in a running node. Interfaces must keep their
+    /// Ethernet addresses, because neighbours, steerers and other nodes remember them.
+    pub(crate) fn can_follow(&self, before: &Self) -> bool {
+        let macs = |link: &Link| [link.shared_mac, link.node_mac];
+        self.link_numbers().all(|number| {
+            let both = self.link(number).zip(before.link(number));
+            usize::from(number.0) < LINKS_MAX
+                && both.is_none_or(|(new, old)| macs(new) == macs(old))
+        })
+    }
+
+    /// Returns the interfaces that another layout lacks.
+    pub(crate) fn links_beyond(&self, other: &Self) -> impl Iterator<Item = LinkNumber> {
+        self.link_numbers().filter(|number| other.link(*number).is_none())
     }
 
     pub(crate) fn attachments(&self) -> impl Iterator<Item = &Attachment> + Clone {

@@ -4,6 +4,7 @@ use super::*;
 use crate::config::router::PortNames;
 use crate::frame::LinkNumber;
 use crate::nf::topology::{Zone, Zones};
+use crate::packet::ends::Ends;
 use crate::router::layout::UnknownVlan;
 use crate::router::peers::Exchange;
 
@@ -102,15 +103,25 @@ impl World {
         )
     }
 
-    /// Returns the side that the chain sees, and where the packet leaves.
+    /// Returns the side that the chain sees, and where the packet leaves. The kernel path agrees.
     fn passes(&mut self, on: Wire, from: &str, to: &str) -> Result<(Side, Wire), Arrival> {
         let (arrival, mut frame) = self.receives(on, udp(from, to).build());
+        let ends = Ends { source: address(from), destination: address(to) };
+        let wire = crate::frame::Wire::new(LinkNumber(on.0), on.1);
+        let in_kernel = [Side::Inside, Side::Outside].into_iter().filter_map(|side| {
+            let hop =
+                self.router.hop_towards(Passage { wire, side, arrives: ends, leaves: ends })?;
+            Some((side, Wire(hop.wire.link().0, hop.wire.vlan())))
+        });
+        let in_kernel: Vec<_> = in_kernel.collect();
+        assert!(arrival == Arrival::ForPipe || in_kernel.is_empty(), "{in_kernel:?}");
         let side = (arrival == Arrival::ForPipe).then_some(frame.side).ok_or(arrival)?;
         frame.side = side.opposite();
         let mut frame =
             self.router.on_leaving(self.now, (frame, LONG), &mut self.pool).unwrap().unwrap();
         let wire = self.wire_of(&mut frame);
         assert_eq!(parsed(&frame).tuple.destination.address, address(to));
+        assert_eq!(in_kernel, [(side, wire)]);
         Ok((side, wire))
     }
 }

@@ -1,5 +1,6 @@
 //! Answers what the kernel path of this node does with a flow.
 
+use crate::router::layout::Attachment;
 use crate::service::messages::kernel_flow::{KernelAnswer, KernelLine, KernelQuestion};
 use crate::service::state::node_state::NodeState;
 use nearstate_placement::{FlowTuple, Side};
@@ -15,7 +16,10 @@ pub(super) fn answer(state: &NodeState, question: KernelQuestion) -> KernelAnswe
         [source, destination].map(|end| Endpoint::new(end.ip(), end.port()));
     let tuple = FlowTuple { protocol, source, destination };
     let side = if inside { Side::Inside } else { Side::Outside };
-    let found = memory.and_then(|memory| memory.inspect(boot_now(), side, &tuple));
+    let found = memory.zip(state.routing()).and_then(|(memory, routing)| {
+        let layout = routing.layout();
+        memory.inspect(boot_now(), layout.attachments().map(Attachment::wire), side, &tuple)
+    });
     let address = |end: Endpoint| SocketAddr::new(end.ip(), end.port);
     let line = found.map(|found| KernelLine {
         fails: found.next_hop.err().map(|doubt| doubt.name().to_owned()),

@@ -152,13 +152,16 @@ impl Reloader {
             return Ok(());
         };
         let next = NodeConfig { router: newer.router.clone(), ..self.current.clone() };
-        let is_possible = self.current.port == newer.port
-            && state.routing().is_some_and(|routing| routing.can_apply(&next));
-        if !is_possible || old == new && new.bgp.is_none() {
+        let is_possible = |it: &&Routing| self.current.port == newer.port && it.can_apply(&next);
+        let Some(routing) = state.routing().filter(is_possible) else { return Ok(()) };
+        let has_changed = old != new || !routing.gone_links().await.is_empty();
+        if !has_changed && new.bgp.is_none() {
             return Ok(());
         }
         apply_router(&next, state).await.map_err(|error| error.to_string())?;
-        state.routing().filter(|_| old != new).into_iter().for_each(Routing::announce);
+        if has_changed {
+            routing.announce();
+        }
         report.applied.extend(changed_keys(&self.current, &next));
         self.current = next;
         Ok(())

@@ -5,21 +5,27 @@
 #![expect(clippy::disallowed_methods, reason = "the edge: waits for threads and for routers")]
 
 mod faults;
+mod interfaces;
 pub(crate) mod offer;
 mod settings;
 mod speaker_thread;
 
 pub(crate) use faults::FaultLog;
+pub(crate) use interfaces::Opener;
 pub(crate) use settings::check_keys;
 pub(crate) use speaker_thread::{BgpStatus, Desk};
 
 use crate::config::node::{NodeConfig, NodeConfigError};
 use crate::config::router::RouterConfig;
+use crate::frame::LinkNumber;
+use crate::kernel_path::Off;
 use crate::pipe::driver::Announcer;
 use crate::pipe::driver::errands::{Edge, Errands};
+use crate::port::link::LinkError;
 use crate::router::layout::{Layout, LayoutParts};
 use core::time::Duration;
 use futures::future::join_all;
+use interfaces::LinkChanges;
 use nearstate_store::{Address, Doorbell};
 use offer::Stock;
 use settings::SpeakerSettings;
@@ -27,6 +33,7 @@ use speaker_thread::{SpeakerThread, Wiring};
 use std::sync::{Arc, OnceLock};
 use thiserror::Error;
 use tokio::sync::{oneshot, watch};
+use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 /// Longest wait for a packet thread or the speaker's thread. Both answer within a tenth of it.
@@ -41,8 +48,17 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 pub(crate) enum RoutingError {
     #[error(transparent)]
     Config(#[from] NodeConfigError),
-    #[error("the thread of the BGP speaker does not start: {0}")]
+    #[error("a thread for the routing does not start: {0}")]
     Thread(std::io::Error),
+    #[error(transparent)]
+    Link(#[from] LinkError),
+    #[error(
+        "the interface `{name}` has fewer receive queues than the node's {pipes} packet threads: \
+         `ethtool -L {name} combined {pipes}`, or restart the node"
+    )]
+    FewQueues { name: String, pipes: usize },
+    #[error("the kernel path cannot use the interface `{name}`. {off}")]
+    KernelPath { name: String, off: Off },
 }
 
 /// Returns the layout of a node's router.
@@ -61,6 +77,7 @@ pub(crate) struct Routing {
     /// The layout in use.
     layout: watch::Sender<Arc<Layout>>,
     pipes: Vec<Arc<Errands>>,
+    opener: Opener,
     announcer: Announcer,
     /// Wakes the first packet thread.
     first_bell: Arc<Doorbell>,
@@ -77,10 +94,11 @@ impl Routing {
         pipes: Vec<Arc<Errands>>,
         first_bell: Arc<Doorbell>,
         announcer: Announcer,
+        opener: Opener,
         seed: u64,
     ) -> Self {
         let (layout, stock) = (watch::Sender::new(layout), watch::Sender::default());
-        Self { layout, pipes, announcer, first_bell, speaker: OnceLock::new(), stock, seed }
+        Self { layout, pipes, opener, announcer, first_bell, speaker: OnceLock::new(), stock, seed }
     }
 
     pub(crate) fn layout(&self) -> Arc<Layout> {
@@ -98,9 +116,54 @@ impl Routing {
         let port = before.port_names();
         config.router.as_ref().is_some_and(|router| {
             // The file may name the port's interfaces by their networks.
+            let parts = LayoutParts { port, before: Some(&before), ..parts(config, router) };
             router.check_attachments(port).is_ok()
-                && Layout::new(LayoutParts { port, ..parts(config, router) }).has_links_of(&before)
+                && self.opener.can_change(&before, &Layout::new(parts))
         })
+    }
+
+    /// Returns the further interfaces that were removed from the host.
+    pub(crate) async fn gone_links(&self) -> Vec<LinkNumber> {
+        let layout = self.layout();
+        let is_down = |number: &LinkNumber| layout.board.link(*number).is_down;
+        let further = layout.link_numbers().filter(|number| number.side().is_none());
+        let mut down: Vec<_> = further.filter(is_down).collect();
+        if down.is_empty() {
+            return down;
+        }
+        let question = move |edge: &mut Edge<'_>| {
+            down.retain(|number| edge.port.is_link_gone(*number));
+            down
+        };
+        self.ask_pipe(question).await.unwrap_or_default()
+    }
+
+    /// Gives all packet threads a layout with its interfaces. After an error nothing has changed.
+    async fn adopt(&self, layout: &Arc<Layout>) -> Result<(), RoutingError> {
+        let before = self.layout();
+        let gone = self.gone_links().await.into_iter().filter(|it| layout.link(*it).is_some());
+        let wanted: Vec<_> = layout.links_beyond(&before).chain(gone).collect();
+        let unwanted: Vec<_> = before.links_beyond(layout).collect();
+        let (opener, new, old) = (self.opener.clone(), layout.clone(), unwanted.clone());
+        let opened = spawn_blocking(move || opener.open(&new, &wanted, &old)).await;
+        let changes = opened.map_err(|error| RoutingError::Thread(error.into()))??;
+        self.layout.send_replace(layout.clone());
+        let adopt = |(pipe, changes): (_, LinkChanges)| {
+            let layout = layout.clone();
+            run_errand(pipe, move |edge| {
+                edge.router.adopt(layout);
+                changes.apply(edge.port)
+            })
+        };
+        let unused = join_all(self.pipes.iter().map(Arc::as_ref).zip(changes).map(adopt)).await;
+        let opener = self.opener.clone();
+        let close = move || {
+            opener.release(&unwanted);
+            drop(unused);
+        };
+        // A thread that panicked has logged it.
+        let _ = spawn_blocking(close).await;
+        Ok(())
     }
 
     /// Lets routers and speaker follow a configuration. After an error nothing has changed.
@@ -132,13 +195,8 @@ impl Routing {
         };
         let layout = Arc::new(Layout::new(parts));
         layout.check_external(external).map_err(NodeConfigError::from)?;
-        self.layout.send_replace(layout.clone());
         // The routers come first, because they must know each attachment that a route names.
-        let adopt = |pipe| {
-            let layout = layout.clone();
-            run_errand(pipe, move |edge| edge.router.adopt(layout))
-        };
-        join_all(self.pipes.iter().map(Arc::as_ref).map(adopt)).await;
+        self.adopt(&layout).await?;
         let settings = SpeakerSettings::new(config, router, &layout, keys);
         self.ask_speaker(move |desk| desk.reconfigure(layout, settings)).await;
         Ok(())

@@ -5,10 +5,10 @@ use super::nonce::draw_nonce;
 use super::replicas;
 use crate::config::chain::Remote;
 use crate::config::node::NodeConfig;
-use crate::kernel_path::{KernelCounts, KernelPath, Memory, Off, OffReason, Setup, Shape};
+use crate::kernel_path::{Hooks, KernelCounts, KernelPath, Memory, Off, OffReason, Setup, Shape};
 use crate::port::Port;
 use crate::router::Router;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 /// The kernel path of a node, or the reason why it has none.
 #[derive(Debug)]
@@ -46,6 +46,11 @@ impl Kernel {
         self.0.as_ref().ok().map(KernelPath::memory)
     }
 
+    /// Returns the way to attach the program to further interfaces, while the path lasts.
+    pub(crate) fn hooks(&self) -> Weak<Hooks> {
+        self.0.as_ref().map(KernelPath::hooks).unwrap_or_default()
+    }
+
     pub(crate) fn view(&self) -> KernelView {
         match &self.0 {
             Ok(path) => KernelView::Started(path.memory().clone()),
@@ -61,16 +66,13 @@ fn try_start(
     shape: ClusterShape,
 ) -> Result<KernelPath, Off> {
     let sockets = ports[0].packet_sockets().ok_or(OffReason::Port)?;
-    if router.is_some_and(|router| !router.layout().is_plain()) {
-        return Err(OffReason::Port.into());
-    }
     if !config.kernel_path {
         return Err(OffReason::Setting.into());
     }
     let (tables, table_capacity) = (shape.shards, config.table_capacity);
     KernelPath::start(Setup {
         sockets,
-        router: router.ok_or(OffReason::NoRouter)?,
+        layout: router.ok_or(OffReason::NoRouter)?.layout(),
         shape: Shape { tables, table_capacity, slots: shape.slots, pipes: ports.len() },
         other_bytes: replicas::memory_bytes(config, tables).map_err(|_| OffReason::Memory)?,
         counts_arrivals: config.chain.remote == Remote::Auto,
