@@ -5,7 +5,7 @@
 //! know the lost ones, so packets to them are routed.
 
 use super::{Chain, parts};
-use crate::config::address_plan::{AddressPlan, NAT_POOL, addresses_of, section};
+use crate::config::address_plan::{AddressPlan, NAT_POOL, addresses_of, founding_rows, section};
 use crate::config::chain::{ChainConfig, ChainConfigError};
 use crate::config::founding_defaults::FoundingDefaults;
 use crate::config::port_tables::PortTables;
@@ -116,10 +116,11 @@ impl PoolParts<'_> {
     /// Returns the rows of all NATs, each NAT's first row before its others.
     pub(crate) fn rows(&self, slots: u32) -> Result<Vec<PoolSpec>, LivePoolsError> {
         let mut pools = Vec::new();
+        let founded = founding_rows(self.settings.first);
         // The rest of the first chain takes long to create, and is not needed.
         for pool in &parts::first_pools(self.settings.first, slots)? {
-            let later = self.settings.plan.rows.iter().filter(|row| row.nat == pool.id().0);
-            let later = later.map(|row| {
+            let later = founded.iter().chain(&self.settings.plan.rows);
+            let later = later.filter(|row| row.nat == pool.id().0).map(|row| {
                 pool.another_row(PoolId(row.pool), addresses_of(&row.addresses).collect())
             });
             for row in core::iter::once(Ok(pool.clone())).chain(later) {

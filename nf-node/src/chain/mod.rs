@@ -215,6 +215,8 @@ impl Chain {
         parts::check(config, slots)?;
         let timeouts = config.timeouts;
         let rules = config.rule_set()?;
+        let uplinks = config.built_uplinks()?.into();
+        let topology = Topology { zones: rules.zones().cloned(), uplinks };
         let mut functions = Vec::with_capacity(config.functions.len() + 1);
         let mut pools = vec![];
         for name in &config.functions {
@@ -226,8 +228,8 @@ impl Chain {
                 }
                 FunctionName::Nat => {
                     let section = config.nat.as_ref().ok_or_else(missing)?;
-                    let nat = parts::nat(section, config.services(), slots, given_pools)?
-                        .with_zones(rules.zones())
+                    let nat = parts::nat(section, config, slots, given_pools)?
+                        .with_topology(&topology)
                         .with_timeouts(timeouts);
                     pools.extend(nat.rows().cloned());
                     let filter = NatFilter::new(&nat, section.filtering, timeouts);
@@ -236,8 +238,8 @@ impl Chain {
                 }
                 FunctionName::Nat64 => {
                     let section = config.nat64.as_ref().ok_or_else(missing)?;
-                    let nat = parts::nat64(section, slots, given_pools)?.with_timeouts(timeouts);
-                    let nat = nat.with_zones(rules.zones());
+                    let nat = parts::nat64(section, config, slots, given_pools)?;
+                    let nat = nat.with_topology(&topology).with_timeouts(timeouts);
                     pools.extend(nat.rows().cloned());
                     let filter = NatFilter::new(&nat, section.filtering, timeouts);
                     functions.extend(filter.map(Function::Nat64Filter));
@@ -270,7 +272,7 @@ impl Chain {
             pcp: None,
             takes_detours: config.detours,
             program: None,
-            topology: Topology::default(),
+            topology,
         };
         chain.completed(config)
     }
@@ -280,7 +282,6 @@ impl Chain {
         self.check_nats()?;
         self.check_services(config)?;
         self.topology.zones = self.firewall_rules().and_then(RuleSet::zones).cloned();
-        self.topology.uplinks = config.built_uplinks()?.into();
         self.pcp = self.pcp_server(&config.pcp);
         self.sources = self.source_check(&config.inside)?;
         self.program = Program::build(config, &self)?.map(Arc::new);

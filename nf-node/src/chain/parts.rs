@@ -2,10 +2,9 @@
 //! fit together.
 
 use super::{Function, NAT_POOL, NAT64_POOL};
-use crate::config::address_plan::Section;
+use crate::config::address_plan::{Section, addresses_of, by_uplink, founding_rows, section};
 use crate::config::chain::{
-    AddressRange, ChainConfig, ChainConfigError, FirewallConfig, FunctionName, Nat64Config,
-    NatConfig, ServiceConfig,
+    ChainConfig, ChainConfigError, FirewallConfig, FunctionName, Nat64Config, NatConfig,
 };
 use crate::config::founding_defaults::FoundingDefaults;
 use crate::config::static_mapping::StaticConfig;
@@ -93,7 +92,7 @@ pub(super) fn firewall(section: Option<&FirewallConfig>, rules: RuleSet) -> Fire
 
 pub(super) fn nat(
     section: &NatConfig,
-    services: &[ServiceConfig],
+    config: &ChainConfig,
     slots: u32,
     given: &[PoolSpec],
 ) -> Result<Nat44, ChainConfigError> {
@@ -104,9 +103,9 @@ pub(super) fn nat(
         rows if !rows.is_empty() => rows,
         _ => {
             let blocks = section.port_blocks_per_subscriber;
-            let pool = pool(NAT_POOL, &section.addresses, slots, blocks, section.port_hold_down_s)?
+            let pool = pool(NAT_POOL, config, slots, blocks, section.port_hold_down_s)?
                 .with_second_address(has_second_address(section.second_address));
-            vec![without_forwarded(&section.static_mappings, services, pool)?]
+            with_founding_rows(pool, config)?
         }
     };
     let static_map = static_map(&section.static_mappings, &rows, IpVersion::V4)?;
@@ -116,6 +115,7 @@ pub(super) fn nat(
 
 pub(super) fn nat64(
     section: &Nat64Config,
+    config: &ChainConfig,
     slots: u32,
     given: &[PoolSpec],
 ) -> Result<Nat64, ChainConfigError> {
@@ -123,11 +123,10 @@ pub(super) fn nat64(
         rows if !rows.is_empty() => rows,
         _ => {
             let blocks = section.port_blocks_per_subscriber;
-            let pool =
-                pool(NAT64_POOL, &section.addresses, slots, blocks, section.port_hold_down_s)?
-                    .with_second_address(has_second_address(section.second_address))
-                    .with_subscriber_bits(section.subscriber_bits)?;
-            vec![without_forwarded(&section.static_mappings, &[], pool)?]
+            let pool = pool(NAT64_POOL, config, slots, blocks, section.port_hold_down_s)?
+                .with_second_address(has_second_address(section.second_address))
+                .with_subscriber_bits(section.subscriber_bits)?;
+            with_founding_rows(pool, config)?
         }
     };
     let static_map = static_map(&section.static_mappings, &rows, IpVersion::V6)?;
@@ -145,7 +144,7 @@ pub(super) fn nat64(
     Ok(nat.with_exceptions(static_map, vec![]))
 }
 
-/// Returns the pools with which a cluster of this chain is formed, in the order of its NATs.
+/// Returns the first row with which each NAT of this chain is formed.
 pub(super) fn first_pools(
     config: &ChainConfig,
     slots: u32,
@@ -154,10 +153,10 @@ pub(super) fn first_pools(
     for name in &config.functions {
         match (name, &config.nat, &config.nat64) {
             (FunctionName::Nat, Some(section), _) => {
-                pools.push(nat(section, config.services(), slots, &[])?.pool().clone());
+                pools.push(nat(section, config, slots, &[])?.pool().clone());
             }
             (FunctionName::Nat64, _, Some(section)) => {
-                pools.push(nat64(section, slots, &[])?.pool().clone());
+                pools.push(nat64(section, config, slots, &[])?.pool().clone());
             }
             _ => {}
         }
@@ -174,11 +173,11 @@ fn has_second_address(configured: Option<bool>) -> bool {
     configured.unwrap_or(FoundingDefaults::Current.second_address())
 }
 
-/// Creates a NAT's pool. The last argument contains the port blocks of a subscriber and the time
+/// Creates a NAT's first row. The last arguments are the port blocks of a subscriber and the time
 /// before a returned port is given out again.
 fn pool(
     id: PoolId,
-    ranges: &[AddressRange],
+    config: &ChainConfig,
     slots: u32,
     blocks: u16,
     hold_down_s: u32,
@@ -189,18 +188,32 @@ fn pool(
     }
     // One address more than the limit is enough for the pool to report the error.
     let most = nearstate_store::pools::spec::ADDRESSES_MAX + 1;
-    let addresses = ranges.iter().flat_map(|range| range.addresses()).take(most).collect();
+    let mut addresses: Vec<_> = addresses_of(section(config, id.0).addresses).take(most).collect();
+    if let [first, _, ..] = &by_uplink(config, id.0)[..]
+        && addresses.len() < most
+    {
+        addresses.retain(|address| first.contains(address));
+    }
     let pool = PoolSpec::new(id, addresses, slots, blocks)?;
     Ok(pool.with_hold_down(u64::from(hold_down_s) * 1000)?)
 }
 
+/// Returns the first row of a NAT, and those of its further uplinks.
+fn with_founding_rows(
+    first: PoolSpec,
+    config: &ChainConfig,
+) -> Result<Vec<PoolSpec>, ChainConfigError> {
+    let nat = first.id().0;
+    let mut rows = vec![without_forwarded(section(config, nat), first.clone())?];
+    for row in founding_rows(config).iter().filter(|row| row.nat == nat) {
+        let row = first.another_row(PoolId(row.pool), addresses_of(&row.addresses).collect())?;
+        rows.push(without_forwarded(section(config, nat), row)?);
+    }
+    Ok(rows)
+}
+
 /// Excludes the port blocks of static mappings and services from a pool.
-fn without_forwarded(
-    mappings: &[StaticConfig],
-    services: &[ServiceConfig],
-    pool: PoolSpec,
-) -> Result<PoolSpec, ChainConfigError> {
-    let section = Section { addresses: &[], mappings, services };
+fn without_forwarded(section: Section<'_>, pool: PoolSpec) -> Result<PoolSpec, ChainConfigError> {
     let taken = section.forwarded().filter(|(address, port)| pool.gives_port(*address, *port));
     let blocks: BTreeSet<_> = taken.map(|(address, port)| (address, port / BLOCK_PORTS)).collect();
     if let Some((address, _)) = blocks.iter().nth(RESERVED_BLOCKS_MAX) {

@@ -8,6 +8,8 @@
 //! At level 1 the places of ports never change, and new addresses are further *rows*. From level 2
 //! on, tables beside the plan say which slot has which ports (`config/port_tables`).
 //!
+//! The addresses of each uplink have rows of their own, so every slot has ports of every uplink.
+//!
 //! A new port forward *waits* while a mapping uses its external port. Meanwhile the port is
 //! reserved. A service on an address of the NAT counts as a forward to itself.
 //!
@@ -22,6 +24,8 @@ use crate::config::port_tables::PortTables;
 use crate::config::static_mapping::{StaticConfig, StaticEnd, one_of_each_block};
 use core::net::{IpAddr, Ipv4Addr};
 use nearstate_placement::timing_bounds::TimingBounds;
+use nearstate_store::Address;
+use nearstate_store::pools::pool_set::ADDRESSES_OF_ALL_MAX;
 use nearstate_store::pools::spec::FIRST_PORT;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -161,6 +165,27 @@ pub(crate) fn section(config: &ChainConfig, nat: u8) -> Section<'_> {
         .unwrap_or_default()
 }
 
+/// Divides the addresses of a NAT by their uplinks. Those without one come last. No group is empty.
+pub(crate) fn by_uplink(config: &ChainConfig, nat: u8) -> Vec<Addresses> {
+    let mut groups = vec![Addresses::new(); config.uplinks.len() + 1];
+    // One address more than the limit is enough for the pools to report the error.
+    for address in addresses_of(section(config, nat).addresses).take(ADDRESSES_OF_ALL_MAX + 1) {
+        let own = Address::v4(address.octets());
+        let mut uplinks = config.uplinks.iter().map(|uplink| &uplink.addresses);
+        let at = uplinks.position(|prefixes| prefixes.iter().any(|prefix| prefix.holds(&own)));
+        groups[at.unwrap_or(config.uplinks.len())].insert(address);
+    }
+    groups.retain(|group| !group.is_empty());
+    groups
+}
+
+/// Returns the rows that a new cluster has beyond the first row of each NAT.
+pub(crate) fn founding_rows(config: &ChainConfig) -> Vec<LaterRow> {
+    let further = |nat| by_uplink(config, nat).into_iter().skip(1).map(move |it| (nat, it));
+    let row = |((nat, addresses), pool)| LaterRow { pool, nat, addresses: covering(&addresses) };
+    NATS.into_iter().flat_map(further).zip(NAT64_POOL + 1..).map(row).collect()
+}
+
 pub(super) fn all_mappings(config: &ChainConfig) -> impl Iterator<Item = StaticConfig> {
     NATS.into_iter().flat_map(|nat| section(config, nat).forwards())
 }
@@ -203,15 +228,27 @@ impl AddressPlan {
     ) -> Result<Self, AddressPlanError> {
         let known = NATS.map(|nat| self.known(first, nat));
         let mut next = self.with_addresses(&known, old, new, number)?;
+        let founded = founding_rows(first).last().map_or(NAT64_POOL, |row| row.pool);
         for (nat, known) in NATS.into_iter().zip(&known) {
-            let added = &section(new, nat).all_addresses() - known;
-            if !added.is_empty() {
-                let last = next.rows.last().map_or(NAT64_POOL, |row| row.pool);
-                let pool = last.checked_add(1).ok_or(AddressPlanError::Rows)?;
-                next.rows.push(LaterRow { pool, nat, addresses: covering(&added) });
+            let added = by_uplink(new, nat).into_iter().map(|group| &group - known);
+            for added in added.filter(|added| !added.is_empty()) {
+                next.add_row(founded, nat, &added)?;
             }
         }
         Ok(next)
+    }
+
+    /// Adds a row and returns its id, which is above `highest` and those of earlier added rows.
+    pub(super) fn add_row(
+        &mut self,
+        highest: u8,
+        nat: u8,
+        addresses: &Addresses,
+    ) -> Result<u8, AddressPlanError> {
+        let last = self.rows.iter().map(|row| row.pool).fold(highest, u8::max);
+        let pool = last.checked_add(1).ok_or(AddressPlanError::Rows)?;
+        self.rows.push(LaterRow { pool, nat, addresses: covering(addresses) });
+        Ok(pool)
     }
 
     /// Returns the plan for new settings, in which new addresses have no place yet. `known` are the
@@ -334,7 +371,8 @@ fn rules_of_pools(config: &ChainConfig) -> impl PartialEq {
         let ports = |it: StaticConfig| (it.external.address, it.external.port, it.further_ports);
         (section.all_addresses(), section.forwards().map(ports).collect::<BTreeSet<_>>())
     });
-    (nat, nat64, sections)
+    // Nodes derive the founding pools from the newest settings.
+    (nat, nat64, sections, founding_rows(config))
 }
 
 #[cfg(test)]

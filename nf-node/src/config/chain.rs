@@ -54,6 +54,7 @@ mod rules;
 mod sets;
 mod zones;
 
+use crate::config::address_plan::{NAT_POOL, NAT64_POOL, by_uplink};
 use crate::config::address_range;
 pub use crate::config::address_range::AddressRange;
 use crate::config::files::SettingsFile;
@@ -211,15 +212,15 @@ impl ChainConfig {
     /// subscriber may use. With too many slots, one could run out of ports while others have many.
     #[must_use]
     pub fn suitable_slots(&self, shards: u16) -> u32 {
-        let nat = self.nat.as_ref().map(|nat| (&nat.addresses, nat.port_blocks_per_subscriber));
-        let nat64 = self.nat64.as_ref().map(|nat| (&nat.addresses, nat.port_blocks_per_subscriber));
-        let suits = |slots: &u32| {
-            [&nat, &nat64].into_iter().flatten().all(|(ranges, wanted)| {
-                let wanted = FoundingDefaults::Current.port_blocks_or(*wanted);
-                let addresses = ranges.iter().map(|range| range.count()).sum::<u64>();
-                addresses * u64::from(BLOCKS_PER_ADDRESS) / u64::from(*slots) >= u64::from(wanted)
-            })
+        let nat = self.nat.as_ref().map(|nat| (NAT_POOL, nat.port_blocks_per_subscriber));
+        let nat64 = self.nat64.as_ref().map(|nat| (NAT64_POOL, nat.port_blocks_per_subscriber));
+        let most_slots = |(nat, wanted): (u8, u16)| {
+            let addresses = by_uplink(self, nat).iter().map(|group| group.len()).min();
+            let wanted = FoundingDefaults::Current.port_blocks_or(wanted).max(1);
+            addresses.unwrap_or(0) as u32 * BLOCKS_PER_ADDRESS / u32::from(wanted)
         };
+        let most = nat.into_iter().chain(nat64).map(most_slots).min();
+        let suits = |slots: &u32| most.is_none_or(|most| *slots <= most);
         // Each shard needs a slot.
         let least = u32::from(shards).next_power_of_two().max(2);
         let fewer = core::iter::successors(Some(SLOTS), |slots| Some(slots / 2));

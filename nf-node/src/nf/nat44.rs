@@ -42,13 +42,14 @@ mod hosts;
 mod listener;
 #[cfg(test)]
 mod tests;
+mod uplinks;
 
 use crate::nf::mapping::{Ends, Grant, UNCHOSEN};
 pub use crate::nf::mapping::{Mapping, Remote};
 use crate::nf::mapping_life::{self, Life};
 use crate::nf::state_key::{self, KeyKind};
 use crate::nf::timeouts::{DNS_PORT, Timeouts};
-use crate::nf::topology::Zones;
+use crate::nf::topology::{Topology, Zones};
 use crate::nf::{Changes, NetworkFunction, Packet};
 use crate::packet::headers::tcp::Segment;
 use crate::packet::headers::udp;
@@ -61,6 +62,7 @@ use nearstate_store::{
     Condition, Endpoint, Entry, Fill, Key, PoolSpec, Take, TenantId, Time, Value, Wish, Write,
 };
 use std::sync::Arc;
+use uplinks::RowUplinks;
 
 /// How the NAT handles a packet, as far as that is known without state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -131,6 +133,8 @@ pub struct Nat<I> {
     /// Destinations of packets that the NAT does not translate.
     untranslated: Vec<Prefix>,
     pub(super) zones: Option<Arc<Zones>>,
+    /// `None` if new mappings have no choice of an uplink.
+    uplinks: Option<Arc<RowUplinks>>,
 }
 
 /// The largest number of destination prefixes without translation.
@@ -170,7 +174,6 @@ impl<I: Inside> Nat<I> {
         let static_map = StaticMap::default();
         let later_rows = vec![];
         let untranslated = vec![];
-        let zones = None;
         Self {
             inside,
             pool,
@@ -180,13 +183,15 @@ impl<I: Inside> Nat<I> {
             timeouts,
             static_map,
             untranslated,
-            zones,
+            zones: None,
+            uplinks: None,
         }
     }
 
-    /// Returns this NAT for a chain with these zones.
-    pub(crate) fn with_zones(self, zones: Option<&Arc<Zones>>) -> Self {
-        Self { zones: zones.cloned(), ..self }
+    /// Returns this NAT for a chain with these zones and uplinks. It must have all its rows.
+    pub(crate) fn with_topology(self, topology: &Topology) -> Self {
+        let uplinks = RowUplinks::new(self.rows(), &topology.uplinks).map(Arc::new);
+        Self { zones: topology.zones.clone(), uplinks, ..self }
     }
 
     /// Returns this NAT with further rows of addresses.
@@ -327,7 +332,8 @@ impl<I: Inside> Nat<I> {
         let pool = self.pool.id();
         let holder = self.pool.holder_of(&inside.address);
         // The pipe replaces `dice` by a random number.
-        Take { pool, protocol, holder, like_port: inside.port, dice: 0, wish }
+        let take = Take { pool, protocol, holder, like_port: inside.port, dice: 0, wish };
+        self.uplinks.as_ref().map_or(take, |uplinks| uplinks.steer(take))
     }
 
     /// Returns the lifetime of a mapping that is in use, counted from the host's last packet.

@@ -206,7 +206,7 @@ impl TestStore {
 
     /// Takes the first free port of the slot. This is enough for N1 and for steering.
     fn take(&mut self, slot: SlotId, take: &Take) -> Result<[u8; 6], DropReason> {
-        let rows = self.steering.pools().iter().filter(|pool| pool.nat() == take.pool);
+        let rows = take.rows_among(self.steering.pools()).map(|(_, pool)| pool);
         let blocks = rows.flat_map(|pool| pool.blocks_of(slot).map(move |block| (pool, block)));
         let given = blocks.filter(|(pool, block)| pool.gives(*block));
         let ports = given.flat_map(|(pool, block)| {

@@ -81,6 +81,6 @@ fn write_endpoint<const N: usize>(bytes: &mut [u8; N], at: Option<u8>, allocated
 }
 
 fn any_port(chain: &Chain, slot: SlotId, take: &Take) -> Option<[u8; 6]> {
-    let mut rows = chain.pools().iter().filter(|spec| spec.nat() == take.pool);
-    rows.find_map(|spec| SlotPool::new(spec, slot).take(spec, take, 0, SEED).ok())
+    let mut rows = take.rows_among(chain.pools());
+    rows.find_map(|(_, spec)| SlotPool::new(spec, slot).take(spec, take, 0, SEED).ok())
 }

@@ -80,7 +80,7 @@ fn write_words(write: &Write) -> String {
         Write::Add { key, amount, .. } => format!("add {amount} to {}", key_words(key)),
         Write::Take(take) => {
             let holder = Address::from_octets(take.holder).ip();
-            format!("take a port of {} for {holder}", take.pool)
+            format!("take a port of {} for {holder}", take.nat())
         }
         Write::Return { pool, endpoint: [a, b, c, d, high, low], .. } => {
             let port = u16::from_be_bytes([*high, *low]);

@@ -188,8 +188,7 @@ impl FlowMachine {
     }
 
     fn search_row(&self, slot: SlotId, take: &Take) -> Result<(u8, u32), Refusal> {
-        let specs = (0_u8..).zip(self.specs.pools());
-        let mut rows = specs.filter(|(_, spec)| spec.nat() == take.pool);
+        let mut rows = take.rows_among(self.specs.pools());
         let all = rows.clone();
         let (first, _) = rows.next().ok_or(Refusal::Malformed)?;
         if rows.next().is_none() {

@@ -3,11 +3,46 @@
 //! A holder stays on the row, and the address, that it has (paired pooling, RFC 4787 REQ-2). A
 //! holder without blocks gets the row with most free blocks, so new holders spread over the rows.
 //! The holder's quota counts its blocks of all rows. With a single row there is nothing to choose.
+//!
+//! A take may *avoid* the rows of an uplink that is down. It then sees neither these rows nor the
+//! holder's blocks in them.
 
 use super::SlotPool;
 use super::spec::PoolSpec;
 use crate::transaction::{Take, Wish};
-use crate::types::SlotId;
+use crate::types::{PoolId, SlotId};
+
+/// Set in the pool of a take that avoids rows. Only the lowest bit of its port gives the parity, so
+/// the others name the rows. Pools have smaller numbers.
+const AVOIDS_ROWS: u8 = 0x80;
+
+impl Take {
+    /// Returns the same take from other rows of its NAT. Bit `n` stands for the row that has `n`
+    /// rows before it. Only the first 15 can be avoided, and only from level 2 on.
+    #[must_use]
+    pub const fn avoiding(self, rows: u16) -> Self {
+        let pool = PoolId(self.pool.0 | AVOIDS_ROWS);
+        Self { pool, like_port: rows << 1 | self.like_port & 1, ..self }
+    }
+
+    /// Returns the first row of the NAT.
+    #[must_use]
+    pub const fn nat(&self) -> PoolId {
+        PoolId(self.pool.0 & !AVOIDS_ROWS)
+    }
+
+    /// Returns those pools that the port may come from, each with its index.
+    pub fn rows_among<'a>(
+        &self,
+        pools: &'a [PoolSpec],
+    ) -> impl Iterator<Item = (u8, &'a PoolSpec)> + Clone + use<'a> {
+        let nat = self.nat();
+        let avoided = if nat == self.pool { 0 } else { self.like_port >> 1 };
+        let rows = (0..).zip(pools).filter(move |(_, spec)| spec.nat() == nat).zip(0..);
+        let is_open = move |place: u32| avoided.checked_shr(place).is_none_or(|it| it & 1 == 0);
+        rows.filter(move |(_, place)| is_open(*place)).map(|(row, _)| row)
+    }
+}
 
 /// What a row can do for a flow, from the worst to the best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -79,6 +114,21 @@ mod tests {
     use std::collections::BTreeSet;
 
     const SLOT: SlotId = SlotId(3);
+
+    #[test]
+    fn a_take_avoids_the_named_rows_of_its_nat_and_keeps_its_parity() {
+        let address = |last| vec![Ipv4Addr::new(198, 19, 0, last)];
+        let nat = |id| PoolSpec::new(PoolId(id), address(id), 64, 4).unwrap();
+        let row = |nat: PoolSpec, id| nat.another_row(PoolId(id), address(id)).unwrap();
+        let pools = [nat(0), nat(1), row(nat(1), 2), row(nat(0), 3), row(nat(1), 4)];
+        let (holder, wish) = ([1; 16], Wish::Any);
+        let take = Take { pool: PoolId(1), protocol: 17, holder, like_port: 0xffff, dice: 0, wish };
+        let rows = |take: Take| Vec::from_iter(take.rows_among(&pools).map(|(at, _)| at));
+        assert_eq!(rows(take), [1, 2, 4]);
+        assert_eq!(rows(take.avoiding(0b001)), [2, 4]);
+        assert_eq!(rows(take.avoiding(0b110)), [1]);
+        assert_eq!((take.avoiding(2).nat(), take.avoiding(2).like_port % 2), (PoolId(1), 1));
+    }
 
     /// The rows of a NAT in one slot.
     struct Nat(Vec<(PoolSpec, SlotPool)>);

@@ -8,12 +8,15 @@
 //! A new address takes the place of a lost one, or a new place in the NAT's first row. So addresses
 //! can be added any number of times. Rows without a table keep their equal division.
 //!
+//! With uplinks all this happens within a *family*: the rows with the addresses of one uplink.
+//!
 //! The tables are stored beside the [`AddressPlan`]. This module is pure.
 //!
 //! **Invariant:** A port changes its slot only after the shard has reported it as drained, and each
 //! slot always gives out some port. Test:
 //! `through_any_changes_ports_move_only_when_drained_and_slots_keep_a_fair_share`.
 
+mod families;
 mod pieces;
 mod shares;
 mod table;
@@ -21,12 +24,13 @@ mod table;
 mod tests;
 
 use crate::config::address_plan::{AddressPlan, AddressPlanError, Addresses, addresses_of};
-use crate::config::address_plan::{NATS, Section, section};
+use crate::config::address_plan::{NAT64_POOL, NATS, Section, section};
 use crate::config::address_range::covering;
 use crate::config::chain::ChainConfig;
 use core::cmp::Reverse;
 use core::net::Ipv4Addr;
 use core::ops::Range;
+use families::{Family, families};
 use nearstate_store::pools::RUNS_MAX;
 use nearstate_store::pools::spec::{BLOCK_PORTS, PoolSpecError};
 use nearstate_store::{PoolId, PoolSpec};
@@ -41,6 +45,9 @@ const TABLES_LEVEL: u32 = 2;
 pub(crate) const SLOTS_WITH_TABLES_MAX: u32 = 8192;
 /// Most runs up to which ports pass in parts. The rest is room for the next change.
 const RUNS_FOR_PARTS_MAX: usize = RUNS_MAX * 2 / 3;
+
+const MIXED_UPLINKS: &str = "uplinks: the NAT got addresses of several uplinks before they were \
+    named, so new mappings cannot avoid one of these when it is down; give it other addresses";
 
 /// Returns whether a cluster of this level and number of slots can have tables of ports.
 pub(crate) const fn are_possible(level: u32, slots: u32) -> bool {
@@ -130,17 +137,31 @@ impl PortTables {
         });
         let plan = plan.with_addresses(&known, old, new, number)?;
         let mut next = Planned { plan, tables: self.clone(), effects: Vec::new() };
+        let highest = rows.iter().map(|row| row.id().0).fold(NAT64_POOL, u8::max);
         for nat in NATS {
-            let rows: Vec<&PoolSpec> = rows_of(nat, rows).collect();
-            let [old, new] = [old, new].map(|config| section(config, nat));
-            let has_table = rows.iter().any(|row| self.of(row.id()).is_some());
+            let Some(first) = rows_of(nat, rows).next() else { continue };
+            let has_table = rows_of(nat, rows).any(|row| self.of(row.id()).is_some());
+            let [before, after] = [old, new].map(|config| section(config, nat));
             // A reserved block counts for no slot, and needs a slot again when its forward is gone.
             // Their order must not count, because it gives the shards no new version of the pools.
             let forwarded = |section: Section<'_>| section.forwarded().collect::<BTreeSet<_>>();
-            let is_changed = old.all_addresses() != new.all_addresses()
-                || (has_table && forwarded(old) != forwarded(new));
-            if is_changed && !rows.is_empty() {
-                next.share_anew(&rows, new, has_flows)?;
+            let is_changed = before.all_addresses() != after.all_addresses()
+                || (has_table && forwarded(before) != forwarded(after));
+            for family in families(nat, rows, new) {
+                if family.is_mixed && (is_changed || old.uplinks != new.uplinks) {
+                    next.effects.push(MIXED_UPLINKS.to_owned());
+                }
+                if !is_changed {
+                    continue;
+                } else if !family.rows.is_empty() {
+                    next.share_anew(family, after, has_flows)?;
+                    continue;
+                }
+                let id = PoolId(next.plan.add_row(highest, nat, &family.added)?);
+                let row = first.another_row(id, family.added.into_iter().collect());
+                let row = row.map_err(|_| AddressPlanError::Rows)?;
+                // No port of a new row is in use.
+                next.share_anew(Family { rows: vec![&row], ..Family::default() }, after, false)?;
             }
         }
         Ok(next)
@@ -170,7 +191,7 @@ impl PortTables {
         })
     }
 
-    /// Cuts the ports of each NAT that has a table into pieces, and returns the changed tables.
+    /// Cuts the ports of each family that has a table into pieces, and returns the changed tables.
     fn changed(
         &self,
         rows: &[PoolSpec],
@@ -180,8 +201,8 @@ impl PortTables {
         change: impl Fn(&mut Pieces),
     ) -> Self {
         let mut next = self.clone();
-        for nat in NATS {
-            let rows: Vec<&PoolSpec> = rows_of(nat, rows).collect();
+        let of_nat = |nat| families(nat, rows, config).into_iter().map(move |it| (nat, it.rows));
+        for (nat, rows) in NATS.into_iter().flat_map(of_nat) {
             if rows.iter().any(|row| self.of(row.id()).is_some()) {
                 let grounds = Grounds::new(plan, section(config, nat));
                 let mut pieces =
@@ -236,17 +257,17 @@ impl PortTables {
 }
 
 impl Planned {
-    /// Gives the new addresses of a NAT their places, and each slot its share of the ports.
+    /// Gives the new addresses of a family their places, and each slot its share of the ports.
     fn share_anew(
         &mut self,
-        rows: &[&PoolSpec],
+        family: Family<'_>,
         new: Section<'_>,
         has_flows: bool,
     ) -> Result<(), AddressPlanError> {
-        let first = rows[0];
+        let (rows, first) = (&family.rows[..], family.rows[0]);
         let mut tables = self.tables.all_of(rows);
         let mut lost = addresses_of(&self.plan.lost).collect();
-        place(&mut tables, new.all_addresses(), &mut lost);
+        place(&mut tables, family.added, &mut lost);
         self.plan.lost = covering(&lost);
         let mut pieces = Pieces::cut(tables, &Grounds::new(&self.plan, new), &[], first.slots());
         let shared = pieces.share()?;
@@ -280,11 +301,8 @@ fn rows_of(nat: u8, rows: &[PoolSpec]) -> impl Iterator<Item = &PoolSpec> {
     rows.iter().filter(move |row| row.nat().0 == nat)
 }
 
-/// Gives each wanted address without a place that of a drained lost address, or a new one.
+/// Gives each wanted address the place of a drained lost address, or a new one.
 fn place(tables: &mut [Table], mut wanted: Addresses, lost: &mut Addresses) {
-    for address in tables.iter().flat_map(|table| &table.addresses) {
-        wanted.remove(address);
-    }
     for table in &mut *tables {
         for place in 0..table.addresses.len() {
             let before: Ipv4Addr = table.addresses[place];

@@ -343,3 +343,53 @@ fn damaged_tables_are_refused() {
         assert!(text("198.19.0.1+1", runs).is_err(), "{runs}");
     }
 }
+
+/// Returns settings in which each list of addresses has an uplink.
+fn with_uplinks(lists: &[&[u32]]) -> ChainConfig {
+    let uplink = |(at, list): (usize, &&[u32])| {
+        let prefixes: Vec<_> = list.iter().map(|it| format!("{}/32", address(*it))).collect();
+        toml::from_str(&format!("attachment = 'p{at}'\naddresses = {prefixes:?}")).unwrap()
+    };
+    let uplinks = lists.iter().enumerate().map(uplink).collect();
+    ChainConfig { uplinks, ..config(lists.concat()) }
+}
+
+#[test]
+fn every_slot_has_ports_of_every_uplink_through_all_changes() {
+    let steps: [&[&[u32]]; 6] = [
+        &[&[0, 1, 2], &[10, 11]],
+        &[&[0, 1, 2], &[10, 11], &[20]],
+        &[&[1, 2, 3, 4], &[11], &[20, 21]],
+        &[&[1, 2, 3, 4], &[20, 21]],
+        &[&[30], &[1, 2, 3, 4], &[20, 21]],
+        &[&[40], &[41]],
+    ];
+    for is_founded_with_uplinks in [false, true] {
+        let mut cluster = Cluster::new(3, 1024);
+        if is_founded_with_uplinks {
+            (cluster.first, cluster.newest) = (with_uplinks(steps[0]), with_uplinks(steps[0]));
+            cluster.rows.clear();
+            cluster.store();
+        }
+        for lists in steps {
+            let effects = cluster.apply(with_uplinks(lists));
+            assert!(!effects.iter().any(|it| it == MIXED_UPLINKS));
+            cluster.finish();
+            for (list, slot) in lists.iter().flat_map(|it| (0..1024).map(move |at| (it, at))) {
+                let gives = |row: &PoolSpec| {
+                    let has_it = |it: &u32| row.is_open(address(*it));
+                    list.iter().any(has_it) && row.blocks_given(SlotId(slot)) > 0
+                };
+                assert!(cluster.rows.iter().any(gives), "{list:?} of {lists:?} in slot {slot}");
+            }
+            assert!(cluster.rows.len() <= 3);
+        }
+    }
+}
+
+#[test]
+fn uplinks_that_divide_the_addresses_of_a_running_nat_get_a_warning() {
+    let mut cluster = Cluster::new(4, 64);
+    assert_eq!(cluster.apply(with_uplinks(&[&[0, 1], &[2, 3]])), [MIXED_UPLINKS]);
+    assert_eq!(cluster.parts().chain(64).unwrap().pools().len(), 1);
+}

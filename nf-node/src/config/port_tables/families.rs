@@ -1,0 +1,47 @@
+//! Groups the rows of a NAT by uplink. Each slot gets its share of the ports of each group.
+
+use super::rows_of;
+use crate::config::address_plan::{Addresses, by_uplink};
+use crate::config::chain::ChainConfig;
+use nearstate_store::PoolSpec;
+
+/// The rows with the addresses of one uplink.
+#[derive(Debug, Default)]
+pub(super) struct Family<'a> {
+    /// Empty if the uplink is new.
+    pub(super) rows: Vec<&'a PoolSpec>,
+    /// The uplink's addresses that no row has yet.
+    pub(super) added: Addresses,
+    /// Whether the rows also have addresses of a later uplink.
+    pub(super) is_mixed: bool,
+}
+
+/// Returns the families of a NAT under these settings. Each row is in exactly one.
+pub(super) fn families<'a>(nat: u8, rows: &'a [PoolSpec], config: &ChainConfig) -> Vec<Family<'a>> {
+    let groups = by_uplink(config, nat);
+    let known: Addresses = rows_of(nat, rows).flat_map(PoolSpec::addresses).copied().collect();
+    let family = |group: &Addresses| Family { added: group - &known, ..Family::default() };
+    let mut all: Vec<Family<'a>> = groups.iter().map(family).collect();
+    all.resize_with(all.len().max(1), Family::default);
+    let mut unwanted = Vec::new();
+    for row in rows_of(nat, rows) {
+        let is_home = |at: &usize| row.addresses().iter().any(|it| groups[*at].contains(it));
+        let mut homes = (0..groups.len()).filter(is_home);
+        match homes.next() {
+            Some(at) => {
+                all[at].rows.push(row);
+                all[at].is_mixed |= homes.next().is_some();
+            }
+            None => unwanted.push(row),
+        }
+    }
+    // A new uplink takes the rows of one that is gone, so the number of rows stays small.
+    let is_new = |family: &Family<'_>| family.rows.is_empty() && !family.added.is_empty();
+    for row in unwanted {
+        let heir = all.iter().position(is_new).unwrap_or(0);
+        all[heir].rows.push(row);
+        all[heir].rows.sort_by_key(|row| row.id());
+    }
+    all.retain(|family| !family.rows.is_empty() || !family.added.is_empty());
+    all
+}
