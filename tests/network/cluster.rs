@@ -32,6 +32,7 @@ pub(crate) fn until(rig: &Rig, is_so: impl Fn(&serde_json::Value) -> bool) {
 pub(crate) fn until_whole(rig: &Rig) {
     until(rig, |status| {
         let nodes = status["nodes"].as_array().map_or(&[][..], Vec::as_slice);
+        let nodes: Vec<_> = nodes.iter().filter(|node| node["state"] != "left").collect();
         let shards =
             |node: &serde_json::Value| node["shards"].as_array().cloned().unwrap_or_default();
         let is_whole =

@@ -6,7 +6,6 @@
 
 mod alerts;
 mod backends;
-mod bgp;
 mod branches;
 mod cluster;
 mod conntrack;
@@ -28,6 +27,6 @@ mod prometheus;
 mod rate_limit;
 mod refusals;
 mod rig;
+mod routing;
 mod steering;
 mod walk;
-mod zones;

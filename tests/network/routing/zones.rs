@@ -3,6 +3,9 @@
 //! Open vSwitch tags the frames in user space, because not every kernel has devices for VLANs.
 
 use crate::rig::{NODES, PROGRAM, Rig, Running, can_use};
+use rustix::process::{Pid, Signal, kill_process};
+use std::collections::BTreeSet;
+use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -122,7 +125,7 @@ impl Site {
     /// Starts a node with the example, in which some texts are replaced.
     fn with_node(mut self, changes: &[(&str, &str)]) -> Self {
         let directory = self.rig.directory.path();
-        let mut text = include_str!("../../examples/dmz.toml").to_owned();
+        let mut text = include_str!("../../../examples/dmz.toml").to_owned();
         let own = [("/dev/shm/nearstate", directory.to_str().unwrap())];
         for (from, to) in own.iter().chain(changes) {
             assert!(text.contains(from), "the test replaces nothing: {from}");
@@ -145,6 +148,13 @@ impl Site {
             format!("from {name}:\n{said}")
         });
         said.concat()
+    }
+
+    fn count(&self, name: &str) -> u64 {
+        let status = format!("{PROGRAM} status --json --node 127.0.0.1:7001 --cluster dmz");
+        let status = self.rig.attempt(NODES, &status).1;
+        let status: serde_json::Value = serde_json::from_str(&status).unwrap_or_default();
+        status["nodes"][0]["counters"][name].as_u64().unwrap_or(0)
     }
 
     /// On a busy machine a connection may fail for lack of time, so the test tries again.
@@ -177,4 +187,35 @@ fn the_example_of_a_dmz_passes_what_nftables_passes() {
         ("interface = \"inside\"\nvlan = 20", "interface = \"guest\""),
     ];
     one_armed.with_node(&changes).until(|outcomes| outcomes == expected);
+}
+
+#[test]
+fn tshark_finds_the_right_tags_and_checksums_also_from_the_kernel_path() {
+    if !can_use(&["python3", "ethtool", "ovs-vswitchd", "sysctl", "dumpcap", "tshark"])
+        || !nearstate_test_needs::tcx()
+    {
+        return;
+    }
+    // The office has no tag, so the node adds, replaces and removes tags.
+    let site = Site::new().with_switch(&[("office", 1), ("dmz", 10), ("guest", 20), ("far", 99)]);
+    let outside = "[router.outside]\nvlan = 99\n";
+    let site = site.with_node(&[("\"eth0\"", "\"eth1\""), ("[router.outside]\n", outside)]);
+    let file = std::fs::File::create(site.rig.directory.path().join("frames")).unwrap();
+    let mut capture = site.rig.command(NODES, "dumpcap -q -i trunk -f inbound -w -");
+    let child = capture.stdout(file).stderr(Stdio::piped()).spawn().unwrap();
+    let mut capture = Running { child, line: "dumpcap".to_owned() };
+    let mut said = BufReader::new(capture.child.stderr.take().unwrap()).lines();
+    assert!(said.any(|line| line.unwrap().starts_with("File:")), "it captures");
+    site.until(|it| it.matches("50000 bytes").count() == 20 && site.count("kernel_packets") > 200);
+    kill_process(Pid::from_child(&capture.child), Signal::TERM).unwrap();
+    assert!(capture.outcome());
+    let fields = "-T fields -e ip.dst -e vlan.id -e ip.checksum.status -e tcp.checksum.status";
+    let checks = "-o ip.check_checksum:TRUE -o tcp.check_checksum:TRUE";
+    let mut judge =
+        site.rig.command(NODES, &format!("tshark -n -r frames -Y tcp {fields} {checks}"));
+    let judged = String::from_utf8(judge.output().unwrap().stdout).unwrap();
+    let good = |(to, vlan)| format!("{to}\t{vlan}\t1\t1");
+    let vlans =
+        [("10.0.0.5", ""), ("203.0.113.80", "10"), ("10.0.20.7", "20"), ("192.0.2.1", "99")];
+    assert_eq!(judged.lines().map(str::to_owned).collect::<BTreeSet<_>>(), vlans.map(good).into());
 }

@@ -1,0 +1,5 @@
+//! Nodes in real networks: VLANs, further interfaces, zones, uplinks and BGP.
+
+mod attachments;
+mod bgp;
+mod zones;
