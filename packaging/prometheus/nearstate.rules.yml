@@ -166,3 +166,43 @@ groups:
         annotations:
           summary: "The probes of {{ $labels.instance }} fail for backends that count as up"
           description: "Its host needs an address and a route of its own to the backends. `nearstate backends` shows the reason."
+      - alert: NearstateBgpSessionDown
+        expr: nearstate_bgp_session_up == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has no BGP session with {{ $labels.peer }}"
+          description: "`nearstate bgp` shows the last error."
+      - alert: NearstateBgpSessionFlapping
+        expr: increase(nearstate_bgp_peer_events_total{event="sessions-established"}[15m]) > 3.5
+        labels: {severity: warning}
+        annotations:
+          summary: "The BGP session of {{ $labels.instance }} with {{ $labels.peer }} ends again and again"
+          description: "`nearstate bgp` shows the last error."
+      - alert: NearstateNotAnnouncing
+        expr: nearstate_bgp_announcing == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} announces no routes"
+          description: "The routers send it no packets. `nearstate bgp` shows why."
+      - alert: NearstateBfdDown
+        expr: nearstate_bfd_up == 0 unless on (job, instance, attachment, peer) nearstate_bgp_session_up == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The BFD session of {{ $labels.instance }} with {{ $labels.peer }} is down"
+          description: "Check that the other end runs BFD. `nearstate neighbours` shows the state."
+      - alert: NearstateUplinkDown
+        expr: nearstate_uplink_up == 0
+        for: 10s
+        labels: {severity: warning}
+        annotations:
+          summary: "The uplink {{ $labels.attachment }} of {{ $labels.instance }} is down"
+          description: "Flows with its addresses are cut. `nearstate routes` shows the state of its default route."
+      - alert: NearstateAddressConflict
+        expr: increase(nearstate_address_conflicts_total[5m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Another station has an address of {{ $labels.instance }}"
+          description: "Give each node its own `node-addresses`. The node's log names the address and the station."

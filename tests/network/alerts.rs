@@ -22,6 +22,16 @@ const CLOSED_PORT: &str = "127.0.0.1:9";
 const NO_ALERT_FILE: (&str, &str) = ("cluster =", "alerts-file = 'missing/eve.json'\ncluster =");
 /// Lets followers read their own replicas, instead of the owner's memory.
 const NO_SHARED_MEMORY: (&str, &str) = ("cluster =", "shared-memory-reads = false\ncluster =");
+const OWN_ADDRESS: (&str, &str) = ("mtu =", "node-addresses = ['192.0.2.11']\nmtu =");
+const UPLINK: (&str, &str) = (
+    "[chain.nat]",
+    "[[chain.uplink]]\nattachment = 'outside'\naddresses = ['198.19.0.0/16']\n[chain.nat]",
+);
+const PEER: &str =
+    "[router.bgp]\nas = 65001\n[[router.bgp.peer]]\naddress = '192.0.2.9'\nas = 65000\n";
+const BIRD: &str = "router id 192.0.2.9; protocol device {} protocol bgp node { multihop; \
+    local as 65000; neighbor 192.0.2.11 as 65001; connect delay time 1; \
+    ipv4 { import all; export none; }; }";
 /// Sends one UDP packet of each of some flows, from up to 4,000 hosts in turn.
 const SEND_FLOWS: &str = "
 import socket, sys, time
@@ -78,6 +88,10 @@ faults! {
     frames_lost_before_the_node(ONE) => ["FramesLost"];
     a_second_cluster(ONE.with(&[("1 }", "1, seeds = [\"127.0.0.1:7002\"] }")])) => ["OtherCluster"];
     an_unfinished_key_change(ONE) => ["KeyChangeUnfinished"];
+    a_peer_without_bgp(ONE.with(&[OWN_ADDRESS])) => ["BgpSessionDown", "NotAnnouncing"];
+    a_flapping_session(ONE.with(&[OWN_ADDRESS])) => ["BgpSessionFlapping"];
+    a_gateway_without_bfd(ONE.with(&[OWN_ADDRESS, UPLINK])) => ["BfdDown", "UplinkDown"];
+    an_address_in_use(ONE.with(&[OWN_ADDRESS])) => ["AddressConflict"];
 }
 
 fn traffic_in_a_healthy_cluster(cluster: &mut Cluster) {
@@ -216,6 +230,34 @@ fn an_unfinished_key_change(cluster: &mut Cluster) {
     cluster.rig.run(NODES, &format!("{PROGRAM} reload {TARGET}"));
 }
 
+fn a_peer_without_bgp(cluster: &mut Cluster) {
+    // The node needs the peer's routes, because it has no other default route.
+    let routes = r#"routes = ["default via 192.0.2.9", "default via 2001:db8:2::9"]"#;
+    cluster.reload(|config| config.replace(routes, "") + PEER + "accept = ['default']");
+}
+
+fn a_flapping_session(cluster: &mut Cluster) {
+    std::fs::write(cluster.rig.directory.path().join("bird.conf"), BIRD).unwrap();
+    cluster.rig.run(SERVER, "ip route add 192.0.2.11 dev n1");
+    let bird = cluster.rig.command(SERVER, "bird -f -c bird.conf -s bird.ctl").spawn().unwrap();
+    cluster.nodes.push(Running { child: bird, line: "bird".to_owned() });
+    cluster.reload(|config| config + PEER);
+    for sessions in 1..=5 {
+        let series = "nearstate_bgp_peer_events_total{event='sessions-established'}";
+        cluster.prometheus.until(&format!("{series} >= {sessions}"));
+        cluster.rig.run(SERVER, "birdc -s bird.ctl restart node");
+    }
+}
+
+fn a_gateway_without_bfd(cluster: &mut Cluster) {
+    cluster.reload(|config| config.replace("via 192.0.2.9", "via 192.0.2.9 bfd"));
+}
+
+fn an_address_in_use(cluster: &mut Cluster) {
+    cluster.rig.run(SERVER, "ip addr add 192.0.2.11/32 dev n1");
+    cluster.rig.attempt(SERVER, "ping -c 2 -W 1 -I 192.0.2.11 198.19.0.1");
+}
+
 #[test]
 fn the_loss_of_a_majority_raises_its_alerts() {
     let alerts = ["NodeDown", "ReplicaMissing", "ShardWithoutLeader"];
@@ -260,7 +302,7 @@ impl Setup {
 
 /// Starts a cluster without alerts, causes a fault, and waits for exactly these alerts.
 fn check(setup: &Setup, fault: fn(&mut Cluster), alerts: &[&str], patience: Duration) {
-    if !can_use(&["prometheus", "curl", "python3", "sysctl"]) {
+    if !can_use(&["prometheus", "curl", "python3", "sysctl", "bird"]) {
         return;
     }
     let Setup { nodes, edits } = *setup;
@@ -308,6 +350,13 @@ impl Cluster<'_> {
         let own = format!("metrics = \"{metrics}\"\nkey-file = \"cluster.key\"\n");
         std::fs::write(file, own + &config).unwrap();
         self.nodes.push(self.rig.start(NODES, &words));
+    }
+
+    /// Changes the configuration of the first node while it runs.
+    fn reload(&self, change: impl FnOnce(String) -> String) {
+        let file = self.rig.directory.path().join("n1.toml");
+        std::fs::write(&file, change(std::fs::read_to_string(&file).unwrap())).unwrap();
+        self.rig.run(NODES, &format!("{PROGRAM} reload {TARGET}"));
     }
 
     /// The node that owns the flow shard.

@@ -81,6 +81,8 @@ families! {
     NextHopSilent: Gauge "nearstate_next_hop_silent" ["side", "address"],
     /// Whether the attachment carries packets: its link is up, and the chain has its zone.
     AttachmentUp: Gauge "nearstate_attachment_up" ["attachment", "zone"],
+    /// Whether the uplink has a default route that works. If not, new mappings of NATs avoid it.
+    UplinkUp: Gauge "nearstate_uplink_up" ["attachment"],
     /// Messages in which another station has claimed one of the `node-addresses`.
     AddressConflicts: Counter "nearstate_address_conflicts_total" [],
     /// Whether the BFD session with a gateway or a peer is up.

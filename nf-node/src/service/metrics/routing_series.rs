@@ -17,6 +17,9 @@ pub(super) fn add_to(scrape: &mut Scrape, state: &NodeState) {
         let is_up = !layout.board.link(it.link).is_down && topology.side_of(&it.zone).is_some();
         scrape.add(Family::AttachmentUp, &[&it.name, &it.zone], is_up.into());
     }
+    for uplink in topology.uplinks.iter() {
+        scrape.add(Family::UplinkUp, &[&uplink.attachment], (!uplink.is_down()).into());
+    }
     if layout.attachments().any(|it| !it.config.node_addresses.is_empty()) {
         scrape.add(Family::AddressConflicts, &[], layout.board.conflict_count());
     }
