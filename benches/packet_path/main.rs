@@ -8,7 +8,7 @@
 //! Each kind of traffic has its own file: 64-byte packets of uniform flows (`uniform`), new flows
 //! (`new_flows`), three packet lengths (`imix`), IPv6 and fragments (`packet_kinds`), a capture
 //! (`trace`), and frames that wait in the ring of a port (`ports`). `interface` has the rate
-//! limiter, and a function behind the public interface.
+//! limiter, and a function behind the public interface. `routed` adds the router.
 //!
 //! `cargo bench --bench packet_path [-- --quick] [--only nat44_64k] [--json FILE]`. With
 //! `--instructions` it counts instructions per packet instead, and fails if they exceed their limit
@@ -27,6 +27,7 @@ mod ports;
 mod replica;
 #[path = "../report/mod.rs"]
 mod report;
+mod routed;
 mod rows;
 mod rules;
 mod store_threads;
@@ -88,6 +89,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     interface::run(&mut rows)?;
     imix::run(&mut rows)?;
     ports::run(&mut rows)?;
+    routed::run(&mut rows)?;
     trace::run(&mut rows)?;
     uniform::run(&mut rows, NAT44, LARGEST.0, LARGEST.1)?;
     calibration::run(&mut rows, "line_after_ns")?;

@@ -4,6 +4,7 @@
 //! also pass while the node is hidden, because it must be able to withdraw its routes.
 
 mod exchange;
+mod fixed_table;
 mod sessions;
 
 pub(crate) use exchange::Exchange;
