@@ -27,10 +27,10 @@ shell at the clients. The lab needs root and changes nothing outside its namespa
 const CHECK_HELP: &str = "\
 Exit with 1 if a case fails, or if no case has run.
 
-A case fails if a download fails or a connection breaks (failure, changes, elasticity, loss), a \
-client fails (judges), a NAT differs from its configuration (filtering), a packet is lost \
-(latency; elasticity, except at the kill), or no packet gets through (throughput, speed). idle \
-and hold have no cases.
+A case fails if a download fails or a connection breaks (failure, changes, elasticity, loss, \
+bgp), a client fails (judges), a NAT differs from its configuration (filtering), a packet is lost \
+(latency; elasticity and bgp, unless a node is killed or stopped), no packet gets through \
+(throughput, speed), or routes or a lease are lost (routes). idle and hold have no cases.
 
 Only the systems `cluster` and `baseline` count, because the others run for comparison. If \
 --systems names neither, all named systems count; `wrong` must then fail every judge. A client \
@@ -97,7 +97,12 @@ struct RunArgs {
     /// Capture whose flows and packet sizes the experiment `throughput` sends too
     #[arg(long, value_name = "PCAP", value_hint = ValueHint::FilePath)]
     mix: Option<PathBuf>,
-    /// Number of rounds in which the systems of `speed`, or the ways, take turns [default: 3]
+    /// Routes for the experiment `routes`: lines with an IPv4 prefix and the AS of its origin
+    /// [default: 600,000 generated ones]
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    routes: Option<PathBuf>,
+    /// Number of rounds in which the systems of `speed`, or the ways, take turns; for `bgp` the
+    /// number of kills and of stops [default: 3]
     #[arg(long, value_name = "N")]
     rounds: Option<u32>,
     /// Duration of each measurement of the experiment `speed`, from 0.1 to 60 [default: 1]
@@ -147,6 +152,7 @@ fn run_experiment(lab: &Lab, wanted: &RunArgs) -> CommandResult {
     options.size_kb = wanted.size_kb;
     options.link_mbit_s = wanted.link_mbit_s;
     options.mix.clone_from(&wanted.mix);
+    options.routes.clone_from(&wanted.routes);
     options.rounds = wanted.rounds;
     options.measuring_time = wanted.seconds;
     options.no_kernel_path = wanted.no_kernel_path;

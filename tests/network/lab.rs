@@ -149,6 +149,16 @@ fn inspected_downloads_survive_lost_packets() {
 
 #[test]
 #[ignore = "long: .ci/long programs"]
+fn no_download_fails_between_frr_and_bird() {
+    let Some(lab) = Lab::up("lab-bgp", "").filter(|_| can_use(&["bird", "vtysh"])) else { return };
+    let found = lab.finds("bgp", &["--rounds=1", "--check"]);
+    assert_eq!(found["steps"].as_array().unwrap().len(), 8, "{found}");
+    let found = lab.finds("routes", &["--check"]);
+    assert_eq!([&found["node"]["routes"], &found["bird"]["routes"]], [600_000; 2], "{found}");
+}
+
+#[test]
+#[ignore = "long: .ci/long programs"]
 fn the_load_adds_and_removes_nodes_and_no_packet_is_lost() {
     let Some(lab) = Lab::up("lab-elastic", "") else { return };
     let found = lab.finds("elasticity", &["--check"]);

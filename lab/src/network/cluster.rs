@@ -231,11 +231,16 @@ pub(super) fn prepare(lab: &Lab) -> Result<Vec<Daemon>, LabError> {
             lab.nft(router, &segment::rules(router, lab.config.nodes))?;
         }
     }
+    ensure_key(lab).map(|()| switches)
+}
+
+/// Creates the key of the lab's clusters, unless it exists.
+pub(super) fn ensure_key(lab: &Lab) -> Result<(), LabError> {
     let key = lab.directory().join(KEY_FILE);
     if !key.exists() {
         ClusterKey::create(&key).map_err(|error| LabError::Failed(error.to_string()))?;
     }
-    Ok(switches)
+    Ok(())
 }
 
 /// Starts the steerers that the lab's steering needs, with the configuration of any node.
@@ -502,8 +507,8 @@ pub(super) fn gateway(lab: &LabConfig) -> String {
     gateway_at(lab, None)
 }
 
-/// Returns that part, with the Ethernet addresses of [`segment`] if there is a host.
-fn gateway_at(lab: &LabConfig, host: Option<u16>) -> String {
+/// Returns the last keys of a node's file, and the tables of its chain.
+pub(super) fn port_and_chain(lab: &LabConfig) -> String {
     #[derive(Serialize)]
     struct Chain<'a> {
         chain: &'a nearstate_nf_node::config::chain::ChainConfig,
@@ -512,18 +517,26 @@ fn gateway_at(lab: &LabConfig, host: Option<u16>) -> String {
     let port = lab.port.name();
     let kernel_path = if lab.kernel_path { "" } else { "kernel-path = false\n" };
     let remote = if lab.replica_reads { "" } else { "remote = { replica-reads = false }\n" };
+    format!(
+        "{kernel_path}{remote}\
+         port = {{ kind = \"{port}\", inside = \"inside\", outside = \"outside\" }}\n{chain}"
+    )
+}
+
+/// Returns [`gateway`], with the Ethernet addresses of [`segment`] if there is a host.
+fn gateway_at(lab: &LabConfig, host: Option<u16>) -> String {
+    let beginning = port_and_chain(lab);
     let [inside_mac, outside_mac] = [Host::Inner, Host::Outer].map(|router| {
         let mac = host.map(|host| segment::node_mac(router, host));
         mac.map_or_else(String::new, |mac| format!("node-mac = \"{mac}\"\n"))
     });
     format!(
-        "{kernel_path}{remote}\
-         port = {{ kind = \"{port}\", inside = \"inside\", outside = \"outside\" }}\n\
+        "{beginning}\
          [router.inside]\n{inside_mac}\
          addresses = [\"{GATEWAY_INSIDE}/24\", \"{GATEWAY_INSIDE_V6}/64\"]\n\
          routes = [\"{INSIDE} via {INNER}\", \"{INSIDE_V6} via {INNER_V6}\"]\n\
          [router.outside]\n{outside_mac}\
          addresses = [\"{GATEWAY_OUTSIDE}/24\", \"{GATEWAY_OUTSIDE_V6}/64\"]\n\
-         routes = [\"default via {OUTER}\", \"default via {OUTER_V6}\"]\n{chain}"
+         routes = [\"default via {OUTER}\", \"default via {OUTER_V6}\"]\n"
     )
 }

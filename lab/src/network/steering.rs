@@ -67,7 +67,7 @@ pub(crate) enum Middle<'a> {
 }
 
 /// The destinations behind the hosts, with their gateway.
-fn towards(router: Host) -> &'static [(&'static str, &'static str)] {
+pub(crate) fn towards(router: Host) -> &'static [(&'static str, &'static str)] {
     match router {
         Host::Inner => &[("0.0.0.0/0", GATEWAY_INSIDE), ("::/0", GATEWAY_INSIDE_V6)],
         _ => &[

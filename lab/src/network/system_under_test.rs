@@ -76,12 +76,19 @@ impl Daemon {
         Ok(Self(command.spawn().map_err(LabError::file(command.get_program()))?))
     }
 
+    pub(crate) fn id(&self) -> u32 {
+        self.0.id()
+    }
+
+    /// Sends a signal. Only this process waits for the child, so its id is valid until then.
+    pub(crate) fn signal(&self, signal: Signal) {
+        // The process may have ended.
+        let _ = kill_process(Pid::from_child(&self.0), signal);
+    }
+
     /// Sends SIGTERM and waits for the end, so that the process can write its last output.
     pub(crate) fn finish(mut self) {
-        if let Some(pid) = i32::try_from(self.0.id()).ok().and_then(Pid::from_raw) {
-            // Only this process waits for the child, so the process id is still valid.
-            let _ = kill_process(pid, Signal::TERM);
-        }
+        self.signal(Signal::TERM);
         let began = Instant::now();
         while self.is_alive() && began.elapsed() < EXIT_TIMEOUT {
             std::thread::sleep(POLL_PAUSE);

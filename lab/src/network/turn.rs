@@ -25,7 +25,9 @@ pub struct RunOptions {
     pub link_mbit_s: Option<u32>,
     /// A capture with flows that the experiment `throughput` sends too.
     pub mix: Option<PathBuf>,
-    /// Number of rounds of the experiment `speed`; `None` for its default.
+    /// A file with the prefixes of the experiment `routes`, each with the AS of its origin.
+    pub routes: Option<PathBuf>,
+    /// Number of rounds of the experiments `speed` and `bgp`; `None` for its default.
     pub rounds: Option<u32>,
     /// Duration of each measurement of the experiment `speed`; `None` for its default.
     pub measuring_time: Option<Duration>,
@@ -67,6 +69,7 @@ impl Lab {
             systems: wanted.systems,
             downloads,
             mix: wanted.mix,
+            routes: wanted.routes,
             rounds,
             ways: wanted.ways,
         };

@@ -1,6 +1,7 @@
 //! The experiments of a lab. Each tests one system after the other with the same clients, servers
 //! and links, and returns a [`LabReport`].
 
+mod bgp;
 mod changes;
 mod dying_backend;
 mod elasticity;
@@ -51,6 +52,10 @@ pub enum Experiment {
     Speed,
     /// Download files over a link that loses 1 % of the packets, with and without `ips`
     Loss,
+    /// Add, restart, kill and stop nodes that attract their traffic by BGP from FRR and BIRD
+    Bgp,
+    /// Compare the time and memory that a node and BIRD need to learn 600,000 routes
+    Routes,
 }
 
 /// Options of an experiment.
@@ -61,6 +66,8 @@ pub(crate) struct Options {
     pub(crate) downloads: DownloadsConfig,
     /// A capture whose flows are sent too.
     pub(crate) mix: Option<PathBuf>,
+    /// A file with the routes to learn.
+    pub(crate) routes: Option<PathBuf>,
     pub(crate) rounds: Rounds,
     /// If not empty, only clusters are compared, by the ways of their packets.
     pub(crate) ways: Vec<Spread>,
@@ -72,6 +79,8 @@ impl Experiment {
         match self {
             _ if !options.ways.is_empty() => self.compare_ways(lab, options),
             Self::Failure => failure::run(lab, options),
+            Self::Bgp => bgp::run(lab, options),
+            Self::Routes => bgp::table::run(lab, options),
             Self::Changes => changes::run(lab, options),
             Self::Elasticity => elasticity::run(lab, options),
             Self::Filtering => filtering::run(lab, options),

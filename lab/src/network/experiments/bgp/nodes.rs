@@ -1,0 +1,154 @@
+//! The nodes of the experiments with BGP. The experiment starts and ends each one itself.
+
+use super::segments::{KEY, NODES_AS, SEGMENTS};
+use crate::network::address_plan::{Host, INSIDE_V6, control};
+use crate::network::cluster::{self, KEY_FILE, PORT};
+use crate::network::error::LabError;
+use crate::network::namespaces::{Lab, expect};
+use crate::network::system_under_test::{Daemon, until};
+use nearstate_control::DEFAULT_CLUSTER;
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::process::Command;
+
+const METRICS_PORT: u16 = 9464;
+
+/// The metrics of a node at one moment.
+pub(super) struct Metrics(String);
+
+impl Metrics {
+    /// Adds up the series that begin with this text.
+    pub(super) fn sum(&self, beginning: &str) -> u64 {
+        let series = self.0.lines().filter(|line| line.starts_with(beginning));
+        series.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum()
+    }
+}
+
+/// A cluster with a node on some of the hosts.
+pub(super) struct Nodes<'a> {
+    lab: &'a Lab,
+    directory: PathBuf,
+    pub(super) running: BTreeMap<u16, Daemon>,
+    /// Number of starts so far.
+    starts: u32,
+}
+
+fn program() -> Result<PathBuf, LabError> {
+    std::env::current_exe().map_err(LabError::file("nearstate"))
+}
+
+/// Returns the `[router.bgp]` with sessions to both routers, over IPv4 and IPv6.
+pub(super) fn sessions_with_routers(lab: &Lab) -> Result<String, LabError> {
+    let key = lab.write("bgp.key", KEY)?;
+    std::fs::set_permissions(&key, PermissionsExt::from_mode(0o600))
+        .map_err(LabError::file(&key))?;
+    let mut text = format!("[router.bgp]\nas = {NODES_AS}\n");
+    for (segment, offers) in SEGMENTS.iter().zip([["default"; 2], ["pools", INSIDE_V6]]) {
+        let keys = [format!("key-file = \"{}\"\n", key.display()), String::new()];
+        for ((address, offer), key) in segment.of_router().iter().zip(offers).zip(keys) {
+            let _ = write!(
+                text,
+                "[[router.bgp.peer]]\naddress = \"{address}\"\nas = {}\nbfd = true\n{key}\
+                 announce = [\"{offer}\"]\naccept = [\"all\"]\n",
+                segment.router_as
+            );
+        }
+    }
+    Ok(text)
+}
+
+impl<'a> Nodes<'a> {
+    pub(super) fn new(lab: &'a Lab) -> Result<Self, LabError> {
+        cluster::ensure_key(lab)?;
+        Ok(Self {
+            lab,
+            directory: cluster::fresh_directory(lab)?,
+            running: BTreeMap::new(),
+            starts: 0,
+        })
+    }
+
+    fn file(&self, host: u16) -> PathBuf {
+        self.directory.join(format!("n{host}.toml"))
+    }
+
+    /// Starts the node of a host with these further tables, and waits until its replicas vote.
+    pub(super) fn start(&mut self, host: u16, bgp: &str) -> Result<(), LabError> {
+        self.running.remove(&host);
+        self.starts += 1;
+        let directory = self.directory.join(format!("n{host}"));
+        std::fs::create_dir_all(&directory).map_err(LabError::file(&directory))?;
+        let file = self.file(host);
+        std::fs::write(&file, self.configuration(host) + bgp).map_err(LabError::file(&file))?;
+        let mut command = self.lab.command(Host::Node(host), &program()?.to_string_lossy());
+        command.args(["node", "--config"]).arg(file);
+        let log = format!("nodes/n{host}.{}.log", self.starts);
+        self.running.insert(host, Daemon::start(self.lab, command, &log)?);
+        for host in self.running.keys() {
+            let address = format!("{}:{METRICS_PORT}", control(*host));
+            expect(Command::new(program()?).args([
+                "ready",
+                "--wait",
+                "60s",
+                "--metrics",
+                &address,
+            ]))?;
+        }
+        Ok(())
+    }
+
+    /// Adds tables to the configuration of a running node.
+    pub(super) fn extend(&self, host: u16, tables: &str) -> Result<(), LabError> {
+        let file = self.file(host);
+        let added =
+            std::fs::read_to_string(&file).and_then(|it| std::fs::write(&file, it + tables));
+        added.map_err(LabError::file(&file))?;
+        let mut command = Command::new(program()?);
+        command.args(["reload", "--node", &format!("{}:{PORT}", control(host)), "--key-file"]);
+        expect(command.arg(self.lab.directory().join(KEY_FILE))).map(drop)
+    }
+
+    pub(super) fn metrics(&self, host: u16) -> Result<Metrics, LabError> {
+        let read = || {
+            let mut stream = TcpStream::connect((control(host), METRICS_PORT))?;
+            stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
+            let mut text = String::new();
+            stream.read_to_string(&mut text).map(|_| Metrics(text))
+        };
+        read().map_err(LabError::socket)
+    }
+
+    /// Waits until all four BFD sessions of a node are up. Routers notice its end only then.
+    pub(super) fn until_watched(&self, host: u16) -> Result<(), LabError> {
+        until("BFD", || Ok(self.metrics(host)?.sum("nearstate_bfd_up") == 4))
+    }
+
+    fn configuration(&self, host: u16) -> String {
+        let seeds: Vec<_> =
+            self.running.keys().map(|it| format!("{}:{PORT}", control(*it))).collect();
+        let start = match seeds.is_empty() {
+            true => format!("{{ form = {{ shards = {} }} }}", self.lab.config.nodes),
+            false => format!("{{ join = {{ seeds = {seeds:?} }} }}"),
+        };
+        let (listen, directory) = (control(host), self.directory.join(format!("n{host}")));
+        let (directory, key) = (directory.display(), self.lab.directory().join(KEY_FILE));
+        let mut text = format!(
+            "cluster = \"{DEFAULT_CLUSTER}\"\nname = \"n{host}\"\nlisten = \"{listen}:{PORT}\"\n\
+             metrics = \"{listen}:{METRICS_PORT}\"\nkey-file = \"{}\"\nstart = {start}\n\
+             directory = \"{directory}\"\nstate-directory = \"{directory}\"\n\
+             shared-memory-reads = false\n{}",
+            key.display(),
+            cluster::port_and_chain(&self.lab.config),
+        );
+        for segment in &SEGMENTS {
+            let (side, shared, own) = (segment.side, segment.networks(1), segment.of_host(host));
+            let _ =
+                writeln!(text, "[router.{side}]\naddresses = {shared:?}\nnode-addresses = {own:?}");
+        }
+        text
+    }
+}
