@@ -290,7 +290,8 @@ impl<S: StateAccess, C: Stages> Driver<S, C> {
             self.router.iter_mut().for_each(|router| router.announce(&mut self.pool));
         }
         let has_work = self.process(now, is_standby);
-        if now >= self.next_link_check {
+        let has_errand = self.errands.are_waiting();
+        if now >= self.next_link_check || has_errand {
             self.counters.activity.beat();
             self.check_links(now, is_standby);
             self.pipe.access_mut().report_old_counts(now);
@@ -305,7 +306,7 @@ impl<S: StateAccess, C: Stages> Driver<S, C> {
         if self.pipe.kernel.is_some() {
             self.settle_kernel(now, is_standby);
         }
-        let is_busy = received > 0 || has_work || has_heard;
+        let is_busy = received > 0 || has_work || has_heard || has_errand;
         self.counters.activity.note_round(now, is_busy);
         is_busy
     }
@@ -376,7 +377,7 @@ impl<S: StateAccess, C: Stages> Driver<S, C> {
         let down = port.down();
         counters.note_down(down);
         let Some(router) = router else { return };
-        self.errands.run(&mut Edge { now, router, port: &mut **port });
+        self.errands.run(&mut Edge { now, router, port: &mut **port, pool });
         link_follower::follow_links(&**port, router);
         router.follow(now);
         if !is_standby {

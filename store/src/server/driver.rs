@@ -422,6 +422,18 @@ impl Store {
         self.transport.contacts()
     }
 
+    /// Whether this node has a connection to another one.
+    #[must_use]
+    pub fn is_connected(&self, node: NodeId) -> bool {
+        self.transport.connection(node).is_some()
+    }
+
+    /// Returns a receiver that changes when a connection to a node begins or ends.
+    #[must_use]
+    pub fn connection_changes(&self) -> tokio::sync::watch::Receiver<u64> {
+        self.transport.connection_changes()
+    }
+
     /// Returns the counts of refusals, by this node and of its connections by other nodes.
     #[must_use]
     pub fn refusals(&self) -> &RefusalCounts {

@@ -1,6 +1,7 @@
 //! Rare work that another thread has a packet thread do with its router and its port: a new
-//! layout, or a look at its neighbours. The thread looks for such work ten times a second.
+//! layout, or a look at its neighbours. The thread looks for such work in each round.
 
+use crate::frame::FramePool;
 use crate::port::Port;
 use crate::router::Router;
 use crossbeam::queue::ArrayQueue;
@@ -14,6 +15,7 @@ pub(crate) struct Edge<'a> {
     pub(crate) now: Time,
     pub(crate) router: &'a mut Router,
     pub(crate) port: &'a mut dyn Port,
+    pub(crate) pool: &'a mut FramePool,
 }
 
 type Errand = Box<dyn FnOnce(&mut Edge<'_>) + Send>;
@@ -37,6 +39,11 @@ impl Errands {
     /// Whether a question may wait. Questions leave half of the places to new layouts.
     pub(crate) fn has_room(&self) -> bool {
         self.0.len() < ERRANDS_MAX / 2
+    }
+
+    #[inline]
+    pub(super) fn are_waiting(&self) -> bool {
+        !self.0.is_empty()
     }
 
     pub(super) fn run(&self, edge: &mut Edge<'_>) {

@@ -20,7 +20,7 @@ use crate::packet::parsed::{IpVersion, Parsed, Transport};
 use crate::packet::{self, Verify};
 use crate::verdict::DropReason;
 use nearstate_routing::{Instant, bfd};
-use nearstate_store::Time;
+use nearstate_store::{Address, Time};
 
 const BGP_PORT: u16 = 179;
 /// The hop limit that proves that a packet comes from the link (RFC 5881 section 5).
@@ -80,6 +80,28 @@ impl Router {
     /// Tells the BFD peers that this node ends on purpose.
     pub(crate) fn end_sessions(&mut self) {
         self.sessions.end();
+    }
+
+    /// Tells a BFD peer of this node that its session with another node is down. `ends` are the
+    /// addresses of that node and of the peer.
+    pub(crate) fn report_dead(
+        &mut self,
+        now: Time,
+        attachment: &str,
+        ends: Ends<Address>,
+        pool: &mut FramePool,
+    ) {
+        let Some(attachment) = self.layout.named(attachment) else { return };
+        let peer = Station::new(attachment.id, ends.destination);
+        if self.is_own(&ends.source) || !self.layout.gateway(peer).is_some_and(|it| it.has_bfd) {
+            return;
+        }
+        // The first packet of a new session says that, and needs no discriminator of the peer.
+        let mut session = bfd::Session::new(self.layout.bfd_timing, now.0);
+        let Some(payload) = session.poll(Instant(now.0)) else { return };
+        self.send_from_node(now, peer, pool, |frame| {
+            messages::write_bfd(frame, ends, session.source_port(), &payload);
+        });
     }
 
     /// Returns when to call [`Router::serve_peers`].

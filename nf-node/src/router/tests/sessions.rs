@@ -76,6 +76,25 @@ fn a_route_fails_over_within_the_detection_time_of_bfd() {
 }
 
 #[test]
+fn a_peer_leaves_a_dead_node_as_soon_as_another_node_tells_it() {
+    for (network, length) in [("192.0.2.", 24), ("2001:db8:2::", 64)] {
+        let mut peer = node("peer", network, length, 1, &[2, 3]);
+        let mut dead = node("n1", network, length, 2, &[1]);
+        let mut witness = node("n2", network, length, 3, &[1]);
+        run(&mut [&mut peer, &mut dead, &mut witness], 5000);
+        // A node never reports its own address.
+        for source in [2, 3] {
+            let [source, destination] = [source, 1].map(|it| address(&format!("{network}{it}")));
+            let ends = crate::packet::ends::Ends { source, destination };
+            witness.router.report_dead(witness.now, "outside", ends, &mut witness.pool);
+        }
+        run(&mut [&mut peer, &mut witness], 10);
+        let standings = peer.router.layout.gateways.iter().map(|it| it.status.bfd());
+        assert!(standings.eq([BfdStanding::Down, BfdStanding::Up]));
+    }
+}
+
+#[test]
 fn a_second_node_with_the_same_own_address_is_reported() {
     let [mut one, mut other] = ["n1", "n2"].map(|name| node(name, "192.0.2.", 24, 1, &[]));
     run(&mut [&mut one, &mut other], 10);

@@ -9,7 +9,7 @@ use crate::router::neighbours::{KnownNeighbour, Station};
 use crate::router::report::{FixedRoute, NamedRoute};
 use crate::service::messages::refusal::Refusal;
 use crate::service::messages::routing_state::{
-    ANNOUNCED_MAX, AttachmentRow, BgpState, Destination, NeighbourRow, PEERS_MAX, PeerRow,
+    ANNOUNCED_MAX, AttachmentRow, BfdEnds, BgpState, Destination, NeighbourRow, PEERS_MAX, PeerRow,
     ROWS_MAX, RouteRow, RoutingQuestion, RoutingState, printable,
 };
 use crate::service::routing::Routing;
@@ -46,12 +46,22 @@ pub(super) async fn answer(
             answer.is_cut = cut(&mut known, limit) | cut(&mut answer.attachments, ROWS_MAX);
             answer.neighbours = known.iter().map(|it| neighbour(&router, it)).collect();
         }
+        RoutingQuestion::Bfd {} => answer.bfd = bfd_ends(&routing.layout()),
         RoutingQuestion::Bgp {} => {
             answer.bgp = bgp(routing);
             answer.is_cut = answer.bgp.as_mut().is_some_and(|bgp| cut(&mut bgp.peers, PEERS_MAX));
         }
     }
     Ok(answer)
+}
+
+fn bfd_ends(layout: &Layout) -> Vec<BfdEnds> {
+    let ends = |peer: Station| {
+        let (own, attachment) =
+            (layout.node_address_towards(peer)?, layout.name_of(peer.attachment));
+        Some(BfdEnds { attachment: attachment.to_owned(), own: own.ip(), peer: peer.address.ip() })
+    };
+    layout.gateways.iter().filter(|it| it.has_bfd).filter_map(|it| ends(it.station)).collect()
 }
 
 /// Shortens a list. Returns whether it has lost rows.

@@ -3,6 +3,7 @@
 
 pub(crate) mod admission;
 pub(crate) mod attraction;
+pub(crate) mod dead_sessions;
 pub(crate) mod departed_nodes;
 pub(crate) mod detour_ways;
 pub(crate) mod isolation;

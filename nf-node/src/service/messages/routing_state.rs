@@ -61,6 +61,9 @@ pub enum RoutingQuestion {
     },
     /// Asks for the state of BGP.
     Bgp {},
+    /// Another member asks for the addresses of the BFD sessions.
+    #[doc(hidden)]
+    Bfd {},
 }
 
 impl RoutingQuestion {
@@ -93,6 +96,16 @@ pub struct RoutingState {
     pub neighbours: Vec<NeighbourRow>,
     /// The state of BGP, if the node has peers.
     pub bgp: Option<BgpState>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) bfd: Vec<BfdEnds>,
+}
+
+/// The addresses of a BFD session.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BfdEnds {
+    pub(crate) attachment: String,
+    pub(crate) own: IpAddr,
+    pub(crate) peer: IpAddr,
 }
 
 impl RoutingState {

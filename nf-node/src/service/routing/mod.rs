@@ -19,10 +19,12 @@ use crate::config::node::{NodeConfig, NodeConfigError};
 use crate::config::router::RouterConfig;
 use crate::frame::LinkNumber;
 use crate::kernel_path::Off;
+use crate::packet::ends::Ends;
 use crate::pipe::driver::Announcer;
 use crate::pipe::driver::errands::{Edge, Errands};
 use crate::port::link::LinkError;
 use crate::router::layout::{Layout, LayoutParts};
+use crate::service::messages::routing_state::BfdEnds;
 use core::time::Duration;
 use futures::future::join_all;
 use interfaces::LinkChanges;
@@ -205,6 +207,18 @@ impl Routing {
     /// Announces the shared addresses. Neighbours may remember another gateway for new ones.
     pub(crate) fn announce(&self) {
         self.announcer.announce();
+    }
+
+    /// Tells the peers of these sessions that the node at their other end has died.
+    pub(crate) async fn report_dead(&self, sessions: Vec<BfdEnds>) {
+        let tell = move |edge: &mut Edge<'_>| {
+            for BfdEnds { attachment, own, peer } in &sessions {
+                let ends = Ends { source: (*own).into(), destination: (*peer).into() };
+                edge.router.report_dead(edge.now, attachment, ends, edge.pool);
+            }
+        };
+        // The errand must wait before the bell wakes the thread.
+        tokio::join!(biased; self.ask_pipe(tell), async { self.first_bell.ring() });
     }
 
     /// Sets what the chain has to offer.
