@@ -93,6 +93,7 @@ impl Router {
         if is_group || to.is_multicast() || to.is_broadcast() || to.is_link_local() {
             return self.on_unroutable(now, frame, is_group);
         }
+        self.prefetch_route(to);
         let to = Address::v4(to.octets());
         let is_icmp = packet.protocol() == ipv4::PROTOCOL_ICMP;
         if self.topology.zones.is_some() {
@@ -265,7 +266,11 @@ impl Router {
     /// or that lead back to their own side. It gets all packets to external addresses.
     #[inline]
     fn is_forwarded(&self, side: Side, to: &Address) -> bool {
-        self.is_external(to) || !self.leads_back(side, to) && !self.is_own(to)
+        self.is_external(to) || {
+            let place = self.layout.routes.place_of(to);
+            let is_own = self.layout.routes.may_be_own(place) && self.is_own(to);
+            !is_own && !self.leads_back(place, side, to)
+        }
     }
 
     /// Processes a packet that is not forwarded: it is for the router, has no hops left, or leads

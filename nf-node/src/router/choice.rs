@@ -5,12 +5,14 @@
 
 use super::Router;
 use super::neighbours::Station;
+use super::routes::Place;
 use crate::frame::AttachmentId;
 use crate::nf::topology::ZoneId;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use nearstate_placement::Side;
 use nearstate_routing::{LinkId, Neighbour};
 use nearstate_store::Address;
+use nearstate_store::host::region::prefetch_value;
 
 /// The attachments by which a packet may leave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,8 +93,13 @@ impl Router {
     /// Returns the best route to a destination within a scope.
     #[inline(always)]
     pub(super) fn best(&self, scope: Scope, to: &Address) -> Option<Choice> {
+        self.best_at(self.layout.routes.place_of(to), scope, to)
+    }
+
+    #[inline(always)]
+    fn best_at(&self, place: Place, scope: Scope, to: &Address) -> Option<Choice> {
         let admits = |attachment| self.admits(scope, attachment);
-        let route = self.layout.routes.best(to, admits, |gateway| self.gateways.reach(gateway));
+        let route = self.layout.routes.best(place, admits, |gateway| self.gateways.reach(gateway));
         let fixed = route.map(|route| Choice {
             hop: Station::new(route.attachment, route.via.unwrap_or(*to)),
             length: route.to.length(),
@@ -144,12 +151,21 @@ impl Router {
         is_admitted(found.via).then_some(Some(choice)).ok_or(OutOfScope)
     }
 
+    /// Lets the learned route of a packet come into the processor's cache while the chain runs.
+    #[inline(always)]
+    pub(super) fn prefetch_route(&self, to: Ipv4Addr) {
+        if self.learns != [false; 2] {
+            self.layout.exchange.iter().for_each(|it| it.fib.prepare(to, prefetch_value));
+        }
+    }
+
     /// Whether the best route to a destination leads back to this side. That is not so if the
     /// other side has an equally long prefix.
     #[inline(always)]
-    pub(super) fn leads_back(&self, side: Side, to: &Address) -> bool {
-        let Some(back) = self.best(Scope::Side(side), to) else { return false };
-        self.best(Scope::Side(side.opposite()), to).is_none_or(|on| on.length < back.length)
+    pub(super) fn leads_back(&self, place: Place, side: Side, to: &Address) -> bool {
+        let Some(back) = self.best_at(place, Scope::Side(side), to) else { return false };
+        let on = self.best_at(place, Scope::Side(side.opposite()), to);
+        on.is_none_or(|on| on.length < back.length)
     }
 
     /// Whether an attachment has a default route with a gateway that is not known to be dead.

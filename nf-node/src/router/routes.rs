@@ -29,12 +29,18 @@ impl Route {
     }
 }
 
+/// The longest static prefix that holds a destination, if there is one.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Place(Option<usize>);
+
 /// All static routes.
 #[derive(Debug, Default)]
 pub(crate) struct Routes {
     /// The routes of each prefix, in the order of the configuration.
     groups: Vec<Box<[Route]>>,
     index: PrefixRanges,
+    /// For each prefix, whether it is the longest one of an address of the router.
+    has_own: Vec<bool>,
 }
 
 impl Routes {
@@ -49,18 +55,34 @@ impl Routes {
         let groups: Vec<Box<[Route]>> =
             entries.chunk_by(|one, other| one.to == other.to).map(Into::into).collect();
         let prefixes: Vec<Prefix> = groups.iter().map(|group| group[0].to).collect();
-        Self { groups, index: PrefixRanges::new(&prefixes) }
+        Self { has_own: vec![false; groups.len()], groups, index: PrefixRanges::new(&prefixes) }
+    }
+
+    /// Notes an address of the router.
+    pub(super) fn note_own(&mut self, address: &Address) {
+        self.index.longest(address).into_iter().for_each(|at| self.has_own[at] = true);
+    }
+
+    #[inline]
+    pub(super) fn place_of(&self, destination: &Address) -> Place {
+        Place(self.index.longest(destination))
+    }
+
+    /// Whether a destination may be an address of the router.
+    #[inline]
+    pub(super) fn may_be_own(&self, place: Place) -> bool {
+        place.0.and_then(|at| self.has_own.get(at)).is_none_or(|has_own| *has_own)
     }
 
     /// Returns the best of those routes to a destination that lead to an admitted attachment.
     #[inline]
     pub(super) fn best(
         &self,
-        destination: &Address,
+        place: Place,
         admits: impl Fn(AttachmentId) -> bool,
         reach: impl Fn(Station) -> Reach,
     ) -> Option<&Route> {
-        let mut at = self.index.longest(destination)?;
+        let mut at = place.0?;
         loop {
             let found = match &**self.groups.get(at)? {
                 [only] => admits(only.attachment).then_some(only),

@@ -168,6 +168,18 @@ impl Fib {
         None
     }
 
+    /// Gives `prefetch` the words of a look-up that are least likely to be in a processor's cache.
+    #[inline]
+    pub fn prepare(&self, destination: Ipv4Addr, prefetch: impl Fn(&AtomicU32)) {
+        let [a, b, c, _] = destination.octets();
+        let entry = self.ipv4.root.get(u16::from_be_bytes([a, b]).into());
+        if entry & IS_NODE != 0 {
+            let node = (entry & !IS_NODE) as usize;
+            let word = self.ipv4.nodes.place(node << IPV4_STRIDE | usize::from(c));
+            word.into_iter().chain(self.ipv4.covers.place(node)).for_each(prefetch);
+        }
+    }
+
     /// Returns a number that rises after each change that a look-up can notice.
     #[inline]
     pub fn changes(&self) -> u64 {

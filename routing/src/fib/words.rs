@@ -16,10 +16,13 @@ impl Words {
     }
 
     #[inline]
+    pub(super) fn place(&self, index: usize) -> Option<&AtomicU32> {
+        self.0.get(index / CHUNK_WORDS)?.get()?.get(index % CHUNK_WORDS)
+    }
+
+    #[inline]
     pub(super) fn get(&self, index: usize) -> u32 {
-        let chunk = self.0.get(index / CHUNK_WORDS).and_then(OnceLock::get);
-        let word = chunk.and_then(|chunk| chunk.get(index % CHUNK_WORDS));
-        word.map_or(0, |word| word.load(Ordering::Acquire))
+        self.place(index).map_or(0, |word| word.load(Ordering::Acquire))
     }
 
     pub(super) fn set(&self, index: usize, value: u32) {

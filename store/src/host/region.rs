@@ -431,7 +431,7 @@ pub use prefetch_bytes as draw_bytes_near;
 
 /// Prefetches all cache lines of a value.
 #[inline]
-pub(crate) fn prefetch_value<T>(value: &T) {
+pub fn prefetch_value<T>(value: &T) {
     let first = core::ptr::from_ref(value).cast::<u8>();
     // The last byte may lie in one more line than the length suggests.
     let lines = (0..size_of::<T>()).step_by(LINE_BYTES);

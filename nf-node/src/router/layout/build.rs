@@ -61,6 +61,7 @@ impl Layout {
         let ordered = ids.iter().filter_map(|id| Some((*id, &layout.attachment(*id)?.config)));
         layout.routes = Routes::new(ordered);
         layout.own = layout.own_addresses();
+        layout.own.iter().for_each(|own| layout.routes.note_own(&own.address));
         layout.add_gateways(parts);
         layout
     }

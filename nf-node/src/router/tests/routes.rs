@@ -49,8 +49,8 @@ fn the_longest_prefix_wins() {
         ("2001:db8:1::7", Side::Inside, Some("2001:db8:1::7"), "2001:db8:2::1"),
         ("2001:db8:9::7", Side::Outside, None, "2001:db8:2::1"),
     ] {
-        assert!(router.leads_back(side, &address(to)), "{to}");
-        assert!(!router.leads_back(side.opposite(), &address(to)), "{to}");
+        assert!(leads_back(&router, side, to), "{to}");
+        assert!(!leads_back(&router, side.opposite(), to), "{to}");
         assert_eq!(hop(&router, Side::Inside, to, to), inside.map(address), "{to}");
         assert_eq!(hop(&router, Side::Outside, to, to), Some(address(outside)), "{to}");
     }
@@ -62,7 +62,7 @@ fn a_destination_with_a_default_route_on_both_sides_has_no_side() {
                   outside = { addresses = ['192.0.2.2/31'], routes = ['default via 192.0.2.3'] }";
     let router = configured(config, "n1").router;
     for side in [Side::Inside, Side::Outside] {
-        assert!(!router.leads_back(side, &address("8.8.8.8")));
+        assert!(!leads_back(&router, side, "8.8.8.8"));
     }
     let gateway = Station::new(Side::Outside, address("192.0.2.3"));
     assert!(router.layout.routes.is_on_link(gateway), "a /31 has two hosts");
@@ -132,4 +132,8 @@ fn the_addresses_of_an_uplink_leave_only_by_it() {
     router.follow(Time(0));
     assert!(uplinks.iter().map(Uplink::is_down).eq([false, true]));
     assert!(router.route_changes() > before, "the kernel path must forget its lines");
+}
+
+fn leads_back(router: &Router, side: Side, to: &str) -> bool {
+    router.leads_back(router.layout.routes.place_of(&address(to)), side, &address(to))
 }
