@@ -27,6 +27,7 @@ const SLOW_US: u32 = 1_000_000;
 const NO_DIAGNOSTIC: u8 = 0;
 const DETECTION_TIME_EXPIRED: u8 = 1;
 const NEIGHBOUR_SIGNALLED_DOWN: u8 = 3;
+const PATH_DOWN: u8 = 5;
 const ADMINISTRATIVELY_DOWN: u8 = 7;
 
 /// How fast a session notices a failure.
@@ -131,6 +132,26 @@ impl Remote {
     }
 }
 
+/// The numbers by which both ends know a session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[non_exhaustive]
+pub struct Discriminators {
+    own: u32,
+    remote: u32,
+}
+
+impl Discriminators {
+    /// Returns both as one word, which is never 0.
+    pub fn to_bits(self) -> u64 {
+        u64::from(self.own) << 32 | u64::from(self.remote)
+    }
+
+    /// Reads the result of [`Self::to_bits`]. Returns `None` for 0.
+    pub fn from_bits(bits: u64) -> Option<Self> {
+        (bits != 0).then_some(Self { own: (bits >> 32) as u32, remote: bits as u32 })
+    }
+}
+
 /// A session with one neighbour.
 #[derive(Clone, Debug)]
 pub struct Session {
@@ -175,6 +196,18 @@ impl Session {
             sent_at: None,
             jitter_percent: 100,
         }
+    }
+
+    /// Returns a session that has failed. Its next packet takes the peer's end down.
+    pub fn failed(timing: Timing, Discriminators { own, remote }: Discriminators) -> Self {
+        let remote = Remote { discriminator: remote, ..Remote::UNKNOWN };
+        Self { discriminator: own, remote, diagnostic: PATH_DOWN, ..Self::new(timing, own.into()) }
+    }
+
+    /// Returns the discriminators while the session is up.
+    pub fn discriminators(&self) -> Option<Discriminators> {
+        let both = Discriminators { own: self.discriminator, remote: self.remote.discriminator };
+        (self.state == State::Up).then_some(both)
     }
 
     /// Takes the UDP payload of a packet from the neighbour.

@@ -47,6 +47,7 @@ pub(crate) struct GatewayStatus {
     is_silent: AtomicBool,
     bfd: AtomicU8,
     bfd_failures: AtomicU64,
+    discriminators: AtomicU64,
 }
 
 impl GatewayStatus {
@@ -66,6 +67,15 @@ impl GatewayStatus {
             1 => BfdStanding::Up,
             _ => BfdStanding::Off,
         }
+    }
+
+    /// Returns the discriminators of the BFD session while it is up.
+    pub(crate) fn discriminators(&self) -> Option<bfd::Discriminators> {
+        bfd::Discriminators::from_bits(self.discriminators.load(Relaxed))
+    }
+
+    pub(in crate::router) fn report_discriminators(&self, both: Option<bfd::Discriminators>) {
+        self.discriminators.store(both.map_or(0, bfd::Discriminators::to_bits), Relaxed);
     }
 
     /// Returns how often the BFD session has gone from up to down.

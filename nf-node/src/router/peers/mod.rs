@@ -89,6 +89,7 @@ impl Router {
         now: Time,
         attachment: &str,
         ends: Ends<Address>,
+        discriminators: bfd::Discriminators,
         pool: &mut FramePool,
     ) {
         let Some(attachment) = self.layout.named(attachment) else { return };
@@ -96,8 +97,7 @@ impl Router {
         if self.is_own(&ends.source) || !self.layout.gateway(peer).is_some_and(|it| it.has_bfd) {
             return;
         }
-        // The first packet of a new session says that, and needs no discriminator of the peer.
-        let mut session = bfd::Session::new(self.layout.bfd_timing, now.0);
+        let mut session = bfd::Session::failed(self.layout.bfd_timing, discriminators);
         let Some(payload) = session.poll(Instant(now.0)) else { return };
         self.send_from_node(now, peer, pool, |frame| {
             messages::write_bfd(frame, ends, session.source_port(), &payload);

@@ -23,6 +23,7 @@ struct Session {
 impl Session {
     /// Returns whether other threads got news.
     fn report(&self) -> bool {
+        self.status.report_discriminators(self.state.discriminators());
         self.status.report_bfd(BfdStanding::of(&self.state))
     }
 }

@@ -4,7 +4,7 @@ use crate::config::router::side_name;
 use crate::frame::AttachmentId;
 use crate::packet::prefix::Prefix;
 use crate::router::Router;
-use crate::router::layout::{Attachment, Layout, UNTAGGED};
+use crate::router::layout::{Attachment, Gateway, Layout, UNTAGGED};
 use crate::router::neighbours::{KnownNeighbour, Station};
 use crate::router::report::{FixedRoute, NamedRoute};
 use crate::service::messages::refusal::Refusal;
@@ -56,12 +56,15 @@ pub(super) async fn answer(
 }
 
 fn bfd_ends(layout: &Layout) -> Vec<BfdEnds> {
-    let ends = |peer: Station| {
-        let (own, attachment) =
-            (layout.node_address_towards(peer)?, layout.name_of(peer.attachment));
-        Some(BfdEnds { attachment: attachment.to_owned(), own: own.ip(), peer: peer.address.ip() })
+    let ends = |Gateway { station, status, .. }: &Gateway| {
+        Some(BfdEnds {
+            discriminators: status.discriminators()?,
+            attachment: layout.name_of(station.attachment).to_owned(),
+            own: layout.node_address_towards(*station)?.ip(),
+            peer: station.address.ip(),
+        })
     };
-    layout.gateways.iter().filter(|it| it.has_bfd).filter_map(|it| ends(it.station)).collect()
+    layout.gateways.iter().filter_map(ends).collect()
 }
 
 /// Shortens a list. Returns whether it has lost rows.

@@ -5,6 +5,7 @@ use super::detours::encode;
 use crate::packet::prefix::Prefix;
 use core::net::{IpAddr, Ipv4Addr};
 use core::str::FromStr;
+use nearstate_routing::bfd::Discriminators;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -61,7 +62,7 @@ pub enum RoutingQuestion {
     },
     /// Asks for the state of BGP.
     Bgp {},
-    /// Another member asks for the addresses of the BFD sessions.
+    /// Another member asks for the BFD sessions that are up.
     #[doc(hidden)]
     Bfd {},
 }
@@ -100,12 +101,13 @@ pub struct RoutingState {
     pub(crate) bfd: Vec<BfdEnds>,
 }
 
-/// The addresses of a BFD session.
+/// Both ends of a BFD session that is up.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BfdEnds {
     pub(crate) attachment: String,
     pub(crate) own: IpAddr,
     pub(crate) peer: IpAddr,
+    pub(crate) discriminators: Discriminators,
 }
 
 impl RoutingState {

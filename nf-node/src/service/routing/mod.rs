@@ -212,9 +212,9 @@ impl Routing {
     /// Tells the peers of these sessions that the node at their other end has died.
     pub(crate) async fn report_dead(&self, sessions: Vec<BfdEnds>) {
         let tell = move |edge: &mut Edge<'_>| {
-            for BfdEnds { attachment, own, peer } in &sessions {
-                let ends = Ends { source: (*own).into(), destination: (*peer).into() };
-                edge.router.report_dead(edge.now, attachment, ends, edge.pool);
+            for BfdEnds { attachment, own, peer, discriminators } in sessions {
+                let ends = Ends { source: own.into(), destination: peer.into() };
+                edge.router.report_dead(edge.now, &attachment, ends, discriminators, edge.pool);
             }
         };
         // The errand must wait before the bell wakes the thread.
