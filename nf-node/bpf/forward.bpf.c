@@ -847,6 +847,7 @@ INLINE __u32 serve(struct packet *packet)
 			if (leaves_by)
 				return leaves_by;
 		} else if (detour_by(line, version, packet)) {
+			set_tag(packet->skb, wire);
 			return packet->skb->ifindex;
 		}
 	}

@@ -1,8 +1,10 @@
 //! The settings of a speaker, and what its node offers.
 
+use crate::neighbour::LinkId;
 use crate::neighbour::{Family, Neighbour};
 use crate::policy::{Announce, Community, PrefixRule};
 use ipnet::IpNet;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
@@ -141,6 +143,8 @@ pub struct Offer {
     pub can_forward: bool,
     /// The prefixes for [`Announce::Pools`].
     pub pools: Vec<IpNet>,
+    /// The prefixes that take the place of `pools` for the peers on some links.
+    pub pools_by_link: BTreeMap<LinkId, Vec<IpNet>>,
     /// The prefixes for [`Announce::Services`].
     pub services: Vec<IpNet>,
 }

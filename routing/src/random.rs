@@ -3,7 +3,7 @@
 use siphasher::sip::SipHasher13;
 use std::time::Duration;
 
-const DYNAMIC_PORTS_FIRST: u16 = 49152;
+pub(crate) const DYNAMIC_PORTS_FIRST: u16 = 49152;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Random {

@@ -171,6 +171,8 @@ impl MemberStatus {
             (down > 0).then_some(NodeFault::InterfacesDown(down)),
             (!hops.is_empty()).then_some(NodeFault::SilentNextHops(hops)),
             (self.counter("bgp_announces_nothing") > 0).then_some(NodeFault::AnnouncesNothing),
+            (self.counter("attachments_misplaced") > 0).then_some(NodeFault::Misplaced),
+            (self.counter("uplinks_down") > 0).then_some(NodeFault::UplinkDown),
             (sessions > 0).then_some(NodeFault::SessionsDown(sessions)),
         ];
         all.into_iter().flatten().collect()
@@ -209,6 +211,8 @@ enum NodeFault {
     UnsavedSettings,
     InterfacesDown(u64),
     SilentNextHops(Vec<SilentNextHop>),
+    Misplaced,
+    UplinkDown,
     AnnouncesNothing,
     SessionsDown(u64),
 }
@@ -224,6 +228,8 @@ impl NodeFault {
             Self::InterfacesDown(1) => "one of its interfaces is down".to_owned(),
             Self::InterfacesDown(_) => "its interfaces are down".to_owned(),
             Self::AnnouncesNothing => "it announces no routes by BGP".to_owned(),
+            Self::Misplaced => "its attachments do not fit the zones or the uplinks".to_owned(),
+            Self::UplinkDown => "an uplink is down".to_owned(),
             Self::SessionsDown(peers) => format!("it has no BGP session with {peers} of its peers"),
             Self::SilentNextHops(hops) => {
                 let hops =
@@ -246,6 +252,8 @@ impl NodeFault {
                 "Steer no packets to it; run `ip -brief link` on its host for details."
             }
             Self::AnnouncesNothing | Self::SessionsDown(_) => "Run `nearstate bgp` for the reason.",
+            Self::Misplaced => "Its log names them.",
+            Self::UplinkDown => "Run `nearstate routes` for the state of its default routes.",
             Self::SilentNextHops(_) => "Check the gateways of its routes, and the links to them.",
         }
     }

@@ -97,7 +97,11 @@ impl Hooks {
             // A stacked interface counts frames of its members, so the node reads no drops there.
             ignores_drops: intake.interface.is_stacked().unwrap_or(false),
         };
-        attached.remove(&number);
+        // A renamed interface still has the program under its earlier number.
+        let is_earlier = |at: &LinkNumber, it: &mut Attached| {
+            *at == number || it.intake.interface.index == link.interface
+        };
+        attached.extract_if(.., is_earlier).for_each(|(at, _)| memory.set_link(at, None));
         memory.set_link(number, Some(link));
         let hook = Attached::new(&self.program, intake, link);
         attached.insert(number, hook.inspect_err(|_| memory.set_link(number, None))?);

@@ -8,7 +8,7 @@
 //! one.
 
 use crate::frame::{Burst, Frame, FramePool};
-use crate::packet::headers::ethernet::HEADER_BYTES;
+use crate::packet::headers::ethernet::network_header;
 use crate::port::batch::{BATCH_MAX, Batch};
 use crate::port::intake::Intake;
 use crate::port::interface::{self, FanoutGroup, Interface, InterfaceError};
@@ -194,8 +194,8 @@ impl Outgoing {
             return Err(head);
         }
         // The kernel does not compare segments with the MTU.
-        let tail =
-            pool.tails.of(&head).filter(|_| usize::from(head.len) <= HEADER_BYTES + self.mtu);
+        let fits = |(_, ip_at)| usize::from(head.len) <= ip_at + self.mtu;
+        let tail = pool.tails.of(&head).filter(|_| network_header(head.as_slice()).is_ok_and(fits));
         let message = tail.and_then(|tail| virtio::long_message(&head, tail));
         match message.map(|bytes| past_old_error(|| send(&self.socket, bytes, SendFlags::DONTWAIT)))
         {

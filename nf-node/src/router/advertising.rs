@@ -6,7 +6,7 @@
 use super::errors::{fill_checksum_v6, is_checksum_right_v6};
 use super::layout::Layout;
 use super::{Arrival, Output, Router, link_local, messages};
-use crate::config::router::{Advertisements, RouterSide};
+use crate::config::router::{Advertisements, MTU_MIN, RouterSide};
 use crate::frame::{AttachmentId, Frame, FramePool};
 use crate::packet::ends::Ends;
 use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT, MacAddress};
@@ -50,6 +50,7 @@ pub(super) struct Advertisement {
     is_last: bool,
     /// The prefixes that reloads have removed. Hosts are told to give them up.
     former: Vec<Prefix>,
+    config: Advertisements,
     interval_ms: u64,
 }
 
@@ -70,9 +71,8 @@ fn push_prefix(message: &mut Vec<u8>, prefix: &Prefix, flags: u8, lifetimes_s: [
     push_option(message, OPTION_PREFIX, &parts);
 }
 
-/// Appends the options of RFC 8106 and RFC 8781. They last for three intervals.
-fn push_services(message: &mut Vec<u8>, config: &Advertisements) {
-    let lifetime_s = (3 * config.interval_s).max(config.lifetime_s);
+/// Appends the options of RFC 8106 and RFC 8781.
+fn push_services(message: &mut Vec<u8>, config: &Advertisements, lifetime_s: u16) {
     let lifetime = u32::from(lifetime_s).to_be_bytes();
     if !config.dns.is_empty() {
         let servers: Vec<u8> = config.dns.iter().flat_map(Ipv6Addr::octets).collect();
@@ -92,6 +92,18 @@ fn push_services(message: &mut Vec<u8>, config: &Advertisements) {
         let word = lifetime_s.next_multiple_of(8) | code;
         let first = Address::from(prefix.address()).octets();
         push_option(message, OPTION_NAT64, &[&word.to_be_bytes(), &first[..12]]);
+    }
+}
+
+/// Tells the hosts to give up the services that a reload has removed, if the message has room.
+fn push_former_services(message: &mut Vec<u8>, before: &Advertisements, now: &Advertisements) {
+    let (mut former, length) = (before.clone(), message.len());
+    former.dns.retain(|server| !now.dns.contains(server));
+    former.search.retain(|domain| !now.search.contains(domain));
+    former.nat64_prefix.take_if(|prefix| Some(*prefix) == now.nat64_prefix);
+    push_services(message, &former, 0);
+    if ipv6::HEADER_BYTES + message.len() > MTU_MIN {
+        message.truncate(length);
     }
 }
 
@@ -123,13 +135,15 @@ impl Advertisement {
         let lifetimes_s = [VALID_S.max(2 * preferred_s), preferred_s];
         prefixes.iter().for_each(|it| push_prefix(&mut message, it, flags_of(it), lifetimes_s));
         former.iter().for_each(|it| push_prefix(&mut message, it, flags_of(it), [0; 2]));
-        push_services(&mut message, config);
+        push_services(&mut message, config, (3 * config.interval_s).max(config.lifetime_s));
+        before.iter().for_each(|it| push_former_services(&mut message, &it.config, config));
         let is_last = on.advertisements.is_none();
         Some(Self {
             message,
             prefixes,
             is_last,
             former,
+            config: config.clone(),
             interval_ms: u64::from(config.interval_s) * 1000,
         })
     }

@@ -176,7 +176,9 @@ impl Router {
             return;
         }
         for (uplink, attachment) in self.topology.uplinks.iter().zip(&self.uplinks) {
-            let like = uplink.sources.first().map(|source| Address::from(source.address()));
+            // The NATs have only IPv4 addresses.
+            let source = uplink.sources.iter().find(|it| it.is_ipv4()).or(uplink.sources.first());
+            let like = source.map(|source| Address::from(source.address()));
             let is_up = attachment.zip(like).is_some_and(|(id, like)| self.has_default(id, &like));
             uplink.set_down(!is_up);
         }

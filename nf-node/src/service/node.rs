@@ -24,7 +24,7 @@ use super::join::spare_tables::{self, Shapes};
 use super::join::{host_wait, previous_process, restore};
 use super::members::departed_nodes::DepartedNodes;
 use super::members::other_cluster::Watch;
-use super::members::{attraction, dead_sessions, detour_ways, isolation, leaving, pipe_watch};
+use super::members::{attraction, detour_ways, isolation, leaving, pipe_watch, routing_watch};
 use super::packet_parts::{early_chain, first_chain, make_router};
 use super::pipe_start::{FlowCaches, PipeParts, Pipes};
 use super::ports::{self, port_words, wait_for_ports};
@@ -397,7 +397,7 @@ impl Tasks<'_> {
             () = sending => Ok(()),
             () = isolation::watch(store, view, me, &announcer) => Ok(()),
             () = attraction::run(state) => Ok(()),
-            () = dead_sessions::run(state, store) => Ok(()),
+            () = routing_watch::run(state, store) => Ok(()),
             () = detour_ways::run(state, store) => Ok(()),
             () = pipe_watch::run(state, half.suspect_after_ms()) => Ok(()),
             () = state.load.function_log.run(state.pipe_counters()) => Ok(()),

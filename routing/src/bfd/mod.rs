@@ -6,7 +6,7 @@
 #[cfg(test)]
 mod tests;
 
-use crate::random::Random;
+use crate::random::{DYNAMIC_PORTS_FIRST, Random};
 use crate::time::Instant;
 use std::time::Duration;
 
@@ -158,7 +158,6 @@ pub struct Session {
     timing: Timing,
     random: Random,
     discriminator: u32,
-    source_port: u16,
     state: State,
     diagnostic: u8,
     remote: Remote,
@@ -183,7 +182,6 @@ impl Session {
         Self {
             timing,
             discriminator: (random.next() as u32).max(1),
-            source_port: random.port(),
             random,
             state: State::Down,
             diagnostic: NO_DIAGNOSTIC,
@@ -291,7 +289,8 @@ impl Session {
 
     /// Returns the UDP source port of all packets of this session.
     pub fn source_port(&self) -> u16 {
-        self.source_port
+        // A node that reports the session of a dead one knows the discriminator.
+        self.discriminator as u16 | DYNAMIC_PORTS_FIRST
     }
 
     /// Returns the silence after which the session fails, or zero while the peer is not heard.

@@ -83,9 +83,10 @@ impl Outbox {
 
 fn wanted(config: &PeerConfig, offer: &Offer, family: Family) -> BTreeSet<IpNet> {
     let default = [family.default_route()];
+    let pools = &offer.pools_by_link.get(&config.neighbour.link).unwrap_or(&offer.pools)[..];
     let named = config.announce.iter().flat_map(|announce| match announce {
         _ if !offer.can_forward => &[],
-        Announce::Pools => &offer.pools[..],
+        Announce::Pools => pools,
         Announce::Services => &offer.services,
         Announce::Default => &default,
         Announce::Prefix(prefix) => std::slice::from_ref(prefix),

@@ -20,6 +20,8 @@ const RETRY_FIRST: Duration = Duration::from_millis(200);
 const RETRY_MAX: Duration = Duration::from_secs(4);
 /// The longest wait after a failed session, during which the peer cannot connect either.
 const IDLE_MAX: Duration = Duration::from_secs(30);
+/// The wait after too many prefixes. The next session would most probably bring them again.
+const OVERFLOW_WAIT: Duration = Duration::from_secs(300);
 /// A session that has lasted this long ends the backoff.
 const STABLE_TIME: Duration = Duration::from_secs(60);
 
@@ -173,6 +175,8 @@ impl Peer {
         } else if ending.is_own_wish() || !ending.is_fault() {
             // The peer needs a moment to clear its side.
             self.retry.fail(now, RETRY_FIRST, shared);
+        } else if *ending == Ending::TooManyPrefixes {
+            self.idle.until = now + OVERFLOW_WAIT;
         } else {
             self.idle.fail(now, IDLE_MAX, shared);
         }

@@ -116,6 +116,20 @@ fn routers_follow_nodes_that_start_reload_end_and_die() {
     until_next_hops(&rig, &[1, 3]);
     until("a ping passes again", || rig.attempt(CLIENT, &ping).0);
 
+    // A node withdraws for a link that another node has, but not if all lack it.
+    for node in [1, 3] {
+        rig.run(NODES, &format!("ip link add lab{node} up type veth peer end{node}"));
+        rig.run(NODES, &format!("ip link set end{node} up"));
+        let lab = format!("name = 'lab', zone = 'inside', interface = 'lab{node}'");
+        let lab = format!("[router]\nattachment = [{{ {lab}, addresses = ['10.0.5.1/24'] }}]");
+        configure(&rig, node, &ROUTER.replace("[router]", &lab));
+        rig.run(NODES, &format!("{PROGRAM} reload --node 127.0.0.1:700{node} --cluster network"));
+    }
+    rig.run(NODES, "ip link set end1 down");
+    until_next_hops(&rig, &[3]);
+    rig.run(NODES, "ip link set end3 down");
+    until_next_hops(&rig, &[1, 3]);
+
     // Without routes outside, the nodes must not attract packets inside.
     birdc("disable static1");
     until_next_hops(&rig, &[]);

@@ -178,7 +178,14 @@ fn the_example_of_a_dmz_passes_what_nftables_passes() {
     let is_complete = |outcomes: &str| outcomes.matches("50000 bytes").count() == 20;
     let expected = Site::new().with_linux().until(is_complete);
     let as_it_is = Site::new().with_switch(&[("office", 1), ("dmz", 10), ("guest", 20)]);
-    as_it_is.with_node(&[("\"eth0\"", "\"far\"")]).until(|outcomes| outcomes == expected);
+    // Long frames of the far host get their tags from a packet thread.
+    as_it_is.rig.run("far", "ethtool -K e tx on tso on");
+    let changes = [("\"eth0\"", "\"far\""), ("cluster =", "kernel-path = false\ncluster =")];
+    let as_it_is = as_it_is.with_node(&changes);
+    as_it_is.until(|outcomes| outcomes == expected);
+    assert!(as_it_is.count("long_frames") > 0);
+    assert_eq!(as_it_is.count("port_losses"), 0);
+    drop(as_it_is);
     // Both sides share the trunk, and the guests have an interface of their own.
     let one_armed = Site::new().with_switch(&[("office", 1), ("dmz", 10), ("far", 99)]);
     let changes = [

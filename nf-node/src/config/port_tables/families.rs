@@ -4,12 +4,19 @@ use super::rows_of;
 use crate::config::address_plan::{Addresses, by_uplink};
 use crate::config::chain::ChainConfig;
 use nearstate_store::PoolSpec;
+use std::collections::BTreeSet;
+
+/// Rows that a request for a port can avoid. With more, a new uplink takes those of an earlier one.
+const AVOIDABLE_ROWS: usize = 15;
 
 /// The rows with the addresses of one uplink.
 #[derive(Debug, Default)]
 pub(super) struct Family<'a> {
     /// Empty if the uplink is new.
     pub(super) rows: Vec<&'a PoolSpec>,
+    /// The number of last rows that are left from other uplinks. They get no new address, because
+    /// their uplink may return.
+    pub(super) orphans: usize,
     /// The uplink's addresses that no row has yet.
     pub(super) added: Addresses,
     /// Whether the rows also have addresses of a later uplink.
@@ -35,13 +42,24 @@ pub(super) fn families<'a>(nat: u8, rows: &'a [PoolSpec], config: &ChainConfig) 
             None => unwanted.push(row),
         }
     }
-    // A new uplink takes the rows of one that is gone, so the number of rows stays small.
     let is_new = |family: &Family<'_>| family.rows.is_empty() && !family.added.is_empty();
+    let has_room = !config.uplinks.is_empty() && rows_of(nat, rows).count() < AVOIDABLE_ROWS;
+    let keeper = all.iter().position(|family| has_room && !family.rows.is_empty());
     for row in unwanted {
-        let heir = all.iter().position(is_new).unwrap_or(0);
-        all[heir].rows.push(row);
-        all[heir].rows.sort_by_key(|row| row.id());
+        let heir = keeper.or_else(|| all.iter().position(is_new)).unwrap_or(0);
+        let heir = &mut all[heir];
+        heir.rows.push(row);
+        match keeper {
+            Some(_) => heir.orphans += 1,
+            None => heir.rows.sort_by_key(|row| row.id()),
+        }
     }
     all.retain(|family| !family.rows.is_empty() || !family.added.is_empty());
     all
+}
+
+/// Returns the ids of the rows of each family.
+pub(super) fn division(nat: u8, rows: &[PoolSpec], config: &ChainConfig) -> BTreeSet<BTreeSet<u8>> {
+    let ids = |family: Family<'_>| family.rows.iter().map(|row| row.id().0).collect();
+    families(nat, rows, config).into_iter().map(ids).collect()
 }

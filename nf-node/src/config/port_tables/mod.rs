@@ -30,7 +30,7 @@ use crate::config::chain::ChainConfig;
 use core::cmp::Reverse;
 use core::net::Ipv4Addr;
 use core::ops::Range;
-use families::{Family, families};
+use families::{Family, division, families};
 use nearstate_store::pools::RUNS_MAX;
 use nearstate_store::pools::spec::{BLOCK_PORTS, PoolSpecError};
 use nearstate_store::{PoolId, PoolSpec};
@@ -146,7 +146,11 @@ impl PortTables {
             // Their order must not count, because it gives the shards no new version of the pools.
             let forwarded = |section: Section<'_>| section.forwarded().collect::<BTreeSet<_>>();
             let is_changed = before.all_addresses() != after.all_addresses()
-                || (has_table && forwarded(before) != forwarded(after));
+                || (has_table && forwarded(before) != forwarded(after))
+                || division(nat, rows, old) != division(nat, rows, new);
+            if is_changed {
+                next.plan.version = number;
+            }
             for family in families(nat, rows, new) {
                 if family.is_mixed && (is_changed || old.uplinks != new.uplinks) {
                     next.effects.push(MIXED_UPLINKS.to_owned());
@@ -267,7 +271,7 @@ impl Planned {
         let (rows, first) = (&family.rows[..], family.rows[0]);
         let mut tables = self.tables.all_of(rows);
         let mut lost = addresses_of(&self.plan.lost).collect();
-        place(&mut tables, family.added, &mut lost);
+        place(&mut tables[..rows.len() - family.orphans], family.added, &mut lost);
         self.plan.lost = covering(&lost);
         let mut pieces = Pieces::cut(tables, &Grounds::new(&self.plan, new), &[], first.slots());
         let shared = pieces.share()?;

@@ -356,12 +356,15 @@ fn with_uplinks(lists: &[&[u32]]) -> ChainConfig {
 
 #[test]
 fn every_slot_has_ports_of_every_uplink_through_all_changes() {
-    let steps: [&[&[u32]]; 6] = [
+    let steps: [&[&[u32]]; 9] = [
         &[&[0, 1, 2], &[10, 11]],
         &[&[0, 1, 2], &[10, 11], &[20]],
         &[&[1, 2, 3, 4], &[11], &[20, 21]],
         &[&[1, 2, 3, 4], &[20, 21]],
         &[&[30], &[1, 2, 3, 4], &[20, 21]],
+        &[&[20, 21]],
+        &[&[20, 21, 22]],
+        &[&[1, 2], &[20, 21, 22]],
         &[&[40], &[41]],
     ];
     for is_founded_with_uplinks in [false, true] {
@@ -382,7 +385,7 @@ fn every_slot_has_ports_of_every_uplink_through_all_changes() {
                 };
                 assert!(cluster.rows.iter().any(gives), "{list:?} of {lists:?} in slot {slot}");
             }
-            assert!(cluster.rows.len() <= 3);
+            assert!(cluster.rows.len() <= 4);
         }
     }
 }
@@ -392,4 +395,25 @@ fn uplinks_that_divide_the_addresses_of_a_running_nat_get_a_warning() {
     let mut cluster = Cluster::new(4, 64);
     assert_eq!(cluster.apply(with_uplinks(&[&[0, 1], &[2, 3]])), [MIXED_UPLINKS]);
     assert_eq!(cluster.parts().chain(64).unwrap().pools().len(), 1);
+}
+
+#[test]
+fn uplinks_that_are_named_again_get_their_ports_shared_again() {
+    let mut cluster = Cluster::new(2, 64);
+    for new in
+        [with_uplinks(&[&[0, 1], &[10, 11]]), config([0, 1, 10]), with_uplinks(&[&[0, 1], &[10]])]
+    {
+        cluster.apply(new);
+        cluster.finish();
+    }
+    let has_ports = |row: &PoolSpec| (0..64).all(|slot| row.blocks_given(SlotId(slot)) > 0);
+    assert!(cluster.rows.len() == 2 && cluster.rows.iter().all(has_ports));
+}
+
+#[test]
+fn a_new_cluster_needs_a_block_of_each_uplink_for_each_slot() {
+    for config in [with_uplinks(&[&[0, 1], &[10]]), with_uplinks(&[&[10], &[0, 1]])] {
+        assert!(crate::Chain::new(&config, 1024).is_err());
+        assert_eq!(crate::Chain::new(&config, config.suitable_slots(1)).unwrap().pools().len(), 2);
+    }
 }

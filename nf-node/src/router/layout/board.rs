@@ -125,6 +125,7 @@ pub(crate) struct Board {
     pub(crate) unknown_vlans: ArrayQueue<UnknownVlan>,
     pub(crate) conflicts: ArrayQueue<Conflict>,
     conflict_count: AtomicU64,
+    is_outdone: AtomicBool,
     invalid_bfd_packets: AtomicU64,
 }
 
@@ -135,6 +136,7 @@ impl Default for Board {
             unknown_vlans: ArrayQueue::new(WAITING_FAULTS_MAX),
             conflicts: ArrayQueue::new(WAITING_FAULTS_MAX),
             conflict_count: AtomicU64::new(0),
+            is_outdone: AtomicBool::new(false),
             invalid_bfd_packets: AtomicU64::new(0),
         }
     }
@@ -152,6 +154,15 @@ impl Board {
         let cell = &self.links[usize::from(number.0)];
         cell.mtu.store(status.mtu.unwrap_or(0), Relaxed);
         cell.is_down.store(status.is_down, Relaxed);
+    }
+
+    /// Whether another member has an attachment that is down at this node, and lacks no other one.
+    pub(crate) fn is_outdone(&self) -> bool {
+        self.is_outdone.load(Relaxed)
+    }
+
+    pub(crate) fn set_outdone(&self, is_outdone: bool) {
+        self.is_outdone.store(is_outdone, Relaxed);
     }
 
     pub(in crate::router) fn note_conflict(&self, conflict: Conflict) {

@@ -83,7 +83,7 @@ impl Router {
     }
 
     /// Tells a BFD peer of this node that its session with another node is down. `ends` are the
-    /// addresses of that node and of the peer.
+    /// addresses of that node and of the peer. Returns whether a packet leaves.
     pub(crate) fn report_dead(
         &mut self,
         now: Time,
@@ -91,17 +91,20 @@ impl Router {
         ends: Ends<Address>,
         discriminators: bfd::Discriminators,
         pool: &mut FramePool,
-    ) {
-        let Some(attachment) = self.layout.named(attachment) else { return };
+    ) -> bool {
+        let Some(attachment) = self.layout.named(attachment) else { return false };
         let peer = Station::new(attachment.id, ends.destination);
         if self.is_own(&ends.source) || !self.layout.gateway(peer).is_some_and(|it| it.has_bfd) {
-            return;
+            return false;
         }
         let mut session = bfd::Session::failed(self.layout.bfd_timing, discriminators);
-        let Some(payload) = session.poll(Instant(now.0)) else { return };
+        let Some(payload) = session.poll(Instant(now.0)) else { return false };
+        let mut is_sent = false;
         self.send_from_node(now, peer, pool, |frame| {
             messages::write_bfd(frame, ends, session.source_port(), &payload);
+            is_sent = true;
         });
+        is_sent
     }
 
     /// Returns when to call [`Router::serve_peers`].

@@ -56,6 +56,20 @@ fn a_visible_node_advertises_and_ends_a_removed_prefix() {
 }
 
 #[test]
+fn a_removed_name_server_gets_a_lifetime_of_zero() {
+    let with =
+        |dns| config("2001:db8:1").replace("interval-s", &format!("dns = {dns}, interval-s"));
+    let mut world = configured(&with("['2001:db8::1', '2001:db8::2']"), "n1");
+    let before = world.router.layout.clone();
+    world.router.adopt(layout(&with("['2001:db8::2']"), Some(&before), None));
+    world.router.on_deadline(world.now, &mut world.pool);
+    let mut sent = core::iter::from_fn(|| world.router.poll_leaving());
+    let (frame, _) = sent.find(|(frame, _)| prefixes(frame).is_some()).unwrap();
+    let server = "2001:db8::1".parse::<core::net::Ipv6Addr>().unwrap().octets();
+    assert!(frame.as_slice().ends_with(&[&[25, 3, 0, 0, 0, 0, 0, 0], &server[..]].concat()));
+}
+
+#[test]
 fn solicitations_are_answered_at_a_limited_rate() {
     let mut world = configured(&config("2001:db8:1"), "n1");
     let mut answers = 0;

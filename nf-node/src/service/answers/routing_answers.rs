@@ -3,6 +3,7 @@
 use crate::config::router::side_name;
 use crate::frame::AttachmentId;
 use crate::packet::prefix::Prefix;
+use crate::pipe::Stages as _;
 use crate::router::Router;
 use crate::router::layout::{Attachment, Gateway, Layout, UNTAGGED};
 use crate::router::neighbours::{KnownNeighbour, Station};
@@ -10,11 +11,12 @@ use crate::router::report::{FixedRoute, NamedRoute};
 use crate::service::messages::refusal::Refusal;
 use crate::service::messages::routing_state::{
     ANNOUNCED_MAX, AttachmentRow, BfdEnds, BgpState, Destination, NeighbourRow, PEERS_MAX, PeerRow,
-    ROWS_MAX, RouteRow, RoutingQuestion, RoutingState, printable,
+    ROWS_MAX, RouteRow, RoutingQuestion, RoutingState, Standing, printable,
 };
 use crate::service::routing::Routing;
 use crate::service::state::node_state::NodeState;
 use nearstate_routing::{IpNet, PeerReport, RouteQuery, RouteReport};
+use std::collections::BTreeSet;
 
 pub(super) async fn answer(
     state: &NodeState,
@@ -46,13 +48,34 @@ pub(super) async fn answer(
             answer.is_cut = cut(&mut known, limit) | cut(&mut answer.attachments, ROWS_MAX);
             answer.neighbours = known.iter().map(|it| neighbour(&router, it)).collect();
         }
-        RoutingQuestion::Bfd {} => answer.bfd = bfd_ends(&routing.layout()),
+        RoutingQuestion::Standing {} => answer.standing = Some(standing(state, routing)),
         RoutingQuestion::Bgp {} => {
             answer.bgp = bgp(routing);
             answer.is_cut = answer.bgp.as_mut().is_some_and(|bgp| cut(&mut bgp.peers, PEERS_MAX));
         }
     }
     Ok(answer)
+}
+
+fn standing(state: &NodeState, routing: &Routing) -> Standing {
+    let (layout, map) = (routing.layout(), state.cluster.view.map());
+    let is_connected = |node: &_| state.cluster.store().is_some_and(|it| it.is_connected(*node));
+    Standing {
+        is_announcing: routing
+            .bgp()
+            .is_some_and(|it| it.router_id.is_some() && it.obstacle.is_none()),
+        lacking: lacking(state, &layout),
+        bfd: bfd_ends(&layout),
+        connected: map.members.iter().map(|it| it.id).filter(is_connected).map(|id| id.0).collect(),
+    }
+}
+
+/// Returns the attachments with a link or an uplink that is down.
+pub(crate) fn lacking(state: &NodeState, layout: &Layout) -> BTreeSet<String> {
+    let topology = state.chain.get().topology();
+    let uplinks = topology.uplinks.iter().filter(|it| it.is_down()).map(|it| &it.attachment);
+    let cut = layout.attachments().filter(|it| layout.board.link(it.link).is_down);
+    cut.map(|it| &it.name).chain(uplinks).cloned().collect()
 }
 
 fn bfd_ends(layout: &Layout) -> Vec<BfdEnds> {
@@ -138,7 +161,13 @@ fn routes(router: &Router, to: Option<Destination>, learned: &[RouteReport]) -> 
         let wins = |it: &FixedRoute| {
             it.route.prefix == route.prefix && it.is_preferred && it.route.is_up()
         };
-        let is_used = path.is_best && route.is_up() && !fixed.iter().any(wins);
+        let first = route.prefix.address().into();
+        let is_on_link = router
+            .layout()
+            .attachments()
+            .flat_map(|it| &it.config.addresses)
+            .any(|it| it.network.length() <= route.prefix.length() && it.network.holds(&first));
+        let is_used = path.is_best && route.is_up() && !is_on_link && !fixed.iter().any(wins);
         rows.push(route_row(route, is_used, Some(&path.as_path)));
     }
     if let Some(Destination::Address(address)) = to {

@@ -154,15 +154,19 @@ impl Reloader {
         let next = NodeConfig { router: newer.router.clone(), ..self.current.clone() };
         let is_possible = |it: &&Routing| self.current.port == newer.port && it.can_apply(&next);
         let Some(routing) = state.routing().filter(is_possible) else { return Ok(()) };
-        let has_changed = old != new || !routing.gone_links().await.is_empty();
+        let has_return = !routing.returned_links().await.is_empty();
+        let has_changed = old != new || has_return;
         if !has_changed && new.bgp.is_none() {
             return Ok(());
         }
-        apply_router(&next, state).await.map_err(|error| error.to_string())?;
+        let has_new_key = apply_router(&next, state).await.map_err(|error| error.to_string())?;
         if has_changed {
             routing.announce();
         }
-        report.applied.extend(changed_keys(&self.current, &next));
+        let mut applied = changed_keys(&self.current, &next);
+        applied.extend(has_return.then(|| "router.attachment.interface".to_owned()));
+        applied.extend(has_new_key.then(|| "router.bgp.peer.key-file".to_owned()));
+        report.applied.extend(applied);
         self.current = next;
         Ok(())
     }
@@ -178,8 +182,8 @@ impl Reloader {
     }
 }
 
-async fn apply_router(config: &NodeConfig, state: &NodeState) -> Result<(), RoutingError> {
-    let Some(routing) = state.routing() else { return Ok(()) };
+async fn apply_router(config: &NodeConfig, state: &NodeState) -> Result<bool, RoutingError> {
+    let Some(routing) = state.routing() else { return Ok(false) };
     let external = state.chain.get().chain().external_addresses();
     routing.apply(config, &external).await
 }

@@ -3,7 +3,6 @@
 
 pub(crate) mod admission;
 pub(crate) mod attraction;
-pub(crate) mod dead_sessions;
 pub(crate) mod departed_nodes;
 pub(crate) mod detour_ways;
 pub(crate) mod isolation;
@@ -14,3 +13,4 @@ pub(crate) mod moved_members;
 pub(crate) mod other_cluster;
 pub(crate) mod outdated_files;
 pub(crate) mod pipe_watch;
+pub(crate) mod routing_watch;

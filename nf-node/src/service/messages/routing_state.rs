@@ -7,7 +7,7 @@ use core::net::{IpAddr, Ipv4Addr};
 use core::str::FromStr;
 use nearstate_routing::bfd::Discriminators;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Most routes, neighbours or attachments in the answer of one node.
 pub const ROWS_MAX: usize = 1000;
@@ -62,9 +62,9 @@ pub enum RoutingQuestion {
     },
     /// Asks for the state of BGP.
     Bgp {},
-    /// Another member asks for the BFD sessions that are up.
+    /// Another member asks how the node stands.
     #[doc(hidden)]
-    Bfd {},
+    Standing {},
 }
 
 impl RoutingQuestion {
@@ -97,8 +97,19 @@ pub struct RoutingState {
     pub neighbours: Vec<NeighbourRow>,
     /// The state of BGP, if the node has peers.
     pub bgp: Option<BgpState>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) standing: Option<Standing>,
+}
+
+/// What members with BGP or BFD know about each other.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Standing {
+    pub(crate) is_announcing: bool,
+    /// The attachments with a link or an uplink that is down.
+    pub(crate) lacking: BTreeSet<String>,
     pub(crate) bfd: Vec<BfdEnds>,
+    /// The ids of the members that the node has a connection to.
+    pub(crate) connected: Vec<u64>,
 }
 
 /// Both ends of a BFD session that is up.

@@ -1,8 +1,10 @@
-//! Logs what the routers have found: unknown VLANs and zones, conflicts of addresses, and BFD.
+//! Logs what the routers have found: unknown VLANs and zones, conflicts of addresses, uplinks, BFD.
 
-use crate::nf::topology::Topology;
-use crate::router::layout::{BfdStanding, Conflict, Layout, UNTAGGED, UnknownVlan};
+use crate::nf::topology::{Topology, Uplink};
+use crate::router::layout::{Attachment, BfdStanding, Conflict, Layout, UNTAGGED, UnknownVlan};
 use crate::router::neighbours::Station;
+use core::net::IpAddr;
+use nearstate_placement::Side;
 use nearstate_store::Time;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,8 +17,8 @@ const CONFLICT_PAUSE_MS: u64 = 60_000;
 #[derive(Debug, Default)]
 pub(crate) struct FaultLog {
     unknown_vlans: BTreeSet<UnknownVlan>,
-    /// The attachments without a zone, each with the zone that it names.
-    idle: BTreeSet<(String, String)>,
+    misfits: BTreeSet<String>,
+    uplinks_down: BTreeSet<String>,
     no_conflict_before: Time,
     /// The standing of each BFD session, and the number of its failures.
     bfd: BTreeMap<Station, (BfdStanding, u64)>,
@@ -46,17 +48,17 @@ impl FaultLog {
     }
 
     fn follow_zones(&mut self, layout: &Layout, topology: &Topology) {
-        let idle = layout.attachments().filter(|it| topology.side_of(&it.zone).is_none());
-        let idle: BTreeSet<_> = idle.map(|it| (it.name.clone(), it.zone.clone())).collect();
-        for (attachment, zone) in idle.difference(&self.idle) {
-            tracing::warn!(
-                %attachment,
-                %zone,
-                "an attachment carries nothing, because the chain lacks its zone: add a \
-                 [[chain.zone]] with `nearstate config`, or correct `zone`"
-            );
+        let before = core::mem::replace(&mut self.misfits, misfits(layout, topology));
+        self.misfits.difference(&before).for_each(|misfit| tracing::warn!("{misfit}"));
+        let down = topology.uplinks.iter().filter(|it| it.is_down());
+        let down = down.map(|it| it.attachment.clone()).collect();
+        let before = core::mem::replace(&mut self.uplinks_down, down);
+        for uplink in self.uplinks_down.difference(&before) {
+            tracing::warn!(%uplink, "an uplink has no default route that works: new flows avoid it");
         }
-        self.idle = idle;
+        for uplink in before.difference(&self.uplinks_down) {
+            tracing::info!(%uplink, "an uplink is no longer down");
+        }
     }
 
     fn follow_bfd(&mut self, layout: &Layout) {
@@ -83,6 +85,46 @@ impl FaultLog {
     }
 }
 
+/// Describes where the attachments contradict the zones and uplinks of the chain.
+pub(crate) fn misfits(layout: &Layout, topology: &Topology) -> BTreeSet<String> {
+    let mut all = BTreeSet::new();
+    for Attachment { id, name, zone, config, .. } in layout.attachments() {
+        if topology.side_of(zone).is_none() {
+            all.insert(format!(
+                "the attachment {name} carries nothing, because the chain lacks its zone {zone}: \
+                 add a [[chain.zone]] with `nearstate config`, or correct `zone`"
+            ));
+            continue;
+        }
+        // The hosts of a zone may be behind a gateway in any network.
+        let has_gateway = layout.gateways.iter().any(|it| it.station.attachment == *id);
+        let Some(zones) = topology.zones.as_ref().filter(|_| !has_gateway) else { continue };
+        for own in config.addresses.iter().filter(|it| !is_link_local(it.address)) {
+            let found = &zones.get(zones.of(&own.address.into())).name;
+            all.extend((found != zone).then(|| {
+                format!(
+                    "the attachment {name} has the zone {zone}, but its network {} is in the zone \
+                     {found}, so its packets are dropped as `spoofed-source`",
+                    own.network
+                )
+            }));
+        }
+    }
+    for Uplink { attachment, .. } in topology.uplinks.iter() {
+        let side = layout.named(attachment).and_then(|it| topology.side_of(&it.zone));
+        all.extend((side != Some(Side::Outside)).then(|| {
+            format!(
+                "the chain has the uplink {attachment}, but this node no such attachment outside"
+            )
+        }));
+    }
+    all
+}
+
+const fn is_link_local(address: IpAddr) -> bool {
+    matches!(address, IpAddr::V6(address) if address.is_unicast_link_local())
+}
+
 fn log_vlan(layout: &Layout, UnknownVlan { link, vlan }: UnknownVlan) {
     let beside = layout.attachments().find(|it| it.link == link).map_or("", |it| &it.name);
     let vlan = if vlan == UNTAGGED { "none".to_owned() } else { vlan.to_string() };
@@ -91,4 +133,30 @@ fn log_vlan(layout: &Layout, UnknownVlan { link, vlan }: UnknownVlan) {
         interface_of = %beside,
         "frames arrive in a VLAN that no attachment has, and are dropped as `other-vlan`"
     );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::chain::Chain;
+    use crate::config::node::NodeConfig;
+    use crate::service::routing::layout_of;
+
+    #[test]
+    fn each_contradiction_of_attachments_and_chain_is_named() {
+        let example = include_str!("../../../../examples/dmz.toml");
+        let uplink = "[[chain.uplink]]\nattachment = 'isp'\naddresses = ['198.51.100.0/28']\n";
+        for (text, expected) in [
+            (example.to_owned(), None),
+            (example.replace("zone = \"dmz\"", "zone = \"DMZ\""), Some("lacks its zone DMZ")),
+            (example.replace("zone = \"dmz\"", "zone = \"inside\""), Some("is in the zone dmz")),
+            (example.to_owned() + uplink, Some("the uplink isp")),
+        ] {
+            let config = NodeConfig::parse(&text).unwrap();
+            let layout = layout_of(&config, config.router.as_ref().unwrap());
+            let found = misfits(&layout, Chain::new(&config.chain, 16).unwrap().topology());
+            assert_eq!(found.len(), expected.iter().len(), "{found:?}");
+            assert!(found.iter().zip(expected).all(|(found, it)| found.contains(it)), "{found:?}");
+        }
+    }
 }

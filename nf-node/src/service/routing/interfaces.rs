@@ -7,6 +7,7 @@ use super::RoutingError;
 use crate::config::node::PortConfig;
 use crate::frame::LinkNumber;
 use crate::kernel_path::Hooks;
+use crate::port::interface::Interface;
 use crate::port::link::{LinkKind, Wanted};
 use crate::port::{Port, PortLink};
 use crate::router::layout::Layout;
@@ -52,6 +53,11 @@ impl Opener {
         let is_same =
             || layout.links_beyond(before).chain(before.links_beyond(layout)).count() == 0;
         layout.can_follow(before) && (self.kind.is_some() || is_same())
+    }
+
+    /// Whether an interface is there to be opened. The node creates TAP interfaces itself.
+    pub(super) fn can_find(&self, name: &str) -> bool {
+        self.kind == Some(LinkKind::Tap) || Interface::is_passable(name).is_some()
     }
 
     /// Opens the `wanted` interfaces of a layout. Returns the changes of each packet thread.

@@ -10,7 +10,7 @@ pub(crate) mod offer;
 mod settings;
 mod speaker_thread;
 
-pub(crate) use faults::FaultLog;
+pub(crate) use faults::{FaultLog, misfits};
 pub(crate) use interfaces::Opener;
 pub(crate) use settings::check_keys;
 pub(crate) use speaker_thread::{BgpStatus, Desk};
@@ -124,12 +124,14 @@ impl Routing {
         })
     }
 
-    /// Returns the further interfaces that were removed from the host.
-    pub(crate) async fn gone_links(&self) -> Vec<LinkNumber> {
+    /// Returns the further interfaces that were removed from the host, and created again.
+    pub(crate) async fn returned_links(&self) -> Vec<LinkNumber> {
         let layout = self.layout();
         let is_down = |number: &LinkNumber| layout.board.link(*number).is_down;
         let further = layout.link_numbers().filter(|number| number.side().is_none());
-        let mut down: Vec<_> = further.filter(is_down).collect();
+        let name = |number: &LinkNumber| layout.link(*number)?.name.as_deref();
+        let exists = |number: &LinkNumber| name(number).is_some_and(|it| self.opener.can_find(it));
+        let mut down: Vec<_> = further.filter(is_down).filter(exists).collect();
         if down.is_empty() {
             return down;
         }
@@ -143,8 +145,10 @@ impl Routing {
     /// Gives all packet threads a layout with its interfaces. After an error nothing has changed.
     async fn adopt(&self, layout: &Arc<Layout>) -> Result<(), RoutingError> {
         let before = self.layout();
-        let gone = self.gone_links().await.into_iter().filter(|it| layout.link(*it).is_some());
-        let wanted: Vec<_> = layout.links_beyond(&before).chain(gone).collect();
+        let mut wanted = self.returned_links().await;
+        wanted.retain(|number| layout.link(*number).is_some());
+        let has_return = !wanted.is_empty();
+        wanted.extend(layout.links_beyond(&before));
         let unwanted: Vec<_> = before.links_beyond(layout).collect();
         let (opener, new, old) = (self.opener.clone(), layout.clone(), unwanted.clone());
         let opened = spawn_blocking(move || opener.open(&new, &wanted, &old)).await;
@@ -154,6 +158,9 @@ impl Routing {
             let layout = layout.clone();
             run_errand(pipe, move |edge| {
                 edge.router.adopt(layout);
+                if has_return {
+                    edge.router.on_link_return();
+                }
                 changes.apply(edge.port)
             })
         };
@@ -169,13 +176,13 @@ impl Routing {
     }
 
     /// Lets routers and speaker follow a configuration. After an error nothing has changed.
-    /// `external` are the chain's addresses.
+    /// `external` are the chain's addresses. Returns whether a peer has another key than before.
     pub(crate) async fn apply(
         &self,
         config: &NodeConfig,
         external: &[Address],
-    ) -> Result<(), RoutingError> {
-        let Some(router) = &config.router else { return Ok(()) };
+    ) -> Result<bool, RoutingError> {
+        let Some(router) = &config.router else { return Ok(false) };
         let keys = settings::read_keys(router)?;
         if router.bgp.is_some() && self.speaker.get().is_none() {
             let wiring = Wiring {
@@ -200,8 +207,7 @@ impl Routing {
         // The routers come first, because they must know each attachment that a route names.
         self.adopt(&layout).await?;
         let settings = SpeakerSettings::new(config, router, &layout, keys);
-        self.ask_speaker(move |desk| desk.reconfigure(layout, settings)).await;
-        Ok(())
+        Ok(self.ask_speaker(move |desk| desk.reconfigure(layout, settings)).await.unwrap_or(false))
     }
 
     /// Announces the shared addresses. Neighbours may remember another gateway for new ones.
@@ -209,16 +215,18 @@ impl Routing {
         self.announcer.announce();
     }
 
-    /// Tells the peers of these sessions that the node at their other end has died.
-    pub(crate) async fn report_dead(&self, sessions: Vec<BfdEnds>) {
+    /// Tells the peers of these sessions that their node has died. Returns how many it could tell.
+    pub(crate) async fn report_dead(&self, sessions: Vec<BfdEnds>) -> usize {
         let tell = move |edge: &mut Edge<'_>| {
-            for BfdEnds { attachment, own, peer, discriminators } in sessions {
-                let ends = Ends { source: own.into(), destination: peer.into() };
-                edge.router.report_dead(edge.now, &attachment, ends, discriminators, edge.pool);
-            }
+            let is_told = |session: &&BfdEnds| {
+                let BfdEnds { attachment, own, peer, discriminators } = session;
+                let ends = Ends { source: (*own).into(), destination: (*peer).into() };
+                edge.router.report_dead(edge.now, attachment, ends, *discriminators, edge.pool)
+            };
+            sessions.iter().filter(is_told).count()
         };
         // The errand must wait before the bell wakes the thread.
-        tokio::join!(biased; self.ask_pipe(tell), async { self.first_bell.ring() });
+        tokio::join!(biased; self.ask_pipe(tell), async { self.first_bell.ring() }).0.unwrap_or(0)
     }
 
     /// Sets what the chain has to offer.

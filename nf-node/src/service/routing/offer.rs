@@ -4,7 +4,7 @@ use crate::chain::Chain;
 use crate::config::chain::ServiceConfig;
 use crate::config::router::side_name;
 use crate::functions::balancer::verdicts::Verdicts;
-use crate::nf::topology::Topology;
+use crate::nf::topology::{Topology, Uplink};
 use crate::packet::prefix::Prefix;
 use crate::pipe::driver::Trouble;
 use crate::router::layout::{BfdStanding, Gateway, Layout};
@@ -12,6 +12,7 @@ use crate::router::neighbours::Station;
 use core::fmt;
 use nearstate_placement::Side;
 use nearstate_routing::IpNet;
+use nearstate_store::Address;
 use std::collections::BTreeSet;
 
 pub(super) fn network(prefix: &Prefix) -> IpNet {
@@ -23,6 +24,8 @@ pub(super) fn network(prefix: &Prefix) -> IpNet {
 pub(crate) struct Stock {
     /// The external addresses of the NATs, as few prefixes.
     pub(super) pools: Vec<IpNet>,
+    /// For the attachment of each uplink, those of them that belong to no other uplink.
+    pub(super) pools_by_uplink: Vec<(String, Vec<IpNet>)>,
     pub(super) services: Vec<IpNet>,
     /// Those of the services' addresses with a backend that is not known to be down.
     pub(super) live_services: Vec<IpNet>,
@@ -31,8 +34,17 @@ pub(crate) struct Stock {
 
 impl Stock {
     pub(crate) fn of(chain: &Chain, topology: Topology) -> Self {
-        let hosts = chain.nat_addresses().into_iter().map(|address| IpNet::from(address.ip()));
-        Self { pools: IpNet::aggregate(&hosts.collect()), topology, ..Self::default() }
+        let addresses = chain.nat_addresses();
+        let prefixes = |is_wanted: &dyn Fn(&&Address) -> bool| {
+            IpNet::aggregate(&addresses.iter().filter(is_wanted).map(|it| it.ip().into()).collect())
+        };
+        let of_uplink = |own: &Uplink| {
+            let others = topology.uplinks.iter().filter(|it| it.attachment != own.attachment);
+            let foreign = others.flat_map(|it| &it.sources);
+            (own.attachment.clone(), prefixes(&|it| !foreign.clone().any(|from| from.holds(it))))
+        };
+        let pools_by_uplink = topology.uplinks.iter().map(of_uplink).collect();
+        Self { pools: prefixes(&|_| true), pools_by_uplink, topology, ..Self::default() }
     }
 
     /// Sets the services. Each address is a prefix of its own, so that it can go alone.
@@ -55,6 +67,8 @@ pub(crate) enum Obstacle {
     LinksDown(Side),
     /// The side has needed peers, but neither their routes nor a default gateway that answers.
     NoRoutes(Side),
+    /// Another member has an attachment that is down at this node.
+    Outdone,
 }
 
 impl fmt::Display for Obstacle {
@@ -64,6 +78,7 @@ impl fmt::Display for Obstacle {
             Self::Cluster(Trouble::Standby) => f.write_str("another cluster has its addresses"),
             Self::Cluster(Trouble::Stalled) => f.write_str("a packet thread is stalled"),
             Self::Cluster(Trouble::CutOff) => f.write_str("it does not reach most other nodes"),
+            Self::Outdone => f.write_str("a link or an uplink is down, which another node has"),
             Self::LinksDown(side) => write!(f, "its links {} are down", side_name(*side)),
             Self::NoRoutes(side) => write!(
                 f,
@@ -111,7 +126,17 @@ mod tests {
     use crate::frame::LinkNumber;
     use crate::port::LinkStatus;
     use crate::router::layout::LayoutParts;
-    use nearstate_store::Address;
+
+    #[test]
+    fn a_provider_gets_no_pool_of_another_uplink() {
+        let config = "functions = ['nat']\nnat.addresses = ['198.19.0.0/30', '198.18.0.1']\n\
+                      uplink = [{ attachment = 'a', addresses = ['198.19.0.0/31'] },\n\
+                      { attachment = 'b', addresses = ['198.19.0.2/31'] }]";
+        let chain = Chain::new(&toml::from_str(config).unwrap(), 16).unwrap();
+        let found = Stock::of(&chain, chain.topology().clone()).pools_by_uplink;
+        let found = found.iter().map(|(name, pools)| format!("{name} {pools:?}"));
+        assert!(found.eq(["a [198.18.0.1/32, 198.19.0.0/31]", "b [198.18.0.1/32, 198.19.0.2/31]"]));
+    }
 
     fn layout(routes: &str) -> Layout {
         let text = format!(

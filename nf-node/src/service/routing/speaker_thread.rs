@@ -115,11 +115,17 @@ pub(crate) struct Desk {
 }
 
 impl Desk {
-    pub(super) fn reconfigure(&mut self, layout: Arc<Layout>, settings: SpeakerSettings) {
+    /// Returns whether a peer has another key than before.
+    pub(super) fn reconfigure(&mut self, layout: Arc<Layout>, settings: SpeakerSettings) -> bool {
+        let has_new_key = settings.speaker.peers.iter().any(|new| {
+            let mut old = self.settings.speaker.peers.iter();
+            old.any(|old| old.neighbour == new.neighbour && old.key != new.key)
+        });
         self.speaker.reconfigure(now(), settings.speaker.clone());
         self.bfd.retain(|peer, _| layout.gateway(*peer).is_some());
         (self.wiring.layout, self.settings) = (layout, settings);
         self.look(now());
+        has_new_key
     }
 
     /// Withdraws all routes for good. If it had announced any, returns how long packets may come.
@@ -260,7 +266,8 @@ impl Desk {
             )
         };
         let leaving = self.is_leaving.then_some(Obstacle::Leaving);
-        leaving.or_else(|| announcer.trouble().map(Obstacle::Cluster)).or_else(on_links)
+        let own = leaving.or_else(|| announcer.trouble().map(Obstacle::Cluster)).or_else(on_links);
+        own.or(layout.board.is_outdone().then_some(Obstacle::Outdone))
     }
 
     fn make_offer(&mut self, now: Instant, obstacle: Option<Obstacle>) {
@@ -269,10 +276,17 @@ impl Desk {
             true => &stock.live_services,
             false => &stock.services,
         };
-        let Offer { can_forward, pools, services: offered } = &self.offer;
-        if *can_forward != obstacle.is_none() || *pools != stock.pools || offered != services {
-            let (pools, services) = (stock.pools.clone(), services.clone());
-            self.offer = Offer { can_forward: obstacle.is_none(), pools, services };
+        let on_link = |(name, pools): &(String, Vec<_>)| {
+            Some((LinkId(self.wiring.layout.named(name)?.id.0), pools.clone()))
+        };
+        let offer = Offer {
+            can_forward: obstacle.is_none(),
+            pools: stock.pools.clone(),
+            pools_by_link: stock.pools_by_uplink.iter().filter_map(on_link).collect(),
+            services: services.clone(),
+        };
+        if offer != self.offer {
+            self.offer = offer;
             self.speaker.set_offer(now, self.offer.clone());
         }
     }

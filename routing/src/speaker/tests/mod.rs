@@ -134,7 +134,12 @@ impl Network {
     }
 
     fn offer(&mut self, node: usize, pools: Vec<IpNet>) {
-        let offer = Offer { can_forward: true, pools, services: list("203.0.113.9/32") };
+        let offer = Offer {
+            can_forward: true,
+            pools,
+            services: list("203.0.113.9/32"),
+            ..Offer::default()
+        };
         self.nodes[node].speaker.set_offer(self.now, offer);
     }
 

@@ -37,7 +37,7 @@ impl Script {
     fn stop_reading(&mut self) {
         self.header.window = 0;
         self.send(&[]);
-        let offer = Offer { can_forward: true, pools: many_prefixes(9000), services: vec![] };
+        let offer = Offer { can_forward: true, pools: many_prefixes(9000), ..Offer::default() };
         self.speaker.set_offer(self.now, offer);
     }
 }
@@ -249,7 +249,7 @@ fn unwanted_routes_and_needless_attributes_get_no_line() {
 fn a_running_session_follows_a_lower_mtu() {
     let mut script = established();
     script.change(|peer| peer.mtu = 400);
-    let offer = Offer { can_forward: true, pools: many_prefixes(500), services: vec![] };
+    let offer = Offer { can_forward: true, pools: many_prefixes(500), ..Offer::default() };
     script.speaker.set_offer(script.now, offer);
     let headers = script.wait(Duration::ZERO);
     assert_eq!(headers[1].sequence.wrapping_sub(headers[0].sequence), 360);
@@ -259,7 +259,7 @@ fn a_running_session_follows_a_lower_mtu() {
 fn acknowledgements_stay_within_a_window_that_has_shrunk() {
     let mut script = established();
     let closed = Header { window: 0, ..script.header };
-    let offer = Offer { can_forward: true, pools: many_prefixes(500), services: vec![] };
+    let offer = Offer { can_forward: true, pools: many_prefixes(500), ..Offer::default() };
     script.speaker.set_offer(script.now, offer);
     assert!(!script.wait(Duration::ZERO).is_empty());
     assert_eq!(script.inject(closed, &keepalive())[0].sequence, closed.acknowledged);

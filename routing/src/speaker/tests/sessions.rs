@@ -134,9 +134,7 @@ fn too_many_prefixes_end_the_session() {
     network.offer(1, many_prefixes(11));
     network.run(20);
     assert!(network.told(0, "more than 10") > 0 && network.told(1, "too many prefixes") > 0);
-    assert!(
-        (2..10).contains(&network.count(0, "too-many-prefixes")) && network.routes(0).is_empty()
-    );
+    assert!(network.count(0, "too-many-prefixes") == 1 && network.routes(0).is_empty());
     network.change(0, |peer| peer.prefixes_max = 11);
     network.run(20);
     assert_eq!(network.peer(0).accepted, 11);
