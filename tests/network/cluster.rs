@@ -166,16 +166,14 @@ fn until_hidden(rig: &Rig, node: usize) {
     let ask = || {
         rig.run(CLIENT, "ip link set lan type bridge fdb_flush");
         rig.run(CLIENT, "ip neigh flush dev lan");
-        rig.run(CLIENT, "ping -n -c 2 -i 0.1 -w 10 10.0.0.1");
+        rig.attempt(CLIENT, "ping -n -c 2 -i 0.1 -w 3 10.0.0.1").0
     };
     // The switch then learns the address only from that node, whichever answer comes last.
     set_learning("off");
-    until(rig, |_| {
-        ask();
-        port_of_gateway(rig).is_none()
-    });
+    // A node that hides after its answer swallows the pings, because the switch learns no other.
+    until(rig, |_| ask() && port_of_gateway(rig).is_none());
     set_learning("on");
-    ask();
+    until(rig, |_| ask());
 }
 
 /// A switch sends all packets to the port on which it saw the gateway's address last. When that

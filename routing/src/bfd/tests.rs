@@ -66,7 +66,8 @@ fn packets_have_jitter_and_silence_is_noticed_after_the_detection_time() {
     assert!(pair.run(199));
     pair.run(103);
     assert!(!pair.states().contains(&State::Up));
-    pair.run(10);
+    // The next packet of the peer changes the state once more, which is told at once.
+    pair.run(1100);
     pair.sent.clear();
     pair.run(2900);
     assert!(pair.gaps_ms().first().unwrap() >= &750);

@@ -14,11 +14,11 @@ pub(crate) use build::LayoutParts;
 use super::advertising::Advertisement;
 use super::gateways::NextHop;
 use super::neighbours::Station;
-use super::peers::Exchange;
+use super::peers::{BfdEnds, Exchange};
 use super::routes::Routes;
 use crate::config::router::{PortNames, RouterConfigError, RouterSide};
 use crate::frame::{AttachmentId, LINKS_MAX, LinkNumber, Wire};
-use crate::nf::topology::INSIDE;
+use crate::nf::topology::{INSIDE, Topology};
 use crate::packet::headers::ethernet::MacAddress;
 use nearstate_routing::bfd;
 use nearstate_store::Address;
@@ -190,6 +190,26 @@ impl Layout {
     pub(crate) fn next_hops(&self) -> impl Iterator<Item = NextHop> {
         let asked = self.gateways.iter().filter(|gateway| !gateway.is_fixed);
         asked.map(|it| NextHop { station: it.station, is_silent: it.status.is_silent() })
+    }
+
+    /// Returns the BFD sessions that are up.
+    pub(crate) fn bfd_ends(&self) -> Vec<BfdEnds> {
+        let ends = |Gateway { station, status, .. }: &Gateway| {
+            Some(BfdEnds {
+                discriminators: status.discriminators()?,
+                attachment: self.name_of(station.attachment).to_owned(),
+                own: self.node_address_towards(*station)?.ip(),
+                peer: station.address.ip(),
+            })
+        };
+        self.gateways.iter().filter_map(ends).collect()
+    }
+
+    /// Returns the attachments with a link or an uplink that is down.
+    pub(crate) fn lacking(&self, topology: &Topology) -> BTreeSet<String> {
+        let uplinks = topology.uplinks.iter().filter(|it| it.is_down()).map(|it| &it.attachment);
+        let cut = self.attachments().filter(|it| self.board.link(it.link).is_down);
+        cut.map(|it| &it.name).chain(uplinks).cloned().collect()
     }
 
     /// Checks that the chain has none of the router's addresses inside, and none of this node's.

@@ -19,12 +19,23 @@ use crate::packet::headers::{ipv4, ipv6, udp};
 use crate::packet::parsed::{IpVersion, Parsed, Transport};
 use crate::packet::{self, Verify};
 use crate::verdict::DropReason;
+use core::net::IpAddr;
 use nearstate_routing::{Instant, bfd};
-use nearstate_store::{Address, Time};
+use nearstate_store::Time;
+use serde::{Deserialize, Serialize};
 
 const BGP_PORT: u16 = 179;
 /// The hop limit that proves that a packet comes from the link (RFC 5881 section 5).
 const FROM_LINK: u8 = 255;
+
+/// Both ends of a BFD session that is up.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BfdEnds {
+    pub(crate) attachment: String,
+    pub(crate) own: IpAddr,
+    pub(crate) peer: IpAddr,
+    pub(crate) discriminators: bfd::Discriminators,
+}
 
 impl Router {
     /// Takes a packet of BGP or BFD. Returns `None` for all other packets to the router.
@@ -82,22 +93,16 @@ impl Router {
         self.sessions.end();
     }
 
-    /// Tells a BFD peer of this node that its session with another node is down. `ends` are the
-    /// addresses of that node and of the peer. Returns whether a packet leaves.
-    pub(crate) fn report_dead(
-        &mut self,
-        now: Time,
-        attachment: &str,
-        ends: Ends<Address>,
-        discriminators: bfd::Discriminators,
-        pool: &mut FramePool,
-    ) -> bool {
-        let Some(attachment) = self.layout.named(attachment) else { return false };
+    /// Tells a BFD peer of this node that its session with another node is down. Returns whether a
+    /// packet leaves.
+    pub(crate) fn report_dead(&mut self, now: Time, dead: &BfdEnds, pool: &mut FramePool) -> bool {
+        let Some(attachment) = self.layout.named(&dead.attachment) else { return false };
+        let ends = Ends { source: dead.own.into(), destination: dead.peer.into() };
         let peer = Station::new(attachment.id, ends.destination);
         if self.is_own(&ends.source) || !self.layout.gateway(peer).is_some_and(|it| it.has_bfd) {
             return false;
         }
-        let mut session = bfd::Session::failed(self.layout.bfd_timing, discriminators);
+        let mut session = bfd::Session::failed(self.layout.bfd_timing, dead.discriminators);
         let Some(payload) = session.poll(Instant(now.0)) else { return false };
         let mut is_sent = false;
         self.send_from_node(now, peer, pool, |frame| {

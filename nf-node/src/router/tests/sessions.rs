@@ -83,11 +83,8 @@ fn a_peer_leaves_a_dead_node_as_soon_as_another_node_tells_it() {
         let mut witness = node("n2", network, length, 3, &[1]);
         run(&mut [&mut peer, &mut dead, &mut witness], 5000);
         // A node never reports its own address.
-        let of = |world: &World| world.router.layout.gateways[0].status.discriminators().unwrap();
-        for (source, both) in [(2, of(&dead)), (3, of(&witness))] {
-            let [source, destination] = [source, 1].map(|it| address(&format!("{network}{it}")));
-            let ends = crate::packet::ends::Ends { source, destination };
-            witness.router.report_dead(witness.now, "outside", ends, both, &mut witness.pool);
+        for ends in [&dead, &witness].map(|it| it.router.layout.bfd_ends()).concat() {
+            witness.router.report_dead(witness.now, &ends, &mut witness.pool);
         }
         run(&mut [&mut peer, &mut witness], 10);
         let standings = peer.router.layout.gateways.iter().map(|it| it.status.bfd());

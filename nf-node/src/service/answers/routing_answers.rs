@@ -5,18 +5,17 @@ use crate::frame::AttachmentId;
 use crate::packet::prefix::Prefix;
 use crate::pipe::Stages as _;
 use crate::router::Router;
-use crate::router::layout::{Attachment, Gateway, Layout, UNTAGGED};
+use crate::router::layout::{Attachment, Layout, UNTAGGED};
 use crate::router::neighbours::{KnownNeighbour, Station};
 use crate::router::report::{FixedRoute, NamedRoute};
 use crate::service::messages::refusal::Refusal;
 use crate::service::messages::routing_state::{
-    ANNOUNCED_MAX, AttachmentRow, BfdEnds, BgpState, Destination, NeighbourRow, PEERS_MAX, PeerRow,
+    ANNOUNCED_MAX, AttachmentRow, BgpState, Destination, NeighbourRow, PEERS_MAX, PeerRow,
     ROWS_MAX, RouteRow, RoutingQuestion, RoutingState, Standing, printable,
 };
 use crate::service::routing::Routing;
 use crate::service::state::node_state::NodeState;
 use nearstate_routing::{IpNet, PeerReport, RouteQuery, RouteReport};
-use std::collections::BTreeSet;
 
 pub(super) async fn answer(
     state: &NodeState,
@@ -64,30 +63,10 @@ fn standing(state: &NodeState, routing: &Routing) -> Standing {
         is_announcing: routing
             .bgp()
             .is_some_and(|it| it.router_id.is_some() && it.obstacle.is_none()),
-        lacking: lacking(state, &layout),
-        bfd: bfd_ends(&layout),
+        lacking: layout.lacking(&state.chain.get().topology()),
+        bfd: layout.bfd_ends(),
         connected: map.members.iter().map(|it| it.id).filter(is_connected).map(|id| id.0).collect(),
     }
-}
-
-/// Returns the attachments with a link or an uplink that is down.
-pub(crate) fn lacking(state: &NodeState, layout: &Layout) -> BTreeSet<String> {
-    let topology = state.chain.get().topology();
-    let uplinks = topology.uplinks.iter().filter(|it| it.is_down()).map(|it| &it.attachment);
-    let cut = layout.attachments().filter(|it| layout.board.link(it.link).is_down);
-    cut.map(|it| &it.name).chain(uplinks).cloned().collect()
-}
-
-fn bfd_ends(layout: &Layout) -> Vec<BfdEnds> {
-    let ends = |Gateway { station, status, .. }: &Gateway| {
-        Some(BfdEnds {
-            discriminators: status.discriminators()?,
-            attachment: layout.name_of(station.attachment).to_owned(),
-            own: layout.node_address_towards(*station)?.ip(),
-            peer: station.address.ip(),
-        })
-    };
-    layout.gateways.iter().filter_map(ends).collect()
 }
 
 /// Shortens a list. Returns whether it has lost rows.

@@ -3,14 +3,15 @@
 //! A node that lacks an attachment which another one has withdraws its routes. If all lack it, they
 //! go on, because the other attachments still work.
 //!
-//! The BFD peers of a member learn at once that its process has died. The kernel closes the sessions
-//! of a killed routing daemon, but knows nothing of a node's. It does close the node's connections
-//! to the other members, and then refuses new ones. One member then sends each peer the packet of a
-//! failed session, in the name of the dead node.
+//! The BFD peers of a member learn at once that its process has died. The kernel closes the
+//! sessions of a killed routing daemon, but knows nothing of a node's. It does close the node's
+//! connections to the other members, and then refuses new ones. One member then sends each peer the
+//! packet of a failed session, in the name of the dead node.
 #![expect(clippy::disallowed_methods, reason = "the edge: asks the host of another node")]
 
-use crate::service::answers::routing_answers;
-use crate::service::messages::routing_state::{BfdEnds, RoutingQuestion, RoutingState, Standing};
+use crate::pipe::Stages as _;
+use crate::router::peers::BfdEnds;
+use crate::service::messages::routing_state::{RoutingQuestion, RoutingState, Standing};
 use crate::service::routing::Routing;
 use crate::service::state::node_state::NodeState;
 use core::net::SocketAddr;
@@ -41,7 +42,7 @@ fn is_outdone(lacking: &BTreeSet<String>, others: &Standings) -> bool {
     others.values().any(|other| other.is_announcing && lacks_less(other))
 }
 
-/// Returns the only member that reports a dead one. After a second packet BIRD would miss the first.
+/// Returns the only member that reports a dead one. With a second packet, BIRD misses the first.
 fn reporter(map: &Map, dead: NodeId) -> Option<NodeId> {
     let alive = map.members.iter().filter(|it| it.state == MemberState::Alive && it.id != dead);
     alive.map(|member| member.id).min()
@@ -103,7 +104,7 @@ pub(crate) async fn run(state: &NodeState, store: &Store) {
         tokio::select! {
             _ = ticks.tick() => {
                 // The answers must be younger than a fault, which may have hit all nodes.
-                let lacking = routing_answers::lacking(state, &routing.layout());
+                let lacking = routing.layout().lacking(&state.chain.get().topology());
                 let lasting = &core::mem::replace(&mut lacked, lacking) & &lacked;
                 if routing.layout().gateways.iter().any(|it| it.is_peer || it.has_bfd) {
                     questions.push(async move { (lasting, ask_members(state).await) });

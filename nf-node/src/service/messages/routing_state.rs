@@ -3,9 +3,9 @@
 
 use super::detours::encode;
 use crate::packet::prefix::Prefix;
+use crate::router::peers::BfdEnds;
 use core::net::{IpAddr, Ipv4Addr};
 use core::str::FromStr;
-use nearstate_routing::bfd::Discriminators;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -110,15 +110,6 @@ pub(crate) struct Standing {
     pub(crate) bfd: Vec<BfdEnds>,
     /// The ids of the members that the node has a connection to.
     pub(crate) connected: Vec<u64>,
-}
-
-/// Both ends of a BFD session that is up.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct BfdEnds {
-    pub(crate) attachment: String,
-    pub(crate) own: IpAddr,
-    pub(crate) peer: IpAddr,
-    pub(crate) discriminators: Discriminators,
 }
 
 impl RoutingState {

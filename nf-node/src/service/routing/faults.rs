@@ -54,7 +54,7 @@ impl FaultLog {
         let down = down.map(|it| it.attachment.clone()).collect();
         let before = core::mem::replace(&mut self.uplinks_down, down);
         for uplink in self.uplinks_down.difference(&before) {
-            tracing::warn!(%uplink, "an uplink has no default route that works: new flows avoid it");
+            tracing::warn!(%uplink, "an uplink has no working default route: new flows avoid it");
         }
         for uplink in before.difference(&self.uplinks_down) {
             tracing::info!(%uplink, "an uplink is no longer down");

@@ -19,12 +19,11 @@ use crate::config::node::{NodeConfig, NodeConfigError};
 use crate::config::router::RouterConfig;
 use crate::frame::LinkNumber;
 use crate::kernel_path::Off;
-use crate::packet::ends::Ends;
 use crate::pipe::driver::Announcer;
 use crate::pipe::driver::errands::{Edge, Errands};
 use crate::port::link::LinkError;
 use crate::router::layout::{Layout, LayoutParts};
-use crate::service::messages::routing_state::BfdEnds;
+use crate::router::peers::BfdEnds;
 use core::time::Duration;
 use futures::future::join_all;
 use interfaces::LinkChanges;
@@ -218,12 +217,7 @@ impl Routing {
     /// Tells the peers of these sessions that their node has died. Returns how many it could tell.
     pub(crate) async fn report_dead(&self, sessions: Vec<BfdEnds>) -> usize {
         let tell = move |edge: &mut Edge<'_>| {
-            let is_told = |session: &&BfdEnds| {
-                let BfdEnds { attachment, own, peer, discriminators } = session;
-                let ends = Ends { source: (*own).into(), destination: (*peer).into() };
-                edge.router.report_dead(edge.now, attachment, ends, *discriminators, edge.pool)
-            };
-            sessions.iter().filter(is_told).count()
+            sessions.iter().filter(|it| edge.router.report_dead(edge.now, it, edge.pool)).count()
         };
         // The errand must wait before the bell wakes the thread.
         tokio::join!(biased; self.ask_pipe(tell), async { self.first_bell.ring() }).0.unwrap_or(0)
