@@ -197,6 +197,9 @@ impl Router {
         };
         let zones = self.topology.zones.as_deref().filter(|zones| is_here(zones));
         let scope = zones.map_or(Scope::Side(frame.side), |zones| Scope::Zone(zones.of(&from)));
-        Some(self.best(scope, &from)?.hop.attachment)
+        // A host on a link comes by that link, also if its attachment names another zone.
+        let on_link =
+            zones.and(self.best_anywhere(&from)).filter(|it| it.origin == Origin::Connected);
+        Some(on_link.or_else(|| self.best(scope, &from))?.hop.attachment)
     }
 }

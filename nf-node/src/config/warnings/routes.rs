@@ -48,6 +48,7 @@ pub(super) fn of(router: &RouterConfig, chain: &ChainConfig) -> Vec<String> {
         }
     }
     all.extend(missing_routes(router, chain));
+    all.extend(unknown_names(router, chain));
     let sources: BTreeSet<_> = chain.services().iter().flat_map(|it| &it.source_nat).collect();
     all.extend(sources.into_iter().filter_map(|source| {
         let why = why_unanswered(router, source.to_canonical())?;
@@ -141,6 +142,21 @@ fn side_of(attachment: &RouterSide, chain: &ChainConfig) -> Side {
     if is_outer || name == OUTSIDE { Side::Outside } else { Side::Inside }
 }
 
+/// Warns about zones and attachments that only one of router and chain names. A file without zones
+/// may belong to a cluster that has some.
+fn unknown_names(router: &RouterConfig, chain: &ChainConfig) -> Vec<String> {
+    let is_zone = |name: &str| name == OUTSIDE || chain.zones.iter().any(|it| it.name == name);
+    let idle = router.named().filter(|it| !chain.zones.is_empty() && !is_zone(it.zone)).map(|it| {
+        let (name, zone) = (it.name, it.zone);
+        format!("`router.attachment.zone`: the chain has no zone {zone}, so {name} carries nothing")
+    });
+    let uplinks = chain.uplinks.iter().map(|uplink| &uplink.attachment);
+    let missing = uplinks.filter(|name| router.named().all(|it| it.name != **name)).map(|name| {
+        format!("`chain.uplink`: [router] has no attachment {name}, so this uplink is always down")
+    });
+    idle.chain(missing).collect()
+}
+
 /// Warns about parts of the chain that no packet can reach.
 fn missing_routes(router: &RouterConfig, chain: &ChainConfig) -> Vec<String> {
     let mut all = Vec::new();
@@ -206,6 +222,21 @@ mod tests {
         let router: RouterConfig = toml::from_str(&ROUTER.replace(from, to)).unwrap();
         router.check().unwrap();
         of(&router, &toml::from_str(&CHAIN.replace(from, to)).unwrap())
+    }
+
+    #[test]
+    fn a_misspelt_zone_or_uplink_gets_a_warning() {
+        let further = "[[attachment]]\nname = 'dmz'\nzone = 'DMZ'\ninterface = 'eth3'\n\
+                       addresses = ['10.0.2.1/24']";
+        let router = toml::from_str(&format!("{ROUTER}{further}")).unwrap();
+        let with =
+            |more| unknown_names(&router, &toml::from_str(&format!("{more}{CHAIN}")).unwrap());
+        assert!(with("").is_empty());
+        let found = with(
+            "zone = [{ name = 'inside', networks = [] }, { name = 'dmz', networks = [] }]\n\
+             uplink = [{ attachment = 'isp', addresses = [] }]",
+        );
+        assert!(matches!(&found[..], [a, b] if a.contains("zone DMZ") && b.contains("isp")));
     }
 
     #[test]

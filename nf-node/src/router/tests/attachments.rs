@@ -176,6 +176,15 @@ fn neither_a_request_for_a_mapping_nor_an_error_may_speak_for_another_zone() {
 }
 
 #[test]
+fn a_traced_host_comes_by_its_link_even_if_that_names_a_wrong_zone() {
+    let mut world = zoned();
+    let wrong = LAB.replace("zone = \"inside\"", "zone = \"dmz\"");
+    world.router.adopt(layout(&[TRUNK, DMZ, &wrong].concat(), None, None));
+    let mut frame = world.frame(Side::Inside, &udp("10.0.3.7", "8.8.8.8").build());
+    assert_eq!(world.router.place_on_wire(&mut frame), AttachmentId(3));
+}
+
+#[test]
 fn without_zones_attachments_reach_only_the_other_side() {
     let mut world = zoned();
     world.router.set_topology(Topology::default());
