@@ -21,6 +21,7 @@ pub mod router;
 pub mod settings_change;
 pub mod shared_settings;
 pub mod static_mapping;
+pub mod tenant;
 #[cfg(test)]
 pub(crate) mod test_node;
 pub mod text;

@@ -4,6 +4,7 @@ use super::backend_state::BackendState;
 use super::cluster::Cluster;
 use super::kernel::KernelView;
 use crate::config::shared_settings::SharedSettings;
+use crate::config::tenant::DEFAULT_TENANT;
 use crate::counters::Counters;
 use crate::pipe::drop_log::DropLog;
 use crate::pipe::{Stages as _, SteeredChain};
@@ -48,6 +49,11 @@ impl NodeState {
         self.pipes.get().map_or(&[], |pipes| &pipes.counters)
     }
 
+    /// Returns the chains of all tenants, that of the cluster first.
+    pub(crate) fn chains(&self) -> Vec<TenantChain> {
+        vec![TenantChain { name: DEFAULT_TENANT.into(), chain: self.chain.get() }]
+    }
+
     /// Returns the routing of a node with a router, once the packet threads run.
     pub(crate) fn routing(&self) -> Option<&Routing> {
         self.pipes.get()?.routing.as_ref()
@@ -67,6 +73,13 @@ impl NodeState {
     pub(crate) fn pipe_load(&self, now: Time) -> Option<PipeLoad> {
         Some(self.load.until(&self.pipes.get()?.reading(now)))
     }
+}
+
+/// The chain by which a node processes the packets of a tenant now.
+#[derive(Clone, Debug)]
+pub(crate) struct TenantChain {
+    pub(crate) name: Arc<str>,
+    pub(crate) chain: Arc<SteeredChain>,
 }
 
 /// Facts about a node that never change while its process runs.
