@@ -1,7 +1,9 @@
-//! Text tables that fit the screen, and numbers with their units.
+//! Text tables that fit the screen, numbers with their units, and written times.
 //!
 //! Columns are as wide as their content. If the table is too wide, titles are wrapped first; then
 //! the widest columns are cut, and a cut cell ends with an ellipsis.
+
+pub mod moment;
 
 use std::fmt::Write as _;
 
