@@ -70,6 +70,7 @@ const LAYERS: &[(&str, Layers)] = &[
             ("", &[]),
             ("client", &[]),
             ("store", &["client"]),
+            ("feedback", &["client"]),
             ("flow", &["client", "store"]),
             ("nat", &["client", "store"]),
             ("backup", &["client", "store"]),
@@ -153,16 +154,20 @@ const LAYERS: &[(&str, Layers)] = &[
             ("members", &["messages", "load", "routing", "state", "join"]),
             ("changes", &["messages", "alerts", "routing", "state", "join", "members"]),
             ("backends", &["messages", "state"]),
+            ("feedback", &["messages", "state"]),
             (
                 "answers",
-                &["messages", "load", "state", "join", "members", "changes", "backends", "routing"],
+                &[
+                    "messages", "load", "state", "join", "members", "changes", "backends",
+                    "routing", "feedback",
+                ],
             ),
             ("metrics", &["messages", "alerts", "state", "members", "backends", "answers"]),
             (
                 "",
                 &[
                     "messages", "state", "join", "members", "changes", "backends", "answers",
-                    "metrics", "alerts", "routing",
+                    "metrics", "alerts", "routing", "feedback",
                 ],
             ),
         ],

@@ -9,6 +9,7 @@ mod access;
 mod audit;
 mod clock;
 mod dashboard;
+mod decisions;
 mod events;
 mod limits;
 mod line_diff;

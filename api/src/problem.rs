@@ -7,8 +7,8 @@ use axum::http::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICAT
 use axum::response::{IntoResponse, Response};
 use core::fmt;
 use nearstate_control::{
-    BackupError, ForgetError, PlacementError, RecordsError, RequestError, SettingsError,
-    UnknownFunction,
+    BackupError, FeedbackRefusal, ForgetError, PlacementError, RecordsError, RequestError,
+    SettingsError, UnknownFunction,
 };
 use nearstate_placement::system::records::RecordRefusal;
 use serde::Serialize;
@@ -86,6 +86,11 @@ impl ProblemKind {
             Some(RecordsError::Refused(RecordRefusal::TooLarge)) => return Some(Self::Refused),
             Some(_) => return Some(Self::Conflict),
             None => {}
+        }
+        match error.downcast_ref() {
+            Some(FeedbackRefusal::NoTenant(_)) => return Some(Self::NotFound),
+            Some(FeedbackRefusal::Off | FeedbackRefusal::Full(_)) => return Some(Self::Conflict),
+            _ => {}
         }
         if matches!(error.downcast_ref(), Some(SettingsError::NoVersion(_)))
             || error.is::<UnknownFunction>()

@@ -29,6 +29,7 @@ mod backup;
 mod blocking;
 mod client;
 mod cluster;
+mod feedback;
 mod finding;
 mod flow;
 mod functions;
@@ -71,6 +72,7 @@ pub use cluster::status::{
 pub use cluster::upgrade::{MemberRelease, UpgradeReport};
 pub use cluster::value_changes::ValueChange;
 pub use cluster::ways::{ReplicaLease, WayShares};
+pub use feedback::{DecisionList, FeedbackError, ListedDecision, ReportReceipt};
 pub use finding::{Finding, Severity, Subject};
 pub use flow::FlowError;
 pub use flow::chain_list::{ChainList, TraceStep};
@@ -107,6 +109,9 @@ pub use nearstate_nf_node::service::live::{
 };
 pub use nearstate_nf_node::service::routing_state::{
     AttachmentRow, BgpState, Destination, NeighbourRow, PeerRow, ROWS_MAX, RouteRow,
+};
+pub use nearstate_nf_node::service::{
+    DecisionAction, DecisionOrder, FeedbackRefusal, Party, ServiceReport,
 };
 pub use nearstate_placement::planning::rebalance::{
     Handover, NodeForecast, RebalancePlan, Share, SlotMoves,

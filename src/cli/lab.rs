@@ -30,7 +30,8 @@ Exit with 1 if a case fails, or if no case has run.
 A case fails if a download fails or a connection breaks (failure, changes, elasticity, loss, \
 bgp), a client fails (judges), a NAT differs from its configuration (filtering), a packet is lost \
 (latency; elasticity and bgp, unless a node is killed or stopped), no packet gets through \
-(throughput, speed), or routes or a lease are lost (routes). idle and hold have no cases.
+(throughput, speed), routes or a lease are lost (routes), or the loop misses an aim (feedback). \
+idle and hold have no cases.
 
 Only the systems `cluster` and `baseline` count, because the others run for comparison. If \
 --systems names neither, all named systems count; `wrong` must then fail every judge. A client \

@@ -126,6 +126,9 @@ enum Command {
     Nf(nf::NfCommand),
     /// Show the health and the open connections of the load balancer's backends
     Backends(backends::BackendsArgs),
+    /// List, add and remove the weights, limits and blocks of the feedback
+    #[command(subcommand)]
+    Decisions(cluster::decisions::DecisionsCommand),
     /// Show the connected, static and learned routes of the nodes, or the route to an address
     Routes(routing::RoutesArgs),
     /// Show the attachments of the nodes, and the gateways, peers and hosts on them
@@ -225,6 +228,7 @@ pub(crate) fn main() -> ExitCode {
         Command::Nf(command) => block_on(nf::run(&command)),
         Command::Nat(command) => block_on(nat::run(&command)),
         Command::Backends(args) => block_on(backends::run(&args)),
+        Command::Decisions(command) => block_on(cluster::decisions::run(&command)),
         Command::Routes(args) => block_on(routing::routes(&args)),
         Command::Neighbours(args) => block_on(routing::neighbours(&args)),
         Command::Bgp(args) => block_on(routing::bgp(&args)),

@@ -76,6 +76,7 @@ targets! {
     drained_ports: node_targets::DRAINED_PORTS;
     placement: node_targets::PLACEMENT;
     rates: small_function_targets::RATES;
+    feedback: small_function_targets::FEEDBACK;
     detours: node_targets::DETOURS;
     routing_state: node_targets::ROUTING_STATE;
     kernel_flows: node_targets::KERNEL_FLOWS;

@@ -81,7 +81,7 @@ impl Caller {
 
     /// Checks that the caller has this role or a higher one.
     pub(crate) fn require(&self, needed: Role) -> Result<(), Problem> {
-        if self.role >= needed {
+        if self.role.includes(needed) {
             return Ok(());
         }
         let Self { name, role, .. } = self;
@@ -119,11 +119,19 @@ fn presented(headers: &HeaderMap) -> Option<(CredentialKind, &str)> {
     Some((CredentialKind::Session, secret))
 }
 
+/// Returns the caller of a request, if it has this role.
+fn caller_of(parts: &Parts, needed: Role) -> Result<Caller, Problem> {
+    let found = parts.extensions.get::<Result<Caller, Problem>>().cloned();
+    let caller = found.expect("the guard identifies the caller of each request")?;
+    caller.require(needed).map(|()| caller)
+}
+
+/// A handler that names no role needs a reader, so a reporter reaches only its own route.
 impl FromRequestParts<Api> for Caller {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, _: &Api) -> Result<Self, Problem> {
-        parts.extensions.get().cloned().expect("the guard identifies the caller of each request")
+        caller_of(parts, Role::Reader)
     }
 }
 
@@ -136,14 +144,14 @@ macro_rules! caller_with_role {
         impl FromRequestParts<Api> for $role {
             type Rejection = Problem;
 
-            async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Self, Problem> {
-                let caller = Caller::from_request_parts(parts, api).await?;
-                caller.require(Role::$role).map(|()| Self(caller))
+            async fn from_request_parts(parts: &mut Parts, _: &Api) -> Result<Self, Problem> {
+                caller_of(parts, Role::$role).map(Self)
             }
         }
     };
 }
 
+caller_with_role!(Reporter);
 caller_with_role!(Operator);
 caller_with_role!(Administrator);
 

@@ -199,6 +199,9 @@ pub enum AccessError {
     /// The lifetime is zero or too long.
     #[error("give a lifetime from one second to {} days", LIFETIME_MAX.as_secs() / 86_400)]
     Lifetime,
+    /// The role may see no page.
+    #[error("a reporter has no dashboard: create a token for it")]
+    NoPages,
     /// A valid credential has this name.
     #[error("the name {0} is in use: revoke that token, or choose another name")]
     Taken(String),
@@ -276,6 +279,9 @@ pub async fn create_login(
 ) -> Result<Issued, AccessError> {
     let LoginRequest { name, role, lifetime } = request;
     check(name, *lifetime)?;
+    if !role.includes(Role::Reader) {
+        return Err(AccessError::NoPages);
+    }
     let name = format!("{name}-{}", new_suffix());
     let issued = Issued::new(name, CredentialKind::Login, *role, *lifetime);
     change(client, |records| issued.adding(records, None)).await?;

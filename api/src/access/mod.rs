@@ -7,7 +7,7 @@ pub(crate) mod origin;
 mod role;
 mod secret;
 
-pub(crate) use caller::{Administrator, Caller, Operator};
+pub(crate) use caller::{Administrator, Caller, Operator, Reporter};
 pub use credentials::{
     AccessError, Credential, CredentialKind, Issued, LoginRequest, TokenRequest, create_login,
     create_token, list_credentials, revoke_credential,

@@ -36,6 +36,7 @@ const SECTIONS: &[Section] = &[
     Section { path: "/alerts", name: "Alerts", icon: "M12 4 3 20h18zM12 10v4M12 17v.5" },
     Section { path: "/functions", name: "Functions", icon: "M3 8h6v8H3zM15 8h6v8h-6zM9 12h6" },
     Section { path: "/backends", name: "Backends", icon: "M3 12h18M9 12l5-7h7M9 12l5 7h7" },
+    Section { path: "/decisions", name: "Decisions", icon: "M20 12a8 8 0 1 1-3-6.2M17 2v4h-4" },
     Section {
         path: "/routing",
         name: "Routing",

@@ -45,6 +45,8 @@ pub(crate) fn router() -> Router<Api> {
         .route("/why", get(why::show))
         .route("/functions", get(functions::show))
         .route("/backends", get(backends::show))
+        .route("/decisions", get(pages::decisions::show).post(pages::decisions::block))
+        .route("/decisions/remove", post(pages::decisions::remove))
         .route("/routing", get(pages::routing::show))
         .route("/rules", get(rules::show))
         .route("/capacity", get(capacity::show))

@@ -5,6 +5,7 @@
 mod backups;
 mod cluster;
 mod events;
+mod feedback;
 mod flows;
 mod functions;
 mod input;
@@ -60,6 +61,7 @@ fn routes() -> (Router<Api>, utoipa::openapi::OpenApi) {
         ("routing", routing::routes()),
         ("settings", settings::routes()),
         ("rules, forwards and backends", parts::routes()),
+        ("feedback", feedback::routes()),
         ("sets", sets::routes()),
         ("backups", backups::routes()),
         ("events", events::routes()),

@@ -19,7 +19,7 @@ pub type Note = [u64; 4];
 /// A network function with its settings. All pipes of a node share it.
 ///
 /// No method may block, allocate, read a clock or draw a random number.
-pub trait PacketFunction: Debug + Send + Sync + RefUnwindSafe + 'static {
+pub trait PacketFunction: Any + Debug + Send + Sync + RefUnwindSafe {
     /// Decides on a packet. With `Ok` the packet goes on to the next function.
     ///
     /// After each commit and each slow read, the packet passes the chain again from its start. So

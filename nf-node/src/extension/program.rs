@@ -14,6 +14,7 @@ use crate::nf::{Changes, Packet};
 use crate::packet::{self, Transport, Verify};
 use crate::tail::TailSize;
 use crate::verdict::{DropReason, Verdict};
+use core::any::Any;
 use core::ops::Range;
 use nearstate_placement::{FlowTuple, Steering};
 use nearstate_store::large::{LargeEdit, LargeRequest};
@@ -125,6 +126,11 @@ impl Program {
         let locals: Box<[_]> = self.functions.iter().map(|it| it.function.local()).collect();
         let is_used = locals.iter().any(Option::is_some);
         is_used.then(|| Box::new(Workshop { locals, edit: LargeEdit::new(), uniques: seed }))
+    }
+
+    /// Returns the function of this type, for a task that shares state with it.
+    pub(crate) fn find<F: PacketFunction>(&self) -> Option<&F> {
+        self.functions.iter().find_map(|added| (&*added.function as &dyn Any).downcast_ref())
     }
 
     pub(crate) const fn sees_later_fragments(&self) -> bool {

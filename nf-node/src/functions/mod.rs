@@ -5,6 +5,7 @@ mod branches;
 mod built_in;
 pub(crate) mod classifier;
 mod expected;
+pub(crate) mod feedback;
 mod ftp;
 pub(crate) mod guards;
 pub(crate) mod ips;
@@ -43,4 +44,6 @@ pub(crate) static SHIPPED: &[&Definition] = &[
     &classifier::CLASSIFIER,
     &rate_limiter::RATE_LIMITER,
     &meter::METER,
+    // This lies around all others, so it sees both the client and the backend of a packet.
+    &feedback::FEEDBACK,
 ];

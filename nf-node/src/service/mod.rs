@@ -9,6 +9,7 @@ mod answers;
 mod backends;
 mod changes;
 mod directories;
+mod feedback;
 pub mod join;
 mod load;
 mod members;
@@ -42,6 +43,10 @@ pub use join::{
 };
 pub use messages::detours::{DetourQuestion, DetourReport, DetourState, ShardDetours};
 pub use messages::drained_ports::recode_drained_ports;
+pub use messages::feedback::{
+    Action as DecisionAction, Decision, FeedbackAnswer, FeedbackQuestion, FeedbackRefusal,
+    Mode as FeedbackMode, Order as DecisionOrder, Party, REPORTS_MAX, Report as ServiceReport,
+};
 pub use messages::file_transfer::{FileMessage, FilePart, PartialFile};
 pub use messages::node_steering::NodeSteering;
 pub use messages::{dry_run, kernel_flow, live, placement, routing_state, witness_records};

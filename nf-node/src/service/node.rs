@@ -409,6 +409,7 @@ impl Tasks<'_> {
             () = heir.offer_own(&state.cluster) => Ok(()),
             () = shard_count::run(state) => Ok(()),
             () = super::backends::run(state) => Ok(()),
+            () = super::feedback::run(state) => Ok(()),
             () = own_domain::run(state) => Ok(()),
             () = rebalancing::run(state) => Ok(()),
             error = timing_change::watch(view, state.profile.timing) => Err(error),

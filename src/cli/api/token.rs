@@ -28,7 +28,7 @@ pub(in crate::cli) struct CreateArgs {
     /// A name for the audit log and for `token revoke`
     name: String,
     /// What the token allows: `reader` sees all, `operator` also changes settings and placement,
-    /// `administrator` also manages tokens and makes backups
+    /// `administrator` also manages tokens and makes backups. `reporter` only sends reports
     #[arg(long, default_value = "reader")]
     role: Role,
     /// Time until the token expires, such as 12h or 1year

@@ -3,6 +3,7 @@
 pub(super) mod backends;
 pub(super) mod capacity;
 pub(super) mod config;
+pub(super) mod decisions;
 pub(super) mod drain;
 pub(super) mod forget;
 pub(super) mod rebalance;

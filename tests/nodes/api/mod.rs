@@ -5,6 +5,7 @@ mod alerts;
 mod bad_input;
 mod dashboard;
 mod failures;
+mod feedback;
 mod functions;
 mod http;
 mod many_flows;

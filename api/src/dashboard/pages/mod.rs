@@ -3,6 +3,7 @@
 pub(super) mod alerts;
 pub(super) mod backends;
 pub(super) mod capacity;
+pub(super) mod decisions;
 pub(super) mod drops;
 mod filters;
 pub(super) mod flows;

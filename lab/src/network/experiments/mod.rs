@@ -6,6 +6,7 @@ mod changes;
 mod dying_backend;
 mod elasticity;
 mod failure;
+mod feedback;
 mod filtering;
 mod hold;
 mod idle;
@@ -56,6 +57,8 @@ pub enum Experiment {
     Bgp,
     /// Compare the time and memory that a node and BIRD need to learn 600,000 routes
     Routes,
+    /// Slow down a backend and add a greedy client: without feedback, with it, and with haproxy
+    Feedback,
 }
 
 /// Options of an experiment.
@@ -83,6 +86,7 @@ impl Experiment {
             Self::Routes => bgp::table::run(lab, options),
             Self::Changes => changes::run(lab, options),
             Self::Elasticity => elasticity::run(lab, options),
+            Self::Feedback => feedback::run(lab, options),
             Self::Filtering => filtering::run(lab, options),
             Self::Hold => hold::run(lab, options),
             Self::Idle => idle::run(lab, options),

@@ -98,6 +98,8 @@ impl Extensions {
             let effect = match (lists(self, name), lists(new, name)) {
                 (false, true) if name == "ftp" => "added; it helps new control connections",
                 (true, false) if name == "ftp" => "removed; rewritten control connections may hang",
+                (false, true) if name == "feedback" => "added; it decides only on new flows",
+                (true, false) if name == "feedback" => "removed; its decisions end",
                 (false, true) => "added; it also sees the packets of open flows",
                 (true, false) => "removed; its entries end with their lifetimes",
                 _ if self.table(name) == new.table(name) => return None,

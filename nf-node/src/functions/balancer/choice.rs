@@ -33,9 +33,16 @@ impl Candidates<'_> {
     /// Returns the backend of a hash. Further draws pass avoided backends, so no table is rebuilt.
     pub(super) fn by_hash(self, hash: u64) -> Option<usize> {
         let draws = core::iter::successors(Some(hash), |hash| Some(mix(*hash))).take(DRAWS_MAX);
-        let mut drawn = draws.map_while(|hash| self.table.maglev.choose(hash));
-        let found = drawn.find(|backend| self.contains(*backend));
-        found.or_else(|| self.all().min_by_key(|backend| rank(hash, *backend)))
+        let mut drawn = draws.map_while(|hash| Some((self.table.maglev.choose(hash)?, hash)));
+        let found =
+            drawn.find(|&(backend, hash)| self.contains(backend) && self.takes(backend, hash));
+        let any = || self.all().min_by_key(|backend| rank(hash, *backend));
+        found.map(|(backend, _)| backend).or_else(any)
+    }
+
+    /// Whether a backend accepts a draw. With a lowered weight it accepts only that part of them.
+    fn takes(self, backend: usize, hash: u64) -> bool {
+        mix(!hash) % 100 < self.table.standings[backend].percent().into()
     }
 
     /// Returns the backend with the fewest connections for its weight, and notes that in `picks`.
@@ -48,8 +55,9 @@ impl Candidates<'_> {
             let load = standings[backend].load();
             let added = picks_since(picks[backend], load) * u64::from(load.pipes.max(1));
             let with_this = u64::from(load.connections) + added + 1;
-            let per_weight =
-                with_this.saturating_mul(1 << 20) / u64::from(backends[backend].weight);
+            let weight = u64::from(backends[backend].weight);
+            let kept = weight * u64::from(standings[backend].percent());
+            let per_weight = with_this.saturating_mul(100 << 20) / kept;
             (per_weight, rank(hash, backend))
         })?;
         let load = standings[least].load();

@@ -38,6 +38,8 @@ struct Policy {
     method: BalancingMethod,
     keeps_connections: bool,
     shares_backends: bool,
+    /// Whether the choice follows more than a hash of the flow and the settings.
+    is_adaptive: bool,
     /// The words of a pipe's memory for least connections, one for each backend.
     picks: Range<usize>,
     backend_down: Reason,
@@ -53,7 +55,7 @@ pub(super) fn build(setup: &mut Setup<'_>) -> Result<(), SettingsError> {
     for service in &section.service {
         let mut backends = service.backends.iter();
         let shares = backends.any(|it| shared.contains(&(service.protocol.number(), it.endpoint)));
-        if shares || service.check.is_some() || service.method != BalancingMethod::Hash {
+        if shares || service.check.is_some() || is_adaptive(service, setup) {
             selector.add(service, shares, setup);
         }
     }
@@ -63,6 +65,10 @@ pub(super) fn build(setup: &mut Setup<'_>) -> Result<(), SettingsError> {
     Ok(())
 }
 
+fn is_adaptive(service: &ServiceConfig, setup: &Setup<'_>) -> bool {
+    service.method != BalancingMethod::Hash || setup.chain().function_names().contains(&"feedback")
+}
+
 impl Selector {
     fn add(&mut self, service: &ServiceConfig, shares_backends: bool, setup: &mut Setup<'_>) {
         let ServiceConfig { protocol, address, method, .. } = *service;
@@ -70,12 +76,14 @@ impl Selector {
         if method == BalancingMethod::LeastConnections {
             self.memory_words += service.backends.len();
         }
+        let is_adaptive = is_adaptive(service, setup);
         let label = format!("{} {address}", protocol.name());
         let mut reason = |term| setup.labelled_reason(term, &label).of_class(DropReason::NoBackend);
         let policy = Policy {
             method,
             keeps_connections: service.check.as_ref().is_some_and(|it| it.keeps_connections),
             shares_backends,
+            is_adaptive,
             picks: first_word..self.memory_words,
             backend_down: reason(&BACKEND_DOWN),
             service_down: reason(&SERVICE_DOWN),
@@ -150,7 +158,7 @@ impl Request<'_> {
                 return Err(self.confirm(call, entry, health.revision)?);
             }
             // Without this, a client that reuses its ports would never follow the method.
-            let may_move = opens_another && self.policy.method != BalancingMethod::Hash;
+            let may_move = opens_another && self.policy.is_adaptive;
             return Ok(!(may_move && self.backend_phase(call, choice)? == Some(Phase::Closed)));
         }
         if entry.value.0[REVISION_WORD] > health.revision {

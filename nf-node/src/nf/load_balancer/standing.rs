@@ -1,12 +1,14 @@
 //! What a node knows about a backend besides its settings. One task writes it, and pipes read it.
 
-use core::sync::atomic::{AtomicU64, Ordering};
+use core::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
 /// A backend's health and load. Each is one word, so a pipe never sees half of a change.
 #[derive(Debug, Default)]
 pub(crate) struct Standing {
     health: AtomicU64,
     load: AtomicU64,
+    /// The part of its weight that a decision of the feedback has taken, in percent.
+    cut: AtomicU8,
 }
 
 /// The effect of the cluster's verdicts on one backend.
@@ -44,6 +46,16 @@ impl Standing {
     pub(crate) fn load(&self) -> Load {
         let word = self.load.load(Ordering::Relaxed);
         Load { round: (word >> 48) as u16, pipes: (word >> 32) as u16, connections: word as u32 }
+    }
+
+    /// Returns the part of its weight that the backend keeps, from 1 to 100.
+    #[inline]
+    pub(crate) fn percent(&self) -> u8 {
+        100 - self.cut.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_percent(&self, percent: u8) {
+        self.cut.store(100 - percent.clamp(1, 100), Ordering::Relaxed);
     }
 
     /// Begins a round with a new count.

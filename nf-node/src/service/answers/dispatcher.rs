@@ -13,6 +13,7 @@ use crate::service::changes::{
     address_keeper, cluster_level, new_document, port_passing, rebalancing, replica_count,
     shard_count, shared_files, table_capacity, timing_change,
 };
+use crate::service::feedback;
 use crate::service::join::move_member::NewAddress;
 use crate::service::members::{admission, lost_members, other_cluster};
 use crate::service::messages::control_message::{Caller, ControlMessage, NO_WITNESS, Unreadable};
@@ -69,6 +70,7 @@ async fn dispatch(
         ControlMessage::Drain(question) => port_passing::answer(state, question).await?.encode(),
         ControlMessage::Records(question) => records::answer(&state.cluster, question).await?,
         ControlMessage::Placement(question) => rebalancing::answer(state, question).await?.encode(),
+        ControlMessage::Feedback(question) => feedback::answer(state, caller, question).await?,
         ControlMessage::Steering => state.profile.steering.encode(),
         ControlMessage::Kernel(question) => kernel_lines::answer(state, question).encode(),
         ControlMessage::Detours(question) => answer_detours(state, question),

@@ -98,6 +98,7 @@ impl Answers {
             pipes: OnceLock::new(),
             load: LoadState::default(),
             backends: BackendState::default(),
+            feedback: Default::default(),
             alerts: Arc::default(),
         };
         Self {

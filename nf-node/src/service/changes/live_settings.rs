@@ -12,6 +12,7 @@ use crate::config::chain::{ChainConfig, WhenAllDown};
 use crate::config::files::{FileContent, digests_in};
 use crate::config::node::NodeConfig;
 use crate::config::settings_change::keeps_decisions;
+use crate::config::tenant::DEFAULT_TENANT;
 use crate::functions::balancer::outages::{News, Outages};
 use crate::functions::balancer::verdicts::{BackendId, Verdicts};
 use crate::pipe::{ChainUpdates, SteeredChain};
@@ -216,6 +217,7 @@ impl LiveSettings {
         let steered = SteeredChain::new(Arc::new(chain), seed).with_version(version);
         let verdicts = Verdicts::read(&node.cluster.view.records());
         self.avoided = &self.avoided & &verdicts.impose(config.services(), steered.chain());
+        node.impose_decisions(DEFAULT_TENANT, steered.chain());
         self.give(&steered, keeps_decisions(&self.config, &config)).await;
         node.backends.services.send_replace(config.services().into());
         self.config = config;
@@ -287,6 +289,7 @@ pub(crate) fn first_stages(
     };
     let stages = SteeredChain::new(chain, steer_seed).with_version(version);
     Verdicts::read(&node.cluster.view.records()).impose(used.services(), stages.chain());
+    node.impose_decisions(DEFAULT_TENANT, stages.chain());
     node.backends.services.send_replace(used.services().into());
     node.chain.set(stages.clone());
     Ok((stages, used))

@@ -14,6 +14,7 @@
 use super::detours::{self, DetourQuestion};
 use super::drained_ports::DrainQuestion;
 use super::dry_run;
+use super::feedback::FeedbackQuestion;
 use super::file_transfer::FileMessage;
 use super::kernel_flow::KernelQuestion;
 use super::live::LiveQuestion;
@@ -87,6 +88,8 @@ pub(crate) enum ControlMessage {
     Live(LiveQuestion),
     /// An operator asks for routes, neighbours or BGP sessions.
     Routing(RoutingQuestion),
+    /// A question about decisions, a report of a service, or the taking of signals.
+    Feedback(FeedbackQuestion),
     /// A durable node reports what its files hold.
     FileState(FileState),
     /// A part of a file of the settings, or a question about one.
@@ -119,6 +122,9 @@ impl ControlMessage {
             }
             if let Some(question) = PlacementQuestion::decode(message) {
                 return Ok(Self::Placement(question));
+            }
+            if let Some(question) = FeedbackQuestion::decode(message) {
+                return Ok(Self::Feedback(question));
             }
             if NodeSteering::is_question(message) {
                 return Ok(Self::Steering);
@@ -164,6 +170,7 @@ impl ControlMessage {
             | Self::Live(_)
             | Self::Routing(_)
             | Self::Steering
+            | Self::Feedback(_)
             | Self::Detours(_)
             | Self::Kernel(_) => RefusalForm::Text,
             Self::Placement(_) => RefusalForm::Text,

@@ -297,11 +297,11 @@ impl TopHost {
     }
 }
 
-fn encode(message: &impl Serialize) -> Vec<u8> {
+pub(super) fn encode(message: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(message).expect("plain values can be written as JSON")
 }
 
-fn decode<T: DeserializeOwned>(text: &[u8], bytes_max: usize) -> Option<T> {
+pub(super) fn decode<T: DeserializeOwned>(text: &[u8], bytes_max: usize) -> Option<T> {
     (text.len() <= bytes_max).then(|| serde_json::from_slice(text).ok())?
 }
 

@@ -170,6 +170,24 @@ families! {
     BackendWeight: Gauge "nearstate_backend_weight" ["service", "backend"],
     /// Whether all backends of a service that have a weight are down.
     ServiceDown: Gauge "nearstate_service_down" ["service"],
+    /// Decisions of the feedback, by action: weight, limit or block. The effect is in-force, or
+    /// shown for those of the policy in the mode `show`.
+    Decisions: Gauge "nearstate_decisions" ["tenant", "action", "effect"],
+    /// Share of its weight that decisions leave to a backend at this node, from 0 to 1.
+    BackendWeightKept: Gauge "nearstate_backend_weight_kept_ratio" ["tenant", "service", "backend"],
+    /// Share of a backend's new flows without an answer, in the last round of the feedback. Only
+    /// the owner of the system shard has this and the next three metrics.
+    BackendUnanswered: Gauge "nearstate_backend_unanswered_ratio" ["tenant", "service", "backend"],
+    /// Resets of a backend for each new flow in that round, at most 1.
+    BackendResets: Gauge "nearstate_backend_reset_ratio" ["tenant", "service", "backend"],
+    /// Typical time of a backend's handshakes in that round.
+    BackendHandshakeTime: Gauge "nearstate_backend_handshake_seconds"
+        ["tenant", "service", "backend"],
+    /// Typical time from a client's first data to the backend's answer in that round.
+    BackendAnswerTime: Gauge "nearstate_backend_answer_seconds" ["tenant", "service", "backend"],
+    /// Events of the feedback at this node: decisions-made, decisions-without-room, reports,
+    /// reports-without-room and untracked-client-events.
+    FeedbackEvents: Counter "nearstate_feedback_events_total" ["event"],
     /// Packets that a meter by class has counted, in the shards that this node owns.
     MeterPackets: Counter "nearstate_meter_packets_total" ["class", "direction", "shard"],
     /// The bytes of the packets that the meter has counted.

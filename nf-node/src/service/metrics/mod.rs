@@ -6,6 +6,7 @@
 mod alerts;
 mod backends;
 mod families;
+mod feedback;
 mod function_series;
 #[cfg(test)]
 mod manual_test;

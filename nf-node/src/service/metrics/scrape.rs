@@ -77,6 +77,7 @@ impl Sources<'_> {
         }
         scrape.add_map(&map, is_heard);
         super::backends::add_to(&mut scrape, state).await;
+        super::feedback::add_to(&mut scrape, state);
         super::alerts::add_to(&mut scrape, state);
         super::routing_series::add_to(&mut scrape, state);
         let (level, newest) = state.cluster.view.settings().mark();
@@ -115,7 +116,7 @@ impl Scrape {
         self.add_real(family, labels, value as f64);
     }
 
-    fn add_real(&mut self, family: Family, labels: &[&dyn Display], value: f64) {
+    pub(super) fn add_real(&mut self, family: Family, labels: &[&dyn Display], value: f64) {
         let labels = labels.iter().map(ToString::to_string).collect();
         self.samples.push(Sample { family, labels, value });
     }

@@ -8,6 +8,7 @@ pub(crate) mod cluster;
 pub(crate) mod cluster_shape;
 pub(crate) mod control;
 pub(crate) mod error;
+pub(crate) mod feedback_state;
 pub(crate) mod fetch_maps;
 pub(crate) mod fetch_settings;
 pub mod file_keeper;

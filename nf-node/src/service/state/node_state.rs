@@ -2,6 +2,7 @@
 
 use super::backend_state::BackendState;
 use super::cluster::Cluster;
+use super::feedback_state::FeedbackState;
 use super::kernel::KernelView;
 use crate::config::shared_settings::SharedSettings;
 use crate::config::tenant::DEFAULT_TENANT;
@@ -40,6 +41,7 @@ pub(crate) struct NodeState {
     pub(crate) pipes: OnceLock<PipeViews>,
     pub(crate) load: LoadState,
     pub(crate) backends: BackendState,
+    pub(crate) feedback: FeedbackState,
     pub(crate) alerts: Arc<AlertState>,
 }
 

@@ -8,7 +8,7 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// The address of each page that needs no input.
-pub(super) const PAGES: [&str; 17] = [
+pub(super) const PAGES: [&str; 18] = [
     "/",
     "/map",
     "/flows",
@@ -20,6 +20,7 @@ pub(super) const PAGES: [&str; 17] = [
     "/functions",
     "/functions?function=firewall&zeros=1",
     "/backends",
+    "/decisions",
     "/routing",
     "/rules",
     "/capacity",
