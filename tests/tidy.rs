@@ -77,6 +77,7 @@ const LAYERS: &[(&str, Layers)] = &[
             ("cluster", &["client", "flow"]),
             ("live", &["client", "store", "nat", "cluster"]),
             ("placement", &["client", "cluster"]),
+            ("tenants", &["client"]),
         ],
     ),
     (
@@ -155,11 +156,12 @@ const LAYERS: &[(&str, Layers)] = &[
             ("changes", &["messages", "alerts", "routing", "state", "join", "members"]),
             ("backends", &["messages", "state"]),
             ("feedback", &["messages", "state"]),
+            ("tenants", &["messages", "alerts", "state", "join", "changes"]),
             (
                 "answers",
                 &[
                     "messages", "load", "state", "join", "members", "changes", "backends",
-                    "routing", "feedback",
+                    "routing", "feedback", "tenants",
                 ],
             ),
             ("metrics", &["messages", "alerts", "state", "members", "backends", "answers"]),
@@ -167,7 +169,7 @@ const LAYERS: &[(&str, Layers)] = &[
                 "",
                 &[
                     "messages", "state", "join", "members", "changes", "backends", "answers",
-                    "metrics", "alerts", "routing", "feedback",
+                    "metrics", "alerts", "routing", "feedback", "tenants",
                 ],
             ),
         ],

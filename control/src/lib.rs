@@ -39,6 +39,7 @@ mod numbers;
 mod placement;
 mod schemas;
 mod store;
+mod tenants;
 
 pub use address_range::AddressRange;
 pub use backup::{BackupError, BackupProgress, BackupReport, BackupShard, read_backup};
@@ -131,3 +132,5 @@ pub use store::hash::{
 pub use store::scan::{EntryFilter, EntryList, EntryPages};
 pub use store::stat::{NamedCounts, ReplicaStats, StoreStats, TableUse};
 pub use store::stopped::StoppedStore;
+pub use tenants::report::{TenantList, TenantQuota, TenantReport};
+pub use tenants::usage::{UsageCounts, UsageGapLine, UsageLine, UsageQuery, UsageSheet, UsageStep};

@@ -179,7 +179,9 @@ struct counts {
 
 	/* Frames of protocols that the kernel will probably count as dropped. */
 	__u64 foreign;
-	__u64 unused[7];
+	/* Forwarded packets and their IP bytes: from inside, and from outside. */
+	__u64 usage[2][2];
+	__u64 unused[3];
 };
 
 /* Own addresses of other members, with the side above them (router/detours/table.rs). */
@@ -708,9 +710,12 @@ INLINE void count(const struct packet *packet, const struct decision *decision, 
 	/* It is in the cache line of the lease. */
 	const __u64 *is_replica =
 		element(&standings, decision->table * STANDING_WORDS + STANDING_IS_REPLICA);
+	__u64 *usage = packet->counts->usage[decision->entries >> 7 & 1];
 
 	packet->counts->packets += segments;
 	packet->counts->bytes += bytes;
+	usage[0] += segments;
+	usage[1] += bytes - segments * ETH_HLEN;
 	if (is_detoured(packet, decision->entries >> 7))
 		packet->counts->detours_received += segments;
 	packet->counts->long_frames += segments > 1;

@@ -8,6 +8,7 @@ use crate::tail::Tails;
 use arrayvec::ArrayVec;
 use core::fmt;
 use nearstate_placement::Side;
+use nearstate_store::TenantId;
 use thiserror::Error;
 
 /// Size of a frame's buffer, and the longest frame that a node forwards. It holds jumbo frames of
@@ -19,7 +20,7 @@ pub const BURST_MAX: usize = 32;
 const _: () = assert!(FRAME_BYTES <= u16::MAX as usize, "offsets in a frame are 16 bits");
 
 /// Where the notes about a frame begin in its buffer. A frame with one tag ends before them.
-pub(crate) const NOTES_AT: usize = FRAME_BYTES - 4;
+pub(crate) const NOTES_AT: usize = FRAME_BYTES - 6;
 
 /// Names an attachment of the router. The numbers of inside and outside are those of their sides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -86,6 +87,25 @@ impl From<Side> for Wire {
     #[inline]
     fn from(side: Side) -> Self {
         Self(side as u16)
+    }
+}
+
+/// What a router with tenants notes about each frame. Without tenants the note is not valid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Mark {
+    pub(crate) tenant: TenantId,
+    /// Whether the noted attachment is one of the tenant's router, and not of the node's.
+    pub(crate) is_on_own_wire: bool,
+    /// Whether the frame counts for the tenant's usage when it leaves.
+    pub(crate) is_metered: bool,
+}
+
+impl Mark {
+    /// Stands for the cluster's own chain, whichever id its keys have.
+    pub(crate) const CLUSTER: TenantId = TenantId(0);
+
+    pub(crate) const fn of(tenant: TenantId) -> Self {
+        Self { tenant, is_on_own_wire: false, is_metered: false }
     }
 }
 
@@ -174,6 +194,20 @@ impl Frame {
     #[inline]
     pub(crate) fn note_link(&mut self, link: LinkNumber) {
         self.bytes[NOTES_AT + 2] = link.0;
+    }
+
+    #[inline]
+    pub(crate) fn mark(&self) -> Mark {
+        let &[.., flags, low, high] = &*self.bytes;
+        let tenant = TenantId(u16::from_le_bytes([low, high]));
+        Mark { tenant, is_on_own_wire: flags & 1 != 0, is_metered: flags & 2 != 0 }
+    }
+
+    #[inline]
+    pub(crate) fn set_mark(&mut self, Mark { tenant, is_on_own_wire, is_metered }: Mark) {
+        let [low, high] = tenant.0.to_le_bytes();
+        let flags = u8::from(is_on_own_wire) | u8::from(is_metered) << 1;
+        self.bytes[NOTES_AT + 3..].copy_from_slice(&[flags, low, high]);
     }
 }
 

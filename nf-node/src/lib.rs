@@ -22,6 +22,7 @@ pub mod siphash;
 pub mod state;
 pub mod state_access;
 pub mod tail;
+mod tenant_counts;
 pub mod trace;
 pub mod verdict;
 

@@ -37,7 +37,7 @@ mod watch;
 use clap::{Parser, Subcommand};
 use cluster::{
     backends, capacity, config, drain, forget, rebalance, reload, replicas, routing, rules, sets,
-    shards, slots, status, upgrade,
+    shards, slots, status, tenant, upgrade, usage,
 };
 use flow::{end, explain, trace};
 use serde::Serialize;
@@ -95,6 +95,11 @@ enum Command {
     /// Show and change the named sets of addresses and ports, while packets flow
     #[command(subcommand)]
     Sets(sets::SetsCommand),
+    /// Add, show, change and remove tenants, while packets flow
+    #[command(subcommand, alias = "tenants")]
+    Tenant(tenant::TenantCommand),
+    /// Show the packets, bytes and flows of each tenant in a billing period
+    Usage(usage::UsageArgs),
     /// Show which releases the nodes run, and confirm an upgrade
     #[command(subcommand)]
     Upgrade(upgrade::UpgradeCommand),
@@ -215,6 +220,8 @@ pub(crate) fn main() -> ExitCode {
         Command::Config(command) => block_on(config::run(&command)),
         Command::Rules(args) => block_on(rules::run(&args)),
         Command::Sets(command) => block_on(sets::run(&command)),
+        Command::Tenant(command) => block_on(tenant::run(&command)),
+        Command::Usage(args) => block_on(usage::run(&args)),
         Command::Upgrade(command) => block_on(upgrade::run(&command)),
         Command::Slots(args) => block_on(slots::run(&args)),
         Command::Rebalance(args) => block_on(rebalance::run(&args)),

@@ -36,6 +36,7 @@ pub use bucket::Bucket;
 #[doc(hidden)]
 pub use earlier_paths::*;
 pub use flow::machine::{Machine, Reply};
+pub use flow::tenants::{SlotRun, TenantTerms, TenantUse};
 pub use flow::upkeep::{EntryRules, SoftTerms};
 pub use flow::{FlowMachine, FlowMachineConfig, FlowMachineStats};
 pub use host::doorbell::Doorbell;

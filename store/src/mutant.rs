@@ -116,6 +116,10 @@ pub enum AnyMutant {
     ReplicaLeaseFromAnswer,
     /// 48: holders do not report the entries that their packets have seen.
     HoldersSendNoNotes,
+    /// 49: the keys of the flow cache lack the tenant.
+    CacheWithoutTenant,
+    /// 50: a report of usage counts again when it is repeated after a failover.
+    UsageCountsTwice,
 }
 
 #[cfg(debug_assertions)]

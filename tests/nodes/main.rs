@@ -27,4 +27,5 @@ mod sender;
 mod settings;
 mod shard_count;
 mod table_capacity;
+mod tenants;
 mod timing;

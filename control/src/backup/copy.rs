@@ -59,6 +59,7 @@ impl Unfinished {
         let unreadable = |source| BackupError::State { node: system.owner.clone(), source };
         let (map, settings) = SystemMachine::read_snapshot(&system.bytes).map_err(unreadable)?;
         let records = SystemMachine::read_records(&system.bytes).map_err(unreadable)?;
+        let pages = SystemMachine::read_pages(&system.bytes).map_err(unreadable)?;
         // Each slot belongs to one shard of the map, so none is missing or there twice.
         self.slots.sort_unstable();
         if !map.moves.is_empty() || !self.slots.into_iter().eq((0..).zip(map.slot_to_shard)) {
@@ -74,8 +75,8 @@ impl Unfinished {
             shards: Vec::new(),
         };
         let texts: Vec<&str> = files.iter().map(FileContent::text).collect();
-        let (_, facts) =
-            self.writer.finish_with_files(facts, &records, &texts).map_err(BackupError::Write)?;
+        let finished = self.writer.finish_with_pages(facts, &records, &texts, &pages);
+        let (_, facts) = finished.map_err(BackupError::Write)?;
         Ok(BackupReport::new(&facts))
     }
 }

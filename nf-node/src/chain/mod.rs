@@ -12,6 +12,7 @@ pub mod live_pools;
 pub(crate) mod parts;
 mod run;
 pub(crate) mod services;
+pub(crate) mod tenant;
 #[cfg(test)]
 mod tests;
 
@@ -39,7 +40,7 @@ use crate::packet::translation;
 use crate::verdict::{DropReason, Verdict};
 use nearstate_placement::{Affinity, FlowTuple, ServiceMap, Side, Steering};
 use nearstate_store::transaction::{CONDITIONS_MAX, WRITES_MAX};
-use nearstate_store::{Endpoint, Entry, Key, PoolId, PoolSpec, SoftTerms, TenantId, Time};
+use nearstate_store::{Endpoint, Entry, Key, PoolId, PoolSpec, SlotId, SoftTerms, TenantId, Time};
 use std::sync::Arc;
 
 /// The pool of a chain's NAT44.
@@ -137,6 +138,8 @@ impl NetworkFunction for Function {
 pub struct Chain {
     tenant: TenantId,
     slots: u32,
+    /// The first of these slots. Only a tenant begins at another one than 0.
+    first_slot: SlotId,
     functions: Vec<Function>,
     pools: Vec<PoolSpec>,
     affinity: Affinity,
@@ -163,7 +166,7 @@ impl Chain {
     /// # Errors
     /// Returns the first error in the configuration.
     pub fn new(config: &ChainConfig, slots: u32) -> Result<Self, ChainConfigError> {
-        Self::build(config, &[], slots, None)
+        Self::build(config, &[], (SlotId(0), slots), None)
     }
 
     /// Creates the chain of this configuration with these pools. They contain all rows of both NATs
@@ -177,7 +180,7 @@ impl Chain {
         slots: u32,
         pools: &[PoolSpec],
     ) -> Result<Self, ChainConfigError> {
-        Self::build(config, pools, slots, None)
+        Self::build(config, pools, (SlotId(0), slots), None)
     }
 
     /// Returns this chain of [`Chain::new`] for another number of slots and the same configuration.
@@ -191,7 +194,7 @@ impl Chain {
             return Ok(self);
         }
         let balancer = self.balancer.map(|at| self.functions.swap_remove(at));
-        Self::build(config, &[], slots, balancer)
+        Self::build(config, &[], (SlotId(0), slots), balancer)
     }
 
     /// Whether packets of other owners go to the owner's own Ethernet address.
@@ -209,7 +212,7 @@ impl Chain {
     fn build(
         config: &ChainConfig,
         given_pools: &[PoolSpec],
-        slots: u32,
+        (first_slot, slots): (SlotId, u32),
         mut balancer: Option<Function>,
     ) -> Result<Self, ChainConfigError> {
         parts::check(config, slots)?;
@@ -260,6 +263,7 @@ impl Chain {
         let chain = Self {
             tenant: TenantId(config.tenant),
             slots,
+            first_slot,
             functions,
             pools,
             affinity: parts::affinity(&config.functions),
@@ -546,6 +550,7 @@ impl Chain {
         // This never fails here, because `build` has checked the mappings.
         let static_map = self.static_map().unwrap_or_default();
         Steering::new(seed, self.slots, self.affinity, self.pools.clone())
+            .with_first_slot(self.first_slot)
             .with_static_map(static_map)
             .with_service_map(self.service_map.clone())
     }

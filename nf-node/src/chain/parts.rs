@@ -166,7 +166,7 @@ pub(super) fn first_pools(
 
 /// Returns the given rows of a NAT, the first one first.
 fn rows_of(nat: PoolId, given: &[PoolSpec]) -> Vec<PoolSpec> {
-    given.iter().filter(|pool| pool.nat() == nat).cloned().collect()
+    given.iter().filter(|pool| [nat, nat.of_tenant()].contains(&pool.nat())).cloned().collect()
 }
 
 fn has_second_address(configured: Option<bool>) -> bool {

@@ -4,7 +4,7 @@ use super::{Chain, NAT64_POOL, parts};
 use crate::config::chain::{ChainConfig, ChainConfigError, ServiceConfig};
 use core::net::SocketAddr;
 use nearstate_placement::{Affinity, ServiceMap, StaticMap};
-use nearstate_store::{Endpoint, PoolSpec};
+use nearstate_store::Endpoint;
 use std::sync::Arc;
 
 fn endpoint(address: SocketAddr) -> Endpoint {
@@ -46,7 +46,8 @@ impl Chain {
         let pool_of = |end: Endpoint| {
             self.pools.iter().find(|pool| end.ipv4().is_some_and(|address| pool.holds(address)))
         };
-        let is_of_nat64 = pool_of(own).map(PoolSpec::nat) == Some(NAT64_POOL)
+        let is_of_nat64 = pool_of(own)
+            .is_some_and(|pool| pool.nat().of_tenant() == NAT64_POOL.of_tenant())
             || self.prefix().is_some_and(|prefix| prefix.holds(&own.address));
         let is_external =
             |end| pool_of(end).is_some() || forwards.inside_of(protocol, &end).is_some();

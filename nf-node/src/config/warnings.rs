@@ -6,7 +6,9 @@
 mod routes;
 mod unused;
 
+use crate::config::chain::ChainConfig;
 use crate::config::node::{Durability, NodeConfig};
+use crate::config::router::RouterConfig;
 use core::net::IpAddr;
 use std::path::Path;
 
@@ -25,6 +27,11 @@ pub fn of(config: &NodeConfig) -> Vec<String> {
     all.extend(unused::of(config));
     all.extend(config.router.iter().flat_map(|router| routes::of(router, &config.chain)));
     all
+}
+
+/// Returns the warnings about the router and the chain of a tenant.
+pub(crate) fn of_router(router: &RouterConfig, chain: &ChainConfig) -> Vec<String> {
+    chain.inside.iter().filter_map(lone_network).chain(routes::of(router, chain)).collect()
 }
 
 /// Warns about a network's first address without a prefix length.

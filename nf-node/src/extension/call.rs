@@ -187,7 +187,7 @@ impl<'a> Call<'a> {
     pub fn slot_of(&self, key: &Key) -> SlotId {
         let words = key.0.map(|word| [word as u32, (word >> 32) as u32]);
         let steering = self.scene.steering;
-        SlotId((steer_hash(steering.seed(), words.as_flattened()) & (steering.slots() - 1)) as u16)
+        steering.mask(steer_hash(steering.seed(), words.as_flattened()))
     }
 
     /// Returns the steering, which gives the slots of other flows.

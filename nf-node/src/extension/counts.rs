@@ -10,6 +10,7 @@ use core::fmt;
 use core::sync::atomic::{AtomicU64, Ordering};
 use crossbeam::queue::ArrayQueue;
 use nearstate_placement::{FlowTuple, Side};
+use nearstate_store::TenantId;
 use nearstate_store::fnv::fnv;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -50,6 +51,7 @@ pub fn short_label(text: &str) -> String {
 #[derive(Clone, Debug)]
 pub(crate) struct LogLine {
     pub(crate) counter: Arc<CounterName>,
+    pub(crate) tenant: TenantId,
     pub(crate) side: Side,
     /// The flow as it came in.
     pub(crate) tuple: FlowTuple,
@@ -68,11 +70,15 @@ impl fmt::Display for LogLine {
 
 type Values = BTreeMap<Arc<CounterName>, Arc<AtomicU64>>;
 
+/// The counters of one chain in one pipe. The pipe never takes this lock while it runs.
+#[derive(Debug, Default)]
+pub(crate) struct CountTable(Mutex<Values>);
+
 /// What other threads see of the functions of one pipe.
 #[derive(Debug)]
 pub(crate) struct Board {
-    /// The pipe never takes this lock while it runs.
-    values: Mutex<Values>,
+    /// The counters of the cluster's own chain.
+    pub(crate) values: CountTable,
     pub(crate) log: ArrayQueue<LogLine>,
     /// Log lines for which the queue had no room.
     pub(crate) lines_lost: AtomicU64,
@@ -84,7 +90,7 @@ pub(crate) struct Board {
 impl Default for Board {
     fn default() -> Self {
         Self {
-            values: Mutex::default(),
+            values: CountTable::default(),
             log: ArrayQueue::new(LOG_LINES_MAX),
             lines_lost: AtomicU64::new(0),
             counts_lost: AtomicU64::new(0),
@@ -94,9 +100,16 @@ impl Default for Board {
 }
 
 impl Board {
+    /// Returns the present counts of the cluster's own chain, sorted by name.
+    pub(crate) fn snapshot(&self) -> Vec<(Arc<CounterName>, u64)> {
+        self.values.snapshot()
+    }
+}
+
+impl CountTable {
     fn values(&self) -> MutexGuard<'_, Values> {
         // The guarded value is complete after every statement.
-        self.values.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the counters with these names, and forgets all others.

@@ -11,6 +11,7 @@ use crate::router::Hop;
 use crate::router::detours::{DetourRegions, DetourTable, MEMBER_SETS, MEMBER_WAYS, WAY_WORDS};
 use crate::state_access::Access;
 use core::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use nearstate_placement::system::usage::Usage;
 use nearstate_store::{Region, ShardId, SlotId, TableExport, Time};
 use std::io;
 use std::sync::Arc;
@@ -182,6 +183,7 @@ pub(crate) struct KernelCounts {
     /// Packets sent to their owner, and forwarded ones that a member had sent.
     pub(crate) detoured: u64,
     pub(crate) detours_received: u64,
+    pub(crate) usage: Usage,
     pub(crate) lines_added: u64,
     pub(crate) map_full: u64,
     pub(crate) hops_full: u64,
@@ -367,9 +369,10 @@ impl Memory {
         let load = |word: &AtomicU64| word.load(Ordering::Relaxed);
         let processors = self.counts.words().as_chunks::<COUNT_WORDS>().0;
         let sum = |at: usize| processors.iter().map(|words| load(&words[at])).sum();
-        let [packets, bytes, long_frames, reads, returned, rest @ ..]: [u64; 9] =
+        let [packets, bytes, long_frames, reads, returned, rest @ ..]: [u64; 13] =
             core::array::from_fn(sum);
-        let [replica_reads, detoured, detours_received, foreign] = rest;
+        let [replica_reads, detoured, detours_received, foreign, usage @ ..] = rest;
+        let [packets_out, bytes_out, packets_in, bytes_in] = usage;
         let MapCounts { lines_added, map_full, hops_full, overtakings } = &self.map_counts;
         KernelCounts {
             packets,
@@ -381,6 +384,7 @@ impl Memory {
             foreign,
             detoured,
             detours_received,
+            usage: [packets_out, bytes_out, packets_in, bytes_in, 0].into(),
             lines_added: load(lines_added),
             map_full: load(map_full),
             hops_full: load(hops_full),

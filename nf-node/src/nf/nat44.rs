@@ -312,7 +312,7 @@ impl<I: Inside> Nat<I> {
     fn open(&self, packet: &Packet<'_>, changes: &mut Changes) -> Verdict {
         let protocol = I::external_protocol(packet.tuple().protocol);
         let inside = packet.tuple().source;
-        let pool = self.pool.id();
+        let pool = self.pool.nat();
         let (life, remote) = match protocol {
             6 => (Life::Opening, self.inside.remote(&packet.tuple().destination)),
             udp::PROTOCOL if is_to_dns_server(packet) => (Life::Query, Remote::default()),
@@ -329,7 +329,7 @@ impl<I: Inside> Nat<I> {
 
     /// Returns the request for an external port of an inside endpoint.
     pub(crate) fn take(&self, protocol: u8, inside: &Endpoint, wish: Wish) -> Take {
-        let pool = self.pool.id();
+        let pool = self.pool.nat();
         let holder = self.pool.holder_of(&inside.address);
         // The pipe replaces `dice` by a random number.
         let take = Take { pool, protocol, holder, like_port: inside.port, dice: 0, wish };

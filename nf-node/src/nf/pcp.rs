@@ -281,7 +281,7 @@ impl PcpServer {
         // Packets refresh the lifetime of `nat-out`. The lifetime of `nat-in` ends the grant.
         let ttls = [lifetime_s.max(nat.idle_s(map.protocol)), lifetime_s];
         let Some(entry) = entry else {
-            let pool = nat.pool().id();
+            let pool = nat.pool().nat();
             let life = Life::Unused;
             let remote = Remote::default();
             let value_for = |to| grant.put_into(Mapping { to, pool, life, remote }.encode());

@@ -308,9 +308,15 @@ pub fn fragment_list(tenant: TenantId, slot: SlotId, list: u16) -> Key {
 /// Returns the key of a slot's marker for the settings that decide there.
 #[must_use]
 pub fn settings(slot: SlotId) -> Key {
+    settings_of(TenantId(0), slot)
+}
+
+/// Returns the same key for the settings of a tenant.
+#[inline]
+pub(crate) fn settings_of(tenant: TenantId, slot: SlotId) -> Key {
     let address = Address::from_octets(u128::from(slot.0).to_be_bytes());
     let end = Endpoint { address, port: 0 };
-    Key::new(KeyKind::Settings as u8, 0, TenantId(0), (end, Endpoint::default()))
+    Key::new(KeyKind::Settings as u8, 0, tenant, (end, Endpoint::default()))
 }
 
 /// Returns the key of the Epoch Time for hosts of a slot.

@@ -20,6 +20,12 @@ pub struct Prefix {
 }
 
 impl Prefix {
+    /// Returns the prefix that has only this address.
+    pub(crate) fn alone(address: IpAddr) -> Self {
+        let length = if address.is_ipv4() { 32 } else { 128 };
+        Self::around(address, length).expect("the length is that of the address")
+    }
+
     /// Creates the prefix of the first `length` bits of `address`.
     ///
     /// # Errors

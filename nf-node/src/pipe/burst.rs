@@ -24,7 +24,7 @@ use crate::pipe::flow_order::stateless_key;
 use crate::pipe::fragments::Work;
 use crate::pipe::parking::Arrived;
 use crate::pipe::walk::{Counted, Progress, Start, Stop, walk};
-use crate::pipe::{Output, Pipe, Stages};
+use crate::pipe::{CacheTag, Output, Pipe, Stages};
 use crate::state_access::{ReadAnswer, StateAccess};
 use crate::tail::TailSize;
 use crate::verdict::DropReason;
@@ -186,23 +186,34 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         self.end_gathering(now, out);
     }
 
+    /// Parses the packet of a lane by the entered chain.
+    #[inline(always)]
+    fn prepare_lane(&mut self, at: usize, frame: &Frame) {
+        let Self { access, chain, lanes, flow_cache, kernel, tenants, .. } = self;
+        // The lookup has verified the checksums of a plain packet.
+        let verify = (!lanes.lookups[at].is_plain).then_some(Verify::All);
+        lanes.lanes[at].prepare(frame, verify, chain, access);
+        let Lane { malformed, parsed, .. } = &mut lanes.lanes[at];
+        if let (None, Transport::Tcp { flags }) = (malformed, parsed.transport)
+            && flags & RST != 0
+        {
+            let tag = tenants.as_ref().map_or(CacheTag::NONE, |tenants| tenants.tag_of(frame));
+            parsed.is_stray =
+                fast_path::is_unexpected_reset(frame, flow_cache, kernel.as_deref(), tag);
+        }
+    }
+
     /// Pass 1.
     fn prepare(&mut self, frames: &Burst) {
-        let Self { access, chain, lanes, flow_cache, kernel, .. } = self;
-        let Lanes { lookups, lanes } = lanes;
-        let all = || lookups.iter().zip(frames).enumerate();
-        for (at, (lookup, frame)) in all().filter(|(_, (lookup, _))| lookup.line == NO_LINE) {
-            // The lookup has verified the checksums of a plain packet.
-            let verify = (!lookup.is_plain).then_some(Verify::All);
-            lanes[at].prepare(frame, verify, chain, access);
-            let Lane { malformed, parsed, .. } = &mut lanes[at];
-            if let (None, Transport::Tcp { flags }) = (malformed, parsed.transport)
-                && flags & RST != 0
-            {
-                parsed.is_stray =
-                    fast_path::is_unexpected_reset(frame, flow_cache, kernel.as_deref());
+        for (at, frame) in frames.iter().enumerate() {
+            if self.lanes.lookups[at].line == NO_LINE {
+                self.enter_for(frame);
+                self.prepare_lane(at, frame);
             }
         }
+        let Self { access, chain, lanes, tenants, .. } = self;
+        let Lanes { lookups, lanes } = lanes;
+        let all = || lookups.iter().zip(frames).enumerate();
         // By now the first prefetches are complete or nearly so.
         for (at, _) in all().filter(|(_, (lookup, _))| lookup.line == NO_LINE) {
             let lane = &mut lanes[at];
@@ -210,7 +221,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                 lane.hash = access.prefetch_entry(lane.slot, lane.hash);
             }
         }
-        if let Some(rules) = chain.steered().and_then(|it| it.chain().firewall_rules()) {
+        if let Some(rules) =
+            chain.steered().filter(|_| tenants.is_none()).and_then(|it| it.chain().firewall_rules())
+        {
             let unknown = all().filter(|(_, (lookup, _))| lookup.line == NO_LINE);
             let point = |at: usize, side| Point::of_flow(side, &lanes[at].parsed.tuple);
             rules.warm(unknown.map(|(at, (_, frame))| point(at, frame.side)));
@@ -232,6 +245,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             decided.valid_until = decided.valid_until.min(until);
             let Some(frame) = left.get(taken) else { break };
             let tail = out.tail_of(frame);
+            self.enter_for(frame);
             let progress = match self.extension {
                 None => self.walk_lane(now, at + taken, frame, tail),
                 Some(_) => self.walk_extended_lane(now, at + taken, frame, tail, out),
@@ -375,6 +389,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// Sends, queues or drops a packet that has passed the chain.
     #[inline]
     fn send_walked(&mut self, at: usize, mut frame: Frame, out: &mut impl Output) {
+        self.enter_for(&frame);
         let Lane { parsed, translated, verdict, .. } = &self.lanes.lanes[at];
         let sent =
             verdict.and_then(|()| self.rewrite_frame(&mut frame, parsed, translated.as_ref()));
@@ -425,8 +440,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// counted again.
     #[cold]
     fn prepare_again(&mut self, frames: &[Frame], from: usize, decided: usize) {
-        let Self { access, chain, lanes, flow_cache, .. } = self;
         for (at, frame) in (from..).zip(frames) {
+            self.enter_for(frame);
+            let Self { access, chain, lanes, flow_cache, .. } = self;
             let line = core::mem::replace(&mut lanes.lookups[at].line, NO_LINE);
             let Some(cached) = flow_cache.sets().get(line) else { continue };
             lanes.lanes[at].prepare_after_miss(frame, chain, access);
@@ -446,6 +462,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         progress: Option<Progress>,
         out: &mut impl Output,
     ) {
+        self.enter_for(&frame);
         match self.lanes.lanes[lane].malformed {
             None => {
                 let Lane { parsed, slot, counted, .. } = self.lanes.lanes[lane];

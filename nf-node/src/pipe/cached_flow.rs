@@ -52,7 +52,27 @@ pub(super) type Addresses = [[u8; 32]; 2];
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct CacheKey(pub(super) [u64; 2]);
 
+/// Tells the cached flows of tenants, and of versions of their settings, apart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct CacheTag(pub(crate) u16);
+
+impl CacheTag {
+    /// The tag of the cluster's own chain.
+    pub(crate) const NONE: Self = Self(0);
+    /// The highest tag: seven bits of the protocol, and six that the key does not use.
+    pub(crate) const LAST: Self = Self((1 << 13) - 1);
+}
+
+const _: () = assert!(tcp::PROTOCOL & 1 == 0 && udp::PROTOCOL & 1 == 1);
+
 impl CacheKey {
+    /// Returns the key for a tenant. The lowest bit alone tells the protocol of a plain packet.
+    #[inline(always)]
+    pub(super) const fn tagged(self, CacheTag(tag): CacheTag) -> Self {
+        let Self([addresses, rest]) = self;
+        Self([addresses, rest ^ ((tag as u64 & 0x7f) << 33 | (tag as u64 >> 7) << 42)])
+    }
+
     /// The bits of the key in the second word. The other bits hold the key group.
     const BITS: u64 = (1 << 48) - 1;
     const IS_OUTSIDE: u32 = 40;
@@ -313,7 +333,7 @@ impl CachedFlow<'_> {
     #[inline(always)]
     const fn is_tcp(&self) -> bool {
         let [_, _, _, _, protocol, ..] = self.0[1];
-        protocol == tcp::PROTOCOL
+        protocol & 1 == tcp::PROTOCOL & 1
     }
 
     /// Returns the group of the flow's first key in `flow_order`.

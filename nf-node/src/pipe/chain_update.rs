@@ -4,9 +4,11 @@
 //! it between two bursts, and gives the old chain back, so that it frees no memory.
 
 use crate::counters::Counters;
+use crate::frame::Mark;
 use crate::pipe::extension::Extension;
 use crate::pipe::flow_cache::{CacheLines, FlowCache};
 use crate::pipe::settings_check::SettingsCheck;
+use crate::pipe::tenants::RealmMaker;
 use crate::pipe::{Pipe, PipeSettings, Stages};
 use crate::state_access::StateAccess;
 use core::sync::atomic::{AtomicBool, Ordering};
@@ -46,6 +48,10 @@ impl<C: Stages> ChainUpdates<C> {
             counters,
             is_extended: is_extended.into(),
         }
+    }
+
+    pub(super) fn realm_maker(&self) -> RealmMaker {
+        RealmMaker { pipe: self.pipe, counters: self.counters.clone() }
     }
 
     fn parts(&self) -> MutexGuard<'_, Option<Parts<C>>> {
@@ -112,6 +118,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
 
     #[cold]
     fn exchange_chain(&mut self) -> bool {
+        self.enter(Mark::CLUSTER);
         let updates = self.updates.clone();
         // The other thread has the lock only for a moment. The next round tries again.
         let Ok(mut parts) = updates.parts.try_lock() else { return false };
@@ -123,7 +130,11 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             extension.inherit(old);
         }
         self.has_loaded |= self.extension.as_ref().is_some_and(|it| it.has_workshop());
-        self.parking.forget_chain(|it| self.chain.slot(it.frame.side, &it.parsed.tuple));
+        let has_tenants = self.tenants.is_some();
+        self.parking.forget_chain(|_, it| {
+            let is_own = !has_tenants || it.frame.mark().tenant == Mark::CLUSTER;
+            is_own.then(|| self.chain.slot(it.frame.side, &it.parsed.tuple))
+        });
         if let Some(flow_cache) = &mut new.flow_cache {
             self.flow_cache.clear_with(flow_cache);
             self.kernel.iter_mut().for_each(|kernel| kernel.begin_epoch());

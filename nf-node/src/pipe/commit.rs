@@ -33,6 +33,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// Returns `None` if the packet stays parked.
     #[inline(always)]
     pub(super) fn commit(&mut self, now: Time, place: u32) -> Option<End> {
+        if self.tenants.is_some() && !self.admits_changes(now, place) {
+            return Some(End::Drop(DropReason::QuotaReached));
+        }
         match self.check_settings(now, place) {
             Look::IsNewest(condition) => self.require_settings(condition),
             Look::Undecided(end) => return end,
@@ -40,7 +43,11 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         if let Some(extension) = &mut self.extension {
             extension.pass(Seat::Parked(place)).is_submitted = true;
         }
-        self.submit(now, place)
+        let end = self.submit(now, place);
+        if self.tenants.is_some() {
+            self.parking.get_mut(place).note_submission();
+        }
+        end
     }
 
     /// Sends the requested changes as a transaction. Returns `None` if the packet stays parked.

@@ -8,7 +8,7 @@ mod pair;
 pub use pair::DetourPair;
 
 use crate::counters::ExtraEvent;
-use crate::frame::{BURST_MAX, Burst, Frame};
+use crate::frame::{BURST_MAX, Burst, Frame, Mark};
 use crate::nf::Packet;
 use crate::packet::headers::ethernet::MacAddress;
 use crate::packet::parsed::Parsed;
@@ -60,9 +60,12 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     ) {
         let has_ways = router.detours().is_some_and(|table| table.has_ways(now));
         let mut staying = Staying::new();
+        self.enter(Mark::CLUSTER);
         for mut frame in burst.take() {
             let tail = tails.size_of(&frame);
-            if router.is_detoured(&frame) {
+            if self.tenant_of(&frame) != Mark::CLUSTER {
+                // Tenants read at replicas and owners.
+            } else if router.is_detoured(&frame) {
                 self.counters.add_extra(ExtraEvent::DetoursReceived, 1 + u64::from(tail.segments));
             } else if has_ways
                 && router.may_detour(&frame)

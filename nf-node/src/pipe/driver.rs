@@ -26,13 +26,14 @@ use crate::pipe::load_watch::{Load, LoadWatch};
 use crate::pipe::next_hop_log;
 use crate::pipe::pipe_output::{FromRouter, Ledger, PipeOutput};
 use crate::pipe::siblings::Sibling;
-use crate::pipe::{Pipe, Stages};
+use crate::pipe::{Output as _, Pipe, Stages};
 use crate::port::Port;
 use crate::port::interface::InterfaceError;
 use crate::router::Router;
 use crate::state::forwarding::Forwarding;
 use crate::state_access::StateAccess;
 use crate::tail::TAILS_MAX;
+use crate::verdict::DropReason;
 use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
 use errands::{Edge, Errands};
@@ -339,7 +340,10 @@ impl<S: StateAccess, C: Stages> Driver<S, C> {
             output.on_arrivals(burst);
             output.send_detours(pipe, burst);
             if let Some(forwarding) = forwarding {
+                // Tenants read at replicas and owners.
+                let mut staying = pipe.take_frames_of_tenants(burst);
                 forwarding.on_arrivals(now, burst, (pipe.access_mut(), output.pool), counters);
+                burst.extend(staying.drain(..));
             }
             output.count_tails(burst);
             pipe.on_burst(now, burst, &mut output);
@@ -357,6 +361,12 @@ impl<S: StateAccess, C: Stages> Driver<S, C> {
         }
         while let Some(input) = output.serve_router() {
             match input {
+                FromRouter::Packet(frame) | FromRouter::PcpRequest(frame)
+                    if !pipe.serves(&frame) =>
+                {
+                    counters.add_drop(DropReason::NotServed);
+                    output.dropped(frame, DropReason::NotServed);
+                }
                 FromRouter::Packet(frame) => {
                     burst.push(frame);
                     pipe.on_burst(now, burst, &mut output);
@@ -377,7 +387,8 @@ impl<S: StateAccess, C: Stages> Driver<S, C> {
         let down = port.down();
         counters.note_down(down);
         let Some(router) = router else { return };
-        self.errands.run(&mut Edge { now, router, port: &mut **port, pool });
+        pipe.sweep_tenants();
+        self.errands.run(&mut Edge { now, router, port: &mut **port, pool, pipe });
         link_follower::follow_links(&**port, router);
         router.follow(now);
         if !is_standby {

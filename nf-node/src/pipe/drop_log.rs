@@ -7,19 +7,19 @@
 //! The log affects no decision, and losing entries does no harm.
 
 use crate::extension::{Term, registry};
-use crate::frame::Frame;
+use crate::frame::{Frame, Mark};
 use crate::packet::{self, Verify};
 use crate::verdict::DropReason;
 use core::sync::atomic::{AtomicU64, Ordering, fence};
 use nearstate_placement::{FlowTuple, Side};
-use nearstate_store::{Address, Endpoint, Time};
+use nearstate_store::{Address, Endpoint, TenantId, Time};
 
 /// Number of drops in the log.
 pub const DROPS_KEPT: usize = 1024;
 /// Most drops that are logged in one round.
 const DROPS_A_ROUND: u32 = 4;
 /// Words of a line: number, time, flow (protocol, side, reason, ports), two addresses, and the
-/// position of a function's reason in the registry.
+/// tenant above the position of a function's reason in the registry.
 const WORDS: usize = 8;
 
 /// A packet that was dropped.
@@ -41,6 +41,25 @@ pub(crate) struct NamedDrop {
     pub(crate) packet: Dropped,
     /// The function's own reason, or else the fixed one.
     pub(crate) reason: &'static str,
+    /// 0 for the cluster's own chain.
+    pub(crate) tenant: TenantId,
+}
+
+/// Why a packet of a tenant was dropped.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Cause {
+    pub(crate) tenant: TenantId,
+    pub(crate) reason: DropReason,
+    /// The reason of a function.
+    pub(crate) own: Option<Term>,
+    /// Whether an ICMP error about the packet has taken its place in the frame.
+    pub(crate) is_answered: bool,
+}
+
+impl Cause {
+    pub(crate) const fn of(reason: DropReason) -> Self {
+        Self { tenant: Mark::CLUSTER, reason, own: None, is_answered: false }
+    }
 }
 
 /// The log of dropped packets. See the module documentation.
@@ -61,21 +80,16 @@ impl Default for DropLog {
 impl DropLog {
     /// Logs a dropped packet if it can be parsed. Only the pipe's thread may call this.
     pub fn note(&self, now: Time, frame: &Frame, reason: DropReason) {
-        self.note_own(now, frame, reason, None);
+        self.note_cause(now, frame, Cause::of(reason));
     }
 
-    fn note_own(&self, now: Time, frame: &Frame, reason: DropReason, own: Option<Term>) {
+    fn note_cause(&self, now: Time, frame: &Frame, cause: Cause) {
         let Ok(parsed) = packet::parse_with(frame.as_slice(), Verify::Headers) else { return };
-        self.note_flow(words(now, frame.side, &parsed.tuple, reason), own);
+        let tuple = if cause.is_answered { parsed.tuple.reversed() } else { parsed.tuple };
+        self.note_flow(words(now, frame.side, &tuple, cause.reason), cause);
     }
 
-    /// Logs the packet that an ICMP error is about. The error has taken its place in the frame.
-    fn note_refused(&self, now: Time, error: &Frame, reason: DropReason) {
-        let Ok(parsed) = packet::parse_with(error.as_slice(), Verify::Headers) else { return };
-        self.note_flow(words(now, error.side, &parsed.tuple.reversed(), reason), None);
-    }
-
-    fn note_flow(&self, words: [u64; WORDS - 2], own: Option<Term>) {
+    fn note_flow(&self, words: [u64; WORDS - 2], Cause { tenant, own, .. }: Cause) {
         let number = self.noted.load(Ordering::Relaxed) + 1;
         let line = &self.lines[number as usize % DROPS_KEPT];
         line[0].store(0, Ordering::Relaxed);
@@ -85,7 +99,8 @@ impl DropLog {
             word.store(value, Ordering::Relaxed);
         }
         let own = own.and_then(|own| registry::reasons().position(|term| term.name == own.name));
-        line[WORDS - 1].store(own.map_or(u64::MAX, |at| at as u64), Ordering::Relaxed);
+        let own = own.map_or(u32::MAX, |at| at as u32);
+        line[WORDS - 1].store(u64::from(tenant.0) << 32 | u64::from(own), Ordering::Relaxed);
         line[0].store(number, Ordering::Release);
         self.noted.store(number, Ordering::Relaxed);
     }
@@ -98,7 +113,13 @@ impl DropLog {
 
     /// Does [`Self::last`], with the reasons of functions.
     pub(crate) fn last_named(&self) -> Vec<NamedDrop> {
-        let mut all: Vec<(u64, NamedDrop)> = self.lines.iter().filter_map(read).collect();
+        self.last_of(Mark::CLUSTER)
+    }
+
+    /// Does the same for a tenant.
+    pub(crate) fn last_of(&self, tenant: TenantId) -> Vec<NamedDrop> {
+        let all = self.lines.iter().filter_map(read);
+        let mut all: Vec<_> = all.filter(|(_, dropped)| dropped.tenant == tenant).collect();
         all.sort_by_key(|(number, _)| core::cmp::Reverse(*number));
         all.into_iter().map(|(_, dropped)| dropped).collect()
     }
@@ -121,29 +142,14 @@ impl<'a> DropNotes<'a> {
     /// Logs a dropped packet if it is one of the first in this round.
     #[inline]
     pub fn note(&mut self, now: Time, frame: &Frame, reason: DropReason) {
-        self.note_own(now, frame, reason, None);
+        self.note_cause(now, frame, Cause::of(reason));
     }
 
-    /// Does [`Self::note`] for a packet that has become an error for its sender.
-    pub(crate) fn note_refused(&mut self, now: Time, error: &Frame, reason: DropReason) {
-        if let Some(left) = self.left.checked_sub(1) {
-            self.left = left;
-            self.log.note_refused(now, error, reason);
-        }
-    }
-
-    /// Does [`Self::note`], with the reason of a function.
     #[inline]
-    pub(crate) fn note_own(
-        &mut self,
-        now: Time,
-        frame: &Frame,
-        reason: DropReason,
-        own: Option<Term>,
-    ) {
+    pub(crate) fn note_cause(&mut self, now: Time, frame: &Frame, cause: Cause) {
         if let Some(left) = self.left.checked_sub(1) {
             self.left = left;
-            self.log.note_own(now, frame, reason, own);
+            self.log.note_cause(now, frame, cause);
         }
     }
 }
@@ -176,8 +182,8 @@ fn read(line: &[AtomicU64; WORDS]) -> Option<(u64, NamedDrop)> {
     let side = if flow >> 40 & 1 == 1 { Side::Outside } else { Side::Inside };
     let reason = *DropReason::ALL.get((flow >> 32) as usize & 0xff)?;
     let packet = Dropped { at: Time(at), side, tuple, reason };
-    let reason = registry::reasons().nth(own as usize).map_or(reason.name(), |own| own.name);
-    Some((number, NamedDrop { packet, reason }))
+    let reason = registry::reasons().nth(own as u32 as usize).map_or(reason.name(), |own| own.name);
+    Some((number, NamedDrop { packet, reason, tenant: TenantId((own >> 32) as u16) }))
 }
 
 #[cfg(test)]
@@ -209,7 +215,11 @@ mod tests {
         let now = Time::from_ms(1_000);
         assert_eq!(router.on_arrival(now, &mut frame), Arrival::Refused(DropReason::TtlExpired));
         let log = DropLog::default();
-        log.note_refused(now, &frame, DropReason::TtlExpired);
+        log.note_cause(
+            now,
+            &frame,
+            Cause { is_answered: true, ..Cause::of(DropReason::TtlExpired) },
+        );
         assert_eq!(log.last()[0].tuple, tuple);
     }
 

@@ -9,15 +9,18 @@
 //! Each pass is a function that is never inlined, so that its loop has all registers.
 
 use crate::counters::Counters;
-use crate::frame::{Burst, Frame};
+use crate::frame::{Burst, Frame, Mark};
 use crate::kernel_path::FlowWriter;
 use crate::packet::headers::{ethernet, ipv4, ipv6, tcp};
 use crate::packet::integers::get_array;
 use crate::packet::plain::{self, Plain, PlainV6};
-use crate::pipe::cached_flow::{Addresses, CacheKey, CachedFlow, NewFlow, set_next_number};
+use crate::pipe::cached_flow::{
+    Addresses, CacheKey, CacheTag, CachedFlow, NewFlow, set_next_number,
+};
 use crate::pipe::flow_cache::{FlowCache, Home, NO_LINE, Sets};
 use crate::pipe::flow_order::stateless_key;
 use crate::pipe::kernel_offers::NUMBER_IN_KERNEL;
+use crate::pipe::tenants::Tenants;
 use crate::pipe::walk::Purpose;
 use crate::pipe::{Output, Pipe, Stages};
 use crate::state_access::StateAccess;
@@ -59,35 +62,43 @@ impl Lookup {
 
     /// Checks a frame, computes its cache key and prefetches the tags of its set.
     #[inline(always)]
-    fn begin(&mut self, frame: &Frame, sets: &Sets<'_>) {
+    fn begin(&mut self, frame: &Frame, tag: CacheTag, sets: &Sets<'_>) {
         const IPV4: u16 = ethernet::TYPE_IPV4.to_be();
         const IPV6: u16 = ethernet::TYPE_IPV6.to_be();
         const IP: usize = ethernet::HEADER_BYTES;
         // Constant offsets make frames without a VLAN tag faster.
         match u16::from_ne_bytes(get_array(&*frame.bytes, IP - 2)) {
-            IPV4 => self.begin_at(frame, ethernet::TYPE_IPV4, IP, sets),
+            IPV4 => self.begin_at(frame, ethernet::TYPE_IPV4, IP, tag, sets),
             IPV6 => {
                 // Leaves the registers to IPv4.
                 cold_path();
-                self.begin_at(frame, ethernet::TYPE_IPV6, IP, sets);
+                self.begin_at(frame, ethernet::TYPE_IPV6, IP, tag, sets);
             }
-            _ => self.begin_behind_tags(frame, sets),
+            _ => self.begin_behind_tags(frame, tag, sets),
         }
     }
 
     #[inline(never)]
-    fn begin_behind_tags(&mut self, frame: &Frame, sets: &Sets<'_>) {
+    fn begin_behind_tags(&mut self, frame: &Frame, tag: CacheTag, sets: &Sets<'_>) {
         match ethernet::network_header(frame.as_slice()) {
-            Ok((ether_type, ip)) => self.begin_at(frame, ether_type, ip, sets),
+            Ok((ether_type, ip)) => self.begin_at(frame, ether_type, ip, tag, sets),
             Err(_) => self.give_up(),
         }
     }
 
     #[inline(always)]
-    fn begin_at(&mut self, frame: &Frame, ether_type: u16, ip: usize, sets: &Sets<'_>) {
+    fn begin_at(
+        &mut self,
+        frame: &Frame,
+        ether_type: u16,
+        ip: usize,
+        tag: CacheTag,
+        sets: &Sets<'_>,
+    ) {
         let Some((key, true)) = key_at(frame, ether_type, ip, sets.seed) else {
             return self.give_up();
         };
+        let key = key.tagged(tag);
         (self.key, self.ip, self.is_plain) = (key, ip as u8, true);
         self.home = sets.home_of(key);
         sets.prefetch_tags(self.home);
@@ -144,6 +155,20 @@ fn key_at(frame: &Frame, ether_type: u16, ip: usize, seed: u64) -> Option<(Cache
     }
 }
 
+/// The packets that their cache entries have decided.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Taken {
+    pub(super) count: usize,
+    /// The earliest end of their leases.
+    pub(super) valid_until: Time,
+    /// A bit for each watcher that has let the next packet pass.
+    pub(super) passed: u32,
+}
+
+impl Taken {
+    pub(super) const NONE: Self = Self { count: 0, valid_until: Time(u64::MAX), passed: 0 };
+}
+
 /// The reads of a packet in the chain, from which a cache entry can be made.
 #[derive(Debug)]
 pub(super) struct ReadLog {
@@ -173,7 +198,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// Looks up all packets of a burst. Returns whether any of them has no cache entry.
     #[inline]
     pub(super) fn look_up_flows(&mut self, frames: &Burst) -> bool {
-        let Self { access, flow_cache, lanes, extension, .. } = self;
+        self.enter(Mark::CLUSTER);
+        let Self { access, flow_cache, lanes, extension, tenants, .. } = self;
         if flow_cache.is_none() {
             return true;
         }
@@ -181,10 +207,16 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         flow_cache.store_pending();
         let sets = flow_cache.sets();
         let lookups = &mut lanes.lookups[..frames.len()];
-        begin_all(lookups, frames, &sets);
+        match tenants {
+            None => begin_all(lookups, frames, &sets),
+            Some(tenants) => begin_all_of(tenants, lookups, frames, &sets),
+        }
         guess_all(lookups, &sets);
         if let Some(extension) = extension {
-            extension.prepare_notes(lookups, &sets);
+            extension.seats.prepare_notes(lookups, &sets);
+        }
+        if let Some(seats) = tenants.as_deref_mut().and_then(Tenants::idle_seats) {
+            seats.prepare_notes(lookups, &sets);
         }
         confirm_all(lookups, &sets, access)
     }
@@ -199,22 +231,34 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         from: usize,
         out: &impl Output,
     ) -> (usize, Time) {
-        match self.extension {
-            None => self.take_cached::<false>(now, frames, from, out),
-            Some(_) => self.take_cached::<true>(now, frames, from, out),
+        let Taken { count, valid_until, passed } = match (&self.tenants, &self.extension) {
+            (None, None) => self.take_cached::<false>(now, frames, from, out),
+            (None, Some(_)) => self.take_cached::<true>(now, frames, from, out),
+            (Some(_), _) => self.take_cached_of_tenants(now, frames, from, out),
+        };
+        if let Some(frame) = frames.get(count)
+            && core::mem::replace(&mut self.lanes.lookups[from + count].line, NO_LINE) != NO_LINE
+        {
+            // The entry is no longer valid or a watcher objects, so the packet is parsed.
+            self.enter_for(frame);
+            self.lanes.lanes[from + count].prepare_after_miss(frame, &self.chain, &self.access);
+            if let Some(extension) = &mut self.extension {
+                extension.passed_cached = passed;
+            }
         }
+        (count, valid_until)
     }
 
     /// Has two copies, so that the loop of built-in chains knows nothing of watchers.
     #[inline(never)]
-    fn take_cached<const MAY_WATCH: bool>(
+    pub(super) fn take_cached<const MAY_WATCH: bool>(
         &mut self,
         now: Time,
         frames: &[Frame],
         from: usize,
         out: &impl Output,
-    ) -> (usize, Time) {
-        let Self { access, chain, counters, lanes, flow_order, flow_cache, extension, .. } = self;
+    ) -> Taken {
+        let Self { access, counters, lanes, flow_order, flow_cache, extension, .. } = self;
         let (lines, addresses) = flow_cache.lines_mut();
         let mut taken = 0_usize;
         let mut all_until = Time(u64::MAX);
@@ -261,16 +305,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             all_until = all_until.min(until);
             taken = taken.wrapping_add(1);
         }
-        if let Some(frame) = frames.get(taken)
-            && core::mem::replace(&mut lanes.lookups[from + taken].line, NO_LINE) != NO_LINE
-        {
-            // The entry is no longer valid or a watcher objects, so the packet is parsed.
-            lanes.lanes[from + taken].prepare_after_miss(frame, chain, access);
-            if let Some(extension) = extension {
-                extension.passed_cached = passed;
-            }
-        }
-        (taken, all_until)
+        Taken { count: taken, valid_until: all_until, passed }
     }
 
     /// Creates a cache entry from the packet of a lane, which leaves and is not a hairpin.
@@ -318,7 +353,15 @@ fn begin_all(lookups: &mut [Lookup], frames: &[Frame], sets: &Sets<'_>) {
     let mut lookups = lookups.iter_mut();
     for frame in frames {
         let Some(lookup) = lookups.next() else { break };
-        lookup.begin(frame, sets);
+        lookup.begin(frame, CacheTag::NONE, sets);
+    }
+}
+
+/// Does the same for the frames of tenants.
+#[inline(never)]
+fn begin_all_of(tenants: &Tenants, lookups: &mut [Lookup], frames: &[Frame], sets: &Sets<'_>) {
+    for (lookup, frame) in lookups.iter_mut().zip(frames) {
+        lookup.begin(frame, tenants.tag_of(frame), sets);
     }
 }
 
@@ -454,11 +497,13 @@ pub(super) fn is_unexpected_reset(
     frame: &Frame,
     flow_cache: &FlowCache,
     kernel: Option<&FlowWriter>,
+    tag: CacheTag,
 ) -> bool {
     let sets = flow_cache.sets();
     let Ok((ether_type, ip)) = ethernet::network_header(frame.as_slice()) else { return false };
     let Some((key, _)) = key_at(frame, ether_type, ip, sets.seed) else { return false };
-    let ip = ip as u8;
+    let (key, ip) = (key.tagged(tag), ip as u8);
+    let kernel = kernel.filter(|_| tag == CacheTag::NONE);
     let in_cache = sets.find(key).and_then(|line| {
         let cached = sets.get(line)?;
         let is_same = !key.is_v6() || cached.serves(sets.addresses(line), frame, ip);

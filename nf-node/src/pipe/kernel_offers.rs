@@ -1,6 +1,6 @@
 //! Gives the flows of the fast path to the kernel path ([`crate::kernel_path`]).
 
-use crate::frame::{Burst, Frame, FramePool};
+use crate::frame::{Burst, Frame, FramePool, Mark};
 use crate::kernel_path::{DEADLINE_MS, FlowWriter, Reads, Sent, StandIn};
 use crate::pipe::cached_flow::{CachedFlow, set_next_number};
 use crate::pipe::driver::SLEEP_MAX;
@@ -54,6 +54,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         frames: &mut Burst,
         out: &mut impl Output,
     ) {
+        if self.tenants.is_some() {
+            frames.iter_mut().for_each(|frame| frame.set_mark(Mark::of(Mark::CLUSTER)));
+        }
         let kernel = self.kernel.take();
         self.on_burst(now, frames, out);
         self.kernel = kernel;
@@ -68,12 +71,14 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         from: usize,
         out: &impl Output,
     ) {
+        let has_tenants = self.tenants.is_some();
         let Self { access, flow_cache, lanes, kernel: Some(kernel), .. } = self else { return };
         let (lines, addresses) = flow_cache.lines_mut();
         for (lookup, frame) in lanes.lookups[from..].iter().zip(frames) {
             let Some(line) = lines.get_mut(lookup.line) else { continue };
             let cached = CachedFlow(line);
-            if cached.is_watched() {
+            // The quotas of tenants hold in the pipe.
+            if cached.is_watched() || has_tenants && frame.mark().tenant != Mark::CLUSTER {
                 continue;
             }
             let spots = cached.spots();

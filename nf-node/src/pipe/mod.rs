@@ -27,7 +27,7 @@
 //! no clock: its driver ([`crate::pipe::driver`]) passes the time.
 
 mod burst;
-mod cached_flow;
+pub(crate) mod cached_flow;
 mod chain_update;
 mod commit;
 mod detours;
@@ -50,10 +50,12 @@ mod resume;
 mod settings_check;
 pub mod siblings;
 mod stages;
+pub(crate) mod tenants;
 #[cfg(test)]
 mod tests;
 mod walk;
 
+pub(crate) use cached_flow::CacheTag;
 pub use chain_update::ChainUpdates;
 pub use detours::DetourPair;
 #[doc(hidden)]
@@ -226,6 +228,8 @@ pub struct Pipe<S, C = SteeredChain> {
     updates: Arc<ChainUpdates<C>>,
     sweep_at: Option<Time>,
     last_fragments: detours::LastFragments,
+    /// `chain`, `extension` and `settings` are those of the entered tenant.
+    tenants: Option<Box<tenants::Tenants>>,
 }
 
 impl<S: StateAccess, C: Stages> Pipe<S, C> {
@@ -265,6 +269,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             updates: Arc::new(updates),
             sweep_at: None,
             last_fragments: detours::LastFragments::new(),
+            tenants: None,
         }
     }
 

@@ -53,6 +53,19 @@ pub(super) struct Arrived {
     pub(super) work: Work,
 }
 
+/// How far a packet is with a new flow, for the quota and the usage of its tenant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FlowCount {
+    Unasked,
+    /// The quota has allowed one.
+    Admitted,
+    /// The changes of its last pass make one.
+    Requested,
+    /// The store has these changes.
+    Submitted,
+    Counted,
+}
+
 /// A parked packet.
 #[derive(Debug)]
 pub(super) struct Parked {
@@ -77,9 +90,17 @@ pub(super) struct Parked {
     /// The version of the settings that the slot's marker had before all reads of the packet, or 0.
     pub(super) marked_version: u64,
     pub(super) marker: MarkerNeed,
+    pub(super) flow: FlowCount,
 }
 
 impl Parked {
+    /// Notes whether the store has the changes of the chain now.
+    pub(super) fn note_submission(&mut self) {
+        if self.flow == FlowCount::Requested && matches!(self.phase, Phase::Committing { .. }) {
+            self.flow = FlowCount::Submitted;
+        }
+    }
+
     /// Sets the packet's slot. What it knows of another slot's marker does not hold there.
     pub(super) fn move_to(&mut self, slot: SlotId) {
         if core::mem::replace(&mut self.arrived.slot, slot) != slot {
@@ -289,15 +310,25 @@ impl Parking {
         KnownAnswers { rows: &self.answers[..self.places[place].answers.into()], place }
     }
 
-    /// Forgets what the packets know about the chain, when the pipe takes another one.
-    pub(super) fn forget_chain(&mut self, slot_of: impl Fn(&Arrived) -> SlotId) {
-        for parked in self.places.iter_mut().filter_map(|place| place.parked.as_mut()) {
+    /// Forgets what packets know about their chain, when the pipe takes another one. `slot_of`
+    /// returns the new slot of those in a place that belong to this chain.
+    pub(super) fn forget_chain(
+        &mut self,
+        mut slot_of: impl FnMut(u32, &Arrived) -> Option<SlotId>,
+    ) {
+        for (place, it) in (0..).zip(&mut self.places) {
+            let Some(parked) = &mut it.parked else { continue };
+            let Some(slot) = slot_of(place, &parked.arrived) else { continue };
             parked.first_stage = None;
             // Services, backends and forwards decide on slots.
             if matches!(parked.arrived.work, Work::Packet | Work::FirstFragment) {
-                parked.move_to(slot_of(&parked.arrived));
+                parked.move_to(slot);
             }
         }
+    }
+
+    pub(super) fn frames_mut(&mut self) -> impl Iterator<Item = &mut Frame> {
+        self.places.iter_mut().filter_map(|it| Some(&mut it.parked.as_mut()?.arrived.frame))
     }
 
     /// Returns the answers of the packet in a place.
@@ -381,6 +412,7 @@ mod tests {
     fn packets_of_one_shard_leave_room_for_other_shards() {
         let mut parking = Parking::new(4);
         let parked = || Parked {
+            flow: FlowCount::Unasked,
             marked_version: 0,
             marker: MarkerNeed::Required,
             arrived: Arrived {

@@ -77,11 +77,19 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     pub fn on_pcp_request(&mut self, now: Time, frame: Frame, out: &mut impl Output) {
         self.counters.add(Event::PacketsIn, 1);
         self.counters.add(Event::Questions, 1);
+        self.enter_for(&frame);
         let (parsed, received) = match self.parse_pcp_request(&frame) {
             Ok(read) => read,
             Err(reason) => return self.send_or_drop(frame, Err(reason), out),
         };
-        if self.pcp_requests.requests.len() >= self.pcp_requests.count_max {
+        let PcpRequests { requests, count_max } = &self.pcp_requests;
+        let tenant = self.tenant_of(&frame);
+        let is_own = |it: &&ParkedRequest| {
+            self.tenant_of(&self.parking.get(it.place).arrived.frame) == tenant
+        };
+        // A tenant leaves the others as many places as it has.
+        let own = if self.tenants.is_some() { requests.iter().filter(is_own).count() } else { 0 };
+        if requests.len() + own >= *count_max {
             return self.send_or_drop(frame, Err(DropReason::ParkingFull), out);
         }
         let slot = self.chain.slot(frame.side, &parsed.tuple);

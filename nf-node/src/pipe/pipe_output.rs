@@ -3,11 +3,11 @@
 
 use crate::counters::{Counters, Event, ExtraEvent};
 use crate::extension::Refused;
-use crate::frame::{BURST_MAX, Burst, Frame, FramePool};
+use crate::frame::{BURST_MAX, Burst, Frame, FramePool, Mark};
 use crate::packet::long_frame::Split;
 use crate::packet::reset;
 use crate::pipe::driver::SEND_TRIES;
-use crate::pipe::drop_log::{DropLog, DropNotes};
+use crate::pipe::drop_log::{Cause, DropLog, DropNotes};
 use crate::pipe::{Output, Pipe, Stages};
 use crate::port::Port;
 use crate::router::{self, Arrival, Router};
@@ -145,11 +145,9 @@ impl<'a> PipeOutput<'a> {
         if let Arrival::Dropped(reason) | Arrival::Refused(reason) = arrival {
             self.counters.add(Event::PacketsIn, 1);
             self.counters.add_drop(reason);
+            let is_answered = matches!(arrival, Arrival::Refused(_));
+            self.note_drop(&frame, Cause { is_answered, ..Cause::of(reason) });
             self.drop_arrived_tail(&frame, reason);
-            match arrival {
-                Arrival::Refused(_) => self.notes.note_refused(self.now, &frame, reason),
-                _ => self.notes.note(self.now, &frame, reason),
-            }
             self.port.report_drop(frame.tag, reason);
         } else if let (Arrival::Question, Some(router)) = (arrival, &mut self.router) {
             self.pool.tails.discard(&frame);
@@ -169,6 +167,27 @@ impl<'a> PipeOutput<'a> {
         // If the answer cannot be sent, the host repeats its request.
         let unsent = if answer { self.send(frame).err().map(|it| it.0) } else { Some(frame) };
         unsent.into_iter().for_each(|frame| self.pool.give(frame));
+    }
+
+    /// Counts a drop for its tenant, and logs it. The frame must still have its tail.
+    #[inline]
+    fn note_drop(&mut self, frame: &Frame, cause: Cause) {
+        let packets = 1 + u64::from(self.tail_of(frame).segments);
+        let tenant = match &mut self.router {
+            Some(router) => router.note_drop(self.now, frame, cause.reason, packets),
+            None => Some(Mark::CLUSTER),
+        };
+        if let Some(tenant) = tenant {
+            self.notes.note_cause(self.now, frame, Cause { tenant, ..cause });
+        }
+    }
+
+    /// Says whether a frame counts for the usage of its tenant when it leaves.
+    #[inline(always)]
+    fn set_metered(&self, frame: &mut Frame, is_metered: bool) {
+        if self.router.as_ref().is_some_and(|router| router.has_tenants()) {
+            frame.set_mark(Mark { is_metered, ..frame.mark() });
+        }
     }
 
     /// Gives the router the further segments of a long frame of BGP. It has taken the first one.
@@ -195,6 +214,7 @@ impl<'a> PipeOutput<'a> {
                 self.counters.add(Event::LongFrames, (size.segments > 0).into());
                 self.counters.add(Event::PacketsIn, size.segments.into());
                 self.counters.add(Event::BytesIn, size.frame_bytes(frame));
+                self.router.iter().for_each(|router| router.charge_tail(self.now, frame, size));
             }
         }
     }
@@ -302,6 +322,7 @@ impl<'a> PipeOutput<'a> {
             let sent = self.pool.take().map(|mut segment| {
                 (segment.side, segment.cut_as) = (side, head.cut_as);
                 let _ = segment.copy_from(head.as_slice());
+                segment.set_mark(head.mark());
                 self.route(segment, valid_until)
             });
             match sent {
@@ -341,13 +362,19 @@ impl<'a> PipeOutput<'a> {
     /// Sends a frame to the port, with the tag of its attachment.
     #[inline(always)]
     fn send(&mut self, mut frame: Frame) -> Result<(), (Frame, DropReason)> {
-        if let Some(Err(reason)) = self.router.as_ref().map(|router| router.to_wire(&mut frame)) {
+        let Some(router) = self.router.as_deref() else {
+            return self.port.send(frame, self.pool).map_err(|it| (it, DropReason::OutputFull));
+        };
+        let reading = router.has_tenants().then(|| router.reading(&frame, self.tail_of(&frame)));
+        if let Err(reason) = router.to_wire(&mut frame) {
             return Err((frame, reason));
         }
-        self.port.send(frame, self.pool).map_err(|mut frame| {
-            self.router.iter().for_each(|router| router.undo_wire(&mut frame));
-            (frame, DropReason::OutputFull)
-        })
+        if let Err(mut frame) = self.port.send(frame, self.pool) {
+            router.undo_wire(&mut frame);
+            return Err((frame, DropReason::OutputFull));
+        }
+        reading.flatten().into_iter().for_each(|reading| router.meter(reading));
+        Ok(())
     }
 }
 
@@ -362,7 +389,9 @@ impl Output for PipeOutput<'_> {
     }
 
     #[inline]
-    fn leave(&mut self, frame: Frame, valid_until: Time) -> Result<(), (Frame, DropReason)> {
+    fn leave(&mut self, mut frame: Frame, valid_until: Time) -> Result<(), (Frame, DropReason)> {
+        let is_of_host = !frame.is_own;
+        self.set_metered(&mut frame, is_of_host);
         if self.tail_of(&frame).segments > 0 {
             return self.leave_long(frame, valid_until);
         }
@@ -386,8 +415,9 @@ impl Output for PipeOutput<'_> {
     fn refused(&mut self, mut frame: Frame, refused: Refused) {
         let reason = refused.class;
         self.sent = true;
+        self.note_drop(&frame, Cause { own: refused.reason, ..Cause::of(reason) });
         self.drop_tail(&frame, reason);
-        self.notes.note_own(self.now, &frame, reason, refused.reason);
+        self.set_metered(&mut frame, false);
         self.port.report_drop(frame.tag, reason);
         let router = self.router.as_mut();
         let is_answer = if refused.tells_sender {

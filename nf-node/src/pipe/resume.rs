@@ -13,7 +13,7 @@ use crate::nf::Packet;
 use crate::packet::{self, Verify};
 use crate::pipe::extension::Seat;
 use crate::pipe::fragments::{self, FragmentInfo, Work};
-use crate::pipe::parking::{Answer, Arrived, Parked, Phase};
+use crate::pipe::parking::{Answer, Arrived, FlowCount, Parked, Phase};
 use crate::pipe::settings_check::{DropCheck, MarkerNeed};
 use crate::pipe::walk::{Counted, Progress, Start, Stop, walk};
 use crate::pipe::{
@@ -56,7 +56,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         out: &mut impl Output,
     ) -> Option<u32> {
         let (shard, is_one_of_many) = self.access.shard(arrived.slot);
-        if self.parking.is_full(if is_one_of_many { Some(shard) } else { None }) {
+        if self.parking.is_full(if is_one_of_many { Some(shard) } else { None })
+            || !self.takes_place(&arrived.frame)
+        {
             // The packet may have requested a read under the token that the next packet gets.
             self.parking.invalidate_next_token();
             self.send_or_drop(arrived.frame, Err(DropReason::ParkingFull), out);
@@ -78,6 +80,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             phase: Phase::Waiting,
             transactions: 0,
             tries: 0,
+            flow: FlowCount::Unasked,
             parked_before,
         };
         let place = self.parking.insert(parked, shard);
@@ -98,6 +101,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         out: &mut impl Output,
     ) {
         self.counters.add(Event::Hairpins, 1);
+        self.enter_for(&frame);
         let parsed = match info {
             None => packet::parse_with(frame.as_slice(), Verify::Headers),
             Some(_) => packet::parse_fragment(frame.as_slice()).map(|fragment| fragment.parsed),
@@ -173,6 +177,10 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let Some(place) = place.filter(|at| is_committing(self.parking.get_mut(*at).phase)) else {
             return self.counters.add(Event::StaleCompletions, 1);
         };
+        if self.tenants.is_some() {
+            self.enter_at(place);
+            self.meter_flow(place, matches!(outcome, Ok(Outcome::Committed(_))));
+        }
         let (parked, mut answers) = self.parking.both_mut(place);
         if let Phase::Committing { since } = parked.phase {
             self.counters.commit_times.add(now.since_ns(since));
@@ -265,6 +273,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// Runs a parked packet through the chain again. Returns `None` if it stays parked.
     #[inline(always)]
     fn process(&mut self, now: Time, place: u32, out: &mut impl Output) -> Option<End> {
+        self.enter_at(place);
         self.process_within(LEASES_OVER_MAX, now, place, out)
     }
 
@@ -454,6 +463,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     fn finish(&mut self, place: u32, end: End, out: &mut impl Output) {
         let arrived = self.parking.remove(place);
         let mut frame = arrived.frame;
+        self.leaves_place(&frame);
         let parsed = &arrived.parsed;
         let work = arrived.work;
         let fragment = if work == Work::Packet { None } else { self.parked_fragments.take(place) };

@@ -21,11 +21,11 @@ use crate::counters::Event;
 use crate::nf::{settings_marker, state_key};
 use crate::pipe::fragments::Work;
 use crate::pipe::walk::Progress;
-use crate::pipe::{End, Pipe, Stages};
+use crate::pipe::{End, Pipe, Stages, SteeredChain};
 use crate::state_access::StateAccess;
 use crate::verdict::DropReason;
 use nearstate_store::mutant::{self, Mutant};
-use nearstate_store::{Condition, Entry, Key, SlotId, Time, Version, Write};
+use nearstate_store::{Condition, Entry, Key, SlotId, TenantId, Time, Version, Write};
 
 /// Number of the settings with which a cluster is formed.
 const FIRST: u64 = 1;
@@ -65,7 +65,11 @@ impl MarkerNeed {
 pub(super) struct SettingsCheck {
     /// Number of the pipe's settings. 0 if there are no versions, as in a baseline.
     version: u64,
+    /// From the slot `first` on.
     markers: Vec<Marker>,
+    first: u16,
+    /// The tenant in the keys of the markers. The cluster's own chain has 0 there.
+    tenant: u16,
 }
 
 impl SettingsCheck {
@@ -73,12 +77,25 @@ impl SettingsCheck {
     pub(super) fn new(version: u64, slots: u32) -> Self {
         let first = if version == FIRST { Marker::Absent } else { Marker::Unknown };
         let slots = if version == 0 { 0 } else { slots as usize };
-        Self { version, markers: vec![first; slots] }
+        Self { version, markers: vec![first; slots], ..Self::default() }
+    }
+
+    /// Prepares the check for a tenant, which has markers of its own.
+    pub(super) fn of_tenant(stages: &SteeredChain) -> Self {
+        let chain = stages.chain();
+        let (first, tenant) = (chain.first_slot().0, chain.tenant().0);
+        Self { first, tenant, ..Self::new(stages.version(), chain.slots()) }
+    }
+
+    #[inline(always)]
+    const fn index(&self, slot: SlotId) -> usize {
+        slot.0.wrapping_sub(self.first) as usize
     }
 
     /// Forgets the marker of a slot after a transaction has failed, because it may have changed.
     pub(super) fn forget(&mut self, slot: SlotId) {
-        if let Some(marker) = self.markers.get_mut(usize::from(slot.0)) {
+        let at = self.index(slot);
+        if let Some(marker) = self.markers.get_mut(at) {
             *marker = Marker::Unknown;
         }
     }
@@ -97,7 +114,7 @@ impl SettingsCheck {
     /// Returns the pipe's version if it has seen it in the slot's marker, and otherwise 0.
     #[inline]
     pub(super) fn marked_version(&self, slot: SlotId) -> u64 {
-        match self.markers.get(usize::from(slot.0)) {
+        match self.markers.get(self.index(slot)) {
             Some(Marker::Unknown) => 0,
             _ => self.version,
         }
@@ -159,13 +176,13 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let arrived = &self.parking.get_mut(place).arrived;
         let slot = arrived.slot;
         let is_record = arrived.work == Work::JoinRecord;
-        let Some(known) = self.settings.markers.get(usize::from(slot.0)).copied() else {
+        let Some(known) = self.settings.markers.get(self.settings.index(slot)).copied() else {
             return Look::IsNewest(None);
         };
         if is_record || mutant::is(Mutant::KeepsOldSettings) {
             return Look::IsNewest(None);
         }
-        let key = state_key::settings(slot);
+        let key = state_key::settings_of(TenantId(self.settings.tenant), slot);
         match known {
             Marker::Absent => Look::IsNewest(Some(Condition::Absent(key))),
             Marker::Own(version) => Look::IsNewest(Some(Condition::Version(key, version))),
@@ -195,7 +212,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             Some(entry) => Condition::Version(key, entry.version),
         };
         if found == ours {
-            self.settings.markers[usize::from(slot.0)] =
+            let at = self.settings.index(slot);
+            self.settings.markers[at] =
                 entry.map_or(Marker::Absent, |entry| Marker::Own(entry.version));
             return Look::IsNewest(Some(condition));
         }

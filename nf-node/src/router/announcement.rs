@@ -28,9 +28,14 @@ const ANNOUNCED_MAX: usize = 64;
 impl Router {
     /// Announces the shared addresses on all attachments, unless this node is hidden or muted.
     pub fn announce(&mut self, pool: &mut FramePool) {
+        self.begin_announcing();
+        self.tell_tenants(Self::begin_announcing);
+        self.go_on_announcing(pool);
+    }
+
+    fn begin_announcing(&mut self) {
         self.announcing = Some(AttachmentId(0));
         self.advertising.begin_again();
-        self.go_on_announcing(pool);
     }
 
     /// Announces, and looks for other nodes, on as many attachments as there is room for.

@@ -23,6 +23,14 @@ impl Router {
     /// count by one.
     #[inline]
     pub fn on_arrival(&mut self, now: Time, frame: &mut Frame) -> Arrival {
+        if self.has_tenants() {
+            return self.on_arrival_among_tenants(now, frame);
+        }
+        self.on_own_arrival(now, frame)
+    }
+
+    #[inline(always)]
+    pub(super) fn on_own_arrival(&mut self, now: Time, frame: &mut Frame) -> Arrival {
         if !self.is_plain
             && let Err(reason) = self.attach(frame)
         {
@@ -32,7 +40,7 @@ impl Router {
     }
 
     #[inline(always)]
-    fn on_attached(&mut self, now: Time, frame: &mut Frame) -> Arrival {
+    pub(super) fn on_attached(&mut self, now: Time, frame: &mut Frame) -> Arrival {
         let Some(header) = frame.as_slice().first_chunk::<IP_AT>() else {
             return Arrival::ForPipe;
         };
@@ -77,7 +85,7 @@ impl Router {
             return Arrival::Dropped(self.on_unknown_vlan(unknown));
         }
         wire::remove_tag(frame);
-        self.on_arrival(now, frame)
+        self.on_own_arrival(now, frame)
     }
 
     #[inline]
@@ -258,7 +266,7 @@ impl Router {
         Arrival::ForPipe
     }
 
-    fn is_service(&self, address: &Address) -> bool {
+    pub(super) fn is_service(&self, address: &Address) -> bool {
         self.services.binary_search(address).is_ok()
     }
 
@@ -308,7 +316,7 @@ impl Router {
 
     /// Processes a packet to the router itself. Besides its sessions it answers pings, and rejects
     /// TCP and UDP.
-    fn on_packet_to_router(&mut self, now: Time, frame: &mut Frame) -> Arrival {
+    pub(super) fn on_packet_to_router(&mut self, now: Time, frame: &mut Frame) -> Arrival {
         if let Some(arrival) = self.on_session_packet(now, frame) {
             return arrival;
         }
@@ -387,8 +395,10 @@ impl Router {
         error: IcmpError,
         reason: DropReason,
     ) -> bool {
-        self.note_any_attachment(frame);
-        matches!(self.reject(now, frame, error, reason), Arrival::Refused(_))
+        self.answer_sender(frame, |router, frame| {
+            router.note_any_attachment(frame);
+            matches!(router.reject(now, frame, error, reason), Arrival::Refused(_))
+        })
     }
 
     /// Replaces a frame with the ICMP error for its sender, if the sender may get one.
@@ -417,7 +427,7 @@ fn is_to_pcp_port(frame: &Frame) -> bool {
 
 /// Whether a frame is an ICMP echo request.
 #[cold]
-fn is_ping(frame: &Frame) -> bool {
+pub(super) fn is_ping(frame: &Frame) -> bool {
     let parsed = packet::parse_with(frame.as_slice(), Verify::All);
     parsed.is_ok_and(|parsed| matches!(parsed.transport, Transport::Echo { request: true }))
 }

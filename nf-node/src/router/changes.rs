@@ -3,7 +3,7 @@
 use super::groups::Groups;
 use super::interface::Interface;
 use super::layout::{BfdStanding, Layout};
-use super::neighbours::Station;
+use super::neighbours::{Room, Station};
 use super::{ChainAddresses, MTU_USUAL, Output, Role, Router};
 use crate::frame::{AttachmentId, LinkNumber};
 use crate::nf::topology::Topology;
@@ -45,7 +45,7 @@ impl Router {
 
     fn find_shared_addresses(&mut self) {
         self.shares_inside = self.sources.iter().any(|source| self.is_own(source));
-        self.shares_external = self.layout.own.iter().any(|own| self.is_external(&own.address));
+        self.shares_external = self.layout.own.iter().any(|own| self.is_of_chain(&own.address));
     }
 
     /// Follows the zones and uplinks of a new chain.
@@ -68,6 +68,7 @@ impl Router {
                 }
             }
         }
+        self.neighbours.grow(Room::of(self.tenant, &layout));
         let before = core::mem::replace(&mut self.layout, layout.clone());
         let place = |layout: &Layout, id| layout.attachment(id).map(|it| (it.link, it.vlan));
         self.neighbours.keep_learned(|id| place(&before, id) == place(&layout, id));
@@ -118,6 +119,10 @@ impl Router {
         if core::mem::replace(known, status) != status {
             self.derive_mtus();
             self.neighbours.change_all();
+            self.tell_tenants(|router| {
+                router.set_link(link, status);
+                router.follow_gateways();
+            });
         }
     }
 
@@ -147,6 +152,7 @@ impl Router {
     pub(crate) fn on_link_return(&mut self) {
         self.groups.report_again();
         self.neighbours.doubt_all();
+        self.tell_tenants(Self::on_link_return);
     }
 
     /// Follows what other threads have found. Call this several times a second.

@@ -25,6 +25,19 @@ impl Router {
     pub fn on_leaving(
         &mut self,
         now: Time,
+        packet: (Frame, Time),
+        pool: &mut FramePool,
+    ) -> Result<Option<Frame>, (Frame, DropReason)> {
+        if self.has_tenants() {
+            return self.on_leaving_among_tenants(now, packet, pool);
+        }
+        self.on_own_leaving(now, packet, pool)
+    }
+
+    #[inline(always)]
+    pub(super) fn on_own_leaving(
+        &mut self,
+        now: Time,
         (mut frame, valid_until): (Frame, Time),
         pool: &mut FramePool,
     ) -> Result<Option<Frame>, (Frame, DropReason)> {
@@ -69,9 +82,24 @@ impl Router {
         Ok(Some(frame))
     }
 
+    #[inline(never)]
+    fn leave_again(
+        &mut self,
+        now: Time,
+        packet: (Frame, Time),
+        pool: &mut FramePool,
+    ) -> Result<Option<Frame>, (Frame, DropReason)> {
+        self.on_own_leaving(now, packet, pool)
+    }
+
     /// Whether a packet will leave in fragments.
     #[must_use]
     pub fn will_fragment(&self, frame: &Frame) -> bool {
+        if let Some(router) =
+            self.tenant_towards(frame, destination).and_then(|it| self.tenant_router(it))
+        {
+            return router.will_fragment(frame);
+        }
         let (bytes, may_be_cut) = length(frame);
         let choice = || self.choose(frame.side, || source(frame), &destination(frame));
         may_be_cut
@@ -88,7 +116,9 @@ impl Router {
     fn use_address_of(&self, leaving: &Interface, frame: &mut Frame) {
         let from = source(frame);
         let has_it = |other: &Interface| other.v4 == Some(from) || other.v6 == from;
-        if !self.interfaces.iter().any(|other| other.id != leaving.id && has_it(other)) {
+        let is_of_tenant = self.has_tenants() && frame.mark().tenant != self.tenant;
+        let is_foreign = is_of_tenant && !self.is_external(&from);
+        if !is_foreign && !self.interfaces.iter().any(|it| it.id != leaving.id && has_it(it)) {
             return;
         }
         let is_v4 =
@@ -142,19 +172,21 @@ impl Router {
         if length <= mtu {
             // Only the padding after the packet exceeds the MTU.
             frame.len = (IP_AT + length) as u16;
-            return self.on_leaving(now, (frame, valid_until), pool);
+            return self.leave_again(now, (frame, valid_until), pool);
         }
         if !may_be_cut {
             let error = IcmpError::TooBig(mtu);
             return Err(self.report_failure(now, frame, error, DropReason::TooBig, pool));
         }
+        let mark = frame.mark();
         let fragments = match frame.cut_as {
             Some(ident) => fragmentation::fragment_v6(frame, ident, pool),
             None => fragmentation::fragment_v4(frame, mtu, pool),
         };
         let fragments = fragments.map_err(|frame| (frame, DropReason::TooBig))?;
-        for fragment in fragments {
-            match self.on_leaving(now, (fragment, valid_until), pool) {
+        for mut fragment in fragments {
+            fragment.set_mark(mark);
+            match self.leave_again(now, (fragment, valid_until), pool) {
                 Ok(None) => {}
                 Ok(Some(fragment)) => self.output.push_back(Output::Send(fragment, valid_until)),
                 Err((fragment, reason)) => self.output.push_back(Output::Dropped(fragment, reason)),

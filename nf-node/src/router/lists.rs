@@ -45,6 +45,10 @@ impl<T> Lists<T> {
         Self { nodes: Vec::with_capacity(values), free: Vec::with_capacity(values) }
     }
 
+    pub(super) fn values_mut(&mut self) -> impl Iterator<Item = &mut T> {
+        self.nodes.iter_mut().filter_map(|node| node.value.as_mut())
+    }
+
     /// Returns the number of values in all lists.
     pub(super) const fn len(&self) -> usize {
         self.nodes.len() - self.free.len()

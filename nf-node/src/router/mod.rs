@@ -45,30 +45,31 @@ mod messages;
 pub mod neighbours;
 pub(crate) mod peers;
 mod presence;
+mod refusals;
 pub(crate) mod report;
 mod requests;
 mod resolution;
 mod routes;
+pub(crate) mod tenants;
 #[cfg(test)]
 mod tests;
 mod wire;
 
 use crate::config::router::{RouterConfig, RouterConfigError};
-use crate::frame::{AttachmentId, Frame, FramePool, LINKS_MAX};
+use crate::frame::{AttachmentId, Frame, FramePool, LINKS_MAX, Mark};
 use crate::nf::topology::Topology;
 use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT, MacAddress};
 use crate::packet::headers::ipv4::Ipv4Packet;
 use crate::packet::headers::ipv6::{self, Ipv6Packet};
 use crate::packet::headers::multicast_listener::ReportReason;
 use crate::packet::headers::neighbour;
-use crate::packet::{self, Verify};
 use crate::port::LinkStatus;
 use crate::verdict::DropReason;
 use advertising::Advertising;
 use changes::LearnedChanges;
 use core::net::Ipv6Addr;
 use detours::DetourTable;
-use errors::{ErrorLimit, IcmpError};
+use errors::ErrorLimit;
 use gateways::Gateways;
 pub(crate) use gateways::NextHop;
 use groups::Groups;
@@ -76,9 +77,8 @@ use interface::Interface;
 pub(crate) use kernel_view::{Hop, Passage};
 use layout::{Layout, LayoutParts};
 use nearstate_placement::Side;
-use nearstate_store::pools::spec::BLOCK_PORTS;
-use nearstate_store::{Address, Time};
-use neighbours::{Neighbours, WAITING_MAX};
+use nearstate_store::{Address, TenantId, Time};
+use neighbours::{Neighbours, Room};
 use peers::Sessions;
 use presence::Presence;
 use requests::Requests;
@@ -89,8 +89,6 @@ use std::sync::Arc;
 const MTU_USUAL: usize = 1500;
 /// Length of the output queue from which a router creates no more frames.
 const OUTPUT_MAX: usize = 256;
-/// Capacity of the output queue. All waiting packets may enter it at once.
-const OUTPUT_ROOM: usize = OUTPUT_MAX + WAITING_MAX;
 
 /// Room that the router wants before it begins a step of a few frames.
 const STEP_FRAMES: usize = 4;
@@ -214,6 +212,10 @@ pub struct Router {
     error_limit: ErrorLimit,
     output: VecDeque<Output>,
     detours: Option<Arc<DetourTable>>,
+    /// The tenant that this router belongs to.
+    tenant: TenantId,
+    /// Only the node's own router has them.
+    tenants: Option<Box<tenants::Tenants>>,
 }
 
 impl Router {
@@ -241,7 +243,7 @@ impl Router {
         settings: RouterSettings<'_>,
     ) -> Result<Self, RouterConfigError> {
         layout.check_external(&external)?;
-        let mut router = Self::blank(layout, Role::First, settings.seed);
+        let mut router = Self::blank(layout, Role::First, settings.seed, Mark::CLUSTER);
         for side in [Side::Inside, Side::Outside] {
             let mtu = Some(settings.mtu[side as usize]);
             router.set_link(side.into(), LinkStatus { mtu, is_down: false });
@@ -251,7 +253,10 @@ impl Router {
     }
 
     /// Creates a router that knows neither its chain nor its links.
-    fn blank(layout: Arc<Layout>, role: Role, seed: u64) -> Self {
+    fn blank(layout: Arc<Layout>, role: Role, seed: u64, tenant: TenantId) -> Self {
+        let room = Room::of(tenant, &layout);
+        // All waiting packets may enter the queue at once.
+        let outputs = if role == Role::Copy { 0 } else { OUTPUT_MAX + room.waiting };
         let mut router = Self {
             layout: layout.clone(),
             topology: Topology::default(),
@@ -275,23 +280,25 @@ impl Router {
             probing: None,
             route_changes: 0,
             learned_changes: LearnedChanges::default(),
-            neighbours: Neighbours::new(seed),
-            requests: Requests::new(seed),
+            neighbours: Neighbours::with_room(seed, room),
+            requests: Requests::with_room(seed, room),
             gateways: Gateways::default(),
             sessions: Sessions::new(seed),
             advertising: Advertising::new(seed),
             is_standby: false,
             groups: Groups::default(),
             error_limit: ErrorLimit::new(seed.rotate_left(32)),
-            output: VecDeque::with_capacity(if role == Role::Copy { 0 } else { OUTPUT_ROOM }),
+            output: VecDeque::with_capacity(outputs),
             detours: None,
+            tenant,
+            tenants: None,
         };
         router.adopt(layout);
         router
     }
 
     fn copy(&self, role: Role, seed: u64) -> Self {
-        let mut copy = Self::blank(self.layout.clone(), role, seed);
+        let mut copy = Self::blank(self.layout.clone(), role, seed, self.tenant);
         self.layout.link_numbers().for_each(|it| copy.set_link(it, self.links[usize::from(it.0)]));
         let is_external = |address: &&Address| self.sources.binary_search(address).is_err();
         copy.set_chain_addresses(ChainAddresses {
@@ -355,10 +362,16 @@ impl Router {
         &self.interfaces[usize::from(attachment.into().0)]
     }
 
+    /// Whether this is an external address of the chain, or of a tenant on this router's outside.
+    #[inline]
+    fn is_external(&self, address: &Address) -> bool {
+        self.is_of_chain(address) || self.tenants.as_ref().is_some_and(|it| it.has_address(address))
+    }
+
     /// Whether this is an external address of the chain. The first two comparisons exclude most
     /// addresses quickly.
     #[inline]
-    fn is_external(&self, address: &Address) -> bool {
+    fn is_of_chain(&self, address: &Address) -> bool {
         let first = self.external.first();
         let last = self.external.last();
         first.is_some_and(|first| first <= address)
@@ -380,60 +393,6 @@ impl Router {
         None
     }
 
-    fn write_error(&mut self, now: Time, frame: &mut Frame, error: IcmpError) -> bool {
-        let interface = *self.interface_of(frame);
-        let ether_type = EthernetFrame::new_unchecked(frame.as_slice()).ether_type();
-        let bytes = &frame.as_slice()[IP_AT..];
-        if ether_type == ethernet::TYPE_IPV4 {
-            let to = Address::v4(Ipv4Packet::new_unchecked(bytes).source().octets());
-            let Some(from) = interface.v4 else { return false };
-            // Many hosts share an external address, and each has its own port blocks.
-            let is_shared = self.is_external(&to);
-            let block = if is_shared { source_port(frame) / BLOCK_PORTS } else { 0 };
-            self.error_limit.allows(now, &to, block) && errors::write_v4(frame, from, error)
-        } else {
-            let to = Address::from_octets(Ipv6Packet::new_unchecked(bytes).source().octets());
-            self.error_limit.allows(now, &to, 0) && errors::write_v6(frame, interface.v6, error)
-        }
-    }
-
-    /// Prepares a packet that has been in the pipe for an error from any attachment of its side.
-    /// The error gets the right source when it leaves.
-    fn note_any_attachment(&self, frame: &mut Frame) {
-        if self.is_plain {
-            return;
-        }
-        let fits = |it: &&Interface| it.side == Some(frame.side) && it.v4.is_some();
-        let found = self.interfaces.iter().find(fits).unwrap_or(self.interface(frame.side));
-        frame.note_attachment(found.id);
-        frame.is_own = true;
-    }
-
-    /// Sends an ICMP error about a dropped packet to its sender, through the pipe.
-    #[cold]
-    fn report_failure(
-        &mut self,
-        now: Time,
-        frame: Frame,
-        error: IcmpError,
-        reason: DropReason,
-        pool: &mut FramePool,
-    ) -> (Frame, DropReason) {
-        if self.output.len() < OUTPUT_MAX
-            && let Some(mut copy) = pool.take()
-        {
-            copy.bytes[..frame.len.into()].copy_from_slice(frame.as_slice());
-            (copy.len, copy.side, copy.is_own) = (frame.len, frame.side, true);
-            self.note_any_attachment(&mut copy);
-            if self.write_error(now, &mut copy, error) {
-                self.output.push_back(Output::ForPipe(copy));
-            } else {
-                pool.give(copy);
-            }
-        }
-        (frame, reason)
-    }
-
     /// Whether there is room for a few frames that the router sends itself.
     fn has_room(&self, pool: &FramePool) -> bool {
         self.output.len() + STEP_FRAMES <= OUTPUT_MAX && pool.free() >= STEP_FRAMES
@@ -446,6 +405,10 @@ impl Router {
         let side = interface.side.filter(|_| self.output.len() < OUTPUT_MAX)?;
         let mut frame = pool.take()?;
         frame.side = side;
+        frame.set_mark(Mark {
+            is_on_own_wire: self.tenant != Mark::CLUSTER,
+            ..Mark::of(self.tenant)
+        });
         self.direct(&mut frame, interface.id);
         Some(frame)
     }
@@ -480,6 +443,7 @@ impl Router {
             self.advertising.next_deadline(),
             self.announcing.or(self.probing).map(|_| Time(0)),
             self.peers_due(),
+            self.tenants.as_ref().and_then(|tenants| tenants.next_deadline()),
         ];
         due.into_iter().flatten().min()
     }
@@ -504,6 +468,7 @@ impl Router {
         self.resolve_due(now, pool);
         self.go_on_announcing(pool);
         self.advertise(now, pool);
+        self.serve_tenants(now, pool);
     }
 }
 
@@ -512,13 +477,6 @@ fn write_macs(frame: &mut Frame, source: MacAddress, to: MacAddress) {
     let mut header = EthernetFrame::new_unchecked(&mut frame.bytes[..]);
     header.set_destination(to);
     header.set_source(source);
-}
-
-/// Returns the source port of a frame; 0 if it has none.
-#[cold]
-fn source_port(frame: &Frame) -> u16 {
-    let parsed = packet::parse_with(frame.as_slice(), Verify::Headers);
-    parsed.map_or(0, |parsed| parsed.tuple.source.port)
 }
 
 #[inline]

@@ -9,11 +9,13 @@
 //! An entry is valid for [`REACHABLE_MS`]. If it is still in use then, the node requests the
 //! address again, and removes the entry if no answer comes. Static entries never change.
 
-use crate::frame::AttachmentId;
+use super::layout::Layout;
+use crate::config::router::GATEWAYS_MAX;
+use crate::frame::{AttachmentId, Mark};
 use crate::packet::headers::ethernet::MacAddress;
 use arrayvec::ArrayVec;
 use hashbrown::HashTable;
-use nearstate_store::{Address, Time};
+use nearstate_store::{Address, TenantId, Time};
 use std::collections::VecDeque;
 
 /// Capacity of the table, for all attachments together.
@@ -44,6 +46,42 @@ const EVICTION_SAMPLES: usize = 16;
 const REFRESH_MS: u64 = (ATTEMPTS_MAX as u64 + 1) * RETRY_MS;
 /// Changed neighbours that are named one by one.
 const CHANGED_MAX: usize = 16;
+
+/// Capacity of a tenant's table for the hosts of its networks. Small networks get less.
+const TENANT_NEIGHBOURS_MAX: usize = 2048;
+/// Addresses that are being resolved for a tenant, and packets that wait for them.
+const TENANT_REQUESTS_MAX: usize = 128;
+const TENANT_WAITING_MAX: usize = 128;
+
+/// The capacities of a router.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Room {
+    pub(super) neighbours: usize,
+    pub(super) requests: usize,
+    pub(super) gateways: usize,
+    pub(super) waiting: usize,
+}
+
+impl Room {
+    pub(super) const OF_NODE: Self = Self {
+        neighbours: NEIGHBOURS_MAX,
+        requests: REQUESTS_MAX,
+        gateways: GATEWAYS_MAX,
+        waiting: WAITING_MAX,
+    };
+
+    pub(super) fn of(tenant: TenantId, layout: &Layout) -> Self {
+        if tenant == Mark::CLUSTER {
+            return Self::OF_NODE;
+        }
+        Self {
+            neighbours: layout.hosts(TENANT_NEIGHBOURS_MAX) + EVICTION_SAMPLES,
+            requests: TENANT_REQUESTS_MAX,
+            gateways: layout.gateways.len(),
+            waiting: TENANT_WAITING_MAX,
+        }
+    }
+}
 
 // Names of earlier releases.
 #[doc(hidden)]
@@ -127,6 +165,7 @@ pub(crate) enum ChangedNeighbours {
 #[derive(Debug)]
 pub(super) struct Neighbours {
     table: HashTable<Neighbour>,
+    capacity: usize,
     /// Random key of the hash function, so that no outsider can choose addresses that collide.
     key: u64,
     /// Addresses that a host has probed for, with the host and the end of the pause.
@@ -135,10 +174,30 @@ pub(super) struct Neighbours {
 }
 
 impl Neighbours {
-    /// Creates an empty table, and allocates all its memory.
+    #[cfg(test)]
     pub(super) fn new(key: u64) -> Self {
+        Self::with_room(key, Room::OF_NODE)
+    }
+
+    /// Lets the table hold the hosts of larger networks.
+    pub(super) fn grow(&mut self, room: Room) {
+        let (key, more) = (self.key, room.neighbours.saturating_sub(self.table.len()));
+        if room.neighbours > self.capacity {
+            self.capacity = room.neighbours;
+            self.table.reserve(more, |one| one.station.hash(key));
+        }
+    }
+
+    /// Returns a secret seed for the router of a tenant.
+    pub(super) const fn seed_for(&self, tenant: TenantId) -> u64 {
+        nearstate_store::splitmix::mix(self.key ^ tenant.0 as u64)
+    }
+
+    /// Creates an empty table, and allocates all its memory.
+    pub(super) fn with_room(key: u64, room: Room) -> Self {
         Self {
-            table: HashTable::with_capacity(NEIGHBOURS_MAX),
+            table: HashTable::with_capacity(room.neighbours),
+            capacity: room.neighbours,
             key,
             probed: VecDeque::with_capacity(PROBED_MAX),
             changed: None,
@@ -252,7 +311,7 @@ impl Neighbours {
     }
 
     fn insert(&mut self, neighbour: Neighbour) {
-        if self.table.len() >= NEIGHBOURS_MAX {
+        if self.table.len() >= self.capacity {
             self.evict_one();
         }
         let key = self.key;

@@ -47,6 +47,19 @@ impl Router {
     /// Sets whether the node can forward packets. Call this about once a second: other nodes must
     /// answer before the next call.
     pub fn set_passable(&mut self, is_passable: bool, pool: &mut FramePool) {
+        let before = self.presence;
+        self.follow_passability(is_passable, pool);
+        if (before, self.presence) != (Presence::Visible, Presence::Visible) {
+            let presence = self.presence;
+            self.tell_tenants(|router| {
+                // The answer of another node makes a switch turn to it in each VLAN.
+                router.probing = (presence == Presence::Probing).then_some(AttachmentId(0));
+                router.presence = presence;
+            });
+        }
+    }
+
+    fn follow_passability(&mut self, is_passable: bool, pool: &mut FramePool) {
         match (is_passable, self.presence) {
             (true, Presence::Visible) => {}
             (true, _) => {

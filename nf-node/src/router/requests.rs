@@ -11,10 +11,7 @@
 //! `a_scan_neither_replaces_nor_blocks_the_request_for_a_gateway`.
 
 use super::lists::{List, Lists, Place};
-use super::neighbours::{
-    ATTEMPTS_MAX, REQUESTS_MAX, RETRY_MS, Station, TURN_MS, WAITING_EACH_MAX, WAITING_MAX,
-};
-use crate::config::router::GATEWAYS_MAX;
+use super::neighbours::{ATTEMPTS_MAX, RETRY_MS, Room, Station, TURN_MS, WAITING_EACH_MAX};
 use crate::frame::Frame;
 use hashbrown::HashTable;
 use nearstate_store::Time;
@@ -25,8 +22,6 @@ pub(super) const OTHER_FORM_MS: u64 = 20;
 pub(super) const RESOLUTION_MS: u64 = ATTEMPTS_MAX as u64 * RETRY_MS;
 /// Requests that newer ones may replace within [`TURN_MS`].
 const REPLACED_MAX: u64 = 64;
-/// Places for requests. The gateways have their own.
-const PLACES: usize = REQUESTS_MAX + GATEWAYS_MAX;
 
 /// The occasion for sending a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,18 +82,36 @@ pub(super) struct Requests {
     packets: Lists<Waiting>,
     /// Time until which earlier replacements have used up their rate.
     replaced_until: Time,
+    room: Room,
 }
 
 impl Requests {
+    #[cfg(test)]
+    fn new(key: u64) -> Self {
+        Self::with_room(key, Room::OF_NODE)
+    }
+
+    pub(super) fn frames_mut(&mut self) -> impl Iterator<Item = &mut Frame> {
+        self.packets.values_mut().map(|packet| &mut packet.frame)
+    }
+
+    /// Returns the number of waiting packets.
+    pub(super) const fn waiting(&self) -> usize {
+        self.packets.len()
+    }
+
     /// Allocates all memory.
-    pub(super) fn new(key: u64) -> Self {
+    pub(super) fn with_room(key: u64, room: Room) -> Self {
+        // The gateways have their own places.
+        let places = room.requests + room.gateways;
         Self {
             // A table that is at most half full clears its removed entries without an allocation.
-            places: HashTable::with_capacity(2 * PLACES),
+            places: HashTable::with_capacity(2 * places),
             key,
-            requests: Lists::with_capacity(PLACES),
+            requests: Lists::with_capacity(places),
             steps: Default::default(),
-            packets: Lists::with_capacity(WAITING_MAX),
+            packets: Lists::with_capacity(room.waiting),
+            room,
             replaced_until: Time(0),
         }
     }
@@ -119,7 +132,7 @@ impl Requests {
     /// Opens a request, unless it is open or all places are in use.
     pub(super) fn open(&mut self, now: Time, target: Target) -> Option<Place> {
         let known = self.find(target.station);
-        if known.is_some() || self.requests.len() >= REQUESTS_MAX && !target.is_gateway {
+        if known.is_some() || self.requests.len() >= self.room.requests && !target.is_gateway {
             return known;
         }
         let Self { places, key, requests, steps, .. } = self;
@@ -143,7 +156,7 @@ impl Requests {
         mut lose: impl FnMut(Waiting),
     ) -> Result<(), Waiting> {
         loop {
-            let has_room = self.packets.len() < WAITING_MAX;
+            let has_room = self.packets.len() < self.room.waiting;
             if has_room && let Some(place) = self.open(now, target) {
                 let list = &mut self.requests[place].packets;
                 if list.len() == WAITING_EACH_MAX {
@@ -287,6 +300,7 @@ impl Requests {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::router::neighbours::{REQUESTS_MAX, WAITING_MAX};
     use nearstate_placement::Side;
     use nearstate_store::Address;
 

@@ -90,6 +90,12 @@ impl Router {
         // The buffers in the output queue are about to be free.
         let count = missing.saturating_sub(self.output.len());
         self.requests.give_up_packets(count, |packet| self.output.push_back(lost(packet)));
+        self.free_buffers_of_tenants(missing);
+    }
+
+    /// Drops the older half of the waiting packets, so that a scan loses more than one packet does.
+    pub(super) fn free_surplus_buffers(&mut self) {
+        self.free_buffers(self.requests.waiting() / 2);
     }
 
     /// Ends failed requests, checks gateways, and sends due requests.

@@ -13,6 +13,7 @@ mod siblings;
 use super::arp::read_neighbour_message;
 use super::neighbours::{Lookup, Station};
 use super::*;
+use crate::packet;
 use crate::packet::PacketBuilder;
 use crate::packet::ends::Ends;
 use crate::packet::headers::arp::{self, ArpMessage};
@@ -20,6 +21,7 @@ use crate::packet::headers::neighbour::NeighbourMessage;
 use crate::packet::headers::pcp;
 use crate::packet::parsed::{Parsed, Transport};
 use nearstate_store::Endpoint;
+use nearstate_store::pools::spec::BLOCK_PORTS;
 
 const CONFIG: &str = r#"
     [inside]

@@ -6,7 +6,7 @@
 use super::Router;
 use super::interface::Interface;
 use super::layout::{UNTAGGED, UnknownVlan};
-use crate::frame::{AttachmentId, Frame, NOTES_AT};
+use crate::frame::{AttachmentId, Frame, LinkNumber, NOTES_AT};
 use crate::packet::headers::ethernet::{self, HEADER_BYTES as IP_AT, TAG_BYTES};
 use crate::verdict::DropReason;
 use nearstate_placement::Side;
@@ -22,13 +22,7 @@ impl Router {
         if usize::from(frame.len) > NOTES_AT {
             return Err(DropReason::FrameTooLong);
         }
-        let link = if self.notes_links { frame.noted_link() } else { frame.side.into() };
-        let tag = match frame.as_slice().get(TYPE_AT..IP_AT + TAG_BYTES) {
-            Some(&[a, b, c, d, ..]) if u16::from_be_bytes([a, b]) == ethernet::TYPE_VLAN => {
-                Some(u16::from_be_bytes([c, d]) & VLAN_BITS)
-            }
-            _ => None,
-        };
+        let (link, tag) = self.wire_of(frame);
         let vlan = tag.unwrap_or(UNTAGGED);
         let Some(id) = self.layout.attachment_at(link, vlan) else {
             return Err(self.on_unknown_vlan(UnknownVlan { link, vlan }));
@@ -39,6 +33,18 @@ impl Router {
             remove_tag(frame);
         }
         Ok(())
+    }
+
+    /// Returns the interface of a frame that has arrived, and the VLAN in its tag.
+    #[inline(always)]
+    pub(super) fn wire_of(&self, frame: &Frame) -> (LinkNumber, Option<u16>) {
+        let link = if self.notes_links { frame.noted_link() } else { frame.side.into() };
+        match frame.as_slice().get(TYPE_AT..IP_AT + TAG_BYTES) {
+            Some(&[a, b, c, d, ..]) if u16::from_be_bytes([a, b]) == ethernet::TYPE_VLAN => {
+                (link, Some(u16::from_be_bytes([c, d]) & VLAN_BITS))
+            }
+            _ => (link, None),
+        }
     }
 
     #[cold]
@@ -58,7 +64,9 @@ impl Router {
     /// If the frame's attachment carries nothing any longer.
     #[inline(always)]
     pub fn to_wire(&self, frame: &mut Frame) -> Result<(), DropReason> {
-        if self.is_plain { Ok(()) } else { self.detach(frame) }
+        let router = if self.has_tenants() { self.router_of_wire(frame) } else { Some(self) };
+        let router = router.ok_or(DropReason::NoRoute)?;
+        if router.is_plain { Ok(()) } else { router.detach(frame) }
     }
 
     #[inline(never)]
@@ -85,10 +93,9 @@ impl Router {
     /// Takes the tag from a frame again that the port has not accepted.
     #[cold]
     pub(crate) fn undo_wire(&self, frame: &mut Frame) {
-        if self.is_plain {
-            return;
-        }
-        let Interface { vlan, side, .. } = *self.interface_of(frame);
+        let router = if self.has_tenants() { self.router_of_wire(frame) } else { Some(self) };
+        let Some(router) = router.filter(|router| !router.is_plain) else { return };
+        let Interface { vlan, side, .. } = *router.interface_of(frame);
         frame.side = side.unwrap_or(frame.side);
         if vlan != UNTAGGED {
             remove_tag(frame);
@@ -118,7 +125,7 @@ impl Router {
     /// Whether an answer to a packet that has been in the pipe must take the routes. Such a packet
     /// may have come from another node, so its attachment is not known.
     pub(crate) fn routes_late_answers(&self) -> bool {
-        !self.is_plain
+        !self.is_plain || self.has_tenants()
     }
 }
 

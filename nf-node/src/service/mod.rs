@@ -1,8 +1,8 @@
 //! Starts a whole node, runs it until it is told to stop, and shuts it down.
 //!
 //! The files of this folder connect the folders below and decide nothing. Each folder imports only
-//! from those that follow it: `metrics`, `answers`, `backends`, `changes`, `members`, [`join`],
-//! `state`, `alerts`, `load` and `messages`.
+//! from those that follow it: `metrics`, `answers`, `tenants`, `backends`, `changes`, `members`,
+//! [`join`], `state`, `alerts`, `load` and `messages`.
 
 mod alerts;
 mod answers;
@@ -24,6 +24,7 @@ pub mod standalone;
 mod state;
 pub mod stopped;
 pub mod store_half;
+mod tenants;
 
 use crate::chain::Chain;
 use crate::config::node::{NodeConfig, PortConfig};
@@ -49,6 +50,9 @@ pub use messages::feedback::{
 };
 pub use messages::file_transfer::{FileMessage, FilePart, PartialFile};
 pub use messages::node_steering::NodeSteering;
+pub use messages::tenants::{
+    TenantAnswer, TenantAtNode, TenantChange, TenantOutcome, TenantQuestion, TenantsAtNode,
+};
 pub use messages::{dry_run, kernel_flow, live, placement, routing_state, witness_records};
 use nearstate_store::{ClusterKey, NodeId};
 use node::run_node;

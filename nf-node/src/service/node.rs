@@ -36,6 +36,7 @@ use super::state::nonce::draw_nonce;
 use super::state::replicas::{self, Founding, Replicas};
 use super::state::system_view::SystemView;
 use super::store_half::StoreHalf;
+use super::tenants::{self, Follower, Meter};
 use super::{NodeError, Ready, Stop, directories, metrics};
 use crate::chain::Chain;
 use crate::config::founding_defaults::FoundingDefaults;
@@ -93,6 +94,8 @@ struct Node {
     half: StoreHalf,
     pipes: Pipes,
     live_settings: LiveSettings,
+    tenants: Follower,
+    meter: Meter,
     heir: Heir,
     /// Saves the newest map for the next process.
     keeper: Option<MapKeeper>,
@@ -248,13 +251,14 @@ impl Node {
         let heir = Heir { last, lineage: identity.life.lineage, slots: shape.slots };
         identity.form_after(config, &half, heir.found(half.state(), config, offer)).await?;
         let (stages, chain) = load_first_stages(half.state(), chain, config).await?;
-        let (identity, seed) = (&identity, nonce);
-        let parts = PipeParts { stages, chain, ports, router, caches, alerts, identity, seed };
-        Self::with_pipe(config, half, parts, cluster, metrics, heir).map(StartOutcome::Node)
+        let (identity, seed, tenants) = (&identity, nonce, Follower::prepare(half.state()).await);
+        let parts =
+            PipeParts { stages, chain, ports, router, caches, alerts, tenants, identity, seed };
+        Self::with_pipe(config, half, parts, cluster, metrics, heir).await.map(StartOutcome::Node)
     }
 
     /// Starts the packet threads of a member, so that it takes packets.
-    fn with_pipe(
+    async fn with_pipe(
         config: &NodeConfig,
         half: StoreHalf,
         parts: PipeParts<'_>,
@@ -264,7 +268,9 @@ impl Node {
     ) -> Result<Box<Self>, NodeError> {
         let identity = parts.identity;
         let keeper = identity.map_keeper()?;
-        let (pipes, live_settings) = Pipes::start(config, &half, parts)?;
+        let meter = Meter::new(half.state(), identity.disk.clone());
+        let (pipes, live_settings, mut tenants) = Pipes::start(config, &half, parts)?;
+        tenants.catch_up(half.state()).await;
         let Life { node, listen, .. } = identity.life;
         let ready = Ready { node, name: config.name.clone(), listen, ports: port_words(config) };
         let keeps_memory = identity.disk.is_some();
@@ -275,6 +281,8 @@ impl Node {
             half,
             pipes,
             live_settings,
+            tenants,
+            meter,
             heir,
             keeper,
             keeps_memory,
@@ -285,7 +293,7 @@ impl Node {
     }
 
     async fn run(self, stop: Stop, reloader: Reloader) -> Result<(), NodeError> {
-        let Self { half, pipes, live_settings, keeper, keeps_memory, .. } = self;
+        let Self { half, pipes, live_settings, keeper, keeps_memory, meter, .. } = self;
         let control = half.control();
         let Control { me, ref store, ref view } = control;
         let counters = pipes.counters();
@@ -294,6 +302,8 @@ impl Node {
             announcer: pipes.announcer(),
             keeper: keeper.as_ref(),
             live_settings,
+            tenants: self.tenants,
+            meter: &meter,
             heir: self.heir,
             reloader,
             cluster: self.cluster,
@@ -343,6 +353,7 @@ impl Node {
         let is_stalled = half.state().load.is_stalled();
         pipes.all(if is_stalled { at_once.left_future() } else { pending().right_future() }).await;
         store.report_replica_reads().await;
+        meter.finish(half.state()).await;
         if leaves && (!keeps_memory || leaving::leads_nothing(store)) {
             leaving::report_departure(store, view, me, handed_over).await;
         } else if failed.is_none() {
@@ -361,6 +372,8 @@ struct Tasks<'a> {
     announcer: Announcer,
     keeper: Option<&'a MapKeeper>,
     live_settings: LiveSettings,
+    tenants: Follower,
+    meter: &'a Meter,
     heir: Heir,
     reloader: Reloader,
     cluster: Wanted,
@@ -370,7 +383,9 @@ struct Tasks<'a> {
 impl Tasks<'_> {
     /// Runs all tasks until one of them ends the node.
     async fn run(self, half: &StoreHalf) -> Result<(), NodeError> {
-        let Self { announcer, keeper, mut live_settings, heir, reloader, cluster, metrics } = self;
+        let Self { announcer, keeper, mut live_settings, heir, reloader, cluster, metrics, .. } =
+            self;
+        let mut tenants = self.tenants;
         let Answers { state, other_cluster, witnesses, reloads, packet_sender, seeds, .. } =
             &*half.answers;
         let control = half.control();
@@ -386,6 +401,7 @@ impl Tasks<'_> {
                 announcer.announce();
             }
         };
+        let name_of = |id| state.tenants.served().name_of(id).cloned();
         let sending = async {
             match packet_sender.get() {
                 Some(sender) => sender.run(&state.cluster, store).await,
@@ -400,13 +416,14 @@ impl Tasks<'_> {
             () = routing_watch::run(state, store) => Ok(()),
             () = detour_ways::run(state, store) => Ok(()),
             () = pipe_watch::run(state, half.suspect_after_ms()) => Ok(()),
-            () = state.load.function_log.run(state.pipe_counters()) => Ok(()),
+            () = state.load.function_log.run(state.pipe_counters(), name_of) => Ok(()),
             () = rivals.keep(&announcer) => Ok(()),
             never = metrics::serve(listener, Some(sources)) => match never {},
             () = reloader.run(&control, state, reloads, &new_listener) => Ok(()),
             () = follow_key_removal => Ok(()),
             () = live_settings.follow_in(state) => Ok(()),
             () = heir.offer_own(&state.cluster) => Ok(()),
+            () = tenants::run(state, &mut tenants, self.meter) => Ok(()),
             () = shard_count::run(state) => Ok(()),
             () = super::backends::run(state) => Ok(()),
             () = super::feedback::run(state) => Ok(()),

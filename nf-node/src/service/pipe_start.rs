@@ -5,7 +5,7 @@
 
 use super::NodeError;
 use super::alerts::Destination;
-use super::alerts::writer::AlertWriter;
+use super::alerts::writer::{AlertWriter, SharedAlertWriter};
 use super::answers::packet_sender::{PacketSender, PipeEnd};
 use super::changes::live_settings::LiveSettings;
 use super::join::identify::Identity;
@@ -13,6 +13,7 @@ use super::routing::{Opener, Routing};
 use super::state::kernel::{Kernel, KernelView};
 use super::state::node_state::PipeViews;
 use super::store_half::StoreHalf;
+use super::tenants::{Follower, TenantPipe};
 use crate::config::chain::{ChainConfig, Remote};
 use crate::config::node::NodeConfig;
 use crate::counters::Counters;
@@ -51,6 +52,8 @@ pub(super) struct PipeParts<'a> {
     pub(super) router: Option<Router>,
     pub(super) caches: FlowCaches,
     pub(super) alerts: Destination,
+    /// Has the chains of the tenants.
+    pub(super) tenants: Follower,
     pub(super) identity: &'a Identity,
     /// Random number of this process.
     pub(super) seed: u64,
@@ -89,8 +92,9 @@ impl Pipes {
         config: &NodeConfig,
         half: &StoreHalf,
         parts: PipeParts<'_>,
-    ) -> Result<(Self, LiveSettings), NodeError> {
-        let PipeParts { stages, chain, ports, mut router, caches, alerts, identity, seed } = parts;
+    ) -> Result<(Self, LiveSettings, Follower), NodeError> {
+        let PipeParts { stages, chain, ports, mut router, caches, alerts, identity, seed, .. } =
+            parts;
         let mut alerts = AlertWriter::new(half.state().alerts.clone(), &config.name, alerts)?;
         let FlowCaches { flows, mut lines, kernel } = caches;
         let detours = router.as_mut().map(|router| prepare_router(router, &stages, half, &kernel));
@@ -110,7 +114,7 @@ impl Pipes {
         let opener = Opener::new(&config.port, &ports, kernel.hooks());
         let mut pipes =
             Self { all: Vec::new(), stop: Arc::default(), bells: bells.clone(), kernel, opener };
-        let mut updates = Vec::new();
+        let (mut updates, mut ways) = (Vec::new(), Vec::new());
         let count = ports.len() as u64;
         warn_of_many_pipes(identity, ports.len());
         let siblings = Sibling::group(&bells);
@@ -136,17 +140,22 @@ impl Pipes {
                 super::ports::report_shortage(config, count as usize, &pipe.counters());
             }
             alerts.add_pipe(pipe.counters(), bell.clone());
-            updates.push((pipe.updates(), bell));
+            updates.push((pipe.updates(), bell.clone()));
+            let maker = pipe.realm_maker();
             let next = router.as_ref().filter(|_| number + 1 < count);
             let next = next.map(|router| router.beside(seed.wrapping_add(number + 1)));
             let wires = Wires { port, router: core::mem::replace(&mut router, next), forwarding };
             let name = format!("pipe-{number}");
             let started = spawn_sibling(&name, pipe, wires, sibling, pipes.stop.clone());
-            pipes.all.push(started.map_err(NodeError::Thread)?);
+            let started = started.map_err(NodeError::Thread)?;
+            ways.push(TenantPipe { errands: started.errands.clone(), bell, maker });
+            pipes.all.push(started);
         }
+        let alerts = SharedAlertWriter(Arc::new(alerts.into()));
         alerts.serve(&chain).map_err(NodeError::Thread)?;
         half.state().pipes.get_or_init(|| pipes.views(config, router_copy, detours, seed));
-        Ok((pipes, LiveSettings::new(updates, chain, identity).with_alerts(alerts)))
+        let settings = LiveSettings::new(updates, chain, identity).with_alerts(alerts.clone());
+        Ok((pipes, settings, parts.tenants.with_pipes(ways, alerts)))
     }
 
     fn views(

@@ -4,7 +4,7 @@
 //! ```text
 //! magic 8, format version 4
 //! the state of each flow shard, one after the other
-//! the files of the settings, from level 2 on
+//! the files of the settings and the pages of the system shard, from level 2 on
 //! description, as JSON text
 //! length of the description 8, its CRC-32 4
 //! ```
@@ -17,6 +17,7 @@
 //! memory than the file has bytes. Test: `damaged_and_cut_files_are_refused`.
 
 use crate::limits::{SHARDS_MAX, SLOTS_MAX};
+use crate::system::pages::Pages;
 use crate::system::records::{RECORDS_BYTES_MAX, Records};
 use crate::system::settings::{SETTINGS_BYTES_MAX, Settings};
 use serde::{Deserialize, Serialize};
@@ -109,9 +110,11 @@ struct Description<'a> {
     records: Option<&'a Records>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     files: Vec<FileFacts>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pages: Option<FileFacts>,
 }
 
-/// Describes a file of the settings.
+/// Describes a file of the settings, or the pages.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct FileFacts {
     bytes: u32,
@@ -125,6 +128,7 @@ struct Additions {
     files: Vec<FileFacts>,
     #[serde(default)]
     records: Records,
+    pages: Option<FileFacts>,
 }
 
 /// Writes a backup.
@@ -187,16 +191,30 @@ impl<W: Write> BackupWriter<W> {
         records: &Records,
         texts: &[&str],
     ) -> io::Result<(W, BackupFacts)> {
+        self.finish_with_pages(facts, records, texts, &Pages::default())
+    }
+
+    /// The same for a cluster with tenants.
+    ///
+    /// # Errors
+    /// If the file cannot be written.
+    pub fn finish_with_pages(
+        self,
+        facts: BackupFacts,
+        records: &Records,
+        texts: &[&str],
+        pages: &Pages,
+    ) -> io::Result<(W, BackupFacts)> {
         let Self { mut to, shards } = self;
-        let mut files = Vec::new();
-        for text in texts {
-            let bytes = text.len().try_into().map_err(io::Error::other)?;
-            files.push(FileFacts { bytes, crc: crc32fast::hash(text.as_bytes()) });
-            to.write_all(text.as_bytes())?;
-        }
+        let mut write = |content: &[u8]| {
+            let bytes = content.len().try_into().map_err(io::Error::other)?;
+            to.write_all(content).map(|()| FileFacts { bytes, crc: crc32fast::hash(content) })
+        };
+        let files = texts.iter().map(|text| write(text.as_bytes())).collect::<Result<_, _>>()?;
+        let pages = (pages.revision() > 0).then(|| write(&pages.encode())).transpose()?;
         let facts = BackupFacts { shards, ..facts };
         let records = (records.revision() > 0).then_some(records);
-        let text = serde_json::to_vec(&Description { facts: &facts, records, files })?;
+        let text = serde_json::to_vec(&Description { facts: &facts, records, files, pages })?;
         to.write_all(&text)?;
         to.write_all(&(text.len() as u64).to_le_bytes())?;
         to.write_all(&crc32fast::hash(&text).to_le_bytes())?;
@@ -212,6 +230,7 @@ pub struct BackupReader<R> {
     facts: BackupFacts,
     records: Records,
     files: Vec<FileFacts>,
+    pages: Option<FileFacts>,
 }
 
 impl<R: Read + Seek> BackupReader<R> {
@@ -254,11 +273,12 @@ impl<R: Read + Seek> BackupReader<R> {
             serde_json::from_slice(&text).map_err(|_| Damaged("its description is not valid"))?;
         let additions = serde_json::from_slice::<Additions>(&text).ok();
         let additions = additions.filter(|it| it.records.validate().is_ok());
-        let Additions { files, records } = additions.ok_or(Damaged("its records are not valid"))?;
-        let file_bytes: u64 = files.iter().map(|file| u64::from(file.bytes)).sum();
+        let Additions { files, records, pages } =
+            additions.ok_or(Damaged("its records are not valid"))?;
+        let file_bytes: u64 = files.iter().chain(&pages).map(|file| u64::from(file.bytes)).sum();
         let states = states.checked_sub(text_bytes + file_bytes);
         facts.check(states.ok_or(Damaged("a file is missing"))?).map_err(Damaged)?;
-        Ok(Self { from, facts, records, files })
+        Ok(Self { from, facts, records, files, pages })
     }
 
     /// Reads and checks the texts of the files that the settings name.
@@ -274,6 +294,19 @@ impl<R: Read + Seek> BackupReader<R> {
                 .ok_or(BackupFileError::Damaged("the checksum of a file is wrong"))
         });
         texts.collect()
+    }
+
+    /// Reads and checks the pages, which hold the tenants and their usage.
+    ///
+    /// # Errors
+    /// If they are damaged or cannot be read.
+    pub fn pages(&mut self) -> Result<Pages, BackupFileError> {
+        let Some(FileFacts { bytes, .. }) = self.pages else { return Ok(Pages::default()) };
+        let states = self.facts.shards.iter().map(|shard| shard.bytes);
+        let before: u64 = states.chain(self.files.iter().map(|file| file.bytes.into())).sum();
+        self.from.seek(SeekFrom::Start(HEAD_BYTES + before))?;
+        let pages = Pages::decode(&read(&mut self.from, bytes.into())?);
+        pages.ok_or(BackupFileError::Damaged("its tenants or their usage are damaged"))
     }
 
     /// The records of the cluster.

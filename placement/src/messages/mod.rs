@@ -7,6 +7,7 @@
 pub mod api;
 pub mod backup;
 pub mod backup_file;
+pub mod pages;
 pub mod questions;
 pub mod records;
 pub mod reload;

@@ -55,6 +55,7 @@ pub fn steer_hash(seed: u32, words: &[u32]) -> u32 {
 pub struct Steering {
     seed: u32,
     slots: u32,
+    first_slot: u16,
     affinity: Affinity,
     pools: Vec<PoolSpec>,
     static_map: StaticMap,
@@ -77,7 +78,22 @@ impl Steering {
         let mask = pools.iter().map(PoolSpec::subscriber_mask).min().unwrap_or(u128::MAX);
         let subscriber_mask = words_of(&Address::from_octets(mask.to_be_bytes()));
         let static_map = StaticMap::default();
-        Self { seed, slots, affinity, pools, static_map, service_map: None, subscriber_mask }
+        Self {
+            seed,
+            slots,
+            first_slot: 0,
+            affinity,
+            pools,
+            static_map,
+            service_map: None,
+            subscriber_mask,
+        }
+    }
+
+    /// Lets the slots begin at a multiple of their number, for a tenant.
+    #[must_use]
+    pub fn with_first_slot(self, SlotId(first_slot): SlotId) -> Self {
+        Self { first_slot, ..self }
     }
 
     /// Adds the static mappings of a NAT.
@@ -235,8 +251,11 @@ impl Steering {
         self.mask(steer_hash(self.seed, &[a, b, c, d, e, f, g, h, ports, tenant_and_protocol]))
     }
 
-    const fn mask(&self, hash: u32) -> SlotId {
-        SlotId((hash & (self.slots - 1)) as u16)
+    /// Returns the slot that the lowest bits of a number select.
+    #[inline]
+    #[must_use]
+    pub const fn mask(&self, hash: u32) -> SlotId {
+        SlotId((hash & (self.slots - 1)) as u16 | self.first_slot)
     }
 }
 

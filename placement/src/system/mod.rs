@@ -8,30 +8,34 @@
 //! `a_map_is_set_only_from_the_epoch_it_was_planned_at_and_only_within_the_rules`.
 //!
 //! Each change raises the epoch by one and is published to the subscribers on this node. The
-//! machine also stores the cluster's [`crate::system::settings`] and [`crate::system::records`],
-//! which have versions of their own.
+//! machine also stores the cluster's [`crate::system::settings`], [`crate::system::records`] and
+//! [`crate::system::pages`], which have versions of their own.
 
 #![expect(missing_docs, reason = "rkyv's derive makes resolver fields without a text")]
 
 pub mod check;
 mod join;
+mod machine;
+pub mod pages;
 pub mod records;
 pub mod settings;
 mod snapshot;
 mod text_commands;
+pub mod usage;
 pub mod version_note;
 
 use crate::archive::{self, DecodeError, limit};
 use crate::limits;
 use crate::map::{Map, Member, MemberState, ShardPlacement, validate_name, validate_ports};
 use crate::moves::MovePhase;
-use crate::system::records::{RecordChange, Records};
-use crate::system::settings::{JoiningMember, LEVEL, Settings, SettingsCommand};
-use nearstate_store::flow::machine::{PayloadError, SnapshotBegun, SnapshotError};
-use nearstate_store::{Epoch, LogIndex, Machine, NodeId, Reply, ShardId, SlotId, Term};
+use crate::system::pages::{PageWriter, Pages};
+use crate::system::records::Records;
+use crate::system::settings::{JoiningMember, LEVEL, Settings};
+use nearstate_store::{Epoch, NodeId, ShardId, SlotId, Term};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use tokio::sync::watch;
 
 /// Format version of commands and replies, their first byte. Commands are stored in logs on disk.
 const FORMAT: u8 = 1;
@@ -168,7 +172,7 @@ pub enum SystemReply {
 }
 
 impl SystemReply {
-    /// Encodes the reply for [`Reply::System`].
+    /// Encodes the reply for [`nearstate_store::Reply::System`].
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         archive::encode_as(FORMAT, self)
@@ -254,6 +258,9 @@ pub struct SystemMachine {
     state: State,
     settings: Settings,
     records: Records,
+    /// The tasks of this node read them in place, because they are large.
+    pages: watch::Sender<Pages>,
+    snapshot: Option<PageWriter>,
     publish: Publish,
     publish_settings: Option<PublishSettings>,
     publish_records: PublishRecords,
@@ -264,9 +271,18 @@ impl SystemMachine {
     #[must_use]
     pub fn new(publish: Publish) -> Self {
         let state = State { map: Map::unformed(), next_id: 1, joins: Vec::new(), next_move: 1 };
-        let (settings, records) = Default::default();
+        let (settings, records, pages, snapshot) = Default::default();
         let publish_records = Arc::new(drop);
-        Self { state, settings, records, publish, publish_settings: None, publish_records }
+        Self {
+            state,
+            settings,
+            records,
+            pages,
+            snapshot,
+            publish,
+            publish_settings: None,
+            publish_records,
+        }
     }
 
     /// Publishes changes of the cluster's settings as well.
@@ -519,64 +535,6 @@ struct Shape {
     shards: u16,
     replicas: u16,
     lineage: u64,
-}
-
-impl Machine for SystemMachine {
-    fn check(payload: &[u8]) -> Result<(), PayloadError> {
-        let checked = if RecordChange::is_one(payload) {
-            RecordChange::decode(payload).map(drop)
-        } else if SettingsCommand::is_one(payload) {
-            SettingsCommand::decode(payload).map(drop)
-        } else {
-            SystemCommand::decode(payload).map(drop)
-        };
-        checked.map_err(|error| match error {
-            DecodeError::Limit { count, limit, .. } => PayloadError::TooMany { count, limit },
-            DecodeError::Version { found, expected } => PayloadError::Version { found, expected },
-            other => PayloadError::Archive(other.to_string()),
-        })
-    }
-
-    fn apply(&mut self, _index: LogIndex, payload: &[u8]) -> Reply {
-        const CHECKED: &str = "payloads are checked before the log";
-        if RecordChange::is_one(payload) {
-            let reply = self.change_records(&RecordChange::decode(payload).expect(CHECKED));
-            return Reply::System(RecordChange::encode_reply(&reply).into_boxed_slice());
-        }
-        if SettingsCommand::is_one(payload) {
-            let reply = self.execute_text(SettingsCommand::decode(payload).expect(CHECKED));
-            return Reply::System(reply.into_boxed_slice());
-        }
-        let command = SystemCommand::decode(payload).expect(CHECKED);
-        let before = self.state.map.epoch;
-        let reply = self.execute(command).unwrap_or_else(SystemReply::Refused);
-        assert!(self.state.map.epoch >= before, "the epoch never falls");
-        Reply::System(reply.encode().into_boxed_slice())
-    }
-
-    fn begin_snapshot(&mut self) -> SnapshotBegun {
-        SnapshotBegun::Whole(snapshot::encode(self))
-    }
-
-    fn install(&mut self, snapshot: &[u8]) -> Result<(), SnapshotError> {
-        let snapshot::Contents { state, settings, records } = snapshot::decode(snapshot)?;
-        (self.state, self.settings, self.records) = (state, settings, records);
-        self.publish_map();
-        self.publish_all_settings();
-        self.publish_all_records();
-        Ok(())
-    }
-
-    fn state_hash(&self) -> u64 {
-        let mut bytes = archive::encode(&self.state);
-        if self.settings != Settings::default() {
-            bytes.extend(self.settings.to_hash());
-        }
-        if self.records.revision() > 0 {
-            bytes.extend(self.records.encode());
-        }
-        nearstate_store::fnv::fnv(bytes)
-    }
 }
 
 #[cfg(test)]

@@ -2,20 +2,23 @@
 //!
 //! ```text
 //! magic     4 "NSSY"
-//! version   4 3 at level 0, 4 without records, else 5
-//! checksum  4 of the rest
+//! version   4 3 at level 0, 4 without records, 5 without pages, else 6
+//! checksum  4 of the rest, without the pages
+//! length    in version 6: 4 of the rest, without the pages
 //! settings  from version 4 on: length 4, JSON text
 //! records   from version 5 on: length 4, JSON text
 //! state     map, members and ids, as an archive
+//! pages     in version 6, as in `pages/format.rs`
 //! ```
 //!
 //! Release 0.1.0 reads version 3. So a cluster writes version 4 only after its level has risen.
-//! Only clusters at level 2 have records.
+//! Only clusters at level 2 have records and pages.
 
 use super::{State, SystemMachine};
 use crate::archive;
 use crate::limits;
 use crate::map::Map;
+use crate::system::pages::Pages;
 use crate::system::records::{RECORDS_LEVEL, Records};
 use crate::system::settings::Settings;
 use nearstate_store::Machine as _;
@@ -27,6 +30,7 @@ const MAGIC: [u8; 4] = *b"NSSY";
 const WITHOUT_SETTINGS: u32 = 3;
 const WITH_SETTINGS: u32 = 4;
 const WITH_RECORDS: u32 = 5;
+const WITH_PAGES: u32 = 6;
 /// Magic number, version, and checksum of the rest.
 const HEADER_BYTES: usize = 12;
 
@@ -35,12 +39,17 @@ pub(super) struct Contents {
     pub(super) state: State,
     pub(super) settings: Settings,
     pub(super) records: Records,
+    pub(super) pages: Pages,
 }
 
+/// Encodes everything before the pages.
 pub(super) fn encode(machine: &SystemMachine) -> Vec<u8> {
     let SystemMachine { state, settings, records, .. } = machine;
     let (version, texts) = match (settings.level, records.revision()) {
         (0, _) => (WITHOUT_SETTINGS, Vec::new()),
+        _ if machine.pages.borrow().revision() > 0 => {
+            (WITH_PAGES, vec![settings.encode(), records.encode()])
+        }
         (_, 0) => (WITH_SETTINGS, vec![settings.encode()]),
         _ => (WITH_RECORDS, vec![settings.encode(), records.encode()]),
     };
@@ -54,6 +63,9 @@ pub(super) fn encode(machine: &SystemMachine) -> Vec<u8> {
     out.extend_from_slice(&MAGIC);
     out.extend_from_slice(&version.to_le_bytes());
     out.extend_from_slice(&crc32fast::hash(&body).to_le_bytes());
+    if version == WITH_PAGES {
+        out.extend_from_slice(&(body.len() as u32).to_le_bytes());
+    }
     out.extend_from_slice(&body);
     out
 }
@@ -67,15 +79,22 @@ pub(super) fn decode(snapshot: &[u8]) -> Result<Contents, SnapshotError> {
         return Err(SnapshotError::Damaged("it is not a snapshot of a system shard"));
     }
     let version = word(4);
-    if !(WITHOUT_SETTINGS..=WITH_RECORDS).contains(&version) {
-        return Err(SnapshotError::Version { found: version, expected: WITH_RECORDS });
+    if !(WITHOUT_SETTINGS..=WITH_PAGES).contains(&version) {
+        return Err(SnapshotError::Version { found: version, expected: WITH_PAGES });
     }
+    let (body, pages) = match version {
+        WITH_PAGES => split_text(body)
+            .and_then(|(body, pages)| Some((body, Pages::decode(pages)?)))
+            .filter(|(_, pages)| pages.revision() > 0)
+            .ok_or(SnapshotError::Damaged("its pages are invalid"))?,
+        _ => (body, Pages::default()),
+    };
     if word(8) != crc32fast::hash(body) {
         return Err(SnapshotError::Damaged("its checksum is wrong"));
     }
     if version == WITHOUT_SETTINGS {
         let (settings, records) = Default::default();
-        return Ok(Contents { state: decode_state(body)?, settings, records });
+        return Ok(Contents { state: decode_state(body)?, settings, records, pages });
     }
     let (settings, rest) =
         split_text(body).ok_or(SnapshotError::Damaged("it is shorter than its settings"))?;
@@ -85,13 +104,18 @@ pub(super) fn decode(snapshot: &[u8]) -> Result<Contents, SnapshotError> {
         return Err(SnapshotError::Damaged("a cluster of level 0 has no settings"));
     }
     if version == WITH_SETTINGS {
-        return Ok(Contents { state: decode_state(rest)?, settings, records: Records::default() });
+        return Ok(Contents {
+            state: decode_state(rest)?,
+            settings,
+            records: Records::default(),
+            pages,
+        });
     }
     let (records, state) =
         split_text(rest).ok_or(SnapshotError::Damaged("it is shorter than its records"))?;
     let records = Records::decode(records).ok().filter(|_| settings.level >= RECORDS_LEVEL);
     let records = records.ok_or(SnapshotError::Damaged("its records are invalid"))?;
-    Ok(Contents { state: decode_state(state)?, settings, records })
+    Ok(Contents { state: decode_state(state)?, settings, records, pages })
 }
 
 impl SystemMachine {
@@ -105,8 +129,21 @@ impl SystemMachine {
     /// The same with records, if the level of the settings has them.
     #[must_use]
     pub fn unformed_with_records(settings: Settings, records: Records) -> Vec<u8> {
-        let records = if settings.level < RECORDS_LEVEL { Records::default() } else { records };
-        Self { settings, records, ..Self::new(Arc::new(drop)) }.snapshot()
+        Self::unformed_with_pages(settings, records, Pages::default())
+    }
+
+    /// The same with records and pages.
+    #[must_use]
+    pub fn unformed_with_pages(settings: Settings, records: Records, pages: Pages) -> Vec<u8> {
+        let has_them = settings.level >= RECORDS_LEVEL;
+        let (records, pages) = if has_them { (records, pages) } else { Default::default() };
+        Self {
+            settings,
+            records,
+            pages: tokio::sync::watch::Sender::new(pages),
+            ..Self::new(Arc::new(drop))
+        }
+        .snapshot()
     }
 
     /// Reads the map and the settings of a snapshot.
@@ -123,6 +160,14 @@ impl SystemMachine {
     /// If the snapshot is damaged or of a later version.
     pub fn read_records(snapshot: &[u8]) -> Result<Records, SnapshotError> {
         decode(snapshot).map(|contents| contents.records)
+    }
+
+    /// Reads the pages of a snapshot.
+    ///
+    /// # Errors
+    /// If the snapshot is damaged or of a later version.
+    pub fn read_pages(snapshot: &[u8]) -> Result<Pages, SnapshotError> {
+        decode(snapshot).map(|contents| contents.pages)
     }
 }
 

@@ -1,7 +1,10 @@
 //! Tests of the system machine: ids, names, epochs, snapshots, and equal machines from equal logs.
 
 use super::*;
+use crate::system::settings::SettingsCommand;
 use crate::system::settings::SettingsReply;
+use nearstate_store::flow::machine::PayloadError;
+use nearstate_store::{LogIndex, Machine, Reply};
 use proptest::prelude::*;
 use std::sync::Mutex;
 

@@ -1,15 +1,36 @@
-//! Executes the system shard's commands in text form: changes of the settings and of records.
+//! Executes the system shard's commands in text form: changes of the settings, records and pages.
 
+use super::pages::{PageRefusal, Pages};
 use super::records::{RECORDS_LEVEL, RecordChange, RecordRefusal};
 use super::settings::{SettingsCommand, SettingsReply};
 use super::{PublishRecords, SystemMachine, SystemReply};
+use crate::map::Map;
+use nearstate_store::Reply;
 use std::sync::Arc;
+use tokio::sync::watch;
 
 impl SystemMachine {
     /// Publishes changes of the cluster's records as well.
     #[must_use]
     pub fn with_records(self, publish_records: PublishRecords) -> Self {
         Self { publish_records, ..self }
+    }
+
+    /// Keeps the pages where other tasks can read them.
+    #[must_use]
+    pub fn with_pages(self, pages: watch::Sender<Pages>) -> Self {
+        Self { pages, ..self }
+    }
+
+    pub(super) fn change_pages(
+        &self,
+        change: impl FnOnce(&mut Pages, &Map) -> Result<u64, PageRefusal>,
+    ) -> Reply {
+        let mut reply = Err(PageRefusal::LevelTooLow);
+        if self.settings.level >= RECORDS_LEVEL {
+            self.pages.send_modify(|pages| reply = change(pages, &self.state.map));
+        }
+        Reply::System(serde_json::to_vec(&reply).expect("a reply can be written as JSON").into())
     }
 
     /// Executes a command in text form. Returns the encoded reply.

@@ -163,8 +163,8 @@ pub(in crate::cli) async fn run(command: &ConfigCommand) -> CommandResult {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Reads the document in a file, or on standard input if the file is `-`.
-fn read_document(file: &Path) -> Result<SettingsDocument, String> {
+/// Reads a file or standard input, and replaces the variables of the environment in it.
+pub(super) fn read_text(file: &Path) -> Result<String, String> {
     let name = file.display();
     let mut bytes = Vec::new();
     let read = if file == Path::new("-") {
@@ -175,7 +175,12 @@ fn read_document(file: &Path) -> Result<SettingsDocument, String> {
     read.map_err(|error| format!("{name} cannot be read: {error}"))?;
     refuse_other_file(&bytes).map_err(|error| format!("{name} cannot be used: {error}"))?;
     let text = text::decode(&bytes).and_then(variables::from_environment);
-    let text = text.map_err(|error| format!("{name} cannot be used: {error}"))?;
+    text.map(String::from).map_err(|error| format!("{name} cannot be used: {error}"))
+}
+
+/// Reads the document in a file, or on standard input if the file is `-`.
+fn read_document(file: &Path) -> Result<SettingsDocument, String> {
+    let (name, text) = (file.display(), read_text(file)?);
     let document = SettingsDocument::parse(text.as_bytes());
     document.and_then(|document| document.read_files(file)).map_err(|error| {
         let line = match &error {

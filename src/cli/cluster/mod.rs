@@ -16,7 +16,9 @@ pub(super) mod shards;
 pub(super) mod slots;
 pub(super) mod status;
 mod status_table;
+pub(super) mod tenant;
 pub(super) mod upgrade;
+pub(super) mod usage;
 
 use super::target::{TargetError, TargetOptions};
 use super::to_json;

@@ -27,6 +27,7 @@ pub(crate) fn changed_keys(payload: &[u8], each: impl FnMut(&Key)) -> Result<(),
             || AnyMutant::MovesNotGated.is_present()
     };
     let is_unseen = LargePiece::is_one(payload)
+        || super::tenants::terms::is_terms(payload)
         || move_steps::is_move(payload) && MoveEntry::decode(payload).is_ok_and(is_unseen);
     if is_unseen { Ok(()) } else { Err(AnyKey) }
 }

@@ -25,9 +25,10 @@ impl FlowMachine {
         for write in &transaction.writes {
             match write {
                 Write::Take(take) => {
-                    let (at, elsewhere) = self.row_for(slot, take)?;
-                    let spec = &self.specs.pools()[usize::from(at)];
-                    let pool = self.pools.get(at, slot).cloned();
+                    let ports = self.ports(self.owner_of(transaction, take.nat())?);
+                    let (at, elsewhere) = ports.row_for(slot, take)?;
+                    let spec = &ports.specs[usize::from(at)];
+                    let pool = ports.pools.get(at, slot).cloned();
                     let mut pool = pool.unwrap_or_else(|| SlotPool::new(spec, slot));
                     let now_ms = time_ms.max(self.time_ms);
                     let taken = pool.take_beside(spec, take, elsewhere, now_ms, SEED)?;
@@ -44,7 +45,7 @@ impl FlowMachine {
                 Write::Touch(_) | Write::Add { .. } | Write::Return { .. } => {}
             }
         }
-        self.check_room(&plan)?;
+        self.check_room(slot, &plan)?;
         Ok(plan.taken.last().map(|(_, _, endpoint)| *endpoint))
     }
 }

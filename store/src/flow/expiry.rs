@@ -130,9 +130,10 @@ impl FlowMachine {
     pub fn pool_check(&self) -> Result<PoolReport, PoolLeak> {
         // The data of a moving slot belongs to another shard, or will.
         let held = |slot: SlotId| self.slots.contains(slot);
-        let pools = self.pools.iter().filter(|((_, slot), _)| held(*slot));
-        let pools = pools.map(|((at, _), pool)| (&self.specs.pools()[usize::from(at)], pool));
+        let pools = self.used_pools().filter(|(name, ..)| held(name.slot));
+        let pools = pools.map(|(_, spec, pool)| (spec, pool));
         let entries = self.table.iter().filter(|(_, entry)| held(entry.slot));
+        let entries = entries.filter(|(key, _)| !self.tenants.is_removed(key.tenant()));
         pool_check(entries, pools, &*self.upkeep_state.rules)
     }
 
@@ -199,6 +200,7 @@ impl FlowMachine {
             return self.report_all(known, from, work);
         }
         self.end_expired(known, work);
+        self.end_removed(work);
         work.is_more |= self.journal.hand_out(clock.term, since_ms, &mut work.blocks);
         if work.wants_seen {
             self.report_seen(known, work);

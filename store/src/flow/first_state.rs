@@ -13,16 +13,16 @@
 use super::large_values::large_bytes_max;
 use super::machine::SnapshotError;
 use super::moves::MoveState;
-use super::snapshot_format::{self, Meta, Sections};
+use super::snapshot_format::{self, Extras, Meta, Sections};
+use super::tenants::Tenants;
+use super::tenants::ports::{FittedPool, StoredPool};
 use crate::byte_reader::ByteReader;
 use crate::large::area::LargeArea;
 use crate::limits::TIME_MS_MAX;
-use crate::pools::SlotPool;
 use crate::pools::pool_set::PoolSet;
 use crate::pools::spec::PoolSpec;
 use crate::slot_set::SlotSet;
 use crate::table::lifetimes::Life;
-use crate::types::PoolId;
 
 /// The content of a copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,6 +56,8 @@ pub struct FirstState {
     founding: PoolSet,
     /// The newest pools in the copies.
     specs: PoolSet,
+    /// The newest terms of each tenant in the copies.
+    tenants: Tenants,
     entries_max: u32,
     meta: Meta,
     /// The shard's slots that no copy has contained so far.
@@ -63,8 +65,7 @@ pub struct FirstState {
     /// The section with the entries, which begins with their number.
     entries: Vec<u8>,
     entry_count: u64,
-    pools: Vec<u8>,
-    pool_count: u32,
+    pools: Vec<FittedPool>,
     /// The section with the large values, and the bytes that they count for.
     large: Vec<u8>,
     large_cost: u64,
@@ -79,13 +80,13 @@ impl FirstState {
         Self {
             entries_max,
             specs: founding.clone(),
+            tenants: Tenants::default(),
             founding,
             missing: slots.clone(),
             meta: Meta { mutations: 0, time_ms: time_ms.min(TIME_MS_MAX), slots },
             entries: vec![0; size_of::<u64>()],
             entry_count: 0,
             pools: Vec::new(),
-            pool_count: 0,
             large: Vec::new(),
             large_cost: 0,
         }
@@ -102,7 +103,7 @@ impl FirstState {
     /// # Errors
     /// If the copy is damaged, of another version, or contains a slot that was added before.
     pub fn add(&mut self, copy: &[u8]) -> Result<(), SnapshotError> {
-        let Sections { fixed: [meta, entries, pools, ..], specs, large } =
+        let Sections { fixed: [meta, entries, pools, ..], specs, tenants, large } =
             snapshot_format::split_sections(copy)?;
         let large = LargeArea::read(large)?;
         let theirs = snapshot_format::read_meta(meta)?;
@@ -130,7 +131,9 @@ impl FirstState {
             return Err("more large values than one shard can have: use more shards".into());
         }
         let specs = snapshot_format::read_specs(specs, &self.founding, theirs.slots.slot_count())?;
-        self.add_pools(pools, specs.pools(), theirs.time_ms, &taken)?;
+        let tenants = Tenants::read(tenants)?;
+        self.add_pools(pools, specs.pools(), &tenants, theirs.time_ms, &taken)?;
+        self.tenants.merge(&tenants);
         if specs.version() > self.specs.version() {
             self.specs = specs;
         }
@@ -142,24 +145,16 @@ impl FirstState {
         &mut self,
         mut reader: ByteReader<'_>,
         specs: &[PoolSpec],
+        tenants: &Tenants,
         their_time_ms: u64,
         taken: &SlotSet,
     ) -> Result<(), &'static str> {
         for _ in 0..reader.u32()? {
-            let (id, slot, blocks, mut resting) = snapshot_format::read_pool(&mut reader)?;
-            if !taken.contains(slot) {
-                continue;
+            let mut stored = StoredPool::read(&mut reader)?;
+            if taken.contains(stored.name.slot) {
+                stored.shift(their_time_ms, self.meta.time_ms);
+                self.pools.push(stored.fit(specs, tenants)?);
             }
-            for port in &mut resting {
-                let left_ms = port.until_ms.saturating_sub(their_time_ms);
-                port.until_ms = self.meta.time_ms.saturating_add(left_ms);
-            }
-            let spec = specs.iter().find(|spec| spec.id() == PoolId(id));
-            let spec = spec.ok_or("a pool that this node does not have")?;
-            let pool = SlotPool::new(spec, slot).with_parts(spec, blocks, resting);
-            let pool = pool.ok_or("an inconsistent pool")?;
-            snapshot_format::write_pool(&mut self.pools, id, slot, &pool);
-            self.pool_count += 1;
         }
         reader.end()
     }
@@ -170,13 +165,14 @@ impl FirstState {
     /// If no copy contained one of the shard's slots.
     pub fn finish(self) -> Result<Vec<u8>, SnapshotError> {
         let Self { specs, entries_max, meta, missing, mut entries, entry_count, .. } = self;
-        let pools = self.pools;
-        let pool_count = self.pool_count;
         if missing.iter().next().is_some() {
             return Err("no copy contains one of the slots".into());
         }
         entries[..size_of::<u64>()].copy_from_slice(&entry_count.to_le_bytes());
-        let pools = [&pool_count.to_le_bytes()[..], &pools].concat();
+        // Another copy may have newer terms, in which a tenant has lost a row.
+        let kept: Vec<_> = self.pools.iter().filter(|it| self.tenants.keeps(it.name)).collect();
+        let mut pools = (kept.len() as u32).to_le_bytes().to_vec();
+        kept.iter().for_each(|it| it.name.write(&mut pools, &it.pool));
         let mut sections = vec![
             snapshot_format::write_meta(&meta),
             entries,
@@ -186,15 +182,12 @@ impl FirstState {
         ];
         // Without changed pools, the machine that installs the state has the limit already.
         let specs = specs.with_entries_max(entries_max);
-        if specs.version() > 0 {
-            let mut content = Vec::new();
-            specs.write(&mut content);
-            sections.push(content);
-        }
         let has_large = !self.large.is_empty();
+        let extras = Extras { pools: &specs, tenants: &self.tenants, has_large };
+        sections.extend(extras.contents());
         sections.extend(has_large.then_some(self.large));
         let mut out = Vec::with_capacity(sections.iter().map(Vec::len).sum::<usize>() + 128);
-        snapshot_format::write_head(&mut out, &specs, has_large);
+        extras.write_head(&mut out);
         for (number, section) in (1..).zip(sections) {
             snapshot_format::write_section(&mut out, number, &section);
         }

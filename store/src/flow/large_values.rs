@@ -4,6 +4,7 @@ use super::FlowMachine;
 use super::plan::Plan;
 use crate::consensus::SNAPSHOT_BYTES_MAX;
 use crate::key::Key;
+use crate::large::area::LargeRoom;
 use crate::large::runs::Runs;
 use crate::large::{LargeAnswer, LargeEdit, LargeRequest};
 use crate::large_edit::EditView;
@@ -12,7 +13,8 @@ use crate::transaction::{Outcome, Refusal, Transaction, Write};
 use crate::types::LogIndex;
 
 /// The most bytes of large values beside a table for this many entries. Both fit into a snapshot.
-pub(super) fn large_bytes_max(entries_max: u32) -> u64 {
+#[must_use]
+pub fn large_bytes_max(entries_max: u32) -> u64 {
     LARGE_BYTES_MAX.min((SNAPSHOT_BYTES_MAX as u64).saturating_sub(u64::from(entries_max) * 128))
 }
 
@@ -68,7 +70,12 @@ impl FlowMachine {
         if !writes.iter().any(puts) || writes.contains(&Write::Delete(edit.key)) {
             return Err(Refusal::Malformed);
         }
-        self.large.admit(edit, large_bytes_max(self.specs.entries_max()))
+        let room = LargeRoom {
+            shard_bytes: large_bytes_max(self.specs.entries_max()),
+            tenant_bytes: self.tenants.large_bytes_max(edit.key.tenant(), &self.slots),
+            has_tenants: !self.tenants.is_empty(),
+        };
+        self.large.admit(edit, room)
     }
 
     /// Makes the changes of large values that a committed transaction has.

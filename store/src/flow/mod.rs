@@ -16,6 +16,7 @@
 //! Outcomes are replicated state, part of snapshots and of [`Machine::state_hash`]: replicas that
 //! remember different outcomes would answer retries differently.
 
+mod block_changes;
 pub(crate) mod changes;
 mod drained_ports;
 mod dry_run;
@@ -37,18 +38,22 @@ mod prefetch;
 pub(crate) mod snapshot;
 pub mod snapshot_format;
 mod state_hash;
+pub mod tenants;
+
 pub mod upkeep;
+
+pub use large_values::large_bytes_max;
 
 use crate::batch::{BatchReader, check_batch};
 use crate::large::area::LargeArea;
 use crate::large_edit::EditView;
 use crate::limits::POOLS_MAX;
 use crate::mutant::{self, Mutant};
-use crate::pools::block_journal::{BlockJournal, BlockRecord, BlockShare};
+use crate::pools::PoolCounts;
+use crate::pools::block_journal::BlockJournal;
 use crate::pools::pool_index::PoolIndex;
 use crate::pools::pool_set::PoolSet;
 use crate::pools::spec::PoolSpec;
-use crate::pools::{PoolCounts, SlotPool};
 use crate::slot_set::SlotSet;
 use crate::table::Table;
 use crate::table::cell::Content;
@@ -68,6 +73,7 @@ use plan::{Change, Plan, Planned};
 use snapshot::SnapshotInProgress;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use tenants::Tenants;
 use upkeep::{Upkeep, UpkeepClock};
 
 /// Transactions that are read and prefetched together, before the first of them is decided.
@@ -138,6 +144,7 @@ pub struct FlowMachine {
     /// For each of `specs`, the times at which returned ports become free, and their slots, sorted
     /// by time.
     pub(crate) resting: Vec<VecDeque<(u64, SlotId)>>,
+    pub(crate) tenants: Tenants,
     pub(crate) memory: OutcomeMemory,
     pub(crate) mutations: u64,
     pub(crate) time_ms: u64,
@@ -177,6 +184,7 @@ impl FlowMachine {
             specs: founding.clone(),
             founding,
             pools: PoolIndex::default(),
+            tenants: Tenants::default(),
             memory: OutcomeMemory::default(),
             mutations: 0,
             moving: MoveState::default(),
@@ -266,47 +274,6 @@ impl FlowMachine {
         }
     }
 
-    /// Advances the shard's time and frees ports with a rest that is over.
-    fn advance_time(&mut self, time_ms: u64) {
-        self.time_ms = self.time_ms.max(time_ms);
-        let now_ms = self.time_ms;
-        for at in 0..self.resting.len() {
-            while let Some((_, slot)) = self.resting[at].pop_front_if(|(until, _)| *until <= now_ms)
-            {
-                let mut freed = Vec::new();
-                let tell = &mut |block, holder| freed.push((block, holder));
-                self.slot_pool(at as u8, slot).1.release_rested_with(now_ms, tell);
-                for (block, holder) in freed {
-                    self.record_block(at as u8, slot, block, holder, false);
-                }
-            }
-        }
-    }
-
-    /// Records that a port block was given to a holder or is free again.
-    fn record_block(&mut self, at: u8, slot: SlotId, block: u32, holder: [u8; 16], is_given: bool) {
-        let time_ms = self.time_ms;
-        let nat = self.specs.pools()[usize::from(at)].nat();
-        let of_slot = self.blocks_of_nat(nat, slot);
-        let elsewhere = self.open_blocks_elsewhere(at, slot, holder);
-        let (spec, theirs) = self.slot_pool(at, slot);
-        let record = BlockRecord {
-            time_ms,
-            pool: nat,
-            slot,
-            first: spec.part_start(slot, block),
-            holder,
-            is_given,
-            of_holder: BlockShare {
-                held: theirs.open_blocks(spec, holder) + elsewhere,
-                // No warning follows when a block is free again, so the search is left out.
-                of: if is_given { theirs.blocks_in_reach(spec, holder) + elsewhere } else { 0 },
-            },
-            of_slot,
-        };
-        self.journal.push(record);
-    }
-
     fn apply_payload(&mut self, index: LogIndex, payload: &[u8]) -> Reply {
         if move_steps::is_move(payload) {
             let entry = MoveEntry::decode(payload).expect("the payload was checked");
@@ -320,6 +287,12 @@ impl FlowMachine {
                 pool_change::decode_pools(payload).expect("the payload was checked");
             self.advance_time(time_ms);
             return Reply::System(self.change_pools(pools).encode());
+        }
+        if tenants::terms::is_terms(payload) {
+            let (time_ms, terms) = tenants::decode_terms(payload).expect("the payload was checked");
+            self.advance_time(time_ms);
+            self.set_terms(terms);
+            return Reply::System(Box::default());
         }
         if LargePiece::is_one(payload) {
             let piece = LargePiece::decode(payload).expect("the payload was checked");
@@ -448,18 +421,9 @@ impl FlowMachine {
         }
     }
 
-    /// The pool of a slot, by the pool's index in `specs`.
-    #[inline]
-    pub(crate) fn slot_pool(&mut self, at: u8, slot: SlotId) -> (&PoolSpec, &mut SlotPool) {
-        let spec = &self.specs.pools()[usize::from(at)];
-        (spec, self.pools.get_mut(at, slot, spec))
-    }
-
     /// Executes a plan. Cannot fail.
     fn execute(&mut self, slot: SlotId, plan: &mut Plan) {
-        for &(at, (block, holder)) in &plan.blocks {
-            self.record_block(at, slot, block, holder, true);
-        }
+        plan.blocks.iter().for_each(|change| self.record_block(*change));
         self.moving.note_changes(slot, plan.entries.iter().map(|planned| &planned.content.key));
         if plan.may_remove {
             for removed in plan.entries.iter().filter(|planned| planned.change == Change::Removal) {
@@ -477,10 +441,10 @@ impl FlowMachine {
         }
         for (at, protocol, endpoint) in &plan.returned {
             let now_ms = self.time_ms;
-            let (spec, pool) = self.slot_pool(*at, slot);
+            let (spec, pool) = self.slot_pool(plan.owner, *at, slot);
             // A port that is not in use was returned before. Nothing is lost.
             if let Some(until_ms) = pool.give_back(spec, *protocol, *endpoint, now_ms) {
-                self.resting[usize::from(*at)].push_back((until_ms, slot));
+                self.note_rest(plan.owner, *at, slot, until_ms);
             }
         }
     }
@@ -509,6 +473,9 @@ impl Machine for FlowMachine {
         }
         if pool_change::is_pool_change(payload) {
             return pool_change::decode_pools(payload).map(drop);
+        }
+        if tenants::terms::is_terms(payload) {
+            return tenants::decode_terms(payload).map(drop);
         }
         if LargePiece::is_one(payload) {
             return LargePiece::decode(payload).map(drop);

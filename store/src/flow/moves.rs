@@ -34,15 +34,13 @@ use super::move_steps::{
     GIVE_UP_MAX, MoveEntry, MoveReply, MovedEntry, Obstacle, PIECE_KEYS_MAX, PIECE_OUTCOMES_MAX,
     POOLS_BYTES_MAX, Piece, Step, TakeOut, TakenOut, entry_of,
 };
-use super::snapshot_format;
+use super::tenants::ports::{FittedPool, Misfit, StoredPool, write_pools};
 use crate::byte_reader::ByteReader;
 use crate::key::Key;
 use crate::limits::JOURNAL_MAX;
 use crate::mutant::{self, Mutant};
-use crate::pools::SlotPool;
-use crate::pools::pool_index::PoolIndex;
 use crate::transaction::{Outcome, Transaction, TransactionId};
-use crate::types::{PoolId, ShardId, SlotId, Version};
+use crate::types::{ShardId, SlotId, Version};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Cells to scan between two log entries, which wait for the scan.
@@ -347,10 +345,10 @@ impl FlowMachine {
             .pools_of_moved(&coming.pools, slot)
             .expect("the pools were checked when the slot was shown");
         let forgets = mutant::is(Mutant::MovesEntriesOnly);
-        let pools = if forgets { PoolIndex::default() } else { pools };
+        let pools = if forgets { Vec::new() } else { pools };
         self.pools.remove_slot(slot);
-        self.schedule_resting(&pools);
-        self.pools.extend(pools);
+        self.tenants.remove_slot(slot);
+        self.insert_pools(pools);
         self.moving.over = number;
         self.moving.adopted.insert(slot, self.time_ms);
         self.set_slot_held(slot, true);
@@ -359,27 +357,24 @@ impl FlowMachine {
 
     /// Reads the pools that a source has written, and converts their times to this shard's time.
     /// The error is the reply to the step.
-    fn pools_of_moved(&self, bytes: &[u8], slot: SlotId) -> Result<PoolIndex, MoveReply> {
+    fn pools_of_moved(&self, bytes: &[u8], slot: SlotId) -> Result<Vec<FittedPool>, MoveReply> {
         const WRONG: MoveReply = MoveReply::Impossible(Obstacle::Contradiction);
         let wrong = |_| WRONG;
-        let mut pools = PoolIndex::default();
+        let (mut pools, mut names) = (Vec::new(), BTreeSet::new());
         let mut reader = ByteReader(bytes);
         let time_ms = reader.u64().map_err(wrong)?;
-        let count = reader.u32().map_err(wrong)?;
-        for _ in 0..count {
-            let (id, of, blocks, mut resting) =
-                snapshot_format::read_pool(&mut reader).map_err(wrong)?;
-            for port in &mut resting {
-                port.until_ms = self.time_ms.saturating_add(port.until_ms.saturating_sub(time_ms));
-            }
-            let specs = self.specs.pools();
-            let at = specs.iter().position(|spec| spec.id() == PoolId(id));
-            // The source's last change of pools has not reached this shard yet.
-            let at = at.ok_or(MoveReply::OutOfTurn)?;
-            let pool = SlotPool::new(&specs[at], slot).with_parts(&specs[at], blocks, resting);
-            let pool = pool.ok_or(WRONG)?;
-            if of != slot || !pools.insert(at as u8, slot, pool) {
-                return Err(WRONG);
+        for _ in 0..reader.u32().map_err(wrong)? {
+            let mut stored = StoredPool::read(&mut reader).map_err(wrong)?;
+            stored.shift(time_ms, self.time_ms);
+            let name = stored.name;
+            match stored.fit(self.specs.pools(), &self.tenants) {
+                Ok(pool) if name.slot == slot && names.insert((name.owner, name.row)) => {
+                    pools.push(pool);
+                }
+                // The source's last change of pools has not reached this shard yet.
+                Err(Misfit::Unknown) => return Err(MoveReply::OutOfTurn),
+                Err(Misfit::Gone) => {}
+                Ok(_) | Err(Misfit::Inconsistent) => return Err(WRONG),
             }
         }
         reader.end().map_err(wrong)?;
@@ -426,6 +421,7 @@ impl FlowMachine {
                 // Redirects readers to `to`.
                 self.table.set_leaving(Some((slot, to)));
                 self.slots.remove(slot);
+                self.recount_tenants();
                 MoveReply::Done
             }
         }
@@ -465,6 +461,7 @@ impl FlowMachine {
             return MoveReply::More;
         }
         self.pools.remove_slot(out.slot);
+        self.tenants.remove_slot(out.slot);
         for resting in &mut self.resting {
             resting.retain(|(_, slot)| *slot != out.slot);
         }
@@ -485,6 +482,7 @@ impl FlowMachine {
             self.slots.remove(slot);
         }
         self.table.set_held(slot, holds);
+        self.recount_tenants();
     }
 
     /// Restores all data that depends on the state, after a snapshot was installed.
@@ -576,14 +574,8 @@ impl FlowMachine {
     }
 
     fn pools_to_move(&self, slot: SlotId) -> Vec<u8> {
-        let used = self.pools.iter().filter(|((_, of), _)| *of == slot);
-        let used = used.filter(|(_, pool)| pool.blocks_held() > 0);
         let mut out = self.time_ms.to_le_bytes().to_vec();
-        out.extend_from_slice(&(used.clone().count() as u32).to_le_bytes());
-        for ((at, _), pool) in used {
-            let id = self.specs.pools()[usize::from(at)].id();
-            snapshot_format::write_pool(&mut out, id.0, slot, pool);
-        }
+        write_pools(&mut out, self.used_pools().filter(|(name, ..)| name.slot == slot));
         out
     }
 }

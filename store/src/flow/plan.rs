@@ -3,7 +3,9 @@
 //! returned if the plan fails.
 
 use super::FlowMachine;
+use super::block_changes::BlockChange;
 use super::machine::Machine;
+use super::tenants::ports::Owner;
 use crate::Entry;
 use crate::bucket::{BUCKET_AT, Bucket};
 use crate::key::{Key, VALUE_BYTES, Value};
@@ -11,6 +13,7 @@ use crate::splitmix::mixed;
 use crate::table::cell::{Content, VERSION_MAX};
 use crate::table::lifetimes::TTL_MAX_S;
 use crate::transaction::{Fill, Refusal, Take, Transaction, WRITES_MAX, Write};
+use crate::types::SlotId;
 use arrayvec::ArrayVec;
 
 /// A port: index of its pool in the machine's list, protocol, address and port.
@@ -48,9 +51,11 @@ pub(crate) struct Plan {
     pub(crate) entries: ArrayVec<Planned, WRITES_MAX>,
     /// Whether any write was a removal.
     pub(crate) may_remove: bool,
+    /// The owner of the pools with the taken and returned ports.
+    pub(crate) owner: Owner,
     pub(crate) taken: ArrayVec<PlannedPort, WRITES_MAX>,
-    /// Port blocks that were given to a holder for these ports: pool, number and holder.
-    pub(crate) blocks: ArrayVec<(u8, (u32, [u8; 16])), WRITES_MAX>,
+    /// Port blocks that were given to a holder for these ports.
+    pub(crate) blocks: ArrayVec<BlockChange, WRITES_MAX>,
     pub(crate) returned: ArrayVec<PlannedPort, WRITES_MAX>,
 }
 
@@ -60,6 +65,17 @@ impl Plan {
             Some(old) => *old = planned,
             None => self.entries.push(planned),
         }
+    }
+
+    /// Notes the owner of a port's pool. All ports of a transaction have the same one.
+    #[inline(always)]
+    fn use_pools_of(&mut self, owner: Owner) -> Result<(), Refusal> {
+        let is_first = self.taken.is_empty() && self.returned.is_empty();
+        if owner != self.owner && !is_first {
+            return Err(Refusal::Malformed);
+        }
+        self.owner = owner;
+        Ok(())
     }
 
     /// Plans the removal of an entry.
@@ -117,10 +133,10 @@ impl FlowMachine {
             .iter()
             .enumerate()
             .try_for_each(|(number, write)| self.plan_write(plan, transaction, number, write))
-            .and_then(|()| self.check_room(plan));
+            .and_then(|()| self.check_room(transaction.slot, plan));
         if planned.is_err() {
             for (at, protocol, endpoint) in plan.taken.drain(..).rev() {
-                let (spec, pool) = self.slot_pool(at, transaction.slot);
+                let (spec, pool) = self.slot_pool(plan.owner, at, transaction.slot);
                 pool.undo_take(spec, protocol, endpoint);
             }
         }
@@ -164,8 +180,13 @@ impl FlowMachine {
             }
             Write::Take(take) => self.plan_take(plan, transaction, number, take)?,
             Write::Return { pool, protocol, endpoint } => {
-                let at = self.row_of(*pool, *endpoint).ok_or(Refusal::Malformed)?;
-                let (spec, slot_pool) = self.slot_pool(at, transaction.slot);
+                let owner = self.owner_of(transaction, *pool)?;
+                plan.use_pools_of(owner)?;
+                let Some(at) = self.ports(owner).row_of(*pool, *endpoint) else {
+                    // The entries of a tenant may outlast its rows.
+                    return owner.map(drop).ok_or(Refusal::Malformed);
+                };
+                let (spec, slot_pool) = self.slot_pool(owner, at, transaction.slot);
                 if !slot_pool.owns(spec, *protocol, *endpoint) {
                     return Err(Refusal::Malformed);
                 }
@@ -198,17 +219,20 @@ impl FlowMachine {
         number: usize,
         take: &Take,
     ) -> Result<(), Refusal> {
-        let (at, elsewhere) = self.row_for(transaction.slot, take)?;
+        let (owner, slot) = (self.owner_of(transaction, take.nat())?, transaction.slot);
+        plan.use_pools_of(owner)?;
+        let (at, elsewhere) = self.ports(owner).row_for(slot, take)?;
         let now_ms = self.time_ms();
         let seed = seed_of(transaction, number, take);
-        let (spec, pool) = self.slot_pool(at, transaction.slot);
+        let (spec, pool) = self.slot_pool(owner, at, slot);
         pool.release_rested(now_ms);
         let held = pool.blocks_held();
         let endpoint = pool.take_beside(spec, take, elsewhere, now_ms, seed)?;
         plan.taken.push((at, take.protocol, endpoint));
         if pool.blocks_held() > held {
             let block = pool.block_of(spec, take.protocol, endpoint);
-            plan.blocks.push((at, (block, take.holder)));
+            let holder = take.holder;
+            plan.blocks.push(BlockChange { owner, at, slot, block, holder, is_given: true });
         }
         Ok(())
     }
@@ -224,9 +248,12 @@ impl FlowMachine {
 
     /// Checks that the shard may have the planned entries.
     #[inline]
-    pub(super) fn check_room(&self, plan: &Plan) -> Result<(), Refusal> {
+    pub(super) fn check_room(&self, slot: SlotId, plan: &Plan) -> Result<(), Refusal> {
         if self.mutations + plan.entries.len() as u64 > VERSION_MAX {
             return Err(Refusal::VersionsUsedUp);
+        }
+        if !self.tenants.is_empty() {
+            self.check_quota(slot, plan)?;
         }
         let mut entries = u64::from(self.table.len());
         let capacity = u64::from(self.specs.entries_max());

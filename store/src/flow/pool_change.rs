@@ -15,6 +15,7 @@
 use super::FlowMachine;
 pub use super::drained_ports::DrainedPorts;
 use super::machine::PayloadError;
+use super::tenants::ports::Ports;
 use crate::batch::{self, STAMP_AT, check_time};
 use crate::byte_reader::ByteReader;
 use crate::consensus::PAYLOAD_BYTES_MAX;
@@ -177,45 +178,6 @@ impl FlowMachine {
         self.specs = specs;
     }
 
-    /// Returns the index of the row that gives out a port, and the number of open blocks that the
-    /// holder has in the NAT's other rows.
-    #[inline(always)]
-    pub(super) fn row_for(&self, slot: SlotId, take: &Take) -> Result<(u8, u32), Refusal> {
-        match self.specs.pools() {
-            [only] if only.nat() == take.pool => Ok((0, 0)),
-            _ => self.search_row(slot, take),
-        }
-    }
-
-    fn search_row(&self, slot: SlotId, take: &Take) -> Result<(u8, u32), Refusal> {
-        let mut rows = take.rows_among(self.specs.pools());
-        let all = rows.clone();
-        let (first, _) = rows.next().ok_or(Refusal::Malformed)?;
-        if rows.next().is_none() {
-            return Ok((first, 0));
-        }
-        let all = all.map(|(at, spec)| Row { at, spec, pool: self.pools.get(at, slot) });
-        choose_row(all, slot, take).ok_or(Refusal::Malformed)
-    }
-
-    /// Number of open blocks that a holder has in other rows of the same NAT.
-    pub(super) fn open_blocks_elsewhere(&self, at: u8, slot: SlotId, holder: [u8; 16]) -> u32 {
-        let specs = self.specs.pools();
-        let nat = specs[usize::from(at)].nat();
-        let others = (0..).zip(specs).filter(|(other, spec)| *other != at && spec.nat() == nat);
-        let pools = others.filter_map(|(at, spec)| Some((spec, self.pools.get(at, slot)?)));
-        pools.map(|(spec, pool)| pool.open_blocks(spec, holder)).sum()
-    }
-
-    /// Returns the index of the row with this port.
-    pub(super) fn row_of(&self, nat: PoolId, [a, b, c, d, high, low]: [u8; 6]) -> Option<u8> {
-        let address = Ipv4Addr::new(a, b, c, d);
-        let port = u16::from_be_bytes([high, low]);
-        let has_port =
-            |spec: &PoolSpec| spec.nat() == nat && spec.block_of(address, port).is_some();
-        self.specs.pools().iter().position(has_port).map(|at| at as u8)
-    }
-
     /// Returns the pools since their last change by the log. `None` for the founding pools.
     pub(crate) fn changed_pools(&self) -> Option<PoolSet> {
         (self.specs.version() > 0).then(|| self.specs.clone())
@@ -248,6 +210,51 @@ impl FlowMachine {
             }
         }
         left
+    }
+}
+
+impl Ports<'_> {
+    /// Returns the index of the row that gives out a port, and the number of open blocks that the
+    /// holder has in the NAT's other rows.
+    #[inline(always)]
+    pub(super) fn row_for(self, slot: SlotId, take: &Take) -> Result<(u8, u32), Refusal> {
+        match self.specs {
+            [only] if only.nat() == take.pool => Ok((0, 0)),
+            _ => self.search_row(slot, take),
+        }
+    }
+
+    fn search_row(self, slot: SlotId, take: &Take) -> Result<(u8, u32), Refusal> {
+        let mut rows = take.rows_among(self.specs);
+        let all = rows.clone();
+        let (first, _) = rows.next().ok_or(match take.nat().is_of_tenant() {
+            // The tenant was removed, or the terms with its first row are under way.
+            true => Refusal::NotThisSlot,
+            false => Refusal::Malformed,
+        })?;
+        if rows.next().is_none() {
+            return Ok((first, 0));
+        }
+        let all = all.map(|(at, spec)| Row { at, spec, pool: self.pools.get(at, slot) });
+        choose_row(all, slot, take).ok_or(Refusal::Malformed)
+    }
+
+    /// Number of open blocks that a holder has in other rows of the same NAT.
+    pub(super) fn open_blocks_elsewhere(self, at: u8, slot: SlotId, holder: [u8; 16]) -> u32 {
+        let specs = self.specs;
+        let nat = specs[usize::from(at)].nat();
+        let others = (0..).zip(specs).filter(|(other, spec)| *other != at && spec.nat() == nat);
+        let pools = others.filter_map(|(at, spec)| Some((spec, self.pools.get(at, slot)?)));
+        pools.map(|(spec, pool)| pool.open_blocks(spec, holder)).sum()
+    }
+
+    /// Returns the index of the row with this port.
+    pub(super) fn row_of(self, nat: PoolId, [a, b, c, d, high, low]: [u8; 6]) -> Option<u8> {
+        let address = Ipv4Addr::new(a, b, c, d);
+        let port = u16::from_be_bytes([high, low]);
+        let has_port =
+            |spec: &PoolSpec| spec.nat() == nat && spec.block_of(address, port).is_some();
+        self.specs.iter().position(has_port).map(|at| at as u8)
     }
 }
 

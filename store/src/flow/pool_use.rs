@@ -4,6 +4,7 @@
 //! wait for it.
 
 use super::FlowMachine;
+use super::tenants::ports::Ports;
 use crate::pools::block_journal::BlockShare;
 use crate::pools::spec::PoolSpec;
 use crate::types::{PoolId, SlotId};
@@ -82,13 +83,13 @@ impl FlowMachine {
             pool,
             blocks: 0,
             blocks_held: 0,
-            fullest: (0, self.blocks_of_nat(pool, SlotId(0)).of),
+            fullest: (0, self.ports(None).blocks_of_nat(pool, SlotId(0)).of),
             blocks_per_holder_max: first.blocks_per_holder_max(),
             live: [0; PORT_CLASSES],
             resting: [0; PORT_CLASSES],
         };
         for slot in self.slots.iter() {
-            let BlockShare { held, of } = self.blocks_of_nat(pool, slot);
+            let BlockShare { held, of } = self.ports(None).blocks_of_nat(pool, slot);
             counted.blocks += of;
             counted.blocks_held += held;
             // Compares the fractions held / blocks.
@@ -117,11 +118,13 @@ impl FlowMachine {
         }
         counted
     }
+}
 
+impl Ports<'_> {
     /// Counts the blocks that a NAT gives out in a slot, and those that have a holder.
-    pub(super) fn blocks_of_nat(&self, nat: PoolId, slot: SlotId) -> BlockShare {
+    pub(super) fn blocks_of_nat(self, nat: PoolId, slot: SlotId) -> BlockShare {
         let mut share = BlockShare { held: 0, of: 0 };
-        for (at, spec) in (0..).zip(self.specs.pools()).filter(|(_, spec)| spec.nat() == nat) {
+        for (at, spec) in (0..).zip(self.specs).filter(|(_, spec)| spec.nat() == nat) {
             share.of += spec.blocks_given(slot);
             share.held += self.pools.get(at, slot).map_or(0, |pool| pool.open_blocks_held(spec));
         }

@@ -9,7 +9,9 @@
 
 use super::machine::SnapshotError;
 use super::moves::MoveState;
-use super::snapshot_format::{self, Meta, Section, Sections};
+use super::snapshot_format::{self, Extras, Meta, Section, Sections};
+use super::tenants::Tenants;
+use super::tenants::ports::{FittedPool, PoolName, StoredPool, write_pools};
 use super::{FlowMachine, GROUP};
 use crate::Entry;
 use crate::byte_reader::ByteReader;
@@ -21,7 +23,8 @@ use crate::pools::spec::PoolSpec;
 use crate::table::Table;
 use crate::table::cell::VERSION_MAX;
 use crate::table::lifetimes::Life;
-use crate::types::{PoolId, SlotId};
+use crate::types::SlotId;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::vec;
 
@@ -38,7 +41,7 @@ pub(crate) struct SnapshotInProgress {
     /// The section in progress.
     section: Section,
     part: Part,
-    pools: vec::IntoIter<(PoolId, SlotId, Arc<SlotPool>)>,
+    pools: vec::IntoIter<(PoolName, Arc<SlotPool>)>,
     pools_bytes: usize,
     /// The sections after the one in progress.
     rest: Vec<u8>,
@@ -59,9 +62,10 @@ impl FlowMachine {
     pub(crate) fn start_snapshot(&mut self) -> usize {
         let mut front = Vec::new();
         let pools = self.share_used_pools();
-        let changed_pools = (self.specs.version() > 0).then_some(&self.specs);
         let large_bytes = self.large.section_bytes();
-        let sections = snapshot_format::write_head(&mut front, &self.specs, large_bytes > 0);
+        let extras =
+            Extras { pools: &self.specs, tenants: &self.tenants, has_large: large_bytes > 0 };
+        let (sections, further) = (extras.write_head(&mut front), extras.contents());
         snapshot_format::write_section(&mut front, 1, &snapshot_format::write_meta(&self.meta()));
         let entries_bytes = snapshot_format::entries_bytes(self.table.len());
         let mut section = Section::begin(&mut front, 2, entries_bytes);
@@ -71,8 +75,7 @@ impl FlowMachine {
         self.table.begin_copy();
         self.large.begin_copy();
 
-        let pools_bytes =
-            4 + pools.iter().map(|(_, _, pool)| snapshot_format::pool_bytes(pool)).sum::<usize>();
+        let pools_bytes = 4 + pools.iter().map(|(name, pool)| name.bytes_with(pool)).sum::<usize>();
         let mut rest = Vec::new();
         snapshot_format::write_section(
             &mut rest,
@@ -80,10 +83,8 @@ impl FlowMachine {
             &snapshot_format::write_memory(self.memory.iter()),
         );
         snapshot_format::write_section(&mut rest, 5, &snapshot_format::write_moves(&self.moving));
-        if let Some(pools) = changed_pools {
-            let mut content = Vec::new();
-            pools.write(&mut content);
-            snapshot_format::write_section(&mut rest, 6, &content);
+        for (number, content) in (6..).zip(further) {
+            snapshot_format::write_section(&mut rest, number, &content);
         }
 
         // `front` contains a part of the entries' section, which `entries_bytes` already counts.
@@ -116,8 +117,8 @@ impl FlowMachine {
                 snapshot_format::write_entry(out, &key, &entry, life);
             }),
             Part::Pools => {
-                for (pool, slot, state) in snapshot.pools.by_ref().take(POOLS_A_PIECE) {
-                    snapshot_format::write_pool(out, pool.0, slot, &state);
+                for (name, pool) in snapshot.pools.by_ref().take(POOLS_A_PIECE) {
+                    name.write(out, &pool);
                 }
                 snapshot.pools.len() == 0
             }
@@ -160,7 +161,7 @@ impl FlowMachine {
 
     /// Installs a snapshot; see [`Machine::install`](super::machine::Machine::install).
     pub(crate) fn install_snapshot(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
-        let Sections { fixed: [meta, entries, pools, memory, moves], specs, large } =
+        let Sections { fixed: [meta, entries, pools, memory, moves], specs, tenants, large } =
             snapshot_format::split_sections(bytes)?;
         let specs = snapshot_format::read_specs(specs, &self.founding, self.slots.slot_count())?;
         let meta = snapshot_format::read_meta(meta)?;
@@ -177,7 +178,8 @@ impl FlowMachine {
             return Err("a large value without an entry".into());
         }
         let may_have = |slot| meta.slots.contains(slot) || moving.moving_to(slot).is_some();
-        let pools = read_pools(specs.pools(), pools, may_have)?;
+        let tenants = Tenants::read(tenants)?;
+        let pools = read_pools(specs.pools(), &tenants, pools, may_have)?;
         let remembered = snapshot_format::read_memory(memory)?;
         // All parts are valid. Nothing fails from here on.
         self.table.end_scan();
@@ -186,11 +188,13 @@ impl FlowMachine {
         self.insert_entries(entries);
         self.resting.clear();
         self.set_specs(specs);
-        self.schedule_resting(&pools);
-        (self.pools, self.memory, self.slots) = (pools, remembered, meta.slots);
+        (self.pools, self.tenants) = (PoolIndex::default(), tenants);
+        self.insert_pools(pools);
+        (self.memory, self.slots) = (remembered, meta.slots);
         (self.mutations, self.time_ms) = (meta.mutations, meta.time_ms);
         (self.moving, self.large) = (moving, large);
         self.moves_installed();
+        self.recount_tenants();
         Ok(())
     }
 
@@ -221,36 +225,23 @@ impl FlowMachine {
         Meta { mutations: self.mutations, time_ms: self.time_ms, slots: self.slots.clone() }
     }
 
-    /// The pools that contain a block with a holder.
-    fn used_pools(&self) -> impl Iterator<Item = (PoolId, SlotId, &SlotPool)> + Clone + '_ {
-        let used = self.pools.iter().filter(|(_, pool)| pool.blocks_held() > 0);
-        used.map(|((at, slot), pool)| (self.specs.pools()[usize::from(at)].id(), slot, pool))
-    }
-
-    /// Returns the pools of [`Self::used_pools`] in their present state.
-    fn share_used_pools(&mut self) -> Vec<(PoolId, SlotId, Arc<SlotPool>)> {
-        let used = self.pools.iter().filter(|(_, pool)| pool.blocks_held() > 0);
-        let used: Vec<_> = used.map(|(place, _)| place).collect();
-        let share = |(at, slot): (u8, SlotId)| {
-            Some((self.specs.pools()[usize::from(at)].id(), slot, self.pools.share(at, slot)?))
-        };
-        used.into_iter().filter_map(share).collect()
-    }
-
     pub(crate) fn pools_section(&self) -> Vec<u8> {
-        let used = self.used_pools();
-        let mut out = (used.clone().count() as u32).to_le_bytes().to_vec();
-        used.for_each(|(pool, slot, state)| {
-            snapshot_format::write_pool(&mut out, pool.0, slot, state)
-        });
+        let mut out = Vec::new();
+        write_pools(&mut out, self.used_pools());
         out
     }
 
-    /// Adds the resting ports of these pools to the schedule of ports that become free.
-    pub(crate) fn schedule_resting(&mut self, pools: &PoolIndex) {
-        for ((at, slot), pool) in pools.iter() {
+    /// Adds pools, and their resting ports to the schedule of ports that become free.
+    pub(crate) fn insert_pools(&mut self, pools: Vec<FittedPool>) {
+        for fitted in pools {
+            if let Some(tenant) = fitted.name.owner {
+                self.tenants.insert(tenant, fitted);
+                continue;
+            }
+            let FittedPool { name: PoolName { slot, .. }, at, pool } = fitted;
             let noted = pool.resting().iter().map(|port| (port.until_ms, slot));
             self.resting[usize::from(at)].extend(noted);
+            self.pools.insert(at, slot, pool);
         }
         // The lists are sorted runs, which a stable sort merges.
         self.resting.iter_mut().for_each(|resting| resting.make_contiguous().sort());
@@ -259,22 +250,21 @@ impl FlowMachine {
 
 fn read_pools(
     specs: &[PoolSpec],
+    tenants: &Tenants,
     mut reader: ByteReader<'_>,
     may_have: impl Fn(SlotId) -> bool,
-) -> Result<PoolIndex, &'static str> {
-    let mut pools = PoolIndex::default();
+) -> Result<Vec<FittedPool>, &'static str> {
+    let (mut pools, mut names) = (Vec::new(), BTreeSet::new());
     for _ in 0..reader.u32()? {
-        let (id, slot, blocks, resting) = snapshot_format::read_pool(&mut reader)?;
-        let at = specs.iter().position(|spec| spec.id() == PoolId(id));
-        let at = at.ok_or("a pool that this node does not have")?;
+        let fitted = StoredPool::read(&mut reader)?.fit(specs, tenants)?;
+        let PoolName { owner, row, slot, .. } = fitted.name;
         if !may_have(slot) {
             return Err("a pool of a slot that is not held");
         }
-        let pool = SlotPool::new(&specs[at], slot).with_parts(&specs[at], blocks, resting);
-        let pool = pool.ok_or("an inconsistent pool")?;
-        if !pools.insert(at as u8, slot, pool) {
+        if !names.insert((owner, row, slot)) {
             return Err("a duplicate pool");
         }
+        pools.push(fitted);
     }
     reader.end()?;
     Ok(pools)

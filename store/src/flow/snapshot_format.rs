@@ -1,4 +1,4 @@
-//! The format of a flow machine's snapshot: a header, then five to seven sections with checksums.
+//! The format of a flow machine's snapshot: a header, then five to eight sections with checksums.
 //!
 //! ```text
 //! head      magic 8, format version 4, sections 4
@@ -12,6 +12,7 @@
 //!           incoming slot: flag 1, then number 8, attempt 8, slot 2, pieces 4, read 1, pools:
 //!           length 4, bytes
 //! 6 set     the list of pools and the largest number of entries, as in `pools/pool_set.rs`
+//! 7 tenants their terms, as in `tenants/terms.rs`
 //! last      the large values, as in `large/section.rs`
 //! ```
 //!
@@ -19,6 +20,7 @@
 //! 0.1 reads only snapshots without it, which have version 5. With it they have version 6, or 7 if
 //! a pool has a table of its ports, which release 0.2 cannot read. The last section exists only
 //! if there are large values. Such a snapshot has version 8, with or without the sixth section.
+//! A shard with tenants writes version 9. It has all eight sections, and unused ones are empty.
 //!
 //! All numbers are little-endian. The reader returns a value or an error for any input. It
 //! allocates no more memory than the input justifies, and only accepts the exact form that the
@@ -28,6 +30,7 @@ use super::machine::SnapshotError;
 use super::move_steps::POOLS_BYTES_MAX;
 use super::moves::{Incoming, MoveState, Outgoing};
 use super::outcome_memory::OutcomeMemory;
+use super::tenants::Tenants;
 use crate::Entry;
 use crate::batch::check_time;
 use crate::byte_reader::ByteReader;
@@ -46,9 +49,12 @@ const MAGIC: &[u8; 8] = b"NSFLOWS\0";
 /// Version of the format of a snapshot without changed pools.
 pub const SNAPSHOT_VERSION: u32 = 5;
 /// The newest version of the format. It rises with every change.
-pub const SNAPSHOT_VERSION_MAX: u32 = 8;
+pub const SNAPSHOT_VERSION_MAX: u32 = 9;
 /// Version of the format of a snapshot with large values.
 const LARGE_VERSION: u32 = 8;
+/// Version of the format of a snapshot with tenants, and its number of sections.
+const TENANTS_VERSION: u32 = 9;
+const ALL_SECTIONS: u32 = 8;
 /// Sections of every snapshot.
 const SECTIONS: u32 = 5;
 const ENTRY_BYTES: usize = 120;
@@ -68,14 +74,44 @@ fn version_for(pools: &PoolSet) -> u32 {
     SNAPSHOT_VERSION + u32::from(pools.version() > 0) + u32::from(pools.has_tables())
 }
 
-/// Writes the header of a snapshot of a shard with these pools. Returns the number of sections.
-pub(crate) fn write_head(out: &mut Vec<u8>, pools: &PoolSet, has_large: bool) -> u32 {
-    let version = if has_large { LARGE_VERSION } else { version_for(pools) };
-    let sections = SECTIONS + u32::from(pools.version() > 0) + u32::from(has_large);
-    out.extend_from_slice(MAGIC);
-    out.extend_from_slice(&version.to_le_bytes());
-    out.extend_from_slice(&sections.to_le_bytes());
-    sections
+/// Which of the optional sections a snapshot has.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Extras<'a> {
+    pub(crate) pools: &'a PoolSet,
+    pub(crate) tenants: &'a Tenants,
+    pub(crate) has_large: bool,
+}
+
+impl Extras<'_> {
+    /// Writes the header. Returns the number of sections.
+    pub(crate) fn write_head(self, out: &mut Vec<u8>) -> u32 {
+        let Self { pools, tenants, has_large } = self;
+        let sections = SECTIONS + u32::from(pools.version() > 0) + u32::from(has_large);
+        let (version, sections) = match (tenants.is_empty(), has_large) {
+            (false, _) => (TENANTS_VERSION, ALL_SECTIONS),
+            (true, true) => (LARGE_VERSION, sections),
+            (true, false) => (version_for(pools), sections),
+        };
+        out.extend_from_slice(MAGIC);
+        out.extend_from_slice(&version.to_le_bytes());
+        out.extend_from_slice(&sections.to_le_bytes());
+        sections
+    }
+
+    /// Returns the contents of the sections from the sixth on, apart from one with large values.
+    pub(crate) fn contents(self) -> Vec<Vec<u8>> {
+        let mut pools = Vec::new();
+        if self.pools.version() > 0 {
+            self.pools.write(&mut pools);
+        }
+        if self.tenants.is_empty() {
+            return Some(pools).into_iter().filter(|it| !it.is_empty()).collect();
+        }
+        [pools, self.tenants.section()]
+            .into_iter()
+            .chain((!self.has_large).then(Vec::new))
+            .collect()
+    }
 }
 
 /// The section with the changed pools.
@@ -92,6 +128,8 @@ pub(crate) struct Sections<'a> {
     /// The sections that every snapshot has.
     pub(crate) fixed: [ByteReader<'a>; SECTIONS as usize],
     pub(crate) specs: Option<ChangedPools<'a>>,
+    /// Empty without tenants.
+    pub(crate) tenants: ByteReader<'a>,
     /// Empty without large values.
     pub(crate) large: ByteReader<'a>,
 }
@@ -152,15 +190,19 @@ pub(crate) fn split_sections(bytes: &[u8]) -> Result<Sections<'_>, SnapshotError
         return Err(SnapshotError::Version { found, expected: SNAPSHOT_VERSION_MAX });
     }
     let count = reader.u32()?;
-    let has_large = found == LARGE_VERSION;
+    let has_tenants = found == TENANTS_VERSION;
+    let has_large = found >= LARGE_VERSION;
     let has_pools = if has_large { count > SECTIONS + 1 } else { found > SNAPSHOT_VERSION };
-    if count != SECTIONS + u32::from(has_pools) + u32::from(has_large) {
+    if count != SECTIONS + u32::from(has_pools) + u32::from(has_large) + u32::from(has_tenants)
+        || has_tenants && count != ALL_SECTIONS
+    {
         return Err("wrong number of sections".into());
     }
     let mut sections = [ByteReader(&[]); SECTIONS as usize];
     let mut pools = has_pools.then_some(ByteReader(&[]));
     let mut large = has_large.then_some(ByteReader(&[]));
-    let all = sections.iter_mut().chain(&mut pools).chain(&mut large);
+    let mut tenants = has_tenants.then_some(ByteReader(&[]));
+    let all = sections.iter_mut().chain(&mut pools).chain(&mut tenants).chain(&mut large);
     for (number, section) in (1_u32..).zip(all) {
         let whole = reader.0;
         let found = reader.u32()?;
@@ -172,11 +214,13 @@ pub(crate) fn split_sections(bytes: &[u8]) -> Result<Sections<'_>, SnapshotError
         }
     }
     reader.end()?;
-    if large.is_some_and(|large| large.0.is_empty()) {
-        return Err("an empty section of large values".into());
+    if tenants.or(large).is_some_and(|newest| newest.0.is_empty()) {
+        return Err("an empty section of tenants or large values".into());
     }
+    let pools = pools.filter(|reader| !has_tenants || !reader.0.is_empty());
     let specs = pools.map(|reader| ChangedPools { reader, version: found });
-    Ok(Sections { fixed: sections, specs, large: large.unwrap_or(ByteReader(&[])) })
+    let [tenants, large] = [tenants, large].map(|section| section.unwrap_or(ByteReader(&[])));
+    Ok(Sections { fixed: sections, specs, tenants, large })
 }
 
 pub(crate) fn write_meta(meta: &Meta) -> Vec<u8> {
@@ -309,7 +353,7 @@ pub(crate) fn read_specs(
     let Some(ChangedPools { mut reader, version }) = section else { return Ok(founding.clone()) };
     let specs = PoolSet::read(&mut reader)?;
     reader.end()?;
-    if version != version_for(&specs) && (version != LARGE_VERSION || specs.version() == 0) {
+    if version != version_for(&specs) && (version < LARGE_VERSION || specs.version() == 0) {
         return Err("pools of another version of the format");
     }
     let fits = |spec: &PoolSpec| spec.slots() == slots;

@@ -49,7 +49,8 @@ impl FlowMachine {
         ];
         // Replicas of release 0.1 hash the founding pools like this as well.
         let pools = (self.specs.version() > 0).then(|| pool_change::encode_pools(&self.specs));
-        for bytes in rest.into_iter().chain(pools) {
+        let tenants = (!self.tenants.is_empty()).then(|| self.tenants.section());
+        for bytes in rest.into_iter().chain(pools).chain(tenants) {
             sum = hash([sum, u64::from(crc32fast::hash(&bytes)), 0, 0, 0]);
         }
         self.large.checksums().fold(sum, |sum, crc| hash([sum, crc.into(), 1, 0, 0]))

@@ -518,7 +518,8 @@ fn a_snapshot_with_outcomes_in_a_wrong_order_is_refused() {
         outcomes.swap(one, other);
         sections[3] = [&written[..8], &outcomes.concat()].concat();
         let mut whole = Vec::new();
-        snapshot_format::write_head(&mut whole, &PoolSet::founding(0, vec![]), false);
+        let (pools, tenants) = (&PoolSet::founding(0, vec![]), &Tenants::default());
+        snapshot_format::Extras { pools, tenants, has_large: false }.write_head(&mut whole);
         for (number, section) in (1..).zip(&sections) {
             snapshot_format::write_section(&mut whole, number, section);
         }

@@ -42,12 +42,22 @@ impl LargeValue {
     }
 }
 
+/// The most bytes of large values in a shard, and of the tenant of an edit there.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LargeRoom {
+    pub(crate) shard_bytes: u64,
+    pub(crate) tenant_bytes: u64,
+    pub(crate) has_tenants: bool,
+}
+
 /// The large values of a shard.
 #[derive(Debug, Default)]
 pub(crate) struct LargeArea {
     pub(super) values: BTreeMap<Key, LargeValue>,
     /// The cost of each holder's values.
     holders: BTreeMap<(TenantId, Address), u64>,
+    /// The same for each tenant.
+    tenants: BTreeMap<TenantId, u64>,
     /// Runs and bytes of all values.
     pub(super) runs: u64,
     pub(super) bytes: u64,
@@ -82,13 +92,21 @@ impl LargeArea {
         values * LargeQuota::VALUE_BYTES + self.runs * LargeQuota::RUN_BYTES + self.bytes
     }
 
-    /// Checks that an edit keeps its bounds, and that the shard stays within `bytes_max`.
-    pub(crate) fn admit(&mut self, edit: &EditView<'_>, bytes_max: u64) -> Result<(), Refusal> {
+    /// The same for the values of a tenant.
+    pub(crate) fn cost_of(&self, tenant: TenantId) -> u64 {
+        self.tenants.get(&tenant).copied().unwrap_or(0)
+    }
+
+    /// Checks that an edit keeps its bounds, and that shard and tenant stay within theirs.
+    pub(crate) fn admit(&mut self, edit: &EditView<'_>, room: LargeRoom) -> Result<(), Refusal> {
         let value = self.values.get(&edit.key);
         let holder = value.map_or(edit.quota.holder, |value| value.holder);
         let held = self.holders.get(&(edit.key.tenant(), holder)).copied().unwrap_or(0);
         let holder_room = edit.quota.holder_bytes_max.saturating_sub(held);
-        let shard_room = edit.quota.shard_bytes_max.min(bytes_max).saturating_sub(self.cost());
+        // The bound in the edit is a setting of its tenant, so other tenants do not count for it.
+        let own = if room.has_tenants { self.cost_of(edit.key.tenant()) } else { self.cost() };
+        let tenant_room = edit.quota.shard_bytes_max.min(room.tenant_bytes).saturating_sub(own);
+        let shard_room = room.shard_bytes.saturating_sub(self.cost()).min(tenant_room);
         if edit.growth_max <= holder_room.min(shard_room) {
             return Ok(());
         }
@@ -139,11 +157,14 @@ impl LargeArea {
         let holder = (key.tenant(), value.holder);
         let held = self.holders.entry(holder).or_default();
         let runs = &value.runs;
+        let of_tenant = self.tenants.entry(key.tenant()).or_default();
         *held -= runs.cost();
+        *of_tenant -= runs.cost();
         (self.runs, self.bytes) = (self.runs - runs.count(), self.bytes - runs.bytes());
         change(value, &mut self.spare, earlier);
         let runs = &value.runs;
         *held += runs.cost();
+        *of_tenant += runs.cost();
         (self.runs, self.bytes) = (self.runs + runs.count(), self.bytes + runs.bytes());
         if *held == 0 {
             self.holders.remove(&holder);

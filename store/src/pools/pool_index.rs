@@ -37,13 +37,33 @@ impl Place {
 pub(crate) struct PoolIndex {
     /// For each specification, the pools by slot.
     rows: Vec<Vec<Place>>,
+    /// The slot of the first place in each row. A tenant has no ports in lower ones.
+    first: u16,
 }
 
 impl PoolIndex {
+    /// Makes an index for the slots from `first` on.
+    pub(crate) const fn from_slot(first: SlotId) -> Self {
+        Self { rows: Vec::new(), first: first.0 }
+    }
+
+    #[inline(always)]
+    const fn column(&self, slot: SlotId) -> usize {
+        slot.0.wrapping_sub(self.first) as usize
+    }
+
+    /// Moves a row from another index for the same slots.
+    pub(crate) fn take_row(&mut self, at: u8, other: &mut Self, from: u8) {
+        if let Some(row) = other.rows.get_mut(usize::from(from)) {
+            self.rows.resize_with(self.rows.len().max(usize::from(at) + 1), Vec::new);
+            self.rows[usize::from(at)] = core::mem::take(row);
+        }
+    }
+
     /// Returns the place of a pool, and adds it if necessary.
     fn place(&mut self, at: u8, slot: SlotId) -> &mut Place {
         let row = usize::from(at);
-        let place = usize::from(slot.0);
+        let place = self.column(slot);
         if self.rows.len() <= row {
             self.rows.resize_with(row + 1, Vec::new);
         }
@@ -56,7 +76,7 @@ impl PoolIndex {
 
     #[inline]
     fn find(&self, at: u8, slot: SlotId) -> Option<&Place> {
-        self.rows.get(usize::from(at))?.get(usize::from(slot.0))
+        self.rows.get(usize::from(at))?.get(self.column(slot))
     }
 
     /// The pool of a slot, if the slot has given out ports.
@@ -71,7 +91,8 @@ impl PoolIndex {
         if !matches!(self.find(at, slot), Some(Place::Own(_))) {
             self.make_own(at, slot, spec);
         }
-        match &mut self.rows[usize::from(at)][usize::from(slot.0)] {
+        let column = self.column(slot);
+        match &mut self.rows[usize::from(at)][column] {
             Place::Own(pool) => pool,
             Place::Empty | Place::Shared(_) => unreachable!("the pool was just made the own one"),
         }
@@ -99,31 +120,23 @@ impl PoolIndex {
         Some(pool)
     }
 
-    /// Inserts a pool. Returns whether the slot had none before.
-    pub(crate) fn insert(&mut self, at: u8, slot: SlotId, pool: SlotPool) -> bool {
-        core::mem::replace(self.place(at, slot), Place::Own(Box::new(pool))).pool().is_none()
+    /// Inserts a pool.
+    pub(crate) fn insert(&mut self, at: u8, slot: SlotId, pool: SlotPool) {
+        *self.place(at, slot) = Place::Own(Box::new(pool));
     }
 
     /// Removes all pools of a slot.
     pub(crate) fn remove_slot(&mut self, slot: SlotId) {
-        let of_slot = self.rows.iter_mut().filter_map(|row| row.get_mut(usize::from(slot.0)));
+        let column = self.column(slot);
+        let of_slot = self.rows.iter_mut().filter_map(|row| row.get_mut(column));
         of_slot.for_each(|place| *place = Place::Empty);
-    }
-
-    /// Inserts all pools of `others` and replaces existing ones.
-    pub(crate) fn extend(&mut self, others: Self) {
-        for (at, row) in (0..).zip(others.rows) {
-            for (slot, place) in row.into_iter().enumerate().filter(|(_, one)| one.pool().is_some())
-            {
-                *self.place(at, SlotId(slot as u16)) = place;
-            }
-        }
     }
 
     /// All pools, in the order of specifications and slots.
     pub(crate) fn iter(&self) -> impl Iterator<Item = ((u8, SlotId), &SlotPool)> + Clone {
-        (0..).zip(&self.rows).flat_map(|(at, row)| {
-            let slots = row.iter().enumerate();
+        let first = usize::from(self.first);
+        (0..).zip(&self.rows).flat_map(move |(at, row)| {
+            let slots = (first..).zip(row);
             slots.filter_map(move |(slot, place)| Some(((at, SlotId(slot as u16)), place.pool()?)))
         })
     }

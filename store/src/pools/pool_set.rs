@@ -152,6 +152,12 @@ impl PoolSet {
         Self { version: 0, entries_max, pools }
     }
 
+    /// The pools of a tenant. They have ports only in its slots.
+    pub(crate) fn of_tenant(version: u64, entries_max: u32, mut pools: Vec<PoolSpec>) -> Self {
+        pools.sort_by_key(PoolSpec::id);
+        Self { version, entries_max, pools }
+    }
+
     /// The version, or 0 for the founding pools.
     #[must_use]
     pub const fn version(&self) -> u64 {
@@ -198,14 +204,32 @@ impl PoolSet {
     }
 
     pub(crate) fn read(reader: &mut ByteReader<'_>) -> Result<Self, &'static str> {
+        let Self { version, entries_max, pools } = Self::read_parts(reader)?;
+        Self::new(version, entries_max, pools).map_err(|_| "pools that do not fit together")
+    }
+
+    /// Reads a set of [`PoolSet::of_tenant`].
+    pub(crate) fn read_of_tenant(reader: &mut ByteReader<'_>) -> Result<Self, &'static str> {
+        let set = Self::read_parts(reader)?;
+        let is_row = |row: &PoolSpec| {
+            row.nat().is_of_tenant() && row.id().is_of_tenant() && row.allotted_runs().is_some()
+        };
+        let is_valid = set.pools.iter().all(is_row)
+            && set.pools.is_sorted_by(|one, next| one.id() < next.id());
+        is_valid.then_some(set).ok_or("pools that no tenant can have")
+    }
+
+    fn read_parts(reader: &mut ByteReader<'_>) -> Result<Self, &'static str> {
         let version = reader.u64()?;
         let entries_max = reader.u32()?;
         let [count] = reader.array()?;
         let pools = (0..count).map(|_| read_pool(reader)).collect::<Result<Vec<_>, _>>()?;
         let is_sorted = pools.is_sorted_by_key(PoolSpec::id);
-        let set =
-            Self::new(version, entries_max, pools).map_err(|_| "pools that do not fit together")?;
-        if is_sorted { Ok(set) } else { Err("pools in a wrong order") }
+        if is_sorted {
+            Ok(Self { version, entries_max, pools })
+        } else {
+            Err("pools in a wrong order")
+        }
     }
 }
 

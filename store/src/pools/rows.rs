@@ -9,12 +9,32 @@
 
 use super::SlotPool;
 use super::spec::PoolSpec;
+use crate::limits::POOLS_MAX;
 use crate::transaction::{Take, Wish};
 use crate::types::{PoolId, SlotId};
 
 /// Set in the pool of a take that avoids rows. Only the lowest bit of its port gives the parity, so
 /// the others name the rows. Pools have smaller numbers.
 const AVOIDS_ROWS: u8 = 0x80;
+
+/// Set in the ids of a tenant's rows and NATs. The cluster's own pools have smaller numbers.
+const OF_TENANT: u8 = 0x40;
+const _: () = assert!(POOLS_MAX == OF_TENANT as usize);
+
+impl PoolId {
+    /// Returns the id of a tenant's row or NAT with this number, which is below 64.
+    #[must_use]
+    pub const fn of_tenant(self) -> Self {
+        Self(self.0 | OF_TENANT)
+    }
+
+    /// Whether this is an id of [`PoolId::of_tenant`].
+    #[inline]
+    #[must_use]
+    pub const fn is_of_tenant(self) -> bool {
+        self.0 & (OF_TENANT | AVOIDS_ROWS) == OF_TENANT
+    }
+}
 
 impl Take {
     /// Returns the same take from other rows of its NAT. Bit `n` stands for the row that has `n`

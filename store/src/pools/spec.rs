@@ -150,6 +150,22 @@ impl PoolSpec {
         })
     }
 
+    /// Makes a row of a tenant's NAT, with one address and a table of its ports. The numbers of row
+    /// and NAT are below 64.
+    ///
+    /// # Errors
+    /// If the runs are invalid.
+    pub fn of_tenant(
+        row: PoolId,
+        nat: PoolId,
+        address: Ipv4Addr,
+        slots: u32,
+        runs: Vec<PortRun>,
+    ) -> Result<Self, PoolSpecError> {
+        let spec = Self::of_row(row.of_tenant(), nat.of_tenant(), vec![address], slots, 1)?;
+        spec.with_runs(vec![address], runs)
+    }
+
     /// Makes another row of the same NAT, with these addresses and the settings of this row. The
     /// new row may have fewer blocks than there are slots. Some slots then get no block of it.
     ///

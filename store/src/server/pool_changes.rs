@@ -11,6 +11,7 @@ use super::driver::Store;
 use crate::consensus::ProposeError;
 use crate::flow::FlowMachine;
 use crate::flow::pool_change::{DrainedPorts, PoolSet, PoolsReply, PortsLeft, encode_pools};
+use crate::flow::tenants::{TenantTerms, TenantUse, encode_terms};
 use crate::payload::Reply;
 use crate::types::{PoolId, ShardId};
 use core::time::Duration;
@@ -78,6 +79,27 @@ impl Store {
             self.set_pools(shard, pools).await?;
         }
         Ok(())
+    }
+
+    /// Orders the terms of tenants in a flow shard. The cluster must be at level 2.
+    ///
+    /// # Errors
+    /// If the shard does not answer in time. It may have taken some of the terms.
+    pub async fn set_terms(
+        &self,
+        shard: ShardId,
+        terms: Vec<&TenantTerms>,
+    ) -> Result<(), ProposeError> {
+        for entry in encode_terms(terms) {
+            self.propose_within(shard, entry, TIMEOUT).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns what each tenant has in a flow shard, as this node's replica knows it.
+    pub async fn tenant_use(&self, shard: ShardId) -> Option<Vec<TenantUse>> {
+        let replica = &self.shards.get(&shard)?.replica;
+        replica.inspect(|machine| machine.flows().map(FlowMachine::tenant_use)).await?.1
     }
 
     /// Returns the version of a shard's pools that this node's replica has applied; 0 for the

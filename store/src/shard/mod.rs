@@ -542,6 +542,7 @@ impl Shard {
         let is_flow = self.parts.reads.is_some();
         let has_time = move_steps::is_move(&payload.0)
             || pool_change::is_pool_change(&payload.0)
+            || crate::flow::tenants::terms::is_terms(&payload.0)
             || move_steps::LargePiece::is_one(&payload.0);
         if !is_flow || !(has_time || is_batch(&payload.0)) {
             return payload;

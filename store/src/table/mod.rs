@@ -23,6 +23,7 @@ pub mod scan;
 pub(crate) mod shared_words;
 pub mod spot;
 pub mod stats;
+mod tenant_entries;
 pub mod timer_wheel;
 pub(crate) mod writer;
 
@@ -42,6 +43,7 @@ use lifetimes::{EXTRA_BYTES_PER_CELL, Life, Lifetimes, Marks};
 use reader::{RegionIdentity, TableError, TableReader};
 use stats::TableStats;
 use std::sync::Arc;
+use tenant_entries::TenantEntries;
 use thiserror::Error;
 use timer_wheel::Turned;
 use writer::{Scan, Writer};
@@ -264,6 +266,15 @@ impl Table {
     #[must_use]
     pub fn entries_of(&self, slot: SlotId) -> u32 {
         self.writer.entries_by_slot.get(usize::from(slot.0)).copied().unwrap_or(0)
+    }
+
+    pub(crate) const fn tenant_entries(&self) -> &TenantEntries {
+        &self.writer.tenant_entries
+    }
+
+    /// The entry in a cell.
+    pub(crate) fn entry_in(&self, cell: u32) -> Option<(Key, Entry)> {
+        self.writer.content(cell).map(|content| (content.key, content.entry))
     }
 
     /// Continues the scan by up to `cells` cells and `entries` entries. Adds to `displaced` the

@@ -18,6 +18,7 @@ use super::layout::{Layout, NEIGHBOURHOOD, bytes_equal, header, tag};
 use super::lifetimes::Lifetimes;
 use super::lookup::View;
 use super::shared_words::{Word, Words};
+use super::tenant_entries::TenantEntries;
 use crate::Entry;
 use crate::host::region::prefetch_bytes;
 use crate::key::Key;
@@ -67,6 +68,7 @@ pub(crate) struct Writer<M> {
     pub(crate) copy: Option<TableCopy>,
     /// Number of entries in each slot, up to the highest slot that ever had one.
     pub(crate) entries_by_slot: Vec<u32>,
+    pub(crate) tenant_entries: TenantEntries,
     /// Keys that get no stamp. The writer has them only while it applies a log entry.
     pub(super) changing: ChangingKeys,
 }
@@ -88,6 +90,7 @@ impl<M: Words> Writer<M> {
             scan: None,
             copy: None,
             entries_by_slot: Vec::new(),
+            tenant_entries: TenantEntries::default(),
             changing: ChangingKeys::default(),
         }
     }
@@ -145,7 +148,7 @@ impl<M: Words> Writer<M> {
         let slot = content.entry.slot;
         if let Some((cell, before)) = found {
             self.write(cell, content);
-            self.change_slot(before, slot);
+            self.change_slot(&content.key, before, slot);
             return Ok(cell);
         }
         debug_assert!(self.find_hashed(&content.key, hash).is_none(), "it was looked for");
@@ -161,7 +164,7 @@ impl<M: Words> Writer<M> {
             }
             None => self.put_in_overflow(home, tag(hash), content)?,
         };
-        self.count_new(slot);
+        self.count_new(content);
         Ok(cell)
     }
 
@@ -180,21 +183,24 @@ impl<M: Words> Writer<M> {
         }
         let cell = home + empty.trailing_zeros() / 8;
         self.occupy(cell, home, tag(hash), content);
-        self.count_new(content.entry.slot);
+        self.count_new(content);
         Some(cell)
     }
 
     #[inline(always)]
-    fn count_new(&mut self, slot: SlotId) {
+    fn count_new(&mut self, Content { key, entry }: &Content) {
         self.count_entries(self.entries + 1);
-        *self.slot_count(slot) += 1;
+        *self.slot_count(entry.slot) += 1;
+        self.tenant_entries.add(key, entry.slot);
     }
 
     /// Updates the counts of an entry that changes its slot.
-    fn change_slot(&mut self, before: SlotId, now: SlotId) {
+    fn change_slot(&mut self, key: &Key, before: SlotId, now: SlotId) {
         if before != now {
             *self.slot_count(before) -= 1;
             *self.slot_count(now) += 1;
+            self.tenant_entries.remove(key, before);
+            self.tenant_entries.add(key, now);
         }
     }
 
@@ -215,6 +221,7 @@ impl<M: Words> Writer<M> {
         self.lives.clear(cell);
         self.count_entries(self.entries - 1);
         *self.slot_count(entry.slot) -= 1;
+        self.tenant_entries.remove(key, entry.slot);
         if cell >= self.view.layout.overflow_first {
             self.leave_overflow(self.view.layout.home(hash));
         } else if self.overflow != 0 {
@@ -240,6 +247,7 @@ impl<M: Words> Writer<M> {
         self.count_overflow(0);
         self.count_entries(0);
         self.entries_by_slot.clear();
+        self.tenant_entries = TenantEntries::default();
     }
 
     /// The content of a cell; `None` if it is empty.

@@ -155,6 +155,15 @@ impl ChainConfig {
         self.change_files(|file| file.supply(contents));
     }
 
+    /// Gives each file the content that its path has.
+    pub(crate) fn supply_by_path(&mut self, find: impl Fn(&str) -> Option<FileContent>) {
+        self.change_files(|file| {
+            if let Some(content) = find(&file.path) {
+                *file = SettingsFile::new(&file.path, content);
+            }
+        });
+    }
+
     /// Returns the contents that the chain's files have.
     #[must_use]
     pub fn file_contents(&self) -> Vec<FileContent> {

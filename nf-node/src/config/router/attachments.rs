@@ -250,7 +250,7 @@ pub(super) fn at_most(what: &str, count: usize, most: usize) -> Result<(), NodeC
     Err(range("router", &format!("one with {count} {what}"), &format!("one with at most {most}")))
 }
 
-fn is_name(name: &str) -> bool {
+pub(crate) fn is_name(name: &str) -> bool {
     (1..=NAME_BYTES_MAX).contains(&name.len())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
 }

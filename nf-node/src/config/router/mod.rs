@@ -11,7 +11,7 @@ mod error_tests;
 
 pub use advertisements::Advertisements;
 pub use attachments::{ATTACHMENTS_MAX, GATEWAYS_MAX};
-pub(crate) use attachments::{LinkName, Named, PortNames};
+pub(crate) use attachments::{LinkName, Named, PortNames, is_name};
 pub use bgp::{BfdConfig, BgpConfig, BgpPeer};
 
 use crate::frame::FRAME_BYTES;

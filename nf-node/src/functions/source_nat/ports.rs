@@ -58,7 +58,7 @@ pub(super) fn search(
 /// Returns one of the ports that end in the bits of the packet's slot.
 fn port_of_slot(call: &Call<'_>, dice: u32) -> u16 {
     let slots = call.steering().slots();
-    let slot = u32::from(call.slot().0);
+    let slot = u32::from(call.slot().0) % slots;
     let first = u32::from(PORT_MIN).saturating_sub(slot).div_ceil(slots);
     let count = (1 << u16::BITS) / slots - first;
     ((first + dice % count) * slots + slot) as u16

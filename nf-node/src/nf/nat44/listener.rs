@@ -13,7 +13,7 @@ impl Nat44 {
         // In this phase a mapping has the short lifetime, and tracks the next connection.
         let life = Life::Closing;
         let protocol = tcp::PROTOCOL;
-        let pool = self.pool.id();
+        let pool = self.pool.nat();
         let mapping = |to| Mapping { to, pool, life, remote: Remote::default() }.encode();
         let take = self.take(protocol, &inside, Wish::Any);
         let ends = Ends { tenant, protocol, inside, external: UNCHOSEN };

@@ -2,6 +2,7 @@
 //! layout, or a look at its neighbours. The thread looks for such work in each round.
 
 use crate::frame::FramePool;
+use crate::pipe::tenants::Tenancy;
 use crate::port::Port;
 use crate::router::Router;
 use crossbeam::queue::ArrayQueue;
@@ -16,6 +17,7 @@ pub(crate) struct Edge<'a> {
     pub(crate) router: &'a mut Router,
     pub(crate) port: &'a mut dyn Port,
     pub(crate) pool: &'a mut FramePool,
+    pub(crate) pipe: &'a mut dyn Tenancy,
 }
 
 type Errand = Box<dyn FnOnce(&mut Edge<'_>) + Send>;

@@ -33,6 +33,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
 
     /// Does nothing if new settings have replaced the function that asked.
     fn deliver(&mut self, place: u32, answer: &LargeAnswer) -> Option<()> {
+        self.enter_at(place);
         let extension = self.extension.as_mut()?;
         let number = usize::from(extension.pass(Seat::Parked(place)).lasting.loader.take()?);
         let local = extension.workshop.as_mut()?.locals[number].as_deref_mut()?;

@@ -11,7 +11,7 @@ mod walk;
 mod watch;
 
 use crate::counters::Counters;
-use crate::extension::counts::PipeCounts;
+use crate::extension::counts::{CountTable, PipeCounts};
 use crate::extension::pass::{Lasting, Pass};
 use crate::extension::program::Program;
 use crate::extension::workshop::Workshop;
@@ -50,6 +50,29 @@ struct Writer {
     token: Token,
 }
 
+/// What a pipe needs for each packet and flow with functions. All tenants share one of them.
+#[derive(Debug, Default)]
+pub(super) struct Seats {
+    /// The latest pass of each packet, by [`Seat::index`].
+    passes: Box<[Pass]>,
+    writers: Writers,
+    notes: Option<Box<watch::Notes>>,
+}
+
+impl Seats {
+    pub(super) fn new(pipe: &PipeSettings) -> Self {
+        let passes = vec![Pass::default(); BURST_MAX + pipe.parked_max].into();
+        Self { passes, writers: Writers::new(), notes: Some(watch::Notes::new(pipe.shortcuts)) }
+    }
+
+    /// Forgets the pass of a parked packet, because its chain has other functions now.
+    pub(super) fn forget_functions(&mut self, place: u32) {
+        let pass = &mut self.passes[Seat::Parked(place).index()];
+        pass.begin();
+        pass.lasting = Lasting { is_hairpin: pass.lasting.is_hairpin, ..Lasting::default() };
+    }
+}
+
 /// What a pipe needs for the functions of one chain.
 #[derive(Debug)]
 pub(super) struct Extension {
@@ -57,11 +80,9 @@ pub(super) struct Extension {
     program: Arc<Program>,
     memory: Box<[u64]>,
     counts: PipeCounts,
-    /// The latest pass of each packet, by [`Seat::index`].
-    passes: Box<[Pass]>,
-    writers: Writers,
+    pub(super) seats: Seats,
     workshop: Option<Box<Workshop>>,
-    notes: watch::Notes,
+    accounts: watch::Accounts,
     /// [`Lasting::passed_cached`] of the packet that the fast path has just given up.
     pub(super) passed_cached: u32,
 }
@@ -73,9 +94,21 @@ impl Extension {
         counters: &Counters,
         pipe: &PipeSettings,
     ) -> Option<Box<Self>> {
-        let chain = chain.steered()?;
+        let mut extension =
+            Self::without_seats(chain.steered()?, counters, &counters.functions.values, pipe)?;
+        extension.seats = Seats::new(pipe);
+        Some(extension)
+    }
+
+    /// Does the same for a tenant, which borrows its seats. Its counters are in `table`.
+    pub(super) fn without_seats(
+        chain: &SteeredChain,
+        counters: &Counters,
+        table: &CountTable,
+        pipe: &PipeSettings,
+    ) -> Option<Box<Self>> {
         let program = chain.chain().program();
-        let counts = counters.functions.keep_only(program.map_or(&[], |it| &it.counters));
+        let counts = table.keep_only(program.map_or(&[], |it| &it.counters));
         let program = program?.clone();
         let workshop = program.new_workshop(mix(mix(pipe.client) ^ chain.version()) ^ pipe.seed);
         if chain.chain().runs("ips") {
@@ -85,14 +118,20 @@ impl Extension {
             chain: chain.clone(),
             memory: program.new_memory(),
             workshop,
-            notes: watch::Notes::new(pipe.shortcuts, &program),
+            accounts: watch::Accounts::of(&program),
             program,
             counts,
-            passes: vec![Pass::default(); BURST_MAX + pipe.parked_max].into(),
-            writers: Writers::new(),
-
+            seats: Seats::default(),
             passed_cached: 0,
         }))
+    }
+
+    pub(super) fn take_seats(&mut self) -> Seats {
+        core::mem::take(&mut self.seats)
+    }
+
+    pub(super) fn put_seats(&mut self, seats: Seats) {
+        self.seats = seats;
     }
 
     pub(super) const fn has_workshop(&self) -> bool {
@@ -106,13 +145,13 @@ impl Extension {
 
     #[inline]
     pub(super) fn pass(&mut self, seat: Seat) -> &mut Pass {
-        &mut self.passes[seat.index()]
+        &mut self.seats.passes[seat.index()]
     }
 
     /// Takes over which parked packets are hairpins. All else of their passes belongs to the old
     /// functions.
     pub(super) fn inherit(&mut self, old: &Self) {
-        for (new, old) in self.passes.iter_mut().zip(&old.passes) {
+        for (new, old) in self.seats.passes.iter_mut().zip(&old.seats.passes) {
             new.lasting.is_hairpin = old.lasting.is_hairpin;
         }
     }
@@ -127,7 +166,9 @@ impl Extension {
 
     /// Lets a packet take its pass from the burst to its parking place.
     pub(super) fn park(&mut self, lane: usize, place: u32) {
-        if let Ok([from, to]) = self.passes.get_disjoint_mut([lane, Seat::Parked(place).index()]) {
+        if let Ok([from, to]) =
+            self.seats.passes.get_disjoint_mut([lane, Seat::Parked(place).index()])
+        {
             to.lasting = from.lasting;
             to.own_commit = from.own_commit;
             to.counts.clone_from(&from.counts);

@@ -19,13 +19,21 @@ impl Extension {
     /// Adds the counts of a pass, and writes its log lines.
     #[inline]
     fn count(&self, seat: Seat, when: When, side: Side, tuple: &FlowTuple, counters: &Counters) {
-        let pass = &self.passes[seat.index()];
+        let pass = &self.seats.passes[seat.index()];
         let board = &counters.functions;
         for count in pass.due(when) {
             self.counts.add(count.counter, count.amount);
             if count.is_line
                 && let Some(name) = self.program.name_of(count.counter)
-                && board.log.push(LogLine { counter: name.clone(), side, tuple: *tuple }).is_err()
+                && board
+                    .log
+                    .push(LogLine {
+                        counter: name.clone(),
+                        tenant: self.chain.tenant(),
+                        side,
+                        tuple: *tuple,
+                    })
+                    .is_err()
             {
                 raise(&board.lines_lost, 1);
             }
@@ -50,11 +58,17 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         if let Some(Condition::Absent(key) | Condition::Version(key, _)) =
             changes.conditions.first()
         {
-            if extension.writers.of(key, flow_order, parking).is_some_and(|rival| rival != place) {
+            if extension
+                .seats
+                .writers
+                .of(key, flow_order, parking)
+                .is_some_and(|rival| rival != place)
+            {
                 parking.answers_mut(place).clear();
                 return self.retry_later(now, place);
             }
             extension
+                .seats
                 .writers
                 .note(Writer { key: *key, token: parking.token_of(place) }, flow_order);
         }
@@ -103,7 +117,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         out: &mut impl Output,
     ) -> Option<Frame> {
         let Some(extension) = &self.extension else { return Some(frame) };
-        let pass = &extension.passes[seat.index()];
+        let pass = &extension.seats.passes[seat.index()];
         if pass.decision.is_some() {
             let side = if end.is_ok() { frame.side.opposite() } else { frame.side };
             extension.count(seat, When::Decided, side, tuple, &self.counters);

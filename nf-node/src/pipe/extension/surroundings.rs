@@ -36,7 +36,7 @@ pub(super) struct Around<'a> {
 }
 
 /// The packets with a transaction of a function, by the first key of that transaction.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Writers(Box<[Option<Writer>]>);
 
 impl Writers {

@@ -1,7 +1,7 @@
 //! One pass of a packet through a chain with functions of the interface.
 
 use super::surroundings::{Around, TailSource};
-use super::{Extension, Seat};
+use super::{Extension, Seat, Seats};
 use crate::counters::Counters;
 use crate::extension::pass::Pass;
 use crate::extension::program::{Desk, Program, Reader, Scene, Wanted};
@@ -196,8 +196,14 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         }
         let is_plain = lanes.lookups[at].is_plain;
         let mut log = ReadLog::new(is_plain);
-        let Extension { chain: steered, program, passes, memory, writers, workshop, .. } =
-            &mut **extension;
+        let Extension {
+            chain: steered,
+            program,
+            seats: Seats { passes, writers, .. },
+            memory,
+            workshop,
+            ..
+        } = &mut **extension;
         let parking = &self.parking;
         let around = &Around { frame, place: None, parking, flow_order, tails, counters, writers };
         let walker = Walker {
@@ -282,7 +288,14 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     ) -> Progress {
         let Self { access, counters, changes, parking, flow_order, extension, .. } = self;
         let Some(extension) = extension else { unreachable!("the caller has checked it") };
-        let Extension { chain, program, passes, memory, writers, workshop, .. } = &mut **extension;
+        let Extension {
+            chain,
+            program,
+            seats: Seats { passes, writers, .. },
+            memory,
+            workshop,
+            ..
+        } = &mut **extension;
         let Arrived { ref frame, ref parsed, slot, mut counted, work } = parking.get(place).arrived;
         let tail = out.tail_of(frame);
         let walker = Walker {

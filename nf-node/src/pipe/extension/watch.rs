@@ -7,7 +7,7 @@
 //! **Invariant:** A function gets only notes that it wrote under the same settings. A new chain has
 //! no records, so its watched flows pass it once. Test: `notes_end_with_their_chain`.
 
-use super::Extension;
+use super::{Extension, Seats};
 use crate::extension::pass::Noted;
 use crate::extension::ticket::Ticket;
 use crate::extension::{CachedPacket, NOTES_MAX, Program};
@@ -46,26 +46,29 @@ pub(super) struct Notes {
     lines: usize,
     pending: ArrayVec<Pending, BURST_MAX>,
     is_used: bool,
-    accounts: Accounts,
 }
 
 /// The function with tickets. All is 0 if the chain has none.
 #[derive(Debug, Default)]
-struct Accounts {
+pub(super) struct Accounts {
     /// The function's number, as one bit.
     bit: u32,
     /// Its part of the pipe's memory.
     words: Range<usize>,
 }
 
+impl Accounts {
+    pub(super) fn of(program: &Program) -> Self {
+        let found = (0..).zip(&program.functions).find(|(_, added)| added.has_tickets);
+        found.map(|(at, it)| Self { bit: 1 << at, words: it.words.clone() }).unwrap_or_default()
+    }
+}
+
 impl Notes {
-    pub(super) fn new(cached_flows: usize, program: &Program) -> Self {
+    pub(super) fn new(cached_flows: usize) -> Box<Self> {
         let lines = flow_cache::lines_for(cached_flows);
         let records = flow_cache::memory(NOTES_MAX * lines * size_of::<Record>());
-        let found = (0..).zip(&program.functions).find(|(_, added)| added.has_tickets);
-        let accounts = found.map(|(at, it)| Accounts { bit: 1 << at, words: it.words.clone() });
-        let accounts = accounts.unwrap_or_default();
-        Self { records, lines, pending: ArrayVec::new(), is_used: false, accounts }
+        Box::new(Self { records, lines, pending: ArrayVec::new(), is_used: false })
     }
 }
 
@@ -74,40 +77,14 @@ fn records_in(memory: &mut Option<MmapMut>) -> &mut [Record] {
     memory.as_deref_mut().unwrap_or_default().as_chunks_mut().0.as_chunks_mut().0
 }
 
-impl Extension {
-    /// Keeps the notes of a lane's packet for its new cache entry, and marks that as watched.
-    pub(in crate::pipe) fn keep_notes(&mut self, lane: usize, entry: &mut NewEntry) {
-        let watches = &self.passes[lane].watches;
-        if watches.is_empty() {
-            return;
-        }
-        set_watched(&mut entry.line);
-        if let [Noted { function, note: [ticket, 0, 0, 0] }] = watches[..]
-            && self.notes.accounts.bit == 1 << function
-            && set_ticket(&mut entry.line, Ticket(ticket))
-        {
-            return;
-        }
-        self.notes.is_used = true;
-        // There is room, because each packet of a burst creates at most one entry.
-        let _ = self.notes.pending.try_push(Pending { key: entry.key, watches: watches.clone() });
-    }
-
-    /// Does [`Extension::passes_watchers`] for a flow with a ticket in its line.
-    #[inline(always)]
-    pub(in crate::pipe) fn pays(&mut self, ticket: Ticket, size: Tally, passed: &mut u32) -> bool {
-        let Accounts { bit, words } = &self.notes.accounts;
-        let has_paid = self.memory.get_mut(words.clone()).is_some_and(|it| ticket.pay(it, size));
-        if has_paid {
-            *passed = *bit;
-        }
-        has_paid
-    }
-
+impl Seats {
     /// Stores the notes of the entries that the cache has just stored. Prefetches those of a burst.
     #[inline(never)]
     pub(in crate::pipe) fn prepare_notes(&mut self, lookups: &[Lookup], sets: &Sets<'_>) {
-        let Notes { records, lines, pending, is_used: true, .. } = &mut self.notes else { return };
+        let Some(Notes { records, lines, pending, is_used: true }) = self.notes.as_deref_mut()
+        else {
+            return;
+        };
         let records = records_in(records);
         for Pending { key, watches } in pending.drain(..) {
             let Some(line) = sets.find(key).filter(|_| !records.is_empty()) else { continue };
@@ -125,6 +102,38 @@ impl Extension {
             prefetch_bytes(&record[0]);
         }
     }
+}
+
+impl Extension {
+    /// Keeps the notes of a lane's packet for its new cache entry, and marks that as watched.
+    pub(in crate::pipe) fn keep_notes(&mut self, lane: usize, entry: &mut NewEntry) {
+        let watches = &self.seats.passes[lane].watches;
+        if watches.is_empty() {
+            return;
+        }
+        set_watched(&mut entry.line);
+        if let [Noted { function, note: [ticket, 0, 0, 0] }] = watches[..]
+            && self.accounts.bit == 1 << function
+            && set_ticket(&mut entry.line, Ticket(ticket))
+        {
+            return;
+        }
+        let Some(notes) = &mut self.seats.notes else { return };
+        notes.is_used = true;
+        // There is room, because each packet of a burst creates at most one entry.
+        let _ = notes.pending.try_push(Pending { key: entry.key, watches: watches.clone() });
+    }
+
+    /// Does [`Extension::passes_watchers`] for a flow with a ticket in its line.
+    #[inline(always)]
+    pub(in crate::pipe) fn pays(&mut self, ticket: Ticket, size: Tally, passed: &mut u32) -> bool {
+        let Accounts { bit, words } = &self.accounts;
+        let has_paid = self.memory.get_mut(words.clone()).is_some_and(|it| ticket.pay(it, size));
+        if has_paid {
+            *passed = *bit;
+        }
+        has_paid
+    }
 
     /// Shows a cached packet to its watchers, in their order. Returns whether all let it pass.
     /// `passed` gets a bit for each function that does.
@@ -137,7 +146,8 @@ impl Extension {
         tail: TailSize,
         passed: &mut u32,
     ) -> bool {
-        let records = records_in(&mut self.notes.records);
+        let Some(notes) = &mut self.seats.notes else { return false };
+        let records = records_in(&mut notes.records);
         let (transport_at, counts) = (lookup.transport_at(), &self.counts);
         let mut at = lookup.line;
         while let Some(record) = records.get_mut(at) {

@@ -20,3 +20,4 @@ mod saturation;
 mod scripted_store;
 mod settings;
 mod table;
+mod tenants;

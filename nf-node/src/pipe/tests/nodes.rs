@@ -4,12 +4,16 @@
 use super::dice::Dice;
 use crate::chain::Chain;
 use crate::counters::CounterSnapshot;
+use crate::frame::Mark;
 use crate::frame::{Burst, Frame};
+use crate::pipe::cached_flow::CacheTag;
+use crate::pipe::tenants::Tenancy as _;
 use crate::pipe::{Output, Pipe, PipeSettings, SteeredChain};
 use crate::state::baseline::{Baseline, BaselineConfig};
 use crate::state_access::{Access, Completion, QueueFull, ReadAnswer, StateAccess, Token};
 use crate::verdict::DropReason;
 use nearstate_placement::Side;
+use nearstate_store::TenantId;
 use nearstate_store::{Entry, Key, KeyHash, SlotId, Time, Transaction};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -158,6 +162,9 @@ pub(super) struct Nodes {
     parked_max: usize,
     pub(super) ends: Ends,
     sent: BTreeMap<u64, (usize, Side, Vec<u8>)>,
+    /// The tenant of the next packets, and the last tag of any tenant.
+    pub(super) tenant: u16,
+    last_tag: u16,
 }
 
 impl Nodes {
@@ -195,6 +202,8 @@ impl Nodes {
             parked_max,
             ends: Ends { now, ..Ends::default() },
             sent: BTreeMap::new(),
+            tenant: 0,
+            last_tag: 0,
         };
         for _ in 0..count {
             let pipe = nodes.start();
@@ -228,6 +237,9 @@ impl Nodes {
             let mut frame = Frame::new();
             (frame.side, frame.tag) = (*side, *tag);
             frame.copy_from(bytes).unwrap();
+            if self.last_tag > 0 {
+                frame.set_mark(Mark::of(TenantId(self.tenant)));
+            }
             burst.push(frame);
         }
         let now = self.now();
@@ -248,6 +260,24 @@ impl Nodes {
         let pipe = &mut self.pipes[node];
         pipe.updates().put(SteeredChain::new(chain, 9).with_version(version), false);
         assert!(pipe.take_update() && !pipe.take_update());
+    }
+
+    /// Gives all nodes a tenant, or another chain for it.
+    pub(super) fn put_tenant(&mut self, tenant: u16, chain: &str) {
+        let config = toml::from_str(&format!("tenant = {tenant}\n{chain}")).unwrap();
+        let chain = SteeredChain::new(Arc::new(Chain::new(&config, SLOTS).unwrap()), 9);
+        self.last_tag += 1;
+        for pipe in &mut self.pipes {
+            let maker = pipe.realm_maker();
+            pipe.serve_tenants(&Arc::default());
+            pipe.set_seats(maker.seats());
+            pipe.put_realm(maker.realm(&chain, Arc::default()), CacheTag(self.last_tag));
+        }
+    }
+
+    pub(super) fn remove_tenant(&mut self, tenant: u16) {
+        self.pipes.iter_mut().for_each(|pipe| pipe.remove_realm(TenantId(tenant)));
+        self.pipes.iter_mut().for_each(Pipe::sweep_tenants);
     }
 
     /// Sets the percentage of requests that are answered later.

@@ -1,6 +1,6 @@
 //! Builds a layout from a checked configuration, with the numbers of the layout before it.
 
-use super::{Attachment, Gateway, Layout, Link, Own, UNTAGGED};
+use super::{Attachment, Board, Gateway, Layout, Link, Own, UNTAGGED};
 use crate::config::router::{LinkName, Named, PortNames, RouterConfig, further_macs, node_mac};
 use crate::frame::{AttachmentId, LinkNumber};
 use crate::router::advertising::Advertisement;
@@ -26,7 +26,7 @@ pub(crate) struct LayoutParts<'a> {
 
 /// Returns the first place from 2 on that is free now and was free before. Packets and sessions may
 /// still name what was just removed.
-fn free_place<T>(now: &mut Vec<Option<T>>, before: &[Option<T>]) -> usize {
+pub(super) fn free_place<T>(now: &mut Vec<Option<T>>, before: &[Option<T>]) -> usize {
     let is_free = |list: &[Option<T>], at: usize| list.get(at).is_none_or(Option::is_none);
     let mut at = 2;
     while !is_free(now, at) || !is_free(before, at) {
@@ -37,9 +37,9 @@ fn free_place<T>(now: &mut Vec<Option<T>>, before: &[Option<T>]) -> usize {
 }
 
 impl Layout {
-    pub(crate) fn new(parts: LayoutParts<'_>) -> Self {
-        let LayoutParts { config, before, exchange, .. } = parts;
-        let mut layout = Self {
+    /// Returns a layout without attachments and interfaces.
+    pub(super) fn empty(config: &RouterConfig, board: Arc<Board>) -> Self {
+        Self {
             attachments: Vec::new(),
             links: Vec::new(),
             own: Vec::new(),
@@ -48,9 +48,18 @@ impl Layout {
             learning: Vec::new(),
             bfd_timing: config.bfd.timing(),
             clamps_mss: config.clamp_mss,
+            exchange: None,
+            port: None,
+            board,
+        }
+    }
+
+    pub(crate) fn new(parts: LayoutParts<'_>) -> Self {
+        let LayoutParts { config, before, exchange, .. } = parts;
+        let mut layout = Self {
             exchange: exchange.cloned(),
             port: parts.port.map(|it| [it.inside, it.outside].map(str::to_owned)),
-            board: before.map(|before| before.board.clone()).unwrap_or_default(),
+            ..Self::empty(config, before.map(|before| before.board.clone()).unwrap_or_default())
         };
         layout.attachments.resize_with(before.map_or(2, |it| it.attachments.len()), || None);
         layout.links.resize_with(before.map_or(2, |it| it.links.len()), || None);
@@ -58,12 +67,22 @@ impl Layout {
             config.named().map(|named| layout.add_attachment(named, parts)).collect();
         // Of equal routes, those of the outside come first.
         ids.swap(0, 1);
-        let ordered = ids.iter().filter_map(|id| Some((*id, &layout.attachment(*id)?.config)));
-        layout.routes = Routes::new(ordered);
-        layout.own = layout.own_addresses();
-        layout.own.iter().for_each(|own| layout.routes.note_own(&own.address));
-        layout.add_gateways(parts);
+        layout.complete(&ids, config, before);
         layout
+    }
+
+    /// Adds what follows from the attachments. Of equal routes, those of earlier `ids` come first.
+    pub(super) fn complete(
+        &mut self,
+        ids: &[AttachmentId],
+        config: &RouterConfig,
+        before: Option<&Self>,
+    ) {
+        let ordered = ids.iter().filter_map(|id| Some((*id, &self.attachment(*id)?.config)));
+        self.routes = Routes::new(ordered);
+        self.own = self.own_addresses();
+        self.own.iter().for_each(|own| self.routes.note_own(&own.address));
+        self.add_gateways(config, before);
     }
 
     fn add_attachment(&mut self, named: Named<'_>, parts: LayoutParts<'_>) -> AttachmentId {
@@ -139,8 +158,7 @@ impl Layout {
         own
     }
 
-    fn add_gateways(&mut self, parts: LayoutParts<'_>) {
-        let LayoutParts { config, before, .. } = parts;
+    fn add_gateways(&mut self, config: &RouterConfig, before: Option<&Self>) {
         let mut all = BTreeMap::new();
         let new = |attachment: &Attachment, station: Station| Gateway {
             station,

@@ -7,6 +7,7 @@
 
 mod board;
 mod build;
+mod of_tenant;
 
 pub(crate) use board::{BfdStanding, Board, Conflict, GatewayStatus, UnknownVlan};
 pub(crate) use build::LayoutParts;

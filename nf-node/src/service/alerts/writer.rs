@@ -12,7 +12,7 @@ use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
 use nearstate_store::host::clock::{boot_now, wall_ms};
 use nearstate_store::{Doorbell, RegionError};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 use std::{io, thread};
 
@@ -81,6 +81,18 @@ impl AlertWriter {
             tracing::info!(target: TARGET, %path, "writes alerts as EVE JSON");
         }
         Ok(())
+    }
+}
+
+/// A writer that the cluster's own chain and the tenants use.
+#[derive(Clone, Debug)]
+pub(crate) struct SharedAlertWriter(pub(crate) Arc<Mutex<AlertWriter>>);
+
+impl SharedAlertWriter {
+    /// See [`AlertWriter::serve`].
+    pub(crate) fn serve(&self, chain: &ChainConfig) -> io::Result<()> {
+        // The guarded value is complete after every statement.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).serve(chain)
     }
 }
 

@@ -20,7 +20,9 @@ use crate::service::messages::control_message::{Caller, ControlMessage, NO_WITNE
 use crate::service::messages::detours::{self, DetourQuestion, OwnAddresses};
 use crate::service::messages::dry_run;
 use crate::service::messages::refusal::Refusal;
+use crate::service::messages::tenants::TenantQuestion;
 use crate::service::state::node_state::NodeState;
+use crate::service::tenants;
 use futures::future::BoxFuture;
 use nearstate_placement::messages::api::{Request, Response};
 use nearstate_placement::messages::questions::{Answer, Question};
@@ -80,6 +82,15 @@ async fn dispatch(
         }
         ControlMessage::Routing(question) => {
             detours::encode(&routing_answers::answer(state, question).await?)
+        }
+        ControlMessage::Tenants(question) => {
+            if matches!(
+                question,
+                TenantQuestion::ApplyTenant(_) | TenantQuestion::RemoveTenant { .. }
+            ) {
+                other_cluster::check_serves(state, &answers.other_cluster)?;
+            }
+            tenants::answer(state, caller, witnesses.is_some(), question).await?.encode()
         }
         ControlMessage::FileState(files) => match (caller, witnesses) {
             (Caller::Node(node), Some(witnesses)) => {
@@ -190,7 +201,7 @@ async fn answer_question(
             if !change.is_trial {
                 other_cluster::check_serves(state, other_cluster)?;
             }
-            new_document::apply(cluster, change).await?
+            new_document::apply(cluster, &state.tenants.roster(), change).await?
         }
         Question::MoveMember { node, address, ports } => {
             let new = NewAddress { node: NodeId(node), address, ports };

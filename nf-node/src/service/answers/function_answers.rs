@@ -47,7 +47,7 @@ mod tests {
             (0..10_000).map(|at| CounterName::sample(&format!("r{at:04}"))).collect();
         let pipes = [2, 3].map(|step| {
             let pipe = Arc::new(Counters::default());
-            let counts = pipe.functions.keep_only(&names);
+            let counts = pipe.functions.values.keep_only(&names);
             (0..10_000).step_by(step).for_each(|at| counts.add(Counter(at), 1));
             pipe
         });

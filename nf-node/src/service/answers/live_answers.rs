@@ -141,21 +141,20 @@ fn recent_drops(
         logs.iter().flat_map(|log| log.last_named()).filter(is_wanted).collect();
     drops.retain(|drop| filter.admits(&subject(drop)));
     drops.sort_by_key(|drop| Reverse(drop.packet.at));
-    let records =
-        drops.iter().take(limit.min(LIST_MAX)).map(|&NamedDrop { packet: drop, reason }| {
-            DropRecord {
-                ago_ms: now.since_ns(drop.at) / 1_000_000,
-                inside: drop.side == Side::Inside,
-                protocol: drop.tuple.protocol,
-                source: address(drop.tuple.source),
-                destination: address(drop.tuple.destination),
-                reason: reason.to_owned(),
-            }
-        });
+    let records = drops.iter().take(limit.min(LIST_MAX)).map(
+        |&NamedDrop { packet: drop, reason, .. }| DropRecord {
+            ago_ms: now.since_ns(drop.at) / 1_000_000,
+            inside: drop.side == Side::Inside,
+            protocol: drop.tuple.protocol,
+            source: address(drop.tuple.source),
+            destination: address(drop.tuple.destination),
+            reason: reason.to_owned(),
+        },
+    );
     DropsPiece { drops: records.collect(), now_ns: now.0 }
 }
 
-fn subject(NamedDrop { packet: drop, reason }: &NamedDrop) -> Subject<'static> {
+fn subject(NamedDrop { packet: drop, reason, .. }: &NamedDrop) -> Subject<'static> {
     Subject {
         protocol: drop.tuple.protocol,
         side: side_name(drop.side),

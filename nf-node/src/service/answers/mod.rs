@@ -38,6 +38,7 @@ use crate::service::state::backend_state::BackendState;
 use crate::service::state::cluster::Cluster;
 use crate::service::state::node_state::{CurrentChain, NodeState, Profile, Tables};
 use crate::service::state::system_view::SystemView;
+use crate::service::state::tenant_state::TenantState;
 use crate::state::cluster::LocalShard;
 use nearstate_placement::messages::api::Response;
 use nearstate_placement::system::settings::LEVEL;
@@ -100,6 +101,7 @@ impl Answers {
             backends: BackendState::default(),
             feedback: Default::default(),
             alerts: Arc::default(),
+            tenants: TenantState::default(),
         };
         Self {
             state,

@@ -78,7 +78,7 @@ fn dropped(state: &NodeState, protocol: u8, ends: &[FlowEnd]) -> Vec<DroppedPack
         .collect();
     all.sort_by_key(|dropped| core::cmp::Reverse(dropped.packet.at));
     let asked = all.into_iter().filter(is_asked).take(DROPS_MAX);
-    let told = asked.map(|NamedDrop { packet, reason }| DroppedPacket {
+    let told = asked.map(|NamedDrop { packet, reason, .. }| DroppedPacket {
         ago_ms: now.since_ns(packet.at) / 1_000_000,
         side: packet.side,
         source: flow_end(&packet.tuple.source),

@@ -17,7 +17,7 @@ use crate::functions::balancer::outages::{News, Outages};
 use crate::functions::balancer::verdicts::{BackendId, Verdicts};
 use crate::pipe::{ChainUpdates, SteeredChain};
 use crate::service::alerts::signatures::signatures_of;
-use crate::service::alerts::writer::AlertWriter;
+use crate::service::alerts::writer::SharedAlertWriter;
 use crate::service::join::durable_files::NodeDirectory;
 use crate::service::join::identify::Identity;
 use crate::service::join::last_settings::LastSettings;
@@ -51,7 +51,7 @@ pub struct LiveSettings {
     /// The backends that the pipes avoid.
     avoided: BTreeSet<BackendId>,
     /// A simulated node has none.
-    alerts: Option<AlertWriter>,
+    alerts: Option<SharedAlertWriter>,
     outages: Outages,
 }
 
@@ -79,7 +79,7 @@ impl LiveSettings {
     }
 
     /// Starts this writer before the pipes get a chain that raises alerts.
-    pub(crate) fn with_alerts(self, alerts: AlertWriter) -> Self {
+    pub(crate) fn with_alerts(self, alerts: SharedAlertWriter) -> Self {
         Self { alerts: Some(alerts), ..self }
     }
 
@@ -201,7 +201,7 @@ impl LiveSettings {
             Ok((signatures_of(&config), config, chain))
         });
         let made = made.await.map_err(|error| error.to_string()).flatten().and_then(|made| {
-            let served = self.alerts.iter_mut().try_for_each(|alerts| alerts.serve(&made.1));
+            let served = self.alerts.iter().try_for_each(|alerts| alerts.serve(&made.1));
             served.map(|()| made).map_err(|error| format!("no thread for alerts starts: {error}"))
         });
         let (signatures, config, chain) = match made {

@@ -8,7 +8,7 @@ pub(crate) mod inherited_settings;
 pub(crate) mod live_settings;
 pub(crate) mod new_addresses;
 pub(crate) mod new_document;
-mod new_functions;
+pub(super) mod new_functions;
 pub(crate) mod old_key;
 pub(crate) mod own_domain;
 pub(crate) mod port_passing;

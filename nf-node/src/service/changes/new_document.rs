@@ -6,6 +6,8 @@ use super::shared_files;
 use crate::config::cluster_document::ClusterDocument;
 use crate::config::files::FileContent;
 use crate::config::settings_change;
+use crate::config::tenant::{DEFAULT_TENANT, Roster, addresses_in};
+use crate::packet::prefix::Prefix;
 use crate::service::messages::refusal::Refusal;
 use crate::service::state::cluster::Cluster;
 use crate::service::state::in_force::InForce;
@@ -39,6 +41,7 @@ impl From<Refusal> for Failure {
 /// Checks a change of the settings, and applies it unless it is only a trial.
 pub(crate) async fn apply(
     cluster: &Cluster,
+    roster: &Roster,
     mut change: SettingsChange,
 ) -> Result<Answer, Refusal> {
     if change.after == 0 {
@@ -46,7 +49,7 @@ pub(crate) async fn apply(
     }
     for _ in 0..APPLIES_MAX {
         let settings = cluster.view.settings();
-        match try_change(cluster, &change, &settings, cluster.view.map().slots).await {
+        match try_change(cluster, roster, &change, &settings, cluster.view.map().slots).await {
             // The newer version may have the same document, as after a NAT has lost an address.
             Err(Failure::Settings(SettingsRefusal::Changed(_)))
                 if settings.is_in_force(change.after) =>
@@ -68,7 +71,7 @@ pub(super) async fn apply_once(
     settings: &Arc<Settings>,
     slots: u32,
 ) -> Result<(), Refusal> {
-    match try_change(cluster, change, settings, slots).await {
+    match try_change(cluster, &Roster::default(), change, settings, slots).await {
         Ok(_) => Ok(()),
         Err(Failure::Settings(refusal)) => Err(Refusal::for_now(refusal)),
         Err(Failure::Other(refusal)) => Err(refusal),
@@ -77,6 +80,7 @@ pub(super) async fn apply_once(
 
 async fn try_change(
     cluster: &Cluster,
+    roster: &Roster,
     change: &SettingsChange,
     settings: &Arc<Settings>,
     slots: u32,
@@ -99,7 +103,12 @@ async fn try_change(
         world::compute(
             async move { check_document(&known, &document, &contents, slots, has_flows) },
         );
-    let Checked { effects, address_plan, added } = checked.await.map_err(Refusal::for_now)??;
+    let Checked { effects, address_plan, added, addresses } =
+        checked.await.map_err(Refusal::for_now)??;
+    if let Some((tenant, prefix)) = roster.claimant(&addresses, DEFAULT_TENANT) {
+        let reason = format!("{prefix} overlaps an address of the tenant {tenant}: choose others");
+        return Err(Refusal::for_good(reason).into());
+    }
     new_functions::check_members(cluster, &added).await?;
     if change.is_trial {
         return Ok(Answer::Change { version: after, effects });
@@ -121,6 +130,8 @@ struct Checked {
     address_plan: String,
     /// The new functions that a member's program may lack.
     added: Vec<&'static str>,
+    /// The addresses that no tenant may have.
+    addresses: Vec<Prefix>,
 }
 
 /// Checks a new document against the settings in force.
@@ -147,5 +158,6 @@ fn check_document(
              {PACKED_DOCUMENT_BYTES_MAX}: move rules and elements of sets into files"
         )));
     }
-    Ok(Checked { effects, address_plan, added: new_functions::added(&now.newest, &new) })
+    let addresses = [addresses_in(&new), new.inside.clone()].concat();
+    Ok(Checked { effects, address_plan, added: new_functions::added(&now.newest, &new), addresses })
 }

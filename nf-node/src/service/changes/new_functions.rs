@@ -33,13 +33,18 @@ pub(super) fn check_level(level: u32, config: &ChainConfig, chain: &Chain) -> Re
 
 /// Returns the functions that a change adds, except the shipped ones.
 pub(super) fn added(old: &ChainConfig, new: &ChainConfig) -> Vec<&'static str> {
-    let (old, mut names) = (old.function_names(), new.function_names());
+    foreign(&old.function_names(), new)
+}
+
+/// Returns the functions of a chain that are neither among `old` nor shipped.
+pub(crate) fn foreign(old: &[&str], new: &ChainConfig) -> Vec<&'static str> {
+    let mut names = new.function_names();
     names.retain(|name| !old.contains(name) && SHIPPED.iter().all(|it| it.name != *name));
     names
 }
 
 /// Checks that all members that may return have these functions.
-pub(super) async fn check_members(cluster: &Cluster, names: &[&str]) -> Result<(), Refusal> {
+pub(crate) async fn check_members(cluster: &Cluster, names: &[&str]) -> Result<(), Refusal> {
     if names.is_empty() {
         return Ok(());
     }

@@ -160,8 +160,13 @@ impl NodeDirectory {
     }
 
     /// Saves a file with a checksum durably.
-    pub(super) fn save_file(&self, name: &str, content: Vec<u8>) -> Result<(), NodeError> {
+    pub(crate) fn save_file(&self, name: &str, content: Vec<u8>) -> Result<(), NodeError> {
         self.replace(name, &with_checksum(content)).map_err(Self::failed(&self.path))
+    }
+
+    /// Returns the content of a file of [`NodeDirectory::save_file`], if it is whole.
+    pub(crate) fn load_file(&self, name: &str) -> Option<Vec<u8>> {
+        Some(without_checksum(&read(&self.path, name, MAP_BYTES_MAX).ok()?)?.to_vec())
     }
 
     /// Returns the shared settings of the node's last process. `None` if that process saved none.

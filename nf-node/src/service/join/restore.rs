@@ -22,6 +22,7 @@ use crate::service::state::in_force::InForce;
 use crate::service::state::replicas;
 use nearstate_placement::messages::backup_file::{BackupFileError, BackupReader};
 use nearstate_placement::system::SystemMachine;
+use nearstate_placement::system::pages::Pages;
 use nearstate_placement::system::settings::Settings;
 use nearstate_store::flow::first_state::FirstState;
 use nearstate_store::host::clock::wall_ms;
@@ -36,6 +37,8 @@ pub(crate) struct Backup {
     file: BackupReader<File>,
     /// The files of its newest settings.
     files: Vec<FileContent>,
+    /// Its tenants and their usage.
+    pages: Pages,
     shape: ClusterShape,
     pools: Vec<PoolSpec>,
     /// The largest number of entries in a shard.
@@ -78,6 +81,7 @@ pub(crate) fn open(config: &NodeConfig) -> Result<Option<Backup>, NodeError> {
     let mut file = open_file(path)?;
     let texts = file.files().map_err(|source| unusable(path, source))?;
     let files = texts.iter().map(|text| FileContent::new(text)).collect();
+    let pages = file.pages().map_err(|source| unusable(path, source))?;
     let facts = file.facts();
     if facts.slots != slots {
         return Err(RestoreError::Slots { were: facts.slots, are: slots }.into());
@@ -94,7 +98,8 @@ pub(crate) fn open(config: &NodeConfig) -> Result<Option<Backup>, NodeError> {
     let shape = ClusterShape { slots, shards };
     let path = path.clone();
     let capacity = config.table_capacity;
-    let mut backup = Backup { path, file, files, shape, pools, capacity, opened_ms: wall_ms() };
+    let mut backup =
+        Backup { path, file, files, pages, shape, pools, capacity, opened_ms: wall_ms() };
     for shard in (1..=shards).map(ShardId) {
         backup.first_state(shard)?;
     }
@@ -129,7 +134,9 @@ pub(crate) async fn install(
     let settings = backup.settings();
     if settings.first().is_some() {
         identity.disk.iter().try_for_each(|disk| disk.save_cluster_settings(&settings))?;
-        let state = SystemMachine::unformed_with_records(settings, backup.file.records().lasting());
+        let (records, pages) =
+            (backup.file.records().lasting(), core::mem::take(&mut backup.pages));
+        let state = SystemMachine::unformed_with_pages(settings, records, pages);
         form(store, ShardId::SYSTEM, state).await?;
     }
     for shard in (1..=backup.shape.shards).map(ShardId) {

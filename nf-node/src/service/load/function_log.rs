@@ -6,6 +6,7 @@ use crate::counters::Counters;
 use crate::extension::counts::LogLine;
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
+use nearstate_store::TenantId;
 use nearstate_store::host::clock::on_beat;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,14 +28,21 @@ pub(crate) struct FunctionLog {
 }
 
 impl FunctionLog {
-    /// Writes the lines of these pipes. Never ends.
+    /// Writes the lines of these pipes, each with the name of a further tenant. Never ends.
     #[expect(clippy::disallowed_methods, reason = "the edge: waits for the next round")]
-    pub(crate) async fn run(&self, pipes: &[Arc<Counters>]) {
+    pub(crate) async fn run(
+        &self,
+        pipes: &[Arc<Counters>],
+        name_of: impl Fn(TenantId) -> Option<Arc<str>>,
+    ) {
         let mut reported = 0;
         loop {
             for _ in 0..ROUNDS_PER_REPORT {
                 tokio::time::sleep(on_beat(ROUND)).await;
-                self.take(pipes).iter().for_each(|line| tracing::info!(target: TARGET, "{line}"));
+                for line in self.take(pipes) {
+                    let tenant = name_of(line.tenant);
+                    tracing::info!(target: TARGET, tenant = tenant.as_deref(), "{line}");
+                }
             }
             let lines = self.lost(pipes) - reported;
             if lines > 0 {
@@ -83,7 +91,12 @@ mod tests {
         let end = Endpoint::v4([10, 0, 0, 1], 53);
         let tuple = FlowTuple { protocol: 17, source: end, destination: end };
         for label in ["flood"; 99].into_iter().chain(["rare"]) {
-            let line = LogLine { counter: CounterName::sample(label), side: Side::Inside, tuple };
+            let line = LogLine {
+                counter: CounterName::sample(label),
+                tenant: TenantId(0),
+                side: Side::Inside,
+                tuple,
+            };
             pipes[0].functions.log.push(line).unwrap();
         }
         let lines = log.take(&pipes);

@@ -3,7 +3,7 @@
 #![expect(clippy::disallowed_methods, reason = "the edge: looks at the routers once a second")]
 
 use crate::functions::balancer::verdicts::Verdicts;
-use crate::pipe::Stages as _;
+use crate::pipe::{Stages as _, SteeredChain};
 use crate::service::routing::FaultLog;
 use crate::service::routing::offer::Stock;
 use crate::service::state::node_state::NodeState;
@@ -21,7 +21,13 @@ pub(crate) async fn run(state: &NodeState) {
     let mut records = state.cluster.view.follow_records();
     let mut faults = FaultLog::default();
     let mut chain = state.chain.get();
-    let mut stock = Stock::of(chain.chain(), chain.topology());
+    let mut tenants = state.tenants.served.subscribe();
+    let stock_of = |chain: &SteeredChain| {
+        let served = state.tenants.served();
+        let shared = served.tenants.values().flat_map(|it| it.tenant.shared_claims());
+        Stock::of(chain.chain(), chain.topology()).with_tenants(&shared.collect::<Vec<_>>())
+    };
+    let mut stock = stock_of(&chain);
     let mut is_new = true;
     loop {
         if is_new {
@@ -33,11 +39,15 @@ pub(crate) async fn run(state: &NodeState) {
         is_new = tokio::select! {
             Ok(()) = services.changed() => true,
             Ok(()) = records.changed() => true,
+            Ok(()) = tenants.changed() => {
+                stock = stock_of(&chain);
+                true
+            }
             () = tokio::time::sleep(LOOK_INTERVAL) => false,
         };
         let newest = state.chain.get();
         if !Arc::ptr_eq(&chain, &newest) {
-            (stock, chain, is_new) = (Stock::of(newest.chain(), newest.topology()), newest, true);
+            (stock, chain, is_new) = (stock_of(&newest), newest, true);
         }
     }
 }

@@ -22,6 +22,7 @@ use super::node_steering::NodeSteering;
 use super::placement::PlacementQuestion;
 use super::refusal::{Refusal, RefusalForm};
 use super::routing_state::RoutingQuestion;
+use super::tenants::TenantQuestion;
 use super::witness_records::{FILE_STATE_BYTE, FileState};
 use nearstate_placement::Map;
 use nearstate_placement::messages::api::Request;
@@ -90,6 +91,8 @@ pub(crate) enum ControlMessage {
     Routing(RoutingQuestion),
     /// A question about decisions, a report of a service, or the taking of signals.
     Feedback(FeedbackQuestion),
+    /// A question about tenants or their usage, or a change of a tenant.
+    Tenants(TenantQuestion),
     /// A durable node reports what its files hold.
     FileState(FileState),
     /// A part of a file of the settings, or a question about one.
@@ -141,6 +144,9 @@ impl ControlMessage {
             if let Some(question) = RoutingQuestion::decode(message) {
                 return Ok(Self::Routing(question));
             }
+            if let Some(question) = TenantQuestion::decode(message) {
+                return Ok(Self::Tenants(question));
+            }
             return Question::decode(message).map(Self::Question).map_err(|error| {
                 let reason = format!("this release cannot answer the question: {error}");
                 unreadable(reason, RefusalForm::Text)
@@ -169,6 +175,7 @@ impl ControlMessage {
             | Self::Records(_)
             | Self::Live(_)
             | Self::Routing(_)
+            | Self::Tenants(_)
             | Self::Steering
             | Self::Feedback(_)
             | Self::Detours(_)

@@ -17,5 +17,6 @@ pub(crate) mod node_steering;
 pub mod placement;
 pub(crate) mod refusal;
 pub mod routing_state;
+pub(crate) mod tenants;
 pub(crate) mod ways;
 pub mod witness_records;

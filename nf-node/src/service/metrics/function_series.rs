@@ -48,7 +48,7 @@ mod tests {
             (1..10_000).map(|port| format!("deny in tcp port {port}")).chain(["web".into()]);
         let names: Vec<_> = labels.map(|label| CounterName::sample(&label)).collect();
         let pipe = Arc::new(Counters::default());
-        let counts = pipe.functions.keep_only(&names);
+        let counts = pipe.functions.values.keep_only(&names);
         (0..10_000).for_each(|at| counts.add(Counter(at), 1));
         let series = of(&[pipe.clone(), pipe]);
         let told: Vec<_> = series.iter().map(|(name, value)| (&*name.label, *value)).collect();

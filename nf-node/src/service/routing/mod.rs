@@ -106,6 +106,11 @@ impl Routing {
         self.layout.borrow().clone()
     }
 
+    /// Returns a receiver that is notified of new layouts.
+    pub(crate) fn follow_layout(&self) -> watch::Receiver<Arc<Layout>> {
+        self.layout.subscribe()
+    }
+
     /// Returns the state of BGP, if the node has or had a speaker.
     pub(crate) fn bgp(&self) -> Option<Arc<BgpStatus>> {
         self.speaker.get().map(|speaker| speaker.status.borrow().clone())

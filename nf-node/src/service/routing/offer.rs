@@ -47,6 +47,16 @@ impl Stock {
         Self { pools: prefixes(&|_| true), pools_by_uplink, topology, ..Self::default() }
     }
 
+    /// Adds the addresses of tenants on the node's outside. They belong to no uplink.
+    pub(crate) fn with_tenants(mut self, prefixes: &[Prefix]) -> Self {
+        let of_uplinks = self.pools_by_uplink.iter_mut().map(|(_, pools)| pools);
+        for pools in of_uplinks.chain([&mut self.pools]).filter(|_| !prefixes.is_empty()) {
+            pools.extend(prefixes.iter().map(network));
+            *pools = IpNet::aggregate(pools);
+        }
+        self
+    }
+
     /// Sets the services. Each address is a prefix of its own, so that it can go alone.
     pub(crate) fn set_services(&mut self, services: &[ServiceConfig], verdicts: &Verdicts) {
         let addresses = |is_wanted: &dyn Fn(&&ServiceConfig) -> bool| {

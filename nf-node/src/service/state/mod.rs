@@ -23,3 +23,4 @@ pub(crate) mod replicas;
 pub(crate) mod shelf;
 pub(crate) mod stopped_error;
 pub(crate) mod system_view;
+pub(crate) mod tenant_state;

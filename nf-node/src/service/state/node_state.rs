@@ -4,6 +4,7 @@ use super::backend_state::BackendState;
 use super::cluster::Cluster;
 use super::feedback_state::FeedbackState;
 use super::kernel::KernelView;
+use super::tenant_state::TenantState;
 use crate::config::shared_settings::SharedSettings;
 use crate::config::tenant::DEFAULT_TENANT;
 use crate::counters::Counters;
@@ -43,6 +44,7 @@ pub(crate) struct NodeState {
     pub(crate) backends: BackendState,
     pub(crate) feedback: FeedbackState,
     pub(crate) alerts: Arc<AlertState>,
+    pub(crate) tenants: TenantState,
 }
 
 impl NodeState {
@@ -53,7 +55,12 @@ impl NodeState {
 
     /// Returns the chains of all tenants, that of the cluster first.
     pub(crate) fn chains(&self) -> Vec<TenantChain> {
-        vec![TenantChain { name: DEFAULT_TENANT.into(), chain: self.chain.get() }]
+        let own = TenantChain { name: DEFAULT_TENANT.into(), chain: self.chain.get() };
+        let served = self.tenants.served();
+        let others = served.tenants.iter();
+        let others =
+            others.map(|(name, it)| TenantChain { name: name.clone(), chain: it.chain.clone() });
+        core::iter::once(own).chain(others).collect()
     }
 
     /// Returns the routing of a node with a router, once the packet threads run.

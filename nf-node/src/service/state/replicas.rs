@@ -87,7 +87,8 @@ impl Replicas {
             setups: vec![replica_of_system(
                 SystemMachine::new(view.publisher())
                     .with_settings(view.settings_publisher())
-                    .with_records(view.records_publisher()),
+                    .with_records(view.records_publisher())
+                    .with_pages(view.pages()),
             )],
             views: vec![None],
         };

@@ -4,7 +4,9 @@
 
 use super::found_addresses::FoundAddresses;
 use nearstate_placement::messages::api::MemberAge;
+use nearstate_placement::messages::pages::{PageAnswer, PageQuestion};
 use nearstate_placement::planning::service::Wake;
+use nearstate_placement::system::pages::Pages;
 use nearstate_placement::system::records::Records;
 use nearstate_placement::system::settings::Settings;
 use nearstate_placement::system::{Publish, PublishRecords, PublishSettings};
@@ -24,6 +26,8 @@ pub struct SystemView {
     map: watch::Sender<Arc<Map>>,
     settings: watch::Sender<Arc<Settings>>,
     records: watch::Sender<Arc<Records>>,
+    /// The pages of this node's replica of the system shard.
+    pages: watch::Sender<Pages>,
     found: watch::Sender<FoundAddresses>,
     /// Counts the events that wake the placement loops: changes of map, records and groups.
     changes: watch::Sender<u64>,
@@ -70,6 +74,7 @@ impl SystemView {
             map: watch::Sender::new(Arc::new(map)),
             settings: watch::Sender::default(),
             records: watch::Sender::default(),
+            pages: watch::Sender::default(),
             found: watch::Sender::default(),
             changes: watch::Sender::new(0),
             stop: watch::Sender::new(false),
@@ -214,6 +219,23 @@ impl SystemView {
     pub(crate) async fn records_within(&self, revision: u64, wait_ms: u32) -> Option<Arc<Records>> {
         let patience = Duration::from_millis(u64::from(wait_ms));
         tokio::time::timeout(patience, self.records_from(revision)).await.ok()
+    }
+
+    /// Returns the place in which a replica of the system shard keeps its pages.
+    #[must_use]
+    pub fn pages(&self) -> watch::Sender<Pages> {
+        self.pages.clone()
+    }
+
+    /// Answers a question from this node's replica, after the wait that it allows.
+    pub(crate) async fn answer_pages(&self, question: &PageQuestion) -> PageAnswer {
+        let mut all = self.pages.subscribe();
+        let has_news = async { all.wait_for(|pages| question.has_news(pages)).await.is_ok() };
+        if question.wait_ms > 0 {
+            let _ = tokio::time::timeout(Duration::from_millis(question.wait_ms.into()), has_news)
+                .await;
+        }
+        PageAnswer::of(&self.pages.borrow(), question)
     }
 
     fn ages(&self) -> MutexGuard<'_, MemberAges> {

@@ -6,6 +6,7 @@ use crate::flow::{FlowMachine, FlowMachineConfig};
 use crate::pools::allotment::PortRun;
 use crate::table::reader::RegionIdentity;
 use crate::transaction::{Fill, Outcome, Take, Transaction, TransactionId, Wish, Write};
+use crate::types::PoolId;
 use crate::types::{LogIndex, ShardId, SlotId, TenantId};
 use crate::{Endpoint, Entry, Key, Region, Table, Value};
 use core::net::Ipv4Addr;

@@ -446,7 +446,7 @@ fn an_early_snapshot_brings_back_the_founding_pools() {
     assert_eq!((late.specs.version(), late.state_hash()), (0, early.state_hash()));
     let mut newer = snapshot;
     newer[8] = SNAPSHOT_VERSION_MAX as u8 + 1;
-    let version = SnapshotError::Version { found: 9, expected: SNAPSHOT_VERSION_MAX };
+    let version = SnapshotError::Version { found: 10, expected: SNAPSHOT_VERSION_MAX };
     assert_eq!(late.install(&newer), Err(version));
 }
 

@@ -1,0 +1,123 @@
+//! The tenants of a cluster: their files, their state at the nodes, and their usage.
+
+pub(crate) mod report;
+pub(crate) mod usage;
+
+use crate::client::{ClusterClient, Message, Peer, RequestError, To};
+use nearstate_nf_node::config::tenant::{Roster, TenantVersion};
+use nearstate_nf_node::service::{TenantAnswer, TenantChange, TenantOutcome, TenantQuestion};
+use nearstate_placement::messages::pages::PageCopy;
+use nearstate_placement::messages::questions::Question;
+use nearstate_placement::system::pages::Pages;
+use std::time::Duration;
+
+/// Timeout for an answer. A node waits for the system shard, and then for the other members.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// How a node begins the refusal of a question that its release lacks.
+const UNKNOWN_QUESTION: [&str; 2] = ["this release cannot answer", "the request cannot be read"];
+
+impl Message for TenantQuestion {
+    type Answer = TenantAnswer;
+
+    fn to_bytes(&self) -> Vec<u8> {
+        self.encode()
+    }
+
+    fn read_answer(bytes: &[u8], node: &Peer) -> Result<TenantAnswer, RequestError> {
+        TenantAnswer::decode(bytes).ok_or_else(|| match Question::read_answer(bytes, node) {
+            Err(RequestError::Refused { reason, .. })
+                if UNKNOWN_QUESTION.iter().any(|words| reason.starts_with(words)) =>
+            {
+                RequestError::TooOld(node.clone())
+            }
+            Err(error) => error,
+            Ok(_) => RequestError::Unexpected(node.clone()),
+        })
+    }
+
+    fn timeout(&self) -> Duration {
+        TIMEOUT
+    }
+
+    fn is_read_only(&self) -> bool {
+        matches!(self, Self::Pages(_) | Self::Tenants { .. })
+    }
+}
+
+impl ClusterClient {
+    /// Fills a copy of pages.
+    async fn pages(&self, mut copy: PageCopy) -> Result<Pages, RequestError> {
+        loop {
+            let question = copy.question();
+            let reply = self.send(To::Any, &TenantQuestion::Pages(question.clone())).await?;
+            let TenantAnswer::Pages(answer) = reply.answer else {
+                return Err(RequestError::Unexpected(reply.node));
+            };
+            if copy.absorb(answer) {
+                return Ok(copy.pages().clone());
+            }
+            if copy.pages().revision() == question.after {
+                let reason = "the system shard has another owner now; try again".to_owned();
+                return Err(RequestError::Refused { node: reply.node, reason, retry: true });
+            }
+        }
+    }
+
+    /// Returns the files of all tenants apart from `default`.
+    ///
+    /// # Errors
+    /// If no node answers, or the system shard has no owner.
+    pub async fn roster(&self) -> Result<Roster, RequestError> {
+        Ok(Roster::default().updated(&self.pages(PageCopy::new(Roster::PREFIX)).await?))
+    }
+
+    /// Returns a roster with only this tenant, and those with a name that begins like its name.
+    ///
+    /// # Errors
+    /// As [`ClusterClient::roster`].
+    pub async fn roster_of(&self, name: &str) -> Result<Roster, RequestError> {
+        let copy = PageCopy::new(&[Roster::PREFIX, name].concat());
+        Ok(Roster::default().updated(&self.pages(copy).await?))
+    }
+
+    /// Returns the kept versions of a tenant's file, the oldest first.
+    ///
+    /// # Errors
+    /// As [`ClusterClient::roster`].
+    pub async fn tenant_history(&self, name: &str) -> Result<Vec<TenantVersion>, RequestError> {
+        let pages = self.pages(PageCopy::new(&TenantVersion::history_key(name))).await?;
+        Ok(TenantVersion::history(&pages, name))
+    }
+
+    async fn change_tenants(&self, order: TenantQuestion) -> Result<TenantOutcome, RequestError> {
+        let reply = self.send(To::Any, &order).await?;
+        match reply.answer {
+            TenantAnswer::TenantChanged(outcome) => Ok(outcome),
+            _ => Err(RequestError::Unexpected(reply.node)),
+        }
+    }
+
+    /// Adds or changes a tenant, and waits a moment until all nodes serve it.
+    ///
+    /// # Errors
+    /// If the cluster refuses the file. Nothing has changed then.
+    pub async fn apply_tenant(&self, change: TenantChange) -> Result<TenantOutcome, RequestError> {
+        self.change_tenants(TenantQuestion::ApplyTenant(change)).await
+    }
+
+    /// Removes a tenant, and ends its flows.
+    ///
+    /// # Errors
+    /// If there is no such tenant, or the system shard has no majority.
+    pub async fn remove_tenant(&self, name: &str) -> Result<TenantOutcome, RequestError> {
+        self.change_tenants(TenantQuestion::RemoveTenant { name: name.to_owned() }).await
+    }
+
+    /// Starts the metering, which the first tenant does as well.
+    ///
+    /// # Errors
+    /// If the cluster is below level 2, or the node has no router.
+    pub async fn start_metering(&self) -> Result<TenantOutcome, RequestError> {
+        self.change_tenants(TenantQuestion::StartMetering {}).await
+    }
+}

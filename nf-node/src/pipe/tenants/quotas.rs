@@ -1,0 +1,84 @@
+//! Keeps one tenant from taking the parking places and the commits of the others.
+
+use super::Tenants;
+use crate::frame::{Frame, Mark};
+use crate::pipe::fragments::Work;
+use crate::pipe::parking::FlowCount;
+use crate::pipe::{Pipe, Stages};
+use crate::state_access::StateAccess;
+use crate::tenant_counts::TenantCounts;
+use nearstate_store::{Condition, TenantId, Time};
+
+/// A tenant parks no further packet if it has this part of the free places already. One flood thus
+/// gets a fifth of all places, and any number of floods leaves some.
+const FREE_PLACES_SHARE: usize = 4;
+
+impl Tenants {
+    fn parked_mut(&mut self, tenant: TenantId) -> &mut usize {
+        match self.realms.get_mut(usize::from(tenant.0)).and_then(Option::as_deref_mut) {
+            Some(realm) => &mut realm.parked,
+            None => &mut self.own_parked,
+        }
+    }
+
+    fn counts_of(&self, tenant: TenantId) -> &TenantCounts {
+        let realm = self.realms.get(usize::from(tenant.0)).and_then(Option::as_deref);
+        realm.map_or(&self.own_counts, |realm| &realm.counts)
+    }
+}
+
+impl<S: StateAccess, C: Stages> Pipe<S, C> {
+    /// Counts a packet that is about to be parked. Returns `false` if its tenant has too many.
+    #[inline(always)]
+    pub(in crate::pipe) fn takes_place(&mut self, frame: &Frame) -> bool {
+        let Some(tenants) = self.tenants.as_deref_mut() else { return true };
+        let tenant = frame.mark().tenant;
+        let share = if tenant == Mark::CLUSTER { 1 } else { FREE_PLACES_SHARE };
+        let parked = tenants.parked_mut(tenant);
+        let has_room = *parked * share < self.parking.places() - self.parking.len();
+        *parked += usize::from(has_room);
+        has_room
+    }
+
+    /// Counts a packet that is no longer parked, and enters its tenant.
+    #[inline(always)]
+    pub(in crate::pipe) fn leaves_place(&mut self, frame: &Frame) {
+        if let Some(tenants) = self.tenants.as_deref_mut() {
+            let tenant = frame.mark().tenant;
+            *tenants.parked_mut(tenant) -= 1;
+            self.enter(tenant);
+        }
+    }
+
+    /// Whether the tenant may have the changes that the chain requests for a parked packet. They
+    /// are a new flow if they need an entry to be absent.
+    #[inline(never)]
+    pub(in crate::pipe) fn admits_changes(&mut self, now: Time, place: u32) -> bool {
+        let Some(tenants) = self.tenants.as_deref() else { return true };
+        let parked = self.parking.get_mut(place);
+        let is_new = parked.arrived.work != Work::JoinRecord
+            && self.changes.conditions.iter().any(|it| matches!(it, Condition::Absent(_)));
+        let counts = tenants.counts_of(parked.arrived.frame.mark().tenant);
+        parked.flow = match parked.flow {
+            FlowCount::Counted => return true,
+            FlowCount::Unasked if !is_new => return true,
+            FlowCount::Unasked if !counts.new_flows.admits(now) => return false,
+            _ if is_new => FlowCount::Requested,
+            _ => FlowCount::Admitted,
+        };
+        true
+    }
+
+    /// Counts the new flow of a parked packet, if its transaction has made one.
+    #[inline(never)]
+    pub(in crate::pipe) fn meter_flow(&mut self, place: u32, is_committed: bool) {
+        let Some(tenants) = self.tenants.as_deref() else { return };
+        let parked = self.parking.get_mut(place);
+        if parked.flow == FlowCount::Submitted {
+            parked.flow = if is_committed { FlowCount::Counted } else { FlowCount::Admitted };
+            if is_committed {
+                tenants.counts_of(parked.arrived.frame.mark().tenant).add_flow();
+            }
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Turns a packet that cannot go on into an ICMP error, within the limits of such errors.
+
+use super::errors::{self, IcmpError};
+use super::interface::Interface;
+use super::{OUTPUT_MAX, Output, Router};
+use crate::frame::{Frame, FramePool, Mark};
+use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT};
+use crate::packet::headers::ipv4::Ipv4Packet;
+use crate::packet::headers::ipv6::Ipv6Packet;
+use crate::packet::{self, Verify};
+use crate::verdict::DropReason;
+use nearstate_store::pools::spec::BLOCK_PORTS;
+use nearstate_store::{Address, Time};
+
+impl Router {
+    pub(super) fn write_error(&mut self, now: Time, frame: &mut Frame, error: IcmpError) -> bool {
+        let interface = *self.interface_of(frame);
+        let ether_type = EthernetFrame::new_unchecked(frame.as_slice()).ether_type();
+        let bytes = &frame.as_slice()[IP_AT..];
+        if ether_type == ethernet::TYPE_IPV4 {
+            let to = Address::v4(Ipv4Packet::new_unchecked(bytes).source().octets());
+            let Some(from) = interface.v4 else { return false };
+            // Many hosts share an external address, and each has its own port blocks.
+            let is_shared = self.is_external(&to);
+            let block = if is_shared { source_port(frame) / BLOCK_PORTS } else { 0 };
+            self.error_limit.allows(now, &to, block) && errors::write_v4(frame, from, error)
+        } else {
+            let to = Address::from_octets(Ipv6Packet::new_unchecked(bytes).source().octets());
+            self.error_limit.allows(now, &to, 0) && errors::write_v6(frame, interface.v6, error)
+        }
+    }
+
+    /// Prepares a packet that has been in the pipe for an error from any attachment of its side.
+    /// The error gets the right source when it leaves.
+    pub(super) fn note_any_attachment(&self, frame: &mut Frame) {
+        if self.is_plain && !self.has_tenants() {
+            return;
+        }
+        let fits = |it: &&Interface| it.side == Some(frame.side) && it.v4.is_some();
+        let found = self.interfaces.iter().find(fits).unwrap_or(self.interface(frame.side));
+        frame.note_attachment(found.id);
+        frame.is_own = true;
+    }
+
+    /// Sends an ICMP error about a dropped packet to its sender, through the pipe.
+    #[cold]
+    pub(super) fn report_failure(
+        &mut self,
+        now: Time,
+        frame: Frame,
+        error: IcmpError,
+        reason: DropReason,
+        pool: &mut FramePool,
+    ) -> (Frame, DropReason) {
+        if self.output.len() < OUTPUT_MAX
+            && let Some(mut copy) = pool.take()
+        {
+            copy.bytes[..frame.len.into()].copy_from_slice(frame.as_slice());
+            (copy.len, copy.side, copy.is_own) = (frame.len, frame.side, true);
+            copy.set_mark(Mark { is_metered: false, ..frame.mark() });
+            self.note_any_attachment(&mut copy);
+            if self.write_error(now, &mut copy, error) {
+                self.output.push_back(Output::ForPipe(copy));
+            } else {
+                pool.give(copy);
+            }
+        }
+        (frame, reason)
+    }
+}
+
+/// Returns the source port of a frame; 0 if it has none.
+#[cold]
+fn source_port(frame: &Frame) -> u16 {
+    let parsed = packet::parse_with(frame.as_slice(), Verify::Headers);
+    parsed.map_or(0, |parsed| parsed.tuple.source.port)
+}

@@ -1,0 +1,247 @@
+//! The way of a packet through a router with tenants: to its tenant, its quota, and out again.
+
+use crate::frame::{Frame, FramePool, Mark, NOTES_AT};
+use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT};
+use crate::packet::headers::ipv4::{self, Ipv4Packet};
+use crate::packet::headers::ipv6::{self, Ipv6Packet};
+use crate::router::arrival::is_ping;
+use crate::router::{Arrival, Router, destination, source, wire};
+use crate::tail::TailSize;
+use crate::verdict::DropReason;
+use nearstate_placement::Side;
+use nearstate_store::{Address, TenantId, Time};
+
+/// What a frame adds to the usage of its tenant once it has left.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Reading {
+    tenant: TenantId,
+    side: Side,
+    packets: u64,
+    bytes: u64,
+}
+
+/// Returns the length of the IP packet in a frame without a tag, if it has a whole IP header.
+#[inline]
+fn ip_bytes(frame: &Frame) -> Option<usize> {
+    let (header, packet) = frame.as_slice().split_first_chunk::<IP_AT>()?;
+    match EthernetFrame::new_unchecked(header).ether_type() {
+        ethernet::TYPE_IPV4 if packet.len() >= ipv4::HEADER_BYTES => {
+            Some(Ipv4Packet::new_unchecked(packet).total_len())
+        }
+        ethernet::TYPE_IPV6 if packet.len() >= ipv6::HEADER_BYTES => {
+            Some(Ipv6Packet::new_unchecked(packet).total_len())
+        }
+        _ => None,
+    }
+}
+
+impl Router {
+    /// Does [`Router::on_arrival`] in a router with tenants, and marks the frame.
+    #[inline(never)]
+    pub(in crate::router) fn on_arrival_among_tenants(
+        &mut self,
+        now: Time,
+        frame: &mut Frame,
+    ) -> Arrival {
+        if usize::from(frame.len) > NOTES_AT {
+            frame.set_mark(Mark::of(Mark::CLUSTER));
+            return Arrival::Dropped(DropReason::FrameTooLong);
+        }
+        let (link, tag) = self.wire_of(frame);
+        let Some(tenants) = self.tenants.as_deref_mut() else { return Arrival::ForPipe };
+        let seat = tag.and_then(|vlan| tenants.directory.seat_at(link, vlan));
+        let Some((seat, tenant)) = seat.and_then(|it| Some((it, tenants.get_mut(it.tenant)?)))
+        else {
+            frame.set_mark(Mark::of(Mark::CLUSTER));
+            return match self.on_own_arrival(now, frame) {
+                Arrival::ForPipe => self.on_shared_outside(now, frame),
+                arrival => arrival,
+            };
+        };
+        frame.set_mark(Mark { is_on_own_wire: true, ..Mark::of(seat.tenant) });
+        frame.note_attachment(seat.attachment);
+        let Some(side) = tenant.router.interface_of(frame).side else {
+            return Arrival::Dropped(DropReason::OtherVlan);
+        };
+        frame.side = side;
+        wire::remove_tag(frame);
+        if !tenant.counts.packets.admits(now) {
+            return Arrival::Dropped(DropReason::QuotaReached);
+        }
+        let arrival = tenant.router.on_attached(now, frame);
+        if arrival != Arrival::ForPipe {
+            self.with_tenant(seat.tenant, |_| {});
+        }
+        arrival
+    }
+
+    /// Gives a packet that this router has passed to the tenant that has its destination.
+    #[inline]
+    fn on_shared_outside(&mut self, now: Time, frame: &mut Frame) -> Arrival {
+        let Some(tenants) = self.tenants.as_deref().filter(|_| frame.side == Side::Outside) else {
+            return Arrival::ForPipe;
+        };
+        let to = ip_bytes(frame).map(|_| destination(frame));
+        let Some((id, to)) = to.and_then(|to| Some((tenants.directory.tenant_of(&to)?, to))) else {
+            return Arrival::ForPipe;
+        };
+        // A packet from another zone must pass the cluster's own chain first.
+        let zones = self.topology.zones.as_ref();
+        if zones.is_some_and(|zones| self.interface_of(frame).zone != Some(zones.outside())) {
+            return Arrival::ForPipe;
+        }
+        match self.enter_tenant(now, id, frame) {
+            Err(reason) => Arrival::Dropped(reason),
+            Ok(router) if router.is_service(&to) && is_ping(frame) => {
+                self.on_packet_to_router(now, frame)
+            }
+            Ok(_) => Arrival::ForPipe,
+        }
+    }
+
+    /// Marks a packet from the shared outside for a tenant, if that one may get it.
+    #[inline]
+    fn enter_tenant(
+        &self,
+        now: Time,
+        id: TenantId,
+        frame: &mut Frame,
+    ) -> Result<&Self, DropReason> {
+        frame.set_mark(Mark::of(id));
+        let tenant = self.tenants.as_deref().and_then(|all| all.get(id));
+        let tenant = tenant.ok_or(DropReason::NotServed)?;
+        if !tenant.counts.packets.admits(now) {
+            return Err(DropReason::QuotaReached);
+        }
+        let is_outside = tenant.router.is_outside(Side::Outside, || source(frame));
+        is_outside.then_some(&tenant.router).ok_or(DropReason::SpoofedSource)
+    }
+
+    /// Whether an address is outside. Without zones the side of its packet tells.
+    #[inline]
+    fn is_outside(&self, side: Side, address: impl FnOnce() -> Address) -> bool {
+        match &self.topology.zones {
+            Some(zones) => zones.of(&address()) == zones.outside(),
+            None => side == Side::Outside,
+        }
+    }
+
+    /// Charges the further segments of a long frame to the quota of its tenant.
+    pub(crate) fn charge_tail(&self, now: Time, head: &Frame, tail: TailSize) {
+        let counts = self.tenants.as_ref().and_then(|all| all.counts_of(head.mark().tenant));
+        counts.iter().for_each(|counts| counts.packets.spend(now, tail.segments.into()));
+    }
+
+    /// Does [`Router::on_leaving`] in a router with tenants.
+    #[inline(never)]
+    pub(in crate::router) fn on_leaving_among_tenants(
+        &mut self,
+        now: Time,
+        (mut frame, valid_until): (Frame, Time),
+        pool: &mut FramePool,
+    ) -> Result<Option<Frame>, (Frame, DropReason)> {
+        let mark = Mark { is_on_own_wire: false, ..frame.mark() };
+        let Some(tenants) = self.tenants.as_deref_mut() else { return Ok(Some(frame)) };
+        let to = destination(&frame);
+        if mark.tenant != Mark::CLUSTER {
+            let Some(tenant) = tenants.get_mut(mark.tenant) else {
+                return Err((frame, DropReason::NoRoute));
+            };
+            let router = &mut tenant.router;
+            if !tenant.shares_outside || !router.is_outside(frame.side, || to) {
+                frame.set_mark(Mark { is_on_own_wire: true, ..mark });
+                let left = router.on_own_leaving(now, (frame, valid_until), pool);
+                if !matches!(left, Ok(Some(_))) || !router.output.is_empty() {
+                    self.with_tenant(mark.tenant, |_| {});
+                }
+                return left;
+            }
+            // The router gives its own errors a source of its own.
+            if tenants.directory.tenant_of(&source(&frame)) != Some(mark.tenant) && !frame.is_own {
+                return Err((frame, DropReason::SpoofedSource));
+            }
+            frame.side = Side::Outside;
+        }
+        frame.set_mark(mark);
+        let is_of_cluster =
+            |router: &Self| router.is_of_chain(&to) || !router.is_outside(Side::Outside, || to);
+        let next = match tenants.directory.tenant_of(&to) {
+            Some(other) if other != mark.tenant && frame.side == Side::Outside => other,
+            None if mark.tenant != Mark::CLUSTER && is_of_cluster(self) => Mark::CLUSTER,
+            _ => return self.on_own_leaving(now, (frame, valid_until), pool),
+        };
+        self.hand_over(now, next, frame, pool).map(|()| None)
+    }
+
+    /// Passes a packet to another tenant on the shared outside, as if it came from there.
+    #[cold]
+    fn hand_over(
+        &mut self,
+        now: Time,
+        next: TenantId,
+        mut frame: Frame,
+        pool: &FramePool,
+    ) -> Result<(), (Frame, DropReason)> {
+        let reading = self.reading(&frame, pool.tails.size_of(&frame));
+        reading.into_iter().for_each(|reading| self.meter(reading));
+        frame.note_attachment(Side::Outside.into());
+        (frame.is_own, frame.cut_as) = (false, None);
+        frame.set_mark(Mark::of(next));
+        if next != Mark::CLUSTER
+            && let Err(reason) = self.enter_tenant(now, next, &mut frame)
+        {
+            return Err((frame, reason));
+        }
+        self.pass_to_pipe(frame)
+    }
+
+    /// Returns the router of a frame's attachment.
+    #[inline]
+    pub(in crate::router) fn router_of_wire(&self, frame: &Frame) -> Option<&Self> {
+        let mark = frame.mark();
+        if mark.is_on_own_wire { self.tenant_router(mark.tenant) } else { Some(self) }
+    }
+
+    /// Returns the tenant with the router that reaches an end of a packet on this side.
+    pub(in crate::router) fn tenant_towards(
+        &self,
+        frame: &Frame,
+        end: fn(&Frame) -> Address,
+    ) -> Option<TenantId> {
+        let tenants = self.tenants.as_ref()?;
+        let id = frame.mark().tenant;
+        let tenant = tenants.get(id)?;
+        (!tenant.shares_outside || !tenant.router.is_outside(frame.side, || end(frame)))
+            .then_some(id)
+    }
+
+    /// Lets the router that reaches the sender of a dropped packet write the error.
+    pub(in crate::router) fn answer_sender(
+        &mut self,
+        frame: &mut Frame,
+        answer: impl FnOnce(&mut Self, &mut Frame) -> bool,
+    ) -> bool {
+        match self.tenant_towards(frame, source) {
+            Some(id) => self.with_tenant(id, |router| answer(router, frame)).unwrap_or(false),
+            None => answer(self, frame),
+        }
+    }
+
+    /// Returns what a frame that is about to leave will add to the usage.
+    #[inline]
+    pub(crate) fn reading(&self, frame: &Frame, tail: TailSize) -> Option<Reading> {
+        let mark = self.has_tenants().then(|| frame.mark()).filter(|mark| mark.is_metered)?;
+        let segments = u64::from(tail.segments);
+        let behind = tail.frame_bytes(frame).saturating_sub(segments * IP_AT as u64);
+        let bytes = ip_bytes(frame)? as u64 + behind;
+        Some(Reading { tenant: mark.tenant, side: frame.side, packets: 1 + segments, bytes })
+    }
+
+    /// Adds a frame that has left to the usage of its tenant.
+    #[inline]
+    pub(crate) fn meter(&self, Reading { tenant, side, packets, bytes }: Reading) {
+        if let Some(counts) = self.tenants.as_ref().and_then(|all| all.counts_of(tenant)) {
+            counts.add_left(side, packets, bytes);
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! Questions about tenants and their usage, and changes of tenants. All messages are JSON text.
+
+use super::detours::encode;
+use nearstate_placement::messages::pages::{PageAnswer, PageQuestion};
+use nearstate_placement::system::usage::Usage;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A new file of a tenant.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct TenantChange {
+    /// The text.
+    pub document: String,
+    /// The files that its chain names, by their paths. A missing one keeps its present content.
+    pub files: BTreeMap<String, String>,
+    /// The reason, for the history.
+    pub note: String,
+    /// The version that must still be in force. 0 requires that the tenant is new.
+    pub after: Option<u64>,
+    /// Whether the cluster only checks the file.
+    pub is_trial: bool,
+    /// The name of the tenant, if it asks by itself. It may then change only its own `[chain]`.
+    pub by_tenant: Option<String>,
+}
+
+/// What a change of a tenant has done.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct TenantOutcome {
+    /// The name of the tenant.
+    pub name: String,
+    /// The version in force; 0 if there is none.
+    pub version: u64,
+    /// Whether the cluster had this file already.
+    pub is_unchanged: bool,
+    /// What the change does to packets.
+    pub effects: Vec<String>,
+    /// Probable mistakes, and nodes that do not follow.
+    pub warnings: Vec<String>,
+}
+
+/// Packets and new flows a second that tenants ask for, by their ids.
+pub(crate) type Demands = BTreeMap<u16, [u64; 2]>;
+
+/// A question that a [`TenantAnswer`] answers.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum TenantQuestion {
+    /// Asks for pages of the system shard: tenants, their histories, or usage.
+    Pages(PageQuestion),
+    /// Adds or changes a tenant.
+    ApplyTenant(TenantChange),
+    /// Removes a tenant.
+    RemoveTenant {
+        /// Its name.
+        name: String,
+    },
+    /// Starts the metering in a cluster without tenants.
+    StartMetering {},
+    /// Asks what this node has of tenants.
+    Tenants {
+        /// `None` selects all.
+        name: Option<String>,
+        /// The node first waits a moment until it serves the tenants of this revision.
+        revision: u64,
+    },
+    /// A member tells the system shard's owner its demands, and gets the sums of the others.
+    #[doc(hidden)]
+    TenantDemands(BTreeMap<u16, [u64; 2]>),
+}
+
+/// What one node has of a tenant. Counts begin when the node's process first serves it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct TenantAtNode {
+    /// The version that decides on packets; 0 if there is none.
+    pub version: u64,
+    /// Why the node does not serve the newest version, or not all of it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+    /// What has left the node.
+    pub usage: Usage,
+    /// Dropped packets by their reasons.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub drops: BTreeMap<String, u64>,
+    /// Entries in the shards that the node owns.
+    pub entries: u64,
+    /// Port blocks with a holder there.
+    pub port_blocks: u64,
+    /// Bytes of streams there.
+    pub stream_bytes: u64,
+    /// The pools that may have mappings there.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) used_rows: BTreeSet<u8>,
+}
+
+/// What one node has of tenants.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct TenantsAtNode {
+    /// The revision of the tenants that it serves.
+    pub revision: u64,
+    /// The flow shards that it owns.
+    pub shards: Vec<u16>,
+    /// The tenants by their names.
+    pub tenants: BTreeMap<String, TenantAtNode>,
+}
+
+/// The answer to a [`TenantQuestion`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum TenantAnswer {
+    /// The changed pages.
+    Pages(PageAnswer),
+    /// The change has taken effect, or is valid.
+    TenantChanged(TenantOutcome),
+    /// What the node has of tenants.
+    Tenants(TenantsAtNode),
+    /// The sums of the other members' demands.
+    #[doc(hidden)]
+    TenantDemands(BTreeMap<u16, [u64; 2]>),
+}
+
+impl TenantQuestion {
+    /// Returns the bytes on the wire.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        encode(self)
+    }
+
+    /// Reads a question. Returns `None` for any other message.
+    #[must_use]
+    pub fn decode(text: &[u8]) -> Option<Self> {
+        serde_json::from_slice(text).ok()
+    }
+}
+
+impl TenantAnswer {
+    /// Returns the bytes on the wire.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        encode(self)
+    }
+
+    /// Reads an answer. Returns `None` for a refusal.
+    #[must_use]
+    pub fn decode(text: &[u8]) -> Option<Self> {
+        serde_json::from_slice(text).ok()
+    }
+}

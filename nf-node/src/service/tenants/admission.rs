@@ -1,0 +1,290 @@
+//! Decides whether a cluster can take a tenant's file, and what it then stores. This module is pure.
+//!
+//! **Invariant:** A VLAN and an external address belong to at most one tenant. Test:
+//! `a_tenant_cannot_take_what_another_has`.
+
+use super::room::Room;
+use crate::config::chain::ChainConfig;
+use crate::config::cluster_document::ClusterDocument;
+use crate::config::tenant::{
+    Index, Roster, TENANT_BYTES_MAX, TENANTS_MAX, Tenant, TenantError, TenantFile, TenantRecord,
+    TenantVersion, addresses_in,
+};
+use crate::config::{settings_change, warnings};
+use crate::nf::topology::OUTSIDE;
+use crate::packet::prefix::Prefix;
+use crate::router::layout::Layout;
+use crate::service::messages::tenants::TenantChange;
+use nearstate_placement::Map;
+use nearstate_store::flow::tenants::{decode_terms, encode_terms};
+
+/// The slots of a tenant, unless its file names them.
+const SLOTS: u16 = 4;
+/// Most characters of a note.
+const NOTE_CHARS_MAX: usize = 200;
+
+/// All that a new file must fit.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Surroundings<'a> {
+    pub(super) roster: &'a Roster,
+    pub(super) map: &'a Map,
+    /// The layout of the node that checks the file.
+    pub(super) layout: &'a Layout,
+    /// The cluster's own chain, and its closing addresses.
+    pub(super) chain: &'a ChainConfig,
+    pub(super) closing: &'a [Prefix],
+    /// Largest number of entries of a shard.
+    pub(super) capacity: u32,
+    pub(super) now_s: u64,
+}
+
+/// A valid change.
+#[derive(Debug)]
+pub(super) struct Admitted {
+    pub(super) tenant: Tenant,
+    pub(super) index: Index,
+    pub(super) is_unchanged: bool,
+    pub(super) effects: Vec<String>,
+    pub(super) warnings: Vec<String>,
+}
+
+fn refused(message: impl ToString) -> TenantError {
+    TenantError::at("", message)
+}
+
+impl Surroundings<'_> {
+    pub(super) fn admit(&self, change: &TenantChange) -> Result<Admitted, TenantError> {
+        let bytes = change.document.len() + change.files.values().map(String::len).sum::<usize>();
+        check_size(bytes)?;
+        let file = TenantFile::parse(&change.document)?;
+        self.admit_file(file, change).map_err(|error| error.in_text(&change.document))
+    }
+
+    fn admit_file(
+        &self,
+        mut file: TenantFile,
+        change: &TenantChange,
+    ) -> Result<Admitted, TenantError> {
+        let old = self.roster.tenants.get(&*file.name).map(|old| &**old);
+        self.check_author(&file, old, change)?;
+        let mut record =
+            old.map_or_else(|| self.new_record(&file), |old| Ok(old.record.clone()))?;
+        record.files = files_of(&file, change, &record)?;
+        file.supply(&record.files);
+        record.version.document = ClusterDocument::clean(&change.document);
+        match change.by_tenant {
+            Some(_) => record.grant.check(&file.chain)?,
+            None => record.grant = file.grant(),
+        }
+        let last_id = if old.is_some() { self.roster.index.last_id } else { record.id };
+        let is_unchanged = old.is_some_and(|old| old.record == record);
+        let mut tenant = Tenant { revision: self.roster.revision + 1, record, file };
+        let mut effects = Vec::new();
+        if !is_unchanged {
+            tenant.record.version = TenantVersion {
+                number: tenant.record.version.number + 1,
+                applied_s: self.now_s,
+                is_by_tenant: change.by_tenant.is_some(),
+                note: change
+                    .note
+                    .chars()
+                    .filter(|it| !it.is_control())
+                    .take(NOTE_CHARS_MAX)
+                    .collect(),
+                ..tenant.record.version
+            };
+            effects = old.map_or(Ok(Vec::new()), |old| effects_of(old, &tenant))?;
+            self.place(&mut tenant, old)?;
+        }
+        let warnings = warnings::of_router(&tenant.file.router(), &tenant.file.chain);
+        Ok(Admitted { tenant, index: Index { last_id }, is_unchanged, effects, warnings })
+    }
+
+    fn check_author(
+        &self,
+        file: &TenantFile,
+        old: Option<&Tenant>,
+        change: &TenantChange,
+    ) -> Result<(), TenantError> {
+        if let Some(author) = &change.by_tenant {
+            let Some(old) = old.filter(|_| *author == file.name) else {
+                return Err(TenantError::at("name", format!("`name` must be {author:?}")));
+            };
+            if let Some(key) = old.file.operators_key_changed_in(file) {
+                let why = "only the operator changes it; a tenant changes its [chain]";
+                return Err(TenantError::at(key, format!("`{key}` must stay: {why}")));
+            }
+        }
+        if let Some((name, why)) = self.roster.unreadable.first_key_value() {
+            return Err(refused(match change.by_tenant {
+                Some(_) => "this node cannot change tenants now: tell the operator".to_owned(),
+                None => format!("this node cannot read the tenant {name}: ask another node. {why}"),
+            }));
+        }
+        let present = old.map_or(0, |old| old.record.version.number);
+        match change.after {
+            Some(after) if after != present => Err(refused(format!(
+                "the tenant is at version {present}, not {after}: make your change to that version"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    fn new_record(&self, file: &TenantFile) -> Result<TenantRecord, TenantError> {
+        let Roster { tenants, index, revision, .. } = self.roster;
+        if tenants.len() >= TENANTS_MAX {
+            return Err(refused(format!(
+                "the cluster has {TENANTS_MAX} tenants: remove one first"
+            )));
+        }
+        let slots = file.slots.unwrap_or(u32::from(SLOTS).min(self.map.slots) as u16);
+        if u32::from(slots) > self.map.slots {
+            let message = format!("`slots` is {slots}, and the cluster has {}", self.map.slots);
+            return Err(TenantError::at("slots", message));
+        }
+        let is_free = |id: &u16| {
+            ![0, self.chain.tenant].contains(id) && tenants.values().all(|it| it.record.id != *id)
+        };
+        let mut ids = (1..=u16::MAX).map(|step| index.last_id.wrapping_add(step));
+        let id = ids.find(is_free).expect("there are more ids than tenants");
+        Ok(TenantRecord { id, slots, added_after: *revision, ..TenantRecord::default() })
+    }
+
+    /// Gives a tenant its rows and slots, and checks that it fits beside the others.
+    fn place(&self, tenant: &mut Tenant, old: Option<&Tenant>) -> Result<(), TenantError> {
+        tenant.record.follow_addresses(&tenant.file.chain)?;
+        // Only the operator may learn about other tenants, and only its keys can touch them.
+        if !tenant.record.version.is_by_tenant {
+            self.check_vlans(&tenant.file)?;
+            self.check_addresses(tenant)?;
+            let room = Room::beside(self, &tenant.file.name);
+            if old.is_none() {
+                tenant.record.first_slot = room.best_first_slot(tenant);
+            }
+            room.check(tenant, old)?;
+        }
+        let chain = tenant.chain(self.map.slots)?;
+        let layout = self.layout.of_tenant(&tenant.file.router(), None);
+        let own = layout.check_external(&chain.external_addresses());
+        own.map_err(|error| TenantError::at("router", error))?;
+        let entries = encode_terms(vec![&tenant.terms(self.map.slots)?]);
+        if entries.iter().any(|entry| decode_terms(entry).is_err()) {
+            let message = "forwards take too many port blocks: give large ranges their own address";
+            return Err(TenantError::at("chain.nat.static", message));
+        }
+        Ok(())
+    }
+
+    fn check_vlans(&self, file: &TenantFile) -> Result<(), TenantError> {
+        let (layout, router) = (self.layout, file.router());
+        let mut own = Vec::new();
+        for named in router.named() {
+            let Some(vlan) = named.config.vlan else { continue };
+            let wrong =
+                |why| TenantError::at("router", format!("VLAN {vlan} of {}: {why}", named.name));
+            let link = layout.link_named(named).ok_or_else(|| {
+                wrong("the nodes lack its interface: first give them an attachment on it".into())
+            })?;
+            if let Some(id) = layout.attachment_at(link, vlan) {
+                let name = layout.name_of(id);
+                return Err(wrong(format!("the nodes use it for their attachment {name}")));
+            }
+            if own.contains(&(link, vlan)) {
+                return Err(wrong("the tenant has it twice on one interface".into()));
+            }
+            own.push((link, vlan));
+        }
+        for (name, other) in self.roster.tenants.iter().filter(|(name, _)| ***name != file.name) {
+            let router = other.file.router();
+            let mut wires =
+                router.named().filter_map(|it| layout.link_named(it).zip(it.config.vlan));
+            if let Some((_, vlan)) = wires.find(|wire| own.contains(wire)) {
+                let message = format!("VLAN {vlan} belongs to the tenant {name}: choose another");
+                return Err(TenantError::at("router", message));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_addresses(&self, tenant: &Tenant) -> Result<(), TenantError> {
+        let claims = tenant.claims();
+        let key = if tenant.file.addresses.is_some() { "addresses" } else { "chain" };
+        let taken = |prefix: Prefix, by: &str| {
+            Err(TenantError::at(key, format!("{prefix} overlaps {by}: choose other addresses")))
+        };
+        if let Some((name, prefix)) = self.roster.claimant(&claims, &tenant.file.name) {
+            return taken(prefix, &format!("an address of the tenant {name}"));
+        }
+        let mut of_router = Vec::new();
+        for it in self.layout.attachments() {
+            let config = &it.config;
+            let own = config.addresses.iter().map(|own| own.address);
+            let hosts = own.chain(config.routes.iter().map(|route| route.via));
+            of_router.extend(hosts.chain(config.node_addresses.clone()).map(Prefix::alone));
+            of_router.extend(
+                config.addresses.iter().map(|own| own.network).filter(|_| it.zone != OUTSIDE),
+            );
+        }
+        let of_chain = [&addresses_in(self.chain), &self.chain.inside, self.closing].concat();
+        for (others, by) in [(of_chain, "of the cluster's own chain"), (of_router, "of [router]")] {
+            for claim in &claims {
+                if let Some(other) = others.iter().find(|other| other.overlaps(claim)) {
+                    return taken(*claim, &format!("{other} {by}"));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn check_size(bytes: usize) -> Result<(), TenantError> {
+    if bytes <= TENANT_BYTES_MAX {
+        return Ok(());
+    }
+    Err(refused(format!(
+        "the file has {bytes} bytes with those that it names, and a tenant may have \
+         {TENANT_BYTES_MAX}: shorten them"
+    )))
+}
+
+/// Returns the contents of the files that a chain names.
+fn files_of(
+    file: &TenantFile,
+    change: &TenantChange,
+    old: &TenantRecord,
+) -> Result<std::collections::BTreeMap<String, String>, TenantError> {
+    let content = |path: &str| {
+        let text = change.files.get(path).or_else(|| old.files.get(path));
+        let missing = || refused(format!("the content of {path:?} is missing: send it along"));
+        Ok((path.to_owned(), text.ok_or_else(missing)?.clone()))
+    };
+    let named = file.chain.files().map(|named| content(named.path()));
+    let files: std::collections::BTreeMap<_, _> = named.collect::<Result<_, TenantError>>()?;
+    check_size(change.document.len() + files.values().map(String::len).sum::<usize>())?;
+    Ok(files)
+}
+
+/// Explains a change, unless the tenant cannot take it with its present state.
+fn effects_of(old: &Tenant, new: &Tenant) -> Result<Vec<String>, TenantError> {
+    let anew = "Remove the tenant and apply the file again, which ends its flows";
+    if new.file.slots.is_some_and(|slots| slots != old.record.slots) {
+        let message =
+            format!("`slots` must stay {}, which hold its state. {anew}", old.record.slots);
+        return Err(TenantError::at("slots", message));
+    }
+    let mut effects = settings_change::effects(&old.chain_config(), &new.chain_config())
+        .map_err(|error| error.to_string().replace("a running cluster", "a running tenant"))
+        .map_err(|error| {
+            refused(if error.contains("tenant") { format!("{error}. {anew}") } else { error })
+        })?;
+    let (had, has) = (&old.record.grant, &new.record.grant);
+    for (differs, effect) in [
+        (old.file.quota != new.file.quota, "quota: applies to new packets and flows; state stays"),
+        (old.file.router() != new.file.router(), "router: all packets take the new routes"),
+        (had.addresses != has.addresses, "addresses: the tenant has other external addresses"),
+        (had.functions != has.functions, "functions: the tenant may use other functions"),
+    ] {
+        effects.extend(differs.then(|| effect.to_owned()));
+    }
+    Ok(effects)
+}

@@ -1,0 +1,208 @@
+//! Adds, changes and removes tenants, and waits until the members follow.
+//!
+//! **Invariant:** A change is one entry of the system shard, which expects the roster that it was
+//! checked against. Test: `of_two_tenants_that_want_one_vlan_at_once_one_gets_it`.
+
+use super::admission::{Admitted, Surroundings};
+use super::status;
+use crate::config::address_plan::AddressPlan;
+use crate::config::tenant::{
+    DEFAULT_TENANT, INDEX, Index, Roster, TENANTS, Tenant, TenantRecord, TenantVersion,
+};
+use crate::router::layout::Layout;
+use crate::service::changes::new_functions;
+use crate::service::messages::refusal::Refusal;
+use crate::service::messages::tenants::{TenantChange, TenantOutcome};
+use crate::service::state::cluster::{Cluster, UNEXPECTED_REPLY};
+use crate::service::state::in_force::InForce;
+use crate::service::state::node_state::NodeState;
+use crate::service::state::tenant_state::TENANTS_LEVEL;
+use core::time::Duration;
+use nearstate_placement::messages::pages::PageCopy;
+use nearstate_placement::system::pages::{PageChange, PageRefusal};
+use nearstate_store::consensus::{PAYLOAD_BYTES_MAX, ProposeError};
+use nearstate_store::host::clock::wall_ms;
+use nearstate_store::host::world;
+use nearstate_store::{Reply, ShardId};
+use serde::Serialize;
+use std::sync::Arc;
+
+/// Times that a change is checked again because another one was faster.
+const TRIES_MAX: usize = 32;
+/// Timeout for the log entry of a change.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(4);
+/// The versions of a tenant that are kept, and their bytes together.
+const VERSIONS_KEPT: usize = 16;
+const HISTORY_BYTES_MAX: usize = 96 << 10;
+
+const IN_MEMORY: &str = "the nodes keep their state only in memory, so tenants, their tokens and \
+    their usage are lost when all nodes end: set `durability = \"disk\"`, or make backups";
+
+fn json(value: &impl Serialize) -> String {
+    serde_json::to_string(value).expect("plain values can be written as JSON")
+}
+
+/// Begins a change that takes effect only on this roster.
+pub(super) fn change_of(roster: &Roster, index: Index) -> PageChange {
+    PageChange::default().expect(INDEX, roster.revision).put(INDEX, json(&index))
+}
+
+pub(super) fn with_record(change: PageChange, name: &str, record: &TenantRecord) -> PageChange {
+    change.put([TENANTS, name].concat(), json(record))
+}
+
+/// Proposes an entry for the pages. Returns their revision, or `None` if another change was faster.
+pub(super) async fn propose(
+    cluster: &Cluster,
+    entry: Vec<u8>,
+    timeout: Duration,
+) -> Result<Option<u64>, Refusal> {
+    if cluster.view.settings().level < TENANTS_LEVEL {
+        return Err(Refusal::for_good(PageRefusal::LevelTooLow));
+    }
+    match cluster.running_store()?.propose_within(ShardId::SYSTEM, entry, timeout).await {
+        Ok(Reply::System(bytes)) => match PageChange::decode_reply(&bytes) {
+            Some(Ok(revision)) => Ok(Some(revision)),
+            Some(Err(PageRefusal::Changed)) => Ok(None),
+            Some(Err(refusal)) => Err(Refusal::for_good(refusal)),
+            None => Err(Refusal::for_now(UNEXPECTED_REPLY)),
+        },
+        Ok(_) => Err(Refusal::for_now(UNEXPECTED_REPLY)),
+        Err(ProposeError::Unknown) => Err(Refusal::for_now(
+            "no majority has confirmed the change in time, and it may still take effect: \
+             `nearstate tenant list` shows whether it does",
+        )),
+        Err(error) => Err(Refusal::for_now(error)),
+    }
+}
+
+fn too_many_changes() -> Refusal {
+    Refusal::for_now("the tenants keep changing; try again")
+}
+
+/// Returns the layout of this node, if it and its cluster can have tenants.
+fn layout_for_tenants(state: &NodeState) -> Result<Arc<Layout>, Refusal> {
+    if state.cluster.view.settings().level < TENANTS_LEVEL {
+        return Err(Refusal::for_good(PageRefusal::LevelTooLow));
+    }
+    match (state.pipes.get(), state.routing()) {
+        (None, _) => Err(Refusal::for_now("this node is only starting; try again")),
+        (_, None) => Err(Refusal::for_good(format!(
+            "tenants and metering need [router] in the configuration of each node, and {} has none",
+            state.profile.name
+        ))),
+        (_, Some(routing)) => Ok(routing.layout()),
+    }
+}
+
+pub(super) async fn apply(
+    state: &NodeState,
+    change: TenantChange,
+    is_durable: bool,
+) -> Result<TenantOutcome, Refusal> {
+    let (cluster, change) = (&state.cluster, Arc::new(change));
+    for _ in 0..TRIES_MAX {
+        let roster = state.tenants.fetch(cluster, 0).await?;
+        let Admitted { tenant, index, is_unchanged, effects, mut warnings } =
+            admit(state, roster.clone(), change.clone()).await?;
+        let name = tenant.file.name.clone();
+        let old = roster.tenants.get(&*name);
+        let mut version = old.map_or(0, |old| old.record.version.number);
+        let is_for_operator = change.by_tenant.is_none();
+        warnings.extend((!is_durable && is_for_operator).then(|| IN_MEMORY.to_owned()));
+        if !is_unchanged {
+            let had = old.map_or_else(Vec::new, |old| old.file.chain.function_names());
+            let added = new_functions::foreign(&had, &tenant.file.chain);
+            new_functions::check_members(cluster, &added).await?;
+        }
+        if !is_unchanged && !change.is_trial {
+            let entry = entry_for(cluster, change_of(&roster, index), &tenant).await?;
+            let Some(revision) = propose(cluster, entry, CHANGE_TIMEOUT).await? else { continue };
+            version = tenant.record.version.number;
+            tracing::info!(tenant = name, version, "a tenant has a new version");
+            let late = status::wait_for_members(state, &name, revision).await;
+            warnings.extend(late.into_iter().filter(|_| is_for_operator));
+        }
+        return Ok(TenantOutcome { name, version, is_unchanged, effects, warnings });
+    }
+    Err(too_many_changes())
+}
+
+async fn admit(
+    state: &NodeState,
+    roster: Arc<Roster>,
+    change: Arc<TenantChange>,
+) -> Result<Admitted, Refusal> {
+    let layout = layout_for_tenants(state)?;
+    let (map, settings) = (state.cluster.view.map(), state.cluster.view.settings());
+    let admitted = world::compute(async move {
+        let in_force = InForce::read(&settings)?;
+        let InForce { newest: chain, plan: AddressPlan { closing, .. }, .. } = &in_force;
+        let closing = &closing.iter().map(|range| range.prefix()).collect::<Vec<_>>();
+        let (capacity, now_s) = (in_force.parts().settings.table_capacity(), wall_ms() / 1000);
+        let (roster, map, layout) = (&*roster, &*map, &*layout);
+        let around = Surroundings { roster, map, layout, chain, closing, capacity, now_s };
+        around.admit(&change).map_err(|error| error.to_string())
+    });
+    admitted.await.map_err(Refusal::for_now)?.map_err(Refusal::for_good)
+}
+
+/// Returns the log entry with a tenant and as much of its history as fits.
+async fn entry_for(
+    cluster: &Cluster,
+    change: PageChange,
+    new: &Tenant,
+) -> Result<Vec<u8>, Refusal> {
+    let name = &new.file.name;
+    let key = TenantVersion::history_key(name);
+    let mut copy = PageCopy::new(&key);
+    if new.record.version.number > 1 {
+        copy.absorb(cluster.ask_pages(copy.question()).await?);
+    }
+    let mut history = TenantVersion::history(copy.pages(), name);
+    history.push(new.record.version.clone());
+    let change = with_record(change, name, &new.record);
+    let mut kept = (history.len().saturating_sub(VERSIONS_KEPT)..=history.len())
+        .map(|first| json(&&history[first..]))
+        .filter(|text| text.len() <= HISTORY_BYTES_MAX)
+        .map(|text| change.clone().put(&key, text).encode());
+    let entry = kept.find(|entry| entry.len() <= PAYLOAD_BYTES_MAX);
+    entry.ok_or_else(|| {
+        Refusal::for_good("the files have too many special characters: shorten them")
+    })
+}
+
+pub(super) async fn remove(state: &NodeState, name: String) -> Result<TenantOutcome, Refusal> {
+    if name == DEFAULT_TENANT {
+        return Err(Refusal::for_good("the tenant default is the cluster's own chain, and stays"));
+    }
+    for _ in 0..TRIES_MAX {
+        let roster = state.tenants.fetch(&state.cluster, 0).await?;
+        if !roster.tenants.contains_key(&*name) && !roster.unreadable.contains_key(&*name) {
+            return Err(Refusal::for_good(roster.lacks(&name)));
+        }
+        let change = change_of(&roster, roster.index).delete([TENANTS, &name].concat());
+        let entry = change.delete(TenantVersion::history_key(&name)).encode();
+        if let Some(revision) = propose(&state.cluster, entry, CHANGE_TIMEOUT).await? {
+            tracing::info!(tenant = name, "a tenant is removed");
+            let warnings = status::wait_for_members(state, &name, revision).await;
+            let effects = vec!["its flows end; its usage and its NAT records stay".to_owned()];
+            return Ok(TenantOutcome { name, effects, warnings, ..TenantOutcome::default() });
+        }
+    }
+    Err(too_many_changes())
+}
+
+/// Writes an empty roster, unless the cluster has one.
+pub(super) async fn start_metering(
+    state: &NodeState,
+    is_durable: bool,
+) -> Result<TenantOutcome, Refusal> {
+    layout_for_tenants(state)?;
+    let entry = change_of(&Roster::default(), Index::default()).encode();
+    let started = propose(&state.cluster, entry, CHANGE_TIMEOUT).await?;
+    let mut warnings = status::wait_for_members(state, DEFAULT_TENANT, started.unwrap_or(0)).await;
+    warnings.extend((!is_durable).then(|| IN_MEMORY.to_owned()));
+    let (name, is_unchanged) = (DEFAULT_TENANT.to_owned(), started.is_none());
+    Ok(TenantOutcome { name, is_unchanged, warnings, ..TenantOutcome::default() })
+}

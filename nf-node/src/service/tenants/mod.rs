@@ -1,0 +1,96 @@
+//! The tenants of a cluster at one node: their changes, their chains, their rates and their usage.
+//!
+//! A cluster that has never had a tenant only asks for the first one.
+
+mod admission;
+mod changes;
+mod follower;
+mod meter;
+mod room;
+mod shares;
+mod status;
+mod terms_keeper;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use follower::{Follower, TenantPipe};
+pub(crate) use meter::Meter;
+
+use crate::service::messages::control_message::Caller;
+use crate::service::messages::refusal::Refusal;
+use crate::service::messages::tenants::{TenantAnswer, TenantQuestion};
+use crate::service::state::node_state::NodeState;
+use crate::service::state::tenant_state::TENANTS_LEVEL;
+use core::time::Duration;
+
+/// How long the owner of the system shard may wait for a change before it answers.
+const ROSTER_WAIT_MS: u32 = 5_000;
+/// Pause after it has not answered.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Runs all tasks for tenants. Never ends.
+pub(crate) async fn run(state: &NodeState, follower: &mut Follower, meter: &Meter) {
+    tokio::select! {
+        () = follow_roster(state) => {}
+        () = follower.run(state) => {}
+        () = terms_keeper::run(state) => {}
+        () = shares::run(state) => {}
+        () = meter.run(state) => {}
+    }
+}
+
+async fn follow_roster(state: &NodeState) {
+    let NodeState { cluster, tenants, .. } = state;
+    // The view has the senders, so the waits cannot fail.
+    let _ = cluster.view.follow_settings().wait_for(|it| it.level >= TENANTS_LEVEL).await;
+    let mut maps = cluster.view.follow();
+    loop {
+        let owner = cluster.system_owner();
+        // An owner that is frozen would keep the question until its timeout.
+        let replaced =
+            async { while cluster.system_owner() == owner && maps.changed().await.is_ok() {} };
+        tokio::select! {
+            fetched = tenants.fetch(cluster, ROSTER_WAIT_MS) => if fetched.is_err() {
+                pause(RETRY_PAUSE).await;
+            },
+            () = replaced => {}
+        }
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "the edge: the tasks have their beats")]
+async fn pause(time: Duration) {
+    tokio::time::sleep(time).await;
+}
+
+/// Answers a question. `is_durable` says whether the node keeps its logs on a disk.
+pub(crate) async fn answer(
+    state: &NodeState,
+    caller: Caller,
+    is_durable: bool,
+    question: TenantQuestion,
+) -> Result<TenantAnswer, Refusal> {
+    let cluster = &state.cluster;
+    Ok(match question {
+        TenantQuestion::Pages(question) => TenantAnswer::Pages(match caller {
+            Caller::Node(_) => cluster.view.answer_pages(&question).await,
+            Caller::Client => cluster.ask_pages(question).await?,
+        }),
+        TenantQuestion::ApplyTenant(change) => {
+            TenantAnswer::TenantChanged(changes::apply(state, change, is_durable).await?)
+        }
+        TenantQuestion::RemoveTenant { name } => {
+            TenantAnswer::TenantChanged(changes::remove(state, name).await?)
+        }
+        TenantQuestion::StartMetering {} => {
+            TenantAnswer::TenantChanged(changes::start_metering(state, is_durable).await?)
+        }
+        TenantQuestion::Tenants { name, revision } => {
+            TenantAnswer::Tenants(status::of_node(state, name.as_deref(), revision).await)
+        }
+        TenantQuestion::TenantDemands(own) => {
+            let member = caller.node().ok_or_else(|| Refusal::for_good("only members have any"))?;
+            TenantAnswer::TenantDemands(shares::exchange(state, member, own).await)
+        }
+    })
+}

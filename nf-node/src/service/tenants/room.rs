@@ -1,0 +1,91 @@
+//! Chooses the slots of a new tenant, and checks that the shards have room for all quotas. Pure.
+
+use super::admission::Surroundings;
+use crate::config::tenant::{Tenant, TenantError};
+use nearstate_placement::Map;
+use nearstate_store::flow::large_bytes_max;
+use nearstate_store::{SlotId, SlotRun};
+
+/// The part of each shard that tenants may reserve. The cluster's own chain keeps the rest.
+const RESERVABLE_PERCENT: u64 = 90;
+/// Fewest entries of a slot. It needs room for its marker and for a few flows.
+const SLOT_ENTRIES_MIN: u32 = 16;
+
+/// What the other tenants have reserved.
+pub(super) struct Room<'a> {
+    map: &'a Map,
+    capacity: u32,
+    /// Entries and stream bytes, by shard.
+    shards: Vec<[u64; 2]>,
+    /// Entries, by slot.
+    slots: Vec<u64>,
+}
+
+/// Returns the entries and the stream bytes that a tenant reserves in each of its slots.
+fn of_slot(tenant: &Tenant) -> [u64; 2] {
+    let whole = [tenant.file.quota.entries.into(), tenant.record.grant.stream_bytes];
+    whole.map(|all: u64| all / u64::from(tenant.record.slots))
+}
+
+impl<'a> Room<'a> {
+    pub(super) fn beside(around: &Surroundings<'a>, name: &str) -> Self {
+        let Surroundings { roster, map, capacity, .. } = *around;
+        let (shards, slots) = (vec![[0; 2]; map.shards.len()], vec![0; map.slots as usize]);
+        let mut room = Self { map, capacity, shards, slots };
+        for other in roster.tenants.values().filter(|it| it.file.name != name) {
+            room.shards = room.with(other.run(), of_slot(other));
+            let slots = room.slots.iter_mut().skip(other.run().first.into());
+            slots.take(other.run().count.into()).for_each(|sum| *sum += of_slot(other)[0]);
+        }
+        room
+    }
+
+    /// Returns the sums of the shards with one more tenant.
+    fn with(&self, run: SlotRun, each: [u64; 2]) -> Vec<[u64; 2]> {
+        let mut shards = self.shards.clone();
+        for shard in run.slots().filter_map(|slot: SlotId| self.map.shard_of(slot)) {
+            let sums = shards[usize::from(shard.0)].iter_mut();
+            sums.zip(each).for_each(|(sum, more)| *sum = sum.saturating_add(more));
+        }
+        shards
+    }
+
+    /// Returns the run that leaves the fullest shard emptiest, and of those the least used one.
+    pub(super) fn best_first_slot(&self, tenant: &Tenant) -> u16 {
+        let count = tenant.record.slots;
+        let runs = (0..).step_by(count.into()).zip(self.slots.chunks(count.into()));
+        let best = runs.min_by_key(|(first, slots): &(u32, _)| {
+            let shards = self.with(SlotRun::new(*first as u16, count), of_slot(tenant));
+            (shards.iter().map(|sums| sums[0]).max(), slots.iter().sum::<u64>())
+        });
+        best.map_or(0, |(first, _)| first as u16)
+    }
+
+    /// Checks the quotas of a tenant. One that does not grow always fits.
+    pub(super) fn check(&self, tenant: &Tenant, old: Option<&Tenant>) -> Result<(), TenantError> {
+        let least = SLOT_ENTRIES_MIN * u32::from(tenant.record.slots);
+        if tenant.file.quota.entries < least {
+            let message = format!("`quota.entries` must be at least {least}");
+            return Err(TenantError::at("quota.entries", message));
+        }
+        let (each, before) = (of_slot(tenant), old.map_or([0; 2], of_slot));
+        let parts = self.with(tenant.run(), [1; 2]);
+        let sizes = [self.capacity.into(), large_bytes_max(self.capacity)];
+        for (at, key) in ["quota.entries", "quota.stream_bytes"].into_iter().enumerate() {
+            let most = sizes[at] * RESERVABLE_PERCENT / 100;
+            let free = self.shards.iter().zip(&parts).filter_map(|(sums, with)| {
+                most.saturating_sub(sums[at]).checked_div(with[at] - sums[at])
+            });
+            let free = free.min().unwrap_or(0);
+            if each[at] > free.max(before[at]) {
+                let free = free * u64::from(tenant.record.slots);
+                let message = format!(
+                    "`{key}` is beyond the cluster's room, which is {free} for this tenant: lower \
+                     it or those of other tenants, or raise the capacity of the tables"
+                );
+                return Err(TenantError::at(key, message));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,109 @@
+//! Tells what this node has of tenants, and asks all members for the same.
+
+use super::terms_keeper::owned_shards;
+use crate::config::tenant::{DEFAULT_TENANT, Tenant};
+use crate::service::messages::tenants::{
+    TenantAnswer, TenantAtNode, TenantQuestion, TenantsAtNode,
+};
+use crate::service::state::node_state::NodeState;
+use crate::service::state::tenant_state::PipeCounts;
+use core::time::Duration;
+use futures::future::join_all;
+use nearstate_placement::Member;
+use nearstate_store::TenantUse;
+use std::collections::BTreeMap;
+
+/// Longest wait of a node for a revision.
+const REVISION_WAIT: Duration = Duration::from_millis(1_500);
+/// Timeout for a member's answer.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+fn counted(version: u64, counts: &PipeCounts) -> TenantAtNode {
+    let drops = counts.drops().into_iter().map(|(name, count)| (name.to_owned(), count)).collect();
+    TenantAtNode { version, usage: counts.usage(), drops, ..TenantAtNode::default() }
+}
+
+impl TenantAtNode {
+    fn add_shard(&mut self, tenant: &Tenant, found: Option<&TenantUse>) {
+        let mut rows: Vec<_> = tenant.record.rows.iter().map(|it| it.row).collect();
+        if let Some(found) = found {
+            self.entries += found.entries;
+            self.port_blocks += found.blocks;
+            self.stream_bytes += found.large_bytes;
+            // With earlier terms the shard may still give out ports of any row.
+            let is_behind = found.version < tenant.revision;
+            let is_used = |row: u8| found.pools.contains(&nearstate_store::PoolId(row).of_tenant());
+            rows.retain(|row| is_behind || is_used(*row));
+        }
+        self.used_rows.extend(rows);
+    }
+}
+
+/// Returns what this node has of one tenant or of all, once it serves a revision.
+pub(super) async fn of_node(state: &NodeState, name: Option<&str>, revision: u64) -> TenantsAtNode {
+    let mut all = state.tenants.served.subscribe();
+    let reached = async { all.wait_for(|served| served.revision >= revision).await.is_ok() };
+    // The answer says whether it has come.
+    let _ = tokio::time::timeout(REVISION_WAIT, reached).await;
+    let served = state.tenants.served();
+    let mut answer = TenantsAtNode { revision: served.revision, ..TenantsAtNode::default() };
+    let is_asked = |other: &str| name.is_none_or(|name| name == other);
+    let asked = || served.tenants.iter().filter(|(name, _)| is_asked(name));
+    for (name, it) in asked() {
+        answer.tenants.insert(name.to_string(), counted(it.chain.version(), &it.counts));
+    }
+    if is_asked(DEFAULT_TENANT) {
+        let mut own = counted(state.chain.get().version(), &served.own);
+        own.usage.add(super::meter::kernel_usage(state));
+        answer.tenants.insert(DEFAULT_TENANT.to_owned(), own);
+    }
+    for (name, problem) in served.problems.iter().filter(|(name, _)| is_asked(name)) {
+        answer.tenants.entry(name.to_string()).or_default().problem = Some(problem.clone());
+    }
+    let Some(store) = state.cluster.store() else { return answer };
+    for (shard, _) in owned_shards(state) {
+        let Some(found) = store.tenant_use(shard).await else { continue };
+        let found: BTreeMap<_, _> = found.iter().map(|it| (it.tenant, it)).collect();
+        answer.shards.push(shard.0);
+        for (name, it) in asked() {
+            let row = answer.tenants.entry(name.to_string()).or_default();
+            row.add_shard(&it.tenant, found.get(&it.tenant.id()).copied());
+        }
+    }
+    answer
+}
+
+/// Asks all members that take packets. Returns their names, each with its answer.
+pub(super) async fn of_members(
+    state: &NodeState,
+    name: Option<&str>,
+    revision: u64,
+) -> Vec<(String, Option<TenantsAtNode>)> {
+    let ask = async |member: &Member| {
+        if member.id == state.cluster.me {
+            return Some(of_node(state, name, revision).await);
+        }
+        let question = TenantQuestion::Tenants { name: name.map(str::to_owned), revision };
+        match TenantAnswer::decode(
+            &state.cluster.call(member.id, question.encode(), TIMEOUT).await?,
+        ) {
+            Some(TenantAnswer::Tenants(answer)) => Some(answer),
+            _ => None,
+        }
+    };
+    let map = state.cluster.view.map();
+    let asked: Vec<_> = map.alive().map(|member| ask(member)).collect();
+    let answers = join_all(asked).await;
+    map.alive().map(|member| member.name.clone()).zip(answers).collect()
+}
+
+/// Waits until the members serve a revision. Returns a warning for each that does not.
+pub(super) async fn wait_for_members(state: &NodeState, name: &str, revision: u64) -> Vec<String> {
+    let warn = |(node, answer): (String, Option<TenantsAtNode>)| {
+        let Some(mut answer) = answer.filter(|answer| answer.revision >= revision) else {
+            return Some(format!("{node} does not follow yet: see `nearstate tenant show {name}`"));
+        };
+        Some(format!("{node}: {}", answer.tenants.remove(name)?.problem?))
+    };
+    of_members(state, Some(name), revision).await.into_iter().filter_map(warn).collect()
+}

@@ -1,0 +1,184 @@
+//! Tests of the decisions about tenants: admission, terms, shares and reports.
+
+use super::admission::Surroundings;
+use super::meter::{Moment, Outbox};
+use super::shares::share;
+use super::terms_keeper::missing_terms;
+use crate::config::chain::ChainConfig;
+use crate::config::router::RouterConfig;
+use crate::config::tenant::Roster;
+use crate::router::layout::{Layout, LayoutParts};
+use crate::service::messages::tenants::TenantChange;
+use nearstate_placement::map::ShardPlacement;
+use nearstate_placement::system::pages::Pages;
+use nearstate_placement::{Map, Side};
+use nearstate_store::splitmix::splitmix64;
+use nearstate_store::{NodeId, ShardId, Time};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+const SLOTS: u32 = 64;
+
+fn file(name: &str, vlan: u16, address: &str) -> String {
+    format!(
+        "name = '{name}'\n[quota]\nentries = 400\n[router.inside]\nvlan = {vlan}\n\
+         addresses = ['10.0.0.1/24']\n[chain]\nfunctions = ['nat']\n\
+         [chain.nat]\naddresses = ['{address}']\n"
+    )
+}
+
+/// A cluster with two shards of 1000 entries.
+#[derive(Default)]
+struct Cluster(Roster);
+
+impl Cluster {
+    fn apply(&mut self, document: &str, by_tenant: Option<&str>) -> Result<Vec<String>, String> {
+        let router = "[inside]\naddresses = ['10.9.0.1/24']\nvlan = 9\n\
+            [outside]\naddresses = ['192.0.2.2/24']\nroutes = ['default via 192.0.2.1']";
+        let config: &RouterConfig = &toml::from_str(router).unwrap();
+        let (port, before, exchange) = Default::default();
+        let layout =
+            &Layout::new(LayoutParts { config, cluster: "c", node: "n", port, before, exchange });
+        let shard = |number| ShardPlacement {
+            shard: ShardId(number),
+            replicas: vec![],
+            owner: None,
+            preferred: NodeId(1),
+        };
+        let (slot_to_shard, shards) = (Map::first_slots(SLOTS, 2), (0..3).map(shard).collect());
+        let map = &Map { slots: SLOTS, slot_to_shard, shards, ..Map::unformed() };
+        let chain = &ChainConfig::named(&["nat"]).unwrap();
+        let around = Surroundings {
+            roster: &self.0,
+            map,
+            layout,
+            chain,
+            closing: &[],
+            capacity: 1000,
+            now_s: 5,
+        };
+        let (document, by_tenant) = (document.to_owned(), by_tenant.map(str::to_owned));
+        let change = TenantChange { document, by_tenant, ..TenantChange::default() };
+        let admitted = around.admit(&change).map_err(|error| error.to_string())?;
+        (self.0.revision, self.0.index) = (admitted.tenant.revision, admitted.index);
+        self.0.tenants.insert(admitted.tenant.file.name.as_str().into(), Arc::new(admitted.tenant));
+        Ok(admitted.effects)
+    }
+
+    fn with_acme() -> Self {
+        let mut cluster = Self::default();
+        cluster.apply(&file("acme", 100, "203.0.113.8/31"), None).unwrap();
+        cluster
+    }
+}
+
+#[test]
+fn a_tenant_cannot_take_what_another_has() {
+    let mut cluster = Cluster::with_acme();
+    for (document, said) in [
+        (file("b", 100, "203.0.113.1"), "line 4: VLAN 100 belongs to the tenant acme"),
+        (file("b", 9, "203.0.113.1"), "the nodes use it for their attachment inside"),
+        (file("b", 7, "203.0.113.9"), "203.0.113.9 overlaps an address of the tenant acme"),
+        (file("b", 7, "198.19.0.7"), "overlaps 198.19.0.0/24 of the cluster's own chain"),
+        (file("b", 7, "192.0.2.1"), "overlaps 192.0.2.1 of [router]"),
+        (file("b", 7, "10.9.0.77"), "overlaps 10.9.0.0/24 of [router]"),
+        (file("b", 7, "203.0.113.1").replace("400", "1500"), "room, which is 1400 for this"),
+        (file("b", 7, "203.0.113.1").replace("400", "400\nports = 100"), "at least 256 ports"),
+        (file("b", 7, "203.0.113.64/26"), "at most 32 addresses"),
+    ] {
+        let error = cluster.apply(&document, None).unwrap_err();
+        assert!(error.contains(said), "{error}");
+    }
+    // A closing address stays with its tenant.
+    cluster.apply(&file("acme", 101, "203.0.113.8"), None).unwrap();
+    assert!(cluster.apply(&file("b", 100, "203.0.113.9"), None).unwrap_err().contains("acme"));
+    cluster.apply(&file("b", 100, "203.0.113.1").replace("400", "1400"), None).unwrap();
+    let [acme, b] = ["acme", "b"].map(|name| &cluster.0.tenants[name]);
+    assert!(acme.id() != b.id() && acme.run() != b.run());
+}
+
+#[test]
+fn a_tenant_changes_only_its_own_chain_within_its_grant() {
+    let mut cluster = Cluster::with_acme();
+    let own = file("acme", 100, "203.0.113.8/31");
+    for (document, said) in [
+        (file("b", 7, "203.0.113.1"), "`name` must be \"acme\""),
+        (own.replace("400", "401"), "`quota` must stay"),
+        (own.replace("100", "101"), "`router` must stay"),
+        (own.replace("8/31", "7"), "203.0.113.7 is no address of the tenant"),
+        (own.replace("['nat']", "['firewall', 'nat']"), "may not use firewall"),
+        (format!("addresses = ['203.0.113.0/24']\n{own}"), "`addresses` must stay"),
+    ] {
+        let error = cluster.apply(&document, Some("acme")).unwrap_err();
+        assert!(error.contains(said), "{error}");
+    }
+    for addresses in ["9", "8/31"] {
+        let effects = cluster.apply(&own.replace("8/31", addresses), Some("acme")).unwrap();
+        assert!(effects[0].starts_with("nat addresses: 1 "), "{effects:?}");
+    }
+    assert_eq!(cluster.0.tenants["acme"].record.version.number, 3);
+}
+
+#[test]
+fn every_port_leads_to_the_slot_that_gives_it_out_and_the_quota_holds() {
+    let mut cluster = Cluster::default();
+    let document = file("a", 1, "203.0.113.8/31").replace("400", "400\nports = 70000");
+    cluster.apply(&document, None).unwrap();
+    cluster
+        .apply(
+            &document.replace("'a'", "'b'").replace("= 1\n", "= 2\n").replace(".8/", ".2/"),
+            None,
+        )
+        .unwrap();
+    let tenant = &cluster.0.tenants["b"];
+    let chain = tenant.chain(SLOTS).unwrap();
+    let given = |slot| chain.pools().iter().map(|pool| pool.blocks_given(slot)).sum::<u32>();
+    assert!(tenant.run().slots().all(|slot| given(slot) == 70_000 / 4 / 64));
+    for port in (1024..=65_535).step_by(97) {
+        let flow = crate::nf::test_store::tuple(17, "192.0.2.9:53", &format!("203.0.113.3:{port}"));
+        let slot = chain.steering(7).slot(tenant.id(), Side::Outside, &flow);
+        assert!(tenant.run().contains(slot) && tenant.run().first > 0);
+        assert_eq!(chain.pools()[1].slot_of([203, 0, 113, 3].into(), port), Some(slot));
+    }
+    assert_eq!(missing_terms(&cluster.0, &[], SLOTS).len(), 2);
+}
+
+#[test]
+fn shares_add_up_to_the_quota_and_leave_a_quiet_node_its_part() {
+    assert_eq!(share(1000.0, 5000.0, 0.0), 1000.0);
+    assert_eq!(share(1000.0, 3000.0, 1000.0) + share(1000.0, 1000.0, 3000.0), 1000.0);
+    assert_eq!(share(1000.0, 100.0, 300.0), 700.0);
+    assert_eq!(share(6400.0, 0.0, 1e9), 200.0);
+}
+
+#[test]
+fn reports_add_up_to_the_counters() {
+    for mut seed in 0..20 {
+        let (mut outbox, mut pages) = (Outbox::new(NodeId(1), 77), Pages::default());
+        let (mut counted, mut jumps, mut wall_ms) = (0, 0, 3_500_000);
+        for second in 0..=300 {
+            let mut roll = |sides| splitmix64(&mut seed) % sides;
+            let has_jumped = second > 0 && roll(100) == 0;
+            wall_ms += if has_jumped { 7_200_000 } else { 1000 };
+            let tenants = if roll(100) == 0 { 2500 } else { roll(3) };
+            let counts: BTreeMap<_, _> =
+                (0..tenants).map(|it| (format!("t{it}"), [1; 5].into())).collect();
+            (counted, jumps) = (counted + tenants, jumps + usize::from(has_jumped));
+            outbox.add(
+                Moment { since_boot: Time(0).plus_ms(second * 1000), wall_ms },
+                counts,
+                second == 300,
+            );
+            // A report is lost, or its confirmation, or neither.
+            while let Some(report) = outbox.reports.front().filter(|_| second == 300 || roll(3) > 0)
+            {
+                pages.add_usage(report, &Map::unformed());
+                if roll(2) == 0 {
+                    outbox.reports.pop_front();
+                }
+            }
+        }
+        assert_eq!(pages.usage().map(|row| row.usage.flows).sum::<u64>(), counted);
+        assert_eq!((pages.usage_gaps().len(), pages.usage_processes().len()), (jumps, 0));
+    }
+}

@@ -1,0 +1,286 @@
+//! `nearstate tenant`: adds, shows, changes and removes tenants.
+
+use super::Query;
+use super::config::{printable, read_text};
+use crate::cli::CommandResult;
+use crate::cli::report_text::{screen_width, success_if};
+use clap::{Args, Subcommand, ValueHint};
+use nearstate_control::{ClusterClient, TenantList, TenantReport};
+use nearstate_nf_node::config::tenant::{DEFAULT_TENANT, TenantFile, TenantVersion};
+use nearstate_nf_node::service::{TenantChange, TenantOutcome};
+use nearstate_text::moment::utc;
+use nearstate_text::{Align, TextTable, counted, grouped, wrapped};
+use std::error::Error;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+/// The subcommands of `nearstate tenant`.
+#[derive(Debug, Subcommand)]
+pub(in crate::cli) enum TenantCommand {
+    /// Add tenants, or change them to what their files say, while packets flow
+    Apply(ApplyArgs),
+    /// List the tenants with their VLANs, addresses and entries
+    List(ListArgs),
+    /// Show a tenant's quotas, counters and drops, or print its file
+    Show(ShowArgs),
+    /// List the last versions of a tenant's file
+    History(NameArgs),
+    /// Remove a tenant, and end its flows; its usage and its NAT records stay
+    Remove(NameArgs),
+}
+
+/// The options of `nearstate tenant apply`.
+#[derive(Debug, Args)]
+#[command(after_help = "Start with examples/tenant.toml, or with `nearstate tenant show NAME \
+    --file`. Each file takes effect as a whole or not at all. The command stops at the first that \
+    the cluster refuses.")]
+pub(in crate::cli) struct ApplyArgs {
+    #[command(flatten)]
+    query: Query,
+    /// The file of each tenant; - is standard input
+    #[arg(value_name = "FILE", required = true, value_hint = ValueHint::FilePath)]
+    files: Vec<PathBuf>,
+    /// Check and explain the change, and apply nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// A note for the history
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    note: String,
+    /// Apply only if the tenant is at this version; 0 only adds a new tenant
+    #[arg(long, value_name = "VERSION")]
+    after: Option<u64>,
+}
+
+/// The options of `nearstate tenant list`.
+#[derive(Debug, Args)]
+pub(in crate::cli) struct ListArgs {
+    #[command(flatten)]
+    query: Query,
+}
+
+/// The options that name a tenant.
+#[derive(Debug, Args)]
+pub(in crate::cli) struct NameArgs {
+    #[command(flatten)]
+    query: Query,
+    /// The name of the tenant
+    name: String,
+}
+
+/// The options of `nearstate tenant show`.
+#[derive(Debug, Args)]
+pub(in crate::cli) struct ShowArgs {
+    #[command(flatten)]
+    tenant: NameArgs,
+    /// Print its file, for `nearstate tenant apply`
+    #[arg(long)]
+    file: bool,
+    /// Print the file of an earlier version
+    #[arg(long, value_name = "VERSION")]
+    version: Option<u64>,
+}
+
+/// Runs the command.
+pub(in crate::cli) async fn run(command: &TenantCommand) -> CommandResult {
+    match command {
+        TenantCommand::Apply(args) => apply(args).await,
+        TenantCommand::List(ListArgs { query }) => {
+            let list = query.client()?.tenants(None).await?;
+            query.print(&list, print_list);
+            Ok(warn_of_missing(&list))
+        }
+        TenantCommand::Show(args) => show(args).await,
+        TenantCommand::History(NameArgs { query, name }) => {
+            let versions = history(&query.client()?, name).await?;
+            let json: Vec<_> = versions.iter().map(version_json).collect();
+            query.print(&serde_json::json!({ "versions": json }), |_| print_history(&versions));
+            Ok(ExitCode::SUCCESS)
+        }
+        TenantCommand::Remove(NameArgs { query, name }) => {
+            print_outcome(query, &query.client()?.remove_tenant(name).await?, "is removed");
+            Ok(ExitCode::SUCCESS)
+        }
+    }
+}
+
+fn read_change(path: &Path, args: &ApplyArgs) -> Result<TenantChange, String> {
+    let mut change = TenantChange::default();
+    change.document = read_text(path)?;
+    let files = TenantFile::parse(&change.document)
+        .and_then(|file| file.read_files(path).map_err(|error| error.in_text(&change.document)));
+    change.files = files.map_err(|error| format!("{} cannot be used: {error}", path.display()))?;
+    (change.note, change.after, change.is_trial) = (args.note.clone(), args.after, args.dry_run);
+    Ok(change)
+}
+
+async fn apply(args: &ApplyArgs) -> CommandResult {
+    let changes: Result<Vec<_>, _> = args.files.iter().map(|it| read_change(it, args)).collect();
+    let (changes, client) = (changes?, args.query.client()?);
+    let mut warned = Vec::new();
+    for (path, change) in args.files.iter().zip(changes) {
+        let applied = client.apply_tenant(change).await;
+        let mut outcome =
+            applied.inspect_err(|_| eprintln!("{} is not applied", path.display()))?;
+        let version = outcome.version;
+        let what = match (outcome.is_unchanged, args.dry_run) {
+            (true, _) => format!("is unchanged, at version {version}"),
+            (false, true) if version == 0 => "can be added; nothing was applied".to_owned(),
+            (false, true) => "can be changed; nothing was applied".to_owned(),
+            (false, false) if version == 1 => "is added".to_owned(),
+            (false, false) => format!("is at version {version}"),
+        };
+        if !args.query.json {
+            outcome.warnings.retain(|warning| !warned.contains(warning));
+            warned.extend(outcome.warnings.clone());
+        }
+        print_outcome(&args.query, &outcome, &what);
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(super) fn print_outcome(query: &Query, outcome: &TenantOutcome, what: &str) {
+    let TenantOutcome { name, version, is_unchanged, effects, warnings, .. } = outcome;
+    let json = serde_json::json!({
+        "name": name, "version": version, "is_unchanged": is_unchanged,
+        "effects": effects, "warnings": warnings,
+    });
+    query.print_line(&json, &format!("tenant {name} {what}"));
+    if !query.json {
+        let lines = effects.iter().flat_map(|effect| wrapped(effect, screen_width() - 2));
+        lines.for_each(|line| println!("  {line}"));
+        warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+    }
+}
+
+async fn unknown(client: &ClusterClient, name: &str) -> Box<dyn Error> {
+    if name == DEFAULT_TENANT {
+        return "the tenant default is the cluster's own chain: see `nearstate config`".into();
+    }
+    client.roster().await.map_or_else(Into::into, |roster| roster.lacks(name).into())
+}
+
+async fn history(client: &ClusterClient, name: &str) -> Result<Vec<TenantVersion>, Box<dyn Error>> {
+    match client.tenant_history(name).await? {
+        versions if versions.is_empty() => Err(unknown(client, name).await),
+        versions => Ok(versions),
+    }
+}
+
+fn version_json(version: &TenantVersion) -> serde_json::Value {
+    let TenantVersion { number, applied_s, is_by_tenant, note, document, .. } = version;
+    serde_json::json!({
+        "version": number, "applied_s": applied_s, "is_by_tenant": is_by_tenant,
+        "note": note, "document": document,
+    })
+}
+
+async fn show(
+    ShowArgs { tenant: NameArgs { query, name }, file, version }: &ShowArgs,
+) -> CommandResult {
+    let client = query.client()?;
+    if *file || version.is_some() {
+        let mut kept = history(&client, name).await?.into_iter().rev();
+        let found = kept.find(|it| version.is_none_or(|number| it.number == number));
+        let found = found.ok_or("that version is not kept: see `nearstate tenant history`")?;
+        query.print(&version_json(&found), |_| print!("{}", found.document));
+        return Ok(ExitCode::SUCCESS);
+    }
+    let list = client.tenants(Some(name)).await?;
+    match list.tenants.first() {
+        Some(report) => query.print(report, print_tenant),
+        None if list.unreadable.is_empty() => return Err(unknown(&client, name).await),
+        None => {}
+    }
+    Ok(warn_of_missing(&list))
+}
+
+fn warn_of_missing(TenantList { unreadable, no_answer, .. }: &TenantList) -> ExitCode {
+    for (name, why) in unreadable {
+        eprintln!(
+            "error: this program cannot read the tenant {name}; use that of the nodes: {why}"
+        );
+    }
+    if !no_answer.is_empty() {
+        eprintln!("warning: the counts lack {}: no answer", no_answer.join(", "));
+    }
+    success_if(unreadable.is_empty())
+}
+
+fn joined<T: ToString>(all: &[T]) -> String {
+    let texts: Vec<_> = all.iter().map(T::to_string).collect();
+    if all.is_empty() { "-".to_owned() } else { texts.join(", ") }
+}
+
+fn print_list(TenantList { tenants, .. }: &TenantList) {
+    use Align::{Left, Right};
+    if tenants.is_empty() {
+        return println!("no tenants beside the cluster's own chain: see `nearstate tenant apply`");
+    }
+    let mut table = TextTable::new(&[
+        ("tenant", Left),
+        ("version", Right),
+        ("VLANs", Left),
+        ("addresses", Left),
+        ("functions", Left),
+        ("entries", Right),
+        ("quota", Right),
+    ]);
+    for it in tenants {
+        let named = [it.name.clone(), it.version.to_string(), joined(&it.vlans)];
+        let lists = [joined(&it.addresses), joined(&it.functions)];
+        let counts = [grouped(it.entries), grouped(it.quota.entries.into())];
+        let note = Some(it.problems.join("; ")).filter(|note| !note.is_empty());
+        table.row([&named[..], &lists, &counts].concat(), note);
+    }
+    println!("{}{}", table.render(screen_width()), counted(tenants.len(), "tenant"));
+}
+
+fn print_tenant(it: &TenantReport) {
+    use Align::{Left, Right};
+    println!("tenant {}, version {} of {}", it.name, it.version, utc(it.applied_s * 1000));
+    let closing = Some(("closing", joined(&it.closing_addresses))).filter(|it| it.1 != "-");
+    let facts = [
+        ("VLANs", joined(&it.vlans)),
+        ("functions", joined(&it.functions)),
+        ("may use", joined(&it.allowed_functions)),
+        ("addresses", joined(&it.addresses)),
+    ];
+    for (label, value) in facts.into_iter().chain(closing) {
+        println!("  {label:<10} {value}");
+    }
+    let quota = &it.quota;
+    let mut table = TextTable::new(&[("", Left), ("now", Right), ("quota", Right)]);
+    for (label, now, most) in [
+        (
+            format!("entries, in {}", counted(it.slots.into(), "slot")),
+            Some(it.entries),
+            Some(quota.entries.into()),
+        ),
+        ("ports".to_owned(), Some(it.ports), quota.ports.map(u64::from)),
+        ("stream bytes".to_owned(), Some(it.stream_bytes), Some(quota.stream_bytes)),
+        ("packets/s".to_owned(), None, quota.packets_per_s.map(u64::from)),
+        ("new flows/s".to_owned(), None, Some(quota.new_flows_per_s.into())),
+    ] {
+        let most = most.map_or_else(|| "none".to_owned(), grouped);
+        table.row(vec![label, now.map(grouped).unwrap_or_default(), most], None);
+    }
+    let [packets_out, _, packets_in, _, flows] = it.counts.all().map(grouped);
+    println!("\n{}", table.render(screen_width()));
+    println!("at the running nodes: {flows} flows, {packets_out} packets out, {packets_in} in");
+    for (reason, packets) in &it.drops {
+        println!("  dropped: {} {}", grouped(*packets), printable(reason));
+    }
+    it.problems.iter().for_each(|problem| println!("problem at {problem}"));
+}
+
+fn print_history(versions: &[TenantVersion]) {
+    use Align::{Left, Right};
+    let mut table =
+        TextTable::new(&[("version", Right), ("applied", Left), ("by", Left), ("note", Left)]);
+    for TenantVersion { number, applied_s, is_by_tenant, note, .. } in versions {
+        let by = if *is_by_tenant { "tenant" } else { "operator" };
+        table
+            .row(vec![number.to_string(), utc(applied_s * 1000), by.into(), printable(note)], None);
+    }
+    print!("{}", table.render(screen_width()));
+}
