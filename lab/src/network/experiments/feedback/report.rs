@@ -53,7 +53,7 @@ impl Run {
 }
 
 pub(super) fn of(trouble: &[Run], controls: &[Run]) -> LabReport {
-    let titles = ["slow at first", "after 30 s", "served beside greedy", "broken flows"];
+    let titles = ["slow before", "at first", "after 30 s", "served beside greedy", "broken flows"];
     let titles = titles.map(|title| (title, Align::Right));
     let mut table = TextTable::new(&[&[("balancer", Align::Left)], &titles[..]].concat());
     let mut cases = Vec::new();
@@ -80,16 +80,19 @@ pub(super) fn of(trouble: &[Run], controls: &[Run]) -> LabReport {
 
 fn judge_trouble(run: &Run, table: &mut TextTable, cases: &mut Vec<Case>) {
     let [slow, greedy] = [Phase::OneSlow, Phase::Greedy].map(|it| Script::TROUBLE.seconds_of(it));
+    let before = run.slow_percent(0..slow.start);
     let first = run.slow_percent(slow.start..slow.start + 3);
     let settled = run.slow_percent(slow.start + SETTLED_S..slow.end);
     let served = run.percent(greedy.end - LAST_S..greedy.end, |it| it.fast + it.slow);
     let broken = run.measured.broken_flows;
-    let figures = [first, settled, served].map(|percent| format!("{percent:.1} %"));
+    let figures = [before, first, settled, served].map(|percent| format!("{percent:.1} %"));
     let cells = [&[run.name.to_owned()], &figures[..], &[format!("{broken} of {LONG_FLOWS}")]];
     table.row(cells.concat(), run.story());
     let is_wronged =
         |it: &&Seen| it.decision.action != "weight" && it.decision.subject != GREEDY.to_string();
     let wronged = run.decisions.iter().filter(is_wronged).count();
+    let overload = format!("{before:.1} % are slow without a cause: the machine is overloaded");
+    run.expect(cases, before < SLOW_PERCENT_MAX, overload);
     run.expect(cases, settled < SLOW_PERCENT_MAX, format!("{settled:.1} % of answers stay slow"));
     run.expect(cases, served >= SERVED_PERCENT_MIN, format!("good clients get {served:.1} %"));
     run.expect(cases, wronged == 0, "a good client is limited or blocked".to_owned());
@@ -106,7 +109,7 @@ fn judge_controls(without: &Run, with: &Run, table: &mut TextTable, cases: &mut 
         format!("a flapping backend: {after:.1} % slow, and {before:.1} % without the loop");
     let note = format!("steady: {steady} decisions; all slow: {slow} decisions; {flaps}");
     let broken = format!("{} of {LONG_FLOWS}", with.measured.broken_flows);
-    let cells = ["controls", "-", "-", "-", &broken].map(str::to_owned);
+    let cells = ["controls", "-", "-", "-", "-", &broken].map(str::to_owned);
     table.row(cells.into(), Some(note));
     with.expect(cases, steady == 0, "a steady load has caused a decision".to_owned());
     with.expect(cases, slow == 0, "a decision was made while all were slow".to_owned());
