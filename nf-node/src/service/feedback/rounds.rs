@@ -22,8 +22,10 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 const TENANTS_MAX: usize = 32;
 /// Ticks between two searches for obsolete decisions.
 const SWEEP_TICKS: u64 = 60;
+/// A busy owner's lease may lapse for a moment, and that must not cost it what it has learned.
+const ABSENT_TICKS_MAX: u32 = 30;
 
-/// What the owner remembers. It begins anew with each change of the owner.
+/// What the owner remembers. A new owner begins without it.
 #[derive(Default)]
 struct Owner {
     ticks: u64,
@@ -48,14 +50,18 @@ struct Job {
 
 /// Never ends.
 pub(super) async fn run(state: &NodeState) {
-    let mut owner = Owner::default();
+    let (mut owner, mut absent_ticks) = (Owner::default(), 0);
     loop {
         super::tick().await;
         if state.cluster.owns_system_shard() {
+            absent_ticks = 0;
             owner.tick(state).await;
         } else if owner.ticks > 0 {
-            owner = Owner::default();
+            absent_ticks += 1;
             state.feedback.last_signals.send_replace(BTreeMap::new());
+            if absent_ticks > ABSENT_TICKS_MAX {
+                owner = Owner::default();
+            }
         }
     }
 }
