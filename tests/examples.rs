@@ -5,6 +5,7 @@ use nearstate_nf_node::config::api::ApiConfig;
 use nearstate_nf_node::config::chain::{ChainConfig, FunctionName, Nat64Config, ServiceProtocol};
 use nearstate_nf_node::config::founding_defaults::FoundingDefaults;
 use nearstate_nf_node::config::host_names::HostNames;
+use nearstate_nf_node::config::nat_records::NatRecordsConfig;
 use nearstate_nf_node::config::node::{
     self, Durability, NodeConfig, PortConfig, SHARDS_MAX, Start, TimingConfig,
 };
@@ -254,6 +255,7 @@ fn all_keys() -> Vec<String> {
             store_threads: StoreThreads(Some(2)),
             end_with_stdin: true,
             api: Some(api()),
+            nat_records: Some(nat_records()),
             steer_seed: 1,
             timing: TimingConfig {
                 heartbeat_ms: 1,
@@ -288,6 +290,12 @@ fn router() -> RouterConfig {
          bgp = {{ as = 1, router-id = '1.1.1.1', peer = [{peer}] }}"
     ))
     .unwrap()
+}
+
+fn nat_records() -> NatRecordsConfig {
+    let collector = "{ format = 'ipfix', address = '[::1]:1' }";
+    toml::from_str(&format!("directory = 'd'\nretention-days = 1\ncollector = [{collector}]"))
+        .unwrap()
 }
 
 fn api() -> ApiConfig {

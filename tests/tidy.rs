@@ -96,6 +96,7 @@ const LAYERS: &[(&str, Layers)] = &[
             ("router", &["packet", "nf", "port", "config"]),
             ("state", &["packet", "nf", "config"]),
             ("kernel_path", &["packet", "port", "router"]),
+            ("nat_records", &["nf", "config", "chain"]),
             (
                 "pipe",
                 &[
@@ -126,6 +127,7 @@ const LAYERS: &[(&str, Layers)] = &[
                     "kernel_path",
                     "extension",
                     "functions",
+                    "nat_records",
                 ],
             ),
         ],
@@ -346,6 +348,8 @@ fn vague_words(text: &str, path: &Path) -> usize {
     let prose = text
         .lines()
         .map(|line| if is_code { line.find("//").map_or("", |at| &line[at..]) } else { line });
+    // The name of a command is no pronoun.
+    let prose = prose.flat_map(|line| line.split("nat who"));
     let words = prose.flat_map(|line| line.split(|c: char| !c.is_alphanumeric() && c != '_'));
     words.filter(|word| VAGUE_WORDS.contains(&word.to_lowercase().as_str())).count()
 }
@@ -583,7 +587,7 @@ fn each_check_finds_its_violation() {
     check_file("src/good.rs", "//! Good.\n\nfn f() {\n    g();\n}\n", &mut breaches);
     assert!(breaches.is_empty(), "{breaches:?}");
     assert_eq!(vague_words("who();\n/// Nobody, whose.\n", Path::new("a.rs")), 2);
-    assert_eq!(vague_words("Who is anybody?", Path::new("a.md")), 2);
+    assert_eq!(vague_words("Who is anybody? Ask `nearstate nat who`.", Path::new("a.md")), 2);
     let text = "use crate::{a::B, c::{D, E},\n    f};\nuse crate::g::H;\n// crate::i\n";
     let first_parts = imports(text, &[]).into_iter().map(|path| path[0].clone());
     assert!(first_parts.collect::<BTreeSet<_>>().into_iter().eq(["a", "c", "f", "g"]));

@@ -2,7 +2,7 @@
 //!
 //! One node owns two shards without other replicas. Its store has one thread, or one for each
 //! shard. The packet thread needs a processor too, so the gain shows fully from three processors
-//! on.
+//! on. The same node also measures what NAT records cost.
 
 use crate::rows::Rows;
 use nearstate_lab::packet_path::cluster::{Node, PATIENCE, RemoteWay};
@@ -10,6 +10,8 @@ use nearstate_lab::packet_path::function::NAT44;
 use nearstate_lab::packet_path::loopback::{Loopback, open};
 use nearstate_lab::packet_path::tables::shape;
 use nearstate_lab::packet_path::traffic::shuffled;
+use nearstate_nf_node::config::nat_records::NatRecordsConfig;
+use nearstate_nf_node::nat_records::record_alone;
 use nearstate_nf_node::pipe::PARKED_MAX;
 use nearstate_store::host::clock;
 use nearstate_store::server::driver::runtime;
@@ -18,19 +20,24 @@ use std::error::Error;
 use std::sync::Arc;
 
 const NAME: &str = "nat44_new_store_threads";
+const RECORDS: &str = "nat44_new_records_ratio";
+const RECORD_RUNS: usize = 15;
 /// Number of runs for each number of threads; the result is their median.
 const RUNS: usize = 5;
 
 /// Measures the rows of this file.
 pub(crate) fn run(rows: &mut Rows) -> Result<(), Box<dyn Error>> {
+    let flows = if rows.report.quick() { 1 << 16 } else { 1 << 18 };
+    if rows.report.wants(RECORDS) {
+        records(rows, flows)?;
+    }
     if !rows.report.wants(NAME) {
         return Ok(());
     }
-    let flows = if rows.report.quick() { 1 << 16 } else { 1 << 18 };
     let mut times = [vec![], vec![]];
     for _ in 0..RUNS {
         for (threads, times) in (1..).zip(&mut times) {
-            times.push(ns_per_flow(threads, flows)?);
+            times.push(ns_per_flow(threads, flows, false)?);
         }
     }
     for (threads, mut times) in (1..).zip(times) {
@@ -40,7 +47,20 @@ pub(crate) fn run(rows: &mut Rows) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-fn ns_per_flow(threads: usize, flows: u32) -> Result<f64, Box<dyn Error>> {
+/// Opens flows without and with records in turn. Each host opens 50, and gets a block.
+fn records(rows: &mut Rows, flows: u32) -> Result<(), Box<dyn Error>> {
+    let mut pairs = Vec::new();
+    for _ in 0..RECORD_RUNS {
+        pairs.push((ns_per_flow(1, flows, false)?, ns_per_flow(1, flows, true)?));
+    }
+    pairs.sort_by(|one, other| (one.0 / one.1).total_cmp(&(other.0 / other.1)));
+    let (without, with) = pairs[RECORD_RUNS / 2];
+    let beside = format!("{with:>12.1} {:>9} new flows, of the rate without records", "");
+    rows.figure(RECORDS, without / with, "ratio", &beside);
+    Ok(())
+}
+
+fn ns_per_flow(threads: usize, flows: u32, records: bool) -> Result<f64, Box<dyn Error>> {
     let directory = Rows::directory()?;
     let (chain, shape) = NAT44.chain(flows, shape(directory.path().join(NAME)))?;
     let runtime = runtime()?;
@@ -60,7 +80,24 @@ fn ns_per_flow(threads: usize, flows: u32) -> Result<f64, Box<dyn Error>> {
     // A pipe parks no more packets of one shard.
     let mut pipe = pipe.with_bell(bell).with_window(PARKED_MAX / 2);
     let traffic = NAT44.packets(&shuffled(flows));
-    let ns = open(&mut pipe, &traffic, 0, traffic.len());
+    let recorder = records.then(|| {
+        let (store, chain) = (node.store.clone(), chain.clone());
+        let config = NatRecordsConfig::new(directory.path().join("records"), 1);
+        let (rounds, round) = std::sync::mpsc::channel();
+        let on_round = move || rounds.send(()).unwrap_or(());
+        let task = runtime
+            .spawn(async move { record_alone(&store, 2, chain.chain(), &config, on_round).await });
+        round.recv().map(|()| task)
+    });
+    let recorder = recorder.transpose()?;
+    let mut ns = open(&mut pipe, &traffic, 0, traffic.len());
+    if let Some(task) = recorder {
+        // The last lines count in full, although a node writes them beside its packets.
+        let began = clock::boot_now();
+        task.abort();
+        drop(runtime.block_on(task));
+        ns += clock::boot_now().since_ns(began) as f64 / traffic.len() as f64;
+    }
     drop(pipe);
     runtime.block_on(node.store.shutdown());
     Ok(ns)

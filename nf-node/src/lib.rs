@@ -12,6 +12,7 @@ pub mod extension;
 pub mod frame;
 mod functions;
 pub mod kernel_path;
+pub mod nat_records;
 pub mod nf;
 pub mod packet;
 pub mod pipe;

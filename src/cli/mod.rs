@@ -123,7 +123,7 @@ enum Command {
     /// Inspect the stores of running nodes, and check the files of stopped ones
     #[command(subcommand)]
     Store(store::StoreCommand),
-    /// Show the use of external ports, and list NAT mappings
+    /// Show the use of external ports, list NAT mappings, and find past holders
     #[command(subcommand)]
     Nat(nat::NatCommand),
     /// Describe the network functions, and show their counters

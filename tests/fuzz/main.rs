@@ -14,6 +14,7 @@ mod ftp_targets;
 mod inspect_targets;
 mod large_targets;
 mod live_targets;
+mod nat_record_targets;
 mod node_targets;
 mod packet_targets;
 mod record_targets;
@@ -81,6 +82,8 @@ targets! {
     routing_state: node_targets::ROUTING_STATE;
     kernel_flows: node_targets::KERNEL_FLOWS;
     records: record_targets::RECORDS;
+    nat_records: nat_record_targets::NAT_RECORDS;
+    times: nat_record_targets::TIMES;
     live_messages: live_targets::LIVE_MESSAGES;
     filters: live_targets::FILTERS;
     health_checks: live_targets::HEALTH_CHECKS;

@@ -83,13 +83,17 @@ impl Sender {
         from: Endpoint,
         to: Endpoint,
     ) -> Result<FlowTuple, DropReason> {
-        let frame = PacketBuilder::udp(from, to).payload(b"?").build();
-        self.0.push(side, 0, &frame).unwrap();
+        self.pass_frame(side, &PacketBuilder::udp(from, to).payload(b"?").build())
+    }
+
+    /// Does the same for any frame.
+    pub(crate) fn pass_frame(&mut self, side: Side, frame: &[u8]) -> Result<FlowTuple, DropReason> {
+        self.0.push(side, 0, frame).unwrap();
         self.0.flush();
         let bell = self.0.bell();
         let deadline = Instant::now() + TIMEOUT;
         loop {
-            assert!(Instant::now() < deadline, "a packet of {from} has no outcome");
+            assert!(Instant::now() < deadline, "a packet has no outcome");
             let seen = bell.count();
             match self.0.pop() {
                 Some(ShmEvent::Packet { bytes, .. }) => {

@@ -1,13 +1,16 @@
 //! The mappings of a NAT, and the use of its ports.
 
 use super::input::{Query, page_size, parse_optional};
-use crate::access::Caller;
-use crate::problem::Problem;
+use crate::access::{Administrator, Caller};
+use crate::audit::AuditEntry;
+use crate::problem::{Problem, ProblemKind};
 use crate::state::Api;
 use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use nearstate_control::{MappingFilter, MappingPage, PoolsReport, SubscriberList};
+use nearstate_control::{
+    HolderQuery, HolderReport, MappingFilter, MappingPage, PoolsReport, SubscriberList,
+};
 use serde::Deserialize;
 use std::time::Duration;
 use utoipa::IntoParams;
@@ -19,6 +22,7 @@ pub(super) fn routes() -> OpenApiRouter<Api> {
         .routes(routes!(list_mappings))
         .routes(routes!(get_pools))
         .routes(routes!(list_subscribers))
+        .routes(routes!(find_holder))
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -89,4 +93,50 @@ async fn list_subscribers(
 ) -> Result<Json<SubscriberList>, Problem> {
     let limit = page_size(query.limit)?;
     Ok(Json(api.paced(&caller, api.client().nat_subscribers(limit)).await??))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct HolderParameters {
+    /// The external address with its port, or alone for all ports and protocols.
+    #[param(example = "198.51.100.7:40123")]
+    endpoint: String,
+    /// The time with its zone. It stands for all of its last written unit.
+    #[param(example = "2026-12-27T13:03:05Z")]
+    at: String,
+    /// Seconds by which the clock that gave the time may be wrong.
+    #[param(maximum = 65535)]
+    margin_s: Option<u16>,
+    /// Only this protocol: a name or a number.
+    protocol: Option<String>,
+    /// The remote host, for a protocol without ports.
+    remote: Option<String>,
+    /// Name only subscribers of this tenant.
+    tenant: Option<String>,
+}
+
+/// Finds the subscriber that had an external port at a time.
+///
+/// Only the verdicts `held`, `free` and `not-of-tenant` are certain. The node logs each request
+/// with its caller.
+#[utoipa::path(
+    get, path = "/v1/port-holders", params(HolderParameters),
+    security(("token" = ["administrator"])), responses((status = OK, body = HolderReport))
+)]
+async fn find_holder(
+    State(api): State<Api>,
+    Administrator(caller): Administrator,
+    Query(asked): Query<HolderParameters>,
+) -> Result<Json<HolderReport>, Problem> {
+    let margin = Duration::from_secs(asked.margin_s.unwrap_or(0).into());
+    let remote = parse_optional("remote", asked.remote.as_deref())?;
+    let query = HolderQuery::new(&asked.endpoint, &asked.at, margin)
+        .and_then(|query| query.narrowed(asked.protocol.as_deref(), remote))
+        .map_err(|error| Problem::new(ProblemKind::Refused, error))?;
+    let report = api.client().nat_holder(&query, asked.tenant.as_deref()).await?;
+    // The audit log needs a majority, and the records are also wanted after an outage.
+    let action = format!("find the holder of {} at {}", report.endpoint, report.from);
+    AuditEntry::done(Some(&caller), &action).log();
+    Ok(Json(report))
 }

@@ -1,7 +1,8 @@
 //! Operations that show the use of a NAT's external ports, and list its mappings.
 //!
-//! Each one asks the owner of every shard and adds up the answers. None changes anything.
+//! Each one asks several nodes and joins the answers. None changes anything.
 
+pub(crate) mod holders;
 pub(crate) mod mappings;
 pub(crate) mod pools;
 pub(crate) mod subscribers;

@@ -13,6 +13,7 @@ pub mod founding_defaults;
 pub mod guards;
 pub mod host_names;
 mod local_network;
+pub mod nat_records;
 pub mod node;
 pub mod pipes;
 pub(crate) mod port_tables;

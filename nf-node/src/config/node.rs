@@ -7,6 +7,7 @@ use crate::config::api::ApiConfig;
 use crate::config::chain::{ChainConfig, Remote};
 use crate::config::host_names::HostNames;
 use crate::config::local_network::LocalNetwork;
+use crate::config::nat_records::NatRecordsConfig;
 use crate::config::pipes::{Pipes, StoreThreads};
 use crate::config::remote::RemoteConfig;
 use crate::config::router::{PortNames, RouterConfig, RouterConfigError};
@@ -306,6 +307,9 @@ pub struct NodeConfig {
     /// Where the node serves the REST API and the dashboard. `None`: nowhere.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub api: Option<ApiConfig>,
+    /// Where the node records the holders of external ports. `None`: nowhere.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub nat_records: Option<NatRecordsConfig>,
     /// The seed of the steering hash. It is the same on all nodes and steerers.
     #[serde(default)]
     pub steer_seed: u32,
@@ -454,6 +458,7 @@ impl NodeConfig {
         self.check_interfaces()?;
         self.check_router()?;
         self.api.as_ref().map_or(Ok(()), ApiConfig::check)?;
+        self.nat_records.as_ref().map_or(Ok(()), NatRecordsConfig::check)?;
         self.check_start()?;
         if self.chain.is_of_cluster() && matches!(self.port, PortConfig::Pcap { .. }) {
             return Err(NodeConfigError::Conflict(
@@ -477,6 +482,7 @@ impl NodeConfig {
         paths.extend(self.log_directory.iter().map(|path| ("log-directory", path)));
         paths.extend(self.key_file.iter().map(|path| ("key-file", path)));
         paths.extend(self.alerts_file.iter().map(|path| ("alerts-file", path)));
+        paths.extend(self.nat_records.iter().map(|it| ("nat-records.directory", &it.directory)));
         match &self.port {
             PortConfig::Shm { path, .. } => paths.push(("port.path", path)),
             PortConfig::Pcap { input, inside_output, outside_output } => paths.extend([

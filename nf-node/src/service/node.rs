@@ -415,6 +415,7 @@ impl Tasks<'_> {
             () = attraction::run(state) => Ok(()),
             () = routing_watch::run(state, store) => Ok(()),
             () = detour_ways::run(state, store) => Ok(()),
+            () = super::members::nat_rounds::run(state, store) => Ok(()),
             () = pipe_watch::run(state, half.suspect_after_ms()) => Ok(()),
             () = state.load.function_log.run(state.pipe_counters(), name_of) => Ok(()),
             () = rivals.keep(&announcer) => Ok(()),

@@ -1,5 +1,6 @@
 //! `nearstate nat`: shows the use of external ports by pool and by subscriber, and lists mappings.
 
+mod holder;
 mod mappings;
 mod pools;
 mod subscribers;
@@ -17,6 +18,8 @@ pub(super) enum NatCommand {
     Subscribers(subscribers::SubscribersArgs),
     /// List NAT mappings
     Mappings(mappings::MappingsArgs),
+    /// Find the subscriber that had an external port at a time
+    Who(holder::HolderArgs),
 }
 
 /// Runs the command.
@@ -25,6 +28,7 @@ pub(super) async fn run(command: &NatCommand) -> CommandResult {
         NatCommand::Pools(args) => pools::run(args).await,
         NatCommand::Subscribers(args) => subscribers::run(args).await,
         NatCommand::Mappings(args) => mappings::run(args).await,
+        NatCommand::Who(args) => holder::run(args).await,
     }
 }
 

@@ -1,6 +1,7 @@
 //! Frees the ports of a machine after their rest, and records each change of a block's holder.
 
 use super::FlowMachine;
+use super::holdings::HeldBlock;
 use super::tenants::ports::Owner;
 use crate::pools::block_journal::{BlockRecord, BlockShare};
 use crate::types::SlotId;
@@ -44,6 +45,10 @@ impl FlowMachine {
         let BlockChange { owner, at, slot, block, holder, is_given } = change;
         let time_ms = self.time_ms;
         let ports = self.ports(owner);
+        if self.tap.is_on() {
+            let spec = &ports.specs[usize::from(at)];
+            self.tap.tell_block(HeldBlock::new(owner, spec, slot, block, holder), is_given);
+        }
         let nat = ports.specs[usize::from(at)].nat();
         let of_slot = ports.blocks_of_nat(nat, slot);
         let elsewhere = ports.open_blocks_elsewhere(at, slot, holder);

@@ -23,6 +23,7 @@ mod dry_run;
 pub(crate) mod expiry;
 pub mod first_state;
 pub(crate) mod holder_notes;
+pub mod holdings;
 mod large_values;
 pub mod machine;
 pub mod move_board;
@@ -154,6 +155,7 @@ pub struct FlowMachine {
     pub(crate) stats: FlowMachineStats,
     /// Records of port blocks that were not written yet. Not replicated.
     pub(crate) journal: BlockJournal,
+    tap: holdings::Tap,
     pub(crate) upkeep_state: UpkeepState,
     pub(crate) snapshot_in_progress: Option<SnapshotInProgress>,
     /// Buffer for a group of transactions. Not replicated.
@@ -192,6 +194,7 @@ impl FlowMachine {
             time_ms: 0,
             stats: FlowMachineStats::default(),
             journal: BlockJournal::default(),
+            tap: holdings::Tap::default(),
             upkeep_state: UpkeepState::default(),
             snapshot_in_progress: None,
             group: Vec::new(),
@@ -275,6 +278,7 @@ impl FlowMachine {
     }
 
     fn apply_payload(&mut self, index: LogIndex, payload: &[u8]) -> Reply {
+        self.tap.index = index;
         if move_steps::is_move(payload) {
             let entry = MoveEntry::decode(payload).expect("the payload was checked");
             self.advance_time(entry.time_ms);
@@ -424,6 +428,7 @@ impl FlowMachine {
     /// Executes a plan. Cannot fail.
     fn execute(&mut self, slot: SlotId, plan: &mut Plan) {
         plan.blocks.iter().for_each(|change| self.record_block(*change));
+        self.tell_entries(slot, plan);
         self.moving.note_changes(slot, plan.entries.iter().map(|planned| &planned.content.key));
         if plan.may_remove {
             for removed in plan.entries.iter().filter(|planned| planned.change == Change::Removal) {

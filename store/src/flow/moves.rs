@@ -173,7 +173,9 @@ impl MoveState {
 impl FlowMachine {
     /// Applies one step of a move.
     pub(crate) fn move_step(&mut self, entry: MoveEntry) -> MoveReply {
+        let sealed = self.moving.out.map(|out| out.slot);
         let reply = self.decide_step(entry);
+        self.tell_move(sealed);
         self.publish_moves();
         reply
     }
@@ -351,6 +353,7 @@ impl FlowMachine {
         self.insert_pools(pools);
         self.moving.over = number;
         self.moving.adopted.insert(slot, self.time_ms);
+        self.tell_adoption(slot, &coming.keys);
         self.set_slot_held(slot, true);
         MoveReply::Done
     }

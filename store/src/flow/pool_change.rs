@@ -167,6 +167,7 @@ impl FlowMachine {
                 return PoolsReply::Refused(pool);
             }
             self.set_specs(next);
+            self.tell_new_pools();
         }
         PoolsReply::InForce(self.specs.version())
     }

@@ -195,6 +195,7 @@ impl FlowMachine {
         (self.moving, self.large) = (moving, large);
         self.moves_installed();
         self.recount_tenants();
+        self.tell_all_holdings();
         Ok(())
     }
 

@@ -230,6 +230,11 @@ impl SlotPool {
         self.holders.blocks().map(|(_, block)| block)
     }
 
+    /// The blocks with a holder and their numbers, in any order.
+    pub(crate) fn numbered_blocks(&self) -> impl Iterator<Item = &(u32, Block)> + '_ {
+        self.holders.blocks()
+    }
+
     /// Those of these blocks that have a holder, in order, with their used and resting ports.
     pub(crate) fn used_ports(&self, blocks: Range<u32>) -> impl Iterator<Item = (u32, u64)> + '_ {
         self.holder_of.range(blocks).filter_map(|(number, _)| {

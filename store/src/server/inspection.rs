@@ -7,10 +7,11 @@
 use super::driver::Store;
 use crate::disk::Durability;
 use crate::flow::FlowMachineStats;
+use crate::flow::holdings::HoldingFeed;
 use crate::flow::pool_check::{PoolLeak, PoolReport};
 use crate::flow::pool_use::PoolUsage;
 use crate::flow::upkeep::EntryTimer;
-use crate::host::clock::boot_now;
+use crate::host::clock::{boot_now, wall_ms};
 use crate::key::Key;
 use crate::transaction::{Refusal, Transaction};
 use crate::types::{LogIndex, ShardId};
@@ -50,6 +51,16 @@ impl Store {
     pub async fn pool_usage(&self, shard: ShardId, holders_max: usize) -> Option<PoolUsage> {
         let replica = &self.shards.get(&shard)?.replica;
         Some(replica.inspect(move |machine| machine.pool_usage(holders_max)).await?.1)
+    }
+
+    /// Starts a feed of the holdings in this node's replica, in place of an earlier one. `kind` is
+    /// that of the entries which map protocols without ports.
+    pub async fn follow_holdings(&self, shard: ShardId, kind: u8) -> Option<HoldingFeed> {
+        let replica = &self.shards.get(&shard)?.replica;
+        replica
+            .inspect(move |machine| Some(machine.flows()?.follow_holdings(kind, wall_ms)))
+            .await?
+            .1
     }
 
     /// Returns the remaining lifetime of entries of a shard.

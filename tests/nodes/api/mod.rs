@@ -10,6 +10,7 @@ mod functions;
 mod http;
 mod many_flows;
 mod meter;
+pub(crate) mod nat_records;
 mod reports;
 mod routing;
 mod rules;

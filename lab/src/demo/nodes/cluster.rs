@@ -153,6 +153,7 @@ fn settings(plan: &ClusterPlan) -> NodeConfig {
         listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
         metrics: None,
         api: None,
+        nat_records: None,
         key_file: None,
         alerts_file: None,
         alerts_file_bytes: None,

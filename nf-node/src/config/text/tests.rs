@@ -134,6 +134,7 @@ fn keys_of_reader(table: &str) -> BTreeSet<String> {
             "backends",
             "attachment",
             "peer",
+            "collector",
         ]
         .iter()
         .any(|end| list.ends_with(end)) =>

@@ -73,6 +73,7 @@ async fn dispatch(
         ControlMessage::Records(question) => records::answer(&state.cluster, question).await?,
         ControlMessage::Placement(question) => rebalancing::answer(state, question).await?.encode(),
         ControlMessage::Feedback(question) => feedback::answer(state, caller, question).await?,
+        ControlMessage::Nat(question) => super::nat_answers::answer(state, question).await?,
         ControlMessage::Steering => state.profile.steering.encode(),
         ControlMessage::Kernel(question) => kernel_lines::answer(state, question).encode(),
         ControlMessage::Detours(question) => answer_detours(state, question),

@@ -9,6 +9,7 @@ mod function_answers;
 mod joining;
 mod kernel_lines;
 mod live_answers;
+mod nat_answers;
 pub(crate) mod packet_sender;
 mod packet_way;
 mod records;
@@ -36,6 +37,7 @@ use crate::service::members::outdated_files::Witnesses;
 use crate::service::messages::node_steering::NodeSteering;
 use crate::service::state::backend_state::BackendState;
 use crate::service::state::cluster::Cluster;
+use crate::service::state::nat_state::NatState;
 use crate::service::state::node_state::{CurrentChain, NodeState, Profile, Tables};
 use crate::service::state::system_view::SystemView;
 use crate::service::state::tenant_state::TenantState;
@@ -102,6 +104,7 @@ impl Answers {
             feedback: Default::default(),
             alerts: Arc::default(),
             tenants: TenantState::default(),
+            nat: NatState::new(config),
         };
         Self {
             state,

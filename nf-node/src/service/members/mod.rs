@@ -10,6 +10,7 @@ pub(crate) mod leaderless_shards;
 pub(crate) mod leaving;
 pub(crate) mod lost_members;
 pub(crate) mod moved_members;
+pub(crate) mod nat_rounds;
 pub(crate) mod other_cluster;
 pub(crate) mod outdated_files;
 pub(crate) mod pipe_watch;

@@ -24,6 +24,7 @@ use super::refusal::{Refusal, RefusalForm};
 use super::routing_state::RoutingQuestion;
 use super::tenants::TenantQuestion;
 use super::witness_records::{FILE_STATE_BYTE, FileState};
+use crate::nat_records::NatQuestion;
 use nearstate_placement::Map;
 use nearstate_placement::messages::api::Request;
 use nearstate_placement::messages::backup::BackupRequest;
@@ -79,6 +80,8 @@ pub(crate) enum ControlMessage {
     Records(RecordQuestion),
     /// A question about the placement, or the order of a rebalance.
     Placement(PlacementQuestion),
+    /// A member or an operator asks about NAT records.
+    Nat(NatQuestion),
     /// A steerer asks for this node's [`NodeSteering`].
     Steering,
     /// `explain` asks what the kernel path does with a flow.
@@ -129,6 +132,9 @@ impl ControlMessage {
             if let Some(question) = FeedbackQuestion::decode(message) {
                 return Ok(Self::Feedback(question));
             }
+            if let Some(question) = NatQuestion::decode(message) {
+                return Ok(Self::Nat(question));
+            }
             if NodeSteering::is_question(message) {
                 return Ok(Self::Steering);
             }
@@ -176,6 +182,7 @@ impl ControlMessage {
             | Self::Live(_)
             | Self::Routing(_)
             | Self::Tenants(_)
+            | Self::Nat(_)
             | Self::Steering
             | Self::Feedback(_)
             | Self::Detours(_)

@@ -209,6 +209,28 @@ families! {
     Signatures: Gauge "nearstate_signatures" ["state"],
     /// Memory of the loaded rules.
     SignatureMemory: Gauge "nearstate_signature_memory_bytes" [],
+    /// NAT records that the node has written to its files.
+    NatRecordsWritten: Counter "nearstate_nat_records_written_total" [],
+    /// NAT records that never reach their file, because it has failed for too long.
+    NatRecordsLost: Counter "nearstate_nat_records_lost_total" [],
+    /// Gaps in this node's NAT records of a shard, by snapshots, overload, the disk or the clock.
+    NatRecordGaps: Counter "nearstate_nat_record_gaps_total" [],
+    /// Whether the node cannot write its NAT records.
+    NatRecordsFailing: Gauge "nearstate_nat_records_failing" [],
+    /// Jumps of the clock by which the node writes NAT records.
+    NatClockJumps: Counter "nearstate_nat_clock_jumps_total" [],
+    /// Whether this node's NAT records do not count, because its clock differs from the others.
+    NatClockDiffers: Gauge "nearstate_nat_clock_differs" [],
+    /// Whether NAT records do not reach a collector.
+    NatExportFailing: Gauge "nearstate_nat_export_failing" ["collector"],
+    /// NAT records that the node has sent to a collector, with repetitions.
+    NatExported: Counter "nearstate_nat_exported_records_total" ["collector"],
+    /// NAT records with a vague time, which IPFIX and NetFlow leave out.
+    NatExportSkipped: Counter "nearstate_nat_export_skipped_records_total" ["collector"],
+    /// Bytes in the files of NAT records that wait for a collector.
+    NatExportWaiting: Gauge "nearstate_nat_export_waiting_bytes" ["collector"],
+    /// Bytes of NAT records that were deleted before a collector had got them.
+    NatExportLost: Counter "nearstate_nat_export_lost_bytes_total" ["collector"],
     /// Blocks of external ports in the shards that this node owns.
     PortBlocks: Gauge "nearstate_port_blocks" ["pool", "shard"],
     /// Blocks of external ports that hosts have, in the shards that this node owns.

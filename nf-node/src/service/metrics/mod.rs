@@ -11,6 +11,7 @@ mod function_series;
 #[cfg(test)]
 mod manual_test;
 mod meter_series;
+mod nat_series;
 mod probes;
 mod routing_series;
 mod scrape;

@@ -79,6 +79,7 @@ impl Sources<'_> {
         super::backends::add_to(&mut scrape, state).await;
         super::feedback::add_to(&mut scrape, state);
         super::alerts::add_to(&mut scrape, state);
+        super::nat_series::add_to(&mut scrape, state);
         super::routing_series::add_to(&mut scrape, state);
         let (level, newest) = state.cluster.view.settings().mark();
         scrape.add(Family::Level, &[], level.into());

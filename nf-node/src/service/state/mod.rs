@@ -17,6 +17,7 @@ pub(crate) mod found_addresses;
 pub(crate) mod in_force;
 pub(crate) mod kernel;
 pub(crate) mod metrics_listener;
+pub(crate) mod nat_state;
 pub(crate) mod node_state;
 pub(crate) mod nonce;
 pub(crate) mod replicas;

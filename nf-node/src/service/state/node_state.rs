@@ -4,6 +4,7 @@ use super::backend_state::BackendState;
 use super::cluster::Cluster;
 use super::feedback_state::FeedbackState;
 use super::kernel::KernelView;
+use super::nat_state::NatState;
 use super::tenant_state::TenantState;
 use crate::config::shared_settings::SharedSettings;
 use crate::config::tenant::DEFAULT_TENANT;
@@ -45,6 +46,7 @@ pub(crate) struct NodeState {
     pub(crate) feedback: FeedbackState,
     pub(crate) alerts: Arc<AlertState>,
     pub(crate) tenants: TenantState,
+    pub(crate) nat: NatState,
 }
 
 impl NodeState {

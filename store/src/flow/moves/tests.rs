@@ -1,6 +1,7 @@
 //! Two flow machines and a slot that moves between them, against a model without shards. Steps may
 //! be repeated, late or lost. No data may be lost, and no effect may happen twice.
 
+mod holdings;
 mod limits;
 
 use super::*;

@@ -116,6 +116,12 @@ impl Tenants {
         self.all.insert(terms.tenant, Tenant { terms, pools });
     }
 
+    /// Whether these terms are new, and their tenant has given out blocks.
+    fn has_blocks_before(&self, terms: &TenantTerms) -> bool {
+        let older = self.all.get(&terms.tenant).filter(|it| it.terms.version() < terms.version());
+        older.is_some_and(|it| it.pools.iter().any(|(_, pool)| pool.blocks_held() > 0))
+    }
+
     pub(super) fn is_removed(&self, tenant: TenantId) -> bool {
         self.all.get(&tenant).is_some_and(|it| it.terms.is_removal())
     }
@@ -138,8 +144,13 @@ impl FlowMachine {
     pub fn set_terms(&mut self, list: Vec<TenantTerms>) {
         let slots = self.slots.slot_count();
         let fits = |terms: &TenantTerms| terms.set.pools().iter().all(|row| row.slots() == slots);
+        let changes_blocks =
+            self.tap.is_on() && list.iter().any(|it| self.tenants.has_blocks_before(it));
         list.into_iter().filter(fits).for_each(|terms| self.tenants.adopt(terms));
         self.recount_tenants();
+        if changes_blocks {
+            self.tell_new_pools();
+        }
     }
 
     /// Derives what depends on the terms and on the shard's slots, after either has changed.

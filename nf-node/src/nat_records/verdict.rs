@@ -1,0 +1,105 @@
+//! Joins what the nodes say about a port into one answer, which claims no more than they know.
+
+use super::messages::{Account, PortQuery, Tenure, Testimony};
+use std::collections::BTreeMap;
+
+/// What the records say about a port in a period.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Verdict {
+    /// One subscriber had it throughout, and no other one had it.
+    Held,
+    /// Only one subscriber can have had it, but perhaps not throughout.
+    PartlyHeld,
+    /// Several subscribers may have had it.
+    Ambiguous,
+    /// No subscriber had it.
+    Free,
+    /// Records are missing.
+    Gap,
+}
+
+/// A verdict with its grounds.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Judgement {
+    /// The verdict.
+    pub verdict: Verdict,
+    /// The possible holders. Empty for a gap, because the true one may be missing.
+    pub tenures: Vec<Tenure>,
+    /// Whether there are more possible holders than listed.
+    pub is_cut: bool,
+    /// Shards for which no node has records of the whole period. 0 stands for static mappings.
+    pub missing_shards: Vec<u16>,
+}
+
+impl Judgement {
+    /// Judges the answers of all nodes that have answered.
+    #[must_use]
+    pub fn of(query: &PortQuery, testimonies: &[Testimony]) -> Self {
+        let mut by_shard = BTreeMap::<u16, Vec<&Account>>::new();
+        for account in testimonies.iter().flat_map(|it| &it.accounts) {
+            by_shard.entry(account.shard).or_default().push(account);
+        }
+        // A node with a steady clock knows better than one after a jump.
+        for accounts in by_shard.values_mut() {
+            let least = accounts.iter().map(|it| it.margin_ms).min();
+            accounts.retain(|it| Some(it.margin_ms) == least);
+        }
+        let shard_count = testimonies.iter().map(|it| it.shard_count).max().unwrap_or(0);
+        let missing_shards: Vec<u16> =
+            (0..shard_count.max(2)).filter(|shard| !by_shard.contains_key(shard)).collect();
+        let certain: Vec<&Tenure> = by_shard.values().flat_map(|it| agreed(it)).collect();
+        let accounts = || by_shard.values().flatten();
+        let is_cut = accounts().any(|it| it.is_cut);
+        let possible = || accounts().flat_map(|it| &it.tenures);
+        let is_alone = |one: &Tenure, others: &[&Tenure]| {
+            others.iter().all(|other| other.holding.has_same_subscriber(&one.holding))
+        };
+        let claimed: Vec<&Tenure> = possible().filter(|it| it.is_throughout).collect();
+        let settled = certain.iter().find(|it| query.is_settled_by(&it.holding));
+        if let Some(one) = settled.filter(|one| is_alone(one, &claimed)) {
+            let tenures = vec![(*one).clone()];
+            return Self { verdict: Verdict::Held, tenures, is_cut: false, missing_shards };
+        }
+        if !missing_shards.is_empty() {
+            return Self { verdict: Verdict::Gap, tenures: vec![], is_cut: false, missing_shards };
+        }
+        let all: Vec<&Tenure> = possible().collect();
+        let verdict = match all.first() {
+            _ if is_cut => Verdict::Ambiguous,
+            None => Verdict::Free,
+            Some(one) if !is_alone(one, &all) => Verdict::Ambiguous,
+            Some(_) if certain.is_empty() => Verdict::PartlyHeld,
+            Some(_) => Verdict::Held,
+        };
+        Self { verdict, tenures: joined(&all), is_cut, missing_shards }
+    }
+}
+
+/// Returns the holdings that one replica is certain of, and that no other one denies.
+fn agreed<'a>(accounts: &[&'a Account]) -> Vec<&'a Tenure> {
+    let is_allowed = |tenure: &Tenure, by: &Account| {
+        by.is_cut || by.tenures.iter().any(|it| it.holding.has_same_subscriber(&tenure.holding))
+    };
+    let certain = accounts.iter().flat_map(|it| &it.tenures).filter(|it| it.is_throughout);
+    certain.filter(|tenure| accounts.iter().all(|by| is_allowed(tenure, by))).collect()
+}
+
+/// Makes one tenure of all that replicas and shards report for the same holding.
+fn joined(all: &[&Tenure]) -> Vec<Tenure> {
+    let mut joined = Vec::<Tenure>::new();
+    for tenure in all {
+        let mut tenure = (*tenure).clone();
+        tenure.holding.is_moving = false;
+        let Some(known) = joined.iter_mut().find(|it| it.holding == tenure.holding) else {
+            joined.push(tenure);
+            continue;
+        };
+        known.given_ms = known.given_ms.min(tenure.given_ms);
+        known.freed_ms = known.freed_ms.zip(tenure.freed_ms).map(|(one, other)| one.max(other));
+        known.is_throughout |= tenure.is_throughout;
+    }
+    joined.sort_by_key(|tenure| tenure.given_ms);
+    joined
+}
