@@ -163,10 +163,13 @@ const LAYERS: &[(&str, Layers)] = &[
                 "answers",
                 &[
                     "messages", "load", "state", "join", "members", "changes", "backends",
-                    "routing", "feedback", "tenants",
+                    "routing", "feedback", "tenants", "alerts",
                 ],
             ),
-            ("metrics", &["messages", "alerts", "state", "members", "backends", "answers"]),
+            (
+                "metrics",
+                &["messages", "alerts", "state", "members", "backends", "answers", "tenants"],
+            ),
             (
                 "",
                 &[

@@ -2,6 +2,8 @@
 //!
 //! **Invariant:** The entry is stored before the change begins, and gets the outcome afterwards. So
 //! the death of a node hides no change. Test: `the_audit_log_names_caller_action_and_outcome`.
+//!
+//! Entries of tenants' callers go only to the node's log, or they would push out all others.
 
 use crate::access::Caller;
 use crate::clock::now_ms;
@@ -38,6 +40,8 @@ pub(crate) struct AuditEntry {
     /// Why the change has failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) error: Option<String>,
+    #[serde(skip)]
+    is_of_tenant: bool,
 }
 
 /// What became of a change. One that stays `begun` has lost its node, and may have taken effect.
@@ -59,6 +63,7 @@ impl AuditEntry {
             action: one_line(action),
             outcome: Outcome::Done,
             error: None,
+            is_of_tenant: caller.is_some_and(|caller| caller.tenant().is_some()),
         }
     }
 
@@ -68,9 +73,16 @@ impl AuditEntry {
         Self { outcome, error: problem.map(|problem| one_line(problem.detail())), ..self }
     }
 
-    /// Adds the entry to a change of records.
+    /// Adds the entry to a change of records, if it is one that the cluster keeps.
     pub(crate) fn append_to(&self, change: RecordChange) -> RecordChange {
-        change.append(PREFIX, self, ENTRIES_MAX)
+        if self.is_of_tenant { change } else { change.append(PREFIX, self, ENTRIES_MAX) }
+    }
+
+    /// Logs an entry that the cluster does not keep. Each server logs the kept ones by itself.
+    pub(crate) fn log_unless_kept(&self) {
+        if self.is_of_tenant {
+            self.log();
+        }
     }
 
     /// Returns the kept entries with their keys, the oldest first.
@@ -119,6 +131,11 @@ impl Api {
         self.require_majority().await?;
         let entry =
             AuditEntry { outcome: Outcome::Begun, ..AuditEntry::done(Some(caller), action) };
+        if entry.is_of_tenant {
+            let result = change.await;
+            entry.ended_by(result.as_ref().err()).log();
+            return result;
+        }
         let revision = self.change_records(&entry.append_to(RecordChange::new())).await?;
         let result = change.await;
         let entry = entry.ended_by(result.as_ref().err());

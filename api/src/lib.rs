@@ -18,11 +18,12 @@ mod problem;
 mod server;
 mod settings;
 mod state;
+mod tenants;
 mod v1;
 
 pub use access::{
     AccessError, Credential, CredentialKind, Issued, LoginRequest, Role, TokenRequest,
-    create_login, create_token, list_credentials, revoke_credential,
+    create_login, create_token, forget_ended_tokens, list_credentials, revoke_credential,
 };
 pub use dashboard::{DemoFigures, DemoLink};
 pub use line_diff::unified_diff;

@@ -10,6 +10,8 @@ use utoipa::ToSchema;
 pub(crate) const CONNECTIONS_MAX: usize = 256;
 /// Requests with valid credentials that are served at the same time. Further ones wait.
 pub(crate) const REQUESTS_MAX: usize = 32;
+/// Those of one tenant.
+pub(crate) const TENANT_REQUESTS_MAX: usize = 4;
 /// Time for which a request waits for its turn.
 pub(crate) const TURN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Open event streams.
@@ -24,6 +26,8 @@ pub(crate) const HEAD_BYTES_MAX: usize = 32 << 10;
 pub(crate) const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Bytes of a body. The largest settings fit, with the escapes of JSON or of a form.
 pub(crate) const BODY_BYTES_MAX: usize = 4 << 20;
+/// Bytes of a body from a tenant. Its largest file fits in the same way.
+pub(crate) const TENANT_BODY_BYTES_MAX: usize = 512 << 10;
 /// Bytes of a body without valid credentials. A login needs fewer.
 pub(crate) const ANONYMOUS_BODY_BYTES_MAX: usize = 1 << 10;
 /// Levels of arrays and objects in a body.
@@ -35,6 +39,7 @@ pub(crate) const NESTING_MAX: usize = 16;
 pub(crate) enum Limit {
     Connections,
     Requests,
+    TenantRequests,
     Streams,
     Backups,
     Diffs,

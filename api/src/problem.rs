@@ -8,7 +8,7 @@ use axum::response::{IntoResponse, Response};
 use core::fmt;
 use nearstate_control::{
     BackupError, FeedbackRefusal, ForgetError, PlacementError, RecordsError, RequestError,
-    SettingsError, UnknownFunction,
+    SettingsError, TenantLookupError, UnknownFunction,
 };
 use nearstate_placement::system::records::RecordRefusal;
 use serde::Serialize;
@@ -78,11 +78,10 @@ impl ProblemKind {
 
     /// Returns the kind of an error that has one of its own, whatever its cause is.
     fn of(error: &(dyn Error + 'static)) -> Option<Self> {
-        if let Some(error) = error.downcast_ref() {
+        if let Some(error) = as_request_error(error) {
             return Some(Self::of_request(error));
         }
         match error.downcast_ref() {
-            Some(RecordsError::Request(error)) => return Some(Self::of_request(error)),
             Some(RecordsError::Refused(RecordRefusal::TooLarge)) => return Some(Self::Refused),
             Some(_) => return Some(Self::Conflict),
             None => {}
@@ -94,6 +93,7 @@ impl ProblemKind {
         }
         if matches!(error.downcast_ref(), Some(SettingsError::NoVersion(_)))
             || error.is::<UnknownFunction>()
+            || matches!(error.downcast_ref(), Some(TenantLookupError::Unknown(_)))
             || matches!(error.downcast_ref(), Some(ForgetError::Unknown(_)))
             || matches!(error.downcast_ref(), Some(SettingsError::NoSet(_)))
             || matches!(error.downcast_ref(), Some(AccessError::Unknown(_)))
@@ -101,6 +101,8 @@ impl ProblemKind {
         {
             Some(Self::NotFound)
         } else if matches!(error.downcast_ref(), Some(AccessError::Taken(_) | AccessError::Full))
+            || matches!(error.downcast_ref(), Some(AccessError::TenantFull))
+            || matches!(error.downcast_ref(), Some(AccessError::TenantsFull))
             || matches!(error.downcast_ref(), Some(ForgetError::Answers(_)))
             || matches!(error.downcast_ref(), Some(BackupError::SlotsMove))
             || matches!(error.downcast_ref(), Some(PlacementError::LastNode(_)))
@@ -122,6 +124,25 @@ impl ProblemKind {
     }
 }
 
+fn as_request_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a RequestError> {
+    match error.downcast_ref() {
+        Some(RecordsError::Request(error)) => Some(error),
+        _ => error.downcast_ref(),
+    }
+}
+
+/// Describes a failed request without the names and addresses of nodes.
+fn without_nodes(error: &RequestError) -> String {
+    match error {
+        RequestError::Refused { retry: false, reason, .. } => reason.clone(),
+        _ => {
+            "the cluster cannot do this now, and a change may still take effect: try again later, \
+              or tell the operator"
+                .to_owned()
+        }
+    }
+}
+
 /// A failed request, with a text that says what to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Problem {
@@ -129,6 +150,8 @@ pub(crate) struct Problem {
     detail: String,
     /// Whether a request to the cluster has failed. An order may take effect all the same.
     is_from_cluster: bool,
+    /// What tenants get in place of a detail that names nodes.
+    plain_detail: Option<String>,
 }
 
 /// Why a request has failed (RFC 9457).
@@ -152,7 +175,13 @@ impl Problem {
     pub(crate) fn new(kind: ProblemKind, detail: impl fmt::Display) -> Self {
         let mut detail = detail.to_string();
         detail.truncate(detail.floor_char_boundary(DETAIL_BYTES_MAX));
-        Self { kind, detail, is_from_cluster: false }
+        Self { kind, detail, is_from_cluster: false, plain_detail: None }
+    }
+
+    /// Returns the problem as the caller of a tenant may see it.
+    pub(crate) fn for_tenants(&self) -> Self {
+        let detail = self.plain_detail.as_ref().unwrap_or(&self.detail);
+        Self { is_from_cluster: self.is_from_cluster, ..Self::new(self.kind, detail) }
     }
 
     pub(crate) const fn kind(&self) -> ProblemKind {
@@ -182,15 +211,21 @@ impl fmt::Display for Problem {
 impl<E: Error + 'static> From<E> for Problem {
     fn from(error: E) -> Self {
         let first: &(dyn Error + 'static) = &error;
-        let mut causes = core::iter::successors(Some(first), |error| (*error).source());
-        let kind = causes.find_map(ProblemKind::of).unwrap_or(ProblemKind::Refused);
-        Self { is_from_cluster: true, ..Self::new(kind, &error) }
+        let causes = || core::iter::successors(Some(first), |error| (*error).source());
+        let kind = causes().find_map(ProblemKind::of).unwrap_or(ProblemKind::Refused);
+        let plain_detail = causes().find_map(as_request_error).map(without_nodes);
+        Self { is_from_cluster: true, plain_detail, ..Self::new(kind, &error) }
     }
 }
+
+/// Goes with a response that names nodes. The guard gives it to the caller of a tenant instead.
+#[derive(Clone)]
+pub(crate) struct ForTenants(pub(crate) Problem);
 
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let status = self.status();
+        let plain = self.plain_detail.is_some().then(|| ForTenants(self.for_tenants()));
         let document = ProblemDocument {
             kind: format!("urn:nearstate:problem:{}", self.kind.description().name),
             title: self.title(),
@@ -209,6 +244,9 @@ impl IntoResponse for Problem {
         };
         let advice = advice.map(|(name, value)| (name, HeaderValue::from_static(value)));
         response.headers_mut().extend(advice);
+        if let Some(plain) = plain {
+            response.extensions_mut().insert(plain);
+        }
         response
     }
 }

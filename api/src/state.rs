@@ -4,12 +4,15 @@ use crate::access::{Caller, Keyring};
 use crate::clock::now_ms;
 use crate::dashboard::DemoLink;
 use crate::events::Timeline;
-use crate::limits::{Limit, LimitCounts, REQUESTS_MAX, STREAMS_MAX, TURN_TIMEOUT};
+use crate::limits::{
+    Limit, LimitCounts, REQUESTS_MAX, STREAMS_MAX, TENANT_REQUESTS_MAX, TURN_TIMEOUT, lock,
+};
 use crate::pace::ScanPace;
 use crate::problem::{Problem, ProblemKind};
 use nearstate_control::{ClusterClient, SettingsDoubt};
 use nearstate_nf_node::config::api::ApiConfig;
 use nearstate_placement::system::records::{RecordChange, Records};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -83,6 +86,8 @@ struct Shared {
     limits: LimitCounts,
     pace: ScanPace,
     requests: Arc<Semaphore>,
+    /// The turns of the tenants that have requests now.
+    tenant_requests: std::sync::Mutex<BTreeMap<String, Arc<Semaphore>>>,
     streams: Arc<Semaphore>,
     backups: Arc<Semaphore>,
     diff_turn: Mutex<()>,
@@ -100,6 +105,7 @@ impl Api {
             limits: LimitCounts::default(),
             pace: ScanPace::default(),
             requests: Arc::new(Semaphore::new(REQUESTS_MAX)),
+            tenant_requests: std::sync::Mutex::default(),
             streams: Arc::new(Semaphore::new(STREAMS_MAX)),
             // A backup has the state of a whole shard in memory.
             backups: Arc::new(Semaphore::new(1)),
@@ -188,7 +194,7 @@ impl Api {
 
     /// Shortens the page of a caller that scans without pause.
     pub(crate) fn paced_size(&self, caller: &Caller, wanted: usize) -> usize {
-        self.0.pace.page_size(&caller.name, wanted)
+        self.0.pace.page_size(&caller.account(), wanted)
     }
 
     /// Runs a scan of the tables when the caller's share of the processor allows it.
@@ -197,7 +203,7 @@ impl Api {
         caller: &Caller,
         scan: impl Future<Output = T>,
     ) -> Result<T, Problem> {
-        self.0.pace.run(&caller.name, self.limits(), scan).await
+        self.0.pace.run(&caller.account(), self.limits(), scan).await
     }
 
     /// Waits until the server has room for one more request.
@@ -205,6 +211,18 @@ impl Api {
         let permit = timeout(TURN_TIMEOUT, self.0.requests.clone().acquire_owned()).await;
         let permit = permit.ok().and_then(Result::ok);
         permit.ok_or_else(|| self.busy(Limit::Requests, "is busy with other requests"))
+    }
+
+    /// Waits until a tenant may have one more request, so that it leaves room for others.
+    pub(crate) async fn tenant_permit(&self, name: &str) -> Result<OwnedSemaphorePermit, Problem> {
+        let turns = {
+            let mut all = lock(&self.0.tenant_requests);
+            all.retain(|_, turns| Arc::strong_count(turns) > 1);
+            let new = || Arc::new(Semaphore::new(TENANT_REQUESTS_MAX));
+            all.entry(name.to_owned()).or_insert_with(new).clone()
+        };
+        let permit = timeout(TURN_TIMEOUT, turns.acquire_owned()).await.ok().and_then(Result::ok);
+        permit.ok_or_else(|| self.busy(Limit::TenantRequests, "is busy with your other requests"))
     }
 
     /// Returns the right to keep an event stream open.

@@ -133,5 +133,7 @@ pub use store::hash::{
 pub use store::scan::{EntryFilter, EntryList, EntryPages};
 pub use store::stat::{NamedCounts, ReplicaStats, StoreStats, TableUse};
 pub use store::stopped::StoppedStore;
+pub use tenants::period::{PeriodError, UsagePeriod};
 pub use tenants::report::{TenantList, TenantQuota, TenantReport};
+pub use tenants::scope::TenantLookupError;
 pub use tenants::usage::{UsageCounts, UsageGapLine, UsageLine, UsageQuery, UsageSheet, UsageStep};

@@ -233,6 +233,8 @@ pub struct Alert {
     pub is_blocked: bool,
     /// Names from the message.
     pub detail: Detail,
+    /// The number of the flow's tenant, or 0.
+    pub tenant: u16,
 }
 
 impl Alert {
@@ -253,6 +255,7 @@ impl Alert {
             application: None,
             is_blocked: false,
             detail: Detail::default(),
+            tenant: 0,
         }
     }
 }

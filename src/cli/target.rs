@@ -6,7 +6,7 @@
 use super::configuration::{Configuration, ConfigurationError};
 use clap::{Args, ValueHint};
 use nearstate_control::{
-    ClusterClient, DEFAULT_CLUSTER, NodeAddress, NodeAddressError, Target, Wait,
+    ClusterClient, DEFAULT_CLUSTER, NodeAddress, NodeAddressError, Target, TenantLookupError, Wait,
 };
 use std::env;
 use std::error::Error;
@@ -35,6 +35,21 @@ pub(super) struct TargetOptions {
     /// that of the local node if no node is named
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, help_heading = HEADING)]
     key_file: Option<PathBuf>,
+}
+
+/// The flag that names the tenant of a list.
+#[derive(Clone, Debug, Args)]
+pub(super) struct TenantOption {
+    /// The tenant to look at. Default: the cluster's own chain
+    #[arg(long, value_name = "NAME")]
+    tenant: Option<String>,
+}
+
+impl TenantOption {
+    /// Returns a client of that tenant.
+    pub(super) async fn of(&self, all: ClusterClient) -> Result<ClusterClient, TenantLookupError> {
+        all.within_named(self.tenant.as_deref()).await
+    }
 }
 
 /// The heading of the flags in help texts.

@@ -3,6 +3,7 @@
 use super::credentials::CredentialKind;
 use super::role::Role;
 use super::secret::SecretHash;
+use super::tenants::Binding;
 use crate::clock::now_ms;
 use crate::problem::{Problem, ProblemKind};
 use crate::state::Api;
@@ -26,6 +27,8 @@ pub(crate) struct Caller {
     pub(crate) name: String,
     pub(crate) role: Role,
     pub(crate) address: IpAddr,
+    /// The only tenant in which the role applies.
+    pub(super) tenant: Option<Binding>,
     pub(super) kind: CredentialKind,
     pub(super) hash: SecretHash,
 }
@@ -56,10 +59,10 @@ impl Caller {
         let mut followed = api.follow_records();
         let arrival = followed.wait_for(|it| it.keyring.get(&hash).is_some());
         let found = timeout(ARRIVAL_TIMEOUT, arrival).await.ok().and_then(Result::ok);
-        let found = found.and_then(|it| it.keyring.get(&hash).cloned());
-        match found.filter(|it| it.kind == kind) {
-            Some(it) if it.expires_ms > now_ms() => {
-                Ok(Self { name: it.name, role: it.role, address, kind, hash })
+        let found = found.and_then(|it| it.keyring.with_binding(&hash).cloned());
+        match found.filter(|(it, _)| it.kind == kind) {
+            Some((it, tenant)) if it.expires_ms > now_ms() => {
+                Ok(Self { name: it.name, role: it.role, address, tenant, kind, hash })
             }
             None if api.records().revision() == 0 => {
                 let detail = "this node knows no tokens yet: it is starting, or the cluster needs \
@@ -68,6 +71,16 @@ impl Caller {
             }
             found => Err(invalid(kind, found.is_some())),
         }
+    }
+
+    /// Returns the name of the tenant that the caller is bound to.
+    pub(crate) fn tenant(&self) -> Option<&str> {
+        self.tenant.as_ref().map(|binding| &*binding.name)
+    }
+
+    /// Returns the name under which its scans count. All callers of a tenant share one.
+    pub(crate) fn account(&self) -> String {
+        self.tenant().map_or_else(|| self.name.clone(), |tenant| format!("{tenant}/"))
     }
 
     /// Checks that the token or session has not ended while the request has waited.
@@ -119,10 +132,23 @@ fn presented(headers: &HeaderMap) -> Option<(CredentialKind, &str)> {
     Some((CredentialKind::Session, secret))
 }
 
-/// Returns the caller of a request, if it has this role.
-fn caller_of(parts: &Parts, needed: Role) -> Result<Caller, Problem> {
+/// Returns the caller of a request, which may be bound to a tenant.
+pub(super) fn any_caller(parts: &Parts) -> Result<Caller, Problem> {
     let found = parts.extensions.get::<Result<Caller, Problem>>().cloned();
-    let caller = found.expect("the guard identifies the caller of each request")?;
+    found.expect("the guard identifies the caller of each request")
+}
+
+/// Returns the caller of a request, if it has this role in the whole cluster.
+fn caller_of(parts: &Parts, needed: Role) -> Result<Caller, Problem> {
+    let caller = any_caller(parts)?;
+    if let Some(tenant) = caller.tenant() {
+        let detail = format_args!(
+            "this is for the cluster's operators, and {} belongs to a tenant: its API is below \
+             /v1/tenants/{tenant}, and its pages are below /tenants/{tenant}",
+            caller.name
+        );
+        return Err(Problem::new(ProblemKind::Forbidden, detail));
+    }
     caller.require(needed).map(|()| caller)
 }
 
@@ -151,7 +177,9 @@ macro_rules! caller_with_role {
     };
 }
 
-caller_with_role!(Reporter);
+/// Stands for the lowest role. Each route for it also takes the reporters of tenants.
+pub(crate) enum Reporter {}
+
 caller_with_role!(Operator);
 caller_with_role!(Administrator);
 

@@ -1,4 +1,5 @@
 //! Tokens, login links and sessions. Each is one record with a name, a role, an expiry and a hash.
+//! Those of tenants are in [`super::shelves`].
 //!
 //! **Invariant:** A login link becomes a session by a change that expects the link's revision. So
 //! it works once in the whole cluster. Test: `a_login_link_works_once_at_all_nodes_together`.
@@ -6,10 +7,13 @@
 use super::caller::Caller;
 use super::role::Role;
 use super::secret::{SecretHash, new_secret, new_suffix};
+use super::shelves::{self, ITEMS_MAX};
+use super::tenants::Binding;
 use crate::audit::AuditEntry;
 use crate::clock::{milliseconds, now_ms};
 use core::fmt;
-use nearstate_control::{ClusterClient, RecordsError, RequestError};
+use nearstate_control::{ClusterClient, RecordsError, RequestError, TenantLookupError};
+use nearstate_nf_node::config::tenant::{DEFAULT_TENANT, Tenant};
 use nearstate_placement::system::records::{RecordChange, RecordRefusal, Records, WRITES_MAX};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -60,7 +64,7 @@ impl fmt::Display for CredentialKind {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 pub struct Credential {
-    /// The name, which the audit log shows.
+    /// The name, which the audit log shows. That of a tenant's credential is `TENANT/NAME`.
     pub name: String,
     /// How a client presents it.
     pub kind: CredentialKind,
@@ -70,6 +74,9 @@ pub struct Credential {
     pub created_ms: u64,
     /// When it expires, in milliseconds since 1970.
     pub expires_ms: u64,
+    /// The only tenant in which its role applies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<String>,
 }
 
 /// A credential as the cluster stores it.
@@ -98,10 +105,10 @@ impl fmt::Debug for Issued {
 }
 
 impl Issued {
-    fn new(name: String, kind: CredentialKind, role: Role, lifetime: Duration) -> Self {
+    pub(super) fn new(name: String, kind: CredentialKind, role: Role, lifetime: Duration) -> Self {
         let created_ms = now_ms();
         let expires_ms = created_ms + milliseconds(lifetime);
-        let credential = Credential { name, kind, role, created_ms, expires_ms };
+        let credential = Credential { name, kind, role, created_ms, expires_ms, tenant: None };
         Self { credential, secret: new_secret() }
     }
 
@@ -121,7 +128,7 @@ impl Issued {
 
     /// Returns the change that adds the credential, and removes expired ones.
     fn adding(&self, records: &Records, by: Option<&Caller>) -> Result<RecordChange, AccessError> {
-        let Credential { name, kind, role, created_ms, .. } = &self.credential;
+        let Credential { name, created_ms, .. } = &self.credential;
         let all = records.under::<Stored>(PREFIX).map(|(_, stored)| stored.credential);
         let (valid, expired): (Vec<_>, Vec<_>) = all.partition(|it| it.expires_ms > *created_ms);
         if valid.iter().any(|other| other.name == *name) {
@@ -135,8 +142,26 @@ impl Issued {
         for key in removed.map(|it| key_of(&it.name)) {
             change = change.expect(&key, records.revision_of(&key)).delete(&key);
         }
-        let action = format!("create the {kind} {name} with the role {role}");
-        Ok(AuditEntry::done(by, &action).append_to(change))
+        Ok(self.audit_entry(by).append_to(change))
+    }
+
+    /// Stores the credential. That of a tenant's caller is bound to the caller's tenant.
+    async fn add(
+        self,
+        client: &ClusterClient,
+        tenant: Option<&str>,
+        by: Option<&Caller>,
+    ) -> Result<Self, AccessError> {
+        let binding = match (by.and_then(|caller| caller.tenant.clone()), tenant) {
+            (Some(own), _) => own,
+            (None, Some(DEFAULT_TENANT)) => return Err(AccessError::DefaultTenant),
+            (None, Some(name)) => Binding::of(&*client.existing_tenant(name).await?),
+            (None, None) => {
+                change(client, |records| self.adding(records, by)).await?;
+                return Ok(self);
+            }
+        };
+        shelves::add(client, &binding, self, by).await
     }
 }
 
@@ -150,13 +175,15 @@ pub struct TokenRequest {
     pub role: Role,
     /// Time until the token expires.
     pub lifetime: Duration,
+    /// The name of the only tenant that the token opens.
+    pub tenant: Option<String>,
 }
 
 impl TokenRequest {
     /// Describes a token.
     #[must_use]
     pub fn new(name: &str, role: Role, lifetime: Duration) -> Self {
-        Self { name: name.to_owned(), role, lifetime }
+        Self { name: name.to_owned(), role, lifetime, tenant: None }
     }
 }
 
@@ -170,13 +197,15 @@ pub struct LoginRequest {
     pub role: Role,
     /// Time until the unused link expires.
     pub lifetime: Duration,
+    /// The name of the only tenant that the session opens.
+    pub tenant: Option<String>,
 }
 
 impl LoginRequest {
     /// Describes a link that is valid for 15 minutes.
     #[must_use]
     pub fn new(role: Role) -> Self {
-        Self { name: "login".to_owned(), role, lifetime: LOGIN_LIFETIME }
+        Self { name: "login".to_owned(), role, lifetime: LOGIN_LIFETIME, tenant: None }
     }
 }
 
@@ -211,6 +240,18 @@ pub enum AccessError {
     /// No credential has this name.
     #[error("no token or session has the name `{0}`; `nearstate token list` shows their names")]
     Unknown(String),
+    /// The tenant was not found.
+    #[error("{0}")]
+    Tenant(#[from] TenantLookupError),
+    /// The cluster's own chain has no tokens of its own.
+    #[error("the tenant default is the cluster's own chain: its tokens name no tenant")]
+    DefaultTenant,
+    /// The tenant has as many credentials as it may have.
+    #[error("the tenant has {ITEMS_MAX} tokens and sessions: revoke some of them")]
+    TenantFull,
+    /// The credentials of all tenants fill their room.
+    #[error("the cluster has no room for more tokens of tenants: revoke those that are not used")]
+    TenantsFull,
 }
 
 fn key_of(name: &str) -> String {
@@ -229,7 +270,7 @@ fn check(name: &str, lifetime: Duration) -> Result<(), AccessError> {
 
 /// Applies the change that `plan` makes of the records. Plans again if they have changed meanwhile.
 /// Returns the new revision.
-async fn change(
+pub(super) async fn change(
     client: &ClusterClient,
     plan: impl Fn(&Records) -> Result<RecordChange, AccessError>,
 ) -> Result<u64, AccessError> {
@@ -262,11 +303,10 @@ pub(crate) async fn issuing_token(
     request: &TokenRequest,
     by: Option<&Caller>,
 ) -> Result<Issued, AccessError> {
-    let TokenRequest { name, role, lifetime } = request;
+    let TokenRequest { name, role, lifetime, tenant } = request;
     check(name, *lifetime)?;
     let issued = Issued::new(name.clone(), CredentialKind::Token, *role, *lifetime);
-    change(client, |records| issued.adding(records, by)).await?;
-    Ok(issued)
+    issued.add(client, tenant.as_deref(), by).await
 }
 
 /// Creates a login link, with the rights of the cluster's key. [`Issued::link`] returns the link.
@@ -277,25 +317,50 @@ pub async fn create_login(
     client: &ClusterClient,
     request: &LoginRequest,
 ) -> Result<Issued, AccessError> {
-    let LoginRequest { name, role, lifetime } = request;
+    issuing_login(client, request, None).await
+}
+
+/// Does [`create_login`] for a caller.
+pub(crate) async fn issuing_login(
+    client: &ClusterClient,
+    request: &LoginRequest,
+    by: Option<&Caller>,
+) -> Result<Issued, AccessError> {
+    let LoginRequest { name, role, lifetime, tenant } = request;
     check(name, *lifetime)?;
     if !role.includes(Role::Reader) {
         return Err(AccessError::NoPages);
     }
     let name = format!("{name}-{}", new_suffix());
     let issued = Issued::new(name, CredentialKind::Login, *role, *lifetime);
-    change(client, |records| issued.adding(records, None)).await?;
-    Ok(issued)
+    issued.add(client, tenant.as_deref(), by).await
 }
 
-/// Returns the valid tokens, login links and sessions, by name.
+/// Returns the valid tokens, login links and sessions by name, and then those of tenants.
 ///
 /// # Errors
 /// If no node answers.
 pub async fn list_credentials(client: &ClusterClient) -> Result<Vec<Credential>, AccessError> {
     let (records, now_ms) = (client.records().await?, now_ms());
     let all = records.under::<Stored>(PREFIX).map(|(_, stored)| stored.credential);
-    Ok(all.filter(|credential| credential.expires_ms > now_ms).collect())
+    let (mut all, mut of_tenants): (Vec<_>, Vec<_>) =
+        (all.collect(), shelves::all(&records).collect());
+    // Without a majority the list may have some of removed tenants.
+    if !of_tenants.is_empty()
+        && let Ok(roster) = client.roster().await
+    {
+        of_tenants.retain(|it| it.binding.is_in(&roster));
+    }
+    all.extend(of_tenants.into_iter().map(|it| it.credential));
+    all.retain(|credential| credential.expires_ms > now_ms);
+    Ok(all)
+}
+
+/// Returns the valid credentials of one tenant.
+pub(crate) fn credentials_of(records: &Records, tenant: &Tenant) -> Vec<Credential> {
+    let (binding, now_ms) = (Binding::of(tenant), now_ms());
+    let own = shelves::all(records).filter(|it| it.binding == binding).map(|it| it.credential);
+    own.filter(|credential| credential.expires_ms > now_ms).collect()
 }
 
 /// Ends a token, a login link or a session at all nodes.
@@ -314,35 +379,52 @@ pub(super) async fn revoking(
 ) -> Result<u64, AccessError> {
     let key = key_of(name);
     let plan = |records: &Records| {
-        let stored = records.get::<Stored>(&key);
-        let kind = stored.ok_or_else(|| AccessError::Unknown(name.to_owned()))?.credential.kind;
-        let entry = AuditEntry::done(by, &format!("revoke the {kind} {name}"));
-        Ok(entry.append_to(RecordChange::new().delete(&key)))
+        let found = match name.split_once('/') {
+            Some((tenant, own)) => shelves::removing(records, tenant, own),
+            None => (records.get::<Stored>(&key))
+                .map(|stored| (stored.credential.kind, RecordChange::new().delete(&key))),
+        };
+        let (kind, change) = found.ok_or_else(|| AccessError::Unknown(name.to_owned()))?;
+        Ok(AuditEntry::done(by, &format!("revoke the {kind} {name}")).append_to(change))
     };
-    change(client, plan).await
+    let revision = change(client, plan).await?;
+    AuditEntry::done(by, &format!("revoke {name}")).log_unless_kept();
+    Ok(revision)
 }
 
 /// Returns the session of a login, and the change that replaces the link by it. Returns `None` if
 /// `records` no longer have the link.
 pub(super) fn redeem(records: &Records, login: &Caller) -> Option<(Issued, RecordChange)> {
-    records.get::<Stored>(&key_of(&login.name)).filter(|stored| stored.hash == login.hash)?;
     let name = login.name.clone();
     let session = Issued::new(name, CredentialKind::Session, login.role, SESSION_LIFETIME);
-    let change = AuditEntry::done(Some(login), "log in").append_to(session.storing(records));
+    let change = match &login.tenant {
+        Some(binding) => shelves::replacing(records, binding, &login.hash, &session)?,
+        None => {
+            records.get::<Stored>(&key_of(&login.name)).filter(|it| it.hash == login.hash)?;
+            session.storing(records)
+        }
+    };
     Some((session, change))
 }
 
 /// The credentials of one revision of the records, by the hashes of their secrets.
 #[derive(Debug, Default)]
-pub(crate) struct Keyring(BTreeMap<SecretHash, Credential>);
+pub(crate) struct Keyring(BTreeMap<SecretHash, (Credential, Option<Binding>)>);
 
 impl Keyring {
     pub(crate) fn of(records: &Records) -> Self {
-        Self(records.under::<Stored>(PREFIX).map(|(_, it)| (it.hash, it.credential)).collect())
+        let own = records.under::<Stored>(PREFIX).map(|(_, it)| (it.hash, (it.credential, None)));
+        let bound = shelves::all(records).map(|it| (it.hash, (it.credential, Some(it.binding))));
+        Self(own.chain(bound).collect())
     }
 
     /// Returns the credential with this hash, even if it has expired.
     pub(super) fn get(&self, hash: &SecretHash) -> Option<&Credential> {
+        self.0.get(hash).map(|(credential, _)| credential)
+    }
+
+    /// Does [`Self::get`], with the tenant that the credential is bound to.
+    pub(super) fn with_binding(&self, hash: &SecretHash) -> Option<&(Credential, Option<Binding>)> {
         self.0.get(hash)
     }
 

@@ -4,6 +4,8 @@
 
 use super::caller::{Caller, SESSION_COOKIE, invalid};
 use super::credentials::{CredentialKind, Issued, SESSION_LIFETIME, redeem, revoking};
+use super::tenants::OrTenant;
+use crate::audit::AuditEntry;
 use crate::dashboard::login_page;
 use crate::problem::{Problem, ProblemKind};
 use crate::server::Client;
@@ -50,7 +52,8 @@ async fn log_in(
         Err(problem) => {
             // The link is still good if only the cluster has failed.
             let code = Some(&*code).filter(|_| problem.kind() != ProblemKind::Unauthenticated);
-            (problem.status(), login_page(code, Some(&problem))).into_response()
+            // The visitor has no session yet, and may belong to a tenant.
+            (problem.status(), login_page(code, Some(&problem.for_tenants()))).into_response()
         }
     }
 }
@@ -60,15 +63,20 @@ async fn open_session(api: &Api, client: &Client, code: &str) -> Result<Issued, 
     api.require_majority().await?;
     let used = || invalid(CredentialKind::Login, false);
     let (session, change) = redeem(&api.records(), &login).ok_or_else(used)?;
-    match api.change_records(&change).await {
-        Ok(_) => Ok(session),
+    let entry = AuditEntry::done(Some(&login), "log in");
+    match api.change_records(&entry.append_to(change)).await {
+        Ok(_) => {
+            entry.log_unless_kept();
+            Ok(session)
+        }
         Err(problem) if problem.kind() == ProblemKind::Conflict => Err(used()),
         Err(problem) => Err(problem),
     }
 }
 
-async fn log_out(State(api): State<Api>, caller: Result<Caller, Problem>) -> Response {
-    if let Some(caller) = caller.ok().filter(|caller| caller.kind == CredentialKind::Session)
+async fn log_out(State(api): State<Api>, caller: Result<OrTenant<Caller>, Problem>) -> Response {
+    if let Some(caller) = caller.ok().map(|any| any.0)
+        && caller.kind == CredentialKind::Session
         && let Err(problem) = api.revoke(&caller.name, &caller).await
     {
         // The browser forgets the secret, and the session expires.

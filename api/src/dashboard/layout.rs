@@ -1,6 +1,7 @@
 //! What surrounds each page: the document, the navigation, and the login. Pure.
 
 use super::parts::{self, Tone, icon};
+use super::scope::Scope;
 use super::{ICON, SCRIPT, STYLE};
 use crate::access::Role;
 use crate::problem::Problem;
@@ -44,12 +45,29 @@ const SECTIONS: &[Section] = &[
     },
     Section { path: "/rules", name: "Rules", icon: "M4 6h2M9 6h11M4 12h2M9 12h11M4 18h2M9 18h11" },
     Section { path: "/capacity", name: "Capacity", icon: "M5 20v-6M12 20V9M19 20V4" },
+    TENANTS,
     Section {
         path: "/timeline",
         name: "Timeline",
         icon: "M3 12a9 9 0 1 0 18 0 9 9 0 1 0-18 0M12 7v5l3 2",
     },
     Section { path: "/settings", name: "Settings", icon: "M4 7h16M4 17h16M9 4v6M15 14v6" },
+];
+
+const TENANTS: Section =
+    Section { path: "/tenants", name: "Tenants", icon: "M4 21V4h10v17M14 10h6v11M2 21h20M8 9h2" };
+const USAGE: Section = Section { path: "/usage", name: "Usage", icon: "M5 20v-6M12 20V9M19 20V4" };
+/// The sections of a tenant.
+const TENANT_PATHS: [&str; 9] = [
+    "/",
+    "/flows",
+    "/drops",
+    "/alerts",
+    "/functions",
+    "/decisions",
+    "/rules",
+    "/usage",
+    "/settings",
 ];
 
 /// The heading of a page, and its place in the navigation.
@@ -67,6 +85,7 @@ pub(super) struct Page {
 /// What all pages of a viewer show.
 pub(super) struct Frame<'a> {
     pub(super) cluster: &'a str,
+    pub(super) scope: &'a Scope,
     /// Name of the viewer's session.
     pub(super) user: &'a str,
     pub(super) role: Role,
@@ -98,18 +117,28 @@ pub(super) fn page(frame: &Frame<'_>, page: Page, content: &Markup) -> Markup {
             }
         }
     };
-    document(&format!("{} · {}", page.title, frame.cluster), &body)
+    let name = frame.scope.tenant.as_deref().unwrap_or(frame.cluster);
+    document(&format!("{} · {}", page.title, name), &body)
 }
 
 fn side(frame: &Frame<'_>, page: Page) -> Markup {
+    let scope = frame.scope;
+    let known = |path: &&str| SECTIONS.iter().chain([&USAGE]).find(|it| it.path == *path);
+    let (place, sections): (_, Vec<_>) = match &scope.tenant {
+        Some(name) => (format!("tenant {name}"), TENANT_PATHS.iter().filter_map(known).collect()),
+        None => (format!("cluster {}", frame.cluster), SECTIONS.iter().collect()),
+    };
     html! {
-        a.brand href="/" { (brand(Some(frame.cluster))) }
+        a.brand href=(scope.path("/")) { (brand(Some(&place))) }
         nav aria-label="Pages" {
-            @for section in SECTIONS {
+            @for section in sections {
                 @let current = (section.path == page.section).then_some("page");
-                a href=(section.path) aria-current=[current] {
+                a href=(scope.path(section.path)) aria-current=[current] {
                     (icon(section.icon)) (section.name)
                 }
+            }
+            @if !scope.is_cluster() && !scope.is_own {
+                a href=(TENANTS.path) { (icon(TENANTS.icon)) "All tenants" }
             }
         }
         form.account method="post" action="/logout" {
@@ -120,12 +149,12 @@ fn side(frame: &Frame<'_>, page: Page) -> Markup {
     }
 }
 
-fn brand(cluster: Option<&str>) -> Markup {
+fn brand(place: Option<&str>) -> Markup {
     html! {
         img src=(asset("icon.svg")) alt="" width="32" height="32";
         span {
             b { "Nearstate" }
-            @if let Some(name) = cluster { span.quiet.small { "cluster " (name) } }
+            @if let Some(place) = place { span.quiet.small { (place) } }
         }
     }
 }
@@ -223,8 +252,10 @@ mod tests {
     #[test]
     fn markup_quotes_and_control_characters_stay_text() {
         let name = "\"><script>x</script>\x1b[2J\u{202e}é";
+        let scope = Scope::default();
         let frame = Frame {
             cluster: name,
+            scope: &scope,
             user: name,
             role: Role::Reader,
             interval: Duration::from_secs(3),

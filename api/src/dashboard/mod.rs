@@ -13,6 +13,7 @@ mod layout;
 mod pages;
 mod parts;
 mod readings;
+mod scope;
 mod trend;
 mod viewer;
 
@@ -58,11 +59,29 @@ pub(crate) fn router() -> Router<Api> {
         .route("/map/rebalance", get(placement::plan_rebalance).post(placement::rebalance))
         .route("/map/drain", get(placement::plan_drain).post(placement::drain))
         .route("/map/undrain", post(placement::undrain))
+        .route("/tenants", get(pages::tenants::list::show))
+        .nest("/tenants/{tenant}", tenant_router())
         .route("/demo/kill", post(demo::kill))
         .route("/assets/style.css", asset("text/css; charset=utf-8", STYLE))
         .route("/assets/script.js", asset("text/javascript; charset=utf-8", SCRIPT))
         .route("/assets/icon.svg", asset("image/svg+xml", ICON))
         .layer(Extension(Arc::new(Readings::default())))
+}
+
+/// The pages of one tenant. No other page takes a viewer that is bound to a tenant.
+fn tenant_router() -> Router<Api> {
+    use pages::{alerts, decisions, tenants};
+    Router::new()
+        .route("/", get(tenants::overview::show))
+        .route("/flows", get(flows::show))
+        .route("/drops", get(drops::show))
+        .route("/alerts", get(alerts::show))
+        .route("/functions", get(functions::show))
+        .route("/decisions", get(decisions::show).post(decisions::block))
+        .route("/decisions/remove", post(decisions::remove))
+        .route("/rules", get(rules::show))
+        .route("/usage", get(tenants::usage::show))
+        .route("/settings", get(tenants::file::show).post(tenants::file::submit))
 }
 
 /// Serves a file. Pages name it with a hash of all files, so browsers may keep it.

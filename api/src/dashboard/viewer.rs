@@ -3,17 +3,19 @@
 use super::layout::{self, Frame, Page};
 use super::parts;
 use super::readings::{Pools, Readings, Snapshot};
-use crate::access::{Caller, Role};
+use super::scope::Scope;
+use crate::access::{Caller, OrTenant, Role, Visit};
 use crate::clock::now_ms;
 use crate::problem::{Problem, ProblemKind};
 use crate::settings;
 use crate::state::Api;
-use axum::extract::FromRequestParts;
+use axum::extract::{FromRequestParts, RawPathParams};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
-use nearstate_control::BackendsReport;
+use nearstate_control::{BackendsReport, ClusterClient};
+use nearstate_nf_node::config::tenant::Tenant;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +24,11 @@ use std::time::Duration;
 pub(super) struct Viewer {
     pub(super) api: Api,
     pub(super) caller: Caller,
+    /// Lists what belongs to the scope.
+    pub(super) client: ClusterClient,
+    pub(super) scope: Scope,
+    /// The tenant of the scope.
+    pub(super) tenant: Option<Arc<Tenant>>,
     /// Time after which a live page is asked for again.
     pub(super) interval: Duration,
     readings: Arc<Readings>,
@@ -32,17 +39,39 @@ impl FromRequestParts<Api> for Viewer {
     type Rejection = Response;
 
     async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Self, Response> {
-        let caller =
-            Caller::from_request_parts(parts, api).await.map_err(|problem| {
-                match problem.status() {
-                    StatusCode::UNAUTHORIZED => Redirect::to("/login").into_response(),
-                    status => (status, layout::login_page(None, Some(&problem))).into_response(),
-                }
-            })?;
+        let named = RawPathParams::from_request_parts(parts, api).await.ok();
+        let named = named.and_then(|all| {
+            all.iter().find(|(key, _)| *key == "tenant").map(|(_, name)| name.to_owned())
+        });
+        let any = OrTenant::<Caller>::from_request_parts(parts, api).await.map_err(refusal)?;
+        let is_own = any.home().is_some();
+        let (caller, client, tenant) = match (&named, any.home()) {
+            (Some(name), _) => {
+                let hide = |it: Problem| refusal(if is_own { it.for_tenants() } else { it });
+                let Visit { caller, client, tenant } = any.visit(api, name).await.map_err(hide)?;
+                (caller, client, Some(tenant))
+            }
+            (None, Some(home)) if parts.uri.path() == "/" => {
+                return Err(Redirect::to(&format!("/tenants/{home}")).into_response());
+            }
+            (None, _) => {
+                let caller = Caller::from_request_parts(parts, api).await.map_err(refusal)?;
+                (caller, api.client().clone(), None)
+            }
+        };
+        let scope = Scope { tenant: named, is_own };
         let readings: Arc<Readings> =
             parts.extensions.get().cloned().expect("the router adds the readings");
         let query = parts.uri.query().unwrap_or_default().to_owned();
-        Ok(Self { api: api.clone(), caller, interval: readings.interval(), readings, query })
+        let (api, interval) = (api.clone(), readings.interval());
+        Ok(Self { api, caller, client, scope, tenant, interval, readings, query })
+    }
+}
+
+fn refusal(problem: Problem) -> Response {
+    match problem.status() {
+        StatusCode::UNAUTHORIZED => Redirect::to("/login").into_response(),
+        status => (status, layout::login_page(None, Some(&problem))).into_response(),
     }
 }
 
@@ -57,6 +86,33 @@ impl Viewer {
     /// Reads the fields of the address.
     pub(super) fn query<T: DeserializeOwned>(&self) -> Result<T, Problem> {
         fields(self.query.as_bytes())
+    }
+
+    /// Returns the tenant of a page that only tenants have.
+    pub(super) fn visit(&self) -> Result<Visit, Problem> {
+        let lacking = || Problem::new(ProblemKind::NotFound, "this page needs a tenant");
+        let tenant = self.tenant.clone().ok_or_else(lacking)?;
+        Ok(Visit { caller: self.caller.clone(), client: self.client.clone(), tenant })
+    }
+
+    /// Asks the nodes. The viewers of a tenant take turns, so that nodes have time for others.
+    pub(super) async fn paced_for_tenants<T>(
+        &self,
+        asking: impl Future<Output = T>,
+    ) -> Result<T, Problem> {
+        if self.scope.is_own {
+            self.api.paced(&self.caller, asking).await
+        } else {
+            Ok(asking.await)
+        }
+    }
+
+    /// Shows a problem as the caller may see it.
+    pub(super) fn problem(&self, problem: &Problem) -> Markup {
+        match self.scope.is_own {
+            true => parts::problem(&problem.for_tenants()),
+            false => parts::problem(problem),
+        }
     }
 
     /// Whether the caller may change the cluster.
@@ -94,7 +150,7 @@ impl Viewer {
             Err(problem) => {
                 // Only a fault of the cluster may pass by itself.
                 let is_live = page.is_live && problem.status().is_server_error();
-                let content = html! { (form) (parts::problem(&problem)) };
+                let content = html! { (form) (self.problem(&problem)) };
                 self.page(problem.status(), Page { is_live, ..page }, &content)
             }
         }
@@ -108,17 +164,18 @@ impl Viewer {
         done: Result<T, Problem>,
     ) -> Response {
         let Err(problem) = done else { return Redirect::to(address).into_response() };
-        let content = html! { (parts::problem(&problem)) p { a href=(address) { "Go back" } } };
+        let content = html! { (self.problem(&problem)) p { a href=(address) { "Go back" } } };
         self.page(problem.status(), Page { is_live: false, ..page }, &content)
     }
 
     pub(super) fn page(&self, status: StatusCode, page: Page, content: &Markup) -> Response {
         let frame = Frame {
             cluster: &self.api.client().target().cluster,
+            scope: &self.scope,
             user: &self.caller.name,
             role: self.caller.role,
             interval: self.interval,
-            rollback: settings::pending(&self.api),
+            rollback: settings::pending(&self.api).filter(|_| !self.scope.is_own),
             now_ms: now_ms(),
         };
         (status, layout::page(&frame, page, content)).into_response()

@@ -5,8 +5,10 @@
 
 use super::room::Client;
 use crate::access::{Caller, origin};
-use crate::limits::{ANONYMOUS_BODY_BYTES_MAX, BODY_BYTES_MAX, BODY_TIMEOUT, Limit};
-use crate::problem::{Problem, ProblemKind, RETRY_AFTER_S};
+use crate::limits::{
+    ANONYMOUS_BODY_BYTES_MAX, BODY_BYTES_MAX, BODY_TIMEOUT, Limit, TENANT_BODY_BYTES_MAX,
+};
+use crate::problem::{ForTenants, Problem, ProblemKind, RETRY_AFTER_S};
 use crate::state::Api;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{Extension, Request, State};
@@ -72,9 +74,13 @@ async fn serve(
     let (mut head, body) = request.into_parts();
     let caller = Caller::identify(&api, &head.headers, client.address()).await;
     let serving = caller.is_ok().then(|| client.begin_serving());
+    let tenant = caller.as_ref().ok().and_then(Caller::tenant);
+    let is_of_tenant = tenant.is_some();
+    let _own_turn = OptionFuture::from(tenant.map(|it| api.tenant_permit(it))).await.transpose()?;
     let _turn =
         OptionFuture::from(caller.is_ok().then(|| api.request_permit())).await.transpose()?;
     let body = match &caller {
+        Ok(_) if is_of_tenant => read_body(&api, body, TENANT_BODY_BYTES_MAX).await?,
         Ok(_) => read_body(&api, body, BODY_BYTES_MAX).await?,
         // The handler refuses the caller in its own way: a page leads to the login.
         Err(_) => read_body(&api, body, ANONYMOUS_BODY_BYTES_MAX).await.unwrap_or_default(),
@@ -88,6 +94,9 @@ async fn serve(
     head.extensions.insert(caller);
     let doubt = OptionFuture::from(may_be_stale.then(|| api.doubt()));
     let (mut response, doubt) = join(next.run(Request::from_parts(head, body.into())), doubt).await;
+    if is_of_tenant && let Some(ForTenants(plain)) = response.extensions_mut().remove() {
+        response = plain.into_response();
+    }
     if let Some(doubt) = doubt.flatten() {
         let cause = if doubt == SettingsDoubt::Stopped { "other-cluster" } else { "no-majority" };
         response.headers_mut().insert(STALE, HeaderValue::from_static(cause));

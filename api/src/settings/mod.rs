@@ -23,7 +23,7 @@ use utoipa::ToSchema;
 /// Tries of a change of one part while other nodes change other parts.
 const TRIES_MAX: usize = 4;
 /// Time after which the comparison of two documents settles for a longer difference.
-const DIFF_TIMEOUT: Duration = Duration::from_millis(200);
+pub(crate) const DIFF_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// How a change is applied.
 #[derive(Clone, Debug, Default)]

@@ -1,7 +1,7 @@
 //! The decisions of the feedback, and the reports of services.
 
 use super::input::{Object, Query, parse};
-use crate::access::{Caller, Operator, Reporter};
+use crate::access::{Caller, Operator, OrTenant, Reporter};
 use crate::problem::{Problem, ProblemKind};
 use crate::state::Api;
 use axum::Json;
@@ -10,7 +10,6 @@ use axum::http::StatusCode;
 use nearstate_control::{
     DecisionAction, DecisionList, DecisionOrder, ReportReceipt, ServiceReport,
 };
-use nearstate_nf_node::config::tenant::DEFAULT_TENANT;
 use serde::Deserialize;
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
@@ -26,13 +25,9 @@ pub(super) fn routes() -> OpenApiRouter<Api> {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 struct TenantQuery {
-    /// The tenant; `default` without it.
+    /// The tenant. Without it, that of the token, or else `default`.
     #[param(example = "default")]
     tenant: Option<String>,
-}
-
-fn tenant_of(name: Option<&String>) -> &str {
-    name.map_or(DEFAULT_TENANT, String::as_str)
 }
 
 /// Lists the weights, limits and blocks that have not expired.
@@ -41,10 +36,11 @@ fn tenant_of(name: Option<&String>) -> &str {
 )]
 async fn list_decisions(
     State(api): State<Api>,
-    _: Caller,
+    caller: OrTenant<Caller>,
     Query(query): Query<TenantQuery>,
 ) -> Result<Json<DecisionList>, Problem> {
-    Ok(Json(api.client().decisions(tenant_of(query.tenant.as_ref())).await?))
+    let admitted = caller.admit(&api, query.tenant.as_deref()).await?;
+    Ok(Json(api.client().decisions(admitted.name_or_default()).await?))
 }
 
 #[derive(Clone, Copy, Deserialize, ToSchema)]
@@ -84,10 +80,12 @@ struct NewDecision {
 )]
 async fn add_decision(
     State(api): State<Api>,
-    Operator(caller): Operator,
+    caller: OrTenant<Operator>,
     Query(query): Query<TenantQuery>,
     Object(new): Object<NewDecision>,
 ) -> Result<(StatusCode, Json<DecisionList>), Problem> {
+    let admitted = caller.admit(&api, query.tenant.as_deref()).await?;
+    let (caller, tenant) = (&admitted.caller, admitted.name_or_default());
     let action = match (new.action, new.flows_per_s, new.percent) {
         (NewAction::Block, None, None) => DecisionAction::Block,
         (NewAction::Limit, Some(flows_per_s), None) => DecisionAction::Limit { flows_per_s },
@@ -98,8 +96,10 @@ async fn add_decision(
         }
     };
     let mut order = DecisionOrder::new(parse("subject", &new.subject)?, action, new.lifetime_s);
-    (order.by, order.reason) = (new.by.unwrap_or_else(|| caller.name.clone()), new.reason);
-    let added = api.add_decision(&caller, tenant_of(query.tenant.as_ref()), &order).await?;
+    // The name of a tenant's token begins with the tenant and a slash.
+    let own_name = || caller.name.rsplit('/').next().unwrap_or_default().to_owned();
+    (order.by, order.reason) = (new.by.unwrap_or_else(own_name), new.reason);
+    let added = api.add_decision(caller, tenant, &order).await?;
     Ok((StatusCode::CREATED, Json(added)))
 }
 
@@ -112,7 +112,7 @@ struct RemovalQuery {
     subject: String,
     /// Only the decision of this author.
     by: Option<String>,
-    /// The tenant; `default` without it.
+    /// The tenant. Without it, that of the token, or else `default`.
     #[param(example = "default")]
     tenant: Option<String>,
 }
@@ -124,11 +124,12 @@ struct RemovalQuery {
 )]
 async fn remove_decisions(
     State(api): State<Api>,
-    Operator(caller): Operator,
+    caller: OrTenant<Operator>,
     Query(RemovalQuery { subject, by, tenant }): Query<RemovalQuery>,
 ) -> Result<Json<DecisionList>, Problem> {
-    let (tenant, subject) = (tenant_of(tenant.as_ref()), parse("subject", &subject)?);
-    Ok(Json(api.remove_decisions(&caller, tenant, subject, by.as_deref()).await?))
+    let admitted = caller.admit(&api, tenant.as_deref()).await?;
+    let (tenant, subject) = (admitted.name_or_default(), parse("subject", &subject)?);
+    Ok(Json(api.remove_decisions(&admitted.caller, tenant, subject, by.as_deref()).await?))
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -178,12 +179,13 @@ impl NewReport {
 )]
 async fn send_reports(
     State(api): State<Api>,
-    Reporter(_caller): Reporter,
+    caller: OrTenant<Reporter>,
     Query(query): Query<TenantQuery>,
     Object(NewReports { reports }): Object<NewReports>,
 ) -> Result<(StatusCode, Json<ReportReceipt>), Problem> {
+    let admitted = caller.admit(&api, query.tenant.as_deref()).await?;
     let reports = (1..).zip(&reports).map(|(number, report)| report.read(number));
     let reports = reports.collect::<Result<Vec<_>, _>>()?;
-    let receipt = api.client().report(tenant_of(query.tenant.as_ref()), &reports).await?;
+    let receipt = api.client().report(admitted.name_or_default(), &reports).await?;
     Ok((StatusCode::ACCEPTED, Json(receipt)))
 }

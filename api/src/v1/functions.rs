@@ -7,7 +7,7 @@ use crate::state::Api;
 use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use nearstate_control::{CounterFilter, CounterPage, FunctionList, FunctionReport};
+use nearstate_control::{ClusterClient, CounterFilter, CounterPage, FunctionList, FunctionReport};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
@@ -41,7 +41,7 @@ async fn get_function(
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-struct CounterQuery {
+pub(super) struct CounterQuery {
     /// Only counters of this function.
     #[param(example = "firewall")]
     function: Option<String>,
@@ -58,6 +58,28 @@ struct CounterQuery {
     limit: Option<usize>,
 }
 
+impl CounterQuery {
+    pub(super) async fn page(
+        self,
+        api: &Api,
+        caller: &Caller,
+        client: &ClusterClient,
+    ) -> Result<Response, Problem> {
+        let limit = api.paced_size(caller, page_size(self.limit)?);
+        let after = parse_optional("cursor", self.cursor.as_deref().filter(|it| !it.is_empty()))?;
+        let mut filter = CounterFilter::default();
+        (filter.text, filter.zeros) = (self.text, self.zeros);
+        if let Some(name) = self.function {
+            filter.function = FunctionReport::named(&name)?.name.to_owned();
+        }
+        let page = async {
+            let page = client.function_counters(&filter, after, limit).await?;
+            Ok(Json(caller.shown(page)).into_response())
+        };
+        api.paced(caller, page).await?
+    }
+}
+
 /// Lists the counters of the chain's functions as sums over the nodes, one page at a time.
 ///
 /// Each node counts from its start. The list has ended when `next` is null.
@@ -69,15 +91,5 @@ async fn list_counters(
     caller: Caller,
     Query(query): Query<CounterQuery>,
 ) -> Result<Response, Problem> {
-    let limit = api.paced_size(&caller, page_size(query.limit)?);
-    let after = parse_optional("cursor", query.cursor.as_deref().filter(|it| !it.is_empty()))?;
-    let mut filter = CounterFilter::default();
-    (filter.text, filter.zeros) = (query.text, query.zeros);
-    if let Some(name) = query.function {
-        filter.function = FunctionReport::named(&name)?.name.to_owned();
-    }
-    let page = async {
-        Ok(Json(api.client().function_counters(&filter, after, limit).await?).into_response())
-    };
-    api.paced(&caller, page).await?
+    query.page(&api, &caller, api.client()).await
 }

@@ -4,11 +4,13 @@ use super::input::{Query, page_size, parse, parse_optional};
 use crate::access::Caller;
 use crate::problem::Problem;
 use crate::state::Api;
+use crate::tenants::check_filter;
 use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use nearstate_control::{
-    AlertList, BackendsReport, ClusterLoad, DropList, FlowList, MeterReport, SignatureReport,
+    AlertList, BackendsReport, ClusterClient, ClusterLoad, DropList, Filter, FlowList, MeterReport,
+    SignatureReport,
 };
 use serde::Deserialize;
 use utoipa::IntoParams;
@@ -41,7 +43,7 @@ async fn list_backends(State(api): State<Api>, _: Caller) -> Result<Json<Backend
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-struct ListQuery {
+pub(super) struct ListQuery {
     /// Terms that must all hold, as for `nearstate watch`.
     #[serde(default)]
     #[param(example = "udp host=10.0.0.0/8 port!=53")]
@@ -52,6 +54,51 @@ struct ListQuery {
     /// Most items in the page.
     #[param(minimum = 1, maximum = 1000, default = 100)]
     limit: Option<usize>,
+}
+
+impl ListQuery {
+    fn filter(&self, caller: &Caller) -> Result<Filter, Problem> {
+        if caller.tenant().is_some() {
+            check_filter(&self.filter)?;
+        }
+        parse("filter", &self.filter)
+    }
+
+    pub(super) async fn flows(
+        &self,
+        api: &Api,
+        caller: &Caller,
+        client: &ClusterClient,
+    ) -> Result<Response, Problem> {
+        let limit = api.paced_size(caller, page_size(self.limit)?);
+        let (filter, cursor) = (self.filter(caller)?, parse("cursor", &self.cursor)?);
+        let page = async {
+            Ok(Json(caller.shown(client.flows(&filter, cursor, limit).await?)).into_response())
+        };
+        api.paced(caller, page).await?
+    }
+
+    pub(super) async fn drops(
+        &self,
+        api: &Api,
+        caller: &Caller,
+        client: &ClusterClient,
+    ) -> Result<DropList, Problem> {
+        let limit = page_size(self.limit)?;
+        let (filter, cursor) = (self.filter(caller)?, parse("cursor", &self.cursor)?);
+        Ok(caller.shown(api.paced(caller, client.recent_drops(&filter, &cursor, limit)).await??))
+    }
+
+    pub(super) async fn alerts(
+        &self,
+        api: &Api,
+        caller: &Caller,
+        client: &ClusterClient,
+    ) -> Result<AlertList, Problem> {
+        let limit = page_size(self.limit)?;
+        let (filter, cursor) = (self.filter(caller)?, parse("cursor", &self.cursor)?);
+        Ok(caller.shown(api.paced(caller, client.recent_alerts(&filter, &cursor, limit)).await??))
+    }
 }
 
 /// Lists the flows, one page at a time.
@@ -65,11 +112,7 @@ async fn list_flows(
     caller: Caller,
     Query(query): Query<ListQuery>,
 ) -> Result<Response, Problem> {
-    let limit = api.paced_size(&caller, page_size(query.limit)?);
-    let (filter, cursor) = (parse("filter", &query.filter)?, parse("cursor", &query.cursor)?);
-    let page =
-        async { Ok(Json(api.client().flows(&filter, cursor, limit).await?).into_response()) };
-    api.paced(&caller, page).await?
+    query.flows(&api, &caller, api.client()).await
 }
 
 /// Lists a sample of the packets that nodes have dropped last, the newest first.
@@ -83,9 +126,7 @@ async fn list_drops(
     caller: Caller,
     Query(query): Query<ListQuery>,
 ) -> Result<Json<DropList>, Problem> {
-    let limit = page_size(query.limit)?;
-    let (filter, cursor) = (parse("filter", &query.filter)?, parse("cursor", &query.cursor)?);
-    Ok(Json(api.paced(&caller, api.client().recent_drops(&filter, &cursor, limit)).await??))
+    query.drops(&api, &caller, api.client()).await.map(Json)
 }
 
 /// Lists the alerts that nodes have raised last, the newest first.
@@ -100,9 +141,7 @@ async fn list_alerts(
     caller: Caller,
     Query(query): Query<ListQuery>,
 ) -> Result<Json<AlertList>, Problem> {
-    let limit = page_size(query.limit)?;
-    let (filter, cursor) = (parse("filter", &query.filter)?, parse("cursor", &query.cursor)?);
-    Ok(Json(api.paced(&caller, api.client().recent_alerts(&filter, &cursor, limit)).await??))
+    query.alerts(&api, &caller, api.client()).await.map(Json)
 }
 
 /// Shows how many rules the intrusion prevention has loaded, and which ones it skips.

@@ -17,6 +17,7 @@ mod placement;
 mod routing;
 mod sets;
 mod settings;
+mod tenants;
 mod tokens;
 
 use crate::problem::{PROBLEM_JSON, ProblemDocument};
@@ -41,8 +42,10 @@ use utoipa_axum::router::OpenApiRouter;
         title = "Nearstate",
         version = "1",
         description = "Shows and changes a running cluster. Each node serves each request. The \
-                       scope of an operation's token is the lowest role that may call it. Later \
-                       releases add keys to responses."
+                       scope of an operation's token is the lowest role that may call it. A token \
+                       of a tenant calls only the operations below /v1/tenants/{tenant}, those of \
+                       the feedback and the search for port holders, and only for its tenant. \
+                       Later releases add keys to responses."
     ),
     components(schemas(ProblemDocument)),
     security(("token" = ["reader"]))
@@ -63,6 +66,7 @@ fn routes() -> (Router<Api>, utoipa::openapi::OpenApi) {
         ("rules, forwards and backends", parts::routes()),
         ("feedback", feedback::routes()),
         ("sets", sets::routes()),
+        ("tenants", tenants::routes()),
         ("backups", backups::routes()),
         ("events", events::routes()),
         ("tokens", tokens::routes()),

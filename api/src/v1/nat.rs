@@ -9,7 +9,8 @@ use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use nearstate_control::{
-    HolderQuery, HolderReport, MappingFilter, MappingPage, PoolsReport, SubscriberList,
+    ClusterClient, HolderQuery, HolderReport, MappingFilter, MappingPage, PoolsReport,
+    SubscriberList,
 };
 use serde::Deserialize;
 use std::time::Duration;
@@ -28,7 +29,7 @@ pub(super) fn routes() -> OpenApiRouter<Api> {
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-struct MappingQuery {
+pub(super) struct MappingQuery {
     /// Only mappings of this inside address.
     inside: Option<String>,
     /// Only mappings with this external address.
@@ -43,6 +44,26 @@ struct MappingQuery {
     limit: Option<usize>,
 }
 
+impl MappingQuery {
+    pub(super) async fn page(
+        self,
+        api: &Api,
+        caller: &Caller,
+        client: &ClusterClient,
+    ) -> Result<Response, Problem> {
+        let limit = api.paced_size(caller, page_size(self.limit)?);
+        let mut filter = MappingFilter::default();
+        filter.inside = parse_optional("inside", self.inside.as_deref())?;
+        filter.external = parse_optional("external", self.external.as_deref())?;
+        filter.external_port = self.external_port;
+        let cursor = parse_optional("cursor", self.cursor.as_deref())?.unwrap_or_default();
+        let page = async {
+            Ok(Json(client.nat_mapping_page(filter, cursor, limit).await?).into_response())
+        };
+        api.paced(caller, page).await?
+    }
+}
+
 /// Lists the mappings of the NAT, one page at a time.
 ///
 /// A page may be short or empty before the end. The list has ended when `next` is null.
@@ -54,16 +75,7 @@ async fn list_mappings(
     caller: Caller,
     Query(query): Query<MappingQuery>,
 ) -> Result<Response, Problem> {
-    let limit = api.paced_size(&caller, page_size(query.limit)?);
-    let mut filter = MappingFilter::default();
-    filter.inside = parse_optional("inside", query.inside.as_deref())?;
-    filter.external = parse_optional("external", query.external.as_deref())?;
-    filter.external_port = query.external_port;
-    let cursor = parse_optional("cursor", query.cursor.as_deref())?.unwrap_or_default();
-    let page = async {
-        Ok(Json(api.client().nat_mapping_page(filter, cursor, limit).await?).into_response())
-    };
-    api.paced(&caller, page).await?
+    query.page(&api, &caller, api.client()).await
 }
 
 /// Shows the use of each pool of external ports.

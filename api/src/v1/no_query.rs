@@ -42,6 +42,7 @@ pub(super) async fn refuse(
     if request.uri().query().is_some_and(|query| !query.is_empty())
         && let Some(role) = operations.without_query(request.method(), path.as_str())
         && let Some(Ok(caller)) = request.extensions().get::<Result<Caller, Problem>>()
+        && (caller.tenant().is_none() || path.as_str().starts_with("/v1/tenants/"))
     {
         caller.require(role)?;
         let detail = "this operation takes no query: remove it. Previews are below /v1/plans";

@@ -76,14 +76,14 @@ pub(super) struct ChangeHeader {
 
 impl ChangeHeader {
     /// Reads the header. Several lines of it are one list.
-    fn of(headers: &HeaderMap) -> Self {
+    pub(super) fn of(headers: &HeaderMap) -> Self {
         let lines = headers.get_all(IF_MATCH).iter();
         let lines: Vec<_> = lines.map(|line| String::from_utf8_lossy(line.as_bytes())).collect();
         Self { if_match: (!lines.is_empty()).then(|| lines.join(",")) }
     }
 
     /// Returns the versions of which one must be in force, if the header is a condition.
-    fn versions(&self) -> Result<Option<Vec<u64>>, Problem> {
+    pub(super) fn versions(&self) -> Result<Option<Vec<u64>>, Problem> {
         let Some(tags) = self.if_match.as_deref().filter(|it| *it != "*") else { return Ok(None) };
         let detail = "`If-Match` names no version: give the `ETag` of the settings, such as \"7\"";
         let mut versions = Vec::new();

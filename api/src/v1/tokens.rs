@@ -2,7 +2,7 @@
 
 use super::input::{Object, Path, Query, page_size};
 use crate::access::{
-    Administrator, Credential, Issued, Operator, Role, TokenRequest, issuing_token,
+    Administrator, Caller, Credential, Issued, Operator, Role, TokenRequest, issuing_token,
     list_credentials,
 };
 use crate::audit::AuditEntry;
@@ -26,8 +26,8 @@ pub(super) fn routes() -> OpenApiRouter<Api> {
 
 /// The valid tokens, login links and sessions, by name.
 #[derive(Serialize, ToSchema)]
-struct TokenList {
-    tokens: Vec<Credential>,
+pub(super) struct TokenList {
+    pub(super) tokens: Vec<Credential>,
 }
 
 /// Lists the valid tokens, login links and sessions, without their secrets.
@@ -41,7 +41,7 @@ async fn list_tokens(State(api): State<Api>, _: Administrator) -> Result<Json<To
 
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-struct NewToken {
+pub(super) struct NewToken {
     /// A name that no valid token has. The audit log shows it.
     #[schema(pattern = "^[A-Za-z0-9][A-Za-z0-9_.@-]{0,47}$", example = "monitoring")]
     name: String,
@@ -49,6 +49,20 @@ struct NewToken {
     /// Seconds until the token expires.
     #[schema(minimum = 1, maximum = 315360000, example = 86400)]
     lifetime_s: u64,
+}
+
+impl NewToken {
+    pub(super) async fn issue(
+        &self,
+        api: &Api,
+        caller: &Caller,
+        tenant: Option<String>,
+    ) -> Result<(StatusCode, Json<Issued>), Problem> {
+        api.require_majority().await?;
+        let lifetime = Duration::from_secs(self.lifetime_s);
+        let request = TokenRequest { tenant, ..TokenRequest::new(&self.name, self.role, lifetime) };
+        Ok((StatusCode::CREATED, Json(issuing_token(api.client(), &request, Some(caller)).await?)))
+    }
 }
 
 /// Creates a token. Only this response has its secret.
@@ -61,9 +75,7 @@ async fn create_token(
     Administrator(caller): Administrator,
     Object(new): Object<NewToken>,
 ) -> Result<(StatusCode, Json<Issued>), Problem> {
-    api.require_majority().await?;
-    let request = TokenRequest::new(&new.name, new.role, Duration::from_secs(new.lifetime_s));
-    Ok((StatusCode::CREATED, Json(issuing_token(api.client(), &request, Some(&caller)).await?)))
+    new.issue(&api, &caller, None).await
 }
 
 /// Ends a token, a login link or a session at all nodes.

@@ -26,6 +26,7 @@ pub(crate) use wait::Waiting;
 
 use connection::Failover;
 use futures::future::BoxFuture;
+use nearstate_nf_node::config::tenant::Tenant;
 use nearstate_placement::messages::api::{Request, Response};
 use nearstate_placement::{Map, Member};
 use nearstate_store::{Epoch, NodeId, ShardId};
@@ -56,6 +57,8 @@ pub struct ClusterClient {
     lineage: Arc<AtomicU64>,
     on_wait: WaitHook,
     pub(crate) settings_cache: Option<Arc<SettingsCache>>,
+    /// The tenant that lists are about. Without one they are about the cluster's own chain.
+    pub(crate) tenant: Option<Arc<Tenant>>,
 }
 
 /// The recipient of a message.
@@ -87,6 +90,7 @@ impl ClusterClient {
             lineage: Arc::default(),
             on_wait: WaitHook(Arc::new(|_| {})),
             settings_cache: None,
+            tenant: None,
         }
     }
 

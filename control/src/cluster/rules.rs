@@ -57,11 +57,17 @@ impl ClusterClient {
     /// # Errors
     /// If the cluster has no settings, or no node answers.
     pub async fn rules(&self) -> Result<RuleList, SettingsError> {
-        let settings = self.settings(None).await?;
-        let mut chain = chain_of(&settings.document)?;
-        // The list does not depend on the elements of sets.
-        chain.sets.iter_mut().for_each(|set| set.file = None);
-        self.fetch_files(&mut chain).await?;
+        let (version, chain) = match &self.tenant {
+            Some(tenant) => (tenant.record.version.number, tenant.file.chain.clone()),
+            None => {
+                let settings = self.settings(None).await?;
+                let mut chain = chain_of(&settings.document)?;
+                // The list does not depend on the elements of sets.
+                chain.sets.iter_mut().for_each(|set| set.file = None);
+                self.fetch_files(&mut chain).await?;
+                (settings.version, chain)
+            }
+        };
         let firewall = chain.firewall.clone().unwrap_or_default();
         let all = blocking(move || chain.rule_set()).await.map_err(DocumentError::from)?;
         let mut no_answer = Vec::new();
@@ -78,7 +84,7 @@ impl ClusterClient {
                 .as_mut()
                 .map(|counts| counts.remove(&short_label(rule.label())).unwrap_or(0)),
         });
-        Ok(RuleList { version: settings.version, rules: rules.collect(), no_answer })
+        Ok(RuleList { version, rules: rules.collect(), no_answer })
     }
 
     async fn counts_by_label(

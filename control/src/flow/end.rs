@@ -45,7 +45,8 @@ pub enum FlowSelection {
     },
     /// The entries of a flow without its NAT mapping, or all entries of one endpoint.
     Flow(NamedFlow),
-    /// The flows that these firewall rules deny, with their entries at the load balancer.
+    /// The flows that these firewall rules deny, with their entries at the load balancer. They are
+    /// those of the client's tenant, or else of the cluster's own chain.
     Denied(RuleSet),
 }
 
@@ -197,8 +198,13 @@ impl ClusterClient {
     ) -> Search {
         let mut search = Search::default();
         let known = self.known_keys(selection).await;
+        let tenant = match selection {
+            FlowSelection::Host { tenant, .. } => *tenant,
+            FlowSelection::Flow(flow) => flow.tenant,
+            FlowSelection::Denied(_) => self.tenant_id().await.unwrap_or(TenantId(0)),
+        };
         for shard in flow_shards(map) {
-            match self.search_shard(shard, selection, known.as_deref()).await {
+            match self.search_shard(shard, tenant, selection, known.as_deref()).await {
                 Some(found) => search.found.push(found),
                 None => search.silent.push(shard.shard),
             }
@@ -217,10 +223,16 @@ impl ClusterClient {
         let FlowSelection::Flow(flow @ NamedFlow { other: Some(_), .. }) = selection else {
             return None;
         };
-        // A cluster without versions of its settings has no limits.
-        let settings = self.settings(None).await.ok();
-        let document = settings.and_then(|it| ClusterDocument::parse(&it.document).ok());
-        let firewall = document.and_then(|it| it.chain.firewall).unwrap_or_default();
+        let firewall = match &self.tenant {
+            Some(tenant) => tenant.file.chain.firewall.clone(),
+            None => {
+                // A cluster without versions of its settings has no limits.
+                let settings = self.settings(None).await.ok();
+                let document = settings.and_then(|it| ClusterDocument::parse(&it.document).ok());
+                document.and_then(|it| it.chain.firewall)
+            }
+        };
+        let firewall = firewall.unwrap_or_default();
         let keys = flow.keys();
         let units = keys.iter().flat_map(|key| LimitUnit::possible_keys(&firewall, key));
         let own = flow.ends(None).keys().into_iter().filter(|key| OWN_KINDS.contains(&key.kind()));
@@ -231,13 +243,14 @@ impl ClusterClient {
     async fn search_shard(
         &self,
         OwnedShard { shard, owner }: OwnedShard,
+        tenant: TenantId,
         selection: &FlowSelection,
         known: Option<&[Key]>,
     ) -> Option<ShardKeys> {
         let owner = owner?;
         let (mut keys, mut companions) = (Vec::new(), Vec::new());
         let mut select = |held: Vec<HeldEntry>| {
-            for held in held.iter().filter(|held| held.shard == shard) {
+            for held in held.iter().filter(|it| it.shard == shard && it.key.tenant() == tenant) {
                 if selection.holds(held) {
                     keys.push(held.key);
                 } else if matches!(selection, FlowSelection::Denied(_)) {

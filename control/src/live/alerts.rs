@@ -141,7 +141,7 @@ impl ClusterClient {
     /// # Errors
     /// If no node answers.
     pub async fn signatures(&self) -> Result<SignatureReport, RequestError> {
-        let reply = self.send(To::Any, &LiveQuestion::Signatures {}).await?;
+        let reply = self.send(To::Any, &self.about_tenant(LiveQuestion::Signatures {})).await?;
         match reply.answer {
             LiveAnswer::Signatures(signatures) => Ok(SignatureReport { signatures }),
             _ => Err(RequestError::Unexpected(reply.node)),

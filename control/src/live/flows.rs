@@ -114,6 +114,9 @@ impl ClusterClient {
             }
             let FlowCursor { shard, cell: from } = cursor;
             cursor = FlowCursor::after(shard);
+            if !self.has_flows_in(&map, shard) {
+                continue;
+            }
             let Some(owner) = owner_of(&map, shard) else {
                 list.no_answer.push(shard);
                 continue;

@@ -73,6 +73,10 @@ impl ClusterClient {
                 break;
             }
             let (shard, room) = (cursor.shard, (limit - page.mappings.len()).min(LIST_MAX));
+            if !self.has_flows_in(&map, shard) {
+                cursor = FlowCursor::after(shard);
+                continue;
+            }
             let piece = self.entries_at(owner_of(&map, shard), filter, cursor, room).await;
             cursor = FlowCursor::after(shard);
             let Some(ScanPiece { entries, next }) = piece else {
@@ -95,10 +99,10 @@ impl ClusterClient {
         entries: usize,
     ) -> Option<ScanPiece> {
         let (owner, count) = (owner?, entries as u32);
-        let paced =
-            PacedScan(LiveQuestion::Mappings { filter, shard: shard.0, from, limit: entries });
+        let question = LiveQuestion::Mappings { filter, shard: shard.0, from, limit: entries };
+        let paced = PacedScan(self.about_tenant(question));
         let reply = match self.send(To::member(owner), &paced).await {
-            Err(RequestError::TooOld(_)) => {
+            Err(RequestError::TooOld(_)) if self.tenant.is_none() => {
                 let request = StoreRequest::Scan { shard, from, entries: count, slot: None };
                 self.send(To::member(owner), &request).await
             }

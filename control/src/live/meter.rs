@@ -127,7 +127,8 @@ impl ClusterClient {
     async fn readings_at(&self, owner: &Member, shard: ShardId) -> Option<Readings> {
         let (mut readings, mut next) = (Readings::new(), Some(0));
         while let Some(from) = next {
-            let question = PacedScan(LiveQuestion::Meter { shard: shard.0, from });
+            let question = LiveQuestion::Meter { shard: shard.0, from };
+            let question = PacedScan(self.about_tenant(question));
             let reply = self.send(To::member(owner), &question).await.ok()?;
             let StoreResponse::Scan(Some(piece)) = reply.answer else { return None };
             for held in piece.entries {

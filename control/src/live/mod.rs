@@ -100,7 +100,7 @@ impl ClusterClient {
     }
 
     async fn ask_live(&self, member: &Member, question: &LiveQuestion) -> Result<LiveAnswer, Gap> {
-        match self.send(To::member(member), question).await {
+        match self.send(To::member(member), &self.about_tenant(question.clone())).await {
             Ok(reply) => Ok(reply.answer),
             Err(RequestError::TooOld(_)) => Err(Gap::WithoutData),
             Err(_) => Err(Gap::NoAnswer),

@@ -9,7 +9,7 @@ use crate::store::requests::{OwnedShard, flow_shards};
 use crate::store::scan::{EntryFilter, EntryPages};
 use nearstate_nf_node::service::live::MappingFilter;
 use nearstate_placement::messages::store_api::HeldEntry;
-use nearstate_store::{Endpoint, ShardId};
+use nearstate_store::{Endpoint, ShardId, TenantId};
 use serde::Serialize;
 use std::net::{IpAddr, SocketAddr};
 use utoipa::ToSchema;
@@ -64,6 +64,8 @@ impl NatMapping {
 pub struct MappingPages {
     client: ClusterClient,
     filter: MappingFilter,
+    /// The tenant of the mappings, if the cluster can have several.
+    tenant: Option<TenantId>,
     /// The shards that have not begun.
     shards: std::vec::IntoIter<OwnedShard>,
     /// The shard that is being read.
@@ -80,7 +82,8 @@ impl MappingPages {
                 continue;
             };
             match pages.next_held().await {
-                Ok(Some(held)) => {
+                Ok(Some(mut held)) => {
+                    held.retain(|it| self.tenant.is_none_or(|tenant| it.key.tenant() == tenant));
                     let page: Vec<_> =
                         held.iter().filter_map(|it| NatMapping::select(&self.filter, it)).collect();
                     if !page.is_empty() {
@@ -126,7 +129,8 @@ impl ClusterClient {
         filter: MappingFilter,
     ) -> Result<MappingPages, RequestError> {
         let shards = flow_shards(&self.map().await?).into_iter();
-        Ok(MappingPages { client: self.clone(), filter, shards, current: None, silent: Vec::new() })
+        let (client, tenant) = (self.clone(), self.tenant_id().await);
+        Ok(MappingPages { client, filter, tenant, shards, current: None, silent: Vec::new() })
     }
 
     /// Returns up to `limit` mappings of [`Self::nat_mapping_pages`].

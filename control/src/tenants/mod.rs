@@ -1,6 +1,8 @@
 //! The tenants of a cluster: their files, their state at the nodes, and their usage.
 
+pub(crate) mod period;
 pub(crate) mod report;
+pub(crate) mod scope;
 pub(crate) mod usage;
 
 use crate::client::{ClusterClient, Message, Peer, RequestError, To};

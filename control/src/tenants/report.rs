@@ -125,7 +125,7 @@ impl ClusterClient {
             |other: &str| name.is_none_or(|name| name == other) && other != DEFAULT_TENANT;
         roster.tenants.retain(|other, _| is_asked(other));
         let unreadable = roster.unreadable.into_iter().filter(|(other, _)| is_asked(other));
-        let mut list = TenantList {
+        let list = TenantList {
             tenants: roster.tenants.values().map(|it| TenantReport::of(it)).collect(),
             unreadable: unreadable.map(|(name, why)| (name.to_string(), why)).collect(),
             no_answer: Vec::new(),
@@ -133,6 +133,25 @@ impl ClusterClient {
         let Some(revision) = roster.tenants.values().map(|it| it.revision).max() else {
             return Ok(list);
         };
+        self.with_counts(list, name, revision).await
+    }
+
+    /// Describes a tenant that [`Self::tenant`] has returned. The list has only that one.
+    ///
+    /// # Errors
+    /// If no node answers.
+    pub async fn describe_tenant(&self, tenant: &Tenant) -> Result<TenantList, RequestError> {
+        let list = TenantList { tenants: vec![TenantReport::of(tenant)], ..TenantList::default() };
+        self.with_counts(list, Some(&tenant.file.name), tenant.revision).await
+    }
+
+    /// Adds what the nodes have of the listed tenants, once they serve a revision.
+    async fn with_counts(
+        &self,
+        mut list: TenantList,
+        name: Option<&str>,
+        revision: u64,
+    ) -> Result<TenantList, RequestError> {
         let question = TenantQuestion::Tenants { name: name.map(str::to_owned), revision };
         let mut members = self.map().await?.members;
         members.retain(|member| member.state.is_live());

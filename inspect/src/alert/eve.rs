@@ -19,6 +19,12 @@ impl Alert {
     /// Returns the alert's line of EVE JSON, without a line end. `host` names the sensor.
     #[must_use]
     pub fn to_eve(&self, at: SystemTime, host: Option<&str>) -> String {
+        self.to_eve_of(None, at, host)
+    }
+
+    /// Does [`Self::to_eve`], with the name of a tenant.
+    #[must_use]
+    pub fn to_eve_of(&self, tenant: Option<&str>, at: SystemTime, host: Option<&str>) -> String {
         let mut line = Object::default();
         line.text("timestamp", &timestamp(at));
         line.number("flow_id", self.flow_id & FLOW_ID_MASK);
@@ -40,6 +46,9 @@ impl Alert {
         line.text("alert_id", &format!("{:016x}", self.id));
         if let Some(host) = host {
             line.text("host", host);
+        }
+        if let Some(tenant) = tenant {
+            line.text("tenant", tenant);
         }
         line.finish()
     }

@@ -96,6 +96,7 @@ impl Pipes {
         let PipeParts { stages, chain, ports, mut router, caches, alerts, identity, seed, .. } =
             parts;
         let mut alerts = AlertWriter::new(half.state().alerts.clone(), &config.name, alerts)?;
+        alerts.name_tenants(half.state().tenant_names());
         let FlowCaches { flows, mut lines, kernel } = caches;
         let detours = router.as_mut().map(|router| prepare_router(router, &stages, half, &kernel));
         let detours = detours.transpose()?;

@@ -19,6 +19,9 @@ pub(in crate::cli) struct LoginArgs {
     /// The beginning of the session's name in the audit log, such as that of a person
     #[arg(long, default_value = "login")]
     name: String,
+    /// Open only the pages of this tenant
+    #[arg(long, value_name = "NAME")]
+    tenant: Option<String>,
     /// The address at which the browser reaches a node. Default: the one that a node has announced
     #[arg(long, value_name = "https://HOST:PORT", value_hint = ValueHint::Url, value_parser = url)]
     url: Option<String>,
@@ -27,7 +30,7 @@ pub(in crate::cli) struct LoginArgs {
     #[arg(value_parser = humantime::parse_duration)]
     expires: Duration,
     /// Print the certificate of the cluster's own authority instead, for browsers and curl to trust
-    #[arg(long, conflicts_with_all = ["role", "name", "url", "expires", "json"])]
+    #[arg(long, conflicts_with_all = ["role", "name", "tenant", "url", "expires", "json"])]
     ca: bool,
     /// Print JSON instead of text
     #[arg(long)]
@@ -59,6 +62,7 @@ pub(in crate::cli) async fn run(args: &LoginArgs) -> CommandResult {
     let mut request = LoginRequest::new(args.role);
     request.name.clone_from(&args.name);
     request.lifetime = args.expires;
+    request.tenant.clone_from(&args.tenant);
     let issued = create_login(&client, &request).await?;
     if args.json {
         let mut report = to_json(&issued);

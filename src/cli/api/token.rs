@@ -31,6 +31,10 @@ pub(in crate::cli) struct CreateArgs {
     /// `administrator` also manages tokens and makes backups. `reporter` only sends reports
     #[arg(long, default_value = "reader")]
     role: Role,
+    /// Bind the token to this tenant: the role then applies only there. The token gets the name
+    /// TENANT/NAME, and ends with the tenant
+    #[arg(long, value_name = "NAME")]
+    tenant: Option<String>,
     /// Time until the token expires, such as 12h or 1year
     #[arg(long, value_name = "TIME", default_value = "90d")]
     #[arg(value_parser = humantime::parse_duration)]
@@ -45,6 +49,9 @@ pub(in crate::cli) struct CreateArgs {
 /// The options of `nearstate token list`.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct ListArgs {
+    /// List only those of this tenant
+    #[arg(long, value_name = "NAME")]
+    tenant: Option<String>,
     /// Print JSON instead of text
     #[arg(long)]
     json: bool,
@@ -55,7 +62,7 @@ pub(in crate::cli) struct ListArgs {
 /// The options of `nearstate token revoke`.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct RevokeArgs {
-    /// The name that `token list` shows
+    /// The name that `token list` shows, such as ci or acme/ci
     name: String,
     #[command(flatten)]
     target: TargetOptions,
@@ -75,9 +82,12 @@ pub(in crate::cli) async fn run(command: &TokenCommand) -> CommandResult {
 }
 
 async fn create(args: &CreateArgs) -> CommandResult {
-    let CreateArgs { name, role, expires, json, target } = args;
+    let CreateArgs { name, role, tenant, expires, json, target } = args;
     let client = target.client()?;
-    let issued = create_token(&client, &TokenRequest::new(name, *role, *expires)).await?;
+    let mut request = TokenRequest::new(name, *role, *expires);
+    request.tenant.clone_from(tenant);
+    let issued = create_token(&client, &request).await?;
+    let name = &issued.credential.name;
     let text = if *json { format!("{:#}", to_json(&issued)) } else { issued.secret.clone() };
     let printed = writeln!(io::stdout(), "{text}");
     if let Err(error) = printed {
@@ -91,12 +101,17 @@ async fn create(args: &CreateArgs) -> CommandResult {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn list(ListArgs { json, target }: &ListArgs) -> CommandResult {
-    let all = list_credentials(&target.client()?).await?;
+async fn list(ListArgs { tenant, json, target }: &ListArgs) -> CommandResult {
+    let client = target.client()?;
+    let mut all = list_credentials(&client).await?;
+    if let Some(name) = tenant {
+        client.existing_tenant(name).await?;
+        all.retain(|credential| credential.tenant == *tenant);
+    }
     if *json {
         println!("{:#}", json!({ "tokens": all }));
     } else if all.is_empty() {
-        println!("the cluster has no tokens; `nearstate token create` makes one");
+        println!("there are no tokens; `nearstate token create` makes one");
     } else {
         let columns = ["name", "kind", "role", "created", "expires"];
         let mut table = TextTable::new(&columns.map(|title| (title, Align::Left)));

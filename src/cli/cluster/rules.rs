@@ -3,6 +3,7 @@
 use super::Query;
 use super::config::printable;
 use crate::cli::CommandResult;
+use crate::cli::target::TenantOption;
 use clap::Args;
 use nearstate_control::RuleList;
 use nearstate_text::grouped;
@@ -21,11 +22,14 @@ pub(in crate::cli) struct RulesArgs {
     /// List only the rules with a count above 0
     #[arg(long)]
     used: bool,
+    #[command(flatten)]
+    tenant: TenantOption,
 }
 
 /// Runs the command.
-pub(in crate::cli) async fn run(RulesArgs { query, text, used }: &RulesArgs) -> CommandResult {
-    let mut list = query.client()?.rules().await?;
+pub(in crate::cli) async fn run(args: &RulesArgs) -> CommandResult {
+    let RulesArgs { query, text, used, tenant } = args;
+    let mut list = tenant.of(query.client()?).await?.rules().await?;
     list.keep_matching(text.as_deref().unwrap_or_default());
     list.rules.retain(|rule| !used || rule.count != Some(0));
     query.print(&list, print);

@@ -97,7 +97,10 @@ pub(in crate::cli) async fn run(command: &TenantCommand) -> CommandResult {
             Ok(ExitCode::SUCCESS)
         }
         TenantCommand::Remove(NameArgs { query, name }) => {
-            print_outcome(query, &query.client()?.remove_tenant(name).await?, "is removed");
+            let client = query.client()?;
+            print_outcome(query, &client.remove_tenant(name).await?, "is removed");
+            // Its tokens have ended with it. What stays of them is removed with a later tenant's.
+            drop(nearstate_api::forget_ended_tokens(&client).await);
             Ok(ExitCode::SUCCESS)
         }
     }

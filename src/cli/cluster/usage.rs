@@ -6,11 +6,9 @@ use super::tenant::print_outcome;
 use crate::cli::CommandResult;
 use crate::cli::report_text::screen_width;
 use clap::{Args, ValueEnum};
-use nearstate_control::{UsageGapLine, UsageQuery, UsageSheet, UsageStep};
+use nearstate_control::{UsageGapLine, UsagePeriod, UsageQuery, UsageSheet, UsageStep};
 use nearstate_store::host::clock::wall_ms;
-use nearstate_text::moment::{self, utc};
 use nearstate_text::{Align, TextTable, grouped, span};
-use std::error::Error;
 use std::process::ExitCode;
 
 /// The options of `nearstate usage`.
@@ -57,39 +55,18 @@ enum Step {
     Hour,
 }
 
-/// Returns the beginning of a month, and that of the next one.
-fn month_ms(month: &str, zone: &str, now_ms: u64) -> Result<[u64; 2], Box<dyn Error>> {
-    let numbers = month.split_once('-').and_then(|(y, m)| Some((y.parse().ok()?, m.parse().ok()?)));
-    let Some((year @ 1970..9998_u32, number @ 1..=12_u32)) = numbers else {
-        return Err(format!("{month:?} is not a month; write one like 2026-12").into());
-    };
-    let first = |months: u32| {
-        moment::parse(&format!("{}-{:02}-01 00:00 {zone}", months / 12, months % 12 + 1), now_ms)
-    };
-    Ok([first(year * 12 + number - 1)?, first(year * 12 + number)?])
-}
-
-fn period_ms(args: &UsageArgs, now_ms: u64) -> Result<[u64; 2], Box<dyn Error>> {
-    if let Some(from) = &args.from {
-        let until = moment::parse(args.until.as_deref().unwrap_or("now"), now_ms)?;
-        return match moment::parse(from, now_ms)? {
-            from if from < until => Ok([from, until]),
-            _ => Err("the period is empty: --from must be before its end".into()),
-        };
-    }
-    if let Some(month) = &args.month {
-        return month_ms(month, &args.zone, now_ms);
-    }
-    // In another zone the month begins up to a day earlier or later.
-    let around = [now_ms.saturating_sub(86_400_000), now_ms + 86_400_000];
-    let [before, after] = around.map(|ms| month_ms(&utc(ms)[..7], &args.zone, now_ms));
-    Ok(Some(before?).filter(|[_, end]| now_ms < *end).unwrap_or(after?))
+fn period(args: &UsageArgs) -> UsagePeriod {
+    let mut period = UsagePeriod::default();
+    (period.from, period.until) = (args.from.clone(), args.until.clone());
+    period.month.clone_from(&args.month);
+    period.zone = args.from.is_none().then(|| args.zone.clone());
+    period
 }
 
 /// Runs the command.
 pub(in crate::cli) async fn run(args: &UsageArgs) -> CommandResult {
     let mut asked = UsageQuery::default();
-    [asked.from_ms, asked.until_ms] = period_ms(args, wall_ms())?;
+    [asked.from_ms, asked.until_ms] = period(args).bounds_ms(wall_ms())?;
     asked.tenant.clone_from(&args.tenant);
     asked.step = match args.by {
         None => UsageStep::Period,
@@ -151,18 +128,4 @@ fn print_sheet(sheet: &UsageSheet, has_steps: bool) {
         false => print!("{}", table.render(screen_width().max(160))),
     }
     notes(sheet).for_each(|note| println!("{note}"));
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_month_begins_at_midnight_in_its_zone() {
-        let month = |month, zone| month_ms(month, zone, 0).map(|both| both.map(utc));
-        let autumn = ["2026-09-30T22:00:00Z", "2026-10-31T23:00:00Z"];
-        assert_eq!(month("2026-10", "Europe/Berlin").unwrap(), autumn);
-        assert_eq!(month("2026-12", "-05:00").unwrap()[1], "2027-01-01T05:00:00Z");
-        assert!(month("2026-13", "UTC").is_err() && month("2026-12", "Mars").is_err());
-    }
 }

@@ -4,9 +4,13 @@ use crate::cli::report_text::{silent_shards, success_if_complete};
 use crate::cli::target::TargetOptions;
 use crate::cli::{CommandResult, to_json};
 use clap::Args;
-use nearstate_control::{EndPreview, EndReport, FlowSelection, NamedFlow};
+use nearstate_control::TenantLookupError::{Request, Unknown};
+use nearstate_control::{
+    ClusterClient, EndPreview, EndReport, FlowSelection, NamedFlow, RequestError,
+};
 use nearstate_store::TenantId;
 use nearstate_text::counted;
+use std::error::Error;
 use std::net::{IpAddr, SocketAddr};
 use std::process::ExitCode;
 
@@ -45,14 +49,29 @@ pub(in crate::cli) struct EndArgs {
     /// The other endpoint
     #[arg(value_name = "IP:PORT", value_parser = NamedFlow::parse_endpoint)]
     other: Option<SocketAddr>,
-    /// Tenant that the flow belongs to
-    #[arg(long, value_name = "N", default_value_t = 0)]
-    tenant: u16,
+    /// Tenant that the flow belongs to: its name, or else its id
+    #[arg(long, value_name = "NAME")]
+    tenant: Option<String>,
 }
 
 impl EndArgs {
-    fn selection(&self) -> FlowSelection {
-        let tenant = TenantId(self.tenant);
+    /// Returns a client of the tenant, and the tenant's id.
+    async fn client(&self) -> Result<(ClusterClient, TenantId), Box<dyn Error>> {
+        let client = self.target.client()?;
+        let Some(name) = self.tenant.as_deref() else { return Ok((client, TenantId(0))) };
+        // A name may consist of digits, and a cluster of an earlier release knows no names.
+        let client = match (client.within_named(Some(name)).await, name.parse()) {
+            (Ok(within), _) => within,
+            (Err(Unknown(_) | Request(RequestError::TooOld(_))), Ok(id)) => {
+                return Ok((client, TenantId(id)));
+            }
+            (Err(error), _) => return Err(error.into()),
+        };
+        let id = client.tenant_id().await.unwrap_or(TenantId(0));
+        Ok((client, id))
+    }
+
+    fn selection(&self, tenant: TenantId) -> FlowSelection {
         match (self.host, self.protocol, self.one) {
             (Some(address), ..) => FlowSelection::Host { address, tenant },
             (None, Some(protocol), Some(one)) => {
@@ -65,9 +84,9 @@ impl EndArgs {
 
 /// Runs the command.
 pub(in crate::cli) async fn run(args: &EndArgs) -> CommandResult {
-    let client = args.target.client()?;
+    let (client, tenant) = args.client().await?;
     if args.dry_run {
-        let preview = client.preview_end(args.selection()).await?;
+        let preview = client.preview_end(args.selection(tenant)).await?;
         if args.json {
             println!("{:#}", to_json(&preview));
         } else {
@@ -75,7 +94,7 @@ pub(in crate::cli) async fn run(args: &EndArgs) -> CommandResult {
         }
         return Ok(success_if_complete(&client, preview.no_answer.is_empty()).await);
     }
-    let report = client.end_flows(args.selection()).await?;
+    let report = client.end_flows(args.selection(tenant)).await?;
     if args.json {
         println!("{:#}", to_json(&report));
     } else {

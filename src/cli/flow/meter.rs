@@ -1,7 +1,7 @@
 //! `nearstate meter`: shows the packets and bytes that the meter has counted.
 
 use crate::cli::report_text::{screen_width, silent_shards, success_if_complete};
-use crate::cli::target::TargetOptions;
+use crate::cli::target::{TargetOptions, TenantOption};
 use crate::cli::{CommandResult, to_json};
 use clap::Args;
 use nearstate_control::MeterReport;
@@ -26,12 +26,14 @@ pub(in crate::cli) struct MeterArgs {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
+    tenant: TenantOption,
+    #[command(flatten)]
     target: TargetOptions,
 }
 
 /// Runs the command.
 pub(in crate::cli) async fn run(args: &MeterArgs) -> CommandResult {
-    let client = args.target.client()?;
+    let client = args.tenant.of(args.target.client()?).await?;
     let report = match args.reset {
         true => client.reset_meter().await?,
         false => client.meter().await?.narrowed(args.host, args.limit),

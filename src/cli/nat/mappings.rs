@@ -1,7 +1,7 @@
 //! `nearstate nat mappings`: lists inside endpoints with their external endpoints.
 
 use crate::cli::report_text::{list_end, silent_shards, success_if_complete};
-use crate::cli::target::TargetOptions;
+use crate::cli::target::{TargetOptions, TenantOption};
 use crate::cli::{CommandResult, to_json};
 use clap::Args;
 use nearstate_control::{Entry, MappingFilter, MappingList, NatMapping};
@@ -19,6 +19,8 @@ use std::net::{IpAddr, SocketAddr};
     answer."
 )]
 pub(in crate::cli) struct MappingsArgs {
+    #[command(flatten)]
+    tenant: TenantOption,
     #[command(flatten)]
     target: TargetOptions,
     /// Print JSON instead of text
@@ -56,7 +58,7 @@ pub(super) async fn run(args: &MappingsArgs) -> CommandResult {
     filter.inside = args.inside;
     filter.external = args.external.map(|external| external.address);
     filter.external_port = args.external.and_then(|external| external.port);
-    let client = args.target.client()?;
+    let client = args.tenant.of(args.target.client()?).await?;
     let list = client.nat_mappings(filter, args.limit).await?;
     let MappingList { mappings, is_all, no_answer, .. } = &list;
     if args.json {

@@ -1,7 +1,7 @@
 //! `nearstate nf counters`: lists the counters of functions, summed over the nodes.
 
 use crate::cli::report_text::{list_end, screen_width, success_if_complete};
-use crate::cli::target::TargetOptions;
+use crate::cli::target::{TargetOptions, TenantOption};
 use crate::cli::{CommandResult, to_json};
 use clap::Args;
 use nearstate_control::{
@@ -34,6 +34,8 @@ pub(in crate::cli) struct CountersArgs {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
+    tenant: TenantOption,
+    #[command(flatten)]
     target: TargetOptions,
 }
 
@@ -48,7 +50,7 @@ struct Listing {
 
 /// Runs the command.
 pub(super) async fn run(args: &CountersArgs) -> CommandResult {
-    let client = args.target.client()?;
+    let client = args.tenant.of(args.target.client()?).await?;
     let mut filter = CounterFilter::default();
     (filter.text, filter.zeros) = (args.text.clone().unwrap_or_default(), args.zeros);
     if let Some(name) = &args.function {

@@ -9,7 +9,7 @@ mod flows;
 mod place;
 mod top;
 
-use super::target::TargetOptions;
+use super::target::{TargetOptions, TenantOption};
 use super::{CommandResult, EXIT_USAGE};
 use crate::cli::report_text::success_if_complete;
 use clap::{Args, Subcommand};
@@ -74,6 +74,8 @@ pub(super) struct Options {
     /// Time between two rounds of questions
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = interval)]
     interval: Duration,
+    #[command(flatten)]
+    tenant: TenantOption,
     #[command(flatten)]
     target: TargetOptions,
 }
@@ -178,7 +180,7 @@ pub(super) async fn run(command: &WatchCommand) -> CommandResult {
         }
     };
     // The named node may fail during the watch.
-    let client = options.target.client()?;
+    let client = options.tenant.of(options.target.client()?).await?;
     let map = client.map().await?;
     // A node that is named but not there would give an empty list, which looks like no traffic.
     let mut names = map.members.iter().map(|member| &member.name);

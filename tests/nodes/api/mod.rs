@@ -16,6 +16,7 @@ mod routing;
 mod rules;
 mod schema;
 mod settings;
+mod tenants;
 mod tls;
 
 use crate::process::{self, Node, TIMEOUT, form, join, own_address};

@@ -3,7 +3,8 @@
 use super::filters::{ListQuery, ROWS};
 use crate::clock::now_ms;
 use crate::dashboard::layout::Page;
-use crate::dashboard::parts::{Tone, ago, bytes, command, facts, missing, table};
+use crate::dashboard::parts::{Tone, ago, bytes, facts, missing, table};
+use crate::dashboard::scope::Scope;
 use crate::dashboard::viewer::Viewer;
 use crate::problem::Problem;
 use axum::response::Response;
@@ -22,7 +23,7 @@ const PAGE: Page = Page {
 const NAMES: [&str; 4] = ["/http/hostname", "/http/url", "/tls/sni", "/dns/query/0/rrname"];
 
 pub(in crate::dashboard) async fn show(viewer: Viewer) -> Response {
-    let query: ListQuery = match viewer.query() {
+    let query = match ListQuery::of(&viewer) {
         Ok(query) => query,
         Err(problem) => return viewer.respond(PAGE, Err(problem)),
     };
@@ -31,22 +32,23 @@ pub(in crate::dashboard) async fn show(viewer: Viewer) -> Response {
 }
 
 async fn content(viewer: &Viewer, query: &ListQuery) -> Result<Markup, Problem> {
-    let (filter, start, client) = (query.filter()?, AlertCursor::default(), viewer.api.client());
-    let (list, report) =
-        tokio::join!(client.recent_alerts(&filter, &start, ROWS), client.signatures());
+    let (filter, start, client) = (query.filter()?, AlertCursor::default(), &viewer.client);
+    let both =
+        async { tokio::join!(client.recent_alerts(&filter, &start, ROWS), client.signatures()) };
+    let (list, report) = viewer.paced_for_tenants(both).await?;
     Ok(html! {
         section.card {
             .row.spread {
                 h2 { "Last alerts" }
                 span.quiet.small { "each node keeps its latest alerts, and its file has all" }
             }
-            (alerts(&list?, query))
-            (command("nearstate watch alerts"))
+            (alerts(&viewer.caller.shown(list?), query))
+            (query.scope.command("nearstate watch alerts"))
         }
         section.card {
             h2 { "Signatures" }
             @if let Some(signatures) = &report?.signatures {
-                (rules(signatures))
+                (rules(signatures, &query.scope))
             } @else {
                 p.empty { "The chain lacks the function " code { "ips" } "." }
             }
@@ -64,7 +66,7 @@ fn alerts(list: &AlertList, query: &ListQuery) -> Markup {
         @if list.alerts.is_empty() {
             p.empty { "No alert matches." }
         } @else {
-            (table("Alerts", &headings, &rows))
+            (table("Alerts", query.scope.columns(&headings, 1), &rows))
         }
     }
 }
@@ -87,12 +89,12 @@ fn row(alert: &RecentAlert, query: &ListQuery, now_ms: u64) -> Markup {
             td { (Named(alert.protocol)) }
             td { (query.endpoint(PATH, alert.source)) }
             td data-label="to" { (query.endpoint(PATH, alert.destination)) }
-            td data-label="at" { (alert.node) }
+            @if query.scope.is_cluster() { td data-label="at" { (alert.node) } }
         }
     }
 }
 
-fn rules(signatures: &Signatures) -> Markup {
+fn rules(signatures: &Signatures, scope: &Scope) -> Markup {
     let Signatures { loaded, skipped, first_skipped, memory_bytes, .. } = signatures;
     let rows = html! {
         @for rule in first_skipped.iter().take(ROWS) {
@@ -112,7 +114,8 @@ fn rules(signatures: &Signatures) -> Markup {
         ]))
         @if *skipped > 0 { (table("Skipped rules", &["File", "Line#", "Sid#", "Reason"], &rows)) }
         @if *skipped > ROWS as u64 {
-            p.quiet.small { a href="/v1/signatures" { "The API lists more skipped rules." } }
+            @let path = format!("/v1{}", scope.path("/signatures"));
+            p.quiet.small { a href=(path) { "The API lists more skipped rules." } }
         }
     }
 }

@@ -2,7 +2,8 @@
 
 use crate::clock::now_ms;
 use crate::dashboard::layout::Page;
-use crate::dashboard::parts::{Tone, address, ago, badge, command, duration, notice, table, utc};
+use crate::dashboard::parts::{Tone, ago, badge, duration, notice, table, utc};
+use crate::dashboard::scope::Scope;
 use crate::dashboard::viewer::{Viewer, fields};
 use crate::problem::{Problem, ProblemKind};
 use axum::body::Bytes;
@@ -32,24 +33,27 @@ struct Fields {
 }
 
 impl Fields {
-    fn tenant(&self) -> &str {
-        self.tenant.as_deref().unwrap_or(DEFAULT_TENANT)
+    /// On the pages of a tenant, the field does not count.
+    fn tenant<'a>(&'a self, scope: &'a Scope) -> &'a str {
+        scope.tenant.as_deref().or(self.tenant.as_deref()).unwrap_or(DEFAULT_TENANT)
     }
 
     fn subject(&self) -> Result<Party, Problem> {
         self.subject.parse().map_err(|why| Problem::new(ProblemKind::Refused, why))
     }
 
-    fn page(&self) -> String {
-        let tenant = self.tenant.as_deref().filter(|tenant| *tenant != DEFAULT_TENANT);
-        address(PATH, &[("tenant", tenant.unwrap_or_default())])
+    fn page(&self, scope: &Scope) -> String {
+        let tenant =
+            self.tenant.as_deref().filter(|it| *it != DEFAULT_TENANT && scope.is_cluster());
+        scope.address(PATH, &[("tenant", tenant.unwrap_or_default())])
     }
 }
 
 pub(in crate::dashboard) async fn show(viewer: Viewer) -> Response {
     let content = async {
-        let list = viewer.api.client().decisions(viewer.query::<Fields>()?.tenant()).await?;
-        Ok(content(&list, viewer.may_change(), now_ms()))
+        let query: Fields = viewer.query()?;
+        let list = viewer.client.decisions(query.tenant(&viewer.scope)).await?;
+        Ok(content(&list, &viewer.scope, viewer.may_change(), now_ms()))
     };
     viewer.respond(PAGE, content.await)
 }
@@ -63,28 +67,34 @@ pub(in crate::dashboard) async fn block(viewer: Viewer, body: Bytes) -> Response
         let mut order =
             DecisionOrder::new(form.subject()?, DecisionAction::Block, lifetime.as_secs());
         order.reason.clone_from(&form.reason);
-        viewer.api.add_decision(&viewer.caller, form.tenant(), &order).await
+        viewer.api.add_decision(&viewer.caller, form.tenant(&viewer.scope), &order).await
     };
-    viewer.lead_to(&form.page(), PAGE, done.await)
+    viewer.lead_to(&form.page(&viewer.scope), PAGE, done.await)
 }
 
 pub(in crate::dashboard) async fn remove(viewer: Viewer, body: Bytes) -> Response {
     let form: Fields = fields(&body).unwrap_or_default();
     let Viewer { api, caller, .. } = &viewer;
     let done = async {
-        api.remove_decisions(caller, form.tenant(), form.subject()?, form.by.as_deref()).await
+        api.remove_decisions(
+            caller,
+            form.tenant(&viewer.scope),
+            form.subject()?,
+            form.by.as_deref(),
+        )
+        .await
     };
-    viewer.lead_to(&form.page(), PAGE, done.await)
+    viewer.lead_to(&form.page(&viewer.scope), PAGE, done.await)
 }
 
-fn content(list: &DecisionList, may_change: bool, now_ms: u64) -> Markup {
+fn content(list: &DecisionList, scope: &Scope, may_change: bool, now_ms: u64) -> Markup {
     let tenant = html! { input type="hidden" name="tenant" value=(list.tenant); };
     let rows = html! {
         @for decision in &list.decisions {
             tr {
                 (cells(decision, now_ms))
                 @if may_change {
-                    td { form method="post" action="/decisions/remove" {
+                    td { form method="post" action=(scope.path("/decisions/remove")) {
                         (tenant)
                         input type="hidden" name="subject" value=(decision.subject);
                         input type="hidden" name="by" value=(decision.by);
@@ -98,7 +108,7 @@ fn content(list: &DecisionList, may_change: bool, now_ms: u64) -> Markup {
     html! {
         div { @if let Some(caveat) = list.caveat() { (notice(Tone::Info, caveat)) } }
         @if may_change && list.mode != "off" {
-            form.card method="post" action=(PATH) { .fields {
+            form.card method="post" action=(scope.path(PATH)) { .fields {
                 (tenant)
                 label.field.grow {
                     span { "Clients" }
@@ -115,7 +125,7 @@ fn content(list: &DecisionList, may_change: bool, now_ms: u64) -> Markup {
             } @else {
                 (table("Decisions", &headings[..headings.len() - usize::from(!may_change)], &rows))
             }
-            (command("nearstate decisions list"))
+            (scope.command("nearstate decisions list"))
         }
     }
 }

@@ -1,7 +1,10 @@
 //! The filter of the lists of flows, drops and alerts. It is part of the address, so links keep it.
 
-use crate::dashboard::parts::{address, prose};
+use crate::dashboard::parts::prose;
+use crate::dashboard::scope::Scope;
+use crate::dashboard::viewer::Viewer;
 use crate::problem::{Problem, ProblemKind};
+use crate::tenants::check_filter;
 use maud::{Markup, html};
 use nearstate_control::Filter;
 use serde::Deserialize;
@@ -19,6 +22,8 @@ pub(super) struct ListQuery {
     pub(super) view: String,
     /// Where the list begins.
     pub(super) cursor: String,
+    #[serde(skip)]
+    pub(super) scope: Scope,
 }
 
 pub(super) fn malformed(error: impl ToString) -> Problem {
@@ -26,7 +31,14 @@ pub(super) fn malformed(error: impl ToString) -> Problem {
 }
 
 impl ListQuery {
+    pub(super) fn of(viewer: &Viewer) -> Result<Self, Problem> {
+        Ok(Self { scope: viewer.scope.clone(), ..viewer.query()? })
+    }
+
     pub(super) fn filter(&self) -> Result<Filter, Problem> {
+        if self.scope.is_own {
+            check_filter(&self.filter)?;
+        }
         self.filter.parse().map_err(malformed)
     }
 
@@ -34,7 +46,7 @@ impl ListQuery {
     pub(super) fn narrowed(&self, path: &str, term: &str) -> String {
         let others = self.filter.split_whitespace().filter(|other| *other != term);
         let filter = others.chain([term]).collect::<Vec<_>>().join(" ");
-        address(path, &[("filter", &filter), ("view", &self.view)])
+        self.scope.address(path, &[("filter", &filter), ("view", &self.view)])
     }
 
     /// An endpoint, as a link to the rows of its host.
@@ -48,7 +60,7 @@ impl ListQuery {
 
     pub(super) fn form(&self, path: &str, example: &str) -> Markup {
         html! {
-            form.card action=(path) role="search" {
+            form.card action=(self.scope.path(path)) role="search" {
                 .row {
                     input.mono.grow type="search" name="filter" value=(self.filter)
                         aria-label="Filter" placeholder=(example)
@@ -56,7 +68,8 @@ impl ListQuery {
                     @if !self.view.is_empty() { input type="hidden" name="view" value=(self.view); }
                     button.solid { "Filter" }
                     @if !self.filter.is_empty() {
-                        a.button href=(address(path, &[("view", &self.view)])) { "Clear" }
+                        @let whole = self.scope.address(path, &[("view", &self.view)]);
+                        a.button href=(whole) { "Clear" }
                     }
                 }
                 details.small { summary { "How to filter" } p { (prose(Filter::HELP)) } }
@@ -71,7 +84,8 @@ mod tests {
 
     #[test]
     fn a_link_adds_its_term_once_and_begins_the_list_again() {
-        let query = ListQuery { filter: "udp a=1".into(), view: "top".into(), cursor: "7".into() };
+        let (filter, view, cursor) = ("udp a=1".into(), "top".into(), "7".into());
+        let query = ListQuery { filter, view, cursor, scope: Scope::default() };
         assert_eq!(query.narrowed("/x", "b=2"), "/x?filter=udp+a%3D1+b%3D2&view=top");
         assert_eq!(query.narrowed("/x", "a=1"), "/x?filter=udp+a%3D1&view=top");
     }

@@ -3,7 +3,7 @@
 use super::filters::{ListQuery, ROWS, malformed};
 use super::why;
 use crate::dashboard::layout::Page;
-use crate::dashboard::parts::{NO_FIGURE, address, bytes, command, gauge, missing, table, tabs};
+use crate::dashboard::parts::{NO_FIGURE, bytes, gauge, missing, table, tabs};
 use crate::dashboard::viewer::Viewer;
 use crate::problem::Problem;
 use axum::response::Response;
@@ -18,7 +18,7 @@ const PATH: &str = "/flows";
 const PAGE: Page = Page {
     section: PATH,
     title: "Flows",
-    lead: "The flows that the cluster knows. Select an address to see only its flows.",
+    lead: "The open flows. Select an address to see only its flows.",
     is_live: true,
 };
 /// A page rests this many times as long as its scan took, so it costs at most 0.5 % of a core.
@@ -29,14 +29,15 @@ const REST_MAX: Duration = Duration::from_secs(30);
 const VIEWS: [(&str, &str); 3] = [("All", ""), ("Top flows", "top"), ("Top hosts", "hosts")];
 
 pub(in crate::dashboard) async fn show(mut viewer: Viewer) -> Response {
-    let query: ListQuery = match viewer.query() {
+    let query = match ListQuery::of(&viewer) {
         Ok(query) => query,
         Err(problem) => return viewer.respond(PAGE, Err(problem)),
     };
     let began = Instant::now();
     let content = list(&viewer, &query).await.map(|list| {
         let tab = |(name, view)| {
-            (name, address(PATH, &[("filter", &query.filter), ("view", view)]), query.view == view)
+            let address = query.scope.address(PATH, &[("filter", &query.filter), ("view", view)]);
+            (name, address, query.view == view)
         };
         html! { section.card { div { (tabs(VIEWS.map(tab))) } (list) } }
     });
@@ -45,21 +46,23 @@ pub(in crate::dashboard) async fn show(mut viewer: Viewer) -> Response {
 }
 
 async fn list(viewer: &Viewer, query: &ListQuery) -> Result<Markup, Problem> {
-    let Viewer { api, caller, .. } = viewer;
+    let Viewer { api, caller, client, .. } = viewer;
     let filter = query.filter()?;
     if !query.view.is_empty() {
-        let report = api.paced(caller, api.client().top(&filter, ROWS)).await??;
-        return Ok(top(&report, query));
+        let report = api.paced(caller, client.top(&filter, ROWS)).await??;
+        return Ok(top(&caller.shown(report), query));
     }
     let cursor = match query.cursor.as_str() {
         "" => FlowCursor::default(),
         text => text.parse().map_err(malformed)?,
     };
-    Ok(page(&api.paced(caller, api.client().flows(&filter, cursor, ROWS)).await??, query))
+    let list = api.paced(caller, client.flows(&filter, cursor, ROWS)).await??;
+    Ok(page(&caller.shown(list), query))
 }
 
 fn page(list: &FlowList, query: &ListQuery) -> Markup {
-    let at = |cursor: &str| address(PATH, &[("filter", &query.filter), ("cursor", cursor)]);
+    let at =
+        |cursor: &str| query.scope.address(PATH, &[("filter", &query.filter), ("cursor", cursor)]);
     html! {
         (missing(&list.no_answer, &list.without_data))
         @match (list.flows.is_empty(), list.next) {
@@ -68,7 +71,7 @@ fn page(list: &FlowList, query: &ListQuery) -> Markup {
             (true, Some(_)) => p.empty { "No flow matches in this part of the tables." },
         }
         .row.spread {
-            (command("nearstate watch flows"))
+            (query.scope.command("nearstate watch flows"))
             .row {
                 @if !query.cursor.is_empty() { a.button.small href=(at("")) { "First page" } }
                 @if let Some(next) = list.next {
@@ -95,7 +98,7 @@ fn top(report: &TopReport, query: &ListQuery) -> Markup {
                 " % of the entries. The command goes through all of them."
             }
         }
-        (command("nearstate watch top"))
+        (query.scope.command("nearstate watch top"))
     }
 }
 
@@ -111,9 +114,11 @@ fn flows(flows: &[LiveFlow], query: &ListQuery) -> Markup {
                 td { (flow.state) }
                 td.number data-label="packets" { (grouped(flow.packets)) }
                 td.number { (bytes(flow.bytes)) }
-                td data-label="at" { (flow.node) }
-                @let details = why::about(flow.protocol, flow.source, flow.destination, "");
-                td { a href=(details) { "Explain" } }
+                @if query.scope.is_cluster() {
+                    td data-label="at" { (flow.node) }
+                    @let details = why::about(flow.protocol, flow.source, flow.destination, "");
+                    td { a href=(details) { "Explain" } }
+                }
             }
         }
     };
@@ -128,7 +133,7 @@ fn flows(flows: &[LiveFlow], query: &ListQuery) -> Markup {
         "Owner",
         "Details",
     ];
-    table("Flows", &headings, &rows)
+    table("Flows", query.scope.columns(&headings, 2), &rows)
 }
 
 fn hosts(report: &TopReport, query: &ListQuery) -> Markup {
@@ -137,7 +142,8 @@ fn hosts(report: &TopReport, query: &ListQuery) -> Markup {
         @for host in &report.hosts {
             @let filter = format!("{} host={}", query.filter, host.address);
             tr {
-                td { a.mono href=(address(PATH, &[("filter", filter.trim())])) { (host.address) } }
+                @let address = query.scope.address(PATH, &[("filter", filter.trim())]);
+                td { a.mono href=(address) { (host.address) } }
                 td.number data-label="flows" { (grouped(host.flows)) }
                 td.number data-label="packets" { (grouped(host.packets)) }
                 td.wide { (gauge(host.bytes as f64 / most as f64, &bytes(host.bytes))) }

@@ -2,7 +2,8 @@
 
 use super::filters::{ROWS, malformed};
 use crate::dashboard::layout::Page;
-use crate::dashboard::parts::{Tone, address, badge, command, missing, prose, table, tabs};
+use crate::dashboard::parts::{Tone, badge, command, missing, prose, table, tabs};
+use crate::dashboard::scope::Scope;
 use crate::dashboard::viewer::Viewer;
 use crate::problem::Problem;
 use axum::response::Response;
@@ -29,12 +30,14 @@ struct Choice {
     /// Counters at 0 are shown unless this is empty.
     zeros: String,
     cursor: String,
+    #[serde(skip)]
+    scope: Scope,
 }
 
 impl Choice {
     fn link(&self, zeros: &str, cursor: &str) -> String {
         let Self { function, filter, .. } = self;
-        address(
+        self.scope.address(
             PATH,
             &[("function", function), ("filter", filter), ("zeros", zeros), ("cursor", cursor)],
         )
@@ -42,7 +45,7 @@ impl Choice {
 
     fn form(&self) -> Markup {
         html! {
-            form.card action=(PATH) role="search" { .row {
+            form.card action=(self.scope.path(PATH)) role="search" { .row {
                 input.mono.grow type="search" name="filter" value=(self.filter) aria-label="Filter"
                     placeholder="name or label" autocapitalize="off";
                 input type="hidden" name="function" value=(self.function);
@@ -54,13 +57,14 @@ impl Choice {
 }
 
 pub(in crate::dashboard) async fn show(viewer: Viewer) -> Response {
-    match viewer.query::<Choice>() {
+    match viewer.query().map(|choice| Choice { scope: viewer.scope.clone(), ..choice }) {
         Ok(choice) => viewer.respond_below(PAGE, choice.form(), content(&viewer, &choice).await),
         Err(problem) => viewer.respond(PAGE, Err(problem)),
     }
 }
 
-async fn content(Viewer { api, caller, .. }: &Viewer, choice: &Choice) -> Result<Markup, Problem> {
+async fn content(viewer: &Viewer, choice: &Choice) -> Result<Markup, Problem> {
+    let Viewer { api, caller, client, scope, .. } = viewer;
     let shown = (!choice.function.is_empty()).then(|| FunctionReport::named(&choice.function));
     let shown = shown.transpose()?;
     let after = (!choice.cursor.is_empty()).then(|| choice.cursor.parse());
@@ -68,28 +72,29 @@ async fn content(Viewer { api, caller, .. }: &Viewer, choice: &Choice) -> Result
     let mut filter = CounterFilter::default();
     (filter.text, filter.zeros) = (choice.filter.trim().to_owned(), !choice.zeros.is_empty());
     filter.function = shown.as_ref().map_or("", |report| report.name).to_owned();
-    let page = api.paced(caller, api.client().function_counters(&filter, after, ROWS)).await??;
+    let page = api.paced(caller, client.function_counters(&filter, after, ROWS)).await??;
     let rest = match &shown {
-        Some(report) => description(report),
-        None => catalogue(&api.client().functions().await?.running),
+        Some(report) => description(report, scope),
+        None => catalogue(viewer, &client.functions().await?.running),
     };
-    Ok(html! { (counters(&page, choice)) (rest) })
+    Ok(html! { (counters(&caller.shown(page), choice)) (rest) })
 }
 
-fn link_to(function: &str) -> Markup {
-    html! { a href=(address(PATH, &[("function", function)])) { (function) } }
+fn link_to(function: &str, scope: &Scope) -> Markup {
+    html! { a href=(scope.address(PATH, &[("function", function)])) { (function) } }
 }
 
 fn counters(page: &CounterPage, choice: &Choice) -> Markup {
+    let (scope, line) = (&choice.scope, format!("nearstate nf counters {}", choice.function));
     let rows = html! {
         @for (at, counter) in page.counters.iter().enumerate() {
             @let is_repeated = at > 0 && page.counters[at - 1].meaning() == counter.meaning();
             tr {
-                td { (link_to(&counter.function)) }
+                td { (link_to(&counter.function, scope)) }
                 td {
                     @if counter.is_reason {
                         @let filter = format!("reason={}", counter.name);
-                        a.badge.warn href=(address("/drops", &[("filter", &filter)])) {
+                        a.badge.warn href=(scope.address("/drops", &[("filter", &filter)])) {
                             "dropped: " (counter.name)
                         }
                     } @else { (counter.name) }
@@ -109,12 +114,13 @@ fn counters(page: &CounterPage, choice: &Choice) -> Markup {
             .row.spread { h2 { "Counters" } (tabs([("Above 0", ""), ("All", "1")].map(tab))) }
             (missing(&page.no_answer, &page.without_data))
             @if page.counters.is_empty() {
-                p.empty { "No counter matches. " a href="/drops" { "Drops" } " has all drops." }
+                @let drops = scope.path("/drops");
+                p.empty { "No counter matches. " a href=(drops) { "Drops" } " has all drops." }
             } @else {
                 (table("Counters", &["Function", "Counter", "Label", "Sum#", "Meaning"], &rows))
             }
             .row.spread {
-                (command(format!("nearstate nf counters {}", choice.function).trim_end()))
+                (scope.command(line.trim_end()))
                 .row {
                     @if !choice.cursor.is_empty() { (button("First page", "")) }
                     @if let Some(next) = &page.next { (button("Next page", &next.to_string())) }
@@ -124,14 +130,17 @@ fn counters(page: &CounterPage, choice: &Choice) -> Markup {
     }
 }
 
-fn catalogue(running: &[String]) -> Markup {
+fn catalogue(Viewer { scope, tenant, .. }: &Viewer, running: &[String]) -> Markup {
     let runs = |report: &FunctionReport| running.iter().any(|name| name == report.name);
     let mut all = FunctionList::of_program().functions;
+    if let Some(tenant) = tenant {
+        all.retain(|report| tenant.record.grant.functions.iter().any(|name| name == report.name));
+    }
     all.sort_by_key(|report| !runs(report));
     let rows = html! {
         @for report in &all {
             tr {
-                td { (link_to(report.name)) }
+                td { (link_to(report.name, scope)) }
                 td { @if runs(report) { (badge(Tone::Good, "in the chain")) } }
                 td.words.quiet { (prose(report.summary)) }
             }
@@ -139,9 +148,9 @@ fn catalogue(running: &[String]) -> Markup {
     };
     html! {
         section.card {
-            h2 { "All functions" }
+            h2 { @if scope.is_cluster() { "All functions" } @else { "Allowed functions" } }
             (table("Functions", &["Function", "Use", "Purpose"], &rows))
-            (command("nearstate nf list"))
+            @if scope.is_cluster() { (command("nearstate nf list")) }
         }
     }
 }
@@ -160,7 +169,7 @@ fn card(heading: &str, columns: &[&str], rows: &Markup) -> Markup {
     }
 }
 
-fn description(report: &FunctionReport) -> Markup {
+fn description(report: &FunctionReport, scope: &Scope) -> Markup {
     let states = html! {
         @for state in &report.states {
             tr {
@@ -182,10 +191,15 @@ fn description(report: &FunctionReport) -> Markup {
     };
     html! {
         section.card {
-            .row.spread { h2 { (report.name) } a.button.small href=(PATH) { "All functions" } }
+            .row.spread {
+                h2 { (report.name) }
+                a.button.small href=(scope.path(PATH)) { "All functions" }
+            }
             p { (prose(report.summary)) " Its settings are " code { "[" (report.table) "]" } "." }
-            @if report.name == "meter" { p { a href="/meter" { "Packets and bytes by class" } } }
-            (command(&format!("nearstate nf show {}", report.name)))
+            @if report.name == "meter" && scope.is_cluster() {
+                p { a href="/meter" { "Packets and bytes by class" } }
+            }
+            @if !scope.is_own { (command(&format!("nearstate nf show {}", report.name))) }
         }
         (terms("Parts", &report.parts))
         (card("State", &["Entry", "Class", "Content", "Lifetime"], &states))

@@ -16,5 +16,6 @@ pub(super) mod placement;
 pub(super) mod routing;
 pub(super) mod rules;
 pub(super) mod settings;
+pub(super) mod tenants;
 pub(super) mod timeline;
 pub(super) mod why;

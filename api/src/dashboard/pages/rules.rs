@@ -3,6 +3,7 @@
 use super::filters::ROWS;
 use crate::dashboard::layout::Page;
 use crate::dashboard::parts::{address, command, missing, table};
+use crate::dashboard::scope::Scope;
 use crate::dashboard::viewer::Viewer;
 use crate::problem::Problem;
 use axum::response::Response;
@@ -34,7 +35,7 @@ pub(in crate::dashboard) async fn show(viewer: Viewer) -> Response {
         Err(problem) => return viewer.respond(PAGE, Err(problem)),
     };
     let form = html! {
-        form.card action=(PATH) role="search" { .row {
+        form.card action=(viewer.scope.path(PATH)) role="search" { .row {
             input.mono.grow type="search" name="filter" value=(choice.filter) aria-label="Filter"
                 placeholder="words of a rule" autocapitalize="off";
             button.solid { "Filter" }
@@ -43,15 +44,20 @@ pub(in crate::dashboard) async fn show(viewer: Viewer) -> Response {
     viewer.respond_below(PAGE, form, content(&viewer, &choice).await)
 }
 
-async fn content(Viewer { api, caller, .. }: &Viewer, choice: &Choice) -> Result<Markup, Problem> {
-    let both = async { tokio::try_join!(api.client().rules(), api.client().sets()) };
-    let (mut list, named) = api.paced(caller, both).await??;
+async fn content(viewer: &Viewer, choice: &Choice) -> Result<Markup, Problem> {
+    let Viewer { api, caller, client, scope, .. } = viewer;
+    // The sets of a tenant stand in its file.
+    let named =
+        async { if scope.is_cluster() { Ok(client.sets().await?.sets) } else { Ok(vec![]) } };
+    let (list, named) =
+        api.paced(caller, async { tokio::try_join!(client.rules(), named) }).await??;
+    let mut list = caller.shown(list);
     list.keep_matching(&choice.filter);
     list.rules.retain(|rule| rule.position >= choice.from);
-    Ok(html! { (rules(&list, choice)) @if !named.sets.is_empty() { (sets(&named.sets)) } })
+    Ok(html! { (rules(&list, choice, scope)) @if !named.is_empty() { (sets(&named)) } })
 }
 
-fn rules(list: &RuleList, choice: &Choice) -> Markup {
+fn rules(list: &RuleList, choice: &Choice, scope: &Scope) -> Markup {
     let rows = html! {
         @for listed in list.rules.iter().take(ROWS) {
             tr {
@@ -61,8 +67,9 @@ fn rules(list: &RuleList, choice: &Choice) -> Markup {
             }
         }
     };
-    let page =
-        |from: usize| address(PATH, &[("filter", &choice.filter), ("from", &from.to_string())]);
+    let page = |from: usize| {
+        scope.address(PATH, &[("filter", &choice.filter), ("from", &from.to_string())])
+    };
     html! {
         section.card {
             h2 { "Firewall" }
@@ -74,7 +81,7 @@ fn rules(list: &RuleList, choice: &Choice) -> Markup {
                 }
             } @else { p.empty { "There is no such rule." } }
             .row.spread {
-                (command("nearstate rules"))
+                (scope.command("nearstate rules"))
                 .row {
                     @if choice.from > 1 { a.button.small href=(page(1)) { "First page" } }
                     @if let Some(next) = list.rules.get(ROWS) {

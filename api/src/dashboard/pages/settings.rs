@@ -30,9 +30,9 @@ const EFFECTS_SHOWN_MAX: usize = 5;
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Selection {
+pub(super) struct Selection {
     /// The version for the editor, by default the one in force.
-    version: Option<u64>,
+    pub(super) version: Option<u64>,
 }
 
 /// The fields of the editor, and of the form that applies its text.
@@ -140,13 +140,20 @@ pub(in crate::dashboard) async fn roll_back(viewer: Viewer, body: Bytes) -> Resp
     viewer.lead_to(PATH, PAGE, done.await)
 }
 
-fn editor(text: &str) -> Markup {
+/// The field `document` of an editor.
+pub(super) fn text_area(text: &str) -> Markup {
     let rows = (text.lines().count() + 1).clamp(10, 28);
     html! {
+        // Browsers drop a line end after the tag, which must not be one of the text.
+        textarea name="document" rows=(rows) wrap="off" spellcheck="false" autocapitalize="off"
+            aria-label="The settings as TOML" { "\n" (text) }
+    }
+}
+
+fn editor(text: &str) -> Markup {
+    html! {
         form.stack method="post" action=(PATH) {
-            // Browsers drop a line end after the tag, which must not be one of the text.
-            textarea name="document" rows=(rows) wrap="off" spellcheck="false" autocapitalize="off"
-                aria-label="The settings as TOML" { "\n" (text) }
+            (text_area(text))
             .row.spread {
                 button.solid { "Review the difference" }
                 (command("nearstate config show"))
@@ -155,17 +162,21 @@ fn editor(text: &str) -> Markup {
     }
 }
 
-fn review(difference: &Difference, text: &str) -> Markup {
-    if difference.unified.is_empty() {
-        return notice(Tone::Info, &format!("The text equals version {}.", difference.version));
-    }
+/// The lines of a unified difference, without its head.
+pub(super) fn changed_lines(unified: &str) -> Markup {
     let tone_of = |line: &str| match line.as_bytes() {
         [b'+', ..] => Some(Tone::Good),
         [b'-', ..] => Some(Tone::Bad),
         [b'@', ..] => Some(Tone::Plain),
         _ => None,
     };
-    let lines = difference.unified.lines().skip_while(|line| !line.starts_with("@@"));
+    listing(unified.lines().skip_while(|line| !line.starts_with("@@")), tone_of)
+}
+
+fn review(difference: &Difference, text: &str) -> Markup {
+    if difference.unified.is_empty() {
+        return notice(Tone::Info, &format!("The text equals version {}.", difference.version));
+    }
     if difference.is_outdated {
         let advice = "The settings have changed since you opened the editor, and your text would \
                       undo that. Open them again, and repeat your change.";
@@ -173,7 +184,7 @@ fn review(difference: &Difference, text: &str) -> Markup {
             (notice(Tone::Warn, advice))
             section.card {
                 h2 { "Difference from version " (difference.version) }
-                (listing(lines, tone_of))
+                (changed_lines(&difference.unified))
                 p { a href=(PATH) { "Open version " (difference.version) } }
             }
         };
@@ -181,7 +192,7 @@ fn review(difference: &Difference, text: &str) -> Markup {
     html! {
         section.card {
             h2 { "Difference from version " (difference.version) }
-            (listing(lines, tone_of))
+            (changed_lines(&difference.unified))
             h3 { "Effects" }
             @if difference.effects.is_empty() { p.quiet { "Nothing changes for packets." } }
             (points(&difference.effects))

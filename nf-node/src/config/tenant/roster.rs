@@ -96,6 +96,8 @@ pub struct TenantRecord {
     pub id: u16,
     /// The revision of the pages before it was added. A later tenant of its name has a higher one.
     pub added_after: u64,
+    /// When it was added, in seconds since 1970. Earlier usage of its name is another tenant's.
+    pub added_s: u64,
     /// The first of its slots.
     pub first_slot: u16,
     /// The number of its slots.

@@ -148,7 +148,9 @@ impl Inspector {
             progress = if fires { Progress::Due } else { Progress::Withheld };
         }
         if progress == Progress::Due && !finding.is_silent {
-            let offered = call.alerts().and_then(|outbox| outbox.offer(finding.alert.clone()));
+            let mut alert = finding.alert.clone();
+            alert.tenant = call.tenant().0;
+            let offered = call.alerts().and_then(|outbox| outbox.offer(alert));
             progress = offered.map_or(Progress::Due, Progress::Offered);
         }
         recent.put(name, progress);

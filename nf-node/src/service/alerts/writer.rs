@@ -11,7 +11,8 @@ use crate::functions::ips::settings::is_listed;
 use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
 use nearstate_store::host::clock::{boot_now, wall_ms};
-use nearstate_store::{Doorbell, RegionError};
+use nearstate_store::{Doorbell, RegionError, TenantId};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 use std::{io, thread};
@@ -30,9 +31,22 @@ struct Collector {
     state: Arc<AlertState>,
     /// The node's name in the lines.
     host: String,
+    tenants: TenantNames,
     pipes: Vec<Source>,
     bell: Doorbell,
     has_ended: Arc<AtomicBool>,
+}
+
+/// Returns the name of a tenant for its lines, or `None` for the cluster's own chain.
+type NameOf = dyn Fn(TenantId) -> Option<Arc<str>> + Send + Sync;
+
+#[derive(Clone)]
+struct TenantNames(Arc<NameOf>);
+
+impl core::fmt::Debug for TenantNames {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        f.debug_tuple("TenantNames").finish_non_exhaustive()
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -49,8 +63,17 @@ impl AlertWriter {
         destination: Destination,
     ) -> Result<Self, RegionError> {
         let (host, bell, has_ended) = (host.to_owned(), Doorbell::new()?, Arc::default());
-        let collector = Collector { state, host, pipes: Vec::new(), bell, has_ended };
+        let tenants = TenantNames(Arc::new(|_| None));
+        let collector = Collector { state, host, tenants, pipes: Vec::new(), bell, has_ended };
         Ok(Self { collector, destination, threads: 0 })
+    }
+
+    /// Tells the alerts of tenants from those of the cluster's own chain, which has no name.
+    pub(crate) fn name_tenants(
+        &mut self,
+        name_of: impl Fn(TenantId) -> Option<Arc<str>> + Send + Sync + 'static,
+    ) {
+        self.collector.tenants = TenantNames(Arc::new(name_of));
     }
 
     /// Makes the alerts of a pipe wait for this writer. `bell` wakes the pipe.
@@ -123,10 +146,14 @@ impl Collector {
     fn write_waiting(&self) {
         let (at, at_ms) = (SystemTime::now(), wall_ms());
         let (mut alerts, mut counts, mut lines) = (Vec::new(), Vec::new(), String::new());
+        let mut names = BTreeMap::new();
         for pipe in &self.pipes {
             let before = alerts.len();
-            for alert in pipe.counters.functions.alerts.take() {
-                let line = alert.to_eve(at, Some(&self.host));
+            for mut alert in pipe.counters.functions.alerts.take() {
+                let id = alert.tenant;
+                let name = names.entry(id).or_insert_with(|| (self.tenants.0)(TenantId(id)));
+                alert.tenant = if name.is_some() { id } else { 0 };
+                let line = alert.to_eve_of(name.as_deref(), at, Some(&self.host));
                 lines.extend([&line, "\n"]);
                 alerts.push((alert, line));
             }

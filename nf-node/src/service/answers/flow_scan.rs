@@ -17,7 +17,7 @@ use crate::service::messages::live::{FlowRecord, FlowsPiece, TOP_MAX, TopHost};
 use core::cmp::Reverse;
 use nearstate_placement::Side;
 use nearstate_placement::steering::ip_protocol::has_ports;
-use nearstate_store::{Endpoint, Key, ScannedEntry, TableReader, TableScan};
+use nearstate_store::{Endpoint, Key, ScannedEntry, TableReader, TableScan, TenantId};
 use std::net::SocketAddr;
 
 /// Entries and cells between two looks at the clock.
@@ -50,6 +50,7 @@ impl Functions {
 /// A scan of a table from a cell on. It ends early when `has_time` says so.
 pub(super) struct FlowScan {
     pub(super) table: TableReader,
+    pub(super) tenant: TenantId,
     pub(super) functions: Functions,
     pub(super) filter: Filter,
     pub(super) from: u32,
@@ -99,7 +100,8 @@ impl FlowScan {
         let (entries, next) = scan.run(&self.table);
         piece.next = next;
         piece.entries_read += entries.len() as u64;
-        let flows = entries.iter().filter_map(|entry| self.flow_of(entry));
+        let own = entries.iter().filter(|found| found.key.tenant() == self.tenant);
+        let flows = own.filter_map(|entry| self.flow_of(entry));
         piece.flows.extend(flows.filter(|flow| self.filter.admits(&subject(flow))));
     }
 
@@ -273,9 +275,7 @@ mod tests {
     use super::*;
     use crate::nf::mapping::Remote;
     use nearstate_placement::FlowTuple;
-    use nearstate_store::{
-        PoolId, Region, RegionIdentity, ShardId, SlotId, Table, TenantId, Value, Version,
-    };
+    use nearstate_store::{PoolId, Region, RegionIdentity, ShardId, SlotId, Table, Value, Version};
     use std::sync::Arc;
 
     const TENANT: TenantId = TenantId(0);
@@ -290,7 +290,9 @@ mod tests {
         for (key, value) in entries {
             table.put(key, value, Version(1), SlotId(0)).unwrap();
         }
-        FlowScan { table: table.reader(), functions, filter: filter.parse().unwrap(), from: 0 }
+        let tenant = entries.first().map_or(TenantId(0), |(key, _)| key.tenant());
+        let filter = filter.parse().unwrap();
+        FlowScan { table: table.reader(), tenant, functions, filter, from: 0 }
     }
 
     fn with_bytes(mut value: Value, bytes: u64) -> Value {

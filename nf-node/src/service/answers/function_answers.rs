@@ -1,15 +1,14 @@
 //! Lists the counters of this node's functions, and finds their entries for a flow.
 
-use crate::counters::Counters;
+use crate::extension::counts::CountTable;
 use crate::service::messages::live::{CounterFilter, CounterKey, CounterValue, FlowEnds, LIST_MAX};
 use crate::service::messages::refusal::Refusal;
 use crate::service::state::node_state::NodeState;
 use nearstate_store::Key;
-use std::sync::Arc;
 
 /// Returns a page of the sums over all pipes, and the first counter after it.
-pub(super) fn counts(
-    pipes: &[Arc<Counters>],
+pub(super) fn counts<'a>(
+    pipes: impl Iterator<Item = &'a CountTable>,
     filter: &CounterFilter,
     after: Option<&CounterKey>,
     limit: usize,
@@ -17,7 +16,7 @@ pub(super) fn counts(
     let count = limit.min(LIST_MAX) + 1;
     let mut parts = Vec::new();
     for pipe in pipes {
-        let all = pipe.functions.snapshot();
+        let all = pipe.snapshot();
         let from = all.partition_point(|(name, _)| after.is_some_and(|it| !it.precedes(name)));
         let wanted = all[from..].iter().filter(|(name, value)| filter.admits(name, *value));
         for (name, value) in wanted.take(count) {
@@ -46,8 +45,8 @@ mod tests {
         let names: Vec<_> =
             (0..10_000).map(|at| CounterName::sample(&format!("r{at:04}"))).collect();
         let pipes = [2, 3].map(|step| {
-            let pipe = Arc::new(Counters::default());
-            let counts = pipe.functions.values.keep_only(&names);
+            let pipe = CountTable::default();
+            let counts = pipe.keep_only(&names);
             (0..10_000).step_by(step).for_each(|at| counts.add(Counter(at), 1));
             pipe
         });
@@ -55,7 +54,7 @@ mod tests {
             let filter = CounterFilter { function: function.into(), text: text.into(), zeros };
             let mut all: Vec<CounterValue> = Vec::new();
             loop {
-                let page = counts(&pipes, &filter, all.last().map(|it| &it.key), usize::MAX);
+                let page = counts(pipes.iter(), &filter, all.last().map(|it| &it.key), usize::MAX);
                 assert!(page.len() <= LIST_MAX + 1);
                 if page.is_empty() {
                     return all.iter().map(|counter| counter.value).collect::<Vec<_>>();

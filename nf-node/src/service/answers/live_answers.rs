@@ -4,9 +4,12 @@ use super::flow_scan::{FlowScan, Functions, address, entries};
 use super::function_answers;
 use super::store_answers::scan_piece;
 use super::tracer::Tracer;
+use crate::chain::Chain;
 use crate::config::router::side_name;
 use crate::functions::meter::MeterReading;
+use crate::pipe::SteeredChain;
 use crate::pipe::drop_log::{DropLog, NamedDrop};
+use crate::service::alerts::signatures::signatures_of;
 use crate::service::backends::census;
 use crate::service::changes::preparation;
 use crate::service::messages::filter::{Filter, Subject};
@@ -15,14 +18,36 @@ use crate::service::messages::live::{
 };
 use crate::service::messages::refusal::Refusal;
 use crate::service::state::node_state::NodeState;
+use crate::service::state::tenant_state::ServedTenant;
 use crate::state::cluster::LocalShard;
 use core::cmp::Reverse;
 use nearstate_placement::Side;
 use nearstate_placement::messages::api::Response;
 use nearstate_placement::messages::store_api::StoreResponse;
 use nearstate_store::host::clock::boot_now;
-use nearstate_store::{ScannedEntry, ShardId, Time};
+use nearstate_store::{ScannedEntry, ShardId, TenantId, Time};
 use std::sync::Arc;
+
+/// The tenant that a question is about. Without one it is about the cluster's own chain.
+struct Asked(Option<Arc<ServedTenant>>);
+
+impl Asked {
+    fn tenant(state: &NodeState, id: TenantId) -> Result<Self, Refusal> {
+        let found =
+            state.tenants.served().tenants.values().find(|it| it.tenant.id() == id).cloned();
+        let lacking = || Refusal::for_now("this node does not serve the tenant; try again");
+        Ok(Self(Some(found.ok_or_else(lacking)?)))
+    }
+
+    fn chain(&self, state: &NodeState) -> Arc<SteeredChain> {
+        self.0.as_ref().map_or_else(|| state.chain.get(), |it| it.chain.clone())
+    }
+
+    /// Returns the id in the logs of drops and alerts.
+    fn logged_as(&self) -> TenantId {
+        self.0.as_ref().map_or(TenantId(0), |it| it.tenant.id())
+    }
+}
 
 /// Returns the encoded answer.
 pub(super) async fn answer(
@@ -30,7 +55,6 @@ pub(super) async fn answer(
     question: LiveQuestion,
 ) -> Result<Vec<u8>, Refusal> {
     let state = tracer.state;
-    let scans = &state.load.scans;
     match question {
         LiveQuestion::PipeLoad {} => Ok(LiveAnswer::PipeLoad(state.pipe_load(boot_now())).encode()),
         LiveQuestion::BackendFindings {} => {
@@ -39,57 +63,89 @@ pub(super) async fn answer(
         LiveQuestion::BackendCensus {} => {
             Ok(LiveAnswer::BackendCensus(census::own(state).await).encode())
         }
-        LiveQuestion::RecentDrops { filter, after_ns, limit } => {
-            let logs = state.pipes.get().map(|pipes| pipes.drops.clone()).unwrap_or_default();
-            let list = move || recent_drops(&logs, &filter, Time(after_ns), boot_now(), limit);
-            scans.run(move |_| LiveAnswer::Drops(list()).encode()).await
-        }
-        LiveQuestion::RecentAlerts { filter, after_ns, limit } => {
-            let alerts = state.alerts.clone();
-            let list = move || alerts.recent().list(&filter, Time(after_ns), boot_now(), limit);
-            scans.run(move |_| LiveAnswer::Alerts(list()).encode()).await
-        }
         LiveQuestion::PacketWay { inside, frame } => {
             let side = if inside { Side::Inside } else { Side::Outside };
             Ok(LiveAnswer::PacketWay(tracer.way(side, &frame).await).encode())
-        }
-        LiveQuestion::Signatures {} => {
-            Ok(LiveAnswer::Signatures(state.alerts.signatures().as_deref().cloned()).encode())
         }
         LiveQuestion::Prepare { digest, is_trial } => {
             let signatures = preparation::prepare(&state.cluster, &digest, is_trial).await?;
             Ok(LiveAnswer::Signatures(signatures).encode())
         }
+        LiveQuestion::FunctionKeys(ends) => {
+            Ok(LiveAnswer::FunctionKeys(function_answers::keys(state, ends).await?).encode())
+        }
+        LiveQuestion::OfTenant { id, question } => {
+            about_chain(state, Asked::tenant(state, TenantId(id))?, *question).await
+        }
+        question => about_chain(state, Asked(None), question).await,
+    }
+}
+
+/// Answers the questions that each tenant has its own answer to.
+async fn about_chain(
+    state: &NodeState,
+    asked: Asked,
+    question: LiveQuestion,
+) -> Result<Vec<u8>, Refusal> {
+    let (scans, chain, logged_as) = (&state.load.scans, asked.chain(state), asked.logged_as());
+    let tenant = chain.chain().tenant();
+    match question {
+        LiveQuestion::RecentDrops { filter, after_ns, limit } => {
+            let logs = state.pipes.get().map(|pipes| pipes.drops.clone()).unwrap_or_default();
+            let after = Time(after_ns);
+            let list = move || recent_drops(&logs, logged_as, &filter, after, boot_now(), limit);
+            scans.run(move |_| LiveAnswer::Drops(list()).encode()).await
+        }
+        LiveQuestion::RecentAlerts { filter, after_ns, limit } => {
+            let (alerts, after) = (state.alerts.clone(), Time(after_ns));
+            let list = move || alerts.recent().list(logged_as, &filter, after, boot_now(), limit);
+            scans.run(move |_| LiveAnswer::Alerts(list()).encode()).await
+        }
+        LiveQuestion::Signatures {} => match asked.0 {
+            Some(served) => {
+                let describe = move || signatures_of(&served.tenant.chain_config());
+                scans.run(move |_| LiveAnswer::Signatures(describe()).encode()).await
+            }
+            None => {
+                Ok(LiveAnswer::Signatures(state.alerts.signatures().as_deref().cloned()).encode())
+            }
+        },
         LiveQuestion::Flows { filter, shard, from, limit } => {
-            let scan = flow_scan(state, ShardId(shard), filter, from)?;
+            let scan = flow_scan(state, chain.chain(), ShardId(shard), filter, from)?;
             let list = move |end| scan.list(limit.clamp(1, LIST_MAX), || boot_now() < end);
             scans.run(move |end| LiveAnswer::Flows(list(end)).encode()).await
         }
         LiveQuestion::TopFlows { filter, shard, from } => {
-            let scan = flow_scan(state, ShardId(shard), filter, from)?;
+            let scan = flow_scan(state, chain.chain(), ShardId(shard), filter, from)?;
             scans.run(move |end| LiveAnswer::Flows(scan.top(|| boot_now() < end)).encode()).await
         }
         LiveQuestion::Functions {} => {
-            Ok(LiveAnswer::Functions(NodeFunctions::of(state.chain.get().chain())).encode())
+            Ok(LiveAnswer::Functions(NodeFunctions::of(chain.chain())).encode())
         }
         LiveQuestion::FunctionCounts { filter, after, limit } => {
             let pipes = state.pipe_counters().to_vec();
-            let list = move || function_answers::counts(&pipes, &filter, after.as_ref(), limit);
+            let list = move || {
+                let tables: Vec<_> = match &asked.0 {
+                    Some(served) => served.counts.0.iter().map(|pipe| &pipe.functions).collect(),
+                    None => pipes.iter().map(|pipe| &pipe.functions.values).collect(),
+                };
+                function_answers::counts(tables.into_iter(), &filter, after.as_ref(), limit)
+            };
             scans.run(move |_| LiveAnswer::FunctionCounts(list()).encode()).await
         }
-        LiveQuestion::FunctionKeys(ends) => {
-            Ok(LiveAnswer::FunctionKeys(function_answers::keys(state, ends).await?).encode())
-        }
         LiveQuestion::Mappings { filter, shard, from, limit } => {
-            let is_wanted =
-                move |it: &ScannedEntry| filter.select(&it.key, &it.entry.value).is_some();
+            let is_wanted = move |it: &ScannedEntry| {
+                it.key.tenant() == tenant && filter.select(&it.key, &it.entry.value).is_some()
+            };
             scan_entries(state, ShardId(shard), from, limit.clamp(1, LIST_MAX), is_wanted).await
         }
         LiveQuestion::Meter { shard, from } => {
-            let is_wanted =
-                |it: &ScannedEntry| MeterReading::of(&it.key, &it.entry.value).is_some();
+            let is_wanted = move |it: &ScannedEntry| {
+                it.key.tenant() == tenant && MeterReading::of(&it.key, &it.entry.value).is_some()
+            };
             scan_entries(state, ShardId(shard), from, LIST_MAX, is_wanted).await
         }
+        _ => Err(Refusal::for_good("that question is about a node, and not about a tenant")),
     }
 }
 
@@ -117,18 +173,19 @@ fn replica(state: &NodeState, shard: ShardId) -> Result<LocalShard, Refusal> {
 
 fn flow_scan(
     state: &NodeState,
+    chain: &Chain,
     shard: ShardId,
     filter: Filter,
     from: u32,
 ) -> Result<FlowScan, Refusal> {
     let table = replica(state, shard)?.reader;
-    let functions = Functions::of(state.chain.get().chain());
-    Ok(FlowScan { table, functions, filter, from })
+    Ok(FlowScan { table, tenant: chain.tenant(), functions: Functions::of(chain), filter, from })
 }
 
 /// Returns the newest drops between two times.
 fn recent_drops(
     logs: &[Arc<DropLog>],
+    tenant: TenantId,
     filter: &Filter,
     after: Time,
     now: Time,
@@ -138,7 +195,7 @@ fn recent_drops(
     let after = if after > now { Time(0) } else { after };
     let is_wanted = |drop: &NamedDrop| after < drop.packet.at && drop.packet.at <= now;
     let mut drops: Vec<_> =
-        logs.iter().flat_map(|log| log.last_named()).filter(is_wanted).collect();
+        logs.iter().flat_map(|log| log.last_of(tenant)).filter(is_wanted).collect();
     drops.retain(|drop| filter.admits(&subject(drop)));
     drops.sort_by_key(|drop| Reverse(drop.packet.at));
     let records = drops.iter().take(limit.min(LIST_MAX)).map(
@@ -187,7 +244,8 @@ mod tests {
         }
         let ports = |filter: &str, after_ms, now_ms, limit| {
             let [after, now] = [after_ms, now_ms].map(Time::from_ms);
-            let piece = recent_drops(&logs, &filter.parse().unwrap(), after, now, limit);
+            let filter = filter.parse().unwrap();
+            let piece = recent_drops(&logs, TenantId(0), &filter, after, now, limit);
             piece.drops.iter().map(|drop| drop.source.port()).collect::<Vec<_>>()
         };
         assert_eq!(ports("", 0, 4, 10), [4, 3, 2, 1]);

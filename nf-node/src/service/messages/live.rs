@@ -121,6 +121,14 @@ pub enum LiveQuestion {
         /// Whether the files need not reach the disk.
         is_trial: bool,
     },
+    /// Asks about a tenant's flows, mappings, meter, drops, alerts, signatures or functions. By
+    /// themselves those questions are about the cluster's own chain.
+    OfTenant {
+        /// The id of the tenant.
+        id: u16,
+        /// The question.
+        question: Box<LiveQuestion>,
+    },
 }
 
 /// The answer to a [`LiveQuestion`].

@@ -188,6 +188,23 @@ families! {
     /// Events of the feedback at this node: decisions-made, decisions-without-room, reports,
     /// reports-without-room and untracked-client-events.
     FeedbackEvents: Counter "nearstate_feedback_events_total" ["event"],
+    /// Packets of a tenant that have left this node, to the outside (out) or the inside (in).
+    TenantPackets: Counter "nearstate_tenant_packets_total" ["tenant", "direction"],
+    /// The bytes of their IP packets.
+    TenantBytes: Counter "nearstate_tenant_bytes_total" ["tenant", "direction"],
+    /// New flows of a tenant at this node.
+    TenantFlows: Counter "nearstate_tenant_flows_total" ["tenant"],
+    /// Dropped packets of a tenant. A reason gets its series with its first packet.
+    TenantDrops: Counter "nearstate_tenant_dropped_packets_total" ["tenant", "reason"],
+    /// Alerts of a tenant. The series begins with the first one.
+    TenantAlerts: Counter "nearstate_tenant_alerts_total" ["tenant"],
+    /// What a tenant has in the shards that this node owns: entries, ports or stream-bytes.
+    TenantUsed: Gauge "nearstate_tenant_used" ["tenant", "resource"],
+    /// The quota of a tenant in the whole cluster: entries, ports, stream-bytes, packets-per-s or
+    /// new-flows-per-s. A resource without a limit has no series.
+    TenantQuota: Gauge "nearstate_tenant_quota" ["tenant", "resource"],
+    /// Whether this node cannot serve the newest version of a tenant, or not all of it.
+    TenantUnserved: Gauge "nearstate_tenant_unserved" ["tenant"],
     /// Packets that a meter by class has counted, in the shards that this node owns.
     MeterPackets: Counter "nearstate_meter_packets_total" ["class", "direction", "shard"],
     /// The bytes of the packets that the meter has counted.

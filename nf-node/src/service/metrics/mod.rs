@@ -16,6 +16,7 @@ mod probes;
 mod routing_series;
 mod scrape;
 mod server;
+mod tenant_series;
 
 pub(crate) use scrape::Sources;
 pub(crate) use server::serve;

@@ -78,6 +78,7 @@ impl Sources<'_> {
         scrape.add_map(&map, is_heard);
         super::backends::add_to(&mut scrape, state).await;
         super::feedback::add_to(&mut scrape, state);
+        super::tenant_series::add_to(&mut scrape, state).await;
         super::alerts::add_to(&mut scrape, state);
         super::nat_series::add_to(&mut scrape, state);
         super::routing_series::add_to(&mut scrape, state);

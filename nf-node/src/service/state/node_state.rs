@@ -22,7 +22,7 @@ use crate::service::messages::node_steering::NodeSteering;
 use crate::service::routing::Routing;
 use crate::state::cluster::LocalShard;
 use nearstate_placement::timing_bounds::TimingBounds;
-use nearstate_store::{ShardId, Time};
+use nearstate_store::{ShardId, TenantId, Time};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
@@ -63,6 +63,20 @@ impl NodeState {
         let others =
             others.map(|(name, it)| TenantChain { name: name.clone(), chain: it.chain.clone() });
         core::iter::once(own).chain(others).collect()
+    }
+
+    /// Returns a function that names tenants by their ids, for other threads. The cluster's own
+    /// chain gets no name, and a tenant that has just been removed gets its id.
+    pub(crate) fn tenant_names(&self) -> impl Fn(TenantId) -> Option<Arc<str>> + use<> {
+        // The packet threads get a tenant after the roster has it, and before it counts as served.
+        let (own, roster) = (self.chain.get().chain().tenant(), self.tenants.roster.subscribe());
+        move |id| {
+            (id != own).then(|| {
+                let roster = roster.borrow().clone();
+                let found = roster.tenants.iter().find(|(_, tenant)| tenant.id() == id);
+                found.map_or_else(|| format!("#{}", id.0).into(), |(name, _)| name.clone())
+            })
+        }
     }
 
     /// Returns the routing of a node with a router, once the packet threads run.

@@ -147,7 +147,8 @@ impl Surroundings<'_> {
         };
         let mut ids = (1..=u16::MAX).map(|step| index.last_id.wrapping_add(step));
         let id = ids.find(is_free).expect("there are more ids than tenants");
-        Ok(TenantRecord { id, slots, added_after: *revision, ..TenantRecord::default() })
+        let (added_after, added_s) = (*revision, self.now_s);
+        Ok(TenantRecord { id, slots, added_after, added_s, ..TenantRecord::default() })
     }
 
     /// Gives a tenant its rows and slots, and checks that it fits beside the others.

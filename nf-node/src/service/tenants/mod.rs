@@ -15,6 +15,7 @@ mod tests;
 
 pub(crate) use follower::{Follower, TenantPipe};
 pub(crate) use meter::Meter;
+pub(crate) use status::of_node;
 
 use crate::service::messages::control_message::Caller;
 use crate::service::messages::refusal::Refusal;

@@ -40,7 +40,7 @@ impl TenantAtNode {
 }
 
 /// Returns what this node has of one tenant or of all, once it serves a revision.
-pub(super) async fn of_node(state: &NodeState, name: Option<&str>, revision: u64) -> TenantsAtNode {
+pub(crate) async fn of_node(state: &NodeState, name: Option<&str>, revision: u64) -> TenantsAtNode {
     let mut all = state.tenants.served.subscribe();
     let reached = async { all.wait_for(|served| served.revision >= revision).await.is_ok() };
     // The answer says whether it has come.

@@ -2,6 +2,8 @@
 
 use super::chromium::Chromium;
 use super::demo::{Demo, NOTE, PAGES};
+use super::tenants::{TENANT_PAGES, link};
+use crate::api::tenants::Site;
 use rustix::process::{Signal, kill_process};
 use serde_json::json;
 
@@ -44,7 +46,7 @@ fn the_dashboard_works_in_a_browser() {
     tab.open(&demo.link);
     tab.choose("Open the dashboard");
     tab.sees("All is well");
-    pages_fit_each_screen_and_theme(&mut tab, &demo.url);
+    pages_fit_each_screen_and_theme(&mut tab, &demo.url, &PAGES);
     live_pages_keep_the_input_and_rest_when_unseen(&mut tab, &demo.url);
     a_drop_is_explained(&mut tab);
     a_lost_majority_is_explained(&mut tab, &demo);
@@ -57,7 +59,54 @@ fn the_dashboard_works_in_a_browser() {
     tab.sees("This server does not answer");
 }
 
-fn pages_fit_each_screen_and_theme(tab: &mut Chromium, url: &str) {
+#[test]
+#[ignore = "long: .ci/long browser"]
+fn the_pages_of_a_tenant_work_in_a_browser() {
+    if !nearstate_test_needs::programs(&["chromium"]) {
+        return;
+    }
+    let (site, mut tab) = (Site::start(), Chromium::start());
+    let [url, own] = link(&site, "--tenant t1 --role operator");
+    tab.open(&own);
+    tab.choose("Open the dashboard");
+    tab.sees("tenant t1");
+    pages_fit_each_screen_and_theme(&mut tab, &url, &TENANT_PAGES.map(|(path, _)| path));
+    for (label, then) in [("Alerts", "<img src=x> t1"), ("Drops", ":1001"), ("Settings", "History")]
+    {
+        tab.choose(label);
+        tab.sees(then);
+    }
+    replace_in_editor(&mut tab, "port 1001", "port 587");
+    tab.choose("Check and review");
+    tab.sees("Difference from version 1");
+    tab.tab_to("note");
+    tab.type_text(NOTE);
+    tab.choose("Apply");
+    tab.sees("Version 2");
+    tab.choose("Settings");
+    tab.sees(NOTE);
+    assert_eq!(tab.value("document.querySelectorAll('main img').length"), 0);
+    tab.choose("Log out");
+    tab.sees("nearstate login");
+
+    tab.open(&link(&site, "--role reader")[1]);
+    tab.choose("Open the dashboard");
+    tab.choose("Tenants");
+    tab.sees("2 in all");
+    tab.picture("tenants");
+    tab.choose("t2");
+    tab.sees("203.0.113.2");
+    assert_eq!(tab.errors, [""; 0]);
+}
+
+fn replace_in_editor(tab: &mut Chromium, old: &str, new: &str) {
+    tab.tab_to("document");
+    let ends = format!("[0, {}].map((n) => it.value.indexOf('{old}') + n)", old.len());
+    tab.value(&format!("(it => it.setSelectionRange(...{ends}))(document.activeElement)"));
+    tab.type_text(new);
+}
+
+fn pages_fit_each_screen_and_theme(tab: &mut Chromium, url: &str, paths: &[&str]) {
     let mut grounds = Vec::new();
     for (width, theme) in [(360, "dark"), (1280, "light")] {
         let screen =
@@ -65,8 +114,9 @@ fn pages_fit_each_screen_and_theme(tab: &mut Chromium, url: &str) {
         tab.call("Emulation.setDeviceMetricsOverride", screen);
         let media = json!({ "features": [{ "name": "prefers-color-scheme", "value": theme }] });
         tab.call("Emulation.setEmulatedMedia", media);
-        for path in PAGES {
+        for path in paths {
             tab.open(&format!("{url}{path}"));
+            tab.picture(&format!("{width}{path}"));
             let overflow = "(it => it.scrollWidth - it.clientWidth)(document.documentElement)";
             assert_eq!(tab.value(overflow), 0, "{path} is wider than {width}");
             assert_eq!(tab.value(FAINT_TEXTS), json!([]), "{path}, {theme}");
@@ -124,12 +174,7 @@ fn a_lost_majority_is_explained(tab: &mut Chromium, demo: &Demo) {
 
 fn a_change_is_confirmed(tab: &mut Chromium) {
     tab.choose("Settings");
-    tab.tab_to("document");
-    tab.value(
-        "(it => it.setSelectionRange(...[5, 7].map((n) => it.value.indexOf('port 25') + n)))
-        (document.activeElement)",
-    );
-    tab.type_text("587");
+    replace_in_editor(tab, "port 25", "port 587");
     tab.choose("Review the difference");
     tab.sees("Difference from version 1");
     tab.tab_to("note");

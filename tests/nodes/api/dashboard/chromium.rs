@@ -10,7 +10,7 @@ use tempfile::TempDir;
 /// on this machine. Its sandbox does not start as root.
 const START: &str = "exec chromium --headless --no-sandbox --disable-gpu --no-first-run \
     --disable-background-networking --no-proxy-server --remote-debugging-pipe \
-    --host-resolver-rules='MAP * ~NOTFOUND, EXCLUDE 127.0.0.1' --user-data-dir=\"$0\" \
+    --host-resolver-rules='MAP * ~NOTFOUND, EXCLUDE 127.*' --user-data-dir=\"$0\" \
     3<&0 4>&1 </dev/null >/dev/null 2>&1";
 
 /// A browser with one tab.
@@ -96,6 +96,15 @@ impl Chromium {
         self.value("window.isEarlier = true");
         self.call("Page.navigate", json!({ "url": url }));
         self.wait_for("!window.isEarlier");
+    }
+
+    /// Saves a picture of the page as Base64 of a PNG, if `NEARSTATE_PICTURES` names a directory.
+    pub(super) fn picture(&mut self, name: &str) {
+        let Some(directory) = std::env::var_os("NEARSTATE_PICTURES") else { return };
+        let name = name.replace(|symbol: char| !symbol.is_alphanumeric(), "-") + ".png.base64";
+        let picture = self.call("Page.captureScreenshot", json!({}));
+        let path = std::path::Path::new(&directory).join(name);
+        std::fs::write(path, picture["data"].as_str().unwrap()).unwrap();
     }
 
     pub(super) fn press_tab(&mut self) {

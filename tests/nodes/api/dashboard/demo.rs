@@ -8,7 +8,7 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// The address of each page that needs no input.
-pub(super) const PAGES: [&str; 18] = [
+pub(super) const PAGES: [&str; 19] = [
     "/",
     "/map",
     "/flows",
@@ -24,6 +24,7 @@ pub(super) const PAGES: [&str; 18] = [
     "/routing",
     "/rules",
     "/capacity",
+    "/tenants",
     "/timeline",
     "/settings",
     "/map/drain?node=n2",
@@ -109,16 +110,11 @@ impl Demo {
 
     /// A visitor without a session.
     pub(super) fn stranger(&self) -> Visitor {
-        let client = Client::new(self.url.strip_prefix("http://").unwrap());
-        Visitor { client, origin: self.url.clone() }
+        Visitor::at(&self.url)
     }
 
     pub(super) fn log_in(&self, link: &str) -> Visitor {
-        let code = link.split_once("code=").unwrap().1;
-        let answer = self.stranger().post("/login", &[("code", code)]);
-        let cookie = answer.header("set-cookie").split(';').next().unwrap();
-        let Visitor { client, origin } = self.stranger();
-        Visitor { client: client.with(&format!("Cookie: {cookie}")), origin }
+        self.stranger().log_in(link)
     }
 }
 
@@ -157,6 +153,17 @@ impl Answer {
 }
 
 impl Visitor {
+    /// A visitor of this site without a session.
+    pub(super) fn at(url: &str) -> Self {
+        Self { client: Client::new(url.strip_prefix("http://").unwrap()), origin: url.to_owned() }
+    }
+
+    pub(super) fn log_in(self, link: &str) -> Self {
+        let answer = self.post("/login", &[("code", link.split_once("code=").unwrap().1)]);
+        let cookie = answer.header("set-cookie").split(';').next().unwrap();
+        Self { client: self.client.with(&format!("Cookie: {cookie}")), ..self }
+    }
+
     pub(super) fn get(&self, path: &str) -> Answer {
         self.send(&format!("GET {path}"), "")
     }

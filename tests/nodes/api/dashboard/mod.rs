@@ -5,3 +5,4 @@ mod chromium;
 mod demo;
 mod many_flows;
 mod pages;
+mod tenants;

@@ -1,0 +1,189 @@
+//! Changes of tenants and their usage, for a caller of the API or the dashboard.
+
+mod privacy;
+
+pub(crate) use privacy::check_filter;
+
+use crate::access::{Admitted, Caller, Role, Visit, forget_ended_tokens};
+use crate::clock::now_ms;
+use crate::problem::{Problem, ProblemKind};
+use crate::state::Api;
+use nearstate_control::{TenantReport, UsagePeriod, UsageQuery, UsageSheet, UsageStep};
+use nearstate_nf_node::config::tenant::{TENANT_BYTES_MAX, Tenant, TenantFile};
+use nearstate_nf_node::service::{TenantChange, TenantOutcome};
+use nearstate_placement::system::usage::HOUR_S;
+use serde::Serialize;
+use std::collections::BTreeMap;
+use utoipa::ToSchema;
+
+/// Most bytes of a note. The cluster keeps its first 200 characters.
+const NOTE_BYTES_MAX: usize = 1000;
+
+/// A new file of a tenant.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct FileChange {
+    pub(crate) document: String,
+    /// The files that its chain names. A missing one keeps its content.
+    pub(crate) files: BTreeMap<String, String>,
+    pub(crate) note: String,
+    /// The versions of which one must still be in force. A tenant that does not exist has 0.
+    pub(crate) if_match: Option<Vec<u64>>,
+    pub(crate) dry_run: bool,
+}
+
+/// The outcome of a change of a tenant.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub(crate) struct TenantChangeReport {
+    /// The name of the tenant.
+    pub(crate) name: String,
+    /// The version in force; 0 if there is none.
+    pub(crate) version: u64,
+    /// Whether the tenant had this file already.
+    pub(crate) is_unchanged: bool,
+    /// What the change does to packets.
+    pub(crate) effects: Vec<String>,
+    /// Probable mistakes. An operator also learns of nodes that do not follow.
+    pub(crate) warnings: Vec<String>,
+}
+
+impl From<TenantOutcome> for TenantChangeReport {
+    fn from(outcome: TenantOutcome) -> Self {
+        let TenantOutcome { name, version, is_unchanged, effects, warnings, .. } = outcome;
+        Self { name, version, is_unchanged, effects, warnings }
+    }
+}
+
+/// A tenant, and the nodes that its counts lack.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub(crate) struct TenantStatus {
+    #[serde(flatten)]
+    pub(crate) report: TenantReport,
+    /// The nodes that did not answer.
+    pub(crate) no_answer: Vec<String>,
+}
+
+fn refused(detail: impl core::fmt::Display) -> Problem {
+    Problem::new(ProblemKind::Refused, detail)
+}
+
+impl FileChange {
+    fn check(&self, caller: &Caller, name: &str) -> Result<(), Problem> {
+        let named = self.files.iter().map(|(path, text)| path.len() + text.len());
+        let bytes = self.document.len() + named.sum::<usize>();
+        if bytes > TENANT_BYTES_MAX || self.note.len() > NOTE_BYTES_MAX {
+            return Err(refused(format_args!(
+                "a tenant's files may have {TENANT_BYTES_MAX} bytes together, and a note \
+                 {NOTE_BYTES_MAX}: shorten them"
+            )));
+        }
+        // For the caller of a tenant, the node checks the name.
+        if caller.tenant().is_none() && TenantFile::parse(&self.document)?.name != name {
+            return Err(refused(format_args!("`name` must be {name:?}, as in the path")));
+        }
+        Ok(())
+    }
+}
+
+impl Api {
+    async fn version_of(&self, tenant: &str) -> Result<u64, Problem> {
+        Ok(self.client().tenant(tenant).await?.map_or(0, |it| it.record.version.number))
+    }
+
+    /// Adds or changes a tenant. The caller of a tenant changes only its chain, within its grant.
+    pub(crate) async fn apply_tenant(
+        &self,
+        caller: &Caller,
+        name: &str,
+        new: FileChange,
+    ) -> Result<TenantChangeReport, Problem> {
+        caller.require(Role::Operator)?;
+        new.check(caller, name)?;
+        let outdated = |present: u64| {
+            let advice = "read its file again, and repeat the change";
+            let detail = format!("the tenant is at version {present}: {advice}");
+            Problem::new(ProblemKind::Outdated, detail)
+        };
+        let FileChange { document, files, note, if_match, dry_run } = new;
+        let mut change = TenantChange::default();
+        if let Some(versions) = if_match {
+            let present = self.version_of(name).await?;
+            change.after = Some(present).filter(|present| versions.contains(present));
+            change.after.ok_or_else(|| outdated(present))?;
+        }
+        let colon = if note.is_empty() { "" } else { ": " };
+        let (action, after) = (format!("apply the tenant {name}{colon}{note}"), change.after);
+        (change.document, change.files, change.note) = (document, files, note);
+        (change.is_trial, change.by_tenant) = (dry_run, caller.tenant().map(str::to_owned));
+        let applying = async {
+            let problem = match self.client().apply_tenant(change).await {
+                Ok(outcome) => return Ok(outcome.into()),
+                Err(error) => Problem::from(error),
+            };
+            // Another change may have been faster.
+            match after.filter(|_| problem.kind() == ProblemKind::Refused) {
+                Some(after) => match self.version_of(name).await {
+                    Ok(present) if present != after => Err(outdated(present)),
+                    _ => Err(problem),
+                },
+                None => Err(problem),
+            }
+        };
+        if dry_run { applying.await } else { self.audited(caller, &action, applying).await }
+    }
+
+    /// Removes a tenant with its tokens.
+    pub(crate) async fn remove_tenant(
+        &self,
+        caller: &Caller,
+        name: &str,
+    ) -> Result<TenantChangeReport, Problem> {
+        let removing = async {
+            if self.client().tenant(name).await.is_ok_and(|found| found.is_none()) {
+                self.client().existing_tenant(name).await?;
+            }
+            Ok(self.client().remove_tenant(name).await?)
+        };
+        let outcome = self.audited(caller, &format!("remove the tenant {name}"), removing).await?;
+        if let Err(error) = forget_ended_tokens(self.client()).await {
+            tracing::debug!("the ended tokens of {name} keep their room for now: {error}");
+        }
+        Ok(outcome.into())
+    }
+
+    /// Returns the usage of the admitted name, or of all tenants.
+    pub(crate) async fn usage(
+        &self,
+        Admitted { caller, name, own }: &Admitted,
+        period: &UsagePeriod,
+        step: UsageStep,
+    ) -> Result<UsageSheet, Problem> {
+        let mut query = UsageQuery::default();
+        [query.from_ms, query.until_ms] = period.bounds_ms(now_ms())?;
+        (query.tenant, query.step) = (name.clone(), step);
+        let first_ms = own.as_deref().map_or(0, first_hour_ms);
+        // Days count from the beginning of the period, so the period moves only if it must.
+        if query.from_ms < first_ms {
+            let mut before = query.clone();
+            before.until_ms = first_ms.min(query.until_ms);
+            if !self.paced(caller, self.client().usage(&before)).await??.lines.is_empty() {
+                query.from_ms = before.until_ms;
+            }
+        }
+        Ok(caller.shown(self.paced(caller, self.client().usage(&query)).await??))
+    }
+}
+
+/// Returns the beginning of the hour in which a tenant was added. Usage is kept by name, and
+/// earlier hours belong to a removed tenant of that name.
+fn first_hour_ms(tenant: &Tenant) -> u64 {
+    (tenant.record.added_s / HOUR_S * HOUR_S).saturating_mul(1000)
+}
+
+impl Visit {
+    /// Asks the nodes what they have of the tenant.
+    pub(crate) async fn status(&self) -> Result<TenantStatus, Problem> {
+        let mut list = self.client.describe_tenant(&self.tenant).await?;
+        let report = list.tenants.pop().unwrap_or_default();
+        Ok(self.caller.shown(TenantStatus { report, no_answer: list.no_answer }))
+    }
+}

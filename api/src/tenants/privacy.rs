@@ -1,0 +1,95 @@
+//! Takes the names of nodes out of the reports for a tenant. Pure.
+
+use super::TenantStatus;
+use crate::access::Caller;
+use crate::problem::{Problem, ProblemKind};
+use nearstate_control::{
+    AlertList, CounterPage, DropList, FlowList, RuleList, TopReport, UsageSheet,
+};
+
+/// What stands for the name of a node.
+const NODE: &str = "a node";
+
+/// A report with the names of nodes.
+pub(crate) trait NamesNodes {
+    fn hide_nodes(&mut self);
+}
+
+impl Caller {
+    /// Returns a report as this caller may see it.
+    pub(crate) fn shown<R: NamesNodes>(&self, mut report: R) -> R {
+        if self.tenant().is_some() {
+            report.hide_nodes();
+        }
+        report
+    }
+}
+
+/// Refuses a filter of a tenant that would tell the names of nodes.
+pub(crate) fn check_filter(text: &str) -> Result<(), Problem> {
+    if ["node=", "node!="].iter().any(|key| text.to_ascii_lowercase().contains(key)) {
+        return Err(Problem::new(ProblemKind::Refused, "only operators can filter by `node`"));
+    }
+    Ok(())
+}
+
+fn hide<'a>(names: impl IntoIterator<Item = &'a mut String>) {
+    names.into_iter().for_each(|name| NODE.clone_into(name));
+}
+
+impl NamesNodes for FlowList {
+    fn hide_nodes(&mut self) {
+        hide(self.flows.iter_mut().map(|flow| &mut flow.node));
+    }
+}
+
+impl NamesNodes for TopReport {
+    fn hide_nodes(&mut self) {
+        hide(self.flows.iter_mut().map(|flow| &mut flow.node));
+    }
+}
+
+impl NamesNodes for DropList {
+    fn hide_nodes(&mut self) {
+        hide(self.drops.iter_mut().map(|drop| &mut drop.node));
+        hide(self.no_answer.iter_mut().chain(&mut self.without_data));
+    }
+}
+
+impl NamesNodes for AlertList {
+    fn hide_nodes(&mut self) {
+        hide(self.alerts.iter_mut().map(|alert| &mut alert.node));
+        hide(self.no_answer.iter_mut().chain(&mut self.without_data));
+        for eve in self.alerts.iter_mut().filter_map(|alert| alert.eve.as_object_mut()) {
+            eve.remove("host");
+        }
+    }
+}
+
+impl NamesNodes for CounterPage {
+    fn hide_nodes(&mut self) {
+        hide(self.no_answer.iter_mut().chain(&mut self.without_data));
+    }
+}
+
+impl NamesNodes for RuleList {
+    fn hide_nodes(&mut self) {
+        hide(&mut self.no_answer);
+    }
+}
+
+impl NamesNodes for UsageSheet {
+    fn hide_nodes(&mut self) {
+        hide(self.gaps.iter_mut().map(|gap| &mut gap.node));
+    }
+}
+
+impl NamesNodes for TenantStatus {
+    fn hide_nodes(&mut self) {
+        hide(&mut self.no_answer);
+        if !self.report.problems.is_empty() {
+            let words = "a node does not serve this version fully: tell the operator if that lasts";
+            self.report.problems = vec![words.to_owned()];
+        }
+    }
+}

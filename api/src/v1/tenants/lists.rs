@@ -1,0 +1,150 @@
+//! What one tenant has right now: flows, mappings, drops, alerts, functions, counters and rules.
+
+use super::Named;
+use crate::access::{Caller, OrTenant, Visit};
+use crate::problem::Problem;
+use crate::state::Api;
+use crate::v1::functions::CounterQuery;
+use crate::v1::input::{Path, Query};
+use crate::v1::live::ListQuery;
+use crate::v1::nat::MappingQuery;
+use axum::Json;
+use axum::extract::State;
+use axum::response::Response;
+use nearstate_control::{
+    AlertList, CounterPage, DropList, FlowList, FunctionList, MappingPage, RuleList,
+    SignatureReport,
+};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+pub(super) fn routes() -> OpenApiRouter<Api> {
+    OpenApiRouter::new()
+        .routes(routes!(list_tenant_flows))
+        .routes(routes!(list_tenant_mappings))
+        .routes(routes!(list_tenant_drops))
+        .routes(routes!(list_tenant_alerts))
+        .routes(routes!(get_tenant_signatures))
+        .routes(routes!(list_tenant_functions))
+        .routes(routes!(list_tenant_counters))
+        .routes(routes!(list_tenant_rules))
+}
+
+/// Lists the flows of a tenant, as `GET /v1/flows` does.
+#[utoipa::path(
+    get, path = "/v1/tenants/{tenant}/flows", params(Named, ListQuery),
+    responses((status = OK, body = FlowList))
+)]
+async fn list_tenant_flows(
+    State(api): State<Api>,
+    caller: OrTenant<Caller>,
+    Path(named): Path<Named>,
+    Query(query): Query<ListQuery>,
+) -> Result<Response, Problem> {
+    let Visit { caller, client, .. } = caller.visit(&api, &named.tenant).await?;
+    query.flows(&api, &caller, &client).await
+}
+
+/// Lists the mappings of a tenant's NAT, as `GET /v1/mappings` does.
+#[utoipa::path(
+    get, path = "/v1/tenants/{tenant}/mappings", params(Named, MappingQuery),
+    responses((status = OK, body = MappingPage))
+)]
+async fn list_tenant_mappings(
+    State(api): State<Api>,
+    caller: OrTenant<Caller>,
+    Path(named): Path<Named>,
+    Query(query): Query<MappingQuery>,
+) -> Result<Response, Problem> {
+    let Visit { caller, client, .. } = caller.visit(&api, &named.tenant).await?;
+    query.page(&api, &caller, &client).await
+}
+
+/// Lists a sample of a tenant's dropped packets, as `GET /v1/drops` does.
+#[utoipa::path(
+    get, path = "/v1/tenants/{tenant}/drops", params(Named, ListQuery),
+    responses((status = OK, body = DropList))
+)]
+async fn list_tenant_drops(
+    State(api): State<Api>,
+    caller: OrTenant<Caller>,
+    Path(named): Path<Named>,
+    Query(query): Query<ListQuery>,
+) -> Result<Json<DropList>, Problem> {
+    let Visit { caller, client, .. } = caller.visit(&api, &named.tenant).await?;
+    query.drops(&api, &caller, &client).await.map(Json)
+}
+
+/// Lists the last alerts of a tenant, as `GET /v1/alerts` does.
+#[utoipa::path(
+    get, path = "/v1/tenants/{tenant}/alerts", params(Named, ListQuery),
+    responses((status = OK, body = AlertList))
+)]
+async fn list_tenant_alerts(
+    State(api): State<Api>,
+    caller: OrTenant<Caller>,
+    Path(named): Path<Named>,
+    Query(query): Query<ListQuery>,
+) -> Result<Json<AlertList>, Problem> {
+    let Visit { caller, client, .. } = caller.visit(&api, &named.tenant).await?;
+    query.alerts(&api, &caller, &client).await.map(Json)
+}
+
+/// Shows how many rules a tenant's intrusion prevention has loaded, and which ones it skips.
+#[utoipa::path(
+    get, path = "/v1/tenants/{tenant}/signatures", params(Named),
+    responses((status = OK, body = SignatureReport))
+)]
+async fn get_tenant_signatures(
+    State(api): State<Api>,
+    caller: OrTenant<Caller>,
+    Path(named): Path<Named>,
+) -> Result<Json<SignatureReport>, Problem> {
+    let Visit { caller, client, .. } = caller.visit(&api, &named.tenant).await?;
+    Ok(Json(api.paced(&caller, client.signatures()).await??))
+}
+
+/// Describes the functions that a tenant may use.
+#[utoipa::path(
+    get, path = "/v1/tenants/{tenant}/functions", params(Named),
+    responses((status = OK, body = FunctionList))
+)]
+async fn list_tenant_functions(
+    State(api): State<Api>,
+    caller: OrTenant<Caller>,
+    Path(named): Path<Named>,
+) -> Result<Json<FunctionList>, Problem> {
+    let Visit { tenant, .. } = caller.visit(&api, &named.tenant).await?;
+    let mut list = FunctionList::of_program();
+    list.functions.retain(|it| tenant.record.grant.functions.iter().any(|name| name == it.name));
+    Ok(Json(list))
+}
+
+/// Lists the counters of a tenant's functions, as `GET /v1/counters` does.
+#[utoipa::path(
+    get, path = "/v1/tenants/{tenant}/counters", params(Named, CounterQuery),
+    responses((status = OK, body = CounterPage))
+)]
+async fn list_tenant_counters(
+    State(api): State<Api>,
+    caller: OrTenant<Caller>,
+    Path(named): Path<Named>,
+    Query(query): Query<CounterQuery>,
+) -> Result<Response, Problem> {
+    let Visit { caller, client, .. } = caller.visit(&api, &named.tenant).await?;
+    query.page(&api, &caller, &client).await
+}
+
+/// Lists the rules of a tenant's firewall, with their counts.
+#[utoipa::path(
+    get, path = "/v1/tenants/{tenant}/rules", params(Named),
+    responses((status = OK, body = RuleList))
+)]
+async fn list_tenant_rules(
+    State(api): State<Api>,
+    caller: OrTenant<Caller>,
+    Path(named): Path<Named>,
+) -> Result<Json<RuleList>, Problem> {
+    let Visit { caller, client, .. } = caller.visit(&api, &named.tenant).await?;
+    Ok(Json(caller.shown(api.paced(&caller, client.rules()).await??)))
+}
