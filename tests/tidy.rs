@@ -345,14 +345,11 @@ fn comments_and_documents_name_the_actor() {
     );
 }
 
-/// Counts the vague words in a document, or in the comments of Rust code.
+/// Counts the vague words in a document, or in comments of Rust code. A command's name is none.
 fn vague_words(text: &str, path: &Path) -> usize {
     let is_code = path.extension().is_some_and(|extension| extension == "rs");
-    let prose = text
-        .lines()
-        .map(|line| if is_code { line.find("//").map_or("", |at| &line[at..]) } else { line });
-    // The name of a command is no pronoun.
-    let prose = prose.flat_map(|line| line.split("nat who"));
+    let start = |line: &str| if is_code { line.find("//").unwrap_or(line.len()) } else { 0 };
+    let prose = text.lines().flat_map(|line| line[start(line)..].split("nat who"));
     let words = prose.flat_map(|line| line.split(|c: char| !c.is_alphanumeric() && c != '_'));
     words.filter(|word| VAGUE_WORDS.contains(&word.to_lowercase().as_str())).count()
 }

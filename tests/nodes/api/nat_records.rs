@@ -69,6 +69,8 @@ fn holders_are_found_after_slot_moves_changes_and_the_loss_of_a_node() {
     });
     // The pool keeps the block of a static mapping free.
     let free_ms = when(&n2, "198.19.0.1:444", "free");
+    // A block counts as possibly given from the mark before it on.
+    when(&n2, "198.19.0.1:444", "free");
     let mut sender = Sender::new(&n1);
     let ports = [1, 2, 3, 4].map(|number| sender.external_of(host(number)).to_string());
     let tunnel = format!("{} --protocol gre", open_tunnel(&mut sender, host(9)).ip());

@@ -1,8 +1,8 @@
 //! NAT records of tenants with the same inside address.
 
-use super::rig::{HOST, Wire, apply, cluster, tenant};
+use super::rig::{HOST, Wire, apply, config, tenant};
 use crate::api::nat_records::{ask, when};
-use crate::process::Node;
+use crate::process::{Node, start};
 
 #[track_caller]
 fn assert_holder(node: &Node, port: &str, at_ms: u64, tenant: &str) {
@@ -17,7 +17,7 @@ fn records_name_the_tenant_of_a_host_even_after_its_removal() {
     let scratch = tempfile::tempdir().unwrap();
     let directory = scratch.path().join("records");
     let more = format!("[nat-records]\ndirectory = '{}'\nretention-days = 1", directory.display());
-    let node = cluster(scratch.path(), 1, &more).remove(0);
+    let node = start(scratch.path(), "n1.toml", &config(scratch.path(), "n1", None, &more));
     let mut wire = Wire::new(&node);
     let [first, second] = [11, 12].map(|number| {
         apply(&node, &tenant(number));
