@@ -33,6 +33,6 @@ pub use inspection::{
 };
 pub use network::{
     Experiment, Lab, LabConfig, LabConfigError, LabError, LabReport, RunOptions, Spread, System,
-    Turn,
+    TenantsPart, Turn,
 };
 pub use simulations::{Totals, open_recording, simulate_all, simulate_each};

@@ -2,6 +2,7 @@
 
 use rustix::time::{ClockId, clock_gettime};
 use std::io;
+use std::path::Path;
 use std::time::Duration;
 
 /// The unit of times in `/proc`.
@@ -23,9 +24,19 @@ pub(crate) fn ticked_time(pid: u32) -> io::Result<Duration> {
 
 /// Returns the processor time of the living threads of a process. It is 0 after its end.
 pub(crate) fn processor_time(pid: u32) -> Duration {
+    time_of_threads(pid, |_| true)
+}
+
+/// Returns the processor time of the threads of a process that have this name.
+pub(crate) fn thread_time(pid: u32, name: &str) -> Duration {
+    let name_of = |thread: &Path| std::fs::read_to_string(thread.join("comm"));
+    time_of_threads(pid, |thread| name_of(thread).is_ok_and(|it| it.trim_end() == name))
+}
+
+fn time_of_threads(pid: u32, counts: impl Fn(&Path) -> bool) -> Duration {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
-    let ns = threads.filter_map(|thread| {
-        let text = std::fs::read_to_string(thread.path().join("schedstat")).ok()?;
+    let ns = threads.map(|thread| thread.path()).filter(|it| counts(it)).filter_map(|thread| {
+        let text = std::fs::read_to_string(thread.join("schedstat")).ok()?;
         text.split(' ').next()?.parse::<u64>().ok()
     });
     Duration::from_nanos(ns.sum())

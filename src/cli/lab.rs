@@ -4,8 +4,10 @@ use super::CommandResult;
 use super::configuration::read_text;
 use super::signals::clean_up_when_interrupted;
 use clap::{Args, Subcommand, ValueHint};
-use nearstate_lab::{Experiment, Lab, LabConfig, LabError, RunOptions, Spread, System};
-use std::path::PathBuf;
+use nearstate_lab::{
+    Experiment, Lab, LabConfig, LabError, LabReport, RunOptions, Spread, System, TenantsPart,
+};
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -31,7 +33,7 @@ A case fails if a download fails or a connection breaks (failure, changes, elast
 bgp), a client fails (judges), a NAT differs from its configuration (filtering), a packet is lost \
 (latency; elasticity and bgp, unless a node is killed or stopped), no packet gets through \
 (throughput, speed), routes or a lease are lost (routes), or the loop misses an aim (feedback). \
-idle and hold have no cases.
+idle and hold have no cases. tenants always checks its cases.
 
 Only the systems `cluster` and `baseline` count, because the others run for comparison. If \
 --systems names neither, all named systems count; `wrong` must then fail every judge. A client \
@@ -103,12 +105,18 @@ struct RunArgs {
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     routes: Option<PathBuf>,
     /// Number of rounds in which the systems of `speed`, or the ways, take turns; for `bgp` the
-    /// number of kills and of stops [default: 3]
+    /// number of kills and of stops [default: 3; for `tenants` 7]
     #[arg(long, value_name = "N")]
     rounds: Option<u32>,
-    /// Duration of each measurement of the experiment `speed`, from 0.1 to 60 [default: 1]
+    /// Duration of each measurement of `speed` and `tenants`, from 0.1 to 60 [default: 1]
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds)]
     seconds: Option<Duration>,
+    /// Number of tenants in the experiment `tenants`, from 2 to 1900 [default: 500]
+    #[arg(long, value_name = "N")]
+    tenants: Option<u16>,
+    /// The parts of the experiment `tenants` [default: all]
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "LIST")]
+    parts: Vec<TenantsPart>,
     /// Run the nodes with `kernel-path = false`, so that all packets pass through user space
     #[arg(long)]
     no_kernel_path: bool,
@@ -130,7 +138,7 @@ pub(super) fn run(args: &LabArgs) -> CommandResult {
     let name = &args.name;
     match &args.command {
         LabCommand::Up { config } => print_hosts(&Lab::up(name, read(config.as_ref())?)?)?,
-        LabCommand::Run(wanted) => return run_experiment(&Lab::open(name)?, wanted),
+        LabCommand::Run(wanted) => return run_experiment(name, wanted),
         LabCommand::Status => print_hosts(&Lab::open(name)?)?,
         LabCommand::Down if Lab::down(name)? => println!("{name} is removed"),
         LabCommand::Down => println!("there is no lab with the name {name}"),
@@ -144,7 +152,7 @@ fn read(path: Option<&PathBuf>) -> Result<LabConfig, Box<dyn std::error::Error>>
     LabConfig::parse(&text).map_err(|source| LabError::Config { path: path.clone(), source }.into())
 }
 
-fn run_experiment(lab: &Lab, wanted: &RunArgs) -> CommandResult {
+fn run_experiment(name: &str, wanted: &RunArgs) -> CommandResult {
     let mut options = RunOptions::default();
     options.systems.clone_from(&wanted.systems);
     options.ways.clone_from(&wanted.ways);
@@ -157,11 +165,23 @@ fn run_experiment(lab: &Lab, wanted: &RunArgs) -> CommandResult {
     options.rounds = wanted.rounds;
     options.measuring_time = wanted.seconds;
     options.no_kernel_path = wanted.no_kernel_path;
+    options.tenants = wanted.tenants;
+    options.parts.clone_from(&wanted.parts);
+    if wanted.experiment == Experiment::Tenants {
+        return conclude(&options.run_tenants()?, &wanted.out, true);
+    }
+    if wanted.tenants.is_some() || !wanted.parts.is_empty() {
+        return Err("only the experiment `tenants` takes --tenants and --parts".into());
+    }
+    let lab = Lab::open(name)?;
     let turn = lab.take_turn(options)?;
     end_on_signal(lab.clone())?;
-    let report = turn.run(wanted.experiment)?;
-    report.publish(&wanted.out)?;
-    let failures = if wanted.check { report.failures() } else { Vec::new() };
+    conclude(&turn.run(wanted.experiment)?, &wanted.out, wanted.check)
+}
+
+fn conclude(report: &LabReport, out: &Path, checks: bool) -> CommandResult {
+    report.publish(out)?;
+    let failures = if checks { report.failures() } else { Vec::new() };
     failures.iter().for_each(|failure| eprintln!("FAILED: {failure}"));
     Ok(if failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

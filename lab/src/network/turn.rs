@@ -1,6 +1,8 @@
 //! The use of a lab by one experiment, and the lab's state for operators.
 
+use super::config::LabConfigError;
 use super::error::LabError;
+use super::experiments::tenants::{Plan, TenantsPart};
 use super::experiments::{Experiment, Options, Rounds, Spread};
 use super::namespaces::{Lab, RunLock};
 use super::report::LabReport;
@@ -27,14 +29,40 @@ pub struct RunOptions {
     pub mix: Option<PathBuf>,
     /// A file with the prefixes of the experiment `routes`, each with the AS of its origin.
     pub routes: Option<PathBuf>,
-    /// Number of rounds of the experiments `speed` and `bgp`; `None` for its default.
+    /// Number of rounds of the experiments `speed`, `bgp` and `tenants`; `None` for its default.
     pub rounds: Option<u32>,
-    /// Duration of each measurement of the experiment `speed`; `None` for its default.
+    /// Duration of each measurement of `speed` and `tenants`; `None` for its default.
     pub measuring_time: Option<Duration>,
     /// Whether the nodes run with `kernel-path = false`.
     pub no_kernel_path: bool,
     /// If not empty, the experiment compares the ways of packets under each of these spreads.
     pub ways: Vec<Spread>,
+    /// Number of tenants in the experiment `tenants`; `None` for its default.
+    pub tenants: Option<u16>,
+    /// The parts of the experiment `tenants`; if empty, all.
+    pub parts: Vec<TenantsPart>,
+}
+
+impl RunOptions {
+    /// Runs the experiment `tenants`, which needs no lab.
+    ///
+    /// # Errors
+    /// If an option is out of range, or a node does not start. A failed case is part of the report.
+    pub fn run_tenants(&self) -> Result<LabReport, LabError> {
+        if !self.ways.is_empty() || self.systems.iter().any(|it| *it != System::Cluster) {
+            let why = "`tenants` tests only the system `cluster`, and takes no --ways";
+            return Err(LabError::Failed(why.to_owned()));
+        }
+        self.plan_of_tenants()?.run()
+    }
+
+    fn plan_of_tenants(&self) -> Result<Plan, LabError> {
+        Plan::new(self.tenants, &self.parts, self.rounds, self.measuring_time).map_err(invalid)
+    }
+}
+
+fn invalid(source: LabConfigError) -> LabError {
+    LabError::Config { path: "(options of `lab run`)".into(), source }
 }
 
 /// The right to run an experiment in a lab. Only one process has it at a time.
@@ -62,10 +90,10 @@ impl Lab {
         ] {
             *setting = said.unwrap_or(*setting);
         }
-        let invalid = |source| LabError::Config { path: "(options of `lab run`)".into(), source };
         downloads.check().map_err(invalid)?;
         let rounds = Rounds::new(wanted.rounds, wanted.measuring_time).map_err(invalid)?;
         let options = Options {
+            tenants: wanted.plan_of_tenants()?,
             systems: wanted.systems,
             downloads,
             mix: wanted.mix,

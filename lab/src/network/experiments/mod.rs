@@ -14,6 +14,7 @@ mod judges;
 mod latency;
 mod loss;
 mod speed;
+pub(crate) mod tenants;
 mod throughput;
 mod ways;
 
@@ -59,6 +60,8 @@ pub enum Experiment {
     Routes,
     /// Slow down a backend and add a greedy client: without feedback, with it, and with haproxy
     Feedback,
+    /// Check and measure hundreds of tenants with equal addresses; needs no lab and no root
+    Tenants,
 }
 
 /// Options of an experiment.
@@ -74,6 +77,7 @@ pub(crate) struct Options {
     pub(crate) rounds: Rounds,
     /// If not empty, only clusters are compared, by the ways of their packets.
     pub(crate) ways: Vec<Spread>,
+    pub(crate) tenants: tenants::Plan,
 }
 
 impl Experiment {
@@ -94,6 +98,7 @@ impl Experiment {
             Self::Latency => latency::run(lab, options),
             Self::Loss => loss::run(lab, options),
             Self::Speed => speed::run(lab, options),
+            Self::Tenants => options.tenants.run(),
             Self::Throughput => throughput::run(lab, options),
         }
     }

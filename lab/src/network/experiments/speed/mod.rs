@@ -32,7 +32,7 @@ const SYSTEMS: [System; 3] = [System::Forwarding, System::Nftables, System::Clus
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rounds {
     pub(super) count: u32,
-    time: Duration,
+    pub(super) time: Duration,
 }
 
 impl Rounds {
