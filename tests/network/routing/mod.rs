@@ -2,4 +2,5 @@
 
 mod attachments;
 mod bgp;
+mod tenants;
 mod zones;

@@ -1,0 +1,246 @@
+//! Two tenants and the cluster's own chain each have a Linux host 10.0.0.2, and share one server.
+//!
+//! Open vSwitch tags the frames in user space, because not every kernel has devices for VLANs.
+
+use super::zones::switch;
+use crate::ports::{FORM, counters};
+use crate::rig::{NODES, PROGRAM, Rig, Running, SERVER, can_use};
+use nearstate_test_rig::node_file::NodeFile;
+use serde_json::Value;
+use std::io::{ErrorKind, Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+const TARGET: &str = "--node 127.0.0.1:7001 --cluster network";
+const TIMEOUT: Duration = Duration::from_secs(60);
+const SERVICE: &str = "192.0.2.9:7000";
+/// Three fragments.
+const LONG_BYTES: usize = 4000;
+const DOWNLOAD_BYTES: usize = 50_000;
+
+/// A tenant. The namespace of its host and the host's cable have its name.
+struct Tenant {
+    name: &'static str,
+    vlan: u16,
+    external: &'static str,
+    outside: &'static str,
+}
+
+const TENANTS: [Tenant; 3] = [
+    Tenant { name: "default", vlan: 1, external: "198.19.0.1", outside: "" },
+    // The server has no route for this address, and asks for it by ARP.
+    Tenant { name: "sharing", vlan: 100, external: "192.0.2.64", outside: "" },
+    Tenant {
+        name: "apart",
+        vlan: 200,
+        external: "198.51.100.64",
+        outside: "[router.outside]\nvlan = 201\naddresses = ['198.51.100.2/24']\n\
+                  routes = ['default via 198.51.100.9']\n",
+    },
+];
+
+impl Tenant {
+    fn cable(&self) -> String {
+        format!("to-{}", self.name)
+    }
+
+    fn chain(&self) -> String {
+        let Self { external, .. } = self;
+        format!(
+            "[chain]\nfunctions = ['firewall', 'nat']\n[chain.nat]\naddresses = ['{external}']\n"
+        )
+    }
+
+    /// Returns bytes that only this tenant sends.
+    fn text(&self, bytes: usize) -> Vec<u8> {
+        self.name.bytes().cycle().take(bytes).collect()
+    }
+}
+
+fn connect(rig: &Rig, cable: &str, host: &str, link: &str, address: &str) {
+    let space = rig.name(host);
+    rig.run(NODES, &format!("ip link add {cable} up type veth peer name {link} netns {space}"));
+    rig.run(host, &format!("ip addr add {address}/24 dev {link}"));
+    rig.run(host, &format!("ip link set {link} up"));
+    // The switch completes no checksums.
+    rig.run(host, &format!("ethtool -K {link} tx off"));
+}
+
+/// Lets a host count the IP packets that arrive from an address, before it joins fragments.
+fn count_from(rig: &Rig, host: &str, name: &str, source: &str) {
+    let table = format!(
+        "table ip of_{name} {{\n chain arriving {{\n type filter hook prerouting priority -500\n \
+         ip saddr {source} counter\n }}\n}}\n"
+    );
+    std::fs::write(rig.directory.path().join("counter"), table).unwrap();
+    rig.run(host, "nft -f counter");
+}
+
+/// Returns the packets and bytes of [`count_from`].
+fn counted(rig: &Rig, host: &str, name: &str) -> [u64; 2] {
+    let said = rig.run(host, &format!("nft list table ip of_{name}"));
+    let mut words = said.split_whitespace().skip_while(|word| *word != "packets");
+    [(); 2].map(|()| words.nth(1).unwrap().parse().unwrap())
+}
+
+/// Starts the switch and a node with the tenants. All attachments are on one trunk.
+fn start(rig: &Rig) -> Vec<Running> {
+    connect(rig, "shared", SERVER, "e", "192.0.2.9");
+    connect(rig, "private", SERVER, "f", "198.51.100.9");
+    rig.run(SERVER, "ip route add 198.19.0.1 via 192.0.2.2");
+    for tenant @ Tenant { name, external, .. } in &TENANTS {
+        assert!(
+            Command::new("ip").args(["netns", "add", &rig.name(name)]).status().unwrap().success()
+        );
+        connect(rig, &tenant.cable(), name, "e", "10.0.0.2");
+        rig.run(name, "ip route add default via 10.0.0.1");
+        count_from(rig, name, name, "192.0.2.9");
+        count_from(rig, SERVER, name, external);
+    }
+    let cables = TENANTS.each_ref().map(Tenant::cable);
+    let inside = cables.iter().zip(&TENANTS).map(|(cable, tenant)| (cable.as_str(), tenant.vlan));
+    let mut running =
+        switch(rig, &Vec::from_iter(inside.chain([("shared", 99), ("private", 201)])));
+
+    let directory = rig.directory.path();
+    let inside = "addresses = ['10.0.0.1/24']\n";
+    let rest = &format!(
+        "pipes = 2\n{}\n[router.inside]\n{inside}[router.outside]\nvlan = 99\n\
+         addresses = ['192.0.2.2/24']\nroutes = ['default via 192.0.2.9']\n{}",
+        rig.timing,
+        TENANTS[0].chain()
+    );
+    let node = NodeFile {
+        listen: "127.0.0.1:7001".to_owned(),
+        table_capacity: 4096,
+        port: "{ kind = 'af-packet', inside = 'eth1', outside = 'eth1' }".to_owned(),
+        rest,
+        ..NodeFile::new("network", "n1", directory, FORM)
+    };
+    std::fs::write(directory.join("n1.toml"), node.to_string()).unwrap();
+    running.push(rig.start(NODES, &format!("{PROGRAM} node --config n1.toml")));
+    for tenant @ Tenant { name, vlan, outside, .. } in &TENANTS[1..] {
+        let file = format!(
+            "name = '{name}'\n[quota]\nentries = 800\n[router.inside]\nvlan = {vlan}\n{inside}\
+             {outside}{}",
+            tenant.chain()
+        );
+        std::fs::write(directory.join("tenant.toml"), file).unwrap();
+        rig.run(NODES, &format!("{PROGRAM} tenant apply tenant.toml {TARGET}"));
+    }
+    running
+}
+
+/// The UDP flows of all hosts, which have the same addresses and ports.
+struct Flows {
+    hosts: [UdpSocket; 3],
+    server: UdpSocket,
+}
+
+impl Flows {
+    fn open(rig: &Rig) -> Self {
+        let bind = |host, address| {
+            let socket = rig.inside(host, || UdpSocket::bind(address).unwrap());
+            socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+            socket
+        };
+        let hosts = TENANTS.each_ref().map(|tenant| bind(tenant.name, "10.0.0.2:4000"));
+        Self { hosts, server: bind(SERVER, SERVICE) }
+    }
+
+    /// Sends a datagram of a tenant to the server and back.
+    fn echo(&self, at: usize, bytes: usize) {
+        let (tenant, host, mut got) = (&TENANTS[at], &self.hosts[at], [0; 2 * LONG_BYTES]);
+        let text = tenant.text(bytes);
+        host.send_to(&text, SERVICE).unwrap();
+        let (length, from) = self.server.recv_from(&mut got).expect(tenant.name);
+        assert_eq!((&got[..length], from.ip().to_string()), (&text[..], tenant.external.into()));
+        self.server.send_to(&text, from).unwrap();
+        let length = host.recv(&mut got).expect(tenant.name);
+        assert_eq!(got[..length], text, "{}", tenant.name);
+    }
+
+    fn nothing_else_has_arrived(&self) {
+        for socket in self.hosts.iter().chain([&self.server]) {
+            socket.set_nonblocking(true).unwrap();
+            assert_eq!(socket.recv(&mut [0]).map_err(|it| it.kind()), Err(ErrorKind::WouldBlock));
+        }
+    }
+}
+
+fn download(rig: &Rig, listener: &TcpListener, tenant: &Tenant) {
+    let service: SocketAddr = SERVICE.parse().unwrap();
+    let mut client =
+        rig.inside(tenant.name, || TcpStream::connect_timeout(&service, TIMEOUT).unwrap());
+    let (mut served, from) = listener.accept().unwrap();
+    assert_eq!(from.ip().to_string(), tenant.external);
+    let (text, mut got) = (&tenant.text(DOWNLOAD_BYTES), Vec::new());
+    client.set_read_timeout(Some(TIMEOUT)).unwrap();
+    std::thread::scope(|scope| {
+        scope.spawn(move || served.write_all(text).unwrap());
+        client.read_to_end(&mut got).unwrap();
+    });
+    assert!(got == *text, "{} got another download", tenant.name);
+}
+
+/// Waits until the usage of a tenant is what its host and the server have counted.
+fn usage_is_that_of_the_hosts(rig: &Rig, name: &str) {
+    let began = Instant::now();
+    loop {
+        let words = format!("{PROGRAM} usage --json --from 2020-01-01 --tenant {name} {TARGET}");
+        let sheet: Value = serde_json::from_str(&rig.run(NODES, &words)).unwrap();
+        let keys = [["packets_out", "bytes_out"], ["packets_in", "bytes_in"]];
+        let metered = keys.map(|both| both.map(|key| sheet["lines"][0][key].as_u64().unwrap_or(0)));
+        let arrived = [SERVER, name].map(|host| counted(rig, host, name));
+        if metered == arrived {
+            return assert!(arrived[1][1] > DOWNLOAD_BYTES as u64);
+        }
+        assert!(began.elapsed() < TIMEOUT, "{name}: metered {metered:?}, arrived {arrived:?}");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
+#[test]
+fn equal_hosts_of_tenants_get_only_their_own_packets_also_beside_the_kernel_path() {
+    if !can_use(&["nft", "ping", "ethtool", "ovs-vswitchd", "sysctl"])
+        || !nearstate_test_needs::tcx()
+    {
+        return;
+    }
+    let rig = Rig::new(0);
+    let _running = start(&rig);
+    // Each host has its own Ethernet address, and takes no frame for that of another.
+    for address in ["10.0.0.1", "192.0.2.9"] {
+        TENANTS
+            .iter()
+            .for_each(|it| drop(rig.run(it.name, &format!("ping -n -c 1 -w 60 {address}"))));
+    }
+
+    let flows = Flows::open(&rig);
+    let in_kernel = || counters(&rig)["kernel_packets"].as_u64().unwrap_or(0);
+    let own_flow_enters_kernel = || {
+        let began = Instant::now();
+        loop {
+            let before = in_kernel();
+            (0..20).for_each(|_| flows.echo(0, 100));
+            // Both directions have their lines then.
+            if in_kernel() > before + 20 {
+                return;
+            }
+            assert!(began.elapsed() < TIMEOUT, "{:#}", counters(&rig));
+        }
+    };
+    for _ in 0..2 {
+        own_flow_enters_kernel();
+        let before = in_kernel();
+        (0..60).for_each(|turn| flows.echo(1 + turn % 2, 100));
+        assert_eq!(in_kernel(), before, "the kernel has forwarded packets of a tenant");
+    }
+
+    (0..6).for_each(|turn| flows.echo(turn % 3, LONG_BYTES));
+    let listener = rig.inside(SERVER, || TcpListener::bind(SERVICE).unwrap());
+    TENANTS.iter().for_each(|tenant| download(&rig, &listener, tenant));
+    TENANTS.iter().for_each(|tenant| usage_is_that_of_the_hosts(&rig, tenant.name));
+    flows.nothing_else_has_arrived();
+}
