@@ -120,6 +120,8 @@ impl Books {
     }
 
     fn read(&mut self, state: &NodeState, is_last: bool) {
+        // The gap of a crash begins at this time, so all earlier packets must be in the report.
+        let now = Moment { since_boot: boot_now(), wall_ms: wall_ms() };
         self.open(&state.tenants.served());
         let mut counts = BTreeMap::<String, Usage>::new();
         let mut add = |name: &str, new: Usage| {
@@ -136,7 +138,7 @@ impl Books {
         });
         let kernel = kernel_usage(state);
         add(DEFAULT_TENANT, kernel.since(self.kernel.replace(kernel).unwrap_or(kernel)));
-        self.outbox.add(Moment { since_boot: boot_now(), wall_ms: wall_ms() }, counts, is_last);
+        self.outbox.add(now, counts, is_last);
     }
 }
 
