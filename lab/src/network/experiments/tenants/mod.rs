@@ -43,7 +43,7 @@ pub enum TenantsPart {
     Throughput,
     /// Compare throughput and new flows of a tenant with and without the flood of another
     Flood,
-    /// Compare a chain with metering with one without it
+    /// Compare a chain with metering and NAT records with one without them
     Metering,
 }
 

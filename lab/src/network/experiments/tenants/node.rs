@@ -11,7 +11,7 @@ use nearstate_store::host::own_files::{self, PRIVATE};
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::Read;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 /// Frames in a ring. The windows of all streams together fit into it.
@@ -27,11 +27,13 @@ pub(super) struct Setup {
     pub(super) nodes: u16,
     /// The entries of all tenants together.
     pub(super) entries: u32,
+    /// The directory for NAT records, if the nodes keep them.
+    pub(super) records: Option<PathBuf>,
 }
 
 impl Setup {
     pub(super) fn new(nodes: u16, tenants: &[Tenant]) -> Self {
-        Self { nodes, entries: tenants.iter().map(|it| it.entries).sum() }
+        Self { nodes, entries: tenants.iter().map(|it| it.entries).sum(), records: None }
     }
 
     fn configuration(&self, name: &str, directory: &Path, seed: Option<SocketAddr>) -> String {
@@ -44,10 +46,13 @@ impl Setup {
         };
         // Tenants may reserve nine tenths of a shard, and do not divide evenly.
         let capacity = self.entries / u32::from(self.nodes) / 8 * 9 + 32_768;
+        let records = self.records.as_deref().map_or_else(String::new, |path| {
+            format!("nat-records = {{ directory = {}, retention-days = 1 }}", quoted(path))
+        });
         format!(
             "cluster = '{DEFAULT_CLUSTER}'\nname = '{name}'\nlisten = '127.0.0.1:0'\n\
              directory = {directory}\nstate-directory = {directory}\nend-with-stdin = true\n\
-             table-capacity = {capacity}\nstore-threads = 1\ntiming = {TIMING}\n\
+             table-capacity = {capacity}\nstore-threads = 1\ntiming = {TIMING}\n{records}\n\
              start = {{ {start} }}\nport = {{ kind = 'shm', path = {port}, ring = {RING} }}\n{}",
             Tenant::small(0).tables()
         )

@@ -8,7 +8,7 @@ use super::report::{Comparison, Findings};
 use super::stream::{FLOOD_FACTOR, Stream, Tally};
 use super::tenant::{Limits, SMALL_FLOWS, Tenant};
 use super::testbed::Testbed;
-use super::{Plan, TIMEOUT};
+use super::{Plan, TIMEOUT, failed};
 use crate::network::error::LabError;
 use crate::usage::{own_processor_time, processor_time, thread_time};
 use serde::Serialize;
@@ -22,7 +22,7 @@ const KNOWN_FLOWS: u32 = 4_000;
 const NEW_FLOWS_MAX: u32 = 200_000;
 /// The quotas of the tenant that floods.
 const LIMITS: Limits = Limits { packets_per_s: 30_000, new_flows_per_s: 2_000 };
-/// The rate of new flows at which metering is measured.
+/// The rate of new flows at which metering and records are measured.
 const METERED_FLOWS_PER_S: u32 = 100_000;
 
 /// One measurement of a stream.
@@ -149,7 +149,9 @@ pub(super) fn with_metering(plan: &Plan, findings: &mut Findings) -> Result<(), 
     // A cluster with a tenant always meters, so both sides use the cluster's own chain.
     let own = [Tenant::large(0, known_flows(plan), 2 * new_flows_max(plan))];
     let [known, new] = take_turns(plan, |meters| {
-        let mut bed = prepare(Setup::new(1, &own), &own)?;
+        let records = tempfile::tempdir().map_err(failed)?;
+        let records_path = meters.then(|| records.path().to_owned());
+        let mut bed = prepare(Setup { records: records_path, ..Setup::new(1, &own) }, &own)?;
         if meters {
             bed.ask(async |client| client.start_metering().await)?;
         }
@@ -165,7 +167,8 @@ pub(super) fn with_metering(plan: &Plan, findings: &mut Findings) -> Result<(), 
         Ok([mixed, only_new])
     })?;
     let [_, passed] = known.beside_per_s();
-    let note = format!("with metering against without it, beside {passed} new flows/s");
+    let note =
+        format!("with metering and NAT records against neither, beside {passed} new flows/s");
     findings.compare("packets/s with metering", &known, "0.95", &note);
     findings.compare("new flows/s with metering", &new, "0.95", "as many as the node takes");
     Ok(())
