@@ -4,7 +4,7 @@ use super::TenantStatus;
 use crate::access::Caller;
 use crate::problem::{Problem, ProblemKind};
 use nearstate_control::{
-    AlertList, CounterPage, DropList, FlowList, RuleList, TopReport, UsageSheet,
+    AlertList, CounterPage, DropList, FlowList, HolderReport, RuleList, TopReport, UsageSheet,
 };
 
 /// What stands for the name of a node.
@@ -90,6 +90,14 @@ impl NamesNodes for TenantStatus {
         if !self.report.problems.is_empty() {
             let words = "a node does not serve this version fully: tell the operator if that lasts";
             self.report.problems = vec![words.to_owned()];
+        }
+    }
+}
+
+impl NamesNodes for HolderReport {
+    fn hide_nodes(&mut self) {
+        if !self.notes.is_empty() {
+            self.notes = vec!["records of a node may be missing: the operator sees why".to_owned()];
         }
     }
 }

@@ -1,8 +1,9 @@
 //! The mappings of a NAT, and the use of its ports.
 
 use super::input::{Query, page_size, parse_optional};
-use crate::access::{Administrator, Caller};
+use crate::access::{Administrator, Admitted, Caller, OrTenant};
 use crate::audit::AuditEntry;
+use crate::clock::now_ms;
 use crate::problem::{Problem, ProblemKind};
 use crate::state::Api;
 use axum::Json;
@@ -12,6 +13,7 @@ use nearstate_control::{
     ClusterClient, HolderQuery, HolderReport, MappingFilter, MappingPage, PoolsReport,
     SubscriberList,
 };
+use nearstate_text::moment;
 use serde::Deserialize;
 use std::time::Duration;
 use utoipa::IntoParams;
@@ -124,7 +126,7 @@ struct HolderParameters {
     protocol: Option<String>,
     /// The remote host, for a protocol without ports.
     remote: Option<String>,
-    /// Name only subscribers of this tenant.
+    /// Name only subscribers of this tenant. The token of a tenant always gets only those.
     tenant: Option<String>,
 }
 
@@ -138,15 +140,29 @@ struct HolderParameters {
 )]
 async fn find_holder(
     State(api): State<Api>,
-    Administrator(caller): Administrator,
+    caller: OrTenant<Administrator>,
     Query(asked): Query<HolderParameters>,
 ) -> Result<Json<HolderReport>, Problem> {
+    let Admitted { caller, name, own } = caller.admit(&api, asked.tenant.as_deref()).await?;
     let margin = Duration::from_secs(asked.margin_s.unwrap_or(0).into());
     let remote = parse_optional("remote", asked.remote.as_deref())?;
     let query = HolderQuery::new(&asked.endpoint, &asked.at, margin)
         .and_then(|query| query.narrowed(asked.protocol.as_deref(), remote))
         .map_err(|error| Problem::new(ProblemKind::Refused, error))?;
-    let report = api.client().nat_holder(&query, asked.tenant.as_deref()).await?;
+    let search = api.client().nat_holder(&query, name.as_deref());
+    let report = match own.map(|tenant| tenant.record.added_s.saturating_mul(1000)) {
+        Some(added_ms) => {
+            // Records go by the name, which an earlier tenant may have had.
+            let first_ms = moment::period(&asked.at, now_ms())?.first_ms;
+            if first_ms.saturating_sub(margin.as_secs() * 1000) < added_ms {
+                let added = moment::utc(added_ms);
+                let detail = format!("the tenant exists since {added}: ask about a later period");
+                return Err(Problem::new(ProblemKind::Refused, detail));
+            }
+            caller.shown(api.paced(&caller, search).await??)
+        }
+        None => search.await?,
+    };
     // The audit log needs a majority, and the records are also wanted after an outage.
     let action = format!("find the holder of {} at {}", report.endpoint, report.from);
     AuditEntry::done(Some(&caller), &action).log();

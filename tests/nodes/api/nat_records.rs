@@ -19,7 +19,7 @@ use std::process::Command;
 const FORWARD: &str = "[[chain.nat.static]]\nexternal = '198.19.0.1:443'\n\
                        inside = '10.0.0.5:8443'\nprotocol = 'tcp'";
 
-fn recording(directory: &Path, name: &str, config: &str) -> String {
+pub(super) fn recording(directory: &Path, name: &str, config: &str) -> String {
     let directory = directory.join(name);
     format!("{config}\n[nat-records]\ndirectory = '{}'\nretention-days = 7", directory.display())
 }

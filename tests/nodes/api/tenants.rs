@@ -38,6 +38,7 @@ impl Site {
     pub(super) fn start() -> Self {
         let (directory, metrics) = (tempfile::tempdir().unwrap(), own_address() + ":9464");
         let config = rig::config(directory.path(), "n1", None, "");
+        let config = super::nat_records::recording(directory.path(), "records", &config);
         let [Served { node, client: admin }] =
             cluster_of(directory.path(), &format!("metrics = '{metrics}'\n{config}"));
         let mut wire = Wire::new(&node);
@@ -254,4 +255,27 @@ fn a_tenant_changes_its_chain_within_its_grant_and_its_tokens_end_with_it() {
         let problem = own.call("GET /v1/tenants/t1").json(401);
         problem["detail"].as_str().unwrap().contains("is unknown").then_some(())
     });
+}
+
+#[test]
+fn the_administrator_of_a_tenant_finds_only_its_own_port_holders() {
+    let mut site = Site::start();
+    let [first, second] = [1, 2].map(|vlan| site.wire.exchange(vlan));
+    let own = site.token("t1", "administrator");
+    let path = |end: Endpoint, at: &str| {
+        format!("/v1/port-holders?endpoint={}:{}&at={at}", end.ip(), end.port)
+    };
+    let judged = |client: &Client, end| {
+        let is_certain =
+            |it: &Value| !["gap", "partly-held"].iter().any(|not| it["verdict"] == *not);
+        eventually(|| Some(client.get(&path(end, "now"))).filter(is_certain))
+    };
+    assert_eq!(judged(&own, first)["holders"][0]["tenant"], "t1");
+    assert_eq!(judged(&site.admin, second)["holders"][0]["tenant"], "t2");
+    let foreign = judged(&own, second);
+    assert_eq!((&foreign["verdict"], &foreign["holders"]), (&json!("not-of-tenant"), &json!([])));
+    let get = |end, at| format!("GET {}", path(end, at));
+    own.call(&get(second, "now&tenant=t2")).assert_problem(404, "only the tenant t1");
+    own.call(&get(first, "now&margin_s=7200")).assert_problem(422, "exists since");
+    site.token("t1", "operator").call(&get(first, "now")).assert_problem(403, "administrator");
 }
