@@ -25,7 +25,7 @@ pub(in crate::dashboard) async fn show(viewer: Viewer) -> Response {
 
 fn content(TenantStatus { report, no_answer }: &TenantStatus, scope: &Scope) -> Markup {
     let (counts, dropped) = (&report.counts, report.drops.values().sum::<u64>());
-    let packets = |count: u64| format!("{} packets", amount(count as f64));
+    let packets = |count: u64| format!("packets: {}", amount(count as f64));
     let tiles = [
         ("/usage", "Sent out", bytes(counts.bytes_out), packets(counts.packets_out)),
         ("/usage", "Received", bytes(counts.bytes_in), packets(counts.packets_in)),
