@@ -43,11 +43,9 @@ const EMPTY_NAMES: &[&str] = &["util", "utils", "common", "misc", "helper", "hel
 /// These words are split, so that this file does not break the rule itself.
 const UNFINISHED: &[&str] =
     &[concat!("to", "do!("), concat!("db", "g!("), concat!("unimple", "mented!(")];
-/// The files that may contain `unsafe`.
-///
-/// These are the table's memory, the benchmark's counting allocator, system calls for interfaces
-/// and for BPF programs, DPDK, and RDMA cards.
-/// Checksums and the search for literals choose their vector instructions at run time.
+/// The files that may contain `unsafe`: the table's memory, the benchmark's counting allocator,
+/// system calls for interfaces and for BPF programs, DPDK, and RDMA cards. Checksums and the search
+/// for literals choose their vector instructions at run time.
 const UNSAFE_FILES: &[&str] = &[
     "store/src/host/mapping.rs",
     "store/src/host/region.rs",
