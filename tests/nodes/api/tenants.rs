@@ -85,11 +85,8 @@ fn a_token_of_a_tenant_opens_only_the_routes_of_that_tenant() {
                     ["/v1/decisions", "/v1/reports", "/v1/port-holders"].contains(&&**path);
                 for query in ["", "?unknown"] {
                     let status = own.call(&(line("t1") + query)).status;
-                    assert_eq!(
-                        status == 403,
-                        !is_shared && !(is_removal && status == 400),
-                        "{path}"
-                    );
+                    let is_malformed = is_removal && status == 400;
+                    assert_ne!(status == 403, is_shared || is_malformed, "{path}");
                 }
                 continue;
             }
@@ -156,7 +153,7 @@ fn each_list_has_only_what_belongs_to_its_tenant() {
         assert_eq!(get("")["drops"]["rule-denied"], 1);
         let usage =
             eventually(|| Some(get("/usage")["lines"].take()).filter(|it| it[0].is_object()));
-        assert_eq!(column(&usage, "tenant"), [name.clone()]);
+        assert_eq!(column(&usage, "tenant"), [name.as_str()]);
         let csv = own.call(&format!("GET /v1/tenants/{name}/usage?format=csv&by=hour")).bytes(200);
         assert!(csv.starts_with(b"tenant,from,"));
         own.call(&format!("GET /v1/tenants/{name}/drops?filter=node%3Dn1"))
