@@ -98,6 +98,8 @@ pub(crate) struct Mark {
     pub(crate) is_on_own_wire: bool,
     /// Whether the frame counts for the tenant's usage when it leaves.
     pub(crate) is_metered: bool,
+    /// Whether the pipe has made it as its answer to a packet.
+    pub(crate) is_answer: bool,
 }
 
 impl Mark {
@@ -105,7 +107,7 @@ impl Mark {
     pub(crate) const CLUSTER: TenantId = TenantId(0);
 
     pub(crate) const fn of(tenant: TenantId) -> Self {
-        Self { tenant, is_on_own_wire: false, is_metered: false }
+        Self { tenant, is_on_own_wire: false, is_metered: false, is_answer: false }
     }
 }
 
@@ -200,13 +202,21 @@ impl Frame {
     pub(crate) fn mark(&self) -> Mark {
         let &[.., flags, low, high] = &*self.bytes;
         let tenant = TenantId(u16::from_le_bytes([low, high]));
-        Mark { tenant, is_on_own_wire: flags & 1 != 0, is_metered: flags & 2 != 0 }
+        Mark {
+            tenant,
+            is_on_own_wire: flags & 1 != 0,
+            is_metered: flags & 2 != 0,
+            is_answer: flags & 4 != 0,
+        }
     }
 
     #[inline]
-    pub(crate) fn set_mark(&mut self, Mark { tenant, is_on_own_wire, is_metered }: Mark) {
+    pub(crate) fn set_mark(
+        &mut self,
+        Mark { tenant, is_on_own_wire, is_metered, is_answer }: Mark,
+    ) {
         let [low, high] = tenant.0.to_le_bytes();
-        let flags = u8::from(is_on_own_wire) | u8::from(is_metered) << 1;
+        let flags = u8::from(is_on_own_wire) | u8::from(is_metered) << 1 | u8::from(is_answer) << 2;
         self.bytes[NOTES_AT + 3..].copy_from_slice(&[flags, low, high]);
     }
 }

@@ -24,6 +24,7 @@ mod seal;
 mod small_function_targets;
 mod store_targets;
 mod stream_targets;
+mod tenant_targets;
 mod way_targets;
 mod wire_targets;
 
@@ -78,6 +79,7 @@ targets! {
     placement: node_targets::PLACEMENT;
     rates: small_function_targets::RATES;
     feedback: small_function_targets::FEEDBACK;
+    tenants: tenant_targets::TENANTS;
     detours: node_targets::DETOURS;
     routing_state: node_targets::ROUTING_STATE;
     kernel_flows: node_targets::KERNEL_FLOWS;

@@ -5,6 +5,7 @@ use crate::client::{ClusterClient, RequestError, To};
 use futures::future::join_all;
 use nearstate_nf_node::config::tenant::{DEFAULT_TENANT, Quota, Tenant};
 use nearstate_nf_node::service::{TenantAnswer, TenantAtNode, TenantQuestion};
+use nearstate_placement::Map;
 use nearstate_store::pools::spec::BLOCK_PORTS;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -20,6 +21,8 @@ pub struct TenantList {
     pub unreadable: BTreeMap<String, String>,
     /// The nodes that did not answer. The counts lack their parts.
     pub no_answer: Vec<String>,
+    /// The flow shards without an owner that has answered. Entries and ports lack their parts.
+    pub silent_shards: Vec<u16>,
 }
 
 /// The limits of a tenant.
@@ -128,7 +131,7 @@ impl ClusterClient {
         let list = TenantList {
             tenants: roster.tenants.values().map(|it| TenantReport::of(it)).collect(),
             unreadable: unreadable.map(|(name, why)| (name.to_string(), why)).collect(),
-            no_answer: Vec::new(),
+            ..TenantList::default()
         };
         let Some(revision) = roster.tenants.values().map(|it| it.revision).max() else {
             return Ok(list);
@@ -153,7 +156,8 @@ impl ClusterClient {
         revision: u64,
     ) -> Result<TenantList, RequestError> {
         let question = TenantQuestion::Tenants { name: name.map(str::to_owned), revision };
-        let mut members = self.map().await?.members;
+        let Map { mut members, shards, .. } = self.map().await?;
+        list.silent_shards.extend(1..shards.len() as u16);
         members.retain(|member| member.state.is_live());
         let asked: Vec<_> = members.iter().map(|it| self.send(To::member(it), &question)).collect();
         for (member, reply) in members.iter().zip(join_all(asked).await) {
@@ -161,6 +165,7 @@ impl ClusterClient {
                 list.no_answer.push(member.name.clone());
                 continue;
             };
+            list.silent_shards.retain(|shard| !answer.shards.contains(shard));
             for report in &mut list.tenants {
                 report.add(&member.name, answer.tenants.remove(&report.name).unwrap_or_default());
             }

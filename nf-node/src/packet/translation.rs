@@ -24,6 +24,7 @@ mod plain;
 mod tests;
 
 use crate::frame::FRAME_BYTES;
+use crate::frame::NOTES_AT;
 use crate::packet::checksum::{Sum, pseudo_header, pseudo_tail, update_at};
 use crate::packet::ends::Ends;
 use crate::packet::headers::ipv4::{self, Ipv4Packet};
@@ -382,7 +383,8 @@ fn identify(transport: &[u8]) -> u16 {
 fn move_transport(buffer: &mut [u8], place: Place, header: usize) -> Result<Place, DropReason> {
     let transport = place.ip + header;
     let end = transport + (place.end - place.transport);
-    if end > buffer.len().min(FRAME_BYTES) {
+    // The router's notes follow, and name the frame's tenant.
+    if end > buffer.len().min(NOTES_AT) {
         return Err(DropReason::FrameTooLong);
     }
     buffer.copy_within(place.transport..place.end, transport);

@@ -221,8 +221,10 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                 lane.hash = access.prefetch_entry(lane.slot, lane.hash);
             }
         }
-        if let Some(rules) =
-            chain.steered().filter(|_| tenants.is_none()).and_then(|it| it.chain().firewall_rules())
+        if let Some(rules) = chain
+            .steered()
+            .filter(|_| tenants.as_ref().is_none_or(|it| it.is_empty()))
+            .and_then(|it| it.chain().firewall_rules())
         {
             let unknown = all().filter(|(_, (lookup, _))| lookup.line == NO_LINE);
             let point = |at: usize, side| Point::of_flow(side, &lanes[at].parsed.tuple);

@@ -24,7 +24,7 @@
 //! The [`Ticket`] of a limited flow takes the place of the third stamp.
 
 use crate::extension::ticket::Ticket;
-use crate::frame::{FRAME_BYTES, Frame};
+use crate::frame::{Frame, NOTES_AT};
 use crate::packet::checksum::Sum;
 use crate::packet::headers::{ipv4, ipv6, tcp, udp};
 use crate::packet::integers::get_array;
@@ -327,7 +327,7 @@ impl CachedFlow<'_> {
         // The chain computes a missing checksum, and drops a frame that would get too long.
         let checksum = get_array(&*frame.bytes, ip + ipv4::HEADER_BYTES + udp::field::CHECKSUM);
         (self.is_tcp() || checksum != [0; 2])
-            && usize::from(frame.len) <= FRAME_BYTES - ipv6::HEADER_BYTES + ipv4::HEADER_BYTES
+            && usize::from(frame.len) <= NOTES_AT - ipv6::HEADER_BYTES + ipv4::HEADER_BYTES
     }
 
     #[inline(always)]

@@ -510,6 +510,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
 
     /// Lets a later fragment wait for its first one. Returns `None` if it stays parked.
     pub(super) fn wait_for_first(&mut self, now: Time, place: u32) -> Option<End> {
+        let own = self.places_beside_others(place);
         let Self { parking, flow_order, ready, early, counters, parked_fragments, .. } = self;
         // Packets that waited for this fragment continue without it. They take over the answers
         // that were requested after they arrived.
@@ -524,7 +525,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             return Some(End::Drop(DropReason::FragmentNoFirst));
         }
         if fragment.checks == 0 {
-            if early.count == early.count_max {
+            // A tenant leaves the others as many places as it has.
+            if early.count + own >= early.count_max {
                 return Some(End::Drop(DropReason::FragmentsWaiting));
             }
             early.count += 1;

@@ -210,6 +210,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let end = match (end, request) {
             (End::Leave(valid_until), Some(request)) => {
                 pcp::respond(&mut frame, parsed, request.reply);
+                self.mark_as_answer(&mut frame);
                 Ok(valid_until)
             }
             (End::Leave(..), None) => Err(DropReason::ToRouter),

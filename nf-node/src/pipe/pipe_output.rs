@@ -186,7 +186,8 @@ impl<'a> PipeOutput<'a> {
     #[inline(always)]
     fn set_metered(&self, frame: &mut Frame, is_metered: bool) {
         if self.router.as_ref().is_some_and(|router| router.has_tenants()) {
-            frame.set_mark(Mark { is_metered, ..frame.mark() });
+            let mark = frame.mark();
+            frame.set_mark(Mark { is_metered: is_metered && !mark.is_answer, ..mark });
         }
     }
 

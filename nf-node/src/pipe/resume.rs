@@ -119,6 +119,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                 if let (Some(extension), Some(place)) = (&mut self.extension, place) {
                     extension.pass(Seat::Parked(place)).lasting.is_hairpin = true;
                 }
+                // Its first pass has counted its flow.
+                place.iter().for_each(|it| self.parking.get_mut(*it).flow = FlowCount::Counted);
                 self.ready.extend(place);
             }
             Err(reason) => self.send_or_drop(frame, Err(reason), out),

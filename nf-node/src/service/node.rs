@@ -268,7 +268,7 @@ impl Node {
     ) -> Result<Box<Self>, NodeError> {
         let identity = parts.identity;
         let keeper = identity.map_keeper()?;
-        let meter = Meter::new(half.state(), identity.disk.clone());
+        let meter = Meter::new(half.state(), parts.seed, identity.disk.clone());
         let (pipes, live_settings, mut tenants) = Pipes::start(config, &half, parts)?;
         tenants.catch_up(half.state()).await;
         let Life { node, listen, .. } = identity.life;

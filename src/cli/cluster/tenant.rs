@@ -3,11 +3,12 @@
 use super::Query;
 use super::config::{printable, read_text};
 use crate::cli::CommandResult;
-use crate::cli::report_text::{screen_width, success_if};
+use crate::cli::report_text::{screen_width, silent_shards, success_if};
 use clap::{Args, Subcommand, ValueHint};
 use nearstate_control::{ClusterClient, TenantList, TenantReport};
 use nearstate_nf_node::config::tenant::{DEFAULT_TENANT, TenantFile, TenantVersion};
 use nearstate_nf_node::service::{TenantChange, TenantOutcome};
+use nearstate_store::ShardId;
 use nearstate_text::moment::utc;
 use nearstate_text::{Align, TextTable, counted, grouped, wrapped};
 use std::error::Error;
@@ -197,7 +198,9 @@ async fn show(
     Ok(warn_of_missing(&list))
 }
 
-fn warn_of_missing(TenantList { unreadable, no_answer, .. }: &TenantList) -> ExitCode {
+fn warn_of_missing(
+    TenantList { unreadable, no_answer, silent_shards: silent, .. }: &TenantList,
+) -> ExitCode {
     for (name, why) in unreadable {
         eprintln!(
             "error: this program cannot read the tenant {name}; use that of the nodes: {why}"
@@ -206,6 +209,7 @@ fn warn_of_missing(TenantList { unreadable, no_answer, .. }: &TenantList) -> Exi
     if !no_answer.is_empty() {
         eprintln!("warning: the counts lack {}: no answer", no_answer.join(", "));
     }
+    eprint!("{}", silent_shards(&silent.iter().copied().map(ShardId).collect::<Vec<_>>()));
     success_if(unreadable.is_empty())
 }
 

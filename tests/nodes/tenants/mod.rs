@@ -188,7 +188,9 @@ fn tenants_and_usage_survive_the_end_of_all_nodes_and_are_in_a_backup() {
             .into_iter()
             .map(|(at, it)| ready(directory.path(), &format!("n{at}.toml"), it))
             .collect();
-        until(&nodes[0], "tenant show t1", |said| said["problems"] == serde_json::json!([]));
+        until(&nodes[0], "tenant show t1", |said| {
+            said["problems"] == serde_json::json!([]) && said["ports"] == 64
+        });
     }
     until(&nodes[0], "usage --from 2020-01-01", |said| said["gaps"][2]["kind"] == "crash");
     let file = directory.path().join("backup");

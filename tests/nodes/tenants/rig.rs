@@ -48,7 +48,9 @@ pub(crate) fn cluster(directory: &Path, count: u64, more: &str) -> Vec<Node> {
         let config = config(directory, &name, nodes.first(), more);
         nodes.push(start(directory, &format!("{name}.toml"), &config));
     }
-    nodes[0].replicas_agree(count);
+    if count > 1 {
+        nodes[0].replicas_agree(count);
+    }
     nodes
 }
 

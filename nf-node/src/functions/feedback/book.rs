@@ -103,7 +103,10 @@ impl Book {
             return Err(Full::Tenant);
         }
         let used: usize = self.sizes.values().sum();
-        let fits = self.sizes.len() < DECISIONS_MAX && used + bytes <= BYTES_MAX;
+        // Further tenants leave the last quarter to the cluster's own chain.
+        let quarters = if tenant == DEFAULT_TENANT { 4 } else { 3 };
+        let fits = self.sizes.len() < DECISIONS_MAX * quarters / 4
+            && used + bytes <= BYTES_MAX * quarters / 4;
         if fits { Ok(()) } else { Err(Full::Cluster) }
     }
 

@@ -4,7 +4,7 @@
 
 use super::replacements::{OPEN_MAX, Overlap, Replacements, TEXT_BYTES_MAX};
 use crate::extension::{Call, Halt, Note};
-use crate::frame::{FRAME_BYTES, Frame};
+use crate::frame::{Frame, NOTES_AT};
 use crate::packet::headers::tcp::{self, TcpSegment, field, flags};
 use crate::packet::integers::{get_array, get_u16, get_u32, set_u32};
 use crate::packet::{Parsed, Transport, offload};
@@ -16,7 +16,7 @@ const OPTION_SACK: u8 = 5;
 
 /// Requests [`apply`] for the packet.
 pub(super) fn request(call: &mut Call<'_>, replacements: &Replacements) -> Result<(), Halt> {
-    if call.packet().frame.len() + OPEN_MAX * TEXT_BYTES_MAX > FRAME_BYTES {
+    if call.packet().frame.len() + OPEN_MAX * TEXT_BYTES_MAX > NOTES_AT {
         return Err(DropReason::FrameTooLong.into());
     }
     let mut words = [[0; 8]; 4];

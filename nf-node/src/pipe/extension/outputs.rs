@@ -51,6 +51,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// others wait here instead of using up their transactions.
     #[inline(never)]
     pub(in crate::pipe) fn commit_own(&mut self, now: Time, place: u32) -> Option<End> {
+        if self.tenants.is_some() && !self.admits_own_changes(now, place) {
+            return Some(End::Drop(DropReason::QuotaReached));
+        }
         let Self { extension, changes, parking, flow_order, .. } = self;
         let Some(extension) = extension else { unreachable!("a function has requested it") };
         let own = extension.pass(Seat::Parked(place)).own_commit;
@@ -139,6 +142,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             && reset::answer(&mut frame) == Some(true)
         {
             self.counters.add(Event::PacketsIn, 1);
+            self.mark_as_answer(&mut frame);
             self.hairpins.push_back((frame, None));
             return None;
         }

@@ -91,6 +91,8 @@ pub(super) struct Tenants {
     /// The functions of the entered tenant borrow them.
     seats: Option<Seats>,
     has_seats: bool,
+    /// The number of realms.
+    count: usize,
     removed: Vec<TenantId>,
     /// The same as in a realm, for the cluster's own chain.
     own_counts: Arc<TenantCounts>,
@@ -98,6 +100,11 @@ pub(super) struct Tenants {
 }
 
 impl Tenants {
+    /// Whether the pipe only meters the cluster's own chain.
+    pub(super) const fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
     #[inline]
     fn realm_mut(&mut self, tenant: TenantId) -> Option<&mut Realm> {
         self.realms.get_mut(usize::from(tenant.0))?.as_deref_mut()
@@ -135,6 +142,7 @@ impl<S: StateAccess, C: Stages> Tenancy for Pipe<S, C> {
             entered: Mark::CLUSTER,
             seats,
             has_seats,
+            count: 0,
             removed,
             own_counts: own.clone(),
             own_parked: self.parking.len(),
@@ -167,6 +175,7 @@ impl<S: StateAccess, C: Stages> Tenancy for Pipe<S, C> {
             });
         }
         tenants.tags[at] = tag;
+        tenants.count += usize::from(tenants.realms[at].is_none());
         tenants.realms[at].replace(realm)
     }
 
@@ -210,6 +219,13 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let others;
         (*burst, others) = burst.take().into_iter().partition(is_own);
         others
+    }
+
+    /// Keeps a frame that the pipe has made out of the usage.
+    pub(super) fn mark_as_answer(&self, frame: &mut Frame) {
+        if self.tenants.is_some() {
+            frame.set_mark(Mark { is_answer: true, ..frame.mark() });
+        }
     }
 
     /// Whether the pipe has the chain for a frame of its router, which may be a late error.
@@ -270,10 +286,12 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             return;
         }
         self.enter(Mark::CLUSTER);
-        let Some(Tenants { realms, removed, .. }) = self.tenants.as_deref_mut() else { return };
+        let Some(Tenants { realms, removed, count, .. }) = self.tenants.as_deref_mut() else {
+            return;
+        };
         removed.retain(|tenant| {
             let realm = &mut realms[usize::from(tenant.0)];
-            realm.take_if(|realm| realm.is_removed && realm.parked == 0);
+            *count -= usize::from(realm.take_if(|it| it.is_removed && it.parked == 0).is_some());
             realm.as_ref().is_some_and(|realm| realm.is_removed)
         });
     }

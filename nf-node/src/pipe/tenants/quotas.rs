@@ -2,6 +2,7 @@
 
 use super::Tenants;
 use crate::frame::{Frame, Mark};
+use crate::nf::Changes;
 use crate::pipe::fragments::Work;
 use crate::pipe::parking::FlowCount;
 use crate::pipe::{Pipe, Stages};
@@ -12,6 +13,10 @@ use nearstate_store::{Condition, TenantId, Time};
 /// A tenant parks no further packet if it has this part of the free places already. One flood thus
 /// gets a fifth of all places, and any number of floods leaves some.
 const FREE_PLACES_SHARE: usize = 4;
+
+fn needs_absence(changes: &Changes) -> bool {
+    changes.conditions.iter().any(|it| matches!(it, Condition::Absent(_)))
+}
 
 impl Tenants {
     fn parked_mut(&mut self, tenant: TenantId) -> &mut usize {
@@ -33,7 +38,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     pub(in crate::pipe) fn takes_place(&mut self, frame: &Frame) -> bool {
         let Some(tenants) = self.tenants.as_deref_mut() else { return true };
         let tenant = frame.mark().tenant;
-        let share = if tenant == Mark::CLUSTER { 1 } else { FREE_PLACES_SHARE };
+        let own_share = usize::from(!tenants.is_empty());
+        let share = if tenant == Mark::CLUSTER { own_share } else { FREE_PLACES_SHARE };
         let parked = tenants.parked_mut(tenant);
         let has_room = *parked * share < self.parking.places() - self.parking.len();
         *parked += usize::from(has_room);
@@ -50,20 +56,42 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         }
     }
 
+    /// Returns the other places that a parked packet's tenant has; 0 if it is the only tenant.
+    pub(in crate::pipe) fn places_beside_others(&mut self, place: u32) -> usize {
+        let Some(tenants) = self.tenants.as_deref_mut().filter(|it| !it.is_empty()) else {
+            return 0;
+        };
+        *tenants.parked_mut(self.parking.get(place).arrived.frame.mark().tenant) - 1
+    }
+
+    /// Whether the tenant may have the changes that one function requests for a parked packet. A
+    /// new entry costs the quota of a new flow, but is none in the usage.
+    #[inline(never)]
+    pub(in crate::pipe) fn admits_own_changes(&mut self, now: Time, place: u32) -> bool {
+        let Some(tenants) = self.tenants.as_deref() else { return true };
+        let parked = self.parking.get_mut(place);
+        if parked.flow == FlowCount::Unasked && needs_absence(&self.changes) {
+            if !tenants.counts_of(parked.arrived.frame.mark().tenant).new_flows.admits(now) {
+                return false;
+            }
+            parked.flow = FlowCount::Admitted;
+        }
+        true
+    }
+
     /// Whether the tenant may have the changes that the chain requests for a parked packet. They
     /// are a new flow if they need an entry to be absent.
     #[inline(never)]
     pub(in crate::pipe) fn admits_changes(&mut self, now: Time, place: u32) -> bool {
         let Some(tenants) = self.tenants.as_deref() else { return true };
         let parked = self.parking.get_mut(place);
-        let is_new = parked.arrived.work != Work::JoinRecord
-            && self.changes.conditions.iter().any(|it| matches!(it, Condition::Absent(_)));
+        let is_new = parked.arrived.work != Work::JoinRecord && needs_absence(&self.changes);
         let counts = tenants.counts_of(parked.arrived.frame.mark().tenant);
         parked.flow = match parked.flow {
             FlowCount::Counted => return true,
             FlowCount::Unasked if !is_new => return true,
             FlowCount::Unasked if !counts.new_flows.admits(now) => return false,
-            _ if is_new => FlowCount::Requested,
+            _ if is_new && parked.arrived.work != Work::PcpRequest => FlowCount::Requested,
             _ => FlowCount::Admitted,
         };
         true

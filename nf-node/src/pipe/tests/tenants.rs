@@ -2,7 +2,8 @@
 
 use super::dice::Dice;
 use super::nodes::Nodes;
-use crate::packet::PacketBuilder;
+use crate::frame::NOTES_AT;
+use crate::packet::{PacketBuilder, parse};
 use crate::verdict::DropReason;
 use nearstate_placement::Side;
 use nearstate_store::Endpoint;
@@ -68,6 +69,35 @@ fn a_tenant_goes_while_its_packets_wait() {
     nodes.run_dry();
     nodes.remove_tenant(1);
     assert_eq!(nodes.ends.left.len() + nodes.ends.dropped.len(), 5);
+}
+
+#[test]
+fn a_translation_never_reaches_the_mark_of_its_frame() {
+    let chain = "functions = ['nat64']\n[nat64]\naddresses = ['198.19.1.1']\nprefix = '3fff::/96'";
+    let mut nodes = Nodes::new(1, chain, 0, 64);
+    let end = |text: &str| Endpoint::new(text.parse().unwrap(), 4000);
+    nodes.send(
+        0,
+        0,
+        Side::Inside,
+        &PacketBuilder::udp(end("2001:db8::5"), end("3fff::192.0.2.1")).build(),
+    );
+    let external = parse(&nodes.ends.left[&0].1).unwrap().tuple.source;
+    // The later ones find their flow in the cache.
+    for (tag, bytes) in (1..).zip([NOTES_AT + 1, NOTES_AT, NOTES_AT, NOTES_AT + 1]) {
+        let answer = PacketBuilder::udp(end("192.0.2.1"), external).payload(&vec![7; bytes - 62]);
+        nodes.send(0, tag, Side::Outside, &answer.build());
+        assert_eq!(nodes.ends.left.contains_key(&tag), bytes == NOTES_AT);
+    }
+}
+
+#[test]
+fn the_clusters_own_chain_has_all_parking_places_once_it_is_alone() {
+    let mut nodes = Nodes::new(1, OPEN, 100, 64);
+    nodes.put_tenant(1, OPEN);
+    nodes.remove_tenant(1);
+    (1..=99).for_each(|host| nodes.push(0, host.into(), Side::Inside, &packet(Side::Inside, host)));
+    assert_eq!(nodes.parked(), 64);
 }
 
 #[test]

@@ -7,19 +7,24 @@ use super::room::Room;
 use crate::config::chain::ChainConfig;
 use crate::config::cluster_document::ClusterDocument;
 use crate::config::tenant::{
-    Index, Roster, TENANT_BYTES_MAX, TENANTS_MAX, Tenant, TenantError, TenantFile, TenantRecord,
-    TenantVersion, addresses_in,
+    Index, NatRow, Roster, TENANT_BYTES_MAX, TENANTS_MAX, Tenant, TenantError, TenantFile,
+    TenantRecord, TenantVersion, addresses_in,
 };
 use crate::config::{settings_change, warnings};
+use crate::functions::ips::settings::engine_of;
 use crate::nf::topology::OUTSIDE;
 use crate::packet::prefix::Prefix;
 use crate::router::layout::Layout;
 use crate::service::messages::tenants::TenantChange;
 use nearstate_placement::Map;
 use nearstate_store::flow::tenants::{decode_terms, encode_terms};
+use std::collections::BTreeMap;
 
 /// The slots of a tenant, unless its file names them.
 const SLOTS: u16 = 4;
+/// Most memory for the signatures of a tenant, and most bytes of the texts in one alert.
+const SIGNATURES_BYTES_MAX: usize = 8 << 20;
+const ALERT_BYTES_MAX: usize = 1 << 10;
 /// Most characters of a note.
 const NOTE_CHARS_MAX: usize = 200;
 
@@ -154,6 +159,7 @@ impl Surroundings<'_> {
     /// Gives a tenant its rows and slots, and checks that it fits beside the others.
     fn place(&self, tenant: &mut Tenant, old: Option<&Tenant>) -> Result<(), TenantError> {
         tenant.record.follow_addresses(&tenant.file.chain)?;
+        old.map_or(Ok(()), |old| check_closing(old, tenant))?;
         // Only the operator may learn about other tenants, and only its keys can touch them.
         if !tenant.record.version.is_by_tenant {
             self.check_vlans(&tenant.file)?;
@@ -165,6 +171,7 @@ impl Surroundings<'_> {
             room.check(tenant, old)?;
         }
         let chain = tenant.chain(self.map.slots)?;
+        check_signatures(&tenant.file.chain)?;
         let layout = self.layout.of_tenant(&tenant.file.router(), None);
         let own = layout.check_external(&chain.external_addresses());
         own.map_err(|error| TenantError::at("router", error))?;
@@ -238,6 +245,39 @@ impl Surroundings<'_> {
     }
 }
 
+/// Keeps a tenant from collecting ports beyond its quota on closing addresses.
+fn check_closing(old: &Tenant, new: &Tenant) -> Result<(), TenantError> {
+    let was_closing = |row: &&NatRow| old.record.rows.contains(row);
+    let (earlier, further): (Vec<&NatRow>, Vec<_>) =
+        new.record.rows.iter().filter(|row| row.is_closing).partition(was_closing);
+    let is_limited = new.record.version.is_by_tenant && new.file.quota.ports.is_some();
+    match earlier.first().filter(|_| is_limited && !further.is_empty()) {
+        Some(NatRow { address, .. }) => Err(TenantError::at(
+            "chain.nat.addresses",
+            format!("{address} is still closing: wait until its mappings have ended"),
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Keeps a tenant's signatures from taking the nodes' memory, or the room for alerts.
+fn check_signatures(chain: &ChainConfig) -> Result<(), TenantError> {
+    let Some(engine) = engine_of(chain) else { return Ok(()) };
+    let wrong = |message| Err(TenantError::at("chain.ips", message));
+    if engine.memory_bytes() > SIGNATURES_BYTES_MAX {
+        let why = "bytes of memory: remove large expressions";
+        return wrong(format!("the signatures of a tenant may take {SIGNATURES_BYTES_MAX} {why}"));
+    }
+    for rule in engine.rules() {
+        let metadata: usize = rule.metadata.iter().map(|(key, it)| key.len() + it.len()).sum();
+        if rule.message.len() + metadata > ALERT_BYTES_MAX {
+            let why = format!("may have {ALERT_BYTES_MAX} bytes together: shorten them");
+            return wrong(format!("`msg` and `metadata` of the signature {} {why}", rule.sid));
+        }
+    }
+    Ok(())
+}
+
 fn check_size(bytes: usize) -> Result<(), TenantError> {
     if bytes <= TENANT_BYTES_MAX {
         return Ok(());
@@ -253,15 +293,19 @@ fn files_of(
     file: &TenantFile,
     change: &TenantChange,
     old: &TenantRecord,
-) -> Result<std::collections::BTreeMap<String, String>, TenantError> {
-    let content = |path: &str| {
-        let text = change.files.get(path).or_else(|| old.files.get(path));
-        let missing = || refused(format!("the content of {path:?} is missing: send it along"));
-        Ok((path.to_owned(), text.ok_or_else(missing)?.clone()))
-    };
-    let named = file.chain.files().map(|named| content(named.path()));
-    let files: std::collections::BTreeMap<_, _> = named.collect::<Result<_, TenantError>>()?;
-    check_size(change.document.len() + files.values().map(String::len).sum::<usize>())?;
+) -> Result<BTreeMap<String, String>, TenantError> {
+    let mut files = BTreeMap::new();
+    let mut bytes = change.document.len();
+    // Each mention of a file costs the nodes its memory again.
+    for named in file.chain.files() {
+        let text = change.files.get(named.path()).or_else(|| old.files.get(named.path()));
+        let missing =
+            || refused(format!("the content of {:?} is missing: send it along", named.path()));
+        let text = text.ok_or_else(missing)?;
+        bytes += text.len();
+        check_size(bytes)?;
+        files.insert(named.path().to_owned(), text.clone());
+    }
     Ok(files)
 }
 

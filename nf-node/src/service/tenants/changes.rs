@@ -9,6 +9,7 @@ use crate::config::address_plan::AddressPlan;
 use crate::config::tenant::{
     DEFAULT_TENANT, INDEX, Index, Roster, TENANTS, Tenant, TenantRecord, TenantVersion,
 };
+use crate::functions::feedback::book::{self, Book};
 use crate::router::layout::Layout;
 use crate::service::changes::new_functions;
 use crate::service::messages::refusal::Refusal;
@@ -116,6 +117,9 @@ pub(super) async fn apply(
             new_functions::check_members(cluster, &added).await?;
         }
         if !is_unchanged && !change.is_trial {
+            if old.is_none() {
+                forget_decisions(cluster, &name).await?;
+            }
             let entry = entry_for(cluster, change_of(&roster, index), &tenant).await?;
             let Some(revision) = propose(cluster, entry, CHANGE_TIMEOUT).await? else { continue };
             version = tenant.record.version.number;
@@ -126,6 +130,21 @@ pub(super) async fn apply(
         return Ok(TenantOutcome { name, version, is_unchanged, effects, warnings });
     }
     Err(too_many_changes())
+}
+
+/// Removes the decisions that an earlier tenant of this name has left.
+async fn forget_decisions(cluster: &Cluster, name: &str) -> Result<(), Refusal> {
+    let records = cluster.view.records();
+    let left = book::read(&records, name);
+    if left.is_empty() {
+        return Ok(());
+    }
+    let mut book = Book::open(&records);
+    left.iter().for_each(|decision| book.remove(name, decision));
+    for change in book.changes() {
+        cluster.change_records(&change).await?.map_err(Refusal::for_now)?;
+    }
+    Ok(())
 }
 
 async fn admit(

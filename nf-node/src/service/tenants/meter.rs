@@ -1,7 +1,7 @@
 //! Reports the usage of tenants to the system shard once a second.
 //!
-//! **Invariant:** A report never changes once it was sent, and is repeated until it is confirmed.
-//! What is counted meanwhile goes into later reports. Test: `reports_add_up_to_the_counters`.
+//! **Invariant:** A report keeps its counts once it was sent, and is repeated until it is
+//! confirmed. Later counts go into later reports. Test: `reports_add_up_to_the_counters`.
 
 use super::{RETRY_PAUSE, changes, pause};
 use crate::config::tenant::DEFAULT_TENANT;
@@ -157,9 +157,9 @@ pub(crate) struct Meter {
 }
 
 impl Meter {
-    /// Begins with the reports that the node's last process has left.
-    pub(crate) fn new(state: &NodeState, disk: Option<NodeDirectory>) -> Self {
-        let mut outbox = Outbox::new(state.cluster.me, state.profile.nonce);
+    /// Begins with the reports that the node's last process has left. `process` is random.
+    pub(crate) fn new(state: &NodeState, process: u64, disk: Option<NodeDirectory>) -> Self {
+        let mut outbox = Outbox::new(state.cluster.me, process);
         let saved = disk.as_ref().and_then(|disk| disk.load_file(FILE));
         outbox.reports = saved.and_then(|it| serde_json::from_slice(&it).ok()).unwrap_or_default();
         // Nothing has passed before a cluster that meters already has got this node.
@@ -206,7 +206,12 @@ impl Meter {
     }
 
     async fn send_all(&self, state: &NodeState) {
-        let first = || self.books().outbox.reports.front().map(UsageReport::encode);
+        let first = || {
+            let mut books = self.books();
+            let report = books.outbox.reports.front_mut()?;
+            report.sent_ms = wall_ms();
+            Some(report.encode())
+        };
         while let Some(entry) = first() {
             match changes::propose(&state.cluster, entry, TIMEOUT).await {
                 Ok(_) => drop(self.books().outbox.reports.pop_front()),

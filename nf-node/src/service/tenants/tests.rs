@@ -120,6 +120,51 @@ fn a_tenant_changes_only_its_own_chain_within_its_grant() {
 }
 
 #[test]
+fn a_tenant_cannot_outgrow_its_limits_by_its_chain() {
+    let mut cluster = Cluster::default();
+    let own = file("acme", 1, "203.0.113.8").replace("400", "400\nports = 256");
+    let own = format!("addresses = ['203.0.113.8/30']\nfunctions = ['nat', 'ips']\n{own}");
+    cluster.apply(&own, None).unwrap();
+    let with_address = |last| own.replace(".8']", &format!(".{last}']"));
+    cluster.apply(&with_address(9), Some("acme")).unwrap();
+    let error = cluster.apply(&with_address(10), Some("acme")).unwrap_err();
+    assert!(error.contains("203.0.113.8 is still closing"), "{error}");
+    let rule = format!("alert tcp any any -> any any (msg:\"{}\"; sid:7;)", "x".repeat(2000));
+    let loud = with_address(9).replace("= ['nat']", "= ['ips', 'nat']");
+    let error = cluster.apply(&format!("{loud}[chain.ips]\nrules = ['{rule}']"), Some("acme"));
+    assert!(error.as_ref().unwrap_err().contains("of the signature 7 may have"), "{error:?}");
+}
+
+/// A panic would end the node that checks the file.
+#[test]
+fn any_number_in_a_file_gets_an_answer() {
+    let document =
+        file("a", 1, "203.0.113.8").replace("['nat']", "['firewall', 'nat', 'load-balancer']");
+    let document = format!(
+        "slots = 2\n{document}port_blocks_per_subscriber = 9\nport_hold_down_s = 120\n\
+         static = [{{ external = '203.0.113.8:2000-2009', inside = '10.0.0.5:80-89', protocol = 'tcp' }}]\n\
+         [chain.firewall]\nrule_epoch = 1\nhalf_open = {{ budget = 5 }}\n[chain.timeouts]\nudp_s = 300\n\
+         [chain.load_balancer]\ntable_size = 7\nservice = [{{ protocol = 'tcp', \
+         address = '203.0.113.9:80', backends = [{{ endpoint = '10.0.0.6:80', weight = 2 }}] }}]"
+    );
+    let document =
+        document.replace("400", "400\nports = 9999\nstream_bytes = 5\npackets_per_s = 3");
+    Cluster::default().apply(&document, None).unwrap();
+    let is_digit = |it: char| it.is_ascii_digit();
+    let mut accepted = 0;
+    for (at, _) in
+        document.match_indices(is_digit).filter(|it| !document[..it.0].ends_with(is_digit))
+    {
+        let rest = document[at..].trim_start_matches(is_digit);
+        for number in [0, 1, 64, 255, 65_535, u32::MAX.into(), i64::MAX] {
+            let changed = format!("{}{number}{rest}", &document[..at]);
+            accepted += usize::from(Cluster::default().apply(&changed, None).is_ok());
+        }
+    }
+    assert!(accepted > 50, "{accepted}");
+}
+
+#[test]
 fn every_port_leads_to_the_slot_that_gives_it_out_and_the_quota_holds() {
     let mut cluster = Cluster::default();
     let document = file("a", 1, "203.0.113.8/31").replace("400", "400\nports = 70000");

@@ -98,6 +98,8 @@ pub struct UsageReport {
     pub serial: u64,
     /// When the process has read its counters, in milliseconds since 1970.
     pub until_ms: u64,
+    /// When it has sent this copy. A report may wait long for a majority.
+    pub sent_ms: u64,
     /// The time that the node's clock should have shown then, if it has jumped.
     pub expected_ms: Option<u64>,
     /// Whether the process has ended in good order.
@@ -205,13 +207,19 @@ impl Pages {
     ) -> bool {
         let key = format!("{prefix}{start_s:017}");
         let before = self.get(&key).map(|page| page.text.clone());
-        let mut lines: BTreeMap<_, _> = lines_of(before.as_deref().unwrap_or_default()).collect();
-        counts.for_each(|(name, usage)| lines.entry(name).or_default().add(usage));
-        let mut text = String::new();
-        for (name, usage) in lines {
+        let old = before.as_deref().unwrap_or_default();
+        let mut old_lines = old.split_inclusive('\n').peekable();
+        let mut text = String::with_capacity(old.len());
+        // Both are sorted by name. Lines without new counts are copied, which is much faster.
+        for (name, mut usage) in counts {
+            let is_before = |line: &&str| line.split(' ').next() < Some(name);
+            text.extend(core::iter::from_fn(|| old_lines.next_if(is_before)));
+            let own = old_lines.next_if(|line| line.split(' ').next() == Some(name));
+            lines_of(own.unwrap_or_default()).for_each(|(_, earlier)| usage.add(earlier));
             let [a, b, c, d, e] = usage.into();
             writeln!(text, "{name} {a} {b} {c} {d} {e}").expect("a string has room");
         }
+        text.extend(old_lines);
         self.put(&key, &text);
         before.is_none()
     }

@@ -92,11 +92,12 @@ impl Processes {
         let jump =
             |from_ms| UsageGap { kind: GapKind::Clock, node: name.clone(), from_ms, until_ms };
         let mut gaps: Vec<_> = report.expected_ms.map(jump).into_iter().collect();
+        let now_ms = report.sent_ms.max(until_ms);
         self.open.retain(|it| it.process != process);
         self.open.retain_mut(|other| {
             let state = map.state_of(NodeId(other.node));
             if state == MemberState::Suspected {
-                other.silent_ms.get_or_insert(until_ms);
+                other.silent_ms.get_or_insert(now_ms);
             }
             // A cluster that has started with a backup gives the ids out again.
             let is_replaced = other.node == node;
@@ -108,7 +109,7 @@ impl Processes {
                 kind: GapKind::Crash,
                 node: other.name.clone(),
                 from_ms: other.until_ms,
-                until_ms: other.silent_ms.unwrap_or(until_ms).max(other.until_ms),
+                until_ms: other.silent_ms.unwrap_or(now_ms).max(other.until_ms),
             });
             false
         });

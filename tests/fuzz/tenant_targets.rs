@@ -1,0 +1,72 @@
+//! Tenants: their pages and reports in logs, the messages about them, and their files.
+
+use crate::engine::Target;
+use crate::node_targets::read_twice;
+use crate::record_targets::machine;
+use crate::seal;
+use nearstate_nf_node::config::tenant::{Tenant, TenantFile};
+use nearstate_nf_node::service::{TenantAnswer, TenantChange, TenantQuestion};
+use nearstate_placement::messages::pages::{PageAnswer, PageCopy};
+use nearstate_placement::system::SystemMachine;
+use nearstate_placement::system::pages::{PageChange, Pages};
+use nearstate_placement::system::usage::UsageReport;
+use nearstate_store::flow::tenants::{decode_terms, encode_terms};
+use nearstate_store::pools::PortRun;
+use nearstate_store::{
+    LogIndex, Machine, PoolId, PoolSpec, SlotId, SlotRun, TenantId, TenantTerms,
+};
+use std::sync::Arc;
+
+const FILE: &str = "name = 'a'\n[quota]\nports = 256\n[router.inside]\nvlan = 1\n\
+    addresses = ['10.0.0.1/24']\n[chain]\nfunctions = ['nat']\nnat.addresses = ['192.0.2.8/31']\n";
+
+pub(crate) const TENANTS: Target =
+    Target { name: "tenants", samples, is_fresh: false, read, seal: seal::nothing };
+
+fn change() -> PageChange {
+    PageChange::default().expect("a", 0).put("tenants/a", "text".to_owned()).delete("b")
+}
+
+fn samples() -> Vec<(&'static str, Vec<u8>)> {
+    let mut report = UsageReport::default();
+    (report.serial, report.until_ms, report.expected_ms) = (1, 7_200_000, Some(5));
+    report.counts.insert("a".to_owned(), [1, 2, 3, 4, 5].into());
+    let (mut pages, question) = (Pages::default(), PageCopy::new("tenants/").question());
+    pages.apply(&change()).unwrap();
+    let mut file = TenantChange::default();
+    file.document = FILE.to_owned();
+    let runs = vec![PortRun::new(0..640, SlotId(4), true)];
+    let pool = PoolSpec::of_tenant(PoolId(0), PoolId(0), [192, 0, 2, 8].into(), 8, runs).unwrap();
+    let terms = TenantTerms::new(TenantId(1), 2, SlotRun::new(4, 1)).with_pools(vec![pool]);
+    let record = serde_json::json!({ "id": 1, "slots": 4, "version": { "document": FILE } });
+    vec![
+        ("change", change().encode()),
+        ("report", report.encode()),
+        ("pages", TenantAnswer::Pages(PageAnswer::of(&pages, &question)).encode()),
+        ("question", TenantQuestion::Pages(question).encode()),
+        ("apply", TenantQuestion::ApplyTenant(file).encode()),
+        ("terms", encode_terms(vec![&terms]).remove(0)),
+        ("record", record.to_string().into()),
+        ("file", FILE.into()),
+    ]
+}
+
+fn recode(bytes: &[u8]) -> Option<Vec<u8>> {
+    let terms = || encode_terms(decode_terms(bytes).ok()?.1.iter().collect()).pop();
+    let question = TenantQuestion::decode(bytes).map(|question| question.encode());
+    question.or_else(|| TenantAnswer::decode(bytes).map(|answer| answer.encode())).or_else(terms)
+}
+
+fn read(bytes: &[u8]) -> bool {
+    let is_entry = PageChange::decode(bytes).is_ok() || UsageReport::decode(bytes).is_ok();
+    if is_entry && SystemMachine::check(bytes).is_ok() {
+        let mut machine = machine();
+        machine.apply(LogIndex(3), bytes);
+        let mut other = SystemMachine::new(Arc::new(drop));
+        other.install(&machine.snapshot()).expect("its own snapshot");
+        assert_eq!(other.state_hash(), machine.state_hash());
+    }
+    let text = String::from_utf8_lossy(bytes);
+    let is_file = TenantFile::parse(&text).is_ok() || Tenant::read(1, &text).is_ok();
+    is_entry || is_file || read_twice(recode, bytes)
+}
