@@ -175,7 +175,7 @@ pub(super) fn read_text(file: &Path) -> Result<String, String> {
     read.map_err(|error| format!("{name} cannot be read: {error}"))?;
     refuse_other_file(&bytes).map_err(|error| format!("{name} cannot be used: {error}"))?;
     let text = text::decode(&bytes).and_then(variables::from_environment);
-    text.map(String::from).map_err(|error| format!("{name} cannot be used: {error}"))
+    text.map_err(|error| format!("{name} cannot be used: {error}"))
 }
 
 /// Reads the document in a file, or on standard input if the file is `-`.

@@ -92,7 +92,7 @@ pub(super) async fn of_members(
         }
     };
     let map = state.cluster.view.map();
-    let asked: Vec<_> = map.alive().map(|member| ask(member)).collect();
+    let asked: Vec<_> = map.alive().map(ask).collect();
     let answers = join_all(asked).await;
     map.alive().map(|member| member.name.clone()).zip(answers).collect()
 }
