@@ -33,10 +33,12 @@ use engine::{Target, check_corpus, fuzz};
 /// Defines one test per target, so that targets run in parallel and can be selected by name.
 macro_rules! targets {
     ($($name:ident: $target:expr;)*) => {
-        $(#[test]
-        fn $name() {
-            fuzz(&$target);
-        })*
+        $(
+            #[test]
+            fn $name() {
+                fuzz(&$target);
+            }
+        )*
 
         const ALL: &[Target] = &[$($target),*];
     };

@@ -256,21 +256,18 @@ impl Chain {
             functions.push(function);
         }
         functions.extend(parts::hairpin(&functions, timeouts));
-        let nat = functions.iter().position(|function| matches!(function, Function::Nat44(_)));
-        let nat64 = functions.iter().position(|function| matches!(function, Function::Nat64(_)));
-        let balancer =
-            functions.iter().position(|function| matches!(function, Function::LoadBalancer(_)));
+        let find = |is_it: fn(&Function) -> bool| functions.iter().position(is_it);
         let chain = Self {
             tenant: TenantId(config.tenant),
             slots,
             first_slot,
+            nat: find(|function| matches!(function, Function::Nat44(_))),
+            nat64: find(|function| matches!(function, Function::Nat64(_))),
+            balancer: find(|function| matches!(function, Function::LoadBalancer(_))),
             functions,
             pools,
             affinity: parts::affinity(&config.functions),
             timeouts,
-            nat,
-            nat64,
-            balancer,
             service_map: services::service_map(config),
             sources: SourceCheck::new(vec![], &[]),
             pcp: None,

@@ -30,7 +30,7 @@ use super::pipe_start::{FlowCaches, PipeParts, Pipes};
 use super::ports::{self, port_words, wait_for_ports};
 use super::routing::Routing;
 use super::state::control::Control;
-use super::state::kernel::Kernel;
+use super::state::kernel::{Kernel, KernelView};
 use super::state::metrics_listener::{self, MetricsListener};
 use super::state::nonce::draw_nonce;
 use super::state::replicas::{self, Founding, Replicas};
@@ -41,7 +41,7 @@ use super::{NodeError, Ready, Stop, directories, metrics};
 use crate::chain::Chain;
 use crate::config::founding_defaults::FoundingDefaults;
 use crate::config::node::NodeConfig;
-use crate::counters::CounterSnapshot;
+use crate::counters::{CounterSnapshot, Counters};
 use crate::pipe::driver::Announcer;
 use core::future::pending;
 use futures::FutureExt;
@@ -296,8 +296,7 @@ impl Node {
         let Self { half, pipes, live_settings, keeper, keeps_memory, meter, .. } = self;
         let control = half.control();
         let Control { me, ref store, ref view } = control;
-        let counters = pipes.counters();
-        let kernel = pipes.kernel();
+        let (counters, kernel) = (pipes.counters(), pipes.kernel());
         let tasks = Tasks {
             announcer: pipes.announcer(),
             keeper: keeper.as_ref(),
@@ -312,15 +311,12 @@ impl Node {
         let (mut pipes, pipe_stop) = pipes.watch();
         let serving = tasks.run(&half);
         tokio::pin!(serving);
-        let mut failed = None;
-        let mut lost = None;
+        let (mut failed, mut lost) = (None, None);
         tokio::select! {
             () = stop.asked => {}
             () = view.asked_to_end() => {}
             failure = pipes.next() => {
-                let counts: Vec<_> = counters.iter().map(|pipe| pipe.snapshot()).collect();
-                let mut packets = CounterSnapshot::of_node(&counts);
-                packets.merge(&kernel.counts().as_pipe());
+                let packets = sum_of(&counters, &kernel);
                 tracing::info!(%packets, "the port has no more packets");
                 lost = failure;
             }
@@ -433,6 +429,14 @@ impl Tasks<'_> {
             error = timing_change::watch(view, state.profile.timing) => Err(error),
         }
     }
+}
+
+/// Returns what the packet threads and the kernel path have counted.
+fn sum_of(pipes: &[Arc<Counters>], kernel: &KernelView) -> CounterSnapshot {
+    let counts: Vec<_> = pipes.iter().map(|pipe| pipe.snapshot()).collect();
+    let mut sum = CounterSnapshot::of_node(&counts);
+    sum.merge(&kernel.counts().as_pipe());
+    sum
 }
 
 /// Connects to the other members. Returns an outcome if the start ends here.

@@ -2,7 +2,7 @@
 //!
 //! | key | content |
 //! |---|---|
-//! | `tenants/.index` | the next id. Every change expects and writes it, so changes have one order |
+//! | `tenants/.index` | the last id. Every change expects and writes it, which orders them |
 //! | `tenants/NAME` | a [`TenantRecord`] |
 //! | `tenant-history/NAME/` | a list of [`TenantVersion`], the oldest first |
 

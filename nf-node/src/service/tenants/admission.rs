@@ -1,4 +1,4 @@
-//! Decides whether a cluster can take a tenant's file, and what it then stores. This module is pure.
+//! Decides whether a cluster can take a tenant's file, and what it then stores. Pure.
 //!
 //! **Invariant:** A VLAN and an external address belong to at most one tenant. Test:
 //! `a_tenant_cannot_take_what_another_has`.

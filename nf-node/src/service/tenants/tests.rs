@@ -142,8 +142,10 @@ fn any_number_in_a_file_gets_an_answer() {
         file("a", 1, "203.0.113.8").replace("['nat']", "['firewall', 'nat', 'load-balancer']");
     let document = format!(
         "slots = 2\n{document}port_blocks_per_subscriber = 9\nport_hold_down_s = 120\n\
-         static = [{{ external = '203.0.113.8:2000-2009', inside = '10.0.0.5:80-89', protocol = 'tcp' }}]\n\
-         [chain.firewall]\nrule_epoch = 1\nhalf_open = {{ budget = 5 }}\n[chain.timeouts]\nudp_s = 300\n\
+         static = [{{ external = '203.0.113.8:2000-2009', \
+         inside = '10.0.0.5:80-89', protocol = 'tcp' }}]\n\
+         [chain.firewall]\nrule_epoch = 1\nhalf_open = {{ budget = 5 }}\n\
+         [chain.timeouts]\nudp_s = 300\n\
          [chain.load_balancer]\ntable_size = 7\nservice = [{{ protocol = 'tcp', \
          address = '203.0.113.9:80', backends = [{{ endpoint = '10.0.0.6:80', weight = 2 }}] }}]"
     );

@@ -1,3 +1,5 @@
+//! Tests of changes of pages, and of their copies.
+
 use super::*;
 use crate::messages::pages::{PageAnswer, PageCopy};
 use crate::system::SystemMachine;

@@ -1,3 +1,5 @@
+//! Tests of reports, gaps and the age of usage.
+
 use super::*;
 use crate::map::{Member, MemberState};
 use nearstate_store::NodeId;
