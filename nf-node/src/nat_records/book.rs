@@ -200,9 +200,19 @@ impl Stream {
         let transfer = Stamp { is_transfer: true, ..stamp };
         match change {
             Change::All(all) => {
-                self.held = all.into_iter().map(|it| (it.place, it.holdings)).collect();
+                let held = all.into_iter().map(|it| (it.place, it.holdings)).collect();
+                let before = core::mem::replace(&mut self.held, held);
                 self.sealed = None;
                 self.list(pen, stamp, cause);
+                // A collector of flows sees no list, and would keep them for ever.
+                for (place, holdings) in before {
+                    let stays =
+                        |it: &Holding| self.held.get(&place).is_some_and(|now| now.contains(it));
+                    let ended = holdings.into_iter().map(|it| Holding { is_moving: false, ..it });
+                    ended
+                        .filter(|it| !stays(it))
+                        .for_each(|it| pen.write(&Line::Freed(stamp.on(it))));
+                }
             }
             Change::Blocks(all) => self.replace(pen, stamp, HoldingKind::Block, all),
             Change::Statics(all) => self.replace(pen, stamp, HoldingKind::Static, all),

@@ -17,7 +17,7 @@ use std::sync::Arc;
 pub(crate) struct Tenants {
     pub(super) names: BTreeMap<TenantId, Arc<str>>,
     statics: Vec<Placed>,
-    /// The version of the cluster's settings.
+    /// Rises with each change of the cluster's settings, and of a tenant.
     version: u64,
     /// Equal on nodes with the same static mappings.
     pub(crate) digest: u64,

@@ -121,7 +121,8 @@ impl Holding {
     }
 
     pub(super) fn has_same_subscriber(&self, other: &Self) -> bool {
-        (self.host, self.prefix, &self.tenant) == (other.host, other.prefix, &other.tenant)
+        // A name comes back after a removal, and a node may not know it.
+        (self.host, self.prefix, self.tenant_id) == (other.host, other.prefix, other.tenant_id)
     }
 }
 

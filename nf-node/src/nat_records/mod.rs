@@ -18,6 +18,7 @@ mod line;
 pub(crate) mod messages;
 mod recorder;
 mod search;
+mod sightings;
 mod status;
 #[cfg(test)]
 mod tests;

@@ -1,6 +1,7 @@
 //! What the threads of the records tell metrics and questions.
 
 use super::files::Archive;
+use super::sightings::Sightings;
 use crate::config::nat_records::{CollectorConfig, NatRecordsConfig};
 use core::sync::atomic::{AtomicBool, AtomicU64};
 use tokio::sync::watch;
@@ -18,6 +19,7 @@ pub(crate) struct RecordsStatus {
     /// When the last written round has begun, by the wall clock.
     pub(crate) round_ms: watch::Sender<u64>,
     pub(crate) collectors: Vec<CollectorStatus>,
+    pub(crate) sightings: Sightings,
 }
 
 /// The state of the export to one collector.
@@ -55,6 +57,7 @@ impl RecordsStatus {
             clock_jumps: 0.into(),
             clock_differs: false.into(),
             round_ms: watch::Sender::new(0),
+            sightings: Sightings::default(),
             collectors: config.collectors.iter().map(collector).collect(),
         }
     }

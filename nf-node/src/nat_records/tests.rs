@@ -157,6 +157,21 @@ fn replicas_that_contradict_each_other_name_no_single_holder() {
     assert_eq!(ask(&nodes, 5_000).0, Verdict::PartlyHeld);
 }
 
+#[test]
+fn a_forward_or_a_later_tenant_within_the_period_is_a_rival_of_a_block() {
+    let node = Node::with(&[(0, Change::All(vec![block(1)]))]);
+    for (kind, tenant_id, host) in [(HoldingKind::Static, 1, 2), (HoldingKind::Block, 2, 1)] {
+        let mut testimony = node.testify(&query(20_000));
+        let mut accounts = testimony.accounts.iter_mut();
+        let tenures = &mut accounts.find(|it| it.shard == 1).unwrap().tenures;
+        let mut rival = tenures[0].clone();
+        rival.holding = Holding { kind, tenant_id, ..block(host).holdings.remove(0) };
+        rival.is_throughout = false;
+        tenures.push(rival);
+        assert_eq!(answer(&query(20_000), &[testimony]).0, Verdict::Ambiguous);
+    }
+}
+
 /// No other node tells this one that its clock was 20 s behind.
 #[test]
 fn a_jump_of_a_single_clock_puts_earlier_records_in_doubt() {

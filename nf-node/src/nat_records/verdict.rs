@@ -1,6 +1,8 @@
 //! Joins what the nodes say about a port into one answer, which claims no more than they know.
 
+use super::line::Holding;
 use super::messages::{Account, PortQuery, Tenure, Testimony};
+use crate::config::tenant::DEFAULT_TENANT;
 use std::collections::BTreeMap;
 
 /// What the records say about a port in a period.
@@ -56,9 +58,17 @@ impl Judgement {
         let is_alone = |one: &Tenure, others: &[&Tenure]| {
             others.iter().all(|other| other.holding.has_same_subscriber(&one.holding))
         };
-        let claimed: Vec<&Tenure> = possible().filter(|it| it.is_throughout).collect();
+        // A tenant's forward does not wait for a block, and a removed tenant's blocks end late.
+        let is_sole = |one: &Tenure| {
+            let Holding { kind, tenant_id, tenant, .. } = &one.holding;
+            let is_rival = |it: &&Tenure| {
+                it.is_throughout || (it.holding.kind, it.holding.tenant_id) != (*kind, *tenant_id)
+            };
+            let may_have_forward = tenant != DEFAULT_TENANT && missing_shards.contains(&0);
+            !may_have_forward && is_alone(one, &possible().filter(is_rival).collect::<Vec<_>>())
+        };
         let settled = certain.iter().find(|it| query.is_settled_by(&it.holding));
-        if let Some(one) = settled.filter(|one| is_alone(one, &claimed)) {
+        if let Some(one) = settled.filter(|one| is_sole(one)) {
             let tenures = vec![(*one).clone()];
             return Self { verdict: Verdict::Held, tenures, is_cut: false, missing_shards };
         }

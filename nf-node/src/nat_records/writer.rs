@@ -4,6 +4,7 @@ use super::book::{Book, Page, RoundFacts, ShardRound, Turn, Update};
 use super::holdings::{Names, Tenants};
 use super::line::{Cause, Day};
 use super::search::cause_words;
+use super::sightings::Sighting;
 use super::status::RecordsStatus;
 use super::{STATIC_SHARD, export};
 use core::sync::atomic::Ordering::Relaxed;
@@ -38,7 +39,8 @@ pub(super) fn run(status: &Arc<RecordsStatus>, mut rounds: mpsc::Receiver<Round>
     let mut expired = None;
     while let Some(round) = rounds.blocking_recv() {
         let facts = round.facts;
-        let turn = book.turn(facts, translator.translate(round));
+        let turn = book
+            .turn(facts, translator.translate(round, status.sightings.take_until(facts.boot_ms)));
         report(status, &turn, book.clock_differs());
         // Expired files go first, because they may fill the disk.
         let today = facts.at.day();
@@ -92,15 +94,19 @@ struct Translator {
 }
 
 impl Translator {
-    fn translate(&mut self, round: Round) -> Vec<ShardRound<Update>> {
+    fn translate(&mut self, round: Round, earlier: Vec<Sighting>) -> Vec<ShardRound<Update>> {
         let Round { facts, shards, tenants, has_newest_statics: is_complete } = round;
         let mut updates = Vec::new();
-        let before = self.tenants.replace(tenants.clone());
-        if !before.as_ref().is_some_and(|before| Arc::ptr_eq(before, &tenants)) {
-            self.names.0.extend(tenants.names.clone());
-            updates.push(tenants.update(facts.at, before.is_none()));
+        let has_overflowed = earlier.iter().any(|it| it.follows_loss);
+        let earlier = earlier.into_iter().map(|it| (it.at, it.tenants, it.follows_loss));
+        for (at, tenants, follows_loss) in earlier.chain([(facts.at, tenants, false)]) {
+            let before = self.tenants.replace(tenants.clone());
+            if !before.as_ref().is_some_and(|before| Arc::ptr_eq(before, &tenants)) {
+                self.names.0.extend(tenants.names.clone());
+                updates.push(tenants.update(at, before.is_none() || follows_loss));
+            }
         }
-        let (shard, is_owned, has_overflowed) = (STATIC_SHARD, is_complete, false);
+        let (shard, is_owned) = (STATIC_SHARD, is_complete);
         let mut all = vec![ShardRound { shard, is_owned, is_complete, has_overflowed, updates }];
         let mut waiting = core::mem::take(&mut self.waiting);
         for ShardRound { shard, is_owned, mut is_complete, has_overflowed, updates } in shards {

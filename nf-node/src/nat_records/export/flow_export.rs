@@ -8,13 +8,13 @@ use crate::nat_records::line::{HoldingKind, Line, Record};
 use core::net::{IpAddr, Ipv4Addr};
 
 /// Records in a message. With IPv6 hosts it has under 1,200 bytes, which IPv6 always carries.
-const RECORDS_MAX: usize = 13;
+const RECORDS_MAX: usize = 12;
 const TENANT_BYTES: usize = 32;
 /// The template for IPv4 hosts. That for IPv6 hosts has the next number.
 const FIRST_TEMPLATE: u16 = 256;
 
 /// Information elements and their lengths, in the order of [`write_record`].
-const FIELDS: [[u16; 2]; 10] = [
+const FIELDS: [[u16; 2]; 12] = [
     [323, 8],                   // observationTimeMilliseconds
     [230, 1],                   // natEvent
     [225, 4],                   // postNATSourceIPv4Address
@@ -22,6 +22,8 @@ const FIELDS: [[u16; 2]; 10] = [
     [362, 2],                   // portRangeEnd
     [4, 1],                     // protocolIdentifier
     [12, 4],                    // destinationIPv4Address
+    [7, 2],                     // sourceTransportPort
+    [227, 2],                   // postNAPTSourceTransportPort
     [148, 8],                   // flowId: the shard, and 48 bits of the log index
     [234, 4],                   // ingressVRFID: the number of the tenant
     [236, TENANT_BYTES as u16], // VRFname
@@ -119,6 +121,8 @@ fn write_record(out: &mut Vec<u8>, Event { record, ends }: Event<'_>) {
     out.extend(holding.ports.unwrap_or_default().map(u16::to_be_bytes).as_flattened());
     out.push(holding.protocol.unwrap_or(0));
     out.extend(holding.remote.unwrap_or(Ipv4Addr::UNSPECIFIED).octets());
+    // RFC 8158 requires the ports for a session, and only sessions without ports are recorded.
+    out.extend([0; 4]);
     out.extend((u64::from(record.shard) << 48 | record.index & ((1 << 48) - 1)).to_be_bytes());
     out.extend(u32::from(holding.tenant_id).to_be_bytes());
     out.extend(holding.tenant.bytes().chain(core::iter::repeat(0)).take(TENANT_BYTES));

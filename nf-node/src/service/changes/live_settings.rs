@@ -223,6 +223,7 @@ impl LiveSettings {
         self.config = config;
         node.alerts.set_signatures(signatures);
         node.chain.set(steered);
+        node.record_chains();
         tracing::info!(version, "new settings decide on packets");
     }
 }

@@ -77,6 +77,14 @@ pub(super) async fn propose(
     }
 }
 
+/// Keeps a refusal that names a node from a tenant.
+fn without_nodes(refusal: Refusal, change: &TenantChange) -> Refusal {
+    match change.by_tenant {
+        Some(_) => Refusal::for_now("not all nodes can serve this file: tell the operator"),
+        None => refusal,
+    }
+}
+
 fn too_many_changes() -> Refusal {
     Refusal::for_now("the tenants keep changing; try again")
 }
@@ -114,7 +122,8 @@ pub(super) async fn apply(
         if !is_unchanged {
             let had = old.map_or_else(Vec::new, |old| old.file.chain.function_names());
             let added = new_functions::foreign(&had, &tenant.file.chain);
-            new_functions::check_members(cluster, &added).await?;
+            let checked = new_functions::check_members(cluster, &added).await;
+            checked.map_err(|refusal| without_nodes(refusal, &change))?;
         }
         if !is_unchanged && !change.is_trial {
             if old.is_none() {
@@ -152,7 +161,7 @@ async fn admit(
     roster: Arc<Roster>,
     change: Arc<TenantChange>,
 ) -> Result<Admitted, Refusal> {
-    let layout = layout_for_tenants(state)?;
+    let layout = layout_for_tenants(state).map_err(|refusal| without_nodes(refusal, &change))?;
     let (map, settings) = (state.cluster.view.map(), state.cluster.view.settings());
     let admitted = world::compute(async move {
         let in_force = InForce::read(&settings)?;

@@ -158,6 +158,7 @@ impl Follower {
         let told = self.pipes.iter().zip(updates).map(|(pipe, update)| tell(pipe, update));
         futures::future::join_all(told).await;
         state.tenants.served.send_replace(Arc::new(served));
+        state.record_chains();
     }
 
     /// Makes the chains that have changed.

@@ -1,0 +1,229 @@
+//! Which folder may import which.
+
+const FILE_LINES_MAX: usize = 600;
+const FUNCTION_LINES_MAX: usize = 70;
+const LINE_WIDTH_MAX: usize = 100;
+const VALUES_MAX: usize = 7;
+/// Clippy counts a tuple as one argument, so it would allow functions with any number of values.
+const TOO_MANY_VALUES: &str = "a function gets at most 7 values, with those in tuples";
+/// Directories with code.
+const ROOTS: &[&str] = &[
+    "src",
+    "store",
+    "nf-node",
+    "placement",
+    "inspect",
+    "routing",
+    "control",
+    "api",
+    "orchestrator",
+    "sim",
+    "lab",
+    "text",
+    "test-needs",
+    "test-rig",
+    "dpdk-sys",
+    "tests",
+    "benches",
+    "examples",
+];
+/// Names without meaning.
+const EMPTY_NAMES: &[&str] = &["util", "utils", "common", "misc", "helper", "helpers"];
+/// These words are split, so that this file does not break the rule itself.
+const UNFINISHED: &[&str] =
+    &[concat!("to", "do!("), concat!("db", "g!("), concat!("unimple", "mented!(")];
+/// The files that may contain `unsafe`: the table's memory, the benchmark's counting allocator,
+/// system calls for interfaces and for BPF programs, DPDK, and RDMA cards. Checksums and the search
+/// for literals choose their vector instructions at run time.
+const UNSAFE_FILES: &[&str] = &[
+    "store/src/host/mapping.rs",
+    "store/src/host/region.rs",
+    "store/src/link/rdma/verbs/memory.rs",
+    "store/src/link/rdma/verbs/removal.rs",
+    "benches/packet_path/allocations.rs",
+    "inspect/src/literals/vector.rs",
+    "nf-node/src/packet/checksum/vector.rs",
+    "nf-node/src/port/interface.rs",
+    "nf-node/src/bpf.rs",
+    "dpdk-sys/src/lib.rs",
+];
+/// Folders of a directory and the other folders that each may import from. "" is the directory's
+/// root. Every folder may import from a root that comes first, and none from one that comes last.
+pub(crate) type Layers = &'static [(&'static str, &'static [&'static str])];
+pub(crate) const LAYERS: &[(&str, Layers)] = &[
+    (
+        "control/src",
+        &[
+            ("", &[]),
+            ("client", &[]),
+            ("store", &["client"]),
+            ("feedback", &["client"]),
+            ("flow", &["client", "store"]),
+            ("nat", &["client", "store"]),
+            ("backup", &["client", "store"]),
+            ("cluster", &["client", "flow"]),
+            ("live", &["client", "store", "nat", "cluster"]),
+            ("placement", &["client", "cluster"]),
+            ("tenants", &["client"]),
+        ],
+    ),
+    (
+        "nf-node/src",
+        &[
+            // The registry in `extension` is the one way up: parsers, chains and the rules of
+            // entries ask it for functions that are built on them.
+            ("", &["extension"]),
+            ("packet", &[]),
+            ("nf", &["packet", "extension"]),
+            ("port", &["packet"]),
+            ("config", &["packet", "nf", "port", "extension"]),
+            ("chain", &["packet", "nf", "config", "extension"]),
+            ("extension", &["packet", "nf", "config", "chain", "functions"]),
+            ("functions", &["packet", "nf", "config", "chain", "extension"]),
+            ("router", &["packet", "nf", "port", "config"]),
+            ("state", &["packet", "nf", "config"]),
+            ("kernel_path", &["packet", "port", "router"]),
+            ("nat_records", &["nf", "config", "chain"]),
+            (
+                "pipe",
+                &[
+                    "packet",
+                    "nf",
+                    "port",
+                    "config",
+                    "chain",
+                    "router",
+                    "state",
+                    "kernel_path",
+                    "extension",
+                ],
+            ),
+            ("trace", &["packet", "nf", "config", "chain", "router", "pipe", "extension"]),
+            (
+                "service",
+                &[
+                    "packet",
+                    "nf",
+                    "port",
+                    "config",
+                    "chain",
+                    "router",
+                    "state",
+                    "trace",
+                    "pipe",
+                    "kernel_path",
+                    "extension",
+                    "functions",
+                    "nat_records",
+                ],
+            ),
+        ],
+    ),
+    (
+        "sim/src",
+        &[
+            ("", &["evidence", "client"]),
+            ("world", &[]),
+            ("evidence", &["world"]),
+            ("client", &["evidence"]),
+            ("traffic", &["evidence"]),
+            ("processes", &["evidence", "world", "client", "traffic"]),
+            ("functions", &["evidence", "traffic"]),
+            ("cluster", &["evidence", "world", "client", "traffic", "processes", "functions"]),
+        ],
+    ),
+    (
+        "nf-node/src/service",
+        &[
+            ("messages", &[]),
+            ("load", &["messages"]),
+            ("alerts", &["messages"]),
+            ("routing", &[]),
+            ("state", &["messages", "load", "alerts", "routing"]),
+            ("join", &["messages", "state"]),
+            ("members", &["messages", "load", "routing", "state", "join"]),
+            ("changes", &["messages", "alerts", "routing", "state", "join", "members"]),
+            ("backends", &["messages", "state"]),
+            ("feedback", &["messages", "state"]),
+            ("tenants", &["messages", "alerts", "state", "join", "changes"]),
+            (
+                "answers",
+                &[
+                    "messages", "load", "state", "join", "members", "changes", "backends",
+                    "routing", "feedback", "tenants", "alerts",
+                ],
+            ),
+            (
+                "metrics",
+                &["messages", "alerts", "state", "members", "backends", "answers", "tenants"],
+            ),
+            (
+                "",
+                &[
+                    "messages", "state", "join", "members", "changes", "backends", "answers",
+                    "metrics", "alerts", "routing", "feedback", "tenants",
+                ],
+            ),
+        ],
+    ),
+    (
+        "placement/src",
+        &[
+            ("", &[]),
+            ("steering", &[]),
+            ("system", &[]),
+            ("planning", &["system"]),
+            ("messages", &["steering", "system"]),
+        ],
+    ),
+    (
+        "routing/src",
+        &[
+            ("", &[]),
+            ("fib", &[]),
+            ("bfd", &[]),
+            ("tcp", &[]),
+            ("bgp", &[]),
+            ("rib", &["fib", "bgp"]),
+            ("speaker", &["fib", "tcp", "bgp", "rib"]),
+        ],
+    ),
+    (
+        "lab/src",
+        &[
+            ("", &[]),
+            ("demo", &[]),
+            ("inspection", &["demo"]),
+            ("network", &["demo"]),
+            ("bench", &["demo", "inspection"]),
+        ],
+    ),
+    (
+        "lab/src/demo",
+        &[
+            ("", &["packets", "sending", "evaluation", "nodes", "watch"]),
+            ("packets", &[""]),
+            ("sending", &["", "packets"]),
+            ("evaluation", &["", "packets", "sending"]),
+            ("nodes", &["", "packets", "sending", "evaluation"]),
+            ("watch", &["", "packets", "sending", "nodes"]),
+        ],
+    ),
+    (
+        "store/src",
+        &[
+            ("", &[]),
+            ("host", &[]),
+            ("table", &["host"]),
+            ("pools", &["host"]),
+            ("large", &[]),
+            ("net", &["host"]),
+            ("disk", &["host", "net"]),
+            ("flow", &["pools", "table", "large"]),
+            ("raft", &["host", "net", "table", "disk", "flow"]),
+            ("shard", &["host", "net", "table", "large", "flow", "raft"]),
+            ("link", &["host", "net", "table", "large", "flow", "shard"]),
+            ("server", &["host", "net", "table", "large", "disk", "flow", "raft", "shard", "link"]),
+        ],
+    ),
+];
