@@ -1,6 +1,7 @@
 //! What a router tells operators: its routes, its neighbours, and the way of a traced packet.
 
 use super::choice::{Choice, Origin, Scope};
+use super::layout::Attachment;
 use super::layout::{BfdStanding, UNTAGGED};
 use super::neighbours::{KnownNeighbour, Station};
 use super::routes::Route;
@@ -198,8 +199,9 @@ impl Router {
         let zones = self.topology.zones.as_deref().filter(|zones| is_here(zones));
         let scope = zones.map_or(Scope::Side(frame.side), |zones| Scope::Zone(zones.of(&from)));
         // A host on a link comes by that link, also if its attachment names another zone.
-        let on_link =
-            zones.and(self.best_anywhere(&from)).filter(|it| it.origin == Origin::Connected);
-        Some(on_link.or_else(|| self.best(scope, &from))?.hop.attachment)
+        let has_host =
+            |it: &&Attachment| it.config.addresses.iter().any(|own| own.network.holds(&from));
+        let on_link = zones.and_then(|_| self.layout.attachments().find(has_host));
+        on_link.map(|it| it.id).or_else(|| Some(self.best(scope, &from)?.hop.attachment))
     }
 }

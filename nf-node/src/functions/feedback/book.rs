@@ -103,10 +103,13 @@ impl Book {
             return Err(Full::Tenant);
         }
         let used: usize = self.sizes.values().sum();
-        // Further tenants leave the last quarter to the cluster's own chain.
-        let quarters = if tenant == DEFAULT_TENANT { 4 } else { 3 };
-        let fits = self.sizes.len() < DECISIONS_MAX * quarters / 4
-            && used + bytes <= BYTES_MAX * quarters / 4;
+        let fits = self.sizes.len() < DECISIONS_MAX && used + bytes <= BYTES_MAX;
+        // Further tenants leave a quarter to the cluster's own chain.
+        let own = self.sizes.range(format!("{DEFAULT_TENANT}/")..format!("{DEFAULT_TENANT}0"));
+        let (count, own_bytes) = (own.clone().count(), own.map(|(_, size)| size).sum::<usize>());
+        let leaves_room = self.sizes.len() - count < DECISIONS_MAX / 4 * 3
+            && used - own_bytes + bytes <= BYTES_MAX / 4 * 3;
+        let fits = fits && (tenant == DEFAULT_TENANT || leaves_room);
         if fits { Ok(()) } else { Err(Full::Cluster) }
     }
 

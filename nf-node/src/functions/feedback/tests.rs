@@ -260,6 +260,10 @@ fn decisions_stay_within_their_room() {
     assert_eq!(book.put("a", &block(0), &stored, NOW_S), Ok(()));
     assert_eq!(book.put("a", &block(70), &stored, NOW_S), Err(Full::Tenant));
     assert_eq!(book.put("a", &block(70), &stored, NOW_S + 60), Ok(()));
+    let mut book = Book::open(&Records::default());
+    let mut put = |tenant: &str, at| book.put(tenant, &block(at), &[], NOW_S);
+    assert_eq!((0..).find_map(|at| put(&format!("t{at}"), 0).err()), Some(Full::Cluster));
+    assert!((0..100).all(|at| put("default", at).is_ok()));
 }
 
 #[test]

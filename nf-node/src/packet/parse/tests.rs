@@ -401,7 +401,13 @@ fn assert_consistent(frame: &[u8], parsed: &Parsed) {
     let ip = usize::from(parsed.ip);
     let at = usize::from(parsed.transport_at);
     let end = usize::from(parsed.end);
-    assert!(ip < at && at + 8 <= end && end <= frame.len());
+    // A protocol without ports may have no bytes at all.
+    let header = if nearstate_placement::steering::ip_protocol::has_ports(parsed.tuple.protocol) {
+        8
+    } else {
+        0
+    };
+    assert!(ip < at && at + header <= end && end <= frame.len());
     assert_ne!(parsed.tuple.source, parsed.tuple.destination);
     let is_v4 = parsed.version == IpVersion::V4;
     assert_eq!(parsed.tuple.source.ipv4().is_some(), is_v4);

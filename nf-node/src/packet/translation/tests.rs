@@ -281,9 +281,9 @@ fn vlan_tags_are_kept_and_padding_is_removed() {
 #[test]
 fn packets_that_get_longer_than_a_buffer_are_refused() {
     // Ethernet, IPv6, UDP.
-    let most = FRAME_BYTES - 14 - 40 - 8;
+    let most = NOTES_AT - 14 - 40 - 8;
     let too_long = Err(DropReason::FrameTooLong);
-    for (payload, expected) in [(most, Ok(FRAME_BYTES)), (most + 1, too_long)] {
+    for (payload, expected) in [(most, Ok(NOTES_AT)), (most + 1, too_long)] {
         let frame =
             PacketBuilder::udp(server(53), external(2048)).payload(&vec![1; payload]).build();
         assert_eq!(cross(&frame).map(|crossed| crossed.len()), expected, "{payload}");

@@ -14,7 +14,7 @@ use crate::state_access::{Access, Completion, QueueFull, ReadAnswer, StateAccess
 use crate::verdict::DropReason;
 use nearstate_placement::Side;
 use nearstate_store::TenantId;
-use nearstate_store::{Entry, Key, KeyHash, SlotId, Time, Transaction};
+use nearstate_store::{Entry, Key, KeyHash, SlotId, Spot, Tally, Time, Transaction};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -28,6 +28,8 @@ struct Store {
     dice: Dice,
     /// Percentage of requests that are answered later.
     late_percent: u64,
+    /// Whether the pipes can keep flows in their caches.
+    is_cached: bool,
     now: Time,
 }
 
@@ -60,6 +62,20 @@ impl StateAccess for Reach {
             return ReadAnswer::Later;
         }
         store.baseline.read(now, (token, slot), (key, KeyHash::UNKNOWN), into)
+    }
+
+    fn spot(&self, key: &Key, stamp: u64) -> Option<Spot> {
+        let store = self.store.borrow();
+        store.baseline.spot(key, stamp).filter(|_| store.is_cached)
+    }
+
+    fn look_again(
+        &mut self,
+        seen: (Time, Tally),
+        spots: &[Spot],
+        alive: u8,
+    ) -> Option<(Access, Time)> {
+        self.store.borrow_mut().baseline.look_again(seen, spots, alive)
     }
 
     fn submit(
@@ -193,7 +209,13 @@ impl Nodes {
             pending_max: 1,
         });
         let now = Time(1_000_000_000);
-        let store = Store { baseline: baseline.unwrap(), dice: Dice::new(1), late_percent, now };
+        let store = Store {
+            baseline: baseline.unwrap(),
+            dice: Dice::new(1),
+            late_percent,
+            is_cached: false,
+            now,
+        };
         let mut nodes = Self {
             store: Rc::new(RefCell::new(store)),
             chain,
@@ -260,6 +282,12 @@ impl Nodes {
         let pipe = &mut self.pipes[node];
         pipe.updates().put(SteeredChain::new(chain, 9).with_version(version), false);
         assert!(pipe.take_update() && !pipe.take_update());
+    }
+
+    /// Lets the pipes use their flow caches, which read at once.
+    pub(super) fn with_caches(self) -> Self {
+        self.store.borrow_mut().is_cached = true;
+        self
     }
 
     /// Gives all nodes a tenant, or another chain for it.

@@ -22,7 +22,7 @@ fn packet(side: Side, host: u8) -> Vec<u8> {
 /// Sends equal packets for all tenants. Each must be judged by its own rules and flows alone.
 fn judge_apart(seed: u64) -> Result<(), String> {
     let mut dice = Dice::new(seed);
-    let mut nodes = Nodes::new(2, OPEN, dice.roll(40), 64);
+    let mut nodes = Nodes::new(2, OPEN, dice.roll(40), 64).with_caches();
     for (tenant, chain) in [(1, OPEN), (2, CLOSED), (3, COUNTED), (4, OPEN)] {
         nodes.put_tenant(tenant, chain);
     }
@@ -74,7 +74,7 @@ fn a_tenant_goes_while_its_packets_wait() {
 #[test]
 fn a_translation_never_reaches_the_mark_of_its_frame() {
     let chain = "functions = ['nat64']\n[nat64]\naddresses = ['198.19.1.1']\nprefix = '3fff::/96'";
-    let mut nodes = Nodes::new(1, chain, 0, 64);
+    let mut nodes = Nodes::new(1, chain, 0, 64).with_caches();
     let end = |text: &str| Endpoint::new(text.parse().unwrap(), 4000);
     nodes.send(
         0,

@@ -146,7 +146,7 @@ fn any_number_in_a_file_gets_an_answer() {
          inside = '10.0.0.5:80-89', protocol = 'tcp' }}]\n\
          [chain.firewall]\nrule_epoch = 1\nhalf_open = {{ budget = 5 }}\n\
          [chain.timeouts]\nudp_s = 300\n\
-         [chain.load_balancer]\ntable_size = 7\nservice = [{{ protocol = 'tcp', \
+         [chain.load_balancer]\ntable_size = 1009\nservice = [{{ protocol = 'tcp', \
          address = '203.0.113.9:80', backends = [{{ endpoint = '10.0.0.6:80', weight = 2 }}] }}]"
     );
     let document =
