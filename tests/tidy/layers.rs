@@ -1,52 +1,5 @@
 //! Which folder may import which.
 
-const FILE_LINES_MAX: usize = 600;
-const FUNCTION_LINES_MAX: usize = 70;
-const LINE_WIDTH_MAX: usize = 100;
-const VALUES_MAX: usize = 7;
-/// Clippy counts a tuple as one argument, so it would allow functions with any number of values.
-const TOO_MANY_VALUES: &str = "a function gets at most 7 values, with those in tuples";
-/// Directories with code.
-const ROOTS: &[&str] = &[
-    "src",
-    "store",
-    "nf-node",
-    "placement",
-    "inspect",
-    "routing",
-    "control",
-    "api",
-    "orchestrator",
-    "sim",
-    "lab",
-    "text",
-    "test-needs",
-    "test-rig",
-    "dpdk-sys",
-    "tests",
-    "benches",
-    "examples",
-];
-/// Names without meaning.
-const EMPTY_NAMES: &[&str] = &["util", "utils", "common", "misc", "helper", "helpers"];
-/// These words are split, so that this file does not break the rule itself.
-const UNFINISHED: &[&str] =
-    &[concat!("to", "do!("), concat!("db", "g!("), concat!("unimple", "mented!(")];
-/// The files that may contain `unsafe`: the table's memory, the benchmark's counting allocator,
-/// system calls for interfaces and for BPF programs, DPDK, and RDMA cards. Checksums and the search
-/// for literals choose their vector instructions at run time.
-const UNSAFE_FILES: &[&str] = &[
-    "store/src/host/mapping.rs",
-    "store/src/host/region.rs",
-    "store/src/link/rdma/verbs/memory.rs",
-    "store/src/link/rdma/verbs/removal.rs",
-    "benches/packet_path/allocations.rs",
-    "inspect/src/literals/vector.rs",
-    "nf-node/src/packet/checksum/vector.rs",
-    "nf-node/src/port/interface.rs",
-    "nf-node/src/bpf.rs",
-    "dpdk-sys/src/lib.rs",
-];
 /// Folders of a directory and the other folders that each may import from. "" is the directory's
 /// root. Every folder may import from a root that comes first, and none from one that comes last.
 pub(crate) type Layers = &'static [(&'static str, &'static [&'static str])];

@@ -43,7 +43,7 @@ impl Tenants {
         }
         tenants.statics.sort_unstable();
         let holdings: Vec<_> = tenants.statics.iter().map(|it| &it.holdings).collect();
-        tenants.digest = fnv(&serde_json::to_string(&holdings).unwrap_or_default());
+        tenants.digest = fnv(serde_json::to_string(&holdings).unwrap_or_default());
         tenants
     }
 

@@ -148,7 +148,7 @@ impl<'a> Exporter<'a> {
     fn new(records: &'a RecordsStatus, status: &'a CollectorStatus) -> Self {
         let archive = &records.archive;
         let cursor_file = archive.own(&format!("{}.cursor", status.config));
-        let domain = fnv(&format!("{}.{}", archive.cluster, archive.node)) as u32;
+        let domain = fnv(format!("{}.{}", archive.cluster, archive.node)) as u32;
         let flows = FlowEncoder::new(status.config.format, domain);
         let (link, delivered, sent, unsettled, lengths, is_unsaved) = Default::default();
         Self {
