@@ -168,6 +168,15 @@ impl ClusterClient {
         only: Option<&str>,
         question: RoutingQuestion,
     ) -> Result<Answers, RequestError> {
+        let question = match (self.tenant.as_ref().map(|it| it.record.id), question) {
+            (Some(id), RoutingQuestion::Routes { to, limit }) => {
+                RoutingQuestion::TenantRoutes { id, to, limit }
+            }
+            (Some(id), RoutingQuestion::Neighbours { limit }) => {
+                RoutingQuestion::TenantNeighbours { id, limit }
+            }
+            _ => question,
+        };
         let mut members = self.map().await?.members;
         members.retain(|it| it.state.is_live() && only.is_none_or(|name| name == it.name));
         let asked: Vec<_> = members.iter().map(|it| self.send(To::member(it), &question)).collect();

@@ -3,6 +3,7 @@
 use super::Query;
 use crate::cli::CommandResult;
 use crate::cli::report_text::{screen_width, success_if, success_if_complete};
+use crate::cli::target::TenantOption;
 use clap::Args;
 use nearstate_control::{AskedNodes, ClusterClient, Destination, ROWS_MAX, RoutingTable};
 use nearstate_text::{Align, TextTable};
@@ -30,6 +31,8 @@ pub(in crate::cli) struct RoutesArgs {
     #[arg(long, default_value_t = 100, value_parser = parse_limit)]
     limit: usize,
     #[command(flatten)]
+    tenant: TenantOption,
+    #[command(flatten)]
     nodes: Nodes,
 }
 
@@ -41,6 +44,8 @@ pub(in crate::cli) struct NeighboursArgs {
     /// Most neighbours of each node, up to 1000; gateways and peers are chosen first
     #[arg(long, default_value_t = 100, value_parser = parse_limit)]
     limit: usize,
+    #[command(flatten)]
+    tenant: TenantOption,
     #[command(flatten)]
     nodes: Nodes,
 }
@@ -62,7 +67,7 @@ fn parse_limit(text: &str) -> Result<usize, String> {
 /// Runs `nearstate routes`.
 pub(in crate::cli) async fn routes(args: &RoutesArgs) -> CommandResult {
     let Nodes { only, query } = &args.nodes;
-    let client = query.client()?;
+    let client = args.tenant.of(query.client()?).await?;
     let report = client.routes(only.as_deref(), args.to, args.limit).await?;
     check_named(&report.nodes)?;
     query.print(&report, |report| print_tables(&report.tables(), &report.nodes));
@@ -72,7 +77,7 @@ pub(in crate::cli) async fn routes(args: &RoutesArgs) -> CommandResult {
 /// Runs `nearstate neighbours`.
 pub(in crate::cli) async fn neighbours(args: &NeighboursArgs) -> CommandResult {
     let Nodes { only, query } = &args.nodes;
-    let client = query.client()?;
+    let client = args.tenant.of(query.client()?).await?;
     let report = client.neighbours(only.as_deref(), args.limit).await?;
     check_named(&report.nodes)?;
     query.print(&report, |report| print_tables(&report.tables(), &report.nodes));

@@ -59,6 +59,11 @@ fn tenants_with_equal_addresses_get_only_their_own_packets() {
     let out = wires[0].deliver(Inside, 3, HOST, SERVER);
     assert_eq!((out.side, out.vlan), (Outside, 30));
     assert_eq!(wires[1].deliver(Outside, 30, SERVER, out.tuple.source).vlan, 3);
+    let (_, said) = nodes[0].json("neighbours --tenant t3");
+    let macs: Vec<_> =
+        said["neighbours"].as_array().unwrap().iter().map(|it| &it["neighbour"]["mac"]).collect();
+    assert_eq!(macs, ["02:00:00:00:01:05", "02:00:00:00:03:01"], "{said:#}");
+    assert_eq!(nodes[0].json("routes --tenant t1").1["routes"].as_array().unwrap().len(), 1);
     // The outside of one tenant leads to no other, and an unknown VLAN to none.
     assert!(wires[1].pass(Outside, 30, SERVER, first[1]).is_err());
     assert!(wires[1].pass(Outside, 0, SERVER, out.tuple.source).is_err());

@@ -16,6 +16,7 @@ use crate::service::messages::routing_state::{
 use crate::service::routing::Routing;
 use crate::service::state::node_state::NodeState;
 use nearstate_routing::{IpNet, PeerReport, RouteQuery, RouteReport};
+use nearstate_store::TenantId;
 
 pub(super) async fn answer(
     state: &NodeState,
@@ -25,23 +26,38 @@ pub(super) async fn answer(
     state.pipes.get().ok_or_else(busy)?;
     let Some(routing) = state.routing() else { return Ok(RoutingState::default()) };
     let mut answer = RoutingState { has_router: true, ..RoutingState::default() };
+    let tenant = match question {
+        RoutingQuestion::TenantRoutes { id, .. } | RoutingQuestion::TenantNeighbours { id, .. } => {
+            Some(TenantId(id))
+        }
+        _ => None,
+    };
+    let router = || match tenant {
+        None => state.present_router().ok_or_else(busy),
+        Some(id) => router_of(state, id)
+            .ok_or_else(|| Refusal::for_now("the node does not serve the tenant")),
+    };
     // One row beyond the limit tells that a list is cut.
     match question {
-        RoutingQuestion::Routes { to, limit } => {
+        RoutingQuestion::Routes { to, limit } | RoutingQuestion::TenantRoutes { to, limit, .. } => {
             let limit = limit.min(ROWS_MAX);
-            let learned = learned(routing, to, limit + 1).await.ok_or_else(busy)?;
-            answer.routes = routes(&state.present_router().ok_or_else(busy)?, to, &learned);
+            let learned = match tenant {
+                None => learned(routing, to, limit + 1).await.ok_or_else(busy)?,
+                Some(_) => Vec::new(),
+            };
+            answer.routes = routes(&router()?, to, &learned);
             answer.is_cut = cut(&mut answer.routes, limit);
         }
-        RoutingQuestion::Neighbours { limit } => {
+        RoutingQuestion::Neighbours { limit } | RoutingQuestion::TenantNeighbours { limit, .. } => {
             let limit = limit.min(ROWS_MAX);
             let mut known = Vec::with_capacity(limit + 1);
             let asked = routing.ask_pipe(move |edge| {
-                edge.router.list_neighbours(edge.now, limit + 1, &mut known);
+                let router = tenant.map_or(Some(&*edge.router), |id| edge.router.tenant_router(id));
+                router.inspect(|router| router.list_neighbours(edge.now, limit + 1, &mut known));
                 known
             });
             let mut known = asked.await.ok_or_else(busy)?;
-            let router = state.present_router().ok_or_else(busy)?;
+            let router = router()?;
             answer.attachments =
                 router.layout().attachments().map(|it| attachment(&router, it)).collect();
             answer.is_cut = cut(&mut known, limit) | cut(&mut answer.attachments, ROWS_MAX);
@@ -54,6 +70,15 @@ pub(super) async fn answer(
         }
     }
     Ok(answer)
+}
+
+/// Returns a copy of a tenant's router, as [`NodeState::present_router`] does for the node's.
+fn router_of(state: &NodeState, id: TenantId) -> Option<Router> {
+    let served = state.tenants.served();
+    let routing = &served.tenants.get(served.name_of(id)?)?.routing;
+    let mut router = state.present_router()?.of_tenant(id, routing.clone(), 0);
+    router.catch_up(routing.layout.clone());
+    Some(router)
 }
 
 fn standing(state: &NodeState, routing: &Routing) -> Standing {

@@ -60,6 +60,22 @@ pub enum RoutingQuestion {
         /// Most neighbours, up to [`ROWS_MAX`].
         limit: usize,
     },
+    /// Asks for the routes of a tenant.
+    TenantRoutes {
+        /// The id of the tenant.
+        id: u16,
+        /// `None` selects all.
+        to: Option<Destination>,
+        /// Most routes, up to [`ROWS_MAX`].
+        limit: usize,
+    },
+    /// Asks for the attachments and neighbours of a tenant.
+    TenantNeighbours {
+        /// The id of the tenant.
+        id: u16,
+        /// Most neighbours, up to [`ROWS_MAX`].
+        limit: usize,
+    },
     /// Asks for the state of BGP.
     Bgp {},
     /// Another member asks how the node stands.
