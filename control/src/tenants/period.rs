@@ -3,6 +3,7 @@
 use nearstate_text::moment::{self, MomentError, utc};
 use thiserror::Error;
 
+const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 86_400_000;
 
 /// A month, or the time between two moments. The default is the present month in UTC.
@@ -45,9 +46,22 @@ impl UsagePeriod {
     pub fn bounds_ms(&self, now_ms: u64) -> Result<[u64; 2], PeriodError> {
         let zone = self.zone.as_deref().unwrap_or("UTC");
         match self {
-            Self { from: Some(from), until, month: None, zone: None } => {
-                let until = moment::parse(until.as_deref().unwrap_or("now"), now_ms)?;
-                let from = moment::parse(from, now_ms)?;
+            Self { from: Some(from), until, month: None, .. } => {
+                // A time may have its own zone, or need none.
+                let read = |text: &str| match self
+                    .zone
+                    .as_ref()
+                    .map(|zone| moment::parse(&format!("{text} {zone}"), now_ms))
+                {
+                    Some(Ok(ms)) => Ok(ms),
+                    _ => moment::parse(&format!("2026-01-01 {zone}"), now_ms)
+                        .and(moment::parse(text, now_ms)),
+                };
+                // No period follows one that ends now, so it may have all of its first hour.
+                let (from, until) = match until {
+                    Some(until) => (read(from)?, read(until)?),
+                    None => (read(from)? / HOUR_MS * HOUR_MS, now_ms),
+                };
                 if from < until { Ok([from, until]) } else { Err(PeriodError::Empty) }
             }
             Self { month: Some(month), from: None, until: None, .. } => {

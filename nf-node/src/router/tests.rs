@@ -9,6 +9,7 @@ mod resolution;
 mod routes;
 mod sessions;
 mod siblings;
+mod tenants;
 
 use super::arp::read_neighbour_message;
 use super::neighbours::{Lookup, Station};

@@ -64,6 +64,9 @@ impl Router {
     /// If the frame's attachment carries nothing any longer.
     #[inline(always)]
     pub fn to_wire(&self, frame: &mut Frame) -> Result<(), DropReason> {
+        if let Some(wire) = self.known_wire(frame) {
+            return put_on(frame, wire.link(), wire.vlan());
+        }
         let router = if self.has_tenants() { self.router_of_wire(frame) } else { Some(self) };
         let router = router.ok_or(DropReason::NoRoute)?;
         if router.is_plain { Ok(()) } else { router.detach(frame) }
@@ -72,22 +75,8 @@ impl Router {
     #[inline(never)]
     fn detach(&self, frame: &mut Frame) -> Result<(), DropReason> {
         let Interface { link, vlan, side, .. } = *self.interface_of(frame);
-        let length = usize::from(frame.len);
-        if side.is_none() {
-            return Err(DropReason::NoRoute);
-        }
-        if vlan != UNTAGGED {
-            if !(IP_AT..=NOTES_AT - TAG_BYTES).contains(&length) {
-                return Err(DropReason::FrameTooLong);
-            }
-            frame.bytes.copy_within(TYPE_AT..length, TYPE_AT + TAG_BYTES);
-            let tag = u32::from(ethernet::TYPE_VLAN) << 16 | u32::from(vlan);
-            frame.bytes[TYPE_AT..][..TAG_BYTES].copy_from_slice(&tag.to_be_bytes());
-            frame.len += TAG_BYTES as u16;
-        }
-        frame.side = link.side().unwrap_or(Side::Inside);
-        frame.note_link(link);
-        Ok(())
+        side.ok_or(DropReason::NoRoute)?;
+        put_on(frame, link, vlan)
     }
 
     /// Takes the tag from a frame again that the port has not accepted.
@@ -133,4 +122,22 @@ impl Router {
 pub(super) fn remove_tag(frame: &mut Frame) {
     frame.bytes.copy_within(TYPE_AT + TAG_BYTES..frame.len.into(), TYPE_AT);
     frame.len -= TAG_BYTES as u16;
+}
+
+/// Adds the tag of a VLAN to a frame, and names its interface.
+#[inline]
+fn put_on(frame: &mut Frame, link: LinkNumber, vlan: u16) -> Result<(), DropReason> {
+    let length = usize::from(frame.len);
+    if vlan != UNTAGGED {
+        if !(IP_AT..=NOTES_AT - TAG_BYTES).contains(&length) {
+            return Err(DropReason::FrameTooLong);
+        }
+        frame.bytes.copy_within(TYPE_AT..length, TYPE_AT + TAG_BYTES);
+        let tag = u32::from(ethernet::TYPE_VLAN) << 16 | u32::from(vlan);
+        frame.bytes[TYPE_AT..][..TAG_BYTES].copy_from_slice(&tag.to_be_bytes());
+        frame.len += TAG_BYTES as u16;
+    }
+    frame.side = link.side().unwrap_or(Side::Inside);
+    frame.note_link(link);
+    Ok(())
 }

@@ -156,6 +156,16 @@ pub(super) fn print_outcome(query: &Query, outcome: &TenantOutcome, what: &str) 
     }
 }
 
+/// Warns if a name in a question about the past is no tenant now. It may be a removed one.
+pub(in crate::cli) async fn warn_if_unknown(client: &ClusterClient, name: Option<&str>) {
+    let Some(name) = name.filter(|name| *name != DEFAULT_TENANT) else { return };
+    if let Ok(roster) = client.roster().await
+        && !roster.tenants.contains_key(name)
+    {
+        eprintln!("warning: {}", roster.lacks(name));
+    }
+}
+
 async fn unknown(client: &ClusterClient, name: &str) -> Box<dyn Error> {
     if name == DEFAULT_TENANT {
         return "the tenant default is the cluster's own chain: see `nearstate config`".into();
@@ -186,6 +196,13 @@ async fn show(
         let mut kept = history(&client, name).await?.into_iter().rev();
         let found = kept.find(|it| version.is_none_or(|number| it.number == number));
         let found = found.ok_or("that version is not kept: see `nearstate tenant history`")?;
+        let names_files =
+            TenantFile::parse(&found.document).is_ok_and(|it| it.chain.files().next().is_some());
+        if version.is_some() && names_files {
+            eprintln!(
+                "warning: the history lacks the files that this version names, and `apply` reads them anew"
+            );
+        }
         query.print(&version_json(&found), |_| print!("{}", found.document));
         return Ok(ExitCode::SUCCESS);
     }

@@ -2,7 +2,7 @@
 
 use super::Query;
 use super::config::printable;
-use super::tenant::print_outcome;
+use super::tenant::{print_outcome, warn_if_unknown};
 use crate::cli::CommandResult;
 use crate::cli::report_text::screen_width;
 use clap::{Args, ValueEnum};
@@ -28,10 +28,9 @@ pub(in crate::cli) struct UsageArgs {
     /// The period is this month
     #[arg(long, value_name = "YYYY-MM", conflicts_with_all = ["from", "until"])]
     month: Option<String>,
-    /// The time zone of the month, such as Europe/Berlin or +01:00
-    #[arg(long, default_value = "UTC", conflicts_with_all = ["from", "until"])]
-    #[arg(allow_hyphen_values = true)]
-    zone: String,
+    /// The time zone of the period, such as Europe/Berlin or +01:00. Default: UTC
+    #[arg(long, allow_hyphen_values = true)]
+    zone: Option<String>,
     /// The beginning of the period, such as 2026-12-01 or "2026-12-01 00:00 +01:00"
     #[arg(long, value_name = "TIME", alias = "since")]
     from: Option<String>,
@@ -59,7 +58,7 @@ fn period(args: &UsageArgs) -> UsagePeriod {
     let mut period = UsagePeriod::default();
     (period.from, period.until) = (args.from.clone(), args.until.clone());
     period.month.clone_from(&args.month);
-    period.zone = args.from.is_none().then(|| args.zone.clone());
+    period.zone.clone_from(&args.zone);
     period
 }
 
@@ -83,6 +82,9 @@ pub(in crate::cli) async fn run(args: &UsageArgs) -> CommandResult {
         return Err(
             "the cluster does not meter: add a tenant, or run `nearstate usage --start`".into()
         );
+    }
+    if sheet.lines.is_empty() {
+        warn_if_unknown(&client, args.tenant.as_deref()).await;
     }
     if args.csv {
         print!("{}", sheet.to_csv());

@@ -1,5 +1,6 @@
 //! `nearstate nat who`: finds the subscriber that had an external port at a time.
 
+use crate::cli::cluster::tenant::warn_if_unknown;
 use crate::cli::report_text::{screen_width, success_if};
 use crate::cli::target::TargetOptions;
 use crate::cli::{CommandResult, to_json};
@@ -49,7 +50,11 @@ pub(in crate::cli) struct HolderArgs {
 pub(super) async fn run(args: &HolderArgs) -> CommandResult {
     let query = HolderQuery::new(&args.endpoint, &args.at, args.margin)?;
     let query = query.narrowed(args.protocol.as_deref(), args.remote)?;
-    let report = args.target.client()?.nat_holder(&query, args.tenant.as_deref()).await?;
+    let client = args.target.client()?;
+    let report = client.nat_holder(&query, args.tenant.as_deref()).await?;
+    if report.holders.is_empty() {
+        warn_if_unknown(&client, args.tenant.as_deref()).await;
+    }
     if args.json {
         println!("{:#}", to_json(&report));
     } else {

@@ -42,7 +42,7 @@ struct PeriodQuery {
     /// The time that one line covers. Default: the whole period.
     #[param(inline)]
     by: Option<UsageStep>,
-    /// CSV has only the lines, and not the gaps.
+    /// CSV has only the lines. The headers `Usage-Gaps` and `Usage-Is-Final` tell what they lack.
     #[param(inline)]
     format: Option<Format>,
 }
@@ -58,7 +58,11 @@ impl PeriodQuery {
             (CONTENT_TYPE, "text/csv; charset=utf-8"),
             (CONTENT_DISPOSITION, "attachment; filename=\"usage.csv\""),
         ];
-        Ok((headers, sheet.to_csv()).into_response())
+        let doubts = [
+            ("usage-gaps", sheet.gaps.len().to_string()),
+            ("usage-is-final", sheet.reported_until.is_none().to_string()),
+        ];
+        Ok((headers, doubts, sheet.to_csv()).into_response())
     }
 }
 

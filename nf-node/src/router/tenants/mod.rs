@@ -12,6 +12,7 @@
 
 mod directory;
 mod passage;
+mod shortcuts;
 
 pub(crate) use directory::{Directory, Listing};
 
@@ -22,6 +23,7 @@ use crate::nf::topology::Topology;
 use crate::tenant_counts::TenantCounts;
 use crate::verdict::DropReason;
 use nearstate_store::{Address, TenantId, Time};
+use shortcuts::{Brief, Shortcuts};
 use std::sync::Arc;
 
 /// Time between two drops of a tenant in the log of drops, which all tenants share.
@@ -38,11 +40,7 @@ pub(crate) struct TenantRouting {
 }
 
 #[derive(Debug)]
-#[repr(C)]
 struct Tenant {
-    counts: Arc<TenantCounts>,
-    /// Whether its outside is that of the node's router.
-    shares_outside: bool,
     logs_drop_at: Time,
     router: Router,
 }
@@ -53,6 +51,7 @@ pub(super) struct Tenants {
     /// By id.
     all: Vec<Option<Box<Tenant>>>,
     ids: Vec<TenantId>,
+    shortcuts: Shortcuts,
     directory: Arc<Directory>,
     /// The counters of the cluster's own chain.
     own: Arc<TenantCounts>,
@@ -77,7 +76,7 @@ impl Tenants {
     fn counts_of(&self, tenant: TenantId) -> Option<&TenantCounts> {
         match tenant {
             Mark::CLUSTER => Some(&self.own),
-            tenant => self.get(tenant).map(|it| &*it.counts),
+            tenant => self.shortcuts.brief(tenant).map(|it| &*it.counts),
         }
     }
 
@@ -101,8 +100,8 @@ impl Router {
             all.for_each(|frame| frame.set_mark(Mark::of(Mark::CLUSTER)));
         }
         let tenants = self.tenants.get_or_insert_with(|| {
-            let (all, ids, directory, due_at, turn) = Default::default();
-            Box::new(Tenants { all, ids, directory, own: own.clone(), due_at, turn })
+            let (all, ids, shortcuts, directory, due_at, turn) = Default::default();
+            Box::new(Tenants { all, ids, shortcuts, directory, own: own.clone(), due_at, turn })
         });
         // The kernel path may have lines to addresses that are now a tenant's.
         self.route_changes += u64::from(tenants.directory.prefixes != directory.prefixes);
@@ -129,19 +128,21 @@ impl Router {
         counts: Arc<TenantCounts>,
         pool: &mut FramePool,
     ) {
-        let shares_outside = !routing.layout.has_outside();
         if let Some(tenant) = self.tenants.as_mut().and_then(|all| all.get_mut(id)) {
-            tenant.shares_outside = shares_outside;
             tenant.router.adopt(routing.layout);
             tenant.router.set_chain_addresses(routing.addresses);
             tenant.router.set_topology(routing.topology);
         } else {
             let router = self.of_tenant(id, routing, self.neighbours.seed_for(id));
             let Some(Tenants { all, ids, .. }) = self.tenants.as_deref_mut() else { return };
-            let tenant = Tenant { counts, shares_outside, logs_drop_at: Time(0), router };
+            let tenant = Tenant { logs_drop_at: Time(0), router };
             all.resize_with(all.len().max(usize::from(id.0) + 1), || None);
             all[usize::from(id.0)] = Some(Box::new(tenant));
             ids.push(id);
+        }
+        let brief = self.tenant_router(id).map(|router| Brief::of(router, counts));
+        if let Some(tenants) = self.tenants.as_deref_mut() {
+            tenants.shortcuts.set_brief(id, brief);
         }
         if self.role == Role::First && !self.is_standby {
             self.with_tenant(id, |router| router.announce(pool));
@@ -154,6 +155,7 @@ impl Router {
         self.with_tenant(id, |router| router.free_buffers(usize::MAX));
         if let Some(tenants) = &mut self.tenants {
             tenants.all.get_mut(usize::from(id.0)).map(Option::take);
+            tenants.shortcuts.set_brief(id, None);
             tenants.ids.retain(|other| *other != id);
         }
     }
@@ -172,6 +174,7 @@ impl Router {
         let result = work(router);
         self.output.append(&mut router.output);
         tenants.due_at = router.next_deadline().into_iter().chain(tenants.due_at).min();
+        tenants.shortcuts.forget_ways(id);
         Some(result)
     }
 
@@ -179,6 +182,7 @@ impl Router {
     pub(super) fn tell_tenants(&mut self, mut tell: impl FnMut(&mut Self)) {
         let Some(tenants) = self.tenants.as_deref_mut() else { return };
         tenants.all.iter_mut().flatten().for_each(|tenant| tell(&mut tenant.router));
+        tenants.ids.iter().for_each(|id| tenants.shortcuts.forget_ways(*id));
         tenants.due_at = Some(Time(0));
     }
 
@@ -196,12 +200,16 @@ impl Router {
             tenants.turn = (tenants.turn + 1) % tenants.ids.len();
             let id = tenants.ids[tenants.turn];
             let Some(Tenant { router, .. }) = tenants.get_mut(id) else { continue };
-            if router.next_deadline().is_some_and(|at| at <= now) {
+            let is_due = router.next_deadline().is_some_and(|at| at <= now);
+            if is_due {
                 (router.is_standby, router.is_muted) = (self.is_standby, self.is_muted);
                 router.on_deadline(now, pool);
             }
             self.output.append(&mut router.output);
             tenants.due_at = router.next_deadline().into_iter().chain(tenants.due_at).min();
+            if is_due {
+                tenants.shortcuts.forget_ways(id);
+            }
         }
     }
 

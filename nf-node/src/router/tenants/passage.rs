@@ -1,5 +1,8 @@
 //! The way of a packet through a router with tenants: to its tenant, its quota, and out again.
 
+use super::Tenants;
+use super::shortcuts::WayKey;
+use crate::frame::Wire;
 use crate::frame::{Frame, FramePool, Mark, NOTES_AT};
 use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT};
 use crate::packet::headers::ipv4::{self, Ipv4Packet};
@@ -50,7 +53,8 @@ impl Router {
         let (link, tag) = self.wire_of(frame);
         let Some(tenants) = self.tenants.as_deref_mut() else { return Arrival::ForPipe };
         let seat = tag.and_then(|vlan| tenants.directory.seat_at(link, vlan));
-        let Some((seat, tenant)) = seat.and_then(|it| Some((it, tenants.get_mut(it.tenant)?)))
+        let Tenants { all, shortcuts, .. } = tenants;
+        let Some((seat, brief)) = seat.and_then(|it| Some((it, shortcuts.brief(it.tenant)?)))
         else {
             frame.set_mark(Mark::of(Mark::CLUSTER));
             return match self.on_own_arrival(now, frame) {
@@ -60,13 +64,23 @@ impl Router {
         };
         frame.set_mark(Mark { is_on_own_wire: true, ..Mark::of(seat.tenant) });
         frame.note_attachment(seat.attachment);
-        let Some(side) = tenant.router.interface_of(frame).side else {
+        let Some(Some(tenant)) = all.get_mut(usize::from(seat.tenant.0)) else {
             return Arrival::Dropped(DropReason::OtherVlan);
         };
+        let is_brief = brief.wire(seat.attachment).is_some();
+        let side = match seat.attachment.0 {
+            0 if is_brief => Some(Side::Inside),
+            1 if is_brief => Some(Side::Outside),
+            _ => tenant.router.interface_of(frame).side,
+        };
+        let Some(side) = side else { return Arrival::Dropped(DropReason::OtherVlan) };
         frame.side = side;
         wire::remove_tag(frame);
-        if !tenant.counts.packets.admits(now) {
+        if !brief.counts.packets.admits(now) {
             return Arrival::Dropped(DropReason::QuotaReached);
+        }
+        if is_brief && self.layout.link(link).is_some_and(|link| brief.forwards(frame, link)) {
+            return Arrival::ForPipe;
         }
         let arrival = tenant.router.on_attached(now, frame);
         if arrival != Arrival::ForPipe {
@@ -92,7 +106,7 @@ impl Router {
         }
         match self.enter_tenant(now, id, frame) {
             Err(reason) => Arrival::Dropped(reason),
-            Ok(router) if router.is_service(&to) && is_ping(frame) => {
+            Ok(router) if is_ping(frame) && router.is_service(&to) => {
                 self.on_packet_to_router(now, frame)
             }
             Ok(_) => Arrival::ForPipe,
@@ -108,12 +122,13 @@ impl Router {
         frame: &mut Frame,
     ) -> Result<&Self, DropReason> {
         frame.set_mark(Mark::of(id));
-        let tenant = self.tenants.as_deref().and_then(|all| all.get(id));
-        let tenant = tenant.ok_or(DropReason::NotServed)?;
-        if !tenant.counts.packets.admits(now) {
+        let both = self.tenants.as_deref().and_then(|all| all.get(id).zip(all.shortcuts.brief(id)));
+        let (tenant, brief) = both.ok_or(DropReason::NotServed)?;
+        if !brief.counts.packets.admits(now) {
             return Err(DropReason::QuotaReached);
         }
-        let is_outside = tenant.router.is_outside(Side::Outside, || source(frame));
+        let is_outside =
+            brief.is_simple || tenant.router.is_outside(Side::Outside, || source(frame));
         is_outside.then_some(&tenant.router).ok_or(DropReason::SpoofedSource)
     }
 
@@ -144,15 +159,32 @@ impl Router {
         let Some(tenants) = self.tenants.as_deref_mut() else { return Ok(Some(frame)) };
         let to = destination(&frame);
         if mark.tenant != Mark::CLUSTER {
-            let Some(tenant) = tenants.get_mut(mark.tenant) else {
+            let Tenants { all, shortcuts, .. } = tenants;
+            let tenant = all.get_mut(usize::from(mark.tenant.0)).and_then(Option::as_deref_mut);
+            let Some((tenant, brief)) = tenant.zip(shortcuts.brief(mark.tenant)) else {
                 return Err((frame, DropReason::NoRoute));
             };
             let router = &mut tenant.router;
-            if !tenant.shares_outside || !router.is_outside(frame.side, || to) {
+            let is_outside = || match brief.is_simple {
+                true => frame.side == Side::Outside,
+                false => router.is_outside(frame.side, || to),
+            };
+            if !brief.shares_outside || !is_outside() {
                 frame.set_mark(Mark { is_on_own_wire: true, ..mark });
+                let key = WayKey::of(mark.tenant, &frame).filter(|_| brief.is_simple);
+                let from = |wire: Wire| Some(self.layout.link(wire.link())?.shared_mac);
+                if key
+                    .and_then(|key| shortcuts.address(now, (brief, key), &mut frame, from))
+                    .is_some()
+                {
+                    return Ok(Some(frame));
+                }
                 let left = router.on_own_leaving(now, (frame, valid_until), pool);
-                if !matches!(left, Ok(Some(_))) || !router.output.is_empty() {
-                    self.with_tenant(mark.tenant, |_| {});
+                match &left {
+                    Ok(Some(frame)) if router.output.is_empty() => {
+                        key.inspect(|key| shortcuts.note(now, *key, router, frame));
+                    }
+                    _ => drop(self.with_tenant(mark.tenant, |_| {})),
                 }
                 return left;
             }
@@ -195,6 +227,13 @@ impl Router {
         self.pass_to_pipe(frame)
     }
 
+    /// Returns the wire of a tenant's frame, if that is known without the tenant's router.
+    #[inline(always)]
+    pub(in crate::router) fn known_wire(&self, frame: &Frame) -> Option<Wire> {
+        let tenants = self.tenants.as_ref().filter(|_| frame.mark().is_on_own_wire)?;
+        tenants.shortcuts.brief(frame.mark().tenant)?.wire(frame.noted_attachment())
+    }
+
     /// Returns the router of a frame's attachment.
     #[inline]
     pub(in crate::router) fn router_of_wire(&self, frame: &Frame) -> Option<&Self> {
@@ -211,8 +250,9 @@ impl Router {
         let tenants = self.tenants.as_ref()?;
         let id = frame.mark().tenant;
         let tenant = tenants.get(id)?;
-        (!tenant.shares_outside || !tenant.router.is_outside(frame.side, || end(frame)))
-            .then_some(id)
+        (!tenants.shortcuts.brief(id)?.shares_outside
+            || !tenant.router.is_outside(frame.side, || end(frame)))
+        .then_some(id)
     }
 
     /// Lets the router that reaches the sender of a dropped packet write the error.

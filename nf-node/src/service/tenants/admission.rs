@@ -101,7 +101,8 @@ impl Surroundings<'_> {
             effects = old.map_or(Ok(Vec::new()), |old| effects_of(old, &tenant))?;
             self.place(&mut tenant, old)?;
         }
-        let warnings = warnings::of_router(&tenant.file.router(), &tenant.file.chain);
+        let mut warnings = warnings::of_router(&tenant.file.router(), &tenant.file.chain);
+        warnings.extend(lost_family(&tenant));
         Ok(Admitted { tenant, index: Index { last_id }, is_unchanged, effects, warnings })
     }
 
@@ -221,7 +222,17 @@ impl Surroundings<'_> {
             Err(TenantError::at(key, format!("{prefix} overlaps {by}: choose other addresses")))
         };
         if let Some((name, prefix)) = self.roster.claimant(&claims, &tenant.file.name) {
-            return taken(prefix, &format!("an address of the tenant {name}"));
+            let is_granted = self.roster.tenants[name]
+                .record
+                .grant
+                .addresses
+                .iter()
+                .any(|it| it.overlaps(&prefix));
+            let wait = ", which closes until its last port has rested for `port_hold_down_s`";
+            return taken(
+                prefix,
+                &format!("an address of the tenant {name}{}", if is_granted { "" } else { wait }),
+            );
         }
         let mut of_router = Vec::new();
         for it in self.layout.attachments() {
@@ -243,6 +254,16 @@ impl Surroundings<'_> {
         }
         Ok(())
     }
+}
+
+/// Warns of IPv6 hosts that the shared outside would not let out.
+fn lost_family(Tenant { file, record, .. }: &Tenant) -> Option<String> {
+    let has_hosts = file.router().inside.addresses.iter().any(|own| !own.network.is_ipv4());
+    let has_way =
+        file.chain.nat64.is_some() || record.grant.addresses.iter().any(|it| !it.is_ipv4());
+    let why =
+        "IPv6 packets to the outside are dropped: add the tenant's IPv6 networks to `addresses`";
+    (file.shares_outside() && has_hosts && !has_way).then(|| why.to_owned())
 }
 
 /// Keeps a tenant from collecting ports beyond its quota on closing addresses.
@@ -322,6 +343,12 @@ fn effects_of(old: &Tenant, new: &Tenant) -> Result<Vec<String>, TenantError> {
         .map_err(|error| {
             refused(if error.contains("tenant") { format!("{error}. {anew}") } else { error })
         })?;
+    // The advice for the cluster's own chain names commands that a tenant lacks.
+    for effect in &mut effects {
+        *effect = effect
+            .replace(" (`nearstate nat pools` shows how many mappings are left)", "")
+            .replace(" unless you also end the denied ones", "");
+    }
     let (had, has) = (&old.record.grant, &new.record.grant);
     for (differs, effect) in [
         (old.file.quota != new.file.quota, "quota: applies to new packets and flows; state stays"),

@@ -1,0 +1,247 @@
+//! What the routers of tenants would decide for ordinary IPv4 packets, in a few adjacent lines of
+//! the processor's cache.
+//!
+//! A router follows about fifteen pointers for a packet. With hundreds of tenants each of them
+//! misses that cache. A tenant with zones, and every unusual packet, still takes its router.
+//!
+//! **Invariant:** A shortcut gives the result of the tenant's router. Test:
+//! `shortcuts_of_tenants_agree_with_their_routers`.
+
+use crate::frame::{AttachmentId, Frame, Wire};
+use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT, MacAddress};
+use crate::packet::headers::ipv4::{self, Ipv4Packet};
+use crate::packet::mss;
+use crate::router::layout::Link;
+use crate::router::{Router, write_macs};
+use crate::tenant_counts::TenantCounts;
+use core::net::IpAddr;
+use nearstate_placement::Side;
+use nearstate_store::{Address, TenantId, Time};
+use std::sync::Arc;
+
+/// The number of sets in the table of ways. It takes 2 MiB.
+const SETS: usize = 1 << 15;
+/// Time after which the router decides again, and so notices that a neighbour's entry is old.
+const WAY_MS: u64 = 1_000;
+
+/// The IPv4 addresses from a first to a last one.
+#[derive(Clone, Copy, Debug)]
+struct Span(u32, u32);
+
+impl Span {
+    const EMPTY: Self = Self(u32::MAX, 0);
+
+    fn around(addresses: impl Iterator<Item = IpAddr>) -> Self {
+        addresses.fold(Self::EMPTY, |span, address| match address {
+            IpAddr::V4(it) => Self(span.0.min(it.to_bits()), span.1.max(it.to_bits())),
+            IpAddr::V6(_) => span,
+        })
+    }
+
+    #[inline(always)]
+    const fn holds(self, address: u32) -> bool {
+        self.0 <= address && address <= self.1
+    }
+}
+
+/// What most packets need to know of a tenant. It follows from its settings alone.
+#[derive(Debug)]
+#[repr(align(64))]
+pub(super) struct Brief {
+    pub(super) counts: Arc<TenantCounts>,
+    /// Whether its outside is that of the node's router.
+    pub(super) shares_outside: bool,
+    /// Whether the side of a packet tells its zone.
+    pub(super) is_simple: bool,
+    /// Ways of another epoch are void.
+    epoch: u32,
+    /// Those of the attachments inside and outside, if the tenant is simple.
+    wires: [Option<Wire>; 2],
+    /// Hold all routes inside, and the router's other addresses.
+    near: [Span; 2],
+    /// Has only external addresses.
+    external: Span,
+}
+
+impl Brief {
+    pub(super) fn of(router: &Router, counts: Arc<TenantCounts>) -> Self {
+        let is_simple = !router.has_topology && !router.shares_inside;
+        let wire = |side: Side| {
+            let it = router.interface(side);
+            (is_simple && it.side == Some(side)).then(|| Wire::new(it.link, it.vlan))
+        };
+        let inside = router.layout.routes.all().filter(|route| {
+            route.to.is_ipv4() && router.interface(route.attachment).side == Some(Side::Inside)
+        });
+        let ends = inside.flat_map(|route| [*route.to.span().start(), *route.to.span().end()]);
+        let inside = Span::around(ends.map(|bits| Address::from_octets(bits.to_be_bytes()).ip()));
+        let own = router.layout.own.iter().filter_map(|own| own.address.ipv4());
+        let others = Span::around(own.filter(|it| !inside.holds(it.to_bits())).map(IpAddr::V4));
+        let mut all = router.external.iter().filter_map(Address::ipv4).map(u32::from);
+        let follow = |span: Span, next: u32| match next.checked_sub(1) == Some(span.1) {
+            true => Span(span.0, next),
+            false => span,
+        };
+        let external = all.next().map_or(Span::EMPTY, |first| all.fold(Span(first, first), follow));
+        Self {
+            counts,
+            shares_outside: !router.layout.has_outside(),
+            is_simple,
+            epoch: 0,
+            wires: [Side::Inside, Side::Outside].map(wire),
+            near: [inside, others],
+            external,
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn wire(&self, attachment: AttachmentId) -> Option<Wire> {
+        *self.wires.get(usize::from(attachment.0))?
+    }
+
+    /// Takes a hop from a frame without its tag, if the router would only do that and pass it on.
+    #[inline(always)]
+    pub(super) fn forwards(&self, frame: &mut Frame, link: &Link) -> bool {
+        let Some(to) = ipv4_destination(frame) else { return false };
+        let side = frame.side;
+        let (header, packet) = frame.as_mut_slice().split_at_mut(IP_AT);
+        let (header, mut packet) =
+            (EthernetFrame::new_unchecked(&*header), Ipv4Packet::new_unchecked(packet));
+        let is_own = |mac: MacAddress| mac == link.shared_mac || mac == link.node_mac;
+        let address = packet.destination();
+        let is_forwarded = match side {
+            Side::Inside => !self.near[0].holds(to) && !self.near[1].holds(to),
+            Side::Outside => self.external.holds(to),
+        } && is_own(header.destination())
+            && !is_own(header.source())
+            && !(address.is_multicast() || address.is_broadcast() || address.is_link_local())
+            && packet.protocol() != ipv4::PROTOCOL_ICMP
+            && packet.ttl() > 1;
+        if is_forwarded {
+            packet.take_hop();
+        }
+        is_forwarded
+    }
+}
+
+#[inline(always)]
+fn ipv4_destination(frame: &Frame) -> Option<u32> {
+    let (header, packet) = frame.as_slice().split_first_chunk::<IP_AT>()?;
+    let packet = Ipv4Packet::new_unchecked(packet.first_chunk::<{ ipv4::HEADER_BYTES }>()?);
+    let is_ipv4 = EthernetFrame::new_unchecked(header).ether_type() == ethernet::TYPE_IPV4;
+    is_ipv4.then(|| packet.destination().to_bits())
+}
+
+/// A tenant, a side and a destination, as one word.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct WayKey(u64);
+
+impl WayKey {
+    /// Returns `None` for a frame that needs more than its way.
+    #[inline(always)]
+    pub(super) fn of(tenant: TenantId, frame: &Frame) -> Option<Self> {
+        let to = ipv4_destination(frame).filter(|_| !frame.is_own && frame.cut_as.is_none())?;
+        Some(Self(u64::from(tenant.0) << 33 | (frame.side as u64) << 32 | u64::from(to)))
+    }
+
+    /// A sender that chooses colliding destinations only sends their packets to the routers.
+    #[inline(always)]
+    const fn set(self) -> usize {
+        (nearstate_store::splitmix::mix(self.0) as usize) % SETS
+    }
+}
+
+/// How packets to one destination leave by the attachment of their side.
+#[derive(Clone, Copy, Debug, Default)]
+struct Way {
+    key: WayKey,
+    until_ns: u64,
+    epoch: u32,
+    mac: [u8; 6],
+    mtu: u16,
+    /// 0 if segment sizes stay.
+    clamp_mss_to: u16,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+#[repr(align(64))]
+struct WaySet([Way; 2]);
+
+/// The shortcuts of one router for all its tenants.
+#[derive(Debug, Default)]
+pub(super) struct Shortcuts {
+    /// By id.
+    briefs: Vec<Option<Brief>>,
+    /// Empty until there is a tenant.
+    ways: Box<[WaySet]>,
+    last_epoch: u32,
+}
+
+impl Shortcuts {
+    #[inline(always)]
+    pub(super) fn brief(&self, tenant: TenantId) -> Option<&Brief> {
+        self.briefs.get(usize::from(tenant.0))?.as_ref()
+    }
+
+    pub(super) fn set_brief(&mut self, tenant: TenantId, brief: Option<Brief>) {
+        if self.ways.is_empty() {
+            self.ways = vec![WaySet::default(); SETS].into();
+        }
+        let at = usize::from(tenant.0);
+        self.briefs.resize_with(self.briefs.len().max(at + 1), || None);
+        self.briefs[at] = brief;
+        self.forget_ways(tenant);
+    }
+
+    /// Must follow all work of a tenant's router that may change a route or a neighbour.
+    #[inline]
+    pub(super) fn forget_ways(&mut self, tenant: TenantId) {
+        self.last_epoch = self.last_epoch.wrapping_add(1);
+        if let Some(Some(brief)) = self.briefs.get_mut(usize::from(tenant.0)) {
+            brief.epoch = self.last_epoch;
+        }
+    }
+
+    /// Addresses a frame by its known way, if it has one. `from` is the Ethernet address of a wire.
+    #[inline(always)]
+    pub(super) fn address(
+        &self,
+        now: Time,
+        (brief, key): (&Brief, WayKey),
+        frame: &mut Frame,
+        from: impl FnOnce(Wire) -> Option<MacAddress>,
+    ) -> Option<()> {
+        let way = self.ways.get(key.set())?.0.iter().find(|way| way.key == key)?;
+        let attachment = frame.side.into();
+        let holds = way.epoch == brief.epoch
+            && now.0 < way.until_ns
+            && usize::from(frame.len) <= IP_AT + usize::from(way.mtu);
+        let from = from(brief.wire(attachment).filter(|_| holds)?)?;
+        if way.clamp_mss_to > 0 {
+            mss::clamp(&mut frame.as_mut_slice()[IP_AT..], way.clamp_mss_to.into());
+        }
+        write_macs(frame, from, MacAddress(way.mac));
+        frame.note_attachment(attachment);
+        Some(())
+    }
+
+    /// Notes the way that a tenant's router has just given a frame.
+    pub(super) fn note(&mut self, now: Time, key: WayKey, router: &Router, frame: &Frame) {
+        let interface = router.interface_of(frame);
+        let Some(brief) = self.brief(router.tenant).filter(|_| interface.id == frame.side.into())
+        else {
+            return;
+        };
+        let way = Way {
+            key,
+            until_ns: now.plus_ms(WAY_MS).0,
+            epoch: brief.epoch,
+            mac: EthernetFrame::new_unchecked(frame.as_slice()).destination().0,
+            mtu: interface.mtu as u16,
+            clamp_mss_to: interface.clamp_mss_to.unwrap_or(0) as u16,
+        };
+        let Some(WaySet(set)) = self.ways.get_mut(key.set()) else { return };
+        let own = set.iter().position(|it| it.key == key);
+        set[own.unwrap_or(usize::from(set[1].until_ns < set[0].until_ns))] = way;
+    }
+}
