@@ -34,7 +34,7 @@ pub enum PeriodError {
     #[error("the period is empty: `from` must be before its end")]
     Empty,
     /// The parts do not belong together.
-    #[error("give `month` and perhaps `zone`, or give `from` and perhaps `until`")]
+    #[error("give `month` and perhaps `zone`, or `from` and perhaps `until` and `zone`")]
     Mixed,
 }
 
