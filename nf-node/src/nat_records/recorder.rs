@@ -14,6 +14,7 @@ use crate::config::tenant::DEFAULT_TENANT;
 use crate::nf::state_key::KeyKind;
 use core::time::Duration;
 use nearstate_store::ShardId;
+use nearstate_store::consensus::Role;
 use nearstate_store::flow::holdings::HoldingFeed;
 use nearstate_store::host::clock::{boot_now, wall_ms};
 use nearstate_store::server::driver::Store;
@@ -151,7 +152,8 @@ impl Recorder {
                 updates = feed.take();
                 self.feeds.insert(shard, feed);
             }
-            let is_owned = store.status(shard).is_some_and(|status| status.owns(boot_now()));
+            // A leader applies changes first, also while its lease has lapsed.
+            let is_owned = store.status(shard).is_some_and(|status| status.role == Role::Leader);
             let round = |updates| ShardRound {
                 shard: shard.0,
                 is_owned,

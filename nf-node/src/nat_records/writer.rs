@@ -106,7 +106,8 @@ impl Translator {
                 updates.push(tenants.update(at, before.is_none() || follows_loss));
             }
         }
-        let (shard, is_owned) = (STATIC_SHARD, is_complete);
+        // The node knows exactly since when it serves a forward.
+        let (shard, is_owned) = (STATIC_SHARD, true);
         let mut all = vec![ShardRound { shard, is_owned, is_complete, has_overflowed, updates }];
         let mut waiting = core::mem::take(&mut self.waiting);
         for ShardRound { shard, is_owned, mut is_complete, has_overflowed, updates } in shards {
