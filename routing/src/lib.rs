@@ -6,6 +6,7 @@
 pub mod bfd;
 mod bgp;
 mod config;
+pub mod edge;
 pub mod fib;
 mod neighbour;
 mod policy;

@@ -18,7 +18,7 @@ pub struct Neighbour {
     pub address: IpAddr,
 }
 
-/// A family of unicast routes.
+/// A family of routes. Only the sessions of an [edge](crate::edge) have those with labels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
@@ -27,10 +27,32 @@ pub enum Family {
     Ipv4,
     /// IPv6 unicast.
     Ipv6,
+    /// IPv4 routes of VPNs (RFC 4364).
+    Vpnv4,
+    /// IPv6 routes of VPNs (RFC 4659).
+    Vpnv6,
+    /// IPv4 unicast with labels (RFC 8277).
+    #[serde(rename = "ipv4-labelled", alias = "ipv4-labeled")]
+    Ipv4Labelled,
 }
 
 impl Family {
-    pub(crate) const ALL: [Self; 2] = [Self::Ipv4, Self::Ipv6];
+    pub(crate) const UNICAST: [Self; 2] = [Self::Ipv4, Self::Ipv6];
+    pub(crate) const ALL: [Self; 5] =
+        [Self::Ipv4, Self::Ipv6, Self::Vpnv4, Self::Vpnv6, Self::Ipv4Labelled];
+
+    /// Tells whether the routes have labels.
+    pub fn has_labels(self) -> bool {
+        !Self::UNICAST.contains(&self)
+    }
+
+    pub(crate) fn is_vpn(self) -> bool {
+        matches!(self, Self::Vpnv4 | Self::Vpnv6)
+    }
+
+    pub(crate) fn is_ipv6(self) -> bool {
+        matches!(self, Self::Ipv6 | Self::Vpnv6)
+    }
 
     /// Returns the family of an address.
     pub fn of(address: IpAddr) -> Self {
@@ -42,14 +64,14 @@ impl Family {
         match self {
             Self::Ipv4 => "ipv4",
             Self::Ipv6 => "ipv6",
+            Self::Vpnv4 => "vpnv4",
+            Self::Vpnv6 => "vpnv6",
+            Self::Ipv4Labelled => "ipv4-labelled",
         }
     }
 
     pub(crate) fn default_route(self) -> IpNet {
-        match self {
-            Self::Ipv4 => IpNet::V4(Default::default()),
-            Self::Ipv6 => IpNet::V6(Default::default()),
-        }
+        if self.is_ipv6() { IpNet::V6(Default::default()) } else { IpNet::V4(Default::default()) }
     }
 }
 

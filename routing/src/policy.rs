@@ -134,6 +134,9 @@ pub struct PrefixRule {
 }
 
 impl PrefixRule {
+    /// The rule `all`.
+    pub const ALL: Self = Self { denies: false, within: None, lengths: 0..=128 };
+
     fn covers(&self, prefix: IpNet) -> bool {
         self.within.is_none_or(|within| within.contains(&prefix))
     }
@@ -155,7 +158,7 @@ pub(crate) fn accepts(rules: &[PrefixRule], prefix: IpNet) -> bool {
 /// Lists treat two prefixes alike if these have the same length and lie within the same rules.
 pub(crate) fn is_wider(new: &[PrefixRule], old: &[PrefixRule]) -> bool {
     let named = new.iter().chain(old).filter_map(|rule| rule.within);
-    named.chain(Family::ALL.map(Family::default_route)).any(|region| {
+    named.chain(Family::UNICAST.map(Family::default_route)).any(|region| {
         let [new, old] = [new, old]
             .map(|rules| rules.iter().filter(|rule| rule.covers(region)).collect::<Vec<_>>());
         (region.prefix_len()..=region.max_prefix_len()).any(|length| {

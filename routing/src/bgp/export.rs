@@ -73,7 +73,7 @@ impl Export {
 pub(crate) fn withdrawal(family: Family, prefixes: &[IpNet]) -> Vec<u8> {
     match family {
         Family::Ipv4 => update(&written(prefixes), &[], &[]),
-        Family::Ipv6 => update(&[], &multiprotocol(MP_UNREACH, family, &written(prefixes)), &[]),
+        _ => update(&[], &multiprotocol(MP_UNREACH, family, &written(prefixes)), &[]),
     }
 }
 

@@ -89,14 +89,19 @@ pub(crate) fn refreshed_family(body: &[u8]) -> Option<Family> {
 }
 
 fn afi(family: Family) -> u8 {
+    1 + u8::from(family.is_ipv6())
+}
+
+fn safi(family: Family) -> u8 {
     match family {
-        Family::Ipv4 => 1,
-        Family::Ipv6 => 2,
+        Family::Ipv4 | Family::Ipv6 => UNICAST,
+        Family::Ipv4Labelled => 4,
+        Family::Vpnv4 | Family::Vpnv6 => 128,
     }
 }
 
 fn family_of(afi_and_safi: [u8; 3]) -> Option<Family> {
-    Family::ALL.into_iter().find(|family| afi_and_safi == [0, afi(*family), UNICAST])
+    Family::UNICAST.into_iter().find(|family| afi_and_safi == [0, afi(*family), safi(*family)])
 }
 
 /// Splits off a field that follows its length of one or two bytes. Returns the field.

@@ -39,6 +39,9 @@ fn address_type(family: Family) -> AddressType {
     match family {
         Family::Ipv4 => AddressType::Ipv4Unicast,
         Family::Ipv6 => AddressType::Ipv6Unicast,
+        Family::Vpnv4 => AddressType::Ipv4MplsLabeledVpn,
+        Family::Vpnv6 => AddressType::Ipv6MplsLabeledVpn,
+        Family::Ipv4Labelled => AddressType::Ipv4NlriMplsLabels,
     }
 }
 

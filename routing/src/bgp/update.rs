@@ -93,9 +93,9 @@ impl<'a> Prefixes<'a> {
             let bytes = rest.split_off(..usize::from(length.div_ceil(8)))?;
             let mut octets = [0; 16];
             octets[..bytes.len()].copy_from_slice(bytes);
-            let address = match self.family {
-                Family::Ipv4 => IpAddr::from(*octets.first_chunk::<4>()?),
-                Family::Ipv6 => IpAddr::from(octets),
+            let address = match self.family.is_ipv6() {
+                false => IpAddr::from(*octets.first_chunk::<4>()?),
+                true => IpAddr::from(octets),
             };
             Some(IpNet::new(address, length).ok()?.trunc())
         })

@@ -16,6 +16,7 @@ mod writer;
 
 use crate::neighbour::{LinkId, Neighbour};
 use std::fmt;
+use std::marker::PhantomData;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering, fence};
 use words::Words;
@@ -38,19 +39,64 @@ const TRIES_MAX: usize = 16;
 const ROOT_BITS: u32 = 16;
 const IS_NODE: u32 = 1 << 31;
 const LENGTH_BITS: u32 = 8;
-/// A hop has a word for its link and family, and four for its address.
-const HOP_WORDS: usize = 5;
+/// A hop has a word for its kind, and four for its address.
+pub(crate) const HOP_WORDS: usize = 5;
 /// A group begins with a word that has the numbers of all its hops and of the equal ones.
 const GROUP_WORDS: usize = 1 + HOPS_MAX * HOP_WORDS;
 const IS_IPV6: u32 = 1 << 16;
 
 /// The result of a look-up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Found {
+pub struct Found<H = Neighbour> {
     /// The length of the longest prefix that has the destination.
     pub length: u8,
     /// The chosen next hop.
-    pub via: Neighbour,
+    pub via: H,
+}
+
+/// A next hop that a table can hold.
+pub trait Hop: Copy + Ord {
+    /// Returns the words that the table keeps.
+    #[doc(hidden)]
+    fn to_words(self) -> [u32; HOP_WORDS];
+
+    /// Reads these words. During a change they may be any.
+    #[doc(hidden)]
+    fn from_words(word: impl Fn(usize) -> u32) -> Self;
+
+    /// Returns the link, for [`Fib::has_routes_on`].
+    #[doc(hidden)]
+    fn link(self) -> Option<LinkId>;
+}
+
+pub(crate) fn address_words(head: u32, address: IpAddr) -> [u32; HOP_WORDS] {
+    let bits = bits_of(address);
+    std::array::from_fn(|at| if at == 0 { head } else { (bits >> (128 - 32 * at)) as u32 })
+}
+
+#[inline(always)]
+pub(crate) fn address_from(is_ipv6: bool, word: impl Fn(usize) -> u32) -> IpAddr {
+    if !is_ipv6 {
+        return Ipv4Addr::from_bits(word(1)).into();
+    }
+    Ipv6Addr::from_bits((1..HOP_WORDS).fold(0, |bits, at| bits << 32 | u128::from(word(at)))).into()
+}
+
+impl Hop for Neighbour {
+    fn to_words(self) -> [u32; HOP_WORDS] {
+        let family = if self.address.is_ipv6() { IS_IPV6 } else { 0 };
+        address_words(family | u32::from(self.link.0), self.address)
+    }
+
+    #[inline(always)]
+    fn from_words(word: impl Fn(usize) -> u32) -> Self {
+        let head = word(0);
+        Self { link: LinkId(head as u16), address: address_from(head & IS_IPV6 != 0, word) }
+    }
+
+    fn link(self) -> Option<LinkId> {
+        Some(self.link)
+    }
 }
 
 /// The prefixes of one family.
@@ -116,16 +162,17 @@ fn hash(bits: u128) -> u64 {
 }
 
 /// The readers' side of the table. No method locks, allocates or panics.
-pub struct Fib {
+pub struct Fib<H = Neighbour> {
     ipv4: Trie,
     ipv6: Trie,
     groups: Words,
     links: [AtomicU64; LINKS_MAX / 64],
     reuses: AtomicU64,
     changes: AtomicU64,
+    hops: PhantomData<H>,
 }
 
-impl Fib {
+impl<H: Hop> Fib<H> {
     fn new() -> Self {
         Self {
             ipv4: Trie::new(IPV4_STRIDE, IPV4_NODES_MAX),
@@ -134,6 +181,7 @@ impl Fib {
             links: std::array::from_fn(|_| AtomicU64::new(0)),
             reuses: AtomicU64::new(0),
             changes: AtomicU64::new(0),
+            hops: PhantomData,
         }
     }
 
@@ -141,11 +189,7 @@ impl Fib {
     ///
     /// During a change, `is_usable` may be asked about any neighbour. Such a try is discarded.
     #[inline]
-    pub fn look_up(
-        &self,
-        destination: IpAddr,
-        is_usable: impl Fn(Neighbour) -> bool,
-    ) -> Option<Found> {
+    pub fn look_up(&self, destination: IpAddr, is_usable: impl Fn(H) -> bool) -> Option<Found<H>> {
         let bits = bits_of(destination);
         for _ in 0..TRIES_MAX {
             let reuses = self.reuses.load(Ordering::Acquire);
@@ -194,7 +238,7 @@ impl Fib {
     }
 
     #[inline]
-    fn choose(&self, group: usize, bits: u128, is_usable: impl Fn(Neighbour) -> bool) -> Neighbour {
+    fn choose(&self, group: usize, bits: u128, is_usable: impl Fn(H) -> bool) -> H {
         let head = self.groups.get(group);
         let (all, equal) = (usize::from(head as u8), usize::from((head >> 8) as u8));
         if all <= 1 {
@@ -215,20 +259,12 @@ impl Fib {
 
     // A call would return the neighbour through memory, in pieces that are slow to read back.
     #[inline(always)]
-    fn hop(&self, group: usize, index: usize) -> Neighbour {
-        let word = |offset| self.groups.get(group + 1 + index * HOP_WORDS + offset);
-        let head = word(0);
-        let address = if head & IS_IPV6 == 0 {
-            Ipv4Addr::from_bits(word(1)).into()
-        } else {
-            let bits = (1..HOP_WORDS).fold(0, |bits, at| bits << 32 | u128::from(word(at)));
-            Ipv6Addr::from_bits(bits).into()
-        };
-        Neighbour { link: LinkId(head as u16), address }
+    fn hop(&self, group: usize, index: usize) -> H {
+        H::from_words(|offset| self.groups.get(group + 1 + index * HOP_WORDS + offset))
     }
 }
 
-impl fmt::Debug for Fib {
+impl<H: Hop> fmt::Debug for Fib<H> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Fib").field("changes", &self.changes()).finish_non_exhaustive()
     }

@@ -2,7 +2,9 @@
 
 use super::groups::Groups;
 use super::words::{Numbers, Words};
-use super::{Fib, IPV4_NODES_MAX, IPV6_NODES_MAX, IS_NODE, LENGTH_BITS, ROOT_BITS, Trie, bits_of};
+use super::{
+    Fib, Hop, IPV4_NODES_MAX, IPV6_NODES_MAX, IS_NODE, LENGTH_BITS, ROOT_BITS, Trie, bits_of,
+};
 use crate::neighbour::Neighbour;
 use arrayvec::ArrayVec;
 use ipnet::IpNet;
@@ -21,11 +23,11 @@ const LEVELS_MAX: usize = 29;
 pub struct FibFull;
 
 /// The writer's side of the table.
-pub struct FibWriter {
-    fib: Arc<Fib>,
+pub struct FibWriter<H = Neighbour> {
+    fib: Arc<Fib<H>>,
     /// The group of each prefix. The tries lack prefixes that longer ones hide.
     prefixes: JointPrefixMap<IpNet, u32>,
-    pub(super) groups: Groups,
+    pub(super) groups: Groups<H>,
     pub(super) ipv4_nodes: Numbers,
     pub(super) ipv6_nodes: Numbers,
 }
@@ -33,6 +35,13 @@ pub struct FibWriter {
 impl FibWriter {
     /// Returns an empty table.
     pub fn new() -> Self {
+        Self::empty()
+    }
+}
+
+impl<H: Hop> FibWriter<H> {
+    /// Returns an empty table for any kind of next hops.
+    pub fn empty() -> Self {
         Self {
             fib: Arc::new(Fib::new()),
             prefixes: JointPrefixMap::new(),
@@ -45,25 +54,20 @@ impl FibWriter {
     /// Returns an empty table with room for this many groups.
     #[cfg(test)]
     pub(crate) fn with_groups(count: usize) -> Self {
-        let mut writer = Self::new();
+        let mut writer = Self::empty();
         writer.groups.numbers = Numbers::new(count + 1);
         writer
     }
 
     /// Returns the side for packet threads.
-    pub fn reader(&self) -> Arc<Fib> {
+    pub fn reader(&self) -> Arc<Fib<H>> {
         Arc::clone(&self.fib)
     }
 
     /// Sets the next hops of a prefix, best first. The first `equal` ones share its traffic.
     ///
     /// An empty list removes the prefix. A failure changes nothing.
-    pub fn insert(
-        &mut self,
-        prefix: IpNet,
-        hops: &[Neighbour],
-        equal: usize,
-    ) -> Result<(), FibFull> {
+    pub fn insert(&mut self, prefix: IpNet, hops: &[H], equal: usize) -> Result<(), FibFull> {
         if hops.is_empty() {
             self.remove(prefix);
             return Ok(());
@@ -111,7 +115,7 @@ impl Default for FibWriter {
     }
 }
 
-impl fmt::Debug for FibWriter {
+impl<H> fmt::Debug for FibWriter<H> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("FibWriter").field("prefixes", &self.prefixes.len()).finish_non_exhaustive()
     }

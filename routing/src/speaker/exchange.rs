@@ -124,7 +124,7 @@ impl Exchange {
                 journal.add(Count::NoNextHop, 1);
                 let advice = match family {
                     Family::Ipv4 => ", or enable extended next hops at the peer",
-                    Family::Ipv6 => "",
+                    _ => "",
                 };
                 let text = format!(
                     "{family} routes have no next hop, and are not announced: give the node an \
