@@ -200,10 +200,10 @@ impl<'a> PipeOutput<'a> {
         split.cut(head);
         while !split.is_at_last() {
             split.cut(head);
-            router.on_session_packet(self.now, head);
+            router.on_session_segment(self.now, head);
         }
         split.finish(head, self.pool);
-        router.on_session_packet(self.now, head);
+        router.on_session_segment(self.now, head);
     }
 
     /// Counts the tails of a burst that goes to the pipe, which counts their heads.

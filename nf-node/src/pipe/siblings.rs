@@ -88,6 +88,7 @@ impl Sibling {
             return false;
         }
         let Some(mut frame) = pool.take() else { return false };
+        frame.is_own = true;
         while let Some(Message { side, link, bytes }) = self.heard.pop() {
             frame.side = side;
             frame.note_link(link);

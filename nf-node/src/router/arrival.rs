@@ -253,6 +253,9 @@ impl Router {
         if self.shares_inside && self.is_own(to) && is_to_pcp_port(frame) {
             return self.on_packet_to_router(now, frame);
         }
+        if self.shares_external && self.edge.is_some() {
+            return self.on_shared_with_chain(frame, to);
+        }
         Arrival::ForPipe
     }
 
@@ -276,7 +279,8 @@ impl Router {
     fn is_forwarded(&self, side: Side, to: &Address) -> bool {
         self.is_external(to) || {
             let place = self.layout.routes.place_of(to);
-            let is_own = self.layout.routes.may_be_own(place) && self.is_own(to);
+            let may_be_own = self.layout.routes.may_be_own(place) || self.loopback.is_some();
+            let is_own = may_be_own && self.is_own(to);
             !is_own && !self.leads_back(place, side, to)
         }
     }
@@ -299,6 +303,9 @@ impl Router {
         let is_own = self.is_own(to);
         if is_own && !self.is_external(to) || (is_own || self.is_service(to)) && is_ping(frame) {
             return self.on_packet_to_router(now, frame);
+        }
+        if is_own && let Some(arrival) = self.on_session_packet(now, frame) {
+            return arrival;
         }
         // Malformed packets get no ICMP error. The pipe drops them with the exact reason.
         let checked = match to.ipv4() {

@@ -3,7 +3,6 @@
 use super::choice::Choice;
 use super::errors::{self, IcmpError};
 use super::interface::Interface;
-use super::neighbours::Lookup;
 use super::{Output, Router, destination, fragmentation, source, write_macs};
 use crate::frame::{Frame, FramePool};
 use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT};
@@ -65,15 +64,8 @@ impl Router {
         if let Some(longest) = interface.clamp_mss_to {
             mss::clamp(&mut frame.as_mut_slice()[IP_AT..], longest);
         }
-        let mac = match self.neighbours.look_up(now, hop) {
-            Lookup::Found(mac) => mac,
-            Lookup::Stale(mac) => {
-                self.refresh(now, hop, pool);
-                mac
-            }
-            Lookup::Unknown => {
-                return self.wait_for_neighbour(now, hop, frame, pool).map(|()| None);
-            }
+        let Some(mac) = self.mac_of(now, hop, pool) else {
+            return self.wait_for_neighbour(now, hop, frame, pool).map(|()| None);
         };
         write_macs(&mut frame, own_mac, mac);
         if !self.is_plain {

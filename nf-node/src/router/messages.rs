@@ -40,6 +40,13 @@ pub(super) fn write_ethernet_header(frame: &mut Frame, ends: Ends<MacAddress>, e
     header.set_ether_type(ether_type);
 }
 
+/// Copies an IP packet behind the Ethernet header, as far as it fits.
+pub(super) fn write_packet(frame: &mut Frame, packet: &[u8]) {
+    let length = packet.len().min(frame.bytes.len() - IP_AT);
+    frame.bytes[IP_AT..][..length].copy_from_slice(&packet[..length]);
+    frame.len = (IP_AT + length) as u16;
+}
+
 /// Addresses a frame to its sender.
 pub(super) fn return_to_sender(frame: &mut Frame, from: MacAddress) {
     let mut header = EthernetFrame::new_unchecked(frame.as_mut_slice());

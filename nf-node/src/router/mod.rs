@@ -32,6 +32,7 @@ mod arrival;
 mod changes;
 mod choice;
 pub(crate) mod detours;
+pub(crate) mod edge;
 mod errors;
 mod fragmentation;
 mod gateways;
@@ -216,6 +217,9 @@ pub struct Router {
     tenant: TenantId,
     /// Only the node's own router has them.
     tenants: Option<Box<tenants::Tenants>>,
+    edge: Option<edge::EdgeLink>,
+    /// The address of the edge in the core. Only the node's own router has it.
+    loopback: Option<Address>,
 }
 
 impl Router {
@@ -292,6 +296,8 @@ impl Router {
             detours: None,
             tenant,
             tenants: None,
+            edge: None,
+            loopback: None,
         };
         router.adopt(layout);
         router
@@ -381,7 +387,7 @@ impl Router {
 
     #[inline]
     fn is_own(&self, address: &Address) -> bool {
-        self.layout.own(address).is_some()
+        self.layout.own(address).is_some() || self.loopback.as_ref() == Some(address)
     }
 
     /// Queues a PCP request for the pipe. Returns the frame if the queue is full.
@@ -452,6 +458,7 @@ impl Router {
     /// an unreachable next hop.
     pub fn on_deadline(&mut self, now: Time, pool: &mut FramePool) {
         self.serve_peers(now, pool);
+        self.send_edge_packets(now, pool);
         while self.has_room(pool)
             && let Some((attachment, reason)) = self.groups.next_due(now)
         {
@@ -477,6 +484,17 @@ fn write_macs(frame: &mut Frame, source: MacAddress, to: MacAddress) {
     let mut header = EthernetFrame::new_unchecked(&mut frame.bytes[..]);
     header.set_destination(to);
     header.set_source(source);
+}
+
+/// Gives an IP packet the hop back that its arrival has taken.
+#[inline]
+fn return_hop(frame: &mut Frame) {
+    if EthernetFrame::new_unchecked(frame.as_slice()).ether_type() == ethernet::TYPE_IPV4 {
+        Ipv4Packet::new_unchecked(&mut frame.bytes[IP_AT..]).return_hop();
+    } else {
+        let hops = &mut frame.bytes[IP_AT + ipv6::field::HOP_LIMIT];
+        *hops = hops.saturating_add(1);
+    }
 }
 
 #[inline]

@@ -53,6 +53,7 @@ impl Router {
         pool: &mut FramePool,
     ) -> (Frame, DropReason) {
         if self.output.len() < OUTPUT_MAX
+            && !frame.is_own
             && let Some(mut copy) = pool.take()
         {
             copy.bytes[..frame.len.into()].copy_from_slice(frame.as_slice());

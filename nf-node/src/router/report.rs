@@ -121,7 +121,7 @@ impl Router {
     }
 
     /// Returns the best route to an address on any side. Of equal ones that outside wins.
-    fn best_anywhere(&self, to: &Address) -> Option<Choice> {
+    pub(super) fn best_anywhere(&self, to: &Address) -> Option<Choice> {
         if let Some(zones) = &self.topology.zones {
             return self.best(Scope::Zone(zones.of(to)), to);
         }

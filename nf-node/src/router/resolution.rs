@@ -18,7 +18,7 @@ use super::errors::IcmpError;
 use super::gateways::{NextHop, Reach};
 use super::interface::Interface;
 use super::layout::Conflict;
-use super::neighbours::{RETRY_MS, Station};
+use super::neighbours::{Lookup, RETRY_MS, Station};
 use super::requests::{Attempt, RESOLUTION_MS, Target, Waiting};
 use super::{OUTPUT_MAX, Output, Role, Router, destination, is_link_local, messages, source};
 use crate::frame::{BURST_MAX, Frame, FramePool};
@@ -53,6 +53,24 @@ impl Router {
 
     fn target(&self, station: Station) -> Target {
         Target { station, is_gateway: self.is_gateway(station) }
+    }
+
+    /// Returns the Ethernet address of a next hop, and requests it again if its entry is old.
+    #[inline(always)]
+    pub(super) fn mac_of(
+        &mut self,
+        now: Time,
+        hop: Station,
+        pool: &mut FramePool,
+    ) -> Option<MacAddress> {
+        match self.neighbours.look_up(now, hop) {
+            Lookup::Found(mac) => Some(mac),
+            Lookup::Stale(mac) => {
+                self.refresh(now, hop, pool);
+                Some(mac)
+            }
+            Lookup::Unknown => None,
+        }
     }
 
     /// Queues a packet until the address of its next hop is resolved.

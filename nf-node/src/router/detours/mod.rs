@@ -10,12 +10,10 @@
 mod table;
 
 use super::presence::Presence;
-use super::{Arrival, Output, Router, messages, write_macs};
+use super::{Arrival, Output, Router, messages, return_hop, write_macs};
 use crate::frame::{Frame, FramePool};
 use crate::packet::ends::Ends;
-use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT, MacAddress};
-use crate::packet::headers::ipv4::Ipv4Packet;
-use crate::packet::headers::ipv6;
+use crate::packet::headers::ethernet::{EthernetFrame, HEADER_BYTES as IP_AT, MacAddress};
 use nearstate_placement::Side;
 use nearstate_store::Time;
 use std::sync::Arc;
@@ -73,12 +71,7 @@ impl Router {
     /// Addresses an IP packet that was for the pipe to a member, and gives it its hop back.
     #[inline]
     pub(crate) fn address_detour(&self, frame: &mut Frame, to: MacAddress) {
-        if EthernetFrame::new_unchecked(frame.as_slice()).ether_type() == ethernet::TYPE_IPV4 {
-            Ipv4Packet::new_unchecked(&mut frame.bytes[IP_AT..]).return_hop();
-        } else {
-            let hops = &mut frame.bytes[IP_AT + ipv6::field::HOP_LIMIT];
-            *hops = hops.saturating_add(1);
-        }
+        return_hop(frame);
         write_macs(frame, self.station(frame.side), to);
     }
 

@@ -5,16 +5,18 @@
 
 mod exchange;
 mod fixed_table;
+mod lanes;
 mod sessions;
 
 pub(crate) use exchange::Exchange;
+pub(super) use lanes::{LaneRoom, Lanes};
 pub(super) use sessions::Sessions;
 
-use super::neighbours::{Lookup, Station};
+use super::neighbours::Station;
 use super::{Arrival, Output, Role, Router, messages};
 use crate::frame::{BURST_MAX, Frame, FramePool};
 use crate::packet::ends::Ends;
-use crate::packet::headers::ethernet::{self, HEADER_BYTES as IP_AT};
+use crate::packet::headers::ethernet;
 use crate::packet::headers::{ipv4, ipv6, udp};
 use crate::packet::parsed::{IpVersion, Parsed, Transport};
 use crate::packet::{self, Verify};
@@ -38,10 +40,22 @@ pub(crate) struct BfdEnds {
 }
 
 impl Router {
+    /// Takes a further segment of a long frame of BGP, for the router that has taken its head.
+    pub(crate) fn on_session_segment(&mut self, now: Time, frame: &Frame) {
+        let mark = self.has_tenants().then(|| frame.mark()).filter(|mark| mark.is_on_own_wire);
+        match mark {
+            Some(mark) => self.with_tenant(mark.tenant, |it| it.on_session_packet(now, frame)),
+            None => Some(self.on_session_packet(now, frame)),
+        };
+    }
+
     /// Takes a packet of BGP or BFD. Returns `None` for all other packets to the router.
     #[cold]
-    pub(crate) fn on_session_packet(&mut self, now: Time, frame: &Frame) -> Option<Arrival> {
+    pub(super) fn on_session_packet(&mut self, now: Time, frame: &Frame) -> Option<Arrival> {
         let parsed = packet::parse_with(frame.as_slice(), Verify::All).ok()?;
+        if let Some(arrival) = self.on_edge_packet(frame, &parsed) {
+            return Some(arrival);
+        }
         let (from, to) = (parsed.tuple.source, parsed.tuple.destination);
         let sender = Station::new(self.interface_of(frame).id, from.address);
         let gateway = self.layout.gateway(sender)?;
@@ -54,7 +68,7 @@ impl Router {
             {
                 let packet = &frame.as_slice()[parsed.ip.into()..parsed.end.into()];
                 let exchange = self.layout.exchange.as_ref().filter(|_| self.role != Role::Copy);
-                let is_lost = exchange.is_some_and(|exchange| !exchange.deliver(sender, packet));
+                let is_lost = exchange.is_some_and(|it| !it.lanes.deliver(sender, packet, 0));
                 Some(if is_lost { Arrival::Dropped(DropReason::ToRouter) } else { Arrival::Taken })
             }
             Transport::Udp if gateway.has_bfd && to.port == bfd::PORT => {
@@ -84,7 +98,7 @@ impl Router {
     fn report_sessions(&mut self) {
         if self.sessions.take_news() {
             self.follow_gateways();
-            self.layout.exchange.iter().for_each(|exchange| exchange.bell.ring());
+            self.layout.exchange.iter().for_each(|exchange| exchange.lanes.bell.ring());
         }
     }
 
@@ -116,7 +130,7 @@ impl Router {
     #[inline]
     pub(super) fn peers_due(&self) -> Option<Time> {
         let exchange = self.layout.exchange.as_ref().filter(|_| self.role == Role::First);
-        if exchange.is_some_and(|exchange| exchange.has_outgoing()) {
+        if exchange.is_some_and(|it| it.lanes.has_outgoing()) || self.has_edge_packets() {
             return Some(Time(0));
         }
         self.sessions.next_deadline().map(|at| Time(at.0))
@@ -137,16 +151,14 @@ impl Router {
             return;
         };
         for _ in 0..BURST_MAX {
-            let Some(parcel) = self.has_room(pool).then(|| exchange.take_outgoing()).flatten()
-            else {
+            let has_sent = self.has_room(pool)
+                && exchange.lanes.take_outgoing(|parcel| {
+                    let write = |frame: &mut Frame| messages::write_packet(frame, &parcel.packet);
+                    self.send_from_node(now, parcel.party, pool, write);
+                });
+            if !has_sent {
                 return;
-            };
-            self.send_from_node(now, parcel.neighbour, pool, |frame| {
-                let length = parcel.packet.len().min(frame.bytes.len() - IP_AT);
-                frame.bytes[IP_AT..][..length].copy_from_slice(&parcel.packet[..length]);
-                frame.len = (IP_AT + length) as u16;
-            });
-            exchange.return_outgoing(parcel);
+            }
         }
     }
 
@@ -162,13 +174,8 @@ impl Router {
         if self.is_standby {
             return;
         }
-        let destination = match self.neighbours.look_up(now, to) {
-            Lookup::Found(mac) => mac,
-            Lookup::Stale(mac) => {
-                self.refresh(now, to, pool);
-                mac
-            }
-            Lookup::Unknown => return self.refresh(now, to, pool),
+        let Some(destination) = self.mac_of(now, to, pool) else {
+            return self.refresh(now, to, pool);
         };
         let Some(mut frame) = self.take_frame(to.attachment, pool) else { return };
         write(&mut frame);

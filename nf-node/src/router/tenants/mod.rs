@@ -117,6 +117,7 @@ impl Router {
             .for_each(|it| router.set_link(it, self.links[usize::from(it.0)]));
         router.set_chain_addresses(routing.addresses);
         router.set_topology(routing.topology);
+        router.link_to_edge(self.edge.as_ref());
         router
     }
 
@@ -167,7 +168,11 @@ impl Router {
 
     /// Lets the router of a tenant work, and takes its outputs.
     #[inline]
-    fn with_tenant<T>(&mut self, id: TenantId, work: impl FnOnce(&mut Self) -> T) -> Option<T> {
+    pub(super) fn with_tenant<T>(
+        &mut self,
+        id: TenantId,
+        work: impl FnOnce(&mut Self) -> T,
+    ) -> Option<T> {
         let tenants = self.tenants.as_deref_mut()?;
         let router = &mut tenants.get_mut(id)?.router;
         router.is_standby = self.is_standby;

@@ -122,10 +122,13 @@ fn only_segments_of_peers_reach_the_speaker_also_while_the_node_is_hidden() {
         (Side::Inside, segment("192.0.2.1", "192.0.2.11", 179), false),
     ] {
         assert_eq!(world.arrives(side, &packet).0 == Arrival::Taken, is_taken);
-        assert_eq!(exchange.receive(|it| assert_eq!(it.packet, packet.build()[IP_AT..])), is_taken);
+        assert_eq!(
+            exchange.lanes.receive(|it| assert_eq!(it.packet, packet.build()[IP_AT..])),
+            is_taken
+        );
     }
     let packet = segment("192.0.2.1", "192.0.2.11", 179);
     world.router = world.router.fresh();
     world.arrives(Side::Outside, &packet);
-    assert!(!exchange.receive(|_| ()), "a trace gives the speaker nothing");
+    assert!(!exchange.lanes.receive(|_| ()), "a trace gives the speaker nothing");
 }

@@ -54,6 +54,20 @@ fn both() -> [World; 2] {
     [node, alone]
 }
 
+impl World {
+    /// Only the node's router knows the VLANs of tenants, so one by itself gets no tag.
+    fn arrives_in_vlan(&mut self, frame: &mut Frame) -> Arrival {
+        let side = frame.side;
+        if !self.router.has_tenants() {
+            frame.note_attachment(side.into());
+            return self.router.on_attached(self.now, frame);
+        }
+        let (head, rest) = frame.as_slice().split_at(12);
+        *frame = self.frame(side, &[head, &[0x81, 0, 0, 7 + side as u8], rest].concat());
+        self.router.on_arrival(self.now, frame)
+    }
+}
+
 #[test]
 fn shortcuts_of_tenants_agree_with_their_routers() {
     let (mut worlds, mut seed, mut left) = (both(), 1, 0);
@@ -82,9 +96,7 @@ fn shortcuts_of_tenants_agree_with_their_routers() {
                 } else {
                     write_macs(&mut frame, HOST, world.router.mac(side));
                 }
-                let (head, rest) = frame.as_slice().split_at(12);
-                frame = world.frame(side, &[head, &[0x81, 0, 0, 7 + side as u8], rest].concat());
-                Err(format!("{:?}", world.router.on_arrival(world.now, &mut frame)))
+                Err(format!("{:?}", world.arrives_in_vlan(&mut frame)))
             } else {
                 frame.set_mark(Mark::of(TenantId(1)));
                 match world.router.on_leaving(world.now, (frame, LONG), &mut world.pool) {

@@ -231,7 +231,7 @@ impl Routing {
     /// Sets what the chain has to offer.
     pub(crate) fn set_stock(&self, stock: Stock) {
         self.stock.send_replace(stock);
-        self.speaker.get().iter().for_each(|speaker| speaker.exchange.bell.ring());
+        self.speaker.get().iter().for_each(|speaker| speaker.exchange.lanes.bell.ring());
     }
 
     /// Has the first packet thread answer a question. Returns `None` if the thread is stalled.

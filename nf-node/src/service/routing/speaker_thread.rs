@@ -86,7 +86,7 @@ impl SpeakerThread {
     pub(super) fn order(&self, order: impl FnOnce(&mut Desk) + Send + 'static) {
         // A thread that has panicked has logged it, and its asker gets no answer.
         let _ = self.orders.send(Box::new(order));
-        self.exchange.bell.ring();
+        self.exchange.lanes.bell.ring();
     }
 }
 
@@ -145,7 +145,7 @@ impl Desk {
     fn run(mut self, inbox: &Receiver<Order>) {
         // If this fails, the thread keeps its priority and still works.
         let _ = rustix::process::nice(NICENESS);
-        let bell = self.exchange.bell.clone();
+        let bell = self.exchange.lanes.bell.clone();
         loop {
             let seen = bell.count();
             match inbox.try_recv() {
@@ -166,7 +166,8 @@ impl Desk {
         let Self { speaker, exchange, .. } = self;
         let mut receive = || {
             exchange
-                .receive(|it| speaker.on_packet(now, LinkId(it.neighbour.attachment.0), &it.packet))
+                .lanes
+                .receive(|it| speaker.on_packet(now, LinkId(it.party.attachment.0), &it.packet))
         };
         let received = (0..SEGMENTS_AT_ONCE).take_while(|_| receive()).count();
         self.follow_bfd(now);
@@ -177,14 +178,14 @@ impl Desk {
         }
         let Self { speaker, exchange, wiring, .. } = self;
         let mut has_sent = false;
-        while exchange.send(|packet| speaker.poll_packet(now, packet).map(Station::from)) {
+        while exchange.lanes.send(|packet| speaker.poll_packet(now, packet).map(Station::from)) {
             has_sent = true;
         }
         if has_sent {
             wiring.first_pipe.ring();
         }
         // While the packet thread takes no segments, the speaker stays due. The thread then rings.
-        let due = speaker.next_deadline().filter(|_| exchange.has_room());
+        let due = speaker.next_deadline().filter(|_| exchange.lanes.has_room());
         let next = due.map_or(self.look_at, |due| due.min(self.look_at));
         Duration::from_nanos(if received > 0 { 0 } else { next.0.saturating_sub(now.0) })
     }
@@ -240,7 +241,7 @@ impl Desk {
             obstacle,
             peers,
             routes: self.speaker.route_count(),
-            segments_lost: self.exchange.lost(),
+            segments_lost: self.exchange.lanes.lost(),
             is_flushed: self.speaker.is_flushed(),
             is_closed: self.speaker.is_closed(),
         };

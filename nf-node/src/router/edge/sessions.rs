@@ -1,0 +1,143 @@
+//! The packets of the sessions that belong to the cluster.
+//!
+//! They use the shared addresses, so any node may get one, and any node may be the speaker. No
+//! list, policer, quota or chain applies to them, and they keep their hop count.
+
+use super::EdgeLink;
+use crate::frame::{BURST_MAX, Frame, FramePool, Mark};
+use crate::packet;
+use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT};
+use crate::packet::parsed::{Parsed, Transport};
+use crate::router::{
+    Arrival, Output, Role, Router, destination, messages, return_hop, source, write_macs,
+};
+use crate::verdict::DropReason;
+use nearstate_routing::edge::TableId;
+use nearstate_routing::{BGP_PORT, bfd};
+use nearstate_store::{Address, TenantId, Time};
+
+/// The port of BFD over several hops (RFC 5883).
+const BFD_MULTIHOP_PORT: u16 = 4784;
+
+fn has_session_port(parsed: &Parsed) -> bool {
+    let (from, to) = (parsed.tuple.source.port, parsed.tuple.destination.port);
+    match parsed.transport {
+        Transport::Tcp { .. } => [from, to].contains(&BGP_PORT),
+        Transport::Udp => [bfd::PORT, BFD_MULTIHOP_PORT].contains(&to),
+        _ => false,
+    }
+}
+
+impl Router {
+    /// Takes a verified packet from an attachment, if it belongs to a session of this table.
+    pub(in crate::router) fn on_edge_packet(
+        &self,
+        frame: &Frame,
+        parsed: &Parsed,
+    ) -> Option<Arrival> {
+        let edge = self.edge.as_ref()?;
+        let (from, to) = (parsed.tuple.source.address.ip(), parsed.tuple.destination.address.ip());
+        let table = self.table_id();
+        if !has_session_port(parsed) || !edge.forwarding.has_session(table, from, to) {
+            return None;
+        }
+        // The other threads get copies of packets of BFD, which must not count again.
+        let lanes = edge.lanes.as_ref().filter(|_| !frame.is_own);
+        let packet = &frame.as_slice()[parsed.ip.into()..parsed.end.into()];
+        let is_lost = lanes.is_some_and(|lanes| !lanes.deliver(table, packet));
+        Some(if is_lost { Arrival::Dropped(DropReason::ToRouter) } else { Arrival::Taken })
+    }
+
+    /// Keeps a packet from the chain if it belongs to a session on an address that both have.
+    #[inline(never)]
+    pub(in crate::router) fn on_shared_with_chain(
+        &self,
+        frame: &mut Frame,
+        to: &Address,
+    ) -> Arrival {
+        let has_session = |edge: &EdgeLink| {
+            edge.forwarding.has_session(self.table_id(), source(frame).ip(), to.ip())
+        };
+        if !self.edge.as_ref().is_some_and(has_session) {
+            return Arrival::ForPipe;
+        }
+        let Ok(parsed) = packet::parse(frame.as_slice()) else { return Arrival::ForPipe };
+        if !has_session_port(&parsed) {
+            return Arrival::ForPipe;
+        }
+        return_hop(frame);
+        self.on_edge_packet(frame, &parsed).unwrap_or(Arrival::Taken)
+    }
+
+    /// Whether packets of the edge wait for this router.
+    #[inline]
+    pub(in crate::router) fn has_edge_packets(&self) -> bool {
+        let is_sender = || self.role == Role::First && self.tenant == Mark::CLUSTER;
+        let lanes = self.edge.as_ref().and_then(|edge| edge.lanes.as_ref());
+        lanes.is_some_and(|it| is_sender() && it.lanes.has_outgoing())
+    }
+
+    /// Sends the packets of the edge, each by the router of its table.
+    pub(in crate::router) fn send_edge_packets(&mut self, now: Time, pool: &mut FramePool) {
+        let edge = self.edge.as_ref().filter(|_| self.has_edge_packets());
+        let Some(lanes) = edge.and_then(|edge| edge.lanes.clone()) else { return };
+        for _ in 0..BURST_MAX {
+            let has_sent = self.has_room(pool)
+                && lanes.lanes.take_outgoing(|parcel| {
+                    let mut send = |it: &mut Self| it.send_session(now, &parcel.packet, pool);
+                    match parcel.party {
+                        TableId::OWN => send(self),
+                        TableId(id) => self.with_tenant(TenantId(id), send).unwrap_or(()),
+                    }
+                });
+            if !has_sent {
+                return;
+            }
+        }
+    }
+
+    fn send_session(&mut self, now: Time, packet: &[u8], pool: &mut FramePool) {
+        let (checked, ether_type) = match packet.first().map(|byte| byte >> 4) {
+            Some(4) => (packet::checked_ipv4(packet).map(drop), ethernet::TYPE_IPV4),
+            _ => (packet::checked_ipv6(packet).map(drop), ethernet::TYPE_IPV6),
+        };
+        let Some(mut frame) = (!self.is_standby).then(|| pool.take()).flatten() else { return };
+        EthernetFrame::new_unchecked(&mut frame.bytes[..]).set_ether_type(ether_type);
+        messages::write_packet(&mut frame, packet);
+        frame.is_own = true;
+        let is_on_own_wire = self.tenant != Mark::CLUSTER;
+        frame.set_mark(Mark { is_on_own_wire, ..Mark::of(self.tenant) });
+        let sent = match checked {
+            Ok(()) => self.route_session(now, frame, pool),
+            Err(reason) => Err((frame, reason)),
+        };
+        sent.unwrap_or_else(|(frame, why)| self.output.push_back(Output::Dropped(frame, why)));
+    }
+
+    /// A new speaker may not know the neighbour yet, so the packet waits for it.
+    fn route_session(
+        &mut self,
+        now: Time,
+        mut frame: Frame,
+        pool: &mut FramePool,
+    ) -> Result<(), (Frame, DropReason)> {
+        let Some(hop) = self.best_anywhere(&destination(&frame)).map(|it| it.hop) else {
+            return Err((frame, DropReason::NoRoute));
+        };
+        let interface = *self.interface(hop.attachment);
+        if usize::from(frame.len) > IP_AT + interface.mtu {
+            return Err((frame, DropReason::TooBig));
+        }
+        frame.side = interface.side.unwrap_or(frame.side);
+        let Some(mac) = self.mac_of(now, hop, pool) else {
+            return self.wait_for_neighbour(now, hop, frame, pool);
+        };
+        // The shared address turns a switch away from a dead speaker. A hidden node draws nothing.
+        let from =
+            if self.presence.is_hidden() { interface.node_mac } else { interface.shared_mac };
+        write_macs(&mut frame, from, mac);
+        self.direct(&mut frame, hop.attachment);
+        self.output.push_back(Output::Send(frame, Time(u64::MAX)));
+        Ok(())
+    }
+}
