@@ -166,7 +166,7 @@ impl Chain {
     /// # Errors
     /// Returns the first error in the configuration.
     pub fn new(config: &ChainConfig, slots: u32) -> Result<Self, ChainConfigError> {
-        Self::build(config, &[], (SlotId(0), slots), None)
+        Self::with_pools(config, slots, &[])
     }
 
     /// Creates the chain of this configuration with these pools. They contain all rows of both NATs
@@ -180,6 +180,7 @@ impl Chain {
         slots: u32,
         pools: &[PoolSpec],
     ) -> Result<Self, ChainConfigError> {
+        parts::check_not_empty(config)?;
         Self::build(config, pools, (SlotId(0), slots), None)
     }
 

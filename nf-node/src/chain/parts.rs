@@ -51,11 +51,14 @@ pub(super) fn check(config: &ChainConfig, slots: u32) -> Result<(), ChainConfigE
     Ok(())
 }
 
+/// Checks that a chain has a function. Only a customer may have none.
+pub(super) fn check_not_empty(config: &ChainConfig) -> Result<(), ChainConfigError> {
+    let is_empty = config.functions.is_empty() && config.extensions.is_empty();
+    if is_empty { Err(ChainConfigError::Empty) } else { Ok(()) }
+}
+
 fn check_functions(config: &ChainConfig) -> Result<(), ChainConfigError> {
     let functions = &config.functions;
-    if functions.is_empty() && config.extensions.is_empty() {
-        return Err(ChainConfigError::Empty);
-    }
     let has = |function| functions.contains(&function);
     for function in FunctionName::ALL {
         if functions.iter().filter(|other| **other == function).count() > 1 {

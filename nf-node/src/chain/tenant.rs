@@ -76,7 +76,7 @@ impl Tenant {
     /// Returns what the shards must know of it.
     pub(crate) fn terms(&self, cluster_slots: u32) -> Result<TenantTerms, TenantError> {
         Ok(TenantTerms::new(self.id(), self.revision, self.run())
-            .with_entries(self.file.quota.entries)
+            .with_entries(self.entries())
             .with_large_bytes(self.record.grant.stream_bytes)
             .with_pools(self.pools(&self.chain_config(), cluster_slots)?))
     }

@@ -186,7 +186,7 @@ pub(crate) fn founding_rows(config: &ChainConfig) -> Vec<LaterRow> {
     NATS.into_iter().flat_map(further).zip(NAT64_POOL + 1..).map(row).collect()
 }
 
-pub(super) fn all_mappings(config: &ChainConfig) -> impl Iterator<Item = StaticConfig> {
+pub(crate) fn all_mappings(config: &ChainConfig) -> impl Iterator<Item = StaticConfig> {
     NATS.into_iter().flat_map(|nat| section(config, nat).forwards())
 }
 

@@ -8,6 +8,7 @@ pub mod chain;
 pub mod changes;
 pub mod cluster_document;
 pub mod dead_rules;
+pub mod edge;
 pub mod files;
 pub mod founding_defaults;
 pub mod guards;

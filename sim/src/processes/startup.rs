@@ -179,6 +179,7 @@ impl Startup {
         let replicas = local_shards(&replicas);
         let chain = Chain::new(&config.chain, SLOTS)?;
         let answers = Answers::new(&config, &identity, view, replicas, Arc::new(chain))
+            .simulated()
             .with_first_chain(&config.chain)
             .of_level(if is_old { 0 } else { LEVEL });
         // From now on other nodes may ask it for its vote.

@@ -13,7 +13,7 @@ use std::path::PathBuf;
 
 const PEERS_MAX: usize = 256;
 const COMMUNITIES_MAX: usize = 32;
-const PREPEND_MAX: u8 = 16;
+pub(crate) const PREPEND_MAX: u8 = 16;
 const DRAIN_MS_MAX: u64 = 60_000;
 /// The AS number that stands for larger ones (RFC 6793).
 const AS_TRANS: u32 = 23_456;
@@ -173,6 +173,11 @@ impl BgpPeer {
         if self.families().is_empty() {
             return Err(self.wrong("router.bgp.peer.families", &"empty", "ipv4, ipv6 or both"));
         }
+        if let Some(family) = self.families().into_iter().find(|family| family.has_labels()) {
+            let expected = "ipv4, ipv6 or both: only sessions of the whole cluster have labels, so \
+                            move the peer to the file of `nearstate edge apply`";
+            return Err(self.wrong("router.bgp.peer.families", &family, expected));
+        }
         if self.hold_time_s == 1 || self.hold_time_s == 2 {
             let expected = "0 or at least 3";
             return Err(self.wrong("router.bgp.peer.hold-time-s", &self.hold_time_s, expected));
@@ -190,7 +195,7 @@ impl BgpPeer {
     }
 }
 
-fn check_asn(asn: u32) -> Result<(), &'static str> {
+pub(crate) fn check_asn(asn: u32) -> Result<(), &'static str> {
     match asn {
         0 | AS_TRANS | u32::MAX => Err("the number of an autonomous system, as 65001"),
         _ => Ok(()),

@@ -13,6 +13,7 @@ pub use advertisements::Advertisements;
 pub use attachments::{ATTACHMENTS_MAX, GATEWAYS_MAX};
 pub(crate) use attachments::{LinkName, Named, PortNames, is_name};
 pub use bgp::{BfdConfig, BgpConfig, BgpPeer};
+pub(crate) use bgp::{PREPEND_MAX, check_asn};
 
 use crate::frame::FRAME_BYTES;
 use crate::packet::headers::ethernet::MacAddress;

@@ -3,6 +3,7 @@
 use super::{DEFAULT_TENANT, Grant, TenantError, TenantFile};
 use crate::config::address_plan::{NAT_POOL, NAT64_POOL, section};
 use crate::config::chain::{ChainConfig, Remote};
+use crate::config::edge::check_customer;
 use crate::config::router::{Named, PortNames, is_name};
 use crate::extension::registry::listable;
 use crate::nf::maglev::TABLE_SIZE;
@@ -39,7 +40,12 @@ pub(crate) fn covers(all: &[Prefix], part: &Prefix) -> bool {
     all.iter().any(|it| it.overlaps(part) && it.length() <= part.length())
 }
 
-fn require(holds: bool, key: &str, why: impl FnOnce() -> String) -> Result<(), TenantError> {
+/// Returns an error about a key unless a condition holds. `why` continues the key's name.
+pub(crate) fn require(
+    holds: bool,
+    key: &str,
+    why: impl FnOnce() -> String,
+) -> Result<(), TenantError> {
     if holds { Ok(()) } else { Err(TenantError::at(key, format!("`{key}` {}", why()))) }
 }
 
@@ -63,6 +69,7 @@ impl TenantFile {
             require(rate != Some(0), key, || "is 0, so nothing would pass: raise it".into())?;
         }
         self.check_router()?;
+        check_customer(self)?;
         self.check_chain()?;
         self.check_grant()
     }
@@ -101,6 +108,12 @@ impl TenantFile {
 
     fn check_chain(&self) -> Result<(), TenantError> {
         let chain = &self.chain;
+        let may_lack = self.is_customer() && chain.is_of_cluster();
+        require(self.has_chain() || may_lack, "chain.functions", || {
+            "is missing or empty: name the tenant's functions. A customer with [vpn] or [[peer]] \
+             may leave out all of [chain]"
+                .into()
+        })?;
         chain.check_sections()?;
         let checked = chain.services().iter().position(|service| service.check.is_some());
         let seen_within_ms = Timeouts::default().seen_within_ms;
@@ -138,7 +151,8 @@ impl TenantFile {
         require(grant.addresses.len() <= PREFIXES_MAX, "addresses", || {
             format!("must name at most {PREFIXES_MAX} prefixes that cover the chain's addresses")
         })?;
-        require(!grant.addresses.is_empty() || !self.shares_outside(), "addresses", || {
+        let needs_addresses = self.shares_outside() && !self.is_customer();
+        require(!grant.addresses.is_empty() || !needs_addresses, "addresses", || {
             "is missing: on the outside of the nodes only its addresses lead to a tenant. Name its \
              public networks, or give it a VLAN in [router.outside]"
                 .into()

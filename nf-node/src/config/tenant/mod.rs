@@ -8,11 +8,12 @@ mod roster;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use checks::{addresses_in, covers};
+pub(crate) use checks::{addresses_in, covers, require};
+pub(crate) use roster::{EDGE_PAGE, INDEX, Index, TENANTS};
 pub use roster::{Grant, NatRow, Roster, Tenant, TenantRecord, TenantVersion};
-pub(crate) use roster::{INDEX, Index, TENANTS};
 
 use crate::config::chain::{ChainConfig, ChainConfigError};
+use crate::config::edge::{EdgePeer, PEER_TABLE, VPN_TABLE, VpnConfig};
 use crate::config::files::FileContent;
 use crate::config::node::NodeConfigError;
 use crate::config::router::{RouterConfig, RouterSide};
@@ -35,9 +36,11 @@ const STREAM_BYTES: u64 = 16 << 20;
 
 /// The tables of the file that a node's configuration lacks, or has with other keys.
 const TENANT_TABLES: &[Table] = &[
-    ("", &["name", "slots", "addresses", "functions", "quota", "router", "chain"]),
+    ("", &["name", "slots", "addresses", "functions", "quota", "router", "chain", "vpn", "peer"]),
     ("quota", &["entries", "ports", "packets_per_s", "new_flows_per_s", "stream_bytes"]),
     ("router", &["inside", "outside", "clamp-mss", "attachment"]),
+    VPN_TABLE,
+    PEER_TABLE,
 ];
 
 /// Why a tenant cannot have a file.
@@ -58,7 +61,15 @@ impl TenantError {
     /// Adds the line of the key in this text.
     #[must_use]
     pub fn in_text(self, text: &str) -> Self {
-        Self { line: text::line_of(text, &self.key, &[&tables(), CHAIN_TABLES]), ..self }
+        self.in_text_with(text, &[&tables(), CHAIN_TABLES])
+    }
+
+    pub(crate) fn in_text_with(self, text: &str, tables: &[&[Table]]) -> Self {
+        Self { line: text::line_of(text, &self.key, tables), ..self }
+    }
+
+    pub(crate) fn key(&self) -> &str {
+        &self.key
     }
 }
 
@@ -132,8 +143,14 @@ pub struct TenantFile {
     #[serde(default)]
     pub quota: Quota,
     router: TenantRouter,
-    /// Its network functions.
+    /// Its network functions. A customer may have none.
+    #[serde(default = "ChainConfig::of_cluster")]
     pub chain: ChainConfig,
+    /// Its part in a VPN, which is then its outside.
+    pub vpn: Option<VpnConfig>,
+    /// The routers with which the cluster has sessions for it.
+    #[serde(default, rename = "peer")]
+    pub peers: Vec<EdgePeer>,
 }
 
 impl TenantFile {
@@ -174,11 +191,33 @@ impl TenantFile {
         RouterConfig { inside, outside, clamp_mss: clamp_mss != Some(false), attachments, bgp, bfd }
     }
 
-    /// Whether the tenant has no outside attachment, and uses those of the nodes.
+    /// Whether the tenant has neither an outside attachment nor a VPN, and uses the nodes' outside.
     #[must_use]
     pub fn shares_outside(&self) -> bool {
+        !self.has_outside() && !self.has_vpn()
+    }
+
+    /// Whether the tenant has a table at the edge: it has a VPN or peers.
+    #[must_use]
+    pub const fn is_customer(&self) -> bool {
+        self.has_vpn() || !self.peers.is_empty()
+    }
+
+    /// Whether a VPN is the tenant's outside.
+    #[must_use]
+    pub const fn has_vpn(&self) -> bool {
+        self.vpn.is_some()
+    }
+
+    /// Whether its packets pass any function. Otherwise they need no state.
+    #[must_use]
+    pub fn has_chain(&self) -> bool {
+        !self.chain.functions.is_empty() || !self.chain.extensions.is_empty()
+    }
+
+    pub(crate) fn has_outside(&self) -> bool {
         let is_outside = |it: &RouterSide| it.zone.as_deref() == Some(OUTSIDE);
-        self.router.outside.is_none() && !self.router.attachments.iter().any(is_outside)
+        self.router.outside.is_some() || self.router.attachments.iter().any(is_outside)
     }
 
     /// Returns what the operator allows by this file.
@@ -201,6 +240,8 @@ impl TenantFile {
             ("functions", self.functions != new.functions),
             ("quota", self.quota != new.quota),
             ("router", self.router != new.router),
+            ("vpn", self.vpn != new.vpn),
+            ("peer", self.peers != new.peers),
         ];
         keys.into_iter().find_map(|(key, differs)| differs.then_some(key))
     }

@@ -2,14 +2,17 @@
 //!
 //! | key | content |
 //! |---|---|
-//! | `tenants/.index` | the last id. Every change expects and writes it, which orders them |
+//! | `tenants/.index` | the last id and label. Every change expects and writes it, which orders them |
+//! | `tenants/.edge` | the file of the provider edge, as a [`TenantVersion`] |
 //! | `tenants/NAME` | a [`TenantRecord`] |
 //! | `tenant-history/NAME/` | a list of [`TenantVersion`], the oldest first |
 
 use super::{TenantError, TenantFile};
+use crate::config::edge::EdgeSettings;
 use crate::packet::prefix::Prefix;
 use core::net::Ipv4Addr;
 use nearstate_placement::system::pages::{Page, Pages};
+use nearstate_routing::edge::Label;
 use nearstate_store::{SlotRun, TenantId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -19,12 +22,15 @@ use std::sync::Arc;
 pub(crate) const TENANTS: &str = "tenants/";
 /// No tenant has a name with a dot.
 pub(crate) const INDEX: &str = "tenants/.index";
+pub(crate) const EDGE_PAGE: &str = "tenants/.edge";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub(crate) struct Index {
     /// The id of the newest tenant. Ids go round, so that the state of a removed one has ended.
     pub(crate) last_id: u16,
+    /// The label that a customer got last.
+    pub(crate) last_label: u32,
 }
 
 /// What the operator allows a tenant beside its quotas.
@@ -112,6 +118,9 @@ pub struct TenantRecord {
     pub rows: Vec<NatRow>,
     /// The number from which the next address gets its pool. Numbers go round, like ids.
     pub(crate) next_row: u8,
+    /// The labels that lead to it from its VPN: for IPv4, and for IPv6.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub labels: Option<[Label; 2]>,
 }
 
 /// A tenant with its parsed file.
@@ -155,9 +164,19 @@ impl Tenant {
         SlotRun::new(self.record.first_slot, self.record.slots)
     }
 
+    /// Returns the entries that it may have. One that may use no function has none.
+    #[must_use]
+    pub const fn entries(&self) -> u32 {
+        if self.record.grant.functions.is_empty() { 0 } else { self.file.quota.entries }
+    }
+
     /// Returns the external addresses that are its alone: the granted and the closing ones.
+    /// Addresses within a VPN do not count.
     #[must_use]
     pub fn claims(&self) -> Vec<Prefix> {
+        if self.file.has_vpn() {
+            return Vec::new();
+        }
         let TenantRecord { grant, rows, .. } = &self.record;
         let of_rows = rows.iter().map(|row| Prefix::alone(row.address.into()));
         let beyond = of_rows.filter(|it| !super::covers(&grant.addresses, it));
@@ -180,7 +199,19 @@ pub struct Roster {
     pub tenants: BTreeMap<Arc<str>, Arc<Tenant>>,
     /// The tenants that this program cannot read, with the reasons.
     pub unreadable: BTreeMap<Arc<str>, String>,
+    /// Their ids, as far as it can read those.
+    pub(crate) unreadable_ids: Vec<Option<u16>>,
+    /// The provider edge.
+    pub edge: Option<Arc<EdgeSettings>>,
+    /// Why this program cannot read the file of the edge.
+    pub unreadable_edge: Option<String>,
     pub(crate) index: Index,
+}
+
+/// Returns the id in the page of a tenant that is unreadable otherwise.
+fn id_in(text: &str) -> Option<u16> {
+    let record: serde_json::Value = serde_json::from_str(text).ok()?;
+    record.get("id")?.as_u64()?.try_into().ok().filter(|id| *id != 0)
 }
 
 impl Roster {
@@ -198,10 +229,39 @@ impl Roster {
             let known = self.tenants.get(name).filter(|it| it.revision == page.revision).cloned();
             match known.map_or_else(|| Tenant::read(page.revision, &page.text).map(Arc::new), Ok) {
                 Ok(tenant) => drop(next.tenants.insert(name.into(), tenant)),
-                Err(error) => drop(next.unreadable.insert(name.into(), error.to_string())),
+                Err(error) => {
+                    next.unreadable.insert(name.into(), error.to_string());
+                    next.unreadable_ids.push(id_in(&page.text));
+                }
             }
         }
+        match pages.get(EDGE_PAGE).map(|page| EdgeSettings::read(&page.text)).transpose() {
+            Ok(edge) => next.edge = edge.map(Arc::new),
+            Err(error) => next.unreadable_edge = Some(error.to_string()),
+        }
         next
+    }
+
+    /// Returns the labels that customers hold.
+    pub fn labels(&self) -> impl Iterator<Item = Label> {
+        self.tenants.values().filter_map(|it| it.record.labels).flatten()
+    }
+
+    /// Describes each other customer that exchanges routes with this one, unless a file says that
+    /// this is intended.
+    pub fn leaks_of<'a>(&'a self, file: &'a TenantFile) -> impl Iterator<Item = String> {
+        let others = self.tenants.values().map(|it| &it.file).filter(|it| it.name != file.name);
+        others.filter_map(move |other| {
+            let leak = |to: &TenantFile, from: &TenantFile| {
+                let target = to.vpn.as_ref()?.leak_from(from.vpn.as_ref()?)?;
+                Some(format!(
+                    "the customer {} takes the routes of {} by the target {target}. If that is \
+                     intended, add shared-targets = [\"{target}\"] to [vpn] of one of them",
+                    to.name, from.name
+                ))
+            };
+            leak(file, other).or_else(|| leak(other, file))
+        })
     }
 
     /// Returns the first tenant with an address of some prefixes, and that prefix.

@@ -244,6 +244,8 @@ pub(super) fn example(key: &str) -> Option<&'static str> {
         "path" => "path = \"/dev/shm/nearstate/n1.ring\"",
         "shards" => "shards = 3",
         "seeds" => "seeds = [\"192.0.2.102:7001\"]",
+        "as" => "as = 65000",
+        "distinguisher" => "distinguisher = \"65000:1\"",
         "chain" => "[chain]",
         "functions" => "functions = [\"firewall\", \"nat\"]",
         "addresses" => "addresses = [\"198.51.100.0/28\"]",

@@ -87,7 +87,10 @@ async fn dispatch(
         ControlMessage::Tenants(question) => {
             if matches!(
                 question,
-                TenantQuestion::ApplyTenant(_) | TenantQuestion::RemoveTenant { .. }
+                TenantQuestion::ApplyTenant(_)
+                    | TenantQuestion::RemoveTenant { .. }
+                    | TenantQuestion::ApplyEdge(_)
+                    | TenantQuestion::RemoveEdge {}
             ) {
                 other_cluster::check_serves(state, &answers.other_cluster)?;
             }

@@ -133,6 +133,14 @@ impl Answers {
         self
     }
 
+    /// Lets this node take the files of tenants and of an edge although it never gets a router.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn simulated(mut self) -> Self {
+        self.state.tenants.is_simulated = true;
+        self
+    }
+
     /// Sets the chain with which this node forms a cluster, or raises the level of an older one.
     #[must_use]
     pub fn with_first_chain(mut self, chain: &ChainConfig) -> Self {

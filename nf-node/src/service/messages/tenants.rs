@@ -59,6 +59,10 @@ pub enum TenantQuestion {
         /// Its name.
         name: String,
     },
+    /// Sets the file of the provider edge.
+    ApplyEdge(TenantChange),
+    /// Removes the provider edge, which must have no customers.
+    RemoveEdge {},
     /// Starts the metering in a cluster without tenants.
     StartMetering {},
     /// Asks what this node has of tenants.

@@ -12,7 +12,7 @@ mod speaker_thread;
 
 pub(crate) use faults::{FaultLog, misfits};
 pub(crate) use interfaces::Opener;
-pub(crate) use settings::check_keys;
+pub(crate) use settings::{check_keys, read_key};
 pub(crate) use speaker_thread::{BgpStatus, Desk};
 
 use crate::config::node::{NodeConfig, NodeConfigError};

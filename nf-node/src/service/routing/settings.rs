@@ -32,7 +32,7 @@ pub(super) fn read_keys(router: &RouterConfig) -> Result<Keys, NodeConfigError> 
     keys.collect::<Result<_, _>>().map(Keys)
 }
 
-fn read_key(path: &Path) -> Result<Md5Key, NodeConfigError> {
+pub(crate) fn read_key(path: &Path) -> Result<Md5Key, NodeConfigError> {
     let wrong = |reason: String| NodeConfigError::Range {
         key: "router.bgp.peer.key-file",
         found: path.display().to_string(),

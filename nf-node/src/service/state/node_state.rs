@@ -6,6 +6,7 @@ use super::feedback_state::FeedbackState;
 use super::kernel::KernelView;
 use super::nat_state::NatState;
 use super::tenant_state::TenantState;
+use crate::config::edge::OwnSide;
 use crate::config::shared_settings::SharedSettings;
 use crate::config::tenant::DEFAULT_TENANT;
 use crate::counters::Counters;
@@ -21,6 +22,7 @@ use crate::service::messages::live::PipeLoad;
 use crate::service::messages::node_steering::NodeSteering;
 use crate::service::routing::Routing;
 use crate::state::cluster::LocalShard;
+use nearstate_placement::Side;
 use nearstate_placement::timing_bounds::TimingBounds;
 use nearstate_store::{ShardId, TenantId, Time};
 use std::sync::atomic::AtomicBool;
@@ -82,6 +84,21 @@ impl NodeState {
     /// Returns the routing of a node with a router, once the packet threads run.
     pub(crate) fn routing(&self) -> Option<&Routing> {
         self.pipes.get()?.routing.as_ref()
+    }
+
+    /// Returns the cluster's own router and chain as this node has them, for the edge's plan.
+    pub(crate) fn own_side(&self) -> OwnSide {
+        let Some(layout) = self.routing().map(Routing::layout) else { return OwnSide::default() };
+        let (chain, services) = (self.chain.get(), self.backends.services.borrow().clone());
+        let pools = chain.chain().nat_addresses().iter().map(|it| it.ip().into()).collect();
+        let peers = layout.gateways.iter().filter(|it| it.is_peer);
+        let mut own = OwnSide::new(pools, services.iter().map(|it| it.address.ip()))
+            .with_node_peers(peers.map(|it| it.station.address.ip()).collect());
+        let topology = chain.topology();
+        for it in layout.attachments() {
+            own.attach(&it.config, topology.side_of(&it.zone) == Some(Side::Outside));
+        }
+        own
     }
 
     /// Returns a copy of the node's router for the chain, the routes and the links as they are now.

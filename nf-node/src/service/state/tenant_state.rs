@@ -14,6 +14,7 @@ use nearstate_store::host::world;
 use nearstate_store::{NodeId, ShardId, TenantId, Time};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use tokio::sync::{Mutex, watch};
 
 /// The level from which a cluster has tenants.
@@ -83,12 +84,23 @@ pub(crate) struct TenantState {
     pub(crate) served: watch::Sender<Arc<Served>>,
     /// What members have last told this node as the owner of the system shard, and when.
     pub(crate) demands: Mutex<BTreeMap<NodeId, (Time, Demands)>>,
+    /// How often this node has refused a customer because no labels were free.
+    pub(crate) labels_exhausted: AtomicU64,
+    /// Whether the node never gets packet threads, and checks files without a router.
+    pub(crate) is_simulated: bool,
 }
 
 impl Default for TenantState {
     fn default() -> Self {
-        let (roster, served, demands) = Default::default();
-        Self { copy: PageCopy::new(Roster::PREFIX).into(), roster, served, demands }
+        let (roster, served, demands, labels_exhausted, is_simulated) = Default::default();
+        Self {
+            copy: PageCopy::new(Roster::PREFIX).into(),
+            roster,
+            served,
+            demands,
+            labels_exhausted,
+            is_simulated,
+        }
     }
 }
 

@@ -3,9 +3,11 @@
 //! **Invariant:** A VLAN and an external address belong to at most one tenant. Test:
 //! `a_tenant_cannot_take_what_another_has`.
 
+use super::customers::peer_effects;
 use super::room::Room;
 use crate::config::chain::ChainConfig;
 use crate::config::cluster_document::ClusterDocument;
+use crate::config::edge::OwnSide;
 use crate::config::tenant::{
     Index, NatRow, Roster, TENANT_BYTES_MAX, TENANTS_MAX, Tenant, TenantError, TenantFile,
     TenantRecord, TenantVersion, addresses_in,
@@ -41,6 +43,10 @@ pub(super) struct Surroundings<'a> {
     /// Largest number of entries of a shard.
     pub(super) capacity: u32,
     pub(super) now_s: u64,
+    /// The cluster's own router and chain, as the edge sees them.
+    pub(super) own: &'a OwnSide,
+    /// The longest time until a silent owner of a shard is replaced.
+    pub(super) failover_ms: u64,
 }
 
 /// A valid change.
@@ -55,6 +61,18 @@ pub(super) struct Admitted {
 
 fn refused(message: impl ToString) -> TenantError {
     TenantError::at("", message)
+}
+
+/// Returns the version that follows the one with a number.
+pub(super) fn version_after(
+    number: u64,
+    document: String,
+    change: &TenantChange,
+    applied_s: u64,
+) -> TenantVersion {
+    let note = change.note.chars().filter(|it| !it.is_control()).take(NOTE_CHARS_MAX).collect();
+    let is_by_tenant = change.by_tenant.is_some();
+    TenantVersion { number: number + 1, applied_s, is_by_tenant, note, document }
 }
 
 impl Surroundings<'_> {
@@ -86,24 +104,26 @@ impl Surroundings<'_> {
         let mut tenant = Tenant { revision: self.roster.revision + 1, record, file };
         let mut effects = Vec::new();
         if !is_unchanged {
-            tenant.record.version = TenantVersion {
-                number: tenant.record.version.number + 1,
-                applied_s: self.now_s,
-                is_by_tenant: change.by_tenant.is_some(),
-                note: change
-                    .note
-                    .chars()
-                    .filter(|it| !it.is_control())
-                    .take(NOTE_CHARS_MAX)
-                    .collect(),
-                ..tenant.record.version
-            };
+            let TenantVersion { number, document, .. } = tenant.record.version;
+            tenant.record.version = version_after(number, document, change, self.now_s);
             effects = old.map_or(Ok(Vec::new()), |old| effects_of(old, &tenant))?;
             self.place(&mut tenant, old)?;
         }
         let mut warnings = warnings::of_router(&tenant.file.router(), &tenant.file.chain);
         warnings.extend(lost_family(&tenant));
-        Ok(Admitted { tenant, index: Index { last_id }, is_unchanged, effects, warnings })
+        if change.by_tenant.is_none() {
+            warnings.extend(self.customer_warnings(&tenant));
+        }
+        let given =
+            tenant.record.labels.filter(|_| old.is_none_or(|it| it.record.labels.is_none()));
+        let last_label = given.map_or(self.roster.index.last_label, |[_, last]| last.get());
+        Ok(Admitted {
+            tenant,
+            index: Index { last_id, last_label },
+            is_unchanged,
+            effects,
+            warnings,
+        })
     }
 
     fn check_author(
@@ -171,6 +191,7 @@ impl Surroundings<'_> {
             }
             room.check(tenant, old)?;
         }
+        self.place_at_edge(tenant)?;
         let chain = tenant.chain(self.map.slots)?;
         check_signatures(&tenant.file.chain)?;
         let layout = self.layout.of_tenant(&tenant.file.router(), None);
@@ -263,7 +284,7 @@ fn lost_family(Tenant { file, record, .. }: &Tenant) -> Option<String> {
         file.chain.nat64.is_some() || record.grant.addresses.iter().any(|it| !it.is_ipv4());
     let why =
         "IPv6 packets to the outside are dropped: add the tenant's IPv6 networks to `addresses`";
-    (file.shares_outside() && has_hosts && !has_way).then(|| why.to_owned())
+    (file.shares_outside() && !file.is_customer() && has_hosts && !has_way).then(|| why.to_owned())
 }
 
 /// Keeps a tenant from collecting ports beyond its quota on closing addresses.
@@ -299,7 +320,7 @@ fn check_signatures(chain: &ChainConfig) -> Result<(), TenantError> {
     Ok(())
 }
 
-fn check_size(bytes: usize) -> Result<(), TenantError> {
+pub(super) fn check_size(bytes: usize) -> Result<(), TenantError> {
     if bytes <= TENANT_BYTES_MAX {
         return Ok(());
     }
@@ -355,8 +376,10 @@ fn effects_of(old: &Tenant, new: &Tenant) -> Result<Vec<String>, TenantError> {
         (old.file.router() != new.file.router(), "router: all packets take the new routes"),
         (had.addresses != has.addresses, "addresses: the tenant has other external addresses"),
         (had.functions != has.functions, "functions: the tenant may use other functions"),
+        (old.file.vpn != new.file.vpn, "vpn: the customer takes and gives other routes"),
     ] {
         effects.extend(differs.then(|| effect.to_owned()));
     }
+    effects.extend(peer_effects(&old.file.peers, &new.file.peers));
     Ok(effects)
 }

@@ -4,13 +4,15 @@
 //! checked against. Test: `of_two_tenants_that_want_one_vlan_at_once_one_gets_it`.
 
 use super::admission::{Admitted, Surroundings};
-use super::status;
+use super::customers::NO_LABELS;
+use super::{edge_changes, status};
 use crate::config::address_plan::AddressPlan;
+use crate::config::router::RouterConfig;
 use crate::config::tenant::{
-    DEFAULT_TENANT, INDEX, Index, Roster, TENANTS, Tenant, TenantRecord, TenantVersion,
+    DEFAULT_TENANT, INDEX, Index, Roster, TENANTS, Tenant, TenantError, TenantRecord, TenantVersion,
 };
 use crate::functions::feedback::book::{self, Book};
-use crate::router::layout::Layout;
+use crate::router::layout::{Layout, LayoutParts};
 use crate::service::changes::new_functions;
 use crate::service::messages::refusal::Refusal;
 use crate::service::messages::tenants::{TenantChange, TenantOutcome};
@@ -21,25 +23,26 @@ use crate::service::state::tenant_state::TENANTS_LEVEL;
 use core::time::Duration;
 use nearstate_placement::messages::pages::PageCopy;
 use nearstate_placement::system::pages::{PageChange, PageRefusal};
-use nearstate_store::consensus::{PAYLOAD_BYTES_MAX, ProposeError};
+use nearstate_store::consensus::{PAYLOAD_BYTES_MAX, ProposeError, Timing};
 use nearstate_store::host::clock::wall_ms;
 use nearstate_store::host::world;
 use nearstate_store::{Reply, ShardId};
 use serde::Serialize;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// Times that a change is checked again because another one was faster.
-const TRIES_MAX: usize = 32;
+pub(super) const TRIES_MAX: usize = 32;
 /// Timeout for the log entry of a change.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(4);
+pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The versions of a tenant that are kept, and their bytes together.
 const VERSIONS_KEPT: usize = 16;
 const HISTORY_BYTES_MAX: usize = 96 << 10;
 
-const IN_MEMORY: &str = "the nodes keep their state only in memory, so tenants, their tokens and \
+pub(super) const IN_MEMORY: &str = "the nodes keep their state only in memory, so tenants, their tokens and \
     their usage are lost when all nodes end: set `durability = \"disk\"`, or make backups";
 
-fn json(value: &impl Serialize) -> String {
+pub(super) fn json(value: &impl Serialize) -> String {
     serde_json::to_string(value).expect("plain values can be written as JSON")
 }
 
@@ -85,7 +88,7 @@ fn without_nodes(refusal: Refusal, change: &TenantChange) -> Refusal {
     }
 }
 
-fn too_many_changes() -> Refusal {
+pub(super) fn too_many_changes() -> Refusal {
     Refusal::for_now("the tenants keep changing; try again")
 }
 
@@ -95,6 +98,7 @@ fn layout_for_tenants(state: &NodeState) -> Result<Arc<Layout>, Refusal> {
         return Err(Refusal::for_good(PageRefusal::LevelTooLow));
     }
     match (state.pipes.get(), state.routing()) {
+        (None, _) if state.tenants.is_simulated => Ok(Arc::new(stand_in_layout())),
         (None, _) => Err(Refusal::for_now("this node is only starting; try again")),
         (_, None) => Err(Refusal::for_good(format!(
             "tenants and metering need [router] in the configuration of each node, and {} has none",
@@ -102,6 +106,14 @@ fn layout_for_tenants(state: &NodeState) -> Result<Arc<Layout>, Refusal> {
         ))),
         (_, Some(routing)) => Ok(routing.layout()),
     }
+}
+
+/// Returns a layout with only the two interfaces, for a node without packet threads.
+fn stand_in_layout() -> Layout {
+    let sides = "inside.addresses = ['169.254.1.1/32']\noutside.addresses = ['169.254.2.1/32']";
+    let config: &RouterConfig = &toml::from_str(sides).expect("the text is a router's table");
+    let (port, before, exchange) = Default::default();
+    Layout::new(LayoutParts { config, cluster: "", node: "", port, before, exchange })
 }
 
 pub(super) async fn apply(
@@ -113,12 +125,15 @@ pub(super) async fn apply(
     for _ in 0..TRIES_MAX {
         let roster = state.tenants.fetch(cluster, 0).await?;
         let Admitted { tenant, index, is_unchanged, effects, mut warnings } =
-            admit(state, roster.clone(), change.clone()).await?;
+            decide(state, roster.clone(), change.clone(), |it, change| it.admit(change)).await?;
         let name = tenant.file.name.clone();
         let old = roster.tenants.get(&*name);
         let mut version = old.map_or(0, |old| old.record.version.number);
         let is_for_operator = change.by_tenant.is_none();
         warnings.extend((!is_durable && is_for_operator).then(|| IN_MEMORY.to_owned()));
+        if is_for_operator {
+            warnings.extend(edge_changes::unreadable_keys(state, &tenant.file.peers));
+        }
         if !is_unchanged {
             let had = old.map_or_else(Vec::new, |old| old.file.chain.function_names());
             let added = new_functions::foreign(&had, &tenant.file.chain);
@@ -156,23 +171,35 @@ async fn forget_decisions(cluster: &Cluster, name: &str) -> Result<(), Refusal> 
     Ok(())
 }
 
-async fn admit(
+/// Runs a check of a change, in the surroundings that this node knows.
+pub(super) async fn decide<T: Send + 'static>(
     state: &NodeState,
     roster: Arc<Roster>,
     change: Arc<TenantChange>,
-) -> Result<Admitted, Refusal> {
+    check: fn(&Surroundings<'_>, &TenantChange) -> Result<T, TenantError>,
+) -> Result<T, Refusal> {
     let layout = layout_for_tenants(state).map_err(|refusal| without_nodes(refusal, &change))?;
     let (map, settings) = (state.cluster.view.map(), state.cluster.view.settings());
-    let admitted = world::compute(async move {
-        let in_force = InForce::read(&settings)?;
+    let (own, usual) = (state.own_side(), Timing::default());
+    // Followers wait for the longest election time, and then for up to another one.
+    let failover_ms =
+        2 * usual.election_max_ms * state.profile.timing.election_ms / usual.election_min_ms;
+    let decided = world::compute(async move {
+        let in_force = InForce::read(&settings).map_err(|error| TenantError::at("", error))?;
         let InForce { newest: chain, plan: AddressPlan { closing, .. }, .. } = &in_force;
         let closing = &closing.iter().map(|range| range.prefix()).collect::<Vec<_>>();
         let (capacity, now_s) = (in_force.parts().settings.table_capacity(), wall_ms() / 1000);
-        let (roster, map, layout) = (&*roster, &*map, &*layout);
-        let around = Surroundings { roster, map, layout, chain, closing, capacity, now_s };
-        around.admit(&change).map_err(|error| error.to_string())
+        let (roster, map, layout, own) = (&*roster, &*map, &*layout, &own);
+        let around =
+            Surroundings { roster, map, layout, chain, closing, capacity, now_s, own, failover_ms };
+        check(&around, &change)
     });
-    admitted.await.map_err(Refusal::for_now)?.map_err(Refusal::for_good)
+    decided.await.map_err(Refusal::for_now)?.map_err(|error| {
+        if error.key() == NO_LABELS {
+            state.tenants.labels_exhausted.fetch_add(1, Ordering::Relaxed);
+        }
+        Refusal::for_good(error)
+    })
 }
 
 /// Returns the log entry with a tenant and as much of its history as fits.

@@ -4,6 +4,8 @@
 
 mod admission;
 mod changes;
+mod customers;
+mod edge_changes;
 mod follower;
 mod meter;
 mod room;
@@ -82,6 +84,12 @@ pub(crate) async fn answer(
         }
         TenantQuestion::RemoveTenant { name } => {
             TenantAnswer::TenantChanged(changes::remove(state, name).await?)
+        }
+        TenantQuestion::ApplyEdge(change) => {
+            TenantAnswer::TenantChanged(edge_changes::apply(state, change, is_durable).await?)
+        }
+        TenantQuestion::RemoveEdge {} => {
+            TenantAnswer::TenantChanged(edge_changes::remove(state).await?)
         }
         TenantQuestion::StartMetering {} => {
             TenantAnswer::TenantChanged(changes::start_metering(state, is_durable).await?)

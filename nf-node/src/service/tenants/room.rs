@@ -23,7 +23,7 @@ pub(super) struct Room<'a> {
 
 /// Returns the entries and the stream bytes that a tenant reserves in each of its slots.
 fn of_slot(tenant: &Tenant) -> [u64; 2] {
-    let whole = [tenant.file.quota.entries.into(), tenant.record.grant.stream_bytes];
+    let whole = [tenant.entries().into(), tenant.record.grant.stream_bytes];
     whole.map(|all: u64| all / u64::from(tenant.record.slots))
 }
 
@@ -64,7 +64,7 @@ impl<'a> Room<'a> {
     /// Checks the quotas of a tenant. One that does not grow always fits.
     pub(super) fn check(&self, tenant: &Tenant, old: Option<&Tenant>) -> Result<(), TenantError> {
         let least = SLOT_ENTRIES_MIN * u32::from(tenant.record.slots);
-        if tenant.file.quota.entries < least {
+        if tenant.file.quota.entries < least && !tenant.record.grant.functions.is_empty() {
             let message = format!("`quota.entries` must be at least {least}");
             return Err(TenantError::at("quota.entries", message));
         }

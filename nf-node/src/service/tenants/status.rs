@@ -99,6 +99,9 @@ pub(super) async fn of_members(
 
 /// Waits until the members serve a revision. Returns a warning for each that does not.
 pub(super) async fn wait_for_members(state: &NodeState, name: &str, revision: u64) -> Vec<String> {
+    if state.tenants.is_simulated {
+        return Vec::new();
+    }
     let warn = |(node, answer): (String, Option<TenantsAtNode>)| {
         let Some(mut answer) = answer.filter(|answer| answer.revision >= revision) else {
             return Some(format!("{node} does not follow yet: see `nearstate tenant show {name}`"));

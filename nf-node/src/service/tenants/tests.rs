@@ -56,6 +56,8 @@ impl Cluster {
             closing: &[],
             capacity: 1000,
             now_s: 5,
+            own: &Default::default(),
+            failover_ms: 800,
         };
         let (document, by_tenant) = (document.to_owned(), by_tenant.map(str::to_owned));
         let change = TenantChange { document, by_tenant, ..TenantChange::default() };
