@@ -8,7 +8,8 @@
 //! Each kind of traffic has its own file: 64-byte packets of uniform flows (`uniform`), new flows
 //! (`new_flows`), three packet lengths (`imix`), IPv6 and fragments (`packet_kinds`), a capture
 //! (`trace`), and frames that wait in the ring of a port (`ports`). `interface` has the rate
-//! limiter, and a function behind the public interface. `routed` adds the router.
+//! limiter, and a function behind the public interface. `routed` adds the router, and compares a
+//! provider edge with it (`edge`).
 //!
 //! `cargo bench --bench packet_path [-- --quick] [--only nat44_64k] [--json FILE]`. With
 //! `--instructions` it counts instructions per packet instead, and fails if they exceed their limit
@@ -16,6 +17,7 @@
 
 mod allocations;
 mod calibration;
+mod edge;
 mod imix;
 mod instructions;
 mod interface;

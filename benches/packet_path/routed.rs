@@ -3,6 +3,7 @@
 //! All cases have the same flows, with packets in both directions. Each flow goes to another prefix
 //! of the table, in random order. Frames go from memory to memory, so no port hides their cost.
 
+use crate::edge;
 use crate::rows::Rows;
 use nearstate_lab::packet_path::function::NAT44;
 use nearstate_lab::packet_path::tables::{baseline, shape};
@@ -44,8 +45,11 @@ const CASES: [Case; 4] = [
     Case { row: "nat44_routed_both_mpps", has_vlans: true, has_routes: true },
 ];
 
+/// The rows of the provider edge: without filters, and with them.
+const EDGE_ROWS: [&str; 2] = ["edge_routed_mpps", "edge_routed_filters_mpps"];
+
 /// Returns a /24. The networks of consecutive numbers lie far apart, in 2,000,000 places.
-const fn network(number: u32) -> Ipv4Addr {
+pub(crate) const fn network(number: u32) -> Ipv4Addr {
     Ipv4Addr::from_bits((32 << 24) + ((number.wrapping_mul(0x9e37_79b1) % (1 << 21)) << 8))
 }
 
@@ -176,20 +180,30 @@ impl Path {
 
 /// Measures the rows of this file.
 pub(crate) fn run(rows: &mut Rows) -> Result<(), Box<dyn Error>> {
-    if !rows.report.wants_any(&CASES.map(|case| case.row)) {
+    let has_edge = rows.report.wants_any(&EDGE_ROWS);
+    if !has_edge && !rows.report.wants_any(&CASES.map(|case| case.row)) {
         return Ok(());
     }
-    let mut paths = CASES.into_iter().map(Path::new).collect::<Result<Vec<_>, _>>()?;
-    let mut times = CASES.map(|_| Vec::new());
-    for at in (0..CASES.len()).cycle().take(RUNS * CASES.len()) {
-        // The first run fills the processor's caches, as far as they reach.
-        paths[at].run();
-        times[at].push(paths[at].run());
+    let mut paths = Vec::<(&str, Box<dyn FnMut() -> f64>)>::new();
+    for case in CASES {
+        let mut path = Path::new(case)?;
+        paths.push((case.row, Box::new(move || path.run())));
     }
-    let medians = times.map(|mut all| *all.select_nth_unstable_by(RUNS / 2, f64::total_cmp).1);
-    for (case, ns) in CASES.iter().zip(medians) {
+    for (row, has_filters) in EDGE_ROWS.into_iter().zip([false, true]).filter(|_| has_edge) {
+        let mut path = edge::Path::new(has_filters)?;
+        paths.push((row, Box::new(move || path.run())));
+    }
+    let mut times = vec![Vec::new(); paths.len()];
+    for at in (0..paths.len()).cycle().take(RUNS * paths.len()) {
+        // The first run fills the processor's caches, as far as they reach.
+        paths[at].1();
+        times[at].push(paths[at].1());
+    }
+    let median = |all: &mut Vec<f64>| *all.select_nth_unstable_by(RUNS / 2, f64::total_cmp).1;
+    let medians: Vec<f64> = times.iter_mut().map(median).collect();
+    for ((row, _), ns) in paths.iter().zip(&medians) {
         let beside = format!("{ns:>12.1} {:>9} {:.2} of the first", "", medians[0] / ns);
-        rows.figure(case.row, 1e3 / ns, "Mpps", &beside);
+        rows.figure(row, 1e3 / ns, "Mpps", &beside);
     }
     Ok(())
 }

@@ -142,6 +142,21 @@ events! {
     Detoured = "detoured", Counter;
     /// Packets that another node sent to this node's own Ethernet address.
     DetoursReceived = "detours_received", Counter;
+    /// Frames dropped because no customer of this edge holds their label.
+    UnknownLabels = "unknown_labels", Counter;
+    /// Frames dropped because their labels are cut short, more than three, or go on below a
+    /// customer's label.
+    BadLabelStacks = "bad_label_stacks", Counter;
+    /// Frames dropped because they came with labels from a customer or from inside.
+    LabelledInside = "labelled_inside", Counter;
+    /// Packets dropped because no transport leads to the edge that their route names.
+    WithoutTransport = "without_transport", Counter;
+    /// Packets dropped because a rule of their tenant's access list denies them.
+    DeniedByAccessList = "denied_by_access_list", Counter;
+    /// Packets dropped because their tenant sent more than its policer allows.
+    Policed = "policed", Counter;
+    /// Packets of BGP and BFD dropped because too many of their table waited for the edge.
+    SessionQueueFull = "session_queue_full", Counter;
 }
 
 /// A way of access, as reports name it.

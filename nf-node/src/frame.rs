@@ -4,7 +4,9 @@
 //! through a pipe, out of a port and back to the pool. An empty pool is normal: the port receives
 //! nothing until a frame comes back.
 
+use crate::edge_drop::EdgeDrop;
 use crate::tail::Tails;
+use crate::verdict::DropReason;
 use arrayvec::ArrayVec;
 use core::fmt;
 use nearstate_placement::Side;
@@ -21,6 +23,10 @@ const _: () = assert!(FRAME_BYTES <= u16::MAX as usize, "offsets in a frame are 
 
 /// Where the notes about a frame begin in its buffer. A frame with one tag ends before them.
 pub(crate) const NOTES_AT: usize = FRAME_BYTES - 6;
+/// The byte with the flags of a [`Mark`], and above them with an [`EdgeDrop`].
+const FLAGS_AT: usize = NOTES_AT + 3;
+const SKIPS_CHAIN: u8 = 8;
+const DROP_SHIFT: u32 = 4;
 
 /// Names an attachment of the router. The numbers of inside and outside are those of their sides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -100,6 +106,8 @@ pub(crate) struct Mark {
     pub(crate) is_metered: bool,
     /// Whether the pipe has made it as its answer to a packet.
     pub(crate) is_answer: bool,
+    /// Whether the driver takes it past the pipe.
+    pub(crate) skips_chain: bool,
 }
 
 impl Mark {
@@ -107,7 +115,8 @@ impl Mark {
     pub(crate) const CLUSTER: TenantId = TenantId(0);
 
     pub(crate) const fn of(tenant: TenantId) -> Self {
-        Self { tenant, is_on_own_wire: false, is_metered: false, is_answer: false }
+        let (is_on_own_wire, is_metered, is_answer, skips_chain) = (false, false, false, false);
+        Self { tenant, is_on_own_wire, is_metered, is_answer, skips_chain }
     }
 }
 
@@ -207,17 +216,33 @@ impl Frame {
             is_on_own_wire: flags & 1 != 0,
             is_metered: flags & 2 != 0,
             is_answer: flags & 4 != 0,
+            skips_chain: flags & SKIPS_CHAIN != 0,
         }
     }
 
     #[inline]
-    pub(crate) fn set_mark(
-        &mut self,
-        Mark { tenant, is_on_own_wire, is_metered, is_answer }: Mark,
-    ) {
+    pub(crate) fn set_mark(&mut self, mark: Mark) {
+        let Mark { tenant, is_on_own_wire, is_metered, is_answer, skips_chain } = mark;
         let [low, high] = tenant.0.to_le_bytes();
         let flags = u8::from(is_on_own_wire) | u8::from(is_metered) << 1 | u8::from(is_answer) << 2;
-        self.bytes[NOTES_AT + 3..].copy_from_slice(&[flags, low, high]);
+        let flags = flags | if skips_chain { SKIPS_CHAIN } else { 0 };
+        self.bytes[FLAGS_AT..].copy_from_slice(&[flags, low, high]);
+    }
+
+    #[inline]
+    pub(crate) fn skip_chain(&mut self) {
+        self.bytes[FLAGS_AT] |= SKIPS_CHAIN;
+    }
+
+    /// Notes why the edge drops this frame, until its next mark. Returns the fixed reason.
+    pub(crate) fn note_drop(&mut self, why: EdgeDrop) -> DropReason {
+        let flags = self.bytes[FLAGS_AT] % (1 << DROP_SHIFT);
+        self.bytes[FLAGS_AT] = flags | (why as u8 + 1) << DROP_SHIFT;
+        why.class()
+    }
+
+    pub(crate) fn noted_drop(&self) -> Option<EdgeDrop> {
+        EdgeDrop::ALL.get(usize::from(self.bytes[FLAGS_AT] >> DROP_SHIFT).checked_sub(1)?).copied()
     }
 }
 

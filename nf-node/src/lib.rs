@@ -8,6 +8,7 @@ pub mod config;
 pub mod counters;
 mod duration;
 mod earlier_paths;
+mod edge_drop;
 pub mod extension;
 pub mod frame;
 mod functions;

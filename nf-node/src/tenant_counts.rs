@@ -1,7 +1,9 @@
 //! What one pipe counts for one tenant, and the pipe's shares of the tenant's rates.
 
 use crate::counters::raise;
+use crate::edge_drop::EdgeDrop;
 use crate::extension::counts::CountTable;
+use crate::frame::FRAME_BYTES;
 use crate::verdict::DropReason;
 use core::sync::atomic::{AtomicU64, Ordering};
 use nearstate_placement::Side;
@@ -12,8 +14,8 @@ use nearstate_store::Time;
 const BURST_NS: u64 = 100_000_000;
 /// It may always send so many packets at once, however low its rate is.
 const BURST_MIN: u64 = 64;
-/// The parts of a nanosecond in which the cost of a packet is kept.
-const COST_PARTS: u64 = 256;
+/// The parts of a nanosecond in which the cost of a packet or a byte is kept.
+const COST_PARTS: u64 = 4096;
 
 fn read(counter: &AtomicU64) -> u64 {
     counter.load(Ordering::Relaxed)
@@ -46,15 +48,27 @@ impl Rate {
             return true;
         }
         let burst_ns = BURST_NS.max(BURST_MIN * cost / COST_PARTS);
+        self.admits_within(now, 1, burst_ns, 2 * burst_ns)
+    }
+
+    /// Spends the bytes of a packet, unless the share is spent for more than `burst_ns` ahead.
+    #[inline]
+    pub(crate) fn admits_bytes(&self, now: Time, bytes: u64, burst_ns: u64) -> bool {
+        let longest_ns = (FRAME_BYTES as u64 * read(&self.cost)).div_ceil(COST_PARTS);
+        self.admits_within(now, bytes, burst_ns, longest_ns)
+    }
+
+    #[inline(always)]
+    fn admits_within(&self, now: Time, units: u64, burst_ns: u64, debt_ns: u64) -> bool {
         if read(&self.spent_until_ns) > now.0 + burst_ns {
-            raise(&self.offered, 1);
+            raise(&self.offered, units);
             // The debt of a small share must not outlast that share.
-            if read(&self.spent_until_ns) > now.0 + 3 * burst_ns {
+            if read(&self.spent_until_ns) > now.0 + burst_ns + debt_ns {
                 self.spent_until_ns.store(now.0 + burst_ns, Ordering::Relaxed);
             }
             return false;
         }
-        self.spend(now, 1);
+        self.spend(now, units);
         true
     }
 
@@ -83,16 +97,19 @@ pub(crate) struct TenantCounts {
     left: [[AtomicU64; 2]; 2],
     pub(crate) packets: Rate,
     pub(crate) new_flows: Rate,
+    /// The IP bytes that the policer sees.
+    pub(crate) bytes: Rate,
     flows: AtomicU64,
+    edge_drops: [AtomicU64; EdgeDrop::ALL.len()],
     drops: [AtomicU64; DropReason::ALL.len()],
     pub(crate) functions: CountTable,
 }
 
 impl Default for TenantCounts {
     fn default() -> Self {
-        let (left, packets, new_flows, flows, functions) = Default::default();
+        let (left, packets, new_flows, bytes, flows, edge_drops, functions) = Default::default();
         let drops = [const { AtomicU64::new(0) }; DropReason::ALL.len()];
-        Self { left, packets, new_flows, flows, drops, functions }
+        Self { left, packets, new_flows, bytes, flows, edge_drops, drops, functions }
     }
 }
 
@@ -113,6 +130,10 @@ impl TenantCounts {
         raise(&self.drops[reason as usize], packets);
     }
 
+    pub(crate) fn add_edge_drops(&self, why: EdgeDrop, packets: u64) {
+        raise(&self.edge_drops[why as usize], packets);
+    }
+
     /// Returns the totals since the pipe has the tenant.
     pub(crate) fn usage(&self) -> Usage {
         let [to_inside, to_outside] = &self.left;
@@ -120,9 +141,11 @@ impl TenantCounts {
         all.map(read).into()
     }
 
-    /// Returns the reasons with dropped packets.
-    pub(crate) fn drops(&self) -> impl Iterator<Item = (DropReason, u64)> + '_ {
-        DropReason::ALL.iter().copied().zip(self.drops.iter().map(read)).filter(|it| it.1 > 0)
+    /// Returns the names of the reasons with dropped packets.
+    pub(crate) fn drops(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
+        let fixed = DropReason::ALL.iter().map(|reason| reason.name());
+        let names = fixed.chain(EdgeDrop::ALL.map(|why| why.term().name));
+        names.zip(self.drops.iter().chain(&self.edge_drops).map(read)).filter(|it| it.1 > 0)
     }
 }
 

@@ -8,6 +8,7 @@
 mod backup_targets;
 mod capture_targets;
 mod disk_targets;
+mod edge_path_targets;
 mod engine;
 mod forward_targets;
 mod ftp_targets;
@@ -66,6 +67,7 @@ targets! {
     streams: stream_targets::STREAMS;
     captures: capture_targets::CAPTURES;
     routers: router_targets::ROUTERS;
+    labelled: edge_path_targets::LABELLED;
     questions: router_targets::QUESTIONS;
     bgp_streams: router_targets::BGP_STREAMS;
     bgp_segments: router_targets::BGP_SEGMENTS;

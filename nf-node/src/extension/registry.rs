@@ -5,6 +5,7 @@
 
 use super::definition::{Definition, State, Term, delete};
 use crate::config::text::CHAIN_TABLES;
+use crate::edge_drop::EdgeDrop;
 use crate::functions::SHIPPED;
 use crate::verdict::DropReason;
 use core::ops::RangeInclusive;
@@ -103,9 +104,11 @@ pub(crate) fn listable() -> impl Iterator<Item = &'static Definition> {
     definitions().filter(|definition| definition.whole.is_none())
 }
 
-/// Returns the drop reasons of all functions. A reason keeps its position while the process runs.
+/// Returns the drop reasons of the edge and of all functions. A reason keeps its position while the
+/// process runs.
 pub(crate) fn reasons() -> impl Iterator<Item = Term> {
-    definitions().flat_map(|definition| definition.reasons).copied()
+    let of_functions = definitions().flat_map(|definition| definition.reasons).copied();
+    EdgeDrop::ALL.into_iter().map(EdgeDrop::term).chain(of_functions)
 }
 
 /// Finds a drop reason by its name: a fixed one, or that of a function of this process.

@@ -23,6 +23,7 @@ mod parse;
 mod ranges;
 pub(crate) mod selector;
 mod sets;
+mod stateless;
 #[cfg(test)]
 mod tests;
 mod words;

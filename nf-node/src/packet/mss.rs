@@ -38,6 +38,18 @@ pub fn clamp(packet: &mut [u8], longest: usize) -> bool {
     false
 }
 
+/// Whether [`clamp`] may change a packet. This is quicker than that call.
+#[inline(always)]
+pub(crate) fn may_be_syn(packet: &[u8]) -> bool {
+    const FLAGS_AT: usize = ipv4::HEADER_BYTES + tcp::field::FLAGS;
+    match packet.first_chunk::<{ FLAGS_AT + 1 }>() {
+        Some(head @ [0x45, ..]) => {
+            head[ipv4::field::PROTOCOL] == tcp::PROTOCOL && head[FLAGS_AT] & flags::SYN != 0
+        }
+        other => other.is_some(),
+    }
+}
+
 /// Returns the offset of a SYN's TCP header, and the length of an IP header without options.
 fn find_syn(packet: &[u8]) -> Option<(usize, usize)> {
     let (at, headers) = if packet.first()? >> 4 == 4 {

@@ -16,7 +16,7 @@ use crate::packet::headers::ipv4::{self, Ipv4Packet};
 use crate::packet::headers::ipv6::{self, Ipv6Packet};
 use crate::packet::headers::tcp::{self, TcpSegment, flags};
 use crate::packet::headers::udp::{self, UdpDatagram};
-use crate::packet::headers::{ethernet, icmp, icmpv6};
+use crate::packet::headers::{ethernet, icmp, icmpv6, mpls};
 use crate::packet::integers::{get_u16, set_u16};
 use crate::packet::long_frame::{self, TRANSPORT_BYTES_MAX};
 use crate::verdict::DropReason;
@@ -94,7 +94,11 @@ impl Transport {
     /// Finds the transport header of a frame. Returns `None` for fragments, truncated packets and
     /// frames without IP.
     pub(crate) fn find(frame: &[u8]) -> Option<Self> {
-        let (ether_type, ip) = ethernet::network_header(frame).ok()?;
+        let (mut ether_type, mut ip) = ethernet::network_header(frame).ok()?;
+        if ether_type == mpls::ETHER_TYPE {
+            let (behind, stack_bytes) = mpls::payload(&frame[ip..])?;
+            (ether_type, ip) = (behind, ip + stack_bytes);
+        }
         match ether_type {
             ethernet::TYPE_IPV4 => {
                 let packet = Ipv4Packet::new_checked(frame.get(ip..)?).ok()?;
@@ -330,7 +334,7 @@ impl Segments {
     }
 
     /// Whether the frame may pass a node as a head with a tail: it has several segments, and no
-    /// VLAN tag or tunnel. Segments that open or reset a connection are decided one by one.
+    /// VLAN tag, label or tunnel. Segments that open or reset a connection are decided one by one.
     pub(crate) fn may_stay_whole(&self, long: &[u8]) -> bool {
         let Transport { ip, at, protocol, .. } = self.transport;
         let is_special =

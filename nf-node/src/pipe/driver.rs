@@ -12,10 +12,13 @@
 //! then. Test: `no_frame_leaves_a_full_port_after_the_end_of_its_lease`.
 
 mod announcer;
+mod edge_path;
 pub(crate) mod errands;
 
 pub use announcer::Announcer;
 pub(crate) use announcer::Trouble;
+#[doc(hidden)]
+pub use edge_path::EdgePath;
 
 use crate::counters::{Counters, Event, ExtraEvent};
 use crate::frame::{BURST_MAX, Burst, FramePool};
@@ -346,6 +349,7 @@ impl<S: StateAccess, C: Stages> Driver<S, C> {
                 burst.extend(staying.drain(..));
             }
             output.count_tails(burst);
+            output.send_past_chain(burst);
             pipe.on_burst(now, burst, &mut output);
         }
         let mut forwarded = 0;

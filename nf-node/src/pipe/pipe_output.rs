@@ -116,6 +116,43 @@ impl<'a> PipeOutput<'a> {
         }
     }
 
+    /// Sends those frames of a burst that need no chain.
+    #[inline]
+    pub(super) fn send_past_chain(&mut self, burst: &mut Burst) {
+        if self.router.as_ref().is_some_and(|router| router.has_customers()) {
+            self.take_past_chain(burst);
+        }
+    }
+
+    #[inline(never)]
+    fn take_past_chain(&mut self, burst: &mut Burst) {
+        for frame in burst.take() {
+            match frame.mark().skips_chain {
+                true => self.pass_chain(frame),
+                false => burst.push(frame),
+            }
+        }
+    }
+
+    fn skips_chain(&self, frame: &Frame) -> bool {
+        self.router.as_ref().is_some_and(|router| router.skips_chain(frame))
+    }
+
+    /// Does what a pipe without functions would do. The packet reads no state, and needs no lease.
+    #[inline]
+    fn pass_chain(&mut self, mut frame: Frame) {
+        let bytes = frame.len.into();
+        self.counters.add(Event::PacketsIn, 1);
+        self.counters.add(Event::BytesIn, bytes);
+        frame.side = frame.side.opposite();
+        if let Err((frame, reason)) = self.leave(frame, Time(u64::MAX)) {
+            self.counters.add_drop(reason);
+            return self.dropped(frame, reason);
+        }
+        self.counters.add(Event::PacketsOut, 1);
+        self.counters.add(Event::BytesOut, bytes);
+    }
+
     /// Sends an error or a reset to the sender of a packet. After a detour it takes the route.
     /// If it cannot be sent, the host's next packet causes another one.
     fn send_error(&mut self, frame: Frame, must_route: bool) {
@@ -160,10 +197,12 @@ impl<'a> PipeOutput<'a> {
             }
         }
         self.sent = true;
-        if let Arrival::Refused(_) = arrival {
-            return self.send_error(frame, false);
-        }
         let answer = arrival == Arrival::Answered;
+        // An answer to a packet from a VPN needs its customer's routes.
+        let must_route = self.skips_chain(&frame);
+        if matches!(arrival, Arrival::Refused(_)) || answer && must_route {
+            return self.send_error(frame, must_route);
+        }
         // If the answer cannot be sent, the host repeats its request.
         let unsent = if answer { self.send(frame).err().map(|it| it.0) } else { Some(frame) };
         unsent.into_iter().for_each(|frame| self.pool.give(frame));
@@ -171,8 +210,12 @@ impl<'a> PipeOutput<'a> {
 
     /// Counts a drop for its tenant, and logs it. The frame must still have its tail.
     #[inline]
-    fn note_drop(&mut self, frame: &Frame, cause: Cause) {
+    fn note_drop(&mut self, frame: &Frame, mut cause: Cause) {
         let packets = 1 + u64::from(self.tail_of(frame).segments);
+        if let Some(why) = self.router.as_ref().and_then(|it| it.edge_drop(frame, cause.reason)) {
+            self.counters.add_extra(why.event(), packets);
+            cause.own = Some(why.term());
+        }
         let tenant = match &mut self.router {
             Some(router) => router.note_drop(self.now, frame, cause.reason, packets),
             None => Some(Mark::CLUSTER),
@@ -200,10 +243,10 @@ impl<'a> PipeOutput<'a> {
         split.cut(head);
         while !split.is_at_last() {
             split.cut(head);
-            router.on_session_segment(self.now, head);
+            router.on_session_packet(self.now, head);
         }
         split.finish(head, self.pool);
-        router.on_session_segment(self.now, head);
+        router.on_session_packet(self.now, head);
     }
 
     /// Counts the tails of a burst that goes to the pipe, which counts their heads.
@@ -250,6 +293,10 @@ impl<'a> PipeOutput<'a> {
         }
         while let Some(output) = self.router.as_mut()?.poll_output() {
             let dropped = match output {
+                router::Output::ForPipe(frame) if self.skips_chain(&frame) => {
+                    self.pass_chain(frame);
+                    continue;
+                }
                 router::Output::ForPipe(frame) => return Some(FromRouter::Packet(frame)),
                 router::Output::Question(frame) => return Some(FromRouter::PcpRequest(frame)),
                 router::Output::Dropped(frame, reason) => Err((frame, reason)),

@@ -11,7 +11,7 @@ use libc::{
     SKF_AD_OFF, SKF_AD_PROTOCOL, SKF_NET_OFF, sock_filter,
 };
 
-use crate::packet::headers::{ethernet, ipv4, ipv6, tcp};
+use crate::packet::headers::{ethernet, ipv4, ipv6, mpls, tcp};
 
 /// The flag "more fragments" and the offset, in their word of an IPv4 header.
 const FRAGMENT_BITS: u32 = 0x3fff;
@@ -70,11 +70,25 @@ fn of_ipv6() -> Vec<sock_filter> {
     [&protocol[..], &of_tcp, &add_words(ipv6::field::SOURCE.start, 8), &END].concat()
 }
 
+/// Hashes the addresses behind a stack with this many labels, if it has them.
+fn of_labelled(depth: usize) -> Vec<sock_filter> {
+    let ip = depth * mpls::ENTRY_BYTES;
+    let of = |version, at: usize, words| {
+        if_equal(version, &[&add_words(ip + at, words)[..], &END].concat())
+    };
+    let version = vec![load(BPF_LD | BPF_B | BPF_ABS, ip), step(BPF_ALU | BPF_RSH, 4)];
+    let ipv4 = of(4, ipv4::field::SOURCE.start, 2);
+    let then = [version, ipv4, of(6, ipv6::field::SOURCE.start, 8), END.to_vec()].concat();
+    let is_bottom = sock_filter { jf: then.len() as u8, ..step(BPF_JMP | BPF_JSET, mpls::BOTTOM) };
+    [&[load(BPF_LD | BPF_W | BPF_ABS, ip - mpls::ENTRY_BYTES), is_bottom], &then[..]].concat()
+}
+
 /// Returns the program. Frames without an IP packet go to the first socket.
 pub(super) fn program() -> Vec<sock_filter> {
     let ether_type = step(BPF_LD | BPF_H | BPF_ABS, (SKF_AD_OFF + SKF_AD_PROTOCOL) as u32);
     let ipv4 = if_equal(ethernet::TYPE_IPV4.into(), &of_ipv4());
     let ipv6 = if_equal(ethernet::TYPE_IPV6.into(), &of_ipv6());
+    let labelled = if_equal(mpls::ETHER_TYPE.into(), &[of_labelled(1), of_labelled(2)].concat());
     // The kernel begins with 0 in the index register.
-    [&[ether_type][..], &ipv4, &ipv6, &END].concat()
+    [&[ether_type][..], &ipv4, &ipv6, &labelled, &END].concat()
 }

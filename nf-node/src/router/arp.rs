@@ -89,6 +89,9 @@ impl Router {
             Some(own) if own.is_of_node => Some(own.mac),
             _ if self.presence.is_hidden() => None,
             Some(own) => Some(own.mac),
+            None if self.loopback == Some(target.address) => {
+                self.layout.routes.is_on_link(target).then_some(interface.shared_mac)
+            }
             None => {
                 let is_served = is_here || interface.side == Some(Side::Outside);
                 (is_served && self.is_external(&target.address)).then_some(interface.shared_mac)

@@ -11,7 +11,7 @@ use crate::packet::ends::Ends;
 use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT};
 use crate::packet::headers::ipv4::{self, Ipv4Packet};
 use crate::packet::headers::ipv6::{self, Ipv6Packet};
-use crate::packet::headers::{multicast_listener, neighbour, pcp, tcp, udp};
+use crate::packet::headers::{mpls, multicast_listener, neighbour, pcp, tcp, udp};
 use crate::packet::parsed::{Parsed, Transport};
 use crate::packet::{self, Verify};
 use crate::verdict::DropReason;
@@ -63,6 +63,7 @@ impl Router {
             ethernet::TYPE_ARP => self.on_arp(now, frame),
             ethernet::TYPE_VLAN => self.on_tagged(now, frame),
             ethernet::TYPE_SERVICE_VLAN => Arrival::Dropped(DropReason::OtherVlan),
+            mpls::ETHER_TYPE => self.on_labelled(now, frame, to.is_group()),
             TYPE_PROBE => self.on_probe(now, frame),
             _ => Arrival::ForPipe,
         }
@@ -148,7 +149,7 @@ impl Router {
     /// Processes an IPv4 packet to an address that routers do not forward to. Sessions may use
     /// link-local addresses.
     #[cold]
-    fn on_unroutable(&mut self, now: Time, frame: &Frame, is_group: bool) -> Arrival {
+    fn on_unroutable(&mut self, now: Time, frame: &mut Frame, is_group: bool) -> Arrival {
         let is_own = !is_group && self.is_own(&destination(frame));
         let taken = is_own.then(|| self.on_session_packet(now, frame)).flatten();
         taken.unwrap_or(Arrival::Dropped(DropReason::NotRouted))
@@ -281,7 +282,7 @@ impl Router {
             let place = self.layout.routes.place_of(to);
             let may_be_own = self.layout.routes.may_be_own(place) || self.loopback.is_some();
             let is_own = may_be_own && self.is_own(to);
-            !is_own && !self.leads_back(place, side, to)
+            !is_own && (self.joins_sites(side) || !self.leads_back(place, side, to))
         }
     }
 
@@ -409,7 +410,7 @@ impl Router {
     }
 
     /// Replaces a frame with the ICMP error for its sender, if the sender may get one.
-    fn reject(
+    pub(super) fn reject(
         &mut self,
         now: Time,
         frame: &mut Frame,

@@ -90,7 +90,7 @@ impl Router {
     }
 
     /// Derives everything that depends on both the layout and the topology.
-    fn derive_interfaces(&mut self) {
+    pub(super) fn derive_interfaces(&mut self) {
         let (layout, topology) = (&self.layout, &self.topology);
         let derive = |id: AttachmentId| {
             let known = self.interfaces.get(usize::from(id.0));
@@ -100,6 +100,7 @@ impl Router {
         let interfaces: Vec<Interface> = layout.ids().map(derive).collect();
         let learns_on = |side| {
             layout.learning.iter().any(|id| interfaces[usize::from(id.0)].side == Some(side))
+                || self.table().is_some() && interfaces.iter().any(|it| it.side == Some(side))
         };
         self.learns = [Side::Inside, Side::Outside].map(learns_on);
         let named = |name: &str| layout.named(name).map(|attachment| attachment.id);
@@ -119,6 +120,7 @@ impl Router {
         if core::mem::replace(known, status) != status {
             self.derive_mtus();
             self.neighbours.change_all();
+            self.transports.forget();
             self.tell_tenants(|router| {
                 router.set_link(link, status);
                 router.follow_gateways();
@@ -159,6 +161,7 @@ impl Router {
     pub(crate) fn follow(&mut self, now: Time) {
         self.follow_gateways();
         let changes = self.layout.exchange.as_ref().map_or(0, |exchange| exchange.fib.changes());
+        let changes = changes + self.table().map_or(0, |table| table.changes());
         if changes != self.learned_changes.seen && now >= self.learned_changes.not_before {
             let not_before = now.plus_ms(LEARNED_CHANGES_MS);
             self.learned_changes = LearnedChanges { seen: changes, not_before };

@@ -82,7 +82,7 @@ impl Router {
     }
 
     #[inline(always)]
-    fn admits(&self, scope: Scope, attachment: AttachmentId) -> bool {
+    pub(super) fn admits(&self, scope: Scope, attachment: AttachmentId) -> bool {
         self.interfaces.get(usize::from(attachment.0)).is_some_and(|interface| match scope {
             Scope::Side(side) => interface.side == Some(side),
             Scope::Zone(zone) => interface.zone == Some(zone),
@@ -125,6 +125,7 @@ impl Router {
         // The table has only the longest prefix. If that leads elsewhere, a default route may not.
         let learned = match self.learned(scope, to.ip()) {
             Ok(learned) => learned,
+            Err(OutOfScope) if fixed.is_some_and(|fixed| fixed.length > 0) => None,
             Err(OutOfScope) => {
                 let default = self.learned(scope, unspecified_like(to)).ok().flatten();
                 default.filter(|default| default.length == 0)
@@ -140,8 +141,22 @@ impl Router {
         }
     }
 
+    /// Of equal prefixes, that of the node's own speaker wins against that of the edge.
     #[inline]
     fn learned(&self, scope: Scope, to: IpAddr) -> Result<Option<Choice>, OutOfScope> {
+        let of_node = self.learned_by_node(scope, to);
+        if self.edge.is_none() {
+            return of_node;
+        }
+        match (of_node, self.learned_by_edge(scope, to)) {
+            (Ok(Some(own)), Ok(Some(other))) if other.length > own.length => Ok(Some(other)),
+            (Ok(Some(choice)), _) | (_, Ok(Some(choice))) => Ok(Some(choice)),
+            (of_node, of_edge) => of_node.and(of_edge),
+        }
+    }
+
+    #[inline]
+    fn learned_by_node(&self, scope: Scope, to: IpAddr) -> Result<Option<Choice>, OutOfScope> {
         let Some(exchange) = &self.layout.exchange else { return Ok(None) };
         let is_admitted = |via: Neighbour| self.admits(scope, AttachmentId(via.link.0));
         let is_usable = |via| is_admitted(via) && !self.gateways.is_dead(Station::from(via));
@@ -156,6 +171,7 @@ impl Router {
     pub(super) fn prefetch_route(&self, to: Ipv4Addr) {
         if self.learns != [false; 2] {
             self.layout.exchange.iter().for_each(|it| it.fib.prepare(to, prefetch_value));
+            self.prefetch_way(to.into());
         }
     }
 
@@ -177,7 +193,7 @@ impl Router {
 }
 
 /// The longest learned prefix leads only to attachments outside the scope.
-struct OutOfScope;
+pub(super) struct OutOfScope;
 
 fn unspecified_like(address: &Address) -> IpAddr {
     match address.ipv4() {

@@ -10,7 +10,7 @@ use nearstate_placement::Side;
 use nearstate_store::Address;
 
 /// The smallest MTU of IPv4 (RFC 791 section 3.2).
-const IPV4_MTU_MIN: usize = 68;
+pub(super) const IPV4_MTU_MIN: usize = 68;
 
 /// The router on one attachment.
 #[derive(Clone, Copy, Debug)]

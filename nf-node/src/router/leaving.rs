@@ -3,6 +3,7 @@
 use super::choice::Choice;
 use super::errors::{self, IcmpError};
 use super::interface::Interface;
+use super::neighbours::Station;
 use super::{Output, Router, destination, fragmentation, source, write_macs};
 use crate::frame::{Frame, FramePool};
 use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT};
@@ -11,7 +12,11 @@ use crate::packet::headers::ipv6::Ipv6Packet;
 use crate::packet::parsed::Transport;
 use crate::packet::{self, Verify, mss};
 use crate::verdict::DropReason;
+use nearstate_placement::Side;
 use nearstate_store::Time;
+
+/// A packet that is ready to be sent, `None` if it leaves later, or the dropped frame.
+pub(super) type Left = Result<Option<Frame>, (Frame, DropReason)>;
 
 impl Router {
     /// Returns a packet ready to be sent, or `None` if it waits for its next hop or leaves in
@@ -37,9 +42,9 @@ impl Router {
     pub(super) fn on_own_leaving(
         &mut self,
         now: Time,
-        (mut frame, valid_until): (Frame, Time),
+        (frame, valid_until): (Frame, Time),
         pool: &mut FramePool,
-    ) -> Result<Option<Frame>, (Frame, DropReason)> {
+    ) -> Left {
         let to = destination(&frame);
         if self.is_external(&to) {
             return Err(self.reject_unserved(now, frame, pool));
@@ -53,10 +58,21 @@ impl Router {
                 pool,
             ));
         };
+        self.leave_by(now, (frame, valid_until), hop, pool)
+    }
+
+    #[inline(always)]
+    pub(super) fn leave_by(
+        &mut self,
+        now: Time,
+        (mut frame, valid_until): (Frame, Time),
+        hop: Station,
+        pool: &mut FramePool,
+    ) -> Left {
         let interface = self.interface(hop.attachment);
         let (mtu, own_mac) = (interface.longest_for(&frame), interface.shared_mac);
         if usize::from(frame.len) > IP_AT + mtu {
-            return self.on_oversized(now, (frame, valid_until), mtu, pool);
+            return self.on_oversized(now, (frame, valid_until), hop, pool);
         }
         if frame.is_own {
             self.use_address_of(interface, &mut frame);
@@ -79,14 +95,18 @@ impl Router {
         &mut self,
         now: Time,
         packet: (Frame, Time),
+        hop: Station,
         pool: &mut FramePool,
-    ) -> Result<Option<Frame>, (Frame, DropReason)> {
-        self.on_own_leaving(now, packet, pool)
+    ) -> Left {
+        self.leave_by(now, packet, hop, pool)
     }
 
-    /// Whether a packet will leave in fragments.
+    /// Whether a packet will leave in fragments, or may get labels.
     #[must_use]
     pub fn will_fragment(&self, frame: &Frame) -> bool {
+        if self.treatment.has_vpn && frame.side == Side::Outside {
+            return true;
+        }
         if let Some(router) =
             self.tenant_towards(frame, destination).and_then(|it| self.tenant_router(it))
         {
@@ -157,19 +177,33 @@ impl Router {
         &mut self,
         now: Time,
         (mut frame, valid_until): (Frame, Time),
-        mtu: usize,
+        hop: Station,
         pool: &mut FramePool,
-    ) -> Result<Option<Frame>, (Frame, DropReason)> {
+    ) -> Left {
+        let mtu = self.interface(hop.attachment).longest_for(&frame);
         let (length, may_be_cut) = length(&frame);
         if length <= mtu {
             // Only the padding after the packet exceeds the MTU.
             frame.len = (IP_AT + length) as u16;
-            return self.leave_again(now, (frame, valid_until), pool);
+            return self.leave_again(now, (frame, valid_until), hop, pool);
         }
         if !may_be_cut {
             let error = IcmpError::TooBig(mtu);
             return Err(self.report_failure(now, frame, error, DropReason::TooBig, pool));
         }
+        self.leave_in_fragments((frame, valid_until), mtu, pool, |router, fragment, pool| {
+            router.leave_again(now, (fragment, valid_until), hop, pool)
+        })
+    }
+
+    /// Cuts a packet that is longer than `mtu`, and queues what `leave` makes of each fragment.
+    pub(super) fn leave_in_fragments(
+        &mut self,
+        (frame, valid_until): (Frame, Time),
+        mtu: usize,
+        pool: &mut FramePool,
+        leave: impl Fn(&mut Self, Frame, &mut FramePool) -> Left,
+    ) -> Left {
         let mark = frame.mark();
         let fragments = match frame.cut_as {
             Some(ident) => fragmentation::fragment_v6(frame, ident, pool),
@@ -178,7 +212,7 @@ impl Router {
         let fragments = fragments.map_err(|frame| (frame, DropReason::TooBig))?;
         for mut fragment in fragments {
             fragment.set_mark(mark);
-            match self.leave_again(now, (fragment, valid_until), pool) {
+            match leave(self, fragment, pool) {
                 Ok(None) => {}
                 Ok(Some(fragment)) => self.output.push_back(Output::Send(fragment, valid_until)),
                 Err((fragment, reason)) => self.output.push_back(Output::Dropped(fragment, reason)),
@@ -190,7 +224,8 @@ impl Router {
 
 /// Returns the length of a packet, and whether the router may fragment it. An IPv6 packet may be
 /// fragmented only if it was translated from IPv4.
-fn length(frame: &Frame) -> (usize, bool) {
+#[inline]
+pub(super) fn length(frame: &Frame) -> (usize, bool) {
     let bytes = &frame.as_slice()[IP_AT..];
     if EthernetFrame::new_unchecked(frame.as_slice()).ether_type() != ethernet::TYPE_IPV4 {
         return (Ipv6Packet::new_unchecked(bytes).total_len(), frame.cut_as.is_some());

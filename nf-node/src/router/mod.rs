@@ -220,6 +220,8 @@ pub struct Router {
     edge: Option<edge::EdgeLink>,
     /// The address of the edge in the core. Only the node's own router has it.
     loopback: Option<Address>,
+    transports: edge::Transports,
+    treatment: edge::Treatment,
 }
 
 impl Router {
@@ -298,6 +300,8 @@ impl Router {
             tenants: None,
             edge: None,
             loopback: None,
+            transports: edge::Transports::default(),
+            treatment: edge::Treatment::default(),
         };
         router.adopt(layout);
         router

@@ -7,6 +7,7 @@ use crate::frame::{Frame, FramePool, Mark};
 use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT};
 use crate::packet::headers::ipv4::Ipv4Packet;
 use crate::packet::headers::ipv6::Ipv6Packet;
+use crate::packet::headers::mpls;
 use crate::packet::{self, Verify};
 use crate::verdict::DropReason;
 use nearstate_store::pools::spec::BLOCK_PORTS;
@@ -36,10 +37,13 @@ impl Router {
         if self.is_plain && !self.has_tenants() {
             return;
         }
+        frame.is_own = true;
+        if self.treatment.has_vpn {
+            return frame.note_attachment(self.attachment_for_errors(frame));
+        }
         let fits = |it: &&Interface| it.side == Some(frame.side) && it.v4.is_some();
         let found = self.interfaces.iter().find(fits).unwrap_or(self.interface(frame.side));
         frame.note_attachment(found.id);
-        frame.is_own = true;
     }
 
     /// Sends an ICMP error about a dropped packet to its sender, through the pipe.
@@ -52,8 +56,21 @@ impl Router {
         reason: DropReason,
         pool: &mut FramePool,
     ) -> (Frame, DropReason) {
+        self.send_error_about(now, &frame, error, pool);
+        (frame, reason)
+    }
+
+    /// A packet that has got its labels, or that the node has made, gets none.
+    pub(super) fn send_error_about(
+        &mut self,
+        now: Time,
+        frame: &Frame,
+        error: IcmpError,
+        pool: &mut FramePool,
+    ) {
         if self.output.len() < OUTPUT_MAX
             && !frame.is_own
+            && !mpls::is_labelled(frame)
             && let Some(mut copy) = pool.take()
         {
             copy.bytes[..frame.len.into()].copy_from_slice(frame.as_slice());
@@ -66,7 +83,6 @@ impl Router {
                 pool.give(copy);
             }
         }
-        (frame, reason)
     }
 }
 

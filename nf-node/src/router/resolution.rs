@@ -23,6 +23,7 @@ use super::requests::{Attempt, RESOLUTION_MS, Target, Waiting};
 use super::{OUTPUT_MAX, Output, Role, Router, destination, is_link_local, messages, source};
 use crate::frame::{BURST_MAX, Frame, FramePool};
 use crate::packet::headers::ethernet::{HEADER_BYTES as IP_AT, MacAddress};
+use crate::packet::headers::mpls;
 use crate::verdict::DropReason;
 use nearstate_store::Time;
 use nearstate_store::limits::PORT_HOLD_DOWN_MS;
@@ -252,6 +253,9 @@ impl Router {
 
     /// Returns the next hop of a waiting packet with its address, if that is known and not `old`.
     fn other_hop(&self, frame: &Frame, old: Station) -> Option<(Station, MacAddress)> {
+        if mpls::is_labelled(frame) {
+            return None;
+        }
         let hop = self.choose(frame.side, || source(frame), &destination(frame))?.hop;
         let fits = usize::from(frame.len) <= IP_AT + self.interface(hop.attachment).mtu;
         self.neighbours.last_mac(hop).filter(|_| hop != old && fits).map(|mac| (hop, mac))

@@ -119,6 +119,18 @@ impl Routes {
         holding.find(|route| route.attachment == attachment && route.via.is_none())
     }
 
+    /// Returns the neighbour with an address, by the longest network that holds it.
+    #[inline]
+    pub(super) fn station_of(&self, address: Address) -> Option<Station> {
+        let mut at = self.index.longest(&address)?;
+        loop {
+            if let Some(route) = self.groups.get(at)?.iter().find(|route| route.via.is_none()) {
+                return Some(Station::new(route.attachment, address));
+            }
+            at = self.index.parent(at)?;
+        }
+    }
+
     /// Returns the router's address in the network of a neighbour.
     pub(super) fn own_address_towards(&self, neighbour: Station) -> Option<Address> {
         self.network_of(neighbour)?.own

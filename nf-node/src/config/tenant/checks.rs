@@ -70,6 +70,7 @@ impl TenantFile {
         }
         self.check_router()?;
         check_customer(self)?;
+        self.check_filters()?;
         self.check_chain()?;
         self.check_grant()
     }

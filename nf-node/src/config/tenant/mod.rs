@@ -4,11 +4,13 @@
 //! [`Grant`]. This folder is pure.
 
 mod checks;
+mod filters;
 mod roster;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use checks::{addresses_in, covers, require};
+pub use filters::{AccessList, Policer};
 pub(crate) use roster::{EDGE_PAGE, INDEX, Index, TENANTS};
 pub use roster::{Grant, NatRow, Roster, Tenant, TenantRecord, TenantVersion};
 
@@ -36,11 +38,28 @@ const STREAM_BYTES: u64 = 16 << 20;
 
 /// The tables of the file that a node's configuration lacks, or has with other keys.
 const TENANT_TABLES: &[Table] = &[
-    ("", &["name", "slots", "addresses", "functions", "quota", "router", "chain", "vpn", "peer"]),
+    (
+        "",
+        &[
+            "name",
+            "slots",
+            "addresses",
+            "functions",
+            "quota",
+            "router",
+            "chain",
+            "vpn",
+            "peer",
+            "access-list",
+            "policer",
+        ],
+    ),
     ("quota", &["entries", "ports", "packets_per_s", "new_flows_per_s", "stream_bytes"]),
     ("router", &["inside", "outside", "clamp-mss", "attachment"]),
     VPN_TABLE,
     PEER_TABLE,
+    filters::ACCESS_LIST_TABLE,
+    filters::POLICER_TABLE,
 ];
 
 /// Why a tenant cannot have a file.
@@ -151,6 +170,11 @@ pub struct TenantFile {
     /// The routers with which the cluster has sessions for it.
     #[serde(default, rename = "peer")]
     pub peers: Vec<EdgePeer>,
+    /// The rules that each of its packets must pass before the chain.
+    #[serde(rename = "access-list")]
+    pub access_list: Option<AccessList>,
+    /// The rate at which it may send.
+    pub policer: Option<Policer>,
 }
 
 impl TenantFile {
@@ -242,6 +266,8 @@ impl TenantFile {
             ("router", self.router != new.router),
             ("vpn", self.vpn != new.vpn),
             ("peer", self.peers != new.peers),
+            ("access-list", self.access_list != new.access_list),
+            ("policer", self.policer != new.policer),
         ];
         keys.into_iter().find_map(|(key, differs)| differs.then_some(key))
     }

@@ -25,6 +25,8 @@ pub struct FullRule {
     /// Whether the sender of a denied packet gets an answer.
     pub(crate) rejects: bool,
     pub(crate) logs: bool,
+    /// Whether it names types of ICMP. Its selector cannot tell `echo-request` from all ICMP.
+    pub(super) names_types: bool,
     pub(super) name: Option<String>,
     pub(super) text: String,
     pub(crate) plain: Option<Box<Rule>>,
@@ -168,6 +170,16 @@ impl RuleSet {
     /// Returns the position of the first rule that matches.
     pub(crate) fn position(&self, point: &Point) -> Option<usize> {
         self.shared.index.first(point, |at| self.all()[at].selector.holds(point))
+    }
+
+    /// Does the same among the chosen rules.
+    pub(super) fn position_among(
+        &self,
+        point: &Point,
+        is_chosen: impl Fn(&FullRule) -> bool,
+    ) -> Option<usize> {
+        let matches = |rule: &FullRule| is_chosen(rule) && rule.selector.holds(point);
+        self.shared.index.first(point, |at| matches(&self.all()[at]))
     }
 
     /// Names the rule at a position, for a trace.

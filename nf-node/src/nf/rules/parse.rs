@@ -56,7 +56,8 @@ impl FullRule {
         let side = conditions.direction.side().filter(|_| is_plain);
         let plain = side.map(|side| Box::new(conditions.plain(action, side)));
         let text = without_comment(text).split_whitespace().collect::<Vec<_>>().join(" ");
-        Ok(Self { selector: conditions.selector(), action, rejects, logs, name, text, plain })
+        let (names_types, selector) = (conditions.names_types, conditions.selector());
+        Ok(Self { selector, action, rejects, logs, names_types, name, text, plain })
     }
 }
 
@@ -117,6 +118,7 @@ impl End {
 struct Conditions {
     direction: Direction,
     protocols: Vec<Span>,
+    names_types: bool,
     source: End,
     destination: End,
 }
@@ -159,6 +161,7 @@ impl Parser<'_> {
         let mut all = Conditions {
             direction,
             protocols,
+            names_types: false,
             source: End::default(),
             destination: End::default(),
         };
@@ -176,6 +179,7 @@ impl Parser<'_> {
                 (Some("type"), _) => all.protocols = self.icmp_types(&all.protocols)?,
                 (Some(word), _) => return Err(self.words.wrong(word, ORDER)),
             }
+            all.names_types |= keyword == Some("type");
             last_end = keyword.filter(|word| matches!(*word, "from" | "to")).or(last_end);
         }
     }

@@ -10,6 +10,7 @@ pub mod icmp_message;
 pub mod icmpv6;
 pub mod ipv4;
 pub mod ipv6;
+pub(crate) mod mpls;
 pub mod multicast_listener;
 pub mod neighbour;
 pub mod pcp;

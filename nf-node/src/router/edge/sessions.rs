@@ -4,10 +4,12 @@
 //! list, policer, quota or chain applies to them, and they keep their hop count.
 
 use super::EdgeLink;
+use crate::edge_drop::EdgeDrop;
 use crate::frame::{BURST_MAX, Frame, FramePool, Mark};
 use crate::packet;
 use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT};
 use crate::packet::parsed::{Parsed, Transport};
+use crate::router::tenants::ip_bytes;
 use crate::router::{
     Arrival, Output, Role, Router, destination, messages, return_hop, source, write_macs,
 };
@@ -32,7 +34,7 @@ impl Router {
     /// Takes a verified packet from an attachment, if it belongs to a session of this table.
     pub(in crate::router) fn on_edge_packet(
         &self,
-        frame: &Frame,
+        frame: &mut Frame,
         parsed: &Parsed,
     ) -> Option<Arrival> {
         let edge = self.edge.as_ref()?;
@@ -44,8 +46,23 @@ impl Router {
         // The other threads get copies of packets of BFD, which must not count again.
         let lanes = edge.lanes.as_ref().filter(|_| !frame.is_own);
         let packet = &frame.as_slice()[parsed.ip.into()..parsed.end.into()];
-        let is_lost = lanes.is_some_and(|lanes| !lanes.deliver(table, packet));
-        Some(if is_lost { Arrival::Dropped(DropReason::ToRouter) } else { Arrival::Taken })
+        Some(match lanes.is_none_or(|lanes| lanes.deliver(table, packet)) {
+            true => Arrival::Taken,
+            false => Arrival::Dropped(frame.note_drop(EdgeDrop::SessionQueue)),
+        })
+    }
+
+    /// Drops a frame beyond its tenant's quota, unless it belongs to a session.
+    #[cold]
+    pub(in crate::router) fn on_beyond_quota(&mut self, now: Time, frame: &mut Frame) -> Arrival {
+        let is_ip = ip_bytes(frame).is_some();
+        let has_session = |edge: &EdgeLink| {
+            let (from, to) = (source(frame).ip(), destination(frame).ip());
+            edge.forwarding.has_session(self.table_id(), from, to)
+        };
+        let is_needed = self.edge.as_ref().is_some_and(|edge| is_ip && has_session(edge));
+        let taken = is_needed.then(|| self.on_session_packet(now, frame)).flatten();
+        taken.unwrap_or(Arrival::Dropped(DropReason::QuotaReached))
     }
 
     /// Keeps a packet from the chain if it belongs to a session on an address that both have.

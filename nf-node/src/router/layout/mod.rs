@@ -21,6 +21,7 @@ use crate::config::router::{PortNames, RouterConfigError, RouterSide};
 use crate::frame::{AttachmentId, LINKS_MAX, LinkNumber, Wire};
 use crate::nf::topology::{INSIDE, Topology};
 use crate::packet::headers::ethernet::MacAddress;
+use crate::packet::prefix::Prefix;
 use nearstate_routing::bfd;
 use nearstate_store::Address;
 use std::collections::BTreeSet;
@@ -185,6 +186,11 @@ impl Layout {
     pub(crate) fn gateway(&self, station: Station) -> Option<&Gateway> {
         let at = self.gateways.binary_search_by_key(&station, |gateway| gateway.station).ok()?;
         self.gateways.get(at)
+    }
+
+    /// Returns the destinations of the networks and the static routes.
+    pub(crate) fn prefixes(&self) -> impl Iterator<Item = Prefix> {
+        self.routes.all().map(|route| route.to)
     }
 
     /// Returns the gateways that get requests, as the first router has last reported them.

@@ -40,18 +40,9 @@ pub(crate) struct BfdEnds {
 }
 
 impl Router {
-    /// Takes a further segment of a long frame of BGP, for the router that has taken its head.
-    pub(crate) fn on_session_segment(&mut self, now: Time, frame: &Frame) {
-        let mark = self.has_tenants().then(|| frame.mark()).filter(|mark| mark.is_on_own_wire);
-        match mark {
-            Some(mark) => self.with_tenant(mark.tenant, |it| it.on_session_packet(now, frame)),
-            None => Some(self.on_session_packet(now, frame)),
-        };
-    }
-
     /// Takes a packet of BGP or BFD. Returns `None` for all other packets to the router.
     #[cold]
-    pub(super) fn on_session_packet(&mut self, now: Time, frame: &Frame) -> Option<Arrival> {
+    pub(crate) fn on_session_packet(&mut self, now: Time, frame: &mut Frame) -> Option<Arrival> {
         let parsed = packet::parse_with(frame.as_slice(), Verify::All).ok()?;
         if let Some(arrival) = self.on_edge_packet(frame, &parsed) {
             return Some(arrival);

@@ -15,9 +15,12 @@ mod passage;
 mod shortcuts;
 
 pub(crate) use directory::{Directory, Listing};
+pub(super) use passage::ip_bytes;
 
+use super::edge::Treatment;
 use super::layout::Layout;
 use super::{ChainAddresses, OUTPUT_MAX, Output, Role, Router};
+use crate::edge_drop::EdgeDrop;
 use crate::frame::{Frame, FramePool, Mark};
 use crate::nf::topology::Topology;
 use crate::tenant_counts::TenantCounts;
@@ -37,6 +40,7 @@ pub(crate) struct TenantRouting {
     pub(crate) layout: Arc<Layout>,
     pub(crate) addresses: ChainAddresses,
     pub(crate) topology: Topology,
+    pub(crate) treatment: Treatment,
 }
 
 #[derive(Debug)]
@@ -59,6 +63,8 @@ pub(super) struct Tenants {
     due_at: Option<Time>,
     /// The position in `ids` at which the next search for due tenants begins.
     turn: usize,
+    /// Whether the packets of any tenant could ever skip the chain.
+    has_customers: bool,
 }
 
 impl Tenants {
@@ -100,8 +106,9 @@ impl Router {
             all.for_each(|frame| frame.set_mark(Mark::of(Mark::CLUSTER)));
         }
         let tenants = self.tenants.get_or_insert_with(|| {
-            let (all, ids, shortcuts, directory, due_at, turn) = Default::default();
-            Box::new(Tenants { all, ids, shortcuts, directory, own: own.clone(), due_at, turn })
+            let (all, ids, shortcuts, directory, due_at, turn, has_customers) = Default::default();
+            let own = own.clone();
+            Box::new(Tenants { all, ids, shortcuts, directory, own, due_at, turn, has_customers })
         });
         // The kernel path may have lines to addresses that are now a tenant's.
         self.route_changes += u64::from(tenants.directory.prefixes != directory.prefixes);
@@ -117,6 +124,7 @@ impl Router {
             .for_each(|it| router.set_link(it, self.links[usize::from(it.0)]));
         router.set_chain_addresses(routing.addresses);
         router.set_topology(routing.topology);
+        router.treatment = routing.treatment;
         router.link_to_edge(self.edge.as_ref());
         router
     }
@@ -129,7 +137,9 @@ impl Router {
         counts: Arc<TenantCounts>,
         pool: &mut FramePool,
     ) {
+        self.tenants.iter_mut().for_each(|all| all.has_customers |= routing.treatment.is_customer);
         if let Some(tenant) = self.tenants.as_mut().and_then(|all| all.get_mut(id)) {
+            tenant.router.treatment = routing.treatment;
             tenant.router.adopt(routing.layout);
             tenant.router.set_chain_addresses(routing.addresses);
             tenant.router.set_topology(routing.topology);
@@ -162,8 +172,39 @@ impl Router {
     }
 
     /// Returns the router of a tenant.
+    #[inline]
     pub(crate) fn tenant_router(&self, tenant: TenantId) -> Option<&Self> {
         Some(&self.tenants.as_ref()?.get(tenant)?.router)
+    }
+
+    /// After work that leaves outputs or deadlines, the caller needs [`Router::with_tenant`].
+    #[inline]
+    pub(super) fn tenant_router_mut(&mut self, tenant: TenantId) -> Option<&mut Self> {
+        Some(&mut self.tenants.as_mut()?.get_mut(tenant)?.router)
+    }
+
+    #[inline]
+    pub(super) fn tenant_with_counts(&self, tenant: TenantId) -> Option<(&Self, &TenantCounts)> {
+        let tenants = self.tenants.as_deref()?;
+        Some((&tenants.get(tenant)?.router, &tenants.shortcuts.brief(tenant)?.counts))
+    }
+
+    /// Whether the frames of this router may be marked to skip the chain.
+    #[inline(always)]
+    pub(crate) fn has_customers(&self) -> bool {
+        self.tenants.as_ref().is_some_and(|tenants| tenants.has_customers)
+    }
+
+    /// Whether the driver must take a frame of this router past the pipe.
+    #[inline(always)]
+    pub(crate) fn skips_chain(&self, frame: &Frame) -> bool {
+        self.has_customers() && frame.mark().skips_chain
+    }
+
+    /// Returns the exact reason of a drop, if the edge has one.
+    #[inline]
+    pub(crate) fn edge_drop(&self, frame: &Frame, reason: DropReason) -> Option<EdgeDrop> {
+        self.tenants.as_ref().and_then(|_| frame.noted_drop()).filter(|it| it.class() == reason)
     }
 
     /// Lets the router of a tenant work, and takes its outputs.
@@ -239,9 +280,13 @@ impl Router {
         reason: DropReason,
         packets: u64,
     ) -> Option<TenantId> {
+        let exact = self.edge_drop(frame, reason);
         let Some(tenants) = self.tenants.as_deref_mut() else { return Some(Mark::CLUSTER) };
         let id = frame.mark().tenant;
-        tenants.counts_of(id)?.add_drops(reason, packets);
+        match exact {
+            Some(why) => tenants.counts_of(id)?.add_edge_drops(why, packets),
+            None => tenants.counts_of(id)?.add_drops(reason, packets),
+        }
         let Some(tenant) = tenants.get_mut(id) else { return Some(id) };
         (now >= tenant.logs_drop_at).then(|| {
             tenant.logs_drop_at = now.plus_ms(LOGGED_DROPS_MS);
@@ -256,7 +301,7 @@ impl Router {
     }
 
     /// Queues a frame that the pipe is to process, or returns it if the queue is full.
-    fn pass_to_pipe(&mut self, frame: Frame) -> Result<(), (Frame, DropReason)> {
+    pub(super) fn pass_to_pipe(&mut self, frame: Frame) -> Result<(), (Frame, DropReason)> {
         if self.output.len() >= self.output.capacity() {
             return Err((frame, DropReason::OutputFull));
         }

@@ -7,6 +7,7 @@ use crate::frame::{Frame, FramePool, Mark, NOTES_AT};
 use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT};
 use crate::packet::headers::ipv4::{self, Ipv4Packet};
 use crate::packet::headers::ipv6::{self, Ipv6Packet};
+use crate::packet::headers::mpls;
 use crate::router::arrival::is_ping;
 use crate::router::{Arrival, Router, destination, source, wire};
 use crate::tail::TailSize;
@@ -25,7 +26,7 @@ pub(crate) struct Reading {
 
 /// Returns the length of the IP packet in a frame without a tag, if it has a whole IP header.
 #[inline]
-fn ip_bytes(frame: &Frame) -> Option<usize> {
+pub(in crate::router) fn ip_bytes(frame: &Frame) -> Option<usize> {
     let (header, packet) = frame.as_slice().split_first_chunk::<IP_AT>()?;
     match EthernetFrame::new_unchecked(header).ether_type() {
         ethernet::TYPE_IPV4 if packet.len() >= ipv4::HEADER_BYTES => {
@@ -36,6 +37,12 @@ fn ip_bytes(frame: &Frame) -> Option<usize> {
         }
         _ => None,
     }
+}
+
+/// Does the same for a packet behind labels. The router has removed its padding.
+fn labelled_bytes(frame: &Frame) -> Option<usize> {
+    let stack = frame.as_slice().get(IP_AT..).filter(|_| mpls::is_labelled(frame))?;
+    Some(stack.len() - mpls::payload(stack)?.1)
 }
 
 impl Router {
@@ -58,6 +65,8 @@ impl Router {
         else {
             frame.set_mark(Mark::of(Mark::CLUSTER));
             return match self.on_own_arrival(now, frame) {
+                // A label has named its customer already.
+                Arrival::ForPipe if frame.mark().tenant != Mark::CLUSTER => Arrival::ForPipe,
                 Arrival::ForPipe => self.on_shared_outside(now, frame),
                 arrival => arrival,
             };
@@ -77,16 +86,19 @@ impl Router {
         frame.side = side;
         wire::remove_tag(frame);
         if !brief.counts.packets.admits(now) {
-            return Arrival::Dropped(DropReason::QuotaReached);
+            return tenant.router.on_beyond_quota(now, frame);
         }
-        if is_brief && self.layout.link(link).is_some_and(|link| brief.forwards(frame, link)) {
-            return Arrival::ForPipe;
+        if !is_brief || !self.layout.link(link).is_some_and(|link| brief.forwards(frame, link)) {
+            let arrival = tenant.router.on_attached(now, frame);
+            if arrival != Arrival::ForPipe {
+                self.with_tenant(seat.tenant, |_| {});
+                return arrival;
+            }
         }
-        let arrival = tenant.router.on_attached(now, frame);
-        if arrival != Arrival::ForPipe {
-            self.with_tenant(seat.tenant, |_| {});
+        match brief.is_special {
+            true => tenant.router.admit_from_wire(now, frame, &brief.counts),
+            false => Arrival::ForPipe,
         }
-        arrival
     }
 
     /// Gives a packet that this router has passed to the tenant that has its destination.
@@ -123,9 +135,12 @@ impl Router {
     ) -> Result<&Self, DropReason> {
         frame.set_mark(Mark::of(id));
         let both = self.tenants.as_deref().and_then(|all| all.get(id).zip(all.shortcuts.brief(id)));
-        let (tenant, brief) = both.ok_or(DropReason::NotServed)?;
+        let (tenant, brief) = both.filter(|it| !it.1.has_vpn).ok_or(DropReason::NotServed)?;
         if !brief.counts.packets.admits(now) {
             return Err(DropReason::QuotaReached);
+        }
+        if brief.is_special {
+            tenant.router.admit_from_outside(frame).map_err(|refusal| refusal.reason)?;
         }
         let is_outside =
             brief.is_simple || tenant.router.is_outside(Side::Outside, || source(frame));
@@ -134,7 +149,11 @@ impl Router {
 
     /// Whether an address is outside. Without zones the side of its packet tells.
     #[inline]
-    fn is_outside(&self, side: Side, address: impl FnOnce() -> Address) -> bool {
+    pub(in crate::router) fn is_outside(
+        &self,
+        side: Side,
+        address: impl FnOnce() -> Address,
+    ) -> bool {
         match &self.topology.zones {
             Some(zones) => zones.of(&address()) == zones.outside(),
             None => side == Side::Outside,
@@ -164,6 +183,9 @@ impl Router {
             let Some((tenant, brief)) = tenant.zip(shortcuts.brief(mark.tenant)) else {
                 return Err((frame, DropReason::NoRoute));
             };
+            if brief.has_vpn {
+                return self.on_leaving_vpn(now, (frame, valid_until), pool);
+            }
             let router = &mut tenant.router;
             let is_outside = || match brief.is_simple {
                 true => frame.side == Side::Outside,
@@ -214,10 +236,7 @@ impl Router {
         mut frame: Frame,
         pool: &FramePool,
     ) -> Result<(), (Frame, DropReason)> {
-        let reading = self.reading(&frame, pool.tails.size_of(&frame));
-        reading.into_iter().for_each(|reading| self.meter(reading));
-        frame.note_attachment(Side::Outside.into());
-        (frame.is_own, frame.cut_as) = (false, None);
+        self.meter_hand_over(&mut frame, pool);
         frame.set_mark(Mark::of(next));
         if next != Mark::CLUSTER
             && let Err(reason) = self.enter_tenant(now, next, &mut frame)
@@ -225,6 +244,14 @@ impl Router {
             return Err((frame, reason));
         }
         self.pass_to_pipe(frame)
+    }
+
+    /// Ends the way of a packet through its first tenant.
+    pub(in crate::router) fn meter_hand_over(&self, frame: &mut Frame, pool: &FramePool) {
+        let reading = self.reading(frame, pool.tails.size_of(frame));
+        reading.into_iter().for_each(|reading| self.meter(reading));
+        frame.note_attachment(Side::Outside.into());
+        (frame.is_own, frame.cut_as) = (false, None);
     }
 
     /// Returns the wire of a tenant's frame, if that is known without the tenant's router.
@@ -273,7 +300,7 @@ impl Router {
         let mark = self.has_tenants().then(|| frame.mark()).filter(|mark| mark.is_metered)?;
         let segments = u64::from(tail.segments);
         let behind = tail.frame_bytes(frame).saturating_sub(segments * IP_AT as u64);
-        let bytes = ip_bytes(frame)? as u64 + behind;
+        let bytes = ip_bytes(frame).or_else(|| labelled_bytes(frame))? as u64 + behind;
         Some(Reading { tenant: mark.tenant, side: frame.side, packets: 1 + segments, bytes })
     }
 

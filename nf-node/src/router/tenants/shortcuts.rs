@@ -11,6 +11,7 @@ use crate::frame::{AttachmentId, Frame, Wire};
 use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT, MacAddress};
 use crate::packet::headers::ipv4::{self, Ipv4Packet};
 use crate::packet::mss;
+use crate::router::edge::Treatment;
 use crate::router::layout::Link;
 use crate::router::{Router, write_macs};
 use crate::tenant_counts::TenantCounts;
@@ -51,8 +52,11 @@ pub(super) struct Brief {
     pub(super) counts: Arc<TenantCounts>,
     /// Whether its outside is that of the node's router.
     pub(super) shares_outside: bool,
-    /// Whether the side of a packet tells its zone.
+    /// Whether the side of a packet tells its zone, and no learned route can change that.
     pub(super) is_simple: bool,
+    /// Whether its router must admit each packet.
+    pub(super) is_special: bool,
+    pub(super) has_vpn: bool,
     /// Ways of another epoch are void.
     epoch: u32,
     /// Those of the attachments inside and outside, if the tenant is simple.
@@ -65,7 +69,8 @@ pub(super) struct Brief {
 
 impl Brief {
     pub(super) fn of(router: &Router, counts: Arc<TenantCounts>) -> Self {
-        let is_simple = !router.has_topology && !router.shares_inside;
+        let Treatment { is_customer, has_vpn, .. } = router.treatment;
+        let is_simple = !router.has_topology && !router.shares_inside && is_customer == has_vpn;
         let wire = |side: Side| {
             let it = router.interface(side);
             (is_simple && it.side == Some(side)).then(|| Wire::new(it.link, it.vlan))
@@ -73,6 +78,8 @@ impl Brief {
         let inside = router.layout.routes.all().filter(|route| {
             route.to.is_ipv4() && router.interface(route.attachment).side == Some(Side::Inside)
         });
+        // The packets of a customer may stay inside.
+        let inside = inside.filter(|_| !is_customer);
         let ends = inside.flat_map(|route| [*route.to.span().start(), *route.to.span().end()]);
         let inside = Span::around(ends.map(|bits| Address::from_octets(bits.to_be_bytes()).ip()));
         let own = router.layout.own.iter().filter_map(|own| own.address.ipv4());
@@ -85,8 +92,10 @@ impl Brief {
         let external = all.next().map_or(Span::EMPTY, |first| all.fold(Span(first, first), follow));
         Self {
             counts,
-            shares_outside: !router.layout.has_outside(),
+            shares_outside: !router.layout.has_outside() && !has_vpn,
             is_simple,
+            is_special: router.treatment.is_special(),
+            has_vpn,
             epoch: 0,
             wires: [Side::Inside, Side::Outside].map(wire),
             near: [inside, others],

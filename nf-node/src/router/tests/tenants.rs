@@ -45,6 +45,7 @@ fn both() -> [World; 2] {
             ..ChainAddresses::default()
         },
         topology: Default::default(),
+        treatment: Default::default(),
     };
     let (tenant, layout) = (TenantId(1), &*routing.layout);
     let directory = Directory::new(&own, [Listing { tenant, layout, prefixes: &[] }].into_iter());

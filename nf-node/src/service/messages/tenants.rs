@@ -42,8 +42,10 @@ pub struct TenantOutcome {
     pub warnings: Vec<String>,
 }
 
-/// Packets and new flows a second that tenants ask for, by their ids.
-pub(crate) type Demands = BTreeMap<u16, [u64; 2]>;
+/// The number of a tenant's rates: packets, new flows, and the bytes of its policer.
+pub(crate) const RATES: usize = 3;
+/// The rates that tenants ask for, by their ids.
+pub(crate) type Demands = BTreeMap<u16, [u64; RATES]>;
 
 /// A question that a [`TenantAnswer`] answers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,7 +76,7 @@ pub enum TenantQuestion {
     },
     /// A member tells the system shard's owner its demands, and gets the sums of the others.
     #[doc(hidden)]
-    TenantDemands(BTreeMap<u16, [u64; 2]>),
+    TenantDemands(BTreeMap<u16, [u64; RATES]>),
 }
 
 /// What one node has of a tenant. Counts begin when the node's process first serves it.
@@ -129,7 +131,7 @@ pub enum TenantAnswer {
     Tenants(TenantsAtNode),
     /// The sums of the other members' demands.
     #[doc(hidden)]
-    TenantDemands(BTreeMap<u16, [u64; 2]>),
+    TenantDemands(BTreeMap<u16, [u64; RATES]>),
 }
 
 impl TenantQuestion {

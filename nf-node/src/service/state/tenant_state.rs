@@ -41,7 +41,7 @@ impl PipeCounts {
     pub(crate) fn drops(&self) -> BTreeMap<&'static str, u64> {
         let mut sums = BTreeMap::new();
         for (reason, packets) in self.0.iter().flat_map(|pipe| pipe.drops()) {
-            *sums.entry(reason.name()).or_default() += packets;
+            *sums.entry(reason).or_default() += packets;
         }
         sums
     }

@@ -377,6 +377,11 @@ fn effects_of(old: &Tenant, new: &Tenant) -> Result<Vec<String>, TenantError> {
         (had.addresses != has.addresses, "addresses: the tenant has other external addresses"),
         (had.functions != has.functions, "functions: the tenant may use other functions"),
         (old.file.vpn != new.file.vpn, "vpn: the customer takes and gives other routes"),
+        (
+            old.file.access_list != new.file.access_list,
+            "access-list: all packets meet the new rules",
+        ),
+        (old.file.policer != new.file.policer, "policer: the tenant may send at another rate"),
     ] {
         effects.extend(differs.then(|| effect.to_owned()));
     }

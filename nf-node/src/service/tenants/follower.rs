@@ -9,6 +9,7 @@ use crate::pipe::cached_flow::CacheTag;
 use crate::pipe::driver::errands::{Edge, Errands};
 use crate::pipe::tenants::{EmptyCache, Realm, RealmMaker, SharedSeats};
 use crate::pipe::{Stages as _, SteeredChain};
+use crate::router::edge::Treatment;
 use crate::router::layout::Layout;
 use crate::router::tenants::{Directory, Listing, TenantRouting};
 use crate::service::alerts::writer::SharedAlertWriter;
@@ -203,6 +204,7 @@ impl Follower {
                         layout: Arc::new(layout.of_tenant(&tenant.file.router(), former)),
                         addresses: chain.router_addresses(),
                         topology: chain.topology(),
+                        treatment: Treatment::of(&tenant.file),
                     };
                     let counts = old
                         .map_or_else(|| PipeCounts::new(self.pipes.len()), |it| it.counts.clone());

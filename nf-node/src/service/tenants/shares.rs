@@ -1,14 +1,16 @@
-//! Divides a tenant's quotas of packets and new flows among the nodes and their packet threads.
+//! Divides a tenant's quotas and its policer's rate among the nodes and their packet threads.
 //!
 //! A thread limits by its share alone, so no packet waits for another node. Four times a second a
 //! node tells the owner of the system shard the demands of its busy tenants, and gets the sums of
 //! the other nodes. Without an answer it takes each other node to have its own demand.
 
 use super::pause;
-use crate::service::messages::tenants::{Demands, TenantAnswer, TenantQuestion};
+use crate::config::tenant::Policer;
+use crate::service::messages::tenants::{Demands, RATES, TenantAnswer, TenantQuestion};
 use crate::service::state::node_state::NodeState;
 use crate::service::state::tenant_state::{Served, ServedTenant};
 use crate::tenant_counts::{Rate, TenantCounts};
+use core::array;
 use core::time::Duration;
 use nearstate_store::NodeId;
 use nearstate_store::host::clock::boot_now;
@@ -26,13 +28,14 @@ pub(super) fn share(quota: f64, own: f64, others: f64) -> f64 {
     (quota - others).max(proportion).max(2.0 * QUIET_PART * quota)
 }
 
-fn rates(counts: &TenantCounts) -> [&Rate; 2] {
-    [&counts.packets, &counts.new_flows]
+fn rates(counts: &TenantCounts) -> [&Rate; RATES] {
+    [&counts.packets, &counts.new_flows, &counts.bytes]
 }
 
-fn quotas(served: &ServedTenant) -> [Option<f64>; 2] {
+fn quotas(served: &ServedTenant) -> [Option<f64>; RATES] {
     let quota = served.tenant.file.quota;
-    [quota.packets_per_s, Some(quota.new_flows_per_s)].map(|per_s| per_s.map(f64::from))
+    let bytes_per_s = served.tenant.file.policer.map(Policer::bytes_per_s);
+    [quota.packets_per_s.map(f64::from), Some(quota.new_flows_per_s.into()), bytes_per_s]
 }
 
 /// Gives the threads the whole quotas of new and changed tenants, until their demands are known.
@@ -52,27 +55,29 @@ pub(super) fn begin(served: &Served, before: &Served) {
 /// What each thread was offered of one tenant: in all, and in a second of the last interval.
 #[derive(Default)]
 struct Offers {
-    totals: Vec<[u64; 2]>,
-    per_s: Vec<[f64; 2]>,
+    totals: Vec<[u64; RATES]>,
+    per_s: Vec<[f64; RATES]>,
 }
 
 impl Offers {
     fn read(&mut self, served: &ServedTenant, seconds: f64) {
         let pipes = &served.counts.0;
-        self.totals.resize(pipes.len(), [0; 2]);
-        let read = |(pipe, before): (&std::sync::Arc<TenantCounts>, &mut [u64; 2])| {
+        self.totals.resize(pipes.len(), [0; RATES]);
+        let read = |(pipe, before): (&std::sync::Arc<TenantCounts>, &mut [u64; RATES])| {
             let before = core::mem::replace(before, rates(pipe).map(Rate::offered));
-            [0, 1].map(|at| rates(pipe)[at].offered().saturating_sub(before[at]) as f64 / seconds)
+            array::from_fn(|at| {
+                rates(pipe)[at].offered().saturating_sub(before[at]) as f64 / seconds
+            })
         };
         self.per_s.clear();
         self.per_s.extend(pipes.iter().zip(&mut self.totals).map(read));
     }
 
-    fn sums(&self) -> [f64; 2] {
-        [0, 1].map(|at| self.per_s.iter().map(|pipe| pipe[at]).sum())
+    fn sums(&self) -> [f64; RATES] {
+        array::from_fn(|at| self.per_s.iter().map(|pipe| pipe[at]).sum())
     }
 
-    fn divide(&self, served: &ServedTenant, others: [u64; 2]) {
+    fn divide(&self, served: &ServedTenant, others: [u64; RATES]) {
         let sums = self.sums();
         for (at, quota) in quotas(served).into_iter().enumerate() {
             let of_node = quota.map(|quota| share(quota, sums[at], others[at] as f64));
@@ -140,7 +145,7 @@ pub(super) async fn exchange(state: &NodeState, member: NodeId, own: Demands) ->
     let mut sums = Demands::new();
     for (id, demand) in all.values().flat_map(|(_, demands)| demands) {
         let sum = sums.entry(*id).or_default();
-        *sum = [0, 1].map(|at| sum[at].saturating_add(demand[at]));
+        *sum = array::from_fn(|at| sum[at].saturating_add(demand[at]));
     }
     all.insert(member, (now, own));
     sums
