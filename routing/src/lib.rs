@@ -8,6 +8,8 @@ mod bgp;
 mod config;
 pub mod edge;
 pub mod fib;
+mod ip;
+mod names;
 mod neighbour;
 mod policy;
 mod random;

@@ -9,9 +9,11 @@ use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 pub(crate) const GRACEFUL_SHUTDOWN: u32 = 0xffff_0000;
+pub(crate) const NO_EXPORT: u32 = 0xffff_ff01;
+pub(crate) const NO_ADVERTISE: u32 = 0xffff_ff02;
 const NAMED_COMMUNITIES: [(&str, u32); 4] = [
-    ("no-export", 0xffff_ff01),
-    ("no-advertise", 0xffff_ff02),
+    ("no-export", NO_EXPORT),
+    ("no-advertise", NO_ADVERTISE),
     ("graceful-shutdown", GRACEFUL_SHUTDOWN),
     ("blackhole", 0xffff_029a),
 ];

@@ -12,6 +12,8 @@ use std::time::Duration;
 
 /// The UDP port that control packets go to.
 pub const PORT: u16 = 3784;
+/// The same for a peer that is several hops away (RFC 5883).
+pub const MULTIHOP_PORT: u16 = 4784;
 /// The length of a control packet.
 pub const PACKET_BYTES: usize = 24;
 
@@ -152,6 +154,13 @@ impl Discriminators {
     }
 }
 
+/// What the peer relies on in a session that is not down. It is part of the format of an edge's log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub(crate) struct Standing {
+    discriminators: Discriminators,
+    pub(crate) is_up: bool,
+}
+
 /// A session with one neighbour.
 #[derive(Clone, Debug)]
 pub struct Session {
@@ -200,6 +209,27 @@ impl Session {
     pub fn failed(timing: Timing, Discriminators { own, remote }: Discriminators) -> Self {
         let remote = Remote { discriminator: remote, ..Remote::UNKNOWN };
         Self { discriminator: own, remote, diagnostic: PATH_DOWN, ..Self::new(timing, own.into()) }
+    }
+
+    pub(crate) fn standing(&self) -> Option<Standing> {
+        let discriminators =
+            Discriminators { own: self.discriminator, remote: self.remote.discriminator };
+        let is_up = self.state == State::Up;
+        (is_up || self.state == State::Init).then_some(Standing { discriminators, is_up })
+    }
+
+    /// Goes on with a session of another process. Until it hears the peer, it assumes a slow one.
+    pub(crate) fn resume(&mut self, now: Instant, Standing { discriminators, is_up }: Standing) {
+        self.state = if is_up { State::Up } else { State::Init };
+        let wanted = wanted_intervals(self.timing, self.state);
+        (self.advertised, self.active) = (wanted, wanted);
+        (self.discriminator, self.heard_at) = (discriminators.own, Some(now));
+        self.remote = Remote {
+            multiplier: self.timing.multiplier.max(3),
+            discriminator: discriminators.remote,
+            intervals: Intervals { send_us: SLOW_US, ..wanted },
+            ..Remote::UNKNOWN
+        };
     }
 
     /// Returns the discriminators while the session is up.

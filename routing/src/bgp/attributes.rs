@@ -1,14 +1,19 @@
-//! The path attributes that the choice of routes and the reports need.
+//! The path attributes that the choice of routes, the reports and further peers need.
+//!
+//! These types are part of the format of an edge's log.
 
-use crate::policy::{Community, GRACEFUL_SHUTDOWN};
+use super::update::LONG;
+use crate::names::RouteTarget;
+use crate::policy::{Community, GRACEFUL_SHUTDOWN, NO_ADVERTISE, NO_EXPORT};
 use netgauze_bgp_pkt::path_attribute::{self as codec, As4PathSegment, AsPathSegmentType};
+use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// Stands before and after the members of a set. No path has this AS (RFC 7607).
 const BRACE: u32 = 0;
 
 /// The autonomous systems on the way, nearest first.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct AsPath(Box<[u32]>);
 
 impl AsPath {
@@ -67,6 +72,34 @@ impl AsPath {
         self.0.contains(&asn)
     }
 
+    pub(crate) fn prepend(&mut self, asn: u32, times: usize) {
+        self.0 = std::iter::repeat_n(asn, times).chain(self.0.iter().copied()).collect();
+    }
+
+    pub(crate) fn replace(&mut self, old: u32, new: u32) {
+        self.0.iter_mut().filter(|asn| **asn == old).for_each(|asn| *asn = new);
+    }
+
+    /// Returns the value of the attribute. `write` appends one AS.
+    pub(super) fn written(&self, write: impl Fn(u32, &mut Vec<u8>)) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        for (at, run) in self.0.split(|asn| *asn == BRACE).enumerate() {
+            let kind = match at % 2 {
+                0 => AsPathSegmentType::AsSequence,
+                _ => AsPathSegmentType::AsSet,
+            };
+            for segment in run.chunks(u8::MAX.into()) {
+                bytes.extend([kind as u8, segment.len() as u8]);
+                segment.iter().for_each(|asn| write(*asn, &mut bytes));
+            }
+        }
+        bytes
+    }
+
+    pub(super) fn has_long_as(&self) -> bool {
+        self.0.iter().any(|asn| *asn > u16::MAX.into())
+    }
+
     /// Replaces the end of a path of short numbers by the AS4_PATH (RFC 6793, 4.2.3).
     pub(super) fn merge(&mut self, long: &Self) {
         if let Some(kept) = self.length().checked_sub(long.length()) {
@@ -86,7 +119,7 @@ impl fmt::Display for AsPath {
     }
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Attributes {
     pub(crate) origin: u8,
     pub(crate) path: AsPath,
@@ -94,9 +127,79 @@ pub(crate) struct Attributes {
     pub(crate) local_preference: Option<u32>,
     pub(super) standard_communities: Box<[u32]>,
     pub(super) large_communities: Box<[[u32; 3]]>,
+    pub(super) extras: Option<Box<Extras>>,
+}
+
+/// What only an edge keeps of a route.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) struct Extras {
+    pub(super) targets: Box<[RouteTarget]>,
+    /// The other transitive extended communities.
+    pub(super) extended_communities: Box<[[u8; 8]]>,
+    /// Further transitive attributes, as they are sent.
+    pub(super) passed_on: Box<[u8]>,
+}
+
+/// Appends an attribute.
+pub(super) fn write_attribute(flags: u8, code: u8, value: &[u8], out: &mut Vec<u8>) {
+    match u8::try_from(value.len()) {
+        Ok(length) => out.extend([flags, code, length]),
+        Err(_) => out.extend([[flags | LONG, code], (value.len() as u16).to_be_bytes()].concat()),
+    }
+    out.extend(value);
 }
 
 impl Attributes {
+    pub(super) fn pass_on(&mut self, flags: u8, code: u8, value: &[u8]) {
+        let extras = self.extras.get_or_insert_default();
+        let mut bytes = std::mem::take(&mut extras.passed_on).into_vec();
+        write_attribute(flags, code, value, &mut bytes);
+        extras.passed_on = bytes.into();
+    }
+
+    pub(super) fn read_extended_communities(&mut self, all: &[[u8; 8]]) {
+        const NOT_TRANSITIVE: u8 = 0x40;
+        let extras = self.extras.get_or_insert_default();
+        extras.targets = all.iter().copied().filter_map(RouteTarget::from_community).collect();
+        let is_kept = |it: &[u8; 8]| {
+            it[0] & NOT_TRANSITIVE == 0 && RouteTarget::from_community(*it).is_none()
+        };
+        extras.extended_communities = all.iter().copied().filter(is_kept).collect();
+    }
+
+    pub(crate) fn targets(&self) -> &[RouteTarget] {
+        self.extras.as_ref().map_or(&[], |extras| &extras.targets)
+    }
+
+    pub(crate) fn set_targets(&mut self, targets: &[RouteTarget]) {
+        if targets != self.targets() {
+            self.extras.get_or_insert_default().targets = targets.into();
+        }
+    }
+
+    /// Adds the communities that the route lacks. RFC 8092 forbids repetitions.
+    pub(crate) fn add_communities(&mut self, more: &[Community]) {
+        let (mut standard, mut large) = (Vec::new(), Vec::new());
+        for community in self.communities().chain(more.iter().copied()) {
+            match community {
+                Community::Standard(it) if !standard.contains(&it) => standard.push(it),
+                Community::Large(it) if !large.contains(&it) => large.push(it),
+                _ => {}
+            }
+        }
+        (self.standard_communities, self.large_communities) = (standard.into(), large.into());
+    }
+
+    /// Tells whether the communities of RFC 1997 let a peer have the route.
+    pub(crate) fn may_go_to(&self, is_internal: bool) -> bool {
+        const NO_EXPORT_SUBCONFED: u32 = 0xffff_ff03;
+        self.standard_communities.iter().all(|community| match *community {
+            NO_ADVERTISE => false,
+            NO_EXPORT | NO_EXPORT_SUBCONFED => is_internal,
+            _ => true,
+        })
+    }
+
     pub(crate) fn communities(&self) -> impl Iterator<Item = Community> {
         let standard = self.standard_communities.iter().copied().map(Community::Standard);
         // A repeated large community counts once (RFC 8092).

@@ -1,25 +1,23 @@
-//! Writes the updates for the speaker's own routes.
+//! Writes updates.
 
-use super::update::{Dialect, LONG, MP_REACH, MP_UNREACH, NextHop, OPTIONAL};
-use super::{AS_TRANS, Kind, UNICAST, afi, message};
+use super::attributes::{Attributes, write_attribute};
+use super::prefixes::{DISTINGUISHER_BYTES, Route};
+use super::update::{
+    AS_PATH, AS4_PATH, BOTH, COMMUNITIES, Dialect, EXTENDED_COMMUNITIES, LARGE_COMMUNITIES,
+    LOCAL_PREF, LONG, MED, MP_REACH, MP_UNREACH, NEXT_HOP, NextHop, OPTIONAL, ORIGIN, TRANSITIVE,
+};
+use super::{AS_TRANS, DEFAULT_PREFERENCE, Kind, MESSAGE_BYTES_MAX, afi, message, safi};
 use crate::config::{COMMUNITIES_MAX, PeerConfig};
 use crate::neighbour::{Family, is_link_local};
-use crate::policy::Community;
 use ipnet::IpNet;
-use netgauze_bgp_pkt::community::{self, LargeCommunity};
-use netgauze_bgp_pkt::path_attribute::{
-    self as codec, As2PathSegment, As4Path, As4PathSegment, AsPath, AsPathSegmentType, Communities,
-    LargeCommunities, LocalPreference, MultiExitDiscriminator, Origin, PathAttribute,
-    PathAttributeValue as Value,
-};
-use netgauze_parse_utils::WritablePdu;
 use std::net::{IpAddr, Ipv6Addr};
 
-/// This many prefixes fit into a message beside the longest attributes.
+/// This many prefixes fit into a message beside the longest attributes of own routes.
 pub(crate) const PREFIXES_PER_UPDATE: usize = 48;
-const SEGMENT_NUMBERS_MAX: usize = 255;
+/// The bytes of an update that headers and the longest next hop leave for attributes and prefixes.
+const CONTENT_BYTES_MAX: usize = MESSAGE_BYTES_MAX - 80;
 
-/// The attributes of all announced routes of one family.
+/// The attributes that routes of one family are announced with.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Export {
     family: Family,
@@ -29,7 +27,7 @@ pub(crate) struct Export {
 }
 
 impl Export {
-    /// Returns nothing if the settings have no next hop that the peer can use for the family.
+    /// Returns those of own routes, unless the settings have no next hop that the peer can use.
     pub(crate) fn new(
         asn: u32,
         config: &PeerConfig,
@@ -37,43 +35,122 @@ impl Export {
         family: Family,
         has_extended_next_hop: bool,
     ) -> Option<Self> {
-        let own_v4 = config.next_hop_v4.map(IpAddr::V4);
-        let next_hop = match (family, own_v4.or(Some(config.local).filter(IpAddr::is_ipv4))) {
-            (Family::Ipv4, Some(address)) => NextHop { address, link_local: None },
-            (Family::Ipv4, None) if !has_extended_next_hop => return None,
-            _ => next_hop_v6(config)?,
-        };
+        let next_hop = NextHop::own(config, family, has_extended_next_hop)?;
+        let own = Attributes { local_preference: config.local_preference, ..Attributes::default() };
+        Some(Self::of(&own.for_peer(asn, config, dialect), dialect, family, next_hop))
+    }
+
+    pub(crate) fn of(route: &Attributes, dialect: Dialect, family: Family, hop: NextHop) -> Self {
         let mut attributes = Vec::new();
-        for value in values(asn, config, dialect, next_hop.address) {
-            let is_optional = value.can_be_optional().unwrap_or(true);
-            let is_transitive = value.can_be_transitive().unwrap_or(true);
-            let is_long = is_list(&value);
-            let attribute = PathAttribute::from(is_optional, is_transitive, false, is_long, value);
-            let attribute = attribute.expect("the flags are the codec's own");
-            attribute.write(&mut attributes).expect("a vector takes all bytes");
+        let mut write = |flags, code, value: &[u8]| {
+            if code == AS_PATH || !value.is_empty() {
+                write_attribute(flags, code, value, &mut attributes);
+            }
+        };
+        let words = |all: &[u32]| all.iter().flat_map(|it| it.to_be_bytes()).collect::<Vec<_>>();
+        let long = route.path.written(|asn, out| out.extend(asn.to_be_bytes()));
+        let short = |asn, out: &mut Vec<u8>| {
+            out.extend(u16::try_from(asn).unwrap_or(AS_TRANS).to_be_bytes());
+        };
+        write(TRANSITIVE, ORIGIN, &[route.origin]);
+        match dialect.has_long_as {
+            true => write(TRANSITIVE, AS_PATH, &long),
+            false => write(TRANSITIVE, AS_PATH, &route.path.written(short)),
         }
-        Some(Self { family, next_hop, attributes })
+        if let (Family::Ipv4, IpAddr::V4(address)) = (family, hop.address) {
+            write(TRANSITIVE, NEXT_HOP, &address.octets());
+        }
+        write(OPTIONAL, MED, &words(route.med.as_slice()));
+        write(TRANSITIVE, LOCAL_PREF, &words(route.local_preference.as_slice()));
+        write(BOTH, COMMUNITIES, &words(&route.standard_communities));
+        if let Some(extras) = &route.extras {
+            let targets = extras.targets.iter().map(|target| target.to_community());
+            let all = targets.chain(extras.extended_communities.iter().copied());
+            write(BOTH, EXTENDED_COMMUNITIES, &all.flatten().collect::<Vec<_>>());
+        }
+        if !dialect.has_long_as && route.path.has_long_as() {
+            write(BOTH, AS4_PATH, &long);
+        }
+        write(BOTH, LARGE_COMMUNITIES, &words(route.large_communities.as_flattened()));
+        attributes.extend(route.extras.iter().flat_map(|extras| &extras.passed_on));
+        Self { family, next_hop: hop, attributes }
     }
 
     /// Returns the update that announces these prefixes.
     pub(crate) fn announcement(&self, prefixes: &[IpNet]) -> Vec<u8> {
-        let IpAddr::V6(address) = self.next_hop.address else {
-            return update(&[], &self.attributes, &written(prefixes));
-        };
-        let addresses = [address].into_iter().chain(self.next_hop.link_local);
-        let hop: Vec<u8> = addresses.flat_map(|address| address.octets()).collect();
-        let value = [&[hop.len() as u8], &hop[..], &[0], &written(prefixes)].concat();
+        self.update(&written(self.family, prefixes.iter().map(|prefix| Route::from(*prefix))))
+    }
+
+    /// Returns the updates that announce these routes, unless the attributes leave them no room.
+    pub(crate) fn announcements(&self, routes: &[Route]) -> Option<Vec<Vec<u8>>> {
+        let room = CONTENT_BYTES_MAX.saturating_sub(self.attributes.len());
+        let each = Some(room / Route::bytes_max(self.family)).filter(|each| *each > 0)?;
+        let update = |some: &[Route]| self.update(&written(self.family, some.iter().copied()));
+        Some(routes.chunks(each).map(update).collect())
+    }
+
+    fn update(&self, routes: &[u8]) -> Vec<u8> {
+        let mut hop = vec![0; usize::from(self.family.is_vpn()) * DISTINGUISHER_BYTES];
+        match self.next_hop.address {
+            IpAddr::V4(_) if self.family == Family::Ipv4 => {
+                return update(&[], &self.attributes, routes);
+            }
+            IpAddr::V4(it) if self.family.is_ipv6() => hop.extend(it.to_ipv6_mapped().octets()),
+            IpAddr::V4(it) => hop.extend(it.octets()),
+            IpAddr::V6(it) => hop.extend(it.octets()),
+        }
+        hop.extend(self.next_hop.link_local.iter().flat_map(Ipv6Addr::octets));
+        let value = [&[hop.len() as u8], &hop[..], &[0], routes].concat();
         // The prefixes come first, so that a flaw cannot hide them (RFC 7606, 5.1).
         let reach = multiprotocol(MP_REACH, self.family, &value);
         update(&[], &[&reach[..], &self.attributes].concat(), &[])
     }
 }
 
+impl Attributes {
+    /// Returns the attributes as a peer gets them (RFC 4271, 5.1).
+    pub(crate) fn for_peer(mut self, asn: u32, config: &PeerConfig, dialect: Dialect) -> Self {
+        self.add_communities(&config.communities[..config.communities.len().min(COMMUNITIES_MAX)]);
+        if dialect.is_internal {
+            self.local_preference.get_or_insert(DEFAULT_PREFERENCE);
+            self.med = config.med.or(self.med);
+        } else {
+            self.path.prepend(asn, 1 + usize::from(config.prepend));
+            (self.local_preference, self.med) = (None, config.med);
+        }
+        self
+    }
+}
+
+impl NextHop {
+    /// Returns the own next hop for a unicast family, if the peer can use any.
+    pub(crate) fn own(config: &PeerConfig, family: Family, is_extended: bool) -> Option<Self> {
+        let own_v4 = config.next_hop_v4.map(IpAddr::V4);
+        match (family, own_v4.or(Some(config.local).filter(IpAddr::is_ipv4))) {
+            (Family::Ipv4, Some(address)) => Some(Self { address, link_local: None }),
+            (Family::Ipv4, None) if !is_extended => None,
+            _ => next_hop_v6(config),
+        }
+    }
+}
+
 /// Returns the update that withdraws these prefixes. Without any, it is the End-of-RIB marker.
 pub(crate) fn withdrawal(family: Family, prefixes: &[IpNet]) -> Vec<u8> {
+    withdrawal_of(family, prefixes.iter().map(|prefix| Route::from(*prefix)))
+}
+
+/// Returns the updates that withdraw these routes.
+pub(crate) fn withdrawals(family: Family, routes: &[Route]) -> impl Iterator<Item = Vec<u8>> {
+    let unlabelled = |route: &Route| Route { label: None, ..*route };
+    let pieces = routes.chunks(CONTENT_BYTES_MAX / Route::bytes_max(family));
+    pieces.map(move |some| withdrawal_of(family, some.iter().map(unlabelled)))
+}
+
+fn withdrawal_of(family: Family, routes: impl Iterator<Item = Route>) -> Vec<u8> {
+    let routes = written(family, routes);
     match family {
-        Family::Ipv4 => update(&written(prefixes), &[], &[]),
-        _ => update(&[], &multiprotocol(MP_UNREACH, family, &written(prefixes)), &[]),
+        Family::Ipv4 => update(&routes, &[], &[]),
+        _ => update(&[], &multiprotocol(MP_UNREACH, family, &routes), &[]),
     }
 }
 
@@ -88,74 +165,15 @@ fn next_hop_v6(config: &PeerConfig) -> Option<NextHop> {
     Some(NextHop { address, link_local })
 }
 
-/// Tells whether a value can have more than 255 bytes.
-fn is_list(value: &Value) -> bool {
-    matches!(
-        value,
-        Value::AsPath(_) | Value::As4Path(_) | Value::Communities(_) | Value::LargeCommunities(_)
-    )
-}
-
-/// Returns the attributes in the order of their codes.
-fn values(asn: u32, config: &PeerConfig, dialect: Dialect, next_hop: IpAddr) -> Vec<Value> {
-    let length = if dialect.is_internal { 0 } else { 1 + usize::from(config.prepend) };
-    let runs = vec![asn; length];
-    let runs = || runs.chunks(SEGMENT_NUMBERS_MAX);
-    let kind = AsPathSegmentType::AsSequence;
-    let long: Vec<_> = runs().map(|run| As4PathSegment::new(kind, run)).collect();
-    let short_as = u16::try_from(asn).ok();
-    let short =
-        |run: &[u32]| As2PathSegment::new(kind, vec![short_as.unwrap_or(AS_TRANS); run.len()]);
-    let path = match dialect.has_long_as {
-        true => AsPath::as4_path_segments(long.clone()),
-        false => AsPath::as2_path_segments(runs().map(short).collect::<Vec<_>>()),
-    };
-    let mut values = vec![Value::Origin(Origin::IGP), Value::AsPath(path)];
-    if let IpAddr::V4(address) = next_hop {
-        values.push(Value::NextHop(codec::NextHop::new(address)));
-    }
-    values.extend(config.med.map(MultiExitDiscriminator::new).map(Value::MultiExitDiscriminator));
-    if dialect.is_internal {
-        let preference = config.local_preference.unwrap_or(super::DEFAULT_PREFERENCE);
-        values.push(Value::LocalPreference(LocalPreference::new(preference)));
-    }
-    let (mut standard, mut large) = (Vec::new(), Vec::new());
-    for (at, community) in config.communities.iter().enumerate().take(COMMUNITIES_MAX) {
-        match *community {
-            // RFC 8092 forbids repetitions.
-            _ if config.communities[..at].contains(community) => {}
-            Community::Standard(value) => standard.push(community::Community::new(value)),
-            Community::Large([a, b, c]) => large.push(LargeCommunity::new(a, b, c)),
-        }
-    }
-    if !standard.is_empty() {
-        values.push(Value::Communities(Communities::new(standard)));
-    }
-    if !dialect.has_long_as && short_as.is_none() && length > 0 {
-        values.push(Value::As4Path(As4Path::new(long)));
-    }
-    if !large.is_empty() {
-        values.push(Value::LargeCommunities(LargeCommunities::new(large)));
-    }
-    values
-}
-
-fn written(prefixes: &[IpNet]) -> Vec<u8> {
+fn written(family: Family, routes: impl Iterator<Item = Route>) -> Vec<u8> {
     let mut bytes = Vec::new();
-    for prefix in prefixes {
-        let length = usize::from(prefix.prefix_len().div_ceil(8));
-        bytes.push(prefix.prefix_len());
-        match prefix.addr() {
-            IpAddr::V4(address) => bytes.extend(&address.octets()[..length]),
-            IpAddr::V6(address) => bytes.extend(&address.octets()[..length]),
-        }
-    }
+    routes.for_each(|route| route.write(family, &mut bytes));
     bytes
 }
 
 fn multiprotocol(code: u8, family: Family, rest: &[u8]) -> Vec<u8> {
     let [high, low] = (3 + rest.len() as u16).to_be_bytes();
-    [&[OPTIONAL | LONG, code, high, low, 0, afi(family), UNICAST], rest].concat()
+    [&[OPTIONAL | LONG, code, high, low, 0, afi(family), safi(family)], rest].concat()
 }
 
 pub(super) fn update(withdrawn: &[u8], attributes: &[u8], prefixes: &[u8]) -> Vec<u8> {

@@ -8,6 +8,7 @@ mod attributes;
 mod export;
 mod notification;
 mod open;
+mod prefixes;
 #[cfg(test)]
 pub(crate) mod tests;
 mod update;
@@ -16,9 +17,10 @@ use crate::neighbour::Family;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 pub(crate) use attributes::Attributes;
-pub(crate) use export::{Export, PREFIXES_PER_UPDATE, withdrawal};
+pub(crate) use export::{Export, PREFIXES_PER_UPDATE, withdrawal, withdrawals};
 pub(crate) use notification::Notification;
-pub(crate) use open::Open;
+pub(crate) use open::{Open, Restart};
+pub(crate) use prefixes::{Prefixes, Route};
 pub(crate) use update::{Dialect, NextHop, Update};
 
 pub(crate) const HEADER_BYTES: usize = 19;
@@ -77,7 +79,7 @@ pub(crate) fn message(kind: Kind, body: &[u8]) -> Vec<u8> {
 
 /// Returns the message that asks for all routes of a family again (RFC 2918).
 pub(crate) fn route_refresh(family: Family) -> Vec<u8> {
-    message(Kind::RouteRefresh, &[0, afi(family), 0, UNICAST])
+    message(Kind::RouteRefresh, &[0, afi(family), 0, safi(family)])
 }
 
 /// Returns the family that a ROUTE-REFRESH asks for. Other uses of that message are ignored.
@@ -101,7 +103,7 @@ fn safi(family: Family) -> u8 {
 }
 
 fn family_of(afi_and_safi: [u8; 3]) -> Option<Family> {
-    Family::UNICAST.into_iter().find(|family| afi_and_safi == [0, afi(*family), safi(*family)])
+    Family::ALL.into_iter().find(|family| afi_and_safi == [0, afi(*family), safi(*family)])
 }
 
 /// Splits off a field that follows its length of one or two bytes. Returns the field.

@@ -35,6 +35,7 @@ impl Notification {
     pub(crate) const DECONFIGURED: Self = Self::new(CEASE, 3);
     pub(crate) const RECONFIGURED: Self = Self::new(CEASE, 6);
     pub(crate) const COLLISION: Self = Self::new(CEASE, 7);
+    pub(crate) const HARD_RESET: Self = Self::new(CEASE, 9);
     pub(crate) const BFD_DOWN: Self = Self::new(CEASE, 10);
 
     const fn new(code: u8, subcode: u8) -> Self {
@@ -48,6 +49,17 @@ impl Notification {
     /// Adds the text of a shutdown (RFC 9003), which has at most 255 bytes.
     pub(crate) fn with_text(self, text: &str) -> Self {
         self.with(&[&[text.len() as u8], text.as_bytes()].concat())
+    }
+
+    /// Returns the form after which the peer keeps no routes (RFC 8538).
+    pub(crate) fn hardened(self) -> Self {
+        Self::HARD_RESET.with(&[&[self.code, self.subcode], &self.data[..]].concat())
+    }
+
+    /// Returns the reason inside a hard reset.
+    fn inner(&self) -> Option<Self> {
+        let inner = self.is(&Self::HARD_RESET).then(|| Self::parse(&self.data));
+        inner.filter(|inner| !inner.is(&Self::HARD_RESET))
     }
 
     pub(crate) fn parse(body: &[u8]) -> Self {
@@ -67,7 +79,8 @@ impl Notification {
 
     /// Tells whether an operator has asked for the end of the session.
     pub(crate) fn is_intended(&self) -> bool {
-        self.code == CEASE && matches!(self.subcode, 2 | 3 | 4 | 6)
+        let is_wish = |it: &Self| it.code == CEASE && matches!(it.subcode, 2 | 3 | 4 | 6);
+        is_wish(self) || self.inner().as_ref().is_some_and(is_wish)
     }
 
     fn name(&self) -> &'static str {
@@ -111,6 +124,9 @@ impl Notification {
 
 impl fmt::Display for Notification {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(inner) = self.inner() {
+            return write!(f, "a hard reset for {inner}");
+        }
         write!(f, "{} ({}/{})", self.name(), self.code, self.subcode)?;
         // The escapes keep a peer from forging lines of the log.
         self.text().map_or(Ok(()), |text| write!(f, " {text:?}"))

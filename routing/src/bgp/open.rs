@@ -1,11 +1,11 @@
 //! The OPEN message and its capabilities (RFC 4271, 5492, 6286, 9072).
 
-use super::{AS_TRANS, Notification, UNICAST, afi, decode, take_field};
+use super::{AS_TRANS, Notification, UNICAST, afi, decode, safi, take_field};
 use crate::neighbour::Family;
 use netgauze_bgp_pkt::BgpMessage;
 use netgauze_bgp_pkt::capabilities::{
     BgpCapability, ExtendedNextHopEncoding, ExtendedNextHopEncodingCapability,
-    FourOctetAsCapability, MultiProtocolExtensionsCapability,
+    FourOctetAsCapability, MultiProtocolExtensionsCapability, UnrecognizedCapability,
 };
 use netgauze_bgp_pkt::open::{BgpOpenMessage, BgpOpenMessageParameter};
 use netgauze_iana::address_family::{AddressFamily, AddressType};
@@ -21,7 +21,41 @@ const LONG_PARAMETERS: u8 = 255;
 const MULTIPROTOCOL: u8 = 1;
 const ROUTE_REFRESH: u8 = 2;
 const EXTENDED_NEXT_HOP: u8 = 5;
+const GRACEFUL_RESTART: u8 = 64;
 const LONG_AS: u8 = 65;
+
+const COVERS_NOTIFICATIONS: u16 = 0x4000;
+const RESTART_TIME_MAX_S: u16 = 0xfff;
+const KEEPS_FORWARDING: u8 = 0x80;
+
+/// What a sender says about graceful restart (RFC 4724).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub(crate) struct Restart {
+    /// How long its routes should stay after the session has failed.
+    pub(crate) time_s: u16,
+    /// Whether it forwards meanwhile. Otherwise it only keeps the routes of its peer.
+    pub(crate) forwards: bool,
+    /// Whether routes also stay after a notification that is no hard reset (RFC 8538).
+    pub(crate) covers_notifications: bool,
+}
+
+impl Restart {
+    fn parse(value: &[u8]) -> Option<Self> {
+        let (head, families) = value.split_first_chunk()?;
+        let head = u16::from_be_bytes(*head);
+        let (time_s, covers_notifications) =
+            (head & RESTART_TIME_MAX_S, head & COVERS_NOTIFICATIONS != 0);
+        Some(Self { time_s, forwards: !families.is_empty(), covers_notifications })
+    }
+
+    fn to_value(self, families: &[Family]) -> Vec<u8> {
+        let flags = if self.covers_notifications { COVERS_NOTIFICATIONS } else { 0 };
+        let head = (flags | self.time_s.min(RESTART_TIME_MAX_S)).to_be_bytes();
+        let listed = families.iter().filter(|_| self.forwards);
+        let listed = listed.flat_map(|it| [0, afi(*it), safi(*it), KEEPS_FORWARDING]);
+        head.into_iter().chain(listed).collect()
+    }
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Open {
@@ -33,6 +67,7 @@ pub(crate) struct Open {
     pub(crate) has_refresh: bool,
     /// Whether the sender takes IPv4 routes with IPv6 next hops (RFC 8950).
     pub(crate) has_extended_next_hop: bool,
+    pub(crate) restart: Option<Restart>,
 }
 
 fn address_type(family: Family) -> AddressType {
@@ -61,6 +96,7 @@ impl Open {
             has_long_as: false,
             has_refresh: false,
             has_extended_next_hop: false,
+            restart: None,
         };
         let is_long = matches!(rest, [1..=255, LONG_PARAMETERS, ..]);
         rest = &rest[if is_long { 2 } else { 0 }..];
@@ -94,6 +130,9 @@ impl Open {
             // The codec would refuse the whole list for one family that it does not know.
             let wanted = [0, afi(Family::Ipv4), 0, UNICAST, 0, afi(Family::Ipv6)];
             self.has_extended_next_hop |= value.as_chunks().0.contains(&wanted);
+        }
+        if code == GRACEFUL_RESTART {
+            self.restart = Restart::parse(value);
         }
         if ![MULTIPROTOCOL, ROUTE_REFRESH, LONG_AS].contains(&code) {
             return Ok(());
@@ -129,6 +168,13 @@ impl Open {
             let kinds = ExtendedNextHopEncodingCapability::new([kind]);
             list.push(BgpCapability::ExtendedNextHopEncoding(kinds));
         }
+        if let Some(restart) = self.restart {
+            let value = restart.to_value(&self.families);
+            list.push(BgpCapability::Unrecognized(UnrecognizedCapability::new(
+                GRACEFUL_RESTART,
+                value,
+            )));
+        }
         let parameters = [BgpOpenMessageParameter::new_capabilities(list)];
         let short_as = u16::try_from(self.asn).unwrap_or(AS_TRANS);
         let open = BgpOpenMessage::new(short_as, self.hold_time_s, self.router_id, parameters);
@@ -139,7 +185,7 @@ impl Open {
 
     /// Returns the notification for a peer that has none of this sender's families.
     pub(crate) fn missing_families(&self) -> Notification {
-        let capability = |family: &Family| [MULTIPROTOCOL, 4, 0, afi(*family), 0, UNICAST];
+        let capability = |family: &Family| [MULTIPROTOCOL, 4, 0, afi(*family), 0, safi(*family)];
         let data: Vec<u8> = self.families.iter().flat_map(capability).collect();
         Notification::BAD_CAPABILITY.with(&data)
     }

@@ -10,7 +10,7 @@ const PATH: &str = "400206 0201 0000fde8";
 const HOP: &str = "400304 c0000202";
 const REACH: &str = "800e1a 000201 10 20010db8000000000000000000000001 00 2020010db8";
 const PREFIX: &str = "18 c63364";
-const EXTERNAL: Dialect = Dialect { has_long_as: true, is_internal: false };
+const EXTERNAL: Dialect = Dialect { has_long_as: true, is_internal: false, is_of_edge: false };
 const INTERNAL: Dialect = Dialect { is_internal: true, ..EXTERNAL };
 const SHORT: Dialect = Dialect { has_long_as: false, ..EXTERNAL };
 

@@ -3,7 +3,8 @@
 //! An error ends the session only if the prefixes of the message cannot all be found.
 
 use super::attributes::{AsPath, Attributes};
-use super::{AS_TRANS, Notification, decode, family_of, take_field};
+use super::prefixes::DISTINGUISHER_BYTES;
+use super::{AS_TRANS, Notification, Prefixes, decode, family_of, take_field};
 use crate::neighbour::Family;
 use arrayvec::ArrayVec;
 use ipnet::IpNet;
@@ -15,22 +16,27 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 pub(super) const OPTIONAL: u8 = 0x80;
-const TRANSITIVE: u8 = 0x40;
-const BOTH: u8 = OPTIONAL | TRANSITIVE;
+pub(super) const TRANSITIVE: u8 = 0x40;
+const PARTIAL: u8 = 0x20;
+pub(super) const BOTH: u8 = OPTIONAL | TRANSITIVE;
 pub(super) const LONG: u8 = 0x10;
 
-const ORIGIN: u8 = 1;
-const AS_PATH: u8 = 2;
-const NEXT_HOP: u8 = 3;
-const LOCAL_PREF: u8 = 5;
+pub(super) const ORIGIN: u8 = 1;
+pub(super) const AS_PATH: u8 = 2;
+pub(super) const NEXT_HOP: u8 = 3;
+pub(super) const MED: u8 = 4;
+pub(super) const LOCAL_PREF: u8 = 5;
 const ATOMIC_AGGREGATE: u8 = 6;
 const AGGREGATOR: u8 = 7;
+pub(super) const COMMUNITIES: u8 = 8;
 const ORIGINATOR_ID: u8 = 9;
 const CLUSTER_LIST: u8 = 10;
 pub(super) const MP_REACH: u8 = 14;
 pub(super) const MP_UNREACH: u8 = 15;
-const AS4_PATH: u8 = 17;
+pub(super) const EXTENDED_COMMUNITIES: u8 = 16;
+pub(super) const AS4_PATH: u8 = 17;
 const AS4_AGGREGATOR: u8 = 18;
+pub(super) const LARGE_COMMUNITIES: u8 = 32;
 
 /// The form of a known attribute.
 struct Rule {
@@ -45,61 +51,30 @@ fn rule(code: u8) -> Option<Rule> {
         ORIGIN => ("ORIGIN", TRANSITIVE, None),
         AS_PATH => ("AS_PATH", TRANSITIVE, None),
         NEXT_HOP => ("NEXT_HOP", TRANSITIVE, None),
-        4 => ("MULTI_EXIT_DISC", OPTIONAL, None),
+        MED => ("MULTI_EXIT_DISC", OPTIONAL, None),
         LOCAL_PREF => ("LOCAL_PREF", TRANSITIVE, None),
         ATOMIC_AGGREGATE => ("ATOMIC_AGGREGATE", TRANSITIVE, None),
         AGGREGATOR => ("AGGREGATOR", BOTH, None),
-        8 => ("COMMUNITIES", BOTH, Some(4)),
+        COMMUNITIES => ("COMMUNITIES", BOTH, Some(4)),
         ORIGINATOR_ID => ("ORIGINATOR_ID", OPTIONAL, None),
         CLUSTER_LIST => ("CLUSTER_LIST", OPTIONAL, Some(4)),
-        16 => ("EXTENDED_COMMUNITIES", BOTH, Some(8)),
+        EXTENDED_COMMUNITIES => ("EXTENDED_COMMUNITIES", BOTH, Some(8)),
         AS4_PATH => ("AS4_PATH", BOTH, None),
         AS4_AGGREGATOR => ("AS4_AGGREGATOR", BOTH, None),
         25 => ("IPV6_EXTENDED_COMMUNITIES", BOTH, Some(20)),
-        32 => ("LARGE_COMMUNITIES", BOTH, Some(12)),
+        LARGE_COMMUNITIES => ("LARGE_COMMUNITIES", BOTH, Some(12)),
         _ => return None,
     };
     Some(Rule { name, flags, item_bytes })
 }
 
 /// What a session has agreed on, as far as updates depend on it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Dialect {
     pub(crate) has_long_as: bool,
     pub(crate) is_internal: bool,
-}
-
-/// A list of prefixes in a message, which is known to be well-formed.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Prefixes<'a> {
-    pub(crate) family: Family,
-    bytes: &'a [u8],
-}
-
-impl<'a> Prefixes<'a> {
-    fn new(family: Family, bytes: &'a [u8]) -> Option<Self> {
-        let longest = family.default_route().max_prefix_len();
-        let mut rest = bytes;
-        while let Some(length) = rest.split_off_first() {
-            rest.split_off(..usize::from(length.div_ceil(8))).filter(|_| *length <= longest)?;
-        }
-        Some(Self { family, bytes })
-    }
-
-    pub(crate) fn iter(self) -> impl Iterator<Item = IpNet> {
-        let mut rest = self.bytes;
-        std::iter::from_fn(move || {
-            let length = *rest.split_off_first()?;
-            let bytes = rest.split_off(..usize::from(length.div_ceil(8)))?;
-            let mut octets = [0; 16];
-            octets[..bytes.len()].copy_from_slice(bytes);
-            let address = match self.family.is_ipv6() {
-                false => IpAddr::from(*octets.first_chunk::<4>()?),
-                true => IpAddr::from(octets),
-            };
-            Some(IpNet::new(address, length).ok()?.trunc())
-        })
-    }
+    /// Whether the session is one of an edge, which reads labels and passes routes on.
+    pub(crate) is_of_edge: bool,
 }
 
 /// A next hop, with the second address of RFC 2545.
@@ -107,6 +82,23 @@ impl<'a> Prefixes<'a> {
 pub(crate) struct NextHop {
     pub(crate) address: IpAddr,
     pub(crate) link_local: Option<Ipv6Addr>,
+}
+
+impl NextHop {
+    /// In a VPN family each address follows a distinguisher (RFC 4364, 4659).
+    fn parse(family: Family, bytes: &[u8]) -> Option<Self> {
+        let skipped = if family.is_vpn() { DISTINGUISHER_BYTES } else { 0 };
+        let (first, second) = bytes.split_at(bytes.len().min(skipped + 16));
+        let address = match *first.get(skipped..)? {
+            [a, b, c, d] if !family.is_ipv6() => IpAddr::from([a, b, c, d]),
+            ref long => <[u8; 16]>::try_from(long).ok()?.into(),
+        };
+        let link_local = match second {
+            [] => None,
+            _ => Some(<[u8; 16]>::try_from(second.get(skipped..)?).ok()?.into()),
+        };
+        Some(Self { address, link_local })
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -152,10 +144,13 @@ pub(crate) struct Update<'a> {
     pub(crate) first_prefix: Option<IpNet>,
     /// The number of attributes that were ignored for an error.
     pub(crate) discarded: u64,
+    /// The family of an End-of-RIB marker (RFC 4724).
+    pub(crate) ends: Option<Family>,
 }
 
 impl<'a> Update<'a> {
     pub(crate) fn parse(mut body: &'a [u8], dialect: Dialect) -> Result<Self, Notification> {
+        let is_empty = body == [0; 4];
         let withdrawn = take_field(&mut body, true).ok_or(Notification::BAD_ATTRIBUTE_LIST)?;
         let attributes = take_field(&mut body, true).ok_or(Notification::BAD_ATTRIBUTE_LIST)?;
         let withdrawn = Prefixes::new(Family::Ipv4, withdrawn).ok_or(Notification::BAD_PREFIX)?;
@@ -164,6 +159,8 @@ impl<'a> Update<'a> {
         reader.read_all(attributes)?;
         let mut update = reader.finish(prefixes)?;
         update.withdrawn.push(withdrawn);
+        let is_bare = update.first_prefix.is_none() && withdrawn.iter().next().is_none();
+        update.ends = if is_empty { Some(Family::Ipv4) } else { update.ends.filter(|_| is_bare) };
         Ok(update)
     }
 }
@@ -254,7 +251,12 @@ impl<'a> Reader<'a> {
 
     /// Reads one attribute. Returns nothing if it is malformed.
     fn read(&mut self, flags: u8, code: u8, value: &[u8]) -> Option<()> {
-        let Some(rule) = rule(code) else { return (flags & OPTIONAL != 0).then_some(()) };
+        let Some(rule) = rule(code) else {
+            if self.dialect.is_of_edge && flags & BOTH == BOTH {
+                self.update.attributes.pass_on(BOTH | PARTIAL, code, value);
+            }
+            return (flags & OPTIONAL != 0).then_some(());
+        };
         if code == NEXT_HOP && !self.has_plain_prefixes {
             return Some(());
         }
@@ -263,8 +265,15 @@ impl<'a> Reader<'a> {
             return None;
         }
         match code {
+            EXTENDED_COMMUNITIES if self.dialect.is_of_edge => {
+                self.update.attributes.read_extended_communities(value.as_chunks().0);
+                return Some(());
+            }
+            ATOMIC_AGGREGATE if self.dialect.is_of_edge && value.is_empty() => {
+                self.update.attributes.pass_on(TRANSITIVE, code, value);
+            }
             // The speaker has no use for the items, and unknown kinds of them are no error.
-            CLUSTER_LIST | 16 | 25 => return Some(()),
+            CLUSTER_LIST | EXTENDED_COMMUNITIES | 25 => return Some(()),
             AS4_AGGREGATOR => {
                 self.has_long_aggregator = value.len() == 8 && value[..4] != [0; 4];
                 return self.has_long_aggregator.then_some(());
@@ -313,25 +322,17 @@ impl<'a> Reader<'a> {
     /// Reads MP_REACH_NLRI or MP_UNREACH_NLRI. Returns nothing if it is malformed.
     fn read_multiprotocol(&mut self, code: u8, value: &'a [u8]) -> Option<()> {
         let (head, mut rest) = value.split_first_chunk()?;
-        let Some(family) = family_of(*head) else {
+        let is_known = |family: &Family| self.dialect.is_of_edge || !family.has_labels();
+        let Some(family) = family_of(*head).filter(is_known) else {
             self.update.discarded += 1;
             return Some(());
         };
         if code == MP_UNREACH {
             self.update.withdrawn.push(Prefixes::new(family, rest)?);
+            self.update.ends = rest.is_empty().then_some(family);
             return Some(());
         }
-        let hop = take_field(&mut rest, false)?;
-        let next_hop = match hop.as_chunks::<16>() {
-            ([], &[a, b, c, d]) if family == Family::Ipv4 => {
-                NextHop { address: [a, b, c, d].into(), link_local: None }
-            }
-            (&[only], []) => NextHop { address: only.into(), link_local: None },
-            (&[first, second], []) => {
-                NextHop { address: first.into(), link_local: Some(second.into()) }
-            }
-            _ => return None,
-        };
+        let next_hop = NextHop::parse(family, take_field(&mut rest, false)?)?;
         let prefixes = Prefixes::new(family, rest.get(1..)?)?;
         self.update.reached.push(Reach { next_hop, prefixes });
         Some(())

@@ -3,9 +3,9 @@
 //! The tables change in place. A node gives its packet threads a new [`Forwarding`] only when the
 //! settings change.
 
-use super::names::{Label, TableId};
 use super::plan::Plan;
 use crate::fib::{Fib, HOP_WORDS, Hop, address_from, address_words};
+use crate::names::{Label, TableId};
 use crate::neighbour::LinkId;
 use hashbrown::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};

@@ -2,7 +2,7 @@
 //!
 //! These types are part of the format of the log. They hold no secret.
 
-use super::names::{Distinguisher, Label, RouteTarget, TableId};
+use crate::names::{Distinguisher, Label, RouteTarget, TableId};
 use crate::neighbour::Family;
 use crate::policy::{Community, PrefixRule};
 use ipnet::IpNet;

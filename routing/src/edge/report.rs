@@ -1,6 +1,6 @@
 //! What an edge tells its operator about its sessions, tables and routes.
 
-use super::names::TableId;
+use crate::names::TableId;
 use crate::report::PeerReport;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;

@@ -6,21 +6,27 @@
 
 mod choice;
 mod import;
+mod rank;
 mod store;
 
 use crate::bgp::Attributes;
 use crate::fib::FibWriter;
 use crate::neighbour::Family;
-use choice::Ranked;
+use crate::report::RouteQuery;
+use choice::Candidate;
 use ipnet::IpNet;
 use prefix_trie::joint::JointPrefixMap;
 use std::net::IpAddr;
-use store::{Key, Set, Sets, Slab};
 
 pub(crate) use import::Import;
+pub(crate) use rank::{Distance, Ranked, order};
+pub(crate) use store::{Key, Sets, Slab};
 
 /// The prefixes of one step of a sweep, which takes about a millisecond.
 const SWEEP_PREFIXES: usize = 1024;
+
+/// The first path of each prefix.
+pub(crate) type Prefixes = JointPrefixMap<IpNet, Key>;
 
 /// Names a session in the RIB.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -42,6 +48,14 @@ struct Source {
     refusals: Refusals,
 }
 
+/// All that a path has besides its prefix.
+#[derive(PartialEq, Eq, Hash)]
+struct Set {
+    source: SourceId,
+    via: IpAddr,
+    attributes: Attributes,
+}
+
 #[derive(Clone, Copy)]
 struct Path {
     set: Key,
@@ -59,13 +73,12 @@ struct Sweep {
 
 pub(crate) struct Rib {
     fib: FibWriter,
-    /// The first path of each prefix.
-    prefixes: JointPrefixMap<IpNet, Key>,
+    prefixes: Prefixes,
     paths: Slab<Path>,
-    sets: Sets,
+    sets: Sets<Set>,
     sources: Slab<Source>,
     sweep: Option<Sweep>,
-    scratch: Vec<Ranked>,
+    scratch: Vec<Ranked<Candidate>>,
 }
 
 impl Rib {
@@ -195,7 +208,7 @@ impl Rib {
     /// Does one step of the sweep, if one runs.
     pub(crate) fn sweep(&mut self) {
         let Some(mut sweep) = self.sweep.take() else { return };
-        let batch: Vec<_> = self.after(sweep.after).take(SWEEP_PREFIXES).collect();
+        let batch: Vec<_> = after(&self.prefixes, sweep.after).take(SWEEP_PREFIXES).collect();
         for &(prefix, first) in &batch {
             let first = self.without(Some(first), |source, set| {
                 let is_filtered = sweep.checks_settings && !source.import.accepts(prefix);
@@ -212,20 +225,38 @@ impl Rib {
         self.sweep = (goes_on && is_needed).then_some(sweep);
     }
 
-    /// Returns the prefixes after this one, or all, each with its first path. IPv4 comes first.
-    fn after(&self, last: Option<IpNet>) -> impl Iterator<Item = (IpNet, Key)> {
-        let JointPrefixMap { t1: ipv4, t2: ipv6 } = &self.prefixes;
-        let (ipv4, ipv6) = match last.unwrap_or(Family::Ipv4.default_route()) {
-            IpNet::V4(from) => (Some(ipv4.iter_from(&from, last.is_none())), ipv6.iter()),
-            IpNet::V6(from) => (None, ipv6.iter_from(&from, false)),
-        };
-        let ipv4 = ipv4.into_iter().flatten().map(|(prefix, key)| (prefix.into(), *key));
-        ipv4.chain(ipv6.map(|(prefix, key)| (prefix.into(), *key)))
-    }
-
     #[cfg(test)]
     pub(crate) fn is_empty(&self) -> bool {
         let records = self.paths.iter().count() + self.sources.iter().count();
         self.prefixes.len() + self.sets.len() + records == 0
+    }
+}
+
+/// Returns the prefixes after this one, or all, each with its first path. IPv4 comes first.
+pub(crate) fn after(all: &Prefixes, last: Option<IpNet>) -> impl Iterator<Item = (IpNet, Key)> {
+    let JointPrefixMap { t1: ipv4, t2: ipv6 } = all;
+    let (ipv4, ipv6) = match last.unwrap_or(Family::Ipv4.default_route()) {
+        IpNet::V4(from) => (Some(ipv4.iter_from(&from, last.is_none())), ipv6.iter()),
+        IpNet::V6(from) => (None, ipv6.iter_from(&from, false)),
+    };
+    let ipv4 = ipv4.into_iter().flatten().map(|(prefix, key)| (prefix.into(), *key));
+    ipv4.chain(ipv6.map(|(prefix, key)| (prefix.into(), *key)))
+}
+
+/// Returns the prefixes that a query asks for, each with its first path.
+pub(crate) fn chosen<'a>(
+    all: &'a Prefixes,
+    query: &RouteQuery,
+) -> Box<dyn Iterator<Item = (IpNet, Key)> + 'a> {
+    let within = query.within.map(|within| within.trunc());
+    let is_within = move |(prefix, _): &(IpNet, Key)| within.is_none_or(|it| it.contains(prefix));
+    let owned = |(prefix, first): (IpNet, &Key)| (prefix, *first);
+    match (query.to, within) {
+        (Some(to), _) => Box::new(all.get_lpm(&to.into()).map(owned).filter(is_within).into_iter()),
+        (None, Some(within)) => {
+            let itself = all.get_key_value(&within).map(owned);
+            Box::new(itself.into_iter().chain(after(all, Some(within)).take_while(is_within)))
+        }
+        (None, None) => Box::new(after(all, None)),
     }
 }

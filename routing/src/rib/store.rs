@@ -1,29 +1,26 @@
 //! The compact memory of the RIB: records with small numbers, and shared attribute sets.
 
-use super::SourceId;
-use crate::bgp::Attributes;
 use hashbrown::HashTable;
 use siphasher::sip::SipHasher13;
 use std::hash::{Hash, Hasher};
-use std::net::IpAddr;
 use std::num::NonZeroU32;
 use std::ops::{Index, IndexMut};
 
 /// The number of a record in a [`Slab`].
-pub(super) type Key = NonZeroU32;
+pub(crate) type Key = NonZeroU32;
 
 /// Records that keep their numbers.
-pub(super) struct Slab<T> {
+pub(crate) struct Slab<T> {
     records: Vec<Option<T>>,
     free: Vec<Key>,
 }
 
 impl<T> Slab<T> {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { records: vec![None], free: Vec::new() }
     }
 
-    pub(super) fn insert(&mut self, record: T) -> Key {
+    pub(crate) fn insert(&mut self, record: T) -> Key {
         let key = self.free.pop().unwrap_or_else(|| {
             self.records.push(None);
             Key::new(self.records.len() as u32 - 1).expect("the first place stays empty")
@@ -32,12 +29,12 @@ impl<T> Slab<T> {
         key
     }
 
-    pub(super) fn remove(&mut self, key: Key) -> T {
+    pub(crate) fn remove(&mut self, key: Key) -> T {
         self.free.push(key);
         self.records[key.get() as usize].take().expect("the record exists")
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &T> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &T> {
         self.records.iter().flatten()
     }
 }
@@ -56,36 +53,28 @@ impl<T> IndexMut<Key> for Slab<T> {
     }
 }
 
-/// All that a path has besides its prefix.
-#[derive(PartialEq, Eq, Hash)]
-pub(super) struct Set {
-    pub(super) source: SourceId,
-    pub(super) via: IpAddr,
-    pub(super) attributes: Attributes,
-}
-
-struct Counted {
-    set: Set,
+struct Counted<S> {
+    set: S,
     hash: u64,
     users: u32,
 }
 
 /// Keeps one copy of each set.
-pub(super) struct Sets {
-    records: Slab<Counted>,
+pub(crate) struct Sets<S> {
+    records: Slab<Counted<S>>,
     by_hash: HashTable<Key>,
     /// A secret key keeps a peer from choosing sets with equal hashes.
     hasher: SipHasher13,
 }
 
-impl Sets {
-    pub(super) fn new(seed: u64) -> Self {
+impl<S: Eq + Hash> Sets<S> {
+    pub(crate) fn new(seed: u64) -> Self {
         let hasher = SipHasher13::new_with_keys(seed, !seed);
         Self { records: Slab::new(), by_hash: HashTable::new(), hasher }
     }
 
     /// Returns the number of a set, and counts one user.
-    pub(super) fn intern(&mut self, set: Set) -> Key {
+    pub(crate) fn intern(&mut self, set: S) -> Key {
         let mut hasher = self.hasher;
         set.hash(&mut hasher);
         let hash = hasher.finish();
@@ -99,11 +88,11 @@ impl Sets {
         key
     }
 
-    pub(super) fn share(&mut self, key: Key) {
+    pub(crate) fn share(&mut self, key: Key) {
         self.records[key].users += 1;
     }
 
-    pub(super) fn release(&mut self, key: Key) {
+    pub(crate) fn release(&mut self, key: Key) {
         self.records[key].users -= 1;
         if self.records[key].users == 0 {
             let hash = self.records.remove(key).hash;
@@ -114,15 +103,15 @@ impl Sets {
     }
 
     #[cfg(test)]
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.by_hash.len()
     }
 }
 
-impl Index<Key> for Sets {
-    type Output = Set;
+impl<S> Index<Key> for Sets<S> {
+    type Output = S;
 
-    fn index(&self, key: Key) -> &Set {
+    fn index(&self, key: Key) -> &S {
         &self.records[key].set
     }
 }

@@ -13,8 +13,13 @@ use crate::time::Instant;
 /// The most connections with one peer. A further one replaces the least advanced of the peer's.
 const CONNECTIONS_MAX: usize = 4;
 
-impl Peer {
-    pub(super) fn on_segment(&mut self, now: Instant, segment: &Segment, shared: &mut Shared) {
+impl<E: Exchange> Peer<E> {
+    pub(crate) fn on_segment(
+        &mut self,
+        now: Instant,
+        segment: &Segment,
+        shared: &mut Shared<E::Routes>,
+    ) {
         if !self.is_authentic(segment, shared) {
             return;
         }
@@ -41,7 +46,7 @@ impl Peer {
         }
     }
 
-    fn is_authentic(&mut self, segment: &Segment, shared: &mut Shared) -> bool {
+    fn is_authentic(&mut self, segment: &Segment, shared: &mut Shared<E::Routes>) -> bool {
         let (count, text) = match segment.signature(self.config.key.as_ref()) {
             _ if self.config.checks_ttl && segment.ttl != u8::MAX => {
                 (Count::WrongTtl, "segments come with a TTL below 255: enable TTL security there")
@@ -70,7 +75,7 @@ impl Peer {
     }
 
     /// Takes an authentic segment that belongs to no connection.
-    fn on_stray(&mut self, now: Instant, segment: &Segment, shared: &mut Shared) {
+    fn on_stray(&mut self, now: Instant, segment: &Segment, shared: &mut Shared<E::Routes>) {
         let config = &self.config;
         let is_call = segment.header.has(SYN) && !segment.header.has(ACK | RST);
         let is_for_speaker = segment.ends.local == (config.local, BGP_PORT).into();
@@ -107,8 +112,8 @@ impl Peer {
     fn read(
         &mut self,
         now: Instant,
-        session: &mut Session,
-        shared: &mut Shared,
+        session: &mut Session<E>,
+        shared: &mut Shared<E::Routes>,
     ) -> Result<(), Ending> {
         let mut stream = std::mem::take(session.tcp.received());
         let mut start = 0;
@@ -128,9 +133,9 @@ impl Peer {
     fn on_message(
         &mut self,
         now: Instant,
-        session: &mut Session,
+        session: &mut Session<E>,
         message: &Message,
-        shared: &mut Shared,
+        shared: &mut Shared<E::Routes>,
     ) -> Result<(), Ending> {
         match (&mut session.stage, message.kind) {
             (_, Kind::Notification) => {
@@ -141,7 +146,7 @@ impl Peer {
             }
             (Stage::OpenSent(own), Kind::Open) => {
                 let open = Open::parse(message.body).map_err(Ending::Violation)?;
-                let agreement = Agreement::new(own, &open, self.config.asn)?;
+                let agreement = Agreement::new::<E>(own, &open, self.config.asn)?;
                 self.resolve_collisions(now, session.is_outbound, &open, shared)?;
                 session.confirm(now, agreement, shared);
                 return Ok(());
@@ -170,10 +175,10 @@ impl Peer {
         now: Instant,
         is_outbound: bool,
         open: &Open,
-        shared: &mut Shared,
+        shared: &mut Shared<E::Routes>,
     ) -> Result<(), Ending> {
         let keeps_outbound = (shared.router_id, shared.asn) > (open.router_id, open.asn);
-        let wins = |other: &Session| match other.stage {
+        let wins = |other: &Session<E>| match other.stage {
             Stage::Connect => false,
             Stage::Established(_) => true,
             _ => other.is_outbound != is_outbound && other.is_outbound == keeps_outbound,
@@ -182,7 +187,8 @@ impl Peer {
             return Err(Ending::Collision);
         }
         // A call of the peer that is under way stays, since the peer may prefer it.
-        let loses = |other: &Session| other.is_outbound || !matches!(other.stage, Stage::Connect);
+        let loses =
+            |other: &Session<E>| other.is_outbound || !matches!(other.stage, Stage::Connect);
         while let Some(index) = self.sessions.iter().position(loses) {
             let mut tcp = self.sessions.remove(index).tcp;
             if tcp.phase == Phase::Open {
@@ -195,7 +201,12 @@ impl Peer {
         Ok(())
     }
 
-    fn establish(&mut self, now: Instant, agreement: Agreement, shared: &mut Shared) -> Exchange {
+    fn establish(
+        &mut self,
+        now: Instant,
+        agreement: Agreement,
+        shared: &mut Shared<E::Routes>,
+    ) -> E {
         let families: Vec<_> = agreement.families.iter().map(|family| family.name()).collect();
         let text = format!(
             "session established with AS {}, router id {}, for {}",
@@ -207,8 +218,6 @@ impl Peer {
         self.journal.add(Count::SessionsEstablished, 1);
         self.journal.forget();
         self.journal.report(&mut shared.events, false, text);
-        let mut exchange = Exchange::new(agreement, &self.config, shared);
-        exchange.plan(&self.config, &mut self.journal, shared);
-        exchange
+        E::begin(agreement, &self.config, &mut self.journal, shared)
     }
 }

@@ -43,9 +43,9 @@ impl Budget {
 }
 
 #[derive(Default)]
-pub(super) struct Closing {
+pub(crate) struct Closing {
     /// A connection on one of these links keeps its reset until the link is back.
-    pub(super) down_links: BTreeSet<LinkId>,
+    pub(crate) down_links: BTreeSet<LinkId>,
     connections: VecDeque<Parting>,
     resets: VecDeque<Reset>,
     for_strangers: Budget,
@@ -54,7 +54,7 @@ pub(super) struct Closing {
 
 impl Closing {
     /// Takes over a connection that was closed or aborted.
-    pub(super) fn add(
+    pub(crate) fn add(
         &mut self,
         now: Instant,
         peer: Neighbour,
@@ -68,7 +68,7 @@ impl Closing {
     }
 
     /// Returns true if the segment belongs to a closing connection.
-    pub(super) fn on_segment(&mut self, now: Instant, link: LinkId, segment: &Segment) -> bool {
+    pub(crate) fn on_segment(&mut self, now: Instant, link: LinkId, segment: &Segment) -> bool {
         let is_for = |it: &&mut Parting| it.peer.link == link && it.tcp.ends == segment.ends;
         let Some(parting) = self.connections.iter_mut().find(is_for) else { return false };
         if segment.header.has(SYN) || parting.tcp.is_finished() {
@@ -81,14 +81,14 @@ impl Closing {
     }
 
     /// Answers a segment of a stranger with a reset.
-    pub(super) fn refuse_stranger(&mut self, now: Instant, sender: Neighbour, segment: &Segment) {
+    pub(crate) fn refuse_stranger(&mut self, now: Instant, sender: Neighbour, segment: &Segment) {
         if segment.signature(None) == Signature::Good && self.for_strangers.spend(now) {
             self.queue_reset(sender, None, segment);
         }
     }
 
     /// Answers a segment of a peer with a reset. The segment must have a good signature.
-    pub(super) fn refuse_peer(
+    pub(crate) fn refuse_peer(
         &mut self,
         now: Instant,
         peer: Neighbour,
@@ -106,7 +106,7 @@ impl Closing {
         }
     }
 
-    pub(super) fn run_timers(&mut self, now: Instant) {
+    pub(crate) fn run_timers(&mut self, now: Instant) {
         for parting in &mut self.connections {
             parting.tcp.run_timer(now);
             if now >= parting.until {
@@ -116,7 +116,7 @@ impl Closing {
         self.connections.retain(|parting| !parting.tcp.is_finished());
     }
 
-    pub(super) fn poll_packet(&mut self, now: Instant, buffer: &mut Vec<u8>) -> Option<Neighbour> {
+    pub(crate) fn poll_packet(&mut self, now: Instant, buffer: &mut Vec<u8>) -> Option<Neighbour> {
         if let Some(Reset { peer, key, segment }) = self.resets.pop_front() {
             segment.write(key.as_ref(), buffer);
             return Some(peer);
@@ -133,11 +133,11 @@ impl Closing {
         self.connections.iter().filter(is_up).filter(|parting| !parting.tcp.is_finished())
     }
 
-    pub(super) fn is_done(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         self.unfinished().next().is_none()
     }
 
-    pub(super) fn next_deadline(&self) -> Instant {
+    pub(crate) fn next_deadline(&self) -> Instant {
         let resets = if self.resets.is_empty() { Instant::NEVER } else { Instant::PAST };
         self.unfinished().map(|it| it.until.min(it.tcp.next_deadline())).fold(resets, Instant::min)
     }

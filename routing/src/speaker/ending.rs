@@ -5,7 +5,7 @@ use crate::config::PeerConfig;
 use crate::report::Count;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Ending {
+pub(crate) enum Ending {
     NoAnswer,
     /// The peer has reset or closed the connection before its OPEN.
     Refused,
@@ -31,7 +31,7 @@ pub(super) enum Ending {
 
 impl Ending {
     /// Returns the last message for the peer. Without one, the connection is reset.
-    pub(super) fn notification(&self) -> Option<Notification> {
+    pub(crate) fn notification(&self) -> Option<Notification> {
         Some(match self {
             Self::Violation(it) | Self::MalformedUpdate(it) | Self::NoCommonFamily(it) => {
                 it.clone()
@@ -49,7 +49,7 @@ impl Ending {
         })
     }
 
-    pub(super) fn count(&self) -> Option<Count> {
+    pub(crate) fn count(&self) -> Option<Count> {
         Some(match self {
             Self::NoAnswer | Self::Refused => Count::NoAnswer,
             Self::ConnectionLost => Count::ConnectionsLost,
@@ -71,11 +71,11 @@ impl Ending {
     }
 
     /// Tells whether the speaker's own settings or its operator caused the end.
-    pub(super) fn is_own_wish(&self) -> bool {
+    pub(crate) fn is_own_wish(&self) -> bool {
         matches!(self, Self::Reconfigured | Self::Removed | Self::ShutDown)
     }
 
-    pub(super) fn is_fault(&self) -> bool {
+    pub(crate) fn is_fault(&self) -> bool {
         match self {
             Self::Notified(notification) => !notification.is_intended(),
             _ => !self.is_own_wish(),
@@ -83,7 +83,7 @@ impl Ending {
     }
 
     /// Says what happened and what to do.
-    pub(super) fn text(&self, own_as: u32, config: &PeerConfig) -> String {
+    pub(crate) fn text(&self, own_as: u32, config: &PeerConfig) -> String {
         let PeerConfig { asn, local, prefixes_max, .. } = config;
         match self {
             Self::NoAnswer => format!(

@@ -1,276 +1,103 @@
-//! The routes of an established session, in both directions.
-//!
-//! A change of the own routes only marks its prefixes. Updates are written when TCP has room, so a
-//! slow peer costs no memory, and gets only the latest state.
+//! What a session does with routes. A node's own sessions and those of an edge differ only here.
 
 use super::Shared;
 use super::ending::Ending;
 use super::journal::Journal;
 use super::session::Agreement;
-use crate::bgp::{self, Export, PREFIXES_PER_UPDATE, Update};
-use crate::config::{Offer, PeerConfig};
+use crate::bgp::{Notification, Restart, Update};
+use crate::config::PeerConfig;
 use crate::neighbour::Family;
-use crate::policy::Announce;
 use crate::report::Count;
-use crate::rib::{Import, Refusals, SourceId};
-use ipnet::IpNet;
-use std::collections::BTreeSet;
 
-const UNUSABLE: &str = "the node ignores routes with a next hop that is off the link or its own: \
-                        let the peer name itself as their next hop";
+/// The routes of an established session, in both directions.
+pub(crate) trait Exchange: Sized {
+    /// What all sessions of a speaker share.
+    type Routes;
+    /// See [`crate::bgp::Dialect`].
+    const IS_OF_EDGE: bool;
 
-/// The own routes of one family.
-struct Outbox {
-    family: Family,
-    export: Option<Export>,
-    wanted: BTreeSet<IpNet>,
-    /// The prefixes that the peer has, once it has read all updates.
-    announced: BTreeSet<IpNet>,
-    to_announce: BTreeSet<IpNet>,
-    to_withdraw: BTreeSet<IpNet>,
-    owes_end_of_rib: bool,
-    owes_refresh: bool,
-}
-
-impl Outbox {
-    fn new(family: Family) -> Self {
-        Self {
-            family,
-            export: None,
-            wanted: BTreeSet::new(),
-            announced: BTreeSet::new(),
-            to_announce: BTreeSet::new(),
-            to_withdraw: BTreeSet::new(),
-            owes_end_of_rib: true,
-            owes_refresh: false,
-        }
+    /// Returns what an OPEN says about graceful restart.
+    fn restart(_routes: &Self::Routes) -> Option<Restart> {
+        None
     }
 
-    fn set(&mut self, export: Option<Export>, wanted: BTreeSet<IpNet>) {
-        let is_new = export != self.export;
-        let is_current = |prefix: &IpNet| {
-            let is_sent = self.announced.contains(prefix) && !self.to_announce.contains(prefix);
-            is_sent && !is_new && self.wanted.contains(prefix)
-        };
-        self.to_announce = wanted.iter().copied().filter(|prefix| !is_current(prefix)).collect();
-        self.to_withdraw = self.announced.difference(&wanted).copied().collect();
-        (self.export, self.wanted) = (export, wanted);
-    }
-
-    fn has_output(&self) -> bool {
-        let has_changes = !self.to_announce.is_empty() || !self.to_withdraw.is_empty();
-        has_changes || self.owes_end_of_rib || self.owes_refresh
-    }
-
-    /// Returns the next update. New prefixes go first, since they may replace withdrawn ones.
-    fn next_update(&mut self) -> Option<Vec<u8>> {
-        let some_of = |set: &mut BTreeSet<IpNet>| -> Vec<IpNet> {
-            std::iter::from_fn(|| set.pop_first()).take(PREFIXES_PER_UPDATE).collect()
-        };
-        if let Some(export) = self.export.as_ref().filter(|_| !self.to_announce.is_empty()) {
-            let prefixes = some_of(&mut self.to_announce);
-            self.announced.extend(&prefixes);
-            return Some(export.announcement(&prefixes));
-        }
-        let prefixes = some_of(&mut self.to_withdraw);
-        for prefix in &prefixes {
-            self.announced.remove(prefix);
-        }
-        let is_due = !prefixes.is_empty() || std::mem::take(&mut self.owes_end_of_rib);
-        is_due.then(|| bgp::withdrawal(self.family, &prefixes))
-    }
-}
-
-fn wanted(config: &PeerConfig, offer: &Offer, family: Family) -> BTreeSet<IpNet> {
-    let default = [family.default_route()];
-    let pools = &offer.pools_by_link.get(&config.neighbour.link).unwrap_or(&offer.pools)[..];
-    let named = config.announce.iter().flat_map(|announce| match announce {
-        _ if !offer.can_forward => &[],
-        Announce::Pools => pools,
-        Announce::Services => &offer.services,
-        Announce::Default => &default,
-        Announce::Prefix(prefix) => std::slice::from_ref(prefix),
-    });
-    named.filter(|prefix| Family::of(prefix.addr()) == family).map(IpNet::trunc).collect()
-}
-
-pub(super) struct Exchange {
-    pub(super) agreement: Agreement,
-    pub(super) source: SourceId,
-    outboxes: Vec<Outbox>,
-    /// Whether the session has refused routes, which only the peer can bring back.
-    has_filtered: bool,
-    has_unusable: bool,
-    /// The routes from before a change of settings, which the running sweep may still remove.
-    unswept: u64,
-}
-
-impl Exchange {
-    pub(super) fn new(agreement: Agreement, config: &PeerConfig, shared: &mut Shared) -> Self {
-        let source = shared.rib.add_source(Import::new(config), agreement.dialect.is_internal);
-        let outboxes = agreement.families.iter().copied().map(Outbox::new).collect();
-        Self { agreement, source, outboxes, has_filtered: false, has_unusable: false, unswept: 0 }
-    }
-
-    /// Marks the prefixes that differ from the present settings and offer.
-    pub(super) fn plan(&mut self, config: &PeerConfig, journal: &mut Journal, shared: &mut Shared) {
-        let Agreement { dialect, has_extended_next_hop, .. } = self.agreement;
-        for outbox in &mut self.outboxes {
-            let family = outbox.family;
-            let export = Export::new(shared.asn, config, dialect, family, has_extended_next_hop);
-            let mut wanted = wanted(config, &shared.offer, family);
-            if export.is_none() && !wanted.is_empty() {
-                wanted.clear();
-                journal.add(Count::NoNextHop, 1);
-                let advice = match family {
-                    Family::Ipv4 => ", or enable extended next hops at the peer",
-                    _ => "",
-                };
-                let text = format!(
-                    "{family} routes have no next hop, and are not announced: give the node an \
-                     {family} address on this link{advice}"
-                );
-                journal.report(&mut shared.events, true, text);
-            }
-            outbox.set(export, wanted);
-        }
-    }
-
-    /// Applies new settings to the learned routes. Fails if only a new session can do that.
-    pub(super) fn set_import(
-        &mut self,
+    fn begin(
+        agreement: Agreement,
         config: &PeerConfig,
-        shared: &mut Shared,
-    ) -> Result<(), Ending> {
-        let (new, old) = (Import::new(config), shared.rib.import(self.source));
-        let accepts_more = new.accepts_more_than(old);
-        let reaches_more = self.has_unusable && new.reaches_more_than(old);
-        if self.agreement.has_refresh {
-            // The RIB keeps one address of a next hop. Its link-local one may still be usable.
-            let loses_hops = old.has_network_beyond(&new) && shared.rib.accepted(self.source) > 0;
-            for outbox in &mut self.outboxes {
-                outbox.owes_refresh |= accepts_more || reaches_more || loses_hops;
-            }
-        } else if (accepts_more && self.has_filtered) || reaches_more {
-            return Err(Ending::Reconfigured);
-        }
-        if new != *old {
-            self.unswept = shared.rib.accepted(self.source);
-        }
-        shared.rib.set_import(self.source, new);
-        Ok(())
-    }
+        journal: &mut Journal,
+        shared: &mut Shared<Self::Routes>,
+    ) -> Self;
 
-    pub(super) fn on_refresh(&mut self, family: Option<Family>) {
-        if let Some(outbox) = self.outboxes.iter_mut().find(|it| Some(it.family) == family) {
-            outbox.to_announce.clone_from(&outbox.wanted);
-        }
-    }
+    fn agreement(&self) -> &Agreement;
 
-    pub(super) fn has_output(&self) -> bool {
-        self.outboxes.iter().any(Outbox::has_output)
-    }
-
-    pub(super) fn next_message(&mut self, journal: &mut Journal) -> Option<Vec<u8>> {
-        self.outboxes.iter_mut().find_map(|outbox| {
-            if std::mem::take(&mut outbox.owes_refresh) {
-                return Some(bgp::route_refresh(outbox.family));
-            }
-            outbox.next_update().inspect(|_| journal.add(Count::UpdatesSent, 1))
-        })
-    }
-
-    pub(super) fn announced(&self) -> impl Iterator<Item = &IpNet> {
-        self.outboxes.iter().flat_map(|outbox| &outbox.announced)
-    }
-
-    pub(super) fn on_update(
+    fn on_update(
         &mut self,
         body: &[u8],
         config: &PeerConfig,
         journal: &mut Journal,
-        shared: &mut Shared,
-    ) -> Result<(), Ending> {
-        journal.add(Count::UpdatesReceived, 1);
-        let update =
-            Update::parse(body, self.agreement.dialect).map_err(Ending::MalformedUpdate)?;
-        journal.add(Count::AttributesDiscarded, update.discarded);
-        if let Some(flaw) = update.flaw {
-            journal.add(Count::UpdatesMalformed, 1);
-            let text = format!(
-                "malformed update, {flaw}: its routes count as withdrawn; check their origin"
-            );
-            journal.report_routes(&mut shared.events, text, update.first_prefix);
-        } else if let Some(flaw) = update.minor_flaw {
-            let text = format!(
-                "malformed update, {flaw}: the node ignores that attribute; check the origin of \
-                 the routes"
-            );
-            journal.report_routes(&mut shared.events, text, update.first_prefix);
-        }
-        self.apply(&update, journal, shared);
-        self.count_refusals(journal, shared);
-        self.check_limit(config, shared)
-    }
+        shared: &mut Shared<Self::Routes>,
+    ) -> Result<(), Ending>;
 
-    fn apply(&mut self, update: &Update, journal: &mut Journal, shared: &mut Shared) {
-        let rib = &mut shared.rib;
-        for prefix in update.withdrawn.iter().flat_map(|prefixes| prefixes.iter()) {
-            rib.withdraw(self.source, prefix);
-        }
-        let is_loop = update.attributes.path.contains(shared.asn)
-            || update.originator == Some(shared.router_id);
-        for reach in &update.reached {
-            let prefixes = reach.prefixes.iter();
-            let refusal = match rib.import(self.source).choose(reach.next_hop) {
-                _ if !self.agreement.families.contains(&reach.prefixes.family) => {
-                    Count::RoutesFiltered
-                }
-                _ if is_loop => Count::RoutesLooped,
-                None => Count::RoutesUnusable,
-                Some(via) => {
-                    rib.announce(self.source, prefixes, via, update.attributes.clone());
-                    continue;
-                }
-            };
-            if refusal == Count::RoutesUnusable {
-                self.has_unusable = true;
-                // The next hop of a route that the filter refuses anyway is no fault.
-                let import = rib.import(self.source);
-                if let Some(prefix) = reach.prefixes.iter().find(|it| import.accepts(*it)) {
-                    let example = format!("{prefix} via {}", reach.next_hop.address);
-                    journal.report_routes(&mut shared.events, UNUSABLE.to_owned(), Some(example));
-                }
-            }
-            for prefix in prefixes {
-                journal.add(refusal, 1);
-                rib.withdraw(self.source, prefix);
-            }
-        }
-    }
+    fn on_refresh(&mut self, family: Option<Family>);
 
-    pub(super) fn count_refusals(&mut self, journal: &mut Journal, shared: &mut Shared) {
-        let Refusals { filtered, unusable, table_full } = shared.rib.take_refusals(self.source);
-        self.has_filtered |= filtered > 0;
-        self.has_unusable |= unusable > 0;
-        journal.add(Count::RoutesFiltered, filtered);
-        journal.add(Count::RoutesUnusable, unusable);
-        journal.add(Count::TableFull, table_full);
-        if table_full > 0 {
-            journal.report(&mut shared.events, true, crate::fib::FibFull.to_string());
-        }
-    }
-
-    pub(super) fn check_limit(
+    /// Runs with the timers.
+    fn poll(
         &mut self,
-        config: &PeerConfig,
-        shared: &Shared,
+        _config: &PeerConfig,
+        _journal: &mut Journal,
+        _shared: &mut Shared<Self::Routes>,
     ) -> Result<(), Ending> {
-        if !shared.rib.is_sweeping() {
-            self.unswept = 0;
-        }
-        let limit = u64::from(config.prefixes_max) + self.unswept;
-        let is_over = shared.rib.accepted(self.source) > limit;
-        if is_over { Err(Ending::TooManyPrefixes) } else { Ok(()) }
+        Ok(())
     }
+
+    /// Takes new settings. Fails if only a new session can follow them.
+    fn reconfigure(
+        &mut self,
+        _config: &PeerConfig,
+        _journal: &mut Journal,
+        _shared: &mut Shared<Self::Routes>,
+    ) -> Result<(), Ending> {
+        Ok(())
+    }
+
+    /// Tells whether [`Self::next_message`] has one.
+    fn has_output(&self) -> bool {
+        false
+    }
+
+    fn next_message(&mut self, _journal: &mut Journal) -> Option<Vec<u8>> {
+        None
+    }
+
+    /// Returns the last message for the peer.
+    fn farewell(&self, ending: &Ending) -> Option<Notification> {
+        ending.notification()
+    }
+
+    fn end(self, ending: &Ending, shared: &mut Shared<Self::Routes>);
+}
+
+/// Reads an update, and reports its flaws.
+pub(crate) fn read_update<'a, R>(
+    body: &'a [u8],
+    agreement: &Agreement,
+    journal: &mut Journal,
+    shared: &mut Shared<R>,
+) -> Result<Update<'a>, Ending> {
+    journal.add(Count::UpdatesReceived, 1);
+    let update = Update::parse(body, agreement.dialect).map_err(Ending::MalformedUpdate)?;
+    journal.add(Count::AttributesDiscarded, update.discarded);
+    if let Some(flaw) = update.flaw {
+        journal.add(Count::UpdatesMalformed, 1);
+        let text =
+            format!("malformed update, {flaw}: its routes count as withdrawn; check their origin");
+        journal.report_routes(&mut shared.events, text, update.first_prefix);
+    } else if let Some(flaw) = update.minor_flaw {
+        let text = format!(
+            "malformed update, {flaw}: the node ignores that attribute; check the origin of \
+                 the routes"
+        );
+        journal.report_routes(&mut shared.events, text, update.first_prefix);
+    }
+    Ok(update)
 }

@@ -34,7 +34,7 @@ impl Script {
         let neighbour = Neighbour { link: LinkId(0), address: PEER.into() };
         let mut peer = PeerConfig::new(neighbour, PEER_AS, OWN.into());
         peer.is_passive = true;
-        peer.families = Family::ALL.to_vec();
+        peer.families = Family::UNICAST.to_vec();
         peer.accept = "all".parse().into_iter().collect();
         peer.announce = vec![Announce::Pools];
         SpeakerConfig { peers: vec![peer], ..SpeakerConfig::new(OWN_AS, OWN) }
@@ -45,10 +45,11 @@ impl Script {
             asn: PEER_AS,
             hold_time_s: 9,
             router_id: PEER,
-            families: Family::ALL.to_vec(),
+            families: Family::UNICAST.to_vec(),
             has_long_as: true,
             has_refresh: true,
             has_extended_next_hop: true,
+            restart: None,
         }
     }
 
@@ -142,8 +143,10 @@ pub fn streams() -> Vec<(&'static str, Vec<u8>)> {
         bytes.extend(bgp::message(Kind::Keepalive, &[]));
         for address in [IpAddr::from([198, 51, 100, 0]), [0x2001, 0xdb8, 0, 0, 0, 0, 0, 0].into()] {
             let prefixes = [24, 32].map(|length| ipnet::IpNet::new_assert(address, length).trunc());
-            let (family, dialect) =
-                (Family::of(address), Dialect { has_long_as, is_internal: false });
+            let (family, dialect) = (
+                Family::of(address),
+                Dialect { has_long_as, is_internal: false, is_of_edge: false },
+            );
             let export = Export::new(PATH_AS, &config, dialect, family, false);
             bytes.extend(export.iter().flat_map(|export| export.announcement(&prefixes)));
             bytes.extend(bgp::withdrawal(family, &prefixes[1..]));

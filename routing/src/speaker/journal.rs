@@ -10,33 +10,33 @@ const EVENTS_MAX: usize = 4096;
 /// The most different faults of a peer that are reported until something changes.
 const FAULTS_MAX: usize = 32;
 
-pub(super) struct Journal {
+pub(crate) struct Journal {
     peer: Neighbour,
     counts: [u64; PEER_COUNTS.len()],
     reported: Vec<String>,
-    pub(super) last_error: Option<String>,
+    pub(crate) last_error: Option<String>,
 }
 
 impl Journal {
-    pub(super) fn new(peer: Neighbour) -> Self {
+    pub(crate) fn new(peer: Neighbour) -> Self {
         Self { peer, counts: [0; PEER_COUNTS.len()], reported: Vec::new(), last_error: None }
     }
 
-    pub(super) fn add(&mut self, count: Count, amount: u64) {
+    pub(crate) fn add(&mut self, count: Count, amount: u64) {
         self.counts[count as usize] += amount;
     }
 
-    pub(super) fn counts(&self) -> BTreeMap<String, u64> {
+    pub(crate) fn counts(&self) -> BTreeMap<String, u64> {
         PEER_COUNTS.iter().map(|name| name.to_string()).zip(self.counts).collect()
     }
 
     /// Reports an event, unless it is a repetition.
-    pub(super) fn report(&mut self, events: &mut VecDeque<Event>, is_fault: bool, text: String) {
+    pub(crate) fn report(&mut self, events: &mut VecDeque<Event>, is_fault: bool, text: String) {
         self.report_kind(events, is_fault, text.clone(), text);
     }
 
     /// Reports a fault of routes with an example. Another example makes no new event.
-    pub(super) fn report_routes(
+    pub(crate) fn report_routes(
         &mut self,
         events: &mut VecDeque<Event>,
         kind: String,
@@ -67,7 +67,7 @@ impl Journal {
     }
 
     /// Notes that the session or its settings have changed, so that all events are news again.
-    pub(super) fn forget(&mut self) {
+    pub(crate) fn forget(&mut self) {
         self.reported.clear();
     }
 }

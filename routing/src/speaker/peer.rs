@@ -27,39 +27,39 @@ const STABLE_TIME: Duration = Duration::from_secs(60);
 
 /// A wait that doubles.
 #[derive(Default)]
-pub(super) struct Backoff {
+pub(crate) struct Backoff {
     failures: u32,
-    pub(super) until: Instant,
+    pub(crate) until: Instant,
 }
 
 impl Backoff {
-    fn fail(&mut self, now: Instant, longest: Duration, shared: &mut Shared) {
+    fn fail<R>(&mut self, now: Instant, longest: Duration, shared: &mut Shared<R>) {
         let wait = (RETRY_FIRST * (1 << self.failures.min(16))).min(longest);
         self.until = now + shared.random.jitter(wait);
         self.failures = self.failures.saturating_add(1);
     }
 
     /// Begins again with the shortest wait, because the cause of the failures may be gone.
-    pub(super) fn hurry(&mut self, now: Instant, shared: &mut Shared) {
+    pub(crate) fn hurry<R>(&mut self, now: Instant, shared: &mut Shared<R>) {
         self.until = self.until.min(now + shared.random.jitter(RETRY_FIRST));
         self.failures = 0;
     }
 }
 
-pub(super) struct Peer {
-    pub(super) config: PeerConfig,
-    pub(super) sessions: Vec<Session>,
-    pub(super) journal: Journal,
+pub(crate) struct Peer<E> {
+    pub(crate) config: PeerConfig,
+    pub(crate) sessions: Vec<Session<E>>,
+    pub(crate) journal: Journal,
     /// Holds back the own connections.
-    pub(super) retry: Backoff,
+    pub(crate) retry: Backoff,
     /// Holds back connections in both directions.
-    pub(super) idle: Backoff,
-    pub(super) since: Instant,
-    is_bfd_up: bool,
+    pub(crate) idle: Backoff,
+    pub(crate) since: Instant,
+    pub(crate) is_bfd_up: bool,
 }
 
-impl Peer {
-    pub(super) fn new(now: Instant, config: PeerConfig) -> Self {
+impl<E: Exchange> Peer<E> {
+    pub(crate) fn new(now: Instant, config: PeerConfig) -> Self {
         Self {
             journal: Journal::new(config.neighbour),
             config,
@@ -71,18 +71,18 @@ impl Peer {
         }
     }
 
-    pub(super) fn established(&self) -> Option<usize> {
+    pub(crate) fn established(&self) -> Option<usize> {
         self.sessions.iter().position(|session| session.exchange().is_some())
     }
 
-    pub(super) fn is_enabled(&self, shared: &Shared) -> bool {
+    pub(crate) fn is_enabled(&self, shared: &Shared<E::Routes>) -> bool {
         let Neighbour { link, address } = self.config.neighbour;
         let is_one_family = address.is_ipv4() == self.config.local.is_ipv4();
         is_one_family && !shared.is_shut_down && !shared.closing.down_links.contains(&link)
     }
 
-    fn connects_at(&self, shared: &Shared) -> Instant {
-        let is_under_way = |it: &Session| it.is_outbound || it.agreement().is_some();
+    fn connects_at(&self, shared: &Shared<E::Routes>) -> Instant {
+        let is_under_way = |it: &Session<E>| it.is_outbound || it.agreement().is_some();
         let waits = self.config.is_passive || self.sessions.iter().any(is_under_way);
         if waits || !self.is_enabled(shared) {
             return Instant::NEVER;
@@ -90,7 +90,7 @@ impl Peer {
         self.retry.until.max(self.idle.until)
     }
 
-    fn connect(&mut self, now: Instant, shared: &mut Shared) {
+    fn connect(&mut self, now: Instant, shared: &mut Shared<E::Routes>) {
         let PeerConfig { neighbour, local, mtu, ref key, .. } = self.config;
         let remote = (neighbour.address, BGP_PORT).into();
         let ends = Ends { local: (local, shared.random.port()).into(), remote };
@@ -99,13 +99,12 @@ impl Peer {
         self.sessions.push(Session::new(now, tcp));
     }
 
-    pub(super) fn poll(&mut self, now: Instant, shared: &mut Shared) {
+    pub(crate) fn poll(&mut self, now: Instant, shared: &mut Shared<E::Routes>) {
         for index in (0..self.sessions.len()).rev() {
             let session = &mut self.sessions[index];
             let mut result = session.run_timers(now, shared);
             if let Stage::Established(exchange) = &mut session.stage {
-                exchange.count_refusals(&mut self.journal, shared);
-                result = result.and(exchange.check_limit(&self.config, shared));
+                result = result.and(exchange.poll(&self.config, &mut self.journal, shared));
             }
             if let Err(ending) = result {
                 self.end(now, index, &ending, shared);
@@ -117,7 +116,7 @@ impl Peer {
     }
 
     /// Writes the next packet. Returns false if there is none.
-    pub(super) fn poll_packet(&mut self, now: Instant, buffer: &mut Vec<u8>) -> bool {
+    pub(crate) fn poll_packet(&mut self, now: Instant, buffer: &mut Vec<u8>) -> bool {
         let segment = self.sessions.iter_mut().find_map(|session| {
             session.write_updates(now, &mut self.journal);
             session.tcp.poll_segment(now)
@@ -125,21 +124,37 @@ impl Peer {
         segment.map(|segment| segment.write(self.config.key.as_ref(), buffer)).is_some()
     }
 
-    pub(super) fn next_deadline(&self, shared: &Shared) -> Instant {
+    pub(crate) fn next_deadline(&self, shared: &Shared<E::Routes>) -> Instant {
         let sessions = self.sessions.iter().map(Session::next_deadline);
         sessions.fold(self.connects_at(shared), Instant::min)
     }
 
-    pub(super) fn end_all(&mut self, now: Instant, ending: &Ending, shared: &mut Shared) {
+    pub(crate) fn end_all(
+        &mut self,
+        now: Instant,
+        ending: &Ending,
+        shared: &mut Shared<E::Routes>,
+    ) {
         while !self.sessions.is_empty() {
             self.end(now, 0, ending, shared);
         }
     }
 
     /// Ends one session: tells the peer, gives up its routes, and reports the reason.
-    pub(super) fn end(&mut self, now: Instant, index: usize, ending: &Ending, shared: &mut Shared) {
+    pub(crate) fn end(
+        &mut self,
+        now: Instant,
+        index: usize,
+        ending: &Ending,
+        shared: &mut Shared<E::Routes>,
+    ) {
         let Session { mut tcp, stage, .. } = self.sessions.remove(index);
-        match ending.notification().filter(|_| !matches!(stage, Stage::Connect)) {
+        let notification = match &stage {
+            Stage::Connect => None,
+            Stage::Established(exchange) => exchange.farewell(ending),
+            _ => ending.notification(),
+        };
+        match notification {
             Some(notification) => {
                 tcp.send(now, &notification.to_message());
                 tcp.close(now);
@@ -151,7 +166,7 @@ impl Peer {
         let mut text = ending.text(shared.asn, &self.config);
         let was_established = matches!(stage, Stage::Established(_));
         if let Stage::Established(exchange) = stage {
-            shared.rib.end_source(exchange.source);
+            exchange.end(ending, shared);
             if now.since(self.since) >= STABLE_TIME {
                 self.idle = Backoff::default();
             }
@@ -182,7 +197,7 @@ impl Peer {
         }
     }
 
-    pub(super) fn on_bfd(&mut self, now: Instant, is_up: bool, shared: &mut Shared) {
+    pub(crate) fn on_bfd(&mut self, now: Instant, is_up: bool, shared: &mut Shared<E::Routes>) {
         let was_up = std::mem::replace(&mut self.is_bfd_up, is_up);
         if is_up && !was_up {
             self.retry = Backoff::default();
@@ -192,12 +207,12 @@ impl Peer {
     }
 
     /// Takes new settings. `is_new_speaker` says that the own AS or router id has changed.
-    pub(super) fn reconfigure(
+    pub(crate) fn reconfigure(
         &mut self,
         now: Instant,
         config: PeerConfig,
         is_new_speaker: bool,
-        shared: &mut Shared,
+        shared: &mut Shared<E::Routes>,
     ) {
         if config == self.config && !is_new_speaker {
             return;
@@ -216,30 +231,20 @@ impl Peer {
         self.sessions.iter_mut().for_each(|session| session.tcp.limit_mss(mss));
         if let Some(index) = self.established()
             && let Stage::Established(exchange) = &mut self.sessions[index].stage
-            && let Err(ending) = exchange.set_import(&self.config, shared)
+            && let Err(ending) = exchange.reconfigure(&self.config, &mut self.journal, shared)
         {
             self.end(now, index, &ending, shared);
         }
-        self.plan(shared);
         self.poll(now, shared);
     }
 
-    /// Brings the announcements in line with the settings and the offer.
-    pub(super) fn plan(&mut self, shared: &mut Shared) {
-        for session in &mut self.sessions {
-            if let Stage::Established(exchange) = &mut session.stage {
-                exchange.plan(&self.config, &mut self.journal, shared);
-            }
-        }
-    }
-
-    pub(super) fn is_flushed(&self) -> bool {
+    pub(crate) fn is_flushed(&self) -> bool {
         self.sessions.iter().all(|session| {
             session.exchange().is_none_or(|it| !it.has_output() && session.tcp.queued_bytes() == 0)
         })
     }
 
-    fn state(&self, now: Instant, shared: &Shared) -> &'static str {
+    fn state(&self, now: Instant, shared: &Shared<E::Routes>) -> &'static str {
         let progress = self.sessions.iter().map(|session| match session.stage {
             Stage::Connect => (0, "connect"),
             Stage::OpenSent(_) => (1, "open-sent"),
@@ -253,12 +258,15 @@ impl Peer {
         }
     }
 
-    pub(super) fn report(&self, now: Instant, shared: &Shared) -> PeerReport {
+    pub(crate) fn exchange(&self) -> Option<&E> {
+        self.sessions.iter().find_map(Session::exchange)
+    }
+
+    /// Returns the state, without the routes.
+    pub(crate) fn report(&self, now: Instant, shared: &Shared<E::Routes>) -> PeerReport {
         let config = &self.config;
-        let exchange = self.sessions.iter().find_map(Session::exchange);
-        let agreement = exchange.map(|exchange| &exchange.agreement);
+        let agreement = self.exchange().map(E::agreement);
         let families = agreement.map_or_else(|| families_of(config), |it| it.families.clone());
-        let announced = exchange.into_iter().flat_map(Exchange::announced);
         PeerReport {
             link: config.neighbour.link.0,
             address: config.neighbour.address,
@@ -269,10 +277,9 @@ impl Peer {
             router_id: agreement.map(|agreement| agreement.router_id),
             hold_time_s: agreement.map_or(config.hold_time, |it| it.hold_time).as_secs(),
             families: families.iter().map(ToString::to_string).collect(),
-            accepted: exchange.map_or(0, |exchange| shared.rib.accepted(exchange.source)),
-            announced: announced.map(ToString::to_string).collect(),
             last_error: self.journal.last_error.clone(),
             counts: self.journal.counts(),
+            ..PeerReport::default()
         }
     }
 }

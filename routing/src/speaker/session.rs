@@ -4,7 +4,7 @@ use super::Shared;
 use super::ending::Ending;
 use super::exchange::Exchange;
 use super::journal::Journal;
-use crate::bgp::{self, Dialect, Kind, Notification, Open};
+use crate::bgp::{self, Dialect, Kind, Notification, Open, Restart};
 use crate::config::PeerConfig;
 use crate::neighbour::Family;
 use crate::tcp::{Connection, Phase};
@@ -19,21 +19,23 @@ const OPEN_TIME: Duration = Duration::from_secs(30);
 /// Without a hold time, a peer may stop reading for this long (RFC 9687). Else for two hold times.
 const SEND_HOLD_TIME: Duration = Duration::from_secs(480);
 /// Updates are written only while TCP's queue is shorter than this.
-const QUEUE_BYTES_MAX: usize = 32 << 10;
+pub(crate) const QUEUE_BYTES_MAX: usize = 32 << 10;
 
-/// What both OPEN messages have agreed on.
-#[derive(Clone, Debug)]
-pub(super) struct Agreement {
-    pub(super) router_id: Ipv4Addr,
-    pub(super) hold_time: Duration,
-    pub(super) families: Vec<Family>,
-    pub(super) dialect: Dialect,
-    pub(super) has_refresh: bool,
-    pub(super) has_extended_next_hop: bool,
+/// What both OPEN messages have agreed on. This type is part of the format of an edge's log.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub(crate) struct Agreement {
+    pub(crate) router_id: Ipv4Addr,
+    pub(crate) hold_time: Duration,
+    pub(crate) families: Vec<Family>,
+    pub(crate) dialect: Dialect,
+    pub(crate) has_refresh: bool,
+    pub(crate) has_extended_next_hop: bool,
+    /// What the peer has said, if both sides have graceful restart.
+    pub(crate) restart: Option<Restart>,
 }
 
 impl Agreement {
-    pub(super) fn new(own: &Open, open: &Open, peer_as: u32) -> Result<Self, Ending> {
+    pub(crate) fn new<E: Exchange>(own: &Open, open: &Open, peer_as: u32) -> Result<Self, Ending> {
         if open.asn != peer_as {
             return Err(Ending::WrongAs(open.asn));
         }
@@ -50,37 +52,42 @@ impl Agreement {
             router_id: open.router_id,
             hold_time: Duration::from_secs(own.hold_time_s.min(open.hold_time_s).into()),
             families,
-            dialect: Dialect { has_long_as: open.has_long_as, is_internal },
+            dialect: Dialect {
+                has_long_as: open.has_long_as,
+                is_internal,
+                is_of_edge: E::IS_OF_EDGE,
+            },
             has_refresh: open.has_refresh,
             has_extended_next_hop: own.has_extended_next_hop && open.has_extended_next_hop,
+            restart: own.restart.and(open.restart),
         })
     }
 }
 
 /// Returns the configured families, each once and in order.
-pub(super) fn families_of(config: &PeerConfig) -> Vec<Family> {
+pub(crate) fn families_of(config: &PeerConfig) -> Vec<Family> {
     Family::ALL.into_iter().filter(|family| config.families.contains(family)).collect()
 }
 
-pub(super) enum Stage {
+pub(crate) enum Stage<E> {
     /// The handshake of TCP runs.
     Connect,
     /// This OPEN was sent.
     OpenSent(Open),
     OpenConfirm(Agreement),
-    Established(Exchange),
+    Established(E),
 }
 
-pub(super) struct Session {
-    pub(super) tcp: Connection,
-    pub(super) is_outbound: bool,
-    pub(super) stage: Stage,
+pub(crate) struct Session<E> {
+    pub(crate) tcp: Connection,
+    pub(crate) is_outbound: bool,
+    pub(crate) stage: Stage<E>,
     expires_at: Instant,
     keepalive_at: Instant,
 }
 
-impl Session {
-    pub(super) fn new(now: Instant, tcp: Connection) -> Self {
+impl<E: Exchange> Session<E> {
+    pub(crate) fn new(now: Instant, tcp: Connection) -> Self {
         Self {
             is_outbound: tcp.phase == Phase::SynSent,
             tcp,
@@ -90,15 +97,28 @@ impl Session {
         }
     }
 
-    pub(super) fn exchange(&self) -> Option<&Exchange> {
+    /// Goes on with a session of another process. The timers begin anew.
+    pub(crate) fn resume(
+        now: Instant,
+        tcp: Connection,
+        is_outbound: bool,
+        stage: Stage<E>,
+    ) -> Self {
+        let mut session = Self { is_outbound, stage, ..Self::new(now, tcp) };
+        session.restart_hold_timer(now);
+        session.keepalive_at = session.hold_time().map_or(Instant::NEVER, |_| now);
+        session
+    }
+
+    pub(crate) fn exchange(&self) -> Option<&E> {
         if let Stage::Established(exchange) = &self.stage { Some(exchange) } else { None }
     }
 
-    pub(super) fn agreement(&self) -> Option<&Agreement> {
+    pub(crate) fn agreement(&self) -> Option<&Agreement> {
         match &self.stage {
             Stage::Connect | Stage::OpenSent(_) => None,
             Stage::OpenConfirm(agreement) => Some(agreement),
-            Stage::Established(exchange) => Some(&exchange.agreement),
+            Stage::Established(exchange) => Some(exchange.agreement()),
         }
     }
 
@@ -106,7 +126,12 @@ impl Session {
         self.agreement().map(|agreement| agreement.hold_time).filter(|time| !time.is_zero())
     }
 
-    pub(super) fn send_open(&mut self, now: Instant, config: &PeerConfig, shared: &Shared) {
+    pub(crate) fn send_open(
+        &mut self,
+        now: Instant,
+        config: &PeerConfig,
+        shared: &Shared<E::Routes>,
+    ) {
         let families = families_of(config);
         let hold_time_s = match config.hold_time {
             Duration::ZERO => 0,
@@ -120,23 +145,29 @@ impl Session {
             has_refresh: true,
             has_extended_next_hop: config.local.is_ipv6() && families.contains(&Family::Ipv4),
             families,
+            restart: E::restart(&shared.routes),
         };
         self.tcp.send(now, &open.to_message());
         self.stage = Stage::OpenSent(open);
         self.expires_at = now + OPEN_TIME;
     }
 
-    pub(super) fn confirm(&mut self, now: Instant, agreement: Agreement, shared: &mut Shared) {
+    pub(crate) fn confirm(
+        &mut self,
+        now: Instant,
+        agreement: Agreement,
+        shared: &mut Shared<E::Routes>,
+    ) {
         self.stage = Stage::OpenConfirm(agreement);
         self.expires_at = now + self.hold_time().unwrap_or(OPEN_TIME);
         self.send_keepalive(now, shared);
     }
 
-    pub(super) fn restart_hold_timer(&mut self, now: Instant) {
+    pub(crate) fn restart_hold_timer(&mut self, now: Instant) {
         self.expires_at = self.hold_time().map_or(Instant::NEVER, |time| now + time);
     }
 
-    pub(super) fn send_keepalive(&mut self, now: Instant, shared: &mut Shared) {
+    pub(crate) fn send_keepalive(&mut self, now: Instant, shared: &mut Shared<E::Routes>) {
         if self.tcp.queued_bytes() < QUEUE_BYTES_MAX {
             self.tcp.send(now, &bgp::message(Kind::Keepalive, &[]));
         }
@@ -145,7 +176,7 @@ impl Session {
     }
 
     /// Returns the end for a message that this stage does not allow.
-    pub(super) fn unexpected(&self, kind: Kind) -> Ending {
+    pub(crate) fn unexpected(&self, kind: Kind) -> Ending {
         let notification = match self.stage {
             Stage::Connect | Stage::OpenSent(_) => Notification::UNEXPECTED_IN_OPEN_SENT,
             Stage::OpenConfirm(_) => Notification::UNEXPECTED_IN_OPEN_CONFIRM,
@@ -159,7 +190,11 @@ impl Session {
         self.tcp.waits_since().map_or(Instant::NEVER, |since| since + limit)
     }
 
-    pub(super) fn run_timers(&mut self, now: Instant, shared: &mut Shared) -> Result<(), Ending> {
+    pub(crate) fn run_timers(
+        &mut self,
+        now: Instant,
+        shared: &mut Shared<E::Routes>,
+    ) -> Result<(), Ending> {
         if now >= self.expires_at {
             let is_connected = !matches!(self.stage, Stage::Connect);
             return Err(if is_connected { Ending::HoldExpired } else { Ending::NoAnswer });
@@ -175,7 +210,7 @@ impl Session {
     }
 
     /// Passes waiting updates to TCP while it has room.
-    pub(super) fn write_updates(&mut self, now: Instant, journal: &mut Journal) {
+    pub(crate) fn write_updates(&mut self, now: Instant, journal: &mut Journal) {
         while let Stage::Established(exchange) = &mut self.stage
             && self.tcp.queued_bytes() < QUEUE_BYTES_MAX
             && let Some(message) = exchange.next_message(journal)
@@ -184,9 +219,9 @@ impl Session {
         }
     }
 
-    pub(super) fn next_deadline(&self) -> Instant {
+    pub(crate) fn next_deadline(&self) -> Instant {
         let has_room = self.tcp.queued_bytes() < QUEUE_BYTES_MAX;
-        if has_room && self.exchange().is_some_and(Exchange::has_output) {
+        if has_room && self.exchange().is_some_and(E::has_output) {
             return Instant::PAST;
         }
         self.expires_at.min(self.keepalive_at).min(self.stalls_at()).min(self.tcp.next_deadline())

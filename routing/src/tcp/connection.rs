@@ -13,6 +13,8 @@ use std::time::Duration;
 const WINDOW_SCALE: u8 = 3;
 const MSS_DEFAULT: u16 = 536;
 const MSS_MIN: u16 = 88;
+/// These acknowledgements make the peer repeat at once what a dead process has not committed.
+const RESUME_DUPLICATES: u8 = 5;
 /// The shortest time between two answers to suspicious segments (RFC 5961, section 7).
 const CHALLENGE_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -45,7 +47,80 @@ pub(crate) struct Connection {
     window_sequence: u32,
 }
 
+/// What a handshake has settled. This type is part of the format of an edge's log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub(crate) struct Terms {
+    ends: Ends,
+    own_mss: u16,
+    mss: u16,
+    is_signed: bool,
+    scale: Option<u8>,
+}
+
+/// Where both streams of an open connection stand. This type is part of the same format.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub(crate) struct Streams {
+    /// The sequence number of the next byte to receive.
+    received: u32,
+    /// The bytes before it that the user has not taken.
+    unread: Vec<u8>,
+    /// The sequence number of the oldest byte that the peer has not acknowledged.
+    oldest: u32,
+    /// The bytes from there on. In a difference, only those that the earlier state lacks.
+    queue: Vec<u8>,
+}
+
+impl Streams {
+    /// Takes the result of [`Connection::streams_beyond`].
+    pub(crate) fn advance(&mut self, mut difference: Self) {
+        let done = difference.oldest.wrapping_sub(self.oldest) as usize;
+        difference.queue.splice(..0, self.queue.iter().copied().skip(done));
+        *self = difference;
+    }
+}
+
 impl Connection {
+    pub(crate) fn terms(&self) -> Terms {
+        let Self { ends, own_mss, is_signed, scale, .. } = *self;
+        Terms { ends, own_mss, mss: self.sender.mss as u16, is_signed, scale }
+    }
+
+    pub(crate) fn streams(&self) -> Streams {
+        self.streams_with(self.sender.queue.len())
+    }
+
+    fn streams_with(&self, last_bytes: usize) -> Streams {
+        let Self { sender: Sender { oldest, queue, .. }, receiver, .. } = self;
+        let queue = queue.range(queue.len() - last_bytes..).copied().collect();
+        Streams { received: receiver.next, unread: receiver.bytes.clone(), oldest: *oldest, queue }
+    }
+
+    /// Returns the difference to an earlier state, if segments would tell the peer more than that.
+    /// No byte beyond that state may have been sent.
+    pub(crate) fn streams_beyond(&self, earlier: &Streams) -> Option<Streams> {
+        let end = earlier.oldest.wrapping_add(earlier.queue.len() as u32);
+        let added = self.sender.sequence(self.sender.queue.len()).wrapping_sub(end) as usize;
+        (added > 0 || self.receiver.next != earlier.received).then(|| self.streams_with(added))
+    }
+
+    /// Goes on with a connection of another process, which may have sent all queued bytes.
+    pub(crate) fn resume(now: Instant, terms: &Terms, streams: &Streams) -> Self {
+        let Terms { ends, own_mss, mss, is_signed, scale } = *terms;
+        let mut tcp = Self::connect(ends, streams.oldest.wrapping_sub(1), own_mss, is_signed);
+        (tcp.phase, tcp.owes_syn, tcp.scale) = (Phase::Open, false, scale.map(|it| it.min(14)));
+        tcp.sender = Sender::new(streams.oldest, mss.max(1).into());
+        tcp.sender.set_window(u16::MAX.into());
+        if !streams.queue.is_empty() {
+            tcp.send(now, &streams.queue);
+        }
+        (tcp.sender.sent, tcp.sender.owes_probe) = (streams.queue.len(), true);
+        (tcp.receiver.next, tcp.window_sequence) = (streams.received, streams.received);
+        tcp.receiver.window = if scale.is_some() { WINDOW_BYTES } else { u16::MAX.into() };
+        tcp.receiver.bytes.clone_from(&streams.unread);
+        tcp.receiver.owed_duplicates = RESUME_DUPLICATES;
+        tcp
+    }
+
     /// Begins an active open.
     pub(crate) fn connect(ends: Ends, first_sequence: u32, mss: u16, is_signed: bool) -> Self {
         Self {

@@ -7,7 +7,7 @@ mod receiver;
 mod segment;
 mod sender;
 
-pub(crate) use connection::{Connection, Phase};
+pub(crate) use connection::{Connection, Phase, Streams, Terms};
 pub(crate) use segment::{ACK, Ends, Header, Outgoing, RST, SYN, Segment, Signature, mss_for};
 
 /// Returns how far a sequence number lies after another. The result is negative if it lies before.

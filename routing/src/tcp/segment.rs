@@ -1,6 +1,7 @@
 //! Reads and writes IP packets with TCP segments, and their signatures (RFC 2385).
 
 use crate::config::Md5Key;
+use crate::ip::{Packet, bytes_at, checksum, pseudo_header, write_ip_header};
 use md5::{Digest, Md5};
 use std::net::{IpAddr, SocketAddr};
 
@@ -15,8 +16,6 @@ const HEADER_BYTES: usize = 20;
 const DIGEST_BYTES: usize = 16;
 /// The option with the digest, and its padding.
 pub(super) const SIGNATURE_BYTES: usize = 20;
-const NETWORK_CONTROL: u8 = 0xc0;
-const TTL: u8 = 255;
 
 const OPTION_END: u8 = 0;
 const OPTION_NONE: u8 = 1;
@@ -31,7 +30,7 @@ pub(crate) fn mss_for(mtu: usize, address: IpAddr) -> u16 {
 }
 
 /// The two ends of a connection, of one family.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Ends {
     pub(crate) local: SocketAddr,
     pub(crate) remote: SocketAddr,
@@ -76,22 +75,7 @@ pub(crate) struct Segment<'a> {
 impl<'a> Segment<'a> {
     /// Reads a packet without checking its checksums. Refuses fragments and extension headers.
     pub(crate) fn parse(packet: &'a [u8]) -> Option<Self> {
-        let number = |at: usize| bytes_at(packet, at).map(u16::from_be_bytes).map(usize::from);
-        let (source, destination, ttl, whole) = match packet.first()? >> 4 {
-            4 => {
-                let start = usize::from(packet[0] & 0xf) * 4;
-                if start < 20 || *packet.get(9)? != PROTOCOL || number(6)? & 0x3fff != 0 {
-                    return None;
-                }
-                let address = |at| bytes_at::<4>(packet, at).map(IpAddr::from);
-                (address(12)?, address(16)?, packet[8], packet.get(start..number(2)?)?)
-            }
-            6 if *packet.get(6)? == PROTOCOL => {
-                let address = |at| bytes_at::<16>(packet, at).map(IpAddr::from);
-                (address(8)?, address(24)?, packet[7], packet.get(40..40 + number(4)?)?)
-            }
-            _ => return None,
-        };
+        let Packet { source, destination, ttl, payload: whole } = Packet::parse(packet, PROTOCOL)?;
         let start = usize::from(whole.get(12)? >> 4) * 4;
         let options = whole.get(HEADER_BYTES..start)?;
         let short = |at| bytes_at(whole, at).map(u16::from_be_bytes);
@@ -137,7 +121,7 @@ impl<'a> Segment<'a> {
             (Some(_), None) => Signature::Missing,
             (Some(key), Some(found)) => {
                 let Ends { local, remote } = self.ends;
-                let pseudo = pseudo_header(remote.ip(), local.ip(), self.whole.len());
+                let pseudo = pseudo_header(PROTOCOL, remote.ip(), local.ip(), self.whole.len());
                 let wanted = digest(&pseudo, self.whole, self.payload, key);
                 // The time of the comparison must not tell how many bytes were right.
                 let difference = wanted.iter().zip(found).fold(0, |sum, (a, b)| sum | (a ^ b));
@@ -177,7 +161,7 @@ impl Outgoing {
             + usize::from(header.scale.is_some()) * 4
             + usize::from(key.is_some()) * SIGNATURE_BYTES;
         let length = HEADER_BYTES + options + payload.len();
-        write_ip_header(local.ip(), remote.ip(), length, packet);
+        write_ip_header(PROTOCOL, local.ip(), remote.ip(), length, packet);
         let start = packet.len();
         packet.extend(local.port().to_be_bytes());
         packet.extend(remote.port().to_be_bytes());
@@ -186,7 +170,7 @@ impl Outgoing {
         packet.extend([((HEADER_BYTES + options) as u8 / 4) << 4, header.flags]);
         packet.extend(header.window.to_be_bytes());
         packet.extend([0; 4]);
-        let pseudo = pseudo_header(local.ip(), remote.ip(), length);
+        let pseudo = pseudo_header(PROTOCOL, local.ip(), remote.ip(), length);
         if let Some(key) = key {
             let digest = digest(&pseudo, &packet[start..], payload, key);
             packet.extend([OPTION_NONE, OPTION_NONE, OPTION_MD5, 2 + DIGEST_BYTES as u8]);
@@ -205,59 +189,8 @@ impl Outgoing {
     }
 }
 
-fn bytes_at<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
-    bytes.get(at..)?.first_chunk().copied()
-}
-
-fn write_addresses(source: IpAddr, destination: IpAddr, out: &mut Vec<u8>) {
-    for address in [source, destination] {
-        match address {
-            IpAddr::V4(address) => out.extend(address.octets()),
-            IpAddr::V6(address) => out.extend(address.octets()),
-        }
-    }
-}
-
-fn write_ip_header(source: IpAddr, destination: IpAddr, tcp_bytes: usize, packet: &mut Vec<u8>) {
-    packet.clear();
-    if source.is_ipv4() {
-        let [high, low] = (20 + tcp_bytes as u16).to_be_bytes();
-        packet.extend([0x45, NETWORK_CONTROL, high, low, 0, 0, 0x40, 0, TTL, PROTOCOL, 0, 0]);
-        write_addresses(source, destination, packet);
-        let sum = checksum(&[packet]);
-        packet[10..12].copy_from_slice(&sum);
-    } else {
-        let [high, low] = (tcp_bytes as u16).to_be_bytes();
-        packet.extend([0x60 | NETWORK_CONTROL >> 4, 0, 0, 0, high, low, PROTOCOL, TTL]);
-        write_addresses(source, destination, packet);
-    }
-}
-
-fn pseudo_header(source: IpAddr, destination: IpAddr, tcp_bytes: usize) -> Vec<u8> {
-    let mut pseudo = Vec::with_capacity(40);
-    write_addresses(source, destination, &mut pseudo);
-    let [high, low] = (tcp_bytes as u16).to_be_bytes();
-    if source.is_ipv4() {
-        pseudo.extend([0, PROTOCOL, high, low]);
-    } else {
-        pseudo.extend([0, 0, high, low, 0, 0, 0, PROTOCOL]);
-    }
-    pseudo
-}
-
 /// Returns the digest, which covers neither the checksum nor the options.
 fn digest(pseudo: &[u8], header: &[u8], payload: &[u8], key: &Md5Key) -> [u8; DIGEST_BYTES] {
     let parts = [pseudo, &header[..16], &[0, 0], &header[18..HEADER_BYTES], payload, key.bytes()];
     parts.iter().fold(Md5::new(), Md5::chain_update).finalize().into()
-}
-
-/// Returns the Internet checksum. Only the last part may have an odd length.
-fn checksum(parts: &[&[u8]]) -> [u8; 2] {
-    let pairs = parts.iter().flat_map(|part| part.chunks(2));
-    let mut sum: u64 =
-        pairs.map(|pair| u64::from(pair[0]) << 8 | u64::from(*pair.get(1).unwrap_or(&0))).sum();
-    while sum > 0xffff {
-        sum = (sum & 0xffff) + (sum >> 16);
-    }
-    (!(sum as u16)).to_be_bytes()
 }

@@ -146,7 +146,7 @@ fn a_sweep_works_in_steps_and_spares_the_next_session() {
     }
     network.loss_percent = 100;
     network.run(1);
-    assert!(network.nodes[0].speaker.shared.rib.is_empty());
+    assert!(network.nodes[0].speaker.peers.shared.routes.rib.is_empty());
     network.loss_percent = 0;
     network.run(10);
     assert_eq!(network.nodes[0].speaker.route_count(), 6000);

@@ -213,7 +213,7 @@ fn routes_that_a_new_filter_refuses_do_not_count_towards_the_limit() {
         };
         (0..4).for_each(|part| script.send(&update_of("OPH", &routes((11 + part) << 16, 999))));
         script.change(|peer| (peer.accept, peer.prefixes_max) = (list("10.0.0.0/8 le 24"), 10));
-        assert!(script.speaker.shared.rib.is_sweeping());
+        assert!(script.speaker.peers.shared.routes.rib.is_sweeping());
         script.send(&update_of("OPH", &routes(10 << 16, new_routes)));
         (0..4).for_each(|_| script.send(&[]));
         assert_eq!(script.peer().state, wanted);

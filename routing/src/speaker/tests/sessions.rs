@@ -97,7 +97,8 @@ fn silence_ends_the_session_and_its_routes() {
     network.run(2);
     assert_eq!([network.count(0, "hold-expired"), network.told(0, "silent") as u64], [1, 1]);
     assert!(
-        !network.nodes[0].fib.has_routes_on(LINK) && network.nodes[0].speaker.shared.rib.is_empty()
+        !network.nodes[0].fib.has_routes_on(LINK)
+            && network.nodes[0].speaker.peers.shared.routes.rib.is_empty()
     );
 }
 

@@ -1,0 +1,290 @@
+//! What a session of an edge does with the messages of its peer: it drafts changes for the log.
+
+use crate::bgp::{Attributes, NextHop, Notification, Prefixes, Restart, Route};
+use crate::config::PeerConfig;
+use crate::edge::change::{
+    Announcement, Change, Debts, Established, Realm, Source, SourceId, Walk,
+};
+use crate::names::{Label, RouteTarget};
+use crate::neighbour::{Family, is_host, is_link_local};
+use crate::policy::accepts;
+use crate::report::Count;
+use crate::speaker::{Agreement, Ending, Exchange, Journal, read_update};
+use crate::time::Instant;
+use ipnet::IpNet;
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr};
+
+const OFF_LINK: &str = "the edge ignores routes with a next hop that is off the peer's link or its \
+                        own: let the peer name itself as their next hop";
+const NO_EDGE: &str = "the edge ignores VPN routes that lack a label or the IPv4 address of \
+                       another edge: for IPv6 routes let that edge use ::ffff:A.B.C.D as next hop";
+
+type Shared = crate::speaker::Shared<Draft>;
+
+/// The changes for the next record, and what sessions need to know of the tables.
+pub(super) struct Draft {
+    pub(super) changes: Vec<Change>,
+    /// The bytes of the messages that have caused them.
+    pub(super) bytes: usize,
+    pub(super) last_source: SourceId,
+    /// The sessions that have ended, each with whether its routes stay for a while.
+    pub(super) ended: Vec<(SourceId, bool)>,
+    pub(super) imported: BTreeSet<RouteTarget>,
+    pub(super) address: Ipv4Addr,
+    pub(super) restart_time_s: u16,
+    /// In seconds since 1970.
+    pub(super) now_s: u64,
+}
+
+/// How far a session has read a journal.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Places {
+    pub(super) unicast: u64,
+    pub(super) vpn: u64,
+}
+
+pub(super) struct EdgeExchange {
+    pub(super) agreement: Agreement,
+    pub(super) established: Established,
+    pub(super) debts: Debts,
+    /// `None` until the session first writes updates.
+    pub(super) places: Option<Places>,
+    /// When it was last at the end of its journals.
+    pub(super) level_at: Instant,
+    /// The bytes of updates that no record has yet.
+    pub(super) drafted_bytes: usize,
+    /// False from a takeover until the peer shows that the session has survived it.
+    pub(super) is_confirmed: bool,
+}
+
+impl Debts {
+    /// Has all routes sent again.
+    pub(super) fn owe_walk(&mut self) {
+        match self.walk {
+            Walk::Done | Walk::Begins => self.walk = Walk::Begins,
+            _ => self.repeats = true,
+        }
+    }
+}
+
+fn realm_of(family: Family, route: &Route) -> Realm {
+    match family {
+        Family::Ipv4 | Family::Ipv6 => Realm::Unicast,
+        Family::Ipv4Labelled => Realm::Transport,
+        Family::Vpnv4 | Family::Vpnv6 => Realm::Vpn(route.distinguisher),
+    }
+}
+
+/// Returns the address to forward to, if the edge can use it.
+fn usable(hop: NextHop, family: Family, config: &PeerConfig, own: Ipv4Addr) -> Option<IpAddr> {
+    let via = hop.address.to_canonical();
+    if family.is_vpn() {
+        return (via.is_ipv4() && is_host(via) && via != own).then_some(via);
+    }
+    // A link-local address names no attachment, but can only be the peer's.
+    let via =
+        if via.is_unspecified() || is_link_local(via) { config.neighbour.address } else { via };
+    let is_on_link = config.on_link.iter().any(|network| network.contains(&via));
+    (is_on_link && is_host(via) && !config.own_addresses.contains(&via)).then_some(via)
+}
+
+impl Draft {
+    fn withdraw(&mut self, from: SourceId, realm: Realm, prefix: IpNet) {
+        match self.changes.last_mut() {
+            Some(Change::Withdraw(source, of, all)) if (*source, *of) == (from, realm) => {
+                all.push(prefix)
+            }
+            _ => self.changes.push(Change::Withdraw(from, realm, vec![prefix])),
+        }
+    }
+
+    fn withdraw_all(&mut self, source: SourceId, prefixes: Prefixes<'_>, config: &PeerConfig) {
+        for route in prefixes.routes().filter(|route| accepts(&config.accept, route.prefix)) {
+            self.withdraw(source, realm_of(prefixes.family, &route), route.prefix);
+        }
+    }
+}
+
+impl EdgeExchange {
+    pub(super) fn resume(agreement: Agreement, established: Established, debts: Debts) -> Self {
+        Self {
+            agreement,
+            established,
+            debts,
+            places: None,
+            level_at: Instant::NEVER,
+            drafted_bytes: 0,
+            is_confirmed: true,
+        }
+    }
+
+    pub(super) fn has_heard_all(&self) -> bool {
+        self.debts.ends_heard.count_ones() as usize >= self.agreement.families.len()
+    }
+
+    /// Drafts the routes that the filter accepts. Returns the numbers of the others.
+    fn announce(
+        &self,
+        (prefixes, via): (Prefixes<'_>, IpAddr),
+        attributes: &Attributes,
+        config: &PeerConfig,
+        draft: &mut Draft,
+    ) -> Refused {
+        let (source, family) = (self.established.source, prefixes.family);
+        let (known, mut refused) = (draft.changes.len(), Refused::default());
+        for route in prefixes.routes() {
+            let (realm, Route { prefix, label, .. }) = (realm_of(family, &route), route);
+            if !accepts(&config.accept, prefix) {
+                refused.filtered += 1;
+            } else if family.is_vpn() && label < Some(Label::FIRST) {
+                refused.unusable += 1;
+                draft.withdraw(source, realm, prefix);
+            } else if let [.., Change::Announce(last)] = &mut draft.changes[known..]
+                && last.realm == realm
+            {
+                last.routes.push((prefix, label));
+            } else {
+                let (mut attributes, routes) = (attributes.clone(), vec![(prefix, label)]);
+                attributes.local_preference =
+                    config.local_preference.or(attributes.local_preference);
+                if !family.is_vpn() {
+                    // A customer must not choose the VPNs that get its routes.
+                    attributes.set_targets(&[]);
+                }
+                let routes = Announcement { source, realm, via, attributes, routes };
+                draft.changes.push(Change::Announce(Box::new(routes)));
+            }
+        }
+        refused
+    }
+
+    /// Tells whether the routes stay on both sides after this end (RFC 4724, 8538).
+    fn is_graceful(&self, ending: &Ending) -> bool {
+        let Some(Restart { forwards, covers_notifications, .. }) = self.agreement.restart else {
+            return false;
+        };
+        let is_failure = match ending {
+            Ending::ConnectionLost => true,
+            Ending::Notified(it) => covers_notifications && !it.is(&Notification::HARD_RESET),
+            Ending::HoldExpired | Ending::SendStalled => covers_notifications,
+            // The peer has given up while the cluster had no speaker.
+            Ending::BfdDown => !self.is_confirmed,
+            _ => false,
+        };
+        is_failure && (forwards || !self.is_confirmed)
+    }
+}
+
+#[derive(Default)]
+struct Refused {
+    filtered: u64,
+    unusable: u64,
+}
+
+impl Exchange for EdgeExchange {
+    type Routes = Draft;
+    const IS_OF_EDGE: bool = true;
+
+    fn restart(draft: &Draft) -> Option<Restart> {
+        let time_s = draft.restart_time_s;
+        (time_s > 0).then_some(Restart { time_s, forwards: true, covers_notifications: true })
+    }
+
+    fn begin(
+        agreement: Agreement,
+        config: &PeerConfig,
+        _: &mut Journal,
+        shared: &mut Shared,
+    ) -> Self {
+        let draft = &mut shared.routes;
+        draft.last_source.0 = draft.last_source.0.wrapping_add(1);
+        let of_peer = agreement.restart.filter(|restart| restart.forwards).map(|it| it.time_s);
+        let source = Source {
+            peer: config.neighbour.into(),
+            is_internal: agreement.dialect.is_internal,
+            restart_time_s: of_peer.unwrap_or(draft.restart_time_s),
+        };
+        draft.changes.push(Change::Source(draft.last_source, Some(source)));
+        let debts = Debts {
+            walk: Walk::Begins,
+            repeats: false,
+            repairs: false,
+            owes_ends: true,
+            ends_heard: 0,
+            import_hash: 0,
+            export_hash: 0,
+        };
+        let established =
+            Established { source: draft.last_source, began_s: draft.now_s, takeovers: 0 };
+        Self::resume(agreement, established, debts)
+    }
+
+    fn agreement(&self) -> &Agreement {
+        &self.agreement
+    }
+
+    fn on_update(
+        &mut self,
+        body: &[u8],
+        config: &PeerConfig,
+        journal: &mut Journal,
+        shared: &mut Shared,
+    ) -> Result<(), Ending> {
+        let update = read_update(body, &self.agreement, journal, shared)?;
+        let (source, families) = (self.established.source, &self.agreement.families);
+        self.drafted_bytes += body.len();
+        shared.routes.bytes += body.len();
+        let ended = families.iter().position(|family| Some(*family) == update.ends);
+        self.debts.ends_heard |= ended.map_or(0, |at| 1 << at);
+        for prefixes in update.withdrawn.iter().filter(|it| families.contains(&it.family)) {
+            shared.routes.withdraw_all(source, *prefixes, config);
+        }
+        let is_loop = update.attributes.path.contains(shared.asn)
+            || update.originator == Some(shared.router_id);
+        let draft = &mut shared.routes;
+        let is_imported = update.attributes.targets().iter().any(|it| draft.imported.contains(it));
+        for reach in update.reached.iter().filter(|it| families.contains(&it.prefixes.family)) {
+            let (prefixes, family) = (reach.prefixes, reach.prefixes.family);
+            let count = || prefixes.iter().count() as u64;
+            let via = usable(reach.next_hop, family, config, draft.address);
+            let is_wanted = is_imported || !family.is_vpn();
+            let refused = match via.filter(|_| is_wanted && !is_loop) {
+                Some(via) => self.announce((prefixes, via), &update.attributes, config, draft),
+                None => {
+                    draft.withdraw_all(source, prefixes, config);
+                    journal.add(Count::RoutesLooped, if is_loop { count() } else { 0 });
+                    let others = if is_loop { 0 } else { count() };
+                    let unusable = if is_wanted { others } else { 0 };
+                    Refused { filtered: others - unusable, unusable }
+                }
+            };
+            journal.add(Count::RoutesFiltered, refused.filtered);
+            journal.add(Count::RoutesUnusable, refused.unusable);
+            let example =
+                prefixes.iter().find(|it| refused.unusable > 0 && accepts(&config.accept, *it));
+            if let Some(prefix) = example {
+                let text = if family.is_vpn() { NO_EDGE } else { OFF_LINK };
+                let example = format!("{prefix} via {}", reach.next_hop.address);
+                journal.report_routes(&mut shared.events, text.to_owned(), Some(example));
+            }
+        }
+        Ok(())
+    }
+
+    fn on_refresh(&mut self, family: Option<Family>) {
+        if family.is_some_and(|family| self.agreement.families.contains(&family)) {
+            self.debts.owe_walk();
+        }
+    }
+
+    fn farewell(&self, ending: &Ending) -> Option<Notification> {
+        let is_covered = self.agreement.restart.is_some_and(|it| it.covers_notifications);
+        let is_hard = is_covered && !self.is_graceful(ending);
+        ending.notification().map(|it| if is_hard { it.hardened() } else { it })
+    }
+
+    fn end(self, ending: &Ending, shared: &mut Shared) {
+        shared.routes.ended.push((self.established.source, self.is_graceful(ending)));
+    }
+}

@@ -1,0 +1,358 @@
+//! The routing tables of an edge: they take routes by their targets, and choose among them.
+//!
+//! A table has only the routes that it imports. So a new target needs a route refresh (RFC 4364,
+//! 4.3.2). Each change goes to the forwarding table at once, and to a journal for the sessions.
+
+mod journal;
+mod paths;
+mod report;
+mod sweep;
+
+pub(super) use journal::Journal;
+pub(super) use paths::{Origin, Path, Set};
+
+use super::change::{Announcement, Realm, Source, SourceId};
+use super::forwarding::{Forwarding, Way};
+use super::plan::{PeerPlan, Plan};
+use crate::fib::FibWriter;
+use crate::names::{Distinguisher, RouteTarget, TableId};
+use crate::policy::accepts;
+use crate::rib::{Key, Prefixes};
+use ipnet::IpNet;
+use paths::{Choice, Giver, Paths};
+use std::collections::{BTreeMap, VecDeque};
+use std::net::IpAddr;
+use sweep::Sweep;
+
+/// A table, or the ways to other edges.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Place {
+    Table(TableId),
+    Transports,
+}
+
+impl Place {
+    fn table(self) -> TableId {
+        if let Self::Table(id) = self { id } else { TableId::OWN }
+    }
+}
+
+/// A prefix that has another best path, for the peers of its table.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct UnicastNews {
+    pub(super) prefix: IpNet,
+    /// Whether any peer may have had a route.
+    pub(super) was_exported: bool,
+    /// The source of that route, which never got it back.
+    pub(super) was_from: Option<SourceId>,
+}
+
+/// An own VPN route that has changed.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct VpnNews {
+    pub(super) distinguisher: Distinguisher,
+    pub(super) prefix: IpNet,
+}
+
+pub(super) struct Table {
+    pub(super) prefixes: Prefixes,
+    pub(super) journal: Journal<UnicastNews>,
+    fib: FibWriter<Way>,
+    digest: u64,
+    table_full: u64,
+}
+
+impl Table {
+    fn new() -> Self {
+        let (prefixes, journal) = (Prefixes::new(), Journal::default());
+        Self { prefixes, journal, fib: FibWriter::empty(), digest: 0, table_full: 0 }
+    }
+}
+
+/// A source with its counts.
+pub(super) struct Counted {
+    pub(super) source: Source,
+    /// Its paths, without copies between tables.
+    pub(super) accepted: u64,
+    /// Whether it has had a route beyond its limit, which no table took.
+    pub(super) is_over: bool,
+}
+
+pub(super) struct Tables {
+    pub(super) plan: Plan,
+    /// Rises with each change of the plan.
+    pub(super) revision: u64,
+    pub(super) all: BTreeMap<Place, Table>,
+    pub(super) paths: Paths,
+    pub(super) sources: BTreeMap<SourceId, Counted>,
+    pub(super) vpn_journal: Journal<VpnNews>,
+    /// The entry of the log that is being applied.
+    pub(super) entry: u64,
+    /// The table that has each own distinguisher.
+    pub(super) holders: BTreeMap<Distinguisher, TableId>,
+    pub(super) importers: BTreeMap<RouteTarget, Vec<TableId>>,
+    /// The number of paths with a distinguisher in each table. A withdrawal has no targets.
+    imported: BTreeMap<(Distinguisher, TableId), u64>,
+    sweeps: VecDeque<Sweep>,
+}
+
+impl Tables {
+    pub(super) fn new(seed: u64) -> Self {
+        Self {
+            plan: Plan::default(),
+            revision: 0,
+            all: BTreeMap::from([(Place::Transports, Table::new())]),
+            paths: Paths::new(seed),
+            sources: BTreeMap::new(),
+            vpn_journal: Journal::default(),
+            entry: 0,
+            holders: BTreeMap::new(),
+            importers: BTreeMap::new(),
+            imported: BTreeMap::new(),
+            sweeps: VecDeque::new(),
+        }
+    }
+
+    pub(super) fn forwarding(&self) -> Forwarding {
+        let fib = |id| Some(self.table(id)?.fib.reader());
+        Forwarding::new(&self.plan, self.all[&Place::Transports].fib.reader(), fib)
+    }
+
+    pub(super) fn table(&self, id: TableId) -> Option<&Table> {
+        self.all.get(&Place::Table(id))
+    }
+
+    pub(super) fn peer_plan(&self, table: TableId, address: IpAddr) -> Option<&PeerPlan> {
+        self.plan.tables.get(&table)?.peers.iter().find(|peer| peer.address == address)
+    }
+
+    pub(super) fn best(&self, table: TableId, prefix: IpNet) -> Option<Path> {
+        self.paths.choose(table, self.table(table)?.prefixes.get(&prefix).copied()).best
+    }
+
+    /// Returns the distinguisher with which the VPN gets a path that is best in a table.
+    pub(super) fn exported_as(
+        &self,
+        table: TableId,
+        prefix: IpNet,
+        best: Path,
+    ) -> Option<Distinguisher> {
+        let is_for_vpn = self.paths.sets[best.set].is_for_vpn_of(table);
+        let vpn = is_for_vpn.then(|| self.plan.tables.get(&table))??.vpn.as_ref()?;
+        accepts(&vpn.announce, prefix).then_some(vpn.distinguisher)
+    }
+
+    pub(super) fn trim_journals(&mut self, entry: u64) {
+        self.all.values_mut().for_each(|table| table.journal.trim(entry));
+        self.vpn_journal.trim(entry);
+    }
+
+    pub(super) fn has_news_before(&self, entry: u64) -> bool {
+        let unicast = self.all.values().filter_map(|table| table.journal.entry_at(0));
+        unicast.chain(self.vpn_journal.entry_at(0)).any(|first| first < entry)
+    }
+
+    fn importers_of(&self, targets: &[RouteTarget]) -> Vec<TableId> {
+        let lists = targets.iter().filter_map(|target| self.importers.get(target));
+        let mut all: Vec<_> = lists.flatten().copied().collect();
+        all.sort_unstable();
+        all.dedup();
+        all
+    }
+
+    /// Returns the other tables that import the routes of a table.
+    fn followers_of(&self, home: TableId) -> Vec<TableId> {
+        let vpn = self.plan.tables.get(&home).and_then(|table| table.vpn.as_ref());
+        let mut all = self.importers_of(vpn.map_or(&[], |vpn| &vpn.export));
+        all.retain(|table| *table != home);
+        all
+    }
+
+    /// Returns the places that may have a path of a giver.
+    fn places_of(&self, Giver { home, realm, .. }: Giver) -> Vec<Place> {
+        match realm {
+            Realm::Transport => vec![Place::Transports],
+            Realm::Unicast => {
+                [home].into_iter().chain(self.followers_of(home)).map(Place::Table).collect()
+            }
+            Realm::Vpn(it) => {
+                let tables = self.imported.range((it, TableId(0))..=(it, TableId(u16::MAX)));
+                tables.map(|(key, _)| Place::Table(key.1)).collect()
+            }
+        }
+    }
+
+    /// Tells whether a place should have a path, by the present settings and sources.
+    fn wants(&self, place: Place, prefix: IpNet, set: &Set) -> bool {
+        let plan = |table| self.plan.tables.get(&table);
+        let is_given = match set.origin {
+            Origin::Session { peer, source, .. } => {
+                let peer = self.peer_plan(set.home, peer);
+                self.sources.contains_key(&source)
+                    && peer.is_some_and(|it| accepts(&it.accept, prefix))
+            }
+            // A change of the settings removes their old paths itself.
+            Origin::Settings { .. } => true,
+        };
+        let Place::Table(table) = place else { return is_given };
+        let imports = |targets: &[RouteTarget]| {
+            let vpn = plan(table).and_then(|plan| plan.vpn.as_ref());
+            vpn.is_some_and(|vpn| targets.iter().any(|target| vpn.import.contains(target)))
+        };
+        let is_shared = || {
+            let vpn = plan(set.home).and_then(|plan| plan.vpn.as_ref());
+            vpn.is_some_and(|vpn| imports(&vpn.export) && accepts(&vpn.announce, prefix))
+        };
+        is_given
+            && match set.realm {
+                Realm::Vpn(_) => imports(set.attributes.targets()),
+                _ if set.home == table => true,
+                _ => set.is_for_vpn_of(set.home) && is_shared(),
+            }
+    }
+
+    /// Returns the number of routes.
+    pub(super) fn announce(&mut self, routes: Announcement) -> usize {
+        let Announcement { source, realm, via, attributes, routes } = routes;
+        let Some(&Counted { source: Source { peer, is_internal, .. }, .. }) =
+            self.sources.get(&source)
+        else {
+            return 0;
+        };
+        let limit = self.peer_plan(peer.table, peer.address).map_or(0, |it| it.prefixes_max.into());
+        let origin = Origin::Session { peer: peer.address, source, is_internal };
+        let set = Set { origin, home: peer.table, realm, via, attributes };
+        let giver = set.giver();
+        let mut places = self.places_of(giver);
+        if matches!(realm, Realm::Vpn(_)) {
+            places
+                .extend(self.importers_of(set.attributes.targets()).into_iter().map(Place::Table));
+            places.sort_unstable();
+            places.dedup();
+        }
+        let set = self.paths.sets.intern(set);
+        for &(prefix, label) in &routes {
+            let prefix = prefix.trunc();
+            let is_known = |place: &Place| {
+                self.path_of(*place, prefix, giver)
+                    .is_some_and(|it| self.paths.sets[it.set].origin == origin)
+            };
+            if self.sources[&source].accepted >= limit && !places.iter().any(is_known) {
+                let is_over =
+                    places.iter().any(|it| self.wants(*it, prefix, &self.paths.sets[set]));
+                self.sources.entry(source).and_modify(|it| it.is_over |= is_over);
+                continue;
+            }
+            places.iter().for_each(|place| self.offer(*place, prefix, Path::new(set, label)));
+        }
+        self.paths.sets.release(set);
+        routes.len()
+    }
+
+    pub(super) fn withdraw(&mut self, source: SourceId, realm: Realm, prefix: IpNet) {
+        if let Some(peer) = self.sources.get(&source).map(|it| it.source.peer) {
+            let giver = Giver { home: peer.table, peer: Some(peer.address), realm };
+            self.remove_everywhere(prefix.trunc(), giver);
+        }
+    }
+
+    fn remove_everywhere(&mut self, prefix: IpNet, giver: Giver) {
+        self.places_of(giver).into_iter().for_each(|place| self.put(place, prefix, giver, None));
+    }
+
+    fn path_of(&self, place: Place, prefix: IpNet, giver: Giver) -> Option<Path> {
+        self.path_in(self.all.get(&place)?.prefixes.get(&prefix).copied(), giver)
+    }
+
+    fn path_in(&self, first: Option<Key>, giver: Giver) -> Option<Path> {
+        self.paths.list(first).find(|path| self.paths.sets[path.set].giver() == giver)
+    }
+
+    /// Gives a place a path if it wants that one. The giver's earlier path goes in any case.
+    fn offer(&mut self, place: Place, prefix: IpNet, path: Path) {
+        let set = &self.paths.sets[path.set];
+        self.put(place, prefix, set.giver(), self.wants(place, prefix, set).then_some(path));
+    }
+
+    /// Replaces the path of a giver.
+    fn put(&mut self, place: Place, prefix: IpNet, giver: Giver, new: Option<Path>) {
+        let Some(table) = self.all.get(&place) else { return };
+        let mut first = table.prefixes.get(&prefix).copied();
+        let old = self.path_in(first, giver);
+        if old == new {
+            return;
+        }
+        let before = self.paths.choose(place.table(), first);
+        if let Some(old) = old {
+            first = self.paths.unlink(first, old);
+            self.count(place, old, -1);
+        }
+        if let Some(new) = new {
+            first = Some(self.paths.push(first, new));
+            self.count(place, new, 1);
+        }
+        self.publish(place, prefix, first, &before);
+        old.into_iter().for_each(|old| self.paths.sets.release(old.set));
+    }
+
+    fn count(&mut self, place: Place, path: Path, change: i64) {
+        let (set, table) = (&self.paths.sets[path.set], place.table());
+        let source = set.origin.source().filter(|_| !set.is_copy_in(table));
+        if let Some(counted) = source.and_then(|source| self.sources.get_mut(&source)) {
+            counted.accepted = counted.accepted.saturating_add_signed(change);
+        }
+        if let Realm::Vpn(distinguisher) = set.realm {
+            let paths = self.imported.entry((distinguisher, table)).or_default();
+            *paths = paths.saturating_add_signed(change);
+            if *paths == 0 {
+                self.imported.remove(&(distinguisher, table));
+            }
+        }
+    }
+
+    /// Stores the list of a prefix, and tells the forwarding table and the journals what is new.
+    fn publish(&mut self, place: Place, prefix: IpNet, first: Option<Key>, before: &Choice) {
+        let now = self.paths.choose(place.table(), first);
+        if let Place::Table(id) = place
+            && before.best != now.best
+        {
+            self.note_news(id, prefix, before.best, now.best);
+        }
+        let Some(table) = self.all.get_mut(&place) else { return };
+        match first {
+            Some(first) => table.prefixes.insert(prefix, first),
+            None => table.prefixes.remove(&prefix),
+        };
+        table.digest ^= before.digest(prefix) ^ now.digest(prefix);
+        if table.fib.insert(prefix, &now.ways, now.equal).is_err() {
+            table.fib.remove(prefix);
+            table.table_full += 1;
+        }
+    }
+
+    fn note_news(&mut self, id: TableId, prefix: IpNet, before: Option<Path>, now: Option<Path>) {
+        let exported =
+            [before, now].into_iter().find_map(|best| self.exported_as(id, prefix, best?));
+        if let Some(distinguisher) = exported {
+            self.vpn_journal.push(self.entry, VpnNews { distinguisher, prefix });
+        }
+        let set = |path: Option<Path>| path.map(|path| &self.paths.sets[path.set]);
+        let was = set(before).filter(|set| set.is_exported());
+        // A peer never gets its own routes back.
+        let is_news = |peer: &PeerPlan| {
+            let is_foreign = |set: &Set| set.home != id || set.origin.peer() != Some(peer.address);
+            !peer.announce.is_empty() && was.into_iter().chain(set(now)).any(is_foreign)
+        };
+        // The peer may have the route from before it had no list.
+        let is_wanted =
+            |peer: &PeerPlan| is_news(peer) || (was.is_some() && peer.announce.is_empty());
+        let has_readers =
+            self.plan.tables.get(&id).is_some_and(|it| it.peers.iter().any(is_wanted));
+        if let Some(table) = self.all.get_mut(&Place::Table(id)).filter(|_| has_readers) {
+            let was_from = was.and_then(|set| set.origin.source());
+            table
+                .journal
+                .push(self.entry, UnicastNews { prefix, was_exported: was.is_some(), was_from });
+        }
+    }
+}
