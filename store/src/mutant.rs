@@ -120,6 +120,10 @@ pub enum AnyMutant {
     CacheWithoutTenant,
     /// 50: a report of usage counts again when it is repeated after a failover.
     UsageCountsTwice,
+    /// 51: the speaker of an edge sends and acknowledges bytes before the log has them.
+    AcknowledgesBeforeCommit,
+    /// 52: when labels go round, a customer gets one that another customer holds.
+    GivesLabelTwice,
 }
 
 #[cfg(debug_assertions)]

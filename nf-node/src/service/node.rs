@@ -29,6 +29,7 @@ use super::packet_parts::{early_chain, first_chain, make_router};
 use super::pipe_start::{FlowCaches, PipeParts, Pipes};
 use super::ports::{self, port_words, wait_for_ports};
 use super::routing::Routing;
+use super::routing_log::{self, EdgeTasks};
 use super::state::control::Control;
 use super::state::kernel::{Kernel, KernelView};
 use super::state::metrics_listener::{self, MetricsListener};
@@ -95,6 +96,7 @@ struct Node {
     pipes: Pipes,
     live_settings: LiveSettings,
     tenants: Follower,
+    edge: EdgeTasks,
     meter: Meter,
     heir: Heir,
     /// Saves the newest map for the next process.
@@ -269,8 +271,9 @@ impl Node {
         let identity = parts.identity;
         let keeper = identity.map_keeper()?;
         let meter = Meter::new(half.state(), parts.seed, identity.disk.clone());
+        let edge = EdgeTasks::prepare(half.state()).await;
         let (pipes, live_settings, mut tenants) = Pipes::start(config, &half, parts)?;
-        tenants.catch_up(half.state()).await;
+        tokio::join!(tenants.catch_up(half.state()), routing_log::give_tables(half.state()));
         let Life { node, listen, .. } = identity.life;
         let ready = Ready { node, name: config.name.clone(), listen, ports: port_words(config) };
         let keeps_memory = identity.disk.is_some();
@@ -282,6 +285,7 @@ impl Node {
             pipes,
             live_settings,
             tenants,
+            edge,
             meter,
             heir,
             keeper,
@@ -302,6 +306,7 @@ impl Node {
             keeper: keeper.as_ref(),
             live_settings,
             tenants: self.tenants,
+            edge: self.edge,
             meter: &meter,
             heir: self.heir,
             reloader,
@@ -369,6 +374,7 @@ struct Tasks<'a> {
     keeper: Option<&'a MapKeeper>,
     live_settings: LiveSettings,
     tenants: Follower,
+    edge: EdgeTasks,
     meter: &'a Meter,
     heir: Heir,
     reloader: Reloader,
@@ -381,7 +387,7 @@ impl Tasks<'_> {
     async fn run(self, half: &StoreHalf) -> Result<(), NodeError> {
         let Self { announcer, keeper, mut live_settings, heir, reloader, cluster, metrics, .. } =
             self;
-        let mut tenants = self.tenants;
+        let (mut tenants, mut edge) = (self.tenants, self.edge);
         let Answers { state, other_cluster, witnesses, reloads, packet_sender, seeds, .. } =
             &*half.answers;
         let control = half.control();
@@ -421,6 +427,7 @@ impl Tasks<'_> {
             () = live_settings.follow_in(state) => Ok(()),
             () = heir.offer_own(&state.cluster) => Ok(()),
             () = tenants::run(state, &mut tenants, self.meter) => Ok(()),
+            () = edge.run(state) => Ok(()),
             () = shard_count::run(state) => Ok(()),
             () = super::backends::run(state) => Ok(()),
             () = super::feedback::run(state) => Ok(()),

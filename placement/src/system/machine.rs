@@ -2,6 +2,7 @@
 
 use super::pages::{PageChange, PageWriter};
 use super::records::RecordChange;
+use super::routing_log::{Append, LogWriter};
 use super::settings::{Settings, SettingsCommand};
 use super::usage::UsageReport;
 use super::{SystemCommand, SystemMachine, SystemReply, snapshot};
@@ -11,7 +12,9 @@ use nearstate_store::{LogIndex, Machine, Reply};
 
 impl Machine for SystemMachine {
     fn check(payload: &[u8]) -> Result<(), PayloadError> {
-        let checked = if RecordChange::is_one(payload) {
+        let checked = if Append::decode(payload).is_some() {
+            Ok(())
+        } else if RecordChange::is_one(payload) {
             RecordChange::decode(payload).map(drop)
         } else if PageChange::is_one(payload) {
             PageChange::decode(payload).map(drop)
@@ -31,6 +34,9 @@ impl Machine for SystemMachine {
 
     fn apply(&mut self, _index: LogIndex, payload: &[u8]) -> Reply {
         const CHECKED: &str = "payloads are checked before the log";
+        if let Some(order) = Append::decode(payload) {
+            return self.append(order);
+        }
         if RecordChange::is_one(payload) {
             let reply = self.change_records(&RecordChange::decode(payload).expect(CHECKED));
             return Reply::System(RecordChange::encode_reply(&reply).into_boxed_slice());
@@ -59,17 +65,21 @@ impl Machine for SystemMachine {
         if pages.revision() == 0 {
             return SnapshotBegun::Whole(front);
         }
-        SnapshotBegun::InPieces(self.snapshot.insert(PageWriter::new(front, &pages)).bytes)
+        let (log, pages) = (self.routing_log.borrow(), PageWriter::new(&pages));
+        let bytes = front.len() + usize::from(log.is_used()) * log.snapshot_bytes() + pages.bytes;
+        self.snapshot = Some((LogWriter::new(front, &log), pages));
+        SnapshotBegun::InPieces(bytes)
     }
 
     fn snapshot_piece(&mut self, out: &mut Vec<u8>) -> bool {
-        let has_more = self.snapshot.as_mut().expect("a snapshot is in progress").piece(out);
+        let (log, pages) = self.snapshot.as_mut().expect("a snapshot is in progress");
+        let has_more = log.piece(out) || pages.piece(out);
         self.snapshot.take_if(|_| !has_more);
         has_more
     }
 
     fn snapshot_bytes(&self) -> usize {
-        self.pages.borrow().bytes_under("")
+        self.pages.borrow().bytes_under("") + self.routing_log.borrow().bytes()
     }
 
     fn give_up_snapshot(&mut self) {
@@ -77,9 +87,11 @@ impl Machine for SystemMachine {
     }
 
     fn install(&mut self, snapshot: &[u8]) -> Result<(), SnapshotError> {
-        let snapshot::Contents { state, settings, records, pages } = snapshot::decode(snapshot)?;
+        let snapshot::Contents { state, settings, records, pages, routing_log } =
+            snapshot::decode(snapshot)?;
         (self.state, self.settings, self.records) = (state, settings, records);
         self.pages.send_replace(pages);
+        self.routing_log.send_replace(routing_log);
         self.publish_map();
         self.publish_all_settings();
         self.publish_all_records();
@@ -97,6 +109,11 @@ impl Machine for SystemMachine {
         let pages = self.pages.borrow();
         for (key, page) in pages.under("") {
             bytes.extend(key.bytes().chain(crc32fast::hash(page.text.as_bytes()).to_le_bytes()));
+        }
+        let log = self.routing_log.borrow();
+        if let Some(last) = log.from(log.end() - 1).next() {
+            let sums = [log.first(), log.end(), log.bytes() as u64, crc32fast::hash(last).into()];
+            bytes.extend(sums.map(u64::to_le_bytes).as_flattened());
         }
         nearstate_store::fnv::fnv(bytes)
     }

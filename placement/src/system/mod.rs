@@ -18,6 +18,7 @@ mod join;
 mod machine;
 pub mod pages;
 pub mod records;
+pub mod routing_log;
 pub mod settings;
 mod snapshot;
 mod text_commands;
@@ -30,6 +31,7 @@ use crate::map::{Map, Member, MemberState, ShardPlacement, validate_name, valida
 use crate::moves::MovePhase;
 use crate::system::pages::{PageWriter, Pages};
 use crate::system::records::Records;
+use crate::system::routing_log::{LogWriter, RoutingLog};
 use crate::system::settings::{JoiningMember, LEVEL, Settings};
 use nearstate_store::{Epoch, NodeId, ShardId, SlotId, Term};
 use rkyv::{Archive, Deserialize, Serialize};
@@ -260,7 +262,8 @@ pub struct SystemMachine {
     records: Records,
     /// The tasks of this node read them in place, because they are large.
     pages: watch::Sender<Pages>,
-    snapshot: Option<PageWriter>,
+    routing_log: watch::Sender<RoutingLog>,
+    snapshot: Option<(LogWriter, PageWriter)>,
     publish: Publish,
     publish_settings: Option<PublishSettings>,
     publish_records: PublishRecords,
@@ -271,13 +274,14 @@ impl SystemMachine {
     #[must_use]
     pub fn new(publish: Publish) -> Self {
         let state = State { map: Map::unformed(), next_id: 1, joins: Vec::new(), next_move: 1 };
-        let (settings, records, pages, snapshot) = Default::default();
+        let (settings, records, pages, routing_log, snapshot) = Default::default();
         let publish_records = Arc::new(drop);
         Self {
             state,
             settings,
             records,
             pages,
+            routing_log,
             snapshot,
             publish,
             publish_settings: None,

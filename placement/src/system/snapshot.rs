@@ -2,13 +2,14 @@
 //!
 //! ```text
 //! magic     4 "NSSY"
-//! version   4 3 at level 0, 4 without records, 5 without pages, else 6
-//! checksum  4 of the rest, without the pages
-//! length    in version 6: 4 of the rest, without the pages
+//! version   4 3 at level 0, 4 without records, 5 without pages, 6 without a routing log, else 7
+//! checksum  4 of the rest, without log and pages
+//! length    from version 6 on: 4 of the rest, without log and pages
 //! settings  from version 4 on: length 4, JSON text
 //! records   from version 5 on: length 4, JSON text
 //! state     map, members and ids, as an archive
-//! pages     in version 6, as in `pages/format.rs`
+//! log       in version 7, as in `routing_log.rs`
+//! pages     from version 6 on, as in `pages/format.rs`
 //! ```
 //!
 //! Release 0.1.0 reads version 3. So a cluster writes version 4 only after its level has risen.
@@ -20,6 +21,7 @@ use crate::limits;
 use crate::map::Map;
 use crate::system::pages::Pages;
 use crate::system::records::{RECORDS_LEVEL, Records};
+use crate::system::routing_log::RoutingLog;
 use crate::system::settings::Settings;
 use nearstate_store::Machine as _;
 use nearstate_store::flow::machine::SnapshotError;
@@ -31,6 +33,7 @@ const WITHOUT_SETTINGS: u32 = 3;
 const WITH_SETTINGS: u32 = 4;
 const WITH_RECORDS: u32 = 5;
 const WITH_PAGES: u32 = 6;
+const WITH_LOG: u32 = 7;
 /// Magic number, version, and checksum of the rest.
 const HEADER_BYTES: usize = 12;
 
@@ -40,15 +43,17 @@ pub(super) struct Contents {
     pub(super) settings: Settings,
     pub(super) records: Records,
     pub(super) pages: Pages,
+    pub(super) routing_log: RoutingLog,
 }
 
-/// Encodes everything before the pages.
+/// Encodes everything before the routing log and the pages.
 pub(super) fn encode(machine: &SystemMachine) -> Vec<u8> {
     let SystemMachine { state, settings, records, .. } = machine;
     let (version, texts) = match (settings.level, records.revision()) {
         (0, _) => (WITHOUT_SETTINGS, Vec::new()),
         _ if machine.pages.borrow().revision() > 0 => {
-            (WITH_PAGES, vec![settings.encode(), records.encode()])
+            let has_log = machine.routing_log.borrow().is_used();
+            (if has_log { WITH_LOG } else { WITH_PAGES }, vec![settings.encode(), records.encode()])
         }
         (_, 0) => (WITH_SETTINGS, vec![settings.encode()]),
         _ => (WITH_RECORDS, vec![settings.encode(), records.encode()]),
@@ -63,7 +68,7 @@ pub(super) fn encode(machine: &SystemMachine) -> Vec<u8> {
     out.extend_from_slice(&MAGIC);
     out.extend_from_slice(&version.to_le_bytes());
     out.extend_from_slice(&crc32fast::hash(&body).to_le_bytes());
-    if version == WITH_PAGES {
+    if version >= WITH_PAGES {
         out.extend_from_slice(&(body.len() as u32).to_le_bytes());
     }
     out.extend_from_slice(&body);
@@ -79,22 +84,25 @@ pub(super) fn decode(snapshot: &[u8]) -> Result<Contents, SnapshotError> {
         return Err(SnapshotError::Damaged("it is not a snapshot of a system shard"));
     }
     let version = word(4);
-    if !(WITHOUT_SETTINGS..=WITH_PAGES).contains(&version) {
-        return Err(SnapshotError::Version { found: version, expected: WITH_PAGES });
+    if !(WITHOUT_SETTINGS..=WITH_LOG).contains(&version) {
+        return Err(SnapshotError::Version { found: version, expected: WITH_LOG });
     }
-    let (body, pages) = match version {
-        WITH_PAGES => split_text(body)
-            .and_then(|(body, pages)| Some((body, Pages::decode(pages)?)))
-            .filter(|(_, pages)| pages.revision() > 0)
-            .ok_or(SnapshotError::Damaged("its pages are invalid"))?,
-        _ => (body, Pages::default()),
-    };
+    let (mut body, mut pages, mut routing_log) = (body, Pages::default(), RoutingLog::default());
+    if version >= WITH_PAGES {
+        let mut rest;
+        (body, rest) = split_text(body).ok_or("its pages are invalid")?;
+        if version == WITH_LOG {
+            routing_log = RoutingLog::decode(&mut rest).ok_or("its routing log is invalid")?;
+        }
+        pages =
+            Pages::decode(rest).filter(|it| it.revision() > 0).ok_or("its pages are invalid")?;
+    }
     if word(8) != crc32fast::hash(body) {
         return Err(SnapshotError::Damaged("its checksum is wrong"));
     }
     if version == WITHOUT_SETTINGS {
         let (settings, records) = Default::default();
-        return Ok(Contents { state: decode_state(body)?, settings, records, pages });
+        return Ok(Contents { state: decode_state(body)?, settings, records, pages, routing_log });
     }
     let (settings, rest) =
         split_text(body).ok_or(SnapshotError::Damaged("it is shorter than its settings"))?;
@@ -109,13 +117,14 @@ pub(super) fn decode(snapshot: &[u8]) -> Result<Contents, SnapshotError> {
             settings,
             records: Records::default(),
             pages,
+            routing_log,
         });
     }
     let (records, state) =
         split_text(rest).ok_or(SnapshotError::Damaged("it is shorter than its records"))?;
     let records = Records::decode(records).ok().filter(|_| settings.level >= RECORDS_LEVEL);
     let records = records.ok_or(SnapshotError::Damaged("its records are invalid"))?;
-    Ok(Contents { state: decode_state(state)?, settings, records, pages })
+    Ok(Contents { state: decode_state(state)?, settings, records, pages, routing_log })
 }
 
 impl SystemMachine {

@@ -1,7 +1,9 @@
 //! Executes the system shard's commands in text form: changes of the settings, records and pages.
+//! Also appends to the routing log.
 
 use super::pages::{PageRefusal, Pages};
 use super::records::{RECORDS_LEVEL, RecordChange, RecordRefusal};
+use super::routing_log::{Append, Appended, RoutingLog};
 use super::settings::{SettingsCommand, SettingsReply};
 use super::{PublishRecords, SystemMachine, SystemReply};
 use crate::map::Map;
@@ -20,6 +22,21 @@ impl SystemMachine {
     #[must_use]
     pub fn with_pages(self, pages: watch::Sender<Pages>) -> Self {
         Self { pages, ..self }
+    }
+
+    /// Keeps the routing log where other tasks can read it.
+    #[must_use]
+    pub fn with_routing_log(self, routing_log: watch::Sender<RoutingLog>) -> Self {
+        Self { routing_log, ..self }
+    }
+
+    /// An edge is a page, so a cluster without pages has none, and is perhaps below level 2.
+    pub(super) fn append(&self, order: Append<'_>) -> Reply {
+        let mut reply = Appended::Refused;
+        if self.pages.borrow().revision() > 0 {
+            self.routing_log.send_modify(|log| reply = log.append(order));
+        }
+        Reply::System([reply as u8].into())
     }
 
     pub(super) fn change_pages(

@@ -62,6 +62,9 @@ pub struct Edge {
     /// The tables that were dropped for a checkpoint have had this many revisions.
     earlier_revisions: u64,
     packets_invalid: u64,
+    /// The revision of the plan when a poll last ended without further work.
+    settled_revision: Option<u64>,
+    owes_poll: bool,
 }
 
 impl Edge {
@@ -75,6 +78,8 @@ impl Edge {
             random,
             earlier_revisions: 0,
             packets_invalid: 0,
+            settled_revision: None,
+            owes_poll: false,
         }
     }
 
@@ -116,21 +121,21 @@ impl Edge {
         self.state.is_busy()
     }
 
-    /// Takes the entry at [`Self::position`], or the oldest one if the log has forgotten that.
+    /// Forgets all, since the log no longer has the next entry. It now begins with this number.
+    pub fn begin_anew(&mut self, first: u64) {
+        self.earlier_revisions += self.state.tables.revision + 1;
+        (self.state, self.reign) = (State::new(first, self.random.next()), None);
+    }
+
+    /// Takes the entry at [`Self::position`].
     ///
     /// # Panics
-    /// While the edge is busy, or for an earlier entry.
-    pub fn apply(&mut self, now: Instant, number: u64, bytes: &[u8]) -> Result<(), Unreadable> {
-        assert!(number >= self.state.position, "the log goes forward");
+    /// While the edge is busy.
+    pub fn apply(&mut self, now: Instant, bytes: &[u8]) -> Result<(), Unreadable> {
         let entry = Entry::parse(bytes)?;
-        let is_next = number == self.state.position;
-        if !is_next {
-            self.earlier_revisions += self.state.tables.revision + 1;
-            self.state = State::new(number, self.random.next());
-        }
         self.state.take(&entry)?;
         let Some(reign) = &mut self.reign else { return Ok(()) };
-        if is_next && entry.reign == reign.number && reign.entries.pop_front().is_some() {
+        if entry.reign == reign.number && reign.entries.pop_front().is_some() {
             reign.moved_at = now;
             reign.release();
         } else {
@@ -173,7 +178,14 @@ impl Edge {
 
     /// Runs the timers, and some milliseconds of the work that waits.
     pub fn poll(&mut self, now: Instant) {
+        let revision = self.state.tables.revision;
+        let was_settled = self.settled_revision == Some(revision);
         self.state.step();
+        // The driver gets a turn to read the keys of a new plan.
+        let is_settled = !self.is_busy() && was_settled && self.state.tables.revision == revision;
+        self.settled_revision =
+            (!self.is_busy()).then_some(self.state.tables.revision).or(self.settled_revision);
+        self.owes_poll = !is_settled;
         let is_stalled = |it: &Reign| it.speaker.is_some() && now.since(it.moved_at) > STALL_TIME;
         if self.reign.as_ref().is_some_and(is_stalled) {
             return self.claim(now);
@@ -183,13 +195,13 @@ impl Edge {
         if is_level {
             reign.moved_at = now;
         }
-        if is_level && !state.is_busy() {
+        if is_level && is_settled {
             let begin = || Box::new(Speaker::new(now, state, orders, random.next()));
             reign.speaker.get_or_insert_with(begin).follow_plan(now, state, orders);
         }
         let Some(speaker) = &mut reign.speaker else { return };
         speaker.poll(now, state, orders);
-        if is_level && !state.is_busy() && speaker.seals_at() <= now {
+        if is_level && is_settled && speaker.seals_at() <= now {
             let Sealed { changes, packets } = speaker.seal(now, state, orders);
             if !changes.is_empty() {
                 reign.entries = entries_of(reign.number, &changes).into();
@@ -233,7 +245,7 @@ impl Edge {
 
     /// Returns when `poll` has work. The time is in the past while work waits.
     pub fn next_deadline(&self) -> Option<Instant> {
-        if self.is_busy() {
+        if self.is_busy() || self.owes_poll {
             return Some(Instant::PAST);
         }
         let Reign { speaker, entries, moved_at, .. } = self.reign.as_ref()?;
@@ -253,6 +265,11 @@ impl Edge {
     pub fn revision(&self) -> Option<u64> {
         let is_ready = self.state.is_whole && !self.is_busy();
         is_ready.then_some(self.earlier_revisions + self.state.tables.revision)
+    }
+
+    /// Tells whether the tables have the whole state. A node that began within the log lacks some.
+    pub fn is_whole(&self) -> bool {
+        self.state.is_whole
     }
 
     /// Returns the tables for packet threads.

@@ -87,7 +87,8 @@ impl Common {
             publish_settings(settings);
         });
         let machine = SystemMachine::new(publish_map).with_settings(publish_settings);
-        let mut system = replica_of_system(machine.with_records(view.records_publisher()));
+        let machine = machine.with_records(view.records_publisher()).with_pages(view.pages());
+        let mut system = replica_of_system(machine.with_routing_log(view.routing_log()));
         if is_old {
             system.check = check_as_old_release;
         }

@@ -197,6 +197,12 @@ pub(crate) async fn connect(to: SocketAddr) -> io::Result<Stream> {
     }
 }
 
+/// Whether this thread runs a simulated host.
+#[must_use]
+pub fn is_simulated() -> bool {
+    SIMULATED.get().is_some()
+}
+
 /// Starts a long computation outside the runtime's own thread.
 ///
 /// # Errors

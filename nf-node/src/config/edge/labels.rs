@@ -4,6 +4,7 @@
 //! `labels_go_round_and_have_one_holder`.
 
 use nearstate_routing::edge::Label;
+use nearstate_store::mutant::AnyMutant;
 use std::collections::BTreeSet;
 
 /// The labels that customers may get, with both ends.
@@ -33,6 +34,7 @@ pub(crate) fn next_labels(
 ) -> Option<[Label; 2]> {
     let next = if (first..last).contains(&last_given) { last_given + 1 } else { first };
     let all = (next..=last).chain(first..next).map(Label::from_bits);
-    let mut free = all.filter(|label| !held.contains(label));
+    let is_blind = AnyMutant::GivesLabelTwice.is_present();
+    let mut free = all.filter(|label| is_blind || !held.contains(label));
     Some([free.next()?, free.next()?])
 }

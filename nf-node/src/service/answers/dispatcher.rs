@@ -22,7 +22,7 @@ use crate::service::messages::dry_run;
 use crate::service::messages::refusal::Refusal;
 use crate::service::messages::tenants::TenantQuestion;
 use crate::service::state::node_state::NodeState;
-use crate::service::tenants;
+use crate::service::{routing_log, tenants};
 use futures::future::BoxFuture;
 use nearstate_placement::messages::api::{Request, Response};
 use nearstate_placement::messages::questions::{Answer, Question};
@@ -105,6 +105,7 @@ async fn dispatch(
         ControlMessage::File(message) => {
             shared_files::answer(&state.cluster, caller.node(), message).await?.encode()
         }
+        ControlMessage::Log(message) => routing_log::answer(state, caller, message).await?,
         ControlMessage::DryRun { shard, transaction } => {
             dry_run::answer(tracer::dry_run_here(&state.cluster, shard, *transaction).await)
         }

@@ -104,6 +104,7 @@ impl Answers {
             feedback: Default::default(),
             alerts: Arc::default(),
             tenants: TenantState::default(),
+            edge: Default::default(),
             nat: NatState::new(config),
         };
         Self {

@@ -5,6 +5,7 @@
 //! | `{` | JSON text: a [`BackupRequest`], a [`Question`], or another small question |
 //! | [`FILE_STATE_BYTE`] | the state of a durable node's files |
 //! | [`dry_run::DRY_RUN_BYTE`] | a dry run of a transaction |
+//! | 0xb2 | a [`LogMessage`] |
 //! | 0xac | a [`FileMessage`] |
 //! | [`API_VERSION`](nearstate_placement::messages::api::API_VERSION) | a [`Request`] |
 //!
@@ -21,6 +22,7 @@ use super::live::LiveQuestion;
 use super::node_steering::NodeSteering;
 use super::placement::PlacementQuestion;
 use super::refusal::{Refusal, RefusalForm};
+use super::routing_log::LogMessage;
 use super::routing_state::RoutingQuestion;
 use super::tenants::TenantQuestion;
 use super::witness_records::{FILE_STATE_BYTE, FileState};
@@ -100,6 +102,8 @@ pub(crate) enum ControlMessage {
     FileState(FileState),
     /// A part of a file of the settings, or a question about one.
     File(FileMessage),
+    /// A member reads the routing log, or passes on packets of the edge's sessions.
+    Log(LogMessage),
     /// A trace asks what would become of a transaction.
     DryRun { shard: ShardId, transaction: Box<Transaction> },
 }
@@ -165,6 +169,9 @@ impl ControlMessage {
         if let Some(message) = FileMessage::decode(message) {
             return Ok(Self::File(message));
         }
+        if let Some(message) = LogMessage::decode(message) {
+            return Ok(Self::Log(message));
+        }
         if let Some((shard, transaction)) = dry_run::read_question(message) {
             return Ok(Self::DryRun { shard, transaction: Box::new(transaction) });
         }
@@ -187,7 +194,7 @@ impl ControlMessage {
             | Self::Feedback(_)
             | Self::Detours(_)
             | Self::Kernel(_) => RefusalForm::Text,
-            Self::Placement(_) => RefusalForm::Text,
+            Self::Placement(_) | Self::Log(_) => RefusalForm::Text,
             Self::Backup(_) => RefusalForm::Backup,
             Self::Request(_) | Self::File(_) | Self::FileState(_) | Self::DryRun { .. } => {
                 RefusalForm::Archive

@@ -16,6 +16,7 @@ pub(crate) mod mapping_filter;
 pub(crate) mod node_steering;
 pub mod placement;
 pub(crate) mod refusal;
+pub(crate) mod routing_log;
 pub mod routing_state;
 pub(crate) mod tenants;
 pub(crate) mod ways;

@@ -22,11 +22,13 @@ use crate::kernel_path::Off;
 use crate::pipe::driver::Announcer;
 use crate::pipe::driver::errands::{Edge, Errands};
 use crate::port::link::LinkError;
+use crate::router::edge::EdgeLanes;
 use crate::router::layout::{Layout, LayoutParts};
 use crate::router::peers::BfdEnds;
 use core::time::Duration;
 use futures::future::join_all;
 use interfaces::LinkChanges;
+use nearstate_routing::edge::Forwarding;
 use nearstate_store::{Address, Doorbell};
 use offer::Stock;
 use settings::SpeakerSettings;
@@ -212,6 +214,26 @@ impl Routing {
         self.adopt(&layout).await?;
         let settings = SpeakerSettings::new(config, router, &layout, keys);
         Ok(self.ask_speaker(move |desk| desk.reconfigure(layout, settings)).await.unwrap_or(false))
+    }
+
+    /// Gives all packet threads the tables of the edge. Returns whether all have taken them.
+    pub(crate) async fn set_edge(
+        &self,
+        forwarding: &Arc<Forwarding>,
+        lanes: &Arc<EdgeLanes>,
+    ) -> bool {
+        let tell = async |pipe: &Arc<Errands>| {
+            let (forwarding, lanes) = (forwarding.clone(), lanes.clone());
+            let errand = move |edge: &mut Edge<'_>| edge.router.set_edge(forwarding, lanes);
+            pipe.has_room() && run_errand(pipe, errand).await.is_some()
+        };
+        let told = join_all(self.pipes.iter().map(tell));
+        // The errands must wait before the bell wakes the thread.
+        tokio::join!(biased; told, async { self.first_bell.ring() }).0.into_iter().all(|it| it)
+    }
+
+    pub(crate) fn first_bell(&self) -> Arc<Doorbell> {
+        self.first_bell.clone()
     }
 
     /// Announces the shared addresses. Neighbours may remember another gateway for new ones.

@@ -15,6 +15,7 @@ use crate::pipe::{Stages as _, SteeredChain};
 use crate::router::Router;
 use crate::router::detours::DetourTable;
 use crate::service::alerts::AlertState;
+use crate::service::edge::EdgeState;
 use crate::service::load::LoadState;
 use crate::service::load::readings::Reading;
 use crate::service::messages::detours::DetourReport;
@@ -48,6 +49,7 @@ pub(crate) struct NodeState {
     pub(crate) feedback: FeedbackState,
     pub(crate) alerts: Arc<AlertState>,
     pub(crate) tenants: TenantState,
+    pub(crate) edge: EdgeState,
     pub(crate) nat: NatState,
 }
 

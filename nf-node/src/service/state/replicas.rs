@@ -88,7 +88,8 @@ impl Replicas {
                 SystemMachine::new(view.publisher())
                     .with_settings(view.settings_publisher())
                     .with_records(view.records_publisher())
-                    .with_pages(view.pages()),
+                    .with_pages(view.pages())
+                    .with_routing_log(view.routing_log()),
             )],
             views: vec![None],
         };

@@ -8,6 +8,7 @@ use nearstate_placement::messages::pages::{PageAnswer, PageQuestion};
 use nearstate_placement::planning::service::Wake;
 use nearstate_placement::system::pages::Pages;
 use nearstate_placement::system::records::Records;
+use nearstate_placement::system::routing_log::RoutingLog;
 use nearstate_placement::system::settings::Settings;
 use nearstate_placement::system::{Publish, PublishRecords, PublishSettings};
 use nearstate_placement::{Map, Member, MemberState};
@@ -28,6 +29,8 @@ pub struct SystemView {
     records: watch::Sender<Arc<Records>>,
     /// The pages of this node's replica of the system shard.
     pages: watch::Sender<Pages>,
+    /// The routing log of that replica.
+    routing_log: watch::Sender<RoutingLog>,
     found: watch::Sender<FoundAddresses>,
     /// Counts the events that wake the placement loops: changes of map, records and groups.
     changes: watch::Sender<u64>,
@@ -75,6 +78,7 @@ impl SystemView {
             settings: watch::Sender::default(),
             records: watch::Sender::default(),
             pages: watch::Sender::default(),
+            routing_log: watch::Sender::default(),
             found: watch::Sender::default(),
             changes: watch::Sender::new(0),
             stop: watch::Sender::new(false),
@@ -225,6 +229,12 @@ impl SystemView {
     #[must_use]
     pub fn pages(&self) -> watch::Sender<Pages> {
         self.pages.clone()
+    }
+
+    /// Returns the place in which a replica of the system shard keeps the routing log.
+    #[must_use]
+    pub fn routing_log(&self) -> watch::Sender<RoutingLog> {
+        self.routing_log.clone()
     }
 
     /// Answers a question from this node's replica, after the wait that it allows.

@@ -12,37 +12,35 @@ use std::collections::btree_map;
 const HEAD_BYTES: usize = 16;
 const FRAME_BYTES: usize = 20;
 /// Bytes after which a piece ends: about 100 microseconds.
-const PIECE_BYTES: usize = 256 << 10;
+pub(in crate::system) const PIECE_BYTES: usize = 256 << 10;
 
 /// Encodes the pages of one moment in pieces.
 #[derive(Debug)]
 pub(in crate::system) struct PageWriter {
-    /// The bytes before the first page.
-    front: Vec<u8>,
+    head: Vec<u8>,
     pages: btree_map::IntoIter<String, Page>,
     /// The length of all pieces.
     pub(in crate::system) bytes: usize,
 }
 
-fn seal(out: &mut Vec<u8>, from: usize) {
+pub(in crate::system) fn seal(out: &mut Vec<u8>, from: usize) {
     let crc = crc32fast::hash(&out[from..]);
     out.extend_from_slice(&crc.to_le_bytes());
 }
 
 impl PageWriter {
-    pub(in crate::system) fn new(mut front: Vec<u8>, pages: &Pages) -> Self {
-        let from = front.len();
-        front.extend_from_slice(&pages.revision.to_le_bytes());
-        front.extend_from_slice(&(pages.pages.len() as u32).to_le_bytes());
-        seal(&mut front, from);
-        let bytes = from + HEAD_BYTES + pages.pages.len() * FRAME_BYTES + pages.bytes_under("");
-        Self { front, pages: pages.pages.clone().into_iter(), bytes }
+    pub(in crate::system) fn new(pages: &Pages) -> Self {
+        let mut head = pages.revision.to_le_bytes().to_vec();
+        head.extend_from_slice(&(pages.pages.len() as u32).to_le_bytes());
+        seal(&mut head, 0);
+        let bytes = HEAD_BYTES + pages.pages.len() * FRAME_BYTES + pages.bytes_under("");
+        Self { head, pages: pages.pages.clone().into_iter(), bytes }
     }
 
     /// Appends the next piece. Returns whether there is more.
     pub(in crate::system) fn piece(&mut self, out: &mut Vec<u8>) -> bool {
         let end = out.len() + PIECE_BYTES;
-        out.append(&mut self.front);
+        out.append(&mut self.head);
         while out.len() < end
             && let Some((key, Page { revision, text })) = self.pages.next()
         {
@@ -60,14 +58,14 @@ impl PageWriter {
 }
 
 /// Takes `length` bytes and their checksum from the front.
-fn unseal<'a>(bytes: &mut &'a [u8], length: usize) -> Option<&'a [u8]> {
+pub(in crate::system) fn unseal<'a>(bytes: &mut &'a [u8], length: usize) -> Option<&'a [u8]> {
     let (content, rest) = bytes.split_at_checked(length)?;
     let (crc, rest) = rest.split_first_chunk()?;
     *bytes = rest;
     (u32::from_le_bytes(*crc) == crc32fast::hash(content)).then_some(content)
 }
 
-fn number_at(bytes: &[u8], at: usize) -> Option<usize> {
+pub(in crate::system) fn number_at(bytes: &[u8], at: usize) -> Option<usize> {
     Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?) as usize)
 }
 
@@ -75,7 +73,7 @@ impl Pages {
     /// Encodes all pages.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let mut writer = PageWriter::new(Vec::new(), self);
+        let mut writer = PageWriter::new(self);
         let mut out = Vec::with_capacity(writer.bytes);
         while writer.piece(&mut out) {}
         out

@@ -10,7 +10,7 @@ mod format;
 #[cfg(test)]
 mod tests;
 
-pub(super) use format::PageWriter;
+pub(super) use format::{PIECE_BYTES, PageWriter, number_at, seal, unseal};
 
 use crate::archive::{DecodeError, limit};
 use nearstate_store::consensus::PAYLOAD_BYTES_MAX;

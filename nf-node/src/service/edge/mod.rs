@@ -1,0 +1,126 @@
+//! The provider edge at one node: the thread that has its tables and sessions, and its state for
+//! the other parts of the node. `service/routing_log` connects it to the cluster.
+
+mod desk;
+mod keys;
+
+pub(crate) use desk::{Desk, Wiring};
+
+use crate::router::edge::EdgeLanes;
+use core::task::Waker;
+use core::time::Duration;
+use crossbeam::channel::Sender;
+use nearstate_routing::RouteQuery;
+use nearstate_routing::edge::{
+    Forwarding, PathReport, Proposal, SessionReport, TableId, TableReport,
+};
+use nearstate_store::Doorbell;
+use std::sync::{Arc, OnceLock};
+use tokio::sync::{oneshot, watch};
+
+/// Longest wait for an answer of the thread. It takes a question after some milliseconds of work.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+type Order = Box<dyn FnOnce(&mut Desk) + Send>;
+
+/// The edge at this node, at most a fifth of a second old.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct EdgeStatus {
+    /// Whether this node has the sessions.
+    pub(crate) is_speaker: bool,
+    /// Whether the tables have the whole state, as of `position`.
+    pub(crate) is_whole: bool,
+    /// The number of the next entry of the routing log that this node applies. 0 without an edge.
+    pub(crate) position: u64,
+    /// The bytes of the log in this node's replica.
+    pub(crate) log_bytes: u64,
+    /// Empty unless this node is the speaker.
+    pub(crate) sessions: Vec<SessionReport>,
+    pub(crate) tables: Vec<TableReport>,
+    pub(crate) counts: EdgeCounts,
+    /// Why this node cannot follow the log, or cannot run a session.
+    pub(crate) problems: Vec<String>,
+}
+
+/// What this process has counted.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct EdgeCounts {
+    /// How often it has become the speaker.
+    pub(crate) takeovers: u64,
+    /// The bytes of the entries that it has proposed.
+    pub(crate) bytes_proposed: u64,
+    /// Packets of sessions that it has passed on to the speaker.
+    pub(crate) packets_relayed: u64,
+    /// Packets of sessions that found no room in the thread's queue.
+    pub(crate) packets_lost: u64,
+    /// Packets that were no segment, and that BFD has refused.
+    pub(crate) packets_invalid: u64,
+}
+
+/// What the thread publishes.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Notices {
+    pub(crate) status: watch::Sender<Arc<EdgeStatus>>,
+    pub(crate) forwarding: watch::Sender<Option<Arc<Forwarding>>>,
+    pub(crate) proposal: watch::Sender<Option<Arc<Proposal>>>,
+    /// [`EdgeCounts::takeovers`], while this node is the speaker.
+    pub(crate) reign: watch::Sender<Option<u64>>,
+}
+
+/// The way to the thread, which ends with it.
+#[derive(Debug)]
+pub(crate) struct EdgeThread {
+    pub(crate) lanes: Arc<EdgeLanes>,
+    orders: Sender<Order>,
+    bell: Arc<Doorbell>,
+    waker: Waker,
+}
+
+impl EdgeThread {
+    pub(crate) fn order(&self, order: impl FnOnce(&mut Desk) + Send + 'static) {
+        // A thread that has panicked has logged it, and its asker gets no answer.
+        let _ = self.orders.send(Box::new(order));
+        self.wake();
+    }
+
+    pub(crate) fn wake(&self) {
+        self.bell.ring();
+        self.waker.wake_by_ref();
+    }
+
+    /// Returns `None` if the thread is stalled.
+    #[expect(clippy::disallowed_methods, reason = "the edge: waits for a thread")]
+    pub(crate) async fn ask<T: Send + 'static>(
+        &self,
+        question: impl FnOnce(&mut Desk) -> T + Send + 'static,
+    ) -> Option<T> {
+        let (sender, answer) = oneshot::channel();
+        self.order(move |desk| drop(sender.send(question(desk))));
+        tokio::time::timeout(ANSWER_TIMEOUT, answer).await.ok()?.ok()
+    }
+}
+
+/// See the module documentation.
+#[derive(Debug, Default)]
+pub(crate) struct EdgeState {
+    pub(crate) notices: Notices,
+    /// Starts when the cluster first has an edge.
+    pub(crate) thread: OnceLock<EdgeThread>,
+}
+
+impl EdgeState {
+    pub(crate) fn status(&self) -> Arc<EdgeStatus> {
+        self.notices.status.borrow().clone()
+    }
+
+    /// Returns the tables of the packet threads.
+    pub(crate) fn forwarding(&self) -> Option<Arc<Forwarding>> {
+        self.notices.forwarding.borrow().clone()
+    }
+
+    /// Returns paths of a table. Returns `None` if the thread is stalled.
+    pub(crate) async fn paths(&self, table: TableId, query: RouteQuery) -> Option<Vec<PathReport>> {
+        let Some(thread) = self.thread.get() else { return Some(Vec::new()) };
+        thread.ask(move |desk| desk.edge.paths(table, &query)).await
+    }
+}

@@ -1,0 +1,118 @@
+//! An edge against bytes that the RFCs describe, and against a peer that misbehaves.
+
+use super::*;
+use crate::bgp::{self, Kind};
+use crate::edge::fuzzing::{self, Script, greeting};
+use crate::tcp::{Header, Outgoing, RST};
+
+/// ORIGIN, an empty AS_PATH, and the route target 65000:1.
+const ATTRIBUTES: &str = "40010100 400200 c01008 0002fde800000001";
+
+fn hex(text: &str) -> Vec<u8> {
+    let digits: Vec<_> = text.chars().filter_map(|it| it.to_digit(16)).collect();
+    digits.chunks(2).map(|pair| (pair[0] << 4 | pair[1]) as u8).collect()
+}
+
+/// Returns an update with one multiprotocol attribute.
+fn update(code: u8, value: &str, others: &str) -> Vec<u8> {
+    let attributes =
+        [&[0x80, code, hex(value).len() as u8][..], &hex(value), &hex(others)].concat();
+    bgp::message(Kind::Update, &[&[0, 0, 0, attributes.len() as u8][..], &attributes].concat())
+}
+
+fn established() -> Script {
+    let mut script = Script::connected();
+    script.send(&greeting(None));
+    script
+}
+
+fn count(script: &Script, name: &str) -> u64 {
+    script.edge.sessions(script.now)[0].peer.counts[name]
+}
+
+#[test]
+fn vpn_routes_are_read_as_their_rfcs_write_them() {
+    let mut script = established();
+    let remote =
+        |label| Some(Way::Remote { edge: [10, 255, 0, 2].into(), label: Label::from_bits(label) });
+    let route = "0000fde800000007 0a0200";
+    script.send(&update(
+        14,
+        &format!("0001 80 0c 0000000000000000 0aff0002 00 70 0012c1 {route}"),
+        ATTRIBUTES,
+    ));
+    assert_eq!(way(&script.edge, RED, "10.2.0.1"), remote(300));
+    // A next hop of 48 bytes has a second, link-local address.
+    let hops = "0000000000000000 00000000000000000000ffff0aff0002 0000000000000000 fe800000000000000000000000000002";
+    script.send(&update(
+        14,
+        &format!("0002 80 30 {hops} 00 78 0012d1 0000fde800000007 20010db8"),
+        ATTRIBUTES,
+    ));
+    assert_eq!(way(&script.edge, RED, "2001:db8::1"), remote(301));
+    // The label field of a withdrawal means nothing (RFC 8277, 2.4).
+    script.send(&update(15, &format!("0001 80 70 000000 {route}"), ""));
+    assert_eq!(way(&script.edge, RED, "10.2.0.1"), None);
+    script.send(&update(
+        14,
+        &format!("0001 80 0c 0000000000000000 0aff0002 00 70 000031 {route}"),
+        ATTRIBUTES,
+    ));
+    assert_eq!((way(&script.edge, RED, "10.2.0.1"), count(&script, "routes-unusable")), (None, 1));
+    // This prefix is shorter than its label and its distinguisher.
+    script.send(&update(15, "0001 80 20 800000 00", ""));
+    assert_eq!(
+        (way(&script.edge, RED, "2001:db8::1"), count(&script, "updates-malformed")),
+        (None, 1)
+    );
+}
+
+#[test]
+fn an_own_vpn_route_has_label_distinguisher_and_the_address_of_the_edge() {
+    let mut script = established();
+    let reach = hex("0001 80 0c 0000000000000000 c0000201 00 70 000641 0000000000000000 0a0100");
+    assert!(script.tcp.received().windows(reach.len()).any(|it| it == reach));
+}
+
+#[test]
+fn a_forged_reset_ends_no_session_also_after_a_takeover() {
+    let mut script = established();
+    script.edge.set_speaking(script.now, false);
+    script.send(&[]);
+    script.tcp.send(script.now, &bgp::message(Kind::Keepalive, &[]));
+    let Outgoing { ends, header, .. } = script.tcp.poll_segment(script.now).unwrap();
+    let header =
+        Header { sequence: header.sequence.wrapping_add(1000), flags: RST, ..Header::default() };
+    let mut packet = Vec::new();
+    Outgoing { ends, header, payload: Vec::new() }.write(None, &mut packet);
+    script.edge.on_packet(script.now, TableId::OWN, &packet);
+    script.send(&[]);
+    let session = script.edge.sessions(script.now).remove(0);
+    assert_eq!(
+        (&*session.peer.state, session.takeovers, session.peer.counts["segments-refused"]),
+        ("established", 1, 1)
+    );
+}
+
+#[test]
+fn a_peer_that_stops_reading_loses_its_session() {
+    let mut script = established();
+    let mut packet = Vec::new();
+    for _ in 0..25 {
+        // The peer's keepalives go on, and acknowledge nothing new.
+        script.tcp.send(script.now, &bgp::message(Kind::Keepalive, &[]));
+        while let Some(segment) = script.tcp.poll_segment(script.now) {
+            segment.write(None, &mut packet);
+            script.edge.on_packet(script.now, TableId::OWN, &packet);
+        }
+        script.now = script.now + Duration::from_secs(1);
+        script.edge.poll_alone(script.now);
+    }
+    assert_eq!(count(&script, "send-stalled"), 1);
+}
+
+#[test]
+fn the_good_inputs_of_the_fuzz_tests_are_taken() {
+    assert!(fuzzing::streams().iter().all(|(_, bytes)| fuzzing::stream(bytes)));
+    assert!(fuzzing::entries().iter().filter(|(_, bytes)| fuzzing::entry(bytes)).count() == 2);
+}
