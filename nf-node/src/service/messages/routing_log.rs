@@ -52,7 +52,8 @@ impl Entries {
         let first = if begins_anew { log.first() } else { mark.number };
         let mut bytes = 0;
         let has_room = |entry: &&Arc<[u8]>| {
-            core::mem::replace(&mut bytes, bytes + entry.len()) < ENTRIES_BYTES
+            bytes += entry.len();
+            bytes - entry.len() < ENTRIES_BYTES
         };
         let entries = log.from(first).take_while(has_room).cloned().collect();
         Self { first, end: log.end(), begins_anew, entries }
