@@ -29,6 +29,7 @@ mod backup;
 mod blocking;
 mod client;
 mod cluster;
+mod edge;
 mod feedback;
 mod finding;
 mod flow;
@@ -73,6 +74,8 @@ pub use cluster::status::{
 pub use cluster::upgrade::{MemberRelease, UpgradeReport};
 pub use cluster::value_changes::ValueChange;
 pub use cluster::ways::{ReplicaLease, WayShares};
+pub use edge::lists::{EdgeRoutes, EdgeSessions, EdgeTables, NodeTables};
+pub use edge::{EdgeError, EdgeReport};
 pub use feedback::{DecisionList, FeedbackError, ListedDecision, ReportReceipt};
 pub use finding::{Finding, Severity, Subject};
 pub use flow::FlowError;
@@ -105,6 +108,7 @@ pub use nat::holders::{HolderQuery, HolderQueryError, HolderReport, HolderVerdic
 pub use nat::mappings::{MappingList, MappingPages, NatMapping};
 pub use nat::pools::{BlockUse, ClosingAddress, PoolUse, PoolsReport, PortsByProtocol};
 pub use nat::subscribers::{Subscriber, SubscriberList};
+pub use nearstate_nf_node::service::edge_state::{PathReport, SessionReport, TableReport};
 pub use nearstate_nf_node::service::live::{
     CounterFilter, CounterKey, Filter, FilterError, LIST_MAX, MappingFilter, NodeFunctions,
     Signatures, SkippedSignature, TOP_MAX, TopHost,

@@ -179,6 +179,19 @@ groups:
         annotations:
           summary: "The BGP session of {{ $labels.instance }} with {{ $labels.peer }} ends again and again"
           description: "`nearstate bgp` shows the last error."
+      - alert: NearstateEdgeSessionDown
+        expr: max by (job, tenant, peer) (nearstate_edge_session_up) == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The edge has no BGP session with {{ $labels.peer }} in the table {{ $labels.tenant }}"
+          description: "`nearstate edge sessions` shows the last error."
+      - alert: NearstateLabelsNearlyUsed
+        expr: max by (job) (nearstate_edge_labels_held / nearstate_edge_labels) > 0.85
+        labels: {severity: warning}
+        annotations:
+          summary: "Customers hold {{ $value | humanizePercentage }} of the edge's labels"
+          description: "Without two free labels the cluster refuses a new customer. Widen `labels` in the edge's file."
       - alert: NearstateNotAnnouncing
         expr: nearstate_bgp_announcing == 0
         for: 1m

@@ -36,8 +36,8 @@ mod watch;
 
 use clap::{Parser, Subcommand};
 use cluster::{
-    backends, capacity, config, drain, forget, rebalance, reload, replicas, routing, rules, sets,
-    shards, slots, status, tenant, upgrade, usage,
+    backends, capacity, config, drain, edge, forget, rebalance, reload, replicas, routing, rules,
+    sets, shards, slots, status, tenant, upgrade, usage,
 };
 use flow::{end, explain, trace};
 use serde::Serialize;
@@ -98,6 +98,9 @@ enum Command {
     /// Add, show, change and remove tenants, while packets flow
     #[command(subcommand, alias = "tenants")]
     Tenant(tenant::TenantCommand),
+    /// Set up a provider edge for MPLS VPNs, and show its sessions, tables and routes
+    #[command(subcommand)]
+    Edge(edge::EdgeCommand),
     /// Show the packets, bytes and flows of each tenant in a billing period
     Usage(usage::UsageArgs),
     /// Show which releases the nodes run, and confirm an upgrade
@@ -221,6 +224,7 @@ pub(crate) fn main() -> ExitCode {
         Command::Rules(args) => block_on(rules::run(&args)),
         Command::Sets(command) => block_on(sets::run(&command)),
         Command::Tenant(command) => block_on(tenant::run(&command)),
+        Command::Edge(command) => block_on(edge::run(&command)),
         Command::Usage(args) => block_on(usage::run(&args)),
         Command::Upgrade(command) => block_on(upgrade::run(&command)),
         Command::Slots(args) => block_on(slots::run(&args)),

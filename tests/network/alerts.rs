@@ -90,6 +90,7 @@ faults! {
     an_unfinished_key_change(ONE) => ["KeyChangeUnfinished"];
     a_peer_without_bgp(ONE.with(&[OWN_ADDRESS])) => ["BgpSessionDown", "NotAnnouncing"];
     a_flapping_session(ONE.with(&[OWN_ADDRESS])) => ["BgpSessionFlapping"];
+    a_crowded_edge_without_its_reflector(ONE) => ["EdgeSessionDown", "LabelsNearlyUsed"];
     a_gateway_without_bfd(ONE.with(&[OWN_ADDRESS, UPLINK])) => ["BfdDown", "UplinkDown"];
     an_address_in_use(ONE.with(&[OWN_ADDRESS])) => ["AddressConflict"];
 }
@@ -246,6 +247,17 @@ fn a_flapping_session(cluster: &mut Cluster) {
         let series = "nearstate_bgp_peer_events_total{event='sessions-established'}";
         cluster.prometheus.until(&format!("{series} >= {sessions}"));
         cluster.rig.run(SERVER, "birdc -s bird.ctl restart node");
+    }
+}
+
+fn a_crowded_edge_without_its_reflector(cluster: &mut Cluster) {
+    let edge = "as = 1\naddress = '10.255.0.1'\nlabels = [16, 17]\n\
+                peer = [{ address = '192.0.2.9', as = 1 }]";
+    let tenant = "name = 'red'\nrouter.inside = { vlan = 101, addresses = ['10.1.0.1/24'] }\n\
+                  vpn = { distinguisher = '1:1', targets = ['1:1'] }";
+    for (command, text) in [("edge", edge), ("tenant", tenant)] {
+        std::fs::write(cluster.rig.directory.path().join(command), text).unwrap();
+        cluster.rig.run(NODES, &format!("{PROGRAM} {command} apply {command} {TARGET}"));
     }
 }
 

@@ -18,6 +18,7 @@ pub(crate) const LAYERS: &[(&str, Layers)] = &[
             ("live", &["client", "store", "nat", "cluster"]),
             ("placement", &["client", "cluster"]),
             ("tenants", &["client"]),
+            ("edge", &["client", "live", "placement", "tenants"]),
         ],
     ),
     (

@@ -43,6 +43,7 @@ const SECTIONS: &[Section] = &[
         name: "Routing",
         icon: "M12 21v-8L5 5M12 13l7-8M5 9V5h4M19 9V5h-4",
     },
+    Section { path: "/edge", name: "Edge", icon: "M3 6h5l4 6-4 6H3M3 12h18M17 8l4 4-4 4" },
     Section { path: "/rules", name: "Rules", icon: "M4 6h2M9 6h11M4 12h2M9 12h11M4 18h2M9 18h11" },
     Section { path: "/capacity", name: "Capacity", icon: "M5 20v-6M12 20V9M19 20V4" },
     TENANTS,
@@ -58,13 +59,14 @@ const TENANTS: Section =
     Section { path: "/tenants", name: "Tenants", icon: "M4 21V4h10v17M14 10h6v11M2 21h20M8 9h2" };
 const USAGE: Section = Section { path: "/usage", name: "Usage", icon: "M5 20v-6M12 20V9M19 20V4" };
 /// The sections of a tenant.
-const TENANT_PATHS: [&str; 9] = [
+const TENANT_PATHS: [&str; 10] = [
     "/",
     "/flows",
     "/drops",
     "/alerts",
     "/functions",
     "/decisions",
+    "/edge",
     "/rules",
     "/usage",
     "/settings",

@@ -31,10 +31,17 @@ pub(crate) struct FileChange {
     pub(crate) dry_run: bool,
 }
 
-/// The outcome of a change of a tenant.
+/// What a file describes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Filed<'a> {
+    Tenant(&'a str),
+    Edge,
+}
+
+/// The outcome of a change of a tenant, or of the edge.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub(crate) struct TenantChangeReport {
-    /// The name of the tenant.
+    /// The name of the tenant, or `edge`.
     pub(crate) name: String,
     /// The version in force; 0 if there is none.
     pub(crate) version: u64,
@@ -67,15 +74,16 @@ fn refused(detail: impl core::fmt::Display) -> Problem {
 }
 
 impl FileChange {
-    fn check(&self, caller: &Caller, name: &str) -> Result<(), Problem> {
+    fn check(&self, caller: &Caller, filed: Filed<'_>) -> Result<(), Problem> {
         let named = self.files.iter().map(|(path, text)| path.len() + text.len());
         let bytes = self.document.len() + named.sum::<usize>();
         if bytes > TENANT_BYTES_MAX || self.note.len() > NOTE_BYTES_MAX {
             return Err(refused(format_args!(
-                "a tenant's files may have {TENANT_BYTES_MAX} bytes together, and a note \
+                "a file may have {TENANT_BYTES_MAX} bytes with those that it names, and a note \
                  {NOTE_BYTES_MAX}: shorten them"
             )));
         }
+        let Filed::Tenant(name) = filed else { return Ok(()) };
         // For the caller of a tenant, the node checks the name.
         if caller.tenant().is_none() && TenantFile::parse(&self.document)?.name != name {
             return Err(refused(format_args!("`name` must be {name:?}, as in the path")));
@@ -85,8 +93,14 @@ impl FileChange {
 }
 
 impl Api {
-    async fn version_of(&self, tenant: &str) -> Result<u64, Problem> {
-        Ok(self.client().tenant(tenant).await?.map_or(0, |it| it.record.version.number))
+    async fn version_of(&self, filed: Filed<'_>) -> Result<u64, Problem> {
+        let version = match filed {
+            Filed::Tenant(name) => {
+                self.client().tenant(name).await?.map(|it| it.record.version.number)
+            }
+            Filed::Edge => self.client().edge().await?.map(|it| it.version),
+        };
+        Ok(version.unwrap_or(0))
     }
 
     /// Adds or changes a tenant. The caller of a tenant changes only its chain, within its grant.
@@ -96,32 +110,49 @@ impl Api {
         name: &str,
         new: FileChange,
     ) -> Result<TenantChangeReport, Problem> {
+        self.apply_file(caller, Filed::Tenant(name), new).await
+    }
+
+    pub(crate) async fn apply_file(
+        &self,
+        caller: &Caller,
+        filed: Filed<'_>,
+        new: FileChange,
+    ) -> Result<TenantChangeReport, Problem> {
         caller.require(Role::Operator)?;
-        new.check(caller, name)?;
+        new.check(caller, filed)?;
+        let (kind, whole) = match filed {
+            Filed::Tenant(name) => ("tenant", format!("the tenant {name}")),
+            Filed::Edge => ("edge", "the edge".to_owned()),
+        };
         let outdated = |present: u64| {
             let advice = "read its file again, and repeat the change";
-            let detail = format!("the tenant is at version {present}: {advice}");
+            let detail = format!("the {kind} is at version {present}: {advice}");
             Problem::new(ProblemKind::Outdated, detail)
         };
         let FileChange { document, files, note, if_match, dry_run } = new;
         let mut change = TenantChange::default();
         if let Some(versions) = if_match {
-            let present = self.version_of(name).await?;
+            let present = self.version_of(filed).await?;
             change.after = Some(present).filter(|present| versions.contains(present));
             change.after.ok_or_else(|| outdated(present))?;
         }
         let colon = if note.is_empty() { "" } else { ": " };
-        let (action, after) = (format!("apply the tenant {name}{colon}{note}"), change.after);
+        let (action, after) = (format!("apply {whole}{colon}{note}"), change.after);
         (change.document, change.files, change.note) = (document, files, note);
         (change.is_trial, change.by_tenant) = (dry_run, caller.tenant().map(str::to_owned));
         let applying = async {
-            let problem = match self.client().apply_tenant(change).await {
+            let applied = match filed {
+                Filed::Tenant(_) => self.client().apply_tenant(change).await,
+                Filed::Edge => self.client().apply_edge(change).await,
+            };
+            let problem = match applied {
                 Ok(outcome) => return Ok(outcome.into()),
                 Err(error) => Problem::from(error),
             };
             // Another change may have been faster.
             match after.filter(|_| problem.kind() == ProblemKind::Refused) {
-                Some(after) => match self.version_of(name).await {
+                Some(after) => match self.version_of(filed).await {
                     Ok(present) if present != after => Err(outdated(present)),
                     _ => Err(problem),
                 },

@@ -1,10 +1,11 @@
-//! Takes the names of nodes out of the reports for a tenant. Pure.
+//! Takes the names of nodes, the core and other customers out of the reports for a tenant. Pure.
 
 use super::TenantStatus;
 use crate::access::Caller;
 use crate::problem::{Problem, ProblemKind};
 use nearstate_control::{
-    AlertList, CounterPage, DropList, FlowList, HolderReport, RuleList, TopReport, UsageSheet,
+    AlertList, CounterPage, DropList, EdgeRoutes, EdgeSessions, FlowList, HolderReport, RuleList,
+    TopReport, UsageSheet,
 };
 
 /// What stands for the name of a node.
@@ -98,6 +99,22 @@ impl NamesNodes for HolderReport {
     fn hide_nodes(&mut self) {
         if !self.notes.is_empty() {
             self.notes = vec!["records of a node may be missing: the operator sees why".to_owned()];
+        }
+    }
+}
+
+impl NamesNodes for EdgeSessions {
+    fn hide_nodes(&mut self) {
+        hide(self.speaker.iter_mut().chain(&mut self.no_answer));
+    }
+}
+
+impl NamesNodes for EdgeRoutes {
+    fn hide_nodes(&mut self) {
+        for path in self.paths.iter_mut().filter(|it| !["own", "peer"].contains(&&*it.kind)) {
+            "vpn".clone_into(&mut path.kind);
+            (path.via, path.peer, path.from_table, path.distinguisher) = Default::default();
+            (path.labels, path.targets) = Default::default();
         }
     }
 }

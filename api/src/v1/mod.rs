@@ -4,6 +4,7 @@
 
 mod backups;
 mod cluster;
+mod edge;
 mod events;
 mod feedback;
 mod flows;
@@ -67,6 +68,7 @@ fn routes() -> (Router<Api>, utoipa::openapi::OpenApi) {
         ("feedback", feedback::routes()),
         ("sets", sets::routes()),
         ("tenants", tenants::routes()),
+        ("edge", edge::routes()),
         ("backups", backups::routes()),
         ("events", events::routes()),
         ("tokens", tokens::routes()),

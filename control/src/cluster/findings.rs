@@ -157,6 +157,7 @@ impl MemberStatus {
         let hops = self.report().map(SilentNextHop::all_in).unwrap_or_default();
         let down = self.counter("interfaces_down");
         let sessions = self.counter("bgp_sessions_down");
+        let of_edge = self.counter("edge_sessions_down");
         let is_suspected = self.member.state == MemberState::Suspected;
         let stall = match (self.has_stalled_pipes(), is_suspected) {
             (true, true) => Some(NodeFault::Avoided),
@@ -174,6 +175,9 @@ impl MemberStatus {
             (self.counter("attachments_misplaced") > 0).then_some(NodeFault::Misplaced),
             (self.counter("uplinks_down") > 0).then_some(NodeFault::UplinkDown),
             (sessions > 0).then_some(NodeFault::SessionsDown(sessions)),
+            (of_edge > 0).then_some(NodeFault::EdgeSessionsDown(of_edge)),
+            (self.counter("edge_tables_full") > 0).then_some(NodeFault::EdgeTablesFull),
+            (self.counter("edge_unreadable") > 0).then_some(NodeFault::EdgeUnreadable),
         ];
         all.into_iter().flatten().collect()
     }
@@ -215,6 +219,9 @@ enum NodeFault {
     UplinkDown,
     AnnouncesNothing,
     SessionsDown(u64),
+    EdgeSessionsDown(u64),
+    EdgeTablesFull,
+    EdgeUnreadable,
 }
 
 impl NodeFault {
@@ -231,6 +238,11 @@ impl NodeFault {
             Self::Misplaced => "its attachments do not fit the zones or the uplinks".to_owned(),
             Self::UplinkDown => "an uplink is down".to_owned(),
             Self::SessionsDown(peers) => format!("it has no BGP session with {peers} of its peers"),
+            Self::EdgeSessionsDown(peers) => {
+                format!("the edge has no BGP session with {peers} of its peers")
+            }
+            Self::EdgeTablesFull => "a routing table of the edge has run out of room".to_owned(),
+            Self::EdgeUnreadable => "it cannot read the file of the edge".to_owned(),
             Self::SilentNextHops(hops) => {
                 let hops =
                     hops.iter().map(|hop| format!("next hop {} ({})", hop.address, hop.side));
@@ -252,6 +264,9 @@ impl NodeFault {
                 "Steer no packets to it; run `ip -brief link` on its host for details."
             }
             Self::AnnouncesNothing | Self::SessionsDown(_) => "Run `nearstate bgp` for the reason.",
+            Self::EdgeSessionsDown(_) => "Run `nearstate edge sessions` for the reason.",
+            Self::EdgeTablesFull => "Run `nearstate edge tables` for its name.",
+            Self::EdgeUnreadable => "Give it the program of the other nodes.",
             Self::Misplaced => "Its log names them.",
             Self::UplinkDown => "Run `nearstate routes` for the state of its default routes.",
             Self::SilentNextHops(_) => "Check the gateways of its routes, and the links to them.",

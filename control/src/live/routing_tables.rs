@@ -26,11 +26,11 @@ pub struct RoutingLine {
     pub note: Option<String>,
 }
 
-fn or_dash<T: ToString>(value: Option<&T>) -> String {
+pub(crate) fn or_dash<T: ToString>(value: Option<&T>) -> String {
     value.map_or_else(|| "-".to_owned(), T::to_string)
 }
 
-fn seconds(seconds: u64) -> String {
+pub(crate) fn seconds(seconds: u64) -> String {
     span(seconds.saturating_mul(1000))
 }
 

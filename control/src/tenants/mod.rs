@@ -5,7 +5,7 @@ pub(crate) mod report;
 pub(crate) mod scope;
 pub(crate) mod usage;
 
-use crate::client::{ClusterClient, Message, Peer, RequestError, To};
+use crate::client::{ANSWER_TIMEOUT, ClusterClient, Message, Peer, RequestError, To};
 use nearstate_nf_node::config::tenant::{Roster, TenantVersion};
 use nearstate_nf_node::service::{TenantAnswer, TenantChange, TenantOutcome, TenantQuestion};
 use nearstate_placement::messages::pages::PageCopy;
@@ -38,11 +38,11 @@ impl Message for TenantQuestion {
     }
 
     fn timeout(&self) -> Duration {
-        TIMEOUT
+        if matches!(self, Self::Edge(_)) { ANSWER_TIMEOUT } else { TIMEOUT }
     }
 
     fn is_read_only(&self) -> bool {
-        matches!(self, Self::Pages(_) | Self::Tenants { .. })
+        matches!(self, Self::Pages(_) | Self::Edge(_) | Self::Tenants { .. })
     }
 }
 
@@ -91,7 +91,10 @@ impl ClusterClient {
         Ok(TenantVersion::history(&pages, name))
     }
 
-    async fn change_tenants(&self, order: TenantQuestion) -> Result<TenantOutcome, RequestError> {
+    pub(crate) async fn change_tenants(
+        &self,
+        order: TenantQuestion,
+    ) -> Result<TenantOutcome, RequestError> {
         let reply = self.send(To::Any, &order).await?;
         match reply.answer {
             TenantAnswer::TenantChanged(outcome) => Ok(outcome),

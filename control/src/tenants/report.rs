@@ -77,6 +77,12 @@ pub struct TenantReport {
     pub counts: UsageCounts,
     /// The packets that they have dropped since then, by reason.
     pub drops: BTreeMap<String, u64>,
+    /// The route distinguisher of its VPN.
+    pub distinguisher: Option<String>,
+    /// The labels that lead to it from its VPN: for IPv4, and for IPv6.
+    pub labels: Vec<u32>,
+    /// The state of the BGP session with each of its peers; `unknown` without a speaker.
+    pub sessions: BTreeMap<String, String>,
     /// What keeps a node from serving it, each with the node's name.
     pub problems: Vec<String>,
 }
@@ -84,8 +90,8 @@ pub struct TenantReport {
 impl TenantReport {
     fn of(tenant: &Tenant) -> Self {
         let Tenant { record, file, .. } = tenant;
-        let Quota { entries, ports, packets_per_s, new_flows_per_s, .. } = file.quota;
-        let stream_bytes = record.grant.stream_bytes;
+        let Quota { ports, packets_per_s, new_flows_per_s, .. } = file.quota;
+        let (entries, stream_bytes) = (tenant.entries(), record.grant.stream_bytes);
         let router = file.router();
         let sides = [&router.inside, &router.outside].into_iter().chain(&router.attachments);
         let closing = record.rows.iter().filter(|row| row.is_closing);
@@ -100,13 +106,21 @@ impl TenantReport {
             addresses: record.grant.addresses.iter().map(ToString::to_string).collect(),
             closing_addresses: closing.map(|row| row.address.to_string()).collect(),
             slots: record.slots,
+            distinguisher: file.vpn.as_ref().map(|vpn| vpn.distinguisher.to_string()),
+            labels: record.labels.into_iter().flatten().map(u32::from).collect(),
+            sessions: file
+                .peers
+                .iter()
+                .map(|it| (it.address.to_string(), "unknown".into()))
+                .collect(),
             quota: TenantQuota { entries, ports, packets_per_s, new_flows_per_s, stream_bytes },
             ..Self::default()
         }
     }
 
     fn add(&mut self, node: &str, at_node: TenantAtNode) {
-        let TenantAtNode { version, problem, usage, drops, .. } = at_node;
+        let TenantAtNode { version, problem, usage, drops, sessions, .. } = at_node;
+        self.sessions.extend(sessions.into_iter().map(|(peer, state)| (peer.to_string(), state)));
         self.entries += at_node.entries;
         self.ports += at_node.port_blocks * u64::from(BLOCK_PORTS);
         self.stream_bytes += at_node.stream_bytes;

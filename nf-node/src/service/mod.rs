@@ -55,7 +55,9 @@ pub use messages::node_steering::NodeSteering;
 pub use messages::tenants::{
     TenantAnswer, TenantAtNode, TenantChange, TenantOutcome, TenantQuestion, TenantsAtNode,
 };
-pub use messages::{dry_run, kernel_flow, live, placement, routing_state, witness_records};
+pub use messages::{
+    dry_run, edge_state, kernel_flow, live, placement, routing_state, witness_records,
+};
 use nearstate_store::{ClusterKey, NodeId};
 use node::run_node;
 use packet_parts::{MTU_DEFAULT, early_slots};

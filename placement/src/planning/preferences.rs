@@ -22,6 +22,8 @@ const DOMAINS: &str = "transient/placement/domains/";
 const DRAINED: &str = "placement/drained/";
 /// Key of the record with the [`ChosenOwners`].
 const OWNERS: &str = "transient/placement/owners";
+/// Key of the record with the name of the chosen owner of the system shard.
+const SPEAKER: &str = "placement/speaker";
 /// Key of the record with the seconds between two measurements of automatic rebalancing.
 const AUTOMATIC: &str = "placement/automatic";
 
@@ -38,6 +40,9 @@ pub struct Preferences {
     pub chosen: ChosenOwners,
     /// Seconds between two measurements, if the cluster rebalances by itself.
     pub rebalance_interval_s: Option<u32>,
+    /// The node that should own the system shard, and so speak for a provider edge.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub speaker: Option<String>,
 }
 
 /// The owners for which a rebalance has divided the slots.
@@ -61,6 +66,7 @@ impl Preferences {
             drained: records.under::<bool>(DRAINED).map(|(node, _)| node.to_owned()).collect(),
             chosen: records.get(OWNERS).unwrap_or_default(),
             rebalance_interval_s: records.get(AUTOMATIC),
+            speaker: records.get(SPEAKER),
         }
     }
 
@@ -94,6 +100,11 @@ impl Preferences {
         set(AUTOMATIC, interval_s)
     }
 
+    /// Returns the change that chooses the owner of the system shard, or ends that choice.
+    pub fn set_speaker(node: Option<&str>) -> RecordChange {
+        set(SPEAKER, node)
+    }
+
     /// Members that take work, or do so again when they are no longer suspected.
     pub fn workers<'a>(&self, map: &'a Map) -> impl Iterator<Item = &'a Member> {
         let stays = |it: &&Member| matches!(it.state, MemberState::Alive | MemberState::Suspected);
@@ -117,7 +128,9 @@ impl Preferences {
     pub(super) fn of_members(&self, map: &Map) -> MemberPreferences<'_> {
         let domain = |member: &Member| Some((member.id, self.domains.get(&member.name)?.as_str()));
         let drained = map.members.iter().filter(|member| self.drained.contains(&member.name));
-        let chosen = self.chosen_owners(map).into_iter();
+        let speakers = self.workers(map).filter(|it| self.speaker.as_ref() == Some(&it.name));
+        let speakers = speakers.map(|member| (ShardId::SYSTEM, member));
+        let chosen = self.chosen_owners(map).into_iter().chain(speakers);
         let chosen = chosen.filter(|(_, member)| member.state == MemberState::Alive);
         MemberPreferences {
             domains: map.members.iter().filter_map(domain).collect(),

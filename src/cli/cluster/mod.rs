@@ -5,6 +5,7 @@ pub(super) mod capacity;
 pub(super) mod config;
 pub(super) mod decisions;
 pub(super) mod drain;
+pub(super) mod edge;
 pub(super) mod forget;
 pub(super) mod rebalance;
 pub(super) mod reload;

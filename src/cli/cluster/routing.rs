@@ -108,7 +108,7 @@ async fn end(client: &ClusterClient, nodes: &AskedNodes, is_good: bool) -> Comma
     Ok(success_if_complete(client, false).await)
 }
 
-fn table_text(table: &RoutingTable) -> String {
+pub(super) fn table_text(table: &RoutingTable) -> String {
     if table.rows.is_empty() {
         return format!("{}\n", table.title);
     }

@@ -86,6 +86,7 @@ fn members_table(members: &[MemberStatus]) -> TextTable {
                 let notes = [
                     suspicion_words(report),
                     domain,
+                    speaker_words(report),
                     seen.ways().and_then(way_words),
                     detour_words(report),
                     kernel_words(report),
@@ -101,6 +102,15 @@ fn members_table(members: &[MemberStatus]) -> TextTable {
         table.row(cells, note);
     }
     table
+}
+
+/// Describes the edge at the node that holds its sessions.
+fn speaker_words(report: &StatusReport) -> Option<String> {
+    let count = |name, what| counted(counter(report, name) as usize, what);
+    (counter(report, "edge_speaker") > 0).then(|| {
+        let (sessions, labels) = (count("edge_sessions", "session"), count("edge_labels", "label"));
+        format!("speaker of the edge, with {sessions} and {labels}")
+    })
 }
 
 /// Counts the stalls after which the packet threads of a node ran again.

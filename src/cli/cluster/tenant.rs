@@ -125,14 +125,7 @@ async fn apply(args: &ApplyArgs) -> CommandResult {
         let applied = client.apply_tenant(change).await;
         let mut outcome =
             applied.inspect_err(|_| eprintln!("{} is not applied", path.display()))?;
-        let version = outcome.version;
-        let what = match (outcome.is_unchanged, args.dry_run) {
-            (true, _) => format!("is unchanged, at version {version}"),
-            (false, true) if version == 0 => "can be added; nothing was applied".to_owned(),
-            (false, true) => "can be changed; nothing was applied".to_owned(),
-            (false, false) if version == 1 => "is added".to_owned(),
-            (false, false) => format!("is at version {version}"),
-        };
+        let what = applied_words(&outcome, args.dry_run);
         if !args.query.json {
             outcome.warnings.retain(|warning| !warned.contains(warning));
             warned.extend(outcome.warnings.clone());
@@ -142,13 +135,30 @@ async fn apply(args: &ApplyArgs) -> CommandResult {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Says what `apply` has done with a file.
+pub(super) fn applied_words(outcome: &TenantOutcome, is_trial: bool) -> String {
+    let version = outcome.version;
+    match (outcome.is_unchanged, is_trial) {
+        (true, _) => format!("is unchanged, at version {version}"),
+        (false, true) if version == 0 => "can be added; nothing was applied".to_owned(),
+        (false, true) => "can be changed; nothing was applied".to_owned(),
+        (false, false) if version == 1 => "is added".to_owned(),
+        (false, false) => format!("is at version {version}"),
+    }
+}
+
 pub(super) fn print_outcome(query: &Query, outcome: &TenantOutcome, what: &str) {
+    print_change(query, outcome, &format!("tenant {} {what}", outcome.name));
+}
+
+/// Prints a line about a change, with its effects and warnings.
+pub(super) fn print_change(query: &Query, outcome: &TenantOutcome, line: &str) {
     let TenantOutcome { name, version, is_unchanged, effects, warnings, .. } = outcome;
     let json = serde_json::json!({
         "name": name, "version": version, "is_unchanged": is_unchanged,
         "effects": effects, "warnings": warnings,
     });
-    query.print_line(&json, &format!("tenant {name} {what}"));
+    query.print_line(&json, line);
     if !query.json {
         let lines = effects.iter().flat_map(|effect| wrapped(effect, screen_width() - 2));
         lines.for_each(|line| println!("  {line}"));
@@ -269,7 +279,10 @@ fn print_tenant(it: &TenantReport) {
         ("may use", joined(&it.allowed_functions)),
         ("addresses", joined(&it.addresses)),
     ];
-    for (label, value) in facts.into_iter().chain(closing) {
+    let labels = joined(&it.labels);
+    let vpn = it.distinguisher.iter().map(|it| ("VPN", format!("{it}, with the labels {labels}")));
+    let sessions = it.sessions.iter().map(|(peer, state)| ("session", format!("{peer}: {state}")));
+    for (label, value) in facts.into_iter().chain(closing).chain(vpn).chain(sessions) {
         println!("  {label:<10} {value}");
     }
     let quota = &it.quota;

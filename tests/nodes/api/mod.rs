@@ -4,6 +4,7 @@ mod access;
 mod alerts;
 mod bad_input;
 mod dashboard;
+mod edge;
 mod failures;
 mod feedback;
 mod functions;

@@ -16,7 +16,7 @@ pub(super) struct Site {
     pub(super) node: Node,
     pub(super) admin: Client,
     pub(super) wire: Wire,
-    metrics: String,
+    pub(super) metrics: String,
     directory: TempDir,
 }
 

@@ -1,5 +1,6 @@
 //! Tenants on running nodes: their packets, their changes, their quotas and their usage.
 
+pub(crate) mod edge;
 mod lab;
 mod nat_records;
 pub(crate) mod rig;

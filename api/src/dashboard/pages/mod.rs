@@ -5,6 +5,7 @@ pub(super) mod backends;
 pub(super) mod capacity;
 pub(super) mod decisions;
 pub(super) mod drops;
+pub(super) mod edge;
 mod filters;
 pub(super) mod flows;
 pub(super) mod functions;

@@ -39,17 +39,23 @@ async fn content(Viewer { api, caller, .. }: &Viewer) -> Result<Markup, Problem>
     })
 }
 
-fn card(heading: &str, tables: &[RoutingTable], nodes: &AskedNodes, line: &str) -> Markup {
+fn card(heading: &str, all: &[RoutingTable], nodes: &AskedNodes, line: &str) -> Markup {
     let tone = if nodes.no_answer.is_empty() { Tone::Info } else { Tone::Warn };
     html! {
         section.card {
             h2 { (heading) }
             @for note in nodes.notes() { (notice(tone, &note)) }
-            @for one in tables {
-                p { (prose(&one.title)) }
-                @if !one.rows.is_empty() { (table(&one.title, one.columns, &rows(one))) }
-            }
+            (tables(all))
             (command(line))
+        }
+    }
+}
+
+pub(super) fn tables(all: &[RoutingTable]) -> Markup {
+    html! {
+        @for one in all {
+            p { (prose(&one.title)) }
+            @if !one.rows.is_empty() { (table(&one.title, one.columns, &rows(one))) }
         }
     }
 }

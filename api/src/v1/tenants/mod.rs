@@ -33,10 +33,10 @@ pub(super) fn routes() -> OpenApiRouter<Api> {
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Path)]
-struct Named {
+pub(super) struct Named {
     /// The name of the tenant.
     #[param(example = "acme")]
-    tenant: String,
+    pub(super) tenant: String,
 }
 
 /// Lists all tenants, with their quotas and what they use of them.
@@ -75,12 +75,12 @@ async fn get_tenant(
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-struct FileQuery {
-    /// A note for the tenant's history.
-    note: Option<String>,
+pub(super) struct FileQuery {
+    /// A note for the new version.
+    pub(super) note: Option<String>,
     /// Only check the file, and say what it would do.
     #[serde(default)]
-    dry_run: bool,
+    pub(super) dry_run: bool,
 }
 
 /// The file of a tenant.

@@ -189,15 +189,11 @@ impl EdgeFile {
             require(!own.has(other) && other != address, &key("address"), || {
                 format!("is {other}, an address of this cluster: give that of the router")
             })?;
-            require(!own.node_peers.contains(&other), &key("address"), || {
-                format!(
-                    "is {other}, which the nodes have as [[router.bgp.peer]]: remove it there, or \
-                     use another address of that router"
-                )
-            })?;
             let local = peer.local_in(own, Some(self.address));
             require(local.is_some_and(|it| it == address || own.has(it)), &key("local"), || {
-                "must be the edge's `address`, or one of an attachment's `addresses`".into()
+                "must be the edge's `address`, or one of an attachment's `addresses`: all nodes \
+                 share the session, unlike one of [[router.bgp.peer]]"
+                    .into()
             })?;
             let is_near = own.address_towards(other).is_some();
             require(is_near || !peer.check_ttl, &key("check-ttl"), || {

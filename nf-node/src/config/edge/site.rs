@@ -24,8 +24,6 @@ pub struct OwnSide {
     /// The external addresses of the NATs, as few prefixes.
     pub(super) pools: Vec<IpNet>,
     pub(super) services: Vec<IpNet>,
-    /// The routers with which the node has sessions of its own.
-    pub(super) node_peers: Vec<IpAddr>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,11 +41,6 @@ impl OwnSide {
 
     pub(crate) fn attach(&mut self, config: &RouterSide, is_outside: bool) {
         self.attachments.push(Attached { config: config.clone(), is_outside });
-    }
-
-    #[must_use]
-    pub(crate) fn with_node_peers(self, node_peers: Vec<IpAddr>) -> Self {
-        Self { node_peers, ..self }
     }
 
     pub(super) fn of_tenant(file: &TenantFile, pools: Vec<IpNet>) -> Self {

@@ -12,6 +12,7 @@ use crate::service::messages::routing_state::BgpState;
 use crate::service::routing::misfits;
 use crate::service::state::kernel::KernelView;
 use crate::service::state::node_state::NodeState;
+use crate::service::tenants;
 use core::net::IpAddr;
 use core::sync::atomic::{AtomicU64, Ordering};
 use nearstate_store::ShardId;
@@ -231,6 +232,8 @@ pub(crate) struct NodeCounts {
     pub(crate) next_hops: Vec<NamedHop>,
     /// The state of BGP, if the node has peers.
     pub(crate) bgp: Option<BgpState>,
+    /// The counts about the provider edge.
+    edge: Vec<(&'static str, u64)>,
     /// Attachments that do not fit the chain, and uplinks that are down.
     pub(crate) misplaced: u64,
     pub(crate) uplinks_down: u64,
@@ -275,7 +278,8 @@ impl NodeCounts {
             state.routing().map_or(0, |it| misfits(&it.layout(), &topology).len() as u64);
         let uplinks_down = topology.uplinks.iter().filter(|it| it.is_down()).count() as u64;
         let (store, fallbacks) = (counts.collect(), fallbacks.into());
-        Self { store, fallbacks, next_hops, bgp, misplaced, uplinks_down, ..of_packets }
+        let edge = tenants::edge_counts(state);
+        Self { store, fallbacks, next_hops, bgp, edge, misplaced, uplinks_down, ..of_packets }
     }
 
     /// Returns the counts of all pipes and the kernel path together, once the pipes run.
@@ -322,6 +326,7 @@ impl NodeCounts {
         let faults =
             [("attachments_misplaced", self.misplaced), ("uplinks_down", self.uplinks_down)];
         named.extend(faults.into_iter().filter(|it| it.1 > 0).map(|it| (it.0.to_owned(), it.1)));
+        named.extend(self.edge.iter().map(|(name, count)| ((*name).to_owned(), *count)));
         if let Some(bgp) = &self.bgp {
             named.extend(bgp.obstacle.as_ref().map(|_| ("bgp_announces_nothing".to_owned(), 1)));
             let down = bgp.peers.iter().filter(|peer| !peer.is_established()).count() as u64;

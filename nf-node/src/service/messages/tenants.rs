@@ -1,6 +1,8 @@
 //! Questions about tenants and their usage, and changes of tenants. All messages are JSON text.
 
 use super::detours::encode;
+use super::edge_state::{EdgeAtNode, EdgeQuestion};
+use core::net::IpAddr;
 use nearstate_placement::messages::pages::{PageAnswer, PageQuestion};
 use nearstate_placement::system::usage::Usage;
 use serde::{Deserialize, Serialize};
@@ -65,6 +67,8 @@ pub enum TenantQuestion {
     ApplyEdge(TenantChange),
     /// Removes the provider edge, which must have no customers.
     RemoveEdge {},
+    /// Asks what this node has of the provider edge.
+    Edge(EdgeQuestion),
     /// Starts the metering in a cluster without tenants.
     StartMetering {},
     /// Asks what this node has of tenants.
@@ -100,6 +104,9 @@ pub struct TenantAtNode {
     pub port_blocks: u64,
     /// Bytes of streams there.
     pub stream_bytes: u64,
+    /// The state of its session with each peer, if the node is the speaker.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub sessions: BTreeMap<IpAddr, String>,
     /// The pools that may have mappings there.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) used_rows: BTreeSet<u8>,
@@ -129,6 +136,8 @@ pub enum TenantAnswer {
     TenantChanged(TenantOutcome),
     /// What the node has of tenants.
     Tenants(TenantsAtNode),
+    /// What the node has of the provider edge.
+    Edge(EdgeAtNode),
     /// The sums of the other members' demands.
     #[doc(hidden)]
     TenantDemands(BTreeMap<u16, [u64; RATES]>),

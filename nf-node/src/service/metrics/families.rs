@@ -205,6 +205,38 @@ families! {
     TenantQuota: Gauge "nearstate_tenant_quota" ["tenant", "resource"],
     /// Whether this node cannot serve the newest version of a tenant, or not all of it.
     TenantUnserved: Gauge "nearstate_tenant_unserved" ["tenant"],
+    /// Whether this node holds the sessions of the provider edge.
+    EdgeSpeaker: Gauge "nearstate_edge_speaker" [],
+    /// Whether a session of the edge is established. Only the speaker has the metrics of sessions.
+    EdgeSessionUp: Gauge "nearstate_edge_session_up" ["tenant", "peer"],
+    /// Whether the BFD session with the peer is up.
+    EdgeBfdUp: Gauge "nearstate_edge_bfd_up" ["tenant", "peer"],
+    /// Routes that the edge has accepted from the peer.
+    EdgeAccepted: Gauge "nearstate_edge_accepted_routes" ["tenant", "peer"],
+    /// Routes of an earlier session that stay during a graceful restart.
+    EdgeStale: Gauge "nearstate_edge_stale_routes" ["tenant", "peer"],
+    /// How often another node has taken the present session over.
+    EdgeTakeovers: Gauge "nearstate_edge_session_takeovers" ["tenant", "peer"],
+    /// Sessions, updates and faults of a peer at this speaker. The series begins with the first.
+    EdgePeerEvents: Counter "nearstate_edge_peer_events_total" ["tenant", "peer", "event"],
+    /// Prefixes in a routing table of the edge at this node.
+    EdgePrefixes: Gauge "nearstate_edge_prefixes" ["tenant"],
+    /// Prefixes for which that table had no room.
+    EdgeTableFull: Counter "nearstate_edge_table_full_total" ["tenant"],
+    /// Labels in the edge's range.
+    EdgeLabels: Gauge "nearstate_edge_labels" [],
+    /// Labels that customers hold.
+    EdgeLabelsHeld: Gauge "nearstate_edge_labels_held" [],
+    /// Customers that this node has refused because no labels were free.
+    EdgeLabelsExhausted: Counter "nearstate_edge_labels_exhausted_total" [],
+    /// How far this node has followed the routing log.
+    EdgeLogPosition: Gauge "nearstate_edge_log_position" [],
+    /// Size of the routing log.
+    EdgeLogBytes: Gauge "nearstate_edge_log_bytes" [],
+    /// Bytes that this node has proposed for the routing log.
+    EdgeProposedBytes: Counter "nearstate_edge_proposed_bytes_total" [],
+    /// Events of the edge at this node.
+    EdgeEvents: Counter "nearstate_edge_events_total" ["event"],
     /// Packets that a meter by class has counted, in the shards that this node owns.
     MeterPackets: Counter "nearstate_meter_packets_total" ["class", "direction", "shard"],
     /// The bytes of the packets that the meter has counted.

@@ -5,6 +5,7 @@
 
 mod alerts;
 mod backends;
+mod edge_series;
 mod families;
 mod feedback;
 mod function_series;

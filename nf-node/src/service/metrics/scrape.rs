@@ -82,6 +82,7 @@ impl Sources<'_> {
         super::alerts::add_to(&mut scrape, state);
         super::nat_series::add_to(&mut scrape, state);
         super::routing_series::add_to(&mut scrape, state);
+        super::edge_series::add_to(&mut scrape, state);
         let (level, newest) = state.cluster.view.settings().mark();
         scrape.add(Family::Level, &[], level.into());
         scrape.add(Family::SettingsVersion, &[&"newest"], newest);

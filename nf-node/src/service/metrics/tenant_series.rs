@@ -38,10 +38,11 @@ fn add_counts(scrape: &mut Scrape, name: &str, TenantAtNode { usage, drops, .. }
     }
 }
 
-fn add_quotas(scrape: &mut Scrape, Tenant { record, file, .. }: &Tenant, at_node: &TenantAtNode) {
+fn add_quotas(scrape: &mut Scrape, tenant: &Tenant, at_node: &TenantAtNode) {
+    let Tenant { record, file, .. } = tenant;
     let (quota, ports) = (file.quota, at_node.port_blocks * u64::from(BLOCK_PORTS));
     let resources: [(&str, Option<u64>, Option<u64>); 5] = [
-        ("entries", Some(at_node.entries), Some(quota.entries.into())),
+        ("entries", Some(at_node.entries), Some(tenant.entries().into())),
         ("ports", Some(ports), quota.ports.map(u64::from)),
         ("stream-bytes", Some(at_node.stream_bytes), Some(record.grant.stream_bytes)),
         ("packets-per-s", None, quota.packets_per_s.map(u64::from)),

@@ -93,9 +93,7 @@ impl NodeState {
         let Some(layout) = self.routing().map(Routing::layout) else { return OwnSide::default() };
         let (chain, services) = (self.chain.get(), self.backends.services.borrow().clone());
         let pools = chain.chain().nat_addresses().iter().map(|it| it.ip().into()).collect();
-        let peers = layout.gateways.iter().filter(|it| it.is_peer);
-        let mut own = OwnSide::new(pools, services.iter().map(|it| it.address.ip()))
-            .with_node_peers(peers.map(|it| it.station.address.ip()).collect());
+        let mut own = OwnSide::new(pools, services.iter().map(|it| it.address.ip()));
         let topology = chain.topology();
         for it in layout.attachments() {
             own.attach(&it.config, topology.side_of(&it.zone) == Some(Side::Outside));

@@ -6,6 +6,7 @@ mod admission;
 mod changes;
 mod customers;
 mod edge_changes;
+mod edge_status;
 mod follower;
 mod meter;
 mod room;
@@ -15,6 +16,7 @@ mod terms_keeper;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use edge_status::counts as edge_counts;
 pub(crate) use follower::{Follower, TenantPipe};
 pub(crate) use meter::Meter;
 pub(crate) use status::of_node;
@@ -90,6 +92,9 @@ pub(crate) async fn answer(
         }
         TenantQuestion::RemoveEdge {} => {
             TenantAnswer::TenantChanged(edge_changes::remove(state).await?)
+        }
+        TenantQuestion::Edge(question) => {
+            TenantAnswer::Edge(edge_status::answer(state, question).await?)
         }
         TenantQuestion::StartMetering {} => {
             TenantAnswer::TenantChanged(changes::start_metering(state, is_durable).await?)

@@ -60,6 +60,11 @@ pub(crate) async fn of_node(state: &NodeState, name: Option<&str>, revision: u64
     for (name, problem) in served.problems.iter().filter(|(name, _)| is_asked(name)) {
         answer.tenants.entry(name.to_string()).or_default().problem = Some(problem.clone());
     }
+    for session in &state.edge.status().sessions {
+        if let Some(row) = answer.tenants.get_mut(&session.table) {
+            row.sessions.insert(session.peer.address, session.peer.state.clone());
+        }
+    }
     let Some(store) = state.cluster.store() else { return answer };
     for (shard, _) in owned_shards(state) {
         let Some(found) = store.tenant_use(shard).await else { continue };

@@ -1,6 +1,7 @@
 //! Tests of the decisions about tenants: admission, terms, shares and reports.
 
 use super::admission::Surroundings;
+use super::customers::obstacle_to_removal;
 use super::meter::{Moment, Outbox};
 use super::shares::share;
 use super::terms_keeper::missing_terms;
@@ -32,7 +33,7 @@ fn file(name: &str, vlan: u16, address: &str) -> String {
 struct Cluster(Roster);
 
 impl Cluster {
-    fn apply(&mut self, document: &str, by_tenant: Option<&str>) -> Result<Vec<String>, String> {
+    fn around<T>(&self, check: impl FnOnce(&Surroundings<'_>) -> T) -> T {
         let router = "[inside]\naddresses = ['10.9.0.1/24']\nvlan = 9\n\
             [outside]\naddresses = ['192.0.2.2/24']\nroutes = ['default via 192.0.2.1']";
         let config: &RouterConfig = &toml::from_str(router).unwrap();
@@ -48,7 +49,7 @@ impl Cluster {
         let (slot_to_shard, shards) = (Map::first_slots(SLOTS, 2), (0..3).map(shard).collect());
         let map = &Map { slots: SLOTS, slot_to_shard, shards, ..Map::unformed() };
         let chain = &ChainConfig::named(&["nat"]).unwrap();
-        let around = Surroundings {
+        check(&Surroundings {
             roster: &self.0,
             map,
             layout,
@@ -58,10 +59,20 @@ impl Cluster {
             now_s: 5,
             own: &Default::default(),
             failover_ms: 800,
-        };
+        })
+    }
+
+    fn apply_edge(&mut self, document: &str) -> Result<(), String> {
+        let change = TenantChange { document: document.to_owned(), ..TenantChange::default() };
+        let admitted = self.around(|it| it.admit_edge(&change)).map_err(|it| it.to_string())?;
+        self.0.edge = Some(Arc::new(admitted.edge));
+        Ok(())
+    }
+
+    fn apply(&mut self, document: &str, by_tenant: Option<&str>) -> Result<Vec<String>, String> {
         let (document, by_tenant) = (document.to_owned(), by_tenant.map(str::to_owned));
         let change = TenantChange { document, by_tenant, ..TenantChange::default() };
-        let admitted = around.admit(&change).map_err(|error| error.to_string())?;
+        let admitted = self.around(|it| it.admit(&change)).map_err(|error| error.to_string())?;
         (self.0.revision, self.0.index) = (admitted.tenant.revision, admitted.index);
         self.0.tenants.insert(admitted.tenant.file.name.as_str().into(), Arc::new(admitted.tenant));
         Ok(admitted.effects)
@@ -229,5 +240,84 @@ fn reports_add_up_to_the_counters() {
         }
         assert_eq!(pages.usage().map(|row| row.usage.flows).sum::<u64>(), counted);
         assert_eq!((pages.usage_gaps().len(), pages.usage_processes().len()), (jumps, 0));
+    }
+}
+
+const EDGE: &str = "as = 65000\naddress = '10.255.0.1'\nlabels = [16, 20]\n";
+
+fn customer(number: u16) -> String {
+    format!(
+        "name = 'c{number}'\n[router.inside]\nvlan = {number}\naddresses = ['10.1.0.1/24']\n\
+         [vpn]\ndistinguisher = '1:{number}'\ntargets = ['2:{number}']\n"
+    )
+}
+
+#[test]
+fn a_customer_needs_an_edge_a_distinguisher_and_labels() {
+    let mut cluster = Cluster::with_acme();
+    assert!(cluster.apply(&customer(1), None).unwrap_err().contains("nearstate edge apply"));
+    let error = cluster.apply_edge(&EDGE.replace("10.255.0.1", "203.0.113.8")).unwrap_err();
+    assert!(error.contains("line 2: `address` belongs to the tenant acme"), "{error}");
+    cluster.apply_edge(EDGE).unwrap();
+    // The tables have no room for the default quota, which a customer without a chain lacks.
+    cluster.apply(&customer(1), None).unwrap();
+    let error = cluster.apply(&customer(2).replace("1:2", "1:1"), None).unwrap_err();
+    assert!(error.contains("line 6: `vpn.distinguisher` is 1:1, which the customer c1"), "{error}");
+    // Within a VPN any external address is free.
+    let nat =
+        "[quota]\nentries = 400\n[chain]\nfunctions = ['nat']\nnat.addresses = ['203.0.113.8']";
+    cluster.apply(&(customer(2) + nat), None).unwrap();
+    cluster.apply(&customer(1).replace("2:1", "2:9"), None).unwrap();
+    assert!(cluster.0.labels().map(u32::from).eq(16..20));
+    assert!(cluster.apply(&customer(3), None).unwrap_err().contains("4 of the edge's 5 labels"));
+    let error = cluster.apply_edge(&EDGE.replace("20", "18")).unwrap_err();
+    assert!(error.contains("the label 19, which the customer c2 holds"), "{error}");
+    assert!(obstacle_to_removal(&cluster.0).unwrap().contains("the customer c1 and 1 more"));
+    cluster.0.tenants.remove("c1");
+    cluster.apply(&customer(3), None).unwrap();
+    assert!(cluster.0.labels().map(u32::from).eq([18, 19, 20, 16]));
+    let peer = "[[peer]]\naddress = '10.1.0.2'\nas = 1";
+    for (document, key) in
+        [(customer(3).replace("2:3", "2:2"), "vpn"), (customer(3) + peer, "peer")]
+    {
+        let error = cluster.apply(&document, Some("c3")).unwrap_err();
+        assert!(error.contains(&format!("`{key}` must stay")), "{error}");
+    }
+}
+
+#[test]
+fn the_operator_is_warned_of_leaks_and_of_sessions_that_would_not_work() {
+    let mut cluster = Cluster::default();
+    cluster.apply_edge(EDGE).unwrap();
+    cluster.apply(&customer(1), None).unwrap();
+    let peer = "[[peer]]\naddress = '10.1.0.2'\nas = 1\nbfd = true\naccept = []\n";
+    for (rest, said) in [
+        ("import = ['2:1']", "c2 takes the routes of c1 by the target 2:1. If that is intended"),
+        ("export = ['2:1']", "c1 takes the routes of c2"),
+        ("import = ['2:1']\nshared-targets = ['2:1']", ""),
+        (peer, "gives no route to the external peer 10.1.0.2"),
+        (&format!("{peer}announce = []\nbfd-interval-ms = 300"), "after a silence of 600 ms"),
+    ] {
+        let change = TenantChange { document: customer(2) + rest, ..TenantChange::default() };
+        let warnings = cluster.around(|it| it.admit(&change)).unwrap().warnings;
+        let count = usize::from(!said.is_empty());
+        assert!(warnings.len() == count && warnings.concat().contains(said), "{warnings:?}");
+    }
+}
+
+#[test]
+fn a_table_must_fit_an_entry_of_the_routing_log() {
+    let pools = (0..200).map(|it| format!("2001:db8:{it:x}:aaaa:bbbb:cccc:dddd:1"));
+    let tenant = format!("addresses = {:?}\n", pools.collect::<Vec<_>>())
+        + "name = 'a'\nquota.entries = 400\nchain.functions = ['firewall']\n\
+           [router.inside]\nvlan = 1\naddresses = ['10.0.0.1/24']";
+    let peer =
+        |host| format!("[[peer]]\naddress = '192.0.2.{host}'\nas = 1\nannounce = ['pools']\n");
+    let edge = EDGE.to_owned() + &(10..20).map(peer).collect::<String>();
+    let (mut first, mut second) = (Cluster::default(), Cluster::default());
+    first.apply_edge(&edge).unwrap();
+    second.apply(&tenant, None).unwrap();
+    for error in [first.apply(&tenant, None).unwrap_err(), second.apply_edge(&edge).unwrap_err()] {
+        assert!(error.contains("replace `pools` by a prefix that covers them"), "{error}");
     }
 }

@@ -8,7 +8,7 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// The address of each page that needs no input.
-pub(super) const PAGES: [&str; 19] = [
+pub(super) const PAGES: [&str; 20] = [
     "/",
     "/map",
     "/flows",
@@ -22,6 +22,7 @@ pub(super) const PAGES: [&str; 19] = [
     "/backends",
     "/decisions",
     "/routing",
+    "/edge",
     "/rules",
     "/capacity",
     "/tenants",

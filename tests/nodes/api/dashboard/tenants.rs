@@ -5,7 +5,7 @@ use crate::api::output;
 use crate::api::tenants::{Site, file};
 
 /// Each page of t1, and something that it shows.
-pub(super) const TENANT_PAGES: [(&str, &str); 10] = [
+pub(super) const TENANT_PAGES: [(&str, &str); 11] = [
     ("/tenants/t1", "203.0.113.1"),
     ("/tenants/t1/flows", "203.0.113.1:"),
     ("/tenants/t1/flows?view=hosts", "10.0.0.5"),
@@ -13,6 +13,7 @@ pub(super) const TENANT_PAGES: [(&str, &str); 10] = [
     ("/tenants/t1/alerts", "src=x"),
     ("/tenants/t1/functions", "of-t1"),
     ("/tenants/t1/decisions", "There are no decisions"),
+    ("/tenants/t1/edge", "no VPN and no BGP peers"),
     ("/tenants/t1/rules", "of-t1"),
     ("/tenants/t1/usage", "Bytes out"),
     ("/tenants/t1/settings", "by the operator"),

@@ -81,12 +81,15 @@ fn quotas(TenantReport { quota, entries, ports, stream_bytes, .. }: &TenantRepor
 
 fn grant(report: &TenantReport) -> Markup {
     let vlans: Vec<_> = report.vlans.iter().map(ToString::to_string).collect();
+    let sessions: Vec<_> =
+        report.sessions.iter().map(|(peer, it)| format!("{peer} {it}")).collect();
     let lists = [
         ("Chain", &report.functions),
         ("Allowed functions", &report.allowed_functions),
         ("External addresses", &report.addresses),
         ("Closing addresses", &report.closing_addresses),
         ("VLANs", &vlans),
+        ("BGP sessions", &sessions),
     ];
     html! {
         dl.facts {

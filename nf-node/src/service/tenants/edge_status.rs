@@ -1,0 +1,103 @@
+//! Tells operators what this node has of the provider edge.
+
+use crate::service::messages::edge_state::{
+    EdgeAtNode, EdgeQuestion, PAGE_ROWS, PathReport, SessionReport, is_established,
+};
+use crate::service::messages::refusal::Refusal;
+use crate::service::messages::routing_state::{Destination, ROWS_MAX, printable};
+use crate::service::state::node_state::NodeState;
+use nearstate_routing::edge::TableId;
+use nearstate_routing::{IpNet, RouteQuery};
+use serde::Serialize;
+
+/// Most bytes of the rows in one answer.
+const ROWS_BYTES_MAX: usize = 512 << 10;
+
+/// Returns the rows that fit an answer, and whether any are left.
+fn page<T: Serialize>(rows: impl Iterator<Item = T>, most: usize) -> (Vec<T>, bool) {
+    let (mut taken, mut bytes) = (Vec::new(), 0);
+    for row in rows {
+        bytes += serde_json::to_vec(&row).map_or(0, |text| text.len());
+        if taken.len() == most || bytes > ROWS_BYTES_MAX {
+            return (taken, true);
+        }
+        taken.push(row);
+    }
+    (taken, false)
+}
+
+/// A peer chooses the words of its notifications.
+fn printable_session(session: &SessionReport) -> SessionReport {
+    let mut session = session.clone();
+    session.peer.last_error = session.peer.last_error.as_deref().map(printable);
+    session
+}
+
+fn printable_path(mut path: PathReport) -> PathReport {
+    path.as_path = printable(&path.as_path);
+    path
+}
+
+pub(super) async fn answer(
+    state: &NodeState,
+    question: EdgeQuestion,
+) -> Result<EdgeAtNode, Refusal> {
+    let status = state.edge.status();
+    let mut answer = EdgeAtNode {
+        is_speaker: status.is_speaker,
+        log_position: status.log_position,
+        log_bytes: status.log_bytes,
+        bytes_proposed: status.bytes_proposed,
+        counters: status.counters.iter().map(|(name, count)| (name.to_string(), *count)).collect(),
+        ..EdgeAtNode::default()
+    };
+    match question {
+        EdgeQuestion::Sessions { table, skip } => {
+            let all = status.sessions.iter();
+            let asked = all.filter(|it| table.as_ref().is_none_or(|name| *name == it.table));
+            (answer.sessions, answer.is_cut) =
+                page(asked.skip(skip).map(printable_session), PAGE_ROWS);
+        }
+        EdgeQuestion::Tables { table, skip } => {
+            let all = status.tables.iter();
+            let asked = all.filter(|it| table.as_ref().is_none_or(|name| *name == it.name));
+            (answer.tables, answer.is_cut) = page(asked.skip(skip).cloned(), PAGE_ROWS);
+        }
+        EdgeQuestion::Paths { table, .. } if status.tables.iter().all(|it| it.id.0 != table) => {}
+        EdgeQuestion::Paths { table, to, limit } => {
+            // One row beyond the limit tells that the list is cut.
+            let limit = limit.min(ROWS_MAX);
+            let mut query = RouteQuery::new(limit + 1);
+            match to {
+                Some(Destination::Address(address)) => query.to = Some(address),
+                Some(Destination::Within(it)) => {
+                    query.within = IpNet::new(it.address(), it.length()).ok()
+                }
+                None => {}
+            }
+            let paths = state.edge.paths(TableId(table), query).await;
+            let paths =
+                paths.ok_or_else(|| Refusal::for_now("the node's edge is busy; try again"))?;
+            (answer.paths, answer.is_cut) = page(paths.into_iter().map(printable_path), limit);
+        }
+    }
+    Ok(answer)
+}
+
+/// Returns the counts for the node's status. A node without an edge has none.
+pub(crate) fn counts(state: &NodeState) -> Vec<(&'static str, u64)> {
+    let (status, roster) = (state.edge.status(), state.tenants.roster());
+    let mut all = vec![
+        ("edge_unreadable", roster.unreadable_edge.iter().count()),
+        ("edge_tables_full", status.tables.iter().filter(|it| it.table_full > 0).count()),
+    ];
+    if status.is_speaker && roster.edge.is_some() {
+        all.extend([
+            ("edge_speaker", 1),
+            ("edge_sessions", status.sessions.len()),
+            ("edge_sessions_down", status.sessions.iter().filter(|it| !is_established(it)).count()),
+            ("edge_labels", roster.labels().count()),
+        ]);
+    }
+    all.into_iter().filter(|(_, count)| *count > 0).map(|(name, it)| (name, it as u64)).collect()
+}
