@@ -119,6 +119,14 @@ fn the_examples_of_the_manual_fit_into_the_example_of_a_gateway() {
 }
 
 #[test]
+fn the_files_on_the_page_of_the_provider_edge_are_valid() {
+    let [node, edge, customer] = &toml_blocks("provider-edge.md")[..] else { panic!("3 files") };
+    nearstate_nf_node::service::check(&gateway_with(node)).unwrap();
+    nearstate_nf_node::config::edge::EdgeFile::parse(edge).unwrap();
+    assert!(nearstate_nf_node::config::tenant::TenantFile::parse(customer).unwrap().has_vpn());
+}
+
+#[test]
 fn the_annotated_example_shows_the_defaults() {
     let needed = r#"
         cluster = "nearstate"

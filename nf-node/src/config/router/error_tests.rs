@@ -46,6 +46,7 @@ fn each_wrong_attachment_or_session_names_its_key_and_the_remedy() {
         (format!("{own}{PEER}address = '198.51.100.1'"), "peers are on the link"),
         (format!("{own}{PEER}address = '192.0.2.11'"), "none of this node"),
         (format!("{own}{PEER}address = '192.0.2.1'\nhold-time-s = 2"), "0 or at least 3"),
+        (format!("{own}{PEER}address = '192.0.2.1'\nfamilies = ['vpnv4']"), "nearstate edge apply"),
     ] {
         let error = check(&text).unwrap_err();
         assert!(error.contains(expected), "{text}\n{error}");
