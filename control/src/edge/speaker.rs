@@ -67,7 +67,7 @@ impl ClusterClient {
             }
             waiting.still_for(Wait::Takeover { node: node.to_owned(), shard: ShardId::SYSTEM });
             if self.map_after(map.epoch).await?.is_none() {
-                self.check_majority(&waiting, |shard| shard == ShardId::SYSTEM).await?;
+                self.check_majority(&waiting, |shard| *shard == ShardId::SYSTEM).await?;
             }
         }
     }

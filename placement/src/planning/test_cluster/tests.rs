@@ -166,3 +166,22 @@ fn chosen_owners_return_after_a_restart_and_give_way_to_a_new_node() {
     cluster.assert_settles_well();
     assert!(cluster.owners().contains(&"n6".to_owned()), "{:?}", cluster.owners());
 }
+
+#[test]
+fn the_chosen_speaker_owns_the_system_shard_whenever_it_takes_work() {
+    let mut cluster = Cluster::new(5, 8, 3, 1);
+    let speaker = |cluster: &mut Cluster| {
+        cluster.assert_settles_well();
+        cluster.map.member(cluster.map.shards[0].preferred).unwrap().name.clone()
+    };
+    // Two of the nodes first need a replica.
+    for name in cluster.names() {
+        cluster.preferences.speaker = Some(name.clone());
+        assert_eq!(speaker(&mut cluster), name);
+        cluster.preferences.drained.insert(name.clone());
+        assert_ne!(speaker(&mut cluster), name);
+        cluster.preferences.drained.clear();
+        cluster.restart(&name);
+        assert_eq!(speaker(&mut cluster), name);
+    }
+}
