@@ -177,6 +177,7 @@ impl MemberStatus {
             (sessions > 0).then_some(NodeFault::SessionsDown(sessions)),
             (of_edge > 0).then_some(NodeFault::EdgeSessionsDown(of_edge)),
             (self.counter("edge_tables_full") > 0).then_some(NodeFault::EdgeTablesFull),
+            (self.counter("edge_problems") > 0).then_some(NodeFault::EdgeProblems),
             (self.counter("edge_unreadable") > 0).then_some(NodeFault::EdgeUnreadable),
         ];
         all.into_iter().flatten().collect()
@@ -221,6 +222,7 @@ enum NodeFault {
     SessionsDown(u64),
     EdgeSessionsDown(u64),
     EdgeTablesFull,
+    EdgeProblems,
     EdgeUnreadable,
 }
 
@@ -242,6 +244,7 @@ impl NodeFault {
                 format!("the edge has no BGP session with {peers} of its peers")
             }
             Self::EdgeTablesFull => "a routing table of the edge has run out of room".to_owned(),
+            Self::EdgeProblems => "it cannot do all of its part in the edge".to_owned(),
             Self::EdgeUnreadable => "it cannot read the file of the edge".to_owned(),
             Self::SilentNextHops(hops) => {
                 let hops =
@@ -265,7 +268,7 @@ impl NodeFault {
             }
             Self::AnnouncesNothing | Self::SessionsDown(_) => "Run `nearstate bgp` for the reason.",
             Self::EdgeSessionsDown(_) => "Run `nearstate edge sessions` for the reason.",
-            Self::EdgeTablesFull => "Run `nearstate edge tables` for its name.",
+            Self::EdgeTablesFull | Self::EdgeProblems => "Run `nearstate edge tables` for details.",
             Self::EdgeUnreadable => "Give it the program of the other nodes.",
             Self::Misplaced => "Its log names them.",
             Self::UplinkDown => "Run `nearstate routes` for the state of its default routes.",

@@ -55,6 +55,10 @@ pub struct NodeTables {
     pub bytes_proposed: u64,
     /// The events at its process, by their names.
     pub counters: BTreeMap<String, u64>,
+    /// Whether its tables have all routes, as of that position.
+    pub is_whole: bool,
+    /// Why it cannot follow the log, or cannot run a session.
+    pub problems: Vec<String>,
     /// The tables.
     #[schema(value_type = Vec<schemas::EdgeTable>)]
     pub tables: Vec<TableReport>,
@@ -158,6 +162,8 @@ impl ClusterClient {
                     log_bytes: it.log_bytes,
                     bytes_proposed: it.bytes_proposed,
                     counters: it.counters,
+                    is_whole: it.is_whole,
+                    problems: it.problems,
                     tables: it.tables,
                 }),
                 Err(_) => report.no_answer.push(node),

@@ -133,17 +133,16 @@ impl EdgeTables {
         let rows: Vec<_> = merged.into_values().flatten().map(line).collect();
         let columns =
             &["table", "distinguisher", "import", "export", "labels", "prefixes", "nodes"];
-        if rows.is_empty() {
+        if rows.is_empty() && self.nodes.iter().all(|it| it.problems.is_empty()) {
             let title = "There are no tables: see `nearstate edge apply`".to_owned();
             return vec![RoutingTable { title, columns, rows }];
         }
         let nodes = self.nodes.iter().map(|it| {
             let role = if it.is_speaker { "speaker" } else { "follower" };
             let counts = [it.log_position, it.log_bytes, it.bytes_proposed].map(grouped);
-            RoutingLine {
-                cells: [&[it.node.clone(), role.into()][..], &counts].concat(),
-                note: None,
-            }
+            let behind = (!it.is_whole).then(|| "it is still loading the routes".to_owned());
+            let note = note_of(it.problems.iter().cloned().map(Some).chain([behind]));
+            RoutingLine { cells: [&[it.node.clone(), role.into()][..], &counts].concat(), note }
         });
         vec![
             RoutingTable { title: "Tables".to_owned(), columns, rows },

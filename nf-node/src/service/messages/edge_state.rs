@@ -54,6 +54,10 @@ pub struct EdgeAtNode {
     pub bytes_proposed: u64,
     /// The events at this process, by their names.
     pub counters: BTreeMap<String, u64>,
+    /// Whether its tables have all routes, as of that position.
+    pub is_whole: bool,
+    /// Why it cannot follow the log, or cannot run a session.
+    pub problems: Vec<String>,
     /// Whether further rows follow the list.
     pub is_cut: bool,
     /// The sessions.

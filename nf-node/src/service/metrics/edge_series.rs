@@ -4,6 +4,7 @@ use super::families::Family;
 use super::scrape::Scrape;
 use crate::service::messages::edge_state::{SessionReport, is_established};
 use crate::service::state::node_state::NodeState;
+use crate::service::tenants::edge_events;
 use core::fmt::Display;
 use core::sync::atomic::Ordering;
 
@@ -18,11 +19,12 @@ pub(super) fn add_to(scrape: &mut Scrape, state: &NodeState) {
         return;
     }
     scrape.add(Family::EdgeSpeaker, &[], status.is_speaker.into());
-    scrape.add(Family::EdgeLogPosition, &[], status.log_position);
+    scrape.add(Family::EdgeLogPosition, &[], status.position);
+    scrape.add(Family::EdgeProblems, &[], status.problems.len() as u64);
     scrape.add(Family::EdgeLogBytes, &[], status.log_bytes);
-    scrape.add(Family::EdgeProposedBytes, &[], status.bytes_proposed);
-    for (event, count) in &status.counters {
-        scrape.add(Family::EdgeEvents, &[event], *count);
+    scrape.add(Family::EdgeProposedBytes, &[], status.counts.bytes_proposed);
+    for (event, count) in edge_events(&status) {
+        scrape.add(Family::EdgeEvents, &[&event], count);
     }
     for table in &status.tables {
         scrape.add(Family::EdgePrefixes, &[&table.name], table.prefixes);

@@ -235,7 +235,10 @@ families! {
     EdgeLogBytes: Gauge "nearstate_edge_log_bytes" [],
     /// Bytes that this node has proposed for the routing log.
     EdgeProposedBytes: Counter "nearstate_edge_proposed_bytes_total" [],
-    /// Events of the edge at this node.
+    /// Reasons why this node cannot follow the routing log, or cannot run a session.
+    EdgeProblems: Gauge "nearstate_edge_problems" [],
+    /// Events of the edge at this node: takeovers, and packets of sessions that it has passed on
+    /// (packets-relayed), had no room for (packets-lost) or could not read (packets-invalid).
     EdgeEvents: Counter "nearstate_edge_events_total" ["event"],
     /// Packets that a meter by class has counted, in the shards that this node owns.
     MeterPackets: Counter "nearstate_meter_packets_total" ["class", "direction", "shard"],

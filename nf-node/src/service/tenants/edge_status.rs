@@ -1,5 +1,6 @@
 //! Tells operators what this node has of the provider edge.
 
+use crate::service::edge::EdgeStatus;
 use crate::service::messages::edge_state::{
     EdgeAtNode, EdgeQuestion, PAGE_ROWS, PathReport, SessionReport, is_established,
 };
@@ -12,6 +13,18 @@ use serde::Serialize;
 
 /// Most bytes of the rows in one answer.
 const ROWS_BYTES_MAX: usize = 512 << 10;
+/// Most problems in one answer.
+const PROBLEMS_MAX: usize = 32;
+
+/// Returns what the node's process has counted, by name.
+pub(crate) const fn events(EdgeStatus { counts, .. }: &EdgeStatus) -> [(&'static str, u64); 4] {
+    [
+        ("takeovers", counts.takeovers),
+        ("packets-relayed", counts.packets_relayed),
+        ("packets-lost", counts.packets_lost),
+        ("packets-invalid", counts.packets_invalid),
+    ]
+}
 
 /// Returns the rows that fit an answer, and whether any are left.
 fn page<T: Serialize>(rows: impl Iterator<Item = T>, most: usize) -> (Vec<T>, bool) {
@@ -45,10 +58,12 @@ pub(super) async fn answer(
     let status = state.edge.status();
     let mut answer = EdgeAtNode {
         is_speaker: status.is_speaker,
-        log_position: status.log_position,
+        log_position: status.position,
         log_bytes: status.log_bytes,
-        bytes_proposed: status.bytes_proposed,
-        counters: status.counters.iter().map(|(name, count)| (name.to_string(), *count)).collect(),
+        bytes_proposed: status.counts.bytes_proposed,
+        counters: events(&status).map(|(name, count)| (name.to_owned(), count)).into(),
+        is_whole: status.is_whole,
+        problems: status.problems.iter().take(PROBLEMS_MAX).map(|it| printable(it)).collect(),
         ..EdgeAtNode::default()
     };
     match question {
@@ -90,6 +105,7 @@ pub(crate) fn counts(state: &NodeState) -> Vec<(&'static str, u64)> {
     let mut all = vec![
         ("edge_unreadable", roster.unreadable_edge.iter().count()),
         ("edge_tables_full", status.tables.iter().filter(|it| it.table_full > 0).count()),
+        ("edge_problems", status.problems.len()),
     ];
     if status.is_speaker && roster.edge.is_some() {
         all.extend([

@@ -16,7 +16,7 @@ mod terms_keeper;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use edge_status::counts as edge_counts;
+pub(crate) use edge_status::{counts as edge_counts, events as edge_events};
 pub(crate) use follower::{Follower, TenantPipe};
 pub(crate) use meter::Meter;
 pub(crate) use status::of_node;
