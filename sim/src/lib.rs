@@ -129,6 +129,20 @@ pub fn simulate_function(
         .run())
 }
 
+/// Runs a simulation in which the cluster is also a provider edge with two BGP peers.
+///
+/// [`Aim::Upgrades`] and [`Aim::Operators`] change as in [`simulate_function`].
+///
+/// # Errors
+/// As [`simulate`].
+pub fn simulate_edge(seed: u64, options: &Options) -> std::io::Result<Outcome> {
+    let (regions, options) = (tempfile::tempdir()?, cluster::options_for_functions(seed, options));
+    let mut cluster =
+        cluster::Cluster::new(dice::Dice::new(seed), regions.path(), &options, None, None);
+    cluster.edge = Some(cluster::EdgePlay::new(dice::Dice::new(!seed)));
+    Ok(cluster.run())
+}
+
 /// Returns the simulation's true time and the running node, for log lines.
 #[must_use]
 pub fn here() -> (nearstate_store::Time, nearstate_store::NodeId) {

@@ -9,7 +9,7 @@ use core::ops::Range;
 use nearstate_lab::{Totals, open_recording, simulate_each};
 use nearstate_sim::evidence::Violation;
 use nearstate_sim::{
-    Aim, FunctionScenario, Options, Outcome, Profile, simulate, simulate_function,
+    Aim, FunctionScenario, Options, Outcome, Profile, simulate, simulate_edge, simulate_function,
 };
 use std::io::{BufWriter, Write as _};
 use std::path::PathBuf;
@@ -60,6 +60,9 @@ pub(super) struct SimArgs {
     #[arg(long, value_name = "NAME", conflicts_with_all = ["profile", "pcap"])]
     #[arg(value_parser = function_names())]
     function: Option<String>,
+    /// Let the cluster also be a provider edge, with BGP sessions that must survive all faults
+    #[arg(long, conflicts_with = "function")]
+    edge: bool,
     /// Moments that faults aim at [default: chosen by the seed]
     #[arg(long, value_enum)]
     aim: Option<AimName>,
@@ -93,6 +96,7 @@ impl SimArgs {
             ("profile", name(self.profile.as_ref().and_then(ValueEnum::to_possible_value))),
             ("pcap", self.pcap.as_ref().map(|path| path.display().to_string())),
             ("function", self.scenario(seed).map(|scenario| scenario.name().to_owned())),
+            ("edge", self.edge.then(String::new)),
             ("aim", name(self.aim.as_ref().and_then(ValueEnum::to_possible_value))),
             ("key-changes", self.key_changes.then(String::new)),
         ];
@@ -222,6 +226,7 @@ pub(super) fn run(args: &SimArgs) -> CommandResult {
     let began = Instant::now();
     let simulate = |seed| match args.scenario(seed) {
         Some(scenario) => simulate_function(seed, &options, scenario),
+        None if args.edge => simulate_edge(seed, &options),
         None => simulate(seed, &options),
     };
     let totals = match &args.seeds {

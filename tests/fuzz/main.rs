@@ -71,6 +71,8 @@ targets! {
     questions: router_targets::QUESTIONS;
     bgp_streams: router_targets::BGP_STREAMS;
     bgp_segments: router_targets::BGP_SEGMENTS;
+    edge_streams: router_targets::EDGE_STREAMS;
+    routing_log: router_targets::ROUTING_LOG;
     system: node_targets::SYSTEM;
     system_snapshots: node_targets::SYSTEM_SNAPSHOTS;
     identities: node_targets::IDENTITIES;

@@ -16,7 +16,7 @@ use nearstate_nf_node::packet::offload::{Segments, complete_partial_checksum};
 use nearstate_nf_node::packet::{PacketBuilder, parse};
 use nearstate_nf_node::router::{Arrival, Output, Router, RouterSettings};
 use nearstate_placement::Side;
-use nearstate_routing::fuzzing;
+use nearstate_routing::{edge, fuzzing};
 use nearstate_store::{Address, Endpoint, Time};
 use std::sync::Mutex;
 
@@ -48,6 +48,24 @@ pub(crate) const BGP_SEGMENTS: Target = Target {
     samples: fuzzing::packets,
     is_fresh: false,
     read: fuzzing::packet,
+    seal: seal::nothing,
+};
+
+/// The bytes that a peer with VPN routes sends to an edge.
+pub(crate) const EDGE_STREAMS: Target = Target {
+    name: "edge_streams",
+    samples: edge::fuzzing::streams,
+    is_fresh: false,
+    read: edge::fuzzing::stream,
+    seal: seal::nothing,
+};
+
+/// An entry of an edge's routing log.
+pub(crate) const ROUTING_LOG: Target = Target {
+    name: "routing_log",
+    samples: edge::fuzzing::entries,
+    is_fresh: false,
+    read: edge::fuzzing::entry,
     seal: seal::nothing,
 };
 

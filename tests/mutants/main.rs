@@ -8,7 +8,7 @@ use nearstate::store::mutant::AnyMutant::{self, Early};
 use nearstate::store::mutant::Mutant;
 use nearstate_sim::evidence::Violation;
 use nearstate_sim::{
-    Aim, Followers, FunctionScenario, Options, Profile, simulate, simulate_function,
+    Aim, Followers, FunctionScenario, Options, Profile, simulate, simulate_edge, simulate_function,
     simulate_with_followers,
 };
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -27,6 +27,7 @@ enum Load {
     AtFollowers(Profile, Followers),
     /// The scenario with this name.
     Function(&'static str),
+    Edge,
 }
 
 const REGISTERS: Needs = Needs(false, Load::Of(Profile::Registers), Aim::Anything);
@@ -42,6 +43,7 @@ const OPERATORS: Needs = Needs(false, Load::Of(Profile::Registers), Aim::Operato
 const UPGRADES: Needs = Needs(false, Load::Of(Profile::Packets), Aim::Upgrades);
 const RESTORED: Needs = Needs(true, Load::Of(Profile::Registers), Aim::Operators);
 const SIGNATURES: Needs = Needs(false, Load::Function("ips"), Aim::Anything);
+const EDGE: Needs = Needs(false, Load::Edge, Aim::Anything);
 const TROUBLED: Load = Load::AtFollowers(Profile::Registers, Followers::Troubled);
 const HOLDERS: Needs = Needs(false, TROUBLED, Aim::Anything);
 const DRIFTING_HOLDERS: Needs = Needs(true, TROUBLED, Aim::Leases);
@@ -101,6 +103,8 @@ const MUTANTS: &[(u8, AnyMutant, Needs, u64)] = &[
     (46, AnyMutant::GateWithoutMargin, DRIFTING_HOLDERS, 13),
     (47, AnyMutant::ReplicaLeaseFromAnswer, HOLDERS, 2),
     (48, AnyMutant::HoldersSendNoNotes, CALM_HOLDERS, 1),
+    (51, AnyMutant::AcknowledgesBeforeCommit, EDGE, 1),
+    (52, AnyMutant::GivesLabelTwice, EDGE, 1),
 ];
 /// Seeds within which each has to be found once the one above finds it no more, unless
 /// `NEARSTATE_MUTANT_SEEDS` says otherwise.
@@ -145,6 +149,7 @@ fn broken_with(
         match load {
             Load::Of(profile) => with(profile, Followers::Idle),
             Load::AtFollowers(profile, followers) => with(profile, followers),
+            Load::Edge => simulate_edge(seed, &options),
             Load::Function(name) => {
                 let scenario = FunctionScenario::all().iter().find(|it| it.name() == name);
                 simulate_function(seed, &options, *scenario.expect("the scenario exists"))

@@ -2,8 +2,8 @@
 //! do so no more. `cargo run --release -- sim --seeds 0..300` tries more, and faster.
 
 use nearstate_sim::{
-    Counts, Followers, FunctionScenario, Options, Profile, Recording, simulate, simulate_function,
-    simulate_with_followers, simulate_with_placement,
+    Counts, Followers, FunctionScenario, Options, Profile, Recording, simulate, simulate_edge,
+    simulate_function, simulate_with_followers, simulate_with_placement,
 };
 
 /// Seeds that once broke a promise, each with what was wrong.
@@ -165,6 +165,14 @@ fn nodes_may_be_drained_and_change_their_domains_while_everything_else_fails() {
         assert_eq!(outcome.violations, [], "seed {seed}");
     }
     assert!(drains > 8, "{drains} drains");
+}
+
+#[test]
+fn the_sessions_and_labels_of_an_edge_survive_all_faults() {
+    let outcome =
+        simulate_edge(1, &Options { nodes: Some(4), ..options(Profile::Registers) }).unwrap();
+    assert_eq!(outcome.violations, []);
+    assert!(outcome.packets > 100, "{} packets", outcome.packets);
 }
 
 /// Seeds that real traffic crosses. One in three has a load balancer, and one in three sends

@@ -22,6 +22,7 @@ mod pipe_start;
 mod ports;
 mod routing;
 mod routing_log;
+mod simulated_edge;
 pub mod standalone;
 mod state;
 pub mod stopped;

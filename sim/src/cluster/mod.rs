@@ -5,6 +5,7 @@
 //! others to join it, and restarts those that have ended. The nodes do everything else themselves.
 
 mod containers;
+mod edge;
 mod end_entries;
 mod fault_injection;
 mod follower_faults;
@@ -41,6 +42,7 @@ use crate::world::faults::{Counts, HoldUps, Kind, Scenario, draw_rate};
 use crate::world::network::{HostId, Link, Network, Traffic};
 use crate::{Options, Profile};
 use core::fmt;
+pub(crate) use edge::EdgePlay;
 pub use follower_faults::Followers;
 use nearstate_placement::{Map, ShardPlacement};
 use nearstate_store::consensus::{Role, ShardStatus};
@@ -184,6 +186,8 @@ pub(crate) struct Cluster {
     pub(crate) streams: Streams,
     /// The scenario of a function, which replaces flows and streams.
     play: Option<Play>,
+    /// The peers of a provider edge, if the cluster is one.
+    pub(crate) edge: Option<EdgePlay>,
     kernel_packets: u64,
     /// Average time between the starts of two flows.
     pub(crate) flow_interval_ns: u64,
@@ -313,6 +317,7 @@ impl Cluster {
             flows: TestFlows::new(topology, options.recording.clone(), flow_dice),
             streams: Streams::default(),
             play,
+            edge: None,
             kernel_packets: 0,
             flow_interval_ns: options.faulty_ns / FLOWS,
             last_steered: HostId(0),
@@ -370,7 +375,7 @@ impl Cluster {
     }
 
     fn finish(mut self) -> Outcome {
-        let scripted = self.finish_script();
+        let scripted = self.finish_script() + self.edge.as_ref().map_or(0, |it| it.packets);
         let carries_packets = self.carries_packets();
         let voters = shards().filter_map(|shard| Some((shard, self.leader(shard)?.voters)));
         let voters: BTreeMap<ShardId, Vec<NodeId>> = voters.collect();
@@ -465,6 +470,7 @@ impl Cluster {
         self.change_settings();
         self.change_scripted_records();
         self.end_entries();
+        self.run_edge();
         self.phase = self.go_on();
         self.check_followers();
         self.check_operator_properties();
@@ -540,7 +546,7 @@ impl Cluster {
         }
         let missed =
             maps::flaw(&map, self.wanted_replicas.into()).or_else(|| self.missing_in_placement());
-        let missed = missed.or_else(|| self.missing_address());
+        let missed = missed.or_else(|| self.missing_address()).or_else(|| self.missing_in_edge());
         missed.or_else(|| map.shards.iter().find_map(|placement| self.missing_in_shard(placement)))
     }
 

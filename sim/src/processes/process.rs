@@ -20,7 +20,7 @@ use nearstate_nf_node::SteeredChain;
 use nearstate_nf_node::kernel_path::StandIn;
 use nearstate_nf_node::service::join::identify::Identity;
 use nearstate_nf_node::service::join::identity_file::Life as NodeLife;
-use nearstate_nf_node::service::store_half::{LiveSettings, SystemView, first_stages};
+use nearstate_nf_node::service::store_half::{LiveSettings, StoreHalf, SystemView, first_stages};
 use nearstate_nf_node::state::cluster::ClusterAccess;
 use nearstate_placement::Map;
 use nearstate_placement::messages::api::Request;
@@ -186,6 +186,18 @@ impl Process {
         let Some(half) = self.state.half.get().cloned() else { return };
         let asking = async move { drop(half.answer(request).await) };
         log::as_member(self.member(), || self.host.inside(|| drop(tokio::spawn(asking))));
+    }
+
+    /// Returns the store half, once it has started.
+    pub(crate) fn half(&self) -> Option<&StoreHalf> {
+        self.state.half.get().map(|half| &**half)
+    }
+
+    /// Lets this node follow the tenants and the routing log.
+    pub(crate) fn run_edge(&self) {
+        let Some(half) = self.state.half.get().cloned() else { return };
+        let running = async move { half.run_edge().await };
+        log::as_member(self.member(), || self.host.inside(|| drop(tokio::spawn(running))));
     }
 
     /// Asks the process to shut down gracefully.

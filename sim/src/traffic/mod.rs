@@ -1,6 +1,7 @@
 //! Packets that hosts exchange through a simulated cluster, and the settings that they meet.
 
 pub(crate) mod alerts;
+pub(crate) mod edge_peers;
 pub(crate) mod fragments;
 pub(crate) mod frame_view;
 pub(crate) mod packet_settings;

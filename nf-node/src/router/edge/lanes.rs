@@ -29,7 +29,7 @@ impl EdgeLanes {
     }
 
     /// Gives the edge a copy of a packet. Returns `false` if too many of its table wait.
-    pub(super) fn deliver(&self, table: TableId, packet: &[u8]) -> bool {
+    pub(crate) fn deliver(&self, table: TableId, packet: &[u8]) -> bool {
         let waiting = &self.waiting[usize::from(table.0)];
         let earlier = waiting.fetch_add(1, Ordering::Relaxed);
         let is_delivered = self.lanes.deliver(table, packet, earlier.into());
@@ -53,9 +53,9 @@ impl EdgeLanes {
         self.lanes.send(write)
     }
 
-    /// Whether [`EdgeLanes::send`] has a free buffer.
-    pub(crate) fn has_room(&self) -> bool {
-        self.lanes.has_room()
+    /// Shows the next packet of the edge to `read`. Returns whether there was one.
+    pub(crate) fn take(&self, read: impl FnOnce(TableId, &[u8])) -> bool {
+        self.lanes.take_outgoing(|parcel| read(parcel.party, &parcel.packet))
     }
 
     /// Returns the number of packets that found no room in the edge's queue.

@@ -44,7 +44,8 @@ pub(crate) async fn run(state: &NodeState, follower: &mut Follower, meter: &Mete
     }
 }
 
-async fn follow_roster(state: &NodeState) {
+/// Never ends.
+pub(crate) async fn follow_roster(state: &NodeState) {
     let NodeState { cluster, tenants, .. } = state;
     // The view has the senders, so the waits cannot fail.
     let _ = cluster.view.follow_settings().wait_for(|it| it.level >= TENANTS_LEVEL).await;
