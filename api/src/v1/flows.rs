@@ -86,6 +86,8 @@ struct ArrivingPacket {
     #[schema(content_encoding = "base64")]
     #[schema(example = "AgAAAAACAgAAAAABCABFAAAcAAAAAEARrskKAAAHwAACAROIAbsACAAA")]
     frame: String,
+    /// The tenant of the packet. Default: the cluster's own chain.
+    tenant: Option<String>,
 }
 
 /// Traces one packet through chain and store. No state changes.
@@ -99,7 +101,8 @@ async fn trace_packet(
 ) -> Result<Json<Trace>, Problem> {
     let no_base64 = |_| Problem::new(ProblemKind::Refused, "`frame`: give the bytes in Base64");
     let frame = STANDARD.decode(packet.frame).map_err(no_base64)?;
-    Ok(Json(api.client().trace(packet.side.into(), frame).await?))
+    let client = api.client().within_named(packet.tenant.as_deref()).await?;
+    Ok(Json(client.trace(packet.side.into(), frame).await?))
 }
 
 #[derive(Deserialize, IntoParams)]

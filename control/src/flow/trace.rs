@@ -3,6 +3,7 @@
 use super::FlowError;
 use crate::client::{ClusterClient, RequestError, To};
 use nearstate_nf_node::frame::FRAME_BYTES;
+use nearstate_nf_node::service::messages::live::{LiveAnswer, LiveQuestion};
 use nearstate_placement::Side;
 use nearstate_placement::messages::api::{Request, Response};
 use nearstate_placement::messages::store_api::{FlowEnd, Leaving};
@@ -44,12 +45,26 @@ pub(super) const fn check_length(frame: &[u8]) -> Result<(), FlowError> {
 }
 
 impl ClusterClient {
-    /// Traces an Ethernet frame that arrives on `side`. The node asks the owner of its flow.
+    /// Traces an Ethernet frame that arrives on `side`, for this client's tenant. The node asks the
+    /// owner of its flow.
     ///
     /// # Errors
     /// If the frame is too long, or no node answers.
     pub async fn trace(&self, side: Side, frame: Vec<u8>) -> Result<Trace, FlowError> {
         check_length(&frame)?;
+        if self.tenant.is_some() {
+            let question = LiveQuestion::Trace { inside: side == Side::Inside, frame };
+            let reply = self.send(To::Any, &self.about_tenant(question)).await?;
+            let LiveAnswer::Trace { lines, leaves } = reply.answer else {
+                return Err(RequestError::Unexpected(reply.node).into());
+            };
+            let leaves = leaves.map(|(to_inside, [source, destination])| LeavingPacket {
+                to_inside,
+                source,
+                destination,
+            });
+            return Ok(Trace { lines, leaves });
+        }
         // Nodes use the tenant of their own chain, whichever the request names.
         let request = Request::Trace { side, tenant: TenantId(0), frame, passed_on: false };
         let reply = self.send(To::Any, &request).await?;

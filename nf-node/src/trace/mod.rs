@@ -9,9 +9,11 @@
 mod extended;
 mod router_steps;
 mod simulated_commit;
+mod tenant_steps;
 mod text;
 
 pub use router_steps::TraceRouter;
+pub(crate) use tenant_steps::TracedTenant;
 
 use crate::chain::{Chain, Function};
 use crate::extension::pass::Pass;

@@ -29,6 +29,9 @@ pub(in crate::cli) struct TraceArgs {
     /// Trace at a running node without --node: that of NEARSTATE_NODE, or else the local one
     #[arg(long)]
     running: bool,
+    /// Trace a packet of this tenant, at a running node. From outside it gets a customer's label
+    #[arg(long, value_name = "NAME")]
+    tenant: Option<String>,
     /// Read the packet from this capture (pcap or pcapng, also .gz; - reads standard input)
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, requires = "packet")]
     pcap: Option<PathBuf>,
@@ -43,7 +46,8 @@ pub(in crate::cli) struct TraceArgs {
     #[arg(long, value_enum)]
     side: SideName,
     #[arg(long, value_name = "LIST", default_value = "firewall,nat")]
-    #[arg(conflicts_with_all = ["node", "running"], help = format!("Without a node: {CHAIN_HELP}"))]
+    #[arg(conflicts_with_all = ["node", "running", "tenant"])]
+    #[arg(help = format!("Without a node: {CHAIN_HELP}"))]
     chain: ChainList,
 }
 
@@ -60,8 +64,9 @@ pub(in crate::cli) async fn run(args: &TraceArgs) -> CommandResult {
         _ => unreachable!("clap requires one of them"),
     };
     let side = args.side.into();
-    if args.running || args.target.has_node_flag() {
-        let trace = args.target.client()?.trace(side, frame).await?;
+    if args.running || args.tenant.is_some() || args.target.has_node_flag() {
+        let client = args.target.client()?.within_named(args.tenant.as_deref()).await?;
+        let trace = client.trace(side, frame).await?;
         trace.lines.iter().for_each(|line| println!("{line}"));
         return Ok(ExitCode::SUCCESS);
     }

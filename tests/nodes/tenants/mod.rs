@@ -142,6 +142,35 @@ fn quotas_stop_only_their_own_tenant() {
 }
 
 #[test]
+fn an_access_list_and_a_policer_come_before_the_chain_and_show_in_a_trace() {
+    let directory = tempfile::tempdir().unwrap();
+    let nodes = cluster(directory.path(), 1, "");
+    let filters = "[access-list]\nrules = ['deny out udp to 9.9.9.9', 'deny in udp from 9.9.9.8']\n\
+        [policer]\nbits-per-s = 8000\nburst-bytes = 1500\n[chain]\n";
+    apply(&nodes[0], &tenant(1).replace("[chain]\n", filters));
+    let mut wire = Wire::new(&nodes[0]);
+    let (external, denied) = (wire.exchange(1), Endpoint::v4([9, 9, 9, 9], 53));
+    assert_eq!(wire.pass(Inside, 1, HOST, denied), Err(DropReason::RuleDenied));
+    let stranger = Endpoint::v4([9, 9, 9, 8], 53);
+    assert_eq!(wire.pass(Outside, 0, stranger, external), Err(DropReason::RuleDenied));
+    let refused = (0..10_000).find_map(|_| wire.pass(Inside, 1, HOST, SERVER).err());
+    assert_eq!(refused, Some(DropReason::QuotaReached));
+    let (_, said) = nodes[0].json("tenant show t1");
+    assert_eq!([&said["drops"]["access-list"], &said["drops"]["policer"]], [2, 1], "{said:#}");
+    for (side, from, to, wanted) in [
+        ("inside", HOST, SERVER, "rewritten: source"),
+        ("inside", HOST, denied, "list      rule number 1: deny out udp to 9.9.9.9"),
+        ("outside", SERVER, external, "(connected) on the attachment inside"),
+        ("outside", SERVER, denied, "leads to this one"),
+    ] {
+        let frame = nearstate_nf_node::packet::PacketBuilder::udp(from, to).build();
+        let hex: String = frame.iter().map(|byte| format!("{byte:02x}")).collect();
+        let output = nodes[0].run(&format!("trace --tenant t1 --side {side} --hex {hex}"));
+        assert!(String::from_utf8_lossy(&output.stdout).contains(wanted), "{output:?}");
+    }
+}
+
+#[test]
 fn of_two_tenants_that_want_one_vlan_at_once_one_gets_it() {
     let directory = tempfile::tempdir().unwrap();
     let nodes = cluster(directory.path(), 2, "");

@@ -75,7 +75,7 @@ pub(super) enum Admitted {
 
 /// Checks the IP header of a frame and removes its padding. Returns the packet's destination.
 #[inline(always)]
-fn check_header(frame: &mut Frame) -> Result<IpAddr, DropReason> {
+pub(super) fn check_header(frame: &mut Frame) -> Result<IpAddr, DropReason> {
     let (header, bytes) =
         frame.as_slice().split_first_chunk::<IP_AT>().ok_or(DropReason::ShortEthernet)?;
     let (length, to) = match EthernetFrame::new_unchecked(header).ether_type() {

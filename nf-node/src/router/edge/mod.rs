@@ -12,6 +12,7 @@ mod admission;
 mod departure;
 mod from_core;
 mod lanes;
+mod report;
 mod sessions;
 #[cfg(test)]
 mod tests;
@@ -19,6 +20,7 @@ mod transports;
 
 pub(crate) use admission::Treatment;
 pub(crate) use lanes::EdgeLanes;
+pub(crate) use report::TracedWay;
 pub(super) use transports::Transports;
 
 use super::Router;

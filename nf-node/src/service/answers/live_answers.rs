@@ -75,7 +75,13 @@ pub(super) async fn answer(
             Ok(LiveAnswer::FunctionKeys(function_answers::keys(state, ends).await?).encode())
         }
         LiveQuestion::OfTenant { id, question } => {
-            about_chain(state, Asked::tenant(state, TenantId(id))?, *question).await
+            match (Asked::tenant(state, TenantId(id))?, *question) {
+                (Asked(Some(served)), LiveQuestion::Trace { inside, frame }) => {
+                    let side = if inside { Side::Inside } else { Side::Outside };
+                    Ok(tracer.trace_of_tenant(&served, side, &frame).await?.encode())
+                }
+                (asked, question) => about_chain(state, asked, question).await,
+            }
         }
         question => about_chain(state, Asked(None), question).await,
     }

@@ -16,20 +16,28 @@ use crate::config::chain::Remote;
 use crate::counters::Event;
 use crate::nf::Changes;
 use crate::packet;
+use crate::router::Router;
 use crate::router::report::NamedRoute;
 use crate::service::messages::dry_run;
+use crate::service::messages::live::LiveAnswer;
+use crate::service::messages::refusal::Refusal;
 use crate::service::messages::ways::{PacketWay, ServedBy};
 use crate::service::state::cluster::Cluster;
 use crate::service::state::node_state::NodeState;
+use crate::service::state::tenant_state::ServedTenant;
 use crate::state_access::Access;
-use crate::trace::{ChainTracer, Departure, DryRun, Found, TraceRecord, TraceRouter, TraceStore};
+use crate::trace::{
+    ChainTracer, Departure, DryRun, Found, TraceRecord, TraceRouter, TraceStore, TracedTenant,
+};
 use crate::verdict::DropReason;
+use futures::future::OptionFuture;
 use nearstate_placement::messages::api::{Request, Response};
 use nearstate_placement::messages::store_api::{FlowEnd, Leaving, StoreRequest, StoreResponse};
 use nearstate_placement::{Map, Side};
 use nearstate_store::host::clock::boot_now;
-use nearstate_store::{Endpoint, Entry, Key, NodeId, ShardId, SlotId, Time, Transaction};
+use nearstate_store::{Address, Endpoint, Entry, Key, NodeId, ShardId, SlotId, Time, Transaction};
 use std::collections::{BTreeMap, BTreeSet, btree_map};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 /// One line for each step, and the ends of the packet that leaves.
@@ -114,7 +122,47 @@ impl Tracer<'_> {
             lines.insert(0, self.way_line(&map, way));
             return (lines, leaves);
         }
-        self.tell(side, &frame, &map).await
+        let (records, known) = self.follow(side, &frame, &map).await;
+        self.tell(&records, &known, Some(side), &map)
+    }
+
+    /// Traces a frame of a tenant. Its packets stay at the node that gets them.
+    pub(super) async fn trace_of_tenant(
+        &self,
+        served: &ServedTenant,
+        side: Side,
+        frame: &[u8],
+    ) -> Result<LiveAnswer, Refusal> {
+        let (map, all) = (self.state.cluster.view.map(), self.state.tenants.served());
+        let name_of = |id| all.name_of(id).map_or_else(|| id.to_string(), |name| name.to_string());
+        let (tenant, routing) = (&*served.tenant, &served.routing);
+        let traced = TracedTenant { tenant, routing, name_of: &name_of };
+        let (chain, steering) = (served.chain.chain(), served.chain.steering());
+        let tracer = ChainTracer { chain, steering, now: boot_now() };
+        let mut known = KnownAnswers::default();
+        let records = loop {
+            known.used = 0;
+            let router = self.router().await.ok_or_else(|| Refusal::for_now("the node starts"))?;
+            let records = tracer.trace_of_tenant((side, frame), traced, router, &mut known);
+            let Some(wanted) = known.wanted.take() else { break records };
+            self.fetch(wanted, &mut known, &map).await;
+        };
+        let (lines, leaves) = self.tell(&records, &known, None, &map);
+        let end = |it: FlowEnd| SocketAddr::new(Address::from_octets(it.address).ip(), it.port);
+        let leaves =
+            leaves.map(|it| (it.side == Side::Inside, [it.source, it.destination].map(end)));
+        Ok(LiveAnswer::Trace { lines, leaves })
+    }
+
+    /// Returns a copy of the node's router, with the tables of its edge.
+    async fn router(&self) -> Option<Router> {
+        let has_edge = self.state.tenants.roster().edge.is_some();
+        let routing = self.state.routing().filter(|_| has_edge);
+        let asked = routing.map(|it| it.ask_pipe(|edge| edge.router.forwarding()));
+        let forwarding = OptionFuture::from(asked).await.flatten().flatten();
+        let mut router = self.state.present_router()?;
+        forwarding.into_iter().for_each(|tables| router.set_forwarding(tables));
+        Some(router)
     }
 
     /// Returns the way of a frame at this node, unless the frame ends before the chain.
@@ -214,7 +262,7 @@ impl Tracer<'_> {
         let mut known = KnownAnswers::default();
         loop {
             known.used = 0;
-            let router = self.state.present_router();
+            let router = self.router().await;
             let mut router = router.as_ref().map(TraceRouter::copy_of);
             let records = tracer.trace((side, frame), router.as_mut(), &mut known);
             known.route = router.and_then(TraceRouter::into_route);
@@ -225,23 +273,29 @@ impl Tracer<'_> {
         }
     }
 
-    /// Describes the packet's way by the rules of this node.
-    async fn tell(&self, side: Side, frame: &[u8], map: &Map) -> Description {
-        let (records, known) = self.follow(side, frame, map).await;
+    /// Describes the packet's steps. With its side, also how it reaches the owner of its state.
+    fn tell(
+        &self,
+        records: &[TraceRecord],
+        known: &KnownAnswers,
+        side: Option<Side>,
+        map: &Map,
+    ) -> Description {
         // Read the clock after the entries. Only then does the lease prove that they were the
         // owner's.
         let now = boot_now();
         let mut lines = Vec::new();
         let mut leaves = None;
-        for record in &records {
+        for record in records {
             if let (TraceRecord::Leaves(_), Some(route)) = (record, &known.route) {
                 lines.push(format!("route     {route}"));
             }
             lines.extend(record.to_string().lines().map(str::to_owned));
             match record {
                 TraceRecord::Steered { slot } => {
-                    lines.extend(self.describe_copy(now, map, &known, *slot));
-                    let way = map.shard_of(*slot).map(|it| self.way_to(map, it, side, &known));
+                    lines.extend(self.describe_copy(now, map, known, *slot));
+                    let way = map.shard_of(*slot).zip(side);
+                    let way = way.map(|(shard, side)| self.way_to(map, shard, side, known));
                     // The line before has named the owner.
                     let way = way.filter(|way| way.way != ServedBy::Owner);
                     lines.extend(way.map(|way| self.way_line(map, way)));

@@ -20,8 +20,8 @@ use std::net::{IpAddr, SocketAddr};
 pub const LIST_MAX: usize = 1_000;
 /// Most flows or hosts in a list of the largest ones.
 pub const TOP_MAX: usize = 100;
-/// Most bytes of a question.
-const QUESTION_BYTES_MAX: usize = 4_096;
+/// Most bytes of a question. It may have a frame, with four characters for each byte.
+const QUESTION_BYTES_MAX: usize = 4_096 + 4 * crate::frame::FRAME_BYTES;
 /// Most bytes of an answer. A flow with the longest addresses has less than 512.
 const ANSWER_BYTES_MAX: usize = 512 * LIST_MAX;
 
@@ -103,6 +103,13 @@ pub enum LiveQuestion {
         /// The frame.
         frame: Vec<u8>,
     },
+    /// Asks for the steps of a tenant's frame, inside [`LiveQuestion::OfTenant`].
+    Trace {
+        /// Whether the frame arrives on the inside.
+        inside: bool,
+        /// The frame.
+        frame: Vec<u8>,
+    },
     /// Asks for the newest alerts.
     RecentAlerts {
         /// The alerts to list.
@@ -154,6 +161,13 @@ pub enum LiveAnswer {
     FunctionKeys(Vec<[u64; 5]>),
     /// Answers [`LiveQuestion::PacketWay`], if the frame reaches the chain.
     PacketWay(Option<PacketWay>),
+    /// Answers [`LiveQuestion::Trace`].
+    Trace {
+        /// One line for each step.
+        lines: Vec<String>,
+        /// Whether the packet leaves inside, with its source and its destination.
+        leaves: Option<(bool, [SocketAddr; 2])>,
+    },
     /// Answers [`LiveQuestion::RecentAlerts`]. The texts are those of users and packets.
     Alerts(AlertsPiece),
     /// Answers [`LiveQuestion::Signatures`] and [`LiveQuestion::Prepare`], if there are rules.
@@ -347,6 +361,7 @@ impl LiveAnswer {
             Self::FunctionCounts(all) => all.iter().all(|counter| counter.key.is_valid()),
             Self::FunctionKeys(_) | Self::Alerts(_) => true,
             Self::PacketWay(_) => true,
+            Self::Trace { lines, .. } => !lines.iter().any(|line| line.contains(char::is_control)),
             Self::Signatures(signatures) => signatures.iter().all(Signatures::is_plain),
         })
     }
