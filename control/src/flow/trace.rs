@@ -3,7 +3,7 @@
 use super::FlowError;
 use crate::client::{ClusterClient, RequestError, To};
 use nearstate_nf_node::frame::FRAME_BYTES;
-use nearstate_nf_node::service::messages::live::{LiveAnswer, LiveQuestion};
+use nearstate_nf_node::service::live::{LiveAnswer, LiveQuestion};
 use nearstate_placement::Side;
 use nearstate_placement::messages::api::{Request, Response};
 use nearstate_placement::messages::store_api::{FlowEnd, Leaving};
