@@ -32,7 +32,7 @@ pub use inspection::{
     InspectCluster, InspectError, InspectSettings, Midstream, inspect, inspect_on_cluster,
 };
 pub use network::{
-    Experiment, Lab, LabConfig, LabConfigError, LabError, LabReport, RunOptions, Spread, System,
-    TenantsPart, Turn,
+    Experiment, FarEdge, Lab, LabConfig, LabConfigError, LabError, LabReport, RunOptions, Spread,
+    System, TenantsPart, Turn,
 };
 pub use simulations::{Totals, open_recording, simulate_all, simulate_each};

@@ -5,7 +5,8 @@ use super::configuration::read_text;
 use super::signals::clean_up_when_interrupted;
 use clap::{Args, Subcommand, ValueHint};
 use nearstate_lab::{
-    Experiment, Lab, LabConfig, LabError, LabReport, RunOptions, Spread, System, TenantsPart,
+    Experiment, FarEdge, Lab, LabConfig, LabError, LabReport, RunOptions, Spread, System,
+    TenantsPart,
 };
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -32,7 +33,9 @@ Exit with 1 if a case fails, or if no case has run.
 A case fails if a download fails or a connection breaks (failure, changes, elasticity, loss, \
 bgp), a client fails (judges), a NAT differs from its configuration (filtering), a packet is lost \
 (latency; elasticity and bgp, unless a node is killed or stopped), no packet gets through \
-(throughput, speed), routes or a lease are lost (routes), or the loop misses an aim (feedback). \
+(throughput, speed), routes or a lease are lost (routes, edge-routes), the loop misses an aim \
+(feedback), a session is reset, routes differ or a move loses a packet (nonstop), or a download \
+fails, a label is wrong or a packet crosses (edge). edge-speed fails if no packet gets through. \
 idle and hold have no cases. tenants always checks its cases.
 
 Only the systems `cluster` and `baseline` count, because the others run for comparison. If \
@@ -100,15 +103,33 @@ struct RunArgs {
     /// Capture whose flows and packet sizes the experiment `throughput` sends too
     #[arg(long, value_name = "PCAP", value_hint = ValueHint::FilePath)]
     mix: Option<PathBuf>,
-    /// Routes for the experiment `routes`: lines with an IPv4 prefix and the AS of its origin
-    /// [default: 600,000 generated ones]
+    /// Routes for `routes`, `edge-routes` and `edge-speed`: lines with an IPv4 prefix and the AS of
+    /// its origin [default: 600,000 generated ones]
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     routes: Option<PathBuf>,
+    /// Size of the table. The lab leaves routes out, or adds /24s within them [default: 1,000,000
+    /// for `edge-routes` and `edge-speed`; 100,000 for `nonstop`]
+    #[arg(long, value_name = "N")]
+    prefixes: Option<u32>,
+    /// Number of kills and pauses of the speaker in `nonstop`, and of kills in `edge` [default: 100
+    /// and 6]
+    #[arg(long, value_name = "N")]
+    kills: Option<u32>,
+    /// Let `nonstop` also pause a majority of the nodes beyond the hold time
+    #[arg(long)]
+    fallback: bool,
+    /// The other edge in `edge` [default: frr if its guest is built]
+    #[arg(long, value_enum)]
+    far: Option<FarEdge>,
+    /// The guest that `lab/edge-guest build` has made [default: target/edge-guest]
+    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
+    guest: Option<PathBuf>,
     /// Number of rounds in which the systems of `speed`, or the ways, take turns; for `bgp` the
     /// number of kills and of stops [default: 3; for `tenants` 7]
     #[arg(long, value_name = "N")]
     rounds: Option<u32>,
-    /// Duration of each measurement of `speed` and `tenants`, from 0.1 to 60 [default: 1]
+    /// Duration of each measurement of `speed`, `edge-speed` and `tenants`, from 0.1 to 60
+    /// [default: 1]
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds)]
     seconds: Option<Duration>,
     /// Number of tenants in the experiment `tenants`, from 2 to 1900 [default: 500]
@@ -167,6 +188,11 @@ fn run_experiment(name: &str, wanted: &RunArgs) -> CommandResult {
     options.no_kernel_path = wanted.no_kernel_path;
     options.tenants = wanted.tenants;
     options.parts.clone_from(&wanted.parts);
+    options.prefixes = wanted.prefixes;
+    options.kills = wanted.kills;
+    options.fallback = wanted.fallback;
+    options.far = wanted.far;
+    options.guest.clone_from(&wanted.guest);
     if wanted.experiment == Experiment::Tenants {
         return conclude(&options.run_tenants()?, &wanted.out, true);
     }

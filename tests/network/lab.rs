@@ -13,13 +13,13 @@ use std::process::Command;
 const PROGRAMS: &[&str] = &["nft", "ethtool", "sysctl", "conntrack", "nginx", "curl", "ping"];
 
 /// A lab that is removed at the end of the test.
-struct Lab {
+pub(crate) struct Lab {
     name: String,
     out: tempfile::TempDir,
 }
 
 impl Lab {
-    fn up(name: &str, config: &str) -> Option<Self> {
+    pub(crate) fn up(name: &str, config: &str) -> Option<Self> {
         if !can_use(PROGRAMS) {
             return None;
         }
@@ -40,7 +40,7 @@ impl Lab {
         count.unwrap_or_else(|| panic!("it told no counts: {said}")).parse().unwrap()
     }
 
-    fn run(&self, command: &str, more: &[&str]) -> (bool, String) {
+    pub(crate) fn run(&self, command: &str, more: &[&str]) -> (bool, String) {
         let words = command.split(' ').chain(["--name", &self.name]);
         let output = Command::new(PROGRAM).arg("lab").args(words).args(more).output().unwrap();
         let said = [output.stdout, output.stderr].concat();
@@ -54,7 +54,7 @@ impl Lab {
     }
 
     /// Runs an experiment, and returns its report.
-    fn finds(&self, experiment: &str, more: &[&str]) -> Value {
+    pub(crate) fn finds(&self, experiment: &str, more: &[&str]) -> Value {
         let out = self.out.path().to_str().unwrap();
         self.says(&format!("run {experiment} --out {out}"), more);
         let report = self.out.path().join(format!("lab-{experiment}.json"));

@@ -62,6 +62,8 @@ pub(crate) enum Host {
     Servers,
     /// Connects the lab's own programs with the nodes.
     Control,
+    /// A host that one experiment adds.
+    Added(&'static str),
 }
 
 impl fmt::Display for Host {
@@ -73,6 +75,7 @@ impl fmt::Display for Host {
             Self::Outer => f.write_str("outer"),
             Self::Servers => f.write_str("servers"),
             Self::Control => f.write_str("control"),
+            Self::Added(name) => f.write_str(name),
         }
     }
 }

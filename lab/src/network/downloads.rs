@@ -143,7 +143,8 @@ impl Times {
     }
 }
 
-async fn download(
+/// Runs one `curl`, and checks its output. `tell` gets the length of each part.
+pub(crate) async fn download(
     mut command: tokio::process::Command,
     bytes: u64,
     checksum: u32,

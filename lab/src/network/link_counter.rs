@@ -24,16 +24,25 @@ impl LinkCounter {
 
     /// Number of packets that the interface has received.
     pub(crate) fn received(&self) -> Result<u64, LabError> {
+        self.column(1)
+    }
+
+    /// Number of bytes in these packets, with their Ethernet headers.
+    pub(crate) fn received_bytes(&self) -> Result<u64, LabError> {
+        self.column(0)
+    }
+
+    fn column(&self, column: usize) -> Result<u64, LabError> {
         let mut bytes = [0; TABLE_BYTES];
         let length = self.table.read_at(&mut bytes, 0).map_err(LabError::file(TABLE))?;
         let interface = self.interface;
-        let count = received_in(&String::from_utf8_lossy(&bytes[..length]), interface);
+        let count = received_in(&String::from_utf8_lossy(&bytes[..length]), interface, column);
         count.ok_or_else(|| LabError::Failed(format!("a host has no interface {interface}")))
     }
 }
 
-fn received_in(table: &str, interface: &str) -> Option<u64> {
+fn received_in(table: &str, interface: &str, column: usize) -> Option<u64> {
     let mut lines = table.lines().filter_map(|line| line.trim_start().split_once(':'));
     let (_, counts) = lines.find(|(name, _)| *name == interface)?;
-    counts.split_whitespace().nth(1)?.parse().ok()
+    counts.split_whitespace().nth(column)?.parse().ok()
 }

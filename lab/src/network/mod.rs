@@ -44,6 +44,7 @@ mod turn;
 
 pub use config::{LabConfig, LabConfigError};
 pub use error::LabError;
+pub use experiments::edge::FarEdge;
 pub use experiments::tenants::TenantsPart;
 pub use experiments::{Experiment, Spread};
 pub use namespaces::Lab;

@@ -92,7 +92,7 @@ impl Lab {
                 _ => LabError::file(directory)(error),
             });
         }
-        let made = match names.iter().find(|name| Path::new(NAMESPACES).join(name).exists()) {
+        let made = match names.iter().find(|name| exists(name)) {
             Some(taken) => Err(LabError::Taken(taken.clone())),
             None => lab.make(&directory, &names),
         };
@@ -154,18 +154,7 @@ impl Lab {
     pub fn down(name: &str) -> Result<bool, LabError> {
         check_root()?;
         let directory = directory_of(name)?;
-        let names = match std::fs::read_to_string(directory.join(NAMES_FILE)) {
-            Err(error) if error.kind() != ErrorKind::NotFound => {
-                return Err(LabError::file(directory)(error));
-            }
-            names => names.unwrap_or_default(),
-        };
-        for namespace in names.lines() {
-            if Path::new(NAMESPACES).join(namespace).exists() {
-                end_all_in(namespace)?;
-                expect(Command::new("ip").args(["netns", "del", namespace]))?;
-            }
-        }
+        listed_in(&directory)?.iter().try_for_each(|namespace| remove(namespace))?;
         match std::fs::remove_dir_all(&directory) {
             Err(error) if error.kind() != ErrorKind::NotFound => {
                 Err(LabError::file(directory)(error))
@@ -184,6 +173,7 @@ impl Lab {
             return Err(LabError::Busy(self.name.clone()));
         }
         self.end_all()?;
+        self.remove_added_hosts()?;
         self.clear()?;
         // The experiment `speed` changes the offloads, and may have been interrupted.
         self.set_long_frames(self.config.large_packets)?;
@@ -193,7 +183,29 @@ impl Lab {
 
     /// Ends all processes on the lab's hosts, except this one.
     pub fn end_all(&self) -> Result<(), LabError> {
-        self.hosts().into_iter().try_for_each(|host| end_all_in(&self.namespace(host)))
+        let listed = listed_in(&self.directory())?;
+        listed.iter().filter(|it| exists(it)).try_for_each(|namespace| end_all_in(namespace))
+    }
+
+    /// Creates a further host, which stays until [`Lab::remove_added_hosts`].
+    pub(crate) fn add_host(&self, host: Host) -> Result<(), LabError> {
+        let namespace = self.namespace(host);
+        if exists(&namespace) {
+            return Err(LabError::Taken(namespace));
+        }
+        let listed = listed_in(&self.directory())?.join("\n");
+        self.write(NAMES_FILE, &format!("{listed}\n{namespace}\n"))?;
+        expect(Command::new("ip").args(["netns", "add", &namespace]))?;
+        expect(self.command(host, "sysctl").arg("-qw").args(SETTINGS))?;
+        self.ip(host, &settings_of(host, &self.config))
+    }
+
+    /// Removes the hosts of [`Lab::add_host`], with their processes and links.
+    pub(crate) fn remove_added_hosts(&self) -> Result<(), LabError> {
+        let own: Vec<_> = self.hosts().into_iter().map(|host| self.namespace(host)).collect();
+        let listed = listed_in(&self.directory())?;
+        listed.iter().filter(|it| !own.contains(it)).try_for_each(|it| remove(it))?;
+        self.write(NAMES_FILE, &(own.join("\n") + "\n")).map(drop)
     }
 
     /// Moves this thread to a host.
@@ -315,6 +327,27 @@ impl Lab {
     pub(crate) fn processes(&self, host: Host) -> Result<Vec<Process>, LabError> {
         processes_in(&self.namespace(host))
     }
+}
+
+fn exists(namespace: &str) -> bool {
+    Path::new(NAMESPACES).join(namespace).exists()
+}
+
+/// Returns the namespaces of the lab with this directory.
+fn listed_in(directory: &Path) -> Result<Vec<String>, LabError> {
+    match std::fs::read_to_string(directory.join(NAMES_FILE)) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(LabError::file(directory)(error)),
+        names => Ok(names.unwrap_or_default().lines().map(str::to_owned).collect()),
+    }
+}
+
+/// Removes a namespace with its processes, if it exists.
+fn remove(namespace: &str) -> Result<(), LabError> {
+    if exists(namespace) {
+        end_all_in(namespace)?;
+        expect(Command::new("ip").args(["netns", "del", namespace]))?;
+    }
+    Ok(())
 }
 
 fn processes_in(namespace: &str) -> Result<Vec<Process>, LabError> {

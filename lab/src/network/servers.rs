@@ -26,9 +26,15 @@ pub(crate) struct WebServer {
 impl WebServer {
     /// Starts the server, and waits until it answers on its own host.
     pub(crate) fn start(lab: &Lab, bytes: u64) -> Result<Self, LabError> {
+        Self::start_at(lab, Host::Servers, bytes)
+    }
+
+    /// Does [`WebServer::start`] on any host. An added host has its own directory.
+    pub(crate) fn start_at(lab: &Lab, host: Host, bytes: u64) -> Result<Self, LabError> {
         find_program("nginx")?;
         find_program("curl")?;
-        let directory = lab.directory();
+        let folder = if host == Host::Servers { String::new() } else { format!("web-{host}/") };
+        let directory = lab.directory().join(&folder);
         let root = directory.join("www");
         std::fs::create_dir_all(&root).map_err(LabError::file(&root))?;
         let path = root.join(CONTENT);
@@ -45,17 +51,17 @@ impl WebServer {
              limit_rate {SLOW_KB_S}k;\n    }}\n    location /steady/ {{\n      \
              alias {place}/ftp/;\n      limit_rate {FTP_RATE};\n    }}\n  }}\n}}\n"
         );
-        let file = lab.write("nginx.conf", &text)?;
-        let mut command = lab.command(Host::Servers, "nginx");
+        let file = lab.write(&format!("{folder}nginx.conf"), &text)?;
+        let mut command = lab.command(host, "nginx");
         command.arg("-c").arg(&file).arg("-e").arg(directory.join("nginx.log"));
-        let mut daemon = Daemon::start(lab, command, "nginx.out")?;
+        let mut daemon = Daemon::start(lab, command, &format!("{folder}nginx.out"))?;
         until("a web server", || {
             if !daemon.is_alive() {
                 let log = directory.join("nginx.log");
                 return Err(LabError::Failed(format!("nginx has ended: see {}", log.display())));
             }
-            let mut ask = lab.command(Host::Servers, "curl");
-            ask.args(["-s", "--max-time", "1", "-I", &format!("http://{SERVER}/{CONTENT}")]);
+            let mut ask = lab.command(host, "curl");
+            ask.args(["-s", "--max-time", "1", "-I", &format!("http://127.0.0.1/{CONTENT}")]);
             Ok(expect(&mut ask).is_ok())
         })?;
         Ok(Self { _daemon: daemon, checksum })

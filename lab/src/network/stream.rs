@@ -55,20 +55,25 @@ impl Stream {
     /// Starts a stream with a rate of zero.
     pub(crate) fn start(lab: &Lab) -> Result<Self, LabError> {
         let server = lab.open_udp(Host::Servers, SERVER, PORT)?;
-        server.set_read_timeout(Some(LATE)).map_err(LabError::socket)?;
-        set_socket_recv_buffer_size_force(&server, RECEIVE_BUFFER)
-            .map_err(|error| LabError::socket(error.into()))?;
         let sockets: Result<Vec<UdpSocket>, LabError> = (0..FLOWS)
             .map(|flow| lab.open_udp(Host::Clients, &client(flow % lab.config.clients), 0))
             .collect();
-        let sockets = sockets?;
+        Self::between(sockets?, server)
+    }
+
+    /// Starts a stream with a rate of zero from each of these sockets in turn to another one.
+    pub(crate) fn between(sockets: Vec<UdpSocket>, server: UdpSocket) -> Result<Self, LabError> {
+        server.set_read_timeout(Some(LATE)).map_err(LabError::socket)?;
+        set_socket_recv_buffer_size_force(&server, RECEIVE_BUFFER)
+            .map_err(|error| LabError::socket(error.into()))?;
+        let to = server.local_addr().map_err(LabError::socket)?;
         let shared: Arc<Shared> = Arc::default();
         let sending = shared.clone();
         let receiving = shared.clone();
         let began = Instant::now();
         Ok(Self {
             shared,
-            sender: std::thread::spawn(move || send(&sockets, &sending)),
+            sender: std::thread::spawn(move || send(&sockets, to, &sending)),
             receiver: std::thread::spawn(move || receive(&server, &receiving, began)),
             phases: 0,
         })
@@ -99,8 +104,7 @@ impl Stream {
     }
 }
 
-fn send(sockets: &[UdpSocket], shared: &Shared) {
-    let server: SocketAddr = format!("{SERVER}:{PORT}").parse().expect("an address");
+fn send(sockets: &[UdpSocket], server: SocketAddr, shared: &Shared) {
     let mut last = Instant::now();
     let mut due = 0.0;
     let mut flows = sockets.iter().cycle();

@@ -26,6 +26,36 @@ fn directory(lab: &Lab, router: Host) -> PathBuf {
 
 /// Starts a switch, and connects it to the router's links.
 pub(crate) fn start(lab: &Lab, router: Host) -> Result<[Daemon; 2], LabError> {
+    let daemons = start_empty(lab, router)?;
+    let ports = (1..=lab.config.nodes).map(|number| format!(" -- add-port {BRIDGE} n{number}"));
+    let bridge = format!("{} fail-mode=secure{}", new_bridge(BRIDGE), String::from_iter(ports));
+    configure(lab, router, &bridge)?;
+    lab.ip(router, &segment_addresses(router))?;
+    Ok(daemons)
+}
+
+/// Returns the words for [`configure`] that add a bridge. Further settings of it may follow.
+pub(crate) fn new_bridge(name: &str) -> String {
+    format!("-- add-br {name} -- set bridge {name} datapath_type=netdev")
+}
+
+/// Runs `ovs-vsctl` with these words.
+pub(crate) fn configure(lab: &Lab, host: Host, words: &str) -> Result<(), LabError> {
+    let mut command = lab.command(host, "ovs-vsctl");
+    command.env("OVS_RUNDIR", directory(lab, host)).arg("--timeout=10");
+    expect(command.args(words.split_whitespace())).map(drop)
+}
+
+/// Adds OpenFlow rules to a bridge, one for each line.
+pub(crate) fn add_rules(lab: &Lab, host: Host, bridge: &str, rules: &str) -> Result<(), LabError> {
+    let file = lab.write(&format!("switch-{host}/rules"), rules)?;
+    let mut command = lab.command(host, "ovs-ofctl");
+    command.env("OVS_RUNDIR", directory(lab, host)).args(["-O", "OpenFlow14", "--bundle"]);
+    expect(command.args(["add-flows", bridge]).arg(file)).map(drop)
+}
+
+/// Starts the database and the switch of a host, without a bridge.
+pub(crate) fn start_empty(lab: &Lab, router: Host) -> Result<[Daemon; 2], LabError> {
     for program in ["ovsdb-tool", "ovsdb-server", "ovs-vswitchd", "ovs-vsctl"] {
         find_program(program)?;
     }
@@ -53,13 +83,5 @@ pub(crate) fn start(lab: &Lab, router: Host) -> Result<[Daemon; 2], LabError> {
     let database_server = run("ovsdb-server", &[&database, &format!("--remote=punix:{socket}")])?;
     until("a switch's database", || Ok(Path::new(&socket).exists()))?;
     let switch = run("ovs-vswitchd", &[&format!("unix:{socket}")])?;
-    let mut connect = lab.command(router, "ovs-vsctl");
-    connect.arg(format!("--db=unix:{socket}")).args(["--timeout=10", "add-br", BRIDGE, "--"]);
-    connect.args(["set", "bridge", BRIDGE, "datapath_type=netdev", "fail-mode=secure"]);
-    for number in 1..=lab.config.nodes {
-        connect.args(["--", "add-port", BRIDGE, &format!("n{number}")]);
-    }
-    expect(&mut connect)?;
-    lab.ip(router, &segment_addresses(router))?;
     Ok([database_server, switch])
 }

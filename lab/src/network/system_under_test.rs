@@ -112,11 +112,20 @@ impl Drop for Daemon {
 /// Repeats a check until it is true.
 pub(crate) fn until(
     what: &str,
+    is_so: impl FnMut() -> Result<bool, LabError>,
+) -> Result<(), LabError> {
+    within(READY_TIMEOUT, what, is_so)
+}
+
+/// Does [`until`] with another timeout.
+pub(crate) fn within(
+    timeout: Duration,
+    what: &str,
     mut is_so: impl FnMut() -> Result<bool, LabError>,
 ) -> Result<(), LabError> {
     let began = Instant::now();
     while !is_so()? {
-        if began.elapsed() > READY_TIMEOUT {
+        if began.elapsed() > timeout {
             return Err(LabError::Failed(format!("{what} was not ready in time")));
         }
         std::thread::sleep(POLL_PAUSE);

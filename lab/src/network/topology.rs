@@ -103,6 +103,7 @@ pub(crate) fn settings_of(host: Host, config: &LabConfig) -> String {
             add("link set control up".to_owned());
             add(format!("addr add {}/24 dev control", control(number)));
         }
+        Host::Added(_) => {}
         Host::Control => {
             add("link add name bridge type bridge".to_owned());
             add("link set bridge up".to_owned());

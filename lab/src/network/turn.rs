@@ -2,6 +2,7 @@
 
 use super::config::LabConfigError;
 use super::error::LabError;
+use super::experiments::edge::{self, FarEdge};
 use super::experiments::tenants::{Plan, TenantsPart};
 use super::experiments::{Experiment, Options, Rounds, Spread};
 use super::namespaces::{Lab, RunLock};
@@ -41,6 +42,16 @@ pub struct RunOptions {
     pub tenants: Option<u16>,
     /// The parts of the experiment `tenants`; if empty, all.
     pub parts: Vec<TenantsPart>,
+    /// Number of kills and pauses in `nonstop`, and of kills in `edge`; `None` for their defaults.
+    pub kills: Option<u32>,
+    /// Size of the table in `routes`, `nonstop`, `edge-routes` and `edge-speed`.
+    pub prefixes: Option<u32>,
+    /// Whether `nonstop` also pauses a majority of the nodes beyond the hold time.
+    pub fallback: bool,
+    /// The other edge in `edge`; `None` for FRR if its guest is built.
+    pub far: Option<FarEdge>,
+    /// The directory that `lab/edge-guest` has built; `None` for its usual one.
+    pub guest: Option<PathBuf>,
 }
 
 impl RunOptions {
@@ -94,6 +105,7 @@ impl Lab {
         let rounds = Rounds::new(wanted.rounds, wanted.measuring_time).map_err(invalid)?;
         let options = Options {
             tenants: wanted.plan_of_tenants()?,
+            edge: edge::Plan::new(&wanted).map_err(invalid)?,
             systems: wanted.systems,
             downloads,
             mix: wanted.mix,

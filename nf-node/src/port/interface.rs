@@ -221,7 +221,7 @@ impl Interface {
     ///
     /// # Errors
     /// If the program lacks the permission.
-    pub(super) fn packet_socket(&self) -> Result<OwnedFd, InterfaceError> {
+    pub fn packet_socket(&self) -> Result<OwnedFd, InterfaceError> {
         let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
         // A socket without a protocol receives nothing, not even from other interfaces.
         let socket = socket_with(AddressFamily::PACKET, SocketType::RAW, flags, None)

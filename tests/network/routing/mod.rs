@@ -1,6 +1,7 @@
-//! Nodes in real networks: VLANs, further interfaces, zones, uplinks and BGP.
+//! Nodes in real networks: VLANs, further interfaces, zones, uplinks, BGP and MPLS.
 
 mod attachments;
 mod bgp;
+mod edge;
 mod tenants;
 mod zones;

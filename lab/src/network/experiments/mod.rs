@@ -4,6 +4,7 @@
 mod bgp;
 mod changes;
 mod dying_backend;
+pub(crate) mod edge;
 mod elasticity;
 mod failure;
 mod feedback;
@@ -26,6 +27,7 @@ use super::error::LabError;
 use super::namespaces::Lab;
 use super::report::LabReport;
 use super::system_under_test::System;
+use bgp::table::Session;
 use std::path::PathBuf;
 
 /// The experiments, by name.
@@ -62,6 +64,14 @@ pub enum Experiment {
     Feedback,
     /// Check and measure hundreds of tenants with equal addresses; needs no lab and no root
     Tenants,
+    /// Kill and pause the speaker of a provider edge, and count the resets at BIRD and FRR
+    Nonstop,
+    /// Kill nodes while two customers with equal addresses use an MPLS VPN to another edge
+    Edge,
+    /// Compare the time and memory that a provider edge and BIRD need to learn a million routes
+    EdgeRoutes,
+    /// Compare the packet rates of a provider edge, of the NAT and of Open vSwitch
+    EdgeSpeed,
 }
 
 /// Options of an experiment.
@@ -78,6 +88,7 @@ pub(crate) struct Options {
     /// If not empty, only clusters are compared, by the ways of their packets.
     pub(crate) ways: Vec<Spread>,
     pub(crate) tenants: tenants::Plan,
+    pub(crate) edge: edge::Plan,
 }
 
 impl Experiment {
@@ -87,7 +98,11 @@ impl Experiment {
             _ if !options.ways.is_empty() => self.compare_ways(lab, options),
             Self::Failure => failure::run(lab, options),
             Self::Bgp => bgp::run(lab, options),
-            Self::Routes => bgp::table::run(lab, options),
+            Self::Routes => bgp::table::run(lab, options, Session::OfNode),
+            Self::EdgeRoutes => bgp::table::run(lab, options, Session::OfCluster),
+            Self::Nonstop => edge::run(lab, options, edge::nonstop::run),
+            Self::Edge => edge::run(lab, options, edge::vpn::run),
+            Self::EdgeSpeed => edge::run(lab, options, edge::speed::run),
             Self::Changes => changes::run(lab, options),
             Self::Elasticity => elasticity::run(lab, options),
             Self::Feedback => feedback::run(lab, options),

@@ -12,22 +12,22 @@ use std::path::Path;
 
 const FRR_PROGRAMS: &str = "/usr/lib/frr";
 /// The timing of BFD is the default of nodes and of FRR.
-const BIRD_COMMON: &str = "log stderr all;\nprotocol device {}\n\
+pub(crate) const BIRD_COMMON: &str = "log stderr all;\nprotocol device {}\n\
                            protocol bfd { interface \"*\" { interval 300 ms; multiplier 3; }; }\n";
 /// BIRD otherwise waits 5 s before a session, and a minute after a failed one.
-pub(super) const BIRD_EAGER: &str =
+pub(crate) const BIRD_EAGER: &str =
     "connect delay time 1; connect retry time 1; error wait time 1, 1;";
 
 /// The programs that can be a router.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "UPPERCASE")]
-pub(super) enum Brand {
+pub(crate) enum Brand {
     Frr,
     Bird,
 }
 
 impl Brand {
-    pub(super) const fn name(self) -> &'static str {
+    pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Frr => "FRR",
             Self::Bird => "BIRD",
@@ -35,15 +35,15 @@ impl Brand {
     }
 
     /// Starts the router of a segment. It accepts any host there, and spreads packets over all.
-    pub(super) fn start(self, lab: &Lab, segment: &Segment) -> Result<Vec<Daemon>, LabError> {
+    pub(crate) fn start(self, lab: &Lab, segment: &Segment) -> Result<Vec<Daemon>, LabError> {
         match self {
-            Self::Frr => start_frr(lab, segment),
+            Self::Frr => start_frr(lab, segment.router, frr_router(segment), &[]),
             Self::Bird => Ok(vec![start_bird(lab, segment.router, &bird_router(segment))?]),
         }
     }
 }
 
-pub(super) fn start_bird(lab: &Lab, host: Host, config: &str) -> Result<Daemon, LabError> {
+pub(crate) fn start_bird(lab: &Lab, host: Host, config: &str) -> Result<Daemon, LabError> {
     find_program("bird")?;
     let file = lab.write(&format!("bird-{host}.conf"), config)?;
     let mut command = lab.command(host, "bird");
@@ -51,15 +51,19 @@ pub(super) fn start_bird(lab: &Lab, host: Host, config: &str) -> Result<Daemon, 
     Daemon::start(lab, command, &format!("bird-{host}.log"))
 }
 
-/// Returns the routes that all sessions or static protocols of a host's BIRD have brought in.
-pub(super) fn bird_routes(lab: &Lab, host: Host) -> u64 {
+/// Runs a command of `birdc` at a host's BIRD. That answers only after it has read its file.
+pub(crate) fn ask_bird(lab: &Lab, host: Host, words: &str) -> String {
     let mut command = std::process::Command::new("birdc");
     command.arg("-s").arg(lab.directory().join(format!("bird-{host}.ctl")));
-    // BIRD answers only after it has read its configuration.
-    let said = expect(command.arg("show protocols all")).map(|it| it.stdout).unwrap_or_default();
+    let said = expect(command.arg(words)).map(|it| it.stdout).unwrap_or_default();
+    String::from_utf8_lossy(&said).into_owned()
+}
+
+/// Returns the routes that all sessions or static protocols of a host's BIRD have brought in.
+pub(crate) fn bird_routes(lab: &Lab, host: Host) -> u64 {
     let count =
         |line: &str| line.split_once("Routes:")?.1.split_whitespace().next()?.parse::<u64>().ok();
-    String::from_utf8_lossy(&said).lines().filter_map(count).sum()
+    ask_bird(lab, host, "show protocols all").lines().filter_map(count).sum()
 }
 
 fn bird_router(segment: &Segment) -> String {
@@ -81,7 +85,7 @@ fn bird_router(segment: &Segment) -> String {
 }
 
 /// Starts BIRD on a host in the middle. It announces what a node would, over IPv4.
-pub(super) fn start_bird_host(lab: &Lab, host: u16) -> Result<Daemon, LabError> {
+pub(crate) fn start_bird_host(lab: &Lab, host: u16) -> Result<Daemon, LabError> {
     let mut text = format!("{BIRD_COMMON}router id {};\n", SEGMENTS[0].of_host(host)[0]);
     for (segment, prefix) in SEGMENTS.iter().zip(["0.0.0.0/0", POOL]) {
         let ([own, _], [router, _]) = (segment.of_host(host), segment.of_router());
@@ -116,11 +120,24 @@ fn frr_router(segment: &Segment) -> String {
     )
 }
 
-fn start_frr(lab: &Lab, segment: &Segment) -> Result<Vec<Daemon>, LabError> {
+/// Runs a command of `vtysh` at a host's FRR.
+pub(crate) fn ask_frr(lab: &Lab, host: Host, words: &str) -> Result<Vec<u8>, LabError> {
+    let mut command = std::process::Command::new("vtysh");
+    command.arg("--vty_socket").arg(lab.directory().join(format!("frr-{host}")));
+    expect(command.args(["-c", words])).map(|it| it.stdout)
+}
+
+/// Starts FRR with a configuration and further flags for `bgpd`.
+pub(crate) fn start_frr(
+    lab: &Lab,
+    host: Host,
+    config: String,
+    flags: &[&str],
+) -> Result<Vec<Daemon>, LabError> {
     if !Path::new(FRR_PROGRAMS).join("bgpd").exists() {
         return Err(LabError::Missing("frr"));
     }
-    let name = format!("frr-{}", segment.router);
+    let name = format!("frr-{host}");
     let directory = lab.directory().join(&name);
     // The directory does not exist in a new lab.
     let _ = std::fs::remove_dir_all(&directory);
@@ -130,7 +147,7 @@ fn start_frr(lab: &Lab, segment: &Segment) -> Result<Vec<Daemon>, LabError> {
         .map_err(LabError::file(&directory))?;
     let start = |(program, config): (&str, String)| {
         let file = lab.write(&format!("{name}/{program}.conf"), &config)?;
-        let mut command = lab.command(segment.router, "sh");
+        let mut command = lab.command(host, "sh");
         // A killed daemon would leave files there. `ip netns exec` keeps the mount to itself.
         command.args(["-c", "mount -t tmpfs none /var/tmp && exec \"$@\"", "sh"]);
         command.arg(Path::new(FRR_PROGRAMS).join(program)).args(["-P", "0", "--log", "stdout"]);
@@ -138,11 +155,12 @@ fn start_frr(lab: &Lab, segment: &Segment) -> Result<Vec<Daemon>, LabError> {
         command.arg("-z").arg(directory.join("zserv")).arg("--vty_socket").arg(&directory);
         if program == "bfdd" {
             command.arg("--bfdctl").arg(file.with_extension("sock"));
+        } else if program == "bgpd" {
+            command.args(flags);
         }
         let daemon = Daemon::start(lab, command, &format!("{name}-{program}.log"))?;
         until(program, || Ok(file.with_extension("vty").exists())).map(|()| daemon)
     };
-    let programs =
-        [("zebra", String::new()), ("bfdd", String::new()), ("bgpd", frr_router(segment))];
+    let programs = [("zebra", String::new()), ("bfdd", String::new()), ("bgpd", config)];
     programs.into_iter().map(start).collect()
 }

@@ -3,10 +3,10 @@
 //!
 //! BIRD on the same hosts, with the same BFD, shows how fast the routers drop another speaker.
 
-mod daemons;
-mod nodes;
+pub(super) mod daemons;
+pub(super) mod nodes;
 mod report;
-mod segments;
+pub(super) mod segments;
 pub(super) mod table;
 
 use super::Options;
@@ -90,7 +90,7 @@ pub(super) fn run(lab: &Lab, options: &Options) -> Result<LabReport, LabError> {
     Ok(report::of(&rows))
 }
 
-fn check_hosts(lab: &Lab) -> Result<(), LabError> {
+pub(super) fn check_hosts(lab: &Lab) -> Result<(), LabError> {
     let few = format!("this experiment needs a lab with `nodes = {HOSTS_MIN}` or more");
     if lab.config.nodes < HOSTS_MIN { Err(LabError::Failed(few)) } else { Ok(()) }
 }

@@ -18,34 +18,40 @@ use std::process::Command;
 const METRICS_PORT: u16 = 9464;
 
 /// The metrics of a node at one moment.
-pub(super) struct Metrics(String);
+pub(crate) struct Metrics(String);
 
 impl Metrics {
     /// Adds up the series that begin with this text.
-    pub(super) fn sum(&self, beginning: &str) -> u64 {
+    pub(crate) fn sum(&self, beginning: &str) -> u64 {
         let series = self.0.lines().filter(|line| line.starts_with(beginning));
         series.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum()
     }
 }
 
 /// A cluster with a node on some of the hosts.
-pub(super) struct Nodes<'a> {
+pub(crate) struct Nodes<'a> {
     lab: &'a Lab,
     directory: PathBuf,
-    pub(super) running: BTreeMap<u16, Daemon>,
+    pub(crate) running: BTreeMap<u16, Daemon>,
     /// Number of starts so far.
     starts: u32,
 }
 
-fn program() -> Result<PathBuf, LabError> {
+pub(crate) fn program() -> Result<PathBuf, LabError> {
     std::env::current_exe().map_err(LabError::file("nearstate"))
 }
 
-/// Returns the `[router.bgp]` with sessions to both routers, over IPv4 and IPv6.
-pub(super) fn sessions_with_routers(lab: &Lab) -> Result<String, LabError> {
+/// Writes the file with the MD5 key.
+pub(crate) fn key_file(lab: &Lab) -> Result<PathBuf, LabError> {
     let key = lab.write("bgp.key", KEY)?;
     std::fs::set_permissions(&key, PermissionsExt::from_mode(0o600))
         .map_err(LabError::file(&key))?;
+    Ok(key)
+}
+
+/// Returns the `[router.bgp]` with sessions to both routers, over IPv4 and IPv6.
+pub(crate) fn sessions_with_routers(lab: &Lab) -> Result<String, LabError> {
+    let key = key_file(lab)?;
     let mut text = format!("[router.bgp]\nas = {NODES_AS}\n");
     for (segment, offers) in SEGMENTS.iter().zip([["default"; 2], ["pools", INSIDE_V6]]) {
         let keys = [format!("key-file = \"{}\"\n", key.display()), String::new()];
@@ -62,7 +68,7 @@ pub(super) fn sessions_with_routers(lab: &Lab) -> Result<String, LabError> {
 }
 
 impl<'a> Nodes<'a> {
-    pub(super) fn new(lab: &'a Lab) -> Result<Self, LabError> {
+    pub(crate) fn new(lab: &'a Lab) -> Result<Self, LabError> {
         cluster::ensure_key(lab)?;
         Ok(Self {
             lab,
@@ -77,7 +83,7 @@ impl<'a> Nodes<'a> {
     }
 
     /// Starts the node of a host with these further tables, and waits until its replicas vote.
-    pub(super) fn start(&mut self, host: u16, bgp: &str) -> Result<(), LabError> {
+    pub(crate) fn start(&mut self, host: u16, bgp: &str) -> Result<(), LabError> {
         self.running.remove(&host);
         self.starts += 1;
         let directory = self.directory.join(format!("n{host}"));
@@ -88,6 +94,11 @@ impl<'a> Nodes<'a> {
         command.args(["node", "--config"]).arg(file);
         let log = format!("nodes/n{host}.{}.log", self.starts);
         self.running.insert(host, Daemon::start(self.lab, command, &log)?);
+        self.until_ready()
+    }
+
+    /// Waits until the replicas of all nodes vote.
+    pub(crate) fn until_ready(&self) -> Result<(), LabError> {
         for host in self.running.keys() {
             let address = format!("{}:{METRICS_PORT}", control(*host));
             expect(Command::new(program()?).args([
@@ -102,7 +113,7 @@ impl<'a> Nodes<'a> {
     }
 
     /// Adds tables to the configuration of a running node.
-    pub(super) fn extend(&self, host: u16, tables: &str) -> Result<(), LabError> {
+    pub(crate) fn extend(&self, host: u16, tables: &str) -> Result<(), LabError> {
         let file = self.file(host);
         let added =
             std::fs::read_to_string(&file).and_then(|it| std::fs::write(&file, it + tables));
@@ -112,7 +123,7 @@ impl<'a> Nodes<'a> {
         expect(command.arg(self.lab.directory().join(KEY_FILE))).map(drop)
     }
 
-    pub(super) fn metrics(&self, host: u16) -> Result<Metrics, LabError> {
+    pub(crate) fn metrics(&self, host: u16) -> Result<Metrics, LabError> {
         let read = || {
             let mut stream = TcpStream::connect((control(host), METRICS_PORT))?;
             stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
@@ -123,7 +134,7 @@ impl<'a> Nodes<'a> {
     }
 
     /// Waits until all four BFD sessions of a node are up. Routers notice its end only then.
-    pub(super) fn until_watched(&self, host: u16) -> Result<(), LabError> {
+    pub(crate) fn until_watched(&self, host: u16) -> Result<(), LabError> {
         until("BFD", || Ok(self.metrics(host)?.sum("nearstate_bfd_up") == 4))
     }
 
@@ -146,8 +157,11 @@ impl<'a> Nodes<'a> {
         );
         for segment in &SEGMENTS {
             let (side, shared, own) = (segment.side, segment.networks(1), segment.of_host(host));
-            let _ =
-                writeln!(text, "[router.{side}]\naddresses = {shared:?}\nnode-addresses = {own:?}");
+            let _ = writeln!(
+                text,
+                "[router.{side}]\nmac = {:?}\naddresses = {shared:?}\nnode-addresses = {own:?}",
+                segment.mac
+            );
         }
         text
     }

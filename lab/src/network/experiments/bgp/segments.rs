@@ -12,32 +12,35 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// The AS of the nodes.
-pub(super) const NODES_AS: u32 = 65_001;
+pub(crate) const NODES_AS: u32 = 65_001;
 /// The MD5 key of the sessions over IPv4.
-pub(super) const KEY: &str = "lab";
+pub(crate) const KEY: &str = "lab";
 /// Pause between two looks at the routes. It limits the resolution of all times.
 const LOOK_PAUSE: Duration = Duration::from_millis(5);
 const ROUTES_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// One side of the hosts, with its router.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Segment {
-    pub(super) router: Host,
+pub(crate) struct Segment {
+    pub(crate) router: Host,
     /// The hosts' interface.
-    pub(super) side: &'static str,
-    pub(super) router_as: u32,
+    pub(crate) side: &'static str,
+    pub(crate) router_as: u32,
+    /// The Ethernet address that the nodes share.
+    pub(crate) mac: &'static str,
     /// The beginnings of all addresses on the segment.
     v4: &'static str,
     v6: &'static str,
     /// What the router announces, for IPv4 and IPv6.
-    pub(super) behind: [&'static str; 2],
+    pub(crate) behind: [&'static str; 2],
 }
 
-pub(super) const SEGMENTS: [Segment; 2] = [
+pub(crate) const SEGMENTS: [Segment; 2] = [
     Segment {
         router: Host::Inner,
         side: "inside",
         router_as: 65_002,
+        mac: "02:00:00:00:04:01",
         v4: "10.4.0.",
         v6: "2001:db8:c::",
         behind: [INSIDE, INSIDE_V6],
@@ -46,6 +49,7 @@ pub(super) const SEGMENTS: [Segment; 2] = [
         router: Host::Outer,
         side: "outside",
         router_as: 65_003,
+        mac: "02:00:00:00:05:01",
         v4: "10.5.0.",
         v6: "2001:db8:d::",
         behind: ["0.0.0.0/0", "::/0"],
@@ -58,21 +62,21 @@ impl Segment {
     }
 
     /// Returns the addresses with this number, with the lengths of their networks.
-    pub(super) fn networks(&self, number: u16) -> [String; 2] {
+    pub(crate) fn networks(&self, number: u16) -> [String; 2] {
         let [v4, v6] = self.addresses(number);
         [v4 + "/24", v6 + "/64"]
     }
 
-    pub(super) fn of_router(&self) -> [String; 2] {
+    pub(crate) fn of_router(&self) -> [String; 2] {
         self.addresses(254)
     }
 
-    pub(super) fn of_host(&self, host: u16) -> [String; 2] {
+    pub(crate) fn of_host(&self, host: u16) -> [String; 2] {
         self.addresses(10 + host)
     }
 
     /// Joins the router's cables, and removes the routes of earlier experiments.
-    pub(super) fn create(&self, lab: &Lab) -> Result<(), LabError> {
+    pub(crate) fn create(&self, lab: &Lab) -> Result<(), LabError> {
         for (destination, _) in steering::towards(self.router) {
             // A new lab has no such route.
             let _ = lab.ip(self.router, &format!("route del {destination}\n"));
@@ -102,7 +106,7 @@ impl Segment {
 
 /// Waits until both routers spread their packets over exactly the first `hosts` hosts. Returns when
 /// each of them did.
-pub(super) fn until_next_hops(lab: &Lab, hosts: u16) -> Result<[Instant; 2], LabError> {
+pub(crate) fn until_next_hops(lab: &Lab, hosts: u16) -> Result<[Instant; 2], LabError> {
     let began = Instant::now();
     let mut found = [None; 2];
     loop {

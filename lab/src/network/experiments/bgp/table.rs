@@ -1,17 +1,23 @@
 //! A node of a running cluster learns a table of the Internet's size, and so does BIRD.
 //!
+//! In `edge-routes` the session belongs to the cluster, and all nodes learn the table.
+//!
 //! Another BIRD sends the routes. The learning BIRD only keeps them, and gives its kernel none.
 
 use super::daemons::{BIRD_EAGER, bird_routes, start_bird};
-use super::nodes::Nodes;
+use super::nodes::{Metrics, Nodes};
 use super::segments::{NODES_AS, SEGMENTS, Segment};
 use crate::network::address_plan::Host;
 use crate::network::check::Case;
 use crate::network::error::LabError;
 use crate::network::experiments::Options;
+use crate::network::experiments::edge::{
+    MILLION,
+    commands::{Edge, PREFIXES},
+};
 use crate::network::namespaces::Lab;
 use crate::network::report::LabReport;
-use crate::network::system_under_test::{Daemon, System, until};
+use crate::network::system_under_test::{Daemon, System, within};
 use crate::usage::{private_bytes, processor_time};
 use nearstate_text::{Align, TextTable};
 use serde::Serialize;
@@ -37,7 +43,7 @@ const OWNED: &str = "nearstate_shard_owned";
 const LEASES_OVER: &str = "nearstate_events_total{event=\"leases_over\"";
 
 /// The origin of each prefix.
-type Routes = BTreeMap<(Ipv4Addr, u8), u32>;
+pub(crate) type Routes = BTreeMap<(Ipv4Addr, u8), u32>;
 
 /// What learning the table has cost a process.
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -91,32 +97,35 @@ fn sender(routes: &Routes) -> String {
     text + "}\n"
 }
 
-/// Watches a process while `count` rises. `begin` lets it start its session.
+/// Watches processes while `count` rises. `begin` lets them start their session.
 fn measure(
-    process: &Daemon,
+    processes: &[&Daemon],
     begin: impl FnOnce() -> Result<(), LabError>,
     mut count: impl FnMut() -> Result<u64, LabError>,
-) -> Result<Cost, LabError> {
-    let pid = process.id();
-    let (memory, processor, began) = (private_bytes(pid), processor_time(pid), Instant::now());
+) -> Result<Vec<Cost>, LabError> {
+    let pids = || processes.iter().map(|process| process.id());
+    let times = || Vec::from_iter(pids().map(processor_time));
+    let (memory, before, began) =
+        (Vec::from_iter(pids().map(private_bytes)), times(), Instant::now());
     begin()?;
     let (mut first, mut last, mut routes) = (began, began, 0);
-    let mut used = Duration::ZERO;
+    let mut used = before.clone();
     while (routes == 0 || last.elapsed() < QUIET) && began.elapsed() < TIMEOUT {
         let now = count()?;
         if now != routes {
-            (last, routes, used) = (Instant::now(), now, processor_time(pid));
+            (last, routes, used) = (Instant::now(), now, times());
         } else if routes == 0 {
             first = Instant::now();
         }
         std::thread::sleep(LOOK_PAUSE);
     }
-    Ok(Cost {
+    let cost = |(at, pid): (usize, u32)| Cost {
         routes,
         seconds: last.saturating_duration_since(first).as_secs_f64(),
-        processor_seconds: used.saturating_sub(processor).as_secs_f64(),
-        memory_mb: private_bytes(pid).saturating_sub(memory) as f64 / 1e6,
-    })
+        processor_seconds: used[at].saturating_sub(before[at]).as_secs_f64(),
+        memory_mb: private_bytes(pid).saturating_sub(memory[at]) as f64 / 1e6,
+    };
+    Ok(pids().enumerate().map(cost).collect())
 }
 
 /// The nodes run meanwhile, so that both have the same share of the machine.
@@ -130,82 +139,162 @@ fn learn_with_bird(lab: &Lab) -> Result<Cost, LabError> {
          ipv4 {{ import all; export none; }}; }}\n",
         OUTSIDE.router_as
     );
-    measure(&start_bird(lab, host, &config)?, || Ok(()), || Ok(bird_routes(lab, host)))
+    Ok(measure(&[&start_bird(lab, host, &config)?], || Ok(()), || Ok(bird_routes(lab, host)))?[0])
 }
 
-/// Also returns how often the node had fewer shards than before, or a lease ended before a packet.
-fn learn_with_node(nodes: &Nodes<'_>, routes: usize) -> Result<(Cost, u64), LabError> {
-    let bgp = format!(
-        "[router.bgp]\nas = {NODES_AS}\n[[router.bgp.peer]]\naddress = \"{}\"\nas = {}\n\
-         accept = [\"all\"]\nprefixes-max = {routes}\n",
-        OUTSIDE.of_router()[0],
-        OUTSIDE.router_as
-    );
-    let before = nodes.metrics(1)?;
-    let mut lapses = 0;
+/// What a node has spent, and how often it had fewer shards than before or a lease ended before a
+/// packet.
+struct Learner {
+    name: String,
+    cost: Cost,
+    lapses: u64,
+}
+
+/// Watches the nodes of the first `hosts` hosts. `metric` counts the routes of each.
+fn learn_with_nodes(
+    nodes: &Nodes<'_>,
+    hosts: u16,
+    metric: &str,
+    begin: impl FnOnce() -> Result<(), LabError>,
+) -> Result<Vec<Learner>, LabError> {
+    let read = || (1..=hosts).map(|host| nodes.metrics(host)).collect::<Result<Vec<_>, _>>();
+    let before = read()?;
+    let (mut lapses, mut routes) = (vec![0; before.len()], vec![0; before.len()]);
     let count = || {
-        let now = nodes.metrics(1)?;
-        lapses += u64::from(now.sum(OWNED) < before.sum(OWNED));
-        Ok(now.sum("nearstate_bgp_learned_routes"))
+        for (at, now) in read()?.iter().enumerate() {
+            lapses[at] += u64::from(now.sum(OWNED) < before[at].sum(OWNED));
+            routes[at] = now.sum(metric).saturating_sub(before[at].sum(metric));
+        }
+        Ok(routes.iter().sum())
     };
-    let cost = measure(&nodes.running[&1], || nodes.extend(1, &bgp), count)?;
-    Ok((cost, lapses + nodes.metrics(1)?.sum(LEASES_OVER) - before.sum(LEASES_OVER)))
+    let processes: Vec<_> = (1..=hosts).map(|host| &nodes.running[&host]).collect();
+    let costs = measure(&processes, begin, count)?;
+    let learner = |(at, now): (usize, &Metrics)| Learner {
+        name: if hosts == 1 { "node".to_owned() } else { format!("n{}", at + 1) },
+        cost: Cost { routes: routes[at], ..costs[at] },
+        lapses: lapses[at] + now.sum(LEASES_OVER) - before[at].sum(LEASES_OVER),
+    };
+    Ok(read()?.iter().enumerate().map(learner).collect())
 }
 
-fn compare(lab: &Lab, routes: &Routes) -> Result<LabReport, LabError> {
+/// Where the session with the sender lives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Session {
+    OfNode,
+    OfCluster,
+}
+
+fn compare(lab: &Lab, routes: &Routes, session: Session) -> Result<LabReport, LabError> {
     SEGMENTS.iter().try_for_each(|segment| segment.create(lab))?;
     eprintln!("the sender loads {} routes ...", routes.len());
     let _sender = start_bird(lab, OUTSIDE.router, &sender(routes))?;
     let mut nodes = Nodes::new(lab)?;
-    let is_loaded = || Ok(bird_routes(lab, OUTSIDE.router) >= routes.len() as u64);
-    until("the sender", is_loaded).or_else(|_| until("the sender", is_loaded))?;
+    within(TIMEOUT, "the sender", || Ok(bird_routes(lab, OUTSIDE.router) >= routes.len() as u64))?;
     (1..=lab.config.nodes).try_for_each(|host| nodes.start(host, ""))?;
     eprintln!("BIRD learns them ...");
     let bird = learn_with_bird(lab)?;
-    eprintln!("a node learns them ...");
-    let (node, lapses) = learn_with_node(&nodes, routes.len())?;
-    Ok(report(routes.len() as u64, bird, node, lapses))
+    let ([address, _], asn) = (OUTSIDE.of_router(), OUTSIDE.router_as);
+    let peer =
+        format!("address = \"{address}\"\naccept = [\"all\"]\nprefixes-max = {}\n", routes.len());
+    let learners = match session {
+        Session::OfNode => {
+            eprintln!("a node learns them ...");
+            let bgp =
+                format!("[router.bgp]\nas = {NODES_AS}\n[[router.bgp.peer]]\nas = {asn}\n{peer}");
+            learn_with_nodes(&nodes, 1, "nearstate_bgp_learned_routes", || nodes.extend(1, &bgp))?
+        }
+        Session::OfCluster => {
+            eprintln!("the cluster learns them ...");
+            let (edge, peer) = (Edge::near(lab), format!("[[peer]]\nasn = {asn}\n{peer}"));
+            edge.apply("")?;
+            learn_with_nodes(&nodes, lab.config.nodes, PREFIXES, || edge.apply(&peer))?
+        }
+    };
+    Ok(report(session, routes.len() as u64, bird, &learners))
+}
+
+/// Returns the routes of the options: `count` of them if that is given.
+pub(in crate::network::experiments) fn chosen(
+    options: &Options,
+    count: Option<u32>,
+) -> Result<Routes, LabError> {
+    let routes = options.routes.as_deref().map_or_else(|| Ok(generated()), read)?;
+    Ok(match count {
+        Some(count) => resized(routes, count as usize),
+        None => routes,
+    })
+}
+
+/// Leaves routes out evenly, or adds /24s within them in turn while they have room.
+fn resized(mut routes: Routes, count: usize) -> Routes {
+    let all = routes.len();
+    if count <= all {
+        let kept = routes.into_iter().enumerate().filter(|(at, _)| at * count % all < count);
+        return kept.map(|(_, route)| route).collect();
+    }
+    let mut wide = Vec::from_iter(routes.iter().map(|(prefix, origin)| (*prefix, *origin)));
+    for number in 0u32.. {
+        wide.retain(|((_, length), _)| *length < 24 && number < 1 << (24 - length));
+        for ((address, _), origin) in &wide {
+            if routes.len() < count {
+                let within = Ipv4Addr::from_bits(address.to_bits() + (number << 8));
+                routes.entry((within, 24)).or_insert(*origin);
+            }
+        }
+        if routes.len() == count || wide.is_empty() {
+            break;
+        }
+    }
+    routes
 }
 
 pub(in crate::network::experiments) fn run(
     lab: &Lab,
     options: &Options,
+    session: Session,
 ) -> Result<LabReport, LabError> {
     super::check_hosts(lab)?;
-    let routes = options.routes.as_deref().map_or_else(|| Ok(generated()), read)?;
-    let report = compare(lab, &routes);
+    let usual = (session == Session::OfCluster).then_some(MILLION);
+    let report = compare(lab, &chosen(options, options.edge.prefixes.or(usual))?, session);
     lab.clear().and(report)
 }
 
-fn report(sent: u64, bird: Cost, node: Cost, lapses: u64) -> LabReport {
+fn report(session: Session, sent: u64, bird: Cost, learners: &[Learner]) -> LabReport {
     let right = ["routes", "seconds", "processor seconds", "memory MB", "lost leases"];
     let right = right.map(|title| (title, Align::Right));
     let mut table = TextTable::new(&[&[("system", Align::Left)], &right[..]].concat());
     let figures = |it: Cost| [it.seconds, it.processor_seconds, it.memory_mb];
-    let ratios = [0, 1, 2].map(|at| figures(node)[at] / figures(bird)[at]);
-    for (name, routes, figures, lapses) in [
-        ("BIRD", Some(bird.routes), figures(bird), None),
-        ("node", Some(node.routes), figures(node), Some(lapses)),
-        ("ratio", None, ratios, None),
-    ] {
+    let most = |at: usize| learners.iter().map(|it| figures(it.cost)[at]).fold(0.0, f64::max);
+    let ratios = [0, 1, 2].map(|at| most(at) / figures(bird)[at]);
+    let mut row = |name: &str, routes, figures: [f64; 3], lapses| {
         let count = |it: Option<u64>| it.map_or("-".to_owned(), |it| it.to_string());
         let figures = figures.map(|figure| format!("{figure:.2}"));
         table.row(
             [&[name.to_owned(), count(routes)], &figures[..], &[count(lapses)]].concat(),
             None,
         );
+    };
+    row("BIRD", Some(bird.routes), figures(bird), None);
+    let mut cases = Vec::new();
+    for Learner { name, cost, lapses } in learners {
+        row(name, Some(cost.routes), figures(*cost), Some(*lapses));
+        let is_complete = cost.routes as f64 >= sent as f64 * COMPLETE_SHARE;
+        let missing = if is_complete { 0 } else { sent - cost.routes };
+        let lapse = (*lapses > 0).then(|| "it has lost a lease".to_owned());
+        cases.push(Case::counted(System::Cluster, name, missing, sent, "routes are missing"));
+        cases.push(Case::new(System::Cluster, name, lapse));
     }
-    let is_complete = node.routes as f64 >= sent as f64 * COMPLETE_SHARE;
-    let missing = if is_complete { 0 } else { sent - node.routes };
-    let cases = vec![
-        Case::counted(System::Cluster, "node", missing, sent, "routes are missing"),
-        Case::new(System::Cluster, "node", (lapses > 0).then(|| "it has lost a lease".to_owned())),
-    ];
+    row(if learners.len() == 1 { "ratio" } else { "highest ratio" }, None, ratios, None);
+    let costs = Vec::from_iter(learners.iter().map(|it| it.cost));
+    let (name, key, costs) = match session {
+        Session::OfNode => ("routes", "node", json!(costs[0])),
+        Session::OfCluster => ("edge-routes", "nodes", json!(costs)),
+    };
     let json = json!({
-        "machine": crate::machine(), "routes": sent, "bird": bird, "node": node,
-        "lost_leases": lapses,
+        "machine": crate::machine(), "routes": sent, "bird": bird, key: costs,
+        "lost_leases": learners.iter().map(|it| it.lapses).sum::<u64>(),
     });
-    LabReport { name: "routes", table, json, plot: None, cases: Some(cases) }
+    LabReport { name, table, json, plot: None, cases: Some(cases) }
 }
 
 #[cfg(test)]
@@ -224,5 +313,17 @@ mod tests {
             [((Ipv4Addr::new(192, 0, 2, 0), 24), 64_500)].into()
         );
         assert_eq!(generated().len(), ROUTES as usize);
+    }
+
+    #[test]
+    fn a_table_shrinks_evenly_and_grows_by_prefixes_within_its_own() {
+        let route = |second, third, length| ((Ipv4Addr::new(11, second, third, 0), length), 7);
+        let four =
+            Routes::from([route(0, 0, 23), route(1, 0, 24), route(2, 0, 22), route(3, 0, 25)]);
+        assert_eq!(resized(four.clone(), 2), [route(0, 0, 23), route(2, 0, 22)].into());
+        let mut grown = four.clone();
+        grown.extend([route(0, 0, 24), route(2, 0, 24), route(0, 1, 24)]);
+        assert_eq!(resized(four.clone(), 7), grown);
+        assert_eq!(resized(four, 100).len(), 4 + 2 + 4, "they have no more room");
     }
 }

@@ -127,12 +127,25 @@ fn send(
     let mut messages: Vec<_> =
         messages.map(|(to, control)| MMsgHdr::new_with_addr(to, &payload, control)).collect();
     let mut sockets = sockets.iter().cycle();
+    pace(window, PORTS.into(), counter, ended, || {
+        // Packets that the kernel refuses never arrive, and so count as lost.
+        let _ = sendmmsg(sockets.next().expect("a cycle"), &mut messages, SendFlags::empty());
+    })
+}
+
+/// Calls `send` whenever the window has room for its `packets`, until the flag is set.
+pub(crate) fn pace(
+    window: &Window,
+    packets: u64,
+    counter: &LinkCounter,
+    ended: &AtomicBool,
+    mut send: impl FnMut(),
+) -> Result<(), LabError> {
     let mut arrived = 0;
     let mut arrived_at = Instant::now();
     while !ended.load(Relaxed) {
-        if window.admit(PORTS.into(), arrived) {
-            // Packets that the kernel refuses never arrive, and so count as lost.
-            let _ = sendmmsg(sockets.next().expect("a cycle"), &mut messages, SendFlags::empty());
+        if window.admit(packets, arrived) {
+            send();
             continue;
         }
         let before = core::mem::replace(&mut arrived, counter.received()?);
@@ -151,14 +164,14 @@ fn send(
 }
 
 /// Counts the packets under way for all senders. `arrived` is a reading of the server's counter.
-struct Window {
+pub(crate) struct Window {
     /// The value that the counter reaches if all sent packets arrive.
     sent: AtomicU64,
     lost: AtomicU64,
 }
 
 impl Window {
-    const fn new(arrived: u64) -> Self {
+    pub(crate) const fn new(arrived: u64) -> Self {
         Self { sent: AtomicU64::new(arrived), lost: AtomicU64::new(0) }
     }
 

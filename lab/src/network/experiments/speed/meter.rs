@@ -14,15 +14,15 @@ const STATISTICS: &str = "/proc/stat";
 
 /// The result of one measurement.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Reading {
+pub(crate) struct Reading {
     /// Bytes or packets that arrived in a second.
-    pub(super) rate: f64,
+    pub(crate) rate: f64,
     /// Average number of busy processors.
-    pub(super) busy_processors: f64,
+    pub(crate) busy_processors: f64,
 }
 
 /// Runs each generator in a thread until its flag is set. `arrived` counts their bytes or packets.
-pub(super) fn measure<G>(
+pub(crate) fn measure<G>(
     generators: impl Iterator<Item = G>,
     arrived: impl Fn() -> Result<u64, LabError>,
     time: Duration,

@@ -5,8 +5,8 @@
 //! system is compared with nftables on the same [`Route`].
 
 mod bulk;
-mod datagrams;
-mod meter;
+pub(super) mod datagrams;
+pub(super) mod meter;
 mod report;
 mod route;
 
