@@ -40,7 +40,7 @@ pub(crate) fn customer_file(number: u64) -> String {
         "name = 'c{number}'\nslots = 1\n[router.inside]\nvlan = {}\naddresses = ['{own}/24']\n\
          [vpn]\ndistinguisher = '65000:{number}'\ntargets = ['65000:{number}']\n{}",
         100 + number,
-        if number == RED.0.into() { &peer } else { "" }
+        if number == u64::from(RED.0) { &peer } else { "" }
     )
 }
 

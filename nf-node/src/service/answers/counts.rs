@@ -233,7 +233,7 @@ pub(crate) struct NodeCounts {
     /// The state of BGP, if the node has peers.
     pub(crate) bgp: Option<BgpState>,
     /// The counts about the provider edge.
-    edge: Vec<(&'static str, u64)>,
+    pub(crate) edge: Vec<(&'static str, u64)>,
     /// Attachments that do not fit the chain, and uplinks that are down.
     pub(crate) misplaced: u64,
     pub(crate) uplinks_down: u64,

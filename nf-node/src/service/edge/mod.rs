@@ -89,7 +89,6 @@ impl EdgeThread {
     }
 
     /// Returns `None` if the thread is stalled.
-    #[expect(clippy::disallowed_methods, reason = "the edge: waits for a thread")]
     pub(crate) async fn ask<T: Send + 'static>(
         &self,
         question: impl FnOnce(&mut Desk) -> T + Send + 'static,

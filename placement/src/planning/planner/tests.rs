@@ -76,7 +76,7 @@ fn any_preferences() -> impl Strategy<Value = Preferences> {
     parts.prop_map(|(domains, drained, owners)| {
         let nodes = (0..4).map(|number| format!("n{number}")).collect();
         let chosen = crate::planning::preferences::ChosenOwners { nodes, owners };
-        Preferences { domains, drained, chosen, rebalance_interval_s: None }
+        Preferences { domains, drained, chosen, rebalance_interval_s: None, speaker: None }
     })
 }
 
