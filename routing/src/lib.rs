@@ -8,6 +8,7 @@ mod bgp;
 mod config;
 pub mod edge;
 pub mod fib;
+mod guard;
 mod ip;
 mod names;
 mod neighbour;
@@ -21,6 +22,8 @@ mod time;
 
 pub use config::{COMMUNITIES_MAX, Md5Key, Offer, PeerConfig, SpeakerConfig};
 pub use fib::{Fib, FibFull, FibWriter};
+#[doc(hidden)]
+pub use guard::{guarded, is_guarded};
 pub use ipnet::IpNet;
 pub use neighbour::{Family, LinkId, Neighbour};
 pub use policy::{Announce, Community, PrefixRule};

@@ -66,7 +66,7 @@ enum LabCommand {
         config: Option<PathBuf>,
     },
     /// Run an experiment, print its table, and write lab-NAME.json and lab-NAME.svg
-    Run(RunArgs),
+    Run(Box<RunArgs>),
     /// Show the namespaces and the processes in them
     Status,
     /// End all processes of the lab and remove it, also after a crash

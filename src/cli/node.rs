@@ -252,6 +252,9 @@ fn abort_on_panic(log: Output) {
         if nearstate_api::is_api_thread() {
             return tracing::error!("a task of the API has failed, and the node goes on: {panic}");
         }
+        if nearstate_routing::is_guarded() {
+            return tracing::error!("a step of routing has failed, and the node goes on: {panic}");
+        }
         end_after_timeout(|| std::process::abort());
         log.finish();
         report(panic);

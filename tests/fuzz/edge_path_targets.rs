@@ -61,6 +61,7 @@ fn samples() -> Vec<(&'static str, Vec<u8>)> {
 }
 
 /// Corrects the checksum of an IPv4 header without options, behind a tag or two labels.
+#[expect(clippy::ptr_arg, reason = "the seals of other targets change the length")]
 fn seal(bytes: &mut Vec<u8>) {
     let at = if bytes.starts_with(&MPLS) { 10 } else { 6 };
     if let Some(header @ [0x45, ..]) = bytes.get_mut(at..at + 20) {

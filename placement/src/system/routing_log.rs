@@ -18,6 +18,8 @@ use std::sync::Arc;
 
 /// Most bytes of all entries. A snapshot must still hold them.
 pub const LOG_BYTES_MAX: usize = 3 << 30;
+/// The entries that one append frees. All at once could take as long as a lease.
+const FREED_AT_ONCE: usize = 4096;
 const APPEND_BYTE: u8 = 0xb3;
 const HEAD_BYTES: usize = 16;
 const FRAME_BYTES: usize = 8;
@@ -66,16 +68,24 @@ pub enum Appended {
 }
 
 /// See the module documentation.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Eq)]
 pub struct RoutingLog {
     first: u64,
     entries: VecDeque<Arc<[u8]>>,
     bytes: usize,
+    /// Entries that the log has forgotten, and has not freed yet.
+    forgotten: Vec<Arc<[u8]>>,
+}
+
+impl PartialEq for RoutingLog {
+    fn eq(&self, other: &Self) -> bool {
+        self.first == other.first && self.entries == other.entries
+    }
 }
 
 impl Default for RoutingLog {
     fn default() -> Self {
-        Self { first: 1, entries: VecDeque::new(), bytes: 0 }
+        Self { first: 1, entries: VecDeque::new(), bytes: 0, forgotten: Vec::new() }
     }
 }
 
@@ -121,7 +131,9 @@ impl RoutingLog {
         if self.bytes - freed + entry.len() > LOG_BYTES_MAX {
             return Appended::Full;
         }
-        self.entries.drain(..count);
+        self.forgotten.extend(self.entries.drain(..count));
+        self.forgotten.truncate(self.forgotten.len().saturating_sub(FREED_AT_ONCE));
+        self.forgotten.shrink_to(4 * self.forgotten.len());
         self.entries.push_back(entry.into());
         self.first += count as u64;
         self.bytes = self.bytes - freed + entry.len();

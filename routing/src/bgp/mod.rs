@@ -14,7 +14,6 @@ pub(crate) mod tests;
 mod update;
 
 use crate::neighbour::Family;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
 pub(crate) use attributes::Attributes;
 pub(crate) use export::{Export, PREFIXES_PER_UPDATE, withdrawal, withdrawals};
@@ -114,5 +113,5 @@ fn take_field<'a>(bytes: &mut &'a [u8], has_long_length: bool) -> Option<&'a [u8
 
 /// Runs the codec on bytes of a peer. A panic counts as a refusal.
 fn decode<T, E>(parse: impl FnOnce() -> Result<T, E>) -> Option<T> {
-    catch_unwind(AssertUnwindSafe(parse)).ok()?.ok()
+    crate::guarded(parse)?.ok()
 }

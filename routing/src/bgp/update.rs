@@ -252,7 +252,8 @@ impl<'a> Reader<'a> {
     /// Reads one attribute. Returns nothing if it is malformed.
     fn read(&mut self, flags: u8, code: u8, value: &[u8]) -> Option<()> {
         let Some(rule) = rule(code) else {
-            if self.dialect.is_of_edge && flags & BOTH == BOTH {
+            // A reflector may know the attribute, and end its session if a customer has forged it.
+            if self.dialect.is_of_edge && self.dialect.is_internal && flags & BOTH == BOTH {
                 self.update.attributes.pass_on(BOTH | PARTIAL, code, value);
             }
             return (flags & OPTIONAL != 0).then_some(());

@@ -9,9 +9,12 @@ use crate::bgp::{self, HEADER_BYTES, Kind, Message, Notification, Open};
 use crate::report::Count;
 use crate::tcp::{ACK, Connection, Phase, RST, SYN, Segment, Signature, mss_for};
 use crate::time::Instant;
+use std::time::Duration;
 
 /// The most connections with one peer. A further one replaces the least advanced of the peer's.
 const CONNECTIONS_MAX: usize = 4;
+/// For this long after a session has begun, an OPEN on another connection is a late collision.
+const RACE_TIME: Duration = Duration::from_secs(4);
 
 impl<E: Exchange> Peer<E> {
     pub(crate) fn on_segment(
@@ -177,6 +180,14 @@ impl<E: Exchange> Peer<E> {
         open: &Open,
         shared: &mut Shared<E::Routes>,
     ) -> Result<(), Ending> {
+        let has_restarted = |at: &usize| {
+            let agreed = self.sessions[*at].agreement().and_then(|it| it.restart);
+            !is_outbound && agreed.and(open.restart).is_some() && now.since(self.since) > RACE_TIME
+        };
+        // The peer's kernel may have reset the old connection in vain (RFC 4724, 4.2).
+        if let Some(index) = self.established().filter(has_restarted) {
+            self.end(now, index, &Ending::ConnectionLost, shared);
+        }
         let keeps_outbound = (shared.router_id, shared.asn) > (open.router_id, open.asn);
         let wins = |other: &Session<E>| match other.stage {
             Stage::Connect => false,

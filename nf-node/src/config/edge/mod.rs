@@ -178,10 +178,16 @@ impl EdgeFile {
         require(!own.is_taken(address), "address", || {
             format!("is {address}, which a node, a gateway or the chain has: give a free one")
         })?;
-        for (at, TransportConfig { via, .. }) in self.transports.iter().enumerate() {
+        for (at, TransportConfig { to, via, .. }) in self.transports.iter().enumerate() {
             let is_neighbour = own.address_towards(*via).is_some() && !own.has(*via);
             require(is_neighbour, &format!("transport.{at}.via"), || {
                 format!("is {via}, which is no neighbour in a network of the nodes' [router]")
+            })?;
+            let has_rival = self.transports.iter().any(|it| it.to == *to && it.via != *via);
+            require(!has_rival || own.is_gateway(*via), &format!("transport.{at}.via"), || {
+                format!(
+                    "is {via}, whose failure no node would notice: name it in a route of [router]"
+                )
             })?;
         }
         for (at, peer) in self.peers.iter().enumerate() {

@@ -12,6 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The largest packet of a session, unless its attachment has a smaller MTU.
 const MTU_USUAL: usize = 1500;
+/// The same beyond the links. Sessions hear no ICMP errors, so they stay below any usual path's MTU.
+const MTU_FAR: usize = 1280;
 
 pub(super) fn network(prefix: &Prefix) -> IpNet {
     IpNet::new_assert(prefix.address(), prefix.length())
@@ -83,6 +85,11 @@ impl OwnSide {
         self.configs().any(is_named) || self.externals().any(|it| it.contains(&address))
     }
 
+    /// Whether a static route names a neighbour. Only then do nodes notice its silence.
+    pub(super) fn is_gateway(&self, neighbour: IpAddr) -> bool {
+        self.configs().flat_map(|it| &it.routes).any(|it| it.via == neighbour)
+    }
+
     /// Returns the shared address in the network of a neighbour.
     pub(super) fn address_towards(&self, neighbour: IpAddr) -> Option<IpAddr> {
         let mut all = self.configs().flat_map(|it| &it.addresses);
@@ -92,7 +99,7 @@ impl OwnSide {
     /// Returns the largest packet to a peer. It does not depend on a node's interfaces.
     pub(super) fn mtu_towards(&self, peer: IpAddr) -> u16 {
         let near = self.configs().find(|it| it.is_on_link(peer));
-        let smallest = || self.configs().filter_map(|it| it.mtu).min();
+        let smallest = || self.configs().filter_map(|it| it.mtu).chain([MTU_FAR]).min();
         near.map_or_else(smallest, |it| it.mtu).unwrap_or(MTU_USUAL).min(MTU_USUAL) as u16
     }
 

@@ -81,6 +81,7 @@ fn an_error_in_the_file_of_the_edge_says_what_to_do() {
         ("restart-time-s = 120", "restart_time_s = '2h'", "at most 4095"),
         ("label = 300", "label = 7", "`transport.0.label` is reserved"),
         ("via = \"192.0.2.1\"", "via = '203.0.113.1'", "no neighbour in a network"),
+        ("label = 300", "[[transport]]\nto = '10.255.0.2/32'\nvia = '192.0.2.7'", "no node would"),
         ("10.255.0.2/32", "2001:db8::/32", "edges have IPv4 addresses"),
         ("\"10.255.0.9\"", "'fe80::1'", "no link-local addresses"),
         ("\"10.255.0.9\"", "'192.0.2.2'", "an address of this cluster"),

@@ -212,7 +212,7 @@ impl Router {
     }
 
     /// Whether a packet goes from one site of a customer to another. With zones the chain decides.
-    fn is_between_sites(&self, side: Side, to: &Address) -> bool {
+    pub(in crate::router) fn is_between_sites(&self, side: Side, to: &Address) -> bool {
         if !self.joins_sites(side) || self.has_topology || self.is_external(to) {
             return false;
         }

@@ -12,11 +12,15 @@ use std::sync::Arc;
 
 /// One table can have half of the incoming buffers, which hold the windows of four peers.
 const ROOM: LaneRoom = LaneRoom { incoming: 2048, outgoing: 512 };
+/// Stranded packets only go to the edge.
+const STRANDED_ROOM: LaneRoom = LaneRoom { incoming: 256, outgoing: 1 };
 
 /// The IP packets of the cluster's sessions, each with its table.
 #[derive(Debug)]
 pub(crate) struct EdgeLanes {
     pub(super) lanes: Lanes<TableId>,
+    /// Packets of the edge whose link is down at this node.
+    stranded: Lanes<TableId>,
     /// The waiting packets of each table.
     waiting: Box<[AtomicU16]>,
 }
@@ -25,7 +29,11 @@ impl EdgeLanes {
     /// Makes empty queues. `bell` rings for each packet, and when there is room to send again.
     pub(crate) fn new(bell: Arc<Doorbell>) -> Self {
         let waiting = (0..=u16::MAX).map(|_| AtomicU16::new(0)).collect();
-        Self { lanes: Lanes::new(bell, ROOM), waiting }
+        Self {
+            stranded: Lanes::new(bell.clone(), STRANDED_ROOM),
+            lanes: Lanes::new(bell, ROOM),
+            waiting,
+        }
     }
 
     /// Gives the edge a copy of a packet. Returns `false` if too many of its table wait.
@@ -58,8 +66,18 @@ impl EdgeLanes {
         self.lanes.take_outgoing(|parcel| read(parcel.party, &parcel.packet))
     }
 
+    /// Returns a packet to the edge, so that another node sends it.
+    pub(super) fn strand(&self, table: TableId, packet: &[u8]) {
+        self.stranded.deliver(table, packet, 0);
+    }
+
+    /// Shows the next such packet to `read`. Returns whether there was one.
+    pub(crate) fn take_stranded(&self, read: impl FnOnce(TableId, &[u8])) -> bool {
+        self.stranded.receive(|parcel| read(parcel.party, &parcel.packet))
+    }
+
     /// Returns the number of packets that found no room in the edge's queue.
     pub(crate) fn lost(&self) -> u64 {
-        self.lanes.lost()
+        self.lanes.lost() + self.stranded.lost()
     }
 }

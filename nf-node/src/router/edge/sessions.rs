@@ -9,9 +9,12 @@ use crate::frame::{BURST_MAX, Frame, FramePool, Mark};
 use crate::packet;
 use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT};
 use crate::packet::parsed::{Parsed, Transport};
+use crate::router::choice::Origin;
+use crate::router::neighbours::Station;
 use crate::router::tenants::ip_bytes;
 use crate::router::{
-    Arrival, Output, Role, Router, destination, messages, return_hop, source, write_macs,
+    Arrival, Output, Role, Router, destination, is_neighbour_message, messages, return_hop, source,
+    write_macs,
 };
 use crate::verdict::DropReason;
 use nearstate_routing::edge::TableId;
@@ -20,6 +23,10 @@ use nearstate_store::{Address, TenantId, Time};
 
 /// The port of BFD over several hops (RFC 5883).
 const BFD_MULTIHOP_PORT: u16 = 4784;
+
+/// The link of a packet is down at this node.
+#[derive(PartialEq, Eq)]
+struct Stranded;
 
 fn has_session_port(parsed: &Parsed) -> bool {
     let (from, to) = (parsed.tuple.source.port, parsed.tuple.destination.port);
@@ -45,6 +52,9 @@ impl Router {
         }
         // The other threads get copies of packets of BFD, which must not count again.
         let lanes = edge.lanes.as_ref().filter(|_| !frame.is_own);
+        if lanes.is_some() && !self.comes_from_its_way(frame, &parsed.tuple.source.address) {
+            return Some(Arrival::Dropped(DropReason::SpoofedSource));
+        }
         let packet = &frame.as_slice()[parsed.ip.into()..parsed.end.into()];
         Some(match lanes.is_none_or(|lanes| lanes.deliver(table, packet)) {
             true => Arrival::Taken,
@@ -52,9 +62,24 @@ impl Router {
         })
     }
 
-    /// Drops a frame beyond its tenant's quota, unless it belongs to a session.
+    /// A neighbour must use its own link, and a peer further away the side of its route.
+    fn comes_from_its_way(&self, frame: &Frame, peer: &Address) -> bool {
+        let arrived = self.interface_of(frame);
+        self.best_anywhere(peer).is_some_and(|back| match back.origin {
+            Origin::Connected => back.hop.attachment == arrived.id,
+            _ => self.interface(back.hop.attachment).side == arrived.side,
+        })
+    }
+
+    /// Drops a frame beyond its tenant's quota, unless a session needs it.
     #[cold]
     pub(in crate::router) fn on_beyond_quota(&mut self, now: Time, frame: &mut Frame) -> Arrival {
+        if self.edge.is_some() && is_neighbour_message(frame.as_slice()) {
+            return match self.on_attached(now, frame) {
+                Arrival::ForPipe => Arrival::Dropped(DropReason::QuotaReached),
+                arrival => arrival,
+            };
+        }
         let is_ip = ip_bytes(frame).is_some();
         let has_session = |edge: &EdgeLink| {
             let (from, to) = (source(frame).ip(), destination(frame).ip());
@@ -101,7 +126,11 @@ impl Router {
         for _ in 0..BURST_MAX {
             let has_sent = self.has_room(pool)
                 && lanes.lanes.take_outgoing(|parcel| {
-                    let mut send = |it: &mut Self| it.send_session(now, &parcel.packet, pool);
+                    let mut send = |it: &mut Self| {
+                        if it.send_session(now, &parcel.packet, pool) == Some(Stranded) {
+                            lanes.strand(parcel.party, &parcel.packet);
+                        }
+                    };
                     match parcel.party {
                         TableId::OWN => send(self),
                         TableId(id) => self.with_tenant(TenantId(id), send).unwrap_or(()),
@@ -113,34 +142,38 @@ impl Router {
         }
     }
 
-    fn send_session(&mut self, now: Time, packet: &[u8], pool: &mut FramePool) {
+    fn send_session(&mut self, now: Time, packet: &[u8], pool: &mut FramePool) -> Option<Stranded> {
         let (checked, ether_type) = match packet.first().map(|byte| byte >> 4) {
             Some(4) => (packet::checked_ipv4(packet).map(drop), ethernet::TYPE_IPV4),
             _ => (packet::checked_ipv6(packet).map(drop), ethernet::TYPE_IPV6),
         };
-        let Some(mut frame) = (!self.is_standby).then(|| pool.take()).flatten() else { return };
+        let mut frame = (!self.is_standby).then(|| pool.take())??;
         EthernetFrame::new_unchecked(&mut frame.bytes[..]).set_ether_type(ether_type);
         messages::write_packet(&mut frame, packet);
         frame.is_own = true;
         let is_on_own_wire = self.tenant != Mark::CLUSTER;
         frame.set_mark(Mark { is_on_own_wire, ..Mark::of(self.tenant) });
-        let sent = match checked {
-            Ok(()) => self.route_session(now, frame, pool),
+        let route = |()| self.best_anywhere(&destination(&frame)).ok_or(DropReason::NoRoute);
+        let sent = match checked.and_then(route).map(|it| it.hop) {
+            Ok(hop) if self.interface(hop.attachment).is_down => {
+                pool.give(frame);
+                return Some(Stranded);
+            }
+            Ok(hop) => self.send_session_to(now, hop, frame, pool),
             Err(reason) => Err((frame, reason)),
         };
         sent.unwrap_or_else(|(frame, why)| self.output.push_back(Output::Dropped(frame, why)));
+        None
     }
 
     /// A new speaker may not know the neighbour yet, so the packet waits for it.
-    fn route_session(
+    fn send_session_to(
         &mut self,
         now: Time,
+        hop: Station,
         mut frame: Frame,
         pool: &mut FramePool,
     ) -> Result<(), (Frame, DropReason)> {
-        let Some(hop) = self.best_anywhere(&destination(&frame)).map(|it| it.hop) else {
-            return Err((frame, DropReason::NoRoute));
-        };
         let interface = *self.interface(hop.attachment);
         if usize::from(frame.len) > IP_AT + interface.mtu {
             return Err((frame, DropReason::TooBig));

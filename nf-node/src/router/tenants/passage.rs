@@ -86,7 +86,11 @@ impl Router {
         frame.side = side;
         wire::remove_tag(frame);
         if !brief.counts.packets.admits(now) {
-            return tenant.router.on_beyond_quota(now, frame);
+            let arrival = tenant.router.on_beyond_quota(now, frame);
+            if arrival != Arrival::Dropped(DropReason::QuotaReached) {
+                self.with_tenant(seat.tenant, |_| {});
+            }
+            return arrival;
         }
         if !is_brief || !self.layout.link(link).is_some_and(|link| brief.forwards(frame, link)) {
             let arrival = tenant.router.on_attached(now, frame);
@@ -187,6 +191,10 @@ impl Router {
                 return self.on_leaving_vpn(now, (frame, valid_until), pool);
             }
             let router = &mut tenant.router;
+            // An error about a packet between two sites returns to the first.
+            if mark.skips_chain && frame.is_own && router.is_between_sites(Side::Inside, &to) {
+                frame.side = Side::Inside;
+            }
             let is_outside = || match brief.is_simple {
                 true => frame.side == Side::Outside,
                 false => router.is_outside(frame.side, || to),

@@ -8,8 +8,8 @@ use crate::service::messages::routing_log::{Entries, SessionPacket};
 use core::time::Duration;
 use crossbeam::channel::{self, Receiver, TryRecvError};
 use nearstate_placement::system::routing_log::RoutingLog;
-use nearstate_routing::Instant;
 use nearstate_routing::edge::{Edge, Plan, TableId, Unreadable};
+use nearstate_routing::{Instant, guarded};
 use nearstate_store::consensus::Role;
 use nearstate_store::host::clock::{boot_now, wall_ms};
 use nearstate_store::host::world::{self, Next};
@@ -42,6 +42,8 @@ pub(crate) struct Wiring {
     pub(crate) entries: mpsc::Receiver<Entries>,
     /// Takes the packets for the speaker while this node is not the one.
     pub(crate) relay: mpsc::Sender<SessionPacket>,
+    /// Takes the speaker's packets that another node must send.
+    pub(crate) stranded: mpsc::Sender<SessionPacket>,
 }
 
 /// The edge with all that its thread knows.
@@ -78,9 +80,7 @@ impl EdgeThread {
         let own_bell = bell.clone();
         let turn = move || {
             let seen = own_bell.count();
-            let Some(sleep) = desk.take_orders(&inbox).map(|()| desk.round()) else {
-                return Next::End;
-            };
+            let Some(sleep) = desk.turn(&inbox) else { return Next::End };
             match sleep {
                 _ if sleep.is_zero() || !inbox.is_empty() => Next::Turn,
                 _ if world::is_simulated() => Next::Wait(Some(sleep)),
@@ -136,6 +136,28 @@ impl Desk {
         packets.iter().for_each(|it| self.edge.on_packet(now(), it.table, &it.bytes));
     }
 
+    /// Sends packets for the speaker. TCP and BFD repeat those that find no room.
+    pub(crate) fn send_for_speaker(&self, packets: &[SessionPacket]) {
+        for SessionPacket { table, bytes } in packets {
+            self.lanes.send(|packet| {
+                packet.extend(bytes);
+                Some(*table)
+            });
+        }
+        self.first_pipe.iter().for_each(|bell| bell.ring());
+    }
+
+    /// Returns the time until the next turn, or `None` when the thread must end.
+    fn turn(&mut self, inbox: &Receiver<Order>) -> Option<Duration> {
+        let mut work = || self.take_orders(inbox).map(|()| self.round());
+        // The simulator must see each fault.
+        let done = if world::is_simulated() { Some(work()) } else { guarded(work) };
+        done.unwrap_or_else(|| {
+            self.wiring.notices.give_up();
+            None
+        })
+    }
+
     /// Returns `None` when the node has ended.
     fn take_orders(&mut self, inbox: &Receiver<Order>) -> Option<()> {
         for _ in 0..AT_ONCE {
@@ -186,6 +208,12 @@ impl Desk {
     /// Returns whether more packets may wait.
     fn receive(&mut self, now: Instant) -> bool {
         let Self { edge, lanes, wiring, counts, .. } = self;
+        let mut pass_on = |table, packet: &[u8]| {
+            let packet = edge.is_speaker().then(|| SessionPacket { table, bytes: packet.to_vec() });
+            counts.packets_relayed +=
+                u64::from(packet.is_some_and(|it| wiring.stranded.try_send(it).is_ok()));
+        };
+        while lanes.take_stranded(&mut pass_on) {}
         let mut receive = || {
             if edge.is_speaker() {
                 return lanes.receive(|table, packet| edge.on_packet(now, table, packet));
@@ -293,6 +321,7 @@ impl Desk {
         self.wiring.notices.status.send_replace(Arc::new(EdgeStatus {
             is_speaker: self.edge.is_speaker(),
             is_whole: self.edge.is_whole(),
+            is_stuck: self.unreadable.is_some(),
             position: self.edge.position() - u64::from(self.edge.is_busy()),
             log_bytes,
             sessions: self.edge.sessions(now),

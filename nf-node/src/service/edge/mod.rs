@@ -21,6 +21,9 @@ use tokio::sync::{oneshot, watch};
 /// Longest wait for an answer of the thread. It takes a question after some milliseconds of work.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
+const FAILED: &str = "the thread of the edge has failed, and the node keeps its last routes: \
+                      restart the node, and report the error in its log";
+
 type Order = Box<dyn FnOnce(&mut Desk) + Send>;
 
 /// The edge at this node, at most a fifth of a second old.
@@ -30,6 +33,8 @@ pub(crate) struct EdgeStatus {
     pub(crate) is_speaker: bool,
     /// Whether the tables have the whole state, as of `position`.
     pub(crate) is_whole: bool,
+    /// Whether this node has stopped following the log.
+    pub(crate) is_stuck: bool,
     /// The number of the next entry of the routing log that this node applies. 0 without an edge.
     pub(crate) position: u64,
     /// The bytes of the log in this node's replica.
@@ -49,7 +54,7 @@ pub(crate) struct EdgeCounts {
     pub(crate) takeovers: u64,
     /// The bytes of the entries that it has proposed.
     pub(crate) bytes_proposed: u64,
-    /// Packets of sessions that it has passed on to the speaker.
+    /// Packets of sessions that it has passed on to another node.
     pub(crate) packets_relayed: u64,
     /// Packets of sessions that found no room in the thread's queue.
     pub(crate) packets_lost: u64,
@@ -65,6 +70,18 @@ pub(crate) struct Notices {
     pub(crate) proposal: watch::Sender<Option<Arc<Proposal>>>,
     /// [`EdgeCounts::takeovers`], while this node is the speaker.
     pub(crate) reign: watch::Sender<Option<u64>>,
+}
+
+impl Notices {
+    /// Tells all that the thread has failed. The packet threads keep their last tables.
+    fn give_up(&self) {
+        self.proposal.send_replace(None);
+        self.reign.send_replace(None);
+        let last = EdgeStatus::clone(&self.status.borrow());
+        let (sessions, problems) = (Vec::new(), vec![FAILED.to_owned()]);
+        let status = EdgeStatus { is_speaker: false, is_stuck: true, sessions, problems, ..last };
+        self.status.send_replace(Arc::new(status));
+    }
 }
 
 /// The way to the thread, which ends with it.

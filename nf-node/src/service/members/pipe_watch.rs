@@ -40,7 +40,9 @@ async fn check_pipes(state: &NodeState, stall_after_ms: u64) {
         if !map.member(cluster.me).is_some_and(Member::replays_capture) {
             let beats: Vec<u64> = pipes.counters.iter().map(|it| it.activity.beats()).collect();
             let is_suspected = map.state_of(cluster.me) == MemberState::Suspected;
-            let status = judge.check(now, &beats, is_suspected);
+            let mut status = judge.check(now, &beats, is_suspected);
+            // With old routes it forwards wrongly, and as the owner it would end all sessions.
+            status.avoids_traffic |= state.edge.status().is_stuck;
             let before = *load.stall.borrow();
             if status != before {
                 log_change(before, status, judge.hold_ms());

@@ -4,7 +4,8 @@
 //! ```text
 //! read     0xb2, 0, number 8, checksum of the entry before it 4, longest wait in ms 4
 //! entries  0xb2, 1, number of the first 8, end of the log 8, begins anew 1, (length 4, bytes)...
-//! packets  0xb2, 2, (table 2, length 4, IP packet)...
+//! packets  0xb2, 2 for the speaker or 3 for its peers, (table 2, length 4, IP packet)...
+//! ready    0xb2, 4; the answer is the byte 1 or 0
 //! ```
 
 use nearstate_placement::system::routing_log::RoutingLog;
@@ -15,6 +16,8 @@ const FIRST_BYTE: u8 = 0xb2;
 const READ: u8 = 0;
 const ENTRIES: u8 = 1;
 const PACKETS: u8 = 2;
+const STRANDED: u8 = 3;
+const READY: u8 = 4;
 /// Bytes after which an answer has no further entry.
 const ENTRIES_BYTES: usize = 128 << 10;
 
@@ -93,13 +96,17 @@ pub(crate) struct SessionPacket {
     pub(crate) bytes: Vec<u8>,
 }
 
-/// A message to the owner of the system shard.
+/// A message to the owner of the system shard, or from it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum LogMessage {
     /// A node without a replica asks for [`Entries`].
     Read { mark: Bookmark, wait_ms: u32 },
     /// Another node has received these packets.
     Packets(Vec<SessionPacket>),
+    /// The speaker's own link for these packets is down, so the receiver sends them.
+    Stranded(Vec<SessionPacket>),
+    /// The speaker asks whether the receiver could take the sessions over at once.
+    Ready,
 }
 
 impl LogMessage {
@@ -109,30 +116,44 @@ impl LogMessage {
                 let [checksum, wait_ms] = [mark.checksum, *wait_ms].map(u32::to_le_bytes);
                 [&[FIRST_BYTE, READ][..], &mark.number.to_le_bytes(), &checksum, &wait_ms].concat()
             }
-            Self::Packets(packets) => {
-                let mut out = vec![FIRST_BYTE, PACKETS];
-                for SessionPacket { table, bytes } in packets {
-                    out.extend(table.0.to_le_bytes());
-                    put_field(bytes, &mut out);
-                }
-                out
-            }
+            Self::Packets(packets) => encode_packets(PACKETS, packets),
+            Self::Stranded(packets) => encode_packets(STRANDED, packets),
+            Self::Ready => vec![FIRST_BYTE, READY],
         }
     }
 
     pub(crate) fn decode(message: &[u8]) -> Option<Self> {
-        if let Some(mut rest) = message.strip_prefix(&[FIRST_BYTE, READ]) {
-            let number = u64::from_le_bytes(take(&mut rest)?);
-            let mark = Bookmark { number, checksum: u32::from_le_bytes(take(&mut rest)?) };
-            return Some(Self::Read { mark, wait_ms: u32::from_le_bytes(take(&mut rest)?) });
+        let (&kind, mut rest) = message.strip_prefix(&[FIRST_BYTE])?.split_first()?;
+        match kind {
+            READ => {
+                let number = u64::from_le_bytes(take(&mut rest)?);
+                let mark = Bookmark { number, checksum: u32::from_le_bytes(take(&mut rest)?) };
+                Some(Self::Read { mark, wait_ms: u32::from_le_bytes(take(&mut rest)?) })
+            }
+            PACKETS => decode_packets(rest).map(Self::Packets),
+            STRANDED => decode_packets(rest).map(Self::Stranded),
+            READY => Some(Self::Ready),
+            _ => None,
         }
-        let (mut rest, mut packets) = (message.strip_prefix(&[FIRST_BYTE, PACKETS])?, Vec::new());
-        while !rest.is_empty() {
-            let table = TableId(u16::from_le_bytes(take(&mut rest)?));
-            packets.push(SessionPacket { table, bytes: take_field(&mut rest)?.to_vec() });
-        }
-        Some(Self::Packets(packets))
     }
+}
+
+fn encode_packets(kind: u8, packets: &[SessionPacket]) -> Vec<u8> {
+    let mut out = vec![FIRST_BYTE, kind];
+    for SessionPacket { table, bytes } in packets {
+        out.extend(table.0.to_le_bytes());
+        put_field(bytes, &mut out);
+    }
+    out
+}
+
+fn decode_packets(mut rest: &[u8]) -> Option<Vec<SessionPacket>> {
+    let mut packets = Vec::new();
+    while !rest.is_empty() {
+        let table = TableId(u16::from_le_bytes(take(&mut rest)?));
+        packets.push(SessionPacket { table, bytes: take_field(&mut rest)?.to_vec() });
+    }
+    Some(packets)
 }
 
 fn put_field(bytes: &[u8], out: &mut Vec<u8>) {
@@ -180,7 +201,8 @@ mod tests {
     fn a_message_that_is_cut_short_is_refused_or_has_fewer_packets() {
         let packet = SessionPacket { table: TableId(7), bytes: vec![1; 40] };
         let read = LogMessage::Read { mark: Bookmark::START, wait_ms: 9 };
-        for message in [read, LogMessage::Packets(vec![packet])] {
+        let stranded = LogMessage::Stranded(vec![packet.clone()]);
+        for message in [read, stranded, LogMessage::Packets(vec![packet]), LogMessage::Ready] {
             let bytes = message.encode();
             assert_eq!(LogMessage::decode(&bytes), Some(message));
             assert!((3..bytes.len()).all(|end| LogMessage::decode(&bytes[..end]).is_none()));

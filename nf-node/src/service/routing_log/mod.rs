@@ -28,11 +28,14 @@ const START_TIMEOUT: Duration = Duration::from_secs(20);
 const ENTRY_LISTS_MAX: usize = 4;
 /// Packets that wait for the way to the speaker.
 const RELAYED_MAX: usize = 256;
+/// A node that lacks at most this many entries may become the speaker. Its status is not fresh.
+const READY_LAG_ENTRIES: u64 = 256;
 
 /// The ends of the thread's queues.
 struct Queues {
     reader: Reader,
     relayed: mpsc::Receiver<SessionPacket>,
+    stranded: mpsc::Receiver<SessionPacket>,
 }
 
 /// The tasks of a node for the edge.
@@ -56,15 +59,18 @@ impl EdgeTasks {
         if self.0.is_none() {
             let (sender, entries) = mpsc::channel(ENTRY_LISTS_MAX);
             let (relay, relayed) = mpsc::channel(RELAYED_MAX);
+            let (sender_of_stranded, stranded) = mpsc::channel(RELAYED_MAX);
             let store = Arc::downgrade(&state.cluster.store()?);
             let (log, notices) =
                 (state.cluster.view.routing_log().subscribe(), state.edge.notices.clone());
-            let thread = EdgeThread::start(Wiring { store, log, notices, entries, relay });
+            let wiring =
+                Wiring { store, log, notices, entries, relay, stranded: sender_of_stranded };
+            let thread = EdgeThread::start(wiring);
             let report =
                 |error: &_| tracing::error!("the thread of the edge does not start: {error}");
             let thread = thread.inspect_err(report).ok()?;
             state.edge.thread.get_or_init(|| thread);
-            self.0 = Some(Queues { reader: Reader::new(sender), relayed });
+            self.0 = Some(Queues { reader: Reader::new(sender), relayed, stranded });
         }
         self.0.as_mut()
     }
@@ -79,7 +85,7 @@ impl EdgeTasks {
                 _ = logs.changed() => {}
             }
         }
-        let Some((Queues { reader, relayed }, thread)) =
+        let Some((Queues { reader, relayed, stranded }, thread)) =
             self.start(state).zip(state.edge.thread.get())
         else {
             return pending().await;
@@ -90,6 +96,7 @@ impl EdgeTasks {
             () = speaking::propose(state) => {}
             () = speaking::plan(state, thread) => {}
             () = speaking::relay(state, thread, relayed) => {}
+            () = speaking::send_by_others(state, stranded) => {}
             () = follow_forwarding(state) => {}
         }
     }
@@ -140,5 +147,20 @@ pub(crate) async fn answer(
             }
             Ok(Vec::new())
         }
+        LogMessage::Stranded(packets) => {
+            if let Some(thread) = state.edge.thread.get() {
+                thread.ask(move |desk| desk.send_for_speaker(&packets)).await;
+            }
+            Ok(Vec::new())
+        }
+        LogMessage::Ready => Ok(vec![is_ready(state).into()]),
     }
+}
+
+/// Whether waiting would not make this node a better speaker. A new one first reads all routes.
+fn is_ready(state: &NodeState) -> bool {
+    let (status, end) = (state.edge.status(), state.cluster.view.routing_log().borrow().end());
+    let takes_packets = state.pipes.get().is_some() || state.tenants.is_simulated;
+    let is_level = status.is_whole && status.position + READY_LAG_ENTRIES >= end;
+    status.is_stuck || takes_packets && is_level
 }

@@ -42,7 +42,7 @@ impl Reader {
         }
         let mut statuses = state.edge.notices.status.subscribe();
         // The node has the sender, so the wait cannot fail.
-        let _ = statuses.wait_for(|status| status.position >= self.mark.number).await;
+        let _ = statuses.wait_for(|it| it.is_stuck || it.position >= self.mark.number).await;
     }
 
     /// Never ends.

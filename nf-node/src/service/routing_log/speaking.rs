@@ -131,3 +131,23 @@ pub(super) async fn relay(
         }
     }
 }
+
+/// Lets the other members in turn send the packets whose link is down here. Never ends.
+pub(super) async fn send_by_others(
+    state: &NodeState,
+    stranded: &mut mpsc::Receiver<SessionPacket>,
+) {
+    let cluster = &state.cluster;
+    for turn in 0.. {
+        let mut packets = Vec::new();
+        if stranded.recv_many(&mut packets, RELAYED_AT_ONCE).await == 0 {
+            break;
+        }
+        let others: Vec<_> =
+            cluster.view.map().alive().map(|it| it.id).filter(|it| *it != cluster.me).collect();
+        if let Some(node) = others.get(turn % others.len().max(1)) {
+            cluster.call(*node, LogMessage::Stranded(packets).encode(), RELAY_TIMEOUT).await;
+        }
+    }
+    pending().await
+}

@@ -1,6 +1,7 @@
 //! Gives the placement service access to a node, by means of the store driver.
 
 use super::system_view::SystemView;
+use crate::service::messages::routing_log::LogMessage;
 use nearstate_placement::Map;
 use nearstate_placement::messages::api::{Request, Response, ShardRole, ShardStatus};
 use nearstate_placement::planning::mover::SlotMover;
@@ -46,6 +47,13 @@ pub(crate) fn group_status(me: NodeId, now: Time, status: consensus::ShardStatus
 }
 
 impl Control {
+    /// Whether another node could go on with the sessions of an edge, if the cluster has any.
+    async fn can_speak(&self, node: NodeId) -> bool {
+        let has_log = self.view.routing_log().borrow().is_used();
+        let ask = || self.store.call(node, LogMessage::Ready.encode(), REPLICA_TIMEOUT);
+        !has_log || ask().await.is_ok_and(|answer| answer == [1])
+    }
+
     /// Asks another node for the status of its replica.
     async fn ask_replica(&self, node: NodeId, shard: ShardId) -> Option<GroupStatus> {
         let request = Request::Shard(shard).encode();
@@ -170,9 +178,12 @@ impl ClusterControl for Control {
         shard: ShardId,
         node: NodeId,
     ) -> BoxFuture<'_, Result<(), ControlError>> {
-        Box::pin(
-            async move { self.store.transfer_leader(shard, node).await.map_err(control_error) },
-        )
+        Box::pin(async move {
+            if shard == ShardId::SYSTEM && !self.can_speak(node).await {
+                return Err(ControlError("that node still reads the routes of the edge".into()));
+            }
+            self.store.transfer_leader(shard, node).await.map_err(control_error)
+        })
     }
 
     fn mover(&self) -> Option<&dyn SlotMover> {

@@ -14,6 +14,10 @@ use std::collections::BTreeMap;
 
 /// The prefixes of one piece. Routes with equal attributes share them only within a piece.
 const PIECE_PREFIXES: usize = 8192;
+/// The routes of one change. A node gives them to all importing tables in one step.
+const CHANGE_ROUTES: usize = 512;
+/// The log of a removed edge may keep this many bytes.
+const LEFT_OVER_BYTES: u64 = 4096;
 /// The log may have this many bytes of changes for each path.
 const BYTES_PER_PATH: u64 = 32;
 
@@ -30,7 +34,10 @@ impl Restatement {
     pub(super) fn is_due(state: &State, bytes_min: u64) -> bool {
         let allowed =
             bytes_min.max(state.checkpoint.bytes).max(state.tables.paths.count * BYTES_PER_PATH);
-        state.bytes_since_checkpoint > allowed && state.exported > state.checkpoint.last
+        let is_left_over = state.tables.plan.core.is_none()
+            && state.checkpoint.bytes + state.bytes_since_checkpoint > LEFT_OVER_BYTES;
+        (state.bytes_since_checkpoint > allowed || is_left_over)
+            && state.exported > state.checkpoint.last
     }
 
     /// Adds all but the routes to an empty record.
@@ -61,7 +68,8 @@ impl Restatement {
         for (place, (prefix, first)) in prefixes.take(PIECE_PREFIXES) {
             let table = if let Place::Table(table) = place { Some(table) } else { None };
             for path in paths.list(Some(first)) {
-                if !paths.sets[path.set].is_copy_in(table.unwrap_or(TableId::OWN)) {
+                let holder = table.unwrap_or(TableId::OWN);
+                if state.tables.is_first_holder(holder, prefix, &paths.sets[path.set]) {
                     groups.entry(path.set).or_default().push((prefix, path.label()));
                 }
             }
@@ -69,8 +77,10 @@ impl Restatement {
             self.last_transport = table.is_none().then_some(prefix);
             count += 1;
         }
-        changes.extend(groups.into_iter().filter_map(|(set, routes)| {
-            let set = &paths.sets[set];
+        let lists =
+            groups.iter().flat_map(|(set, all)| all.chunks(CHANGE_ROUTES).map(move |it| (set, it)));
+        changes.extend(lists.filter_map(|(set, routes)| {
+            let (set, routes) = (&paths.sets[*set], routes.to_vec());
             let (source, attributes) = (set.origin.source()?, set.attributes.clone());
             let routes =
                 Announcement { source, realm: set.realm, via: set.via, attributes, routes };

@@ -3,7 +3,7 @@
 use crate::bgp::{Attributes, NextHop, Notification, Prefixes, Restart, Route};
 use crate::config::PeerConfig;
 use crate::edge::change::{
-    Announcement, Change, Debts, Established, Realm, Source, SourceId, Walk,
+    Announcement, Change, Debts, Established, PeerId, Realm, Source, SourceId, Walk,
 };
 use crate::names::{Label, RouteTarget};
 use crate::neighbour::{Family, is_host, is_link_local};
@@ -12,7 +12,7 @@ use crate::report::Count;
 use crate::speaker::{Agreement, Ending, Exchange, Journal, read_update};
 use crate::time::Instant;
 use ipnet::IpNet;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
 const OFF_LINK: &str = "the edge ignores routes with a next hop that is off the peer's link or its \
@@ -31,6 +31,8 @@ pub(super) struct Draft {
     /// The sessions that have ended, each with whether its routes stay for a while.
     pub(super) ended: Vec<(SourceId, bool)>,
     pub(super) imported: BTreeSet<RouteTarget>,
+    /// The hashes of the settings by which sessions now filter. The log may have newer ones.
+    pub(super) import_hashes: BTreeMap<PeerId, u64>,
     pub(super) address: Ipv4Addr,
     pub(super) restart_time_s: u16,
     /// In seconds since 1970.
@@ -212,7 +214,7 @@ impl Exchange for EdgeExchange {
             repairs: false,
             owes_ends: true,
             ends_heard: 0,
-            import_hash: 0,
+            import_hash: draft.import_hashes.get(&source.peer).copied().unwrap_or(0),
             export_hash: 0,
         };
         let established =

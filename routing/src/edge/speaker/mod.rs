@@ -106,6 +106,7 @@ impl Speaker {
             last_source: state.tables.sources.keys().copied().max().unwrap_or(SourceId(0)),
             ended: Vec::new(),
             imported: Default::default(),
+            import_hashes: BTreeMap::new(),
             address: Ipv4Addr::UNSPECIFIED,
             restart_time_s: 0,
             now_s: 0,
@@ -139,6 +140,7 @@ impl Speaker {
         let before = std::mem::replace(&mut self.hashes, settings::hashes(plan));
         let draft = &mut self.peers.shared.routes;
         draft.imported = state.tables.importers.keys().copied().collect();
+        draft.import_hashes = self.hashes.iter().map(|(id, it)| (*id, it.import)).collect();
         draft.address = plan.core.as_ref().map_or(Ipv4Addr::UNSPECIFIED, |core| core.address);
         draft.restart_time_s = plan.core.as_ref().map_or(0, |core| core.restart_time_s);
         self.peers.reconfigure(now, settings::config(plan, &orders.keys, &self.no_key));
@@ -216,8 +218,10 @@ impl Speaker {
                 .for_each(|plan| plan_changes(&state.tables.plan, plan, &mut changes));
         }
         let exported = self.backlog.entry.unwrap_or(state.position);
-        let is_needed =
-            || state.tables.has_news_before(exported) || state.checkpoint.last >= state.exported;
+        // The second entry after a checkpoint is the first that lets the log forget.
+        let is_needed = || {
+            state.tables.has_news_before(exported) || state.checkpoint.last + 1 >= state.exported
+        };
         if exported > state.exported && (!changes.is_empty() || is_needed()) {
             changes.push(Change::Exported(exported));
         }

@@ -48,7 +48,10 @@ impl Stale {
             let is_replaced =
                 next.is_some_and(|it| it.has_heard_all() || it.agreement.restart.is_none());
             let is_over = peer.is_none() || failed.contains(&source.peer) || now >= until;
-            if is_over || is_replaced || counted.accepted == 0 {
+            // Only the routes of the last session stay (RFC 4724, 4.2), or they would pile up.
+            let is_older =
+                ended.iter().any(|(it, _)| *it != id && peer_of(it) == Some(source.peer));
+            if is_over || is_older || is_replaced || counted.accepted == 0 {
                 changes.push(Change::Source(id, None));
             } else {
                 self.since.insert(id, since);

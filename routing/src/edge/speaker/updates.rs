@@ -104,10 +104,7 @@ fn follow_settings(exchange: &mut EdgeExchange, hashes: Hashes) -> Result<Vec<Ve
     let EdgeExchange { debts, agreement, places, .. } = exchange;
     let (import, export) = (debts.import_hash, debts.export_hash);
     (debts.import_hash, debts.export_hash) = (hashes.import, hashes.export);
-    if places.is_none() {
-        return Ok(Vec::new());
-    }
-    if export != hashes.export {
+    if places.is_some() && export != hashes.export {
         debts.repairs = true;
         debts.owe_walk();
     }

@@ -211,7 +211,29 @@ impl Tables {
             }
     }
 
-    /// Returns the number of routes.
+    /// Returns the other tables that have paths with a distinguisher.
+    fn others_with(
+        &self,
+        distinguisher: Distinguisher,
+        table: TableId,
+    ) -> impl DoubleEndedIterator<Item = TableId> {
+        let keys = (distinguisher, TableId(0))..=(distinguisher, TableId(u16::MAX));
+        self.imported.range(keys).map(|(key, _)| key.1).filter(move |other| *other != table)
+    }
+
+    fn has_path_of(&self, place: Place, prefix: IpNet, set: &Set) -> bool {
+        let path = self.path_of(place, prefix, set.giver());
+        path.is_some_and(|it| self.paths.sets[it.set].origin == set.origin)
+    }
+
+    /// Tells whether a table is the one of all tables with this path that stands for the others.
+    pub(super) fn is_first_holder(&self, table: TableId, prefix: IpNet, set: &Set) -> bool {
+        let Realm::Vpn(distinguisher) = set.realm else { return !set.is_copy_in(table) };
+        let mut earlier = self.others_with(distinguisher, table).take_while(|it| *it < table);
+        !earlier.any(|other| self.has_path_of(Place::Table(other), prefix, set))
+    }
+
+    /// Returns the number of routes, once for each table that they may go to.
     pub(super) fn announce(&mut self, routes: Announcement) -> usize {
         let Announcement { source, realm, via, attributes, routes } = routes;
         let Some(&Counted { source: Source { peer, is_internal, .. }, .. }) =
@@ -233,10 +255,7 @@ impl Tables {
         let set = self.paths.sets.intern(set);
         for &(prefix, label) in &routes {
             let prefix = prefix.trunc();
-            let is_known = |place: &Place| {
-                self.path_of(*place, prefix, giver)
-                    .is_some_and(|it| self.paths.sets[it.set].origin == origin)
-            };
+            let is_known = |place: &Place| self.has_path_of(*place, prefix, &self.paths.sets[set]);
             if self.sources[&source].accepted >= limit && !places.iter().any(is_known) {
                 let is_over =
                     places.iter().any(|it| self.wants(*it, prefix, &self.paths.sets[set]));
@@ -246,7 +265,7 @@ impl Tables {
             places.iter().for_each(|place| self.offer(*place, prefix, Path::new(set, label)));
         }
         self.paths.sets.release(set);
-        routes.len()
+        routes.len() * places.len().max(1)
     }
 
     pub(super) fn withdraw(&mut self, source: SourceId, realm: Realm, prefix: IpNet) {
@@ -285,19 +304,27 @@ impl Tables {
         let before = self.paths.choose(place.table(), first);
         if let Some(old) = old {
             first = self.paths.unlink(first, old);
-            self.count(place, old, -1);
+            self.count(place, prefix, old, -1);
         }
         if let Some(new) = new {
             first = Some(self.paths.push(first, new));
-            self.count(place, new, 1);
+            self.count(place, prefix, new, 1);
         }
         self.publish(place, prefix, first, &before);
         old.into_iter().for_each(|old| self.paths.sets.release(old.set));
     }
 
-    fn count(&mut self, place: Place, path: Path, change: i64) {
+    /// A route counts once for its source, however many tables import it.
+    fn count(&mut self, place: Place, prefix: IpNet, path: Path, change: i64) {
         let (set, table) = (&self.paths.sets[path.set], place.table());
-        let source = set.origin.source().filter(|_| !set.is_copy_in(table));
+        let has_it = |other| self.has_path_of(Place::Table(other), prefix, set);
+        let is_copy = match set.realm {
+            // Tables get and lose a route in rising order, so these searches end at once.
+            Realm::Vpn(it) if change > 0 => self.others_with(it, table).any(has_it),
+            Realm::Vpn(it) => self.others_with(it, table).rev().any(has_it),
+            _ => set.is_copy_in(table),
+        };
+        let source = set.origin.source().filter(|_| !is_copy);
         if let Some(counted) = source.and_then(|source| self.sources.get_mut(&source)) {
             counted.accepted = counted.accepted.saturating_add_signed(change);
         }

@@ -53,8 +53,10 @@ impl Tables {
         self.revision += 1;
         let [was, is] = [&old, &new].map(|plan| plan.clone().unwrap_or_default());
         let giver = Giver { home: id, peer: None, realm: Realm::Unicast };
-        let kept: BTreeSet<_> = is.routes.iter().map(|route| route.prefix).collect();
-        for gone in was.routes.iter().filter(|route| !kept.contains(&route.prefix)) {
+        // The VPN must lose a route under the settings with which it has got that.
+        let key = |route: &OwnRoute| (route.prefix, route.is_exported);
+        let kept: BTreeSet<_> = is.routes.iter().map(key).collect();
+        for gone in was.routes.iter().filter(|route| !kept.contains(&key(route))) {
             self.remove_everywhere(gone.prefix.trunc(), giver);
         }
         let mut related = self.followers_of(id);
@@ -77,7 +79,8 @@ impl Tables {
         let mut renews: Vec<_> = distinguishers.into_iter().flatten().collect();
         renews.dedup();
         renews.retain(|_| was.vpn != is.vpn);
-        self.sweeps.push_back(Sweep { renews, ..self.sharing_sweep(id) });
+        let followers = self.followers_of(id);
+        self.sweeps.push_back(Sweep { renews, followers, ..Sweep::of(Place::Table(id)) });
         let is_imported = |(_, plan): &(&TableId, &TablePlan)| {
             let both = plan.vpn.as_ref().zip(is.vpn.as_ref());
             both.is_some_and(|(from, to)| from.export.iter().any(|it| to.import.contains(it)))
@@ -85,15 +88,11 @@ impl Tables {
         related.extend(self.plan.tables.iter().filter(is_imported).map(|(id, _)| *id));
         related.extend(self.followers_of(id));
         let related: BTreeSet<_> = related.into_iter().filter(|other| *other != id).collect();
-        let sweeps: Vec<_> = related.into_iter().map(|other| self.sharing_sweep(other)).collect();
-        self.sweeps.extend(sweeps);
+        let sweep = |other| Sweep { followers: vec![id], ..Sweep::of(Place::Table(other)) };
+        self.sweeps.extend(related.into_iter().map(sweep));
         if id == TableId::OWN {
             self.sweeps.extend(self.all.keys().copied().map(Sweep::of));
         }
-    }
-
-    fn sharing_sweep(&self, id: TableId) -> Sweep {
-        Sweep { followers: self.followers_of(id), ..Sweep::of(Place::Table(id)) }
     }
 
     /// Stores the settings of a table, and notes its distinguisher and its targets.

@@ -147,3 +147,50 @@ fn a_static_transport_wins_and_a_route_without_one_is_shown_as_unreachable() {
     world.change_table(TableId::OWN, |own| own.peers[0].accept = list("deny 10.255.0.2/32,all"));
     assert!(first(&world).is_unreachable);
 }
+
+#[test]
+fn a_route_that_two_tables_import_counts_once_and_survives_checkpoints() {
+    let mut world = World::new(1);
+    world.change_table(BLUE, |blue| vpn(blue).import = list("65000:1"));
+    world.change_table(TableId::OWN, |own| own.peers[0].prefixes_max = 3010);
+    for round in 0..6 {
+        world.offer_far(RED, prefixes(round * 3000..round * 3000 + 2000));
+        world.run_ms(500);
+        world.offer_far(RED, prefixes(0..1000));
+        world.run_ms(500);
+    }
+    world.kill(2);
+    world.run_ms(500);
+    assert!(world.log.keys().next() > Some(&FIRST_ENTRY));
+    assert_eq!(routes(&world.nodes[2], BLUE, "vpn"), with_networks(&[2], &prefixes(0..1000)));
+    let accepted = |world: &World| world.speaker().sessions(world.now)[0].peer.accepted;
+    // The far edge also announces its two networks, and its address as a transport.
+    assert_eq!((accepted(&world), world.sessions_of_peers()), (1003, vec![1, 1, 1]));
+    world.change_table(RED, |red| vpn(red).import.clear());
+    assert_eq!(accepted(&world), 1003);
+    world.change_table(BLUE, |blue| vpn(blue).import.clear());
+    assert_eq!(accepted(&world), 1);
+}
+
+#[test]
+fn a_customer_that_leaves_its_vpn_and_hides_its_networks_at_once_withdraws_them() {
+    let mut world = World::new(1);
+    world.change_table(RED, |red| {
+        red.vpn = None;
+        red.routes.iter_mut().for_each(|route| route.is_exported = false);
+    });
+    assert_eq!(routes(&world.far, RED, "vpn"), BTreeSet::new());
+}
+
+#[test]
+fn the_log_of_a_removed_edge_forgets_its_routes() {
+    let mut world = World::new(1);
+    world.nodes.iter_mut().for_each(|node| node.set_log_bytes_min(1 << 20));
+    world.offer(RED, prefixes(0..5000));
+    world.run_ms(1000);
+    world.change(|plan| *plan = Plan::default());
+    world.run_ms(8000);
+    let (bytes, end) = (world.log.values().map(Vec::len).sum::<usize>(), world.end());
+    world.run_ms(8000);
+    assert!(bytes < 200 && world.end() == end, "{bytes} {end} {}", world.end());
+}

@@ -116,3 +116,23 @@ fn the_good_inputs_of_the_fuzz_tests_are_taken() {
     assert!(fuzzing::streams().iter().all(|(_, bytes)| fuzzing::stream(bytes)));
     assert!(fuzzing::entries().iter().filter(|(_, bytes)| fuzzing::entry(bytes)).count() == 2);
 }
+
+#[test]
+fn a_restarted_peer_replaces_its_session_and_only_its_last_routes_stay() {
+    let restart = Some(bgp::Restart { time_s: 900, forwards: true, covers_notifications: false });
+    let mut script = Script::connected();
+    for number in 1..=3 {
+        script.send(&greeting(restart));
+        let reach = "0001 80 0c 0000000000000000 0aff0002 00 70 0012c1 0000fde800000007";
+        script.send(&update(14, &format!("{reach} 14000{number}"), ATTRIBUTES));
+        assert_eq!(count(&script, "sessions-established"), number);
+        // The old connection stays open.
+        (0..25).for_each(|_| script.send(&[]));
+        let mut ends = script.tcp.ends;
+        ends.local.set_port(ends.local.port() + 1);
+        script.tcp = crate::tcp::Connection::connect(ends, 7, 1460, false);
+        script.send(&[]);
+    }
+    let has = |to| way(&script.edge, RED, to).is_some();
+    assert_eq!(["20.0.1.1", "20.0.2.1", "20.0.3.1"].map(has), [false, true, true]);
+}

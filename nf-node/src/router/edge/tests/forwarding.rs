@@ -258,3 +258,11 @@ fn the_clusters_own_packets_take_the_routes_of_its_own_table() {
     assert_eq!(hop(&world), Some([192, 0, 2, 253].into()));
     assert!(world.path.router.route_changes() > before.1, "the kernel path ends its lines");
 }
+
+#[test]
+fn an_error_between_the_sites_of_a_customer_without_a_vpn_returns_to_its_sender() {
+    let mut world = World::new(&[customer(1, "peer = [{ address = '10.1.0.2', as = 1 }]")]);
+    let long = udp("10.1.0.2", "10.3.0.2").payload(&[0; 1450]);
+    let error = world.gets(101, with_flags(&long, DONT_FRAGMENT)).only().clone();
+    assert_eq!((error.vlan, error.icmp()), (101, ("10.1.0.1".into(), [3, 4], 1400)));
+}

@@ -54,6 +54,7 @@ fn only_packets_of_sessions_from_their_own_attachments_reach_the_edge() {
         (CORE, Some(label_for(1, "")), segment("10.1.0.2", "10.1.0.1"), None),
         (101, None, segment("10.1.0.3", "10.1.0.1"), None),
         (102, None, segment("10.255.0.9", "10.255.0.1"), None),
+        (201, None, segment("10.1.0.2", "10.1.0.1"), None),
     ] {
         world.gets(vlan, label.map_or(packet.build(), |it| labelled(&[(it, 1)], &packet)));
         let expected = table.map(|table| (table, packet.build()[IP_AT..].to_vec()));
@@ -111,4 +112,30 @@ fn any_node_sends_the_packets_of_the_speaker() {
     world.path.router.set_standby(true);
     assert!(send(&mut world, 1, "10.1.0.1", "10.1.0.2").sent.is_empty());
     assert_eq!(world.path.counts[1].usage(), Default::default());
+}
+
+#[test]
+fn a_customer_beyond_its_quota_keeps_its_neighbours() {
+    let (mut world, _lanes) = with_sessions("quota.packets_per_s = 10");
+    assert_eq!(world.gets_for(1, "", &udp("10.2.0.9", "10.1.0.7")).only().vlan, 101, "a request");
+    (0..100).for_each(|_| drop(world.gets(101, udp("10.1.0.2", "10.2.0.9").build())));
+    assert_eq!(world.hears(101, "10.1.0.7").only().parsed().tuple.destination, end("10.1.0.7", 53));
+}
+
+#[test]
+fn a_packet_whose_link_is_down_returns_to_the_edge() {
+    let (mut world, lanes) = with_sessions("");
+    let down = crate::port::LinkStatus { is_down: true, ..Default::default() };
+    world.path.router.set_link(Side::Inside.into(), down);
+    for (table, from, to) in [(1, "10.1.0.1", "10.1.0.2"), (0, "10.255.0.1", "10.255.0.9")] {
+        let bytes = segment(from, to).build()[IP_AT..].to_vec();
+        assert!(lanes.send(|packet| {
+            packet.extend(&bytes);
+            Some(TableId(table))
+        }));
+        let sent = world.run(Burst::new()).sent;
+        let is_stranded = lanes.take_stranded(|_, packet| assert_eq!(packet, bytes));
+        let has_left = sent.iter().any(|it| it.bytes[IP_AT..] == bytes);
+        assert_eq!((is_stranded, has_left), (table == 1, table == 0));
+    }
 }
