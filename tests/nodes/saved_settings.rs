@@ -175,7 +175,7 @@ fn a_failed_save_is_reported_and_repeated() {
 }
 
 /// Rewrites a backup as one of a cluster at level 0.
-pub(crate) fn remove_settings(path: &Path) {
+fn remove_settings(path: &Path) {
     let mut reader = BackupReader::open(Cursor::new(fs::read(path).unwrap())).unwrap();
     let mut writer = BackupWriter::begin(fs::File::create(path).unwrap()).unwrap();
     let mut facts = reader.facts().clone();

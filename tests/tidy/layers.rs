@@ -101,7 +101,7 @@ pub(crate) const LAYERS: &[(&str, Layers)] = &[
             ("changes", &["messages", "alerts", "routing", "state", "join", "members"]),
             ("backends", &["messages", "state"]),
             ("feedback", &["messages", "state"]),
-            ("tenants", &["messages", "alerts", "routing", "state", "join", "changes"]),
+            ("tenants", &["messages", "alerts", "routing", "edge", "state", "join", "changes"]),
             (
                 "answers",
                 &[

@@ -121,6 +121,13 @@ impl Cluster {
         self.nodes[0].0.run("upgrade confirm").status.success()
     }
 
+    pub(crate) fn refusal_of_an_edge(&self) -> String {
+        let file = self.hosts.scratch.path().join("edge.toml");
+        std::fs::write(&file, "as = 65000\naddress = '10.255.0.1'").unwrap();
+        let output = self.nodes[0].0.run(&format!("edge apply {}", file.display()));
+        String::from_utf8(output.stderr).unwrap()
+    }
+
     /// Removes half of the NAT's addresses, so that ports have to pass between slots. Returns the
     /// error of the command.
     pub(crate) fn remove_addresses(&self) -> Result<(), String> {

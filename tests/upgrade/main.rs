@@ -60,6 +60,7 @@ fn upgrade(released: &Path, raises_level: bool, durability: &'static str) {
 fn confirm(cluster: &Cluster, raises_level: bool) {
     if raises_level {
         assert!(cluster.remove_addresses().is_err());
+        assert!(cluster.refusal_of_an_edge().contains("nearstate upgrade confirm"));
     }
     assert!(cluster.confirm(), "all nodes are upgraded");
     cluster.remove_addresses().unwrap();

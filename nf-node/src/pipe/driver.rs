@@ -17,7 +17,6 @@ pub(crate) mod errands;
 
 pub use announcer::Announcer;
 pub(crate) use announcer::Trouble;
-#[doc(hidden)]
 pub use edge_path::EdgePath;
 
 use crate::counters::{Counters, Event, ExtraEvent};

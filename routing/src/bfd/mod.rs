@@ -154,7 +154,7 @@ impl Discriminators {
     }
 }
 
-/// What the peer relies on in a session that is not down. It is part of the format of an edge's log.
+/// What the peer relies on in a session that is not down. It is part of an edge's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Standing {
     discriminators: Discriminators,

@@ -169,7 +169,7 @@ impl Edge {
         self.speaker().is_some()
     }
 
-    /// Takes an IP packet of BGP or BFD for a shared address. The caller has verified its checksums.
+    /// Takes an IP packet of BGP or BFD for a shared address. The caller verifies its checksums.
     pub fn on_packet(&mut self, now: Instant, table: TableId, ip_packet: &[u8]) {
         if let Some(speaker) = self.reign.as_mut().and_then(|reign| reign.speaker.as_mut()) {
             self.packets_invalid += u64::from(!speaker.on_packet(now, table, ip_packet));
@@ -217,7 +217,7 @@ impl Edge {
         Some((self.state.position, reign.number))
     }
 
-    /// Returns the entry that this node waits for. [`Self::apply`] tells it whether the log took it.
+    /// Returns the entry that this node waits for. [`Self::apply`] tells whether the log took it.
     pub fn proposal(&self) -> Option<Proposal> {
         let State { position, checkpoint, exported, .. } = self.state;
         let keep_from = if exported > checkpoint.last { checkpoint.first } else { 0 };

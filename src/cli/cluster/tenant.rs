@@ -210,7 +210,8 @@ async fn show(
             TenantFile::parse(&found.document).is_ok_and(|it| it.chain.files().next().is_some());
         if version.is_some() && names_files {
             eprintln!(
-                "warning: the history lacks the files that this version names, and `apply` reads them anew"
+                "warning: the history lacks the files that this version names, and `apply` reads \
+                 them anew"
             );
         }
         query.print(&version_json(&found), |_| print!("{}", found.document));

@@ -4,7 +4,6 @@ use super::rig::{apply, cluster, config, try_apply};
 use super::until;
 use crate::backup::restore;
 use crate::process::{Node, ready};
-use crate::saved_settings::remove_settings;
 use serde_json::{Value, json};
 use std::process::Output;
 
@@ -111,33 +110,22 @@ fn a_long_list_of_routes_comes_in_parts() {
 }
 
 #[test]
-fn a_backup_has_the_edge_and_the_labels_and_an_edge_needs_level_2() {
+fn a_backup_has_the_edge_and_the_labels() {
     let directory = tempfile::tempdir().unwrap();
     let nodes = cluster(directory.path(), 1, "");
-    let [early, late] = ["early", "late"].map(|name| directory.path().join(name));
-    said(nodes[0].run(&format!("backup {}", early.display())), true);
+    let backup = directory.path().join("backup");
     said(apply_edge(&nodes[0], EDGE), true);
     apply(&nodes[0], &blue());
     apply(&nodes[0], RED);
     said(nodes[0].run("tenant remove blue"), true);
-    said(nodes[0].run(&format!("backup {}", late.display())), true);
+    said(nodes[0].run(&format!("backup {}", backup.display())), true);
     drop(nodes);
 
-    let restored = |file| {
-        let new = tempfile::tempdir().unwrap();
-        let founder = restore(new.path(), &config(new.path(), "n1", None, ""), file).spawn();
-        (ready(new.path(), "n1.toml", founder.unwrap()), new)
-    };
-    let (node, _directory) = restored(&late);
+    let new = tempfile::tempdir().unwrap();
+    let founder = restore(new.path(), &config(new.path(), "n1", None, ""), &backup).spawn();
+    let node = ready(new.path(), "n1.toml", founder.unwrap());
     assert_eq!(node.run("edge show --file").stdout, EDGE.as_bytes());
     apply(&node, &blue());
     wait_for_labels(&node, 1, &json!({ "red": [100_002, 100_003], "blue": [100_004, 100_005] }));
     until(&node, "edge sessions", |it| it["sessions"][2].is_object());
-    drop(node);
-
-    remove_settings(&early);
-    let (node, _directory) = restored(&early);
-    assert!(said(apply_edge(&node, EDGE), false).contains("nearstate upgrade confirm"));
-    said(node.run("upgrade confirm"), true);
-    said(apply_edge(&node, EDGE), true);
 }

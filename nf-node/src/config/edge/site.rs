@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The largest packet of a session, unless its attachment has a smaller MTU.
 const MTU_USUAL: usize = 1500;
-/// The same beyond the links. Sessions hear no ICMP errors, so they stay below any usual path's MTU.
+/// The same beyond the links. Sessions hear no ICMP errors, so they stay below usual MTUs.
 const MTU_FAR: usize = 1280;
 
 pub(super) fn network(prefix: &Prefix) -> IpNet {

@@ -2,7 +2,7 @@
 //!
 //! | key | content |
 //! |---|---|
-//! | `tenants/.index` | the last id and label. Every change expects and writes it, which orders them |
+//! | `tenants/.index` | the last id and label. Each change expects and writes it, for their order |
 //! | `tenants/.edge` | the file of the provider edge, as a [`TenantVersion`] |
 //! | `tenants/NAME` | a [`TenantRecord`] |
 //! | `tenant-history/NAME/` | a list of [`TenantVersion`], the oldest first |

@@ -1,4 +1,4 @@
-//! Sends a packet of a customer with a VPN: to one of its sites, to another table, or into the core.
+//! Sends a packet of a customer with a VPN: to a site, to another table, or into the core.
 //!
 //! The label of the VPN carries the packet's TTL, and that of the transport 255. So the core is one
 //! hop, and its routers need no way to the customer for their errors (RFC 3443).

@@ -25,7 +25,7 @@ use tokio::sync::{mpsc, watch};
 const LOOK_NS: u64 = 200_000_000;
 /// Interval at which it reads the files of keys again.
 const KEYS_NS: u64 = 5_000_000_000;
-/// A leader that has had no lease for this long gives the sessions up. Their timers then mean nothing.
+/// A leader that has had no lease for this long gives the sessions up.
 const LAPSE_MS: u64 = 1_000;
 /// Interval at which a leader without a lease looks for it.
 const LEASE_POLL: Duration = Duration::from_millis(4);

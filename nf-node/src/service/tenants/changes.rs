@@ -39,8 +39,9 @@ pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(4);
 const VERSIONS_KEPT: usize = 16;
 const HISTORY_BYTES_MAX: usize = 96 << 10;
 
-pub(super) const IN_MEMORY: &str = "the nodes keep their state only in memory, so tenants, their tokens and \
-    their usage are lost when all nodes end: set `durability = \"disk\"`, or make backups";
+pub(super) const IN_MEMORY: &str = "the nodes keep their state only in memory, so tenants, \
+    their tokens and their usage are lost when all nodes end: set `durability = \"disk\"`, or \
+    make backups";
 
 pub(super) fn json(value: &impl Serialize) -> String {
     serde_json::to_string(value).expect("plain values can be written as JSON")

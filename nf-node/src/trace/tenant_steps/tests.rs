@@ -54,8 +54,8 @@ fn a_trace_shows_the_list_the_route_the_labels_and_the_next_hop() {
     let (host, far) = ([10, 1, 0, 2], [10, 2, 0, 9]);
     let way = "route     10.2.0.0/16 (vpn) to the edge 10.255.0.2\nlabels    pushes 300 over 21\n\
                next hop  192.0.2.9 on the attachment outside\nleaves    ";
-    let plain = "list      no rule matches: pass\npolicer   passes it within 9000 bit/s at all nodes \
-                 together\nchain     none: the packet needs no state\n";
+    let plain = "list      no rule matches: pass\npolicer   passes it within 9000 bit/s at all \
+                 nodes together\nchain     none: the packet needs no state\n";
     let chain = "chain.functions = ['firewall']";
     for (rest, side, from, to, wanted) in [
         ("", Side::Inside, host, far, &[plain, way, "to outside"][..]),

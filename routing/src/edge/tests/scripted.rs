@@ -43,7 +43,8 @@ fn vpn_routes_are_read_as_their_rfcs_write_them() {
     ));
     assert_eq!(way(&script.edge, RED, "10.2.0.1"), remote(300));
     // A next hop of 48 bytes has a second, link-local address.
-    let hops = "0000000000000000 00000000000000000000ffff0aff0002 0000000000000000 fe800000000000000000000000000002";
+    let hops = "0000000000000000 00000000000000000000ffff0aff0002 \
+                0000000000000000 fe800000000000000000000000000002";
     script.send(&update(
         14,
         &format!("0002 80 30 {hops} 00 78 0012d1 0000fde800000007 20010db8"),

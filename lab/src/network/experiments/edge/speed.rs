@@ -50,8 +50,9 @@ const HOST: Host = Host::Node(1);
 /// The address of the outer router. It is also the other edge, and sends the routes.
 const CORE: Ipv4Addr = Ipv4Addr::new(10, 5, 0, 254);
 /// The sink takes no labelled frames anyway. Those of the NAT it would try to forward.
-const SINK: &str = "table netdev sink {\n chain all {\n  \
-                    type filter hook ingress device \"n1\" priority 0\n  ip protocol udp drop\n }\n}\n";
+const SINK: &str = "table netdev sink {\n chain arrivals {\n  \
+                    type filter hook ingress device \"n1\" priority 0\n  \
+                    ip protocol udp drop\n }\n}\n";
 
 type Frame = [u8; FRAME_BYTES];
 
@@ -296,6 +297,8 @@ fn report(prefixes: usize, node: &[Rates; 3], switch: &[Rates; 2]) -> LabReport 
         sheet.figure(figure, rows[at].0, format!("{ratio:.2}"), target);
     }
     let runs = rows.map(|(name, rates)| json!({ "name": name, "rounds": rates }));
-    let json = json!({ "machine": crate::machine(), "customers": CUSTOMERS, "prefixes": prefixes, "runs": runs });
+    let json = json!({
+        "machine": crate::machine(), "customers": CUSTOMERS, "prefixes": prefixes, "runs": runs,
+    });
     sheet.into_report("edge-speed", json)
 }

@@ -70,7 +70,7 @@ pub(super) fn count_arrivals(lab: &Lab, site: &Site) -> Result<(), LabError> {
     let hook = "type filter hook prerouting priority raw";
     lab.nft(
         site.host,
-        &format!("table inet pings {{\n chain all {{\n  {hook}\n{} }}\n}}\n", rules.concat()),
+        &format!("table inet pings {{\n chain arrivals {{\n  {hook}\n{} }}\n}}\n", rules.concat()),
     )
 }
 

@@ -2,7 +2,7 @@
 //! neighbours must not notice.
 //!
 //! BIRD and FRR are each a route reflector and the router of a customer. Both customers have the
-//! same route target, so each router should get the routes of all feeders that the edge can give it.
+//! same route target, so each router should get all routes that the edge can give it.
 
 mod load;
 mod report;
@@ -268,7 +268,7 @@ impl Trial<'_> {
         all
     }
 
-    /// Returns how many routes of the feeders the edge lacks, has too many, or has with wrong labels.
+    /// Counts the routes that the edge lacks, has too many, or has with wrong labels.
     fn wrong_at_edge(&self, fed: &Table) -> Result<u64, LabError> {
         let words = format!("edge routes --tenant {} --limit {}", SITES[0].customer, 2 * fed.len());
         let route = |path: &Value| {
