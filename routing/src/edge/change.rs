@@ -155,7 +155,7 @@ pub(super) enum Change {
     Bfd(PeerId, Option<bfd::Standing>),
     /// All sessions have queued the updates for the entries before this one.
     Exported(u64),
-    /// The entries from this one on have restated the whole state, in this many bytes.
+    /// The entries from this one on have restated the whole state. `bytes` precede this record.
     Checkpoint {
         first: u64,
         bytes: u64,

@@ -34,7 +34,8 @@ pub(super) struct State {
     pub(super) bytes_since_checkpoint: u64,
     /// The beginning of a record.
     pieces: Vec<u8>,
-    /// The rest of the last record.
+    /// The size of the last record, and the rest of its changes.
+    record_bytes: u64,
     waiting: VecDeque<Change>,
 }
 
@@ -52,6 +53,7 @@ impl State {
             checkpoint: Checkpoint::default(),
             bytes_since_checkpoint: 0,
             pieces: Vec::new(),
+            record_bytes: 0,
             waiting: VecDeque::new(),
         }
     }
@@ -64,6 +66,7 @@ impl State {
         self.pieces.extend(entry.piece);
         if entry.is_last {
             let changes = change::decode(&self.pieces).inspect_err(|_| self.pieces.truncate(known));
+            self.record_bytes = self.pieces.len() as u64;
             (self.waiting, self.pieces) = (changes?.into(), Vec::new());
         }
         self.tables.entry = self.position;
@@ -117,6 +120,7 @@ impl State {
             }
             Change::Checkpoint { first, bytes } => {
                 self.is_whole |= first >= self.began_at;
+                let bytes = bytes.saturating_add(self.record_bytes);
                 self.checkpoint = Checkpoint { first, last: self.tables.entry, bytes };
                 self.bytes_since_checkpoint = 0;
             }

@@ -162,7 +162,7 @@ fn a_plan_has_the_defaults_of_each_kind_of_peer() {
     assert_eq!([texts(&reflector.accept), texts(&upstream.accept)], ["all", ""]);
     let offered = "198.19.0.0/28, 198.51.100.8/31, 198.19.1.80/32, default";
     assert_eq!((texts(&upstream.announce), upstream.announces_default), (offered.into(), true));
-    assert_eq!((reflector.mtu, reflector.announces_default), (1400, false));
+    assert_eq!((reflector.mtu, reflector.announces_default, upstream.mtu), (1280, false, 1400));
     assert_eq!(exported(red), "10.1.0.0/24, 10.1.9.0/24, 2001:db8:1::/64");
     assert_eq!(texts(&red.vpn.as_ref().unwrap().announce), "all");
     assert_eq!((red.peers[0].local, red.peers[0].prefixes_max), ([10, 1, 0, 1].into(), 10_000));

@@ -29,7 +29,7 @@ const KEYS_NS: u64 = 5_000_000_000;
 const LAPSE_MS: u64 = 1_000;
 /// Interval at which a leader without a lease looks for it.
 const LEASE_POLL: Duration = Duration::from_millis(4);
-/// Packets, orders or small entries that the thread takes before it does its other work.
+/// Packets or orders that the thread takes before it does its other work.
 const AT_ONCE: usize = 64;
 /// The log of a simulated cluster has checkpoints after this many bytes.
 const SIMULATED_LOG_BYTES: u64 = 16 << 10;
@@ -175,7 +175,7 @@ impl Desk {
         let now = now();
         let is_leader = self.follow_ownership(now);
         let has_packets = self.receive(now);
-        let has_entries = self.apply_entries(now);
+        self.apply_entry(now);
         self.edge.poll(now);
         self.follow_settings(now);
         if AnyMutant::AcknowledgesBeforeCommit.is_present() {
@@ -188,7 +188,7 @@ impl Desk {
         }
         let due = self.edge.next_deadline().map_or(self.look_at, |due| due.min(self.look_at));
         match due.since(now) {
-            _ if has_packets || has_entries => Duration::ZERO,
+            _ if has_packets || self.has_entries() => Duration::ZERO,
             sleep if is_leader && !has_lease => sleep.min(LEASE_POLL),
             sleep => sleep,
         }
@@ -229,10 +229,13 @@ impl Desk {
         (0..AT_ONCE).take_while(|_| receive()).count() == AT_ONCE
     }
 
-    /// Returns whether more entries may wait.
-    fn apply_entries(&mut self, now: Instant) -> bool {
-        if self.edge.is_busy() || self.unreadable.is_some() {
-            return false;
+    fn has_entries(&self) -> bool {
+        self.unreadable.is_none() && !(self.waiting.is_empty() && self.wiring.entries.is_empty())
+    }
+
+    fn apply_entry(&mut self, now: Instant) {
+        if self.edge.is_busy() || !self.has_entries() {
+            return;
         }
         if self.waiting.is_empty()
             && let Ok(Entries { first, begins_anew, entries, .. }) = self.wiring.entries.try_recv()
@@ -246,7 +249,6 @@ impl Desk {
             tracing::error!("this node keeps its last routes, and cannot be the speaker: {error}");
             self.unreadable = Some(error);
         }
-        !self.waiting.is_empty() || !self.wiring.entries.is_empty()
     }
 
     /// Reads the keys and publishes the tables, before the speaker follows a new plan.

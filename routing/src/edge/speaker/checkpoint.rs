@@ -5,6 +5,7 @@
 //! entries go only when no session needs those journals.
 
 use crate::edge::change::{Announcement, Change, Cursor};
+use crate::edge::plan::Plan;
 use crate::edge::state::State;
 use crate::edge::tables::Place;
 use crate::names::TableId;
@@ -34,8 +35,9 @@ impl Restatement {
     pub(super) fn is_due(state: &State, bytes_min: u64) -> bool {
         let allowed =
             bytes_min.max(state.checkpoint.bytes).max(state.tables.paths.count * BYTES_PER_PATH);
-        let is_left_over = state.tables.plan.core.is_none()
-            && state.checkpoint.bytes + state.bytes_since_checkpoint > LEFT_OVER_BYTES;
+        let is_left_over = state.tables.plan == Plan::default()
+            && state.checkpoint.bytes.saturating_add(state.bytes_since_checkpoint)
+                > LEFT_OVER_BYTES;
         (state.bytes_since_checkpoint > allowed || is_left_over)
             && state.exported > state.checkpoint.last
     }

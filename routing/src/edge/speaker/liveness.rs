@@ -25,6 +25,8 @@ struct Link {
     /// The packets that a session still sends after its removal, so that its peer sees no failure.
     last_packets: Option<u8>,
     was_up: bool,
+    /// Whether it is up only since the log has said so.
+    is_inherited: bool,
     /// A packet that waits until the log has the session's state.
     held: Option<[u8; PACKET_BYTES]>,
 }
@@ -40,6 +42,15 @@ impl Link {
         packet.extend(head(if sum == 0 { u16::MAX } else { sum }).as_flattened());
         packet.extend(payload);
     }
+}
+
+/// What has happened to a session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Turn {
+    Up,
+    Failed,
+    /// It has failed for the first time since a takeover, and perhaps long before that.
+    FoundFailed,
 }
 
 #[derive(Default)]
@@ -63,12 +74,13 @@ impl Liveness {
                     let mut session = bfd::Session::new(timing, random.next());
                     saved.get(&id).into_iter().for_each(|standing| session.resume(now, *standing));
                     Link {
-                        session,
                         local: peer.local,
                         port,
                         last_packets: None,
                         was_up: false,
+                        is_inherited: session.state() == bfd::State::Up,
                         held: None,
+                        session,
                     }
                 });
                 link.session.set_timing(timing);
@@ -99,7 +111,7 @@ impl Liveness {
     }
 
     /// Runs the timers, and tells `report` of each session that has come up or has failed.
-    pub(super) fn poll(&mut self, now: Instant, mut report: impl FnMut(PeerId, bool)) {
+    pub(super) fn poll(&mut self, now: Instant, mut report: impl FnMut(PeerId, Turn)) {
         self.links.retain(|_, link| link.last_packets != Some(0));
         for (id, link) in &mut self.links {
             if link.session.next_deadline() <= now {
@@ -107,9 +119,14 @@ impl Liveness {
             }
             let is_up = link.session.state() == bfd::State::Up;
             let is_wish = link.last_packets.is_some() || link.session.is_peer_admin_down();
-            if std::mem::replace(&mut link.was_up, is_up) != is_up && (is_up || !is_wish) {
-                report(*id, is_up);
+            match (std::mem::replace(&mut link.was_up, is_up), is_up) {
+                (false, true) => report(*id, Turn::Up),
+                (true, false) if is_wish => {}
+                (true, false) if link.is_inherited => report(*id, Turn::FoundFailed),
+                (true, false) => report(*id, Turn::Failed),
+                _ => {}
             }
+            link.is_inherited &= is_up;
         }
     }
 

@@ -31,7 +31,7 @@ use crate::time::Instant;
 use checkpoint::Restatement;
 use export::Exporter;
 use import::{Draft, EdgeExchange};
-use liveness::Liveness;
+use liveness::{Liveness, Turn};
 use settings::Hashes;
 use stale::Stale;
 use std::collections::BTreeMap;
@@ -172,7 +172,15 @@ impl Speaker {
     /// Runs the timers.
     pub(super) fn poll(&mut self, now: Instant, state: &State, orders: &Orders) {
         self.peers.shared.routes.now_s = orders.epoch_s + now.since(Instant::PAST).as_secs();
-        self.liveness.poll(now, |id, is_up| self.peers.on_bfd(now, id.into(), is_up));
+        let is_new = now.since(self.began_at) < CONFIRM_TIME;
+        self.liveness.poll(now, |id, turn| {
+            // A peer that has given up during an outage may have a new session before BFD tells.
+            let peer = self.peers.places.get(&id.into()).map(|at| &self.peers.all[*at]);
+            let is_resumed = peer.and_then(Peer::exchange).is_some_and(|it| !it.is_confirmed);
+            if !(turn == Turn::FoundFailed && is_new && !is_resumed) {
+                self.peers.on_bfd(now, id.into(), turn == Turn::Up);
+            }
+        });
         self.peers.poll(now);
         self.is_stirred |= self.liveness.changes(&state.bfd).next().is_some();
     }

@@ -115,6 +115,8 @@ struct World {
     sites: BTreeMap<TableId, Speaker>,
     wire: BTreeMap<Instant, Vec<Parcel>>,
     loss_percent: u64,
+    /// Whether packets of BFD are lost on their way to the cluster.
+    loses_bfd: bool,
     releases_early: bool,
     bytes_logged: usize,
 }
@@ -154,6 +156,7 @@ impl World {
             proposals: BTreeMap::new(),
             wire: BTreeMap::new(),
             loss_percent: 0,
+            loses_bfd: false,
             releases_early: false,
             bytes_logged: 0,
         };
@@ -175,6 +178,9 @@ impl World {
 
     fn deliver(&mut self, Parcel { table, is_for_cluster, bytes }: &Parcel) {
         match self.sites.get_mut(table) {
+            _ if *is_for_cluster
+                && self.loses_bfd
+                && crate::tcp::Segment::parse(bytes).is_none() => {}
             _ if *is_for_cluster => {
                 self.nodes.iter_mut().for_each(|it| it.on_packet(self.now, *table, bytes))
             }

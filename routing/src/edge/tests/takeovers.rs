@@ -136,3 +136,16 @@ fn the_log_holds_no_key_and_a_node_without_it_sends_nothing_unsigned() {
     let peer = world.sites[&RED].peers(world.now).remove(0);
     assert!(peer.last_error.unwrap().contains("wrong key"));
 }
+
+#[test]
+fn bfd_from_before_an_outage_does_not_end_the_session_after_it() {
+    let mut world = World::new(1);
+    world.run_ms(5000);
+    world.speakers.clear();
+    world.run_ms(12_000);
+    (world.speakers, world.loses_bfd) = ([1].into(), true);
+    world.run_ms(3000);
+    world.loses_bfd = false;
+    world.run_ms(8000);
+    assert_eq!(world.sessions_of_peers()[0], 2);
+}

@@ -48,7 +48,8 @@ fn a_policer_passes_its_burst_and_its_rate() {
     let mut passed = 0;
     for _ in 0..1000 {
         world.now = world.now.plus_ms(1);
-        passed += world.gets(101, out.build()).sent.iter().filter(|it| it.vlan == CORE).count();
+        passed +=
+            world.gets(101, out.build()).sent.iter().filter(|it| it.labels.len() == 2).count();
         assert!(world.gets(102, out.build()).dropped.is_empty());
         assert!(world.gets_for(1, "", &back).dropped.is_empty());
     }
