@@ -73,6 +73,7 @@ targets! {
     bgp_segments: router_targets::BGP_SEGMENTS;
     edge_streams: router_targets::EDGE_STREAMS;
     routing_log: router_targets::ROUTING_LOG;
+    routing_messages: node_targets::ROUTING_MESSAGES;
     system: node_targets::SYSTEM;
     system_snapshots: node_targets::SYSTEM_SNAPSHOTS;
     identities: node_targets::IDENTITIES;

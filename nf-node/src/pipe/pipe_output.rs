@@ -126,6 +126,9 @@ impl<'a> PipeOutput<'a> {
 
     #[inline(never)]
     fn take_past_chain(&mut self, burst: &mut Burst) {
+        if let Some(router) = &self.router {
+            burst.iter().for_each(|frame| router.prefetch_for_customer(frame));
+        }
         for frame in burst.take() {
             match frame.mark().skips_chain {
                 true => self.pass_chain(frame),

@@ -53,6 +53,7 @@ pub use messages::feedback::{
 };
 pub use messages::file_transfer::{FileMessage, FilePart, PartialFile};
 pub use messages::node_steering::NodeSteering;
+pub use messages::routing_log::recode_routing_message;
 pub use messages::tenants::{
     TenantAnswer, TenantAtNode, TenantChange, TenantOutcome, TenantQuestion, TenantsAtNode,
 };

@@ -212,6 +212,13 @@ impl<H: Hop> Fib<H> {
         None
     }
 
+    /// Gives `prefetch` the word that [`Fib::prepare`] would wait for.
+    #[inline]
+    pub fn prepare_root(&self, destination: Ipv4Addr, prefetch: impl Fn(&AtomicU32)) {
+        let index = destination.to_bits() >> (u32::BITS - ROOT_BITS);
+        self.ipv4.root.place(index as usize).into_iter().for_each(prefetch);
+    }
+
     /// Gives `prefetch` the words of a look-up that are least likely to be in a processor's cache.
     #[inline]
     pub fn prepare(&self, destination: Ipv4Addr, prefetch: impl Fn(&AtomicU32)) {

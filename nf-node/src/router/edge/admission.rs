@@ -105,7 +105,7 @@ impl Router {
             Err(reason) => return Arrival::Dropped(reason),
         };
         let Treatment { has_vpn, lacks_chain, burst_ns, .. } = self.treatment;
-        self.prefetch_way(to);
+        self.prefetch_root(to);
         if self.treatment.access_list.is_some() || burst_ns.is_some() {
             // With zones the chain may see another side than that of the attachment.
             let side = self.interface_of(frame).side.unwrap_or(frame.side);
@@ -146,7 +146,7 @@ impl Router {
         label_ttl: Option<u8>,
     ) -> Result<Admitted, Refusal> {
         let to = check_header(frame)?;
-        self.prefetch_way(to);
+        self.prefetch_root(to);
         let is_routable = match to {
             IpAddr::V4(to) => !to.is_multicast() && !to.is_link_local(),
             IpAddr::V6(to) => {

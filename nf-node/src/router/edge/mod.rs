@@ -23,9 +23,10 @@ pub(crate) use lanes::EdgeLanes;
 pub(crate) use report::TracedWay;
 pub(super) use transports::Transports;
 
-use super::Router;
 use super::choice::{Choice, Origin, OutOfScope, Scope};
 use super::neighbours::Station;
+use super::{Router, destination};
+use crate::frame::Frame;
 use core::net::IpAddr;
 use nearstate_routing::Fib;
 use nearstate_routing::edge::{Forwarding, TableId, Way};
@@ -93,6 +94,22 @@ impl Router {
     pub(super) fn prefetch_way(&self, to: IpAddr) {
         if let (IpAddr::V4(to), Some(table)) = (to, self.table()) {
             table.prepare(to, prefetch_value);
+        }
+    }
+
+    /// Starts to load what [`Router::prefetch_way`] reads.
+    #[inline(always)]
+    fn prefetch_root(&self, to: IpAddr) {
+        if let (IpAddr::V4(to), Some(table)) = (to, self.table()) {
+            table.prepare_root(to, prefetch_value);
+        }
+    }
+
+    /// Starts to load the route of a customer's packet.
+    #[inline(always)]
+    pub(crate) fn prefetch_for_customer(&self, frame: &Frame) {
+        if let Some(customer) = self.tenant_router(frame.mark().tenant) {
+            customer.prefetch_way(destination(frame).ip());
         }
     }
 

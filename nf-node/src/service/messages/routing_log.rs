@@ -138,6 +138,14 @@ impl LogMessage {
     }
 }
 
+/// Decodes a message or an answer and encodes it again, for the fuzzer.
+#[must_use]
+#[doc(hidden)]
+pub fn recode_routing_message(bytes: &[u8]) -> Option<Vec<u8>> {
+    let message = LogMessage::decode(bytes).as_ref().map(LogMessage::encode);
+    message.or_else(|| Entries::decode(bytes).as_ref().map(Entries::encode))
+}
+
 fn encode_packets(kind: u8, packets: &[SessionPacket]) -> Vec<u8> {
     let mut out = vec![FIRST_BYTE, kind];
     for SessionPacket { table, bytes } in packets {
