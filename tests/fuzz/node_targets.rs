@@ -202,7 +202,7 @@ fn system_snapshot_samples() -> Samples {
 
 fn machine_with_routing_log() -> SystemMachine {
     let mut machine = crate::record_targets::machine();
-    machine.apply(LogIndex(3), &PageChange::default().put("tenants/.edge", "{}").encode());
+    machine.apply(LogIndex(3), &PageChange::default().put("tenants/.edge", "{}".into()).encode());
     for number in 1..4 {
         machine.apply(LogIndex(3 + number), &Append::new(number, number - 1, b"entry").encode());
     }

@@ -162,7 +162,7 @@ fn path_line(it: &PathReport) -> RoutingLine {
         it.from_table.clone().unwrap_or_else(|| or_dash(it.via.as_ref())),
         joined(&it.labels, "/"),
         or_dash(it.distinguisher.as_ref()),
-        if it.is_best && !it.is_unreachable { "yes" } else { "no" }.to_owned(),
+        if it.is_best { "yes" } else { "no" }.to_owned(),
         it.as_path.clone(),
     ];
     let note = note_of([

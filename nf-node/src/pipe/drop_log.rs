@@ -7,8 +7,10 @@
 //! The log affects no decision, and losing entries does no harm.
 
 use crate::extension::{Term, registry};
-use crate::frame::{Frame, Mark};
-use crate::packet::{self, Verify};
+use crate::frame::{FRAME_BYTES, Frame, Mark};
+use crate::packet::headers::ethernet::{EthernetFrame, HEADER_BYTES as IP_AT};
+use crate::packet::headers::mpls;
+use crate::packet::{self, Parsed, Verify};
 use crate::verdict::DropReason;
 use core::sync::atomic::{AtomicU64, Ordering, fence};
 use nearstate_placement::{FlowTuple, Side};
@@ -84,7 +86,8 @@ impl DropLog {
     }
 
     fn note_cause(&self, now: Time, frame: &Frame, cause: Cause) {
-        let Ok(parsed) = packet::parse_with(frame.as_slice(), Verify::Headers) else { return };
+        let parsed = packet::parse_with(frame.as_slice(), Verify::Headers).ok();
+        let Some(parsed) = parsed.or_else(|| parse_behind_labels(frame)) else { return };
         let tuple = if cause.is_answered { parsed.tuple.reversed() } else { parsed.tuple };
         self.note_flow(words(now, frame.side, &tuple, cause.reason), cause);
     }
@@ -152,6 +155,17 @@ impl<'a> DropNotes<'a> {
             self.log.note_cause(now, frame, cause);
         }
     }
+}
+
+#[cold]
+fn parse_behind_labels(frame: &Frame) -> Option<Parsed> {
+    let stack = frame.as_slice().get(IP_AT..).filter(|_| mpls::is_labelled(frame))?;
+    let (ether_type, stack_bytes) = mpls::payload(stack)?;
+    let (packet, mut copy) = (stack.get(stack_bytes..)?, [0; FRAME_BYTES]);
+    let plain = copy.get_mut(..IP_AT + packet.len())?;
+    plain[IP_AT..].copy_from_slice(packet);
+    EthernetFrame::new_unchecked(&mut *plain).set_ether_type(ether_type);
+    packet::parse_with(plain, Verify::Headers).ok()
 }
 
 fn words(now: Time, side: Side, tuple: &FlowTuple, reason: DropReason) -> [u64; WORDS - 2] {

@@ -334,6 +334,15 @@ impl Neighbours {
         learned.for_each(|one| one.refresh_at = Time(0));
     }
 
+    /// Does the same for one entry, if the neighbour's last message is older than `age_ms`.
+    pub(super) fn doubt_after(&mut self, now: Time, station: Station, age_ms: u64) {
+        let found = self.table.find_mut(station.hash(self.key), |one| one.station == station);
+        let is_old = |one: &Neighbour| one.refresh_at <= now.plus_ms(REACHABLE_MS - age_ms);
+        if let Some(one) = found.filter(|one| one.kind == Kind::Learned && is_old(one)) {
+            one.refresh_at = Time(0);
+        }
+    }
+
     /// Removes the entry of a neighbour that did not answer, unless the entry is still valid.
     pub(super) fn forget_if_old(&mut self, station: Station) {
         self.remove_if(station, |one| one.kind == Kind::Old);

@@ -1,6 +1,6 @@
 //! Entry points for fuzz tests, with good inputs, and an edge that needs no cluster.
 
-use super::{CorePlan, Edge, Label, OwnRoute, PeerPlan, Plan, TableId, TablePlan, Vpn};
+use super::{CorePlan, Edge, Label, OwnRoute, PeerPlan, Plan, TableId, TablePlan, Transport, Vpn};
 use crate::bgp::{self, Attributes, Dialect, Export, Kind, NextHop, Open, Restart, Route};
 use crate::neighbour::Family;
 use crate::policy::PrefixRule;
@@ -53,10 +53,9 @@ impl Script {
         vpn.import.extend(TARGET.parse::<super::RouteTarget>());
         let routes = "10.1.0.0/24".parse().map(|it| OwnRoute::new(it, true)).into_iter().collect();
         let customer = TablePlan { vpn: Some(vpn), routes, ..TablePlan::default() };
-        Plan {
-            core: Some(CorePlan::new(ASN, OWN)),
-            tables: [(TableId::OWN, own), (TableId(1), customer)].into(),
-        }
+        let mut core = CorePlan::new(ASN, OWN);
+        core.transports.push(Transport::new(Default::default(), PEER.into(), None));
+        Plan { core: Some(core), tables: [(TableId::OWN, own), (TableId(1), customer)].into() }
     }
 
     pub(super) fn connected() -> Self {

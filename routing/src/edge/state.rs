@@ -76,7 +76,7 @@ impl State {
     }
 
     pub(super) fn is_busy(&self) -> bool {
-        self.tables.is_sweeping() || !self.waiting.is_empty()
+        self.tables.is_sweeping() || !self.waiting.is_empty() || self.tables.has_new_transports()
     }
 
     /// Does a bounded part of the work of the last entry.
@@ -87,6 +87,8 @@ impl State {
                 done += 1 + self.tables.sweep(STEP_ROUTES);
             } else if let Some(change) = self.waiting.pop_front() {
                 done += 1 + self.apply(change);
+            } else if self.tables.has_new_transports() {
+                self.tables.follow_transports();
             } else {
                 return;
             }

@@ -1,7 +1,7 @@
 //! The neighbours of a simulated provider edge: the router of one customer, and a far edge.
 
 use nearstate_routing::edge::{
-    CorePlan, Edge, Label, OwnRoute, PathReport, PeerPlan, Plan, TableId, TablePlan, Vpn,
+    CorePlan, Edge, Label, OwnRoute, PathReport, PeerPlan, Plan, TableId, TablePlan, Transport, Vpn,
 };
 use nearstate_routing::{
     Announce, Family, FibWriter, Instant, IpNet, LinkId, Neighbour, Offer, PeerConfig, PeerReport,
@@ -24,7 +24,8 @@ const SITE_NETWORK: &str = "10.1.0.0/24";
 pub(crate) fn edge_file() -> String {
     let [own, far] = CORE;
     format!(
-        "asn = 65000\naddress = '{own}'\nlabels = [100, 105]\n[[peer]]\naddress = '{far}'\n\
+        "asn = 65000\naddress = '{own}'\nlabels = [100, 105]\n\
+         [[transport]]\nto = '{far}/32'\nvia = '{far}'\n[[peer]]\naddress = '{far}'\n\
          local = '{own}'\nasn = 65000\nfamilies = ['vpnv4']\nhold-time-s = {HOLD_TIME_S}\n"
     )
 }
@@ -62,8 +63,9 @@ fn far_plan(routes: &[IpNet]) -> Plan {
     core.peers.push(peer);
     red.vpn = Some(vpn);
     red.routes.extend(routes.iter().map(|prefix| OwnRoute::new(*prefix, true)));
-    (plan.core, plan.tables) =
-        (Some(CorePlan::new(65000, own)), [(TableId::OWN, core), (RED, red)].into());
+    let mut edge = CorePlan::new(65000, own);
+    edge.transports.push(Transport::new(IpNet::default(), near.into(), None));
+    (plan.core, plan.tables) = (Some(edge), [(TableId::OWN, core), (RED, red)].into());
     plan
 }
 

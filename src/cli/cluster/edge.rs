@@ -166,6 +166,9 @@ pub(in crate::cli) async fn run(command: &EdgeCommand) -> CommandResult {
         }
         EdgeCommand::Move(MoveArgs { name, no_wait, query, .. }) => {
             let client = query.client()?;
+            if name.is_some() {
+                client.edge().await?.ok_or(NO_EDGE)?;
+            }
             client.choose_speaker(name.as_deref()).await?;
             let text = match name {
                 None => "no node is chosen: the sessions stay where they are".to_owned(),

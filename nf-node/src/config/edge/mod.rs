@@ -179,9 +179,9 @@ impl EdgeFile {
             format!("is {address}, which a node, a gateway or the chain has: give a free one")
         })?;
         for (at, TransportConfig { to, via, .. }) in self.transports.iter().enumerate() {
-            let is_neighbour = own.address_towards(*via).is_some() && !own.has(*via);
+            let is_neighbour = own.is_outside(*via) && !own.has(*via);
             require(is_neighbour, &format!("transport.{at}.via"), || {
-                format!("is {via}, which is no neighbour in a network of the nodes' [router]")
+                format!("is {via}, which is no neighbour in a network of the nodes' outside")
             })?;
             let has_rival = self.transports.iter().any(|it| it.to == *to && it.via != *via);
             require(!has_rival || own.is_gateway(*via), &format!("transport.{at}.via"), || {

@@ -85,6 +85,11 @@ impl OwnSide {
         self.configs().any(is_named) || self.externals().any(|it| it.contains(&address))
     }
 
+    /// Whether a neighbour is on an outside link. Only those carry labels.
+    pub(super) fn is_outside(&self, neighbour: IpAddr) -> bool {
+        self.attachments.iter().any(|it| it.is_outside && it.config.is_on_link(neighbour))
+    }
+
     /// Whether a static route names a neighbour. Only then do nodes notice its silence.
     pub(super) fn is_gateway(&self, neighbour: IpAddr) -> bool {
         self.configs().flat_map(|it| &it.routes).any(|it| it.via == neighbour)

@@ -82,6 +82,7 @@ fn an_error_in_the_file_of_the_edge_says_what_to_do() {
         ("label = 300", "label = 7", "`transport.0.label` is reserved"),
         ("via = \"192.0.2.1\"", "via = '203.0.113.1'", "no neighbour in a network"),
         ("label = 300", "[[transport]]\nto = '10.255.0.2/32'\nvia = '192.0.2.7'", "no node would"),
+        ("via = \"192.0.2.1\"", "via = '10.0.0.5'", "of the nodes' outside"),
         ("10.255.0.2/32", "2001:db8::/32", "edges have IPv4 addresses"),
         ("\"10.255.0.9\"", "'fe80::1'", "no link-local addresses"),
         ("\"10.255.0.9\"", "'192.0.2.2'", "an address of this cluster"),
@@ -105,7 +106,7 @@ fn an_error_in_the_file_of_a_customer_says_what_to_do() {
     let many = format!("import = {:?}", vec!["1:1"; 65]);
     let outside = "[router.outside]\nvlan = 7\naddresses = ['10.7.0.1/24']\n[vpn]";
     for (from, to, said) in [
-        ("\"10.1.0.2\"", "'10.2.0.2'", "line 20: `peer.0.address` is 10.2.0.2, which is in no net"),
+        ("\"10.1.0.2\"", "'10.2.0.2'", "line 27: `peer.0.address` is 10.2.0.2, which is in no net"),
         ("\"10.1.0.2\"", "'10.1.0.1'", "give that of the peer"),
         ("\"10.1.0.2\"", "'169.254.0.2'", "no link-local addresses"),
         ("as = 65101", "as = 65000\nfamilies = ['vpnv4']", "only peers in the edge's file"),

@@ -15,7 +15,7 @@ pub(crate) use roster::{EDGE_PAGE, INDEX, Index, TENANTS};
 pub use roster::{Grant, NatRow, Roster, Tenant, TenantRecord, TenantVersion};
 
 use crate::config::chain::{ChainConfig, ChainConfigError};
-use crate::config::edge::{EdgePeer, PEER_TABLE, VPN_TABLE, VpnConfig};
+use crate::config::edge::{EdgeFile, EdgePeer, PEER_TABLE, VPN_TABLE, VpnConfig};
 use crate::config::files::FileContent;
 use crate::config::node::NodeConfigError;
 use crate::config::router::{RouterConfig, RouterSide};
@@ -184,7 +184,10 @@ impl TenantFile {
     /// Names the line, the key and the allowed values.
     pub fn parse(text: &str) -> Result<Self, TenantError> {
         let read = text::read::<Self>(text, &[&tables(), CHAIN_TABLES]);
-        let file = read.map_err(|error| TenantError::at("", error))?;
+        let file = read.map_err(|error| match EdgeFile::parse(text) {
+            Ok(_) => TenantError::at("", "this is the file of an edge: use `nearstate edge apply`"),
+            Err(_) => TenantError::at("", error),
+        })?;
         file.check().map_err(|error| error.in_text(text))?;
         Ok(file)
     }

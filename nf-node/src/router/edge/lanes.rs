@@ -19,7 +19,7 @@ const STRANDED_ROOM: LaneRoom = LaneRoom { incoming: 256, outgoing: 1 };
 #[derive(Debug)]
 pub(crate) struct EdgeLanes {
     pub(super) lanes: Lanes<TableId>,
-    /// Packets of the edge whose link is down at this node.
+    /// Packets of the edge that this node may not get to their peer.
     stranded: Lanes<TableId>,
     /// The waiting packets of each table.
     waiting: Box<[AtomicU16]>,

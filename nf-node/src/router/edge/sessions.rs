@@ -10,6 +10,7 @@ use crate::packet;
 use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT};
 use crate::packet::parsed::{Parsed, Transport};
 use crate::router::choice::Origin;
+use crate::router::gateways::FAILOVER_CHECK_MS;
 use crate::router::neighbours::Station;
 use crate::router::tenants::ip_bytes;
 use crate::router::{
@@ -24,7 +25,7 @@ use nearstate_store::{Address, TenantId, Time};
 /// The port of BFD over several hops (RFC 5883).
 const BFD_MULTIHOP_PORT: u16 = 4784;
 
-/// The link of a packet is down at this node.
+/// This node's link for a packet is down, or its next hop does not answer here.
 #[derive(PartialEq, Eq)]
 struct Stranded;
 
@@ -154,7 +155,11 @@ impl Router {
         let is_on_own_wire = self.tenant != Mark::CLUSTER;
         frame.set_mark(Mark { is_on_own_wire, ..Mark::of(self.tenant) });
         let route = |()| self.best_anywhere(&destination(&frame)).ok_or(DropReason::NoRoute);
-        let sent = match checked.and_then(route).map(|it| it.hop) {
+        let hop = checked.and_then(route).map(|it| it.hop);
+        // A link can fail and keep its carrier. A copy by another node does no harm.
+        let is_silent = |hop| self.requests.is_open(hop) || self.neighbours.last_mac(hop).is_none();
+        let stranded = hop.is_ok_and(is_silent).then_some(Stranded);
+        let sent = match hop {
             Ok(hop) if self.interface(hop.attachment).is_down => {
                 pool.give(frame);
                 return Some(Stranded);
@@ -163,7 +168,7 @@ impl Router {
             Err(reason) => Err((frame, reason)),
         };
         sent.unwrap_or_else(|(frame, why)| self.output.push_back(Output::Dropped(frame, why)));
-        None
+        stranded
     }
 
     /// A new speaker may not know the neighbour yet, so the packet waits for it.
@@ -179,6 +184,7 @@ impl Router {
             return Err((frame, DropReason::TooBig));
         }
         frame.side = interface.side.unwrap_or(frame.side);
+        self.neighbours.doubt_after(now, hop, FAILOVER_CHECK_MS);
         let Some(mac) = self.mac_of(now, hop, pool) else {
             return self.wait_for_neighbour(now, hop, frame, pool);
         };

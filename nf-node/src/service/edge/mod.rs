@@ -21,6 +21,8 @@ use tokio::sync::{oneshot, watch};
 /// Longest wait for an answer of the thread. It takes a question after some milliseconds of work.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Longest time for which the end of sessions delays the changes of tenants.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(600);
 const FAILED: &str = "the thread of the edge has failed, and the node keeps its last routes: \
                       restart the node, and report the error in its log";
 
@@ -132,6 +134,23 @@ impl EdgeState {
     /// Returns the tables of the packet threads.
     pub(crate) fn forwarding(&self) -> Option<Arc<Forwarding>> {
         self.notices.forwarding.borrow().clone()
+    }
+
+    /// Waits a moment until this node has told the peers of these tables that their sessions end.
+    pub(crate) async fn until_closed(&self, is_meant: impl Fn(&str) -> bool) {
+        let is_open = |status: &EdgeStatus| {
+            status.sessions.iter().any(|it| it.peer.state == "established" && is_meant(&it.table))
+        };
+        if !is_open(&self.status()) {
+            return;
+        }
+        let mut statuses = self.notices.status.subscribe();
+        let closed = async {
+            let position = statuses.wait_for(|it| !is_open(it)).await.ok()?.position;
+            // The messages leave when the log has the next entry.
+            statuses.wait_for(|it| it.position > position).await.ok().map(drop)
+        };
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, closed).await;
     }
 
     /// Returns paths of a table. Returns `None` if the thread is stalled.

@@ -103,7 +103,7 @@ pub(crate) enum LogMessage {
     Read { mark: Bookmark, wait_ms: u32 },
     /// Another node has received these packets.
     Packets(Vec<SessionPacket>),
-    /// The speaker's own link for these packets is down, so the receiver sends them.
+    /// The speaker's own link for these packets has failed, so the receiver sends them.
     Stranded(Vec<SessionPacket>),
     /// The speaker asks whether the receiver could take the sessions over at once.
     Ready,

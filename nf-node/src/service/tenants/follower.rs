@@ -145,6 +145,13 @@ impl Follower {
         if roster.revision == 0 || roster.revision == before.revision && has_layout {
             return;
         }
+        // A removed customer's router must still carry the last messages to its peers.
+        let is_removed = |name: &str| {
+            name != DEFAULT_TENANT
+                && !roster.tenants.contains_key(name)
+                && !roster.unreadable.contains_key(name)
+        };
+        state.edge.until_closed(is_removed).await;
         let (mut next, steering) = (self.clone(), steering_of(state));
         let planned = world::compute(async move {
             next.build(&roster, steering);

@@ -78,6 +78,15 @@ pub(super) struct Counted {
     pub(super) is_over: bool,
 }
 
+/// Changes a count. The map keeps none that is 0.
+fn add_to<K: Copy + Ord>(counts: &mut BTreeMap<K, u64>, key: K, change: i64) {
+    let count = counts.entry(key).or_default();
+    *count = count.saturating_add_signed(change);
+    if *count == 0 {
+        counts.remove(&key);
+    }
+}
+
 pub(super) struct Tables {
     pub(super) plan: Plan,
     /// Rises with each change of the plan.
@@ -93,6 +102,10 @@ pub(super) struct Tables {
     pub(super) importers: BTreeMap<RouteTarget, Vec<TableId>>,
     /// The number of paths with a distinguisher in each table. A withdrawal has no targets.
     imported: BTreeMap<(Distinguisher, TableId), u64>,
+    /// The number of VPN paths to each edge, by whether they count as unreachable.
+    edges: BTreeMap<(IpAddr, bool), u64>,
+    /// Whether transports have changed since those marks were checked.
+    has_new_transports: bool,
     sweeps: VecDeque<Sweep>,
 }
 
@@ -109,6 +122,8 @@ impl Tables {
             holders: BTreeMap::new(),
             importers: BTreeMap::new(),
             imported: BTreeMap::new(),
+            edges: BTreeMap::new(),
+            has_new_transports: false,
             sweeps: VecDeque::new(),
         }
     }
@@ -211,6 +226,10 @@ impl Tables {
             }
     }
 
+    fn lacks_transport(&self, edge: IpAddr) -> bool {
+        self.all[&Place::Transports].prefixes.get_lpm(&edge.into()).is_none()
+    }
+
     /// Returns the other tables that have paths with a distinguisher.
     fn others_with(
         &self,
@@ -243,7 +262,8 @@ impl Tables {
         };
         let limit = self.peer_plan(peer.table, peer.address).map_or(0, |it| it.prefixes_max.into());
         let origin = Origin::Session { peer: peer.address, source, is_internal };
-        let set = Set { origin, home: peer.table, realm, via, attributes };
+        let is_unreachable = matches!(realm, Realm::Vpn(_)) && self.lacks_transport(via);
+        let set = Set { origin, home: peer.table, realm, via, attributes, is_unreachable };
         let giver = set.giver();
         let mut places = self.places_of(giver);
         if matches!(realm, Realm::Vpn(_)) {
@@ -329,11 +349,8 @@ impl Tables {
             counted.accepted = counted.accepted.saturating_add_signed(change);
         }
         if let Realm::Vpn(distinguisher) = set.realm {
-            let paths = self.imported.entry((distinguisher, table)).or_default();
-            *paths = paths.saturating_add_signed(change);
-            if *paths == 0 {
-                self.imported.remove(&(distinguisher, table));
-            }
+            add_to(&mut self.imported, (distinguisher, table), change);
+            add_to(&mut self.edges, (set.via, set.is_unreachable), change);
         }
     }
 
@@ -345,6 +362,7 @@ impl Tables {
         {
             self.note_news(id, prefix, before.best, now.best);
         }
+        self.has_new_transports |= place == Place::Transports;
         let Some(table) = self.all.get_mut(&place) else { return };
         match first {
             Some(first) => table.prefixes.insert(prefix, first),

@@ -38,6 +38,8 @@ pub(in crate::edge) struct Set {
     pub(in crate::edge) realm: Realm,
     pub(in crate::edge) via: IpAddr,
     pub(in crate::edge) attributes: Attributes,
+    /// Whether it is a VPN route to an edge without a transport. It is never chosen.
+    pub(in crate::edge) is_unreachable: bool,
 }
 
 /// A prefix has one path from each giver. So a new session replaces the routes of an earlier one.
@@ -184,13 +186,15 @@ impl Paths {
         Candidate { way: set.way(table, path.label()), giver: set.giver(), path }
     }
 
-    /// Returns the paths of a list, best first.
+    pub(super) fn rank(&self, table: TableId, path: Path) -> Ranked<Candidate> {
+        let set = &self.sets[path.set];
+        Ranked::new(self.candidate(table, path), &set.attributes, None, set.distance(table))
+    }
+
+    /// Returns the paths of a list that may be chosen, best first (RFC 4271, 9.1.2.1).
     pub(super) fn ranked(&self, table: TableId, first: Option<Key>) -> Vec<Ranked<Candidate>> {
-        let rank = |path: Path| {
-            let set = &self.sets[path.set];
-            Ranked::new(self.candidate(table, path), &set.attributes, None, set.distance(table))
-        };
-        let mut ranked: Vec<_> = self.list(first).map(rank).collect();
+        let usable = self.list(first).filter(|path| !self.sets[path.set].is_unreachable);
+        let mut ranked: Vec<_> = usable.map(|path| self.rank(table, path)).collect();
         order(&mut ranked);
         ranked
     }
@@ -200,7 +204,7 @@ impl Paths {
         let Some(Link { path, next }) = first.map(|first| &self.links[first]) else {
             return choice;
         };
-        if next.is_none() {
+        if next.is_none() && !self.sets[path.set].is_unreachable {
             choice.ways.push(self.candidate(table, *path).way);
             return Choice { best: Some(*path), equal: 1, ..choice };
         }
@@ -210,6 +214,6 @@ impl Paths {
                 choice.equal += usize::from(it.is_as_good_as(&ranked[0]));
             }
         }
-        Choice { best: Some(ranked[0].path.path), ..choice }
+        Choice { best: ranked.first().map(|it| it.path.path), ..choice }
     }
 }

@@ -1,6 +1,6 @@
 //! The tables and their paths, for people.
 
-use super::paths::{Candidate, Origin};
+use super::paths::{Candidate, Origin, Path};
 use super::{Place, Tables};
 use crate::edge::change::{Realm, SourceId};
 use crate::edge::forwarding::Way;
@@ -8,7 +8,7 @@ use crate::edge::plan::TablePlan;
 use crate::edge::report::{PathReport, TableReport};
 use crate::names::{Label, RouteTarget, TableId};
 use crate::report::RouteQuery;
-use crate::rib::{Ranked, chosen};
+use crate::rib::{Ranked, chosen, order};
 use ipnet::IpNet;
 use std::collections::BTreeSet;
 
@@ -50,16 +50,20 @@ impl Tables {
     ) -> Vec<PathReport> {
         let reports = |(prefix, first)| {
             let ranked = self.paths.ranked(id, Some(first));
+            let is_unreachable = |path: &Path| self.paths.sets[path.set].is_unreachable;
+            let others = self.paths.list(Some(first)).filter(is_unreachable);
+            let mut others: Vec<_> = others.map(|path| self.paths.rank(id, path)).collect();
+            order(&mut others);
             let report = |it: &Ranked<Candidate>| {
                 let source = self.paths.sets[it.path.path.set].origin.source();
                 PathReport {
-                    is_best: it.is_as_good_as(&ranked[0]),
+                    is_best: !is_unreachable(&it.path.path) && it.is_as_good_as(&ranked[0]),
                     is_stale: source.is_some_and(|source| !live.contains(&source)),
                     local_preference: it.preference(),
                     ..self.path_report(prefix, it.path)
                 }
             };
-            ranked.iter().map(report).collect::<Vec<_>>()
+            ranked.iter().chain(&others).map(report).collect::<Vec<_>>()
         };
         let prefixes = self.parts(id).flat_map(|table| chosen(&table.prefixes, query));
         prefixes.flat_map(reports).take(query.limit).collect()
@@ -87,7 +91,7 @@ impl Tables {
             peer: set.origin.peer(),
             distinguisher: if let Realm::Vpn(it) = set.realm { Some(it.to_string()) } else { None },
             labels: top.into_iter().chain(path.label()).map(Label::get).collect(),
-            is_unreachable: kind == "vpn" && transport.is_none(),
+            is_unreachable: set.is_unreachable,
             as_path: set.attributes.path.to_string(),
             med: set.attributes.med,
             communities: set.attributes.communities().map(|it| it.to_string()).collect(),

@@ -138,6 +138,20 @@ impl Tables {
         }
     }
 
+    /// Starts sweeps if an edge with routes has got or lost its transport. A record calls this
+    /// once at its end, since it may have thousands of transports.
+    pub(in crate::edge) fn follow_transports(&mut self) {
+        if std::mem::take(&mut self.has_new_transports)
+            && self.edges.keys().any(|&(edge, is_marked)| self.lacks_transport(edge) != is_marked)
+        {
+            self.sweeps.extend(self.all.keys().copied().map(Sweep::of));
+        }
+    }
+
+    pub(in crate::edge) fn has_new_transports(&self) -> bool {
+        self.has_new_transports
+    }
+
     pub(in crate::edge) fn is_sweeping(&self) -> bool {
         !self.sweeps.is_empty()
     }
@@ -172,6 +186,13 @@ impl Tables {
             self.put(sweep.place, prefix, set.giver(), None);
         } else if is_own {
             sweep.followers.iter().for_each(|id| self.offer(Place::Table(*id), prefix, path));
+        } else if matches!(set.realm, Realm::Vpn(_))
+            && self.lacks_transport(set.via) != set.is_unreachable
+        {
+            let turned = Set { is_unreachable: !set.is_unreachable, ..set.clone() };
+            let (giver, set) = (turned.giver(), self.paths.sets.intern(turned));
+            self.put(sweep.place, prefix, giver, Some(Path::new(set, path.label())));
+            self.paths.sets.release(set);
         }
     }
 }
@@ -179,6 +200,6 @@ impl Tables {
 impl Set {
     fn of_settings(Giver { home, realm, .. }: Giver, is_exported: bool, via: IpAddr) -> Self {
         let origin = Origin::Settings { is_exported };
-        Self { origin, home, realm, via, attributes: Attributes::default() }
+        Self { origin, home, realm, via, attributes: Attributes::default(), is_unreachable: false }
     }
 }

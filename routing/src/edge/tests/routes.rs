@@ -130,7 +130,7 @@ fn too_many_prefixes_end_that_session_and_never_reach_the_core() {
 }
 
 #[test]
-fn a_static_transport_wins_and_a_route_without_one_is_shown_as_unreachable() {
+fn a_static_transport_wins_and_a_route_without_one_is_neither_used_nor_announced() {
     let mut world = World::new(1);
     let first = |world: &World| {
         paths(&world.nodes[1], RED).into_iter().find(|it| it.kind == "vpn").unwrap()
@@ -145,7 +145,11 @@ fn a_static_transport_wins_and_a_route_without_one_is_shown_as_unreachable() {
     assert_eq!(first(&world).labels, [300, 2010]);
     world.change(|plan| plan.core.as_mut().unwrap().transports.clear());
     world.change_table(TableId::OWN, |own| own.peers[0].accept = list("deny 10.255.0.2/32,all"));
-    assert!(first(&world).is_unreachable);
+    assert!(first(&world).is_unreachable && !first(&world).is_best);
+    let way_and_routes = |it: &World| (way(&it.nodes[1], RED, "10.2.0.1"), it.site_routes(RED));
+    assert_eq!(way_and_routes(&world), (None, with_networks(&[1], &[])));
+    world.change_table(TableId::OWN, |own| own.peers[0].accept = list("all"));
+    assert_eq!(way_and_routes(&world), (remote(2, 2010), with_networks(&[1, 2], &[])));
 }
 
 #[test]

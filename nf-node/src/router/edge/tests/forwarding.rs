@@ -266,3 +266,14 @@ fn an_error_between_the_sites_of_a_customer_without_a_vpn_returns_to_its_sender(
     let error = world.gets(101, with_flags(&long, DONT_FRAGMENT)).only().clone();
     assert_eq!((error.vlan, error.icmp()), (101, ("10.1.0.1".into(), [3, 4], 1400)));
 }
+
+#[test]
+fn the_log_of_drops_has_the_flow_behind_an_unknown_label() {
+    let mut world = World::new(&[in_vpn(1, "")]);
+    world.gets(CORE, labelled(&[(150_000, 64)], &udp("10.2.0.9", "10.1.0.2")));
+    let last = world.path.drops.last_named()[0];
+    assert_eq!(
+        (last.reason, last.packet.tuple.destination),
+        ("unknown-label", end("10.1.0.2", 53))
+    );
+}

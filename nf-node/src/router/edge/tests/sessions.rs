@@ -139,3 +139,23 @@ fn a_packet_whose_link_is_down_returns_to_the_edge() {
         assert_eq!((is_stranded, has_left), (table == 1, table == 0));
     }
 }
+
+#[test]
+fn packets_also_return_to_the_edge_while_their_next_hop_is_silent() {
+    let (mut world, lanes) = with_sessions("");
+    let is_stranded = |world: &mut World, after_ms| {
+        world.now = world.now.plus_ms(after_ms);
+        assert!(lanes.send(|packet| {
+            packet.extend(&segment("10.1.0.1", "10.1.0.7").build()[IP_AT..]);
+            Some(TableId(1))
+        }));
+        world.run(Burst::new());
+        lanes.take_stranded(|_, _| {})
+    };
+    assert!(is_stranded(&mut world, 0), "it is unknown");
+    world.hears(101, "10.1.0.7");
+    let turns = [500, 500, 500, 500].map(|after_ms| is_stranded(&mut world, after_ms));
+    assert_eq!(turns, [false, false, true, true], "the second has caused a request");
+    world.hears(101, "10.1.0.7");
+    assert!(!is_stranded(&mut world, 500));
+}
