@@ -9,6 +9,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 thread_local!(static IS_GUARDED: Cell<bool> = const { Cell::new(false) });
 
 /// Returns `None` if the work panics. The caller must then not trust what the work has changed.
+#[doc(hidden)]
 pub fn guarded<T>(work: impl FnOnce() -> T) -> Option<T> {
     let before = IS_GUARDED.replace(true);
     let result = catch_unwind(AssertUnwindSafe(work));
@@ -17,6 +18,7 @@ pub fn guarded<T>(work: impl FnOnce() -> T) -> Option<T> {
 }
 
 /// Tells a panic hook that [`guarded`] will catch this panic.
+#[doc(hidden)]
 pub fn is_guarded() -> bool {
     IS_GUARDED.get()
 }

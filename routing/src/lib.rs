@@ -22,7 +22,6 @@ mod time;
 
 pub use config::{COMMUNITIES_MAX, Md5Key, Offer, PeerConfig, SpeakerConfig};
 pub use fib::{Fib, FibFull, FibWriter};
-#[doc(hidden)]
 pub use guard::{guarded, is_guarded};
 pub use ipnet::IpNet;
 pub use neighbour::{Family, LinkId, Neighbour};

@@ -20,6 +20,7 @@ mod node_targets;
 mod packet_targets;
 mod record_targets;
 mod router_targets;
+mod routing_log_targets;
 mod rule_targets;
 mod seal;
 mod small_function_targets;
@@ -73,7 +74,7 @@ targets! {
     bgp_segments: router_targets::BGP_SEGMENTS;
     edge_streams: router_targets::EDGE_STREAMS;
     routing_log: router_targets::ROUTING_LOG;
-    routing_messages: node_targets::ROUTING_MESSAGES;
+    routing_messages: routing_log_targets::ROUTING_MESSAGES;
     system: node_targets::SYSTEM;
     system_snapshots: node_targets::SYSTEM_SNAPSHOTS;
     identities: node_targets::IDENTITIES;

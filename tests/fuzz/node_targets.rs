@@ -16,15 +16,13 @@ use nearstate_nf_node::service::witness_records::{
     self, FileState, Process, ShardState, WitnessRecords,
 };
 use nearstate_nf_node::service::{
-    DetourReport, NodeSteering, recode_drained_ports, recode_routing_message, recode_saved_settings,
+    DetourReport, NodeSteering, recode_drained_ports, recode_saved_settings,
 };
 use nearstate_nf_node::trace::DryRun;
 use nearstate_placement::messages::questions::{Answer, Neighbour, Presence, Question, Rival};
 use nearstate_placement::messages::reload::ReloadReport;
 use nearstate_placement::moves::MovePhase;
-use nearstate_placement::system::pages::PageChange;
 use nearstate_placement::system::records::RecordChange;
-use nearstate_placement::system::routing_log::Append;
 use nearstate_placement::system::settings::{JoiningMember, SettingsCommand};
 use nearstate_placement::system::{SystemCommand, SystemMachine, SystemRefusal, SystemReply};
 use nearstate_placement::{Member, MemberState, Side};
@@ -196,50 +194,11 @@ fn system_snapshot_samples() -> Samples {
         ("two", machine().snapshot()),
         ("settled", settled),
         ("records", records),
-        ("routing-log", machine_with_routing_log().snapshot()),
+        ("routing-log", crate::routing_log_targets::machine().snapshot()),
     ]
 }
 
-fn machine_with_routing_log() -> SystemMachine {
-    let mut machine = crate::record_targets::machine();
-    machine.apply(LogIndex(3), &PageChange::default().put("tenants/.edge", "{}".into()).encode());
-    for number in 1..4 {
-        machine.apply(LogIndex(3 + number), &Append::new(number, number - 1, b"entry").encode());
-    }
-    machine
-}
-
-/// Appends to the routing log, and the messages between members about it.
-pub(crate) const ROUTING_MESSAGES: Target = Target {
-    name: "routing-messages",
-    samples: routing_message_samples,
-    is_fresh: false,
-    read: read_routing_message,
-    seal: seal::nothing,
-};
-
-fn routing_message_samples() -> Samples {
-    let (number, field) = (4u64.to_le_bytes(), [2, 0, 0, 0, 0x45, 0]);
-    vec![
-        ("append", Append::new(4, 3, b"entry").encode()),
-        ("read", [&[0xb2, 0][..], &number, &[7; 4], &[9, 0, 0, 0]].concat()),
-        ("entries", [&[0xb2, 1][..], &number, &5u64.to_le_bytes(), &[1], &field].concat()),
-        ("packets", [&[0xb2, 2, 1, 0][..], &field].concat()),
-        ("stranded", [&[0xb2, 3, 1, 0][..], &field].concat()),
-        ("ready", vec![0xb2, 4]),
-    ]
-}
-
-fn read_routing_message(bytes: &[u8]) -> bool {
-    if Append::decode(bytes).is_none() {
-        return read_twice(recode_routing_message, bytes);
-    }
-    let mut machine = machine_with_routing_log();
-    machine.apply(LogIndex(9), bytes);
-    read_system_snapshot(&machine.snapshot())
-}
-
-fn read_system_snapshot(bytes: &[u8]) -> bool {
+pub(crate) fn read_system_snapshot(bytes: &[u8]) -> bool {
     let mut machine = machine();
     let before = machine.state_hash();
     if machine.install(bytes).is_err() {

@@ -74,9 +74,15 @@ fn sections(bytes: &mut [u8], mut at: usize) -> Option<()> {
     }
 }
 
-/// The system shard's snapshot: magic 4, version 4, checksum 4 of the rest.
+/// The system shard's snapshot: magic 4, version 4, checksum 4 of the rest. From version 6 on it
+/// covers only the part after the next 4 bytes, which have its length.
 pub(crate) fn system_snapshot(bytes: &mut Vec<u8>) {
-    if let Some(rest) = bytes.get(12..) {
+    let word = |at| Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?) as usize);
+    let covered = match word(4) {
+        Some(6..) => word(12).and_then(|length| bytes.get(16..16 + length)),
+        _ => bytes.get(12..),
+    };
+    if let Some(rest) = covered {
         let crc = crc32fast::hash(rest);
         put(bytes, 8, crc);
     }

@@ -3,14 +3,16 @@
 //! No peer may lose its session (E1), and a label has one holder (E2). After the faults, peers and
 //! nodes must agree on all routes.
 
-use crate::cluster::{Cluster, Phase};
+use crate::cluster::{Cluster, MS, Phase};
 use crate::dice::Dice;
 use crate::evidence::Violation;
 use crate::processes::process::Process;
 use crate::traffic::edge_peers::{EdgePeers, RED, customer_file, edge_file};
+use crate::world::network::HostId;
 use nearstate_nf_node::service::store_half::StoreHalf;
 use nearstate_routing::Instant;
 use nearstate_routing::edge::{TableId, TableReport};
+use nearstate_store::ShardId;
 use std::collections::BTreeSet;
 
 /// One of this many steps of the administrator changes routes, and one of this many a customer.
@@ -18,6 +20,8 @@ const ROUTES_ONE_OF: u64 = 4;
 const CUSTOMER_ONE_OF: u64 = 10;
 /// One of this many packets is lost during the faults.
 const LOST_ONE_OF: u64 = 50;
+/// One of this many steps isolates the speaker.
+const ISOLATIONS_ONE_OF: u64 = 30;
 /// The label of the first customer's IPv4 routes.
 const RED_LABEL: u32 = 100;
 
@@ -54,12 +58,16 @@ impl EdgePlay {
         };
         message.into_iter().filter(|_| is_due).for_each(|message| process.send(message));
         if phase == Phase::Faults && self.dice.below(ROUTES_ONE_OF) == 0 {
-            let mut range = || {
-                let start = self.dice.below(100) as u32;
-                start..start + self.dice.below(200) as u32
-            };
-            self.peers.announce(range(), range());
+            self.change_routes();
         }
+    }
+
+    fn change_routes(&mut self) {
+        let mut range = || {
+            let start = self.dice.below(100) as u32;
+            start..start + self.dice.below(200) as u32
+        };
+        self.peers.announce(range(), range());
     }
 
     fn carry_packets(&mut self, now: Instant, loses: bool, processes: &[&Process]) {
@@ -104,7 +112,11 @@ impl Cluster {
     pub(super) fn run_edge(&mut self) {
         let Some(mut play) = self.edge.take() else { return };
         let now = Instant(self.simulation.now.0);
-        let members = self.members().map(|(_, process)| process);
+        // An isolated speaker gets new routes while it has its lease, and cannot commit them.
+        let isolated = self.isolate_speaker();
+        isolated.iter().for_each(|_| play.change_routes());
+        let members = self.members().filter(|(host, _)| isolated.is_none_or(|it| it == *host));
+        let members = members.map(|(_, process)| process);
         let processes: Vec<_> = members.filter(|process| process.has_started()).collect();
         processes.iter().filter(|it| play.started.insert(it.number)).for_each(|it| it.run_edge());
         play.any(&processes).into_iter().for_each(|process| play.operate(self.phase, process));
@@ -116,6 +128,18 @@ impl Cluster {
             self.phase = Phase::Failed;
         }
         self.edge = Some(play);
+    }
+
+    /// Occasionally cuts the links of the speaker to the other nodes, and returns its host.
+    fn isolate_speaker(&mut self) -> Option<HostId> {
+        if self.phase != Phase::Faults || self.dice.below(ISOLATIONS_ONE_OF) > 0 {
+            return None;
+        }
+        let host = self.host_of(self.leader(ShardId::SYSTEM)?.leader?)?;
+        let others = self.simulation.hosts.iter().map(|it| it.id).filter(|other| *other != host);
+        let links = others.flat_map(|other| [(host, other), (other, host)]).collect();
+        self.cut_for(links, 200 * MS..=1_000 * MS);
+        Some(host)
     }
 
     /// Describes in what peers and nodes still differ.

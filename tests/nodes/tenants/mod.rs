@@ -161,7 +161,7 @@ fn an_access_list_and_a_policer_come_before_the_chain_and_show_in_a_trace() {
         ("inside", HOST, SERVER, "rewritten: source"),
         ("inside", HOST, denied, "list      rule number 1: deny out udp to 9.9.9.9"),
         ("outside", SERVER, external, "(connected) on the attachment inside"),
-        ("outside", SERVER, denied, "leads to this one"),
+        ("outside", SERVER, Endpoint::v4([198, 19, 0, 1], 53), "leads to this one"),
     ] {
         let frame = nearstate_nf_node::packet::PacketBuilder::udp(from, to).build();
         let hex: String = frame.iter().map(|byte| format!("{byte:02x}")).collect();

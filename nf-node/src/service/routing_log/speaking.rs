@@ -132,7 +132,7 @@ pub(super) async fn relay(
     }
 }
 
-/// Lets the other members in turn send the packets whose link has failed here. Never ends.
+/// Lets the other members in turn send the packets for a link that has failed here. Never ends.
 pub(super) async fn send_by_others(
     state: &NodeState,
     stranded: &mut mpsc::Receiver<SessionPacket>,
