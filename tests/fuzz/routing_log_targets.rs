@@ -19,13 +19,8 @@ pub(crate) fn machine() -> SystemMachine {
 }
 
 /// Appends to the routing log, and the messages between members about it.
-pub(crate) const ROUTING_MESSAGES: Target = Target {
-    name: "routing-messages",
-    samples: samples,
-    is_fresh: false,
-    read,
-    seal: seal::nothing,
-};
+pub(crate) const ROUTING_MESSAGES: Target =
+    Target { name: "routing-messages", samples, is_fresh: false, read, seal: seal::nothing };
 
 fn samples() -> Vec<(&'static str, Vec<u8>)> {
     let (number, field) = (4u64.to_le_bytes(), [2, 0, 0, 0, 0x45, 0]);

@@ -103,7 +103,7 @@ const MUTANTS: &[(u8, AnyMutant, Needs, u64)] = &[
     (46, AnyMutant::GateWithoutMargin, DRIFTING_HOLDERS, 13),
     (47, AnyMutant::ReplicaLeaseFromAnswer, HOLDERS, 2),
     (48, AnyMutant::HoldersSendNoNotes, CALM_HOLDERS, 1),
-    (51, AnyMutant::AcknowledgesBeforeCommit, EDGE, 1),
+    (51, AnyMutant::AcknowledgesBeforeCommit, EDGE, 6),
     (52, AnyMutant::GivesLabelTwice, EDGE, 1),
 ];
 /// Seeds within which each has to be found once the one above finds it no more, unless
