@@ -15,6 +15,9 @@ const UDP: u8 = 17;
 const UDP_BYTES: usize = 8;
 /// Packets that tell a peer of the end of its session.
 const LAST_PACKETS: u8 = 3;
+/// A removed session goes on for this long, so that BGP's notification reaches the peer first. BIRD
+/// would take the end of BFD for a failure, and keep the routes for a graceful restart.
+const LINGER_TIME: Duration = Duration::from_millis(500);
 
 type Saved = BTreeMap<PeerId, bfd::Standing>;
 
@@ -22,6 +25,7 @@ struct Link {
     session: bfd::Session,
     local: IpAddr,
     port: u16,
+    removed_at: Option<Instant>,
     /// The packets that a session still sends after its removal, so that its peer sees no failure.
     last_packets: Option<u8>,
     was_up: bool,
@@ -76,6 +80,7 @@ impl Liveness {
                     Link {
                         local: peer.local,
                         port,
+                        removed_at: None,
                         last_packets: None,
                         was_up: false,
                         is_inherited: session.state() == bfd::State::Up,
@@ -85,12 +90,12 @@ impl Liveness {
                 });
                 link.session.set_timing(timing);
                 link.session.set_admin_down(false);
-                self.links.insert(id, Link { local: peer.local, port, last_packets: None, ..link });
+                (link.removed_at, link.last_packets) = (None, None);
+                self.links.insert(id, Link { local: peer.local, port, ..link });
             }
         }
         for (id, mut removed) in before {
-            removed.session.set_admin_down(true);
-            removed.last_packets.get_or_insert(LAST_PACKETS);
+            removed.removed_at.get_or_insert(now);
             self.links.insert(id, removed);
         }
     }
@@ -114,11 +119,15 @@ impl Liveness {
     pub(super) fn poll(&mut self, now: Instant, mut report: impl FnMut(PeerId, Turn)) {
         self.links.retain(|_, link| link.last_packets != Some(0));
         for (id, link) in &mut self.links {
+            if link.removed_at.is_some_and(|at| now.since(at) >= LINGER_TIME) {
+                link.session.set_admin_down(true);
+                link.last_packets.get_or_insert(LAST_PACKETS);
+            }
             if link.session.next_deadline() <= now {
                 link.held = link.session.poll(now).or(link.held);
             }
             let is_up = link.session.state() == bfd::State::Up;
-            let is_wish = link.last_packets.is_some() || link.session.is_peer_admin_down();
+            let is_wish = link.removed_at.is_some() || link.session.is_peer_admin_down();
             match (std::mem::replace(&mut link.was_up, is_up), is_up) {
                 (false, true) => report(*id, Turn::Up),
                 (true, false) if is_wish => {}
@@ -157,9 +166,6 @@ impl Liveness {
     }
 
     pub(super) fn state(&self, id: PeerId) -> Option<&'static str> {
-        self.links
-            .get(&id)
-            .filter(|it| it.last_packets.is_none())
-            .map(|it| it.session.state().name())
+        self.links.get(&id).filter(|it| it.removed_at.is_none()).map(|it| it.session.state().name())
     }
 }

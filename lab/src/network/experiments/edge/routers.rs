@@ -2,6 +2,7 @@
 //!
 //! All sessions with the edge have MD5 and graceful restart. No router changes its kernel's routes.
 
+use super::TIMEOUT;
 use super::commands::{FAR_ADDRESS, NEAR_ADDRESS, Site, items};
 use super::fabric::{CORE_ROUTER, NEAR_ON_LINK, TO_FAR};
 use crate::network::address_plan::Host;
@@ -10,7 +11,7 @@ use crate::network::experiments::bgp::daemons::{self, BIRD_COMMON, BIRD_EAGER, B
 use crate::network::experiments::bgp::nodes::key_file;
 use crate::network::experiments::bgp::segments::{KEY, NODES_AS, SEGMENTS};
 use crate::network::namespaces::Lab;
-use crate::network::system_under_test::Daemon;
+use crate::network::system_under_test::{Daemon, within};
 use serde_json::Value;
 use std::fmt::Write as _;
 
@@ -220,11 +221,27 @@ impl Router {
         Ok(edges.iter().enumerate().all(is_up))
     }
 
+    fn bird_log(&self, lab: &Lab) -> Result<String, LabError> {
+        let path = lab.directory().join(format!("bird-{}.log", self.host()));
+        std::fs::read_to_string(&path).map_err(LabError::file(path))
+    }
+
+    /// Waits until BIRD has lost all sessions with the edge, and counts their notifications.
+    pub(super) fn ends_by_notification(&self, lab: &Lab) -> Result<usize, LabError> {
+        let sessions = self.edge_addresses().len() as u64;
+        within(
+            TIMEOUT,
+            "the end of the sessions",
+            || Ok(self.resets(lab)?.of_cluster >= sessions),
+        )?;
+        let is_notification = |line: &&str| line.contains(" edge") && line.contains(": Received: ");
+        Ok(self.bird_log(lab)?.lines().filter(is_notification).count())
+    }
+
     /// FRR has a counter. BIRD has a line in its log for each session that leaves `Established`.
     pub(super) fn resets(&self, lab: &Lab) -> Result<Resets, LabError> {
         if self.brand == Brand::Bird {
-            let path = lab.directory().join(format!("bird-{}.log", self.host()));
-            let log = std::fs::read_to_string(&path).map_err(LabError::file(path))?;
+            let log = self.bird_log(lab)?;
             let closed = || log.lines().filter(|line| line.ends_with(": BGP session closed"));
             let count = |name: &str| closed().filter(|line| line.contains(name)).count() as u64;
             return Ok(Resets { of_cluster: count(" edge"), of_nodes: count(" node") });

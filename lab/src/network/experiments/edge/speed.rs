@@ -49,10 +49,10 @@ const GATEWAY_MAC: [u8; 6] = [2, 0, 0, 0, 4, 1];
 const HOST: Host = Host::Node(1);
 /// The address of the outer router. It is also the other edge, and sends the routes.
 const CORE: Ipv4Addr = Ipv4Addr::new(10, 5, 0, 254);
-/// The sink takes no labelled frames anyway. Those of the NAT it would try to forward.
+/// The kernel bills the sender for all that the sink does, so both kinds of frames end at once.
 const SINK: &str = "table netdev sink {\n chain arrivals {\n  \
                     type filter hook ingress device \"n1\" priority 0\n  \
-                    ip protocol udp drop\n }\n}\n";
+                    ip protocol udp drop\n  ether type 0x8847 drop\n }\n}\n";
 
 type Frame = [u8; FRAME_BYTES];
 
@@ -100,14 +100,21 @@ fn frames_to(routes: &[Route]) -> Vec<Frame> {
     frames
 }
 
-/// Sends the frames again and again, in rounds. `pid` is the process that forwards them.
-fn measure(lab: &Lab, options: &Options, pid: u32, frames: &[Frame]) -> Result<Rates, LabError> {
+/// Sends the frames of each load again and again. The loads take turns, because the speed of a
+/// shared machine drifts. `pid` is the process that forwards them.
+fn measure<const N: usize>(
+    lab: &Lab,
+    options: &Options,
+    pid: u32,
+    loads: [&[Frame]; N],
+) -> Result<[Rates; N], LabError> {
     let open = || Interface::find("n1").and_then(|it| it.packet_socket()).map_err(io::Error::other);
     let (socket, counter) =
         (lab.at(Host::Inner, open)?, LinkCounter::open(lab, Host::Outer, "n1")?);
-    let (mut rates, mut frames) = (Rates::default(), frames.iter().cycle());
+    let (mut all, mut loads) = (loads.map(|_| Rates::default()), loads.map(|it| it.iter().cycle()));
     // The first round fills the caches.
-    for round in 0..=options.rounds.count {
+    for (round, at) in (0..=options.rounds.count).flat_map(|it| (0..N).map(move |at| (it, at))) {
+        let (rates, frames) = (&mut all[at], &mut loads[at]);
         let (before, time) = (counter.received()?, processor_time(pid));
         let generator = |ended: &AtomicBool| {
             pace(&Window::new(before), BURST as u64, &counter, ended, || {
@@ -127,7 +134,7 @@ fn measure(lab: &Lab, options: &Options, pid: u32, frames: &[Frame]) -> Result<R
             rates.packets_per_core_s.push((counter.received()? - before) as f64 / used);
         }
     }
-    Ok(rates)
+    Ok(all)
 }
 
 /// Returns the rates of the node: with its NAT, to few destinations, and to all.
@@ -172,9 +179,7 @@ fn of_node(
     within(TIMEOUT, "the node's table", || Ok(nodes.metrics(1)?.sum(PREFIXES) >= enough))?;
     let server = SERVER.parse().expect("an address");
     let flows = Vec::from_iter((0..FEW as u16).map(|flow| frame(None, 2_000 + flow, server)));
-    let [nat, few, all] =
-        [&flows, &frames[..FEW.min(frames.len())], frames].map(|it| measure(lab, options, pid, it));
-    Ok([nat?, few?, all?])
+    measure(lab, options, pid, [&flows, &frames[..FEW.min(frames.len())], frames])
 }
 
 /// Returns all that the other edge says in its session.
@@ -235,8 +240,9 @@ fn of_switch(
     }
     // The switch checks its caches after a change of the rules.
     std::thread::sleep(Duration::from_secs(1));
+    // These take no turns: the large load would empty the switch's caches for the small one.
     let [few, all] = [&frames[..FEW.min(frames.len())], frames]
-        .map(|it| measure(lab, options, daemons[1].id(), it));
+        .map(|it| measure(lab, options, daemons[1].id(), [it]).map(|[rates]| rates));
     Ok([few?, all?])
 }
 

@@ -149,6 +149,9 @@ pub(crate) fn run(lab: &Lab, options: &Options) -> Result<LabReport, LabError> {
         sheet.none("session resets", &router.name(), count, None);
         resets += count;
     }
+    provider.edge.order(&format!("tenant remove {}", SITES[0].customer))?;
+    let told = ROUTERS[1].ends_by_notification(lab)?;
+    sheet.exactly("sessions told of a removal", &ROUTERS[1].name(), &told.to_string(), "2");
     let json = json!({
         "machine": crate::machine(), "far": name, "kills": kills, "traffic": traffic,
         "stacks": stacks, "crossed": crossed, "resets": resets,
