@@ -146,7 +146,17 @@ fn real_tcp_passes_all_guards_on_asymmetric_paths_and_after_a_kill() {
     let flow = format!("tcp {} {} {TARGET}", third.client.local_addr().unwrap(), SERVERS[0]);
     let (_, said) = rig.attempt(NODES, &format!("{PROGRAM} explain {flow}"));
     assert!(said.contains("with window checks") && !said.contains("dropped"), "{said}");
-    rig.run(NODES, &format!("{PROGRAM} end {flow}"));
+    // A shard that no flow has used may still lack its new owner. Then `end` asks for a retry.
+    let (began, mut all) = (Instant::now(), String::new());
+    loop {
+        let (_, said) = rig.attempt(NODES, &format!("{PROGRAM} end {flow}"));
+        all += &said;
+        if !said.contains("no owner answers") {
+            break;
+        }
+        assert!(began.elapsed() < PATIENCE, "{said}");
+    }
+    assert!(all.contains("ended: the flow") && all.contains("ended: the unit of a limit"), "{all}");
 
     run_until_dropped(&rig, UNANSWERED, "rule-denied", 100);
     exchange(1000);
