@@ -24,6 +24,7 @@ const TOO_MANY_VALUES: &str = "a function gets at most 7 values, with those in t
 const ROOTS: &[&str] = &[
     "src",
     "store",
+    "packet-path",
     "nf-node",
     "placement",
     "inspect",
@@ -56,9 +57,9 @@ const UNSAFE_FILES: &[&str] = &[
     "store/src/link/rdma/verbs/removal.rs",
     "benches/packet_path/allocations.rs",
     "inspect/src/literals/vector.rs",
-    "nf-node/src/packet/checksum/vector.rs",
-    "nf-node/src/port/interface.rs",
-    "nf-node/src/bpf.rs",
+    "packet-path/src/packet/checksum/vector.rs",
+    "packet-path/src/port/interface.rs",
+    "packet-path/src/bpf.rs",
     "dpdk-sys/src/lib.rs",
 ];
 /// Pronouns that hide the actor. Comments and documents should name it: leader, pipe, operator.

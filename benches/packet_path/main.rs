@@ -18,6 +18,7 @@
 mod allocations;
 mod calibration;
 mod edge;
+mod gateway;
 mod imix;
 mod instructions;
 mod interface;
@@ -32,6 +33,7 @@ mod report;
 mod routed;
 mod rows;
 mod rules;
+mod stopped_clock;
 mod store_threads;
 mod trace;
 mod two_pipes;
@@ -40,7 +42,7 @@ mod upkeep;
 
 use measured::CHUNKS;
 use nearstate_lab::packet_path::function::{FUNCTIONS, NAT44};
-use nearstate_lab::packet_path::tables::{self, SLOTS};
+use nearstate_lab::packet_path::tables::SLOTS;
 use nearstate_nf_node::frame::BURST_MAX;
 use report::{Options, Report};
 use rows::Rows;
@@ -58,7 +60,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         return replica::run(arguments);
     }
     if arguments.next_if(|first| first == instructions::PROBE).is_some() {
-        return probe(arguments);
+        return instructions::probe(arguments);
     }
     if arguments.next_if(|first| first == ports::ARGUMENT).is_some() {
         return ports::probe(arguments);
@@ -72,7 +74,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     );
     let mut report = Report::begin(options, &settings);
     if counts {
-        instructions::hold(&mut report, &FUNCTIONS)?;
+        instructions::hold(&mut report)?;
         return report.finish();
     }
     upkeep::check()?;
@@ -96,17 +98,4 @@ fn main() -> Result<(), Box<dyn Error>> {
     uniform::run(&mut rows, NAT44, LARGEST.0, LARGEST.1)?;
     calibration::run(&mut rows, "line_after_ns")?;
     rows.report.finish()
-}
-
-/// Runs the probe that callgrind measures: opens flows of one function, then sends packets.
-fn probe(mut arguments: impl Iterator<Item = String>) -> Result<(), Box<dyn Error>> {
-    let name = arguments.next().ok_or("the name of a function is missing")?;
-    let mut number =
-        || Ok::<_, Box<dyn Error>>(arguments.next().ok_or("a number is missing")?.parse()?);
-    let counts = [number()?, number()?];
-    let mut all = FUNCTIONS.iter().chain([interface::LIMITED, interface::BEHIND]);
-    let function = all.find(|function| function.name == name);
-    let function = function.ok_or("there is no such function")?;
-    let directory = Rows::directory()?;
-    instructions::probe(function, tables::shape(directory.path().join("probe")), counts)
 }

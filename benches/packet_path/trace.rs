@@ -71,6 +71,7 @@ pub(crate) fn run(rows: &mut Rows) -> Result<(), Box<dyn Error>> {
     tell(packets, &measured, &local.counts(), &learned);
     drop(local);
     cluster.stop();
+    assert!(measured.iter().all(|one| one.allocations == 0.0), "the packet path allocates");
     Ok(())
 }
 

@@ -22,12 +22,12 @@ pub(crate) const LAYERS: &[(&str, Layers)] = &[
         ],
     ),
     (
-        "nf-node/src",
+        "packet-path/src",
         &[
+            ("", &[]),
+            ("packet", &[]),
             // The registry in `extension` is the one way up: parsers, chains and the rules of
             // entries ask it for functions that are built on them.
-            ("", &["extension"]),
-            ("packet", &[]),
             ("nf", &["packet", "extension"]),
             ("port", &["packet"]),
             ("config", &["packet", "nf", "port", "extension"]),
@@ -37,7 +37,6 @@ pub(crate) const LAYERS: &[(&str, Layers)] = &[
             ("router", &["packet", "nf", "port", "config"]),
             ("state", &["packet", "nf", "config"]),
             ("kernel_path", &["packet", "port", "router"]),
-            ("nat_records", &["nf", "config", "chain"]),
             (
                 "pipe",
                 &[
@@ -53,26 +52,9 @@ pub(crate) const LAYERS: &[(&str, Layers)] = &[
                 ],
             ),
             ("trace", &["packet", "nf", "config", "chain", "router", "pipe", "extension"]),
-            (
-                "service",
-                &[
-                    "packet",
-                    "nf",
-                    "port",
-                    "config",
-                    "chain",
-                    "router",
-                    "state",
-                    "trace",
-                    "pipe",
-                    "kernel_path",
-                    "extension",
-                    "functions",
-                    "nat_records",
-                ],
-            ),
         ],
     ),
+    ("nf-node/src", &[("", &[]), ("nat_records", &[]), ("service", &["nat_records"])]),
     (
         "sim/src",
         &[

@@ -14,6 +14,10 @@ const EARLIER_PATHS: &str = "earlier_paths";
 /// This crate has no released paths. Its hidden exports serve the benchmarks.
 const WITHOUT_ALIASES: &str = "lab/";
 
+/// `nf-node` re-exports this crate, so both have the same paths. Its hidden modules are no aliases:
+/// they serve `nf-node`.
+const PACKET_PATH: &str = "packet-path/";
+
 /// A Rust file, with its name from the root of the project.
 struct Source {
     name: String,
@@ -27,7 +31,8 @@ impl Source {
 
     /// Returns the path of the file's module, if the file is part of a library.
     fn module(&self) -> Option<Vec<String>> {
-        let (folder, file) = self.name.split_once("/src/")?;
+        let name = self.name.replace(PACKET_PATH, "nf-node/");
+        let (folder, file) = name.split_once("/src/")?;
         let mut module = vec![format!("nearstate_{}", folder.replace('-', "_"))];
         let parts = file.trim_end_matches(".rs").split('/');
         module.extend(parts.filter(|part| !["lib", "mod"].contains(part)).map(str::to_owned));
@@ -46,7 +51,9 @@ impl Source {
             let item = &self.text[at + start.len()..];
             if let Some(tree) = item.strip_prefix("use ") {
                 names.extend(leaves(tree).into_iter().map(|leaf| leaf.name));
-            } else if let Some(name) = item.strip_prefix("mod ") {
+            } else if let Some(name) = item.strip_prefix("mod ")
+                && !self.name.starts_with(PACKET_PATH)
+            {
                 names.push(first_part(name));
             }
         }

@@ -18,7 +18,8 @@ use crate::config::chain::{ChainConfig, Remote};
 use crate::config::node::NodeConfig;
 use crate::counters::Counters;
 use crate::kernel_path::FlowWriter;
-use crate::pipe::driver::{Announcer, PipeHandle, Wires, spawn_sibling};
+use crate::pipe::driver::optimized::spawn_member;
+use crate::pipe::driver::{Announcer, PipeHandle, Wires};
 use crate::pipe::siblings::Sibling;
 use crate::pipe::{CacheLines, PARKED_MAX, Pipe, PipeSettings, Stages as _, SteeredChain};
 use crate::port::Port;
@@ -147,7 +148,7 @@ impl Pipes {
             let next = next.map(|router| router.beside(seed.wrapping_add(number + 1)));
             let wires = Wires { port, router: core::mem::replace(&mut router, next), forwarding };
             let name = format!("pipe-{number}");
-            let started = spawn_sibling(&name, pipe, wires, sibling, pipes.stop.clone());
+            let started = spawn_member(&name, pipe, wires, sibling, pipes.stop.clone());
             let started = started.map_err(NodeError::Thread)?;
             ways.push(TenantPipe { errands: started.errands.clone(), bell, maker });
             pipes.all.push(started);

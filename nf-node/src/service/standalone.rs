@@ -5,14 +5,11 @@ use super::NodeError;
 use super::packet_parts::{make_chain, make_router};
 use super::ports::open_port;
 use super::state::nonce::draw_nonce;
-use crate::chain::Function;
 use crate::config::node::NodeConfig;
-use crate::pipe::driver::{PipeHandle, Wires, spawn};
-use crate::pipe::{PARKED_MAX, Pipe, PipeSettings, Stages, SteeredChain};
+use crate::pipe::driver::{PipeHandle, Wires, optimized};
+use crate::pipe::{PARKED_MAX, Pipe, PipeSettings, SteeredChain};
 use crate::state::baseline::{Baseline, BaselineConfig};
-use nearstate_placement::{FlowTuple, Side};
 use nearstate_store::host::doorbell::Doorbell;
-use nearstate_store::{SlotId, TenantId};
 use std::sync::Arc;
 
 /// What a node without a cluster does with packets.
@@ -22,27 +19,6 @@ pub enum Alone {
     Chain,
     /// It forwards them without a chain.
     Forward,
-}
-
-/// A chain without functions.
-struct EmptyChain;
-
-impl Stages for EmptyChain {
-    type Function = Function;
-
-    #[inline]
-    fn function(&self, _: Side, _: usize) -> Option<&Function> {
-        None
-    }
-
-    fn tenant(&self) -> TenantId {
-        TenantId(0)
-    }
-
-    #[inline]
-    fn slot(&self, _: Side, _: &FlowTuple) -> SlotId {
-        SlotId(0)
-    }
 }
 
 /// Starts a node without a cluster.
@@ -72,11 +48,9 @@ pub fn start_alone(config: &NodeConfig, what: Alone) -> Result<PipeHandle, NodeE
     let started = match what {
         Alone::Chain => {
             let stages = SteeredChain::new(Arc::new(chain), config.steer_seed);
-            spawn("pipe-0", Pipe::new(stages, table, settings), wires, bell, Arc::default())
+            optimized::spawn_alone("pipe-0", Pipe::new(stages, table, settings), wires, bell)
         }
-        Alone::Forward => {
-            spawn("pipe-0", Pipe::new(EmptyChain, table, settings), wires, bell, Arc::default())
-        }
+        Alone::Forward => optimized::spawn_without_chain("pipe-0", table, settings, wires, bell),
     };
     started.map_err(NodeError::Thread)
 }

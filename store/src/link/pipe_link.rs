@@ -32,7 +32,7 @@ pub struct PipeLink {
     recent_flows: RecentFlows,
     /// One window for each shard, in the order of `views`, and one for unknown shards.
     windows: Vec<Window>,
-    /// Buffers for transactions. They return with the completions.
+    /// A buffer for each transaction that may be in flight. They return with the completions.
     buffers: Vec<Vec<u8>>,
     edit_buffers: EditBuffers,
     /// Loads that were accepted and have no answer yet.
@@ -93,7 +93,9 @@ impl PipeLink {
             notes: notes.clone(),
             recent_flows: RecentFlows::new(noted_entries, boot_now().0),
             windows,
-            buffers: Vec::with_capacity(LINK_CAPACITY),
+            buffers: (0..LINK_CAPACITY)
+                .map(|_| Vec::with_capacity(TRANSACTION_BYTES_MAX))
+                .collect(),
             edit_buffers: EditBuffers::new(),
             loads: 0,
         };
@@ -147,11 +149,8 @@ impl PipeLink {
         if !self.windows[window].admits(serial) {
             return Err(LinkFull);
         }
-        // The number of buffers is the largest number of transactions ever in flight. Each fits any
-        // transaction.
-        let new = || Vec::with_capacity(TRANSACTION_BYTES_MAX);
         let mut encoded = match edit.map(LargeEdit::encoded_bytes) {
-            None => self.buffers.pop().unwrap_or_else(new),
+            None => self.buffers.pop().ok_or(LinkFull)?,
             Some(bytes) => self.edit_buffers.take(TRANSACTION_BYTES_MAX + bytes).ok_or(LinkFull)?,
         };
         encode_with_edit(transaction, edit, &mut encoded);

@@ -304,7 +304,7 @@ impl<'a> Exporter<'a> {
         let config = self.status.config;
         let batch = match config.format {
             ExportFormat::Syslog => syslog::encode(lines, &self.records.archive, config.transport),
-            ExportFormat::Ipfix | ExportFormat::Netflow9 => self.flows.encode(lines, wall_ms()),
+            _ => self.flows.encode(lines, wall_ms()),
         };
         for burst in batch.messages.chunks(BURST_MESSAGES_MAX) {
             burst.iter().try_for_each(|message| link.send(message))?;

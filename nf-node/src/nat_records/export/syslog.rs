@@ -35,8 +35,8 @@ pub(super) fn encode(lines: &[Line], archive: &Archive, transport: ExportTranspo
             format!("<{priority}>1 {at} {node} nearstate - {kind} - cluster={cluster} {text}");
         batch.records += u64::from(priority == RECORD_PRIORITY);
         batch.messages.push(match transport {
-            ExportTransport::Udp => message.into_bytes(),
             ExportTransport::Tcp => format!("{} {message}", message.len()).into_bytes(),
+            _ => message.into_bytes(),
         });
     }
     batch

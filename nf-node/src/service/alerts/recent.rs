@@ -140,8 +140,8 @@ impl Recent {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::extension::outbox::sample;
     use crate::service::messages::live::LiveAnswer;
+    use nearstate_packet_path::outbox::sample;
 
     const OWN: TenantId = TenantId(0);
 

@@ -181,7 +181,7 @@ impl Collector {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::extension::outbox::sample;
+    use nearstate_packet_path::outbox::sample;
 
     #[test]
     fn a_confirmed_alert_is_in_the_file() {

@@ -1,6 +1,6 @@
 //! Lists the counters of this node's functions, and finds their entries for a flow.
 
-use crate::extension::counts::CountTable;
+use crate::function_counts::CountTable;
 use crate::service::messages::live::{CounterFilter, CounterKey, CounterValue, FlowEnds, LIST_MAX};
 use crate::service::messages::refusal::Refusal;
 use crate::service::state::node_state::NodeState;
@@ -38,7 +38,7 @@ pub(super) async fn keys(state: &NodeState, ends: FlowEnds) -> Result<Vec<[u64; 
 mod tests {
     use super::*;
     use crate::extension::Counter;
-    use crate::extension::counts::CounterName;
+    use crate::function_counts::CounterName;
 
     #[test]
     fn the_pages_of_many_counters_have_each_sum_once() {

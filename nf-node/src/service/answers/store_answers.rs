@@ -166,7 +166,7 @@ pub(super) fn scan_piece(
     found: Vec<ScannedEntry>,
     next: Option<u32>,
 ) -> ScanPiece {
-    let is_current = view.is_current();
+    let is_current = is_owned(view);
     let held = |found: ScannedEntry| held_entry(shard, is_current, &found.key, found.entry);
     ScanPiece { entries: found.into_iter().map(held).collect(), next }
 }
@@ -179,7 +179,7 @@ async fn held(state: &NodeState, keys: Vec<Key>) -> Vec<HeldEntry> {
         let found = keys.iter().filter_map(|key| Some((*key, view.reader.get(key)?)));
         let found: Vec<(Key, Entry)> = found.collect();
         // Check the lease after the reads.
-        let is_current = view.is_current();
+        let is_current = is_owned(view);
         let wanted = if is_current { found.iter().map(|(key, _)| *key).collect() } else { vec![] };
         let timers = match wanted.is_empty() {
             true => Vec::new(),
@@ -209,7 +209,7 @@ pub(crate) async fn held_pools(state: &NodeState, shard: ShardId) -> Option<Held
         PortHolder { pool, holder, blocks, live, resting }
     };
     Some(HeldPools {
-        is_current: view.is_current(),
+        is_current: is_owned(view),
         pools: usage.pools.into_iter().map(pool).collect(),
         holders: usage.holders.into_iter().map(holder).collect(),
         holders_count: usage.holders_count,
@@ -222,11 +222,9 @@ async fn state_hash(state: &NodeState, shard: ShardId) -> Option<StateHash> {
     Some(StateHash { applied: seen.applied, hash: seen.state_hash?, ports })
 }
 
-impl LocalShard {
-    /// Whether this node owns the shard. Then the values that were read before are current.
-    fn is_current(&self) -> bool {
-        boot_now() < self.lease.until()
-    }
+/// Whether this node owns the shard. Then the values that were read before are current.
+fn is_owned(shard: &LocalShard) -> bool {
+    boot_now() < shard.lease.until()
 }
 
 fn flow_end(end: &Endpoint) -> FlowEnd {

@@ -37,6 +37,7 @@ async fn exchange(to: SocketAddr, check: &CheckConfig) -> Finding {
         CheckKind::Http => get(connect(to).await?, to, check).await,
         CheckKind::Https => get(secured().await?, to, check).await,
         CheckKind::Udp => datagram(to, check).await,
+        kind => unreachable!("the check {kind:?} has no probe"),
     }
 }
 

@@ -3,7 +3,7 @@
 //! Packets from outside cause these lines, so a flood must not fill the disk or delay the store.
 
 use crate::counters::Counters;
-use crate::extension::counts::LogLine;
+use crate::function_counts::LogLine;
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
 use nearstate_store::TenantId;
@@ -81,7 +81,7 @@ impl FunctionLog {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::extension::counts::CounterName;
+    use crate::function_counts::CounterName;
     use nearstate_placement::{FlowTuple, Side};
     use nearstate_store::Endpoint;
 

@@ -1,8 +1,8 @@
 //! The parts of questions and answers about network functions: names, counters and entries.
 
 use crate::chain::Chain;
-use crate::extension::counts::{CounterName, LABEL_BYTES_MAX};
 use crate::extension::registry::{definitions, is_name};
+use crate::function_counts::{CounterName, LABEL_BYTES_MAX};
 use crate::nf::state_key::KeyKind;
 use core::fmt;
 use core::str::FromStr;

@@ -3,7 +3,7 @@
 //! The choice depends on the labels and not on their values, so no series falls between scrapes.
 
 use crate::counters::Counters;
-use crate::extension::counts::CounterName;
+use crate::function_counts::CounterName;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

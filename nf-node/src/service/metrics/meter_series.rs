@@ -34,9 +34,9 @@ pub(super) async fn of(state: &NodeState) -> Vec<(ShardId, MeterReading)> {
 
 fn sum(table: &TableReader, keys: &[Key]) -> Option<MeterReading> {
     let readings = keys.iter().filter_map(|key| MeterReading::of(key, &table.get(key)?.value));
-    readings.reduce(|sum, more| MeterReading {
-        packets: sum.packets.saturating_add(more.packets),
-        bytes: sum.bytes.saturating_add(more.bytes),
-        ..sum
+    readings.reduce(|mut sum, more| {
+        sum.packets = sum.packets.saturating_add(more.packets);
+        sum.bytes = sum.bytes.saturating_add(more.bytes);
+        sum
     })
 }

@@ -70,9 +70,13 @@ pub(super) fn version_after(
     change: &TenantChange,
     applied_s: u64,
 ) -> TenantVersion {
-    let note = change.note.chars().filter(|it| !it.is_control()).take(NOTE_CHARS_MAX).collect();
-    let is_by_tenant = change.by_tenant.is_some();
-    TenantVersion { number: number + 1, applied_s, is_by_tenant, note, document }
+    let mut version = TenantVersion::default();
+    version.number = number + 1;
+    version.applied_s = applied_s;
+    version.is_by_tenant = change.by_tenant.is_some();
+    version.note = change.note.chars().filter(|it| !it.is_control()).take(NOTE_CHARS_MAX).collect();
+    version.document = document;
+    version
 }
 
 impl Surroundings<'_> {
@@ -101,7 +105,7 @@ impl Surroundings<'_> {
         }
         let last_id = if old.is_some() { self.roster.index.last_id } else { record.id };
         let is_unchanged = old.is_some_and(|old| old.record == record);
-        let mut tenant = Tenant { revision: self.roster.revision + 1, record, file };
+        let mut tenant = Tenant::new(self.roster.revision + 1, record, file);
         let mut effects = Vec::new();
         if !is_unchanged {
             let TenantVersion { number, document, .. } = tenant.record.version;
@@ -173,8 +177,12 @@ impl Surroundings<'_> {
         };
         let mut ids = (1..=u16::MAX).map(|step| index.last_id.wrapping_add(step));
         let id = ids.find(is_free).expect("there are more ids than tenants");
-        let (added_after, added_s) = (*revision, self.now_s);
-        Ok(TenantRecord { id, slots, added_after, added_s, ..TenantRecord::default() })
+        let mut record = TenantRecord::default();
+        record.id = id;
+        record.slots = slots;
+        record.added_after = *revision;
+        record.added_s = self.now_s;
+        Ok(record)
     }
 
     /// Gives a tenant its rows and slots, and checks that it fits beside the others.

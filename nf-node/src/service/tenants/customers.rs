@@ -121,7 +121,7 @@ impl Surroundings<'_> {
         let document = ClusterDocument::clean(&change.document);
         let is_unchanged = old.is_some_and(|old| old.version.document == document);
         let version = version_after(present, document, change, self.now_s);
-        Ok(AdmittedEdge { edge: EdgeSettings { version, file }, is_unchanged, effects, warnings })
+        Ok(AdmittedEdge { edge: EdgeSettings::new(version, file), is_unchanged, effects, warnings })
     }
 
     fn check_edge(&self, file: &EdgeFile) -> Result<(), TenantError> {

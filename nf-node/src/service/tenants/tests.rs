@@ -195,7 +195,11 @@ fn every_port_leads_to_the_slot_that_gives_it_out_and_the_quota_holds() {
     let given = |slot| chain.pools().iter().map(|pool| pool.blocks_given(slot)).sum::<u32>();
     assert!(tenant.run().slots().all(|slot| given(slot) == 70_000 / 4 / 64));
     for port in (1024..=65_535).step_by(97) {
-        let flow = crate::nf::test_store::tuple(17, "192.0.2.9:53", &format!("203.0.113.3:{port}"));
+        let flow = nearstate_placement::FlowTuple {
+            protocol: 17,
+            source: nearstate_store::Endpoint::v4([192, 0, 2, 9], 53),
+            destination: nearstate_store::Endpoint::v4([203, 0, 113, 3], port),
+        };
         let slot = chain.steering(7).slot(tenant.id(), Side::Outside, &flow);
         assert!(tenant.run().contains(slot) && tenant.run().first > 0);
         assert_eq!(chain.pools()[1].slot_of([203, 0, 113, 3].into(), port), Some(slot));

@@ -1,0 +1,230 @@
+//! How a service of the load balancer chooses its backends, and how it checks them.
+
+use super::{LoadBalancerConfig, ServiceConfig};
+use crate::duration;
+use core::fmt;
+use core::net::SocketAddr;
+use core::ops::RangeInclusive;
+use core::str::FromStr;
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use std::collections::BTreeSet;
+
+/// Defines a setting that is one of some words, in any letter case. The first is the default.
+macro_rules! words {
+    ($(#[$doc:meta])* $name:ident { $($(#[$meaning:meta])* $variant:ident = $word:literal,)* }) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+        #[non_exhaustive]
+        pub enum $name { #[default] $($(#[$meaning])* #[serde(rename = $word)] $variant,)* }
+
+        impl $name {
+            /// Returns the word in a configuration.
+            #[must_use]
+            pub const fn name(self) -> &'static str {
+                match self { $(Self::$variant => $word,)* }
+            }
+        }
+
+        impl<'de> Deserialize<'de> for $name {
+            fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+                let text = String::deserialize(from)?;
+                match text.trim().to_lowercase().replace(['_', ' '], "-").as_str() {
+                    $($word => Ok(Self::$variant),)*
+                    _ => Err(D::Error::unknown_variant(&text, &[$($word),*])),
+                }
+            }
+        }
+    };
+}
+
+words! {
+    /// How a new flow gets its backend.
+    BalancingMethod {
+        /// By a hash of the flow.
+        Hash = "hash",
+        /// By a hash of the client's address, so that all its flows reach one backend.
+        ClientAddress = "client-address",
+        /// It gets the backend with the fewest open connections for its weight.
+        LeastConnections = "least-connections",
+    }
+}
+
+words! {
+    /// What a service does while all its backends with a weight are down.
+    WhenAllDown {
+        /// It uses all backends, because the check may be at fault.
+        UseAll = "use-all",
+        /// It rejects its clients.
+        Reject = "reject",
+    }
+}
+
+words! {
+    /// What a backend must do to pass a probe.
+    CheckKind {
+        /// Accept a connection.
+        Tcp = "tcp",
+        /// Complete a TLS handshake, with any certificate.
+        Tls = "tls",
+        /// Answer a GET request with an expected status.
+        Http = "http",
+        /// Do the same over TLS.
+        Https = "https",
+        /// Answer a datagram.
+        Udp = "udp",
+    }
+}
+
+/// The health check of a service's backends.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct CheckConfig {
+    /// What a backend must do.
+    #[serde(default)]
+    pub kind: CheckKind,
+    /// The port of the probes, if it is not the backend's own.
+    pub port: Option<u16>,
+    /// The time from the start of one probe to that of the next.
+    #[serde(default = "number::<2000>", deserialize_with = "duration::milliseconds")]
+    pub interval_ms: u32,
+    /// The time that a probe may take.
+    #[serde(default = "number::<2000>", deserialize_with = "duration::milliseconds")]
+    pub timeout_ms: u32,
+    /// Passed probes in a row after which a backend is up.
+    #[serde(default = "number::<2>")]
+    pub rise: u32,
+    /// Failed probes in a row after which a backend is down.
+    #[serde(default = "number::<3>")]
+    pub fall: u32,
+    /// The path of an HTTP request; `/` without this key.
+    pub path: Option<String>,
+    /// The name in an HTTP request and in a TLS handshake.
+    pub host: Option<String>,
+    /// The HTTP statuses that pass; 200 to 399 without this key.
+    pub status: Option<Statuses>,
+    /// The content of a datagram.
+    pub send: Option<ProbeBytes>,
+    /// What the answer to a datagram must contain.
+    pub expect: Option<ProbeBytes>,
+    /// Whether open TCP connections stay at a backend that is down, and get no reset.
+    #[serde(default)]
+    pub keeps_connections: bool,
+    /// What the service does while all its backends are down.
+    #[serde(default)]
+    pub when_all_down: WhenAllDown,
+}
+
+const fn number<const N: u32>() -> u32 {
+    N
+}
+
+/// HTTP statuses, such as `200`, `"200-299, 401"` or `["2xx", 401]`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Statuses(Vec<RangeInclusive<u16>>);
+
+impl Statuses {
+    #[doc(hidden)]
+    pub fn contains(&self, status: u16) -> bool {
+        self.0.iter().any(|range| range.contains(&status))
+    }
+}
+
+impl FromStr for Statuses {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let range = |part: &str| {
+            let (low, high) = part.split_once('-').unwrap_or((part, part));
+            let low: u16 = low.trim().replace(['x', 'X'], "0").parse().ok()?;
+            let high: u16 = high.trim().replace(['x', 'X'], "9").parse().ok()?;
+            (200 <= low && low <= high && high <= 599).then_some(low..=high)
+        };
+        let parts = text.split(',').filter(|part| !part.trim().is_empty());
+        let ranges: Option<Vec<_>> = parts.map(range).collect();
+        ranges.filter(|ranges| !ranges.is_empty()).map(Self).ok_or_else(|| {
+            format!("{text:?} is no list of statuses from 200 to 599, such as \"200-299, 401\"")
+        })
+    }
+}
+
+impl Serialize for Statuses {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_seq(self.0.iter().map(|range| format!("{}-{}", range.start(), range.end())))
+    }
+}
+
+impl<'de> Deserialize<'de> for Statuses {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let value = toml::Value::deserialize(from)?;
+        let items = value.as_array().map_or(core::slice::from_ref(&value), Vec::as_slice);
+        let text = |item: &toml::Value| item.as_str().map_or_else(|| item.to_string(), Into::into);
+        items.iter().map(text).collect::<Vec<_>>().join(", ").parse().map_err(D::Error::custom)
+    }
+}
+
+/// Bytes of a datagram: a text, or `hex:` and two digits for each byte.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+pub struct ProbeBytes(#[doc(hidden)] pub Vec<u8>);
+
+impl TryFrom<String> for ProbeBytes {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        let hex = text.split_once(':').filter(|(mark, _)| mark.eq_ignore_ascii_case("hex"));
+        let Some((_, digits)) = hex else { return Ok(Self(text.into_bytes())) };
+        let digits: Vec<_> = digits.chars().filter(|c| !c.is_whitespace() && *c != ':').collect();
+        let byte =
+            |pair: &[char]| Some((pair[0].to_digit(16)? * 16 + pair.get(1)?.to_digit(16)?) as u8);
+        let bytes: Option<_> = digits.chunks(2).map(byte).collect();
+        bytes.map(Self).ok_or("write two digits for each byte, as in \"hex: 00 ff\"")
+    }
+}
+
+impl fmt::Display for ProbeBytes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("hex:")?;
+        self.0.iter().try_for_each(|byte| write!(f, " {byte:02x}"))
+    }
+}
+
+impl Serialize for ProbeBytes {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_str(self)
+    }
+}
+
+impl BalancingMethod {
+    pub(super) fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+impl LoadBalancerConfig {
+    /// Returns protocol and endpoint of each backend that several services have.
+    pub(crate) fn shared_backends(&self) -> BTreeSet<(u8, SocketAddr)> {
+        let all = self.service.iter().flat_map(|service| {
+            service.backends.iter().map(|backend| (service.protocol.number(), backend.endpoint))
+        });
+        let mut seen = BTreeSet::new();
+        all.filter(|backend| !seen.insert(*backend)).collect()
+    }
+}
+
+impl ServiceConfig {
+    /// Explains a change of the method or the check to operators.
+    pub(crate) fn effects_on_choices(&self, old: &Self) -> impl Iterator<Item = String> {
+        let Self { address, method, .. } = self;
+        let method = (*method != old.method).then(|| {
+            format!("method of {address}: {}; open flows keep their backends", method.name())
+        });
+        let check = match (&old.check, &self.check) {
+            (None, Some(_)) => Some("added; backends count as up until they fail it"),
+            (Some(_), None) => Some("removed; all backends count as up"),
+            (old, new) => (old != new).then_some("changed; verdicts stay until it finds others"),
+        };
+        method.into_iter().chain(check.map(|effect| format!("check of {address}: {effect}")))
+    }
+}

@@ -1,0 +1,79 @@
+//! Warnings about settings that are valid but probably a mistake.
+//!
+//! The node still starts, so scripts and files for earlier releases keep working. This module asks
+//! the system for the file system of a directory.
+
+mod routes;
+mod unused;
+
+use crate::config::chain::ChainConfig;
+use crate::config::node::{Durability, NodeConfig};
+use crate::config::router::RouterConfig;
+use core::net::IpAddr;
+use std::path::Path;
+
+/// Returns the warnings about a configuration, one sentence each.
+#[must_use]
+pub fn of(config: &NodeConfig) -> Vec<String> {
+    let mut all: Vec<String> = config.chain.inside.iter().filter_map(lone_network).collect();
+    let directory = config.lasting_directory();
+    if config.durability == Durability::Disk && is_in_memory(directory) {
+        all.push(format!(
+            "`durability = \"disk\"`, but {} is in memory: it is empty after a restart of the \
+             host; give `log-directory` on a disk",
+            directory.display()
+        ));
+    }
+    all.extend(unused::of(config));
+    all.extend(config.router.iter().flat_map(|router| routes::of(router, &config.chain)));
+    all
+}
+
+/// Returns the warnings about the router and the chain of a tenant.
+#[doc(hidden)]
+pub fn of_router(router: &RouterConfig, chain: &ChainConfig) -> Vec<String> {
+    chain.inside.iter().filter_map(lone_network).chain(routes::of(router, chain)).collect()
+}
+
+/// Warns about a network's first address without a prefix length.
+fn lone_network(prefix: &crate::packet::prefix::Prefix) -> Option<String> {
+    let IpAddr::V4(address) = prefix.address() else { return None };
+    let is_lone = prefix.length() == 32 && address.octets()[3] == 0;
+    is_lone.then(|| {
+        format!("`chain.inside`: {address} is one address; for the network write {address}/24")
+    })
+}
+
+/// Whether a directory is on a file system in memory. If it does not exist, its nearest existing
+/// parent counts.
+fn is_in_memory(directory: &Path) -> bool {
+    const TMPFS: u64 = 0x0102_1994;
+    const RAMFS: u64 = 0x8584_58f6;
+    let found = directory.ancestors().find_map(|path| {
+        let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
+        rustix::fs::statfs(path).ok()
+    });
+    found.is_some_and(|system| matches!(system.f_type as u64, TMPFS | RAMFS))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::test_node;
+
+    #[test]
+    fn probable_mistakes_cause_warnings() {
+        let text = "directory = \"/proc/none\"\ndurability = \"disk\"\n\
+                    [chain]\nfunctions = [\"firewall\"]\ninside = [\"10.0.0.0/24\"]\n";
+        let read = |text: &str| of(&test_node::config(text));
+        assert_eq!(read(text), [""; 0]);
+        let lone = read(&text.replace("10.0.0.0/24", "10.0.0.0"));
+        assert_eq!(lone.len(), 1);
+        assert!(lone[0].contains("write 10.0.0.0/24"), "{lone:?}");
+        // On Linux, `/dev/shm` is such a file system wherever shared memory works.
+        if is_in_memory(Path::new("/dev/shm")) {
+            let memory = read(&text.replace("/proc/none", "/dev/shm/none/at/all"));
+            assert!(memory[0].contains("give `log-directory` on a disk"), "{memory:?}");
+        }
+    }
+}

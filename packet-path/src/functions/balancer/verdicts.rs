@@ -1,0 +1,158 @@
+//! The cluster's verdicts on backends: one record of the system shard for each that is down.
+//!
+//! Verdicts are not in the settings, because each version of those moves the marker of every slot.
+
+use super::findings::{Finding, ProbeFailure};
+use crate::chain::Chain;
+use crate::config::chain::{BackendConfig, ServiceConfig, WhenAllDown};
+use crate::nf::load_balancer::standing::{Health, Standing};
+use core::fmt;
+use core::net::SocketAddr;
+use nearstate_placement::steering::ip_protocol::Named;
+use nearstate_placement::system::records::{RecordChange, Records};
+use nearstate_store::Endpoint;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The beginning of the records' keys. A cluster that starts with a backup probes anew.
+const PREFIX: &str = "transient/backend-down/";
+
+/// Names a backend of a service. As text it is `6/203.0.113.80:443/10.0.0.11:8443`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
+pub struct BackendId {
+    #[doc(hidden)]
+    pub protocol: u8,
+    #[doc(hidden)]
+    pub service: Endpoint,
+    #[doc(hidden)]
+    pub backend: Endpoint,
+}
+
+fn endpoint(address: SocketAddr) -> Endpoint {
+    Endpoint::new(address.ip(), address.port())
+}
+
+impl BackendId {
+    /// Names a backend in the settings.
+    #[must_use]
+    pub fn new(service: &ServiceConfig, backend: &BackendConfig) -> Self {
+        let protocol = service.protocol.number();
+        Self { protocol, service: endpoint(service.address), backend: endpoint(backend.endpoint) }
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let (protocol, rest) = text.split_once('/')?;
+        let (service, backend) = rest.split_once('/')?;
+        let [service, backend] = [service, backend].map(|text| text.parse().ok().map(endpoint));
+        Some(Self { protocol: protocol.parse().ok()?, service: service?, backend: backend? })
+    }
+
+    /// Returns what the pipes of a chain know about this backend.
+    #[doc(hidden)]
+    pub fn standing(self, chain: &Chain) -> Option<&Standing> {
+        let table = chain.balancer()?.service(self.protocol, &self.service)?;
+        table.standings.get(table.number_of(&self.backend)?)
+    }
+
+    /// Adds a verdict on this backend to a change. It takes effect only if the verdict in the
+    /// `known` records is still the newest.
+    pub fn judge(
+        self,
+        change: RecordChange,
+        known: &Records,
+        verdict: Finding,
+        now_s: u64,
+    ) -> RecordChange {
+        let key = format!("{PREFIX}{}", String::from(self));
+        let change = change.expect(&key, known.revision_of(&key));
+        match verdict {
+            Ok(()) => change.delete(key),
+            Err(reason) => change.put(key, &Outage { reason, since_s: now_s }),
+        }
+    }
+}
+
+impl From<BackendId> for String {
+    fn from(BackendId { protocol, service, backend }: BackendId) -> Self {
+        let [service, backend] = [service, backend].map(|it| SocketAddr::new(it.ip(), it.port));
+        format!("{protocol}/{service}/{backend}")
+    }
+}
+
+impl TryFrom<String> for BackendId {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        Self::parse(&text).ok_or("this names no backend")
+    }
+}
+
+impl fmt::Display for BackendId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} of {} {}", self.backend, Named(self.protocol), self.service)
+    }
+}
+
+/// The verdict that a backend is down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Outage {
+    /// Why its probes failed at that time.
+    pub reason: ProbeFailure,
+    /// The time of the verdict, in seconds since 1970.
+    pub since_s: u64,
+}
+
+/// The verdicts in one revision of the records.
+#[derive(Clone, Debug, Default)]
+pub struct Verdicts {
+    revision: u64,
+    #[doc(hidden)]
+    pub down: BTreeMap<BackendId, Outage>,
+}
+
+impl Verdicts {
+    /// Reads the verdicts.
+    #[must_use]
+    pub fn read(records: &Records) -> Self {
+        let all = records.under(PREFIX);
+        let down = all.filter_map(|(name, outage)| Some((BackendId::parse(name)?, outage)));
+        Self { revision: records.revision(), down: down.collect() }
+    }
+
+    /// Returns why a backend is down. Without a check it never is.
+    #[must_use]
+    pub fn outage(&self, service: &ServiceConfig, backend: &BackendConfig) -> Option<Outage> {
+        service.check.as_ref().and(self.down.get(&BackendId::new(service, backend)).copied())
+    }
+
+    /// Whether a service has backends with a weight, and all of them are down.
+    #[must_use]
+    pub fn are_all_down(&self, service: &ServiceConfig) -> bool {
+        let mut weighted = service.backends.iter().filter(|it| it.weight > 0).peekable();
+        weighted.peek().is_some() && weighted.all(|it| self.outage(service, it).is_some())
+    }
+
+    /// Tells the pipes of a chain with these services which backends to avoid, and returns those.
+    #[doc(hidden)]
+    pub fn impose(&self, services: &[ServiceConfig], chain: &Chain) -> BTreeSet<BackendId> {
+        let mut avoided = BTreeSet::new();
+        let mut healths = Vec::new();
+        for service in services {
+            let Some(check) = &service.check else { continue };
+            let uses_all = check.when_all_down == WhenAllDown::UseAll && self.are_all_down(service);
+            for backend in &service.backends {
+                let id = BackendId::new(service, backend);
+                let is_avoided = !uses_all && self.down.contains_key(&id);
+                let health = Health { revision: self.revision, is_avoided };
+                healths.extend(id.standing(chain).map(|standing| (standing, health)));
+                avoided.extend(is_avoided.then_some(id));
+            }
+        }
+        // Backends return before others go, so that no packet in between finds a service empty.
+        healths.sort_by_key(|(_, health)| health.is_avoided);
+        healths.into_iter().for_each(|(standing, health)| standing.set_health(health));
+        avoided
+    }
+}

@@ -1,0 +1,344 @@
+//! One pipe's work on the flow map: it adds the lines of busy flows, and opens their gates.
+//!
+//! The pipe *offers* each packet of its fast path before it sends it. The offers are *settled* when
+//! the port has sent their packets. Only then may the kernel take over, and only then has the
+//! router chosen the next hop. Nothing here allocates or calls the system.
+
+use super::flow::{Flow, IpPacket};
+use super::flow_map::{FlowMap, Found, Home, WAYS};
+use super::gate::{self, Fingerprint, Gate, Opening, Queueing};
+use super::hops::Hops;
+use super::line::{Change, Line, Reads, Unsupported};
+use super::memory::Memory;
+use super::twin;
+use crate::frame::{BURST_MAX, Frame};
+use crate::packet::headers::{ethernet, ipv6, tcp};
+use crate::router::layout::Layout;
+use crate::router::neighbours::{ChangedNeighbours, Station};
+use crate::router::{Hop, Passage, Router};
+use crate::tail::TailSize;
+use arrayvec::ArrayVec;
+use core::sync::atomic::{AtomicU64, Ordering};
+use nearstate_placement::Side;
+use nearstate_store::{ShardId, SlotId, Time};
+use std::sync::Arc;
+
+/// Packets of a flow in the fast path from which it gets a line. Short flows stay out of the map.
+const PACKETS_MIN: u16 = 8;
+/// Bits of a candidate's word that count its packets. The others are a part of its tag.
+const COUNT_BITS: u16 = 0xf;
+const _: () = assert!(PACKETS_MIN <= COUNT_BITS);
+/// Time for which the lines of a pipe count after its last sign of life.
+#[doc(hidden)]
+pub const DEADLINE_MS: u64 = 300;
+/// Interval between these signs. Each takes a cache line from the program.
+const RENEWAL_MS: u64 = 20;
+/// The headers that a translation changes.
+const HEADERS_BYTES: usize = ethernet::HEADER_BYTES + ipv6::HEADER_BYTES + tcp::HEADER_BYTES;
+
+/// A packet of the fast path, before its translation.
+#[derive(Debug)]
+#[doc(hidden)]
+pub struct Sent<'a> {
+    pub(crate) frame: &'a Frame,
+    pub(crate) tail: TailSize,
+    pub(crate) reads: Reads,
+}
+
+/// A decision that waits until its packet has left.
+#[derive(Debug)]
+struct Offer {
+    flow: Flow,
+    side: Side,
+    home: Home,
+    change: Option<Change>,
+    reads: Reads,
+    /// The packet, if the pipe has left the flow's sequence number to the line.
+    packet: Option<Fingerprint>,
+}
+
+/// See the module documentation.
+#[derive(Debug)]
+#[doc(hidden)]
+pub struct FlowWriter {
+    memory: Arc<Memory>,
+    pipe: u8,
+    epoch: u32,
+    /// The router's layout, unless the side of a frame names its wire.
+    layout: Option<Arc<Layout>>,
+    hops: Hops,
+    offers: ArrayVec<Offer, BURST_MAX>,
+    /// Counts the packets of flows without a line, by set.
+    candidates: Box<[[u16; WAYS]]>,
+    next_way: usize,
+    packets_min: u16,
+    /// By line.
+    queues: Box<[Queueing]>,
+    /// A copy of a packet's headers, which shows what the translation does.
+    headers: Frame,
+    renew_at: Time,
+    /// The router's count of changed routes when the epoch began.
+    route_changes: u64,
+    /// The count of foreign frames at the last report of losses, and those that excuse no more.
+    foreign_before: u64,
+    foreign_settled: u64,
+}
+
+fn count(counter: &AtomicU64) {
+    counter.fetch_add(1, Ordering::Relaxed);
+}
+
+impl FlowWriter {
+    /// Creates the writer of a pipe, and allocates all its memory.
+    pub fn new(memory: Arc<Memory>, pipe: u8) -> Self {
+        let lines = memory.shape.lines();
+        memory.epoch(pipe).store(1, Ordering::SeqCst);
+        Self {
+            memory,
+            pipe,
+            epoch: 1,
+            layout: None,
+            hops: Hops::new(pipe),
+            offers: ArrayVec::new(),
+            candidates: vec![[0; WAYS]; lines / WAYS].into_boxed_slice(),
+            next_way: 0,
+            packets_min: PACKETS_MIN,
+            queues: vec![Queueing::default(); lines].into_boxed_slice(),
+            headers: Frame::new(),
+            renew_at: Time(0),
+            route_changes: 0,
+            foreign_before: 0,
+            foreign_settled: 0,
+        }
+    }
+
+    /// Gives flows a line at their first packet in the fast path.
+    pub(super) const fn eager(mut self) -> Self {
+        self.packets_min = 1;
+        self
+    }
+
+    /// Whether this node has a lease for its table of a shard. Other flows stay in the pipe.
+    #[inline]
+    pub(crate) fn has_lease(&self, now: Time, shard: ShardId) -> bool {
+        self.memory.export(shard).is_some_and(|export| now < export.lease_end())
+    }
+
+    /// Notes a packet that is about to leave. `translate` rewrites its headers. Returns whether the
+    /// flow's line has the sender's next sequence number from now on.
+    pub(crate) fn offer(&mut self, sent: Sent<'_>, translate: impl FnOnce(&mut Frame)) -> bool {
+        self.offer_change(sent, |headers, frame, flow| {
+            let _ = headers.copy_from(&frame.as_slice()[..HEADERS_BYTES.min(frame.len.into())]);
+            translate(headers);
+            let translated = IpPacket::of(headers).ok_or(Unsupported)?.flow();
+            Change::between(flow, &translated)
+        })
+    }
+
+    /// Notes a packet that is about to go to the owner of its slot.
+    pub(crate) fn offer_detour(&mut self, frame: &Frame, tail: TailSize, slot: SlotId) {
+        if IpPacket::of(frame).is_some_and(|it| twin::has_usual_header(&it) && twin::is_plain(&it))
+        {
+            let reads = Reads { shard: ShardId(1), spots: ArrayVec::new(), alive: 0 };
+            self.offer_change(Sent { frame, tail, reads }, |_, _, _| {
+                Ok(Some(Change::Detour(slot)))
+            });
+        }
+    }
+
+    /// Does [`Self::offer`]. `find_change` gets a spare frame, the packet and its flow.
+    #[inline]
+    fn offer_change(
+        &mut self,
+        sent: Sent<'_>,
+        find_change: impl FnOnce(&mut Frame, &Frame, &Flow) -> Result<Option<Change>, Unsupported>,
+    ) -> bool {
+        // Without the program, the sequence numbers in the lines stand still.
+        if self.memory.is_displaced() {
+            return false;
+        }
+        let Sent { frame, tail, reads } = sent;
+        let Some(packet) = self.packet_of(frame) else { return false };
+        let flow = packet.flow();
+        if self.offers.is_full() || !flow.is_tcp() && tail.segments > 0 {
+            return false;
+        }
+        let map = FlowMap(&self.memory);
+        let home = map.home_of(&flow);
+        let gate = map.find(home, &flow).map(|found| found.place.gate());
+        if gate.is_none() && !self.is_busy(home, 1 + tail.segments) {
+            return false;
+        }
+        let Ok(change) = find_change(&mut self.headers, frame, &flow) else { return false };
+        // With a closed gate, the program may not have understood the packet.
+        let is_seen = gate.is_some_and(|gate| gate != Gate::Closed);
+        let packet = is_seen.then(|| packet.fingerprint(tail.payload_bytes.into()));
+        self.offers.push(Offer { flow, side: frame.side, home, change, reads, packet });
+        is_seen
+    }
+
+    /// Returns the packet of a frame that has arrived, with its wire.
+    #[inline]
+    fn packet_of<'a>(&self, frame: &'a Frame) -> Option<IpPacket<'a>> {
+        let packet = IpPacket::of(frame)?;
+        let Some(layout) = &self.layout else { return Some(packet) };
+        Some(packet.at(layout.attachment(frame.noted_attachment())?.wire()))
+    }
+
+    /// Counts packets of a flow without a line. Returns whether they are enough for one.
+    fn is_busy(&mut self, home: Home, packets: u16) -> bool {
+        let (set, tag) = (&mut self.candidates[home.set], home.tag & !COUNT_BITS);
+        // The ways take turns, so that two flows do not replace each other for ever.
+        let way = set.iter().position(|word| word & !COUNT_BITS == tag).unwrap_or_else(|| {
+            self.next_way = (self.next_way + 1) % WAYS;
+            self.next_way
+        });
+        let word = &mut set[way];
+        let earlier = if *word & !COUNT_BITS == tag { *word & COUNT_BITS } else { 0 };
+        let all = earlier.saturating_add(packets);
+        *word = if all < self.packets_min { tag | all } else { 0 };
+        all >= self.packets_min
+    }
+
+    /// Forgets the offers, because the port has not sent all their packets yet.
+    pub(crate) fn withdraw(&mut self) {
+        self.offers.clear();
+    }
+
+    /// Writes the lines of the offers, and opens their gates. `hop_towards` is the router's choice.
+    #[inline]
+    pub(crate) fn settle(&mut self, now: Time, hop_towards: impl Fn(Passage) -> Option<Hop>) {
+        if self.offers.is_empty() {
+            return;
+        }
+        for offer in self.offers.take() {
+            let Offer { flow, side, change, .. } = offer;
+            let leaves = Change::apply(change, flow).ends();
+            let passage = Passage { wire: flow.wire, side, arrives: flow.ends(), leaves };
+            if let Some(Change::Detour(_)) = change {
+                self.write_line(now, offer, 0);
+            } else if let Some(hop) = hop_towards(passage) {
+                self.settle_one(now, offer, hop);
+            }
+        }
+    }
+
+    fn settle_one(&mut self, now: Time, offer: Offer, hop: Hop) {
+        let Some(hop) = self.hops.place(&self.memory, hop) else {
+            count(&self.memory.map_counts.hops_full);
+            return self.begin_epoch();
+        };
+        self.write_line(now, offer, hop);
+    }
+
+    fn write_line(&mut self, now: Time, offer: Offer, hop: u16) {
+        let Offer { flow, side, home, change, reads, packet } = offer;
+        let new = Line { flow, side, change, reads, pipe: self.pipe, epoch: self.epoch, hop };
+        let (map, counts) = (FlowMap(&self.memory), &self.memory.map_counts);
+        let Some(Found { place, line }) = map.find(home, &flow) else {
+            let is_added = map.add(now, home, &new);
+            return count(if is_added { &counts.lines_added } else { &counts.map_full });
+        };
+        if line != new && !place.write(now, &line, &new) {
+            return;
+        }
+        let queue = &mut self.queues[place.number];
+        let queued_ns = gate::note_queue(queue, now.0);
+        let mut opening = None;
+        let is_opened = place.open_if(|gate| {
+            opening = match (gate, packet) {
+                (Gate::Behind(last), Some(sent)) => {
+                    gate::opening(last, sent, flow.is_tcp(), queued_ns)
+                }
+                _ => None,
+            };
+            opening.is_some()
+        });
+        if is_opened || !matches!(place.gate(), Gate::Behind(_)) {
+            *queue = Queueing::default();
+        }
+        if is_opened && opening == Some(Opening::Overtaking) {
+            count(&counts.overtakings);
+        }
+    }
+
+    /// Ends all lines of this pipe, because its decisions may be others now.
+    #[cold]
+    pub(crate) fn begin_epoch(&mut self) {
+        // Empty lines have epoch 0.
+        self.epoch = self.epoch.wrapping_add(1).max(1);
+        self.memory.epoch(self.pipe).store(self.epoch.into(), Ordering::SeqCst);
+        self.hops.clear();
+        self.offers.clear();
+    }
+
+    /// Lets the lines count for [`DEADLINE_MS`] more.
+    #[inline]
+    pub(crate) fn renew(&mut self, now: Time) {
+        if now >= self.renew_at {
+            self.renew_at = now.plus_ms(RENEWAL_MS);
+            self.memory.deadline(self.pipe).store(now.plus_ms(DEADLINE_MS).0, Ordering::Release);
+        }
+    }
+
+    /// Stops the lines until the next renewal.
+    pub(crate) fn pause(&mut self) {
+        if core::mem::take(&mut self.renew_at) != Time(0) {
+            self.memory.deadline(self.pipe).store(0, Ordering::Release);
+        }
+    }
+
+    /// Takes over what has changed in the router: routes, links and the addresses of neighbours.
+    #[inline]
+    pub(crate) fn follow(&mut self, router: &mut Router) {
+        if router.route_changes() != self.route_changes {
+            self.route_changes = router.route_changes();
+            self.layout = router.layout_unless_plain().cloned();
+            self.begin_epoch();
+        }
+        match router.take_changed_neighbours() {
+            None => {}
+            Some(ChangedNeighbours::Few(stations)) => {
+                let update = |it: &Station| self.hops.update(&self.memory, *it, router.hop_at(*it));
+                stations.iter().for_each(update);
+            }
+            Some(ChangedNeighbours::Many) => {
+                self.hops.update_all(&self.memory, |station| router.hop_at(station));
+            }
+        }
+    }
+
+    /// Returns the neighbours that the program has sent packets to since the last call.
+    pub(crate) fn take_used_hops(&self) -> impl Iterator<Item = Station> {
+        self.hops.take_used(&self.memory)
+    }
+
+    /// Returns how many of a port's losses are real. With a tcx program, the kernel also counts
+    /// frames of unknown protocols as dropped, such as LLDP. The first pipe reports that count.
+    pub(crate) fn real_losses(&mut self, lost: u64) -> u64 {
+        if self.pipe != 0 {
+            return lost;
+        }
+        let foreign = self.memory.counts().foreign;
+        // The kernel's count may be read later, so the frames of the last interval stay excused.
+        let excused = lost.min(foreign - self.foreign_settled);
+        self.foreign_settled = (self.foreign_settled + excused).max(self.foreign_before);
+        self.foreign_before = foreign;
+        lost - excused
+    }
+
+    /// Returns the sequence number of the next segment of a TCP flow, if its line has it.
+    #[cold]
+    pub(crate) fn next_number(&self, frame: &Frame) -> Option<u32> {
+        let (map, flow) = (FlowMap(&self.memory), self.packet_of(frame)?.flow());
+        // A new line has no number yet.
+        let number = map.find(map.home_of(&flow), &flow)?.place.next_number();
+        (number != 0 && !self.memory.is_displaced()).then_some(number)
+    }
+}
+
+impl Drop for FlowWriter {
+    fn drop(&mut self) {
+        self.pause();
+    }
+}

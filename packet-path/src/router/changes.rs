@@ -1,0 +1,206 @@
+//! Adapts a router to what changes while it runs: links, layouts, zones, BFD and learned routes.
+
+use super::groups::Groups;
+use super::interface::Interface;
+use super::layout::{BfdStanding, Layout};
+use super::neighbours::{Room, Station};
+use super::{ChainAddresses, MTU_USUAL, Output, Role, Router};
+use crate::frame::{AttachmentId, LinkNumber};
+use crate::nf::topology::Topology;
+use crate::port::LinkStatus;
+use nearstate_placement::Side;
+use nearstate_store::{Address, Time};
+use std::sync::Arc;
+
+/// Shortest time between two reports of changed learned routes. Each ends the kernel's lines.
+const LEARNED_CHANGES_MS: u64 = 1000;
+
+/// The changes of the forwarding table that a router has reported.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct LearnedChanges {
+    seen: u64,
+    not_before: Time,
+}
+
+impl Router {
+    /// Replaces the addresses of the chain after a change of the settings. The router announces the
+    /// new ones.
+    pub fn set_chain_addresses(&mut self, chain: ChainAddresses) {
+        let ChainAddresses { mut external, mut services, answers_pcp } = chain;
+        external.sort_unstable();
+        services.sort_unstable();
+        // Source NAT has addresses on the inside, which may be those of the router.
+        let is_inside = |address: &&Address| external.binary_search(address).is_err();
+        self.sources = services.iter().filter(is_inside).copied().collect();
+        external.extend(&self.sources);
+        external.sort_unstable();
+        let is_new = external != self.external;
+        (self.external, self.services, self.answers_pcp) = (external, services, answers_pcp);
+        self.find_shared_addresses();
+        if is_new {
+            self.route_changes += 1;
+            self.groups = Groups::new(&self.layout, &self.external);
+        }
+    }
+
+    fn find_shared_addresses(&mut self) {
+        self.shares_inside = self.sources.iter().any(|source| self.is_own(source));
+        self.shares_external = self.layout.own.iter().any(|own| self.is_of_chain(&own.address));
+    }
+
+    /// Follows the zones and uplinks of a new chain.
+    pub fn set_topology(&mut self, topology: Topology) {
+        let is_new = !self.topology.routes_like(&topology);
+        self.topology = topology;
+        if is_new {
+            self.derive_interfaces();
+        }
+        self.follow_gateways();
+    }
+
+    /// Follows a new configuration. The router keeps what it knows about unchanged attachments.
+    #[doc(hidden)]
+    pub fn adopt(&mut self, layout: Arc<Layout>) {
+        if self.is_plain {
+            // From now on the note may count.
+            for output in &mut self.output {
+                if let Output::Send(frame, _) = output {
+                    frame.note_attachment(frame.side.into());
+                }
+            }
+        }
+        self.neighbours.grow(Room::of(self.tenant, &layout));
+        let before = core::mem::replace(&mut self.layout, layout.clone());
+        let place = |layout: &Layout, id| layout.attachment(id).map(|it| (it.link, it.vlan));
+        self.neighbours.keep_learned(|id| place(&before, id) == place(&layout, id));
+        for attachment in layout.attachments() {
+            for fixed in &attachment.config.neighbours {
+                let station = Station::new(attachment.id, fixed.address.into());
+                self.neighbours.add_static(station, fixed.mac);
+            }
+        }
+        self.gateways.adopt(&layout.gateways);
+        if self.role == Role::First {
+            self.sessions.adopt(&layout);
+            self.advertising.adopt(&before, &layout);
+        }
+        self.groups = Groups::new(&layout, &self.external);
+        self.find_shared_addresses();
+        self.derive_interfaces();
+        self.follow_gateways();
+    }
+
+    /// Derives everything that depends on both the layout and the topology.
+    pub(super) fn derive_interfaces(&mut self) {
+        let (layout, topology) = (&self.layout, &self.topology);
+        let derive = |id: AttachmentId| {
+            let known = self.interfaces.get(usize::from(id.0));
+            let is_node_mac_delivered = known.is_some_and(|it| it.is_node_mac_delivered);
+            Interface { is_node_mac_delivered, ..Interface::new(id, layout, topology) }
+        };
+        let interfaces: Vec<Interface> = layout.ids().map(derive).collect();
+        let learns_on = |side| {
+            layout.learning.iter().any(|id| interfaces[usize::from(id.0)].side == Some(side))
+                || self.table().is_some() && interfaces.iter().any(|it| it.side == Some(side))
+        };
+        self.learns = [Side::Inside, Side::Outside].map(learns_on);
+        let named = |name: &str| layout.named(name).map(|attachment| attachment.id);
+        self.uplinks = topology.uplinks.iter().map(|uplink| named(&uplink.attachment)).collect();
+        self.has_topology = topology.zones.is_some() || !topology.uplinks.is_empty();
+        self.is_plain = layout.is_plain();
+        self.notes_links = layout.has_further_links();
+        self.interfaces = interfaces;
+        self.route_changes += 1;
+        self.derive_mtus();
+    }
+
+    /// Sets the state of an interface. A configured MTU stays in force if it is lower.
+    pub(crate) fn set_link(&mut self, link: LinkNumber, status: LinkStatus) {
+        let known = &mut self.links[usize::from(link.0)];
+        let status = LinkStatus { mtu: status.mtu.or(known.mtu), ..status };
+        if core::mem::replace(known, status) != status {
+            self.derive_mtus();
+            self.neighbours.change_all();
+            self.transports.forget();
+            self.tell_tenants(|router| {
+                router.set_link(link, status);
+                router.follow_gateways();
+            });
+        }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn set_link_mtu(&mut self, side: Side, mtu: usize) {
+        self.set_link(side.into(), LinkStatus { mtu: Some(mtu), is_down: false });
+    }
+
+    fn derive_mtus(&mut self) {
+        for interface in &mut self.interfaces {
+            let link = self.links[usize::from(interface.link.0)];
+            interface.set_link_mtu(link.mtu.unwrap_or(MTU_USUAL));
+            interface.is_down = link.is_down;
+        }
+        // A connection that leaves by one attachment has most often come by one of these.
+        let counts = |it: &&Interface| it.side == Some(Side::Outside) || it.id.0 == 0;
+        let narrowest = self.interfaces.iter().filter(counts).map(|it| it.mtu).min();
+        for interface in &mut self.interfaces {
+            let shorter = interface.mtu.min(narrowest.unwrap_or(MTU_USUAL));
+            interface.clamp_mss_to =
+                (self.layout.clamps_mss && shorter < MTU_USUAL).then_some(shorter);
+        }
+    }
+
+    /// Starts again after a link has returned. Its switch has forgotten the multicast groups, and
+    /// other devices may have the addresses of its neighbours now.
+    #[doc(hidden)]
+    pub fn on_link_return(&mut self) {
+        self.groups.report_again();
+        self.neighbours.doubt_all();
+        self.tell_tenants(Self::on_link_return);
+    }
+
+    /// Follows what other threads have found. Call this several times a second.
+    pub(crate) fn follow(&mut self, now: Time) {
+        self.follow_gateways();
+        let changes = self.layout.exchange.as_ref().map_or(0, |exchange| exchange.fib.changes());
+        let changes = changes + self.table().map_or(0, |table| table.changes());
+        if changes != self.learned_changes.seen && now >= self.learned_changes.not_before {
+            let not_before = now.plus_ms(LEARNED_CHANGES_MS);
+            self.learned_changes = LearnedChanges { seen: changes, not_before };
+            self.route_changes += 1;
+        }
+    }
+
+    /// Avoids the gateways behind dead links and BFD sessions, and tells the chain's uplinks.
+    pub(super) fn follow_gateways(&mut self) {
+        let Self { layout, interfaces, gateways, .. } = self;
+        let has_changed = gateways.cut(|station| {
+            let has_failed =
+                |it: &super::layout::Gateway| it.has_bfd && it.status.bfd() == BfdStanding::Down;
+            interfaces[usize::from(station.attachment.0)].is_down
+                || layout.gateway(station).is_some_and(has_failed)
+        });
+        if has_changed {
+            self.choose_gateways();
+        }
+        if self.role != Role::First {
+            return;
+        }
+        for (uplink, attachment) in self.topology.uplinks.iter().zip(&self.uplinks) {
+            // The NATs have only IPv4 addresses.
+            let source = uplink.sources.iter().find(|it| it.is_ipv4()).or(uplink.sources.first());
+            let like = source.map(|source| Address::from(source.address()));
+            let is_up = attachment.zip(like).is_some_and(|(id, like)| self.has_default(id, &like));
+            uplink.set_down(!is_up);
+        }
+    }
+
+    /// Lets a copy decide as the routers of the packet threads do now.
+    #[doc(hidden)]
+    pub fn catch_up(&mut self, layout: Arc<Layout>) {
+        self.adopt(layout.clone());
+        layout.link_numbers().for_each(|link| self.set_link(link, layout.board.link(link)));
+        self.gateways.believe_reports();
+        self.follow_gateways();
+    }
+}

@@ -1,0 +1,321 @@
+//! The routers of tenants, behind the node's own one.
+//!
+//! A tenant has a whole router: attachments, routes, neighbours and limits of ICMP errors. So equal
+//! addresses of two tenants never meet. A tenant without an outside VLAN uses the outside of the
+//! node's router, where its external addresses name it.
+//!
+//! The node's router is the only one that a driver calls. It passes each frame on by its
+//! [`Mark`], and takes all outputs into its own queue.
+//!
+//! **Invariant:** A packet reaches a tenant only by that tenant's VLANs or addresses, and leaves
+//! only by them. Test: `tenants_with_equal_addresses_get_only_their_own_packets`.
+
+mod directory;
+mod passage;
+mod shortcuts;
+
+pub use directory::{Directory, Listing};
+pub(super) use passage::ip_bytes;
+
+use super::edge::Treatment;
+use super::layout::Layout;
+use super::{ChainAddresses, OUTPUT_MAX, Output, Role, Router};
+use crate::edge_drop::EdgeDrop;
+use crate::frame::{Frame, FramePool, Mark};
+use crate::nf::topology::Topology;
+use crate::tenant_counts::TenantCounts;
+use crate::verdict::DropReason;
+use nearstate_store::{Address, TenantId, Time};
+use shortcuts::{Brief, Shortcuts};
+use std::sync::Arc;
+
+/// Time between two drops of a tenant in the log of drops, which all tenants share.
+const LOGGED_DROPS_MS: u64 = 10;
+/// Length of the output queue from which no further tenant gets its turn in a round.
+const SHARED_OUTPUT_MAX: usize = OUTPUT_MAX / 2;
+
+/// All that the router of a tenant follows from.
+#[derive(Clone, Debug)]
+pub struct TenantRouting {
+    pub layout: Arc<Layout>,
+    pub addresses: ChainAddresses,
+    pub topology: Topology,
+    pub treatment: Treatment,
+}
+
+#[derive(Debug)]
+struct Tenant {
+    logs_drop_at: Time,
+    router: Router,
+}
+
+/// The tenants of a node's router.
+#[derive(Debug)]
+pub(super) struct Tenants {
+    /// By id.
+    all: Vec<Option<Box<Tenant>>>,
+    ids: Vec<TenantId>,
+    shortcuts: Shortcuts,
+    directory: Arc<Directory>,
+    /// The counters of the cluster's own chain.
+    own: Arc<TenantCounts>,
+    /// No tenant is due earlier.
+    due_at: Option<Time>,
+    /// The position in `ids` at which the next search for due tenants begins.
+    turn: usize,
+    /// Whether the packets of any tenant could ever skip the chain.
+    has_customers: bool,
+}
+
+impl Tenants {
+    #[inline]
+    fn get(&self, tenant: TenantId) -> Option<&Tenant> {
+        self.all.get(usize::from(tenant.0))?.as_deref()
+    }
+
+    #[inline]
+    fn get_mut(&mut self, tenant: TenantId) -> Option<&mut Tenant> {
+        self.all.get_mut(usize::from(tenant.0))?.as_deref_mut()
+    }
+
+    #[inline]
+    fn counts_of(&self, tenant: TenantId) -> Option<&TenantCounts> {
+        match tenant {
+            Mark::CLUSTER => Some(&self.own),
+            tenant => self.shortcuts.brief(tenant).map(|it| &*it.counts),
+        }
+    }
+
+    pub(super) const fn next_deadline(&self) -> Option<Time> {
+        self.due_at
+    }
+
+    #[inline]
+    pub(super) fn has_address(&self, address: &Address) -> bool {
+        self.directory.tenant_of(address).is_some()
+    }
+}
+
+impl Router {
+    /// Lets this router serve tenants, and meter the cluster's own packets with `own`.
+    pub fn set_directory(&mut self, directory: Arc<Directory>, own: &Arc<TenantCounts>) {
+        if !self.has_tenants() {
+            // From now on the marks count.
+            let queued = self.output.iter_mut().map(Output::frame_mut);
+            let all = queued.chain(self.requests.frames_mut());
+            all.for_each(|frame| frame.set_mark(Mark::of(Mark::CLUSTER)));
+        }
+        let tenants = self.tenants.get_or_insert_with(|| {
+            let (all, ids, shortcuts, directory, due_at, turn, has_customers) = Default::default();
+            let own = own.clone();
+            Box::new(Tenants { all, ids, shortcuts, directory, own, due_at, turn, has_customers })
+        });
+        // The kernel path may have lines to addresses that are now a tenant's.
+        self.route_changes += u64::from(tenants.directory.prefixes != directory.prefixes);
+        tenants.directory = directory;
+    }
+
+    /// Makes the router of a tenant, with the state of this one's links.
+    pub fn of_tenant(&self, tenant: TenantId, routing: TenantRouting, seed: u64) -> Self {
+        let mut router = Self::blank(routing.layout, self.role, seed, tenant);
+        (router.presence, router.is_muted) = (self.presence, self.is_muted);
+        self.layout
+            .link_numbers()
+            .for_each(|it| router.set_link(it, self.links[usize::from(it.0)]));
+        router.set_chain_addresses(routing.addresses);
+        router.set_topology(routing.topology);
+        router.treatment = routing.treatment;
+        router.link_to_edge(self.edge.as_ref());
+        router
+    }
+
+    /// Adds a tenant, or lets its router follow new settings. It needs [`Router::set_directory`].
+    pub fn put_tenant(
+        &mut self,
+        id: TenantId,
+        routing: TenantRouting,
+        counts: Arc<TenantCounts>,
+        pool: &mut FramePool,
+    ) {
+        self.tenants.iter_mut().for_each(|all| all.has_customers |= routing.treatment.is_customer);
+        if let Some(tenant) = self.tenants.as_mut().and_then(|all| all.get_mut(id)) {
+            tenant.router.treatment = routing.treatment;
+            tenant.router.adopt(routing.layout);
+            tenant.router.set_chain_addresses(routing.addresses);
+            tenant.router.set_topology(routing.topology);
+        } else {
+            let router = self.of_tenant(id, routing, self.neighbours.seed_for(id));
+            let Some(Tenants { all, ids, .. }) = self.tenants.as_deref_mut() else { return };
+            let tenant = Tenant { logs_drop_at: Time(0), router };
+            all.resize_with(all.len().max(usize::from(id.0) + 1), || None);
+            all[usize::from(id.0)] = Some(Box::new(tenant));
+            ids.push(id);
+        }
+        let brief = self.tenant_router(id).map(|router| Brief::of(router, counts));
+        if let Some(tenants) = self.tenants.as_deref_mut() {
+            tenants.shortcuts.set_brief(id, brief);
+        }
+        if self.role == Role::First && !self.is_standby {
+            self.with_tenant(id, |router| router.announce(pool));
+        }
+        self.with_tenant(id, |_| {});
+    }
+
+    /// Removes a tenant, and drops the packets that wait in its router.
+    pub fn remove_tenant(&mut self, id: TenantId) {
+        self.with_tenant(id, |router| router.free_buffers(usize::MAX));
+        if let Some(tenants) = &mut self.tenants {
+            tenants.all.get_mut(usize::from(id.0)).map(Option::take);
+            tenants.shortcuts.set_brief(id, None);
+            tenants.ids.retain(|other| *other != id);
+        }
+    }
+
+    /// Returns the router of a tenant.
+    #[inline]
+    pub fn tenant_router(&self, tenant: TenantId) -> Option<&Self> {
+        Some(&self.tenants.as_ref()?.get(tenant)?.router)
+    }
+
+    /// After work that leaves outputs or deadlines, the caller needs [`Router::with_tenant`].
+    #[inline]
+    pub(super) fn tenant_router_mut(&mut self, tenant: TenantId) -> Option<&mut Self> {
+        Some(&mut self.tenants.as_mut()?.get_mut(tenant)?.router)
+    }
+
+    #[inline]
+    pub(super) fn tenant_with_counts(&self, tenant: TenantId) -> Option<(&Self, &TenantCounts)> {
+        let tenants = self.tenants.as_deref()?;
+        Some((&tenants.get(tenant)?.router, &tenants.shortcuts.brief(tenant)?.counts))
+    }
+
+    /// Whether the frames of this router may be marked to skip the chain.
+    #[inline(always)]
+    pub(crate) fn has_customers(&self) -> bool {
+        self.tenants.as_ref().is_some_and(|tenants| tenants.has_customers)
+    }
+
+    /// Whether the driver must take a frame of this router past the pipe.
+    #[inline(always)]
+    pub(crate) fn skips_chain(&self, frame: &Frame) -> bool {
+        self.has_customers() && frame.mark().skips_chain
+    }
+
+    /// Returns the exact reason of a drop, if the edge has one.
+    #[inline]
+    pub(crate) fn edge_drop(&self, frame: &Frame, reason: DropReason) -> Option<EdgeDrop> {
+        self.tenants.as_ref().and_then(|_| frame.noted_drop()).filter(|it| it.class() == reason)
+    }
+
+    /// Lets the router of a tenant work, and takes its outputs.
+    #[inline]
+    pub(super) fn with_tenant<T>(
+        &mut self,
+        id: TenantId,
+        work: impl FnOnce(&mut Self) -> T,
+    ) -> Option<T> {
+        let tenants = self.tenants.as_deref_mut()?;
+        let router = &mut tenants.get_mut(id)?.router;
+        router.is_standby = self.is_standby;
+        let result = work(router);
+        self.output.append(&mut router.output);
+        tenants.due_at = router.next_deadline().into_iter().chain(tenants.due_at).min();
+        tenants.shortcuts.forget_ways(id);
+        Some(result)
+    }
+
+    /// Lets the routers of all tenants follow an event. Their frames wait for their turn.
+    pub(super) fn tell_tenants(&mut self, mut tell: impl FnMut(&mut Self)) {
+        let Some(tenants) = self.tenants.as_deref_mut() else { return };
+        tenants.all.iter_mut().flatten().for_each(|tenant| tell(&mut tenant.router));
+        tenants.ids.iter().for_each(|id| tenants.shortcuts.forget_ways(*id));
+        tenants.due_at = Some(Time(0));
+    }
+
+    /// Gives due tenants their turns while the output queue has room.
+    pub(super) fn serve_tenants(&mut self, now: Time, pool: &mut FramePool) {
+        let Some(tenants) = self.tenants.as_deref_mut() else { return };
+        if tenants.due_at.take_if(|at| *at <= now).is_none() {
+            return;
+        }
+        for _ in 0..tenants.ids.len() {
+            if self.output.len() >= SHARED_OUTPUT_MAX {
+                tenants.due_at = Some(now);
+                return;
+            }
+            tenants.turn = (tenants.turn + 1) % tenants.ids.len();
+            let id = tenants.ids[tenants.turn];
+            let Some(Tenant { router, .. }) = tenants.get_mut(id) else { continue };
+            let is_due = router.next_deadline().is_some_and(|at| at <= now);
+            if is_due {
+                (router.is_standby, router.is_muted) = (self.is_standby, self.is_muted);
+                router.on_deadline(now, pool);
+            }
+            self.output.append(&mut router.output);
+            tenants.due_at = router.next_deadline().into_iter().chain(tenants.due_at).min();
+            if is_due {
+                tenants.shortcuts.forget_ways(id);
+            }
+        }
+    }
+
+    /// Drops waiting packets of tenants, in turn, until the queue has `missing` buffers to free.
+    pub(super) fn free_buffers_of_tenants(&mut self, missing: usize) {
+        let Some(tenants) = self.tenants.as_deref_mut() else { return };
+        for tenant in tenants.all.iter_mut().flatten() {
+            if self.output.len() >= missing {
+                return;
+            }
+            tenant.router.free_surplus_buffers();
+            self.output.append(&mut tenant.router.output);
+        }
+    }
+
+    /// Counts dropped packets for their tenant. Returns the tenant if the log should get the drop.
+    #[inline]
+    pub(crate) fn note_drop(
+        &mut self,
+        now: Time,
+        frame: &Frame,
+        reason: DropReason,
+        packets: u64,
+    ) -> Option<TenantId> {
+        let exact = self.edge_drop(frame, reason);
+        let Some(tenants) = self.tenants.as_deref_mut() else { return Some(Mark::CLUSTER) };
+        let id = frame.mark().tenant;
+        match exact {
+            Some(why) => tenants.counts_of(id)?.add_edge_drops(why, packets),
+            None => tenants.counts_of(id)?.add_drops(reason, packets),
+        }
+        let Some(tenant) = tenants.get_mut(id) else { return Some(id) };
+        (now >= tenant.logs_drop_at).then(|| {
+            tenant.logs_drop_at = now.plus_ms(LOGGED_DROPS_MS);
+            id
+        })
+    }
+
+    /// Whether this is the node's router, and it has or had tenants.
+    #[inline(always)]
+    pub(crate) const fn has_tenants(&self) -> bool {
+        self.tenants.is_some()
+    }
+
+    /// Queues a frame that the pipe is to process, or returns it if the queue is full.
+    pub(super) fn pass_to_pipe(&mut self, frame: Frame) -> Result<(), (Frame, DropReason)> {
+        if self.output.len() >= self.output.capacity() {
+            return Err((frame, DropReason::OutputFull));
+        }
+        self.output.push_back(Output::ForPipe(frame));
+        Ok(())
+    }
+}
+
+impl Output {
+    const fn frame_mut(&mut self) -> &mut Frame {
+        let (Self::Send(frame, _)
+        | Self::ForPipe(frame)
+        | Self::Question(frame)
+        | Self::Dropped(frame, _)) = self;
+        frame
+    }
+}
