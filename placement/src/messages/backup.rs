@@ -7,12 +7,17 @@
 use crate::archive::{DecodeError, limit};
 use crate::limits::TEXT_MESSAGE_BYTES_MAX;
 use crate::messages::questions::is_text;
+use nearstate_store::net::messages::APP_BYTES_MAX;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Largest number of bytes in a part.
+/// Largest number of bytes in a part that readers accept.
 pub const PART_BYTES_MAX: usize = 1 << 20;
+/// Bytes of the parts that a node sends. With its first byte, a part must fit into a message.
+#[doc(hidden)]
+pub const PART_BYTES: usize = 512 << 10;
+const _: () = assert!(PART_BYTES < APP_BYTES_MAX && PART_BYTES <= PART_BYTES_MAX);
 /// First byte of a part.
 const PART_BEGINS: u8 = 0;
 

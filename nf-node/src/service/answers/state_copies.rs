@@ -7,9 +7,7 @@
 use crate::service::messages::control_message::Caller;
 use crate::service::messages::refusal::Refusal;
 use crate::service::state::node_state::NodeState;
-use nearstate_placement::messages::backup::{
-    BackupAnswer, BackupRequest, CopiedShard, PART_BYTES_MAX,
-};
+use nearstate_placement::messages::backup::{BackupAnswer, BackupRequest, CopiedShard, PART_BYTES};
 use nearstate_store::host::clock::boot_now;
 use nearstate_store::{ShardId, Time};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -58,7 +56,7 @@ impl StateCopies {
         let mut kept = self.kept();
         let copy = kept.as_mut().filter(|copy| copy.number == number)?;
         let rest = copy.bytes.get(usize::try_from(from).ok()?..)?;
-        let part = rest[..rest.len().min(PART_BYTES_MAX)].to_vec();
+        let part = rest[..rest.len().min(PART_BYTES)].to_vec();
         copy.until = now.plus_ms(KEPT_MS);
         if part.len() == rest.len() {
             *kept = None;
@@ -134,7 +132,7 @@ mod tests {
     #[test]
     fn a_copy_is_kept_until_its_last_part_or_until_no_request_comes() {
         let copies = StateCopies::default();
-        let bytes: Vec<u8> = (0..PART_BYTES_MAX + 5).map(|at| at as u8).collect();
+        let bytes: Vec<u8> = (0..PART_BYTES + 5).map(|at| at as u8).collect();
         let at = Time::from_ms;
         let copy = copies.keep(bytes.clone(), at(1)).unwrap();
         assert_eq!(copies.keep(vec![1], at(2)), None, "one at a time");
