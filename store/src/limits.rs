@@ -1,6 +1,7 @@
 //! The fixed limits of the store.
 
-use crate::consensus::SNAPSHOT_BYTES_MAX;
+use crate::consensus::{PAYLOAD_BYTES_MAX, SNAPSHOT_BYTES_MAX};
+use crate::key::KEY_BYTES;
 
 /// Most entries that a shard's table can be made for. A snapshot of more would be too large to
 /// send.
@@ -31,6 +32,8 @@ pub const JOURNAL_MAX: usize = OUTCOME_CLIENTS_MAX * OUTCOMES_PER_CLIENT;
 
 /// Most notes of seen entries in one batch and in one message.
 pub const SEEN_NOTES_MAX: usize = 4096;
+// Besides its key, a note in the log has at most 16 bytes.
+const _: () = assert!(SEEN_NOTES_MAX * (KEY_BYTES + 16) + 64 <= PAYLOAD_BYTES_MAX);
 
 /// Default time that a returned port rests before it is given out again. It is the shortest time
 /// allowed (RFC 6888 REQ-8: 120 seconds).

@@ -1,12 +1,13 @@
 //! One connection after the handshake: sends queued frames, receives requests and responses.
 //!
-//! All queues are bounded: bytes to send, and requests being served.
+//! All queues are bounded: bytes to send, answers that leave in parts, and requests being served.
 
+use super::answer_parts::{ANSWER_BYTES_MAX, PART_BYTES, PART_MARK, add_part, parts_of};
 use super::channel::{Channel, Reader, Writer, invalid};
 use super::cluster_key::Secret;
 use super::connection_room::IdleConnection;
 use super::frame::{self, Frame, FrameKind};
-use super::messages::{NotServed, Request, Response, WireError};
+use super::messages::{APP_BYTES_MAX, NotServed, Request, Response, WireError};
 use super::refusal_counts::{RefusalCounts, RefusalReason};
 use crate::consensus::CallError;
 use crate::host::clock::{boot_now, on_beat};
@@ -23,12 +24,13 @@ use rkyv::util::AlignedVec;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, Weak};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until};
 
 /// Bytes in the send queue above which no further message is accepted.
 const QUEUE_BYTES_MAX: usize = 32 << 20;
+const _: () = assert!(ANSWER_BYTES_MAX <= QUEUE_BYTES_MAX);
 /// Requests of one connection that may be served at a time.
 const SERVING_MAX: usize = 4096;
 /// Network cards that one node may connect: one for each of its packet threads.
@@ -61,6 +63,23 @@ pub(crate) trait Serve: Send + Sync + 'static {
     fn serve(&self, from: Caller, request: Request, answer: Responder);
 }
 
+/// A response as it has arrived.
+#[derive(Debug)]
+enum Received {
+    /// The body of one frame, not validated yet.
+    Frame(AlignedVec),
+    /// An answer that has come in parts.
+    Parts(Vec<u8>),
+}
+
+/// A request that awaits its response.
+#[derive(Debug)]
+struct Waiting {
+    sender: oneshot::Sender<Received>,
+    /// The parts of the answer so far.
+    parts: Vec<u8>,
+}
+
 /// A connection after its handshake, with its send queue and the requests that await a response.
 #[derive(Debug)]
 pub(crate) struct Connection {
@@ -69,9 +88,13 @@ pub(crate) struct Connection {
     key: Option<Secret>,
     queue: Mutex<Vec<u8>>,
     wake: Notify,
+    /// Signals that the writer has taken a full part out of the queue, or that it has ended.
+    has_room: Notify,
+    /// One permit for each byte of the answers that leave in parts.
+    long_answers: Semaphore,
     /// Signals that another connection has replaced this one.
     replaced: Notify,
-    pending: Mutex<BTreeMap<u64, oneshot::Sender<AlignedVec>>>,
+    pending: Mutex<BTreeMap<u64, Waiting>>,
     next_id: AtomicU64,
     serving: AtomicUsize,
     closed: AtomicBool,
@@ -93,6 +116,8 @@ impl Connection {
             key,
             queue: Mutex::default(),
             wake: Notify::new(),
+            has_room: Notify::new(),
+            long_answers: Semaphore::new(QUEUE_BYTES_MAX),
             replaced: Notify::new(),
             pending: Mutex::default(),
             next_id: AtomicU64::new(1),
@@ -128,6 +153,7 @@ impl Connection {
         self.closed.store(true, Ordering::SeqCst);
         lock(&self.pending).clear();
         lock(&self.cards).clear();
+        self.has_room.notify_waiters();
         self.wake.notify_one();
     }
 
@@ -154,7 +180,7 @@ impl Connection {
             if self.is_closed() {
                 return Err(CallError::Broken);
             }
-            pending.insert(id, sender);
+            pending.insert(id, Waiting { sender, parts: Vec::new() });
         }
         let pending = Pending { connection: self.clone(), id, receiver };
         match self.push(FrameKind::Request, id, |out| request.append_to(out)) {
@@ -188,6 +214,7 @@ impl Connection {
         let sent = self.push(FrameKind::Response, id, |out| response.append_to(out));
         let sent = sent.or_else(|error| {
             tracing::error!(%error, "cannot send a response: it is out of bounds");
+            self.refusals.count(RefusalReason::Oversize);
             let unknown = Response::NotServed(NotServed::Unknown);
             self.push(FrameKind::Response, id, |out| unknown.append_to(out))
         });
@@ -197,17 +224,57 @@ impl Connection {
         }
     }
 
+    /// Sends the parts of an answer. Other messages pass between them.
+    async fn send_parts(&self, id: u64, answer: &[u8]) {
+        for part in parts_of(answer) {
+            self.until_room().await;
+            let write = |out: &mut Vec<u8>| {
+                out.extend_from_slice(&part);
+                Ok(())
+            };
+            if self.is_closed() || self.push(FrameKind::Response, id | PART_MARK, write) != Ok(true)
+            {
+                return self.close();
+            }
+        }
+    }
+
+    /// Waits until the queue has less than one part, or the connection is closed.
+    async fn until_room(&self) {
+        loop {
+            let has_room = self.has_room.notified();
+            if self.is_closed() || lock(&self.queue).len() < PART_BYTES {
+                return;
+            }
+            has_room.await;
+        }
+    }
+
+    fn receive_part(&self, id: u64, body: &[u8]) -> Result<(), WireError> {
+        let mut pending = lock(&self.pending);
+        if let Some(waiting) = pending.get_mut(&id)
+            && add_part(&mut waiting.parts, body)?
+            && let Some(Waiting { sender, parts }) = pending.remove(&id)
+        {
+            let _ = sender.send(Received::Parts(parts));
+        }
+        Ok(())
+    }
+
     fn handle_frame(
         self: &Arc<Self>,
         frame: Frame,
         serve: &Weak<dyn Serve>,
     ) -> Result<(), WireError> {
         match frame.kind {
+            FrameKind::Response if frame.id & PART_MARK != 0 => {
+                self.receive_part(frame.id & !PART_MARK, &frame.body)
+            }
             FrameKind::Response => {
                 // The caller may have timed out and removed its entry.
                 let waiting = lock(&self.pending).remove(&frame.id);
-                if let Some(sender) = waiting {
-                    let _ = sender.send(frame.body);
+                if let Some(Waiting { sender, .. }) = waiting {
+                    let _ = sender.send(Received::Frame(frame.body));
                 }
                 Ok(())
             }
@@ -256,6 +323,30 @@ impl Responder {
         self.connection.respond(self.id, response);
     }
 
+    /// Sends an answer of the crates above the store, in parts if necessary. `refusal` is for a
+    /// caller that cannot get an answer of this size.
+    pub(crate) async fn send_answer(
+        mut self,
+        answer: Vec<u8>,
+        refusal: impl FnOnce(&[u8]) -> Option<Vec<u8>>,
+    ) {
+        if answer.len() <= APP_BYTES_MAX {
+            return self.send(&Response::App(answer));
+        }
+        let connection = self.connection.clone();
+        if answer.len() > ANSWER_BYTES_MAX {
+            tracing::error!(bytes = answer.len(), "refused a request: its answer is too large");
+            self.count(RefusalReason::Oversize);
+        } else if let Ok(_held) = connection.long_answers.try_acquire_many(answer.len() as u32) {
+            connection.send_parts(self.id, &answer).await;
+        } else {
+            return self.send(&Response::NotServed(NotServed::Busy));
+        }
+        let end = refusal(&answer).map_or(Response::NotServed(NotServed::Unknown), Response::App);
+        self.sent = true;
+        connection.respond(self.id, &end);
+    }
+
     /// Answers that the request is malformed, and counts it under a more precise reason.
     pub(crate) fn refuse(mut self, reason: RefusalReason) {
         self.count(reason);
@@ -290,7 +381,7 @@ impl Drop for Responder {
 pub(crate) struct Pending {
     connection: Arc<Connection>,
     id: u64,
-    receiver: oneshot::Receiver<AlignedVec>,
+    receiver: oneshot::Receiver<Received>,
 }
 
 impl Pending {
@@ -303,12 +394,12 @@ impl Future for Pending {
     type Output = Result<Response, CallError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(&mut self.receiver).poll(context).map(|body| {
-            let body = body.map_err(|_| CallError::Broken)?;
-            match Response::decode(&body) {
-                Ok(response) => Ok(response),
-                Err(error) => Err(CallError::Garbage(error.to_string())),
+        Pin::new(&mut self.receiver).poll(context).map(|received| match received {
+            Ok(Received::Frame(body)) => {
+                Response::decode(&body).map_err(|error| CallError::Garbage(error.to_string()))
             }
+            Ok(Received::Parts(answer)) => Ok(Response::App(answer)),
+            Err(_) => Err(CallError::Broken),
         })
     }
 }
@@ -402,6 +493,9 @@ async fn write_loop(connection: &Connection, mut writer: Writer) {
     while !connection.is_closed() {
         bytes.clear();
         core::mem::swap(&mut bytes, &mut *lock(&connection.queue));
+        if bytes.len() >= PART_BYTES {
+            connection.has_room.notify_waiters();
+        }
         if !bytes.is_empty() {
             if writer.write(&bytes).await.is_err() {
                 return;
@@ -526,5 +620,95 @@ mod tests {
             ended = disconnects(node(2), here) => assert!(!ended, "it sends keepalives"),
             ended = disconnects(node(1), there) => assert!(!ended, "it sends keepalives"),
         }
+    }
+
+    const TOO_LARGE: &[u8] = b"too large";
+
+    fn answer_of(bytes: usize) -> Vec<u8> {
+        // The length of the pattern divides no part, so parts in the wrong order would show.
+        let mut answer = Vec::from_iter(0..251).repeat(bytes / 251 + 1);
+        answer.truncate(bytes);
+        answer
+    }
+
+    fn ask_for(bytes: usize) -> Request {
+        Request::App(bytes.to_le_bytes().to_vec())
+    }
+
+    /// Answers with as many bytes as the request names.
+    struct AnswersAsAsked;
+
+    impl Serve for AnswersAsAsked {
+        #[expect(clippy::disallowed_methods, reason = "it plays the server")]
+        fn serve(&self, _: Caller, request: Request, answer: Responder) {
+            let Request::App(bytes) = request else { return };
+            let bytes = answer_of(usize::from_le_bytes(bytes.try_into().unwrap()));
+            tokio::spawn(answer.send_answer(bytes, |_| Some(TOO_LARGE.to_vec())));
+        }
+    }
+
+    fn channel_of(stream: DuplexStream) -> Channel {
+        let (read, write) = split(stream);
+        Channel::new(Stream { read: Box::new(read), write: Box::new(write) })
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "it plays the driver")]
+    fn running(stream: DuplexStream) -> Arc<Connection> {
+        let connection = Connection::new(Caller::Client, None, Arc::default(), Arc::default());
+        let own = connection.clone();
+        tokio::spawn(async move {
+            let serve: Arc<dyn Serve> = Arc::new(AnswersAsAsked);
+            run(&own, channel_of(stream), &Arc::downgrade(&serve)).await.unwrap();
+            own.close();
+        });
+        connection
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_answer_of_any_size_arrives_or_is_refused_at_once() {
+        let (here, there) = duplex(1 << 16);
+        let [asker, server] = [here, there].map(running);
+        let ask = |bytes| asker.begin(&ask_for(bytes)).unwrap().within(Duration::from_secs(1));
+        let sizes = [0, APP_BYTES_MAX, APP_BYTES_MAX + 1, 9 * PART_BYTES, ANSWER_BYTES_MAX];
+        for (answer, bytes) in sizes.map(ask).into_iter().zip(sizes) {
+            assert!(answer.await == Ok(Response::App(answer_of(bytes))), "{bytes} bytes");
+        }
+        assert_eq!(server.refusals.of(RefusalReason::Oversize), 0);
+        assert_eq!(ask(ANSWER_BYTES_MAX + 1).await, Ok(Response::App(TOO_LARGE.to_vec())));
+        assert_eq!(server.refusals.of(RefusalReason::Oversize), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_caller_that_knows_no_parts_gets_a_refusal_and_short_answers_do_not_wait() {
+        let (here, there) = duplex(1 << 16);
+        let _server = running(there);
+        let (mut reader, mut writer) = channel_of(here).split();
+        let mut requests = Vec::new();
+        for (id, bytes) in [(1, 2 * APP_BYTES_MAX), (2, 3)] {
+            frame::encode(FrameKind::Request, id, &ask_for(bytes).encode().unwrap(), &mut requests);
+        }
+        writer.write(&requests).await.unwrap();
+        let mut responses = Vec::new();
+        while responses.len() < 2 {
+            match reader.next_frame().unwrap() {
+                Some(Frame { id: id @ (1 | 2), body, .. }) => {
+                    responses.push((id, Response::decode(&body).unwrap()));
+                }
+                Some(other) => assert_eq!(other.kind, FrameKind::Response),
+                None => assert!(reader.receive().await.unwrap()),
+            }
+        }
+        let expected = [(2, Response::App(answer_of(3))), (1, Response::App(TOO_LARGE.to_vec()))];
+        assert_eq!(responses, expected);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn long_answers_that_wait_for_one_caller_have_a_limit() {
+        let (here, there) = duplex(1 << 16);
+        let [asker, server] = [here, there].map(running);
+        let _held = server.long_answers.try_acquire_many((QUEUE_BYTES_MAX - APP_BYTES_MAX) as u32);
+        let answer = asker.begin(&ask_for(APP_BYTES_MAX + 1)).unwrap().await;
+        assert_eq!(answer, Ok(Response::NotServed(NotServed::Busy)));
+        assert_eq!(server.refusals.of(RefusalReason::Busy), 1);
     }
 }

@@ -41,7 +41,7 @@ pub enum RefusalReason {
     Seal,
     /// The frame has another wire version.
     Version,
-    /// The frame's length exceeds the limit.
+    /// A frame, or an answer of this node, exceeds its limit.
     Oversize,
     /// The bytes are no frame: the checksum, the kind or the length is invalid.
     Garbage,

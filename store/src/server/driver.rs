@@ -123,6 +123,12 @@ pub trait AppHandler: Send + Sync + 'static {
     /// Answers a message from a node, or from a client (`None`). Called on a connection's task, so
     /// it must not block before it returns the future.
     fn handle(&self, from: Option<NodeId>, request: Vec<u8>) -> BoxFuture<'static, Vec<u8>>;
+
+    /// Returns a short refusal for a caller that cannot get this answer because of its size.
+    #[doc(hidden)]
+    fn refusal_in_place_of(&self, _answer: &[u8]) -> Option<Vec<u8>> {
+        None
+    }
 }
 
 /// A shard with the parts that the store uses.

@@ -63,7 +63,10 @@ impl Serve for Server {
                 return proceed(Box::pin(load_large(shard, request)), answer, None);
             }
             let handled = self.app.handle(node, bytes);
-            tokio::spawn(async move { answer.send(&Response::App(handled.await)) });
+            let app = self.app.clone();
+            tokio::spawn(async move {
+                answer.send_answer(handled.await, move |it| app.refusal_in_place_of(it)).await;
+            });
             return;
         }
         let Caller::Node(from) = from else {
