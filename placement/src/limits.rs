@@ -1,6 +1,8 @@
 //! Limits of cluster size, messages and stored data. Everything that arrives from the network is
 //! checked against them before it is used.
 
+use nearstate_store::net::answer_parts::ANSWER_BYTES_MAX;
+
 /// Slots of a cluster: a slot number has 16 bits.
 pub const SLOTS_MAX: usize = 65_536;
 /// Moves of slots that may be pending at a time.
@@ -72,7 +74,7 @@ pub const DISTANCES_MAX: usize = 64;
 /// Longest wait that a request for a newer map may ask for.
 pub const MAP_WAIT_MS_MAX: u32 = 30_000;
 
-const _: () = assert!(FORWARDED_MAX * 4096 < MESSAGE_BYTES_MAX, "4 KiB for each packet");
+const _: () = assert!(MESSAGE_BYTES_MAX <= ANSWER_BYTES_MAX);
 // A map at its limits (slots, moves, members with all their ports, shards) fits into its bytes.
 const _: () = assert!(
     2 * SLOTS_MAX

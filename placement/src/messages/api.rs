@@ -280,6 +280,27 @@ impl Request {
 }
 
 impl Response {
+    /// Shortens texts and lists to what [`Response::decode`] accepts. Their ends go first.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn within_limits(mut self) -> Self {
+        match &mut self {
+            Self::Refused { reason, .. } => shorten_text(reason),
+            Self::Status(report) => report.counters.truncate(limits::COUNTERS_MAX),
+            Self::Trace { lines, .. } => {
+                if lines.len() > limits::TRACE_LINES_MAX {
+                    // The last line has the verdict.
+                    let surplus = limits::TRACE_LINES_MAX - 2..lines.len() - 1;
+                    let note = format!("({} more lines)", surplus.len());
+                    lines.splice(surplus, [note]);
+                }
+                lines.iter_mut().for_each(shorten_text);
+            }
+            _ => {}
+        }
+        self
+    }
+
     /// Encodes the response for the network.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
@@ -330,6 +351,14 @@ fn limit_text(text: &str) -> Result<(), DecodeError> {
     limit("bytes of a line", text.len(), limits::TEXT_BYTES_MAX)
 }
 
+fn shorten_text(text: &mut String) {
+    const DOTS: &str = "...";
+    if text.len() > limits::TEXT_BYTES_MAX {
+        text.truncate(text.floor_char_boundary(limits::TEXT_BYTES_MAX - DOTS.len()));
+        text.push_str(DOTS);
+    }
+}
+
 fn with_version(body: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(1 + body.len());
     out.push(API_VERSION);
@@ -376,6 +405,24 @@ mod tests {
             Request::Shutdown,
             Request::Forward(vec![ForwardedPacket { side: Side::Outside, bytes: vec![7; 60] }]),
         ]
+    }
+
+    #[test]
+    fn a_response_beyond_the_limits_is_shortened_and_others_stay() {
+        let read = |response: Response| Response::decode(&response.within_limits().encode());
+        for response in responses() {
+            assert_eq!(read(response.clone()), Ok(response));
+        }
+        let long = "ä".repeat(limits::TEXT_BYTES_MAX);
+        assert!(read(Response::Refused { reason: long.clone(), retry: false }).is_ok());
+        let counters = vec![("a".to_owned(), 1); limits::COUNTERS_MAX + 1];
+        assert!(read(Response::Status(Box::new(StatusReport { counters, ..report() }))).is_ok());
+        let lines = [vec![long; limits::TRACE_LINES_MAX], vec!["dropped".to_owned()]].concat();
+        let Ok(Response::Trace { lines, .. }) = read(Response::Trace { lines, leaves: None })
+        else {
+            panic!("the trace cannot be read");
+        };
+        assert_eq!(lines[limits::TRACE_LINES_MAX - 2..], ["(2 more lines)", "dropped"]);
     }
 
     fn report() -> StatusReport {

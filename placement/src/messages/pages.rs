@@ -10,6 +10,9 @@ use std::collections::BTreeSet;
 
 /// Bytes of text after which an answer ends with the present revision.
 const TEXT_BYTES: usize = 256 << 10;
+/// The same for the bytes that are searched for the usage of one tenant. The thread that renews
+/// leases does that.
+const SEARCHED_BYTES: usize = 2 << 20;
 
 /// Asks for the pages below a prefix that have changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,9 +73,11 @@ impl PageAnswer {
         let revision = pages.revision();
         let mut answer = Self { until: revision, revision, keys, changed: Vec::new() };
         let mut bytes = 0;
+        let mut searched = 0;
         for (key, page) in news {
             let last = answer.changed.last().map(|last| last.revision);
-            if let Some(last) = last.filter(|last| bytes >= TEXT_BYTES && *last < page.revision) {
+            let is_full = bytes >= TEXT_BYTES || searched >= SEARCHED_BYTES;
+            if let Some(last) = last.filter(|last| is_full && *last < page.revision) {
                 answer.until = last;
                 break;
             }
@@ -82,6 +87,7 @@ impl PageAnswer {
                 None => (*page.text).to_owned(),
             };
             bytes += key.len() + text.len();
+            searched += page.text.len();
             answer.changed.push(Changed { key, revision: page.revision, text });
         }
         answer

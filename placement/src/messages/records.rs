@@ -7,11 +7,15 @@ use crate::limits::MAP_WAIT_MS_MAX;
 use crate::system::records::{
     CHANGE_BYTES_MAX, RECORDS_BYTES_MAX, RecordChange, RecordRefusal, Records,
 };
+use nearstate_store::consensus::PAYLOAD_BYTES_MAX;
+use nearstate_store::net::messages::APP_BYTES_MAX;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// Bytes of an answer: all records, and a few fields.
 const ANSWER_BYTES_MAX: usize = RECORDS_BYTES_MAX + 1024;
+const _: () = assert!(ANSWER_BYTES_MAX <= APP_BYTES_MAX, "all releases read such an answer");
+const _: () = assert!(CHANGE_BYTES_MAX <= PAYLOAD_BYTES_MAX, "a change is one log entry");
 
 /// Requests about records.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

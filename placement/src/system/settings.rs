@@ -25,6 +25,8 @@ use crate::packed_text::{self, TEXT_BYTES_MAX};
 use crate::system::SystemCommand;
 use crate::system::version_note::VersionNote;
 use nearstate_store::Epoch;
+use nearstate_store::consensus::PAYLOAD_BYTES_MAX;
+use nearstate_store::net::answer_parts::ANSWER_BYTES_MAX;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -48,6 +50,8 @@ pub const HISTORY_BYTES_MAX: usize = 512 << 10;
 pub const SETTINGS_BYTES_MAX: usize = 3 * PACKED_DOCUMENT_BYTES_MAX
     + HISTORY_BYTES_MAX * 3 / 2
     + VERSIONS_KEPT_MAX * (6 * NOTE_BYTES_MAX + 256);
+const _: () = assert!(SETTINGS_BYTES_MAX <= ANSWER_BYTES_MAX, "an answer has all settings");
+const _: () = assert!(PACKED_DOCUMENT_BYTES_MAX + 6 * NOTE_BYTES_MAX + 256 <= PAYLOAD_BYTES_MAX);
 
 /// The level from which the first version records the number with which the second was applied.
 const CONTINUATION_LEVEL: u32 = 2;

@@ -19,11 +19,13 @@ use super::{State, SystemMachine};
 use crate::archive;
 use crate::limits;
 use crate::map::Map;
-use crate::system::pages::Pages;
+use crate::system::pages::{PAGES_BYTES_MAX, Pages};
 use crate::system::records::{RECORDS_LEVEL, Records};
-use crate::system::routing_log::RoutingLog;
+use crate::system::routing_log::{LOG_BYTES_MAX, RoutingLog};
 use crate::system::settings::Settings;
+use crate::system::usage::USAGE_BYTES_MAX;
 use nearstate_store::Machine as _;
+use nearstate_store::consensus::SNAPSHOT_BYTES_MAX;
 use nearstate_store::flow::machine::SnapshotError;
 use std::sync::Arc;
 
@@ -36,6 +38,9 @@ const WITH_PAGES: u32 = 6;
 const WITH_LOG: u32 = 7;
 /// Magic number, version, and checksum of the rest.
 const HEADER_BYTES: usize = 12;
+// All other parts together are smaller than the pages.
+const _: () =
+    assert!(LOG_BYTES_MAX + 2 * (PAGES_BYTES_MAX + USAGE_BYTES_MAX) <= SNAPSHOT_BYTES_MAX);
 
 /// What a snapshot holds.
 pub(super) struct Contents {

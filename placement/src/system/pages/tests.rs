@@ -59,3 +59,20 @@ fn a_copy_follows_pages_that_change_between_its_questions() {
     assert!(!copy.absorb(PageAnswer::of(&Pages::default(), &copy.question())), "an old replica");
     assert_eq!(copy.pages().revision(), pages.revision());
 }
+
+#[test]
+fn the_usage_of_one_tenant_among_many_is_searched_in_several_steps() {
+    let mut pages = Pages::default();
+    let text = "other 1 1 1 1 1\n".repeat(20_000) + "own 1 0 0 0 0\n";
+    for hour in 0..20 {
+        let key = format!("usage/hour/{:017}", hour * 3600);
+        pages.apply(&PageChange::default().put(key, text.clone())).unwrap();
+    }
+    let mut copy = PageCopy::of_usage(Some("own"), 0);
+    let mut questions = 1;
+    while !copy.absorb(PageAnswer::of(&pages, &copy.question())) {
+        questions += 1;
+    }
+    assert_eq!(questions, 3);
+    assert_eq!(copy.pages().usage().map(|row| row.usage.packets_out).sum::<u64>(), 20);
+}
