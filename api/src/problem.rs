@@ -119,6 +119,7 @@ impl ProblemKind {
         match error {
             RequestError::Refused { retry: false, .. } => Self::Refused,
             RequestError::NoMajority { .. } => Self::NoMajority,
+            RequestError::TooLarge(_) => Self::TooLarge,
             _ => Self::Unavailable,
         }
     }
@@ -135,6 +136,7 @@ fn as_request_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a RequestE
 fn without_nodes(error: &RequestError) -> String {
     match error {
         RequestError::Refused { retry: false, reason, .. } => reason.clone(),
+        RequestError::TooLarge(_) => error.to_string(),
         _ => {
             "the cluster cannot do this now, and a change may still take effect: try again later, \
               or tell the operator"

@@ -5,6 +5,7 @@ use crate::process::{
 };
 use crate::sender::Sender;
 use nearstate_placement::messages::api::Request;
+use nearstate_store::net::frame::FRAME_BODY_MAX;
 use nearstate_store::{Endpoint, Epoch};
 use rustix::fs::{CWD, Mode, mkfifoat};
 use rustix::process::Signal;
@@ -170,6 +171,30 @@ fn a_new_cluster_continues_with_the_flows_of_a_backup() {
     assert!(is_sound, "a port has no entry, or replicas differ: {said:#}");
     let (_, said) = second.json("config history");
     assert_eq!(said["versions"].as_array().map(Vec::len), Some(2), "{said:#}");
+}
+
+#[test]
+fn a_shard_that_is_larger_than_a_message_is_copied_and_restored() {
+    let [old, new] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let config = |directory| {
+        let config = form(directory).replace("shards = 2", "shards = 1");
+        config.replace("table-capacity = 1024", "table-capacity = 16384")
+    };
+    let node = start(old.path(), "n1.toml", &config(old.path()));
+    let mut sender = Sender::new(&node);
+    for flow in 0..3000_u16 {
+        sender.external_of(Endpoint::v4([10, 0, 0, 1 + (flow % 100) as u8], 2000 + flow));
+    }
+    let file = old.path().join("flows.backup");
+    let output = back_up(&node, &file);
+    assert!(output.status.success(), "{output:?}");
+    assert!(file.metadata().unwrap().len() > FRAME_BODY_MAX as u64);
+
+    let founder = restore(new.path(), &config(new.path()), &file).spawn().unwrap();
+    let founder = ready(new.path(), "n1.toml", founder);
+    let before = entries(&node, 1);
+    assert_eq!(before.len(), 9000, "each flow has three entries");
+    assert!(entries(&founder, 1) == before, "the entries differ");
 }
 
 #[test]

@@ -4,6 +4,7 @@
 use crate::process::{Node, TIMEOUT, form, join, own_address, start};
 use crate::sender::Sender;
 use nearstate_placement::Side;
+use nearstate_store::splitmix::mix;
 use nearstate_store::{Endpoint, Epoch};
 use rustix::process::Signal;
 use std::path::Path;
@@ -51,6 +52,22 @@ pub(crate) fn edit(node: &Node, file: &Path, from: &str, to: &str) {
     let shown = String::from_utf8(node.run("config show").stdout).unwrap();
     assert!(shown.contains(from), "{from:?} is not in {shown}");
     std::fs::write(file, shown.replace(from, to)).unwrap();
+}
+
+#[test]
+fn a_document_that_is_too_large_is_refused_with_its_size() {
+    let scratch = tempfile::tempdir().unwrap();
+    let node = start(scratch.path(), "n1.toml", &form(scratch.path()));
+    let file = scratch.path().join("settings.toml");
+    let letter = |at: u64| char::from(b'#' + (mix(at) % 91) as u8);
+    // Such a comment is hardly compressed. The second one does not fit into a message.
+    for (letters, reason) in [(300_000, "when it is compressed"), (1_040_000, "a message may have")]
+    {
+        let comment: String = (0..letters).map(letter).collect();
+        edit(&node, &file, "[chain]\n", &format!("[chain]\n#{comment}\n"));
+        let said = refusal(&node, &format!("config apply {}", file.display()));
+        assert!(said.contains(reason), "{said}");
+    }
 }
 
 #[test]

@@ -6,6 +6,7 @@ use crate::store::requests::owner_address;
 use nearstate_placement::messages::backup::{BackupAnswer, BackupRequest, CopiedShard};
 use nearstate_store::ShardId;
 use nearstate_store::consensus::SNAPSHOT_BYTES_MAX;
+use nearstate_store::net::messages::{APP_BYTES_MAX, NotServed};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -56,6 +57,7 @@ impl ClusterClient {
     /// Fetches the state of a shard from its owner. Tries again while the owner changes.
     pub(super) async fn shard_state(&self, shard: ShardId) -> Result<ShardState, BackupError> {
         let mut waiting = self.begin_waiting();
+        let mut silence = None;
         loop {
             match self.fetch_state(shard).await {
                 Err(error) if may_pass(&error) && waiting.elapsed() < OWNER_TIMEOUT => {
@@ -65,13 +67,20 @@ impl ClusterClient {
                         return Err(error);
                     }
                     self.check_majority(&waiting, |lost| *lost == shard).await?;
-                    waiting.still_for(match error {
+                    waiting.still_for(match &error {
                         BackupError::Request(
                             RequestError::NoAnswer { node, .. }
                             | RequestError::Refused { node, .. },
-                        ) => Wait::Answer(node),
+                        ) => Wait::Answer(node.clone()),
                         _ => Wait::Owner(shard),
                     });
+                    if matches!(error, BackupError::Request(RequestError::NoAnswer { .. })) {
+                        silence = Some(error);
+                    }
+                }
+                // After a lost part the owner refuses for a while, because it still has the copy.
+                Err(error @ BackupError::Request(RequestError::Refused { .. })) => {
+                    return Err(silence.unwrap_or(error));
                 }
                 ended => return ended,
             }
@@ -91,7 +100,8 @@ impl ClusterClient {
         bytes.try_reserve_exact(size).map_err(|_| BackupError::Memory { shard, bytes: size })?;
         while bytes.len() < size {
             let request = BackupRequest::CopyPart { copy: copied.copy, from: bytes.len() as u64 };
-            match connection.send(&request).await?.answer {
+            let reply = connection.send(&request).await;
+            match reply.map_err(|error| cause_of(error, size - bytes.len()))?.answer {
                 BackupAnswer::Part(part) if (1..=size - bytes.len()).contains(&part.len()) => {
                     bytes.extend_from_slice(&part);
                 }
@@ -99,6 +109,19 @@ impl ClusterClient {
             }
         }
         Ok(ShardState { owner: reply.node, copied, bytes })
+    }
+}
+
+/// Explains why a part has failed while so many bytes were left. Releases up to 0.3.0 make parts
+/// that do not fit into a message, and then answer only that the outcome is unknown.
+fn cause_of(error: RequestError, bytes_left: usize) -> RequestError {
+    match error {
+        RequestError::NoAnswer { node, why }
+            if bytes_left >= APP_BYTES_MAX && why.ends_with(&NotServed::Unknown.to_string()) =>
+        {
+            RequestError::TooOld(node)
+        }
+        error => error,
     }
 }
 

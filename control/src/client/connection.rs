@@ -9,6 +9,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use nearstate_nf_node::config::node::cluster_id;
 use nearstate_placement::messages::questions::{Answer, Question};
+use nearstate_store::consensus::CallError;
 use nearstate_store::server::client::{Client, Wanted};
 use nearstate_store::{ClusterKey, NodeId};
 use std::collections::VecDeque;
@@ -88,9 +89,9 @@ impl Connection {
         let call = self.client.call(message.to_bytes(), message.timeout());
         let wait = Wait::Answer(self.node.clone());
         let answer = self.on_wait.watch_after(message.duration(), wait, call).await;
-        answer.map_err(|error| RequestError::NoAnswer {
-            node: self.node.clone(),
-            why: error.to_string(),
+        answer.map_err(|error| match error {
+            CallError::TooLarge(bytes) => RequestError::TooLarge(bytes),
+            _ => RequestError::NoAnswer { node: self.node.clone(), why: error.to_string() },
         })
     }
 }

@@ -6,6 +6,7 @@
 use super::majority::LostMajority;
 use super::target::{NodeAddress, Peer};
 use nearstate_store::ClusterKeyError;
+use nearstate_store::net::messages::APP_BYTES_MAX;
 use nearstate_store::server::client::ConnectError;
 use thiserror::Error;
 
@@ -81,6 +82,9 @@ pub enum RequestError {
     /// The node's release does not know the request.
     #[error("the release of {0} is too old for this request: upgrade it first")]
     TooOld(Peer),
+    /// The request has this many bytes, and does not fit into a message. No node has got it.
+    #[error("the request has {0} bytes, and a message may have {APP_BYTES_MAX}: shorten it")]
+    TooLarge(usize),
     /// The answer does not belong to the request.
     #[error("{0} sent an unexpected response; check that it runs the same version")]
     Unexpected(Peer),

@@ -19,6 +19,7 @@ use crate::client::{ANSWER_TIMEOUT, ClusterClient, Message, Peer, RequestError, 
 use cursor::DropCursor;
 use futures::future::join_all;
 use nearstate_nf_node::service::live::{Filter, LiveAnswer, LiveQuestion};
+use nearstate_nf_node::service::placement::SCAN_TIMEOUT;
 use nearstate_placement::messages::questions::Question;
 use nearstate_placement::{Map, Member};
 use nearstate_store::ShardId;
@@ -42,7 +43,11 @@ impl Message for LiveQuestion {
     }
 
     fn timeout(&self) -> Duration {
-        if matches!(self, Self::Prepare { .. }) { PREPARE_TIMEOUT } else { ANSWER_TIMEOUT }
+        match self {
+            Self::Prepare { .. } => PREPARE_TIMEOUT,
+            Self::BackendCensus {} => SCAN_TIMEOUT,
+            _ => ANSWER_TIMEOUT,
+        }
     }
 
     fn is_read_only(&self) -> bool {

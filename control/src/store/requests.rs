@@ -2,6 +2,7 @@
 
 use crate::client::{ANSWER_TIMEOUT, ClusterClient, Message, Peer, Reply, RequestError, To};
 use futures::future::join_all;
+use nearstate_nf_node::service::placement::SCAN_TIMEOUT;
 use nearstate_placement::messages::api::{Request, Response};
 use nearstate_placement::messages::store_api::{StoreRequest, StoreResponse};
 use nearstate_placement::{Map, Member};
@@ -24,7 +25,8 @@ impl Message for StoreRequest {
     }
 
     fn timeout(&self) -> Duration {
-        ANSWER_TIMEOUT
+        // For these the node reads a whole table.
+        if matches!(self, Self::Stat(_) | Self::Hash(_)) { SCAN_TIMEOUT } else { ANSWER_TIMEOUT }
     }
 
     fn is_read_only(&self) -> bool {

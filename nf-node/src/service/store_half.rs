@@ -130,7 +130,7 @@ impl StoreHalf {
         form::begin_groups(&self.store, self.me(), shards).await?;
         if let Err(error) = cluster_level::raise_level(self.state()).await {
             tracing::warn!(
-                "the cluster stays at level 0 until `nearstate upgrade confirm`: {error}"
+                "the cluster has no settings until `nearstate upgrade confirm` succeeds: {error}"
             );
         }
         Ok(())

@@ -19,7 +19,7 @@ use crate::service::members::{admission, lost_members, other_cluster};
 use crate::service::messages::control_message::{Caller, ControlMessage, NO_WITNESS, Unreadable};
 use crate::service::messages::detours::{self, DetourQuestion, OwnAddresses};
 use crate::service::messages::dry_run;
-use crate::service::messages::refusal::Refusal;
+use crate::service::messages::refusal::{Refusal, RefusalForm};
 use crate::service::messages::tenants::TenantQuestion;
 use crate::service::state::node_state::NodeState;
 use crate::service::{routing_log, tenants};
@@ -50,6 +50,10 @@ impl AppHandler for Dispatcher {
             }
         })
     }
+
+    fn refusal_in_place_of(&self, answer: &[u8]) -> Option<Vec<u8>> {
+        Some(Refusal::of_long_answer(answer.len()).encode(RefusalForm::for_bytes(answer)))
+    }
 }
 
 async fn dispatch(
@@ -60,7 +64,7 @@ async fn dispatch(
     let Answers { state, witnesses, copies, .. } = answers;
     Ok(match message {
         ControlMessage::Request(request) => {
-            answer_request(answers, caller, request).await?.encode()
+            answer_request(answers, caller, request).await?.within_limits().encode()
         }
         ControlMessage::Question(question) => {
             answer_question(answers, caller, question).await?.encode()

@@ -6,6 +6,7 @@
 //! packets are lost, as on any wire, and counted.
 
 use crate::config::chain::Remote;
+use crate::frame::FRAME_BYTES;
 use crate::service::changes::slot_following::{self, Followed};
 use crate::service::state::cluster::Cluster;
 use crate::service::state::kernel::KernelView;
@@ -18,6 +19,7 @@ use nearstate_placement::limits::FORWARDED_MAX;
 use nearstate_placement::messages::api::{ForwardedPacket, Request, Response};
 use nearstate_placement::{Side, Steering};
 use nearstate_store::host::clock::boot_now;
+use nearstate_store::net::messages::APP_BYTES_MAX;
 use nearstate_store::server::driver::Store;
 use nearstate_store::{Doorbell, NodeId, ShardId, TenantId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,6 +31,7 @@ use tokio::sync::Notify;
 const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum number of messages in flight.
 const MESSAGES_MAX: usize = 64;
+const _: () = assert!(FORWARDED_MAX * (FRAME_BYTES + 64) <= APP_BYTES_MAX);
 
 /// Packets from other nodes for one pipe, and the bell that wakes it.
 type Arriving = (Arc<Exchange>, Arc<Doorbell>);

@@ -23,6 +23,8 @@ pub(super) fn report(state: &NodeState, counts: &NodeCounts) -> StatusReport {
     let blocked = state.pipes.get().map_or(0, |pipes| pipes.detour_report.borrow().blocked());
     counters.extend((blocked > 0).then(|| ("detours_blocked".to_owned(), blocked)));
     counters.extend(replica_leases(state).map(|name| (name, 1)));
+    // A report has room for fewer counters than a router has gateways. So these come last.
+    counters.sort_by_key(|(name, _)| name.starts_with("next_hop_silent:"));
     StatusReport {
         node: cluster.me,
         name: profile.name.clone(),

@@ -116,11 +116,19 @@ pub(crate) async fn raise_level(state: &NodeState) -> Result<(), Refusal> {
 /// Gives the cluster its first settings, unless it has some. The cluster has this level.
 async fn found_settings(state: &NodeState, level: u32) -> Result<(), Refusal> {
     if state.cluster.view.settings().first().is_none() {
-        let document = state.profile.first_document.clone().unwrap_or_default();
+        let document = state.profile.first_document.as_deref().unwrap_or_default();
         let formed_s = wall_ms() / 1000;
         let table_capacity = state.tables.room();
-        let found = SettingsCommand::Found { document, formed_s, table_capacity };
-        state.cluster.command_settings(&found).await?;
+        let found =
+            SettingsCommand::Found { document: document.to_owned(), formed_s, table_capacity };
+        if let Err(refusal) = state.cluster.command_settings(&found).await {
+            let cause = super::new_document::check_size(document, "").err();
+            return Err(cause.map_or(refusal, |cause| {
+                Refusal::for_good(format!(
+                    "[chain] is too large: {cause}, and form the cluster anew"
+                ))
+            }));
+        }
     }
     // This node's replica may apply the changes later than the owner's.
     let wait_ms = LEVEL_TIMEOUT.as_millis() as u32;

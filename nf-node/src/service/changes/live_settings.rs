@@ -108,7 +108,7 @@ impl LiveSettings {
             }
             if let Some(last) = self.last.as_ref().filter(|_| saved.is_ok()) {
                 // This node may still offer the settings of an earlier cluster.
-                let offered = last.at_start().map(|saved| digests_in(&saved.document));
+                let offered = last.at_start().map(|saved| saved.document.clone());
                 shared_files::sweep(&node.cluster, settings, offered.unwrap_or_default()).await;
             }
             let changed = async {
@@ -175,15 +175,20 @@ impl LiveSettings {
         node: &NodeState,
     ) -> Result<(), String> {
         shared_files::save(&node.cluster, files).await.map_err(|refusal| refusal.to_string())?;
-        let disk = self.disk.as_ref().filter(|_| settings.first().is_some());
-        let for_node = disk.map_or(Ok(()), |disk| disk.save_cluster_settings(settings));
-        if let Some(last) = self.last.clone() {
-            let settings = settings.clone();
-            let lineage = self.lineage;
-            let saved = world::compute(async move { last.save(&settings, lineage) }).await;
-            saved.map_err(|error| error.to_string())??;
-        }
-        for_node.map_err(|error| error.to_string())
+        let disk = self.disk.clone().filter(|_| settings.first().is_some());
+        let save_for_node = move |settings: &Settings| {
+            let saved = disk.map_or(Ok(()), |disk| disk.save_cluster_settings(settings));
+            saved.map_err(|error| error.to_string())
+        };
+        // Only a simulated node has no last settings, and its disk takes no time.
+        let Some(last) = self.last.clone() else { return save_for_node(settings) };
+        let settings = settings.clone();
+        let lineage = self.lineage;
+        let saved = world::compute(async move {
+            let for_node = save_for_node(&settings);
+            last.save(&settings, lineage).and(for_node)
+        });
+        saved.await.map_err(|error| error.to_string())?
     }
 
     async fn load(

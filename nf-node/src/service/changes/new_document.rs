@@ -14,7 +14,8 @@ use crate::service::state::in_force::InForce;
 use nearstate_placement::messages::questions::{Answer, SettingsChange};
 use nearstate_placement::packed_text::packed_bytes;
 use nearstate_placement::system::settings::{
-    PACKED_DOCUMENT_BYTES_MAX, Settings, SettingsCommand, SettingsRefusal, SettingsReply,
+    DOCUMENT_BYTES_MAX, PACKED_DOCUMENT_BYTES_MAX, Settings, SettingsCommand, SettingsRefusal,
+    SettingsReply,
 };
 use nearstate_store::host::clock::wall_ms;
 use nearstate_store::host::world;
@@ -134,6 +135,23 @@ struct Checked {
     addresses: Vec<Prefix>,
 }
 
+/// Refuses a document that does not fit into a log entry with its plan for addresses.
+pub(super) fn check_size(document: &str, address_plan: &str) -> Result<(), Refusal> {
+    let (bytes, form, limit) = if document.len() > DOCUMENT_BYTES_MAX {
+        (document.len(), "", DOCUMENT_BYTES_MAX)
+    } else {
+        let packed = packed_bytes(document) + packed_bytes(address_plan);
+        (packed, " when it is compressed", PACKED_DOCUMENT_BYTES_MAX)
+    };
+    if bytes <= limit {
+        return Ok(());
+    }
+    Err(Refusal::for_good(format!(
+        "the document takes {bytes} bytes{form}, more than the limit of {limit}: move rules and \
+         elements of sets into files"
+    )))
+}
+
 /// Checks a new document against the settings in force.
 fn check_document(
     settings: &Settings,
@@ -151,13 +169,7 @@ fn check_document(
     let planned = plan_for(settings, &now, &new, slots, has_flows)?;
     effects.extend(planned.effects);
     let address_plan = planned.tables.text_with(&planned.plan);
-    let packed = packed_bytes(document) + packed_bytes(&address_plan);
-    if packed > PACKED_DOCUMENT_BYTES_MAX {
-        return Err(Refusal::for_good(format!(
-            "the document takes {packed} bytes when it is compressed, more than the limit of \
-             {PACKED_DOCUMENT_BYTES_MAX}: move rules and elements of sets into files"
-        )));
-    }
+    check_size(document, &address_plan)?;
     let addresses = [addresses_in(&new), new.inside.clone()].concat();
     Ok(Checked { effects, address_plan, added: new_functions::added(&now.newest, &new), addresses })
 }

@@ -31,6 +31,8 @@ const START_TIMEOUT_MS: u64 = 30_000;
 const START_PAUSE_MS: u32 = 100;
 /// The newest versions, and the first one, keep their files for `config revert`.
 const VERSIONS_WITH_FILES_MAX: usize = 8;
+/// Bytes of a document that the store's thread parses itself. That takes about a millisecond.
+const SHORT_DOCUMENT_BYTES_MAX: usize = 64 << 10;
 
 async fn at_shelf<T: Send + 'static>(
     cluster: &Cluster,
@@ -113,10 +115,19 @@ async fn fetch(cluster: &Cluster, from: NodeId, digest: Digest) -> Option<FileCo
     at_shelf(cluster, |shelf| file.finish().inspect(|it| shelf.put(it.clone()))).await.ok()?
 }
 
+/// Does [`digests_in`] without delaying the leases of this node.
+async fn named_in(document: &str) -> Result<BTreeSet<Digest>, Refusal> {
+    if document.len() <= SHORT_DOCUMENT_BYTES_MAX {
+        return Ok(digests_in(document));
+    }
+    let document = document.to_owned();
+    world::compute(async move { digests_in(&document) }).await.map_err(Refusal::for_now)
+}
+
 /// Returns the files that a document names.
 pub(super) async fn gather(cluster: &Cluster, document: &str) -> Result<Vec<FileContent>, Refusal> {
     let mut files = Vec::new();
-    for digest in digests_in(document) {
+    for digest in named_in(document).await? {
         files.push(find(cluster, digest, None).await?);
     }
     Ok(files)
@@ -144,7 +155,7 @@ pub(super) async fn spread(
     let map = cluster.view.map();
     // A founder without a map is alone.
     let Some(system) = map.shard(ShardId::SYSTEM) else { return Ok(()) };
-    let known = digests_in(newest_document(settings));
+    let known = named_in(newest_document(settings)).await?;
     let members: Vec<NodeId> =
         map.members.iter().filter(|it| it.state.is_live()).map(|it| it.id).collect();
     for content in files {
@@ -175,9 +186,10 @@ async fn hold(cluster: &Cluster, node: NodeId, content: &FileContent) -> Option<
     matches!(FileMessage::decode(&answer.await?)?, FileMessage::Held(_)).then_some(node)
 }
 
-/// Forgets the files that neither the recent versions nor `kept` name.
-pub(super) async fn sweep(cluster: &Cluster, settings: Arc<Settings>, mut kept: BTreeSet<Digest>) {
+/// Forgets the files that neither the recent versions nor the `offered` document name.
+pub(super) async fn sweep(cluster: &Cluster, settings: Arc<Settings>, offered: String) {
     let swept = at_shelf(cluster, move |shelf| {
+        let mut kept = digests_in(&offered);
         let recent = settings.versions.iter().rev().take(VERSIONS_WITH_FILES_MAX);
         kept.extend(recent.chain(settings.first()).flat_map(|it| digests_in(&it.document)));
         shelf.sweep(boot_now(), digests_in(newest_document(&settings)), kept);

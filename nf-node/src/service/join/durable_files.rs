@@ -27,8 +27,8 @@ use std::path::{Path, PathBuf};
 
 /// Maximum size of the identity file.
 const IDENTITY_BYTES_MAX: u64 = 64 << 10;
-/// Maximum size of the configuration file.
-const CONFIG_BYTES_MAX: u64 = 1 << 20;
+/// Maximum size of the configuration file. It has the largest chain, and a router beside it.
+const CONFIG_BYTES_MAX: u64 = 16 << 20;
 /// Maximum size of the map file.
 const MAP_BYTES_MAX: u64 = 8 << 20;
 

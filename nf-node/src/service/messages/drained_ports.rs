@@ -2,12 +2,14 @@
 //! and only clusters from level 2 on send them.
 
 use crate::config::port_tables::Drained;
+use nearstate_store::net::messages::APP_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
 /// Most ranges in one answer. The next question gets the others.
 pub(crate) const RANGES_TOLD_MAX: usize = 8192;
 /// Most bytes of an answer.
 const ANSWER_BYTES_MAX: usize = 64 * (RANGES_TOLD_MAX + 1);
+const _: () = assert!(ANSWER_BYTES_MAX <= APP_BYTES_MAX, "all releases read such an answer");
 /// Most bytes of a question.
 const QUESTION_BYTES_MAX: usize = 1024;
 

@@ -7,13 +7,13 @@ pub use crate::functions::feedback::orders::{Order, Party};
 pub use crate::functions::feedback::reports::{REPORTS_MAX, Report};
 pub use crate::functions::feedback::settings::Mode;
 use crate::functions::feedback::signals::Signals;
+use nearstate_store::net::answer_parts::ANSWER_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use thiserror::Error;
 
 /// Most bytes of a question. The longest list of reports fits.
 const QUESTION_BYTES_MAX: usize = 64 << 10;
-const ANSWER_BYTES_MAX: usize = 1 << 20;
 
 /// A question about the feedback of one tenant, or a change of it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

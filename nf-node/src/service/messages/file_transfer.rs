@@ -7,10 +7,12 @@
 //! Numbers are little-endian. A refusal has the form of release 0.1.0.
 
 use crate::config::files::{Digest, FILE_BYTES_MAX, FileContent};
+use nearstate_store::net::messages::APP_BYTES_MAX;
 
 const FIRST_BYTE: u8 = 0xac;
 /// Most bytes of a part. Heartbeats share the connection, and must not wait for long.
 const PART_BYTES_MAX: usize = 128 << 10;
+const _: () = assert!(PART_BYTES_MAX + 64 <= APP_BYTES_MAX);
 
 /// A question about a file, or its answer.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -10,6 +10,7 @@ pub use super::functions::{CounterFilter, CounterKey, CounterValue, FlowEnds, No
 pub use super::mapping_filter::{MappingEnds, MappingFilter};
 pub use super::ways::{PacketWay, ReplicaObstacle, ServedBy, WayCounts};
 use core::cmp::Reverse;
+use nearstate_store::net::answer_parts::ANSWER_BYTES_MAX;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -22,8 +23,6 @@ pub const LIST_MAX: usize = 1_000;
 pub const TOP_MAX: usize = 100;
 /// Most bytes of a question. It may have a frame, with four characters for each byte.
 const QUESTION_BYTES_MAX: usize = 4_096 + 4 * crate::frame::FRAME_BYTES;
-/// Most bytes of an answer. A flow with the longest addresses has less than 512.
-const ANSWER_BYTES_MAX: usize = 512 * LIST_MAX;
 
 /// A question about what a node does now.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -388,9 +387,23 @@ mod tests {
         };
         let list = |flows| LiveAnswer::Flows(FlowsPiece { flows, ..FlowsPiece::default() });
         let longest = list(vec![flow.clone(); LIST_MAX]);
+        assert!(longest.encode().len() <= 512_000, "release 0.3.0 reads no longer answer");
         assert_eq!(LiveAnswer::decode(&longest.encode()), Some(longest));
         let odd = list(vec![FlowRecord { state: "\u{1b}[2J".into(), ..flow }]);
         assert_eq!(LiveAnswer::decode(&odd.encode()), None);
+    }
+
+    #[test]
+    fn the_census_of_as_many_backends_as_a_document_can_name_is_read() {
+        let count = |at: u32| {
+            let backend = SocketAddr::from((at.to_be_bytes(), 8443));
+            format!(r#""6/[2001:db8:1234:5678::80]:443/{backend}":1000000"#)
+        };
+        // A backend takes more than 16 bytes of a document.
+        let backends = nearstate_placement::system::settings::DOCUMENT_BYTES_MAX as u32 / 16;
+        let counts = (0..backends).map(count).collect::<Vec<_>>().join(",");
+        let text = format!(r#"{{"backend-census":{{"connections":{{{counts}}}}}}}"#);
+        assert!(matches!(LiveAnswer::decode(text.as_bytes()), Some(LiveAnswer::BackendCensus(_))));
     }
 
     #[test]

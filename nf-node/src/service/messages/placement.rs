@@ -2,9 +2,10 @@
 //! Releases up to 0.2.0 refuse the questions.
 
 use core::time::Duration;
-use nearstate_placement::limits::MESSAGE_BYTES_MAX;
+use nearstate_placement::limits::SLOTS_MAX;
 use nearstate_placement::planning::preferences::Preferences;
 use nearstate_placement::planning::rebalance::RebalancePlan;
+use nearstate_store::net::answer_parts::ANSWER_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
 /// The longest measurement.
@@ -15,6 +16,7 @@ pub const SCAN_TIMEOUT: Duration = Duration::from_secs(30);
 pub const GROWTH_TIMEOUT: Duration = Duration::from_secs(20);
 /// Most bytes of a question. The largest is a plan.
 const QUESTION_BYTES_MAX: usize = 256 << 10;
+const _: () = assert!(128 * SLOTS_MAX <= ANSWER_BYTES_MAX, "an answer has the counts of all slots");
 
 /// A question to a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -101,7 +103,7 @@ impl PlacementAnswer {
     /// Decodes an answer. Returns `None` for a refusal.
     #[must_use]
     pub fn decode(text: &[u8]) -> Option<Self> {
-        (text.len() <= MESSAGE_BYTES_MAX).then(|| serde_json::from_slice(text).ok())?
+        (text.len() <= ANSWER_BYTES_MAX).then(|| serde_json::from_slice(text).ok())?
     }
 }
 

@@ -3,6 +3,9 @@
 use nearstate_placement::messages::api::Response;
 use nearstate_placement::messages::backup::BackupAnswer;
 use nearstate_placement::messages::questions::{self, Answer};
+use nearstate_store::consensus::ProposeError;
+use nearstate_store::net::answer_parts::ANSWER_BYTES_MAX;
+use nearstate_store::net::messages::APP_BYTES_MAX;
 use thiserror::Error;
 
 /// Why a node does not do what a control message asks for.
@@ -44,6 +47,20 @@ impl Refusal {
         Self { reason: reason.to_string(), retry: true }
     }
 
+    /// Refuses a caller that cannot get an answer of so many bytes.
+    pub(crate) fn of_long_answer(bytes: usize) -> Self {
+        Self::for_good(if bytes > ANSWER_BYTES_MAX {
+            format!(
+                "the answer has {bytes} bytes, and the limit is {ANSWER_BYTES_MAX}: ask for less"
+            )
+        } else {
+            format!(
+                "the answer has {bytes} bytes, and releases up to 0.3.0 read at most \
+                 {APP_BYTES_MAX}: use the release that this node runs"
+            )
+        })
+    }
+
     /// Whether the same message may succeed later.
     pub(crate) const fn may_pass(&self) -> bool {
         self.retry
@@ -63,7 +80,16 @@ impl Refusal {
 
 impl From<Refusal> for Response {
     fn from(Refusal { reason, retry }: Refusal) -> Self {
-        Self::Refused { reason, retry }
+        Self::Refused { reason, retry }.within_limits()
+    }
+}
+
+impl From<ProposeError> for Refusal {
+    fn from(error: ProposeError) -> Self {
+        match error {
+            ProposeError::TooLarge(_) => Self::for_good(format!("{error}: shorten the change")),
+            _ => Self::for_now(error),
+        }
     }
 }
 
@@ -86,5 +112,13 @@ mod tests {
             Response::decode(&Refusal::for_good("no").encode(RefusalForm::Archive)),
             Ok(Response::Refused { reason: "no".to_owned(), retry: false })
         );
+    }
+
+    #[test]
+    fn released_commands_read_a_long_reason_and_repeat_no_change_that_is_too_large() {
+        let long = Refusal::for_good("x".repeat(5000)).encode(RefusalForm::Archive);
+        assert!(matches!(Response::decode(&long), Ok(Response::Refused { .. })));
+        assert!(!Refusal::from(ProposeError::TooLarge(1 << 20)).may_pass());
+        assert!(Refusal::from(ProposeError::NoOwner).may_pass());
     }
 }

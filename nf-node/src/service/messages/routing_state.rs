@@ -6,6 +6,7 @@ use crate::packet::prefix::Prefix;
 use crate::router::peers::BfdEnds;
 use core::net::{IpAddr, Ipv4Addr};
 use core::str::FromStr;
+use nearstate_store::net::answer_parts::ANSWER_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +19,6 @@ pub(crate) const ANNOUNCED_MAX: usize = 16;
 /// Most characters of an AS path or an error.
 const TEXT_CHARS_MAX: usize = 300;
 const QUESTION_BYTES_MAX: usize = 1 << 10;
-const ANSWER_BYTES_MAX: usize = 1 << 20;
 
 /// Selects routes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

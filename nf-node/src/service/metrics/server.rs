@@ -93,7 +93,7 @@ async fn respond(
     // Load balancers probe with HEAD. The library leaves the body out then.
     let method = if request.method() == Method::HEAD { &Method::GET } else { request.method() };
     let (status, text) = match (method, request.uri().path(), sources) {
-        (&Method::GET, "/metrics", Some(sources)) => match sources.scrape().await.text() {
+        (&Method::GET, "/metrics", Some(sources)) => match metrics_text(sources).await {
             Ok(text) => (StatusCode::OK, text),
             Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")),
         },
@@ -113,6 +113,13 @@ async fn respond(
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, TEXT_FORMAT);
     Ok(response)
+}
+
+/// Writes the metrics on another thread. Many tenants or backends would delay the leases.
+async fn metrics_text(sources: Sources<'_>) -> Result<String, String> {
+    let scrape = sources.scrape().await;
+    let text = tokio::task::spawn_blocking(move || scrape.text()).await;
+    text.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }
 
 /// Returns the answer of a probe: one word, or a line for each obstacle.

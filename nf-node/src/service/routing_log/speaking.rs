@@ -2,14 +2,18 @@
 
 use super::RETRY_PAUSE;
 use crate::config::edge::{OwnSide, is_unreadable, plan_of};
+use crate::frame::FRAME_BYTES;
 use crate::service::edge::EdgeThread;
 use crate::service::messages::routing_log::{LogMessage, SessionPacket};
 use crate::service::state::node_state::NodeState;
 use core::future::pending;
 use core::time::Duration;
 use nearstate_placement::system::routing_log::{Append, Appended, LOG_BYTES_MAX};
+use nearstate_routing::edge::ENTRY_BYTES_MAX;
+use nearstate_store::consensus::PAYLOAD_BYTES_MAX;
 use nearstate_store::host::clock::boot_now;
 use nearstate_store::host::world;
+use nearstate_store::net::messages::APP_BYTES_MAX;
 use nearstate_store::{Reply, ShardId};
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -21,6 +25,8 @@ const PROPOSAL_TIMEOUT: Duration = Duration::from_millis(500);
 const RELAY_TIMEOUT: Duration = Duration::from_millis(100);
 /// Packets in one message.
 const RELAYED_AT_ONCE: usize = 64;
+const _: () = assert!(RELAYED_AT_ONCE * (FRAME_BYTES + 64) <= APP_BYTES_MAX);
+const _: () = assert!(ENTRY_BYTES_MAX + 64 <= PAYLOAD_BYTES_MAX, "a proposal is one log entry");
 /// Longest time until the plan follows the cluster's own chain and this node's router.
 const PLAN_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause after the log has refused an entry for its size.

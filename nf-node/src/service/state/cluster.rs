@@ -106,7 +106,7 @@ impl Cluster {
         match self.running_store()?.propose(ShardId::SYSTEM, command).await {
             Ok(Reply::System(bytes)) => SystemReply::decode(&bytes).map_err(Refusal::for_now),
             Ok(_) => Err(Refusal::for_now("the system shard gave no answer")),
-            Err(error) => Err(Refusal::for_now(error)),
+            Err(error) => Err(error.into()),
         }
     }
 
@@ -124,7 +124,7 @@ impl Cluster {
                 "no majority has confirmed the change in time, and it may still take effect: \
                  `nearstate config history` shows whether it does",
             )),
-            Err(error) => Err(Refusal::for_now(error)),
+            Err(error) => Err(error.into()),
         }
     }
 
@@ -151,7 +151,7 @@ impl Cluster {
                     "no majority has confirmed the change in time, and it may still take effect",
                 ));
             }
-            Err(error) => return Err(Refusal::for_now(error)),
+            Err(error) => return Err(error.into()),
         };
         let outcome = outcome.ok_or_else(|| Refusal::for_now(UNEXPECTED_REPLY))?;
         if let Ok(revision) = outcome {

@@ -77,7 +77,7 @@ pub(super) async fn propose(
             "no majority has confirmed the change in time, and it may still take effect: \
              `nearstate tenant list` shows whether it does",
         )),
-        Err(error) => Err(Refusal::for_now(error)),
+        Err(error) => Err(error.into()),
     }
 }
 

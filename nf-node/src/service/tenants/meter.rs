@@ -9,7 +9,9 @@ use crate::service::join::durable_files::NodeDirectory;
 use crate::service::state::node_state::NodeState;
 use crate::service::state::tenant_state::{PipeCounts, Served};
 use core::time::Duration;
+use nearstate_placement::limits::NAME_BYTES_MAX;
 use nearstate_placement::system::usage::{HOUR_S, Usage, UsageReport};
+use nearstate_store::consensus::PAYLOAD_BYTES_MAX;
 use nearstate_store::host::clock::{boot_now, wall_ms};
 use nearstate_store::{NodeId, Time};
 use std::collections::{BTreeMap, VecDeque};
@@ -21,6 +23,7 @@ const HOUR_MS: u64 = HOUR_S * 1000;
 const JUMP_MS: u64 = 5_000;
 /// Most tenants in one report, so that it fits into a log entry.
 const REPORT_TENANTS_MAX: usize = 1_000;
+const _: () = assert!(REPORT_TENANTS_MAX * (NAME_BYTES_MAX + 128) <= PAYLOAD_BYTES_MAX);
 /// Timeout for one try of a report, and for the last reports together.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// The file of a durable node with the reports that its last process could not send.

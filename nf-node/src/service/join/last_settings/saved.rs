@@ -13,9 +13,11 @@ use crate::config::founding_defaults::FoundingDefaults;
 use nearstate_placement::system::settings::DOCUMENT_BYTES_MAX;
 use nearstate_placement::system::version_note::SavedStamp;
 use nearstate_store::fnv::fnv;
+use nearstate_store::net::answer_parts::ANSWER_BYTES_MAX;
 
 /// Largest size of a file.
 pub(super) const SAVED_BYTES_MAX: usize = DOCUMENT_BYTES_MAX + 256;
+const _: () = assert!(SAVED_BYTES_MAX < ANSWER_BYTES_MAX, "a founder asks for the file");
 
 /// A hash of the values of a `[chain]`. Comments, layout and defaults do not change it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
