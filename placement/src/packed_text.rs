@@ -7,7 +7,6 @@
 //! renews leases encodes them. Compression would take longer than a lease. So the process remembers
 //! both forms of the latest texts.
 
-use crate::system::settings::PACKED_DOCUMENT_BYTES_MAX;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use flate2::Compression;
@@ -20,6 +19,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Longest text in bytes.
 pub const TEXT_BYTES_MAX: usize = 1 << 20;
+/// Longest compressed text that a log entry takes.
+pub(crate) const PACKED_BYTES_MAX: usize = 240 << 10;
 /// Bytes from which a text is remembered.
 const REMEMBERED_BYTES_MIN: usize = 1 << 10;
 /// Most remembered texts, and their bytes in both forms. The largest settings fit, with a new
@@ -51,7 +52,7 @@ impl Remembered {
 
     fn add(&mut self, text: &str, packed: &str) {
         // Another program may compress badly, and the limit of the settings relies on these bounds.
-        let is_compact = packed.len() <= PACKED_DOCUMENT_BYTES_MAX.min(text.len() * 3 / 2);
+        let is_compact = packed.len() <= PACKED_BYTES_MAX.min(text.len() * 3 / 2);
         if !(REMEMBERED_BYTES_MIN..=TEXT_BYTES_MAX).contains(&text.len()) || !is_compact {
             return;
         }
@@ -144,7 +145,7 @@ mod tests {
         let texts: Vec<_> = sizes.enumerate().map(text).collect();
         let mut all = Remembered(VecDeque::new());
         let add = |all: &mut Remembered, text: &str| {
-            all.add(text, &"p".repeat(PACKED_DOCUMENT_BYTES_MAX.min(text.len() * 3 / 2)));
+            all.add(text, &"p".repeat(PACKED_BYTES_MAX.min(text.len() * 3 / 2)));
         };
         texts.iter().for_each(|text| add(&mut all, text));
         assert!(texts.iter().all(|text| all.find(|it| it.text == *text).is_some()));

@@ -37,7 +37,7 @@ pub const LEVEL: u32 = 2;
 /// Bytes of one document.
 pub const DOCUMENT_BYTES_MAX: usize = TEXT_BYTES_MAX;
 /// Bytes of one document in a message or log entry ([`crate::packed_text`]).
-pub const PACKED_DOCUMENT_BYTES_MAX: usize = 240 << 10;
+pub const PACKED_DOCUMENT_BYTES_MAX: usize = packed_text::PACKED_BYTES_MAX;
 /// Bytes of an operator's note about a version.
 pub const NOTE_BYTES_MAX: usize = 1024;
 /// Versions that the history keeps, with the first one. All replicas must forget the same

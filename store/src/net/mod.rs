@@ -1,6 +1,5 @@
 //! Connections between nodes: one for each pair, encrypted if the cluster has a key.
 
-#[doc(hidden)]
 pub mod answer_parts;
 pub(crate) mod channel;
 pub mod cluster_key;
