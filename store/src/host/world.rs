@@ -25,6 +25,7 @@ use std::io::{self, Read as _};
 use std::path::Path;
 use std::sync::Arc;
 use std::task::Wake;
+use std::time::UNIX_EPOCH;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, oneshot};
@@ -159,9 +160,14 @@ pub(crate) fn boot_now() -> Time {
 
 pub(crate) fn wall_ms() -> u64 {
     match SIMULATED.get() {
-        None => (nanoseconds(ClockId::Realtime) / 1_000_000).saturating_add_signed(wall_ahead_ms()),
+        None => host_wall_ms().saturating_add_signed(wall_ahead_ms()),
         Some(host) => host.wall_ms(),
     }
+}
+
+/// Asks the C library, as the log does. So libfaketime moves all wall clocks of a process alike.
+fn host_wall_ms() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
 }
 
 #[cfg(debug_assertions)]
