@@ -36,7 +36,7 @@ bgp), a client fails (judges), a NAT differs from its configuration (filtering),
 (throughput, speed), routes or a lease are lost (routes, edge-routes), the loop misses an aim \
 (feedback), a session is reset, routes differ or a move loses a packet (nonstop), or a download \
 fails, a label is wrong or a packet crosses (edge). edge-speed fails if no packet gets through. \
-idle and hold have no cases. tenants always checks its cases.
+soak fails if a row of its table does. idle and hold have no cases. tenants always checks its cases.
 
 Only the systems `cluster` and `baseline` count, because the others run for comparison. If \
 --systems names neither, all named systems count; `wrong` must then fail every judge. A client \
@@ -138,6 +138,15 @@ struct RunArgs {
     /// The parts of the experiment `tenants` [default: all]
     #[arg(long, value_enum, value_delimiter = ',', value_name = "LIST")]
     parts: Vec<TenantsPart>,
+    /// Duration of `soak`, from 1 to 10080 [default: 20]
+    #[arg(long, value_name = "N")]
+    minutes: Option<u32>,
+    /// Seed from which `soak` draws its faults and changes [default: a random one]
+    #[arg(long, value_name = "N")]
+    seed: Option<u64>,
+    /// Another build of nearstate for the nodes and commands of `soak` [default: this program]
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::ExecutablePath)]
+    program: Option<PathBuf>,
     /// Run the nodes with `kernel-path = false`, so that all packets pass through user space
     #[arg(long)]
     no_kernel_path: bool,
@@ -193,6 +202,13 @@ fn run_experiment(name: &str, wanted: &RunArgs) -> CommandResult {
     options.fallback = wanted.fallback;
     options.far = wanted.far;
     options.guest.clone_from(&wanted.guest);
+    options.minutes = wanted.minutes;
+    options.seed = wanted.seed;
+    options.program.clone_from(&wanted.program);
+    let is_for_soak = wanted.minutes.is_some() || wanted.seed.is_some() || wanted.program.is_some();
+    if is_for_soak && wanted.experiment != Experiment::Soak {
+        return Err("only the experiment `soak` takes --minutes, --seed and --program".into());
+    }
     if wanted.experiment == Experiment::Tenants {
         return conclude(&options.run_tenants()?, &wanted.out, true);
     }

@@ -104,6 +104,20 @@ fn a_failed_case_changes_the_exit_code_only_with_check() {
 }
 
 #[test]
+fn soak_refuses_what_it_cannot_run() {
+    let Some(lab) = Lab::up("lab-no-soak", "nodes = 2") else { return };
+    for (words, reason) in [
+        ("soak", "at least `nodes = 3`"),
+        ("soak --minutes 0", "`--minutes` is 0; it must be from 1"),
+        ("soak --systems pair", "only the system `cluster`"),
+        ("idle --seed 1", "only the experiment `soak`"),
+    ] {
+        let (succeeded, said) = lab.run(&format!("run {words}"), &[]);
+        assert!(!succeeded && said.contains(reason), "{words}: {said}");
+    }
+}
+
+#[test]
 fn speed_refuses_what_it_cannot_measure() {
     let Some(lab) = Lab::up("lab-refusal", "nodes = 1") else { return };
     for (flags, reason) in [

@@ -26,6 +26,10 @@ use std::time::Duration;
 
 /// Parent directory of all labs. A reboot empties it, and removes all namespaces.
 const DIRECTORY: &str = "/run/nearstate-lab";
+/// Parent directory of the files that must be on a disk.
+const DISK_DIRECTORY: &str = "/var/lib/nearstate-lab";
+/// The control groups that limit the speed of disks.
+const DISK_GROUPS: &str = "/sys/fs/cgroup/blkio";
 /// Directory in which `ip netns` keeps the namespaces.
 const NAMESPACES: &str = "/run/netns";
 const CONFIG_FILE: &str = "lab.toml";
@@ -155,6 +159,7 @@ impl Lab {
         check_root()?;
         let directory = directory_of(name)?;
         listed_in(&directory)?.iter().try_for_each(|namespace| remove(namespace))?;
+        remove_disks_of(name);
         match std::fs::remove_dir_all(&directory) {
             Err(error) if error.kind() != ErrorKind::NotFound => {
                 Err(LabError::file(directory)(error))
@@ -290,6 +295,21 @@ impl Lab {
         Path::new(DIRECTORY).join(&self.name)
     }
 
+    /// The directory for the files of durable nodes. It exists only while they need it.
+    pub(crate) fn disk_directory(&self) -> PathBuf {
+        Path::new(DISK_DIRECTORY).join(&self.name)
+    }
+
+    /// The control group that slows a disk. It exists only while a disk is slow.
+    pub(crate) fn disk_group(&self) -> PathBuf {
+        disk_group_of(&self.name)
+    }
+
+    /// Removes [`Lab::disk_directory`] and [`Lab::disk_group`], after the end of their processes.
+    pub(crate) fn remove_disks(&self) {
+        remove_disks_of(&self.name);
+    }
+
     /// Writes a file in the lab's directory.
     pub(crate) fn write(&self, file: &str, text: &str) -> Result<PathBuf, LabError> {
         let path = self.directory().join(file);
@@ -327,6 +347,16 @@ impl Lab {
     pub(crate) fn processes(&self, host: Host) -> Result<Vec<Process>, LabError> {
         processes_in(&self.namespace(host))
     }
+}
+
+fn disk_group_of(lab: &str) -> PathBuf {
+    Path::new(DISK_GROUPS).join(format!("nearstate-lab.{lab}"))
+}
+
+fn remove_disks_of(lab: &str) {
+    // Most labs have neither.
+    let _ = std::fs::remove_dir_all(Path::new(DISK_DIRECTORY).join(lab));
+    let _ = std::fs::remove_dir(disk_group_of(lab));
 }
 
 fn exists(namespace: &str) -> bool {

@@ -129,7 +129,7 @@ impl JudgeServers {
 }
 
 /// Arguments of a DNS server with one address, and a text record that needs several fragments.
-fn dns_arguments() -> String {
+pub(crate) fn dns_arguments() -> String {
     let text = (b'a'..=b'h').map(|letter| char::from(letter).to_string().repeat(250));
     let text = text.collect::<Vec<_>>().join(",");
     format!(

@@ -34,6 +34,21 @@ pub(crate) fn start(lab: &Lab, router: Host) -> Result<[Daemon; 2], LabError> {
     Ok(daemons)
 }
 
+/// Joins two hosts. The switch completes no checksums, so neither end leaves them to its card.
+pub(crate) fn cable(lab: &Lab, ends: [(Host, &str); 2]) -> Result<(), LabError> {
+    let [(host, name), (other, other_name)] = ends;
+    let other = lab.namespace(other);
+    lab.ip(
+        host,
+        &format!("link add name {name} type veth peer name {other_name} netns {other}\n"),
+    )?;
+    for (host, name) in ends {
+        lab.ip(host, &format!("link set {name} up\n"))?;
+        expect(lab.command(host, "ethtool").args(["-K", name, "tx", "off", "txvlan", "off"]))?;
+    }
+    Ok(())
+}
+
 /// Returns the words for [`configure`] that add a bridge. Further settings of it may follow.
 pub(crate) fn new_bridge(name: &str) -> String {
     format!("-- add-br {name} -- set bridge {name} datapath_type=netdev")

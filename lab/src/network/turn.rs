@@ -4,7 +4,7 @@ use super::config::LabConfigError;
 use super::error::LabError;
 use super::experiments::edge::{self, FarEdge};
 use super::experiments::tenants::{Plan, TenantsPart};
-use super::experiments::{Experiment, Options, Rounds, Spread};
+use super::experiments::{Experiment, Options, Rounds, Spread, soak};
 use super::namespaces::{Lab, RunLock};
 use super::report::LabReport;
 use super::system_under_test::System;
@@ -52,6 +52,12 @@ pub struct RunOptions {
     pub far: Option<FarEdge>,
     /// The directory that `lab/edge-guest` has built; `None` for its usual one.
     pub guest: Option<PathBuf>,
+    /// Duration of `soak` in minutes; `None` for its default.
+    pub minutes: Option<u32>,
+    /// The seed of the steps of `soak`; `None` for a random one.
+    pub seed: Option<u64>,
+    /// The program of the nodes and commands in `soak`; `None` for this program.
+    pub program: Option<PathBuf>,
 }
 
 impl RunOptions {
@@ -106,6 +112,7 @@ impl Lab {
         let options = Options {
             tenants: wanted.plan_of_tenants()?,
             edge: edge::Plan::new(&wanted).map_err(invalid)?,
+            soak: soak::Plan::new(&wanted).map_err(invalid)?,
             systems: wanted.systems,
             downloads,
             mix: wanted.mix,

@@ -14,6 +14,7 @@ mod idle;
 mod judges;
 mod latency;
 mod loss;
+pub(crate) mod soak;
 mod speed;
 pub(crate) mod tenants;
 mod throughput;
@@ -72,6 +73,8 @@ pub enum Experiment {
     EdgeRoutes,
     /// Compare the packet rates of a provider edge, of the NAT and of Open vSwitch
     EdgeSpeed,
+    /// Run all functions with real clients, under random faults, changes and backups
+    Soak,
 }
 
 /// Options of an experiment.
@@ -89,6 +92,7 @@ pub(crate) struct Options {
     pub(crate) ways: Vec<Spread>,
     pub(crate) tenants: tenants::Plan,
     pub(crate) edge: edge::Plan,
+    pub(crate) soak: soak::Plan,
 }
 
 impl Experiment {
@@ -112,6 +116,7 @@ impl Experiment {
             Self::Judges => judges::run(lab, options),
             Self::Latency => latency::run(lab, options),
             Self::Loss => loss::run(lab, options),
+            Self::Soak => soak::run(lab, options),
             Self::Speed => speed::run(lab, options),
             Self::Tenants => options.tenants.run(),
             Self::Throughput => throughput::run(lab, options),

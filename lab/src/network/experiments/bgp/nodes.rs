@@ -14,13 +14,27 @@ use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::Command;
+use std::time::Duration;
 
-const METRICS_PORT: u16 = 9464;
+pub(crate) const METRICS_PORT: u16 = 9464;
+const METRICS_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The metrics of a node at one moment.
 pub(crate) struct Metrics(String);
 
 impl Metrics {
+    /// Asks the node of a host.
+    pub(crate) fn read(host: u16) -> Result<Self, LabError> {
+        let read = || {
+            let mut stream = TcpStream::connect((control(host), METRICS_PORT))?;
+            stream.set_read_timeout(Some(METRICS_TIMEOUT))?;
+            stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
+            let mut text = String::new();
+            stream.read_to_string(&mut text).map(|_| Self(text))
+        };
+        read().map_err(LabError::socket)
+    }
+
     /// Adds up the series that begin with this text.
     pub(crate) fn sum(&self, beginning: &str) -> u64 {
         let series = self.0.lines().filter(|line| line.starts_with(beginning));
@@ -124,13 +138,7 @@ impl<'a> Nodes<'a> {
     }
 
     pub(crate) fn metrics(&self, host: u16) -> Result<Metrics, LabError> {
-        let read = || {
-            let mut stream = TcpStream::connect((control(host), METRICS_PORT))?;
-            stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
-            let mut text = String::new();
-            stream.read_to_string(&mut text).map(|_| Metrics(text))
-        };
-        read().map_err(LabError::socket)
+        Metrics::read(host)
     }
 
     /// Waits until all four BFD sessions of a node are up. Routers notice its end only then.

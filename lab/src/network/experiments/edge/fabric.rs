@@ -13,7 +13,7 @@ use crate::network::address_plan::Host;
 use crate::network::error::LabError;
 use crate::network::experiments::bgp::segments::SEGMENTS;
 use crate::network::namespaces::{Lab, expect};
-use crate::network::switches;
+use crate::network::switches::{self, cable};
 use crate::network::system_under_test::Daemon;
 
 pub(super) const SWITCH: Host = Host::Added("switch");
@@ -32,21 +32,6 @@ pub(super) const BRIDGES: [&str; 2] = ["sites", "core"];
 pub(super) struct Fabric<'a> {
     lab: &'a Lab,
     _switch: [Daemon; 2],
-}
-
-/// Joins two hosts. The switch completes no checksums, so neither end leaves them to its card.
-pub(super) fn cable(lab: &Lab, ends: [(Host, &str); 2]) -> Result<(), LabError> {
-    let [(host, name), (other, other_name)] = ends;
-    let other = lab.namespace(other);
-    lab.ip(
-        host,
-        &format!("link add name {name} type veth peer name {other_name} netns {other}\n"),
-    )?;
-    for (host, name) in ends {
-        lab.ip(host, &format!("link set {name} up\n"))?;
-        expect(lab.command(host, "ethtool").args(["-K", name, "tx", "off", "txvlan", "off"]))?;
-    }
-    Ok(())
 }
 
 impl<'a> Fabric<'a> {

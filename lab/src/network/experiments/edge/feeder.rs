@@ -3,12 +3,12 @@
 //!
 //! So the lab knows what each router should have, and sees every route that one loses.
 
-use super::fabric::cable;
 use super::messages::{self, Change, HEADER_BYTES, KEEPALIVE, Key, UPDATE, Voice};
 use super::routers::Router;
 use crate::network::address_plan::Host;
 use crate::network::error::LabError;
 use crate::network::namespaces::Lab;
+use crate::network::switches::cable;
 use crate::network::system_under_test::until;
 use ipnet::IpNet;
 use std::collections::BTreeMap;

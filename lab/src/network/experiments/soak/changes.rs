@@ -1,0 +1,113 @@
+//! What an operator does to the running cluster. No change may cost a request or a connection.
+//!
+//! Most changes only send the settings of the next [`Variant`](settings::Variant), in which the
+//! features look up how often a change has run.
+
+use super::features::{self, BLOCKED_HOST, GUESTS, LISTED_HOST};
+use super::runner::Runner;
+use super::schedule::Target;
+use super::settings;
+use crate::network::error::LabError;
+use serde_json::Value;
+use std::time::Duration;
+
+/// The time for which a node stays drained.
+const DRAINED: Duration = Duration::from_secs(4);
+/// `decisions add` returns before all nodes follow the decision. The manual names no delay.
+const DECISION_DELAY: Duration = Duration::from_secs(2);
+
+pub(super) struct Change {
+    pub(super) name: &'static str,
+    /// Whether the change waits for failed nodes, so that it cannot happen during a fault.
+    pub(super) needs_all_nodes: bool,
+    /// Gets the runner with the variant after the change.
+    pub(super) run: Action,
+}
+
+/// Does something to the lab, and returns its line of the timeline.
+pub(super) type Action = fn(&mut Runner<'_>, Target) -> Result<String, LabError>;
+
+pub(super) const CHANGES: &[Change] = &[
+    Change { name: "rule", needs_all_nodes: false, run: apply_settings },
+    Change { name: "set", needs_all_nodes: false, run: change_set },
+    Change { name: "backends", needs_all_nodes: false, run: apply_settings },
+    Change { name: "addresses", needs_all_nodes: true, run: apply_settings },
+    Change { name: "tenants", needs_all_nodes: false, run: change_tenants },
+    Change { name: "block", needs_all_nodes: false, run: change_block },
+    Change { name: "drain", needs_all_nodes: true, run: drain },
+    Change { name: "rebalance", needs_all_nodes: true, run: rebalance },
+    Change { name: "reload", needs_all_nodes: true, run: reload },
+    Change { name: "backup", needs_all_nodes: false, run: back_up },
+];
+
+fn apply_settings(runner: &mut Runner<'_>, _: Target) -> Result<String, LabError> {
+    runner.operator.apply("config", &settings::chain(&runner.variant))?;
+    Ok("the new settings are in force".to_owned())
+}
+
+fn change_set(runner: &mut Runner<'_>, _: Target) -> Result<String, LabError> {
+    let verb = if runner.variant.denies_by("set") { "add" } else { "remove" };
+    let words = format!("sets {verb} listed {LISTED_HOST}");
+    runner.operator.run(&words).map(|_| words)
+}
+
+fn change_tenants(runner: &mut Runner<'_>, _: Target) -> Result<String, LabError> {
+    runner.operator.apply("tenant", &features::tenant(&runner.variant))?;
+    if runner.variant.count("tenants").is_multiple_of(2) {
+        runner.operator.run("tenant remove guests")?;
+        return Ok("changed one tenant, and removed another".to_owned());
+    }
+    runner.operator.apply("tenant", GUESTS)?;
+    Ok("changed one tenant, and added another".to_owned())
+}
+
+fn change_block(runner: &mut Runner<'_>, _: Target) -> Result<String, LabError> {
+    send_block(runner)
+}
+
+/// Adds or removes the decision of the feedback. It outlasts each jump of a clock.
+pub(super) fn send_block(runner: &mut Runner<'_>) -> Result<String, LabError> {
+    let words = match runner.variant.denies_by("block") {
+        true => format!("decisions add {BLOCKED_HOST} --block --expires 30d"),
+        false => format!("decisions remove {BLOCKED_HOST}"),
+    };
+    runner.operator.run(&words)?;
+    runner.watch_for(DECISION_DELAY).map(|()| words)
+}
+
+fn drain(runner: &mut Runner<'_>, Target { node, .. }: Target) -> Result<String, LabError> {
+    runner.operator.run(&format!("drain n{node}"))?;
+    runner.watch_for(DRAINED)?;
+    runner.operator.run(&format!("undrain n{node}"))?;
+    Ok(format!("n{node} was drained, and takes work again"))
+}
+
+/// Moves slots first, because a rebalance finds little to do under this light load.
+fn rebalance(runner: &mut Runner<'_>, _: Target) -> Result<String, LabError> {
+    let shards = runner.nodes.len();
+    let [from, to] = [0, 1].map(|at| (runner.variant.count("rebalance") + at) % shards + 1);
+    runner.operator.run(&format!("slots move --from {from} --to {to} --count 4"))?;
+    runner.operator.run("rebalance")?;
+    Ok(format!("moved slots from shard {from} to shard {to}, and rebalanced"))
+}
+
+fn reload(runner: &mut Runner<'_>, _: Target) -> Result<String, LabError> {
+    runner.nodes.iter().try_for_each(|node| node.configure(&runner.variant))?;
+    runner.operator.run("reload --all")?;
+    Ok("all nodes have read another route".to_owned())
+}
+
+/// Takes a backup, and lets the program check the whole file.
+fn back_up(runner: &mut Runner<'_>, _: Target) -> Result<String, LabError> {
+    let file = runner.lab.directory().join("nodes/soak.backup");
+    // An earlier backup must not pass for this one.
+    let _ = std::fs::remove_file(&file);
+    runner.operator.run(&format!("backup {}", file.display()))?;
+    let shown = runner.operator.run_once(&format!("backup {} --show --json", file.display()))?;
+    let shown: Value = serde_json::from_str(&shown).unwrap_or_default();
+    let shards = shown["shards"].as_array().into_iter().flatten();
+    match shards.filter_map(|shard| shard["entries"].as_u64()).sum::<u64>() {
+        0 => Err(LabError::Failed(format!("the backup has no entries: {shown}"))),
+        entries => Ok(format!("the file is readable, and has {entries} entries")),
+    }
+}

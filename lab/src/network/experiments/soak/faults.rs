@@ -1,0 +1,217 @@
+//! The faults of a soak, one at a time. Each records the outage that the manual allows it.
+//!
+//! A slow disk and a wrong clock record none, so they may cost nothing.
+
+use super::changes::Action;
+use super::features::{WEB_SERVICE, active_backends};
+use super::history::{Harm, Span};
+use super::runner::Runner;
+use super::schedule::Target;
+use super::settings::{FAILOVER_MS, NOTICE_MS};
+use crate::network::address_plan::Host;
+use crate::network::error::LabError;
+use crate::network::experiments::bgp::nodes::Metrics;
+use crate::network::system_under_test::until;
+use nearstate_text::span;
+use rustix::process::Signal;
+use std::time::Duration;
+
+/// The limits of a slow disk, in writes a second.
+const SLOW_WRITES_PER_S: [u32; 3] = [10, 30, 100];
+/// The sizes of the jumps of a clock. The largest one changes the date.
+const JUMPS_S: [i64; 3] = [30, 3600, 25 * 3600];
+/// The rules that cut a host off from the other nodes.
+const PARTITION: &str = "table inet partition {\n\
+    chain in { type filter hook input priority 0; iifname control drop; }\n\
+    chain out { type filter hook output priority 0; oifname control drop; }\n}\n";
+
+pub(super) struct Fault {
+    pub(super) name: &'static str,
+    pub(super) ends: Ends,
+    /// Tries whether this machine can make the fault. An error is the reason to leave it out.
+    pub(super) trial: fn(&mut Runner<'_>) -> Result<(), LabError>,
+    pub(super) begin: Action,
+    pub(super) end: Action,
+}
+
+/// The processes of nodes that a fault ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Ends {
+    None,
+    One,
+    All,
+}
+
+const fn fault(name: &'static str, ends: Ends, begin: Action, end: Action) -> Fault {
+    Fault { name, ends, trial: |_| Ok(()), begin, end }
+}
+
+pub(super) const FAULTS: &[Fault] = &[
+    fault("kill", Ends::One, kill, start),
+    fault("restart", Ends::One, shut_down, start),
+    fault("kill of all nodes", Ends::All, kill_all, start_all),
+    fault("pause", Ends::None, pause, resume),
+    fault("cut link", Ends::None, cut_link, repair_link),
+    fault("partition", Ends::None, cut_off, reconnect),
+    fault("dead backend", Ends::None, kill_backend, start_backend),
+    Fault { trial: try_slow_disk, ..fault("slow disk", Ends::None, slow_disk, free_disk) },
+    Fault { trial: try_clock, ..fault("wrong clock, ahead", Ends::None, jump_ahead, jump_home) },
+    Fault { trial: try_clock, ..fault("wrong clock, behind", Ends::None, jump_back, jump_home) },
+];
+
+/// Records the failover that begins now.
+fn allow_failover(runner: &Runner<'_>) {
+    let from_ms = runner.recorder.now_ms();
+    runner.recorder.outage(Harm::Packets, Span { from_ms, to_ms: from_ms + FAILOVER_MS });
+}
+
+/// Takes a node out of the routes after the time that monitoring would need.
+fn notice_loss(runner: &mut Runner<'_>, node: u16, what: &str) -> Result<String, LabError> {
+    std::thread::sleep(Duration::from_millis(NOTICE_MS));
+    runner.network.route_to_all_but(Some(node))?;
+    Ok(format!("n{node} {what}"))
+}
+
+fn take_back(runner: &mut Runner<'_>, node: u16) -> Result<String, LabError> {
+    runner.node(node).until_ready()?;
+    runner.network.route_to_all_but(None)?;
+    Ok(format!("n{node} is ready again"))
+}
+
+fn kill(runner: &mut Runner<'_>, Target { node, .. }: Target) -> Result<String, LabError> {
+    allow_failover(runner);
+    runner.node(node).kill();
+    notice_loss(runner, node, "has got SIGKILL")
+}
+
+/// A durable node hands nothing over, so its flows wait as after a crash.
+fn shut_down(runner: &mut Runner<'_>, Target { node, .. }: Target) -> Result<String, LabError> {
+    runner.network.route_to_all_but(Some(node))?;
+    allow_failover(runner);
+    runner.node(node).shut_down();
+    allow_failover(runner);
+    Ok(format!("n{node} has ended after SIGTERM"))
+}
+
+fn start(runner: &mut Runner<'_>, Target { node, .. }: Target) -> Result<String, LabError> {
+    runner.node(node).start()?;
+    take_back(runner, node)
+}
+
+fn kill_all(runner: &mut Runner<'_>, _: Target) -> Result<String, LabError> {
+    runner.nodes.iter_mut().for_each(|node| node.kill());
+    Ok("all nodes have got SIGKILL".to_owned())
+}
+
+fn start_all(runner: &mut Runner<'_>, _: Target) -> Result<String, LabError> {
+    let started = runner.start_nodes();
+    runner.recorder.outage(Harm::Everything, runner.recorder.since(runner.step_began_ms));
+    allow_failover(runner);
+    started.map(|()| "all nodes are ready again".to_owned())
+}
+
+fn pause(runner: &mut Runner<'_>, Target { node, .. }: Target) -> Result<String, LabError> {
+    allow_failover(runner);
+    runner.node(node).signal(Signal::STOP);
+    notice_loss(runner, node, "has got SIGSTOP")
+}
+
+fn resume(runner: &mut Runner<'_>, Target { node, .. }: Target) -> Result<String, LabError> {
+    runner.node(node).signal(Signal::CONT);
+    take_back(runner, node)
+}
+
+fn cut_link(runner: &mut Runner<'_>, target: Target) -> Result<String, LabError> {
+    let link = target.one_of(&["inside", "outside"]);
+    allow_failover(runner);
+    runner.lab.ip(Host::Node(target.node), &format!("link set {link} down\n"))?;
+    notice_loss(runner, target.node, &format!("has lost its {link} link"))
+}
+
+fn repair_link(runner: &mut Runner<'_>, Target { node, .. }: Target) -> Result<String, LabError> {
+    runner.lab.ip(Host::Node(node), "link set inside up\nlink set outside up\n")?;
+    take_back(runner, node)
+}
+
+fn cut_off(runner: &mut Runner<'_>, Target { node, .. }: Target) -> Result<String, LabError> {
+    allow_failover(runner);
+    runner.lab.nft(Host::Node(node), PARTITION)?;
+    notice_loss(runner, node, "is cut off from the other nodes")
+}
+
+fn reconnect(runner: &mut Runner<'_>, Target { node, .. }: Target) -> Result<String, LabError> {
+    runner.lab.nft(Host::Node(node), "delete table inet partition\n")?;
+    take_back(runner, node)
+}
+
+/// Waits until all nodes have this verdict on a backend.
+fn until_verdict(runner: &Runner<'_>, backend: &str, is_up: bool) -> Result<(), LabError> {
+    let metric = format!("nearstate_backend_up{{service=\"tcp {WEB_SERVICE}\",backend=\"{backend}");
+    runner.nodes.iter().try_for_each(|node| {
+        let has_verdict = || Ok(Metrics::read(node.number)?.sum(&metric) == u64::from(is_up));
+        until(&format!("the verdict of n{} on {backend}", node.number), has_verdict)
+    })
+}
+
+fn kill_backend(runner: &mut Runner<'_>, target: Target) -> Result<String, LabError> {
+    let backend = target.one_of(&active_backends(&runner.variant));
+    until_verdict(runner, backend, true)?;
+    runner.dead_backend = Some(backend);
+    runner.servers.kill(backend);
+    let found = until_verdict(runner, backend, false);
+    let to_ms = runner.recorder.now_ms() + NOTICE_MS;
+    runner.recorder.outage(Harm::Backend, Span { from_ms: runner.step_began_ms, to_ms });
+    found.map(|()| format!("{backend} was killed, and all nodes know it"))
+}
+
+fn start_backend(runner: &mut Runner<'_>, _: Target) -> Result<String, LabError> {
+    let backend = runner.dead_backend.take().expect("the fault has begun");
+    runner.servers.start_backend(backend)?;
+    until_verdict(runner, backend, true).map(|()| format!("{backend} is up again"))
+}
+
+fn try_slow_disk(runner: &mut Runner<'_>) -> Result<(), LabError> {
+    runner.nodes.iter().try_for_each(|node| node.disk.limit(runner.lab, 0).map(drop))
+}
+
+fn slow_disk(runner: &mut Runner<'_>, target: Target) -> Result<String, LabError> {
+    let lab = runner.lab;
+    let writes_per_s = target.one_of(&SLOW_WRITES_PER_S);
+    let node = runner.node(target.node);
+    let limit = node.disk.limit(lab, writes_per_s)?;
+    node.process().into_iter().try_for_each(|process| limit.apply_to(process))?;
+    runner.disk_limit = Some(limit);
+    Ok(format!("the disk of n{} takes {writes_per_s} writes a second", target.node))
+}
+
+fn free_disk(runner: &mut Runner<'_>, Target { node, .. }: Target) -> Result<String, LabError> {
+    let writes = runner.disk_limit.take().expect("the fault has begun").writes();
+    if writes == 0 {
+        return Err(LabError::Failed(format!("no write of n{node} has met the limit")));
+    }
+    runner.node(node).until_ready()?;
+    Ok(format!("the disk of n{node} is fast again, after {writes} slow writes"))
+}
+
+fn try_clock(runner: &mut Runner<'_>) -> Result<(), LabError> {
+    let clock = &runner.node(1).clock;
+    clock.jump_to(JUMPS_S[0]).and_then(|()| clock.jump_to(0))
+}
+
+fn jump_ahead(runner: &mut Runner<'_>, target: Target) -> Result<String, LabError> {
+    jump(runner, target.node, target.one_of(&JUMPS_S))
+}
+
+fn jump_back(runner: &mut Runner<'_>, target: Target) -> Result<String, LabError> {
+    jump(runner, target.node, -target.one_of(&JUMPS_S))
+}
+
+fn jump(runner: &mut Runner<'_>, node: u16, offset_s: i64) -> Result<String, LabError> {
+    runner.node(node).clock.jump_to(offset_s)?;
+    let direction = if offset_s > 0 { "ahead" } else { "back" };
+    Ok(format!("n{node} has seen a jump {direction} by {}", span(offset_s.unsigned_abs() * 1000)))
+}
+
+fn jump_home(runner: &mut Runner<'_>, Target { node, .. }: Target) -> Result<String, LabError> {
+    runner.node(node).clock.jump_to(0).map(|()| format!("the clock of n{node} is right again"))
+}
