@@ -74,7 +74,10 @@ impl Requester<'_> {
         let failure = match ended {
             Err(error) => failure(false, error.to_string()),
             Ok(ended) if !ended.status.success() => {
-                let said = String::from_utf8_lossy(&ended.stderr);
+                // dig and ping report on their standard output.
+                let said = if ended.stderr.is_empty() { &ended.stdout } else { &ended.stderr };
+                let said = String::from_utf8_lossy(said);
+                let said = said.trim();
                 failure(false, said.lines().last().map_or(ended.status.to_string(), str::to_owned))
             }
             Ok(ended) if self.is_right(client.output, &ended.stdout) => None,

@@ -1,6 +1,7 @@
 //! The disk of each node, and the limit that makes it slow.
 //!
 //! A disk is a loop device with a file system of its own, so a slow one delays no other process.
+//! Its image is in memory, so the machine's own disk does not decide the result.
 //! Only the mount namespace of one waiting process has it, and its image has no name. So it
 //! vanishes with the processes of its host, also after a crash of the lab.
 
@@ -14,7 +15,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The size of a disk. Its image is sparse.
-const DISK_BYTES: u64 = 4 << 30;
+const DISK_BYTES: u64 = 2 << 30;
+/// The directory of the images, until they are mounted.
+const IMAGES: &str = "/dev/shm";
 /// The file of a control group with its limits of writes.
 const LIMIT_FILE: &str = "blkio.throttle.write_iops_device";
 
@@ -71,16 +74,16 @@ impl Disk {
 impl Device {
     fn mount(lab: &Lab, host: Host, directory: &Path) -> Result<Self, LabError> {
         find_program("nsenter")?;
-        let image = directory.with_extension("image");
-        let file = std::fs::File::create(&image).and_then(|file| file.set_len(DISK_BYTES));
-        file.map_err(LabError::file(&image))?;
+        let file = tempfile::NamedTempFile::new_in(IMAGES).map_err(LabError::file(IMAGES))?;
+        let image = file.path();
+        file.as_file().set_len(DISK_BYTES).map_err(LabError::file(image))?;
         let mut format = Command::new(find_program("mkfs.ext4")?);
-        expect(format.args(["-q", "-E", "lazy_journal_init=1"]).arg(&image))?;
+        expect(format.args(["-q", "-O", "^has_journal"]).arg(image))?;
         // `ip netns exec` gives its program a mount namespace.
         let mut command = lab.command(host, "sh");
         let script =
-            "mount -o loop,noinit_itable \"$0\" \"$1\" && rm \"$0\" && exec sleep infinity";
-        command.args(["-c", script]).arg(&image).arg(directory);
+            "mount -o loop,discard,noinit_itable \"$0\" \"$1\" && rm \"$0\" && exec sleep inf";
+        command.args(["-c", script]).arg(image).arg(directory);
         let log = format!("nodes/{host}.disk.log");
         let mut holder = Daemon::start(lab, command, &log)?;
         until("a disk", || Ok(!image.exists() || !holder.is_alive()))?;

@@ -3,7 +3,7 @@
 //! A slow disk and a wrong clock record none, so they may cost nothing.
 
 use super::changes::Action;
-use super::features::{WEB_SERVICE, active_backends};
+use super::features::active_backends;
 use super::history::{Harm, Span};
 use super::runner::Runner;
 use super::schedule::Target;
@@ -146,7 +146,7 @@ fn reconnect(runner: &mut Runner<'_>, Target { node, .. }: Target) -> Result<Str
 
 /// Waits until all nodes have this verdict on a backend.
 fn until_verdict(runner: &Runner<'_>, backend: &str, is_up: bool) -> Result<(), LabError> {
-    let metric = format!("nearstate_backend_up{{service=\"tcp {WEB_SERVICE}\",backend=\"{backend}");
+    let metric = format!("nearstate_backend_up{{backend=\"{backend}\"");
     runner.nodes.iter().try_for_each(|node| {
         let has_verdict = || Ok(Metrics::read(node.number)?.sum(&metric) == u64::from(is_up));
         until(&format!("the verdict of n{} on {backend}", node.number), has_verdict)

@@ -26,7 +26,7 @@ pub(super) const ADDRESSES_MIN: u16 = 14;
 /// The backends of the web service. The change `backends` takes one after the other out.
 pub(super) const BACKENDS: [&str; 4] =
     ["10.1.0.10:8080", "10.1.0.11:8080", "10.1.0.12:8080", "10.1.0.13:8080"];
-pub(super) const WEB_SERVICE: &str = "203.0.113.16:80";
+const WEB_SERVICE: &str = "203.0.113.16:80";
 /// The outside host that the change `block` blocks and releases.
 pub(super) const BLOCKED_HOST: &str = "192.0.2.12";
 /// The outside host that the change `set` adds to a set and removes from it.
@@ -45,7 +45,7 @@ pub(super) struct Feature {
     pub(super) clients: &'static [Client],
     pub(super) connections: &'static [Connection],
     pub(super) probes: &'static [Probe],
-    /// The beginning of a metric that rises only if the feature works.
+    /// The beginning of a metric that rises only if the feature works. Labels are sorted.
     pub(super) metric: &'static str,
 }
 
@@ -221,7 +221,7 @@ const ZONES: Feature = Feature {
         Protocol::Tcp,
         path(DMZ.host, "10.20.0.2", Clients, "10.1.0.2:7105"),
     )],
-    metric: "nearstate_function_events_total{function=\"firewall\",counter=\"allowed\",\
+    metric: "nearstate_function_events_total{counter=\"allowed\",function=\"firewall\",\
              label=\"dmz\"",
     ..EMPTY
 };
@@ -249,7 +249,7 @@ const LIMITS: Feature = Feature {
         Protocol::Tcp,
         path(Clients, "10.1.0.7", Servers, "192.0.2.10:7106"),
     )],
-    metric: "nearstate_function_dropped_packets_total{function=\"firewall\",reason=\"connection",
+    metric: "nearstate_function_dropped_packets_total{function=\"firewall\",label=\"single\"",
     ..EMPTY
 };
 
@@ -396,7 +396,7 @@ const FTP: Feature = Feature {
         download("FTP, active, NAT", Clients, "$CURL --ftp-port - ftp://192.0.2.10/file"),
         download("FTP, active, IPv6", Clients, "$CURL --ftp-port - ftp://[2001:db8:2::10]/file"),
     ],
-    metric: "nearstate_function_events_total{function=\"ftp\",counter=\"expected\"",
+    metric: "nearstate_function_events_total{counter=\"admitted\",function=\"ftp\"",
     ..EMPTY
 };
 
@@ -407,7 +407,7 @@ const TFTP: Feature = Feature {
         needs: Needs::FirstAttempt,
         ..download("TFTP, NAT", Clients, "$CURL --tftp-blksize 1400 tftp://192.0.2.10/file")
     }],
-    metric: "nearstate_function_events_total{function=\"tftp\",counter=\"expected\"",
+    metric: "nearstate_function_events_total{counter=\"admitted\",function=\"tftp\"",
     ..EMPTY
 };
 

@@ -98,6 +98,7 @@ pub(super) fn run(lab: &Lab, options: &Options) -> Result<LabReport, LabError> {
     println!("soak: --minutes {minutes} --seed {seed}. {}", lab.config.steering.description());
     println!("The logs of the nodes are in {}.", lab.directory().join("nodes").display());
     let recorder = Recorder::new();
+    recorder.note("starting the servers and the nodes");
     let left_out = soak(lab, plan, &program, &recorder);
     lab.remove_disks();
     let left_out = left_out?;

@@ -21,9 +21,11 @@ use std::time::Duration;
 
 /// The payload before the number of the attempt. A signature matches it.
 const PAYLOAD: &str = "forbidden ";
-/// The time between two attempts of a probe, and the timeout of its handshake.
+/// The time between two attempts of a probe.
 const PAUSE: Duration = Duration::from_secs(2);
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(300);
+/// The timeouts of a handshake that the settings deny, and of one that they allow.
+const DENIED_TIMEOUT: Duration = Duration::from_millis(900);
+const ALLOWED_TIMEOUT: Duration = Duration::from_secs(5);
 /// Source ports lie below those that Linux chooses. One returns long after its flow has expired.
 const FIRST_PORT: u64 = 10_000;
 const PORTS: u64 = 20_000;
@@ -107,8 +109,8 @@ impl Ends {
             let sent = socket.send_to(payload.as_bytes(), path.destination());
             return sent.map(drop).map_err(LabError::socket);
         }
-        // A denied handshake fails.
-        if let Ok(mut stream) = path.connect(lab, port, HANDSHAKE_TIMEOUT) {
+        let timeout = if self.denied_from.is_some() { DENIED_TIMEOUT } else { ALLOWED_TIMEOUT };
+        if let Ok(mut stream) = path.connect(lab, port, timeout) {
             // A reset ends even a flow that a signature has blocked.
             let _ = set_socket_linger(&stream, Some(Duration::ZERO));
             let _ = stream.write_all(payload.as_bytes());
