@@ -388,13 +388,14 @@ const BALANCER: Feature = Feature {
     ..EMPTY
 };
 
+/// In active mode curl fails if the server's last reply overtakes the data connection's handshake.
 const FTP: Feature = Feature {
     name: "FTP helper",
     functions: &["ftp"],
     clients: &[
         download("FTP, passive, NAT", Clients, "$CURL --interface $FROM ftp://192.0.2.10/file"),
-        download("FTP, active, NAT", Clients, "$CURL --ftp-port - ftp://192.0.2.10/file"),
-        download("FTP, active, IPv6", Clients, "$CURL --ftp-port - ftp://[2001:db8:2::10]/file"),
+        download("FTP, active, NAT", Clients, "lftp --norc -f $DIR/active4.lftp"),
+        download("FTP, active, IPv6", Clients, "lftp --norc -f $DIR/active6.lftp"),
     ],
     metric: "nearstate_function_events_total{counter=\"admitted\",function=\"ftp\"",
     ..EMPTY

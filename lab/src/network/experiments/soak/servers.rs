@@ -2,7 +2,7 @@
 
 use super::features::BACKENDS;
 use super::sites::DMZ;
-use crate::network::address_plan::{Host, SERVER};
+use crate::network::address_plan::{Host, SERVER, SERVER_V6};
 use crate::network::error::LabError;
 use crate::network::namespaces::{Lab, expect, find_program};
 use crate::network::servers::{dns_arguments, nginx_temporary_paths, prepare_ftp, write_content};
@@ -18,6 +18,15 @@ pub(super) struct Servers<'a> {
     pub(super) file: Vec<u8>,
 }
 
+/// Returns the script by which lftp prints the file, in active mode and with a single attempt.
+fn active_download(server: &str) -> String {
+    format!(
+        "set cmd:fail-exit on\nset net:max-retries 1\nset net:timeout 40\n\
+         set ftp:passive-mode off\nset ftp:auto-passive-mode off\n\
+         open ftp://{server}\ncat -b file\n"
+    )
+}
+
 impl<'a> Servers<'a> {
     pub(super) fn start(lab: &'a Lab) -> Result<Self, LabError> {
         // A client's address may change between its two connections, when the NAT's addresses do.
@@ -26,6 +35,8 @@ impl<'a> Servers<'a> {
         let path = root.join("file");
         let file = write_content(&path, FILE_BYTES).and_then(|_| std::fs::read(&path));
         let file = file.map_err(LabError::file(&path))?;
+        lab.write("active4.lftp", &active_download(SERVER))?;
+        lab.write("active6.lftp", &active_download(&format!("[{SERVER_V6}]")))?;
         let mut servers = Self { lab, running: BTreeMap::new(), file };
         let tftp = format!("-L -4 --address {SERVER} --user root --secure {}", root.display());
         servers.run("ftp", Host::Servers, "vsftpd", &ftp)?;
