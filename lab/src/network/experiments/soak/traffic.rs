@@ -71,8 +71,10 @@ fn with_requests<'a>(runner: &mut Runner<'a>, work: Work<'_, 'a>) -> Result<(), 
         for (client, number) in clients().zip(0..) {
             threads.spawn(move || requester.run(client, PAUSE * number / count));
         }
-        // Each probe is sent before a change can allow it.
-        runner.watch_for(2 * PAUSE)?;
+        // A change may allow a probe, so each is sent first.
+        until("each probe", || {
+            Ok(recorder.with(|history| history.probes.values().all(|it| it.sent > 0)))
+        })?;
         work(runner)
     })
 }
