@@ -3,6 +3,7 @@
 
 mod addresses;
 mod api;
+mod at_size;
 mod backup;
 mod capture_files;
 mod captures;

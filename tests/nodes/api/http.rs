@@ -12,21 +12,21 @@ use std::sync::Arc;
 
 /// The address of a server, and the headers of each request to it.
 #[derive(Clone)]
-pub(super) struct Client {
+pub(crate) struct Client {
     pub(super) address: String,
     headers: String,
     tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
 }
 
 /// A response of which the head has arrived.
-pub(super) struct Response {
-    pub(super) status: u16,
+pub(crate) struct Response {
+    pub(crate) status: u16,
     head: Vec<String>,
     pub(super) body: BufReader<Box<dyn Read + Send>>,
 }
 
 impl Client {
-    pub(super) fn new(address: &str) -> Self {
+    pub(crate) fn new(address: &str) -> Self {
         Self { address: address.to_owned(), headers: String::new(), tls: None }
     }
 
@@ -35,11 +35,11 @@ impl Client {
         Self { headers: String::new(), ..self.clone() }
     }
 
-    pub(super) fn with_token(&self, token: &str) -> Self {
+    pub(crate) fn with_token(&self, token: &str) -> Self {
         self.anonymous().with(&format!("Authorization: Bearer {token}"))
     }
 
-    pub(super) fn with(&self, header: &str) -> Self {
+    pub(crate) fn with(&self, header: &str) -> Self {
         Self { headers: format!("{}{header}\r\n", self.headers), ..self.clone() }
     }
 
@@ -52,7 +52,7 @@ impl Client {
         Self { tls: Some((Arc::new(config), name.to_owned().try_into().unwrap())), ..self.clone() }
     }
 
-    pub(super) fn wait_until_served(&self) {
+    pub(crate) fn wait_until_served(&self) {
         eventually(|| self.try_send("GET /v1/server", "", b"").ok().filter(|it| it.status == 200));
     }
 
@@ -95,7 +95,7 @@ impl Client {
     }
 
     /// Sends a request without a body.
-    pub(super) fn call(&self, line: &str) -> Response {
+    pub(crate) fn call(&self, line: &str) -> Response {
         self.try_send(line, "text/plain", b"").unwrap()
     }
 
@@ -104,7 +104,7 @@ impl Client {
         eventually(|| Some(self.call(line)).filter(|it| it.status != 503))
     }
 
-    pub(super) fn send(&self, line: &str, body: &Value) -> Response {
+    pub(crate) fn send(&self, line: &str, body: &Value) -> Response {
         self.try_send(line, "application/json", body.to_string().as_bytes()).unwrap()
     }
 
@@ -122,7 +122,7 @@ impl Response {
 
     /// Checks the status, and returns the body.
     #[track_caller]
-    pub(super) fn bytes(mut self, status: u16) -> Vec<u8> {
+    pub(crate) fn bytes(mut self, status: u16) -> Vec<u8> {
         let mut body = Vec::new();
         self.body.read_to_end(&mut body).unwrap();
         assert_eq!(self.status, status, "{}", String::from_utf8_lossy(&body));
@@ -130,7 +130,7 @@ impl Response {
     }
 
     #[track_caller]
-    pub(super) fn json(self, status: u16) -> Value {
+    pub(crate) fn json(self, status: u16) -> Value {
         serde_json::from_slice(&self.bytes(status)).unwrap()
     }
 
@@ -146,7 +146,7 @@ impl Response {
 
     /// Reads a stream up to the event with these words, and returns that event.
     #[track_caller]
-    pub(super) fn event_with(&mut self, words: &str) -> Value {
+    pub(crate) fn event_with(&mut self, words: &str) -> Value {
         let mut lines = self.body.by_ref().lines().map(Result::unwrap);
         let line = lines.find(|line| line.starts_with("data: ") && line.contains(words));
         serde_json::from_str(&line.expect("the stream has ended")["data: ".len()..]).unwrap()

@@ -8,7 +8,7 @@ mod edge;
 mod failures;
 mod feedback;
 mod functions;
-mod http;
+pub(crate) mod http;
 mod many_flows;
 mod meter;
 pub(crate) mod nat_records;

@@ -1,0 +1,74 @@
+//! Runs every command and every reading route against one large cluster, and judges the answers.
+//!
+//! `docs/development/size.md` describes the check, and how a feature adds to it.
+
+mod answers;
+mod definitions;
+mod items;
+mod network;
+mod report;
+mod site;
+mod size;
+mod steps;
+mod switch;
+
+use nearstate_test_needs as needs;
+use report::Report;
+use site::Site;
+use size::Size;
+
+/// A step that fails because of a fault of the product. The check fails once the step passes.
+struct KnownFault {
+    step: &'static str,
+    /// Words of the step's failure. Any other failure counts.
+    words: &'static str,
+    /// Whether only the full size shows the fault.
+    needs_full_size: bool,
+}
+
+const KNOWN_FAULTS: &[KnownFault] = &[];
+
+/// The commands that no step runs, each with its reason. An entry includes the subcommands.
+const EXEMPT: &[(&str, &str)] = &[
+    ("demo", "starts a cluster of its own"),
+    ("orchestrate", "starts a cluster of its own"),
+    ("lab", "starts clusters of its own"),
+    ("bench", "starts clusters of its own"),
+    ("sim", "simulates clusters of its own"),
+    ("inspect", "reads a capture, without a cluster or with its own"),
+    ("completion", "describes only the program"),
+    ("manual", "describes only the program"),
+];
+
+fn check(size: Size) {
+    if !(needs::root() && needs::programs(network::PROGRAMS)) {
+        return;
+    }
+    // The thread moves into a network namespace, so it must not be one of the test runner.
+    let run = move || {
+        let mut site = Site::new(size);
+        let mut report = Report::default();
+        let is_loaded = steps::LOAD.iter().all(|step| report.run(step, &mut site));
+        if is_loaded {
+            for step in steps::CHECKS {
+                report.run(step, &mut site);
+            }
+            report.failures.extend(definitions::forgotten(&site));
+        }
+        report.print_times();
+        report.failures
+    };
+    let failures = std::thread::spawn(run).join().unwrap();
+    assert!(failures.is_empty(), "{} failures:\n\n{}", failures.len(), failures.join("\n\n"));
+}
+
+#[test]
+fn all_answers_are_right_beyond_the_limits_of_messages() {
+    check(Size::SMALL);
+}
+
+#[test]
+#[ignore = "long: .ci/long size"]
+fn all_answers_are_right_at_real_size() {
+    check(Size::FULL);
+}

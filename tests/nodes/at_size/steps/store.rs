@@ -1,0 +1,60 @@
+//! The tables of the nodes.
+
+use super::cluster::names;
+use crate::at_size::answers::{assert_same, column, list, number, texts};
+use crate::at_size::items::{self, BUSY_HOST, SERVER};
+use crate::at_size::site::{NODES, Site};
+use crate::at_size::size::{BUSY_FLOWS, SHARDS};
+use serde_json::Value;
+
+/// Returns the number of entries in a report of `store stat`.
+pub(super) fn entries_in(report: &Value) -> u64 {
+    list(&report["shards"]).iter().filter_map(|it| it["table"]["entries"].as_u64()).sum()
+}
+
+/// Returns the number of entries at the first running node.
+pub(super) fn entries(site: &Site) -> u64 {
+    entries_in(&site.json("store stat"))
+}
+
+/// Returns the number of flows through the NATs of all tenants and of the cluster's own chain.
+fn all_flows(site: &Site) -> u64 {
+    site.tenant_flows.values().chain([&site.flows]).map(|flows| flows.len() as u64).sum()
+}
+
+pub(super) fn tables(site: &mut Site) {
+    // A flow has three entries. The meter has one for each host, and the balancer has a few.
+    let others = entries(site) - 3 * all_flows(site);
+    let hosts = u64::from(site.size.hosts);
+    assert!((hosts..hosts + 2_000).contains(&others), "{others} other entries");
+    let inside = items::flows_of(items::host(site.size.hosts - 1), 1).next().unwrap();
+    let found = site.json(&format!("store get udp {inside} {SERVER}"));
+    assert!(column(list(&found["entries"]), "/node").iter().all(|it| names().contains(it)));
+    let external = site.flows[&inside].to_string();
+    assert!(column(list(&found["entries"]), "/says").iter().any(|it| it.contains(&external)));
+}
+
+pub(super) fn scan(site: &mut Site) {
+    let mut mapped = Vec::new();
+    for shard in 1..=SHARDS {
+        let report =
+            site.json(&format!("store scan --shard {shard} --host {BUSY_HOST} --limit 99999"));
+        assert_eq!(report["is_all"], true);
+        let is_mapping = |it: &&Value| it["kind"] == "nat-out" && it["tenant"] == 0;
+        mapped.extend(list(&report["entries"]).iter().filter(is_mapping).cloned());
+    }
+    assert_same(column(&mapped, "/endpoints/0"), texts(items::flows_of(BUSY_HOST, BUSY_FLOWS)));
+    let first = site.json("store scan --shard 1 --limit 3000");
+    assert!(first["is_all"] == false && list(&first["entries"]).len() == 3000);
+}
+
+pub(super) fn replicas(site: &mut Site) {
+    let agree = |it: &Value| it["agreeing"] == NODES.len();
+    let hashes = site.until("store hash", |report| list(&report["shards"]).iter().all(agree));
+    let ports = list(&hashes["shards"]).iter().map(|it| &it["replicas"][0]["ports"]);
+    let ports = ports.filter(|it| it.is_object()).map(|it| number(&it["live"]));
+    assert_eq!(ports.sum::<u64>(), all_flows(site));
+    let verified = site.json("store verify");
+    assert_eq!(list(&verified["shards"]).len(), list(&hashes["shards"]).len());
+    assert!(list(&verified["shards"]).iter().all(|it| number(&it["agreeing"]) > 1));
+}
