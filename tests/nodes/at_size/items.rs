@@ -19,6 +19,8 @@ pub(super) const FIRST_RULES: [&str; 2] =
 pub(super) const LAST_RULE: &str = "allow out any name rest";
 pub(super) const EDGE: &str = "as = 65001\naddress = '10.255.0.1'\n\
     [[peer]]\naddress = '192.0.2.1'\nas = 65000\naccept = ['all']\n";
+/// The Ethernet address to which the test's frames go.
+const MAC: &str = "mac = '02:00:00:00:00:02'";
 /// No flow ends by itself during a check.
 const TIMEOUTS: &str = "timeouts.udp_s = 86400";
 
@@ -146,10 +148,11 @@ pub(super) fn router(node: usize) -> String {
         lines(0..NEIGHBOURS, |it| format!("'{} at 02:00:00:00:00:04',", neighbour(it)));
     format!(
         "[router.inside]\naddresses = ['10.0.0.1/16']\nroutes = ['10.0.0.0/8 via 10.0.4.0']\n\
+         {MAC}\n\
          neighbours = ['{BUSY_HOST} at 02:00:00:00:00:05',\n{neighbours}]\n\
          [router.outside]\naddresses = ['192.0.2.2/24']\nnode-addresses = ['192.0.2.1{node}']\n\
          routes = ['default via 192.0.2.254']\nneighbours = ['192.0.2.254 at 02:00:00:00:00:01']\n\
-         [router.bgp]\nas = 65001\n\
+         {MAC}\n[router.bgp]\nas = 65001\n\
          peer = [{{ address = '192.0.2.1', as = 65000, accept = ['all'], announce = ['pools'] }}]\n"
     )
 }
@@ -171,20 +174,24 @@ pub(super) const fn tenant_flows(tenant: u32) -> u32 {
     if tenant == 1 { BUSY_FLOWS } else { 1 + tenant % 3 }
 }
 
-/// Returns the file of a tenant. All have a peer, but only that of the large tenant exists.
-pub(super) fn tenant_file(number: u32) -> String {
+/// Returns the file of a tenant. Of all peers only the first of the large tenant exists.
+pub(super) fn tenant_file(size: &Size, number: u32) -> String {
     let (entries, is_passive, functions) = match number {
         1 => (20_000, false, format!("'meter', 'ips', 'nat']\nips.rules = ['{}']", signature(0))),
         _ => (400, true, "'nat']".to_owned()),
     };
-    let comment =
-        "# The comments make the files of all tenants longer than a message.\n".repeat(60);
+    let peers = lines(1..size.peers, |it| {
+        format!("[[peer]]\naddress = '10.0.0.{}'\nas = 65100\npassive = true", 10 + it)
+    });
+    // The comments make the files of all tenants longer than a message.
+    let comment = "x".repeat((1 << 20) / size.tenants as usize);
     format!(
-        "{comment}name = '{}'\n[quota]\nentries = {entries}\n\
+        "# {comment}\nname = '{}'\n[quota]\nentries = {entries}\n\
          [router.inside]\nvlan = {}\naddresses = ['10.0.0.1/24']\n\
          neighbours = ['{BUSY_HOST} at 02:00:00:00:01:05']\n\
          [[peer]]\naddress = '10.0.0.2'\nas = 65100\naccept = ['all']\npassive = {is_passive}\n\
-         [chain]\nfunctions = ['firewall', {functions}\n{TIMEOUTS}\nnat.addresses = ['{}']\n\
+         {peers}[chain]\nfunctions = ['firewall', {functions}\n{TIMEOUTS}\n\
+         nat.addresses = ['{}']\n\
          firewall.rules = ['deny out udp port 25 name mail', '{LAST_RULE}']\n",
         tenant(number),
         vlan(number),

@@ -48,10 +48,11 @@ pub(super) fn enter_namespace() {
 pub(super) fn start_router(directory: &Path, size: &Size) -> (Vec<Running>, Vec<Cable>) {
     let mut processes = Vec::new();
     let mut cable = |name: &str, address: &str, side, vlan| {
-        let socket = UnixDatagram::bind(directory.join(format!("{name}.switch"))).unwrap();
+        let path = directory.join(format!("{name}.switch"));
+        let socket = UnixDatagram::bind(&path).unwrap();
         let mut socat = Command::new("socat");
         socat.arg(format!("TUN:{address},tun-name={name},tun-type=tap,iff-no-pi,iff-up"));
-        socat.arg(format!("UNIX-SENDTO:{name}.switch,bind={name}.tap"));
+        socat.arg(format!("UNIX-SENDTO:{},bind={name}.tap", path.display()));
         processes.push(Running(socat.current_dir(directory).spawn().unwrap()));
         eventually(|| socket.connect(directory.join(format!("{name}.tap"))));
         socket.set_nonblocking(true).unwrap();

@@ -195,11 +195,11 @@ impl Site {
         call.bytes += answer.len();
     }
 
-    /// Returns a command that finds the running nodes.
-    pub(super) fn command(&self, words: &str) -> Command {
+    /// Returns a command that finds the running nodes. `wrapper` is a program that runs it.
+    pub(super) fn command(&self, wrapper: &[&str], words: &str) -> Command {
         let nodes = Vec::from_iter(self.nodes.values().map(|node| node.listen.as_str()));
         let mut command = Command::new("timeout");
-        command.arg(self.size.timeout.as_secs().to_string()).arg(program());
+        command.arg(self.size.timeout.as_secs().to_string()).args(wrapper).arg(program());
         command.args(words.split_whitespace()).current_dir(self.directory()).stdin(Stdio::null());
         command.env("NEARSTATE_NODE", nodes.join(",")).env("NEARSTATE_CLUSTER", CLUSTER);
         command.env("NEARSTATE_KEY_FILE", KEY_FILE);
@@ -209,7 +209,7 @@ impl Site {
     /// Runs a command, whatever its exit code.
     pub(super) fn attempt(&self, words: &str) -> Ended {
         let began = Instant::now();
-        let ended = self.command(words).output().unwrap();
+        let ended = self.command(&[], words).output().unwrap();
         let [output, errors] =
             [ended.stdout, ended.stderr].map(|it| String::from_utf8(it).unwrap());
         self.note(words, began, if output.is_empty() { &errors } else { &output });
@@ -268,7 +268,7 @@ impl Site {
         self.until("status", |status| {
             let is_empty = |key: &str| list(&status[key]).is_empty();
             let nodes = list(&status["nodes"]).iter().filter_map(|node| node["shards"].as_array());
-            let replicas = Vec::from_iter(nodes.flatten());
+            let replicas = Vec::from_iter(nodes.flatten().filter(|it| it["role"] != "none"));
             let shards: BTreeSet<_> = replicas.iter().map(|it| number(&it["shard"])).collect();
             let owners = replicas.iter().filter(|it| it["lease_left_ms"].as_u64() > Some(0));
             ["moves", "replicas_behind", "shards_short_of_replicas"].into_iter().all(is_empty)

@@ -13,6 +13,8 @@ use std::time::Duration;
 
 /// Flow shards at the start.
 pub(super) const SHARDS: u32 = 2;
+/// The firewall and `ips` each have one entry, and the NAT has two.
+pub(super) const ENTRIES_OF_FLOW: u32 = 4;
 /// Flows of the busy host, and of the large tenant. Each raises an alert.
 pub(super) const BUSY_FLOWS: u32 = 1_100;
 /// Static neighbours of each node on its inside.
@@ -35,6 +37,8 @@ pub(super) struct Size {
     /// Elements of the set.
     pub(super) prefixes: u32,
     pub(super) tenants: u32,
+    /// BGP peers of each tenant.
+    pub(super) peers: u32,
     /// Routes that each node learns, and the cluster's own session too.
     pub(super) routes: u32,
     /// Routes that the large tenant learns.
@@ -52,10 +56,11 @@ impl Size {
         is_full: true,
         hosts: 20_000,
         flows_of_host: 50,
-        table_capacity: 1_900_000,
+        table_capacity: 2_300_000,
         rules: 10_000,
         prefixes: 100_000,
         tenants: 500,
+        peers: 1,
         routes: 100_000,
         tenant_routes: 9_000,
         signatures: 5_000,
@@ -68,11 +73,12 @@ impl Size {
     pub(super) const SMALL: Self = Self {
         is_full: false,
         hosts: 2_400,
-        flows_of_host: 3,
+        flows_of_host: 2,
         table_capacity: 270_000,
         rules: 1_100,
         prefixes: 2_000,
-        tenants: 255,
+        tenants: 24,
+        peers: 11,
         routes: 1_100,
         tenant_routes: 1_100,
         signatures: 10,
@@ -94,8 +100,8 @@ fn both_sizes_exceed_the_limits_of_messages_and_pages() {
         let exceeds = |amount: u32, limit: usize| amount as usize > limit;
         // The hash gives no shard less than nine tenths of its share.
         let of_shard = |all: u32| all / SHARDS * 9 / 10;
-        // A flow has three entries, and each has at least 120 bytes in a snapshot.
-        let entries = of_shard(3 * size.flows());
+        // Each entry has at least 120 bytes in a snapshot.
+        let entries = of_shard(ENTRIES_OF_FLOW * size.flows());
         assert!(exceeds(120 * entries, PART_BYTES_MAX.max(FRAME_BODY_MAX)));
         assert!(exceeds(entries, SCAN_ENTRIES_MAX));
         assert!(size.table_capacity > SCAN_CELLS_MAX);
@@ -103,9 +109,9 @@ fn both_sizes_exceed_the_limits_of_messages_and_pages() {
         assert!(exceeds(BUSY_FLOWS, LIST_MAX.max(END_KEYS_MAX).max(SCAN_ENTRIES_MAX)));
         assert!(exceeds(size.rules.min(size.prefixes), LIST_MAX));
         assert!(exceeds(size.routes.min(size.tenant_routes).min(NEIGHBOURS), ROWS_MAX));
-        assert!(exceeds(size.tenants, PAGE_ROWS));
+        assert!(exceeds(size.tenants * size.peers, PAGE_ROWS));
         assert!(items::set_file(0..size.prefixes).len() > FRAME_BODY_MAX);
-        let tenants: usize = (1..=size.tenants).map(|it| items::tenant_file(it).len()).sum();
+        let tenants: usize = (1..=size.tenants).map(|it| items::tenant_file(&size, it).len()).sum();
         assert!(tenants > TEXT_MESSAGE_BYTES_MAX.max(PAYLOAD_BYTES_MAX).max(FRAME_BODY_MAX));
     }
 }

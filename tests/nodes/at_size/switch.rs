@@ -20,6 +20,7 @@ const PAUSE: Duration = Duration::from_millis(2);
 const FIRST_TAG: u64 = 1 << 40;
 const VLAN: [u8; 2] = [0x81, 0];
 const IPV4: [u8; 2] = [8, 0];
+const UDP: u8 = 17;
 
 /// A link to the BGP router. It carries untagged frames of one VLAN.
 pub(super) struct Cable {
@@ -78,6 +79,12 @@ fn split(frame: &[u8]) -> (Option<u16>, &[u8]) {
     }
 }
 
+/// Routers send no UDP here, so their frames never count as the test's, whatever their tags.
+fn is_udp(frame: &[u8]) -> bool {
+    let rest = split(frame).1;
+    rest[..2] == IPV4 && rest[11] == UDP
+}
+
 fn ends_of(frame: &[u8]) -> Ends {
     let ip = &split(frame).1[2..];
     let end = |at: usize, port: usize| {
@@ -117,7 +124,7 @@ impl Ports {
         for port in self.nodes.values_mut() {
             while let Some(event) = port.pop() {
                 match event {
-                    ShmEvent::Packet { tag: tag @ FIRST_TAG.., bytes, .. } => {
+                    ShmEvent::Packet { tag: tag @ FIRST_TAG.., bytes, .. } if is_udp(bytes) => {
                         report(tag, Ok(ends_of(bytes)));
                     }
                     ShmEvent::Packet { side, bytes, .. } => {
@@ -186,8 +193,11 @@ impl Switch {
             let rings = bell.count();
             let before = done;
             ports.forward(|tag, outcome| {
-                if let Some(at) = tag.checked_sub(first) {
-                    done += usize::from(outcomes[at as usize].replace(outcome).is_none());
+                if let Some(place @ None) =
+                    tag.checked_sub(first).and_then(|at| outcomes.get_mut(at as usize))
+                {
+                    *place = Some(outcome);
+                    done += 1;
                 }
             });
             if done == before {
@@ -198,7 +208,8 @@ impl Switch {
     }
 }
 
-/// Tells whether a repeated packet would be dropped for the same reason.
+/// Tells whether a repeated packet would be dropped again.
 pub(super) const fn is_final(reason: DropReason) -> bool {
-    matches!(reason, DropReason::RuleDenied | DropReason::NoState | DropReason::TableFull)
+    use DropReason::{Contention, LeaseOver, ParkingFull, QuotaReached, StoreUnavailable};
+    !matches!(reason, Contention | LeaseOver | ParkingFull | QuotaReached | StoreUnavailable)
 }

@@ -1,11 +1,11 @@
 //! Reports on the whole cluster, and the loss of nodes.
 
 use super::{flows, load, placement, store};
-use crate::at_size::answers::{assert_same, column, item, list, number, texts};
+use crate::at_size::answers::{assert_same, column, item, list, number, sum, texts};
 use crate::at_size::items::{self, LARGE};
 use crate::at_size::network::{Running, ip};
 use crate::at_size::site::{DURABLE, NODES, Site};
-use crate::at_size::size::SHARDS;
+use crate::at_size::size::{ENTRIES_OF_FLOW, SHARDS};
 use crate::outputs::request;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
@@ -29,7 +29,11 @@ pub(super) fn status(site: &mut Site) {
         assert!(number(sent) > site.size.flows().into());
     }
     let words = Vec::from_iter(site.run("status").split_whitespace().map(str::to_owned));
-    assert!(words.join(" ").contains(&format!("with {} sessions", site.size.tenants + 1)));
+    assert!(
+        words
+            .join(" ")
+            .contains(&format!("with {} sessions", site.size.tenants * site.size.peers + 1))
+    );
     assert_eq!(site.run("ready --metrics 127.0.0.1:9002").trim(), "ready");
 }
 
@@ -48,10 +52,7 @@ pub(super) fn members(site: &mut Site) {
         assert_same(slots.map(number).collect(), (0..64).collect());
     }
     let placement = site.get("/v1/placement");
-    assert_eq!(
-        crate::at_size::answers::sum(list(&placement["nodes"]), "entries"),
-        store::entries(site)
-    );
+    assert_eq!(sum(list(&placement["nodes"]), "entries"), store::entries(site));
     assert_eq!(site.json("shards")["shards"], SHARDS);
 }
 
@@ -76,7 +77,7 @@ pub(super) fn dashboard(site: &mut Site) {
         ("/map", "n3".to_owned()),
         ("/capacity", "198.19.0.".to_owned()),
         ("/flows", items::SERVER.to_string()),
-        ("/drops", "rule-denied".to_owned()),
+        ("/drops?filter=rule-denied", items::denied(size.rules - 1).to_string()),
         ("/alerts", "Rule 1".to_owned()),
         ("/functions", "firewall".to_owned()),
         ("/backends", items::backend(size.services - 1, 0).to_string()),
@@ -101,8 +102,12 @@ pub(super) fn steerer(site: &mut Site) {
         ip(&format!("link set {link}1 up"));
     }
     words.extend(names().iter().map(|name| format!(" --to {name}={name}-0")));
+    // The steerer reads /sys, which must show the interfaces of this namespace.
+    let own_sysfs =
+        ["unshare", "--mount", "sh", "-ec", "mount -t sysfs sysfs /sys; exec \"$@\"", "sh"];
     let began = Instant::now();
-    let mut steerer = Running(site.command(&words).stdout(Stdio::piped()).spawn().unwrap());
+    let mut steerer =
+        Running(site.command(&own_sysfs, &words).stdout(Stdio::piped()).spawn().unwrap());
     let mut lines = BufReader::new(steerer.0.stdout.take().unwrap()).lines().map(Result::unwrap);
     let said = Vec::from_iter(lines.by_ref().take(2)).join("; ");
     site.note(&words, began, &said);
@@ -138,7 +143,10 @@ pub(super) fn restart_durable_node(site: &mut Site) {
     assert_eq!([verified.code, tables.code], [Some(0); 2], "{}{}", verified.errors, tables.errors);
     // Its files may lack the last changes, but not the flows.
     let stored = store::entries_in(&serde_json::from_str(&tables.output).unwrap());
-    assert!(stored >= 3 * site.flows.len() as u64, "{stored} of {entries} entries");
+    assert!(
+        stored >= u64::from(ENTRIES_OF_FLOW) * site.flows.len() as u64,
+        "{stored} of {entries} entries"
+    );
     flows::assert_answered(site, DURABLE, flows::SAMPLE);
     site.api().wait_until_served();
 }

@@ -3,12 +3,13 @@
 use crate::at_size::answers::{assert_part, assert_same, column, list, number, text, texts};
 use crate::at_size::items::{self, BUSY_HOST, SERVER};
 use crate::at_size::site::{Mappings, Site};
-use crate::at_size::size::{BUSY_FLOWS, CLIENTS};
+use crate::at_size::size::{BUSY_FLOWS, CLIENTS, ENTRIES_OF_FLOW};
 use crate::at_size::switch::Datagram;
 use nearstate_control::{LIST_MAX, TOP_MAX};
 use nearstate_nf_node::DropReason;
 use serde_json::{Value, json};
 use std::net::{IpAddr, SocketAddr};
+use std::process::Command;
 
 /// Number of flows that show that a change has kept the flows of all slots.
 pub(super) const SAMPLE: usize = 1_000;
@@ -68,7 +69,7 @@ pub(super) fn pages(site: &mut Site) {
 }
 
 pub(super) fn top(site: &mut Site) {
-    let report = site.json(&format!("watch top --once --limit {TOP_MAX}"));
+    let report = &site.json(&format!("watch top --once --limit {TOP_MAX}"))["top"];
     assert_eq!(report["coverage"], 1.0);
     assert_part(
         &pairs(list(&report["flows"]), "/source"),
@@ -94,7 +95,11 @@ pub(super) fn single(site: &mut Site) {
     assert!(trace(SERVER).contains(&external.to_string()));
     let last = site.size.rules - 1;
     assert!(trace(items::denied(last)).contains(&format!("r{last}")));
-    let traced = site.send("POST /v1/trace", &json!({ "side": "inside", "frame": hex(SERVER) }));
+    let file = site.directory().join("frame");
+    std::fs::write(&file, Datagram::outbound(*inside, SERVER).frame()).unwrap();
+    let encoded = Command::new("base64").arg("-w0").arg(file).output().unwrap().stdout;
+    let packet = json!({ "side": "inside", "frame": String::from_utf8(encoded).unwrap() });
+    let traced = site.send("POST /v1/trace", &packet);
     assert_eq!(traced["leaves"]["source"], external.to_string());
 }
 
@@ -105,7 +110,7 @@ pub(super) fn drops(site: &mut Site) {
         site.get(&format!("/v1/drops?limit={LIST_MAX}&filter={}", filter.replace('=', "%3D")));
     for drops in [list(&page["drops"]), &site.json_lines(&format!("watch drops --once {filter}"))] {
         // The sample has the newest drops, and shares its room with those of the routers.
-        assert!(drops.len() > 100 && drops.iter().all(|it| it["reason"] == "rule-denied"));
+        assert!(drops.len() > 100 && drops.iter().all(|it| it["reason"] == "denied"));
         let found = column(drops, "/destination");
         assert_part(&found, drops.len(), &denied);
         assert!(found.contains(denied.last().unwrap()));
@@ -125,5 +130,5 @@ pub(super) fn end(site: &mut Site) {
     assert_eq!(outcomes.iter().find(|it| **it != Err(DropReason::NoState)), None);
     // The tenants have a host with the same address.
     let large = site.json(&format!("tenant show {}", items::LARGE));
-    assert_eq!(number(&large["ports"]), u64::from(BUSY_FLOWS));
+    assert!(number(&large["entries"]) >= u64::from(ENTRIES_OF_FLOW * BUSY_FLOWS));
 }

@@ -54,6 +54,14 @@ pub(super) fn meter(site: &mut Site) {
     }
 }
 
+pub(super) fn meter_of_services(site: &mut Site) {
+    assert_eq!(
+        site.json("meter --limit 1")["classes"][0]["packets_in"],
+        CLIENTS,
+        "metered requests"
+    );
+}
+
 pub(super) fn reset_meter(site: &mut Site) {
     assert_same(column(&senders(&site.json("meter --reset")), "/host"), metered_hosts(site));
     assert_eq!(senders(&site.json("meter")).len(), 0);

@@ -27,7 +27,7 @@ pub(super) fn tenants(site: &mut Site) {
     assert_eq!(site.json("edge apply edge.toml")["version"], 1);
     let names = texts((1..=site.size.tenants).map(items::tenant));
     for (number, name) in (1..).zip(&names) {
-        site.write(name, &items::tenant_file(number));
+        site.write(name, &items::tenant_file(&site.size, number));
     }
     let outcomes = site.json_lines(&format!("tenant apply {}", names.join(" ")));
     assert_same(column(&outcomes, "/name"), names);

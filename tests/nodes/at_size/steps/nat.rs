@@ -8,7 +8,7 @@ use crate::at_size::size::BUSY_FLOWS;
 use nearstate_control::LIST_MAX;
 use std::net::SocketAddr;
 
-const BLOCK_PORTS: u32 = 64;
+pub(super) const BLOCK_PORTS: u32 = 64;
 
 pub(super) fn mappings(site: &mut Site) {
     let table = site.run("nat mappings --limit 99999999");

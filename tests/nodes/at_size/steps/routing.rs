@@ -42,7 +42,7 @@ pub(super) fn sessions(site: &mut Site) {
 
 pub(super) fn routes(site: &mut Site) {
     let count = site.size.routes;
-    // The node's own session and that of the cluster each bring a route for a prefix.
+    // The node's own session and that of the cluster may each bring a route for a prefix.
     let different = |report: &Value| {
         Vec::from_iter(BTreeSet::from_iter(column(list(&report["routes"]), "/route/prefix")))
     };
@@ -65,9 +65,12 @@ pub(super) fn routes(site: &mut Site) {
         let route = &report["routes"][0]["route"];
         assert!(route["prefix"] == items::route(count - 1) && route["via"] == "192.0.2.1");
     }
+}
+
+pub(super) fn routes_of_tenant(site: &mut Site) {
     let last = site.size.tenant_routes - 1;
     let report = site.json(&format!("routes --tenant {LARGE} {}", items::routed(last)));
-    assert_eq!(report["routes"][0]["route"]["via"], "10.0.0.2");
+    assert_eq!(report["routes"][0]["route"]["via"], "10.0.0.2", "the learned route");
 }
 
 pub(super) fn neighbours(site: &mut Site) {
@@ -90,13 +93,15 @@ pub(super) fn edge(site: &mut Site) {
     // The exit code tells of the sessions without a router.
     let listed = serde_json::from_str(&site.run_with_code("edge sessions --json", 1)).unwrap();
     for report in [listed, site.get("/v1/edge/sessions")] {
-        assert_same(column(list(&report["sessions"]), "/table"), tables(site));
+        let peers = |table: &str| if table == "default" { 1 } else { site.size.peers as usize };
+        let wanted = tables(site).into_iter().flat_map(|it| vec![it.clone(); peers(&it)]);
+        assert_same(column(list(&report["sessions"]), "/table"), wanted.collect());
         let is_up = |it: &&Value| it["peer"]["state"] == "established";
         let up = Vec::from_iter(list(&report["sessions"]).iter().filter(is_up).cloned());
         assert_same(column(&up, "/table"), texts(["default", LARGE]));
     }
     let own = site.get(&of_large("/sessions"));
-    assert_eq!(list(&own["sessions"]).len(), 1);
+    assert_eq!(list(&own["sessions"]).len(), site.size.peers as usize);
     assert_eq!(own["sessions"][0]["peer"]["accepted"], site.size.tenant_routes);
 }
 
@@ -136,7 +141,7 @@ pub(super) fn change_edge(site: &mut Site) {
     );
     site.settle();
     load::routes(site);
-    let own = site.json("edge sessions --tenant t1");
+    let own = site.get(&of_large("/sessions"));
     assert!(own["speaker"] == next && number(&own["sessions"][0]["takeovers"]) > 0);
     site.run("edge move --anywhere");
     site.write("edge.toml", &format!("restart-time-s = 60\n{}", items::EDGE));

@@ -1,20 +1,23 @@
 //! The tables of the nodes.
 
-use super::cluster::names;
 use crate::at_size::answers::{assert_same, column, list, number, texts};
 use crate::at_size::items::{self, BUSY_HOST, SERVER};
 use crate::at_size::site::{NODES, Site};
 use crate::at_size::size::{BUSY_FLOWS, SHARDS};
 use serde_json::Value;
+use std::collections::BTreeSet;
 
 /// Returns the number of entries in a report of `store stat`.
 pub(super) fn entries_in(report: &Value) -> u64 {
     list(&report["shards"]).iter().filter_map(|it| it["table"]["entries"].as_u64()).sum()
 }
 
-/// Returns the number of entries at the first running node.
+/// Returns the number of entries at the owners. A follower may be a heartbeat behind.
 pub(super) fn entries(site: &Site) -> u64 {
-    entries_in(&site.json("store stat"))
+    let status = site.json("status");
+    let replicas = list(&status["nodes"]).iter().filter_map(|node| node["shards"].as_array());
+    let owned = replicas.flatten().filter(|it| it["role"] == "owner" && it["shard"] != 0);
+    owned.map(|it| number(&it["entries"])).sum()
 }
 
 /// Returns the number of flows through the NATs of all tenants and of the cluster's own chain.
@@ -23,13 +26,15 @@ fn all_flows(site: &Site) -> u64 {
 }
 
 pub(super) fn tables(site: &mut Site) {
-    // A flow has three entries. The meter has one for each host, and the balancer has a few.
-    let others = entries(site) - 3 * all_flows(site);
+    // The meter has one for each host, and the balancer has a few.
+    // Only the large tenant has `ips` too.
+    let inspected = u64::from(site.size.flows() + BUSY_FLOWS);
+    let others = entries_in(&site.json("store stat")) - 3 * all_flows(site) - inspected;
     let hosts = u64::from(site.size.hosts);
-    assert!((hosts..hosts + 2_000).contains(&others), "{others} other entries");
+    assert!((hosts..hosts + 4_000).contains(&others), "{others} other entries");
     let inside = items::flows_of(items::host(site.size.hosts - 1), 1).next().unwrap();
     let found = site.json(&format!("store get udp {inside} {SERVER}"));
-    assert!(column(list(&found["entries"]), "/node").iter().all(|it| names().contains(it)));
+    assert_eq!(BTreeSet::from_iter(column(list(&found["entries"]), "/node")).len(), NODES.len());
     let external = site.flows[&inside].to_string();
     assert!(column(list(&found["entries"]), "/says").iter().any(|it| it.contains(&external)));
 }

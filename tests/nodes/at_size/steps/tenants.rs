@@ -2,6 +2,7 @@
 
 use super::flows::{pairs, pairs_of};
 use super::functions::assert_alerts;
+use super::nat::BLOCK_PORTS;
 use crate::at_size::answers::{assert_same, column, item, list, number, texts};
 use crate::at_size::items::{self, BUSY_HOST, LARGE};
 use crate::at_size::site::Site;
@@ -21,7 +22,11 @@ pub(super) fn lists(site: &mut Site) {
         for (number, flows) in &site.tenant_flows {
             let tenant = item(&report["tenants"], "name", &items::tenant(*number));
             assert_eq!(tenant["vlans"], json!([items::vlan(*number)]), "{tenant}");
-            assert_eq!(tenant["ports"], flows.len(), "{tenant}");
+            assert_eq!(
+                tenant["ports"],
+                (flows.len() as u32).next_multiple_of(BLOCK_PORTS),
+                "{tenant}"
+            );
             assert!(tenant["entries"].as_u64() >= Some(3 * flows.len() as u64), "{tenant}");
             assert_eq!(tenant["problems"], json!([]), "{tenant}");
         }
@@ -31,7 +36,7 @@ pub(super) fn lists(site: &mut Site) {
 pub(super) fn single(site: &mut Site) {
     for number in [1, site.size.tenants] {
         let name = items::tenant(number);
-        let file = items::tenant_file(number);
+        let file = items::tenant_file(&site.size, number);
         let served = site.get(&format!("/v1/tenants/{name}"));
         assert_eq!(served["document"], file);
         for report in [site.json(&format!("tenant show {name}")), served] {
@@ -91,7 +96,7 @@ pub(super) fn usage(site: &mut Site) {
 }
 
 pub(super) fn change(site: &mut Site) {
-    let edited = items::tenant_file(1).replace("port 25", "port 26");
+    let edited = items::tenant_file(&site.size, 1).replace("port 25", "port 26");
     site.write(LARGE, &edited);
     let report = site.json(&format!("tenant apply {LARGE}"));
     assert_eq!(report["version"], 2);
@@ -99,7 +104,7 @@ pub(super) fn change(site: &mut Site) {
     {
         assert_eq!(
             column(list(&history["versions"]), "/document"),
-            [items::tenant_file(1), edited.clone()]
+            [items::tenant_file(&site.size, 1), edited.clone()]
         );
     }
     let entries = super::store::entries(site);
