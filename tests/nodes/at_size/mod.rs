@@ -53,7 +53,10 @@ const EXEMPT: &[(&str, &str)] = &[
     ("manual", "describes only the program"),
 ];
 
-fn check(size: Size) {
+fn check(mut size: Size) {
+    if let Ok(flows) = std::env::var("NEARSTATE_FLOWS") {
+        size.hosts = flows.parse::<u32>().unwrap() / size.flows_of_host;
+    }
     if !(needs::root() && needs::programs(network::PROGRAMS)) {
         return;
     }
@@ -63,10 +66,15 @@ fn check(size: Size) {
         let mut report = Report::default();
         let is_loaded = steps::LOAD.iter().all(|step| report.run(step, &mut site));
         if is_loaded {
+            let selection = std::env::var("NEARSTATE_STEPS").unwrap_or_default();
             for step in steps::CHECKS {
-                report.run(step, &mut site);
+                if selection.split(',').any(|start| step.name.starts_with(start)) {
+                    report.run(step, &mut site);
+                }
             }
-            report.failures.extend(definitions::forgotten(&site));
+            if selection.is_empty() {
+                report.failures.extend(definitions::forgotten(&site));
+            }
         }
         report.print_times();
         report.failures

@@ -127,7 +127,7 @@ pub(super) fn end(site: &mut Site) {
     assert!(planned >= 2 * BUSY_FLOWS as usize);
     assert!(list(&report["ended"]).iter().all(|it| text(it).contains(&BUSY_HOST.to_string())));
     let outcomes = site.switch.send(1, &answers, site.size.timeout);
-    assert_eq!(outcomes.iter().find(|it| **it != Err(DropReason::NoState)), None);
+    assert_eq!(outcomes.iter().find(|it| **it != Err(DropReason::NoMapping)), None);
     // The tenants have a host with the same address.
     let large = site.json(&format!("tenant show {}", items::LARGE));
     assert!(number(&large["entries"]) >= u64::from(ENTRIES_OF_FLOW * BUSY_FLOWS));

@@ -63,12 +63,15 @@ pub(super) fn capacity(site: &mut Site) {
     let wanted = site.size.table_capacity + SPARE_ENTRIES;
     assert_eq!(site.json(&format!("capacity {wanted}"))["capacity"], wanted);
     site.until("store stat", |report| report["shards"][0]["table"]["capacity"] == wanted);
+    site.settle();
 }
 
 pub(super) fn add_shard(site: &mut Site) {
     keeping_flows(site, || {
-        assert_eq!(site.json(&format!("shards {}", SHARDS + 1))["to_restart"], json!([]));
+        assert_eq!(site.json(&format!("shards {}", SHARDS + 1))["wanted"], SHARDS + 1);
         site.until("slots", |report| report["shards"][2]["count"].as_u64() >= Some(21));
+        // The end of the change is a version of the settings, and a rebalance needs that.
+        site.until("rebalance --dry-run --measure 1", |plan| plan["nodes"].is_array());
     });
     wait_for_own_shards(site);
 }

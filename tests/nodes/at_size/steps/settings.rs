@@ -24,11 +24,17 @@ fn assert_denied(site: &Site, to: SocketAddr) {
     }
 }
 
-/// Checks that a change is in force at all nodes, and returns its version.
+/// Checks that a change comes into force at all nodes, and returns its version.
 #[track_caller]
-fn applied(report: &Value) -> u64 {
-    assert!(report["applied"] == true && report["nodes"] == NODES.len());
-    number(&report["version"])
+fn applied(site: &Site, report: &Value) -> u64 {
+    assert_eq!(report["applied"], true);
+    let version = number(&report["version"]);
+    // A command does not wait for a node that is too busy to answer.
+    site.until("upgrade status", |it| {
+        list(&it["members"]).iter().all(|it| it["settings"] == version)
+    });
+    site.settle();
+    version
 }
 
 pub(super) fn document(site: &mut Site) {
@@ -77,9 +83,9 @@ pub(super) fn sets(site: &mut Site) {
 pub(super) fn change_set(site: &mut Site) {
     let count = site.size.prefixes;
     site.write("next.txt", &items::set_file(0..count + 1));
-    applied(&site.json("sets load blocked next.txt"));
-    applied(&site.json(&format!("sets add blocked {}", items::prefix(count + 1))));
-    applied(&site.json(&format!("sets remove blocked {}", items::prefix(0))));
+    applied(site, &site.json("sets load blocked next.txt"));
+    applied(site, &site.json(&format!("sets add blocked {}", items::prefix(count + 1))));
+    applied(site, &site.json(&format!("sets remove blocked {}", items::prefix(0))));
     assert_set(site, 1..count + 2);
     assert_denied(site, SocketAddr::new(items::blocked(count), 80));
     assert_denied(site, SocketAddr::new(items::blocked(count + 1), 80));
@@ -96,11 +102,11 @@ pub(super) fn change_document(site: &mut Site) {
     site.write("settings.toml", &edited);
     assert!(site.run("config diff settings.toml").contains(&rule));
     let report = site.json("config apply settings.toml --and-open-flows");
-    let version = applied(&report);
+    let version = applied(site, &report);
     assert_eq!(report["flows_ended"], site.size.flows_of_host);
     let first_rule = || site.json("rules")["rules"][0]["rule"].clone();
     assert_eq!(first_rule(), rule);
-    assert_eq!(applied(&site.json("config undo")), version + 1);
+    assert_eq!(applied(site, &site.json("config undo")), version + 1);
     assert_eq!(first_rule(), FIRST_RULES[0]);
     // The mappings have stayed, so the host gets the same ports again.
     let flows = Vec::from_iter(items::flows_of(host, site.size.flows_of_host));
@@ -108,7 +114,7 @@ pub(super) fn change_document(site: &mut Site) {
     for (inside, left) in flows.iter().zip(site.deliver(1, &datagrams)) {
         assert_eq!(left.from, site.flows[inside]);
     }
-    assert_eq!(applied(&site.json("config revert 1")), version + 2);
+    assert_eq!(applied(site, &site.json("config revert 1")), version + 2);
     assert_set(site, 0..site.size.prefixes);
     for history in [site.json("config history"), site.get("/v1/settings/versions")] {
         let versions = list(&history["versions"]);
@@ -120,12 +126,15 @@ pub(super) fn change_document(site: &mut Site) {
 
 pub(super) fn change_by_api(site: &mut Site) {
     let next = site.size.rules;
-    applied(&site.send("POST /v1/rules", &json!({ "rule": items::rule(next), "position": 1 })));
+    applied(
+        site,
+        &site.send("POST /v1/rules", &json!({ "rule": items::rule(next), "position": 1 })),
+    );
     assert_denied(site, items::denied(next));
     let first = json!({ "document": site.get("/v1/settings/versions/1")["document"] });
     assert!(
         text(&site.send("POST /v1/settings/diff", &first)["unified"]).contains(&items::rule(next))
     );
-    applied(&site.send("PUT /v1/settings", &first));
+    applied(site, &site.send("PUT /v1/settings", &first));
     assert_has_rules(site, &site.get("/v1/settings")["document"]);
 }
