@@ -38,6 +38,8 @@ pub(super) fn tokens(site: &mut Site) {
     assert_eq!(tenant.call(&own).status, 401);
     let login = site.json("login");
     assert!(text(&login["link"]).ends_with(&format!("/login?code={}", text(&login["secret"]))));
+    // Otherwise the link would expire during a later step.
+    site.run(&format!("token revoke {}", text(&login["name"])));
 }
 
 pub(super) fn key_change(site: &mut Site) {

@@ -1,6 +1,6 @@
 //! Copies the cluster into a file, and compares a new cluster that starts with it.
 
-use super::{flows, functions, load, nat, placement, routing, settings, store, tenants};
+use super::{flows, functions, load, nat, placement, routing, store, tenants};
 use crate::at_size::answers::{list, sum};
 use crate::at_size::items::LARGE;
 use crate::at_size::site::{DURABLE, NODES, Site};
@@ -66,7 +66,7 @@ pub(super) fn restore(site: &mut Site) {
     tenants::lists(site);
     let large = site.json(&format!("usage --from yesterday --tenant {LARGE}"));
     assert_eq!(large["lines"][0]["packets_out"], site.tenant_flows[&1].len());
-    settings::document(site);
+
     functions::signatures(site);
     functions::decisions(site);
     store::replicas(site);

@@ -106,4 +106,8 @@ pub(super) fn routes(site: &mut Site) {
         };
         has("default", size.routes) && has(items::LARGE, size.tenant_routes)
     });
+    site.until("edge tables", |report| {
+        let nodes = list(&report["nodes"]);
+        nodes.len() == site.nodes.len() && nodes.iter().all(|it| it["tables"] == nodes[0]["tables"])
+    });
 }
