@@ -5,6 +5,7 @@ use crate::process::{Node, TIMEOUT, form, join, own_address, start};
 use crate::sender::Sender;
 use nearstate_placement::Side;
 use nearstate_store::splitmix::mix;
+use nearstate_placement::system::settings::LEVEL;
 use nearstate_store::{Endpoint, Epoch};
 use rustix::process::Signal;
 use std::path::Path;
@@ -203,7 +204,10 @@ fn a_document_that_cannot_be_used_is_refused_as_a_whole() {
     let (_, history) = node.json("config history");
     assert_eq!(history["versions"].as_array().unwrap().len(), 1);
     let (_, levels) = node.json("upgrade status");
-    assert_eq!((&levels["level"], &levels["next"]), (&2.into(), &"nothing is left to do".into()));
+    assert_eq!(
+        (&levels["level"], &levels["next"]),
+        (&LEVEL.into(), &"nothing is left to do".into())
+    );
 }
 
 #[test]

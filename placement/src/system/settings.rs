@@ -32,8 +32,9 @@ use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use thiserror::Error;
 
-/// The highest level that this build knows. Release 0.1.0 is level 0, and 0.2.0 is level 1.
-pub const LEVEL: u32 = 2;
+/// The highest level that this build knows. Release 0.1.0 is level 0, 0.2.0 is level 1, and 0.3.0
+/// is level 2. A feature compares the cluster's level with a constant of its own, never with this.
+pub const LEVEL: u32 = 3;
 /// Bytes of one document.
 pub const DOCUMENT_BYTES_MAX: usize = TEXT_BYTES_MAX;
 /// Bytes of one document in a message or log entry ([`crate::packed_text`]).

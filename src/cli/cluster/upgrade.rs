@@ -59,6 +59,8 @@ fn table(members: &[MemberRelease]) -> TextTable {
         let (release, level) = match level {
             None => ("no answer".to_owned(), String::new()),
             Some(0) if release.is_empty() => ("0.1.0".to_owned(), "0".to_owned()),
+            // The program of that release has the version number of the one before.
+            Some(2) if release == "0.2.0" => ("0.3.0".to_owned(), "2".to_owned()),
             Some(level) => (release.clone(), level.to_string()),
         };
         table.row(vec![member.clone(), release, level, settings], None);
