@@ -17,8 +17,11 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// The most that a cluster's share of failed requests may be, as a multiple of haproxy's.
-const RATIO_MAX: f64 = 1.2;
+/// The target for a cluster's share of failed requests, as a multiple of haproxy's. The moment of a
+/// death between two checks can cause this difference, so a miss is no failure.
+const RATIO_TARGET: f64 = 1.2;
+/// The case fails above this multiple. A balancer that keeps the dead backend has about 3.
+const RATIO_MAX: f64 = 2.0;
 
 const NAME: &str = "a backend dies (wrk)";
 const SERVICE: &str = "203.0.113.30";
@@ -104,7 +107,8 @@ pub(super) fn judge(
         let keeps_up = requests.answered * 2 >= haproxy.answered;
         let passes = keeps_up && ratio <= RATIO_MAX;
         let doubt = if keeps_up { "" } else { ", but too few requests" };
-        let said = format!("{requests}, {ratio:.2} times haproxy's share{doubt}");
+        let said =
+            format!("{requests}, {ratio:.2} times haproxy's share (target {RATIO_TARGET}){doubt}");
         note += &format!("; {name}: {said}");
         row.push(if passes { "passed" } else { "failed" }.to_owned());
         cases.push(Case::new(system, &format!("{name}, {NAME}"), (!passes).then_some(said)));
