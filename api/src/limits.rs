@@ -6,6 +6,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use utoipa::ToSchema;
 
+/// Pause before a background task repeats a step that has failed.
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Open connections. One more replaces an idle one, so the node keeps its file descriptors.
 pub(crate) const CONNECTIONS_MAX: usize = 256;
 /// Requests with valid credentials that are served at the same time. Further ones wait.

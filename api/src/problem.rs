@@ -17,6 +17,8 @@ use utoipa::ToSchema;
 
 /// The media type of a problem.
 pub(crate) const PROBLEM_JSON: &str = "application/problem+json";
+/// The header that marks an answer as possibly outdated. Its value is the cause.
+pub(crate) const STALE: &str = "nearstate-stale";
 /// Seconds after which a client may repeat a request that has changed nothing.
 pub(crate) const RETRY_AFTER_S: &str = "1";
 /// Bytes of a detail. It may quote a line of the request, which can be far longer.

@@ -5,6 +5,21 @@
 pub(crate) type Layers = &'static [(&'static str, &'static [&'static str])];
 pub(crate) const LAYERS: &[(&str, Layers)] = &[
     (
+        "api/src",
+        &[
+            // The shared state has the keyring, the timeline and the link to the demo.
+            ("", &["access", "events", "dashboard"]),
+            // The only way up: the routes of the login show a page, and need the client's address.
+            ("access", &["dashboard", "server"]),
+            ("events", &["access"]),
+            ("settings", &["access"]),
+            ("tenants", &["access"]),
+            ("dashboard", &["access", "events", "settings", "tenants"]),
+            ("v1", &["access", "events", "settings", "tenants"]),
+            ("server", &["access", "events", "settings", "dashboard", "v1"]),
+        ],
+    ),
+    (
         "control/src",
         &[
             ("", &[]),

@@ -3,7 +3,7 @@
 use super::{Event, EventKind, map_changes};
 use crate::audit::{AuditEntry, Outcome};
 use crate::clock::now_ms;
-use crate::server::RETRY_PAUSE;
+use crate::limits::RETRY_PAUSE;
 use crate::state::Api;
 use nearstate_control::SettingsReport;
 use nearstate_placement::Map;

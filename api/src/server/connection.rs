@@ -1,7 +1,7 @@
 //! Accepts connections, and speaks TLS and HTTP/1.1 on each.
 
-use super::RETRY_PAUSE;
 use super::room::{Client, Room};
+use crate::limits::RETRY_PAUSE;
 use crate::limits::{HEAD_BYTES_MAX, HEAD_TIMEOUT, Limit};
 use crate::problem::{Problem, ProblemKind};
 use crate::state::Api;

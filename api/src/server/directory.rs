@@ -1,6 +1,6 @@
 //! The URL of each node's server, in the records. A login link can then name one.
 
-use super::RETRY_PAUSE;
+use crate::limits::RETRY_PAUSE;
 use crate::problem::Problem;
 use crate::state::{Api, ApiOptions};
 use nearstate_control::{ClusterClient, RequestError};

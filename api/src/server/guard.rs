@@ -8,7 +8,7 @@ use crate::access::{Caller, origin};
 use crate::limits::{
     ANONYMOUS_BODY_BYTES_MAX, BODY_BYTES_MAX, BODY_TIMEOUT, Limit, TENANT_BODY_BYTES_MAX,
 };
-use crate::problem::{ForTenants, Problem, ProblemKind, RETRY_AFTER_S};
+use crate::problem::{ForTenants, Problem, ProblemKind, RETRY_AFTER_S, STALE};
 use crate::state::Api;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{Extension, Request, State};
@@ -26,8 +26,6 @@ use http_body_util::{BodyExt, LengthLimitError, Limited};
 use nearstate_control::SettingsDoubt;
 use tokio::time::timeout;
 
-/// The header that marks an answer as possibly outdated. Its value is the cause.
-pub(crate) const STALE: &str = "nearstate-stale";
 /// The headers of each response, unless its handler has set them.
 const HEADERS: [(HeaderName, &str); 4] = [
     (CACHE_CONTROL, "no-store"),

@@ -12,11 +12,11 @@ mod tls;
 
 pub use authority::authority_certificate;
 pub use directory::server_url;
-pub(crate) use guard::STALE;
 pub(crate) use room::Client;
 pub use tls::{TlsError, check_tls_files};
 
 use crate::access::login;
+use crate::limits::RETRY_PAUSE;
 use crate::problem::{Problem, ProblemKind};
 use crate::state::{Api, ApiOptions};
 use crate::{dashboard, events, settings, v1};
@@ -28,7 +28,6 @@ use nearstate_nf_node::config::node::NodeConfigError;
 use std::io;
 use std::net::SocketAddr;
 use std::thread;
-use std::time::Duration;
 use thiserror::Error;
 use tls::Certificates;
 use tokio::net::{TcpListener, TcpSocket};
@@ -44,8 +43,6 @@ const STACK_BYTES: usize = 8 << 20;
 const NICENESS: i32 = 5;
 /// Connections that the kernel holds until the server accepts them.
 const BACKLOG: u32 = 1024;
-/// Pause before a background task repeats a step that has failed.
-pub(crate) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Why a server did not start.
 #[derive(Debug, Error)]

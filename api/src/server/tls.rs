@@ -3,9 +3,9 @@
 //! Open connections keep the certificate of their handshake. Files that cannot be used change
 //! nothing, so an operator may replace certificate and key one after the other.
 
-use super::RETRY_PAUSE;
 use super::authority::{Authority, RENEWAL_MS};
 use crate::clock::now_ms;
+use crate::limits::RETRY_PAUSE;
 use crate::limits::lock;
 use crate::state::Api;
 use nearstate_control::{RecordsError, RequestError};

@@ -21,8 +21,7 @@ mod settings;
 mod tenants;
 mod tokens;
 
-use crate::problem::{PROBLEM_JSON, ProblemDocument};
-use crate::server::STALE;
+use crate::problem::{PROBLEM_JSON, ProblemDocument, STALE};
 use crate::state::Api;
 use axum::Router;
 use axum::body::Bytes;
