@@ -1,16 +1,22 @@
 //! Upgrades a cluster of each release to the present build, one node at a time and under
 //! traffic, and confirms the upgrade. At every stage the owner of a shard is killed. Every flow
-//! keeps its external endpoint.
+//! keeps its external endpoint. `edge` does the same with tenants and a provider edge.
 //!
 //! The released program is built from the git history. `NEARSTATE_UPGRADE=N` upgrades N clusters
 //! one after the other, with more flows.
 
 mod cluster;
+mod edge;
 #[path = "../nodes/process.rs"]
 #[allow(dead_code, reason = "these tests need only a part of it")]
 mod process;
 mod release;
+#[path = "../network/rig.rs"]
+#[allow(dead_code, reason = "these tests need only a part of it")]
+mod rig;
 mod traffic;
+#[path = "../network/routing/trunk.rs"]
+mod trunk;
 
 use cluster::Cluster;
 use nearstate_placement::system::settings::LEVEL;
@@ -20,17 +26,31 @@ use std::path::Path;
 /// New flows at each stage, in the short and in the long form.
 const FLOWS: [u16; 2] = [4, 8];
 
-/// The releases, each with the highest level that it knows.
-const RELEASES: [(&str, u32); 2] = [("cc20270", 0), ("53fb18f", 1)];
+/// The level from which a cluster may remove any external address, and have an edge.
+const EDGE_LEVEL: u32 = 2;
 
-fn upgrade_each_release(durability: &'static str) {
-    for (commit, level) in RELEASES {
-        let Some(released) = release::program(commit) else { return };
-        upgrade(&released, level < LEVEL, durability);
-    }
+/// Defines the tests of each release, which comes with the highest level that it knows.
+macro_rules! releases {
+    ($($module:ident: $commit:literal, $level:literal;)*) => {$(
+        mod $module {
+            #[test]
+            #[ignore = "long: .ci/long upgrades"]
+            fn a_cluster_keeps_all_flows_during_an_upgrade_in_memory_and_on_disk() {
+                let Some(released) = super::release::program($commit) else { return };
+                super::upgrade(&released, $level, "memory");
+                super::upgrade(&released, $level, "disk");
+            }
+        }
+    )*};
 }
 
-fn upgrade(released: &Path, raises_level: bool, durability: &'static str) {
+releases! {
+    from_cc20270: "cc20270", 0;
+    from_53fb18f: "53fb18f", 1;
+    from_dd67f521: "dd67f521", 2;
+}
+
+fn upgrade(released: &Path, level: u32, durability: &'static str) {
     let rounds = std::env::var("NEARSTATE_UPGRADE").ok().map(|rounds| rounds.parse::<u16>());
     let rounds = rounds.transpose().expect("NEARSTATE_UPGRADE is a number of upgrades");
     let flows = FLOWS[usize::from(rounds.is_some())];
@@ -41,11 +61,11 @@ fn upgrade(released: &Path, raises_level: bool, durability: &'static str) {
             match stage {
                 0 => {}
                 1..=3 => {
-                    assert!(!raises_level || !cluster.confirm(), "a node still runs the release");
+                    assert!(level == LEVEL || !cluster.confirm(), "a node still runs the release");
                     cluster.upgrade(stage - 1);
                     cluster.check(&format!("{durability}: n{stage} is upgraded"), flows);
                 }
-                _ => confirm(&cluster, raises_level),
+                _ => confirm(&cluster, level),
             }
             let shard = ShardId((round + stage as u16) % 3);
             let victim = cluster.kill_owner(shard);
@@ -57,8 +77,8 @@ fn upgrade(released: &Path, raises_level: bool, durability: &'static str) {
 }
 
 /// Confirms the upgrade. Only then does the cluster use what its nodes could not read before.
-fn confirm(cluster: &Cluster, raises_level: bool) {
-    if raises_level {
+fn confirm(cluster: &Cluster, level: u32) {
+    if level < EDGE_LEVEL {
         assert!(cluster.remove_addresses().is_err());
         assert!(cluster.refusal_of_an_edge().contains("nearstate upgrade confirm"));
     }
@@ -66,20 +86,8 @@ fn confirm(cluster: &Cluster, raises_level: bool) {
     cluster.remove_addresses().unwrap();
 }
 
-#[test]
-#[ignore = "long: .ci/long upgrades"]
-fn a_cluster_in_memory_keeps_all_flows_during_an_upgrade() {
-    upgrade_each_release("memory");
-}
-
-#[test]
-#[ignore = "long: .ci/long upgrades"]
-fn a_durable_cluster_keeps_all_flows_during_an_upgrade() {
-    upgrade_each_release("disk");
-}
-
 /// The short form needs no other build: this program replaces itself.
 #[test]
 fn a_cluster_keeps_all_flows_during_a_rolling_restart() {
-    upgrade(Path::new(process::PROGRAM), false, "memory");
+    upgrade(Path::new(process::PROGRAM), LEVEL, "memory");
 }

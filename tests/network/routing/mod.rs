@@ -4,4 +4,5 @@ mod attachments;
 mod bgp;
 mod edge;
 mod tenants;
+mod trunk;
 mod zones;

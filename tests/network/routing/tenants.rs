@@ -1,8 +1,6 @@
 //! Two tenants and the cluster's own chain each have a Linux host 10.0.0.2, and share one server.
-//!
-//! Open vSwitch tags the frames in user space, because not every kernel has devices for VLANs.
 
-use super::zones::switch;
+use super::trunk::{connect, switch};
 use crate::ports::{FORM, counters};
 use crate::rig::{NODES, PROGRAM, Rig, Running, SERVER, can_use};
 use nearstate_test_rig::node_file::NodeFile;
@@ -56,15 +54,6 @@ impl Tenant {
     fn text(&self, bytes: usize) -> Vec<u8> {
         self.name.bytes().cycle().take(bytes).collect()
     }
-}
-
-fn connect(rig: &Rig, cable: &str, host: &str, link: &str, address: &str) {
-    let space = rig.name(host);
-    rig.run(NODES, &format!("ip link add {cable} up type veth peer name {link} netns {space}"));
-    rig.run(host, &format!("ip addr add {address}/24 dev {link}"));
-    rig.run(host, &format!("ip link set {link} up"));
-    // The switch completes no checksums.
-    rig.run(host, &format!("ethtool -K {link} tx off"));
 }
 
 /// Lets a host count the IP packets that arrive from an address, before it joins fragments.

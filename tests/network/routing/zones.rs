@@ -1,7 +1,6 @@
 //! `examples/dmz.toml` passes the same connections as Linux with nftables and the same policy.
-//!
-//! Open vSwitch tags the frames in user space, because not every kernel has devices for VLANs.
 
+use super::trunk::switch;
 use crate::rig::{NODES, PROGRAM, Rig, Running, can_use};
 use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeSet;
@@ -61,30 +60,6 @@ else:
         threading.Thread(target=serve, args=[socket.create_server(('', port))]).start()
     print('ready', flush=True)
 ";
-
-/// Connects hosts to the trunk `eth1`, each in its VLAN. VLAN 1 has no tag there.
-pub(super) fn switch(rig: &Rig, vlans: &[(&str, u16)]) -> Vec<Running> {
-    let mut running = Vec::new();
-    rig.run(NODES, "ip link add eth1 up type veth peer name trunk");
-    rig.run(NODES, "ip link set trunk up");
-    rig.run(NODES, "ethtool -K eth1 tx off");
-    rig.run(NODES, "ovsdb-tool create db /usr/share/openvswitch/vswitch.ovsschema");
-    for words in ["ovsdb-server db --remote=punix:socket", "ovs-vswitchd unix:socket"] {
-        let mut daemon = rig.command(NODES, &format!("{words} --no-chdir -vsyslog:off"));
-        let child = daemon.env("OVS_RUNDIR", rig.directory.path()).stderr(Stdio::null()).spawn();
-        running.push(Running { child: child.unwrap(), line: words.to_owned() });
-    }
-    let port = |(name, vlan): &(&str, u16)| format!(" -- add-port lan {name} tag={vlan}");
-    let socket = rig.directory.path().join("socket");
-    let words = format!(
-        "ovs-vsctl --retry --timeout=60 --db=unix:{} add-br lan -- set bridge lan \
-         datapath_type=netdev -- add-port lan trunk tag=1 vlan_mode=native-untagged{}",
-        socket.display(),
-        String::from_iter(vlans.iter().map(port)),
-    );
-    rig.run(NODES, &words);
-    running
-}
 
 /// The hosts with their servers, around a gateway that is not set up yet.
 struct Site {
