@@ -2,7 +2,7 @@
 
 use core::fmt;
 use core::ops::Range;
-use nearstate_sim::{Counts, FollowerHits, Options, Outcome, Recording, simulate};
+use nearstate_sim::{Counts, Coverage, FollowerHits, Options, Outcome, Recording, simulate};
 use std::error::Error;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::Path;
@@ -27,6 +27,7 @@ pub struct Totals {
     follower_hits: FollowerHits,
     unknown: usize,
     faults: Counts,
+    coverage: Coverage,
 }
 
 impl Totals {
@@ -41,6 +42,7 @@ impl Totals {
         self.unknown += outcome.unknown;
         self.simulated += Duration::from_nanos(outcome.lasted.0);
         self.faults.add_all(&outcome.faults);
+        self.coverage.add_all(&outcome.coverage);
     }
 }
 
@@ -52,7 +54,7 @@ impl fmt::Display for Totals {
         writeln!(f, "{operations} operations checked, the outcome of {unknown} unknown")?;
         writeln!(f, "{packets} packets checked, {kernel_packets} forwarded by a kernel path")?;
         writeln!(f, "{}", self.follower_hits)?;
-        write!(f, "{faults}")
+        write!(f, "{}{faults}", self.coverage)
     }
 }
 

@@ -25,7 +25,10 @@ use client::Habits;
 pub use cluster::{Followers, Outcome};
 pub use evidence::follower_checks::FollowerHits;
 pub use functions::FunctionScenario;
+#[doc(hidden)]
+pub use functions::{Coverage, TalkCounts};
 pub use traffic::recording::Recording;
+use traffic::wires::Tenant;
 pub use world::fault_targets::Aim;
 pub use world::faults::{Counts, Kind};
 pub use world::network::Traffic;
@@ -122,9 +125,50 @@ pub fn simulate_function(
     options: &Options,
     scenario: FunctionScenario,
 ) -> std::io::Result<Outcome> {
+    let play = functions::Play::new(scenario, Tenant::Default, dice::Dice::new(!seed));
+    simulate_play(seed, options, play)
+}
+
+/// Does [`simulate_function`] in the chain of a tenant beside `default`.
+///
+/// # Errors
+/// As [`simulate`].
+#[doc(hidden)]
+pub fn simulate_function_as_tenant(
+    seed: u64,
+    options: &Options,
+    scenario: FunctionScenario,
+) -> std::io::Result<Outcome> {
+    let play = functions::Play::new(scenario, Tenant::Other, dice::Dice::new(!seed));
+    simulate_play(seed, options, play)
+}
+
+/// Runs a simulation in which `default` and a tenant have a chain that the seed draws from all
+/// functions. The options change as in [`simulate_function`].
+///
+/// # Errors
+/// As [`simulate`].
+#[doc(hidden)]
+pub fn simulate_together(seed: u64, options: &Options) -> std::io::Result<Outcome> {
+    simulate_play(seed, options, functions::Play::together(seed, false))
+}
+
+/// Sends the same packets through that chain of both tenants without faults, and compares frames,
+/// drops, counters and reports.
+///
+/// # Errors
+/// As [`simulate`].
+#[doc(hidden)]
+pub fn compare_tenants(seed: u64, options: &Options) -> std::io::Result<Outcome> {
+    // Each of three nodes has all replicas, so the one with the packets can answer all questions.
+    let options =
+        Options { nodes: Some(3), aim: Some(Aim::Anything), key_changes: false, ..options.clone() };
+    simulate_play(seed, &options, functions::Play::together(seed, true))
+}
+
+fn simulate_play(seed: u64, options: &Options, play: functions::Play) -> std::io::Result<Outcome> {
     let regions = tempfile::tempdir()?;
     let options = cluster::options_for_functions(seed, options);
-    let play = functions::Play::new(scenario, dice::Dice::new(!seed));
     Ok(cluster::Cluster::new(dice::Dice::new(seed), regions.path(), &options, Some(play), None)
         .run())
 }

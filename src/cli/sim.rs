@@ -9,7 +9,8 @@ use core::ops::Range;
 use nearstate_lab::{Totals, open_recording, simulate_each};
 use nearstate_sim::evidence::Violation;
 use nearstate_sim::{
-    Aim, FunctionScenario, Options, Outcome, Profile, simulate, simulate_edge, simulate_function,
+    Aim, FunctionScenario, Options, Outcome, Profile, compare_tenants, simulate, simulate_edge,
+    simulate_function, simulate_function_as_tenant, simulate_together,
 };
 use std::io::{BufWriter, Write as _};
 use std::path::PathBuf;
@@ -60,6 +61,17 @@ pub(super) struct SimArgs {
     #[arg(long, value_name = "NAME", conflicts_with_all = ["profile", "pcap"])]
     #[arg(value_parser = function_names())]
     function: Option<String>,
+    /// Run that scenario in the chain of a tenant, behind routers
+    #[arg(long, requires = "function")]
+    as_tenant: bool,
+    /// Draw a chain from all functions, with IPv6, NAT64, zones and uplinks, and run it as `default`
+    /// and as another tenant
+    #[arg(long, conflicts_with_all = ["profile", "pcap", "function", "edge"])]
+    together: bool,
+    /// Inject no faults, send the same packets to both tenants, and compare their frames, drops,
+    /// counters and reports
+    #[arg(long, requires = "together", conflicts_with_all = ["nodes", "aim", "key_changes"])]
+    compare_tenants: bool,
     /// Let the cluster also be a provider edge, with BGP sessions that must survive all faults
     #[arg(long, conflicts_with = "function")]
     edge: bool,
@@ -96,6 +108,9 @@ impl SimArgs {
             ("profile", name(self.profile.as_ref().and_then(ValueEnum::to_possible_value))),
             ("pcap", self.pcap.as_ref().map(|path| path.display().to_string())),
             ("function", self.scenario(seed).map(|scenario| scenario.name().to_owned())),
+            ("as-tenant", self.as_tenant.then(String::new)),
+            ("together", self.together.then(String::new)),
+            ("compare-tenants", self.compare_tenants.then(String::new)),
             ("edge", self.edge.then(String::new)),
             ("aim", name(self.aim.as_ref().and_then(ValueEnum::to_possible_value))),
             ("key-changes", self.key_changes.then(String::new)),
@@ -209,7 +224,7 @@ impl FormatTime for SimulationTime {
 pub(super) fn run(args: &SimArgs) -> CommandResult {
     // Logs of nodes under faults are off unless the operator asks for them.
     start_log("off", SimulationTime, std::io::stderr)?;
-    if args.function.is_some() && matches!(args.aim, Some(AimName::Upgrades)) {
+    if (args.function.is_some() || args.together) && matches!(args.aim, Some(AimName::Upgrades)) {
         return Err("release 0.1.0 lacks these functions: choose another --aim".into());
     }
     let recording = args.pcap.as_deref().map(open_recording).transpose()?;
@@ -225,7 +240,10 @@ pub(super) fn run(args: &SimArgs) -> CommandResult {
     };
     let began = Instant::now();
     let simulate = |seed| match args.scenario(seed) {
+        Some(scenario) if args.as_tenant => simulate_function_as_tenant(seed, &options, scenario),
         Some(scenario) => simulate_function(seed, &options, scenario),
+        None if args.compare_tenants => compare_tenants(seed, &options),
+        None if args.together => simulate_together(seed, &options),
         None if args.edge => simulate_edge(seed, &options),
         None => simulate(seed, &options),
     };
@@ -285,6 +303,8 @@ mod tests {
                 " --faulty 5 --profile packets --aim leases",
             ),
             ("sim --function meter", " --function meter"),
+            ("sim --as-tenant --function ftp", " --function ftp --as-tenant"),
+            ("sim --together --compare-tenants", " --together --compare-tenants"),
             ("sim --pcap x.pcap", " --pcap x.pcap"),
             ("sim --aim leases --key-changes", " --aim leases --key-changes"),
         ];

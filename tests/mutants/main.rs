@@ -9,7 +9,7 @@ use nearstate::store::mutant::Mutant;
 use nearstate_sim::evidence::Violation;
 use nearstate_sim::{
     Aim, Followers, FunctionScenario, Options, Profile, simulate, simulate_edge, simulate_function,
-    simulate_with_followers,
+    simulate_together, simulate_with_followers,
 };
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
@@ -28,6 +28,7 @@ enum Load {
     /// The scenario with this name.
     Function(&'static str),
     Edge,
+    Together,
 }
 
 const REGISTERS: Needs = Needs(false, Load::Of(Profile::Registers), Aim::Anything);
@@ -44,6 +45,7 @@ const UPGRADES: Needs = Needs(false, Load::Of(Profile::Packets), Aim::Upgrades);
 const RESTORED: Needs = Needs(true, Load::Of(Profile::Registers), Aim::Operators);
 const SIGNATURES: Needs = Needs(false, Load::Function("ips"), Aim::Anything);
 const EDGE: Needs = Needs(false, Load::Edge, Aim::Anything);
+const TOGETHER: Needs = Needs(false, Load::Together, Aim::Anything);
 const TROUBLED: Load = Load::AtFollowers(Profile::Registers, Followers::Troubled);
 const HOLDERS: Needs = Needs(false, TROUBLED, Aim::Anything);
 const DRIFTING_HOLDERS: Needs = Needs(true, TROUBLED, Aim::Leases);
@@ -103,6 +105,7 @@ const MUTANTS: &[(u8, AnyMutant, Needs, u64)] = &[
     (46, AnyMutant::GateWithoutMargin, DRIFTING_HOLDERS, 13),
     (47, AnyMutant::ReplicaLeaseFromAnswer, HOLDERS, 2),
     (48, AnyMutant::HoldersSendNoNotes, CALM_HOLDERS, 1),
+    (49, AnyMutant::CacheWithoutTenant, TOGETHER, 1),
     (51, AnyMutant::AcknowledgesBeforeCommit, EDGE, 6),
     (52, AnyMutant::GivesLabelTwice, EDGE, 1),
 ];
@@ -150,6 +153,7 @@ fn broken_with(
             Load::Of(profile) => with(profile, Followers::Idle),
             Load::AtFollowers(profile, followers) => with(profile, followers),
             Load::Edge => simulate_edge(seed, &options),
+            Load::Together => simulate_together(seed, &options),
             Load::Function(name) => {
                 let scenario = FunctionScenario::all().iter().find(|it| it.name() == name);
                 simulate_function(seed, &options, *scenario.expect("the scenario exists"))

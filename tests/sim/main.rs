@@ -1,6 +1,8 @@
 //! Whole clusters in one thread each: the same seed does the same twice, and seeds that once failed
 //! do so no more. `cargo run --release -- sim --seeds 0..300` tries more, and faster.
 
+mod together;
+
 use nearstate_sim::{
     Counts, Followers, FunctionScenario, Options, Profile, Recording, simulate, simulate_edge,
     simulate_function, simulate_with_followers, simulate_with_placement,

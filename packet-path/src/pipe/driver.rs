@@ -31,10 +31,11 @@ use crate::pipe::load_watch::{Load, LoadWatch};
 use crate::pipe::next_hop_log;
 use crate::pipe::pipe_output::{FromRouter, Ledger, PipeOutput};
 use crate::pipe::siblings::Sibling;
-use crate::pipe::{Output as _, Pipe, Stages};
+use crate::pipe::{Output as _, Pipe, Stages, SteeredChain};
 use crate::port::Port;
 use crate::port::interface::InterfaceError;
 use crate::router::Router;
+use crate::state::cluster::ClusterAccess;
 use crate::state::forwarding::Forwarding;
 use crate::state_access::StateAccess;
 use crate::tail::TAILS_MAX;
@@ -43,7 +44,7 @@ use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
 use errands::{Edge, Errands};
 use nearstate_store::host::clock;
-use nearstate_store::{Doorbell, Time};
+use nearstate_store::{Doorbell, TenantId, Time};
 use std::io;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
@@ -179,6 +180,62 @@ where
     let errands = driver.errands.clone();
     let thread = thread::Builder::new().name(name.to_owned()).spawn(move || driver.run())?;
     Ok(PipeHandle { thread, counters, drops, bell, stop, announcer, errands })
+}
+
+/// The driver of a pipe without a thread. The simulator runs its rounds.
+#[doc(hidden)]
+pub struct SteppedDriver(Driver<ClusterAccess, SteeredChain>);
+
+impl SteppedDriver {
+    /// Does [`spawn_sibling`] without starting a thread.
+    #[must_use]
+    pub fn new(pipe: Pipe<ClusterAccess>, wires: Wires, sibling: Sibling) -> Self {
+        Self(Driver::new(pipe, wires, sibling, Arc::default()))
+    }
+
+    /// Runs one round. Returns whether there was work.
+    pub fn round(&mut self) -> bool {
+        self.0.round()
+    }
+
+    /// Returns when a thread would wake without a packet or a ring of its bell.
+    #[must_use]
+    pub fn wakes_at(&self) -> Time {
+        self.0.next_deadline().into_iter().fold(self.0.next_link_check, Time::min)
+    }
+
+    /// Whether a network card reads, which rings no bell.
+    pub fn must_poll(&mut self) -> bool {
+        self.0.pipe.access_mut().must_poll()
+    }
+
+    /// Returns the version of the settings by which the pipe serves a tenant, if it does.
+    #[must_use]
+    pub fn version_of(&self, tenant: TenantId) -> Option<u64> {
+        self.0.pipe.version_of(tenant)
+    }
+
+    /// Returns the pipe's counters.
+    #[must_use]
+    pub const fn counters(&self) -> &Arc<Counters> {
+        &self.0.counters
+    }
+
+    /// Returns the log of the last dropped packets.
+    #[must_use]
+    pub const fn drops(&self) -> &Arc<DropLog> {
+        &self.0.drops
+    }
+
+    /// Returns the control for announcements.
+    #[must_use]
+    pub fn announcer(&self) -> Announcer {
+        self.0.announcer.clone()
+    }
+
+    pub(crate) fn errands(&self) -> Arc<Errands> {
+        self.0.errands.clone()
+    }
 }
 
 struct Driver<S, C> {
@@ -466,12 +523,15 @@ impl<S: StateAccess, C: Stages> Driver<S, C> {
         }
     }
 
+    fn next_deadline(&self) -> Option<Time> {
+        let of_router = self.router.as_ref().and_then(Router::next_deadline);
+        self.pipe.next_deadline().into_iter().chain(of_router).min()
+    }
+
     fn time_to_sleep(&self) -> Duration {
         let until = |at: Time| Duration::from_nanos(at.since_ns(clock::boot_now()));
-        let of_router = self.router.as_ref().and_then(Router::next_deadline);
-        let first = self.pipe.next_deadline().into_iter().chain(of_router).min();
         let longest = if self.port.is_behind() { BACKLOG_SLEEP_MAX } else { SLEEP_MAX };
-        first.map_or(longest, until).min(longest)
+        self.next_deadline().map_or(longest, until).min(longest)
     }
 }
 

@@ -469,7 +469,8 @@ impl Output for PipeOutput<'_> {
         self.note_drop(&frame, Cause { own: refused.reason, ..Cause::of(reason) });
         self.drop_tail(&frame, reason);
         self.set_metered(&mut frame, false);
-        self.port.report_drop(frame.tag, reason);
+        let name = refused.reason.map(|term| term.name);
+        self.port.report_refusal(frame.tag, reason, name, refused.tells_sender);
         let router = self.router.as_mut();
         let is_answer = if refused.tells_sender {
             reset::answer(&mut frame).unwrap_or_else(|| {

@@ -85,6 +85,18 @@ pub trait Port: Send {
     /// that.
     fn report_drop(&mut self, tag: u64, reason: DropReason);
 
+    /// Does the same for a packet of the pipe. `name` is the reason of the function that dropped it.
+    #[doc(hidden)]
+    fn report_refusal(
+        &mut self,
+        tag: u64,
+        class: DropReason,
+        _name: Option<&'static str>,
+        _tells_sender: bool,
+    ) {
+        self.report_drop(tag, class);
+    }
+
     /// Returns the doorbell that the other end rings when frames arrive, if there is one. An idle
     /// pipe waits for it.
     fn bell(&self) -> Option<Arc<Doorbell>>;

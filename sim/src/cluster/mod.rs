@@ -19,13 +19,14 @@ mod scripted;
 mod settings_changes;
 mod slot_moves;
 mod steering;
+mod tenants;
 mod timed_faults;
 mod upgrades;
 
 use crate::dice::Dice;
 use crate::evidence::follower_checks::{FollowerChecks, FollowerHits};
 use crate::evidence::{self, Contents, History, SHARDS, Violation};
-use crate::functions::Play;
+use crate::functions::{Coverage, Play};
 use crate::log::{self, Line};
 use crate::processes::maps::{self, Maps};
 use crate::processes::orchestrator::SimulatedOrchestrator;
@@ -146,6 +147,9 @@ pub struct Outcome {
     pub lasted: Time,
     /// Duration of the recovery after the last fault.
     pub recovered_ns: u64,
+    /// What a cluster with all functions together has drawn, and what has passed.
+    #[doc(hidden)]
+    pub coverage: Coverage,
     /// All events.
     pub(crate) lines: Vec<Line>,
 }
@@ -188,6 +192,7 @@ pub(crate) struct Cluster {
     play: Option<Play>,
     /// The peers of a provider edge, if the cluster is one.
     pub(crate) edge: Option<EdgePlay>,
+    tenants: tenants::TenantOperator,
     kernel_packets: u64,
     /// Average time between the starts of two flows.
     pub(crate) flow_interval_ns: u64,
@@ -221,7 +226,7 @@ fn draw_packets(
     let drawn = if dice.below(3) == 0 { Profile::Packets } else { Profile::Registers };
     let topology = if dice.below(3) == 0 { Topology::LoadBalancer } else { Topology::Nat };
     let packets = match (play, asked.unwrap_or(drawn)) {
-        (Some(play), _) => Some(PacketSettings::scripted(&play.documents(), dice.word() as u32)),
+        (Some(play), _) => Some(play.settings(dice.word() as u32)),
         (None, Profile::Registers) => None,
         (None, Profile::Packets) => Some(PacketSettings::new(topology, dice.word() as u32)),
     };
@@ -282,7 +287,10 @@ impl Cluster {
         play: Option<Play>,
         followers: Option<Followers>,
     ) -> Self {
-        let scenario = Scenario::draw(&mut dice, options.durable, options.aim);
+        let mut scenario = Scenario::draw(&mut dice, options.durable, options.aim);
+        if play.as_ref().is_some_and(Play::is_calm) {
+            scenario.calm_down();
+        }
         let followers = followers.unwrap_or_else(|| Followers::draw(&dice, &scenario));
         log::note_for(NodeId(0), format!("{scenario}; {}", followers.name()));
         let network = Network::new(dice.word(), scenario.link_conditions);
@@ -318,6 +326,7 @@ impl Cluster {
             streams: Streams::default(),
             play,
             edge: None,
+            tenants: tenants::TenantOperator::default(),
             kernel_packets: 0,
             flow_interval_ns: options.faulty_ns / FLOWS,
             last_steered: HostId(0),
@@ -375,7 +384,8 @@ impl Cluster {
     }
 
     fn finish(mut self) -> Outcome {
-        let scripted = self.finish_script() + self.edge.as_ref().map_or(0, |it| it.packets);
+        let (decided, coverage) = self.finish_script();
+        let scripted = decided + self.edge.as_ref().map_or(0, |it| it.packets);
         let carries_packets = self.carries_packets();
         let voters = shards().filter_map(|shard| Some((shard, self.leader(shard)?.voters)));
         let voters: BTreeMap<ShardId, Vec<NodeId>> = voters.collect();
@@ -429,6 +439,7 @@ impl Cluster {
             unknown: histories.values().map(History::unknown).sum(),
             lasted,
             recovered_ns: self.recovered_ns,
+            coverage,
             lines,
         }
     }
@@ -471,6 +482,7 @@ impl Cluster {
         self.change_scripted_records();
         self.end_entries();
         self.run_edge();
+        self.change_tenants();
         self.phase = self.go_on();
         self.check_followers();
         self.check_operator_properties();
@@ -491,7 +503,9 @@ impl Cluster {
     /// Starts the load on new nodes.
     fn load_new_nodes(&mut self) {
         let now = self.simulation.now;
-        if !matches!(self.phase, Phase::Faults | Phase::Recovering(_) | Phase::Healthy(_)) {
+        let is_loaded =
+            matches!(self.phase, Phase::Faults | Phase::Recovering(_) | Phase::Healthy(_));
+        if !is_loaded && !self.needs_routers() {
             return;
         }
         self.operators.forms_again &= !self.can_lose_one();

@@ -24,6 +24,7 @@ impl Cluster {
             }
             _ => None,
         };
+        let missing = missing.or_else(|| self.missing_in_tenants());
         let is_late = |since: Time| now.since_ns(since) > RECOVERY_NS;
         match self.phase {
             Phase::Forms if missing.is_none() => self.begin_faults(),
@@ -53,7 +54,7 @@ impl Cluster {
                     Some(play) => play.is_over(now, since) && self.owned_entries().is_some(),
                     None => self.flows.are_finished(),
                 };
-                if is_over { Phase::Done } else { self.phase }
+                if is_over && self.has_reports() { Phase::Done } else { self.phase }
             }
             Phase::Draining(_) => {
                 let processes = self.simulation.processes_mut();
@@ -75,12 +76,18 @@ impl Cluster {
     /// All nodes have joined: starts the load and the faults.
     fn begin_faults(&mut self) -> Phase {
         let now = self.simulation.now;
+        if self.is_calm() {
+            self.simulation.order(now, Order::BeginFlow);
+            return Phase::Healthy(now.plus_ns(self.faulty_ns));
+        }
         self.simulation.order(now.plus_ns(self.faulty_ns), Order::EndFaults);
         let hold_ups = self.scenario.hold_ups;
         self.simulation.common.hold_ups = hold_ups;
         for process in self.simulation.processes_mut() {
             process.hold_up(hold_ups);
-            process.load();
+            if !process.is_used() {
+                process.load();
+            }
         }
         self.delay_last_host();
         self.schedule_next_fault();

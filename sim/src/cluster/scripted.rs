@@ -4,7 +4,7 @@ use super::steering::HOST_DELAY_NS;
 use super::{Cluster, Order, Phase, shards};
 use crate::Options;
 use crate::dice::Dice;
-use crate::functions::{Play, Sending};
+use crate::functions::{Coverage, Play, Sending};
 use crate::processes::packet_half::Ended;
 use crate::world::fault_targets::Aim;
 use crate::world::faults::Scenario;
@@ -40,13 +40,19 @@ impl Cluster {
     }
 
     pub(super) fn judge_scripted(&mut self, (at, tag, version, outcome): Ended) {
-        let common = &self.simulation.common;
-        let (Some(play), Some(settings)) = (&mut self.play, &common.packets) else { return };
-        let documents = common.settings_log.documents(common.maps.cluster());
-        // The founder writes the first version in its own words.
-        let document = documents.get(&version).and_then(|text| settings.number_of(text));
-        play.on_outcome(at, tag, document.unwrap_or(0), outcome);
+        let document = self.document_of(version);
+        let Some(play) = &mut self.play else { return };
+        play.on_outcome(at, tag, document, outcome);
         self.schedule_scripted(at);
+    }
+
+    /// Returns the number of the script's document in a version of the cluster's own settings.
+    pub(super) fn document_of(&self, version: u64) -> usize {
+        let common = &self.simulation.common;
+        let documents = common.settings_log.documents(common.maps.cluster());
+        let text = documents.get(&version);
+        // The founder writes the first version in its own words.
+        text.and_then(|text| common.packets.as_ref()?.number_of(text)).unwrap_or(0)
     }
 
     /// Gives the script's change of the records to the first node that runs.
@@ -61,14 +67,16 @@ impl Cluster {
         }
     }
 
-    /// Runs the last checks of the script. Returns the number of its checked packets.
-    pub(super) fn finish_script(&mut self) -> u64 {
-        let Some(play) = self.play.take() else { return 0 };
+    /// Runs the last checks of the script. Returns the number of its checked packets, and
+    /// what they have covered.
+    pub(super) fn finish_script(&mut self) -> (u64, Coverage) {
+        let Some(mut play) = self.play.take() else { return Default::default() };
         let decided = play.decided() as u64;
         let entries = self.owned_entries().filter(|_| self.phase == Phase::Done);
         let alerts = self.simulation.common.packets.as_ref().map(|packets| packets.alerts.take());
-        self.broken.extend(play.finish(entries.as_deref(), alerts.unwrap_or_default()));
-        decided
+        let reports = self.tenants.reports();
+        self.broken.extend(play.finish(entries.as_deref(), alerts.unwrap_or_default(), reports));
+        (decided, play.coverage(&self.tenants.running(), self.tenants.changes()))
     }
 
     /// Returns the entries of all shards, or `None` while one has no leader.

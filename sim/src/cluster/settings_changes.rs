@@ -72,9 +72,7 @@ impl Cluster {
         if *denies {
             return Some(format!("version {newest} of the settings denies flows"));
         }
-        let is_old = |process: &&Process| {
-            process.packet_halves.iter().any(|half| half.settings_version() != *newest)
-        };
+        let is_old = |process: &&Process| process.settings_versions().any(|it| it != *newest);
         let old = self.simulation.processes().map(|(_, process)| process).find(is_old)?;
         Some(format!("{} has not loaded version {newest} of the settings", old.node()))
     }

@@ -85,6 +85,9 @@ impl Cluster {
                 return Some(open.swap_remove(at));
             }
         }
+        if self.is_calm() {
+            open.truncate(1);
+        }
         if open.len() > 1 {
             open.retain(|(host, _)| *host != self.last_steered);
         }
@@ -99,6 +102,7 @@ impl Cluster {
         let Interface { member, process, .. } = interface;
         log::note_for(member, format!("{} comes from {}", name(sent.tag), words::side(sent.side)));
         let at = self.simulation.now;
+        let is_calm = self.is_calm();
         let host_state = self.simulation.host_state(host);
         let clock = host_state.hardware.rate;
         let forwarded = interface.forward(at, clock, &sent);
@@ -116,14 +120,16 @@ impl Cluster {
         // Packets of a flow may arrive at any pipe, as they may at any node. Only one pipe can keep
         // the order of a stream.
         let choice = stream_of(sent.tag).map_or(sent.tag.count_ones().into(), |(stream, _)| stream);
-        let pipes = running.packet_halves.len();
-        running.packet_halves[choice as usize % pipes].put(sent);
+        running.put(if is_calm { 0 } else { choice as usize }, sent);
         self.simulation.run(host);
         self.simulation.collect_arrivals();
     }
 
     /// Collects the results of all pipes, and judges them.
     pub(crate) fn collect_packets(&mut self) {
+        if self.routed().is_some() {
+            return self.collect_routed_packets();
+        }
         let processes = self.simulation.processes_mut();
         let outcomes: Vec<_> = processes
             .flat_map(|process| &mut process.packet_halves)

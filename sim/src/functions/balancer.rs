@@ -71,6 +71,11 @@ impl Script for Balanced {
         ["hash", "least-connections"].map(document).into()
     }
 
+    /// A tenant has no health checks, so the verdicts must leave its backends alone.
+    fn documents_of_tenant(&self) -> Vec<String> {
+        self.documents().iter().map(|text| text.replace("check = {}\n", "")).collect()
+    }
+
     fn change_records(&mut self, hosts: &mut Hosts, known: &Records) -> Option<RecordChange> {
         (hosts.dice.below(VERDICTS_ONE_OF) == 0).then(|| {
             let chain = ClusterDocument::parse(&document("hash")).expect("it is valid").chain;

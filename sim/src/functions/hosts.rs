@@ -1,16 +1,20 @@
 //! The hosts of a scenario: they repeat each packet until a chain has decided on it.
 
-use super::{FunctionScenario, Script};
+use super::together::Together;
+use super::{Coverage, FunctionScenario, Script};
 use crate::dice::Dice;
 use crate::evidence::Violation;
 use crate::traffic::alerts::WrittenAlert;
+use crate::traffic::packet_settings::{PacketSettings, RoutedSettings};
+use crate::traffic::reports::{Report, Running};
 use crate::traffic::test_flows::{PacketOutcome, SCRIPTED, SentPacket, is_passing};
-use crate::words;
+use crate::traffic::wires::{self, Attachment, Tenant, Wire, WireOutcome};
+use crate::{log, words};
 use core::fmt;
 use nearstate_nf_node::extension::Refused;
 use nearstate_placement::Side;
 use nearstate_placement::system::records::{RecordChange, Records};
-use nearstate_store::{Entry, Key, Time};
+use nearstate_store::{Entry, Key, NodeId, Time};
 
 /// A script's name for a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,6 +36,8 @@ pub(super) enum Fate {
 pub(super) struct Verdict {
     pub(super) step: Step,
     pub(super) fate: Fate,
+    /// The wire by which the frame has left a node with a router.
+    pub(super) wire: Option<Wire>,
     /// The index of the deciding pipe's settings in [`Script::documents`].
     pub(super) document: usize,
     /// Number of copies that the host has sent. Each may have changed state.
@@ -57,6 +63,8 @@ impl fmt::Display for Verdict {
 
 struct Packet {
     step: Step,
+    /// The tenant that must decide on it.
+    tenant: Tenant,
     sent: SentPacket,
     copies: u64,
     sent_at: Time,
@@ -76,6 +84,10 @@ pub(super) struct Hosts {
     pub(super) is_healthy: bool,
     /// The alerts of all nodes. It is empty before [`Script::finish`].
     pub(super) alerts: Vec<WrittenAlert>,
+    /// The reports of a calm cluster on both tenants. It is empty before [`Script::finish`].
+    pub(super) reports: Vec<Report>,
+    /// The tenant of a function's scenario.
+    tenant: Tenant,
     packets: Vec<Packet>,
     unscheduled: Vec<Sending>,
     broken: Vec<Violation>,
@@ -89,15 +101,41 @@ impl Hosts {
 
     /// Does the same after a pause.
     pub(super) fn send_after(&mut self, delay_ms: u64, step: Step, side: Side, frame: Vec<u8>) {
+        let wire = Wire { tenant: self.tenant, attachment: side.into() };
+        self.send_on(delay_ms, step, self.tenant, wire, frame);
+    }
+
+    /// Sends a tenant's frame on a wire.
+    pub(super) fn send_on(
+        &mut self,
+        delay_ms: u64,
+        step: Step,
+        tenant: Tenant,
+        wire: Wire,
+        frame: Vec<u8>,
+    ) {
         let packet = self.packets.len();
-        let sent = SentPacket { tag: SCRIPTED.start + packet as u64, side, frame };
-        self.packets.push(Packet { step, sent, copies: 0, sent_at: Time(0), is_decided: false });
+        let tag = SCRIPTED.start + packet as u64;
+        let sent = SentPacket { tag, side: wire.side(), frame: wire.tag(frame) };
+        self.packets.push(Packet {
+            step,
+            tenant,
+            sent,
+            copies: 0,
+            sent_at: Time(0),
+            is_decided: false,
+        });
         self.unscheduled.push(Sending { packet, delay_ms });
     }
 
     /// Reports that the function has broken its promise (F1).
     pub(super) fn report(&mut self, text: String) {
-        self.broken.push(Violation { property: "F1", text });
+        self.report_as("F1", text);
+    }
+
+    /// Reports that another property is broken.
+    pub(super) fn report_as(&mut self, property: &'static str, text: String) {
+        self.broken.push(Violation { property, text });
     }
 }
 
@@ -106,17 +144,60 @@ pub(crate) struct Play {
     script: Box<dyn Script>,
     hosts: Hosts,
     talks: usize,
+    is_calm: bool,
 }
 
 impl Play {
-    pub(crate) fn new(scenario: FunctionScenario, dice: Dice) -> Self {
-        let (alerts, packets, unscheduled, broken) = Default::default();
-        let hosts = Hosts { dice, is_healthy: false, alerts, packets, unscheduled, broken };
-        Self { script: (scenario.script)(), hosts, talks: 0 }
+    /// Begins a function's scenario in the chain of a tenant.
+    pub(crate) fn new(scenario: FunctionScenario, tenant: Tenant, dice: Dice) -> Self {
+        Self::of((scenario.script)(), tenant, dice)
     }
 
-    pub(crate) fn documents(&self) -> Vec<String> {
-        self.script.documents()
+    /// Begins the scenario with the functions that a seed draws.
+    pub(crate) fn together(seed: u64, is_calm: bool) -> Self {
+        let mut dice = Dice::new(!seed);
+        let script = Box::new(Together::new(seed, is_calm, &mut dice));
+        Self { is_calm, ..Self::of(script, Tenant::Default, dice) }
+    }
+
+    fn of(script: Box<dyn Script>, tenant: Tenant, dice: Dice) -> Self {
+        let (alerts, reports, packets, unscheduled, broken) = Default::default();
+        let hosts = Hosts {
+            dice,
+            is_healthy: false,
+            alerts,
+            reports,
+            tenant,
+            packets,
+            unscheduled,
+            broken,
+        };
+        Self { script, hosts, talks: 0, is_calm: false }
+    }
+
+    /// Whether the scenario needs a cluster without faults.
+    pub(crate) const fn is_calm(&self) -> bool {
+        self.is_calm
+    }
+
+    /// Returns the settings of the cluster.
+    pub(crate) fn settings(&self, steer_seed: u32) -> PacketSettings {
+        if self.hosts.tenant == Tenant::Default {
+            let routed = self.script.routed();
+            for line in routed.iter().flat_map(|routed| routed.node_tables.lines()) {
+                log::note_for(NodeId(0), format!("nodes have: {line}"));
+            }
+            return PacketSettings::scripted(&self.script.documents(), routed, steer_seed);
+        }
+        let own = "[chain]\nfunctions = ['firewall']\n".to_owned();
+        let sides = [Attachment::Inside, Attachment::Outside];
+        let file = |chain: String| wires::tenant_file(&sides, &chain);
+        let routed = RoutedSettings {
+            node_tables: own.clone() + &wires::router_tables(Tenant::Default, &sides),
+            tenant_files: self.script.documents_of_tenant().into_iter().map(file).collect(),
+            is_calm: false,
+        };
+        PacketSettings::scripted(&[own], Some(routed), steer_seed)
     }
 
     pub(crate) fn change_records(&mut self, known: &Records) -> Option<RecordChange> {
@@ -145,11 +226,51 @@ impl Play {
 
     /// Gives the script the outcome of a packet in a pipe with this document.
     pub(crate) fn on_outcome(&mut self, at: Time, tag: u64, document: usize, end: PacketOutcome) {
-        let Some(fate) = fate_of(end) else { return };
+        if let Some(fate) = fate_of(end) {
+            self.judge(self.verdict(at, tag, document, fate));
+        }
+    }
+
+    /// Returns the tenant that must decide on a packet.
+    pub(crate) fn tenant_of(&self, tag: u64) -> Tenant {
+        self.hosts.packets[(tag - SCRIPTED.start) as usize].tenant
+    }
+
+    /// Does [`Play::on_outcome`] for a node with a router. No frame may take a foreign wire (I1).
+    pub(crate) fn on_wire(&mut self, at: Time, tag: u64, document: usize, end: WireOutcome) {
+        let (side, frame, is_answer) = match end {
+            WireOutcome::Dropped { class, .. } if is_passing(class) => return,
+            WireOutcome::Dropped { name, tells_sender, .. } => {
+                let fate = if tells_sender { Fate::Rejected(name) } else { Fate::Dropped(name) };
+                return self.judge(self.verdict(at, tag, document, fate));
+            }
+            WireOutcome::Sent { side, frame, is_answer } => (side, frame, is_answer),
+        };
+        let (wire, frame) = Wire::untag(side, frame);
+        let verdict = Verdict { wire, ..self.verdict(at, tag, document, Fate::Left(side, frame)) };
+        let tenant = self.tenant_of(tag);
+        let is_shared = |wire: Wire| wire == Wire::SHARED && self.hosts.tenant == Tenant::Default;
+        if !wire.is_some_and(|wire| wire.tenant == tenant || is_shared(wire)) {
+            let wire = words::optional(wire);
+            self.hosts
+                .report_as("I1", format!("{verdict}: it is {tenant}'s, and its wire is {wire}"));
+        }
+        if is_answer {
+            self.script.on_answer(&mut self.hosts, &verdict)
+        } else {
+            self.judge(verdict)
+        }
+    }
+
+    fn verdict(&self, at: Time, tag: u64, document: usize, fate: Fate) -> Verdict {
         let packet = (tag - SCRIPTED.start) as usize;
-        let Packet { step, copies, sent_at, is_decided, .. } = self.hosts.packets[packet];
-        self.hosts.packets[packet].is_decided = true;
-        let verdict = Verdict { step, fate, document, copies, sent_at, at, packet };
+        let Packet { step, copies, sent_at, .. } = self.hosts.packets[packet];
+        Verdict { step, fate, wire: None, document, copies, sent_at, at, packet }
+    }
+
+    fn judge(&mut self, verdict: Verdict) {
+        let is_decided =
+            core::mem::replace(&mut self.hosts.packets[verdict.packet].is_decided, true);
         if is_decided {
             self.script.on_duplicate(&mut self.hosts, &verdict);
         } else {
@@ -169,15 +290,23 @@ impl Play {
 
     /// Returns all violations. `entries` is `None` if the simulation has ended early.
     pub(crate) fn finish(
-        mut self,
+        &mut self,
         entries: Option<&[(Key, Entry)]>,
         alerts: Vec<WrittenAlert>,
+        reports: Vec<Report>,
     ) -> Vec<Violation> {
         self.hosts.alerts = alerts;
+        self.hosts.reports = reports;
         if let Some(entries) = entries {
             self.script.finish(&mut self.hosts, entries);
         }
-        self.hosts.broken
+        core::mem::take(&mut self.hosts.broken)
+    }
+
+    /// Returns what has passed. The nodes have reported these functions, and the tenant has changed
+    /// so often.
+    pub(crate) fn coverage(&self, running: &Running, changes: u64) -> Coverage {
+        self.script.coverage().with_functions(running, changes)
     }
 }
 

@@ -5,6 +5,7 @@
 
 mod balancer;
 mod branches;
+mod coverage;
 mod ftp;
 mod guards;
 mod hosts;
@@ -12,7 +13,10 @@ mod meter;
 mod rate_limiter;
 mod rules;
 mod signatures;
+mod together;
 
+use crate::traffic::packet_settings::RoutedSettings;
+pub use coverage::{Coverage, TalkCounts};
 use hosts::{Fate, Hosts, Step, Verdict};
 pub(crate) use hosts::{Play, Sending};
 use nearstate_placement::system::records::{RecordChange, Records};
@@ -61,6 +65,16 @@ trait Script {
     /// operator applies any of them, and each pipe follows at its own time.
     fn documents(&self) -> Vec<String>;
 
+    /// Returns the documents without the keys that only the cluster's own chain may have.
+    fn documents_of_tenant(&self) -> Vec<String> {
+        self.documents()
+    }
+
+    /// Returns the routers and the tenant, if the script sends its packets on their wires.
+    fn routed(&self) -> Option<RoutedSettings> {
+        None
+    }
+
     /// Returns a change of the records that a node knows. The operator asks at each of its steps
     /// during the faults, and the change may be lost.
     fn change_records(&mut self, _hosts: &mut Hosts, _known: &Records) -> Option<RecordChange> {
@@ -76,6 +90,14 @@ trait Script {
 
     /// Checks the verdict on another copy of a repeated packet. It may come seconds late.
     fn on_duplicate(&mut self, _hosts: &mut Hosts, _verdict: &Verdict) {}
+
+    /// Checks a reset or an ICMP error with which a node with a router has answered a packet.
+    fn on_answer(&mut self, _hosts: &mut Hosts, _answer: &Verdict) {}
+
+    /// Returns what the script has drawn, and the talks that have reached their end.
+    fn coverage(&self) -> Coverage {
+        Coverage::default()
+    }
 
     /// Returns the time from the last new talk to [`Script::finish`], at most 15 s.
     fn rest_ms(&self) -> u64 {

@@ -7,6 +7,7 @@ pub(crate) mod old_release;
 pub(crate) mod orchestrator;
 pub(crate) mod packet_half;
 pub(crate) mod process;
+pub(crate) mod routed_half;
 pub(crate) mod settings_log;
 pub(crate) mod shared_settings;
 pub(crate) mod simulation;

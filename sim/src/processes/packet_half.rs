@@ -23,9 +23,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// Number of packets that the pipe may park.
-const PARKED_MAX: usize = 256;
+pub(super) const PARKED_MAX: usize = 256;
 /// Size of the pipe's flow cache.
-const SHORTCUTS: usize = 256;
+pub(super) const SHORTCUTS: usize = 256;
 
 /// Longest time between two looks for new settings. A real pipe looks after each burst, but other
 /// nodes may get new settings much earlier.
@@ -182,15 +182,8 @@ impl PacketHalf {
         if is_due {
             pipe.on_deadline(now, &mut exit);
         }
-        if pipe.access_mut().must_poll() && !will_ring.swap(true, Ordering::Relaxed) {
-            let delay = Duration::from_nanos(1 + dice.below(CARD_STEP_NS));
-            let bell = bell.clone();
-            let will_ring = will_ring.clone();
-            drop(tokio::spawn(async move {
-                tokio::time::sleep(delay).await;
-                will_ring.store(false, Ordering::Relaxed);
-                bell.ring();
-            }));
+        if pipe.access_mut().must_poll() {
+            ring_for_card(bell, will_ring, dice);
         }
         true
     }
@@ -206,6 +199,21 @@ impl PacketHalf {
     pub(crate) fn take_ended(&mut self) -> Vec<Ended> {
         core::mem::take(&mut self.ended)
     }
+}
+
+/// Rings a pipe's bell after the next step of its network card, unless a task will do so.
+pub(super) fn ring_for_card(bell: &Arc<Doorbell>, will_ring: &Arc<AtomicBool>, dice: &mut Dice) {
+    if will_ring.swap(true, Ordering::Relaxed) {
+        return;
+    }
+    let delay = Duration::from_nanos(1 + dice.below(CARD_STEP_NS));
+    let bell = bell.clone();
+    let will_ring = will_ring.clone();
+    drop(tokio::spawn(async move {
+        tokio::time::sleep(delay).await;
+        will_ring.store(false, Ordering::Relaxed);
+        bell.ring();
+    }));
 }
 
 pub(super) fn frame(sent: &SentPacket) -> Frame {

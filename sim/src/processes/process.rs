@@ -8,14 +8,18 @@ use crate::log::{self, Here, Member};
 use crate::processes::checked_access::CheckedAccess;
 use crate::processes::kernel_path::Interface;
 use crate::processes::packet_half::PacketHalf;
+use crate::processes::routed_half::{PipeParts, RoutedHalf};
 use crate::processes::shared_settings::{CAPACITY, Common};
 use crate::processes::simulation::HostState;
 use crate::processes::startup::{ExitReason, Origin, ProcessState, Startup, local_shards};
 use crate::replica::held;
 use crate::traffic::packet_settings::PacketSettings;
+use crate::traffic::test_flows::SentPacket;
+use crate::traffic::wires::Tenant;
 use crate::world::faults::HoldUps;
 use crate::world::host::{BackgroundTask, Host};
 use crate::world::network::Port;
+use futures::future::BoxFuture;
 use nearstate_nf_node::SteeredChain;
 use nearstate_nf_node::kernel_path::StandIn;
 use nearstate_nf_node::service::join::identify::Identity;
@@ -69,6 +73,8 @@ pub(crate) struct Process {
     clients: Vec<ClientTask>,
     /// The packet pipe, once it runs.
     pub(crate) packet_halves: Vec<PacketHalf>,
+    /// Takes the place of `packet_halves` in a node with a router.
+    pub(crate) routed: Option<RoutedHalf>,
     kernel: Option<StandIn>,
     witness: Option<Witness>,
     common: Common,
@@ -133,6 +139,7 @@ impl Process {
             replicas,
             clients: Vec::new(),
             packet_halves: Vec::new(),
+            routed: None,
             kernel,
             witness,
             common,
@@ -186,6 +193,12 @@ impl Process {
         let Some(half) = self.state.half.get().cloned() else { return };
         let asking = async move { drop(half.answer(request).await) };
         log::as_member(self.member(), || self.host.inside(|| drop(tokio::spawn(asking))));
+    }
+
+    /// Runs an operator's task with the store half of this node, once that has started.
+    pub(crate) fn run_task(&self, task: impl FnOnce(Arc<StoreHalf>) -> BoxFuture<'static, ()>) {
+        let Some(running) = self.state.half.get().cloned().map(task) else { return };
+        log::as_member(self.member(), || self.host.inside(|| drop(tokio::spawn(running))));
     }
 
     /// Returns the store half, once it has started.
@@ -281,6 +294,9 @@ impl Process {
     fn carry_packets(&mut self, settings: &PacketSettings) {
         self.use_card();
         let seed = self.dice.word();
+        if settings.routed.is_some() {
+            return self.route_packets(settings, seed);
+        }
         let PacketSettings { first, config, steer_seed, alerts, .. } = settings;
         let (Some(half), Some(identity)) = (self.state.half.get(), self.state.identity.get())
         else {
@@ -316,9 +332,38 @@ impl Process {
         self.packet_halves = packet_halves;
     }
 
+    /// Starts one or two pipes with routers, and the tasks that give them settings and tenants.
+    fn route_packets(&mut self, settings: &PacketSettings, seed: u64) {
+        let parts = |pipe| {
+            let (client, link, bell) = self.link(1 + pipe);
+            let access = self.access(link, &bell, seed.is_multiple_of(2)).inner;
+            PipeParts { access, client, bell }
+        };
+        let pipes = (0..=(seed >> 32) % PIPES_MAX as u64).map(parts).collect();
+        let start = || self.host.inside(|| RoutedHalf::start(&self.state, settings, pipes, seed));
+        let routed = log::as_member(self.member(), start);
+        routed.hold_up(self.common.hold_ups);
+        self.routed = Some(routed);
+    }
+
+    /// Queues a packet for a pipe. Equal choices select the same pipe.
+    pub(crate) fn put(&mut self, choice: usize, sent: SentPacket) {
+        let pipes = self.packet_halves.len();
+        match &mut self.routed {
+            Some(routed) => routed.put(choice, sent),
+            None => self.packet_halves[choice % pipes].put(sent),
+        }
+    }
+
+    /// Returns the version of the cluster's own settings in each pipe.
+    pub(crate) fn settings_versions(&self) -> impl Iterator<Item = u64> {
+        let routed = self.routed.iter().flat_map(|it| it.versions_of(Tenant::Default)).flatten();
+        self.packet_halves.iter().map(PacketHalf::settings_version).chain(routed)
+    }
+
     /// Returns the node's interface, once its pipes run.
     pub(crate) fn interface(&self) -> Option<Interface> {
-        let version = self.packet_halves.iter().map(PacketHalf::settings_version).min()?;
+        let version = self.settings_versions().min()?;
         Some(Interface {
             member: self.member(),
             process: self.number,
@@ -399,6 +444,9 @@ impl Process {
         for packet_half in &mut self.packet_halves {
             any |= self.host.inside(|| packet_half.turn());
         }
+        if let Some(routed) = &mut self.routed {
+            any |= self.host.inside(|| routed.turn(shown));
+        }
         for ClientTask { client, bell, seen, due } in &mut self.clients {
             let count = bell.count();
             if count != *seen || *due <= shown {
@@ -475,12 +523,15 @@ impl Process {
 
     /// Returns whether the process is under load.
     pub(crate) fn is_used(&self) -> bool {
-        !self.packet_halves.is_empty() || !self.clients.is_empty()
+        !self.packet_halves.is_empty() || self.routed.is_some() || !self.clients.is_empty()
     }
 
     /// Sets how the process is held up from now on.
     pub(crate) fn hold_up(&mut self, hold_ups: HoldUps) {
         self.host.hold_up(hold_ups, self.dice.word());
+        if let Some(routed) = &self.routed {
+            routed.hold_up(hold_ups);
+        }
     }
 
     /// Records the table contents of a shard.
@@ -499,10 +550,10 @@ impl Process {
     pub(crate) fn end(self) {
         let member = self.member();
         self.witness.iter().for_each(Witness::end);
-        let Self { host, state, view, clients, packet_halves, replicas, .. } = self;
+        let Self { host, state, view, clients, packet_halves, routed, replicas, .. } = self;
         log::as_member(member, || {
             host.end(move || {
-                drop((clients, packet_halves));
+                drop((clients, packet_halves, routed));
                 drop((state, view));
             });
         });

@@ -5,6 +5,7 @@
 use crate::client::{CLUSTER, Replica};
 use crate::evidence::{Record, SHARDS, SLOTS, Scribe as _};
 use crate::log::{self, Here, Member};
+use crate::processes::shared_settings::CAPACITY;
 use crate::replica::watch_leader;
 use crate::traffic::packet_settings::PacketSettings;
 use crate::world::network::Port;
@@ -38,9 +39,9 @@ const CONFIG: &str = r#"
     state-directory = "/state"
     start = { join = { seeds = ["127.0.0.1:1"] } }
     port = { kind = "shm", path = "ring" }
-    [chain]
-    functions = ["firewall"]
 "#;
+/// The chain of a cluster that needs none of its own.
+const PLAIN_CHAIN: &str = "[chain]\nfunctions = ['firewall']\n";
 
 /// Directory of the logs.
 const LOGS: &str = "/logs";
@@ -74,6 +75,8 @@ pub(crate) enum ExitReason {
 /// The state of a process that the simulation can see.
 #[derive(Clone, Default)]
 pub(crate) struct ProcessState {
+    /// Its configuration, once it runs.
+    pub(crate) config: Arc<OnceLock<NodeConfig>>,
     /// Its identity, once it has one.
     pub(crate) identity: Arc<OnceLock<Identity>>,
     /// Its store half, once that runs.
@@ -140,7 +143,13 @@ impl Startup {
         };
         let durability = if self.is_durable { Durability::Disk } else { Durability::Memory };
         let log_directory = self.is_durable.then(|| LOGS.into());
-        let common = NodeConfig::parse(CONFIG).expect("the configuration is valid");
+        let tables = match self.packets.as_ref().and_then(|packets| packets.routed.as_ref()) {
+            // The cluster admits the quotas of tenants by this capacity.
+            Some(routed) => format!("table-capacity = {CAPACITY}\n{}", routed.node_tables),
+            None => PLAIN_CHAIN.to_owned(),
+        };
+        let common = NodeConfig::parse(&[CONFIG, &tables].concat());
+        let common = common.unwrap_or_else(|error| panic!("{error} in:\n{tables}"));
         let port = match self.origin {
             Origin::Visits => PortConfig::Pcap {
                 input: CAPTURE.into(),
@@ -161,6 +170,7 @@ impl Startup {
 
     async fn serve(mut self, state: &ProcessState) -> Result<(), NodeError> {
         let config = self.configuration();
+        state.config.get_or_init(|| config.clone());
         let (mut identity, settings, listener) = self.identify(&config).await?;
         let Self { mut store, setups, replicas, view, slots, key, is_old, .. } = self;
         store.key = key;

@@ -1,6 +1,7 @@
 //! The alerts of all simulated nodes. They outlive their processes, as lines in a file do.
 
 use nearstate_nf_node::Counters;
+use nearstate_store::TenantId;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// What a scenario checks of an alert.
@@ -8,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 pub(crate) struct WrittenAlert {
     pub(crate) id: u64,
     pub(crate) sid: u32,
+    pub(crate) tenant: TenantId,
     /// The larger port of the flow.
     pub(crate) client_port: u16,
 }
@@ -26,6 +28,7 @@ impl AlertLog {
         self.written().extend(counters.take_alerts().iter().map(|alert| WrittenAlert {
             id: alert.id,
             sid: alert.rule.sid,
+            tenant: TenantId(alert.tenant),
             client_port: alert.source.port().max(alert.destination.port()),
         }));
     }

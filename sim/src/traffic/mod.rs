@@ -7,5 +7,7 @@ pub(crate) mod frame_view;
 pub(crate) mod packet_settings;
 pub(crate) mod recording;
 pub(crate) mod reference_node;
+pub(crate) mod reports;
 pub(crate) mod streams;
 pub(crate) mod test_flows;
+pub(crate) mod wires;

@@ -41,6 +41,16 @@ const OTHER_ADDRESSES: [&str; 8] = [
 /// of the others.
 const FEWER_ADDRESSES: [&str; 2] = ["198.19.0.192/26", "198.19.2.0/31"];
 
+/// The settings of a cluster with routers and a tenant beside `default`.
+pub(crate) struct RoutedSettings {
+    /// The tables `[chain]` and `[router]` of each node's configuration.
+    pub(crate) node_tables: String,
+    /// The files of the tenant. It begins with the first one.
+    pub(crate) tenant_files: Vec<String>,
+    /// Whether the cluster has no faults, and one pipe gets all packets.
+    pub(crate) is_calm: bool,
+}
+
 /// The settings of a cluster that carries packets.
 #[derive(Clone)]
 pub(crate) struct PacketSettings {
@@ -54,6 +64,8 @@ pub(crate) struct PacketSettings {
     pub(crate) has_streams: bool,
     /// Where all pipes write their alerts.
     pub(crate) alerts: AlertLog,
+    /// `None` if the nodes have no router.
+    pub(crate) routed: Option<Arc<RoutedSettings>>,
     /// The documents for operators to apply.
     prepared: Arc<[String]>,
     /// [`Topology::denying_rule`], and its offset in a document that has it.
@@ -83,11 +95,25 @@ impl PacketSettings {
         let first = Arc::new(first);
         let denial = Some((rule, at));
         let alerts = AlertLog::default();
-        Self { first, config, steer_seed, has_kernel_path, has_streams, alerts, prepared, denial }
+        Self {
+            first,
+            config,
+            steer_seed,
+            has_kernel_path,
+            has_streams,
+            alerts,
+            routed: None,
+            prepared,
+            denial,
+        }
     }
 
     /// Prepares the documents of a function's scenario.
-    pub(crate) fn scripted(documents: &[String], steer_seed: u32) -> Self {
+    pub(crate) fn scripted(
+        documents: &[String],
+        routed: Option<RoutedSettings>,
+        steer_seed: u32,
+    ) -> Self {
         let parse = |text: &String| {
             let mut config = ClusterDocument::parse(text).expect("it is a document").chain;
             config.fill_in(FoundingDefaults::Current);
@@ -104,8 +130,10 @@ impl PacketSettings {
             first: Arc::new(build(&config)),
             config,
             steer_seed,
-            has_kernel_path: steer_seed % 2 == 1,
+            // The twin of the kernel's program knows no VLANs.
+            has_kernel_path: routed.is_none() && steer_seed % 2 == 1,
             has_streams: false,
+            routed: routed.map(Arc::new),
             alerts: AlertLog::default(),
             prepared: documents.iter().map(|text| ClusterDocument::clean(text)).collect(),
             denial: None,
@@ -115,6 +143,11 @@ impl PacketSettings {
     /// Returns the number of the prepared document with this text.
     pub(crate) fn number_of(&self, document: &str) -> Option<usize> {
         self.prepared.iter().position(|prepared| prepared == document)
+    }
+
+    /// Returns the prepared documents.
+    pub(crate) fn documents(&self) -> Arc<[String]> {
+        self.prepared.clone()
     }
 
     /// Returns the contents of the cluster's tables.

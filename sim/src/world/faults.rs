@@ -344,6 +344,12 @@ impl Scenario {
         }
     }
 
+    /// Removes the faults that would also happen outside the phase of faults.
+    pub(crate) fn calm_down(&mut self) {
+        self.moves = false;
+        self.link_conditions.loss_permille = 0;
+    }
+
     /// Returns whether a kind of fault may happen.
     pub(crate) fn happens(&self, kind: Kind) -> bool {
         self.kinds.contains(&kind)

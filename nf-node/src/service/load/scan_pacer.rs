@@ -9,6 +9,7 @@ use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
 use nearstate_store::Time;
 use nearstate_store::host::clock::boot_now;
+use nearstate_store::host::world;
 use tokio::sync::{Mutex, Semaphore};
 
 /// The credit grows by one part in so many of the time.
@@ -81,11 +82,17 @@ impl ScanPacer {
             tokio::time::sleep(Duration::from_nanos(wait_ns)).await;
         }
         let allowed_ns = credit.at(boot_now()).clamp(CREDIT_NS_MIN, SCAN_NS_MAX);
-        let timed = tokio::task::spawn_blocking(move || {
+        let timed = move || {
             let began = boot_now();
             (scan(began.plus_ns(allowed_ns)), boot_now().since_ns(began))
-        });
-        let (answer, took_ns) = timed.await.map_err(|_| Refusal::for_now("the node is ending"))?;
+        };
+        // Another thread would read the real clock.
+        let done = if world::is_simulated() {
+            Ok(timed())
+        } else {
+            tokio::task::spawn_blocking(timed).await
+        };
+        let (answer, took_ns) = done.map_err(|_| Refusal::for_now("the node is ending"))?;
         credit.pay(boot_now(), QUESTION_NS + took_ns + BYTE_NS * answer.len() as u64);
         Ok(answer)
     }

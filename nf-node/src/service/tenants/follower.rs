@@ -116,6 +116,11 @@ impl Follower {
         Self { pipes, alerts: Some(alerts), ..self }
     }
 
+    /// Returns the follower of a simulated node, which has no writer of alerts.
+    pub(crate) fn simulated(pipes: Vec<TenantPipe>) -> Self {
+        Self { pipes, ..Self::default() }
+    }
+
     /// Never ends.
     pub(super) async fn run(&mut self, state: &NodeState) {
         let mut rosters = state.tenants.roster.subscribe();

@@ -203,6 +203,16 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         self.updates.realm_maker()
     }
 
+    /// Returns the version of a tenant's settings, without entering the tenant.
+    pub(super) fn version_of(&self, tenant: TenantId) -> Option<u64> {
+        let entered = self.tenants.as_ref().map_or(Mark::CLUSTER, |all| all.entered);
+        if tenant == entered {
+            return Some(self.chain.settings_version().0);
+        }
+        let holder = if tenant == Mark::CLUSTER { entered } else { tenant };
+        Some(self.tenants.as_ref()?.realms.get(usize::from(holder.0))?.as_ref()?.chain.version())
+    }
+
     /// Returns the tenant of a frame.
     #[inline(always)]
     pub(super) fn tenant_of(&self, frame: &Frame) -> TenantId {
