@@ -150,7 +150,7 @@ pub fn simulate_function_as_tenant(
 /// As [`simulate`].
 #[doc(hidden)]
 pub fn simulate_together(seed: u64, options: &Options) -> std::io::Result<Outcome> {
-    simulate_play(seed, options, functions::Play::together(seed, false))
+    simulate_play(seed, options, functions::Play::together(seed, false, options.faulty_ns))
 }
 
 /// Sends the same packets through that chain of both tenants without faults, and compares frames,
@@ -163,7 +163,7 @@ pub fn compare_tenants(seed: u64, options: &Options) -> std::io::Result<Outcome>
     // Each of three nodes has all replicas, so the one with the packets can answer all questions.
     let options =
         Options { nodes: Some(3), aim: Some(Aim::Anything), key_changes: false, ..options.clone() };
-    simulate_play(seed, &options, functions::Play::together(seed, true))
+    simulate_play(seed, &options, functions::Play::together(seed, true, options.faulty_ns))
 }
 
 fn simulate_play(seed: u64, options: &Options, play: functions::Play) -> std::io::Result<Outcome> {

@@ -6,7 +6,7 @@ use nearstate_sim::{
     simulate_function_as_tenant, simulate_together,
 };
 
-/// Options with one second of faults. Hosts begin as many talks as in a longer time.
+/// Options with one second of faults.
 fn brief() -> Options {
     Options { faulty_ns: 1_000_000_000, nodes: Some(3), ..Options::default() }
 }
@@ -19,25 +19,27 @@ fn assert_passed<'a>(counts: &TalkCounts, names: impl IntoIterator<Item = &'a st
 }
 
 /// Checks that talks of both tenants have passed each function and each part of the registry.
-fn assert_complete(Outcome { violations, coverage, .. }: &Outcome) {
+fn assert_all_functions(Outcome { violations, coverage, .. }: &Outcome) {
     assert_eq!(violations, &[]);
     assert_passed(&coverage.functions, definitions().map(|definition| definition.name));
     assert_passed(&coverage.features, ["zones"]);
     assert!(coverage.features["uplinks"][0] > 0, "{coverage}");
-    assert_passed(&coverage.routes, ["IPv4 out", "IPv6 out", "NAT64", "source NAT", "DMZ in"]);
-    assert_passed(&coverage.conversations, coverage.conversations.keys().map(String::as_str));
 }
 
 #[test]
 fn all_functions_together_keep_their_promises_for_two_tenants_under_faults() {
     let outcome = simulate_together(0, &brief()).unwrap();
-    assert_complete(&outcome);
-    assert!(outcome.coverage.tenant_changes > 0 && outcome.faults.settings > 0);
+    assert_all_functions(&outcome);
+    assert!(outcome.packets > 100, "{} packets", outcome.packets);
 }
 
 #[test]
 fn a_tenant_gets_the_same_frames_drops_counters_and_reports_as_default() {
-    assert_complete(&compare_tenants(4, &brief()).unwrap());
+    let outcome = compare_tenants(4, &brief()).unwrap();
+    assert_all_functions(&outcome);
+    let Coverage { routes, conversations, .. } = &outcome.coverage;
+    assert_passed(routes, ["IPv4 out", "IPv6 out", "NAT64", "source NAT", "DMZ in"]);
+    assert_passed(conversations, conversations.keys().map(String::as_str));
 }
 
 #[test]

@@ -65,7 +65,7 @@ async fn report_both(half: &StoreHalf, has_flows: bool) -> Result<Vec<Report>, S
     Ok(vec![own, reports::report(half, Tenant::Other, has_flows).await?])
 }
 
-/// Adds the tenant, and has all later files and documents checked.
+/// Applies the first file and the first document, and has all later ones checked.
 async fn set_up(
     half: &StoreHalf,
     files: &[String],
@@ -75,8 +75,8 @@ async fn set_up(
         reports::apply_file(half, file, number > 0).await?;
     }
     reports::apply_file(half, FURTHER_FILE, true).await?;
-    for document in documents {
-        reports::try_document(half, document).await?;
+    for (number, document) in documents.iter().enumerate() {
+        reports::apply_document(half, document, number > 0).await?;
     }
     report_both(half, false).await
 }
@@ -129,8 +129,9 @@ impl Cluster {
                 it.versions_of(Tenant::Other).any(|it| it.is_none() || it != newest)
             })
         };
-        let old = self.simulation.processes().map(|(_, process)| process).find(is_old)?;
-        Some(format!("{} does not serve the newest version of {}", old.node(), Tenant::Other))
+        let old = self.simulation.processes().map(|(_, process)| process).find(is_old);
+        let lacks = |old: &Process| format!("{} lacks the newest {}", old.node(), Tenant::Other);
+        old.map(lacks).or_else(|| self.missing_in_settings())
     }
 
     /// Asks a calm cluster for its reports. Returns whether no answer is missing.

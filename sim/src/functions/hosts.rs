@@ -154,9 +154,9 @@ impl Play {
     }
 
     /// Begins the scenario with the functions that a seed draws.
-    pub(crate) fn together(seed: u64, is_calm: bool) -> Self {
+    pub(crate) fn together(seed: u64, is_calm: bool, faulty_ns: u64) -> Self {
         let mut dice = Dice::new(!seed);
-        let script = Box::new(Together::new(seed, is_calm, &mut dice));
+        let script = Box::new(Together::new(seed, is_calm, faulty_ns, &mut dice));
         Self { is_calm, ..Self::of(script, Tenant::Default, dice) }
     }
 

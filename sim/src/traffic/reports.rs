@@ -37,10 +37,14 @@ pub(crate) async fn apply_file(half: &StoreHalf, file: &str, is_trial: bool) -> 
     TenantAnswer::decode(&answer).map(drop).ok_or_else(|| refusal("a tenant's file", &answer))
 }
 
-/// Has the cluster check a document of its own settings.
-pub(crate) async fn try_document(half: &StoreHalf, document: &str) -> Result<(), String> {
+/// Does the same with a document of the cluster's own settings.
+pub(crate) async fn apply_document(
+    half: &StoreHalf,
+    document: &str,
+    is_trial: bool,
+) -> Result<(), String> {
     let document = document.to_owned();
-    let change = SettingsChange { document, is_trial: true, ..SettingsChange::default() };
+    let change = SettingsChange { document, is_trial, ..SettingsChange::default() };
     let answer = half.answer(Question::ApplySettings(change).encode()).await;
     match Answer::decode(&answer) {
         Ok(Answer::Change { .. }) => Ok(()),

@@ -22,8 +22,10 @@ use nearstate_store::{Endpoint, Entry, Key, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use talk::{Duty, Message, Role, Talk, transport_of};
 
-/// One of this many chances begins talks. They are long, and most run in both tenants.
-const BEGINS_ONE_OF: usize = 3;
+/// At most one of this many chances begins talks. They are long, and most run in both tenants.
+const BEGINS_ONE_OF: u64 = 3;
+/// Shorter faults than this get fewer talks, because the chances then follow each other faster.
+const USUAL_FAULTY_NS: u64 = 10_000_000_000;
 /// Longest pause before a packet, so that talks last through faults and changes.
 const PAUSE_MAX_MS: u64 = 200;
 /// How often a calm cluster gets each case. The second talk meets the limit of connections.
@@ -63,6 +65,8 @@ struct Holding {
 pub(super) struct Together {
     draw: Draw,
     is_calm: bool,
+    /// One of this many chances begins talks.
+    begins_one_of: usize,
     /// The cases of each tenant, in the order in which talks take them.
     cases: [Vec<Case>; 2],
     talks: Vec<Progress>,
@@ -73,7 +77,9 @@ pub(super) struct Together {
 }
 
 impl Together {
-    pub(super) fn new(seed: u64, is_calm: bool, dice: &mut Dice) -> Self {
+    pub(super) fn new(seed: u64, is_calm: bool, faulty_ns: u64, dice: &mut Dice) -> Self {
+        let haste = if is_calm { 1 } else { USUAL_FAULTY_NS.div_ceil(faulty_ns.max(1)) };
+        let begins_one_of = (BEGINS_ONE_OF * haste) as usize;
         let draw = Draw::new(seed, dice);
         let order = dice.word();
         let cases = Tenant::BOTH.map(|tenant| {
@@ -82,7 +88,7 @@ impl Together {
             cases
         });
         let (talks, holders, lone_clients, facts) = Default::default();
-        Self { draw, is_calm, cases, talks, holders, lone_clients, facts }
+        Self { draw, is_calm, begins_one_of, cases, talks, holders, lone_clients, facts }
     }
 
     fn start(&mut self, hosts: &mut Hosts, talk: Talk, route: &'static str) {
@@ -277,9 +283,11 @@ impl Script for Together {
     }
 
     fn begin(&mut self, hosts: &mut Hosts, chance: usize) {
-        let number = chance / BEGINS_ONE_OF;
+        let number = chance / self.begins_one_of;
         let count = self.cases[0].len();
-        if !chance.is_multiple_of(BEGINS_ONE_OF) || self.is_calm && number >= CALM_ROUNDS * count {
+        if !chance.is_multiple_of(self.begins_one_of)
+            || self.is_calm && number >= CALM_ROUNDS * count
+        {
             return;
         }
         let lone = Tenant::BOTH.get(hosts.dice.below(4) as usize).filter(|_| !self.is_calm);
