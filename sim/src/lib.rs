@@ -24,9 +24,8 @@ mod world;
 use client::Habits;
 pub use cluster::{Followers, Outcome};
 pub use evidence::follower_checks::FollowerHits;
-pub use functions::FunctionScenario;
-#[doc(hidden)]
-pub use functions::{Coverage, TalkCounts};
+pub use functions::{Coverage, FunctionScenario, TalkCounts};
+
 pub use traffic::recording::Recording;
 use traffic::wires::Tenant;
 pub use world::fault_targets::Aim;

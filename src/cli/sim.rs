@@ -64,8 +64,8 @@ pub(super) struct SimArgs {
     /// Run that scenario in the chain of a tenant, behind routers
     #[arg(long, requires = "function")]
     as_tenant: bool,
-    /// Draw a chain from all functions, with IPv6, NAT64, zones and uplinks, and run it as `default`
-    /// and as another tenant
+    /// Draw a chain from all functions, with IPv6, NAT64, zones and uplinks, and run it as
+    /// `default` and as another tenant
     #[arg(long, conflicts_with_all = ["profile", "pcap", "function", "edge"])]
     together: bool,
     /// Inject no faults, send the same packets to both tenants, and compare their frames, drops,

@@ -105,7 +105,7 @@ const MUTANTS: &[(u8, AnyMutant, Needs, u64)] = &[
     (46, AnyMutant::GateWithoutMargin, DRIFTING_HOLDERS, 13),
     (47, AnyMutant::ReplicaLeaseFromAnswer, HOLDERS, 2),
     (48, AnyMutant::HoldersSendNoNotes, CALM_HOLDERS, 1),
-    (49, AnyMutant::CacheWithoutTenant, TOGETHER, 1),
+    (49, AnyMutant::CacheWithoutTenant, TOGETHER, 15),
     (51, AnyMutant::AcknowledgesBeforeCommit, EDGE, 6),
     (52, AnyMutant::GivesLabelTwice, EDGE, 1),
 ];

@@ -72,7 +72,9 @@ impl StoreHalf {
         let bells: Vec<_> = pipes.iter().map(|pipe| pipe.bell.clone()).collect();
         let further: Vec<_> = pipes[1..].iter().map(|it| router.beside(it.settings.seed)).collect();
         let routers = core::iter::once(router).chain(further);
-        let (mut drivers, mut updates, mut ways) = (Vec::new(), Vec::new(), Vec::new());
+        let mut drivers = Vec::new();
+        let mut updates = Vec::new();
+        let mut ways = Vec::new();
         for ((parts, router), sibling) in pipes.into_iter().zip(routers).zip(Sibling::group(&bells))
         {
             let SimulatedPipe { access, settings, port, bell } = parts;

@@ -85,7 +85,7 @@ pub trait Port: Send {
     /// that.
     fn report_drop(&mut self, tag: u64, reason: DropReason);
 
-    /// Does the same for a packet of the pipe. `name` is the reason of the function that dropped it.
+    /// Does the same for a packet of the pipe. `name` is a function's own reason.
     #[doc(hidden)]
     fn report_refusal(
         &mut self,

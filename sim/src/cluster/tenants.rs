@@ -228,7 +228,7 @@ impl Cluster {
         for RoutedEnd { at, tag, versions, outcome } in ends {
             let Some(tenant) = self.play.as_ref().map(|play| play.tenant_of(tag)) else { return };
             let document = match (tenant, versions[tenant as usize]) {
-                // A node that starts takes packets before it has its tenants, and hosts repeat them.
+                // A starting node takes packets before it has its tenants. Hosts repeat them.
                 (_, None) if matches!(outcome, WireOutcome::Dropped { .. }) => continue,
                 (_, None) => 0,
                 (Tenant::Default, Some(version)) => self.document_of(version),

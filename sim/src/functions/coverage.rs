@@ -5,10 +5,12 @@ use core::fmt;
 use std::collections::BTreeMap;
 
 /// Numbers of talks by a name: of `default`, and of the other tenant.
+#[doc(hidden)]
 pub type TalkCounts = BTreeMap<String, [u64; 2]>;
 
 /// The talks that have gone as they should, in one simulation or in many. `Display` gives tables.
 #[derive(Clone, Debug, Default)]
+#[doc(hidden)]
 #[non_exhaustive]
 pub struct Coverage {
     /// By the functions and their parts that the nodes have reported for the first settings.

@@ -265,7 +265,7 @@ impl RoutedHalf {
         core::mem::take(&mut self.ended)
     }
 
-    /// Returns the client number of each pipe, and the commits that it was told since the last call.
+    /// Returns the client number of each pipe, and its commits since the last call.
     pub(crate) fn take_commits(&mut self) -> impl Iterator<Item = (u64, u64)> {
         self.pipes.iter_mut().map(|pipe| {
             let all = pipe.driver.counters().snapshot().event(Event::Commits);

@@ -1,4 +1,4 @@
-//! The talks that fit a draw, and what the manual promises for each. This shares no code with nodes.
+//! The talks that fit a draw, and what the manual promises for each.
 
 use super::draw::{Draw, NAT64_PREFIX, SECOND_UPLINK, external};
 use crate::traffic::wires::{Attachment, Tenant, Wire};

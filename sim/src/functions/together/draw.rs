@@ -246,7 +246,8 @@ impl Draw {
             let [first, second] = backends;
             format!(
                 "\n[[chain.load_balancer.service]]\nprotocol = '{protocol}'\n\
-                 address = '{address}'\nmethod = '{method}'\nbackends = [{{ endpoint = '{first}' }}, \
+                 address = '{address}'\nmethod = '{method}'\n\
+                 backends = [{{ endpoint = '{first}' }}, \
                  {{ endpoint = '{second}', weight = {} }}]",
                 1 + 4 * number
             )
