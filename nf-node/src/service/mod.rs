@@ -23,7 +23,6 @@ mod ports;
 mod routing;
 mod routing_log;
 mod simulated_edge;
-#[doc(hidden)]
 pub mod simulated_pipes;
 pub mod standalone;
 mod state;

@@ -1,6 +1,7 @@
 //! The packet half of a simulated node with a router. The simulator runs its drivers and its tasks.
 //!
 //! Settings and tenants reach the pipes and the shards by the tasks of a real node.
+#![doc(hidden)]
 
 use super::changes::live_settings::{LiveSettings, first_stages};
 use super::join::identify::Identity;

@@ -16,6 +16,9 @@ use nearstate_placement::Side;
 use nearstate_placement::system::records::{RecordChange, Records};
 use nearstate_store::{Entry, Key, NodeId, Time};
 
+/// The quota of a tenant that runs a function's scenario. `default` then needs no room.
+const TENANT_ENTRIES: u32 = 12_000;
+
 /// A script's name for a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Step {
@@ -191,7 +194,7 @@ impl Play {
         }
         let own = "[chain]\nfunctions = ['firewall']\n".to_owned();
         let sides = [Attachment::Inside, Attachment::Outside];
-        let file = |chain: String| wires::tenant_file(&sides, &chain);
+        let file = |chain: String| wires::tenant_file(&sides, TENANT_ENTRIES, &chain);
         let routed = RoutedSettings {
             node_tables: own.clone() + &wires::router_tables(Tenant::Default, &sides),
             tenant_files: self.script.documents_of_tenant().into_iter().map(file).collect(),

@@ -6,7 +6,7 @@
 use crate::traffic::frame_view::ETHERNET;
 use core::fmt;
 use nearstate_nf_node::DropReason;
-use nearstate_nf_node::packet::builder::DESTINATION_MAC;
+use nearstate_nf_node::packet::builder::{DESTINATION_MAC, SOURCE_MAC};
 use nearstate_placement::Side;
 use nearstate_store::TenantId;
 
@@ -14,8 +14,6 @@ use nearstate_store::TenantId;
 const TYPE_AT: usize = ETHERNET - 2;
 const TYPE_VLAN: [u8; 2] = [0x81, 0];
 const TAG_BYTES: usize = 4;
-/// The entries of the tenant. With `default` it fits into the simulated tables.
-const TENANT_ENTRIES: u32 = 12_000;
 
 /// A tenant with packets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -138,7 +136,8 @@ impl Wire {
         let wire = Tenant::BOTH.into_iter().flat_map(wires).find(|it| {
             it.side() == side
                 && it.vlan().map(u16::from) == vlan
-                && frame.starts_with(&it.gateway_mac())
+                // A reset may return to the Ethernet source of its packet.
+ && (frame.starts_with(&it.gateway_mac()) || frame.starts_with(&SOURCE_MAC.0))
         });
         (wire, frame)
     }
@@ -187,10 +186,10 @@ pub(crate) fn router_tables(tenant: Tenant, attachments: &[Attachment]) -> Strin
     attachments.iter().map(|&attachment| Wire { tenant, attachment }.table()).collect()
 }
 
-/// Returns the file of [`Tenant::Other`] with these attachments and this `[chain]`.
-pub(crate) fn tenant_file(attachments: &[Attachment], chain: &str) -> String {
+/// Returns the file of [`Tenant::Other`] with these attachments, quota of entries and `[chain]`.
+pub(crate) fn tenant_file(attachments: &[Attachment], entries: u32, chain: &str) -> String {
     let router = router_tables(Tenant::Other, attachments);
-    format!("name = '{}'\nquota.entries = {TENANT_ENTRIES}\n{router}{chain}\n", Tenant::Other)
+    format!("name = '{}'\nquota.entries = {entries}\n{router}{chain}\n", Tenant::Other)
 }
 
 /// What a node with a router has done with a packet.

@@ -15,6 +15,8 @@ const STATEFUL: [&str; 4] = ["firewall", "nat", "nat64", "load-balancer"];
 const CLASSED: [&str; 3] = ["classifier", "rate-limiter", "meter"];
 /// The functions that have a fixed order. All others may stand anywhere.
 const ORDERED: [&str; 6] = ["firewall", "reassembly", "ips", "nat", "nat64", "load-balancer"];
+/// A moved slot takes its quota along. So one shard must hold all of it, and `default` too.
+const TENANT_ENTRIES: u32 = 4_000;
 const METHODS: [&str; 3] = ["hash", "least-connections", "client-address"];
 const FILTERINGS: [&str; 3] =
     ["endpoint-independent", "address-dependent", "address-and-port-dependent"];
@@ -140,7 +142,7 @@ impl Draw {
     pub(super) fn tenant_file(&self, number: usize) -> String {
         let [v4, v6] = external(Tenant::Other);
         let chain = self.chain(Tenant::Other, number);
-        let file = wires::tenant_file(&self.attachments(Tenant::Other), &chain);
+        let file = wires::tenant_file(&self.attachments(Tenant::Other), TENANT_ENTRIES, &chain);
         format!("addresses = ['{v4}.0.0/16', '{v6}::/48']\n{file}")
     }
 
