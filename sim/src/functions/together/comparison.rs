@@ -31,6 +31,11 @@ const ALLOWED_DIFFERENCES: &[AllowedDifference] = &[
         why: "only `default` has uplinks",
     },
     AllowedDifference {
+        subject: "counter rate-limiter draws",
+        applies: |draw| draw.has("rate-limiter"),
+        why: "how often a pipe draws tokens depends on the times of packets and commits",
+    },
+    AllowedDifference {
         subject: "bytes",
         applies: |draw| draw.has("ftp") && draw.has("nat"),
         why: "a line of FTP names an external port, which has four or five digits",
