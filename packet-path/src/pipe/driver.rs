@@ -233,7 +233,9 @@ impl SteppedDriver {
         self.0.announcer.clone()
     }
 
-    pub(crate) fn errands(&self) -> Arc<Errands> {
+    /// Returns the queue for work that other tasks have the driver do.
+    #[must_use]
+    pub fn errands(&self) -> Arc<Errands> {
         self.0.errands.clone()
     }
 }
