@@ -169,7 +169,7 @@ pub(crate) struct Way {
     pub(crate) meaning: &'static str,
 }
 
-pub(crate) const ACCESSES: [Way; 4] = [
+pub const ACCESSES: [Way; 4] = [
     Way {
         access: Access::Local,
         name: "local",
@@ -255,7 +255,7 @@ impl Counters {
 
     /// Adds to a further event's counter. Only the pipe's thread may call this.
     #[inline]
-    pub(crate) fn add_extra(&self, event: ExtraEvent, count: u64) {
+    pub fn add_extra(&self, event: ExtraEvent, count: u64) {
         raise(&self.extra_events[event as usize], count);
     }
 

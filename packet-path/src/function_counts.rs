@@ -113,7 +113,7 @@ impl CountTable {
     }
 
     /// Returns the counters with these names, and forgets all others.
-    pub(crate) fn keep_only(&self, names: &[Arc<CounterName>]) -> PipeCounts {
+    pub fn keep_only(&self, names: &[Arc<CounterName>]) -> PipeCounts {
         let mut values = self.values();
         let kept = |name: &Arc<CounterName>| values.get(name).cloned().unwrap_or_default();
         *values = names.iter().map(|name| (name.clone(), kept(name))).collect();

@@ -44,7 +44,7 @@ impl Outbox {
     }
 
     /// Queues an alert and wakes the writer. Returns `None` if the writer has left no room.
-    pub(crate) fn offer(&self, alert: Alert) -> Option<Ticket> {
+    pub fn offer(&self, alert: Alert) -> Option<Ticket> {
         let (queue, writer) = (self.open(), self.writer.get());
         if let Err(alert) = queue.push(alert) {
             self.overflows.fetch_add(1, Ordering::Relaxed);
@@ -59,7 +59,7 @@ impl Outbox {
 
     /// Whether the end of this process can no longer lose the alert, or any earlier one.
     #[inline]
-    pub(crate) fn is_written(&self, ticket: Ticket) -> bool {
+    pub fn is_written(&self, ticket: Ticket) -> bool {
         self.writer.get().is_none() || ticket.0 < self.written.load(Ordering::Acquire)
     }
 

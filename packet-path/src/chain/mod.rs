@@ -207,7 +207,7 @@ impl Chain {
     }
 
     /// Returns the zones and uplinks.
-    pub(crate) const fn topology(&self) -> &Topology {
+    pub const fn topology(&self) -> &Topology {
         &self.topology
     }
 

@@ -233,8 +233,6 @@ impl SteppedDriver {
         self.0.announcer.clone()
     }
 
-    /// Returns the queue for work that other tasks have the driver do.
-    #[must_use]
     pub fn errands(&self) -> Arc<Errands> {
         self.0.errands.clone()
     }

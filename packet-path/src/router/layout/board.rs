@@ -150,7 +150,7 @@ impl Board {
         LinkStatus { mtu, is_down: cell.is_down.load(Relaxed) }
     }
 
-    pub(crate) fn set_link(&self, number: LinkNumber, status: LinkStatus) {
+    pub fn set_link(&self, number: LinkNumber, status: LinkStatus) {
         let cell = &self.links[usize::from(number.0)];
         cell.mtu.store(status.mtu.unwrap_or(0), Relaxed);
         cell.is_down.store(status.is_down, Relaxed);
