@@ -5,6 +5,7 @@ use super::tenants::of_large;
 use crate::at_size::answers::{assert_part, assert_same, column, list, number, text, texts};
 use crate::at_size::items::{self, LARGE};
 use crate::at_size::site::{KEY_FILE, Site};
+use nearstate_test_rig::enclosure::eventually;
 use serde_json::json;
 use std::time::Instant;
 
@@ -35,7 +36,8 @@ pub(super) fn tokens(site: &mut Site) {
         assert_same(column(list(&report["tokens"]), "/name"), texts(["admin", "t1/ci"]));
     }
     site.run("token revoke t1/ci");
-    assert_eq!(tenant.call(&own).status, 401);
+    // The node of this API follows the system shard, so it learns of that a moment later.
+    eventually(|| (tenant.call(&own).status == 401).then_some(()).ok_or("the token is valid"));
     let login = site.json("login");
     assert!(text(&login["link"]).ends_with(&format!("/login?code={}", text(&login["secret"]))));
     // Otherwise the link would expire during a later step.

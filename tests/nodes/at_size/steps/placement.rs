@@ -101,8 +101,13 @@ pub(super) fn add_shard(site: &mut Site) {
 
 pub(super) fn rebalance(site: &mut Site) {
     keeping_flows(site, || {
-        site.run("slots move --from 1 --count 8 --to 2");
-        let uneven = slot_counts(site);
+        site.run("slots move --from 1 --count 14 --to 2");
+        let most_entries = || {
+            let placement = site.get("/v1/placement");
+            list(&placement["nodes"]).iter().map(|it| number(&it["entries"])).max()
+        };
+        site.settle();
+        let uneven = most_entries();
         let plan = site.get("/v1/plans/rebalance");
         let shares = |key: &str| -> Vec<Value> {
             list(&plan["nodes"]).iter().map(|it| it[key].clone()).collect()
@@ -111,7 +116,8 @@ pub(super) fn rebalance(site: &mut Site) {
         assert_eq!(sum(&shares("expected"), "slots"), 64);
         assert!(!list(&plan["moves"]).is_empty());
         site.run("rebalance --measure 1");
-        assert!(slot_counts(site)[1] < uneven[1]);
+        site.settle();
+        assert!(most_entries() < uneven);
     });
 }
 
