@@ -94,6 +94,24 @@ pub(crate) fn check_corpus(target: &Target) {
     }
 }
 
+/// Checks that this build reads the inputs that a release has written, and writes the same bytes.
+/// JSON may get further keys. Returns the number of inputs.
+pub(crate) fn check_released(release: &Path, target: &Target) -> usize {
+    let Ok(entries) = fs::read_dir(release.join(target.name)) else { return 0 };
+    let paths = Vec::from_iter(entries.map(|entry| entry.unwrap().path()));
+    let samples = if target.is_fresh { Vec::new() } else { (target.samples)() };
+    for path in &paths {
+        let released = fs::read(path).unwrap();
+        assert!((target.read)(&released), "{} is refused", path.display());
+        if !target.is_fresh && !released.windows(2).any(|pair| pair == b"{\"") {
+            let written = samples.iter().find(|(name, _)| path.ends_with(name));
+            let is_same = written.is_some_and(|(_, bytes)| *bytes == released);
+            assert!(is_same, "{} has changed: a new form needs a new sample", path.display());
+        }
+    }
+    paths.len()
+}
+
 /// Fuzzes a target for the configured duration.
 pub(crate) fn fuzz(target: &Target) {
     bound_memory();

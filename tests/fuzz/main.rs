@@ -4,6 +4,8 @@
 //! `corpus/` has valid inputs, one directory per target, and `kept/` has inputs that once failed.
 //! They are mutated from a seed that is printed. `NEARSTATE_FUZZ_MS` sets the duration, and
 //! `NEARSTATE_FUZZ_SEED` the seed. `UPDATE_GOLDEN=1` writes the valid inputs again.
+//! `released/` has the messages and files of the corpus as each release wrote them. They never
+//! change.
 
 mod backup_targets;
 mod capture_targets;
@@ -30,7 +32,9 @@ mod tenant_targets;
 mod way_targets;
 mod wire_targets;
 
-use engine::{Target, check_corpus, fuzz};
+use engine::{Target, check_corpus, check_released, fuzz};
+use std::fs;
+use std::path::Path;
 
 /// Defines one test per target, so that targets run in parallel and can be selected by name.
 macro_rules! targets {
@@ -111,5 +115,15 @@ targets! {
 fn the_corpus_has_the_inputs_that_this_build_writes_and_all_are_accepted() {
     for target in ALL {
         check_corpus(target);
+    }
+}
+
+#[test]
+fn the_messages_and_files_of_each_release_are_accepted_and_keep_their_bytes() {
+    let inside = |path: &Path| fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path());
+    for release in inside(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fuzz/released")) {
+        let checked: usize = ALL.iter().map(|target| check_released(&release, target)).sum();
+        let all = inside(&release).flat_map(|target| inside(&target)).count();
+        assert_eq!(checked, all, "a directory of {} has no target", release.display());
     }
 }

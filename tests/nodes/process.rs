@@ -180,7 +180,12 @@ impl Node {
 
     /// A command against this node.
     pub(crate) fn command(&self, words: &str) -> Command {
-        let mut command = Command::new(PROGRAM);
+        self.command_of(Path::new(PROGRAM), words)
+    }
+
+    /// A command of another build against this node.
+    pub(crate) fn command_of(&self, program: &Path, words: &str) -> Command {
+        let mut command = Command::new(program);
         command.args(words.split_whitespace()).args(["--node", &self.listen]);
         command.envs(self.key_file.iter().map(|file| ("NEARSTATE_KEY_FILE", file)));
         command.args(["--cluster", CLUSTER]);
@@ -197,16 +202,20 @@ impl Node {
 
     /// Sends a request. Returns `None` if the node does not answer.
     pub(crate) fn try_ask(&self, request: &Request) -> Option<Response> {
+        Some(Response::decode(&self.try_call(request.encode())?).unwrap())
+    }
+
+    /// Does the same with the bytes of any control message.
+    pub(crate) fn try_call(&self, message: Vec<u8>) -> Option<Vec<u8>> {
         let address: SocketAddr = self.listen.parse().unwrap();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let patience = Duration::from_secs(60);
         let key = self.key_file.as_ref().map(|file| ClusterKey::read(file).unwrap());
         let wanted = Wanted { cluster: cluster_id(CLUSTER), lineage: 0, key };
-        let answer = runtime.block_on(async {
+        runtime.block_on(async {
             let client = Client::connect_to(wanted, address, patience).await.ok()?;
-            client.call(request.encode(), patience).await.ok()
-        });
-        Some(Response::decode(&answer?).unwrap())
+            client.call(message, patience).await.ok()
+        })
     }
 
     pub(crate) fn status(&self) -> Option<StatusReport> {

@@ -2,10 +2,14 @@
 //!
 //! Each line of `commands.txt` has a command and its flags. A flag with a value ends in `=`.
 
+use std::collections::BTreeSet;
 use std::process::Command;
 
-const RELEASED: [&str; 2] =
-    [include_str!("cc20270/commands.txt"), include_str!("53fb18f/commands.txt")];
+const RELEASED: [&str; 3] = [
+    include_str!("cc20270/commands.txt"),
+    include_str!("53fb18f/commands.txt"),
+    include_str!("dd67f521/commands.txt"),
+];
 
 /// Returns the complaint if the program does not know these words. The last word, `--help`, keeps
 /// the command from running.
@@ -22,12 +26,12 @@ fn complaint(command: &str, flag: &str) -> Option<String> {
 
 #[test]
 fn all_commands_and_flags_of_the_releases_are_accepted() {
-    let mut complaints = Vec::new();
+    let mut all = BTreeSet::new();
     for line in RELEASED.iter().flat_map(|list| list.lines()) {
         let (command, flags) = line.split_once(':').unwrap();
-        let flags = flags.split_whitespace().chain([""]);
-        complaints.extend(flags.filter_map(|flag| complaint(command, flag)));
+        all.extend(flags.split_whitespace().chain([""]).map(|flag| (command, flag)));
     }
+    let complaints = Vec::from_iter(all.iter().filter_map(|(name, flag)| complaint(name, flag)));
     assert!(complaints.is_empty(), "{}", complaints.join("\n"));
 }
 

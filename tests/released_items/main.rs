@@ -6,12 +6,16 @@
 #![allow(unused_imports, clippy::module_inception)]
 
 mod commands;
+mod json;
 mod later;
+mod messages;
 #[path = "../nodes/process.rs"]
 #[allow(dead_code, reason = "these tests need only a part of it")]
 mod process;
+mod routes;
 mod start;
 mod store;
+mod version;
 
 const _: () = {
     use nearstate::{nf_node, orchestrator, placement, store};

@@ -9,7 +9,7 @@ pub(crate) mod many_flows;
 mod own_function;
 mod probes;
 mod records;
-mod released_json;
+mod released;
 mod service_unit;
 mod stalls;
 mod target;

@@ -9,6 +9,7 @@ use nearstate_store::Endpoint;
 use nearstate_test_rig::node_file::{self, NodeFile};
 use std::path::Path;
 use std::process::Output;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 pub(crate) const SERVER: Endpoint = Endpoint::v4([192, 0, 2, 1], 443);
@@ -90,13 +91,15 @@ pub(crate) struct Left {
 /// The test's end of a node's port.
 pub(crate) struct Wire {
     peer: ShmPeer,
-    /// The router's own frames have no tag of the test.
+    /// The tag of the last packet. No other wire has it.
     tag: u64,
 }
 
 impl Wire {
     pub(crate) fn new(node: &Node) -> Self {
-        Self { peer: ShmPeer::open(&node.ring()).unwrap(), tag: 1 << 40 }
+        static WIRES: AtomicU64 = AtomicU64::new(1);
+        let tag = WIRES.fetch_add(1, Ordering::Relaxed) << 40;
+        Self { peer: ShmPeer::open(&node.ring()).unwrap(), tag }
     }
 
     /// Sends a datagram in a VLAN, or without a tag for 0.
@@ -107,21 +110,32 @@ impl Wire {
         from: Endpoint,
         to: Endpoint,
     ) -> Result<Left, DropReason> {
-        let packet = PacketBuilder::udp(from, to).payload(b"?");
+        self.pass_packet(side, vlan, PacketBuilder::udp(from, to).payload(b"?"))
+    }
+
+    /// Does the same for any packet.
+    pub(crate) fn pass_packet(
+        &mut self,
+        side: Side,
+        vlan: u16,
+        packet: PacketBuilder,
+    ) -> Result<Left, DropReason> {
         self.tag += 1;
         let frame = if vlan == 0 { packet } else { packet.vlan(vlan) }.build();
         self.peer.push(side, self.tag, &frame).unwrap();
         self.peer.flush();
         let (bell, deadline) = (self.peer.bell(), Instant::now() + TIMEOUT);
         loop {
-            assert!(Instant::now() < deadline, "a packet of {from} has no outcome");
+            assert!(Instant::now() < deadline, "a packet in VLAN {vlan} has no outcome");
             let seen = bell.count();
             match self.peer.pop() {
                 Some(ShmEvent::Packet { side, tag, bytes }) if tag == self.tag => {
                     let is_tagged = bytes[12..14] == [0x81, 0];
                     let vlan = u16::from_be_bytes([bytes[14], bytes[15]]) * u16::from(is_tagged);
                     let plain = [&bytes[..12], &bytes[if is_tagged { 16 } else { 12 }..]].concat();
-                    return Ok(Left { side, vlan, tuple: parse(&plain).unwrap().tuple });
+                    // A frame of the router itself may have the tag of its buffer's last packet.
+                    let Ok(parsed) = parse(&plain) else { continue };
+                    return Ok(Left { side, vlan, tuple: parsed.tuple });
                 }
                 Some(ShmEvent::Dropped { tag, reason }) if tag == self.tag => return Err(reason),
                 Some(_) => {}
