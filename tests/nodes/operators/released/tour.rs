@@ -130,8 +130,13 @@ fn tour(programs: [&Path; 3], commands: &Path, asked: usize) {
     let asked = &site.nodes[asked];
     let mut keys = Keys::of(FILE).with_program(commands);
     let external = cause_events(&site, &mut keys, asked);
-    for (command, arguments) in READING {
-        keys.until_complete(asked, command, arguments);
+    // The forms of one command have its keys only together.
+    for forms in READING.chunk_by(|a, b| a.0 == b.0) {
+        let print = |(command, arguments): &(&str, &str)| {
+            let words = format!("{command} {arguments} --json");
+            asked.command_of(commands, &words).output().unwrap().stdout
+        };
+        keys.look(forms[0].0, || forms.iter().flat_map(print).collect());
     }
     keys.alone("nf list", "--json");
     keys.alone("nf show", "nat --json");
