@@ -162,13 +162,14 @@ events! {
 }
 
 /// A way of access, as reports name it.
-pub(crate) struct Way {
+#[doc(hidden)]
+pub struct Way {
     access: Access,
-    pub(crate) name: &'static str,
-    #[cfg_attr(not(test), expect(dead_code, reason = "a test writes it into the manual"))]
-    pub(crate) meaning: &'static str,
+    pub name: &'static str,
+    pub meaning: &'static str,
 }
 
+#[doc(hidden)]
 pub const ACCESSES: [Way; 4] = [
     Way {
         access: Access::Local,
@@ -255,6 +256,7 @@ impl Counters {
 
     /// Adds to a further event's counter. Only the pipe's thread may call this.
     #[inline]
+    #[doc(hidden)]
     pub fn add_extra(&self, event: ExtraEvent, count: u64) {
         raise(&self.extra_events[event as usize], count);
     }

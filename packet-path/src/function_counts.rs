@@ -22,7 +22,7 @@ pub const LABEL_BYTES_MAX: usize = 128;
 
 /// A counter of a function, from [`crate::extension::Setup::counter`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Counter(pub(crate) u32);
+pub struct Counter(#[doc(hidden)] pub u32);
 
 /// What identifies a counter on all pipes and nodes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,9 +52,9 @@ pub fn short_label(text: &str) -> String {
 pub struct LogLine {
     pub counter: Arc<CounterName>,
     pub tenant: TenantId,
-    pub(crate) side: Side,
+    pub side: Side,
     /// The flow as it came in.
-    pub(crate) tuple: FlowTuple,
+    pub tuple: FlowTuple,
 }
 
 impl fmt::Display for LogLine {
@@ -129,11 +129,11 @@ impl CountTable {
 
 /// The counters of a chain's functions in one pipe, by number.
 #[derive(Debug)]
-pub(crate) struct PipeCounts(Box<[Arc<AtomicU64>]>);
+pub struct PipeCounts(Box<[Arc<AtomicU64>]>);
 
 impl PipeCounts {
     #[inline]
-    pub(crate) fn add(&self, counter: Counter, amount: u64) {
+    pub fn add(&self, counter: Counter, amount: u64) {
         if let Some(value) = self.0.get(counter.0 as usize) {
             raise(value, amount);
         }
@@ -149,10 +149,10 @@ impl crate::counters::Counters {
     }
 }
 
-#[cfg(test)]
 impl CounterName {
-    /// Returns a counter of the firewall with this label.
-    pub(crate) fn sample(label: &str) -> Arc<Self> {
+    /// Returns a counter of the firewall with this label, for tests.
+    #[inline]
+    pub fn sample(label: &str) -> Arc<Self> {
         let (term, label) = (Term::new("hits", "Hits."), label.to_owned());
         Arc::new(Self { function: "firewall", is_reason: false, term, label })
     }

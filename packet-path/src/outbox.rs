@@ -17,7 +17,7 @@ pub(crate) const ALERTS_MAX: usize = 1024;
 
 /// The place of an alert among those of its pipe. A later alert has a higher ticket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Ticket(u64);
+pub struct Ticket(u64);
 
 /// The alerts of one pipe. Only that pipe offers alerts, and only one thread takes them.
 #[derive(Debug, Default)]

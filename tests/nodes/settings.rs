@@ -4,8 +4,8 @@
 use crate::process::{Node, TIMEOUT, form, join, own_address, start};
 use crate::sender::Sender;
 use nearstate_placement::Side;
-use nearstate_store::splitmix::mix;
 use nearstate_placement::system::settings::LEVEL;
+use nearstate_store::splitmix::mix;
 use nearstate_store::{Endpoint, Epoch};
 use rustix::process::Signal;
 use std::path::Path;

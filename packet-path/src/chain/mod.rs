@@ -207,6 +207,7 @@ impl Chain {
     }
 
     /// Returns the zones and uplinks.
+    #[doc(hidden)]
     pub const fn topology(&self) -> &Topology {
         &self.topology
     }

@@ -170,7 +170,9 @@ mod tests {
         assert_eq!(obstacle(&bare, &peers, &peers[1..]), None);
         assert_eq!(obstacle(&layout("'default via 192.0.2.9'"), &peers, &[]), None);
         assert_eq!(obstacle(&layout("'10.9.0.0/16 via 192.0.2.9'"), &peers, &[]), no_routes);
-        bare.board.set_link(LinkNumber(0), LinkStatus { mtu: None, is_down: true });
+        let mut down = LinkStatus::default();
+        down.is_down = true;
+        bare.board.set_link(LinkNumber::from(Side::Inside), down);
         assert_eq!(obstacle(&bare, &[], &[]), Some(Obstacle::LinksDown(Side::Inside)));
     }
 }
