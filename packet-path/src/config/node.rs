@@ -3,6 +3,10 @@
 //! Unknown keys are refused, so an operator finds a misspelt key at once. This module does no input
 //! or output; the caller reads the file.
 
+mod error;
+
+pub use error::NodeConfigError;
+
 use crate::config::api::ApiConfig;
 use crate::config::chain::{ChainConfig, Remote};
 use crate::config::host_names::HostNames;
@@ -10,65 +14,21 @@ use crate::config::local_network::LocalNetwork;
 use crate::config::nat_records::NatRecordsConfig;
 use crate::config::pipes::{Pipes, StoreThreads};
 use crate::config::remote::RemoteConfig;
-use crate::config::router::{PortNames, RouterConfig, RouterConfigError};
-use crate::config::text::{self, CHAIN_TABLES, NODE_TABLES, TextError};
+use crate::config::router::{PortNames, RouterConfig};
+use crate::config::text::{self, CHAIN_TABLES, NODE_TABLES};
 use crate::duration;
 use nearstate_placement::planning::preferences::DOMAIN_BYTES_MAX;
 use nearstate_placement::steering::steer::SLOTS_MAX;
-use nearstate_store::consensus::{Timing, TimingError};
+use nearstate_store::consensus::Timing;
 pub use nearstate_store::limits::CAPACITY_MAX;
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
-use thiserror::Error;
 
 /// The largest number of flow shards in a cluster.
 pub const SHARDS_MAX: u16 = 64;
 /// The largest length of a node's name in bytes.
 pub const NAME_BYTES_MAX: usize = 32;
-
-/// Reasons why a configuration is invalid.
-#[derive(Debug, Error)]
-pub enum NodeConfigError {
-    /// The text is not TOML, has an unknown key, or a value has the wrong type.
-    #[error("{0}")]
-    Toml(#[from] toml::de::Error),
-    /// The text is wrong; the error contains the line and a correction.
-    #[error(transparent)]
-    Text(#[from] TextError),
-    /// A value is not in the allowed range.
-    #[error("`{key}` is {found}; it must be {expected}")]
-    Range {
-        /// The setting.
-        key: &'static str,
-        /// The configured value.
-        found: String,
-        /// The allowed values.
-        expected: String,
-    },
-    /// The times for elections and leases do not fit together.
-    #[error("`timing`: {0}")]
-    Timing(#[from] TimingError),
-    /// The router's configuration is invalid.
-    #[error(transparent)]
-    Router(#[from] RouterConfigError),
-    /// Two settings contradict each other.
-    #[error("{0}")]
-    Conflict(&'static str),
-}
-
-impl NodeConfigError {
-    /// Returns the path of the wrong key, if the message does not contain its line.
-    #[must_use]
-    pub const fn key(&self) -> Option<&'static str> {
-        match self {
-            Self::Range { key, .. } => Some(key),
-            Self::Timing(_) => Some("timing"),
-            Self::Router(_) => Some("router"),
-            Self::Toml(_) | Self::Text(_) | Self::Conflict(_) => None,
-        }
-    }
-}
 
 /// How a node enters a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

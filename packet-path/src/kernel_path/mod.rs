@@ -1,7 +1,7 @@
 //! The kernel path: a BPF program forwards the known flows of this node's shards, so that their
 //! packets never leave the kernel.
 //!
-//! The program (`packet-path/bpf/forward.bpf.c`) is one more reader of the tables. A pipe writes its
+//! The program (`bpf/forward.bpf.c`) is one more reader of the tables. A pipe writes its
 //! decision for a flow into a *line* of the flow map (`writer`, `flow_map`, `line`). For each
 //! packet the program checks what the pipe's fast path checks, in the same memory: the lease, the
 //! stamps of the entries, and the slot. It also checks the *epoch* of the pipe's settings and

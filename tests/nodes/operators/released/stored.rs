@@ -107,6 +107,10 @@ fn ask_all(node: &Node, release: &Path, mut keys: Keys) {
         keys.look(&format!("line {line}, {name}"), || {
             let answer = ask(question);
             assert!(!refusal(&answer).is_some_and(|it| it.starts_with(unknown)), "{question}");
+            // A later release has a higher level to tell, where this one had no news.
+            if answer.starts_with(br#"{"no-newer-"#) {
+                return b"{}".to_vec();
+            }
             // The parts of a backup are binary.
             if answer.starts_with(b"{") { answer } else { b"[]".to_vec() }
         });
