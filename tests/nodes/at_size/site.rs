@@ -119,9 +119,9 @@ impl Site {
     }
 
     /// Returns the configuration of the first node, without a chain.
-    pub(super) fn forming(&self) -> String {
+    pub(super) fn forming(&self, table_capacity: u32) -> String {
         let start = nearstate_test_rig::node_file::form(SHARDS as u16);
-        self.config(1, &start, self.size.table_capacity)
+        self.config(1, &start, table_capacity)
     }
 
     fn config(&self, node: usize, start: &str, table_capacity: u32) -> String {

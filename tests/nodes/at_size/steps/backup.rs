@@ -3,7 +3,7 @@
 use super::{flows, functions, load, nat, placement, routing, store, tenants};
 use crate::at_size::answers::{list, sum};
 use crate::at_size::items::LARGE;
-use crate::at_size::site::{DURABLE, NODES, Site};
+use crate::at_size::site::{DURABLE, NODES, SPARE_ENTRIES, Site};
 use crate::at_size::size::SHARDS;
 use serde_json::Value;
 use std::fs;
@@ -40,7 +40,9 @@ fn start_with(site: &mut Site, backup: &str) {
             fs::remove_dir_all(entry.path()).or_else(|_| fs::remove_file(entry.path())).unwrap();
         }
     }
-    let config = site.forming() + "[chain]\nfunctions = ['firewall']\n";
+    // An earlier step has raised the capacity, and the backup has it.
+    let capacity = site.size.table_capacity + SPARE_ENTRIES;
+    let config = site.forming(capacity) + "[chain]\nfunctions = ['firewall']\n";
     site.write("n1.toml", &config);
     site.run("start-anew --config n1.toml");
     site.start(1, &config, &["--restore", backup]);

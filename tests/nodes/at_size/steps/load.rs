@@ -14,7 +14,7 @@ pub(super) fn first_node(site: &mut Site) {
     site.run(&format!("key {KEY_FILE}"));
     site.write("blocked.txt", &items::set_file(0..site.size.prefixes));
     site.write("local.rules", &items::signature_file(&site.size));
-    let config = site.forming() + &items::chain(&site.size);
+    let config = site.forming(site.size.table_capacity) + &items::chain(&site.size);
     site.write("n1.toml", &config);
     site.run("node --config n1.toml --check");
     site.start(1, &config, &[]);
