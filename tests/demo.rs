@@ -9,6 +9,14 @@ use serde_json::Value;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Lets the tests take turns. The unoptimized nodes of one demo keep two processors busy, and
+/// beside a second demo their packets time out.
+fn take_turn() -> MutexGuard<'static, ()> {
+    static TURN: Mutex<()> = Mutex::new(());
+    TURN.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 fn demo(words: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_nearstate"));
@@ -24,6 +32,7 @@ fn report(output: &Output) -> Value {
 
 #[test]
 fn a_kill_in_the_middle_loses_no_state_and_no_packet() {
+    let _turn = take_turn();
     for steer in ["owner", "random", "owner --pipes 2 --store-threads 2", "random --pipes 3"] {
         let words = format!("--flows 400 --packets 12000 --steer {steer} --kill 40 --json -");
         let report = report(&demo(&words).output().unwrap());
@@ -40,6 +49,7 @@ fn a_kill_in_the_middle_loses_no_state_and_no_packet() {
 
 #[test]
 fn a_kill_in_the_middle_of_a_nat64_loses_no_state_and_no_packet() {
+    let _turn = take_turn();
     for (chain, steer) in [("nat64", "random"), ("firewall,nat,nat64", "owner")] {
         let words = "--flows 400 --packets 12000 --kill 40 --json -";
         let words = format!("--chain {chain} --steer {steer} {words}");
@@ -54,6 +64,7 @@ fn a_kill_in_the_middle_of_a_nat64_loses_no_state_and_no_packet() {
 
 #[test]
 fn a_signature_is_found_across_a_kill_and_its_second_half_never_leaves() {
+    let _turn = take_turn();
     let words = "--chain firewall,nat,ips --flows 100 --packets 2000 --steer random --json -";
     let report = report(&demo(words).output().unwrap());
     let signature = &report["signature"];
@@ -67,6 +78,7 @@ fn a_signature_is_found_across_a_kill_and_its_second_half_never_leaves() {
 
 #[test]
 fn slot_moves_under_load_lose_no_state_and_no_packet() {
+    let _turn = take_turn();
     let threads = "random --pipes 2 --store-threads 2";
     for (steer, kill) in [(threads, "--no-kill"), ("owner", "--no-kill"), ("random", "--kill 60")] {
         // Every slot has flows, and those that move get some hundred packets during the move.
@@ -87,6 +99,7 @@ fn slot_moves_under_load_lose_no_state_and_no_packet() {
 
 #[test]
 fn more_nodes_than_replicas_share_the_shards_and_survive_a_kill() {
+    let _turn = take_turn();
     for nodes in [4, 5] {
         let words = format!("--nodes {nodes} --flows 600 --packets 12000 --kill 40 --json -");
         let report = report(&demo(&words).output().unwrap());
@@ -116,6 +129,7 @@ fn run_directories(demo: u32, temporary: &Path) -> Vec<PathBuf> {
 
 #[test]
 fn demos_remove_their_files_and_nodes_even_those_of_a_killed_demo() {
+    let _turn = take_turn();
     let scratch = tempfile::tempdir().unwrap();
     let mut demos = Vec::new();
     let mut nodes = Vec::new();
@@ -194,6 +208,7 @@ fn capture_of(frames: &[Vec<u8>]) -> Vec<u8> {
 /// GRE, ESP and SCTP through firewall and NAT, with a random node a packet and a kill.
 #[test]
 fn protocols_without_ports_lose_no_state_and_no_packet_with_a_kill_in_the_middle() {
+    let _turn = take_turn();
     let mut frames = Vec::new();
     for round in 0..40_u8 {
         for (last, protocol) in (1..=20).flat_map(|last| [(last, 47), (last, 50), (last, 132)]) {
@@ -221,6 +236,7 @@ fn protocols_without_ports_lose_no_state_and_no_packet_with_a_kill_in_the_middle
 
 #[test]
 fn a_capture_of_a_server_passes_and_a_missing_start_is_explained() {
+    let _turn = take_turn();
     for (begins_at, code, packets_out) in [(0, 0, 5), (1, 1, 0)] {
         let mut child = demo("--nodes 1 --pcap - --json -")
             .stdin(Stdio::piped())
@@ -245,6 +261,7 @@ fn a_capture_of_a_server_passes_and_a_missing_start_is_explained() {
 
 #[test]
 fn a_run_that_tests_no_state_does_not_end_as_a_good_one() {
+    let _turn = take_turn();
     let host = Endpoint::v4([10, 0, 0, 1], 4000);
     let server = Endpoint::v4([192, 0, 2, 1], 80);
     let segment = |from, to| PacketBuilder::tcp(from, to).flags(ACK).build();

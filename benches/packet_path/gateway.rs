@@ -7,7 +7,7 @@
 use crate::stopped_clock::StoppedClock;
 use nearstate_lab::packet_path::function::{Function, Packets};
 use nearstate_lab::packet_path::tables::{SLOTS, Shape, baseline};
-use nearstate_lab::packet_path::traffic::Traffic;
+use nearstate_lab::packet_path::traffic::{SHORT, Traffic};
 use nearstate_packet_path::config::tenant::Tenant;
 use nearstate_packet_path::packet::headers::tcp::flags::{ACK, FIN, PSH, SYN};
 use nearstate_packet_path::packet::{PacketBuilder, parse};
@@ -38,8 +38,8 @@ const INSIDE: &str = "addresses = ['172.16.0.1/24']\nroutes = ['10.0.0.0/8 via 1
 const OUTSIDE: &str = "addresses = ['192.0.2.2/24']\nroutes = ['default via 192.0.2.1']\n\
     neighbours = ['192.0.2.1 at 02:00:00:00:00:01']";
 const SERVER: Endpoint = Endpoint::v4([203, 0, 113, 7], 8080);
-/// Bytes of a request and of an answer.
-const PAYLOAD: [u8; 18] = [0; 18];
+/// Bytes of a request and of an answer. All frames are short.
+const PAYLOAD: [u8; 6] = [0; 6];
 
 /// One packet of each flow.
 #[derive(Clone, Copy)]
@@ -153,6 +153,7 @@ impl Gateway {
                 packet = packet.vlan(1 + flow % self.tenants);
             }
             let mut bytes = packet.build();
+            bytes.resize(SHORT, 0);
             bytes[..6].copy_from_slice(&router.mac(from).0);
             traffic.push(from, &bytes);
         }
