@@ -12,7 +12,7 @@
 //!       new address      new port, changes of the checksums, form
 //! ```
 //!
-//! A flow with IPv6 on either side, or with two new ends, has a second line: its [`Addresses`]. The
+//! A flow with IPv6 on either side, or with two new ends, has a second line: its `Addresses`. The
 //! high half of word 6 then holds both new ports. If packets arrive as IPv6, word 0 is only a hash,
 //! and the second line confirms the key.
 //!
@@ -21,7 +21,7 @@
 //! one pipe: a pipe that has not seen the direction lately accepts any reset. The next segment
 //! corrects the effect of a forged one ([`crate::nf::mapping_life`]).
 //!
-//! The [`Ticket`] of a limited flow takes the place of the third stamp.
+//! The `Ticket` of a limited flow takes the place of the third stamp.
 
 use crate::extension::ticket::Ticket;
 use crate::frame::{Frame, NOTES_AT};

@@ -1,7 +1,7 @@
 //! The classifier: gives names to classes of traffic, for the rate limiter and the meter.
 //!
 //! It has no state. Packets from outside pass the chain backwards, so no function comes first in
-//! both directions. Each function therefore asks [`Classes`] itself, on the parsed packet.
+//! both directions. Each function therefore asks `Classes` itself, on the parsed packet.
 //!
 //! **Invariant:** A packet and its answer have the same class. Test:
 //! `classes_equal_those_of_a_model_in_both_directions`.

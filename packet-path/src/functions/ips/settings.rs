@@ -93,7 +93,7 @@ pub(super) fn load(setup: &Setup<'_>) -> Result<(IpsSettings, Arc<Engine>), Sett
     settings.engine(setup.chain()).map(|engine| (settings, engine))
 }
 
-/// Returns the engine of a chain as [`load`] does. `None` if the chain has none, or is invalid.
+/// Returns the engine of a chain as `load` does. `None` if the chain has none, or is invalid.
 pub fn engine_of(chain: &ChainConfig) -> Option<Arc<Engine>> {
     let settings = is_listed(chain).then(|| IPS.settings_in::<IpsSettings>(chain))?;
     settings.ok()?.engine(chain).ok()

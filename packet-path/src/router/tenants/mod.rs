@@ -5,7 +5,7 @@
 //! node's router, where its external addresses name it.
 //!
 //! The node's router is the only one that a driver calls. It passes each frame on by its
-//! [`Mark`], and takes all outputs into its own queue.
+//! `Mark`, and takes all outputs into its own queue.
 //!
 //! **Invariant:** A packet reaches a tenant only by that tenant's VLANs or addresses, and leaves
 //! only by them. Test: `tenants_with_equal_addresses_get_only_their_own_packets`.
