@@ -1,6 +1,7 @@
 //! Builds packets in one line, for tests, benchmarks and generated traffic.
 //!
 //! ```
+//! # use nearstate_packet_path as nearstate_nf_node;
 //! use nearstate_nf_node::packet::headers::tcp::flags;
 //! use nearstate_nf_node::packet::{PacketBuilder, parse};
 //! use nearstate_store::Endpoint;
