@@ -74,21 +74,21 @@ const fn row(probe: &'static str, unit: Unit, recorded: u32) -> Row {
 }
 
 const ROWS: [Row; 15] = [
-    row("nat44", Unit::Packet, 378),
+    row("nat44", Unit::Packet, 379),
     row("nat64", Unit::Packet, 627),
-    row("firewall", Unit::Packet, 361),
+    row("firewall", Unit::Packet, 362),
     row("firewall6", Unit::Packet, 422),
-    row("lb", Unit::Packet, 378),
-    row("limiter", Unit::Packet, 0),
-    row("interface", Unit::Packet, 0),
-    row("routed", Unit::Packet, 0),
-    row("tenant", Unit::Packet, 0),
-    row("tenants_500", Unit::Packet, 0),
-    row("nat44", Unit::NewFlow, 5_808),
-    row("firewall", Unit::NewFlow, 0),
-    row("interface", Unit::NewFlow, 0),
-    row("counted", Unit::NewFlow, 0),
-    row("connection", Unit::Connection, 0),
+    row("lb", Unit::Packet, 379),
+    row("limiter", Unit::Packet, 447),
+    row("interface", Unit::Packet, 382),
+    row("routed", Unit::Packet, 1_477),
+    row("tenant", Unit::Packet, 1_512),
+    row("tenants_500", Unit::Packet, 1_512),
+    row("nat44", Unit::NewFlow, 5_909),
+    row("firewall", Unit::NewFlow, 4_537),
+    row("interface", Unit::NewFlow, 5_866),
+    row("counted", Unit::NewFlow, 6_749),
+    row("connection", Unit::Connection, 67_922),
 ];
 
 /// Runs the probe that callgrind counts. The arguments are its name, its flows and its packets.
