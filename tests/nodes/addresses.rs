@@ -145,7 +145,8 @@ fn all_addresses_but_one_are_removed_and_no_host_is_refused() {
 fn addresses_are_added_more_often_than_there_are_rows() {
     let scratch = tempfile::tempdir().unwrap();
     let file = scratch.path().join("settings.toml");
-    let node = start(scratch.path(), "n1.toml", &form(scratch.path()));
+    // A spare table must not delay the change.
+    let node = start(scratch.path(), "n1.toml", &format!("tables = 4\n{}", form(scratch.path())));
     let mut sender = Sender::new(&node);
     let mut flows = vec![(host(1), sender.external_of(host(1)))];
     let shown = String::from_utf8(node.run("config show").stdout).unwrap();

@@ -250,7 +250,7 @@ impl Node {
         if let Some(outcome) = meet_members(&identity, &half, asked).await? {
             return Ok(outcome);
         }
-        let heir = Heir { last, lineage: identity.life.lineage, slots: shape.slots };
+        let heir = Heir { last, lineage: identity.life.lineage, shape: used };
         identity.form_after(config, &half, heir.found(half.state(), config, offer)).await?;
         let (stages, chain) = load_first_stages(half.state(), chain, config).await?;
         let (identity, seed, tenants) = (&identity, nonce, Follower::prepare(half.state()).await);

@@ -4,6 +4,7 @@ use super::function::Note;
 use super::halt::Dropping;
 use super::program::FUNCTIONS_MAX;
 use crate::function_counts::Counter;
+use crate::pipe::STAGES_MAX;
 use crate::verdict::DropReason;
 use arrayvec::ArrayVec;
 use nearstate_store::SlotId;
@@ -63,7 +64,12 @@ pub(crate) struct Lasting {
     pub(crate) loader: Option<u8>,
     /// A bit for each function that has let the packet pass in the flow cache.
     pub(crate) passed_cached: u32,
+    /// The kinds of the entries with counts, in the order of their first reads. 0 is a free place.
+    pub(crate) tallied_kinds: TalliedKinds,
 }
+
+/// See [`Lasting::tallied_kinds`]. The last number of a read is left for entries without counts.
+pub(crate) type TalliedKinds = [u8; STAGES_MAX - 1];
 
 const _: () = assert!(FUNCTIONS_MAX <= u32::BITS as usize);
 

@@ -4,6 +4,8 @@
 pub mod baseline;
 pub mod cluster;
 pub mod forwarding;
+#[doc(hidden)]
+pub mod handover;
 mod packet_slots;
 #[doc(hidden)]
 pub mod rdma_card;

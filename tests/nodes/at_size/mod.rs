@@ -26,20 +26,7 @@ struct KnownFault {
     needs_full_size: bool,
 }
 
-const KNOWN_FAULTS: &[KnownFault] = &[
-    // The meter counts the first packet of a flow to a service twice.
-    KnownFault {
-        step: "functions::meter_of_services",
-        words: "metered requests",
-        needs_full_size: false,
-    },
-    // `routes --tenant` leaves out the routes that the tenant has learned.
-    KnownFault {
-        step: "routing::routes_of_tenant",
-        words: "the learned route",
-        needs_full_size: false,
-    },
-];
+const KNOWN_FAULTS: &[KnownFault] = &[];
 
 /// The commands that no step runs, each with its reason. An entry includes the subcommands.
 const EXEMPT: &[(&str, &str)] = &[

@@ -174,7 +174,7 @@ async fn answer_request(
                 let reason = "only nodes hand packets over, to nodes that accept them";
                 return Err(Refusal::for_good(reason));
             };
-            sender.take_packets(&packets);
+            sender.queues.take_packets(&packets);
             Response::Taken
         }
         Request::Shutdown => {

@@ -12,17 +12,16 @@ use crate::service::state::cluster::Cluster;
 use crate::service::state::kernel::KernelView;
 use crate::service::state::node_state::NodeState;
 use crate::state::forwarding::{Exchange, Forwarding};
+use crate::state::handover::{Arriving, Handover, Message};
 use crate::state::remote_choice::{LOST_NS, RemoteChoice, RemoteDelays, Way};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use nearstate_placement::limits::FORWARDED_MAX;
-use nearstate_placement::messages::api::{ForwardedPacket, Request, Response};
-use nearstate_placement::{Side, Steering};
+use nearstate_placement::messages::api::{Request, Response};
 use nearstate_store::host::clock::boot_now;
 use nearstate_store::net::messages::APP_BYTES_MAX;
 use nearstate_store::server::driver::Store;
-use nearstate_store::{Doorbell, NodeId, ShardId, TenantId};
-use std::collections::{BTreeMap, BTreeSet};
+use nearstate_store::{Doorbell, NodeId};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -33,19 +32,11 @@ const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_millis(500);
 const MESSAGES_MAX: usize = 64;
 const _: () = assert!(FORWARDED_MAX * (FRAME_BYTES + 64) <= APP_BYTES_MAX);
 
-/// Packets from other nodes for one pipe, and the bell that wakes it.
-type Arriving = (Arc<Exchange>, Arc<Doorbell>);
-
 /// Connects the pipes with the tasks that exchange packets with other nodes.
 pub(crate) struct PacketSender {
     /// Which packets are handed over.
     pub(super) rule: Remote,
-    /// Packets from all pipes.
-    leaving: Arc<Exchange>,
-    /// Packets for each pipe.
-    arriving: Vec<Arriving>,
-    /// Finds the slots of packets.
-    steering: (TenantId, Steering),
+    pub(super) queues: Handover,
     /// Notified when a pipe has put out packets.
     told: Arc<Notify>,
     /// Measured delays to other owners.
@@ -59,13 +50,6 @@ pub(crate) struct PipeEnd {
     pub(crate) forwarding: Forwarding,
     /// Chooses the packets to hand over, if measured delays decide that.
     pub(crate) choice: Option<RemoteChoice>,
-}
-
-/// Packets for one owner.
-#[derive(Default)]
-struct Message {
-    packets: Vec<ForwardedPacket>,
-    shards: BTreeSet<ShardId>,
 }
 
 impl PacketSender {
@@ -91,11 +75,13 @@ impl PacketSender {
                 () = self.told.notified() => {}
                 Some(()) = messages.next() => continue,
             }
-            for (owner, Message { packets, shards }) in self.group_by_owner(store, me) {
+            let other_owner = |shard| store.status(shard)?.leader.filter(|owner| *owner != me);
+            let grouped = self.queues.group_by_owner(&other_owner);
+            for (owner, Message { packets, shards }) in grouped {
                 let count = packets.len() as u64;
                 let sent = boot_now();
                 if messages.len() >= MESSAGES_MAX {
-                    self.leaving.count_lost(count);
+                    self.queues.leaving.count_lost(count);
                     continue;
                 }
                 let request = Request::Forward(packets).encode();
@@ -109,54 +95,11 @@ impl PacketSender {
                         self.delays.add(shard, Way::Forward, delay_ns);
                     }
                     if !is_taken {
-                        self.leaving.count_lost(count);
+                        self.queues.leaving.count_lost(count);
                     }
                 });
             }
         }
-    }
-
-    /// Gives a packet to the pipe of its slot, so that the packets of a flow keep their order. The
-    /// caller must wake the pipes afterwards.
-    fn hand_in(&self, side: Side, bytes: &[u8]) {
-        let (tenant, steering) = &self.steering;
-        let pipes = self.arriving.len();
-        let slot = (pipes > 1).then(|| self.leaving.slots.of(steering, *tenant, side, bytes));
-        let slot = slot.flatten().map_or(0, |slot| slot.0);
-        self.arriving[usize::from(slot) % pipes].0.put_copy(side, bytes);
-    }
-
-    /// Wakes the pipes for which packets wait.
-    fn wake_pipes(&self) {
-        let waited_for = self.arriving.iter().filter(|(exchange, _)| !exchange.is_empty());
-        waited_for.for_each(|(_, bell)| bell.ring());
-    }
-
-    /// Takes the packets that the pipes have put out, and groups them by owner.
-    fn group_by_owner(&self, store: &Store, me: NodeId) -> Vec<(NodeId, Message)> {
-        let mut open: BTreeMap<NodeId, Message> = BTreeMap::new();
-        let mut full = Vec::new();
-        let mut owners = BTreeMap::new();
-        while let Some(frame) = self.leaving.take() {
-            let shard = ShardId(frame.tag as u16);
-            let owner = owners.entry(shard).or_insert_with(|| store.status(shard)?.leader);
-            match owner.filter(|owner| *owner != me) {
-                Some(owner) => {
-                    let message = open.entry(owner).or_default();
-                    let bytes = frame.as_slice().to_vec();
-                    message.packets.push(ForwardedPacket { side: frame.side, bytes });
-                    message.shards.insert(shard);
-                    if message.packets.len() == FORWARDED_MAX {
-                        full.push((owner, core::mem::take(message)));
-                    }
-                }
-                None => self.hand_in(frame.side, frame.as_slice()),
-            }
-            self.leaving.give(frame);
-        }
-        self.wake_pipes();
-        full.extend(open.into_iter().filter(|(_, message)| !message.packets.is_empty()));
-        full
     }
 
     /// Opens the exchange with other nodes. Also returns an end for each pipe that these bells
@@ -169,22 +112,23 @@ impl PacketSender {
     ) -> (Self, Vec<PipeEnd>) {
         let leaving = Arc::<Exchange>::default();
         let told = Arc::new(Notify::new());
-        let arriving: Vec<Arriving> =
-            bells.iter().map(|bell| (Arc::default(), bell.clone())).collect();
+        let to_pipe =
+            |bell: &Arc<Doorbell>| Arriving { packets: Arc::default(), bell: bell.clone() };
+        let arriving: Vec<_> = bells.iter().map(to_pipe).collect();
         let delays = Arc::new(RemoteDelays::new(state.tables.0.len()));
         let slots = state.cluster.view.map().slots;
         let followed = (rule == Remote::Auto).then(|| Followed::new(slots, bells.len(), kernel));
         let chain = state.chain.get();
         let tenant = chain.chain().tenant();
         let steering = chain.steering();
-        let end = |(pipe, (arriving, _)): (usize, &Arriving)| {
+        let end = |(pipe, arriving): (usize, &Arriving)| {
             let wake = told.clone();
             let forwarding = Forwarding {
                 rule,
                 tenant,
                 steering: steering.clone(),
                 leaving: leaving.clone(),
-                arriving: arriving.clone(),
+                arriving: arriving.packets.clone(),
                 wake: Box::new(move || wake.notify_one()),
             };
             let arrivals = followed.as_ref().map(|followed| followed.arrivals[pipe].clone());
@@ -192,15 +136,7 @@ impl PacketSender {
             PipeEnd { forwarding, choice }
         };
         let ends = arriving.iter().enumerate().map(end).collect();
-        let steering = (tenant, steering.clone());
-        (Self { rule, leaving, arriving, steering, told, delays, followed }, ends)
-    }
-
-    /// Passes packets that another node has handed over to the pipes.
-    pub(super) fn take_packets(&self, packets: &[ForwardedPacket]) {
-        for ForwardedPacket { side, bytes } in packets {
-            self.hand_in(*side, bytes);
-        }
-        self.wake_pipes();
+        let queues = Handover { leaving, arriving, tenant, steering: steering.clone() };
+        (Self { rule, queues, told, delays, followed }, ends)
     }
 }

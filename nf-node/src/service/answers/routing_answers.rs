@@ -11,11 +11,12 @@ use crate::router::report::{FixedRoute, NamedRoute};
 use crate::service::messages::refusal::Refusal;
 use crate::service::messages::routing_state::{
     ANNOUNCED_MAX, AttachmentRow, BgpState, Destination, NeighbourRow, PEERS_MAX, PeerRow,
-    ROWS_MAX, RouteRow, RoutingQuestion, RoutingState, Standing, printable,
+    ROWS_MAX, RouteRow, RoutingQuestion, RoutingState, Standing, printable, query,
 };
 use crate::service::routing::Routing;
 use crate::service::state::node_state::NodeState;
-use nearstate_routing::{IpNet, PeerReport, RouteQuery, RouteReport};
+use nearstate_routing::edge::{PathReport, TableId};
+use nearstate_routing::{PeerReport, RouteReport};
 use nearstate_store::TenantId;
 
 pub(super) async fn answer(
@@ -45,8 +46,18 @@ pub(super) async fn answer(
                 None => learned(routing, to, limit + 1).await.ok_or_else(busy)?,
                 Some(_) => Vec::new(),
             };
-            answer.routes = routes(&router()?, to, &learned);
-            answer.is_cut = cut(&mut answer.routes, limit);
+            let table = TableId(tenant.map_or(0, |id| id.0));
+            // A node whose edge has failed still forwards by its other routes.
+            let paths = state.edge.paths(table, query(to, limit + 1)).await;
+            let router = router()?;
+            answer.routes = routes(&router, to, &learned);
+            add_edge_routes(
+                &mut answer.routes,
+                router.layout(),
+                to,
+                paths.as_deref().unwrap_or(&[]),
+            );
+            answer.is_cut = cut(&mut answer.routes, limit) || paths.is_none();
         }
         RoutingQuestion::Neighbours { limit } | RoutingQuestion::TenantNeighbours { limit, .. } => {
             let limit = limit.min(ROWS_MAX);
@@ -110,13 +121,45 @@ async fn learned(
     if routing.bgp().is_none() {
         return Some(Vec::new());
     }
-    let mut query = RouteQuery::new(limit);
-    match to {
-        Some(Destination::Address(address)) => query.to = Some(address),
-        Some(Destination::Within(it)) => query.within = IpNet::new(it.address(), it.length()).ok(),
-        None => {}
-    }
+    let query = query(to, limit);
     routing.ask_speaker(move |desk| desk.speaker.routes(&query)).await
+}
+
+/// Adds the routes that the sessions of the edge have learned.
+fn add_edge_routes(
+    rows: &mut Vec<RouteRow>,
+    layout: &Layout,
+    to: Option<Destination>,
+    paths: &[PathReport],
+) {
+    let own = rows.len();
+    rows.extend(paths.iter().filter(|path| path.kind != "own").map(|path| edge_row(layout, path)));
+    if let Some(Destination::Address(_)) = to {
+        // The longest prefix wins, and of equal ones that of the node's own routes.
+        let length = |at: &usize| rows[*at].prefix.parse().map_or(0, |it: Prefix| it.length());
+        let taken = (0..rows.len()).rev().filter(|at| rows[*at].is_used).max_by_key(length);
+        rows.iter_mut().enumerate().for_each(|(at, row)| row.is_used = Some(at) == taken);
+        if let Some(at) = taken.filter(|at| *at >= own) {
+            rows[..=at].rotate_right(1);
+        }
+    }
+}
+
+/// A route to another edge or another table has no attachment.
+fn edge_row(layout: &Layout, path: &PathReport) -> RouteRow {
+    let neighbour = path.via.filter(|_| path.kind == "peer").map(Into::into);
+    let has_neighbour = |it: &&Attachment| {
+        neighbour.is_some_and(|via| it.config.addresses.iter().any(|own| own.network.holds(&via)))
+    };
+    RouteRow {
+        prefix: path.prefix.clone(),
+        origin: "learned".to_owned(),
+        attachment: layout.attachments().find(has_neighbour).map_or("", |it| &it.name).to_owned(),
+        via: path.via,
+        state: if path.is_unreachable { "silent" } else { "up" }.to_owned(),
+        is_used: path.is_best && !path.is_unreachable,
+        as_path: Some(printable(&path.as_path)),
+    }
 }
 
 fn route_row(route: &NamedRoute, is_used: bool, as_path: Option<&str>) -> RouteRow {

@@ -23,6 +23,7 @@ use crate::config::static_mapping::StaticConfig;
 use crate::nf::state_key::KeyKind;
 use crate::service::messages::refusal::Refusal;
 use crate::service::state::cluster::Cluster;
+use crate::service::state::cluster_shape::ClusterShape;
 use crate::service::state::in_force::InForce;
 use crate::service::state::node_state::NodeState;
 use core::net::{IpAddr, Ipv4Addr, SocketAddrV4};
@@ -113,12 +114,12 @@ async fn keep(state: &NodeState, settings: &Arc<Settings>, done: &mut Done) -> R
     }
     if done.pools < plan.version {
         check_members(state, settings).await?;
-        order_pools(&state.cluster, settings.clone(), slots).await?;
+        order_pools_by_map(&state.cluster, settings).await?;
         done.pools = plan.version;
         tracing::info!(version = plan.version, "all shards give out ports by the new addresses");
     } else if searches && pause == DRAIN_PAUSE_MAX {
         // The time of an idle shard stands still, and its ports rest until its log gets an entry.
-        order_pools(&state.cluster, settings.clone(), slots).await?;
+        order_pools_by_map(&state.cluster, settings).await?;
     }
     let open = tables.open_addresses();
     let needed = addresses_of(&plan.closing).find(|address| open.contains(address));
@@ -182,11 +183,24 @@ async fn check_members(state: &NodeState, settings: &Settings) -> Result<(), Ref
     Ok(())
 }
 
-/// Orders the pools of these settings in all shards.
+/// Orders the pools of these settings in all shards of the map.
+async fn order_pools_by_map(cluster: &Cluster, settings: &Arc<Settings>) -> Result<(), Refusal> {
+    let shape = || {
+        let map = cluster.view.map();
+        ClusterShape { slots: map.slots, shards: map.shards.len().saturating_sub(1) as u16 }
+    };
+    let ordered = shape();
+    order_pools(cluster, settings.clone(), ordered).await?;
+    // A new shard may have got its pools from a shard that still had the old ones.
+    (shape() == ordered).then_some(()).ok_or_else(|| Refusal::for_now("a shard has been added"))
+}
+
+/// Orders the pools of these settings in the shards of a cluster. Spare tables have no owner that
+/// could answer.
 pub(super) async fn order_pools(
     cluster: &Cluster,
     settings: Arc<Settings>,
-    slots: u32,
+    ClusterShape { slots, shards }: ClusterShape,
 ) -> Result<(), Refusal> {
     let pools = world::compute(async move {
         InForce::read(&settings)?.parts().shard_pools(slots).map_err(|error| error.to_string())
@@ -194,7 +208,11 @@ pub(super) async fn order_pools(
     let Some(pools) = pools.await.map_err(Refusal::for_now)?.map_err(Refusal::for_good)? else {
         return Ok(());
     };
-    cluster.running_store()?.set_pools_everywhere(&pools).await.map_err(Refusal::for_now)
+    let store = cluster.running_store()?;
+    for shard in (1..=shards).map(ShardId) {
+        store.set_pools(shard, &pools).await.map_err(Refusal::for_now)?;
+    }
+    Ok(())
 }
 
 /// Returns the text of the plan after mappings have ended and ports have drained.

@@ -13,6 +13,7 @@ use crate::service::join::last_settings::LastSettings;
 use crate::service::join::last_settings::succession::{Offer, Outcome, restored_ms};
 use crate::service::messages::refusal::Refusal;
 use crate::service::state::cluster::Cluster;
+use crate::service::state::cluster_shape::ClusterShape;
 use crate::service::state::node_state::NodeState;
 use core::time::Duration;
 use nearstate_placement::messages::questions::SettingsChange;
@@ -30,9 +31,9 @@ const FOUNDER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Passes saved settings on to the cluster of a node.
 pub(crate) struct Heir {
     pub(crate) last: Arc<LastSettings>,
-    /// Lineage and slots of the cluster, which may have no map yet.
+    /// Lineage and shape of the cluster, which may have no map yet.
     pub(crate) lineage: u64,
-    pub(crate) slots: u32,
+    pub(crate) shape: ClusterShape,
 }
 
 impl Heir {
@@ -53,7 +54,7 @@ impl Heir {
             }
             // Otherwise the first flows could get an address that the settings no longer have. And
             // shards that a backup has copied at different times could give out the same ports.
-            let order = || order_pools(cluster, cluster.view.settings(), self.slots);
+            let order = || order_pools(cluster, cluster.view.settings(), self.shape);
             while order().await.is_err_and(|refusal| refusal.may_pass()) {
                 pause(cluster, &cluster.view.settings()).await;
             }
@@ -124,7 +125,7 @@ impl Heir {
         }
         let note = VersionNote::new("", Some(origin)).encode();
         let change = SettingsChange { after: settings.number(), note, document, is_trial: false };
-        new_document::apply_once(cluster, &change, settings, self.slots).await
+        new_document::apply_once(cluster, &change, settings, self.shape.slots).await
     }
 
     /// Names a file with the settings that the cluster does not take.

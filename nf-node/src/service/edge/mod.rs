@@ -155,7 +155,8 @@ impl EdgeState {
 
     /// Returns paths of a table. Returns `None` if the thread is stalled.
     pub(crate) async fn paths(&self, table: TableId, query: RouteQuery) -> Option<Vec<PathReport>> {
-        let Some(thread) = self.thread.get() else { return Some(Vec::new()) };
+        let has_table = self.status().tables.iter().any(|it| it.id == table);
+        let Some(thread) = self.thread.get().filter(|_| has_table) else { return Some(Vec::new()) };
         thread.ask(move |desk| desk.edge.paths(table, &query)).await
     }
 }

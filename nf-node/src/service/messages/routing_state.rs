@@ -6,6 +6,7 @@ use crate::packet::prefix::Prefix;
 use crate::router::peers::BfdEnds;
 use core::net::{IpAddr, Ipv4Addr};
 use core::str::FromStr;
+use nearstate_routing::{IpNet, RouteQuery};
 use nearstate_store::net::answer_parts::ANSWER_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,6 +42,17 @@ impl FromStr for Destination {
         let address = text.parse().map(Self::Address);
         address.map_err(|_| "write an IP address, or a prefix such as 10.0.0.0/8".to_owned())
     }
+}
+
+/// Returns the query for at most `limit` learned routes.
+pub(crate) fn query(to: Option<Destination>, limit: usize) -> RouteQuery {
+    let mut query = RouteQuery::new(limit);
+    match to {
+        Some(Destination::Address(address)) => query.to = Some(address),
+        Some(Destination::Within(it)) => query.within = IpNet::new(it.address(), it.length()).ok(),
+        None => {}
+    }
+    query
 }
 
 /// A question that a [`RoutingState`] answers.
@@ -144,7 +156,7 @@ pub struct RouteRow {
     pub prefix: String,
     /// `connected`, `static` or `learned`.
     pub origin: String,
-    /// The attachment by which packets leave.
+    /// The attachment by which packets leave. Empty for a route to another edge or table.
     pub attachment: String,
     /// The next hop, unless the destination is on the link.
     pub via: Option<IpAddr>,

@@ -5,10 +5,9 @@ use crate::service::messages::edge_state::{
     EdgeAtNode, EdgeQuestion, PAGE_ROWS, PathReport, SessionReport, is_established,
 };
 use crate::service::messages::refusal::Refusal;
-use crate::service::messages::routing_state::{Destination, ROWS_MAX, printable};
+use crate::service::messages::routing_state::{ROWS_MAX, printable, query};
 use crate::service::state::node_state::NodeState;
 use nearstate_routing::edge::TableId;
-use nearstate_routing::{IpNet, RouteQuery};
 use serde::Serialize;
 
 /// Most bytes of the rows in one answer.
@@ -78,19 +77,10 @@ pub(super) async fn answer(
             let asked = all.filter(|it| table.as_ref().is_none_or(|name| *name == it.name));
             (answer.tables, answer.is_cut) = page(asked.skip(skip).cloned(), PAGE_ROWS);
         }
-        EdgeQuestion::Paths { table, .. } if status.tables.iter().all(|it| it.id.0 != table) => {}
         EdgeQuestion::Paths { table, to, limit } => {
             // One row beyond the limit tells that the list is cut.
             let limit = limit.min(ROWS_MAX);
-            let mut query = RouteQuery::new(limit + 1);
-            match to {
-                Some(Destination::Address(address)) => query.to = Some(address),
-                Some(Destination::Within(it)) => {
-                    query.within = IpNet::new(it.address(), it.length()).ok()
-                }
-                None => {}
-            }
-            let paths = state.edge.paths(TableId(table), query).await;
+            let paths = state.edge.paths(TableId(table), query(to, limit + 1)).await;
             let paths =
                 paths.ok_or_else(|| Refusal::for_now("the node's edge is busy; try again"))?;
             (answer.paths, answer.is_cut) = page(paths.into_iter().map(printable_path), limit);

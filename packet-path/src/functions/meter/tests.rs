@@ -7,6 +7,7 @@ use crate::functions::classifier::tests::{CLASSES, datagram};
 use crate::packet::{PacketBuilder, parse};
 use core::net::IpAddr;
 use nearstate_placement::Side::{Inside, Outside};
+use nearstate_store::Endpoint;
 use nearstate_store::splitmix::splitmix64;
 use std::collections::BTreeMap;
 
@@ -95,4 +96,25 @@ fn a_full_table_stops_no_packet() {
     let counted: u64 = readings(&mut cluster).iter().map(|reading| reading.packets).sum();
     assert!(counted < 16_400);
     assert_eq!(cluster.count("unmetered", ""), 16_400 - counted);
+}
+
+/// The choice of a backend by its connections reads the flow's entry only in the second pass.
+#[test]
+fn the_first_packet_to_a_service_is_counted_once() {
+    for method in ["hash", "least-connections"] {
+        let settings = format!(
+            "[chain]\nfunctions = ['firewall', 'meter', 'load-balancer']\n\
+             firewall.rules = ['allow in any']\n\
+             [[chain.load_balancer.service]]\nprotocol = 'udp'\nmethod = '{method}'\n\
+             address = '198.19.1.1:53'\nbackends = [{{ endpoint = '10.0.0.9:53' }}]"
+        );
+        let mut cluster = TestCluster::new(&settings).unwrap();
+        for port in 0..30_u16 {
+            let client = Endpoint::v4([203, 0, 113, 7], 2000 + port);
+            let frame = PacketBuilder::udp(client, Endpoint::v4([198, 19, 1, 1], 53)).build();
+            assert!(matches!(cluster.send(port.into(), Outside, &frame), Fate::Left(..)));
+        }
+        let packets: u64 = readings(&mut cluster).iter().map(|it| it.packets).sum();
+        assert_eq!(packets, 30, "{method}");
+    }
 }

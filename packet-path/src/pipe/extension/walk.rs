@@ -3,7 +3,7 @@
 use super::surroundings::{Around, TailSource};
 use super::{Extension, Seat, Seats};
 use crate::counters::Counters;
-use crate::extension::pass::Pass;
+use crate::extension::pass::{Pass, TalliedKinds};
 use crate::extension::program::{Desk, Program, Reader, Scene, Wanted};
 use crate::extension::workshop::Workshop;
 use crate::frame::Frame;
@@ -46,14 +46,27 @@ struct Walker<'a, S> {
 
 /// What the reads of a pass have given so far.
 struct Reads {
-    /// Number of reads of entries that count packets.
-    tallied: usize,
+    kinds: TalliedKinds,
+    /// A bit for each place in `kinds` that a read of this pass has taken.
+    taken: u8,
     valid_until: Time,
     stop: Stop,
 }
 
 impl Reads {
-    const NONE: Self = Self { tallied: 0, valid_until: Time(u64::MAX), stop: Stop::Unavailable };
+    const NONE: Self =
+        Self { kinds: [0; _], taken: 0, valid_until: Time(u64::MAX), stop: Stop::Unavailable };
+
+    /// Numbers the read of an entry with counts. A function may read more in a later pass, so the
+    /// position of a read would let the entries behind it count the packet again.
+    #[inline]
+    fn number(&mut self, kind: u8) -> Option<usize> {
+        let fits = |at: &usize| self.taken >> at & 1 == 0 && [0, kind].contains(&self.kinds[*at]);
+        let at = (0..self.kinds.len()).find(fits)?;
+        self.kinds[at] = kind;
+        self.taken |= 1 << at;
+        Some(at)
+    }
 }
 
 impl<S: StateAccess> Walker<'_, S> {
@@ -62,9 +75,8 @@ impl<S: StateAccess> Walker<'_, S> {
     fn purpose(&mut self, wanted: Wanted<'_>) -> Purpose {
         const LAST: usize = STAGES_MAX - 1;
         let is_tallied = wanted.binds && FunctionRules::default().tally(wanted.key).is_some();
-        let stage = if is_tallied { self.reads.tallied.min(LAST) } else { LAST };
-        self.reads.tallied += usize::from(is_tallied);
-        Purpose { stage, keeps_alive: wanted.keeps_alive }
+        let number = if is_tallied { self.reads.number(wanted.key.kind()) } else { None };
+        Purpose { stage: number.unwrap_or(LAST), keeps_alive: wanted.keeps_alive }
     }
 
     /// Returns whether the entry exists, and the end of its lease.
@@ -153,8 +165,11 @@ impl Way<'_> {
         let (built_in, steering, is_traced) = (chain.chain().built_in(), chain.steering(), false);
         let scene =
             Scene { built_in, steering, now, slot, tail, is_fragment, is_traced, surroundings };
+        walker.reads.kinds = pass.lasting.tallied_kinds;
         let desk = Desk { reader: &mut walker, changes, pass, memory };
-        let verdict = match program.run(scene, packet, desk) {
+        let verdict = program.run(scene, packet, desk);
+        pass.lasting.tallied_kinds = walker.reads.kinds;
+        let verdict = match verdict {
             None => return Progress::Stopped(walker.reads.stop),
             Some(Verdict::Commit) if pass.own_commit.is_some() => return Progress::OwnChanges,
             Some(Verdict::Commit) => return Progress::Changes,

@@ -54,7 +54,11 @@ fn change_set(runner: &mut Runner<'_>, _: Target) -> Result<String, LabError> {
 fn change_tenants(runner: &mut Runner<'_>, _: Target) -> Result<String, LabError> {
     runner.operator.apply("tenant", &features::tenant(&runner.variant))?;
     if runner.variant.count("tenants").is_multiple_of(2) {
-        runner.operator.run("tenant remove guests")?;
+        // A try that has failed may still have taken effect.
+        runner.operator.run("tenant remove guests").map(drop).or_else(|error| {
+            let is_gone = !runner.operator.run("tenant list")?.contains("guests");
+            if is_gone { Ok(()) } else { Err(error) }
+        })?;
         return Ok("changed one tenant, and removed another".to_owned());
     }
     runner.operator.apply("tenant", GUESTS)?;

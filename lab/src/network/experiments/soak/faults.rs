@@ -193,8 +193,14 @@ fn free_disk(runner: &mut Runner<'_>, Target { node, .. }: Target) -> Result<Str
     Ok(format!("the disk of n{node} is fast again, after {writes} slow writes"))
 }
 
+/// Only another program may be blind to a jump. For this one, that is a failure of the step.
 fn try_clock(runner: &mut Runner<'_>) -> Result<(), LabError> {
+    let has_other_program = runner.has_other_program;
     let clock = &runner.node(1).clock;
+    clock.check_installed()?;
+    if !has_other_program {
+        return Ok(());
+    }
     clock.jump_to(JUMPS_S[0]).and_then(|()| clock.jump_to(0))
 }
 

@@ -12,6 +12,11 @@ use serde::Serialize;
 
 /// The shortest time of samples by which the growth of a process is judged.
 pub(super) const GROWTH_MS_MIN: u64 = 180_000;
+/// The same for its memory. Logs grow until their first snapshots, and buffers get their pages on
+/// their first use. Under the soak's light traffic that takes up to 13 minutes.
+const MEMORY_GROWTH_MS_MIN: u64 = 900_000;
+/// The time by which a stall may begin before its outage, or outlast its last retransmission.
+const STALL_SLACK_MS: u64 = 2_000;
 /// The allowed growth of a process: of memory in bytes and as a share, and of the other figures.
 const MEMORY_SLACK_BYTES: u64 = 16 << 20;
 const MEMORY_SLACK_PERCENT: u64 = 10;
@@ -80,6 +85,18 @@ fn is_excused(needs: Needs, period: Span, outages: &[Outage]) -> bool {
     })
 }
 
+/// Returns the latest end of a stall. TCP doubles its pauses, so a stall may last twice as long as
+/// the outages that it meets.
+fn excused_until(stall: Span, outages: &[Outage]) -> u64 {
+    let spans = outages.iter().filter(|it| it.harm != Harm::Backend).map(|it| it.span);
+    let mut spans: Vec<_> = spans.filter(|span| span.to_ms >= stall.from_ms).collect();
+    spans.sort_by_key(|span| span.from_ms);
+    spans.iter().fold(stall.from_ms + STALL_SLACK_MS, |until_ms, span| {
+        let doubled_ms = 2 * span.to_ms - stall.from_ms + STALL_SLACK_MS;
+        if span.from_ms <= until_ms { until_ms.max(doubled_ms) } else { until_ms }
+    })
+}
+
 fn step(name: &str, runs: &Runs) -> Verdict {
     let figures = counted(runs.count as usize, "time");
     let verdict = Verdict::new("step", name, figures, first_of(runs.failed.iter().cloned()));
@@ -91,10 +108,10 @@ fn step(name: &str, runs: &Runs) -> Verdict {
 
 /// No fault may cost a connection. An outage only lets it wait.
 fn connections(name: &str, all: &Transfers, outages: &[Outage]) -> Verdict {
-    let stalls = all.stalls.iter().filter(|it| !is_excused(Needs::FirstAttempt, **it, outages));
+    let stalls = all.stalls.iter().filter(|stall| stall.to_ms > excused_until(**stall, outages));
     let stalls = stalls.map(|stall| Event {
         at_ms: stall.from_ms,
-        text: format!("it stalled for {} without an outage", span(stall.length_ms())),
+        text: format!("it stalled for {}, which no outage explains", span(stall.length_ms())),
     });
     let failure = first_of(all.lost.iter().cloned().chain(stalls))
         .or_else(|| unless(all.verified_bytes > 0, "no byte has returned"))
@@ -158,46 +175,74 @@ fn sampled(process: &Process) -> Option<Span> {
     Some(Span { from_ms: process.samples.first()?.at_ms, to_ms: process.samples.last()?.at_ms })
 }
 
-/// Judges each process that has run long enough, and reports the longest one and those that fail.
-fn growth(all: &[Process]) -> Vec<Verdict> {
-    let lives = all.iter().filter_map(|process| Some((process, sampled(process)?)));
-    let mut lives: Vec<_> = lives.filter(|(_, life)| life.length_ms() >= GROWTH_MS_MIN).collect();
-    if lives.is_empty() {
-        let figures = format!("no process has run for {}", span(GROWTH_MS_MIN));
-        let name = "memory, descriptors".to_owned();
-        return vec![Verdict { group: "growth", name, figures, outcome: Outcome::NotJudged }];
-    }
-    lives.sort_by_key(|(_, life)| core::cmp::Reverse(life.length_ms()));
-    let mut verdicts = lives.into_iter().map(|(process, life)| growth_of(process, life));
-    let longest = verdicts.next().unwrap_or_default();
-    longest
-        .into_iter()
-        .chain(verdicts.flatten().filter(|it| it.outcome != Outcome::Passed))
-        .collect()
+/// A figure of a process that must not grow.
+struct Resource {
+    name: &'static str,
+    unit: u64,
+    /// The shortest life by which it is judged.
+    life_ms_min: u64,
+    read: fn(&Sample) -> u64,
+    slack: fn(u64) -> u64,
 }
 
-/// Compares the lowest values in the second and the last third of a life. Tables and logs fill in
-/// the first third, and the lowest value ignores the peaks of snapshots and backups.
-fn growth_of(process: &Process, life: Span) -> Vec<Verdict> {
-    let judge = |what: &str, unit: u64, read: fn(&Sample) -> u64, slack: fn(u64) -> u64| {
-        let [before, after] = [1, 2].map(|third| {
-            let from_ms = life.from_ms + life.length_ms() * third / 3;
-            let part = from_ms..=from_ms + life.length_ms().div_ceil(3);
-            let samples = process.samples.iter().filter(|sample| part.contains(&sample.at_ms));
-            samples.map(read).min().unwrap_or(0)
+const RESOURCES: [Resource; 3] = [
+    Resource {
+        name: "memory, MiB",
+        unit: 1 << 20,
+        life_ms_min: MEMORY_GROWTH_MS_MIN,
+        read: |sample| sample.private_bytes,
+        slack: |before| MEMORY_SLACK_BYTES + before * MEMORY_SLACK_PERCENT / 100,
+    },
+    Resource {
+        name: "descriptors",
+        unit: 1,
+        life_ms_min: GROWTH_MS_MIN,
+        read: |sample| sample.descriptors,
+        slack: |_| DESCRIPTOR_SLACK,
+    },
+    Resource {
+        name: "threads",
+        unit: 1,
+        life_ms_min: GROWTH_MS_MIN,
+        read: |sample| sample.threads,
+        slack: |_| THREAD_SLACK,
+    },
+];
+
+fn growth(all: &[Process]) -> Vec<Verdict> {
+    let mut lives: Vec<_> = all.iter().filter_map(|it| Some((it, sampled(it)?))).collect();
+    lives.sort_by_key(|(_, life)| core::cmp::Reverse(life.length_ms()));
+    RESOURCES.iter().flat_map(|resource| resource.judge_all(&lives)).collect()
+}
+
+impl Resource {
+    /// Judges each process that has run long enough. Reports the longest one, and those that fail.
+    fn judge_all(&self, lives: &[(&Process, Span)]) -> Vec<Verdict> {
+        let long = lives.iter().filter(|(_, life)| life.length_ms() >= self.life_ms_min);
+        let mut verdicts = long.map(|(process, life)| self.judge(process, *life));
+        let longest = verdicts.next().unwrap_or_else(|| {
+            let figures = format!("no process has run for {}", span(self.life_ms_min));
+            let name = self.name.to_owned();
+            Verdict { group: "growth", name, figures, outcome: Outcome::NotJudged }
         });
-        let most = before + slack(before);
+        [longest].into_iter().chain(verdicts.filter(|it| it.outcome != Outcome::Passed)).collect()
+    }
+
+    /// Compares the lowest values in the last two quarters of a life. Tables and logs fill in the
+    /// first half, and the lowest value ignores the peaks of snapshots and backups.
+    fn judge(&self, process: &Process, life: Span) -> Verdict {
+        let [before, after] = [2, 3].map(|quarter| {
+            let from_ms = life.from_ms + life.length_ms() * quarter / 4;
+            let part = from_ms..=from_ms + life.length_ms().div_ceil(4);
+            let samples = process.samples.iter().filter(|sample| part.contains(&sample.at_ms));
+            samples.map(self.read).min().unwrap_or(0)
+        });
+        let (most, unit) = (before + (self.slack)(before), self.unit);
         let figures =
             format!("{}, then {}, in {}", before / unit, after / unit, span(life.length_ms()));
         let failure = unless(after <= most, &format!("it has grown beyond {}", most / unit));
-        Verdict::new("growth", &format!("n{}: {what}", process.node), figures, failure)
-    };
-    let memory_slack = |before| MEMORY_SLACK_BYTES + before * MEMORY_SLACK_PERCENT / 100;
-    vec![
-        judge("memory, MiB", 1 << 20, |sample| sample.private_bytes, memory_slack),
-        judge("descriptors", 1, |sample| sample.descriptors, |_| DESCRIPTOR_SLACK),
-        judge("threads", 1, |sample| sample.threads, |_| THREAD_SLACK),
-    ]
+        Verdict::new("growth", &format!("n{}: {}", process.node, self.name), figures, failure)
+    }
 }
 
 #[cfg(test)]
@@ -287,6 +332,10 @@ mod tests {
         assert!(failed(|it| long(it).stalls.extend([FAILOVER, POWER_LOSS])).is_empty());
         assert_eq!(failed(|it| long(it).stalls.push(CALM)), ["long"]);
         assert_eq!(failed(|it| long(it).stalls.push(DEAD_BACKEND)), ["long"]);
+        let stalled = |from_ms, to_ms| failed(|it| long(it).stalls.push(Span { from_ms, to_ms }));
+        assert!(stalled(9_000, 27_000).is_empty(), "TCP waits as long again");
+        assert_eq!(stalled(10_000, 40_000), ["long"], "it outlasts its outage");
+        assert_eq!(stalled(40_000, 60_000), ["long"], "it begins long before its outage");
     }
 
     #[test]
@@ -319,9 +368,9 @@ mod tests {
     fn steady_growth_fails_in_any_process() {
         let memory = failed_after_growth(0, |it, second| it.private_bytes += second * 200_000);
         assert_eq!(memory, ["n1: memory, MiB"]);
-        let descriptors = failed_after_growth(1, |it, second| it.descriptors += second / 10);
+        let descriptors = failed_after_growth(1, |it, second| it.descriptors += second / 5);
         assert_eq!(descriptors, ["n1: descriptors"]);
-        assert_eq!(failed_after_growth(0, |it, second| it.threads += second / 50), ["n1: threads"]);
+        assert_eq!(failed_after_growth(0, |it, second| it.threads += second / 40), ["n1: threads"]);
     }
 
     #[test]
@@ -334,7 +383,8 @@ mod tests {
 
     #[test]
     fn short_lives_and_steps_that_never_ran_do_not_count_as_passed() {
-        assert_eq!(growth(&[process(179)])[0].outcome, Outcome::NotJudged);
+        assert!(growth(&[process(179)]).iter().all(|it| it.outcome == Outcome::NotJudged));
+        assert_eq!(growth(&[process(899)])[0].outcome, Outcome::NotJudged);
         assert_eq!(step("kill", &Runs::default()).outcome, Outcome::NotJudged);
     }
 }

@@ -135,6 +135,7 @@ fn soak(
         network,
         probes: &probes::Probes::open(lab, recorder)?,
         operator: Operator { lab, recorder, network, program },
+        has_other_program: plan.program.is_some(),
         dead_backend: None,
         disk_limit: None,
         nodes: nodes::prepare(lab, recorder, program)?,

@@ -29,6 +29,8 @@ pub(super) struct Runner<'a> {
     pub(super) network: &'a Network<'a>,
     pub(super) probes: &'a Probes<'a>,
     pub(super) operator: Operator<'a>,
+    /// Whether `--program` has named the program of the nodes.
+    pub(super) has_other_program: bool,
     /// The backend and the disk that the present fault has harmed.
     pub(super) dead_backend: Option<&'static str>,
     pub(super) disk_limit: Option<Limit>,

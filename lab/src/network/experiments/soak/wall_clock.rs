@@ -48,11 +48,13 @@ impl WallClock {
         }
     }
 
+    /// Fails if the machine lacks the library.
+    pub(super) fn check_installed(&self) -> Result<(), LabError> {
+        self.library.as_ref().map(drop).ok_or(LabError::Missing("libfaketime"))
+    }
+
     /// Sets the clock's distance from the machine's, and waits until the node has seen the jump.
     pub(super) fn jump_to(&self, offset_s: i64) -> Result<(), LabError> {
-        if self.library.is_none() {
-            return Err(LabError::Missing("libfaketime"));
-        }
         let jumps = || Metrics::read(self.node).map(|metrics| metrics.sum(JUMPS));
         let before = jumps()?;
         self.set(offset_s)?;
