@@ -198,6 +198,16 @@ fn a_shard_that_is_larger_than_a_message_is_copied_and_restored() {
 }
 
 #[test]
+fn a_backup_waits_for_slots_that_move() {
+    let scratch = tempfile::tempdir().unwrap();
+    let node = start(scratch.path(), "n1.toml", &form(scratch.path()));
+    send(&node);
+    assert!(node.run("slots move --from 1 --count 30 --to 2 --no-wait").status.success());
+    let output = back_up(&node, &scratch.path().join("flows.backup"));
+    assert!(output.status.success(), "{output:?}");
+}
+
+#[test]
 fn a_backup_that_does_not_fit_is_refused_with_the_reason() {
     let scratch = tempfile::tempdir().unwrap();
     let directory = scratch.path();
@@ -232,6 +242,10 @@ fn a_backup_that_does_not_fit_is_refused_with_the_reason() {
         let said = refusal(&config, &file);
         assert!(said.contains(reason), "{said}");
     }
+    let entries = written["shards"].as_array().unwrap().iter().map(|it| it["entries"].as_u64());
+    let fullest = format!("would start with {} entries", entries.max().flatten().unwrap());
+    let said = refusal(&changed("table-capacity = 1024", "table-capacity = 64"), &file);
+    assert!(said.contains(&fullest), "{said}");
     let whole = std::fs::read(&file).unwrap();
     std::fs::write(&file, &whole[..whole.len() / 2]).unwrap();
     assert!(refusal(&good, &file).contains("cut off or damaged"));

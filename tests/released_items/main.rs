@@ -1,11 +1,13 @@
 //! Names every public item of release cc20270, so that programs written for it still compile.
 //! Compiling this file is the test. Renamed items keep their old name as a hidden alias.
 //!
-//! `later` names the items that 53fb18f added. `.ci/public-items` also compares signatures.
+//! `later` names the items that 53fb18f added, and `dd67f521` those of that release.
+//! `.ci/public-items` also compares signatures.
 
 #![allow(unused_imports, clippy::module_inception)]
 
 mod commands;
+mod dd67f521;
 mod json;
 mod later;
 mod messages;

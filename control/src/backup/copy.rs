@@ -7,13 +7,17 @@ use crate::client::ClusterClient;
 use crate::numbers;
 use crate::store::requests::flow_shards;
 use nearstate_nf_node::config::files::{FileContent, digests_in};
+use nearstate_placement::Map;
 use nearstate_placement::messages::backup_file::{BackupFacts, BackupWriter, ShardFacts};
 use nearstate_placement::system::SystemMachine;
 use nearstate_store::ShardId;
 use nearstate_store::flow::first_state::CopyFacts;
 use serde::Serialize;
 use std::io::Write;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+/// How long a backup waits for moves of slots before it begins.
+const MOVES_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Tells that a backup begins to copy a flow shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -86,14 +90,15 @@ impl ClusterClient {
     /// After an error the backup lacks its end, and readers refuse it.
     ///
     /// # Errors
-    /// If a shard has no majority, or no owner for 30 s, if slots are moving, or the writer fails.
+    /// If a shard has no majority, or no owner for 30 s, if slots do not stop moving, or the
+    /// writer fails.
     pub async fn backup(
         &self,
         to: Box<dyn Write + Send>,
         on_progress: &mut (dyn FnMut(BackupProgress) + Send),
     ) -> Result<BackupReport, BackupError> {
+        let shards = flow_shards(&self.map_without_moves().await?);
         let began = SystemTime::now();
-        let shards = flow_shards(&self.map().await?);
         let writer = blocking(|| BackupWriter::begin(to)).await.map_err(BackupError::Write)?;
         let mut backup = Unfinished { writer, slots: Vec::new() };
         let total = shards.len();
@@ -113,5 +118,18 @@ impl ClusterClient {
         }
         let cluster = self.target().cluster.clone();
         blocking(move || backup.finish(system, &files, cluster, began)).await
+    }
+
+    /// Waits for the end of all moves. A slot that moves could be in two copies, or in none.
+    async fn map_without_moves(&self) -> Result<Map, BackupError> {
+        let (waiting, mut map) = (self.begin_waiting(), self.map().await?);
+        while !map.moves.is_empty() {
+            if waiting.elapsed() > MOVES_TIMEOUT {
+                return Err(BackupError::SlotsMove);
+            }
+            self.check_majority(&waiting, |_| true).await?;
+            map = self.map_after(map.epoch).await?.unwrap_or(map);
+        }
+        Ok(map)
     }
 }

@@ -7,6 +7,7 @@ use nearstate_placement::messages::backup::{BackupAnswer, BackupRequest, CopiedS
 use nearstate_store::ShardId;
 use nearstate_store::consensus::SNAPSHOT_BYTES_MAX;
 use nearstate_store::net::messages::{APP_BYTES_MAX, NotServed};
+use nearstate_store::server::client::ConnectError;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -128,11 +129,35 @@ fn cause_of(error: RequestError, bytes_left: usize) -> RequestError {
 /// Whether another attempt may succeed, for example because a shard just changes its owner.
 fn may_pass(error: &BackupError) -> bool {
     let is_passing = |error: &RequestError| {
-        matches!(error, RequestError::NoAnswer { .. } | RequestError::Refused { .. })
+        matches!(
+            error,
+            RequestError::NoAnswer { .. }
+                | RequestError::Refused { .. }
+                | RequestError::Handshake {
+                    source: ConnectError::Ended(_) | ConnectError::Mute(_),
+                    ..
+                }
+        )
     };
     match error {
         BackupError::Request(RequestError::AllFailed(errors)) => errors.iter().any(is_passing),
         BackupError::Request(error) => is_passing(error),
         other => matches!(other, BackupError::NoOwner(_)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_that_dies_during_the_handshake_is_a_reason_to_try_again() {
+        let address = "127.0.0.1:7701".parse().unwrap();
+        let failed = |source| {
+            let node = Peer { address, name: None };
+            may_pass(&BackupError::Request(RequestError::Handshake { node, source }))
+        };
+        assert!(failed(ConnectError::Ended(address)));
+        assert!(!failed(ConnectError::OtherCluster(address)));
     }
 }

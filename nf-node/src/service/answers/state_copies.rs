@@ -16,6 +16,8 @@ use tokio::sync::Notify;
 
 /// How long a copy is kept after the last request for it.
 const KEPT_MS: u64 = 10_000;
+/// The same if another backup asks for a copy. The first one has probably been interrupted.
+const KEPT_FROM_OTHERS_MS: u64 = 2_000;
 
 /// A copy that a backup is fetching.
 struct StateCopy {
@@ -71,6 +73,11 @@ impl StateCopies {
         kept.as_ref().map(|copy| copy.until)
     }
 
+    /// Forgets a copy that has rested too long for another backup. Returns whether there is room.
+    fn make_room(&self, now: Time) -> bool {
+        self.forget_unused(now.plus_ms(KEPT_MS - KEPT_FROM_OTHERS_MS)).is_none()
+    }
+
     /// Forgets copies that no backup fetches any more. Never returns.
     pub(crate) async fn watch(&self) {
         loop {
@@ -111,7 +118,7 @@ async fn copy_shard(
     shard: ShardId,
 ) -> Result<CopiedShard, Refusal> {
     let busy = || Refusal::for_now("another backup is copying one of its shards");
-    if copies.forget_unused(boot_now()).is_some() {
+    if !copies.make_room(boot_now()) {
         return Err(busy());
     }
     let store = state.cluster.store();
@@ -147,6 +154,9 @@ mod tests {
         let copy = copies.keep(vec![1], at(7_000)).unwrap();
         assert_eq!(copies.forget_unused(at(7_000 + KEPT_MS)), None);
         assert_eq!(copies.part(copy, 0, at(7_000 + KEPT_MS)), None);
+        copies.keep(vec![1], at(7_000)).unwrap();
+        assert!(!copies.make_room(at(7_000 + KEPT_FROM_OTHERS_MS - 1)));
+        assert!(copies.make_room(at(7_000 + KEPT_FROM_OTHERS_MS)));
         // An empty copy has one part.
         let copy = copies.keep(vec![], at(8_000)).unwrap();
         assert_eq!(copies.part(copy, 0, at(8_000)), Some(vec![]));

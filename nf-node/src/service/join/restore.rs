@@ -28,6 +28,7 @@ use nearstate_store::flow::first_state::FirstState;
 use nearstate_store::host::clock::wall_ms;
 use nearstate_store::server::driver::Store;
 use nearstate_store::{PoolSpec, ShardId, SlotId};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
@@ -100,9 +101,7 @@ pub(crate) fn open(config: &NodeConfig) -> Result<Option<Backup>, NodeError> {
     let capacity = config.table_capacity;
     let mut backup =
         Backup { path, file, files, pages, shape, pools, capacity, opened_ms: wall_ms() };
-    for shard in (1..=shards).map(ShardId) {
-        backup.first_state(shard)?;
-    }
+    backup.check_shards()?;
     Ok(Some(backup))
 }
 
@@ -171,6 +170,22 @@ impl Backup {
             settings.address_plan = plan.replacing(&settings.address_plan).unwrap_or_default();
         }
         settings
+    }
+
+    /// Checks the state of each new shard. The error names the fullest one, so that the operator
+    /// has to raise the capacity only once.
+    fn check_shards(&mut self) -> Result<(), RestoreError> {
+        let mut too_large = BTreeMap::new();
+        for shard in (1..=self.shape.shards).map(ShardId) {
+            match self.first_state(shard) {
+                Ok(_) => {}
+                Err(error @ RestoreError::TooLarge { entries, .. }) => {
+                    too_large.insert(entries, error);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        too_large.into_values().next_back().map_or(Ok(()), Err)
     }
 
     /// Collects the state of a new shard. A shard of the old cluster may have had other slots.
