@@ -18,6 +18,9 @@ use tokio::time::{Instant, sleep};
 const PARTS: u32 = 50;
 /// Processor time that a caller may use without waiting.
 const CREDIT: Duration = Duration::from_millis(60);
+/// Longest wait for credit. One search of a million flows would otherwise let the caller's next
+/// request wait for minutes, longer than its client does.
+const WAIT_MAX: Duration = Duration::from_secs(20);
 /// Most items in a page after half of the credit is used. A long page would cause a long wait.
 const SHORT_PAGE_MAX: usize = 100;
 
@@ -38,7 +41,7 @@ impl Account {
     }
 
     fn charge(&mut self, now: Instant, used: Duration) {
-        self.full_at = self.full_at.max(now) + used * PARTS;
+        self.full_at = (self.full_at.max(now) + used * PARTS).min(now + CREDIT * PARTS + WAIT_MAX);
     }
 }
 
@@ -146,5 +149,13 @@ mod tests {
         drop(waiting);
         assert!(pace.account("greedy").is_some());
         assert_eq!(lock(&pace.0).len(), 1, "accounts with a full credit are forgotten");
+    }
+
+    #[test]
+    fn a_long_scan_delays_the_next_one_only_up_to_a_limit() {
+        let now = Instant::now();
+        let mut account = Account { full_at: now };
+        account.charge(now, Duration::from_secs(8));
+        assert_eq!(account.wait(now), WAIT_MAX);
     }
 }

@@ -9,7 +9,7 @@ use crate::limits::{
 };
 use crate::pace::ScanPace;
 use crate::problem::{Problem, ProblemKind};
-use nearstate_control::{ClusterClient, SettingsDoubt};
+use nearstate_control::{ClusterClient, LastSet, SettingsDoubt};
 use nearstate_nf_node::config::api::ApiConfig;
 use nearstate_placement::system::records::{RecordChange, Records};
 use std::collections::BTreeMap;
@@ -85,6 +85,7 @@ struct Shared {
     timeline: Timeline,
     limits: LimitCounts,
     pace: ScanPace,
+    last_set: LastSet,
     requests: Arc<Semaphore>,
     /// The turns of the tenants that have requests now.
     tenant_requests: std::sync::Mutex<BTreeMap<String, Arc<Semaphore>>>,
@@ -104,6 +105,7 @@ impl Api {
             timeline: Timeline::default(),
             limits: LimitCounts::default(),
             pace: ScanPace::default(),
+            last_set: LastSet::default(),
             requests: Arc::new(Semaphore::new(REQUESTS_MAX)),
             tenant_requests: std::sync::Mutex::default(),
             streams: Arc::new(Semaphore::new(STREAMS_MAX)),
@@ -120,6 +122,10 @@ impl Api {
 
     pub(crate) fn client(&self) -> &ClusterClient {
         &self.0.client
+    }
+
+    pub(crate) fn last_set(&self) -> &LastSet {
+        &self.0.last_set
     }
 
     pub(crate) fn timeline(&self) -> &Timeline {

@@ -22,8 +22,11 @@ use nearstate_nf_node::trace::DryRun;
 use nearstate_placement::messages::questions::{Answer, Neighbour, Presence, Question, Rival};
 use nearstate_placement::messages::reload::ReloadReport;
 use nearstate_placement::moves::MovePhase;
+use nearstate_placement::system::pages::PageChange;
 use nearstate_placement::system::records::RecordChange;
+use nearstate_placement::system::routing_log::Append;
 use nearstate_placement::system::settings::{JoiningMember, SettingsCommand};
+use nearstate_placement::system::usage::UsageReport;
 use nearstate_placement::system::{SystemCommand, SystemMachine, SystemRefusal, SystemReply};
 use nearstate_placement::{Member, MemberState, Side};
 use nearstate_store::consensus::Timing;
@@ -148,10 +151,17 @@ fn found() -> SettingsCommand {
     SettingsCommand::Found { document, formed_s: 3, table_capacity: 64 }
 }
 
+/// Whether another target reads this kind of log entry.
+fn has_own_target(body: &[u8]) -> bool {
+    RecordChange::is_one(body)
+        || PageChange::decode(body).is_ok()
+        || UsageReport::decode(body).is_ok()
+        || Append::decode(body).is_some()
+}
+
 fn read_system(bytes: &[u8]) -> bool {
     match bytes.split_first() {
-        // Changes of records have a target of their own.
-        Some((&COMMAND, body)) if RecordChange::is_one(body) => false,
+        Some((&COMMAND, body)) if has_own_target(body) => false,
         Some((&COMMAND, body)) if SettingsCommand::is_one(body) => read_settings(body),
         Some((&COMMAND, body)) => {
             let command = SystemCommand::decode(body);

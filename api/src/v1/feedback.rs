@@ -62,6 +62,7 @@ struct NewDecision {
     /// For a limit: the new flows a second.
     flows_per_s: Option<u32>,
     /// For a weight: the part that the backend keeps, from 1 to 100.
+    #[schema(maximum = 100)]
     percent: Option<u8>,
     /// Seconds until the decision expires, at most a year.
     #[schema(example = 3600)]

@@ -56,7 +56,7 @@ async fn list_elements(
     Query(query): Query<ElementQuery>,
 ) -> Result<Versioned<SetElements>, Problem> {
     let limit = page_size(query.limit)?;
-    let set = api.paced(&caller, api.client().named_set(&name)).await??;
+    let set = api.paced(&caller, api.client().named_set_again(&name, api.last_set())).await??;
     Ok(Versioned(set.version, set.elements(query.offset.unwrap_or(0) as usize, limit)))
 }
 

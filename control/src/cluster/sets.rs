@@ -5,7 +5,9 @@ use super::settings::SettingsError;
 use crate::blocking::blocking;
 use crate::client::ClusterClient;
 use nearstate_nf_node::config::chain::{SetConfig, SetContent};
+use nearstate_placement::system::settings::Settings;
 use serde::Serialize;
+use std::sync::{Arc, Mutex, PoisonError};
 use utoipa::ToSchema;
 
 /// The sets of the settings in force.
@@ -42,6 +44,17 @@ pub struct NamedSet {
     pub config: SetConfig,
     /// What it has.
     pub content: SetContent,
+}
+
+/// The set that a server has read last. Its further pages then need no parsing of the settings.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct LastSet(Mutex<Option<ReadSet>>);
+
+#[derive(Debug)]
+struct ReadSet {
+    settings: Arc<Settings>,
+    set: Arc<NamedSet>,
 }
 
 /// Elements of a set.
@@ -96,6 +109,26 @@ impl ClusterClient {
         let config = chain_of(&settings.document)?.sets.into_iter().find(|it| it.is_named(name));
         let config = config.ok_or_else(|| SettingsError::NoSet(name.to_owned()))?;
         self.with_content(settings.version, config).await
+    }
+
+    /// Does [`Self::named_set`], unless `last` has that set of the settings in force.
+    #[doc(hidden)]
+    pub async fn named_set_again(
+        &self,
+        name: &str,
+        last: &LastSet,
+    ) -> Result<Arc<NamedSet>, SettingsError> {
+        let settings = self.kept_settings().await?;
+        let last = || last.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(read) = &*last()
+            && Arc::ptr_eq(&read.settings, &settings)
+            && read.set.config.is_named(name)
+        {
+            return Ok(read.set.clone());
+        }
+        let set = Arc::new(self.named_set(name).await?);
+        *last() = Some(ReadSet { settings, set: set.clone() });
+        Ok(set)
     }
 
     async fn with_content(

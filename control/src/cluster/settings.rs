@@ -409,7 +409,7 @@ impl ClusterClient {
     }
 
     /// Returns the settings of a cluster that has at least one version.
-    async fn kept_settings(&self) -> Result<Arc<Settings>, SettingsError> {
+    pub(super) async fn kept_settings(&self) -> Result<Arc<Settings>, SettingsError> {
         let (cache, lineage) = (self.settings_cache.as_ref(), self.known_lineage());
         let known = cache.and_then(|cache| cache.get(lineage));
         let mark = known.as_ref().map_or((0, 0), |known| known.mark());

@@ -4,7 +4,6 @@ use super::function::Note;
 use super::halt::Dropping;
 use super::program::FUNCTIONS_MAX;
 use crate::function_counts::Counter;
-use crate::pipe::STAGES_MAX;
 use crate::verdict::DropReason;
 use arrayvec::ArrayVec;
 use nearstate_store::SlotId;
@@ -64,12 +63,12 @@ pub(crate) struct Lasting {
     pub(crate) loader: Option<u8>,
     /// A bit for each function that has let the packet pass in the flow cache.
     pub(crate) passed_cached: u32,
-    /// The kinds of the entries with counts, in the order of their first reads. 0 is a free place.
-    pub(crate) tallied_kinds: TalliedKinds,
 }
 
-/// See [`Lasting::tallied_kinds`]. The last number of a read is left for entries without counts.
-pub(crate) type TalliedKinds = [u8; STAGES_MAX - 1];
+/// Most entries that count one packet.
+pub(crate) const TALLIED_MAX: usize = 5;
+/// See [`Pass::tallied_kinds`].
+pub(crate) type TalliedKinds = [u8; TALLIED_MAX];
 
 const _: () = assert!(FUNCTIONS_MAX <= u32::BITS as usize);
 
@@ -77,6 +76,9 @@ const _: () = assert!(FUNCTIONS_MAX <= u32::BITS as usize);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Pass {
     pub(crate) lasting: Lasting,
+    /// The kinds of the entries with counts, in the order of their first reads in all passes. 0 is
+    /// a free place. In [`Lasting`], these bytes would make each copy of it a call.
+    pub(crate) tallied_kinds: TalliedKinds,
     pub(crate) counts: ArrayVec<Count, COUNTS_MAX>,
     pub(crate) counts_lost: u8,
     pub(crate) edits: ArrayVec<Noted, NOTES_MAX>,

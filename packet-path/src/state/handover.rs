@@ -1,6 +1,6 @@
 //! The work for each packet that a node forwards to the owner of its state, or gets from another.
 //!
-//! The tasks of a node call this, but the compiler optimizes only this crate.
+//! The tasks of a node call this, but the compiler optimizes only this crate for speed.
 
 use crate::state::forwarding::Exchange;
 use nearstate_placement::limits::FORWARDED_MAX;

@@ -44,7 +44,8 @@ pub const NOTE_BYTES_MAX: usize = 1024;
 /// Versions that the history keeps, with the first one. All replicas must forget the same
 /// versions, so this number and the next one may change only with a new level.
 pub const VERSIONS_KEPT_MAX: usize = 64;
-/// Bytes of all documents that the history keeps, besides the first and the last one.
+/// Bytes of all documents that the history keeps, besides the first and the last one. From level 3
+/// on, the one before the last may exceed this.
 pub const HISTORY_BYTES_MAX: usize = 512 << 10;
 /// Bytes of encoded settings: two documents, the plan for external addresses, and the history.
 /// Documents that cannot be compressed grow by a third, and some characters of notes by six times.
@@ -56,6 +57,8 @@ const _: () = assert!(PACKED_DOCUMENT_BYTES_MAX + 6 * NOTE_BYTES_MAX + 256 <= PA
 
 /// The level from which the first version records the number with which the second was applied.
 const CONTINUATION_LEVEL: u32 = 2;
+/// The level from which the history keeps the version before the last one, whatever its size.
+const UNDO_LEVEL: u32 = 3;
 /// First byte of every command and reply in text form.
 const TEXT_BEGINS: u8 = b'{';
 
@@ -349,10 +352,12 @@ impl Settings {
 
     /// Removes the oldest versions above the limits, except the first one.
     fn forget_old(&mut self) {
+        let kept_min = usize::from(self.level >= UNDO_LEVEL);
         let excess = |versions: &[SettingsVersion]| {
             let between = versions.get(1..versions.len() - 1).unwrap_or_default();
             let bytes: usize = between.iter().map(|version| version.document.len()).sum();
-            !between.is_empty() && (versions.len() > VERSIONS_KEPT_MAX || bytes > HISTORY_BYTES_MAX)
+            let is_over = versions.len() > VERSIONS_KEPT_MAX || bytes > HISTORY_BYTES_MAX;
+            between.len() > kept_min && is_over
         };
         while excess(&self.versions) {
             let forgotten = self.versions.remove(1);
@@ -594,6 +599,19 @@ mod tests {
         let kept: Vec<u64> = settings.versions.iter().map(|version| version.number).collect();
         assert_eq!(kept, [1, 204, 205, 206], "two fit between the first and the last");
         assert_eq!(Settings::decode(&settings.encode()), Ok(settings));
+    }
+
+    #[test]
+    fn the_last_change_of_the_largest_document_can_be_undone_from_level_3_on() {
+        for (level, kept) in [(UNDO_LEVEL - 1, vec![1, 4]), (UNDO_LEVEL, vec![1, 3, 4])] {
+            let mut settings = Settings { level, ..founded() };
+            for after in 1..4 {
+                run(&mut settings, apply(after, &after.to_string().repeat(DOCUMENT_BYTES_MAX)))
+                    .unwrap();
+            }
+            assert_eq!(Vec::from_iter(settings.versions.iter().map(|it| it.number)), kept);
+            assert_eq!(Settings::decode(&settings.encode()), Ok(settings));
+        }
     }
 
     #[test]

@@ -347,7 +347,13 @@ impl Scenario {
     /// Removes the faults that would also happen outside the phase of faults.
     pub(crate) fn calm_down(&mut self) {
         self.moves = false;
-        self.link_conditions.loss_permille = 0;
+        // With slow commits, hosts would repeat packets, and pipes run out of parking places.
+        self.link_conditions =
+            LinkConditions { delay_min_ns: 20_000, delay_max_ns: 100_000, loss_permille: 0 };
+        self.hold_ups = HoldUps::NEVER;
+        self.is_durable = false;
+        self.background_delay_ns = 0;
+        self.extra_delay_ns = 0;
     }
 
     /// Returns whether a kind of fault may happen.

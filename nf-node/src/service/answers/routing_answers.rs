@@ -47,7 +47,7 @@ pub(super) async fn answer(
                 Some(_) => Vec::new(),
             };
             let table = TableId(tenant.map_or(0, |id| id.0));
-            // A node whose edge has failed still forwards by its other routes.
+            // After a failure of its edge, a node still forwards by its other routes.
             let paths = state.edge.paths(table, query(to, limit + 1)).await;
             let router = router()?;
             answer.routes = routes(&router, to, &learned);

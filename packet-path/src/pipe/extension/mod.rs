@@ -11,7 +11,7 @@ mod walk;
 mod watch;
 
 use crate::counters::Counters;
-use crate::extension::pass::{Lasting, Pass};
+use crate::extension::pass::{Lasting, Pass, TalliedKinds};
 use crate::extension::program::Program;
 use crate::extension::workshop::Workshop;
 use crate::frame::BURST_MAX;
@@ -162,6 +162,7 @@ impl Extension {
         let pass = self.pass(seat);
         pass.begin();
         pass.lasting = Lasting::default();
+        pass.tallied_kinds = TalliedKinds::default();
     }
 
     /// Lets a packet take its pass from the burst to its parking place.
@@ -170,6 +171,7 @@ impl Extension {
             self.seats.passes.get_disjoint_mut([lane, Seat::Parked(place).index()])
         {
             to.lasting = from.lasting;
+            to.tallied_kinds = from.tallied_kinds;
             to.own_commit = from.own_commit;
             to.counts.clone_from(&from.counts);
         }

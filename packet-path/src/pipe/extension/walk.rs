@@ -3,7 +3,7 @@
 use super::surroundings::{Around, TailSource};
 use super::{Extension, Seat, Seats};
 use crate::counters::Counters;
-use crate::extension::pass::{Pass, TalliedKinds};
+use crate::extension::pass::{Pass, TALLIED_MAX, TalliedKinds};
 use crate::extension::program::{Desk, Program, Reader, Scene, Wanted};
 use crate::extension::workshop::Workshop;
 use crate::frame::Frame;
@@ -61,7 +61,8 @@ impl Reads {
     /// position of a read would let the entries behind it count the packet again.
     #[inline]
     fn number(&mut self, kind: u8) -> Option<usize> {
-        let fits = |at: &usize| self.taken >> at & 1 == 0 && [0, kind].contains(&self.kinds[*at]);
+        let is_for_kind = |at: usize| self.kinds[at] == 0 || self.kinds[at] == kind;
+        let fits = |at: &usize| self.taken >> at & 1 == 0 && is_for_kind(*at);
         let at = (0..self.kinds.len()).find(fits)?;
         self.kinds[at] = kind;
         self.taken |= 1 << at;
@@ -73,10 +74,10 @@ impl<S: StateAccess> Walker<'_, S> {
     /// Numbers a read. Only entries with counts need a number of their own.
     #[inline]
     fn purpose(&mut self, wanted: Wanted<'_>) -> Purpose {
-        const LAST: usize = STAGES_MAX - 1;
+        const { assert!(TALLIED_MAX < STAGES_MAX) };
         let is_tallied = wanted.binds && FunctionRules::default().tally(wanted.key).is_some();
         let number = if is_tallied { self.reads.number(wanted.key.kind()) } else { None };
-        Purpose { stage: number.unwrap_or(LAST), keeps_alive: wanted.keeps_alive }
+        Purpose { stage: number.unwrap_or(TALLIED_MAX), keeps_alive: wanted.keeps_alive }
     }
 
     /// Returns whether the entry exists, and the end of its lease.
@@ -165,10 +166,10 @@ impl Way<'_> {
         let (built_in, steering, is_traced) = (chain.chain().built_in(), chain.steering(), false);
         let scene =
             Scene { built_in, steering, now, slot, tail, is_fragment, is_traced, surroundings };
-        walker.reads.kinds = pass.lasting.tallied_kinds;
+        walker.reads.kinds = pass.tallied_kinds;
         let desk = Desk { reader: &mut walker, changes, pass, memory };
         let verdict = program.run(scene, packet, desk);
-        pass.lasting.tallied_kinds = walker.reads.kinds;
+        pass.tallied_kinds = walker.reads.kinds;
         let verdict = match verdict {
             None => return Progress::Stopped(walker.reads.stop),
             Some(Verdict::Commit) if pass.own_commit.is_some() => return Progress::OwnChanges,

@@ -10,7 +10,7 @@ use crate::outputs::request;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 use std::io::{BufRead, BufReader};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::time::Instant;
 
 pub(super) fn names() -> Vec<String> {
@@ -135,10 +135,13 @@ pub(super) fn lose_first_node(site: &mut Site) {
 pub(super) fn restart_durable_node(site: &mut Site) {
     let entries = store::entries(site);
     site.kill(DURABLE);
-    let directory = format!("test.n{DURABLE}.disk");
-    let verified = site.attempt(&format!("store verify {directory} --json"));
-    let tables = site.attempt(&format!("store stat --directory {directory} --json"));
+    // The commands read a copy, because the cluster waits for the node for only 30 s.
+    let mut copy = Command::new("cp");
+    copy.args(["-a", &format!("test.n{DURABLE}.disk"), "copy"]).current_dir(site.directory());
+    assert!(copy.status().unwrap().success());
     site.start(DURABLE, &site.joining(DURABLE), &[]);
+    let verified = site.attempt("store verify copy --json");
+    let tables = site.attempt("store stat --directory copy --json");
     placement::wait_for_own_shards(site);
     assert_eq!([verified.code, tables.code], [Some(0); 2], "{}{}", verified.errors, tables.errors);
     // Its files may lack the last changes, but not the flows.
