@@ -156,6 +156,24 @@ fn a_node_hands_its_shards_over_before_it_shuts_down() {
 }
 
 #[test]
+fn a_node_that_is_told_to_end_during_a_pause_still_reports_that_it_has_left() {
+    let scratch = tempfile::tempdir().unwrap();
+    let directory = scratch.path();
+    let first = start(directory, "n1.toml", &form(directory));
+    let _second = start(directory, "n2.toml", &join(directory, "n2", &first.listen));
+    let mut third = start(directory, "n3.toml", &join(directory, "n3", &first.listen));
+    settled(&first, 3);
+    third.signal(Signal::STOP);
+    // By then the node's last contact with the others is too old for a handover.
+    let paused = first.map_with(Epoch(0), |map| map.state_of(third.id) == MemberState::Suspected);
+    third.signal(Signal::TERM);
+    assert_eq!(third.end_by(Signal::CONT), Some(0));
+    let after = first.map_with(paused.epoch, |map| !map.state_of(third.id).is_live());
+    let state = after.state_of(third.id);
+    assert!(matches!(state, MemberState::Left | MemberState::Departed), "{after:?}");
+}
+
+#[test]
 fn when_one_of_two_nodes_leaves_the_other_continues_alone() {
     let scratch = tempfile::tempdir().unwrap();
     let directory = scratch.path();

@@ -18,13 +18,13 @@ use nearstate_placement::{Map, MemberState};
 use nearstate_store::consensus::Role;
 use nearstate_store::host::clock::boot_now;
 use nearstate_store::server::driver::Store;
-use nearstate_store::{NodeId, ShardId, Time};
+use nearstate_store::{NodeId, ShardId};
 use std::time::Duration;
 use tokio::time::timeout;
 
 /// Longest time in which a node that is told to end hands over its shards.
 const HANDOVER_MS_MAX: u64 = 4_000;
-/// Timeout for the report that this node has left, and for the first contact with another node.
+/// Timeout for the report that this node has left, and for a contact with another node.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longest time between two checks of what the node still owns.
 const CHECK_INTERVAL_MS: u64 = 20;
@@ -34,7 +34,7 @@ const CHECK_INTERVAL_MS: u64 = 20;
 pub(crate) async fn hand_over(control: &Control) -> usize {
     let Control { me, store, view } = control;
     let me = *me;
-    wait_for_first_contact(store, view, me).await;
+    wait_for_contact(store, view, me).await;
     let before = shards_to_hand_over(store, &view.map(), me);
     if before.is_empty() && !is_needed(control).await {
         return 0;
@@ -58,20 +58,20 @@ pub(crate) async fn hand_over(control: &Control) -> usize {
     before.iter().filter(|shard| !kept.contains(shard)).count()
 }
 
-/// Waits a moment for the first contact with another member. A node may be told to end right after
-/// its start, and would otherwise take itself for the last one.
-async fn wait_for_first_contact(store: &Store, view: &SystemView, me: NodeId) {
-    let has_met = || store.peer_contacts().iter().any(|(_, heard)| *heard > Time(0));
-    if has_met() || !view.map().alive().any(|member| member.id != me) {
-        return;
-    }
-    let met = async {
-        while !has_met() {
+/// Waits a moment for a recent contact with another member. A node may be told to end right after
+/// its start, or after a pause of its host. It would then take itself for the last one.
+async fn wait_for_contact(store: &Store, view: &SystemView, me: NodeId) {
+    let is_cut_off = || {
+        let map = view.map();
+        map.alive().any(|member| member.id != me) && !has_other_members(store, &map, me)
+    };
+    let heard = async {
+        while is_cut_off() {
             view.wait(view.changes(), CHECK_INTERVAL_MS).await;
         }
     };
     // Without any contact this node is the last one.
-    let _ = timeout(REPORT_TIMEOUT, met).await;
+    let _ = timeout(REPORT_TIMEOUT, heard).await;
 }
 
 /// Tells the system shard that this node has left, so that the others need not detect its silence.
