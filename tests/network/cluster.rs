@@ -6,7 +6,7 @@ use nearstate_test_rig::stall::StalledPipe;
 use std::time::{Duration, Instant};
 
 /// Size of a download: large enough for a kill in the middle.
-const FILE_BYTES: usize = 40_000_000;
+const FILE_BYTES: usize = 16_000_000;
 const FOLLOWED_BYTES: usize = 500_000;
 /// A slot follows after 5 s, and later on a busy host.
 const FOLLOW_MAX: Duration = Duration::from_secs(30);
@@ -68,7 +68,9 @@ fn outlives_a_node(remote: &'static str) {
     std::fs::write(rig.directory.path().join("file"), vec![7; FILE_BYTES]).unwrap();
     let _server = rig.start(SERVER, "python3 -u -m http.server --bind :: 8000");
     let fetch = |name: usize| {
-        format!("curl -sSf --max-time 60 --limit-rate 20M -o got{name} http://192.0.2.9:8000/file")
+        // Only a download that stands still fails. Unoptimized nodes on a busy host are slow.
+        let limits = "--speed-limit 1 --speed-time 60 --limit-rate 4M";
+        format!("curl -sSf {limits} -o got{name} http://192.0.2.9:8000/file")
     };
     // Several downloads, so that each node has some.
     let downloads = (0..8).map(|name| rig.command(CLIENT, &fetch(name)).spawn().unwrap());

@@ -17,17 +17,6 @@ use report::Report;
 use site::Site;
 use size::Size;
 
-/// A step that fails because of a fault of the product. The check fails once the step passes.
-struct KnownFault {
-    step: &'static str,
-    /// Words of the step's failure. Any other failure counts.
-    words: &'static str,
-    /// Whether only the full size shows the fault.
-    needs_full_size: bool,
-}
-
-const KNOWN_FAULTS: &[KnownFault] = &[];
-
 /// The commands that no step runs, each with its reason. An entry includes the subcommands.
 const EXEMPT: &[(&str, &str)] = &[
     ("demo", "starts a cluster of its own"),

@@ -1,6 +1,5 @@
 //! Runs the steps, goes on after failures, and prints the times of commands and requests.
 
-use super::KNOWN_FAULTS;
 use super::site::{Call, Site};
 use super::steps::Step;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -27,16 +26,9 @@ impl Report {
         let verdict = if failure.is_some() { "FAILED" } else { "ok" };
         println!("{:>8.1} s  {verdict:<6}  {name}", began.elapsed().as_secs_f64());
         self.calls.extend(site.calls.take());
-        let mut faults = KNOWN_FAULTS.iter().filter(|it| site.size.is_full || !it.needs_full_size);
-        match (&failure, faults.find(|it| it.step == *name)) {
-            (None, None) => {}
-            (Some(failure), Some(known)) if failure.contains(known.words) => {
-                println!("{name} has a known fault: {}", known.words);
-            }
-            (Some(failure), _) => self.failures.push(failure.clone()),
-            (None, Some(_)) => self.failures.push(format!("{name} passes: remove its known fault")),
-        }
-        failure.is_none()
+        let has_passed = failure.is_none();
+        self.failures.extend(failure);
+        has_passed
     }
 
     pub(super) fn print_times(&self) {

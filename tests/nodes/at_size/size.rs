@@ -28,7 +28,6 @@ pub(super) const CLIENTS: u32 = 200;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Size {
-    pub(super) is_full: bool,
     /// Inside hosts, without the busy one.
     pub(super) hosts: u32,
     pub(super) flows_of_host: u32,
@@ -53,7 +52,6 @@ pub(super) struct Size {
 
 impl Size {
     pub(super) const FULL: Self = Self {
-        is_full: true,
         hosts: 20_000,
         flows_of_host: 50,
         table_capacity: 2_300_000,
@@ -71,7 +69,6 @@ impl Size {
     };
 
     pub(super) const SMALL: Self = Self {
-        is_full: false,
         hosts: 2_400,
         flows_of_host: 2,
         table_capacity: 270_000,

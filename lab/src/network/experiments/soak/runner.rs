@@ -63,7 +63,10 @@ impl<'a> Runner<'a> {
         self.operator.apply("config", &settings::chain(&self.variant))?;
         self.operator.apply("tenant", &features::tenant(&self.variant))?;
         changes::send_block(self)?;
-        let has_path = Metrics::read(1)?.sum("nearstate_kernel_path_off") == 0;
+        // A program that the kernel refuses is a fault of the product, and not of the machine.
+        let metrics = Metrics::read(1)?;
+        let refused = metrics.sum("nearstate_kernel_path_off{reason=\"refused\"");
+        let has_path = metrics.sum("nearstate_kernel_path_off") == refused;
         let features = FEATURES.iter().filter(|it| has_path || it.name != KERNEL_PATH.name);
         let features = features.filter(|feature| !feature.metric.is_empty());
         self.recorder.with(|history| history.features.extend(features.map(|it| (it.name, false))));

@@ -3,7 +3,7 @@
 use super::node::{Node, Setup};
 use super::sinks::{Delivery, Sinks};
 use super::stream::{Stream, Tally};
-use super::tenant::Tenant;
+use super::tenant::{Label, Tenant};
 use super::{LOOK_PAUSE, TIMEOUT, failed, late};
 use crate::demo::nodes::readiness::missing_condition;
 use crate::demo::nodes::rundir::{self, RunDirectory};
@@ -20,7 +20,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 
-/// The tag of a packet is this plus the index of its stream. The routers' own frames have others.
+/// The tag of a packet is this plus the index of its stream.
 const TAGS: u64 = 1 << 40;
 const STREAMS_MAX: usize = 8;
 /// Most packets that one turn of the loop takes from a node, so that its ring never runs empty.
@@ -51,6 +51,10 @@ impl Member {
             let (tag, dropped) = match self.node.port.pop() {
                 None => return taken,
                 Some(ShmEvent::Dropped { tag, reason }) => (tag, Some(reason)),
+                // A router's own frame has the tag of the packet that last used its buffer.
+                Some(ShmEvent::Packet { bytes, .. }) if Label::at_end_of(bytes).is_none() => {
+                    continue;
+                }
                 Some(ShmEvent::Packet { side, tag, bytes }) => {
                     let delivery = sinks.take(side, bytes);
                     if let Some((all, delivery)) = self.deliveries.as_mut().zip(delivery) {
