@@ -48,10 +48,8 @@ impl Engine {
         self.host.directory().join("docker.sock")
     }
 
-    /// Builds [`IMAGE`] with the project's Dockerfile. It has the program that the variable
-    /// `NEARSTATE_PROGRAM` names, or else this one.
+    /// Builds [`IMAGE`] with the project's Dockerfile and this program.
     pub fn build_image(&self, program: &Path) {
-        let program = std::env::var_os("NEARSTATE_PROGRAM").map_or(program.into(), PathBuf::from);
         let program = std::path::absolute(program).unwrap();
         self.host.run(&format!(
             "mkdir -p context/target

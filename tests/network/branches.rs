@@ -165,8 +165,12 @@ fn source_nat_serves_fragments_errors_the_kernel_path_and_operators() {
     let backend = site.socket(CLIENT, "10.0.0.21:5300");
     exchange(&client, "198.19.0.2:53", &backend, 4000);
     drop(backend);
-    client.send(b"closed").unwrap();
-    assert_eq!(client.recv(&mut [0]).unwrap_err().kind(), ErrorKind::ConnectionRefused);
+    // A child that another test has just forked keeps the socket open for a moment.
+    client.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
+    until(&site.rig, |_| {
+        let answer = client.send(b"closed").and_then(|_| client.recv(&mut [0]));
+        answer.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
+    });
 
     // The address still belongs to the router.
     site.rig.run(CLIENT, "ping -n -c 1 -W 5 10.0.0.1");

@@ -12,7 +12,11 @@ use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_nearstate");
+/// The program under test. The gate names the optimized one, which keeps its leases on a busy host.
+pub(crate) const PROGRAM: &str = match option_env!("NEARSTATE_PROGRAM") {
+    Some(named) => named,
+    None => env!("CARGO_BIN_EXE_nearstate"),
+};
 /// Prefix of all namespaces. The process id and the number of the rig follow.
 const PREFIX: &str = "nearstate-test-";
 /// Namespaces of the inside host and of the outside host.

@@ -1,5 +1,6 @@
 //! Runs `nearstate inspect` and `nearstate bench inspection` over a small capture.
 
+use crate::process::PROGRAM;
 use nearstate_nf_node::packet::PacketBuilder;
 use nearstate_nf_node::packet::cutter::cut;
 use nearstate_nf_node::packet::headers::tcp::flags::{ACK, SYN};
@@ -53,7 +54,7 @@ struct Ended {
 }
 
 fn run(files: &TempDir, words: &str) -> Ended {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_nearstate"));
+    let mut command = Command::new(PROGRAM);
     command.args(words.split_whitespace()).current_dir(files.path()).stdin(Stdio::null());
     let output = command.output().unwrap();
     let [printed, told] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());

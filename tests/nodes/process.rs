@@ -16,7 +16,11 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_nearstate");
+/// The program under test. The gate names the optimized one, which keeps its leases on a busy host.
+pub(crate) const PROGRAM: &str = match option_env!("NEARSTATE_PROGRAM") {
+    Some(named) => named,
+    None => env!("CARGO_BIN_EXE_nearstate"),
+};
 /// Name of every cluster here. The clusters of two tests never meet, because they share no seeds.
 pub(crate) const CLUSTER: &str = "test";
 /// Timeout of every wait. Even on a busy machine only a hang reaches it.

@@ -1,7 +1,8 @@
 //! Lists the commands from the program's help, and the routes from the OpenAPI document.
 
 use super::EXEMPT;
-use super::site::{Site, program};
+use super::site::Site;
+use crate::process::PROGRAM;
 use std::collections::BTreeSet;
 use std::process::Command;
 
@@ -10,7 +11,7 @@ fn add_commands(command: &str, all: &mut Vec<String>) {
     if EXEMPT.iter().any(|(name, _)| *name == command) {
         return all.push(command.to_owned());
     }
-    let output = Command::new(program()).args(command.split_whitespace()).arg("-h").output();
+    let output = Command::new(PROGRAM).args(command.split_whitespace()).arg("-h").output();
     let help = String::from_utf8(output.unwrap().stdout).unwrap();
     let usage = help.lines().find(|line| line.starts_with("Usage:")).expect("a usage");
     if !usage.ends_with("<COMMAND>") {

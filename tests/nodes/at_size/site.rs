@@ -30,12 +30,6 @@ const TIMING: &str = "timing = { heartbeat-ms = 100, election-min-ms = 3000, \
 const LOOK_AGAIN: Duration = Duration::from_millis(250);
 const ANSWER_BYTES_SHOWN: usize = 1_200;
 
-/// Returns the program that `NEARSTATE_PROGRAM` names, or else that of this build.
-pub(super) fn program() -> PathBuf {
-    let named = std::env::var_os("NEARSTATE_PROGRAM");
-    std::path::absolute(named.map_or_else(|| PROGRAM.into(), PathBuf::from)).unwrap()
-}
-
 /// The sums of consecutive calls of one command or route.
 pub(super) struct Call {
     pub(super) words: String,
@@ -150,7 +144,7 @@ impl Site {
         let began = Instant::now();
         let file = format!("n{node}.toml");
         let log = File::options().create(true).append(true).open(self.log_path(node)).unwrap();
-        let mut command = process::command_of(&program(), self.directory(), &file, config);
+        let mut command = process::command(self.directory(), &file, config);
         let child = command.args(arguments).current_dir(self.directory()).stderr(log).spawn();
         let mut child = child.unwrap();
         if !network::prints_within(&child, self.size.timeout) {
@@ -199,7 +193,7 @@ impl Site {
     pub(super) fn command(&self, wrapper: &[&str], words: &str) -> Command {
         let nodes = Vec::from_iter(self.nodes.values().map(|node| node.listen.as_str()));
         let mut command = Command::new("timeout");
-        command.arg(self.size.timeout.as_secs().to_string()).args(wrapper).arg(program());
+        command.arg(self.size.timeout.as_secs().to_string()).args(wrapper).arg(PROGRAM);
         command.args(words.split_whitespace()).current_dir(self.directory()).stdin(Stdio::null());
         command.env("NEARSTATE_NODE", nodes.join(",")).env("NEARSTATE_CLUSTER", CLUSTER);
         command.env("NEARSTATE_KEY_FILE", KEY_FILE);
