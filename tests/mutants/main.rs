@@ -110,8 +110,8 @@ const MUTANTS: &[(u8, AnyMutant, Needs, u64)] = &[
     (52, AnyMutant::GivesLabelTwice, EDGE, 1),
 ];
 /// Seeds within which each has to be found once the one above finds it no more, unless
-/// `NEARSTATE_MUTANT_SEEDS` says otherwise.
-const BUDGET: u64 = 120;
+/// `NEARSTATE_MUTANT_SEEDS` says otherwise. About one seed in a hundred finds the rarest bug.
+const BUDGET: u64 = 600;
 
 fn budget() -> u64 {
     let asked = std::env::var("NEARSTATE_MUTANT_SEEDS").ok();
@@ -221,7 +221,7 @@ fn find_all(is_chosen: impl Fn(&AnyMutant) -> bool) {
     let missed = Mutex::new(Vec::new());
     in_parallel(&chosen, |(number, mutant, needs, first)| {
         let mut seeds = core::iter::once(*first)
-            .chain(1..=budget())
+            .chain((1..=budget()).filter(|seed| seed != first))
             .map(|seed| (seed, found_by(*mutant, *needs, seed)));
         match seeds.find_map(|(seed, found)| Some((seed, found?))) {
             Some((seed, found)) => {
