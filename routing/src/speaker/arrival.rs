@@ -16,6 +16,11 @@ const CONNECTIONS_MAX: usize = 4;
 /// For this long after a session has begun, an OPEN on another connection is a late collision.
 const RACE_TIME: Duration = Duration::from_secs(4);
 
+/// Whether a collision with the sender of this OPEN keeps the own connection.
+fn keeps_outbound<R>(open: &Open, shared: &Shared<R>) -> bool {
+    (shared.router_id, shared.asn) > (open.router_id, open.asn)
+}
+
 impl<E: Exchange> Peer<E> {
     pub(crate) fn on_segment(
         &mut self,
@@ -40,6 +45,23 @@ impl<E: Exchange> Peer<E> {
         if matches!(session.stage, Stage::Connect) && session.tcp.phase == Phase::Open {
             session.send_open(now, &self.config, shared);
         }
+        self.read_session(now, index, shared);
+        self.read_waiting(now, shared);
+    }
+
+    /// Returns to each OPEN that has waited for the fate of another connection.
+    pub(super) fn read_waiting(&mut self, now: Instant, shared: &mut Shared<E::Routes>) {
+        let waits = |it: &mut Session<E>| {
+            matches!(it.stage, Stage::OpenSent(_)) && !it.tcp.received().is_empty()
+        };
+        // Each session moves to the end of the list when it is read.
+        for _ in 0..self.sessions.len() {
+            let Some(index) = self.sessions.iter_mut().position(waits) else { return };
+            self.read_session(now, index, shared);
+        }
+    }
+
+    fn read_session(&mut self, now: Instant, index: usize, shared: &mut Shared<E::Routes>) {
         // The session is outside the list meanwhile, so that it can end the others.
         let mut session = self.sessions.remove(index);
         let result = self.read(now, &mut session, shared);
@@ -121,6 +143,9 @@ impl<E: Exchange> Peer<E> {
         let mut stream = std::mem::take(session.tcp.received());
         let mut start = 0;
         while let Some(message) = bgp::first_message(&stream[start..]).map_err(Ending::Violation)? {
+            if self.must_wait(session, &message, shared) {
+                break;
+            }
             start += HEADER_BYTES + message.body.len();
             self.on_message(now, session, &message, shared)?;
         }
@@ -170,6 +195,25 @@ impl<E: Exchange> Peer<E> {
         Ok(())
     }
 
+    /// Whether this is an OPEN that would end a connection on which a KEEPALIVE has left.
+    ///
+    /// The peer may have established that one, and would drop the routes that it keeps through a
+    /// graceful restart (RFC 4724, 4.2). So the peer decides, by its KEEPALIVE or its NOTIFICATION.
+    fn must_wait(
+        &self,
+        session: &Session<E>,
+        message: &Message,
+        shared: &Shared<E::Routes>,
+    ) -> bool {
+        let is_confirmed = |other: &Session<E>| {
+            matches!(other.stage, Stage::OpenConfirm(_)) && other.is_outbound != session.is_outbound
+        };
+        let is_preferred = |open: Open| keeps_outbound(&open, shared) == session.is_outbound;
+        matches!((&session.stage, message.kind), (Stage::OpenSent(_), Kind::Open))
+            && self.sessions.iter().any(is_confirmed)
+            && Open::parse(message.body).is_ok_and(is_preferred)
+    }
+
     /// Chooses between the session that got an OPEN and the others (RFC 4271, 6.8; RFC 6286).
     ///
     /// It does not wait for the second OPEN, since the peer may decide before that one arrives.
@@ -188,7 +232,7 @@ impl<E: Exchange> Peer<E> {
         if let Some(index) = self.established().filter(has_restarted) {
             self.end(now, index, &Ending::ConnectionLost, shared);
         }
-        let keeps_outbound = (shared.router_id, shared.asn) > (open.router_id, open.asn);
+        let keeps_outbound = keeps_outbound(open, shared);
         let wins = |other: &Session<E>| match other.stage {
             Stage::Connect => false,
             Stage::Established(_) => true,

@@ -110,6 +110,7 @@ impl<E: Exchange> Peer<E> {
                 self.end(now, index, &ending, shared);
             }
         }
+        self.read_waiting(now, shared);
         if now >= self.connects_at(shared) {
             self.connect(now, shared);
         }

@@ -1,5 +1,6 @@
 //! Speakers on a simulated link that can lose, repeat and reorder packets.
 
+mod collisions;
 mod routes;
 mod scripted;
 mod sessions;
