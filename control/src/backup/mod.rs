@@ -50,7 +50,9 @@ pub enum BackupError {
     #[error("{} exists and is no backup: give another name", .0.display())]
     OtherFile(PathBuf),
     /// Slots are moving to other shards.
-    #[error("slots are moving to other shards: wait until `nearstate slots` shows no moves")]
+    #[error(
+        "slots are moving to other shards: repeat the backup when `nearstate slots` shows no moves"
+    )]
     SlotsMove,
     /// A shard has no owner.
     #[error("{0} has no owner; see `nearstate status`")]

@@ -41,11 +41,13 @@ pub(crate) async fn hand_over(control: &Control) -> usize {
     }
     let all = async {
         let leaving = SystemCommand::SetMember { id: me, state: MemberState::Leaving };
-        // If this fails, no node takes over, and the loop below ends with the timeout.
-        if let Err(error) = store.propose(ShardId::SYSTEM, leaving.encode()).await {
-            tracing::warn!(%error, "the cluster was not told that this node leaves");
-        }
-        while !shards_to_hand_over(store, &view.map(), me).is_empty() || is_needed(control).await {
+        let mut is_told = false;
+        loop {
+            // No node takes over without this command, and a change of the owner may lose it.
+            is_told = is_told || store.propose(ShardId::SYSTEM, leaving.encode()).await.is_ok();
+            if shards_to_hand_over(store, &view.map(), me).is_empty() && !is_needed(control).await {
+                break;
+            }
             view.wait(view.changes(), CHECK_INTERVAL_MS).await;
         }
     };
