@@ -207,6 +207,10 @@ fn compare(lab: &Lab, routes: &Routes, session: Session) -> Result<LabReport, La
             eprintln!("the cluster learns them ...");
             let (edge, peer) = (Edge::near(lab), format!("[[peer]]\nasn = {asn}\n{peer}"));
             edge.apply("")?;
+            // The edge's own routes must not count as learned.
+            for host in 1..=lab.config.nodes {
+                within(TIMEOUT, "the edge", || Ok(nodes.metrics(host)?.sum(PREFIXES) > 0))?;
+            }
             learn_with_nodes(&nodes, lab.config.nodes, PREFIXES, || edge.apply(&peer))?
         }
     };

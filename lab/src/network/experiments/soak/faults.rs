@@ -1,8 +1,10 @@
 //! The faults of a soak, one at a time. Each records the outage that the manual allows it.
 //!
-//! A slow disk and a wrong clock record none, so they may cost nothing.
+//! A wrong clock records none, and a slow disk only if the nodes have counted packets that waited
+//! too long.
 
 use super::changes::Action;
+use super::disks::Limit;
 use super::features::active_backends;
 use super::history::{Harm, Span};
 use super::runner::Runner;
@@ -174,23 +176,43 @@ fn try_slow_disk(runner: &mut Runner<'_>) -> Result<(), LabError> {
     runner.nodes.iter().try_for_each(|node| node.disk.limit(runner.lab, 0).map(drop))
 }
 
+/// A disk with a limit.
+pub(super) struct SlowDisk {
+    limit: Limit,
+    /// The result of [`late_packets`] before the limit.
+    late_before: u64,
+}
+
+/// Returns the packets that all nodes have dropped because the store did not answer in time.
+fn late_packets(runner: &Runner<'_>) -> Result<u64, LabError> {
+    let series = "nearstate_dropped_packets_total{reason=\"store-unavailable\"";
+    (1..=runner.lab.config.nodes).map(|node| Ok(Metrics::read(node)?.sum(series))).sum()
+}
+
 fn slow_disk(runner: &mut Runner<'_>, target: Target) -> Result<String, LabError> {
     let lab = runner.lab;
     let writes_per_s = target.one_of(&SLOW_WRITES_PER_S);
+    let late_before = late_packets(runner)?;
     let node = runner.node(target.node);
     let limit = node.disk.limit(lab, writes_per_s)?;
     node.process().into_iter().try_for_each(|process| limit.apply_to(process))?;
-    runner.disk_limit = Some(limit);
+    runner.slow_disk = Some(SlowDisk { limit, late_before });
     Ok(format!("the disk of n{} takes {writes_per_s} writes a second", target.node))
 }
 
 fn free_disk(runner: &mut Runner<'_>, Target { node, .. }: Target) -> Result<String, LabError> {
-    let writes = runner.disk_limit.take().expect("the fault has begun").writes();
+    let SlowDisk { limit, late_before } = runner.slow_disk.take().expect("the fault has begun");
+    let writes = limit.writes();
+    drop(limit);
     if writes == 0 {
         return Err(LabError::Failed(format!("no write of n{node} has met the limit")));
     }
     runner.node(node).until_ready()?;
-    Ok(format!("the disk of n{node} is fast again, after {writes} slow writes"))
+    let late = late_packets(runner)?.saturating_sub(late_before);
+    if late > 0 {
+        runner.recorder.outage(Harm::NewFlows, runner.recorder.since(runner.step_began_ms));
+    }
+    Ok(format!("the disk of n{node} is fast again, after {writes} slow writes and {late} drops"))
 }
 
 /// Only another program may be blind to a jump. For this one, that is a failure of the step.

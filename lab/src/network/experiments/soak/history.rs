@@ -37,6 +37,8 @@ pub(super) struct Event {
 pub(super) enum Harm {
     /// Packets wait or are lost until other nodes have taken over.
     Packets,
+    /// New flows wait for a disk so long that their first packets are dropped.
+    NewFlows,
     /// Requests to one backend fail until its health check has.
     Backend,
     /// No node serves.

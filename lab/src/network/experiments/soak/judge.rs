@@ -80,7 +80,7 @@ fn unless(has_evidence: bool, missing: &str) -> Option<String> {
 fn is_excused(needs: Needs, period: Span, outages: &[Outage]) -> bool {
     outages.iter().filter(|outage| outage.span.overlaps(period)).any(|outage| match outage.harm {
         Harm::Everything => true,
-        Harm::Packets => needs == Needs::FirstAttempt,
+        Harm::Packets | Harm::NewFlows => needs == Needs::FirstAttempt,
         Harm::Backend => needs == Needs::Backend,
     })
 }
@@ -88,7 +88,8 @@ fn is_excused(needs: Needs, period: Span, outages: &[Outage]) -> bool {
 /// Returns the latest end of a stall. TCP doubles its pauses, so a stall may last twice as long as
 /// the outages that it meets.
 fn excused_until(stall: Span, outages: &[Outage]) -> u64 {
-    let spans = outages.iter().filter(|it| it.harm != Harm::Backend).map(|it| it.span);
+    let stops_flows = |it: &&Outage| matches!(it.harm, Harm::Packets | Harm::Everything);
+    let spans = outages.iter().filter(stops_flows).map(|it| it.span);
     let mut spans: Vec<_> = spans.filter(|span| span.to_ms >= stall.from_ms).collect();
     spans.sort_by_key(|span| span.from_ms);
     spans.iter().fold(stall.from_ms + STALL_SLACK_MS, |until_ms, span| {
@@ -251,6 +252,7 @@ mod tests {
     use super::*;
 
     const FAILOVER: Span = Span { from_ms: 10_000, to_ms: 18_000 };
+    const SLOW_DISK: Span = Span { from_ms: 80_000, to_ms: 85_000 };
     const DEAD_BACKEND: Span = Span { from_ms: 30_000, to_ms: 34_000 };
     const POWER_LOSS: Span = Span { from_ms: 50_000, to_ms: 70_000 };
     const CALM: Span = Span { from_ms: 18_001, to_ms: 29_999 };
@@ -277,6 +279,7 @@ mod tests {
         History {
             outages: vec![
                 outage(FAILOVER, Harm::Packets),
+                outage(SLOW_DISK, Harm::NewFlows),
                 outage(DEAD_BACKEND, Harm::Backend),
                 outage(POWER_LOSS, Harm::Everything),
             ],
@@ -322,6 +325,7 @@ mod tests {
     fn an_outage_excuses_only_the_clients_that_it_may_harm() {
         assert_eq!(failed_after_requests(CALM, false), ["dns", "shop", "web"]);
         assert_eq!(failed_after_requests(FAILOVER, false), ["shop", "web"]);
+        assert_eq!(failed_after_requests(SLOW_DISK, false), ["shop", "web"]);
         assert_eq!(failed_after_requests(DEAD_BACKEND, false), ["dns", "web"]);
         assert!(failed_after_requests(POWER_LOSS, false).is_empty());
         assert_eq!(failed_after_requests(POWER_LOSS, true), ["dns", "shop", "web"]);
@@ -332,6 +336,7 @@ mod tests {
         assert!(failed(|it| long(it).stalls.extend([FAILOVER, POWER_LOSS])).is_empty());
         assert_eq!(failed(|it| long(it).stalls.push(CALM)), ["long"]);
         assert_eq!(failed(|it| long(it).stalls.push(DEAD_BACKEND)), ["long"]);
+        assert_eq!(failed(|it| long(it).stalls.push(SLOW_DISK)), ["long"]);
         let stalled = |from_ms, to_ms| failed(|it| long(it).stalls.push(Span { from_ms, to_ms }));
         assert!(stalled(9_000, 27_000).is_empty(), "TCP waits as long again");
         assert_eq!(stalled(10_000, 40_000), ["long"], "it outlasts its outage");

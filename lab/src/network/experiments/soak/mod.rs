@@ -137,7 +137,7 @@ fn soak(
         operator: Operator { lab, recorder, network, program },
         has_other_program: plan.program.is_some(),
         dead_backend: None,
-        disk_limit: None,
+        slow_disk: None,
         nodes: nodes::prepare(lab, recorder, program)?,
         servers: servers::Servers::start(lab)?,
         variant: settings::Variant::default(),

@@ -1,7 +1,7 @@
 //! Carries out the steps of a schedule, and watches the nodes between them.
 
 use super::changes::{self, Change};
-use super::disks::Limit;
+use super::faults::SlowDisk;
 use super::features::{self, FEATURES, KERNEL_PATH};
 use super::history::Recorder;
 use super::nodes::Node;
@@ -33,7 +33,7 @@ pub(super) struct Runner<'a> {
     pub(super) has_other_program: bool,
     /// The backend and the disk that the present fault has harmed.
     pub(super) dead_backend: Option<&'static str>,
-    pub(super) disk_limit: Option<Limit>,
+    pub(super) slow_disk: Option<SlowDisk>,
     pub(super) nodes: Vec<Node<'a>>,
     pub(super) servers: Servers<'a>,
     pub(super) variant: Variant,
