@@ -194,11 +194,12 @@ fn a_node_with_an_older_copy_of_its_files_does_not_vote_and_joins_anew() {
     std::fs::remove_dir_all(&home).unwrap();
     std::fs::rename(&backup, &home).unwrap();
 
+    // The witness starts first, because a returning node waits only a second for its answer.
+    let second = place.ready("n2", place.join("n2", &seed).spawn().unwrap());
     // The node ends with this test, even if it never becomes ready.
     let config = join(place.path(), "n3", &seed);
     let config = config.replacen("name =", "end-with-stdin = true\nname =", 1);
     let third = place.command("n3", &config).stdin(Stdio::piped()).spawn().unwrap();
-    let second = place.ready("n2", place.join("n2", &seed).spawn().unwrap());
     let deadline = Instant::now() + TIMEOUT;
     loop {
         let (well, said) = second.json("status");
