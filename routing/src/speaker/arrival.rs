@@ -3,18 +3,15 @@
 use super::ending::Ending;
 use super::exchange::Exchange;
 use super::peer::{Backoff, Peer};
-use super::session::{Agreement, Session, Stage};
+use super::session::{Agreement, RACE_TIME, Session, Stage};
 use super::{BGP_PORT, Shared};
 use crate::bgp::{self, HEADER_BYTES, Kind, Message, Notification, Open};
 use crate::report::Count;
 use crate::tcp::{ACK, Connection, Phase, RST, SYN, Segment, Signature, mss_for};
 use crate::time::Instant;
-use std::time::Duration;
 
 /// The most connections with one peer. A further one replaces the least advanced of the peer's.
 const CONNECTIONS_MAX: usize = 4;
-/// For this long after a session has begun, an OPEN on another connection is a late collision.
-const RACE_TIME: Duration = Duration::from_secs(4);
 
 /// Whether a collision with the sender of this OPEN keeps the own connection.
 fn keeps_outbound<R>(open: &Open, shared: &Shared<R>) -> bool {
@@ -112,7 +109,11 @@ impl<E: Exchange> Peer<E> {
             }
             return;
         }
-        if now < self.idle.until {
+        if let Some(index) = self.established() {
+            // If the peer has restarted, this draws the reset that makes room for its call.
+            self.sessions[index].send_keepalive(now, shared);
+        }
+        if now < self.idle.until.max(self.held_back_until(false)) {
             // TCP repeats the SYN soon. After a reset, the peer would wait for minutes.
             return;
         }
@@ -125,10 +126,6 @@ impl<E: Exchange> Peer<E> {
                 (session.agreement().is_some(), session.is_outbound, is_connected)
             });
             self.end(now, spare.unwrap_or(0), &Ending::Collision, shared);
-        }
-        if let Some(index) = self.established() {
-            // If the peer has restarted, this draws the reset that makes room for its call.
-            self.sessions[index].send_keepalive(now, shared);
         }
         self.sessions.push(Session::new(now, tcp));
     }

@@ -87,7 +87,19 @@ impl<E: Exchange> Peer<E> {
         if waits || !self.is_enabled(shared) {
             return Instant::NEVER;
         }
-        self.retry.until.max(self.idle.until)
+        self.retry.until.max(self.idle.until).max(self.held_back_until(true))
+    }
+
+    /// Returns how long the only connection holds back a call in the opposite direction.
+    ///
+    /// Both sides call at once when BFD comes up. FRR ends a session that it has just established
+    /// if a second handshake completes at that moment, and drops the routes of a graceful restart.
+    /// Several connections hold nothing back, so a flood of SYNs cannot prevent the own call.
+    pub(super) fn held_back_until(&self, is_outbound: bool) -> Instant {
+        match &self.sessions[..] {
+            [only] if only.is_outbound != is_outbound => only.young_until,
+            _ => Instant::PAST,
+        }
     }
 
     fn connect(&mut self, now: Instant, shared: &mut Shared<E::Routes>) {

@@ -14,6 +14,11 @@ use std::time::Duration;
 
 /// A handshake of TCP gets five tries in this time.
 const CONNECT_TIME: Duration = Duration::from_secs(4);
+/// A call that is not answered in this time no longer holds back a call of the other side. TCP
+/// repeats a SYN later than this, so two speakers that call at the same moment get through then.
+const ANSWER_TIME: Duration = Duration::from_millis(200);
+/// The time in which a connection becomes a session, even with a busy peer.
+pub(super) const RACE_TIME: Duration = Duration::from_secs(4);
 /// The longest wait for the peer's OPEN, and for its KEEPALIVE if there is no hold time.
 const OPEN_TIME: Duration = Duration::from_secs(30);
 /// Without a hold time, a peer may stop reading for this long (RFC 9687). Else for two hold times.
@@ -82,6 +87,8 @@ pub(crate) struct Session<E> {
     pub(crate) tcp: Connection,
     pub(crate) is_outbound: bool,
     pub(crate) stage: Stage<E>,
+    /// Until then no call of the other side begins beside this connection.
+    pub(super) young_until: Instant,
     expires_at: Instant,
     keepalive_at: Instant,
 }
@@ -92,6 +99,7 @@ impl<E: Exchange> Session<E> {
             is_outbound: tcp.phase == Phase::SynSent,
             tcp,
             stage: Stage::Connect,
+            young_until: now + ANSWER_TIME,
             expires_at: now + CONNECT_TIME,
             keepalive_at: Instant::NEVER,
         }
@@ -104,7 +112,8 @@ impl<E: Exchange> Session<E> {
         is_outbound: bool,
         stage: Stage<E>,
     ) -> Self {
-        let mut session = Self { is_outbound, stage, ..Self::new(now, tcp) };
+        let mut session =
+            Self { is_outbound, stage, young_until: Instant::PAST, ..Self::new(now, tcp) };
         session.restart_hold_timer(now);
         session.keepalive_at = session.hold_time().map_or(Instant::NEVER, |_| now);
         session
@@ -150,6 +159,7 @@ impl<E: Exchange> Session<E> {
         self.tcp.send(now, &open.to_message());
         self.stage = Stage::OpenSent(open);
         self.expires_at = now + OPEN_TIME;
+        self.young_until = now + RACE_TIME;
     }
 
     pub(crate) fn confirm(

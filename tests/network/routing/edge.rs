@@ -12,9 +12,7 @@ fn finds(lab: &Lab, experiment: &str, flags: &str) -> Value {
     lab.finds(experiment, &Vec::from_iter(flags.split(' ').chain(["--check"])))
 }
 
-/// A router still counts a reset in about one run of four, so this test cannot be in the gate.
 #[test]
-#[ignore = "long: .ci/long programs"]
 fn customers_with_equal_addresses_reach_their_own_sites_while_the_speaker_is_killed() {
     let Some(lab) = lab("lab-vpn") else { return };
     let found = finds(&lab, "edge", "--far=nearstate --kills=1");

@@ -6,7 +6,6 @@ use crate::speaker::BGP_PORT;
 use crate::speaker::fuzzing::Script;
 use crate::tcp::{ACK, Ends, Header, Outgoing, SYN, Segment};
 
-const NOW: Instant = Instant(1);
 /// The speaker's call, and that of the peer. The peer has the higher id, so its call is preferred.
 const OUTBOUND: usize = 0;
 const INBOUND: usize = 1;
@@ -21,6 +20,7 @@ struct Line {
 struct Collision {
     speaker: Speaker,
     lines: [Line; 2],
+    now: Instant,
 }
 
 fn keepalive() -> Vec<u8> {
@@ -28,8 +28,8 @@ fn keepalive() -> Vec<u8> {
 }
 
 impl Collision {
-    /// The speaker confirms its own call, and then gets an OPEN on the peer's.
-    fn new() -> Self {
+    /// Nobody has called yet. The speaker wants to do so at its first turn.
+    fn before_calls() -> Self {
         let mut config = Script::config();
         config.peers[0].is_passive = false;
         let line = |own_port: u16, speaker_port: u16| Line {
@@ -40,13 +40,19 @@ impl Collision {
             header: Header { window: 9999, ..Header::default() },
             heard: Vec::new(),
         };
-        let speaker = Speaker::new(config, FibWriter::new(), 1, NOW);
-        let mut both = Self { speaker, lines: [line(BGP_PORT, 0), line(50_000, BGP_PORT)] };
+        let now = Instant(1);
+        let speaker = Speaker::new(config, FibWriter::new(), 1, now);
+        Self { speaker, lines: [line(BGP_PORT, 0), line(50_000, BGP_PORT)], now }
+    }
+
+    /// The speaker confirms its own call, and then gets an OPEN on the peer's.
+    fn new() -> Self {
+        let mut both = Self::before_calls();
         both.listen();
-        for (at, flags) in [(OUTBOUND, SYN | ACK), (INBOUND, SYN)] {
-            both.send_with(at, flags, &[]);
-            both.send(at, &Script::open().to_message());
-        }
+        both.wait(Duration::from_secs(1));
+        both.send_with(INBOUND, SYN, &[]);
+        both.send_with(OUTBOUND, SYN | ACK, &[]);
+        [OUTBOUND, INBOUND].into_iter().for_each(|at| both.send(at, &Script::open().to_message()));
         assert!(both.has_heard(OUTBOUND, &keepalive()) && !both.has_heard(INBOUND, &keepalive()));
         both
     }
@@ -57,7 +63,7 @@ impl Collision {
         Outgoing { ends: *ends, header: Header { flags, ..*header }, payload: payload.to_vec() }
             .write(None, &mut packet);
         header.sequence += payload.len() as u32 + u32::from(flags & SYN != 0);
-        self.speaker.on_packet(NOW, LinkId(0), &packet);
+        self.speaker.on_packet(self.now, LinkId(0), &packet);
         self.listen();
     }
 
@@ -66,9 +72,9 @@ impl Collision {
     }
 
     fn listen(&mut self) {
-        self.speaker.poll(NOW);
+        self.speaker.poll(self.now);
         let mut packet = Vec::new();
-        while self.speaker.poll_packet(NOW, &mut packet).is_some() {
+        while self.speaker.poll_packet(self.now, &mut packet).is_some() {
             let Segment { ends, header, payload, .. } = Segment::parse(&packet).unwrap();
             let line = &mut self.lines[usize::from(ends.local.port() != BGP_PORT)];
             let length = payload.len() as u32 + u32::from(header.has(SYN));
@@ -77,12 +83,22 @@ impl Collision {
         }
     }
 
+    fn wait(&mut self, time: Duration) {
+        self.now = self.now + time;
+        self.listen();
+    }
+
+    /// Whether the speaker has sent a SYN on this connection.
+    fn has_syn(&self, at: usize) -> bool {
+        self.lines[at].header.acknowledged != 0
+    }
+
     fn has_heard(&self, at: usize, last: &[u8]) -> bool {
         self.lines[at].heard.ends_with(last)
     }
 
     fn is_established(&self) -> bool {
-        self.speaker.peers(NOW)[0].state == "established"
+        self.speaker.peers(self.now)[0].state == "established"
     }
 }
 
@@ -101,4 +117,36 @@ fn the_preferred_connection_goes_on_once_the_peer_has_ended_the_other() {
     assert!(both.has_heard(INBOUND, &keepalive()));
     both.send(INBOUND, &keepalive());
     assert!(both.is_established());
+}
+
+#[test]
+fn a_call_of_the_peer_gets_no_answer_while_the_own_one_becomes_a_session() {
+    let mut both = Collision::before_calls();
+    both.listen();
+    let open = Script::open().to_message();
+    for (flags, payload) in [(SYN | ACK, &[][..]), (ACK, &open), (ACK, &keepalive())] {
+        both.send_with(INBOUND, SYN, &[]);
+        both.send_with(OUTBOUND, flags, payload);
+        both.wait(Duration::from_millis(500));
+    }
+    both.send_with(INBOUND, SYN, &[]);
+    assert!(both.is_established() && !both.has_syn(INBOUND));
+    both.wait(Duration::from_secs(4));
+    both.send_with(INBOUND, SYN, &[]);
+    assert!(both.has_syn(INBOUND), "a peer that has restarted must get through");
+}
+
+#[test]
+fn the_speaker_calls_only_if_a_call_of_the_peer_does_not_go_on() {
+    for (has_handshake, patience_ms) in [(false, 200), (true, 4000)] {
+        let mut both = Collision::before_calls();
+        both.send_with(INBOUND, SYN, &[]);
+        if has_handshake {
+            both.send(INBOUND, &[]);
+        }
+        both.wait(Duration::from_millis(patience_ms - 1));
+        assert!(both.has_syn(INBOUND) && !both.has_syn(OUTBOUND));
+        both.wait(Duration::from_millis(1));
+        assert!(both.has_syn(OUTBOUND));
+    }
 }

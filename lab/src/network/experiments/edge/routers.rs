@@ -226,7 +226,7 @@ impl Router {
         std::fs::read_to_string(&path).map_err(LabError::file(path))
     }
 
-    /// Waits until BIRD has lost all sessions with the edge, and counts their notifications.
+    /// Waits until BIRD has lost all sessions with the edge, and counts those told of a removal.
     pub(super) fn ends_by_notification(&self, lab: &Lab) -> Result<usize, LabError> {
         let sessions = self.edge_addresses().len() as u64;
         within(
@@ -234,8 +234,9 @@ impl Router {
             "the end of the sessions",
             || Ok(self.resets(lab)?.of_cluster >= sessions),
         )?;
-        let is_notification = |line: &&str| line.contains(" edge") && line.contains(": Received: ");
-        Ok(self.bird_log(lab)?.lines().filter(is_notification).count())
+        let is_told =
+            |it: &&str| it.contains(" edge") && it.contains("Received: Peer de-configured");
+        Ok(self.bird_log(lab)?.lines().filter(is_told).count())
     }
 
     /// FRR has a counter. BIRD has a line in its log for each session that leaves `Established`.
