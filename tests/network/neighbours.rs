@@ -27,6 +27,16 @@ for host in network:
         s.sendto(bytes([number]) * length, (str(host), 7000))
 ";
 
+/// Lets the server answer for the addresses of `lo` once it has ignored a request for this one.
+const HESITATE: &str = r"
+import pathlib, socket, sys
+s = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(0x806))
+print('ready', flush=True)
+while s.recv(100)[24:28] != socket.inet_aton(sys.argv[1]):
+    pass
+pathlib.Path('/proc/sys/net/ipv4/conf/n1/arp_ignore').write_text('0')
+";
+
 const ROUTES: &str = r#""default via 192.0.2.9", "default via 2001:db8:2::9""#;
 const STATUS: &str = "status --node 127.0.0.1:7001 --cluster network";
 
@@ -34,7 +44,8 @@ fn rig(pipes: usize) -> Option<Rig> {
     can_use(&["ping", "python3", "sysctl"]).then(|| {
         let mut rig = Rig::new(1);
         rig.pipes = pipes;
-        for (name, text) in [("receive.py", RECEIVE), ("send.py", SEND)] {
+        for (name, text) in [("receive.py", RECEIVE), ("send.py", SEND), ("hesitate.py", HESITATE)]
+        {
             std::fs::write(rig.directory.path().join(name), text).unwrap();
         }
         rig
@@ -99,11 +110,14 @@ fn a_burst_to_many_unknown_neighbours_arrives() {
 fn fragments_wait_for_a_slow_neighbour_in_their_order() {
     let Some(rig) = rig(1) else { return };
     let _node = form(&rig, &[("mtu = 1400", "")]);
+    rig.run(SERVER, "sysctl -qw net.ipv4.conf.all.arp_ignore=0 net.ipv4.conf.n1.arp_ignore=1");
+    rig.run(SERVER, "ip addr add 192.0.2.50/32 dev lo");
+    let mut neighbour = rig.start(SERVER, "python3 hesitate.py 192.0.2.50");
     let mut server = rig.start(SERVER, "python3 receive.py 3");
+    // The client's Linux reorders the packets that have waited for its gateway.
+    pings(&rig, &["10.0.0.1"]);
     rig.run(CLIENT, "python3 send.py 192.0.2.50 3 30000");
-    until(&rig, |node| node["counters"]["packets_out"].as_u64() >= Some(63));
-    rig.run(SERVER, "ip addr add 192.0.2.50/32 dev n1");
-    assert!(server.outcome());
+    assert!(server.outcome() && neighbour.outcome());
 }
 
 /// Calico gives a container a single address, and a gateway that exists only by proxy ARP.
