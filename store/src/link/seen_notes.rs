@@ -9,13 +9,14 @@
 //! `one_packet_of_each_of_200_000_flows_is_reported_to_their_owner`.
 //!
 //! Notes are given up only if their shard has no owner that answers. A new owner counts all entries
-//! as seen, so it does not need them.
+//! as seen, so it does not need them. A note that may have arrived is repeated without its counts.
 //!
 //! Packets never wait for this task.
 
 #![expect(clippy::disallowed_methods, reason = "sends every now and then")]
 
 use super::note_backlog::{NoteBacklog, SeenFlow, hash_of};
+use crate::consensus::CallError;
 use crate::host::clock::{boot_now, on_beat};
 use crate::host::doorbell::Doorbell;
 use crate::host::lock::lock;
@@ -265,14 +266,30 @@ impl Outbox {
         };
         let seen: Vec<SeenNote> = self.flows.iter().take(SEEN_NOTES_MAX).map(note).collect();
         let count = seen.len();
-        if deliver(context, shard, seen).await {
-            self.flows.drain(..count);
-            self.silent_since = None;
-        } else if now.since_ns(*self.silent_since.get_or_insert(now)) >= SILENCE_NS_MAX {
-            return self.flows.drain(..).count();
+        match deliver(context, shard, seen).await {
+            Delivery::Confirmed => {
+                self.flows.drain(..count);
+                self.silent_since = None;
+                return 0;
+            }
+            // A paused owner reads each copy later, and must count the packets only once.
+            Delivery::Unknown => {
+                self.flows.iter_mut().take(count).for_each(|flow| flow.tally = Tally::ZERO);
+            }
+            Delivery::Failed => {}
         }
-        0
+        let is_over = now.since_ns(*self.silent_since.get_or_insert(now)) >= SILENCE_NS_MAX;
+        if is_over { self.flows.drain(..).count() } else { 0 }
     }
+}
+
+/// The result of one message with notes.
+enum Delivery {
+    Confirmed,
+    /// No owner has taken the notes.
+    Failed,
+    /// The owner may have taken them, or may still do so.
+    Unknown,
 }
 
 /// Runs the store's side until the thread's side is gone. `bell` wakes the packet thread.
@@ -305,20 +322,23 @@ pub(crate) async fn run_note_sender(
     }
 }
 
-/// Sends notes to the owner of their shard. Returns whether it has confirmed them.
-async fn deliver(context: &LinkContext, shard: ShardId, seen: Vec<SeenNote>) -> bool {
-    let Some(group) = context.shards.get(&shard) else { return false };
-    match context.target(group) {
-        None => false,
-        Some(owner) if owner == context.node => {
-            matches!(group.note_seen(&seen), Response::Noted)
-        }
+/// Sends notes to the owner of their shard.
+async fn deliver(context: &LinkContext, shard: ShardId, seen: Vec<SeenNote>) -> Delivery {
+    let Some(group) = context.shards.get(&shard) else { return Delivery::Failed };
+    let answer = match context.target(group) {
+        None => return Delivery::Failed,
+        Some(owner) if owner == context.node => Ok(group.note_seen(&seen)),
         Some(owner) => {
             let request = Request::Seen(shard, seen);
             let answer = context.transport.call(owner, &request, TIMEOUT).await;
             group.view.learn(owner, answer.as_ref());
-            matches!(answer, Ok(Response::Noted))
+            answer
         }
+    };
+    match answer {
+        Ok(Response::Noted) => Delivery::Confirmed,
+        Err(CallError::Timeout | CallError::Broken | CallError::Garbage(_)) => Delivery::Unknown,
+        _ => Delivery::Failed,
     }
 }
 

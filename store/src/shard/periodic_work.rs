@@ -19,6 +19,7 @@ use crate::host::clock::{boot_now, wall_ms};
 use crate::key::Key;
 use crate::net::messages::{NotServed, TRANSACTIONS_MAX};
 use crate::payload::Payload;
+use crate::raft::WriteError;
 use crate::shard::Shard;
 use crate::transaction::{Batch, Outcome, SeenNote, TransactionId};
 use crate::types::{NodeId, ShardId, Term};
@@ -282,16 +283,16 @@ impl Shard {
                 "cannot record that these entries had packets, so they may expire early: a bug");
             return;
         }
-        if let Ok(Ok(_)) = timeout(TIMEOUT, self.replica.write(payload)).await {
-            count(&self.upkeep.told, entries);
-        } else {
-            self.restore_tallies(seen);
+        match timeout(TIMEOUT, self.replica.write(payload)).await {
+            Ok(Ok(_)) => count(&self.upkeep.told, entries),
+            Ok(Err(WriteError::NotLeader(_) | WriteError::DiskFull)) => self.restore_tallies(seen),
+            // The entry may still be committed. Counts may be lost, but must not be added twice.
+            _ => {}
         }
     }
 
     /// Adds the packet counts of unwritten notes back to their entries. The time of the last packet
-    /// is still stored and will be reported again. If the notes were written after all, the packets
-    /// count twice.
+    /// is still stored and will be reported again.
     fn restore_tallies(&self, seen: &[SeenNote]) {
         let Some(reads) = &self.parts.reads else { return };
         let now = boot_now();
