@@ -101,12 +101,15 @@ impl Talk {
         Some(())
     }
 
-    /// Checks that one of the two connections is admitted. Each copy of a TFTP request admits one.
+    /// Checks that one of the two connections is admitted.
+    ///
+    /// Each copy of a TFTP request admits one in the place of the last. So the first verdicts on both
+    /// can then be refusals, while other copies of their packets pass.
     fn count(&mut self, is_admitted: bool) -> Option<()> {
         self.decided += 1;
         self.admitted += u64::from(is_admitted);
         let most = if self.is_ftp { 1 } else { self.message.as_ref()?.copies };
-        (self.decided - 1..=most).contains(&self.admitted).then_some(())
+        (self.decided.saturating_sub(most)..=most).contains(&self.admitted).then_some(())
     }
 }
 

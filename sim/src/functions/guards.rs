@@ -94,8 +94,9 @@ impl Script for Guarded {
         send(hosts, Step { talk, number: number + 1 });
     }
 
+    /// On lossy links, copies of a SYN wait in a pipe for seconds after the faults, and take units.
     fn rest_ms(&self) -> u64 {
-        10_000
+        15_000
     }
 
     fn finish(&mut self, hosts: &mut Hosts, entries: &[(Key, Entry)]) {
