@@ -81,6 +81,16 @@ fn seeds_that_once_broke_the_promise_of_a_function_do_so_no_more() {
     }
 }
 
+/// A node returns with old files while the witness that knows better is cut off.
+#[test]
+#[ignore = "long: .ci/long seeds"]
+fn seeds_that_once_broke_a_promise_of_an_edge_do_so_no_more() {
+    for seed in [27, 42] {
+        let outcome = nearstate_sim::simulate_edge(seed, &Options::default()).unwrap();
+        assert_eq!(outcome.violations, [], "seed {seed}");
+    }
+}
+
 #[test]
 fn an_operator_ends_entries_that_are_in_use() {
     let outcome = simulate(1, &options(Profile::Registers)).unwrap();

@@ -149,7 +149,8 @@ impl Witnesses {
     /// that its files are an older copy.
     pub(crate) async fn check_files(&self, control: &Control) -> FileCheck {
         let Control { me, store, view } = control;
-        let began = boot_now();
+        // When a partition ends, the first answer may come from the witness that knows least.
+        let mut last_heard_at = boot_now();
         let mut heard = Vec::new();
         let mut takes_part = false;
         loop {
@@ -163,7 +164,7 @@ impl Witnesses {
             let unheard = peers(&map, *me).filter(|node| !heard.contains(node));
             let mut asked = ask(store, unheard, &said);
             loop {
-                let waited_ms = boot_now().since_ns(began) / 1_000_000;
+                let waited_ms = boot_now().since_ns(last_heard_at) / 1_000_000;
                 let all = replicas.values().flatten().all(|node| heard.contains(node));
                 for (shard, others) in &replicas {
                     if all || has_enough_answers(others, &heard, waited_ms) {
@@ -186,6 +187,7 @@ impl Witnesses {
                 }
                 if answer.is_witness {
                     heard.push(node);
+                    last_heard_at = boot_now();
                 }
             }
             self.save_news(&map);
