@@ -103,8 +103,8 @@ impl Talk {
 
     /// Checks that one of the two connections is admitted.
     ///
-    /// Each copy of a TFTP request admits one in the place of the last. So the first verdicts on both
-    /// can then be refusals, while other copies of their packets pass.
+    /// Each copy of a TFTP request admits one in the place of the last. So the first verdicts on
+    /// both can then be refusals, while other copies of their packets pass.
     fn count(&mut self, is_admitted: bool) -> Option<()> {
         self.decided += 1;
         self.admitted += u64::from(is_admitted);

@@ -28,7 +28,7 @@ fn keepalive() -> Vec<u8> {
 }
 
 impl Collision {
-    /// Nobody has called yet. The speaker wants to do so at its first turn.
+    /// No side has called yet. The speaker wants to do so at its first turn.
     fn before_calls() -> Self {
         let mut config = Script::config();
         config.peers[0].is_passive = false;
