@@ -57,13 +57,17 @@ const RETRY: Duration = Duration::from_millis(10);
 /// processor time. So [`StoreConfig::on_threads`] adds runtimes instead. Long computations run on
 /// the runtime's blocking threads.
 const WORKERS: usize = 1;
+/// Time after which an idle blocking thread ends. Tasks wake these threads in turn, so with the
+/// default of 10 s a few tasks a second would keep all threads of the largest burst for ever.
+pub(super) const IDLE_THREAD_KEPT: Duration = Duration::from_millis(200);
 
 /// Returns the runtime that stores are designed for. Nodes and benchmarks use it.
 ///
 /// # Errors
 /// If the system cannot start threads.
 pub fn runtime() -> io::Result<tokio::runtime::Runtime> {
-    tokio::runtime::Builder::new_multi_thread().worker_threads(WORKERS).enable_all().build()
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    builder.worker_threads(WORKERS).thread_keep_alive(IDLE_THREAD_KEPT).enable_all().build()
 }
 
 /// The settings of a store.

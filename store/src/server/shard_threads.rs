@@ -5,6 +5,7 @@
 //! each thread has a runtime of its own. The first thread is the caller's. It also serves the
 //! connections and the links of packet threads.
 
+use super::driver::IDLE_THREAD_KEPT;
 use crate::types::ShardId;
 use std::io;
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -19,6 +20,7 @@ impl ShardThreads {
         let start = |number| {
             let mut builder = Builder::new_multi_thread();
             builder.worker_threads(1).thread_name(format!("store-{number}")).enable_all();
+            builder.thread_keep_alive(IDLE_THREAD_KEPT);
             let fewer = |error: &io::Error| {
                 tracing::warn!(%error, "the store runs on {number} threads instead of {threads}");
             };

@@ -13,6 +13,7 @@ mod membership;
 mod move_driver;
 mod refusals;
 mod state_copies;
+mod threads;
 
 use cluster::{Cluster, SHARD, TIMEOUT, log};
 use nearstate_store::NodeId;
