@@ -135,6 +135,9 @@ fn a_connection_in_the_kernel_is_reset_when_its_backend_fails() {
     let blind = json!({ "n1": "the node's host has no route to it" });
     site.until("failing_probes", &json!([blind, blind]));
     site.until("health", &json!(["unknown", "unknown"]));
+    let status = |flags| site.rig.attempt(NODES, &format!("{PROGRAM} status {flags} {TARGET}"));
+    let (is_good, said) = status("--strict");
+    assert!(!is_good && said.contains("health checks fail"), "{said}");
     site.rig.run(CLIENT, "touch 7");
     site.connect_probers();
     site.until("health", &json!(["up", "down"]));
@@ -146,7 +149,6 @@ fn a_connection_in_the_kernel_is_reset_when_its_backend_fails() {
     site.rig.run(CLIENT, "rm 7");
     until_reset(&stream);
     site.until_backends_are_reset();
-    let status = |flags| site.rig.attempt(NODES, &format!("{PROGRAM} status {flags} {TARGET}"));
     let (is_good, said) = status("");
     assert!(is_good && said.contains("All backends of tcp 198.19.0.80:80"), "{said}");
     assert!(!status("--strict").0);

@@ -141,6 +141,12 @@ pub(crate) const LOAD_COUNTS: &[LoadCount] = &[
         read: |load| load.stall.borrow().wrong_suspicions,
     },
     LoadCount {
+        name: "second_probes_skipped",
+        kind: CountKind::Counter,
+        help: "Ended connections whose hosts were probed only once, because too many ended.",
+        read: |load| load.second_probes_skipped.load(Ordering::Relaxed),
+    },
+    LoadCount {
         name: "scans_refused",
         kind: CountKind::Counter,
         help: "Requests for lists of flows or drops that were refused because too many waited.",

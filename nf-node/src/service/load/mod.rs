@@ -7,6 +7,7 @@ pub(crate) mod scan_pacer;
 pub(crate) mod stall_judge;
 
 use super::messages::live::PipeLoad;
+use core::sync::atomic::AtomicU64;
 use function_log::FunctionLog;
 use readings::{Reading, Readings};
 use scan_pacer::ScanPacer;
@@ -21,6 +22,8 @@ pub(crate) struct LoadState {
     pub(crate) stall: watch::Sender<StallStatus>,
     pub(crate) scans: ScanPacer,
     pub(crate) function_log: FunctionLog,
+    /// Ended connections that got only one probe, because too many waited for the second.
+    pub(crate) second_probes_skipped: AtomicU64,
 }
 
 impl LoadState {

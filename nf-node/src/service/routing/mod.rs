@@ -248,10 +248,11 @@ impl Routing {
         self.tell_all(move |edge| edge.router.note_ended(edge.now, &connections)).await;
     }
 
-    /// Makes the hosts of ended connections send segments, which then cause the resets.
-    pub(crate) async fn provoke(&self, connections: Vec<EndedConnection>) {
+    /// Makes the hosts of ended connections send segments, which then cause the resets. Returns
+    /// whether a second probe follows.
+    pub(crate) async fn provoke(&self, connections: Vec<EndedConnection>) -> bool {
         self.probe(&connections).await;
-        self.second_probes.add(connections);
+        self.second_probes.add(connections)
     }
 
     /// Repeats each probe once. Never ends.

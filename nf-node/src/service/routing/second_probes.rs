@@ -29,10 +29,9 @@ impl SecondProbes {
         Self { sender, receiver: receiver.into() }
     }
 
-    pub(super) fn add(&self, connections: Vec<EndedConnection>) {
-        if self.sender.try_send(Batch { due: Instant::now() + PAUSE, connections }).is_err() {
-            tracing::debug!("too many connections have ended, so some get only one probe");
-        }
+    /// Returns whether the batch had room.
+    pub(super) fn add(&self, connections: Vec<EndedConnection>) -> bool {
+        self.sender.try_send(Batch { due: Instant::now() + PAUSE, connections }).is_ok()
     }
 
     /// Waits until the next batch is due.

@@ -14,6 +14,7 @@ use crate::service::state::node_state::{NodeState, TenantChain};
 use crate::state_access::Access;
 use crate::trace::Found;
 use connection::{Connection, Search};
+use core::sync::atomic::Ordering;
 use core::time::Duration;
 use futures::future::{join, join_all};
 use nearstate_placement::limits::END_KEYS_MAX;
@@ -61,7 +62,10 @@ pub(super) async fn end(
             })
         });
         join(join_all(messages), routing.note_ended(&connections)).await;
-        routing.provoke(connections).await;
+        let count = connections.len() as u64;
+        if !routing.provoke(connections).await {
+            state.load.second_probes_skipped.fetch_add(count, Ordering::Relaxed);
+        }
     }
     true
 }
