@@ -9,6 +9,7 @@ use crate::limits::{
 };
 use crate::pace::ScanPace;
 use crate::problem::{Problem, ProblemKind};
+use crate::settings::KeptDocuments;
 use nearstate_control::{ClusterClient, LastSet, SettingsDoubt};
 use nearstate_nf_node::config::api::ApiConfig;
 use nearstate_placement::system::records::{RecordChange, Records};
@@ -86,6 +87,7 @@ struct Shared {
     limits: LimitCounts,
     pace: ScanPace,
     last_set: LastSet,
+    rollback_documents: KeptDocuments,
     requests: Arc<Semaphore>,
     /// The turns of the tenants that have requests now.
     tenant_requests: std::sync::Mutex<BTreeMap<String, Arc<Semaphore>>>,
@@ -106,6 +108,7 @@ impl Api {
             limits: LimitCounts::default(),
             pace: ScanPace::default(),
             last_set: LastSet::default(),
+            rollback_documents: KeptDocuments::default(),
             requests: Arc::new(Semaphore::new(REQUESTS_MAX)),
             tenant_requests: std::sync::Mutex::default(),
             streams: Arc::new(Semaphore::new(STREAMS_MAX)),
@@ -126,6 +129,10 @@ impl Api {
 
     pub(crate) fn last_set(&self) -> &LastSet {
         &self.0.last_set
+    }
+
+    pub(crate) fn rollback_documents(&self) -> &KeptDocuments {
+        &self.0.rollback_documents
     }
 
     pub(crate) fn timeline(&self) -> &Timeline {

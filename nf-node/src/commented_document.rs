@@ -7,6 +7,7 @@
 
 use crate::config::chain::ChainConfig;
 use crate::config::cluster_document::ClusterDocument;
+use crate::config::text::TextError;
 use nearstate_placement::packed_text::packed_bytes;
 use nearstate_placement::system::settings::{DOCUMENT_BYTES_MAX, PACKED_DOCUMENT_BYTES_MAX};
 use toml_edit::{Array, Decor, DocumentMut, Item, Key, RawString, TableLike, Value};
@@ -18,9 +19,43 @@ pub fn commented_document(chain: &ChainConfig, file: &str) -> String {
     let Ok(mut document) = plain.parse::<DocumentMut>() else { return plain };
     let written = file.parse::<DocumentMut>().unwrap_or_default();
     adopt(document.as_table_mut(), Some(written.as_table()));
+    document.set_trailing(last_comments(&written));
     let text = ClusterDocument::clean(&document.to_string());
     let fits = text.len() <= DOCUMENT_BYTES_MAX && packed_bytes(&text) <= PACKED_DOCUMENT_BYTES_MAX;
     if fits { text } else { plain }
+}
+
+/// Does [`ClusterDocument::with_adoption`], and keeps the comments of the earlier document.
+///
+/// # Errors
+/// If a document is invalid.
+pub fn with_adoption(earlier: &str, present: &str, adopts: bool) -> Result<String, TextError> {
+    let text = ClusterDocument::with_adoption(earlier, present, adopts)?;
+    if text == earlier {
+        return Ok(text);
+    }
+    Ok(commented_document(&ClusterDocument::parse(&text)?.chain, earlier))
+}
+
+/// Returns the comments behind the chain's last key, except those right above the next header.
+fn last_comments(file: &DocumentMut) -> &str {
+    let of_chain = file.get("chain").map(headers).unwrap_or_default();
+    let Some(last) = of_chain.iter().filter_map(|it| it.position()).max() else { return "" };
+    let later = headers(file.as_item()).into_iter().filter(|it| it.position() > Some(last));
+    let comments = match later.min_by_key(|it| it.position()) {
+        None => text(Some(file.trailing())),
+        Some(next) => {
+            let above = text(next.decor().prefix());
+            &above[..above.rfind("\n\n").or(above.rfind("\n\r\n")).unwrap_or(0)]
+        }
+    };
+    comments.trim_end()
+}
+
+/// Returns all tables in an item, itself included.
+fn headers(item: &Item) -> Vec<&toml_edit::Table> {
+    let own = item.as_table().into_iter().chain(item.as_array_of_tables().into_iter().flatten());
+    own.flat_map(|table| table.iter().flat_map(|(_, item)| headers(item)).chain([table])).collect()
 }
 
 /// Puts each value of a list of several on a line of its own, unless the list has lines.
@@ -79,8 +114,26 @@ fn is_commented_value(key: &Key, item: &Item) -> bool {
 fn adopt_table(table: &mut toml_edit::Table, written: Option<&Item>) {
     if let Some(old) = written.and_then(Item::as_table) {
         keep_comments(table.decor_mut(), old.decor());
+        let below_header = text(table.decor().suffix()).to_owned() + &omitted_lines(table, old);
+        table.decor_mut().set_suffix(below_header);
+        // A table that has only other tables would get no header, and so no comments.
+        if [table.decor().prefix(), table.decor().suffix()].map(text).concat().contains('#') {
+            table.set_implicit(false);
+        }
     }
     adopt(table, written.and_then(Item::as_table_like));
+}
+
+/// Returns, as comments, the commented keys that a table omits because they have their default.
+fn omitted_lines(table: &toml_edit::Table, written: &toml_edit::Table) -> String {
+    let mut omitted = written.clone();
+    omitted.retain(|name, _| {
+        let is_kept = table.contains_key(name) || table.contains_key(&name.replace('-', "_"));
+        !is_kept && written.get_key_value(name).is_some_and(|(key, it)| is_commented_value(key, it))
+    });
+    let lines = omitted.to_string();
+    let lines = lines.lines().map(str::trim).filter(|line| !line.is_empty());
+    lines.flat_map(|line| [if line.starts_with('#') { "\n" } else { "\n# " }, line]).collect()
 }
 
 fn adopt_value(value: &mut Value, written: Option<&Value>) {
@@ -179,5 +232,28 @@ check = { kind = "tcp" }
         let chain = ClusterDocument::parse(FILE).unwrap().chain;
         let document = commented_document(&chain, &FILE.replace("allow", "deny"));
         assert_eq!(ClusterDocument::parse(&document).unwrap().chain, chain);
+    }
+
+    #[test]
+    fn comments_behind_the_last_key_and_at_defaults_stay() {
+        let chain = "[chain]\nfunctions = ['firewall']\n# one\ndetours = false # two\n# three\n";
+        let parsed = ClusterDocument::parse(chain).unwrap().chain;
+        for rest in ["", "\n# foreign\n[api]\n# foreign\n"] {
+            for line_end in ["\n", "\r\n"] {
+                let file = format!("{chain}{rest}").replace('\n', line_end);
+                let document = commented_document(&parsed, &file);
+                let counts =
+                    ["# one", "# two", "# three", "foreign"].map(|it| document.matches(it).count());
+                assert_eq!(counts, [1, 1, 1, 0], "{document}");
+                assert_eq!(ClusterDocument::parse(&document).unwrap().chain, parsed);
+            }
+        }
+    }
+
+    #[test]
+    fn comments_stay_when_an_undo_brings_back_the_firewall() {
+        let undone = with_adoption(FILE, &FILE.replace("\"firewall\", ", ""), true).unwrap();
+        assert!(undone.contains("adopts_open_flows = true"), "{undone}");
+        assert_eq!(undone.matches('#').count(), FILE.matches('#').count(), "{undone}");
     }
 }

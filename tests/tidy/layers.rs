@@ -7,8 +7,8 @@ pub(crate) const LAYERS: &[(&str, Layers)] = &[
     (
         "api/src",
         &[
-            // The shared state has the keyring, the timeline and the link to the demo.
-            ("", &["access", "events", "dashboard"]),
+            // The shared state has the keyring, the timeline, the demo and a rollback's documents.
+            ("", &["access", "events", "dashboard", "settings"]),
             // The only way up: the routes of the login show a page, and need the client's address.
             ("access", &["dashboard", "server"]),
             ("events", &["access"]),

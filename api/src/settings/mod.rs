@@ -4,8 +4,10 @@
 pub(crate) mod parts;
 mod rollback;
 
+pub use rollback::yield_to_rollback;
 pub(crate) use rollback::{
-    PendingRollback, check_confirmation_time, confirm, enforce_deadlines, pending, roll_back,
+    KeptDocuments, PendingRollback, check_confirmation_time, confirm, enforce_deadlines, pending,
+    roll_back,
 };
 
 use crate::access::{Caller, Role};
@@ -16,7 +18,7 @@ use crate::state::Api;
 use nearstate_control::{
     ApplyOptions, ApplyReport, SettingsDocument, SettingsError, SettingsReport,
 };
-use nearstate_nf_node::config::cluster_document::ClusterDocument;
+use nearstate_nf_node::commented_document::with_adoption;
 use serde::Serialize;
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
@@ -236,7 +238,7 @@ async fn new_document(
         Change::Edit(edit) => edit(&base.document)?,
         Change::Version(version) => {
             let earlier = api.client().settings(Some(version)).await?.document;
-            ClusterDocument::with_adoption(&earlier, &base.document, true)?
+            with_adoption(&earlier, &base.document, true)?
         }
     };
     Ok(SettingsDocument::parse(text.as_bytes())?.made_from_version(base))

@@ -12,6 +12,7 @@ use crate::client::{ClusterClient, RequestError, To, Wait};
 use crate::flow::FlowError;
 use crate::flow::end::{EndReport, FlowSelection, NewRules, WithoutRule};
 use futures::future::join_all;
+use nearstate_nf_node::commented_document::with_adoption;
 use nearstate_nf_node::config::chain::ChainConfig;
 use nearstate_nf_node::config::cluster_document::ClusterDocument;
 use nearstate_nf_node::config::warnings;
@@ -350,7 +351,7 @@ impl ClusterClient {
         options: &ApplyOptions,
     ) -> Result<ApplyReport, SettingsError> {
         let earlier = &settings.versions[position_of(settings, version)?].document;
-        let text = ClusterDocument::with_adoption(earlier, newest_document(settings), true);
+        let text = with_adoption(earlier, newest_document(settings), true);
         let text = ClusterDocument::clean(&text.map_err(DocumentError::from)?);
         let made_from = options.replaces.unwrap_or(settings.number());
         let document = SettingsDocument { made_from, base_hash: None, text, files: Vec::new() };

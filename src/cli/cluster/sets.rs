@@ -5,7 +5,7 @@ use super::config::{ApplyFlags, print_applied, printable};
 use crate::cli::CommandResult;
 use crate::cli::report_text::screen_width;
 use clap::{Args, Subcommand, ValueHint};
-use nearstate_api::SetChange;
+use nearstate_api::{SetChange, yield_to_rollback};
 use nearstate_control::{RequestError, SetList, SettingsDocument, SettingsError};
 use nearstate_nf_node::config::files::{FileContent, SettingsFile};
 use nearstate_text::{Align, TextTable, grouped};
@@ -120,6 +120,7 @@ async fn apply(set: &SetArgs, change: SetChange, how: &ApplyFlags) -> CommandRes
     let client = set.query.client()?;
     let options = how.options();
     for _ in 0..TRIES_MAX {
+        yield_to_rollback(&client).await;
         let base = client.settings(None).await?;
         let text = change.clone().prepare(&client, &set.name).await?.apply_to(&base.document)?;
         let document = SettingsDocument::parse(text.as_bytes())?.made_from_version(&base);

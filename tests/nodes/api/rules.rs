@@ -128,6 +128,23 @@ fn a_rollback_keeps_what_commands_have_changed_in_sets_meanwhile() {
 }
 
 #[test]
+fn another_node_rolls_back_after_more_bans_than_the_history_keeps() {
+    let scratch = tempfile::tempdir().unwrap();
+    let directory = scratch.path();
+    let [first, second] = cluster_of::<2>(directory, &founder(directory));
+    let ban = |number| output(&first.node, &format!("sets add blocked 64.0.{number}.1"));
+    // The history keeps the first version in any case.
+    ban(0);
+    let rule = json!({ "rule": "deny in tcp" });
+    first.client.send("POST /v1/rules?confirm_within_s=3600", &rule).json(200);
+    (1..=70).map(ban).for_each(drop);
+    assert!(refusal(&first.node, "config revert 3").contains("there is no version 3"));
+    second.client.call("POST /v1/settings/rollback").bytes(204);
+    assert!(!output(&second.node, "config show").contains("deny in tcp"));
+    assert_eq!(second.client.get("/v1/sets")["sets"][0]["size"], 72);
+}
+
+#[test]
 fn files_survive_restarts_joins_and_backups() {
     for durability in ["memory", "disk"] {
         let scratch = [(); 2].map(|()| tempfile::tempdir().unwrap());

@@ -120,14 +120,16 @@ fn merged(list: &[String], old: &[String], new: &[String]) -> Vec<String> {
     let kept = list.iter().filter(|text| after.contains(text) || !before.contains(text));
     let came = new.iter().filter(|text| !before.contains(text));
     // A removal splits an entry. If the list lacks that entry, it does not get the rest of it.
-    let mut split = SetConfig::default();
     let is_split = |text: &&String| !own.contains(text) && !after.contains(text);
-    split.elements = old.iter().filter(is_split).cloned().collect();
-    let is_rest = |text: &String| {
-        let mut more = split.clone();
-        more.add(core::slice::from_ref(text)).is_ok() && more == split
-    };
-    kept.chain(came.filter(|text| !is_rest(text))).cloned().collect()
+    let split = Vec::from_iter(old.iter().filter(is_split).cloned());
+    kept.chain(came.filter(|text| !covers(&split, text))).cloned().collect()
+}
+
+/// Whether some entries have all elements of another one.
+fn covers(entries: &[String], other: &str) -> bool {
+    let mut set = SetConfig::default();
+    set.elements = entries.to_vec();
+    set.add(&[other.to_owned()]).is_ok() && set.elements == entries
 }
 
 /// Removes the entries that a list has lost, and appends its new ones.
@@ -137,14 +139,39 @@ fn update(table: &mut dyn TableLike, key: &str, old: &[String], new: &[String]) 
     }
     let Some(list) = table.get_mut(key).and_then(Item::as_array_mut) else { return };
     let [before, after] = [old, new].map(BTreeSet::from_iter);
+    let mut added = Vec::from_iter(new.iter().filter(|text| !before.contains(text)));
     for (at, _) in old.iter().enumerate().rev().filter(|(_, text)| !after.contains(text)) {
-        remove(list, at);
+        // The first part of a split entry takes its place, and so its comments.
+        let has_comment = [at, at + 1].iter().any(|at| super::gap(list, *at).contains('#'));
+        let find_part = || added.iter().position(|text| covers(&old[at..=at], text));
+        match has_comment.then(find_part).flatten() {
+            Some(part) => drop(list.replace(at, added.remove(part))),
+            None => remove(list, at),
+        }
     }
-    let mut added = new.iter().filter(|text| !before.contains(text));
+    let mut added = added.into_iter();
     let Some(first) = added.next() else { return };
     insert(list, list.len(), first.into());
     // `insert` examines the whole list, so the others copy the layout of the first one.
     let gap = super::gap(list, list.len() - 1);
     let gap = gap.rfind('\n').map_or(" ", |line_end| &gap[line_end..]);
     added.for_each(|text| list.push_formatted(toml_edit::Value::from(text).decorated(gap, "")));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_comments_of_a_prefix_stay_while_a_part_of_it_does() {
+        let document = "[chain]\nfunctions = ['firewall']\n[[chain.set]]\nname = 'a'\n\
+                        elements = [\n  # above\n  '192.0.2.0/30', # behind\n]\n";
+        let without = |element: &str| {
+            let change = SetChange { remove: vec![element.to_owned()], ..SetChange::default() };
+            SetEdit { name: "a".to_owned(), change, present: None }.apply_to(document).unwrap()
+        };
+        let rest = "[\n  # above\n  \"192.0.2.0\", # behind\n  \"192.0.2.2/31\",\n]\n";
+        assert!(without("192.0.2.1").ends_with(rest), "{}", without("192.0.2.1"));
+        assert!(!without("192.0.2.0/30").contains('#'));
+    }
 }

@@ -6,8 +6,8 @@
 
 use super::address_keeper::order_pools;
 use super::new_document;
+use crate::commented_document::with_adoption;
 use crate::config::address_plan::AddressPlan;
-use crate::config::cluster_document::ClusterDocument;
 use crate::config::node::NodeConfig;
 use crate::service::join::last_settings::LastSettings;
 use crate::service::join::last_settings::succession::{Offer, Outcome, restored_ms};
@@ -118,7 +118,7 @@ impl Heir {
         let present = settings.newest().map_or("", |newest| &newest.document);
         // A founder has no open flows. Those of a cluster that already runs go on.
         let adopts = cluster.view.map().is_formed();
-        let document = ClusterDocument::with_adoption(&offer.saved.document, present, adopts);
+        let document = with_adoption(&offer.saved.document, present, adopts);
         let document = document.map_err(Refusal::for_good)?;
         if document == present {
             return record(cluster, origin, settings).await;

@@ -7,8 +7,11 @@
 //! **Invariant:** A server claims the record before it rolls back, and a confirmation removes only
 //! an unclaimed one. So a confirmed change is never taken back.
 
-use super::parts::sets::with_changes_of_sets;
-use super::{is_named_by, replacing};
+mod documents;
+mod restore;
+
+pub(crate) use documents::KeptDocuments;
+
 use crate::access::{Caller, Role};
 use crate::audit::AuditEntry;
 use crate::clock::now_ms;
@@ -16,11 +19,13 @@ use crate::limits::RETRY_PAUSE;
 use crate::problem::{Problem, ProblemKind};
 use crate::state::Api;
 use core::ops::RangeInclusive;
-use nearstate_control::{SettingsDocument, SettingsReport};
+use documents::Documents;
+use nearstate_control::{ClusterClient, SettingsReport};
 use nearstate_nf_node::config::cluster_document::ClusterDocument;
 use nearstate_placement::system::records::{RecordChange, Records};
 use nearstate_placement::system::settings::HISTORY_BYTES_MAX;
 use nearstate_store::fnv::fnv;
+use restore::restore;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -29,8 +34,10 @@ use utoipa::ToSchema;
 const KEY: &str = "transient/api/rollback";
 /// The times that a caller may take for a confirmation.
 const CONFIRM_WITHIN_S: RangeInclusive<u32> = 1..=3600;
-/// Time after which another server takes over a claimed rollback.
-const CLAIM_MS: u64 = 15_000;
+/// Time after which all servers work on a claimed rollback, because its server may have died.
+const CLAIM_MS: u64 = 2_000;
+/// Longest time for which a claimed rollback delays changes of sets.
+const YIELD_MS_MAX: u64 = 30_000;
 /// Time for which a change that has begun may still take effect.
 const SETTLING_MS: u64 = 15_000;
 
@@ -61,6 +68,11 @@ impl Stored {
     /// When a server is to roll back.
     fn due_ms(&self) -> u64 {
         self.claimed_ms.map_or(self.pending.deadline_ms, |claimed_ms| claimed_ms + CLAIM_MS)
+    }
+
+    /// Whether the change may still be on its way.
+    fn is_settling(&self) -> bool {
+        now_ms() < self.armed_ms + SETTLING_MS
     }
 }
 
@@ -168,6 +180,7 @@ pub(super) async fn arm(
     let stored = Stored { pending, document: hash_of(document), armed_ms, claimed_ms: None };
     let revision =
         api.change_records(&RecordChange::new().expect(KEY, 0).put(KEY, &stored)).await?;
+    Documents::keep(api, &stored, base.document.clone(), document.to_owned());
     Ok(Armed { pending: stored.pending, revision })
 }
 
@@ -198,126 +211,33 @@ pub(crate) async fn roll_back(
 pub(crate) async fn enforce_deadlines(api: Api) {
     let mut followed = api.follow_records();
     loop {
-        let found = Found::in_records(&followed.borrow_and_update().records);
-        let left_ms = found.as_ref().map(|found| found.stored.due_ms().saturating_sub(now_ms()));
-        match (found, left_ms) {
-            (Some(found), Some(0)) => {
-                if let Err(problem) = restore(&api, found, None).await {
-                    // A conflict only says that another server or a confirmation was faster.
-                    if problem.kind() != ProblemKind::Conflict {
-                        tracing::warn!("unconfirmed settings are not rolled back yet: {problem}");
-                    }
-                    sleep(RETRY_PAUSE).await;
-                }
-            }
-            (_, Some(ms)) => drop(timeout(Duration::from_millis(ms), followed.changed()).await),
-            (_, None) => drop(followed.changed().await),
-        }
-    }
-}
-
-/// Claims the record, restores the earlier version, and removes the record.
-async fn restore(api: &Api, found: Found, by: Option<&Caller>) -> Result<(), Problem> {
-    let claimed = Stored { claimed_ms: Some(now_ms()), ..found.stored };
-    let claim = RecordChange::new().expect(KEY, found.revision).put(KEY, &claimed);
-    let revision = api.change_records(&claim).await?;
-    let version = claimed.pending.restores;
-    let mut in_force = api.client().settings(None).await?;
-    // The change may still be on its way, if the time for its confirmation was short.
-    while in_force.applied_as <= version && now_ms() < claimed.armed_ms + SETTLING_MS {
-        sleep(RETRY_PAUSE / 10).await;
-        in_force = api.client().settings(None).await?;
-    }
-    let failure = loop {
-        let problem = match attempt(api, &claimed, &in_force, by).await? {
-            Attempt::Restored => break None,
-            Attempt::Refused(problem) => problem,
-            Attempt::Overruled => {
-                let action = "cancel a rollback, because other settings are in force";
-                let entry = AuditEntry::done(by, action);
-                return api.change_records(&entry.append_to(removal(revision))).await.map(drop);
-            }
+        let Some(found) = Found::in_records(&followed.borrow_and_update().records) else {
+            drop(followed.changed().await);
+            continue;
         };
-        let Some(later) = settings_after(api, &in_force).await? else { break Some(problem) };
-        if now_ms() >= claimed.due_ms() {
-            // The claim has expired, and a server tries again.
-            return Err(problem);
-        }
-        in_force = later;
-    };
-    let action = format!("roll the unconfirmed settings back to version {version}");
-    let entry = AuditEntry::done(by, &action).ended_by(failure.as_ref());
-    api.change_records(&entry.append_to(removal(revision))).await?;
-    failure.map_or(Ok(()), Err)
-}
-
-/// What became of one attempt to restore a version.
-enum Attempt {
-    Restored,
-    /// The cluster refuses the version, or another change was faster.
-    Refused(Problem),
-    /// An operator has put other settings in force.
-    Overruled,
-}
-
-/// After an error the claim expires, and a server tries again.
-async fn attempt(
-    api: &Api,
-    stored: &Stored,
-    in_force: &SettingsReport,
-    by: Option<&Caller>,
-) -> Result<Attempt, Problem> {
-    let version = stored.pending.restores;
-    let mut options = replacing(in_force);
-    options.note = if by.is_some() { "rolled back" } else { "not confirmed in time" }.into();
-    let result = if in_force.restored == Some(version) {
-        // An earlier try has restored the version, and has failed to remove the record.
-        return Ok(Attempt::Restored);
-    } else if hash_of(&in_force.document) == stored.document {
-        api.client().revert_settings(version, &options).await
-    } else if let Some(document) = with_later_sets(api, stored, in_force).await? {
-        api.client().apply_settings(&document, &options).await
-    } else {
-        return Ok(Attempt::Overruled);
-    };
-    match result.map_err(Problem::from) {
-        Ok(_) => Ok(Attempt::Restored),
-        Err(problem) if problem.status().is_server_error() => Err(problem),
-        Err(problem) => Ok(Attempt::Refused(problem)),
-    }
-}
-
-/// Returns the settings if they are newer than these. This node may learn of them after a refusal.
-async fn settings_after(
-    api: &Api,
-    known: &SettingsReport,
-) -> Result<Option<SettingsReport>, Problem> {
-    for pause in [Duration::ZERO, RETRY_PAUSE / 10, RETRY_PAUSE] {
-        sleep(pause).await;
-        let settings = api.client().settings(None).await?;
-        if settings.version != known.version {
-            return Ok(Some(settings));
+        if now_ms() < found.stored.due_ms() {
+            let is_kept = matches!(Documents::of(&api, &found.stored).await, Ok(Some(_)));
+            let left = Duration::from_millis(found.stored.due_ms().saturating_sub(now_ms()));
+            let may_appear = !is_kept && found.stored.is_settling();
+            let pause = if may_appear { left.min(RETRY_PAUSE / 4) } else { left };
+            drop(timeout(pause, followed.changed()).await);
+        } else if let Err(problem) = restore(&api, found, None).await {
+            // A conflict only says that another server or a confirmation was faster.
+            if problem.kind() != ProblemKind::Conflict {
+                tracing::warn!("unconfirmed settings are not rolled back yet: {problem}");
+            }
+            sleep(RETRY_PAUSE).await;
         }
     }
-    Ok(None)
 }
 
-/// Returns the earlier settings with the present sets, if only sets have changed meanwhile. Jobs
-/// and bans change them at any time, which is no decision on the unconfirmed change.
-async fn with_later_sets(
-    api: &Api,
-    stored: &Stored,
-    in_force: &SettingsReport,
-) -> Result<Option<SettingsDocument>, Problem> {
-    let versions = api.client().settings_history().await?.versions;
-    let restores = stored.pending.restores;
-    let earlier = versions.iter().find(|it| is_named_by(it, restores));
-    let mut later = versions.iter().filter(|it| it.applied_as > restores);
-    let changed = later.find(|it| hash_of(&it.document) == stored.document);
-    let Some((earlier, changed)) = earlier.zip(changed) else { return Ok(None) };
-    let earlier = ClusterDocument::with_adoption(&earlier.document, &in_force.document, true)?;
-    let Some(text) = with_changes_of_sets(&earlier, &changed.document, &in_force.document) else {
-        return Ok(None);
+/// Waits while a server rolls back. A job that changes sets without a pause would win each race.
+#[doc(hidden)]
+pub async fn yield_to_rollback(client: &ClusterClient) {
+    let is_running = |found: Found| {
+        found.stored.claimed_ms.is_some_and(|since_ms| since_ms.abs_diff(now_ms()) < YIELD_MS_MAX)
     };
-    Ok(Some(SettingsDocument::parse(text.as_bytes())?.made_from_version(in_force)))
+    while client.records().await.is_ok_and(|it| Found::in_records(&it).is_some_and(is_running)) {
+        sleep(RETRY_PAUSE / 10).await;
+    }
 }
