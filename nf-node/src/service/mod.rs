@@ -1,16 +1,15 @@
 //! Starts a whole node, runs it until it is told to stop, and shuts it down.
 //!
 //! The files of this folder connect the folders below and decide nothing. Each folder imports only
-//! from those that follow it: `metrics`, `answers`, `tenants`, `backends`, `changes`, `members`,
-//! [`join`], `state`, `alerts`, `load` and `messages`.
+//! from those that follow it: `metrics`, `answers`, `features`, `tenants`, `changes`, `members`,
+//! [`join`], `state`, `alerts`, `load`, `scrape` and `messages`.
 
 mod alerts;
 mod answers;
-mod backends;
 mod changes;
 mod directories;
 mod edge;
-mod feedback;
+mod features;
 pub mod join;
 mod load;
 mod members;
@@ -22,6 +21,7 @@ mod pipe_start;
 mod ports;
 mod routing;
 mod routing_log;
+mod scrape;
 mod simulated_edge;
 pub mod simulated_pipes;
 pub mod standalone;

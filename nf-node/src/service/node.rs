@@ -24,7 +24,7 @@ use super::join::spare_tables::{self, Shapes};
 use super::join::{host_wait, previous_process, restore};
 use super::members::departed_nodes::DepartedNodes;
 use super::members::other_cluster::Watch;
-use super::members::{attraction, detour_ways, isolation, leaving, pipe_watch, routing_watch};
+use super::members::{isolation, leaving, pipe_watch};
 use super::packet_parts::{early_chain, first_chain, make_router};
 use super::pipe_start::{FlowCaches, PipeParts, Pipes};
 use super::ports::{self, port_words, wait_for_ports};
@@ -404,7 +404,7 @@ impl Tasks<'_> {
                 announcer.announce();
             }
         };
-        let name_of = |id| state.tenants.served().name_of(id).cloned();
+        let name_of = |id| state.served().roster.name_of(id).cloned();
         let sending = async {
             match packet_sender.get() {
                 Some(sender) => sender.run(&state.cluster, store).await,
@@ -415,11 +415,7 @@ impl Tasks<'_> {
             ended = half.run(&mut keep) => ended,
             () = sending => Ok(()),
             () = isolation::watch(store, view, me, &announcer) => Ok(()),
-            () = attraction::run(state) => Ok(()),
-            () = routing_watch::run(state, store) => Ok(()),
             () = super::members::host_watch::run(state) => Ok(()),
-            () = detour_ways::run(state, store) => Ok(()),
-            () = super::members::nat_rounds::run(state, store) => Ok(()),
             () = pipe_watch::run(state, half.suspect_after_ms()) => Ok(()),
             () = state.load.function_log.run(state.pipe_counters(), name_of) => Ok(()),
             () = rivals.keep(&announcer) => Ok(()),
@@ -431,10 +427,9 @@ impl Tasks<'_> {
             () = tenants::run(state, &mut tenants, self.meter) => Ok(()),
             () = edge.run(state) => Ok(()),
             () = shard_count::run(state) => Ok(()),
-            () = super::backends::run(state) => Ok(()),
+            () = super::features::run(state) => Ok(()),
             () = super::answers::ending::lost::run(state) => Ok(()),
             () = super::changes::cluster_level::tell_chains(state) => Ok(()),
-            () = super::feedback::run(state) => Ok(()),
             () = own_domain::run(state) => Ok(()),
             () = rebalancing::run(state) => Ok(()),
             error = timing_change::watch(view, state.profile.timing) => Err(error),

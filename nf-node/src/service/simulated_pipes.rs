@@ -3,6 +3,7 @@
 //! Settings and tenants reach the pipes and the shards by the tasks of a real node.
 #![doc(hidden)]
 
+use super::changes::cluster_level::tell_chains;
 use super::changes::live_settings::{LiveSettings, first_stages};
 use super::join::identify::Identity;
 use super::packet_parts::make_router;
@@ -11,7 +12,7 @@ use super::state::kernel::KernelView;
 use super::state::node_state::PipeViews;
 use super::store_half::StoreHalf;
 use super::tenants::{self, Follower, Meter, TenantPipe};
-use super::{NodeError, backends, feedback};
+use super::{NodeError, features};
 use crate::chain::Chain;
 use crate::config::node::NodeConfig;
 use crate::config::tenant::Roster;
@@ -105,7 +106,7 @@ impl StoreHalf {
             async move { settings.follow(&first).await }.boxed(),
             async move { tenants::run(second.state(), &mut follower, &meter).await }.boxed(),
             async move {
-                join(backends::run(third.state()), feedback::run(third.state())).await;
+                join(features::run(third.state()), tell_chains(third.state())).await;
             }
             .boxed(),
         ]

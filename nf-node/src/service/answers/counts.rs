@@ -1,18 +1,13 @@
 //! Everything that a node counts, as typed values. Status reports and metrics are made from them.
 
-use super::routing_answers;
 use crate::counters::{CountKind, CounterSnapshot, Event};
 use crate::kernel_path::{KernelCounts, OffReason};
-use crate::pipe::Stages as _;
 use crate::router::NextHop;
 use crate::router::layout::Layout;
 use crate::service::load::LoadState;
 use crate::service::members::outdated_files::Witnesses;
-use crate::service::messages::routing_state::BgpState;
-use crate::service::routing::misfits;
 use crate::service::state::kernel::KernelView;
 use crate::service::state::node_state::NodeState;
-use crate::service::tenants;
 use core::net::IpAddr;
 use core::sync::atomic::{AtomicU64, Ordering};
 use nearstate_store::ShardId;
@@ -236,13 +231,6 @@ pub(crate) struct NodeCounts {
     pub(crate) fallbacks: Vec<(CardFallback, u64)>,
     /// The gateways of the node's routes.
     pub(crate) next_hops: Vec<NamedHop>,
-    /// The state of BGP, if the node has peers.
-    pub(crate) bgp: Option<BgpState>,
-    /// The counts about the provider edge.
-    pub(crate) edge: Vec<(&'static str, u64)>,
-    /// Attachments that do not fit the chain, and uplinks that are down.
-    pub(crate) misplaced: u64,
-    pub(crate) uplinks_down: u64,
     pub(crate) kernel: KernelCounts,
     /// Why the node has no kernel path.
     pub(crate) kernel_off: Option<OffReason>,
@@ -278,14 +266,7 @@ impl NodeCounts {
         let counts = STORE_COUNTS.iter().map(|count| (count, (count.read)(&store, witnesses)));
         let fallbacks = CardFallback::ALL.map(|why| (why, store.card_status().fallbacks(why)));
         let next_hops = state.routing().map(|it| next_hops(&it.layout())).unwrap_or_default();
-        let bgp = state.routing().and_then(routing_answers::bgp);
-        let topology = state.chain.get().topology();
-        let misplaced =
-            state.routing().map_or(0, |it| misfits(&it.layout(), &topology).len() as u64);
-        let uplinks_down = topology.uplinks.iter().filter(|it| it.is_down()).count() as u64;
-        let (store, fallbacks) = (counts.collect(), fallbacks.into());
-        let edge = tenants::edge_counts(state);
-        Self { store, fallbacks, next_hops, bgp, edge, misplaced, uplinks_down, ..of_packets }
+        Self { store: counts.collect(), fallbacks: fallbacks.into(), next_hops, ..of_packets }
     }
 
     /// Returns the counts of all pipes and the kernel path together, once the pipes run.
@@ -328,15 +309,6 @@ impl NodeCounts {
         for NamedHop { attachment, address, .. } in self.next_hops.iter().filter(|it| it.is_silent)
         {
             named.push((format!("next_hop_silent:{attachment}:{address}"), 1));
-        }
-        let faults =
-            [("attachments_misplaced", self.misplaced), ("uplinks_down", self.uplinks_down)];
-        named.extend(faults.into_iter().filter(|it| it.1 > 0).map(|it| (it.0.to_owned(), it.1)));
-        named.extend(self.edge.iter().map(|(name, count)| ((*name).to_owned(), *count)));
-        if let Some(bgp) = &self.bgp {
-            named.extend(bgp.obstacle.as_ref().map(|_| ("bgp_announces_nothing".to_owned(), 1)));
-            let down = bgp.peers.iter().filter(|peer| !peer.is_established()).count() as u64;
-            named.extend((down > 0).then(|| ("bgp_sessions_down".to_owned(), down)));
         }
         named
     }

@@ -5,22 +5,20 @@ use super::counts::NodeCounts;
 use super::packet_sender::PacketSender;
 use super::tracer::{self, Tracer};
 use super::{
-    Answers, joining, kernel_lines, live_answers, records, routing_answers, state_copies, status,
-    store_answers,
+    Answers, joining, kernel_lines, live_answers, records, state_copies, status, store_answers,
 };
-use crate::router::Router;
 use crate::service::changes::{
     address_keeper, cluster_level, new_document, port_passing, rebalancing, replica_count,
     shard_count, shared_files, table_capacity, timing_change,
 };
-use crate::service::feedback;
 use crate::service::join::move_member::NewAddress;
 use crate::service::members::{admission, lost_members, other_cluster};
 use crate::service::messages::control_message::{Caller, ControlMessage, NO_WITNESS, Unreadable};
-use crate::service::messages::detours::{self, DetourQuestion, OwnAddresses};
 use crate::service::messages::dry_run;
+use crate::service::messages::envelope::Envelope;
 use crate::service::messages::refusal::{Refusal, RefusalForm};
 use crate::service::messages::tenants::TenantQuestion;
+use crate::service::state::feature::Asked;
 use crate::service::state::node_state::NodeState;
 use crate::service::{routing_log, tenants};
 use futures::future::BoxFuture;
@@ -40,6 +38,9 @@ impl AppHandler for Dispatcher {
     fn handle(&self, from: Option<NodeId>, message: Vec<u8>) -> BoxFuture<'static, Vec<u8>> {
         let answers = self.0.clone();
         Box::pin(async move {
+            if let Some(answer) = ask_feature(&answers.state, from.into(), &message).await {
+                return answer.unwrap_or_else(|refusal| refusal.encode(RefusalForm::Text));
+            }
             match ControlMessage::decode(&message, answers.state.profile.level) {
                 Ok(message) => {
                     let form = message.refusal_form();
@@ -54,6 +55,21 @@ impl AppHandler for Dispatcher {
     fn refusal_in_place_of(&self, answer: &[u8]) -> Option<Vec<u8>> {
         Some(Refusal::of_long_answer(answer.len()).encode(RefusalForm::for_bytes(answer)))
     }
+}
+
+/// Returns `None` unless the message is the question of a feature. Level 0 has no JSON text.
+async fn ask_feature(
+    state: &NodeState,
+    caller: Caller,
+    message: &[u8],
+) -> Option<Result<Vec<u8>, Refusal>> {
+    let Envelope { name, tenant, text } =
+        Envelope::open(message).filter(|_| state.profile.level > 0)?;
+    let feature = state.features.iter().find(|it| it.questions().contains(&name))?;
+    Some(match state.asked_tenant(tenant) {
+        Ok(tenant) => feature.answer(state, Asked { caller, tenant, text }).await,
+        Err(refusal) => Err(refusal),
+    })
 }
 
 async fn dispatch(
@@ -76,17 +92,11 @@ async fn dispatch(
         ControlMessage::Drain(question) => port_passing::answer(state, question).await?.encode(),
         ControlMessage::Records(question) => records::answer(&state.cluster, question).await?,
         ControlMessage::Placement(question) => rebalancing::answer(state, question).await?.encode(),
-        ControlMessage::Feedback(question) => feedback::answer(state, caller, question).await?,
-        ControlMessage::Nat(question) => super::nat_answers::answer(state, question).await?,
         ControlMessage::Steering => state.profile.steering.encode(),
         ControlMessage::Kernel(question) => kernel_lines::answer(state, question).encode(),
-        ControlMessage::Detours(question) => answer_detours(state, question),
         ControlMessage::Live(question) => {
             let tracer = Tracer { state, packet_sender: answers.packet_sender.get() };
             live_answers::answer(&tracer, question).await?
-        }
-        ControlMessage::Routing(question) => {
-            detours::encode(&routing_answers::answer(state, question).await?)
         }
         ControlMessage::Tenants(question) => {
             if matches!(
@@ -115,20 +125,6 @@ async fn dispatch(
             dry_run::answer(tracer::dry_run_here(&state.cluster, shard, *transaction).await)
         }
     })
-}
-
-fn answer_detours(state: &NodeState, question: DetourQuestion) -> Vec<u8> {
-    let pipes = state.pipes.get();
-    match question {
-        DetourQuestion::OwnAddresses {} => {
-            let own_macs = pipes.and_then(|pipes| pipes.router.as_ref()).map(Router::own_macs);
-            detours::encode(&OwnAddresses { own_macs: own_macs.unwrap_or_default() })
-        }
-        DetourQuestion::Detours {} => {
-            let report = pipes.map(|pipes| pipes.detour_report.borrow().clone());
-            detours::encode(&report.unwrap_or_default())
-        }
-    }
 }
 
 async fn answer_request(

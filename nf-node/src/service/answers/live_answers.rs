@@ -7,10 +7,7 @@ use super::tracer::Tracer;
 use crate::chain::Chain;
 use crate::config::router::side_name;
 use crate::functions::meter::MeterReading;
-use crate::pipe::SteeredChain;
 use crate::pipe::drop_log::{DropLog, NamedDrop};
-use crate::service::alerts::signatures::signatures_of;
-use crate::service::backends::census;
 use crate::service::changes::preparation;
 use crate::service::members::replica_standing::obstacles_to_stop;
 use crate::service::messages::filter::{Filter, Subject};
@@ -19,7 +16,7 @@ use crate::service::messages::live::{
 };
 use crate::service::messages::refusal::Refusal;
 use crate::service::state::node_state::NodeState;
-use crate::service::state::tenant_state::ServedTenant;
+use crate::service::state::served::ServedTenant;
 use crate::state::cluster::LocalShard;
 use core::cmp::Reverse;
 use nearstate_placement::Side;
@@ -29,27 +26,6 @@ use nearstate_store::host::clock::boot_now;
 use nearstate_store::{ScannedEntry, ShardId, TenantId, Time};
 use std::sync::Arc;
 
-/// The tenant that a question is about. Without one it is about the cluster's own chain.
-struct Asked(Option<Arc<ServedTenant>>);
-
-impl Asked {
-    fn tenant(state: &NodeState, id: TenantId) -> Result<Self, Refusal> {
-        let found =
-            state.tenants.served().tenants.values().find(|it| it.tenant.id() == id).cloned();
-        let lacking = || Refusal::for_now("this node does not serve the tenant; try again");
-        Ok(Self(Some(found.ok_or_else(lacking)?)))
-    }
-
-    fn chain(&self, state: &NodeState) -> Arc<SteeredChain> {
-        self.0.as_ref().map_or_else(|| state.chain.get(), |it| it.chain.clone())
-    }
-
-    /// Returns the id in the logs of drops and alerts.
-    fn logged_as(&self) -> TenantId {
-        self.0.as_ref().map_or(TenantId(0), |it| it.tenant.id())
-    }
-}
-
 /// Returns the encoded answer.
 pub(super) async fn answer(
     tracer: &Tracer<'_>,
@@ -58,12 +34,6 @@ pub(super) async fn answer(
     let state = tracer.state;
     match question {
         LiveQuestion::PipeLoad {} => Ok(LiveAnswer::PipeLoad(state.pipe_load(boot_now())).encode()),
-        LiveQuestion::BackendFindings {} => {
-            Ok(LiveAnswer::BackendFindings(state.backends.findings.borrow().clone()).encode())
-        }
-        LiveQuestion::BackendCensus {} => {
-            Ok(LiveAnswer::BackendCensus(census::own(state).await).encode())
-        }
         LiveQuestion::PacketWay { inside, frame } => {
             let side = if inside { Side::Inside } else { Side::Outside };
             Ok(LiveAnswer::PacketWay(tracer.way(side, &frame).await).encode())
@@ -85,47 +55,37 @@ pub(super) async fn answer(
             Ok(LiveAnswer::FunctionKeys(function_answers::keys(state, ends).await?).encode())
         }
         LiveQuestion::OfTenant { id, question } => {
-            match (Asked::tenant(state, TenantId(id))?, *question) {
-                (Asked(Some(served)), LiveQuestion::Trace { inside, frame }) => {
+            let page = state.served().roster.with_id(TenantId(id)).cloned();
+            let page = page.ok_or_else(Refusal::of_unserved_tenant)?;
+            match *question {
+                LiveQuestion::Trace { inside, frame } => {
                     let side = if inside { Side::Inside } else { Side::Outside };
-                    Ok(tracer.trace_of_tenant(&served, side, &frame).await?.encode())
+                    Ok(tracer.trace_of_tenant(&page, side, &frame).await?.encode())
                 }
-                (asked, question) => about_chain(state, asked, question).await,
+                question => about_chain(state, &page.served, question).await,
             }
         }
-        question => about_chain(state, Asked(None), question).await,
+        question => about_chain(state, &state.served().default, question).await,
     }
 }
 
 /// Answers the questions that each tenant has its own answer to.
 async fn about_chain(
     state: &NodeState,
-    asked: Asked,
+    asked: &ServedTenant,
     question: LiveQuestion,
 ) -> Result<Vec<u8>, Refusal> {
-    let (scans, chain, logged_as) = (&state.load.scans, asked.chain(state), asked.logged_as());
-    let tenant = chain.chain().tenant();
+    let scans = &state.load.scans;
+    let chain = &asked.chain;
+    let tenant = asked.id();
     match question {
         LiveQuestion::RecentDrops { filter, after_ns, limit } => {
             let logs = state.pipes.get().map(|pipes| pipes.drops.clone()).unwrap_or_default();
             let after = Time(after_ns);
-            let list = move || recent_drops(&logs, logged_as, &filter, after, boot_now(), limit);
+            let mark = asked.mark();
+            let list = move || recent_drops(&logs, mark, &filter, after, boot_now(), limit);
             scans.run(move |_| LiveAnswer::Drops(list()).encode()).await
         }
-        LiveQuestion::RecentAlerts { filter, after_ns, limit } => {
-            let (alerts, after) = (state.alerts.clone(), Time(after_ns));
-            let list = move || alerts.recent().list(logged_as, &filter, after, boot_now(), limit);
-            scans.run(move |_| LiveAnswer::Alerts(list()).encode()).await
-        }
-        LiveQuestion::Signatures {} => match asked.0 {
-            Some(served) => {
-                let describe = move || signatures_of(&served.tenant.chain_config());
-                scans.run(move |_| LiveAnswer::Signatures(describe()).encode()).await
-            }
-            None => {
-                Ok(LiveAnswer::Signatures(state.alerts.signatures().as_deref().cloned()).encode())
-            }
-        },
         LiveQuestion::Flows { filter, shard, from, limit } => {
             let scan = flow_scan(state, chain.chain(), ShardId(shard), filter, from)?;
             let list = move |end| scan.list(limit.clamp(1, LIST_MAX), || boot_now() < end);
@@ -140,8 +100,9 @@ async fn about_chain(
         }
         LiveQuestion::FunctionCounts { filter, after, limit } => {
             let pipes = state.pipe_counters().to_vec();
+            let page = state.served().roster.with_id(tenant).cloned();
             let list = move || {
-                let tables: Vec<_> = match &asked.0 {
+                let tables: Vec<_> = match &page {
                     Some(served) => served.counts.0.iter().map(|pipe| &pipe.functions).collect(),
                     None => pipes.iter().map(|pipe| &pipe.functions.values).collect(),
                 };

@@ -10,12 +10,10 @@ mod function_answers;
 mod joining;
 mod kernel_lines;
 mod live_answers;
-mod nat_answers;
 pub(crate) mod packet_sender;
 mod packet_way;
 mod records;
 pub(crate) mod replica_messages;
-pub(crate) mod routing_answers;
 mod state_copies;
 pub(crate) mod status;
 pub(crate) mod store_answers;
@@ -26,9 +24,11 @@ use crate::commented_document::commented_document;
 use crate::config::chain::ChainConfig;
 use crate::config::node::NodeConfig;
 use crate::config::shared_settings::SharedSettings;
+use crate::config::tenant::DEFAULT_TENANT;
 use crate::pipe::SteeredChain;
 use crate::service::changes::reload::ReloadRequests;
 use crate::service::changes::replica_count;
+use crate::service::features;
 use crate::service::join::identify::Identity;
 use crate::service::join::move_member::NewAddress;
 use crate::service::join::seed_addresses::SeedAddresses;
@@ -36,10 +36,9 @@ use crate::service::load::LoadState;
 use crate::service::members::other_cluster::OtherCluster;
 use crate::service::members::outdated_files::Witnesses;
 use crate::service::messages::node_steering::NodeSteering;
-use crate::service::state::backend_state::BackendState;
 use crate::service::state::cluster::Cluster;
-use crate::service::state::nat_state::NatState;
-use crate::service::state::node_state::{CurrentChain, NodeState, Profile, Tables};
+use crate::service::state::node_state::{NodeState, Profile, Tables};
+use crate::service::state::served::{Served, ServedTenant};
 use crate::service::state::system_view::SystemView;
 use crate::service::state::tenant_state::TenantState;
 use crate::state::cluster::LocalShard;
@@ -92,11 +91,15 @@ impl Answers {
             level: LEVEL,
             timing: Timing::default().into(),
         };
+        // The configuration follows with the chain that the pipes start with.
+        let chain = SteeredChain::new(chain, config.steer_seed);
+        let default = ServedTenant::new(DEFAULT_TENANT, chain, ChainConfig::of_cluster());
         let state = NodeState {
             profile,
             cluster: Cluster::new(identity.life.node, view),
             tables: Tables(replicas),
-            chain: CurrentChain::new(SteeredChain::new(chain, config.steer_seed)),
+            served: tokio::sync::watch::Sender::new(Served { default, roster: Arc::default() }),
+            features: features::all(config),
             has_unsaved_settings: false.into(),
             has_unusable_settings: false.into(),
             lacks_chain: tokio::sync::watch::Sender::new(false),
@@ -104,12 +107,9 @@ impl Answers {
             measuring: tokio::sync::Mutex::default(),
             pipes: OnceLock::new(),
             load: LoadState::default(),
-            backends: BackendState::default(),
-            feedback: Default::default(),
             alerts: Arc::default(),
             tenants: TenantState::default(),
             edge: Default::default(),
-            nat: NatState::new(config),
         };
         Self {
             state,

@@ -118,7 +118,7 @@ impl PacketSender {
         let delays = Arc::new(RemoteDelays::new(state.tables.0.len()));
         let slots = state.cluster.view.map().slots;
         let followed = (rule == Remote::Auto).then(|| Followed::new(slots, bells.len(), kernel));
-        let chain = state.chain.get();
+        let chain = state.served().default.chain;
         let tenant = chain.chain().tenant();
         let steering = chain.steering();
         let end = |(pipe, arriving): (usize, &Arriving)| {

@@ -1,23 +1,21 @@
 //! Reports the status of a node and of its replicas.
 
 use super::counts::NodeCounts;
-use crate::config::chain::ServiceConfig;
-use crate::service::messages::backends::{BackendId, Verdicts};
 use crate::service::state::control::group_status;
+use crate::service::state::feature::StatusCounts;
 use crate::service::state::node_state::NodeState;
 use nearstate_placement::messages::api::{ShardRole, ShardStatus, StatusReport};
 use nearstate_store::host::clock::boot_now;
 use nearstate_store::{LogIndex, ShardId, TableReader, Time};
 use std::sync::atomic::Ordering;
 
-/// Most services without a backend that a report names.
-const SERVICES_NAMED_MAX: usize = 16;
-
 /// Returns the status of this node, with these counts.
 pub(super) fn report(state: &NodeState, counts: &NodeCounts) -> StatusReport {
     let NodeState { profile, cluster, .. } = state;
     let now = boot_now();
-    let mut counters = counts.named();
+    let mut all = StatusCounts(counts.named());
+    state.features.iter().for_each(|feature| feature.status(state, &mut all));
+    let StatusCounts(mut counters) = all;
     let faults = [
         ("settings_unsaved", &state.has_unsaved_settings),
         ("settings_unusable", &state.has_unusable_settings),
@@ -25,16 +23,10 @@ pub(super) fn report(state: &NodeState, counts: &NodeCounts) -> StatusReport {
     ];
     let faults = faults.into_iter().filter(|(_, is_present)| is_present.load(Ordering::Relaxed));
     counters.extend(faults.map(|(name, _)| (name.to_owned(), 1)));
-    counters.extend(services_down(state).into_iter().map(|name| (name, 1)));
-    let down = backends_down(state);
-    counters.extend((down > 0).then(|| ("backends_down".to_owned(), down)));
-    counters.extend(has_failing_probes(state).then(|| ("probes_failing".to_owned(), 1)));
     if cluster.preferences().drained.contains(&profile.name) {
         counters.push(("drained".to_owned(), 1));
     }
     counters.extend(pools_version(state).map(|version| ("pools_version".to_owned(), version)));
-    let blocked = state.pipes.get().map_or(0, |pipes| pipes.detour_report.borrow().blocked());
-    counters.extend((blocked > 0).then(|| ("detours_blocked".to_owned(), blocked)));
     counters.extend(replica_leases(state).map(|name| (name, 1)));
     // A report has room for fewer counters than a router has gateways. So these come last.
     counters.sort_by_key(|(name, _)| name.starts_with("next_hop_silent:"));
@@ -48,50 +40,6 @@ pub(super) fn report(state: &NodeState, counts: &NodeCounts) -> StatusReport {
         counters,
         members: cluster.view.member_ages(),
     }
-}
-
-/// Names the services that have no backend for a new flow. Those of tenants have no checks.
-fn services_down(state: &NodeState) -> Vec<String> {
-    let name = |it: &ServiceConfig| format!("service_down:{} {}", it.protocol.name(), it.address);
-    let is_drained = |service: &ServiceConfig| service.backends.iter().all(|it| it.weight == 0);
-    let (own, tenants) = (state.backends.services.borrow().clone(), state.tenants.served());
-    let verdicts = (!own.is_empty()).then(|| Verdicts::read(&state.cluster.view.records()));
-    let is_down = |it: &&ServiceConfig| {
-        is_drained(it) || verdicts.as_ref().is_some_and(|verdicts| verdicts.are_all_down(it))
-    };
-    let of_tenants = tenants.tenants.iter().flat_map(|(tenant, served)| {
-        let down = served.tenant.file.chain.services().iter().filter(|it| is_drained(it));
-        down.map(move |it| format!("{} of {tenant}", name(it)))
-    });
-    own.iter().filter(is_down).map(name).chain(of_tenants).take(SERVICES_NAMED_MAX).collect()
-}
-
-/// Counts the backends with a weight that are down, in services that still have another one.
-fn backends_down(state: &NodeState) -> u64 {
-    let services = state.backends.services.borrow().clone();
-    if services.iter().all(|service| service.check.is_none()) {
-        return 0;
-    }
-    let verdicts = Verdicts::read(&state.cluster.view.records());
-    let down = |service: &ServiceConfig| {
-        let weighted = service.backends.iter().filter(|it| it.weight > 0);
-        weighted.filter(|it| verdicts.outage(service, it).is_some()).count() as u64
-    };
-    services.iter().filter(|it| !verdicts.are_all_down(it)).map(down).sum()
-}
-
-/// Whether this node's probes fail at a backend that gets flows, as without a route to it.
-fn has_failing_probes(state: &NodeState) -> bool {
-    let findings = state.backends.findings.borrow().clone();
-    if findings.values().all(Result::is_ok) {
-        return false;
-    }
-    let verdicts = Verdicts::read(&state.cluster.view.records());
-    state.backends.services.borrow().iter().any(|service| {
-        let weighted = service.backends.iter().filter(|it| it.weight > 0);
-        let mut up = weighted.filter(|it| verdicts.outage(service, it).is_none());
-        up.any(|it| findings.get(&BackendId::new(service, it)).is_some_and(Result::is_err))
-    })
 }
 
 /// Names the shards of which this node holds a replica lease, or is refused one.

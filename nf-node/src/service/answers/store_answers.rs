@@ -48,14 +48,14 @@ pub(crate) async fn answer(state: &NodeState, request: StoreRequest) -> StoreRes
             StoreResponse::Drops(dropped(state, protocol, &ends))
         }
         StoreRequest::End { shard, keys } => {
-            StoreResponse::Ended(super::ending::end(state, &state.chains(), shard, keys).await)
+            StoreResponse::Ended(super::ending::end(state, &state.served(), shard, keys).await)
         }
         StoreRequest::Refusals => {
             let counts = state.cluster.store().map(|store| store.refusals().named());
             StoreResponse::Refusals(named(counts.into_iter().flatten()))
         }
         StoreRequest::PoolRanges => {
-            StoreResponse::PoolRanges(pool_ranges(state.chain.get().chain()))
+            StoreResponse::PoolRanges(pool_ranges(state.served().default.chain.chain()))
         }
     }
 }

@@ -24,7 +24,7 @@ use crate::service::messages::refusal::Refusal;
 use crate::service::messages::ways::{PacketWay, ServedBy};
 use crate::service::state::cluster::Cluster;
 use crate::service::state::node_state::NodeState;
-use crate::service::state::tenant_state::ServedTenant;
+use crate::service::state::served::ServedPage;
 use crate::state_access::Access;
 use crate::trace::{
     ChainTracer, Departure, DryRun, Found, TraceRecord, TraceRouter, TraceStore, TracedTenant,
@@ -129,16 +129,17 @@ impl Tracer<'_> {
     /// Traces a frame of a tenant. Its packets stay at the node that gets them.
     pub(super) async fn trace_of_tenant(
         &self,
-        served: &ServedTenant,
+        served: &ServedPage,
         side: Side,
         frame: &[u8],
     ) -> Result<LiveAnswer, Refusal> {
-        let (map, all) = (self.state.cluster.view.map(), self.state.tenants.served());
+        let (map, all) = (self.state.cluster.view.map(), self.state.served().roster);
         let name_of = |id| all.name_of(id).map_or_else(|| id.to_string(), |name| name.to_string());
         let (tenant, routing) = (&*served.tenant, &served.routing);
         let traced = TracedTenant { tenant, routing, name_of: &name_of };
-        let (chain, steering) = (served.chain.chain(), served.chain.steering());
-        let tracer = ChainTracer { chain, steering, now: boot_now() };
+        let steered = &served.served.chain;
+        let tracer =
+            ChainTracer { chain: steered.chain(), steering: steered.steering(), now: boot_now() };
         let mut known = KnownAnswers::default();
         let records = loop {
             known.used = 0;
@@ -222,7 +223,7 @@ impl Tracer<'_> {
             Err(DropReason::Fragment) => packet::parse_fragment(frame).ok()?.parsed,
             parsed => parsed.ok()?,
         };
-        let current = self.state.chain.get();
+        let current = self.state.served().default.chain;
         let slot = current.steering().slot(current.chain().tenant(), side, &parsed.tuple);
         Some((slot, map.shard_of(slot)?))
     }
@@ -235,7 +236,7 @@ impl Tracer<'_> {
     }
 
     async fn ask_owner(&self, owner: NodeId, side: Side, frame: Vec<u8>) -> Option<Description> {
-        let tenant = self.state.chain.get().chain().tenant();
+        let tenant = self.state.served().default.id();
         let request = Request::Trace { side, tenant, frame, passed_on: true };
         match self.call(owner, &request).await? {
             Response::Trace { lines, leaves } => Some((lines, leaves)),
@@ -255,7 +256,7 @@ impl Tracer<'_> {
         frame: &[u8],
         map: &Map,
     ) -> (Vec<TraceRecord>, KnownAnswers) {
-        let current = self.state.chain.get();
+        let current = self.state.served().default.chain;
         let chain = current.chain();
         let steering = current.steering();
         let tracer = ChainTracer { chain, steering, now: boot_now() };

@@ -29,11 +29,17 @@ pub(crate) async fn levels(state: &NodeState) -> Answer {
 /// Gives each new level to the chains that run. Never ends.
 pub(crate) async fn tell_chains(state: &NodeState) {
     let mut settings = state.cluster.view.follow_settings();
+    // The level may rise while a prepared chain is on its way to the pipes.
+    let mut served = state.served.subscribe();
     loop {
         let level = settings.borrow_and_update().level;
-        state.chains().iter().for_each(|it| it.chain.chain().set_level(level));
-        // The node's state has the sender, so this wait cannot fail.
-        let _ = settings.changed().await;
+        state.served().all().for_each(|it| it.chain.chain().set_level(level));
+        // The node's state has the senders, so these waits cannot fail.
+        tokio::select! {
+            biased;
+            _ = settings.changed() => {}
+            _ = served.changed() => {}
+        }
     }
 }
 
@@ -49,7 +55,7 @@ async fn ask_level(state: &NodeState, member: &Member) -> MemberLevel {
         return MemberLevel {
             level: Some(state.profile.level),
             release: RELEASE.to_owned(),
-            settings: state.chain.get().version(),
+            settings: state.served().default.chain.version(),
             table_capacity: state.tables.room(),
             tables: state.tables.count(),
             timing: Some(state.profile.timing),

@@ -24,6 +24,7 @@ use crate::service::join::last_settings::LastSettings;
 use crate::service::state::error::NodeError;
 use crate::service::state::in_force::InForce;
 use crate::service::state::node_state::NodeState;
+use crate::service::state::served::ServedTenant;
 use nearstate_placement::system::settings::Settings;
 use nearstate_store::Doorbell;
 use nearstate_store::host::world;
@@ -42,7 +43,7 @@ type WayToPipe = (Arc<ChainUpdates<SteeredChain>>, Arc<Doorbell>);
 pub struct LiveSettings {
     pipes: Vec<WayToPipe>,
     /// The configuration of their present chain.
-    config: ChainConfig,
+    config: Arc<ChainConfig>,
     /// Directory of a durable node, which needs the settings at its next start.
     disk: Option<NodeDirectory>,
     /// Gets the newest document, for the next cluster.
@@ -63,7 +64,7 @@ impl LiveSettings {
         let lineage = identity.life.lineage;
         Self {
             pipes,
-            config,
+            config: Arc::new(config),
             disk: identity.disk.clone(),
             last: None,
             lineage,
@@ -100,7 +101,7 @@ impl LiveSettings {
                 (Ok(()), true) => tracing::info!("the cluster's settings are saved now"),
                 _ => {}
             }
-            let known = node.chain.get();
+            let known = node.served().default.chain;
             if settings.number() > known.version()
                 && let Ok(files) = files
             {
@@ -136,7 +137,7 @@ impl LiveSettings {
         let has_checks = self.config.services().iter().any(|service| service.check.is_some());
         loop {
             let verdicts = Verdicts::read(&records.borrow_and_update());
-            self.impose(&verdicts, &node.chain.get()).await;
+            self.impose(&verdicts, &node.served().default.chain).await;
             tokio::select! {
                 biased;
                 ended = &mut end => return ended,
@@ -221,15 +222,14 @@ impl LiveSettings {
             }
         };
         let steered = SteeredChain::new(Arc::new(chain), seed).with_version(version);
+        let tenant = ServedTenant::new(DEFAULT_TENANT, steered, config);
         let verdicts = Verdicts::read(&node.cluster.view.records());
-        self.avoided = &self.avoided & &verdicts.impose(config.services(), steered.chain());
-        node.impose_decisions(DEFAULT_TENANT, steered.chain());
-        self.give(&steered, keeps_decisions(&self.config, &config)).await;
+        self.avoided = &self.avoided & &verdicts.impose(tenant.services(), tenant.chain.chain());
+        node.prepare(&tenant);
+        self.give(&tenant.chain, keeps_decisions(&self.config, &tenant.config)).await;
         node.alerts.set_signatures(signatures);
-        node.chain.set(steered);
-        node.backends.services.send_replace(config.services().into());
-        self.config = config;
-        node.record_chains();
+        self.config = tenant.config.clone();
+        node.publish(|all| all.default = tenant);
         node.has_unusable_settings.store(false, Ordering::Relaxed);
         node.lacks_chain.send_if_modified(core::mem::take);
         tracing::info!(version, "new settings decide on packets");
@@ -305,9 +305,9 @@ pub(crate) fn first_stages(
     };
     let stages = SteeredChain::new(chain, steer_seed).with_version(version);
     Verdicts::read(&node.cluster.view.records()).impose(used.services(), stages.chain());
-    node.impose_decisions(DEFAULT_TENANT, stages.chain());
-    node.backends.services.send_replace(used.services().into());
-    node.chain.set(stages.clone());
+    let tenant = ServedTenant::new(DEFAULT_TENANT, stages.clone(), used.clone());
+    node.prepare(&tenant);
+    node.publish(|all| all.default = tenant);
     Ok((stages, used))
 }
 

@@ -185,7 +185,7 @@ impl Reloader {
 
 async fn apply_router(config: &NodeConfig, state: &NodeState) -> Result<bool, RoutingError> {
     let Some(routing) = state.routing() else { return Ok(false) };
-    let external = state.chain.get().chain().external_addresses();
+    let external = state.served().default.chain.chain().external_addresses();
     routing.apply(config, &external).await
 }
 

@@ -45,7 +45,7 @@ async fn measure_shard(
     let missing = || Refusal::for_now(format!("this node has no table of {shard}"));
     let reader = state.tables.get(shard).ok_or_else(missing)?.reader.clone();
     let capacity = state.cluster.running_store()?.entries_max(shard).ok_or_else(missing)?;
-    let rules = Arc::new(state.chain.get().chain().entry_rules());
+    let rules = Arc::new(state.served().default.chain.chain().entry_rules());
     let table = Table { reader, rules };
     let (began, end) = (boot_now(), Instant::now() + window);
     let same = table.clone();

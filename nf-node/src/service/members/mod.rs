@@ -2,18 +2,14 @@
 //! off, returns at another address or with older files, or meets another cluster.
 
 pub(crate) mod admission;
-pub(crate) mod attraction;
 pub(crate) mod departed_nodes;
-pub(crate) mod detour_ways;
 pub(crate) mod host_watch;
 pub(crate) mod isolation;
 pub(crate) mod leaderless_shards;
 pub(crate) mod leaving;
 pub(crate) mod lost_members;
 pub(crate) mod moved_members;
-pub(crate) mod nat_rounds;
 pub(crate) mod other_cluster;
 pub(crate) mod outdated_files;
 pub(crate) mod pipe_watch;
 pub(crate) mod replica_standing;
-pub(crate) mod routing_watch;

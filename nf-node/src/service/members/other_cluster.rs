@@ -94,7 +94,7 @@ impl OtherCluster {
 
 /// Describes this node to nodes that look for their cluster.
 pub(crate) fn presence(state: &NodeState, other_cluster: &OtherCluster) -> Presence {
-    let NodeState { profile, cluster, tables, chain, .. } = state;
+    let NodeState { profile, cluster, tables, .. } = state;
     let map = cluster.view.map_with_found_addresses();
     let now = boot_now();
     let contacts = cluster.store().map(|store| store.peer_contacts()).unwrap_or_default();
@@ -112,7 +112,7 @@ pub(crate) fn presence(state: &NodeState, other_cluster: &OtherCluster) -> Prese
         rival: other_cluster.current(state, now),
         level: profile.level,
         release: RELEASE.to_owned(),
-        settings: chain.get().version(),
+        settings: state.served().default.chain.version(),
         table_capacity: tables.room(),
         tables: tables.count(),
         timing: Some(profile.timing),

@@ -18,6 +18,9 @@ pub type Findings = BTreeMap<BackendId, Finding>;
 pub struct Census {
     /// The counts.
     pub connections: Connections,
+    /// The counts of the further tenants that a member has asked for, by their ids.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) further: BTreeMap<u16, Connections>,
     pub(crate) shards: BTreeSet<u16>,
     /// The packet threads of the nodes.
     pub(crate) pipes: u16,
@@ -30,6 +33,9 @@ impl Census {
     pub fn merge(&mut self, other: &Self) {
         if self.shards.is_disjoint(&other.shards) {
             self.connections.merge(&other.connections);
+            for (tenant, connections) in &other.further {
+                self.further.entry(*tenant).or_default().merge(connections);
+            }
             self.shards.extend(&other.shards);
         }
         self.pipes = self.pipes.saturating_add(other.pipes);

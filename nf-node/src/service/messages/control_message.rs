@@ -1,4 +1,4 @@
-//! Decodes every control message into one enum. The first byte tells the encodings apart.
+//! Decodes the control messages that belong to no feature. The first byte tells the encoding.
 //!
 //! | first byte | message |
 //! |---|---|
@@ -12,10 +12,8 @@
 //! **Invariant:** A message that cannot be read is refused in a form that its sender reads. Test:
 //! `an_unreadable_message_is_refused_in_the_form_of_its_sender`.
 
-use super::detours::{self, DetourQuestion};
 use super::drained_ports::DrainQuestion;
 use super::dry_run;
-use super::feedback::FeedbackQuestion;
 use super::file_transfer::FileMessage;
 use super::kernel_flow::KernelQuestion;
 use super::live::LiveQuestion;
@@ -23,10 +21,8 @@ use super::node_steering::NodeSteering;
 use super::placement::PlacementQuestion;
 use super::refusal::{Refusal, RefusalForm};
 use super::routing_log::LogMessage;
-use super::routing_state::RoutingQuestion;
 use super::tenants::TenantQuestion;
 use super::witness_records::{FILE_STATE_BYTE, FileState};
-use crate::nat_records::NatQuestion;
 use nearstate_placement::Map;
 use nearstate_placement::messages::api::Request;
 use nearstate_placement::messages::backup::BackupRequest;
@@ -82,20 +78,12 @@ pub(crate) enum ControlMessage {
     Records(RecordQuestion),
     /// A question about the placement, or the order of a rebalance.
     Placement(PlacementQuestion),
-    /// A member or an operator asks about NAT records.
-    Nat(NatQuestion),
     /// A steerer asks for this node's [`NodeSteering`].
     Steering,
     /// `explain` asks what the kernel path does with a flow.
     Kernel(KernelQuestion),
-    /// A member asks for this node's own addresses, or an operator for its detours.
-    Detours(DetourQuestion),
     /// An operator asks about the present load, drops or flows.
     Live(LiveQuestion),
-    /// An operator asks for routes, neighbours or BGP sessions.
-    Routing(RoutingQuestion),
-    /// A question about decisions, a report of a service, or the taking of signals.
-    Feedback(FeedbackQuestion),
     /// A question about tenants or their usage, or a change of a tenant.
     Tenants(TenantQuestion),
     /// A durable node reports what its files hold.
@@ -133,33 +121,21 @@ impl ControlMessage {
             if let Some(question) = PlacementQuestion::decode(message) {
                 return Ok(Self::Placement(question));
             }
-            if let Some(question) = FeedbackQuestion::decode(message) {
-                return Ok(Self::Feedback(question));
-            }
-            if let Some(question) = NatQuestion::decode(message) {
-                return Ok(Self::Nat(question));
-            }
             if NodeSteering::is_question(message) {
                 return Ok(Self::Steering);
             }
             if let Some(question) = KernelQuestion::decode(message) {
                 return Ok(Self::Kernel(question));
             }
-            if let Some(question) = detours::decode(message) {
-                return Ok(Self::Detours(question));
-            }
             if let Some(question) = LiveQuestion::decode(message) {
                 return Ok(Self::Live(question));
-            }
-            if let Some(question) = RoutingQuestion::decode(message) {
-                return Ok(Self::Routing(question));
             }
             if let Some(question) = TenantQuestion::decode(message) {
                 return Ok(Self::Tenants(question));
             }
-            return Question::decode(message).map(Self::Question).map_err(|error| {
-                let reason = format!("this release cannot answer the question: {error}");
-                unreadable(reason, RefusalForm::Text)
+            return Question::decode(message).map(Self::Question).map_err(|error| Unreadable {
+                refusal: Refusal::of_question(error),
+                form: RefusalForm::Text,
             });
         }
         if message.first() == Some(&FILE_STATE_BYTE) {
@@ -187,12 +163,8 @@ impl ControlMessage {
             | Self::Drain(_)
             | Self::Records(_)
             | Self::Live(_)
-            | Self::Routing(_)
             | Self::Tenants(_)
-            | Self::Nat(_)
             | Self::Steering
-            | Self::Feedback(_)
-            | Self::Detours(_)
             | Self::Kernel(_) => RefusalForm::Text,
             Self::Placement(_) | Self::Log(_) => RefusalForm::Text,
             Self::Backup(_) => RefusalForm::Backup,

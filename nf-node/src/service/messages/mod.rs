@@ -7,6 +7,7 @@ pub(crate) mod detours;
 pub(crate) mod drained_ports;
 pub mod dry_run;
 pub mod edge_state;
+pub(crate) mod envelope;
 pub(crate) mod feedback;
 pub(crate) mod file_transfer;
 pub(crate) mod filter;

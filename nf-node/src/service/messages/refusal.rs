@@ -47,6 +47,16 @@ impl Refusal {
         Self { reason: reason.to_string(), retry: true }
     }
 
+    /// Refuses a question that this node cannot read.
+    pub(crate) fn of_question(error: impl core::fmt::Display) -> Self {
+        Self::for_good(format!("this release cannot answer the question: {error}"))
+    }
+
+    /// Refuses a question about a tenant that the pipes do not have.
+    pub(crate) fn of_unserved_tenant() -> Self {
+        Self::for_now("this node does not serve the tenant; try again")
+    }
+
     /// Refuses a caller that cannot get an answer of so many bytes.
     pub(crate) fn of_long_answer(bytes: usize) -> Self {
         Self::for_good(if bytes > ANSWER_BYTES_MAX {

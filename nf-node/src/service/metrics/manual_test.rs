@@ -1,11 +1,15 @@
 //! Keeps the tables of docs/metrics.md equal to the definitions. `UPDATE_GOLDEN=1` writes them.
 
-use super::families::{Definition, Family, Kind};
+use super::families::Family;
+use crate::config::test_node::{self, FIREWALL};
 use crate::counters::{ACCESSES, CountKind, Event, ExtraEvent};
 use crate::kernel_path::OffReason;
 use crate::service::answers::counts::{KERNEL_COUNTS, LOAD_COUNTS, STORE_COUNTS};
+use crate::service::features;
+use crate::service::scrape::{Definition, Kind};
 use crate::verdict::DropReason;
 use nearstate_store::link::rdma::card_status::CardFallback;
+use std::collections::BTreeSet;
 use std::path::Path;
 
 /// The page is written by hand up to this heading.
@@ -14,8 +18,11 @@ const FIRST_HEADING: &str = "## All metrics\n";
 fn all_metrics() -> String {
     let mut text =
         format!("{FIRST_HEADING}\n| metric | kind | labels | meaning |\n|---|---|---|---|\n");
-    for family in Family::ALL {
-        let Definition { name, kind, labels, help } = family.definition();
+    let features = features::all(&test_node::config(FIREWALL));
+    let of_features = features.iter().flat_map(|feature| feature.families());
+    let mut names = BTreeSet::new();
+    for Definition { name, kind, labels, help } in Family::ALL.iter().chain(of_features) {
+        assert!(names.insert(name), "two metrics are called {name}");
         let kind = match kind {
             Kind::Counter => "counter",
             Kind::Gauge => "gauge",
@@ -29,7 +36,7 @@ fn all_metrics() -> String {
 
 /// Lists the values of the only label of a metric, with their meanings.
 fn label_values(heading: &str, family: Family, rows: Vec<(&str, String)>) -> String {
-    let Definition { name, labels, .. } = family.definition();
+    let Definition { name, labels, .. } = <&Definition>::from(family);
     let mut text =
         format!("\n## {heading}\n\n| `{}` of `{name}` | meaning |\n|---|---|\n", labels[0]);
     for (value, meaning) in rows {

@@ -4,7 +4,7 @@
 //! never on other nodes. A rolling restart goes on once a node is ready. So readiness includes that
 //! the node's replicas would count if another node ended now.
 
-use super::scrape::Sources;
+use super::node_series::Sources;
 use crate::counters::Event;
 use crate::service::members::isolation::is_isolated;
 use crate::service::members::other_cluster::presence;

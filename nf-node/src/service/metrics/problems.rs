@@ -3,7 +3,7 @@
 //! A client judges a cluster, so the program that runs the node supplies the judge.
 
 use super::families::Family;
-use super::scrape::Scrape;
+use crate::service::scrape::Scrape;
 use crate::service::state::node_state::NodeState;
 use std::collections::BTreeMap;
 use std::sync::OnceLock;

@@ -5,7 +5,7 @@
 //! an engine would restart a node if idle connections kept its probes out. The edge: has timeouts.
 #![expect(clippy::disallowed_methods, reason = "the edge: has timeouts")]
 
-use super::scrape::Sources;
+use super::node_series::Sources;
 use crate::service::members::replica_standing::obstacles_to_stop;
 use crate::service::state::metrics_listener::MetricsListener;
 use core::convert::Infallible;

@@ -1,9 +1,9 @@
 //! The metrics of tenants. A cluster without tenants has none.
 
 use super::families::Family;
-use super::scrape::Scrape;
 use crate::config::tenant::Tenant;
 use crate::service::messages::tenants::TenantAtNode;
+use crate::service::scrape::Scrape;
 use crate::service::state::node_state::NodeState;
 use crate::service::tenants;
 use nearstate_store::pools::spec::BLOCK_PORTS;

@@ -2,13 +2,12 @@
 //!
 //! [`node_state::NodeState`] holds the parts. A task that needs only one of them gets only that.
 
-pub(crate) mod backend_state;
 pub(crate) mod chain_steering;
 pub(crate) mod cluster;
 pub(crate) mod cluster_shape;
 pub(crate) mod control;
 pub(crate) mod error;
-pub(crate) mod feedback_state;
+pub(crate) mod feature;
 pub(crate) mod fetch_maps;
 pub(crate) mod fetch_settings;
 pub mod file_keeper;
@@ -17,10 +16,11 @@ pub(crate) mod found_addresses;
 pub(crate) mod in_force;
 pub(crate) mod kernel;
 pub(crate) mod metrics_listener;
-pub(crate) mod nat_state;
 pub(crate) mod node_state;
 pub(crate) mod nonce;
+pub(crate) mod owned_tables;
 pub(crate) mod replicas;
+pub(crate) mod served;
 pub(crate) mod shelf;
 pub(crate) mod stopped_error;
 pub(crate) mod system_view;

@@ -1,17 +1,15 @@
 //! The state that the tasks of a running node share.
 
-use super::backend_state::BackendState;
 use super::cluster::Cluster;
-use super::feedback_state::FeedbackState;
+use super::feature::Feature;
 use super::kernel::KernelView;
-use super::nat_state::NatState;
+use super::served::{Served, ServedTenant};
 use super::tenant_state::TenantState;
 use crate::config::edge::OwnSide;
 use crate::config::shared_settings::SharedSettings;
-use crate::config::tenant::DEFAULT_TENANT;
 use crate::counters::Counters;
+use crate::pipe::Stages as _;
 use crate::pipe::drop_log::DropLog;
-use crate::pipe::{Stages as _, SteeredChain};
 use crate::router::Router;
 use crate::router::detours::DetourTable;
 use crate::service::alerts::AlertState;
@@ -21,13 +19,14 @@ use crate::service::load::readings::Reading;
 use crate::service::messages::detours::DetourReport;
 use crate::service::messages::live::PipeLoad;
 use crate::service::messages::node_steering::NodeSteering;
+use crate::service::messages::refusal::Refusal;
 use crate::service::routing::Routing;
 use crate::state::cluster::LocalShard;
 use nearstate_placement::Side;
 use nearstate_placement::timing_bounds::TimingBounds;
 use nearstate_store::{ShardId, TenantId, Time};
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 /// This program's release.
 pub(crate) const RELEASE: &str = env!("CARGO_PKG_VERSION");
@@ -37,7 +36,9 @@ pub(crate) struct NodeState {
     pub(crate) profile: Profile,
     pub(crate) cluster: Cluster,
     pub(crate) tables: Tables,
-    pub(crate) chain: CurrentChain,
+    /// Only [`Self::publish`] changes it.
+    pub(crate) served: tokio::sync::watch::Sender<Served>,
+    pub(crate) features: Vec<Box<dyn Feature>>,
     /// Whether the last attempt to save the cluster's settings has failed.
     pub(crate) has_unsaved_settings: AtomicBool,
     /// Whether the node has failed to make a chain of the cluster's newest settings.
@@ -51,12 +52,9 @@ pub(crate) struct NodeState {
     /// Set once the packet threads run. The node answers others before that.
     pub(crate) pipes: OnceLock<PipeViews>,
     pub(crate) load: LoadState,
-    pub(crate) backends: BackendState,
-    pub(crate) feedback: FeedbackState,
     pub(crate) alerts: Arc<AlertState>,
     pub(crate) tenants: TenantState,
     pub(crate) edge: EdgeState,
-    pub(crate) nat: NatState,
 }
 
 impl NodeState {
@@ -65,21 +63,36 @@ impl NodeState {
         self.pipes.get().map_or(&[], |pipes| &pipes.counters)
     }
 
-    /// Returns the chains of all tenants, that of the cluster first.
-    pub(crate) fn chains(&self) -> Vec<TenantChain> {
-        let own = TenantChain { name: DEFAULT_TENANT.into(), chain: self.chain.get() };
-        let served = self.tenants.served();
-        let others = served.tenants.iter();
-        let others =
-            others.map(|(name, it)| TenantChain { name: name.clone(), chain: it.chain.clone() });
-        core::iter::once(own).chain(others).collect()
+    /// Returns the tenants that the packet threads serve now.
+    pub(crate) fn served(&self) -> Served {
+        self.served.borrow().clone()
+    }
+
+    /// Returns the tenant of a question. One that names none is about `default`.
+    pub(crate) fn asked_tenant(&self, id: Option<TenantId>) -> Result<ServedTenant, Refusal> {
+        let Served { default, roster } = self.served();
+        let Some(id) = id else { return Ok(default) };
+        roster.with_id(id).map(|it| it.served.clone()).ok_or_else(Refusal::of_unserved_tenant)
+    }
+
+    /// Gives a new chain the cluster's level and the state of all features, before pipes get it.
+    pub(crate) fn prepare(&self, tenant: &ServedTenant) {
+        tenant.chain.chain().set_level(self.cluster.view.settings().level);
+        self.features.iter().for_each(|feature| feature.prepare(self, tenant));
+    }
+
+    /// Tells all tasks what the pipes have got.
+    pub(crate) fn publish(&self, change: impl FnOnce(&mut Served)) {
+        self.served.send_modify(change);
+        self.features.iter().for_each(|feature| feature.on_published(self));
     }
 
     /// Returns a function that names tenants by their ids, for other threads. The cluster's own
     /// chain gets no name, and a tenant that has just been removed gets its id.
     pub(crate) fn tenant_names(&self) -> impl Fn(TenantId) -> Option<Arc<str>> + use<> {
         // The packet threads get a tenant after the roster has it, and before it counts as served.
-        let (own, roster) = (self.chain.get().chain().tenant(), self.tenants.roster.subscribe());
+        let own = self.served().default.id();
+        let roster = self.tenants.roster.subscribe();
         move |id| {
             (id != own).then(|| {
                 let roster = roster.borrow().clone();
@@ -97,9 +110,9 @@ impl NodeState {
     /// Returns the cluster's own router and chain as this node has them, for the edge's plan.
     pub(crate) fn own_side(&self) -> OwnSide {
         let Some(layout) = self.routing().map(Routing::layout) else { return OwnSide::default() };
-        let (chain, services) = (self.chain.get(), self.backends.services.borrow().clone());
+        let ServedTenant { chain, config, .. } = self.served().default;
         let pools = chain.chain().nat_addresses().iter().map(|it| it.ip().into()).collect();
-        let mut own = OwnSide::new(pools, services.iter().map(|it| it.address.ip()));
+        let mut own = OwnSide::new(pools, config.services().iter().map(|it| it.address.ip()));
         let topology = chain.topology();
         for it in layout.attachments() {
             own.attach(&it.config, topology.side_of(&it.zone) == Some(Side::Outside));
@@ -110,7 +123,7 @@ impl NodeState {
     /// Returns a copy of the node's router for the chain, the routes and the links as they are now.
     pub(crate) fn present_router(&self) -> Option<Router> {
         let mut router = self.pipes.get()?.router.as_ref()?.fresh();
-        let chain = self.chain.get();
+        let chain = self.served().default.chain;
         router.set_chain_addresses(chain.router_addresses());
         router.set_topology(chain.topology());
         router.catch_up(self.routing()?.layout());
@@ -121,13 +134,6 @@ impl NodeState {
     pub(crate) fn pipe_load(&self, now: Time) -> Option<PipeLoad> {
         Some(self.load.until(&self.pipes.get()?.reading(now)))
     }
-}
-
-/// The chain by which a node processes the packets of a tenant now.
-#[derive(Clone, Debug)]
-pub(crate) struct TenantChain {
-    pub(crate) name: Arc<str>,
-    pub(crate) chain: Arc<SteeredChain>,
 }
 
 /// Facts about a node that never change while its process runs.
@@ -202,28 +208,5 @@ impl Tables {
     /// Returns the number of entries for which each table has room.
     pub(crate) fn room(&self) -> u32 {
         self.0.iter().flatten().next().map_or(0, |table| table.reader.capacity())
-    }
-}
-
-/// The chain by which a node processes packets now.
-#[derive(Debug)]
-pub(crate) struct CurrentChain(Mutex<Arc<SteeredChain>>);
-
-impl CurrentChain {
-    pub(crate) fn new(chain: SteeredChain) -> Self {
-        Self(Mutex::new(Arc::new(chain)))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Arc<SteeredChain>> {
-        // The guarded value is complete after every statement.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(crate) fn get(&self) -> Arc<SteeredChain> {
-        self.lock().clone()
-    }
-
-    pub(crate) fn set(&self, chain: SteeredChain) {
-        *self.lock() = Arc::new(chain);
     }
 }

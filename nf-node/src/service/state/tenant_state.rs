@@ -1,17 +1,13 @@
-//! What a node knows of the cluster's tenants, and which of them its packet threads serve.
+//! What a node knows of the cluster's tenants.
 
 use super::cluster::Cluster;
-use crate::config::tenant::{INDEX, Roster, Tenant};
-use crate::pipe::SteeredChain;
-use crate::router::tenants::TenantRouting;
+use crate::config::tenant::{INDEX, Roster};
 use crate::service::messages::refusal::Refusal;
 use crate::service::messages::tenants::{Demands, TenantAnswer, TenantQuestion};
-use crate::tenant_counts::TenantCounts;
 use core::time::Duration;
 use nearstate_placement::messages::pages::{PageAnswer, PageCopy, PageQuestion};
-use nearstate_placement::system::usage::Usage;
 use nearstate_store::host::world;
-use nearstate_store::{NodeId, ShardId, TenantId, Time};
+use nearstate_store::{NodeId, ShardId, Time};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -22,66 +18,12 @@ pub(crate) const TENANTS_LEVEL: u32 = 2;
 /// Timeout for pages, beyond the wait for them.
 const PAGES_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The counters of one tenant in each packet thread.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct PipeCounts(pub(crate) Vec<Arc<TenantCounts>>);
-
-impl PipeCounts {
-    pub(crate) fn new(pipes: usize) -> Self {
-        Self((0..pipes).map(|_| Arc::default()).collect())
-    }
-
-    pub(crate) fn usage(&self) -> Usage {
-        let mut sum = Usage::default();
-        self.0.iter().for_each(|pipe| sum.add(pipe.usage()));
-        sum
-    }
-
-    /// Returns the dropped packets by the names of their reasons.
-    pub(crate) fn drops(&self) -> BTreeMap<&'static str, u64> {
-        let mut sums = BTreeMap::new();
-        for (reason, packets) in self.0.iter().flat_map(|pipe| pipe.drops()) {
-            *sums.entry(reason).or_default() += packets;
-        }
-        sums
-    }
-}
-
-/// A tenant as the packet threads have it.
-#[derive(Clone, Debug)]
-pub(crate) struct ServedTenant {
-    pub(crate) tenant: Arc<Tenant>,
-    pub(crate) chain: Arc<SteeredChain>,
-    pub(crate) routing: TenantRouting,
-    pub(crate) counts: PipeCounts,
-}
-
-/// The tenants of the packet threads.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Served {
-    /// The revision of the roster.
-    pub(crate) revision: u64,
-    pub(crate) tenants: BTreeMap<Arc<str>, Arc<ServedTenant>>,
-    /// Why the node does not serve the newest version of a tenant, or not all of it.
-    pub(crate) problems: BTreeMap<Arc<str>, String>,
-    /// The counters of the cluster's own chain. Empty until the cluster meters.
-    pub(crate) own: PipeCounts,
-}
-
-impl Served {
-    /// Returns the name of the tenant with an id.
-    pub(crate) fn name_of(&self, id: TenantId) -> Option<&Arc<str>> {
-        self.tenants.iter().find(|(_, it)| it.tenant.id() == id).map(|(name, _)| name)
-    }
-}
-
 /// See the module documentation.
 #[derive(Debug)]
 pub(crate) struct TenantState {
     copy: Mutex<PageCopy>,
     /// Changes only from one complete copy to the next.
     pub(crate) roster: watch::Sender<Arc<Roster>>,
-    pub(crate) served: watch::Sender<Arc<Served>>,
     /// What members have last told this node as the owner of the system shard, and when.
     pub(crate) demands: Mutex<BTreeMap<NodeId, (Time, Demands)>>,
     /// How often this node has refused a customer because no labels were free.
@@ -92,11 +34,10 @@ pub(crate) struct TenantState {
 
 impl Default for TenantState {
     fn default() -> Self {
-        let (roster, served, demands, labels_exhausted, is_simulated) = Default::default();
+        let (roster, demands, labels_exhausted, is_simulated) = Default::default();
         Self {
             copy: PageCopy::new(Roster::PREFIX).into(),
             roster,
-            served,
             demands,
             labels_exhausted,
             is_simulated,
@@ -107,10 +48,6 @@ impl Default for TenantState {
 impl TenantState {
     pub(crate) fn roster(&self) -> Arc<Roster> {
         self.roster.borrow().clone()
-    }
-
-    pub(crate) fn served(&self) -> Arc<Served> {
-        self.served.borrow().clone()
     }
 
     /// Returns the newest roster. It first waits for a change, at most for `wait_ms`.

@@ -14,7 +14,7 @@ use crate::router::layout::Layout;
 use crate::router::tenants::{Directory, Listing, TenantRouting};
 use crate::service::alerts::writer::SharedAlertWriter;
 use crate::service::state::node_state::NodeState;
-use crate::service::state::tenant_state::{PipeCounts, Served, ServedTenant};
+use crate::service::state::served::{PipeCounts, ServedPage, ServedRoster, ServedTenant};
 use crate::tenant_counts::TenantCounts;
 use core::time::Duration;
 use nearstate_store::host::world;
@@ -77,7 +77,7 @@ impl Update {
 }
 
 /// The chain of one revision of a tenant, or why this node cannot make it.
-type Built = (Arc<Tenant>, Result<Arc<SteeredChain>, String>);
+type Built = (Arc<Tenant>, Result<ServedTenant, String>);
 
 /// Follows the roster for the packet threads of a node.
 #[derive(Clone, Debug, Default)]
@@ -138,13 +138,14 @@ impl Follower {
 
     /// Lets the packet threads serve the newest roster that the node knows.
     pub(crate) async fn catch_up(&mut self, state: &NodeState) {
-        let (roster, before) = (state.tenants.roster(), state.tenants.served());
+        let (roster, before) = (state.tenants.roster(), state.served().roster);
         let Some(layout) = state.routing().map(|routing| routing.layout()) else {
             let problem = |name: &Arc<str>| (name.clone(), "the node has no [router]".to_owned());
             let problems =
                 roster.tenants.keys().chain([&DEFAULT_TENANT.into()]).map(problem).collect();
-            let served = Served { revision: roster.revision, problems, ..Served::default() };
-            return drop(state.tenants.served.send_replace(Arc::new(served)));
+            let served =
+                ServedRoster { revision: roster.revision, problems, ..ServedRoster::default() };
+            return state.publish(|all| all.roster = Arc::new(served));
         };
         let has_layout = self.layout.as_ref().is_some_and(|it| Arc::ptr_eq(it, &layout));
         if roster.revision == 0 || roster.revision == before.revision && has_layout {
@@ -166,12 +167,11 @@ impl Follower {
         });
         let Ok((next, served, updates)) = planned.await else { return };
         *self = next;
-        served.tenants.iter().for_each(|(name, it)| state.impose_decisions(name, it.chain.chain()));
-        super::shares::begin(&served, &state.tenants.served());
+        served.tenants.values().for_each(|it| state.prepare(&it.served));
+        super::shares::begin(&served, &state.served().roster);
         let told = self.pipes.iter().zip(updates).map(|(pipe, update)| tell(pipe, update));
         futures::future::join_all(told).await;
-        state.tenants.served.send_replace(Arc::new(served));
-        state.record_chains();
+        state.publish(|all| all.roster = Arc::new(served));
     }
 
     /// Makes the chains that have changed.
@@ -180,35 +180,45 @@ impl Follower {
         for (name, tenant) in &roster.tenants {
             let known = before.remove(name).filter(|(old, _)| old.revision == tenant.revision);
             let built = known.unwrap_or_else(|| {
-                let steered = |chain| SteeredChain::new(Arc::new(chain), seed);
-                let chain = tenant.chain(slots).map(steered).map_err(|error| error.to_string());
                 let version = tenant.record.version.number;
-                (tenant.clone(), chain.map(|chain| Arc::new(chain.with_version(version))))
+                let served = tenant.chain(slots).map(|chain| {
+                    let chain = SteeredChain::new(Arc::new(chain), seed).with_version(version);
+                    ServedTenant::new(name, chain, tenant.chain_config())
+                });
+                (tenant.clone(), served.map_err(|error| error.to_string()))
             });
             self.built.insert(name.clone(), built);
         }
     }
 
     /// Returns the tenants for a layout. One without a new chain keeps its old one.
-    fn serve(&mut self, roster: &Roster, before: &Served, layout: Arc<Layout>) -> Served {
+    fn serve(
+        &mut self,
+        roster: &Roster,
+        before: &ServedRoster,
+        layout: Arc<Layout>,
+    ) -> ServedRoster {
         let keeps_links = self.layout.as_ref().is_some_and(|old| old.has_links_of(&layout));
         let is_first = before.own.0.is_empty();
         let own = if is_first { PipeCounts::new(self.pipes.len()) } else { before.own.clone() };
         let problems = roster.unreadable.clone();
-        let mut served = Served { revision: roster.revision, problems, own, ..Served::default() };
+        let mut served =
+            ServedRoster { revision: roster.revision, problems, own, ..ServedRoster::default() };
         for name in roster.tenants.keys().chain(roster.unreadable.keys()) {
             let built = self.built.get(name);
             let is_same =
-                |old: &&Arc<ServedTenant>| built.is_none_or(|it| it.0.id() == old.tenant.id());
+                |old: &&Arc<ServedPage>| built.is_none_or(|it| it.0.id() == old.tenant.id());
             let old = before.tenants.get(name).filter(is_same);
             served
                 .problems
                 .extend(built.and_then(|it| it.1.clone().err()).map(|why| (name.clone(), why)));
             let new = built.and_then(|(tenant, chain)| Some((tenant, chain.as_ref().ok()?)));
-            let Some((tenant, chain)) = new.or(old.map(|it| (&it.tenant, &it.chain))) else {
+            let Some((tenant, made)) = new.or(old.map(|it| (&it.tenant, &it.served))) else {
                 continue;
             };
-            let next = match old.filter(|old| keeps_links && Arc::ptr_eq(&old.chain, chain)) {
+            let chain = &made.chain;
+            let next = match old.filter(|old| keeps_links && Arc::ptr_eq(&old.served.chain, chain))
+            {
                 Some(old) => old.clone(),
                 None => {
                     let former = old.map(|old| &*old.routing.layout);
@@ -220,9 +230,9 @@ impl Follower {
                     };
                     let counts = old
                         .map_or_else(|| PipeCounts::new(self.pipes.len()), |it| it.counts.clone());
-                    Arc::new(ServedTenant {
+                    Arc::new(ServedPage {
                         tenant: tenant.clone(),
-                        chain: chain.clone(),
+                        served: made.clone(),
                         routing,
                         counts,
                     })
@@ -245,9 +255,9 @@ impl Follower {
     }
 
     /// Returns what each packet thread must change.
-    fn updates(&mut self, before: &Served, served: &Served) -> Vec<Update> {
+    fn updates(&mut self, before: &ServedRoster, served: &ServedRoster) -> Vec<Update> {
         let old: BTreeMap<_, _> = before.tenants.values().map(|it| (it.tenant.id(), it)).collect();
-        let is_gone = |(name, old): &(&Arc<str>, &Arc<ServedTenant>)| {
+        let is_gone = |(name, old): &(&Arc<str>, &Arc<ServedPage>)| {
             served.tenants.get(*name).is_none_or(|new| new.tenant.id() != old.tenant.id())
         };
         let removed: Vec<_> =
@@ -264,19 +274,20 @@ impl Follower {
         for new in served.tenants.values() {
             let old = old.get(&new.tenant.id());
             if old.is_none_or(|old| !Arc::ptr_eq(old, new)) {
-                let has_chain = old.is_some_and(|old| Arc::ptr_eq(&old.chain, &new.chain));
+                let has_chain =
+                    old.is_some_and(|old| Arc::ptr_eq(&old.served.chain, &new.served.chain));
                 changed.push((new, (!has_chain).then(&mut next_tag)));
             }
         }
-        let needs_seats =
-            !self.has_seats && changed.iter().any(|it| it.0.chain.chain().program().is_some());
+        let needs_seats = !self.has_seats
+            && changed.iter().any(|it| it.0.served.chain.chain().program().is_some());
         self.has_seats |= needs_seats;
         let directory =
             Arc::new(self.layout.as_ref().map(|own| directory_of(served, own)).unwrap_or_default());
         let update = |(at, TenantPipe { maker, .. }): (usize, &TenantPipe)| {
-            let put = |(it, tag): &(&Arc<ServedTenant>, Option<CacheTag>)| {
+            let put = |(it, tag): &(&Arc<ServedPage>, Option<CacheTag>)| {
                 let counts = it.counts.0[at].clone();
-                let realm = tag.map(|tag| (maker.realm(&it.chain, counts.clone()), tag));
+                let realm = tag.map(|tag| (maker.realm(&it.served.chain, counts.clone()), tag));
                 Put { id: it.tenant.id(), routing: it.routing.clone(), counts, realm }
             };
             Update {
@@ -294,11 +305,11 @@ impl Follower {
 
 /// Returns the number of slots and the seed of the cluster's steering.
 fn steering_of(state: &NodeState) -> (u32, u32) {
-    let own = state.chain.get();
+    let own = state.served().default.chain;
     (own.chain().slots(), own.steering().seed())
 }
 
-fn directory_of(served: &Served, own: &Layout) -> Directory {
+fn directory_of(served: &ServedRoster, own: &Layout) -> Directory {
     let all: Vec<_> = served.tenants.values().map(|it| (it, it.tenant.shared_claims())).collect();
     let listings = all.iter().map(|(it, prefixes)| Listing {
         tenant: it.tenant.id(),
@@ -309,7 +320,7 @@ fn directory_of(served: &Served, own: &Layout) -> Directory {
 }
 
 /// Says which attachment of a tenant gets no frames at this node.
-fn lost_attachment(served: &ServedTenant, own: &Layout) -> Option<String> {
+fn lost_attachment(served: &ServedPage, own: &Layout) -> Option<String> {
     let router = served.tenant.file.router();
     router.named().find_map(|named| {
         let (name, vlan) = (named.name, named.config.vlan?);

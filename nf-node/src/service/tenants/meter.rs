@@ -7,7 +7,7 @@ use super::{RETRY_PAUSE, changes, pause};
 use crate::config::tenant::DEFAULT_TENANT;
 use crate::service::join::durable_files::NodeDirectory;
 use crate::service::state::node_state::NodeState;
-use crate::service::state::tenant_state::{PipeCounts, Served};
+use crate::service::state::served::{PipeCounts, ServedRoster};
 use core::time::Duration;
 use nearstate_placement::limits::NAME_BYTES_MAX;
 use nearstate_placement::system::usage::{HOUR_S, Usage, UsageReport};
@@ -112,7 +112,7 @@ struct Books {
 }
 
 impl Books {
-    fn open(&mut self, served: &Served) {
+    fn open(&mut self, served: &ServedRoster) {
         let of_tenants = served.tenants.iter().map(|(name, it)| (&**name, &it.counts));
         for (name, counts) in of_tenants.chain([(DEFAULT_TENANT, &served.own)]) {
             let Some(first) = counts.0.first() else { continue };
@@ -125,7 +125,7 @@ impl Books {
     fn read(&mut self, state: &NodeState, is_last: bool) {
         // The gap of a crash begins at this time, so all earlier packets must be in the report.
         let now = Moment { since_boot: boot_now(), wall_ms: wall_ms() };
-        self.open(&state.tenants.served());
+        self.open(&state.served().roster);
         let mut counts = BTreeMap::<String, Usage>::new();
         let mut add = |name: &str, new: Usage| {
             if new != Usage::default() {
@@ -178,9 +178,9 @@ impl Meter {
 
     /// Never ends.
     pub(super) async fn run(&self, state: &NodeState) {
-        let mut all = state.tenants.served.subscribe();
+        let mut all = state.served.subscribe();
         // The state has the sender, so the wait cannot fail.
-        let _ = all.wait_for(|served| !served.own.0.is_empty()).await;
+        let _ = all.wait_for(|served| !served.roster.own.0.is_empty()).await;
         let has_report = tokio::sync::Notify::new();
         let read = async {
             loop {
@@ -191,7 +191,7 @@ impl Meter {
                 )));
                 // A tenant may come and go within one interval.
                 while tokio::select! { () = &mut beat => false, _ = all.changed() => true } {
-                    self.books().open(&all.borrow_and_update());
+                    self.books().open(&all.borrow_and_update().roster);
                 }
             }
         };
@@ -226,7 +226,7 @@ impl Meter {
     /// Sends the last report once the packet threads have ended. A durable node saves what the
     /// cluster does not confirm in time, for its next process.
     pub(crate) async fn finish(&self, state: &NodeState) {
-        if !state.tenants.served().own.0.is_empty() {
+        if !state.served().roster.own.0.is_empty() {
             self.books().read(state, true);
         }
         if self.books().outbox.reports.is_empty() {

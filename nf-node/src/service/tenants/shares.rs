@@ -8,7 +8,7 @@ use super::pause;
 use crate::config::tenant::Policer;
 use crate::service::messages::tenants::{Demands, RATES, TenantAnswer, TenantQuestion};
 use crate::service::state::node_state::NodeState;
-use crate::service::state::tenant_state::{Served, ServedTenant};
+use crate::service::state::served::{ServedPage, ServedRoster};
 use crate::tenant_counts::{Rate, TenantCounts};
 use core::array;
 use core::time::Duration;
@@ -32,17 +32,17 @@ fn rates(counts: &TenantCounts) -> [&Rate; RATES] {
     [&counts.packets, &counts.new_flows, &counts.bytes]
 }
 
-fn quotas(served: &ServedTenant) -> [Option<f64>; RATES] {
+fn quotas(served: &ServedPage) -> [Option<f64>; RATES] {
     let quota = served.tenant.file.quota;
     let bytes_per_s = served.tenant.file.policer.map(Policer::bytes_per_s);
     [quota.packets_per_s.map(f64::from), Some(quota.new_flows_per_s.into()), bytes_per_s]
 }
 
 /// Gives the threads the whole quotas of new and changed tenants, until their demands are known.
-pub(super) fn begin(served: &Served, before: &Served) {
+pub(super) fn begin(served: &ServedRoster, before: &ServedRoster) {
     for (name, new) in &served.tenants {
         let is_kept = |old: &&_| {
-            let old: &ServedTenant = old;
+            let old: &ServedPage = old;
             old.tenant.id() == new.tenant.id() && quotas(old) == quotas(new)
         };
         if before.tenants.get(name).map(|old| &**old).filter(is_kept).is_none() {
@@ -60,7 +60,7 @@ struct Offers {
 }
 
 impl Offers {
-    fn read(&mut self, served: &ServedTenant, seconds: f64) {
+    fn read(&mut self, served: &ServedPage, seconds: f64) {
         let pipes = &served.counts.0;
         self.totals.resize(pipes.len(), [0; RATES]);
         let read = |(pipe, before): (&std::sync::Arc<TenantCounts>, &mut [u64; RATES])| {
@@ -77,7 +77,7 @@ impl Offers {
         array::from_fn(|at| self.per_s.iter().map(|pipe| pipe[at]).sum())
     }
 
-    fn divide(&self, served: &ServedTenant, others: [u64; RATES]) {
+    fn divide(&self, served: &ServedPage, others: [u64; RATES]) {
         let sums = self.sums();
         for (at, quota) in quotas(served).into_iter().enumerate() {
             let of_node = quota.map(|quota| share(quota, sums[at], others[at] as f64));
@@ -91,14 +91,14 @@ impl Offers {
 
 /// Never ends.
 pub(super) async fn run(state: &NodeState) {
-    let mut all = state.tenants.served.subscribe();
+    let mut all = state.served.subscribe();
     let mut offers = BTreeMap::<u16, Offers>::new();
     let mut last = boot_now();
     loop {
         // The state has the sender, so the wait cannot fail.
-        let _ = all.wait_for(|served| !served.tenants.is_empty()).await;
+        let _ = all.wait_for(|served| !served.roster.tenants.is_empty()).await;
         pause(INTERVAL).await;
-        let (served, now) = (state.tenants.served(), boot_now());
+        let (served, now) = (state.served().roster, boot_now());
         let seconds = now.since_ns(core::mem::replace(&mut last, now)).max(1) as f64 / 1e9;
         let (mut before, mut own) = (core::mem::take(&mut offers), Demands::new());
         for it in served.tenants.values() {
@@ -112,7 +112,7 @@ pub(super) async fn run(state: &NodeState) {
         }
         let others = if own.is_empty() { own } else { demands_of_others(state, own).await };
         // A tenant that has changed meanwhile has its new quotas.
-        for it in state.tenants.served().tenants.values() {
+        for it in state.served().roster.tenants.values() {
             let id = it.tenant.record.id;
             let others = others.get(&id).copied().unwrap_or_default();
             offers.get(&id).into_iter().for_each(|offered| offered.divide(it, others));

@@ -6,7 +6,7 @@ use crate::service::messages::tenants::{
     TenantAnswer, TenantAtNode, TenantQuestion, TenantsAtNode,
 };
 use crate::service::state::node_state::NodeState;
-use crate::service::state::tenant_state::PipeCounts;
+use crate::service::state::served::PipeCounts;
 use core::time::Duration;
 use futures::future::join_all;
 use nearstate_placement::Member;
@@ -41,19 +41,19 @@ impl TenantAtNode {
 
 /// Returns what this node has of one tenant or of all, once it serves a revision.
 pub(crate) async fn of_node(state: &NodeState, name: Option<&str>, revision: u64) -> TenantsAtNode {
-    let mut all = state.tenants.served.subscribe();
-    let reached = async { all.wait_for(|served| served.revision >= revision).await.is_ok() };
+    let mut all = state.served.subscribe();
+    let reached = async { all.wait_for(|served| served.roster.revision >= revision).await.is_ok() };
     // The answer says whether it has come.
     let _ = tokio::time::timeout(REVISION_WAIT, reached).await;
-    let served = state.tenants.served();
+    let served = state.served().roster;
     let mut answer = TenantsAtNode { revision: served.revision, ..TenantsAtNode::default() };
     let is_asked = |other: &str| name.is_none_or(|name| name == other);
     let asked = || served.tenants.iter().filter(|(name, _)| is_asked(name));
     for (name, it) in asked() {
-        answer.tenants.insert(name.to_string(), counted(it.chain.version(), &it.counts));
+        answer.tenants.insert(name.to_string(), counted(it.served.chain.version(), &it.counts));
     }
     if is_asked(DEFAULT_TENANT) {
-        let mut own = counted(state.chain.get().version(), &served.own);
+        let mut own = counted(state.served().default.chain.version(), &served.own);
         own.usage.add(super::meter::kernel_usage(state));
         answer.tenants.insert(DEFAULT_TENANT.to_owned(), own);
     }

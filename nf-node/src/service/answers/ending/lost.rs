@@ -8,9 +8,10 @@ use crate::config::chain::{ServiceConfig, WhenAllDown};
 use crate::nf::load_balancer::Choice;
 use crate::nf::state_key::{KeyKind, source_of_client};
 use crate::packet::headers::tcp;
-use crate::service::backends::census::{for_each_entry, owned_tables};
 use crate::service::messages::backends::Verdicts;
-use crate::service::state::node_state::{NodeState, TenantChain};
+use crate::service::state::node_state::NodeState;
+use crate::service::state::owned_tables::{for_each_entry, owned_tables};
+use crate::service::state::served::Served;
 use core::time::Duration;
 use nearstate_placement::limits::END_KEYS_MAX;
 use nearstate_store::host::world;
@@ -76,35 +77,30 @@ impl Lost {
 /// The chains, and the backends that may have connections in them.
 #[derive(Clone)]
 struct Serving {
-    chains: Vec<TenantChain>,
+    served: Served,
     backends: BTreeSet<Backend>,
 }
 
 impl Serving {
     fn now(state: &NodeState) -> Self {
         let verdicts = Verdicts::read(&state.cluster.view.records());
-        let own = state.chain.get().chain().tenant();
+        let served = state.served();
         let mut backends = BTreeSet::new();
-        for service in state.backends.services.borrow().iter() {
-            backends.extend(serving(own, service, &verdicts));
+        for tenant in served.all() {
+            backends.extend(
+                tenant.services().iter().flat_map(|it| serving(tenant.id(), it, &verdicts)),
+            );
         }
-        for tenant in state.tenants.served().tenants.values().map(|it| &it.tenant) {
-            for service in tenant.file.chain.services() {
-                backends.extend(serving(tenant.id(), service, &verdicts));
-            }
-        }
-        Self { chains: state.chains(), backends }
+        Self { served, backends }
     }
 
     /// Compares with a later state. The entries of a removed tenant end anyway.
     fn lost_in(&self, later: &Self) -> Lost {
-        let chains = later.chains.iter().map(|it| (it.chain.chain().tenant(), &it.chain));
-        let chains = BTreeMap::from_iter(chains);
+        let chains = BTreeMap::from_iter(later.served.all().map(|it| (it.id(), &it.chain)));
         let backends = self.backends.difference(&later.backends);
-        let forwards = self.chains.iter().filter_map(|TenantChain { chain: old, .. }| {
-            let tenant = old.chain().tenant();
-            let new = chains.get(&tenant).filter(|new| !Arc::ptr_eq(old, new))?;
-            Some((tenant, LostForwards::between(old, new)?))
+        let forwards = self.served.all().filter_map(|old| {
+            let new = chains.get(&old.id()).filter(|new| !Arc::ptr_eq(&old.chain, new))?;
+            Some((old.id(), LostForwards::between(&old.chain, new)?))
         });
         Lost {
             backends: backends.filter(|it| chains.contains_key(&it.tenant)).copied().collect(),
@@ -143,17 +139,16 @@ pub(crate) async fn run(state: &NodeState) {
 
 /// Follows settings, tenants and verdicts.
 async fn follow(state: &NodeState) {
-    let mut own = state.backends.services.subscribe();
-    let mut tenants = state.tenants.served.subscribe();
+    let mut tenants = state.served.subscribe();
     let mut records = state.cluster.view.follow_records();
     let mut before = Serving::now(state);
     let mut second: Option<(Instant, Serving)> = None;
     loop {
-        let has_checks = own.borrow().iter().any(|service| service.check.is_some());
+        let has_checks =
+            before.served.all().flat_map(|it| it.services()).any(|it| it.check.is_some());
         let due = second.as_ref().map(|(at, _)| *at);
         // The node's state has the senders, so these waits cannot fail.
         tokio::select! {
-            _ = own.changed() => {}
             _ = tenants.changed() => {}
             _ = records.changed(), if has_checks => {}
             () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
@@ -176,14 +171,14 @@ async fn end_lost(state: &NodeState, old: &Serving, now: &Serving) -> bool {
         let found = world::compute(async move { searched.entries_in(&table) });
         // An entry does not say which forward its client has called, but the old chain does.
         let is_cut = |key: &&Key| {
-            let chain = old.chains.iter().find(|it| it.chain.chain().tenant() == key.tenant());
+            let chain = old.served.with_id(key.tenant());
             let is_choice = KeyKind::of(key) == Some(KeyKind::Balance);
             let directions = || super::connection_of(state, &chain?.chain, shard, key).directions;
             let forwards = lost.forwards.get(&key.tenant());
             is_choice || forwards.zip(directions()).is_some_and(|(it, both)| it.cuts(both))
         };
         for keys in found.await.unwrap_or_default().chunks(END_KEYS_MAX) {
-            super::end(state, &old.chains, shard, keys.iter().filter(is_cut).copied().collect())
+            super::end(state, &old.served, shard, keys.iter().filter(is_cut).copied().collect())
                 .await;
         }
     }

@@ -10,7 +10,8 @@ mod lost_forwards;
 use crate::pipe::SteeredChain;
 use crate::router::refusals::ended::EndedConnection;
 use crate::service::messages::live::LiveQuestion;
-use crate::service::state::node_state::{NodeState, TenantChain};
+use crate::service::state::node_state::NodeState;
+use crate::service::state::served::Served;
 use crate::state_access::Access;
 use crate::trace::Found;
 use connection::{Connection, Search};
@@ -42,12 +43,12 @@ struct Consequences {
 /// effect, if this node does not own the shard.
 pub(super) async fn end(
     state: &NodeState,
-    chains: &[TenantChain],
+    served: &Served,
     shard: ShardId,
     keys: Vec<Key>,
 ) -> bool {
     let Some(store) = state.cluster.store() else { return false };
-    let Consequences { connections, entries } = consequences(state, chains, shard, &keys);
+    let Consequences { connections, entries } = consequences(state, served, shard, &keys);
     if !store.end_entries(shard, keys).await {
         return false;
     }
@@ -70,20 +71,13 @@ pub(super) async fn end(
     true
 }
 
-fn consequences(
-    state: &NodeState,
-    chains: &[TenantChain],
-    shard: ShardId,
-    keys: &[Key],
-) -> Consequences {
+fn consequences(state: &NodeState, served: &Served, shard: ShardId, keys: &[Key]) -> Consequences {
     let map = state.cluster.view.map();
     let mut all = Consequences::default();
     for key in keys {
-        let is_its = |it: &TenantChain| it.chain.chain().tenant() == key.tenant();
-        let Some(at) = chains.iter().position(is_its) else { continue };
-        let found = connection_of(state, &chains[at].chain, shard, key);
-        // The cluster's own chain is the first.
-        let tenant = if at == 0 { 0 } else { key.tenant().0 };
+        let Some(tenant) = served.with_id(key.tenant()) else { continue };
+        let found = connection_of(state, &tenant.chain, shard, key);
+        let tenant = tenant.mark().0;
         all.connections
             .extend(found.directions.map(|it| EndedConnection { tenant, directions: it }));
         // The account of a unit may lie in any shard.

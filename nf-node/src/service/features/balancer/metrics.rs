@@ -1,0 +1,51 @@
+//! The metrics of the load balancer's services and backends.
+
+use super::{Balancer, census};
+use crate::service::messages::backends::{BackendId, Verdicts};
+use crate::service::scrape::{Scrape, families};
+use crate::service::state::node_state::NodeState;
+use core::fmt::Display;
+
+families! {
+    /// Whether a backend with a health check is up, by the cluster's verdict.
+    BackendUp: Gauge "nearstate_backend_up" ["service", "backend"],
+    /// Present while this node's own probes of a backend fail: refused, unreachable, timeout,
+    /// closed, handshake, status or wrong-answer. With no-route and no-socket it cannot send them.
+    ProbesFailing: Gauge "nearstate_backend_probes_failing" ["service", "backend", "reason"],
+    /// Open connections of a backend, in the shards that this node owns.
+    BackendConnections: Gauge "nearstate_backend_connections" ["service", "backend"],
+    /// Weight of a backend. With 0 it drains.
+    BackendWeight: Gauge "nearstate_backend_weight" ["service", "backend"],
+    /// Whether all backends of a service that have a weight are down.
+    ServiceDown: Gauge "nearstate_service_down" ["service"],
+}
+
+pub(super) async fn add_to(scrape: &mut Scrape, balancer: &Balancer, state: &NodeState) {
+    let tenant = state.served().default;
+    let services = tenant.services();
+    if services.is_empty() {
+        return;
+    }
+    let connections = census::own(balancer, state, tenant.id(), &[]).await.connections;
+    let verdicts = Verdicts::read(&state.cluster.view.records());
+    let findings = balancer.findings_of(&tenant);
+    for service in services {
+        let name = format!("{} {}", service.protocol.name(), service.address);
+        if service.check.is_some() {
+            scrape.add(Family::ServiceDown, &[&name], verdicts.are_all_down(service).into());
+        }
+        for backend in &service.backends {
+            let id = BackendId::new(service, backend);
+            let labels: [&dyn Display; 2] = [&name, &backend.endpoint];
+            scrape.add(Family::BackendWeight, &labels, backend.weight.into());
+            scrape.add(Family::BackendConnections, &labels, connections.of(id).into());
+            if service.check.is_some() {
+                let is_up = verdicts.outage(service, backend).is_none();
+                scrape.add(Family::BackendUp, &labels, is_up.into());
+            }
+            if let Some(Err(reason)) = findings.get(&id) {
+                scrape.add(Family::ProbesFailing, &[&name, &backend.endpoint, &reason.name()], 1);
+            }
+        }
+    }
+}

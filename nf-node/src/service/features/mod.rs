@@ -1,0 +1,59 @@
+//! The features of a node. Each has its tasks, state, questions, faults and metrics in one place.
+
+mod alerts;
+mod balancer;
+mod detours;
+mod edge;
+mod feedback;
+mod meter;
+mod nat_records;
+mod routing;
+
+use crate::config::node::NodeConfig;
+use crate::service::state::feature::Feature;
+use crate::service::state::node_state::NodeState;
+use futures::future::select_all;
+use nearstate_store::host::world;
+
+/// Returns all features. A feature that needs another gets it as an argument here.
+pub(crate) fn all(config: &NodeConfig) -> Vec<Box<dyn Feature>> {
+    vec![
+        Box::new(routing::Routing),
+        Box::new(detours::Detours),
+        Box::new(balancer::Balancer::default()),
+        Box::new(feedback::FeedbackLoop::default()),
+        Box::new(edge::Edge),
+        Box::new(meter::Meter),
+        Box::new(alerts::Alerts),
+        Box::new(nat_records::NatRecords::new(config)),
+    ]
+}
+
+/// Runs the tasks of all features, until the node ends.
+pub(crate) async fn run(node: &NodeState) {
+    let usable = node.features.iter().filter(|it| !(it.needs_real_host() && world::is_simulated()));
+    let tasks = select_all(usable.map(|feature| feature.run(node)));
+    drop(tasks.await);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::test_node::{self, FIREWALL};
+    use crate::service::messages::envelope::names_of;
+    use crate::service::messages::placement::PlacementQuestion;
+    use crate::service::messages::tenants::TenantQuestion;
+    use nearstate_placement::messages::questions::Question;
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn no_feature_takes_the_question_of_another_or_of_the_node() {
+        let of_node =
+            [names_of::<Question>(), names_of::<TenantQuestion>(), names_of::<PlacementQuestion>()];
+        let mut names = BTreeSet::from_iter(of_node.into_iter().flatten());
+        for name in all(&test_node::config(FIREWALL)).iter().flat_map(|it| it.questions()) {
+            assert!(names.insert(name), "{name} has two handlers");
+        }
+        assert!(names.contains(&"backend-census") && names.contains(&"levels"));
+    }
+}

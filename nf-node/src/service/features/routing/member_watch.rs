@@ -1,0 +1,155 @@
+//! Compares this node's routing with that of the other members, for two decisions.
+//!
+//! A node that lacks an attachment which another one has withdraws its routes. If all lack it, they
+//! go on, because the other attachments still work.
+//!
+//! The BFD peers of a member learn at once that its process has died. The kernel closes the
+//! sessions of a killed routing daemon, but knows nothing of a node's. It does close the node's
+//! connections to the other members, and then refuses new ones. One member then sends each peer the
+//! packet of a failed session, in the name of the dead node.
+#![expect(clippy::disallowed_methods, reason = "the edge: asks the host of another node")]
+
+use crate::pipe::Stages as _;
+use crate::router::peers::BfdEnds;
+use crate::service::messages::routing_state::{RoutingQuestion, RoutingState, Standing};
+use crate::service::routing::Routing;
+use crate::service::state::node_state::NodeState;
+use core::net::SocketAddr;
+use core::time::Duration;
+use futures::StreamExt;
+use futures::future::join_all;
+use futures::stream::FuturesUnordered;
+use nearstate_placement::{Map, MemberState};
+use nearstate_store::NodeId;
+use nearstate_store::server::driver::Store;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpStream;
+use tokio::time::{MissedTickBehavior, interval, timeout};
+
+/// Interval between two questions to a member. Within it, all nodes notice a link that is down.
+const ASK_INTERVAL: Duration = Duration::from_secs(1);
+/// Longest wait for an answer, and for a dying process to close its sockets. BFD is then as fast.
+const PATIENCE: Duration = Duration::from_millis(500);
+
+type Standings = BTreeMap<NodeId, Standing>;
+
+/// Whether an announcing member lacks only a part of what this node lacks. That order has no
+/// circles, so some node always goes on.
+fn is_outdone(lacking: &BTreeSet<String>, others: &Standings) -> bool {
+    let lacks_less = |it: &Standing| it.lacking.is_subset(lacking) && it.lacking != *lacking;
+    others.values().any(|other| other.is_announcing && lacks_less(other))
+}
+
+/// Returns the only member that reports a dead one. With a second packet, BIRD misses the first.
+fn reporter(map: &Map, dead: NodeId) -> Option<NodeId> {
+    let alive = map.members.iter().filter(|it| it.state == MemberState::Alive && it.id != dead);
+    alive.map(|member| member.id).min()
+}
+
+/// Whether the host of a node says that no process listens at its address.
+async fn is_refused(address: SocketAddr) -> bool {
+    let probe = async {
+        if let Ok(mut stream) = TcpStream::connect(address).await {
+            // A living node waits for a hello. The listener of a dying one resets the connection.
+            let _ = stream.read(&mut [0]).await;
+        }
+        let again = TcpStream::connect(address).await;
+        again.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
+    };
+    timeout(PATIENCE, probe).await.unwrap_or(false)
+}
+
+/// Returns the standings of the members that answer.
+async fn ask_members(state: &NodeState) -> Standings {
+    let (map, me) = (state.cluster.view.map(), state.cluster.me);
+    let others = map.members.iter().filter(|it| it.id != me && it.state.is_live());
+    let ask = async |node| {
+        let answer =
+            state.cluster.call(node, RoutingQuestion::Standing {}.encode(), PATIENCE).await;
+        Some((node, RoutingState::decode(&answer?)?.standing?))
+    };
+    join_all(others.map(|member| ask(member.id))).await.into_iter().flatten().collect()
+}
+
+/// Reports the sessions of a member to their peers, if it has died.
+async fn report_if_dead(state: &NodeState, routing: &Routing, node: NodeId, ends: Vec<BfdEnds>) {
+    let map = state.cluster.view.map();
+    // A node that leaves has ended its sessions itself.
+    let member =
+        map.member(node).filter(|it| it.state.is_live() && it.state != MemberState::Leaving);
+    let is_ours = !ends.is_empty() && reporter(&map, node) == Some(state.cluster.me);
+    let Some(member) = member.filter(|_| is_ours) else { return };
+    if !is_refused(member.address).await {
+        return;
+    }
+    // A firewall refuses connections too, so another member must have lost the node as well.
+    let witnesses = ask_members(state).await;
+    if !witnesses.is_empty() && witnesses.values().all(|it| !it.connected.contains(&node.0)) {
+        let peers = routing.report_dead(ends).await;
+        tracing::info!(node = %member.label(), peers, "reported a dead node to its BFD peers");
+    }
+}
+
+/// Watches the other members while this node has BGP or BFD. Never ends.
+pub(crate) async fn run(state: &NodeState, store: &Store) {
+    let Some(routing) = state.routing() else { return core::future::pending().await };
+    let mut connections = store.connection_changes();
+    let mut ticks = interval(ASK_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (mut known, mut lacked) = (Standings::new(), BTreeSet::new());
+    let (mut questions, mut reports) = (FuturesUnordered::new(), FuturesUnordered::new());
+    loop {
+        tokio::select! {
+            _ = ticks.tick() => {
+                // The answers must be younger than a fault, which may have hit all nodes.
+                let lacking = routing.layout().lacking(&state.served().default.chain.topology());
+                let lasting = &core::mem::replace(&mut lacked, lacking) & &lacked;
+                if routing.layout().gateways.iter().any(|it| it.is_peer || it.has_bfd) {
+                    questions.push(async move { (lasting, ask_members(state).await) });
+                }
+            }
+            Some((lasting, answers)) = questions.next() => {
+                routing.layout().board.set_outdone(is_outdone(&lasting, &answers));
+                known.extend(answers);
+            }
+            Some(()) = reports.next() => {}
+            Ok(()) = connections.changed() => {}
+        }
+        for (node, standing) in known.extract_if(.., |node, _| !store.is_connected(*node)) {
+            reports.push(report_if_dead(state, routing, node, standing.bfd));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::net::TcpListener;
+
+    #[tokio::test]
+    async fn a_node_that_is_busy_or_stopped_refuses_no_connection() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        assert!(!is_refused(address).await);
+        drop(listener);
+        assert!(is_refused(address).await);
+    }
+
+    #[test]
+    fn a_node_withdraws_only_for_one_that_announces_and_lacks_less() {
+        let names = |letters: &str| letters.chars().map(String::from).collect();
+        for (own, other, is_announcing, withdraws) in [
+            ("a", "", true, true),
+            ("ab", "b", true, true),
+            ("a", "", false, false),
+            ("a", "a", true, false),
+            ("a", "b", true, false),
+            ("", "", true, false),
+        ] {
+            let other = Standing { lacking: names(other), is_announcing, ..Standing::default() };
+            assert_eq!(is_outdone(&names(own), &[(NodeId(2), other)].into()), withdraws, "{own}");
+        }
+    }
+}

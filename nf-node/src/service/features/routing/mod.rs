@@ -1,0 +1,63 @@
+//! Routes, neighbours, BGP and BFD of the node's router: what it announces, and its reports.
+
+mod announcements;
+mod answers;
+mod member_watch;
+mod metrics;
+
+use crate::pipe::Stages as _;
+use crate::service::messages::detours::encode;
+use crate::service::messages::envelope::names_of;
+use crate::service::messages::routing_state::RoutingQuestion;
+use crate::service::routing::misfits;
+use crate::service::scrape::{Definition, Scrape};
+use crate::service::state::feature::{Answering, Asked, Feature, StatusCounts};
+use crate::service::state::node_state::NodeState;
+use futures::future::BoxFuture;
+
+pub(super) struct Routing;
+
+impl Feature for Routing {
+    fn run<'a>(&'a self, node: &'a NodeState) -> BoxFuture<'a, ()> {
+        Box::pin(async {
+            let Some(store) = node.cluster.store() else { return };
+            tokio::select! {
+                () = announcements::run(node) => {}
+                () = member_watch::run(node, &store) => {}
+            }
+        })
+    }
+
+    fn needs_real_host(&self) -> bool {
+        true
+    }
+
+    fn questions(&self) -> &'static [&'static str] {
+        names_of::<RoutingQuestion>()
+    }
+
+    fn answer<'a>(&'a self, node: &'a NodeState, asked: Asked<'a>) -> Answering<'a> {
+        Box::pin(async move { Ok(encode(&answers::answer(node, asked.decode()?).await?)) })
+    }
+
+    fn status(&self, node: &NodeState, counts: &mut StatusCounts) {
+        let topology = node.served().default.chain.topology();
+        counts
+            .add("uplinks_down", topology.uplinks.iter().filter(|it| it.is_down()).count() as u64);
+        let Some(routing) = node.routing() else { return };
+        counts.add("attachments_misplaced", misfits(&routing.layout(), &topology).len() as u64);
+        if let Some(bgp) = answers::bgp(routing) {
+            let down = bgp.peers.iter().filter(|peer| !peer.is_established());
+            counts.add("bgp_announces_nothing", bgp.obstacle.is_some().into());
+            counts.add("bgp_sessions_down", down.count() as u64);
+        }
+    }
+
+    fn families(&self) -> &'static [Definition] {
+        metrics::Family::ALL
+    }
+
+    fn metrics<'a>(&'a self, node: &'a NodeState, scrape: &'a mut Scrape) -> BoxFuture<'a, ()> {
+        Box::pin(async { metrics::add_to(scrape, node) })
+    }
+}
