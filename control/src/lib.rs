@@ -60,7 +60,7 @@ pub use cluster::replicas::{ReplicasError, ReplicasOrder, ReplicasProgress};
 pub use cluster::rules::{ListedRule, RuleList};
 pub use cluster::sets::{LastSet, NamedSet, SetElements, SetList, SetSummary};
 pub use cluster::settings::{
-    AcceptedChange, ApplyOptions, ApplyReport, InForce, SettingsDiff, SettingsError,
+    AcceptedChange, ApplyOptions, ApplyReport, InForce, RefusedFlows, SettingsDiff, SettingsError,
 };
 pub use cluster::settings_watch::SettingsWatch;
 pub use cluster::shards::ShardsReport;

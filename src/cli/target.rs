@@ -8,6 +8,7 @@ use clap::{Args, ValueHint};
 use nearstate_control::{
     ClusterClient, DEFAULT_CLUSTER, NodeAddress, NodeAddressError, Target, TenantLookupError, Wait,
 };
+use nearstate_nf_node::config::tenant::DEFAULT_TENANT;
 use std::env;
 use std::error::Error;
 use std::ffi::OsString;
@@ -40,12 +41,17 @@ pub(super) struct TargetOptions {
 /// The flag that names the tenant of a list.
 #[derive(Clone, Debug, Args)]
 pub(super) struct TenantOption {
-    /// The tenant to look at. Default: the cluster's own chain
+    /// The tenant that the command is about. Default: the cluster's own chain
     #[arg(long, value_name = "NAME")]
     tenant: Option<String>,
 }
 
 impl TenantOption {
+    /// Returns the name, unless it is that of the cluster's own chain.
+    pub(super) fn other_than_default(&self) -> Option<&str> {
+        self.tenant.as_deref().filter(|name| *name != DEFAULT_TENANT)
+    }
+
     /// Returns a client of that tenant.
     pub(super) async fn of(&self, all: ClusterClient) -> Result<ClusterClient, TenantLookupError> {
         all.within_named(self.tenant.as_deref()).await

@@ -9,7 +9,7 @@ use crate::settings::parts::SetChange;
 use crate::settings::{ChangeOptions, ChangeReport};
 use crate::state::Api;
 use axum::extract::State;
-use nearstate_control::{SetElements, SetList};
+use nearstate_control::{ClusterClient, SetElements, SetList};
 use nearstate_nf_node::config::files::{FileContent, SettingsFile};
 use serde::Deserialize;
 use utoipa::{IntoParams, ToSchema};
@@ -35,12 +35,26 @@ async fn list_sets(State(api): State<Api>, caller: Caller) -> Result<Versioned<S
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-struct ElementQuery {
+pub(super) struct ElementQuery {
     /// The number of elements to skip.
     offset: Option<u32>,
     /// Most elements in the response.
     #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
+}
+
+impl ElementQuery {
+    pub(super) async fn page(
+        self,
+        api: &Api,
+        caller: &Caller,
+        client: &ClusterClient,
+        name: &str,
+    ) -> Result<Versioned<SetElements>, Problem> {
+        let limit = page_size(self.limit)?;
+        let set = api.paced(caller, client.named_set_again(name, api.last_set())).await??;
+        Ok(Versioned(set.version, set.elements(self.offset.unwrap_or(0) as usize, limit)))
+    }
 }
 
 /// Lists the elements of a set in order. Those that overlap or touch are joined.
@@ -55,9 +69,7 @@ async fn list_elements(
     Path(name): Path<String>,
     Query(query): Query<ElementQuery>,
 ) -> Result<Versioned<SetElements>, Problem> {
-    let limit = page_size(query.limit)?;
-    let set = api.paced(&caller, api.client().named_set_again(&name, api.last_set())).await??;
-    Ok(Versioned(set.version, set.elements(query.offset.unwrap_or(0) as usize, limit)))
+    query.page(&api, &caller, api.client(), &name).await
 }
 
 #[derive(Deserialize, ToSchema)]

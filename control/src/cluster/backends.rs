@@ -1,12 +1,10 @@
 //! The services of the load balancer, with the health and the connections of their backends.
 
-use super::document::DocumentError;
 use super::settings::SettingsError;
 use crate::client::{ClusterClient, To};
 use crate::numbers;
 use futures::future::{join, join_all};
 use nearstate_nf_node::config::chain::{BackendConfig, ServiceConfig, WhenAllDown};
-use nearstate_nf_node::config::cluster_document::ClusterDocument;
 use nearstate_nf_node::service::live::{
     BackendId, Census, Findings, LiveAnswer, LiveQuestion, Verdicts,
 };
@@ -185,8 +183,7 @@ impl ClusterClient {
     /// # Errors
     /// If the cluster is at level 0, or no node answers.
     pub async fn backends(&self) -> Result<BackendsReport, SettingsError> {
-        let document = self.settings(None).await?.document;
-        let chain = ClusterDocument::parse(&document).map_err(DocumentError::from)?.chain;
+        let chain = self.chain_in_force().await?.chain;
         if chain.services().is_empty() {
             return Ok(BackendsReport { services: Vec::new(), no_answer: Vec::new() });
         }
@@ -212,8 +209,8 @@ impl ClusterClient {
 
     async fn ask_about_backends(&self, member: &Member) -> Vec<LiveAnswer> {
         let (census, findings) = join(
-            self.send(To::member(member), &LiveQuestion::BackendCensus {}),
-            self.send(To::member(member), &LiveQuestion::BackendFindings {}),
+            self.send(To::member(member), &self.about_tenant(LiveQuestion::BackendCensus {})),
+            self.send(To::member(member), &self.about_tenant(LiveQuestion::BackendFindings {})),
         )
         .await;
         census.into_iter().chain(findings).map(|reply| reply.answer).collect()

@@ -37,7 +37,23 @@ impl Message for FileMessage {
     }
 }
 
+/// The chain of a tenant. Its files may lack their contents.
+pub(super) struct ChainInForce {
+    pub(super) version: u64,
+    pub(super) chain: ChainConfig,
+}
+
 impl ClusterClient {
+    /// Returns the chain of this client's tenant.
+    pub(super) async fn chain_in_force(&self) -> Result<ChainInForce, SettingsError> {
+        if let Some(tenant) = &self.tenant {
+            let version = tenant.record.version.number;
+            return Ok(ChainInForce { version, chain: tenant.file.chain.clone() });
+        }
+        let settings = self.settings(None).await?;
+        Ok(ChainInForce { version: settings.version, chain: chain_of(&settings.document)? })
+    }
+
     /// Gives a node a file. For two minutes, a new version of the settings may name its digest.
     ///
     /// # Errors

@@ -1,7 +1,7 @@
 //! Lists the firewall's rules with their counters.
 
 use super::document::DocumentError;
-use super::files::chain_of;
+use super::files::ChainInForce;
 use super::settings::SettingsError;
 use crate::blocking::blocking;
 use crate::client::{ClusterClient, RequestError};
@@ -57,17 +57,10 @@ impl ClusterClient {
     /// # Errors
     /// If the cluster has no settings, or no node answers.
     pub async fn rules(&self) -> Result<RuleList, SettingsError> {
-        let (version, chain) = match &self.tenant {
-            Some(tenant) => (tenant.record.version.number, tenant.file.chain.clone()),
-            None => {
-                let settings = self.settings(None).await?;
-                let mut chain = chain_of(&settings.document)?;
-                // The list does not depend on the elements of sets.
-                chain.sets.iter_mut().for_each(|set| set.file = None);
-                self.fetch_files(&mut chain).await?;
-                (settings.version, chain)
-            }
-        };
+        let ChainInForce { version, mut chain } = self.chain_in_force().await?;
+        // The list does not depend on the elements of sets.
+        chain.sets.iter_mut().for_each(|set| set.file = None);
+        self.fetch_files(&mut chain).await?;
         let firewall = chain.firewall.clone().unwrap_or_default();
         let all = blocking(move || chain.rule_set()).await.map_err(DocumentError::from)?;
         let mut no_answer = Vec::new();

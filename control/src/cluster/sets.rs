@@ -1,6 +1,6 @@
 //! Lists the named sets of addresses and ports, and their elements.
 
-use super::files::chain_of;
+use super::files::ChainInForce;
 use super::settings::SettingsError;
 use crate::blocking::blocking;
 use crate::client::ClusterClient;
@@ -92,12 +92,12 @@ impl ClusterClient {
     /// # Errors
     /// If the cluster has no settings, or no node answers.
     pub async fn sets(&self) -> Result<SetList, SettingsError> {
-        let settings = self.settings(None).await?;
+        let ChainInForce { version, chain } = self.chain_in_force().await?;
         let mut sets = Vec::new();
-        for config in chain_of(&settings.document)?.sets {
-            sets.push(self.with_content(settings.version, config).await?.summary());
+        for config in chain.sets {
+            sets.push(self.with_content(version, config).await?.summary());
         }
-        Ok(SetList { version: settings.version, sets })
+        Ok(SetList { version, sets })
     }
 
     /// Returns the set with this name.
@@ -105,10 +105,10 @@ impl ClusterClient {
     /// # Errors
     /// If there is none, or no node answers.
     pub async fn named_set(&self, name: &str) -> Result<NamedSet, SettingsError> {
-        let settings = self.settings(None).await?;
-        let config = chain_of(&settings.document)?.sets.into_iter().find(|it| it.is_named(name));
+        let ChainInForce { version, chain } = self.chain_in_force().await?;
+        let config = chain.sets.into_iter().find(|it| it.is_named(name));
         let config = config.ok_or_else(|| SettingsError::NoSet(name.to_owned()))?;
-        self.with_content(settings.version, config).await
+        self.with_content(version, config).await
     }
 
     /// Does [`Self::named_set`], unless `last` has that set of the settings in force.
@@ -118,6 +118,10 @@ impl ClusterClient {
         name: &str,
         last: &LastSet,
     ) -> Result<Arc<NamedSet>, SettingsError> {
+        // The sets of a tenant are small, and `last` may have one of `default` with the same name.
+        if self.tenant.is_some() {
+            return self.named_set(name).await.map(Arc::new);
+        }
         let settings = self.kept_settings().await?;
         let last = || last.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(read) = &*last()
@@ -137,6 +141,7 @@ impl ClusterClient {
         mut config: SetConfig,
     ) -> Result<NamedSet, SettingsError> {
         if let Some(file) = &mut config.file
+            && file.content().is_none()
             && let Some(digest) = file.digest()
         {
             file.supply(&[self.fetch_file(digest).await?]);

@@ -11,10 +11,11 @@ use crate::blocking::blocking;
 use crate::client::{ClusterClient, RequestError, To, Wait};
 use crate::flow::FlowError;
 use crate::flow::end::{EndReport, FlowSelection, NewRules, WithoutRule};
-use futures::future::join_all;
+use futures::future::{OptionFuture, join_all};
 use nearstate_nf_node::commented_document::with_adoption;
 use nearstate_nf_node::config::chain::ChainConfig;
 use nearstate_nf_node::config::cluster_document::ClusterDocument;
+use nearstate_nf_node::config::tenant::{Tenant, TenantFile};
 use nearstate_nf_node::config::warnings;
 use nearstate_nf_node::nf::rules::{RuleSet, RuleSetError};
 use nearstate_nf_node::service::live::Signatures;
@@ -194,6 +195,16 @@ pub struct AcceptedChange {
     pub version: u64,
     /// What changes for packets, one line for each effect.
     pub effects: Vec<String>,
+}
+
+/// What became of the open flows that a new chain refuses.
+#[derive(Clone, Debug, Default)]
+#[doc(hidden)]
+pub struct RefusedFlows {
+    /// Their number.
+    pub ended: usize,
+    /// Shards in which such flows may go on, because their owner did not answer.
+    pub silent_shards: Vec<ShardId>,
 }
 
 /// The members after a change.
@@ -439,12 +450,48 @@ impl ClusterClient {
         }
     }
 
+    /// Ends the open flows of a tenant that its present chain refuses.
+    ///
+    /// # Errors
+    /// If no node answers.
+    #[doc(hidden)]
+    pub async fn end_refused_flows_of(
+        &self,
+        tenant: Arc<Tenant>,
+        before: Option<&Tenant>,
+    ) -> Result<RefusedFlows, SettingsError> {
+        let chain = tenant.file.chain.clone();
+        let earlier = match before.filter(|it| it.revision != tenant.revision) {
+            Some(before) => Some(before.file.chain.clone()),
+            // The command was repeated with the flag.
+            None => {
+                let history = self.tenant_history(&tenant.file.name).await?;
+                let file = history.iter().nth_back(1).map(|it| TenantFile::parse(&it.document));
+                file.and_then(Result::ok).map(|mut file| {
+                    file.supply(&tenant.record.files);
+                    file.chain
+                })
+            }
+        };
+        let report = self.within(tenant).end_refused_flows(chain, || earlier).await?;
+        Ok(RefusedFlows { ended: report.flows, silent_shards: report.no_answer })
+    }
+
     async fn end_denied_flows(
         &self,
         document: &SettingsDocument,
         before: &Settings,
     ) -> Result<EndReport, SettingsError> {
-        let chain = document.chain()?;
+        let earlier = before.versions.iter().rfind(|it| it.document != document.text);
+        self.end_refused_flows(document.chain()?, || chain_of(&earlier?.document).ok()).await
+    }
+
+    /// `earlier` returns the chain of the last other version, if the cluster still has it.
+    async fn end_refused_flows(
+        &self,
+        chain: ChainConfig,
+        earlier: impl FnOnce() -> Option<ChainConfig>,
+    ) -> Result<EndReport, SettingsError> {
         let names = chain.function_names();
         let has = |name| names.contains(&name);
         let adopts = chain.firewall.iter().any(|it| it.adopts_open_flows == Some(true));
@@ -452,19 +499,13 @@ impl ClusterClient {
         let without_rule = if !has("firewall") {
             WithoutRule::None
         } else if invites || adopts || has("ftp") || has("tftp") {
-            let rules = self.rules_before(document, before).await;
-            rules.map_or(WithoutRule::None, WithoutRule::AllowedBy)
+            let rules = OptionFuture::from(earlier().map(|it| self.rules_of(it))).await;
+            rules.and_then(Result::ok).map_or(WithoutRule::None, WithoutRule::AllowedBy)
         } else {
             WithoutRule::All
         };
         let rules = NewRules { rules: self.rules_of(chain).await?, without_rule };
         Ok(self.end_flows(FlowSelection::Refused(Box::new(rules))).await?)
-    }
-
-    /// Returns the rules of the last version with another document, if the cluster still has them.
-    async fn rules_before(&self, new: &SettingsDocument, before: &Settings) -> Option<RuleSet> {
-        let earlier = before.versions.iter().rfind(|it| it.document != new.text)?;
-        self.rules_of(chain_of(&earlier.document).ok()?).await.ok()
     }
 
     async fn rules_of(&self, mut chain: ChainConfig) -> Result<RuleSet, SettingsError> {

@@ -1,7 +1,7 @@
 //! `nearstate backends`: shows the health and the open connections of the balancer's backends.
 
 use crate::cli::report_text::{screen_width, silent_shards, success_if, success_if_complete};
-use crate::cli::target::TargetOptions;
+use crate::cli::target::{TargetOptions, TenantOption};
 use crate::cli::{CommandResult, to_json};
 use clap::Args;
 use nearstate_control::{BackendsReport, ClusterClient, ServiceStatus};
@@ -25,6 +25,8 @@ pub(in crate::cli) struct BackendsArgs {
     address: Option<Selection>,
     #[command(flatten)]
     target: TargetOptions,
+    #[command(flatten)]
+    tenant: TenantOption,
     /// First wait until the listed backends with the weight 0 have no connections
     #[arg(long)]
     wait_drained: bool,
@@ -57,8 +59,8 @@ impl Selection {
 pub(in crate::cli) async fn run(args: &BackendsArgs) -> CommandResult {
     let client = args.target.client()?;
     let report = match args.wait_drained {
-        true => when_drained(&client, args.address).await?,
-        false => selected(&client, args.address).await?,
+        true => when_drained(&client, args).await?,
+        false => selected(&client, args).await?,
     };
     if args.json {
         println!("{:#}", to_json(&report));
@@ -76,10 +78,10 @@ pub(in crate::cli) async fn run(args: &BackendsArgs) -> CommandResult {
 
 async fn selected(
     client: &ClusterClient,
-    selection: Option<Selection>,
+    args: &BackendsArgs,
 ) -> Result<BackendsReport, Box<dyn Error>> {
-    let mut report = client.backends().await?;
-    let Some(selection) = selection else { return Ok(report) };
+    let mut report = args.tenant.of(client.clone()).await?.backends().await?;
+    let Some(selection) = args.address else { return Ok(report) };
     report.services.retain_mut(|service| {
         let is_named = selection.contains(service.address);
         service.backends.retain(|backend| is_named || selection.contains(backend.endpoint));
@@ -93,15 +95,16 @@ async fn selected(
 
 async fn when_drained(
     client: &ClusterClient,
-    selection: Option<Selection>,
+    args: &BackendsArgs,
 ) -> Result<BackendsReport, Box<dyn Error>> {
     let mut told = None;
     loop {
-        let report = selected(client, selection).await?;
+        let report = selected(client, args).await?;
         let backends = report.services.iter().flat_map(|service| &service.backends);
         let open = backends.filter(|it| it.weight == 0).map(|it| it.connections as usize);
         let open = open.reduce(usize::saturating_add).ok_or(
-            "no listed backend drains: first give it the weight 0, by `nearstate config apply`",
+            "no listed backend drains: first give it the weight 0, by `nearstate config apply` or \
+             `nearstate tenant apply`",
         )?;
         if open == 0 && report.no_answer.is_empty() {
             return Ok(report);

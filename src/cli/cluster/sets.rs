@@ -2,8 +2,10 @@
 
 use super::Query;
 use super::config::{ApplyFlags, print_applied, printable};
+use super::tenant::{applied_words, end_refused_flows, print_outcome};
 use crate::cli::CommandResult;
 use crate::cli::report_text::screen_width;
+use crate::cli::target::TenantOption;
 use clap::{Args, Subcommand, ValueHint};
 use nearstate_api::{SetChange, yield_to_rollback};
 use nearstate_control::{RequestError, SetList, SettingsDocument, SettingsError};
@@ -37,6 +39,8 @@ pub(in crate::cli) enum SetsCommand {
 pub(in crate::cli) struct ListArgs {
     #[command(flatten)]
     query: Query,
+    #[command(flatten)]
+    tenant: TenantOption,
 }
 
 /// The options that name a set.
@@ -44,6 +48,8 @@ pub(in crate::cli) struct ListArgs {
 pub(in crate::cli) struct SetArgs {
     #[command(flatten)]
     query: Query,
+    #[command(flatten)]
+    tenant: TenantOption,
     /// The name of the set
     #[arg(value_name = "SET")]
     name: String,
@@ -86,17 +92,24 @@ pub(in crate::cli) struct LoadArgs {
 pub(in crate::cli) async fn run(command: &SetsCommand) -> CommandResult {
     let mut change = SetChange::default();
     match command {
-        SetsCommand::List(ListArgs { query }) => {
-            query.print(&query.client()?.sets().await?, print_list);
+        SetsCommand::List(ListArgs { query, tenant }) => {
+            query.print(&tenant.of(query.client()?).await?.sets().await?, print_list);
             Ok(ExitCode::SUCCESS)
         }
-        SetsCommand::Show(SetArgs { query, name }) => {
-            let all = query.client()?.named_set(name).await?.elements(0, usize::MAX);
+        SetsCommand::Show(SetArgs { query, tenant, name }) => {
+            let all =
+                tenant.of(query.client()?).await?.named_set(name).await?.elements(0, usize::MAX);
             query.print(&all, |all| all.elements.iter().for_each(|element| println!("{element}")));
             Ok(ExitCode::SUCCESS)
         }
-        SetsCommand::Test(TestArgs { set: SetArgs { query, name }, element }) => {
-            let contains = query.client()?.named_set(name).await?.content.contains(element)?;
+        SetsCommand::Test(TestArgs { set: SetArgs { query, tenant, name }, element }) => {
+            let contains = tenant
+                .of(query.client()?)
+                .await?
+                .named_set(name)
+                .await?
+                .content
+                .contains(element)?;
             let text = format!("{element} is {}in {name}", if contains { "" } else { "not " });
             query.print_line(&serde_json::json!({ "contains": contains }), &text);
             Ok(if contains { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -117,6 +130,9 @@ pub(in crate::cli) async fn run(command: &SetsCommand) -> CommandResult {
 }
 
 async fn apply(set: &SetArgs, change: SetChange, how: &ApplyFlags) -> CommandResult {
+    if let Some(tenant) = set.tenant.other_than_default() {
+        return apply_to_tenant(set, tenant, change, how).await;
+    }
     let client = set.query.client()?;
     let options = how.options();
     for _ in 0..TRIES_MAX {
@@ -135,10 +151,39 @@ async fn apply(set: &SetArgs, change: SetChange, how: &ApplyFlags) -> CommandRes
     Err("the settings keep changing; try again".into())
 }
 
+async fn apply_to_tenant(
+    set: &SetArgs,
+    name: &str,
+    change: SetChange,
+    how: &ApplyFlags,
+) -> CommandResult {
+    let client = set.query.client()?;
+    let options = how.options();
+    for _ in 0..TRIES_MAX {
+        let base = client.existing_tenant(name).await?;
+        let mut change = change.clone().in_tenant(&base, &set.name)?;
+        change.note.clone_from(&options.note);
+        change.is_trial = options.dry_run;
+        let applied = client.apply_tenant(change).await;
+        let is_refused = matches!(applied, Err(RequestError::Refused { .. }));
+        if !is_refused || client.existing_tenant(name).await?.revision == base.revision {
+            let mut outcome = applied?;
+            if options.end_denied_flows && !options.dry_run {
+                end_refused_flows(&client, Some(&base), &mut outcome).await?;
+            }
+            print_outcome(&set.query, &outcome, &applied_words(&outcome, options.dry_run));
+            return Ok(ExitCode::SUCCESS);
+        }
+    }
+    Err("the tenant keeps changing; try again".into())
+}
+
 fn print_list(list: &SetList) {
     use Align::{Left, Right};
     if list.sets.is_empty() {
-        return println!("no sets: add a [[chain.set]] with `nearstate config apply`");
+        return println!(
+            "no sets: add a [[chain.set]] with `nearstate config apply` or `tenant apply`"
+        );
     }
     let mut table =
         TextTable::new(&[("set", Left), ("kind", Left), ("elements", Right), ("file", Left)]);

@@ -6,7 +6,7 @@ use crate::cli::CommandResult;
 use crate::cli::report_text::{screen_width, silent_shards, success_if};
 use clap::{Args, Subcommand, ValueHint};
 use nearstate_control::{ClusterClient, TenantList, TenantReport};
-use nearstate_nf_node::config::tenant::{DEFAULT_TENANT, TenantFile, TenantVersion};
+use nearstate_nf_node::config::tenant::{DEFAULT_TENANT, Tenant, TenantFile, TenantVersion};
 use nearstate_nf_node::service::{TenantChange, TenantOutcome};
 use nearstate_store::ShardId;
 use nearstate_text::moment::utc;
@@ -50,6 +50,9 @@ pub(in crate::cli) struct ApplyArgs {
     /// Apply only if the tenant is at this version; 0 only adds a new tenant
     #[arg(long, value_name = "VERSION")]
     after: Option<u64>,
+    /// End open flows that the new firewall rules deny. Otherwise rules decide on new flows only
+    #[arg(long)]
+    and_open_flows: bool,
 }
 
 /// The options of `nearstate tenant list`.
@@ -140,9 +143,15 @@ async fn apply(args: &ApplyArgs) -> CommandResult {
         if change.after.is_none() {
             change.after = seen_version(&client, &change.document).await?;
         }
+        let ends_flows = args.and_open_flows && !args.dry_run;
+        let name = TenantFile::parse(&change.document)?.name;
+        let before = if ends_flows { client.tenant(&name).await? } else { None };
         let applied = client.apply_tenant(change).await;
         let mut outcome =
             applied.inspect_err(|_| eprintln!("{} is not applied", path.display()))?;
+        if ends_flows {
+            end_refused_flows(&client, before.as_deref(), &mut outcome).await?;
+        }
         let what = applied_words(&outcome, args.dry_run);
         if !args.query.json {
             outcome.warnings.retain(|warning| !warned.contains(warning));
@@ -151,6 +160,22 @@ async fn apply(args: &ApplyArgs) -> CommandResult {
         print_outcome(&args.query, &outcome, &what);
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Ends the open flows that a tenant's new chain refuses, and adds that to the outcome.
+pub(super) async fn end_refused_flows(
+    client: &ClusterClient,
+    before: Option<&Tenant>,
+    outcome: &mut TenantOutcome,
+) -> Result<(), Box<dyn Error>> {
+    let tenant = client.existing_tenant(&outcome.name).await;
+    let tenant = tenant.inspect_err(|_| eprintln!("the file is applied, but open flows go on"))?;
+    let flows = client.end_refused_flows_of(tenant, before).await?;
+    outcome.effects.push(format!("{} ended", counted(flows.ended, "denied flow")));
+    if !flows.silent_shards.is_empty() {
+        outcome.warnings.push(silent_shards(&flows.silent_shards).trim_end().to_owned());
+    }
+    Ok(())
 }
 
 /// Says what `apply` has done with a file.

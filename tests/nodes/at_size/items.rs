@@ -174,10 +174,17 @@ pub(super) const fn tenant_flows(tenant: u32) -> u32 {
     if tenant == 1 { BUSY_FLOWS } else { 1 + tenant % 3 }
 }
 
+/// The tenant that also has a service.
+pub(super) const BALANCING: u32 = 3;
+const TENANT_SERVICE: &str = "load_balancer.service = [{ protocol = 'udp', \
+    address = '100.65.0.1:80', method = 'least-connections', \
+    backends = [{ endpoint = '10.0.0.200:80' }] }]";
+
 /// Returns the file of a tenant. Of all peers only the first of the large tenant exists.
 pub(super) fn tenant_file(size: &Size, number: u32) -> String {
     let (entries, is_passive, functions) = match number {
         1 => (20_000, false, format!("'meter', 'ips', 'nat']\nips.rules = ['{}']", signature(0))),
+        BALANCING => (400, true, format!("'nat', 'load-balancer']\n{TENANT_SERVICE}")),
         _ => (400, true, "'nat']".to_owned()),
     };
     let peers = lines(1..size.peers, |it| {
@@ -192,10 +199,13 @@ pub(super) fn tenant_file(size: &Size, number: u32) -> String {
          [[peer]]\naddress = '10.0.0.2'\nas = 65100\naccept = ['all']\npassive = {is_passive}\n\
          {peers}[chain]\nfunctions = ['firewall', {functions}\n{TIMEOUTS}\n\
          nat.addresses = ['{}']\n\
-         firewall.rules = ['deny out udp port 25 name mail', '{LAST_RULE}']\n",
+         set = [{{ name = 'own', elements = [{}] }}]\n\
+         firewall.rules = ['deny out udp port 25 name mail', 'deny out tcp port @own', \
+         '{LAST_RULE}']\n",
         tenant(number),
         vlan(number),
         tenant_address(number),
+        vlan(number),
     )
 }
 

@@ -1,6 +1,7 @@
 //! Tenants on running nodes: their packets, their changes, their quotas and their usage.
 
 pub(crate) mod edge;
+mod functions;
 mod lab;
 mod nat_records;
 pub(crate) mod rig;

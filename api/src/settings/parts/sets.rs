@@ -3,9 +3,11 @@
 use super::{Editor, insert, not_found, remove, set, table_at};
 use crate::problem::{Problem, ProblemKind};
 use nearstate_control::{ClusterClient, SettingsError};
-use nearstate_nf_node::config::chain::SetConfig;
+use nearstate_nf_node::config::chain::{ChainConfig, SetConfig};
 use nearstate_nf_node::config::cluster_document::ClusterDocument;
 use nearstate_nf_node::config::files::{FileContent, SettingsFile};
+use nearstate_nf_node::config::tenant::Tenant;
+use nearstate_nf_node::service::TenantChange;
 use std::collections::BTreeSet;
 use toml_edit::{Array, Item, TableLike};
 
@@ -50,6 +52,42 @@ impl SetChange {
         }
         Ok(SetEdit { name: name.to_owned(), change: self, present })
     }
+
+    /// Returns the change of a tenant's present version that does this to one of its sets.
+    ///
+    /// # Errors
+    /// If the tenant lacks the set, or an element is wrong.
+    #[doc(hidden)]
+    pub fn in_tenant(mut self, tenant: &Tenant, name: &str) -> Result<TenantChange, String> {
+        let chain = tenant.file.chain.clone();
+        let at = chain.sets.iter().position(|it| it.is_named(name));
+        let at = at.ok_or_else(|| SettingsError::NoSet(name.to_owned()).to_string())?;
+        let text = tenant.record.version.document.parse().map_err(|it| format!("{it}"))?;
+        let mut editor = Editor { text, chain };
+        let mut change = TenantChange::default();
+        let detail = |problem: Problem| problem.detail().to_owned();
+        if let Some(content) = self.file.take().as_ref().and_then(SettingsFile::content) {
+            let path = own_path(&editor.chain, at);
+            let table = table_at(&mut editor.text["chain"]["set"], at).map_err(detail)?;
+            set(table, "file", path.as_str().into());
+            change.files.insert(path, content.text().to_owned());
+        }
+        let edit = SetEdit { name: name.to_owned(), change: self, present: None };
+        editor.change_set(&edit).map_err(detail)?;
+        change.document = editor.text.to_string();
+        change.after = Some(tenant.record.version.number);
+        Ok(change)
+    }
+}
+
+/// Returns a path for the file of a set. A tenant's files go by their paths, so it shares none.
+fn own_path(chain: &ChainConfig, at: usize) -> String {
+    let SetConfig { name, file, .. } = &chain.sets[at];
+    let uses = |path: &str| chain.files().filter(|it| it.path() == path).count();
+    let kept = file.as_ref().map(|it| it.path().to_owned()).filter(|path| uses(path) == 1);
+    let numbered = (2..u32::MAX).map(|number| format!("{name}-{number}.txt"));
+    let mut new = core::iter::once(format!("{name}.txt")).chain(numbered);
+    kept.or_else(|| new.find(|path| uses(path) == 0)).expect("a chain names few files")
 }
 
 impl SetEdit {

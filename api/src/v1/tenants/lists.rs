@@ -1,4 +1,4 @@
-//! What one tenant has right now: flows, mappings, drops, alerts, functions, counters and rules.
+//! What one tenant has right now: flows, mappings, drops, alerts, functions, rules, sets, backends.
 
 use super::Named;
 use crate::access::{Caller, OrTenant, Visit};
@@ -8,12 +8,14 @@ use crate::v1::functions::CounterQuery;
 use crate::v1::input::{Path, Query};
 use crate::v1::live::ListQuery;
 use crate::v1::nat::MappingQuery;
+use crate::v1::sets::ElementQuery;
+use crate::v1::settings::Versioned;
 use axum::Json;
 use axum::extract::State;
 use axum::response::Response;
 use nearstate_control::{
-    AlertList, CounterPage, DropList, FlowList, FunctionList, MappingPage, RuleList,
-    SignatureReport,
+    AlertList, BackendsReport, CounterPage, DropList, FlowList, FunctionList, MappingPage,
+    RuleList, SetElements, SetList, SignatureReport,
 };
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
@@ -28,6 +30,9 @@ pub(super) fn routes() -> OpenApiRouter<Api> {
         .routes(routes!(list_tenant_functions))
         .routes(routes!(list_tenant_counters))
         .routes(routes!(list_tenant_rules))
+        .routes(routes!(list_tenant_sets))
+        .routes(routes!(list_tenant_elements))
+        .routes(routes!(list_tenant_backends))
 }
 
 /// Lists the flows of a tenant, as `GET /v1/flows` does.
@@ -147,4 +152,49 @@ async fn list_tenant_rules(
 ) -> Result<Json<RuleList>, Problem> {
     let Visit { caller, client, .. } = caller.visit(&api, &named.tenant).await?;
     Ok(Json(caller.shown(api.paced(&caller, client.rules()).await??)))
+}
+
+/// Lists the sets of a tenant.
+#[utoipa::path(
+    get, path = "/v1/tenants/{tenant}/sets", params(Named),
+    responses((status = OK, body = SetList, headers(("ETag" = String))))
+)]
+async fn list_tenant_sets(
+    State(api): State<Api>,
+    caller: OrTenant<Caller>,
+    Path(named): Path<Named>,
+) -> Result<Versioned<SetList>, Problem> {
+    let Visit { caller, client, .. } = caller.visit(&api, &named.tenant).await?;
+    let list = api.paced(&caller, client.sets()).await??;
+    Ok(Versioned(list.version, list))
+}
+
+/// Lists the elements of a tenant's set, as `GET /v1/sets/{name}` does.
+#[utoipa::path(
+    get, path = "/v1/tenants/{tenant}/sets/{name}",
+    params(Named, ("name" = String, Path, example = "office"), ElementQuery),
+    responses((status = OK, body = SetElements, headers(("ETag" = String))))
+)]
+async fn list_tenant_elements(
+    State(api): State<Api>,
+    caller: OrTenant<Caller>,
+    Path((tenant, name)): Path<(String, String)>,
+    Query(query): Query<ElementQuery>,
+) -> Result<Versioned<SetElements>, Problem> {
+    let Visit { caller, client, .. } = caller.visit(&api, &tenant).await?;
+    query.page(&api, &caller, &client, &name).await
+}
+
+/// Shows the open connections of a tenant's backends, as `GET /v1/backends` does.
+#[utoipa::path(
+    get, path = "/v1/tenants/{tenant}/backends", params(Named),
+    responses((status = OK, body = BackendsReport))
+)]
+async fn list_tenant_backends(
+    State(api): State<Api>,
+    caller: OrTenant<Caller>,
+    Path(named): Path<Named>,
+) -> Result<Json<BackendsReport>, Problem> {
+    let Visit { caller, client, .. } = caller.visit(&api, &named.tenant).await?;
+    Ok(Json(api.paced(&caller, client.backends()).await??))
 }

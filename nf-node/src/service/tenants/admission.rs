@@ -101,8 +101,11 @@ impl Surroundings<'_> {
         record.files = files_of(&file, change, &record)?;
         file.supply(&record.files);
         record.version.document = ClusterDocument::clean(&change.document);
+        // A ban leaves the tenant its chain, and the functions that it does not use now.
+        let is_ban = old.is_some_and(|old| has_own_chain(old) && differs_only_in_sets(old, &file));
         match change.by_tenant {
             Some(_) => record.grant.check(&file.chain)?,
+            None if is_ban => {}
             None => record.grant = file.grant(),
         }
         let last_id = if old.is_some() { self.roster.index.last_id } else { record.id };
@@ -113,7 +116,9 @@ impl Surroundings<'_> {
             let TenantVersion { number, document, .. } = tenant.record.version;
             tenant.record.version = version_after(number, document, change, self.now_s);
             tenant.record.version.keeps_tenants_chain = change.by_tenant.is_none()
-                && old.is_some_and(|old| has_own_chain(old) && !erases(old, &tenant.file));
+                && old.is_some_and(|old| {
+                    has_own_chain(old) && (is_ban || old.file.chain == tenant.file.chain)
+                });
             effects = old.map_or(Ok(Vec::new()), |old| effects_of(old, &tenant))?;
             self.place(&mut tenant, old)?;
         }
@@ -376,6 +381,13 @@ fn has_own_chain(tenant: &Tenant) -> bool {
     tenant.record.version.is_by_tenant || tenant.record.version.keeps_tenants_chain
 }
 
+/// Whether a file changes what sets contain, and nothing else.
+fn differs_only_in_sets(old: &Tenant, new: &TenantFile) -> bool {
+    let mut with_old_sets = new.clone();
+    let sets = core::mem::replace(&mut with_old_sets.chain.sets, old.file.chain.sets.clone());
+    with_old_sets == old.file && sets != old.file.chain.sets
+}
+
 /// Whether a file of the operator would replace a chain that the tenant has written.
 fn erases(old: &Tenant, new: &TenantFile) -> bool {
     let written = TenantFile::parse(&old.record.version.document);
@@ -395,11 +407,9 @@ fn effects_of(old: &Tenant, new: &Tenant) -> Result<Vec<String>, TenantError> {
         .map_err(|error| {
             refused(if error.contains("tenant") { format!("{error}. {anew}") } else { error })
         })?;
-    // The advice for the cluster's own chain names commands that a tenant lacks.
+    // The advice for the cluster's own chain names a command that a tenant lacks.
     for effect in &mut effects {
-        *effect = effect
-            .replace(" (`nearstate nat pools` shows how many mappings are left)", "")
-            .replace(" unless you also end the denied ones", "");
+        *effect = effect.replace(" (`nearstate nat pools` shows how many mappings are left)", "");
     }
     let (had, has) = (&old.record.grant, &new.record.grant);
     for (differs, effect) in [

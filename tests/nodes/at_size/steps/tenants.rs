@@ -72,6 +72,27 @@ pub(super) fn functions(site: &mut Site) {
     assert_alerts(list(&site.get(&of_large("/alerts?limit=1000"))["alerts"]));
     let metered = site.json(&format!("meter --tenant {LARGE}"));
     site.assert_count(&metered["classes"][0]["packets_out"], BUSY_FLOWS);
+    sets_and_backends(site);
+}
+
+fn sets_and_backends(site: &mut Site) {
+    let name = items::tenant(items::BALANCING);
+    let both = |command: &str, path: &str| {
+        [
+            site.json(&format!("{command} --tenant {name}")),
+            site.get(&format!("/v1/tenants/{name}{path}")),
+        ]
+    };
+    for report in both("sets list", "/sets") {
+        assert_eq!(column(list(&report["sets"]), "/name"), ["own"]);
+    }
+    for report in both("sets show own", "/sets/own") {
+        assert_eq!(report["elements"], json!([items::vlan(items::BALANCING).to_string()]));
+    }
+    for report in both("backends", "/backends") {
+        assert_eq!(column(list(&report["services"]), "/backends/0/endpoint"), ["10.0.0.200:80"]);
+        assert_eq!(report["no_answer"], json!([]));
+    }
 }
 
 pub(super) fn usage(site: &mut Site) {
