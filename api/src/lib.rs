@@ -34,5 +34,5 @@ pub use server::{
     server_url,
 };
 pub use settings::parts::{SetChange, SetEdit};
-pub use settings::yield_to_rollback;
+pub use settings::{rollback_warning, yield_to_rollback};
 pub use state::ApiOptions;

@@ -4,11 +4,11 @@
 pub(crate) mod parts;
 mod rollback;
 
-pub use rollback::yield_to_rollback;
 pub(crate) use rollback::{
     KeptDocuments, PendingRollback, check_confirmation_time, confirm, enforce_deadlines, pending,
     roll_back,
 };
+pub use rollback::{rollback_warning, yield_to_rollback};
 
 use crate::access::{Caller, Role};
 use crate::line_diff::unified_diff;

@@ -57,7 +57,10 @@ impl ClusterClient {
 
     /// Returns the real cause of a failed order: a node only refuses it or stays silent if the
     /// system shard has no majority.
-    pub(super) async fn cause_of_failed_order(&self, error: RequestError) -> RequestError {
+    pub(super) async fn cause_of_failed_order(&self, mut error: RequestError) -> RequestError {
+        if let RequestError::NoAnswer { why, .. } = &mut error {
+            why.push_str(", so the order may have taken effect");
+        }
         let refusal = match &error {
             RequestError::Refused { retry: true, .. } => error.to_string(),
             // A node without a name has not answered at all, and would only be waited for again.

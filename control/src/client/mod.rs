@@ -226,10 +226,20 @@ impl ClusterClient {
 
     async fn send_to_any<M: Message>(&self, message: &M) -> Result<Reply<M::Answer>, RequestError> {
         let mut nodes = Failover::new(self, self.preferred.load(Ordering::Relaxed));
+        let may_repeat = self.is_patient && message.is_repeatable();
+        let mut unconfirmed = None;
         loop {
-            let (position, mut connection) = nodes.next().await?;
+            let (position, mut connection) = match nodes.next().await {
+                Ok(next) => next,
+                Err(error) => {
+                    return Err(self.cause_of_failed_order(unconfirmed.ok_or(error)?).await);
+                }
+            };
             match connection.send_and_name(message).await {
                 Err(error) if error.allows_next_node(message.is_read_only()) => nodes.failed(error),
+                Err(error @ RequestError::NoAnswer { .. }) if may_repeat => {
+                    unconfirmed = Some(error)
+                }
                 result => {
                     self.preferred.store(position, Ordering::Relaxed);
                     return match result {

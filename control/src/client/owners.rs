@@ -49,9 +49,11 @@ impl ClusterClient {
         operation: impl Fn() -> F,
         may_pass: impl Fn(&T) -> bool,
     ) -> T {
-        let waiting = self.begin_waiting();
+        let mut waiting = None;
         loop {
             let result = operation().await;
+            // The first attempt may have waited for a frozen owner, or have read whole tables.
+            let waiting = waiting.get_or_insert_with(|| self.begin_waiting());
             if !self.is_patient || !may_pass(&result) || waiting.elapsed() >= OWNER_TIMEOUT {
                 return result;
             }

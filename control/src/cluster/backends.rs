@@ -183,6 +183,10 @@ impl ClusterClient {
     /// # Errors
     /// If the cluster is at level 0, or no node answers.
     pub async fn backends(&self) -> Result<BackendsReport, SettingsError> {
+        self.until_settled(|| self.backends_once(), |it| it.no_answer.is_empty()).await
+    }
+
+    async fn backends_once(&self) -> Result<BackendsReport, SettingsError> {
         let chain = self.chain_in_force().await?.chain;
         if chain.services().is_empty() {
             return Ok(BackendsReport { services: Vec::new(), no_answer: Vec::new() });

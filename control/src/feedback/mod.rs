@@ -141,6 +141,11 @@ impl Message for FeedbackQuestion {
     fn is_read_only(&self) -> bool {
         matches!(self, Self::ListDecisions { .. })
     }
+
+    /// A decision replaces the same one.
+    fn is_repeatable(&self) -> bool {
+        matches!(self, Self::AddDecision { .. }) || self.is_read_only()
+    }
 }
 
 impl ClusterClient {

@@ -127,6 +127,14 @@ impl ClusterClient {
     /// # Errors
     /// If no node answers.
     pub async fn flow_entries(&self, flow: NamedFlow) -> Result<FlowEntries, RequestError> {
+        self.until_settled(
+            || self.flow_entries_once(flow),
+            |it| it.entries.is_empty() || it.is_owned(),
+        )
+        .await
+    }
+
+    async fn flow_entries_once(&self, flow: NamedFlow) -> Result<FlowEntries, RequestError> {
         let map = self.map().await?;
         let mut survey = Survey::new(self, &map);
         let mut found = FlowEntries::read(&mut survey, flow.keys()).await;

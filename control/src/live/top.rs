@@ -114,6 +114,13 @@ impl TopWatch {
     /// # Errors
     /// If no node answers.
     pub async fn next(&mut self, limit: usize) -> Result<TopReport, RequestError> {
+        let client = self.client.clone();
+        let watch = tokio::sync::Mutex::new(self);
+        let step = || async { watch.lock().await.step(limit).await };
+        client.until_settled(step, |it| it.no_answer.is_empty()).await
+    }
+
+    async fn step(&mut self, limit: usize) -> Result<TopReport, RequestError> {
         let map = self.client.map().await?;
         let (client, filter) = (&self.client, &self.filter);
         for flow_shard in flow_shards(&map) {

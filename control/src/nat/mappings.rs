@@ -142,6 +142,15 @@ impl ClusterClient {
         filter: MappingFilter,
         limit: usize,
     ) -> Result<MappingList, RequestError> {
+        self.until_settled(|| self.nat_mappings_once(filter, limit), |it| it.no_answer.is_empty())
+            .await
+    }
+
+    async fn nat_mappings_once(
+        &self,
+        filter: MappingFilter,
+        limit: usize,
+    ) -> Result<MappingList, RequestError> {
         let mut pages = self.nat_mapping_pages(filter).await?;
         let mut mappings = Vec::new();
         let mut is_all = true;

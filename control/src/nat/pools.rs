@@ -210,6 +210,10 @@ impl ClusterClient {
     /// # Errors
     /// If no node answers.
     pub async fn nat_pools(&self, interval: Duration) -> Result<PoolsReport, RequestError> {
+        self.until_settled(|| self.nat_pools_once(interval), |it| it.no_answer.is_empty()).await
+    }
+
+    async fn nat_pools_once(&self, interval: Duration) -> Result<PoolsReport, RequestError> {
         let map = self.map().await?;
         let mut earlier = None;
         if !interval.is_zero() {

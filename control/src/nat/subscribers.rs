@@ -52,6 +52,10 @@ impl ClusterClient {
     /// # Errors
     /// If no node answers.
     pub async fn nat_subscribers(&self, limit: usize) -> Result<SubscriberList, RequestError> {
+        self.until_settled(|| self.nat_subscribers_once(limit), |it| it.no_answer.is_empty()).await
+    }
+
+    async fn nat_subscribers_once(&self, limit: usize) -> Result<SubscriberList, RequestError> {
         let counts = self.port_counts(&self.map().await?).await;
         Ok(add_up(counts, &self.pool_addresses().await, limit))
     }

@@ -44,6 +44,12 @@ impl Message for TenantQuestion {
     fn is_read_only(&self) -> bool {
         matches!(self, Self::Pages(_) | Self::Edge(_) | Self::Tenants { .. })
     }
+
+    /// A file that the cluster already has makes no version.
+    fn is_repeatable(&self) -> bool {
+        matches!(self, Self::ApplyTenant(_) | Self::ApplyEdge(_) | Self::StartMetering {})
+            || self.is_read_only()
+    }
 }
 
 impl ClusterClient {

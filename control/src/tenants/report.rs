@@ -150,7 +150,8 @@ impl ClusterClient {
         let Some(revision) = roster.tenants.values().map(|it| it.revision).max() else {
             return Ok(list);
         };
-        self.with_counts(list, name, revision).await
+        let count = || self.with_counts(list.clone(), name, revision);
+        self.until_settled(count, |it| it.silent_shards.is_empty()).await
     }
 
     /// Describes a tenant that [`Self::tenant`] has returned. The list has only that one.

@@ -140,7 +140,7 @@ pub(in crate::cli) async fn run(command: &ConfigCommand) -> CommandResult {
             let client = query.client()?;
             let options = how.options();
             let report = client.apply_settings(&read_document(file)?, &options).await?;
-            print_applied(&client, query, &options, &report).await;
+            print_new_document(&client, query, &options, report).await;
         }
         ConfigCommand::History(HistoryArgs { query }) => {
             let client = query.client()?;
@@ -151,16 +151,30 @@ pub(in crate::cli) async fn run(command: &ConfigCommand) -> CommandResult {
         ConfigCommand::Undo(UndoArgs { query, how }) => {
             let client = query.client()?;
             let options = how.options();
-            print_applied(&client, query, &options, &client.undo_settings(&options).await?).await;
+            print_new_document(&client, query, &options, client.undo_settings(&options).await?)
+                .await;
         }
         ConfigCommand::Revert(RevertArgs { query, version, how }) => {
             let client = query.client()?;
             let options = how.options();
             let report = client.revert_settings(*version, &options).await?;
-            print_applied(&client, query, &options, &report).await;
+            print_new_document(&client, query, &options, report).await;
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Does [`print_applied`] for a change that may cancel a timed rollback.
+async fn print_new_document(
+    client: &ClusterClient,
+    query: &Query,
+    options: &ApplyOptions,
+    mut report: ApplyReport,
+) {
+    if report.applied || options.dry_run {
+        report.warnings.extend(nearstate_api::rollback_warning(client).await);
+    }
+    print_applied(client, query, options, &report).await;
 }
 
 /// Reads a file or standard input, and replaces the variables of the environment in it.

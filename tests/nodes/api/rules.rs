@@ -125,6 +125,13 @@ fn a_rollback_keeps_what_commands_have_changed_in_sets_meanwhile() {
     output(&node, &format!("config apply {}", file.display()));
     client.call("POST /v1/settings/rollback").bytes(204);
     assert!(output(&node, "config show").contains("deny in udp"));
+
+    client.send("POST /v1/rules?confirm_within_s=3600", &rule).json(200);
+    edit(&node, &file, "# by a job", "# by the night's job");
+    let (_, report) = node.json(&format!("config apply {}", file.display()));
+    assert!(report["warnings"].to_string().contains("cancels its rollback"), "{report}");
+    client.call("POST /v1/settings/rollback").bytes(204);
+    assert!(output(&node, "config show").contains("night"));
 }
 
 #[test]

@@ -147,3 +147,16 @@ fn a_node_with_unusable_settings_starts_says_so_and_takes_the_correction() {
     assert_eq!(Sender::new(&node).external_of(HOST), external);
     until(problems, |said| !said.contains("settings"));
 }
+
+#[test]
+fn a_change_cannot_take_the_address_of_a_next_hop_or_of_the_router_inside() {
+    let directory = tempfile::tempdir().unwrap();
+    let nodes = crate::tenants::rig::cluster(directory.path(), 1, "");
+    let file = directory.path().join("file");
+    for (address, is_taken) in [("192.0.2.1", false), ("10.0.0.1", false), ("192.0.2.2", true)] {
+        std::fs::write(&file, super::new_owner::SERVICE.replace("198.19.9.9", address)).unwrap();
+        let output = nodes[0].run(&format!("config apply {}", file.display()));
+        assert_eq!(output.status.success(), is_taken, "{output:?}");
+        assert!(is_taken || String::from_utf8_lossy(&output.stderr).contains(address));
+    }
+}

@@ -7,6 +7,7 @@ mod environment;
 mod failures;
 mod logs;
 pub(crate) mod many_flows;
+mod new_owner;
 mod own_function;
 mod probes;
 mod records;

@@ -127,6 +127,9 @@ pub(in crate::settings) fn with_changes_of_sets(
     old: &str,
     new: &str,
 ) -> Option<String> {
+    if without_contents_of_sets(old)? != without_contents_of_sets(new)? {
+        return None;
+    }
     let [mut old, mut new] =
         [ClusterDocument::parse(old).ok()?.chain, ClusterDocument::parse(new).ok()?.chain];
     let [before, after] = [&mut old.sets, &mut new.sets].map(core::mem::take);
@@ -150,6 +153,21 @@ pub(in crate::settings) fn with_changes_of_sets(
         Ok(())
     };
     Editor::edit(earlier, repeat).ok()
+}
+
+/// Returns the rest of a document, with its comments and without its spaces.
+fn without_contents_of_sets(document: &str) -> Option<String> {
+    let strip = |editor: &mut Editor| {
+        for at in 0..editor.chain.sets.len() {
+            let table = table_at(&mut editor.text["chain"]["set"], at)?;
+            for key in ["elements", "except", "file"] {
+                table.remove(key);
+            }
+        }
+        Ok(())
+    };
+    let rest = Editor::edit(&ClusterDocument::clean(document), strip).ok()?;
+    Some(rest.split_whitespace().collect())
 }
 
 /// Returns a list with the entries that came from `old` to `new`, and without those that went.

@@ -241,3 +241,14 @@ pub async fn yield_to_rollback(client: &ClusterClient) {
         sleep(RETRY_PAUSE / 10).await;
     }
 }
+
+/// Returns a warning for a command that changes more than sets, while a change is unconfirmed.
+#[doc(hidden)]
+pub async fn rollback_warning(client: &ClusterClient) -> Option<String> {
+    let PendingRollback { by, restores, .. } =
+        Found::in_records(&client.records().await.ok()?)?.stored.pending;
+    Some(format!(
+        "the change of version {restores} by {by} is not confirmed; a change of more than the \
+         elements of sets cancels its rollback"
+    ))
+}

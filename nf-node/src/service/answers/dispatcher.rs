@@ -207,7 +207,7 @@ async fn answer_question(
             if !change.is_trial {
                 other_cluster::check_serves(state, other_cluster)?;
             }
-            new_document::apply(cluster, &state.tenants.roster(), change).await?
+            new_document::apply(cluster, &new_document::OtherHolders::of(state), change).await?
         }
         Question::MoveMember { node, address, ports } => {
             let new = NewAddress { node: NodeId(node), address, ports };

@@ -3,14 +3,19 @@
 use super::new_addresses::plan_for;
 use super::new_functions;
 use super::shared_files;
+use crate::config::chain::ChainConfig;
 use crate::config::cluster_document::ClusterDocument;
 use crate::config::files::{FileContent, digests_in};
-use crate::config::tenant::{DEFAULT_TENANT, Roster, addresses_in};
+use crate::config::tenant::{DEFAULT_TENANT, Roster, addresses_in, covers};
 use crate::config::{settings_change, static_mapping};
 use crate::packet::prefix::Prefix;
+use crate::router::layout::{Attachment, Layout};
 use crate::service::messages::refusal::Refusal;
+use crate::service::routing::Routing;
 use crate::service::state::cluster::Cluster;
 use crate::service::state::in_force::InForce;
+use crate::service::state::node_state::NodeState;
+use core::net::IpAddr;
 use nearstate_placement::messages::questions::{Answer, SettingsChange};
 use nearstate_placement::packed_text::packed_bytes;
 use nearstate_placement::system::settings::{
@@ -39,10 +44,43 @@ impl From<Refusal> for Failure {
     }
 }
 
+/// What has addresses that the chain must leave alone.
+#[derive(Default)]
+pub(crate) struct OtherHolders {
+    roster: Arc<Roster>,
+    layout: Option<Arc<Layout>>,
+}
+
+impl OtherHolders {
+    pub(crate) fn of(state: &NodeState) -> Self {
+        Self { roster: state.tenants.roster(), layout: state.routing().map(Routing::layout) }
+    }
+}
+
+/// Refuses a new address of the chain that the router or one of its next hops has.
+fn check_router(layout: &Layout, old: &ChainConfig, new: &ChainConfig) -> Result<(), Refusal> {
+    let [old, new] = [old, new].map(addresses_in);
+    let is_taken = |address: &IpAddr| {
+        covers(&new, &Prefix::alone(*address)) && !covers(&old, &Prefix::alone(*address))
+    };
+    for Attachment { name, config, .. } in layout.attachments() {
+        let own = config.addresses.iter().map(|it| it.address).chain(config.node_addresses.clone());
+        let taken = Vec::from_iter(own.filter(is_taken).map(Into::into));
+        layout.check_external(&taken).map_err(Refusal::for_good)?;
+        if let Some(hop) = config.routes.iter().map(|route| route.via).find(is_taken) {
+            return Err(Refusal::for_good(format!(
+                "{hop} is a next hop on the attachment {name}, and the nodes would answer in its \
+                 place: choose an address of the cluster"
+            )));
+        }
+    }
+    Ok(())
+}
+
 /// Checks a change of the settings, and applies it unless it is only a trial.
 pub(crate) async fn apply(
     cluster: &Cluster,
-    roster: &Roster,
+    others: &OtherHolders,
     mut change: SettingsChange,
 ) -> Result<Answer, Refusal> {
     static_mapping::check_single_ports(&change.document).map_err(Refusal::for_good)?;
@@ -51,7 +89,7 @@ pub(crate) async fn apply(
     }
     for _ in 0..APPLIES_MAX {
         let settings = cluster.view.settings();
-        match try_change(cluster, roster, &change, &settings, cluster.view.map().slots).await {
+        match try_change(cluster, others, &change, &settings, cluster.view.map().slots).await {
             // The newer version may have the same document, as after a NAT has lost an address.
             Err(Failure::Settings(SettingsRefusal::Changed(_)))
                 if settings.is_in_force(change.after) =>
@@ -73,7 +111,7 @@ pub(super) async fn apply_once(
     settings: &Arc<Settings>,
     slots: u32,
 ) -> Result<(), Refusal> {
-    match try_change(cluster, &Roster::default(), change, settings, slots).await {
+    match try_change(cluster, &OtherHolders::default(), change, settings, slots).await {
         Ok(_) => Ok(()),
         Err(Failure::Settings(refusal)) => Err(Refusal::for_now(refusal)),
         Err(Failure::Other(refusal)) => Err(refusal),
@@ -82,7 +120,7 @@ pub(super) async fn apply_once(
 
 async fn try_change(
     cluster: &Cluster,
-    roster: &Roster,
+    others: &OtherHolders,
     change: &SettingsChange,
     settings: &Arc<Settings>,
     slots: u32,
@@ -103,13 +141,13 @@ async fn try_change(
     let contents: Vec<_> = files.iter().cloned().chain(earlier).collect();
     // A founder takes saved settings before it writes the first map.
     let has_flows = cluster.view.map().is_formed();
-    let checked =
-        world::compute(
-            async move { check_document(&known, &document, &contents, slots, has_flows) },
-        );
+    let layout = others.layout.clone();
+    let checked = world::compute(async move {
+        check_document(&known, &document, &contents, layout.as_deref(), slots, has_flows)
+    });
     let Checked { effects, address_plan, added, addresses } =
         checked.await.map_err(Refusal::for_now)??;
-    if let Some((tenant, prefix)) = roster.claimant(&addresses, DEFAULT_TENANT) {
+    if let Some((tenant, prefix)) = others.roster.claimant(&addresses, DEFAULT_TENANT) {
         let reason = format!("{prefix} overlaps an address of the tenant {tenant}: choose others");
         return Err(Refusal::for_good(reason).into());
     }
@@ -160,6 +198,7 @@ fn check_document(
     settings: &Settings,
     document: &str,
     files: &[FileContent],
+    layout: Option<&Layout>,
     slots: u32,
     has_flows: bool,
 ) -> Result<Checked, Refusal> {
@@ -170,6 +209,7 @@ fn check_document(
     // The plan would take a missing table for the removal of all addresses.
     new.check_sections().map_err(Refusal::for_good)?;
     let mut effects = settings_change::effects(&now.newest, &new).map_err(Refusal::for_good)?;
+    layout.map_or(Ok(()), |layout| check_router(layout, &now.newest, &new))?;
     let planned = plan_for(settings, &now, &new, slots, has_flows)?;
     effects.extend(planned.effects);
     let address_plan = planned.tables.text_with(&planned.plan);

@@ -67,30 +67,17 @@ pub(super) fn drain(site: &mut Site) {
     wait_for_own_shards(site);
 }
 
-/// Gives an order that makes a version of the settings.
-///
-/// On a busy host that can cost the system shard its owner, and commands do not yet outlast this.
-fn order(site: &Site, words: &str) -> Value {
-    let first = site.attempt(&format!("{words} --json"));
-    if !first.errors.contains("it may still take effect") {
-        return serde_json::from_str(&first.output).expect("the order succeeds");
-    }
-    println!("`{words}` has met a change of the owner, and is repeated");
-    site.settle();
-    site.json(words)
-}
-
 /// All nodes have joined by now, with tables that are larger than the founder's were.
 pub(super) fn capacity(site: &mut Site) {
     let wanted = site.size.table_capacity + SPARE_ENTRIES;
-    assert_eq!(order(site, &format!("capacity {wanted}"))["capacity"], wanted);
+    assert_eq!(site.json(&format!("capacity {wanted}"))["capacity"], wanted);
     site.until("store stat", |report| report["shards"][1]["table"]["capacity"] == wanted);
     wait_for_settings(site);
 }
 
 pub(super) fn add_shard(site: &mut Site) {
     keeping_flows(site, || {
-        assert_eq!(order(site, &format!("shards {}", SHARDS + 1))["wanted"], SHARDS + 1);
+        assert_eq!(site.json(&format!("shards {}", SHARDS + 1))["wanted"], SHARDS + 1);
         site.until("slots", |report| report["shards"][2]["count"].as_u64() >= Some(21));
         // The end of the change is a version of the settings, and a rebalance needs that.
         site.until("rebalance --dry-run --measure 1", |plan| plan["nodes"].is_array());
