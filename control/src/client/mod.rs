@@ -243,7 +243,13 @@ impl ClusterClient {
                 result => {
                     self.preferred.store(position, Ordering::Relaxed);
                     return match result {
-                        Err(error) if !message.is_read_only() => {
+                        Err(mut error) if !message.is_read_only() => {
+                            if let RequestError::Refused { reason, .. } = &mut error
+                                && unconfirmed.is_some()
+                            {
+                                reason
+                                    .push_str("; the order may have taken effect by another node");
+                            }
                             Err(self.cause_of_failed_order(error).await)
                         }
                         result => result,

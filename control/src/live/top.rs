@@ -114,6 +114,10 @@ impl TopWatch {
     /// # Errors
     /// If no node answers.
     pub async fn next(&mut self, limit: usize) -> Result<TopReport, RequestError> {
+        // An outage that has outlasted one wait must not slow each further step.
+        if self.shards.values().any(|top| matches!(top.gap, Some(Gap::NoAnswer))) {
+            return self.step(limit).await;
+        }
         let client = self.client.clone();
         let watch = tokio::sync::Mutex::new(self);
         let step = || async { watch.lock().await.step(limit).await };

@@ -45,10 +45,14 @@ impl Message for TenantQuestion {
         matches!(self, Self::Pages(_) | Self::Edge(_) | Self::Tenants { .. })
     }
 
-    /// A file that the cluster already has makes no version.
     fn is_repeatable(&self) -> bool {
-        matches!(self, Self::ApplyTenant(_) | Self::ApplyEdge(_) | Self::StartMetering {})
-            || self.is_read_only()
+        match self {
+            // A file that the cluster has makes no version. But a second copy that names a version
+            // is refused, and only a change of a set then looks again.
+            Self::ApplyTenant(it) | Self::ApplyEdge(it) => it.after.is_none() || it.is_of_set,
+            Self::StartMetering {} => true,
+            _ => self.is_read_only(),
+        }
     }
 }
 

@@ -10,8 +10,8 @@ use crate::cli::report_text::{addresses_wait, silent_shards};
 use clap::{Args, Subcommand, ValueHint};
 use nearstate_api::unified_diff;
 use nearstate_control::{
-    ApplyOptions, ApplyReport, ClusterClient, DocumentError, SettingsDocument, SettingsHistory,
-    SettingsReport, ValueChange, VersionSource,
+    ApplyOptions, ApplyReport, ClusterClient, DocumentError, SettingsDocument, SettingsError,
+    SettingsHistory, SettingsReport, ValueChange, VersionSource,
 };
 use nearstate_nf_node::config::{text, variables};
 use nearstate_text::counted;
@@ -139,8 +139,8 @@ pub(in crate::cli) async fn run(command: &ConfigCommand) -> CommandResult {
         ConfigCommand::Apply(ApplyArgs { file: FileArgs { query, file }, how }) => {
             let client = query.client()?;
             let options = how.options();
-            let report = client.apply_settings(&read_document(file)?, &options).await?;
-            print_new_document(&client, query, &options, report).await;
+            let document = read_document(file)?;
+            replace(&client, query, &options, client.apply_settings(&document, &options)).await?;
         }
         ConfigCommand::History(HistoryArgs { query }) => {
             let client = query.client()?;
@@ -151,30 +151,30 @@ pub(in crate::cli) async fn run(command: &ConfigCommand) -> CommandResult {
         ConfigCommand::Undo(UndoArgs { query, how }) => {
             let client = query.client()?;
             let options = how.options();
-            print_new_document(&client, query, &options, client.undo_settings(&options).await?)
-                .await;
+            replace(&client, query, &options, client.undo_settings(&options)).await?;
         }
         ConfigCommand::Revert(RevertArgs { query, version, how }) => {
             let client = query.client()?;
             let options = how.options();
-            let report = client.revert_settings(*version, &options).await?;
-            print_new_document(&client, query, &options, report).await;
+            replace(&client, query, &options, client.revert_settings(*version, &options)).await?;
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Does [`print_applied`] for a change that may cancel a timed rollback.
-async fn print_new_document(
+/// Makes a change that may cancel a timed rollback, and prints its report.
+async fn replace(
     client: &ClusterClient,
     query: &Query,
     options: &ApplyOptions,
-    mut report: ApplyReport,
-) {
-    if report.applied || options.dry_run {
-        report.warnings.extend(nearstate_api::rollback_warning(client).await);
-    }
+    change: impl Future<Output = Result<ApplyReport, SettingsError>>,
+) -> Result<(), SettingsError> {
+    // After the change, a server may already have cancelled it.
+    let (warning, report) = tokio::join!(biased; nearstate_api::rollback_warning(client), change);
+    let mut report = report?;
+    report.warnings.extend(warning.filter(|_| report.applied || options.dry_run));
     print_applied(client, query, options, &report).await;
+    Ok(())
 }
 
 /// Reads a file or standard input, and replaces the variables of the environment in it.

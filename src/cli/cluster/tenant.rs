@@ -5,7 +5,7 @@ use super::config::{printable, read_text};
 use crate::cli::CommandResult;
 use crate::cli::report_text::{screen_width, silent_shards, success_if};
 use clap::{Args, Subcommand, ValueHint};
-use nearstate_control::{ClusterClient, TenantList, TenantReport};
+use nearstate_control::{ClusterClient, RequestError, TenantList, TenantReport};
 use nearstate_nf_node::config::tenant::{DEFAULT_TENANT, Tenant, TenantFile, TenantVersion};
 use nearstate_nf_node::service::{TenantChange, TenantOutcome};
 use nearstate_store::ShardId;
@@ -147,8 +147,14 @@ async fn apply(args: &ApplyArgs) -> CommandResult {
         let name = TenantFile::parse(&change.document)?.name;
         let before = if ends_flows { client.tenant(&name).await? } else { None };
         let applied = client.apply_tenant(change).await;
-        let mut outcome =
-            applied.inspect_err(|_| eprintln!("{} is not applied", path.display()))?;
+        let mut outcome = applied.inspect_err(|error| {
+            let is_refused = matches!(error, RequestError::Refused { retry: false, .. });
+            eprintln!(
+                "{} is not {}",
+                path.display(),
+                if is_refused { "applied" } else { "confirmed" }
+            );
+        })?;
         if ends_flows {
             end_refused_flows(&client, before.as_deref(), &mut outcome).await?;
         }
@@ -256,8 +262,12 @@ async fn show(
                 "warning: the history lacks the files that this version names, and `apply` reads \
                  them anew"
             );
+        } else if names_files {
+            eprintln!(
+                "warning: `apply` reads the files that this one names anew, also after `sets load`"
+            );
         }
-        let is_marked = version.is_none() && found.is_by_tenant;
+        let is_marked = version.is_none() && (found.is_by_tenant || found.keeps_tenants_chain);
         let head = if is_marked { version_line(name, found.number) } else { String::new() };
         query.print(&version_json(&found), |_| print!("{head}{}", found.document));
         return Ok(ExitCode::SUCCESS);

@@ -146,7 +146,12 @@ fn another_node_rolls_back_after_more_bans_than_the_history_keeps() {
     first.client.send("POST /v1/rules?confirm_within_s=3600", &rule).json(200);
     (1..=70).map(ban).for_each(drop);
     assert!(refusal(&first.node, "config revert 3").contains("there is no version 3"));
-    second.client.call("POST /v1/settings/rollback").bytes(204);
+    // A server that starts now lacks the earlier version, and leaves the work to the others.
+    let late =
+        super::start(directory, "n3", &join(directory, "n3", &first.node.listen), "tls = 'off'");
+    let client = late.client.with_token(&output(&first.node, "token create late --role operator"));
+    client.wait_until_served();
+    client.call("POST /v1/settings/rollback").bytes(204);
     assert!(!output(&second.node, "config show").contains("deny in tcp"));
     assert_eq!(second.client.get("/v1/sets")["sets"][0]["size"], 72);
 }

@@ -75,6 +75,7 @@ impl SetChange {
         let edit = SetEdit { name: name.to_owned(), change: self, present: None };
         editor.change_set(&edit).map_err(detail)?;
         change.document = editor.text.to_string();
+        change.is_of_set = true;
         change.after = Some(tenant.record.version.number);
         Ok(change)
     }

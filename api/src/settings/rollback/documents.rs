@@ -32,7 +32,11 @@ impl Documents {
         let Some(earlier) = kept_version(api, stored.pending.restores).await? else {
             return Ok(None);
         };
-        let changed = kept_version(api, earlier.version + 1).await?;
+        let mut changed = kept_version(api, earlier.version + 1).await?;
+        // A change of capacity or of shards is a version with the same document.
+        while let Some(same) = changed.take_if(|it| it.document == earlier.document) {
+            changed = kept_version(api, same.version + 1).await?;
+        }
         let changed = changed.filter(|it| hash_of(&it.document) == stored.document);
         Ok(changed.map(|changed| Self::keep(api, stored, earlier.document, changed.document)))
     }

@@ -21,6 +21,9 @@ use tokio::time::sleep;
 const BY_CALLER: &str = "rolled back";
 const BY_DEADLINE: &str = "not confirmed in time";
 
+/// How long a server without the documents leaves a claimed rollback to the others.
+const OTHERS_MS: u64 = 15_000;
+
 /// What became of one attempt to restore a version.
 enum Attempt {
     Restored,
@@ -28,6 +31,8 @@ enum Attempt {
     Refused(Problem),
     /// An operator has put other settings in force.
     Overruled,
+    /// Neither the history nor this server has the documents. Another server may have them.
+    WithoutDocuments,
 }
 
 /// Claims the record, restores the earlier version, and removes the record. After an error the
@@ -49,6 +54,14 @@ pub(super) async fn restore(api: &Api, found: Found, by: Option<&Caller>) -> Res
         let problem = match attempt(api, &stored, &in_force, by).await? {
             Attempt::Restored => break None,
             Attempt::Refused(problem) => problem,
+            Attempt::WithoutDocuments if now_ms() < stored.due_ms() + OTHERS_MS => {
+                sleep(RETRY_PAUSE).await;
+                continue;
+            }
+            Attempt::WithoutDocuments => {
+                let detail = "that version is no longer kept: take the change back by hand";
+                break Some(Problem::new(ProblemKind::Refused, detail));
+            }
             Attempt::Overruled => {
                 let action = "cancel a rollback, because other settings are in force";
                 return finish(api, revision, AuditEntry::done(by, action)).await;
@@ -100,12 +113,16 @@ async fn attempt(
     options.note = if by.is_some() { BY_CALLER } else { BY_DEADLINE }.into();
     let result = if is_unchanged && kept_version(api, version).await?.is_some() {
         api.client().revert_settings(version, &options).await
-    } else if let Some(documents) = Documents::of(api, stored).await?
-        && let Some(document) = documents.with_later_sets(in_force)?
-    {
+    } else if let Some(documents) = Documents::of(api, stored).await? {
+        let Some(document) = documents.with_later_sets(in_force)? else {
+            return Ok(Attempt::Overruled);
+        };
         api.client().apply_settings(&document, &options).await
-    } else {
+    } else if in_force.applied_as <= version {
+        // The change has never taken effect.
         return Ok(Attempt::Overruled);
+    } else {
+        return Ok(Attempt::WithoutDocuments);
     };
     match result.map_err(Problem::from) {
         Ok(_) => Ok(Attempt::Restored),

@@ -25,6 +25,10 @@ pub struct TenantChange {
     pub is_trial: bool,
     /// The name of the tenant, if it asks by itself. It may then change only its own `[chain]`.
     pub by_tenant: Option<String>,
+    /// Whether the operator changes only what a set contains, in the version `after`.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub is_of_set: bool,
 }
 
 /// What a change of a tenant has done.

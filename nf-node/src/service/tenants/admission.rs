@@ -102,7 +102,7 @@ impl Surroundings<'_> {
         file.supply(&record.files);
         record.version.document = ClusterDocument::clean(&change.document);
         // A ban leaves the tenant its chain, and the functions that it does not use now.
-        let is_ban = old.is_some_and(|old| has_own_chain(old) && differs_only_in_sets(old, &file));
+        let is_ban = change.is_of_set && old.is_some();
         match change.by_tenant {
             Some(_) => record.grant.check(&file.chain)?,
             None if is_ban => {}
@@ -117,7 +117,7 @@ impl Surroundings<'_> {
             tenant.record.version = version_after(number, document, change, self.now_s);
             tenant.record.version.keeps_tenants_chain = change.by_tenant.is_none()
                 && old.is_some_and(|old| {
-                    has_own_chain(old) && (is_ban || old.file.chain == tenant.file.chain)
+                    has_own_chain(old) && (is_ban || !erases(old, &tenant.file))
                 });
             effects = old.map_or(Ok(Vec::new()), |old| effects_of(old, &tenant))?;
             self.place(&mut tenant, old)?;
@@ -381,17 +381,13 @@ fn has_own_chain(tenant: &Tenant) -> bool {
     tenant.record.version.is_by_tenant || tenant.record.version.keeps_tenants_chain
 }
 
-/// Whether a file changes what sets contain, and nothing else.
-fn differs_only_in_sets(old: &Tenant, new: &TenantFile) -> bool {
-    let mut with_old_sets = new.clone();
-    let sets = core::mem::replace(&mut with_old_sets.chain.sets, old.file.chain.sets.clone());
-    with_old_sets == old.file && sets != old.file.chain.sets
-}
-
 /// Whether a file of the operator would replace a chain that the tenant has written.
 fn erases(old: &Tenant, new: &TenantFile) -> bool {
-    let written = TenantFile::parse(&old.record.version.document);
-    has_own_chain(old) && written.is_ok_and(|old| old.chain != new.chain)
+    // The chain of the new file may or may not have the contents of its files yet.
+    let written = || TenantFile::parse(&old.record.version.document);
+    has_own_chain(old)
+        && old.file.chain != new.chain
+        && written().is_ok_and(|old| old.chain != new.chain)
 }
 
 /// Explains a change, unless the tenant cannot take it with its present state.

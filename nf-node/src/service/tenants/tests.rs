@@ -332,8 +332,10 @@ fn a_ban_of_the_operator_leaves_a_tenant_its_chain_and_its_grant() {
     let own = file("acme", 100, "203.0.113.8") + "[[chain.set]]\nname = 'a'\nelements = []\n";
     cluster.apply(&own, Some("acme")).unwrap();
     let document = own.replace("[]", "['192.0.2.9']");
-    let ban = TenantChange { document, after: Some(2), ..TenantChange::default() };
+    let ban = TenantChange { document, after: Some(2), is_of_set: true, ..TenantChange::default() };
     let record = cluster.around(|it| it.admit(&ban)).unwrap().tenant.record;
     assert!(record.version.keeps_tenants_chain && !record.version.is_by_tenant);
     assert_eq!(record.grant, cluster.0.tenants["acme"].record.grant);
+    let repeated = TenantChange { document: own, ..ban };
+    assert!(cluster.around(|it| it.admit(&repeated)).unwrap().is_unchanged);
 }

@@ -22,6 +22,8 @@ const LIFETIME_MS_MIN: u64 = 100;
 const LIFETIME_MS_MAX: u64 = 30_000;
 /// Shortest time between two rounds of least connections.
 const ROUND_MS_MIN: u64 = 500;
+/// From this level on, all members count the connections of further tenants.
+const FURTHER_LEVEL: u32 = 3;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The counts of all tenants, which answer further questions for a time.
@@ -101,7 +103,8 @@ pub(super) async fn feed_pipes(balancer: &Balancer, state: &NodeState) {
         // Without a whole count, pipes go on adding their choices to the last one.
         if all.missing(&map).is_empty() {
             all.further.insert(served.default.id().0, all.connections);
-            for tenant in served.all() {
+            let has_further = state.cluster.view.settings().level >= FURTHER_LEVEL;
+            for tenant in served.all().filter(|it| it.is_default() || has_further) {
                 let counts = all.further.remove(&tenant.id().0).unwrap_or_default();
                 for service in counted_services(tenant) {
                     counts.impose(service, tenant.chain.chain(), all.pipes);
