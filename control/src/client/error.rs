@@ -110,11 +110,6 @@ impl RequestError {
         !reason.starts_with(ONLY_STARTING)
     }
 
-    /// Whether a node that has answered before has fallen silent.
-    pub(super) const fn is_silence_of_member(&self) -> bool {
-        matches!(self, Self::NoAnswer { node, .. } if node.name.is_some())
-    }
-
     /// Whether another node may get the message that was sent and failed with this error.
     pub(super) fn allows_next_node(&self, is_read_only: bool) -> bool {
         match self {

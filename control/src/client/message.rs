@@ -115,9 +115,9 @@ impl Message for Question {
 
     fn is_repeatable(&self) -> bool {
         match self {
-            // The cluster takes a document once, and only in place of the version that it names.
-            Self::ApplySettings(change) if change.after != 0 => true,
-            Self::SetReplicas { .. }
+            // A document that the cluster has makes no version.
+            Self::ApplySettings(_)
+            | Self::SetReplicas { .. }
             | Self::SetTableCapacity { .. }
             | Self::SetShards { .. }
             | Self::RaiseLevel {} => true,

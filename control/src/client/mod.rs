@@ -38,6 +38,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::time::Instant;
 use wait::WaitHook;
 
 /// Time that a node waits for a newer map before it answers that there is none.
@@ -235,9 +236,14 @@ impl ClusterClient {
                     return Err(self.cause_of_failed_order(unconfirmed.ok_or(error)?).await);
                 }
             };
+            let sent = Instant::now();
             match connection.send_and_name(message).await {
                 Err(error) if error.allows_next_node(message.is_read_only()) => nodes.failed(error),
-                Err(error @ RequestError::NoAnswer { .. }) if may_repeat => {
+                // The connection has broken. A node that is only frozen could carry the order out
+                // after later ones, so the operator must hear of a timeout.
+                Err(error @ RequestError::NoAnswer { .. })
+                    if may_repeat && sent.elapsed() < message.timeout() =>
+                {
                     unconfirmed = Some(error)
                 }
                 result => {

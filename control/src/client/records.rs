@@ -88,7 +88,7 @@ impl ClusterClient {
     /// Does [`Self::change_records`] for a change that only sets values, and so may be repeated.
     pub(crate) async fn set_records(&self, change: &RecordChange) -> Result<u64, RecordsError> {
         let may_pass = |result: &Result<u64, RecordsError>| match result {
-            Err(RecordsError::Request(error)) => error.may_pass() || error.is_silence_of_member(),
+            Err(RecordsError::Request(error)) => error.may_pass(),
             _ => false,
         };
         self.repeat(|| self.change_records(change), may_pass).await

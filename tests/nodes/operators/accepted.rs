@@ -153,10 +153,17 @@ fn a_change_cannot_take_the_address_of_a_next_hop_or_of_the_router_inside() {
     let directory = tempfile::tempdir().unwrap();
     let nodes = crate::tenants::rig::cluster(directory.path(), 1, "");
     let file = directory.path().join("file");
-    for (address, is_taken) in [("192.0.2.1", false), ("10.0.0.1", false), ("192.0.2.2", true)] {
-        std::fs::write(&file, super::new_owner::SERVICE.replace("198.19.9.9", address)).unwrap();
+    for (old, new, refusal) in [
+        ("198.19.9.9", "192.0.2.1", "192.0.2.1 is a next hop"),
+        ("protocol", "source_nat = ['192.0.2.1']\nprotocol", "192.0.2.1 is a next hop"),
+        ("198.19.9.9", "10.0.0.1", "address 10.0.0.1 inside"),
+        ("198.19.0.0/28", "192.0.2.255", "is the broadcast address"),
+        ("10.0.0.9", "10.0.0.1", "is the router's own address"),
+        ("198.19.9.9", "192.0.2.2", ""),
+    ] {
+        std::fs::write(&file, super::new_owner::SERVICE.replace(old, new)).unwrap();
         let output = nodes[0].run(&format!("config apply {}", file.display()));
-        assert_eq!(output.status.success(), is_taken, "{output:?}");
-        assert!(is_taken || String::from_utf8_lossy(&output.stderr).contains(address));
+        assert_eq!(output.status.success(), refusal.is_empty(), "{output:?}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains(refusal), "{output:?}");
     }
 }

@@ -3,6 +3,7 @@
 use crate::process::Node;
 use crate::tenants::rig::{Wire, apply, cluster, tenant};
 use nearstate_store::Epoch;
+use rustix::process::Signal;
 use std::process::Stdio;
 
 pub(super) const SERVICE: &str = "[chain]\nfunctions = ['firewall', 'nat', 'load-balancer']\n\
@@ -45,4 +46,17 @@ fn lists_and_changes_wait_for_the_next_owner() {
         ];
         all_succeed(&nodes[0], &commands);
     }
+}
+
+#[test]
+fn a_file_without_a_version_is_applied_once_beside_a_frozen_owner() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = cluster(directory.path(), 3, "");
+    let file = directory.path().join("file");
+    std::fs::write(&file, SERVICE).unwrap();
+    let map = nodes[0].map_with(Epoch(0), |map| map.shards[0].owner.is_some());
+    nodes.sort_by_key(|node| Some(node.id) == map.shards[0].owner.map(|(id, _)| id));
+    nodes[2].signal(Signal::STOP);
+    all_succeed(&nodes[0], &[&format!("config apply {}", file.display())]);
+    assert_eq!(nodes[0].json("config history").1["versions"].as_array().unwrap().len(), 2);
 }

@@ -16,6 +16,7 @@ pub(crate) mod preparation;
 pub(crate) mod rebalancing;
 pub(crate) mod reload;
 pub(crate) mod replica_count;
+mod router_addresses;
 pub(crate) mod shard_count;
 pub(crate) mod shared_files;
 pub(crate) mod slot_following;

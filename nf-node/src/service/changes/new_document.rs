@@ -2,20 +2,19 @@
 
 use super::new_addresses::plan_for;
 use super::new_functions;
+use super::router_addresses;
 use super::shared_files;
-use crate::config::chain::ChainConfig;
 use crate::config::cluster_document::ClusterDocument;
 use crate::config::files::{FileContent, digests_in};
-use crate::config::tenant::{DEFAULT_TENANT, Roster, addresses_in, covers};
+use crate::config::tenant::{DEFAULT_TENANT, Roster, addresses_in};
 use crate::config::{settings_change, static_mapping};
 use crate::packet::prefix::Prefix;
-use crate::router::layout::{Attachment, Layout};
+use crate::router::layout::Layout;
 use crate::service::messages::refusal::Refusal;
 use crate::service::routing::Routing;
 use crate::service::state::cluster::Cluster;
 use crate::service::state::in_force::InForce;
 use crate::service::state::node_state::NodeState;
-use core::net::IpAddr;
 use nearstate_placement::messages::questions::{Answer, SettingsChange};
 use nearstate_placement::packed_text::packed_bytes;
 use nearstate_placement::system::settings::{
@@ -55,26 +54,6 @@ impl OtherHolders {
     pub(crate) fn of(state: &NodeState) -> Self {
         Self { roster: state.tenants.roster(), layout: state.routing().map(Routing::layout) }
     }
-}
-
-/// Refuses a new address of the chain that the router or one of its next hops has.
-fn check_router(layout: &Layout, old: &ChainConfig, new: &ChainConfig) -> Result<(), Refusal> {
-    let [old, new] = [old, new].map(addresses_in);
-    let is_taken = |address: &IpAddr| {
-        covers(&new, &Prefix::alone(*address)) && !covers(&old, &Prefix::alone(*address))
-    };
-    for Attachment { name, config, .. } in layout.attachments() {
-        let own = config.addresses.iter().map(|it| it.address).chain(config.node_addresses.clone());
-        let taken = Vec::from_iter(own.filter(is_taken).map(Into::into));
-        layout.check_external(&taken).map_err(Refusal::for_good)?;
-        if let Some(hop) = config.routes.iter().map(|route| route.via).find(is_taken) {
-            return Err(Refusal::for_good(format!(
-                "{hop} is a next hop on the attachment {name}, and the nodes would answer in its \
-                 place: choose an address of the cluster"
-            )));
-        }
-    }
-    Ok(())
 }
 
 /// Checks a change of the settings, and applies it unless it is only a trial.
@@ -209,7 +188,7 @@ fn check_document(
     // The plan would take a missing table for the removal of all addresses.
     new.check_sections().map_err(Refusal::for_good)?;
     let mut effects = settings_change::effects(&now.newest, &new).map_err(Refusal::for_good)?;
-    layout.map_or(Ok(()), |layout| check_router(layout, &now.newest, &new))?;
+    layout.map_or(Ok(()), |layout| router_addresses::check(layout, &now.newest, &new))?;
     let planned = plan_for(settings, &now, &new, slots, has_flows)?;
     effects.extend(planned.effects);
     let address_plan = planned.tables.text_with(&planned.plan);
