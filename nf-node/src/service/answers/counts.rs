@@ -138,7 +138,7 @@ pub(crate) const LOAD_COUNTS: &[LoadCount] = &[
     LoadCount {
         name: "second_probes_skipped",
         kind: CountKind::Counter,
-        help: "Ended connections whose hosts were probed only once, because too many ended.",
+        help: "Ended connections that got only one probe, because too many ended at once.",
         read: |load| load.second_probes_skipped.load(Ordering::Relaxed),
     },
     LoadCount {
