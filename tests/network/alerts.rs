@@ -173,10 +173,12 @@ fn exhausted_ports(cluster: &mut Cluster) {
 fn a_full_disk(cluster: &mut Cluster) {
     cluster.nodes.clear();
     let directory = cluster.rig.directory.path();
-    let (file, own) =
-        (directory.join("n1.toml"), format!("state-directory = \"{}", directory.display()));
-    let config = std::fs::read_to_string(&file).unwrap().replace(&own, &format!("{own}/small"));
-    std::fs::write(file, format!("durability = 'disk'\n{config}")).unwrap();
+    // The node forms a new cluster, which the mark of the old one would prevent.
+    std::fs::remove_file(directory.join("network.n1.formed")).unwrap();
+    let file = directory.join("n1.toml");
+    let config = std::fs::read_to_string(&file).unwrap();
+    let logs = format!("durability = 'disk'\nlog-directory = '{}/small'\n", directory.display());
+    std::fs::write(file, logs + &config).unwrap();
     let script = format!(
         "mkdir small && mount -t tmpfs -o size=200m,mode=700 small small && \
          exec {PROGRAM} node --config n1.toml"
@@ -185,11 +187,21 @@ fn a_full_disk(cluster: &mut Cluster) {
     cluster.nodes.push(cluster.rig.start(NODES, "unshare --mount sh script"));
     let small = format!("/proc/{}/cwd/small", cluster.nodes[0].child.id());
     assert!(!cluster.rig.attempt(NODES, &format!("dd if=/dev/zero of={small}/other bs=1M")).0);
-    let is_full = (0..40).any(|_| {
-        cluster.send_flows(1000);
-        !cluster.prometheus.query("ALERTS{alertname='NearstateDiskFull'}").is_empty()
+    // A log has reserved room. Flows would fill the table first, so large files of a tenant do it.
+    let refusal = (0..500).find_map(|version| {
+        let tenant = format!(
+            "# {}{version}\nname = 'a'\nquota.entries = 400\nchain.functions = ['firewall']\n\
+             addresses = ['10.7.0.0/24']\n\
+             router.inside = {{ vlan = 7, addresses = ['10.7.0.1/24'] }}",
+            "x".repeat(60_000)
+        );
+        std::fs::write(directory.join("tenant"), tenant).unwrap();
+        let (is_applied, said) =
+            cluster.rig.attempt(NODES, &format!("{PROGRAM} tenant apply tenant {TARGET}"));
+        (!is_applied).then_some(said)
     });
-    assert!(is_full);
+    let (_, status) = cluster.rig.attempt(NODES, &format!("{PROGRAM} status {TARGET}"));
+    assert!(status.contains("its disk is full"), "{refusal:?} {status}");
 }
 
 fn a_link_down(cluster: &mut Cluster) {
