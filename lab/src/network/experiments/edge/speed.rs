@@ -148,12 +148,8 @@ fn of_node(
     nodes.start(1, &format!("routes = ['default via {CORE}']\n"))?;
     let pid = nodes.running[&1].id();
     let listener = lab.at(Host::Outer, || TcpListener::bind((CORE, 179)))?;
-    edge.apply(&format!(
-        "[[transport]]\nto = '{CORE}/32'\nvia = '{CORE}'\nlabel = {TO_FAR}\n[[peer]]\n\
-         address = '{CORE}'\nlocal = '10.5.0.1'\nasn = {NODES_AS}\nfamilies = ['vpnv4']\n\
-         announce = []\nprefixes-max = {}\n",
-        routes.len()
-    ))?;
+    let transport = format!("[[transport]]\nto = '{CORE}/32'\nvia = '{CORE}'\nlabel = {TO_FAR}\n");
+    edge.apply(&transport)?;
     for number in 0..CUSTOMERS as u16 {
         let site = Site {
             customer: "NAME",
@@ -165,6 +161,12 @@ fn of_node(
         let name = format!("c{number}");
         edge.apply_tenant(&name, &site.file().replace(site.customer, &name))?;
     }
+    // This peer has no route refresh, so a customer that came after it would end its session.
+    edge.apply(&format!(
+        "{transport}[[peer]]\naddress = '{CORE}'\nlocal = '10.5.0.1'\nasn = {NODES_AS}\n\
+         families = ['vpnv4']\nannounce = []\nprefixes-max = {}\n",
+        routes.len()
+    ))?;
     let before = nodes.metrics(1)?.sum(PREFIXES);
     rustix::net::sockopt::set_socket_timeout(
         &listener,
