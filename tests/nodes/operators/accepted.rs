@@ -158,6 +158,8 @@ fn a_change_cannot_take_the_address_of_a_next_hop_or_of_the_router_inside() {
         ("protocol", "source_nat = ['192.0.2.1']\nprotocol", "192.0.2.1 is a next hop"),
         ("198.19.9.9", "10.0.0.1", "address 10.0.0.1 inside"),
         ("198.19.0.0/28", "192.0.2.255", "is the broadcast address"),
+        ("198.19.0.0/28", "255.255.255.255", "no host can have"),
+        ("10.0.0.9", "224.0.0.1", "224.0.0.1"),
         ("10.0.0.9", "10.0.0.1", "is the router's own address"),
         ("198.19.9.9", "192.0.2.2", ""),
     ] {

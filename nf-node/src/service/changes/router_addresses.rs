@@ -17,6 +17,12 @@ pub(super) fn check(layout: &Layout, old: &ChainConfig, new: &ChainConfig) -> Re
     let sources = &sources_of(new) - &sources_of(old);
     let targets = &targets_of(new) - &targets_of(old);
     let is_answered = |address: &IpAddr| is_taken(address) || sources.contains(address);
+    let mut all = has.iter().map(Prefix::address).filter(is_taken).chain(targets.iter().copied());
+    if let Some(address) = all.find(names_no_host) {
+        return Err(Refusal::for_good(format!(
+            "no host can have {address}: choose another address"
+        )));
+    }
     for Attachment { name, config, .. } in layout.attachments() {
         let refuse = |found: Option<IpAddr>, what: &str| match found {
             Some(it) => Err(Refusal::for_good(format!("on the attachment {name}, {it} is {what}"))),
@@ -40,6 +46,10 @@ pub(super) fn check(layout: &Layout, old: &ChainConfig, new: &ChainConfig) -> Re
         )?;
     }
     Ok(())
+}
+
+fn names_no_host(address: &IpAddr) -> bool {
+    address.is_unspecified() || address.is_multicast() || *address == Ipv4Addr::BROADCAST
 }
 
 /// Returns the addresses of the balancer's source NAT.
