@@ -73,6 +73,8 @@ impl<'a> Provider<'a> {
     pub(super) fn pause(&mut self, host: u16) -> Result<(), LabError> {
         let began = Instant::now();
         self.signal(&[host], Signal::STOP)?;
+        // An earlier question could go to the stopped node, and wait until that is given up.
+        std::thread::sleep(PAUSE / 2);
         self.speaker(Some(host))?;
         std::thread::sleep(PAUSE.saturating_sub(began.elapsed()));
         self.resume(&[host])
