@@ -118,6 +118,10 @@ impl Issued {
         format!("{}/login?code={}", url.trim_end_matches('/'), self.secret)
     }
 
+    pub(super) fn is_in(&self, records: &Records) -> bool {
+        Keyring::of(records).get(&SecretHash::of(&self.secret)).is_some()
+    }
+
     /// Returns the change that stores the credential in place of the record that `records` have.
     fn storing(&self, records: &Records) -> RecordChange {
         let key = key_of(&self.credential.name);
@@ -157,7 +161,7 @@ impl Issued {
             (None, Some(DEFAULT_TENANT)) => return Err(AccessError::DefaultTenant),
             (None, Some(name)) => Binding::of(&*client.existing_tenant(name).await?),
             (None, None) => {
-                change(client, |records| self.adding(records, by)).await?;
+                change(client, |records| self.adding(records, by), |it| self.is_in(it)).await?;
                 return Ok(self);
             }
         };
@@ -269,10 +273,14 @@ fn check(name: &str, lifetime: Duration) -> Result<(), AccessError> {
 }
 
 /// Applies the change that `plan` makes of the records. Plans again if they have changed meanwhile.
-/// Returns the new revision.
+/// Returns a revision that has the change.
+///
+/// After a change of owner, the client's second copy may be refused because of its first one.
+/// `is_done` recognizes that.
 pub(super) async fn change(
     client: &ClusterClient,
     plan: impl Fn(&Records) -> Result<RecordChange, AccessError>,
+    is_done: impl Fn(&Records) -> bool,
 ) -> Result<u64, AccessError> {
     let mut records = client.records().await?;
     for _ in 1..TRIES_MAX {
@@ -281,6 +289,9 @@ pub(super) async fn change(
                 records = client.newer_records(records.revision()).await?.unwrap_or(records);
             }
             result => return Ok(result?),
+        }
+        if is_done(&records) {
+            return Ok(records.revision());
         }
     }
     Ok(client.change_records(&plan(&records)?).await?)
@@ -378,16 +389,19 @@ pub(super) async fn revoking(
     by: Option<&Caller>,
 ) -> Result<u64, AccessError> {
     let key = key_of(name);
+    let removing = |records: &Records| match name.split_once('/') {
+        Some((tenant, own)) => shelves::removing(records, tenant, own),
+        None => records.get::<Stored>(&key).map(|stored| {
+            let seen = RecordChange::new().expect(&key, records.revision_of(&key));
+            (stored.credential.kind, seen.delete(&key))
+        }),
+    };
     let plan = |records: &Records| {
-        let found = match name.split_once('/') {
-            Some((tenant, own)) => shelves::removing(records, tenant, own),
-            None => (records.get::<Stored>(&key))
-                .map(|stored| (stored.credential.kind, RecordChange::new().delete(&key))),
-        };
-        let (kind, change) = found.ok_or_else(|| AccessError::Unknown(name.to_owned()))?;
+        let (kind, change) =
+            removing(records).ok_or_else(|| AccessError::Unknown(name.to_owned()))?;
         Ok(AuditEntry::done(by, &format!("revoke the {kind} {name}")).append_to(change))
     };
-    let revision = change(client, plan).await?;
+    let revision = change(client, plan, |records| removing(records).is_none()).await?;
     AuditEntry::done(by, &format!("revoke {name}")).log_unless_kept();
     Ok(revision)
 }

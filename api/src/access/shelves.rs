@@ -135,10 +135,11 @@ pub(super) async fn add(
     issued.credential.tenant = Some(to.name.clone());
     let entry = issued.audit_entry(by);
     let plan = |records: &Records| Ok(entry.append_to(adding(records, to, &issued)?));
-    match change(client, &plan).await {
+    let is_done = |records: &Records| issued.is_in(records);
+    match change(client, &plan, &is_done).await {
         Err(AccessError::TenantsFull) => {
             forget_ended_tokens(client).await?;
-            change(client, &plan).await
+            change(client, &plan, &is_done).await
         }
         result => result,
     }?;

@@ -73,6 +73,11 @@ impl Message for Request {
     fn is_read_only(&self) -> bool {
         matches!(self, Self::GetMap { .. } | Self::Status | Self::Shard(_) | Self::Trace { .. })
     }
+
+    /// The system shard leaves out slots that are in their target, or on the way to it.
+    fn is_repeatable(&self) -> bool {
+        matches!(self, Self::MoveSlots { .. } | Self::CancelMoves) || self.is_read_only()
+    }
 }
 
 impl Message for Question {

@@ -61,7 +61,7 @@ pub struct ClusterClient {
     lineage: Arc<AtomicU64>,
     on_wait: WaitHook,
     /// See [`Self::patient`].
-    is_patient: bool,
+    pub(crate) is_patient: bool,
     pub(crate) settings_cache: Option<Arc<SettingsCache>>,
     /// The tenant that lists are about. Without one they are about the cluster's own chain.
     pub(crate) tenant: Option<Arc<Tenant>>,

@@ -47,6 +47,11 @@ impl Message for PlacementQuestion {
     fn is_read_only(&self) -> bool {
         !matches!(self, Self::Rebalance(_))
     }
+
+    /// A node refuses a plan that has begun, as it refuses one that is outdated.
+    fn is_repeatable(&self) -> bool {
+        true
+    }
 }
 
 impl ClusterClient {

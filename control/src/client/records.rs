@@ -53,6 +53,10 @@ impl Message for RecordQuestion {
     fn is_read_only(&self) -> bool {
         !matches!(self, Self::ChangeRecords(_))
     }
+
+    fn is_repeatable(&self) -> bool {
+        !matches!(self, Self::ChangeRecords(change) if !change.is_repeatable())
+    }
 }
 
 impl ClusterClient {
@@ -83,15 +87,6 @@ impl ClusterClient {
             RecordAnswer::NoNewerRecords {} => Ok(None),
             _ => Err(RequestError::Unexpected(reply.node)),
         }
-    }
-
-    /// Does [`Self::change_records`] for a change that only sets values, and so may be repeated.
-    pub(crate) async fn set_records(&self, change: &RecordChange) -> Result<u64, RecordsError> {
-        let may_pass = |result: &Result<u64, RecordsError>| match result {
-            Err(RecordsError::Request(error)) => error.may_pass(),
-            _ => false,
-        };
-        self.repeat(|| self.change_records(change), may_pass).await
     }
 
     /// Changes records, and returns the new revision.

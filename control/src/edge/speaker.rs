@@ -36,7 +36,7 @@ impl ClusterClient {
         if let Some(node) = node {
             check_fitness(&self.map().await?, &self.preferences().await?, node)?;
         }
-        self.set_records(&Preferences::set_speaker(node)).await?;
+        self.change_records(&Preferences::set_speaker(node)).await?;
         Ok(())
     }
 

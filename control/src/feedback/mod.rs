@@ -142,9 +142,10 @@ impl Message for FeedbackQuestion {
         matches!(self, Self::ListDecisions { .. })
     }
 
-    /// A decision replaces the same one.
+    /// A decision replaces the same one, but each copy of a report counts.
     fn is_repeatable(&self) -> bool {
-        matches!(self, Self::AddDecision { .. }) || self.is_read_only()
+        matches!(self, Self::AddDecision { .. } | Self::RemoveDecisions { .. })
+            || self.is_read_only()
     }
 }
 
@@ -183,9 +184,19 @@ impl ClusterClient {
         subject: Party,
         by: Option<&str>,
     ) -> Result<DecisionList, FeedbackError> {
-        let by = by.map(short).transpose()?;
-        let question = FeedbackQuestion::RemoveDecisions { tenant: short(tenant)?, subject, by };
-        self.ask_for_decisions(tenant, &question).await
+        let author = by.map(short).transpose()?;
+        let question =
+            FeedbackQuestion::RemoveDecisions { tenant: short(tenant)?, subject, by: author };
+        let before = if self.is_patient { self.decisions(tenant).await?.decisions } else { vec![] };
+        let mut removed = self.ask_for_decisions(tenant, &question).await?;
+        // A second copy of the order finds nothing if the first one has taken effect.
+        if removed.decisions.is_empty() {
+            let subject = subject.to_string();
+            let is_meant =
+                |it: &ListedDecision| it.subject == subject && by.is_none_or(|by| it.by == by);
+            removed.decisions = before.into_iter().filter(is_meant).collect();
+        }
+        Ok(removed)
     }
 
     /// Gives reports to the policy of a tenant. They count in its next round.

@@ -65,9 +65,7 @@ impl MeterClaim<'_> {
 
     async fn write(&mut self, until_ms: u64) -> Result<(), MeterClaimError> {
         let change = RecordChange::new().expect(&self.key, self.revision).put(&self.key, &until_ms);
-        // A second copy finds another revision if the first one has taken effect.
-        let may_pass = |it: &Result<_, _>| matches!(it, Err(RecordsError::Request(_)));
-        let changed = self.client.repeat(|| self.client.change_records(&change), may_pass).await;
+        let changed = self.client.change_records(&change).await;
         self.revision = changed.map_err(|error| match error {
             RecordsError::Refused(_) => MeterClaimError::Taken,
             RecordsError::Request(error) => error.into(),

@@ -144,7 +144,7 @@ impl ClusterClient {
     pub async fn drain(&self, node: &str) -> Result<DrainReport, PlacementError> {
         let mut status = self.status().await?;
         DrainReport::new(&status, node)?;
-        self.set_records(&Preferences::set_drained(node, true)).await?;
+        self.change_records(&Preferences::set_drained(node, true)).await?;
         status.preferences.drained.insert(node.to_owned());
         DrainReport::new(&status, node)
     }
@@ -194,7 +194,7 @@ impl ClusterClient {
             return Err(PlacementError::UnknownNode(node.to_owned()));
         }
         // The asked node may not know of a drain yet.
-        self.set_records(&Preferences::set_drained(node, false)).await?;
+        self.change_records(&Preferences::set_drained(node, false)).await?;
         Ok(was_drained)
     }
 }

@@ -223,7 +223,7 @@ impl ClusterClient {
     /// # Errors
     /// If the cluster does not take the order.
     pub async fn set_rebalance_interval(&self, seconds: Option<u32>) -> Result<(), PlacementError> {
-        self.set_records(&Preferences::set_rebalance_interval(seconds)).await?;
+        self.change_records(&Preferences::set_rebalance_interval(seconds)).await?;
         Ok(())
     }
 }

@@ -1,5 +1,6 @@
 //! The tenants of a cluster: their files, their state at the nodes, and their usage.
 
+mod orders;
 pub(crate) mod period;
 pub(crate) mod report;
 pub(crate) mod scope;
@@ -45,14 +46,9 @@ impl Message for TenantQuestion {
         matches!(self, Self::Pages(_) | Self::Edge(_) | Self::Tenants { .. })
     }
 
+    /// A second copy makes no version. If it is refused, `change_tenants` looks for the first.
     fn is_repeatable(&self) -> bool {
-        match self {
-            // A file that the cluster has makes no version. But a second copy that names a version
-            // is refused, and only a change of a set then looks again.
-            Self::ApplyTenant(it) | Self::ApplyEdge(it) => it.after.is_none() || it.is_of_set,
-            Self::StartMetering {} => true,
-            _ => self.is_read_only(),
-        }
+        true
     }
 }
 
@@ -99,17 +95,6 @@ impl ClusterClient {
     pub async fn tenant_history(&self, name: &str) -> Result<Vec<TenantVersion>, RequestError> {
         let pages = self.pages(PageCopy::new(&TenantVersion::history_key(name))).await?;
         Ok(TenantVersion::history(&pages, name))
-    }
-
-    pub(crate) async fn change_tenants(
-        &self,
-        order: TenantQuestion,
-    ) -> Result<TenantOutcome, RequestError> {
-        let reply = self.send(To::Any, &order).await?;
-        match reply.answer {
-            TenantAnswer::TenantChanged(outcome) => Ok(outcome),
-            _ => Err(RequestError::Unexpected(reply.node)),
-        }
     }
 
     /// Adds or changes a tenant, and waits a moment until all nodes serve it.

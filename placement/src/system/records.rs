@@ -284,6 +284,19 @@ impl RecordChange {
         self
     }
 
+    /// Whether a second copy adds nothing: it appends to no list, or the first one ends a condition.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_repeatable(&self) -> bool {
+        let ends_condition = |write: &Write| match write {
+            Write::Put { key, .. } => self.expected.contains_key(key),
+            Write::Delete { key } => self.expected.get(key).is_some_and(|revision| *revision > 0),
+            Write::Append { .. } => false,
+        };
+        let appends = |write: &Write| matches!(write, Write::Append { .. });
+        self.writes.iter().any(ends_condition) || !self.writes.iter().any(appends)
+    }
+
     /// Whether a log entry or message is a change of records, and not another command.
     #[must_use]
     pub fn is_one(payload: &[u8]) -> bool {

@@ -1,10 +1,15 @@
 //! Commands outlast the death of an owner.
 
-use crate::process::Node;
+use crate::process::{Node, own_address};
+use crate::tenants::edge::EDGE;
 use crate::tenants::rig::{Wire, apply, cluster, tenant};
 use nearstate_store::Epoch;
 use rustix::process::Signal;
-use std::process::Stdio;
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::process::{Output, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
 
 pub(super) const SERVICE: &str = "[chain]\nfunctions = ['firewall', 'nat', 'load-balancer']\n\
     nat.addresses = ['198.19.0.0/28']\n[[chain.load_balancer.service]]\nprotocol = 'udp'\n\
@@ -30,6 +35,8 @@ fn lists_and_changes_wait_for_the_next_owner() {
         std::fs::write(&file, SERVICE).unwrap();
         all_succeed(&nodes[0], &[&format!("config apply {}", file.display())]);
         apply(&nodes[0], &tenant(1));
+        apply(&nodes[0], &tenant(3));
+        all_succeed(&nodes[0], &["token create old"]);
         Wire::new(&nodes[0]).exchange(0);
         std::fs::write(&file, tenant(2)).unwrap();
 
@@ -42,7 +49,11 @@ fn lists_and_changes_wait_for_the_next_owner() {
             "backends",
             "tenant list",
             "watch flows --once",
-            &format!("tenant apply {}", file.display()),
+            &format!("tenant apply {} --after 0", file.display()),
+            "tenant remove t3",
+            "token create new",
+            "token revoke old",
+            "slots move --from 1 --count 1 --to 2",
         ];
         all_succeed(&nodes[0], &commands);
     }
@@ -59,4 +70,91 @@ fn a_file_without_a_version_is_applied_once_beside_a_frozen_owner() {
     nodes[2].signal(Signal::STOP);
     all_succeed(&nodes[0], &[&format!("config apply {}", file.display())]);
     assert_eq!(nodes[0].json("config history").1["versions"].as_array().unwrap().len(), 2);
+}
+
+/// Copies bytes until `passes` refuses some, or a side ends. Then it ends both directions.
+fn relay(mut from: &TcpStream, mut to: &TcpStream, passes: impl Fn(&[u8]) -> bool) {
+    let mut buffer = [0; 1 << 16];
+    while let Ok(length @ 1..) = from.read(&mut buffer) {
+        if !passes(&buffer[..length]) || to.write_all(&buffer[..length]).is_err() {
+            break;
+        }
+    }
+    drop(from.shutdown(Shutdown::Both));
+    drop(to.shutdown(Shutdown::Both));
+}
+
+/// Runs a command whose first node seems to die: it carries out the order with this key, but the
+/// connection breaks in place of the answer.
+fn with_lost_answer(node: &Node, words: &str, key: &str) -> Output {
+    let listener = TcpListener::bind((own_address(), 0)).unwrap();
+    let address = listener.local_addr().unwrap();
+    let [has_order, has_lost, has_ended] = &[false; 3].map(AtomicBool::new);
+    let listen = &node.listen;
+    let serve = &|client: TcpStream| {
+        let server = TcpStream::connect(listen).unwrap();
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                relay(&client, &server, |bytes| {
+                    let is_order = String::from_utf8_lossy(bytes).contains(key);
+                    has_order.fetch_or(is_order, Ordering::SeqCst);
+                    true
+                });
+            });
+            relay(&server, &client, |_| {
+                !has_order.load(Ordering::SeqCst) || has_lost.swap(true, Ordering::SeqCst)
+            });
+        });
+    };
+    let output = thread::scope(|scope| {
+        scope.spawn(move || {
+            for client in listener.incoming().take_while(|_| !has_ended.load(Ordering::SeqCst)) {
+                scope.spawn(move || serve(client.unwrap()));
+            }
+        });
+        let output = node.run(&format!("{words} --node {address}"));
+        has_ended.store(true, Ordering::SeqCst);
+        drop(TcpStream::connect(address));
+        output
+    });
+    assert!(has_lost.load(Ordering::SeqCst), "{words} has sent no {key}: {output:?}");
+    output
+}
+
+#[test]
+fn an_order_with_a_lost_answer_takes_effect_once_and_succeeds() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = &cluster(directory.path(), 1, "")[0];
+    let write = |name: &str, text: &str| {
+        let file = directory.path().join(name);
+        std::fs::write(&file, text).unwrap();
+        file.display().to_string()
+    };
+    let succeeds = |words: &str, key| {
+        let output = with_lost_answer(node, words, key);
+        assert!(output.status.success(), "{words}: {output:?}");
+    };
+    let apply_first = format!("tenant apply {} --after 0", write("t1", &tenant(1)));
+    succeeds(&apply_first, "apply-tenant");
+    assert_eq!(node.json("tenant history t1").1["versions"].as_array().unwrap().len(), 1);
+    succeeds("token create own", "change-records");
+    succeeds("token create bound --tenant t1", "change-records");
+    assert_eq!(node.json("token list").1["tokens"].as_array().unwrap().len(), 2);
+    succeeds("token revoke own", "change-records");
+    succeeds("token revoke t1/bound", "change-records");
+    assert_eq!(node.json("token list").1["tokens"].as_array().unwrap().len(), 0);
+    succeeds("decisions add 192.0.2.7 --block", "add-decision");
+    succeeds("decisions remove 192.0.2.7", "remove-decisions");
+
+    // Orders that are wrong in any case stay refused.
+    for (words, key) in [
+        (&*apply_first, "apply-tenant"),
+        ("tenant remove t9", "remove-tenant"),
+        ("decisions remove 192.0.2.7", "remove-decisions"),
+    ] {
+        assert_eq!(with_lost_answer(node, words, key).status.code(), Some(1), "{words}");
+    }
+    succeeds("tenant remove t1", "remove-tenant");
+    succeeds(&format!("edge apply {} --after 0", write("edge", EDGE)), "apply-edge");
+    succeeds("edge remove", "remove-edge");
 }

@@ -92,3 +92,23 @@ fn the_system_shard_has_records_from_level_2_and_keeps_them_in_snapshots() {
     assert_eq!(second.state_hash(), hash);
     assert_eq!(*seen.lock().unwrap(), [1, 1, 0]);
 }
+
+#[test]
+fn a_second_copy_of_a_repeatable_change_appends_nothing() {
+    let entry = |change: RecordChange| change.append("log/", &0, 9);
+    for (change, is_repeatable) in [
+        (put("a", 2), true),
+        (entry(put("a", 2)), false),
+        (entry(put("b", 2).expect("a", 1)), false),
+        (entry(put("b", 2).expect("b", 0)), true),
+        (entry(RecordChange::new().expect("a", 1).delete("a")), true),
+        (entry(RecordChange::new().expect("b", 0).delete("b")), false),
+    ] {
+        let mut records = Records::default();
+        records.apply(&put("a", 1)).unwrap();
+        records.apply(&change).unwrap();
+        let _ = records.apply(&change);
+        assert_eq!(change.is_repeatable(), is_repeatable, "{change:?}");
+        assert_eq!(records.under::<u32>("log/").count() < 2, is_repeatable, "{change:?}");
+    }
+}
