@@ -33,6 +33,7 @@ const ROOTS: &[&str] = &[
     "api",
     "orchestrator",
     "sim",
+    "measure",
     "lab",
     "text",
     "test-needs",

@@ -21,7 +21,7 @@ pub use bench::commits::CommitFigures;
 pub use bench::inspection::{InspectionBench, InspectionFigures};
 pub use bench::locality::{ReportFormat, Sweep};
 #[doc(hidden)]
-pub use bench::{machine::machine, packet_path};
+pub use bench::machine::machine;
 pub use demo::{
     DemoError, DemoPlan, FLOWS_MAX, JsonTo, NODES_FOR_KILL, PACKETS_MAX, Source, Steer,
     TrafficSpec, run_demo, watch_demo,
@@ -31,6 +31,8 @@ pub use inspection::Mender;
 pub use inspection::{
     InspectCluster, InspectError, InspectSettings, Midstream, inspect, inspect_on_cluster,
 };
+#[doc(hidden)]
+pub use nearstate_measure::packet_path;
 pub use network::{
     Experiment, FarEdge, Lab, LabConfig, LabConfigError, LabError, LabReport, RunOptions, Spread,
     System, TenantsPart, Turn,

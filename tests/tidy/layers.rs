@@ -160,6 +160,15 @@ pub(crate) const LAYERS: &[(&str, Layers)] = &[
         ],
     ),
     (
+        "measure/src",
+        &[
+            ("", &[]),
+            ("packet_path", &[]),
+            ("commits", &["packet_path"]),
+            ("locality", &["packet_path"]),
+        ],
+    ),
+    (
         "lab/src",
         &[
             ("", &[]),

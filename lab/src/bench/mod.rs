@@ -4,4 +4,3 @@ pub(crate) mod commits;
 pub(crate) mod inspection;
 pub(crate) mod locality;
 pub(crate) mod machine;
-pub mod packet_path;

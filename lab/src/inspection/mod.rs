@@ -3,7 +3,6 @@
 //! The lines of EVE go to the caller's sink, and all else to standard error. [`inspect`] needs
 //! nothing of the demo, so the container image has it.
 
-pub(crate) mod local_node;
 pub(crate) mod mending;
 mod on_cluster;
 pub(crate) mod settings;
@@ -13,7 +12,7 @@ pub use on_cluster::{InspectCluster, inspect_on_cluster};
 pub use settings::{InspectSettings, Midstream};
 
 use crate::demo::DemoError;
-use local_node::LocalNode;
+use nearstate_measure::local_node::LocalNode;
 use nearstate_nf_node::chain::Chain;
 use nearstate_nf_node::frame::FRAME_BYTES;
 use nearstate_nf_node::port::capture::{CaptureError, CaptureReader, CapturedPacket, Restoring};

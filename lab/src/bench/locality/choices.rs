@@ -5,8 +5,6 @@
 
 use super::plan::Remote;
 use super::results::Choice;
-use crate::bench::packet_path::function::NAT44;
-use crate::bench::packet_path::traffic::{SHORT, shuffled};
 use crate::demo::SLOTS;
 use crate::demo::nodes::cluster::{self, ClusterPlan};
 use crate::demo::nodes::control::{Control, Notification, Order, SETTLE_TIMEOUT, Settling};
@@ -16,6 +14,8 @@ use crate::demo::sending::driver::PacketPorts as _;
 use crate::demo::sending::ports::Ports;
 use crate::demo::sending::replay::{Answer, Push};
 use indicatif::ProgressBar;
+use nearstate_measure::packet_path::function::NAT44;
+use nearstate_measure::packet_path::traffic::{SHORT, shuffled};
 use nearstate_nf_node::config::chain::Remote as Rule;
 use nearstate_nf_node::config::remote::RemoteTransport;
 use nearstate_nf_node::{Chain, packet};

@@ -9,11 +9,9 @@
 //! [`results`], [`text`] and [`page`] show them.
 
 mod choices;
-mod distance;
 mod job;
 mod model;
 mod page;
-mod path;
 mod plan;
 mod results;
 mod selection;

@@ -1,7 +1,7 @@
 //! What a sweep measures.
 
-use crate::bench::packet_path::function::{FUNCTIONS, Function, NAT44, Packets};
 use core::fmt;
+use nearstate_measure::packet_path::function::{FUNCTIONS, Function, NAT44, Packets};
 
 /// Shares of the packets with local state, in percent.
 pub(crate) const SHARES: [u8; 8] = [0, 25, 50, 75, 90, 95, 99, 100];

@@ -1,8 +1,8 @@
 //! Selects flows with local and with remote state, and mixes their packets.
 
-use crate::bench::packet_path::cluster::{SHARD, shard_of};
-use crate::bench::packet_path::function::Function;
-use crate::bench::packet_path::traffic::{SHORT, shuffled};
+use nearstate_measure::packet_path::cluster::{SHARD, shard_of};
+use nearstate_measure::packet_path::function::Function;
+use nearstate_measure::packet_path::traffic::{SHORT, shuffled};
 use nearstate_nf_node::packet;
 use nearstate_nf_node::pipe::{Stages as _, SteeredChain};
 use nearstate_store::SlotId;

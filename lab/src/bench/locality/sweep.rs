@@ -4,34 +4,28 @@
 //! disturbances of the machine affect all of them equally.
 
 use super::choices;
-use super::distance::Distant;
-use super::path::{Flow, Path as MeasuredPath};
 use super::plan::{Part, Remote, SHARES};
 use super::results::{Cost, Report, Series};
 use super::selection::{Flows, SHARDS, slot_of};
 use crate::bench::machine::machine;
-use crate::bench::packet_path::cluster::{Cluster, RemoteWay, shard_of};
-use crate::bench::packet_path::loopback::{Loopback, Passed};
-use crate::bench::packet_path::tables::{Shape, baseline, shape};
-use crate::bench::packet_path::traffic::Traffic;
 use hdrhistogram::Histogram;
 use indicatif::ProgressBar;
+use nearstate_measure::locality::{Flow, Path as MeasuredPath, Pipes, without_store};
+use nearstate_measure::packet_path::cluster::{Cluster, RemoteWay};
+use nearstate_measure::packet_path::loopback::Passed;
+use nearstate_measure::packet_path::tables::{Shape, shape};
+use nearstate_measure::packet_path::traffic::Traffic;
 use nearstate_nf_node::counters::ExtraEvent;
 use nearstate_nf_node::frame::BURST_MAX;
-use nearstate_nf_node::pipe::{DetourPair, SteeredChain};
-use nearstate_nf_node::state::baseline::Baseline;
-use nearstate_nf_node::state_access::{Access, StateAccess};
+use nearstate_nf_node::pipe::SteeredChain;
+use nearstate_nf_node::state_access::Access;
 use nearstate_nf_node::{CounterSnapshot, DropReason};
-use nearstate_store::host::clock;
 use nearstate_store::link::rdma::Cards;
-use nearstate_store::{ShardId, SlotId};
 use std::error::Error;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Most packets under way while the speed is measured.
-pub(crate) const WINDOW: usize = 1024;
 /// Number of chunks per share, in quick and in full runs. The speed is their median.
 const CHUNKS: [usize; 2] = [15, 25];
 /// Duration of the two parts of a chunk. They are shorter than the time for which a system usually
@@ -157,7 +151,7 @@ struct Setup {
     shape: Shape,
     cluster: Cluster,
     /// The function without a store.
-    alone: Loopback<Baseline>,
+    alone: Box<dyn MeasuredPath>,
     /// Packets for each of [`SHARES`].
     traffic: Vec<Traffic>,
 }
@@ -172,9 +166,8 @@ impl Setup {
         let selected = Flows::select(flows as usize, |flow| slot_of(function, &chain, flow));
         let mixed = |percent| function.packets(&selected.mixed(percent));
         let traffic: Vec<Traffic> = SHARES.into_iter().map(mixed).collect();
-        let alone = Loopback::new(&chain, baseline(&shape)?, shape.capacity, clock::boot_now);
-        let mut alone = alone.with_window(WINDOW);
-        send_all(&mut alone, traffic.last().expect("there are shares"))?;
+        let mut alone = without_store(&chain, &shape)?;
+        send_all(&mut *alone, traffic.last().expect("there are shares"))?;
         let cluster = Cluster::start_with(&shape, SHARDS, follows)?;
         let setup = Self { chain, shape, cluster, alone, traffic };
         send_all(&mut *setup.path(Remote::Shm)?, &function.packets(&selected.all()))?;
@@ -183,41 +176,16 @@ impl Setup {
 
     /// Creates a pipe at the first node that reads remote state in this way.
     fn path(&self, remote: Remote) -> Result<Box<dyn MeasuredPath>, Failure> {
-        let way = match remote {
-            Remote::Shm | Remote::Distance(_) => RemoteWay::Mapped,
-            Remote::Tcp | Remote::Replica => RemoteWay::Asked,
-            Remote::Detour => return self.path_with_detours(),
-            Remote::Rdma => RemoteWay::Card,
-        };
-        let (access, bell) = self.cluster.owner_access(way)?;
-        Ok(match remote {
-            Remote::Distance(us) => {
-                Box::new(self.path_over(Distant::new(access, u64::from(us) * 1_000, WINDOW), bell))
-            }
-            _ => {
-                Box::new(self.path_over(access.with_replica_reads(remote == Remote::Replica), bell))
-            }
-        })
-    }
-
-    /// Creates a pipe that does the work of both nodes: in a cluster, each node has both roles.
-    fn path_with_detours(&self) -> Result<Box<dyn MeasuredPath>, Failure> {
-        let shard = |slot| shard_of(SlotId(slot), SHARDS).0;
-        let shards: Vec<u16> = (0..self.shape.slots as u16).map(shard).collect();
-        let detours = DetourPair::new(&shards, ShardId(SHARDS))?;
-        let (access, bell) = self.cluster.access_of_both()?;
-        Ok(Box::new(self.path_over(access, bell).with_detours(detours)))
-    }
-
-    fn path_over<S: StateAccess>(
-        &self,
-        access: S,
-        bell: Arc<nearstate_store::Doorbell>,
-    ) -> Loopback<S> {
-        // The pipe remembers flows of both shards.
-        let capacity = self.shape.capacity * u32::from(SHARDS);
-        let path = Loopback::new(&self.chain, access, capacity, clock::boot_now);
-        path.with_bell(bell).with_window(WINDOW)
+        let Self { chain, shape, cluster, .. } = self;
+        let pipes = Pipes { chain, shape, cluster, shards: SHARDS };
+        match remote {
+            Remote::Shm => pipes.reading(RemoteWay::Mapped, false),
+            Remote::Tcp => pipes.reading(RemoteWay::Asked, false),
+            Remote::Replica => pipes.reading(RemoteWay::Asked, true),
+            Remote::Rdma => pipes.reading(RemoteWay::Card, false),
+            Remote::Distance(us) => pipes.at_distance(u64::from(us) * 1_000),
+            Remote::Detour => pipes.with_detours(),
+        }
     }
 
     /// Adds the results of this function's parts to the report, and ends the stores.
@@ -254,6 +222,7 @@ impl Setup {
         bar: &ProgressBar,
     ) -> Result<Series, Failure> {
         let Self { alone, traffic, .. } = self;
+        let alone = &mut **alone;
         let sleeps = part.remote == Remote::Tcp;
         let speed_ns = if sleeps { TCP_SPEED_NS } else { SPEED_NS };
         let mut without = Course::begin(alone, traffic.last().expect("there are shares"), sleeps)?;

@@ -3,7 +3,7 @@
 use super::plan::{KINDS, SHARES};
 use super::results::{Choice, Report, STATELESS_NF, Series};
 use super::sizes::{self, Sizes};
-use super::sweep::WINDOW;
+use nearstate_measure::locality::WINDOW;
 use nearstate_text::{Align, TextTable, wrapped};
 use std::fmt::Write as _;
 

@@ -1,9 +1,5 @@
 //! The measured path of packets, for the benchmark `packet_path` and for `nearstate bench`: packets
 //! of some network functions go from memory through the pipe of a node, and back to memory.
-//!
-//! The module is public only for the benchmark, and may change in any release.
-
-#![allow(missing_docs, reason = "hidden from the documentation")]
 
 pub mod cluster;
 pub mod function;

@@ -1,11 +1,11 @@
 //! Measures speed and latency of a path.
 
-use super::sweep::WINDOW;
-use crate::bench::packet_path::loopback::{Loopback, Passed, Push, Watch};
-use crate::bench::packet_path::traffic::Traffic;
+use super::WINDOW;
+use crate::packet_path::loopback::{Loopback, Passed, Push, Watch};
+use crate::packet_path::traffic::Traffic;
 use hdrhistogram::Histogram;
-use nearstate_nf_node::state_access::{Access, StateAccess};
-use nearstate_nf_node::{CounterSnapshot, Counters, Event};
+use nearstate_packet_path::state_access::{Access, StateAccess};
+use nearstate_packet_path::{CounterSnapshot, Counters, Event};
 use nearstate_store::Time;
 use nearstate_store::host::clock;
 use rustix::time::{ClockId, clock_gettime};
@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 /// A measured path with any access to state. Both methods send packets from number `from` on, in
 /// bursts of `burst`, and return when all of them have left.
-pub(super) trait Path: Push {
+pub trait Path: Push {
     /// Measures at least for this time how fast packets leave while new ones arrive. Begins after a
     /// quarter of the time.
     fn stream(
@@ -129,15 +129,15 @@ impl Watch for Stream {
 
 /// What happened during a measurement of the speed.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Flow {
-    pub(super) ns: u64,
+pub struct Flow {
+    pub ns: u64,
     /// Number of packets that left, and of dropped ones.
-    pub(super) packets: u64,
-    pub(super) dropped: u64,
+    pub packets: u64,
+    pub dropped: u64,
     /// Reads of state: all, and those of remote state.
-    pub(super) reads: [u64; 2],
+    pub reads: [u64; 2],
     /// Processor time of this thread, and of this process.
-    pub(super) cpu_ns: [u64; 2],
+    pub cpu_ns: [u64; 2],
 }
 
 /// The counters at a moment.

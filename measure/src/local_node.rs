@@ -1,10 +1,10 @@
 //! The shipped pipe on a local table, in this process. Its caller owns the clock.
 
-use nearstate_nf_node::chain::Chain;
-use nearstate_nf_node::frame::{BURST_MAX, Burst, Frame};
-use nearstate_nf_node::pipe::{Output, PARKED_MAX, Pipe, PipeSettings, SteeredChain};
-use nearstate_nf_node::state::baseline::{Baseline, BaselineConfig, BaselineError};
-use nearstate_nf_node::{Counters, DropReason};
+use nearstate_packet_path::chain::Chain;
+use nearstate_packet_path::frame::{BURST_MAX, Burst, Frame};
+use nearstate_packet_path::pipe::{Output, PARKED_MAX, Pipe, PipeSettings, SteeredChain};
+use nearstate_packet_path::state::baseline::{Baseline, BaselineConfig, BaselineError};
+use nearstate_packet_path::{Counters, DropReason};
 use nearstate_placement::Side;
 use nearstate_store::Time;
 use std::sync::Arc;
@@ -19,11 +19,11 @@ const STEP_MS: u64 = 1_000;
 const PAUSE_MAX_MS: u64 = 3 * 3_600_000;
 
 /// One node without a store.
-pub(crate) struct LocalNode {
+pub struct LocalNode {
     pipe: Pipe<Baseline, SteeredChain>,
     burst: Burst,
     ends: Ends,
-    pub(crate) counters: Arc<Counters>,
+    pub counters: Arc<Counters>,
 }
 
 /// Takes the frames back from the pipe.
@@ -48,7 +48,7 @@ impl Output for Ends {
 }
 
 impl LocalNode {
-    pub(crate) fn new(chain: Chain) -> Result<Self, BaselineError> {
+    pub fn new(chain: Chain) -> Result<Self, BaselineError> {
         let access = Baseline::new(BaselineConfig {
             capacity: ENTRIES_MAX,
             slots: chain.slots(),
@@ -64,8 +64,7 @@ impl LocalNode {
     }
 
     /// Adds a frame to the next burst, and sends a full one.
-    #[inline]
-    pub(crate) fn push(&mut self, side: Side, bytes: &[u8]) {
+    pub fn push(&mut self, side: Side, bytes: &[u8]) {
         let mut frame = self.ends.free.pop().unwrap_or_default();
         if frame.copy_from(bytes).is_err() {
             self.ends.free.push(frame);
@@ -79,7 +78,7 @@ impl LocalNode {
     }
 
     /// Sends the burst, and lets the pipe do all that needs no time.
-    pub(crate) fn flush(&mut self) {
+    pub fn flush(&mut self) {
         self.pipe.on_burst(self.ends.now, &mut self.burst, &mut self.ends);
         self.work();
     }
@@ -93,7 +92,7 @@ impl LocalNode {
     }
 
     /// Lets time pass, so that entries expire and waiting fragments give up.
-    pub(crate) fn pass_ns(&mut self, span_ns: u64) {
+    pub fn pass_ns(&mut self, span_ns: u64) {
         let end = self.ends.now.plus_ns(span_ns.min(PAUSE_MAX_MS * 1_000_000));
         while self.ends.now < end {
             let due = self.pipe.next_deadline().filter(|at| *at > self.ends.now);
@@ -103,7 +102,7 @@ impl LocalNode {
     }
 
     /// Lets time pass until no packet waits.
-    pub(crate) fn finish(&mut self) {
+    pub fn finish(&mut self) {
         self.flush();
         while self.pipe.parked() > 0 {
             self.pass_ns(STEP_MS * 1_000_000);
@@ -111,7 +110,7 @@ impl LocalNode {
     }
 
     /// Returns the frame that has left last, or was dropped last.
-    pub(crate) fn last_frame(&self) -> &[u8] {
+    pub fn last_frame(&self) -> &[u8] {
         self.ends.free.last().map_or(&[], Frame::as_slice)
     }
 }

@@ -3,9 +3,9 @@
 
 use super::tables::{SLOTS, Shape};
 use super::traffic::{SHORT, Traffic};
-use nearstate_nf_node::packet::PacketBuilder;
-use nearstate_nf_node::pipe::SteeredChain;
-use nearstate_nf_node::{Chain, ChainConfig};
+use nearstate_packet_path::packet::PacketBuilder;
+use nearstate_packet_path::pipe::SteeredChain;
+use nearstate_packet_path::{Chain, ChainConfig};
 use nearstate_placement::Side;
 use nearstate_store::Endpoint;
 use std::error::Error;

@@ -1,8 +1,8 @@
 //! Frames in memory, in the order of their arrival.
 
-use nearstate_nf_node::frame::Frame;
+use nearstate_packet_path::frame::Frame;
 use nearstate_placement::Side;
-use nearstate_sim::dice::Dice;
+use nearstate_store::splitmix::splitmix64;
 
 /// Length of the frames in uniform rows, which are copied without a function call.
 pub const SHORT: usize = 64;
@@ -71,6 +71,10 @@ fn copy_long(bytes: &[u8], frame: &mut Frame) {
 /// Returns all numbers below `count` in a random but reproducible order.
 pub fn shuffled(count: u32) -> Vec<u32> {
     let mut numbers: Vec<u32> = (0..count).collect();
-    Dice::new(1).shuffle(&mut numbers);
+    let mut state = 1;
+    for last in (1..numbers.len()).rev() {
+        let drawn = (u128::from(splitmix64(&mut state)) * (last as u128 + 1)) >> 64;
+        numbers.swap(last, drawn as usize);
+    }
     numbers
 }

@@ -3,11 +3,13 @@
 //! clock, rewrite.
 
 use super::traffic::Traffic;
-use nearstate_nf_node::frame::{BURST_MAX, Burst, Frame, FramePool};
-use nearstate_nf_node::pipe::driver::IDLE_ROUNDS;
-use nearstate_nf_node::pipe::{DetourPair, Output, PARKED_MAX, Pipe, PipeSettings, SteeredChain};
-use nearstate_nf_node::state_access::StateAccess;
-use nearstate_nf_node::{CounterSnapshot, Counters, DropReason, Event};
+use nearstate_packet_path::frame::{BURST_MAX, Burst, Frame, FramePool};
+use nearstate_packet_path::pipe::driver::IDLE_ROUNDS;
+use nearstate_packet_path::pipe::{
+    DetourPair, Output, PARKED_MAX, Pipe, PipeSettings, SteeredChain,
+};
+use nearstate_packet_path::state_access::StateAccess;
+use nearstate_packet_path::{CounterSnapshot, Counters, DropReason, Event};
 use nearstate_store::link::LINK_CAPACITY;
 use nearstate_store::{Doorbell, Time};
 use std::sync::Arc;
@@ -129,7 +131,7 @@ impl<S: StateAccess> Loopback<S> {
     }
 
     /// Adds the work of two nodes for detours. The access must read the state as both owners do.
-    pub(crate) fn with_detours(self, detours: DetourPair) -> Self {
+    pub fn with_detours(self, detours: DetourPair) -> Self {
         Self { detours: Some(Box::new(detours)), ..self }
     }
 

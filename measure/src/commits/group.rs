@@ -1,9 +1,9 @@
 //! Three replicas of one shard in this process. Each has its own runtime, and they talk over TCP.
 
-use super::Failure;
 use super::client::{Client, OPEN_FLOWS, wait};
-use crate::bench::packet_path::cluster::{Node, PATIENCE, SHARD};
-use crate::bench::packet_path::tables::shape;
+use crate::Failure;
+use crate::packet_path::cluster::{Node, PATIENCE, SHARD};
+use crate::packet_path::tables::shape;
 use nearstate_store::host::clock;
 use nearstate_store::server::driver::runtime;
 use nearstate_store::{Doorbell, NodeId};
@@ -27,7 +27,7 @@ struct Replica {
 }
 
 /// See the module documentation.
-pub(super) struct Group {
+pub struct Group {
     replicas: Vec<Replica>,
     bell: Arc<Doorbell>,
     /// Number of clients so far.
@@ -47,7 +47,7 @@ fn within<T>(time: Duration, mut look: impl FnMut() -> Option<T>) -> Option<T> {
 }
 
 impl Group {
-    pub(super) fn start() -> Result<Self, Failure> {
+    pub fn start() -> Result<Self, Failure> {
         // No other process maps the tables, so their files can go at once.
         let directory = tempfile::tempdir_in("/dev/shm")?;
         let shape = shape(directory.path().join("table"));
@@ -79,13 +79,13 @@ impl Group {
     }
 
     /// Whether both followers have a replica lease now.
-    pub(super) fn has_holders(&self) -> bool {
+    pub fn has_holders(&self) -> bool {
         let leases = self.replicas.iter().filter_map(|it| it.node.store.replica_leases(SHARD));
         leases.filter(|leases| leases.is_held).count() == NODES.len() - 1
     }
 
     /// Makes the followers ask for leases, as their first read does, and waits for these.
-    pub(super) fn get_leases(&self) -> Result<(), Failure> {
+    pub fn get_leases(&self) -> Result<(), Failure> {
         self.owner()?;
         // The caller counts the measurements without holders.
         let _ = within(LEASE_WAIT, || {
@@ -104,7 +104,7 @@ impl Group {
     }
 
     /// Commits one transaction after the other at the owner. Returns their microseconds.
-    pub(super) fn one_by_one(&mut self, count: usize) -> Result<Vec<f64>, Failure> {
+    pub fn one_by_one(&mut self, count: usize) -> Result<Vec<f64>, Failure> {
         let mut clients = [self.client(self.owner()?)];
         let commit = |_| {
             let began = Instant::now();
@@ -116,7 +116,7 @@ impl Group {
     }
 
     /// Commits at the owner with full links. Returns the commits per second after the first fifth.
-    pub(super) fn rate(&mut self, count: u64) -> Result<f64, Failure> {
+    pub fn rate(&mut self, count: u64) -> Result<f64, Failure> {
         let owner = self.owner()?;
         let mut clients: Vec<Client> = (0..CLIENTS).map(|_| self.client(owner)).collect();
         let mut commit = |count: u64| -> Result<f64, Failure> {
@@ -138,7 +138,7 @@ impl Group {
 
     /// Ends the owner's tasks and connections without a farewell. Returns the milliseconds until
     /// another replica has committed a change.
-    pub(super) fn kill_owner(&mut self) -> Result<f64, Failure> {
+    pub fn kill_owner(&mut self) -> Result<f64, Failure> {
         let Replica { node, runtime } = self.replicas.remove(self.owner()?);
         let mut clients: Vec<Client> = (0..self.replicas.len()).map(|at| self.client(at)).collect();
         let began = Instant::now();

@@ -3,13 +3,10 @@
 //! Groups with and without holders take turns, and each is started anew. The report has the medians
 //! of the rounds.
 
-mod client;
-mod group;
-
 use super::machine::machine;
 use crate::median;
 use core::fmt;
-use group::Group;
+use nearstate_measure::commits::Group;
 use nearstate_text::{Align, TextTable, counted, wrapped};
 use serde::Serialize;
 use std::error::Error;

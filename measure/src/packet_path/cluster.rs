@@ -7,8 +7,8 @@
 //! [`ClusterAccess`]. For reads at a follower, the first node can be a second voter of shard 2.
 
 use super::tables::Shape;
-use nearstate_nf_node::nf::entry_rules::FunctionRules;
-use nearstate_nf_node::state::cluster::{ClusterAccess, LocalShard};
+use nearstate_packet_path::nf::entry_rules::FunctionRules;
+use nearstate_packet_path::state::cluster::{ClusterAccess, LocalShard};
 use nearstate_store::flow::{FlowMachine, FlowMachineConfig};
 use nearstate_store::host::clock;
 use nearstate_store::link::PipeLink;
@@ -88,11 +88,7 @@ impl Cluster {
     }
 
     /// Does [`Cluster::start`]. If `follows`, the first node also has a replica of shard 2.
-    pub(crate) fn start_with(
-        shape: &Shape,
-        shards: u16,
-        follows: bool,
-    ) -> Result<Self, Box<dyn Error>> {
+    pub fn start_with(shape: &Shape, shards: u16, follows: bool) -> Result<Self, Box<dyn Error>> {
         let runtime = runtime()?;
         let nodes = runtime.block_on(async {
             let capacities = |node| -> Vec<u32> {
@@ -128,7 +124,7 @@ impl Cluster {
     }
 
     /// Returns an access that reads each shard in place, as its owner does, and its doorbell.
-    pub(crate) fn access_of_both(&self) -> Result<(ClusterAccess, Arc<Doorbell>), Box<dyn Error>> {
+    pub fn access_of_both(&self) -> Result<(ClusterAccess, Arc<Doorbell>), Box<dyn Error>> {
         let bell = Arc::new(Doorbell::new()?);
         let owned = self.nodes.iter().enumerate().filter_map(|(at, node)| node.tables.get(at));
         let owned: Vec<LocalShard> = owned.cloned().collect();
@@ -136,7 +132,7 @@ impl Cluster {
     }
 
     /// Whether the second node still leads shard 2. With two voters, the first could replace it.
-    pub(crate) fn has_first_owners(&self) -> bool {
+    pub fn has_first_owners(&self) -> bool {
         let store = &self.nodes[1].store;
         store.status(ShardId(2)).is_some_and(|status| status.leader == Some(store.node()))
     }
@@ -224,7 +220,7 @@ impl Node {
     }
 
     /// Returns the first table.
-    pub(crate) fn table(&self) -> &TableReader {
+    pub fn table(&self) -> &TableReader {
         &self.tables[0].reader
     }
 

@@ -1,7 +1,7 @@
 //! The tables of a measurement, in the same kind of memory as those of a node.
 
-use nearstate_nf_node::pipe::PARKED_MAX;
-use nearstate_nf_node::state::baseline::{Baseline, BaselineConfig};
+use nearstate_packet_path::pipe::PARKED_MAX;
+use nearstate_packet_path::state::baseline::{Baseline, BaselineConfig};
 use nearstate_store::{PoolSpec, Region, Table};
 use std::error::Error;
 use std::path::PathBuf;

@@ -1,9 +1,9 @@
 //! A client that writes as the pipe of a firewall does for TCP: it opens, changes and ends flows.
 
-use super::Failure;
-use crate::bench::packet_path::cluster::{PATIENCE, SHARD};
-use crate::bench::packet_path::tables::SLOTS;
-use nearstate_nf_node::pipe::driver::IDLE_ROUNDS;
+use crate::Failure;
+use crate::packet_path::cluster::{PATIENCE, SHARD};
+use crate::packet_path::tables::SLOTS;
+use nearstate_packet_path::pipe::driver::IDLE_ROUNDS;
 use nearstate_store::host::clock;
 use nearstate_store::link::PipeLink;
 use nearstate_store::{

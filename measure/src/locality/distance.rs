@@ -5,8 +5,8 @@
 //! thread polls for their answers. Remote entries cannot be checked in place, so each packet with
 //! remote state reads again.
 
-use crate::bench::packet_path::cluster::SHARD;
-use nearstate_nf_node::state_access::{
+use crate::packet_path::cluster::SHARD;
+use nearstate_packet_path::state_access::{
     Access, Completion, QueueFull, Reach, ReadAnswer, StateAccess, Token,
 };
 use nearstate_store::host::clock;
