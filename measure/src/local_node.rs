@@ -7,7 +7,9 @@ use nearstate_packet_path::state::baseline::{Baseline, BaselineConfig, BaselineE
 use nearstate_packet_path::{Counters, DropReason};
 use nearstate_placement::Side;
 use nearstate_store::Time;
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
 
 /// Entries of the table. Further flows pass unseen, and are counted.
 const ENTRIES_MAX: u32 = 1 << 20;
@@ -112,5 +114,55 @@ impl LocalNode {
     /// Returns the frame that has left last, or was dropped last.
     pub fn last_frame(&self) -> &[u8] {
         self.ends.free.last().map_or(&[], Frame::as_slice)
+    }
+}
+
+/// An alert with its line of EVE.
+pub struct Line {
+    pub id: u64,
+    pub text: String,
+}
+
+/// Sends packets through one node, at the times of their capture.
+pub struct LocalReplay {
+    pub node: LocalNode,
+    /// The latest time of the capture so far.
+    time_ns: Option<u64>,
+    /// The time of the last packet, which may be earlier.
+    packet_ns: u64,
+    ids: BTreeSet<u64>,
+}
+
+impl LocalReplay {
+    pub fn new(chain: Chain) -> Result<Self, BaselineError> {
+        Ok(Self { node: LocalNode::new(chain)?, time_ns: None, packet_ns: 0, ids: BTreeSet::new() })
+    }
+
+    /// Sends a packet, and returns the new alerts.
+    pub fn send(&mut self, side: Side, frame: &[u8], time_ns: u64) -> Vec<Line> {
+        let latest = self.time_ns.get_or_insert(time_ns);
+        self.node.pass_ns(time_ns.saturating_sub(*latest));
+        (*latest, self.packet_ns) = (time_ns.max(*latest), time_ns);
+        self.node.push(side, frame);
+        self.node.flush();
+        self.take_lines()
+    }
+
+    /// Returns the number of different alerts so far.
+    pub fn alerts(&self) -> usize {
+        self.ids.len()
+    }
+
+    /// Ends the replay, and returns the last alerts.
+    pub fn finish(&mut self) -> Vec<Line> {
+        self.node.finish();
+        self.take_lines()
+    }
+
+    fn take_lines(&mut self) -> Vec<Line> {
+        let at = UNIX_EPOCH + Duration::from_nanos(self.packet_ns);
+        let alerts = self.node.counters.take_alerts().into_iter();
+        let new = alerts.filter(|alert| self.ids.insert(alert.id));
+        new.map(|alert| Line { id: alert.id, text: alert.to_eve(at, None) }).collect()
     }
 }

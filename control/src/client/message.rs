@@ -67,7 +67,11 @@ impl Message for Request {
     }
 
     fn timeout(&self) -> Duration {
-        ANSWER_TIMEOUT
+        match self {
+            // The node may wait for a frozen owner before it refuses these.
+            Self::MoveSlots { .. } | Self::CancelMoves => QUESTION_TIMEOUT,
+            _ => ANSWER_TIMEOUT,
+        }
     }
 
     fn is_read_only(&self) -> bool {

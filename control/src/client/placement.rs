@@ -48,7 +48,7 @@ impl Message for PlacementQuestion {
         !matches!(self, Self::Rebalance(_))
     }
 
-    /// A node refuses a plan that has begun, as it refuses one that is outdated.
+    /// A second copy of a plan orders only the moves that are missing.
     fn is_repeatable(&self) -> bool {
         true
     }

@@ -187,14 +187,14 @@ impl ClusterClient {
         let author = by.map(short).transpose()?;
         let question =
             FeedbackQuestion::RemoveDecisions { tenant: short(tenant)?, subject, by: author };
-        let before = if self.is_patient { self.decisions(tenant).await?.decisions } else { vec![] };
+        let before = if self.is_patient { self.decisions(tenant).await.ok() } else { None };
         let mut removed = self.ask_for_decisions(tenant, &question).await?;
         // A second copy of the order finds nothing if the first one has taken effect.
-        if removed.decisions.is_empty() {
+        if let Some(before) = before.filter(|_| removed.decisions.is_empty()) {
             let subject = subject.to_string();
             let is_meant =
                 |it: &ListedDecision| it.subject == subject && by.is_none_or(|by| it.by == by);
-            removed.decisions = before.into_iter().filter(is_meant).collect();
+            removed.decisions = before.decisions.into_iter().filter(is_meant).collect();
         }
         Ok(removed)
     }

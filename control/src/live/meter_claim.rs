@@ -4,8 +4,10 @@
 //! that overlap, only one prints. The record then stops further ones until the counts are deleted.
 
 use crate::client::{ClusterClient, RecordsError, RequestError};
-use nearstate_placement::system::records::RecordChange;
+use nearstate_placement::system::records::{RecordChange, RecordRefusal};
 use nearstate_store::host::clock::wall_ms;
+use serde::{Deserialize, Serialize};
+use std::hash::{BuildHasher, RandomState};
 use thiserror::Error;
 
 /// Time after which a reset that has not finished counts as dead.
@@ -21,6 +23,14 @@ pub enum MeterClaimError {
     Taken,
     #[error("nothing is printed or deleted")]
     Request(#[from] RequestError),
+}
+
+/// The record of a claim.
+#[derive(PartialEq, Eq, Serialize, Deserialize)]
+struct Stored {
+    until_ms: u64,
+    /// A random number, by which a reset recognizes its own write after a lost answer.
+    writer: u64,
 }
 
 /// The right to print and delete the counts of a search.
@@ -42,7 +52,7 @@ impl ClusterClient {
         let tenant = self.tenant.as_ref().map_or(0, |tenant| tenant.id().0);
         let key = format!("transient/meter-reset/{tenant}");
         let records = self.records().await?;
-        if records.get(&key).is_some_and(|until_ms: u64| wall_ms() < until_ms) {
+        if records.get(&key).is_some_and(|it: Stored| wall_ms() < it.until_ms) {
             return Err(MeterClaimError::Taken);
         }
         Ok(MeterClaim { client: self, revision: records.revision_of(&key), key })
@@ -64,12 +74,28 @@ impl MeterClaim<'_> {
     }
 
     async fn write(&mut self, until_ms: u64) -> Result<(), MeterClaimError> {
-        let change = RecordChange::new().expect(&self.key, self.revision).put(&self.key, &until_ms);
-        let changed = self.client.change_records(&change).await;
-        self.revision = changed.map_err(|error| match error {
-            RecordsError::Refused(_) => MeterClaimError::Taken,
-            RecordsError::Request(error) => error.into(),
-        })?;
+        let stored = Stored { until_ms, writer: RandomState::new().hash_one(until_ms) };
+        let change = RecordChange::new().expect(&self.key, self.revision).put(&self.key, &stored);
+        self.revision = match self.client.change_records(&change).await {
+            Ok(revision) => revision,
+            Err(RecordsError::Refused(RecordRefusal::Changed(_))) => {
+                self.own_revision(&stored).await?
+            }
+            Err(RecordsError::Refused(_)) => return Err(MeterClaimError::Taken),
+            Err(RecordsError::Request(error)) => return Err(error.into()),
+        };
         Ok(())
+    }
+
+    /// Returns the revision of a write, if the cluster has refused only its second copy.
+    async fn own_revision(&self, written: &Stored) -> Result<u64, MeterClaimError> {
+        let mut records = self.client.records().await?;
+        // The asked node may not have the write that caused the refusal yet.
+        while records.revision_of(&self.key) == self.revision {
+            let newer = self.client.newer_records(records.revision()).await?;
+            records = newer.ok_or(MeterClaimError::Taken)?;
+        }
+        let is_own = records.get::<Stored>(&self.key).as_ref() == Some(written);
+        is_own.then(|| records.revision_of(&self.key)).ok_or(MeterClaimError::Taken)
     }
 }

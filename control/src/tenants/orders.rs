@@ -87,7 +87,10 @@ impl ClusterClient {
             return self.send_tenant_order(&order).await;
         };
         let name = intent.name.as_deref().unwrap_or_default();
-        let before = self.roster_of(name).await?;
+        // Without a majority, the failure of the order itself says more.
+        let Ok(before) = self.roster_of(name).await else {
+            return self.send_tenant_order(&order).await;
+        };
         match self.send_tenant_order(&order).await {
             Err(refusal @ RequestError::Refused { retry: false, .. }) => {
                 let now = self.roster_of(name).await.ok();

@@ -12,7 +12,7 @@ pub use on_cluster::{InspectCluster, inspect_on_cluster};
 pub use settings::{InspectSettings, Midstream};
 
 use crate::demo::DemoError;
-use nearstate_measure::local_node::LocalNode;
+use nearstate_measure::local_node::{Line, LocalReplay};
 use nearstate_nf_node::chain::Chain;
 use nearstate_nf_node::frame::FRAME_BYTES;
 use nearstate_nf_node::port::capture::{CaptureError, CaptureReader, CapturedPacket, Restoring};
@@ -21,10 +21,8 @@ use nearstate_nf_node::state::baseline::BaselineError;
 use nearstate_nf_node::{Counters, DropReason};
 use nearstate_placement::Side;
 use nearstate_text::counted;
-use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
 use thiserror::Error;
 
 /// Counters of the functions that mean that bytes were not inspected, with their words.
@@ -58,12 +56,6 @@ pub enum InspectError {
     Output(io::Error),
 }
 
-/// An alert with its line of EVE.
-pub(crate) struct Line {
-    pub(crate) id: u64,
-    pub(crate) text: String,
-}
-
 /// Inspects a capture at one node, and writes each alert as soon as it is raised.
 ///
 /// # Errors
@@ -86,7 +78,7 @@ pub fn inspect(
     sink.flush().map_err(InspectError::Output)?;
     source.tell();
     tell_blind_spots(&replay.node.counters);
-    tell_totals(source.reader.packets(), replay.ids.len());
+    tell_totals(source.reader.packets(), replay.alerts());
     Ok(())
 }
 
@@ -155,44 +147,5 @@ impl Source {
     fn tell(&self) {
         let all = [self.reader.restored().sentences(), self.mender.sentences()].concat();
         all.iter().for_each(|sentence| eprintln!("capture: {sentence}"));
-    }
-}
-
-/// Sends packets through one node, at the times of their capture.
-pub(crate) struct LocalReplay {
-    pub(crate) node: LocalNode,
-    /// The latest time of the capture so far.
-    time_ns: Option<u64>,
-    /// The time of the last packet, which may be earlier.
-    packet_ns: u64,
-    ids: BTreeSet<u64>,
-}
-
-impl LocalReplay {
-    pub(crate) fn new(chain: Chain) -> Result<Self, BaselineError> {
-        Ok(Self { node: LocalNode::new(chain)?, time_ns: None, packet_ns: 0, ids: BTreeSet::new() })
-    }
-
-    /// Sends a packet, and returns the new alerts.
-    pub(crate) fn send(&mut self, side: Side, frame: &[u8], time_ns: u64) -> Vec<Line> {
-        let latest = self.time_ns.get_or_insert(time_ns);
-        self.node.pass_ns(time_ns.saturating_sub(*latest));
-        (*latest, self.packet_ns) = (time_ns.max(*latest), time_ns);
-        self.node.push(side, frame);
-        self.node.flush();
-        self.take_lines()
-    }
-
-    /// Ends the replay, and returns the last alerts.
-    pub(crate) fn finish(&mut self) -> Vec<Line> {
-        self.node.finish();
-        self.take_lines()
-    }
-
-    fn take_lines(&mut self) -> Vec<Line> {
-        let at = UNIX_EPOCH + Duration::from_nanos(self.packet_ns);
-        let alerts = self.node.counters.take_alerts().into_iter();
-        let new = alerts.filter(|alert| self.ids.insert(alert.id));
-        new.map(|alert| Line { id: alert.id, text: alert.to_eve(at, None) }).collect()
     }
 }

@@ -3,7 +3,7 @@
 //! Nodes stamp alerts with their own clock. So the packets also pass one node in this process,
 //! which gives each alert the time of its packet, and shows whether the cluster has missed one.
 
-use super::{InspectError, InspectSettings, Line, LocalReplay, Source};
+use super::{InspectError, InspectSettings, Source};
 use crate::demo::console::Console;
 use crate::demo::evaluation::alerts::NodeAlert;
 use crate::demo::nodes::cluster;
@@ -13,6 +13,7 @@ use crate::demo::packets::frames::Frames;
 use crate::demo::packets::script::{FRAME_BYTES_MAX, FlowRoles, Script};
 use crate::demo::sending::outcome::Outcome;
 use crate::demo::{self, DemoError, DemoPlan, NODES_FOR_KILL, Steer};
+use nearstate_measure::local_node::{Line, LocalReplay};
 use nearstate_text::counted;
 use std::collections::BTreeMap;
 use std::io::Write;

@@ -84,6 +84,8 @@ pub const NAT44: &Function = &FUNCTIONS[0];
 
 impl Function {
     /// Returns the configuration of the chain for a number of flows.
+    // Inlined, like `chain`, so that the caller compiles the parser of configurations.
+    #[inline]
     pub fn config(&self, flows: u32) -> Result<ChainConfig, Box<dyn Error>> {
         let text = self.chain.replace(POOL, external_addresses(flows));
         let mut config: ChainConfig = toml::from_str(&text)?;
@@ -94,6 +96,7 @@ impl Function {
     }
 
     /// Creates the chain and the sizes of a store for a number of flows.
+    #[inline]
     pub fn chain(&self, flows: u32, shape: Shape) -> Result<(SteeredChain, Shape), Box<dyn Error>> {
         let chain = SteeredChain::new(Arc::new(Chain::new(&self.config(flows)?, SLOTS)?), 7);
         // The table becomes four fifths full.

@@ -284,7 +284,7 @@ impl RecordChange {
         self
     }
 
-    /// Whether a second copy adds nothing: it appends to no list, or the first one ends a condition.
+    /// Whether a second copy adds nothing: it appends to no list, or the first ends a condition.
     #[doc(hidden)]
     #[must_use]
     pub fn is_repeatable(&self) -> bool {

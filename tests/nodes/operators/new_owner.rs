@@ -68,7 +68,8 @@ fn a_file_without_a_version_is_applied_once_beside_a_frozen_owner() {
     let map = nodes[0].map_with(Epoch(0), |map| map.shards[0].owner.is_some());
     nodes.sort_by_key(|node| Some(node.id) == map.shards[0].owner.map(|(id, _)| id));
     nodes[2].signal(Signal::STOP);
-    all_succeed(&nodes[0], &[&format!("config apply {}", file.display())]);
+    let apply = format!("config apply {}", file.display());
+    all_succeed(&nodes[0], &[&apply, "token create new", "slots move --from 1 --count 1 --to 2"]);
     assert_eq!(nodes[0].json("config history").1["versions"].as_array().unwrap().len(), 2);
 }
 
@@ -143,6 +144,11 @@ fn an_order_with_a_lost_answer_takes_effect_once_and_succeeds() {
     succeeds("token revoke own", "change-records");
     succeeds("token revoke t1/bound", "change-records");
     assert_eq!(node.json("token list").1["tokens"].as_array().unwrap().len(), 0);
+    let chain = "[chain]\nfunctions = ['feedback', 'meter', 'firewall', 'nat']\n\
+        nat.addresses = ['198.19.0.0/28']\n";
+    all_succeed(node, &[&format!("config apply {}", write("chain", chain))]);
+    succeeds("meter --reset", "change-records");
+    all_succeed(node, &["meter --reset"]);
     succeeds("decisions add 192.0.2.7 --block", "add-decision");
     succeeds("decisions remove 192.0.2.7", "remove-decisions");
 
