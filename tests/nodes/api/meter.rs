@@ -68,7 +68,9 @@ fn a_stalled_reset_that_has_lost_its_claim_deletes_nothing(node: &Node) {
     let reset =
         node.command("meter --reset").stdout(OwnedFd::from(full)).stderr(Stdio::piped()).spawn();
     eventually(|| match ask(RecordQuestion::Records { from: 0, wait_ms: 0 })? {
-        RecordAnswer::Records(all) => all.get(CLAIM).filter(|until_ms: &u64| *until_ms > 0),
+        RecordAnswer::Records(all) => {
+            all.get::<serde_json::Value>(CLAIM).filter(|it| it["until_ms"] != 0)
+        }
         _ => None,
     });
     let release = RecordQuestion::ChangeRecords(RecordChange::new().put(CLAIM, &0));
