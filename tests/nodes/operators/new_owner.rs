@@ -1,5 +1,6 @@
 //! Commands outlast the death of an owner.
 
+use crate::api::eventually;
 use crate::process::{Node, own_address};
 use crate::tenants::edge::EDGE;
 use crate::tenants::rig::{Wire, apply, cluster, tenant};
@@ -85,7 +86,7 @@ fn relay(mut from: &TcpStream, mut to: &TcpStream, passes: impl Fn(&[u8]) -> boo
     drop(to.shutdown(Shutdown::Both));
 }
 
-/// Runs a command whose first node seems to die: it carries out the order with this key, but the
+/// Runs a command through a node that seems to die: it carries out the order with this key, but the
 /// connection breaks in place of the answer.
 fn with_lost_answer(node: &Node, words: &str, key: &str) -> Output {
     let listener = TcpListener::bind((own_address(), 0)).unwrap();
@@ -147,7 +148,10 @@ fn an_order_with_a_lost_answer_takes_effect_once_and_succeeds() {
     let chain = "[chain]\nfunctions = ['feedback', 'meter', 'firewall', 'nat']\n\
         nat.addresses = ['198.19.0.0/28']\n";
     all_succeed(node, &[&format!("config apply {}", write("chain", chain))]);
+    Wire::new(node).exchange(0);
+    eventually(|| (!node.run("meter").stdout.starts_with(b"no counts")).then_some(()));
     succeeds("meter --reset", "change-records");
+    // A claim that stayed would refuse this one.
     all_succeed(node, &["meter --reset"]);
     succeeds("decisions add 192.0.2.7 --block", "add-decision");
     succeeds("decisions remove 192.0.2.7", "remove-decisions");
