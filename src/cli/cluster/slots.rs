@@ -9,6 +9,7 @@ use crate::cli::CommandResult;
 use crate::cli::report_text::screen_width;
 use clap::{Args, Subcommand};
 use nearstate_control::{MoveReport, PendingMove, ShardSlots, SlotSelection, SlotsReport};
+use nearstate_placement::MovePhase;
 use nearstate_store::ShardId;
 use nearstate_text::{Align, TextTable, grouped};
 use std::ops::Range;
@@ -121,12 +122,16 @@ pub(in crate::cli) async fn run(args: &SlotsArgs) -> CommandResult {
 
 async fn cancel(query: &Query) -> CommandResult {
     let report = query.client()?.cancel_moves().await?;
-    let text = match report.still_moving.first() {
-        None => "no slot is moving".to_owned(),
-        Some(last) => format!("cancelled; only this move is completed: {last}"),
-    };
-    query.print_line(&report, &text);
+    query.print_line(&report, &cancel_words(&report.still_moving));
     Ok(ExitCode::SUCCESS)
+}
+
+/// Describes what is left after a cancellation. A move that is being taken back counts as gone.
+fn cancel_words(left: &[PendingMove]) -> String {
+    match left.iter().find(|it| it.phase != MovePhase::Cancelling) {
+        None => "no slot is moving any more; those that have moved stay in their new shard".into(),
+        Some(last) => format!("cancelled; only this move is completed: {last}"),
+    }
 }
 
 async fn move_slots(args: &MoveArgs) -> CommandResult {
@@ -191,7 +196,7 @@ fn as_text(report: &SlotsReport, width: usize) -> String {
 mod tests {
     use super::*;
     use crate::cli::to_json;
-    use nearstate_placement::{Map, MovePhase, ShardPlacement, SlotMove};
+    use nearstate_placement::{Map, ShardPlacement, SlotMove};
     use nearstate_store::{Epoch, NodeId, SlotId};
     use serde_json::json;
 
@@ -239,5 +244,16 @@ mod tests {
         let json = to_json(&SlotsReport::from(&map()));
         assert_eq!(json["shards"][0]["slots"], json!([0, 2, 3]));
         assert_eq!(json["moves"][1]["number"], 6);
+    }
+
+    #[test]
+    fn a_cancellation_names_only_a_move_that_is_completed() {
+        for (phase, is_named) in [(MovePhase::Cancelling, false), (MovePhase::Switching, true)] {
+            let mut map = map();
+            map.moves.truncate(1);
+            map.moves[0].phase = phase;
+            let words = cancel_words(&SlotsReport::from(&map).moves);
+            assert_eq!(words.contains("is completed"), is_named, "{words}");
+        }
     }
 }

@@ -161,6 +161,7 @@ fn a_change_cannot_take_the_address_of_a_next_hop_or_of_the_router_inside() {
         ("198.19.0.0/28", "255.255.255.255", "no host can have"),
         ("10.0.0.9", "224.0.0.1", "224.0.0.1"),
         ("10.0.0.9", "10.0.0.1", "is the router's own address"),
+        ("10.0.0.9", "192.0.2.1", "is a next hop outside"),
         ("198.19.9.9", "192.0.2.2", ""),
     ] {
         std::fs::write(&file, super::new_owner::SERVICE.replace(old, new)).unwrap();

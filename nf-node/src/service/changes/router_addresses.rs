@@ -4,6 +4,7 @@
 
 use crate::config::chain::ChainConfig;
 use crate::config::tenant::{addresses_in, covers};
+use crate::nf::topology::OUTSIDE;
 use crate::packet::prefix::Prefix;
 use crate::router::layout::{Attachment, Layout};
 use crate::service::messages::refusal::Refusal;
@@ -23,7 +24,7 @@ pub(super) fn check(layout: &Layout, old: &ChainConfig, new: &ChainConfig) -> Re
             "no host can have {address}: choose another address"
         )));
     }
-    for Attachment { name, config, .. } in layout.attachments() {
+    for Attachment { name, zone, config, .. } in layout.attachments() {
         let refuse = |found: Option<IpAddr>, what: &str| match found {
             Some(it) => Err(Refusal::for_good(format!("on the attachment {name}, {it} is {what}"))),
             None => Ok(()),
@@ -31,9 +32,14 @@ pub(super) fn check(layout: &Layout, old: &ChainConfig, new: &ChainConfig) -> Re
         let shared = || config.addresses.iter().map(|it| it.address);
         let taken = shared().chain(config.node_addresses.clone()).filter(is_taken).map(Into::into);
         layout.check_external(&Vec::from_iter(taken)).map_err(Refusal::for_good)?;
+        let next_hops = || config.routes.iter().map(|route| route.via);
         refuse(
-            config.routes.iter().map(|route| route.via).find(is_answered),
+            next_hops().find(is_answered),
             "a next hop, and the nodes would answer in its place: choose a free address",
+        )?;
+        refuse(
+            next_hops().find(|it| zone == OUTSIDE && targets.contains(it)),
+            "a next hop outside: let forwards and backends name inside servers",
         )?;
         let mut broadcasts = config.addresses.iter().filter_map(|it| broadcast_of(it.network));
         refuse(
