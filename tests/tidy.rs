@@ -4,6 +4,8 @@
 //! `EXCEPTIONS` lists the allowed violations with their reasons. An exception that is no longer
 //! needed fails the test, so the list only gets shorter.
 
+#[path = "tidy/growth.rs"]
+mod growth;
 #[path = "tidy/layers.rs"]
 mod layers;
 #[path = "tidy/layout.rs"]

@@ -188,6 +188,10 @@ impl Problem {
         Self { is_from_cluster: self.is_from_cluster, ..Self::new(self.kind, detail) }
     }
 
+    pub(crate) fn with_kind(self, kind: ProblemKind) -> Self {
+        Self { kind, ..self }
+    }
+
     pub(crate) const fn kind(&self) -> ProblemKind {
         self.kind
     }

@@ -14,7 +14,7 @@ use nearstate_packet_path::packet::{PacketBuilder, parse};
 use nearstate_packet_path::pipe::cached_flow::CacheTag;
 use nearstate_packet_path::pipe::driver::errands::Edge;
 use nearstate_packet_path::pipe::driver::{Wires, optimized};
-use nearstate_packet_path::pipe::tenants::RealmMaker;
+use nearstate_packet_path::pipe::tenants::TenantChainMaker;
 use nearstate_packet_path::pipe::{PARKED_MAX, Pipe, PipeSettings, Stages as _, SteeredChain};
 use nearstate_packet_path::router::edge::Treatment;
 use nearstate_packet_path::router::tenants::{Directory, Listing, TenantRouting};
@@ -194,7 +194,7 @@ impl Node {
             Ok((tenant.clone(), SteeredChain::new(Arc::new(tenant.chain(SLOTS)?), 7)))
         };
         let tenants = self.tenants.iter().map(chain).collect::<Result<Vec<_>, Box<dyn Error>>>()?;
-        let maker = pipe.realm_maker();
+        let maker = pipe.tenant_chain_maker();
         let errand = Box::new(move |edge: &mut Edge<'_>| install(&tenants, &maker, edge));
         let wires = Wires { port: Box::new(port), router: Some(self.router()?), forwarding: None };
         world::enter(&StoppedClock, || optimized::run_alone(pipe, wires, errand))
@@ -202,7 +202,7 @@ impl Node {
 }
 
 /// Gives a packet thread its tenants, as the node's follower does.
-fn install(tenants: &[(Tenant, SteeredChain)], maker: &RealmMaker, edge: &mut Edge<'_>) {
+fn install(tenants: &[(Tenant, SteeredChain)], maker: &TenantChainMaker, edge: &mut Edge<'_>) {
     if tenants.is_empty() {
         return;
     }
@@ -223,7 +223,7 @@ fn install(tenants: &[(Tenant, SteeredChain)], maker: &RealmMaker, edge: &mut Ed
     edge.router.set_directory(Arc::new(Directory::new(&layout, listings)), &own);
     for ((tenant, chain), routing) in tenants.iter().zip(routings) {
         let counts = Arc::<TenantCounts>::default();
-        edge.pipe.put_realm(maker.realm(chain, counts.clone()), CacheTag(tenant.id().0));
+        edge.pipe.put_tenant(maker.make(chain, counts.clone()), CacheTag(tenant.id().0));
         edge.router.put_tenant(tenant.id(), routing, counts, edge.pool);
     }
 }

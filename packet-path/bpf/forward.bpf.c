@@ -60,6 +60,7 @@ static long (*const skb_vlan_push)(struct __sk_buff *, __u16,
 #define WAYS 4
 #define SPOTS_MAX 3
 #define HOPS_PER_PIPE 16384
+#define ACCOUNTS_PER_PIPE 4096
 #define STANDING_WORDS 1536
 #define STANDING_IS_REPLICA 1
 #define STANDING_SLOTS 8
@@ -108,9 +109,16 @@ struct link {
 struct pipe {
 	/* The pipe's lines count until then. */
 	__u64 deadline_ns;
-	/* Only lines of this epoch count. */
-	__u32 epoch;
-	__u32 unused[13];
+	__u64 unused[7];
+};
+
+/* A tenant in one pipe (`tenant_counts.rs`). The first account is that of the tenant `default`. */
+struct account {
+	/* Only lines of this epoch count. No other account of the pipe ever has it. */
+	__u64 epoch;
+	/* As in `counts`, which has those of `default`. */
+	__u64 usage[2][2];
+	__u64 unused[3];
 };
 
 struct hop {
@@ -118,7 +126,9 @@ struct hop {
 	__u64 way;
 	/* Tells the pipe to keep the address fresh. */
 	__u32 is_used;
-	__u32 mtu;
+	__u16 mtu;
+	/* The tenant of the lines that name this hop. */
+	__u16 account;
 };
 
 /* The decision of a pipe for one direction of a flow. Usual IPv4 flows need only the first half. */
@@ -179,7 +189,7 @@ struct counts {
 
 	/* Frames of protocols that the kernel will probably count as dropped. */
 	__u64 foreign;
-	/* Forwarded packets and their IP bytes: from inside, and from outside. */
+	/* Packets of the tenant `default` and their IP bytes: from inside, and from outside. */
 	__u64 usage[2][2];
 	__u64 unused[3];
 };
@@ -207,6 +217,7 @@ struct way {
 ARRAY(nodes, struct node);
 ARRAY(links, struct link);
 ARRAY(pipes, struct pipe);
+ARRAY(accounts, struct account);
 ARRAY(hops, struct hop);
 /* For each set of lines, 16 bits of the hash of each key. */
 ARRAY(tags, __u64);
@@ -473,7 +484,9 @@ struct decision {
 	/* The earlier of the pipe's deadline and the end of the lease. */
 	__u64 until_ns;
 	struct hop *hop;
+	struct account *account;
 	__u64 way;
+	__u32 account_number;
 	__u32 new_port;
 	__u32 change;
 	__u32 entries;
@@ -527,7 +540,11 @@ INLINE int read_line(const struct line *line, const struct packet *packet,
 	/* Before the epoch: a new epoch may give the place to another neighbour. */
 	decision->way = READ(decision->hop->way);
 	decision->until_ns = READ(pipe->deadline_ns);
-	if (!decision->way || READ(pipe->epoch) != READ(line->epoch))
+	decision->account_number = READ(decision->hop->account);
+	decision->account =
+		element(&accounts, number * ACCOUNTS_PER_PIPE + decision->account_number);
+	if (!decision->way || !decision->account ||
+	    READ(decision->account->epoch) != READ(line->epoch))
 		return 0;
 	decision->new_port = READ(line->new_port);
 	decision->change = READ(line->change);
@@ -718,12 +735,20 @@ INLINE void count(const struct packet *packet, const struct decision *decision, 
 	/* It is in the cache line of the lease. */
 	const __u64 *is_replica =
 		element(&standings, decision->table * STANDING_WORDS + STANDING_IS_REPLICA);
-	__u64 *usage = packet->counts->usage[decision->entries >> 7 & 1];
+	__u32 from_outside = decision->entries >> 7 & 1;
+	/* Without the padding of a short frame. */
+	__u64 ip_bytes = packet->payload_bytes + segments * (packet->header_bytes - ETH_HLEN);
 
 	packet->counts->packets += segments;
 	packet->counts->bytes += bytes;
-	usage[0] += segments;
-	usage[1] += bytes - segments * ETH_HLEN;
+	if (decision->account_number) {
+		/* All processors share the account of a tenant. */
+		__sync_fetch_and_add(&decision->account->usage[from_outside][0], segments);
+		__sync_fetch_and_add(&decision->account->usage[from_outside][1], ip_bytes);
+	} else {
+		packet->counts->usage[from_outside][0] += segments;
+		packet->counts->usage[from_outside][1] += ip_bytes;
+	}
 	if (is_detoured(packet, decision->entries >> 7))
 		packet->counts->detours_received += segments;
 	packet->counts->long_frames += segments > 1;
@@ -777,14 +802,18 @@ INLINE __u32 forward_by(struct line *line, __u32 version, const struct packet *p
 /* Addresses a plain packet to the owner of its slot, if there is a way. Returns whether it did. */
 INLINE int detour_by(struct line *line, __u32 version, const struct packet *packet)
 {
-	const struct pipe *pipe = element(&pipes, READ(line->pipe));
+	__u32 number = READ(line->pipe);
+	const struct pipe *pipe = element(&pipes, number);
+	/* Only the tenant `default` has detours. */
+	const struct account *account = element(&accounts, number * ACCOUNTS_PER_PIPE);
 	const __u64 *shard = element(&shards, BIG16(READ(line->new_port)));
 	__u64 own_mac = packet->in->node_mac, is_outside = READ(line->entries) >> 7, now_ns, to;
 	__u32 segment_bytes = packet->skb->gso_size;
 	const struct way *way;
 
-	if (version & 1 || !pipe || !shard || READ(pipe->epoch) != READ(line->epoch) ||
-	    READ(line->version) != version || is_detoured(packet, is_outside))
+	if (version & 1 || !pipe || !account || !shard ||
+	    READ(account->epoch) != READ(line->epoch) || READ(line->version) != version ||
+	    is_detoured(packet, is_outside))
 		return 0;
 	way = element(&ways, READ(*shard));
 	if (!way)

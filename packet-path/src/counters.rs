@@ -163,30 +163,30 @@ events! {
 
 /// A way of access, as reports name it.
 #[doc(hidden)]
-pub struct Way {
+pub struct AccessKind {
     access: Access,
     pub name: &'static str,
     pub meaning: &'static str,
 }
 
 #[doc(hidden)]
-pub const ACCESSES: [Way; 4] = [
-    Way {
+pub const ACCESSES: [AccessKind; 4] = [
+    AccessKind {
         access: Access::Local,
         name: "local",
         meaning: "In this node's memory, as the owner or as a follower.",
     },
-    Way {
+    AccessKind {
         access: Access::RemoteShm,
         name: "remote_shm",
         meaning: "In the shared memory of an owner on this host.",
     },
-    Way {
+    AccessKind {
         access: Access::RemoteTcp,
         name: "remote_tcp",
         meaning: "Answered by the owner over TCP.",
     },
-    Way {
+    AccessKind {
         access: Access::RemoteRdma,
         name: "remote_rdma",
         meaning: "In the owner's memory, by an RDMA card.",

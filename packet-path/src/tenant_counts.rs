@@ -6,9 +6,11 @@ use crate::frame::FRAME_BYTES;
 use crate::function_counts::CountTable;
 use crate::verdict::DropReason;
 use core::sync::atomic::{AtomicU64, Ordering};
+use crossbeam::queue::ArrayQueue;
 use nearstate_placement::Side;
 use nearstate_placement::system::usage::Usage;
-use nearstate_store::Time;
+use nearstate_store::{Region, Time};
+use std::sync::{Arc, OnceLock};
 
 /// A tenant may use up the rate of this time at once.
 const BURST_NS: u64 = 100_000_000;
@@ -88,6 +90,60 @@ impl Rate {
     }
 }
 
+/// The accounts of one pipe in the memory of the kernel path; see `struct account` of its program.
+#[derive(Debug)]
+pub(crate) struct KernelAccounts {
+    region: Region,
+    /// The number that has been free longest comes first, so the program has finished with it.
+    free: ArrayQueue<u16>,
+}
+
+impl KernelAccounts {
+    /// Twice the most tenants, because a removed one keeps its account until its last report.
+    pub(crate) const COUNT: usize = 4096;
+    pub(crate) const WORDS: usize = 8;
+    /// The account of the tenant `default`, which is always open.
+    pub(crate) const DEFAULT: u16 = 0;
+
+    pub(crate) fn new(region: Region) -> Self {
+        let free = ArrayQueue::new(Self::COUNT);
+        for number in 1..Self::COUNT as u16 {
+            free.push(number).expect("the queue has room for all numbers");
+        }
+        Self { region, free }
+    }
+
+    fn words(&self, number: u16) -> &[AtomicU64; Self::WORDS] {
+        &self.region.words().as_chunks().0[usize::from(number)]
+    }
+
+    /// Returns the word with the only epoch in which the lines of an account count.
+    pub(crate) fn epoch(&self, number: u16) -> &AtomicU64 {
+        &self.words(number)[0]
+    }
+}
+
+/// The account in which the kernel path counts for a tenant. It lasts as long as the counters.
+#[derive(Debug)]
+struct KernelAccount {
+    all: Arc<KernelAccounts>,
+    number: u16,
+}
+
+impl KernelAccount {
+    fn usage(&self) -> Usage {
+        let [_, packets_out, bytes_out, packets_in, bytes_in, ..] =
+            self.all.words(self.number).each_ref().map(read);
+        [packets_out, bytes_out, packets_in, bytes_in, 0].into()
+    }
+}
+
+impl Drop for KernelAccount {
+    fn drop(&mut self) {
+        self.all.free.push(self.number).expect("the queue has room for all numbers");
+    }
+}
+
 /// The counters of one tenant in one pipe. Only the pipe's thread raises them.
 #[derive(Debug)]
 #[repr(C, align(64))]
@@ -103,13 +159,15 @@ pub struct TenantCounts {
     edge_drops: [AtomicU64; EdgeDrop::ALL.len()],
     drops: [AtomicU64; DropReason::ALL.len()],
     pub functions: CountTable,
+    kernel: OnceLock<KernelAccount>,
 }
 
 impl Default for TenantCounts {
     fn default() -> Self {
         let (left, packets, new_flows, bytes, flows, edge_drops, functions) = Default::default();
         let drops = [const { AtomicU64::new(0) }; DropReason::ALL.len()];
-        Self { left, packets, new_flows, bytes, flows, edge_drops, drops, functions }
+        let kernel = OnceLock::new();
+        Self { left, packets, new_flows, bytes, flows, edge_drops, drops, functions, kernel }
     }
 }
 
@@ -134,11 +192,23 @@ impl TenantCounts {
         raise(&self.edge_drops[why as usize], packets);
     }
 
-    /// Returns the totals since the pipe has the tenant.
+    /// Returns the number of the tenant's account in the kernel path; `None` if all are taken.
+    pub(crate) fn kernel_account(&self, all: &Arc<KernelAccounts>) -> Option<u16> {
+        if let Some(open) = self.kernel.get() {
+            return Some(open.number);
+        }
+        let number = all.free.pop()?;
+        all.words(number).iter().for_each(|word| word.store(0, Ordering::Release));
+        Some(self.kernel.get_or_init(|| KernelAccount { all: all.clone(), number }).number)
+    }
+
+    /// Returns the totals since the pipe has the tenant, with those of its flows in the kernel.
     pub fn usage(&self) -> Usage {
         let [to_inside, to_outside] = &self.left;
         let all = [&to_outside[0], &to_outside[1], &to_inside[0], &to_inside[1], &self.flows];
-        all.map(read).into()
+        let mut usage = Usage::from(all.map(read));
+        usage.add(self.kernel.get().map(KernelAccount::usage).unwrap_or_default());
+        usage
     }
 
     /// Returns the names of the reasons with dropped packets.

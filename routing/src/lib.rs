@@ -28,4 +28,5 @@ pub use neighbour::{Family, LinkId, Neighbour};
 pub use policy::{Announce, Community, PrefixRule};
 pub use report::{Event, PEER_COUNTS, PeerReport, RouteQuery, RouteReport};
 pub use speaker::{BGP_PORT, Speaker, fuzzing};
+pub use tcp::TcpClient;
 pub use time::Instant;

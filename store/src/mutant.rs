@@ -124,6 +124,10 @@ pub enum AnyMutant {
     AcknowledgesBeforeCommit,
     /// 52: when labels go round, a customer gets one that another customer holds.
     GivesLabelTwice,
+    /// 53: the next hop of a line of the kernel path lacks the tenant.
+    KernelLineWithoutTenant,
+    /// 54: the verdict on a backend lacks the tenant.
+    VerdictWithoutTenant,
 }
 
 #[cfg(debug_assertions)]

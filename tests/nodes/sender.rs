@@ -43,7 +43,7 @@ impl Sender {
     }
 
     /// Sends a packet from an inside endpoint until it leaves, and returns its external endpoint.
-    /// The flow's state is committed then. Packets are dropped while their shard has no owner.
+    /// The flow's state is committed then. A shard without an owner drops it.
     pub(crate) fn external_of(&mut self, inside: Endpoint) -> Endpoint {
         let deadline = Instant::now() + TIMEOUT;
         loop {

@@ -13,7 +13,7 @@ pub(crate) const LAYERS: &[(&str, Layers)] = &[
             ("access", &["dashboard", "server"]),
             ("events", &["access"]),
             ("settings", &["access"]),
-            ("tenants", &["access"]),
+            ("tenants", &["access", "settings"]),
             ("dashboard", &["access", "events", "settings", "tenants"]),
             ("v1", &["access", "events", "settings", "tenants"]),
             ("server", &["access", "events", "settings", "dashboard", "v1"]),

@@ -8,7 +8,7 @@ use std::path::Path;
 
 /// Which pipes get the packets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Way {
+pub(crate) enum Assignment {
     One,
     Random,
     /// Some packets are the last ones of their pipe. In a short capture each one is.
@@ -31,7 +31,7 @@ pub(crate) fn read(path: &Path) -> Vec<Numbered> {
 pub(crate) fn send(
     packets: &[Numbered],
     cluster: &mut TestCluster,
-    way: Way,
+    way: Assignment,
     mut after: impl FnMut(&mut TestCluster, u64),
 ) {
     let packets_per_kill = packets.len().div_ceil(KILLS) as u64;
@@ -43,10 +43,11 @@ pub(crate) fn send(
             time_ms += pause_ms;
         }
         let side = Mender::new(false).mend(&mut packet.bytes);
-        let node = if way == Way::One { 0 } else { mix(number) as usize % TestCluster::NODES };
+        let node =
+            if way == Assignment::One { 0 } else { mix(number) as usize % TestCluster::NODES };
         cluster.send(node, side, &packet.bytes);
         after(cluster, number);
-        if way == Way::Killed && number % packets_per_kill == 0 {
+        if way == Assignment::Killed && number % packets_per_kill == 0 {
             cluster.kill(node);
         }
     }

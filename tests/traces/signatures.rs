@@ -1,6 +1,6 @@
 //! Rules find the same flows as Suricata in the cases of `ids/`, whichever nodes get the packets.
 
-use super::replayed::{self, Way};
+use super::replayed::{self, Assignment};
 use nearstate_nf_node::extension::TestCluster;
 use nearstate_test_needs::capture;
 use serde_json::Value;
@@ -43,7 +43,7 @@ impl Case {
             .then(|| format!("{}, {way}: {flows:?}, not {wanted:?}", self.expected["name"]))
     }
 
-    fn in_pipes(&self, way: Way) -> Option<String> {
+    fn in_pipes(&self, way: Assignment) -> Option<String> {
         let text = std::fs::read_to_string(self.directory.join("rules")).unwrap();
         let variables = self.variables().map(|(name, value)| (name.to_owned(), value.into()));
         let variables: toml::Table = variables.collect();
@@ -92,7 +92,8 @@ impl Case {
 
 #[test]
 fn all_cases_have_their_flows_with_random_pipes_and_kills() {
-    let faults: Vec<_> = cases().iter().filter_map(|case| case.in_pipes(Way::Killed)).collect();
+    let faults: Vec<_> =
+        cases().iter().filter_map(|case| case.in_pipes(Assignment::Killed)).collect();
     assert!(faults.is_empty(), "{faults:#?}");
 }
 

@@ -1,6 +1,6 @@
 //! A reader on the public interface gets the streams that `tcp-ooo.streams.tsv` lists.
 
-use super::replayed::{self, Way};
+use super::replayed::{self, Assignment};
 use nearstate_nf_node::extension::{
     Definition, SettingsError, Setup, State, TestCluster, register,
 };
@@ -93,7 +93,7 @@ fn listed(text: &str) -> BTreeMap<[SocketAddr; 2], Vec<Listed>> {
     all
 }
 
-fn check(way: Way) {
+fn check(way: Assignment) {
     let (Some(path), Some(list)) = (capture("tcp-ooo.pcap"), capture("tcp-ooo.streams.tsv")) else {
         return;
     };
@@ -132,11 +132,11 @@ fn check(way: Way) {
 
 #[test]
 fn the_first_copy_of_each_byte_wins_with_random_pipes_and_kills() {
-    check(Way::Killed);
+    check(Assignment::Killed);
 }
 
 #[test]
 #[ignore = "long: .ci/long captures"]
 fn the_first_copy_of_each_byte_wins_at_one_pipe_and_at_three() {
-    [Way::One, Way::Random].into_iter().for_each(check);
+    [Assignment::One, Assignment::Random].into_iter().for_each(check);
 }

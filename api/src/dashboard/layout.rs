@@ -58,13 +58,18 @@ const SECTIONS: &[Section] = &[
 const TENANTS: Section =
     Section { path: "/tenants", name: "Tenants", icon: "M4 21V4h10v17M14 10h6v11M2 21h20M8 9h2" };
 const USAGE: Section = Section { path: "/usage", name: "Usage", icon: "M5 20v-6M12 20V9M19 20V4" };
+const PORTS: Section =
+    Section { path: "/ports", name: "Ports", icon: "M4 7h16v10H4zM9 7v4M15 7v4" };
 /// The sections of a tenant.
-const TENANT_PATHS: [&str; 10] = [
+const TENANT_PATHS: [&str; 13] = [
     "/",
     "/flows",
     "/drops",
+    "/why",
     "/alerts",
     "/functions",
+    "/backends",
+    "/ports",
     "/decisions",
     "/edge",
     "/rules",
@@ -93,6 +98,7 @@ pub(super) struct Frame<'a> {
     pub(super) role: Role,
     /// Time after which a live page is asked for again.
     pub(super) interval: Duration,
+    /// The unconfirmed change of the scope.
     pub(super) rollback: Option<PendingRollback>,
     pub(super) now_ms: u64,
 }
@@ -125,7 +131,7 @@ pub(super) fn page(frame: &Frame<'_>, page: Page, content: &Markup) -> Markup {
 
 fn side(frame: &Frame<'_>, page: Page) -> Markup {
     let scope = frame.scope;
-    let known = |path: &&str| SECTIONS.iter().chain([&USAGE]).find(|it| it.path == *path);
+    let known = |path: &&str| SECTIONS.iter().chain([&USAGE, &PORTS]).find(|it| it.path == *path);
     let (place, sections): (_, Vec<_>) = match &scope.tenant {
         Some(name) => (format!("tenant {name}"), TENANT_PATHS.iter().filter_map(known).collect()),
         None => (format!("cluster {}", frame.cluster), SECTIONS.iter().collect()),
@@ -172,10 +178,10 @@ fn rollback(frame: &Frame<'_>, pending: &PendingRollback) -> Markup {
                 ", unless the change by " (pending.by) " is confirmed."
             }
             @if frame.role >= Role::Operator {
-                form.row method="post" action="/settings/confirm" {
+                form.row method="post" action=(frame.scope.path("/settings/confirm")) {
                     input type="hidden" name="deadline_ms" value=(pending.deadline_ms);
                     button.solid.info { "Keep the change" }
-                    button formaction="/settings/roll-back" { "Roll back now" }
+                    button formaction=(frame.scope.path("/settings/roll-back")) { "Roll back now" }
                 }
             }
         }

@@ -76,14 +76,19 @@ fn tenant_router() -> Router<Api> {
         .route("/", get(tenants::overview::show))
         .route("/flows", get(flows::show))
         .route("/drops", get(drops::show))
+        .route("/why", get(why::show))
         .route("/alerts", get(alerts::show))
         .route("/functions", get(functions::show))
+        .route("/backends", get(backends::show))
+        .route("/ports", get(capacity::show_ports))
         .route("/decisions", get(decisions::show).post(decisions::block))
         .route("/decisions/remove", post(decisions::remove))
         .route("/edge", get(pages::edge::show))
         .route("/rules", get(rules::show))
         .route("/usage", get(tenants::usage::show))
         .route("/settings", get(tenants::file::show).post(tenants::file::submit))
+        .route("/settings/confirm", post(tenants::file::confirm))
+        .route("/settings/roll-back", post(tenants::file::undo))
 }
 
 /// Serves a file. Pages name it with a hash of all files, so browsers may keep it.

@@ -7,7 +7,7 @@ use super::scope::Scope;
 use crate::access::{Caller, OrTenant, Role, Visit};
 use crate::clock::now_ms;
 use crate::problem::{Problem, ProblemKind};
-use crate::settings;
+use crate::settings::{self, PendingRollback};
 use crate::state::Api;
 use axum::extract::{FromRequestParts, RawPathParams};
 use axum::http::StatusCode;
@@ -126,7 +126,11 @@ impl Viewer {
     }
 
     pub(super) async fn backends(&self) -> Result<Arc<BackendsReport>, Problem> {
-        self.readings.backends(self.api.client()).await
+        if self.scope.is_cluster() {
+            return self.readings.backends(self.api.client()).await;
+        }
+        let report = self.paced_for_tenants(self.client.backends()).await??;
+        Ok(Arc::new(self.caller.shown(report)))
     }
 
     pub(super) async fn pools(&self) -> Result<Arc<Pools>, Problem> {
@@ -168,6 +172,16 @@ impl Viewer {
         self.page(problem.status(), Page { is_live: false, ..page }, &content)
     }
 
+    /// Returns the unconfirmed change of the tenant, or of the cluster's own settings.
+    fn rollback(&self) -> Option<PendingRollback> {
+        let Some(tenant) = &self.tenant else { return settings::pending(&self.api) };
+        tenant.record.rollback.as_ref().map(|it| PendingRollback {
+            restores: it.restores,
+            deadline_ms: it.deadline_ms,
+            by: if it.is_by_tenant { "the tenant" } else { "the operator" }.to_owned(),
+        })
+    }
+
     pub(super) fn page(&self, status: StatusCode, page: Page, content: &Markup) -> Response {
         let frame = Frame {
             cluster: &self.api.client().target().cluster,
@@ -175,7 +189,7 @@ impl Viewer {
             user: &self.caller.name,
             role: self.caller.role,
             interval: self.interval,
-            rollback: settings::pending(&self.api).filter(|_| !self.scope.is_own),
+            rollback: self.rollback(),
             now_ms: now_ms(),
         };
         (status, layout::page(&frame, page, content)).into_response()

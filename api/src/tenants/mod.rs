@@ -8,17 +8,20 @@ use crate::access::{Admitted, Caller, Role, Visit, forget_ended_tokens};
 use crate::clock::now_ms;
 use crate::preconditions::Preconditions;
 use crate::problem::{Problem, ProblemKind};
+use crate::settings::check_confirmation_time;
 use crate::state::Api;
 use nearstate_control::{TenantReport, UsagePeriod, UsageQuery, UsageSheet, UsageStep};
 use nearstate_nf_node::config::tenant::{TENANT_BYTES_MAX, Tenant, TenantFile};
 use nearstate_nf_node::service::{TenantChange, TenantOutcome};
 use nearstate_placement::system::usage::HOUR_S;
+use nearstate_text::counted;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
 /// Most bytes of a note. The cluster keeps its first 200 characters.
 const NOTE_BYTES_MAX: usize = 1000;
+const FLOWS_GO_ON: &str = "the file is applied, but denied flows may go on: repeat the request";
 
 /// A new file of a tenant.
 #[derive(Clone, Debug, Default)]
@@ -30,6 +33,10 @@ pub(crate) struct FileChange {
     /// A tenant that does not exist has the version 0.
     pub(crate) preconditions: Preconditions,
     pub(crate) dry_run: bool,
+    /// Whether open flows end that the new rules deny. Only tenants have this and the next.
+    pub(crate) end_denied_flows: bool,
+    /// Time after which the cluster takes the change back, unless a caller has confirmed it.
+    pub(crate) confirm_within_s: Option<u32>,
 }
 
 /// What a file describes.
@@ -60,12 +67,20 @@ pub(crate) struct TenantChangeReport {
     pub(crate) effects: Vec<String>,
     /// Probable mistakes. An operator also learns of nodes that do not follow.
     pub(crate) warnings: Vec<String>,
+    /// The entries that further tenants can reserve. Only an operator learns this.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) free_entries: Option<u64>,
+    /// When the change is taken back unless it is confirmed, in milliseconds since 1970.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) rollback_at_ms: Option<u64>,
 }
 
 impl From<TenantOutcome> for TenantChangeReport {
     fn from(outcome: TenantOutcome) -> Self {
         let TenantOutcome { name, version, is_unchanged, effects, warnings, .. } = outcome;
-        Self { name, version, is_unchanged, effects, warnings }
+        let (free_entries, rollback_at_ms) =
+            (outcome.room.map(|it| it.entries), outcome.rollback_at_ms);
+        Self { name, version, is_unchanged, effects, warnings, free_entries, rollback_at_ms }
     }
 }
 
@@ -136,7 +151,76 @@ impl Api {
         name: &str,
         new: FileChange,
     ) -> Result<TenantChangeReport, Problem> {
-        self.apply_file(caller, Filed::Tenant(name), new).await
+        let ends_flows = new.end_denied_flows && !new.dry_run;
+        let before = if ends_flows { self.client().tenant(name).await? } else { None };
+        let mut report = self.apply_file(caller, Filed::Tenant(name), new).await?;
+        if ends_flows {
+            // After an error, a client would repeat a change that has taken effect.
+            match self.end_denied_flows(caller, name, before.as_deref()).await {
+                Ok(ended) => {
+                    report.effects.push(format!("{} ended", counted(ended, "denied flow")))
+                }
+                Err(_) => report.warnings.push(FLOWS_GO_ON.to_owned()),
+            }
+        }
+        Ok(report)
+    }
+
+    /// Ends the open flows that a tenant's chain refuses. Returns their number.
+    async fn end_denied_flows(
+        &self,
+        caller: &Caller,
+        name: &str,
+        before: Option<&Tenant>,
+    ) -> Result<usize, Problem> {
+        let tenant = self.client().existing_tenant(name).await?;
+        let flows =
+            self.paced(caller, self.client().end_refused_flows_of(tenant, before)).await??;
+        flows.silent_shards.is_empty().then_some(flows.ended).ok_or_else(|| refused(FLOWS_GO_ON))
+    }
+
+    /// Takes back the last change of a tenant.
+    pub(crate) async fn undo_tenant(
+        &self,
+        Visit { caller, tenant, .. }: &Visit,
+        preconditions: &Preconditions,
+    ) -> Result<TenantChangeReport, Problem> {
+        caller.require(Role::Operator)?;
+        let (name, present) = (&tenant.file.name, tenant.record.version.number);
+        if !preconditions.allow(|version| version == present) {
+            return Err(Filed::Tenant(name).outdated(present));
+        }
+        let undoing = async {
+            let lacking =
+                || Problem::new(ProblemKind::Conflict, "no earlier change is left to undo");
+            let mut change = self.client().undo_of(tenant).await?.ok_or_else(lacking)?;
+            change.by_tenant = caller.tenant().map(str::to_owned).or(change.by_tenant);
+            Ok(self.client().apply_tenant(change).await?.into())
+        };
+        self.audited(caller, &format!("undo the last change of the tenant {name}"), undoing).await
+    }
+
+    /// Keeps the unconfirmed change of a tenant. A deadline names one change.
+    pub(crate) async fn confirm_tenant(
+        &self,
+        Visit { caller, tenant, .. }: &Visit,
+        deadline_ms: Option<u64>,
+    ) -> Result<(), Problem> {
+        caller.require(Role::Operator)?;
+        let (name, pending) = (&tenant.file.name, tenant.record.rollback.as_ref());
+        let Some(deadline_ms) = deadline_ms.or(pending.map(|it| it.deadline_ms)) else {
+            let detail = "no change waits for its confirmation: it was confirmed or rolled back";
+            return Err(Problem::new(ProblemKind::Conflict, detail));
+        };
+        let confirming = async {
+            let outcome =
+                self.client().confirm_tenant(name, deadline_ms, caller.tenant().is_some());
+            outcome.await.map(drop).map_err(|error| match Problem::from(error) {
+                it if it.kind() == ProblemKind::Refused => it.with_kind(ProblemKind::Conflict),
+                other => other,
+            })
+        };
+        self.audited(caller, &format!("confirm the change of the tenant {name}"), confirming).await
     }
 
     pub(crate) async fn apply_file(
@@ -151,8 +235,11 @@ impl Api {
             Filed::Tenant(name) => format!("the tenant {name}"),
             Filed::Edge => "the edge".to_owned(),
         };
-        let FileChange { document, files, note, preconditions, dry_run } = new;
+        let FileChange { document, files, note, preconditions, dry_run, confirm_within_s, .. } =
+            new;
+        check_confirmation_time(confirm_within_s)?;
         let mut change = TenantChange::default();
+        change.confirm_within_s = confirm_within_s;
         change.after = self.check_file(filed, &preconditions).await?;
         let colon = if note.is_empty() { "" } else { ": " };
         let (action, after) = (format!("apply {whole}{colon}{note}"), change.after);

@@ -4,12 +4,15 @@ use super::TenantStatus;
 use crate::access::Caller;
 use crate::problem::{Problem, ProblemKind};
 use nearstate_control::{
-    AlertList, CounterPage, DropList, EdgeRoutes, EdgeSessions, FlowList, HolderReport, RuleList,
-    TopReport, UsageSheet,
+    AlertList, BackendsReport, CounterPage, DropList, EdgeRoutes, EdgeSessions, FlowList,
+    FlowReport, HolderReport, RuleList, TopReport, UsageSheet,
 };
 
 /// What stands for the name of a node.
 const NODE: &str = "a node";
+/// The first words of the lines of a trace that a tenant sees. Others name nodes or their routes.
+const OWN_STEPS: [&str; 9] =
+    ["packet", "list", "policer", "step", "rule", "says", "reason", "dropped", "leaves"];
 
 /// A report with the names of nodes.
 pub(crate) trait NamesNodes {
@@ -63,6 +66,29 @@ impl NamesNodes for AlertList {
         hide(self.no_answer.iter_mut().chain(&mut self.without_data));
         for eve in self.alerts.iter_mut().filter_map(|alert| alert.eve.as_object_mut()) {
             eve.remove("host");
+        }
+    }
+}
+
+impl NamesNodes for BackendsReport {
+    fn hide_nodes(&mut self) {
+        for backend in self.services.iter_mut().flat_map(|service| &mut service.backends) {
+            let reasons = core::mem::take(&mut backend.failing_probes).into_values();
+            backend.failing_probes = reasons.map(|reason| (NODE.to_owned(), reason)).collect();
+        }
+    }
+}
+
+impl NamesNodes for FlowReport {
+    fn hide_nodes(&mut self) {
+        hide(self.found.entries.iter_mut().map(|entry| &mut entry.node));
+        hide(self.dropped.iter_mut().map(|drop| &mut drop.node).chain(&mut self.found.no_answer));
+        let is_own =
+            |line: &&str| line.split_whitespace().next().is_some_and(|it| OWN_STEPS.contains(&it));
+        for packet in &mut self.packets {
+            let lines = packet.trace.iter().flat_map(|step| step.lines());
+            packet.trace = lines.filter(is_own).map(str::to_owned).collect();
+            (packet.kernel, packet.ways) = Default::default();
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::input::{Object, Path, Query, page_size, parse_optional};
 use super::settings::{ChangeHeader, Versioned};
-use super::tenants::{FileQuery, Named};
+use super::tenants::Named;
 use crate::access::{Caller, Operator, OrTenant, Visit};
 use crate::problem::{Problem, ProblemKind};
 use crate::state::Api;
@@ -25,6 +25,17 @@ pub(super) fn routes() -> OpenApiRouter<Api> {
         .routes(routes!(list_edge_routes))
         .routes(routes!(list_tenant_sessions))
         .routes(routes!(list_tenant_routes))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct FileQuery {
+    /// A note for the new version.
+    note: Option<String>,
+    /// Only check the file, and say what it would do.
+    #[serde(default)]
+    dry_run: bool,
 }
 
 /// Shows the edge: its file, its speaker, its labels, and probable mistakes.

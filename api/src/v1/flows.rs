@@ -1,7 +1,8 @@
 //! Single flows and packets: explain, trace and end.
 
-use super::input::{Object, Query, parse};
-use crate::access::{Caller, Operator, Role};
+use super::input::{Object, Path, Query, parse};
+use super::tenants::Named;
+use crate::access::{Caller, Operator, OrTenant, Role, Visit};
 use crate::problem::{Problem, ProblemKind};
 use crate::state::Api;
 use axum::Json;
@@ -20,6 +21,7 @@ use utoipa_axum::routes;
 pub(super) fn routes() -> OpenApiRouter<Api> {
     OpenApiRouter::new()
         .routes(routes!(explain_flow))
+        .routes(routes!(explain_tenant_flow))
         .routes(routes!(trace_packet))
         .routes(routes!(preview_end))
         .routes(routes!(end_flows))
@@ -80,6 +82,41 @@ async fn explain_flow(
     let flow = NamedFlow::parse(&query.protocol, &query.source, query.destination.as_deref())?;
     let (client, tenant) = api.client().within_name_or_id(query.tenant.as_deref()).await?;
     Ok(Json(client.explain_from(flow.with_tenant(tenant), query.side.map(Side::from)).await?))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct TenantFlowQuery {
+    /// A name such as `tcp`, `udp` or `icmp`, or a protocol number.
+    #[param(example = "udp")]
+    protocol: String,
+    /// One endpoint as IP:PORT, inside or outside of a NAT. IP for protocols without ports.
+    #[param(example = "10.0.0.7:5000")]
+    source: String,
+    /// The other endpoint. Without it, the report has only the mappings of the first.
+    #[param(example = "192.0.2.1:443")]
+    destination: Option<String>,
+    /// Where the traced packet arrives. Default: the side that entries or routes show.
+    #[param(inline)]
+    side: Option<SideName>,
+}
+
+/// Explains a flow of a tenant, as `GET /v1/explain` does. Its own tokens see only its own steps.
+#[utoipa::path(
+    get, path = "/v1/tenants/{tenant}/explain", params(Named, TenantFlowQuery),
+    responses((status = OK, body = FlowReport))
+)]
+async fn explain_tenant_flow(
+    State(api): State<Api>,
+    caller: OrTenant<Caller>,
+    Path(named): Path<Named>,
+    Query(query): Query<TenantFlowQuery>,
+) -> Result<Json<FlowReport>, Problem> {
+    let Visit { caller, client, tenant } = caller.visit(&api, &named.tenant).await?;
+    let flow = NamedFlow::parse(&query.protocol, &query.source, query.destination.as_deref())?;
+    let explaining = client.explain_from(flow.with_tenant(tenant.id()), query.side.map(Side::from));
+    Ok(Json(caller.shown(api.paced(&caller, explaining).await??)))
 }
 
 /// A packet, and where it arrives.

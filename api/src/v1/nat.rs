@@ -89,7 +89,7 @@ async fn get_pools(State(api): State<Api>, caller: Caller) -> Result<Json<PoolsR
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-struct SubscriberQuery {
+pub(super) struct SubscriberQuery {
     /// Most subscribers in the list.
     #[param(minimum = 1, maximum = 1000, default = 100)]
     limit: Option<usize>,
@@ -105,8 +105,18 @@ async fn list_subscribers(
     caller: Caller,
     Query(query): Query<SubscriberQuery>,
 ) -> Result<Json<SubscriberList>, Problem> {
-    let limit = page_size(query.limit)?;
-    Ok(Json(api.paced(&caller, api.client().nat_subscribers(limit)).await??))
+    query.list(&api, &caller, api.client()).await.map(Json)
+}
+
+impl SubscriberQuery {
+    pub(super) async fn list(
+        &self,
+        api: &Api,
+        caller: &Caller,
+        client: &ClusterClient,
+    ) -> Result<SubscriberList, Problem> {
+        Ok(api.paced(caller, client.nat_subscribers(page_size(self.limit)?)).await??)
+    }
 }
 
 #[derive(Deserialize, IntoParams)]

@@ -15,6 +15,7 @@ mod placement;
 mod records;
 mod settings_cache;
 mod target;
+mod typed;
 mod wait;
 
 pub use error::RequestError;

@@ -9,7 +9,7 @@ use nearstate_nf_node::service::live::{
     BackendId, Census, Findings, LiveAnswer, LiveQuestion, Verdicts,
 };
 use nearstate_placement::Member;
-use nearstate_store::ShardId;
+use nearstate_store::{ShardId, TenantId};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -206,7 +206,8 @@ impl ClusterClient {
                 }
             }
         }
-        all.verdicts = Verdicts::read(&self.records().await?);
+        let tenant = self.tenant.as_ref().map_or(TenantId(0), |tenant| tenant.id());
+        all.verdicts = Verdicts::of_tenant(&self.records().await?, tenant);
         let services = chain.services().iter().map(|service| all.service(service)).collect();
         Ok(BackendsReport { services, no_answer: all.census.missing(&map) })
     }

@@ -75,6 +75,15 @@ impl ClusterStatus {
         })
     }
 
+    fn where_backends_are(&self) -> String {
+        let counters = self.reports().flat_map(|(_, report)| &report.counters);
+        let tenants = counters.filter_map(|(name, _)| name.strip_prefix("backends_of:"));
+        match Vec::from_iter(tenants.collect::<BTreeSet<_>>()).join(", ") {
+            names if names.is_empty() => "`nearstate backends` has the reasons.".to_owned(),
+            names => format!("`nearstate backends` has the reasons, with `--tenant` for {names}."),
+        }
+    }
+
     fn services_down(&self) -> Option<Finding> {
         let counters = self.reports().flat_map(|(_, report)| &report.counters);
         let down = counters.filter_map(|(name, _)| name.strip_prefix("service_down:"));
@@ -83,7 +92,7 @@ impl ClusterStatus {
             Finding::critical(
                 Subject::Services,
                 format!("All backends of {down} are down or have the weight 0."),
-                "`nearstate backends` has the reasons.",
+                self.where_backends_are(),
             )
         })
     }
@@ -94,7 +103,7 @@ impl ClusterStatus {
             Finding::warning(
                 Subject::Services,
                 format!("Health checks fail at {}.", counted(down as usize, "backend")),
-                "`nearstate backends` has the reasons.",
+                self.where_backends_are(),
             )
         })
     }
@@ -332,7 +341,7 @@ impl NodeFault {
             Self::UnusableSettings => "See its log; correct them, or run `nearstate config undo`.",
             Self::Bypassed => "Give it CAP_NET_ADMIN, or switch forwarding off as its log says.",
             Self::DiskFull => "Make room; `nearstate store stat` shows the disks.",
-            Self::ProbesFail => "Run `nearstate backends` for the reason.",
+            Self::ProbesFail => "Run `nearstate backends` for the reason, or with `--tenant`.",
             Self::InterfacesDown(_) => {
                 "Steer no packets to it; run `ip -brief link` on its host for details."
             }

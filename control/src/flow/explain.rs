@@ -13,12 +13,14 @@ use super::ways::{self, NodeWay};
 use super::{FlowError, TCP};
 use crate::client::ClusterClient;
 use crate::store::requests::Survey;
+use crate::{DropCursor, RecentDrop};
 use core::fmt;
 use core::ops::RangeInclusive;
 use futures::future::join;
 use nearstate_nf_node::extension::reason_named;
 use nearstate_nf_node::nf::nat44::Mapping;
 use nearstate_nf_node::nf::state_key::KeyKind;
+use nearstate_nf_node::service::live::{Filter, LIST_MAX};
 use nearstate_nf_node::verdict::DropReason;
 use nearstate_placement::limits::DROPS_MAX;
 use nearstate_placement::messages::store_api::{FlowEnd, HeldEntry, StoreRequest, StoreResponse};
@@ -218,8 +220,34 @@ impl ClusterClient {
         let packets = self.follow_flow(&mut survey, &direction, &mut found).await?;
         let left = packets.first().and_then(|packet| packet.leaves);
         found.read_of_functions(&mut survey, flow.ends(left)).await;
-        let dropped = drops(&mut survey, flow.protocol, flow_ends(&flow, external, &packets)).await;
+        let ends = flow_ends(&flow, external, &packets);
+        let dropped = match self.tenant {
+            Some(_) => self.drops_of_tenant(flow.protocol, &ends).await,
+            None => drops(&mut survey, flow.protocol, ends).await,
+        };
         Ok(FlowReport { behind_nat, inside, epoch: map.epoch.0, found, ports, dropped, packets })
+    }
+
+    /// Returns the last dropped packets of this client's tenant between some ends.
+    async fn drops_of_tenant(&self, protocol: u8, ends: &[FlowEnd]) -> Vec<FlowDrop> {
+        let ends = Vec::from_iter(ends.iter().copied().map(address_of));
+        let is_asked = |it: &RecentDrop| {
+            let [from, to] = [it.source, it.destination].map(|end| ends.contains(&end));
+            it.protocol == protocol && if ends.len() == 1 { from || to } else { from && to }
+        };
+        let recent = self.recent_drops(&Filter::default(), &DropCursor::default(), LIST_MAX).await;
+        let asked = recent.map(|list| list.drops).unwrap_or_default().into_iter().filter(is_asked);
+        let mut all = Vec::from_iter(asked.map(|it| FlowDrop {
+            node: it.node,
+            ago_ms: it.ago_ms,
+            from_inside: it.side == "inside",
+            source: it.source,
+            destination: it.destination,
+            reason: it.reason,
+        }));
+        all.sort_by_key(|packet| packet.ago_ms);
+        all.truncate(DROPS_MAX);
+        all
     }
 
     /// Returns the side of the first endpoint. It is inside, unless the node's routes or the
@@ -227,19 +255,24 @@ impl ClusterClient {
     async fn side_by_routes(&self, flow: &NamedFlow) -> Result<Side, FlowError> {
         let Some(other) = flow.other.map(endpoint) else { return Ok(Side::Inside) };
         let one = endpoint(flow.one);
-        for (side, [source, destination], contradiction) in [
-            (Side::Inside, [one, other], DropReason::SpoofedSource),
-            (Side::Outside, [other, one], DropReason::SameSide),
-        ] {
+        let is_dropped = async |side, [source, destination]: [_; 2], reason: DropReason| {
             let tuple = FlowTuple { protocol: flow.protocol, source, destination };
-            let Some(frame) = Probe::First.frame(&tuple) else { break };
+            let Some(frame) = Probe::First.frame(&tuple) else { return Ok(false) };
             // Only the text of a trace has the reason of a drop, under its released name.
             let lines = self.trace(side, frame).await?.lines;
-            if lines.iter().any(|line| line.contains(contradiction.name())) {
-                return Ok(Side::Outside);
-            }
+            Ok::<_, FlowError>(lines.iter().any(|line| line.contains(reason.name())))
+        };
+        if is_dropped(Side::Inside, [one, other], DropReason::SpoofedSource).await? {
+            return Ok(Side::Outside);
         }
-        Ok(Side::Inside)
+        if !is_dropped(Side::Outside, [other, one], DropReason::SameSide).await? {
+            return Ok(Side::Inside);
+        }
+        // On the shared outside, the nodes' routes lead a tenant's private addresses outside too.
+        let is_private = self.tenant.is_some()
+            && is_dropped(Side::Outside, [one, other], DropReason::SameSide).await?
+            && !is_dropped(Side::Inside, [one, other], DropReason::SameSide).await?;
+        Ok(if is_private { Side::Inside } else { Side::Outside })
     }
 
     /// Traces a flow, and adds the entries that it has under its translated endpoints.
@@ -325,11 +358,14 @@ impl ClusterClient {
         let Trace { lines, leaves } = self.trace(side, frame.clone()).await?;
         let from = if side == Side::Inside { "inside" } else { "outside" };
         let packet = format!("{words}, from the {from}: {} -> {}", tuple.source, tuple.destination);
-        // The kernel path and detours serve only the cluster's own chain.
-        let (kernel, ways) = match self.tenant {
-            Some(_) => (None, Vec::new()),
-            None => join(kernel::lines(survey, side, &tuple), ways::of(survey, side, frame)).await,
+        let ways = async {
+            match self.tenant {
+                // Further tenants have neither detours nor hand-over.
+                Some(_) => Vec::new(),
+                None => ways::of(survey, side, frame).await,
+            }
         };
+        let (kernel, ways) = join(kernel::lines(self, survey, side, &tuple), ways).await;
         Ok(Some(TracedPacket { packet, trace: lines, leaves, kernel, ways }))
     }
 }

@@ -1,36 +1,15 @@
 //! Asks all nodes what their kernel paths do with a flow.
 
-use crate::client::{ANSWER_TIMEOUT, Message, Peer, RequestError};
+use crate::client::ClusterClient;
 use crate::schemas;
 use crate::store::requests::Survey;
 use nearstate_nf_node::kernel_path::Doubt;
-use nearstate_nf_node::service::kernel_flow::{KernelAnswer, KernelLine, KernelQuestion};
+use nearstate_nf_node::service::kernel_flow::{KernelLine, KernelQuestion};
 use nearstate_placement::{FlowTuple, Side};
 use nearstate_store::Endpoint;
 use serde::Serialize;
 use std::net::SocketAddr;
-use std::time::Duration;
 use utoipa::ToSchema;
-
-impl Message for KernelQuestion {
-    type Answer = KernelAnswer;
-
-    fn to_bytes(&self) -> Vec<u8> {
-        self.encode()
-    }
-
-    fn read_answer(bytes: &[u8], node: &Peer) -> Result<KernelAnswer, RequestError> {
-        KernelAnswer::decode(bytes).ok_or_else(|| RequestError::TooOld(node.clone()))
-    }
-
-    fn timeout(&self) -> Duration {
-        ANSWER_TIMEOUT
-    }
-
-    fn is_read_only(&self) -> bool {
-        true
-    }
-}
 
 /// The line of a flow in the kernel path of one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
@@ -54,6 +33,7 @@ impl NodeLine {
 
 /// Returns the lines of the packets that arrive on a side, or `None` if no node has a kernel path.
 pub(super) async fn lines(
+    client: &ClusterClient,
     survey: &Survey<'_>,
     side: Side,
     tuple: &FlowTuple,
@@ -65,7 +45,7 @@ pub(super) async fn lines(
         source: address(tuple.source),
         destination: address(tuple.destination),
     };
-    let mut answers = survey.ask_newer(&question).await;
+    let mut answers = survey.ask_newer(&client.about(question)).await;
     answers.retain(|(_, answer)| answer.is_on);
     let is_any_on = !answers.is_empty();
     let lines = answers

@@ -5,6 +5,7 @@ use crate::client::{ClusterClient, RequestError, To};
 use crate::numbers;
 use crate::store::requests::{OwnedShard, flow_shards};
 use nearstate_nf_node::config::address_plan::AddressPlan;
+use nearstate_nf_node::config::tenant::Tenant;
 use nearstate_placement::Map;
 use nearstate_placement::messages::questions::{Answer, Question};
 use nearstate_placement::messages::store_api::{HeldPool, HeldPools};
@@ -204,6 +205,20 @@ fn pool_uses(
     pools.into_iter().map(with_addresses).collect()
 }
 
+/// Completes the report of a further tenant. Its page names its closing addresses.
+fn of_tenant(tenant: &Tenant, mut pools: Vec<PoolUse>, counts: PortCounts) -> PoolsReport {
+    let rows = tenant.record.rows.iter().filter(|row| row.is_closing);
+    let addresses = BTreeSet::from_iter(rows.map(|row| row.address));
+    pools.iter_mut().for_each(|pool| pool.set_closing(&addresses));
+    let count = |address: &Ipv4Addr| {
+        let parts = || counts.closing.iter().map(|shard| shard.get(address));
+        let counted = counts.silent.is_empty() && parts().all(|part| part.is_some());
+        ClosingAddress { address: *address, mappings: parts().flatten().sum(), counted }
+    };
+    let closing = addresses.iter().map(count).collect();
+    PoolsReport { pools, closing, no_answer: counts.silent, ..PoolsReport::default() }
+}
+
 impl ClusterClient {
     /// Returns the use of each pool. It measures twice for the growth, unless `interval` is zero.
     ///
@@ -222,6 +237,9 @@ impl ClusterClient {
         }
         let now = self.measure(&map).await;
         let mut pools = pool_uses(earlier, &now, self.pool_addresses().await);
+        if let Some(tenant) = &self.tenant {
+            return Ok(of_tenant(tenant, pools, now.counts));
+        }
         let plan = self.address_plan().await.unwrap_or_default();
         let closing = plan.closing.iter().flat_map(|range| range.addresses()).collect();
         pools.iter_mut().for_each(|pool| pool.set_closing(&closing));
@@ -335,7 +353,11 @@ mod tests {
     /// The pool of two shards with 50 held blocks, 10 s after the earlier counts.
     fn pool_after(earlier: PortCounts) -> PoolUse {
         let earlier = Measurement { counts: earlier, at: Instant::now() };
-        let counts = PortCounts { shards: vec![shard(40), shard(10)], silent: Vec::new() };
+        let counts = PortCounts {
+            shards: vec![shard(40), shard(10)],
+            silent: Vec::new(),
+            ..PortCounts::default()
+        };
         let now = Measurement { counts, at: earlier.at + Duration::from_secs(10) };
         let range = AddressRange { first: [198, 19, 0, 0].into(), last: [198, 19, 0, 15].into() };
         pool_uses(Some(earlier), &now, PoolAddresses::from([(PoolId(1), vec![range])])).remove(0)
@@ -343,7 +365,11 @@ mod tests {
 
     #[test]
     fn pools_are_added_up_over_shards_and_growth_predicts_when_they_are_full() {
-        let pool = pool_after(PortCounts { shards: vec![shard(35), shard(10)], silent: vec![] });
+        let pool = pool_after(PortCounts {
+            shards: vec![shard(35), shard(10)],
+            silent: vec![],
+            ..PortCounts::default()
+        });
         let expected = json!({
             "pool": 1,
             "addresses": ["198.19.0.0-198.19.0.15"],
@@ -364,10 +390,14 @@ mod tests {
     fn no_time_is_predicted_without_growth_over_the_same_shards() {
         for (before, growth) in [(40, 0.0), (70, -3.0)] {
             let shards = vec![shard(before), shard(10)];
-            let pool = pool_after(PortCounts { shards, silent: vec![] });
+            let pool = pool_after(PortCounts { shards, silent: vec![], ..PortCounts::default() });
             assert_eq!((pool.blocks_per_second, pool.full_in_s), (Some(growth), None));
         }
-        let pool = pool_after(PortCounts { shards: vec![shard(10)], silent: vec![ShardId(1)] });
+        let pool = pool_after(PortCounts {
+            shards: vec![shard(10)],
+            silent: vec![ShardId(1)],
+            ..PortCounts::default()
+        });
         assert_eq!((pool.blocks_per_second, pool.full_in_s), (None, None));
     }
 }

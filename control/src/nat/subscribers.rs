@@ -104,7 +104,8 @@ mod tests {
             holders_count,
         };
         let list = |shards: &[HeldPools], limit| {
-            let counts = PortCounts { shards: shards.to_vec(), silent: Vec::new() };
+            let counts =
+                PortCounts { shards: shards.to_vec(), silent: Vec::new(), ..PortCounts::default() };
             add_up(counts, &PoolAddresses::new(), limit)
         };
         let shards = [shard(vec![holder(1, 2), holder(2, 3)], 2), shard(vec![holder(1, 2)], 1)];

@@ -7,7 +7,7 @@ pub(crate) mod scope;
 pub(crate) mod usage;
 
 use crate::client::{ANSWER_TIMEOUT, ClusterClient, Message, Peer, RequestError, To};
-use nearstate_nf_node::config::tenant::{Roster, TenantVersion};
+use nearstate_nf_node::config::tenant::{Roster, Tenant, TenantVersion};
 use nearstate_nf_node::service::{TenantAnswer, TenantChange, TenantOutcome, TenantQuestion};
 use nearstate_placement::messages::pages::PageCopy;
 use nearstate_placement::messages::questions::Question;
@@ -102,7 +102,52 @@ impl ClusterClient {
     /// # Errors
     /// If the cluster refuses the file. Nothing has changed then.
     pub async fn apply_tenant(&self, change: TenantChange) -> Result<TenantOutcome, RequestError> {
+        // A node of an earlier release would apply the file and ignore the time.
+        if change.confirm_within_s.is_some() && !change.is_trial {
+            let mut trial = change.clone();
+            trial.is_trial = true;
+            let reply = self.send(To::Any, &TenantQuestion::ApplyTenant(trial)).await?;
+            let is_ignored = |it: &TenantOutcome| !it.is_unchanged && it.rollback_at_ms.is_none();
+            if matches!(&reply.answer, TenantAnswer::TenantChanged(it) if is_ignored(it)) {
+                return Err(RequestError::TooOld(reply.node));
+            }
+        }
         self.change_tenants(TenantQuestion::ApplyTenant(change)).await
+    }
+
+    /// Returns the change that takes back a tenant's last one, or `None` if no earlier version is
+    /// kept. Files that this version names keep their contents, unless the change is unconfirmed.
+    ///
+    /// # Errors
+    /// As [`ClusterClient::roster`].
+    pub async fn undo_of(&self, tenant: &Tenant) -> Result<Option<TenantChange>, RequestError> {
+        if let Some(rollback) = TenantChange::rollback_of(tenant) {
+            return Ok(Some(rollback));
+        }
+        let mut history = self.tenant_history(&tenant.file.name).await?;
+        history.retain(|it| it.number < tenant.record.version.number);
+        history.push(tenant.record.version.clone());
+        Ok(TenantVersion::before_last_change(&history).map(|earlier| {
+            let mut change = TenantChange::default();
+            change.document.clone_from(&earlier.document);
+            change.after = Some(tenant.record.version.number);
+            change.restores = Some(earlier.number);
+            change
+        }))
+    }
+
+    /// Keeps the unconfirmed change of a tenant that has this deadline.
+    ///
+    /// # Errors
+    /// If it was rolled back, or if the tenant asks and the change is the operator's.
+    pub async fn confirm_tenant(
+        &self,
+        name: &str,
+        deadline_ms: u64,
+        is_by_tenant: bool,
+    ) -> Result<TenantOutcome, RequestError> {
+        let name = name.to_owned();
+        self.change_tenants(TenantQuestion::ConfirmTenant { name, deadline_ms, is_by_tenant }).await
     }
 
     /// Removes a tenant, and ends its flows.

@@ -67,6 +67,9 @@ impl<'a> Intent<'a> {
         let mut outcome = TenantOutcome::default();
         outcome.name = self.name.clone().unwrap_or_else(|| EDGE.to_owned());
         outcome.version = version;
+        let tenant = self.name.as_deref().and_then(|name| now.tenants.get(name));
+        outcome.rollback_at_ms =
+            tenant.and_then(|it| Some(it.record.rollback.as_ref()?.deadline_ms));
         outcome.warnings.push(ANSWER_LOST.to_owned());
         Some(outcome)
     }

@@ -3,6 +3,7 @@
 use super::usage::UsageCounts;
 use crate::client::{ClusterClient, RequestError, To};
 use futures::future::join_all;
+use nearstate_nf_node::config::tenant::abilities::KERNEL_PATH;
 use nearstate_nf_node::config::tenant::{DEFAULT_TENANT, Quota, Tenant};
 use nearstate_nf_node::service::{TenantAnswer, TenantAtNode, TenantQuestion};
 use nearstate_placement::Map;
@@ -31,6 +32,8 @@ pub struct TenantList {
 pub struct TenantQuota {
     /// Entries in the tables.
     pub entries: u32,
+    /// The part of them that no other tenant can take. The rest needs free room.
+    pub reserved_entries: u32,
     /// External ports of each protocol, if there is a limit.
     pub ports: Option<u32>,
     /// Packets a second, if there is a limit.
@@ -83,6 +86,12 @@ pub struct TenantReport {
     pub labels: Vec<u32>,
     /// The state of the BGP session with each of its peers; `unknown` without a speaker.
     pub sessions: BTreeMap<String, String>,
+    /// The key of its file that keeps its flows out of the kernel path, if there is one.
+    pub kernel_path_off: Option<String>,
+    /// The version that returns unless the last change is confirmed.
+    pub rollback_restores: Option<u64>,
+    /// When it returns, in milliseconds since 1970.
+    pub rollback_at_ms: Option<u64>,
     /// What keeps a node from serving it, each with the node's name.
     pub problems: Vec<String>,
 }
@@ -113,7 +122,17 @@ impl TenantReport {
                 .iter()
                 .map(|it| (it.address.to_string(), "unknown".into()))
                 .collect(),
-            quota: TenantQuota { entries, ports, packets_per_s, new_flows_per_s, stream_bytes },
+            quota: TenantQuota {
+                entries,
+                reserved_entries: tenant.reserved_entries(),
+                ports,
+                packets_per_s,
+                new_flows_per_s,
+                stream_bytes,
+            },
+            kernel_path_off: KERNEL_PATH.conflict_in(file).map(str::to_owned),
+            rollback_restores: record.rollback.as_ref().map(|it| it.restores),
+            rollback_at_ms: record.rollback.as_ref().map(|it| it.deadline_ms),
             ..Self::default()
         }
     }

@@ -59,8 +59,8 @@ impl ClusterClient {
     }
 
     /// Returns a client that lists the flows, mappings, drops, alerts, signatures, functions,
-    /// counters, rules, sets and backends of this tenant, and reads its meter. Other operations
-    /// stay as they are.
+    /// counters, rules, sets, backends, pools and subscribers of this tenant, and reads its meter.
+    /// Other operations stay as they are.
     #[must_use]
     pub fn within(&self, tenant: Arc<Tenant>) -> Self {
         let mut client = self.clone();

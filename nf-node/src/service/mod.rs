@@ -56,8 +56,10 @@ pub use messages::file_transfer::{FileMessage, FilePart, PartialFile};
 pub use messages::node_steering::NodeSteering;
 pub use messages::routing_log::recode_routing_message;
 pub use messages::tenants::{
-    TenantAnswer, TenantAtNode, TenantChange, TenantOutcome, TenantQuestion, TenantsAtNode,
+    TenantAnswer, TenantAtNode, TenantChange, TenantOutcome, TenantQuestion, TenantRoom,
+    TenantsAtNode,
 };
+pub use messages::typed;
 pub use messages::{
     dry_run, edge_state, kernel_flow, live, placement, routing_state, witness_records,
 };

@@ -143,7 +143,7 @@ impl Pipes {
             }
             alerts.add_pipe(pipe.counters(), bell.clone());
             updates.push((pipe.updates(), bell.clone()));
-            let maker = pipe.realm_maker();
+            let maker = pipe.tenant_chain_maker();
             let next = router.as_ref().filter(|_| number + 1 < count);
             let next = next.map(|router| router.beside(seed.wrapping_add(number + 1)));
             let wires = Wires { port, router: core::mem::replace(&mut router, next), forwarding };

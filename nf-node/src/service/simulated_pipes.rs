@@ -82,7 +82,7 @@ impl StoreHalf {
             let SimulatedPipe { access, settings, port, bell } = parts;
             let pipe = Pipe::new(stages.clone(), access, settings);
             updates.push((pipe.updates(), bell.clone()));
-            let maker = pipe.realm_maker();
+            let maker = pipe.tenant_chain_maker();
             let wires = Wires { port, router: Some(router), forwarding: None };
             let driver = SteppedDriver::new(pipe, wires, sibling);
             ways.push(TenantPipe { errands: driver.errands(), bell, maker });

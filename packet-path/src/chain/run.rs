@@ -1,9 +1,9 @@
 //! Runs a packet through a chain, for callers that can read entries at once.
 
 use super::Chain;
+use crate::extension::locals::Alone;
 use crate::extension::pass::Pass;
-use crate::extension::program::{Desk, Program, Reader, Scene, Wanted};
-use crate::extension::workshop::Alone;
+use crate::extension::program::{PassInput, PassOutput, Program, Reader, Wanted};
 use crate::nf::{Changes, NetworkFunction, Packet};
 use crate::tail::TailSize;
 use crate::verdict::{DropReason, Verdict};
@@ -79,7 +79,7 @@ impl Chain {
         changes: &mut Changes,
     ) -> Verdict {
         let steering = &self.steering(SEED);
-        let scene = Scene {
+        let input = PassInput {
             built_in: &self.functions,
             steering,
             now,
@@ -90,8 +90,9 @@ impl Chain {
             surroundings: &Alone,
         };
         let memory = &mut program.new_memory();
-        let desk = Desk { reader: &mut reader, changes, pass: &mut Pass::default(), memory };
+        let output =
+            PassOutput { reader: &mut reader, changes, pass: &mut Pass::default(), memory };
         let packet = Packet { translated: &mut *packet.translated, ..*packet };
-        program.run(scene, packet, desk).unwrap_or(Verdict::Drop(DropReason::StoreUnavailable))
+        program.run(input, packet, output).unwrap_or(Verdict::Drop(DropReason::StoreUnavailable))
     }
 }

@@ -81,6 +81,7 @@ impl Tenant {
     pub fn terms(&self, cluster_slots: u32) -> Result<TenantTerms, TenantError> {
         Ok(TenantTerms::new(self.id(), self.revision, self.run())
             .with_entries(self.entries())
+            .with_reserved(self.record.reserved_entries)
             .with_large_bytes(self.record.grant.stream_bytes)
             .with_pools(self.pools(&self.chain_config(), cluster_slots)?))
     }

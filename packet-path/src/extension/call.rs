@@ -7,7 +7,7 @@ pub use bytes::LOADS_MAX;
 use super::function::Note;
 use super::halt::{Cause, Halt};
 use super::pass::{Count, Noted, OwnCommit, When};
-use super::program::{Desk, Program, Scene, Sight, Stage, Wanted};
+use super::program::{PassInput, PassOutput, Program, Sight, Stage, Wanted};
 use super::shared_changes::append;
 use crate::chain::{Chain, Function};
 use crate::function_counts::Counter;
@@ -30,9 +30,9 @@ pub const COMMITS_MAX: u8 = 32;
 /// One pass of a packet through a function.
 pub struct Call<'a> {
     program: &'a Program,
-    scene: Scene<'a>,
+    input: PassInput<'a>,
     packet: Packet<'a>,
-    desk: Desk<'a>,
+    output: PassOutput<'a>,
     running: Running<'a>,
     skipped: Skipped,
     reads: usize,
@@ -101,7 +101,7 @@ impl<'a> Call<'a> {
     #[must_use]
     #[inline]
     pub const fn now(&self) -> Time {
-        self.scene.now
+        self.input.now
     }
 
     /// Returns the TCP header with the data behind it, if the packet is a TCP segment.
@@ -133,14 +133,14 @@ impl<'a> Call<'a> {
     #[must_use]
     #[inline]
     pub const fn is_whole(&self) -> bool {
-        !self.scene.is_fragment && self.scene.tail.segments == 0
+        !self.input.is_fragment && self.input.tail.segments == 0
     }
 
     /// Whether the packet came from inside, and now passes the chain as if from outside.
     #[must_use]
     #[inline]
     pub const fn is_hairpin(&self) -> bool {
-        self.desk.pass.lasting.is_hairpin
+        self.output.pass.lasting.is_hairpin
     }
 
     /// Whether this function's [`super::PacketFunction::passes_cached`] has accepted the packet,
@@ -148,21 +148,21 @@ impl<'a> Call<'a> {
     #[must_use]
     #[inline]
     pub const fn has_passed_cached(&self) -> bool {
-        self.desk.pass.lasting.passed_cached >> self.running.number & 1 == 1
+        self.output.pass.lasting.passed_cached >> self.running.number & 1 == 1
     }
 
     /// Returns the size of the segments behind the frame, if it is the head of a long one.
     #[must_use]
     #[inline]
     pub const fn tail(&self) -> TailSize {
-        self.scene.tail
+        self.input.tail
     }
 
     /// Returns the packets and bytes of the frame and its tail, with their Ethernet headers.
     #[must_use]
     #[inline]
     pub fn tally(&self) -> Tally {
-        self.scene.tail.tally_behind(self.packet.frame.len() as u16)
+        self.input.tail.tally_behind(self.packet.frame.len() as u16)
     }
 }
 
@@ -172,21 +172,21 @@ impl<'a> Call<'a> {
     #[must_use]
     #[inline]
     pub const fn slot(&self) -> SlotId {
-        self.scene.slot
+        self.input.slot
     }
 
     /// Gives the flow another slot than steering did. No function may have used the slot yet.
     #[inline]
     pub(crate) const fn move_to(&mut self, slot: SlotId) {
-        self.scene.slot = slot;
-        self.desk.pass.moved_to = Some(slot);
+        self.input.slot = slot;
+        self.output.pass.moved_to = Some(slot);
     }
 
     /// Returns the slot for an entry that several flows share. It depends only on the key.
     #[must_use]
     pub fn slot_of(&self, key: &Key) -> SlotId {
         let words = key.0.map(|word| [word as u32, (word >> 32) as u32]);
-        let steering = self.scene.steering;
+        let steering = self.input.steering;
         steering.mask(steer_hash(steering.seed(), words.as_flattened()))
     }
 
@@ -194,7 +194,7 @@ impl<'a> Call<'a> {
     #[must_use]
     #[inline]
     pub const fn steering(&self) -> &'a Steering {
-        self.scene.steering
+        self.input.steering
     }
 
     /// Reads an entry, and renews its lifetime unless the packet is a reset or an ICMP error.
@@ -224,7 +224,7 @@ impl<'a> Call<'a> {
     /// Renews the lifetime of an entry in any slot, if it exists. The packet does not wait for it.
     #[inline]
     pub fn renew(&mut self, slot: SlotId, key: &Key) {
-        self.desk.reader.renew(slot, key);
+        self.output.reader.renew(slot, key);
     }
 
     #[inline(always)]
@@ -238,7 +238,7 @@ impl<'a> Call<'a> {
             return Err(DropReason::StoreRefused.into());
         }
         self.reads += 1;
-        let found = self.desk.reader.read(wanted, into);
+        let found = self.output.reader.read(wanted, into);
         self.must_wait = found.is_none();
         found.ok_or(Halt(Cause::Read))
     }
@@ -278,7 +278,7 @@ impl<'a> Call<'a> {
     }
 
     fn begin_commit(&mut self, slot: SlotId, wants_outcome: bool) -> &mut Changes {
-        let Desk { pass, changes, .. } = &mut self.desk;
+        let PassOutput { pass, changes, .. } = &mut self.output;
         let function = self.running.number;
         pass.own_commit = Some(OwnCommit { slot, function, wants_outcome, has_edit: false });
         // The built-in functions request their changes again in the next pass.
@@ -290,26 +290,26 @@ impl<'a> Call<'a> {
     /// [`nearstate_store::Bucket`] gives [`DropReason::QuotaReached`]; a failed condition nothing.
     #[inline]
     pub fn take_outcome(&mut self) -> Option<Result<(), DropReason>> {
-        self.desk.pass.lasting.outcomes[usize::from(self.running.number)].take()
+        self.output.pass.lasting.outcomes[usize::from(self.running.number)].take()
     }
 
     /// Returns the changes that built-in functions have requested in the flow's slot so far.
     #[inline]
     pub(crate) const fn chain_changes(&mut self) -> &mut Changes {
-        self.desk.changes
+        self.output.changes
     }
 
     /// Returns a word that the function keeps over the passes of this packet. It is 0 at first.
     #[inline]
     pub fn memo(&mut self) -> &mut u32 {
-        &mut self.desk.pass.lasting.memos[usize::from(self.running.number)]
+        &mut self.output.pass.lasting.memos[usize::from(self.running.number)]
     }
 
     /// Returns the function's derived state in this pipe. It is 0 after each change of settings.
     #[inline]
     pub fn memory(&mut self) -> &mut [u64] {
         let words = &self.program.functions[usize::from(self.running.number)].words;
-        &mut self.desk.memory[words.clone()]
+        &mut self.output.memory[words.clone()]
     }
 }
 
@@ -342,7 +342,7 @@ impl Call<'_> {
         let function = self.running.number;
         let is_line = amount.is_none();
         let count = Count { function, counter, amount: amount.unwrap_or(0), is_line, when };
-        let pass = &mut *self.desk.pass;
+        let pass = &mut *self.output.pass;
         if pass.counts.try_push(count).is_err() {
             pass.counts_lost = pass.counts_lost.saturating_add(1);
         }
@@ -351,14 +351,14 @@ impl Call<'_> {
     /// Whether the packet only serves a trace, and never leaves.
     #[inline]
     pub(crate) const fn is_traced(&self) -> bool {
-        self.scene.is_traced
+        self.input.is_traced
     }
 
     /// Adds a line to the packet's trace. Only `nearstate trace` calls `text`.
     #[inline]
     pub fn remark(&mut self, text: impl FnOnce() -> String) {
-        if self.scene.is_traced {
-            self.desk.reader.observe(Sight::Remark(text()));
+        if self.input.is_traced {
+            self.output.reader.observe(Sight::Remark(text()));
         }
     }
 
@@ -367,18 +367,18 @@ impl Call<'_> {
     /// # Errors
     /// Drops a fragment, and a packet with more than [`super::NOTES_MAX`] edits.
     pub fn edit(&mut self, note: Note) -> Result<(), Halt> {
-        if self.scene.is_fragment {
+        if self.input.is_fragment {
             return Err(DropReason::Fragment.into());
         }
         self.keep_from_cache();
         let noted = Noted { function: self.running.number, note };
-        self.desk.pass.edits.try_push(noted).map_err(|_| DropReason::StoreRefused.into())
+        self.output.pass.edits.try_push(noted).map_err(|_| DropReason::StoreRefused.into())
     }
 
     /// Keeps this decision from the flow cache and the kernel, so that the next packet comes too.
     #[inline]
     pub const fn keep_from_cache(&mut self) {
-        self.desk.pass.avoids_cache = true;
+        self.output.pass.avoids_cache = true;
     }
 
     /// Requests [`super::PacketFunction::passes_cached`] for later packets in this direction. The
@@ -386,7 +386,7 @@ impl Call<'_> {
     #[inline]
     pub fn watch(&mut self, note: Note) {
         let noted = Noted { function: self.running.number, note };
-        if self.desk.pass.watches.try_push(noted).is_err() {
+        if self.output.pass.watches.try_push(noted).is_err() {
             self.keep_from_cache();
         }
     }
@@ -418,12 +418,13 @@ impl<'a> Call<'a> {
     pub fn run(&mut self, function: &impl NetworkFunction) -> Result<(), Halt> {
         let mut entry = Entry::BLANK;
         let is_there = match &function.key(&self.packet) {
-            Some(key) => self.fetch(self.binding(self.scene.slot, key), &mut entry)?,
+            Some(key) => self.fetch(self.binding(self.input.slot, key), &mut entry)?,
             None => false,
         };
         let state = is_there.then_some(&entry);
-        let (now, packet) = (self.scene.now, &mut self.packet);
-        match append(self.desk.changes, |changes| function.process(now, packet, state, changes))? {
+        let (now, packet) = (self.input.now, &mut self.packet);
+        match append(self.output.changes, |changes| function.process(now, packet, state, changes))?
+        {
             Verdict::Forward => Ok(()),
             Verdict::Commit => Err(Halt(Cause::Commit)),
             Verdict::Choose => Err(Halt(Cause::Choose)),
@@ -434,22 +435,22 @@ impl<'a> Call<'a> {
     /// Returns the built-in functions of the chain.
     #[inline]
     pub(crate) const fn built_in(&self) -> &'a [Function] {
-        self.scene.built_in
+        self.input.built_in
     }
 
     #[inline(always)]
     pub(super) const fn new(
         program: &'a Program,
-        scene: Scene<'a>,
+        input: PassInput<'a>,
         packet: Packet<'a>,
-        desk: Desk<'a>,
+        output: PassOutput<'a>,
     ) -> Self {
         let running = Running { number: 0, inner: None };
         Self {
             program,
-            scene,
+            input,
             packet,
-            desk,
+            output,
             running,
             skipped: Skipped(0),
             reads: 0,
@@ -459,13 +460,13 @@ impl<'a> Call<'a> {
 
     /// Ends the pass. Returns `None` if the packet waits for a read.
     #[inline(always)]
-    pub(super) fn finish(self) -> Option<Desk<'a>> {
-        (!self.must_wait).then_some(self.desk)
+    pub(super) fn finish(self) -> Option<PassOutput<'a>> {
+        (!self.must_wait).then_some(self.output)
     }
 
     #[inline]
     pub(super) fn run_stage(&mut self, stage: &'a Stage) -> Result<(), Halt> {
-        if self.scene.is_traced { self.trace_stage(stage) } else { self.enter(stage) }
+        if self.input.is_traced { self.trace_stage(stage) } else { self.enter(stage) }
     }
 
     #[inline(always)]
@@ -507,7 +508,7 @@ impl<'a> Call<'a> {
             }
             _ => return self.enter(stage),
         };
-        self.desk.reader.observe(Sight::Begins(name));
+        self.output.reader.observe(Sight::Begins(name));
         let before = self.tuple();
         let writes = self.chain_changes().writes.len();
         let ended = self.enter(stage);
@@ -520,7 +521,7 @@ impl<'a> Call<'a> {
         };
         let asks = self.chain_changes().writes.len() > writes;
         let after = self.tuple();
-        self.desk.reader.observe(Sight::Ends { verdict, asks, before, after });
+        self.output.reader.observe(Sight::Ends { verdict, asks, before, after });
         if let Stage::BuiltIn(at) = stage
             && let Function::Firewall(firewall) = &self.built_in()[*at]
             && verdict == Verdict::Drop(DropReason::RuleDenied)

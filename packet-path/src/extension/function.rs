@@ -2,7 +2,7 @@
 
 use super::call::Call;
 use super::halt::Halt;
-use super::workshop::Local;
+use super::locals::Local;
 use crate::frame::Frame;
 use crate::function_counts::{Counter, PipeCounts};
 use crate::packet::parsed::Parsed;

@@ -14,6 +14,7 @@ mod call;
 mod definition;
 mod function;
 mod halt;
+pub(crate) mod locals;
 pub(crate) mod pass;
 pub(crate) mod program;
 #[doc(hidden)]
@@ -25,7 +26,6 @@ mod tests;
 pub(crate) mod ticket;
 #[cfg(test)]
 mod watch_tests;
-pub(crate) mod workshop;
 
 pub use crate::function_counts::{Counter, short_label};
 pub use crate::term::Term;
@@ -35,9 +35,9 @@ pub use call::{COMMITS_MAX, Call, LOADS_MAX, READS_MAX};
 pub use definition::{Definition, Loss, State, StateClass};
 pub use function::{CachedPacket, Note, PacketFunction};
 pub use halt::{Halt, Reason, Refused};
+pub use locals::{Local, Waiting};
 pub use pass::{COUNTS_MAX, NOTES_MAX};
 pub use program::FUNCTIONS_MAX;
 pub(crate) use program::Program;
 pub use registry::{OWN_KINDS, RegisterError, definitions, reason_named, register};
 pub use setup::{SettingsError, Setup};
-pub use workshop::{Local, Waiting};

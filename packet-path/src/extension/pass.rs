@@ -47,7 +47,7 @@ pub(crate) struct OwnCommit {
     pub(crate) function: u8,
     /// Whether the function handles a refusal.
     pub(crate) wants_outcome: bool,
-    /// Whether the edit of the pipe's workshop belongs to it.
+    /// Whether the edit of the pipe's local memory belongs to it.
     pub(crate) has_edit: bool,
 }
 

@@ -5,8 +5,8 @@
 use super::call::Call;
 use super::function::PacketFunction;
 use super::halt::{Cause, Halt};
+use super::locals::{LocalMemory, Surroundings};
 use super::pass::Pass;
-use super::workshop::{Surroundings, Workshop};
 use crate::chain::Function;
 use crate::frame::Frame;
 use crate::function_counts::{Counter, CounterName};
@@ -77,7 +77,7 @@ pub(crate) trait Reader {
     fn renew(&mut self, _slot: SlotId, _key: &Key) {}
 
     /// Returns the pipe's memory for functions that work on bytes.
-    fn workshop(&mut self) -> Option<&mut Workshop> {
+    fn local_memory(&mut self) -> Option<&mut LocalMemory> {
         None
     }
 
@@ -98,7 +98,7 @@ pub(crate) enum Sight {
 
 /// The circumstances of a pass.
 #[derive(Clone, Copy)]
-pub(crate) struct Scene<'a> {
+pub(crate) struct PassInput<'a> {
     pub(crate) built_in: &'a [Function],
     pub(crate) steering: &'a Steering,
     pub(crate) now: Time,
@@ -110,7 +110,7 @@ pub(crate) struct Scene<'a> {
 }
 
 /// What a pass writes to.
-pub(crate) struct Desk<'a> {
+pub(crate) struct PassOutput<'a> {
     pub(crate) reader: &'a mut dyn Reader,
     pub(crate) changes: &'a mut Changes,
     pub(crate) pass: &'a mut Pass,
@@ -123,11 +123,11 @@ impl Program {
         vec![0; self.functions.last().map_or(0, |last| last.words.end)].into()
     }
 
-    /// Returns the workshop of one pipe, if a function needs it. No other pipe has this seed.
-    pub(crate) fn new_workshop(&self, seed: u64) -> Option<Box<Workshop>> {
+    /// Returns the local memory of one pipe, if a function needs it. No other pipe has this seed.
+    pub(crate) fn new_local_memory(&self, seed: u64) -> Option<Box<LocalMemory>> {
         let locals: Box<[_]> = self.functions.iter().map(|it| it.function.local()).collect();
         let is_used = locals.iter().any(Option::is_some);
-        is_used.then(|| Box::new(Workshop { locals, edit: LargeEdit::new(), uniques: seed }))
+        is_used.then(|| Box::new(LocalMemory { locals, edit: LargeEdit::new(), uniques: seed }))
     }
 
     /// Returns the function of this type, for a task that shares state with it.
@@ -147,17 +147,17 @@ impl Program {
     #[inline(always)]
     pub(crate) fn run<'a>(
         &'a self,
-        scene: Scene<'a>,
+        input: PassInput<'a>,
         packet: Packet<'a>,
-        desk: Desk<'a>,
+        output: PassOutput<'a>,
     ) -> Option<Verdict> {
-        desk.changes.clear();
-        desk.pass.begin();
-        let is_later = scene.is_fragment && packet.parsed.transport == Transport::LaterFragment;
+        output.changes.clear();
+        output.pass.begin();
+        let is_later = input.is_fragment && packet.parsed.transport == Transport::LaterFragment;
         let stage = self.for_fragments.as_ref().filter(|_| is_later).unwrap_or(&self.root);
-        let mut call = Call::new(self, scene, packet, desk);
+        let mut call = Call::new(self, input, packet, output);
         let ended = call.run_stage(stage);
-        let Desk { changes, pass, .. } = call.finish()?;
+        let PassOutput { changes, pass, .. } = call.finish()?;
         let decision = match ended {
             Ok(()) if changes.is_empty() => Ok(()),
             Err(Halt(Cause::Drop(dropping))) => Err(dropping),

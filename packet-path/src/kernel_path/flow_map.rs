@@ -163,10 +163,8 @@ impl<'a> FlowMap<'a> {
     pub(super) fn add(self, now: Time, home: Home, line: &Line) -> bool {
         let out_of_use = |way: usize| {
             let place = self.place(home.set, way);
-            let is_old =
-                |old: &Line| self.0.epoch(old.pipe).load(Ordering::Acquire) != u64::from(old.epoch);
-            // An empty line is older than the first epoch.
-            let old = place.read().filter(|old| is_old(old) || place.idle_ns(now) > IDLE_NS)?;
+            let is_free = |old: &Line| !self.0.is_current(old) || place.idle_ns(now) > IDLE_NS;
+            let old = place.read().filter(is_free)?;
             Some((way, old))
         };
         let free = match self.way_with(home.set, home.tag).or_else(|| self.way_with(home.set, 0)) {

@@ -17,6 +17,9 @@ const ALIVE: u8 = 4;
 /// The bit above them.
 const FROM_OUTSIDE: u8 = 1 << 7;
 
+/// The epoch of an empty line, and of an account without a tenant.
+pub(super) const NO_EPOCH: u32 = 0;
+
 /// The entries that a decision depends on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Reads {
@@ -64,10 +67,10 @@ pub(super) struct Line {
     pub(super) side: Side,
     pub(super) change: Option<Change>,
     pub(super) reads: Reads,
-    /// The pipe that has decided, and its epoch at that time.
+    /// The pipe that has decided, and the epoch that the tenant had there.
     pub(super) pipe: u8,
     pub(super) epoch: u32,
-    /// The place of the next hop among those of the pipe.
+    /// The place of the next hop among those of the pipe. It also names the tenant.
     pub(super) hop: u16,
 }
 

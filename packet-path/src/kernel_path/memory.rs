@@ -4,12 +4,14 @@
 
 use super::flow_map::{LINE_WORDS, WAYS};
 use super::hops::HOPS_PER_PIPE;
+use super::line::{Change, Line, NO_EPOCH};
 use crate::counters::{CounterSnapshot, Counters, Event, ExtraEvent};
 use crate::frame::{LINKS_MAX, LinkNumber, Wire};
 use crate::packet::headers::ethernet::MacAddress;
 use crate::router::Hop;
 use crate::router::detours::{DetourRegions, DetourTable, MEMBER_SETS, MEMBER_WAYS, WAY_WORDS};
 use crate::state_access::Access;
+use crate::tenant_counts::KernelAccounts;
 use core::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use nearstate_placement::system::usage::Usage;
 use nearstate_store::{Region, ShardId, SlotId, TableExport, Time};
@@ -89,7 +91,7 @@ impl Shape {
     }
 
     /// Returns all arrays, for a host with this number of processors.
-    pub(super) fn arrays(self, processors: usize) -> [Array; 13] {
+    pub(super) fn arrays(self, processors: usize) -> [Array; 14] {
         let tables = usize::from(self.tables);
         let of_words =
             |name, words, entries| Array { name, value_bytes: words * WORD_BYTES, entries };
@@ -104,6 +106,7 @@ impl Shape {
             of_words("counts", COUNT_WORDS, processors),
             of_words("standings", 1, tables * STANDING_WORDS),
             of_words("cells", TableExport::CELL_BYTES / WORD_BYTES, tables * self.cells()),
+            of_words("accounts", KernelAccounts::WORDS, self.pipes * KernelAccounts::COUNT),
             of_words("members", MEMBER_WAYS, MEMBER_SETS),
             of_words("shards", 1, self.slots as usize),
             of_words("ways", WAY_WORDS, tables + 1),
@@ -127,7 +130,8 @@ pub(super) struct HopWords<'a> {
     /// The Ethernet address and the wire, or 0.
     way: &'a AtomicU64,
     pub(super) is_used: &'a AtomicU32,
-    mtu: &'a AtomicU32,
+    /// The MTU, and above it the account of the tenant.
+    rest: &'a AtomicU32,
 }
 
 /// The way to a next hop, as the program reads it.
@@ -141,16 +145,21 @@ pub(super) struct HopWay {
 impl HopWords<'_> {
     pub(super) fn load(self) -> Option<HopWay> {
         let way = self.way.load(Ordering::Acquire);
-        let mtu = self.mtu.load(Ordering::Acquire) as usize;
+        let mtu = (self.rest.load(Ordering::Acquire) as u16).into();
         (way != 0).then_some(HopWay { mac: mac_of(way), wire: Wire((way >> WIRE_AT) as u16), mtu })
     }
 
+    pub(super) fn account(self) -> u16 {
+        (self.rest.load(Ordering::Acquire) >> u16::BITS) as u16
+    }
+
     /// Stores only what differs. A store takes the cache line from the program's processors.
-    pub(super) fn store(self, hop: Option<Hop>) {
+    pub(super) fn store(self, hop: Option<Hop>, account: u16) {
         let way = hop.map_or(0, |hop| mac_word(hop.mac) | u64::from(hop.wire.0) << WIRE_AT);
-        let mtu = hop.map_or(0, |hop| hop.mtu as u32);
-        if self.mtu.load(Ordering::Relaxed) != mtu {
-            self.mtu.store(mtu, Ordering::Release);
+        let mtu = hop.map_or(0, |hop| u16::try_from(hop.mtu).unwrap_or(u16::MAX));
+        let rest = u32::from(mtu) | u32::from(account) << u16::BITS;
+        if self.rest.load(Ordering::Relaxed) != rest {
+            self.rest.store(rest, Ordering::Release);
         }
         if self.way.load(Ordering::Relaxed) != way {
             self.way.store(way, Ordering::Release);
@@ -185,6 +194,7 @@ pub struct KernelCounts {
     /// Packets sent to their owner, and forwarded ones that a member had sent.
     pub(crate) detoured: u64,
     pub(crate) detours_received: u64,
+    /// Only that of the tenant `default`. The others have it in their counters.
     pub usage: Usage,
     pub lines_added: u64,
     pub map_full: u64,
@@ -216,6 +226,8 @@ pub struct Memory {
     node: Region,
     links: Region,
     pipes: Region,
+    /// By pipe.
+    accounts: Vec<Arc<KernelAccounts>>,
     hops: Region,
     pub(super) tags: Region,
     pub(super) lines: Region,
@@ -262,6 +274,8 @@ impl Memory {
             map(Part { array: array.name, offset: number * bytes, bytes })
         };
         let whole = |array| part(array, 0, 1);
+        let [accounts, rest @ ..] = rest;
+        let of_pipe = |at| Ok(Arc::new(KernelAccounts::new(part(accounts, at, shape.pipes)?)));
         let [members, slots, ways] = rest.map(whole);
         let detours = DetourRegions { members: members?, slots: slots?, ways: ways? };
         let count = usize::from(shape.tables);
@@ -271,6 +285,7 @@ impl Memory {
             node: whole(node)?,
             links: whole(links)?,
             pipes: whole(pipes)?,
+            accounts: (0..shape.pipes).map(of_pipe).collect::<io::Result<_>>()?,
             hops: whole(hops)?,
             tags: whole(tags)?,
             lines: whole(lines)?,
@@ -349,15 +364,24 @@ impl Memory {
         &self.pipes.words()[usize::from(pipe) * PIPE_WORDS]
     }
 
-    /// Returns the word with the only epoch in which the lines of a pipe count.
-    pub(super) fn epoch(&self, pipe: u8) -> &AtomicU64 {
-        &self.pipes.words()[usize::from(pipe) * PIPE_WORDS + 1]
+    pub(super) fn accounts(&self, pipe: u8) -> &Arc<KernelAccounts> {
+        &self.accounts[usize::from(pipe)]
+    }
+
+    /// Whether a line is of the present epoch of its tenant. An empty line is of none.
+    pub(super) fn is_current(&self, line: &Line) -> bool {
+        let account = match line.change {
+            Some(Change::Detour(_)) => KernelAccounts::DEFAULT,
+            _ => self.hop(line.pipe, line.hop).account(),
+        };
+        let epoch = self.accounts(line.pipe).epoch(account).load(Ordering::Acquire);
+        line.epoch != NO_EPOCH && epoch == u64::from(line.epoch)
     }
 
     pub(super) fn hop(&self, pipe: u8, hop: u16) -> HopWords<'_> {
         let at = (usize::from(pipe) * HOPS_PER_PIPE + usize::from(hop)) * HOP_WORDS;
-        let [is_used, mtu] = [2, 3].map(|half| self.hops.half(2 * at + half));
-        HopWords { way: &self.hops.words()[at], is_used, mtu }
+        let [is_used, rest] = [2, 3].map(|half| self.hops.half(2 * at + half));
+        HopWords { way: &self.hops.words()[at], is_used, rest }
     }
 
     /// Returns the slots with forwarded packets since the last call, and their numbers.

@@ -4,9 +4,9 @@
 //! The program (`bpf/forward.bpf.c`) is one more reader of the tables. A pipe writes its
 //! decision for a flow into a *line* of the flow map (`writer`, `flow_map`, `line`). For each
 //! packet the program checks what the pipe's fast path checks, in the same memory: the lease, the
-//! stamps of the entries, and the slot. It also checks the *epoch* of the pipe's settings and
-//! routes. So no commit waits for the program, and no line is ever invalidated. All other frames go
-//! to the pipe.
+//! stamps of the entries, and the slot. It also checks the *epoch* of the tenant's settings and
+//! routes (`epochs`). So no commit waits for the program, and no line is ever invalidated. All
+//! other frames go to the pipe.
 //!
 //! **Invariant:** The program leaves a frame to the pipe unchanged, or sends what the pipe would
 //! send. Only checksums of TCP and UDP are not verified. Test:
@@ -57,6 +57,7 @@ macro_rules! named_reasons {
 
 mod attachment;
 mod doubt;
+mod epochs;
 mod flow;
 mod flow_map;
 mod gate;

@@ -10,8 +10,8 @@ use super::twin::{self, Doubt};
 use super::writer::FlowWriter;
 use crate::frame::{FRAME_BYTES, Frame};
 use crate::packet::headers::ethernet::MacAddress;
-use crate::router::Hop;
 use crate::router::neighbours::Station;
+use crate::router::{Hop, Neighbour};
 use core::sync::atomic::Ordering;
 use nearstate_store::{Address, LeaseCell, Region, ShardId, Spot, TableExport, Time};
 use std::io;
@@ -83,8 +83,8 @@ impl StandIn {
         writer.renew(now);
         writer.settle(now, |passage| {
             let side = passage.side.opposite();
-            let station = Station::new(side, Address::v4([0; 4]));
-            Some(Hop { station, mac: MacAddress::BROADCAST, wire: side.into(), mtu: FRAME_BYTES })
+            let neighbour = Neighbour::of_node(Station::new(side, Address::v4([0; 4])));
+            Some(Hop { neighbour, mac: MacAddress::BROADCAST, wire: side.into(), mtu: FRAME_BYTES })
         });
     }
 }

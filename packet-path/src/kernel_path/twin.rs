@@ -48,8 +48,7 @@ fn require(holds: bool, doubt: Doubt) -> Result<(), Doubt> {
 pub(super) fn check(memory: &Memory, now: Time, line: &Line) -> Result<Cleared, Doubt> {
     let hop = memory.hop(line.pipe, line.hop).load();
     let deadline = Time(memory.deadline(line.pipe).load(Ordering::Acquire));
-    let epoch = memory.epoch(line.pipe).load(Ordering::Acquire);
-    require(epoch == u64::from(line.epoch), Doubt::Epoch)?;
+    require(memory.is_current(line), Doubt::Epoch)?;
     if let Some(Change::Detour(slot)) = line.change {
         require(now < deadline, Doubt::Deadline)?;
         let detour = memory.detours.detour(now, slot, line.side).ok_or(Doubt::Detour)?;

@@ -4,23 +4,23 @@
 //! the port has sent their packets. Only then may the kernel take over, and only then has the
 //! router chosen the next hop. Nothing here allocates or calls the system.
 
+use super::epochs::Epochs;
 use super::flow::{Flow, IpPacket};
 use super::flow_map::{FlowMap, Found, Home, WAYS};
 use super::gate::{self, Fingerprint, Gate, Opening, Queueing};
-use super::hops::Hops;
+use super::hops::{HopKey, Hops};
 use super::line::{Change, Line, Reads, Unsupported};
 use super::memory::Memory;
 use super::twin;
-use crate::frame::{BURST_MAX, Frame};
+use crate::frame::{BURST_MAX, Frame, Mark};
 use crate::packet::headers::{ethernet, ipv6, tcp};
-use crate::router::layout::Layout;
-use crate::router::neighbours::{ChangedNeighbours, Station};
-use crate::router::{Hop, Passage, Router};
+use crate::router::neighbours::ChangedNeighbours;
+use crate::router::{Hop, Neighbour, Passage, Router};
 use crate::tail::TailSize;
 use arrayvec::ArrayVec;
 use core::sync::atomic::{AtomicU64, Ordering};
 use nearstate_placement::Side;
-use nearstate_store::{ShardId, SlotId, Time};
+use nearstate_store::{ShardId, SlotId, TenantId, Time};
 use std::sync::Arc;
 
 /// Packets of a flow in the fast path from which it gets a line. Short flows stay out of the map.
@@ -40,6 +40,7 @@ const HEADERS_BYTES: usize = ethernet::HEADER_BYTES + ipv6::HEADER_BYTES + tcp::
 #[derive(Debug)]
 #[doc(hidden)]
 pub struct Sent<'a> {
+    pub(crate) tenant: TenantId,
     pub(crate) frame: &'a Frame,
     pub(crate) tail: TailSize,
     pub(crate) reads: Reads,
@@ -48,6 +49,7 @@ pub struct Sent<'a> {
 /// A decision that waits until its packet has left.
 #[derive(Debug)]
 struct Offer {
+    tenant: TenantId,
     flow: Flow,
     side: Side,
     home: Home,
@@ -63,9 +65,7 @@ struct Offer {
 pub struct FlowWriter {
     memory: Arc<Memory>,
     pipe: u8,
-    epoch: u32,
-    /// The router's layout, unless the side of a frame names its wire.
-    layout: Option<Arc<Layout>>,
+    epochs: Epochs,
     hops: Hops,
     offers: ArrayVec<Offer, BURST_MAX>,
     /// Counts the packets of flows without a line, by set.
@@ -77,8 +77,6 @@ pub struct FlowWriter {
     /// A copy of a packet's headers, which shows what the translation does.
     headers: Frame,
     renew_at: Time,
-    /// The router's count of changed routes when the epoch began.
-    route_changes: u64,
     /// The count of foreign frames at the last report of losses, and those that excuse no more.
     foreign_before: u64,
     foreign_settled: u64,
@@ -92,12 +90,10 @@ impl FlowWriter {
     /// Creates the writer of a pipe, and allocates all its memory.
     pub fn new(memory: Arc<Memory>, pipe: u8) -> Self {
         let lines = memory.shape.lines();
-        memory.epoch(pipe).store(1, Ordering::SeqCst);
         Self {
+            epochs: Epochs::new(memory.accounts(pipe).clone()),
             memory,
             pipe,
-            epoch: 1,
-            layout: None,
             hops: Hops::new(pipe),
             offers: ArrayVec::new(),
             candidates: vec![[0; WAYS]; lines / WAYS].into_boxed_slice(),
@@ -106,7 +102,6 @@ impl FlowWriter {
             queues: vec![Queueing::default(); lines].into_boxed_slice(),
             headers: Frame::new(),
             renew_at: Time(0),
-            route_changes: 0,
             foreign_before: 0,
             foreign_settled: 0,
         }
@@ -140,7 +135,7 @@ impl FlowWriter {
         if IpPacket::of(frame).is_some_and(|it| twin::has_usual_header(&it) && twin::is_plain(&it))
         {
             let reads = Reads { shard: ShardId(1), spots: ArrayVec::new(), alive: 0 };
-            self.offer_change(Sent { frame, tail, reads }, |_, _, _| {
+            self.offer_change(Sent { tenant: Mark::CLUSTER, frame, tail, reads }, |_, _, _| {
                 Ok(Some(Change::Detour(slot)))
             });
         }
@@ -157,8 +152,8 @@ impl FlowWriter {
         if self.memory.is_displaced() {
             return false;
         }
-        let Sent { frame, tail, reads } = sent;
-        let Some(packet) = self.packet_of(frame) else { return false };
+        let Sent { tenant, frame, tail, reads } = sent;
+        let Some(packet) = self.packet_of(tenant, frame) else { return false };
         let flow = packet.flow();
         if self.offers.is_full() || !flow.is_tcp() && tail.segments > 0 {
             return false;
@@ -173,15 +168,17 @@ impl FlowWriter {
         // With a closed gate, the program may not have understood the packet.
         let is_seen = gate.is_some_and(|gate| gate != Gate::Closed);
         let packet = is_seen.then(|| packet.fingerprint(tail.payload_bytes.into()));
-        self.offers.push(Offer { flow, side: frame.side, home, change, reads, packet });
+        self.offers.push(Offer { tenant, flow, side: frame.side, home, change, reads, packet });
         is_seen
     }
 
-    /// Returns the packet of a frame that has arrived, with its wire.
+    /// Returns the packet of an arrived frame with its wire, unless its tenant stays in the pipe.
     #[inline]
-    fn packet_of<'a>(&self, frame: &'a Frame) -> Option<IpPacket<'a>> {
-        let packet = IpPacket::of(frame)?;
-        let Some(layout) = &self.layout else { return Some(packet) };
+    fn packet_of<'a>(&self, tenant: TenantId, frame: &'a Frame) -> Option<IpPacket<'a>> {
+        let (packet, lines) = (IpPacket::of(frame)?, self.epochs.get(tenant)?);
+        let is_on_own_wire = tenant == Mark::CLUSTER || frame.mark().is_on_own_wire;
+        let of_wire = if is_on_own_wire { lines } else { &self.epochs.default };
+        let Some(layout) = &of_wire.layout else { return Some(packet) };
         Some(packet.at(layout.attachment(frame.noted_attachment())?.wire()))
     }
 
@@ -212,11 +209,11 @@ impl FlowWriter {
             return;
         }
         for offer in self.offers.take() {
-            let Offer { flow, side, change, .. } = offer;
+            let Offer { tenant, flow, side, change, .. } = offer;
             let leaves = Change::apply(change, flow).ends();
-            let passage = Passage { wire: flow.wire, side, arrives: flow.ends(), leaves };
+            let passage = Passage { tenant, wire: flow.wire, side, arrives: flow.ends(), leaves };
             if let Some(Change::Detour(_)) = change {
-                self.write_line(now, offer, 0);
+                self.write_line(now, offer, 0, self.epochs.default.epoch);
             } else if let Some(hop) = hop_towards(passage) {
                 self.settle_one(now, offer, hop);
             }
@@ -224,16 +221,17 @@ impl FlowWriter {
     }
 
     fn settle_one(&mut self, now: Time, offer: Offer, hop: Hop) {
-        let Some(hop) = self.hops.place(&self.memory, hop) else {
+        let Some(lines) = self.epochs.get(offer.tenant) else { return };
+        let Some(hop) = self.hops.place(&self.memory, offer.tenant, hop, lines.account) else {
             count(&self.memory.map_counts.hops_full);
             return self.begin_epoch();
         };
-        self.write_line(now, offer, hop);
+        self.write_line(now, offer, hop, lines.epoch);
     }
 
-    fn write_line(&mut self, now: Time, offer: Offer, hop: u16) {
-        let Offer { flow, side, home, change, reads, packet } = offer;
-        let new = Line { flow, side, change, reads, pipe: self.pipe, epoch: self.epoch, hop };
+    fn write_line(&mut self, now: Time, offer: Offer, hop: u16, epoch: u32) {
+        let Offer { flow, side, home, change, reads, packet, .. } = offer;
+        let new = Line { flow, side, change, reads, pipe: self.pipe, epoch, hop };
         let (map, counts) = (FlowMap(&self.memory), &self.memory.map_counts);
         let Some(Found { place, line }) = map.find(home, &flow) else {
             let is_added = map.add(now, home, &new);
@@ -265,11 +263,16 @@ impl FlowWriter {
     /// Ends all lines of this pipe, because its decisions may be others now.
     #[cold]
     pub(crate) fn begin_epoch(&mut self) {
-        // Empty lines have epoch 0.
-        self.epoch = self.epoch.wrapping_add(1).max(1);
-        self.memory.epoch(self.pipe).store(self.epoch.into(), Ordering::SeqCst);
+        self.epochs.begin_all();
         self.hops.clear();
         self.offers.clear();
+    }
+
+    /// Does the same for one further tenant.
+    #[cold]
+    pub(crate) fn begin_epoch_of(&mut self, tenant: TenantId) {
+        self.epochs.begin(tenant);
+        self.offers.retain(|offer| offer.tenant != tenant);
     }
 
     /// Lets the lines count for [`DEADLINE_MS`] more.
@@ -288,28 +291,59 @@ impl FlowWriter {
         }
     }
 
-    /// Takes over what has changed in the router: routes, links and the addresses of neighbours.
+    /// Takes over what has changed in the routers: tenants, routes, links and neighbours.
     #[inline]
     pub(crate) fn follow(&mut self, router: &mut Router) {
-        if router.route_changes() != self.route_changes {
-            self.route_changes = router.route_changes();
-            self.layout = router.layout_unless_plain().cloned();
+        if self.epochs.default.follow(router) {
             self.begin_epoch();
         }
-        match router.take_changed_neighbours() {
-            None => {}
-            Some(ChangedNeighbours::Few(stations)) => {
-                let update = |it: &Station| self.hops.update(&self.memory, *it, router.hop_at(*it));
-                stations.iter().for_each(update);
-            }
-            Some(ChangedNeighbours::Many) => {
-                self.hops.update_all(&self.memory, |station| router.hop_at(station));
+        if let Some(changed) = router.take_changed_neighbours() {
+            self.follow_neighbours(router, changed);
+        }
+        while let Some(tenant) = router.take_changed_tenant() {
+            self.follow_tenant(router, tenant);
+        }
+    }
+
+    #[cold]
+    fn follow_neighbours(&self, router: &Router, changed: ChangedNeighbours) {
+        let ChangedNeighbours::Few(stations) = changed else {
+            return self.hops.update_all(&self.memory, |neighbour| router.hop_at(neighbour));
+        };
+        for neighbour in stations.iter().map(|it| Neighbour::of_node(*it)) {
+            let hop = router.hop_at(neighbour);
+            for tenant in self.epochs.further().chain([Mark::CLUSTER]) {
+                self.hops.update(&self.memory, HopKey { tenant, neighbour }, hop);
             }
         }
     }
 
+    #[inline(never)]
+    fn follow_tenant(&mut self, router: &mut Router, tenant: TenantId) {
+        let changed = router.take_changed_neighbours_of(tenant);
+        let Some((own, counts)) = router.tenant_for_kernel(tenant) else {
+            return self.epochs.remove(tenant);
+        };
+        if !self.epochs.follow(tenant, own, counts) {
+            return count(&self.memory.map_counts.map_full);
+        }
+        match changed {
+            None => {}
+            Some(ChangedNeighbours::Few(stations)) => {
+                for neighbour in
+                    stations.iter().map(|it| Neighbour { router: tenant, station: *it })
+                {
+                    let key = HopKey { tenant, neighbour };
+                    self.hops.update(&self.memory, key, router.hop_at(neighbour));
+                }
+            }
+            // A search of all places for each tenant would stall the pipe when a link fails.
+            Some(ChangedNeighbours::Many) => self.epochs.begin(tenant),
+        }
+    }
+
     /// Returns the neighbours that the program has sent packets to since the last call.
-    pub(crate) fn take_used_hops(&self) -> impl Iterator<Item = Station> {
+    pub(crate) fn take_used_hops(&self) -> impl Iterator<Item = Neighbour> {
         self.hops.take_used(&self.memory)
     }
 
@@ -329,8 +363,8 @@ impl FlowWriter {
 
     /// Returns the sequence number of the next segment of a TCP flow, if its line has it.
     #[cold]
-    pub(crate) fn next_number(&self, frame: &Frame) -> Option<u32> {
-        let (map, flow) = (FlowMap(&self.memory), self.packet_of(frame)?.flow());
+    pub(crate) fn next_number(&self, tenant: TenantId, frame: &Frame) -> Option<u32> {
+        let (map, flow) = (FlowMap(&self.memory), self.packet_of(tenant, frame)?.flow());
         // A new line has no number yet.
         let number = map.find(map.home_of(&flow), &flow)?.place.next_number();
         (number != 0 && !self.memory.is_displaced()).then_some(number)

@@ -39,7 +39,7 @@ pub const PORT_MIN: u16 = 1024;
 
 /// How a packet is handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Way {
+enum Handling {
     /// The packet goes from a client inside to a service.
     Request,
     /// The packet is a service's answer to a client inside.
@@ -103,18 +103,20 @@ impl Hairpin {
     }
 
     #[inline]
-    fn way(&self, packet: &Packet<'_>) -> Way {
+    fn way(&self, packet: &Packet<'_>) -> Handling {
         let FlowTuple { protocol, source, destination } = packet.tuple();
         if !self.has_address(&destination.address) {
-            return Way::Pass;
+            return Handling::Pass;
         }
         match packet.side {
             // The balancer has replaced the source of answers already: check the original one.
-            Side::Inside if self.has_address(&packet.parsed.tuple.source.address) => Way::Forged,
-            Side::Inside if self.is_service(*protocol, destination) => Way::Request,
-            Side::Outside if self.is_service(*protocol, destination) => Way::Pass,
-            Side::Outside if self.is_service(*protocol, source) => Way::Answer,
-            Side::Inside | Side::Outside => Way::Pass,
+            Side::Inside if self.has_address(&packet.parsed.tuple.source.address) => {
+                Handling::Forged
+            }
+            Side::Inside if self.is_service(*protocol, destination) => Handling::Request,
+            Side::Outside if self.is_service(*protocol, destination) => Handling::Pass,
+            Side::Outside if self.is_service(*protocol, source) => Handling::Answer,
+            Side::Inside | Side::Outside => Handling::Pass,
         }
     }
 
@@ -201,9 +203,11 @@ impl NetworkFunction for Hairpin {
         let source = tuple.source;
         let destination = tuple.destination;
         match self.way(packet) {
-            Way::Request => Some(state_key::hairpin_out(tenant, protocol, source, destination)),
-            Way::Answer => Some(state_key::hairpin_in(tenant, protocol, destination, source)),
-            Way::Forged | Way::Pass => None,
+            Handling::Request => {
+                Some(state_key::hairpin_out(tenant, protocol, source, destination))
+            }
+            Handling::Answer => Some(state_key::hairpin_in(tenant, protocol, destination, source)),
+            Handling::Forged | Handling::Pass => None,
         }
     }
 
@@ -216,20 +220,20 @@ impl NetworkFunction for Hairpin {
     ) -> Verdict {
         let known = state.map(|entry| (Choice::decode(&entry.value), entry));
         match (self.way(packet), known) {
-            (Way::Pass, _) => {}
-            (Way::Forged, _) => return Verdict::Drop(DropReason::NatSource),
-            (Way::Request, None) => return self.open(now, packet, changes),
-            (Way::Request, Some((choice, entry))) => {
+            (Handling::Pass, _) => {}
+            (Handling::Forged, _) => return Verdict::Drop(DropReason::NatSource),
+            (Handling::Request, None) => return self.open(now, packet, changes),
+            (Handling::Request, Some((choice, entry))) => {
                 self.follow_client(packet, choice, entry, changes);
                 packet.tuple_mut().source = choice.to;
             }
-            (Way::Answer, None) => {
+            (Handling::Answer, None) => {
                 return Verdict::Drop(match packet.parsed.transport {
                     Transport::IcmpError { .. } => DropReason::IcmpUnrelated,
                     _ => DropReason::NoState,
                 });
             }
-            (Way::Answer, Some((choice, entry))) => {
+            (Handling::Answer, Some((choice, entry))) => {
                 self.follow_service(packet, choice, entry, changes);
                 packet.tuple_mut().destination = choice.to;
             }

@@ -17,7 +17,7 @@ use crate::nf::rules::Point;
 use crate::packet::headers::tcp::flags::RST;
 use crate::packet::parsed::{Parsed, Transport};
 use crate::packet::{Verify, parse_verifying};
-use crate::pipe::extension::Seat;
+use crate::pipe::extension::Position;
 use crate::pipe::fast_path::{self, Lookup, ReadLog, rewrite_cached};
 use crate::pipe::flow_cache::NO_LINE;
 use crate::pipe::flow_order::stateless_key;
@@ -397,7 +397,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             verdict.and_then(|()| self.rewrite_frame(&mut frame, parsed, translated.as_ref()));
         if self.extension.is_some() {
             let tuple = parsed.tuple;
-            let Some(edited) = self.conclude(Seat::Lane(at), frame, &tuple, sent.map(drop), out)
+            let Some(edited) =
+                self.conclude(Position::Lane(at), frame, &tuple, sent.map(drop), out)
             else {
                 return;
             };

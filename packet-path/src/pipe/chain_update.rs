@@ -8,7 +8,7 @@ use crate::frame::Mark;
 use crate::pipe::extension::Extension;
 use crate::pipe::flow_cache::{CacheLines, FlowCache};
 use crate::pipe::settings_check::SettingsCheck;
-use crate::pipe::tenants::RealmMaker;
+use crate::pipe::tenants::TenantChainMaker;
 use crate::pipe::{Pipe, PipeSettings, Stages};
 use crate::state_access::StateAccess;
 use core::sync::atomic::{AtomicBool, Ordering};
@@ -50,8 +50,8 @@ impl<C: Stages> ChainUpdates<C> {
         }
     }
 
-    pub(super) fn realm_maker(&self) -> RealmMaker {
-        RealmMaker { pipe: self.pipe, counters: self.counters.clone() }
+    pub(super) fn tenant_chain_maker(&self) -> TenantChainMaker {
+        TenantChainMaker { pipe: self.pipe, counters: self.counters.clone() }
     }
 
     fn parts(&self) -> MutexGuard<'_, Option<Parts<C>>> {
@@ -130,7 +130,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         if let (Some(extension), Some(old)) = (&mut self.extension, &new.extension) {
             extension.inherit(old);
         }
-        self.has_loaded |= self.extension.as_ref().is_some_and(|it| it.has_workshop());
+        self.has_loaded |= self.extension.as_ref().is_some_and(|it| it.has_local_memory());
         let has_tenants = self.tenants.is_some();
         self.parking.forget_chain(|_, it| {
             let is_own = !has_tenants || it.frame.mark().tenant == Mark::CLUSTER;

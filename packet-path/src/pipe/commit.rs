@@ -1,7 +1,7 @@
 //! Sends the changes of a parked packet to the store, and claims their keys.
 
 use crate::packet::parsed::Transport;
-use crate::pipe::extension::Seat;
+use crate::pipe::extension::Position;
 use crate::pipe::flow_order::FIRST_KEYS;
 use crate::pipe::fragments::Work;
 use crate::pipe::parking::{Parked, Phase};
@@ -71,7 +71,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             Look::Undecided(end) => return end,
         }
         if let Some(extension) = &mut self.extension {
-            extension.pass(Seat::Parked(place)).is_submitted = true;
+            extension.pass(Position::Parked(place)).is_submitted = true;
         }
         let end = self.submit(now, place);
         if self.tenants.is_some() {

@@ -213,10 +213,10 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         }
         guess_all(lookups, &sets);
         if let Some(extension) = extension {
-            extension.seats.prepare_notes(lookups, &sets);
+            extension.buffers.prepare_notes(lookups, &sets);
         }
-        if let Some(seats) = tenants.as_deref_mut().and_then(Tenants::idle_seats) {
-            seats.prepare_notes(lookups, &sets);
+        if let Some(buffers) = tenants.as_deref_mut().and_then(Tenants::idle_buffers) {
+            buffers.prepare_notes(lookups, &sets);
         }
         confirm_all(lookups, &sets, access)
     }
@@ -503,14 +503,14 @@ pub(super) fn is_unexpected_reset(
     let Ok((ether_type, ip)) = ethernet::network_header(frame.as_slice()) else { return false };
     let Some((key, _)) = key_at(frame, ether_type, ip, sets.seed) else { return false };
     let (key, ip) = (key.tagged(tag), ip as u8);
-    let kernel = kernel.filter(|_| tag == CacheTag::NONE);
     let in_cache = sets.find(key).and_then(|line| {
         let cached = sets.get(line)?;
         let is_same = !key.is_v6() || cached.serves(sets.addresses(line), frame, ip);
         cached.next_number().filter(|_| is_same)
     });
     let in_cache = in_cache.filter(|number| *number != NUMBER_IN_KERNEL);
-    let expected = in_cache.or_else(|| kernel?.next_number(frame));
+    let tenant = if tag == CacheTag::NONE { Mark::CLUSTER } else { frame.mark().tenant };
+    let expected = in_cache.or_else(|| kernel?.next_number(tenant, frame));
     let lookup = Lookup { key, ip, ..Lookup::default() };
     expected.is_some_and(|number| number != next_number(frame, &lookup, TailSize::NONE))
 }

@@ -78,8 +78,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         for (lookup, frame) in lanes.lookups[from..].iter().zip(frames) {
             let Some(line) = lines.get_mut(lookup.line) else { continue };
             let cached = CachedFlow(line);
-            // The quotas of tenants hold in the pipe.
-            if cached.is_watched() || has_tenants && frame.mark().tenant != Mark::CLUSTER {
+            if cached.is_watched() {
                 continue;
             }
             let spots = cached.spots();
@@ -92,7 +91,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             let translate = |headers: &mut Frame| {
                 cached.apply(headers, lookup.ip, || &addresses[lookup.line]);
             };
-            let sent = Sent { frame, tail: out.tail_of(frame), reads };
+            let tenant = if has_tenants { frame.mark().tenant } else { Mark::CLUSTER };
+            let sent = Sent { tenant, frame, tail: out.tail_of(frame), reads };
             if kernel.offer(sent, translate) && cached.is_numbered() {
                 set_next_number(line, NUMBER_IN_KERNEL);
             }
@@ -117,6 +117,6 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// Lets the router keep the addresses fresh that only the kernel path uses.
     pub(crate) fn refresh_kernel_hops(&self, now: Time, router: &mut Router, pool: &mut FramePool) {
         let used = self.kernel.iter().flat_map(|kernel| kernel.take_used_hops());
-        used.for_each(|station| router.note_use(now, station, pool));
+        used.for_each(|neighbour| router.note_use(now, neighbour, pool));
     }
 }

@@ -258,7 +258,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let updates = ChainUpdates::new(used, counters.clone(), extension.is_some());
         Self {
             access,
-            has_loaded: extension.as_ref().is_some_and(|it| it.has_workshop()),
+            has_loaded: extension.as_ref().is_some_and(|it| it.has_local_memory()),
             extension,
             chain,
             client: settings.client,

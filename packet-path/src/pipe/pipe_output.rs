@@ -269,13 +269,15 @@ impl<'a> PipeOutput<'a> {
         let Some((router, mut split)) = self.router.as_mut().zip(Split::of(head, self.pool)) else {
             return;
         };
+        let tenant = Some(head.mark()).filter(|it| router.has_tenants() && it.is_on_own_wire);
+        let tenant = tenant.map(|mark| mark.tenant);
         split.cut(head);
         while !split.is_at_last() {
             split.cut(head);
-            router.on_session_packet(self.now, head);
+            router.on_further_segment(self.now, tenant, head);
         }
         split.finish(head, self.pool);
-        router.on_session_packet(self.now, head);
+        router.on_further_segment(self.now, tenant, head);
     }
 
     /// Counts the tails of a burst that goes to the pipe, which counts their heads.

@@ -12,7 +12,7 @@ use crate::extension::Refused;
 use crate::frame::Frame;
 use crate::nf::Packet;
 use crate::packet::{self, Verify};
-use crate::pipe::extension::Seat;
+use crate::pipe::extension::Position;
 use crate::pipe::fragments::{self, FragmentInfo, Work};
 use crate::pipe::parking::{Answer, Arrived, FlowCount, Parked, Phase};
 use crate::pipe::settings_check::{DropCheck, MarkerNeed};
@@ -87,7 +87,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         };
         let place = self.parking.insert(parked, shard);
         if let Some(extension) = &mut self.extension {
-            extension.clear(Seat::Parked(place));
+            extension.clear(Position::Parked(place));
         }
         self.counters.note_parked(self.parking.len());
         Some(place)
@@ -119,7 +119,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                     Some(info) => self.park_fragment(now, arrived, info, out),
                 };
                 if let (Some(extension), Some(place)) = (&mut self.extension, place) {
-                    extension.pass(Seat::Parked(place)).lasting.is_hairpin = true;
+                    extension.pass(Position::Parked(place)).lasting.is_hairpin = true;
                 }
                 // Its first pass has counted its flow.
                 place.iter().for_each(|it| self.parking.get_mut(*it).flow = FlowCount::Counted);
@@ -507,8 +507,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             End::Drop(reason) => (Err(reason), Time(0)),
         };
         if self.extension.is_some() {
-            let seat = Seat::Parked(place);
-            let Some(edited) = self.conclude(seat, frame, &parsed.tuple, sent.map(drop), out)
+            let position = Position::Parked(place);
+            let Some(edited) = self.conclude(position, frame, &parsed.tuple, sent.map(drop), out)
             else {
                 return;
             };

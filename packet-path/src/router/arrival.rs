@@ -5,6 +5,7 @@ use super::detours::TYPE_PROBE;
 use super::errors::IcmpError;
 use super::interface::Interface;
 use super::layout::UnknownVlan;
+use super::tenants::PROBE_PORTS;
 use super::{Arrival, Router, destination, is_link_local, messages, source, wire};
 use crate::frame::Frame;
 use crate::packet::ends::Ends;
@@ -251,7 +252,7 @@ impl Router {
         if is_icmp {
             return self.on_icmp(now, frame, to);
         }
-        if self.shares_inside && self.is_own(to) && is_to_pcp_port(frame) {
+        if self.shares_inside && self.is_own(to) && self.is_to_own_port(frame, to) {
             return self.on_packet_to_router(now, frame);
         }
         if self.shares_external && self.edge.is_some() {
@@ -423,14 +424,18 @@ impl Router {
         messages::return_to_sender(frame, self.interface_of(frame).shared_mac);
         Arrival::Refused(reason)
     }
-}
 
-/// Whether a frame from inside goes to the port of PCP, which source NAT never uses.
-#[inline(never)]
-fn is_to_pcp_port(frame: &Frame) -> bool {
-    frame.side == Side::Inside
-        && packet::parse_with(frame.as_slice(), Verify::Headers)
-            .is_ok_and(|parsed| parsed.tuple.destination.port == pcp::PORT)
+    /// Whether a frame goes to the port of PCP or of a probe. Source NAT uses none of these.
+    #[inline(never)]
+    fn is_to_own_port(&self, frame: &Frame, to: &Address) -> bool {
+        packet::parse_with(frame.as_slice(), Verify::Headers).is_ok_and(|parsed| {
+            let port = parsed.tuple.destination.port;
+            frame.side == Side::Inside && port == pcp::PORT
+                || self.treatment.probes.is_some()
+                    && PROBE_PORTS.contains(&port)
+                    && self.sources.contains(to)
+        })
+    }
 }
 
 /// Whether a frame is an ICMP echo request.

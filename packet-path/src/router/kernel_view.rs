@@ -3,15 +3,16 @@
 use super::layout::Layout;
 use super::neighbours::{ChangedNeighbours, Lookup, Station};
 use super::{MacAddress, Router};
-use crate::frame::{FramePool, Wire};
+use crate::frame::{FramePool, Mark, Wire};
 use crate::packet::ends::Ends;
 use nearstate_placement::Side;
-use nearstate_store::{Address, Time};
+use nearstate_store::{Address, TenantId, Time};
 use std::sync::Arc;
 
 /// How the packets of a flow pass the chain.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Passage {
+    pub(crate) tenant: TenantId,
     /// Where they arrive.
     pub(crate) wire: Wire,
     /// The side that the chain has seen them come from.
@@ -20,10 +21,23 @@ pub(crate) struct Passage {
     pub(crate) leaves: Ends<Address>,
 }
 
+/// A neighbour of the node's router, or of a tenant's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Neighbour {
+    pub(crate) router: TenantId,
+    pub(crate) station: Station,
+}
+
+impl Neighbour {
+    pub(crate) const fn of_node(station: Station) -> Self {
+        Self { router: Mark::CLUSTER, station }
+    }
+}
+
 /// A neighbour, and the way to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Hop {
-    pub(crate) station: Station,
+    pub(crate) neighbour: Neighbour,
     pub(crate) mac: MacAddress,
     pub(crate) wire: Wire,
     pub(crate) mtu: usize,
@@ -32,22 +46,47 @@ pub(crate) struct Hop {
 impl Router {
     /// Returns the neighbour that gets the packets of a flow, unless they are dropped or wait.
     pub(crate) fn hop_towards(&self, passage: Passage) -> Option<Hop> {
-        let Passage { wire, side, arrives, leaves } = passage;
+        if passage.tenant != Mark::CLUSTER {
+            return self.hop_of_tenant(passage);
+        }
+        let Passage { wire, side, arrives, leaves, .. } = passage;
+        (self.side_from(wire, arrives)? == side).then(|| self.own_hop(side.opposite(), leaves))?
+    }
+
+    /// Returns the side from which the pipe gets the packets of a wire of this router, if it does.
+    pub(super) fn side_from(&self, wire: Wire, ends: Ends<Address>) -> Option<Side> {
         // The wire comes from a note, and a packet that another node has handed over has none.
         let interface = self.interface(self.layout.attachment_at(wire.link(), wire.vlan())?);
-        if self.side_for_pipe(interface, arrives) != Some(side)
-            || self.is_external(&leaves.destination)
-        {
+        self.side_for_pipe(interface, ends)
+    }
+
+    /// Returns the neighbour of this router that gets the packets which the chain sends to a side.
+    pub(super) fn own_hop(&self, side: Side, ends: Ends<Address>) -> Option<Hop> {
+        if self.is_external(&ends.destination) {
             return None;
         }
-        self.hop_at(self.choose(side.opposite(), || leaves.source, &leaves.destination)?.hop)
+        self.own_hop_at(self.choose(side, || ends.source, &ends.destination)?.hop)
     }
 
     /// Returns the way that packets to a neighbour take now.
-    pub(crate) fn hop_at(&self, station: Station) -> Option<Hop> {
-        let interface = Some(self.interface(station.attachment)).filter(|it| !it.is_down)?;
-        let wire = Wire::new(interface.link, interface.vlan);
-        Some(Hop { station, mac: self.neighbours.last_mac(station)?, wire, mtu: interface.mtu })
+    pub(crate) fn hop_at(&self, neighbour: Neighbour) -> Option<Hop> {
+        match neighbour.router {
+            Mark::CLUSTER => self.own_hop_at(neighbour.station),
+            tenant => self.tenant_router(tenant)?.own_hop_at(neighbour.station),
+        }
+    }
+
+    fn own_hop_at(&self, station: Station) -> Option<Hop> {
+        // A place of the kernel path may outlast its attachment.
+        let interface = self.interfaces.get(usize::from(station.attachment.0))?;
+        let mac = self.neighbours.last_mac(station).filter(|_| !interface.is_down)?;
+        let neighbour = Neighbour { router: self.tenant, station };
+        Some(Hop {
+            neighbour,
+            mac,
+            wire: Wire::new(interface.link, interface.vlan),
+            mtu: interface.mtu,
+        })
     }
 
     /// Returns the layout, unless the side of a frame names its attachment.
@@ -69,9 +108,15 @@ impl Router {
 
     /// Notes that packets went to a neighbour. The router requests its address again if that is
     /// old.
-    pub(crate) fn note_use(&mut self, now: Time, station: Station, pool: &mut FramePool) {
-        if let Lookup::Stale(_) = self.neighbours.look_up(now, station) {
-            self.refresh(now, station, pool);
+    pub(crate) fn note_use(&mut self, now: Time, neighbour: Neighbour, pool: &mut FramePool) {
+        let mut refresh = |router: &mut Self| {
+            if let Lookup::Stale(_) = router.neighbours.look_up(now, neighbour.station) {
+                router.refresh(now, neighbour.station, pool);
+            }
+        };
+        match neighbour.router {
+            Mark::CLUSTER => refresh(self),
+            tenant => self.with_tenant(tenant, refresh).unwrap_or(()),
         }
     }
 }

@@ -82,7 +82,7 @@ use gateways::Gateways;
 pub use gateways::NextHop;
 use groups::Groups;
 use interface::Interface;
-pub(crate) use kernel_view::{Hop, Passage};
+pub(crate) use kernel_view::{Hop, Neighbour, Passage};
 use layout::{Layout, LayoutParts};
 use nearstate_placement::Side;
 use nearstate_store::{Address, TenantId, Time};
@@ -476,6 +476,7 @@ impl Router {
     pub fn on_deadline(&mut self, now: Time, pool: &mut FramePool) {
         self.serve_peers(now, pool);
         self.send_edge_packets(now, pool);
+        self.send_probes(now, pool);
         while self.has_room(pool)
             && let Some((attachment, reason)) = self.groups.next_due(now)
         {

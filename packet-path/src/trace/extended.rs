@@ -6,9 +6,9 @@
 use super::simulated_commit::SimulatedCommit;
 use super::{Found, PacketTracer, Passed, TraceRecord, TraceStore};
 use crate::extension::COMMITS_MAX;
+use crate::extension::locals::Alone;
 use crate::extension::pass::{Pass, When};
-use crate::extension::program::{Desk, Program, Reader, Scene, Sight, Wanted};
-use crate::extension::workshop::Alone;
+use crate::extension::program::{PassInput, PassOutput, Program, Reader, Sight, Wanted};
 use crate::nf::Changes;
 use crate::nf::entry_words::entry_words;
 use crate::tail::TailSize;
@@ -129,7 +129,7 @@ impl PacketTracer<'_> {
     fn pass(&self, journey: &mut Journey<'_>) -> Option<(Verdict, FlowTuple)> {
         let Journey { program, recorder, changes, pass, memory, is_fragment } = journey;
         let Self { chain, steering, now, slot, .. } = *self;
-        let scene = Scene {
+        let input = PassInput {
             built_in: chain.built_in(),
             steering,
             now,
@@ -142,8 +142,8 @@ impl PacketTracer<'_> {
         recorder.step = 0;
         let mut translated = None;
         let packet = chain.packet(self.side, self.frame, self.parsed, &mut translated);
-        let desk = Desk { reader: recorder, changes, pass, memory };
-        let mut verdict = program.run(scene, packet, desk)?;
+        let output = PassOutput { reader: recorder, changes, pass, memory };
+        let mut verdict = program.run(input, packet, output)?;
         let tuple = translated.unwrap_or(self.parsed.tuple);
         if verdict == Verdict::Choose
             && let Err(reason) = self.choose(&tuple, changes, recorder.store)

@@ -207,7 +207,17 @@ pub struct PoolRange {
 }
 
 /// How the ports of a shard's pools are used.
-#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+#[derive(
+    Archive,
+    Serialize,
+    Deserialize,
+    Clone,
+    Debug,
+    PartialEq,
+    Eq,
+    serde::Serialize,
+    serde::Deserialize,
+)]
 pub struct HeldPools {
     /// Whether this node owned the shard after it had counted. If so, the numbers are current.
     pub is_current: bool,
@@ -219,10 +229,27 @@ pub struct HeldPools {
     pub holders_count: u32,
 }
 
+/// A pool in JSON text, which carries the use of a tenant's pools.
+#[derive(serde::Serialize, serde::Deserialize)]
+#[serde(remote = "PoolId")]
+struct PoolNumber(u8);
+
 /// How a shard uses one pool. The three port spaces are TCP, UDP and ICMP identifiers.
-#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(
+    Archive,
+    Serialize,
+    Deserialize,
+    Clone,
+    Copy,
+    Debug,
+    PartialEq,
+    Eq,
+    serde::Serialize,
+    serde::Deserialize,
+)]
 pub struct HeldPool {
     /// The pool.
+    #[serde(with = "PoolNumber")]
     pub pool: PoolId,
     /// Number of port blocks that belong to the shard's slots.
     pub blocks: u32,
@@ -239,9 +266,21 @@ pub struct HeldPool {
 }
 
 /// Port blocks of one holder in a shard.
-#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(
+    Archive,
+    Serialize,
+    Deserialize,
+    Clone,
+    Copy,
+    Debug,
+    PartialEq,
+    Eq,
+    serde::Serialize,
+    serde::Deserialize,
+)]
 pub struct PortHolder {
     /// The pool.
+    #[serde(with = "PoolNumber")]
     pub pool: PoolId,
     /// Address of the holder. IPv4 addresses are IPv4-mapped.
     pub holder: [u8; 16],

@@ -62,7 +62,7 @@ pub(super) struct Source {
 
 /// Which tables a route is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub(super) enum Realm {
+pub(super) enum RouteScope {
     /// That of its peer, and those that import from it.
     Unicast,
     /// The ways to other edges.
@@ -75,7 +75,7 @@ pub(super) enum Realm {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Announcement {
     pub(super) source: SourceId,
-    pub(super) realm: Realm,
+    pub(super) scope: RouteScope,
     pub(super) via: IpAddr,
     pub(super) attributes: Attributes,
     pub(super) routes: Vec<(IpNet, Option<Label>)>,
@@ -150,7 +150,7 @@ pub(super) enum Change {
     /// `None` also removes the routes.
     Source(SourceId, Option<Source>),
     Announce(Box<Announcement>),
-    Withdraw(SourceId, Realm, Vec<IpNet>),
+    Withdraw(SourceId, RouteScope, Vec<IpNet>),
     Session(PeerId, Option<Box<SavedSession>>),
     Streams(PeerId, Streams),
     Debts(PeerId, Debts),

@@ -99,8 +99,8 @@ impl State {
     fn apply(&mut self, change: Change) -> usize {
         match change {
             Change::Announce(routes) => return self.tables.announce(*routes),
-            Change::Withdraw(source, realm, prefixes) => {
-                prefixes.iter().for_each(|prefix| self.tables.withdraw(source, realm, *prefix));
+            Change::Withdraw(source, scope, prefixes) => {
+                prefixes.iter().for_each(|prefix| self.tables.withdraw(source, scope, *prefix));
                 return prefixes.len();
             }
             Change::Core(core) => self.tables.set_core(core),

@@ -2,11 +2,13 @@
 //!
 //! It has window scaling, MD5 signatures and the checks of RFC 5961, but no SACK or timestamps.
 
+mod client;
 mod connection;
 mod receiver;
 mod segment;
 mod sender;
 
+pub use client::TcpClient;
 pub(crate) use connection::{Connection, Phase, Streams, Terms};
 pub(crate) use segment::{ACK, Ends, Header, Outgoing, RST, SYN, Segment, Signature, mss_for};
 

@@ -6,11 +6,13 @@
 use super::{Fate, Hosts, Script, Step, Verdict};
 use crate::traffic::frame_view::{self, Ipv4Endpoint, TCP};
 use crate::traffic::test_flows::packet;
+use crate::traffic::wires::Tenant;
 use nearstate_nf_node::config::cluster_document::ClusterDocument;
 use nearstate_nf_node::packet::headers::tcp::flags::{ACK, SYN};
 use nearstate_nf_node::service::live::{BackendId, ProbeFailure, Verdicts};
 use nearstate_placement::Side;
 use nearstate_placement::system::records::{RecordChange, Records};
+use nearstate_store::TenantId;
 use std::collections::BTreeMap;
 
 const SERVICES: [Ipv4Endpoint; 2] =
@@ -71,23 +73,16 @@ impl Script for Balanced {
         ["hash", "least-connections"].map(document).into()
     }
 
-    /// A tenant has no health checks, so the verdicts must leave its backends alone.
-    fn documents_of_tenant(&self) -> Vec<String> {
-        self.documents().iter().map(|text| text.replace("check = {}\n", "")).collect()
-    }
-
     fn change_records(&mut self, hosts: &mut Hosts, known: &Records) -> Option<RecordChange> {
         (hosts.dice.below(VERDICTS_ONE_OF) == 0).then(|| {
             let chain = ClusterDocument::parse(&document("hash")).expect("it is valid").chain;
             let service = &chain.services()[0];
-            let outage = Verdicts::read(known).outage(service, &service.backends[0]);
+            // The first tenant that an operator adds gets the id 1.
+            let tenant = TenantId((hosts.tenant() == Tenant::Other).into());
+            let outage = Verdicts::of_tenant(known, tenant).outage(service, &service.backends[0]);
             let opposite = outage.map(drop).ok_or(ProbeFailure::Refused);
-            BackendId::new(service, &service.backends[0]).judge(
-                RecordChange::new(),
-                known,
-                opposite,
-                0,
-            )
+            let backend = BackendId::new(service, &service.backends[0]);
+            backend.judge_in(tenant, RecordChange::new(), known, opposite, 0)
         })
     }
 

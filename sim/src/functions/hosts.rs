@@ -108,6 +108,11 @@ impl Hosts {
         self.send_on(delay_ms, step, self.tenant, wire, frame);
     }
 
+    /// Returns the tenant of a function's scenario.
+    pub(super) const fn tenant(&self) -> Tenant {
+        self.tenant
+    }
+
     /// Sends a tenant's frame on a wire.
     pub(super) fn send_on(
         &mut self,
@@ -197,7 +202,7 @@ impl Play {
         let file = |chain: String| wires::tenant_file(&sides, TENANT_ENTRIES, &chain);
         let routed = RoutedSettings {
             node_tables: own.clone() + &wires::router_tables(Tenant::Default, &sides),
-            tenant_files: self.script.documents_of_tenant().into_iter().map(file).collect(),
+            tenant_files: self.script.documents().into_iter().map(file).collect(),
             is_calm: false,
         };
         PacketSettings::scripted(&[own], Some(routed), steer_seed)

@@ -65,11 +65,6 @@ trait Script {
     /// operator applies any of them, and each pipe follows at its own time.
     fn documents(&self) -> Vec<String>;
 
-    /// Returns the documents without the keys that only the cluster's own chain may have.
-    fn documents_of_tenant(&self) -> Vec<String> {
-        self.documents()
-    }
-
     /// Returns the routers and the tenant, if the script sends its packets on their wires.
     fn routed(&self) -> Option<RoutedSettings> {
         None

@@ -7,13 +7,14 @@ use crate::cli::report_text::{screen_width, silent_shards, success_if};
 use clap::{Args, Subcommand, ValueHint};
 use nearstate_control::{ClusterClient, RequestError, TenantList, TenantReport};
 use nearstate_nf_node::config::tenant::{DEFAULT_TENANT, Tenant, TenantFile, TenantVersion};
-use nearstate_nf_node::service::{TenantChange, TenantOutcome};
+use nearstate_nf_node::service::{TenantChange, TenantOutcome, TenantRoom};
 use nearstate_store::ShardId;
 use nearstate_text::moment::utc;
 use nearstate_text::{Align, TextTable, counted, grouped, wrapped};
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::Arc;
 
 /// The subcommands of `nearstate tenant`.
 #[derive(Debug, Subcommand)]
@@ -26,6 +27,10 @@ pub(in crate::cli) enum TenantCommand {
     Show(ShowArgs),
     /// List the last versions of a tenant's file
     History(NameArgs),
+    /// Undo the last change of a tenant; a second undo goes one change further back
+    Undo(UndoArgs),
+    /// Keep a change that was applied with --confirm-within
+    Confirm(NameArgs),
     /// Remove a tenant, and end its flows; its usage and its NAT records stay
     Remove(NameArgs),
 }
@@ -51,6 +56,30 @@ pub(in crate::cli) struct ApplyArgs {
     #[arg(long, value_name = "VERSION")]
     after: Option<u64>,
     /// End open flows that the new firewall rules deny. Otherwise rules decide on new flows only
+    #[arg(long)]
+    and_open_flows: bool,
+    /// Take the change back unless `nearstate tenant confirm` follows within this time, such as 2m
+    #[arg(long, value_name = "TIME", value_parser = whole_seconds)]
+    confirm_within: Option<u32>,
+}
+
+fn whole_seconds(text: &str) -> Result<u32, String> {
+    let seconds = text.parse().or_else(|_| humantime::parse_duration(text).map(|it| it.as_secs()));
+    let seconds = seconds.ok().and_then(|seconds| u32::try_from(seconds).ok());
+    seconds.ok_or_else(|| "give seconds, or a time such as 90s or 2m".to_owned())
+}
+
+/// The options of `nearstate tenant undo`.
+#[derive(Debug, Args)]
+#[command(after_help = "The earlier file becomes a new version. Files that it names, such as \
+    lists and signatures, keep their present contents, unless the change is still unconfirmed.")]
+pub(in crate::cli) struct UndoArgs {
+    #[command(flatten)]
+    tenant: NameArgs,
+    /// Check and explain the change, and apply nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// End open flows that the earlier firewall rules deny
     #[arg(long)]
     and_open_flows: bool,
 }
@@ -100,6 +129,8 @@ pub(in crate::cli) async fn run(command: &TenantCommand) -> CommandResult {
             query.print(&serde_json::json!({ "versions": json }), |_| print_history(&versions));
             Ok(ExitCode::SUCCESS)
         }
+        TenantCommand::Undo(args) => undo(args).await,
+        TenantCommand::Confirm(args) => confirm(args).await,
         TenantCommand::Remove(NameArgs { query, name }) => {
             let client = query.client()?;
             print_outcome(query, &client.remove_tenant(name).await?, "is removed");
@@ -117,6 +148,7 @@ fn read_change(path: &Path, args: &ApplyArgs) -> Result<TenantChange, String> {
         .and_then(|file| file.read_files(path).map_err(|error| error.in_text(&change.document)));
     change.files = files.map_err(|error| format!("{} cannot be used: {error}", path.display()))?;
     (change.note, change.after, change.is_trial) = (args.note.clone(), args.after, args.dry_run);
+    change.confirm_within_s = args.confirm_within;
     Ok(change)
 }
 
@@ -138,7 +170,7 @@ async fn seen_version(client: &ClusterClient, file: &str) -> Result<Option<u64>,
 async fn apply(args: &ApplyArgs) -> CommandResult {
     let changes: Result<Vec<_>, _> = args.files.iter().map(|it| read_change(it, args)).collect();
     let (changes, client) = (changes?, args.query.client()?);
-    let mut warned = Vec::new();
+    let (mut warned, mut room) = (Vec::new(), None);
     for (path, mut change) in args.files.iter().zip(changes) {
         if change.after.is_none() {
             change.after = seen_version(&client, &change.document).await?;
@@ -164,7 +196,74 @@ async fn apply(args: &ApplyArgs) -> CommandResult {
             warned.extend(outcome.warnings.clone());
         }
         print_outcome(&args.query, &outcome, &what);
+        if let Some(at_ms) = outcome.rollback_at_ms.filter(|_| !args.query.json && !args.dry_run) {
+            println!("  {}", unconfirmed_words(&name, at_ms));
+        }
+        room = outcome.room.filter(|_| !args.query.json).map(|room| (room, name));
     }
+    if let Some((TenantRoom { entries, tenants, .. }, name)) = room {
+        let (entries, tenants) = (grouped(entries), counted(tenants as usize, "more tenant"));
+        let text = format!(
+            "room: {entries} entries are not reserved in all shards together, and {tenants} like \
+             {name} would fit. `nearstate capacity` makes more room, and so does a lower \
+             `quota.entries`"
+        );
+        wrapped(&text, screen_width()).iter().for_each(|line| println!("{line}"));
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn unconfirmed_words(name: &str, at_ms: u64) -> String {
+    let at = utc(at_ms);
+    match at_ms < nearstate_store::host::clock::wall_ms() {
+        true => format!("it was to be taken back at {at}: run `nearstate tenant undo {name}`"),
+        false => {
+            format!("it is taken back at {at}, unless you run `nearstate tenant confirm {name}`")
+        }
+    }
+}
+
+async fn existing(client: &ClusterClient, name: &str) -> Result<Arc<Tenant>, Box<dyn Error>> {
+    match client.tenant(name).await? {
+        Some(tenant) => Ok(tenant),
+        None => Err(unknown(client, name).await),
+    }
+}
+
+const NO_UNDO: &str = "no earlier version is left to undo to: the tenant has the file of its \
+    oldest one. `nearstate tenant show NAME --version N` prints any other";
+
+async fn undo(args: &UndoArgs) -> CommandResult {
+    let NameArgs { query, name } = &args.tenant;
+    let client = query.client()?;
+    let tenant = existing(&client, name).await?;
+    let change = client.undo_of(&tenant).await?;
+    let mut change = change.ok_or(NO_UNDO)?;
+    change.is_trial = args.dry_run;
+    let restores = change.restores.unwrap_or_default();
+    let mut outcome = client.apply_tenant(change).await?;
+    if args.and_open_flows && !args.dry_run {
+        end_refused_flows(&client, Some(&tenant), &mut outcome).await?;
+    }
+    let what = match args.dry_run {
+        true => format!("can return to version {restores}; nothing was applied"),
+        false => format!("is at version {}, which restores version {restores}", outcome.version),
+    };
+    print_outcome(query, &outcome, &what);
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn confirm(NameArgs { query, name }: &NameArgs) -> CommandResult {
+    let client = query.client()?;
+    let pending = existing(&client, name).await?.record.rollback.clone();
+    let pending = pending.ok_or_else(|| {
+        format!(
+            "no change of {name} waits for its confirmation: `nearstate tenant history {name}` \
+             shows whether one was taken back"
+        )
+    })?;
+    let outcome = client.confirm_tenant(name, pending.deadline_ms, false).await?;
+    print_outcome(query, &outcome, &format!("keeps version {}", outcome.version));
     Ok(ExitCode::SUCCESS)
 }
 
@@ -203,10 +302,16 @@ pub(super) fn print_outcome(query: &Query, outcome: &TenantOutcome, what: &str) 
 /// Prints a line about a change, with its effects and warnings.
 pub(super) fn print_change(query: &Query, outcome: &TenantOutcome, line: &str) {
     let TenantOutcome { name, version, is_unchanged, effects, warnings, .. } = outcome;
-    let json = serde_json::json!({
+    let mut json = serde_json::json!({
         "name": name, "version": version, "is_unchanged": is_unchanged,
         "effects": effects, "warnings": warnings,
     });
+    if let Some(TenantRoom { entries, tenants, .. }) = outcome.room {
+        json["room"] = serde_json::json!({ "entries": entries, "tenants": tenants });
+    }
+    if let Some(at_ms) = outcome.rollback_at_ms {
+        json["rollback_at_ms"] = at_ms.into();
+    }
     query.print_line(&json, line);
     if !query.json {
         let lines = effects.iter().flat_map(|effect| wrapped(effect, screen_width() - 2));
@@ -243,7 +348,7 @@ fn version_json(version: &TenantVersion) -> serde_json::Value {
     let TenantVersion { number, applied_s, is_by_tenant, note, document, .. } = version;
     serde_json::json!({
         "version": number, "applied_s": applied_s, "is_by_tenant": is_by_tenant,
-        "note": note, "document": document,
+        "note": note, "document": document, "restores": version.restores,
     })
 }
 
@@ -319,10 +424,21 @@ fn print_list(TenantList { tenants, .. }: &TenantList) {
         let named = [it.name.clone(), it.version.to_string(), joined(&it.vlans)];
         let lists = [joined(&it.addresses), joined(&it.functions)];
         let counts = [grouped(it.entries), grouped(it.quota.entries.into())];
-        let note = Some(it.problems.join("; ")).filter(|note| !note.is_empty());
+        let waits = it
+            .rollback_at_ms
+            .map(|at| format!("its last change is not confirmed, and ends at {}", utc(at)));
+        let notes = Vec::from_iter(it.problems.iter().cloned().chain(waits));
+        let note = Some(notes.join("; ")).filter(|note| !note.is_empty());
         table.row([&named[..], &lists, &counts].concat(), note);
     }
     println!("{}{}", table.render(screen_width()), counted(tenants.len(), "tenant"));
+}
+
+fn kernel_words(tenant: &TenantReport) -> String {
+    match &tenant.kernel_path_off {
+        Some(key) => format!("`{key}` keeps its flows out of the kernel path"),
+        None => "its flows may take the kernel path".to_owned(),
+    }
 }
 
 fn print_tenant(it: &TenantReport) {
@@ -334,6 +450,7 @@ fn print_tenant(it: &TenantReport) {
         ("functions", joined(&it.functions)),
         ("may use", joined(&it.allowed_functions)),
         ("addresses", joined(&it.addresses)),
+        ("kernel", kernel_words(it)),
     ];
     let labels = joined(&it.labels);
     let vpn = it.distinguisher.iter().map(|it| ("VPN", format!("{it}, with the labels {labels}")));
@@ -349,6 +466,7 @@ fn print_tenant(it: &TenantReport) {
             Some(it.entries),
             Some(quota.entries.into()),
         ),
+        ("  reserved".to_owned(), None, Some(quota.reserved_entries.into())),
         ("ports".to_owned(), Some(it.ports), quota.ports.map(u64::from)),
         ("stream bytes".to_owned(), Some(it.stream_bytes), Some(quota.stream_bytes)),
         ("packets/s".to_owned(), None, quota.packets_per_s.map(u64::from)),
@@ -363,6 +481,9 @@ fn print_tenant(it: &TenantReport) {
     for (reason, packets) in &it.drops {
         println!("  dropped: {} {}", grouped(*packets), printable(reason));
     }
+    if let Some(at_ms) = it.rollback_at_ms {
+        println!("the last change is not confirmed: {}", unconfirmed_words(&it.name, at_ms));
+    }
     it.problems.iter().for_each(|problem| println!("problem at {problem}"));
 }
 
@@ -370,7 +491,10 @@ fn print_history(versions: &[TenantVersion]) {
     use Align::{Left, Right};
     let mut table =
         TextTable::new(&[("version", Right), ("applied", Left), ("by", Left), ("note", Left)]);
-    for TenantVersion { number, applied_s, is_by_tenant, note, .. } in versions {
+    for TenantVersion { number, applied_s, is_by_tenant, note, restores, .. } in versions {
+        let restores = restores.map(|number| format!("restores version {number}"));
+        let note = restores.into_iter().chain(Some(note.clone()).filter(|it| !it.is_empty()));
+        let note = &Vec::from_iter(note).join(": ");
         let by = if *is_by_tenant { "tenant" } else { "operator" };
         table
             .row(vec![number.to_string(), utc(applied_s * 1000), by.into(), printable(note)], None);

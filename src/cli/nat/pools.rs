@@ -3,7 +3,7 @@
 
 use super::address_list;
 use crate::cli::report_text::{addresses_wait, screen_width, silent_shards, success_if_complete};
-use crate::cli::target::TargetOptions;
+use crate::cli::target::{TargetOptions, TenantOption};
 use crate::cli::{CommandResult, to_json};
 use clap::Args;
 use core::cmp::Reverse;
@@ -34,6 +34,8 @@ Exit code 1 if the owner of a shard does not answer."
 )]
 pub(in crate::cli) struct PoolsArgs {
     #[command(flatten)]
+    tenant: TenantOption,
+    #[command(flatten)]
     target: TargetOptions,
     /// Print JSON instead of text
     #[arg(long)]
@@ -46,7 +48,7 @@ pub(in crate::cli) struct PoolsArgs {
 
 /// Runs the command.
 pub(super) async fn run(args: &PoolsArgs) -> CommandResult {
-    let client = args.target.client()?;
+    let client = args.tenant.of(args.target.client()?).await?;
     let report = client.nat_pools(Duration::from_secs(args.interval)).await?;
     if args.json {
         println!("{:#}", to_json(&report));

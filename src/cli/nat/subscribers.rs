@@ -2,7 +2,7 @@
 
 use super::address_list;
 use crate::cli::report_text::{screen_width, silent_shards, success_if_complete};
-use crate::cli::target::TargetOptions;
+use crate::cli::target::{TargetOptions, TenantOption};
 use crate::cli::{CommandResult, to_json};
 use clap::Args;
 use nearstate_control::Subscriber;
@@ -16,6 +16,8 @@ use nearstate_text::{Align, TextTable, counted, grouped};
     owner of a shard does not answer.")]
 pub(in crate::cli) struct SubscribersArgs {
     #[command(flatten)]
+    tenant: TenantOption,
+    #[command(flatten)]
     target: TargetOptions,
     /// Print JSON instead of text
     #[arg(long)]
@@ -27,7 +29,7 @@ pub(in crate::cli) struct SubscribersArgs {
 
 /// Runs the command.
 pub(super) async fn run(args: &SubscribersArgs) -> CommandResult {
-    let client = args.target.client()?;
+    let client = args.tenant.of(args.target.client()?).await?;
     let list = client.nat_subscribers(args.limit).await?;
     if args.json {
         println!("{:#}", to_json(&list));

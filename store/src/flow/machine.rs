@@ -160,7 +160,7 @@ pub trait Machine: Send + 'static {
 
     /// Port usage of the pools, with up to `holders_max` holders. Scans the pools.
     fn pool_usage(&self, holders_max: usize) -> PoolUsage {
-        self.flows().map(|flows| flows.count_pools(holders_max)).unwrap_or_default()
+        self.flows().map(|flows| flows.count_pools(None, holders_max)).unwrap_or_default()
     }
 
     /// Lifetime and idle time of these entries, as far as this replica knows. `now` is the shard's

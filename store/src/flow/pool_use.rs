@@ -7,7 +7,8 @@ use super::FlowMachine;
 use super::tenants::ports::Ports;
 use crate::pools::block_journal::BlockShare;
 use crate::pools::spec::PoolSpec;
-use crate::types::{PoolId, SlotId};
+use crate::types::{PoolId, SlotId, TenantId};
+use core::net::Ipv4Addr;
 use std::collections::BTreeMap;
 
 /// Number of port spaces: TCP, UDP, ICMP identifiers.
@@ -60,48 +61,72 @@ pub struct PoolUsage {
 }
 
 impl FlowMachine {
-    /// Counts port usage; see [`super::machine::Machine::pool_usage`].
-    pub(crate) fn count_pools(&self, holders_max: usize) -> PoolUsage {
+    /// Counts the ports of the cluster's own chain, or of a tenant.
+    pub(crate) fn count_pools(&self, owner: Option<TenantId>, holders_max: usize) -> PoolUsage {
         let mut usage = PoolUsage::default();
-        let mut holders = BTreeMap::new();
-        for first in self.specs.pools().iter().filter(|spec| spec.id() == spec.nat()) {
-            usage.pools.push(self.count_rows(first, &mut holders));
+        let mut slots = Vec::from_iter(self.slots.iter());
+        if let Some(tenant) = owner {
+            let Some(run) = self.run_of(tenant) else { return usage };
+            slots.retain(|slot| run.contains(*slot));
+        }
+        let (ports, mut holders) = (self.ports(owner), BTreeMap::new());
+        for row in ports.specs {
+            if usage.pools.iter().all(|it| it.pool != row.nat()) {
+                usage.pools.push(self.count_rows(ports, row, &slots, &mut holders));
+            }
         }
         usage.holders_count = holders.len() as u32;
         usage.holders = most(holders.into_values().collect(), holders_max);
         usage
     }
 
+    /// Counts the mappings of each closing address of a tenant.
+    pub(crate) fn count_closing(&self, tenant: TenantId) -> BTreeMap<Ipv4Addr, u64> {
+        let mut counts = BTreeMap::new();
+        let Some(ports) = self.run_of(tenant).map(|_| self.ports(Some(tenant))) else {
+            return counts;
+        };
+        counts.extend(ports.specs.iter().flat_map(PoolSpec::closing).map(|it| (*it, 0)));
+        for ((at, _), pool) in ports.pools.iter().filter(|it| self.slots.contains(it.0.1)) {
+            // The row of a tenant has one address.
+            let Some(address) = ports.specs[usize::from(at)].closing().first() else { continue };
+            let live = pool.held_blocks().flat_map(|block| block.live).map(u64::count_ones);
+            *counts.entry(*address).or_default() += live.map(u64::from).sum::<u64>();
+        }
+        counts
+    }
+
     /// Counts the usage of all rows of a NAT. `first` is its first row.
     fn count_rows(
         &self,
+        ports: Ports<'_>,
         first: &PoolSpec,
+        slots: &[SlotId],
         holders: &mut BTreeMap<(PoolId, [u8; 16]), HolderUse>,
     ) -> PoolUse {
-        let pool = first.id();
+        let pool = first.nat();
         let mut counted = PoolUse {
             pool,
             blocks: 0,
             blocks_held: 0,
-            fullest: (0, self.ports(None).blocks_of_nat(pool, SlotId(0)).of),
+            fullest: (0, ports.blocks_of_nat(pool, SlotId(0)).of),
             blocks_per_holder_max: first.blocks_per_holder_max(),
             live: [0; PORT_CLASSES],
             resting: [0; PORT_CLASSES],
         };
-        for slot in self.slots.iter() {
-            let BlockShare { held, of } = self.ports(None).blocks_of_nat(pool, slot);
+        for slot in slots {
+            let BlockShare { held, of } = ports.blocks_of_nat(pool, *slot);
             counted.blocks += of;
             counted.blocks_held += held;
             // Compares the fractions held / blocks.
             let (than, all) = counted.fullest;
-            if u64::from(held) * u64::from(all) > u64::from(than) * u64::from(of) {
+            if all == 0 || u64::from(held) * u64::from(all) > u64::from(than) * u64::from(of) {
                 counted.fullest = (held, of);
             }
         }
-        let specs = self.specs.pools();
-        let held_pools = self.pools.iter().filter(|((at, slot), _)| {
+        let held_pools = ports.pools.iter().filter(|((at, slot), _)| {
             // A moving slot is counted at its target.
-            specs[usize::from(*at)].nat() == pool && self.slots.contains(*slot)
+            ports.specs[usize::from(*at)].nat() == pool && self.slots.contains(*slot)
         });
         for block in held_pools.flat_map(|(_, pool)| pool.held_blocks()) {
             let new = HolderUse { pool, holder: block.holder, blocks: 0, live: 0, resting: 0 };

@@ -6,15 +6,17 @@
 
 use super::driver::Store;
 use crate::disk::Durability;
-use crate::flow::FlowMachineStats;
 use crate::flow::holdings::HoldingFeed;
 use crate::flow::pool_check::{PoolLeak, PoolReport};
 use crate::flow::pool_use::PoolUsage;
 use crate::flow::upkeep::EntryTimer;
+use crate::flow::{FlowMachine, FlowMachineStats};
 use crate::host::clock::{boot_now, wall_ms};
 use crate::key::Key;
 use crate::transaction::{Refusal, Transaction};
-use crate::types::{LogIndex, ShardId};
+use crate::types::{LogIndex, ShardId, TenantId};
+use core::net::Ipv4Addr;
+use std::collections::BTreeMap;
 
 /// The contents of a replica's machine at one log index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,6 +53,20 @@ impl Store {
     pub async fn pool_usage(&self, shard: ShardId, holders_max: usize) -> Option<PoolUsage> {
         let replica = &self.shards.get(&shard)?.replica;
         Some(replica.inspect(move |machine| machine.pool_usage(holders_max)).await?.1)
+    }
+
+    /// Does [`Self::pool_usage`] for a tenant, and counts the mappings of its closing addresses.
+    #[doc(hidden)]
+    pub async fn tenant_pool_usage(
+        &self,
+        shard: ShardId,
+        tenant: TenantId,
+        holders_max: usize,
+    ) -> Option<(PoolUsage, BTreeMap<Ipv4Addr, u64>)> {
+        let count = move |flows: &FlowMachine| {
+            (flows.count_pools(Some(tenant), holders_max), flows.count_closing(tenant))
+        };
+        self.shards.get(&shard)?.replica.inspect(move |it| it.flows().map(count)).await?.1
     }
 
     /// Starts a feed of the holdings in this node's replica, in place of an earlier one. `kind` is

@@ -272,6 +272,10 @@ impl Table {
         &self.writer.tenant_entries
     }
 
+    pub(crate) const fn tenant_entries_mut(&mut self) -> &mut TenantEntries {
+        &mut self.writer.tenant_entries
+    }
+
     /// The entry in a cell.
     pub(crate) fn entry_in(&self, cell: u32) -> Option<(Key, Entry)> {
         self.writer.content(cell).map(|content| (content.key, content.entry))

@@ -12,6 +12,11 @@ pub(crate) struct TenantEntries {
     all: u32,
     by_tenant: HashMap<TenantId, u32>,
     by_slot: HashMap<(TenantId, SlotId), u32>,
+    /// The entries that tenants have reserved in each slot. Empty unless one may have more.
+    reserved: HashMap<TenantId, u32>,
+    /// The entries of those tenants, and the part of them that is not reserved.
+    listed: u32,
+    unreserved: u32,
 }
 
 fn lower<K: Eq + Hash>(counts: &mut HashMap<K, u32>, key: K) {
@@ -34,7 +39,12 @@ impl TenantEntries {
     fn add_of(&mut self, tenant: TenantId, slot: SlotId) {
         self.all += 1;
         *self.by_tenant.entry(tenant).or_default() += 1;
-        *self.by_slot.entry((tenant, slot)).or_default() += 1;
+        let count = self.by_slot.entry((tenant, slot)).or_default();
+        *count += 1;
+        if let Some(reserved) = self.reserved.get(&tenant) {
+            self.listed += 1;
+            self.unreserved += u32::from(*count > *reserved);
+        }
     }
 
     #[inline]
@@ -42,9 +52,35 @@ impl TenantEntries {
         let tenant = key.tenant();
         if tenant != TenantId(0) {
             self.all -= 1;
+            if let Some(reserved) = self.reserved.get(&tenant) {
+                self.listed -= 1;
+                self.unreserved -= u32::from(self.in_slot(tenant, slot) > *reserved);
+            }
             lower(&mut self.by_tenant, tenant);
             lower(&mut self.by_slot, (tenant, slot));
         }
+    }
+
+    /// Sets the entries that each tenant has reserved in a slot, and counts those beyond them.
+    pub(crate) fn set_reserved(&mut self, reserved: HashMap<TenantId, u32>) {
+        (self.listed, self.unreserved) = (0, 0);
+        for ((tenant, _), count) in &self.by_slot {
+            if let Some(reserved) = reserved.get(tenant) {
+                self.listed += count;
+                self.unreserved += count.saturating_sub(*reserved);
+            }
+        }
+        self.reserved = reserved;
+    }
+
+    /// Number of entries of the tenants in [`Self::set_reserved`].
+    pub(crate) const fn listed(&self) -> u32 {
+        self.listed
+    }
+
+    /// Number of their entries beyond the reserved ones.
+    pub(crate) const fn unreserved(&self) -> u32 {
+        self.unreserved
     }
 
     /// Number of entries of all tenants but 0.

@@ -110,16 +110,17 @@ fn start(rig: &Rig) -> Vec<Running> {
     };
     std::fs::write(directory.join("n1.toml"), node.to_string()).unwrap();
     running.push(rig.start(NODES, &format!("{PROGRAM} node --config n1.toml")));
-    for tenant @ Tenant { name, vlan, outside, .. } in &TENANTS[1..] {
-        let file = format!(
-            "name = '{name}'\n[quota]\nentries = 800\n[router.inside]\nvlan = {vlan}\n{inside}\
-             {outside}{}",
-            tenant.chain()
-        );
-        std::fs::write(directory.join("tenant.toml"), file).unwrap();
-        rig.run(NODES, &format!("{PROGRAM} tenant apply tenant.toml {TARGET}"));
-    }
+    TENANTS[1..].iter().for_each(|tenant| apply(rig, tenant, "", &tenant.chain()));
     running
+}
+
+fn apply(rig: &Rig, Tenant { name, vlan, outside, .. }: &Tenant, quota: &str, chain: &str) {
+    let file = format!(
+        "name = '{name}'\n[quota]\nentries = 800\n{quota}\n[router.inside]\nvlan = {vlan}\n\
+         addresses = ['10.0.0.1/24']\n{outside}{chain}"
+    );
+    std::fs::write(rig.directory.path().join("tenant.toml"), file).unwrap();
+    rig.run(NODES, &format!("{PROGRAM} tenant apply tenant.toml {TARGET}"));
 }
 
 /// The UDP flows of all hosts, which have the same addresses and ports.
@@ -192,7 +193,7 @@ fn usage_is_that_of_the_hosts(rig: &Rig, name: &str) {
 }
 
 #[test]
-fn equal_hosts_of_tenants_get_only_their_own_packets_also_beside_the_kernel_path() {
+fn equal_hosts_of_tenants_get_only_their_own_packets_also_in_the_kernel_path() {
     if !can_use(&["nft", "ping", "ethtool", "ovs-vswitchd", "sysctl"])
         || !nearstate_test_needs::tcx()
     {
@@ -209,11 +210,12 @@ fn equal_hosts_of_tenants_get_only_their_own_packets_also_beside_the_kernel_path
 
     let flows = Flows::open(&rig);
     let in_kernel = || counters(&rig)["kernel_packets"].as_u64().unwrap_or(0);
-    let own_flow_enters_kernel = || {
+    let enters_kernel = |at: usize| {
         let began = Instant::now();
         loop {
             let before = in_kernel();
-            (0..20).for_each(|_| flows.echo(0, 100));
+            // Short frames may get padding, which is no usage.
+            (0..20).for_each(|turn| flows.echo(at, 1 + turn));
             // Both directions have their lines then.
             if in_kernel() > before + 20 {
                 return;
@@ -221,12 +223,19 @@ fn equal_hosts_of_tenants_get_only_their_own_packets_also_beside_the_kernel_path
             assert!(began.elapsed() < TIMEOUT, "{:#}", counters(&rig));
         }
     };
-    for _ in 0..2 {
-        own_flow_enters_kernel();
-        let before = in_kernel();
-        (0..60).for_each(|turn| flows.echo(1 + turn % 2, 100));
-        assert_eq!(in_kernel(), before, "the kernel has forwarded packets of a tenant");
-    }
+    (0..3).for_each(enters_kernel);
+    (0..60).for_each(|turn| flows.echo(turn % 3, 100));
+    let explain = format!("{PROGRAM} explain udp 10.0.0.2:4000 {SERVICE} --tenant apart {TARGET}");
+    let said = rig.run(NODES, &explain);
+    assert!(said.contains("in the kernel") && said.contains("as 198.51.100.64:"), "{said}");
+
+    // A rate takes a tenant out of the kernel at once, and the others stay there.
+    apply(&rig, &TENANTS[2], "packets_per_s = 100000", &TENANTS[2].chain());
+    let before = in_kernel();
+    (0..40).for_each(|_| flows.echo(2, 100));
+    assert_eq!(in_kernel(), before, "the kernel has forwarded packets of a tenant with a rate");
+    apply(&rig, &TENANTS[2], "", &TENANTS[2].chain());
+    (0..3).for_each(enters_kernel);
 
     (0..6).for_each(|turn| flows.echo(turn % 3, LONG_BYTES));
     let listener = rig.inside(SERVER, || TcpListener::bind(SERVICE).unwrap());
@@ -250,4 +259,80 @@ fn end_resets_only_the_connection_of_its_tenant() {
         connection.until_reset();
         open.iter().for_each(|(_, other)| other.talk());
     }
+}
+
+/// Returns a chain with one service for each kind of check. Source NAT has the router's address.
+fn checked_services(tenant: &Tenant) -> String {
+    let service = |(protocol, port, check): (&str, u16, &str)| {
+        format!(
+            "[[chain.load_balancer.service]]\nprotocol = '{protocol}'\n\
+             address = '{}:{port}'\nbackends = [{{ endpoint = '10.0.0.2:{port}' }}]\n\
+             check = {{ {check}, interval_ms = 100, fall = 1, rise = 1 }}\n{}",
+            tenant.external,
+            if tenant.outside.is_empty() { "source_nat = ['10.0.0.1']\n" } else { "" }
+        )
+    };
+    let services = [
+        ("tcp", 80, "kind = 'tcp'"),
+        ("tcp", 81, "kind = 'http'"),
+        ("tcp", 443, "kind = 'https'"),
+        ("udp", 53, "kind = 'udp', send = 'ping', expect = 'ping'"),
+    ];
+    format!("[chain]\nfunctions = ['load-balancer']\n{}", services.map(service).concat())
+}
+
+/// Waits until each backend of a tenant is up, or down for this reason.
+fn until_health(rig: &Rig, tenant: &Tenant, reasons: [Option<&str>; 4]) {
+    let began = Instant::now();
+    loop {
+        let words = format!("{PROGRAM} backends --json --tenant {} {TARGET}", tenant.name);
+        let report: Value = serde_json::from_str(&rig.attempt(NODES, &words).1).unwrap_or_default();
+        let has = |(at, reason): (usize, Option<&str>)| {
+            let backend = &report["services"][at]["backends"][0];
+            backend["health"] == reason.map_or("up", |_| "down")
+                && backend["reason"].as_str() == reason
+        };
+        if reasons.into_iter().enumerate().all(has) {
+            return;
+        }
+        assert!(began.elapsed() < TIMEOUT, "{}: {report:#}", tenant.name);
+    }
+}
+
+/// Starts the backends of a tenant. The long certificate takes several segments.
+fn start_backends(rig: &Rig, tenant: &Tenant, status: u16) -> [Running; 4] {
+    let directory = rig.directory.path();
+    std::fs::write(directory.join(tenant.name), format!("HTTP/1.0 {status} Text\r\n\r\n")).unwrap();
+    [
+        "socat TCP-LISTEN:80,fork,reuseaddr PIPE".to_owned(),
+        format!("socat TCP-LISTEN:81,fork,reuseaddr OPEN:{}!!/dev/null", tenant.name),
+        "openssl s_server -quiet -www -accept 443 -key key -cert cert".to_owned(),
+        "socat UDP-RECVFROM:53,fork PIPE".to_owned(),
+    ]
+    .map(|words| Running { child: rig.command(tenant.name, &words).spawn().unwrap(), line: words })
+}
+
+#[test]
+fn equal_backends_of_two_tenants_have_their_own_health() {
+    if !can_use(&["nft", "ethtool", "ovs-vswitchd", "sysctl", "socat", "openssl"]) {
+        return;
+    }
+    let rig = Rig::new(0);
+    let _running = start(&rig);
+    let names = Vec::from_iter((0..200).map(|it| format!("DNS:host-{it}.example"))).join(",");
+    let make = "openssl req -x509 -newkey ed25519 -nodes -subj /CN=a -keyout key -out cert";
+    rig.run(NODES, &format!("{make} -addext subjectAltName={names}"));
+    let [_, sharing, apart] = &TENANTS;
+    for tenant in [sharing, apart] {
+        rig.run(NODES, &format!("{PROGRAM} tenant remove {} {TARGET}", tenant.name));
+        apply(&rig, tenant, "", &checked_services(tenant));
+    }
+    let (refused, silent) = (Some("connection refused"), Some("no answer in time"));
+    let first = start_backends(&rig, sharing, 200);
+    until_health(&rig, sharing, [None; 4]);
+    until_health(&rig, apart, [refused, refused, refused, silent]);
+    let _second = start_backends(&rig, apart, 503);
+    drop(first);
+    until_health(&rig, apart, [None, Some("HTTP status 503"), None, None]);
+    until_health(&rig, sharing, [refused, refused, refused, silent]);
 }

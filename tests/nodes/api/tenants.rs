@@ -75,9 +75,11 @@ fn a_token_of_a_tenant_opens_only_the_routes_of_that_tenant() {
     let document = site.admin.get("/v1/openapi.json");
     for (path, operations) in document["paths"].as_object().unwrap() {
         for (method, operation) in operations.as_object().unwrap() {
+            let is_explain = path.ends_with("{tenant}/explain");
+            let query = if is_explain { "?protocol=udp&source=10.0.0.5:4000" } else { "" };
             let line = |tenant: &str| {
                 let path = path.replace("{tenant}", tenant).replace(['{', '}'], "");
-                format!("{} {path}", method.to_uppercase())
+                format!("{} {path}{query}", method.to_uppercase())
             };
             let is_removal = line("t1") == "DELETE /v1/tenants/t1";
             if !path.contains("{tenant}") || is_removal {
@@ -98,7 +100,13 @@ fn a_token_of_a_tenant_opens_only_the_routes_of_that_tenant() {
             let [other, none] = ["t2", "t9"].map(|it| own.send(&line(it), &body).json(404));
             assert_eq!(other, none, "{path}");
             let status = own.send(&line("t1"), &body).status;
-            assert!(status < 300 || path.ends_with("{name}"), "{status}: {}", line("t1"));
+            let has_no_change =
+                status == 409 && (path.ends_with("undo") || path.ends_with("confirm"));
+            assert!(
+                status < 300 || has_no_change || path.ends_with("{name}"),
+                "{status}: {}",
+                line("t1")
+            );
             let needs_more = operation["security"][0]["token"][0].is_string();
             assert_eq!(reader.send(&line("t1"), &body).status == 403, needs_more, "{path}");
         }
@@ -118,6 +126,43 @@ fn a_token_of_a_tenant_opens_only_the_routes_of_that_tenant() {
     reporter.call("GET /v1/tenants/t1").assert_problem(403, "role");
     assert_eq!(own.send("POST /v1/decisions", &block).json(201)["tenant"], "t1");
     assert_eq!(site.admin.get("/v1/decisions?tenant=t2")["decisions"], json!([]));
+}
+
+#[test]
+fn a_tenant_decides_on_its_own_changes_and_never_on_those_of_the_operator() {
+    let mut site = Site::start();
+    let own = site.token("t1", "operator");
+    let denying =
+        |port: u16| json!({ "document": file(1).replace("port 1001", &format!("port {port}")) });
+    let put = "PUT /v1/tenants/t1?confirm_within_s=3600";
+    let report = own.send(&format!("{put}&end_denied_flows=true"), &denying(SERVER.port)).json(200);
+    assert!(report["effects"].to_string().contains("1 denied flow ended"), "{report}");
+    assert!(report["free_entries"].is_null() && report["rollback_at_ms"].is_u64(), "{report}");
+    assert_eq!(site.wire.pass(Inside, 1, HOST, SERVER), Err(DropReason::RuleDenied));
+    own.send("PUT /v1/tenants/t1", &denying(1)).assert_problem(422, "is not confirmed");
+    let stale = own.call("POST /v1/tenants/t1/confirm?deadline_ms=1").json(409).to_string();
+    assert!(stale.contains("no such change") && !stale.contains("127.0."), "{stale}");
+    assert_eq!(own.call("POST /v1/tenants/t1/undo").json(200)["version"], 3);
+    site.wire.exchange(1);
+
+    let report = site.admin.with("If-Match: \"3\"").send(put, &denying(2)).json(200);
+    own.call("POST /v1/tenants/t1/confirm").assert_problem(409, "of the operator");
+    own.call("POST /v1/tenants/t1/undo").assert_problem(422, "of the operator");
+    let confirm = format!("POST /v1/tenants/t1/confirm?deadline_ms={}", report["rollback_at_ms"]);
+    assert_eq!([(); 2].map(|()| site.admin.call(&confirm).status), [204; 2]);
+}
+
+fn ports_and_drops_are_those_of(number: u16, get: impl Fn(&str) -> serde_json::Value) {
+    assert_eq!(get("/pools")["pools"][0]["addresses"], json!([format!("203.0.113.{number}")]));
+    assert_eq!(column(&get("/subscribers")["subscribers"], "live"), ["1"]);
+    let flow = format!("/explain?protocol=udp&source={HOST}&destination=192.0.2.1:100{number}");
+    let explained = get(&flow);
+    assert_eq!(column(&explained["dropped"], "reason"), ["denied"]);
+    assert!(!explained.to_string().contains("node-1"), "{explained}");
+    assert!(
+        explained["packets"][0]["trace"].to_string().contains(&format!("of-t{number}")),
+        "{explained}"
+    );
 }
 
 #[test]
@@ -142,6 +187,7 @@ fn each_list_has_only_what_belongs_to_its_tenant() {
             column(&get("/drops?filter=rule-denied")["drops"], "destination"),
             [format!("192.0.2.1:100{number}")]
         );
+        ports_and_drops_are_those_of(number, get);
         let alerts =
             eventually(|| Some(get("/alerts")["alerts"].take()).filter(|it| it[0].is_object()));
         assert!(column(&alerts, "sid").iter().all(|sid| *sid == number.to_string()), "{alerts}");

@@ -52,6 +52,35 @@ fn a_ban_and_a_revoked_rule_end_only_the_flows_of_their_tenant() {
     assert_eq!(wire.pass(Inside, 1, listed, SERVER), Err(DropReason::RuleDenied));
 }
 
+#[test]
+fn pools_subscribers_and_explained_drops_are_those_of_their_tenant() {
+    let directory = tempfile::tempdir().unwrap();
+    let nodes = cluster(directory.path(), 2, "");
+    let (node, mut wire) = (&nodes[0], Wire::new(&nodes[1]));
+    (1..=2).for_each(|number| drop(apply(node, &(tenant(number) + BLOCKED))));
+    for (vlan, name) in (0..).zip(["default", "t1", "t2"]) {
+        for port in 0..=vlan {
+            wire.deliver(Inside, vlan, Endpoint { port: 5000 + port, ..HOST }, SERVER);
+        }
+        let pool =
+            node.json(&format!("nat pools --interval 0 --tenant {name}")).1["pools"][0].take();
+        assert_eq!([&pool["pool"], &pool["blocks_held"], &pool["live"]["udp"]], [0, 1, vlan + 1]);
+        let hosts = node.json(&format!("nat subscribers --tenant {name}")).1["subscribers"].take();
+        assert!(hosts[0]["live"] == vlan + 1 && hosts[1].is_null(), "{hosts}");
+        assert!(vlan == 0 || pool["addresses"] == json!([format!("203.0.113.{vlan}")]), "{pool}");
+    }
+    let blocked = Endpoint::v4([10, 9, 0, 1], 7);
+    assert_eq!(wire.pass(Inside, 1, blocked, SERVER), Err(DropReason::RuleDenied));
+    let drops = ["default", "t1", "t2"].map(|name| {
+        let report = node.json(&format!("explain udp {blocked} {SERVER} --tenant {name}")).1;
+        report["dropped"].as_array().map(Vec::len)
+    });
+    assert_eq!(drops, [Some(0), Some(1), Some(0)]);
+    // The nodes' own routes do not have this address inside.
+    let said = node.json(&format!("explain udp {blocked} {SERVER} --tenant t2")).1.to_string();
+    assert!(said.contains("from the inside") && !said.contains("same-side"), "{said}");
+}
+
 /// The file of a tenant with a service of two backends, of which the second has this weight.
 fn balancer(number: u16, weight: u16) -> String {
     format!(

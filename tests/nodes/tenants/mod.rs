@@ -2,9 +2,11 @@
 
 pub(crate) mod edge;
 mod functions;
+mod health;
 mod lab;
 mod nat_records;
 pub(crate) mod rig;
+mod undo;
 
 use crate::backup::restore;
 use crate::process::{Node, TIMEOUT, command, own_address, ready};
@@ -102,6 +104,11 @@ fn a_tenant_changes_and_goes_while_the_others_go_on() {
     apply(node, &tenant(1).replace("113.1\"", "113.11\""));
     apply(node, &tenant(1).replace("113.1\"", "113.12\""));
     assert_eq!(wire.exchange(1), first[0]);
+    until(node, "nat pools --interval 0 --tenant t1", |said| {
+        let closing =
+            serde_json::json!([{ "address": "203.0.113.1", "mappings": 1, "counted": true }]);
+        said["closing"] == closing
+    });
     until(node, "tenant show t1", |said| {
         said["closing_addresses"] == serde_json::json!(["203.0.113.1"])
     });
@@ -140,6 +147,36 @@ fn quotas_stop_only_their_own_tenant() {
     let (_, said) = nodes[0].json("tenant show t1");
     assert!((10..=16).contains(&said["entries"].as_u64().unwrap()), "{said:#}");
     assert_eq!(said["drops"][DropReason::TableFull.name()], 1);
+}
+
+#[test]
+fn default_tables_take_200_tenants_and_each_may_use_free_room() {
+    let directory = tempfile::tempdir().unwrap();
+    let config = config(directory.path(), "n1", None, "")
+        .replace("table-capacity = 8192", "")
+        .replace("shards = 2", "shards = 3");
+    assert!(!config.contains("table-capacity") && config.contains("shards = 3"), "{config}");
+    let node = crate::process::start(directory.path(), "n1.toml", &config);
+    let file = |number: u16| tenant(number).replace("entries = 800", "");
+    let paths = (1..=200).map(|number| {
+        let path = directory.path().join(format!("t{number}"));
+        std::fs::write(&path, file(number)).unwrap();
+        path.display().to_string()
+    });
+    let output = node.run(&format!("tenant apply {}", Vec::from_iter(paths).join(" ")));
+    let said = String::from_utf8_lossy(&output.stdout).replace('\n', " ");
+    assert!(output.status.success(), "{output:?}");
+    // Nine tenths of three tables, less 200 times 500.
+    assert!(said.contains("room: 76,946 entries") && said.contains("nearstate capacity"), "{said}");
+    let quota = node.json("tenant show t200").1["quota"].take();
+    assert_eq!([&quota["entries"], &quota["reserved_entries"]], [20_000, 500]);
+    let mut wire = Wire::new(&node);
+    for port in 1..=400 {
+        wire.deliver(Inside, 200, Endpoint { port: 5000 + port, ..HOST }, SERVER);
+    }
+    assert!(node.json("tenant show t200").1["entries"].as_u64() >= Some(1200));
+    let greedy = try_apply(&node, &tenant(201).replace("800", "1000000"));
+    assert!(String::from_utf8_lossy(&greedy.stderr).contains("`nearstate capacity`"), "{greedy:?}");
 }
 
 #[test]

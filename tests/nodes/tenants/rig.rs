@@ -144,7 +144,28 @@ impl Wire {
         }
     }
 
-    /// Does the same until the packet leaves. Packets are dropped while their shard has no owner.
+    /// Sends a frame, and does not wait for it.
+    pub(crate) fn push(&mut self, side: Side, frame: &[u8]) {
+        // The port of a killed node is full at some time.
+        let _ = self.peer.push(side, 0, frame);
+        self.peer.flush();
+    }
+
+    /// Returns the VLAN and the tuple of each tagged packet that has left since the last call.
+    pub(crate) fn take_tagged(&mut self) -> Vec<(u16, FlowTuple)> {
+        let mut all = Vec::new();
+        while let Some(event) = self.peer.pop() {
+            if let ShmEvent::Packet { bytes, .. } = event
+                && bytes[12..14] == [0x81, 0]
+                && let Ok(parsed) = parse(&[&bytes[..12], &bytes[16..]].concat())
+            {
+                all.push((u16::from_be_bytes([bytes[14], bytes[15]]), parsed.tuple));
+            }
+        }
+        all
+    }
+
+    /// Does [`Self::pass`] until the packet leaves. A shard without an owner drops it.
     pub(crate) fn deliver(&mut self, side: Side, vlan: u16, from: Endpoint, to: Endpoint) -> Left {
         let deadline = Instant::now() + TIMEOUT;
         loop {

@@ -2,7 +2,7 @@
 
 use crate::clock::now_ms;
 use crate::dashboard::layout::Page;
-use crate::dashboard::parts::{Tone, ago, badge, command, missing, notice, table};
+use crate::dashboard::parts::{Tone, ago, badge, missing, notice, table};
 use crate::dashboard::viewer::Viewer;
 use axum::response::Response;
 use maud::{Markup, html};
@@ -24,7 +24,7 @@ pub(in crate::dashboard) async fn show(viewer: Viewer) -> Response {
             @if report.services.is_empty() {
                 section.card { h2 { "Services" } p.quiet { "The chain has no services." } }
             }
-            (command("nearstate backends"))
+            (viewer.scope.command("nearstate backends"))
         }
     });
     viewer.respond(PAGE, content)

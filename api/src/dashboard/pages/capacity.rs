@@ -4,12 +4,14 @@ use super::nodes::Nodes;
 use crate::dashboard::layout::Page;
 use crate::dashboard::parts::{Tone, badge, command, duration, facts, fill, missing, table};
 use crate::dashboard::readings::{Pools, Snapshot};
+use crate::dashboard::scope::Scope;
 use crate::dashboard::trend::{Forecast, Trend};
 use crate::dashboard::viewer::Viewer;
 use axum::response::Response;
 use maud::{Markup, html};
-use nearstate_control::PoolUse;
+use nearstate_control::{PoolUse, PoolsReport, Subscriber};
 use nearstate_text::grouped;
+use std::time::Duration;
 
 const PAGE: Page = Page {
     section: "/capacity",
@@ -17,6 +19,14 @@ const PAGE: Page = Page {
     lead: "Tables and ports, and when they are full if the growth of the last minutes goes on.",
     is_live: true,
 };
+const PORTS_PAGE: Page = Page {
+    section: "/ports",
+    title: "Ports",
+    lead: "The external ports of the NAT, and the hosts that have the most of them.",
+    is_live: true,
+};
+/// Most hosts on that page.
+const SUBSCRIBERS_MAX: usize = 20;
 /// Time until full below which the forecast is a warning.
 const SOON_MS: u64 = 600_000;
 
@@ -24,10 +34,46 @@ pub(in crate::dashboard) async fn show(viewer: Viewer) -> Response {
     let content = tokio::try_join!(viewer.snapshot(), viewer.pools()).map(|(snapshot, pools)| {
         html! {
             section.card { h2 { "Tables" } (tables(&snapshot)) (command("nearstate status")) }
-            (ports(&pools))
+            (ports(&pools.report, Some(&pools), &viewer.scope))
         }
     });
     viewer.respond(PAGE, content)
+}
+
+/// Shows the ports of a tenant. It has no forecast, because servers keep no earlier readings.
+pub(in crate::dashboard) async fn show_ports(viewer: Viewer) -> Response {
+    let (client, scope) = (&viewer.client, &viewer.scope);
+    let asking = async {
+        tokio::try_join!(client.nat_pools(Duration::ZERO), client.nat_subscribers(SUBSCRIBERS_MAX))
+    };
+    let content = async {
+        let (report, list) = viewer.paced_for_tenants(asking).await??;
+        Ok(html! {
+            (ports(&report, None, scope))
+            @if !list.subscribers.is_empty() { (subscribers(&list.subscribers, scope)) }
+        })
+    };
+    viewer.respond(PORTS_PAGE, content.await)
+}
+
+fn subscribers(all: &[Subscriber], scope: &Scope) -> Markup {
+    let rows = html! {
+        @for it in all {
+            tr {
+                th scope="row" { (it.address) }
+                td.number data-label="blocks" { (grouped(it.blocks.into())) }
+                td.number data-label="ports" { (grouped(it.live)) }
+                td.number data-label="resting" { (grouped(it.resting)) }
+            }
+        }
+    };
+    html! {
+        section.card {
+            h2 { "Hosts with the most ports" }
+            (table("Hosts", &["Host", "Blocks#", "Ports#", "Resting#"], &rows))
+            (scope.command("nearstate nat subscribers"))
+        }
+    }
 }
 
 fn forecast(trend: Option<&Trend>, limit: u64) -> Markup {
@@ -63,18 +109,17 @@ fn tables(snapshot: &Snapshot) -> Markup {
     table("Tables", &["Shard", "Owner", "Entries#", "Room for#", "Use", "Forecast"], &rows)
 }
 
-fn ports(pools: &Pools) -> Markup {
-    let report = &pools.report;
+fn ports(report: &PoolsReport, earlier: Option<&Pools>, scope: &Scope) -> Markup {
     html! {
         (missing(&report.no_answer, &[]))
-        @for one in &report.pools { (pool(one, pools.blocks_held.get(&one.pool))) }
+        @for one in &report.pools { (pool(one, earlier, scope)) }
         @if report.pools.is_empty() && report.no_answer.is_empty() {
             section.card { h2 { "Ports" } p.quiet { "The chain has no NAT." } }
         }
     }
 }
 
-fn pool(pool: &PoolUse, trend: Option<&Trend>) -> Markup {
+fn pool(pool: &PoolUse, earlier: Option<&Pools>, scope: &Scope) -> Markup {
     let list = |ranges: &[_]| ranges.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     let blocks = [("All blocks", pool.total), ("Blocks of the fullest slot", pool.fullest_slot)];
     html! {
@@ -82,7 +127,9 @@ fn pool(pool: &PoolUse, trend: Option<&Trend>) -> Markup {
             div {
                 .row.spread {
                     h2 { "Ports of pool " (pool.pool) }
-                    (forecast(trend, pool.total.blocks))
+                    @if let Some(earlier) = earlier {
+                        (forecast(earlier.blocks_held.get(&pool.pool), pool.total.blocks))
+                    }
                 }
                 p.quiet.small {
                     (list(&pool.staying))
@@ -113,7 +160,7 @@ fn pool(pool: &PoolUse, trend: Option<&Trend>) -> Markup {
                 "A host gets ports in blocks of 64 from its slot. If the slot has no free block, "
                 "its hosts get no more."
             }
-            (command("nearstate nat pools"))
+            (scope.command("nearstate nat pools"))
         }
     }
 }

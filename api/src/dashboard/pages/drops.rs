@@ -95,7 +95,7 @@ fn packets(list: &DropList, query: &ListQuery) -> Markup {
     let rows = html! {
         @for drop in &list.drops {
             @let to = Some(drop.destination);
-            @let details = why::about(drop.protocol, drop.source, to, drop.side);
+            @let details = why::about(&query.scope, drop.protocol, drop.source, to, drop.side);
             tr {
                 td.quiet { (ago(drop.at_ms, drop.at_ms.saturating_add(drop.ago_ms))) }
                 td title=[drop.meaning()] { (reason(&drop.reason, query)) }
@@ -103,21 +103,19 @@ fn packets(list: &DropList, query: &ListQuery) -> Markup {
                 td { (Named(drop.protocol)) }
                 td { (query.endpoint(PATH, drop.source)) }
                 td data-label="to" { (query.endpoint(PATH, drop.destination)) }
-                @if query.scope.is_cluster() {
-                    td data-label="at" { (drop.node) }
-                    td { a href=(details) { "Why?" } }
-                }
+                td { a href=(details) { "Why?" } }
+                @if query.scope.is_cluster() { td data-label="at" { (drop.node) } }
             }
         }
     };
     let headings =
-        ["When", "Reason", "From", "Protocol", "Source", "Destination", "Node", "Details"];
+        ["When", "Reason", "From", "Protocol", "Source", "Destination", "Details", "Node"];
     html! {
         (missing(&list.no_answer, &list.without_data))
         @if list.drops.is_empty() {
             p.empty { "No dropped packet matches." }
         } @else {
-            (table("Dropped packets", query.scope.columns(&headings, 2), &rows))
+            (table("Dropped packets", query.scope.columns(&headings, 1), &rows))
         }
     }
 }

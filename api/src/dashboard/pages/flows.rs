@@ -114,11 +114,9 @@ fn flows(flows: &[LiveFlow], query: &ListQuery) -> Markup {
                 td { (flow.state) }
                 td.number data-label="packets" { (grouped(flow.packets)) }
                 td.number { (bytes(flow.bytes)) }
-                @if query.scope.is_cluster() {
-                    td data-label="at" { (flow.node) }
-                    @let details = why::about(flow.protocol, flow.source, flow.destination, "");
-                    td { a href=(details) { "Explain" } }
-                }
+                @let (from, to) = (flow.source, flow.destination);
+                td { a href=(why::about(&query.scope, flow.protocol, from, to, "")) { "Explain" } }
+                @if query.scope.is_cluster() { td data-label="at" { (flow.node) } }
             }
         }
     };
@@ -130,10 +128,10 @@ fn flows(flows: &[LiveFlow], query: &ListQuery) -> Markup {
         "State",
         "Packets#",
         "Bytes#",
-        "Owner",
         "Details",
+        "Owner",
     ];
-    table("Flows", query.scope.columns(&headings, 2), &rows)
+    table("Flows", query.scope.columns(&headings, 1), &rows)
 }
 
 fn hosts(report: &TopReport, query: &ListQuery) -> Markup {

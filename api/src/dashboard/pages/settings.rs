@@ -163,6 +163,21 @@ pub(in crate::dashboard) async fn roll_back(viewer: Viewer, body: Bytes) -> Resp
     viewer.lead_to(PATH, PAGE, done.await)
 }
 
+/// The choice of a time for the confirmation. `is_default` says whether one is selected.
+pub(super) fn confirmation_times(is_default: bool) -> Markup {
+    html! {
+        label.field {
+            span { "Roll back unless confirmed" }
+            select name="confirm_within_s" {
+                @for seconds in CONFIRM_WITHIN_S {
+                    option value=(seconds) { "within " (seconds / 60) " min" }
+                }
+                option value="0" selected[!is_default] { "never" }
+            }
+        }
+    }
+}
+
 /// The field `document` of an editor.
 pub(super) fn text_area(text: &str) -> Markup {
     let rows = (text.lines().count() + 1).clamp(10, 28);
@@ -228,15 +243,7 @@ fn review(difference: &Difference, text: &str) -> Markup {
                         span { "Note" }
                         input name="note" maxlength=(NOTE_BYTES_MAX);
                     }
-                    label.field {
-                        span { "Roll back unless confirmed" }
-                        select name="confirm_within_s" {
-                            @for seconds in CONFIRM_WITHIN_S {
-                                option value=(seconds) { "within " (seconds / 60) " min" }
-                            }
-                            option value="0" { "never" }
-                        }
-                    }
+                    (confirmation_times(true))
                 }
                 label.row {
                     input type="checkbox" name="end_denied_flows" value="true";

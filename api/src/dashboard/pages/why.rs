@@ -1,9 +1,8 @@
 //! "Why was this packet dropped?": the state of a flow, and the way of its next packet.
 
 use crate::dashboard::layout::Page;
-use crate::dashboard::parts::{
-    NO_FIGURE, Tone, address, badge, command, duration, listing, missing, table,
-};
+use crate::dashboard::parts::{NO_FIGURE, Tone, badge, duration, listing, missing, table};
+use crate::dashboard::scope::Scope;
 use crate::dashboard::viewer::Viewer;
 use crate::problem::{Problem, ProblemKind};
 use axum::response::Response;
@@ -36,6 +35,7 @@ struct Packet {
 
 /// The address of this page for a packet.
 pub(super) fn about(
+    scope: &Scope,
     protocol: u8,
     source: SocketAddr,
     destination: Option<SocketAddr>,
@@ -46,12 +46,16 @@ pub(super) fn about(
     let name = if NamedFlow::parse_protocol(&name).is_ok() { name } else { protocol.to_string() };
     let fields =
         [("protocol", &*name), ("source", &source), ("destination", &destination), ("side", side)];
-    address(PATH, &fields)
+    scope.address(PATH, &fields)
 }
 
 pub(in crate::dashboard) async fn show(viewer: Viewer) -> Response {
     match viewer.query::<Packet>() {
-        Ok(packet) => viewer.respond_below(PAGE, form(&packet), explain(&viewer, &packet).await),
+        Ok(packet) => viewer.respond_below(
+            PAGE,
+            form(&packet, &viewer.scope),
+            explain(&viewer, &packet).await,
+        ),
         Err(problem) => viewer.respond(PAGE, Err(problem)),
     }
 }
@@ -59,7 +63,10 @@ pub(in crate::dashboard) async fn show(viewer: Viewer) -> Response {
 async fn explain(viewer: &Viewer, packet: &Packet) -> Result<Markup, Problem> {
     if packet.source.is_empty() {
         return Ok(html! {
-            p.quiet { "Or select one of the " a href="/drops" { "last dropped packets" } "." }
+            p.quiet {
+                "Or select one of the "
+                a href=(viewer.scope.path("/drops")) { "last dropped packets" } "."
+            }
         });
     }
     let wrong = |field: &'static str| {
@@ -77,16 +84,19 @@ async fn explain(viewer: &Viewer, packet: &Packet) -> Result<Markup, Problem> {
         _ => None,
     };
     let flow = NamedFlow::new(protocol, source, destination);
-    let report = viewer.api.client().explain_from(flow, side).await?;
+    let flow = viewer.tenant.as_ref().map_or(flow, |tenant| flow.with_tenant(tenant.id()));
+    let report = viewer.paced_for_tenants(viewer.client.explain_from(flow, side)).await??;
+    let report = viewer.caller.shown(report);
     let ends = destination.map_or(source.to_string(), |other| format!("{source} {other}"));
     let side = side.map_or(String::new(), |_| format!(" --side {}", packet.side));
     Ok(html! {
         (view(&report))
-        (command(&format!("nearstate explain {} {ends}{side}", packet.protocol.trim())))
+        @let protocol = packet.protocol.trim();
+        (viewer.scope.command(&format!("nearstate explain {protocol} {ends}{side}")))
     })
 }
 
-fn form(packet: &Packet) -> Markup {
+fn form(packet: &Packet, scope: &Scope) -> Markup {
     let protocol = if packet.protocol.is_empty() { "tcp" } else { &packet.protocol };
     let end = |label: &str, name: &str, value: &str, example: &str| {
         html! {
@@ -98,7 +108,7 @@ fn form(packet: &Packet) -> Markup {
         }
     };
     html! {
-        form.card action=(PATH) { .fields {
+        form.card action=(scope.path(PATH)) { .fields {
             label.field {
                 span { "Protocol" }
                 input.mono name="protocol" value=(protocol) size="7" required autocapitalize="off";

@@ -6,7 +6,7 @@ use nearstate_control::{ClusterClient, SettingsError};
 use nearstate_nf_node::config::chain::{ChainConfig, SetConfig};
 use nearstate_nf_node::config::cluster_document::ClusterDocument;
 use nearstate_nf_node::config::files::{FileContent, SettingsFile};
-use nearstate_nf_node::config::tenant::Tenant;
+use nearstate_nf_node::config::tenant::{Tenant, TenantFile};
 use nearstate_nf_node::service::TenantChange;
 use std::collections::BTreeSet;
 use toml_edit::{Array, Item, TableLike};
@@ -58,11 +58,32 @@ impl SetChange {
     /// # Errors
     /// If the tenant lacks the set, or an element is wrong.
     #[doc(hidden)]
-    pub fn in_tenant(mut self, tenant: &Tenant, name: &str) -> Result<TenantChange, String> {
-        let chain = tenant.file.chain.clone();
+    pub fn in_tenant(self, tenant: &Tenant, name: &str) -> Result<TenantChange, String> {
+        let Tenant { record, file, .. } = tenant;
+        // A rollback keeps the change, unless its file lacks the set.
+        let earlier = record.rollback.as_ref().and_then(|pending| {
+            let mut file = TenantFile::parse(&pending.document).ok()?;
+            file.supply(&record.files.clone().into_iter().chain(pending.files.clone()).collect());
+            self.clone().in_file(&pending.document, file.chain, name).ok()
+        });
+        let mut change = self.in_file(&record.version.document, file.chain.clone(), name)?;
+        let has_files = |it: &TenantChange| it.files == change.files;
+        change.rollback_document = earlier.filter(has_files).map(|it| it.document);
+        change.is_of_set = true;
+        change.after = Some(record.version.number);
+        Ok(change)
+    }
+
+    /// Returns the text and the new files of a tenant that has this document and this chain.
+    fn in_file(
+        mut self,
+        document: &str,
+        chain: ChainConfig,
+        name: &str,
+    ) -> Result<TenantChange, String> {
         let at = chain.sets.iter().position(|it| it.is_named(name));
         let at = at.ok_or_else(|| SettingsError::NoSet(name.to_owned()).to_string())?;
-        let text = tenant.record.version.document.parse().map_err(|it| format!("{it}"))?;
+        let text = document.parse().map_err(|it| format!("{it}"))?;
         let mut editor = Editor { text, chain };
         let mut change = TenantChange::default();
         let detail = |problem: Problem| problem.detail().to_owned();
@@ -75,8 +96,6 @@ impl SetChange {
         let edit = SetEdit { name: name.to_owned(), change: self, present: None };
         editor.change_set(&edit).map_err(detail)?;
         change.document = editor.text.to_string();
-        change.is_of_set = true;
-        change.after = Some(tenant.record.version.number);
         Ok(change)
     }
 }

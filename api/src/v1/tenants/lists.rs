@@ -7,7 +7,7 @@ use crate::state::Api;
 use crate::v1::functions::CounterQuery;
 use crate::v1::input::{Path, Query};
 use crate::v1::live::ListQuery;
-use crate::v1::nat::MappingQuery;
+use crate::v1::nat::{MappingQuery, SubscriberQuery};
 use crate::v1::sets::ElementQuery;
 use crate::v1::settings::Versioned;
 use axum::Json;
@@ -15,8 +15,9 @@ use axum::extract::State;
 use axum::response::Response;
 use nearstate_control::{
     AlertList, BackendsReport, CounterPage, DropList, FlowList, FunctionList, MappingPage,
-    RuleList, SetElements, SetList, SignatureReport,
+    PoolsReport, RuleList, SetElements, SetList, SignatureReport, SubscriberList,
 };
+use std::time::Duration;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
@@ -24,6 +25,8 @@ pub(super) fn routes() -> OpenApiRouter<Api> {
     OpenApiRouter::new()
         .routes(routes!(list_tenant_flows))
         .routes(routes!(list_tenant_mappings))
+        .routes(routes!(get_tenant_pools))
+        .routes(routes!(list_tenant_subscribers))
         .routes(routes!(list_tenant_drops))
         .routes(routes!(list_tenant_alerts))
         .routes(routes!(get_tenant_signatures))
@@ -63,6 +66,35 @@ async fn list_tenant_mappings(
 ) -> Result<Response, Problem> {
     let Visit { caller, client, .. } = caller.visit(&api, &named.tenant).await?;
     query.page(&api, &caller, &client).await
+}
+
+/// Shows the use of a tenant's external ports, as `GET /v1/pools` does.
+#[utoipa::path(
+    get, path = "/v1/tenants/{tenant}/pools", params(Named),
+    responses((status = OK, body = PoolsReport))
+)]
+async fn get_tenant_pools(
+    State(api): State<Api>,
+    caller: OrTenant<Caller>,
+    Path(named): Path<Named>,
+) -> Result<Json<PoolsReport>, Problem> {
+    let Visit { caller, client, .. } = caller.visit(&api, &named.tenant).await?;
+    Ok(Json(api.paced(&caller, client.nat_pools(Duration::ZERO)).await??))
+}
+
+/// Lists the hosts of a tenant with the most external ports, as `GET /v1/subscribers` does.
+#[utoipa::path(
+    get, path = "/v1/tenants/{tenant}/subscribers", params(Named, SubscriberQuery),
+    responses((status = OK, body = SubscriberList))
+)]
+async fn list_tenant_subscribers(
+    State(api): State<Api>,
+    caller: OrTenant<Caller>,
+    Path(named): Path<Named>,
+    Query(query): Query<SubscriberQuery>,
+) -> Result<Json<SubscriberList>, Problem> {
+    let Visit { caller, client, .. } = caller.visit(&api, &named.tenant).await?;
+    query.list(&api, &caller, &client).await.map(Json)
 }
 
 /// Lists a sample of a tenant's dropped packets, as `GET /v1/drops` does.
@@ -185,7 +217,7 @@ async fn list_tenant_elements(
     query.page(&api, &caller, &client, &name).await
 }
 
-/// Shows the open connections of a tenant's backends, as `GET /v1/backends` does.
+/// Shows the health and the connections of a tenant's backends, as `GET /v1/backends` does.
 #[utoipa::path(
     get, path = "/v1/tenants/{tenant}/backends", params(Named),
     responses((status = OK, body = BackendsReport))
@@ -196,5 +228,5 @@ async fn list_tenant_backends(
     Path(named): Path<Named>,
 ) -> Result<Json<BackendsReport>, Problem> {
     let Visit { caller, client, .. } = caller.visit(&api, &named.tenant).await?;
-    Ok(Json(api.paced(&caller, client.backends()).await??))
+    Ok(Json(caller.shown(api.paced(&caller, client.backends()).await??)))
 }

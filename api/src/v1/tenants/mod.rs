@@ -12,7 +12,7 @@ use crate::state::Api;
 use crate::tenants::{FileChange, Filed, TenantChangeReport, TenantStatus};
 use axum::Json;
 use axum::extract::State;
-use axum::http::HeaderMap;
+use axum::http::{HeaderMap, StatusCode};
 use nearstate_control::TenantList;
 use nearstate_nf_node::config::tenant::TenantVersion;
 use serde::{Deserialize, Serialize};
@@ -26,6 +26,8 @@ pub(super) fn routes() -> OpenApiRouter<Api> {
         .routes(routes!(list_tenants))
         .routes(routes!(get_tenant, put_tenant, remove_tenant))
         .routes(routes!(list_tenant_versions))
+        .routes(routes!(undo_tenant))
+        .routes(routes!(confirm_tenant))
         .merge(lists::routes())
         .merge(tokens::routes())
         .merge(usage::routes())
@@ -75,12 +77,19 @@ async fn get_tenant(
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-pub(super) struct FileQuery {
+struct TenantQuery {
     /// A note for the new version.
-    pub(super) note: Option<String>,
+    note: Option<String>,
     /// Only check the file, and say what it would do.
     #[serde(default)]
-    pub(super) dry_run: bool,
+    dry_run: bool,
+    /// End the open flows that the new firewall rules deny.
+    #[serde(default)]
+    end_denied_flows: bool,
+    /// Take the change back unless `POST /v1/tenants/{tenant}/confirm` follows within so many
+    /// seconds.
+    #[param(minimum = 1, maximum = 3600)]
+    confirm_within_s: Option<u32>,
 }
 
 /// The file of a tenant.
@@ -100,14 +109,14 @@ struct NewTenant {
 /// operator has granted. `If-Match: "0"` requires that the tenant is new.
 #[utoipa::path(
     put, path = "/v1/tenants/{tenant}", security(("token" = ["operator"])),
-    params(Named, FileQuery, ChangeHeader), request_body = NewTenant,
+    params(Named, TenantQuery, ChangeHeader), request_body = NewTenant,
     responses((status = OK, body = TenantChangeReport, headers(("ETag" = String))))
 )]
 async fn put_tenant(
     State(api): State<Api>,
     caller: OrTenant<Operator>,
     Path(named): Path<Named>,
-    Query(query): Query<FileQuery>,
+    Query(query): Query<TenantQuery>,
     headers: HeaderMap,
     Object(new): Object<NewTenant>,
 ) -> Result<Versioned<TenantChangeReport>, Problem> {
@@ -118,9 +127,53 @@ async fn put_tenant(
         note: query.note.unwrap_or_default(),
         preconditions: ChangeHeader::read(&headers)?,
         dry_run: query.dry_run,
+        end_denied_flows: query.end_denied_flows,
+        confirm_within_s: query.confirm_within_s,
     };
     let report = api.apply_tenant(&caller, &named.tenant, change).await?;
     Ok(Versioned(report.version, report))
+}
+
+/// Takes back the last change of a tenant, also an unconfirmed one.
+///
+/// A second undo goes one change further back. `If-Match` makes a repeated request harmless.
+#[utoipa::path(
+    post, path = "/v1/tenants/{tenant}/undo", security(("token" = ["operator"])),
+    params(Named, ChangeHeader),
+    responses((status = OK, body = TenantChangeReport, headers(("ETag" = String))))
+)]
+async fn undo_tenant(
+    State(api): State<Api>,
+    caller: OrTenant<Operator>,
+    Path(named): Path<Named>,
+    headers: HeaderMap,
+) -> Result<Versioned<TenantChangeReport>, Problem> {
+    let visit = caller.visit(&api, &named.tenant).await?;
+    let report = api.undo_tenant(&visit, &ChangeHeader::read(&headers)?).await?;
+    Ok(Versioned(report.version, report))
+}
+
+/// Keeps the change of a tenant that waits for its confirmation. Status 409 if it is too late.
+#[utoipa::path(
+    post, path = "/v1/tenants/{tenant}/confirm", security(("token" = ["operator"])),
+    params(Named, ConfirmQuery), responses((status = NO_CONTENT, description = "The change stays"))
+)]
+async fn confirm_tenant(
+    State(api): State<Api>,
+    caller: OrTenant<Operator>,
+    Path(named): Path<Named>,
+    Query(query): Query<ConfirmQuery>,
+) -> Result<StatusCode, Problem> {
+    let visit = caller.visit(&api, &named.tenant).await?;
+    api.confirm_tenant(&visit, query.deadline_ms).await.map(|()| StatusCode::NO_CONTENT)
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct ConfirmQuery {
+    /// The `rollback_at_ms` of the change. Status 409 if another change waits.
+    deadline_ms: Option<u64>,
 }
 
 /// Removes a tenant, ends its flows and revokes its tokens. Its own tokens cannot do this.
@@ -154,6 +207,8 @@ struct KeptFile {
     applied_s: u64,
     /// Whether the tenant has applied it, and not the operator.
     is_by_tenant: bool,
+    /// The earlier version that an undo or a rollback has brought back.
+    restores: Option<u64>,
     /// The reason that came with it.
     note: String,
     /// The text.
@@ -172,8 +227,8 @@ async fn list_tenant_versions(
 ) -> Result<Json<TenantHistory>, Problem> {
     let Visit { client, .. } = caller.visit(&api, &named.tenant).await?;
     let kept = |it: TenantVersion| {
-        let TenantVersion { number, applied_s, is_by_tenant, note, document, .. } = it;
-        KeptFile { version: number, applied_s, is_by_tenant, note, document }
+        let TenantVersion { number, applied_s, is_by_tenant, restores, note, document, .. } = it;
+        KeptFile { version: number, applied_s, is_by_tenant, restores, note, document }
     };
     let versions = client.tenant_history(&named.tenant).await?.into_iter().map(kept).collect();
     Ok(Json(TenantHistory { versions }))

@@ -2,7 +2,7 @@
 //! (figure 4.7 of Kablan's dissertation).
 
 use super::Options;
-use super::ways::{self, Figure, Measured, Spread, Target, Variant, Way};
+use super::ways::{self, Figure, Measured, RemoteMode, Spread, Target, Variant};
 use crate::network::check::Case;
 use crate::network::cluster::Accident;
 use crate::network::config::LabConfig;
@@ -74,7 +74,10 @@ pub(super) fn compare_ways(lab: &Lab, options: &Options) -> Result<LabReport, La
         Figure {
             name: "downloads, s",
             decimals: 2,
-            targets: &[(Variant::Unsteered(Spread::Packets, Way::Replicas), Target::AtMost(1.3))],
+            targets: &[(
+                Variant::Unsteered(Spread::Packets, RemoteMode::Replicas),
+                Target::AtMost(1.3),
+            )],
             measure: &|lab, standing| download(lab, standing, None),
         },
         Figure {

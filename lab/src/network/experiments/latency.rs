@@ -2,7 +2,7 @@
 //! of Kablan's dissertation).
 
 use super::Options;
-use super::ways::{self, Figure, Measured, Spread, Target, Variant, Way};
+use super::ways::{self, Figure, Measured, RemoteMode, Spread, Target, Variant};
 use crate::network::check::Case;
 use crate::network::error::LabError;
 use crate::network::namespaces::Lab;
@@ -52,8 +52,8 @@ pub(super) fn compare_ways(lab: &Lab, options: &Options) -> LabReport {
             name: "known flows, us",
             decimals: 1,
             targets: &[
-                (Variant::Unsteered(Spread::Flows, Way::Replicas), Target::AtMost(1.2)),
-                (Variant::Unsteered(Spread::Flows, Way::Detours), Target::AtMost(1.6)),
+                (Variant::Unsteered(Spread::Flows, RemoteMode::Replicas), Target::AtMost(1.2)),
+                (Variant::Unsteered(Spread::Flows, RemoteMode::Detours), Target::AtMost(1.6)),
             ],
             measure: &|lab, _| median(lab, COMPARED_PACKETS, COMPARED_FLOWS * COMPARED_PACKETS),
         },

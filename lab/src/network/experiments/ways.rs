@@ -42,13 +42,13 @@ pub enum Spread {
 
 /// What a node does with a packet if another node owns its state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Way {
+pub(super) enum RemoteMode {
     Replicas,
     Detours,
     Neither,
 }
 
-impl Way {
+impl RemoteMode {
     const ALL: [Self; 3] = [Self::Replicas, Self::Detours, Self::Neither];
 
     const fn name(self) -> &'static str {
@@ -72,7 +72,7 @@ impl Way {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Variant {
     Steered,
-    Unsteered(Spread, Way),
+    Unsteered(Spread, RemoteMode),
 }
 
 impl Variant {
@@ -84,7 +84,7 @@ impl Variant {
         }
     }
 
-    const fn way(self) -> Option<Way> {
+    const fn way(self) -> Option<RemoteMode> {
         match self {
             Self::Steered => None,
             Self::Unsteered(_, way) => Some(way),
@@ -98,8 +98,8 @@ impl Variant {
 
     fn lab(self, whole: &Lab) -> Lab {
         let mut lab = whole.steered(self.steering());
-        lab.config.replica_reads = matches!(self.way(), None | Some(Way::Replicas));
-        lab.config.chain.detours = self.way() == Some(Way::Detours);
+        lab.config.replica_reads = matches!(self.way(), None | Some(RemoteMode::Replicas));
+        lab.config.chain.detours = self.way() == Some(RemoteMode::Detours);
         lab
     }
 }
@@ -170,7 +170,7 @@ pub(super) fn compare(
     let mut variants = vec![Variant::Steered];
     for spread in [Spread::Flows, Spread::Packets] {
         if options.ways.contains(&spread) {
-            variants.extend(Way::ALL.map(|way| Variant::Unsteered(spread, way)));
+            variants.extend(RemoteMode::ALL.map(|way| Variant::Unsteered(spread, way)));
         }
     }
     let rounds = options.rounds.count;
@@ -194,12 +194,12 @@ pub(super) fn compare(
 }
 
 /// Sends packets until some take the way. Returns whether they did.
-fn warm_up(lab: &Lab, standing: &Standing<'_>, way: Option<Way>) -> Result<bool, LabError> {
+fn warm_up(lab: &Lab, standing: &Standing<'_>, way: Option<RemoteMode>) -> Result<bool, LabError> {
     for _ in 0..WARM_UP_TRIES {
         round_trips_in_flows(lab, WARM_UP_PACKETS, WARM_UP_FLOWS * WARM_UP_PACKETS)?;
         let packets = standing.packet_counts()?;
         if way.is_none_or(|way| way.is_taken(packets)) {
-            if way == Some(Way::Detours) {
+            if way == Some(RemoteMode::Detours) {
                 std::thread::sleep(PROBING);
             }
             return Ok(true);
@@ -287,7 +287,7 @@ impl Results {
         ];
         let json = json!({
             "figure": figure.name, "steering": variant.steering(),
-            "way": variant.way().map(Way::name), "median": value, "rounds": values(variant),
+            "way": variant.way().map(RemoteMode::name), "median": value, "rounds": values(variant),
             "of_owners": ratio, "target": target.map(Target::text), "target_met": is_met,
             "kernel_path_percent": packets.kernel_percent(), "detoured_percent": detoured,
             "tcp_reads_percent": tcp_reads,
@@ -302,7 +302,8 @@ mod tests {
 
     #[test]
     fn medians_are_compared_with_steering_and_only_failures_fail_the_check() {
-        let [replicas, detours, neither] = Way::ALL.map(|it| Variant::Unsteered(Spread::Flows, it));
+        let [replicas, detours, neither] =
+            RemoteMode::ALL.map(|it| Variant::Unsteered(Spread::Flows, it));
         let figure = Figure {
             name: "known flows, us",
             decimals: 0,

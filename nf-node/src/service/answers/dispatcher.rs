@@ -4,9 +4,7 @@
 use super::counts::NodeCounts;
 use super::packet_sender::PacketSender;
 use super::tracer::{self, Tracer};
-use super::{
-    Answers, joining, kernel_lines, live_answers, records, state_copies, status, store_answers,
-};
+use super::{Answers, joining, live_answers, records, state_copies, status, store_answers};
 use crate::service::changes::{
     address_keeper, cluster_level, new_document, port_passing, rebalancing, replica_count,
     shard_count, shared_files, table_capacity, timing_change,
@@ -93,7 +91,6 @@ async fn dispatch(
         ControlMessage::Records(question) => records::answer(&state.cluster, question).await?,
         ControlMessage::Placement(question) => rebalancing::answer(state, question).await?.encode(),
         ControlMessage::Steering => state.profile.steering.encode(),
-        ControlMessage::Kernel(question) => kernel_lines::answer(state, question).encode(),
         ControlMessage::Live(question) => {
             let tracer = Tracer { state, packet_sender: answers.packet_sender.get() };
             live_answers::answer(&tracer, question).await?
@@ -106,6 +103,7 @@ async fn dispatch(
                     | TenantQuestion::ApplyEdge(_)
                     | TenantQuestion::RemoveEdge {}
                     | TenantQuestion::RemoveVersion { .. }
+                    | TenantQuestion::ConfirmTenant { .. }
             ) {
                 other_cluster::check_serves(state, &answers.other_cluster)?;
             }

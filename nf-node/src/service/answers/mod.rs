@@ -8,7 +8,6 @@ pub(crate) mod ending;
 mod flow_scan;
 mod function_answers;
 mod joining;
-mod kernel_lines;
 mod live_answers;
 pub(crate) mod packet_sender;
 mod packet_way;
@@ -99,6 +98,7 @@ impl Answers {
             cluster: Cluster::new(identity.life.node, view),
             tables: Tables(replicas),
             served: tokio::sync::watch::Sender::new(Served { default, roster: Arc::default() }),
+            stale_flows: Default::default(),
             features: features::all(config),
             has_unsaved_settings: false.into(),
             has_unusable_settings: false.into(),

@@ -7,6 +7,7 @@
 use super::replica_messages::{held_entry, named, port_use, table_stat};
 use crate::chain::Chain;
 use crate::pipe::drop_log::NamedDrop;
+use crate::service::features::nat;
 use crate::service::state::cluster::Cluster;
 use crate::service::state::node_state::NodeState;
 use crate::state::cluster::LocalShard;
@@ -15,10 +16,9 @@ use nearstate_placement::limits::{
     DROPS_MAX, HOLDERS_MAX, POOL_RANGES_MAX, SCAN_CELLS_MAX, SCAN_ENTRIES_MAX,
 };
 use nearstate_placement::messages::store_api::{
-    DroppedPacket, FlowEnd, HeldEntry, HeldPool, HeldPools, HeldTimer, PoolRange, PortHolder,
-    ScanPiece, StateHash, StoreRequest, StoreResponse, StoreStat, TableStat,
+    DroppedPacket, FlowEnd, HeldEntry, HeldPools, HeldTimer, PoolRange, ScanPiece, StateHash,
+    StoreRequest, StoreResponse, StoreStat, TableStat,
 };
-use nearstate_store::flow::pool_use::{HolderUse, PoolUse};
 use nearstate_store::flow::upkeep::EntryTimer;
 use nearstate_store::host::clock::boot_now;
 use nearstate_store::server::driver::Store;
@@ -197,22 +197,7 @@ async fn held(state: &NodeState, keys: Vec<Key>) -> Vec<HeldEntry> {
 pub(crate) async fn held_pools(state: &NodeState, shard: ShardId) -> Option<HeldPools> {
     let view = state.tables.get(shard)?;
     let usage = store_of(&state.cluster, shard)?.pool_usage(shard, HOLDERS_MAX).await?;
-    let pool = |one: PoolUse| {
-        let PoolUse { pool, blocks, blocks_held, fullest, blocks_per_holder_max, .. } = one;
-        let live = one.live;
-        let resting = one.resting;
-        HeldPool { pool, blocks, blocks_held, fullest, blocks_per_holder_max, live, resting }
-    };
-    let holder = |one: HolderUse| {
-        let HolderUse { pool, holder, blocks, live, resting } = one;
-        PortHolder { pool, holder, blocks, live, resting }
-    };
-    Some(HeldPools {
-        is_current: is_owned(view),
-        pools: usage.pools.into_iter().map(pool).collect(),
-        holders: usage.holders.into_iter().map(holder).collect(),
-        holders_count: usage.holders_count,
-    })
+    Some(nat::held_pools(usage, is_owned(view)))
 }
 
 async fn state_hash(state: &NodeState, shard: ShardId) -> Option<StateHash> {

@@ -1,4 +1,4 @@
-//! Applies new versions of the cluster's settings, and verdicts on backends, to the running pipes.
+//! Applies new versions of the cluster's settings to the running pipes.
 //!
 //! A node saves a version before it uses it. So a version that all nodes use survives their end.
 //!
@@ -8,13 +8,11 @@
 
 use super::shared_files::{self, newest_document};
 use crate::chain::Chain;
-use crate::config::chain::{ChainConfig, WhenAllDown};
+use crate::config::chain::ChainConfig;
 use crate::config::files::{FileContent, digests_in};
 use crate::config::node::NodeConfig;
 use crate::config::settings_change::keeps_decisions;
 use crate::config::tenant::DEFAULT_TENANT;
-use crate::functions::balancer::outages::{News, Outages};
-use crate::functions::balancer::verdicts::{BackendId, Verdicts};
 use crate::pipe::{ChainUpdates, SteeredChain};
 use crate::service::alerts::signatures::signatures_of;
 use crate::service::alerts::writer::SharedAlertWriter;
@@ -25,10 +23,10 @@ use crate::service::state::error::NodeError;
 use crate::service::state::in_force::InForce;
 use crate::service::state::node_state::NodeState;
 use crate::service::state::served::ServedTenant;
+use futures::future::join_all;
 use nearstate_placement::system::settings::Settings;
 use nearstate_store::Doorbell;
 use nearstate_store::host::world;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -49,11 +47,8 @@ pub struct LiveSettings {
     /// Gets the newest document, for the next cluster.
     last: Option<Arc<LastSettings>>,
     lineage: u64,
-    /// The backends that the pipes avoid.
-    avoided: BTreeSet<BackendId>,
     /// A simulated node has none.
     alerts: Option<SharedAlertWriter>,
-    outages: Outages,
 }
 
 impl LiveSettings {
@@ -68,9 +63,7 @@ impl LiveSettings {
             disk: identity.disk.clone(),
             last: None,
             lineage,
-            avoided: BTreeSet::new(),
             alerts: None,
-            outages: Outages::default(),
         }
     }
 
@@ -84,8 +77,13 @@ impl LiveSettings {
         Self { alerts: Some(alerts), ..self }
     }
 
-    /// Gives the pipes each new version. Never ends.
+    /// Gives the pipes each new version, and lets the features keep the chains current. Never ends.
     pub(crate) async fn follow_in(&mut self, node: &NodeState) {
+        let of_features = join_all(node.features.iter().map(|feature| feature.keep_chains(node)));
+        tokio::join!(biased; of_features, self.follow_versions(node));
+    }
+
+    async fn follow_versions(&mut self, node: &NodeState) {
         let mut all = node.cluster.view.follow_settings();
         loop {
             let settings = all.borrow_and_update().clone();
@@ -120,40 +118,28 @@ impl LiveSettings {
                     }
                 }
             };
-            if self.follow_verdicts_until(node, changed).await.is_err() {
+            if self.forget_stale_flows_until(node, changed).await.is_err() {
                 return core::future::pending().await;
             }
         }
     }
 
-    /// Gives the present chain each new verdict on its backends, until `end` resolves.
-    async fn follow_verdicts_until<T>(
-        &mut self,
+    /// Empties the flow caches whenever a feature asks for that, until `end` resolves.
+    async fn forget_stale_flows_until<T>(
+        &self,
         node: &NodeState,
         end: impl Future<Output = T>,
     ) -> T {
         let mut end = core::pin::pin!(end);
-        let mut records = node.cluster.view.follow_records();
-        let has_checks = self.config.services().iter().any(|service| service.check.is_some());
         loop {
-            let verdicts = Verdicts::read(&records.borrow_and_update());
-            self.impose(&verdicts, &node.served().default.chain).await;
             tokio::select! {
                 biased;
+                () = node.stale_flows.of_default.notified() => {
+                    self.give(&node.served().default.chain, false).await;
+                }
                 ended = &mut end => return ended,
-                _ = records.changed(), if has_checks => {}
             }
         }
-    }
-
-    async fn impose(&mut self, verdicts: &Verdicts, stages: &SteeredChain) {
-        let avoided = verdicts.impose(self.config.services(), stages.chain());
-        self.outages.update(verdicts, self.config.services()).into_iter().for_each(log);
-        // Flow caches and the kernel would go on sending to the backend.
-        if !avoided.is_subset(&self.avoided) {
-            self.give(stages, false).await;
-        }
-        self.avoided = avoided;
     }
 
     /// Gives all pipes a chain, and waits until they have it.
@@ -223,8 +209,6 @@ impl LiveSettings {
         };
         let steered = SteeredChain::new(Arc::new(chain), seed).with_version(version);
         let tenant = ServedTenant::new(DEFAULT_TENANT, steered, config);
-        let verdicts = Verdicts::read(&node.cluster.view.records());
-        self.avoided = &self.avoided & &verdicts.impose(tenant.services(), tenant.chain.chain());
         node.prepare(&tenant);
         self.give(&tenant.chain, keeps_decisions(&self.config, &tenant.config)).await;
         node.alerts.set_signatures(signatures);
@@ -261,19 +245,6 @@ pub(crate) async fn load_first_stages(
     }
 }
 
-fn log(news: News) {
-    match news {
-        News::Down(backend, reason) => tracing::warn!(%backend, %reason, "a backend is down"),
-        News::Up(backend) => tracing::info!(%backend, "a backend is up again"),
-        News::AllDown(service, WhenAllDown::Reject) => {
-            tracing::error!(%service, "all backends are down, so clients are rejected");
-        }
-        News::AllDown(service, _) => {
-            tracing::error!(%service, "all backends are down, so the balancer tries all of them");
-        }
-    }
-}
-
 /// Returns the chain with which a pipe starts, and its configuration: that of the newest settings
 /// that the node knows. `first` is the chain with which the cluster was formed.
 ///
@@ -304,7 +275,6 @@ pub(crate) fn first_stages(
         }
     };
     let stages = SteeredChain::new(chain, steer_seed).with_version(version);
-    Verdicts::read(&node.cluster.view.records()).impose(used.services(), stages.chain());
     let tenant = ServedTenant::new(DEFAULT_TENANT, stages.clone(), used.clone());
     node.prepare(&tenant);
     node.publish(|all| all.default = tenant);

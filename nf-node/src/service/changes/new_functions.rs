@@ -29,14 +29,19 @@ pub(super) fn check_level(level: u32, config: &ChainConfig, chain: &Chain) -> Re
     let Some((needed, novelty)) = lacking.find_map(|(needed, it)| Some((needed, it?))) else {
         return Ok(());
     };
-    Err(Refusal::for_good(format!(
+    Err(Refusal::for_good(lacks_level(&novelty, needed, level)))
+}
+
+/// Says that something needs a higher level than the cluster has, and how to get there.
+pub(crate) fn lacks_level(novelty: &str, needed: u32, level: u32) -> String {
+    format!(
         "{novelty} needs level {needed}, and the cluster is at level {level}: install this \
          release on all nodes, and run `nearstate upgrade confirm`"
-    )))
+    )
 }
 
 /// Returns the first feature of a chain that only a cluster of level 3 can have.
-fn needs_level_3(config: &ChainConfig, chain: &Chain) -> Option<&'static str> {
+pub(crate) fn needs_level_3(config: &ChainConfig, chain: &Chain) -> Option<&'static str> {
     let by_host = config.services().iter().any(|it| it.method == BalancingMethod::ClientHost);
     let shares = |function: &Function| match function {
         Function::Nat44(nat) => nat.static_map().has_shared_ends(),

@@ -1,12 +1,12 @@
 //! The provider edge at one node: the thread that has its tables and sessions, and its state for
 //! the other parts of the node. `service/routing_log` connects it to the cluster.
 
-mod desk;
 mod keys;
+mod worker;
 
-pub(crate) use desk::{Desk, Wiring};
+pub(crate) use worker::{EdgeWorker, Wiring};
 
-use crate::router::edge::EdgeLanes;
+use crate::router::edge::SessionLanes;
 use core::task::Waker;
 use core::time::Duration;
 use crossbeam::channel::Sender;
@@ -26,7 +26,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(600);
 const FAILED: &str = "the thread of the edge has failed, and the node keeps its last routes: \
                       restart the node, and report the error in its log";
 
-type Order = Box<dyn FnOnce(&mut Desk) + Send>;
+type Order = Box<dyn FnOnce(&mut EdgeWorker) + Send>;
 
 /// The edge at this node, at most a fifth of a second old.
 #[derive(Clone, Debug, Default)]
@@ -89,14 +89,14 @@ impl Notices {
 /// The way to the thread, which ends with it.
 #[derive(Debug)]
 pub(crate) struct EdgeThread {
-    pub(crate) lanes: Arc<EdgeLanes>,
+    pub(crate) lanes: Arc<SessionLanes>,
     orders: Sender<Order>,
     bell: Arc<Doorbell>,
     waker: Waker,
 }
 
 impl EdgeThread {
-    pub(crate) fn order(&self, order: impl FnOnce(&mut Desk) + Send + 'static) {
+    pub(crate) fn order(&self, order: impl FnOnce(&mut EdgeWorker) + Send + 'static) {
         // A thread that has panicked has logged it, and its asker gets no answer.
         let _ = self.orders.send(Box::new(order));
         self.wake();
@@ -110,10 +110,10 @@ impl EdgeThread {
     /// Returns `None` if the thread is stalled.
     pub(crate) async fn ask<T: Send + 'static>(
         &self,
-        question: impl FnOnce(&mut Desk) -> T + Send + 'static,
+        question: impl FnOnce(&mut EdgeWorker) -> T + Send + 'static,
     ) -> Option<T> {
         let (sender, answer) = oneshot::channel();
-        self.order(move |desk| drop(sender.send(question(desk))));
+        self.order(move |worker| drop(sender.send(question(worker))));
         tokio::time::timeout(ANSWER_TIMEOUT, answer).await.ok()?.ok()
     }
 }
@@ -157,6 +157,6 @@ impl EdgeState {
     pub(crate) async fn paths(&self, table: TableId, query: RouteQuery) -> Option<Vec<PathReport>> {
         let has_table = self.status().tables.iter().any(|it| it.id == table);
         let Some(thread) = self.thread.get().filter(|_| has_table) else { return Some(Vec::new()) };
-        thread.ask(move |desk| desk.edge.paths(table, &query)).await
+        thread.ask(move |worker| worker.edge.paths(table, &query)).await
     }
 }

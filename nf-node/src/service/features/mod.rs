@@ -5,7 +5,9 @@ mod balancer;
 mod detours;
 mod edge;
 mod feedback;
+mod kernel_path;
 mod meter;
+pub(crate) mod nat;
 mod nat_records;
 mod routing;
 
@@ -25,6 +27,8 @@ pub(crate) fn all(config: &NodeConfig) -> Vec<Box<dyn Feature>> {
         Box::new(edge::Edge),
         Box::new(meter::Meter),
         Box::new(alerts::Alerts),
+        Box::new(kernel_path::KernelPath),
+        Box::new(nat::Nat),
         Box::new(nat_records::NatRecords::new(config)),
     ]
 }

@@ -15,7 +15,6 @@
 use super::drained_ports::DrainQuestion;
 use super::dry_run;
 use super::file_transfer::FileMessage;
-use super::kernel_flow::KernelQuestion;
 use super::live::LiveQuestion;
 use super::node_steering::NodeSteering;
 use super::placement::PlacementQuestion;
@@ -80,8 +79,6 @@ pub(crate) enum ControlMessage {
     Placement(PlacementQuestion),
     /// A steerer asks for this node's [`NodeSteering`].
     Steering,
-    /// `explain` asks what the kernel path does with a flow.
-    Kernel(KernelQuestion),
     /// An operator asks about the present load, drops or flows.
     Live(LiveQuestion),
     /// A question about tenants or their usage, or a change of a tenant.
@@ -124,9 +121,6 @@ impl ControlMessage {
             if NodeSteering::is_question(message) {
                 return Ok(Self::Steering);
             }
-            if let Some(question) = KernelQuestion::decode(message) {
-                return Ok(Self::Kernel(question));
-            }
             if let Some(question) = LiveQuestion::decode(message) {
                 return Ok(Self::Live(question));
             }
@@ -164,8 +158,7 @@ impl ControlMessage {
             | Self::Records(_)
             | Self::Live(_)
             | Self::Tenants(_)
-            | Self::Steering
-            | Self::Kernel(_) => RefusalForm::Text,
+            | Self::Steering => RefusalForm::Text,
             Self::Placement(_) | Self::Log(_) => RefusalForm::Text,
             Self::Backup(_) => RefusalForm::Backup,
             Self::Request(_) | Self::File(_) | Self::FileState(_) | Self::DryRun { .. } => {

@@ -21,5 +21,6 @@ pub(crate) mod refusal;
 pub(crate) mod routing_log;
 pub mod routing_state;
 pub(crate) mod tenants;
+pub mod typed;
 pub(crate) mod ways;
 pub mod witness_records;

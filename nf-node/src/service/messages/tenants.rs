@@ -2,6 +2,7 @@
 
 use super::detours::encode;
 use super::edge_state::{EdgeAtNode, EdgeQuestion};
+use crate::config::tenant::Tenant;
 use core::net::IpAddr;
 use nearstate_placement::messages::pages::{PageAnswer, PageQuestion};
 use nearstate_placement::system::usage::Usage;
@@ -29,6 +30,51 @@ pub struct TenantChange {
     #[doc(hidden)]
     #[serde(skip_serializing_if = "core::ops::Not::not")]
     pub is_of_set: bool,
+    /// The time after which the present file returns, unless the change is confirmed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub confirm_within_s: Option<u32>,
+    /// The earlier version that this file brings back.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restores: Option<u64>,
+    /// Whether this takes back an unconfirmed change. It is refused after a confirmation.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub is_rollback: bool,
+    /// With `is_of_set`: the text of a pending rollback, with the same change.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rollback_document: Option<String>,
+}
+
+impl TenantChange {
+    /// Returns the change that takes back a tenant's unconfirmed one, if it has such a change.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn rollback_of(Tenant { record, file, .. }: &Tenant) -> Option<Self> {
+        let rollback = record.rollback.clone()?;
+        Some(Self {
+            document: rollback.document,
+            files: rollback.files,
+            after: Some(record.version.number),
+            // The file of a tenant must not change what the operator has granted.
+            by_tenant: rollback.is_by_tenant.then(|| file.name.clone()),
+            restores: Some(rollback.restores),
+            is_rollback: true,
+            ..Self::default()
+        })
+    }
+}
+
+/// The room in the tables that no tenant has reserved.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct TenantRoom {
+    /// The entries that further tenants can reserve.
+    pub entries: u64,
+    /// How many further tenants like the changed one fit, at most.
+    pub tenants: u64,
 }
 
 /// What a change of a tenant has done.
@@ -46,6 +92,12 @@ pub struct TenantOutcome {
     pub effects: Vec<String>,
     /// Probable mistakes, and nodes that do not follow.
     pub warnings: Vec<String>,
+    /// The room that is left. Only the operator learns it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub room: Option<TenantRoom>,
+    /// When the change is taken back unless it is confirmed, in milliseconds since 1970.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rollback_at_ms: Option<u64>,
 }
 
 /// The number of a tenant's rates: packets, new flows, and the bytes of its policer.
@@ -66,6 +118,15 @@ pub enum TenantQuestion {
     RemoveTenant {
         /// Its name.
         name: String,
+    },
+    /// Keeps the change of a tenant that waits for its confirmation.
+    #[doc(hidden)]
+    ConfirmTenant {
+        name: String,
+        /// The deadline names the change.
+        deadline_ms: u64,
+        /// Whether the tenant asks by itself.
+        is_by_tenant: bool,
     },
     /// Sets the file of the provider edge.
     ApplyEdge(TenantChange),

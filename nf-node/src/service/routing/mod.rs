@@ -14,7 +14,7 @@ mod speaker_thread;
 pub(crate) use faults::{FaultLog, misfits};
 pub(crate) use interfaces::Opener;
 pub(crate) use settings::{check_keys, read_key};
-pub(crate) use speaker_thread::{BgpStatus, Desk};
+pub(crate) use speaker_thread::{BgpStatus, SpeakerWorker};
 
 use crate::config::node::{NodeConfig, NodeConfigError};
 use crate::config::router::RouterConfig;
@@ -23,7 +23,7 @@ use crate::kernel_path::Off;
 use crate::pipe::driver::Announcer;
 use crate::pipe::driver::errands::{Edge, Errands};
 use crate::port::link::LinkError;
-use crate::router::edge::EdgeLanes;
+use crate::router::edge::SessionLanes;
 use crate::router::layout::{Layout, LayoutParts};
 use crate::router::peers::BfdEnds;
 use crate::router::refusals::ended::{EndedConnection, PROVOKED_MAX};
@@ -96,6 +96,7 @@ pub(crate) struct Routing {
     speaker: OnceLock<SpeakerThread>,
     stock: watch::Sender<Stock>,
     second_probes: SecondProbes,
+    probe_lanes: OnceLock<Arc<SessionLanes>>,
     seed: u64,
 }
 
@@ -110,9 +111,20 @@ impl Routing {
         seed: u64,
     ) -> Self {
         let (layout, stock) = (watch::Sender::new(layout), watch::Sender::default());
-        let speaker = OnceLock::new();
+        let (speaker, probe_lanes) = Default::default();
         let second_probes = SecondProbes::new();
-        Self { layout, pipes, opener, announcer, bells, speaker, stock, second_probes, seed }
+        Self {
+            layout,
+            pipes,
+            opener,
+            announcer,
+            bells,
+            speaker,
+            stock,
+            second_probes,
+            probe_lanes,
+            seed,
+        }
     }
 
     pub(crate) fn layout(&self) -> Arc<Layout> {
@@ -224,14 +236,17 @@ impl Routing {
         // The routers come first, because they must know each attachment that a route names.
         self.adopt(&layout).await?;
         let settings = SpeakerSettings::new(config, router, &layout, keys);
-        Ok(self.ask_speaker(move |desk| desk.reconfigure(layout, settings)).await.unwrap_or(false))
+        Ok(self
+            .ask_speaker(move |worker| worker.reconfigure(layout, settings))
+            .await
+            .unwrap_or(false))
     }
 
     /// Gives all packet threads the tables of the edge. Returns whether all have taken them.
     pub(crate) async fn set_edge(
         &self,
         forwarding: &Arc<Forwarding>,
-        lanes: &Arc<EdgeLanes>,
+        lanes: &Arc<SessionLanes>,
     ) -> bool {
         let (forwarding, lanes) = (forwarding.clone(), lanes.clone());
         self.tell_all(move |edge| edge.router.set_edge(forwarding, lanes)).await
@@ -293,6 +308,18 @@ impl Routing {
         tokio::join!(biased; self.ask_pipe(errand), async { self.bells[0].ring() }).0
     }
 
+    /// Returns the queues for the health checks of tenants. The first call allocates them.
+    pub(crate) fn probe_lanes(&self) -> Option<&Arc<SessionLanes>> {
+        if self.probe_lanes.get().is_none() {
+            let bell = Doorbell::new().inspect_err(|error| {
+                tracing::error!(%error, "this node cannot check the backends of tenants");
+            });
+            let lanes = SessionLanes::new(Arc::new(bell.ok()?));
+            self.probe_lanes.get_or_init(|| Arc::new(lanes));
+        }
+        self.probe_lanes.get()
+    }
+
     pub(crate) fn first_bell(&self) -> Arc<Doorbell> {
         self.bells[0].clone()
     }
@@ -327,16 +354,16 @@ impl Routing {
     /// Has the speaker's thread answer a question. Returns `None` if there is none, or it is busy.
     pub(crate) async fn ask_speaker<T: Send + 'static>(
         &self,
-        question: impl FnOnce(&mut Desk) -> T + Send + 'static,
+        question: impl FnOnce(&mut SpeakerWorker) -> T + Send + 'static,
     ) -> Option<T> {
         let (sender, answer) = oneshot::channel();
-        self.speaker.get()?.order(move |desk| drop(sender.send(question(desk))));
+        self.speaker.get()?.order(move |worker| drop(sender.send(question(worker))));
         timeout(ANSWER_TIMEOUT, answer).await.ok()?.ok()
     }
 
     /// Withdraws all routes, and resolves when the routers should have stopped sending packets.
     pub(crate) async fn withdraw(&self) {
-        let Some(drain) = self.ask_speaker(Desk::leave).await.flatten() else { return };
+        let Some(drain) = self.ask_speaker(SpeakerWorker::leave).await.flatten() else { return };
         if !self.wait_for(WITHDRAWAL_TIMEOUT, |status| status.is_flushed).await {
             tracing::warn!("not all BGP peers have acknowledged that this node leaves");
         }
@@ -345,7 +372,7 @@ impl Routing {
 
     /// Ends the sessions of BGP and BFD. The packet threads must still run.
     pub(crate) async fn close(&self) {
-        if self.ask_speaker(Desk::shut_down).await.is_some() {
+        if self.ask_speaker(SpeakerWorker::shut_down).await.is_some() {
             self.wait_for(CLOSE_TIMEOUT, |status| status.is_closed).await;
         }
         if self.layout().gateways.iter().any(|gateway| gateway.has_bfd) {

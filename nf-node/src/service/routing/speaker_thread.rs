@@ -24,7 +24,7 @@ const LOOK_NS: u64 = 100_000_000;
 const SEGMENTS_AT_ONCE: usize = 16;
 const NICENESS: i32 = 5;
 
-type Order = Box<dyn FnOnce(&mut Desk) + Send>;
+type Order = Box<dyn FnOnce(&mut SpeakerWorker) + Send>;
 
 /// The state of BGP on this node, at most a tenth of a second old.
 #[derive(Clone, Debug, Default)]
@@ -68,7 +68,7 @@ impl SpeakerThread {
         let (publisher, status) = watch::channel(Arc::default());
         let (orders, inbox) = channel::unbounded();
         let settings = SpeakerSettings::default();
-        let desk = Desk {
+        let worker = SpeakerWorker {
             speaker: Speaker::new(settings.speaker.clone(), fib, seed, now()),
             settings,
             wiring,
@@ -79,11 +79,11 @@ impl SpeakerThread {
             is_leaving: false,
             look_at: Instant(0),
         };
-        thread::Builder::new().name("bgp".to_owned()).spawn(move || desk.run(&inbox))?;
+        thread::Builder::new().name("bgp".to_owned()).spawn(move || worker.run(&inbox))?;
         Ok(Self { exchange, status, orders })
     }
 
-    pub(super) fn order(&self, order: impl FnOnce(&mut Desk) + Send + 'static) {
+    pub(super) fn order(&self, order: impl FnOnce(&mut SpeakerWorker) + Send + 'static) {
         // A thread that has panicked has logged it, and its asker gets no answer.
         let _ = self.orders.send(Box::new(order));
         self.exchange.lanes.bell.ring();
@@ -102,7 +102,7 @@ struct SeenBfd {
 }
 
 /// The speaker with all that its thread knows.
-pub(crate) struct Desk {
+pub(crate) struct SpeakerWorker {
     pub(crate) speaker: Speaker,
     settings: SpeakerSettings,
     wiring: Wiring,
@@ -114,7 +114,7 @@ pub(crate) struct Desk {
     look_at: Instant,
 }
 
-impl Desk {
+impl SpeakerWorker {
     /// Returns whether a peer has another key than before.
     pub(super) fn reconfigure(&mut self, layout: Arc<Layout>, settings: SpeakerSettings) -> bool {
         let has_new_key = settings.speaker.peers.iter().any(|new| {

@@ -115,7 +115,7 @@ pub(crate) async fn give_tables(state: &NodeState) -> bool {
         return true;
     };
     let bell = routing.first_bell();
-    thread.order(move |desk| desk.first_pipe = Some(bell));
+    thread.order(move |worker| worker.first_pipe = Some(bell));
     routing.set_edge(&forwarding, &thread.lanes).await
 }
 
@@ -143,13 +143,13 @@ pub(crate) async fn answer(
         }
         LogMessage::Packets(packets) => {
             if let Some(thread) = state.edge.thread.get() {
-                thread.ask(move |desk| desk.on_packets(&packets)).await;
+                thread.ask(move |worker| worker.on_packets(&packets)).await;
             }
             Ok(Vec::new())
         }
         LogMessage::Stranded(packets) => {
             if let Some(thread) = state.edge.thread.get() {
-                thread.ask(move |desk| desk.send_for_speaker(&packets)).await;
+                thread.ask(move |worker| worker.send_for_speaker(&packets)).await;
             }
             Ok(Vec::new())
         }

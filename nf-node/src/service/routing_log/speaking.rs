@@ -101,14 +101,15 @@ pub(super) async fn plan(state: &NodeState, thread: &EdgeThread) {
         let (roster, own) = (state.tenants.roster(), state.own_side());
         let level = state.cluster.view.settings().level;
         if told_level.replace(level) != Some(level) {
-            thread.order(move |desk| desk.edge.set_level(level));
+            thread.order(move |worker| worker.edge.set_level(level));
         }
         let basis = Some((reign, roster.revision, own.clone()));
         if is_fresh && basis != planned {
             let all = Arc::clone(&roster);
             if let Ok(plan) = world::compute(async move { plan_of(&all, &own) }).await {
-                thread
-                    .order(move |desk| desk.set_plan(reign, plan, |id| is_unreadable(&roster, id)));
+                thread.order(move |worker| {
+                    worker.set_plan(reign, plan, |id| is_unreadable(&roster, id))
+                });
                 planned = basis;
             }
         }

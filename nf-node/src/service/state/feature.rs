@@ -25,6 +25,11 @@ pub(crate) trait Feature: Send + Sync {
     /// Learns at once that the pipes have got other chains. Tasks watch [`NodeState::served`].
     fn on_published(&self, _node: &NodeState) {}
 
+    /// Keeps that part current, as long as the node follows the settings. Never ends.
+    fn keep_chains<'a>(&'a self, _node: &'a NodeState) -> BoxFuture<'a, ()> {
+        Box::pin(pending())
+    }
+
     /// Runs the tasks once the pipes run. The node ends if this does.
     fn run<'a>(&'a self, _node: &'a NodeState) -> BoxFuture<'a, ()> {
         Box::pin(pending())
@@ -49,9 +54,13 @@ pub(crate) trait Feature: Send + Sync {
 
     /// Returns the definitions of its metrics, for the manual.
     #[cfg_attr(not(test), expect(dead_code, reason = "a test writes the manual"))]
-    fn families(&self) -> &'static [Definition];
+    fn families(&self) -> &'static [Definition] {
+        &[]
+    }
 
-    fn metrics<'a>(&'a self, node: &'a NodeState, scrape: &'a mut Scrape) -> BoxFuture<'a, ()>;
+    fn metrics<'a>(&'a self, _node: &'a NodeState, _scrape: &'a mut Scrape) -> BoxFuture<'a, ()> {
+        Box::pin(async {})
+    }
 }
 
 /// A question as JSON text, with its sender and its tenant.

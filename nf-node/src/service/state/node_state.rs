@@ -3,7 +3,7 @@
 use super::cluster::Cluster;
 use super::feature::Feature;
 use super::kernel::KernelView;
-use super::served::{Served, ServedTenant};
+use super::served::{Served, ServedTenant, StaleFlows};
 use super::tenant_state::TenantState;
 use crate::config::edge::OwnSide;
 use crate::config::shared_settings::SharedSettings;
@@ -38,6 +38,7 @@ pub(crate) struct NodeState {
     pub(crate) tables: Tables,
     /// Only [`Self::publish`] changes it.
     pub(crate) served: tokio::sync::watch::Sender<Served>,
+    pub(crate) stale_flows: StaleFlows,
     pub(crate) features: Vec<Box<dyn Feature>>,
     /// Whether the last attempt to save the cluster's settings has failed.
     pub(crate) has_unsaved_settings: AtomicBool,

@@ -9,8 +9,9 @@ use crate::router::tenants::TenantRouting;
 use crate::tenant_counts::TenantCounts;
 use nearstate_placement::system::usage::Usage;
 use nearstate_store::TenantId;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use tokio::sync::{Notify, watch};
 
 /// The chain by which a node processes the packets of a tenant now.
 #[derive(Clone, Debug)]
@@ -42,6 +43,10 @@ impl ServedTenant {
 
     pub(crate) fn services(&self) -> &[ServiceConfig] {
         self.config.services()
+    }
+
+    pub(crate) fn has_checks(&self) -> bool {
+        self.services().iter().any(|service| service.check.is_some())
     }
 }
 
@@ -99,6 +104,32 @@ impl Served {
 
     pub(crate) fn with_id(&self, id: TenantId) -> Option<&ServedTenant> {
         self.all().find(|it| it.id() == id)
+    }
+}
+
+/// The tenants with cached flows that may no longer hold, although their chains stay.
+#[derive(Debug, Default)]
+pub(crate) struct StaleFlows {
+    pub(crate) of_default: Notify,
+    pub(crate) of_further: watch::Sender<BTreeSet<TenantId>>,
+}
+
+impl StaleFlows {
+    /// Makes flow caches and the kernel path ask the tenant's chain again for each flow.
+    pub(crate) fn add(&self, tenant: &ServedTenant) {
+        match tenant.is_default() {
+            true => self.of_default.notify_one(),
+            false => drop(self.of_further.send_if_modified(|all| all.insert(tenant.id()))),
+        }
+    }
+
+    pub(crate) fn take_further(&self) -> BTreeSet<TenantId> {
+        let mut taken = BTreeSet::new();
+        self.of_further.send_if_modified(|all| {
+            taken = core::mem::take(all);
+            false
+        });
+        taken
     }
 }
 

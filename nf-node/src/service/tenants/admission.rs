@@ -4,27 +4,33 @@
 //! `a_tenant_cannot_take_what_another_has`.
 
 use super::customers::peer_effects;
+use super::rollback;
 use super::room::Room;
 use crate::config::chain::ChainConfig;
 use crate::config::cluster_document::ClusterDocument;
 use crate::config::edge::OwnSide;
 use crate::config::static_mapping::check_single_ports;
 use crate::config::tenant::{
-    Index, NatRow, Roster, TENANT_BYTES_MAX, TENANTS_MAX, Tenant, TenantError, TenantFile,
-    TenantRecord, TenantVersion, addresses_in,
+    Index, NatRow, Rollback, Roster, TENANT_BYTES_MAX, TENANTS_MAX, Tenant, TenantError,
+    TenantFile, TenantRecord, TenantVersion, addresses_in,
 };
 use crate::config::{settings_change, warnings};
 use crate::functions::ips::settings::engine_of;
 use crate::nf::topology::OUTSIDE;
 use crate::packet::prefix::Prefix;
 use crate::router::layout::Layout;
-use crate::service::messages::tenants::TenantChange;
+use crate::service::changes::new_functions::{lacks_level, needs_level_3};
+use crate::service::messages::tenants::{TenantChange, TenantRoom};
 use nearstate_placement::Map;
 use nearstate_store::flow::tenants::{decode_terms, encode_terms};
 use std::collections::BTreeMap;
 
 /// The slots of a tenant, unless its file names them.
 const SLOTS: u16 = 4;
+/// The entries that a tenant reserves, unless its file names its quota.
+const RESERVED_ENTRIES: u32 = 500;
+/// The level from which tenants have health checks, rollbacks, and entries that are not reserved.
+const LEVEL_3: u32 = 3;
 /// Most memory for the signatures of a tenant, and most bytes of the texts in one alert.
 const SIGNATURES_BYTES_MAX: usize = 8 << 20;
 const ALERT_BYTES_MAX: usize = 1 << 10;
@@ -44,6 +50,7 @@ pub(super) struct Surroundings<'a> {
     /// Largest number of entries of a shard.
     pub(super) capacity: u32,
     pub(super) now_s: u64,
+    pub(super) level: u32,
     /// The cluster's own router and chain, as the edge sees them.
     pub(super) own: &'a OwnSide,
     /// The longest time until a silent owner of a shard is replaced.
@@ -58,10 +65,15 @@ pub(super) struct Admitted {
     pub(super) is_unchanged: bool,
     pub(super) effects: Vec<String>,
     pub(super) warnings: Vec<String>,
+    pub(super) room: Option<TenantRoom>,
 }
 
 fn refused(message: impl ToString) -> TenantError {
     TenantError::at("", message)
+}
+
+fn restored_by<'a>(change: &TenantChange, old: Option<&'a Tenant>) -> Option<&'a Rollback> {
+    old?.record.rollback.as_ref().filter(|_| change.is_rollback)
 }
 
 /// Returns the version that follows the one with a number.
@@ -77,6 +89,7 @@ pub(super) fn version_after(
     version.is_by_tenant = change.by_tenant.is_some();
     version.note = change.note.chars().filter(|it| !it.is_control()).take(NOTE_CHARS_MAX).collect();
     version.document = document;
+    version.restores = change.restores;
     version
 }
 
@@ -101,28 +114,35 @@ impl Surroundings<'_> {
         record.files = files_of(&file, change, &record)?;
         file.supply(&record.files);
         record.version.document = ClusterDocument::clean(&change.document);
-        // A ban leaves the tenant its chain, and the functions that it does not use now.
         let is_ban = change.is_of_set && old.is_some();
-        match change.by_tenant {
-            Some(_) => record.grant.check(&file.chain)?,
-            None if is_ban => {}
-            None => record.grant = file.grant(),
-        }
+        let restored = restored_by(change, old);
+        self.set_grant(&mut record, &file, old, change)?;
         let last_id = if old.is_some() { self.roster.index.last_id } else { record.id };
-        let is_unchanged = old.is_some_and(|old| old.record == record);
+        let is_unchanged = old.is_some_and(|old| old.record == record) && change.restores.is_none();
+        let mut warnings = Vec::new();
+        if change.confirm_within_s.is_some() {
+            self.check_level("a rollback of a tenant", change.by_tenant.is_some())?;
+        }
+        if !is_unchanged {
+            record.rollback = rollback::after_change(old, &record, change, self.now_s)?;
+            warnings.extend(rollback::cancelled(old, change));
+        } else if change.confirm_within_s.is_some() {
+            warnings.push("the file is unchanged, so it gets no new deadline".to_owned());
+        }
         let mut tenant = Tenant::new(self.roster.revision + 1, record, file);
         let mut effects = Vec::new();
         if !is_unchanged {
             let TenantVersion { number, document, .. } = tenant.record.version;
             tenant.record.version = version_after(number, document, change, self.now_s);
+            let keeps = |old| has_own_chain(old) && (is_ban || !erases(old, &tenant.file));
             tenant.record.version.keeps_tenants_chain = change.by_tenant.is_none()
-                && old.is_some_and(|old| {
-                    has_own_chain(old) && (is_ban || !erases(old, &tenant.file))
-                });
+                && restored.map_or_else(|| old.is_some_and(keeps), |it| it.has_own_chain);
             effects = old.map_or(Ok(Vec::new()), |old| effects_of(old, &tenant))?;
+            tenant.record.follow_addresses(&tenant.file.chain)?;
+            old.filter(|_| restored.is_none()).map_or(Ok(()), |old| check_closing(old, &tenant))?;
             self.place(&mut tenant, old)?;
         }
-        let mut warnings = warnings::of_router(&tenant.file.router(), &tenant.file.chain);
+        warnings.extend(warnings::of_router(&tenant.file.router(), &tenant.file.chain));
         warnings.extend(lost_family(&tenant));
         if change.by_tenant.is_none() {
             warnings.extend(self.customer_warnings(&tenant));
@@ -130,13 +150,60 @@ impl Surroundings<'_> {
         let given =
             tenant.record.labels.filter(|_| old.is_none_or(|it| it.record.labels.is_none()));
         let last_label = given.map_or(self.roster.index.last_label, |[_, last]| last.get());
+        let room = || Room::beside(self, &tenant.file.name).left_with(&tenant);
         Ok(Admitted {
+            room: change.by_tenant.is_none().then(room),
             tenant,
             index: Index { last_id, last_label },
             is_unchanged,
             effects,
             warnings,
         })
+    }
+
+    /// Gives a record what the operator grants, or checks that a tenant stays within that.
+    fn set_grant(
+        &self,
+        record: &mut TenantRecord,
+        file: &TenantFile,
+        old: Option<&Tenant>,
+        change: &TenantChange,
+    ) -> Result<(), TenantError> {
+        match (&change.by_tenant, restored_by(change, old)) {
+            (Some(_), _) => record.grant.check(&file.chain)?,
+            // A ban leaves the tenant its chain, and the functions that it does not use now.
+            (None, _) if change.is_of_set && old.is_some() => {}
+            (None, Some(earlier)) => {
+                record.grant = earlier.grant.clone();
+                record.reserved_entries = earlier.reserved_entries;
+            }
+            (None, None) => {
+                record.grant = file.grant();
+                record.reserved_entries = self.reserved_entries(old, &change.document);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the reserved part of a tenant's entries. One that has reserved all keeps them.
+    fn reserved_entries(&self, old: Option<&Tenant>, document: &str) -> Option<u32> {
+        match old {
+            _ if TenantFile::names_entries(document) => None,
+            Some(old) if !TenantFile::names_entries(&old.record.version.document) => {
+                old.record.reserved_entries
+            }
+            _ => (self.level >= LEVEL_3).then_some(RESERVED_ENTRIES),
+        }
+    }
+
+    fn check_level(&self, novelty: &str, is_by_tenant: bool) -> Result<(), TenantError> {
+        match self.level {
+            LEVEL_3.. => Ok(()),
+            _ if is_by_tenant => {
+                Err(refused(format!("{novelty} is not available: tell the operator")))
+            }
+            level => Err(refused(lacks_level(novelty, LEVEL_3, level))),
+        }
     }
 
     fn check_author(
@@ -149,7 +216,11 @@ impl Surroundings<'_> {
             let Some(old) = old.filter(|_| *author == file.name) else {
                 return Err(TenantError::at("name", format!("`name` must be {author:?}")));
             };
-            if let Some(key) = old.file.operators_key_changed_in(file) {
+            // To name the default is to reserve it.
+            let texts = [&old.record.version.document, &change.document];
+            let [before, now] = texts.map(|text| TenantFile::names_entries(text));
+            let entries = (before != now && self.level >= LEVEL_3).then_some("quota");
+            if let Some(key) = old.file.operators_key_changed_in(file).or(entries) {
                 let why = "only the operator changes it; a tenant changes its [chain]";
                 return Err(TenantError::at(key, format!("`{key}` must stay: {why}")));
             }
@@ -202,10 +273,8 @@ impl Surroundings<'_> {
         Ok(record)
     }
 
-    /// Gives a tenant its rows and slots, and checks that it fits beside the others.
+    /// Gives a tenant its slots, and checks that it fits beside the others.
     fn place(&self, tenant: &mut Tenant, old: Option<&Tenant>) -> Result<(), TenantError> {
-        tenant.record.follow_addresses(&tenant.file.chain)?;
-        old.map_or(Ok(()), |old| check_closing(old, tenant))?;
         // Only the operator may learn about other tenants, and only its keys can touch them.
         if !tenant.record.version.is_by_tenant {
             self.check_vlans(&tenant.file)?;
@@ -218,6 +287,10 @@ impl Surroundings<'_> {
         }
         self.place_at_edge(tenant)?;
         let chain = tenant.chain(self.map.slots)?;
+        let has_checks = tenant.file.chain.services().iter().any(|it| it.check.is_some());
+        let novelty = needs_level_3(&tenant.file.chain, &chain)
+            .or(has_checks.then_some("a health check of a tenant"));
+        novelty.map_or(Ok(()), |it| self.check_level(it, tenant.record.version.is_by_tenant))?;
         check_signatures(&tenant.file.chain)?;
         let layout = self.layout.of_tenant(&tenant.file.router(), None);
         let own = layout.check_external(&chain.external_addresses());
@@ -377,7 +450,7 @@ fn files_of(
 }
 
 /// Whether the tenant has written its present chain.
-fn has_own_chain(tenant: &Tenant) -> bool {
+pub(super) fn has_own_chain(tenant: &Tenant) -> bool {
     tenant.record.version.is_by_tenant || tenant.record.version.keeps_tenants_chain
 }
 
@@ -403,10 +476,8 @@ fn effects_of(old: &Tenant, new: &Tenant) -> Result<Vec<String>, TenantError> {
         .map_err(|error| {
             refused(if error.contains("tenant") { format!("{error}. {anew}") } else { error })
         })?;
-    // The advice for the cluster's own chain names a command that a tenant lacks.
-    for effect in &mut effects {
-        *effect = effect.replace(" (`nearstate nat pools` shows how many mappings are left)", "");
-    }
+    let of_tenant = format!("nat pools --tenant {}`", new.file.name);
+    effects.iter_mut().for_each(|effect| *effect = effect.replace("nat pools`", &of_tenant));
     let (had, has) = (&old.record.grant, &new.record.grant);
     for (differs, effect) in [
         (old.file.quota != new.file.quota, "quota: applies to new packets and flows; state stays"),

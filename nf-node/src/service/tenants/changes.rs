@@ -125,7 +125,7 @@ pub(super) async fn apply(
     let (cluster, change) = (&state.cluster, Arc::new(change));
     for _ in 0..TRIES_MAX {
         let roster = state.tenants.fetch(cluster, 0).await?;
-        let Admitted { tenant, index, is_unchanged, effects, mut warnings } =
+        let Admitted { tenant, index, is_unchanged, effects, mut warnings, room } =
             decide(state, roster.clone(), change.clone(), |it, change| it.admit(change)).await?;
         let name = tenant.file.name.clone();
         let old = roster.tenants.get(&*name);
@@ -152,7 +152,16 @@ pub(super) async fn apply(
             let late = status::wait_for_members(state, &name, revision).await;
             warnings.extend(late.into_iter().filter(|_| is_for_operator));
         }
-        return Ok(TenantOutcome { name, version, is_unchanged, effects, warnings });
+        let rollback_at_ms = tenant.record.rollback.as_ref().map(|it| it.deadline_ms);
+        return Ok(TenantOutcome {
+            name,
+            version,
+            is_unchanged,
+            effects,
+            warnings,
+            room,
+            rollback_at_ms,
+        });
     }
     Err(too_many_changes())
 }
@@ -191,8 +200,19 @@ pub(super) async fn decide<T: Send + 'static>(
         let closing = &closing.iter().map(|range| range.prefix()).collect::<Vec<_>>();
         let (capacity, now_s) = (in_force.parts().settings.table_capacity(), wall_ms() / 1000);
         let (roster, map, layout, own) = (&*roster, &*map, &*layout, &own);
-        let around =
-            Surroundings { roster, map, layout, chain, closing, capacity, now_s, own, failover_ms };
+        let level = settings.level;
+        let around = Surroundings {
+            roster,
+            map,
+            layout,
+            chain,
+            closing,
+            capacity,
+            now_s,
+            level,
+            own,
+            failover_ms,
+        };
         check(&around, &change)
     });
     decided.await.map_err(Refusal::for_now)?.map_err(|error| {

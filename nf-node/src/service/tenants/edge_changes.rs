@@ -51,6 +51,8 @@ pub(super) async fn apply(
             warnings.extend(status::wait_for_members(state, DEFAULT_TENANT, revision).await);
         }
         return Ok(TenantOutcome {
+            room: None,
+            rollback_at_ms: None,
             name: EDGE.to_owned(),
             version,
             is_unchanged,

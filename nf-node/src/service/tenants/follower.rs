@@ -7,11 +7,11 @@ use super::{RETRY_PAUSE, pause};
 use crate::config::tenant::{DEFAULT_TENANT, Roster, Tenant};
 use crate::pipe::cached_flow::CacheTag;
 use crate::pipe::driver::errands::{Edge, Errands};
-use crate::pipe::tenants::{EmptyCache, Realm, RealmMaker, SharedSeats};
+use crate::pipe::tenants::{EmptyCache, SharedPassBuffers, TenantChain, TenantChainMaker};
 use crate::pipe::{Stages as _, SteeredChain};
-use crate::router::edge::Treatment;
+use crate::router::edge::{SessionLanes, Treatment};
 use crate::router::layout::Layout;
-use crate::router::tenants::{Directory, Listing, TenantRouting};
+use crate::router::tenants::{Directory, Listing, Probes, TenantRouting};
 use crate::service::alerts::writer::SharedAlertWriter;
 use crate::service::state::node_state::NodeState;
 use crate::service::state::served::{PipeCounts, ServedPage, ServedRoster, ServedTenant};
@@ -19,7 +19,7 @@ use crate::tenant_counts::TenantCounts;
 use core::time::Duration;
 use nearstate_store::host::world;
 use nearstate_store::{Doorbell, TenantId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
@@ -33,23 +33,33 @@ const FIRST_TRIES: usize = 5;
 pub(crate) struct TenantPipe {
     pub(crate) errands: Arc<Errands>,
     pub(crate) bell: Arc<Doorbell>,
-    pub(crate) maker: RealmMaker,
+    pub(crate) maker: TenantChainMaker,
 }
 
 /// A tenant that a packet thread adds or replaces.
 struct Put {
     id: TenantId,
-    routing: TenantRouting,
+    /// `None` if only its cached flows end.
+    routing: Option<TenantRouting>,
     counts: Arc<TenantCounts>,
     /// `None` if only its router changes.
-    realm: Option<(Box<Realm>, CacheTag)>,
+    parts: Option<(Box<TenantChain>, CacheTag)>,
+}
+
+/// A tenant that all packet threads must change.
+struct Changed<'a> {
+    page: &'a ServedPage,
+    /// Whether its router changes.
+    is_new: bool,
+    /// The new tag of its cached flows.
+    tag: Option<CacheTag>,
 }
 
 /// All that one packet thread changes between two bursts.
 struct Update {
     directory: Arc<Directory>,
     own: Arc<TenantCounts>,
-    seats: Option<SharedSeats>,
+    buffers: Option<SharedPassBuffers>,
     retag: Option<(Vec<(TenantId, CacheTag)>, EmptyCache)>,
     removed: Vec<TenantId>,
     puts: Vec<Put>,
@@ -58,18 +68,20 @@ struct Update {
 impl Update {
     /// Returns what another thread should free.
     fn apply(self, Edge { router, pipe, pool, .. }: &mut Edge<'_>) -> impl Send + use<> {
-        let Self { directory, own, seats, mut retag, removed, puts } = self;
+        let Self { directory, own, buffers, mut retag, removed, puts } = self;
         pipe.serve_tenants(&own);
         router.set_directory(directory, &own);
-        seats.into_iter().for_each(|seats| pipe.set_seats(seats));
+        buffers.into_iter().for_each(|buffers| pipe.set_pass_buffers(buffers));
         for id in removed {
             router.remove_tenant(id);
-            pipe.remove_realm(id);
+            pipe.remove_tenant(id);
         }
         retag.iter_mut().for_each(|(tags, empty)| pipe.retag(tags, empty));
-        let put = |Put { id, routing, counts, realm }| {
-            let former = realm.and_then(|(realm, tag)| pipe.put_realm(realm, tag));
-            router.put_tenant(id, routing, counts, pool);
+        let put = |Put { id, routing, counts, parts }| {
+            let former = parts.and_then(|(parts, tag)| pipe.put_tenant(parts, tag));
+            if let Some(routing) = routing {
+                router.put_tenant(id, routing, counts, pool);
+            }
             former
         };
         (puts.into_iter().filter_map(put).collect::<Vec<_>>(), retag)
@@ -88,7 +100,9 @@ pub(crate) struct Follower {
     /// The node's layout that the served tenants are made for.
     layout: Option<Arc<Layout>>,
     last_tag: u16,
-    has_seats: bool,
+    has_pass_buffers: bool,
+    /// Set by the first tenant with health checks.
+    probe_lanes: Option<Arc<SessionLanes>>,
 }
 
 impl Follower {
@@ -125,12 +139,14 @@ impl Follower {
     pub(super) async fn run(&mut self, state: &NodeState) {
         let mut rosters = state.tenants.roster.subscribe();
         let mut layouts = state.routing().map(|routing| routing.follow_layout());
+        let mut stale = state.stale_flows.of_further.subscribe();
         loop {
             self.catch_up(state).await;
             let new_layout =
                 futures::future::OptionFuture::from(layouts.as_mut().map(|it| it.changed()));
             tokio::select! {
                 _ = rosters.changed() => {}
+                _ = stale.changed() => {}
                 Some(_) = new_layout => {}
             }
         }
@@ -139,7 +155,7 @@ impl Follower {
     /// Lets the packet threads serve the newest roster that the node knows.
     pub(crate) async fn catch_up(&mut self, state: &NodeState) {
         let (roster, before) = (state.tenants.roster(), state.served().roster);
-        let Some(layout) = state.routing().map(|routing| routing.layout()) else {
+        let Some(routing) = state.routing() else {
             let problem = |name: &Arc<str>| (name.clone(), "the node has no [router]".to_owned());
             let problems =
                 roster.tenants.keys().chain([&DEFAULT_TENANT.into()]).map(problem).collect();
@@ -147,8 +163,11 @@ impl Follower {
                 ServedRoster { revision: roster.revision, problems, ..ServedRoster::default() };
             return state.publish(|all| all.roster = Arc::new(served));
         };
+        let (layout, stale) = (routing.layout(), state.stale_flows.take_further());
         let has_layout = self.layout.as_ref().is_some_and(|it| Arc::ptr_eq(it, &layout));
-        if roster.revision == 0 || roster.revision == before.revision && has_layout {
+        if roster.revision == 0
+            || roster.revision == before.revision && has_layout && stale.is_empty()
+        {
             return;
         }
         // A removed customer's router must still carry the last messages to its peers.
@@ -158,11 +177,15 @@ impl Follower {
                 && !roster.unreadable.contains_key(name)
         };
         state.edge.until_closed(is_removed).await;
+        let mut services = roster.tenants.values().flat_map(|it| it.file.chain.services());
+        if services.any(|service| service.check.is_some()) {
+            self.probe_lanes = routing.probe_lanes().cloned();
+        }
         let (mut next, steering) = (self.clone(), steering_of(state));
         let planned = world::compute(async move {
             next.build(&roster, steering);
             let served = next.serve(&roster, &before, layout);
-            let updates = next.updates(&before, &served);
+            let updates = next.updates(&before, &served, &stale);
             (next, served, updates)
         });
         let Ok((next, served, updates)) = planned.await else { return };
@@ -222,11 +245,13 @@ impl Follower {
                 Some(old) => old.clone(),
                 None => {
                     let former = old.map(|old| &*old.routing.layout);
+                    let mut treatment = Treatment::of(&tenant.file);
+                    treatment.probes = Probes::of(made.services(), self.probe_lanes.as_ref());
                     let routing = TenantRouting {
                         layout: Arc::new(layout.of_tenant(&tenant.file.router(), former)),
                         addresses: chain.router_addresses(),
                         topology: chain.topology(),
-                        treatment: Treatment::of(&tenant.file),
+                        treatment,
                     };
                     let counts = old
                         .map_or_else(|| PipeCounts::new(self.pipes.len()), |it| it.counts.clone());
@@ -254,8 +279,13 @@ impl Follower {
         served
     }
 
-    /// Returns what each packet thread must change.
-    fn updates(&mut self, before: &ServedRoster, served: &ServedRoster) -> Vec<Update> {
+    /// Returns what each packet thread must change. The `stale` tenants lose their cached flows.
+    fn updates(
+        &mut self,
+        before: &ServedRoster,
+        served: &ServedRoster,
+        stale: &BTreeSet<TenantId>,
+    ) -> Vec<Update> {
         let old: BTreeMap<_, _> = before.tenants.values().map(|it| (it.tenant.id(), it)).collect();
         let is_gone = |(name, old): &(&Arc<str>, &Arc<ServedPage>)| {
             served.tenants.get(*name).is_none_or(|new| new.tenant.id() != old.tenant.id())
@@ -273,27 +303,37 @@ impl Follower {
         let mut changed = Vec::new();
         for new in served.tenants.values() {
             let old = old.get(&new.tenant.id());
-            if old.is_none_or(|old| !Arc::ptr_eq(old, new)) {
-                let has_chain =
-                    old.is_some_and(|old| Arc::ptr_eq(&old.served.chain, &new.served.chain));
-                changed.push((new, (!has_chain).then(&mut next_tag)));
+            let is_new = old.is_none_or(|old| !Arc::ptr_eq(old, new));
+            let keeps_flows = !stale.contains(&new.tenant.id())
+                && old.is_some_and(|old| Arc::ptr_eq(&old.served.chain, &new.served.chain));
+            if is_new || !keeps_flows {
+                changed.push(Changed {
+                    page: new,
+                    is_new,
+                    tag: (!keeps_flows).then(&mut next_tag),
+                });
             }
         }
-        let needs_seats = !self.has_seats
-            && changed.iter().any(|it| it.0.served.chain.chain().program().is_some());
-        self.has_seats |= needs_seats;
+        let needs_pass_buffers = !self.has_pass_buffers
+            && changed.iter().any(|it| it.page.served.chain.chain().program().is_some());
+        self.has_pass_buffers |= needs_pass_buffers;
         let directory =
             Arc::new(self.layout.as_ref().map(|own| directory_of(served, own)).unwrap_or_default());
         let update = |(at, TenantPipe { maker, .. }): (usize, &TenantPipe)| {
-            let put = |(it, tag): &(&Arc<ServedPage>, Option<CacheTag>)| {
+            let put = |Changed { page: it, is_new, tag }: &Changed<'_>| {
                 let counts = it.counts.0[at].clone();
-                let realm = tag.map(|tag| (maker.realm(&it.served.chain, counts.clone()), tag));
-                Put { id: it.tenant.id(), routing: it.routing.clone(), counts, realm }
+                let parts = tag.map(|tag| (maker.make(&it.served.chain, counts.clone()), tag));
+                Put {
+                    id: it.tenant.id(),
+                    routing: is_new.then(|| it.routing.clone()),
+                    counts,
+                    parts,
+                }
             };
             Update {
                 directory: directory.clone(),
                 own: served.own.0[at].clone(),
-                seats: needs_seats.then(|| maker.seats()),
+                buffers: needs_pass_buffers.then(|| maker.buffers()),
                 retag: retag.clone().map(|tags| (tags, maker.empty_cache())),
                 removed: removed.clone(),
                 puts: changed.iter().map(put).collect(),

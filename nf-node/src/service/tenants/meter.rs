@@ -145,7 +145,7 @@ impl Books {
     }
 }
 
-/// Returns what the kernel path has forwarded. It serves only the cluster's own chain.
+/// Returns what the kernel path has forwarded for `default`. Other tenants' counters have theirs.
 pub(super) fn kernel_usage(state: &NodeState) -> Usage {
     state.pipes.get().map(|pipes| pipes.kernel.counts().usage).unwrap_or_default()
 }

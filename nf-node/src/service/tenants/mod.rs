@@ -9,6 +9,7 @@ mod edge_changes;
 mod edge_status;
 mod follower;
 mod meter;
+mod rollback;
 mod room;
 mod shares;
 mod status;
@@ -40,6 +41,7 @@ pub(crate) async fn run(state: &NodeState, follower: &mut Follower, meter: &Mete
         () = follower.run(state) => {}
         () = terms_keeper::run(state) => {}
         () = shares::run(state) => {}
+        () = rollback::run(state) => {}
         () = meter.run(state) => {}
     }
 }
@@ -87,6 +89,10 @@ pub(crate) async fn answer(
         }
         TenantQuestion::RemoveTenant { name } => {
             TenantAnswer::TenantChanged(changes::remove(state, name, None).await?)
+        }
+        TenantQuestion::ConfirmTenant { name, deadline_ms, is_by_tenant } => {
+            let outcome = rollback::confirm(state, name, deadline_ms, is_by_tenant).await?;
+            TenantAnswer::TenantChanged(outcome)
         }
         TenantQuestion::ApplyEdge(change) => {
             TenantAnswer::TenantChanged(edge_changes::apply(state, change, is_durable).await?)

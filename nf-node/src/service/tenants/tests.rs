@@ -57,6 +57,7 @@ impl Cluster {
             closing: &[],
             capacity: 1000,
             now_s: 5,
+            level: 3,
             own: &Default::default(),
             failover_ms: 800,
         })
@@ -82,6 +83,23 @@ impl Cluster {
         let mut cluster = Self::default();
         cluster.apply(&file("acme", 100, "203.0.113.8/31"), None).unwrap();
         cluster
+    }
+}
+
+#[test]
+fn as_many_tenants_fit_as_the_room_says() {
+    for slots in [1, 2, 4] {
+        let mut cluster = Cluster::default();
+        let large = file("large", 100, "203.0.113.100").replace("400", "700");
+        cluster.apply(&format!("slots = 1\n{large}"), None).unwrap();
+        let small = |at: u16| {
+            let file = file(&format!("t{at}"), 10 + at, &format!("203.0.113.{at}"));
+            format!("slots = {slots}\n{}", file.replace("400", "120"))
+        };
+        let change = TenantChange { document: small(1), ..TenantChange::default() };
+        let room = cluster.around(|it| it.admit(&change)).unwrap().room.unwrap();
+        let fitting = (1..).take_while(|at| cluster.apply(&small(*at), None).is_ok()).count();
+        assert_eq!(room.tenants + 1, fitting as u64, "with {slots} slots");
     }
 }
 

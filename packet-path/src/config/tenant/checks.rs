@@ -1,13 +1,13 @@
 //! Checks the file of a tenant by itself, and its chain against what the operator allows.
 
+use super::abilities::{ABILITIES, CHECKED_BACKENDS_MAX, PROBES_PER_S_MAX, Support};
 use super::{DEFAULT_TENANT, Grant, TenantError, TenantFile};
 use crate::config::address_plan::{NAT_POOL, NAT64_POOL, section};
-use crate::config::chain::{ChainConfig, Remote};
+use crate::config::chain::ChainConfig;
 use crate::config::edge::check_customer;
 use crate::config::router::{Named, PortNames, is_name};
 use crate::extension::registry::listable;
 use crate::nf::maglev::TABLE_SIZE;
-use crate::nf::timeouts::Timeouts;
 use crate::packet::prefix::Prefix;
 use core::net::IpAddr;
 
@@ -115,20 +115,11 @@ impl TenantFile {
                 .into()
         })?;
         chain.check_sections()?;
-        let checked = chain.services().iter().position(|service| service.check.is_some());
-        let seen_within_ms = Timeouts::default().seen_within_ms;
-        for (key, is_used) in [
-            ("tenant".to_owned(), chain.tenant != 0),
-            ("remote".to_owned(), chain.remote != Remote::Read),
-            ("detours".to_owned(), chain.detours),
-            ("uplink".to_owned(), !chain.uplinks.is_empty()),
-            ("timeouts.seen_within_ms".to_owned(), chain.timeouts.seen_within_ms != seen_within_ms),
-            (format!("load_balancer.service.{}.check", checked.unwrap_or(0)), checked.is_some()),
-        ] {
-            require(!is_used, &format!("chain.{key}"), || {
-                "exists only for the cluster's own chain: remove it".into()
-            })?;
+        let mut lacking = ABILITIES.iter().filter(|it| matches!(it.support, Support::No(_)));
+        if let Some(key) = lacking.find_map(|it| it.conflict_in(self)) {
+            require(false, key, || "exists only for the cluster's own chain: remove it".into())?;
         }
+        check_probes(chain)?;
         require(chain.services().len() <= SERVICES_MAX, "chain.load_balancer.service", || {
             format!("stands more than {SERVICES_MAX} times")
         })?;
@@ -170,6 +161,27 @@ impl TenantFile {
         // Without the keys, a tenant keeps what its chain had when the operator last wrote it.
         grant.check(&self.chain)
     }
+}
+
+/// Keeps the health checks of one tenant from taking the thread that all tenants share.
+fn check_probes(chain: &ChainConfig) -> Result<(), TenantError> {
+    let (mut backends, mut per_s) = (0, 0.0);
+    for (at, service) in chain.services().iter().enumerate() {
+        let Some(check) = &service.check else { continue };
+        backends += service.backends.len();
+        per_s += service.backends.len() as f64 * 1000.0 / f64::from(check.interval_ms.max(1));
+        let key = format!("chain.load_balancer.service.{at}.check");
+        require(backends <= CHECKED_BACKENDS_MAX, &key, || {
+            format!("makes {backends} checked backends: a tenant may have {CHECKED_BACKENDS_MAX}")
+        })?;
+        require(per_s <= PROBES_PER_S_MAX.into(), &key, || {
+            format!(
+                "makes {per_s:.0} probes a second, and a tenant may have {PROBES_PER_S_MAX}: raise \
+                 `interval_ms`"
+            )
+        })?;
+    }
+    Ok(())
 }
 
 impl Grant {

@@ -3,6 +3,8 @@
 //! The operator writes all of it. The tenant itself may change only `[chain]`, within its
 //! [`Grant`]. This folder is pure.
 
+#[doc(hidden)]
+pub mod abilities;
 mod checks;
 mod filters;
 mod roster;
@@ -12,7 +14,7 @@ mod tests;
 pub use checks::{addresses_in, covers, require};
 pub use filters::{AccessList, Policer};
 pub use roster::{EDGE_PAGE, INDEX, Index, TENANTS};
-pub use roster::{Grant, NatRow, Roster, Tenant, TenantRecord, TenantVersion};
+pub use roster::{Grant, NatRow, Rollback, Roster, Tenant, TenantRecord, TenantVersion};
 
 use crate::config::chain::{ChainConfig, ChainConfigError};
 use crate::config::edge::{EdgeFile, EdgePeer, PEER_TABLE, VPN_TABLE, VpnConfig};
@@ -204,6 +206,13 @@ impl TenantFile {
         chain.read_files(own)?;
         let texts = chain.files().filter_map(|it| Some((it.path(), it.content()?.text())));
         Ok(texts.map(|(path, text)| (path.to_owned(), text.to_owned())).collect())
+    }
+
+    /// Whether the text of a file names its quota of entries.
+    #[doc(hidden)]
+    pub fn names_entries(text: &str) -> bool {
+        let table = text.trim_start_matches('\u{feff}').parse::<toml::Table>().unwrap_or_default();
+        table.get("quota").is_some_and(|quota| quota.get("entries").is_some())
     }
 
     /// Gives the chain its files.

@@ -80,6 +80,9 @@ pub struct TenantVersion {
     #[doc(hidden)]
     #[serde(skip_serializing_if = "core::ops::Not::not")]
     pub keeps_tenants_chain: bool,
+    /// The earlier version that it has brought back, by an undo or a rollback.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restores: Option<u64>,
     /// The reason that came with it.
     pub note: String,
     /// The text.
@@ -100,6 +103,42 @@ impl TenantVersion {
         let page = pages.get(&Self::history_key(tenant));
         page.and_then(|page| serde_json::from_str(&page.text).ok()).unwrap_or_default()
     }
+
+    /// Returns the version that an undo brings back. A second undo goes one change further back.
+    #[must_use]
+    pub fn before_last_change(history: &[Self]) -> Option<&Self> {
+        let numbered = |number: u64| history.iter().find(|it| it.number == number);
+        let mut last = history.last()?;
+        while let Some(restored) = last.restores.filter(|number| *number < last.number) {
+            last = numbered(restored)?;
+        }
+        numbered(last.number.checked_sub(1)?)
+    }
+}
+
+/// The file that returns unless a change is confirmed in time. It needs level 3.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct Rollback {
+    /// The number of its version.
+    pub restores: u64,
+    /// When it returns, in milliseconds since 1970.
+    pub deadline_ms: u64,
+    /// Whether the tenant has made the change. It cannot decide on one of the operator.
+    pub is_by_tenant: bool,
+    /// Its text, with the later changes of sets.
+    pub document: String,
+    /// The files that it names and the present version lacks, or has with another content.
+    pub files: BTreeMap<String, String>,
+    /// What the operator had granted. The text alone may grant less.
+    #[doc(hidden)]
+    pub grant: Grant,
+    #[doc(hidden)]
+    pub reserved_entries: Option<u32>,
+    /// Whether the tenant had written that chain.
+    #[doc(hidden)]
+    pub has_own_chain: bool,
 }
 
 /// A tenant as its page has it.
@@ -130,6 +169,17 @@ pub struct TenantRecord {
     /// The labels that lead to it from its VPN: for IPv4, and for IPv6.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub labels: Option<[Label; 2]>,
+    /// The reserved part of its entries, if that is not all. It needs level 3.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reserved_entries: Option<u32>,
+    /// What returns unless the last change is confirmed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rollback: Option<Rollback>,
+    /// Names the last confirmed change, so that a repeated confirmation succeeds.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub confirmed_deadline_ms: Option<u64>,
 }
 
 /// A tenant with its parsed file.
@@ -184,6 +234,12 @@ impl Tenant {
     #[must_use]
     pub const fn entries(&self) -> u32 {
         if self.record.grant.functions.is_empty() { 0 } else { self.file.quota.entries }
+    }
+
+    /// Returns the part of these entries that no other tenant can take.
+    #[must_use]
+    pub fn reserved_entries(&self) -> u32 {
+        self.record.reserved_entries.unwrap_or(u32::MAX).min(self.entries())
     }
 
     /// Returns the external addresses that are its alone: the granted and the closing ones.

@@ -2,7 +2,7 @@
 
 use super::Call;
 use crate::extension::halt::{Cause, Halt};
-use crate::extension::workshop::{Local, Waiting};
+use crate::extension::locals::{Local, Waiting};
 use crate::nf::Changes;
 use crate::outbox::Outbox;
 use crate::verdict::DropReason;
@@ -22,28 +22,28 @@ impl<'a> Call<'a> {
         work: impl FnOnce(&mut Self, &mut L) -> T,
     ) -> Option<T> {
         let number = usize::from(self.running.number);
-        let mut local = self.desk.reader.workshop()?.locals[number].take()?;
+        let mut local = self.output.reader.local_memory()?.locals[number].take()?;
         let any: &mut dyn Any = &mut *local;
         let result = any.downcast_mut().map(|local| work(self, local));
-        self.desk.reader.workshop()?.locals[number] = Some(local);
+        self.output.reader.local_memory()?.locals[number] = Some(local);
         result
     }
 
     /// Returns a number that no call on any node has returned, except by a chance of one in 2^64.
     pub fn unique(&mut self) -> u64 {
-        let drawn = self.desk.reader.workshop().map_or(0, |it| splitmix64(&mut it.uniques));
-        mix(drawn ^ self.scene.now.0)
+        let drawn = self.output.reader.local_memory().map_or(0, |it| splitmix64(&mut it.uniques));
+        mix(drawn ^ self.input.now.0)
     }
 
     /// Requests bytes of a large value for [`crate::extension::PacketFunction::loaded`]. The
     /// packet then passes the chain again.
     pub fn load(&mut self, request: &LargeRequest) -> Halt {
-        let lasting = &mut self.desk.pass.lasting;
+        let lasting = &mut self.output.pass.lasting;
         if self.must_wait || lasting.loads >= LOADS_MAX {
             return DropReason::Contention.into();
         }
         (lasting.loads, lasting.loader) = (lasting.loads + 1, Some(self.running.number));
-        self.desk.reader.load(request);
+        self.output.reader.load(request);
         self.wait()
     }
 
@@ -54,13 +54,13 @@ impl<'a> Call<'a> {
         fill: impl FnOnce(&mut Changes, &mut LargeEdit),
     ) -> Halt {
         self.begin_commit(slot, true);
-        let Some(workshop) = self.desk.reader.workshop() else {
+        let Some(local_memory) = self.output.reader.local_memory() else {
             return DropReason::StoreRefused.into();
         };
-        workshop.edit.reset();
-        fill(self.desk.changes, &mut workshop.edit);
-        if let Some(own) = &mut self.desk.pass.own_commit {
-            own.has_edit = !workshop.edit.is_empty();
+        local_memory.edit.reset();
+        fill(self.output.changes, &mut local_memory.edit);
+        if let Some(own) = &mut self.output.pass.own_commit {
+            own.has_edit = !local_memory.edit.is_empty();
         }
         Halt(Cause::Commit)
     }
@@ -69,7 +69,7 @@ impl<'a> Call<'a> {
     /// this key. One more such transaction would fail.
     #[must_use]
     pub fn is_being_changed(&self, key: &Key) -> bool {
-        self.scene.surroundings.is_being_changed(key)
+        self.input.surroundings.is_being_changed(key)
     }
 
     /// Lets the packet pass the chain again in a moment. After 2 s of that it is dropped.
@@ -81,24 +81,24 @@ impl<'a> Call<'a> {
     /// Returns the data of the segments behind the frame: see [`Call::tail`].
     #[must_use]
     pub fn tail_payload(&self) -> &'a [u8] {
-        self.scene.surroundings.tail_payload()
+        self.input.surroundings.tail_payload()
     }
 
     /// Returns the packets that wait for this one, in their order. A function may commit their
     /// changes too, so that they find them done. Nearly all are of the same flow.
     pub fn waiting(&self) -> impl Iterator<Item = Waiting<'a>> + use<'a> {
-        let pipe = self.scene.surroundings;
+        let pipe = self.input.surroundings;
         core::iter::successors(pipe.waiting(None), |before| pipe.waiting(Some(before.place)))
     }
 
     /// Whether the packet is a fragment.
     #[must_use]
     pub const fn is_fragment(&self) -> bool {
-        self.scene.is_fragment
+        self.input.is_fragment
     }
 
     /// Returns the pipe's way to the node's file of alerts.
     pub(crate) fn alerts(&self) -> Option<&'a Outbox> {
-        self.scene.surroundings.alerts()
+        self.input.surroundings.alerts()
     }
 }

@@ -23,7 +23,7 @@ pub enum ProbeFailure {
     Status(u16),
     /// The answer is no HTTP, or lacks the expected bytes.
     WrongAnswer,
-    /// The node's own host has no route to the backend.
+    /// The node's own host, or the router of a tenant, has no route to the backend.
     NoRoute,
     /// The node's own host has refused a socket or a packet.
     NoSocket,

@@ -214,7 +214,8 @@ impl Request<'_> {
         if old.is_some_and(|old| Choice::decode(&old.value).to == backend) {
             return call.inner();
         }
-        call.remark(|| format!("{} chooses backend {backend}", self.policy.method.name()));
+        let method = self.policy.method;
+        call.remark(|| format!("the load balancer chooses backend {backend} by {}", method.name()));
         let revision = self.table.standings[number].health().revision;
         let chosen =
             Chosen { backend, segment: self.segment, epoch: self.balancer.epoch(), revision };

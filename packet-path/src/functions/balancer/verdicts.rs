@@ -5,17 +5,29 @@
 use super::findings::{Finding, ProbeFailure};
 use crate::chain::Chain;
 use crate::config::chain::{BackendConfig, ServiceConfig, WhenAllDown};
+use crate::frame::Mark;
 use crate::nf::load_balancer::standing::{Health, Standing};
 use core::fmt;
 use core::net::SocketAddr;
 use nearstate_placement::steering::ip_protocol::Named;
 use nearstate_placement::system::records::{RecordChange, Records};
-use nearstate_store::Endpoint;
+use nearstate_store::mutant::AnyMutant;
+use nearstate_store::{Endpoint, TenantId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The beginning of the records' keys. A cluster that starts with a backup probes anew.
 const PREFIX: &str = "transient/backend-down/";
+/// The same for further tenants, from level 3 on. The tenant's id and a slash follow.
+const TENANTS_PREFIX: &str = "transient/tenant-backend-down/";
+
+fn prefix_of(tenant: TenantId) -> String {
+    match tenant {
+        Mark::CLUSTER => PREFIX.to_owned(),
+        _ if AnyMutant::VerdictWithoutTenant.is_present() => format!("{TENANTS_PREFIX}1/"),
+        TenantId(id) => format!("{TENANTS_PREFIX}{id}/"),
+    }
+}
 
 /// Names a backend of a service. As text it is `6/203.0.113.80:443/10.0.0.11:8443`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -64,7 +76,20 @@ impl BackendId {
         verdict: Finding,
         now_s: u64,
     ) -> RecordChange {
-        let key = format!("{PREFIX}{}", String::from(self));
+        self.judge_in(Mark::CLUSTER, change, known, verdict, now_s)
+    }
+
+    /// Does [`Self::judge`] for the backend of a tenant. The id 0 stands for `default`.
+    #[doc(hidden)]
+    pub fn judge_in(
+        self,
+        tenant: TenantId,
+        change: RecordChange,
+        known: &Records,
+        verdict: Finding,
+        now_s: u64,
+    ) -> RecordChange {
+        let key = prefix_of(tenant) + &String::from(self);
         let change = change.expect(&key, known.revision_of(&key));
         match verdict {
             Ok(()) => change.delete(key),
@@ -113,10 +138,26 @@ pub struct Verdicts {
 }
 
 impl Verdicts {
-    /// Reads the verdicts.
+    /// Reads the verdicts on the backends of the cluster's own chain.
     #[must_use]
     pub fn read(records: &Records) -> Self {
-        let all = records.under(PREFIX);
+        Self::of_tenant(records, Mark::CLUSTER)
+    }
+
+    /// Returns the backends of all further tenants that are down.
+    #[doc(hidden)]
+    pub fn of_further_tenants(records: &Records) -> impl Iterator<Item = (TenantId, BackendId)> {
+        records.under::<Outage>(TENANTS_PREFIX).filter_map(|(name, _)| {
+            let (id, backend) = name.split_once('/')?;
+            Some((TenantId(id.parse().ok()?), BackendId::parse(backend)?))
+        })
+    }
+
+    /// Reads the verdicts on the backends of a tenant. The id 0 stands for `default`.
+    #[doc(hidden)]
+    pub fn of_tenant(records: &Records, tenant: TenantId) -> Self {
+        let prefix = prefix_of(tenant);
+        let all = records.under(&prefix);
         let down = all.filter_map(|(name, outage)| Some((BackendId::parse(name)?, outage)));
         Self { revision: records.revision(), down: down.collect() }
     }
@@ -154,5 +195,36 @@ impl Verdicts {
         healths.sort_by_key(|(_, health)| health.is_avoided);
         healths.into_iter().for_each(|(standing, health)| standing.set_health(health));
         avoided
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Customers in VPNs may have equal services with equal backends.
+    fn keeps_verdicts_apart() -> bool {
+        let backend = BackendId::parse("6/192.0.2.1:80/10.0.0.2:80").unwrap();
+        let mut records = Records::default();
+        let refused = Err(ProbeFailure::Refused);
+        let change = backend.judge_in(TenantId(12), RecordChange::new(), &records, refused, 7);
+        records.apply(&change).unwrap();
+        let is_down = |id| Verdicts::of_tenant(&records, TenantId(id)).down.contains_key(&backend);
+        [0, 1, 12, 120].map(is_down) == [false, false, true, false]
+            && Verdicts::of_further_tenants(&records).eq([(TenantId(12), backend)])
+    }
+
+    #[test]
+    fn a_verdict_holds_only_for_its_tenant() {
+        assert!(keeps_verdicts_apart());
+    }
+
+    #[test]
+    #[cfg(debug_assertions)]
+    fn the_mutant_with_verdicts_without_tenants_is_found() {
+        AnyMutant::set(Some(AnyMutant::VerdictWithoutTenant));
+        let is_right = keeps_verdicts_apart();
+        AnyMutant::set(None);
+        assert!(!is_right);
     }
 }

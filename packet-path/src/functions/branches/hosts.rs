@@ -13,12 +13,12 @@ pub(crate) const UDP: u8 = 17;
 
 /// Packets on one side of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Way {
+pub(crate) struct Traffic {
     pub(crate) side: Side,
     pub(crate) tuple: FlowTuple,
 }
 
-impl Way {
+impl Traffic {
     /// Hosts in 10/8 and fd00::/8 are inside.
     pub(crate) fn new(protocol: u8, from: &str, to: &str) -> Self {
         let is_inside = from.starts_with("10.") || from.starts_with("[fd");
@@ -40,13 +40,13 @@ impl Way {
 }
 
 /// How a packet leaves, or why it is dropped.
-pub(crate) type Arrival = Result<Way, &'static str>;
+pub(crate) type Arrival = Result<Traffic, &'static str>;
 
 pub(crate) fn arrival(fate: &Fate) -> Arrival {
     match fate {
         Fate::Left(side, frame) => {
             let parsed = parse(frame).or_else(|_| parse_fragment(frame).map(|it| it.parsed));
-            Ok(Way { side: *side, tuple: parsed.unwrap().tuple })
+            Ok(Traffic { side: *side, tuple: parsed.unwrap().tuple })
         }
         Fate::Dropped(reason) | Fate::Rejected(reason, _) => Err(reason),
     }
@@ -71,19 +71,19 @@ impl Hosts {
         arrival(&self.cluster.send(node, side, frame))
     }
 
-    pub(crate) fn send(&mut self, way: Way, flags: u8) -> Arrival {
+    pub(crate) fn send(&mut self, way: Traffic, flags: u8) -> Arrival {
         self.send_frame(way.side, &way.packet(flags).build())
     }
 
     /// Sends an ICMP error about a packet of the opposite direction. For IPv4.
-    pub(crate) fn send_error(&mut self, way: Way) -> Arrival {
+    pub(crate) fn send_error(&mut self, way: Traffic) -> Arrival {
         let quoted = way.reversed().packet(ACK).build();
         let error = PacketBuilder::icmp_error(way.tuple.source, (3, 3), &quoted);
         self.send_frame(way.side, &error.build())
     }
 
     /// Sends a packet in two fragments, which must leave alike.
-    pub(crate) fn send_fragments(&mut self, way: Way) -> Arrival {
+    pub(crate) fn send_fragments(&mut self, way: Traffic) -> Arrival {
         let whole = way.packet(ACK).ident(self.roll(1 << 16) as u16).payload(&[7; 64]).build();
         let fragments = cut(&whole, 1, &[4]);
         let first = self.send_frame(way.side, &fragments[0])?;
@@ -94,7 +94,7 @@ impl Hosts {
     }
 
     /// Opens a flow, and returns it as the server sees it. The answer must reach the client.
-    pub(crate) fn open(&mut self, way: Way) -> Arrival {
+    pub(crate) fn open(&mut self, way: Traffic) -> Arrival {
         let seen = self.send(way, SYN)?;
         assert_eq!(self.send(seen.reversed(), SYN | ACK), Ok(way.reversed()));
         self.talk(way, seen);
@@ -102,13 +102,13 @@ impl Hosts {
     }
 
     /// Checks both directions of an open flow.
-    pub(crate) fn talk(&mut self, way: Way, seen: Way) {
+    pub(crate) fn talk(&mut self, way: Traffic, seen: Traffic) {
         assert_eq!(self.send(way, ACK), Ok(seen));
         assert_eq!(self.send(seen.reversed(), ACK), Ok(way.reversed()));
     }
 
     /// Checks that the flow cache of a node takes both directions.
-    pub(crate) fn assert_cached(&mut self, way: Way, seen: Way) {
+    pub(crate) fn assert_cached(&mut self, way: Traffic, seen: Traffic) {
         for (sent, expected) in [(way, seen), (seen.reversed(), way.reversed())] {
             let hits = [(); 3].map(|()| {
                 let fate = self.cluster.send(0, sent.side, &sent.packet(ACK).build());

@@ -1,6 +1,6 @@
 //! A NAT and a balancer in one chain, and ranges of forwarded ports.
 
-use super::hosts::{Arrival, Hosts, TCP, UDP, Way, service, settings};
+use super::hosts::{Arrival, Hosts, TCP, Traffic, UDP, service, settings};
 use crate::config::address_plan::AddressPlan;
 use crate::config::chain::ChainConfig;
 use crate::config::cluster_document::ClusterDocument;
@@ -24,7 +24,7 @@ fn config(text: &str) -> ChainConfig {
 }
 
 /// Opens a flow, and sends random packets. Returns their fates, with the drawn port as 0.
-fn converse(hosts: &mut Hosts, way: Way, mut seed: u64) -> Vec<Arrival> {
+fn converse(hosts: &mut Hosts, way: Traffic, mut seed: u64) -> Vec<Arrival> {
     let Ok(seen) = hosts.open(way) else { return Vec::new() };
     let step = |_| {
         let dice = splitmix64(&mut seed) as usize;
@@ -69,7 +69,7 @@ fn each_branch_works_like_a_chain_of_its_own() {
             let own = Vec::from_iter(functions.split(' ').filter(|name| *name != other));
             let mut alone = Hosts::new(&settings(&own.join(" "), &services()));
             for way in
-                flows.iter().flat_map(|(from, to)| [TCP, UDP].map(|it| Way::new(it, from, to)))
+                flows.iter().flat_map(|(from, to)| [TCP, UDP].map(|it| Traffic::new(it, from, to)))
             {
                 seed += 1;
                 let expected = converse(&mut alone, way, seed);
@@ -87,7 +87,7 @@ fn hosts_behind_both_nats_reach_a_service() {
         ("[fd00::7]:4000", "[2001:db8:64::203.0.113.80]:80", "198.19.1.0"),
         ("10.0.0.7:4000", WEB, "203.0.113.80"),
     ] {
-        let seen = hosts.open(Way::new(TCP, from, to)).unwrap().tuple;
+        let seen = hosts.open(Traffic::new(TCP, from, to)).unwrap().tuple;
         assert_eq!((seen.source.ip().to_string(), seen.destination.port), (source.into(), 8080));
     }
 }
@@ -102,9 +102,9 @@ fn flows_of_a_nat_go_on_while_a_balancer_comes_and_goes() {
     let mut hosts = Hosts::new(&without);
     let ways = [("10.0.1.1:4000", "192.0.2.1:80"), ("192.0.2.1:4001", BACKENDS[0])];
     let open =
-        ways.map(|(from, to)| Way::new(TCP, from, to)).map(|it| (it, hosts.open(it).unwrap()));
+        ways.map(|(from, to)| Traffic::new(TCP, from, to)).map(|it| (it, hosts.open(it).unwrap()));
     hosts.cluster.apply(&with).unwrap();
-    let client = Way::new(TCP, "192.0.2.1:4000", WEB);
+    let client = Traffic::new(TCP, "192.0.2.1:4000", WEB);
     let balanced = hosts.open(client).unwrap();
     hosts.assert_cached(client, balanced);
     hosts.assert_cached(open[0].0, open[0].1);
@@ -118,7 +118,7 @@ fn flows_of_a_nat_go_on_while_a_balancer_comes_and_goes() {
 fn the_ftp_helper_takes_no_port_of_the_nat_for_an_inside_client_of_a_service() {
     let text = settings(ALL, &service("198.19.0.1:21", &["10.0.1.1:21"], ""));
     let mut hosts = Hosts::new(&text.replacen("[\"firewall\"", "['ftp', 'firewall'", 1));
-    let way = Way::new(TCP, "10.0.0.7:4000", "198.19.0.1:21");
+    let way = Traffic::new(TCP, "10.0.0.7:4000", "198.19.0.1:21");
     hosts.open(way).unwrap();
     let command = way.packet(ACK).seq(1).payload(b"PORT 10,0,0,7,200,1\r\n");
     hosts.cluster.send(0, way.side, &command.build());
@@ -129,7 +129,7 @@ fn the_ftp_helper_takes_no_port_of_the_nat_for_an_inside_client_of_a_service() {
 fn a_range_forwards_exactly_its_ports_and_the_pool_gives_out_none_of_them() {
     let mut hosts = Hosts::new(&settings(ALL, &services()));
     for (port, inside) in [(4999, None), (5000, Some(8000)), (5199, Some(8199)), (5200, None)] {
-        let seen = hosts.open(Way::new(UDP, "192.0.2.1:9", &format!("198.19.0.1:{port}")));
+        let seen = hosts.open(Traffic::new(UDP, "192.0.2.1:9", &format!("198.19.0.1:{port}")));
         assert_eq!(seen.ok().map(|seen| seen.tuple.destination.port), inside);
     }
     let pool = &hosts.cluster.chain().chain().pools()[0];

@@ -2,7 +2,7 @@
 
 use super::{ANSWER, CALL};
 use crate::extension::TestCluster;
-use crate::functions::branches::hosts::{Hosts, TCP, UDP, Way, service};
+use crate::functions::branches::hosts::{Hosts, TCP, Traffic, UDP, service};
 use crate::nf::test_store::{ACK, FIN, RST, SYN, end};
 
 const SERVER: &str = "10.0.0.5:80";
@@ -32,9 +32,9 @@ fn each_client_gets_its_answers_from_the_forward_that_it_has_called() {
         for (protocol, (port, forward)) in
             [TCP, UDP].into_iter().flat_map(|it| [it; 3]).zip((4000..).zip(FORWARDS.repeat(2)))
         {
-            let neighbour = Way::new(protocol, &format!("10.0.0.7:{port}"), forward);
+            let neighbour = Traffic::new(protocol, &format!("10.0.0.7:{port}"), forward);
             assert_eq!(hosts.open(neighbour).unwrap().tuple.destination, end(SERVER));
-            let way = Way::new(protocol, &format!("192.0.2.1:{port}"), forward);
+            let way = Traffic::new(protocol, &format!("192.0.2.1:{port}"), forward);
             let seen = hosts.open(way).unwrap();
             assert_eq!(
                 (seen.tuple.source, seen.tuple.destination),
@@ -47,7 +47,7 @@ fn each_client_gets_its_answers_from_the_forward_that_it_has_called() {
             }
             hosts.assert_cached(way, seen);
         }
-        let own = hosts.open(Way::new(UDP, SERVER, "192.0.2.9:53")).unwrap();
+        let own = hosts.open(Traffic::new(UDP, SERVER, "192.0.2.9:53")).unwrap();
         assert_eq!(own.tuple.source, end(FORWARDS[0]), "the server's own flows take the first");
     }
 }
@@ -55,7 +55,7 @@ fn each_client_gets_its_answers_from_the_forward_that_it_has_called() {
 #[test]
 fn an_open_connection_keeps_its_forward_and_a_closed_one_gives_it_up() {
     let mut hosts = Hosts::new(&settings("firewall nat", &FORWARDS));
-    let [first, second, _] = FORWARDS.map(|it| Way::new(TCP, "192.0.2.1:4000", it));
+    let [first, second, _] = FORWARDS.map(|it| Traffic::new(TCP, "192.0.2.1:4000", it));
     let seen = hosts.open(first).unwrap();
     for flags in [SYN, ACK, RST] {
         assert_eq!(hosts.send(second, flags), Err("forward-taken"));
@@ -66,7 +66,7 @@ fn an_open_connection_keeps_its_forward_and_a_closed_one_gives_it_up() {
     }
     assert_eq!(hosts.open(second), Ok(seen));
     for forward in FORWARDS {
-        hosts.open(Way::new(UDP, "192.0.2.1:4000", forward)).unwrap();
+        hosts.open(Traffic::new(UDP, "192.0.2.1:4000", forward)).unwrap();
     }
     assert_eq!([CALL, ANSWER].map(|kind| hosts.cluster.entries(kind).len()), [2, 2]);
 }
@@ -74,7 +74,7 @@ fn an_open_connection_keeps_its_forward_and_a_closed_one_gives_it_up() {
 #[test]
 fn a_further_forward_leaves_open_connections_alone() {
     let mut hosts = Hosts::new(&settings("firewall nat", &FORWARDS[..1]));
-    let way = Way::new(TCP, "192.0.2.1:4000", FORWARDS[0]);
+    let way = Traffic::new(TCP, "192.0.2.1:4000", FORWARDS[0]);
     let seen = hosts.open(way).unwrap();
     assert!(hosts.cluster.entries(CALL).is_empty());
     hosts.cluster.apply(&settings("firewall nat", &[FORWARDS[0], FORWARDS[2]])).unwrap();
@@ -90,7 +90,7 @@ fn a_forward_may_lie_inside_a_wider_mapping_but_not_across_its_end() {
     let mut hosts = Hosts::new(&with("{ external = '203.0.113.5', inside = '10.0.0.5' }"));
     for (port, forward) in [(4000, FORWARDS[0]), (4001, "203.0.113.5:80"), (4002, "203.0.113.5:22")]
     {
-        hosts.open(Way::new(TCP, &format!("192.0.2.1:{port}"), forward)).unwrap();
+        hosts.open(Traffic::new(TCP, &format!("192.0.2.1:{port}"), forward)).unwrap();
     }
     assert_eq!(hosts.cluster.entries(CALL).len(), 2);
     let range = |from, to| {

@@ -2,7 +2,7 @@
 
 use crate::counters::Event;
 use crate::extension::TestCluster;
-use crate::functions::branches::hosts::{Hosts, TCP, UDP, Way, arrival, service, settings};
+use crate::functions::branches::hosts::{Hosts, TCP, Traffic, UDP, arrival, service, settings};
 use crate::nf::state_key::{ALIAS_PORT, SOURCE_OF_CLIENT, SOURCE_PORT};
 use crate::nf::test_store::{ACK, FIN, RST, SYN, end};
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,24 +25,24 @@ fn backends_see_the_cluster_in_packets_errors_and_fragments_and_rules_see_the_cl
     for (functions, protocol) in CHAINS.into_iter().flat_map(|it| [(it, TCP), (it, UDP)]) {
         let mut hosts = Hosts::new(&with_sources(functions, "'10.0.0.1'"));
         for client in ["192.0.2.1:4000", "10.0.1.1:4000"] {
-            let way = Way::new(protocol, client, WEB);
+            let way = Traffic::new(protocol, client, WEB);
             let seen = hosts.open(way).unwrap();
             assert_eq!(seen.tuple.source.ip().to_string(), "10.0.0.1");
             for (sent, expected) in [(way, seen), (seen.reversed(), way.reversed())] {
                 assert_eq!(hosts.send_error(sent), Ok(expected));
                 assert_eq!(hosts.send_fragments(sent), Ok(expected));
             }
-            let stranger = Way::new(protocol, "10.0.1.9:8080", &seen.tuple.source.to_string());
+            let stranger = Traffic::new(protocol, "10.0.1.9:8080", &seen.tuple.source.to_string());
             assert_eq!(hosts.send(stranger, ACK), Err("no-state"));
         }
         for (client, to) in [("192.0.2.2:4000", WEB), ("[2001:db8:7::1]:4000", "[2001:db8::80]:80")]
         {
-            let way = Way::new(protocol, client, to);
+            let way = Traffic::new(protocol, client, to);
             let seen = hosts.open(way).unwrap();
             assert_ne!(seen.tuple.source, way.tuple.source);
             hosts.assert_cached(way, seen);
         }
-        let denied = hosts.send(Way::new(protocol, "192.0.2.66:4000", WEB), SYN);
+        let denied = hosts.send(Traffic::new(protocol, "192.0.2.66:4000", WEB), SYN);
         assert_eq!(denied.is_err(), functions.contains("firewall"));
         assert_eq!(entries(&hosts), [4 + usize::from(denied.is_ok()); 2]);
     }
@@ -53,8 +53,8 @@ fn backends_see_the_cluster_in_packets_errors_and_fragments_and_rules_see_the_cl
 fn each_source_has_one_holder_as_in_the_model() {
     let mut hosts = Hosts::new(&with_sources(CHAINS[0], "['10.0.0.1']"));
     let chain = hosts.cluster.chain().clone();
-    let slot = |way: &Way| chain.steering().slot(chain.chain().tenant(), way.side, &way.tuple);
-    let clients = (1..=u16::MAX).map(|port| Way::new(UDP, &format!("192.0.2.1:{port}"), WEB));
+    let slot = |way: &Traffic| chain.steering().slot(chain.chain().tenant(), way.side, &way.tuple);
+    let clients = (1..=u16::MAX).map(|port| Traffic::new(UDP, &format!("192.0.2.1:{port}"), WEB));
     let clients: Vec<_> = clients.filter(|way| slot(way).0 == 7).take(3900).collect();
     let mut holders = BTreeMap::new();
     let mut refused = 0;
@@ -84,7 +84,7 @@ fn each_source_has_one_holder_as_in_the_model() {
 
 #[test]
 fn a_port_costs_no_transaction_of_its_own_and_lives_as_long_as_its_connection() {
-    let way = Way::new(TCP, "192.0.2.1:4000", WEB);
+    let way = Traffic::new(TCP, "192.0.2.1:4000", WEB);
     let commits = [("[]", 0), ("'10.0.0.1'", 1)].map(|(sources, held)| {
         let mut hosts = Hosts::new(&with_sources(CHAINS[2], sources));
         let seen = hosts.open(way).unwrap();
@@ -103,7 +103,7 @@ fn a_port_costs_no_transaction_of_its_own_and_lives_as_long_as_its_connection() 
 fn open_flows_follow_changes_of_sources_and_backends() {
     let with = |sources| with_sources(CHAINS[2], sources);
     let mut hosts = Hosts::new(&with("[]"));
-    let [early, late] = [TCP, UDP].map(|protocol| Way::new(protocol, "192.0.2.1:4000", WEB));
+    let [early, late] = [TCP, UDP].map(|protocol| Traffic::new(protocol, "192.0.2.1:4000", WEB));
     let unchanged = hosts.open(early).unwrap();
     hosts.cluster.apply(&with("'10.0.0.1'")).unwrap();
     let seen = hosts.open(late).unwrap();
@@ -126,7 +126,8 @@ fn open_flows_follow_changes_of_sources_and_backends() {
 fn a_connection_of_a_removed_address_is_refused_and_its_reset_reaches_the_backend() {
     for functions in CHAINS {
         let mut hosts = Hosts::new(&with_sources(functions, "'10.0.0.1'"));
-        let [way, again] = [1, 2].map(|host| Way::new(TCP, &format!("192.0.2.{host}:4000"), WEB));
+        let [way, again] =
+            [1, 2].map(|host| Traffic::new(TCP, &format!("192.0.2.{host}:4000"), WEB));
         let [seen, _] = [way, again].map(|way| hosts.open(way).unwrap());
         hosts.cluster.apply(&with_sources(functions, "'10.0.0.2'")).unwrap();
         for way in [way, way, again] {
@@ -146,7 +147,7 @@ fn services_with_and_without_source_nat_share_a_backend() {
     let hiding = service(WEB, &[BACKEND], "source_nat = '10.0.0.1'\nmethod = 'least-connections'");
     let mut hosts = Hosts::new(&settings(CHAINS[2], &(hiding + &service(other, &[BACKEND], ""))));
     for (client, to) in [("192.0.2.1:4000", WEB), ("192.0.2.1:4001", other)] {
-        let way = Way::new(TCP, client, to);
+        let way = Traffic::new(TCP, client, to);
         let seen = hosts.open(way).unwrap();
         assert_eq!(seen.tuple.source == way.tuple.source, to == other);
         hosts.assert_cached(way, seen);
@@ -160,13 +161,14 @@ fn one_port_of_a_client_reaches_a_backend_through_two_services() {
     let services = hiding(WEB) + &hiding(others[0]) + &hiding(others[1]);
     for (functions, protocol) in CHAINS.into_iter().flat_map(|it| [(it, TCP), (it, UDP)]) {
         let mut hosts = Hosts::new(&settings(functions, &services));
-        let ways = [WEB, others[0], others[1]].map(|to| Way::new(protocol, "192.0.2.1:4000", to));
+        let ways =
+            [WEB, others[0], others[1]].map(|to| Traffic::new(protocol, "192.0.2.1:4000", to));
         let mut open = Vec::from(ways.map(|way| (way, hosts.open(way).unwrap())));
         hosts.assert_cached(open[0].0, open[0].1);
         // The client's kernel knows nothing of the aliases, and may use their ports.
         for (key, _) in hosts.cluster.entries(ALIAS_PORT) {
             for to in [key.ends().1.to_string(), WEB.to_owned()] {
-                let way = Way::new(protocol, &key.ends().0.to_string(), &to);
+                let way = Traffic::new(protocol, &key.ends().0.to_string(), &to);
                 open.push((way, hosts.open(way).unwrap()));
             }
         }
@@ -191,8 +193,8 @@ fn a_connection_keeps_its_alias_when_the_other_service_goes() {
     let hiding = |address| service(address, &[BACKEND], "source_nat = '10.0.0.1'");
     for functions in CHAINS {
         let mut hosts = Hosts::new(&settings(functions, &(hiding(WEB) + &hiding(other))));
-        hosts.open(Way::new(TCP, "192.0.2.1:4000", other)).unwrap();
-        let way = Way::new(TCP, "192.0.2.1:4000", WEB);
+        hosts.open(Traffic::new(TCP, "192.0.2.1:4000", other)).unwrap();
+        let way = Traffic::new(TCP, "192.0.2.1:4000", WEB);
         let seen = hosts.open(way).unwrap();
         hosts.cluster.apply(&settings(functions, &hiding(WEB))).unwrap();
         hosts.talk(way, seen);
@@ -205,8 +207,8 @@ fn a_cluster_below_level_3_gives_no_alias() {
     let hiding = |address| service(address, &[BACKEND], "source_nat = '10.0.0.1'");
     let mut hosts = Hosts::new(&settings(CHAINS[0], &(hiding(WEB) + &hiding(other))));
     hosts.cluster.chain().chain().set_level(2);
-    hosts.open(Way::new(TCP, "192.0.2.1:4000", WEB)).unwrap();
-    assert_eq!(hosts.send(Way::new(TCP, "192.0.2.1:4000", other), SYN), Err("backend-taken"));
+    hosts.open(Traffic::new(TCP, "192.0.2.1:4000", WEB)).unwrap();
+    assert_eq!(hosts.send(Traffic::new(TCP, "192.0.2.1:4000", other), SYN), Err("backend-taken"));
 }
 
 #[test]
@@ -215,9 +217,9 @@ fn limits_count_the_connections_of_each_client() {
                   name = 'web'\nmatch = 'in tcp'\nper = 'source'\nconnections = 1";
     let mut hosts = Hosts::new(&(with_sources(CHAINS[2], "'10.0.0.1'") + guards));
     let ways =
-        ["192.0.2.1:1", "192.0.2.2:1", "10.0.0.7:1"].map(|client| Way::new(TCP, client, WEB));
+        ["192.0.2.1:1", "192.0.2.2:1", "10.0.0.7:1"].map(|client| Traffic::new(TCP, client, WEB));
     let open = ways.map(|way| (way, hosts.open(way).unwrap()));
-    assert!(hosts.open(Way::new(TCP, "192.0.2.1:2", WEB)).is_err());
+    assert!(hosts.open(Traffic::new(TCP, "192.0.2.1:2", WEB)).is_err());
     hosts.cluster.advance_ms(300_000);
     open.into_iter().for_each(|(way, seen)| hosts.talk(way, seen));
     assert_eq!(entries(&hosts), [3; 2]);

@@ -7,7 +7,7 @@ use crate::counters::ExtraEvent;
 use crate::packet::PacketBuilder;
 use crate::packet::cutter::cut;
 use crate::packet::headers::ethernet::MacAddress;
-use crate::router::detours::{MemberAddress, Way};
+use crate::router::detours::{MemberAddress, OwnerRoute};
 use core::net::SocketAddr;
 use nearstate_placement::Side;
 use nearstate_store::{Endpoint, Time};
@@ -28,7 +28,7 @@ fn node(reader: Reader, chain: &str) -> Node {
 }
 
 fn set_way(node: &Node, until: Time) {
-    let way = Way { macs: [Some(OWNER), None], until };
+    let way = OwnerRoute { macs: [Some(OWNER), None], until };
     node.kernel.memory.detours.set_way(node.links.now, SHARD, way);
 }
 

@@ -13,4 +13,5 @@ mod long_frames;
 mod neighbours;
 pub(crate) mod node;
 pub(crate) mod talk;
+mod tenants;
 mod writer_rig;

@@ -213,7 +213,8 @@ impl Links {
         None
     }
 
-    fn transmit(&mut self, frame: Frame) {
+    fn transmit(&mut self, mut frame: Frame) {
+        self.router.to_wire(&mut frame).unwrap();
         if EthernetFrame::new_unchecked(frame.as_slice()).ether_type() != ethernet::TYPE_ARP {
             self.ends.push(Ok(Packet::of(&frame)));
         } else {

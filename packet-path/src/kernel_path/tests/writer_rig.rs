@@ -3,11 +3,12 @@
 use super::kernel::{Kernel, Reader};
 use super::node::{Packet, START};
 use super::talk::WARMING_MAX;
+use crate::frame::Mark;
 use crate::kernel_path::{FlowWriter, Reads, Sent};
 use crate::packet::PacketBuilder;
 use crate::packet::headers::ethernet::MacAddress;
-use crate::router::Hop;
 use crate::router::neighbours::Station;
+use crate::router::{Hop, Neighbour};
 use crate::tail::TailSize;
 use arrayvec::ArrayVec;
 use nearstate_placement::Side;
@@ -26,8 +27,8 @@ pub(super) fn datagram(number: u32) -> Packet {
 /// Returns the next hop with this number.
 pub(super) fn hop(number: u32) -> Hop {
     let [a, b, c, d] = number.to_be_bytes();
-    let station = Station::new(Side::Outside, Address::v4([a, b, c, d]));
-    Hop { station, mac: MacAddress([2, 0, a, b, c, d]), wire: Side::Outside.into(), mtu: 1500 }
+    let neighbour = Neighbour::of_node(Station::new(Side::Outside, Address::v4([a, b, c, d])));
+    Hop { neighbour, mac: MacAddress([2, 0, a, b, c, d]), wire: Side::Outside.into(), mtu: 1500 }
 }
 
 /// A writer with the decision that it gives to each flow.
@@ -47,7 +48,12 @@ impl Decider {
 
     /// Writes the line that turns `packet` into `translated`.
     pub(super) fn decide(&mut self, now: Time, packet: &Packet, translated: &Packet) {
-        let sent = Sent { frame: &packet.frame(), tail: TailSize::NONE, reads: self.reads.clone() };
+        let sent = Sent {
+            tenant: Mark::CLUSTER,
+            frame: &packet.frame(),
+            tail: TailSize::NONE,
+            reads: self.reads.clone(),
+        };
         self.writer.offer(sent, |headers| headers.copy_from(&translated.bytes).unwrap());
         self.writer.settle(now, |_| Some(self.hop));
     }

@@ -2,7 +2,7 @@
 
 use crate::frame::Burst;
 use crate::pipe::{Pipe, Stages};
-use crate::router::detours::{DetourTable, MemberAddress, Way};
+use crate::router::detours::{DetourTable, MemberAddress, OwnerRoute};
 use crate::router::{Router, RouterSettings};
 use crate::state_access::StateAccess;
 use crate::tail::Tails;
@@ -46,7 +46,7 @@ impl DetourPair {
         };
         let (mut entry, mut owner) = (router("n1")?, router("n2")?);
         let ways = table(&owner)?;
-        ways.set_way(Time(0), far, Way { macs: owner.own_macs(), until: Time(u64::MAX) });
+        ways.set_way(Time(0), far, OwnerRoute { macs: owner.own_macs(), until: Time(u64::MAX) });
         owner.set_detours(Arc::new(table(&entry)?));
         entry.set_detours(Arc::new(ways));
         Ok(Self { entry, owner, tails: Tails::default() })

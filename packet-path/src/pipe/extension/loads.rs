@@ -1,6 +1,6 @@
 //! Gives functions the bytes of large values that they have requested.
 
-use super::Seat;
+use super::Position;
 use crate::counters::Event;
 use crate::pipe::parking::Phase;
 use crate::pipe::{COMPLETIONS_AT_ONCE, Output, Pipe, Stages};
@@ -35,8 +35,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     fn deliver(&mut self, place: u32, answer: &LargeAnswer) -> Option<()> {
         self.enter_at(place);
         let extension = self.extension.as_mut()?;
-        let number = usize::from(extension.pass(Seat::Parked(place)).lasting.loader.take()?);
-        let local = extension.workshop.as_mut()?.locals[number].as_deref_mut()?;
+        let number = usize::from(extension.pass(Position::Parked(place)).lasting.loader.take()?);
+        let local = extension.local_memory.as_mut()?.locals[number].as_deref_mut()?;
         extension.program.functions[number].function.loaded(local, answer);
         Some(())
     }

@@ -11,9 +11,9 @@ mod walk;
 mod watch;
 
 use crate::counters::Counters;
+use crate::extension::locals::LocalMemory;
 use crate::extension::pass::{Lasting, Pass, TalliedKinds};
 use crate::extension::program::Program;
-use crate::extension::workshop::Workshop;
 use crate::frame::BURST_MAX;
 use crate::function_counts::{CountTable, PipeCounts};
 use crate::pipe::{PipeSettings, Stages, SteeredChain};
@@ -29,12 +29,12 @@ const WRITERS: usize = 256;
 
 /// Where a packet is.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Seat {
+pub(super) enum Position {
     Lane(usize),
     Parked(u32),
 }
 
-impl Seat {
+impl Position {
     const fn index(self) -> usize {
         match self {
             Self::Lane(lane) => lane,
@@ -52,14 +52,14 @@ struct Writer {
 
 /// What a pipe needs for each packet and flow with functions. All tenants share one of them.
 #[derive(Debug, Default)]
-pub(super) struct Seats {
-    /// The latest pass of each packet, by [`Seat::index`].
+pub(super) struct PassBuffers {
+    /// The latest pass of each packet, by [`Position::index`].
     passes: Box<[Pass]>,
     writers: Writers,
     notes: Option<Box<watch::Notes>>,
 }
 
-impl Seats {
+impl PassBuffers {
     pub(super) fn new(pipe: &PipeSettings) -> Self {
         let passes = vec![Pass::default(); BURST_MAX + pipe.parked_max].into();
         Self { passes, writers: Writers::new(), notes: Some(watch::Notes::new(pipe.shortcuts)) }
@@ -67,7 +67,7 @@ impl Seats {
 
     /// Forgets the pass of a parked packet, because its chain has other functions now.
     pub(super) fn forget_functions(&mut self, place: u32) {
-        let pass = &mut self.passes[Seat::Parked(place).index()];
+        let pass = &mut self.passes[Position::Parked(place).index()];
         pass.begin();
         pass.lasting = Lasting { is_hairpin: pass.lasting.is_hairpin, ..Lasting::default() };
     }
@@ -80,8 +80,8 @@ pub(super) struct Extension {
     program: Arc<Program>,
     memory: Box<[u64]>,
     counts: PipeCounts,
-    pub(super) seats: Seats,
-    workshop: Option<Box<Workshop>>,
+    pub(super) buffers: PassBuffers,
+    local_memory: Option<Box<LocalMemory>>,
     accounts: watch::Accounts,
     /// [`Lasting::passed_cached`] of the packet that the fast path has just given up.
     pub(super) passed_cached: u32,
@@ -95,13 +95,13 @@ impl Extension {
         pipe: &PipeSettings,
     ) -> Option<Box<Self>> {
         let mut extension =
-            Self::without_seats(chain.steered()?, counters, &counters.functions.values, pipe)?;
-        extension.seats = Seats::new(pipe);
+            Self::without_buffers(chain.steered()?, counters, &counters.functions.values, pipe)?;
+        extension.buffers = PassBuffers::new(pipe);
         Some(extension)
     }
 
-    /// Does the same for a tenant, which borrows its seats. Its counters are in `table`.
-    pub(super) fn without_seats(
+    /// Does the same for a tenant, which borrows the pass buffers. Its counters are in `table`.
+    pub(super) fn without_buffers(
         chain: &SteeredChain,
         counters: &Counters,
         table: &CountTable,
@@ -110,56 +110,57 @@ impl Extension {
         let program = chain.chain().program();
         let counts = table.keep_only(program.map_or(&[], |it| &it.counters));
         let program = program?.clone();
-        let workshop = program.new_workshop(mix(mix(pipe.client) ^ chain.version()) ^ pipe.seed);
+        let local_memory =
+            program.new_local_memory(mix(mix(pipe.client) ^ chain.version()) ^ pipe.seed);
         if chain.chain().runs("ips") {
             counters.functions.alerts.open();
         }
         Some(Box::new(Self {
             chain: chain.clone(),
             memory: program.new_memory(),
-            workshop,
+            local_memory,
             accounts: watch::Accounts::of(&program),
             program,
             counts,
-            seats: Seats::default(),
+            buffers: PassBuffers::default(),
             passed_cached: 0,
         }))
     }
 
-    pub(super) fn take_seats(&mut self) -> Seats {
-        core::mem::take(&mut self.seats)
+    pub(super) fn take_buffers(&mut self) -> PassBuffers {
+        core::mem::take(&mut self.buffers)
     }
 
-    pub(super) fn put_seats(&mut self, seats: Seats) {
-        self.seats = seats;
+    pub(super) fn put_buffers(&mut self, buffers: PassBuffers) {
+        self.buffers = buffers;
     }
 
-    pub(super) const fn has_workshop(&self) -> bool {
-        self.workshop.is_some()
+    pub(super) const fn has_local_memory(&self) -> bool {
+        self.local_memory.is_some()
     }
 
     /// Returns the edit of a large value that a function has requested last.
     pub(super) fn edit(&self) -> Option<&LargeEdit> {
-        self.workshop.as_ref().map(|workshop| &workshop.edit)
+        self.local_memory.as_ref().map(|local_memory| &local_memory.edit)
     }
 
     #[inline]
-    pub(super) fn pass(&mut self, seat: Seat) -> &mut Pass {
-        &mut self.seats.passes[seat.index()]
+    pub(super) fn pass(&mut self, position: Position) -> &mut Pass {
+        &mut self.buffers.passes[position.index()]
     }
 
     /// Takes over which parked packets are hairpins. All else of their passes belongs to the old
     /// functions.
     pub(super) fn inherit(&mut self, old: &Self) {
-        for (new, old) in self.seats.passes.iter_mut().zip(&old.seats.passes) {
+        for (new, old) in self.buffers.passes.iter_mut().zip(&old.buffers.passes) {
             new.lasting.is_hairpin = old.lasting.is_hairpin;
         }
     }
 
-    /// Prepares a seat for another packet.
+    /// Prepares the pass at a position for another packet.
     #[inline]
-    pub(super) fn clear(&mut self, seat: Seat) {
-        let pass = self.pass(seat);
+    pub(super) fn clear(&mut self, position: Position) {
+        let pass = self.pass(position);
         pass.begin();
         pass.lasting = Lasting::default();
         pass.tallied_kinds = TalliedKinds::default();
@@ -168,7 +169,7 @@ impl Extension {
     /// Lets a packet take its pass from the burst to its parking place.
     pub(super) fn park(&mut self, lane: usize, place: u32) {
         if let Ok([from, to]) =
-            self.seats.passes.get_disjoint_mut([lane, Seat::Parked(place).index()])
+            self.buffers.passes.get_disjoint_mut([lane, Position::Parked(place).index()])
         {
             to.lasting = from.lasting;
             to.tallied_kinds = from.tallied_kinds;

@@ -1,7 +1,7 @@
 //! Carries out what the functions of the interface have requested: transactions, counts, log
 //! lines, edits and drops.
 
-use super::{Extension, Seat, Writer};
+use super::{Extension, Position, Writer};
 use crate::counters::{Counters, raise};
 use crate::extension::Refused;
 use crate::extension::pass::When;
@@ -17,8 +17,15 @@ use nearstate_store::{Condition, Outcome, Refusal, Time};
 impl Extension {
     /// Adds the counts of a pass, and writes its log lines.
     #[inline]
-    fn count(&self, seat: Seat, when: When, side: Side, tuple: &FlowTuple, counters: &Counters) {
-        let pass = &self.seats.passes[seat.index()];
+    fn count(
+        &self,
+        position: Position,
+        when: When,
+        side: Side,
+        tuple: &FlowTuple,
+        counters: &Counters,
+    ) {
+        let pass = &self.buffers.passes[position.index()];
         let board = &counters.functions;
         for count in pass.due(when) {
             self.counts.add(count.counter, count.amount);
@@ -55,13 +62,13 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         }
         let Self { extension, changes, parking, flow_order, .. } = self;
         let Some(extension) = extension else { unreachable!("a function has requested it") };
-        let own = extension.pass(Seat::Parked(place)).own_commit;
+        let own = extension.pass(Position::Parked(place)).own_commit;
         let Some(own) = own else { unreachable!("a function has requested it") };
         if let Some(Condition::Absent(key) | Condition::Version(key, _)) =
             changes.conditions.first()
         {
             if extension
-                .seats
+                .buffers
                 .writers
                 .of(key, flow_order, parking)
                 .is_some_and(|rival| rival != place)
@@ -70,20 +77,20 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                 return self.retry_later(now, place);
             }
             extension
-                .seats
+                .buffers
                 .writers
                 .note(Writer { key: *key, token: parking.token_of(place) }, flow_order);
         }
-        extension.pass(Seat::Parked(place)).is_submitted = true;
+        extension.pass(Position::Parked(place)).is_submitted = true;
         self.submit_in(own.slot, own.has_edit, now, place)
     }
 
     /// Gives the functions the outcome of a transaction. Returns whether one handles its refusal.
     #[inline(never)]
     pub(in crate::pipe) fn tell_functions(&mut self, place: u32, outcome: Outcome) -> bool {
-        let seat = Seat::Parked(place);
+        let position = Position::Parked(place);
         let Some(extension) = &mut self.extension else { return false };
-        let pass = extension.pass(seat);
+        let pass = extension.pass(position);
         // New settings have replaced the function that asked, so the packet asks again.
         if !pass.is_submitted && outcome == Outcome::Refused(Refusal::QuotaReached) {
             return self.parking.get_mut(place).arrived.work != Work::PcpRequest;
@@ -97,7 +104,13 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                 pass.keep_outcome(Ok(()));
                 let arrived = &self.parking.get_mut(place).arrived;
                 let side = arrived.frame.side;
-                extension.count(seat, When::Committed, side, &arrived.parsed.tuple, &self.counters);
+                extension.count(
+                    position,
+                    When::Committed,
+                    side,
+                    &arrived.parsed.tuple,
+                    &self.counters,
+                );
                 false
             }
             Outcome::Refused(refusal) => {
@@ -112,17 +125,17 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     #[inline(never)]
     pub(in crate::pipe) fn conclude(
         &mut self,
-        seat: Seat,
+        position: Position,
         mut frame: Frame,
         tuple: &FlowTuple,
         end: Result<(), DropReason>,
         out: &mut impl Output,
     ) -> Option<Frame> {
         let Some(extension) = &self.extension else { return Some(frame) };
-        let pass = &extension.seats.passes[seat.index()];
+        let pass = &extension.buffers.passes[position.index()];
         if pass.decision.is_some() {
             let side = if end.is_ok() { frame.side.opposite() } else { frame.side };
-            extension.count(seat, When::Decided, side, tuple, &self.counters);
+            extension.count(position, When::Decided, side, tuple, &self.counters);
         }
         let Err(class) = end.and_then(|()| extension.program.edit(pass, &mut frame)) else {
             return Some(frame);

@@ -2,7 +2,7 @@
 
 use super::{WRITERS, Writer};
 use crate::counters::Counters;
-use crate::extension::workshop::{Surroundings, Waiting};
+use crate::extension::locals::{Surroundings, Waiting};
 use crate::frame::Frame;
 use crate::outbox::Outbox;
 use crate::pipe::Output;

@@ -1,11 +1,11 @@
 //! One pass of a packet through a chain with functions of the interface.
 
 use super::surroundings::{Around, TailSource};
-use super::{Extension, Seat, Seats};
+use super::{Extension, PassBuffers, Position};
 use crate::counters::Counters;
+use crate::extension::locals::LocalMemory;
 use crate::extension::pass::{Pass, TALLIED_MAX, TalliedKinds};
-use crate::extension::program::{Desk, Program, Reader, Scene, Wanted};
-use crate::extension::workshop::Workshop;
+use crate::extension::program::{PassInput, PassOutput, Program, Reader, Wanted};
 use crate::frame::Frame;
 use crate::nf::entry_rules::FunctionRules;
 use crate::nf::{Changes, Packet};
@@ -41,7 +41,7 @@ struct Walker<'a, S> {
     prefetched: Option<(&'a Key, KeyHash)>,
     log: &'a mut ReadLog,
     reads: Reads,
-    workshop: Option<&'a mut Workshop>,
+    local_memory: Option<&'a mut LocalMemory>,
 }
 
 /// What the reads of a pass have given so far.
@@ -117,8 +117,8 @@ impl<S: StateAccess> Reader for Walker<'_, S> {
         self.access.saw((self.now, Tally::ZERO), slot, key);
     }
 
-    fn workshop(&mut self) -> Option<&mut Workshop> {
-        self.workshop.as_deref_mut()
+    fn local_memory(&mut self) -> Option<&mut LocalMemory> {
+        self.local_memory.as_deref_mut()
     }
 
     fn load(&mut self, request: &LargeRequest) {
@@ -145,7 +145,7 @@ impl<S: StateAccess> Reader for Walker<'_, S> {
 }
 
 /// The parts of an [`Extension`] for one pass.
-struct Way<'a> {
+struct PassParts<'a> {
     chain: &'a SteeredChain,
     program: &'a Program,
     pass: &'a mut Pass,
@@ -153,7 +153,7 @@ struct Way<'a> {
     around: &'a Around<'a>,
 }
 
-impl Way<'_> {
+impl PassParts<'_> {
     #[inline(always)]
     fn walk<S: StateAccess>(
         self,
@@ -164,11 +164,11 @@ impl Way<'_> {
         let Self { chain, program, pass, memory, around: surroundings } = self;
         let Walker { now, slot, tail, is_fragment, .. } = walker;
         let (built_in, steering, is_traced) = (chain.chain().built_in(), chain.steering(), false);
-        let scene =
-            Scene { built_in, steering, now, slot, tail, is_fragment, is_traced, surroundings };
+        let input =
+            PassInput { built_in, steering, now, slot, tail, is_fragment, is_traced, surroundings };
         walker.reads.kinds = pass.tallied_kinds;
-        let desk = Desk { reader: &mut walker, changes, pass, memory };
-        let verdict = program.run(scene, packet, desk);
+        let output = PassOutput { reader: &mut walker, changes, pass, memory };
+        let verdict = program.run(input, packet, output);
         pass.tallied_kinds = walker.reads.kinds;
         let verdict = match verdict {
             None => return Progress::Stopped(walker.reads.stop),
@@ -195,9 +195,10 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     ) -> Progress {
         let Self { access, chain, counters, lanes, changes, flow_order, extension, .. } = self;
         let Some(extension) = extension else { unreachable!("the caller has checked it") };
-        let seat = Seat::Lane(at);
-        extension.clear(seat);
-        extension.pass(seat).lasting.passed_cached = core::mem::take(&mut extension.passed_cached);
+        let position = Position::Lane(at);
+        extension.clear(position);
+        extension.pass(position).lasting.passed_cached =
+            core::mem::take(&mut extension.passed_cached);
         let lane = &mut lanes.lanes[at];
         if let Some(progress) = lane.without_chain() {
             return progress;
@@ -215,9 +216,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let Extension {
             chain: steered,
             program,
-            seats: Seats { passes, writers, .. },
+            buffers: PassBuffers { passes, writers, .. },
             memory,
-            workshop,
+            local_memory,
             ..
         } = &mut **extension;
         let parking = &self.parking;
@@ -236,12 +237,12 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             prefetched: prefetched.as_ref().map(|key| (key, *hash)),
             log: &mut log,
             reads: Reads::NONE,
-            workshop: workshop.as_deref_mut(),
+            local_memory: local_memory.as_deref_mut(),
         };
         let packet = Packet::new((frame.as_slice(), frame.side), parsed, tenant, translated);
-        let pass = &mut passes[seat.index()];
-        let progress =
-            Way { chain: steered, program, pass, memory, around }.walk(packet, changes, walker);
+        let pass = &mut passes[position.index()];
+        let progress = PassParts { chain: steered, program, pass, memory, around }
+            .walk(packet, changes, walker);
         *slot = pass.moved_to.unwrap_or(*slot);
         let is_cacheable = is_plain
             && pass.decision == Some(Ok(()))
@@ -307,9 +308,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let Extension {
             chain,
             program,
-            seats: Seats { passes, writers, .. },
+            buffers: PassBuffers { passes, writers, .. },
             memory,
-            workshop,
+            local_memory,
             ..
         } = &mut **extension;
         let Arrived { ref frame, ref parsed, slot, mut counted, work } = parking.get(place).arrived;
@@ -328,15 +329,16 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             prefetched: None,
             log: &mut ReadLog::new(false),
             reads: Reads::NONE,
-            workshop: workshop.as_deref_mut(),
+            local_memory: local_memory.as_deref_mut(),
         };
         let packet =
             Packet::new((frame.as_slice(), frame.side), parsed, chain.tenant(), translated);
         let tails = out;
         let around =
             &Around { frame, place: Some(place), parking, flow_order, tails, counters, writers };
-        let pass = &mut passes[Seat::Parked(place).index()];
-        let progress = Way { chain, program, pass, memory, around }.walk(packet, changes, walker);
+        let pass = &mut passes[Position::Parked(place).index()];
+        let progress =
+            PassParts { chain, program, pass, memory, around }.walk(packet, changes, walker);
         let parked_total = parking.parked_total();
         let parked = parking.get_mut(place);
         parked.arrived.counted = counted;

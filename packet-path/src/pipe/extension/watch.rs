@@ -7,7 +7,7 @@
 //! **Invariant:** A function gets only notes that it wrote under the same settings. A new chain has
 //! no records, so its watched flows pass it once. Test: `notes_end_with_their_chain`.
 
-use super::{Extension, Seats};
+use super::{Extension, PassBuffers};
 use crate::extension::pass::Noted;
 use crate::extension::ticket::Ticket;
 use crate::extension::{CachedPacket, NOTES_MAX, Program};
@@ -77,7 +77,7 @@ fn records_in(memory: &mut Option<MmapMut>) -> &mut [Record] {
     memory.as_deref_mut().unwrap_or_default().as_chunks_mut().0.as_chunks_mut().0
 }
 
-impl Seats {
+impl PassBuffers {
     /// Stores the notes of the entries that the cache has just stored. Prefetches those of a burst.
     #[inline(never)]
     pub(in crate::pipe) fn prepare_notes(&mut self, lookups: &[Lookup], sets: &Sets<'_>) {
@@ -107,7 +107,7 @@ impl Seats {
 impl Extension {
     /// Keeps the notes of a lane's packet for its new cache entry, and marks that as watched.
     pub(in crate::pipe) fn keep_notes(&mut self, lane: usize, entry: &mut NewEntry) {
-        let watches = &self.seats.passes[lane].watches;
+        let watches = &self.buffers.passes[lane].watches;
         if watches.is_empty() {
             return;
         }
@@ -118,7 +118,7 @@ impl Extension {
         {
             return;
         }
-        let Some(notes) = &mut self.seats.notes else { return };
+        let Some(notes) = &mut self.buffers.notes else { return };
         notes.is_used = true;
         // There is room, because each packet of a burst creates at most one entry.
         let _ = notes.pending.try_push(Pending { key: entry.key, watches: watches.clone() });
@@ -146,7 +146,7 @@ impl Extension {
         tail: TailSize,
         passed: &mut u32,
     ) -> bool {
-        let Some(notes) = &mut self.seats.notes else { return false };
+        let Some(notes) = &mut self.buffers.notes else { return false };
         let records = records_in(&mut notes.records);
         let (transport_at, counts) = (lookup.transport_at(), &self.counts);
         let mut at = lookup.line;

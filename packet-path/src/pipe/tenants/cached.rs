@@ -16,9 +16,9 @@ impl super::Tenants {
     }
 
     /// Returns the memory of the tenants' functions, while no tenant is entered.
-    pub(in crate::pipe) fn idle_seats(&mut self) -> Option<&mut super::Seats> {
+    pub(in crate::pipe) fn idle_buffers(&mut self) -> Option<&mut super::PassBuffers> {
         debug_assert!(self.entered == Mark::CLUSTER);
-        self.seats.as_mut()
+        self.buffers.as_mut()
     }
 }
 
@@ -33,7 +33,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         out: &impl Output,
     ) -> Taken {
         self.enter(Mark::CLUSTER);
-        if self.extension.is_none() && self.tenants.as_ref().is_some_and(|it| !it.has_seats) {
+        if self.extension.is_none() && self.tenants.as_ref().is_some_and(|it| !it.has_pass_buffers)
+        {
             return self.take_cached::<false>(now, frames, from, out);
         }
         let mut all = Taken::NONE;

@@ -17,7 +17,7 @@ mod quotas;
 use crate::counters::Counters;
 use crate::frame::{Burst, Frame, Mark};
 use crate::pipe::cached_flow::CacheTag;
-use crate::pipe::extension::{Extension, Seats};
+use crate::pipe::extension::{Extension, PassBuffers};
 use crate::pipe::flow_cache::FlowCache;
 use crate::pipe::settings_check::SettingsCheck;
 use crate::pipe::{Pipe, PipeSettings, Stages, SteeredChain};
@@ -29,7 +29,7 @@ use std::sync::Arc;
 
 /// A tenant's chain, and the parts of a pipe that belong to it.
 #[derive(Debug)]
-pub struct Realm {
+pub struct TenantChain {
     chain: SteeredChain,
     settings: SettingsCheck,
     extension: Option<Box<Extension>>,
@@ -41,17 +41,17 @@ pub struct Realm {
 
 /// Prepares the parts of tenants for one pipe, on another thread.
 #[derive(Clone, Debug)]
-pub struct RealmMaker {
+pub struct TenantChainMaker {
     pub(super) pipe: PipeSettings,
     pub(super) counters: Arc<Counters>,
 }
 
-impl RealmMaker {
-    pub fn realm(&self, chain: &SteeredChain, counts: Arc<TenantCounts>) -> Box<Realm> {
+impl TenantChainMaker {
+    pub fn make(&self, chain: &SteeredChain, counts: Arc<TenantCounts>) -> Box<TenantChain> {
         let extension =
-            Extension::without_seats(chain, &self.counters, &counts.functions, &self.pipe);
+            Extension::without_buffers(chain, &self.counters, &counts.functions, &self.pipe);
         let settings = SettingsCheck::of_tenant(chain);
-        Box::new(Realm {
+        Box::new(TenantChain {
             chain: chain.clone(),
             settings,
             extension,
@@ -62,8 +62,8 @@ impl RealmMaker {
     }
 
     /// Makes the memory that the functions of all tenants share.
-    pub fn seats(&self) -> SharedSeats {
-        SharedSeats(Seats::new(&self.pipe))
+    pub fn buffers(&self) -> SharedPassBuffers {
+        SharedPassBuffers(PassBuffers::new(&self.pipe))
     }
 
     /// Makes a flow cache without entries, for the time when all tags are used up.
@@ -72,11 +72,11 @@ impl RealmMaker {
     }
 }
 
-/// See [`RealmMaker::seats`].
+/// See [`TenantChainMaker::buffers`].
 #[derive(Debug)]
-pub struct SharedSeats(Seats);
+pub struct SharedPassBuffers(PassBuffers);
 
-/// See [`RealmMaker::empty_cache`].
+/// See [`TenantChainMaker::empty_cache`].
 #[derive(Debug)]
 pub struct EmptyCache(FlowCache);
 
@@ -84,17 +84,17 @@ pub struct EmptyCache(FlowCache);
 #[derive(Debug)]
 pub(super) struct Tenants {
     /// By id. The entered tenant's has the parts of the cluster's own chain meanwhile.
-    realms: Vec<Option<Box<Realm>>>,
+    chains: Vec<Option<Box<TenantChain>>>,
     /// By id.
     tags: Vec<CacheTag>,
     entered: TenantId,
     /// The functions of the entered tenant borrow them.
-    seats: Option<Seats>,
-    has_seats: bool,
-    /// The number of realms.
+    buffers: Option<PassBuffers>,
+    has_pass_buffers: bool,
+    /// The number of chains.
     count: usize,
     removed: Vec<TenantId>,
-    /// The same as in a realm, for the cluster's own chain.
+    /// The same as in a [`TenantChain`], for the cluster's own chain.
     own_counts: Arc<TenantCounts>,
     own_parked: usize,
 }
@@ -106,8 +106,8 @@ impl Tenants {
     }
 
     #[inline]
-    fn realm_mut(&mut self, tenant: TenantId) -> Option<&mut Realm> {
-        self.realms.get_mut(usize::from(tenant.0))?.as_deref_mut()
+    fn chain_mut(&mut self, tenant: TenantId) -> Option<&mut TenantChain> {
+        self.chains.get_mut(usize::from(tenant.0))?.as_deref_mut()
     }
 }
 
@@ -117,13 +117,13 @@ pub trait Tenancy {
     fn serve_tenants(&mut self, own: &Arc<TenantCounts>);
 
     /// Gives the pipe the memory for functions. It needs that before a tenant has any.
-    fn set_seats(&mut self, seats: SharedSeats);
+    fn set_pass_buffers(&mut self, buffers: SharedPassBuffers);
 
     /// Adds or replaces a tenant. Returns its former parts, so that another thread frees them.
-    fn put_realm(&mut self, realm: Box<Realm>, tag: CacheTag) -> Option<Box<Realm>>;
+    fn put_tenant(&mut self, parts: Box<TenantChain>, tag: CacheTag) -> Option<Box<TenantChain>>;
 
     /// Removes a tenant as soon as it has no packets. The router must pass no more of them.
-    fn remove_realm(&mut self, tenant: TenantId);
+    fn remove_tenant(&mut self, tenant: TenantId);
 
     /// Gives all tenants new tags, and empties the flow cache.
     fn retag(&mut self, tags: &[(TenantId, CacheTag)], empty: &mut EmptyCache);
@@ -135,13 +135,13 @@ impl<S: StateAccess, C: Stages> Tenancy for Pipe<S, C> {
             return;
         }
         self.parking.frames_mut().for_each(|frame| frame.set_mark(Mark::of(Mark::CLUSTER)));
-        let (realms, tags, seats, has_seats, removed) = Default::default();
+        let (chains, tags, buffers, has_pass_buffers, removed) = Default::default();
         self.tenants = Some(Box::new(Tenants {
-            realms,
+            chains,
             tags,
             entered: Mark::CLUSTER,
-            seats,
-            has_seats,
+            buffers,
+            has_pass_buffers,
             count: 0,
             removed,
             own_counts: own.clone(),
@@ -149,42 +149,48 @@ impl<S: StateAccess, C: Stages> Tenancy for Pipe<S, C> {
         }));
     }
 
-    fn set_seats(&mut self, SharedSeats(seats): SharedSeats) {
+    fn set_pass_buffers(&mut self, SharedPassBuffers(buffers): SharedPassBuffers) {
         self.enter(Mark::CLUSTER);
-        if let Some(tenants) = self.tenants.as_deref_mut().filter(|it| !it.has_seats) {
-            (tenants.seats, tenants.has_seats) = (Some(seats), true);
+        if let Some(tenants) = self.tenants.as_deref_mut().filter(|it| !it.has_pass_buffers) {
+            (tenants.buffers, tenants.has_pass_buffers) = (Some(buffers), true);
         }
     }
 
-    fn put_realm(&mut self, mut realm: Box<Realm>, tag: CacheTag) -> Option<Box<Realm>> {
+    fn put_tenant(
+        &mut self,
+        mut parts: Box<TenantChain>,
+        tag: CacheTag,
+    ) -> Option<Box<TenantChain>> {
         self.enter(Mark::CLUSTER);
-        let Some(tenants) = self.tenants.as_deref_mut() else { return Some(realm) };
-        let id = realm.chain.tenant();
+        let Some(tenants) = self.tenants.as_deref_mut() else { return Some(parts) };
+        let id = parts.chain.tenant();
+        self.kernel.iter_mut().for_each(|kernel| kernel.begin_epoch_of(id));
         let at = usize::from(id.0);
-        tenants.realms.resize_with(tenants.realms.len().max(at + 1), || None);
-        tenants.tags.resize(tenants.realms.len(), CacheTag::NONE);
-        self.has_loaded |= realm.extension.as_ref().is_some_and(|it| it.has_workshop());
-        realm.parked = tenants.realm_mut(id).map_or(0, |old| old.parked);
-        if realm.parked > 0 {
-            let seats = &mut tenants.seats;
+        tenants.chains.resize_with(tenants.chains.len().max(at + 1), || None);
+        tenants.tags.resize(tenants.chains.len(), CacheTag::NONE);
+        self.has_loaded |= parts.extension.as_ref().is_some_and(|it| it.has_local_memory());
+        parts.parked = tenants.chain_mut(id).map_or(0, |old| old.parked);
+        if parts.parked > 0 {
+            let buffers = &mut tenants.buffers;
             self.parking.forget_chain(|place, it| {
                 (it.frame.mark().tenant == id).then(|| {
-                    seats.iter_mut().for_each(|seats| seats.forget_functions(place));
-                    realm.chain.slot(it.frame.side, &it.parsed.tuple)
+                    buffers.iter_mut().for_each(|buffers| buffers.forget_functions(place));
+                    parts.chain.slot(it.frame.side, &it.parsed.tuple)
                 })
             });
         }
         tenants.tags[at] = tag;
-        tenants.count += usize::from(tenants.realms[at].is_none());
-        tenants.realms[at].replace(realm)
+        tenants.count += usize::from(tenants.chains[at].is_none());
+        tenants.chains[at].replace(parts)
     }
 
-    fn remove_realm(&mut self, tenant: TenantId) {
+    fn remove_tenant(&mut self, tenant: TenantId) {
         self.enter(Mark::CLUSTER);
+        self.kernel.iter_mut().for_each(|kernel| kernel.begin_epoch_of(tenant));
         if let Some(tenants) = self.tenants.as_deref_mut()
-            && let Some(realm) = tenants.realm_mut(tenant).filter(|realm| !realm.is_removed)
+            && let Some(parts) = tenants.chain_mut(tenant).filter(|parts| !parts.is_removed)
         {
-            realm.is_removed = true;
+            parts.is_removed = true;
             tenants.removed.push(tenant);
         }
     }
@@ -199,8 +205,8 @@ impl<S: StateAccess, C: Stages> Tenancy for Pipe<S, C> {
 }
 
 impl<S: StateAccess, C: Stages> Pipe<S, C> {
-    pub fn realm_maker(&self) -> RealmMaker {
-        self.updates.realm_maker()
+    pub fn tenant_chain_maker(&self) -> TenantChainMaker {
+        self.updates.tenant_chain_maker()
     }
 
     /// Returns the version of a tenant's settings, without entering the tenant.
@@ -210,7 +216,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             return Some(self.chain.settings_version().0);
         }
         let holder = if tenant == Mark::CLUSTER { entered } else { tenant };
-        Some(self.tenants.as_ref()?.realms.get(usize::from(holder.0))?.as_ref()?.chain.version())
+        Some(self.tenants.as_ref()?.chains.get(usize::from(holder.0))?.as_ref()?.chain.version())
     }
 
     /// Returns the tenant of a frame.
@@ -241,8 +247,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// Whether the pipe has the chain for a frame of its router, which may be a late error.
     pub(crate) fn serves(&mut self, frame: &Frame) -> bool {
         let tenant = self.tenant_of(frame);
-        let realm = self.tenants.as_deref_mut().and_then(|all| all.realm_mut(tenant));
-        tenant == Mark::CLUSTER || realm.is_some_and(|realm| !realm.is_removed)
+        let parts = self.tenants.as_deref_mut().and_then(|all| all.chain_mut(tenant));
+        tenant == Mark::CLUSTER || parts.is_some_and(|parts| !parts.is_removed)
     }
 
     #[inline(always)]
@@ -275,18 +281,18 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         };
         let before = core::mem::replace(&mut tenants.entered, next);
         if let Some(extension) = extension.as_mut().filter(|_| before != Mark::CLUSTER) {
-            tenants.seats = Some(extension.take_seats());
+            tenants.buffers = Some(extension.take_buffers());
         }
         for tenant in [before, next].into_iter().filter(|tenant| *tenant != Mark::CLUSTER) {
-            let Some(realm) = tenants.realm_mut(tenant) else {
+            let Some(parts) = tenants.chain_mut(tenant) else {
                 unreachable!("a tenant stays while it has packets");
             };
-            swap(chain, &mut realm.chain);
-            swap(settings, &mut realm.settings);
-            swap(extension, &mut realm.extension);
+            swap(chain, &mut parts.chain);
+            swap(settings, &mut parts.settings);
+            swap(extension, &mut parts.extension);
         }
         if let Some(extension) = extension.as_mut().filter(|_| next != Mark::CLUSTER) {
-            extension.put_seats(tenants.seats.take().unwrap_or_default());
+            extension.put_buffers(tenants.buffers.take().unwrap_or_default());
         }
     }
 
@@ -296,13 +302,13 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             return;
         }
         self.enter(Mark::CLUSTER);
-        let Some(Tenants { realms, removed, count, .. }) = self.tenants.as_deref_mut() else {
+        let Some(Tenants { chains, removed, count, .. }) = self.tenants.as_deref_mut() else {
             return;
         };
         removed.retain(|tenant| {
-            let realm = &mut realms[usize::from(tenant.0)];
-            *count -= usize::from(realm.take_if(|it| it.is_removed && it.parked == 0).is_some());
-            realm.as_ref().is_some_and(|realm| realm.is_removed)
+            let parts = &mut chains[usize::from(tenant.0)];
+            *count -= usize::from(parts.take_if(|it| it.is_removed && it.parked == 0).is_some());
+            parts.as_ref().is_some_and(|parts| parts.is_removed)
         });
     }
 }

@@ -20,15 +20,15 @@ fn needs_absence(changes: &Changes) -> bool {
 
 impl Tenants {
     fn parked_mut(&mut self, tenant: TenantId) -> &mut usize {
-        match self.realms.get_mut(usize::from(tenant.0)).and_then(Option::as_deref_mut) {
-            Some(realm) => &mut realm.parked,
+        match self.chains.get_mut(usize::from(tenant.0)).and_then(Option::as_deref_mut) {
+            Some(parts) => &mut parts.parked,
             None => &mut self.own_parked,
         }
     }
 
     fn counts_of(&self, tenant: TenantId) -> &TenantCounts {
-        let realm = self.realms.get(usize::from(tenant.0)).and_then(Option::as_deref);
-        realm.map_or(&self.own_counts, |realm| &realm.counts)
+        let parts = self.chains.get(usize::from(tenant.0)).and_then(Option::as_deref);
+        parts.map_or(&self.own_counts, |parts| &parts.counts)
     }
 }
 

@@ -296,15 +296,15 @@ impl Nodes {
         let chain = SteeredChain::new(Arc::new(Chain::new(&config, SLOTS).unwrap()), 9);
         self.last_tag += 1;
         for pipe in &mut self.pipes {
-            let maker = pipe.realm_maker();
+            let maker = pipe.tenant_chain_maker();
             pipe.serve_tenants(&Arc::default());
-            pipe.set_seats(maker.seats());
-            pipe.put_realm(maker.realm(&chain, Arc::default()), CacheTag(self.last_tag));
+            pipe.set_pass_buffers(maker.buffers());
+            pipe.put_tenant(maker.make(&chain, Arc::default()), CacheTag(self.last_tag));
         }
     }
 
     pub(super) fn remove_tenant(&mut self, tenant: u16) {
-        self.pipes.iter_mut().for_each(|pipe| pipe.remove_realm(TenantId(tenant)));
+        self.pipes.iter_mut().for_each(|pipe| pipe.remove_tenant(TenantId(tenant)));
         self.pipes.iter_mut().for_each(Pipe::sweep_tenants);
     }
 

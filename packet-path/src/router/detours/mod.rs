@@ -18,7 +18,7 @@ use nearstate_placement::Side;
 use nearstate_store::Time;
 use std::sync::Arc;
 pub use table::{
-    DetourRegions, DetourTable, MEMBER_SETS, MEMBER_WAYS, MemberAddress, WAY_WORDS, Way,
+    DetourRegions, DetourTable, MEMBER_SETS, MEMBER_WAYS, MemberAddress, OwnerRoute, WAY_WORDS,
 };
 
 /// The first EtherType for local experiments (IEEE 802).

@@ -39,7 +39,7 @@ impl MemberAddress {
 
 /// The way to the owner of a shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Way {
+pub struct OwnerRoute {
     /// The owner's address inside and outside, if the segment delivers it.
     pub macs: [Option<MacAddress>; 2],
     /// From then on the owner counts as silent.
@@ -170,7 +170,7 @@ impl DetourTable {
         self.shared.ways.words().as_chunks().0.get(shard)
     }
 
-    pub fn set_way(&self, now: Time, shard: ShardId, way: Way) {
+    pub fn set_way(&self, now: Time, shard: ShardId, way: OwnerRoute) {
         let Some([until, macs @ .., since]) = self.way_words(shard.0.into()) else { return };
         let mut is_new = until.load(Ordering::Relaxed) <= now.0;
         for (word, mac) in macs.iter().zip(way.macs) {

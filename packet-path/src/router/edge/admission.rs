@@ -1,6 +1,7 @@
 //! What the router of a tenant does with a packet before the chain: the access list, the policer,
 //! and the choice whether the packet passes the chain at all.
 
+use crate::config::tenant::abilities::KERNEL_PATH;
 use crate::config::tenant::{Policer, TenantFile};
 use crate::edge_drop::EdgeDrop;
 use crate::frame::{AttachmentId, Frame};
@@ -13,6 +14,7 @@ use crate::packet::parsed::Transport;
 use crate::router::choice::Scope;
 use crate::router::errors::IcmpError;
 use crate::router::interface::Interface;
+use crate::router::tenants::Probes;
 use crate::router::{Arrival, Router, destination, is_link_local, messages, source};
 use crate::tenant_counts::TenantCounts;
 use crate::verdict::DropReason;
@@ -32,6 +34,9 @@ pub struct Treatment {
     pub(crate) access_list: Option<Box<RuleSet>>,
     /// The time in which the rate of its policer carries the burst.
     pub(crate) burst_ns: Option<u64>,
+    /// Whether the kernel path may not take its flows.
+    pub(crate) stays_in_pipe: bool,
+    pub probes: Option<Probes>,
 }
 
 impl Treatment {
@@ -43,6 +48,8 @@ impl Treatment {
             lacks_chain: !file.has_chain(),
             access_list: file.access_rules().ok().flatten().map(Box::new),
             burst_ns: file.policer.map(Policer::burst_ns),
+            stays_in_pipe: KERNEL_PATH.conflict_in(file).is_some(),
+            probes: None,
         }
     }
 

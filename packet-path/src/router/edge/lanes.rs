@@ -1,4 +1,5 @@
-//! The queues between the packet threads and the thread of the edge.
+//! The queues between the packet threads and a thread with connections of the routers themselves:
+//! that of the edge, or that of the health checks of tenants.
 //!
 //! **Invariant:** A table holds at most as many waiting packets as there are free buffers. So any
 //! number of floods leave room for the other sessions. Test:
@@ -17,7 +18,7 @@ const STRANDED_ROOM: LaneRoom = LaneRoom { incoming: 256, outgoing: 1 };
 
 /// The IP packets of the cluster's sessions, each with its table.
 #[derive(Debug)]
-pub struct EdgeLanes {
+pub struct SessionLanes {
     pub(super) lanes: Lanes<TableId>,
     /// Packets of the edge that this node may not get to their peer.
     stranded: Lanes<TableId>,
@@ -25,7 +26,7 @@ pub struct EdgeLanes {
     waiting: Box<[AtomicU16]>,
 }
 
-impl EdgeLanes {
+impl SessionLanes {
     /// Makes empty queues. `bell` rings for each packet, and when there is room to send again.
     pub fn new(bell: Arc<Doorbell>) -> Self {
         let waiting = (0..=u16::MAX).map(|_| AtomicU16::new(0)).collect();
@@ -34,6 +35,11 @@ impl EdgeLanes {
             lanes: Lanes::new(bell, ROOM),
             waiting,
         }
+    }
+
+    /// Returns the bell of [`Self::new`].
+    pub fn bell(&self) -> &Arc<Doorbell> {
+        &self.lanes.bell
     }
 
     /// Gives the edge a copy of a packet. Returns `false` if too many of its table wait.
@@ -61,13 +67,19 @@ impl EdgeLanes {
         self.lanes.send(write)
     }
 
+    /// Whether packets wait for the first packet thread.
+    #[inline]
+    pub(in crate::router) fn has_outgoing(&self) -> bool {
+        self.lanes.has_outgoing()
+    }
+
     /// Shows the next packet of the edge to `read`. Returns whether there was one.
     pub fn take(&self, read: impl FnOnce(TableId, &[u8])) -> bool {
         self.lanes.take_outgoing(|parcel| read(parcel.party, &parcel.packet))
     }
 
     /// Returns a packet to the edge, so that another node sends it.
-    pub(super) fn strand(&self, table: TableId, packet: &[u8]) {
+    pub(in crate::router) fn strand(&self, table: TableId, packet: &[u8]) {
         self.stranded.deliver(table, packet, 0);
     }
 

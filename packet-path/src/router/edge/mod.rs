@@ -19,7 +19,7 @@ mod tests;
 mod transports;
 
 pub use admission::Treatment;
-pub use lanes::EdgeLanes;
+pub use lanes::SessionLanes;
 pub(crate) use report::TracedWay;
 pub(super) use transports::Transports;
 
@@ -39,7 +39,7 @@ use std::sync::Arc;
 pub(super) struct EdgeLink {
     forwarding: Arc<Forwarding>,
     /// A router that only shows what would happen has none.
-    lanes: Option<Arc<EdgeLanes>>,
+    lanes: Option<Arc<SessionLanes>>,
 }
 
 impl Router {
@@ -48,7 +48,7 @@ impl Router {
     pub fn set_edge(
         &mut self,
         forwarding: Arc<Forwarding>,
-        lanes: Arc<EdgeLanes>,
+        lanes: Arc<SessionLanes>,
     ) -> Option<Arc<Forwarding>> {
         let before = self.edge.as_ref().map(|link| link.forwarding.clone());
         self.link_all_to_edge(&EdgeLink { forwarding, lanes: Some(lanes) });

@@ -7,10 +7,11 @@ use super::EdgeLink;
 use crate::edge_drop::EdgeDrop;
 use crate::frame::{BURST_MAX, Frame, FramePool, Mark};
 use crate::packet;
-use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT};
+use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT, MacAddress};
 use crate::packet::parsed::{Parsed, Transport};
 use crate::router::choice::Origin;
 use crate::router::gateways::FAILOVER_CHECK_MS;
+use crate::router::interface::Interface;
 use crate::router::neighbours::Station;
 use crate::router::tenants::ip_bytes;
 use crate::router::{
@@ -72,10 +73,11 @@ impl Router {
         })
     }
 
-    /// Drops a frame beyond its tenant's quota, unless a session needs it.
+    /// Drops a frame beyond its tenant's quota, unless a session or a health check needs it.
     #[cold]
     pub(in crate::router) fn on_beyond_quota(&mut self, now: Time, frame: &mut Frame) -> Arrival {
-        if self.edge.is_some() && is_neighbour_message(frame.as_slice()) {
+        let has_probes = self.treatment.probes.is_some();
+        if (self.edge.is_some() || has_probes) && is_neighbour_message(frame.as_slice()) {
             return match self.on_attached(now, frame) {
                 Arrival::ForPipe => Arrival::Dropped(DropReason::QuotaReached),
                 arrival => arrival,
@@ -86,7 +88,8 @@ impl Router {
             let (from, to) = (source(frame).ip(), destination(frame).ip());
             edge.forwarding.has_session(self.table_id(), from, to)
         };
-        let is_needed = self.edge.as_ref().is_some_and(|edge| is_ip && has_session(edge));
+        let is_needed = self.edge.as_ref().is_some_and(|edge| is_ip && has_session(edge))
+            || has_probes && is_ip && self.is_own(&destination(frame));
         let taken = is_needed.then(|| self.on_session_packet(now, frame)).flatten();
         taken.unwrap_or(Arrival::Dropped(DropReason::QuotaReached))
     }
@@ -117,7 +120,7 @@ impl Router {
     pub(in crate::router) fn has_edge_packets(&self) -> bool {
         let is_sender = || self.role == Role::First && self.tenant == Mark::CLUSTER;
         let lanes = self.edge.as_ref().and_then(|edge| edge.lanes.as_ref());
-        lanes.is_some_and(|it| is_sender() && it.lanes.has_outgoing())
+        lanes.is_some_and(|it| is_sender() && it.has_outgoing())
     }
 
     /// Sends the packets of the edge, each by the router of its table.
@@ -144,6 +147,32 @@ impl Router {
     }
 
     fn send_session(&mut self, now: Time, packet: &[u8], pool: &mut FramePool) -> Option<Stranded> {
+        let (frame, hop) = self.route_own_packet(packet, pool)?;
+        // A link can fail and keep its carrier. A copy by another node does no harm.
+        let is_silent = |hop| self.requests.is_open(hop) || self.neighbours.last_mac(hop).is_none();
+        let stranded = hop.is_ok_and(is_silent).then_some(Stranded);
+        let sent = match hop {
+            Ok(hop) if self.interface(hop.attachment).is_down => {
+                pool.give(frame);
+                return Some(Stranded);
+            }
+            // The shared address turns a switch away from a dead speaker. A hidden node draws none.
+            Ok(hop) if !self.presence.is_hidden() => {
+                self.send_own_packet(now, (frame, hop), |it| it.shared_mac, pool)
+            }
+            Ok(hop) => self.send_own_packet(now, (frame, hop), |it| it.node_mac, pool),
+            Err(reason) => Err((frame, reason)),
+        };
+        sent.unwrap_or_else(|(frame, why)| self.output.push_back(Output::Dropped(frame, why)));
+        stranded
+    }
+
+    /// Makes a frame of an IP packet from one of this router's addresses, and finds its next hop.
+    pub(in crate::router) fn route_own_packet(
+        &self,
+        packet: &[u8],
+        pool: &mut FramePool,
+    ) -> Option<(Frame, Result<Station, DropReason>)> {
         let (checked, ether_type) = match packet.first().map(|byte| byte >> 4) {
             Some(4) => (packet::checked_ipv4(packet).map(drop), ethernet::TYPE_IPV4),
             _ => (packet::checked_ipv6(packet).map(drop), ethernet::TYPE_IPV6),
@@ -156,27 +185,15 @@ impl Router {
         frame.set_mark(Mark { is_on_own_wire, ..Mark::of(self.tenant) });
         let route = |()| self.best_anywhere(&destination(&frame)).ok_or(DropReason::NoRoute);
         let hop = checked.and_then(route).map(|it| it.hop);
-        // A link can fail and keep its carrier. A copy by another node does no harm.
-        let is_silent = |hop| self.requests.is_open(hop) || self.neighbours.last_mac(hop).is_none();
-        let stranded = hop.is_ok_and(is_silent).then_some(Stranded);
-        let sent = match hop {
-            Ok(hop) if self.interface(hop.attachment).is_down => {
-                pool.give(frame);
-                return Some(Stranded);
-            }
-            Ok(hop) => self.send_session_to(now, hop, frame, pool),
-            Err(reason) => Err((frame, reason)),
-        };
-        sent.unwrap_or_else(|(frame, why)| self.output.push_back(Output::Dropped(frame, why)));
-        stranded
+        Some((frame, hop))
     }
 
-    /// A new speaker may not know the neighbour yet, so the packet waits for it.
-    fn send_session_to(
+    /// Sends such a frame from an Ethernet address of its attachment. It waits for a new neighbour.
+    pub(in crate::router) fn send_own_packet(
         &mut self,
         now: Time,
-        hop: Station,
-        mut frame: Frame,
+        (mut frame, hop): (Frame, Station),
+        source: fn(&Interface) -> MacAddress,
         pool: &mut FramePool,
     ) -> Result<(), (Frame, DropReason)> {
         let interface = *self.interface(hop.attachment);
@@ -188,10 +205,7 @@ impl Router {
         let Some(mac) = self.mac_of(now, hop, pool) else {
             return self.wait_for_neighbour(now, hop, frame, pool);
         };
-        // The shared address turns a switch away from a dead speaker. A hidden node draws nothing.
-        let from =
-            if self.presence.is_hidden() { interface.node_mac } else { interface.shared_mac };
-        write_macs(&mut frame, from, mac);
+        write_macs(&mut frame, source(&interface), mac);
         self.direct(&mut frame, hop.attachment);
         self.output.push_back(Output::Send(frame, Time(u64::MAX)));
         Ok(())

@@ -23,7 +23,7 @@ use crate::packet::{self, Verify};
 use crate::verdict::DropReason;
 use core::net::IpAddr;
 use nearstate_routing::{Instant, bfd};
-use nearstate_store::Time;
+use nearstate_store::{TenantId, Time};
 use serde::{Deserialize, Serialize};
 
 const BGP_PORT: u16 = 179;
@@ -40,11 +40,12 @@ pub struct BfdEnds {
 }
 
 impl Router {
-    /// Takes a packet of BGP or BFD. Returns `None` for all other packets to the router.
+    /// Takes a packet of BGP, BFD or a health check. Returns `None` for all others.
     #[cold]
     pub(crate) fn on_session_packet(&mut self, now: Time, frame: &mut Frame) -> Option<Arrival> {
         let parsed = packet::parse_with(frame.as_slice(), Verify::All).ok()?;
-        if let Some(arrival) = self.on_edge_packet(frame, &parsed) {
+        let taken = self.on_edge_packet(frame, &parsed);
+        if let Some(arrival) = taken.or_else(|| self.on_probe_answer(frame, &parsed)) {
             return Some(arrival);
         }
         let (from, to) = (parsed.tuple.source, parsed.tuple.destination);
@@ -68,6 +69,19 @@ impl Router {
             }
             _ => None,
         }
+    }
+
+    /// Takes a segment behind one that this router has taken, or the router of a tenant.
+    pub(crate) fn on_further_segment(
+        &mut self,
+        now: Time,
+        tenant: Option<TenantId>,
+        frame: &mut Frame,
+    ) {
+        match tenant {
+            Some(id) => self.with_tenant(id, |it| it.on_session_packet(now, frame)).flatten(),
+            None => self.on_session_packet(now, frame),
+        };
     }
 
     /// Only the first router has sessions. It gets copies of the packets of the other threads.
@@ -121,7 +135,10 @@ impl Router {
     #[inline]
     pub(super) fn peers_due(&self) -> Option<Time> {
         let exchange = self.layout.exchange.as_ref().filter(|_| self.role == Role::First);
-        if exchange.is_some_and(|it| it.lanes.has_outgoing()) || self.has_edge_packets() {
+        if exchange.is_some_and(|it| it.lanes.has_outgoing())
+            || self.has_edge_packets()
+            || self.waiting_probes().is_some()
+        {
             return Some(Time(0));
         }
         self.sessions.next_deadline().map(|at| Time(at.0))

@@ -12,7 +12,7 @@ const LISTED_LENGTH_MIN: u8 = 28;
 
 /// An attachment of a tenant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Seat {
+pub(super) struct TenantAttachment {
     pub(super) tenant: TenantId,
     pub(super) attachment: AttachmentId,
 }
@@ -30,27 +30,35 @@ pub struct Listing<'a> {
 #[derive(Debug, Default)]
 pub struct Directory {
     /// By link and VLAN.
-    seats: Vec<Vec<Option<Seat>>>,
+    attachments: Vec<Vec<Option<TenantAttachment>>>,
     listed: HashMap<u32, TenantId>,
     ranges: PrefixRanges,
     /// The tenant of each prefix in `ranges`.
     of_ranges: Vec<TenantId>,
     /// All prefixes, to tell whether another directory has the same.
-    pub(super) prefixes: Vec<Prefix>,
+    prefixes: Vec<Prefix>,
+    /// The attachments of tenants on VLANs that the node has for itself.
+    lost: Vec<(TenantId, AttachmentId)>,
 }
 
 impl Directory {
     /// Lists the tenants. The node's own attachments keep their VLANs, and so do earlier tenants.
     pub fn new<'a>(own: &Layout, tenants: impl Iterator<Item = Listing<'a>>) -> Self {
-        let mut directory = Self { seats: vec![Vec::new(); own.links.len()], ..Self::default() };
+        let mut directory =
+            Self { attachments: vec![Vec::new(); own.links.len()], ..Self::default() };
         let mut wide = Vec::new();
         for Listing { tenant, layout, prefixes } in tenants {
-            for it in
-                layout.attachments().filter(|it| own.attachment_at(it.link, it.vlan).is_none())
-            {
-                let Some(row) = directory.seats.get_mut(usize::from(it.link.0)) else { continue };
+            for it in layout.attachments() {
+                if own.attachment_at(it.link, it.vlan).is_some() {
+                    directory.lost.push((tenant, it.id));
+                    continue;
+                }
+                let Some(row) = directory.attachments.get_mut(usize::from(it.link.0)) else {
+                    continue;
+                };
                 row.resize(row.len().max(usize::from(it.vlan) + 1), None);
-                row[usize::from(it.vlan)].get_or_insert(Seat { tenant, attachment: it.id });
+                row[usize::from(it.vlan)]
+                    .get_or_insert(TenantAttachment { tenant, attachment: it.id });
             }
             for prefix in prefixes {
                 match prefix.ipv4_addresses().filter(|_| prefix.length() >= LISTED_LENGTH_MIN) {
@@ -65,9 +73,14 @@ impl Directory {
         Self { ranges: PrefixRanges::new(&prefixes), of_ranges, ..directory }
     }
 
+    /// Whether lines of the kernel path that were made with `earlier` may now be wrong.
+    pub(super) fn outdates(&self, earlier: &Self) -> bool {
+        self.prefixes != earlier.prefixes || self.lost != earlier.lost
+    }
+
     #[inline]
-    pub(super) fn seat_at(&self, link: LinkNumber, vlan: u16) -> Option<Seat> {
-        *self.seats.get(usize::from(link.0))?.get(usize::from(vlan))?
+    pub(super) fn attachment_at(&self, link: LinkNumber, vlan: u16) -> Option<TenantAttachment> {
+        *self.attachments.get(usize::from(link.0))?.get(usize::from(vlan))?
     }
 
     /// Returns the tenant that has an address on the cluster's outside.

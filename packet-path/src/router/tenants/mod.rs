@@ -11,13 +11,16 @@
 //! only by them. Test: `tenants_with_equal_addresses_get_only_their_own_packets`.
 
 mod directory;
+mod kernel_view;
 mod passage;
+mod probes;
 mod shortcuts;
 
 pub use directory::{Directory, Listing};
 pub(super) use passage::ip_bytes;
+pub use probes::{PROBE_PORTS, Probes};
 
-use super::edge::Treatment;
+use super::edge::{SessionLanes, Treatment};
 use super::layout::Layout;
 use super::{ChainAddresses, OUTPUT_MAX, Output, Role, Router};
 use crate::edge_drop::EdgeDrop;
@@ -26,7 +29,7 @@ use crate::nf::topology::Topology;
 use crate::tenant_counts::TenantCounts;
 use crate::verdict::DropReason;
 use nearstate_store::{Address, TenantId, Time};
-use shortcuts::{Brief, Shortcuts};
+use shortcuts::{Shortcuts, Summary};
 use std::sync::Arc;
 
 /// Time between two drops of a tenant in the log of drops, which all tenants share.
@@ -50,7 +53,7 @@ struct Tenant {
 }
 
 /// The tenants of a node's router.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Tenants {
     /// By id.
     all: Vec<Option<Box<Tenant>>>,
@@ -65,6 +68,8 @@ pub(super) struct Tenants {
     turn: usize,
     /// Whether the packets of any tenant could ever skip the chain.
     has_customers: bool,
+    /// Set by the first tenant with health checks.
+    probe_lanes: Option<Arc<SessionLanes>>,
 }
 
 impl Tenants {
@@ -82,7 +87,7 @@ impl Tenants {
     fn counts_of(&self, tenant: TenantId) -> Option<&TenantCounts> {
         match tenant {
             Mark::CLUSTER => Some(&self.own),
-            tenant => self.shortcuts.brief(tenant).map(|it| &*it.counts),
+            tenant => self.shortcuts.summary(tenant).map(|it| &*it.counts),
         }
     }
 
@@ -105,13 +110,9 @@ impl Router {
             let all = queued.chain(self.requests.frames_mut());
             all.for_each(|frame| frame.set_mark(Mark::of(Mark::CLUSTER)));
         }
-        let tenants = self.tenants.get_or_insert_with(|| {
-            let (all, ids, shortcuts, directory, due_at, turn, has_customers) = Default::default();
-            let own = own.clone();
-            Box::new(Tenants { all, ids, shortcuts, directory, own, due_at, turn, has_customers })
-        });
-        // The kernel path may have lines to addresses that are now a tenant's.
-        self.route_changes += u64::from(tenants.directory.prefixes != directory.prefixes);
+        let new = || Box::new(Tenants { own: own.clone(), ..Tenants::default() });
+        let tenants = self.tenants.get_or_insert_with(new);
+        self.route_changes += u64::from(directory.outdates(&tenants.directory));
         tenants.directory = directory;
     }
 
@@ -137,7 +138,11 @@ impl Router {
         counts: Arc<TenantCounts>,
         pool: &mut FramePool,
     ) {
-        self.tenants.iter_mut().for_each(|all| all.has_customers |= routing.treatment.is_customer);
+        if let Some(all) = &mut self.tenants {
+            all.has_customers |= routing.treatment.is_customer;
+            let lanes = routing.treatment.probes.as_ref().map(Probes::lanes);
+            all.probe_lanes = all.probe_lanes.take().or_else(|| lanes.cloned());
+        }
         if let Some(tenant) = self.tenants.as_mut().and_then(|all| all.get_mut(id)) {
             tenant.router.treatment = routing.treatment;
             tenant.router.adopt(routing.layout);
@@ -151,9 +156,9 @@ impl Router {
             all[usize::from(id.0)] = Some(Box::new(tenant));
             ids.push(id);
         }
-        let brief = self.tenant_router(id).map(|router| Brief::of(router, counts));
+        let summary = self.tenant_router(id).map(|router| Summary::of(router, counts));
         if let Some(tenants) = self.tenants.as_deref_mut() {
-            tenants.shortcuts.set_brief(id, brief);
+            tenants.shortcuts.set_summary(id, summary);
         }
         if self.role == Role::First && !self.is_standby {
             self.with_tenant(id, |router| router.announce(pool));
@@ -166,7 +171,7 @@ impl Router {
         self.with_tenant(id, |router| router.free_buffers(usize::MAX));
         if let Some(tenants) = &mut self.tenants {
             tenants.all.get_mut(usize::from(id.0)).map(Option::take);
-            tenants.shortcuts.set_brief(id, None);
+            tenants.shortcuts.set_summary(id, None);
             tenants.ids.retain(|other| *other != id);
         }
     }
@@ -186,7 +191,7 @@ impl Router {
     #[inline]
     pub(super) fn tenant_with_counts(&self, tenant: TenantId) -> Option<(&Self, &TenantCounts)> {
         let tenants = self.tenants.as_deref()?;
-        Some((&tenants.get(tenant)?.router, &tenants.shortcuts.brief(tenant)?.counts))
+        Some((&tenants.get(tenant)?.router, &tenants.shortcuts.summary(tenant)?.counts))
     }
 
     /// Whether the frames of this router may be marked to skip the chain.
@@ -220,7 +225,7 @@ impl Router {
         let result = work(router);
         self.output.append(&mut router.output);
         tenants.due_at = router.next_deadline().into_iter().chain(tenants.due_at).min();
-        tenants.shortcuts.forget_ways(id);
+        tenants.shortcuts.forget_routes(id);
         Some(result)
     }
 
@@ -228,7 +233,7 @@ impl Router {
     pub(super) fn tell_tenants(&mut self, mut tell: impl FnMut(&mut Self)) {
         let Some(tenants) = self.tenants.as_deref_mut() else { return };
         tenants.all.iter_mut().flatten().for_each(|tenant| tell(&mut tenant.router));
-        tenants.ids.iter().for_each(|id| tenants.shortcuts.forget_ways(*id));
+        tenants.ids.iter().for_each(|id| tenants.shortcuts.forget_routes(*id));
         tenants.due_at = Some(Time(0));
     }
 
@@ -254,7 +259,7 @@ impl Router {
             self.output.append(&mut router.output);
             tenants.due_at = router.next_deadline().into_iter().chain(tenants.due_at).min();
             if is_due {
-                tenants.shortcuts.forget_ways(id);
+                tenants.shortcuts.forget_routes(id);
             }
         }
     }

@@ -1,7 +1,7 @@
 //! The way of a packet through a router with tenants: to its tenant, its quota, and out again.
 
 use super::Tenants;
-use super::shortcuts::WayKey;
+use super::shortcuts::RouteKey;
 use crate::frame::Wire;
 use crate::frame::{Frame, FramePool, Mark, NOTES_AT};
 use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT};
@@ -59,9 +59,10 @@ impl Router {
         }
         let (link, tag) = self.wire_of(frame);
         let Some(tenants) = self.tenants.as_deref_mut() else { return Arrival::ForPipe };
-        let seat = tag.and_then(|vlan| tenants.directory.seat_at(link, vlan));
+        let attached = tag.and_then(|vlan| tenants.directory.attachment_at(link, vlan));
         let Tenants { all, shortcuts, .. } = tenants;
-        let Some((seat, brief)) = seat.and_then(|it| Some((it, shortcuts.brief(it.tenant)?)))
+        let Some((attached, summary)) =
+            attached.and_then(|it| Some((it, shortcuts.summary(it.tenant)?)))
         else {
             frame.set_mark(Mark::of(Mark::CLUSTER));
             return match self.on_own_arrival(now, frame) {
@@ -71,36 +72,38 @@ impl Router {
                 arrival => arrival,
             };
         };
-        frame.set_mark(Mark { is_on_own_wire: true, ..Mark::of(seat.tenant) });
-        frame.note_attachment(seat.attachment);
-        let Some(Some(tenant)) = all.get_mut(usize::from(seat.tenant.0)) else {
+        frame.set_mark(Mark { is_on_own_wire: true, ..Mark::of(attached.tenant) });
+        frame.note_attachment(attached.attachment);
+        let Some(Some(tenant)) = all.get_mut(usize::from(attached.tenant.0)) else {
             return Arrival::Dropped(DropReason::OtherVlan);
         };
-        let is_brief = brief.wire(seat.attachment).is_some();
-        let side = match seat.attachment.0 {
-            0 if is_brief => Some(Side::Inside),
-            1 if is_brief => Some(Side::Outside),
+        let has_shortcut = summary.wire(attached.attachment).is_some();
+        let side = match attached.attachment.0 {
+            0 if has_shortcut => Some(Side::Inside),
+            1 if has_shortcut => Some(Side::Outside),
             _ => tenant.router.interface_of(frame).side,
         };
         let Some(side) = side else { return Arrival::Dropped(DropReason::OtherVlan) };
         frame.side = side;
         wire::remove_tag(frame);
-        if !brief.counts.packets.admits(now) {
+        if !summary.counts.packets.admits(now) {
             let arrival = tenant.router.on_beyond_quota(now, frame);
             if arrival != Arrival::Dropped(DropReason::QuotaReached) {
-                self.with_tenant(seat.tenant, |_| {});
+                self.with_tenant(attached.tenant, |_| {});
             }
             return arrival;
         }
-        if !is_brief || !self.layout.link(link).is_some_and(|link| brief.forwards(frame, link)) {
+        if !has_shortcut
+            || !self.layout.link(link).is_some_and(|link| summary.forwards(frame, link))
+        {
             let arrival = tenant.router.on_attached(now, frame);
             if arrival != Arrival::ForPipe {
-                self.with_tenant(seat.tenant, |_| {});
+                self.with_tenant(attached.tenant, |_| {});
                 return arrival;
             }
         }
-        match brief.is_special {
-            true => tenant.router.admit_from_wire(now, frame, &brief.counts),
+        match summary.is_special {
+            true => tenant.router.admit_from_wire(now, frame, &summary.counts),
             false => Arrival::ForPipe,
         }
     }
@@ -138,16 +141,17 @@ impl Router {
         frame: &mut Frame,
     ) -> Result<&Self, DropReason> {
         frame.set_mark(Mark::of(id));
-        let both = self.tenants.as_deref().and_then(|all| all.get(id).zip(all.shortcuts.brief(id)));
-        let (tenant, brief) = both.filter(|it| !it.1.has_vpn).ok_or(DropReason::NotServed)?;
-        if !brief.counts.packets.admits(now) {
+        let both =
+            self.tenants.as_deref().and_then(|all| all.get(id).zip(all.shortcuts.summary(id)));
+        let (tenant, summary) = both.filter(|it| !it.1.has_vpn).ok_or(DropReason::NotServed)?;
+        if !summary.counts.packets.admits(now) {
             return Err(DropReason::QuotaReached);
         }
-        if brief.is_special {
+        if summary.is_special {
             tenant.router.admit_from_outside(frame).map_err(|refusal| refusal.reason)?;
         }
         let is_outside =
-            brief.is_simple || tenant.router.is_outside(Side::Outside, || source(frame));
+            summary.is_simple || tenant.router.is_outside(Side::Outside, || source(frame));
         is_outside.then_some(&tenant.router).ok_or(DropReason::SpoofedSource)
     }
 
@@ -184,10 +188,10 @@ impl Router {
         if mark.tenant != Mark::CLUSTER {
             let Tenants { all, shortcuts, .. } = tenants;
             let tenant = all.get_mut(usize::from(mark.tenant.0)).and_then(Option::as_deref_mut);
-            let Some((tenant, brief)) = tenant.zip(shortcuts.brief(mark.tenant)) else {
+            let Some((tenant, summary)) = tenant.zip(shortcuts.summary(mark.tenant)) else {
                 return Err((frame, DropReason::NoRoute));
             };
-            if brief.has_vpn {
+            if summary.has_vpn {
                 return self.on_leaving_vpn(now, (frame, valid_until), pool);
             }
             let router = &mut tenant.router;
@@ -195,16 +199,16 @@ impl Router {
             if mark.skips_chain && frame.is_own && router.is_between_sites(Side::Inside, &to) {
                 frame.side = Side::Inside;
             }
-            let is_outside = || match brief.is_simple {
+            let is_outside = || match summary.is_simple {
                 true => frame.side == Side::Outside,
                 false => router.is_outside(frame.side, || to),
             };
-            if !brief.shares_outside || !is_outside() {
+            if !summary.shares_outside || !is_outside() {
                 frame.set_mark(Mark { is_on_own_wire: true, ..mark });
-                let key = WayKey::of(mark.tenant, &frame).filter(|_| brief.is_simple);
+                let key = RouteKey::of(mark.tenant, &frame).filter(|_| summary.is_simple);
                 let from = |wire: Wire| Some(self.layout.link(wire.link())?.shared_mac);
                 if key
-                    .and_then(|key| shortcuts.address(now, (brief, key), &mut frame, from))
+                    .and_then(|key| shortcuts.address(now, (summary, key), &mut frame, from))
                     .is_some()
                 {
                     return Ok(Some(frame));
@@ -239,11 +243,12 @@ impl Router {
     #[inline(never)]
     pub(in crate::router) fn lacks_route_of_tenant(&self, frame: &Frame, to: &Address) -> bool {
         let (id, side) = (frame.mark().tenant, frame.side.opposite());
-        let both = self.tenants.as_deref().and_then(|all| all.get(id).zip(all.shortcuts.brief(id)));
-        both.is_some_and(|(tenant, brief)| {
-            let is_shared = brief.shares_outside && tenant.router.is_outside(side, || *to);
+        let both =
+            self.tenants.as_deref().and_then(|all| all.get(id).zip(all.shortcuts.summary(id)));
+        both.is_some_and(|(tenant, summary)| {
+            let is_shared = summary.shares_outside && tenant.router.is_outside(side, || *to);
             match is_shared {
-                _ if brief.has_vpn => false,
+                _ if summary.has_vpn => false,
                 true => self.lacks_own_route(Side::Outside, to),
                 false => tenant.router.lacks_own_route(side, to),
             }
@@ -281,7 +286,7 @@ impl Router {
     #[inline(always)]
     pub(in crate::router) fn known_wire(&self, frame: &Frame) -> Option<Wire> {
         let tenants = self.tenants.as_ref().filter(|_| frame.mark().is_on_own_wire)?;
-        tenants.shortcuts.brief(frame.mark().tenant)?.wire(frame.noted_attachment())
+        tenants.shortcuts.summary(frame.mark().tenant)?.wire(frame.noted_attachment())
     }
 
     /// Returns the router of a frame's attachment.
@@ -300,7 +305,7 @@ impl Router {
         let tenants = self.tenants.as_ref()?;
         let id = frame.mark().tenant;
         let tenant = tenants.get(id)?;
-        (!tenants.shortcuts.brief(id)?.shares_outside
+        (!tenants.shortcuts.summary(id)?.shares_outside
             || !tenant.router.is_outside(frame.side, || end(frame)))
         .then_some(id)
     }

@@ -20,10 +20,10 @@ use nearstate_placement::Side;
 use nearstate_store::{Address, TenantId, Time};
 use std::sync::Arc;
 
-/// The number of sets in the table of ways. It takes 2 MiB.
+/// The number of sets in the table of routes. It takes 2 MiB.
 const SETS: usize = 1 << 15;
 /// Time after which the router decides again, and so notices that a neighbour's entry is old.
-const WAY_MS: u64 = 1_000;
+const ROUTE_MS: u64 = 1_000;
 
 /// The IPv4 addresses from a first to a last one.
 #[derive(Clone, Copy, Debug)]
@@ -48,7 +48,7 @@ impl Span {
 /// What most packets need to know of a tenant. It follows from its settings alone.
 #[derive(Debug)]
 #[repr(align(64))]
-pub(super) struct Brief {
+pub(super) struct Summary {
     pub(super) counts: Arc<TenantCounts>,
     /// Whether its outside is that of the node's router.
     pub(super) shares_outside: bool,
@@ -57,7 +57,7 @@ pub(super) struct Brief {
     /// Whether its router must admit each packet.
     pub(super) is_special: bool,
     pub(super) has_vpn: bool,
-    /// Ways of another epoch are void.
+    /// Routes of another epoch are void.
     epoch: u32,
     /// Those of the attachments inside and outside, if the tenant is simple.
     wires: [Option<Wire>; 2],
@@ -67,7 +67,7 @@ pub(super) struct Brief {
     external: Span,
 }
 
-impl Brief {
+impl Summary {
     pub(super) fn of(router: &Router, counts: Arc<TenantCounts>) -> Self {
         let Treatment { is_customer, has_vpn, .. } = router.treatment;
         let is_simple = !router.has_topology && !router.shares_inside && is_customer == has_vpn;
@@ -143,10 +143,10 @@ fn ipv4_destination(frame: &Frame) -> Option<u32> {
 
 /// A tenant, a side and a destination, as one word.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct WayKey(u64);
+pub(super) struct RouteKey(u64);
 
-impl WayKey {
-    /// Returns `None` for a frame that needs more than its way.
+impl RouteKey {
+    /// Returns `None` for a frame that needs more than its route.
     #[inline(always)]
     pub(super) fn of(tenant: TenantId, frame: &Frame) -> Option<Self> {
         let to = ipv4_destination(frame).filter(|_| !frame.is_own && frame.cut_as.is_none())?;
@@ -162,8 +162,8 @@ impl WayKey {
 
 /// How packets to one destination leave by the attachment of their side.
 #[derive(Clone, Copy, Debug, Default)]
-struct Way {
-    key: WayKey,
+struct CachedRoute {
+    key: RouteKey,
     until_ns: u64,
     epoch: u32,
     mac: [u8; 6],
@@ -174,83 +174,99 @@ struct Way {
 
 #[derive(Clone, Copy, Debug, Default)]
 #[repr(align(64))]
-struct WaySet([Way; 2]);
+struct RouteSet([CachedRoute; 2]);
 
 /// The shortcuts of one router for all its tenants.
 #[derive(Debug, Default)]
 pub(super) struct Shortcuts {
     /// By id.
-    briefs: Vec<Option<Brief>>,
+    summaries: Vec<Option<Summary>>,
     /// Empty until there is a tenant.
-    ways: Box<[WaySet]>,
+    routes: Box<[RouteSet]>,
     last_epoch: u32,
+    /// The tenants of [`Self::forget_routes`] that the kernel path has not taken, each once.
+    changed: Vec<TenantId>,
+    /// By id.
+    is_changed: Vec<bool>,
 }
 
 impl Shortcuts {
     #[inline(always)]
-    pub(super) fn brief(&self, tenant: TenantId) -> Option<&Brief> {
-        self.briefs.get(usize::from(tenant.0))?.as_ref()
+    pub(super) fn summary(&self, tenant: TenantId) -> Option<&Summary> {
+        self.summaries.get(usize::from(tenant.0))?.as_ref()
     }
 
-    pub(super) fn set_brief(&mut self, tenant: TenantId, brief: Option<Brief>) {
-        if self.ways.is_empty() {
-            self.ways = vec![WaySet::default(); SETS].into();
+    pub(super) fn set_summary(&mut self, tenant: TenantId, summary: Option<Summary>) {
+        if self.routes.is_empty() {
+            self.routes = vec![RouteSet::default(); SETS].into();
         }
         let at = usize::from(tenant.0);
-        self.briefs.resize_with(self.briefs.len().max(at + 1), || None);
-        self.briefs[at] = brief;
-        self.forget_ways(tenant);
+        self.summaries.resize_with(self.summaries.len().max(at + 1), || None);
+        self.summaries[at] = summary;
+        self.is_changed.resize(self.summaries.len(), false);
+        self.changed.reserve(self.summaries.len() - self.changed.len());
+        self.forget_routes(tenant);
     }
 
     /// Must follow all work of a tenant's router that may change a route or a neighbour.
     #[inline]
-    pub(super) fn forget_ways(&mut self, tenant: TenantId) {
+    pub(super) fn forget_routes(&mut self, tenant: TenantId) {
         self.last_epoch = self.last_epoch.wrapping_add(1);
-        if let Some(Some(brief)) = self.briefs.get_mut(usize::from(tenant.0)) {
-            brief.epoch = self.last_epoch;
+        if let Some(Some(summary)) = self.summaries.get_mut(usize::from(tenant.0)) {
+            summary.epoch = self.last_epoch;
+        }
+        if let Some(is_changed @ false) = self.is_changed.get_mut(usize::from(tenant.0)) {
+            *is_changed = true;
+            self.changed.push(tenant);
         }
     }
 
-    /// Addresses a frame by its known way, if it has one. `from` is the Ethernet address of a wire.
+    #[inline]
+    pub(super) fn take_changed(&mut self) -> Option<TenantId> {
+        self.changed.pop().inspect(|tenant| self.is_changed[usize::from(tenant.0)] = false)
+    }
+
+    /// Addresses a frame by its route, if that is known. `from` is the Ethernet address of a wire.
     #[inline(always)]
     pub(super) fn address(
         &self,
         now: Time,
-        (brief, key): (&Brief, WayKey),
+        (summary, key): (&Summary, RouteKey),
         frame: &mut Frame,
         from: impl FnOnce(Wire) -> Option<MacAddress>,
     ) -> Option<()> {
-        let way = self.ways.get(key.set())?.0.iter().find(|way| way.key == key)?;
+        let route = self.routes.get(key.set())?.0.iter().find(|route| route.key == key)?;
         let attachment = frame.side.into();
-        let holds = way.epoch == brief.epoch
-            && now.0 < way.until_ns
-            && usize::from(frame.len) <= IP_AT + usize::from(way.mtu);
-        let from = from(brief.wire(attachment).filter(|_| holds)?)?;
-        if way.clamp_mss_to > 0 {
-            mss::clamp(&mut frame.as_mut_slice()[IP_AT..], way.clamp_mss_to.into());
+        let holds = route.epoch == summary.epoch
+            && now.0 < route.until_ns
+            && usize::from(frame.len) <= IP_AT + usize::from(route.mtu);
+        let from = from(summary.wire(attachment).filter(|_| holds)?)?;
+        if route.clamp_mss_to > 0 {
+            mss::clamp(&mut frame.as_mut_slice()[IP_AT..], route.clamp_mss_to.into());
         }
-        write_macs(frame, from, MacAddress(way.mac));
+        write_macs(frame, from, MacAddress(route.mac));
         frame.note_attachment(attachment);
         Some(())
     }
 
-    /// Notes the way that a tenant's router has just given a frame.
-    pub(super) fn note(&mut self, now: Time, key: WayKey, router: &Router, frame: &Frame) {
+    /// Notes the route that a tenant's router has just given a frame.
+    pub(super) fn note(&mut self, now: Time, key: RouteKey, router: &Router, frame: &Frame) {
         let interface = router.interface_of(frame);
-        let Some(brief) = self.brief(router.tenant).filter(|_| interface.id == frame.side.into())
+        let Some(summary) =
+            self.summary(router.tenant).filter(|_| interface.id == frame.side.into())
         else {
             return;
         };
-        let way = Way {
+        let route = CachedRoute {
             key,
-            until_ns: now.plus_ms(WAY_MS).0,
-            epoch: brief.epoch,
+            until_ns: now.plus_ms(ROUTE_MS).0,
+            epoch: summary.epoch,
             mac: EthernetFrame::new_unchecked(frame.as_slice()).destination().0,
             mtu: interface.mtu as u16,
             clamp_mss_to: interface.clamp_mss_to.unwrap_or(0) as u16,
         };
-        let Some(WaySet(set)) = self.ways.get_mut(key.set()) else { return };
+        let Some(RouteSet(set)) = self.routes.get_mut(key.set()) else { return };
         let own = set.iter().position(|it| it.key == key);
-        set[own.unwrap_or(usize::from(set[1].until_ns < set[0].until_ns))] = way;
+        set[own.unwrap_or(usize::from(set[1].until_ns < set[0].until_ns))] = route;
     }
 }

@@ -109,8 +109,13 @@ impl World {
         let ends = Ends { source: address(from), destination: address(to) };
         let wire = crate::frame::Wire::new(LinkNumber(on.0), on.1);
         let in_kernel = [Side::Inside, Side::Outside].into_iter().filter_map(|side| {
-            let hop =
-                self.router.hop_towards(Passage { wire, side, arrives: ends, leaves: ends })?;
+            let hop = self.router.hop_towards(Passage {
+                tenant: Mark::CLUSTER,
+                wire,
+                side,
+                arrives: ends,
+                leaves: ends,
+            })?;
             Some((side, Wire(hop.wire.link().0, hop.wire.vlan())))
         });
         let in_kernel: Vec<_> = in_kernel.collect();

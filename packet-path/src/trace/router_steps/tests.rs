@@ -40,9 +40,9 @@ fn router(chain: &Chain) -> TraceRouter {
 fn traced(frame: &[u8], answer: DryRun) -> (Vec<TraceRecord>, String) {
     let chain = Chain::new(&toml::from_str(CHAIN).unwrap(), 1024).unwrap();
     let steering = chain.steering(7);
-    let scene = ChainTracer { chain: &chain, steering: &steering, now: Time::from_ms(5) };
+    let input = ChainTracer { chain: &chain, steering: &steering, now: Time::from_ms(5) };
     let mut router = router(&chain);
-    let records = scene.trace((Side::Inside, frame), Some(&mut router), &mut Empty(answer));
+    let records = input.trace((Side::Inside, frame), Some(&mut router), &mut Empty(answer));
     let text = records.iter().map(|record| format!("{record}\n")).collect();
     (records, text)
 }
@@ -98,7 +98,7 @@ fn a_trace_ends_where_the_router_drops_the_packet() {
 fn a_trace_finds_the_vlan_of_its_source_and_names_the_route() {
     let chain = Chain::new(&toml::from_str(CHAIN).unwrap(), 1024).unwrap();
     let steering = chain.steering(7);
-    let scene = ChainTracer { chain: &chain, steering: &steering, now: Time::from_ms(5) };
+    let input = ChainTracer { chain: &chain, steering: &steering, now: Time::from_ms(5) };
     let settings = RouterSettings { cluster: "c", node: "n1", mtu: [1500; 2], seed: 1 };
     let config = toml::from_str(&ROUTER.replace("[inside]", "[inside]\nvlan = 7")).unwrap();
     let router = Router::new(&config, chain.external_addresses(), settings).unwrap();
@@ -109,7 +109,7 @@ fn a_trace_finds_the_vlan_of_its_source_and_names_the_route() {
         (question(WEB).vlan(8), None),
     ] {
         let (mut copy, mut store) = (TraceRouter::copy_of(&router), Empty(DryRun::Commits(None)));
-        let records = scene.trace((Side::Inside, &packet.build()[..]), Some(&mut copy), &mut store);
+        let records = input.trace((Side::Inside, &packet.build()[..]), Some(&mut copy), &mut store);
         assert_eq!(copy.into_route().map(|it| it.to_string()).as_deref(), expected, "{records:?}");
     }
 }

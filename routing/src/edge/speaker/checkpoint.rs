@@ -87,7 +87,7 @@ impl Restatement {
             let (set, routes) = (&paths.sets[*set], routes.to_vec());
             let (source, attributes) = (set.origin.source()?, set.attributes.clone());
             let routes =
-                Announcement { source, realm: set.realm, via: set.via, attributes, routes };
+                Announcement { source, scope: set.scope, via: set.via, attributes, routes };
             Some(Change::Announce(routes.into()))
         }));
         if count < PIECE_PREFIXES {

@@ -3,7 +3,7 @@
 use super::import::{EdgeExchange, Places};
 use crate::bgp::{self, Attributes, Export, NextHop, Route};
 use crate::config::PeerConfig;
-use crate::edge::change::{Cursor, PeerId, Realm, Walk};
+use crate::edge::change::{Cursor, PeerId, RouteScope, Walk};
 use crate::edge::plan::{CorePlan, PeerPlan};
 use crate::edge::tables::{Origin, Path, Place, Table, Tables, UnicastNews, VpnNews};
 use crate::names::{Distinguisher, Label, TableId};
@@ -205,7 +205,7 @@ impl<'a> Exporter<'a> {
             (&self.tables.paths.sets[path.set], self.agreement.dialect.is_internal);
         let is_echo = match set.origin {
             Origin::Session { peer, is_internal: is_from_inside, .. } => {
-                let is_of_table = set.realm == Realm::Unicast && set.home == self.id;
+                let is_of_table = set.scope == RouteScope::Unicast && set.home == self.id;
                 is_of_table && (peer == self.plan.address || (is_internal && is_from_inside))
             }
             Origin::Settings { .. } => false,

@@ -3,8 +3,8 @@
 use crate::bgp::{Attributes, Exceptions, NextHop, Notification, Prefixes, Restart, Route};
 use crate::config::PeerConfig;
 use crate::edge::change::{
-    Announcement, Change, Debts, EXCEPTIONS_LEVEL, Established, PeerId, Realm, Source, SourceId,
-    Walk,
+    Announcement, Change, Debts, EXCEPTIONS_LEVEL, Established, PeerId, RouteScope, Source,
+    SourceId, Walk,
 };
 use crate::names::{Label, RouteTarget};
 use crate::neighbour::{Families, Family, is_host, is_link_local};
@@ -84,11 +84,11 @@ impl Debts {
     }
 }
 
-fn realm_of(family: Family, route: &Route) -> Realm {
+fn scope_of(family: Family, route: &Route) -> RouteScope {
     match family {
-        Family::Ipv4 | Family::Ipv6 => Realm::Unicast,
-        Family::Ipv4Labelled => Realm::Transport,
-        Family::Vpnv4 | Family::Vpnv6 => Realm::Vpn(route.distinguisher),
+        Family::Ipv4 | Family::Ipv6 => RouteScope::Unicast,
+        Family::Ipv4Labelled => RouteScope::Transport,
+        Family::Vpnv4 | Family::Vpnv6 => RouteScope::Vpn(route.distinguisher),
     }
 }
 
@@ -106,18 +106,18 @@ fn usable(hop: NextHop, family: Family, config: &PeerConfig, own: Ipv4Addr) -> O
 }
 
 impl Draft {
-    fn withdraw(&mut self, from: SourceId, realm: Realm, prefix: IpNet) {
+    fn withdraw(&mut self, from: SourceId, scope: RouteScope, prefix: IpNet) {
         match self.changes.last_mut() {
-            Some(Change::Withdraw(source, of, all)) if (*source, *of) == (from, realm) => {
+            Some(Change::Withdraw(source, of, all)) if (*source, *of) == (from, scope) => {
                 all.push(prefix)
             }
-            _ => self.changes.push(Change::Withdraw(from, realm, vec![prefix])),
+            _ => self.changes.push(Change::Withdraw(from, scope, vec![prefix])),
         }
     }
 
     fn withdraw_all(&mut self, source: SourceId, prefixes: Prefixes<'_>, config: &PeerConfig) {
         for route in prefixes.routes().filter(|route| accepts(&config.accept, route.prefix)) {
-            self.withdraw(source, realm_of(prefixes.family, &route), route.prefix);
+            self.withdraw(source, scope_of(prefixes.family, &route), route.prefix);
         }
     }
 }
@@ -152,14 +152,14 @@ impl EdgeExchange {
         let (source, family) = (self.established.source, prefixes.family);
         let (known, mut refused) = (draft.changes.len(), Refused::default());
         for route in prefixes.routes() {
-            let (realm, Route { prefix, label, .. }) = (realm_of(family, &route), route);
+            let (scope, Route { prefix, label, .. }) = (scope_of(family, &route), route);
             if !accepts(&config.accept, prefix) {
                 refused.filtered += 1;
             } else if family.is_vpn() && label < Some(Label::FIRST) {
                 refused.unusable += 1;
-                draft.withdraw(source, realm, prefix);
+                draft.withdraw(source, scope, prefix);
             } else if let [.., Change::Announce(last)] = &mut draft.changes[known..]
-                && last.realm == realm
+                && last.scope == scope
             {
                 last.routes.push((prefix, label));
             } else {
@@ -170,7 +170,7 @@ impl EdgeExchange {
                     // A customer must not choose the VPNs that get its routes.
                     attributes.set_targets(&[]);
                 }
-                let routes = Announcement { source, realm, via, attributes, routes };
+                let routes = Announcement { source, scope, via, attributes, routes };
                 draft.changes.push(Change::Announce(Box::new(routes)));
             }
         }

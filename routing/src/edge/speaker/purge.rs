@@ -1,7 +1,7 @@
 //! Withdraws the stale routes of some families, in pieces, while those of the others stay.
 
 use super::checkpoint::{CHANGE_ROUTES, PIECE_PREFIXES};
-use crate::edge::change::{Change, Realm, SourceId};
+use crate::edge::change::{Change, RouteScope, SourceId};
 use crate::edge::tables::{Place, Tables};
 use crate::names::TableId;
 use crate::neighbour::{Families, Family};
@@ -19,12 +19,12 @@ pub(super) struct Purge {
     pub(super) is_done: bool,
 }
 
-fn family_of(realm: Realm, prefix: IpNet) -> Family {
-    match (realm, prefix) {
-        (Realm::Unicast, _) => Family::of(prefix.addr()),
-        (Realm::Transport, _) => Family::Ipv4Labelled,
-        (Realm::Vpn(_), IpNet::V4(_)) => Family::Vpnv4,
-        (Realm::Vpn(_), IpNet::V6(_)) => Family::Vpnv6,
+fn family_of(scope: RouteScope, prefix: IpNet) -> Family {
+    match (scope, prefix) {
+        (RouteScope::Unicast, _) => Family::of(prefix.addr()),
+        (RouteScope::Transport, _) => Family::Ipv4Labelled,
+        (RouteScope::Vpn(_), IpNet::V4(_)) => Family::Vpnv4,
+        (RouteScope::Vpn(_), IpNet::V6(_)) => Family::Vpnv6,
     }
 }
 
@@ -48,17 +48,17 @@ impl Purge {
         for (place, (prefix, first)) in prefixes.take(PIECE_PREFIXES) {
             for set in tables.paths.list(Some(first)).map(|path| &tables.paths.sets[path.set]) {
                 if set.origin.source() == Some(id)
-                    && self.families.contains(family_of(set.realm, prefix))
+                    && self.families.contains(family_of(set.scope, prefix))
                 {
-                    groups.entry(set.realm).or_default().push(prefix);
+                    groups.entry(set.scope).or_default().push(prefix);
                 }
             }
             (self.place, self.last) = (place, Some(prefix));
             count += 1;
         }
-        for (realm, all) in groups {
+        for (scope, all) in groups {
             changes
-                .extend(all.chunks(CHANGE_ROUTES).map(|it| Change::Withdraw(id, realm, it.into())));
+                .extend(all.chunks(CHANGE_ROUTES).map(|it| Change::Withdraw(id, scope, it.into())));
         }
         self.is_done = count < PIECE_PREFIXES;
     }

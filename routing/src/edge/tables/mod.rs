@@ -11,7 +11,7 @@ mod sweep;
 pub(super) use journal::Journal;
 pub(super) use paths::{Origin, Path, Set};
 
-use super::change::{Announcement, Realm, Source, SourceId};
+use super::change::{Announcement, RouteScope, Source, SourceId};
 use super::forwarding::{Forwarding, Way};
 use super::plan::{PeerPlan, Plan};
 use crate::bgp::Exceptions;
@@ -186,13 +186,13 @@ impl Tables {
     }
 
     /// Returns the places that may have a path of a giver.
-    fn places_of(&self, Giver { home, realm, .. }: Giver) -> Vec<Place> {
-        match realm {
-            Realm::Transport => vec![Place::Transports],
-            Realm::Unicast => {
+    fn places_of(&self, Giver { home, scope, .. }: Giver) -> Vec<Place> {
+        match scope {
+            RouteScope::Transport => vec![Place::Transports],
+            RouteScope::Unicast => {
                 [home].into_iter().chain(self.followers_of(home)).map(Place::Table).collect()
             }
-            Realm::Vpn(it) => {
+            RouteScope::Vpn(it) => {
                 let tables = self.imported.range((it, TableId(0))..=(it, TableId(u16::MAX)));
                 tables.map(|(key, _)| Place::Table(key.1)).collect()
             }
@@ -221,8 +221,8 @@ impl Tables {
             vpn.is_some_and(|vpn| imports(&vpn.export) && accepts(&vpn.announce, prefix))
         };
         is_given
-            && match set.realm {
-                Realm::Vpn(_) => imports(set.attributes.targets()),
+            && match set.scope {
+                RouteScope::Vpn(_) => imports(set.attributes.targets()),
                 _ if set.home == table => true,
                 _ => set.is_for_vpn_of(set.home) && is_shared(),
             }
@@ -249,14 +249,14 @@ impl Tables {
 
     /// Tells whether a table is the one of all tables with this path that stands for the others.
     pub(super) fn is_first_holder(&self, table: TableId, prefix: IpNet, set: &Set) -> bool {
-        let Realm::Vpn(distinguisher) = set.realm else { return !set.is_copy_in(table) };
+        let RouteScope::Vpn(distinguisher) = set.scope else { return !set.is_copy_in(table) };
         let mut earlier = self.others_with(distinguisher, table).take_while(|it| *it < table);
         !earlier.any(|other| self.has_path_of(Place::Table(other), prefix, set))
     }
 
     /// Returns the number of routes, once for each table that they may go to.
     pub(super) fn announce(&mut self, routes: Announcement) -> usize {
-        let Announcement { source, realm, via, attributes, routes } = routes;
+        let Announcement { source, scope, via, attributes, routes } = routes;
         let Some(&Counted { source: Source { peer, is_internal, .. }, .. }) =
             self.sources.get(&source)
         else {
@@ -264,11 +264,11 @@ impl Tables {
         };
         let limit = self.peer_plan(peer.table, peer.address).map_or(0, |it| it.prefixes_max.into());
         let origin = Origin::Session { peer: peer.address, source, is_internal };
-        let is_unreachable = matches!(realm, Realm::Vpn(_)) && self.lacks_transport(via);
-        let set = Set { origin, home: peer.table, realm, via, attributes, is_unreachable };
+        let is_unreachable = matches!(scope, RouteScope::Vpn(_)) && self.lacks_transport(via);
+        let set = Set { origin, home: peer.table, scope, via, attributes, is_unreachable };
         let giver = set.giver();
         let mut places = self.places_of(giver);
-        if matches!(realm, Realm::Vpn(_)) {
+        if matches!(scope, RouteScope::Vpn(_)) {
             places
                 .extend(self.importers_of(set.attributes.targets()).into_iter().map(Place::Table));
             places.sort_unstable();
@@ -290,9 +290,9 @@ impl Tables {
         routes.len() * places.len().max(1)
     }
 
-    pub(super) fn withdraw(&mut self, source: SourceId, realm: Realm, prefix: IpNet) {
+    pub(super) fn withdraw(&mut self, source: SourceId, scope: RouteScope, prefix: IpNet) {
         if let Some(peer) = self.sources.get(&source).map(|it| it.source.peer) {
-            let giver = Giver { home: peer.table, peer: Some(peer.address), realm };
+            let giver = Giver { home: peer.table, peer: Some(peer.address), scope };
             self.remove_everywhere(prefix.trunc(), giver);
         }
     }
@@ -340,17 +340,17 @@ impl Tables {
     fn count(&mut self, place: Place, prefix: IpNet, path: Path, change: i64) {
         let (set, table) = (&self.paths.sets[path.set], place.table());
         let has_it = |other| self.has_path_of(Place::Table(other), prefix, set);
-        let is_copy = match set.realm {
+        let is_copy = match set.scope {
             // Tables get and lose a route in rising order, so these searches end at once.
-            Realm::Vpn(it) if change > 0 => self.others_with(it, table).any(has_it),
-            Realm::Vpn(it) => self.others_with(it, table).rev().any(has_it),
+            RouteScope::Vpn(it) if change > 0 => self.others_with(it, table).any(has_it),
+            RouteScope::Vpn(it) => self.others_with(it, table).rev().any(has_it),
             _ => set.is_copy_in(table),
         };
         let source = set.origin.source().filter(|_| !is_copy);
         if let Some(counted) = source.and_then(|source| self.sources.get_mut(&source)) {
             counted.accepted = counted.accepted.saturating_add_signed(change);
         }
-        if let Realm::Vpn(distinguisher) = set.realm {
+        if let RouteScope::Vpn(distinguisher) = set.scope {
             add_to(&mut self.imported, (distinguisher, table), change);
             add_to(&mut self.edges, (set.via, set.is_unreachable), change);
         }

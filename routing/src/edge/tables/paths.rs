@@ -1,7 +1,7 @@
 //! The paths of all tables: a list for each prefix, with shared attributes.
 
 use crate::bgp::Attributes;
-use crate::edge::change::{Realm, SourceId};
+use crate::edge::change::{RouteScope, SourceId};
 use crate::edge::forwarding::Way;
 use crate::fib::{HOPS_MAX, Hop};
 use crate::names::{Label, TableId};
@@ -35,7 +35,7 @@ pub(in crate::edge) struct Set {
     pub(in crate::edge) origin: Origin,
     /// The table of the settings or of the peer.
     pub(in crate::edge) home: TableId,
-    pub(in crate::edge) realm: Realm,
+    pub(in crate::edge) scope: RouteScope,
     pub(in crate::edge) via: IpAddr,
     pub(in crate::edge) attributes: Attributes,
     /// Whether it is a VPN route to an edge without a transport. It is never chosen.
@@ -47,22 +47,22 @@ pub(in crate::edge) struct Set {
 pub(super) struct Giver {
     pub(super) home: TableId,
     pub(super) peer: Option<IpAddr>,
-    pub(super) realm: Realm,
+    pub(super) scope: RouteScope,
 }
 
 impl Set {
     pub(super) fn giver(&self) -> Giver {
-        Giver { home: self.home, peer: self.origin.peer(), realm: self.realm }
+        Giver { home: self.home, peer: self.origin.peer(), scope: self.scope }
     }
 
     /// Tells whether a table has this path from another table of this edge.
     pub(in crate::edge) fn is_copy_in(&self, table: TableId) -> bool {
-        self.realm == Realm::Unicast && self.home != table
+        self.scope == RouteScope::Unicast && self.home != table
     }
 
     /// Tells whether the path may go from its table into the VPN.
     pub(in crate::edge) fn is_for_vpn_of(&self, table: TableId) -> bool {
-        let is_own = self.realm == Realm::Unicast && self.home == table;
+        let is_own = self.scope == RouteScope::Unicast && self.home == table;
         is_own && self.is_exported() && self.attributes.may_go_to(true)
     }
 
@@ -80,9 +80,9 @@ impl Set {
     }
 
     fn way(&self, table: TableId, label: Option<Label>) -> Way {
-        match (self.realm, self.via, label) {
-            (Realm::Transport, via, label) => Way::Core { via, label },
-            (Realm::Vpn(_), IpAddr::V4(edge), Some(label)) => Way::Remote { edge, label },
+        match (self.scope, self.via, label) {
+            (RouteScope::Transport, via, label) => Way::Core { via, label },
+            (RouteScope::Vpn(_), IpAddr::V4(edge), Some(label)) => Way::Remote { edge, label },
             _ if self.is_copy_in(table) => Way::Table(self.home),
             _ if self.origin.peer().is_none() => Way::Own,
             _ => Way::Neighbour(self.via),

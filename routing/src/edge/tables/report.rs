@@ -2,7 +2,7 @@
 
 use super::paths::{Candidate, Origin, Path};
 use super::{Place, Tables};
-use crate::edge::change::{Realm, SourceId};
+use crate::edge::change::{RouteScope, SourceId};
 use crate::edge::forwarding::Way;
 use crate::edge::plan::TablePlan;
 use crate::edge::report::{PathReport, TableReport};
@@ -82,14 +82,19 @@ impl Tables {
             (Way::Core { .. }, _) => ("transport", None),
         };
         let home = self.plan.tables.get(&set.home).filter(|_| matches!(way, Way::Table(_)));
-        let has_via = matches!(set.origin, Origin::Session { .. }) || set.realm == Realm::Transport;
+        let has_via =
+            matches!(set.origin, Origin::Session { .. }) || set.scope == RouteScope::Transport;
         PathReport {
             prefix: prefix.to_string(),
             kind: kind.to_owned(),
             via: has_via.then_some(set.via),
             from_table: home.map(|plan| plan.name.clone()),
             peer: set.origin.peer(),
-            distinguisher: if let Realm::Vpn(it) = set.realm { Some(it.to_string()) } else { None },
+            distinguisher: if let RouteScope::Vpn(it) = set.scope {
+                Some(it.to_string())
+            } else {
+                None
+            },
             labels: top.into_iter().chain(path.label()).map(Label::get).collect(),
             is_unreachable: set.is_unreachable,
             as_path: set.attributes.path.to_string(),

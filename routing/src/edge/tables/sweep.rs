@@ -5,7 +5,7 @@
 use super::paths::{Giver, Origin, Path, Set};
 use super::{Counted, Place, Table, Tables, VpnNews};
 use crate::bgp::Attributes;
-use crate::edge::change::{Realm, Source, SourceId};
+use crate::edge::change::{RouteScope, Source, SourceId};
 use crate::edge::plan::{CorePlan, OwnRoute, TablePlan};
 use crate::names::{Distinguisher, Label, TableId};
 use crate::rib::after;
@@ -36,7 +36,7 @@ impl Tables {
         self.revision += 1;
         let new = core.as_ref().map_or_else(Vec::new, |core| core.transports.clone());
         let old = std::mem::replace(&mut self.plan.core, core).map(|core| core.transports);
-        let giver = Giver { home: TableId::OWN, peer: None, realm: Realm::Transport };
+        let giver = Giver { home: TableId::OWN, peer: None, scope: RouteScope::Transport };
         for way in &new {
             self.add_setting(way.to.trunc(), way.label, Set::of_settings(giver, true, way.via));
         }
@@ -52,7 +52,7 @@ impl Tables {
         }
         self.revision += 1;
         let [was, is] = [&old, &new].map(|plan| plan.clone().unwrap_or_default());
-        let giver = Giver { home: id, peer: None, realm: Realm::Unicast };
+        let giver = Giver { home: id, peer: None, scope: RouteScope::Unicast };
         // The VPN must lose a route under the settings with which it has got that.
         let key = |route: &OwnRoute| (route.prefix, route.is_exported);
         let kept: BTreeSet<_> = is.routes.iter().map(key).collect();
@@ -134,7 +134,7 @@ impl Tables {
         } else if let Some(gone) = self.sources.remove(&id).filter(|gone| gone.accepted > 0) {
             let places = match gone.source.peer.table {
                 TableId::OWN => self.all.keys().copied().collect(),
-                home => self.places_of(Giver { home, peer: None, realm: Realm::Unicast }),
+                home => self.places_of(Giver { home, peer: None, scope: RouteScope::Unicast }),
             };
             self.sweeps.extend(places.into_iter().map(Sweep::of));
         }
@@ -188,7 +188,7 @@ impl Tables {
             self.put(sweep.place, prefix, set.giver(), None);
         } else if is_own {
             sweep.followers.iter().for_each(|id| self.offer(Place::Table(*id), prefix, path));
-        } else if matches!(set.realm, Realm::Vpn(_))
+        } else if matches!(set.scope, RouteScope::Vpn(_))
             && self.lacks_transport(set.via) != set.is_unreachable
         {
             let turned = Set { is_unreachable: !set.is_unreachable, ..set.clone() };
@@ -200,8 +200,8 @@ impl Tables {
 }
 
 impl Set {
-    fn of_settings(Giver { home, realm, .. }: Giver, is_exported: bool, via: IpAddr) -> Self {
+    fn of_settings(Giver { home, scope, .. }: Giver, is_exported: bool, via: IpAddr) -> Self {
         let origin = Origin::Settings { is_exported };
-        Self { origin, home, realm, via, attributes: Attributes::default(), is_unreachable: false }
+        Self { origin, home, scope, via, attributes: Attributes::default(), is_unreachable: false }
     }
 }

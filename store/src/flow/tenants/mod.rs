@@ -1,9 +1,10 @@
 //! The part of a flow machine in tenants: their quotas, and their removal.
 //!
-//! Only tenants with [`TenantTerms`] have quotas. All other entries share the rest of the table.
+//! Only tenants with [`TenantTerms`] have quotas. All other entries share the room that is not
+//! reserved, and so do the entries that tenants have beyond their reserved ones.
 //!
-//! **Invariant:** A tenant has at most its quota of entries, and no other tenant can take that
-//! room. Test: `a_full_tenant_leaves_the_others_their_room`.
+//! **Invariant:** A tenant has at most its quota of entries, and no other tenant can take the room
+//! that it has reserved. Test: `a_full_tenant_leaves_the_others_their_room`.
 //!
 //! **Invariant:** A removed tenant gets no entry, and its entries end. Test:
 //! `a_removed_tenant_loses_its_entries_and_ports`.
@@ -29,6 +30,9 @@ use std::collections::{BTreeMap, BinaryHeap};
 
 /// Cells that one piece of upkeep searches for entries of removed tenants.
 const CELLS_AT_ONCE: u32 = 1 << 12;
+/// The part of a shard that all tenants with terms may have. `default` keeps the rest.
+#[doc(hidden)]
+pub const TENANTS_PERCENT: u64 = 90;
 
 /// What a tenant has in one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,7 +65,7 @@ pub(crate) struct Tenants {
     all: BTreeMap<TenantId, Tenant>,
     /// May also name pools that the shard no longer has.
     resting: BinaryHeap<Reverse<RestingPort>>,
-    /// The sum of the quotas of entries in the shard's slots.
+    /// The sum of the reserved entries in the shard's slots.
     reserved: u64,
     /// The removed tenants that may have entries here.
     leaving: Vec<TenantId>,
@@ -157,8 +161,11 @@ impl FlowMachine {
     pub(super) fn recount_tenants(&mut self) {
         let Self { tenants, slots, table, .. } = self;
         let terms = || tenants.all.values().map(|tenant| &tenant.terms);
-        let quota = |it: &TenantTerms| u64::from(it.entries_per_slot()) * held_slots(it.run, slots);
-        tenants.reserved = terms().map(quota).sum();
+        let part = |it: &TenantTerms| u64::from(it.reserved_per_slot()) * held_slots(it.run, slots);
+        tenants.reserved = terms().map(part).sum();
+        let is_shared = terms().any(|it| it.reserved != terms::ALL_RESERVED);
+        let each = terms().filter(|_| is_shared).map(|it| (it.tenant, it.reserved_per_slot()));
+        table.tenant_entries_mut().set_reserved(each.collect());
         let is_leaving =
             |it: &&TenantTerms| it.is_removal() && table.tenant_entries().of(it.tenant) > 0;
         tenants.leaving = terms().filter(is_leaving).map(|it| it.tenant).collect();
@@ -173,7 +180,9 @@ impl FlowMachine {
         let (present, most) = match self.tenants.all.get(&tenant) {
             Some(Tenant { terms, .. }) => {
                 let most = if terms.run.contains(slot) { terms.entries_per_slot() } else { 0 };
-                (counts.in_slot(tenant, slot), most.into())
+                let present = counts.in_slot(tenant, slot);
+                let possible = u64::from(present.max(terms.reserved)) + self.spare_entries();
+                (present, possible.min(most.into()))
             }
             None => {
                 let own = match tenant {
@@ -181,7 +190,10 @@ impl FlowMachine {
                     _ => counts.of(tenant),
                 };
                 let room = u64::from(self.specs.entries_max());
-                (own, room.saturating_sub(self.tenants.reserved))
+                // A new reservation may promise room that other tenants still use.
+                let used = self.tenants.reserved + u64::from(counts.unreserved());
+                let taken = used.min(room * TENANTS_PERCENT / 100).max(self.tenants.reserved);
+                (own, room.saturating_sub(taken))
             }
         };
         if u64::from(present) + plan.entries.len() as u64 <= most {
@@ -195,6 +207,19 @@ impl FlowMachine {
             growth @ 1.. if u64::from(present) + growth as u64 > most => Err(Refusal::TableFull),
             _ => Ok(()),
         }
+    }
+
+    /// Returns how many more entries tenants may have beyond their reserved ones.
+    fn spare_entries(&self) -> u64 {
+        let (counts, room) = (self.table.tenant_entries(), u64::from(self.specs.entries_max()));
+        let others = u64::from(self.table.len() - counts.listed());
+        let of_tenants = (room * TENANTS_PERCENT / 100).min(room.saturating_sub(others));
+        of_tenants.saturating_sub(self.tenants.reserved + u64::from(counts.unreserved()))
+    }
+
+    /// Returns the slots of a tenant, if the shard has its terms.
+    pub(super) fn run_of(&self, tenant: TenantId) -> Option<SlotRun> {
+        self.tenants.all.get(&tenant).map(|it| it.terms.run)
     }
 
     /// Proposes the end of some entries of removed tenants.

@@ -3,7 +3,8 @@
 //! ```text
 //! entry  format 1, time 8, list
 //! list   count 4, then for each tenant, by rising id: id 2, first slot 2, slots 2,
-//!        bytes of large values 8, version, entries of a slot and pools as in `pools/pool_set.rs`
+//!        bytes of large values 8, version, entries of a slot and pools as in `pools/pool_set.rs`;
+//!        then, only if a tenant has not reserved all its entries, for each: those of a slot 4
 //! ```
 //!
 //! A removed tenant has no slots.
@@ -20,6 +21,8 @@ use crate::types::{SlotId, TenantId};
 /// The first byte of such an entry, from level 2 on.
 const FORMAT: u8 = 0x10;
 const HEAD_BYTES: usize = 9;
+/// Stands for the reserved entries of a tenant that has reserved all.
+pub(super) const ALL_RESERVED: u32 = u32::MAX;
 
 /// The consecutive slots that hold all state of a tenant.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -60,13 +63,16 @@ pub struct TenantTerms {
     pub(super) large_bytes_max: u64,
     /// Its largest number of entries holds for each slot.
     pub(super) set: PoolSet,
+    /// The entries of each slot that no other tenant can take, or [`ALL_RESERVED`].
+    pub(super) reserved: u32,
 }
 
 impl TenantTerms {
     /// Makes the terms of a tenant that may have no state. Later terms have a higher version.
     #[must_use]
     pub fn new(tenant: TenantId, version: u64, run: SlotRun) -> Self {
-        Self { tenant, run, large_bytes_max: 0, set: PoolSet::of_tenant(version, 0, Vec::new()) }
+        let set = PoolSet::of_tenant(version, 0, Vec::new());
+        Self { tenant, run, large_bytes_max: 0, set, reserved: ALL_RESERVED }
     }
 
     /// Makes the terms that end a tenant. The shards then remove its entries.
@@ -80,6 +86,14 @@ impl TenantTerms {
     pub fn with_entries(self, entries: u32) -> Self {
         let each = entries.checked_div(self.run.count.into()).unwrap_or(0);
         Self { set: self.set.with_entries_max(each), ..self }
+    }
+
+    /// Reserves only so many entries. The others need free room. All nodes must know level 3.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_reserved(self, entries: Option<u32>) -> Self {
+        let each = entries.map(|all| all.div_ceil(self.run.count.max(1).into()));
+        Self { reserved: each.unwrap_or(ALL_RESERVED), ..self }
     }
 
     /// Allows so many bytes of large values. A shard gets the parts of its slots.
@@ -118,6 +132,10 @@ impl TenantTerms {
         self.set.entries_max()
     }
 
+    pub(super) fn reserved_per_slot(&self) -> u32 {
+        self.reserved.min(self.entries_per_slot())
+    }
+
     pub(super) const fn is_removal(&self) -> bool {
         self.run.count == 0
     }
@@ -139,7 +157,7 @@ impl TenantTerms {
             && set.version() > 0
             && u32::from(run.first) + u32::from(run.count) <= SlotSet::SLOTS_MAX
             && (run.count > 0 || set.pools().is_empty());
-        let terms = Self { tenant, run, large_bytes_max, set };
+        let terms = Self { tenant, run, large_bytes_max, set, reserved: ALL_RESERVED };
         is_valid.then_some(terms).ok_or("invalid terms of a tenant")
     }
 }
@@ -147,10 +165,13 @@ impl TenantTerms {
 /// Writes terms that are sorted by tenant.
 pub(in crate::flow) fn write_list<'a>(
     out: &mut Vec<u8>,
-    list: impl ExactSizeIterator<Item = &'a TenantTerms>,
+    list: impl ExactSizeIterator<Item = &'a TenantTerms> + Clone,
 ) {
     out.extend_from_slice(&(list.len() as u32).to_le_bytes());
-    list.for_each(|terms| terms.write(out));
+    list.clone().for_each(|terms| terms.write(out));
+    if list.clone().any(|terms| terms.reserved != ALL_RESERVED) {
+        out.extend(list.flat_map(|terms| terms.reserved.to_le_bytes()));
+    }
 }
 
 /// Reads a list up to the end of the bytes.
@@ -160,6 +181,14 @@ pub(in crate::flow) fn read_list(
     let mut list = Vec::new();
     for _ in 0..reader.u32()? {
         list.push(TenantTerms::read(&mut reader)?);
+    }
+    if !reader.0.is_empty() {
+        for terms in &mut list {
+            terms.reserved = reader.u32()?;
+        }
+        if list.iter().all(|terms| terms.reserved == ALL_RESERVED) {
+            return Err("bytes after the terms of tenants");
+        }
     }
     reader.end()?;
     let is_sorted = list.is_sorted_by(|one, next| one.tenant < next.tenant);
@@ -180,6 +209,7 @@ pub fn encode_terms(mut list: Vec<&TenantTerms>) -> Vec<Vec<u8>> {
         let mut sizes = Vec::new();
         let fits = |terms: &&&TenantTerms| {
             terms.write(&mut sizes);
+            sizes.extend(terms.reserved.to_le_bytes());
             sizes.len() + HEAD_BYTES + size_of::<u32>() <= PAYLOAD_BYTES_MAX
         };
         let (now, later) = rest.split_at(rest.iter().take_while(fits).count().max(1));

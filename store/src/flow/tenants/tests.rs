@@ -122,6 +122,49 @@ fn a_full_tenant_leaves_the_others_their_room() {
 }
 
 #[test]
+fn entries_beyond_the_reserved_ones_take_only_free_room() {
+    let sharing = |tenant| terms(tenant, 1, &[]).with_entries(120).with_reserved(Some(10));
+    let all = [sharing(1), sharing(2), sharing(3), terms(4, 1, &[])];
+    let mut shard = Shard::new(&[4, 5]);
+    shard.order(&all);
+    assert_eq!(Tenants::read(ByteReader(&shard.machine.tenants.section())).unwrap().all.len(), 4);
+    assert_eq!(decode_terms(&encode_terms(all.iter().collect())[0]).unwrap().1, all);
+    // 50 of the 90 entries for tenants are reserved, half of them in this slot.
+    assert_eq!([1, 2, 4, 0].map(|tenant| shard.fill(tenant)), [45, 5, 10, 10]);
+    (1..=7).for_each(|port| _ = shard.write(&[Write::Delete(key(1, port))]));
+    assert_eq!(shard.fill(0), 17, "the cluster's own chain takes what has become free");
+    assert_eq!(shard.fill(3), 5);
+    shard.order(&[terms(3, 2, &[]).with_entries(10)]);
+    assert_eq!(shard.machine.table.tenant_entries().unreserved(), 33);
+}
+
+#[test]
+fn changed_quotas_leave_reserved_entries_and_the_own_chain_their_room() {
+    let sharing = terms(1, 1, &[]).with_entries(120).with_reserved(Some(10));
+    let mut shard = Shard::new(&[4, 5]);
+    shard.order(&[sharing, terms(2, 1, &[]).with_entries(60), terms(4, 1, &[])]);
+    assert_eq!(shard.fill(2), 30);
+    shard.order(&[terms(2, 2, &[]).with_entries(2)]);
+    assert_eq!(shard.fill(1), 34, "the 29 entries above the lower quota are no free room");
+    shard.order(&[terms(3, 1, &[])]);
+    assert_eq!([4, 0].map(|tenant| shard.fill(tenant)), [10, 10]);
+}
+
+#[test]
+fn a_tenant_has_its_own_count_of_ports() {
+    let mut shard = Shard::new(&[4, 5]);
+    shard.order(&[terms(1, 1, &[1]), terms(2, 1, &[0])]);
+    (1..=3).for_each(|port| _ = shard.take(1, port).unwrap());
+    let count = |tenant| {
+        let usage = shard.machine.count_pools(Some(TenantId(tenant)), 8);
+        let pools = usage.pools.iter().map(|it| (it.pool, it.blocks_held, it.live[1]));
+        (pools.collect::<Vec<_>>(), usage.holders_count)
+    };
+    assert_eq!(count(1), (vec![(NAT, 1, 3)], 1));
+    assert_eq!([count(2), count(3)], [(vec![(NAT, 0, 0)], 0), (vec![], 0)]);
+}
+
+#[test]
 fn ports_of_tenants_survive_snapshots_backups_and_changed_rows() {
     let mut shard = Shard::new(&[4, 5]);
     assert_eq!(shard.take(1, 1), Err(Outcome::Refused(Refusal::NotThisSlot)));

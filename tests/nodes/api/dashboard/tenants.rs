@@ -5,11 +5,14 @@ use crate::api::output;
 use crate::api::tenants::{Site, file};
 
 /// Each page of t1, and something that it shows.
-pub(super) const TENANT_PAGES: [(&str, &str); 11] = [
+pub(super) const TENANT_PAGES: [(&str, &str); 14] = [
     ("/tenants/t1", "203.0.113.1"),
     ("/tenants/t1/flows", "203.0.113.1:"),
     ("/tenants/t1/flows?view=hosts", "10.0.0.5"),
     ("/tenants/t1/drops", "192.0.2.1:1001"),
+    ("/tenants/t1/why?protocol=udp&source=10.0.0.5:4000&destination=192.0.2.1:1001", "of-t1"),
+    ("/tenants/t1/backends", "The chain has no services"),
+    ("/tenants/t1/ports", "10.0.0.5"),
     ("/tenants/t1/alerts", "src=x"),
     ("/tenants/t1/functions", "of-t1"),
     ("/tenants/t1/decisions", "There are no decisions"),
@@ -54,7 +57,8 @@ fn a_session_of_a_tenant_opens_only_its_pages_and_their_links_stay_there() {
     }
     for (path, words) in TENANT_PAGES {
         let html = own.sees(path, words).html;
-        for hidden in [">n1<", "-t2", " t2", "203.0.113.2", ":1002", "<img src=x", "In a terminal"]
+        for hidden in
+            [">n1<", "node-1", "-t2", " t2", "203.0.113.2", ":1002", "<img src=x", "In a terminal"]
         {
             assert!(!html.contains(hidden), "{path} has {hidden}: {html}");
         }
@@ -97,4 +101,17 @@ fn the_file_is_checked_and_applied(site: &Site, own: &Visitor) {
     assert!(!own.get(path).says(200, "by the tenant").html.contains(NOTE));
     own.post(path, &fields).says(412, "port 80");
     own.get(&format!("{path}?version=1")).says(200, "port 1001");
+
+    let timed = [
+        ("document", &*file(1)),
+        ("after", "2"),
+        ("is_reviewed", "true"),
+        ("confirm_within_s", "300"),
+    ];
+    assert!(own.post(path, &timed).response.status < 400);
+    let page = own.get("/tenants/t1/flows").says(200, "The settings return to version 2");
+    let deadline = [("deadline_ms", &*page.between("name=\"deadline_ms\" value=\"", "\""))];
+    own.post(&format!("{path}/roll-back"), &deadline).says(303, "");
+    own.post(&format!("{path}/roll-back"), &deadline).says(409, "rolled back");
+    own.get(path).says(200, "restores version 2");
 }

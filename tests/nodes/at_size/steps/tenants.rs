@@ -55,6 +55,18 @@ pub(super) fn flows(site: &mut Site) {
     assert_same(pairs(list(&listed["mappings"]), "/inside"), wanted());
     let paged = site.pages(&of_large("/mappings?limit=1000"), "mappings");
     assert_same(pairs(&paged, "/inside"), wanted());
+    let pools = format!("nat pools --interval 0 --tenant {LARGE}");
+    for report in [site.json(&pools), site.get(&of_large("/pools"))] {
+        assert_eq!(report["pools"][0]["live"]["udp"], BUSY_FLOWS);
+    }
+    let subscribers = format!("nat subscribers --tenant {LARGE}");
+    for report in [site.json(&subscribers), site.get(&of_large("/subscribers"))] {
+        assert_eq!(column(list(&report["subscribers"]), "/subscriber"), [BUSY_HOST.to_string()]);
+    }
+    let (inside, external) =
+        site.tenant_flows[&1].last_key_value().map(|it| (*it.0, *it.1)).unwrap();
+    let report = site.get(&of_large(&format!("/explain?protocol=udp&source={inside}")));
+    assert!(report["entries"].to_string().contains(&external.to_string()), "{report}");
 }
 
 pub(super) fn functions(site: &mut Site) {
@@ -128,6 +140,11 @@ pub(super) fn change(site: &mut Site) {
             [items::tenant_file(&site.size, 1), edited.clone()]
         );
     }
+    site.write(LARGE, &edited.replace("port 26", "port 27"));
+    site.json(&format!("tenant apply {LARGE} --confirm-within 1h"));
+    assert_eq!(site.json(&format!("tenant confirm {LARGE}"))["version"], 3);
+    assert_eq!(site.json(&format!("tenant undo {LARGE}"))["version"], 4);
+    assert_eq!(site.run(&format!("tenant show {LARGE} --file")), edited);
     let entries = super::store::entries(site);
     let owned = number(&site.json("tenant show t2")["entries"]);
     assert_eq!(site.json("tenant remove t2")["name"], "t2");

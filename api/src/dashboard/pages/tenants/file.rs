@@ -5,7 +5,9 @@
 use crate::access::Visit;
 use crate::clock::now_ms;
 use crate::dashboard::layout::Page;
-use crate::dashboard::pages::settings::{Selection, changed_lines, text_area, without_session};
+use crate::dashboard::pages::settings::{
+    Selection, changed_lines, confirmation_times, text_area, without_session,
+};
 use crate::dashboard::parts::{Tone, ago, badge, command, listing, notice, points};
 use crate::dashboard::scope::Scope;
 use crate::dashboard::viewer::{Viewer, fields};
@@ -39,6 +41,18 @@ struct Draft {
     /// Whether the viewer has seen the difference.
     is_reviewed: bool,
     note: String,
+    /// 0 for a change without a rollback.
+    confirm_within_s: u32,
+    end_denied_flows: bool,
+}
+
+/// The field that names the change which a viewer keeps or takes back.
+#[derive(Debug, Deserialize)]
+struct Decision {
+    /// That of an unconfirmed change.
+    deadline_ms: Option<u64>,
+    /// The version that an undo replaces.
+    after: Option<u64>,
 }
 
 pub(in crate::dashboard) async fn show(viewer: Viewer) -> Response {
@@ -63,7 +77,18 @@ async fn content(viewer: &Viewer) -> Result<Markup, Problem> {
             }
             @if !viewer.scope.is_own { (command(&format!("nearstate tenant show {name} --file"))) }
         }
-        section.card { h2 { "History" } (versions(&history, &viewer.scope)) }
+        section.card {
+            .row.spread {
+                h2 { "History" }
+                @if viewer.may_change() && TenantVersion::before_last_change(&history).is_some() {
+                    form method="post" action=(viewer.scope.path("/settings/roll-back")) {
+                        input type="hidden" name="after" value=(present.number);
+                        button.small { "Undo the last change" }
+                    }
+                }
+            }
+            (versions(&history, &viewer.scope))
+        }
     })
 }
 
@@ -86,6 +111,8 @@ pub(in crate::dashboard) async fn submit(
         note: draft.note.clone(),
         preconditions: Preconditions::at_version(draft.after),
         dry_run: !draft.is_reviewed,
+        end_denied_flows: draft.end_denied_flows,
+        confirm_within_s: Some(draft.confirm_within_s).filter(|seconds| *seconds > 0),
         ..FileChange::default()
     };
     let (scope, tenant) = (&viewer.scope, &visit.tenant);
@@ -97,6 +124,31 @@ pub(in crate::dashboard) async fn submit(
     };
     let again = editor(&draft.document, draft.after, scope);
     viewer.page(status, PAGE, &html! { (head) section.card { h2 { "Your text" } (again) } })
+}
+
+pub(in crate::dashboard) async fn confirm(viewer: Viewer, body: Bytes) -> Response {
+    let confirming = async {
+        let Decision { deadline_ms, .. } = fields(&body)?;
+        viewer.api.confirm_tenant(&viewer.visit()?, deadline_ms).await
+    };
+    viewer.lead_to(&viewer.scope.path(PATH), PAGE, confirming.await)
+}
+
+pub(in crate::dashboard) async fn undo(viewer: Viewer, body: Bytes) -> Response {
+    let undoing = async {
+        let (Decision { deadline_ms, after }, visit) = (fields(&body)?, viewer.visit()?);
+        let record = &visit.tenant.record;
+        // An old page must not take back a later change.
+        if after.is_none()
+            && record.rollback.as_ref().is_none_or(|it| Some(it.deadline_ms) != deadline_ms)
+        {
+            let detail = "this change was confirmed or rolled back; the history says which";
+            return Err(Problem::new(ProblemKind::Conflict, detail));
+        }
+        let seen = Preconditions::at_version(after.unwrap_or(record.version.number));
+        viewer.api.undo_tenant(&visit, &seen).await
+    };
+    viewer.lead_to(&viewer.scope.path(PATH), PAGE, undoing.await)
 }
 
 /// Leads to the new version, unless the change has warnings.
@@ -141,6 +193,11 @@ fn review(report: &TenantChangeReport, old: &TenantVersion, new: &Draft, scope: 
                 input type="hidden" name="after" value=(new.after);
                 input type="hidden" name="is_reviewed" value="true";
                 label.field.grow { span { "Note" } input name="note" maxlength="200"; }
+                (confirmation_times(false))
+                label.row {
+                    input type="checkbox" name="end_denied_flows" value="true";
+                    span { "End open flows that the new rules deny" }
+                }
                 button.solid { "Apply" }
                 a.button href=(scope.path(PATH)) { "Discard" }
             }
@@ -160,6 +217,7 @@ fn versions(versions: &[TenantVersion], scope: &Scope) -> Markup {
                         @if !it.note.is_empty() { p { (it.note) } }
                         p.quiet.small {
                             "by the " @if it.is_by_tenant { "tenant" } @else { "operator" }
+                            @if let Some(number) = it.restores { ", restores version " (number) }
                         }
                     }
                 }

@@ -61,6 +61,7 @@ fn quotas(TenantReport { quota, entries, ports, stream_bytes, .. }: &TenantRepor
     let streams = Some(quota.stream_bytes).filter(|limit| *limit > 0);
     let mut all = vec![
         ("Entries", Some(*entries), Some(u64::from(quota.entries))),
+        ("Reserved entries", None, Some(u64::from(quota.reserved_entries))),
         ("External ports", Some(*ports), quota.ports.map(u64::from)),
         ("Packets per second", None, quota.packets_per_s.map(u64::from)),
         ("New flows per second", None, Some(u64::from(quota.new_flows_per_s))),

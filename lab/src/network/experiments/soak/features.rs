@@ -9,14 +9,14 @@
 //! | 10.1.0.10 to .15 | backends and other servers in the office |
 //! | 10.20.0.0/24 | the DMZ |
 //! | 203.0.113.0 to .11; .12 | NAT; NAT64 |
-//! | 203.0.113.16; .18; .24 and .25 | services; forwards; tenants |
+//! | 203.0.113.16; .18; .24 to .26 | services; forwards; tenants |
 
 use super::clients::{Client, Output};
 use super::connections::{Connection, Pace};
 use super::history::Needs;
 use super::probes::{Probe, Protocol};
 use super::settings::{Place, Variant, action};
-use super::sites::{DMZ, TENANT};
+use super::sites::{DMZ, SHOP, TENANT};
 use super::sockets::Path;
 use crate::network::address_plan::Host::{self, Clients, Control, Servers};
 use crate::network::address_plan::{INSIDE, INSIDE_V6, control};
@@ -79,6 +79,7 @@ pub(super) const FEATURES: &[Feature] = &[
     API,
     KERNEL_PATH,
     TENANTS,
+    TENANT_CHECKS,
 ];
 
 const fn path(from: Host, source: &'static str, to: Host, destination: &'static str) -> Path {
@@ -492,6 +493,30 @@ pub(super) fn tenant(variant: &Variant) -> String {
         TENANT.vlan,
         TENANT.gateway,
         action(variant.denies_by("tenants"))
+    )
+}
+
+const TO_SHOP: Path = path(Servers, "192.0.2.10", SHOP.host, "203.0.113.26:7000");
+
+/// The service rejects new connections if its probes fail. Its flows take the kernel path.
+const TENANT_CHECKS: Feature = Feature {
+    name: "health checks of tenants",
+    connections: &[
+        connection("in, tenant", Pace::Steady, TO_SHOP),
+        connection("in, tenant, renewed", Pace::Renewed, TO_SHOP),
+    ],
+    metric: "nearstate_tenant_backend_up",
+    ..EMPTY
+};
+
+/// Returns the file of the tenant with a health check. Its `fall` outlasts each fault.
+pub(super) fn shop() -> String {
+    format!(
+        "name = 'shop'\n[router.inside]\nvlan = {}\naddresses = ['{}/24']\n\
+         [chain]\nfunctions = ['load-balancer']\n[[chain.load_balancer.service]]\n\
+         protocol = 'tcp'\naddress = '{}'\nbackends = [{{ endpoint = '10.1.0.2:7000' }}]\n\
+         check = {{ fall = 20, when_all_down = 'reject' }}\n",
+        SHOP.vlan, SHOP.gateway, TO_SHOP.destination
     )
 }
 

@@ -58,6 +58,7 @@ impl<'a> Runner<'a> {
         let token = self.operator.run("token create soak")?;
         self.lab.write("token", &format!("Authorization: Bearer {token}"))?;
         self.operator.apply("tenant", &features::tenant(&self.variant))?;
+        self.operator.apply("tenant", &features::shop())?;
         self.probes.check_allowed(&self.variant)?;
         self.variant = Variant::denying();
         self.operator.apply("config", &settings::chain(&self.variant))?;

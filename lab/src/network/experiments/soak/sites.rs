@@ -1,7 +1,7 @@
 //! The network around the nodes: the routes to them, and hosts on VLANs of their inside links.
 //!
 //! ```text
-//!  dmz, tenant ── switch ── trunk ── inner ── n1, n2, n3
+//!  dmz, tenants ── switch ── trunk ── inner ── n1, n2, n3
 //! ```
 //!
 //! An Open vSwitch in user space adds and removes the tags, because not every kernel has VLANs. The
@@ -29,7 +29,8 @@ pub(super) const DMZ: Site =
     Site { host: Host::Added("dmz"), vlan: 20, gateway: "10.20.0.1", address: "10.20.0.2" };
 pub(super) const TENANT: Site =
     Site { host: Host::Added("tenant"), vlan: 100, gateway: "10.1.0.1", address: "10.1.0.2" };
-const SITES: [Site; 2] = [DMZ, TENANT];
+pub(super) const SHOP: Site = Site { host: Host::Added("shop"), vlan: 102, ..TENANT };
+const SITES: [Site; 3] = [DMZ, TENANT, SHOP];
 const SWITCH: Host = Host::Added("switch");
 
 /// Dropping it removes the added hosts.

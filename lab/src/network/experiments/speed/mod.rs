@@ -11,7 +11,7 @@ mod report;
 mod route;
 
 use super::Options;
-use super::ways::{self, Figure, Measured, Spread, Target, Variant, Way};
+use super::ways::{self, Figure, Measured, RemoteMode, Spread, Target, Variant};
 use crate::network::address_plan::Host;
 use crate::network::config::{LabConfigError, in_range};
 use crate::network::error::LabError;
@@ -135,8 +135,8 @@ pub(super) fn compare_ways(lab: &Lab, options: &Options) -> Result<LabReport, La
             name: "UDP, 64 B, Mpps",
             decimals: 3,
             targets: &[
-                (Variant::Unsteered(Spread::Flows, Way::Replicas), Target::AtLeast(0.9)),
-                (Variant::Unsteered(Spread::Flows, Way::Detours), Target::AtLeast(0.6)),
+                (Variant::Unsteered(Spread::Flows, RemoteMode::Replicas), Target::AtLeast(0.9)),
+                (Variant::Unsteered(Spread::Flows, RemoteMode::Detours), Target::AtLeast(0.6)),
             ],
             measure: &|lab, _| rate(lab, Load::Udp, 1e-6),
         },

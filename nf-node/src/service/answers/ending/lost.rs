@@ -83,10 +83,11 @@ struct Serving {
 
 impl Serving {
     fn now(state: &NodeState) -> Self {
-        let verdicts = Verdicts::read(&state.cluster.view.records());
+        let records = state.cluster.view.records();
         let served = state.served();
         let mut backends = BTreeSet::new();
-        for tenant in served.all() {
+        for tenant in served.all().filter(|it| !it.services().is_empty()) {
+            let verdicts = Verdicts::of_tenant(&records, tenant.mark());
             backends.extend(
                 tenant.services().iter().flat_map(|it| serving(tenant.id(), it, &verdicts)),
             );
@@ -144,8 +145,7 @@ async fn follow(state: &NodeState) {
     let mut before = Serving::now(state);
     let mut second: Option<(Instant, Serving)> = None;
     loop {
-        let has_checks =
-            before.served.all().flat_map(|it| it.services()).any(|it| it.check.is_some());
+        let has_checks = before.served.all().any(|it| it.has_checks());
         let due = second.as_ref().map(|(at, _)| *at);
         // The node's state has the senders, so these waits cannot fail.
         tokio::select! {

@@ -5,115 +5,212 @@
 //! off from the cluster gets no answers, and cannot write.
 #![expect(clippy::disallowed_methods, reason = "the edge: waits before it asks again")]
 
-use super::prober::{probers, targets};
-use super::{Balancer, Question, ask};
+use super::prober::{checks, probers};
+use super::{AllFindings, Balancer, DEFAULT, Question, Target, ask};
 use crate::functions::balancer::findings::majority;
-use crate::service::messages::backends::{BackendId, Finding, Findings, Verdicts};
+use crate::service::messages::backends::{Finding, Verdicts};
+use crate::service::messages::detours::encode;
 use crate::service::messages::live::LiveAnswer;
 use crate::service::state::node_state::NodeState;
 use core::time::Duration;
 use futures::StreamExt;
+use futures::future::join_all;
 use futures::stream::FuturesUnordered;
-use nearstate_placement::system::records::{RecordChange, RecordRefusal, Records, WRITES_MAX};
+use nearstate_placement::system::records::{
+    RECORDS_MAX, RecordChange, RecordRefusal, Records, WRITES_MAX,
+};
 use nearstate_store::NodeId;
 use nearstate_store::host::clock::wall_ms;
+use std::collections::BTreeSet;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time after which a prober that still disagrees asks again.
 const RETRY: Duration = Duration::from_millis(500);
+/// Most backends of further tenants in one question.
+const ASKED_MAX: usize = 256;
+/// Most verdicts of further tenants. The other records stay for tokens and for `default`.
+const VERDICTS_MAX: usize = RECORDS_MAX / 2;
+/// Once half of them exist, a tenant gets only so many. So large outages leave room for small ones.
+const LAST_VERDICTS_MAX: usize = 4;
+
+/// The tenants that one jury judges. Those of `default` never wait for the others.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    Default,
+    Further,
+}
+
+impl Scope {
+    fn has(self, target: &Target) -> bool {
+        (target.tenant() == DEFAULT) == (self == Self::Default)
+    }
+
+    fn down(self, records: &Records) -> BTreeSet<Target> {
+        let of_default = |backend| Target { tenant: DEFAULT.0, backend };
+        match self {
+            Self::Default => Verdicts::read(records).down.into_keys().map(of_default).collect(),
+            Self::Further => Verdicts::of_further_tenants(records)
+                .map(|(tenant, backend)| Target { tenant: tenant.0, backend })
+                .collect(),
+        }
+    }
+}
 
 /// Keeps the verdicts equal to what most probers find. Never ends.
 pub(super) async fn run(balancer: &Balancer, state: &NodeState) {
-    let view = &state.cluster.view;
-    let mut findings = balancer.findings.subscribe();
-    let mut served = state.served.subscribe();
-    let mut records = view.follow_records();
-    let mut has_warned = false;
-    loop {
-        let known = records.borrow_and_update().clone();
-        let verdicts = Verdicts::read(&known);
-        let mut disputed = findings.borrow_and_update().clone();
-        disputed.retain(|backend, own| overturns(&verdicts, backend, majority(&[Some(*own)])));
-        let mut new = poll(balancer, state, &verdicts, &disputed).await;
-        new.extend(obsolete(state, &verdicts).into_iter().map(|backend| (backend, Ok(()))));
-        let is_full = write(state, &known, &new).await == Some(RecordRefusal::Full);
-        if !core::mem::replace(&mut has_warned, is_full) && is_full {
-            tracing::warn!(error = %RecordRefusal::Full, "a backend that is down stays in use");
-        }
-        // The node's state has the senders, so these waits cannot fail.
-        tokio::select! {
-            _ = findings.changed() => {}
-            _ = served.changed() => {}
-            _ = records.changed() => {}
-            () = tokio::time::sleep(RETRY), if !disputed.is_empty() || !new.is_empty() => {}
-        }
-    }
+    let jury = |scope| Jury { balancer, state, scope }.run();
+    tokio::join!(biased; jury(Scope::Default), jury(Scope::Further));
 }
 
-fn overturns(verdicts: &Verdicts, backend: &BackendId, verdict: Option<Finding>) -> bool {
-    verdict.is_some_and(|verdict| verdict.is_ok() == verdicts.down.contains_key(backend))
+#[derive(Clone, Copy)]
+struct Jury<'a> {
+    balancer: &'a Balancer,
+    state: &'a NodeState,
+    scope: Scope,
 }
 
-/// Returns the new verdicts on disputed backends. It waits for no prober that it does not need.
-async fn poll(
-    balancer: &Balancer,
-    state: &NodeState,
-    verdicts: &Verdicts,
-    disputed: &Findings,
-) -> Findings {
-    if disputed.is_empty() {
-        return Findings::new();
-    }
-    let probers = probers(&state.cluster);
-    let mut pending: FuturesUnordered<_> =
-        probers.iter().map(|node| findings_of(balancer, state, *node)).collect();
-    let mut answers = Vec::new();
-    while let Some(answer) = pending.next().await {
-        answers.extend(answer);
-        let decided = disputed.keys().filter_map(|backend| {
-            let vote = |prober| answers.get(prober).and_then(|it: &Findings| it.get(backend));
-            let votes: Vec<_> = (0..probers.len()).map(|prober| vote(prober).copied()).collect();
-            let verdict = majority(&votes);
-            overturns(verdicts, backend, verdict).then_some((*backend, verdict?))
-        });
-        let decided: Findings = decided.collect();
-        if !decided.is_empty() {
-            return decided;
+impl Jury<'_> {
+    async fn run(self) {
+        let mut findings = self.balancer.findings.subscribe();
+        let mut served = self.state.served.subscribe();
+        let mut records = self.state.cluster.view.follow_records();
+        let mut has_warned = false;
+        loop {
+            let known = records.borrow_and_update().clone();
+            let down = self.scope.down(&known);
+            let is_disputed = |(target, own): &(&Target, &Finding)| {
+                self.scope.has(target) && overturns(&down, target, majority(&[Some(**own)]))
+            };
+            let disputed = Vec::from_iter(
+                findings.borrow_and_update().iter().filter(is_disputed).map(|it| *it.0),
+            );
+            // One answer has all findings of `default`.
+            let most = if self.scope == Scope::Default { usize::MAX } else { ASKED_MAX };
+            let polls = disputed.chunks(most).map(|some| self.poll(&down, some));
+            let mut new = AllFindings::from_iter(join_all(polls).await.into_iter().flatten());
+            let has_room = self.scope == Scope::Default || keep_fitting(&down, &mut new);
+            new.extend(self.obsolete(&down).into_iter().map(|target| (target, Ok(()))));
+            let is_full = self.write(&known, &new).await == Some(RecordRefusal::Full) || !has_room;
+            if !core::mem::replace(&mut has_warned, is_full) && is_full {
+                tracing::warn!(error = %RecordRefusal::Full, "a backend that is down stays in use");
+            }
+            // The node's state has the senders, so these waits cannot fail.
+            tokio::select! {
+                _ = findings.changed() => {}
+                _ = served.changed() => {}
+                _ = records.changed() => {}
+                () = tokio::time::sleep(RETRY), if !disputed.is_empty() || !new.is_empty() => {}
+            }
         }
     }
-    Findings::new()
+
+    /// Returns the new verdicts on disputed backends. It waits for no prober that it does not need.
+    async fn poll(self, down: &BTreeSet<Target>, disputed: &[Target]) -> AllFindings {
+        let probers = probers(&self.state.cluster);
+        let mut pending: FuturesUnordered<_> =
+            probers.iter().map(|node| self.findings_at(*node, disputed)).collect();
+        let mut answers: Vec<Vec<Option<Finding>>> = Vec::new();
+        while let Some(answer) = pending.next().await {
+            answers.extend(answer);
+            let decided = disputed.iter().enumerate().filter_map(|(at, target)| {
+                let vote = |prober: usize| *answers.get(prober)?.get(at)?;
+                let verdict = majority(&Vec::from_iter((0..probers.len()).map(vote)));
+                overturns(down, target, verdict).then_some((*target, verdict?))
+            });
+            let decided: AllFindings = decided.collect();
+            if !decided.is_empty() {
+                return decided;
+            }
+        }
+        AllFindings::new()
+    }
+
+    async fn findings_at(self, node: NodeId, targets: &[Target]) -> Option<Vec<Option<Finding>>> {
+        let Self { balancer, state, scope } = self;
+        if node == state.cluster.me {
+            return Some(balancer.findings_on(targets));
+        }
+        if scope == Scope::Further {
+            let question = encode(&Question::FindingsOn(targets.to_vec()));
+            let answer = state.cluster.call(node, question, ANSWER_TIMEOUT).await?;
+            return serde_json::from_slice(&answer).ok();
+        }
+        // Members of earlier releases know only this question.
+        match ask(state, node, Question::BackendFindings {}, ANSWER_TIMEOUT).await? {
+            LiveAnswer::BackendFindings(all) => {
+                Some(targets.iter().map(|target| all.get(&target.backend).copied()).collect())
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the backends that have a verdict, but no check any more.
+    fn obsolete(self, down: &BTreeSet<Target>) -> Vec<Target> {
+        let (state, served) = (self.state, self.state.served());
+        // A node with older settings would remove the verdicts on backends that are new to it.
+        let is_current = match self.scope {
+            Scope::Default => {
+                served.default.chain.version() >= state.cluster.view.settings().number()
+            }
+            Scope::Further => served.roster.revision >= state.tenants.roster().revision.max(1),
+        };
+        if down.is_empty() || !is_current || !state.cluster.owns_system_shard() {
+            return Vec::new();
+        }
+        let checked = BTreeSet::from_iter(served.all().flat_map(checks).map(|(target, _)| target));
+        down.difference(&checked).copied().collect()
+    }
+
+    /// Writes as many verdicts as one change takes. Returns the refusal, if there is one.
+    async fn write(self, known: &Records, new: &AllFindings) -> Option<RecordRefusal> {
+        if new.is_empty() {
+            return None;
+        }
+        let (mut change, now_s) = (RecordChange::new(), wall_ms() / 1000);
+        for (target, verdict) in new.iter().take(WRITES_MAX) {
+            change = target.backend.judge_in(target.tenant(), change, known, *verdict, now_s);
+        }
+        self.state.cluster.change_records(&change).await.ok()?.err()
+    }
 }
 
-async fn findings_of(balancer: &Balancer, state: &NodeState, node: NodeId) -> Option<Findings> {
-    if node == state.cluster.me {
-        return Some(balancer.findings.borrow().clone());
-    }
-    match ask(state, node, Question::BackendFindings {}, ANSWER_TIMEOUT).await? {
-        LiveAnswer::BackendFindings(findings) => Some(findings),
-        _ => None,
-    }
+fn overturns(down: &BTreeSet<Target>, target: &Target, verdict: Option<Finding>) -> bool {
+    verdict.is_some_and(|verdict| verdict.is_ok() == down.contains(target))
 }
 
-/// Returns the backends that have a verdict, but no check any more.
-fn obsolete(state: &NodeState, verdicts: &Verdicts) -> Vec<BackendId> {
-    // A node with older settings would remove the verdicts on backends that it does not know yet.
-    let is_current =
-        state.served().default.chain.version() >= state.cluster.view.settings().number();
-    if verdicts.down.is_empty() || !is_current || !state.cluster.owns_system_shard() {
-        return Vec::new();
-    }
-    let checked = targets(state.served().default.services());
-    verdicts.down.keys().filter(|backend| !checked.contains_key(backend)).copied().collect()
+/// Removes the new verdicts of further tenants that have no room. Returns whether all had room.
+fn keep_fitting(down: &BTreeSet<Target>, new: &mut AllFindings) -> bool {
+    let (mut all, wanted) = (down.clone(), new.len());
+    new.retain(|target, verdict| {
+        let own = || all.iter().filter(|it| it.tenant == target.tenant).count();
+        let fits =
+            all.len() < VERDICTS_MAX / 2 || all.len() < VERDICTS_MAX && own() < LAST_VERDICTS_MAX;
+        verdict.is_ok() || fits && all.insert(*target)
+    });
+    new.len() == wanted
 }
 
-/// Writes as many verdicts as one change takes. Returns the refusal, if there is one.
-async fn write(state: &NodeState, known: &Records, new: &Findings) -> Option<RecordRefusal> {
-    if new.is_empty() {
-        return None;
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::messages::backends::ProbeFailure;
+
+    fn outage(tenant: u16, backends: u16) -> AllFindings {
+        let backend = |port| format!("6/192.0.2.1:80/10.0.0.2:{port}").try_into().unwrap();
+        let down = |port| (Target { tenant, backend: backend(port) }, Err(ProbeFailure::Timeout));
+        (1..=backends).map(down).collect()
     }
-    let mut change = RecordChange::new();
-    for (backend, verdict) in new.iter().take(WRITES_MAX) {
-        change = backend.judge(change, known, *verdict, wall_ms() / 1000);
+
+    #[test]
+    fn large_outages_of_some_tenants_leave_room_for_the_verdicts_of_others() {
+        let mut down = BTreeSet::new();
+        for tenant in 1..=20 {
+            let mut new = outage(tenant, 128);
+            assert_eq!(keep_fitting(&down, &mut new), tenant <= 8);
+            assert_eq!(new.len(), if tenant <= 8 { 128 } else { LAST_VERDICTS_MAX });
+            down.extend(new.into_keys());
+        }
+        let mut returns = AllFindings::from_iter(outage(1, 9).into_keys().map(|it| (it, Ok(()))));
+        assert!(keep_fitting(&down, &mut returns) && keep_fitting(&down, &mut outage(21, 2)));
     }
-    state.cluster.change_records(&change).await.ok()?.err()
 }

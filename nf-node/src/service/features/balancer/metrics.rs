@@ -18,9 +18,35 @@ families! {
     BackendWeight: Gauge "nearstate_backend_weight" ["service", "backend"],
     /// Whether all backends of a service that have a weight are down.
     ServiceDown: Gauge "nearstate_service_down" ["service"],
+    /// Whether a backend of a further tenant with a health check is up.
+    TenantBackendUp: Gauge "nearstate_tenant_backend_up" ["tenant", "service", "backend"],
+    /// Whether all backends of a further tenant's service that have a weight are down.
+    TenantServiceDown: Gauge "nearstate_tenant_service_down" ["tenant", "service"],
+    /// Packets of tenants' health checks that a full queue or the limit of a tenant has dropped.
+    ProbePacketsLost: Counter "nearstate_probe_packets_lost_total" [],
+}
+
+fn add_further_tenants(scrape: &mut Scrape, balancer: &Balancer, state: &NodeState) {
+    let Some(relay) = balancer.relay.get() else { return };
+    scrape.add(Family::ProbePacketsLost, &[], relay.lost());
+    let records = state.cluster.view.records();
+    for tenant in state.served().all().skip(1).filter(|it| it.has_checks()) {
+        let verdicts = Verdicts::of_tenant(&records, tenant.mark());
+        for service in tenant.services().iter().filter(|it| it.check.is_some()) {
+            let name = format!("{} {}", service.protocol.name(), service.address);
+            let is_down = verdicts.are_all_down(service);
+            scrape.add(Family::TenantServiceDown, &[&tenant.name, &name], is_down.into());
+            for backend in &service.backends {
+                let labels: [&dyn Display; 3] = [&tenant.name, &name, &backend.endpoint];
+                let is_up = verdicts.outage(service, backend).is_none();
+                scrape.add(Family::TenantBackendUp, &labels, is_up.into());
+            }
+        }
+    }
 }
 
 pub(super) async fn add_to(scrape: &mut Scrape, balancer: &Balancer, state: &NodeState) {
+    add_further_tenants(scrape, balancer, state);
     let tenant = state.served().default;
     let services = tenant.services();
     if services.is_empty() {
@@ -28,7 +54,7 @@ pub(super) async fn add_to(scrape: &mut Scrape, balancer: &Balancer, state: &Nod
     }
     let connections = census::own(balancer, state, tenant.id(), &[]).await.connections;
     let verdicts = Verdicts::read(&state.cluster.view.records());
-    let findings = balancer.findings_of(&tenant);
+    let findings = balancer.findings_of(tenant.mark());
     for service in services {
         let name = format!("{} {}", service.protocol.name(), service.address);
         if service.check.is_some() {

@@ -1,9 +1,7 @@
-//! Sends one probe to a backend, through the network stack of the node's host.
-//!
-//! The gateway's addresses cannot be the source: all nodes share them, so any node could get the
-//! answer.
+//! Sends one probe to a backend, and judges the answer.
 #![expect(clippy::disallowed_methods, reason = "the edge: sockets to backends")]
 
+use super::router_sockets::RouterSockets;
 use super::tls;
 use crate::config::chain::{CheckConfig, CheckKind};
 use crate::service::messages::backends::{Finding, ProbeFailure};
@@ -22,13 +20,49 @@ const ANSWER_BYTES_MAX: usize = 32 << 10;
 /// Most header lines of a response.
 const HEADERS_MAX: usize = 1024;
 
-pub(super) async fn probe(to: SocketAddr, check: &CheckConfig) -> Finding {
-    let timeout = Duration::from_millis(check.timeout_ms.into());
-    tokio::time::timeout(timeout, exchange(to, check)).await.unwrap_or(Err(ProbeFailure::Timeout))
+/// The way of a probe.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Network {
+    /// The network stack of the node's host, which reaches only the backends of `default`.
+    Host,
+    Router(RouterSockets),
 }
 
-async fn exchange(to: SocketAddr, check: &CheckConfig) -> Finding {
-    let host = check.host.as_deref();
+/// A TCP connection of either network.
+pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+impl Network {
+    async fn connect(&self, to: SocketAddr) -> Result<Box<dyn Stream>, ProbeFailure> {
+        Ok(match self {
+            Self::Host => Box::new(connect(to).await?),
+            Self::Router(sockets) => Box::new(sockets.connect(to).await?),
+        })
+    }
+
+    /// Sends a datagram, and returns the first answer.
+    async fn ask(&self, to: SocketAddr, question: &[u8]) -> Result<Vec<u8>, ProbeFailure> {
+        if let Self::Router(sockets) = self {
+            return sockets.ask(to, question).await;
+        }
+        let socket = routed_socket(to).await?;
+        socket.send(question).await.map_err(|error| failure(&error))?;
+        let mut answer = vec![0; ANSWER_BYTES_MAX];
+        let length = socket.recv(&mut answer).await.map_err(|error| failure(&error))?;
+        answer.truncate(length);
+        Ok(answer)
+    }
+}
+
+pub(super) async fn probe(network: &Network, to: SocketAddr, check: &CheckConfig) -> Finding {
+    let timeout = Duration::from_millis(check.timeout_ms.into());
+    let exchanged = tokio::time::timeout(timeout, exchange(network, to, check));
+    exchanged.await.unwrap_or(Err(ProbeFailure::Timeout))
+}
+
+async fn exchange(network: &Network, to: SocketAddr, check: &CheckConfig) -> Finding {
+    let (host, connect) = (check.host.as_deref(), |to| network.connect(to));
     let secured = async || match tls::connect(connect(to).await?, to, host).await {
         Err(ProbeFailure::OldSuites) if !tls::has_old_suites(connect(to).await?, host).await => {
             Err(ProbeFailure::Handshake)
@@ -44,7 +78,7 @@ async fn exchange(to: SocketAddr, check: &CheckConfig) -> Finding {
         }
         CheckKind::Http => get(connect(to).await?, to, check).await,
         CheckKind::Https => get(secured().await?, to, check).await,
-        CheckKind::Udp => datagram(to, check).await,
+        CheckKind::Udp => datagram(network, to, check).await,
         kind => unreachable!("the check {kind:?} has no probe"),
     }
 }
@@ -114,13 +148,10 @@ async fn get(
     if passes { Ok(()) } else { Err(ProbeFailure::Status(status)) }
 }
 
-async fn datagram(to: SocketAddr, check: &CheckConfig) -> Finding {
+async fn datagram(network: &Network, to: SocketAddr, check: &CheckConfig) -> Finding {
     let [send, expect] =
         [&check.send, &check.expect].map(|bytes| bytes.as_ref().map_or(&[][..], |bytes| &bytes.0));
-    let socket = routed_socket(to).await?;
-    socket.send(send).await.map_err(|error| failure(&error))?;
-    let mut answer = vec![0; ANSWER_BYTES_MAX];
-    let length = socket.recv(&mut answer).await.map_err(|error| failure(&error))?;
-    let passes = expect.is_empty() || answer[..length].windows(expect.len()).any(|it| it == expect);
+    let answer = network.ask(to, send).await?;
+    let passes = expect.is_empty() || answer.windows(expect.len()).any(|it| it == expect);
     if passes { Ok(()) } else { Err(ProbeFailure::WrongAnswer) }
 }

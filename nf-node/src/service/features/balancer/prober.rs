@@ -1,41 +1,74 @@
 //! Probes the backends while this node is one of the cluster's probers.
 //!
-//! Probes have a thread of their own, so that their handshakes delay no lease of the store.
+//! Probes have threads of their own, so that their handshakes delay no lease of the store. One
+//! serves `default`, and one all further tenants.
 #![expect(clippy::disallowed_methods, reason = "the edge: a thread, its tasks and their timers")]
 
-use super::Balancer;
-use super::probe::probe;
-use crate::config::chain::{CheckConfig, ServiceConfig};
+use super::probe::{Network, probe};
+use super::relay::Relay;
+use super::router_sockets::RouterSockets;
+use super::{AllFindings, Balancer, Target};
+use crate::config::chain::CheckConfig;
 use crate::functions::balancer::findings::Streak;
-use crate::service::messages::backends::{BackendId, Findings};
+use crate::service::messages::backends::{BackendId, ProbeFailure};
 use crate::service::state::cluster::Cluster;
 use crate::service::state::node_state::NodeState;
+use crate::service::state::served::{Served, ServedPage, ServedTenant};
 use core::net::SocketAddr;
 use core::time::Duration;
 use nearstate_store::NodeId;
 use nearstate_store::host::world;
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
 /// Nodes that probe. Two of three are a majority while one is dead or cut off.
-const PROBERS: usize = 3;
-/// Most probes under way. Further ones wait, so that the store keeps its file descriptors.
+pub(super) const PROBERS: usize = 3;
+/// Most sockets of the host for probes. Further probes wait, so that the store keeps its own.
 const SOCKETS_MAX: usize = 256;
+/// The delay of a timer from which the thread counts as busy.
+const LATE_MS: u64 = 250;
 
 static SOCKETS: Semaphore = Semaphore::const_new(SOCKETS_MAX);
 
-/// The backends to probe, each with its check.
-type Targets = BTreeMap<BackendId, CheckConfig>;
+/// How to probe a backend.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Order {
+    pub(super) check: CheckConfig,
+    pub(super) network: Network,
+}
 
-pub(super) fn targets(services: &[ServiceConfig]) -> Targets {
-    let all = services.iter().flat_map(|service| {
-        let target = |backend| Some((BackendId::new(service, backend), service.check.clone()?));
-        service.backends.iter().filter_map(target)
-    });
-    all.collect()
+type Orders = BTreeMap<Target, Order>;
+
+/// Returns the backends of a tenant that have a check.
+pub(super) fn checks(tenant: &ServedTenant) -> impl Iterator<Item = (Target, &CheckConfig)> {
+    tenant.services().iter().flat_map(|service| {
+        service.backends.iter().filter_map(|backend| {
+            let target =
+                Target { tenant: tenant.mark().0, backend: BackendId::new(service, backend) };
+            Some((target, service.check.as_ref()?))
+        })
+    })
+}
+
+fn orders_of_default(served: &Served) -> Orders {
+    let order = |check: &CheckConfig| Order { check: check.clone(), network: Network::Host };
+    checks(&served.default).map(|(target, check)| (target, order(check))).collect()
+}
+
+/// Returns the orders of the prober with this rank for a further tenant.
+fn orders_of(page: &ServedPage, relay: &Arc<Relay>, rank: usize) -> Orders {
+    let order = |(target, check): (Target, &CheckConfig)| {
+        // The chain would get the answers to an address that the router shares with a NAT.
+        let source = page.routing.layout.probe_source(target.backend.backend.ip());
+        let source = source.filter(|own| !page.routing.addresses.external.contains(&(*own).into()));
+        let sockets = RouterSockets { relay: relay.clone(), tenant: target.tenant(), source, rank };
+        (target, Order { check: check.clone(), network: Network::Router(sockets) })
+    };
+    checks(&page.served).map(order).collect()
 }
 
 /// Returns the members that probe: the oldest that are alive, from as many domains as possible.
@@ -52,37 +85,66 @@ pub(super) fn probers(cluster: &Cluster) -> Vec<NodeId> {
     ranked.into_iter().map(|(_, node)| node).take(PROBERS).collect()
 }
 
-/// Tells the thread what to probe, and starts it for the first check. Never ends.
+/// Tells the threads what to probe, and starts each for its first check. Never ends.
 pub(super) async fn run(balancer: &Balancer, state: &NodeState) {
+    tokio::join!(give_orders(balancer, state), async {
+        let mut served = state.served.subscribe();
+        // The node's state has the sender, so this wait cannot fail.
+        let _ = served.wait_for(|all| all.all().skip(1).any(ServedTenant::has_checks)).await;
+        start_relay(balancer, state).forward(state).await;
+    });
+}
+
+/// All nodes need the relay, because any of them may get the answer to a probe.
+fn start_relay<'a>(balancer: &'a Balancer, state: &NodeState) -> &'a Arc<Relay> {
+    balancer.relay.get_or_init(|| Relay::start(state.routing()))
+}
+
+async fn give_orders(balancer: &Balancer, state: &NodeState) {
     let cluster = &state.cluster;
-    let mut served = state.served.subscribe();
+    let mut all = state.served.subscribe();
     let (mut maps, mut records) = (cluster.view.follow(), cluster.view.follow_records());
-    let orders = watch::Sender::new(Targets::new());
+    let threads = [(); 2].map(|()| watch::Sender::new(Orders::new()));
+    let mut last_rank = None;
     loop {
-        let mut wanted = targets(served.borrow_and_update().default.services());
-        if !wanted.is_empty() && !probers(cluster).contains(&cluster.me) {
-            wanted.clear();
+        let is_new = all.has_changed().unwrap_or(false);
+        let served = all.borrow_and_update().clone();
+        let has_checks = served.all().any(ServedTenant::has_checks);
+        let own = || probers(cluster).iter().position(|node| *node == cluster.me);
+        let rank = has_checks.then(own).flatten();
+        if core::mem::replace(&mut last_rank, rank) != rank || is_new {
+            let mut wanted = [Orders::new(), Orders::new()];
+            if let Some(rank) = rank {
+                wanted[0] = orders_of_default(&served);
+                for page in served.roster.tenants.values().filter(|it| it.served.has_checks()) {
+                    wanted[1].extend(orders_of(page, start_relay(balancer, state), rank));
+                }
+            }
+            threads.iter().zip(wanted).for_each(|(thread, wanted)| give(balancer, thread, wanted));
         }
-        if !wanted.is_empty()
-            && orders.is_closed()
-            && let Err(error) = start_thread(orders.subscribe(), balancer.findings.clone())
-        {
-            tracing::error!(%error, "this node cannot start its health checks");
-        }
-        orders.send_replace(wanted);
         // The node's state has the senders, so these waits cannot fail.
-        let _ = tokio::select! {
-            changed = served.changed() => changed,
-            changed = maps.changed() => changed,
-            changed = records.changed() => changed,
-        };
+        tokio::select! {
+            _ = all.changed() => all.mark_changed(),
+            _ = maps.changed() => {}
+            _ = records.changed() => {}
+        }
     }
 }
 
-/// Starts the thread of the probes. It ends with the sender of its orders.
+fn give(balancer: &Balancer, thread: &watch::Sender<Orders>, wanted: Orders) {
+    if !wanted.is_empty()
+        && thread.is_closed()
+        && let Err(error) = start_thread(thread.subscribe(), balancer.findings.clone())
+    {
+        tracing::error!(%error, "this node cannot start its health checks");
+    }
+    thread.send_replace(wanted);
+}
+
+/// Starts a thread of probes. It ends with the sender of its orders.
 fn start_thread(
-    orders: watch::Receiver<Targets>,
-    findings: watch::Sender<Findings>,
+    orders: watch::Receiver<Orders>,
+    findings: watch::Sender<AllFindings>,
 ) -> io::Result<()> {
     let work = move || match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime.block_on(follow_orders(orders, findings)),
@@ -93,7 +155,7 @@ fn start_thread(
 
 /// The task that probes one backend. Dropping this ends it.
 struct Probing {
-    check: CheckConfig,
+    order: Order,
     task: JoinHandle<()>,
 }
 
@@ -105,24 +167,28 @@ impl Drop for Probing {
 
 /// Keeps a task for each target. A finding stays until a changed check has given the next one.
 pub(super) async fn follow_orders(
-    mut orders: watch::Receiver<Targets>,
-    findings: watch::Sender<Findings>,
+    mut orders: watch::Receiver<Orders>,
+    findings: watch::Sender<AllFindings>,
 ) {
-    let mut running = BTreeMap::<BackendId, Probing>::new();
+    let mut running = BTreeMap::<Target, Probing>::new();
     while orders.changed().await.is_ok() {
         let wanted = orders.borrow_and_update().clone();
-        running.retain(|backend, probing| wanted.get(backend) == Some(&probing.check));
-        findings.send_modify(|all| all.retain(|backend, _| wanted.contains_key(backend)));
-        for (backend, check) in wanted {
-            running.entry(backend).or_insert_with(|| {
-                let task = tokio::spawn(keep_probing(backend, check.clone(), findings.clone()));
-                Probing { check, task }
+        // The other thread has its own targets there.
+        let is_ended =
+            |target: &Target| running.contains_key(target) && !wanted.contains_key(target);
+        findings.send_modify(|all| all.retain(|target, _| !is_ended(target)));
+        running.retain(|target, probing| wanted.get(target) == Some(&probing.order));
+        for (target, order) in wanted {
+            running.entry(target).or_insert_with(|| {
+                let task = tokio::spawn(keep_probing(target, order.clone(), findings.clone()));
+                Probing { order, task }
             });
         }
     }
 }
 
-async fn keep_probing(id: BackendId, check: CheckConfig, findings: watch::Sender<Findings>) {
+async fn keep_probing(target: Target, order: Order, findings: watch::Sender<AllFindings>) {
+    let (id, Order { check, network }) = (target.backend, order);
     let to = SocketAddr::new(id.backend.ip(), check.port.unwrap_or(id.backend.port));
     let interval_ms = u64::from(check.interval_ms);
     // A random start spreads the probes of all backends and nodes over the interval.
@@ -132,9 +198,17 @@ async fn keep_probing(id: BackendId, check: CheckConfig, findings: watch::Sender
     let mut streak = Streak::default();
     loop {
         turns.tick().await;
-        let _socket = SOCKETS.acquire().await;
-        let Some(finding) = streak.add(probe(to, &check).await, &check) else { continue };
-        if findings.send_if_modified(|all| all.insert(id, finding) != Some(finding))
+        let _socket = if network == Network::Host { SOCKETS.acquire().await.ok() } else { None };
+        let began = Instant::now();
+        let probed = probe(&network, to, &check).await;
+        // A timeout that comes late shows a busy thread, perhaps with the checks of other tenants.
+        let is_late =
+            began.elapsed() > Duration::from_millis(u64::from(check.timeout_ms) + LATE_MS);
+        if is_late && probed == Err(ProbeFailure::Timeout) && network != Network::Host {
+            continue;
+        }
+        let Some(finding) = streak.add(probed, &check) else { continue };
+        if findings.send_if_modified(|all| all.insert(target, finding) != Some(finding))
             && let Err(reason) = finding
             && reason.is_local()
         {

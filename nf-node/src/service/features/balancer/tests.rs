@@ -1,8 +1,9 @@
 //! Probes against servers on the loopback interface.
 #![expect(clippy::disallowed_methods, reason = "the tests open sockets")]
 
-use super::probe::probe;
-use super::prober::follow_orders;
+use super::Target;
+use super::probe::{Network, probe};
+use super::prober::{Order, follow_orders};
 use crate::service::messages::backends::{BackendId, Finding, ProbeFailure::*};
 use core::net::SocketAddr;
 use rustls::pki_types::pem::PemObject;
@@ -18,7 +19,7 @@ const LOCAL: &str = "127.0.0.1:0";
 
 async fn check(to: SocketAddr, keys: &str) -> Finding {
     let patience = if keys.contains("timeout") { "" } else { "timeout_ms = '60s'" };
-    probe(to, &toml::from_str(&format!("{keys}\n{patience}")).unwrap()).await
+    probe(&Network::Host, to, &toml::from_str(&format!("{keys}\n{patience}")).unwrap()).await
 }
 
 /// Answers one request, and returns it.
@@ -153,7 +154,11 @@ async fn a_finding_outlasts_a_change_of_its_check() {
     let listener = TcpListener::bind(LOCAL).await.unwrap();
     let to = listener.local_addr().unwrap();
     let ids = [80, 81].map(|port| BackendId::try_from(format!("6/192.0.2.1:{port}/{to}")).unwrap());
-    let check = |keys| toml::from_str(&format!("kind = 'tcp'\n{keys}")).unwrap();
+    let ids = ids.map(|backend| Target { tenant: 0, backend });
+    let check = |keys| Order {
+        check: toml::from_str(&format!("kind = 'tcp'\n{keys}")).unwrap(),
+        network: Network::Host,
+    };
     let (orders, received) = watch::channel(BTreeMap::new());
     let (findings, mut found) = watch::channel(BTreeMap::new());
     tokio::spawn(follow_orders(received, findings));

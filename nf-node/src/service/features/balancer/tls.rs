@@ -1,6 +1,7 @@
 //! The TLS client of probes. A probe asks whether a backend lives and sends no secret, so the
 //! client accepts any certificate. Nothing else may use it.
 
+use super::probe::Stream;
 use crate::service::messages::backends::ProbeFailure;
 use core::net::SocketAddr;
 use rustls::AlertDescription::{HandshakeFailure, InsufficientSecurity};
@@ -10,7 +11,6 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 use std::sync::{Arc, LazyLock};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
@@ -46,10 +46,10 @@ static CONNECTOR: LazyLock<TlsConnector> = LazyLock::new(|| {
 
 /// Fails with [`ProbeFailure::OldSuites`] if the server refuses the offer, for whatever reason.
 pub(super) async fn connect(
-    stream: TcpStream,
+    stream: Box<dyn Stream>,
     to: SocketAddr,
     host: Option<&str>,
-) -> Result<TlsStream<TcpStream>, ProbeFailure> {
+) -> Result<TlsStream<Box<dyn Stream>>, ProbeFailure> {
     let name = host.and_then(|host| ServerName::try_from(host.to_owned()).ok());
     let handshake = CONNECTOR.connect(name.unwrap_or_else(|| to.ip().into()), stream);
     handshake.await.map_err(|error| match error.get_ref().and_then(|it| it.downcast_ref()) {
@@ -61,7 +61,7 @@ pub(super) async fn connect(
 }
 
 /// Whether a server answers a ClientHello of TLS 1.2 that has only [`OLD_SUITES`].
-pub(super) async fn has_old_suites(mut stream: TcpStream, host: Option<&str>) -> bool {
+pub(super) async fn has_old_suites(mut stream: Box<dyn Stream>, host: Option<&str>) -> bool {
     let mut answer = [0; 11];
     stream.write_all(&old_hello(host)).await.is_ok()
         && stream.read_exact(&mut answer).await.is_ok()

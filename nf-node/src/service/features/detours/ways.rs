@@ -4,7 +4,7 @@
 //! for about as long as its shard has no other owner, also if this task stands still.
 
 use crate::packet::headers::ethernet::MacAddress;
-use crate::router::detours::{DetourTable, MemberAddress, Way};
+use crate::router::detours::{DetourTable, MemberAddress, OwnerRoute};
 use crate::service::messages::detours::{
     DetourQuestion, DetourReport, DetourState, OwnAddresses, ShardDetours, decode,
 };
@@ -135,7 +135,11 @@ impl Keeper<'_> {
         let mut report = DetourReport { is_on, shards: Vec::new() };
         for placement in map.shards.iter().skip(1) {
             let (way, shard) = self.way_to(now, &map, placement);
-            self.table.set_way(now, placement.shard, if is_on { way } else { Way::default() });
+            self.table.set_way(
+                now,
+                placement.shard,
+                if is_on { way } else { OwnerRoute::default() },
+            );
             report.shards.extend(is_on.then_some(shard));
         }
         self.table.set_on(is_on);
@@ -157,7 +161,12 @@ impl Keeper<'_> {
         }
     }
 
-    fn way_to(&self, now: Time, map: &Map, placement: &ShardPlacement) -> (Way, ShardDetours) {
+    fn way_to(
+        &self,
+        now: Time,
+        map: &Map,
+        placement: &ShardPlacement,
+    ) -> (OwnerRoute, ShardDetours) {
         let NodeState { cluster, profile, tables, .. } = self.state;
         let has_replica = placement.replicas.contains(&cluster.me);
         // A replica knows of a new leader before the map does.
@@ -187,7 +196,7 @@ impl Keeper<'_> {
         let until = if macs == [None; 2] { Time(0) } else { heard_until };
         let [inside, outside] = verdicts.map(|it| it.err().unwrap_or(DetourState::Used));
         let (shard, owner) = (placement.shard.0, owner.map(|node| node.0));
-        (Way { macs, until }, ShardDetours { shard, owner, inside, outside })
+        (OwnerRoute { macs, until }, ShardDetours { shard, owner, inside, outside })
     }
 
     /// Returns the members to ask. An owner sends no heartbeats to nodes without a replica, so its

@@ -122,7 +122,7 @@ async fn learned(
         return Some(Vec::new());
     }
     let query = query(to, limit);
-    routing.ask_speaker(move |desk| desk.speaker.routes(&query)).await
+    routing.ask_speaker(move |worker| worker.speaker.routes(&query)).await
 }
 
 /// Adds the routes that the sessions of the edge have learned.

@@ -6,7 +6,7 @@ use crate::config::cluster_document::ClusterDocument;
 use crate::config::dead_rules::warnings;
 use crate::config::settings_change::{effects, keeps_decisions};
 use crate::extension::TestCluster;
-use crate::functions::branches::hosts::{Hosts, TCP, UDP, Way, service};
+use crate::functions::branches::hosts::{Hosts, TCP, Traffic, UDP, service};
 use crate::nf::rules::Action;
 use crate::nf::test_store::{ACK, SYN, end, tuple};
 use nearstate_placement::Side;
@@ -55,16 +55,16 @@ fn config(text: &str) -> ChainConfig {
 }
 
 /// Returns packets with the side that the router gives them.
-fn way(protocol: u8, from: &str, to: &str) -> Way {
+fn way(protocol: u8, from: &str, to: &str) -> Traffic {
     let zones = config(&settings("firewall", &[""; 0])).built_zones().unwrap().unwrap();
     let tuple = tuple(protocol, from, to);
     let (from, to) = (&tuple.source.address, &tuple.destination.address);
-    Way { side: zones.lateral_side(from, to).unwrap_or(zones.get(zones.of(from)).side), tuple }
+    Traffic { side: zones.lateral_side(from, to).unwrap_or(zones.get(zones.of(from)).side), tuple }
 }
 
 /// Returns packets from inside to an address of the chain.
-fn hairpin(from: &str, to: &str) -> Way {
-    Way { side: Side::Inside, tuple: tuple(TCP, from, to) }
+fn hairpin(from: &str, to: &str) -> Traffic {
+    Traffic { side: Side::Inside, tuple: tuple(TCP, from, to) }
 }
 
 /// A rule, and the pairs of sites that it matches.
@@ -198,7 +198,7 @@ fn nat64_leads_only_outside_and_leaves_lateral_flows_alone() {
 fn sources_on_the_wrong_side_are_still_refused() {
     let mut hosts = Hosts::new(&settings("firewall", &["allow from zone any to zone any any"]));
     for (from, to) in [("10.0.0.1:5000", "192.0.2.1:53"), ("10.0.0.1:5000", "10.2.0.1:53")] {
-        let forged = Way { side: Side::Outside, tuple: tuple(UDP, from, to) };
+        let forged = Traffic { side: Side::Outside, tuple: tuple(UDP, from, to) };
         assert_eq!(hosts.send(forged, SYN), Err("spoofed-source"));
     }
 }

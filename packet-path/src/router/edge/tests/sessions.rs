@@ -1,7 +1,7 @@
 //! The packets of the cluster's sessions.
 
 use super::*;
-use crate::router::edge::EdgeLanes;
+use crate::router::edge::SessionLanes;
 use crate::router::presence::Presence;
 use crate::router::{Arrival, ChainAddresses};
 use nearstate_routing::edge::{PeerPlan, TableId};
@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 /// The customers have a session with 10.1.0.2. The own table has one with a far reflector, and one
 /// with a neighbour.
-fn with_sessions(rest: &str) -> (World, Arc<EdgeLanes>) {
+fn with_sessions(rest: &str) -> (World, Arc<SessionLanes>) {
     let mut world = World::new(&[in_vpn(1, rest), in_vpn(2, "")]);
     for (table, peer, local) in [
         (0, "10.255.0.9", "10.255.0.1"),
@@ -21,7 +21,7 @@ fn with_sessions(rest: &str) -> (World, Arc<EdgeLanes>) {
         let peer = PeerPlan::new(peer.parse().unwrap(), 7, local.parse().unwrap());
         world.path.plan.tables.get_mut(&TableId(table)).unwrap().peers.push(peer);
     }
-    let lanes = Arc::new(EdgeLanes::new(Arc::new(Doorbell::new().unwrap())));
+    let lanes = Arc::new(SessionLanes::new(Arc::new(Doorbell::new().unwrap())));
     assert!(world.path.router.set_edge(world.path.forwarding(), lanes.clone()).is_some());
     (world, lanes)
 }
@@ -30,7 +30,7 @@ fn segment(from: &str, to: &str) -> PacketBuilder {
     PacketBuilder::tcp(end(from, 4000), end(to, 179)).ttl(255)
 }
 
-fn received(lanes: &EdgeLanes) -> Vec<(u16, Vec<u8>)> {
+fn received(lanes: &SessionLanes) -> Vec<(u16, Vec<u8>)> {
     let mut all = Vec::new();
     while lanes.receive(|table, packet| all.push((table.0, packet.to_vec()))) {}
     all

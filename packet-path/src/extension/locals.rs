@@ -15,7 +15,7 @@ pub trait Local: Any + Send + Sync + UnwindSafe + RefUnwindSafe {}
 impl<T: Any + Send + Sync + UnwindSafe + RefUnwindSafe> Local for T {}
 
 /// The memory of one pipe for functions with a [`Local`].
-pub(crate) struct Workshop {
+pub(crate) struct LocalMemory {
     /// By the number of the function. A running function has taken its own.
     pub(crate) locals: Box<[Option<Box<dyn Local>>]>,
     /// The edit of the transaction that the current packet requests.
@@ -24,9 +24,9 @@ pub(crate) struct Workshop {
     pub(crate) uniques: u64,
 }
 
-impl fmt::Debug for Workshop {
+impl fmt::Debug for LocalMemory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Workshop").finish_non_exhaustive()
+        f.debug_struct("LocalMemory").finish_non_exhaustive()
     }
 }
 

@@ -3,7 +3,7 @@
 
 use super::keys::KeyRing;
 use super::{EdgeCounts, EdgeStatus, EdgeThread, Notices, Order};
-use crate::router::edge::EdgeLanes;
+use crate::router::edge::SessionLanes;
 use crate::service::messages::routing_log::{Entries, SessionPacket};
 use core::time::Duration;
 use crossbeam::channel::{self, Receiver, TryRecvError};
@@ -47,12 +47,12 @@ pub(crate) struct Wiring {
 }
 
 /// The edge with all that its thread knows.
-pub(crate) struct Desk {
+pub(crate) struct EdgeWorker {
     pub(crate) edge: Edge,
     /// Wakes the packet thread that sends the packets of the sessions.
     pub(crate) first_pipe: Option<Arc<Doorbell>>,
     wiring: Wiring,
-    lanes: Arc<EdgeLanes>,
+    lanes: Arc<SessionLanes>,
     keys: KeyRing,
     /// The entries that have come, and are not applied yet.
     waiting: VecDeque<Arc<[u8]>>,
@@ -74,13 +74,13 @@ impl EdgeThread {
     /// Starts a follower of an empty log.
     pub(crate) fn start(wiring: Wiring) -> io::Result<Self> {
         let bell = Arc::new(Doorbell::new().map_err(io::Error::other)?);
-        let lanes = Arc::new(EdgeLanes::new(bell.clone()));
+        let lanes = Arc::new(SessionLanes::new(bell.clone()));
         let (orders, inbox) = channel::unbounded();
-        let mut desk = Desk::new(wiring, lanes.clone(), world::random()?);
+        let mut worker = EdgeWorker::new(wiring, lanes.clone(), world::random()?);
         let own_bell = bell.clone();
         let turn = move || {
             let seen = own_bell.count();
-            let Some(sleep) = desk.turn(&inbox) else { return Next::End };
+            let Some(sleep) = worker.turn(&inbox) else { return Next::End };
             match sleep {
                 _ if sleep.is_zero() || !inbox.is_empty() => Next::Turn,
                 _ if world::is_simulated() => Next::Wait(Some(sleep)),
@@ -94,8 +94,8 @@ impl EdgeThread {
     }
 }
 
-impl Desk {
-    fn new(wiring: Wiring, lanes: Arc<EdgeLanes>, seed: u64) -> Self {
+impl EdgeWorker {
+    fn new(wiring: Wiring, lanes: Arc<SessionLanes>, seed: u64) -> Self {
         let mut edge = Edge::new(seed);
         if world::is_simulated() {
             edge.set_log_bytes_min(SIMULATED_LOG_BYTES);

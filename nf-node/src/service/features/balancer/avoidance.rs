@@ -1,0 +1,92 @@
+//! Tells the chains of all tenants which backends to avoid, and logs the changes.
+
+use crate::config::chain::WhenAllDown;
+use crate::functions::balancer::outages::{News, Outages};
+use crate::service::messages::backends::{BackendId, Verdicts};
+use crate::service::state::node_state::NodeState;
+use crate::service::state::served::ServedTenant;
+use nearstate_store::TenantId;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// The backends that each tenant with a check was last told to avoid.
+#[derive(Default)]
+pub(super) struct Avoidance(Mutex<BTreeMap<TenantId, BTreeSet<BackendId>>>);
+
+impl Avoidance {
+    fn avoided(&self) -> MutexGuard<'_, BTreeMap<TenantId, BTreeSet<BackendId>>> {
+        // The guarded value is complete after every statement.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Gives a chain the newest verdicts.
+    pub(super) fn impose(&self, node: &NodeState, tenant: &ServedTenant) {
+        if !tenant.has_checks() {
+            self.avoided().remove(&tenant.mark());
+            return;
+        }
+        let verdicts = Verdicts::of_tenant(&node.cluster.view.records(), tenant.mark());
+        let avoided = verdicts.impose(tenant.services(), tenant.chain.chain());
+        let mut all = self.avoided();
+        let before = all.entry(tenant.mark()).or_default();
+        // Flow caches and the kernel would go on sending to the backend.
+        if !avoided.is_subset(before) {
+            node.stale_flows.add(tenant);
+        }
+        *before = avoided;
+    }
+
+    /// Does that for the chains that the pipes have. A verdict may have come since `prepare`.
+    pub(super) fn impose_all(&self, node: &NodeState) {
+        let served = node.served();
+        let checked = BTreeMap::from_iter(
+            served.all().filter(|it| it.has_checks()).map(|it| (it.mark(), it)),
+        );
+        self.avoided().retain(|tenant, _| checked.contains_key(tenant));
+        checked.values().for_each(|tenant| self.impose(node, tenant));
+    }
+
+    /// Follows the verdicts. Never ends.
+    pub(super) async fn follow(&self, node: &NodeState) {
+        let (mut all, mut records) = (node.served.subscribe(), node.cluster.view.follow_records());
+        let mut logged = BTreeMap::<TenantId, Outages>::new();
+        loop {
+            let (served, known) =
+                (all.borrow_and_update().clone(), records.borrow_and_update().clone());
+            self.impose_all(node);
+            let mut before = core::mem::take(&mut logged);
+            for tenant in served.all().filter(|it| it.has_checks()) {
+                let mut outages = before.remove(&tenant.mark()).unwrap_or_default();
+                let verdicts = Verdicts::of_tenant(&known, tenant.mark());
+                let name = Some(&*tenant.name).filter(|_| !tenant.is_default());
+                outages
+                    .update(&verdicts, tenant.services())
+                    .into_iter()
+                    .for_each(|it| log(name, it));
+                logged.insert(tenant.mark(), outages);
+            }
+            // The node's state has the senders, so these waits cannot fail.
+            tokio::select! {
+                biased;
+                _ = all.changed() => {}
+                _ = records.changed(), if !logged.is_empty() => {}
+            }
+        }
+    }
+}
+
+fn log(tenant: Option<&str>, news: News) {
+    match news {
+        News::Down(backend, reason) => {
+            tracing::warn!(tenant, %backend, %reason, "a backend is down");
+        }
+        News::Up(backend) => tracing::info!(tenant, %backend, "a backend is up again"),
+        News::AllDown(service, WhenAllDown::Reject) => {
+            tracing::error!(tenant, %service, "all backends are down, so clients are rejected");
+        }
+        News::AllDown(service, _) => {
+            let effect = "the balancer tries all of them";
+            tracing::error!(tenant, %service, "all backends are down, so {effect}");
+        }
+    }
+}

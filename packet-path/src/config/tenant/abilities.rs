@@ -1,0 +1,119 @@
+//! The table of what a tenant may use. Admission, routers, `tenant show` and the manual read it.
+
+use super::TenantFile;
+use crate::config::chain::{ChainConfig, Remote};
+use crate::nf::timeouts::Timeouts;
+
+/// Most backends of a tenant with a health check, and most probes a second from one node to them.
+pub(super) const CHECKED_BACKENDS_MAX: usize = 128;
+pub(super) const PROBES_PER_S_MAX: u32 = 64;
+
+/// Something that the tenant `default` can use.
+#[derive(Clone, Copy, Debug)]
+pub struct Ability {
+    /// Its name, with a link of the manual.
+    pub name: &'static str,
+    pub support: Support,
+}
+
+/// Whether further tenants can use it.
+#[derive(Clone, Copy, Debug)]
+pub enum Support {
+    /// They can, within the limits that the text names.
+    Yes(&'static str),
+    /// They can, unless their file has one of these keys.
+    Unless(&'static [FileKey]),
+    /// They cannot. Admission refuses the key of `[chain]` that asks for it, if there is one.
+    No(Option<FileKey>),
+}
+
+/// A key in the file of a tenant.
+#[derive(Clone, Copy, Debug)]
+pub struct FileKey {
+    pub name: &'static str,
+    is_used: fn(&TenantFile) -> bool,
+}
+
+const fn key(name: &'static str, is_used: fn(&TenantFile) -> bool) -> FileKey {
+    FileKey { name, is_used }
+}
+
+const fn refused(name: &'static str, key: FileKey) -> Ability {
+    Ability { name, support: Support::No(Some(key)) }
+}
+
+/// The program of the kernel path drops nothing, and knows no labels.
+pub const KERNEL_PATH: Ability = Ability {
+    name: "[kernel path](kernel-path.md)",
+    support: Support::Unless(&[
+        key("quota.packets_per_s", |it| it.quota.packets_per_s.is_some()),
+        key("policer", |it| it.policer.is_some()),
+        key("access-list", |it| it.access_list.is_some()),
+        key("vpn", TenantFile::has_vpn),
+        key("peer", |it| !it.peers.is_empty()),
+    ]),
+};
+
+/// All differences between `default` and further tenants. They share everything else.
+pub const ABILITIES: &[Ability] = &[
+    KERNEL_PATH,
+    Ability {
+        name: "[health checks](#health-checks)",
+        support: Support::Yes("from level 3 on, for 128 backends and 64 probes a second"),
+    },
+    Ability {
+        name: "[BGP and BFD](bgp.md)",
+        support: Support::Yes("as a [customer](provider-edge.md)"),
+    },
+    refused("[detours](detours.md)", key("chain.detours", |it| it.chain.detours)),
+    refused("[hand-over](ways.md)", key("chain.remote", |it| it.chain.remote != Remote::Read)),
+    Ability { name: "[steering to the owner](steering.md)", support: Support::No(None) },
+    refused("[uplinks](zones.md)", key("chain.uplink", |it| !it.chain.uplinks.is_empty())),
+    refused("a chosen id in its keys", key("chain.tenant", |it| it.chain.tenant != 0)),
+    refused(
+        "its own interval for marks of seen entries",
+        key("chain.timeouts.seen_within_ms", |it| has_own_marks(&it.chain)),
+    ),
+];
+
+fn has_own_marks(chain: &ChainConfig) -> bool {
+    chain.timeouts.seen_within_ms != Timeouts::default().seen_within_ms
+}
+
+impl Ability {
+    /// Returns the key of a file that rules this ability out, or that asks for it in vain.
+    #[must_use]
+    pub fn conflict_in(&self, file: &TenantFile) -> Option<&'static str> {
+        let keys = match &self.support {
+            Support::Yes(_) => &[],
+            Support::Unless(keys) => *keys,
+            Support::No(key) => key.as_slice(),
+        };
+        keys.iter().find(|key| (key.is_used)(file)).map(|key| key.name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_manual_has_the_table() {
+        let quoted = |key: &FileKey| format!("`{}`", key.name);
+        let row = |Ability { name, support }: &Ability| match support {
+            Support::Yes(limits) => format!("| {name} | yes, {limits} |\n"),
+            Support::Unless(keys) => {
+                let keys = Vec::from_iter(keys.iter().map(quoted)).join(", ");
+                format!("| {name} | yes, unless it has one of {keys} |\n")
+            }
+            Support::No(Some(key)) => format!("| {name} | no; {} is refused |\n", quoted(key)),
+            Support::No(None) => format!("| {name} | no |\n"),
+        };
+        let table = format!("|---|---|\n{}\n", String::from_iter(ABILITIES.iter().map(row)));
+        let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/tenants.md");
+        let manual = std::fs::read_to_string(manual).unwrap();
+        assert!(manual.contains(&table), "docs/tenants.md needs this table:\n{table}");
+        let limits = format!("{CHECKED_BACKENDS_MAX} backends and {PROBES_PER_S_MAX} probes");
+        assert!(table.contains(&limits));
+    }
+}

@@ -1,0 +1,129 @@
+//! The packets of a tenant's health checks. Only its own router reaches its backends, because other
+//! tenants may have the same addresses.
+//!
+//! Probes leave from the router's shared address, so any node may get an answer. Its port tells
+//! which node waits for it. No list, policer, quota or chain applies to these packets.
+
+use crate::config::chain::ServiceConfig;
+use crate::edge_drop::EdgeDrop;
+use crate::frame::{AttachmentId, BURST_MAX, Frame, FramePool};
+use crate::packet::parsed::{Parsed, Transport};
+use crate::router::edge::SessionLanes;
+use crate::router::layout::Layout;
+use crate::router::neighbours::Station;
+use crate::router::{Arrival, Output, Role, Router};
+use core::net::IpAddr;
+use core::ops::Range;
+use nearstate_routing::edge::TableId;
+use nearstate_store::{Address, Endpoint, TenantId, Time};
+use std::sync::Arc;
+
+/// The source ports of probes. Source NAT, which may share the address, gives out none of them.
+pub const PROBE_PORTS: Range<u16> = 640..1024;
+
+/// The health checks of one tenant, as its router knows them.
+#[derive(Clone, Debug)]
+pub struct Probes {
+    lanes: Arc<SessionLanes>,
+    /// The endpoints that get probes, sorted.
+    targets: Arc<[Endpoint]>,
+}
+
+impl Probes {
+    /// Returns `None` if no service has a check. All tenants of a node share the lanes.
+    pub fn of(services: &[ServiceConfig], lanes: Option<&Arc<SessionLanes>>) -> Option<Self> {
+        let mut targets = Vec::new();
+        for service in services {
+            let Some(check) = &service.check else { continue };
+            let ends = service.backends.iter().map(|backend| backend.endpoint);
+            targets.extend(ends.map(|it| Endpoint::new(it.ip(), check.port.unwrap_or(it.port()))));
+        }
+        targets.sort_unstable();
+        let lanes = lanes.filter(|_| !targets.is_empty())?.clone();
+        Some(Self { lanes, targets: targets.into() })
+    }
+
+    pub(super) const fn lanes(&self) -> &Arc<SessionLanes> {
+        &self.lanes
+    }
+}
+
+impl Layout {
+    /// Returns the router's address for a probe. A host without a static route gets that of inside.
+    pub fn probe_source(&self, to: IpAddr) -> Option<IpAddr> {
+        let address = Address::from(to);
+        let routes = self.routes.all().filter(|route| route.to.holds(&address));
+        let route = routes.max_by_key(|route| route.to.length());
+        let attachment = route.map_or(AttachmentId(0), |route| route.attachment);
+        let hop = Station::new(attachment, route.and_then(|it| it.via).unwrap_or(address));
+        let of_network = self.routes.own_address_towards(hop).map(|own| own.ip());
+        let all = self.attachment(attachment)?.config.addresses.iter().map(|own| own.address);
+        let is_global = |own: &IpAddr| !matches!(own, IpAddr::V6(it) if it.is_unicast_link_local());
+        of_network
+            .into_iter()
+            .chain(all)
+            .find(|own| own.is_ipv4() == to.is_ipv4() && is_global(own))
+    }
+}
+
+impl Router {
+    /// Takes a verified packet to this router, if it answers a probe.
+    pub(in crate::router) fn on_probe_answer(
+        &self,
+        frame: &mut Frame,
+        parsed: &Parsed,
+    ) -> Option<Arrival> {
+        let probes = self.treatment.probes.as_ref()?;
+        let is_answer = matches!(parsed.transport, Transport::Tcp { .. } | Transport::Udp)
+            && PROBE_PORTS.contains(&parsed.tuple.destination.port)
+            && probes.targets.binary_search(&parsed.tuple.source).is_ok();
+        if !is_answer {
+            return None;
+        }
+        let packet = &frame.as_slice()[parsed.ip.into()..parsed.end.into()];
+        let is_taken =
+            self.role == Role::Copy || probes.lanes.deliver(TableId(self.tenant.0), packet);
+        Some(match is_taken {
+            true => Arrival::Taken,
+            false => Arrival::Dropped(frame.note_drop(EdgeDrop::SessionQueue)),
+        })
+    }
+
+    /// Returns the lanes if probes wait for this router. Only the first packet thread sends them.
+    #[inline]
+    pub(in crate::router) fn waiting_probes(&self) -> Option<&Arc<SessionLanes>> {
+        let lanes = self.tenants.as_ref()?.probe_lanes.as_ref()?;
+        (self.role == Role::First && lanes.has_outgoing()).then_some(lanes)
+    }
+
+    /// Sends the waiting probes, each by the router of its tenant. Returns those that cannot leave.
+    pub(in crate::router) fn send_probes(&mut self, now: Time, pool: &mut FramePool) {
+        let Some(lanes) = self.waiting_probes().cloned() else { return };
+        for _ in 0..BURST_MAX {
+            let has_sent = self.has_room(pool)
+                && lanes.take(|table, packet| {
+                    let send = |router: &mut Self| router.send_probe(now, packet, pool);
+                    if self.with_tenant(TenantId(table.0), send) != Some(true) {
+                        lanes.strand(table, packet);
+                    }
+                });
+            if !has_sent {
+                return;
+            }
+        }
+    }
+
+    /// Returns whether this node has a way to the backend.
+    fn send_probe(&mut self, now: Time, packet: &[u8], pool: &mut FramePool) -> bool {
+        let Some((frame, hop)) = self.route_own_packet(packet, pool) else { return false };
+        let Some(hop) = hop.ok().filter(|hop| !self.interface(hop.attachment).is_down) else {
+            pool.give(frame);
+            return false;
+        };
+        // The shared Ethernet address would draw a switch's traffic to each prober in turn.
+        if let Err((frame, why)) = self.send_own_packet(now, (frame, hop), |it| it.node_mac, pool) {
+            self.output.push_back(Output::Dropped(frame, why));
+        }
+        true
+    }
+}
