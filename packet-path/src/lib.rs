@@ -48,7 +48,7 @@ pub use chain::{Chain, Function};
 pub use config::chain::{ChainConfig, ChainConfigError};
 pub use counters::{CounterSnapshot, Counters, Event};
 pub use frame::{Burst, Frame, FramePool};
-pub use functions::guards::LimitUnit;
+pub use functions::firewall::guards::LimitUnit;
 pub use functions::meter::MeterReading;
 pub use nf::{Changes, NetworkFunction, Packet};
 pub use pipe::{Pipe, PipeSettings, Stages, SteeredChain};

@@ -206,7 +206,7 @@ pub enum Verdict {
     /// Undecided: commit the changes, then process the packet again. Only with at least one change.
     Commit,
     /// Undecided: the packet needs the first mapping that no other host has, among several
-    /// ([`Candidate`](crate::nf::nat44::by_address::Candidate)).
+    /// ([`Candidate`](crate::functions::nat::nat44::by_address::Candidate)).
     Choose,
     /// Drop the packet and discard all changes that it requested.
     Drop(DropReason),

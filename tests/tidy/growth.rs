@@ -14,7 +14,7 @@ const CIRCLE_MAX: usize = 12;
 const EMPTY_TYPES: &[&str] = &["Brief", "Desk", "Realm", "Scene", "Seats", "Way", "Workshop"];
 /// The files with a released type of such a name.
 const RELEASED_NAMES: &[&str] = &[
-    "packet-path/src/nf/nat44.rs",
+    "packet-path/src/functions/nat/nat44/mod.rs",
     "packet-path/src/state/remote_choice.rs",
     "routing/src/edge/forwarding.rs",
     "sim/src/evidence/record.rs",

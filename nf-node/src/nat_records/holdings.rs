@@ -3,7 +3,7 @@
 use super::book::{Change, Place, Placed, Update};
 use super::line::{Holding, HoldingKind, Utc};
 use crate::chain::{Chain, Function};
-use crate::nf::load_balancer::Choice;
+use crate::functions::balancer::load_balancer::Choice;
 use core::net::Ipv4Addr;
 use nearstate_placement::steering::static_map::{StaticMapping, StaticRange};
 use nearstate_store::flow::holdings::{Held, HeldBlock, HoldingChange, HoldingEvent};

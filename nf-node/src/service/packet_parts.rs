@@ -4,7 +4,7 @@ use super::{NodeError, routing};
 use crate::chain::Chain;
 use crate::config::node::{NodeConfig, Start};
 use crate::config::router::side_name;
-use crate::nf::pcp::PcpServer;
+use crate::functions::nat::pcp::PcpServer;
 use crate::port::Port;
 use crate::router::{Router, RouterSettings};
 use nearstate_placement::Side;

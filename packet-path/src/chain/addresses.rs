@@ -4,7 +4,7 @@
 use super::Chain;
 use crate::config::chain::ChainConfigError;
 use crate::config::static_mapping::one_of_each_block;
-use crate::nf::load_balancer::LoadBalancer;
+use crate::functions::balancer::load_balancer::LoadBalancer;
 use crate::nf::source_check::{INSIDE_PREFIXES_MAX, SourceCheck};
 use crate::packet::prefix::Prefix;
 use core::net::Ipv4Addr;

@@ -9,12 +9,12 @@ use crate::config::chain::{
 };
 use crate::config::founding_defaults::FoundingDefaults;
 use crate::config::static_mapping::StaticConfig;
-use crate::nf::firewall::Firewall;
-use crate::nf::hairpin::Hairpin;
-use crate::nf::load_balancer::{Balancing, LoadBalancer, Service};
-use crate::nf::maglev::Share;
-use crate::nf::nat44::{Nat44, UNTRANSLATED_MAX};
-use crate::nf::nat64::{Ipv6Inside, Nat64};
+use crate::functions::balancer::hairpin::Hairpin;
+use crate::functions::balancer::load_balancer::{Balancing, LoadBalancer, Service};
+use crate::functions::balancer::maglev::Share;
+use crate::functions::firewall::Firewall;
+use crate::functions::nat::nat44::{Nat44, UNTRANSLATED_MAX};
+use crate::functions::nat::nat64::{Ipv6Inside, Nat64};
 use crate::nf::rules::RuleSet;
 use crate::nf::timeouts::Timeouts;
 use crate::packet::parsed::IpVersion;

@@ -9,7 +9,7 @@ use crate::config::chain::{ChainConfig, ChainConfigError};
 use crate::config::founding_defaults::FoundingDefaults;
 use crate::config::settings_change::number_parts;
 use crate::config::tenant::{NatRow, Tenant, TenantError, TenantRecord};
-use crate::nf::maglev::TABLE_SIZE;
+use crate::functions::balancer::maglev::TABLE_SIZE;
 use nearstate_store::pools::PortRun;
 use nearstate_store::pools::spec::{BLOCK_PORTS, BLOCKS_PER_ADDRESS};
 use nearstate_store::{PoolId, PoolSpec, SlotId, TenantTerms};

@@ -3,7 +3,7 @@
 use super::*;
 use crate::config::chain::{FirewallConfig, NatConfig};
 use crate::config::static_mapping::StaticConfig;
-use crate::nf::nat_filter::Filtering;
+use crate::functions::nat::nat_filter::Filtering;
 use crate::nf::test_store::{
     ACK, FIN, RST, SYN, SYN_ACK, TestStore, echo, end, error, tcp, tuple, udp,
 };

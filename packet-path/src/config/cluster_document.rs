@@ -8,7 +8,7 @@ use crate::config::chain::{
 };
 use crate::config::node::{NodeConfig, NodeConfigError};
 use crate::config::text::{self, CHAIN_TABLES, TextError};
-use crate::nf::pcp::PcpConfig;
+use crate::functions::nat::pcp::PcpConfig;
 use crate::nf::timeouts::Timeouts;
 use serde::{Deserialize, Serialize};
 

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::counters::Event;
-use crate::nf::entry_rules::counted;
+use crate::functions::entry_rules::counted;
 use crate::nf::state_key::KeyKind;
 use crate::packet::PacketBuilder;
 use crate::packet::headers::udp;

@@ -1,4 +1,4 @@
-//! Declares the functions of [`crate::nf`]. A chain builds them itself, and calls them directly.
+//! Declares firewall, NAT and balancer. A chain builds them itself, and calls them directly.
 
 use crate::extension::{Definition, Loss, State, Term};
 use crate::nf::state_key::KeyKind;

@@ -1,20 +1,21 @@
 //! The shipped functions, as the interface in [`crate::extension`] knows them.
 
 pub mod balancer;
+mod bounds;
 mod branches;
 mod built_in;
 pub mod classifier;
+pub mod entry_rules;
+pub mod entry_words;
 mod expected;
 pub mod feedback;
-mod forwards;
+pub mod firewall;
 mod ftp;
-pub(crate) mod guards;
 pub mod ips;
 pub mod meter;
+pub mod nat;
 mod rate_limiter;
 pub(crate) mod reassembly;
-mod rules;
-mod source_nat;
 mod tftp;
 
 use crate::extension::Definition;
@@ -23,25 +24,25 @@ use crate::extension::Definition;
 pub static SHIPPED: &[&Definition] = &[
     &built_in::FIREWALL,
     // Parts of the firewall.
-    &rules::RULES,
+    &firewall::rule_outcomes::RULES,
     // The helpers overrule the firewall's rules, but not its limits, so they stand between them.
     &ftp::FTP,
     &tftp::TFTP,
-    &guards::LIMITS,
-    &guards::TCP_WINDOW,
+    &firewall::guards::LIMITS,
+    &firewall::guards::TCP_WINDOW,
     // These lie around the firewall and its guards, so they get only what those let pass.
     &reassembly::REASSEMBLY,
     &ips::IPS,
     &built_in::NAT,
     // A part of the NAT.
-    &forwards::FORWARDS,
+    &nat::forwards::FORWARDS,
     &built_in::NAT64,
     &built_in::LOAD_BALANCER,
     // Parts of the load balancer.
     &balancer::SELECTOR,
     // These lie around all others, which must see the client and the slot of its flow.
-    &source_nat::SOURCE_NAT,
-    &guards::HALF_OPEN,
+    &balancer::source_nat::SOURCE_NAT,
+    &firewall::guards::HALF_OPEN,
     &branches::BRANCHES,
     // The small functions wrap nothing.
     &classifier::CLASSIFIER,

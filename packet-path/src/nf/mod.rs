@@ -1,4 +1,5 @@
-//! The built-in network functions: one pure call for each packet. Other programs add functions by
+//! What all network functions share: packet, keys, timeouts, rules, zones and fragments. The
+//! built-in ones make one pure call for each packet. Other programs add theirs by
 //! [`crate::extension`].
 //!
 //! **Invariant:** A function never changes the frame. It reads the packet's *current* tuple, may
@@ -13,31 +14,19 @@
 //! same packet requests no more changes. So retransmissions, and packets that are sent again after
 //! a node failed, are harmless. Test: `any_packets_in_any_chain_keep_the_invariants`.
 
-pub(crate) mod balanced_life;
-pub mod entry_rules;
-pub mod entry_words;
-pub mod firewall;
+mod earlier_paths;
 pub mod fragments;
-pub mod hairpin;
-pub mod load_balancer;
-pub mod maglev;
-pub mod mapping;
-pub mod mapping_life;
-pub mod nat44;
-pub mod nat64;
-pub mod nat_filter;
-#[cfg(test)]
-pub(crate) mod nat_test_model;
-pub mod pcp;
 pub mod rules;
 pub mod settings_marker;
 pub mod source_check;
 pub mod state_key;
-pub mod tcp_state;
 #[cfg(test)]
 pub(crate) mod test_store;
 pub mod timeouts;
 pub mod topology;
+
+#[doc(inline)]
+pub use earlier_paths::*;
 
 use crate::nf::state_key::KeyKind;
 use crate::packet::headers::tcp::flags::RST;

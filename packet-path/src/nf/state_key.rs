@@ -54,9 +54,9 @@ pub enum KeyKind {
     Fragment = 8,
     /// A list of a slot's datagrams that have such records.
     FragmentList = 9,
-    /// The Epoch Time for hosts of a slot ([`crate::nf::pcp`]).
+    /// The Epoch Time for hosts of a slot ([`crate::functions::nat::pcp`]).
     PcpClock = 10,
-    /// The source under which a client inside reaches a virtual endpoint ([`crate::nf::hairpin`]).
+    /// The source under which a client inside reaches a virtual endpoint ([`crate::functions::balancer::hairpin`]).
     HairpinOut = 11,
     /// The client inside that uses such a source.
     HairpinIn = 12,

@@ -4,8 +4,8 @@
 //! changes nothing.
 
 use crate::chain::Chain;
+use crate::functions::entry_rules::FunctionRules;
 use crate::nf::Changes;
-use crate::nf::entry_rules::FunctionRules;
 use crate::packet::parsed::{IpVersion, Parsed, Transport};
 use crate::verdict::{DropReason, Verdict};
 use core::net::{IpAddr, SocketAddr};

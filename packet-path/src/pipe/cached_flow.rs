@@ -19,7 +19,7 @@
 //! For a TCP connection the entry also holds the sequence number of the sender's next segment, in
 //! the place of the third cell. It tells a genuine reset from a forged one. This is soft state of
 //! one pipe: a pipe that has not seen the direction lately accepts any reset. The next segment
-//! corrects the effect of a forged one ([`crate::nf::mapping_life`]).
+//! corrects the effect of a forged one ([`crate::functions::nat::mapping_life`]).
 //!
 //! The `Ticket` of a limited flow takes the place of the third stamp.
 

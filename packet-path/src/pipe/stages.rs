@@ -2,9 +2,9 @@
 
 use crate::chain::{Chain, Function};
 use crate::frame::Frame;
+use crate::functions::nat::nat44::by_address::Candidate;
+use crate::functions::nat::pcp::PcpServer;
 use crate::nf::fragments::FragmentNames;
-use crate::nf::nat44::by_address::Candidate;
-use crate::nf::pcp::PcpServer;
 use crate::nf::topology::Topology;
 use crate::nf::{NetworkFunction, Packet};
 use crate::packet::nat64_prefix::Nat64Prefix;

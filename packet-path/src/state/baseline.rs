@@ -8,7 +8,7 @@
 //! Entries expire and ports rest as in the store. The pipe's own thread does this upkeep in small
 //! steps. All state is lost when the process ends.
 
-use crate::nf::entry_rules::FunctionRules;
+use crate::functions::entry_rules::FunctionRules;
 use crate::state_access::{Access, Completion, QueueFull, ReadAnswer, StateAccess, Token};
 use nearstate_store::flow::upkeep::{Upkeep, UpkeepClock};
 use nearstate_store::flow::{FlowMachine, FlowMachineConfig};

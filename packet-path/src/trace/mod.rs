@@ -18,7 +18,7 @@ pub use tenant_steps::TracedTenant;
 use crate::chain::{Chain, Function};
 use crate::extension::pass::Pass;
 use crate::frame::Frame;
-use crate::nf::entry_words::entry_words;
+use crate::functions::entry_words::entry_words;
 use crate::nf::fragments::{self, Decision, FragmentNames, Joining};
 use crate::nf::rules::{Action, Point, RuleSet};
 use crate::nf::{Changes, NetworkFunction};

@@ -5,13 +5,13 @@
 
 use crate::chain::{Chain, Function};
 use crate::config::router::side_name;
-use crate::nf::entry_rules::counted;
-use crate::nf::firewall::{Flow, FlowState};
-use crate::nf::load_balancer::{Choice, Phase};
-use crate::nf::mapping::Mapping;
-use crate::nf::mapping_life::Life;
+use crate::functions::balancer::load_balancer::{Choice, Phase};
+use crate::functions::entry_rules::counted;
+use crate::functions::firewall::tcp_state::TcpState;
+use crate::functions::firewall::{Flow, FlowState};
+use crate::functions::nat::mapping::Mapping;
+use crate::functions::nat::mapping_life::Life;
 use crate::nf::state_key::{self, KeyKind};
-use crate::nf::tcp_state::TcpState;
 use crate::service::messages::filter::{Filter, Subject};
 use crate::service::messages::live::{FlowRecord, FlowsPiece, TOP_MAX, TopHost};
 use core::cmp::Reverse;
@@ -273,7 +273,7 @@ const fn balanced_state(client: Phase, backend: Phase) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::nf::mapping::Remote;
+    use crate::functions::nat::mapping::Remote;
     use nearstate_placement::FlowTuple;
     use nearstate_store::{PoolId, Region, RegionIdentity, ShardId, SlotId, Table, Value, Version};
     use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! Selects the mappings of a NAT among the entries of a table.
 
-use crate::nf::mapping::Mapping;
+use crate::functions::nat::mapping::Mapping;
 use crate::nf::state_key::KeyKind;
 use nearstate_placement::steering::ip_protocol::has_ports;
 use nearstate_store::{Endpoint, Key, Value};

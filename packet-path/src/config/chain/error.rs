@@ -3,8 +3,8 @@
 use super::FunctionName;
 use super::extensions::Name;
 use crate::extension::FUNCTIONS_MAX;
-use crate::nf::load_balancer::LoadBalancerError;
-use crate::nf::nat44::UNTRANSLATED_MAX;
+use crate::functions::balancer::load_balancer::LoadBalancerError;
+use crate::functions::nat::nat44::UNTRANSLATED_MAX;
 use crate::nf::rules::{Prefix, RuleSetError};
 use crate::nf::source_check::INSIDE_PREFIXES_MAX;
 use crate::nf::timeouts::LifetimeError;

@@ -7,7 +7,7 @@ use crate::config::chain::ChainConfig;
 use crate::config::edge::check_customer;
 use crate::config::router::{Named, PortNames, is_name};
 use crate::extension::registry::listable;
-use crate::nf::maglev::TABLE_SIZE;
+use crate::functions::balancer::maglev::TABLE_SIZE;
 use crate::packet::prefix::Prefix;
 use core::net::IpAddr;
 

@@ -5,7 +5,7 @@ use crate::config::node::{Durability, NodeConfig, PortConfig, Start};
 use crate::config::pipes::Pipes;
 use crate::config::remote::RemoteTransport;
 use crate::config::router::side_name;
-use crate::nf::pcp::PcpConfig;
+use crate::functions::nat::pcp::PcpConfig;
 use crate::packet::is_martian_source_v4;
 use crate::packet::prefix::Prefix;
 use core::net::IpAddr;

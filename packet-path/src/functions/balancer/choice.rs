@@ -4,8 +4,8 @@
 //! (L3). Avoiding a backend moves only its own hashes (L2). Test:
 //! `a_verdict_moves_only_the_clients_of_its_backend`.
 
-use crate::nf::load_balancer::Table;
-use crate::nf::load_balancer::standing::Load;
+use crate::functions::balancer::load_balancer::Table;
+use crate::functions::balancer::load_balancer::standing::Load;
 use nearstate_store::splitmix::mix;
 
 /// Draws from the Maglev table, before all backends are looked through.

@@ -5,7 +5,7 @@
 use super::verdicts::BackendId;
 use crate::chain::Chain;
 use crate::config::chain::ServiceConfig;
-use crate::nf::load_balancer::{Choice, Phase};
+use crate::functions::balancer::load_balancer::{Choice, Phase};
 use crate::nf::state_key::KeyKind;
 use nearstate_placement::steering::ip_protocol::has_ports;
 use nearstate_store::{Key, Value};

@@ -1,15 +1,20 @@
-//! The part of the load balancer for health checks, methods, and backends of several services.
+//! The load balancer, with its parts for health checks, methods, clients inside, and source NAT.
 //!
-//! It wraps [`crate::nf::load_balancer`], and makes the choices of services that use any of these.
-//! It writes the same two entries, so open flows stay in the flow cache and in the kernel. The
-//! tasks in `service/backends` probe the backends, and count their connections.
+//! [`load_balancer`] keeps the two entries of a flow. `selector` wraps it for services with checks,
+//! a method or shared backends, and writes the same entries. So open flows stay in the flow cache
+//! and in the kernel. The node's `service/features/balancer` probes the backends.
 
+pub(crate) mod balanced_life;
 mod choice;
 pub mod connections;
 pub mod findings;
+pub mod hairpin;
+pub mod load_balancer;
+pub mod maglev;
 pub mod outages;
 mod selector;
 mod settings;
+pub(super) mod source_nat;
 #[cfg(test)]
 mod tests;
 pub mod verdicts;

@@ -6,7 +6,7 @@ use super::findings::{Finding, ProbeFailure};
 use crate::chain::Chain;
 use crate::config::chain::{BackendConfig, ServiceConfig, WhenAllDown};
 use crate::frame::Mark;
-use crate::nf::load_balancer::standing::{Health, Standing};
+use crate::functions::balancer::load_balancer::standing::{Health, Standing};
 use core::fmt;
 use core::net::SocketAddr;
 use nearstate_placement::steering::ip_protocol::Named;

@@ -7,7 +7,7 @@ use super::{Expectations, PORT_MIN};
 use crate::chain::Function;
 use crate::config::chain::ChainConfig;
 use crate::extension::{Call, Halt, PacketFunction, Setup};
-use crate::nf::firewall::Firewall;
+use crate::functions::firewall::Firewall;
 use crate::nf::rules::RuleSet;
 use crate::verdict::DropReason;
 

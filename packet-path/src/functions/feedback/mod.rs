@@ -26,8 +26,8 @@ mod tests;
 
 use crate::chain::Chain;
 use crate::extension::{Call, Definition, Halt, Loss, PacketFunction, SettingsError, Setup};
+use crate::functions::balancer::load_balancer::segment;
 use crate::functions::balancer::verdicts::BackendId;
-use crate::nf::load_balancer::segment;
 use crate::nf::state_key::KeyKind;
 use crate::packet::headers::tcp::Segment;
 use decision::{Action, Decision, Subject};

@@ -3,7 +3,7 @@
 use crate::config::chain::ServiceConfig;
 use crate::duration;
 use crate::extension::SettingsError;
-use crate::functions::guards::within;
+use crate::functions::bounds::within;
 use crate::packet::prefix::Prefix;
 use serde::{Deserialize, Serialize};
 

@@ -7,7 +7,7 @@ use super::announcement::{Announcement, CODE_BYTES, Notation};
 use super::replacements::{NewText, Replacement, Replacements};
 use crate::extension::{Call, Counter, Halt, Setup, Term};
 use crate::functions::expected::{Expectations, Expected, IGNORED, Origin, PORT_MIN};
-use crate::nf::nat44::{Mapping, Nat44, Way};
+use crate::functions::nat::nat44::{Mapping, Nat44, Way};
 use crate::nf::state_key;
 use core::net::SocketAddrV4;
 use nearstate_placement::{FlowTuple, Side};

@@ -7,7 +7,7 @@
 
 use super::COUNT;
 use crate::functions::classifier::{Name, direction_of};
-use crate::nf::entry_rules::counted;
+use crate::functions::entry_rules::counted;
 use core::net::IpAddr;
 use nearstate_placement::Side;
 use nearstate_store::flow::upkeep::Ending;

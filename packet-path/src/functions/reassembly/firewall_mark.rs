@@ -7,10 +7,10 @@ use super::connection::{Connection, Head, Phase};
 use super::segment::Segment;
 use super::storage::Found;
 use crate::extension::{Call, Halt};
-use crate::functions::guards::passage::requested;
-use crate::nf::firewall::{self, Flow, FlowState, RELEASED};
+use crate::functions::firewall::guards::passage::requested;
+use crate::functions::firewall::tcp_state::TcpState;
+use crate::functions::firewall::{self, Flow, FlowState, RELEASED};
 use crate::nf::state_key;
-use crate::nf::tcp_state::TcpState;
 use nearstate_placement::FlowTuple;
 use nearstate_store::{Condition, Fill, Key, SlotId, Value, Write};
 

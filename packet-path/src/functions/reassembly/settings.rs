@@ -1,7 +1,7 @@
 //! Reads `[chain.reassembly]`: the bounds of stored bytes, and the policies beyond them.
 
 use crate::extension::SettingsError;
-use crate::functions::guards::within;
+use crate::functions::bounds::within;
 use serde::Deserialize;
 
 /// A reader may keep 128 KiB, and a long frame must fit behind them.

@@ -7,7 +7,7 @@ use crate::extension::locals::LocalMemory;
 use crate::extension::pass::{Pass, TALLIED_MAX, TalliedKinds};
 use crate::extension::program::{PassInput, PassOutput, Program, Reader, Wanted};
 use crate::frame::Frame;
-use crate::nf::entry_rules::FunctionRules;
+use crate::functions::entry_rules::FunctionRules;
 use crate::nf::{Changes, Packet};
 use crate::packet::Transport;
 use crate::pipe::burst::Lane;

@@ -2,7 +2,7 @@
 
 use super::dice::Dice;
 use super::nodes::Nodes;
-use crate::nf::nat44::Mapping;
+use crate::functions::nat::nat44::Mapping;
 use crate::nf::state_key;
 use crate::packet::headers::pcp::{self, ErrorCode, Map, Request};
 use crate::packet::headers::tcp::flags::{ACK, FIN, RST, SYN};

@@ -5,9 +5,9 @@
 
 use crate::LimitUnit;
 use crate::chain::Function;
-use crate::nf::firewall::Flow;
-use crate::nf::load_balancer::Choice;
-use crate::nf::nat44::Mapping;
+use crate::functions::balancer::load_balancer::Choice;
+use crate::functions::firewall::Flow;
+use crate::functions::nat::nat44::Mapping;
 use crate::nf::state_key::{self, ALIAS_OF_CLIENT, FORWARD_CALL, KeyKind, SOURCE_PORT};
 use crate::packet::PacketBuilder;
 use crate::packet::headers::tcp;

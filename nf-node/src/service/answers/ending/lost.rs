@@ -5,7 +5,7 @@
 
 use super::lost_forwards::LostForwards;
 use crate::config::chain::{ServiceConfig, WhenAllDown};
-use crate::nf::load_balancer::Choice;
+use crate::functions::balancer::load_balancer::Choice;
 use crate::nf::state_key::{KeyKind, source_of_client};
 use crate::packet::headers::tcp;
 use crate::service::messages::backends::Verdicts;

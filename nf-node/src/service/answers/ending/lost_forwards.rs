@@ -1,7 +1,7 @@
 //! Tells which TCP connections a change of a chain's static mappings cuts. Pure.
 
 use crate::chain::Function;
-use crate::nf::firewall::Flow;
+use crate::functions::firewall::Flow;
 use crate::nf::state_key::{FORWARD_CALL, KeyKind};
 use crate::packet::headers::tcp::PROTOCOL as TCP;
 use crate::pipe::SteeredChain;

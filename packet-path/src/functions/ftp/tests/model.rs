@@ -3,7 +3,7 @@
 
 use super::session::{Host, Mode, Session, segment_of};
 use crate::functions::expected::test_network::{Network, end};
-use crate::nf::mapping::Mapping;
+use crate::functions::nat::mapping::Mapping;
 use crate::nf::state_key::KeyKind;
 use core::ops::Range;
 use nearstate_placement::Side::{Inside, Outside};
